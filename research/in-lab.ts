@@ -3,7 +3,7 @@ import { type LabPlan, planLab } from "../lab/plan.ts";
 import type { Scenario } from "../lab/scenario.ts";
 import { labUp } from "../lab/up.ts";
 
-/** Makes a lab anew, and takes it away whatever comes of the work in it. */
+/** Makes a lab again, and takes it away whatever comes of the work in it. */
 export async function inLab<Result>(
   name: string,
   scenario: Scenario,

@@ -15,7 +15,7 @@ export interface Judged {
   broken: string[];
 }
 
-/** Judges what was measured anew: whoever changes the model need not measure again. By the name of the study. */
+/** Judges what was measured again: whoever changes the model need not measure again. By the name of the study. */
 export const AGAIN: Readonly<Record<string, (measured: unknown) => Judged>> = {
   // The rotation is the sum of measured delays; what follows from it is the model's.
   ring: (measured) => {

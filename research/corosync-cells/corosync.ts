@@ -10,7 +10,7 @@ import { corosyncConf } from "./conf.ts";
 import { type PlacedCell, portAt } from "./fabric.ts";
 import { cellsProgram } from "./program.ts";
 
-/** Writes the files of a cell's hosts and starts all its corosync processes. Their logs begin anew. */
+/** Writes the files of a cell's hosts and starts all its corosync processes. Their logs begin again. */
 export async function startCell(plan: LabPlan, cell: PlacedCell): Promise<void> {
   const key = randomBytes(256);
   await Promise.all(

@@ -1,21 +1,8 @@
 import type { Host } from "../host/host.ts";
 import type { InspectedCluster } from "../pve/node-facts.ts";
+import type { Problem } from "../pve/problem.ts";
 
-/** A present or impending problem. */
-export interface Finding {
-  /** A stable identifier for scripts, which stays the same when the wording changes. */
-  readonly id: string;
-  /** "broken" means that something does not work now, and "danger" that it may fail at the next reboot or change. */
-  readonly level: "broken" | "danger" | "advice";
-  /** The names of the affected nodes. It is empty if the finding concerns the whole cluster. */
-  readonly members: readonly string[];
-  /** The VMID, if each guest has a finding of this kind and an alert of its own. */
-  readonly guest?: string;
-  /** What was seen. */
-  readonly what: string;
-  /** Why it matters. */
-  readonly why: string;
-  readonly fix: string;
+export interface Finding extends Problem {
   /** This is set if `tailmox doctor --fix` can correct the problem without any loss. */
   readonly repair?: Repair;
 }

@@ -95,7 +95,7 @@ describeLab("the Ansible role", () => {
     expect((await play("play.yml", `--extra-vars=${none}`)).recap).toEqual(each("ok"));
   });
 
-  test("reports a change on the one host that had something to mend", async () => {
+  test("reports a change on the one host that had something to fix", async () => {
     await lab.sh("pve2", "rm /etc/systemd/system/corosync.service.d/tailmox.conf");
     expect((await play("check.yml")).recap).toEqual({ pve1: "ok", pve2: "changed" });
     expect((await play()).recap).toEqual({ pve1: "ok", pve2: "changed" });

@@ -16,7 +16,7 @@ const ALL = '"grants": [{ "src": ["*"], "dst": ["*"], "ip": ["*"] }]';
 /** True of this cluster all the time: pve3 has the older release. */
 const APART = "versions-apart pve1 pve2 pve3";
 
-/** Firewalls, tailnet, clocks, lines and data; each is broken for real, and mended by hand. */
+/** Firewalls, tailnet, clocks, lines and data; each is broken for real, and fixed by hand. */
 describeLab("tailmox doctor names first, of what is around corosync", () => {
   let fixture: Fixture;
 
@@ -58,7 +58,7 @@ describeLab("tailmox doctor names first, of what is around corosync", () => {
     // They are counted since its start.
     await fixture.sh("pve1", "rm /etc/pve/many*; systemctl restart corosync");
     await votes(3);
-    await mended();
+    await untilFixed();
   });
 
   test("two members that do not hear each other, and a third one that hears both", async () => {
@@ -66,7 +66,7 @@ describeLab("tailmox doctor names first, of what is around corosync", () => {
     await named("link-down pve1 pve2", "pve3");
     await reconnect();
     await votes(3);
-    await mended();
+    await untilFixed();
   });
 
   test.each([
@@ -78,7 +78,7 @@ describeLab("tailmox doctor names first, of what is around corosync", () => {
     await named("blocked-port pve3");
     await fixture.sh("pve3", "nft delete table inet closed");
     await votes(3);
-    await mended();
+    await untilFixed();
   });
 
   test("a key of root that the members do not let in", async () => {
@@ -87,7 +87,7 @@ describeLab("tailmox doctor names first, of what is around corosync", () => {
     await fixture.sh("pve2", `cp /root/others ${keys}`);
     await named("no-key pve2");
     await fixture.sh("pve2", "pvecm updatecerts");
-    await mended();
+    await untilFixed();
   });
 
   test("a Tailscale that was stopped, on that member and on another one", async () => {
@@ -97,14 +97,14 @@ describeLab("tailmox doctor names first, of what is around corosync", () => {
     await named("member-away pve3");
     await fixture.sh("pve3", "tailscale up");
     await votes(3);
-    await mended();
+    await untilFixed();
   });
 
   test("a Tailscale that updates itself", async () => {
     await fixture.sh("pve2", "tailscale set --auto-update");
     await named("tailscale-auto-update pve2");
     await fixture.sh("pve2", "tailscale set --auto-update=false");
-    await mended();
+    await untilFixed();
   });
 
   test("a login that expires", async () => {
@@ -113,7 +113,7 @@ describeLab("tailmox doctor names first, of what is around corosync", () => {
     await askHeadscale(fixture.plan, ["nodes", "expire", "-i", id, "--expiry", inAMonth]);
     await named("key-expires pve2");
     await askHeadscale(fixture.plan, ["nodes", "expire", "-i", id, "--disable"]);
-    await mended();
+    await untilFixed();
   });
 
   test("a tag that a member has lost, and that the policy asks for", async () => {
@@ -127,7 +127,7 @@ describeLab("tailmox doctor names first, of what is around corosync", () => {
     await named("not-in-tailnet pve3");
     await askHeadscale(fixture.plan, ["nodes", "tag", "-i", id, "-t", "tag:tailmox"]);
     await votes(3);
-    await mended();
+    await untilFixed();
   });
 
   test("a route of the tailnet that covers a member's own network", async () => {
@@ -141,7 +141,7 @@ describeLab("tailmox doctor names first, of what is around corosync", () => {
     await fixture.sh("pve2", "tailscale set --accept-routes=false");
     await fixture.sh("pve3", "tailscale set --advertise-routes=");
     await setPolicy(fixture.plan, DEFAULT_POLICY);
-    await mended();
+    await untilFixed();
   });
 
   test("a firewall that lets nobody in but by the tailnet", async () => {
@@ -151,7 +151,7 @@ describeLab("tailmox doctor names first, of what is around corosync", () => {
     );
     await named("lan-locked-out pve1 pve2 pve3");
     await fixture.sh("pve1", "rm /etc/pve/firewall/cluster.fw");
-    await mended();
+    await untilFixed();
   });
 
   test("a clock that is ten minutes ahead", async () => {
@@ -165,7 +165,7 @@ describeLab("tailmox doctor names first, of what is around corosync", () => {
     );
     await named("clock pve2");
     await fixture.sh("pve2", "mv /usr/bin/perl.real /usr/bin/perl");
-    await mended();
+    await untilFixed();
   });
 
   test("a Tailscale of another version", async () => {
@@ -186,7 +186,7 @@ describeLab("tailmox doctor names first, of what is around corosync", () => {
       "install -m 755 /root/tailscaled /usr/sbin/tailscaled; systemctl restart tailscaled",
     );
     await votes(3);
-    await mended();
+    await untilFixed();
   });
 
   test("a Tailscale that is out of date", async () => {
@@ -199,7 +199,7 @@ case "$*" in *status*--json*) tailscale.real "$@" | sed 's/"ClientVersion": null
     await writeHostFile(fixture.plan, fixture.host("pve2"), "/usr/bin/tailscale", wrapper, 0o755);
     await named("old-tailscale pve2");
     await fixture.sh("pve2", "mv /usr/bin/tailscale.real /usr/bin/tailscale");
-    await mended();
+    await untilFixed();
   });
 
   test("copies of guests that fail, and that nobody makes any more", async () => {
@@ -216,7 +216,7 @@ case "$*" in *status*--json*) tailscale.real "$@" | sed 's/"ClientVersion": null
     await write({ fail_count: 0, last_sync: now - 86_400, duration: 2 });
     await named("replication-late pve2");
     await fixture.sh("pve2", `rm ${state} /etc/pve/replication.cfg`);
-    await mended();
+    await untilFixed();
   });
 
   test("a service that ended, on the member itself where nobody else gets in without it", async () => {
@@ -226,7 +226,7 @@ case "$*" in *status*--json*) tailscale.real "$@" | sed 's/"ClientVersion": null
     await named("service-down pve2", "pve2");
     await named("no-shell pve2");
     await fixture.sh("pve2", "systemctl start pve-cluster");
-    await mended();
+    await untilFixed();
   });
 
   test("a file system of the cluster that hangs on a member", async () => {
@@ -234,7 +234,7 @@ case "$*" in *status*--json*) tailscale.real "$@" | sed 's/"ClientVersion": null
     // Nobody else gets in while it hangs.
     await named("pve-hangs pve3", "pve3");
     expect((await fixture.tailmox("pve3", "doctor", "--fix", "--yes")).exitCode).toBe(0);
-    await mended();
+    await untilFixed();
   });
 
   test("a database that another program has opened beside pmxcfs, on a host in no cluster, too", async () => {
@@ -245,7 +245,7 @@ case "$*" in *status*--json*) tailscale.real "$@" | sed 's/"ClientVersion": null
     expect(refused.text).toMatch(/Fix: run tailmox doctor --fix on this host .*E_GUARD/);
     await votes(3);
     expect((await fixture.tailmox("pve1", "doctor", "--fix", "--yes")).exitCode).toBe(0);
-    await mended();
+    await untilFixed();
     // Whatever becomes of a pmxcfs that is stopped, its files are there.
     const archive = "/var/lib/tailmox/backups/etc-pve-*.tar";
     expect(await fixture.sh("pve3", `stat -c %a ${archive}; tar -tf ${archive}`)).toMatch(
@@ -268,7 +268,7 @@ case "$*" in *status*--json*) tailscale.real "$@" | sed 's/"ClientVersion": null
     await named("ha-disarmed");
     expect((await fixture.tailmox("pve1", "doctor", "--fix", "--yes")).exitCode).toBe(0);
     await fixture.sh("pve1", "rm /etc/pve/ha/resources.cfg");
-    await mended();
+    await untilFixed();
   });
 
   test("HA where the timers are too long for it", async () => {
@@ -289,7 +289,7 @@ case "$*" in *status*--json*) tailscale.real "$@" | sed 's/"ClientVersion": null
       sed "s/config_version: .*/config_version: $((version + 1))/" /root/before > /root/back
       cp /root/back ${conf}.new && mv ${conf}.new ${conf}`,
     );
-    await mended();
+    await untilFixed();
   });
 
   test("more loss than the timers bear", async () => {
@@ -299,7 +299,7 @@ case "$*" in *status*--json*) tailscale.real "$@" | sed 's/"ClientVersion": null
     await named("lossy pve1 pve2");
     await heal(fixture.plan);
     await votes(3);
-    await mended();
+    await untilFixed();
   });
 
   test("another cluster of the same name, in the same tailnet", async () => {
@@ -315,7 +315,7 @@ case "$*" in *status*--json*) tailscale.real "$@" | sed 's/"ClientVersion": null
     return expectFirst(fixture, host, finding, APART);
   }
 
-  async function mended(): Promise<void> {
+  async function untilFixed(): Promise<void> {
     expect(await untilFindings(fixture, "pve1", (findings) => findings.join() === APART)).toEqual([APART]);
   }
 

@@ -8,7 +8,7 @@ import { cutEachChangeOnce } from "./fault-injection.ts";
 import { allFindingsOn, findingsOn, untilFindings } from "./findings.ts";
 import { type Fixture, type Said, startFixture } from "./fixture.ts";
 
-/** Each test breaks one thing for real, and mends it by what doctor says. */
+/** Each test breaks one thing for real, and fixes it by what doctor says. */
 describeLab("tailmox doctor names first, and ends", () => {
   let fixture: Fixture;
 
@@ -45,7 +45,7 @@ describeLab("tailmox doctor names first, and ends", () => {
     await fixed();
   });
 
-  test("an /etc/hosts that was written anew, by which pve-cluster does not start", async () => {
+  test("an /etc/hosts that was rewritten, by which pve-cluster does not start", async () => {
     await fixture.sh("pve2", "printf '127.0.0.1 localhost\\n127.0.1.1 pve2\\n' > /etc/hosts");
     expect(await findings("pve1")).toEqual(["own-name pve2"]);
     await fixture.sh("pve2", "! systemctl restart pve-cluster");

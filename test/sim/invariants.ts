@@ -3,9 +3,10 @@ import { parseState } from "../../src/host/state-file.ts";
 import type { Ui } from "../../src/host/ui.ts";
 import { ADJUSTMENTS_STATE } from "../../src/pve/state/adjustments.ts";
 import { FAILOVERS_FILE, failoversIn } from "../../src/pve/state/failovers.ts";
+import type { Database } from "./database.ts";
 import { THIN_POOL } from "./programs/guests.ts";
 import type { Simulator } from "./simulator.ts";
-import type { Database, Volume } from "./world.ts";
+import type { Volume } from "./world.ts";
 
 /**
  * What must hold in every history:

@@ -14,13 +14,14 @@ import { NETWORK_FILE, NETWORK_STATE } from "../../src/pve/state/network.ts";
 import { installProtection } from "../../src/pve/zfs/protection.ts";
 import { cardLine, macOf } from "./cards.ts";
 import { VirtualClock } from "./clock.ts";
+import { Database, MASTER_CONF } from "./database.ts";
 import { tableOf } from "./guest-network.ts";
 import { startGuest } from "./programs/guests.ts";
 import { HA_RESOURCES } from "./programs/ha.ts";
 import { JOBS, ownJob, runJob, withGuestLock } from "./programs/replication.ts";
 import { POOL } from "./programs/zfs.ts";
 import { execute, hostOf } from "./transport.ts";
-import { Database, MASTER_CONF, type Module, type SimNode, siteOf, World } from "./world.ts";
+import { type Module, type SimNode, siteOf, World } from "./world.ts";
 
 /*
  * A Proxmox VE cluster in memory. It plays the programs and files of each node, so tailmox's real `Cluster`, features and

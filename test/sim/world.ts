@@ -2,6 +2,7 @@ import { dirname } from "node:path/posix";
 import { DATABASE } from "../../src/host/pve-database.ts";
 import type { RunResult } from "../../src/host/run.ts";
 import type { VirtualClock } from "./clock.ts";
+import { Database, guestList, isInPve, MASTER_CONF } from "./database.ts";
 
 /** A program's failure: its exit status and what it prints on stderr. */
 export class Exit extends Error {
@@ -90,67 +91,6 @@ export interface Unit {
   hasFailed?: boolean;
 }
 
-/** The content of /etc/pve. The nodes of one corosync membership share one of these. */
-export class Database {
-  files = new Map<string, string>();
-  /** Directories that were made explicitly, with the time at which they were made. */
-  directories = new Map<string, number>();
-  /** Grows with every write. When two sides meet, the higher one wins (docs/facts/proxmox.md#after-a-split). */
-  version = 1;
-  /** Values that were derived from the files, until the next write. */
-  readonly derived = new Map<string, unknown>();
-
-  clone(): Database {
-    const { version, files, directories } = this;
-    return Object.assign(new Database(), {
-      version,
-      files: new Map(files),
-      directories: new Map(directories),
-    });
-  }
-
-  /** The content of the database file, or of a copy of it. */
-  get image(): string {
-    return JSON.stringify({ version: this.version, files: [...this.files] });
-  }
-
-  static fromImage(image: string): Database {
-    const { version, files } = JSON.parse(image);
-    return Object.assign(new Database(), { version, files: new Map(files) });
-  }
-
-  derive<T>(key: string, compute: () => T): T {
-    if (!this.derived.has(key)) this.derived.set(key, compute());
-    return this.derived.get(key) as T;
-  }
-
-  /** The node and the configuration file of each guest. */
-  get guests(): ReadonlyMap<string, { readonly node: string; readonly path: string }> {
-    return this.derive("guests", () => {
-      const found = [...this.files.keys()].flatMap((path) => {
-        const [, node, id] =
-          /^\/etc\/pve\/nodes\/([^/]+)\/(?:qemu-server|lxc)\/(\d+)\.conf$/.exec(path) ?? [];
-        return node && id ? [[id, { node, path }] as const] : [];
-      });
-      return new Map(found);
-    });
-  }
-
-  /** The names in corosync's node list. */
-  get nodeNames(): readonly string[] {
-    const conf = this.files.get(MASTER_CONF) ?? "";
-    return this.derive("nodes", () => [...conf.matchAll(/^\s+name: (\S+)/gm)].map(([, name = ""]) => name));
-  }
-
-  get nodeIds(): ReadonlyMap<string, number> {
-    return this.derive("ids", () => {
-      const found = (this.files.get(MASTER_CONF) ?? "").matchAll(/name: (\S+)\s+nodeid: (\d+)/g);
-      return new Map([...found].map(([, name = "", id]) => [name, Number(id)]));
-    });
-  }
-}
-
-export const MASTER_CONF = "/etc/pve/corosync.conf";
 const LOCAL_CONF = "/etc/corosync/corosync.conf";
 const AUTHKEY = "/etc/corosync/authkey";
 export const COROSYNC_MASK = "/etc/systemd/system/corosync.service";
@@ -379,18 +319,6 @@ export class SimNode {
     const cluster = `{ "name": "tailmox", "version": 1, "nodes": ${nodes.length}, "quorate": ${Number(this.isQuorate)} }`;
     return `{\n"nodename": "${this.name}",\n"version": 1,\n"cluster": ${cluster},\n"nodelist": {\n${rows.join(",\n")}\n  }\n}\n`;
   }
-}
-
-function isInPve(path: string): boolean {
-  return path.startsWith("/etc/pve/") || path === "/etc/pve";
-}
-
-function guestList({ guests }: Database): string {
-  const ids = [...guests].map(([id, { node, path }]) => [
-    id,
-    { node, type: path.includes("/lxc/") ? "lxc" : "qemu" },
-  ]);
-  return JSON.stringify({ version: 1, ids: Object.fromEntries(ids) });
 }
 
 /** How long corosync takes to notice a change of the network. */

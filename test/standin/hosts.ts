@@ -24,7 +24,7 @@ export interface Trio {
   readonly pve3: TestHost;
 }
 
-/** For the tests of one `describe`: makes the lab anew before them, all hosts ready, and takes it away after. */
+/** For the tests of one `describe`: makes the lab again before them, all hosts ready, and takes it away after. */
 export function trioForTests(name: string): Trio {
   const plan = planLab(name, threeAtTwoSites(name));
   const host = (wanted: string) => testHost(plan, wanted);

@@ -3,19 +3,12 @@
 import type { GuestSetup } from "../guests/guest.ts";
 import type { GuestConfigs } from "../guests/guest-configs.ts";
 import { isIsolated, type KnownCard, knownCards } from "../guests/wiring.ts";
+import type { Problem } from "../problem.ts";
 import { isOnLan, type Lan, type NetworkTable } from "../state/network.ts";
 import type { NetworkStatus } from "../state/network-status.ts";
 import type { NetworkFacts, NetworkService } from "./facts.ts";
 
-/** It has the fields of a finding of `tailmox doctor`. */
-export interface NetworkProblem {
-  readonly id: string;
-  readonly level: "broken" | "danger" | "advice";
-  readonly members: readonly string[];
-  readonly guest?: string;
-  readonly what: string;
-  readonly why: string;
-  readonly fix: string;
+export interface NetworkProblem extends Problem {
   /** Plugging the guest's cards into the right bridges solves it, and leaves none of them without a network. */
   readonly canRewire?: true;
 }

@@ -1,4 +1,5 @@
-import type { Database, Program, SimNode, World } from "../world.ts";
+import type { Database } from "../database.ts";
+import type { Program, SimNode, World } from "../world.ts";
 
 /*
  * A split brain, and the programs with which `tailmox recover` resolves it (docs/facts/proxmox.md#after-a-split). They

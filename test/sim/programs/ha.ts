@@ -1,5 +1,6 @@
 import { editSections, parseSections, setting } from "../../../src/pve/files/section-file.ts";
-import { type Database, Exit, type Program, type SimNode } from "../world.ts";
+import type { Database } from "../database.ts";
+import { Exit, type Program, type SimNode } from "../world.ts";
 import { migrateGuest, moveConfig, startGuest } from "./guests.ts";
 import { ignoreExit, jobsOf, settingsOf } from "./replication.ts";
 

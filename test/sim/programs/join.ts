@@ -1,8 +1,9 @@
 import { runGuard } from "../../../src/membership/rollback/service.ts";
 import { resolveIn } from "../../../src/pve/hosts-file.ts";
 import { VERSION } from "../../../src/version.ts";
+import { Database, MASTER_CONF } from "../database.ts";
 import { hostOf } from "../transport.ts";
-import { type Call, Database, MASTER_CONF, type Program, type SimNode, type World } from "../world.ts";
+import type { Call, Program, SimNode, World } from "../world.ts";
 import { bootState } from "./guests.ts";
 import { isActive, startUnit, stopUnit } from "./systemd.ts";
 import { POOL } from "./zfs.ts";

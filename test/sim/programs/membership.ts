@@ -1,5 +1,6 @@
 import { bytesOf } from "../../../src/host/bytes.ts";
-import { type Call, Exit, MASTER_CONF, type Program, type SimNode } from "../world.ts";
+import { MASTER_CONF } from "../database.ts";
+import { type Call, Exit, type Program, type SimNode } from "../world.ts";
 
 /* What `tailmox remove`, `tailmox leave` and `tailmox qdevice remove` run (docs/facts/proxmox.md#removing-a-node). */
 

@@ -6,7 +6,8 @@ import {
   type SectionEdit,
   setting,
 } from "../../../src/pve/files/section-file.ts";
-import { type Database, Exit, type Program, type SimNode, type Snapshot, type Volume } from "../world.ts";
+import type { Database } from "../database.ts";
+import { Exit, type Program, type SimNode, type Snapshot, type Volume } from "../world.ts";
 import {
   addSnapshot,
   destroySnapshot,

@@ -1,7 +1,8 @@
 import { Database as Sqlite } from "bun:sqlite";
 import { basename, dirname } from "node:path/posix";
 import { bytesOf, textOf } from "../../../src/host/bytes.ts";
-import { Database, Exit, type Program } from "../world.ts";
+import { Database } from "../database.ts";
+import { Exit, type Program } from "../world.ts";
 
 /* sqlite3 on a copy of the database behind /etc/pve. The real SQLite runs the statements (docs/facts/proxmox.md#cluster-file-system). */
 

@@ -127,7 +127,7 @@ test("another text with the same version, and another cluster's name, are found"
   expect(renamed?.what).toContain('belongs to cluster "office", not to "tailmox"');
 });
 
-test("an /etc/pve that is behind all members is one finding, with the command that mends it", () => {
+test("an /etc/pve that is behind all members is one finding, with the command that fixes it", () => {
   const ahead = { conf: confOf(6) };
   expect(diagnose(clusterOf({ pve1: ahead, pve2: ahead, pve3: ahead }))).toMatchObject([
     {
@@ -215,7 +215,7 @@ test("members that tell of different moments of a change are no split", () => {
   expect(ids({ pve1: now, pve2: down, pve3: late })).toEqual(["corosync-down"]);
 });
 
-test("an /etc/hosts that was written anew is named before pve-cluster fails by it, and as the cause after that", () => {
+test("an /etc/hosts that was rewritten is named before pve-cluster fails by it, and as the cause after that", () => {
   const lost = { ownAddresses: [] };
   expect(diagnose(clusterOf({ pve2: lost }))).toMatchObject([{ id: "own-name", level: "danger" }]);
   const proxy = new Map([

@@ -1,17 +1,9 @@
 import { expect, test } from "bun:test";
 import { NETWORK_FILE } from "../../../../src/pve/state/network.ts";
 import { startGuest } from "../../../sim/programs/guests.ts";
-import { killAtEachChange, type Simulator } from "../../../sim/simulator.ts";
+import type { Simulator } from "../../../sim/simulator.ts";
 import { editConfig, migrate, migration } from "../migrate/simulated.ts";
-import {
-  configOf,
-  expectAtHome,
-  expectOffsite,
-  prepareEnabled,
-  SITES,
-  scenario,
-  watchExposure,
-} from "./moving.ts";
+import { configOf, expectAtHome, expectOffsite, killMoves, scenario } from "./moving.ts";
 
 /** `pve-guests` may act at the very moment at which the node has quorum. */
 async function reboot(sim: Simulator, name: string): Promise<void> {
@@ -27,15 +19,12 @@ for (const [way, limitMbit] of [
 ] as const)
   for (const target of ["pve2", "pve1"])
     test(`a guest starts on the right bridge if its node boots after a killed ${way} migration to ${target}`, async () => {
-      await killAtEachChange(SITES, async (sim, interrupted) => {
-        const original = await prepareEnabled(sim);
-        const exposure = watchExposure(sim);
+      await killMoves({}, async (sim, original, interrupted) => {
         if (target === "pve1") await migrate(sim).then(() => sim.wait(90_000));
-        await interrupted("pve3", (cluster) => migration(cluster, { target, limitMbit }));
+        await interrupted((cluster) => migration(cluster, { target, limitMbit }));
         const owner = sim.node("pve3").db.guests.get("100")?.node ?? "";
         await reboot(sim, owner);
         await (owner === "pve1" ? expectAtHome : expectOffsite)(sim, original);
-        expect(exposure).toEqual([]);
       });
     }, 600_000);
 

@@ -8,7 +8,7 @@ import { cardLine, macOf } from "../../../sim/cards.ts";
 import { advertisersOf, plugsOf } from "../../../sim/guest-network.ts";
 import { startGuest } from "../../../sim/programs/guests.ts";
 import { routesOf } from "../../../sim/programs/routes.ts";
-import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
+import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import { backedUp, KINDS, rehearse, said } from "../failover/backed-up.ts";
 import { before, failover, OPTIONS } from "../failover/on-simulator.ts";
 import { bringBack, hasRecords, planned } from "../migrate/failed-over.ts";
@@ -20,8 +20,8 @@ import {
   entryOf,
   expectAtHome,
   expectOffsite,
+  killMoves,
   killService,
-  prepareEnabled,
   SITES,
   scenario,
   THREE_SITES,
@@ -61,15 +61,12 @@ for (const [what, spec] of [
   );
 
   test(`a second run finishes the failover of ${what}, wherever the first was killed`, async () => {
-    const kills = await killAtEachChange(SITES, async (sim, interrupted) => {
-      const original = await prepareEnabled(sim, spec);
-      const exposure = watchExposure(sim);
+    const kills = await killMoves(spec, async (sim, original, interrupted) => {
       await sim.crash("pve1");
-      await interrupted("pve3", failover());
+      await interrupted(failover());
       if (sim.node("pve3").db.guests.get("100")?.node === "pve2") expect(configOf(sim)).toContain("tmx1");
       await sim.run("pve3", failover());
       await expectOffsite(sim, original);
-      expect(exposure).toEqual([]);
     });
     expect(kills).toBeGreaterThan(8);
   }, 600_000);

@@ -6,7 +6,7 @@ import { NETWORK_STATUS, NETWORK_UNIT } from "../../../../src/pve/state/network-
 import { migrateBack, planEvacuation } from "../../../../src/upgrade/migrations.ts";
 import { advertisersOf, plugsOf } from "../../../sim/guest-network.ts";
 import { migrateGuest } from "../../../sim/programs/guests.ts";
-import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
+import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import { before, errorOf, expectRefusal, failing } from "../failover/on-simulator.ts";
 import { planned } from "../migrate/failed-over.ts";
 import {
@@ -25,8 +25,8 @@ import {
   entryOf,
   expectAtHome,
   expectOffsite,
+  killMoves,
   killService,
-  prepareEnabled,
   SITES,
   scenario,
   THREE_SITES,
@@ -62,15 +62,12 @@ for (const [way, spec, request] of WAYS) {
   for (const isHomeward of [false, true])
     test(`a second run finishes a migration ${isHomeward ? "home" : "offsite"} ${way}, wherever the first was killed`, async () => {
       const given = { ...request, ...(isHomeward && HOME) };
-      const kills = await killAtEachChange(SITES, async (sim, interrupted) => {
-        const original = await prepareEnabled(sim, spec);
-        const exposure = watchExposure(sim);
+      const kills = await killMoves(spec, async (sim, original, interrupted) => {
         if (isHomeward) await migrate(sim, request).then(() => untilReversed(sim));
-        await interrupted("pve3", (cluster) => migration(cluster, given));
+        await interrupted((cluster) => migration(cluster, given));
         await sim.wait(60_000);
         await migrate(sim, given);
         await (isHomeward ? expectAtHome : expectOffsite)(sim, original);
-        expect(exposure).toEqual([]);
       });
       expect(kills).toBeGreaterThan(5);
     }, 600_000);

@@ -8,7 +8,13 @@ import {
 } from "../../../../src/pve/state/network.ts";
 import { NETWORK_UNIT } from "../../../../src/pve/state/network-status.ts";
 import { advertisersOf, plugsOf } from "../../../sim/guest-network.ts";
-import { type GuestSpec, type Simulator, simulate } from "../../../sim/simulator.ts";
+import {
+  type GuestSpec,
+  killAtEachChange,
+  type Simulator,
+  simulate,
+  type Work,
+} from "../../../sim/simulator.ts";
 import { prepare } from "../migrate/simulated.ts";
 
 /* Guest 100 lives on pve1, which shares its LAN with pve3. pve2 and pve4 are at two other sites. */
@@ -18,7 +24,7 @@ export const THREE_SITES = { nodes: 4, qdevice: true, sites: [["pve1", "pve3"], 
 export const ADDRESS = "192.168.1.50";
 
 /** Returns the guest's configuration at home. */
-export async function prepareEnabled(sim: Simulator, spec: GuestSpec = {}): Promise<string> {
+async function prepareEnabled(sim: Simulator, spec: GuestSpec = {}): Promise<string> {
   await prepare(sim, { address: ADDRESS, ...spec });
   await sim.enableNetwork();
   sim.log.length = 0;
@@ -32,6 +38,23 @@ export function scenario(
   layout = SITES,
 ): void {
   test(title, () => simulate(layout, async (sim) => body(sim, await prepareEnabled(sim, spec))), 60_000);
+}
+
+/** `killAtEachChange` for a command on pve3. The guest must never be on the LAN of another site. */
+export function killMoves(
+  spec: GuestSpec,
+  body: (
+    sim: Simulator,
+    original: string,
+    interrupted: (work: Work<unknown>) => Promise<void>,
+  ) => Promise<void>,
+): Promise<number> {
+  return killAtEachChange(SITES, async (sim, interrupted) => {
+    const original = await prepareEnabled(sim, spec);
+    const exposure = watchExposure(sim);
+    await body(sim, original, (work) => interrupted("pve3", work));
+    expect(exposure).toEqual([]);
+  });
 }
 
 export function configOf(sim: Simulator): string {

@@ -1,11 +1,11 @@
 import { describe, expect, test } from "bun:test";
 import { enqueue } from "../../../../src/guests/replication/queue.ts";
 import { importSeed } from "../../../../src/guests/replication/replicate.ts";
+import { MASTER_CONF } from "../../../sim/database.ts";
 import { JOBS } from "../../../sim/programs/replication.ts";
 import { stopUnit } from "../../../sim/programs/systemd.ts";
 import { takeSnapshot } from "../../../sim/programs/zfs.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
-import { MASTER_CONF } from "../../../sim/world.ts";
 import {
   before,
   DISK,

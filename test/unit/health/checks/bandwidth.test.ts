@@ -75,7 +75,7 @@ describe("a line that no longer fits its figures", () => {
 });
 
 describe("a member that does not share its line as the others do", () => {
-  test("is named with the command that mends it", () => {
+  test("is named with the command that fixes it", () => {
     const [finding] = shared({ pve2: { shaping: "nothing" } });
     expect(finding?.what).toContain("a backup on pve2 can slow down the whole cluster");
     expect(finding?.fix).toBe("tailmox bandwidth apply");

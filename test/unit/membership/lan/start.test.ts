@@ -6,10 +6,10 @@ import { moveOntoTailnet } from "../../../../src/membership/lan/onto-tailnet.ts"
 import { up } from "../../../../src/membership/up/up.ts";
 import { readLanState } from "../../../../src/pve/state/lan-move.ts";
 import { VERSION } from "../../../../src/version.ts";
+import { MASTER_CONF } from "../../../sim/database.ts";
 import { simulateLinks } from "../../../sim/programs/links.ts";
 import { logOutAll } from "../../../sim/programs/tailscale-login.ts";
 import { killAtEachChange, type Simulator, simulate, type Work } from "../../../sim/simulator.ts";
-import { MASTER_CONF } from "../../../sim/world.ts";
 import { confirmsAfter, expectInOrder, expectRefusal, when } from "../simulated.ts";
 import { OPTIONS, silentProgress } from "../up/options.ts";
 

@@ -2,8 +2,8 @@ import { describe, expect, test } from "bun:test";
 import type { Ui } from "../../../../src/host/ui.ts";
 import { leaveCluster } from "../../../../src/membership/leave/leave.ts";
 import type { Cluster } from "../../../../src/pve/cluster.ts";
+import { MASTER_CONF } from "../../../sim/database.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
-import { MASTER_CONF } from "../../../sim/world.ts";
 import { addKeysAndNames, confirmsAfter, expectInOrder, expectRefusal } from "../simulated.ts";
 
 // standalone.test.ts covers what happens after the plan.

@@ -3,9 +3,9 @@ import type { Ui } from "../../../../src/host/ui.ts";
 import { addQdevice } from "../../../../src/membership/qdevice/qdevice.ts";
 import type { Cluster } from "../../../../src/pve/cluster.ts";
 import { HA_NOTE } from "../../../../src/pve/ha/disarm.ts";
+import { MASTER_CONF } from "../../../sim/database.ts";
 import { addQdeviceHost, installPackage } from "../../../sim/programs/qdevice.ts";
 import { killAtEachChange, type Layout, type Simulator, simulate } from "../../../sim/simulator.ts";
-import { MASTER_CONF } from "../../../sim/world.ts";
 import { confirmsAfter, expectInOrder, expectRefusal, when } from "../simulated.ts";
 
 const PAIR = { nodes: 2, standalone: 1, isProtected: false };

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { removeQdeviceHere } from "../../../../src/membership/qdevice/qdevice.ts";
+import { MASTER_CONF } from "../../../sim/database.ts";
 import { simulate } from "../../../sim/simulator.ts";
-import { MASTER_CONF } from "../../../sim/world.ts";
 import { confirmsAfter, expectRefusal } from "../simulated.ts";
 
 const NEW_NODE =

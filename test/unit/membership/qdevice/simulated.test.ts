@@ -2,8 +2,8 @@ import { expect, test } from "bun:test";
 import type { Ui } from "../../../../src/host/ui.ts";
 import { removeQdeviceHere } from "../../../../src/membership/qdevice/qdevice.ts";
 import type { Cluster } from "../../../../src/pve/cluster.ts";
+import { MASTER_CONF } from "../../../sim/database.ts";
 import { killAtEachChange, simulate } from "../../../sim/simulator.ts";
-import { MASTER_CONF } from "../../../sim/world.ts";
 import { confirmsAfter, expectInOrder, expectRefusal, when } from "../simulated.ts";
 
 const PAIR = { nodes: 2, qdevice: true };

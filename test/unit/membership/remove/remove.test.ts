@@ -68,7 +68,7 @@ test("with an API token its device in the tailnet is a part of the plan, by its 
   expect(plan).toContain("delete its device old (100.64.0.2) from the tailnet");
 });
 
-test("a device of the same name at another address stays: it may be that host, installed anew", async () => {
+test("a device of the same name at another address stays: it may be that host, reinstalled", async () => {
   const plan: string[] = [];
   const plane = { devices: async () => [device("new", "100.64.0.7", false)] } as unknown as ControlPlane;
   const { result } = remove({ ...MINE, node: "pve2", acceptRisks: ["alone"], plane }, {}, plan);

@@ -2,8 +2,8 @@ import { describe, expect, test } from "bun:test";
 import type { Ui } from "../../../../src/host/ui.ts";
 import { type RemoveOptions, removeFromCluster } from "../../../../src/membership/remove/remove.ts";
 import { type Cluster, openCluster } from "../../../../src/pve/cluster.ts";
+import { MASTER_CONF } from "../../../sim/database.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
-import { MASTER_CONF } from "../../../sim/world.ts";
 import { addKeysAndNames, confirmsAfter, expectInOrder, expectRefusal, KEYS } from "../simulated.ts";
 
 const remove =

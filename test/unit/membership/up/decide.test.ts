@@ -29,7 +29,7 @@ test("an existing node has nothing to do, and is not moved to another cluster", 
 });
 
 test.each([
-  ["enrolled anew", "100.64.0.9", "address changed"],
+  ["enrolled again", "100.64.0.9", "address changed"],
   ["of a cluster on a LAN", "192.168.1.12", "own lan cluster"],
 ])("a node %s is told so before anything else", (_, listed, why) => {
   const other = cluster("tailmox", [["PVE2", listed]]);

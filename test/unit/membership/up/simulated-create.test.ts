@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
+import { MASTER_CONF } from "../../../sim/database.ts";
 import { hostState } from "../../../sim/programs/join.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
-import { MASTER_CONF } from "../../../sim/world.ts";
 import { confirmsAfter, expectInOrder } from "../simulated.ts";
 import { before, codeOf, expectCluster, expectRefusal, prepareHosts, runUp, upWork } from "./simulated.ts";
 

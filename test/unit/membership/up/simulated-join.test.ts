@@ -1,10 +1,10 @@
 import { describe, expect, test } from "bun:test";
 import { resolveIn } from "../../../../src/pve/hosts-file.ts";
 import { ARMED_FILE, BOOT_TIMER, GUARD_TIMER } from "../../../../src/pve/state/join-guard.ts";
+import { Database, MASTER_CONF } from "../../../sim/database.ts";
 import { hostState, type Joins, KEYS } from "../../../sim/programs/join.ts";
 import { isActive } from "../../../sim/programs/systemd.ts";
 import { killAtEachChange, type Layout, type Simulator, simulate } from "../../../sim/simulator.ts";
-import { Database, MASTER_CONF } from "../../../sim/world.ts";
 import { confirmsAfter, expectInOrder } from "../simulated.ts";
 import {
   before,
