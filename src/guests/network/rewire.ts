@@ -75,7 +75,12 @@ export async function recordMoves(
       (next, { guest, node, mapped }) =>
         withEntries(next, guest.id, knownCards(table, guest), (card, entry) => {
           if (isOnLan(card.lan, node) && valueOn(card, node) === card.value) return card.entry && entry;
-          const offsite = { original: originalOf(card), movingMs };
+          const bridge = mappedBridgeOn(card, guest.home);
+          const offsite = {
+            original: originalOf(card),
+            movingMs,
+            ...(bridge && { wasMapped: { node: guest.home, bridge } }),
+          };
           const mappedOn = [...new Set([...(entry.mappedOn ?? []), node])];
           return { ...entry, offsite, ...(mapped.has(card.key) && { mappedOn }) };
         }),
@@ -118,8 +123,11 @@ export async function settleCards(
   if (!table || text === undefined) return;
   const wired = (current: string) => ({ id: guest.id, home: owner.name, ...parseGuestConfig(current) });
   const cards = knownCards(table, wired(text));
-  const kept = cards.filter((card) => isMappedOn(card, owner.name));
-  const mapped = new Map([...kept.map(({ key, value }) => [key, bridgeOf(value) ?? ""] as const), ...chosen]);
+  const kept = cards.flatMap((card) => {
+    const bridge = mappedBridgeOn(card, owner.name);
+    return bridge === undefined ? [] : [[card.key, bridge] as const];
+  });
+  const mapped = new Map([...kept, ...chosen]);
   const isOffsite = (card: KnownCard) => !isOnLan(card.lan, owner.name) && !mapped.has(card.key);
   const settled = (card: KnownCard, { offsite: _offsite, mappedOn, ...entry }: Card) => {
     if (isOffsite(card)) return { ...entry, offsite: { original: originalOf(card) } };
@@ -147,8 +155,10 @@ export function forgetCards(cluster: Cluster, id: string, keys: readonly string[
   }));
 }
 
-function isMappedOn({ entry, value }: KnownCard, node: string): boolean {
-  return entry?.mappedOn?.includes(node) === true && !isIsolated(value);
+/** The bridge that the user has chosen for the card on this node, if any. */
+function mappedBridgeOn({ entry, value }: KnownCard, node: string): string | undefined {
+  if (entry?.offsite?.wasMapped?.node === node) return entry.offsite.wasMapped.bridge;
+  return entry?.mappedOn?.includes(node) && !isIsolated(value) ? bridgeOf(value) : undefined;
 }
 
 /**
@@ -166,10 +176,11 @@ export async function repairCards(cluster: Cluster, id: string): Promise<boolean
   const owner = await cluster.node(guest.home);
   const wrong = knownCards(table, { ...guest, sections: new Map() }).flatMap((card) => {
     const wanted = valueOn(card, owner.name);
-    // A guest cannot have started at home with the setting for its target, so such a card has not left its port.
-    const hasStayed = card.entry?.offsite?.movingMs !== undefined && !isIsolated(wanted);
-    const isRight = hasStayed || isMappedOn(card, owner.name) || bridgeOf(wanted) === bridgeOf(card.value);
-    return isRight ? [] : { key: card.key, wanted };
+    // During a move, the file does not say where the port is. At home, the guest cannot have started with the setting
+    // for its target, so the port has not moved. At another site, it may be on that site's LAN.
+    const isMoving = card.entry?.offsite?.movingMs !== undefined;
+    const isRight = isMoving ? !isIsolated(wanted) : bridgeOf(wanted) === bridgeOf(card.value);
+    return isRight || mappedBridgeOn(card, owner.name) !== undefined ? [] : { key: card.key, wanted };
   });
   const present = await owner.list("/sys/class/net");
   const absent = wrong.map(({ wanted }) => bridgeOf(wanted) ?? "").find((name) => !present.includes(name));

@@ -73,6 +73,8 @@ const cardJson = z.object({
       original: line,
       /** When a command last began to move the guest. Until that move ends, the configuration describes its target. */
       movingMs: z.number().optional(),
+      /** The bridge that the user had chosen for it before that move, which it gets back if it stays on that node. */
+      wasMapped: z.object({ node: nodeName, bridge }).optional(),
     })
     .optional(),
 });

@@ -265,6 +265,44 @@ scenario("a stopped service is refused, and both kinds of advice work", {}, asyn
   await expectOffsite(sim, original);
 });
 
+/** Kills a live migration as soon as it has changed the file, and waits for the service. */
+async function abandonMigration(sim: Simulator, target: string): Promise<void> {
+  const config = configOf(sim);
+  for (let changes = 1; changes < 20 && configOf(sim) === config; changes++)
+    await sim.runUntilKilled("pve3", changes, (cluster) => migration(cluster, { ...LIVE, target }));
+  expect(configOf(sim)).not.toBe(config);
+  await sim.wait(240_000);
+}
+
+for (const target of ["pve1", "pve4"])
+  scenario(
+    `a mapped card keeps its bridge after a killed migration to ${target}`,
+    { replicas: ["pve2", "pve4"] },
+    async (sim, original) => {
+      sim.node("pve2").write("/sys/class/net/vmbr7/mtu", "1500\n");
+      await migrate(sim, { bridgeMap: new Map([["vmbr0", "vmbr7"]]) }).then(() => untilReversed(sim));
+      await abandonMigration(sim, target);
+      expect([plugsOf(sim, "100"), configOf(sim)]).toEqual([
+        ["pve2:vmbr7"],
+        original.replace("vmbr0", "vmbr7"),
+      ]);
+      await migrate(sim, HOME);
+      await expectAtHome(sim, original);
+    },
+    THREE_SITES,
+  );
+
+scenario(
+  "a killed migration does not hide that a guest is on the wrong LAN",
+  { replicas: ["pve2", "pve4"] },
+  async (sim, original) => {
+    await migrateGuest(sim.node("pve1"), "100", sim.node("pve2"), true).then(() => untilReversed(sim));
+    await abandonMigration(sim, "pve4");
+    await expectOffsite(sim, original);
+  },
+  THREE_SITES,
+);
+
 scenario("a damaged table is refused", {}, async (sim) => {
   sim.node("pve3").write(NETWORK_FILE, "{");
   await expectRefusal(sim, "E_MOVE", "pve3", (cluster) => migration(cluster));
