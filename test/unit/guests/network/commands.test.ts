@@ -191,7 +191,7 @@ describe("set", () => {
     expect(kills).toBeGreaterThan(1);
   });
 
-  test.each([{ nodeAddresses: { pve2: ["192.168.1.50"] } }, { gateway: "192.168.1.50" }])(
+  test.each([{ nodeAddresses: { pve2: ["192.168.1.50"] as string[] } }, { gateway: "192.168.1.50" }])(
     "--home refuses a guest whose address the new LAN needs: %j",
     (taken) =>
       simulate(SITES, async (sim) => {
