@@ -32,6 +32,8 @@ export async function identityFiles(
     ...(host.rootfs === undefined || host.networks
       ? [{ path: "/etc/apt/sources.list", content: sourcesList(host) }]
       : []),
+    // Bun's HTTPS server stalls in the middle of a large file if further requests are already waiting.
+    { path: "/etc/apt/apt.conf.d/90lab", content: 'Acquire::https::Pipeline-Depth "0";\n' },
     ...(await trustFile(lowers, given)),
   ];
 }
