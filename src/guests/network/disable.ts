@@ -30,11 +30,11 @@ export async function disableNetwork(cluster: Cluster, options: Consent, ui: Ui)
   const online = status.members.filter(({ online }) => online);
   const hosts = await cluster.nodes(online.map(({ name, link0 }) => ({ name, address: link0 })));
   const serving = await servingNodes(hosts, table);
-  const offline = Object.entries(table?.nodes ?? addressesOf(status)).filter(
-    ([name]) => !hosts.has(name) && status.members.some((node) => node.name === name),
-  );
+  const offline = status.members
+    .map(({ name }) => name)
+    .filter((name) => !hosts.has(name) && (!table || Object.hasOwn(table.nodes, name)));
   const waiting = offline.map(
-    ([name]) => `${name} is offline. It removes its service and its tailnet routes when it is back.`,
+    (name) => `${name} is offline. It removes its service and its tailnet routes when it is back.`,
   );
   const isMarked = !table || (table.disabled && Object.keys(table.nodes).length === offline.length);
   if (serving.size === 0 && isMarked) {
@@ -45,7 +45,7 @@ export async function disableNetwork(cluster: Cluster, options: Consent, ui: Ui)
   const warnings = [...waiting, ...(await assertNoneOffsite(cluster, status, table))];
   phase.ok(`"${status.name}"; no guest is offsite`);
   const steps = [
-    markStep(cluster, table, { ...addressesOf(status, serving), ...Object.fromEntries(offline) }),
+    markStep(cluster, table, [...serving.keys(), ...offline]),
     ...(serving.size > 0 ? [removeStep(cluster, serving)] : []),
   ];
   const plan = {
@@ -74,7 +74,7 @@ export async function disableNetwork(cluster: Cluster, options: Consent, ui: Ui)
 }
 
 const AFTERWARDS =
-  "Afterwards, a guest that moves to another site is connected to that site's LAN, where its address may not work.";
+  "Afterwards, a guest that moves to another site is connected to that site's LAN, where its address may not work. If you enable the guest network again, you have to repeat any --lan and --address.";
 const STAYS =
   "The packages nftables, dnsmasq-base and conntrack, and the rules in the tailnet policy, are not removed.";
 
@@ -101,12 +101,6 @@ async function servingNodes(
   return new Map((await Promise.all(found)).flat());
 }
 
-function addressesOf({ members }: ClusterStatus, only?: ReadonlyMap<string, Host>): Record<string, string> {
-  return Object.fromEntries(
-    members.flatMap(({ name, link0 }) => (only?.has(name) === false ? [] : [[name, link0]])),
-  );
-}
-
 /** Throws E_NETWORK_REFUSED if a guest is on an isolated bridge, and returns warnings about snapshots. */
 async function assertNoneOffsite(
   { here }: Cluster,
@@ -130,7 +124,9 @@ async function assertNoneOffsite(
   });
 }
 
-function markStep(cluster: Cluster, planned: NetworkTable | undefined, nodes: NetworkTable["nodes"]): Step {
+function markStep(cluster: Cluster, planned: NetworkTable | undefined, names: readonly string[]): Step {
+  // A disabled table needs only the names. If it is enabled again, each service records its own address.
+  const nodes = Object.fromEntries(names.map((name) => [name, planned?.nodes[name] ?? "0.0.0.0"]));
   const moving = (table: NetworkTable | undefined) =>
     (table?.cards ?? []).flatMap(({ guest, offsite }) => (offsite ? [{ guest, ...offsite }] : []));
   return {
@@ -142,7 +138,7 @@ function markStep(cluster: Cluster, planned: NetworkTable | undefined, nodes: Ne
       await cluster.state(NETWORK_STATE).update(change, (current) => {
         // A move takes no cluster lock, but it records a card as offsite before it changes the guest's bridge.
         if (!Bun.deepEquals(moving(current), moving(planned))) throw isMoving();
-        if (Object.keys(nodes).length === 0) return undefined;
+        if (names.length === 0) return undefined;
         return { schemaVersion: 1, disabled: true, nodes, lans: [], cards: [] };
       });
       return "deleted";

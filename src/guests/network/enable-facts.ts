@@ -23,6 +23,7 @@ import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { checkGuestPolicy } from "../../tailnet/policy/on-nodes.ts";
 import { type Learned, learnCards, withLearned } from "./addresses.ts";
 import { type Discovery, discoverLans, type GivenLan, withLans } from "./lans.ts";
+import { segmentName } from "./learn/devices.ts";
 import { hasService } from "./unit.ts";
 
 /**
@@ -85,7 +86,7 @@ export async function readEnableFacts(
     ...(status.quorate ? [] : [noQuorum(status)]),
     ...(known ? [] : await lostTable(cluster, status)),
     ...checked.flatMap(({ obstacles }) => obstacles),
-    ...(discovery.lans.length > 0 ? [] : noLan(discovery)),
+    ...missingLans(discovery, given),
   ];
   if (obstacles.length > 0) throw refusal(obstacles);
   const bare = withFacts(known, { nodes, discovery, learned: [] });
@@ -194,12 +195,18 @@ async function lostTable({ here }: Cluster, { members }: ClusterStatus): Promise
   return [{ what, fix }];
 }
 
-function noLan({ skipped }: Discovery): Obstacle[] {
-  if (skipped.length > 0)
-    return skipped.map(({ node, name, why, fix }) => ({
-      what: `${name} on ${node} cannot be used: ${why}`,
-      fix,
-    }));
+/** A LAN that is left out is only a warning, unless the user has named it or there is no other. */
+function missingLans({ lans, skipped }: Discovery, given: readonly GivenLan[]): Obstacle[] {
+  if (lans.length + skipped.length > 0)
+    return skipped
+      .filter(
+        ({ node, name }) =>
+          lans.length === 0 || given.some((one) => one.node === node && segmentName(one) === name),
+      )
+      .map(({ node, name, why, fix }) => ({
+        what: `${name} on ${node} cannot be used: ${why}`,
+        fix,
+      }));
   const fix = "name a LAN by its gateway, as in: tailmox network enable --lan pve1:vmbr0=192.168.1.1/24";
   return [{ what: "no node has a bridge that leads to a LAN with an IPv4 gateway", fix }];
 }

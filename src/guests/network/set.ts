@@ -7,6 +7,7 @@ import type { Cluster } from "../../pve/cluster.ts";
 import { withProperty } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { isIsolated, type KnownCard, knownCards, misplacedCards } from "../../pve/guests/wiring.ts";
+import { listRunning } from "../../pve/membership.ts";
 import {
   type Card,
   isOnLan,
@@ -18,6 +19,7 @@ import {
 } from "../../pve/state/network.ts";
 import { learnCards, withLearned, withNewHome, withUserAddress } from "./addresses.ts";
 import { objectionTo } from "./learn/decide.ts";
+import { segmentName } from "./learn/devices.ts";
 import { isHostOf } from "./learn/subnet.ts";
 import { repairCards } from "./rewire.ts";
 
@@ -77,7 +79,7 @@ interface HomeOptions extends SetOptions {
  */
 export async function setHome(cluster: Cluster, options: HomeOptions, ui: Ui): Promise<SetResult> {
   const { table, guest } = await readGuest(cluster, options.guest);
-  const { card: key, command } = options;
+  const { card: key, bridge, command } = options;
   const cards = knownCards(table, guest).filter((card) => key === undefined || card.key === key);
   if (cards.length === 0) throw noCard(guest, key);
   if (cards.some(({ entry }) => entry?.offsite?.movingMs !== undefined)) throw isBusy(guest);
@@ -85,8 +87,12 @@ export async function setHome(cluster: Cluster, options: HomeOptions, ui: Ui): P
   const foreign = cards.filter(({ lan }) => !isOnLan(lan, guest.home));
   const isolated = foreign
     .filter(({ value }) => isIsolated(value))
-    .map((card) => ({ card, lan: chooseLan(table, guest, card, options.bridge) }));
+    .map((card) => ({ card, lan: chooseLan(table, guest, card, bridge) }));
   for (const { card, lan } of isolated) assertHarmless(guest, card, lan);
+  if (bridge !== undefined && ![...isolated, ...cards].some(({ lan }) => nameOn(guest, lan) === bridge))
+    throw notOffsite(guest);
+  if (isolated.some(({ lan }) => lan.vlan !== undefined) && (await listRunning(owner)).includes(guest.id))
+    throw mustStop(guest);
   const edit: Edit = (current) => {
     const isOther = (one: Card) => one.guest !== guest.id || !foreign.some((card) => card.key === one.key);
     const { cards: kept } = withNewHome(current, guest);
@@ -139,6 +145,11 @@ async function readGuest(cluster: Cluster, id: string): Promise<{ table: Network
   return { table, guest: await readSetup(config, id) };
 }
 
+/** The name of a LAN on the guest's node, such as "vmbr0.20". */
+function nameOn({ home }: GuestSetup, { bridges, vlan }: Lan): string {
+  return segmentName({ bridge: bridges[home] ?? "", vlan });
+}
+
 /** Without --bridge, it takes the node's only LAN, or else the only one with the card's VLAN tag. */
 function chooseLan(
   { lans }: NetworkTable,
@@ -147,9 +158,8 @@ function chooseLan(
   wanted: string | undefined,
 ): Lan {
   const local = lans.filter((lan) => isOnLan(lan, guest.home));
-  const nameOf = ({ bridges, vlan }: Lan) => `${bridges[guest.home]}${vlan === undefined ? "" : `.${vlan}`}`;
   const [lan, another] = local.filter((one) =>
-    wanted === undefined ? local.length === 1 || one.vlan === card.lan.vlan : nameOf(one) === wanted,
+    wanted === undefined ? local.length === 1 || one.vlan === card.lan.vlan : nameOn(guest, one) === wanted,
   );
   if (lan && !another) return lan;
   const [first] = local;
@@ -164,8 +174,8 @@ function chooseLan(
     );
   }
   throw new UserError("E_USAGE", `choose the LAN for ${card.key} of ${guest.title}`, {
-    likely: `${guest.home} has ${local.map((one) => `${nameOf(one)} (${one.subnet})`).join(", ")}`,
-    fix: `tailmox network set ${guest.id} --home --card ${card.key} --bridge ${nameOf(first)}`,
+    likely: `${guest.home} has ${local.map((one) => `${nameOn(guest, one)} (${one.subnet})`).join(", ")}`,
+    fix: `tailmox network set ${guest.id} --home --card ${card.key} --bridge ${nameOn(guest, first)}`,
   });
 }
 
@@ -210,7 +220,7 @@ function editTable(cluster: Cluster, edit: Edit): Promise<void> {
 }
 
 function replugStep(cluster: Cluster, guest: GuestSetup, cards: readonly KnownCard[]): Step {
-  const plugs = cards.map(({ key, lan }) => `${key} to ${lan.bridges[guest.home]} (${lan.subnet})`);
+  const plugs = cards.map(({ key, lan }) => `${key} to ${nameOn(guest, lan)} (${lan.subnet})`);
   return {
     name: "bridge",
     title: `connect ${plugs.join(", ")} on ${guest.home}`,
@@ -227,6 +237,20 @@ function noCard({ title }: GuestSetup, key: string | undefined): UserError {
   return new UserError("E_NETWORK_REFUSED", `${title} has no card ${key ? `${key} ` : ""}on a recorded LAN`, {
     likely: "the card does not exist, or its bridge leads to no site's LAN",
     fix: "to list the cards of all guests, run tailmox network",
+  });
+}
+
+function notOffsite({ title }: GuestSetup): UserError {
+  return new UserError("E_USAGE", `--bridge does not apply to ${title}`, {
+    likely: "it chooses the LAN for a card on an isolated bridge, and this card is already on a LAN",
+    fix: "omit --bridge, or change the card's bridge in the web interface",
+  });
+}
+
+function mustStop({ id, title, tool, home }: GuestSetup): UserError {
+  return new UserError("E_NETWORK_REFUSED", `${title} cannot be connected to a VLAN while it is running`, {
+    likely: "tailmox leaves that to Proxmox, which does it when the guest starts",
+    fix: `on ${home}, run ${tool} shutdown ${id}, then run the same command again`,
   });
 }
 

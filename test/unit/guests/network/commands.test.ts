@@ -1,6 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { disableNetwork } from "../../../../src/guests/network/disable.ts";
 import { enableNetwork } from "../../../../src/guests/network/enable.ts";
+import { parseGivenLan } from "../../../../src/guests/network/lans.ts";
 import { listNetwork } from "../../../../src/guests/network/list.ts";
 import { networkLines } from "../../../../src/guests/network/list-lines.ts";
 import { repairCards } from "../../../../src/guests/network/rewire.ts";
@@ -106,6 +107,17 @@ describe("enable", () => {
       expect(tableOn(sim)).toBeUndefined();
     }));
 
+  test("refuses a LAN from --lan that it cannot record", () =>
+    simulate(SITES, async (sim) => {
+      await prepare(sim);
+      const options = { ...YES, lans: [parseGivenLan("pve1:vmbr7=192.168.7.1/24")] };
+      const running = sim.run("pve1", (cluster, ui) => enableNetwork(cluster, options, ui));
+      expect(await running.catch((thrown: unknown) => thrown)).toMatchObject({
+        likely: "vmbr7 on pve1 cannot be used: pve1 has no such bridge",
+      });
+      expect(tableOn(sim)).toBeUndefined();
+    }));
+
   test("does not replace a deleted table while a guest is offsite", () =>
     simulate(SITES, async (sim) => {
       await goOffsite(sim);
@@ -148,6 +160,14 @@ describe("disable", () => {
         code: "E_NETWORK_REFUSED",
       });
       await sim.wait(240_000);
+      expect((await sim.run("pve1", disable)).outcome).toBe("disabled");
+    }));
+
+  test("works if corosync knows a node by its name", () =>
+    simulate(SITES, async (sim) => {
+      await sim.enableNetwork();
+      const [pve1, path] = [sim.node("pve1"), "/etc/pve/corosync.conf"];
+      pve1.write(path, pve1.read(path)?.replace(pve1.address, "pve1"));
       expect((await sim.run("pve1", disable)).outcome).toBe("disabled");
     }));
 
@@ -208,6 +228,27 @@ describe("set", () => {
         expect(plugsOf(sim, "100")).toEqual(["pve2:tmx1"]);
       }),
   );
+
+  test("--home on a VLAN waits for the guest to be stopped, and --bridge is never ignored", () =>
+    simulate(SITES, async (sim) => {
+      await goOffsite(sim);
+      editTable(sim, (table) => ({
+        ...table,
+        lans: table.lans.map((lan) => (lan.id === 2 ? { ...lan, vlan: 30 } : lan)),
+      }));
+      const homeOn = (bridge: string) =>
+        sim
+          .run("pve1", (cluster, ui) => setHome(cluster, { ...YES, guest: "100", command: "", bridge }, ui))
+          .catch((thrown: unknown) => thrown);
+      expect(await homeOn("vmbr0.30")).toMatchObject({ code: "E_NETWORK_REFUSED" });
+      expect(tableOn(sim)?.cards).toMatchObject([{ address: "192.168.1.50" }]);
+
+      await sim.run("pve2", (cluster) => cluster.guests.stop(cluster.here, { id: "100", tool: "qm" }));
+      expect(await homeOn("vmbr0.30")).toMatchObject({ outcome: "set" });
+      expect(sim.output.join("\n")).toContain("connect net0 to vmbr0.30");
+      expect(await homeOn("vmbr0.30")).toMatchObject({ outcome: "nothing to do" });
+      expect(await homeOn("vmbr9")).toMatchObject({ code: "E_USAGE" });
+    }));
 
   test("--address is kept against what the service hears", () =>
     simulate(SITES, async (sim) => {

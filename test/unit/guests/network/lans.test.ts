@@ -49,6 +49,12 @@ test.each(["pve1:vmbr0", "pve1:vmbr0.0=10.0.0.1/24", "pve1:vmbr0=10.0.0.0/24", "
   (text) => expect(() => parseGivenLan(text)).toThrow("does not describe a LAN"),
 );
 
+test("--lan says that a /8 is too large", () => {
+  expect(() => parseGivenLan("pve1:vmbr0=10.0.0.1/8")).toThrow(
+    expect.objectContaining({ likely: "the prefix length must be between 16 and 30" }),
+  );
+});
+
 const SITE = { subnet: "192.168.1.0/24", gateway: "192.168.1.1", gatewayMac: "02:00:00:00:00:01" };
 const lan = (id: number, ...nodes: string[]): Lan => ({
   id,
