@@ -1,5 +1,5 @@
 import { readdir, readFile, rm } from "node:fs/promises";
-import { join } from "node:path";
+import { basename, join } from "node:path";
 import { cacheDir } from "../paths.ts";
 
 /**
@@ -18,7 +18,8 @@ export async function pruneImages(
   if (candidates.length === 0) return;
   const inUse = `${await imagesOfLabs()}\n${await overlaysMounted()}`;
   for (const dir of candidates) {
-    if (inUse.includes(dir)) continue;
+    // Another checkout may reach the same cache through a symbolic link.
+    if (inUse.includes(basename(dir))) continue;
     await rm(dir, { recursive: true, force: true });
     progress(`removed an image whose recipe is no longer in use: ${dir}`);
   }

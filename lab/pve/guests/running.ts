@@ -98,6 +98,7 @@ export async function killProcess(node: PveNode, vmid: number): Promise<void> {
   if (!running) return;
   process.kill(running.pid, "SIGKILL");
   while (await runningVm(node, vmid)) await Bun.sleep(20);
+  await rm(at(node, pidFile(vmid)), { force: true });
   if (await hasGuestNetwork(node)) await removeCards(vmid);
 }
 
