@@ -48,8 +48,9 @@ function cellsOf(row: CardRow, hasSeveral: boolean): string[] {
   ];
 }
 
-function reachText({ running, lan, reachableFrom }: CardRow): string {
+function reachText({ running, lan, offsite, address, reachableFrom }: CardRow): string {
   if (running === false) return "stopped";
   if (running === null || lan === null) return "unknown";
-  return reachableFrom.join(", ") || "NOWHERE";
+  // A route may work although no other node is left to confirm it.
+  return reachableFrom.join(", ") || (offsite && address !== null ? "unconfirmed" : "NOWHERE");
 }

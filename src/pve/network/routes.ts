@@ -64,11 +64,7 @@ function staleRoute(context: Context, { guest }: GuestCard, address: string, via
   const node = context.nodes.find(({ name }) => context.table.nodes[name] === via)?.name;
   const device = context.devices.find((one) => one.address === via);
   const holder = node ?? device?.name ?? via;
-  const route = `${address}/32`;
-  const steps = editSteps(context, device, holder, {
-    hosted: `switch off ${route}`,
-    routes: (device?.routes ?? []).filter((one) => one !== route),
-  });
+  const steps = editSteps(context, device, holder, "off", address);
   return {
     id: "route-stale",
     level: "broken",
@@ -83,26 +79,25 @@ function staleRoute(context: Context, { guest }: GuestCard, address: string, via
 /** A new approver may not apply to a route that is already advertised. */
 function approvalSteps(context: Context, owner: string, address: string): string {
   const device = context.devices.find((one) => one.address === context.table.nodes[owner]);
-  const guests = context.statuses.get(owner)?.routes.map((one) => `${one.address}/32`) ?? [];
-  const steps = editSteps(context, device, owner, {
-    hosted: `switch on ${address}/32`,
-    routes: [...new Set([...(device?.routes ?? []), ...guests])],
-  });
+  const steps = editSteps(context, device, owner, "on", address);
   return `tailmox tailnet policy apply. If the route is still missing a minute later, ${steps}`;
 }
 
-/** `routes` are those that the device should have afterwards, because Headscale's command replaces them all. */
+/**
+ * Headscale's command replaces all of a device's routes, and the policy may hide some of them from this node, so the user
+ * has to supply the list. The required --identifier comes last, so that half of a wrapped command does nothing.
+ */
 function editSteps(
   { loginServer }: Context,
   device: TailnetNode | undefined,
   name: string,
-  wanted: { readonly hosted: string; readonly routes: readonly string[] },
+  wanted: "on" | "off",
+  address: string,
 ): string {
-  const hosted = `open ${adminPage(undefined)}/machines, choose "Edit route settings" for ${device?.name ?? name}, and ${wanted.hosted}`;
-  // These values come from the control server, and the user will paste them into a shell.
+  const hosted = `open ${adminPage(undefined)}/machines, choose "Edit route settings" for ${device?.name ?? name}, and switch ${wanted} ${address}/32`;
+  // The ID comes from the control server, and the user will paste it into a shell.
   const id = /^\d+$/.test(device?.id ?? "") ? device?.id : "ID";
-  const routes = wanted.routes.filter((route) => /^[\da-f.:]+\/\d+$/.test(route)).join(",");
-  const headscale = `run on the Headscale server: headscale nodes approve-routes --identifier ${id} --routes "${routes}" (add any other approved routes that headscale nodes list-routes shows for ${device?.name ?? name})`;
+  const headscale = `on the Headscale server, look up the approved routes of ${device?.name ?? name} with headscale nodes list-routes. ${wanted === "on" ? "Add" : "Leave out"} ${address}/32, keep all others, and run: headscale nodes approve-routes --routes "ROUTE,..." --identifier ${id}`;
   if (loginServer === undefined) return `${hosted}; or ${headscale}`;
   return selfHosted(loginServer) === "" ? hosted : headscale;
 }

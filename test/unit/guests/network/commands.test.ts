@@ -273,6 +273,14 @@ test("the list says from where an offsite guest is reachable, also when its home
     expect(guests).toMatchObject([{ offsite: true, reachableFrom: ["tailnet"] }]);
   }));
 
+test("the list does not call a guest unreachable because nobody has confirmed its route", () =>
+  simulate(SITES, async (sim) => {
+    await goOffsite(sim);
+    const list = await sim.run("pve2", listNetwork);
+    const guests = list.guests.map((guest) => ({ ...guest, reachableFrom: [] }));
+    expect(networkLines({ ...list, guests })[1]).toEndWith("unconfirmed");
+  }));
+
 test("leave refuses on a node with an offsite guest, and warns on the guest's last home node", () =>
   simulate(SITES, async (sim) => {
     addKeysAndNames(sim);

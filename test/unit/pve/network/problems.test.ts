@@ -143,7 +143,7 @@ describe("the route of an offsite guest", () => {
     const fix = (facts: Partial<NetworkFacts>) =>
       problems({ guests, statuses: { pve2: advertising(600) }, facts })[0]?.fix;
     expect(fix({ devices: [device(2, ["10.1.0.0/24", '"; reboot'])] })).toContain(
-      `headscale nodes approve-routes --identifier 2 --routes "10.1.0.0/24,${ADDRESS}/32"`,
+      `Add ${ADDRESS}/32, keep all others, and run: headscale nodes approve-routes --routes "ROUTE,..." --identifier 2`,
     );
     const hosted = fix({ loginServer: "https://controlplane.tailscale.com" });
     expect(hosted).toContain(`"Edit route settings" for pve2, and switch on ${ADDRESS}/32`);
@@ -193,7 +193,7 @@ describe("a route that is left over", () => {
   test("the steps withdraw only that route", () => {
     const facts = { devices: [device(2, [`${ADDRESS}/32`, "10.1.0.0/24"], false)] };
     expect(problems({ nodes, statuses: { pve3: seen }, facts })[0]?.fix).toContain(
-      '--identifier 2 --routes "10.1.0.0/24"',
+      `Leave out ${ADDRESS}/32, keep all others, and run: headscale nodes approve-routes --routes "ROUTE,..." --identifier 2`,
     );
   });
 });
