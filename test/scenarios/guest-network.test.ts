@@ -69,10 +69,20 @@ const PROXMOX_FIREWALL = `*filter
 -A tap100i0-IN -j DROP
 COMMIT`;
 
+/** The parts of a node that the guest network changes, or must leave alone. */
+const FOOTPRINT = `ls /sys/class/net; ip netns list; ip -4 rule; ip -4 route | cut -d' ' -f1-3
+cat /etc/network/interfaces
+nft list tables 2>/dev/null | grep tailmox
+find /run /etc /var/lib/tailmox -name 'tailmox-network*' -o -name 'tailmox-dhcp*' -o -path '*/tailmox/network*'
+systemctl list-units --all --plain --no-legend 'tailmox-network*' 'tailmox-dhcp*'
+pgrep -a dnsmasq
+tailscale debug prefs | grep -Eo '[0-9.]+/[0-9]+' || true`;
+
 /** Both sites use 192.168.1.0/24. Each test continues where the previous one ended. */
 describeLab("guests keep their addresses when they migrate", () => {
   let lab: Fixture;
   let configs: string[];
+  let footprints: string[];
 
   beforeAll(async () => {
     lab = await startLanCluster("guest-network", scenario);
@@ -83,6 +93,7 @@ describeLab("guests keep their addresses when they migrate", () => {
       await untilReaches(placeOf(lab, neighbour), address, `${id}@pve1`);
     await lab.sh("pve2", `tailscale set --advertise-routes ${OWNERS_ROUTE}`);
     configs = await Promise.all(GUESTS.map(({ id }) => configOf(lab, "pve1", id)));
+    footprints = await onBoth(FOOTPRINT);
   });
   afterAll(() => lab.close());
 
@@ -145,6 +156,16 @@ describeLab("guests keep their addresses when they migrate", () => {
     await Promise.all(GUESTS.map(expectOffsite));
   });
 
+  test("the nodes can download packages, and the guests are reachable again after ifreload", async () => {
+    await onBoth("DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends ifupdown2");
+
+    // ifreload needs these directories, which the package does not create.
+    await onBoth("mkdir -p /run/network /etc/iproute2/rt_tables.d && ifreload -a");
+
+    await untilWritable(lab, NODES);
+    await Promise.all(GUESTS.map(expectOffsite));
+  });
+
   test("with Proxmox's firewall they stay reachable, and a guest's own rules hold", async () => {
     const laptop = placeOf(lab, "laptop");
     expect(await canConnect(laptop, WEB.address, 7)).toBe(true);
@@ -182,6 +203,17 @@ describeLab("guests keep their addresses when they migrate", () => {
     }
     await expectInternet(lab, await guestOn(lab, "pve1", WEB.id), ROUTER, "pve1");
     await eventually(() => networkFindings(lab, "pve1"), []);
+  });
+
+  test("disable leaves nothing behind, and keeps the owner's route", async () => {
+    await succeeds(lab, "pve1", "network disable");
+
+    expect(await onBoth(FOOTPRINT)).toEqual(footprints);
+    expect(footprints[1]).toContain(OWNERS_ROUTE);
+    // The owner's route on pve2 needs forwarding.
+    expect(await onBoth("sysctl -n net.ipv4.ip_forward")).toEqual(["0\n", "1\n"]);
+    for (const { id, address, neighbour } of GUESTS)
+      await untilReaches(placeOf(lab, neighbour), address, `${id}@pve1`);
   });
 
   function onBoth(script: string): Promise<string[]> {
