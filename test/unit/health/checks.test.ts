@@ -166,6 +166,17 @@ test("a firewall that lets nobody of the LAN in is named, one of several network
   expect(find({ pve2: { lans, firewall: firewall("192.168.1.0/24") } })).toEqual([]);
 });
 
+test("a failed SSH login points to the firewall if that filters the tailnet", () => {
+  const fixWith = (set: string, host: string) => {
+    const cluster = parseFirewall(`[OPTIONS]\nenable: 1\n[IPSET management]\n${set}\n`);
+    const firewall = { cluster, host: parseFirewall(`[OPTIONS]\n${host}\n`) };
+    return find({ pve1: { firewall }, pve2: { silent: "refused" } }).find(({ id }) => id === "no-shell")?.fix;
+  };
+  expect(fixWith("", "nftables: 1")).toContain("add 100.64.0.0/10");
+  expect(fixWith("100.64.0.0/10", "nftables: 1")).toContain("pvecm updatecerts");
+  expect(fixWith("", "")).toContain("pvecm updatecerts");
+});
+
 test("settings that can cut the cluster off are named with the command that ends them", () => {
   const prefs = parsePrefs('{"ShieldsUp": true, "CorpDNS": true, "AutoUpdate": {"Apply": true}}');
   expect(find({ pve2: { prefs } }).map(({ fix }) => fix)).toEqual([
