@@ -1,6 +1,7 @@
 /** The paragraphs below the plan of `tailmox network enable`. */
 
 import { formatGuests } from "../../format.ts";
+import { OPEN_TUNNEL } from "../../pve/network/services.ts";
 import { type Card, type Lan, type NetworkTable, TUNNEL_PORT } from "../../pve/state/network.ts";
 import type { EnableFacts } from "./enable-facts.ts";
 
@@ -50,7 +51,7 @@ export function warningsOf({ status, nodes, table, discovery, policy }: EnableFa
       ({ name }) => `${name} is offline and is left out. When it is back, run tailmox network enable again.`,
     ),
     filtering &&
-      `The Proxmox firewall of ${filtering} drops UDP ${TUNNEL_PORT}, so an offsite guest would be cut off from its home LAN. Fix: pvesh create /cluster/firewall/rules --type in --action ACCEPT --proto udp --dport ${TUNNEL_PORT} --source 100.64.0.0/10 --enable 1`,
+      `The Proxmox firewall of ${filtering} drops UDP ${TUNNEL_PORT}, so an offsite guest would be cut off from its home LAN.\nFix: ${OPEN_TUNNEL}`,
     ...policy.warnings,
   ].filter((warning) => warning !== "");
 }

@@ -12,7 +12,11 @@ export function cardProblems(context: Context): NetworkProblem[] {
   return [...Map.groupBy(context.cards, ({ guest }) => guest)].flatMap(([guest, cards]) => {
     const wrong = misplaced(context, guest, cards);
     if (wrong.length > 0) return wrong;
-    return [...cards.flatMap((card) => withoutAddress(context, card)), ...movableByHa(context, guest, cards)];
+    return [
+      ...cards.flatMap((card) => withoutAddress(context, card)),
+      ...movableByHa(context, guest, cards),
+      ...returnableByHa(context, guest, cards),
+    ];
   });
 }
 
@@ -37,7 +41,7 @@ function misplaced(context: Context, guest: GuestSetup, cards: readonly GuestCar
         id: "guest-wrong-lan",
         what: `${title} is plugged into the LAN of ${home}, but ${first.key} belongs to ${first.lan.subnet} at ${nodesOf(context, first.lan).join(", ")}`,
         why: "HA, a rollback or a migration without tailmox does that. The guest cannot be reached under its address, and may disturb that LAN.",
-        fix: `${keep}. If it is meant to stay on that LAN: tailmox network set ${id} --home`,
+        fix: `${keep}\nIf it is meant to stay on that LAN: tailmox network set ${id} --home`,
       },
     ];
   }
@@ -98,18 +102,18 @@ function movableByHa(context: Context, guest: GuestSetup, cards: readonly GuestC
     (node) => !site.includes(node) && (!affinity?.isStrict || affinity.priorities.has(node)),
   );
   if (others.length === 0) return [];
-  const resource = `${guest.tool === "qm" ? "vm" : "ct"}:${guest.id}`;
+  const resource = resourceOf(guest);
   const [name, list] = [`site-${guest.id}`, `--nodes ${site.join()}`];
   const hasGroups = (context.release ?? 9) < 9;
   const create = hasGroups
-    ? `ha-manager groupadd ${name} ${list} --restricted 1 && ha-manager set ${resource} --group ${name}`
-    : `ha-manager rules add node-affinity ${name} --resources ${resource} ${list} --strict 1`;
+    ? `ha-manager groupadd ${name} ${list} --restricted 1 &&\nha-manager set ${resource} --group ${name}`
+    : `ha-manager rules add node-affinity ${name} --resources ${resource} \\\n${list} --strict 1`;
   const priorities = new Map(site.map((node) => [node, affinity?.priorities.get(node) ?? 0]));
   const strict = affinity?.title.startsWith("HA group") ? "--restricted 1" : "--strict 1";
   const restrict = !affinity
     ? create
     : affinity.isShared
-      ? `take it out of ${affinity.title}, and run ${create}`
+      ? `take it out of ${affinity.title}, and run\n${create}`
       : `${affinity.setNodes(priorities)} ${strict}`;
   const remove = `leave it to tailmox failover: ha-manager remove ${resource}`;
   return [
@@ -120,7 +124,33 @@ function movableByHa(context: Context, guest: GuestSetup, cards: readonly GuestC
       members: [guest.home],
       what: `HA may move ${guest.title} to ${others.join(" or ")}, at another site`,
       why: "HA plugs it into that site's LAN, where it cannot be reached under its address until tailmox doctor --fix has run.",
-      fix: site.length > 1 ? `keep it at its site: ${restrict}. Or ${remove}` : remove,
+      fix: site.length > 1 ? `keep it at its site:\n${restrict}\nOr ${remove}` : remove,
     },
   ];
+}
+
+/** HA would bring an offsite guest home with its isolated bridge, which only the nodes of other sites have. */
+function returnableByHa(context: Context, guest: GuestSetup, cards: readonly GuestCard[]): NetworkProblem[] {
+  const card = cards.find(({ isOffsite }) => isOffsite);
+  if (guest.ha === undefined || guest.ha === "disabled" || !card) return [];
+  const affinity = nodeAffinityOf(context.configs.cluster.ha, guest.id);
+  const nodes = nodesOf(context, card.lan).filter(
+    (node) => !affinity?.isStrict || affinity.priorities.has(node),
+  );
+  if (nodes.length === 0) return [];
+  return [
+    {
+      id: "ha-home-site",
+      level: "danger",
+      guest: guest.id,
+      members: [guest.home],
+      what: `HA may move ${guest.title} home to ${nodes.join(" or ")}, where it would not start`,
+      why: `HA leaves ${card.key} on the bridge ${bridgeOf(card.value)}, which exists only at other sites.`,
+      fix: `move it home: ${homeward(context, card)}\nOr leave it to tailmox failover: ha-manager remove ${resourceOf(guest)}`,
+    },
+  ];
+}
+
+function resourceOf({ tool, id }: GuestSetup): string {
+  return `${tool === "qm" ? "vm" : "ct"}:${id}`;
 }

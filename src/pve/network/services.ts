@@ -7,6 +7,12 @@ import { NETWORK_UNIT } from "../state/network-status.ts";
 import { currentStatus, type NetworkProblem } from "./context.ts";
 import { hasService, type NetworkFacts, type NetworkNode } from "./facts.ts";
 
+/** The command is too long for one line, and must still work when it is pasted. */
+export const OPEN_TUNNEL = [
+  "pvesh create /cluster/firewall/rules --type in --action ACCEPT",
+  `--proto udp --dport ${TUNNEL_PORT} --source 100.64.0.0/10 --enable 1`,
+].join(" \\\n");
+
 export function deletedTable({ nodes }: NetworkFacts): NetworkProblem {
   const holder = nodes.find(hasService)?.name;
   return {
@@ -45,7 +51,7 @@ function checkFirewall({ name, dropsTunnel }: NetworkNode): NetworkProblem[] {
       members: [name],
       what: `the Proxmox firewall of ${name} drops UDP ${TUNNEL_PORT}`,
       why: "Offsite guests and their home LAN reach each other through that port.",
-      fix: `pvesh create /cluster/firewall/rules --type in --action ACCEPT --proto udp --dport ${TUNNEL_PORT} --source 100.64.0.0/10 --enable 1`,
+      fix: OPEN_TUNNEL,
     },
   ];
 }

@@ -1,4 +1,5 @@
 import { describe, expect, test } from "bun:test";
+import { wrap } from "../../../../src/format.ts";
 import { parseClusterFacts } from "../../../../src/pve/guests/cluster-facts.ts";
 import { setupOf } from "../../../../src/pve/guests/guest.ts";
 import { requestedState } from "../../../../src/pve/ha/resources.ts";
@@ -262,7 +263,7 @@ describe("a guest's bridge", () => {
     expect(found({ files: ha })).toEqual(["ha-other-site advice"]);
     expect(found({ files: { ...ha, ...replicated("pve2") } })).toEqual(["ha-other-site danger"]);
     expect(problems({ files: ha })[0]?.fix).toContain(
-      "rules add node-affinity site-100 --resources vm:100 --nodes pve1,pve4 --strict 1",
+      "rules add node-affinity site-100 --resources vm:100 \\\n--nodes pve1,pve4 --strict 1",
     );
     expect(problems({ files: ha, facts: { release: 8 } })[0]?.fix).toContain(
       "groupadd site-100 --nodes pve1,pve4 --restricted 1",
@@ -274,6 +275,25 @@ describe("a guest's bridge", () => {
     expect(found({ files: rule("\tnodes pve1:2,pve4\n\tstrict 1\n") })).toEqual([]);
     expect(found({ files: { "ha/resources.cfg": "vm: 100\n\tstate ignored\n" } })).toEqual([]);
   });
+
+  test("an offsite guest is reported while HA may bring it home", () => {
+    const guests = [offsite("pve2")];
+    const ha = { "ha/resources.cfg": "vm: 100\n\tstate started\n" };
+    const rule = "node-affinity: web\n\tresources vm:100\n\tnodes pve2,pve3\n\tstrict 1\n";
+    expect(found({ guests, files: ha })).toEqual(["ha-home-site danger"]);
+    expect(found({ guests, files: { ...ha, "ha/rules.cfg": rule } })).toEqual([]);
+  });
+});
+
+test.each<[string, Situation]>([
+  ["the firewall", { nodes: { pve2: { dropsTunnel: true } } }],
+  ["an HA rule", { files: { "ha/resources.cfg": "vm: 100\n" } }],
+  ["an HA group", { files: { "ha/resources.cfg": "vm: 100\n" }, facts: { release: 8 } }],
+  ["a guest on the wrong LAN", { guests: [{ on: "pve2" }] }],
+])("wrapping does not break the commands for %s", (_, situation) => {
+  const lines = problems(situation).flatMap(({ fix }) => fix.split("\n"));
+  expect(lines.length).toBeGreaterThan(1);
+  for (const line of lines) expect(wrap(line, "   Fix: ", "")).toHaveLength(1);
 });
 
 describe("a node's service", () => {
