@@ -4,7 +4,7 @@ import type { Cluster } from "../../pve/cluster.ts";
 import { whyUnreachable } from "../../pve/guests/reach.ts";
 import { listRunning } from "../../pve/membership.ts";
 import { readNetwork } from "../../pve/state/network.ts";
-import { untilRouted } from "./wait.ts";
+import { ALONE_MS, advertisesAlone, untilRouted } from "./wait.ts";
 
 /**
  * The last step of a failover or a migration, so that it delays no guest. It only warns, because the guests run either
@@ -29,7 +29,12 @@ export function confirmRoutes(cluster: Cluster, ids: readonly string[], unrouted
           .catch(() => undefined);
         if (!running) return { cards: own, missing: own };
         const cards = own.filter(({ guest }) => running.includes(guest));
-        return { cards, missing: await untilRouted(cluster, node, cards) };
+        const isAlone = node === cluster.here.name && (await advertisesAlone(cluster, cards));
+        return {
+          cards,
+          isAlone,
+          missing: await untilRouted(cluster, node, cards, isAlone ? ALONE_MS : undefined),
+        };
       });
       const results = await Promise.all(checks);
       const addressesOf = (which: "cards" | "missing") =>
@@ -38,6 +43,12 @@ export function confirmRoutes(cluster: Cluster, ids: readonly string[], unrouted
       unrouted.push(...missing);
       if (missing.length === 0)
         return all.length > 0 ? `confirmed for ${all.join(", ")}` : "no route to check";
+      if (results.every(({ isAlone }) => isAlone)) {
+        throw new UserError("E_NETWORK", `${cluster.here.name} advertises ${missing.join(", ")}`, {
+          likely: "no other node is online to confirm that the tailnet has accepted that",
+          fix: `connect to ${missing[0]} from a tailnet device. If that fails: tailmox doctor`,
+        });
+      }
       throw new UserError("E_NETWORK", `the route to ${missing.join(", ")} is not confirmed`, {
         likely:
           "the tailnet has not approved it, or the guest's node does not answer, so devices may not reach the guest",

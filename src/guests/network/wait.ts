@@ -12,6 +12,9 @@ import { isRoutedTo } from "./routes.ts";
 
 const WAIT_MS = 30_000;
 
+/** A node that is alone may never hear of its own route, so a longer wait would only delay the command. */
+export const ALONE_MS = 5_000;
+
 async function readStatus(node: Reader): Promise<NetworkStatus | undefined> {
   return usableState(NETWORK_STATUS, await node.text(NETWORK_STATUS.path));
 }
@@ -63,11 +66,8 @@ export async function untilRouted<T extends Pick<Card, "address">>(
   const look = async () => {
     const nodes = (await readNetwork(cluster.here))?.nodes ?? {};
     // Headscale seldom tells a node about its own route, so a second node is asked too.
-    const names = Object.keys(nodes).filter((name) => name !== node);
-    const online = await Promise.all(
-      names.map(async (name) => ((await cluster.isOnline(name)) ? [name] : [])),
-    );
-    const witness = online.flat().includes(cluster.here.name) ? cluster.here.name : online.flat()[0];
+    const others = await othersOnline(cluster, node);
+    const witness = others.includes(cluster.here.name) ? cluster.here.name : others[0];
     for (const name of witness === undefined ? [node] : [witness, node]) {
       if (addresses.every((address) => routed.has(address))) return;
       const reached = await cluster.tryNode(name);
@@ -81,4 +81,21 @@ export async function untilRouted<T extends Pick<Card, "address">>(
   const isDone = () => addresses.every((address) => routed.has(address));
   await pollUntil(waitMs, 500, () => look().catch(() => undefined), isDone);
   return cards.filter(({ address }) => !routed.has(address));
+}
+
+async function othersOnline(cluster: Cluster, node: string): Promise<string[]> {
+  const names = Object.keys((await readNetwork(cluster.here))?.nodes ?? {}).filter((name) => name !== node);
+  const online = await Promise.all(names.map(async (name) => ((await cluster.isOnline(name)) ? [name] : [])));
+  return online.flat();
+}
+
+/** Whether this node is the only one online, and advertises all these addresses within a few seconds. */
+export async function advertisesAlone(
+  cluster: Cluster,
+  cards: readonly Pick<Card, "address">[],
+): Promise<boolean> {
+  if ((await othersOnline(cluster, cluster.here.name)).length > 0) return false;
+  const hasAll = (status: NetworkStatus | undefined) =>
+    cards.every(({ address }) => status?.routes.some((route) => route.address === address));
+  return hasAll(await pollUntil(ALONE_MS, 250, () => readStatus(cluster.here), hasAll));
 }

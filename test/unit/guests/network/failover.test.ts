@@ -28,6 +28,7 @@ import {
   watchExposure,
 } from "./moving.ts";
 
+const TWO_NODES = { nodes: 2, sites: [["pve1"], ["pve2"]] };
 const FAILBACK = { target: "pve1", limitMbit: 100 };
 const MAPPED = { bridgeMap: new Map([["vmbr0", "vmbr0"]]) };
 
@@ -95,6 +96,19 @@ scenario("an unapproved route is a warning", {}, async (sim) => {
   expect([outcome, unrouted, plugsOf(sim, "100")]).toEqual(["taken over", [ADDRESS], ["pve2:tmx1"]]);
   expect(said(sim)).toContain(`the route to ${ADDRESS} is not confirmed`);
 });
+
+test("the last node does not blame the policy for a route that it cannot see", () =>
+  simulate(TWO_NODES, async (sim) => {
+    await sim.addGuest("100", { address: ADDRESS, replicas: ["pve2"] });
+    await sim.enableNetwork();
+    // To the node itself, Headscale's silence looks like a missing approval.
+    routesOf(sim).isApproved = () => false;
+    await sim.crash("pve1");
+    const { unrouted } = await sim.run("pve2", failover({ acceptRisks: ["alone"] }));
+    expect(unrouted).toEqual([ADDRESS]);
+    expect(said(sim)).toContain(`pve2 advertises ${ADDRESS}`);
+    expect(said(sim)).not.toContain("policy apply");
+  }));
 
 for (const [where, next] of [
   ["its home", "pve1"],
