@@ -51,6 +51,6 @@ export async function expectFirst(
 
 const json = z.object({
   result: z.object({
-    findings: z.array(z.object({ id: z.string(), members: z.array(z.string()) })),
+    findings: z.array(z.object({ id: z.string(), members: z.array(z.string()), fix: z.string().nullish() })),
   }),
 });
