@@ -1,4 +1,4 @@
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { describeLab } from "../lab-only.ts";
 import { STARTABLE } from "../scenarios/fixture.ts";
 import { clusterOnLan, type House, startHouse, untilWritable } from "../scenarios/lan-house.ts";
@@ -13,10 +13,20 @@ describeLab("a LAN cluster of two, which have never seen Tailscale", () => {
   const unbroken = () =>
     lab.sh("pve2", "cat /run/qemu-server/100.pid; corosync-quorumtool -s | grep 'Ring ID'");
 
+  /** The lab is gone after a failure, and only these logs tell a stalled machine from a lost link or path. */
+  async function expectUnbroken(): Promise<void> {
+    const events = "Token|membership|not scheduled|pause|is down|Config reload|now using|Rebind|handshake";
+    const script = `journalctl -o short-precise -t corosync -t tailscaled | grep -E '${events}' | tail -n 10`;
+    const logs = await Promise.all(HOME.map((name) => lab.sh(name, script)));
+    expect(await unbroken(), logs.join("")).toBe(before);
+  }
+
   beforeAll(async () => {
     lab = await startHouse("smoke-lan-move", HOME, { tailscale: false, far: false });
     await clusterOnLan(lab);
     await lab.sh("pve2", `qm create 100 ${STARTABLE} && qm start 100 && rm /usr/bin/tailmox`);
+  });
+  beforeEach(async () => {
     before = await unbroken();
   });
   afterAll(() => lab.close());
@@ -26,12 +36,12 @@ describeLab("a LAN cluster of two, which have never seen Tailscale", () => {
     expect(text).toContain('"office" runs over the tailnet');
     expect(exitCode).toBe(0);
     expect(await lab.sh("pve2", "cat /etc/pve/.members /etc/pve/corosync.conf")).not.toContain("192.168.");
-    expect(await unbroken()).toBe(before);
+    await expectUnbroken();
   });
 
   test("goes back by one command on the other", async () => {
     expect(await succeeds(lab, "pve2", "up --to-lan")).toContain("runs on its LAN again");
     await untilWritable(lab, HOME);
-    expect(await unbroken()).toBe(before);
+    await expectUnbroken();
   });
 });
