@@ -69,7 +69,7 @@ export async function benchBandwidth(): Promise<void> {
   }
 }
 
-/** Three members, as an earlier run has left them, or made anew. */
+/** Three members, as an earlier run has left them, or made again. */
 export async function membersInLab(lab: string): Promise<Fixture> {
   if (labExists(lab)) return fixtureOf(await loadLab(lab));
   const fixture = await startFixture(lab, { defaultLink: { rttMs: 20 } });
@@ -78,7 +78,7 @@ export async function membersInLab(lab: string): Promise<Fixture> {
   return fixture;
 }
 
-/** Measures one line after the other. What is set is made anew only where the rate changes: that takes 20 s. */
+/** Measures one line after the other. What is set is made again only where the rate changes: that takes 20 s. */
 export function lineMeasurer(fixture: Fixture): (line: Line) => Promise<FullLine> {
   let shared: number | undefined;
   return async (line) => {

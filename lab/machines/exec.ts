@@ -56,7 +56,7 @@ export async function hostShell(
   return code ?? 128;
 }
 
-/** Builds the executable anew where a source has changed, and puts it in the place of the host's. */
+/** Builds the executable again where a source has changed, and puts it in the place of the host's. */
 export async function putTailmox(plan: LabPlan, host: HostPlan): Promise<void> {
   await putFile(plan, host, await ensureExecutable(), PROGRAM, 0o755);
 }
