@@ -8,13 +8,20 @@ export class UserError extends Error {
   readonly likely: string;
   /** What to do now: a sentence or a command. */
   readonly fix: string;
+  /** The further problems that are reported together with this one; see `combined`. */
+  readonly others: readonly UserError[];
 
-  constructor(code: ErrorCode, what: string, why: { likely: string; fix: string; cause?: unknown }) {
+  constructor(
+    code: ErrorCode,
+    what: string,
+    why: { likely: string; fix: string; cause?: unknown; others?: readonly UserError[] },
+  ) {
     super(what, why.cause === undefined ? undefined : { cause: why.cause });
     this.name = "UserError";
     this.code = code;
     this.likely = why.likely;
     this.fix = why.fix;
+    this.others = why.others ?? [];
   }
 
   /** The exit status of the program that ends with this error. */
@@ -26,7 +33,45 @@ export class UserError extends Error {
 /** Exit status 4 promises that nothing was changed. Once something has been, such an error gets `code` instead. */
 export function afterChanges(error: unknown, code: ErrorCode): unknown {
   if (!(error instanceof UserError) || error.exitCode !== 4) return error;
-  return new UserError(code, error.message, { likely: error.likely, fix: error.fix, cause: error });
+  const { likely, fix, others } = error;
+  return new UserError(code, error.message, { likely, fix, others, cause: error });
+}
+
+/**
+ * Combines errors into one report, so that the user learns of every obstacle in one run. The result has the code, the
+ * exit status and the texts of the first. A problem that two checks have found is listed once.
+ */
+export function combined(error: UserError, ...more: readonly (UserError | undefined)[]): UserError {
+  const others = [error, ...more]
+    .flatMap((one) => (one ? problemsOf(one) : []))
+    .filter((one, index, all) => index === all.findIndex(({ message }) => message === one.message))
+    .slice(1);
+  if (others.length === 0) return error;
+  const { code, message, likely, fix, cause } = error;
+  return new UserError(code, message, { likely, fix, cause, others });
+}
+
+/** Each problem that an error reports, as an error of its own. */
+export function problemsOf(error: UserError): UserError[] {
+  const { code, message, likely, fix, cause, others } = error;
+  return others.length === 0 ? [error] : [new UserError(code, message, { likely, fix, cause }), ...others];
+}
+
+/** Throws all the errors as one report, if there are any. */
+export function throwAll(errors: readonly (UserError | undefined)[]): void {
+  const [first, ...more] = errors.filter((error) => error !== undefined);
+  if (first) throw combined(first, ...more);
+}
+
+/** Runs a check that refuses by throwing, and returns its refusal for `throwAll`. Ctrl-C and bugs are thrown. */
+export async function obstacleOf(check: () => unknown): Promise<UserError | undefined> {
+  try {
+    await check();
+    return undefined;
+  } catch (error) {
+    if (error instanceof UserError && error.code !== "E_INTERRUPTED") return error;
+    throw error;
+  }
 }
 
 /** The message of any thrown value. */

@@ -1,4 +1,4 @@
-import { type ErrorCode, UserError } from "../errors.ts";
+import { type ErrorCode, problemsOf, UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import { plain, redact } from "../host/log.ts";
 import type { ShownPlan } from "../host/ui.ts";
@@ -18,21 +18,32 @@ export function reportError(error: unknown, json: boolean, circumstances: Circum
 
 /** Formats an error as redacted JSON, together with any partial result. */
 export function errorEnvelope(error: unknown, result?: unknown): string {
-  const { code, message, likely, fix, exitCode } = asUserError(error);
-  // Scripts for the first release read `mend`.
-  const details = { code, what: message, likely, fix, mend: fix, exitCode };
+  const known = asUserError(error);
+  const details = { ...detailsOf(known), problems: problemsOf(known).map(detailsOf) };
   return redact(envelope({ ok: false, error: details, ...(result !== undefined && { result }) }));
+}
+
+function detailsOf({ code, message, likely, fix, exitCode }: UserError) {
+  // Scripts for the first release read `mend`.
+  return { code, what: message, likely, fix, mend: fix, exitCode };
 }
 
 /** Formats an error as redacted lines of text. */
 export function errorLines(error: unknown, { changes, logPath }: Circumstances = {}): string[] {
-  const { code, message, likely, fix, exitCode } = asUserError(error);
+  const known = asUserError(error);
+  const { code, exitCode } = known;
+  const problems = problemsOf(known);
+  const isList = problems.length > 1;
   const log = logPath === undefined ? "" : `    Log: ${logPath}`;
   return [
-    "",
-    ...wrap(message, "  !!  ", "      "),
-    ...wrap(likely, "      Likely: ", "              "),
-    ...wrap(fix, "      Fix: ", "            "),
+    ...(isList ? ["", `Found ${problems.length} problems:`] : []),
+    ...problems.flatMap((one) => [
+      "",
+      ...wrap(isList ? `${one.message} (${one.code})` : one.message, "  !!  ", "      "),
+      ...wrap(one.likely, "      Likely: ", "              "),
+      ...wrap(one.fix, "      Fix: ", "            "),
+    ]),
+    ...(isList ? [""] : []),
     `${changes === 0 ? "Nothing was changed on this host.  " : ""}(error ${code}, exit ${exitCode})${log}`,
   ].map(redact);
 }

@@ -1,4 +1,4 @@
-import { UserError } from "../errors.ts";
+import { combined, UserError } from "../errors.ts";
 import type { Journal } from "./log.ts";
 
 /** How a feature reports to the user and asks questions. */
@@ -85,7 +85,7 @@ export interface Consent {
 
 /**
  * Shows a plan and asks for consent. Returns true to continue, and false in a dry run. Without consent it throws the
- * first risk or E_NOT_AGREED.
+ * risks or E_NOT_AGREED.
  */
 export async function agreed(plan: ShownPlan, options: Consent, { progress, ask }: Ui): Promise<boolean> {
   const { risks: [risk, ...more] = [] } = plan;
@@ -95,7 +95,7 @@ export async function agreed(plan: ShownPlan, options: Consent, { progress, ask 
   if (options.dryRun) return false;
   if (risk) {
     if (!options.yes && (await ask?.typedYes("Type yes to continue anyway"))) return true;
-    throw risk;
+    throw combined(risk, ...more);
   }
   if (options.yes) return true;
   if (!ask) {

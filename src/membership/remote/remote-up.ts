@@ -99,18 +99,27 @@ const plan = z.object({
   steps: z.array(z.object({ title: text, why: text.exactOptional() })),
   losses: z.array(text),
 });
+const problem = z.object({ code: text, what: text, likely: text, fix: text });
 const answer = z.discriminatedUnion("ok", [
   z.object({
     ok: z.literal(true),
     result: z.object({ outcome: text }),
     dryRun: z.object({ plans: z.array(plan), warnings: z.array(text) }).optional(),
   }),
-  z.object({ ok: z.literal(false), error: z.object({ code: text, what: text, likely: text, fix: text }) }),
+  z.object({ ok: z.literal(false), error: problem.extend({ problems: z.array(problem).optional() }) }),
 ]);
 
-function asError({ code, what, likely, fix }: Record<"code" | "what" | "likely" | "fix", string>): UserError {
+type Problem = z.infer<typeof problem>;
+
+function asError({
+  code,
+  what,
+  likely,
+  fix,
+  problems = [],
+}: Problem & { problems?: Problem[] | undefined }): UserError {
   const known = Object.keys(ERROR_CODES).find((one): one is ErrorCode => one === code) ?? "E_INTERNAL";
-  return new UserError(known, what, { likely, fix });
+  return new UserError(known, what, { likely, fix, others: problems.slice(1).map(asError) });
 }
 
 /** Parses the progress messages and URLs that `--json --verbose` writes to standard error (src/cli/run.ts). */

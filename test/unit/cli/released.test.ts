@@ -147,7 +147,7 @@ async function parse(argv: readonly string[]): Promise<Parsed> {
 test("an error for programs has the fields of both releases, and the exit status", () => {
   const error = new UserError("E_DISK_FULL", "full", { likely: "logs", fix: "make room" });
   const said = { code: "E_DISK_FULL", what: "full", likely: "logs", fix: "make room", mend: "make room" };
-  expect(JSON.parse(errorEnvelope(error)).error).toEqual({ ...said, exitCode: 4 });
+  expect(JSON.parse(errorEnvelope(error)).error).toMatchObject({ ...said, exitCode: 4 });
   expect(ERROR_CODES.E_DISK_FULL).toBe(4);
 });
 
