@@ -1,23 +1,34 @@
 import { availableParallelism } from "node:os";
-import { delimiter, resolve } from "node:path";
+import { delimiter, join, resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { execa } from "execa";
 import { ROOTS_VARIABLE } from "../lab/images/roots.ts";
 import { missingForLab } from "../lab/machines/preflight.ts";
-import { projectDir } from "../lab/paths.ts";
+import { cacheDir, projectDir } from "../lab/paths.ts";
 import { progressOnStderr } from "../lab/progress.ts";
 import { FOR_TESTS } from "../lab/setup/debian-packages.ts";
 import { ensureSetup } from "../lab/setup/setup.ts";
 import { messageOf } from "../src/errors.ts";
-import { IN_LAB, MINUTES, nameOf, type Run, readSeed, sampleOf, scheduleOf, testFiles } from "./sample.ts";
+import { type Counts, openResults, type Part } from "./results.ts";
+import {
+  IN_LAB,
+  MINUTES,
+  nameOf,
+  type Run,
+  readSeed,
+  sampleOf,
+  scheduleOf,
+  secondsOf,
+  testFiles,
+} from "./sample.ts";
 import { SLICE_VARIABLE } from "./slice.ts";
 
 /**
- * `npm test`: sets up what the tests need, runs them, and closes with the one line that counts. What needs no lab runs
- * always; of the rest a seeded sample that fits into `--minutes`, and with `--all` (npm run test:long) all.
- * `--ci` makes the sample larger, and adds every smoke scenario and one scenario of any length.
- * `npm test -- standin scenarios/up` runs a group and a file, and nothing else; `--fail-on-skip` makes a skipped test a
- * failure. `--rootfs DIR` boots the scenarios' hosts from a root with Proxmox's own programs.
+ * Sets up what the tests need, runs them, and ends with a line that counts them. docs/contributing.md lists the options.
+ *
+ * `npm test` runs every test that needs no lab, and a seeded sample of the others that fits into `--minutes`.
+ * `npm run test:long` passes `--all`, and runs every test that has not yet passed with the present sources.
+ * Arguments such as `standin scenarios/up` limit either command to these groups and files.
  */
 const QUICK = ["static", "unit"] as const;
 /** Keeps all cores busy for a minute: alone, so that nothing is late for it. */
@@ -27,11 +38,9 @@ const ON_ROOTS = ["smoke", "scenarios", "real"] as const;
 /** Its VMs are hosts of the lab, which only the stand-in can start. */
 const NOT_ON_ROOTS = "test/scenarios/testbed.test.ts";
 
-interface Counts {
-  passed: number;
-  failed: number;
-  skipped: number;
-}
+const DEFAULT_RESULTS = join(cacheDir, "test-results.json");
+/** These make a test run only some of its cases, which must not be remembered as a pass. */
+const NARROWING = [SLICE_VARIABLE, "TAILMOX_FROM_CHANGE", "TAILMOX_HISTORIES", "TAILMOX_NO_LAB"];
 
 const QUICK_LIMIT = "--timeout=300000";
 const LAB_LIMIT = "--timeout=3600000";
@@ -53,9 +62,24 @@ if (unknown !== undefined) {
   process.exit(2);
 }
 const isNamed = (file: string) => named.length === 0 || named.some((name) => file.startsWith(name));
-const quick = testFiles(roots.length > 0 ? [] : QUICK).filter(isNamed);
-const busy = testFiles(roots.length > 0 ? [] : BUSY).filter(isNamed);
-const inLab = forLab.filter(isNamed);
+const parts: Part[] = [
+  ...(roots.length > 0 ? [] : [QUICK, BUSY]).map((groups) => ({
+    name: groups.join(" and "),
+    files: testFiles(groups).filter(isNamed),
+    inLab: false,
+  })),
+  ...forLab.filter(isNamed).map((file) => ({ name: nameOf(file), files: [file], inLab: true })),
+].filter(({ files }) => files.length > 0);
+
+const results = flags.all ? openResults(flags.results ?? DEFAULT_RESULTS, projectDir, roots) : undefined;
+const remaining = (await results?.remaining(parts).catch(exitWithError)) ?? parts;
+const toRun = flags.table ? [] : flags.again ? parts : remaining;
+if (!flags.table && toRun.length < parts.length) {
+  console.log(
+    `${parts.length - toRun.length} of ${parts.length} have already passed with these sources. To repeat them, add --again.`,
+  );
+}
+const inLab = toRun.filter((part) => part.inLab).flatMap(({ files }) => files);
 
 const missing = inLab.length > 0 ? await missingForLab() : [];
 if (missing.length > 0) {
@@ -81,22 +105,15 @@ const total: Counts = { passed: 0, failed: 0, skipped: 0 };
 const failures: string[] = [];
 /** A line for each file that ran in the lab. */
 const rows: string[] = [];
+
+for (const part of toRun.filter((part) => !part.inLab)) {
+  // Most unit tests wait for something, so three times as many run at once as there are cores.
+  const parallel = part.name === BUSY.join() ? [] : [`--parallel=${3 * availableParallelism()}`];
+  await remembered(part, () => testAll(part.name, part.files, [QUICK_LIMIT, ...parallel]));
+}
 // Proxmox's own programs keep two cores busy.
 if (roots.length > 0) await testInTurn(inLab.map((file) => ({ file })));
-else await testOnImages();
-if (rows.length > 0) {
-  console.log(`\n== Lab results with ${roots.join(" and ") || "the mocks of Proxmox's programs"}`);
-  console.log(`${"".padEnd(34)}  passed  failed skipped seconds\n${rows.sort().join("\n")}`);
-}
-if (failures.length > 0) console.log(`\n== Failures\n${failures.join("\n")}`);
-console.log(`\n${total.passed} passed, ${total.failed} failed, ${total.skipped} skipped`);
-process.exitCode = total.failed > 0 || (total.skipped > 0 && flags["fail-on-skip"]) ? 1 : 0;
-
-async function testOnImages(): Promise<void> {
-  // Most of these wait for something: three times as many at once as there are cores.
-  if (quick.length > 0)
-    await testAll(QUICK.join(" and "), quick, [QUICK_LIMIT, `--parallel=${3 * availableParallelism()}`]);
-  if (busy.length > 0) await testAll(BUSY.join(), busy, [QUICK_LIMIT]);
+else if (inLab.length > 0) {
   const { alone, paired } = scheduleOf(await chosen());
   await testInTurn(alone);
   // Both lanes take from one iterator, so a wrong estimate leaves neither of them idle.
@@ -104,16 +121,39 @@ async function testOnImages(): Promise<void> {
   await Promise.all([testInTurn(queue), testInTurn(queue)]);
 }
 
+if (failures.length > 0) console.log(`\n== Failures\n${failures.join("\n")}`);
+if (results) console.log(`\n== Results\n${(await results.table(parts)).join("\n")}`);
+else if (rows.length > 0) {
+  console.log(`\n== Lab results with ${roots.join(" and ") || "the mocks of Proxmox's programs"}`);
+  console.log(`${"".padEnd(34)}  passed  failed skipped seconds\n${rows.sort().join("\n")}`);
+}
+const incomplete = ((await results?.remaining(parts)) ?? []).length > 0;
+if (incomplete && !flags.table) console.log("To continue, run the same command again.");
+if (toRun.length > 0)
+  console.log(`\n${total.passed} passed, ${total.failed} failed, ${total.skipped} skipped`);
+process.exitCode = incomplete || total.failed > 0 || (total.skipped > 0 && flags["fail-on-skip"]) ? 1 : 0;
+
 /** One file after the other, each with a time limit of its own. */
 async function testInTurn(runs: Iterable<Run>): Promise<void> {
   for (const { file, slice } of runs) {
+    if (flags.all && performance.now() / 1_000 + secondsOf({ file }) > minutes * 60) continue;
     const name = slice ? `${nameOf(file)} ${slice}` : nameOf(file);
-    const since = performance.now();
-    const { passed, failed, skipped } = await testAll(name, [file], [LAB_LIMIT], slice);
-    const seconds = Math.round((performance.now() - since) / 1_000);
-    const figures = [passed, failed, skipped, seconds].map((figure) => String(figure).padStart(8));
-    rows.push(`${name.padEnd(34)}${figures.join("")}`);
+    await remembered({ name, files: [file], inLab: true }, async () => {
+      const since = performance.now();
+      const counts = await testAll(name, [file], [LAB_LIMIT], slice);
+      const seconds = Math.round((performance.now() - since) / 1_000);
+      const figures = [counts.passed, counts.failed, counts.skipped, seconds];
+      rows.push(`${name.padEnd(34)}${figures.map((figure) => String(figure).padStart(8)).join("")}`);
+      return counts;
+    });
   }
+}
+
+/** Tests that were skipped for want of a lab have not passed, so they leave no result. */
+async function remembered(part: Part, work: () => Promise<Counts>): Promise<void> {
+  if (!results || (part.inLab && missing.length > 0)) await work();
+  else if (!(await results.record(part, work)))
+    console.error(`!!  The sources changed while ${part.name} ran, so its result does not count.`);
 }
 
 async function chosen(): Promise<readonly Run[]> {
@@ -186,20 +226,33 @@ function readArgs() {
   try {
     const { values, positionals } = parseArgs({
       options: {
+        again: { type: "boolean" },
         all: { type: "boolean" },
         ci: { type: "boolean" },
         "fail-on-skip": { type: "boolean" },
         minutes: { type: "string" },
+        results: { type: "string" },
         rootfs: { type: "string", multiple: true },
+        table: { type: "boolean" },
       },
       allowPositionals: true,
     });
-    const minutes = Number(values.minutes ?? (values.ci ? MINUTES.ci : MINUTES.local));
+    const onlyLong = (["again", "results", "table"] as const).find((name) => values[name] !== undefined);
+    if (onlyLong && !values.all) throw new Error(`--${onlyLong} is an option of npm run test:long.`);
+    const narrowing = NARROWING.find((name) => process.env[name]);
+    if (narrowing && values.all)
+      throw new Error(`npm run test:long runs every case. Unset ${narrowing}, or use npm test -- NAME.`);
+    const usual = values.ci ? MINUTES.ci : MINUTES.local;
+    const minutes = Number(values.minutes ?? (values.all ? Number.POSITIVE_INFINITY : usual));
     if (!(minutes > 0))
       throw new Error(`--minutes must be a number greater than 0, not "${values.minutes}".`);
     return { flags: values, names: positionals, minutes };
   } catch (error) {
-    console.error(messageOf(error));
-    process.exit(2);
+    return exitWithError(error);
   }
+}
+
+function exitWithError(error: unknown): never {
+  console.error(messageOf(error));
+  process.exit(2);
 }

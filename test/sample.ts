@@ -178,7 +178,7 @@ export function nameOf(file: string): string {
   return file.replace(/^test\//, "").replace(/\.test\.ts$/, "");
 }
 
-function secondsOf({ file, slice }: Run): number {
+export function secondsOf({ file, slice }: Run): number {
   const name = nameOf(file);
   const whole = SECONDS[name] ?? (/^(scenarios|smoke)\//.test(name) ? 300 : 60);
   return slice ? SECONDS_PER_SLICE + whole / (SLICES[name] ?? 1) : whole;
