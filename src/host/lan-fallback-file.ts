@@ -21,8 +21,8 @@ export interface LanFallback {
  */
 export const LAN_FALLBACK_FILE = "/etc/tailmox/house";
 
-/** The first line of a node's local corosync.conf while it uses the LAN. */
-export const ON_LAN_MARK = "# tailmox: link 1 is the LAN, until the tailnet is back";
+/** Matches the first line of a node's local corosync.conf while it uses the LAN. */
+export const ON_LAN_MARK = /^# tailmox: link \d is the LAN, until the tailnet is back/;
 
 /**
  * The text of that file on the node `own`, or "" if it is alone at its site. An unreachable node keeps its previous

@@ -84,8 +84,8 @@ export const TRY_PORTS = ["perl", "-e", tryPorts] as const;
 
 /**
  * Answers UDP echoes on a host where tailmox is not running, on each free port from 5405 to 5412. Arguments: the address
- * to bind, the only address to answer, and its lifetime in seconds. On a cluster node it leaves port 5405 alone: a
- * corosync without peers has not bound that port, and needs it as soon as another node joins.
+ * to bind, the only address to answer, and its lifetime in seconds. On a cluster node it leaves the ports of its links
+ * alone: a corosync without peers has not bound them, and needs them as soon as another node joins.
  */
 export const UDP_ECHO = ["perl", "-e", udpEcho] as const;
 

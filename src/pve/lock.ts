@@ -5,6 +5,7 @@ import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
 import { runTransient } from "../host/transient.ts";
 import { stopUnit } from "../host/unit.ts";
+import { linkAddress } from "./corosync/conf.ts";
 import { readNodeList } from "./corosync/files.ts";
 import { readQuorum } from "./corosync/runtime.ts";
 import { noCluster } from "./membership.ts";
@@ -19,7 +20,7 @@ export interface LockOptions extends Partial<LockTimeouts> {
   readonly nodes?: readonly LockCandidate[];
   /** Nodes that the caller has logged in to already. Their connections are reused. */
   readonly reached?: readonly Host[];
-  /** The address that identifies this host as the holder. The default is its address on link 0. */
+  /** The address that identifies this host as the holder. The default is its address on the first link. */
   readonly address?: string;
 }
 
@@ -60,7 +61,12 @@ async function readCandidates(here: Reader): Promise<LockCandidate[]> {
   const [nodes, quorum] = await Promise.all([readNodeList(here), readQuorum(here)]);
   // A node without quorum cannot tell which of the others are online.
   const isOnline = (id: number) => !quorum?.quorate || quorum.presentIds.includes(id);
-  return nodes.map(({ name, id, links }) => ({ name, id, link0: links.get(0) ?? "", online: isOnline(id) }));
+  return nodes.map(({ name, id, links }) => ({
+    name,
+    id,
+    link0: linkAddress({ links }),
+    online: isOnline(id),
+  }));
 }
 
 export interface HeldLock {

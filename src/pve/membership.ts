@@ -4,7 +4,7 @@ import { UserError } from "../errors.ts";
 import type { Reader } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
 import { TRY_PORTS } from "../host/programs.ts";
-import { parseCorosyncConf, sharedIds } from "./corosync/conf.ts";
+import { firstLink, linkAddress, parseCorosyncConf, sharedIds } from "./corosync/conf.ts";
 import { MASTER_CONF } from "./corosync/files.ts";
 import { readPvecmStatus } from "./pvecm.ts";
 import type { PvecmStatus } from "./quorum.ts";
@@ -116,6 +116,7 @@ export const membershipJson = z.discriminatedUnion("kind", [
         }),
       qdevice: z.boolean(),
       links: count.exactOptional(),
+      firstLink: count.max(7).exactOptional(),
       provisional: z.boolean().exactOptional(),
       halfMoved: z.boolean().exactOptional(),
     }),
@@ -157,7 +158,7 @@ export function describeCluster(
     name,
     id,
     votes,
-    link0: links.get(0) ?? "",
+    link0: linkAddress({ links }),
     published: members.nodes.get(name)?.ip,
     online: present.has(id),
   }));
@@ -169,6 +170,7 @@ export function describeCluster(
     members: listed,
     qdevice: conf?.qdevice ?? false,
     links: Math.max(1, ...nodes.map(({ links }) => links.size)),
+    ...(firstLink(nodes) > 0 && { firstLink: firstLink(nodes) }),
   };
 }
 

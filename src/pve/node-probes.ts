@@ -2,7 +2,7 @@ import type { Probe } from "../host/gather.ts";
 import { LAN_FALLBACK_FILE } from "../host/lan-fallback-file.ts";
 import { TRY_PORTS } from "../host/programs.ts";
 import { FIND_LOST_LOG } from "../host/pve-database.ts";
-import type { ConfNode } from "./corosync/conf.ts";
+import { type ConfNode, linkAddress } from "./corosync/conf.ts";
 import { AUTHKEY, LOCAL_CONF, MASTER_CONF } from "./corosync/files.ts";
 import { QUORUM_QUERY, STATS_QUERY } from "./corosync/runtime.ts";
 import { CLUSTER_KEYS } from "./files/root-keys.ts";
@@ -114,8 +114,8 @@ export function probesFor(
   isThorough: boolean,
 ): Record<string, Probe> {
   const probes = others.flatMap(({ id, links }) => {
-    const address = links.get(0);
-    return address === undefined ? [] : Object.entries(linkProbes(id, address, isThorough));
+    const address = linkAddress({ links });
+    return address === "" ? [] : Object.entries(linkProbes(id, address, isThorough));
   });
   return { ...PROBES, ...ownFiles(name), ...bootNeedsProbes(name), ...Object.fromEntries(probes) };
 }

@@ -1,5 +1,6 @@
 import { UserError } from "../errors.ts";
 import type { Host, Reader, SshLogin } from "../host/host.ts";
+import { linkAddress } from "./corosync/conf.ts";
 import { readNodeList } from "./corosync/files.ts";
 import { readGuestNumbers } from "./files/pve-files.ts";
 import { parseSections, type Section } from "./files/section-file.ts";
@@ -27,7 +28,7 @@ export interface Nodes {
   connect(login: SshLogin): PveNode;
 }
 
-/** A node name, which stands for the node's address on corosync's link 0, or a node with an explicit address. */
+/** A node name, which stands for the node's address on corosync's first link, or a node with an explicit address. */
 type NodeRef = string | NodeAddress;
 
 /** A node of the cluster on which tailmox can run commands as root. */
@@ -77,7 +78,7 @@ function asNode(host: Host): PveNode {
 /** The cluster's configuration files, parsed. */
 export interface ClusterConfig {
   readonly here: Host;
-  /** The address of each node on link 0, by node name. It is empty on a standalone host. */
+  /** The address of each node on the first link, by node name. It is empty on a standalone host. */
   readonly members: ReadonlyMap<string, string>;
   /** The node that owns each guest, by VMID. */
   readonly homes: ReadonlyMap<string, string>;
@@ -100,7 +101,7 @@ export async function readClusterConfig(here: Host): Promise<ClusterConfig> {
 }
 
 async function readAddresses(here: Reader): Promise<Map<string, string>> {
-  return new Map((await readNodeList(here)).map(({ name, links }) => [name, links.get(0) ?? ""]));
+  return new Map((await readNodeList(here)).map(({ name, links }) => [name, linkAddress({ links })]));
 }
 
 /** Throws E_NO_CLUSTER or E_NO_SUCH_NODE. */

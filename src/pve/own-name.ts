@@ -4,6 +4,7 @@ import type { Step } from "../host/step.ts";
 import { runTransient } from "../host/transient.ts";
 import { inTailnetRange } from "../ip.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
+import { linkAddress } from "./corosync/conf.ts";
 import { readNodeList } from "./corosync/files.ts";
 import { type HostsEntry, namesOfAll, resolveIn } from "./hosts-file.ts";
 import { distributeNames } from "./hosts-steps.ts";
@@ -70,7 +71,7 @@ export async function readLostName(host: Reader): Promise<OwnName | undefined> {
   const { name } = await readLocalNode(host);
   if (await hasOwnName(host, name)) return undefined;
   const nodes = await readNodeList(host);
-  const members = nodes.map((node) => ({ name: node.name, link0: node.links.get(0) ?? "" }));
+  const members = nodes.map((node) => ({ name: node.name, link0: linkAddress(node) }));
   const tailnet = await readTailnet(host);
   const status = tailnet.kind === "answers" ? tailnet.status.self : undefined;
   const listed = members.find((member) => member.name === name)?.link0 ?? "";

@@ -3,7 +3,7 @@ import { lastLines } from "../format.ts";
 import type { Argv, Host, Reader, Writer } from "../host/host.ts";
 import { type Failure, runOrThrow, waitFor } from "../host/run.ts";
 import { ask, PROXMOX_MS } from "./ask.ts";
-import { parseCorosyncConf } from "./corosync/conf.ts";
+import { linkAddress, parseCorosyncConf } from "./corosync/conf.ts";
 import { MASTER_CONF } from "./corosync/files.ts";
 import { type PvecmStatus, parsePvecmStatus } from "./quorum.ts";
 import { sameName } from "./types.ts";
@@ -37,12 +37,14 @@ export function createCommand(clusterName: string, address: string, nodeid: numb
 export function joinCommand(join: {
   readonly through: string;
   readonly address: string;
+  /** The number of the cluster's link. */
+  readonly link: number;
   readonly nodeid: number | undefined;
   readonly force: boolean;
 }): Argv {
   return [
     "pvecm",
-    ...["add", join.through, "--link0", `address=${join.address}`],
+    ...["add", join.through, `--link${join.link}`, `address=${join.address}`],
     ...(join.nodeid === undefined ? [] : ["--nodeid", `${join.nodeid}`]),
     ...(join.force ? ["--force", "1"] : []),
     ...["--use_ssh", "1"],
@@ -99,7 +101,7 @@ const STAGES: readonly (readonly [string, string])[] = [
 /** A node as the cluster lists it. */
 interface ListedNode {
   readonly name: string;
-  /** The address on link 0. */
+  /** The address on the first link. */
   readonly address: string;
 }
 
@@ -135,7 +137,7 @@ async function listedAs(writer: Writer, { name, address }: ListedNode): Promise<
   const conf = parseCorosyncConf((await writer.text(MASTER_CONF)) ?? "");
   if (!conf) throw failed(writer.name, name, "its node list cannot be read");
   const entry = conf.nodes.find((node) => sameName(node.name, name));
-  const link0 = entry?.links.get(0);
+  const link0 = linkAddress(entry);
   if (!entry || link0 === address) return entry?.name;
   throw new UserError("E_DELNODE", `${writer.name} lists a different host as ${name}; nothing was removed`, {
     likely: `that node has the address ${link0}, not ${address}: two hosts have the same name`,

@@ -20,7 +20,7 @@ export interface Obstacle extends Finding {
 export interface ClusterNode {
   readonly name: string;
   readonly id: number;
-  /** The address on link 0. */
+  /** The address on corosync's first link, which is usually link 0. */
   readonly link0: string;
   readonly votes: number;
   /** The address that Proxmox advertises for the node, or undefined if it has none yet or that is unknown. */
@@ -43,6 +43,8 @@ export interface ClusterStatus {
   readonly qdevice: boolean;
   /** The number of corosync links. If it is absent, there is one. */
   readonly links?: number;
+  /** The lowest link number. If it is absent, that is 0. */
+  readonly firstLink?: number;
   /**
    * Whether `tailmox up` created the cluster within the last hour, and it still has one node and no guests. Such a
    * cluster may be dissolved in favour of another one. It is absent if that is unknown.

@@ -25,7 +25,7 @@ function halfMoved({ members }: InspectedCluster): Finding[] {
 }
 
 function onLan({ members }: InspectedCluster): Finding[] {
-  const names = members.filter(({ conf }) => conf?.startsWith(ON_LAN_MARK)).map(({ name }) => name);
+  const names = members.filter(({ conf }) => ON_LAN_MARK.test(conf ?? "")).map(({ name }) => name);
   if (names.length === 0) return [];
   return [
     {

@@ -9,6 +9,7 @@ import {
   roughChanges,
   type TotemSettings,
 } from "../../links/index.ts";
+import { firstLink, linkPort, parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { FELT_LOSS } from "../../pve/corosync/felt-loss.ts";
 import type { InspectedCluster, InspectedNode, PingCount } from "../../pve/node-facts.ts";
 import type { Check, Finding } from "../finding.ts";
@@ -35,7 +36,8 @@ function blockedUdp(facts: InspectedCluster): Finding[] {
       from.links?.get(to.id)?.connected === false &&
       arePingsFine(from, to),
   );
-  return blocked(bad, "UDP 5405", "corosync needs this port to form a cluster.");
+  const nodes = parseCorosyncConf(bad[0]?.[0].conf ?? "")?.nodes ?? [];
+  return blocked(bad, `UDP ${linkPort(firstLink(nodes))}`, "corosync needs this port to form a cluster.");
 }
 
 function runsCorosync({ units }: InspectedNode): boolean {

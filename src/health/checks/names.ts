@@ -1,5 +1,5 @@
 import { inTailnetRange } from "../../ip.ts";
-import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
+import { linkAddress, parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import type { InspectedCluster } from "../../pve/node-facts.ts";
 import { ownNameBack } from "../../pve/own-name.ts";
 import type { Check, Finding } from "../finding.ts";
@@ -67,7 +67,7 @@ function otherClusters({ name, members, others = [] }: InspectedCluster): Findin
   return others.flatMap((other): Finding[] => {
     const conf = parseCorosyncConf(other.conf ?? "");
     if (conf?.clusterName !== name) return [];
-    const lists = conf.nodes.some(({ links }) => members.some(({ address }) => links.get(0) === address));
+    const lists = conf.nodes.some((node) => members.some(({ address }) => linkAddress(node) === address));
     if (lists) return [removed(other.name)];
     return [
       {

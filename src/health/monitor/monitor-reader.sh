@@ -12,11 +12,12 @@ probe() {
   esac
   # With tailmox network, a guest on the wrong LAN must not wait for the seldom round.
   [ ! -e @NETWORK_UNIT@ ] || set -- "$@" @NETWORK_PROBES@
-  # Ping the nodes that corosync.conf lists now.
+  # Ping the nodes that corosync.conf lists now, on its first link.
+  ring=$(awk '$1 ~ /^ring[0-7]_addr:$/ && (k == "" || $1 < k) { k = $1 } END { print k }' /etc/corosync/corosync.conf)
   [ "$part" = now ] || while read -r key address; do
     case "$key $address" in
-      "ring0_addr: @ADDRESS@") ;;
-      "ring0_addr: "[0-9]*) set -- "$@" "echo-$address" 5 9 ping -n -W 1 -c 6 -i 0.1 "$address" ;;
+      "$ring @ADDRESS@") ;;
+      "$ring "[0-9]*) set -- "$@" "echo-$address" 5 9 ping -n -W 1 -c 6 -i 0.1 "$address" ;;
     esac
   done < /etc/corosync/corosync.conf
   read -r id < /proc/sys/kernel/random/uuid

@@ -6,7 +6,7 @@ import { clock } from "../../host/clock.ts";
 import { undefinedIfMissing } from "../../host/local.ts";
 import { plain } from "../../host/log.ts";
 import { knetStats, parseCmap } from "../../pve/corosync/cmap.ts";
-import type { ConfNode } from "../../pve/corosync/conf.ts";
+import { type ConfNode, linkAddress } from "../../pve/corosync/conf.ts";
 import type { InspectedCluster } from "../../pve/node-facts.ts";
 import { sameName } from "../../pve/types.ts";
 import { ageOfVerdict, canSeeEnd, openAges } from "../age.ts";
@@ -128,8 +128,8 @@ export function startMonitor(options: MonitorOptions): Monitor {
     }
     const { nodes } = members;
     const here = nodes.find(({ name }) => sameName(name, options.node))?.name ?? options.node;
-    const addresses = nodes.flatMap(({ links }) => links.get(0) ?? []);
-    const ownAddress = nodes.find(({ name }) => name === here)?.links.get(0) ?? "";
+    const addresses = nodes.map(linkAddress).filter(Boolean);
+    const ownAddress = linkAddress(nodes.find(({ name }) => name === here));
     const ownReport = () => ({
       text: reportText(own, { told: toldBy(watched), isBeating: heartbeat.isBeating }, addresses),
     });
@@ -242,7 +242,7 @@ async function askAll(nodes: readonly ConfNode[], own: OwnAnswers): Promise<Map<
     nodes.map(async ({ id, name, links: addresses }) => {
       // A node whose link is down is probably powered off, and waiting for it would delay the alert.
       const withinMs = links.get(id)?.connected === false ? 1_500 : 5_000;
-      return [name, await askMonitor(addresses.get(0) ?? "", MONITOR_PORT, withinMs)] as const;
+      return [name, await askMonitor(linkAddress({ links: addresses }), MONITOR_PORT, withinMs)] as const;
     }),
   );
   return new Map(asked.flatMap(([name, report]) => (report ? [[name, report]] : [])));

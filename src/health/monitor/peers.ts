@@ -2,7 +2,7 @@ import { z } from "zod";
 import { clock } from "../../host/clock.ts";
 import type { Gathered } from "../../host/gather.ts";
 import { line, parseJson } from "../../host/json.ts";
-import type { ConfNode } from "../../pve/corosync/conf.ts";
+import { type ConfNode, linkAddress } from "../../pve/corosync/conf.ts";
 import type { OwnAnswers } from "./reader.ts";
 import { type ClusterView, clusterView } from "./view.ts";
 
@@ -189,7 +189,7 @@ export function readReport(text: string, nowMs: number, clock: Gathered["clock"]
 
 /** Renames the ping results from the reader's addresses to the node IDs that the checks use. */
 export function withIds<T extends Pick<Gathered, "answers">>(gathered: T, nodes: readonly ConfNode[]): T {
-  const byAddress = new Map(nodes.map(({ id, links }) => [`echo-${links.get(0)}`, `echo-${id}`]));
+  const byAddress = new Map(nodes.map((node) => [`echo-${linkAddress(node)}`, `echo-${node.id}`]));
   const answers = new Map(
     [...gathered.answers].map(([name, answer]) => [byAddress.get(name) ?? name, answer]),
   );

@@ -1,8 +1,7 @@
 import { rttFigures } from "../../host/ping.ts";
 import { workedRotationMs } from "../../links/index.ts";
-import { parseCmap } from "../../pve/corosync/cmap.ts";
-import type { ConfNode } from "../../pve/corosync/conf.ts";
-import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
+import { linksWithStats, parseCmap } from "../../pve/corosync/cmap.ts";
+import { type ConfNode, linkAddress, parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { factsOf, type InspectedCluster, type InspectedNode, type PingCount } from "../../pve/node-facts.ts";
 import { spareSentence } from "../../pve/quorum.ts";
 import { formatTestFailover } from "../../pve/state/failovers.ts";
@@ -33,7 +32,7 @@ export function readNodes(conf: string): Pick<Heard, "cluster" | "nodes"> | unde
 /** Builds the input of doctor's checks from each node's own report. */
 export function factsOfAll({ cluster, nodes, here, answers }: Heard, loss: LossMeter): InspectedCluster {
   const members = nodes.map(({ name, id, links }): InspectedNode => {
-    const member = { name, id, address: links.get(0) ?? "", here: sameName(name, here) };
+    const member = { name, id, address: linkAddress({ links }), here: sameName(name, here) };
     const answered = answers.get(name);
     if (!answered) return { ...factsOf(member, undefined), silent: "no monitor" };
     const { oldestMs, nowMs } = answered;
@@ -67,11 +66,11 @@ export function lossMeter(): LossMeter {
       const links = counted.get(from) ?? new Map<number, readonly Sample[]>();
       counted.set(from, links);
       const cmap = parseCmap(stats);
-      for (const [key, value] of cmap) {
-        const id = Number(/^stats\.knet\.node(\d+)\.link0\.tx_ping_packets$/.exec(key)?.[1]);
-        if (Number.isNaN(id)) continue;
-        const back = Number(cmap.get(`stats.knet.node${id}.link0.rx_pong_packets`));
-        links.set(id, withSample(links.get(id) ?? [], { ms: nowMs, sent: Number(value), back }));
+      for (const [id, [link]] of linksWithStats(cmap)) {
+        const sent = Number(cmap.get(`stats.knet.node${id}.link${link}.tx_ping_packets`));
+        if (Number.isNaN(sent)) continue;
+        const back = Number(cmap.get(`stats.knet.node${id}.link${link}.rx_pong_packets`));
+        links.set(id, withSample(links.get(id) ?? [], { ms: nowMs, sent, back }));
       }
     },
     pings: (from) =>

@@ -6,8 +6,12 @@ $SIG{ALRM} = sub { exit 0 };
 alarm $seconds;
 my $sockets = IO::Select->new;
 $| = 1;
+my %of_corosync;
+if (open my $conf, "<", "/etc/corosync/corosync.conf") {
+  /^\s*ring([0-7])_addr:/ and $of_corosync{5405 + $1} = 1 while <$conf>;
+}
 for my $port (5405 .. 5412) {
-  next if $port == 5405 && -e "/etc/corosync/corosync.conf";
+  next if $of_corosync{$port};
   my $socket = IO::Socket::INET->new(Proto => "udp", LocalAddr => $own, LocalPort => $port) or next;
   $sockets->add($socket);
   print "$port\n";

@@ -84,7 +84,7 @@ nodes() {
   awk -v own="$(uname -n | cut -d. -f1)" '
     $1 ~ /^node({|$)/ { name = address = "" }
     $1 == "name:" { name = $2 }
-    $1 == "ring0_addr:" { address = $2 }
+    $1 ~ /^ring[0-7]_addr:$/ && (address == "" || $1 < link) { link = $1; address = $2 }
     $1 == "}" && name != "" && address != "" { if (name != own) print name, address; name = "" }' "$conf"
 }
 

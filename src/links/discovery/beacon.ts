@@ -2,10 +2,10 @@ import { createSocket } from "node:dgram";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { waitFor } from "../../host/run.ts";
+import { linkPort } from "../../pve/corosync/conf.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { askBeacon, type BeaconAnswer } from "./beacon-client.ts";
 import type { BeaconFacts } from "./beacon-protocol.ts";
-import { LINK0_PORT } from "./beacon-protocol.ts";
 import { type Responder, startResponder } from "./beacon-responder.ts";
 
 /** Lets this host and its peers query each other while `up`, `check` or `admit` runs here. */
@@ -20,7 +20,7 @@ export interface Beacon {
   /** Updates the facts that peers receive. An undefined value removes a field. */
   announce(news: { readonly [Key in keyof News]?: News[Key] | undefined }): void;
   /** Releases corosync's port before corosync starts. Throws E_PORT_TAKEN if another program holds it. */
-  releasePort(corosync?: { readonly runsHere: boolean }): Promise<void>;
+  releasePort(corosync?: { readonly runsHere: boolean; readonly link?: number | undefined }): Promise<void>;
   close(): void;
 }
 
@@ -55,7 +55,8 @@ export async function startBeacon(host: Host, spec: BeaconSpec): Promise<Beacon>
   };
   const answering = await startResponder(host, { address, tag, facts });
   // On a single node, corosync has not bound its port yet, but needs it as soon as a host joins.
-  if ((await facts()).place?.kind !== "standalone") answering.release(LINK0_PORT);
+  const { place } = await facts();
+  if (place?.kind !== "standalone") answering.release(linkPort(place?.cluster.firstLink));
   return {
     version,
     answering,
@@ -64,11 +65,12 @@ export async function startBeacon(host: Host, spec: BeaconSpec): Promise<Beacon>
     announce: (more) => {
       news = { ...news, ...more };
     },
-    releasePort: async ({ runsHere } = { runsHere: false }) => {
-      answering.release(LINK0_PORT);
+    releasePort: async ({ runsHere, link } = { runsHere: false }) => {
+      const port = linkPort(link);
+      answering.release(port);
       // A running corosync may hold the port itself, although it binds it only once there is a second node.
       if (runsHere) return;
-      if (!(await waitFor(FREE_MS, 500, () => isFree(address, LINK0_PORT)))) throw portTaken(address);
+      if (!(await waitFor(FREE_MS, 500, () => isFree(address, port)))) throw portTaken(address, port);
     },
     close: answering.close,
   };
@@ -87,13 +89,13 @@ function isFree(address: string, port: number): Promise<boolean> {
   });
 }
 
-function portTaken(address: string): UserError {
+function portTaken(address: string, port: number): UserError {
   return new UserError(
     "E_PORT_TAKEN",
-    `another program is using UDP ${LINK0_PORT} on ${address}, which corosync needs`,
+    `another program is using UDP ${port} on ${address}, which corosync needs`,
     {
       likely: "a tailmox check is stuck, or one of your own programs uses the port",
-      fix: `on this host, find the program with ss -lunp sport = :${LINK0_PORT} and stop it, then run tailmox up again`,
+      fix: `on this host, find the program with ss -lunp sport = :${port} and stop it, then run tailmox up again`,
     },
   );
 }

@@ -216,9 +216,9 @@ function fromCorosyncConf(text: string, file: string): unknown {
   const links = totem.sections.filter(({ name }) => name === "interface");
   const nodes = root.sections.find(({ name }) => name === "nodelist")?.sections ?? [];
   const addresses = nodes.flatMap(({ keys }) =>
-    [...keys.keys()].filter((key) => /^ring[1-7]_addr$/.test(key)),
+    [...keys.keys()].filter((key) => /^ring[0-7]_addr$/.test(key)),
   );
-  if (links.length > 1 || addresses.length > 0) {
+  if (links.length > 1 || new Set(addresses).size > 1) {
     throw badSettings(file, "it has more than one link, which the forecast does not model");
   }
   const numbers = [...totem.keys, ...(links[0]?.keys ?? [])]

@@ -2,7 +2,7 @@ import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { pollUntil } from "../../host/run.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { type ConfNode, parseCorosyncConf } from "../../pve/corosync/conf.ts";
+import { type ConfNode, firstLink, linkPort, parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import type { CorosyncState } from "../../pve/corosync/runtime.ts";
 import { readCorosyncState } from "../../pve/corosync/runtime.ts";
 import { sameName } from "../../pve/types.ts";
@@ -16,7 +16,7 @@ export function faults(
 ): string[] {
   const nodes = parseCorosyncConf(wanted.conf)?.nodes ?? [];
   // Nodes that are offline on purpose still count when corosync derives its timeouts.
-  const timers = expectedRuntime(wanted.settings, Math.max(states.length, nodes.length));
+  const timers = expectedRuntime(wanted.settings, Math.max(states.length, nodes.length), firstLink(nodes));
   return withoutAbsentNodes(states, nodes).flatMap(({ name, conf, quorate, runtime, linksDown }) => {
     const joined = [...runtime].filter(
       ([key, value]) => /\.members\.\d+\.status$/.test(key) && value === "joined",
@@ -41,15 +41,16 @@ function withoutAbsentNodes(states: readonly CorosyncState[], nodes: readonly Co
 }
 
 /** Returns the cmap values that these settings must produce (docs/facts/corosync.md#keys-and-limits). */
-function expectedRuntime(settings: TotemSettings, hosts: number): Map<string, number> {
-  const timers = totemTimers(settings, hosts);
+function expectedRuntime(settings: TotemSettings, hosts: number, link: number): Map<string, number> {
+  // token_coefficient counts only the nodes on link 0.
+  const timers = totemTimers(settings, link === 0 ? hosts : 0);
   return new Map([
     ["runtime.config.totem.token", timers.tokenMs],
     ["runtime.config.totem.consensus", timers.consensusMs],
     ["runtime.config.totem.token_retransmit", timers.retransmitMs],
     ["runtime.config.totem.knet_mtu", settings.knet_mtu],
-    ["runtime.config.totem.interface.0.knet_ping_interval", timers.pingIntervalMs],
-    ["runtime.config.totem.interface.0.knet_ping_timeout", timers.pingTimeoutMs],
+    [`runtime.config.totem.interface.${link}.knet_ping_interval`, timers.pingIntervalMs],
+    [`runtime.config.totem.interface.${link}.knet_ping_timeout`, timers.pingTimeoutMs],
   ]);
 }
 
@@ -78,7 +79,7 @@ export async function commonConf(
       "E_CLUSTER_NOT_WHOLE",
       `not all nodes are online: ${reasons.join(", ") || "the node list is missing or has changed"}`,
       {
-        likely: "a node is powered off, or a firewall drops UDP 5405",
+        likely: `a node is powered off, or a firewall drops UDP ${linkPort(firstLink(listed?.nodes ?? []))}`,
         fix: "check tailmox status, and run tailmox tune again when all nodes are online",
       },
     );

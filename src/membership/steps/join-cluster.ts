@@ -19,6 +19,7 @@ import type { Host, HostKey, Writer } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import { runInUnit, type UnitResult } from "../../host/transient.ts";
 import { idAtTheEnd, votesOf } from "../../links/index.ts";
+import { linkPort } from "../../pve/corosync/conf.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
 import { type JoinOutput, joinCommand, readJoinOutput } from "../../pve/pvecm.ts";
@@ -148,7 +149,13 @@ async function runPvecmAdd(
 ): Promise<UnitResult> {
   const { through, address, force } = spec;
   const nodeid = spec.ringPosition && freeNodeId(spec.ringPosition.nodeid, spec.lock.members());
-  const argv = joinCommand({ through: through.address, address, nodeid, force });
+  const argv = joinCommand({
+    through: through.address,
+    address,
+    link: spec.cluster.firstLink ?? 0,
+    nodeid,
+    force,
+  });
   return runInUnit(writer, argv, {
     unit: JOIN_UNIT,
     timeoutMs: spec.timeoutMs,
@@ -210,7 +217,7 @@ async function rollBack(
     });
   }
   const after = `${(result.durationMs / 1000).toFixed(0)} s`;
-  const dropped = "the tailnet policy or a firewall blocks UDP 5405 between this host and a cluster node";
+  const dropped = `the tailnet policy or a firewall blocks UDP ${linkPort(spec.cluster.firstLink)} between this host and a cluster node`;
   return new UserError(
     "E_JOIN_TIMEOUT",
     `the join did not get past "${output.stage}" within ${after} and was aborted\n${now}`,

@@ -119,7 +119,7 @@ WantedBy=multi-user.target
 );
 
 /**
- * This is a shell script, because a node need not have tailmox. It adds the LAN as link 1 of the local corosync, and
+ * This is a shell script, because a node need not have tailmox. It adds the LAN as a second link of the local corosync, and
  * changes neither /etc/pve nor the votes, so corosync's key and vote count still decide on membership and quorum. It
  * switches to the LAN once all of the following have held for a minute, and back once they have not held for as long:
  * - A node at this site is on the LAN, but does not respond over the tailnet.

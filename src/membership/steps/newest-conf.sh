@@ -5,7 +5,7 @@ mkdir "$dir" 2>/dev/null && [ "$(systemctl is-system-running)" = starting ] || e
 me=$(uname -n | cut -d. -f1)
 seconds() { cut -d. -f1 /proc/uptime; }
 value() { awk -v key="$1:" '$1 == key { print $2; exit }' "$2"; }
-nodes() { awk '$1 == "name:" { n = $2 } $1 == "ring0_addr:" { a = $2 } /}/ { if (n != "" && a != "") print n, a; n = a = "" }' "$1"; }
+nodes() { awk '$1 == "name:" { n = $2 } $1 ~ /^ring[0-7]_addr:$/ && (a == "" || $1 < k) { k = $1; a = $2 } /}/ { if (n != "" && a != "") print n, a; n = a = "" }' "$1"; }
 ask() {
   timeout 10 ssh -n -o BatchMode=yes -o ConnectTimeout=4 -o StrictHostKeyChecking=yes -o HostKeyAlias="$1" \
     -o UserKnownHostsFile="/etc/pve/nodes/$1/ssh_known_hosts" "root@$2" cat "$own" >"$dir/$1.part" 2>"$dir/$1.error" &&

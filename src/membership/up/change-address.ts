@@ -3,7 +3,15 @@ import type { Host } from "../../host/host.ts";
 import type { Failure } from "../../host/run.ts";
 import { runOrThrow, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
-import { nodeSection, parseCorosyncConf, withNode, withoutNode } from "../../pve/corosync/conf.ts";
+import {
+  firstLink,
+  linkAddress,
+  linkPort,
+  nodeSection,
+  parseCorosyncConf,
+  withNode,
+  withoutNode,
+} from "../../pve/corosync/conf.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
 import { openCorosyncConfig } from "../../pve/corosync/publish.ts";
 import { readLoadedVersion } from "../../pve/corosync/runtime.ts";
@@ -109,9 +117,7 @@ async function replaceNodeEntry(
 ) {
   const read = async () => (await lockNode.text(MASTER_CONF)) ?? "";
   const addressIn = (text: string) =>
-    parseCorosyncConf(text)
-      ?.nodes.find(({ name }) => name === node)
-      ?.links.get(0);
+    linkAddress(parseCorosyncConf(text)?.nodes.find(({ name }) => name === node));
   let text = await read();
   if (addressIn(text) === now) return;
   const section = nodeSection(text, node) ?? nodeSection((await here.text(LOCAL_CONF)) ?? "", node);
@@ -123,7 +129,7 @@ async function replaceNodeEntry(
     await config.untilUnlocked(onProgress);
     await config.publish(from, to, { what, undo: `tailmox up on ${node}` });
   };
-  if (addressIn(text) !== undefined) {
+  if (addressIn(text) !== "") {
     onProgress("removing the old address from the node list");
     await publish(text, withoutNode(text, node), `without ${node}`);
     text = await read();
@@ -182,7 +188,10 @@ async function rejoin(here: Host, lockNode: Host): Promise<void> {
   const read = () => here.text(MASTER_CONF).catch(() => undefined);
   const synced = await waitFor(60_000, 500, async () => (await read()) === text);
   if (!synced)
-    throw failed("it has not rejoined the other nodes after 60 s", "UDP 5405 is blocked between them");
+    throw failed(
+      "it has not rejoined the other nodes after 60 s",
+      `UDP ${linkPort(firstLink(parseCorosyncConf(text)?.nodes ?? []))} is blocked between them`,
+    );
 }
 
 const commandFailed: Failure = (command, likely) => failed(`${command} failed`, likely);

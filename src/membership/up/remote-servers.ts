@@ -1,8 +1,10 @@
 import { isIPv4 } from "node:net";
 import type { Reader } from "../../host/host.ts";
+import { qdeviceAddress } from "../../pve/corosync/conf.ts";
+import { LOCAL_CONF } from "../../pve/corosync/files.ts";
 import { listOf, parseSections } from "../../pve/files/section-file.ts";
 
-/** A server on which this host depends for a storage, a mount or DNS. */
+/** A server on which this host depends for a storage, a mount, DNS or a vote. */
 export interface RemoteServer {
   /** What uses the server, such as `storage "nas"`. */
   readonly what: string;
@@ -10,12 +12,20 @@ export interface RemoteServer {
   readonly server: string;
 }
 
-/** Returns the servers that this host's storages, mounts and resolver refer to. */
+/** Returns the servers that this host's storages, mounts, resolver and corosync refer to. */
 export async function readRemoteServers(reader: Pick<Reader, "text">): Promise<RemoteServer[]> {
-  const [storages, fstab, resolver] = await Promise.all(
-    ["/etc/pve/storage.cfg", "/etc/fstab", "/etc/resolv.conf"].map(async (path) => reader.text(path)),
+  const [storages, fstab, resolver, corosync] = await Promise.all(
+    ["/etc/pve/storage.cfg", "/etc/fstab", "/etc/resolv.conf", LOCAL_CONF].map(async (path) =>
+      reader.text(path),
+    ),
   );
-  return [...inStorages(storages ?? ""), ...inFstab(fstab ?? ""), ...inResolver(resolver ?? "")];
+  const qnetd = qdeviceAddress(corosync ?? "");
+  return [
+    ...inStorages(storages ?? ""),
+    ...inFstab(fstab ?? ""),
+    ...inResolver(resolver ?? ""),
+    ...(qnetd === undefined ? [] : [{ what: "the QDevice", server: qnetd }]),
+  ];
 }
 
 /**

@@ -145,7 +145,8 @@ async function runPhases(
   const { steps, changesMembership: changed } = plan;
   if (steps.length > 0 && !(await agreed(plan, options, ui))) return { ...foreseen, outcome: "dry run" };
   if (changed && decision.kind !== "already member") {
-    await state.beacon.releasePort({ runsHere: decision.kind === "join" && decision.leaves !== undefined });
+    const joins = decision.kind === "join" ? decision : undefined;
+    await state.beacon.releasePort({ runsHere: joins?.leaves !== undefined, link: joins?.cluster.firstLink });
   }
   await applySteps(host, plan.first, progress, steps);
   const better = decision.kind === "create" ? await checkForOtherCluster(context, known) : undefined;

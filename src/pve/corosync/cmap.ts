@@ -11,7 +11,7 @@ export function parseCmap(text: string): Cmap {
 /** The statistics of one link since corosync started. */
 export interface KnetStats {
   readonly connected: boolean;
-  /** Whether link 1 to the same node is up. */
+  /** Whether another link to the same node is up. */
   readonly hasSecond?: true;
   /** The mean round-trip time of up to 2048 pings, or undefined before the first one. */
   readonly rttMs: number | undefined;
@@ -23,19 +23,29 @@ export interface KnetStats {
   readonly dataMtu: number;
 }
 
-/** Returns the statistics of link 0 to each other node, by node ID. */
+/** Returns the numbers of the links that have statistics, in ascending order, by node ID. */
+export function linksWithStats(stats: Cmap): ReadonlyMap<number, readonly number[]> {
+  const found = new Map<number, number[]>();
+  for (const key of stats.keys()) {
+    const [, id, link] = /^stats\.knet\.node(\d+)\.link([0-7])\./.exec(key) ?? [];
+    if (id !== undefined) found.set(Number(id), [...new Set(found.get(Number(id))).add(Number(link))].sort());
+  }
+  return found;
+}
+
+/** Returns the statistics of the first link to each other node, by node ID. */
 export function knetStats(stats: Cmap): ReadonlyMap<number, KnetStats> {
   const found = new Map<number, KnetStats>();
-  for (const [key, value] of stats) {
-    const id = /^stats\.knet\.node(\d+)\.link0\.connected$/.exec(key)?.[1];
-    if (id === undefined) continue;
-    const figure = (name: string) => Number(stats.get(`stats.knet.node${id}.link0.${name}`) ?? 0);
+  for (const [id, [first, ...others]] of linksWithStats(stats)) {
+    if (!stats.has(`stats.knet.node${id}.link${first}.connected`)) continue;
+    const figure = (name: string, link = first) =>
+      Number(stats.get(`stats.knet.node${id}.link${link}.${name}`) ?? 0);
     // The node's entry for itself is a loopback link, which has this MTU (docs/facts/corosync.md#cmap).
     if (figure("mtu") === 65_535) continue;
     const isSampled = figure("latency_samples") > 0;
-    found.set(Number(id), {
-      connected: value === "1",
-      ...(stats.get(`stats.knet.node${id}.link1.connected`) === "1" && { hasSecond: true }),
+    found.set(id, {
+      connected: figure("connected") === 1,
+      ...(others.some((link) => figure("connected", link) === 1) && { hasSecond: true }),
       // knet counts in microseconds.
       rttMs: isSampled ? figure("latency_ave") / 1000 : undefined,
       bestRttMs: isSampled ? figure("latency_min") / 1000 : undefined,

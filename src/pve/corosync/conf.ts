@@ -30,6 +30,24 @@ export function parseCorosyncConf(text: string): CorosyncConf | undefined {
   };
 }
 
+/**
+ * The lowest link number. It need not be 0: a cluster that has changed its network while running may have only link 1.
+ */
+export function firstLink(nodes: readonly Pick<ConfNode, "links">[]): number {
+  const numbers = nodes.flatMap(({ links }) => [...links.keys()]);
+  return numbers.length === 0 ? 0 : Math.min(...numbers);
+}
+
+/** The UDP port of a link, unless its interface section sets another. */
+export function linkPort(link = 0): number {
+  return 5405 + link;
+}
+
+/** A node's address on its first link, by which tailmox identifies and reaches it. It is "" if there is none. */
+export function linkAddress(node: Pick<ConfNode, "links"> | undefined): string {
+  return node?.links.get(firstLink([node])) ?? "";
+}
+
 /** Describes duplicate node IDs, with which corosync does not start. Returns undefined if there are none. */
 export function sharedIds(nodes: readonly Pick<ConfNode, "name" | "id">[]): string | undefined {
   const shared = [...Map.groupBy(nodes, ({ id }) => id)].filter(([id, { length }]) => id > 0 && length > 1);
@@ -173,9 +191,9 @@ export function withoutNode(text: string, name: string): string {
   return textOf(withNextVersion(withoutSection(lines, findNode(lines, name))));
 }
 
-/** Adds a node's section with this address on link 0, and increments config_version. Throws as `corosyncLines` does. */
+/** Adds a node with this address on its only link, and increments config_version. Throws as `corosyncLines` does. */
 export function withNode(text: string, section: string, address: string): string {
-  const moved = section.replace(/^(\s*ring0_addr:[ \t]+)\S+/m, (_, head: string) => `${head}${address}`);
+  const moved = section.replace(/^(\s*ring[0-7]_addr:[ \t]+)\S+/m, (_, head: string) => `${head}${address}`);
   const lines = corosyncLines(text);
   return withFirst(withNextVersion(lines), onlySection(lines, "nodelist"), moved);
 }
@@ -208,7 +226,7 @@ function textOf(lines: readonly ConfLine[]): string {
   return lines.map((line) => line.text).join("");
 }
 
-/** The values to set in the totem section and in the interface section of link 0. A null removes the key. */
+/** The values to set in the totem section and in the interface section of the link. A null removes the key. */
 export interface ConfEdit {
   readonly totem: Readonly<Record<string, number | null>>;
   readonly link: Readonly<Record<string, number | null>>;
@@ -220,9 +238,11 @@ export interface ConfEdit {
  * link.
  */
 export function editCorosyncConf(text: string, edit: ConfEdit): string {
-  const { lines, totem, link } = parseSingleLink(text);
+  const { lines, totem, link, linknumber } = parseSingleLink(text);
   const edited = editSection(lines, totem, edit.totem);
-  return textOf(link ? editSection(edited, link, edit.link) : withInterface(edited, totem, edit.link));
+  return textOf(
+    link ? editSection(edited, link, edit.link) : withInterface(edited, totem, linknumber, edit.link),
+  );
 }
 
 /** Returns the address of the QDevice host, or undefined if there is no QDevice. */
@@ -329,13 +349,20 @@ function newPair(lines: readonly ConfLine[], section: ConfSection, key: string, 
   );
 }
 
-/** Appends an interface section for link 0 to a totem section that has none. */
-function withInterface(lines: readonly ConfLine[], totem: ConfSection, keys: ConfEdit["link"]): ConfLine[] {
+/** Appends an interface section to a totem section that has none. */
+function withInterface(
+  lines: readonly ConfLine[],
+  totem: ConfSection,
+  linknumber: number,
+  keys: ConfEdit["link"],
+): ConfLine[] {
   const pairs = Object.entries(keys).filter(([, value]) => value !== null);
   if (pairs.length === 0) return [...lines];
   const neighbour = lines.findLast((line) => line.kind === "pair" && line.section === totem);
   const [indent, end] = [indentOf(neighbour) || "  ", lineEnd(neighbour)];
-  const inner = [["linknumber", 0], ...pairs].map(([key, value]) => `${indent}  ${key}: ${value}${end}`);
+  const inner = [["linknumber", linknumber], ...pairs].map(
+    ([key, value]) => `${indent}  ${key}: ${value}${end}`,
+  );
   const block = [`${indent}interface {${end}`, ...inner, `${indent}}${end}`];
   const at = lines.findIndex((line) => line.kind === "closes" && line.section === totem);
   const added = block.map((text): ConfLine => ({ kind: "nothing", text }));
@@ -375,16 +402,18 @@ function parseSingleLink(text: string) {
   const totem = onlySection(lines, "totem");
   const interfaces = sectionsOf(lines, totem, "interface");
   const pairs = lines.filter((line): line is Pair => line.kind === "pair");
-  const second = pairs.find(({ key }) => /^ring[1-7]_addr$/.test(key));
+  const linknumber = firstLink(parseCorosyncConf(text)?.nodes ?? []);
+  const second = pairs.find(({ key }) => /^ring[0-7]_addr$/.test(key) && key !== `ring${linknumber}_addr`);
   if (interfaces.length > 1 || second !== undefined) {
     throw otherLinks(second ? `it has ${second.key}` : `it has ${interfaces.length} interface sections`);
   }
   const [link] = interfaces;
   const number = link && pairs.find(({ section, key }) => section === link && key === "linknumber");
-  if (number && number.value.text !== "0") throw otherLinks(`its interface is link ${number.value.text}`);
+  const described = number?.value.text ?? "0";
+  if (link && described !== `${linknumber}`) throw otherLinks(`its interface is link ${described}`);
   const transport = pairOf(lines, totem, "transport")?.value.text ?? "knet";
   if (transport !== "knet") throw otherLinks(`its transport is ${transport}, not knet`);
-  return { lines, totem, link };
+  return { lines, totem, link, linknumber };
 }
 
 function otherLinks(what: string): UserError {

@@ -23,7 +23,7 @@ export async function isQuorate(node: Runner, timeoutMs = TIMEOUT_MS): Promise<b
   return (await node.run(["corosync-quorumtool", "-s"], { timeoutMs })).exitCode === 0;
 }
 
-/** Returns the state of link 0 to each other node, by node ID. */
+/** Returns the state of the first link to each other node, by node ID. */
 export async function readLinkStats(node: Runner): Promise<ReadonlyMap<number, KnetStats>> {
   return knetStats(await readCmap(node, STATS_QUERY.slice(1)));
 }

@@ -3,6 +3,7 @@ import { z } from "zod";
 import type { Host, Reader } from "../../host/host.ts";
 import { readAddresses } from "../../host/network.ts";
 import { parseState, readState, type StateFile, stateError } from "../../host/state-file.ts";
+import { linkAddress } from "../corosync/conf.ts";
 import { readNodeList } from "../corosync/files.ts";
 import { sameName } from "../types.ts";
 import { writeState } from "./access.ts";
@@ -57,9 +58,8 @@ export async function readLanState(host: Reader, node: string): Promise<"on lan"
   // If /etc/pve is down, `up` has to repair that first.
   const text = await host.text(LAN_RECORD).catch(() => undefined);
   if (parseState(LAN_STATE, text)?.moving) return "moving";
-  const link0 = own.links.get(0);
-  if (link0 === undefined) return undefined;
-  const address = await addressOfLink(host, link0);
+  if (own.links.size === 0) return undefined;
+  const address = await addressOfLink(host, linkAddress(own));
   const device = (await readAddresses(host)).find((one) => one.address === address)?.device;
   return device === undefined || device.startsWith("tailscale") ? undefined : "on lan";
 }

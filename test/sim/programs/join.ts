@@ -76,9 +76,10 @@ const optionOf = ({ args }: Call, name: string) =>
   args.includes(name) ? args[args.indexOf(name) + 1] : undefined;
 
 function nodeEntry(call: Call): string {
-  const address = optionOf(call, "--link0")?.replace("address=", "");
+  const link = call.args.find((word) => word.startsWith("--link")) ?? "";
+  const address = optionOf(call, link)?.replace("address=", "");
   const id = optionOf(call, "--nodeid") ?? call.node.id;
-  return `  node {\n    name: ${call.node.name}\n    nodeid: ${id}\n    quorum_votes: 1\n    ring0_addr: ${address}\n  }\n`;
+  return `  node {\n    name: ${call.node.name}\n    nodeid: ${id}\n    quorum_votes: 1\n    ring${link.at(-1)}_addr: ${address}\n  }\n`;
 }
 
 type Print = (line: string) => void;
@@ -112,6 +113,10 @@ async function add(call: Call, print: Print): Promise<void> {
     member?.read(KEYS)?.includes(rootKeyOf(node));
   if (!member || !node.reaches(member) || !mayLogIn) return print("unable to copy ssh ID: exit code 1");
   if (!member.canWrite) return print("An error occurred on the cluster node: cluster not ready - no quorum?");
+  for (const [, link] of member.read(MASTER_CONF)?.matchAll(/linknumber: (\d)/g) ?? []) {
+    if (!args.includes(`--link${link}`))
+      return print(`corosync: link ${link} exists in cluster config but wasn't specified for new node`);
+  }
   const conf = (member.read(MASTER_CONF) ?? "")
     .replace(/^}\n/m, `${nodeEntry(call)}}\n`)
     .replace(/(?<=config_version: )\d+/, (version) => `${Number(version) + 1}`);

@@ -1,7 +1,7 @@
 import { dirname } from "node:path/posix";
 import type { RunResult } from "../../../src/host/run.ts";
 import { parseSettingsFile, totemTimers } from "../../../src/links/forecast/timers.ts";
-import { parseCorosyncConf } from "../../../src/pve/corosync/conf.ts";
+import { firstLink, parseCorosyncConf } from "../../../src/pve/corosync/conf.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../../src/pve/corosync/files.ts";
 import { resolveIn } from "../../../src/pve/hosts-file.ts";
 import type { Call, Program, SimNode, World } from "../world.ts";
@@ -62,6 +62,30 @@ export function simulateLinks(world: World): Links {
   return links;
 }
 
+/** Replaces the links in corosync.conf. Each link number comes with the address that a node has on it. */
+export function setLinks(world: World, links: Record<number, (node: SimNode) => string>): void {
+  const first = world.node("pve1");
+  const each = (format: (link: string, addressOf: (node: SimNode) => string) => string) =>
+    Object.entries(links)
+      .map(([link, addressOf]) => format(link, addressOf))
+      .join("");
+  const text = (first.read(MASTER_CONF) ?? "")
+    .replace(
+      /(name: (\w+)\n.*\n.*\n) {4}ring0_addr: .*\n/g,
+      (_, head: string, name: string) =>
+        head + each((link, addressOf) => `    ring${link}_addr: ${addressOf(world.node(name))}\n`),
+    )
+    .replace(
+      / {2}interface \{[^}]*\}\n/,
+      each((link) => `  interface {\n    linknumber: ${link}\n  }\n`),
+    );
+  first.write(MASTER_CONF, text);
+  for (const node of world.nodes) node.sync();
+}
+
+/** A node's address on a second LAN, which only corosync uses. */
+export const secondLanAddress = ({ id }: SimNode) => `10.10.10.${id}`;
+
 const SHAPER_ROLLBACK = "tailmox-bandwidth-guard";
 
 function cmap(node: SimNode, { isBlocked, rings }: Links): string {
@@ -78,16 +102,17 @@ function cmap(node: SimNode, { isBlocked, rings }: Links): string {
       keys.set(`stats.knet.node${id}.link${link}.mtu`, 1_100);
     }
   }
-  if (!text.includes("ring1_addr")) {
+  if (nodes[0]?.links.size === 1) {
+    const link = firstLink(nodes);
     const settings = parseSettingsFile(text, LOCAL_CONF);
-    const timers = totemTimers(settings, nodes.length);
+    const timers = totemTimers(settings, link === 0 ? nodes.length : 0);
     const totem = {
       token: timers.tokenMs,
       consensus: timers.consensusMs,
       token_retransmit: timers.retransmitMs,
       knet_mtu: settings.knet_mtu,
-      "interface.0.knet_ping_interval": timers.pingIntervalMs,
-      "interface.0.knet_ping_timeout": timers.pingTimeoutMs,
+      [`interface.${link}.knet_ping_interval`]: timers.pingIntervalMs,
+      [`interface.${link}.knet_ping_timeout`]: timers.pingTimeoutMs,
     };
     for (const [key, value] of Object.entries(totem)) keys.set(`runtime.config.totem.${key}`, value);
   }
@@ -96,9 +121,11 @@ function cmap(node: SimNode, { isBlocked, rings }: Links): string {
     .join("");
 }
 
-function addresses({ address, lanAddress }: SimNode): string {
+function addresses(node: SimNode): string {
+  const { address, lanAddress } = node;
   return JSON.stringify([
     { ifname: "vmbr0", addr_info: [{ local: lanAddress, prefixlen: 24 }] },
+    { ifname: "eno2", addr_info: [{ local: secondLanAddress(node), prefixlen: 24 }] },
     { ifname: "tailscale0", addr_info: [{ local: address, prefixlen: 32 }] },
   ]);
 }

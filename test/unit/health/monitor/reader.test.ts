@@ -15,7 +15,10 @@ test("the reader runs all probes, and runs them again as soon as corosync logs a
   const folder = await mkdtemp(join(tmpdir(), "tailmox-reader-"));
   const conf = join(folder, "corosync.conf");
   const news = join(folder, "news");
-  await writeFile(conf, "    ring0_addr: 127.0.0.1\n    ring0_addr: 127.0.0.2\n    ring0_addr: 127.0.0.3\n");
+  await writeFile(
+    conf,
+    [1, 2, 3].map((id) => `    ring2_addr: 127.0.1.${id}\n    ring1_addr: 127.0.0.${id}\n`).join(""),
+  );
   for (const [name, text] of Object.entries(PROGRAMS))
     await writeFile(join(folder, name), `#!/bin/sh\n${text}\n`, { mode: 0o755 });
   const program = readerProgram({ node: "pve1", address: "127.0.0.1" })

@@ -54,7 +54,7 @@ describe("a site", () => {
 
 describe("doctor", () => {
   test("reports that the LAN is in use, and hides the findings that follow from it", () => {
-    const conf = `${ON_LAN_MARK}\n${confOf(5)}`;
+    const conf = `# tailmox: link 1 is the LAN, until the tailnet is back\n${confOf(5)}`;
     const links = knetStats(
       parseCmap("stats.knet.node2.link0.connected (u8) = 0\nstats.knet.node2.link1.connected (u8) = 1\n"),
     );
@@ -91,6 +91,17 @@ describe("the service", () => {
     expect(await serve({ ...back, seconds: 70 })).toEqual({ conf: confOf(5), reloads: 1 });
   });
 
+  test("uses link 2 in a cluster whose only link is link 1", async () => {
+    const plain = confOf(5).replaceAll("ring0", "ring1");
+    const { conf } = await serve({ conf: plain, first: 1, seconds: 90 });
+    expect(conf).toMatch(ON_LAN_MARK);
+    expect(conf.match(/(?<=ring2_addr: ).*/g)).toEqual(["192.168.1.11", "192.168.1.12", "100.64.0.3"]);
+    expect(await serve({ conf, first: 1, hears: "2.link1 2.link2 3.link1" })).toEqual({
+      conf: plain,
+      reloads: 1,
+    });
+  });
+
   test.each([
     ["a member elsewhere is heard", { hears: "3.link0" }],
     ["the other one of the house is off", { neighbour: "FAILED" }],
@@ -112,6 +123,7 @@ describe("the service", () => {
 
 const WITHOUT_INTERNET = {
   conf: confOf(5),
+  first: 0,
   hears: "",
   answering: "nobody",
   neighbour: "lladdr aa REACHABLE",
@@ -132,8 +144,8 @@ async function serve(different: Partial<typeof WITHOUT_INTERNET>) {
     timeout() {
       if [ "$2" = corosync-cfgtool ]; then echo >>reloads; cp conf running; return; fi
       echo 'stats.knet.node1.link0.connected (u8) = 1'
-      ! grep -q ring1_addr running || echo 'stats.knet.node1.link1.connected (u8) = 0'
-      case '${world.hears}' in *2.link0*3.link0*) ;; *) echo 'stats.knet.node9.link0.connected (u8) = 0' ;; esac
+      ! grep -q ring${world.first + 1}_addr running || echo 'stats.knet.node1.link${world.first + 1}.connected (u8) = 0'
+      case '${world.hears}' in *2.link${world.first}*3.link${world.first}*) ;; *) echo 'stats.knet.node9.link${world.first}.connected (u8) = 0' ;; esac
       for link in ${world.hears}; do echo "stats.knet.node$link.connected (u8) = 1"; done
     }\n`;
   try {

@@ -20,6 +20,11 @@ test("at boot, the newest corosync.conf of all nodes is installed, once", async 
   expect(boot).toEqual({ own: conf(6, ALL), said: "took version 6 from pve3\n" });
 });
 
+test("the nodes of a cluster whose only link is link 1 are asked as well", async () => {
+  const onLink1 = (version: number) => conf(version, ALL).replaceAll("ring0", "ring1");
+  expect((await bootWith(onLink1(4), { pve2: onLink1(5) })).own).toBe(onLink1(5));
+});
+
 test("a file is ignored if it is not newer, belongs to another cluster, or does not list this host", async () => {
   const own = conf(4, ALL);
   expect(await bootWith(own, { pve2: conf(4, ALL), pve3: conf(9, ALL, "other") })).toEqual({ own, said: "" });
