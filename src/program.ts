@@ -1,7 +1,8 @@
 import { CommanderError, Command as Parser } from "commander";
-import { normalize, operandPositions } from "./cli/argv.ts";
-import { addCommand, type Command, type CommandGroup, inherit } from "./cli/command.ts";
+import { type CommandLine, type Commands, findCommand } from "./cli/argv.ts";
+import { addCommand, type CommandGroup, inherit } from "./cli/command.ts";
 import { takeSecrets } from "./cli/flags.ts";
+import { closeLists } from "./cli/lists.ts";
 import { reportError } from "./cli/report-error.ts";
 import { admitCommand } from "./commands/admit.ts";
 import { attachCommand } from "./commands/attach.ts";
@@ -32,6 +33,7 @@ import { tuneCommand } from "./commands/tune.ts";
 import { undoCommand } from "./commands/undo.ts";
 import { upCommand } from "./commands/up.ts";
 import { upgradeCommand } from "./commands/upgrade.ts";
+import { UserError } from "./errors.ts";
 import { closeConnections } from "./host/ssh.ts";
 
 const tailnetCommands: CommandGroup = {
@@ -48,7 +50,7 @@ Examples:
 };
 
 /** All commands, as `tailmox --help` groups them. */
-export const COMMANDS: Readonly<Record<string, readonly (Command | CommandGroup)[]>> = {
+export const COMMANDS: Readonly<Record<string, Commands>> = {
   "Set up a cluster:": [upCommand, tailnetCommands, checkCommand, admitCommand, qdeviceCommands],
   "Replicate, fail over and migrate:": [replicateCommand, networkCommands, failoverCommand, migrateCommand],
   "Monitor and maintain:": [statusCommand, monitorCommands, upgradeCommand, awayCommand, backCommand],
@@ -61,55 +63,68 @@ export const COMMANDS: Readonly<Record<string, readonly (Command | CommandGroup)
 /** Runs the command in `argv`, which starts after the program's name, and returns the exit status. It never throws. */
 export async function runProgram(argv: readonly string[]): Promise<number> {
   takeSecrets();
-  let status = 0;
-  const program = makeProgram((code) => {
-    status = code;
-  });
   try {
-    await program.parseAsync(whatIsMeant(argv), { from: "user" });
-    return status;
+    return await runCommand(argv);
   } catch (error) {
-    // commander has already printed its message.
-    if (error instanceof CommanderError) return error.exitCode === 0 ? 0 : 2;
-    return reportError(error, argv.includes("--json"));
+    // After "--", the word belongs to the command that `testbed run` starts.
+    return reportError(error, argv.find((arg) => arg === "--json" || arg === "--") === "--json");
   } finally {
     await closeConnections();
   }
 }
 
-/** The command line under its primary names. `tailmox help COMMAND` is `--help` unless a page has that name. */
-export function whatIsMeant(argv: readonly string[]): string[] {
-  const commands = Object.values(COMMANDS).flat();
-  const meant = normalize(commands, argv);
-  if (meant[0] !== "help") return meant;
-  const words = meant.filter((_, position) => operandPositions(commands, meant).includes(position)).slice(1);
-  if (words.length === 0 || pageOf(words.join(" ")) !== undefined) return meant;
-  const asked = normalize(
-    commands,
-    words.map((word) => word.toLowerCase()),
-  );
-  const path = asked.filter((word) => !word.startsWith("-"));
-  return isCommand(commands, path) ? [...asked, "--help"] : meant;
+/** Parses a command line, runs its command, and returns the exit status. Throws E_USAGE. */
+export async function runCommand(argv: readonly string[], groups = COMMANDS): Promise<number> {
+  const line = whatIsMeant(argv, Object.values(groups).flat());
+  let status = 0;
+  const program = makeProgram((code) => {
+    status = code;
+  }, groups);
+  try {
+    await program.parseAsync([...line.path, ...(await closeLists(line))], { from: "user" });
+  } catch (error) {
+    if (!(error instanceof CommanderError)) throw error;
+    // --help and --version end with an error that has the status 0.
+    if (error.exitCode !== 0) throw usageError(error, line);
+  }
+  return status;
 }
 
-function isCommand(
-  commands: readonly (Command | CommandGroup)[],
-  [first, ...rest]: readonly string[],
-): boolean {
-  const command = commands.find(({ name }) => name === first);
-  if (!command || rest.length === 0) return command !== undefined;
-  return "commands" in command && isCommand(command.commands, rest);
+/** `tailmox help COMMAND` is `--help` unless a page has that name. */
+function whatIsMeant(argv: readonly string[], commands: Commands): CommandLine {
+  const line = findCommand(commands, argv);
+  if (line.path[0] !== "help") return line;
+  const words = line.rest.filter((word, at) => !word.startsWith("-") && line.rest[at - 1] !== "--log-file");
+  if (words.length === 0 || pageOf(words.join(" ")) !== undefined) return line;
+  try {
+    const { path, rest } = findCommand(commands, [...words.map((word) => word.toLowerCase()), "--help"]);
+    return rest.every((word) => word.startsWith("-")) ? { path, rest: ["--help"] } : line;
+  } catch {
+    // The words name no command, so the manual is searched for them.
+    return line;
+  }
+}
+
+function usageError({ code, message }: CommanderError, { path }: CommandLine): UserError {
+  const name = ["tailmox", ...path].join(" ");
+  const [first = "", suggestion] = message.replace(/^error: /, "").split(/\n\((Did you mean .*)\)$/);
+  // The value of a mistyped option may be a secret.
+  const what = first.replace(/^(unknown option '[^=]*)=.*/s, "$1'");
+  return new UserError("E_USAGE", code === "commander.help" ? `${name} needs a subcommand` : what, {
+    likely: suggestion ? `a typo. ${suggestion}` : `this is not how ${name} is used`,
+    fix: `${name} --help`,
+  });
 }
 
 /** Builds the parser for all commands. `done` receives the exit status of the one that runs. */
-export function makeProgram(done: (status: number) => void): Parser {
+export function makeProgram(done: (status: number) => void, groups = COMMANDS): Parser {
   const program = inherit(new Parser("tailmox"))
     .description(
       "Cluster Proxmox VE hosts at several sites over Tailscale, replicate guests between them, and fail over when a site goes down.",
     )
     .showSuggestionAfterError()
     .addHelpText("after", PROGRAM_EXAMPLES);
-  for (const [group, commands] of Object.entries(COMMANDS)) {
+  for (const [group, commands] of Object.entries(groups)) {
     for (const command of commands) addCommand(program, command, done).helpGroup(group);
   }
   return program;

@@ -1,50 +1,93 @@
+import { UserError } from "../errors.ts";
 import { quote } from "../host/ssh.ts";
 import { OLD_COMMANDS, OLD_FLAGS } from "./aliases.ts";
-import type { Command, CommandGroup, Flag } from "./command.ts";
+import { type Command, type CommandGroup, type Flag, flagName, isList, isListValue } from "./command.ts";
+import { closest, isTypoOf } from "./spelling.ts";
 
-type Commands = readonly (Command | CommandGroup)[];
+export type Commands = readonly (Command | CommandGroup)[];
 
-/**
- * A command line as the parser needs it: the command first, and every command and flag under its primary name. Without
- * a command it is `up`.
- */
-export function normalize(commands: Commands, argv: readonly string[]): string[] {
-  if (argv[0] === "--help" || argv[0] === "--version") return [...argv];
-  const positions = operandPositions(commands, argv);
-  const argAt = (position: number) => argv[position] ?? "";
+/** A command line, divided into the command and what it is given. */
+export interface CommandLine {
+  /** The primary names of the command and of its groups. */
+  readonly path: readonly string[];
+  /** It is undefined if the line names only a group, or nothing. */
+  readonly command?: Command;
+  /** The flags under their primary names, and the arguments. */
+  readonly rest: readonly string[];
+}
+
+/** Finds the command wherever it stands among the flags. Without one it is `up`. Throws E_USAGE for an unknown one. */
+export function findCommand(commands: Commands, argv: readonly string[]): CommandLine {
+  if (argv[0] === "--help" || argv[0] === "--version") return { path: [], rest: argv };
   const names = [...commands.map(({ name }) => name), ...OLD_COMMANDS.keys()];
-  // After a flag, a word may be a host for `up`. One that is nearly a command is left for the parser to refuse.
-  const position =
-    positions.find((one) => one === 0 || names.includes(argAt(one))) ??
-    positions.slice(0, 1).find((one) => names.some((name) => isTypoOf(argAt(one), name)));
-  if (position === undefined) return normalize(commands, ["up", ...argv]);
-  const first = argAt(position);
+  const isHost = hostTest(commands, names, argv);
+  const position = candidates(commands, names, argv).find((one) => one === 0 || !isHost(argv[one] ?? ""));
+  if (position === undefined) return descend(commands, [], ["up", ...argv]);
+  const first = argv[position] ?? "";
   const rest = argv.toSpliced(position, 1);
-  if (!names.includes(first)) return [first, ...rest];
+  if (!names.includes(first)) {
+    const meant = closest(first, names).map((name) => OLD_COMMANDS.get(name)?.replace(/ --.*/, "") ?? name);
+    const fix = "tailmox --help lists the commands. To set up a host over SSH: tailmox up HOST";
+    throw unknownCommand([], first, meant, fix);
+  }
   if (first === "spare" && rest.includes("--undo"))
-    return ["back", ...rest.filter((arg) => arg !== "--undo")];
+    return descend(commands, [], ["back", ...rest.filter((arg) => arg !== "--undo")]);
   return descend(commands, [], [...(OLD_COMMANDS.get(first)?.split(" ") ?? [first]), ...rest]);
 }
 
-/** Moves the name of each subcommand in front of the flags. */
-function descend(commands: Commands, path: readonly string[], argv: readonly string[]): string[] {
-  const [position = -1] = operandPositions(commands, argv);
-  const command = commands.find(({ name }) => name === argv[position]);
-  if (!command) return [...path, ...argv];
-  const rest = argv.toSpliced(position, 1);
-  const fullPath = [...path, command.name];
-  if ("commands" in command) return descend(command.commands, fullPath, rest);
-  return [...fullPath, ...normalizeFlags(command, OLD_FLAGS[fullPath.join(" ")] ?? {}, rest)];
+/**
+ * `up` may be left out after a flag, so a word there is a host or a command. Any plain word may be meant as a command,
+ * unless a flag shows that the command is `up`.
+ */
+function hostTest(commands: Commands, names: readonly string[], argv: readonly string[]) {
+  const flagsOf = (isChosen: (name: string) => boolean) =>
+    flagsBelow(commands.filter(({ name }) => isChosen(name))).map(flagName);
+  // `testbed try` passes some of its flags on to `up`.
+  const others = flagsOf((name) => name !== "up" && name !== "testbed");
+  const own = flagsOf((name) => name === "up").filter((flag) => !others.includes(flag));
+  const isUp = argv.some((arg) => own.includes(arg.replace(/=.*/s, "")));
+  return (word: string) => !names.some((name) => isTypoOf(word, name)) && (isUp || /[\d@.:]/.test(word));
 }
 
-/** The positions of the arguments that are neither a flag nor a flag's value. */
-export function operandPositions(commands: Commands, argv: readonly string[]): number[] {
-  const flags = flagsBelow(commands);
+/** Moves the name of each subcommand in front of the flags. */
+function descend(
+  commands: Commands,
+  path: readonly string[],
+  argv: readonly string[],
+  usual = "",
+): CommandLine {
+  const names = commands.map(({ name }) => name);
+  const [position] = candidates(commands, names, argv);
+  // A group's --help is its own, and not that of its usual command.
+  const name = position === undefined ? (argv.includes("--help") ? "" : usual) : (argv[position] ?? "");
+  const command = commands.find((one) => one.name === name);
+  if (!command && position === undefined) return { path, rest: argv };
+  if (!command) {
+    const fix = `use one of these after tailmox ${path.join(" ")}: ${names.join(", ")}`;
+    throw unknownCommand(path, name, closest(name, names), fix);
+  }
+  const rest = position === undefined ? argv : argv.toSpliced(position, 1);
+  const fullPath = [...path, name];
+  if ("commands" in command) return descend(command.commands, fullPath, rest, command.usual);
+  return { path: fullPath, command, rest: renameFlags(command, OLD_FLAGS[fullPath.join(" ")] ?? {}, rest) };
+}
+
+/** The positions of the words that may be one of these commands, because they are neither a flag nor a flag's value. */
+function candidates(commands: Commands, names: readonly string[], argv: readonly string[]): number[] {
+  const all = flagsBelow(commands);
   const oldFlags: Readonly<Record<string, string>> = Object.assign({}, ...Object.values(OLD_FLAGS));
-  return argv.flatMap((arg, position) => {
-    const before = argv[position - 1] ?? "";
-    const isValue = takesValue(flags, before) || takesValue(flags, oldFlags[before] ?? "");
-    return arg.startsWith("-") || isValue ? [] : [position];
+  return argv.flatMap((word, position) => {
+    if (word.startsWith("-")) return [];
+    const at = argv.slice(0, position).findLastIndex((arg) => arg.startsWith("-"));
+    const typed = argv[at] ?? "";
+    const flags = all.filter((flag) => [typed, oldFlags[typed]].includes(flagName(flag)));
+    const isFirst = at === position - 1;
+    if (isFirst && flags.length > 0 && flags.every(takesValue)) return [];
+    // `--keep` takes a value in one command and none in another. The parser refuses an unknown flag by its name.
+    const mayBeValue = isFirst
+      ? flags.some(takesValue) || (flags.length === 0 && /^--(?!help$)[^=]+$/.test(typed))
+      : flags.some((flag) => isList(flag) && isListValue(flag, word));
+    return mayBeValue && !names.some((name) => isTypoOf(word, name)) ? [] : [position];
   });
 }
 
@@ -52,31 +95,47 @@ function flagsBelow(commands: Commands): Flag[] {
   return commands.flatMap((one) => ("commands" in one ? flagsBelow(one.commands) : Object.values(one.flags)));
 }
 
-/** `--keep` takes a value in one command and none in another; then the word after it may be the command. */
-function takesValue(flags: readonly Flag[], name: string): boolean {
-  const declared = flags.filter(([syntax]) => syntax.split(" ")[0] === name);
-  return declared.length > 0 && declared.every(([syntax]) => syntax.includes("<"));
+function takesValue([syntax]: Flag): boolean {
+  return syntax.includes("<");
 }
 
-function normalizeFlags(
-  command: Command,
-  oldFlags: Readonly<Record<string, string>>,
-  argv: readonly string[],
-): string[] {
-  const [arg, ...rest] = argv;
-  if (arg === undefined || arg === "--") return [...argv];
+/** Throws E_USAGE if a flag would take the next flag as its value, as `--log-file $EMPTY --dry-run` would. */
+function renameFlags(command: Command, oldFlags: Readonly<Record<string, string>>, argv: readonly string[]) {
   const flags = Object.values(command.flags);
-  const flag = arg.replace(/^--[^=]+/, (name) => oldFlags[name] ?? name);
-  const next = (count: number) => normalizeFlags(command, oldFlags, rest.slice(count));
-  if (!takesValue(flags, flag) || rest.length === 0) return [flag, ...next(0)];
-  const risks = flags.find(([syntax]) => syntax.startsWith(`${flag} `))?.[3];
-  // With `isArg` the command says itself what an argument is: `up` must not take a mistyped risk for a host.
-  if (!risks || command.args === undefined || command.isArg) return [flag, ...rest.slice(0, 1), ...next(1)];
-  // The list of risks ends at the first word that is not one: `--accept-risk node-is-off pve1`.
-  const isRisk = (list: string) => list.split(",").every((one) => one === "" || risks.accepted.includes(one));
-  const end = rest.findIndex((one, position) => position > 0 && !isRisk(one));
-  const count = end < 0 ? rest.length : end;
-  return [`${flag}=${rest.slice(0, count).join(",")}`, ...next(count)];
+  const end = argv.includes("--") ? argv.indexOf("--") : argv.length;
+  const renamed = argv.slice(0, end).map((arg) => arg.replace(/^--[^=]+/, (name) => oldFlags[name] ?? name));
+  const starved = renamed.findIndex(
+    (arg, position) =>
+      flags.some((flag) => flagName(flag) === arg && takesValue(flag)) &&
+      argv[position + 1]?.startsWith("--"),
+  );
+  if (starved < 0) return [...renamed, ...argv.slice(end)];
+  const [flag, next] = [argv[starved], argv[starved + 1]?.replace(/=.*/s, "")];
+  throw new UserError("E_USAGE", `${flag} needs a value, but is followed by ${next}`, {
+    likely: "the value is missing, or a shell variable is empty",
+    fix: `give the value after ${flag}. If it begins with two hyphens, write ${flag}=VALUE`,
+  });
+}
+
+function unknownCommand(
+  path: readonly string[],
+  word: string,
+  meant: readonly string[],
+  fix: string,
+): UserError {
+  const names = [...new Set(meant)].join(" or ");
+  return new UserError("E_USAGE", `unknown command '${[...path, word].join(" ")}'`, {
+    likely: meant.length > 0 ? `a typo. Did you mean ${names}?` : "a typo, or the command is missing",
+    fix,
+  });
+}
+
+/** A command line for a message, without the values that are secrets. */
+export function formatCommand(argv: readonly string[]): string {
+  const shown = argv.map((arg, position) =>
+    argv[position - 1] === "--auth-key" ? "KEY" : arg.replace(/^--auth-key=.*/s, "--auth-key=KEY"),
+  );
+  return ["tailmox", ...shown.map(quote)].join(" ");
 }
 
 /** The command line as the user typed it, without the program's name, for advice that repeats it. */
@@ -87,13 +146,4 @@ export function typedCommand(): string {
 /** VMIDs may be separated by spaces or commas, so "100,101 104" names three. */
 export function parseVmids(args: readonly string[]): string[] {
   return args.flatMap((arg) => arg.split(",").filter(Boolean));
-}
-
-/** One letter is missing, extra or wrong, or two neighbours are swapped. Short names are too close to host names. */
-function isTypoOf(arg: string, name: string): boolean {
-  if (name.length < 5 || !/^[a-z]+$/.test(arg)) return false;
-  const at = [...arg, ""].findIndex((letter, position) => letter !== name[position]);
-  const [typed, wanted] = [arg.slice(at), name.slice(at)];
-  const swapped = `${typed.slice(1, 2)}${typed.slice(0, 1)}${typed.slice(2)}`;
-  return [typed.slice(1), swapped].includes(wanted) || [typed, typed.slice(1)].includes(wanted.slice(1));
 }

@@ -11,6 +11,24 @@ import { VERSION } from "../version.ts";
 export type Flag = readonly [syntax: string, help: string, takes?: z.ZodType, risks?: RiskNames];
 export type Flags = Readonly<Record<string, Flag>>;
 
+/** Such as "--without". */
+export function flagName([syntax]: Flag): string {
+  return syntax.split(" ")[0] ?? syntax;
+}
+
+export function isList([syntax]: Flag): boolean {
+  return syntax.endsWith("...>");
+}
+
+/** Whether a list accepts this word, which may hold several values. */
+export function isListValue([, , takes]: Flag, word: string): boolean {
+  return splitValues(word).every((value) => takes?.safeParse([value]).success);
+}
+
+function splitValues(word: string): string[] {
+  return word.split(",").filter((value) => value !== "");
+}
+
 /** What `--accept-risk` takes in one command. */
 interface RiskNames {
   /** The risks that the command reads, by primary name, each with its explanation. */
@@ -55,11 +73,20 @@ interface Described {
   readonly help: string;
 }
 
+/** The rest of a command line: its arguments, and the names of its flags. */
+export interface OtherWords {
+  readonly args: readonly string[];
+  readonly flags: readonly string[];
+}
+
 export interface Command extends Described {
   /** Such as "<ID>" or "[PEER...]". */
   readonly args?: string;
-  /** Recognizes an argument that follows a flag with several values, as in `--without old root@home.lan`. */
-  readonly isArg?: RegExp;
+  /**
+   * Whether words that could be arguments belong to the list in front of them, as in `--without old older`. By default
+   * they do if the arguments are given elsewhere.
+   */
+  readonly areListValues?: (words: readonly string[], others: OtherWords) => Promise<boolean>;
   readonly flags: Flags;
   /** Takes the unparsed flags and returns the exit status. Throws E_USAGE. */
   readonly run: (
@@ -125,15 +152,11 @@ export function addCommand(
   });
   return parser.action(async () => {
     const typed = parser.opts<Record<string, unknown>>();
-    const args = [...parser.args];
     const given = names.map(([name, attribute]) => {
       const value = typed[attribute];
-      if (!Array.isArray(value)) return [name, value];
-      const items = value.flatMap((item: string) => item.split(",")).filter((item) => item !== "");
-      args.push(...items.filter((item) => command.isArg?.test(item)));
-      return [name, items.filter((item) => !command.isArg?.test(item))];
+      return [name, Array.isArray(value) ? value.flatMap(splitValues) : value];
     });
-    done(await command.run(Object.fromEntries(given), args));
+    done(await command.run(Object.fromEntries(given), parser.args));
   });
 }
 
@@ -149,13 +172,14 @@ export function helpText(command: Command | CommandGroup): string {
   return ["Risks for --accept-risk:", ...lines, "", command.help].join("\n");
 }
 
-/** Applies the settings that all parsers share. */
+/** Applies the settings that all parsers share. Their errors are thrown, and reported like any other. */
 export function inherit(parser: Parser): Parser {
   return parser
     .version(`tailmox ${VERSION}`, "--version", "print the version")
     .helpOption("--help", "print this help")
     .helpCommand(false)
     .exitOverride()
+    .configureOutput({ outputError: () => undefined })
     .configureHelp({ helpWidth: 80, subcommandTerm: (command) => command.name() });
 }
 

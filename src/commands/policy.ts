@@ -81,7 +81,6 @@ const checkCommand = defineCommand({
   name: "check",
   summary: "Check that a policy allows the cluster's traffic, and show who else has access.",
   args: "[FILE]",
-  isArg: /\.(?:hujson|json|txt)$|^-$/,
   flags: {
     remote: ["--remote", "check the tailnet's current policy through the API"],
     for: [

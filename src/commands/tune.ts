@@ -1,5 +1,5 @@
 import { z } from "zod";
-import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
+import { changeFlags, defineCommand, type Flags, type Given, readFlags } from "../cli/command.ts";
 import { duration, riskFlag } from "../cli/flags.ts";
 import { matrixFlags, readMesh } from "../cli/matrix-input.ts";
 import { printResult } from "../cli/report-error.ts";
@@ -17,6 +17,9 @@ import { openCluster } from "../pve/cluster.ts";
 
 const tuneFlags = {
   ...matrixFlags,
+  // Earlier versions offered it here, without reading it.
+  tag: [matrixFlags.tag[0], "", matrixFlags.tag[2]],
+  without: [matrixFlags.without[0], "with --matrix, exclude these hosts", matrixFlags.without[2]],
   confirmWithin: [
     "--confirm-within <TIME>",
     "roll back the new settings unless they are confirmed within this time",
@@ -55,9 +58,47 @@ Examples:
   tailmox tune --yes
   tailmox tune --undo
   tailmox tune --matrix hosts.json --dry-run --json`,
-  run: (flags) =>
-    flags.matrix === undefined && process.getuid?.() === 0 ? tuneCluster(flags) : computeOnly(flags),
+  run(flags) {
+    assertFlagsApply(flags);
+    return flags.matrix === undefined && process.getuid?.() === 0 ? tuneCluster(flags) : computeOnly(flags);
+  },
 });
+
+/** Throws E_USAGE for a flag that asks for another result than this run would give. A harmless one gets a warning. */
+function assertFlagsApply(flags: TuneFlags): void {
+  const usual = readFlags(tuneFlags, {});
+  const isGiven = (name: keyof TuneFlags) => !Bun.deepEquals(flags[name], usual[name]);
+  const hasMatrix = isGiven("matrix");
+  const calculates = "with --matrix, tune only calculates the tuned settings";
+  const rules = [
+    [isGiven("without") && !hasMatrix, "--without needs --matrix", "the settings apply to all nodes"],
+    [
+      isGiven("settings") && !hasMatrix,
+      "--settings needs --matrix",
+      "you meant --to, which applies settings",
+    ],
+    [isGiven("undo") && hasMatrix, "--undo cannot be combined with --matrix", calculates],
+    [
+      isGiven("to") && hasMatrix,
+      "--to cannot be combined with --matrix",
+      `${calculates}; --settings compares others with them`,
+    ],
+    [
+      isGiven("undo") && isGiven("to"),
+      "--undo cannot be combined with --to",
+      "each of them chooses the settings",
+    ],
+  ] as const;
+  const [, what, likely = ""] = rules.find(([isBroken]) => isBroken) ?? [];
+  if (what)
+    throw new UserError("E_USAGE", what, { likely, fix: "omit the option, or see tailmox tune --help" });
+  const idle = [
+    [isGiven("tag"), "--tag has no effect: tune uses the cluster's nodes or the matrix's hosts."],
+    [hasMatrix && isGiven("confirmWithin"), "--confirm-within has no effect with --matrix."],
+    [hasMatrix && flags.acceptRisk.includes("worse"), "--accept-risk worse has no effect with --matrix."],
+  ] as const;
+  for (const [isIdle, warning] of idle) if (isIdle) console.error(`!! ${warning}`);
+}
 
 async function computeOnly(flags: TuneFlags): Promise<number> {
   const { dryRun, settings, ha, acceptRisk, seed, ...input } = flags;

@@ -1,7 +1,7 @@
 import { z } from "zod";
-import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
+import { changeFlags, defineCommand, type Flags, type Given, type OtherWords } from "../cli/command.ts";
 import { clusterName, duration, loginFlags, readAuthKey, readSecretFile, riskFlag } from "../cli/flags.ts";
-import { assertRoot, changeHere, type Done } from "../cli/run.ts";
+import { assertRoot, changeHere, type Done, openReadOnlyHost } from "../cli/run.ts";
 import { makeScreen } from "../cli/screen.ts";
 import { serviceName, tagFlag } from "../cli/tailnet-flags.ts";
 import { UserError } from "../errors.ts";
@@ -9,6 +9,7 @@ import { counted, wrap } from "../format.ts";
 import type { Reader } from "../host/host.ts";
 import { ownHost } from "../host/local.ts";
 import type { Journal } from "../host/log.ts";
+import { inTailnetRange } from "../ip.ts";
 import { slowLinkAdvice } from "../links/bandwidth/after-join.ts";
 import { PEER_WAIT_MS } from "../links/discovery/find.ts";
 import { parsePasswords } from "../links/discovery/passwords.ts";
@@ -25,7 +26,8 @@ import { type UpResult, up } from "../membership/up/up.ts";
 import { openCluster } from "../pve/cluster.ts";
 import { awayIn } from "../pve/planned-absence.ts";
 import { readLanState } from "../pve/state/lan-move.ts";
-import type { ClusterStatus } from "../pve/types.ts";
+import { type ClusterStatus, isCalled } from "../pve/types.ts";
+import { readTailnet } from "../tailnet/cli/tailnet.ts";
 import { VERSION } from "../version.ts";
 
 const upFlags = {
@@ -62,7 +64,7 @@ const upFlags = {
   without: [
     "--without <NAME...>",
     "create the cluster even though this peer is unreachable or its state is unknown",
-    z.array(z.string()).default([]),
+    z.array(z.string().regex(/^[\w.-]+$/, "expected a peer's tailnet name or address")).default([]),
   ],
   wait: [
     "--wait <TIME>",
@@ -107,7 +109,7 @@ export const upCommand = defineCommand({
   name: "up",
   summary: "Create or join a cluster, on this host or on several over SSH.",
   args: "[HOST...]",
-  isArg: /@|^ssh:/,
+  areListValues: arePeers,
   flags: upFlags,
   help: `Checks this host, shows a plan, and asks before it changes anything. If a run
 is interrupted, run the command again to resume. On a node that is already in
@@ -192,6 +194,25 @@ Examples:
   },
 });
 
+/** These flags are refused with HOST arguments. */
+const LOCAL_FLAGS = ["--create", "--join", "--password-file", "--to-lan"];
+
+/**
+ * Whether the further words in `--without old older` are peers. Taking a host for a peer would set up this machine in
+ * its place, so there must be evidence.
+ */
+async function arePeers(words: readonly string[], { args, flags }: OtherWords): Promise<boolean> {
+  if (flags.some((flag) => LOCAL_FLAGS.includes(flag))) return true;
+  const hasUsers = args.length > 0 && args.every((host) => host.includes("@"));
+  if (hasUsers && words.every((word) => !word.includes(".") || inTailnetRange(word))) return true;
+  const tailnet = await readTailnet(openReadOnlyHost({ json: false, verbose: false, logFile: undefined }));
+  const peers = tailnet.kind === "answers" ? tailnet.status.peers : [];
+  return words.every((word) => {
+    const named = peers.filter((peer) => isCalled({ ...peer, address: peer.address ?? "" }, word));
+    return named.length > 0 && named.every(({ online }) => !online);
+  });
+}
+
 function plannedMove({ node, facts }: LocalFacts): Done {
   const about = { node: node.name, pve: node.pve.version, host: facts };
   const result: UpResult = { ...about, outcome: "dry run", changed: true, peers: [] };
@@ -261,7 +282,7 @@ export function formatFlags(flags: Partial<Given<typeof upFlags>>): string[] {
     const [word = ""] = upFlags[name as keyof typeof upFlags][0].split(" ");
     if (NOT_PASSED.includes(name) || value === undefined || value === false) return [];
     if (value === true) return [word];
-    if (Array.isArray(value)) return value.length === 0 ? [] : [word, ...value];
+    if (Array.isArray(value)) return value.map((one) => `${word}=${one}`);
     // All numeric flags are durations in milliseconds.
     return [`${word}=${typeof value === "number" ? `${value}ms` : value}`];
   });

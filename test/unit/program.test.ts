@@ -46,6 +46,15 @@ describe("tailmox", () => {
     expect(exitCode).toBe(2);
   });
 
+  test.each(["status --frob", "stauts", "network enabel", "remove", "qdevice", "up --wait"])(
+    "wrong usage is reported in the envelope: --json %s",
+    async (line) => {
+      const { exitCode, stdout } = await tailmox("--json", ...line.split(" "));
+      expect(JSON.parse(stdout)).toMatchObject({ ok: false, error: { code: "E_USAGE", exitCode: 2 } });
+      expect(exitCode).toBe(2);
+    },
+  );
+
   test("a missing key file is reported before anything else", async () => {
     const { exitCode, stderr } = await tailmox("up", "--auth-key-file", "/nowhere/key");
     expect(stderr).toContain("/nowhere/key could not be read");

@@ -1,15 +1,13 @@
 import { describe, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { resolve } from "node:path";
-import { Command as Parser } from "commander";
 import { displayedCommand, recordedCommand } from "../../../src/cli/aliases.ts";
-import { addCommand, type Command, type CommandGroup, readFlags } from "../../../src/cli/command.ts";
 import { hideSecrets } from "../../../src/cli/hide-secrets.ts";
 import { errorEnvelope } from "../../../src/cli/report-error.ts";
 import { pageOf } from "../../../src/commands/help.ts";
 import { ERROR_CODES, UserError } from "../../../src/errors.ts";
 import { run } from "../../../src/host/run.ts";
-import { COMMANDS, whatIsMeant } from "../../../src/program.ts";
+import { parse } from "./parse.ts";
 import released from "./released.json" with { type: "json" };
 
 /**
@@ -62,6 +60,8 @@ describe.each(OLD_LINES)("tailmox %s", (line, flags) => {
 
   test.each(Object.entries(flags))("%s gives the same value in any position", async (typed, old) => {
     const [flag = "", ...values] = typed.split(" ");
+    // Without --create, "two" could be a host.
+    const settles = line === "up" && flag === "--without" ? ["--create"] : [];
     const lines = [
       [...words, flag, ...values],
       ...(values.length > 0 ? [[...words, `${flag}=${values.join(",")}`]] : []),
@@ -69,7 +69,7 @@ describe.each(OLD_LINES)("tailmox %s", (line, flags) => {
       ...(values.length > 1 && args.length > 0 ? [] : [[flag, ...values, ...words]]),
     ];
     for (const argv of lines) {
-      const parsed = await parse(argv);
+      const parsed = await parse([...argv, ...settles]);
       const value = parsed.flags[NOW[`${line} ${flag}`] ?? flag];
       expect({ argv, name: parsed.name, args: parsed.args, value }).toEqual({
         argv,
@@ -81,8 +81,8 @@ describe.each(OLD_LINES)("tailmox %s", (line, flags) => {
   });
 });
 
-test.each(released.topics)("tailmox help %s still shows a page", (topic) => {
-  expect(whatIsMeant(["help", topic])).toEqual(["help", topic]);
+test.each(released.topics)("tailmox help %s still shows a page", async (topic) => {
+  expect(await parse(["help", topic])).toMatchObject({ name: "help", args: [topic] });
   expect(pageOf(topic)).toStartWith("# ");
 });
 
@@ -111,38 +111,6 @@ test("attach --json names a command as it always has, and people see its primary
   expect(recordedCommand("tailmox qdevice add")).toBe("tailmox vote add");
   expect(displayedCommand("tailmox vote add")).toBe("tailmox qdevice add");
 });
-
-interface Parsed {
-  readonly name: string;
-  /** By the primary name of each flag. */
-  readonly flags: Readonly<Record<string, unknown>>;
-  readonly args: readonly string[];
-}
-
-/** What a command would be run with. */
-async function parse(argv: readonly string[]): Promise<Parsed> {
-  let parsed: Parsed | undefined;
-  const noting = (command: Command | CommandGroup, parent: string): Command | CommandGroup => {
-    const name = `${parent}${command.name}`;
-    if ("commands" in command)
-      return { ...command, commands: command.commands.map((one) => noting(one, `${name} `)) };
-    const run: Command["run"] = (typed, args) => {
-      const given = readFlags(command.flags, typed);
-      const flags = Object.entries(command.flags).map(([key, [words]]) => [words.split(" ")[0], given[key]]);
-      parsed = { name, flags: Object.fromEntries(flags), args };
-      return 0;
-    };
-    return { ...command, run };
-  };
-  const meant = whatIsMeant(argv);
-  const parser = new Parser().exitOverride();
-  for (const command of Object.values(COMMANDS).flat()) {
-    if (command.name === meant[0]) addCommand(parser, noting(command, ""), () => undefined);
-  }
-  await parser.parseAsync(meant, { from: "user" });
-  if (!parsed) throw new Error(`tailmox ${argv.join(" ")} ran no command`);
-  return parsed;
-}
 
 test("an error for programs has the fields of both releases, and the exit status", () => {
   const error = new UserError("E_DISK_FULL", "full", { likely: "logs", fix: "make room" });

@@ -164,9 +164,8 @@ test("flags are passed on to each host, except for those that the controller set
   expect(formatFlags(flags)).toEqual([
     "--login-timeout=600000ms",
     "--tag=tag:a",
-    "--accept-risk",
-    "cgnat",
-    "storage-name",
+    "--accept-risk=cgnat",
+    "--accept-risk=storage-name",
   ]);
 });
 
