@@ -22,7 +22,10 @@ if (process.argv.length === 3 && process.argv[2] === "--version") {
   await runMonitor(process.env);
 } else {
   const { runProgram } = await import("./program.ts");
+  const { trackOutput } = await import("./cli/flush.ts");
+  const flushed = trackOutput();
   process.exitCode = await runProgram(process.argv.slice(2));
+  await flushed();
   // Sockets that remain after a timeout must not keep the process alive.
   process.exit();
 }
