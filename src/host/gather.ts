@@ -19,6 +19,8 @@ export interface Gathered {
   readonly answers: ReadonlyMap<string, Answer>;
   /** The probes that timed out. */
   readonly late: ReadonlySet<string>;
+  /** Whether the time for the whole ran out, so that some probes have neither answered nor timed out. */
+  readonly isCut?: boolean;
   /** When the probes started, by the host's own clock, in ms since 1970. It is accurate to half a second. */
   readonly clockMs: number;
   /** How far that host's clock is ahead of this one's, and the possible error. */
@@ -27,8 +29,9 @@ export interface Gathered {
 
 /**
  * Runs many commands concurrently, so that one round trip is enough for all facts of a host. It does not wait for a
- * command that has timed out, because one that is blocked on /etc/pve survives even SIGKILL. It loads no Perl modules
- * and reads files itself instead of starting cat, because the monitor runs it all day.
+ * command that has timed out, because one that is blocked on /etc/pve survives even SIGKILL. Each timeout counts from
+ * the start of its own command, because a busy host takes seconds to start them all. It loads no Perl modules and reads
+ * files itself instead of starting cat, because the monitor runs it all day.
  *
  * Arguments: a marker that occurs in no output, then for each command its name, timeout in seconds, argument count and
  * arguments.
@@ -43,20 +46,20 @@ export async function gather(
 ): Promise<Gathered | undefined> {
   const mark = `mark-${randomBytes(12).toString("hex")}`;
   const sentMs = clock.now();
-  const { stdout } = await reader.run(gatherArgv(probes, mark), { timeoutMs });
+  const { stdout, timedOut } = await reader.run(gatherArgv(probes, mark), { timeoutMs });
   const read = readGathered(stdout, mark);
   if (!read) return undefined;
   const gotMs = clock.now();
   // The host read its clock at some time between the request and the response.
   const skew = { aheadMs: read.clockMs - (sentMs + gotMs) / 2, accuracyMs: 500 + (gotMs - sentMs) / 2 };
-  return { ...read, clock: skew };
+  return { ...read, isCut: timedOut, clock: skew };
 }
 
 interface Runner {
   run(
     argv: readonly [string, ...string[]],
     options: { readonly timeoutMs: number },
-  ): Promise<{ readonly stdout: string }>;
+  ): Promise<{ readonly stdout: string; readonly timedOut: boolean }>;
 }
 
 /** The command that runs these probes. */

@@ -7,6 +7,7 @@ import type { Host, Transport } from "./host.ts";
 import { openHost } from "./host.ts";
 import type { Journal } from "./log.ts";
 import { tryTcp } from "./network.ts";
+import { leadsIntoPve, listInPve, READ_S, readInPve, removeInPve, writeInPve } from "./pve-mount.ts";
 import { run, withDeadline } from "./run.ts";
 import { spawn } from "./spawn.ts";
 import { sshTransport } from "./ssh.ts";
@@ -20,34 +21,41 @@ export function localTransport(name: string, root = "/"): Transport {
     // The parsers expect the C locale. A German ping prints "21,0 ms".
     run: (argv, options) => run(argv, { ...options, env: { LC_ALL: "C", ...options?.env } }),
     text: async (path) => {
-      const bytes = await bounded(path, readFile(join(root, path)).catch(undefinedIfMissing));
+      const bytes = await readLocalFile(join(root, path), root).catch(undefinedIfMissing);
       return bytes && textOf(bytes);
     },
     list: async (path) => {
-      const names = await bounded(path, readdir(join(root, path)).catch(undefinedIfMissing));
+      const folder = join(root, path);
+      const names = await read<string[]>(folder, root, readdir, listInPve).catch(undefinedIfMissing);
       return (names ?? []).sort();
     },
-    write: (path, content, mode) => boundedInPve(path, replaceFile(join(root, path), content, mode)),
-    remove: (path) => boundedInPve(path, removeFile(join(root, path))),
+    // A link is itself replaced or removed, so only its directory matters. A slow disk is simply waited for.
+    write: async (path, content, mode) => {
+      const write = (await leadsIntoPve(dirname(join(root, path)), root)) ? writeInPve : replaceFile;
+      return write(join(root, path), typeof content === "string" ? bytesOf(content) : content, mode);
+    },
+    remove: async (path) => {
+      const remove = (await leadsIntoPve(dirname(join(root, path)), root)) ? removeInPve : removeFile;
+      return remove(join(root, path));
+    },
   };
 }
 
-/** Limits the time of a file operation, because a FUSE file system such as /etc/pve can hang forever. */
-function bounded<T>(path: string, work: Promise<T>, done = "read", seconds = 10): Promise<T> {
-  return withDeadline(
-    work,
-    seconds * 1000,
-    () =>
-      new UserError("E_PVE_DOWN", `${path} could not be ${done} within ${seconds} s`, {
-        likely: "pve-cluster is hanging, and this command may not exit until that service is restarted",
-        fix: "in a second terminal on this host, run: tailmox doctor",
-      }),
-  );
+/** Like `readFile`, for any path that may lead into /etc/pve. Throws E_PVE_DOWN or E_COMMAND_TIMEOUT if it is late. */
+export function readLocalFile(path: string, root = "/"): Promise<Buffer> {
+  return read<Buffer>(path, root, readFile, readInPve);
 }
 
-/** Only writes to /etc/pve have a limit, because they wait for all nodes. A slow disk is simply waited for. */
-function boundedInPve(path: string, work: Promise<void>): Promise<void> {
-  return path.startsWith("/etc/pve/") ? bounded(path, work, "changed", 60) : work;
+type Read<T> = (path: string) => Promise<T>;
+
+async function read<T>(path: string, root: string, onDisk: Read<T>, inPve: Read<T>): Promise<T> {
+  const late = () =>
+    new UserError("E_COMMAND_TIMEOUT", `${path} could not be read within ${READ_S} s`, {
+      likely: "the disk or the network share that holds it does not respond",
+      fix: "look for storage errors on this host with: dmesg",
+    });
+  const bounded = <R>(work: Promise<R>) => withDeadline(work, READ_S * 1000, late);
+  return (await bounded(leadsIntoPve(path, root))) ? inPve(path) : bounded(onDisk(path));
 }
 
 /** A `catch` handler for reading a file. It rethrows any error that does not prove that the file is missing. */
@@ -64,13 +72,13 @@ async function removeFile(path: string): Promise<void> {
   for (const name of [basename(path), ...unfinished]) await rm(join(dirname(path), name), { force: true });
 }
 
-async function replaceFile(path: string, content: string | Uint8Array, mode: number): Promise<void> {
+async function replaceFile(path: string, content: Uint8Array, mode: number): Promise<void> {
   await mkdir(dirname(path), { recursive: true });
   const unfinished = `${path}.tailmox-${process.pid}`;
   try {
     const file = await open(unfinished, "wx", mode);
     try {
-      await file.writeFile(typeof content === "string" ? bytesOf(content) : content);
+      await file.writeFile(content);
       // The umask may have cleared bits. The sync keeps a power failure after the rename from leaving an empty file.
       await file.chmod(mode);
       await file.sync();

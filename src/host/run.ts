@@ -1,3 +1,4 @@
+import { join } from "node:path";
 import type { Readable } from "node:stream";
 import { execa } from "execa";
 import { UserError } from "../errors.ts";
@@ -6,6 +7,7 @@ import { bytesOf, textOf } from "./bytes.ts";
 import { clock } from "./clock.ts";
 import { outlivesTerminal } from "./interrupt.ts";
 import { plain } from "./log.ts";
+import { isStuck, noteKilled } from "./stuck.ts";
 
 export interface RunResult {
   readonly argv: readonly string[];
@@ -43,6 +45,12 @@ export async function run(
 ): Promise<RunResult> {
   const [file, ...args] = argv;
   const timeoutMs = options.timeoutMs ?? 60_000;
+  const work = argv.join("\0");
+  const isFree = async () => options.signal?.aborted === true || !isStuck(work);
+  if (isStuck(work) && !(await waitFor(timeoutMs, 200, isFree))) {
+    const stderr = withTimeoutNote(`an earlier ${file} is still blocked, and cannot be killed`, timeoutMs);
+    return { argv, exitCode: null, stdout: "", stderr, timedOut: true, durationMs: timeoutMs };
+  }
   const child = execa(file, args, {
     reject: false,
     stripFinalNewline: false,
@@ -52,7 +60,7 @@ export async function run(
     forceKillAfterDelay: FORCE_MS,
     input: options.inputBytes ?? bytesOf(options.input ?? ""),
     ...(options.env && { env: options.env }),
-    ...(options.cwd && { cwd: options.cwd }),
+    ...(options.cwd ? { cwd: options.cwd } : workingDirectory()),
     ...((options.ownSession || outlivesTerminal()) && { detached: true }),
     ...(options.signal && { cancelSignal: options.signal }),
   });
@@ -74,11 +82,12 @@ export async function run(
   const late = setTimeout(closePipes, lastMs);
   const onAbort = () => setTimeout(closePipes, FORCE_MS + 500).unref();
   options.signal?.addEventListener("abort", onAbort, { once: true });
-  // No signal ends a program that is blocked on /etc/pve (docs/facts/proxmox.md#a-full-disk).
+  // No signal ends a program that is blocked on /etc/pve (docs/facts/proxmox.md#a-hanging-etcpve).
   const unkilled = { exitCode: undefined, originalMessage: "", timedOut: true, durationMs: lastMs };
   const result = await withDeadline(child, lastMs + 500, () => new Error("it lives on")).catch(
     () => unkilled,
   );
+  if (result === unkilled && child.pid !== undefined) noteKilled(work, child.pid);
   clearTimeout(late);
   options.signal?.removeEventListener("abort", onAbort);
   const { timedOut, durationMs } = result;
@@ -96,6 +105,16 @@ export async function run(
     timedOut,
     durationMs,
   };
+}
+
+/** Whether an absolute path names /etc/pve or something in it. Symbolic links are not followed. */
+export function isInPve(path: string, root = "/"): boolean {
+  return `${path}/`.startsWith(join(root, "etc/pve/"));
+}
+
+/** Programs never start in /etc/pve, because this process waits until its child has entered the directory. */
+export function workingDirectory(): { readonly cwd?: string } {
+  return isInPve(process.cwd()) ? { cwd: "/" } : {};
 }
 
 /** The note goes last, because error messages quote the end of the output. */

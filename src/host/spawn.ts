@@ -1,5 +1,6 @@
 import type { Argv, StreamingProcess } from "./host.ts";
 import { plain } from "./log.ts";
+import { workingDirectory } from "./run.ts";
 
 /** Starts a program on this machine with pipes for its input and output, out of reach of the terminal's signals. */
 export function spawn(argv: Argv, signal?: AbortSignal): StreamingProcess {
@@ -8,6 +9,7 @@ export function spawn(argv: Argv, signal?: AbortSignal): StreamingProcess {
     stdout: "pipe",
     stderr: "pipe",
     env: { ...process.env, LC_ALL: "C" },
+    ...workingDirectory(),
     detached: true,
     ...(signal && { signal }),
   });

@@ -82,12 +82,16 @@ export async function closeConnections(): Promise<void> {
  * The host key at a tailnet address, or undefined if nothing responds. This is stronger than trust on first use,
  * because the tunnel has already authenticated the address.
  */
-export async function presentedHostKey(reader: Reader, address: string): Promise<HostKey | undefined> {
+export async function presentedHostKey(
+  reader: Reader,
+  address: string,
+  timeoutMs = 15_000,
+): Promise<HostKey | undefined> {
   // ssh-keyscan opens a connection without a login for each key type, and sshd on Debian 13 blocks an address for a
   // while after several of those (sshd_config(5), PerSourcePenalties).
   for (const types of ["ed25519", "ecdsa,rsa"]) {
     const { stdout, stderr } = await reader.run(["ssh-keyscan", "-T", "5", "-t", types, address], {
-      timeoutMs: 15_000,
+      timeoutMs,
     });
     const [key] = stdout.split("\n").flatMap((line) => {
       const [, type, key] = line.startsWith("#") ? [] : line.split(" ");

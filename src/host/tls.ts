@@ -1,6 +1,6 @@
-import { readFile } from "node:fs/promises";
 import { connect } from "node:tls";
 import { clock } from "./clock.ts";
+import { readLocalFile } from "./local.ts";
 
 /** Like `fetch`, but with the host's CA certificates instead of those that are built into the executable. */
 export async function trustedFetch(url: string | URL, options: BunFetchRequestInit): Promise<Response> {
@@ -14,7 +14,7 @@ export async function trustedFetch(url: string | URL, options: BunFetchRequestIn
  */
 function authorities(): Promise<string | undefined> {
   const path = process.env.SSL_CERT_FILE || "/etc/ssl/certs/ca-certificates.crt";
-  return readFile(path, "utf8").catch(() => undefined);
+  return readLocalFile(path).then(String, () => undefined);
 }
 
 /** Whether a server's certificate is trusted by this host, or why not. */

@@ -77,13 +77,6 @@ export class ClusterWatcher {
   private async readTexts(): Promise<Texts> {
     const { here } = this;
     const absent = { guests: undefined, members: undefined, table: undefined };
-    // Each read of a hanging /etc/pve blocks one of the process's few threads, so a child process tries first.
-    const failure = this.texts?.guests === undefined ? this.texts?.failure : undefined;
-    if (
-      failure !== undefined &&
-      (await here.run(["cat", "--", MEMBERS], { timeoutMs: 2_000 })).exitCode !== 0
-    )
-      return { ...absent, failure };
     try {
       // A move is recorded in the table before the guest's configuration moves, so the table must not be the older one.
       const [guests, members] = [await here.text(GUEST_LIST), await here.text(MEMBERS)];

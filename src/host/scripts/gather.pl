@@ -1,10 +1,36 @@
 use strict;
 sub now() { open my $uptime, "<", "/proc/uptime" or die; (split " ", <$uptime>)[0] }
 my $mark = shift;
-my $began = now;
 my ($open, %of) = "";
 $| = 1;
 print "$mark ", time, "500\n";
+# A probe that has survived its SIGKILL is not started again while it exists, as in src/host/stuck.ts.
+my $records = $ENV{RUNTIME_DIRECTORY} // "/run/tailmox";
+sub record { "$records/stuck-" . shift =~ s/[^\w.-]/_/gr }
+sub process {
+  my $pid = shift;
+  open my $stat, "<", "/proc/$pid/stat" or return "";
+  my @fields = split " ", <$stat> =~ s/.*\) //sr;
+  "$pid $fields[19] $fields[0]";
+}
+sub is_stuck {
+  my $record = record shift;
+  open my $file, "<", $record or return 0;
+  my ($pid, $start) = split " ", <$file>;
+  return 1 if process($pid) eq "$pid $start D";
+  unlink $record;
+  0;
+}
+sub abandon {
+  my $one = shift;
+  kill KILL => $one->{pid}, -$one->{pid};
+  mkdir $records, 0700;
+  open my $file, ">", record $one->{name} or return;
+  print $file process $one->{pid};
+}
+my @signals = qw(HUP INT PIPE TERM);
+my $parent = $$;
+$SIG{$_} = sub { if ($$ == $parent) { abandon $_ for values %of } exit 143 } for @signals;
 sub collect {
   my ($first) = sort { $a <=> $b } map { $_->{end} } values %of;
   my $left = $first - now;
@@ -19,7 +45,7 @@ sub collect {
       my $exit = $? & 127 ? 128 + ($? & 127) : $? >> 8;
       print "$mark $one->{name} $exit\n$one->{text}\n" if $exit != 127;
     } else {
-      kill KILL => $one->{pid};
+      abandon $one;
       print "$mark $one->{name} late\n";
     }
     vec($open, $file, 1) = 0;
@@ -29,6 +55,10 @@ sub collect {
 while (@ARGV) {
   my ($name, $seconds, $count) = splice @ARGV, 0, 3;
   my @argv = splice @ARGV, 0, $count;
+  if (is_stuck $name) {
+    print "$mark $name late\n";
+    next;
+  }
   pipe(my $out, my $in) or die;
   my $pid = fork // die;
   if (!$pid) {
@@ -46,7 +76,7 @@ while (@ARGV) {
   }
   close $in;
   vec($open, fileno $out, 1) = 1;
-  $of{fileno $out} = { name => $name, pid => $pid, end => $began + $seconds, out => $out, text => "" };
+  $of{fileno $out} = { name => $name, pid => $pid, end => now + $seconds, out => $out, text => "" };
   # A busy host takes long to start them all, and who asks may not wait for it.
   collect(0);
 }

@@ -1,6 +1,6 @@
-import { readFile } from "node:fs/promises";
 import { messageOf, UserError } from "../../errors.ts";
 import { readGiven } from "../../host/given-file.ts";
+import { readLocalFile } from "../../host/local.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
 import type { SettingsFor } from "./advice.ts";
 import type { ForecastOptions } from "./forecast.ts";
@@ -28,7 +28,7 @@ export async function chooseSettings(which: string): Promise<SettingsFor> {
 /** Reads the settings of this host's cluster. It may run without root, which cannot read the file in /etc/pve. */
 async function currentSettings(): Promise<TotemSettings> {
   for (const file of [MASTER_CONF, LOCAL_CONF]) {
-    const text = await readFile(file, "utf8").catch(() => undefined);
+    const text = await readLocalFile(file).then(String, () => undefined);
     if (text !== undefined) return parseSettingsFile(text, file);
   }
   throw new UserError("E_NEEDS_MATRIX", "--settings current: no corosync.conf can be read on this host.", {

@@ -1,0 +1,77 @@
+import { afterAll, describe, expect, test } from "bun:test";
+import { mkdirSync, mkdtempSync, readdirSync, rmSync, statSync, symlinkSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { localTransport } from "../../../src/host/local.ts";
+import { leadsIntoPve } from "../../../src/host/pve-mount.ts";
+import { run } from "../../../src/host/run.ts";
+
+const root = mkdtempSync(`${tmpdir()}/tailmox-pve-mount-`);
+for (const folder of ["etc/pve/priv", "etc/ssh", "root/.ssh"])
+  mkdirSync(`${root}/${folder}`, { recursive: true });
+writeFileSync(`${root}/etc/pve/priv/authorized_keys`, "key\n");
+symlinkSync(`${root}/etc/pve/priv/authorized_keys`, `${root}/root/.ssh/authorized_keys`);
+symlinkSync("../pve/priv/known_hosts", `${root}/etc/ssh/ssh_known_hosts`);
+symlinkSync("../etc/ssh", `${root}/root/ssh`);
+symlinkSync("loop", `${root}/root/loop`);
+process.env.RUNTIME_DIRECTORY = `${root}/run`;
+afterAll(() => {
+  delete process.env.RUNTIME_DIRECTORY;
+  rmSync(root, { recursive: true });
+});
+const host = localTransport("this host", root);
+
+test.each([
+  ["/etc/pve", true],
+  ["/etc/pve/missing/file", true],
+  ["/root/.ssh/authorized_keys", true],
+  ["/etc/ssh/ssh_known_hosts", true],
+  ["/root/ssh/ssh_known_hosts", true],
+  ["/etc/pve-release", false],
+  ["/root/.ssh", false],
+  ["/root/loop", false],
+])("whether %s leads into /etc/pve", async (path, expected) => {
+  expect(await leadsIntoPve(`${root}${path}`, root)).toBe(expected);
+});
+
+test("files in /etc/pve are written, read, listed and removed like any others", async () => {
+  const text = `${"é\n\0".repeat(100_000)}\udcff`;
+  await host.write("/etc/pve/new/a b\nc", text, 0o640);
+  await host.write("/etc/pve/new/.empty", "", 0o640);
+  expect(statSync(`${root}/etc/pve/new/.empty`).mode & 0o777).toBe(0o640);
+  const paths = ["/etc/pve/new/a b\nc", "/etc/pve/new/.empty", "/etc/pve/none", "/root/.ssh/authorized_keys"];
+  expect(await Promise.all(paths.map(host.text))).toEqual([text, "", undefined, "key\n"]);
+  expect(await host.list("/etc/pve/new")).toEqual([".empty", "a b\nc"]);
+  await host.remove("/etc/pve/new/a b\nc");
+  expect([await host.list("/etc/pve/new"), await host.list("/etc/pve/none")]).toEqual([[".empty"], []]);
+});
+
+test("a file that cannot be read or written is not taken for a missing or written one", async () => {
+  await expect(host.text("/etc/pve/priv")).rejects.toMatchObject({ code: "EISDIR" });
+  await expect(host.write("/etc/pve/priv", "", 0o600)).rejects.toMatchObject({ code: "E_PVE_DOWN" });
+  expect(readdirSync(`${root}/etc/pve`).filter((name) => name.includes("tailmox-"))).toEqual([]);
+});
+
+async function readers(): Promise<number[]> {
+  const { stdout } = await run(["pgrep", "-P", String(process.pid), "-f", "^perl -e .*ERRNO CONTENT"]);
+  return stdout.split("\n").filter(Boolean).map(Number);
+}
+
+describe.if(process.platform === "linux")("the child that reads", () => {
+  test("is replaced after the end of a login session has killed it", async () => {
+    await host.list("/etc/pve");
+    const pids = await readers();
+    expect(pids).toHaveLength(1);
+    for (const pid of pids) process.kill(pid, "SIGKILL");
+    expect(await host.text("/etc/pve/priv/authorized_keys")).toBe("key\n");
+  });
+
+  test("is killed if a read hangs, which fails the waiting reads at once and no later ones", async () => {
+    await run(["mkfifo", `${root}/etc/pve/hangs`]);
+    const started = performance.now();
+    const reads = await Promise.allSettled([1, 2, 3].map(() => host.text("/etc/pve/hangs")));
+    expect(reads).toMatchObject(Array(3).fill({ reason: { code: "E_PVE_DOWN" } }));
+    expect(performance.now() - started).toBeLessThan(19_000);
+    expect(await host.text("/etc/pve/priv/authorized_keys")).toBe("key\n");
+    expect(await readers()).toHaveLength(1);
+  }, 60_000);
+});
