@@ -45,6 +45,8 @@ export interface Done {
   readonly lines: readonly string[];
   /** The error of a partial failure. The result is still printed, and the exit status is the error's. */
   readonly failure?: UserError | undefined;
+  /** The exit status of a command that ran without an error and reports its findings through it. The default is 0. */
+  readonly exitCode?: number;
 }
 
 /**
@@ -93,7 +95,13 @@ export async function changeHere(
     const ask = flags.json
       ? undefined
       : terminal.asking(askOnTerminal(), (question) => recorder.output.write(redact(`  ?   ${question}\n`)));
-    const { outcome, result, lines, failure } = await work({
+    const {
+      outcome,
+      result,
+      lines,
+      failure,
+      exitCode = 0,
+    } = await work({
       host,
       gate,
       journal,
@@ -111,8 +119,8 @@ export async function changeHere(
     }
     const dryRun = flags.dryRun && { dryRun: { plans, warnings } };
     if (flags.json) process.stdout.write(`${envelope({ ok: true, result, ...dryRun })}\n`);
-    recorder.end(0);
-    return 0;
+    recorder.end(exitCode);
+    return exitCode;
   } catch (error) {
     return fail(error);
   }

@@ -4,7 +4,7 @@ import { duration } from "../cli/flags.ts";
 import { printResult } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere, type Done, openReadOnlyHost } from "../cli/run.ts";
 import { repairCards } from "../guests/network/rewire.ts";
-import { type Diagnosis, diagnoseCluster, repairCluster } from "../health/doctor.ts";
+import { type Diagnosis, diagnoseCluster, isSerious, repairCluster } from "../health/doctor.ts";
 import { openCluster } from "../pve/cluster.ts";
 
 export const doctorCommand = defineCommand({
@@ -22,7 +22,8 @@ export const doctorCommand = defineCommand({
   },
   help: `Changes nothing unless you add --fix. It works on any Proxmox VE cluster, even
 one that tailmox did not create. The exit code is 1 if something is broken or
-about to break. More: tailmox help troubleshooting
+about to break, and with --fix if such a problem remains.
+More: tailmox help troubleshooting
 
 Examples:
   tailmox doctor
@@ -39,7 +40,7 @@ Examples:
         flags.wait,
       );
       printResult(flags.json, result, lines);
-      return findings.some(({ level }) => level !== "advice") ? 1 : 0;
+      return findings.some(isSerious) ? 1 : 0;
     }
     const { logFile = changeFlags.logFile[2].parse(undefined) } = flags;
     return changeHere("tailmox doctor --fix", { ...flags, logFile }, (context) => fix(context, flags));
@@ -54,16 +55,23 @@ async function fix(
     for (const line of lines) context.screen.say(line);
   };
   const cluster = openCluster(context.host);
-  const { outcome, diagnosis, fixed } = await repairCluster(
+  const { outcome, diagnosis, fixed, isHealthy } = await repairCluster(
     cluster,
     { withinMs: wait, dryRun, yes, onDiagnosis, repairCards: (guest) => repairCards(cluster, guest) },
     context,
   );
   const lines = {
     "nothing to do":
-      diagnosis.findings.length === 0 ? [] : ["", "--fix cannot correct any of these problems."],
+      diagnosis.findings.length === 0
+        ? []
+        : ["", "--fix cannot correct any of these problems from this host."],
     "dry run": ["Dry run: nothing was changed."],
     fixed: ["", ...diagnosis.lines],
   };
-  return { outcome, result: { ...diagnosis.result, fixed }, lines: lines[outcome] };
+  return {
+    outcome,
+    result: { ...diagnosis.result, fixed },
+    lines: lines[outcome],
+    exitCode: isHealthy ? 0 : 1,
+  };
 }

@@ -4,6 +4,7 @@ import { assertRoot, openReadOnlyHost } from "../cli/run.ts";
 import { alignColumns, milliseconds, wrap } from "../format.ts";
 import type { FindingReport } from "../health/finding.ts";
 import { type NodeStatus, readStatus, type StatusReport } from "../health/overview.ts";
+import { lateLines } from "../health/report.ts";
 import { clock } from "../host/clock.ts";
 import { plain } from "../host/log.ts";
 import type { Cluster } from "../pve/cluster.ts";
@@ -24,7 +25,7 @@ export const statusCommand = defineCommand({
     const cluster = openCluster(openReadOnlyHost(flags));
     if (flags.watch) return watch(cluster, flags.json);
     // The time that the program needed to start counts towards the limit.
-    const report = await readStatus(cluster, Math.max(STATUS_MS / 2, STATUS_MS - clock.monotonic()));
+    const report = await readStatus(cluster, Math.max(OFFLINE_MS / 2, OFFLINE_MS - clock.monotonic()));
     printResult(flags.json, report, statusLines(report));
     return 0;
   },
@@ -33,7 +34,7 @@ export const statusCommand = defineCommand({
 /** Runs until Ctrl-C. An error, for example while Proxmox restarts, is shown and does not end it. */
 async function watch(cluster: Cluster, json: boolean): Promise<number> {
   for (;;) {
-    const output = await readStatus(cluster, STATUS_MS).then(
+    const output = await readStatus(cluster, OFFLINE_MS).then(
       (result) => ({ json: envelope({ ok: true, result }), lines: statusLines(result) }),
       (error: unknown) => ({ json: errorEnvelope(error), lines: errorLines(error) }),
     );
@@ -44,8 +45,8 @@ async function watch(cluster: Cluster, json: boolean): Promise<number> {
 }
 
 const WATCH_MS = 3_000;
-/** The command should finish within 2 s, so later answers are left out. */
-const STATUS_MS = 1_600;
+/** A node that is offline must not keep the command from finishing in about 2 s. */
+const OFFLINE_MS = 1_600;
 
 /** Redraws the screen on a terminal, and appends to the output otherwise. */
 function show(lines: readonly string[]): void {
@@ -85,6 +86,7 @@ export function statusLines({ node, pve, tailnet, guard, findings = [], cluster 
       ...rows,
     ]),
     ...cluster.members.flatMap((one) => (one.offOnPurpose ? [`${one.name} is offline on purpose.`] : [])),
+    ...lateLines(cluster.late),
     ...guardLines,
     ...cluster.findings.flatMap(findingLines),
     own,

@@ -1,6 +1,7 @@
 import { UserError } from "../errors.ts";
 import { gather } from "../host/gather.ts";
 import type { Host } from "../host/host.ts";
+import { pollUntil } from "../host/run.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Consent, type Ui } from "../host/ui.ts";
 import type { Cluster } from "../pve/cluster.ts";
@@ -15,7 +16,7 @@ import { readLocalStateFindings } from "./checks/state.ts";
 import { CHECKS, diagnose, STANDALONE_CHECKS } from "./diagnose.ts";
 import { readGuestFindings, readLeftOutFindings } from "./doctor-guests.ts";
 import { type Finding, reportOf } from "./finding.ts";
-import { doctorLines, standaloneLines } from "./report.ts";
+import { doctorLines, lateNodes, standaloneLines } from "./report.ts";
 
 export interface Diagnosis {
   /** The worst finding comes first. */
@@ -75,6 +76,16 @@ interface Repaired {
   readonly diagnosis: Diagnosis;
   /** The titles of the repairs that were made. */
   readonly fixed: readonly string[];
+  /**
+   * Whether nothing is left that is broken or in danger, and every repaired node has answered again. A dry run counts
+   * what its plan would leave.
+   */
+  readonly isHealthy: boolean;
+}
+
+/** Whether a finding makes `tailmox doctor` exit with 1. */
+export function isSerious({ level }: Finding): boolean {
+  return level !== "advice";
 }
 
 /** `tailmox doctor --fix`: diagnoses, asks for consent, applies the safe repairs, and diagnoses again. */
@@ -82,7 +93,9 @@ export async function repairCluster(cluster: Cluster, options: RepairOptions, ui
   const before = await diagnoseCluster(cluster, options.withinMs, options.repairCards);
   options.onDiagnosis?.(before);
   const repairs = before.findings.flatMap(({ repair }) => repair ?? []);
-  if (repairs.length === 0) return { outcome: "nothing to do", diagnosis: before, fixed: [] };
+  const unrepaired = before.findings.filter(({ repair }) => !repair);
+  const unchanged = { diagnosis: before, fixed: [], isHealthy: !unrepaired.some(isSerious) };
+  if (repairs.length === 0) return { outcome: "nothing to do", ...unchanged };
   const { inspection } = before;
   const haNode = inspection && nodeForHa(inspection);
   const steps = repairs.map((repair): Step => {
@@ -96,11 +109,25 @@ export async function repairCluster(cluster: Cluster, options: RepairOptions, ui
     };
   });
   const plan = { command: "doctor --fix", title: "Plan", steps, losses: [] };
-  if (!(await agreed(plan, options, ui))) return { outcome: "dry run", diagnosis: before, fixed: [] };
+  if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...unchanged };
   await applySteps(cluster.here, steps, ui.progress);
-  const diagnosis = await diagnoseCluster(cluster, options.withinMs);
-  return { outcome: "fixed", diagnosis, fixed: repairs.map(({ title }) => title) };
+  const repairedNodes = before.findings.flatMap(({ repair, members }) => (repair ? members : []));
+  const isChecked = ({ inspection }: Diagnosis) =>
+    !inspection || !lateNodes(inspection.facts).some(({ name }) => repairedNodes.includes(name));
+  const diagnosis = await pollUntil(
+    SETTLE_MS,
+    2_000,
+    () => diagnoseCluster(cluster, options.withinMs, options.repairCards),
+    (now) =>
+      isChecked(now) &&
+      now.findings.filter(isSerious).every(({ id }) => unrepaired.some((old) => old.id === id)),
+  );
+  const isHealthy = isChecked(diagnosis) && !diagnosis.findings.some(isSerious);
+  return { outcome: "fixed", diagnosis, fixed: repairs.map(({ title }) => title), isHealthy };
 }
+
+/** A service that was just restarted can look faulty for some seconds (docs/facts/proxmox.md#a-full-disk). */
+const SETTLE_MS = 20_000;
 
 /**
  * Chooses the node on which HA is disarmed during a repair. It must be able to write to /etc/pve. There is none while

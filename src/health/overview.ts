@@ -15,6 +15,7 @@ import { CHECKS, diagnose } from "./diagnose.ts";
 import { type Finding, type FindingReport, reportOf } from "./finding.ts";
 import { askView } from "./monitor/peers.ts";
 import type { ClusterView } from "./monitor/view.ts";
+import { lateNodes } from "./report.ts";
 
 export interface NodeStatus {
   readonly id: number;
@@ -69,21 +70,27 @@ export interface StatusReport {
     /** The address of the QDevice host, or null if there is no QDevice. */
     readonly thirdVote: string | null;
     readonly members: readonly NodeStatus[];
+    /** The nodes that are not offline, but on which some checks did not finish in time. */
+    readonly late: readonly string[];
     readonly findings: readonly FindingReport[];
   } | null;
 }
 
 /**
- * Asks all nodes at once, and reports what they answered within `withinMs`. The versions of a node that answers too
- * late come from this node's monitor, if it is running. It changes nothing.
+ * Asks all nodes at once, and changes nothing. It waits only `offlineMs` for a node that shows no sign of life. The
+ * others get much longer, because a report that left out whichever node was slowest would differ on every run. The
+ * versions of a node that still answers too late come from this node's monitor, if it is running.
  */
-export async function readStatus(cluster: Cluster, withinMs: number): Promise<StatusReport> {
-  const report = await inspectStatus(cluster, withinMs);
+export async function readStatus(cluster: Cluster, offlineMs: number): Promise<StatusReport> {
+  const report = await inspectStatus(cluster, offlineMs);
   const own = report.cluster?.members.find((member) => member.here)?.address ?? "";
   const isComplete = report.cluster?.members.every(({ version, tailscale }) => version && tailscale) ?? true;
   const view = isComplete || !inTailnetRange(own) ? undefined : await askView(own, MONITOR_MS);
   return view ? withVersions(report, view) : report;
 }
+
+/** The time for a node that is running. */
+const RUNNING_MS = 10_000;
 
 /** The monitor is on this node, so it answers at once or not at all. */
 const MONITOR_MS = 300;
@@ -101,19 +108,19 @@ export function withVersions(report: StatusReport, view: Pick<ClusterView, "memb
   return { ...report, pve: own, cluster: { ...report.cluster, members } };
 }
 
-async function inspectStatus(cluster: Cluster, withinMs: number): Promise<StatusReport> {
+async function inspectStatus(cluster: Cluster, offlineMs: number): Promise<StatusReport> {
   const { here } = cluster;
   const [guard = null, local, inspection] = await Promise.all([
     formatGuard(here),
     readLocalStateFindings(here),
-    cluster.inspect({ withinMs }),
+    cluster.inspect({ withinMs: RUNNING_MS, offlineMs }),
   ]);
   const own = inspection?.facts.members.find((member) => member.here);
   if (!inspection || !own) {
     const standalone = await readStandalone(here, guard !== null || local.length > 0);
     return { ...standalone, guard, findings: local.map(reportOf), cluster: null };
   }
-  const network = networkFindings(await completeNetworkFacts(here, inspection.facts, withinMs));
+  const network = networkFindings(await completeNetworkFacts(here, inspection.facts, RUNNING_MS));
   return {
     node: own.name,
     pve: own.packages.get("pve-manager") ?? "?",
@@ -174,6 +181,9 @@ function clusterStatus(
       online: votes?.presentIds.includes(member.id) ?? null,
       offOnPurpose: plannedOfflineNodes.includes(member),
     })),
+    late: lateNodes(facts)
+      .filter(({ id, silent }) => !silent || (votes?.presentIds.includes(id) ?? true))
+      .map(({ name }) => name),
     findings: diagnose(facts, [...CHECKS, () => local]).map(reportOf),
   };
 }
@@ -188,7 +198,7 @@ function nodeStatus(member: InspectedNode, own: InspectedNode): Omit<NodeStatus,
     published: own.published?.get(name) ?? null,
     path: own.tailnet?.peers.find((peer) => peer.address === address)?.path ?? { kind: "unknown" },
     rttMs: rttFigures(echoes?.rttMs ?? [])?.median ?? link?.rttMs ?? null,
-    loss: echoes ? 1 - echoes.rttMs.length / echoes.sent : null,
+    loss: echoes?.sent ? 1 - echoes.rttMs.length / echoes.sent : null,
     link: link ? (link.connected ? "up" : "down") : null,
     version: packages.get("pve-manager") ?? null,
     tailscale: tailnet ? { version: release(tailnet), newer: tailnet.newer ?? null } : null,

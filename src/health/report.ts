@@ -1,5 +1,5 @@
 import { counted, wrap } from "../format.ts";
-import type { InspectedCluster } from "../pve/node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "../pve/node-facts.ts";
 import { formatMayFail } from "../pve/quorum.ts";
 import { votesOf, whoMayFail } from "../pve/votes.ts";
 import { formatPlannedAbsence } from "./checks/votes.ts";
@@ -12,23 +12,31 @@ export function doctorLines(facts: InspectedCluster, findings: readonly Finding[
   const more = votes?.quorate
     ? `, ${formatMayFail(whoMayFail(facts, votes))}${formatPlannedAbsence(facts)}`
     : "";
-  const late = facts.members
-    .filter(({ silent, isRead }) => silent === "late" || (silent === undefined && !isRead))
-    .map(({ name }) => name);
+  const late = lateNodes(facts).map(({ name }) => name);
   const isComplete = votes !== undefined && late.length === 0;
   const nothing = isComplete ? "nothing to fix" : "no problems found, but some checks did not finish";
   const verdict = findings.length === 0 ? nothing : counted(findings.length, "finding");
   return [
     ...wrap(`${facts.name}  ${verdict}  ${count}${more}`, "", "  "),
-    ...(late.length === 0
-      ? []
-      : wrap(
-          `${late.join(", ")} did not respond in time. To wait longer: tailmox doctor --wait 30s`,
-          "",
-          "  ",
-        )),
+    ...lateLines(late),
     ...findings.flatMap(findingLines),
   ];
+}
+
+/** The nodes on which some checks did not finish, for a reason that no finding explains. */
+export function lateNodes({ members }: InspectedCluster): InspectedNode[] {
+  return members
+    .filter(({ pveHangs, loginStalls }) => !pveHangs && !loginStalls)
+    .filter(({ silent, isRead, isPartial }) => (silent ? silent === "late" : !isRead || isPartial));
+}
+
+export function lateLines(names: readonly string[]): string[] {
+  if (names.length === 0) return [];
+  return wrap(
+    `${names.join(", ")} did not respond in time. To wait longer: tailmox doctor --wait 30s`,
+    "",
+    "  ",
+  );
 }
 
 /** The same report for a standalone host. */

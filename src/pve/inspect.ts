@@ -1,7 +1,8 @@
 import { UserError } from "../errors.ts";
 import { clock } from "../host/clock.ts";
-import { gather, type Probe } from "../host/gather.ts";
+import { type Gathered, gather, type Probe } from "../host/gather.ts";
 import type { Host, HostKey, Reader } from "../host/host.ts";
+import { presentedHostKey } from "../host/ssh.ts";
 import { parseStatus } from "../tailnet/cli/tailnet.ts";
 import { parseCorosyncConf } from "./corosync/conf.ts";
 import { LOCAL_CONF } from "./corosync/files.ts";
@@ -20,6 +21,8 @@ export interface Inspection {
 export interface InspectOptions {
   /** The time for the whole inspection. Whatever has not been answered by then is unknown. */
   readonly withinMs: number;
+  /** A shorter time for a node that shows no sign of life: neither its corosync link nor its pings work. */
+  readonly offlineMs?: number;
   /** Also tries TCP ports, measures packet loss, and looks for other hosts. That takes about 3 s. */
   readonly isThorough?: boolean;
 }
@@ -42,29 +45,33 @@ export async function inspectCluster(here: Host, options: InspectOptions): Promi
   const otherHosts = options.isThorough
     ? findOtherHosts(here, new Set(nodes.flatMap(({ links }) => [...links.values()])), leftMs)
     : undefined;
+  const asked = nodes.map(({ name, id, links }) => {
+    const member = { name, id, address: links.get(0) ?? "", here: sameName(name, node) };
+    const others = nodes.filter((node) => node.id !== id);
+    const probes = scaleTimeouts(probesFor(name, others, options.isThorough === true), options.withinMs);
+    const reach = async () =>
+      member.here ? here : connect(here, { ...member, key: (await keys).get(name) });
+    return { member, answer: reach().then((shell) => askNode(member, shell, probes, leftMs)) };
+  });
   const inspected = await Promise.all(
-    nodes.map(async ({ name, id, links }) => {
-      const member = { name, id, address: links.get(0) ?? "", here: sameName(name, node) };
-      const shell = member.here ? here : await connect(here, { ...member, key: (await keys).get(name) });
-      const others = nodes.filter((node) => node.id !== id);
-      const probes = scaleTimeouts(probesFor(name, others, options.isThorough === true), options.withinMs);
-      let isShutOut = false;
-      const ask = async (ms: number) => {
-        if (!shell) return undefined;
-        const run: Reader["run"] = async (argv, limits) => {
-          const result = await shell.run(argv, limits);
-          isShutOut = result.exitCode === 255 && result.stderr.includes("Permission denied");
-          return result;
-        };
-        return gather({ run }, probes, ms);
+    asked.map(async ({ member, answer }): Promise<NodeAnswer> => {
+      if (member.here) return answer;
+      const seemsOffline = async () => {
+        const own = await asked.find(({ member }) => member.here)?.answer;
+        return own !== undefined && showsNoLife(member.id, own.facts);
       };
-      const first = await ask(leftMs());
-      // If this node is so busy that it has not even read a file from its disk, it gets a second and longer try.
-      const isBusy = member.here && first?.answers.get("conf") === undefined;
-      const answers = (isBusy ? await ask(BUSY_MS) : undefined) ?? first;
-      const why = isShutOut ? "shut out" : leftMs() > MIN_TIMEOUT_MS ? "refused" : "late";
-      const silent: InspectedNode["silent"] = answers ? undefined : why;
-      return { shell: answers && shell, facts: { ...factsOf(member, answers), silent } };
+      const giveUp = async (offlineMs: number) => {
+        if (!(await seemsOffline())) return answer;
+        await clock.sleep(Math.max(0, started + offlineMs - clock.monotonic()));
+        return unanswered(member, "late");
+      };
+      const { offlineMs } = options;
+      const result = await (offlineMs === undefined ? answer : Promise.race([answer, giveUp(offlineMs)]));
+      const { waitedMs = 0 } = result;
+      if (waitedMs < STALL_MS || (await seemsOffline())) return result;
+      // A busy node or a slow link would delay the key exchange too.
+      const key = await presentedHostKey(here, member.address, Math.min(3_000, Math.round(waitedMs / 5)));
+      return key ? { facts: { ...result.facts, silent: "late", loginStalls: true } } : result;
     }),
   );
   const own = inspected.find(({ facts }) => facts.here);
@@ -84,6 +91,59 @@ export async function inspectCluster(here: Host, options: InspectOptions): Promi
     shells: new Map(inspected.flatMap(({ shell, facts }) => (shell ? [[facts.name, shell] as const] : []))),
   };
 }
+
+type Member = Pick<InspectedNode, "name" | "id" | "address" | "here">;
+
+interface NodeAnswer {
+  readonly facts: InspectedNode;
+  readonly shell?: Host;
+  /** How long the login took that was neither completed nor rejected. */
+  readonly waitedMs?: number;
+}
+
+async function askNode(
+  member: Member,
+  shell: Host | undefined,
+  probes: Readonly<Record<string, Probe>>,
+  leftMs: () => number,
+): Promise<NodeAnswer> {
+  const unreached = () => unanswered(member, leftMs() > MIN_TIMEOUT_MS ? "refused" : "late");
+  if (!shell) return unreached();
+  let sshError = "";
+  const run: Reader["run"] = async (argv, limits) => {
+    const result = await shell.run(argv, limits);
+    sshError = result.exitCode === 255 ? result.stderr : "";
+    return result;
+  };
+  const started = clock.monotonic();
+  const first = await gather({ run }, probes, leftMs());
+  // If this node is so busy that it has not even read a file from its disk, it gets a second and longer try.
+  const isBusy = member.here && first?.answers.get("conf") === undefined;
+  const answers = (isBusy ? await gather({ run }, probes, BUSY_MS) : undefined) ?? first;
+  if (answers) return { shell, facts: answered(member, answers) };
+  if (sshError.includes("Permission denied")) return unanswered(member, "shut out");
+  // The kernel of an overloaded node accepts the connection long before its sshd gets to run.
+  if (sshError.includes("timed out during banner exchange")) return unanswered(member, "late");
+  if (sshError.includes("connect to host")) return unreached();
+  return { ...unreached(), waitedMs: clock.monotonic() - started };
+}
+
+function answered(member: Member, gathered: Gathered): InspectedNode {
+  // The control server's name cannot be resolved without an internet connection, however long one waits.
+  const isPartial = gathered.isCut === true || [...gathered.late].some((name) => name !== "controlAddresses");
+  return { ...factsOf(member, gathered), silent: undefined, isPartial };
+}
+
+function unanswered(member: Member, silent: InspectedNode["silent"]): NodeAnswer {
+  return { facts: { ...factsOf(member, undefined), silent } };
+}
+
+function showsNoLife(id: number, { links, echoes }: InspectedNode): boolean {
+  return links?.get(id)?.connected !== true && echoes.get(id)?.rttMs.length === 0;
+}
+
+/** A shorter wait for a login says nothing about its cause. */
+const STALL_MS = 5_000;
 
 /** Inspects a standalone host, and identifies it by its tailnet address. */
 export async function inspectHost(here: Host, withinMs: number): Promise<InspectedCluster> {

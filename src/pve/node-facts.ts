@@ -52,6 +52,13 @@ export interface InspectedNode {
    * monitor".
    */
   readonly silent: "shut out" | "refused" | "late" | "no monitor" | undefined;
+  /**
+   * Whether the node's SSH server responds promptly, but root's login never completes. sshd reads root's keys from
+   * /etc/pve, so this is how a hanging /etc/pve looks from another node (docs/facts/proxmox.md#a-hanging-etcpve).
+   */
+  readonly loginStalls?: boolean;
+  /** Whether some of the node's answers did not arrive in time. */
+  readonly isPartial?: boolean;
   /** The age of the oldest answer that can change within minutes. It is 0 in a fresh inspection (src/health/age.ts). */
   readonly ageMs: number;
   /** The node's uptime when it was asked. */
@@ -193,6 +200,11 @@ export function factsOf(
 ): Omit<InspectedNode, "silent"> {
   const answer = (name: ProbeName) => gathered?.answers.get(name);
   const text = (name: ProbeName) => okText(answer(name));
+  // A fact that rests on several probes is unknown unless all have answered, because a late file is not an empty one.
+  const isLate = (...names: readonly ProbeName[]) =>
+    names.some((name) => !answer(name) && (gathered?.isCut === true || gathered?.late.has(name)));
+  const firewallFile = (name: ProbeName) =>
+    parseFirewall((!isLate("firewall", "hostFirewall") && text(name)) || "");
   const members = parseMembers(text("members") ?? "");
   const stats = text("stats");
   const counted = stats === undefined ? undefined : parseCmap(stats);
@@ -202,7 +214,7 @@ export function factsOf(
   const upMs = parseUpMs(text("uptime"), text("init"));
   const owners = answer("copies") && parseGuestNumbers(text("guestList") ?? "");
   const moves = migrationsIn(text("moves") ?? "", owners ?? new Map(), gathered?.clockMs ?? 0);
-  const shaping = text("shaping");
+  const shaping = isLate("shaper") ? undefined : text("shaping");
   const prefs = parsePrefs(text("prefs") ?? "");
   const addresses = parseAddresses(text("addresses") ?? "");
   return {
@@ -249,10 +261,13 @@ export function factsOf(
             (network) => describeUnfitMigration("it", network, addresses) ?? [],
           ),
     lans: lansOf(addresses).map(({ network }) => network),
-    lanFallback: answer("house") && {
-      lan: homeLanOf(text("addresses") ?? "", text("routes") ?? "", text("neighbours") ?? ""),
-      noted: text("house") ?? "",
-    },
+    lanFallback:
+      !answer("house") || isLate("addresses", "routes", "neighbours")
+        ? undefined
+        : {
+            lan: homeLanOf(text("addresses") ?? "", text("routes") ?? "", text("neighbours") ?? ""),
+            noted: text("house") ?? "",
+          },
     movingTo: movingTo(text("lanRecord")),
     unfinishedMigrations: moves.unfinished,
     unreadableFiles: [...unreadableIn(node.name, text), ...moves.unreadable],
@@ -294,8 +309,8 @@ export function factsOf(
     bootNeeds: parseBootNeeds((probe) => answer(probe)?.stdout ?? "", prefs?.loginServer ?? ""),
     awayAddresses: parsePlannedAbsence(text("spareHosts") ?? "").map(({ link0 }) => link0),
     firewall: {
-      cluster: parseFirewall(text("firewall") ?? ""),
-      host: parseFirewall(text("hostFirewall") ?? ""),
+      cluster: firewallFile("firewall"),
+      host: firewallFile("hostFirewall"),
     },
   };
 }

@@ -61,7 +61,7 @@ function frozen(facts: InspectedCluster): Finding[] {
         repair || (suspect?.silent === "late" && !isHanging)
           ? "tailmox doctor --fix"
           : isHanging
-            ? `on ${suspect.name} (use its console if SSH hangs too): systemctl restart pve-cluster`
+            ? onHangingNode(suspect, "systemctl restart pve-cluster")
             : `power on ${names[0] ?? "that node"}, or run this on one of the other nodes, ` +
               "which interrupts quorum for about 5 s: systemctl restart corosync",
       ...(repair && { repair }),
@@ -72,16 +72,27 @@ function frozen(facts: InspectedCluster): Finding[] {
 /** /etc/pve hangs on a single node, and the others are not waiting for it yet. */
 function hangs({ members }: InspectedCluster): Finding[] {
   return members
-    .filter(({ pveHangs }) => pveHangs)
+    .filter(({ pveHangs, loginStalls }) => pveHangs || loginStalls)
     .map((node) => ({
       id: "pve-hangs",
       level: "broken",
       members: [node.name],
-      what: `/etc/pve hangs on ${node.name}`,
+      what: node.pveHangs
+        ? `/etc/pve hangs on ${node.name}`
+        : `/etc/pve probably hangs on ${node.name}: its SSH server responds, but root's login, whose keys are in /etc/pve, never completes`,
       why: "All Proxmox tools hang on that node. After the next membership change, they will hang on the other nodes too.",
-      fix: "tailmox doctor --fix",
-      repair: restartPmxcfs(node),
+      // The monitor's alerts are read elsewhere, so the text does not assume that the reader is on that node.
+      fix: onHangingNode(node, "tailmox doctor --fix"),
+      ...(node.pveHangs && { repair: restartPmxcfs(node) }),
     }));
+}
+
+/** A login with a password does not read /etc/pve (docs/facts/proxmox.md#a-hanging-etcpve). */
+function onHangingNode({ name, address }: InspectedNode, command: string): string {
+  return (
+    `on ${name}: ${command}. SSH keys do not work there, so log in at its console or with root's password: ` +
+    `ssh -o PubkeyAuthentication=no root@${address}`
+  );
 }
 
 /** Quorum and reads are not affected by this failure, so no other check shows it. */

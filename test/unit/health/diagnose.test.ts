@@ -50,7 +50,7 @@ test("a member that is there and lets nobody in is the one that a frozen /etc/pv
     clusterOf({ pve1: waits, pve2: waits, pve3: { ...OFF, silent: "late" } }),
   );
   expect(found).toMatchObject({ id: "frozen", members: ["pve3"] });
-  expect(found?.fix).toContain("on pve3 (use its console if SSH hangs too): systemctl restart pve-cluster");
+  expect(found?.fix).toContain("on pve3: systemctl restart pve-cluster. SSH keys do not work there");
   expect(more).toEqual([]);
 });
 

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { repairCluster } from "../../../src/health/doctor.ts";
+import { clock, useClock } from "../../../src/host/clock.ts";
 import { openGate } from "../../../src/host/gate.ts";
 import { openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
@@ -36,6 +37,7 @@ test("--fix repairs the affected node, and reports a new diagnosis", async () =>
     outcome: "fixed",
     fixed: ["pve2: start corosync"],
     diagnosis: { findings: [] },
+    isHealthy: true,
   });
   expect(changes).toEqual(["run systemctl reset-failed corosync", "run systemctl restart corosync"]);
 });
@@ -50,7 +52,10 @@ test("--fix changes nothing in a dry run, or without consent", async () => {
 
 test("--fix does not start a corosync that recover has masked", async () => {
   const { cluster, changes } = withCorosync("masked");
-  expect((await repairCluster(cluster, CONSENT, ui)).outcome).toBe("nothing to do");
+  expect(await repairCluster(cluster, CONSENT, ui)).toMatchObject({
+    outcome: "nothing to do",
+    isHealthy: false,
+  });
   expect(changes).toEqual([]);
 });
 
@@ -59,4 +64,39 @@ test("--fix leaves corosync alone if HA is in use and cannot be disarmed", async
   const { cluster, changes } = withCorosync("failed", { [HA_RESOURCES]: "vm: 100\n" }, answers);
   await expect(repairCluster(cluster, CONSENT, ui)).rejects.toMatchObject({ code: "E_COMMAND_TIMEOUT" });
   expect(changes).toEqual([]);
+});
+
+type Differences = Parameters<typeof clusterOf>[0];
+const DOWN = { pve2: { units: new Map([["corosync", "failed"]]) } };
+const EXPIRED = { pve3: { certificateDays: -1 } };
+const ADVICE = { pve3: { packages: new Map([["pve-manager", "8.4.1"]]) } };
+
+test.each<[string, boolean, Differences[]]>([
+  ["only advice remains", true, [{ ...DOWN, ...ADVICE }, ADVICE]],
+  ["the repair takes a moment to show", true, [DOWN, DOWN, {}]],
+  ["the repair has no effect", false, [DOWN]],
+  ["a finding without a repair remains", false, [{ ...DOWN, ...EXPIRED }, EXPIRED]],
+  ["the repaired node no longer answers in time", false, [DOWN, { pve2: { silent: "late" } }]],
+])("if %s, --fix reports success: %p", async (_, isHealthy, states) => {
+  const { cluster } = withCorosync("failed");
+  const inspect: Cluster["inspect"] = async (options) => ({
+    shells: (await cluster.inspect(options))?.shells ?? new Map(),
+    facts: clusterOf((states.length > 1 ? states.shift() : states[0]) ?? {}),
+  });
+  let nowMs = 0;
+  const sleep = async (ms: number) => {
+    nowMs += ms;
+  };
+  const restore = useClock({ ...clock, monotonic: () => nowMs, sleep });
+  const repaired = await repairCluster({ ...cluster, inspect }, CONSENT, ui).finally(restore);
+  expect(repaired).toMatchObject({ outcome: "fixed", isHealthy });
+});
+
+test("a dry run reports success only if its plan covers every problem", async () => {
+  const { cluster } = withCorosync("failed");
+  const dryRun = async (different: Differences) => {
+    const inspect = async () => ({ facts: clusterOf(different), shells: new Map() });
+    return (await repairCluster({ ...cluster, inspect }, { ...CONSENT, dryRun: true }, ui)).isHealthy;
+  };
+  expect([await dryRun(DOWN), await dryRun({ ...DOWN, ...EXPIRED })]).toEqual([true, false]);
 });
