@@ -4,7 +4,7 @@ import { type Gathered, gather, type Probe } from "../host/gather.ts";
 import type { Host, HostKey, Reader } from "../host/host.ts";
 import { presentedHostKey } from "../host/ssh.ts";
 import { parseStatus } from "../tailnet/cli/tailnet.ts";
-import { parseCorosyncConf } from "./corosync/conf.ts";
+import { linkAddress, parseCorosyncConf } from "./corosync/conf.ts";
 import { LOCAL_CONF } from "./corosync/files.ts";
 import { readNodeName } from "./node.ts";
 import { factsOf, type InspectedCluster, type InspectedNode, type OtherHost } from "./node-facts.ts";
@@ -46,7 +46,7 @@ export async function inspectCluster(here: Host, options: InspectOptions): Promi
     ? findOtherHosts(here, new Set(nodes.flatMap(({ links }) => [...links.values()])), leftMs)
     : undefined;
   const asked = nodes.map(({ name, id, links }) => {
-    const member = { name, id, address: links.get(0) ?? "", here: sameName(name, node) };
+    const member = { name, id, address: linkAddress({ links }), here: sameName(name, node) };
     const others = nodes.filter((node) => node.id !== id);
     const probes = scaleTimeouts(probesFor(name, others, options.isThorough === true), options.withinMs);
     const reach = async () =>
