@@ -92,6 +92,7 @@ describe("the status", () => {
       mayLose: 0,
       mayFail: 0,
       mayNotFail: [],
+      late: [],
       thirdVote: null,
       findings: [
         {
