@@ -8,7 +8,7 @@ import { RELEASE_FILE, RELEASES, type Release } from "./node/release.ts";
 const EXECUTABLE = "/usr/lib/lab-pve/lab-pve";
 /** The programs that are one executable, by the names under which Proxmox has them in /usr/bin. */
 /** Proxmox's own modules, as far as tailmox calls them (docs/facts/proxmox.md#another-number). */
-const PERL_MODULES = ["QemuConfig", "QemuServer", "Storage", "Tools"];
+const PERL_MODULES = ["LXC", "LXC/Config", "QemuConfig", "QemuServer", "Storage", "Tools"];
 const PROGRAMS = [
   "pvecm",
   "pvesh",

@@ -10,7 +10,7 @@ import {
 } from "../../src/membership/import/renumber.ts";
 
 /**
- * Runs on a host of the lab, as `tailmox up` does it: first what an earlier run left, then `FROM TO`. With `why KIND ID`
+ * Runs on a host of the lab, as `tailmox up` does it: first what an earlier run left, then `FROM TO [KIND]`. With `why KIND ID`
  * it says why that guest cannot be renumbered.
  */
 // The stand-in's programs are made with Bun, too, and would take it for themselves.
@@ -23,7 +23,8 @@ if (first === "why") {
   console.log((await whyNotRenumbered(host, node, { kind, id: Number(third) })) ?? "it can");
 } else {
   const left = await unfinishedRenumbering(host, node);
-  const wanted = renumberGuests(node, [{ kind: "qemu", from: Number(first), to: Number(second) }]);
+  const kind = third === "lxc" ? "lxc" : "qemu";
+  const wanted = renumberGuests(node, [{ kind, from: Number(first), to: Number(second) }]);
   for (const step of [...(left.length > 0 ? [finishRenumbering(node, left)] : []), wanted]) {
     const holds = await step.check?.(host);
     console.log(holds ? "holds already" : await step.do(host, () => undefined));

@@ -54,7 +54,7 @@ const MOMENTS = {
 };
 
 /** A SIGKILL at each change is in test/unit/membership/steps/renumber-cut-short.test.ts. */
-describeLab("a stopped VM of a standalone host gets another number", () => {
+describeLab("a stopped guest of a standalone host gets another number", () => {
   let fixture: Fixture;
   /** By its old number, before. */
   let disks: string;
@@ -143,31 +143,42 @@ describeLab("a stopped VM of a standalone host gets another number", () => {
     await sh("qm start 105 && qm stop 105");
   });
 
+  test("a container gets its number with its volume, and keeps its bind mount", async () => {
+    await back();
+    const settings = (id: number) =>
+      `arch: amd64\nmp0: /srv/106,mp=/srv\nrootfs: local:${id}/vm-${id}-disk-0.raw,size=8M\n`;
+    await sh(`set -e; sed -i 's/content images/&,rootdir/' /etc/pve/storage.cfg
+rm /etc/pve/qemu-server/106.conf; printf %s '${settings(106)}' > /etc/pve/lxc/106.conf`);
+    expect(await sh(program("106", "111", "lxc"))).toBe("container 106 -> 111\n");
+    expect(await sh("ls /etc/pve/lxc; cat /etc/pve/lxc/111.conf")).toBe(`111.conf\n${settings(111)}`);
+    expect(await digests()).toBe(disks.replace("106/vm-106-", "111/vm-111-"));
+  });
+
   test("it says why a guest cannot have another number, and changes nothing", async () => {
     await back();
     await sh(`set -e
 qm create 120 --scsi0 local:0.0078125,format=qcow2; qm template 120; qm clone 120 121
 qm start 106
-qm create 130 --scsi0 local:105/vm-105-disk-0.qcow2
+qm create 130 --scsi0 local:105/vm-105-disk-0.qcow2 --scsi1 local:106/vm-106-disk-0.raw
+printf 'mp0: /var/lib/vz/images/105/vm-105-disk-1.qcow2,mp=/disk\\n' > /etc/pve/lxc/131.conf
 mkdir -p /etc/pve/ha
 printf 'vm: 140\\n\\tstate disabled\\n' > /etc/pve/ha/resources.cfg; qm create 140
 printf 'local: 141-0\\n\\ttarget pve2\\n' > /etc/pve/replication.cfg; qm create 141
 qm create 142; text=$(cat /etc/pve/qemu-server/142.conf)
 printf 'lock: backup\\n%s\\n' "$text" > /etc/pve/qemu-server/142.conf
-printf '\\nlvmthin: thin\\n\\tvgname pve\\n\\tthinpool data\\n\\tcontent images\\n' >> /etc/pve/storage.cfg
-printf 'scsi0: thin:vm-143-disk-0,size=1G\\n\\n[one]\\nscsi0: thin:vm-143-disk-0,size=1G\\n' > /etc/pve/qemu-server/143.conf`);
+printf 'unused0: local:143/vm-143-disk-0.raw\\n' > /etc/pve/qemu-server/143.conf`);
     const before = await fixture.files("pve1");
     const reasons = {
-      "lxc 200": "container",
+      "lxc 105": "does not exist",
       "qemu 999": "does not exist",
       "qemu 106": "not stopped",
-      "qemu 120": "template",
-      "qemu 105": "VM 130 also uses its disk",
-      "qemu 130": "another guest's VMID",
+      "qemu 120": "the linked clone",
+      "qemu 105": "guest 131 refers to its disk",
+      "qemu 130": "it can",
       "qemu 140": "managed by HA",
       "qemu 141": "replication",
       "qemu 142": "locked (backup)",
-      "qemu 143": 'snapshots on the storage "thin"',
+      "qemu 143": "cannot be found",
       "qemu 121": "it can",
     };
     for (const [guest, reason] of Object.entries(reasons)) {

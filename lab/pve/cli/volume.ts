@@ -1,19 +1,15 @@
 import { PveError } from "../errors.ts";
-import { hasFeature } from "../storage/snapshots.ts";
 import { mustFindVolume } from "../storage/volume-files.ts";
 import { renameVolume } from "../storage/volumes.ts";
 import { openUp } from "./open-up.ts";
 import { say } from "./say.ts";
 
-/** What lab/pve/perl/Storage.pm asks: `size VOLID`, `can-rename VOLID` or `rename VOLID VMID NAME`. */
+/** What lab/pve/perl/Storage.pm asks: `size VOLID` or `rename VOLID VMID NAME`. */
 export async function volumeMain([what, volid = "", vmid, name = ""]: readonly string[]): Promise<number> {
   const node = await openUp();
   switch (what) {
     case "size":
       say(`${(await mustFindVolume(node, volid)).size}`);
-      return 0;
-    case "can-rename":
-      say((await hasFeature(node, "rename", volid)) ? "1" : "");
       return 0;
     case "rename":
       say(await renameVolume(node, volid, Number(vmid), name));

@@ -11,12 +11,6 @@ sub volume_size_info {
   return ask('size', $volid);
 }
 
-sub volume_has_feature {
-  my ($config, $feature, $volid) = @_;
-  die "the stand-in does not play the feature '$feature'\n" if $feature ne 'rename';
-  return ask('can-rename', $volid);
-}
-
 sub rename_volume {
   my ($config, $volid, $vmid, $name) = @_;
   return ask('rename', $volid, $vmid, $name);

@@ -14,7 +14,7 @@ import {
 } from "./volume-files.ts";
 import { isBase, room } from "./volumes.ts";
 
-export type Feature = "snapshot" | "clone" | "template" | "copy" | "rename";
+export type Feature = "snapshot" | "clone" | "template" | "copy";
 
 /** What a storage can do with a volume, or with a snapshot of it. */
 export async function hasFeature(
@@ -37,7 +37,6 @@ const FEATURES: Readonly<
     (entry.type === "dir" && volume.format === "qcow2"),
   clone: (entry, volume, ofSnapshot) => !ofSnapshot && isBase(volume) && entry.type !== "lvm",
   template: (entry, volume, ofSnapshot) => !ofSnapshot && !isBase(volume) && entry.type !== "lvm",
-  rename: (_entry, volume, ofSnapshot) => !ofSnapshot && !isBase(volume),
   // A ZFS snapshot has no device that could be read.
   copy: (entry, _volume, ofSnapshot) => !ofSnapshot || entry.type !== "zfspool",
 };

@@ -1,4 +1,4 @@
-import { UserError } from "../../errors.ts";
+import { throwAll, UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
@@ -8,7 +8,6 @@ import type { PveChange } from "../../pve/files/write.ts";
 import { changePve } from "../../pve/files/write.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { configFolders } from "../../pve/guests/guest.ts";
-import { runningTasks } from "../../pve/guests/qm.ts";
 import {
   forgetRecord,
   formatOwed,
@@ -22,6 +21,7 @@ import {
 } from "../../pve/state/imports.ts";
 import { AUTHORITY, readLeftCluster } from "../../pve/state/left-cluster.ts";
 import { FOLDERS, type Guest, guestList, type Merge, mergePve, withoutChanges } from "./merge.ts";
+import { type Clash, clashError, importObstacles } from "./obstacles.ts";
 import { withStorageIds } from "./storage-names.ts";
 import { probeServers } from "./storage-servers.ts";
 
@@ -39,12 +39,6 @@ interface ImportSpec {
   readonly cluster: { readonly name: string; readonly members: readonly { readonly name: string }[] };
   /** Other hosts, in whose clusters an earlier join may have left something. */
   readonly others?: readonly Host[];
-}
-
-/** A guest whose VMID is already used in the cluster. */
-export interface Clash extends Guest {
-  /** The node that owns the cluster's guest with that VMID. */
-  readonly on: string;
 }
 
 interface Planned {
@@ -99,8 +93,7 @@ export async function importIntoCluster(
   await revertImport(host, [member, ...(spec.others ?? [])]);
   await setAside(host);
   const { merge, clashes } = await planMerge(host, member, spec);
-  assertNoClash(clashes, cluster.name);
-  await assertIdle(host, node, merge);
+  throwAll([clashError(clashes, cluster.name), ...(await importObstacles(host, node, merge))]);
   if (merge.changes.length === 0) return merge.guests;
   onProgress(`importing ${guestList(merge.guests.map(({ id }) => id)) ?? "this host's settings"}`);
   const authority = await member.text(AUTHORITY);
@@ -229,55 +222,3 @@ async function lastGuests(reader: Reader, since: number): Promise<Map<string, st
 const DUMPS = "/var/lib/pve-cluster/backup";
 /** It prints only guest configurations, because the dump also contains passwords. */
 const GUESTS_IN_DUMP = ["zgrep", "-aohE", "'[0-9]+\\.conf',X'[0-9A-Fa-f]*'"] as const;
-
-/** Throws E_GUESTS, naming each guest. */
-export function assertNoClash(clashes: readonly Clash[], cluster: string): void {
-  if (clashes.length === 0) return;
-  const message = clashes.map(
-    ({ id, name, on }) => `${id}${name === "" ? "" : ` (${name})`}: ${on} also has a guest ${id}`,
-  );
-  const what =
-    clashes.length === 1
-      ? "a guest on this host has a VMID"
-      : `${clashes.length} guests on this host have VMIDs`;
-  throw new UserError("E_GUESTS", `${what} that "${cluster}" already uses`, {
-    likely: message.join("\n"),
-    fix: "shut down these guests, then assign free VMIDs and rename their disks: tailmox up --renumber",
-  });
-}
-
-/**
- * Throws E_GUESTS for work that a join must not interrupt and for what cannot be imported. Proxmox's own checks are
- * skipped when a host with guests joins.
- */
-export async function assertIdle(
-  reader: Reader,
-  node: string,
-  { guests, changes, obstacles }: Merge,
-): Promise<void> {
-  const locked = changes.flat().flatMap(({ path, is = "" }) => {
-    const id = /^nodes\/.*\/(\d+)\.conf$/.exec(path)?.[1];
-    const lock = parseGuestConfig(is).settings.get("lock");
-    return id === undefined || lock === undefined ? [] : [`guest ${id} is locked (${lock})`];
-  });
-  const busy = guests.length === 0 ? [] : await activeTasks(reader, node);
-  const why = [...obstacles.map((message) => `${message} cannot be imported`), ...locked, ...busy];
-  if (why.length === 0) return;
-  throw new UserError("E_GUESTS", "this host cannot join in its current state", {
-    likely: why.join("\n"),
-    fix:
-      obstacles.length > 0
-        ? "remove them from this host and run tailmox up again; after the join, set them up again in the cluster"
-        : "wait for the task to finish (to clear a stale lock: qm unlock VMID), then run tailmox up again",
-  });
-}
-
-/** Lists running tasks such as backups and migrations. Consoles are ignored, because tailmox may be running in one. */
-async function activeTasks(reader: Reader, node: string): Promise<string[]> {
-  return (
-    (await runningTasks(reader, node))
-      .filter(({ type }) => !/^(vnc|spice|term)/.test(type))
-      // The seventh field of a UPID is the object of the task, which need not be a guest.
-      .map(({ type, upid }) => `a task is running: ${type} ${upid.split(":")[6] ?? ""}`.trim())
-  );
-}

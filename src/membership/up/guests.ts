@@ -1,8 +1,18 @@
-import { UserError } from "../../errors.ts";
-import type { Host } from "../../host/host.ts";
-import { assertIdle, assertNoClash, type Clash, planMerge } from "../import/import.ts";
+import { throwAll, UserError } from "../../errors.ts";
+import { counted } from "../../format.ts";
+import {
+  allVolumes,
+  type GuestFacts,
+  KINDS,
+  type LocalGuest,
+  placeOf,
+  readGuestFacts,
+} from "../import/guest-facts.ts";
+import { planMerge } from "../import/import.ts";
 import type { Merge } from "../import/merge.ts";
-import { type Renumbering, whyNotRenumbered } from "../import/renumber.ts";
+import { clashError, importObstacles, labelOf, shutdownCommands } from "../import/obstacles.ts";
+import type { Renumbering } from "../import/renumber.ts";
+import { affectedBy, type DiskObstacle, diskObstacles, moveCommand } from "../import/renumber-obstacles.ts";
 import { contactOf, otherShells } from "./peers.ts";
 import { noShell } from "./refusal-messages.ts";
 import type { Decision } from "./rules.ts";
@@ -16,7 +26,10 @@ interface ImportPlan {
   readonly owed: readonly string[];
 }
 
-/** Plans the import of this host's guests and settings. Throws E_GUESTS if they prevent the join. */
+/**
+ * Plans the import of this host's guests and settings. Throws E_GUESTS with everything that prevents the join. Without
+ * --renumber, that includes what a run with it would be refused for.
+ */
 export async function planGuests(
   { host, own, options }: UpContext,
   { cluster, through }: Extract<Decision, { kind: "join" }>,
@@ -27,36 +40,95 @@ export async function planGuests(
   const node = own.node.name;
   const others = otherShells(shell, known);
   const { merge, clashes, numbers, owed } = await planMerge(host, shell, { node, cluster, others });
-  if (!options.renumber) assertNoClash(clashes, cluster.name);
-  const taken = [...numbers, ...merge.guests.map(({ id }) => id)];
-  const renumberings = await assignFreeVmids(host, node, clashes, taken);
-  await assertIdle(host, node, merge);
-  return { merge, renumberings, owed };
+  const [facts, obstacles] = await Promise.all([
+    clashes.length === 0 ? NO_GUESTS : readGuestFacts(host, node),
+    importObstacles(host, node, merge),
+  ]);
+  const guests = clashes.flatMap(({ id }) => facts.guests.filter((guest) => guest.id === id));
+  const errors = [activeError(facts, guests), diskError(facts, guests, numbers), ...obstacles];
+  throwAll([
+    options.renumber ? undefined : clashError(clashes, cluster.name, errors.some(Boolean)),
+    ...errors,
+  ]);
+  return {
+    merge: { ...merge, holds: [...merge.holds, ...strayVolumes(facts, guests)] },
+    renumberings: assignFreeVmids(facts, guests, numbers),
+    owed,
+  };
 }
 
-/** Assigns the lowest unused VMIDs. Throws E_GUESTS if a guest cannot be renumbered now. */
-async function assignFreeVmids(
-  host: Host,
-  node: string,
-  clashes: readonly Clash[],
-  taken: readonly string[],
-): Promise<Renumbering[]> {
-  const used = new Set(taken.map(Number));
-  const renumberings: Renumbering[] = [];
-  const reasons: string[] = [];
-  for (const { id, kind } of clashes) {
-    const why = await whyNotRenumbered(host, node, { kind, id: Number(id) });
-    if (why !== undefined) reasons.push(`${id}: ${why}`);
+const NO_GUESTS: GuestFacts = { guests: [], storages: [], stored: new Map() };
+
+/** Assigns the lowest VMIDs that no guest uses. A volume that is named after one would become that guest's. */
+function assignFreeVmids(
+  facts: GuestFacts,
+  guests: readonly LocalGuest[],
+  numbers: ReadonlySet<string>,
+): Renumbering[] {
+  const ids = [...numbers, ...facts.guests.map(({ id }) => id)].map(Number);
+  const used = new Set([...ids, ...allVolumes(facts).map(({ owner }) => owner)]);
+  return guests.map(({ id, tool }) => {
     let to = 100;
     while (used.has(to)) to++;
     used.add(to);
-    renumberings.push({ kind, from: Number(id), to });
-  }
-  if (reasons.length === 0) return renumberings;
-  throw new UserError("E_GUESTS", "not every guest with a conflicting VMID can be renumbered", {
-    likely: reasons.join("\n"),
-    fix:
-      "resolve this on this host (to stop a VM: qm shutdown VMID), then run the same command again; or back up the " +
-      "guest, verify the backup, remove the guest (which deletes its disks), and restore it after the join",
+    return { kind: KINDS[tool], from: Number(id), to };
+  });
+}
+
+function activeError(facts: GuestFacts, guests: readonly LocalGuest[]): UserError | undefined {
+  const active = [...new Set(guests.flatMap((guest) => affectedBy(facts, guest)))].filter(
+    (one) => one.isActive,
+  );
+  if (active.length === 0) return undefined;
+  const reason = (guest: LocalGuest) =>
+    guests.includes(guest) ? "it gets a new VMID" : "it uses a disk of a guest that gets a new VMID";
+  return new UserError("E_GUESTS", `${counted(active.length, "guest")} must be stopped for renumbering`, {
+    likely: active.map((guest) => `${labelOf(guest)}: ${reason(guest)}`).join("\n"),
+    fix: shutdownCommands(active),
+  });
+}
+
+function diskError(
+  facts: GuestFacts,
+  guests: readonly LocalGuest[],
+  numbers: ReadonlySet<string>,
+): UserError | undefined {
+  const found = guests.flatMap((guest) =>
+    [...diskObstacles(facts, guest), ...foreignDisks(facts, guest, numbers)].map((one) => ({
+      guest,
+      ...one,
+    })),
+  );
+  if (found.length === 0) return undefined;
+  return new UserError("E_GUESTS", "not every guest with a conflicting VMID can be renumbered", {
+    likely: found.map(({ guest, why }) => `${labelOf(guest)}: ${why}`).join("\n"),
+    fix: [
+      ...new Set(found.map(({ guest, fix }) => `${guest.id}: ${fix}`)),
+      "Or back up the guest, verify the backup, remove the guest (which deletes its disks), and restore it after the join.",
+    ].join("\n"),
+  });
+}
+
+/** A disk with the VMID of one of the cluster's guests would be deleted with it (docs/facts/proxmox.md#another-number). */
+function foreignDisks(facts: GuestFacts, guest: LocalGuest, numbers: ReadonlySet<string>): DiskObstacle[] {
+  return guest.volumes
+    .filter(({ owner }) => numbers.has(`${owner}`) && !facts.guests.some(({ id }) => id === `${owner}`))
+    .map((volume) => ({
+      why: `its disk ${volume.id} is named after another guest's VMID, which the cluster uses`,
+      fix: `move it, which gives it this guest's VMID: ${moveCommand(guest, volume)}`,
+    }));
+}
+
+/** Volumes that no configuration names are not renamed, because the storage may be shared with the cluster. */
+function strayVolumes(facts: GuestFacts, guests: readonly LocalGuest[]): string[] {
+  const named = new Set(facts.guests.flatMap(({ volumes }) => volumes.map(placeOf)));
+  const strays = allVolumes(facts).filter((volume) => !named.has(placeOf(volume)));
+  return guests.flatMap(({ id, tool }) => {
+    const ids = strays.flatMap((volume) => (volume.owner === Number(id) ? volume.id : []));
+    if (ids.length === 0) return [];
+    return [
+      `the cluster's guest ${id} owns ${ids.join(", ")}, which no guest of this host uses, and deleting that guest ` +
+        `can delete the data (to keep it with this host's guest, first run: ${tool} rescan --vmid ${id})`,
+    ];
   });
 }

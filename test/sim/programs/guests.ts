@@ -251,6 +251,14 @@ export const programs: Record<string, Program> = {
     const node = world.node(name);
     if (!node.isOn) throw new Exit("No route to host", 255);
     if (rest === "version") return '{"version":"9.2.11"}';
+    if (rest === "qemu" || rest === "lxc") {
+      const guests = [...node.db.guests].filter(
+        ([, guest]) => guest.node === name && guest.path.includes(`/${name}/${rest}`),
+      );
+      return JSON.stringify(
+        guests.map(([id]) => ({ vmid: Number(id), status: node.running.has(id) ? "running" : "stopped" })),
+      );
+    }
     if (rest.endsWith("/status/current")) {
       const isRunning = node.running.has(rest.split("/")[1] ?? "");
       return JSON.stringify({

@@ -186,7 +186,7 @@ async function systemctl({ node, args, sleep }: Call): Promise<string | undefine
 }
 
 /** The outline of src/membership/import/move-disks.pl. renumber-cut-short.test.ts runs the real script. */
-function moveDisks({ node, args: [, to, ...disks], input }: Call): string {
+function moveDisks({ node, args: [tool, , to, ...disks], input }: Call): string {
   const datasets = disks.map((volid) => volid.replace("local-zfs:", `${POOL}/`));
   for (const [index, name] of datasets.entries()) {
     const volume = index % 2 === 0 && node.volumes.get(name);
@@ -194,7 +194,8 @@ function moveDisks({ node, args: [, to, ...disks], input }: Call): string {
     node.volumes.delete(name);
     node.volumes.set(datasets[index + 1] ?? "", volume);
   }
-  node.write(`/etc/pve/nodes/${node.name}/qemu-server/${to}.conf`, input.split("\0")[3]);
+  const folder = tool === "pct" ? "lxc" : "qemu-server";
+  node.write(`/etc/pve/nodes/${node.name}/${folder}/${to}.conf`, input.split("\0")[3]);
   return "";
 }
 

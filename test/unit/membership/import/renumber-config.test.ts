@@ -3,6 +3,7 @@ import fc from "fast-check";
 import {
   renumberConfig,
   renumberJobs,
+  renumberOldJobs,
   renumberUsers,
   renumberVolume,
   volumesOf,
@@ -92,11 +93,47 @@ describe("a VM's configuration", () => {
     );
   });
 
-  test("leaves the disk of a template alone, which no storage renames", () => {
-    for (const base of ["zfs:base-105-disk-0", "local:105/base-105-disk-0.raw"]) {
-      expect(renumberVolume(base, 105, 110)).toBe(base);
-    }
+  test.each([
+    ["zfs:base-105-disk-0", "zfs:base-110-disk-0"],
+    ["local:105/base-105-disk-0.raw", "local:110/base-110-disk-0.raw"],
+    ["zfs:basevol-105-disk-0/subvol-106-disk-0", "zfs:basevol-110-disk-0/subvol-106-disk-0"],
+    ["zfs:basevol-104-disk-0/basevol-105-disk-0", "zfs:basevol-104-disk-0/basevol-110-disk-0"],
+    ["local:106/vm-105-disk-0.raw", "local:106/vm-105-disk-0.raw"],
+    ["local:snippets/vm-105-user.yml", "local:snippets/vm-105-user.yml"],
+  ])("names %s as %s when guest 105 becomes 110", (before, after) => {
+    expect(renumberVolume(before, 105, 110)).toBe(after);
   });
+});
+
+test("a container's volumes get the new VMID, but its bind mounts, devices and raw settings do not", () => {
+  const config = (id: number) => `#subvol-105-disk-0
+dev0: /dev/ttyUSB0,uid=105
+hostname: subvol-105-disk-0
+mp0: volume=local-lvm:vm-${id}-disk-0,mp=/srv/105,size=8G
+mp1: /mnt/105/data,mp=/data
+mp2: /dev/sdb1,mp=/usb
+mp3: local:${id}/subvol-${id}-disk-1.subvol,mp=/cache,size=0T
+mp4: local-zfs:subvol-999-media,mp=/media
+rootfs: local-zfs:basevol-900-disk-0/subvol-${id}-disk-0,mountoptions=noatime;nodev,size=8G
+unused0: local:${id}/vm-${id}-disk-0.raw
+lxc.hook.autodev: /var/lib/lxc/105/mount_hook.sh
+
+[pve:pending]
+mp5: local-zfs:8,mp=/new
+
+[before]
+rootfs: local-zfs:basevol-900-disk-0/subvol-${id}-disk-0,size=8G
+`;
+  expect(renumberConfig(config(105), 105, 110)).toBe(config(110));
+});
+
+test("the backup jobs in vzdump.cron get the new VMID, and keep their times and other options", () => {
+  const jobs = (id: number) => `# vzdump 105
+PATH="/usr/sbin:/usr/bin"
+5 2 * * sat           root vzdump 1050 ${id} --bwlimit 105 --mailto 'a 105' --storage nas-105
+5 3 * * *             root #vzdump --all 1 --exclude 104,${id} --exclude-path=/105
+`;
+  expect(renumberOldJobs(jobs(105), 105, 110)).toBe(jobs(110));
 });
 
 test("backup jobs get the new VMID, and are otherwise unchanged", () => {

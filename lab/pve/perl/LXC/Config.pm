@@ -1,0 +1,16 @@
+package PVE::LXC::Config;
+
+# What tailmox uses of pve-container (docs/facts/proxmox.md#another-number).
+use strict;
+use warnings;
+use PVE::Tools;
+
+sub lock_config {
+  my ($class, $vmid, $code) = @_;
+  mkdir '/run/lock/lxc';
+  my $result = PVE::Tools::lock_file("/run/lock/lxc/pve-config-$vmid.lock", 10, $code);
+  die $@ if $@;
+  return $result;
+}
+
+1;

@@ -1,0 +1,85 @@
+import { z } from "zod";
+import type { Reader } from "../../host/host.ts";
+import { pveshGet } from "../../pve/ask.ts";
+import { listOf, parseSections, type Section, setting } from "../../pve/files/section-file.ts";
+import { type GuestConfig, parseGuestConfig } from "../../pve/guests/config.ts";
+import { type GuestId, readConfigFiles } from "../../pve/guests/guest.ts";
+import { isAvailableOn, listVolumes } from "../../pve/guests/storage.ts";
+import { parseVolume, type Volume, volumesOf } from "./renumber-config.ts";
+
+export const KINDS = { qm: "qemu", pct: "lxc" } as const;
+
+/** A guest of the joining host. */
+export interface LocalGuest extends GuestId, GuestConfig {
+  readonly text: string;
+  readonly volumes: readonly Volume[];
+  /** Whether it runs or is paused. A hibernated VM counts too, because it runs once its lock is resolved. */
+  readonly isActive: boolean;
+}
+
+export interface GuestFacts {
+  readonly guests: readonly LocalGuest[];
+  readonly storages: readonly Section[];
+  /** The volumes on each storage that can rename them, or the reason why they could not be listed. */
+  readonly stored: ReadonlyMap<string, readonly Volume[] | string>;
+}
+
+/** The storage types on which tailmox renames disks (docs/facts/proxmox.md#another-number). */
+export const RENAMING = ["dir", "zfspool", "lvmthin"];
+
+/** Reads what decides whether the guests of a standalone host can be renumbered. */
+export async function readGuestFacts(reader: Reader, node: string): Promise<GuestFacts> {
+  const storages = await readStorages(reader);
+  const renaming = storages.filter(
+    (storage) =>
+      RENAMING.includes(storage.type ?? "") && (holdsDisksOf(storage, "qm") || holdsDisksOf(storage, "pct")),
+  );
+  const lists = renaming.map(async (storage) => {
+    const { id } = storage;
+    const ids = isAvailableOn(storage, node)
+      ? await listVolumes(reader, node, id)
+      : "it is disabled on this host";
+    return [id, typeof ids === "string" ? ids : [...ids].flatMap((one) => parseVolume(one) ?? [])] as const;
+  });
+  const [guests, stored] = await Promise.all([readLocalGuests(reader, node), Promise.all(lists)]);
+  return { guests, storages, stored: new Map(stored) };
+}
+
+export async function readStorages(reader: Reader): Promise<Section[]> {
+  return parseSections((await reader.text("/etc/pve/storage.cfg")) ?? "");
+}
+
+/** Whether a storage allows the disks of VMs, or of containers. Proxmox lists only the content that it allows. */
+export function holdsDisksOf(storage: Section, tool: GuestId["tool"]): boolean {
+  return listOf(setting(storage, "content") ?? "images,rootdir").includes(
+    tool === "qm" ? "images" : "rootdir",
+  );
+}
+
+/** Throws E_COMMAND_FAILED if Proxmox does not say which guests run. */
+export async function readLocalGuests(reader: Reader, node: string): Promise<LocalGuest[]> {
+  const files = await readConfigFiles(reader, node);
+  const lists = [...new Set(files.map(({ tool }) => tool))].map((tool) =>
+    pveshGet(reader, z.array(statusJson), `/nodes/${node}/${KINDS[tool]}`),
+  );
+  const states = new Map((await Promise.all(lists)).flat().map(({ vmid, status }) => [vmid, status]));
+  return files.map((file) => {
+    const config = parseGuestConfig(file.text);
+    const isActive = states.get(file.id) !== "stopped" || config.settings.get("lock") === "suspended";
+    return { ...file, ...config, volumes: volumesOf(file.text), isActive };
+  });
+}
+
+const statusJson = z.object({ vmid: z.coerce.string(), status: z.string() });
+
+/** Every volume that a guest names or a storage lists, each once. */
+export function allVolumes({ guests, stored }: GuestFacts): Volume[] {
+  const listed = [...stored.values()].flatMap((list) => (typeof list === "string" ? [] : list));
+  const all = [...listed, ...guests.flatMap(({ volumes }) => volumes)];
+  return [...new Map(all.map((volume) => [placeOf(volume), volume])).values()];
+}
+
+/** Identifies a volume whether or not its ID begins with the disk of a template. */
+export function placeOf({ storage, tail }: Volume): string {
+  return `${storage}:${tail}`;
+}

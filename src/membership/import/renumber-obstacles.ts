@@ -1,0 +1,110 @@
+import { type Section, setting } from "../../pve/files/section-file.ts";
+import { allVolumesOf, replaceVolumes, snapshotNames } from "../../pve/guests/config.ts";
+import { storageOf } from "../../pve/guests/storage.ts";
+import {
+  allVolumes,
+  type GuestFacts,
+  holdsDisksOf,
+  type LocalGuest,
+  placeOf,
+  RENAMING,
+} from "./guest-facts.ts";
+import type { Volume } from "./renumber-config.ts";
+import { chainSnapshots } from "./volume-chains.ts";
+
+/** Why a guest cannot be renumbered, as the end of a sentence, and what to do about it. */
+export interface DiskObstacle {
+  readonly why: string;
+  readonly fix: string;
+}
+
+/**
+ * The guest itself, then the guests that name one of its disks. Their configurations change too, and ZFS unmounts the
+ * clones of a subvolume that it renames, so all of them must be stopped.
+ */
+export function affectedBy({ guests }: GuestFacts, guest: LocalGuest): LocalGuest[] {
+  const isOwn = ({ owner, baseOwner }: Volume) => [owner, baseOwner].includes(Number(guest.id));
+  return [guest, ...guests.filter((other) => other !== guest && other.volumes.some(isOwn))];
+}
+
+/** Lists everything that keeps the disks of a stopped guest from being renamed. */
+export function diskObstacles(facts: GuestFacts, guest: LocalGuest): DiskObstacle[] {
+  const own = guest.volumes.filter(({ owner }) => owner === Number(guest.id));
+  const named = new Set(own.map(placeOf));
+  // Only the disks in the guest's own configuration are renamed, whereas other configurations follow its VMID.
+  const strays = affectedBy(facts, guest).flatMap(({ id, volumes }) =>
+    volumes
+      .filter((volume) => volume.owner === Number(guest.id) && !named.has(placeOf(volume)))
+      .map((volume) => ({
+        why: `guest ${id} uses ${volume.id}, which has this guest's VMID but is not in its configuration`,
+        fix: `add it as an unused disk: ${guest.tool} rescan --vmid ${guest.id}; if it is gone, remove it from guest ${id}`,
+      })),
+  );
+  const snapshots = chainSnapshots(guest, facts.storages).map((name) => ({
+    why: `its snapshot "${name}" is part of a volume chain, which Proxmox cannot rename`,
+    fix: `delete the snapshot: qm delsnapshot ${guest.id} ${name}`,
+  }));
+  return [...own.flatMap((volume) => volumeObstacles(facts, guest, volume)), ...snapshots, ...strays];
+}
+
+function volumeObstacles(facts: GuestFacts, guest: LocalGuest, volume: Volume): DiskObstacle[] {
+  const storage = storageOf(facts.storages, volume.id);
+  const disk = `its disk ${volume.id}`;
+  const forget = `if the disk is gone, remove it from ${guest.tool === "qm" ? "/etc/pve/qemu-server" : "/etc/pve/lxc"}/${guest.id}.conf`;
+  if (!storage) return [{ why: `${disk} is on a storage that is not configured`, fix: forget }];
+  if (!RENAMING.includes(storage.type ?? "")) {
+    const why = `${disk} is on a storage of type ${storage.type}, where tailmox cannot rename disks`;
+    return [{ why, fix: `move it to ZFS, LVM-thin or a directory: ${moveCommand(guest, volume)}` }];
+  }
+  const listed = facts.stored.get(storage.id);
+  if (typeof listed === "string") {
+    const why = `${disk} is on a storage that cannot be listed (${listed})`;
+    return [{ why, fix: `make the storage available, and check it: pvesm list ${storage.id}` }];
+  }
+  if (holdsDisksOf(storage, guest.tool) && !listed?.some((one) => placeOf(one) === placeOf(volume)))
+    return [{ why: `${disk} cannot be found`, fix: forget }];
+  return [...fileClones(facts, storage, volume), ...pathReferences(facts, volume)];
+}
+
+/** A linked clone in a qcow2 file has the path of its template's disk in its header. */
+function fileClones(facts: GuestFacts, storage: Section, { id }: Volume): DiskObstacle[] {
+  if (storage.type !== "dir") return [];
+  return allVolumes(facts)
+    .filter((clone) => clone.id.startsWith(`${id}/`))
+    .map((clone) => {
+      const user = facts.guests.find(({ volumes }) => volumes.some((one) => one.id === clone.id));
+      return {
+        why: `the linked clone ${clone.id} depends on the path of the template's disk`,
+        fix: user
+          ? `make the clone independent by moving it to another storage: ${moveCommand(user, clone)}`
+          : `no guest uses that clone; if you do not need it, delete it: pvesm free ${clone.id}`,
+      };
+    });
+}
+
+/** A bind mount, a device, a raw LXC setting or a directory storage may reach a volume by its path on the host. */
+function pathReferences({ guests, storages }: GuestFacts, { id, tail }: Volume): DiskObstacle[] {
+  const hasPath = (text: string) =>
+    text
+      .split(`/${tail}`)
+      .slice(1)
+      .some((rest) => !/^[\w.-]/.test(rest));
+  const withoutVolumeIds = (text: string) =>
+    replaceVolumes(text.replace(/^#.*/gm, ""), (volid) => (volid.startsWith("/") ? volid : ""));
+  return [
+    ...guests.filter(({ text }) => hasPath(withoutVolumeIds(text))).map((one) => `guest ${one.id}`),
+    ...storages.filter((one) => hasPath(setting(one, "path") ?? "")).map((one) => `the storage "${one.id}"`),
+  ].map((user) => ({
+    why: `${user} refers to its disk ${id} by a path, which would change`,
+    fix: `remove that path from the configuration of ${user}, and add the new path after the join`,
+  }));
+}
+
+/** A disk that is moved gets a name with its guest's VMID. */
+export function moveCommand(guest: LocalGuest, { id }: Volume): string {
+  const slot = allVolumesOf(guest).find(({ volid }) => volid === id)?.slot;
+  const command = `${guest.tool === "qm" ? "qm disk move" : "pct move-volume"} ${guest.id} ${slot} STORAGE --delete 1`;
+  return snapshotNames(guest).length === 0
+    ? command
+    : `${command} (Proxmox requires deleting its snapshots first)`;
+}
