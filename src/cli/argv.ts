@@ -142,8 +142,3 @@ export function formatCommand(argv: readonly string[]): string {
 export function typedCommand(): string {
   return process.argv.slice(2).map(quote).join(" ");
 }
-
-/** VMIDs may be separated by spaces or commas, so "100,101 104" names three. */
-export function parseVmids(args: readonly string[]): string[] {
-  return args.flatMap((arg) => arg.split(",").filter(Boolean));
-}

@@ -1,25 +1,19 @@
 import { z } from "zod";
 import { messageOf, UserError } from "../errors.ts";
+import { parseDuration } from "../host/duration.ts";
 import { keyLines, readGiven } from "../host/given-file.ts";
 import { keepSecret } from "../host/log.ts";
 import { isNodeName } from "../pve/node.ts";
 import type { Flag, Flags, Given } from "./command.ts";
 
-/** A schema for a duration such as 500ms, 90s, 10m, 12h or 7d within a range. It yields milliseconds. */
-export function duration(least: string, most: string) {
+/** A schema for a duration within a range. It yields milliseconds. `bareUnit` is the unit of a plain number. */
+export function duration(least: string, most: string, bareUnit?: string) {
+  const [min = 0, max = 0] = [least, most].map((limit) => parseDuration(limit));
   return z
     .string()
-    .regex(DURATION, "expected a number with a unit, such as 90s, 10m, 12h or 7d")
-    .transform(inMs)
-    .refine((ms) => ms >= inMs(least) && ms <= inMs(most), `must be between ${least} and ${most}`);
-}
-
-const DURATION = /^(\d+(?:\.\d+)?)(ms|s|m|h|d)$/;
-const UNITS: Readonly<Record<string, number>> = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 };
-
-function inMs(text: string): number {
-  const [, number, unit = ""] = DURATION.exec(text) ?? [];
-  return Number(number) * (UNITS[unit] ?? Number.NaN);
+    .transform((text) => parseDuration(text, bareUnit))
+    .pipe(z.number("expected a number with a unit, such as 90s, 10m, 12h or 7d"))
+    .refine((ms) => ms >= min && ms <= max, `must be between ${least} and ${most}`);
 }
 
 /** The names that pvecm accepts for a cluster (docs/facts/proxmox.md#create). */

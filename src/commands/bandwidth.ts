@@ -15,6 +15,7 @@ import { applyShaping, undoShaping } from "../links/bandwidth/plan.ts";
 import { enterRates, measureRates } from "../links/bandwidth/rates.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import { openCluster } from "../pve/cluster.ts";
+import { resolveNode } from "../pve/names.ts";
 import { formatRate, rateFlag } from "../pve/uplinks.ts";
 
 const showCommand = defineCommand({
@@ -54,7 +55,7 @@ Examples:
   tailmox bandwidth measure
   tailmox bandwidth measure pve2
   tailmox bandwidth measure pve1 --up 40mbit --down 200mbit`,
-  async run(flags, [host]) {
+  async run(flags, [node]) {
     assertRoot();
     const { up, down } = flags;
     if ((up === undefined) !== (down === undefined)) {
@@ -63,7 +64,7 @@ Examples:
         fix: "tailmox bandwidth measure --up 40mbit --down 200mbit",
       });
     }
-    return changeBandwidth("measure", flags, host, async (cluster, facts, ui) => {
+    return changeBandwidth("measure", flags, node, async (cluster, facts, ui, host) => {
       if (up !== undefined && down !== undefined) {
         const entered = await enterRates(
           cluster,
@@ -164,11 +165,12 @@ function changeBandwidth(
   command: string,
   flags: Given<typeof changeFlags>,
   node: string | undefined,
-  work: (cluster: Cluster, facts: BandwidthFacts, ui: Ui) => Promise<Done>,
+  work: (cluster: Cluster, facts: BandwidthFacts, ui: Ui, node: string | undefined) => Promise<Done>,
 ): Promise<number> {
   return changeHere(`tailmox bandwidth ${command}`, flags, async (context) => {
     const cluster = openCluster(await ownHost(context.gate, context.journal));
-    return work(cluster, await readBandwidthFacts(cluster, node), context);
+    const name = node && (await resolveNode(cluster.here, node));
+    return work(cluster, await readBandwidthFacts(cluster, name), context, name);
   });
 }
 

@@ -9,6 +9,7 @@ import { ERROR_CODES } from "../errors.ts";
 import { checkPeers } from "../links/check/check.ts";
 import type { CheckReport } from "../links/check/report.ts";
 import { parsePasswords } from "../links/discovery/passwords.ts";
+import { resolvePeer } from "../pve/names.ts";
 import { VERSION } from "../version.ts";
 
 /**
@@ -51,8 +52,10 @@ Examples:
     const text = passwordFile === undefined ? "" : await readSecretFile(passwordFile);
     const passwords = parsePasswords(text, peers.length === 1 ? peers[0] : undefined);
     const screen = json ? silentScreen : makeScreen(process.stdout);
-    const options = { tag, peers, passwords, version: VERSION };
-    const report = await checkPeers(openReadOnlyHost(flags), options, screen);
+    const host = openReadOnlyHost(flags);
+    const named = await Promise.all(peers.map((peer) => resolvePeer(host, peer)));
+    const options = { tag, peers: named, passwords, version: VERSION };
+    const report = await checkPeers(host, options, screen);
     if (json) console.log(envelope({ ok: true, result: report }));
     else for (const line of closing(report)) screen.say(line);
     return report.code === null ? 0 : ERROR_CODES[report.code];

@@ -1,5 +1,5 @@
 import { z } from "zod";
-import { parseVmids, typedCommand } from "../cli/argv.ts";
+import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
 import { bridgePairs, duration, riskFlag } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
@@ -9,7 +9,7 @@ import { formatGuests, longTime, wrap } from "../format.ts";
 import { type FailoverResult, failOver } from "../guests/failover/failover.ts";
 import { forgetAdjustments } from "../guests/failover/forget.ts";
 import { compareHolds } from "../guests/failover/holds.ts";
-import { readRecords } from "../guests/failover/records.ts";
+import { readFailovers, readRecords } from "../guests/failover/records.ts";
 import type { FailoverOverview } from "../guests/failover/report.ts";
 import {
   failbackCommands,
@@ -29,10 +29,9 @@ import { serviceJournal } from "../host/service.ts";
 import type { Ui } from "../host/ui.ts";
 import { type Cluster, openCluster } from "../pve/cluster.ts";
 import { listLeftOut } from "../pve/guests/left-out.ts";
+import { resolveGuest, resolveGuests, resolveNode } from "../pve/names.ts";
 import { formatTestFailover, nameOf } from "../pve/state/failovers.ts";
 import { readHolds } from "../pve/state/holds.ts";
-
-const bootTime = duration("1s", "1h");
 
 const failoverFlags = {
   all: ["--all", "include guests that do not start at boot"],
@@ -70,22 +69,14 @@ const failoverFlags = {
   bootTimeout: [
     "--boot-timeout <TIME>",
     "with --test: how long a guest may take to boot (default: 3m)",
-    bootTime.optional(),
+    duration("1s", "1h").optional(),
   ],
   skipHookscripts: ["--skip-hookscripts", "with --test: start the clones without their hookscripts"],
   // The old name of --boot-timeout, where a number without a unit means seconds.
-  wait: [
-    "--wait <SECONDS>",
-    "",
-    z
-      .string()
-      .transform((text) => (/\d$/.test(text) ? `${text}s` : text))
-      .pipe(bootTime)
-      .optional(),
-  ],
+  wait: ["--wait <TIME>", "", duration("1s", "1h", "s").optional()],
   kept: [
     "--unreplicated <ID>",
-    "mount and list the saved unreplicated changes of a guest (ID is its VMID, or a name from the list)",
+    "mount and list the saved unreplicated changes of a guest (ID is the guest, or a name from the list)",
     z.string().min(1).optional(),
   ],
   delete: ["--delete", "with --unreplicated: delete the changes permanently"],
@@ -216,13 +207,19 @@ async function act(
 ): Promise<Done> {
   const ui = { ...context, progress: context.screen };
   const cluster = openCluster(await ownHost(context.gate, context.journal));
-  const options = { ...flags, node, guests: parseVmids(named), command: typedCommand() };
+  const { here } = cluster;
+  const [name, guests] = await Promise.all([resolveNode(here, node), resolveGuests(here, named)]);
+  const options = { ...flags, node: name, guests, command: typedCommand() };
   if (flags.forget !== undefined) {
-    const isForgotten = await forgetAdjustments(cluster, { ...options, id: flags.forget }, ui);
+    const id = await resolveGuest(here, flags.forget);
+    const isForgotten = await forgetAdjustments(cluster, { ...options, id }, ui);
     return isForgotten ? { outcome: "forgotten", result: { outcome: "forgotten" }, lines: [] } : DRY_RUN;
   }
-  if (flags.kept !== undefined)
-    return (flags.delete ? runDelete : runShow)(cluster, { ...options, id: flags.kept }, ui);
+  if (flags.kept !== undefined) {
+    const isRecord = (await readFailovers(here)).some((one) => nameOf(one) === flags.kept);
+    const id = isRecord ? flags.kept : await resolveGuest(here, flags.kept);
+    return (flags.delete ? runDelete : runShow)(cluster, { ...options, id }, ui);
+  }
   if (flags.rehearse)
     return runTest(cluster, { ...options, waitMs: flags.bootTimeout ?? flags.wait ?? 180_000 }, ui);
   const result = await failOver(cluster, options, ui);

@@ -1,5 +1,5 @@
 import { z } from "zod";
-import { parseVmids, typedCommand } from "../cli/argv.ts";
+import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { bridgePairs, riskFlag } from "../cli/flags.ts";
 import { assertRoot, type CommandContext, changeHere, type Done } from "../cli/run.ts";
@@ -12,6 +12,7 @@ import { applySteps } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
 import { openCluster } from "../pve/cluster.ts";
 import { cardReport } from "../pve/guests/reach.ts";
+import { resolveGuests, resolveNode } from "../pve/names.ts";
 import { rateFlag } from "../pve/uplinks.ts";
 
 export const migrateCommand = defineCommand({
@@ -67,15 +68,18 @@ Examples:
       });
     }
     assertRoot();
-    const guests = flags.all ? "all" : parseVmids(args.slice(0, -1));
-    const request = {
-      ...flags,
-      guests,
-      target: args.at(-1) ?? "",
-      restore: true,
-      overcommit: flags.acceptRisk.includes("memory"),
-    } as const;
-    return changeHere("tailmox migrate", flags, (context) => migrate(request, context));
+    return changeHere("tailmox migrate", flags, async (context) => {
+      const { host } = context;
+      const request = {
+        ...flags,
+        guests: flags.all ? "all" : await resolveGuests(host, args.slice(0, -1)),
+        target: await resolveNode(host, args.at(-1) ?? ""),
+        from: flags.from && (await resolveNode(host, flags.from)),
+        restore: true,
+        overcommit: flags.acceptRisk.includes("memory"),
+      } as const;
+      return migrate(request, context);
+    });
   },
 });
 

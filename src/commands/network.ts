@@ -19,6 +19,7 @@ import { ownHost } from "../host/local.ts";
 import { noJournal } from "../host/log.ts";
 import { serviceJournal } from "../host/service.ts";
 import { type Cluster, openCluster } from "../pve/cluster.ts";
+import { resolveGuest, resolveNode } from "../pve/names.ts";
 
 const DRY_RUN = "Dry run: nothing was changed.";
 
@@ -76,11 +77,14 @@ Examples:
   tailmox network enable --lan pve1:vmbr0.20=192.168.20.1/24
       VLAN 20 of pve1's bridge vmbr0 has the gateway 192.168.20.1`,
   async run(flags) {
-    const lans = flags.lan.map(parseGivenLan);
+    const given = flags.lan.map(parseGivenLan);
     assertRoot();
-    return changeHere("tailmox network enable", flags, async (context) =>
-      enabled(await enableNetwork(await clusterOf(context), { ...flags, lans }, context)),
-    );
+    return changeHere("tailmox network enable", flags, async (context) => {
+      const lans = await Promise.all(
+        given.map(async (lan) => ({ ...lan, node: await resolveNode(context.host, lan.node) })),
+      );
+      return enabled(await enableNetwork(await clusterOf(context), { ...flags, lans }, context));
+    });
   },
 });
 
@@ -130,7 +134,7 @@ Examples:
     assertRoot();
     return changeHere("tailmox network set", flags, async (context) => {
       const cluster = await clusterOf(context);
-      const options = { ...flags, guest, command: typedCommand() };
+      const options = { ...flags, guest: await resolveGuest(cluster.here, guest), command: typedCommand() };
       const result = await (home
         ? setHome(cluster, options, context)
         : setAddress(cluster, { ...options, address: address === "auto" ? undefined : address }, context));

@@ -1,6 +1,6 @@
 import { resolve } from "node:path";
 import { z } from "zod";
-import { parseVmids, typedCommand } from "../cli/argv.ts";
+import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { printResult } from "../cli/report-error.ts";
@@ -23,6 +23,7 @@ import { noJournal } from "../host/log.ts";
 import { serviceJournal } from "../host/service.ts";
 import { quote } from "../host/ssh.ts";
 import { openCluster } from "../pve/cluster.ts";
+import { resolveGuests, resolveNode } from "../pve/names.ts";
 import { scheduleError } from "../pve/replication/schedule.ts";
 import { updateSnippets } from "../pve/replication/snippets.ts";
 import { timeWindow } from "../pve/state/initial-syncs.ts";
@@ -158,8 +159,8 @@ async function change(
 ): Promise<Done> {
   const cluster = openCluster(await ownHost(context.gate, context.journal));
   const { fromDisk: seedFrom, byDisk: seedTo } = flags;
-  const target = args.at(-1) ?? "";
-  const guests = flags.all ? "all" : parseVmids(args.slice(0, -1));
+  const target = await resolveNode(cluster.here, args.at(-1) ?? "");
+  const guests = flags.all ? "all" : await resolveGuests(cluster.here, args.slice(0, -1));
   const options = { ...flags, command: typedCommand(), guests, target } as const;
   const applied = await (seedFrom
     ? importSeed(cluster, { ...options, seedFrom }, context)

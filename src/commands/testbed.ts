@@ -9,13 +9,14 @@ import { assertRoot, type CommandContext, changeHere } from "../cli/run.ts";
 import { apiFlags, planeIfGiven, tagName } from "../cli/tailnet-flags.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns, counted } from "../format.ts";
+import type { Reader } from "../host/host.ts";
 import { localTransport } from "../host/local.ts";
 import type { Program } from "../host/program.ts";
 import { programAt } from "../host/program.ts";
 import { ownProgram } from "../host/run.ts";
+import { resolveGuest } from "../pve/names.ts";
 import { type CreateResult, createTestbed } from "../testbed/create.ts";
 import { type DestroyResult, destroyTestbed } from "../testbed/destroy.ts";
-import type { CreateOptions } from "../testbed/plan.ts";
 import { assertSnapshotName } from "../testbed/plan.ts";
 import { type SwitchResult, switchTestbed } from "../testbed/power.ts";
 import type { TrialReport } from "../testbed/report.ts";
@@ -56,7 +57,7 @@ const createCommand = defineCommand({
     template: [
       "--template <VMID>",
       "clone this template, as linked clones if its storage supports them",
-      vmid.optional(),
+      z.union([vmid, z.string().regex(/\D/)], "expected a VMID or a name").optional(),
     ],
     image: [
       "--image <FILE>",
@@ -112,6 +113,10 @@ Examples:
     return changeTestbed("create", flags, async (hypervisor, context) => {
       const options = {
         ...flags,
+        template:
+          typeof flags.template === "string"
+            ? await templateNamed(context.host, flags.template)
+            : flags.template,
         memoryMiB: flags.memory,
         acceptNoNested: flags.acceptRisk.includes("no-nested"),
         bootMs: flags.bootTimeout,
@@ -122,7 +127,16 @@ Examples:
   },
 });
 
-function assertSource({ template, image }: Pick<CreateOptions, "template" | "image">): void {
+async function templateNamed(host: Reader, name: string): Promise<number> {
+  const id = vmid.safeParse(await resolveGuest(host, name)).data;
+  if (id !== undefined) return id;
+  throw new UserError("E_USAGE", `--template: there is no guest "${name}"`, {
+    likely: "a typo",
+    fix: "give the template's VMID or name, as qm list shows them",
+  });
+}
+
+function assertSource({ template, image }: { readonly template: unknown; readonly image: unknown }): void {
   if ((template === undefined) !== (image === undefined)) return;
   throw new UserError("E_USAGE", "give either --template VMID or --image FILE", {
     likely: template === undefined ? "neither was given" : "both were given",

@@ -1,11 +1,12 @@
 import { z } from "zod";
-import { parseVmids, typedCommand } from "../cli/argv.ts";
+import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { duration, riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
 import { wrap } from "../format.ts";
 import { ownHost } from "../host/local.ts";
 import { openCluster } from "../pve/cluster.ts";
+import { resolveGuests } from "../pve/names.ts";
 import { type UpgradeResult, upgradeCluster } from "../upgrade/upgrade.ts";
 
 export const upgradeCommand = defineCommand({
@@ -53,14 +54,15 @@ Examples:
     const options = {
       ...flags,
       command: typedCommand(),
-      move: parseVmids(flags.move),
       waitMs: flags.wait,
       acceptRisks: flags.acceptRisk,
     };
     assertRoot();
     return changeHere("tailmox upgrade", flags, async ({ gate, journal, screen, ask }) => {
       const ui = { progress: screen, gate, journal, ask };
-      const result = await upgradeCluster(openCluster(await ownHost(gate, journal)), options, ui);
+      const cluster = openCluster(await ownHost(gate, journal));
+      const move = await resolveGuests(cluster.here, flags.move);
+      const result = await upgradeCluster(cluster, { ...options, move }, ui);
       return {
         outcome: result.outcome,
         result,

@@ -4,6 +4,7 @@ import type { Cluster } from "../pve/cluster.ts";
 import { fencingWarnings } from "../pve/ha/fencing.ts";
 import { HA_RESOURCES, hasHaResources } from "../pve/ha/resources.ts";
 import { findNode } from "../pve/membership.ts";
+import { resolveNode } from "../pve/names.ts";
 import { catchUpFix, STAYS_BEHIND } from "../pve/planned-absence.ts";
 import { PLANNED_ABSENCE_FILE, PLANNED_ABSENCE_STATE } from "../pve/state/planned-absence.ts";
 import type { ClusterNode } from "../pve/types.ts";
@@ -32,7 +33,10 @@ export async function setPlannedAbsence(
 ): Promise<PlannedAbsenceResult> {
   const { undo } = options;
   const status = await cluster.status();
-  const named = options.nodes.map((node) => findNode(status, node, ({ link0 }) => link0));
+  const resolved = await Promise.all(
+    options.nodes.map((node) => resolveNode(cluster.here, node, status.members)),
+  );
+  const named = [...new Set(resolved)].map((name) => findNode(status, name));
   const state = cluster.state(PLANNED_ABSENCE_STATE);
   const recorded = await state.read();
   const before = status.members.flatMap(({ name, link0 }) => {

@@ -11,7 +11,7 @@ import type { PvecmStatus } from "./quorum.ts";
 import { isYoung } from "./state/created.ts";
 import { LAN_RECORD, movingTo } from "./state/lan-move.ts";
 import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "./state/planned-absence.ts";
-import { type ClusterNode, type ClusterStatus, type Membership, sameName } from "./types.ts";
+import type { ClusterNode, ClusterStatus, Membership } from "./types.ts";
 
 /**
  * The cheap view of the cluster: the node list with votes and quorum as one host sees it, or that it is standalone.
@@ -208,13 +208,12 @@ export function noCluster(node: string): UserError {
   });
 }
 
-/** Finds a node by the name or the address that the user gave. Throws E_NO_SUCH_NODE. */
+/** Finds a node by the name that `resolveNode` has returned. Throws E_NO_SUCH_NODE. */
 export function findNode<Node extends { readonly name: string }>(
   cluster: { readonly name: string; readonly members: readonly Node[] },
   wanted: string,
-  addressOf: (node: Node) => string,
 ): Node {
-  const found = cluster.members.find((node) => sameName(node.name, wanted) || addressOf(node) === wanted);
+  const found = cluster.members.find(({ name }) => name === wanted);
   if (found) return found;
   throw new UserError("E_NO_SUCH_NODE", `"${cluster.name}" has no node named ${wanted}`, {
     likely: `its nodes are ${cluster.members.map(({ name }) => name).join(", ")}`,

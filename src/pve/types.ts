@@ -1,4 +1,5 @@
 import { type ErrorCode, UserError } from "../errors.ts";
+import { answersTo } from "../host/names.ts";
 
 /** A problem between this host and a peer, or a requirement that could not be verified. */
 export interface Finding {
@@ -154,6 +155,6 @@ export function findPeer<One extends Called>(peers: readonly One[], wanted: stri
   );
 }
 
-export function isCalled({ name, dnsName = name, address }: Called, wanted: string): boolean {
-  return address === wanted || sameName(name, wanted) || sameName(dnsName, wanted);
+export function isCalled({ name, dnsName, address }: Called, wanted: string): boolean {
+  return answersTo([name, dnsName, address], wanted);
 }

@@ -14,6 +14,7 @@ import { deleteSnapshot, planRollbacks, type Rollback, rollBack } from "./snapsh
 import {
   chooseVms,
   isCalled,
+  onlyVm,
   READY_SNAPSHOT,
   type RecordedDevice,
   readMark,
@@ -227,7 +228,8 @@ async function preparedVms(
   { host, node }: TestbedHost,
   wanted: readonly string[],
 ): Promise<readonly TestVm[]> {
-  const named = (await listVms(host, node)).filter((vm) => wanted.some((name) => isCalled(vm, name)));
+  const all = await listVms(host, node);
+  const named = all.filter((vm) => wanted.some((name) => onlyVm(all, name) === vm));
   const found = await Promise.all(
     named.map(async ({ vmid, name }): Promise<TestVm[]> => {
       const [config, snapshots] = await Promise.all([

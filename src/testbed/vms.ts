@@ -10,6 +10,7 @@ import {
   type Snapshot,
   type VmConfig,
 } from "../pve/guests/vms.ts";
+import { isGuestCalled } from "../pve/names.ts";
 import { readLocalNode } from "../pve/node.ts";
 
 /** A VM whose marker has its own VMID and UUID. */
@@ -52,19 +53,34 @@ export async function readTestbed(reader: Reader, node: string): Promise<Testbed
 export function chooseVms(vms: readonly TestVm[], wanted: readonly string[]): readonly TestVm[] {
   if (vms.length === 0) throw noTestbed();
   if (wanted.length === 0) return vms;
-  return [...new Set(wanted)].map((name) => {
-    const vm = vms.find((one) => isCalled(one, name));
+  const chosen = wanted.map((name) => {
+    const vm = onlyVm(vms, name);
     if (vm) return vm;
     throw new UserError("E_TESTBED_NODE", `the testbed has no VM "${name}"`, {
       likely: `its VMs are ${vms.map((one) => one.name).join(", ")}`,
       fix: "list them with tailmox testbed status",
     });
   });
+  return [...new Set(chosen)];
+}
+
+/** Returns the VM that `wanted` names. Throws E_TESTBED_NODE if several have that name. */
+export function onlyVm<Vm extends Pick<TestVm, "name" | "vmid">>(
+  vms: readonly Vm[],
+  wanted: string,
+): Vm | undefined {
+  const found = vms.filter((vm) => isCalled(vm, wanted));
+  if (found.length <= 1) return found[0];
+  const vmids = found.map(({ vmid }) => vmid).join(", ");
+  throw new UserError("E_TESTBED_NODE", `"${wanted}" could mean several VMs: ${vmids}`, {
+    likely: "Proxmox does not require the names of VMs to be unique",
+    fix: "use one of these VMIDs",
+  });
 }
 
 /** Whether `wanted` is the VM's name or its VMID. */
 export function isCalled({ name, vmid }: Pick<TestVm, "name" | "vmid">, wanted: string): boolean {
-  return name === wanted || String(vmid) === wanted;
+  return isGuestCalled({ id: String(vmid), tool: "qm", name }, wanted);
 }
 
 /**

@@ -111,7 +111,7 @@ function logIn({ node, process }: Caller, target: SimNode): boolean {
 }
 
 /** What a process of tailmox sees of its own node, or of another one over SSH. */
-function transportOf(
+export function transportOf(
   caller: Caller,
   name: string,
   target: SimNode | undefined,

@@ -3,6 +3,7 @@ import { hostname } from "node:os";
 import { join } from "node:path";
 import { messageOf } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
+import { parseDuration } from "../../host/duration.ts";
 import { undefinedIfMissing } from "../../host/local.ts";
 import { plain } from "../../host/log.ts";
 import { knetStats, parseCmap } from "../../pve/corosync/cmap.ts";
@@ -54,7 +55,7 @@ export async function runMonitor(environment: NodeJS.ProcessEnv): Promise<never>
     node,
     factsDir,
     database: join(environment.STATE_DIRECTORY ?? "/var/lib/tailmox-monitor", "history.sqlite"),
-    afterS: Number(environment.TAILMOX_ALERT_AFTER ?? 120),
+    afterS: (parseDuration(environment.TAILMOX_ALERT_AFTER ?? "", "s") ?? 120_000) / 1000,
     channels: [
       mailToRoot(node),
       ...(await secret("webhooks"))

@@ -29,6 +29,7 @@ import {
 import { fencingDanger } from "../../pve/ha/fencing.ts";
 import type { Inspection } from "../../pve/inspect.ts";
 import { findNode, noCluster } from "../../pve/membership.ts";
+import { resolveNode } from "../../pve/names.ts";
 import type { Partition } from "../../pve/partitions.ts";
 import { assertNotShutOut } from "../../pve/votes.ts";
 import { backupStep } from "../shared-steps.ts";
@@ -74,7 +75,10 @@ export async function recoverCluster(
   const sides = await readSides(inspection);
   const [own] = sides;
   if (!own) throw new Error("this host is on no side");
-  const keep = resolveNodeName(options.keep, inspection);
+  const keep = reachedNode(
+    options.keep && (await resolveNode(here, options.keep, facts.members)),
+    inspection,
+  );
   if (sides.length > 1) {
     phase.warn(
       `"${facts.name}" is split into ${sides.length} partitions: ${sides.map(formatNames).join(" / ")}`,
@@ -255,10 +259,10 @@ async function assertCanDiscard(kept: Side, discarded: readonly Side[]): Promise
   }
 }
 
-/** Resolves the name or address that the user gave. Throws E_NO_SUCH_NODE or E_MEMBER_UNREACHED. */
-function resolveNodeName(wanted: string | undefined, { facts, shells }: Inspection): string | undefined {
+/** Throws E_NO_SUCH_NODE or E_MEMBER_UNREACHED. */
+function reachedNode(wanted: string | undefined, { facts, shells }: Inspection): string | undefined {
   if (wanted === undefined) return undefined;
-  const node = findNode(facts, wanted, ({ address }) => address);
+  const node = findNode(facts, wanted);
   if (!shells.has(node.name)) throw notReached(node.name);
   return node.name;
 }

@@ -11,6 +11,7 @@ import { readMembership } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { isWhole } from "../../pve/planned-absence.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
+import { type Called, isCalled } from "../../pve/types.ts";
 import { assertFit } from "../../tailnet/cli/fit.ts";
 import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
 import { acceptKey, isKeyPermanent, withdrawKey } from "../steps/authorize.ts";
@@ -174,8 +175,7 @@ function authorizeAndWatch(
 }
 
 function isWanted({ peer, fingerprint }: AdmitOptions, applicant: Applicant): boolean {
-  const { name, address } = applicant;
-  const isNamed = peer === undefined || peer === address || peer.toLowerCase() === name.toLowerCase();
+  const isNamed = peer === undefined || isCalled(applicant, peer);
   return isNamed && (fingerprint === undefined || fingerprint === applicant.fingerprint);
 }
 
@@ -222,6 +222,7 @@ function failed(node: string, end: Exclude<JoinEnd, { kind: "joined" }>): UserEr
 export interface Applicant {
   /** The first label of its DNS name in the tailnet. */
   readonly name: string;
+  readonly dnsName?: string | undefined;
   readonly address: string;
   /** Its Proxmox node name. */
   readonly node: string;
@@ -246,10 +247,10 @@ async function readApplicants(
 ): Promise<Requests> {
   const facts = await readTailnet(host);
   const peers = facts.kind === "answers" ? withTag(facts.status.peers, tag) : [];
-  const others = peers.flatMap(({ name, address }) =>
+  const others = peers.flatMap(({ name, dnsName, address }) =>
     address === undefined || cluster.members.some(({ link0 }) => link0 === address)
       ? []
-      : [{ name, address }],
+      : [{ name, dnsName, address }],
   );
   const answers = await Promise.all(
     others.map(async (host) => ({ ...host, applicant: applicantOf(host, await ask(host.address)) })),
@@ -260,14 +261,11 @@ async function readApplicants(
   };
 }
 
-function applicantOf(
-  { name, address }: { name: string; address: string },
-  { facts }: BeaconAnswer,
-): Applicant | undefined {
+function applicantOf({ name, dnsName, address }: Called, { facts }: BeaconAnswer): Applicant | undefined {
   if (facts?.rootKey === undefined) return undefined;
   const { node, pve, place: membership, rootKey: key } = facts;
   const guests = membership?.kind === "standalone" ? membership.guests : undefined;
-  return { name, address, node, pve, guests, key, fingerprint: fingerprint(key) };
+  return { name, dnsName, address, node, pve, guests, key, fingerprint: fingerprint(key) };
 }
 
 /** The outcome of an authorized join. */

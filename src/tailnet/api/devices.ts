@@ -1,4 +1,5 @@
 import { UserError } from "../../errors.ts";
+import { answersTo } from "../../host/names.ts";
 import type { ControlPlane, Device, Service, ServiceHost } from "./server.ts";
 
 interface PruneOptions {
@@ -22,8 +23,7 @@ export function chooseDevices(
   const isClusterNode = ({ addresses }: Device) =>
     addresses.some((address) => nodeAddresses.includes(address));
   if (wanted.length === 0) return staleDevices(tagged, nowMs).filter(({ device }) => !isClusterNode(device));
-  return wanted.map((name) => {
-    const device = find(tagged, name);
+  return [...new Set(wanted.map((name) => find(tagged, name)))].map((device) => {
     if (!acceptOnline && isClusterNode(device))
       throw inUse(
         device,
@@ -38,7 +38,9 @@ export function chooseDevices(
 
 function find(tagged: readonly Device[], name: string): Device {
   const byId = tagged.find(({ id }) => id === name);
-  const found = tagged.filter((device) => device.name === name || device.hostname === name);
+  const found = tagged.filter((device) =>
+    answersTo([device.name, device.dnsName, device.hostname, ...device.addresses], name),
+  );
   const [only, another] = found;
   if (byId) return byId;
   if (only && !another) return only;

@@ -55,6 +55,8 @@ export interface Device {
   readonly hostname: string;
   /** The first label of its DNS name, which is unique in the tailnet. */
   readonly name: string;
+  /** Its full DNS name. Headscale's API does not report it. */
+  readonly dnsName?: string;
   readonly addresses: readonly string[];
   readonly tags: readonly string[];
   readonly version: string;

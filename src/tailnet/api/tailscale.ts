@@ -173,6 +173,7 @@ function device(raw: z.infer<typeof deviceJson>): Device {
     id: raw.nodeId ?? raw.id,
     hostname: raw.hostname,
     name: raw.name.split(".")[0] ?? raw.name,
+    dnsName: raw.name,
     addresses: raw.addresses,
     tags: raw.tags ?? [],
     version: raw.clientVersion.split("-")[0] ?? "",
