@@ -85,7 +85,8 @@ export async function runCommand(argv: readonly string[], groups = COMMANDS): Pr
   } catch (error) {
     if (!(error instanceof CommanderError)) throw error;
     // --help and --version end with an error that has the status 0.
-    if (error.exitCode !== 0) throw usageError(error, line);
+    if (error.exitCode !== 0)
+      throw usageError(error, line.path[0] === "up" && !argv.includes("up") ? [] : line.path);
   }
   return status;
 }
@@ -105,7 +106,7 @@ function whatIsMeant(argv: readonly string[], commands: Commands): CommandLine {
   }
 }
 
-function usageError({ code, message }: CommanderError, { path }: CommandLine): UserError {
+function usageError({ code, message }: CommanderError, path: readonly string[]): UserError {
   const name = ["tailmox", ...path].join(" ");
   const [first = "", suggestion] = message.replace(/^error: /, "").split(/\n\((Did you mean .*)\)$/);
   // The value of a mistyped option may be a secret.

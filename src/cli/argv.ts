@@ -27,7 +27,7 @@ export function findCommand(commands: Commands, argv: readonly string[]): Comman
   const rest = argv.toSpliced(position, 1);
   if (!names.includes(first)) {
     const meant = closest(first, names).map((name) => OLD_COMMANDS.get(name)?.replace(/ --.*/, "") ?? name);
-    const fix = "tailmox --help lists the commands. To set up a host over SSH: tailmox up HOST";
+    const fix = "tailmox --help lists the commands.\nTo set up a host over SSH: tailmox up HOST";
     throw unknownCommand([], first, meant, fix);
   }
   if (first === "spare" && rest.includes("--undo"))

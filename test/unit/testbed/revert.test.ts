@@ -68,6 +68,11 @@ test("a dry run shows what would be lost, and changes nothing", async () => {
   expect(fake.changes).toEqual([]);
 });
 
+test("a VM is named like any guest, and is chosen once", async () => {
+  const wanted = ["TAILMOX-TEST2", "vm:202", "202"];
+  expect(await revert(await bedOfTwo(), { wanted, dryRun: true })).toMatchObject({ vms: [{ vmid: 202 }] });
+});
+
 test("only the named VM is rolled back", async () => {
   const fake = await bedOfTwo();
   await revert(fake, { wanted: ["tailmox-test2"] });

@@ -15,7 +15,7 @@ const OPTIONS: AdmitOptions = {
 };
 
 const applicant = (name: string, address: string, key = name): Applicant => ({
-  ...{ name, address, node: name, pve: "9.1.2", guests: 0, key: ROOT_KEY },
+  ...{ name, dnsName: `${name}.example.ts.net`, address, node: name, pve: "9.1.2", guests: 0, key: ROOT_KEY },
   fingerprint: `SHA256:${key}`,
 });
 /** Asks first, and again and again, each time with a new key. */
@@ -57,6 +57,11 @@ describe("the host that admit authorizes", () => {
     expect(await found({ yes: true, peer: "100.64.0.3" }, undefined)).toEqual({ result: "pve3", asked: [] });
     const byKey = { yes: true, fingerprint: meant.fingerprint };
     expect(await found(byKey, undefined)).toEqual({ result: "pve3", asked: [] });
+  });
+
+  test("can be named by its full tailnet name, in any letter case", async () => {
+    const options = { yes: true, peer: "PVE3.example.ts.net", fingerprint: meant.fingerprint };
+    expect((await found(options, undefined)).result).toBe("pve3");
   });
 
   test("is not a host with another key than the one that was named, and the error says so", async () => {

@@ -34,6 +34,15 @@ describe("stale devices", () => {
     expect(ids([{ ...old, external: true }, made])).toEqual([]);
   });
 
+  test("a device is named in any letter case, by its full name or by its address, and never guessed", () => {
+    const named = { ...old, name: "barn", dnsName: "barn.example.ts.net", addresses: ["100.64.0.7"] };
+    const choose = (...wanted: string[]) =>
+      chooseDevices([named, made], { wanted, nodeAddresses: [], acceptOnline: true }, NOW);
+    expect(choose("BARN", "barn.example.ts.net.", "100.64.0.7")).toEqual([{ device: named, why: "named" }]);
+    expect(() => choose("PVE2")).toThrow("2 devices are called");
+    expect(() => choose("barn.example.org")).toThrow("no tagged device");
+  });
+
   test("a node of this cluster is never chosen automatically, and by name only if the risk is accepted", () => {
     const options = { nodeAddresses: ["100.64.0.7"], acceptOnline: false };
     const member = { ...old, addresses: ["100.64.0.7"] };
