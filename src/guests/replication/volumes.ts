@@ -3,7 +3,7 @@ import { UserError } from "../../errors.ts";
 import type { Section } from "../../pve/files/section-file.ts";
 import type { GuestVolume } from "../../pve/guests/config.ts";
 import { allVolumesOf, disksOf, isSet, snapshotNames, systemDiskOf } from "../../pve/guests/config.ts";
-import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { type GuestSetup, moveVolumeCommand } from "../../pve/guests/guest.ts";
 import { datasetOf, isAvailableOn, isShared, ownerOfVolume, storageOf } from "../../pve/guests/storage.ts";
 
 /** What Proxmox replicates of a guest. */
@@ -84,16 +84,16 @@ const UNOWNED = /^[^:]+:(?:iso|vztmpl|import|snippets)\//;
 
 const BACK_UP = "back it up to a Proxmox Backup Server at another site";
 
-function notOnZfs({ id, title }: GuestSetup, { slot, role, volid, options }: GuestVolume): UserError {
-  const move = role === "mount" ? "pct move-volume" : "qm disk move";
+function notOnZfs(guest: GuestSetup, volume: GuestVolume): UserError {
+  const { slot, volid, options } = volume;
   const orShared = isSet({ settings: options }, "shared")
     ? ""
     : `. If the other node has the same data at ${volid}, add shared=1 as well. Otherwise a failover starts the guest without ${slot}`;
-  return new UserError("E_COPY_STORAGE", `${slot} of ${title} is not on a ZFS storage: ${volid}`, {
+  return new UserError("E_COPY_STORAGE", `${slot} of ${guest.title} is not on a ZFS storage: ${volid}`, {
     likely: "Proxmox replicates only disks on ZFS",
     fix: volid.startsWith("/")
       ? `exclude it: set "Skip replication" (replicate=0) in the options of ${slot}${orShared}`
-      : `create a ZFS storage on a spare disk, then run on the guest's node: ${move} ${id} ${slot} STORAGE --delete 1, ` +
+      : `create a ZFS storage on a spare disk, then run on the guest's node: ${moveVolumeCommand(guest, volume)}, ` +
         `which deletes the old volume after copying it. Or ${BACK_UP}`,
   });
 }

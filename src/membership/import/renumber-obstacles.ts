@@ -1,5 +1,6 @@
 import { type Section, setting } from "../../pve/files/section-file.ts";
 import { allVolumesOf, replaceVolumes, snapshotNames } from "../../pve/guests/config.ts";
+import { moveVolumeCommand } from "../../pve/guests/guest.ts";
 import { storageOf } from "../../pve/guests/storage.ts";
 import {
   allVolumes,
@@ -102,8 +103,9 @@ function pathReferences({ guests, storages }: GuestFacts, { id, tail }: Volume):
 
 /** A disk that is moved gets a name with its guest's VMID. */
 export function moveCommand(guest: LocalGuest, { id }: Volume): string {
-  const slot = allVolumesOf(guest).find(({ volid }) => volid === id)?.slot;
-  const command = `${guest.tool === "qm" ? "qm disk move" : "pct move-volume"} ${guest.id} ${slot} STORAGE --delete 1`;
+  const volume = allVolumesOf(guest).find(({ volid }) => volid === id);
+  if (!volume || volume.role === "memory") return "delete the snapshot that it belongs to, or resume the VM";
+  const command = moveVolumeCommand(guest, volume);
   return snapshotNames(guest).length === 0
     ? command
     : `${command} (Proxmox requires deleting its snapshots first)`;

@@ -6,6 +6,7 @@ import {
   allVolumesOf,
   disksOf,
   type GuestConfig,
+  type GuestVolume,
   guestTitle,
   isSet,
   memoryBytesOf,
@@ -98,6 +99,19 @@ export async function readConfigFiles(reader: Reader, node: string): Promise<(Gu
     );
   });
   return (await Promise.all(found)).flat();
+}
+
+/** The advice that moves a volume to another storage. pct moves an unused volume only once it is a mount point. */
+export function moveVolumeCommand(
+  { id, tool, settings }: GuestId & Pick<GuestConfig, "settings">,
+  { slot, role, volid }: Pick<GuestVolume, "slot" | "role" | "volid">,
+  storage = "STORAGE",
+): string {
+  if (tool === "qm") return `qm disk move ${id} ${slot} ${storage} --delete 1`;
+  if (role !== "unused") return `pct move-volume ${id} ${slot} ${storage} --delete 1`;
+  let free = 0;
+  while (settings.has(`mp${free}`)) free++;
+  return `pct set ${id} --mp${free} ${volid},mp=/mnt/${slot}; pct move-volume ${id} mp${free} ${storage} --delete 1`;
 }
 
 /** Whether a guest starts at boot, or HA keeps it running. */

@@ -17,7 +17,7 @@ import {
   volumesOf,
   withProperty,
 } from "../config.ts";
-import type { GuestSetup } from "../guest.ts";
+import { type GuestSetup, moveVolumeCommand } from "../guest.ts";
 import type { NodeFacts } from "../node-facts.ts";
 import {
   datasetOf,
@@ -213,16 +213,16 @@ function locate(context: Context, volume: GuestVolume): Presence {
   return locateReplica(context, volume, dataset);
 }
 
-function notOnZfs({ cluster, guest, node }: Context, { slot, storageId }: GuestVolume): Missing {
+function notOnZfs({ cluster, guest, node }: Context, volume: GuestVolume): Missing {
+  const { slot, storageId } = volume;
   const zfs = cluster.storages.find(
     (one) =>
       zfsPoolOf(one) &&
       allows(one, contentOf(guest)) &&
       [guest.home, node.name].every((name) => isAvailableOn(one, name)),
   );
-  const move = `${guest.tool === "qm" ? "qm disk move" : "pct move-volume"} ${guest.id} ${slot} ${zfs?.id} --delete 1`;
   const fix = zfs
-    ? `on ${guest.home}: ${move}; then tailmox replicate ${guest.id} ${node.name}`
+    ? `on ${guest.home}: ${moveVolumeCommand(guest, volume, zfs.id)}; then tailmox replicate ${guest.id} ${node.name}`
     : `back it up to a storage that ${node.name} can reach (tailmox help backups)`;
   return { why: `${slot} is on ${storageId}, which Proxmox cannot replicate`, fix };
 }

@@ -9,7 +9,8 @@ const STORAGES = parseSections(
 );
 
 function replicated(config: string) {
-  const setup = setupOf({ id: "100", home: "pve1", tool: "qm", ha: undefined }, config, STORAGES);
+  const tool = /^(?:rootfs|mp\d)/m.test(config) ? "pct" : "qm";
+  const setup = setupOf({ id: "100", home: "pve1", tool, ha: undefined }, config, STORAGES);
   return replicatedGuest(setup, STORAGES, "pve2");
 }
 
@@ -55,6 +56,10 @@ test("an image that is attached as a disk is passed over, as Proxmox's job does"
 test.each([
   ["scsi0: local-lvm:vm-100-disk-0", "qm disk move 100 scsi0"],
   ["rootfs: local-lvm:vm-100-disk-0", "pct move-volume 100 rootfs"],
+  [
+    "mp0: tank:subvol-100-disk-0,mp=/a\nunused0: local-lvm:vm-100-disk-0",
+    "pct set 100 --mp1 local-lvm:vm-100-disk-0,mp=/mnt/unused0; pct move-volume 100 mp1 STORAGE",
+  ],
   ["mp0: /srv/my films,mp=/srv", "replicate=0"],
   ["mp0: /srv/films,mp=/srv", "add shared=1"],
   ["scsi0: tank:vm-100-disk-0,replicate=0", 'clear "Skip replication" (replicate=0) in the options of scsi0'],
