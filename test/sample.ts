@@ -29,6 +29,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/faults-in-create": 1000,
   "scenarios/faults-in-join": 2400,
   "scenarios/faults-on-member": 1500,
+  "scenarios/first-month": 420,
   "scenarios/foreign-clusters": 160,
   "scenarios/guest-network": 330,
   "scenarios/guest-network-failover": 390,

@@ -289,7 +289,7 @@ const MEANINGS: Readonly<Record<UserCode, readonly [topic: string, meaning: stri
   E_DELNODE: ["remove", "A node could not be removed from the cluster's configuration."],
   E_LEAVE: ["remove", "This node could not finish leaving its cluster."],
   E_UNDO_MEMBER: ["remove", "tailmox undo was run on a node that is still in a cluster on the tailnet."],
-  E_UNDO_HOSTS: ["remove", "/etc/hosts cannot be restored, because this host's original address is unknown."],
+  E_UNDO_HOSTS: ["remove", "/etc/hosts cannot be restored, because this host's LAN address is unknown."],
   E_JOIN_FAILED: ["recovery", "Joining the cluster, or importing this host's guests and settings, failed."],
   E_JOIN_TIMEOUT: ["recovery", "The join did not finish in time, and was stopped."],
   E_GUARD: [

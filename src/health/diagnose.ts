@@ -2,9 +2,11 @@ import type { InspectedCluster } from "../pve/node-facts.ts";
 import type { IsSure } from "./age.ts";
 import { bandwidthChecks } from "./checks/bandwidth.ts";
 import { configurationChecks, givenUp } from "./checks/configuration.ts";
+import { cutOffChecks } from "./checks/cut-off.ts";
 import { dataChecks, lostLogs } from "./checks/data.ts";
 import { failoverChecks } from "./checks/failovers.ts";
 import { haWithoutSpareVote } from "./checks/fencing.ts";
+import { lanLockedOut } from "./checks/firewall.ts";
 import { lanFallbackChecks } from "./checks/lan-fallback.ts";
 import { linkChecks } from "./checks/links.ts";
 import { nameChecks, ownName } from "./checks/names.ts";
@@ -28,7 +30,9 @@ export const CHECKS: readonly Check[] = [
   ...lanFallbackChecks,
   ...nameChecks,
   ...linkChecks,
+  ...cutOffChecks,
   ...tailnetChecks,
+  lanLockedOut,
   ...failoverChecks,
   ...protectionChecks,
   ...dataChecks,
@@ -73,11 +77,22 @@ const FOLLOWS: Readonly<Record<string, readonly string[]>> = {
     "tailscale-down",
     "same-nodeid",
   ],
-  "control-server": ["on-lan", "no-quorum"],
+  "control-server": ["on-lan", "no-quorum", "tailscale-down"],
+  "no-internet": ["on-lan"],
+  "vote-silent": ["tailscale-down"],
   "lan-name": ["half-moved"],
   "pve-hangs": ["frozen", "pve-gave-up"],
   "no-quorum": ["shut-out", "frozen", "tailscale-down"],
-  "no-shell": ["half-moved", "shut-out", "member-away", "blocked-port", "frozen", "big-packets", "on-lan"],
+  "no-shell": [
+    "tailscale-down",
+    "half-moved",
+    "shut-out",
+    "member-away",
+    "blocked-port",
+    "frozen",
+    "big-packets",
+    "on-lan",
+  ],
   // corosync drops packets with another key, and a node without tailscaled cannot be reached at all.
   "blocked-port": [
     "half-moved",
@@ -128,9 +143,11 @@ export function diagnose(
 }
 
 function follows(finding: Finding, cause: Finding): boolean {
-  if (!FOLLOWS[finding.id]?.includes(cause.id)) return false;
+  // Whatever follows from a stopped Tailscale also follows from a missing internet connection.
+  const id = cause.id === "no-internet" ? "tailscale-down" : cause.id;
+  if (!FOLLOWS[finding.id]?.includes(id)) return false;
   // A node that is cut off cannot see any other node, although they may all be healthy.
-  const isCutOff = cause.id === "tailscale-down" || cause.id === "shut-out";
+  const isCutOff = id === "tailscale-down" || id === "shut-out";
   const isAboutAll = isCutOff || finding.members.length === 0 || cause.members.length === 0;
   return isAboutAll || finding.members.some((name) => cause.members.includes(name));
 }

@@ -80,6 +80,7 @@ const READING: readonly (readonly string[])[] = [
   ["pct", "status"],
   ["qm", "status"],
   ["sha256sum"],
+  ["ss", "-Hltnp"],
   ["ss", "-Htn"],
   ["ssh-keyscan"],
   ["stat", "--dereference"],

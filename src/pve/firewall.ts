@@ -1,4 +1,10 @@
-import { covers, inTailnetRange, type Prefix, parsePrefix } from "../ip.ts";
+import { covers, inTailnetRange, overlaps, type Prefix, parsePrefix } from "../ip.ts";
+
+export const CLUSTER_FIREWALL = "/etc/pve/firewall/cluster.fw";
+
+export function hostFirewallPath(node: string): string {
+  return `/etc/pve/nodes/${node}/host.fw`;
+}
 
 /** The settings of a firewall file that decide who may reach a node's own services (docs/facts/proxmox.md#firewall). */
 export interface FirewallFile {
@@ -13,6 +19,8 @@ export interface FirewallFile {
   readonly excepted: readonly Prefix[];
   /** The single ports that an enabled rule accepts. Its other conditions are not evaluated. */
   readonly acceptedPorts: readonly number[];
+  /** The lines of each section without comments, by its name in lower case, such as "rules" or "group web". */
+  readonly sections: ReadonlyMap<string, readonly string[]>;
 }
 
 /** Parses cluster.fw or host.fw. A line that is not understood allows nothing. */
@@ -44,6 +52,7 @@ export function parseFirewall(text: string): FirewallFile {
     acceptedPorts: (sections.get("rules") ?? [])
       .flatMap((rule) => /^IN ACCEPT .*-dport (\d+)(?: |$)/.exec(rule)?.[1] ?? [])
       .map(Number),
+    sections,
   };
 }
 
@@ -96,17 +105,15 @@ interface Firewall {
 
 /**
  * Returns the sessions that the firewall would block. Proxmox automatically allows the network of the node's address,
- * but a tailnet address has no such network, so only the set `management` counts (docs/facts/proxmox.md#firewall).
+ * but a tailnet address has no such network, so only the rules and the set `management` count (docs/facts/proxmox.md#firewall).
  */
 export function lockedOut(firewall: Firewall, sessions: readonly AdminSession[]): AdminSession[] {
-  const { cluster } = firewall;
   if (!dropsByDefault(firewall)) return [];
   const tunnelIsOpen = !filtersTailnet(firewall);
   return sessions.filter(({ from }) => {
-    const wanted = parsePrefix(from);
-    if (!wanted) return false;
+    if (!parsePrefix(from)) return false;
     if (tunnelIsOpen && inTailnetRange(from.split("/")[0] ?? "")) return false;
-    return !letsIn(cluster, wanted);
+    return !admits(firewall, from);
   });
 }
 
@@ -119,7 +126,138 @@ function dropsByDefault({ cluster, host }: Firewall): boolean {
   return cluster.enabled === true && host.enabled !== false && cluster.policyIn !== "ACCEPT";
 }
 
-function letsIn({ management, excepted }: FirewallFile, wanted: Prefix): boolean {
-  const overlaps = (other: Prefix) => covers(other, wanted) || covers(wanted, other);
-  return management.some((network) => covers(network, wanted)) && !excepted.some(overlaps);
+/** Whether an enabled firewall would let all of an address or network reach both SSH and the web interface. */
+export function admits({ cluster, host }: Pick<Firewall, "cluster" | "host">, from: string): boolean {
+  const wanted = parsePrefix(from);
+  if (!wanted) return false;
+  const rules = [host, cluster].flatMap((file) => inboundRules(file.sections.get("rules"), cluster));
+  const accepts = (port: number) =>
+    rules.some(
+      (rule) =>
+        rule.accepts &&
+        !rule.isConditional &&
+        rule.matchesPort(port) === true &&
+        rule.sources !== undefined &&
+        includes(rule.sources, wanted),
+    );
+  return (
+    includes({ listed: cluster.management, excepted: cluster.excepted }, wanted) || LOGIN_PORTS.every(accepts)
+  );
 }
+
+/** Whether the datacenter's settings may keep a part of this network away from SSH or the web interface on purpose. */
+export function restricts(cluster: FirewallFile, network: string): boolean {
+  const wanted = parsePrefix(network);
+  const touches = (others: readonly Prefix[]) => !wanted || others.some((other) => overlaps(other, wanted));
+  const blocks = ({ accepts, matchesPort, sources }: Rule) =>
+    !accepts &&
+    MANAGEMENT_PORTS.some((port) => matchesPort(port) !== false) &&
+    (sources === undefined || touches(sources.listed));
+  return (
+    replacesLocalNetwork(cluster) ||
+    touches(cluster.excepted) ||
+    inboundRules(cluster.sections.get("rules"), cluster).some(blocks)
+  );
+}
+
+/** With this alias, Proxmox admits the given network instead of that of the node's address. */
+export function replacesLocalNetwork({ sections }: FirewallFile): boolean {
+  return readAliases(sections.get("aliases") ?? []).has("local_network");
+}
+
+const LOGIN_PORTS = [22, 8006];
+const MANAGEMENT_PORTS = [...LOGIN_PORTS, 3128, 5900];
+
+interface Addresses {
+  readonly listed: readonly Prefix[];
+  readonly excepted: readonly Prefix[];
+}
+
+function includes({ listed, excepted }: Addresses, wanted: Prefix): boolean {
+  return listed.some((one) => covers(one, wanted)) && !excepted.some((one) => overlaps(one, wanted));
+}
+
+/** An enabled rule for incoming traffic. What tailmox does not understand is undefined. */
+interface Rule {
+  readonly accepts: boolean;
+  /** It also depends on an interface, a destination or a source port. */
+  readonly isConditional: boolean;
+  readonly sources: Addresses | undefined;
+  readonly matchesPort: (tcpPort: number) => boolean | undefined;
+}
+
+function inboundRules(lines: readonly string[] = [], cluster: FirewallFile, inGroup = false): Rule[] {
+  return lines.flatMap((line): Rule[] => {
+    const [type = "", action = ""] = line.split(/\s+/);
+    const value = (flag: string) => new RegExp(`\\s--?(?:${flag}) (\\S+)`).exec(line)?.[1];
+    const isConditional = value("i|dest|sport") !== undefined;
+    if (type.toUpperCase() === "GROUP" && !inGroup) {
+      const rules = inboundRules(cluster.sections.get(`group ${action.toLowerCase()}`), cluster, true);
+      return rules.map((rule) => ({ ...rule, isConditional: isConditional || rule.isConditional }));
+    }
+    const [, macro, verdict] = /^(?:(\S+)\()?(ACCEPT|DROP|REJECT)\)?$/.exec(action) ?? [];
+    if (type.toUpperCase() !== "IN" || verdict === undefined) return [];
+    const isTcp = ["tcp", "6"].includes(value("p|proto") ?? "tcp");
+    const ports = macro === undefined ? (value("dport") ?? "0:65535") : (MACROS[macro.toLowerCase()] ?? "0");
+    const matchesPort = (port: number) => isTcp && isAmongPorts(port, ports);
+    return [
+      {
+        accepts: verdict === "ACCEPT",
+        isConditional,
+        sources: sourcesOf(value("source"), cluster),
+        matchesPort,
+      },
+    ];
+  });
+}
+
+/** The macros of Proxmox that concern a management port. */
+const MACROS: Readonly<Record<string, string>> = {
+  ssh: "22",
+  vnc: "5900:5999",
+  pmg: "8006",
+  squid: "3128",
+  spiceproxy: "3128",
+};
+
+/** Returns undefined if the list has the name of a service, which may stand for that port. */
+function isAmongPorts(port: number, list: string): boolean | undefined {
+  const ranges = list.split(",").map((item) => item.replace(/^ssh$/, "22").split(":").map(Number));
+  if (ranges.some(([first = 0, last = first]) => first <= port && port <= last)) return true;
+  return ranges.flat().some(Number.isNaN) ? undefined : false;
+}
+
+/** A source is a list of networks, an alias, or an IP set such as "+dc/office". Without one, a rule matches everybody. */
+function sourcesOf(source = "0.0.0.0/0,::/0", { sections }: FirewallFile): Addresses | undefined {
+  const set = /^\+(?:dc\/)?(.+)$/.exec(source)?.[1]?.toLowerCase();
+  const lines = set === undefined ? source.split(",") : sections.get(`ipset ${set}`);
+  const aliases = readAliases(sections.get("aliases") ?? []);
+  const entries = lines?.map((line) => readEntry(line, aliases));
+  if (!entries || entries.some(({ prefix }) => prefix.length === 0)) return undefined;
+  return {
+    listed: entries.flatMap(({ excepts, prefix }) => (excepts ? [] : prefix)),
+    excepted: entries.flatMap(({ excepts, prefix }) => (excepts ? prefix : [])),
+  };
+}
+
+/** Appends rules to those in a node's firewall file. */
+export function withHostRules(text: string, rules: readonly string[]): string {
+  if (rules.length === 0) return text;
+  const lines = text.split("\n");
+  const head = lines.findLastIndex((line) => /^\s*\[RULES\]\s*$/i.test(line));
+  if (head < 0) return `${text}${NEW_SECTION}${rules.join("\n")}\n`;
+  const next = lines.findIndex((line, index) => index > head && /^\s*\[/.test(line));
+  const end = next < 0 ? lines.length : next;
+  const last = lines.findLastIndex((line, index) => index < end && line.trim() !== "");
+  return lines.toSpliced(last + 1, 0, ...rules).join("\n");
+}
+
+/** Reverts `withHostRules` for one rule, byte for byte, including the section that it has created. */
+export function withoutHostRules(text: string, isGone: (line: string) => boolean): string {
+  const lines = text.split("\n");
+  const kept = lines.filter((line) => !isGone(line)).join("\n");
+  const section = `${NEW_SECTION}${lines.find(isGone)}\n`;
+  return text.endsWith(section) && kept.endsWith(NEW_SECTION) ? kept.slice(0, -NEW_SECTION.length) : kept;
+}
+
+const NEW_SECTION = "\n[RULES]\n\n";

@@ -168,6 +168,20 @@ export function undoHosts(text: string, before: string): string | undefined {
   return lines.join("");
 }
 
+/** Gives a new address to the lines outside tailmox's block that map a node's names to one of its `former` addresses. */
+export function withNewAddress(text: string, node: string, former: readonly string[], now: string): string {
+  const isOwn = (name: string) => belongsTo(name, node);
+  const outside = new Set(split(text).foreign);
+  return linesOf(text)
+    .map((line) => {
+      const { address = "", names } = parseLine(line);
+      return outside.has(line) && former.includes(address) && names.some(isOwn)
+        ? line.replace(address, now)
+        : line;
+    })
+    .join("");
+}
+
 function linesOf(text: string): string[] {
   return text.match(/[^\n]*\n|[^\n]+/g) ?? [];
 }

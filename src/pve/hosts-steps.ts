@@ -1,6 +1,8 @@
+import { isIPv4 } from "node:net";
 import { UserError } from "../errors.ts";
 import { HOSTS_TEMPLATE, readHostsManager } from "../host/cloud-init.ts";
 import { BACKUPS, backupPath, type Host, type Reader } from "../host/host.ts";
+import { readAddresses } from "../host/network.ts";
 import type { Step } from "../host/step.ts";
 import { ensureStep } from "../host/step.ts";
 import {
@@ -10,8 +12,11 @@ import {
   readBlock,
   resolveIn,
   undoHosts,
+  withNewAddress,
   withoutBlock,
 } from "./hosts-file.ts";
+import { readNodeName } from "./node.ts";
+import { readOwnLan } from "./own-lan.ts";
 
 export interface HostsFileSpec {
   readonly node: string;
@@ -111,7 +116,31 @@ async function restoredTemplate(host: Host): Promise<string | undefined> {
   const entries = readBlock(now);
   if (!entries) return undefined;
   const isOriginal = (before: string) => !readBlock(before) && editTemplate(before, entries) === now;
-  return (await newestBackup(host, "template", isOriginal)) ?? withoutBlock(now);
+  const text = (await newestBackup(host, "template", isOriginal)) ?? withoutBlock(now);
+  const readdress = await planNewAddress(host, await readNodeName(host), await readHosts(host), text);
+  return readdress(text);
+}
+
+/**
+ * Returns the edit that gives the node its present LAN address, if `before` names one that it no longer has. `now` is
+ * the present /etc/hosts, in which the owner may have corrected NAME.lan. Throws E_UNDO_HOSTS.
+ */
+async function planNewAddress(reader: Reader, node: string, now: string, before: string) {
+  const own = (await readAddresses(reader)).map(({ address }) => address);
+  const [first = ""] = resolveIn(before, node);
+  // Every host has a loopback address, so an empty list says nothing about which ones are gone.
+  if (own.length === 0 || !isIPv4(first) || own.includes(first)) return (text: string) => text;
+  const gone = [first, ...resolveIn(now, `${node}.lan`).filter((address) => !own.includes(address))];
+  const lan = await readOwnLan(reader, node, `${withoutBlock(now)}\n${before}`);
+  if (lan) return (text: string) => withNewAddress(text, node, gone, lan.address);
+  throw new UserError(
+    "E_UNDO_HOSTS",
+    `${node} no longer has the address ${first}, to which its name pointed`,
+    {
+      likely: "its network configuration has changed, and tailmox cannot tell which address has replaced it",
+      fix: `in ${HOSTS} on ${node}, give ${node}.lan the host's present LAN address, then run the same command again`,
+    },
+  );
 }
 
 /** The restored text of /etc/hosts, and the address to which the node's name then resolves. */
@@ -127,7 +156,9 @@ interface RestoredHosts {
 export async function planRestoredHosts(reader: Reader, node: string): Promise<RestoredHosts | undefined> {
   const now = await readHosts(reader);
   const saved = await newestBackup(reader, "hosts", (text) => !text.includes("# BEGIN tailmox"));
-  const text = undoHosts(now, saved ?? "");
+  if (!readBlock(now)) return undefined;
+  const readdress = await planNewAddress(reader, node, now, saved ?? "");
+  const text = undoHosts(readdress(now), readdress(saved ?? ""));
   if (text === undefined) return undefined;
   const [address] = resolveIn(text, node);
   if (address !== undefined) return { text, address };
@@ -153,7 +184,7 @@ async function newestBackup(reader: Reader, kind: string, fits: (text: string) =
 export function restoreHostsFile(node: string, { text, address }: RestoredHosts): Step {
   return {
     name: "hosts file",
-    title: `remove tailmox's entries from ${HOSTS}, and point ${node} back to ${address}`,
+    title: `remove tailmox's entries from ${HOSTS}, and point ${node} to ${address}`,
     usually: "usually under 1 s",
     check: async (host) => (await host.text(HOSTS)) === text,
     do: async (host) => {

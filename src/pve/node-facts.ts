@@ -1,9 +1,10 @@
 import type { ClockSkew } from "../host/clock-skew.ts";
 import type { Answer, Gathered } from "../host/gather.ts";
 import type { HomeLan } from "../host/lan-fallback-file.ts";
-import { homeLanOf, lansOf, parseAddresses } from "../host/network.ts";
+import { homeLanOf, lansOf, parseAddresses, parseGateways } from "../host/network.ts";
 import { parseEchoes } from "../host/ping.ts";
 import { usableState } from "../host/state-file.ts";
+import { inTailnetRange } from "../ip.ts";
 import { type Prefs, parsePrefs, parseStatus, type TailnetStatus } from "../tailnet/cli/tailnet.ts";
 import { type KnetStats, knetStats, parseCmap } from "./corosync/cmap.ts";
 import { boundNetworks, describeUnfitMigration } from "./datacenter.ts";
@@ -13,8 +14,10 @@ import { type FirewallFile, parseFirewall } from "./firewall.ts";
 import { type BootNeeds, parseBootNeeds } from "./guests/boot-needs.ts";
 import { stuckServices } from "./ha/stuck.ts";
 import { resolveIn } from "./hosts-file.ts";
+import { type LanAccess, lanAccessOf } from "./lan-rule.ts";
 import { parseMembers } from "./membership.ts";
 import type { ProbeName } from "./node-probes.ts";
+import { ownLanOf } from "./own-lan.ts";
 import { hasFailedToWrite, hasLeftGroup, parseGroup, waitingMs } from "./pmxcfs.ts";
 import { migrationsIn, type UnfinishedMigration, type UnreadableFile, unreadableIn } from "./probed-state.ts";
 import { type PvecmStatus, parsePvecmStatus } from "./quorum.ts";
@@ -31,6 +34,7 @@ import { type FailoverRecords, parseFailovers } from "./state/failovers.ts";
 import { type Protection, protectionOf } from "./state/holds.ts";
 import { initialSyncs, type SyncProgress } from "./state/initial-syncs.ts";
 import { movingTo } from "./state/lan-move.ts";
+import { LOGIN_STATE, type Login } from "./state/login.ts";
 import { NETWORK_STATE, type NetworkTable } from "./state/network.ts";
 import { NETWORK_STATUS, type NetworkStatus } from "./state/network-status.ts";
 import { parsePlannedAbsence } from "./state/planned-absence.ts";
@@ -93,6 +97,9 @@ export interface InspectedNode {
   readonly links: ReadonlyMap<number, KnetStats> | undefined;
   readonly tailnet: TailnetStatus | undefined;
   readonly prefs: Prefs | undefined;
+  /** Whether `tailscale status` has failed, as opposed to being late. */
+  readonly isTailscaledDown?: boolean;
+  readonly login?: Login | undefined;
   /** The versions of Debian packages, by name. */
   readonly packages: ReadonlyMap<string, string>;
   readonly clock: ClockSkew | undefined;
@@ -154,6 +161,8 @@ export interface InspectedNode {
   readonly awayAddresses: readonly string[];
   /** The Proxmox firewall settings of the cluster and of this node. */
   readonly firewall: { readonly cluster: FirewallFile; readonly host: FirewallFile };
+  /** Whether the firewall's rules admit the node's LAN. */
+  readonly lanAccess?: LanAccess | undefined;
 }
 
 interface PingResults {
@@ -240,6 +249,8 @@ export function factsOf(
     links: counted && knetStats(counted),
     tailnet: parseStatus(text("tailnet") ?? ""),
     prefs,
+    isTailscaledDown: answer("tailnet")?.exitCode === 1,
+    login: usableState(LOGIN_STATE, text("login")),
     packages: parsePackages(answer("packages")?.stdout ?? ""),
     clock: node.here ? undefined : gathered?.clock,
     echoes: byNode(gathered, "echo", (id, text) =>
@@ -255,7 +266,9 @@ export function factsOf(
       repeated: Number(counted.get("stats.srp.mcast_retx") ?? 0),
     },
     unfitForGuests:
-      addresses.length === 0
+      // A node that lacks its tailnet address has another problem, and the migration network is not at fault.
+      addresses.length === 0 ||
+      (inTailnetRange(node.address) && !addresses.some(({ address }) => address === node.address))
         ? []
         : boundNetworks(text("datacenter") ?? "").flatMap(
             (network) => describeUnfitMigration("it", network, addresses) ?? [],
@@ -312,6 +325,15 @@ export function factsOf(
       cluster: firewallFile("firewall"),
       host: firewallFile("hostFirewall"),
     },
+    // A file counts as missing only if /etc/pve is mounted, and its probe has answered.
+    lanAccess:
+      members && hosts !== undefined && answer("firewall") && answer("hostFirewall")
+        ? lanAccessOf(
+            ownLanOf(node.name, hosts, lansOf(addresses), parseGateways(text("routes") ?? ""))?.network,
+            [text("firewall") ?? ""],
+            text("hostFirewall") ?? "",
+          )
+        : undefined,
   };
 }
 

@@ -17,6 +17,7 @@ import { FAILOVER_UNIT, FAILOVERS_FILE } from "./state/failovers.ts";
 import { PROTECTION_PROBES } from "./state/holds.ts";
 import { QUEUE_FILE } from "./state/initial-syncs.ts";
 import { LAN_RECORD } from "./state/lan-move.ts";
+import { LOGIN_STATE } from "./state/login.ts";
 import { PRINT_MIGRATION_RECORDS } from "./state/migration.ts";
 import { NETWORK_FILE } from "./state/network.ts";
 import { NETWORK_STATUS, NETWORK_UNIT } from "./state/network-status.ts";
@@ -63,6 +64,7 @@ const PROBES = {
   lostLog: { argv: FIND_LOST_LOG, seconds: 6 },
   hosts: file("/etc/hosts"),
   prefs: { argv: ["tailscale", "debug", "prefs"], seconds: 6 },
+  login: file(LOGIN_STATE.path),
   unrest: {
     // The log is selected by identifier, because corosync leaves its unit's cgroup if it gets no real-time priority
     // there.

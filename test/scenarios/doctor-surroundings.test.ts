@@ -147,9 +147,11 @@ describeLab("tailmox doctor names first, of what is around corosync", () => {
   test("a firewall that lets nobody in but by the tailnet", async () => {
     await fixture.sh(
       "pve1",
-      "mkdir -p /etc/pve/firewall; echo '[OPTIONS]\nenable: 1' > /etc/pve/firewall/cluster.fw",
+      "rm /etc/pve/nodes/*/host.fw; mkdir -p /etc/pve/firewall; echo '[OPTIONS]\nenable: 1' > /etc/pve/firewall/cluster.fw",
     );
     await named("lan-locked-out pve1 pve2 pve3");
+    await fixture.tailmox("pve1", "doctor", "--fix", "--yes", "--wait", "16s");
+    await untilFixed();
     await fixture.sh("pve1", "rm /etc/pve/firewall/cluster.fw");
     await untilFixed();
   });

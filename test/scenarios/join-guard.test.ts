@@ -219,7 +219,8 @@ describeLab("a join that fails", () => {
   }
 
   async function digests(host: HostPlan): Promise<string> {
-    return must(plan, host, `${PVE_DIGESTS}; sha256sum /etc/ssh/sshd_config`);
+    // The firewall rule for the LAN stays, like the name's tailnet address, until `tailmox undo`.
+    return must(plan, host, `${PVE_DIGESTS} | grep -v /host.fw; sha256sum /etc/ssh/sshd_config`);
   }
 
   async function expectAsBefore(host: HostPlan): Promise<void> {

@@ -88,7 +88,9 @@ describeLab("hosts with guests become one cluster", () => {
     const after = [await fixture.files("pve1"), await fixture.files("pve3"), await guests("pve3")];
     const [was = "", is = ""] = [before[0], after[0]].map((text) => withoutTraces(text ?? ""));
     expect(is).toBe(was);
-    expect(after.slice(1)).toEqual(before.slice(1));
+    // The firewall rule for the LAN stays, like the name's tailnet address, until `tailmox undo`.
+    const withoutRules = (text: string) => text.replace(/^.*\/host\.fw\n/m, "");
+    expect(after.slice(1).map(withoutRules)).toEqual(before.slice(1).map(withoutRules));
   });
 });
 

@@ -111,7 +111,7 @@ describeLab("tailmox check", () => {
     const [pve1] = hosts();
     const names = await hostsFile(pve1);
     const enable =
-      "mkdir -p /etc/pve/firewall; printf '[OPTIONS]\\nenable: 1\\n' > /etc/pve/firewall/cluster.fw";
+      "mkdir -p /etc/pve/firewall; printf '[OPTIONS]\\nenable: 1\\n[RULES]\\nIN DROP -i vmbr9\\n' > /etc/pve/firewall/cluster.fw";
     expect((await hostExec(plan, pve1, ["bash", "-c", enable])).exitCode).toBe(0);
     const { exitCode, text } = await tailmox(pve1, ["up", "--yes", "--create", "--without", "pve2"]);
     expect(text).toContain("E_FIREWALL_LOCKOUT");

@@ -1,21 +1,18 @@
 import { covers, inTailnetRange, parsePrefix } from "../../ip.ts";
-import { lockedOut } from "../../pve/firewall.ts";
 import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
-import { isStarting } from "../../pve/node-facts.ts";
 import { isOnLan } from "../../pve/state/network.ts";
 import { votesOf } from "../../pve/votes.ts";
-import { hurtfulSettings } from "../../tailnet/cli/tailnet.ts";
+import { formerDevices, hurtfulSettings, pruneCommand } from "../../tailnet/cli/tailnet.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /** Checks the Tailscale state and settings on which the cluster depends. */
 export const tailnetChecks: readonly Check[] = [
-  stopped,
   unseen,
   movedAddress,
   expiringKey,
   lostTag,
   coveredLan,
-  lockout,
+  staleDevices,
   unfitForGuests,
   hurtful,
   outdated,
@@ -23,23 +20,6 @@ export const tailnetChecks: readonly Check[] = [
 
 function membersOnTailnet({ members }: InspectedCluster): InspectedNode[] {
   return members.filter(({ address }) => inTailnetRange(address));
-}
-
-function stopped(facts: InspectedCluster): Finding[] {
-  return membersOnTailnet(facts).flatMap(({ name, tailnet, upMs }) =>
-    tailnet === undefined || tailnet.state === "Running" || isStarting({ upMs })
-      ? []
-      : [
-          {
-            id: "tailscale-down",
-            level: "broken",
-            members: [name],
-            what: `Tailscale on ${name} is ${tailnet.state}`,
-            why: "Cluster traffic uses Tailscale, so this node is cut off.",
-            fix: `on ${name}: tailscale up`,
-          },
-        ],
-  );
 }
 
 /** A node that is merely powered off is still listed as a peer. This one is no longer in this node's network map. */
@@ -181,29 +161,25 @@ function isGuestRoute({ name, network }: InspectedNode, via: string | undefined,
   );
 }
 
-/**
- * Once a node has a tailnet address, the Proxmox firewall no longer allows its LAN (docs/facts/proxmox.md#firewall).
- */
-function lockout(facts: InspectedCluster): Finding[] {
-  const closed = membersOnTailnet(facts).filter(({ lans, firewall, prefs }) => {
-    const sessions = lans.map((from) => ({ who: "its LAN", from }));
-    const out = lockedOut({ ...firewall, tailscaleFirst: prefs?.filtersPackets ?? true }, sessions);
-    // If the node has several LANs, some of them may be blocked on purpose.
-    return lans.length > 0 && out.length === lans.length;
+/** A reinstallation leaves the node's old device behind. The new one then gets a name such as pve3-1. */
+function staleDevices({ members }: InspectedCluster): Finding[] {
+  const own = members.find(({ here }) => here)?.tailnet;
+  if (own?.state !== "Running" || !own.self.online) return [];
+  const devices = [own.self, ...own.peers];
+  return members.flatMap(({ name, address }) => {
+    const current = devices.find((device) => device.address === address);
+    if (!current?.online) return [];
+    return formerDevices(own, current)
+      .filter((device) => !members.some((member) => member.address === device.address))
+      .map((device) => ({
+        id: "stale-device",
+        level: "advice",
+        members: [name],
+        what: `the offline device ${device.name} (${device.address}) is probably left from an earlier installation of ${name}`,
+        why: `It has the same hostname and tag as ${name} (${address}). Anybody who has its old disk can still reach the nodes.`,
+        fix: `unless it is another host, delete it in the admin console, or run: ${pruneCommand(device)}`,
+      }));
   });
-  if (closed.length === 0) return [];
-  const names = closed.map(({ name }) => name);
-  const lans = [...new Set(closed.flatMap((member) => member.lans))];
-  return [
-    {
-      id: "lan-locked-out",
-      level: "advice",
-      members: names,
-      what: `the Proxmox firewall blocks logins to ${names.join(", ")} from the local LAN`,
-      why: "If Tailscale fails there, you can log in only at the console.",
-      fix: `under Datacenter > Firewall > IPSet, add ${lans.join(", ")} to the IP set "management"; see tailmox help ports`,
-    },
-  ];
 }
 
 function overlaps(a: string, b: string): boolean {

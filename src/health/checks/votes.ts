@@ -1,6 +1,5 @@
 import { inTailnetRange } from "../../ip.ts";
 import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
-import { lockedOut } from "../../pve/firewall.ts";
 import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
 import { isStarting } from "../../pve/node-facts.ts";
 import { spareSentence } from "../../pve/quorum.ts";
@@ -16,6 +15,7 @@ import {
 } from "../../pve/votes.ts";
 import type { Check, Finding } from "../finding.ts";
 import { corosyncRepair } from "./configuration.ts";
+import { isBlocked } from "./firewall.ts";
 
 /** Checks which nodes are online, and whether they have quorum. */
 export const voteChecks: readonly Check[] = [
@@ -211,22 +211,22 @@ function noShell({ members }: InspectedCluster): Finding[] {
       why: "Proxmox needs SSH for migration, replication and consoles. No other check could be run on that node.",
       // Root's keys are in /etc/pve: while that is away or hangs, nobody gets in.
       fix:
-        here && blocksLogins(here, address)
-          ? ADMIT_NODES
+        // The silent node's settings cannot be read. If this node's firewall blocks that node, the reverse is likely too.
+        here && inTailnetRange(address) && isBlocked(here, address)
+          ? admitNodes(members)
           : `on ${name}: tailmox doctor; if it finds nothing: pvecm updatecerts. ` +
             `Then test from another node: ssh -o HostKeyAlias=${name} root@${address} true`,
     }));
 }
 
-/** The silent node's settings cannot be read. If this node's firewall blocks that node, the reverse is likely too. */
-function blocksLogins({ firewall, prefs }: InspectedNode, from: string): boolean {
-  const settings = { ...firewall, tailscaleFirst: prefs?.filtersPackets ?? true };
-  const hasRule = [firewall.cluster, firewall.host].some(({ acceptedPorts }) => acceptedPorts.includes(22));
-  return inTailnetRange(from) && !hasRule && lockedOut(settings, [{ who: "the node", from }]).length > 0;
+/** Only the nodes are admitted, because the set opens every node, and the tailnet may have many other devices. */
+function admitNodes(members: readonly InspectedNode[]): string {
+  const addresses = members.map(({ address }) => address).join(", ");
+  return (
+    `the Proxmox firewall probably blocks it. Under Datacenter > Firewall > IPSet, add the nodes' addresses ${addresses} ` +
+    'to the IP set "management"; see tailmox help ports'
+  );
 }
-
-const ADMIT_NODES =
-  'the Proxmox firewall probably blocks it. Under Datacenter > Firewall > IPSet, add 100.64.0.0/10 to the IP set "management"; see tailmox help ports';
 
 /** A failed QDevice host goes unnoticed until a node fails as well. */
 function qdevice(facts: InspectedCluster): Finding[] {

@@ -1,3 +1,4 @@
+import { withHostRules } from "../../pve/firewall.ts";
 import { freeId } from "./storages.ts";
 
 /** A section of a firewall file, such as "[RULES]", "[IPSET dc]" or "[group web]". */
@@ -123,17 +124,9 @@ export function withFirewallNames(text: string, names: NewNames): string {
   return lines.map((line) => (/^\s*\[/.test(line) ? line : renamed(line, names, local))).join("\n");
 }
 
-/** Appends rules to those in the host's firewall file. */
-export function withHostRules(text: string, rules: readonly string[]): string {
-  if (rules.length === 0) return text;
-  const lines = text.split("\n");
-  const head = lines.findIndex((line) => /^\s*\[RULES\]/i.test(line));
-  if (head < 0)
-    return `${text}${text === "" || text.endsWith("\n") ? "" : "\n"}\n[RULES]\n\n${rules.join("\n")}\n`;
-  const next = lines.findIndex((line, index) => index > head && /^\s*\[/.test(line));
-  const end = next < 0 ? lines.length : next;
-  const last = lines.findLastIndex((line, index) => index < end && line.trim() !== "");
-  return [...lines.slice(0, last + 1), ...rules, ...lines.slice(last + 1)].join("\n");
+/** Returns the host's firewall file as it will be in the cluster. */
+export function importedHostFirewall(text: string, { names, rules }: MergedFirewall): string {
+  return withHostRules(withFirewallNames(text, names), rules);
 }
 
 /** Whether the options contain `enable: 1` (docs/facts/proxmox.md#firewall). */

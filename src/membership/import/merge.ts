@@ -4,7 +4,7 @@ import type { PveFiles } from "../../pve/files/pve-files.ts";
 import { isSameSection, parseSections, putSections } from "../../pve/files/section-file.ts";
 import type { PveChange } from "../../pve/files/write.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
-import { isFirewallOn, mergeFirewall, withFirewallNames, withHostRules } from "./firewall-settings.ts";
+import { importedHostFirewall, isFirewallOn, mergeFirewall, withFirewallNames } from "./firewall-settings.ts";
 import { named, pairs } from "./format.ts";
 import { mergeJobs } from "./jobs.ts";
 import { mergeMappings } from "./mappings.ts";
@@ -159,7 +159,7 @@ export function mergePve(
   const home = `nodes/${node}/`;
   for (const file of ["config", "pveproxy-ssl.pem", "pveproxy-ssl.key"])
     put(home + file, own.get(home + file));
-  const hostRules = withHostRules(withNames(mine(`${home}host.fw`)), firewall.rules);
+  const hostRules = importedHostFirewall(mine(`${home}host.fw`), firewall);
   if (hostRules !== "") put(`${home}host.fw`, hostRules);
   const withRules: string[] = [];
   for (const { id, kind } of guests) {

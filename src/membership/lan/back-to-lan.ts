@@ -7,12 +7,15 @@ import type { Consent } from "../../host/ui.ts";
 import { agreed } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { openCluster } from "../../pve/cluster.ts";
+import { withNewAddress } from "../../pve/hosts-file.ts";
 import { cleanTemplate, planRestoredHosts, restoreHostsFile } from "../../pve/hosts-steps.ts";
+import { planLanRuleRemoval } from "../../pve/lan-rule.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
 import { type LanRecord, readLanRecord, readLanState, writeLanRecord } from "../../pve/state/lan-move.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 import { hasDropIn, removeDropIn } from "../steps/corosync-drop-in.ts";
 import { hasLanFallback, removeLanFallback } from "../steps/lan-fallback.ts";
+import { withPresentAddresses } from "./changed-addresses.ts";
 import {
   applyMove,
   type LanNode,
@@ -47,13 +50,13 @@ export async function moveBackToLan(host: Host, options: Consent, ui: LanUi): Pr
   }
   const status = await readMovable(cluster, Boolean(record?.moving));
   if (!record) throw neverOnLan(status);
-  const known = await withLaterNodes(cluster, status, record);
+  const known = await withLaterNodes(cluster, status, await withPresentAddresses(cluster, status, record));
   const members = await reachOnLan(cluster, known);
   await Promise.all(members.map(assertStillThere));
   phase.ok(members.map(({ name, lan }) => `${name} (${lan.link0})`).join(", "));
   const origin = new Map(status.members.map(({ name, link0 }) => [name, link0]));
   const links = moveLinksStep(cluster, members, { to: "lan", origin, wanted: async () => lanLinks(members) });
-  const steps = [links, namesToLan(members)];
+  const steps = [links, namesToLan(members, record)];
   const plan = {
     command: "up --to-lan",
     title: `Plan: move "${status.name}" back to its LAN`,
@@ -102,7 +105,13 @@ async function assertStillThere({ name, host, lan }: LanNode): Promise<void> {
   });
 }
 
-function namesToLan(members: readonly LanNode[]): Step {
+function namesToLan(members: readonly LanNode[], before: LanRecord): Step {
+  const readdressed = (hosts: string) =>
+    members.reduce(
+      (text, { name, lan }) =>
+        withNewAddress(text, name, [before.members[name]?.published ?? ""], lan.published),
+      hosts,
+    );
   return {
     name: "hosts file",
     title: "on one node at a time: restore /etc/hosts, restart pve-cluster and renew the certificate",
@@ -111,10 +120,11 @@ function namesToLan(members: readonly LanNode[]): Step {
       for (const { name, host, lan } of members) {
         const there = (message: string) => onProgress(`${name}: ${message}`);
         const hosts = await planRestoredHosts(host, name);
-        if (hosts) await restoreHostsFile(name, hosts).do(host, there);
+        if (hosts) await restoreHostsFile(name, { ...hosts, text: readdressed(hosts.text) }).do(host, there);
         await cleanTemplate(host);
         const address = hosts?.address ?? lan.published;
         await ensureStep(publishAddress({ node: name, address, renewCertificate: true }), host, there);
+        for (const step of await planLanRuleRemoval(host, name)) await step.do(host, there);
         if (await hasLanFallback(host)) await removeLanFallback(host);
         if (await hasDropIn(host)) await removeDropIn(host);
       }

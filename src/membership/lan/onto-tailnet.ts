@@ -11,6 +11,7 @@ import { openCluster } from "../../pve/cluster.ts";
 import { boundNetworks, DATACENTER_CFG } from "../../pve/datacenter.ts";
 import { namesOfAll } from "../../pve/hosts-file.ts";
 import { distributeNames } from "../../pve/hosts-steps.ts";
+import { planLanRules } from "../../pve/lan-rule.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
 import { readLanRecord, writeLanRecord } from "../../pve/state/lan-move.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
@@ -79,6 +80,7 @@ export async function moveOntoTailnet(
     ...(isStaged ? [] : [...(await copyTailmox(here, nodes, options)), logInAll(here, nodes, options, ui)]),
     tryPaths(nodes),
     prepareBoot(nodes),
+    ...(await planLanRules(nodes)),
     moveLinksStep(cluster, nodes, { to: "tailnet", origin: lanLinks(nodes), wanted }),
     namesToTailnet(nodes),
   ];
@@ -124,7 +126,11 @@ async function risksOf(nodes: readonly MovingNode[], { acceptRisks }: UpOptions)
 /** Throws E_FIREWALL_LOCKOUT. The access between the nodes can be checked only once all of them are in the tailnet. */
 async function assertAccess(nodes: readonly MovingNode[], all: readonly { name: string; address: string }[]) {
   await concurrently(nodes, ({ name, host, own }) => {
-    const peers = all.length === nodes.length ? all.filter((peer) => peer.name !== name) : [];
+    // The move and its way back reach the nodes over the LAN.
+    const onLan = nodes.map((node) => ({ name: node.name, address: node.lan.published }));
+    const peers = [...onLan, ...(all.length === nodes.length ? all : [])].filter(
+      (peer) => peer.name !== name,
+    );
     return assertNotLockedOut(host, host, { node: name, resolvesTo: own.facts.resolvesTo }, peers, name);
   });
 }

@@ -196,7 +196,7 @@ async function assertFit(
   if (self?.tags.includes("tag:tailmox")) {
     throw unfit("has the tag tag:tailmox", {
       likely: "the nodes would treat it as an unreachable Proxmox host, and refuse new nodes",
-      fix: `give it another tag or no tag: run tailscale up --reset on ${there.name}, or use the control server's admin console`,
+      fix: "replace that tag by another, such as tag:qdevice: in the admin console (Machines > Edit ACL tags), or on the Headscale server with headscale nodes tag",
     });
   }
   const guest = [...nested].find(([mac]) => links.stdout.toLowerCase().includes(`"${mac}"`))?.[1];
@@ -210,7 +210,9 @@ async function assertFit(
   if (found !== undefined && isIPv4(found)) return found;
   throw unfit("has no tailnet address", {
     likely: "Tailscale is not running on it, or is not logged in",
-    fix: `run tailscale up on ${there.name}, or give the address at which the nodes can reach it with --address ADDRESS`,
+    fix:
+      `on ${there.name}, run tailscale up --advertise-tags=tag:qdevice (for Headscale, add --login-server URL), ` +
+      "or give the address at which the nodes can reach it with --address ADDRESS",
   });
 }
 

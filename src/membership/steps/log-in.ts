@@ -7,6 +7,8 @@ import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { stopAsked } from "../../host/interrupt.ts";
 import { poll, type RunResult } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
+import { writeState } from "../../pve/state/access.ts";
+import { LOGIN_STATE } from "../../pve/state/login.ts";
 import {
   adminPage,
   type LoginAnswer,
@@ -48,9 +50,18 @@ export function logIn(spec: LoginSpec): Step {
         { what: "disable Tailscale auto-update", undo: "tailscale set --auto-update" },
         disableAutoUpdate,
       );
+      await recordLogin(host, spec);
       return `logged in as ${status.self.name}, ${status.self.address}`;
     },
   };
+}
+
+function recordLogin(host: Host, { loginServer, tag }: LoginSpec): Promise<void> {
+  // An unusual URL is not recorded, and neither may the record of an earlier login remain.
+  const login = LOGIN_STATE.schema.safeParse({ loginServer, tag }).data;
+  return host.change({ what: `write ${LOGIN_STATE.path}`, undo: "tailmox undo" }, (writer) =>
+    writeState(writer, LOGIN_STATE, login),
+  );
 }
 
 /**

@@ -1,10 +1,19 @@
 import { isIP } from "node:net";
 import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
-import { type Lan, readLans, readRoute } from "../../host/network.ts";
 import { inTailnetRange } from "../../ip.ts";
-import { type AdminSession, lockedOut, parseFirewall } from "../../pve/firewall.ts";
+import {
+  type AdminSession,
+  CLUSTER_FIREWALL,
+  hostFirewallPath,
+  lockedOut,
+  parseFirewall,
+  replacesLocalNetwork,
+} from "../../pve/firewall.ts";
+import { admitCommand, lanAccessOf } from "../../pve/lan-rule.ts";
+import { readOwnLan } from "../../pve/own-lan.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
+import { importedHostFirewall, mergeFirewall } from "../import/firewall-settings.ts";
 import type { Decision } from "./rules.ts";
 import type { KnownPeer } from "./types.ts";
 
@@ -36,69 +45,74 @@ export async function assertNoLockout(
   if (shell) await assertNotLockedOut(host, shell, identity, peers, name);
 }
 
-/** Checks for a lockout against the firewall files on `source`. `member` is its name if it is not this host. */
+/**
+ * Checks for a lockout against the cluster's settings on `source`, together with this host's own rules and the rule
+ * that `up` adds for its LAN. `member` is the name of `source` if that is not this host.
+ */
 export async function assertNotLockedOut(
   host: Host,
   source: Reader,
-  identity: NodeIdentity,
+  { node, resolvesTo }: NodeIdentity,
   peers: readonly Named[],
   member: string | undefined,
 ): Promise<void> {
-  const [cluster, own, tailnet, sessions] = await Promise.all([
-    firewallFile(source, "/etc/pve/firewall/cluster.fw"),
-    firewallFile(source, `/etc/pve/nodes/${identity.node}/host.fw`),
+  const [theirs = "", own = "", rules = "", hosts = "", tailnet, administrators] = await Promise.all([
+    source.text(CLUSTER_FIREWALL),
+    host.text(CLUSTER_FIREWALL),
+    host.text(hostFirewallPath(node)),
+    host.text("/etc/hosts"),
     readTailnet(host),
-    readSessions(host, identity, peers),
+    readAdministrators(host),
   ]);
-  const tailscaleFirst = tailnet.kind === "answers" && tailnet.prefs.filtersPackets;
-  const out = lockedOut({ cluster, host: own, tailscaleFirst }, sessions);
-  if (out.length > 0) throw lockout(out, member);
-}
-
-async function firewallFile(reader: Reader, path: string) {
-  return parseFirewall((await reader.text(path)) ?? "");
-}
-
-async function readSessions(
-  host: Host,
-  identity: NodeIdentity,
-  peers: readonly Named[],
-): Promise<AdminSession[]> {
-  const [lans, administrators] = await Promise.all([readLans(host), readAdministrators(host)]);
-  const lan = await ownLan(host, lans, identity.resolvesTo);
+  const named = resolvesTo.map((address) => `${address} ${node}\n`).join("");
+  const network = (await readOwnLan(host, node, named + hosts))?.network;
+  const access = lanAccessOf(network, [theirs, own], rules);
+  const imported = mergeFirewall(own, theirs, node);
+  const firewall = {
+    cluster: parseFirewall(imported.text),
+    host: parseFirewall(importedHostFirewall(access.kind === "outdated" ? access.text : rules, imported)),
+    tailscaleFirst: tailnet.kind === "answers" && tailnet.prefs.filtersPackets,
+  };
+  // If the host has replaced Proxmox's choice of network, its LAN does not depend on its name.
+  const losesLan = access.kind === "restricted" && !replacesLocalNetwork(parseFirewall(own));
   const sessions = [
-    ...(lan ? [{ who: "this host's LAN", from: lan.network }] : []),
+    ...(losesLan ? [{ who: "this host's LAN", from: access.network }] : []),
     ...administrators.map((from) => ({ who: "a logged-in administrator", from })),
     ...peers.map(({ name, address }) => ({ who: name, from: address })),
   ];
-  return sessions.filter(({ from }, index) => sessions.findIndex((other) => other.from === from) === index);
+  const distinct = new Map(sessions.map((session) => [session.from, session]));
+  const out = lockedOut(firewall, [...distinct.values()]);
+  if (out.length > 0) throw lockout(out, peers, node, member ?? node);
 }
 
-/**
- * Returns the network that the node's name resolves to, which Proxmox allows now, or else that of the default route.
- */
-async function ownLan(
-  host: Host,
-  lans: readonly Lan[],
-  resolvesTo: readonly string[],
-): Promise<Lan | undefined> {
-  const named = lans.find(({ address }) => resolvesTo.includes(address) && !inTailnetRange(address));
-  if (named) return named;
-  // Any public address will do, because nothing is sent.
-  const route = await readRoute(host, "192.0.2.1");
-  return lans.find(({ address }) => address === route?.prefsrc);
-}
-
-function lockout(out: readonly AdminSession[], member: string | undefined): UserError {
+/** Only the tailnet addresses of nodes belong in the cluster-wide set. Everybody else is admitted to this node alone. */
+function lockout(
+  out: readonly AdminSession[],
+  peers: readonly Named[],
+  node: string,
+  member: string,
+): UserError {
   const names = out.map(({ who, from }) => `${who} (${from})`).join(", ");
-  const where = member === undefined ? "this host's web interface" : `the web interface of ${member}`;
-  return new UserError("E_FIREWALL_LOCKOUT", `the Proxmox firewall would lock out ${names}`, {
+  const isNode = (from: string) => inTailnetRange(from) && peers.some(({ address }) => address === from);
+  const sources = out.map(({ from }) => from);
+  const nodes = sources.filter(isNode);
+  const families = Map.groupBy(
+    sources.filter((from) => !isNode(from)),
+    (from) => from.includes(":"),
+  );
+  const fixes = [
+    ...[...families.values()].map((family) => `on ${node}, run: ${admitCommand(node, family)}`),
+    ...(nodes.length === 0
+      ? []
+      : [
+          `in the web interface of ${member}, add ${nodes.join(", ")} to the IP set "management" (Datacenter > Firewall > IPSet)`,
+        ]),
+  ];
+  return new UserError("E_FIREWALL_LOCKOUT", `the Proxmox firewall would lock out ${names} from ${node}`, {
     likely:
-      "the firewall always allows the network of the node's address. Once that is the tailnet address, it allows " +
-      'only the addresses in the IP set "management"',
-    fix:
-      `in ${where}, open Datacenter > Firewall > IPSet and add ${out.map(({ from }) => from).join(", ")} to the set ` +
-      '"management" (create it if necessary); see tailmox help ports',
+      "the firewall admits the network of the node's address, which will be its tailnet address. tailmox keeps only " +
+      "a private LAN open, and only if the datacenter's settings do not restrict it",
+    fix: `${fixes.join("; ")}; see tailmox help ports`,
   });
 }
 

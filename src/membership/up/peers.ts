@@ -30,10 +30,11 @@ import {
   visiblePeers,
 } from "../../links/index.ts";
 import { awayIn } from "../../pve/planned-absence.ts";
-import type { Peer } from "../../pve/types.ts";
-import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
+import { type ClusterStatus, findPeer, type Peer } from "../../pve/types.ts";
+import { pruneCommand, readTailnet, type TailnetNode, withTag } from "../../tailnet/cli/tailnet.ts";
 import type { ReachNode } from "../steps/node-names.ts";
 import { startMemberProbe } from "./forecast.ts";
+import { clustersOf } from "./rules.ts";
 import type { KnownPeer, LocalTailnet, UpContext, UpOptions, UpUi } from "./types.ts";
 
 /** Starts the beacon that answers other hosts on which `up` is running. */
@@ -71,7 +72,19 @@ async function surveyPeers(
   if (seen.length === 0) return [];
   const met = before.map(({ peer, contact }) => ({ name: peer.name, address: peer.address, contact }));
   const all = await askPeers(askingFrom(host, address, options, ui), seen, met, options, ui);
-  const asked = all.filter((one) => !isOffOnPurpose(one, all));
+  const clusters = [membership, ...all.map((one) => claimOf(one).verdict)].flatMap((one) =>
+    one.kind === "member" ? [one.cluster] : [],
+  );
+  const outsiders = seen.filter(
+    (peer) =>
+      isOfflineOutsider(peer, clusters) &&
+      all.some(({ address, contact }) => address === peer.address && contact.verdict.kind === "unknown") &&
+      (options.join === undefined || findPeer(seen, options.join) !== peer),
+  );
+  progress.note(...outsiders.map(formatOutsider));
+  const asked = all.filter(
+    (one) => !isOffOnPurpose(one, all) && !outsiders.some(({ address }) => address === one.address),
+  );
   const there = seen.filter((peer) => asked.some((one) => one.address === peer.address));
   const own = { node: node.name, pve: node.pve.version, address, membership, tag: options.tag };
   const phase = progress.phase(
@@ -98,6 +111,19 @@ function isOffOnPurpose(peer: AskedPeer, all: readonly AskedPeer[]): boolean {
     .map(claimOf)
     .flatMap(({ verdict }) => (verdict.kind === "member" ? awayIn(verdict.cluster) : []));
   return claimOf(peer).verdict.kind === "unknown" && away.some(({ link0 }) => link0 === peer.address);
+}
+
+/** Once a cluster exists, an offline device that is not one of its nodes has no part in a join. */
+function isOfflineOutsider({ online, address }: TailnetNode, clusters: readonly ClusterStatus[]): boolean {
+  const isListed = clusters.some(({ members }) => members.some(({ link0 }) => link0 === address));
+  return !online && clusters.length > 0 && !isListed;
+}
+
+function formatOutsider(device: TailnetNode): string {
+  return (
+    `The device ${device.name} (${device.address}) is offline and is not a node of the cluster, so it is ignored. ` +
+    `If a reinstalled host has left it behind, delete it: ${pruneCommand(device)}`
+  );
 }
 
 /** Problems with this host's own routes concern no particular peer, and are only warnings. */
@@ -195,10 +221,22 @@ export async function refreshPeers(
   const { host, own, tailnet, options, ui } = context;
   const facts = await readTailnet(host);
   if (facts.kind !== "answers") return [...known];
-  const visible = withTag(facts.status.peers, options.tag).flatMap(({ address }) => address ?? []);
   const good = known.filter(({ peer }) => !retry || peer.obstacles.length === 0);
-  if (visible.every((address) => good.some(({ peer }) => peer.address === address))) {
-    return askAgain(askingFrom(host, tailnet.address, options, ui), known, only ?? visible, options);
+  const untested = withTag(facts.status.peers, options.tag).filter(
+    ({ address }) => address !== undefined && !good.some(({ peer }) => peer.address === address),
+  );
+  const isComplete = (peers: readonly KnownPeer[]) =>
+    untested.every((device) => isOfflineOutsider(device, clustersOf(peers.map(({ peer }) => peer))));
+  if (isComplete(known)) {
+    const visible = withTag(facts.status.peers, options.tag).flatMap(({ address }) => address ?? []);
+    const again = await askAgain(
+      askingFrom(host, tailnet.address, options, ui),
+      known,
+      only ?? visible,
+      options,
+    );
+    // If the cluster has been dissolved meanwhile, every host takes part in the election again.
+    if (isComplete(again)) return again;
   }
   const now: LocalTailnet = { ...tailnet, status: facts.status, prefs: facts.prefs };
   const silent: UpUi = { ...ui, ask: undefined, progress: quiet(ui.progress) };

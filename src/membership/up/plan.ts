@@ -3,6 +3,7 @@ import { ownProgram } from "../../host/run.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { editHosts, type HostsEntry, namesOfAll, readBlock, resolveIn } from "../../pve/hosts-file.ts";
 import { type HostsFileSpec, hostsFile, hostsTemplate } from "../../pve/hosts-steps.ts";
+import { planLanRule } from "../../pve/lan-rule.ts";
 import { awayIn, formatAway } from "../../pve/planned-absence.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
 import { removeNode } from "../../pve/pvecm.ts";
@@ -15,6 +16,7 @@ import {
   sameName,
 } from "../../pve/types.ts";
 import { protectionSteps } from "../../pve/zfs/protection.ts";
+import { formerDevices, pruneCommand, type TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 import { guestList, type Merge } from "../import/merge.ts";
 import { type Renumbering, renumberGuests } from "../import/renumber.ts";
 import { corosyncOrder } from "../steps/corosync-drop-in.ts";
@@ -72,6 +74,8 @@ export async function planAll(
   const membership = await planMembership(context, decision, found);
   const first = [...settings, ...membership.steps];
   const last = await pendingSteps(host, [
+    // An existing node gets the rule once it is known to have quorum.
+    ...(decision.kind === "already member" ? await planLanRule(host, context.own.node.name) : []),
     ...web.steps,
     web.service && offerService(web.service),
     decision.kind === "create" ? undefined : await planSiteFallback(context, decision.cluster, known),
@@ -130,7 +134,7 @@ async function planMembership(
       ...owed,
       ...(decision.kind === "join" ? await joinFencingWarnings(member, decision.cluster, self.name) : []),
       ...named.filter(isAccepted).map(({ error }) => `!! ${error.message}.`),
-      ...(addressChange ? oldDeviceWarning(self) : []),
+      ...(addressChange ? oldDeviceWarning(context.tailnet.status) : []),
     ],
     risks: [
       ...named.filter((risk) => !isAccepted(risk)).map(({ error }) => error),
@@ -161,13 +165,12 @@ async function planSiteFallback(
 }
 
 /** A host that logs in again gets a different tailnet name as long as its old device exists. */
-function oldDeviceWarning({ name, dnsName }: { readonly name: string; readonly dnsName: string }): string[] {
-  const [label = name] = dnsName.split(".");
-  if (sameName(label, name)) return [];
-  return [
-    `!! This node is named ${label} in the tailnet, because its old device ${name} still exists. Fix: ` +
-      `tailmox tailnet devices prune ${name}`,
-  ];
+function oldDeviceWarning(status: TailnetStatus): string[] {
+  return formerDevices(status, status.self).map(
+    (old) =>
+      `!! This node is named ${status.self.name} in the tailnet, because its old device ${old.name} still exists. ` +
+      `Fix, after this run: ${pruneCommand(old)}`,
+  );
 }
 
 function unconfirmedWarning({ name, address, hostKey = "" }: Peer): string {
@@ -226,6 +229,7 @@ async function allSteps(decision: PlannedDecision, input: PlanInput): Promise<St
     const { clusterName } = options;
     return [
       corosyncOrder(),
+      ...(await planLanRule(host, node)),
       ...(await hostsSteps(host, self, [])),
       publishAddress({ node, address, renewCertificate: true }),
       createCluster({ node, address, clusterName, assertStillFirst: input.assertStillFirst }),
@@ -240,6 +244,8 @@ async function allSteps(decision: PlannedDecision, input: PlanInput): Promise<St
   return [
     corosyncOrder(),
     ...(leaves ? [dissolveCluster({ node, address, cluster: leaves, waitMs: options.waitMs })] : []),
+    // The join imports the rule with the host's other settings.
+    ...(await planLanRule(host, node, shell)),
     ...(await hostsSteps(host, self, cluster.members)),
     ...(input.renumberings?.length ? [renumberGuests(node, input.renumberings)] : []),
     // The join creates a new certificate anyway (docs/facts/proxmox.md#name-and-address).

@@ -13,6 +13,7 @@ import {
   planRestoredHosts,
   restoreHostsFile,
 } from "../../pve/hosts-steps.ts";
+import { planLanRuleRemoval } from "../../pve/lan-rule.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { type LocalNode, readLocalNode } from "../../pve/node.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
@@ -20,6 +21,7 @@ import { hasSnippetTimer, removeSnippetTimer } from "../../pve/replication/snipp
 import { SHAPER } from "../../pve/state/bandwidth.ts";
 import { planStateUndo } from "../../pve/state/clean-up.ts";
 import { readLanRecord, readLanState } from "../../pve/state/lan-move.ts";
+import { LOGIN_STATE } from "../../pve/state/login.ts";
 import { CERTIFICATE, readProxyCertificate } from "../../pve/web-certificate.ts";
 import {
   askPort443,
@@ -121,8 +123,10 @@ async function planUndo(
     ...(hosts ? [restoreHostsFile(node.name, hosts)] : []),
     ...((await hasTemplateLines(host)) ? [TEMPLATE] : []),
     ...(publish && (hosts || wasInterrupted) ? [publish] : []),
+    ...(await planLanRuleRemoval(host, node.name)),
     ...((await hasLanFallback(host)) ? [LAN_FALLBACK] : []),
     ...(hasOrder ? [DROP_IN] : []),
+    ...((await host.text(LOGIN_STATE.path)) === undefined ? [] : [LOGIN_RECORD]),
     ...(await undoTailscale(host, node, tailnet, options)),
   ];
 }
@@ -168,10 +172,9 @@ async function removeTailscale(host: Host): Promise<void> {
   await removePackage(host);
 }
 
-function removeList(host: Host): Promise<void> {
-  return host.change({ what: `remove ${LIST_PATH}`, undo: "tailmox up" }, (writer) =>
-    writer.remove(LIST_PATH),
-  );
+function removing(path: string) {
+  return (host: Host) =>
+    host.change({ what: `remove ${path}`, undo: "tailmox up" }, (writer) => writer.remove(path));
 }
 
 const PROTECTION = revertStep(removeProtection, {
@@ -200,7 +203,12 @@ const TEMPLATE = revertStep(cleanTemplate, {
   title: "remove tailmox's entries from the cloud-init template for /etc/hosts",
   usually: "usually under 1 s",
 });
-const REPOSITORY = revertStep(removeList, {
+const LOGIN_RECORD = revertStep(removing(LOGIN_STATE.path), {
+  name: "login record",
+  title: `delete ${LOGIN_STATE.path}`,
+  usually: "usually under 1 s",
+});
+const REPOSITORY = revertStep(removing(LIST_PATH), {
   name: "repository",
   title: `remove Tailscale's apt repository (${LIST_PATH})`,
   usually: "usually under 1 s",

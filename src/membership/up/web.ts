@@ -208,5 +208,13 @@ async function readPort(host: Host, dnsName: string, address: string): Promise<P
   const port = await askPort443(host, dnsName);
   if (!port) return { kind: "foreign", message: "tailmox cannot parse the output of tailscale serve" };
   if (port.kind !== "free" || (await host.tryTcp(address, 443, 2_000)).kind !== "open") return port;
+  if (await isOnlyTailscaledOn443(host)) return port;
   return { kind: "foreign", message: "another program on this host uses port 443" };
+}
+
+/** tailscaled keeps listening after a logout or a rename, although it serves nothing (docs/facts/tailscale.md#logout). */
+async function isOnlyTailscaledOn443(host: Host): Promise<boolean> {
+  const { stdout } = await host.run(["ss", "-Hltnp", "sport = :443"], { timeoutMs: 5_000 });
+  const listeners = stdout.split("\n").filter(Boolean);
+  return listeners.length > 0 && listeners.every((line) => line.includes('users:(("tailscaled",'));
 }

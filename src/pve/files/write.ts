@@ -165,6 +165,7 @@ export async function changePve(
 /** The name of a file's lock, as Proxmox's tools and earlier releases of tailmox take it, or "-" for none. */
 function lockOf(path: string): string {
   if (path === "firewall/cluster.fw") return "firewall-cluster";
+  if (/^nodes\/[^/]+\/host\.fw$/.test(path)) return `firewall-host-${path.split("/")[1]}`;
   if (path === "tailmox-upgrade.json") return "tailmox-upgrade";
   if (/^(?:ha|sdn)\//.test(path)) return `domain-${path.split("/")[0]}`;
   const isShared = /\.(cfg|conf)$|^tailmox-/.test(path) && !path.startsWith("nodes/");

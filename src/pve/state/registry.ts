@@ -16,6 +16,7 @@ import { ARMED_STATE, REPORT_STATE } from "./join-guard.ts";
 import { LAN_STATE } from "./lan-move.ts";
 import { LEAVE_STATE } from "./leave.ts";
 import { LEFT_CLUSTER_STATE } from "./left-cluster.ts";
+import { LOGIN_STATE } from "./login.ts";
 import { migrationState } from "./migration.ts";
 import { NETWORK_STATE } from "./network.ts";
 import { KERNEL_STATE } from "./network-kernel.ts";
@@ -290,6 +291,13 @@ export const FILES: readonly Installed[] = [
     leave: "delete",
     state: CREATED_STATE,
     isShareable: true,
+  },
+  {
+    names: ["/var/lib/tailmox/login.json"],
+    purpose: "The control server and the tag of this host's login, which `doctor` names after a logout",
+    createdBy: "`up`, when it logs in",
+    undo: "step",
+    state: LOGIN_STATE,
   },
   {
     names: ["/var/lib/tailmox/leaving.json"],

@@ -5,6 +5,8 @@ import type { Reader } from "../../host/host.ts";
 import { line, parseJson } from "../../host/json.ts";
 import { isMissing } from "../../host/run.ts";
 
+export const DEFAULT_TAG = "tag:tailmox";
+
 /** How packets travel to a peer. It is unknown if there has been no recent traffic (docs/facts/tailscale.md#status). */
 export type Path =
   | { readonly kind: "direct" | "peer relay"; readonly via: string }
@@ -18,6 +20,8 @@ export interface TailnetNode {
   readonly name: string;
   /** It has no trailing dot, and is empty if the device has no DNS name. */
   readonly dnsName: string;
+  /** The hostname that the device reports. */
+  readonly hostName?: string;
   /** The IPv4 address. */
   readonly address: string | undefined;
   readonly tags: readonly string[];
@@ -90,6 +94,24 @@ export function withTag(nodes: readonly TailnetNode[], tag: string): TailnetNode
   return nodes.filter((candidate) => candidate.tags.includes(tag));
 }
 
+/** Returns the offline devices that have the hostname and a tag of `current`, as a reinstallation leaves them behind. */
+export function formerDevices({ peers }: Pick<TailnetStatus, "peers">, current: TailnetNode): TailnetNode[] {
+  return peers.filter(
+    ({ address, online, hostName, tags }) =>
+      !online &&
+      address !== current.address &&
+      hostName !== undefined &&
+      hostName.toLowerCase() === current.hostName?.toLowerCase() &&
+      tags.some((tag) => current.tags.includes(tag)),
+  );
+}
+
+/** The command that deletes a device. It takes the ID, because the name also matches the device's successor. */
+export function pruneCommand({ id, tags }: TailnetNode): string {
+  const [tag = DEFAULT_TAG] = tags.includes(DEFAULT_TAG) ? [] : tags;
+  return `tailmox tailnet devices prune ${id}${tag === DEFAULT_TAG ? "" : ` --tag ${tag}`}`;
+}
+
 /**
  * A valid DNS name without its trailing dot. Anything else becomes "", because the name goes into /etc/hosts, units and
  * arguments, and the control server that chose it is not this host's administrator.
@@ -104,8 +126,9 @@ const dnsName = z
 const loginUrl = z.string().transform((url) => (/^https?:\/\/[!-~]{1,1000}$/.test(url) ? url : ""));
 
 const peerStatus = z.object({
-  ID: z.string().default(""),
+  ID: line.default(""),
   DNSName: dnsName.default(""),
+  HostName: line.default(""),
   TailscaleIPs: z.array(z.string()).nullish(),
   Tags: z.array(z.string()).nullish(),
   PrimaryRoutes: z.array(z.string()).nullish(),
@@ -152,6 +175,7 @@ function node(raw: z.infer<typeof peerStatus>): TailnetNode {
     id: raw.ID,
     name: raw.DNSName.split(".")[0] || (address ?? ""),
     dnsName: raw.DNSName,
+    ...(raw.HostName !== "" && { hostName: raw.HostName }),
     address,
     tags: raw.Tags ?? [],
     routes: raw.PrimaryRoutes ?? [],

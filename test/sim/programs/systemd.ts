@@ -96,7 +96,15 @@ function controlBuiltIn(node: SimNode, verb: string, name: string, isNow: boolea
 }
 
 const VERBS = ["start", "stop", "restart", "enable", "disable", "daemon-reload", "reset-failed"];
-const BUILT_IN_VERBS = [...VERBS, "kill", "mask", "unmask", "reload-or-restart", "try-restart"];
+const BUILT_IN_VERBS = [
+  ...VERBS,
+  "kill",
+  "mask",
+  "unmask",
+  "reload-or-restart",
+  "try-restart",
+  "try-reload-or-restart",
+];
 
 export const programs: Record<string, Program> = {
   systemctl({ node, args }) {

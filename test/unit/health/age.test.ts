@@ -67,7 +67,7 @@ describe("a host that has just booted", () => {
   });
 
   test("is, when they are still off some minutes later, or have failed", () => {
-    expect(find(booting(600_000)).map(({ id }) => id)).toEqual(["service-down", "tailscale-down"]);
+    expect(find(booting(600_000)).map(({ id }) => id)).toEqual(["service-down", "no-internet"]);
     const failed = { ...booting(60_000), units: new Map([["corosync", "failed"]]) };
     expect(find(failed).map(({ id }) => id)).toContain("corosync-down");
   });

@@ -154,26 +154,14 @@ test("a guest's route does not cover a node's LAN, unless it hides the gateway t
   expect(idsWith("100.64.0.9", "192.168.1.50")).toEqual(["covered-lan"]);
 });
 
-test("a firewall that lets nobody of the LAN in is named, one of several networks that is closed is not", () => {
-  const firewall = (set: string) => ({
-    cluster: parseFirewall(`[OPTIONS]\nenable: 1\n[IPSET management]\n${set}\n`),
-    host: parseFirewall(""),
-  });
-  const lans = ["192.168.1.0/24", "10.0.0.0/8"];
-  expect(find({ pve2: { lans, firewall: firewall("100.64.0.0/10") } })).toMatchObject([
-    { id: "lan-locked-out" },
-  ]);
-  expect(find({ pve2: { lans, firewall: firewall("192.168.1.0/24") } })).toEqual([]);
-});
-
 test("a failed SSH login points to the firewall if that filters the tailnet", () => {
   const fixWith = (set: string, host: string) => {
     const cluster = parseFirewall(`[OPTIONS]\nenable: 1\n[IPSET management]\n${set}\n`);
     const firewall = { cluster, host: parseFirewall(`[OPTIONS]\n${host}\n`) };
     return find({ pve1: { firewall }, pve2: { silent: "refused" } }).find(({ id }) => id === "no-shell")?.fix;
   };
-  expect(fixWith("", "nftables: 1")).toContain("add 100.64.0.0/10");
-  expect(fixWith("100.64.0.0/10", "nftables: 1")).toContain("pvecm updatecerts");
+  expect(fixWith("", "nftables: 1")).toContain("addresses 100.64.0.1, 100.64.0.2, 100.64.0.3 to");
+  expect(fixWith("100.64.0.1\n100.64.0.2\n100.64.0.3", "nftables: 1")).toContain("pvecm updatecerts");
   expect(fixWith("", "")).toContain("pvecm updatecerts");
 });
 

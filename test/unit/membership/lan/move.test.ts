@@ -3,6 +3,7 @@ import { moveBackToLan } from "../../../../src/membership/lan/back-to-lan.ts";
 import { moveOntoTailnet } from "../../../../src/membership/lan/onto-tailnet.ts";
 import { parseCorosyncConf } from "../../../../src/pve/corosync/conf.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../../../src/pve/corosync/files.ts";
+import { hostFirewallPath } from "../../../../src/pve/firewall.ts";
 import { resolveIn } from "../../../../src/pve/hosts-file.ts";
 import { LAN_RECORD } from "../../../../src/pve/state/lan-move.ts";
 import { simulateLinks } from "../../../sim/programs/links.ts";
@@ -50,6 +51,10 @@ describe.each([
     expectLinks(sim, key);
     for (const node of sim.nodes)
       expect(resolveIn(node.read("/etc/hosts") ?? "", node.name)[0]).toBe(node[key]);
+    for (const node of sim.nodes)
+      expect(node.read(hostFirewallPath(node.name))?.includes("IN ACCEPT") ?? false).toBe(
+        moving === "tailnet",
+      );
     expect(record(sim).moving).toBe(ended);
   };
 
@@ -224,4 +229,15 @@ test("a cluster that was created on the tailnet has no LAN to return to", () =>
   simulate({ isProtected: false }, async (sim) => {
     simulateLinks(sim);
     expect(await sim.run("pve1", backToLan).catch((error) => error)).toMatchObject({ code: "E_LAN_CLUSTER" });
+  }));
+
+test("the way back follows a LAN address that has changed in the meantime", () =>
+  simulate({ onLan: true, isProtected: false }, async (sim) => {
+    await prepare(sim, "tailnet");
+    const moved = sim.node("pve2");
+    const now = moved.lanAddress.replace(/\d+$/, "99");
+    Object.defineProperty(moved, "lanAddress", { value: now });
+    await sim.run("pve1", backToLan);
+    expectLinks(sim, "lanAddress");
+    for (const node of sim.nodes) expect(resolveIn(node.read("/etc/hosts") ?? "", "pve2")).toEqual([now]);
   }));

@@ -179,7 +179,12 @@ describe("a move is refused before any login", () => {
   test(
     "if another node's firewall would lock out its LAN",
     on((sim) => {
-      append(sim, "pve1", "/etc/pve/firewall/cluster.fw", "[OPTIONS]\nenable: 1\n");
+      append(
+        sim,
+        "pve1",
+        "/etc/pve/firewall/cluster.fw",
+        "[OPTIONS]\nenable: 1\n[RULES]\nIN DROP -i vmbr1\n",
+      );
       for (const name of ["pve1", "pve2"])
         append(sim, name, `/etc/pve/nodes/${name}/host.fw`, "[OPTIONS]\nenable: 0\n");
       return refused(sim, /firewall/);

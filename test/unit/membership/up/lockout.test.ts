@@ -1,4 +1,5 @@
 import { describe, expect, test } from "bun:test";
+import type { UserError } from "../../../../src/errors.ts";
 import { closedGate } from "../../../../src/host/gate.ts";
 import { type Host, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
@@ -25,7 +26,7 @@ const CREATE: Decision = { kind: "create", why: "it is the first", alone: false,
 function host(files: Record<string, string>): Host {
   const { transport } = fakeHost(files, {
     "ip -json address show": ADDRESSES,
-    "ip -json route get": JSON.stringify([{ prefsrc: "198.51.100.2", dev: "eno2" }]),
+    "ip -json route show": JSON.stringify([{ gateway: "198.51.100.1" }]),
     who: "root pts/0 2026-11-23 08:48 (203.0.113.7)\n",
     "tailscale status": STATUS,
     "tailscale debug": '{"NetfilterMode":2}',
@@ -41,7 +42,7 @@ async function stopped(
 ): Promise<string | undefined> {
   return assertNoLockout(host(own), { node: "pve1", resolvesTo }, decision, peers).then(
     () => undefined,
-    (error: unknown) => String(error),
+    (error: UserError) => `${error.message}. ${error.fix}`,
   );
 }
 
@@ -51,20 +52,27 @@ describe("before the node's name becomes its tailnet address", () => {
     expect(await stopped({ [CLUSTER_FW]: MANAGED.replace("enable: 1", "enable: 0") })).toBeUndefined();
   });
 
-  test("a firewall that would lock out the LAN or an administrator prevents creating a cluster, and names them", async () => {
+  test("a firewall that would lock out an administrator prevents creating a cluster, and names them", async () => {
     const error = await stopped({ [CLUSTER_FW]: ON });
-    expect(error).toContain("this host's LAN (192.168.1.0/24), a logged-in administrator (203.0.113.7)");
+    expect(error).toContain("lock out a logged-in administrator (203.0.113.7) from pve1");
+    expect(error).toContain("pvesh create /nodes/pve1/firewall/rules");
+    // This is the rule that the advice creates.
+    const rule = "[RULES]\n\nIN ACCEPT -source 203.0.113.7 -p tcp -dport 22,8006\n";
+    expect(await stopped({ [CLUSTER_FW]: ON, "/etc/pve/nodes/pve1/host.fw": rule })).toBeUndefined();
     expect(await stopped({ [CLUSTER_FW]: MANAGED })).toBeUndefined();
     const off = { [CLUSTER_FW]: ON, "/etc/pve/nodes/pve1/host.fw": "[OPTIONS]\nenable: 0\n" };
     expect(await stopped(off)).toBeUndefined();
   });
 
-  test("the LAN of a host whose name already has the tailnet address is the one with the default route", async () => {
-    const error = await stopped({ [CLUSTER_FW]: ON }, CREATE, [], ["100.64.0.1"]);
-    expect(error).toContain("198.51.100.0/24");
+  test("the provider's network of a rented host is never asked for", async () => {
+    for (const resolvesTo of ["198.51.100.2", "100.64.0.1"]) {
+      const error = await stopped({ [CLUSTER_FW]: `${ON}[RULES]\nIN DROP\n` }, CREATE, [], [resolvesTo]);
+      expect(error).toContain("--source 203.0.113.7 ");
+      expect(error).not.toMatch(/198\.51|management/);
+    }
   });
 
-  test("a join is checked with the cluster's configuration, and not with this host's own", async () => {
+  test("a join is checked with the cluster's configuration, and with what this host brings along", async () => {
     const join = (file: string) => {
       const member = known("pve2", "100.64.0.2", {
         contact: { ...unanswered(), shell: host({ [CLUSTER_FW]: file }) },
@@ -72,7 +80,15 @@ describe("before the node's name becomes its tailnet address", () => {
       return { decision: joinThrough(member.peer), peers: [member] };
     };
     const shut = join(ON);
-    expect(await stopped({}, shut.decision, shut.peers)).toContain("would lock out this host's LAN");
+    expect(await stopped({}, shut.decision, shut.peers)).toContain(
+      "would lock out a logged-in administrator",
+    );
+    // The host's own set is imported as a rule for that node.
+    expect(await stopped({ [CLUSTER_FW]: MANAGED }, shut.decision, shut.peers)).toBeUndefined();
+    const strict = join(`${ON}[ALIASES]\nlocal_network 203.0.113.0/24\n`);
+    expect(await stopped({}, strict.decision, strict.peers)).toContain(
+      "would lock out this host's LAN (192.168.1.0/24)",
+    );
     const open = join(MANAGED);
     expect(await stopped({ [CLUSTER_FW]: ON }, open.decision, open.peers)).toBeUndefined();
   });

@@ -397,3 +397,33 @@ describe("after a kill at any change, the host needs nobody to become usable, an
     280_000,
   );
 });
+
+test("a join ignores an offline device that is not a node", () =>
+  withHost(
+    async (sim) => {
+      await sim.crash("pve3");
+      const { peers } = await runUp(sim, "pve4");
+      expect(peers.map(({ name }) => name)).toEqual(["pve1", "pve2"]);
+      expectCluster(sim, "pve1", "pve2", "pve4");
+    },
+    { nodes: 2, standalone: 2 },
+  ));
+
+test("a join into a cluster whose firewall is enabled keeps only the new node open to its LAN", () =>
+  withHost(async (sim) => {
+    const host = sim.node("pve3");
+    const addresses = [{ ifname: "vmbr0", addr_info: [{ local: host.lanAddress, prefixlen: 24 }] }];
+    sim.interceptors.unshift((line) =>
+      line === "pve3: ip -json address show" ? { stdout: JSON.stringify(addresses) } : undefined,
+    );
+    const cluster = "[OPTIONS]\nenable: 1\n";
+    for (const name of ["pve1", "pve3"]) sim.node(name).write("/etc/pve/firewall/cluster.fw", cluster);
+    await runUp(sim, "pve3");
+    expectInOrder(sim.log, [/^pve3: .*host\.fw/, /^pve3: write \/etc\/hosts/]);
+    const read = (path: string) => sim.node("pve1").read(`/etc/pve/${path}`);
+    expect(read("nodes/pve3/host.fw")).toContain(
+      `IN ACCEPT -source ${host.lanAddress.replace(/\d+$/, "0/24")} `,
+    );
+    expect([read("nodes/pve1/host.fw"), read("firewall/cluster.fw")]).toEqual([undefined, cluster]);
+    expect(await runUp(sim, "pve3")).toMatchObject({ outcome: "nothing to do" });
+  }));

@@ -1,4 +1,4 @@
-import { expect, test } from "bun:test";
+import { describe, expect, test } from "bun:test";
 import { UserError } from "../../../../src/errors.ts";
 import { HOSTS_TEMPLATE } from "../../../../src/host/cloud-init.ts";
 import { closedGate, openGate } from "../../../../src/host/gate.ts";
@@ -6,6 +6,7 @@ import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { DROP_IN_PATH } from "../../../../src/membership/steps/corosync-drop-in.ts";
 import { undo } from "../../../../src/membership/up/undo.ts";
+import { planRestoredHosts } from "../../../../src/pve/hosts-steps.ts";
 import { SHAPER } from "../../../../src/pve/state/bandwidth.ts";
 import { pathsDeletedBy } from "../../../../src/pve/state/clean-up.ts";
 import { LIST_PATH, sourcesList } from "../../../../src/tailnet/cli/login.ts";
@@ -187,4 +188,38 @@ test("a standalone host loses every file that the registry marks for deletion by
   expect(paths).not.toBeEmpty();
   const { fake } = await runUndo({ ...CLEAN, ...Object.fromEntries(paths.map((path) => [path, "{}\n"])) });
   for (const path of paths) expect(await fake.transport.text(path)).toBeUndefined();
+});
+
+describe("after the LAN address has changed", () => {
+  const network = (address: string, gateway: string): Answers => ({
+    "ip -json address": JSON.stringify([
+      { ifname: "vmbr1", addr_info: [{ local: "10.10.10.1", prefixlen: 24 }] },
+      { ifname: "vmbr0", addr_info: [{ local: address, prefixlen: 24 }] },
+    ]),
+    "ip -json route": JSON.stringify([{ gateway }]),
+  });
+  const restored = async (hosts: string, answers: Answers) =>
+    (await planRestoredHosts(fakeHost({ ...CHANGED, "/etc/hosts": hosts }, answers).transport, "pve1"))?.text;
+
+  test.each([
+    ["within its network", EDITED, "192.168.1.99", ""],
+    ["to another network", EDITED, "172.16.0.9", "172.16.0.1"],
+    [
+      "and the owner has corrected pve1.lan",
+      EDITED.replace("192.168.1.11", "172.16.0.9"),
+      "172.16.0.9",
+      "10.10.10.2",
+    ],
+    ["twice", EDITED.replace("192.168.1.11", "192.168.5.5"), "172.16.0.9", "172.16.0.1"],
+  ])("%s, the name points to the new one", async (_, hosts, address, gateway) => {
+    const expected = BEFORE.replace("192.168.1.11", address);
+    expect(await restored(hosts, network(address, gateway))).toBe(expected);
+    expect(await restored(`${hosts}10.0.0.9 nas\n`, network(address, gateway))).toBe(
+      `${expected}10.0.0.9 nas\n`,
+    );
+  });
+
+  test("undo does not guess between two networks", async () => {
+    await expect(restored(EDITED, network("172.16.0.9", ""))).rejects.toMatchObject({ code: "E_UNDO_HOSTS" });
+  });
 });

@@ -1,0 +1,101 @@
+import { inTailnetRange } from "../../ip.ts";
+import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
+import { isStarting } from "../../pve/node-facts.ts";
+import { DEFAULT_TAG } from "../../tailnet/cli/tailnet.ts";
+import type { Check, Finding } from "../finding.ts";
+
+/** Finds the reasons why a node has no tailnet. diagnose.ts hides everything that follows from them. */
+export const cutOffChecks: readonly Check[] = [tailscaleDown, noInternet];
+
+/** In these states tailscaled has a login, and is trying to reach the control server. */
+const CONNECTING = ["NoState", "Starting"];
+
+function tailscaleDown({ members }: InspectedCluster): Finding[] {
+  return members.flatMap((node): Finding[] => {
+    const problem = inTailnetRange(node.address) ? describeDown(node) : undefined;
+    if (!problem) return [];
+    const why = "Cluster traffic uses Tailscale, so this node is cut off.";
+    return [{ id: "tailscale-down", level: "broken", members: [node.name], why, ...problem }];
+  });
+}
+
+function describeDown(node: InspectedNode): Pick<Finding, "what" | "fix"> | undefined {
+  const { name, tailnet, isTailscaledDown } = node;
+  if (isTailscaledDown && !isStarting(node)) {
+    return {
+      what: `tailscaled is not running on ${name}`,
+      fix: `on ${name}: systemctl restart tailscaled; if it stops again: journalctl -u tailscaled -n 30`,
+    };
+  }
+  if (!tailnet || tailnet.state === "Running" || CONNECTING.includes(tailnet.state)) return undefined;
+  return {
+    what: `Tailscale on ${name} is ${STATES[tailnet.state] ?? tailnet.state}`,
+    fix: loginAdvice(node),
+  };
+}
+
+const STATES: Readonly<Record<string, string>> = {
+  Stopped: "stopped",
+  NeedsLogin: "logged out",
+  NeedsMachineAuth: "waiting for an administrator's approval",
+};
+
+/**
+ * After a logout, `tailscale up` would use Tailscale's own control server, no tag, and settings that harm a cluster
+ * (docs/facts/tailscale.md#logout).
+ */
+function loginAdvice({ name, tailnet, prefs, login }: InspectedNode): string {
+  const tags = tailnet?.self.tags ?? [];
+  const tag = tags.includes(DEFAULT_TAG) ? DEFAULT_TAG : (login?.tag ?? tags[0] ?? DEFAULT_TAG);
+  const command = `on ${name}: tailmox up${tag === DEFAULT_TAG ? "" : ` --tag ${tag}`}`;
+  if (tailnet?.state !== "NeedsLogin") return command;
+  // An expired login keeps its settings, and they are more recent than the record.
+  const server = prefs?.loginServer || login?.loginServer;
+  const isHosted =
+    server === undefined || /^https:\/\/(?:controlplane|login)\.tailscale\.com\/?$/.test(server);
+  const more = login
+    ? ""
+    : `, and the ${server ? "--tag" : "--login-server and --tag"} of the first setup, if any`;
+  return `${command}${isHosted ? "" : ` --login-server ${server}`} (add --auth-key-file FILE to log in with a key${more})`;
+}
+
+/**
+ * A node that has booted without internet never gets its tailnet address. One that loses the internet later keeps the
+ * address, and still reaches the nodes at its own site.
+ */
+function noInternet(facts: InspectedCluster): Finding[] {
+  return facts.members.flatMap((node): Finding[] => {
+    const { name, address, tailnet } = node;
+    const isConnecting = tailnet !== undefined && CONNECTING.includes(tailnet.state);
+    if (!inTailnetRange(address) || !(isConnecting || reachesNothingOutside(node, facts))) return [];
+    const isEarly = isConnecting && isStarting(node);
+    // The other nodes report a node that is booting as offline, which says enough.
+    if (isEarly && !node.here) return [];
+    const wait = isEarly ? "wait a minute, and if nothing changes, " : "";
+    return [
+      {
+        id: "no-internet",
+        level: "broken",
+        members: [name],
+        what: isEarly
+          ? `${name} has just booted, and has not reached Tailscale's control server yet; it may have no internet connection`
+          : `${name} cannot reach Tailscale's control server or any other site, so it probably has no internet connection`,
+        why: "Nodes at other sites may still be running. Without quorum, /etc/pve is read-only and no guest starts.",
+        fix:
+          `${wait}check the router, the default route and DNS of ${name}; it reconnects by itself. ` +
+          "If its internet connection works, the control server or the other site is down; see tailmox help troubleshooting",
+      },
+    ];
+  });
+}
+
+function reachesNothingOutside(node: InspectedNode, { members }: InspectedCluster): boolean {
+  const { here, tailnet, quorum, lanFallback } = node;
+  if (!here || tailnet?.state !== "Running" || tailnet.self.online) return false;
+  const atSite = (lanFallback?.noted ?? "").split("\n").map((line) => line.split(" ")[0]);
+  const outside = members.filter((other) => other !== node && !atSite.includes(other.address));
+  const hasQdevice = quorum?.devices.get(node.id)?.startsWith("A,V") ?? false;
+  const isLost = ({ id, silent }: InspectedNode) =>
+    silent !== undefined && silent !== "shut out" && !quorum?.presentIds.includes(id);
+  return outside.length > 0 && outside.every(isLost) && !hasQdevice;
+}
