@@ -11,6 +11,7 @@ import { type Inspection, inspectHost } from "../pve/inspect.ts";
 import { networkFactsOf } from "../pve/network/facts.ts";
 import type { InspectedCluster } from "../pve/node-facts.ts";
 import { votesOf } from "../pve/votes.ts";
+import { withControlServerTried } from "./checks/cut-off.ts";
 import { networkFindings, type RepairCards } from "./checks/network.ts";
 import { readLocalStateFindings } from "./checks/state.ts";
 import { CHECKS, diagnose, STANDALONE_CHECKS } from "./diagnose.ts";
@@ -45,7 +46,7 @@ export async function diagnoseCluster(
     const result = { cluster: null, findings: findings.map(reportOf) };
     return { findings, lines: standaloneLines(findings), result, inspection };
   }
-  const { facts } = inspection;
+  const facts = await withControlServerTried(cluster.here, inspection.facts);
   const configs = parseGuestConfigs(gathered?.answers);
   const [found = [], leftOut = []] = configs
     ? await Promise.all([

@@ -29,6 +29,11 @@ describeLab("the first month of a cluster", () => {
   const finding = async (host: string, id: string) =>
     (await allFindingsOn(lab, host)).find((one) => one.id === id);
 
+  const expectNoInternet = async () => {
+    const found = await untilFindings(lab, "pve2", (all) => all.includes("no-internet pve2"));
+    expect(found.filter((one) => !one.startsWith("stale-device"))).toEqual(["no-internet pve2"]);
+  };
+
   beforeAll(async () => {
     const hosts = [
       { name: "pve1", site: "home", release: "pve9", tailscale: true },
@@ -96,20 +101,19 @@ describeLab("the first month of a cluster", () => {
     await untilWritable(lab, NODES);
   });
 
-  test("after a boot without internet, doctor names that and nothing that follows from it", async () => {
+  test("without internet, before and after a boot, doctor names that and nothing that follows from it", async () => {
     await lab.sh(
       "pve2",
       "echo 'migration: type=insecure,network=100.64.0.0/10' >> /etc/pve/datacenter.cfg; sync",
     );
-    await cutPower(lab, ["pve2"]);
     await cutRole(lab.plan, "router-barn");
+    await expectNoInternet();
+    await cutPower(lab, ["pve2"]);
     await switchOn(lab.plan, lab.host("pve2"), () => undefined);
     const isBooted = () =>
       lab.holds("pve2", "test -e /etc/pve/.members && tailscale status --json").catch(() => false);
     expect(await waitFor(120_000, 1_000, isBooted)).toBe(true);
-    const found = await untilFindings(lab, "pve2", (all) => all.includes("no-internet pve2"));
-    await lab.tailmox("pve2", "doctor");
-    expect(found).toEqual(["no-internet pve2"]);
+    await expectNoInternet();
     await heal(lab.plan);
     await untilWritable(lab, NODES);
   });

@@ -1,4 +1,6 @@
+import type { Host } from "../../host/host.ts";
 import { inTailnetRange } from "../../ip.ts";
+import { selfHosted } from "../../pve/guests/boot-needs.ts";
 import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
 import { isStarting } from "../../pve/node-facts.ts";
 import { DEFAULT_TAG } from "../../tailnet/cli/tailnet.ts";
@@ -51,12 +53,11 @@ function loginAdvice({ name, tailnet, prefs, login }: InspectedNode): string {
   if (tailnet?.state !== "NeedsLogin") return command;
   // An expired login keeps its settings, and they are more recent than the record.
   const server = prefs?.loginServer || login?.loginServer;
-  const isHosted =
-    server === undefined || /^https:\/\/(?:controlplane|login)\.tailscale\.com\/?$/.test(server);
+  const own = selfHosted(server ?? "");
   const more = login
     ? ""
     : `, and the ${server ? "--tag" : "--login-server and --tag"} of the first setup, if any`;
-  return `${command}${isHosted ? "" : ` --login-server ${server}`} (add --auth-key-file FILE to log in with a key${more})`;
+  return `${command}${own && ` --login-server ${own}`} (add --auth-key-file FILE to log in with a key${more})`;
 }
 
 /**
@@ -67,7 +68,8 @@ function noInternet(facts: InspectedCluster): Finding[] {
   return facts.members.flatMap((node): Finding[] => {
     const { name, address, tailnet } = node;
     const isConnecting = tailnet !== undefined && CONNECTING.includes(tailnet.state);
-    if (!inTailnetRange(address) || !(isConnecting || reachesNothingOutside(node, facts))) return [];
+    const isOffline = tailnet?.self.online === false && reachesNoOtherSite(node, facts);
+    if (!inTailnetRange(address) || !(isConnecting || isOffline)) return [];
     const isEarly = isConnecting && isStarting(node);
     // The other nodes report a node that is booting as offline, which says enough.
     if (isEarly && !node.here) return [];
@@ -89,9 +91,28 @@ function noInternet(facts: InspectedCluster): Finding[] {
   });
 }
 
-function reachesNothingOutside(node: InspectedNode, { members }: InspectedCluster): boolean {
+/**
+ * tailscaled takes minutes to notice that it has lost its control server. If this node reaches no other site, the server
+ * is therefore tried directly, and the facts are corrected.
+ */
+export async function withControlServerTried(
+  here: Pick<Host, "tryTcp">,
+  facts: InspectedCluster,
+): Promise<InspectedCluster> {
+  const own = facts.members.find((node) => reachesNoOtherSite(node, facts));
+  const url = URL.parse(own?.prefs?.loginServer ?? "");
+  if (!own?.tailnet?.self.online || !url) return facts;
+  const port = Number(url.port || (url.protocol === "http:" ? 80 : 443));
+  const { kind } = await here.tryTcp(url.hostname.replace(/^\[|\]$/g, ""), port, 3_000);
+  // A refusal also proves that the network works.
+  if (kind === "open" || kind === "refused") return facts;
+  const tailnet = { ...own.tailnet, self: { ...own.tailnet.self, online: false } };
+  return { ...facts, members: facts.members.map((node) => (node === own ? { ...own, tailnet } : node)) };
+}
+
+function reachesNoOtherSite(node: InspectedNode, { members }: InspectedCluster): boolean {
   const { here, tailnet, quorum, lanFallback } = node;
-  if (!here || tailnet?.state !== "Running" || tailnet.self.online) return false;
+  if (!here || tailnet?.state !== "Running") return false;
   const atSite = (lanFallback?.noted ?? "").split("\n").map((line) => line.split(" ")[0]);
   const outside = members.filter((other) => other !== node && !atSite.includes(other.address));
   const hasQdevice = quorum?.devices.get(node.id)?.startsWith("A,V") ?? false;

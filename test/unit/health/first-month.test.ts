@@ -1,4 +1,5 @@
-import { describe, expect, test } from "bun:test";
+import { describe, expect, mock, test } from "bun:test";
+import { withControlServerTried } from "../../../src/health/checks/cut-off.ts";
 import { diagnose } from "../../../src/health/diagnose.ts";
 import { factsOf, type InspectedNode } from "../../../src/pve/node-facts.ts";
 import { parsePrefs, parseStatus } from "../../../src/tailnet/cli/tailnet.ts";
@@ -84,6 +85,18 @@ describe("a node without internet", () => {
 
   test("names only that after it has lost the connection", () => {
     expect(ids({ tailnet: status("Running", device(1, { Online: false })) })).toEqual(["no-internet"]);
+  });
+
+  test.each([
+    [{ kind: "silent", afterMs: 3_000 }, "no-internet"],
+    [{ kind: "open", ms: 20 }, "no-quorum"],
+  ] as const)("tries the control server while tailscaled has noticed nothing: %j", async (answer, id) => {
+    const prefs = parsePrefs('{"ControlURL": "https://hs.example.org"}');
+    const pve1 = { tailnet: status("Running", device(1)), prefs, quorum: votes([1]), group: [1] };
+    const tryTcp = mock(async () => answer);
+    const facts = await withControlServerTried({ tryTcp }, clusterOf({ pve1, pve2: OFF, pve3: OFF }));
+    expect(tryTcp).toHaveBeenCalledWith("hs.example.org", 443, 3_000);
+    expect(diagnose(facts)[0]?.id).toBe(id);
   });
 
   test("is not suspected while it reaches the control server, or a node at another site", () => {
