@@ -57,6 +57,11 @@ export function problemsOf(error: UserError): UserError[] {
   return others.length === 0 ? [error] : [new UserError(code, message, { likely, fix, cause }), ...others];
 }
 
+/** The fields of an error in `--json`. Scripts for the first release read `mend`. */
+export function detailsOf({ code, message, likely, fix, exitCode }: UserError) {
+  return { code, what: message, likely, fix, mend: fix, exitCode };
+}
+
 /** Throws all the errors as one report, if there are any. */
 export function throwAll(errors: readonly (UserError | undefined)[]): void {
   const [first, ...more] = errors.filter((error) => error !== undefined);

@@ -68,6 +68,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/up-headscale": 150,
   "scenarios/upgrade": 700,
   "scenarios/vote": 640,
+  "scenarios/qdevice-and-nodes": 300,
   "scenarios/ways-in": 230,
   "scenarios/web": 145,
   "smoke/failover": 292,

@@ -1,4 +1,4 @@
-import { type ErrorCode, problemsOf, UserError } from "../errors.ts";
+import { detailsOf, type ErrorCode, problemsOf, UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import { plain, redact } from "../host/log.ts";
 import type { ShownPlan } from "../host/ui.ts";
@@ -21,11 +21,6 @@ export function errorEnvelope(error: unknown, result?: unknown): string {
   const known = asUserError(error);
   const details = { ...detailsOf(known), problems: problemsOf(known).map(detailsOf) };
   return redact(envelope({ ok: false, error: details, ...(result !== undefined && { result }) }));
-}
-
-function detailsOf({ code, message, likely, fix, exitCode }: UserError) {
-  // Scripts for the first release read `mend`.
-  return { code, what: message, likely, fix, mend: fix, exitCode };
 }
 
 /** Formats an error as redacted lines of text. */

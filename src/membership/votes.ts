@@ -10,7 +10,7 @@ export interface Votes {
 }
 
 /** A node or the QDevice. */
-type Voter = Pick<ClusterNode, "name" | "votes" | "online">;
+export type Voter = Pick<ClusterNode, "name" | "votes" | "online">;
 
 export function votesNow({ expectedVotes, presentVotes }: ClusterStatus): Votes {
   return { expected: expectedVotes, present: presentVotes, quorum: majorityOf(expectedVotes) };
@@ -22,24 +22,13 @@ export function votesOfVoters(voters: readonly Voter[]): Votes {
 }
 
 export function currentVoters({ members, qdevice, presentVotes }: ClusterStatus): readonly Voter[] {
-  if (!qdevice) return members;
-  const present = sum(members.filter(({ online }) => online));
+  return votersWith(members, qdevice, presentVotes > sum(members.filter(({ online }) => online)));
+}
+
+/** These nodes, with the QDevice if the cluster has one. */
+export function votersWith(nodes: readonly Voter[], hasQdevice: boolean, online = true): readonly Voter[] {
   // With an even number of nodes, the QDevice has one vote.
-  return [...members, { name: "the QDevice", votes: 1, online: presentVotes > present }];
-}
-
-/**
- * The voters after a node has been removed. corosync then counts the node list again, even if it was told to expect
- * fewer votes before (`pvecm expected`, `tailmox recover`).
- */
-export function votersWithout(status: ClusterStatus, removed: ClusterNode | undefined): readonly Voter[] {
-  const voters = losesQdevice(status, removed) ? status.members : currentVoters(status);
-  return voters.filter((voter) => voter !== removed);
-}
-
-/** A QDevice does not help an odd number of nodes, and its failure would cost a single remaining node its quorum. */
-export function losesQdevice({ qdevice, members }: ClusterStatus, removed: ClusterNode | undefined): boolean {
-  return qdevice && members.filter((node) => node !== removed).length % 2 === 1;
+  return hasQdevice ? [...nodes, { name: "the QDevice", votes: 1, online }] : nodes;
 }
 
 export function formatVotes({ expected, present, quorum }: Votes): string {

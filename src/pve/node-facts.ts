@@ -38,6 +38,7 @@ import { LOGIN_STATE, type Login } from "./state/login.ts";
 import { NETWORK_STATE, type NetworkTable } from "./state/network.ts";
 import { NETWORK_STATUS, type NetworkStatus } from "./state/network-status.ts";
 import { parsePlannedAbsence } from "./state/planned-absence.ts";
+import { QDEVICE_STATE, type QdeviceRecord } from "./state/qdevice.ts";
 import { UPGRADE_STATE, type UpgradeCheckpoint } from "./state/upgrade.ts";
 import { parseRouter } from "./uplinks.ts";
 import { daysLeft } from "./web-certificate.ts";
@@ -118,6 +119,8 @@ export interface InspectedNode {
   readonly lanFallback?: { readonly lan: HomeLan | undefined; readonly noted: string } | undefined;
   /** The direction of an unfinished move between the LAN and the tailnet. */
   readonly movingTo?: ReturnType<typeof movingTo>;
+  /** The QDevice that tailmox has set aside. */
+  readonly qdeviceRecord?: QdeviceRecord | undefined;
   readonly unfinishedMigrations?: readonly UnfinishedMigration[];
   readonly unreadableFiles?: readonly UnreadableFile[];
   /** Whether this node reaches the TCP ports of the others, by node ID. Only a thorough inspection tries them. */
@@ -282,6 +285,7 @@ export function factsOf(
             noted: text("house") ?? "",
           },
     movingTo: movingTo(text("lanRecord")),
+    qdeviceRecord: usableState(QDEVICE_STATE, text("qdeviceRecord")),
     unfinishedMigrations: moves.unfinished,
     unreadableFiles: [...unreadableIn(node.name, text), ...moves.unreadable],
     certificateDays: daysLeft(text("certificate") ?? ""),

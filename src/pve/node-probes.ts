@@ -22,6 +22,7 @@ import { PRINT_MIGRATION_RECORDS } from "./state/migration.ts";
 import { NETWORK_FILE } from "./state/network.ts";
 import { NETWORK_STATUS, NETWORK_UNIT } from "./state/network-status.ts";
 import { PLANNED_ABSENCE_FILE } from "./state/planned-absence.ts";
+import { QDEVICE_RECORD } from "./state/qdevice.ts";
 import { TUNE_RECORD } from "./state/tune.ts";
 import { UPGRADE_RECORD } from "./state/upgrade.ts";
 
@@ -92,6 +93,7 @@ const PROBES = {
   house: file(LAN_FALLBACK_FILE),
   lanRecord: file(LAN_RECORD),
   moves: { argv: PRINT_MIGRATION_RECORDS, seconds: 5 },
+  qdeviceRecord: file(QDEVICE_RECORD),
   tuneRecord: file(TUNE_RECORD),
   networkUnit: {
     argv: ["systemctl", "show", "--property=Id,ActiveState,LoadState", NETWORK_UNIT],

@@ -7,6 +7,7 @@ import { QUEUE_STATE } from "./state/initial-syncs.ts";
 import { LAN_STATE } from "./state/lan-move.ts";
 import { migrationState, splitMigrationRecords } from "./state/migration.ts";
 import { NETWORK_STATE } from "./state/network.ts";
+import { QDEVICE_STATE } from "./state/qdevice.ts";
 import { TUNE_STATE } from "./state/tune.ts";
 import { UPGRADE_STATE } from "./state/upgrade.ts";
 
@@ -14,6 +15,7 @@ import { UPGRADE_STATE } from "./state/upgrade.ts";
 const PROBED = {
   lanRecord: LAN_STATE,
   lines: BANDWIDTH_STATE,
+  qdeviceRecord: QDEVICE_STATE,
   tuneRecord: TUNE_STATE,
   firstCopies: QUEUE_STATE,
   upgrade: UPGRADE_STATE,

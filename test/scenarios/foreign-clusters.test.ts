@@ -17,7 +17,7 @@ describeLab("tailmox up does not join, and changes nothing on either side, where
   });
   afterAll(() => fixture.close());
 
-  test("has a qdevice", async () => {
+  test("has a QDevice that is not voting", async () => {
     await edit(`/provider: corosync_votequorum/a\\
   device {\\
     model: net\\
@@ -30,7 +30,7 @@ describeLab("tailmox up does not join, and changes nothing on either side, where
   }`);
     await until("corosync-quorumtool -s | grep -q '^Expected votes: *3$'");
     const said = await refused();
-    expect(said.text).toContain('"tailmox" has a QDevice');
+    expect(said.text).toContain('the QDevice of "tailmox" is not voting');
     expect(said.text).toContain("tailmox qdevice remove");
     expect(said.text).toContain("E_CLUSTER_NOT_WHOLE, exit 4");
   });

@@ -3,6 +3,7 @@ import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
 import { isStarting } from "../../pve/node-facts.ts";
 import { spareSentence } from "../../pve/quorum.ts";
+import { needsQdevice } from "../../pve/state/qdevice.ts";
 import {
   assertNotShutOut,
   describeShutOut,
@@ -27,6 +28,7 @@ export const voteChecks: readonly Check[] = [
   away,
   noShell,
   qdevice,
+  qdeviceLeftOut,
 ];
 
 /** Two quorate nodes that do not see each other mean that quorum was forced on one side. */
@@ -267,7 +269,28 @@ function qdevice(facts: InspectedCluster): Finding[] {
           `If another node goes down, even for a reboot, ${names.join(" and ")} may lose quorum.`,
       fix: isGone
         ? `on ${host}: systemctl status corosync-qnetd. Every node must be able to reach TCP 5403 there`
-        : `on ${names[0]}: journalctl -u corosync-qdevice. To set up the QDevice again: tailmox qdevice add root@${host}`,
+        : isOdd
+          ? `if ${names[0]} has just joined, run tailmox up there. Otherwise remove the QDevice, which an odd number of nodes does not need: tailmox qdevice remove`
+          : `on ${names[0]}: journalctl -u corosync-qdevice. To set up the QDevice again: tailmox qdevice add root@${host}`,
+    },
+  ];
+}
+
+/** `up`, `leave` and `remove` set the QDevice aside, and may have been interrupted or unable to put it back. */
+function qdeviceLeftOut(facts: InspectedCluster): Finding[] {
+  const record = facts.members.find(
+    ({ quorum, qdeviceRecord }) => quorum?.quorate && qdeviceRecord,
+  )?.qdeviceRecord;
+  const nodes = parseCorosyncConf(newestConf(facts) ?? "")?.nodes;
+  if (!record || !nodes || qdeviceHost(facts) !== undefined || !needsQdevice(record, nodes)) return [];
+  return [
+    {
+      id: "vote-left-out",
+      level: "danger",
+      members: [],
+      what: `the QDevice on ${record.address} was set aside, and has not been put back`,
+      why: `Without it, the ${nodes.length} nodes tolerate fewer failures.`,
+      fix: "run tailmox up on any node to put it back. If you no longer want it: tailmox qdevice remove",
     },
   ];
 }

@@ -41,7 +41,7 @@ const OFTEN = [
   "moves",
   ...["conf", "masterConf", "members", "group", "pmxcfs", "tailnet", "copies", "copyJobs", "upgrade"],
   ...["ha", "haNote", "spareHosts", "lanRecord", "firstCopies", "takeovers", "takeoverUnit"],
-  ...["protectUnits", "holds", "holdErrors", "networkTable"],
+  ...["protectUnits", "holds", "holdErrors", "networkTable", "qdeviceRecord"],
 ];
 
 function partOf(probe: string): Part {

@@ -11,6 +11,7 @@ import { LEAVE_STATE, type Leaving } from "../../pve/state/leave.ts";
 import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
 import type { RemainingNode } from "../remove/forget-node.ts";
 import { readRootKeys } from "../remove/forget-node.ts";
+import { currentVoters, votesOfVoters } from "../votes.ts";
 
 /**
  * Describes this node and its cluster. If an earlier run has already stopped or replaced /etc/pve, it returns that
@@ -76,7 +77,7 @@ export interface Contact {
   readonly status: ClusterStatus;
 }
 
-interface NoContact {
+export interface NoContact {
   /** A node has rejected this host's SSH key, which shows that this host has been removed there. */
   readonly refused: boolean;
   readonly reasons: string;
@@ -106,9 +107,17 @@ export async function findContact(
   return { refused, reasons: reasons.join("; ") };
 }
 
-/** A quorate node with a QDevice counts too, so that the user is told to remove the QDevice and not to leave without contact. */
+/**
+ * If all nodes are online, the QDevice is taken out before this node leaves. Otherwise its vote counts towards the
+ * majority of the other nodes.
+ */
 function isContact(status: ClusterStatus, node: string): boolean {
-  return canGoOn(status, node) || (status.qdevice && status.quorate);
+  const { qdevice, members } = status;
+  if (!qdevice) return canGoOn(status, node);
+  if (members.every(({ online }) => online))
+    return canGoOn({ ...status, expectedVotes: votesOfVoters(members).expected }, node);
+  const voters = currentVoters(status).filter(({ name }) => !sameName(name, node));
+  return votesOfVoters(voters).present >= majorityOf(status.expectedVotes);
 }
 
 /** Whether the other nodes can remove this one, either with their own majority or as the remaining node of two. */

@@ -1,4 +1,4 @@
-import { UserError } from "../../errors.ts";
+import { throwAll, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { backupPath } from "../../host/host.ts";
 import { applySteps } from "../../host/step.ts";
@@ -12,7 +12,7 @@ import { readHolds } from "../../pve/state/holds.ts";
 import { LEAVE_STATE, type Leaving } from "../../pve/state/leave.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import { isListed } from "../remove/forget-node.ts";
-import { type Contact, connectAll, findContact, readLeaveFacts } from "./facts.ts";
+import { type Contact, connectAll, findContact, type NoContact, readLeaveFacts } from "./facts.ts";
 import { planLeaving } from "./plan.ts";
 import { isStandalone } from "./standalone.ts";
 
@@ -79,50 +79,55 @@ async function contactFor(
   { acceptRisks }: LeaveOptions,
 ): Promise<Contact | undefined> {
   const { here } = cluster;
-  if ((await here.text("/etc/pve/ceph.conf")) !== undefined) throw hasCeph(leaving.node);
-  if (status.members.length === 1) return undefined;
-  const found = await findContact(cluster, leaving, status);
-  if (!("host" in found)) {
-    // A host that is standalone and rejected has left already, and was interrupted just before the end.
-    if ((found.refused && (await isStandalone(here))) || acceptRisks.includes("alone")) return undefined;
-    throw new UserError(
-      "E_RISK",
-      `no other node can remove ${leaving.node} from "${status.name}": ${found.reasons}`,
-      {
-        likely: found.refused
-          ? `${leaving.node} has already been removed; its guests may now be on another node, and would then exist twice`
-          : "the other nodes are powered off or unreachable; they would keep expecting this node's vote",
-        fix: "bring another node online first. If this node has been removed, or the others will never return, run on this node: tailmox leave --accept-risk no-contact",
-      },
+  const ceph = (await here.text("/etc/pve/ceph.conf")) === undefined ? undefined : hasCeph(leaving.node);
+  const found = status.members.length === 1 ? undefined : await findContact(cluster, leaving, status);
+  if (found && "host" in found) {
+    const failovers = await failoversWith(found.host, leaving.node);
+    const held = (await readHolds(here)).filter(
+      ({ isOwn, guest }) => !isOwn && !failovers.some((failover) => failover.guest === guest),
     );
+    throwAll([
+      ceph,
+      ...failovers.map(hasFailover),
+      ...held.map((hold) => mayHaveData(leaving.node, hold)),
+      acceptRisks.includes("away") ? undefined : othersOffline(found.status, leaving.node),
+    ]);
+    return found;
   }
-  if (found.status.qdevice) throw hasQdevice(status.name);
-  const [failover] = await failoversWith(found.host, leaving.node);
-  if (failover) throw hasFailover(failover);
-  const held = (await readHolds(here)).find(({ isOwn }) => !isOwn);
-  if (held) {
-    throw new UserError(
-      "E_COPY_IN_THE_WAY",
-      `${leaving.node} may have unreplicated data of guest ${held.guest}`,
-      {
-        likely: `leaving deletes replicas, and this one has not been compared yet: ${held.reason}`,
-        fix: "wait until tailmox failover (without arguments) no longer lists this snapshot hold",
-      },
-    );
-  }
-  const away = found.status.members.filter(({ name, online }) => !online && !sameName(name, leaving.node));
-  if (away.length > 0 && !acceptRisks.includes("away")) {
-    const names = away.map(({ name }) => name).join(", ");
-    throw new UserError(
-      "E_RISK",
-      `${names} ${away.length === 1 ? "is" : "are"} offline, and would not learn that ${leaving.node} has left`,
-      {
-        likely: "a node that starts with an outdated node list can freeze /etc/pve on all nodes",
-        fix: `bring ${names} online first. Only if ${away[0]?.name} will never return, remove it permanently on another node: tailmox remove ${away[0]?.name} (guests whose disks exist only there are lost)`,
-      },
-    );
-  }
-  return found;
+  // A host that is standalone and rejected has left already, and was interrupted just before the end.
+  const isMeant = !found || (found.refused && (await isStandalone(here))) || acceptRisks.includes("alone");
+  throwAll([ceph, isMeant ? undefined : noContact(leaving.node, status.name, found)]);
+  return undefined;
+}
+
+function noContact(node: string, cluster: string, { reasons, refused }: NoContact): UserError {
+  return new UserError("E_RISK", `no other node can remove ${node} from "${cluster}": ${reasons}`, {
+    likely: refused
+      ? `${node} has already been removed; its guests may now be on another node, and would then exist twice`
+      : "the other nodes are powered off or unreachable; they would keep expecting this node's vote",
+    fix: "bring another node online first. If this node has been removed, or the others will never return, run on this node: tailmox leave --accept-risk no-contact",
+  });
+}
+
+function mayHaveData(node: string, { guest, reason }: { guest: string; reason: string }): UserError {
+  return new UserError("E_COPY_IN_THE_WAY", `${node} may have unreplicated data of guest ${guest}`, {
+    likely: `leaving deletes replicas, and this one has not been compared yet: ${reason}`,
+    fix: "wait until tailmox failover (without arguments) no longer lists this snapshot hold",
+  });
+}
+
+function othersOffline({ members }: ClusterStatus, node: string): UserError | undefined {
+  const away = members.flatMap(({ name, online }) => (online || sameName(name, node) ? [] : name));
+  if (away.length === 0) return undefined;
+  const names = away.join(", ");
+  return new UserError(
+    "E_RISK",
+    `${names} ${away.length === 1 ? "is" : "are"} offline, and would not learn that ${node} has left`,
+    {
+      likely: "a node that starts with an outdated node list can freeze /etc/pve on all nodes",
+      fix: `bring ${names} online first. Only if ${away[0]} will never return, remove it permanently on another node: tailmox remove ${away[0]} (guests whose disks exist only there are lost)`,
+    },
+  );
 }
 
 async function verify(here: Host, node: string, contact: Contact | undefined): Promise<void> {
@@ -148,14 +153,6 @@ function hasFailover(failover: Failover): UserError {
     fix: isOpen(failover)
       ? "wait until tailmox failover (without arguments) shows that the unreplicated changes are saved"
       : `copy what you need from the unreplicated changes, then delete them permanently: tailmox failover --unreplicated ${nameOf(failover)} --delete`,
-  });
-}
-
-function hasQdevice(cluster: string): UserError {
-  return new UserError("E_CLUSTER_NOT_WHOLE", `"${cluster}" has a QDevice`, {
-    likely:
-      "it is set up for the current nodes, and Proxmox requires removing it before the number of nodes changes",
-    fix: "on this node, run tailmox qdevice remove, then tailmox leave. If an even number of nodes remains, run tailmox qdevice add HOST on one of them",
   });
 }
 

@@ -22,6 +22,7 @@ import { LEAVE_STATE, type Leaving } from "../../pve/state/leave.ts";
 import { noteCluster } from "../../pve/state/left-cluster.ts";
 import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
 import { planServiceRemoval, planTableRemoval } from "../guest-network.ts";
+import { stopDevice } from "../qdevice/steps.ts";
 import { forgetHa } from "../remove/forget-ha.ts";
 import type { RemainingNode } from "../remove/forget-node.ts";
 import {
@@ -39,6 +40,7 @@ import { forgetRights } from "../remove/forget-rights.ts";
 import { HA_FILES, JOB_FILES, type Parting } from "../remove/references.ts";
 import { readRootKey } from "../steps/authorize.ts";
 import { type Contact, connectAll } from "./facts.ts";
+import { planQdeviceOfLeave, type QdeviceOfLeave } from "./qdevice.ts";
 import { isStandalone, leaveHere, makeKeys } from "./standalone.ts";
 
 /** The steps are ordered so that leaving can be interrupted anywhere and run again. */
@@ -58,6 +60,7 @@ export async function planLeaving(
   const there = contact && (await planForgetting(here, contact, leaving, { staying, reached, hasLeft }));
   const network = await planServiceRemoval(here, node, hasLeft || contact === undefined);
   const isForgotten = contact !== undefined || status.members.length === 1 || hasLeft;
+  const qdevice = await planQdeviceOfLeave(cluster, leaving, contact, staying, reached);
   const usesHa = hasHaResources(await contact?.host.text(HA_RESOURCES), new Set(guests));
   const owned = guests.length === 0 ? "" : `; its ${formatGuests(guests)} will not be interrupted`;
   return {
@@ -67,7 +70,9 @@ export async function planLeaving(
       recordAndBackUp(leaving),
       ...(there?.before ?? []),
       ...network.steps,
-      standalone(leaving, contact, reached, owned),
+      standalone(leaving, contact, reached, owned, qdevice),
+      ...qdevice.steps,
+      ...((status.qdevice || qdevice.mayRun) && !qdevice.takeOut ? [STOP_QDEVICE] : []),
       ownKeys(node),
       ...(there?.after ?? []),
       ...(await ownName(here, node, leaving.address)),
@@ -91,7 +96,8 @@ export async function planLeaving(
       ...(migration.kind === "unknown" ? [migration.warning] : []),
       ...network.warnings,
       ...(there?.warnings ?? []),
-      ...fencingWarnings(usesHa, staying),
+      ...qdevice.notes,
+      ...fencingWarnings(usesHa, qdevice.voters),
     ],
   };
 }
@@ -156,6 +162,14 @@ const ARM_HA: Step = {
   },
 };
 
+/** Without corosync, the service would fail at every boot. */
+const STOP_QDEVICE: Step = {
+  name: "QDevice service",
+  title: "disable corosync-qdevice on this host",
+  usually: "usually 1 s",
+  do: (host) => stopDevice(host).then(() => "disabled"),
+};
+
 function recordAndBackUp(leaving: Leaving): Step {
   return {
     name: "backup",
@@ -179,11 +193,13 @@ function standalone(
   contact: Contact | undefined,
   reached: readonly RemainingNode[],
   owned: string,
+  qdevice: QdeviceOfLeave,
 ): Step {
   const { node, address } = leaving;
   return {
     name: "leave",
-    title: `make ${node} standalone${owned}`,
+    title: `${qdevice.takeOut ? `${qdevice.takeOut.title}, and ` : ""}make ${node} standalone${owned}`,
+    ...(qdevice.takeOut && { why: qdevice.takeOut.why }),
     usually: "usually 10-20 s, or 1 min with HA",
     check: async (host) => (await isStandalone(host)) && !(contact && (await isListed(contact.host, node))),
     do: async (host, onProgress) => {
@@ -195,7 +211,9 @@ function standalone(
         await removeNode(contact.host, { name: node, address });
         await syncNodes(reached);
       };
-      await (contact ? withHaDisarmed(contact.host, onProgress, leave) : leave());
+      const work = () => qdevice.takeOut?.during(onProgress, leave) ?? leave();
+      const staysDisarmed = qdevice.steps.length > 0;
+      await (contact ? withHaDisarmed(contact.host, onProgress, work, { staysDisarmed }) : leave());
       return "standalone";
     },
   };

@@ -20,6 +20,7 @@ import { assertSameNodes, noCluster } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { formatMayFail, spareOf } from "../../pve/quorum.ts";
 import { withShownLock } from "../../pve/shown-lock.ts";
+import { QDEVICE_RECORD } from "../../pve/state/qdevice.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { backupStep } from "../shared-steps.ts";
@@ -126,7 +127,7 @@ export async function removeQdeviceHere(cluster: Cluster, options: Consent, ui: 
   const voters = status.members;
   const after = votesOfVoters(voters);
   const result = { cluster: status.name, address: address ?? null, votes: { before, after }, copies: null };
-  const isClean = address === undefined && !(await hasCertificates(nodes));
+  const isClean = address === undefined && !(await hasLeftovers(cluster, nodes));
   phase.ok(`"${status.name}", ${formatVotes(before)}; ${address ? `QDevice at ${address}` : "no QDevice"}`);
   if (isClean) return { outcome: "nothing to do", ...result, sides: [] };
   const copies = backupPath("vote-remove");
@@ -262,8 +263,9 @@ function applyLocked(
   });
 }
 
-/** A failed attempt may have left them. */
-async function hasCertificates(nodes: readonly Host[]): Promise<boolean> {
+/** A failed attempt leaves certificates, and a QDevice that is set aside also has a record. */
+async function hasLeftovers({ here }: Cluster, nodes: readonly Host[]): Promise<boolean> {
+  if ((await here.text(QDEVICE_RECORD)) !== undefined) return true;
   return (await Promise.all(nodes.map((node) => isThere(node, QDEVICE_DIR)))).includes(true);
 }
 

@@ -3,13 +3,15 @@ import { counted, lastLines } from "../../format.ts";
 import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { SEND_STREAM } from "../../host/programs.ts";
 import type { Failure } from "../../host/run.ts";
-import { pollUntil, runOrThrow, waitFor } from "../../host/run.ts";
+import { concurrently, pollUntil, runOrThrow, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { qdeviceAddress, withQdevice } from "../../pve/corosync/conf.ts";
-import { installQdeviceCertificates, QDEVICE_DIR } from "../../pve/corosync/qdevice.ts";
+import { installQdeviceCertificates, QDEVICE_DIR, withQdeviceSection } from "../../pve/corosync/qdevice.ts";
 import { readLoadedQdevice, readQuorum } from "../../pve/corosync/runtime.ts";
 import { syncDisk, syncNode } from "../../pve/publish-address.ts";
+import { writeState } from "../../pve/state/access.ts";
+import { QDEVICE_RECORD, QDEVICE_STATE } from "../../pve/state/qdevice.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 
 /** corosync-qnetd's port. */
@@ -49,7 +51,10 @@ function startQnetd(host: Host) {
 }
 
 /** Throws E_VOTE_PORT, with the reason, if a node cannot connect. */
-export async function assertPortOpen({ host, address }: QdeviceHost, nodes: readonly Host[]): Promise<void> {
+export async function assertPortOpen(
+  { host, address }: { host: Pick<Host, "name">; address: string },
+  nodes: readonly Host[],
+): Promise<void> {
   const tried = nodes.map(async (node) => {
     const argv = [...SEND_STREAM, address, String(QNETD_PORT), String(CONNECT_S), "0", "0", "500"] as const;
     const { exitCode, stderr } = await node.run(argv, { timeoutMs: 20_000 });
@@ -100,10 +105,11 @@ export function enableQdevice(
     title: `add ${qdevice.name} (${address}) to corosync.conf and start corosync-qdevice on all nodes`,
     usually: "usually 10 s, or 40 s with HA",
     do: async (_, onProgress) => {
+      await forgetQdevice(cluster);
       await cluster.corosync.untilUnlocked(onProgress);
       await cluster.ha.withDisarmed(onProgress, async () => {
         onProgress("updating corosync.conf");
-        await configureQdevice(cluster, nodes, address);
+        await configureQdevice(cluster, nodes, { address });
         onProgress("starting corosync-qdevice");
         await Promise.all(nodes.map(startDevice));
         onProgress(`waiting for the vote of ${qdevice.name}`);
@@ -111,10 +117,12 @@ export function enableQdevice(
         if (silent.length === 0) return;
         onProgress("no vote received; rolling back");
         await disableQdevice(cluster, nodes);
-        throw failed(
-          `the vote of ${qdevice.name} did not reach ${silent.join(", ")}; the change was rolled back`,
-          await lastLogLines(nodes.find(({ name }) => silent.includes(name))),
-          { fix: `on ${qdevice.name}, check journalctl -u corosync-qnetd, then run the same command again` },
+        throw await noVote(
+          qdevice.name,
+          silent,
+          nodes,
+          "run the same command again",
+          "; the change was rolled back",
         );
       });
       return `its vote reaches ${counted(nodes.length, "node")}`;
@@ -122,7 +130,29 @@ export function enableQdevice(
   };
 }
 
-async function startDevice(node: Host): Promise<void> {
+export async function noVote(
+  qdevice: string,
+  silent: readonly string[],
+  nodes: readonly Host[],
+  retry: string,
+  outcome = "",
+): Promise<UserError> {
+  return failed(
+    `the vote of ${qdevice} did not reach ${silent.join(", ")}${outcome}`,
+    await lastLogLines(nodes.find(({ name }) => silent.includes(name))),
+    { fix: `on ${qdevice}, check journalctl -u corosync-qnetd, then ${retry}` },
+  );
+}
+
+/** Deletes the record of a QDevice that was set aside, even a damaged one. */
+export async function forgetQdevice({ here }: Cluster): Promise<void> {
+  if ((await here.text(QDEVICE_RECORD)) === undefined) return;
+  await here.change({ what: `delete ${QDEVICE_RECORD}`, undo: "tailmox qdevice add HOST" }, (writer) =>
+    writeState(writer, QDEVICE_STATE, undefined),
+  );
+}
+
+export async function startDevice(node: Host): Promise<void> {
   const change = { what: `start ${DEVICE}`, undo: `systemctl disable --now ${DEVICE}` };
   await node.change(change, async (writer) => {
     await run(writer, ["systemctl", "enable", DEVICE]);
@@ -156,6 +186,7 @@ export function removeQdevice(cluster: Cluster, nodes: readonly Host[]): Step {
     title: "remove the QDevice from corosync.conf, and its service and certificates from the nodes",
     usually: "usually 5 s, or 40 s with HA",
     do: async (_, onProgress) => {
+      await forgetQdevice(cluster);
       await cluster.corosync.untilUnlocked(onProgress);
       await cluster.ha.withDisarmed(onProgress, () => disableQdevice(cluster, nodes));
       return `removed from ${counted(nodes.length, "node")}`;
@@ -165,25 +196,35 @@ export function removeQdevice(cluster: Cluster, nodes: readonly Host[]): Step {
 
 async function disableQdevice(cluster: Cluster, nodes: readonly Host[]): Promise<void> {
   await configureQdevice(cluster, nodes, undefined);
-  await Promise.all(
-    nodes.map((node) =>
-      node.change({ what: `stop ${DEVICE}`, undo: "tailmox qdevice add HOST" }, async (writer) => {
-        // These may fail, because the package may not be installed.
-        await writer.run(["systemctl", "disable", "--now", DEVICE], { timeoutMs: 60_000 });
-        await writer.run(["systemctl", "reset-failed", DEVICE], { timeoutMs: 20_000 });
-        await run(writer, ["rm", "-r", "-f", "--", QDEVICE_DIR]);
-        await syncDisk(writer);
-      }),
-    ),
-  );
+  const change = { what: "delete the QDevice certificates", undo: "tailmox qdevice add HOST" };
+  await concurrently(nodes, async (node) => {
+    await stopDevice(node);
+    await node.change(change, async (writer) => {
+      await run(writer, ["rm", "-r", "-f", "--", QDEVICE_DIR]);
+      await syncDisk(writer);
+    });
+  });
 }
 
-/** Sets or removes the QDevice in corosync.conf, and waits until every node has loaded the change. */
-async function configureQdevice(
+export function stopDevice(node: Host): Promise<void> {
+  return node.change({ what: `stop ${DEVICE}`, undo: `systemctl enable --now ${DEVICE}` }, async (writer) => {
+    // These may fail, because the package may not be installed.
+    await writer.run(["systemctl", "disable", "--now", DEVICE], { timeoutMs: 60_000 });
+    await writer.run(["systemctl", "reset-failed", DEVICE], { timeoutMs: 20_000 });
+    await syncDisk(writer);
+  });
+}
+
+/**
+ * Sets or removes the QDevice in corosync.conf, and waits until every node has loaded the change. Without a `section`,
+ * it writes the standard one.
+ */
+export async function configureQdevice(
   cluster: Cluster,
   nodes: readonly Host[],
-  address: string | undefined,
+  qdevice: { readonly address: string; readonly section?: string } | undefined,
 ): Promise<void> {
+  const address = qdevice?.address;
   const old = (await cluster.corosync.read()) ?? "";
   if (qdeviceAddress(old) !== address) {
     // Installing packages and disarming HA take minutes, in which a node may have failed.
@@ -191,7 +232,10 @@ async function configureQdevice(
     const change = address
       ? { what: `add the QDevice ${address}`, undo: "tailmox qdevice remove" }
       : { what: "remove the QDevice", undo: "tailmox qdevice add HOST" };
-    await cluster.corosync.publish(old, withQdevice(old, address), change);
+    const edited = qdevice?.section
+      ? withQdeviceSection(old, qdevice.address, qdevice.section)
+      : withQdevice(old, address);
+    await cluster.corosync.publish(old, edited, change);
   }
   const isTaken = async (node: Reader) => (await readLoadedQdevice(node)) === address;
   const taken = await waitFor(30_000, 500, async () =>
@@ -209,7 +253,7 @@ function run(writer: Writer, argv: Argv) {
   return runOrThrow(writer, argv, failure(writer.name), { timeoutMs: 60_000 });
 }
 
-function failure(host: string): Failure {
+export function failure(host: string): Failure {
   return (command, _likely, { stdout, stderr }) => failed(`${command} failed on ${host}`, stderr || stdout);
 }
 

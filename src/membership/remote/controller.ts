@@ -155,7 +155,8 @@ async function joinTailnet(controller: Controller, hosts: readonly RemoteHost[])
   const lacking = hosts.filter((one) => options.staging || !isIn(one));
   const flags = [...options.flags, "--staging", ...(options.staging ? [] : ["--web=none"])];
   const planned = await controller.onAll(lacking, "checking Tailscale", async (one, phase) => {
-    const end = await planOf(controller, one, phase, flags);
+    // Without --staging, a dry run ends at the same plan, and first checks all that a host needs for a cluster.
+    const end = await planOf(controller, one, phase, options.staging ? flags : options.flags);
     return [{ ...one, end }, end.plans.length === 0 ? "nothing to do" : "changes planned"];
   });
   const changing = planned.filter((one) => one.end.plans.length > 0 || !isIn(one));

@@ -1,4 +1,4 @@
-import { messageOf, UserError } from "../../errors.ts";
+import { messageOf, throwAll, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { assertNotStopped } from "../../host/interrupt.ts";
 import type { Program } from "../../host/program.ts";
@@ -132,6 +132,8 @@ export async function planOf(
   flags: readonly string[],
 ): Promise<RemoteResult> {
   const end = await planThere(one.host, runOn(controller, one, phase, flags));
+  // The host would refuse for these after the user has confirmed its plan.
+  if (!controller.options.dryRun) throwAll(end.risks ?? []);
   const warnings = end.warnings.filter((message) => !controller.shownWarnings.has(`${one.name}: ${message}`));
   for (const message of warnings) controller.shownWarnings.add(`${one.name}: ${message}`);
   return { ...end, warnings };

@@ -26,6 +26,8 @@ export interface RemoteResult {
   readonly outcome: string;
   readonly plans: readonly ShownPlan[];
   readonly warnings: readonly string[];
+  /** The risks for which the host would refuse to apply its plan. */
+  readonly risks?: readonly UserError[];
 }
 
 /** Runs `tailmox up --dry-run` on a host, and rethrows its error. */
@@ -61,7 +63,8 @@ async function runUntilAnswered(host: Host, run: RemoteRun, attempt: Attempt): P
     const reply = answer.safeParse(parseJson(result.stdout)).data;
     if (reply?.ok) {
       const { plans = [], warnings = [] } = reply.dryRun ?? {};
-      return { outcome: reply.result.outcome, plans, warnings };
+      const { outcome, risks } = reply.result;
+      return { outcome, plans, warnings, ...(risks && { risks: risks.map(asError) }) };
     }
     const isBusy = reply?.error.code === "E_RUN_LOCKED";
     if (reply && !isBusy) throw asError(reply.error);
@@ -103,7 +106,7 @@ const problem = z.object({ code: text, what: text, likely: text, fix: text });
 const answer = z.discriminatedUnion("ok", [
   z.object({
     ok: z.literal(true),
-    result: z.object({ outcome: text }),
+    result: z.object({ outcome: text, risks: z.array(problem).optional() }),
     dryRun: z.object({ plans: z.array(plan), warnings: z.array(text) }).optional(),
   }),
   z.object({ ok: z.literal(false), error: problem.extend({ problems: z.array(problem).optional() }) }),

@@ -4,14 +4,15 @@ import type { Cluster } from "../../pve/cluster.ts";
 import { readQuorum } from "../../pve/corosync/runtime.ts";
 import { movePveFile } from "../../pve/files/write.ts";
 import type { StrandedGuest } from "../../pve/guests/stranded.ts";
+import { withHaDisarmed } from "../../pve/ha/disarm.ts";
 import { removeNode } from "../../pve/pvecm.ts";
 import type { ClusterNode, ClusterStatus } from "../../pve/types.ts";
 import type { ControlPlane, Device } from "../../tailnet/api/server.ts";
 import type { NetworkPlan } from "../guest-network.ts";
-import { removeQdevice } from "../qdevice/steps.ts";
+import { type QdevicePlan, settleQdevice } from "../qdevice/set-aside.ts";
 import type { GoingRoot } from "../root-keys.ts";
 import { backupStep } from "../shared-steps.ts";
-import { formatVoters, formatVotes, losesQdevice, votersWithout, votesNow } from "../votes.ts";
+import { formatVoters, formatVotes, type Voter, votesNow } from "../votes.ts";
 import { forgetHa } from "./forget-ha.ts";
 import type { RemainingNode } from "./forget-node.ts";
 import {
@@ -36,6 +37,9 @@ export interface RemovalFacts {
   /** All other nodes, including those that are offline. */
   readonly staying: readonly ClusterNode[];
   readonly reached: readonly RemainingNode[];
+  readonly qdevice: QdevicePlan | undefined;
+  /** corosync counts the node list again, even if it was told to expect fewer votes before (`tailmox recover`). */
+  readonly votersAfter: readonly Voter[];
   readonly guests: readonly StrandedGuest[];
   readonly parting: Parting;
   /** The entries of HA that refer to the node or its guests. */
@@ -75,14 +79,7 @@ export function planRemoval(
       backupStep(backup),
       ...(listed ? [leaveNodeList(cluster, listed, facts)] : []),
       // This follows the removal, because Proxmox needs all listed nodes to be online for it.
-      ...(losesQdevice(status, listed)
-        ? [
-            removeQdevice(
-              cluster,
-              reached.map(({ host }) => host),
-            ),
-          ]
-        : []),
+      ...settleQdevice(cluster, facts.qdevice, async () => reached.map(({ host }) => host)),
       // This precedes moving the guests, because HA would start them.
       ...(ha.length > 0 ? [forgetHa(parting, ha, node)] : []),
       // The replication jobs must outlast this step, because they tell a second run where the replicas are.
@@ -96,7 +93,7 @@ export function planRemoval(
       // The directory goes last, because it tells a second run that work is left.
       forgetDirectory(node, backup),
     ],
-    forecast: `Votes now: ${formatVotes(votesNow(status))}. Afterwards: ${formatVoters(votersWithout(status, listed))}.`,
+    forecast: `Votes now: ${formatVotes(votesNow(status))}. Afterwards: ${formatVoters(facts.votersAfter)}.`,
     losses: [
       ...(listed
         ? [
@@ -137,6 +134,7 @@ export function planRemoval(
             `HA will no longer manage ${outOfHa.map((entry) => entry.replace("HA resource ", "")).join(", ")}. To add a guest to HA again, use ha-manager add.`,
           ]
         : []),
+      ...(facts.qdevice?.notes ?? []),
       ...facts.network.warnings,
       ...keyWarnings(keys, going),
     ],
@@ -154,7 +152,7 @@ function lossOfReplica(guest: StrandedGuest): string {
 function leaveNodeList(
   cluster: Cluster,
   { id, name, link0 }: ClusterNode,
-  { staying, reached }: RemovalFacts,
+  { staying, reached, qdevice }: RemovalFacts,
 ): Step {
   return {
     name: "node list",
@@ -162,12 +160,15 @@ function leaveNodeList(
     usually: "usually 2 s, or 30 s with HA",
     check: async (host) => !(await isListed(host, name)),
     do: async (host, onProgress) => {
-      await cluster.ha.withDisarmed(onProgress, async () => {
+      const remove = async () => {
         // Disarming HA can take minutes, which is long enough for the node to boot.
         if ((await readQuorum(host))?.presentIds.includes(id)) throw hasReturned(name);
         onProgress("pvecm delnode");
         await removeNode(host, { name, address: link0 });
         await syncNodes(reached);
+      };
+      await withHaDisarmed(cluster.here, onProgress, remove, {
+        staysDisarmed: qdevice?.change !== undefined,
       });
       return `the cluster now has ${counted(staying.length, "node")}`;
     },

@@ -1,4 +1,4 @@
-import { UserError } from "../../errors.ts";
+import { throwAll, UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
 import { pingHost } from "../../host/ping.ts";
 import { presentedHostKey } from "../../host/ssh.ts";
@@ -8,7 +8,7 @@ import type { ClusterNode, ClusterStatus } from "../../pve/types.ts";
 /** The risks that --yes does not cover. */
 export type RemoveRisk = "alive" | "alone" | "away";
 
-/** Throws if the node must not be removed, and throws E_RISK for a risk that has not been accepted. */
+/** Throws every reason why the node must not be removed, including the risks that have not been accepted. */
 export async function assertRemovable(
   here: Reader,
   { status, listed, own }: { status: ClusterStatus; listed: ClusterNode | undefined; own: ClusterNode },
@@ -17,29 +17,31 @@ export async function assertRemovable(
   const away = status.members.filter(
     (node) => node !== listed && node !== own && !node.online && !node.away?.catchesUp,
   );
-  if (!status.quorate) {
-    const isAlone = listed && status.members.length === 2 && status.presentVotes === own.votes;
-    if (!isAlone) throw noQuorum(status, listed);
-    if (!acceptRisks.includes("alone")) throw alone(own.name, listed.name);
-  }
-  if (listed) {
-    if (listed.online) throw alive(listed.name, "it is online in the cluster", false);
-    const sign = await signOfLife(here, listed.link0);
-    if (sign !== undefined && !acceptRisks.includes("alive")) throw alive(listed.name, sign, true);
-  }
-  if (listed && away.length > 0 && !acceptRisks.includes("away")) {
-    const names = away.map(({ name }) => name).join(", ");
-    throw new UserError(
-      "E_RISK",
-      `${names} ${away.length === 1 ? "is" : "are"} also offline, and would not learn of this change`,
-      {
-        likely: away.every((node) => node.away)
-          ? STAYS_BEHIND
-          : "a node that starts with an outdated node list can freeze /etc/pve on all nodes",
-        fix: `bring ${names} online first. If every offline node stays powered off until you have removed it as well, add --accept-risk away`,
-      },
-    );
-  }
+  const sign = listed && !listed.online ? await signOfLife(here, listed.link0) : undefined;
+  const isAlone = listed && status.members.length === 2 && status.presentVotes === own.votes;
+  const isOpen = (risk: RemoveRisk) => !acceptRisks.includes(risk);
+  throwAll([
+    status.quorate || isAlone ? undefined : noQuorum(status, listed),
+    !status.quorate && isAlone && isOpen("alone") ? alone(own.name, listed.name) : undefined,
+    listed?.online ? alive(listed.name, "it is online in the cluster", false) : undefined,
+    listed && sign !== undefined && isOpen("alive") ? alive(listed.name, sign, true) : undefined,
+    // Without quorum, the first error has already asked for these nodes.
+    listed && status.quorate && away.length > 0 && isOpen("away") ? othersOffline(away) : undefined,
+  ]);
+}
+
+function othersOffline(away: readonly ClusterNode[]): UserError {
+  const names = away.map(({ name }) => name).join(", ");
+  return new UserError(
+    "E_RISK",
+    `${names} ${away.length === 1 ? "is" : "are"} also offline, and would not learn of this change`,
+    {
+      likely: away.every((node) => node.away)
+        ? STAYS_BEHIND
+        : "a node that starts with an outdated node list can freeze /etc/pve on all nodes",
+      fix: `bring ${names} online first. If every offline node stays powered off until you have removed it as well, add --accept-risk away`,
+    },
+  );
 }
 
 /** Describes a sign that the host is running. Finding none does not prove that it is powered off. */

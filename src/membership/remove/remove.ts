@@ -13,11 +13,12 @@ import { readLocalNode } from "../../pve/node.ts";
 import { formatAway } from "../../pve/planned-absence.ts";
 import { withShownLock } from "../../pve/shown-lock.ts";
 import { failoversWith, isOpen } from "../../pve/state/failovers.ts";
-import { sameName } from "../../pve/types.ts";
+import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import type { ControlPlane, Device } from "../../tailnet/api/server.ts";
 import { planTableRemoval } from "../guest-network.ts";
+import { planQdevice } from "../qdevice/set-aside.ts";
 import { readClusterKeys } from "../steps/authorize.ts";
-import { formatVotes, type Votes, votersWithout, votesNow, votesOfVoters } from "../votes.ts";
+import { currentVoters, formatVotes, type Votes, votersWith, votesNow, votesOfVoters } from "../votes.ts";
 import { letHaFinish, takenWithoutDisks, waitingForHa } from "./forget-ha.ts";
 import { namedEntries, readRootKeys, whoKnows } from "./forget-node.ts";
 import { forgetRights } from "./forget-rights.ts";
@@ -59,8 +60,7 @@ export async function removeFromCluster(
   const { here } = cluster;
   const phase = ui.progress.phase("Cluster", `checking ${options.node} and the remaining nodes`);
   const facts = await readFacts(cluster, options, phase.update);
-  const { status, node, listed, guests, staying } = facts;
-  const voters = votersWithout(status, listed);
+  const { status, node, listed, guests, staying, votersAfter: voters } = facts;
   const votes = { before: votesNow(status), after: votesOfVoters(voters) };
   phase.ok(`"${status.name}", ${formatVotes(votes.before)}; ${node} is offline`);
   const backup = backupPath(`remove-${node}`);
@@ -142,8 +142,34 @@ async function readFacts(
     status.quorate ? takenWithoutDisks(here, hosts) : [],
   ]);
   const going = { node, names: staying.map(({ name }) => name), keys: rootKeys };
-  const nodes = { status, node, listed, staying, reached, network: await planTableRemoval(here, parting) };
+  const network = await planTableRemoval(here, parting);
+  const nodes = {
+    status,
+    node,
+    listed,
+    staying,
+    reached,
+    network,
+    ...(await planVotes(cluster, status, staying, reached)),
+  };
   return { ...nodes, guests, parting, ha, jobs, takenByHa, diskless, rights, going, keys, knownBy, device };
+}
+
+async function planVotes(
+  cluster: Cluster,
+  status: ClusterStatus,
+  staying: RemovalFacts["staying"],
+  reached: RemovalFacts["reached"],
+): Promise<Pick<RemovalFacts, "qdevice" | "votersAfter">> {
+  // The QDevice cannot be changed on a node that refuses the login.
+  const nodes = staying.map((one) => ({ ...one, online: reached.some(({ node }) => node === one) }));
+  const qdevice = await planQdevice(
+    cluster,
+    nodes,
+    reached.map(({ host }) => host),
+  );
+  const isVoting = qdevice?.change === "put back" || currentVoters(status).at(-1)?.online;
+  return { qdevice, votersAfter: votersWith(staying, qdevice?.isIn ?? false, isVoting) };
 }
 
 async function partingOf(cluster: Cluster, node: string, guests: readonly StrandedGuest[]): Promise<Parting> {

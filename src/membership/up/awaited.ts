@@ -33,6 +33,7 @@ export function awaitedBy(decision: Decision): Awaited | undefined {
   if (decision.kind !== "refused") return undefined;
   const { refusal } = decision;
   switch (refusal.why) {
+    case "qdevice":
     case "cluster not whole":
       // A node that does not even count its own vote is about to start corosync.
       if (refusal.cluster.presentVotes === 0) return unsettled(refusal.cluster.members.map(asPeer));

@@ -1,4 +1,4 @@
-import { UserError } from "../../errors.ts";
+import { obstacleOf, throwAll, UserError } from "../../errors.ts";
 import { readClockSync } from "../../host/clock-skew.ts";
 import { readFreeBytes } from "../../host/free-space.ts";
 import type { Host, Reader } from "../../host/host.ts";
@@ -16,24 +16,42 @@ import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { isFirewallOn } from "../import/firewall-settings.ts";
 import { checkEarlierJoin, finishInterruptedRun } from "./resume.ts";
 import type { HostFacts, LocalFacts, UpOptions, UpUi } from "./types.ts";
-import { type NamedRisk, namedRisk } from "./warnings.ts";
+import { hasHostsTemplate, type NamedRisk, namedRisk } from "./warnings.ts";
 
-/** Phase 1: finishes an interrupted run, inspects this host, and refuses risks that were not accepted. */
-export async function checkHost(
-  host: Host,
-  options: UpOptions,
-  ui: UpUi,
-): Promise<{ readonly own: LocalFacts; readonly hasFinishedEarlier: boolean }> {
+export interface CheckedHost {
+  readonly own: LocalFacts;
+  readonly hasFinishedEarlier: boolean;
+  /** What prevents this host from being clustered. The caller throws these together with what it finds later. */
+  readonly obstacles: readonly UserError[];
+}
+
+/** Phase 1: finishes an interrupted run, and inspects this host. */
+export async function checkHost(host: Host, options: UpOptions, ui: UpUi): Promise<CheckedHost> {
   await checkEarlierJoin(host, options, ui.progress);
   const hasFinishedEarlier = await finishInterruptedRun(host, options, ui);
-  const own = await readLocalHost(host, ui.progress);
+  const { own, problems } = await inspectHost(host, ui.progress);
   ui.journal.write({ event: "host", ...own.facts });
-  assertLocalRisks(own, options, ui.progress);
-  return { own, hasFinishedEarlier };
+  if (own.membership.kind === "member") throwAll(problems);
+  const isClustering = own.membership.kind === "standalone" && !options.staging;
+  const obstacles = [
+    ...problems,
+    await obstacleOf(() => assertLocalRisks(own, options, ui.progress)),
+    isClustering ? await obstacleOf(() => hasHostsTemplate(host)) : undefined,
+  ];
+  return { own, hasFinishedEarlier, obstacles: obstacles.filter((one) => one !== undefined) };
 }
 
 /** Inspects this host, and throws if it cannot be part of a cluster. It changes nothing. */
 export async function readLocalHost(host: Host, progress: Progress): Promise<LocalFacts> {
+  const { own, problems } = await inspectHost(host, progress);
+  throwAll(problems);
+  return own;
+}
+
+async function inspectHost(
+  host: Host,
+  progress: Progress,
+): Promise<{ own: LocalFacts; problems: UserError[] }> {
   const phase = progress.phase("Host", "checking this host");
   const node = await readLocalNode(host);
   const membership = await readMembership(host);
@@ -43,16 +61,18 @@ export async function readLocalHost(host: Host, progress: Progress): Promise<Loc
     membership.kind === "member" ? [] : readLeftovers(host, node.name),
     readGivenUp(host, members.find(({ name }) => sameName(name, node.name))?.id),
   ]);
-  if (leftovers.length > 0) throw leftoversError(leftovers);
-  if (membership.kind === "standalone") assertFreeSpace(facts.freeBytes);
-  if (hasGivenUp) throw gaveUp("E_PVE_DOWN", node.name);
+  const problems = [
+    leftovers.length > 0 ? leftoversError(leftovers) : undefined,
+    membership.kind === "standalone" ? lackOfSpace(facts.freeBytes) : undefined,
+    hasGivenUp ? gaveUp("E_PVE_DOWN", node.name) : undefined,
+  ].filter((one) => one !== undefined);
   const summary =
     membership.kind === "member"
       ? `in "${membership.cluster.name}"`
       : `${formatGuestCount(membership.guests)}, not in a cluster`;
-  phase.ok(`${node.name}, Proxmox VE ${node.pve.version}, ${summary}`);
+  phase[problems.length > 0 ? "warn" : "ok"](`${node.name}, Proxmox VE ${node.pve.version}, ${summary}`);
   if (facts.clock === "not synchronised") progress.note(CLOCK_DRIFTS);
-  return { node, membership, facts };
+  return { own: { node, membership, facts }, problems };
 }
 
 const CLOCK_DRIFTS =
@@ -65,9 +85,9 @@ const CLOCK_DRIFTS =
  */
 const LEAST_FREE_BYTES = 300e6;
 
-function assertFreeSpace(freeBytes: number | undefined): void {
-  if (freeBytes === undefined || freeBytes >= LEAST_FREE_BYTES) return;
-  throw new UserError("E_DISK_FULL", `only ${Math.floor(freeBytes / 1e6)} MB are free in /var/lib`, {
+function lackOfSpace(freeBytes: number | undefined): UserError | undefined {
+  if (freeBytes === undefined || freeBytes >= LEAST_FREE_BYTES) return undefined;
+  return new UserError("E_DISK_FULL", `only ${Math.floor(freeBytes / 1e6)} MB are free in /var/lib`, {
     likely: "packages, logs or backups have filled the disk; tailmox needs up to 300 MB to back up /etc/pve",
     fix: "free some space (du -xh --max-depth=2 /var | sort -h | tail), then run tailmox up again",
   });
@@ -90,18 +110,20 @@ type Options = Pick<UpOptions, "acceptRisks" | "staging" | "dryRun">;
  * Throws E_RISK if this host's network makes clustering dangerous and the risk was not accepted. It only warns in a dry
  * run, and on a host that is already in a cluster.
  */
-export function assertLocalRisks(
-  { facts, membership }: LocalFacts,
-  options: Options,
-  progress: Progress,
-): void {
-  const risks = ownRisks(facts).filter(({ name }) => !options.staging || name === "cgnat");
-  const [open] = risks.filter(({ name }) => !options.acceptRisks.includes(name));
-  if (!open || options.dryRun || membership.kind === "member") {
-    for (const { seen, likely } of risks) progress.note(`!! ${seen}: ${likely}.`);
-    return;
-  }
-  throw namedRisk(open.name, open.seen, open).error;
+export function assertLocalRisks(own: LocalFacts, options: Options, progress: Progress): void {
+  if (!options.dryRun) throwAll(openLocalRisks(own, options));
+  for (const { seen, likely } of risksOfRun(own, options)) progress.note(`!! ${seen}: ${likely}.`);
+}
+
+/** The risks of this host's network that the user would have to accept. */
+export function openLocalRisks(own: LocalFacts, options: Options): UserError[] {
+  if (own.membership.kind === "member") return [];
+  const open = risksOfRun(own, options).filter(({ name }) => !options.acceptRisks.includes(name));
+  return open.map((risk) => namedRisk(risk.name, risk.seen, risk).error);
+}
+
+function risksOfRun({ facts }: LocalFacts, { staging }: Options) {
+  return ownRisks(facts).filter(({ name }) => !staging || name === "cgnat");
 }
 
 /** Returns the same risks for another node, as errors that name it. */

@@ -10,7 +10,7 @@ import { revertImport } from "../import/import.ts";
 import { limitRootKey } from "../steps/authorize.ts";
 import { removeOwnEntry } from "../steps/join-cluster.ts";
 import { planAddressChange } from "./change-address.ts";
-import { assertNoLockout } from "./lockout.ts";
+import { withOtherObstacles } from "./obstacles.ts";
 import { contactOf, refreshPeers, shellOn } from "./peers.ts";
 import { formatCluster, noShell, refusalError } from "./refusal-messages.ts";
 import { clustersOf, type Decision, decide, electedBy, isSameCluster } from "./rules.ts";
@@ -41,8 +41,9 @@ export async function decideWhatToDo(context: UpContext, peersBefore: readonly K
     });
     return { decision: { kind: "already member", cluster }, known, addressChange: step };
   }
-  if (decision.kind === "refused" || decision.kind === "not founder") throw refusalError(decision, options);
-  await assertNoLockout(host, { node, resolvesTo: own.facts.resolvesTo }, decision, known);
+  if (decision.kind === "not founder") throw refusalError(decision, options);
+  if (decision.kind === "refused")
+    throw await withOtherObstacles(refusalError(decision, options), context, decision.join, known);
   return { decision, known };
 }
 

@@ -35,20 +35,22 @@ export interface JoinPreview {
   readonly forecast: JoinForecast | string;
 }
 
-/** Phase 6: forecasts the cluster with this host in it. Throws E_RISK if the forecast is red. It changes nothing. */
-export async function forecastJoin(
+/** Phase 6: returns a function that forecasts the join. It measures only at its first call, and changes nothing. */
+export function previewOnce(
   context: UpContext,
   cluster: ClusterStatus,
   known: readonly KnownPeer[],
-): Promise<JoinPreview> {
-  const preview = await previewJoin(cluster, selfIn(context), known, context.ui);
-  assertNotRed(preview, context.options);
-  return preview;
+): () => Promise<JoinPreview> {
+  let preview: Promise<JoinPreview> | undefined;
+  return () => {
+    preview ??= previewJoin(cluster, selfIn(context), known, context.ui);
+    return preview;
+  };
 }
 
 /**
- * Measures the links, chooses this host's position in the ring, and forecasts the stability with the cluster's current
- * timeouts. Throws E_DEAD_PAIR if two nodes cannot reach each other, because corosync needs a full mesh.
+ * Measures the links, chooses this host's position in the ring, and forecasts the stability with the cluster's
+ * current timeouts. Throws E_DEAD_PAIR if two nodes cannot reach each other, because corosync needs a full mesh.
  */
 export async function previewJoin(
   cluster: ClusterStatus,
@@ -257,15 +259,18 @@ function linkFrom(
 }
 
 /** Formats the forecast that is shown below the plan. It gives detailed figures only if there is a problem. */
-export function formatForecast({ forecast, spare }: Pick<JoinPreview, "forecast" | "spare">): string {
+export function formatForecast(
+  { forecast, spare }: Pick<JoinPreview, "forecast" | "spare">,
+  hasQdevice = false,
+): string {
   if (typeof forecast === "string") return `Forecast: unknown. ${forecast}`;
   const { hosts, verdict, figures, changes, wanted } = forecast;
   const reasons = verdict.reasons.map(({ text }) => text).join("; ");
   const changeS = (figures.fileChangeMs / 1000).toFixed(1);
   return [
     ...(reasons === "" ? [] : [`Forecast: ${verdict.colour}: ${reasons}.`]),
-    // `changes` is missing if no ring can form at all.
-    ...(changes ? [formatFaultTolerance(hosts, spare)] : []),
+    // `changes` is missing if no ring can form at all. The votes with a QDevice have a line of their own.
+    ...(changes && !hasQdevice ? [formatFaultTolerance(hosts, spare)] : []),
     ...(changes && changeS !== "0.0" ? [`A configuration change takes about ${changeS} s.`] : []),
     ...(reasons !== "" && wanted
       ? [`For a more precise measurement: tailmox latency --duration ${wanted.minutes}m`]

@@ -31,6 +31,7 @@ import { formatForecast, type JoinPreview } from "./forecast.ts";
 import { planGuests } from "./guests.ts";
 import { joinLockOn } from "./join-lock.ts";
 import { contactOf, otherShells, shellOn } from "./peers.ts";
+import { planQdeviceOfUp } from "./qdevice.ts";
 import { noShell } from "./refusal-messages.ts";
 import type { Decision } from "./rules.ts";
 import { type KnownPeer, selfIn, type UpContext, type UpOptions } from "./types.ts";
@@ -71,9 +72,11 @@ export async function planAll(
   const { host, ui } = context;
   const { known, join, settings, web } = found;
   const member = decision.kind === "join" ? contactOf(decision.through, known).contact.shell : undefined;
-  const membership = await planMembership(context, decision, found);
-  const first = [...settings, ...membership.steps];
+  const qdevice = await planQdeviceOfUp(context, decision, known);
+  const membership = await planMembership(context, decision, found, qdevice.isIn);
+  const first = [...settings, ...qdevice.first, ...membership.steps];
   const last = await pendingSteps(host, [
+    ...qdevice.last,
     // An existing node gets the rule once it is known to have quorum.
     ...(decision.kind === "already member" ? await planLanRule(host, context.own.node.name) : []),
     ...web.steps,
@@ -84,6 +87,7 @@ export async function planAll(
   ]);
   return {
     ...membership,
+    losses: [...qdevice.notes, ...membership.losses],
     steps: [...first, ...last],
     first,
     last,
@@ -103,6 +107,7 @@ async function planMembership(
   context: UpContext,
   decision: PlannedDecision,
   { known, join, addressChange }: Findings,
+  hasQdevice: boolean,
 ): Promise<Plan> {
   const { host, own, options } = context;
   const self = selfIn(context);
@@ -126,13 +131,15 @@ async function planMembership(
   return {
     title,
     steps,
-    forecast: join && formatForecast(join),
+    forecast: join && formatForecast(join, hasQdevice),
     losses: [
       ...(decision.kind === "join" && !decision.confirmed ? [unconfirmedWarning(decision.through)] : []),
       ...(await consequencesOf(host, decision, imports?.merge, formatImportedGuests(input))),
       ...formatAway(awayIn({ members })),
       ...owed,
-      ...(decision.kind === "join" ? await joinFencingWarnings(member, decision.cluster, self.name) : []),
+      ...(decision.kind === "join"
+        ? await joinFencingWarnings(member, decision.cluster, self.name, hasQdevice)
+        : []),
       ...named.filter(isAccepted).map(({ error }) => `!! ${error.message}.`),
       ...(addressChange ? oldDeviceWarning(context.tailnet.status) : []),
     ],

@@ -1,5 +1,6 @@
-import { UserError } from "../../errors.ts";
+import { combined, UserError } from "../../errors.ts";
 import { votesOf } from "../../links/index.ts";
+import { awayIn } from "../../pve/planned-absence.ts";
 import { type ClusterNode, type ClusterStatus, commonCode, type Peer } from "../../pve/types.ts";
 import type { Decision, Refusal } from "./rules.ts";
 
@@ -20,7 +21,8 @@ export function refusalError(
       },
     );
   }
-  return errorFor(decision.refusal, options.tag);
+  const { refusal, more = [] } = decision;
+  return combined(errorFor(refusal, options.tag), ...more.map((one) => errorFor(one, options.tag)));
 }
 
 function errorFor(refusal: Refusal, tag: string): UserError {
@@ -33,11 +35,7 @@ function errorFor(refusal: Refusal, tag: string): UserError {
     case "name taken":
       return nameTaken(refusal.cluster, refusal.listed);
     case "qdevice":
-      return new UserError("E_CLUSTER_NOT_WHOLE", `"${refusal.cluster.name}" has a QDevice`, {
-        likely:
-          "it is set up for the current nodes; a new node would have no certificate for it, and would not get its vote",
-        fix: "run tailmox qdevice remove on a cluster node, then tailmox up on this host. If the number of nodes is then even, add the QDevice again with tailmox qdevice add HOST",
-      });
+      return qdeviceUnfit(refusal.cluster);
     case "cluster not whole":
       return new UserError(
         "E_CLUSTER_NOT_WHOLE",
@@ -145,6 +143,31 @@ function errorFor(refusal: Refusal, tag: string): UserError {
     case "peers unreachable":
       return unreachable(refusal.peers);
   }
+}
+
+function qdeviceUnfit(cluster: ClusterStatus): UserError {
+  const away = awayIn(cluster)
+    .map(({ name }) => name)
+    .join(", ");
+  if (away !== "") {
+    return new UserError(
+      "E_CLUSTER_NOT_WHOLE",
+      `"${cluster.name}" has a QDevice, so a join needs ${away} online`,
+      {
+        likely: "the QDevice has to be changed on all nodes after the join",
+        fix: `power on ${away}, then run the same command again`,
+      },
+    );
+  }
+  return new UserError(
+    "E_CLUSTER_NOT_WHOLE",
+    `the QDevice of "${cluster.name}" is not voting: ${votesOf(cluster)}`,
+    {
+      likely:
+        "its host is down or unreachable. Without its vote, the nodes would lose quorum during the join",
+      fix: "bring the QDevice back (tailmox doctor on a cluster node shows how), or run tailmox qdevice remove there. Then run the same command again",
+    },
+  );
 }
 
 function unknown(peers: readonly Peer[]): UserError {

@@ -1,7 +1,7 @@
 import type { UserError } from "../../errors.ts";
 import { compareAddresses, inTailnetRange } from "../../ip.ts";
 import { isConfirmed } from "../../links/index.ts";
-import { cannotDoWithout, isWhole, withoutAway } from "../../pve/planned-absence.ts";
+import { awayIn, cannotDoWithout, isWhole, withoutAway } from "../../pve/planned-absence.ts";
 import {
   type ClusterNode,
   type ClusterStatus,
@@ -51,7 +51,14 @@ export type Decision =
       /** The peers that elect a different founder. */
       readonly dissent: readonly Peer[];
     }
-  | { readonly kind: "refused"; readonly refusal: Refusal };
+  | {
+      readonly kind: "refused";
+      readonly refusal: Refusal;
+      /** The further reasons against a join. */
+      readonly more?: readonly Refusal[];
+      /** The join that is refused, if a node could be asked what else stands in its way. */
+      readonly join?: Extract<Decision, { kind: "join" }>;
+    };
 
 interface Founder {
   readonly name: string;
@@ -228,26 +235,54 @@ function joinOrRefuse(
       ? { kind: "own entry", cluster, through }
       : refuse({ why: "peers unknown", peers: members });
   }
-  const refusal = listed
-    ? ({ why: "name taken", cluster, listed } as const)
-    : (clusterRefusal(own, cluster) ??
-      (unattended && !named ? unconfirmed(members, peers, cluster) : undefined) ??
-      connectivityRefusal(members, there));
-  if (refusal) return refuse(refusal);
-  if (!through) return refuse({ why: "peers unknown", peers: members });
-  return { kind: "join", cluster, through, confirmed: named !== undefined || isConfirmed(through, peers) };
+  // The old node of this name would also be reported as offline and invisible, and its guests as conflicts.
+  if (listed) {
+    const more = own.ceph ? [{ why: "ceph", cluster } as const] : [];
+    return { kind: "refused", refusal: { why: "name taken", cluster, listed }, more };
+  }
+  const isOffline = (address: string) => cluster.members.some((one) => one.link0 === address && !one.online);
+  const online = { ...there, members: there.members.filter(({ link0 }) => !isOffline(link0)) };
+  const [refusal, ...more] = [
+    ...clusterRefusals(own, cluster, members.length === 0),
+    unattended && !named ? unconfirmed(members, peers, cluster) : undefined,
+    // A node that is offline has been reported already.
+    ...(isWhole(cluster) || members.length === 0
+      ? connectivityRefusals(members, there)
+      : connectivityRefusals(
+          members.filter(({ address }) => !isOffline(address)),
+          online,
+        )),
+  ].filter((one) => one !== undefined);
+  const joinThrough = (node: Peer) =>
+    ({
+      kind: "join",
+      cluster,
+      through: node,
+      confirmed: node === named || isConfirmed(node, peers),
+    }) as const;
+  if (!refusal) return through ? joinThrough(through) : refuse({ why: "peers unknown", peers: members });
+  // The nodes of a cluster on a LAN are not among `members`.
+  const asked = [through, ...peers].find(
+    (peer) => peer?.shell && peer.verdict.kind === "member" && isSameCluster(peer.verdict.cluster, cluster),
+  );
+  return { kind: "refused", refusal, more, ...(asked && { join: joinThrough(asked) }) };
 }
 
-/** Returns the property of the cluster or of this host that prevents a join, if any. */
-function clusterRefusal(own: LocalHost, cluster: ClusterStatus): Refusal | undefined {
+/** Returns the properties of the cluster and of this host that prevent a join. The move off a LAN deals with links. */
+function clusterRefusals(own: LocalHost, cluster: ClusterStatus, isOnLan: boolean): (Refusal | undefined)[] {
   const { links = 1 } = cluster;
-  if (cluster.qdevice) return { why: "qdevice", cluster };
-  if (own.ceph) return { why: "ceph", cluster };
-  if (cluster.halfMoved) return { why: "half moved", cluster };
-  if (links > 1) return { why: "more links", cluster, links };
-  if (!isWhole(cluster)) return { why: "cluster not whole", cluster };
   const error = cannotDoWithout(cluster, "join");
-  return error && { why: "member away", error };
+  const areOnline = cluster.quorate && withoutAway(cluster).members.every(({ online }) => online);
+  // The QDevice's vote keeps the quorum during a join, and changing it afterwards needs all nodes.
+  const isQdeviceUnfit = cluster.qdevice && areOnline && (!isWhole(cluster) || awayIn(cluster).length > 0);
+  return [
+    own.ceph ? { why: "ceph", cluster } : undefined,
+    cluster.halfMoved ? { why: "half moved", cluster } : undefined,
+    links > 1 && !isOnLan && !cluster.halfMoved ? { why: "more links", cluster, links } : undefined,
+    isQdeviceUnfit ? { why: "qdevice", cluster } : undefined,
+    isWhole(cluster) || isQdeviceUnfit ? undefined : { why: "cluster not whole", cluster },
+    error && { why: "member away", error },
+  ];
 }
 
 /** This is checked before connectivity, so that the host does not wait to be authorized by an unconfirmed node. */
@@ -262,12 +297,12 @@ function unconfirmed(
 }
 
 /** Refuses a join if a node is invisible or unreachable. */
-function connectivityRefusal(members: readonly Peer[], cluster: ClusterStatus): Refusal | undefined {
+function connectivityRefusals(members: readonly Peer[], cluster: ClusterStatus): (Refusal | undefined)[] {
   const foreign = cluster.members.filter(({ link0 }) => !members.some(({ address }) => address === link0));
   const links = foreign.map(({ link0 }) => link0);
+  if (foreign.length > 0 && cluster.halfMoved) return [];
   // The peer that reported this cluster is visible, so even its own link 0 is not on the tailnet.
-  if (members.length === 0) return { why: "lan cluster", cluster, links };
-  if (foreign.length > 0) return { why: "link0 elsewhere", cluster, links };
+  if (foreign.length > 0 && members.length === 0) return [{ why: "lan cluster", cluster, links }];
   // The cluster lock is on the first node, and both the lock and a rollback need SSH.
   const lockNode = members.find(({ address }) => address === cluster.members[0]?.link0);
   const barred = lockNode && !lockNode.shell ? lockNode : undefined;
@@ -275,8 +310,11 @@ function connectivityRefusal(members: readonly Peer[], cluster: ClusterStatus): 
   const unreachable = members.filter(({ obstacles, unproven }) =>
     obstacles.some((one) => !(barred && unproven.includes(one))),
   );
-  if (unreachable.length > 0) return { why: "peers unreachable", peers: unreachable };
-  return barred ? { why: "no shell", peer: barred } : undefined;
+  return [
+    foreign.length > 0 ? { why: "link0 elsewhere", cluster, links } : undefined,
+    unreachable.length > 0 ? { why: "peers unreachable", peers: unreachable } : undefined,
+    barred && !unreachable.includes(barred) ? { why: "no shell", peer: barred } : undefined,
+  ];
 }
 
 /** Returns the peer with the lowest round-trip time. */

@@ -1,4 +1,4 @@
-import { UserError } from "../../errors.ts";
+import { throwAll, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { keepSecret } from "../../host/log.ts";
 import { pollUntil } from "../../host/run.ts";
@@ -15,13 +15,15 @@ import type { LocalTailnet, UpOptions, UpUi } from "./types.ts";
 
 /**
  * Phase 2: installs Tailscale and logs in with the tag. The returned `settings` become steps of the second plan.
- * Returns undefined if a dry run ends here, because the rest can be planned only from inside the tailnet.
+ * Returns undefined if a dry run ends here, because the rest can be planned only from inside the tailnet. It throws
+ * the `obstacles` of this host instead of changing anything.
  */
 export async function joinTailnet(
   host: Host,
   node: LocalNode,
   options: UpOptions,
   ui: UpUi,
+  obstacles: readonly UserError[] = [],
 ): Promise<{ readonly tailnet: LocalTailnet; readonly settings: readonly Step[] } | undefined> {
   const { progress } = ui;
   let phase = progress.phase("Tailscale", "checking Tailscale");
@@ -29,6 +31,7 @@ export async function joinTailnet(
   const steps = planTailnet(facts, node, options, ui);
   if (steps.length > 0) {
     phase.absent(formatState(facts));
+    throwAll(obstacles);
     const plan = { title: `Plan for ${node.name}: Tailscale`, steps, losses: [] };
     if (!(await agreed(plan, options, ui))) return undefined;
     await applySteps(host, steps, progress);

@@ -1,19 +1,20 @@
-import { UserError } from "../../errors.ts";
+import { combined, detailsOf, obstacleOf, throwAll, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed } from "../../host/ui.ts";
 import type { Beacon, Mesh } from "../../links/index.ts";
 import type { ClusterStatus, Finding, Membership } from "../../pve/types.ts";
-import { checkHost } from "./check-host.ts";
+import { type CheckedHost, checkHost, openLocalRisks } from "./check-host.ts";
 import { checkForOtherCluster, clearOwnEntry, decideWhatToDo } from "./create-or-join.ts";
-import { forecastJoin, forecastResult } from "./forecast.ts";
+import { assertNotRed, forecastResult, previewOnce } from "./forecast.ts";
+import { unlessObstructed } from "./obstacles.ts";
 import { answerPeers, discoverPeers } from "./peers.ts";
 import { planAll } from "./plan.ts";
 import type { OfferedService } from "./service.ts";
 import { joinTailnet } from "./tailscale.ts";
 import type { HostFacts, KnownPeer, UpContext, UpOptions, UpUi } from "./types.ts";
 import { verify } from "./verify.ts";
-import { planWeb, showWeb, type Web } from "./web.ts";
+import { planWeb, showWeb, type Web, type WebPlan } from "./web.ts";
 
 /** The `result` of `tailmox up --json`. */
 export interface UpResult {
@@ -38,6 +39,8 @@ export interface UpResult {
   /** Set if this host joins. */
   readonly forecast?: ReturnType<typeof forecastResult>;
   readonly cluster?: ClusterStatus;
+  /** Set in a dry run: the risks for which a run with --yes would be refused. */
+  readonly risks?: readonly ReturnType<typeof detailsOf>[];
 }
 
 /** Adds the measured links of the joined cluster, which `tune` can reuse. */
@@ -101,15 +104,37 @@ async function runPhases(
   ui: UpUi,
   state: RoundState,
 ): Promise<UpOutcome | "start over"> {
-  const { progress } = ui;
-
   // 1. Host.
-  const { own, hasFinishedEarlier } = await checkHost(host, options, ui);
+  const checked = await checkHost(host, options, ui);
+  const obstacles = [...checked.obstacles];
+  const ownRisks = options.dryRun ? openLocalRisks(checked.own, options) : [];
+  try {
+    const end = await runLaterPhases(host, options, ui, state, { ...checked, obstacles });
+    if (end === "start over" || end.outcome !== "dry run") return end;
+    return { ...end, risks: [...ownRisks.map(detailsOf), ...(end.risks ?? [])] };
+  } catch (error) {
+    if (!(error instanceof UserError) || error.code === "E_INTERRUPTED") throw error;
+    // Without the obstacles, this host would have waited for the founder.
+    const isNoise = obstacles.length > 0 && error.code === "E_NOT_FOUNDER";
+    const [first = error, ...more] = [...obstacles, ...(isNoise ? [] : [error])];
+    throw combined(first, ...more, ...ownRisks);
+  }
+}
+
+/** It adds to `obstacles` what need not end the search for more, and throws them before it changes anything. */
+async function runLaterPhases(
+  host: Host,
+  options: UpOptions,
+  ui: UpUi,
+  state: RoundState,
+  { own, hasFinishedEarlier, obstacles }: CheckedHost & { readonly obstacles: UserError[] },
+): Promise<UpOutcome | "start over"> {
+  const { progress } = ui;
   state.before ??= own.membership;
   const about = { node: own.node.name, pve: own.node.pve.version, host: own.facts };
 
   // 2. Tailscale.
-  const joined = await joinTailnet(host, own.node, options, ui);
+  const joined = await joinTailnet(host, own.node, options, ui, obstacles);
   if (!joined) {
     progress.note("The remaining steps can be planned only after this host has joined the tailnet.");
     return { ...about, outcome: "dry run", peers: [] };
@@ -120,12 +145,25 @@ async function runPhases(
   const alone: UpContext = { host, own, tailnet, options, ui };
 
   // 3. Web.
-  const web = await planWeb(alone);
-  if (options.staging) return stage(alone, found, [...settings, ...web.steps], web.web);
+  const web = await planWeb(alone).catch((error: unknown): WebPlan => {
+    if (!(error instanceof UserError) || error.exitCode !== 4) throw error;
+    obstacles.push(error);
+    return { web: { kind: "none" }, steps: [], service: undefined };
+  });
+  if (options.staging) {
+    throwAll(obstacles);
+    return stage(alone, found, [...settings, ...web.steps], web.web);
+  }
 
   // 4. Peers.
   state.beacon = await answerPeers(alone);
-  const context: UpContext = { ...alone, ui: { ...ui, beacon: state.beacon } };
+  // This run only looks for further obstacles if it has one, so it does not wait for other hosts.
+  const patience = obstacles.length > 0 && { waitMs: 0, peerWaitMs: 0 };
+  const context: UpContext = {
+    ...alone,
+    options: { ...options, ...patience },
+    ui: { ...ui, beacon: state.beacon },
+  };
   state.known = await discoverPeers(context, state.known);
 
   // 5. Decision: create, join or stay.
@@ -133,17 +171,30 @@ async function runPhases(
   state.known = known;
   const seen = { ...found, web: web.web, peers: known.map(summary) };
   if (decision.kind === "own entry") {
+    throwAll(obstacles);
     return (await clearOwnEntry(context, decision, known)) ? "start over" : { ...seen, outcome: "dry run" };
   }
 
-  // 6. Forecast.
-  const join = decision.kind === "join" ? await forecastJoin(context, decision.cluster, known) : undefined;
+  // 6. Forecast, obstacles and plan.
+  const preview = decision.kind === "join" ? previewOnce(context, decision.cluster, known) : undefined;
+  const { join, plan } = await unlessObstructed(
+    context,
+    { decision, known, obstacles, preview },
+    async () => {
+      const join = await preview?.();
+      if (join) assertNotRed(join, options);
+      return { join, plan: await planAll(context, decision, { known, join, addressChange, settings, web }) };
+    },
+  );
   const foreseen = { ...seen, ...(join && { forecast: forecastResult(join) }) };
 
-  // 7. Plan, consent, and the steps that make this host a node.
-  const plan = await planAll(context, decision, { known, join, addressChange, settings, web });
+  // 7. Consent, and the steps that make this host a node.
   const { steps, changesMembership: changed } = plan;
-  if (steps.length > 0 && !(await agreed(plan, options, ui))) return { ...foreseen, outcome: "dry run" };
+  if (steps.length > 0 && !(await agreed(plan, options, ui))) {
+    const red = join && (await obstacleOf(() => assertNotRed(join, { ...options, dryRun: false })));
+    const risks = [...(red ? [red] : []), ...(plan.risks ?? [])];
+    return { ...foreseen, outcome: "dry run", risks: risks.map(detailsOf) };
+  }
   if (changed && decision.kind !== "already member") {
     const joins = decision.kind === "join" ? decision : undefined;
     await state.beacon.releasePort({ runsHere: joins?.leaves !== undefined, link: joins?.cluster.firstLink });

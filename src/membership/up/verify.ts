@@ -112,7 +112,11 @@ function problemsOf(cluster: ClusterStatus, node: string, address: string): stri
   return [
     ...(cluster.quorate ? [] : ["not quorate"]),
     // A missing QDevice vote is not this host's fault, and `tailmox status` reports it.
-    ...(missingVotes(cluster) > (cluster.qdevice ? 1 : 0)
+    ...((
+      cluster.qdevice
+        ? withoutAway(cluster).members.some(({ online }) => !online)
+        : missingVotes(cluster) > 0
+    )
       ? [`${cluster.presentVotes} of ${cluster.expectedVotes} votes`]
       : []),
     ...(own ? [] : [`${node} is not in the node list`]),

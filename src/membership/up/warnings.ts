@@ -9,6 +9,7 @@ import type { HostsEntry } from "../../pve/hosts-file.ts";
 import { type ClusterStatus, type Peer, sameName } from "../../pve/types.ts";
 import type { Merge } from "../import/merge.ts";
 import { missingKeys } from "../rollback/service.ts";
+import { votersWith } from "../votes.ts";
 import { inStorages } from "./remote-servers.ts";
 import type { Decision } from "./rules.ts";
 import type { Risk } from "./types.ts";
@@ -38,10 +39,14 @@ export async function joinFencingWarnings(
   member: Reader | undefined,
   { members }: ClusterStatus,
   joiner: string,
+  hasQdevice = false,
 ): Promise<string[]> {
   const usesHa = hasHaResources(await member?.text(HA_RESOURCES));
   const others = members.filter(({ name }) => !sameName(name, joiner));
-  return fencingWarnings(usesHa, [...others, { name: joiner, votes: 1, online: true }]);
+  return fencingWarnings(
+    usesHa,
+    votersWith([...others, { name: joiner, votes: 1, online: true }], hasQdevice),
+  );
 }
 
 function formatMerge({ comes, renamed, holds, left }: Merge, guests: string | undefined): string[] {

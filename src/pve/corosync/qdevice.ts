@@ -1,5 +1,6 @@
-import { type Argv, type Host, readBytes, type Writer } from "../../host/host.ts";
-import { type Failure, runOrThrow } from "../../host/run.ts";
+import { type Argv, type Host, type Reader, readBytes, type Writer } from "../../host/host.ts";
+import { concurrently, type Failure, runOrThrow } from "../../host/run.ts";
+import { corosyncLines, linesOf, withQdevice } from "./conf.ts";
 
 /** The directory with a node's QDevice certificates. */
 export const QDEVICE_DIR = "/etc/corosync/qdevice";
@@ -58,4 +59,50 @@ export async function installQdeviceCertificates(
   await Promise.all(
     others.map((node) => node.change({ what: "import the cluster's certificate", undo }, importKey)),
   );
+}
+
+export async function hasQdeviceStore(node: Reader): Promise<boolean> {
+  return (await node.list(STORE)).length > 0;
+}
+
+/** All nodes use the same certificate, so a node that has no store gets a copy of another node's. */
+export async function copyQdeviceStore(
+  nodes: readonly Host[],
+  failure: (host: string) => Failure,
+): Promise<void> {
+  const has = await Promise.all(nodes.map(hasQdeviceStore));
+  const source = nodes[has.indexOf(true)];
+  const lacking = nodes.filter((_, index) => !has[index]);
+  if (!source || lacking.length === 0) return;
+  // One file after the other, because sshd allows only ten sessions on a connection.
+  const files = new Map<string, Uint8Array>();
+  for (const name of await source.list(STORE)) files.set(name, await readBytes(source, `${STORE}/${name}`));
+  const change = { what: `copy the QDevice certificates of ${source.name}`, undo: `rm -r ${QDEVICE_DIR}` };
+  await concurrently(lacking, (node) =>
+    node.change(change, async (writer) => {
+      // The rename ensures that a store is either complete or absent.
+      for (const [name, bytes] of files) await writer.write(`${STORE}.new/${name}`, bytes, 0o600);
+      await runOrThrow(writer, ["mv", "-T", "--", `${STORE}.new`, STORE], failure(node.name));
+    }),
+  );
+}
+
+/** Returns the `device` section of a corosync.conf with its braces, or "". Throws as `corosyncLines` does. */
+export function qdeviceSection(conf: string): string {
+  const lines = corosyncLines(conf);
+  const device = lines
+    .flatMap((line) => (line.kind === "opens" ? line.section : []))
+    .find(({ name, parent }) => name === "device" && parent?.name === "quorum");
+  return linesOf(lines, device)
+    .map(({ text }) => text)
+    .join("");
+}
+
+/** Like `withQdevice`, but with a section that `qdeviceSection` has returned earlier. */
+export function withQdeviceSection(conf: string, address: string, section: string): string {
+  const standard = withQdevice(conf, address);
+  const edited = standard.replace(qdeviceSection(standard), () => section);
+  // This throws if the record was edited into something that corosync would not read.
+  corosyncLines(edited);
+  return edited;
 }

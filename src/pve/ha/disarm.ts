@@ -19,11 +19,14 @@ import { freeHa } from "./stuck.ts";
  * Without HA or without quorum it only does the work. It does the same on releases whose HA cannot be disarmed, and
  * reports that. If somebody else has disarmed HA, it stays disarmed. If HA may still fence nodes, it throws E_HA_ARMED,
  * E_HA_UNKNOWN or E_COMMAND_TIMEOUT before the work (docs/facts/proxmox.md#high-availability).
+ *
+ * With `staysDisarmed`, HA is not armed after a success, because the next step needs it disarmed too and arms it.
  */
 export async function withHaDisarmed<T>(
   host: Host,
   onProgress: (message: string) => void,
   work: () => Promise<T>,
+  { staysDisarmed = false } = {},
 ): Promise<T> {
   const state = await fencingState(host);
   if (state === "fixed") onProgress("HA stays armed: a node's Proxmox VE version cannot disarm it");
@@ -36,7 +39,7 @@ export async function withHaDisarmed<T>(
     await armHaAgain(host, onProgress).catch(() => undefined);
     throw error;
   }
-  await armHaAgain(host, onProgress);
+  if (!staysDisarmed) await armHaAgain(host, onProgress);
   return result;
 }
 

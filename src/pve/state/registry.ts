@@ -22,6 +22,7 @@ import { NETWORK_STATE } from "./network.ts";
 import { KERNEL_STATE } from "./network-kernel.ts";
 import { NETWORK_STATUS, ROUTES_STATE } from "./network-status.ts";
 import { PLANNED_ABSENCE_STATE } from "./planned-absence.ts";
+import { QDEVICE_STATE } from "./qdevice.ts";
 import { RESTORES_STATE } from "./restores.ts";
 import { SNIPPETS_STATE } from "./snippets.ts";
 import { TUNE_STATE } from "./tune.ts";
@@ -65,6 +66,16 @@ export const FILES: readonly Installed[] = [
     leave: "delete",
     undo: "delete",
     state: LAN_STATE,
+    isShareable: true,
+  },
+  {
+    names: ["/etc/pve/tailmox-qdevice.json"],
+    purpose: "The settings of a QDevice that is set aside until the cluster needs it again",
+    createdBy: "`up`, `leave` and `remove`",
+    removedBy: "The command that puts the QDevice back, `qdevice add` or `qdevice remove`",
+    leave: "delete",
+    undo: "delete",
+    state: QDEVICE_STATE,
     isShareable: true,
   },
   {

@@ -2,12 +2,12 @@ import { type Call, Exit, type Program, type SimNode, type World } from "../worl
 
 /*
  * What `tailmox qdevice add` runs (docs/facts/proxmox.md#third-vote). The programs answer only in a cluster that was
- * passed to `addQdeviceHost`. A certificate is a text that names its authority and its cluster.
+ * passed to `addQdeviceHost` or `certifyQdevice`. A certificate is a text that names its authority and its cluster.
  */
 
 /** The QDevice host. A test changes these at any time. */
 interface Qnetd {
-  readonly host: SimNode;
+  readonly host: SimNode | undefined;
   tags: string[];
   mac: string;
   /** Whether a firewall drops this node's connections to the port. */
@@ -22,11 +22,31 @@ const STORE = "/etc/corosync/qdevice/net/nssdb";
 const AUTHORITY = "the authority";
 
 /** Makes a standalone host a Debian host on which, as on the nodes, no QDevice package is installed yet. */
-export function addQdeviceHost(world: World, name: string): Qnetd {
+export function addQdeviceHost(world: World, name: string): Qnetd & { readonly host: SimNode } {
   const host = world.node(name);
   const qnetd = { host, tags: [], mac: "bc:24:11:00:00:99", isBlocked: () => false, isListening: false };
   hosts.set(world, qnetd);
   for (const node of world.nodes) node.stopped.add("corosync-qdevice").add("corosync-qnetd");
+  return qnetd;
+}
+
+/**
+ * Gives the nodes of a cluster with `qdevice: true` the package and the certificates of their QDevice. Nobody can log
+ * in to its host, which is on `world.qdeviceIsland`.
+ */
+export function certifyQdevice(world: World): Pick<Qnetd, "isBlocked"> {
+  const qnetd = { host: undefined, tags: [], mac: "", isBlocked: () => false, isListening: false };
+  hosts.set(world, qnetd);
+  for (const node of world.nodes) {
+    if (!node.votes.device) {
+      node.stopped.add("corosync-qdevice");
+      continue;
+    }
+    installPackage(node, "corosync-qdevice");
+    node.write(`${STORE}/authority`, AUTHORITY);
+    node.write(`${STORE}/certificate`, `tailmox by ${AUTHORITY}`);
+    node.sync();
+  }
   return qnetd;
 }
 
@@ -56,7 +76,8 @@ function certutil({ node, args: [flag, , operand] }: Call): string {
   return "";
 }
 
-const isServed = (node: SimNode, { host, isBlocked }: Qnetd) => node.reaches(host) && !isBlocked(node);
+const isServed = (node: SimNode, { host, isBlocked }: Qnetd) =>
+  (host ? node.reaches(host) : node.island === node.world.qdeviceIsland) && !isBlocked(node);
 
 const PROGRAMS: Record<string, (call: Call, qnetd: Qnetd) => ReturnType<Program>> = {
   base64: ({ node, args }) => btoa(need(node, args[1])),
@@ -85,7 +106,7 @@ const PROGRAMS: Record<string, (call: Call, qnetd: Qnetd) => ReturnType<Program>
       return "";
     }
     await sleep(1_000);
-    if (isServed(node, qnetd) && (qnetd.isListening || !qnetd.host.stopped.has("corosync-qnetd"))) return "";
+    if (isServed(node, qnetd) && (qnetd.isListening || !qnetd.host?.stopped.has("corosync-qnetd"))) return "";
     throw new Exit("Connection timed out");
   },
   "corosync-qdevice-net-certutil": certutil,
@@ -97,9 +118,10 @@ const PROGRAMS: Record<string, (call: Call, qnetd: Qnetd) => ReturnType<Program>
   /** The daemon needs its section in corosync.conf. One that cannot connect runs, but gives no vote. */
   systemctl({ node, args }, qnetd) {
     if (args.join(" ") !== "restart corosync-qdevice") return undefined;
+    need(node, "/usr/bin/corosync-qdevice");
     if (!node.votes.device) throw new Exit("Job for corosync-qdevice.service failed");
     const isCertified = node.read(`${STORE}/certificate`) === `tailmox by ${AUTHORITY}`;
-    if (isCertified && isServed(node, qnetd) && !qnetd.host.stopped.has("corosync-qnetd")) return undefined;
+    if (isCertified && isServed(node, qnetd) && !qnetd.host?.stopped.has("corosync-qnetd")) return undefined;
     node.stopService("corosync-qdevice");
     return "";
   },
@@ -110,6 +132,7 @@ export const overrides: Record<string, Program> = Object.fromEntries(
     name,
     (call) => {
       const qnetd = hosts.get(call.world);
+      if (!qnetd?.host && ["ip", "tailscale"].includes(name)) return undefined;
       return qnetd && program(call, qnetd);
     },
   ]),

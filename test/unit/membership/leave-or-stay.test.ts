@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { canGoOn } from "../../../src/membership/leave/facts.ts";
-import { formatVoters, votersWithout, votesNow } from "../../../src/membership/votes.ts";
+import { formatVoters, votesNow } from "../../../src/membership/votes.ts";
 import type { ClusterStatus } from "../../../src/pve/types.ts";
 
 test("a host may leave only where the others have a majority without it, or are the last one of two", () => {
@@ -14,7 +14,7 @@ test("a host may leave only where the others have a majority without it, or are 
 test("the votes after a removal say how many more hosts may fail", () => {
   const words = (...names: string[]) => {
     const { members, ...rest } = cluster(...names);
-    const after = votersWithout({ members, ...rest }, members.at(-1));
+    const after = members.slice(0, -1);
     return [votesNow({ members, ...rest }).quorum, formatVoters(after)];
   };
   expect(words("a", "b", "c", "-d", "-e")).toEqual([3, "3 of 4 votes, 3 needed; no further node may fail"]);

@@ -48,8 +48,6 @@ describe("leave refuses", () => {
       return refused(sim, /uses Ceph/);
     }));
 
-  test("with a QDevice", () => simulate({ nodes: 2, qdevice: true }, (sim) => refused(sim, /has a QDevice/)));
-
   test("without contact, unless that risk is accepted", () =>
     simulate({}, async (sim) => {
       await sim.partition("pve2");

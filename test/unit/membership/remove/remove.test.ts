@@ -3,9 +3,7 @@ import { closedGate, type Gate, openGate } from "../../../../src/host/gate.ts";
 import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { type RemoveOptions, removeFromCluster } from "../../../../src/membership/remove/remove.ts";
-import { formatVoters, votersWithout } from "../../../../src/membership/votes.ts";
 import { openCluster } from "../../../../src/pve/cluster.ts";
-import type { ClusterNode, ClusterStatus } from "../../../../src/pve/types.ts";
 import type { ControlPlane, Device } from "../../../../src/tailnet/api/server.ts";
 import { type Answers, fakeHost } from "../../fake-host.ts";
 import { silentProgress } from "../up/options.ts";
@@ -35,22 +33,6 @@ test("the last of two decides alone only where somebody accepts that", async () 
     guests: [{ id: "200", home: undefined, missing: ["local-zfs:vm-200-disk-0"] }],
   });
   expect(accepted.changes).toEqual([]);
-});
-
-test("votes are those of the members that stay, whatever corosync was told to expect meanwhile", () => {
-  const member = (id: number, online: boolean) =>
-    ({ name: `pve${id}`, id, votes: 1, link0: "", published: undefined, online }) as const;
-  const members = [member(1, true), member(2, true), member(3, false), member(4, false)];
-  const told = { name: "tailmox", quorate: true, expectedVotes: 2, presentVotes: 2, members, qdevice: false };
-  const after = (cluster: ClusterStatus, listed: ClusterNode | undefined) =>
-    formatVoters(votersWithout(cluster, listed));
-  expect(after(told, members[3])).toBe("2 of 3 votes, 2 needed; no further node may fail");
-  const three = { ...told, expectedVotes: 4, presentVotes: 3, members: members.slice(0, 3), qdevice: true };
-  expect(after(three, members[2])).toBe("3 of 3 votes, 2 needed; one more node may fail");
-  const heavy = [{ ...member(1, true), votes: 3 }, member(2, true), member(3, true), member(4, false)];
-  expect(after({ ...told, members: heavy }, heavy[3])).toBe(
-    "5 of 5 votes, 3 needed; pve1 must stay online, any other node may fail",
-  );
 });
 
 test("the plan says that removal is permanent, and names the commands for a node that may return", async () => {

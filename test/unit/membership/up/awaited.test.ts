@@ -69,7 +69,7 @@ test("up does not wait for a peer that is powered off, and asks a silent one onc
 });
 
 test("up waits for nothing else", () => {
-  expect(refused({ why: "qdevice", cluster })).toBeUndefined();
+  expect(refused({ why: "ceph", cluster })).toBeUndefined();
   expect(refused({ why: "several clusters", clusters: [] })).toBeUndefined();
   expect(awaitedBy({ kind: "already member", cluster })).toBeUndefined();
 });

@@ -30,7 +30,7 @@ describe("joining", () => {
   test.each([
     ["not quorate", { quorate: false }, "cluster not whole"],
     ["short of a vote", { presentVotes: 1 }, "cluster not whole"],
-    ["with a qdevice", { qdevice: true }, "qdevice"],
+    ["whose QDevice is not voting", { qdevice: true, expectedVotes: 3 }, "qdevice"],
   ])("is refused to a cluster %s", (_, more, why) => {
     const peers = [
       peer("pve1", "100.64.0.1", member({ ...pair, ...more })),

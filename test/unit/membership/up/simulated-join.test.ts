@@ -252,12 +252,6 @@ describe("a join is refused before any change", () => {
       await expectRefusal(sim, "E_RISK", () => runUp(sim, "pve3"));
     }));
 
-  test("if the cluster has a QDevice", () =>
-    withHost((sim) => expectRefusal(sim, "E_CLUSTER_NOT_WHOLE", () => runUp(sim, "pve3")), {
-      ...LAYOUT,
-      qdevice: true,
-    }));
-
   test("with --yes, if only a single node vouches for its own cluster", () =>
     withHost((sim) => expectRefusal(sim, "E_PEER_UNCONFIRMED", () => runUp(sim, "pve2")), {
       nodes: 1,

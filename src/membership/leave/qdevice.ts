@@ -1,0 +1,60 @@
+import type { Step } from "../../host/step.ts";
+import { type Cluster, openCluster } from "../../pve/cluster.ts";
+import type { Leaving } from "../../pve/state/leave.ts";
+import type { ClusterNode } from "../../pve/types.ts";
+import {
+  planQdevice,
+  SET_ASIDE_REASON,
+  setAsideTitle,
+  settleQdevice,
+  withQdeviceOut,
+} from "../qdevice/set-aside.ts";
+import type { RemainingNode } from "../remove/forget-node.ts";
+import { type Voter, votersWith } from "../votes.ts";
+import type { Contact } from "./facts.ts";
+
+export interface QdeviceOfLeave {
+  /** Set if the QDevice goes before this node does. */
+  readonly takeOut?: {
+    readonly title: string;
+    readonly why: string;
+    during(onProgress: (message: string) => void, leave: () => Promise<void>): Promise<void>;
+  };
+  /** These follow the leave, and run on the remaining nodes. */
+  readonly steps: readonly Step[];
+  /** Whether its daemon may still be enabled on this node. */
+  readonly mayRun?: boolean;
+  readonly notes: readonly string[];
+  /** The voters of the remaining cluster. */
+  readonly voters: readonly Voter[];
+}
+
+/**
+ * While all nodes are online, the QDevice goes first, so that the remaining nodes never depend on its vote. Otherwise
+ * they may depend on it already, and it is changed only once this node is gone from the node list.
+ */
+export async function planQdeviceOfLeave(
+  { here }: Cluster,
+  { node }: Leaving,
+  contact: Contact | undefined,
+  staying: readonly ClusterNode[],
+  reached: readonly RemainingNode[],
+): Promise<QdeviceOfLeave> {
+  const hosts = reached.map(({ host }) => host);
+  const there = contact && openCluster(contact.host);
+  const plan = there && (await planQdevice(there, staying, hosts, { isTakenOut: goesFirst(contact, node) }));
+  if (!there || !plan) return { steps: [], notes: [], voters: staying };
+  const rest = { mayRun: !plan.isOut, notes: plan.notes, voters: votersWith(staying, plan.isIn) };
+  const steps = settleQdevice(there, plan, async () => hosts);
+  if (!goesFirst(contact, node)) return { steps, ...rest };
+  const during: NonNullable<QdeviceOfLeave["takeOut"]>["during"] = (onProgress, leave) =>
+    withQdeviceOut(there, [here, ...hosts], onProgress, leave);
+  const title = setAsideTitle(plan.address);
+  return plan.change === "set aside"
+    ? { takeOut: { title, why: SET_ASIDE_REASON, during }, steps: [], ...rest }
+    : { takeOut: { title, why: "it is set up for the current nodes", during }, steps, ...rest };
+}
+
+function goesFirst({ status: { qdevice, members } }: Contact, node: string): boolean {
+  return qdevice && members.some(({ name }) => name === node) && members.every(({ online }) => online);
+}

@@ -1,0 +1,88 @@
+import { combined, obstacleOf, throwAll, UserError } from "../../errors.ts";
+import { namesOfAll } from "../../pve/hosts-file.ts";
+import { planMerge } from "../import/import.ts";
+import { assertNotRed, type JoinPreview } from "./forecast.ts";
+import { planGuests } from "./guests.ts";
+import { assertNoLockout } from "./lockout.ts";
+import { contactOf, otherShells } from "./peers.ts";
+import type { Decision } from "./rules.ts";
+import { type KnownPeer, selfIn, type UpContext } from "./types.ts";
+import { aloneRisk, firewallRisk, type NamedRisk, storageRisks } from "./warnings.ts";
+
+interface Found {
+  readonly decision: Decision;
+  readonly known: readonly KnownPeer[];
+  /** What the earlier phases have found. */
+  readonly obstacles: readonly UserError[];
+  readonly preview: (() => Promise<JoinPreview>) | undefined;
+}
+
+/** Returns the result of `plan` if nothing stands in the way, and otherwise throws everything that does. */
+export async function unlessObstructed<T>(
+  context: UpContext,
+  { decision, known, obstacles, preview }: Found,
+  plan: () => Promise<T>,
+): Promise<T> {
+  try {
+    throwAll(obstacles);
+    await checkLockout(context, decision, known);
+    return await plan();
+  } catch (error) {
+    throw await withOtherObstacles(error, context, decision, known, preview);
+  }
+}
+
+function checkLockout(
+  { host, own }: UpContext,
+  decision: Decision,
+  known: readonly KnownPeer[],
+): Promise<void> {
+  return assertNoLockout(host, { node: own.node.name, resolvesTo: own.facts.resolvesTo }, decision, known);
+}
+
+/**
+ * Adds every other obstacle to the one that has ended the planning, so that the user does not find them one run at a
+ * time. `decision` is what this host would do if nothing were in the way. Each check runs by itself and only reads.
+ */
+export async function withOtherObstacles(
+  error: unknown,
+  context: UpContext,
+  decision: Decision | undefined,
+  known: readonly KnownPeer[],
+  preview?: () => Promise<JoinPreview>,
+): Promise<unknown> {
+  if (!(error instanceof UserError) || !isRefusal(error)) return error;
+  if (decision?.kind !== "join" && decision?.kind !== "create") return error;
+  const { host, options } = context;
+  const refuse = (risks: readonly NamedRisk[]) =>
+    throwAll(risks.map(({ name, error }) => (options.acceptRisks.includes(name) ? undefined : error)));
+  const join = decision.kind === "join" ? decision : undefined;
+  const checks = [
+    () => checkLockout(context, decision, known),
+    async () => preview && assertNotRed(await preview(), { ...options, dryRun: false }),
+    () => join && planGuests(context, join, known),
+    async () => refuse(await storageRisks(host, namesOfAll(selfIn(context), join?.cluster.members ?? []))),
+    async () => refuse(join ? await firewallRisks(context, join, known) : []),
+  ];
+  const found = await Promise.all(checks.map(obstacleOf));
+  const isAlone = decision.kind === "create" && decision.alone && !options.create;
+  // A check that could not be made is no obstacle of its own. It is made again in the next run.
+  const refusals = found.filter((one) => one !== undefined && isRefusal(one));
+  return combined(error, ...refusals, isAlone ? aloneRisk(options.tag) : undefined);
+}
+
+function isRefusal({ code, exitCode }: UserError): boolean {
+  return [3, 4].includes(exitCode) && code !== "E_INTERRUPTED";
+}
+
+async function firewallRisks(
+  { host, own }: UpContext,
+  { cluster, through }: Extract<Decision, { kind: "join" }>,
+  known: readonly KnownPeer[],
+): Promise<NamedRisk[]> {
+  const { shell } = contactOf(through, known).contact;
+  if (!shell) return [];
+  const others = otherShells(shell, known);
+  const { merge } = await planMerge(host, shell, { node: own.node.name, cluster, others });
+  return firewallRisk(merge, cluster.name);
+}

@@ -1,0 +1,108 @@
+/**
+ * The QDevice stays as it is while a host joins: the nodes keep quorum with its vote until the new node's arrives, and a
+ * join that fails or is killed has never touched it. It is set aside or put back once the join has been verified.
+ */
+
+import type { Host } from "../../host/host.ts";
+import { runOrThrow } from "../../host/run.ts";
+import type { Step } from "../../host/step.ts";
+import { isThere } from "../../pve/backups.ts";
+import { type Cluster, openCluster } from "../../pve/cluster.ts";
+import { hasQdeviceStore, QDEVICE_DIR } from "../../pve/corosync/qdevice.ts";
+import { HA_NOTE } from "../../pve/ha/disarm.ts";
+import { needsQdevice, QDEVICE_STATE } from "../../pve/state/qdevice.ts";
+import { type ClusterStatus, sameName } from "../../pve/types.ts";
+import { planQdevice, type QdevicePlan, settleQdevice } from "../qdevice/set-aside.ts";
+import { failure, untilVoting } from "../qdevice/steps.ts";
+import { formatVoters, type Voter, votersWith } from "../votes.ts";
+import { contactOf, shellOn } from "./peers.ts";
+import type { Decision } from "./rules.ts";
+import type { KnownPeer, UpContext } from "./types.ts";
+
+interface QdeviceOfUp {
+  /** These precede the join, and the `last` ones follow its verification. */
+  readonly first: readonly Step[];
+  readonly last: readonly Step[];
+  readonly notes: readonly string[];
+  /** Whether the cluster has a QDevice afterwards. */
+  readonly isIn: boolean;
+}
+
+const NOTHING: QdeviceOfUp = { first: [], last: [], notes: [], isIn: false };
+
+/** Plans what a join means for the QDevice. On a node, it plans what an interrupted command has left to do. */
+export async function planQdeviceOfUp(
+  { host, own }: UpContext,
+  decision: Decision,
+  known: readonly KnownPeer[],
+): Promise<QdeviceOfUp> {
+  const cluster = openCluster(host);
+  if (decision.kind === "already member") {
+    if (!(await isUnfinished(cluster, decision.cluster))) return NOTHING;
+    const { members } = decision.cluster;
+    const reached = await cluster.tryNodes(members.flatMap(({ name, online }) => (online ? name : [])));
+    const hosts = [...reached.values()].flatMap((one) => (one.kind === "host" ? one.host : []));
+    return withSteps(cluster, await planQdevice(cluster, members, hosts), members, known, own.node.name);
+  }
+  const member = decision.kind === "join" && contactOf(decision.through, known).contact.shell;
+  if (!member) return NOTHING;
+  const { members } = decision.cluster;
+  const after = [...members, { name: own.node.name, votes: 1, online: true }];
+  const shells = known.flatMap(({ peer, contact: { shell } }) =>
+    shell && members.some(({ link0 }) => link0 === peer.address) ? shell : [],
+  );
+  const plan = await planQdevice(openCluster(member), after, [...shells, host]);
+  const first = plan && (await isThere(host, QDEVICE_DIR)) ? [DELETE_OLD_STORE] : [];
+  return { ...withSteps(cluster, plan, after, known, own.node.name), first };
+}
+
+async function isUnfinished(cluster: Cluster, { qdevice, members }: ClusterStatus): Promise<boolean> {
+  const { here } = cluster;
+  const record = await cluster.state(QDEVICE_STATE).read();
+  if (record && (!record.isOut || needsQdevice(record, members))) return true;
+  if (!qdevice) return record !== undefined && (await here.text(HA_NOTE)) !== undefined;
+  // This node has joined, and nothing has been done about the QDevice since.
+  return !(await hasQdeviceStore(here)) && (await untilVoting([here], 0)).length > 0;
+}
+
+function withSteps(
+  cluster: Cluster,
+  plan: QdevicePlan | undefined,
+  after: readonly Voter[],
+  known: readonly KnownPeer[],
+  self: string,
+): QdeviceOfUp {
+  if (!plan) return NOTHING;
+  const reach = async (): Promise<Host[]> => {
+    const { members } = await cluster.status();
+    const shells = members.map(async (member) => {
+      if (sameName(member.name, self)) return cluster.here;
+      const shell = await shellOn(cluster.here, known)(member);
+      // The second attempt throws the error that explains why the login fails.
+      return typeof shell === "string" ? cluster.node(member.name) : shell;
+    });
+    return Promise.all(shells);
+  };
+  const last = settleQdevice(cluster, plan, reach).map(
+    (step): Step => ({
+      ...step,
+      do: (host, onProgress) =>
+        cluster.withLock("is changing the QDevice", () => step.do(host, onProgress), { onProgress }),
+    }),
+  );
+  const votes = plan.change ? [`Votes afterwards: ${formatVoters(votersWith(after, plan.isIn))}.`] : [];
+  return { first: [], last, notes: [...votes, ...plan.notes], isIn: plan.isIn };
+}
+
+/** They would be taken for the certificates of the cluster that this host joins. */
+const DELETE_OLD_STORE: Step = {
+  name: "old QDevice",
+  title: `delete the QDevice certificates of an earlier cluster in ${QDEVICE_DIR}`,
+  usually: "usually under 1 s",
+  do: async (host) => {
+    await host.change({ what: `delete ${QDEVICE_DIR}`, undo: "nothing" }, (writer) =>
+      runOrThrow(writer, ["rm", "-r", "-f", "--", QDEVICE_DIR], failure(host.name)),
+    );
+    return "deleted";
+  },
+};
