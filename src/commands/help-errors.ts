@@ -50,7 +50,7 @@ const MEANINGS: Readonly<Record<UserCode, readonly [topic: string, meaning: stri
   E_MEMBER_UNREACHED: ["troubleshooting", "Another node cannot be reached as root over SSH."],
   E_CLUSTER_NOT_WHOLE: [
     "troubleshooting",
-    "The cluster is not ready for this change: a node is offline, quorum is missing, or a QDevice has to be removed first.",
+    "The cluster is not ready for this change: a node is offline, quorum is missing, or the QDevice is not voting.",
   ],
   E_COROSYNC_CONF: [
     "troubleshooting",

@@ -176,8 +176,11 @@ describe("leave", () => {
         / arm-ha/,
       ]);
       expectVotes(sim, 1, false);
-      expect(sim.node("pve2").read(QDEVICE_RECORD)).toBeUndefined();
-      expect(sim.node("pve2").find("/etc/corosync/qdevice")).toEqual([]);
+      await sim.run("pve1", leave);
+      for (const node of sim.nodes) {
+        expect(node.read(QDEVICE_RECORD)).toBeUndefined();
+        expect(node.find("/etc/corosync/qdevice")).toEqual([]);
+      }
     }),
   );
 
