@@ -71,6 +71,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/qdevice-and-nodes": 300,
   "scenarios/ways-in": 230,
   "scenarios/web": 145,
+  "scenarios/webhooks": 120,
   "smoke/failover": 292,
   "smoke/lan-move": 95,
   "smoke/leave-and-remove": 195,

@@ -1,9 +1,10 @@
+import { existsSync } from "node:fs";
 import { z } from "zod";
 import { messageOf, UserError } from "../errors.ts";
 import { parseDuration } from "../host/duration.ts";
-import { keyLines, readGiven } from "../host/given-file.ts";
-import { keepSecret } from "../host/log.ts";
+import { readGiven } from "../host/given-file.ts";
 import { isNodeName } from "../pve/node.ts";
+import { parseAuthKey } from "../tailnet/keys.ts";
 import type { Flag, Flags, Given } from "./command.ts";
 
 /** A schema for a duration within a range. It yields milliseconds. `bareUnit` is the unit of a plain number. */
@@ -98,50 +99,44 @@ export const loginFlags = {
 
 /** Reads the auth key from a flag, a file, standard input or the environment. Throws E_SECRET if it is not one. */
 export async function readAuthKey(
-  given: Partial<Pick<Given<typeof loginFlags>, "authKey" | "authKeyFile">>,
+  given: Partial<Pick<Given<typeof loginFlags>, "authKey" | "authKeyFile" | "loginServer">>,
 ): Promise<string | undefined> {
   const file = given.authKeyFile ?? /^file:(.+)$/.exec(given.authKey ?? "")?.[1];
   const text =
-    file === undefined ? (given.authKey ?? givenSecret("TAILMOX_AUTH_KEY")) : await readSecretFile(file);
+    file === undefined
+      ? (given.authKey ?? givenSecret("TAILMOX_AUTH_KEY"))
+      : await readSecretFile(file, "--auth-key-file");
   if (text === undefined) return undefined;
   if (file === undefined && given.authKey !== undefined)
     console.error("!! Other users can see a key on the command line. Use --auth-key-file instead.");
-  const [key = "", ...more] = keyLines(text);
-  keepSecret(key);
-  const wrong = whyNoAuthKey(key, more.length);
-  if (wrong === undefined) return key;
-  throw new UserError(
-    "E_SECRET",
-    `${file ?? (given.authKey === undefined ? "TAILMOX_AUTH_KEY" : "--auth-key")} does not contain an auth key: ${wrong}`,
-    {
-      likely: "this is the wrong file, or another kind of key",
-      fix: "provide only the key, exactly as the control server showed it (Tailscale's keys begin with tskey-auth-)",
-    },
-  );
+  const flag = given.authKey === undefined ? "TAILMOX_AUTH_KEY" : "--auth-key";
+  return parseAuthKey(text, file === undefined ? flag : sourceName(file), given.loginServer);
 }
 
-/** The key is checked before anything is installed, because a control server would only call it invalid. */
-function whyNoAuthKey(key: string, more: number): string | undefined {
-  if (key === "") return "it is empty";
-  if (more > 0) return `it has ${more + 1} lines`;
-  if (/^(?:tskey|hskey)-api-/.test(key)) return "it looks like an API token";
-  // An OAuth client secret may be followed by options, as in "tskey-client-...?ephemeral=false".
-  return /^[\w.-]+(?:\?[\w=&.:,%-]*)?$/.test(key)
-    ? undefined
-    : "it contains characters that are not valid in a key";
-}
-
-/** Reads a file that contains a secret. "-" is standard input. Throws E_SECRET. */
-export async function readSecretFile(path: string): Promise<string> {
+/** Reads the file with a secret that `flag` names. "-" is standard input. Throws E_SECRET. */
+export async function readSecretFile(path: string, flag: string): Promise<string> {
   try {
     return await readGiven(path);
   } catch (cause) {
-    throw new UserError("E_SECRET", `${path === "-" ? "standard input" : path} could not be read`, {
+    const fix = "name a file that contains the secret, or use - for standard input";
+    // People give the secret itself in place of a file, so only what is clearly a path is repeated.
+    if (path !== "-" && !existsSync(path) && !/^\.{0,2}\/[\w./-]+$/.test(path)) {
+      throw new UserError("E_SECRET", `the file for ${flag} could not be read`, {
+        likely: "there is no such file in this directory, or you gave the secret itself",
+        fix,
+      });
+    }
+    throw new UserError("E_SECRET", `${sourceName(path)} could not be read`, {
       likely: messageOf(cause),
-      fix: "name a file that contains the secret, or use - for standard input",
+      fix,
       cause,
     });
   }
+}
+
+/** What messages call a file that the user has named. */
+export function sourceName(path: string): string {
+  return path === "-" ? "standard input" : path;
 }
 
 /** The values of --map-bridge, as the new bridge by the old one. */

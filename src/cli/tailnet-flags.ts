@@ -5,14 +5,14 @@ import type { Journal } from "../host/log.ts";
 import { readState } from "../host/state-file.ts";
 import { networkOf, overlaps, parsePrefix, TAILNET_RANGE } from "../ip.ts";
 import { NETWORK_STATE } from "../pve/state/network.ts";
-import { type Credential, parseCredential } from "../tailnet/api/http.ts";
 import { HOSTED_API, openControlPlane } from "../tailnet/api/open.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
+import { type Credential, parseCredential } from "../tailnet/keys.ts";
 import type { Features, GuestAccess } from "../tailnet/policy/needs.ts";
 import { parseSelector } from "../tailnet/policy/rules.ts";
 import type { Dialect } from "../tailnet/policy/text.ts";
 import type { changeFlags, Flags, Given } from "./command.ts";
-import { givenSecret, readSecretFile } from "./flags.ts";
+import { givenSecret, readSecretFile, sourceName } from "./flags.ts";
 import { askOnTerminal } from "./prompt.ts";
 import { type CommandContext, changeHere, type Done } from "./run.ts";
 
@@ -185,11 +185,12 @@ async function credentialFor(file: string | undefined, url: string): Promise<Cre
   const token = givenSecret("TAILMOX_API_TOKEN");
   const id = givenSecret("TAILMOX_OAUTH_CLIENT_ID");
   const secret = givenSecret("TAILMOX_OAUTH_CLIENT_SECRET");
-  if (file !== undefined) return parseCredential(await readSecretFile(file));
-  if (token) return parseCredential(token);
-  if (secret) return parseCredential(id ? `${id}\n${secret}` : secret);
+  if (file !== undefined)
+    return parseCredential(await readSecretFile(file, "--credentials"), `the content of ${sourceName(file)}`);
+  if (token) return parseCredential(token, "TAILMOX_API_TOKEN");
+  if (secret) return parseCredential(id ? `${id}\n${secret}` : secret, "TAILMOX_OAUTH_CLIENT_SECRET");
   const typed = await askOnTerminal()?.password(`API token or OAuth client secret for ${url}`);
-  if (typed) return parseCredential(typed);
+  if (typed) return parseCredential(typed, "what you entered");
   throw new UserError("E_API_CREDENTIALS", `no API credential was given for ${url}`, {
     likely:
       "none of --credentials, TAILMOX_API_TOKEN and TAILMOX_OAUTH_CLIENT_SECRET is set, and none was entered at a prompt",

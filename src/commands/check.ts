@@ -49,7 +49,7 @@ Examples:
   async run(flags, peers) {
     const { tag, json, passwordFile } = flags;
     assertRoot();
-    const text = passwordFile === undefined ? "" : await readSecretFile(passwordFile);
+    const text = passwordFile === undefined ? "" : await readSecretFile(passwordFile, "--password-file");
     const passwords = parsePasswords(text, peers.length === 1 ? peers[0] : undefined);
     const screen = json ? silentScreen : makeScreen(process.stdout);
     const host = openReadOnlyHost(flags);

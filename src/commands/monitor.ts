@@ -5,7 +5,7 @@ import { printResult } from "../cli/report-error.ts";
 import { assertRoot, changeHere, openReadOnlyHost } from "../cli/run.ts";
 import type { Screen } from "../cli/screen.ts";
 import { UserError } from "../errors.ts";
-import { utcTime } from "../format.ts";
+import { counted, utcTime } from "../format.ts";
 import { heartbeatProblem } from "../health/monitor/heartbeat.ts";
 import {
   isInstalled,
@@ -14,13 +14,22 @@ import {
   reachableProgram,
   readAfterS,
   readSettings,
+  readWebhooks,
   switchOff,
   switchOn,
 } from "../health/monitor/install.ts";
 import { askView, type MonitorState, monitorState } from "../health/monitor/peers.ts";
 import type { ClusterView } from "../health/monitor/view.ts";
+import {
+  parseWebhooks,
+  removalLines,
+  serverOf,
+  testWebhooks,
+  type WebhookTest,
+  whyNoUrl,
+} from "../health/monitor/webhooks.ts";
 import type { Host } from "../host/host.ts";
-import { keepSecret } from "../host/log.ts";
+import { keepSecret, plain } from "../host/log.ts";
 import { waitFor } from "../host/run.ts";
 import { applySteps } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
@@ -49,7 +58,8 @@ const onCommand = defineCommand({
   help: `Run this on every node. Each node's dashboard shows the whole cluster, and one
 node sends the alerts. They go to root by mail, and to your webhooks: ntfy,
 Discord, Slack, or any service that accepts JSON. A webhook URL is a secret, so
-it is read from a file.
+it is read from a file. The file replaces the present webhooks, and each URL in
+it gets a test message.
 
 A site that has lost power cannot send an alert. To cover that case, give every
 node the same --heartbeat URL, from a service such as healthchecks.io or Uptime
@@ -63,32 +73,70 @@ Examples:
   async run(flags) {
     assertRoot();
     return changeHere("tailmox monitor on", flags, async ({ host, screen, journal, ask }) => {
-      const webhooks =
-        flags.webhookFile === undefined ? undefined : checkedHooks(await readSecretFile(flags.webhookFile));
       const heartbeat = await checkedHeartbeat(flags);
+      const hooks =
+        flags.webhookFile === undefined
+          ? undefined
+          : parseWebhooks(await readSecretFile(flags.webhookFile, "--webhook-file"));
+      const webhooks = hooks?.map((hook) => `${hook}\n`).join("");
       const given = { afterS: await afterS(host, flags.after), webhooks, heartbeat };
       const settings = { ...(await readSettings(host)), ...given };
+      const page = pageOf(settings);
+      const kept = await readWebhooks(host);
+      // Each upgrade runs this command again without a file, and must not send a message from every node.
+      const tested = hooks ?? ((await isInstalled(host)) ? [] : kept);
       const step = switchOn(settings);
       if (await step.check?.(host)) {
+        const tests = flags.dryRun ? [] : await showTests(tested, settings.node, screen);
         return {
           outcome: "nothing to do",
-          result: { page: pageOf(settings) },
-          lines: [`The monitor is already running: ${pageOf(settings)}`],
+          result: { page, webhooks: tests },
+          lines: [`The monitor is already running: ${page}`, ...failureLines(tests)],
         };
       }
-      const plan = { command: "monitor on", title: `Plan for ${settings.node}`, steps: [step], losses: [] };
+      const test = { title: `send a test message to ${counted(tested.length, "webhook")}` };
+      const plan = {
+        command: "monitor on",
+        title: `Plan for ${settings.node}`,
+        steps: tested.length > 0 ? [step, test] : [step],
+        losses: removalLines(kept, hooks ?? kept),
+      };
       if (!(await agreed(plan, flags, { progress: screen, journal, ask }))) return dryRun(settings);
       if (heartbeat) await assertHeartbeatWorks(heartbeat, screen);
       const program = await reachableProgram(host, settings.program);
       await applySteps(host, [switchOn({ ...settings, program })], screen);
+      const tests = await showTests(tested, settings.node, screen);
+      const next = "Next: run the same command on every other node.";
       return {
         outcome: "on",
-        result: { page: pageOf(settings) },
-        lines: ["", `Dashboard: ${pageOf(settings)}`, "Next: run the same command on every other node."],
+        result: { page, webhooks: tests },
+        lines: ["", `Dashboard: ${page}`, ...failureLines(tests), next],
       };
     });
   },
 });
+
+async function showTests(hooks: readonly string[], node: string, screen: Screen): Promise<WebhookTest[]> {
+  if (hooks.length === 0) return [];
+  const first = screen.phase("Webhook 1", `sending a test message to ${counted(hooks.length, "webhook")}`);
+  const tests = await testWebhooks(hooks, node);
+  for (const [index, { server, problem }] of tests.entries()) {
+    const phase = index === 0 ? first : screen.phase(`Webhook ${index + 1}`, server);
+    if (problem === null) phase.ok(`${server} accepted a test message`);
+    else phase.warn(`${server}: ${problem}`);
+  }
+  return tests;
+}
+
+/** A webhook that fails is kept, because its server may only be down for the moment. */
+function failureLines(tests: readonly WebhookTest[]): string[] {
+  const failed = tests.filter(({ problem }) => problem !== null).length;
+  if (failed === 0) return [];
+  return [
+    `!! The test failed for ${failed} of ${counted(tests.length, "webhook")}, so alerts may not arrive there.`,
+    "   Check the URLs, then run: tailmox monitor on --webhook-file FILE",
+  ];
+}
 
 /** Without the flag the present setting is kept, because `monitor on` is run again after each upgrade. */
 async function afterS(host: Host, givenMs: number | undefined): Promise<number> {
@@ -101,26 +149,6 @@ function dryRun(settings: MonitorSettings) {
     result: { page: pageOf(settings) },
     lines: ["", "Dry run: nothing was changed."],
   };
-}
-
-/** Throws E_SECRET for a line that is not a URL. The error never quotes the line, which may be a secret. */
-export function checkedHooks(text: string): string {
-  const hooks = text
-    .split(/\r?\n/)
-    .map((line) => line.trim())
-    .filter((line) => line !== "" && !line.startsWith("#"));
-  for (const hook of hooks) keepSecret(hook);
-  const wrong = hooks.findIndex((hook) => !isAddress(hook.replace(/^ntfy\+/, "")));
-  if (wrong === -1) return hooks.map((hook) => `${hook}\n`).join("");
-  throw new UserError("E_SECRET", `entry ${wrong + 1} in the webhook file is not a valid URL`, {
-    likely: "it does not start with https:// or http://, or other text follows the URL",
-    fix: "put one URL on each line; for a self-hosted ntfy server, write ntfy+https://push.example.com/topic",
-  });
-}
-
-/** A space would silently become part of the URL, and the requests would go to the wrong place. */
-function isAddress(text: string): boolean {
-  return !/\s/.test(text) && z.url({ protocol: /^https?$/ }).safeParse(text).success;
 }
 
 /** Returns "" for "off". Throws E_USAGE for a value that is not a URL, without quoting it. */
@@ -136,11 +164,12 @@ export async function checkedHeartbeat({
       fix: "set one of them now and the other in a second run; the monitor keeps its settings",
     });
   }
-  const address = (heartbeat === "-" ? await readSecretFile("-") : heartbeat).trim();
+  const address = plain(heartbeat === "-" ? await readSecretFile("-", "--heartbeat") : heartbeat).trim();
   keepSecret(address);
-  if (isAddress(address)) return address;
+  const likely = whyNoUrl(address);
+  if (likely === undefined) return address;
   throw new UserError("E_USAGE", "--heartbeat needs a URL or the word off", {
-    likely: "it does not start with https:// or http://, or other text follows the URL",
+    likely,
     fix: "put the URL in quotes, exactly as the service shows it: --heartbeat 'https://hc-ping.com/UUID'",
   });
 }
@@ -149,7 +178,7 @@ export async function checkedHeartbeat({
 async function assertHeartbeatWorks(address: string, screen: Screen): Promise<void> {
   const phase = screen.phase("Heartbeat", "sending a test request");
   const problem = await heartbeatProblem(address);
-  if (problem === undefined) return phase.ok(`${new URL(address).host} accepted a test request`);
+  if (problem === undefined) return phase.ok(`${serverOf(address)} accepted a test request`);
   throw new UserError("E_MONITOR", `the heartbeat cannot be sent: ${problem}`, {
     likely: "the URL is wrong, or this node cannot reach the service",
     fix: "copy the URL from the service again, and test it with curl on this node",

@@ -78,7 +78,7 @@ const upFlags = {
   ],
   renumber: [
     "--renumber",
-    "give stopped VMs a free VMID if the cluster already uses theirs, and rename their disks",
+    "give stopped VMs and containers a free VMID if the cluster already uses theirs, and rename their disks",
   ],
   join: [
     "--join <PEER>",
@@ -147,7 +147,8 @@ Examples:
     const authKey = await readAuthKey(flags);
     if (hosts.length > 0) return upOnAll(parseTargets(hosts), flags, authKey);
     assertRoot();
-    const text = flags.passwordFile === undefined ? "" : await readSecretFile(flags.passwordFile);
+    const text =
+      flags.passwordFile === undefined ? "" : await readSecretFile(flags.passwordFile, "--password-file");
     const passwords = parsePasswords(text, flags.join);
     return changeHere("tailmox up", flags, async (context) => {
       const { host, screen: progress, gate, journal, ask } = context;

@@ -4,6 +4,8 @@ import { stat } from "node:fs/promises";
 /** The latency matrix of 300 hosts has 3 MB, so a much larger file must be the wrong one. */
 const MOST_BYTES = 16_000_000;
 
+let hasReadInput = false;
+
 /**
  * Reads a file that the user has named, in any common encoding. "-" is standard input. Throws an Error if it is
  * unreadable or too large.
@@ -12,6 +14,10 @@ export async function readGiven(path: string): Promise<string> {
   if (path !== "-") {
     const { size } = await stat(path);
     if (size > MOST_BYTES) throw tooLarge(size);
+  } else {
+    // A second reader would get an empty text, and take that for the user's input.
+    if (hasReadInput) throw new Error("another option has already read standard input");
+    hasReadInput = true;
   }
   const chunks: Uint8Array[] = [];
   let size = 0;
@@ -41,18 +47,24 @@ function decode(encoding: "utf-16le" | "utf-16be" | "windows-1252", bytes: Uint8
   return new TextDecoder(encoding).decode(bytes);
 }
 
-/**
- * The keys in a file, without comments, invisible characters, quotes, or a variable name as in
- * TS_AUTHKEY=tskey-auth-...
- */
-export function keyLines(text: string): string[] {
+/** The lines that are not blank, without the invisible characters that come along when text is copied from a page. */
+export function givenLines(text: string): { readonly number: number; readonly text: string }[] {
   return text
-    .replace(/[\u200B-\u200D\u2060\uFEFF]/g, "")
-    .split(/\r?\n/)
-    .map((line) => line.trim())
-    .filter((line) => line !== "" && !line.startsWith("#"))
-    .map((line) => unquoted(line.replace(/^(?:export\s+)?[A-Z][A-Z0-9_]*=(?=.)/, "")));
+    .replace(/\p{Cf}/gu, "")
+    .split(/\r\n?|\n/)
+    .flatMap((line, index) => (line.trim() === "" ? [] : { number: index + 1, text: line }));
 }
+
+/** The keys in a file, without comments, quotes, or a label as in "TS_AUTHKEY=tskey-..." and "Client ID: ...". */
+export function keyLines(text: string): string[] {
+  return givenLines(text)
+    .map((line) => line.text.trim())
+    .filter((line) => !line.startsWith("#"))
+    .map((line) => unquoted(line.replace(VARIABLE, "").replace(LABEL, "")));
+}
+
+const VARIABLE = /^(?:export\s+)?[A-Z][A-Z0-9_]*=(?=.)/;
+const LABEL = /^[a-z_ -]{0,30}(?:key|token|secret|id)\s*[=:]\s*(?=.)/i;
 
 /** Removes one pair of surrounding quotes. */
 export function unquoted(text: string): string {

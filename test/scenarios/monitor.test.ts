@@ -10,6 +10,7 @@ import { type Browser, openBrowser } from "../contract/monitor-page/browser.ts";
 import { describeLab } from "../lab-only.ts";
 import { cutEachChangeOnce } from "./fault-injection.ts";
 import { type Fixture, type Said, startFixture } from "./fixture.ts";
+import { WEBHOOK_SERVER } from "./webhook-server.ts";
 
 const HOSTS = ["pve1", "pve2", "pve3"] as const;
 
@@ -29,7 +30,7 @@ describeLab("tailmox monitor", () => {
     browser = await openBrowser(fixture.host("pve2").namespace);
     for (const host of HOSTS) addresses.set(host, (await fixture.sh(host, "tailscale ip -4")).trim());
     const wan = fixture.host("pve3").wan?.address;
-    await fixture.sh("pve3", WEBHOOK);
+    await fixture.sh("pve3", WEBHOOK_SERVER);
     for (const host of HOSTS) await fixture.sh(host, `echo http://${wan}:9000/secret > /root/webhook`);
   });
   afterAll(async () => {
@@ -54,8 +55,12 @@ describeLab("tailmox monitor", () => {
       const said = await fixture.tailmox(host, ...ON);
       expect(said.exitCode).toBe(0);
       expect(said.text).toContain(`http://${addresses.get(host)}:8016`);
+      expect(said.text).toContain("accepted a test message");
+      expect(said.text).not.toContain("/secret");
     }
     expect((await fixture.tailmox("pve1", ...ON)).text).toContain("already running");
+    const tests = (await received()).map(({ title }) => TEST_TITLE.exec(title)?.[1]);
+    expect(tests.slice(-4)).toEqual([...HOSTS, "pve1"]);
     for (const host of HOSTS) {
       const view = await until(host, ({ members, links, copies }) =>
         [
@@ -159,7 +164,12 @@ describeLab("tailmox monitor", () => {
     }
   }
 
+  /** The alerts, without the test messages of `monitor on`. */
   async function told() {
+    return (await received()).filter(({ title }) => !TEST_TITLE.test(title));
+  }
+
+  async function received() {
     const text = await fixture.sh("pve3", "cat /root/told 2>/dev/null || true");
     return text
       .split("\n")
@@ -184,6 +194,8 @@ const SCREENS = [
 
 const message = z.object({ title: z.string(), text: z.string() });
 
+const TEST_TITLE = /^Test of the tailmox monitor on (\w+)$/;
+
 const OFF = ["monitor", "off", "--forget", "--yes"];
 const ON = ["monitor", "on", "--yes", "--after", "20s", "--webhook-file", "/root/webhook"];
 
@@ -192,20 +204,3 @@ const BACKUP_LOG = `mkdir -p /var/log/vzdump; cat > /var/log/vzdump/qemu-100.log
 2025-12-20 01:00:03 INFO: creating vzdump archive '/mnt/pve/nas/dump/vzdump-qemu-100-2025_12_20-01_00_02.vma.zst'
 2025-12-20 01:05:00 INFO: Finished Backup of VM 100 (00:04:58)
 END`;
-
-/** Keeps the body of each request as a line. */
-const WEBHOOK = `cat > /root/webhook.pl <<'END'
-  use IO::Socket::INET;
-  my $server = IO::Socket::INET->new(LocalPort => 9000, Listen => 5, ReuseAddr => 1) or die;
-  while (my $client = $server->accept) {
-    my $length = 0;
-    while (<$client>) { $length = $1 if /^content-length: (\\d+)/i; last if /^\\r?$/ }
-    read $client, my $body, $length;
-    open my $told, ">>", "/root/told" or die;
-    print $told "$body\\n";
-    close $told;
-    print $client "HTTP/1.1 204 No Content\\r\\nConnection: close\\r\\n\\r\\n";
-    close $client;
-  }
-END
-systemd-run --quiet --unit=webhook perl /root/webhook.pl`;

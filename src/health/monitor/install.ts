@@ -251,6 +251,11 @@ export async function readAfterS(reader: Pick<Reader, "text">): Promise<number |
   return found === undefined ? undefined : Number(found);
 }
 
+/** The stored webhook URLs, which outlast `monitor off`. */
+export async function readWebhooks(reader: Pick<Reader, "text">): Promise<string[]> {
+  return ((await reader.text(WEBHOOKS)) ?? "").split("\n").filter((line) => line.trim() !== "");
+}
+
 async function isAsWanted(reader: Reader, settings: MonitorSettings): Promise<boolean> {
   return (await hasFiles(reader, await filesOf(reader, settings))) && isActive(reader, UNIT, 60_000);
 }

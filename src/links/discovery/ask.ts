@@ -1,7 +1,7 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import type { Ask, Phase, Ui } from "../../host/ui.ts";
-import { type Called, findPeer, type Peer } from "../../pve/types.ts";
+import type { Called, Peer } from "../../pve/types.ts";
 import type { Beacon } from "./beacon.ts";
 import { askBeacon } from "./beacon-client.ts";
 import { completeMemberships, formatMembership } from "./claims.ts";
@@ -45,8 +45,8 @@ export async function askPeers(
   { version }: { readonly version: string },
   { progress, ask }: Pick<Ui, "progress" | "ask">,
 ): Promise<AskedPeer[]> {
-  // This throws for an ambiguous name, so it must run before any password is sent.
-  const strangers = asking.passwords.hosts.filter((host) => findPeer(peers, host) === undefined);
+  // This throws for an ambiguous name or line, so it must run before any password is sent.
+  const unused = asking.passwords.unusedLines(peers);
   const phase = progress.phase("Cluster", "asking each host which cluster it is in");
   const asked = await Promise.all(
     peers.map(async (peer): Promise<AskedPeer> => {
@@ -71,8 +71,9 @@ export async function askPeers(
   // A shared password file also names this host and future ones, so an unknown name is reported only if a login failed.
   const isShut = known.some((one) => lacksLogin(one, known));
   progress.note(
-    ...(isShut ? strangers : []).map(
-      (host) => `!! No visible host is named ${host}, so its password is not used.`,
+    ...(isShut ? unused : []).map(
+      (line) =>
+        `!! Line ${line} of the password file is not used, because it names no visible host. Write it as HOST=PASSWORD.`,
     ),
   );
   progress.note(...unknown.flatMap(formatAttempts), ...known.flatMap((one) => versionLines(one, version)));

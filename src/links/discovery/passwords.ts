@@ -1,81 +1,186 @@
 import { UserError } from "../../errors.ts";
-import { unquoted } from "../../host/given-file.ts";
+import { givenLines } from "../../host/given-file.ts";
 import { keepSecret } from "../../host/log.ts";
-import type { Called } from "../../pve/types.ts";
+import { type Called, findPeer, isCalled } from "../../pve/types.ts";
 
 /** Root passwords. Each belongs to the one host that the user named, and is never sent to another. */
 export interface Passwords {
   of(host: Called): string | undefined;
-  /** The hosts that have a password, as the user named them. */
-  readonly hosts: readonly string[];
+  /**
+   * Returns the numbers of the lines that are for none of these hosts. Throws E_PASSWORD_FILE if their names make a
+   * line ambiguous, and E_PEER_NOT_FOUND if two of them have the name on a line.
+   */
+  unusedLines(hosts: readonly Called[]): number[];
   /** Remembers a typed password until the run ends. */
   add(host: Called, password: string): void;
 }
 
+interface Entry {
+  readonly line: number;
+  readonly host: string;
+  readonly password: string;
+  /** The whole line, if it was taken for a password without a host. */
+  readonly bare?: string;
+}
+
 /**
  * Parses a password file: either HOST=PASSWORD lines, or a single line with the password of `named`, the host on the
- * command line. Ambiguous lines are rejected, because a wrong password may lock the account. Throws E_PASSWORD_FILE.
+ * command line. Ambiguous lines are rejected, because a wrong password may lock the account. Messages give only line
+ * numbers, because what looks like a host may be the beginning of a password. Throws E_PASSWORD_FILE.
  */
 export function parsePasswords(text: string, named?: string): Passwords {
-  const all = text.split(/\r?\n/).filter((line) => line.trim() !== "");
-  // If it is the only line, a line that starts with # may be a password.
-  const lines = all.length > 1 ? all.filter((line) => !line.startsWith("#")) : all;
-  const byHost = new Map<string, string>();
-  for (const line of lines) {
-    const own = lines.length === 1 ? named : undefined;
-    const [host, password] = hostAndPassword(line, own) ?? [own, line];
-    if (host === undefined) throw withoutHost(lines.length);
-    byHost.set(host.toLowerCase(), asMeant(password, host));
+  const all = givenLines(text);
+  // If it is the only line, a single word that starts with # may be a password.
+  const isComment = (line: string) => (all.length > 1 ? /^\s*#/ : /^\s*#.*\s\S/).test(line);
+  const lines = all.filter((line) => !isComment(line.text));
+  const byHost = new Map<string, Entry>();
+  for (const { number, text: line } of lines) {
+    const entry = entryOf(line, number, lines.length === 1 ? named : undefined);
+    const earlier = byHost.get(entry.host);
+    if (earlier && earlier.password !== entry.password)
+      throw unclear(number, `is for the same host as line ${earlier.line}`, "one of them is out of date");
+    byHost.set(entry.host, entry);
   }
-  for (const password of byHost.values()) keepSecret(password);
+  const entries = [...byHost.values()];
+  const typed = new Map<string, string>();
   return {
-    of: ({ name, dnsName = name, address }) =>
-      byHost.get(address) ?? byHost.get(name.toLowerCase()) ?? byHost.get(dnsName.toLowerCase()),
-    hosts: [...byHost.keys()],
+    of(host) {
+      const entry = byHost.get(host.address) ?? entries.find((one) => isCalled(host, one.host));
+      return typed.get(host.address) ?? (entry && passwordFor(host, entry));
+    },
+    unusedLines: (hosts) =>
+      entries.flatMap((entry) => {
+        const host = findPeer(hosts, entry.host);
+        const isOfAnother = hosts.some((other) => other !== host && mentions(entry.bare, namesOf(other)));
+        if (host && (isOfAnother || passwordFor(host, entry) === undefined)) throw notBare(entry.line);
+        return host ? [] : entry.line;
+      }),
     add: ({ address }, password) => {
       keepSecret(password);
-      byHost.set(address, password);
+      typed.set(address, password);
     },
   };
 }
 
-/** Parses "pve1=secret", "pve1 = secret" or "pve1: secret". Returns undefined if the line names no host. */
-function hostAndPassword(line: string, named: string | undefined): [string, string] | undefined {
-  const [, host = "", before = "", sign = "", password = ""] =
-    /^\s*([a-zA-Z0-9][a-zA-Z0-9.-]*)(\s*)([=:])(.*)$/.exec(line) ?? [];
-  if (host === "") return undefined;
-  const isNamed = host.toLowerCase() === named?.toLowerCase();
-  // A bare password may contain a colon, or end with base64 padding.
-  if (named !== undefined && !isNamed && (sign === ":" || /^=?$/.test(password))) return undefined;
-  if (password === "") throw unclear(`there is no password after ${host}${sign}`, "the line is incomplete");
-  const isSpaced = before !== "" || sign === ":";
-  return [host, isSpaced ? password.trimStart() : password];
+/** A line that looked like a bare password may turn out to contain another name of the host than the command used. */
+function passwordFor(host: Called, { line, password, bare }: Entry): string | undefined {
+  if (bare === undefined || !mentions(bare, namesOf(host))) return password;
+  const parts = split(bare);
+  if (!parts || !isCalled(host, parts.host) || doubtAbout(parts.rest, parts.host)) return undefined;
+  return passwordIn(parts.rest, parts.host, line);
 }
 
-/** Removes surrounding quotes. Unquoted spaces at either end are rejected, because they are usually a mistake. */
-function asMeant(password: string, host: string): string {
-  if (password.trim() === password) return unquoted(password);
-  const quoted = unquoted(password.trim());
-  if (quoted !== password.trim()) return quoted;
-  throw unclear(
-    `the password for ${host} begins or ends with a space`,
-    "a stray space, which is easy to miss in an editor",
+function entryOf(text: string, line: number, named: string | undefined): Entry {
+  const parts = split(text);
+  const isLabel = named !== undefined && LABELLED.test(text) && parts?.host !== named.toLowerCase();
+  if (parts && !isLabel && (named === undefined || namesHost(parts, named)))
+    return { line, host: parts.host, password: passwordIn(parts.rest, parts.host, line) };
+  if (named === undefined) throw withoutHost(line);
+  if (isLabel || mentions(text, [named, shortName(named)])) throw notBare(line);
+  return { line, host: named.toLowerCase(), password: passwordIn(text, named, line), bare: text };
+}
+
+/** Splits "pve1=secret", "pve1 = secret", "pve1: secret" or "root@pve1=secret". */
+function split(text: string) {
+  const [, user, host, before = "", sign = "", rest = ""] =
+    /^\s*(root@)?([a-z0-9][a-z0-9.-]*)(\s*)([=:])(.*)$/is.exec(text) ?? [];
+  if (host === undefined) return undefined;
+  const isSpaced = before !== "" || (sign === ":" && /^\s/.test(rest));
+  return {
+    host: host.toLowerCase().replace(/\.$/, ""),
+    rest: isSpaced ? rest.trimStart() : rest,
+    /** A bare password may contain a colon, or end with base64 padding. */
+    mayBeBare: user === undefined && !isSpaced && (sign === ":" || /^=?$/.test(rest)),
+  };
+}
+
+function namesHost({ host, mayBeBare }: { host: string; mayBeBare: boolean }, named: string): boolean {
+  return !mayBeBare || isSimilar(host, named) || /^[\d.]{7,}$|\.ts\.net$/.test(host);
+}
+
+/** Whether two names differ at most in their numbers and domains, as the names in a cluster often do. */
+function isSimilar(name: string, other: string): boolean {
+  const stem = (one: string) => shortName(one).toLowerCase().replace(/\d+/g, "0");
+  return stem(name) === stem(other);
+}
+
+function shortName(name: string): string {
+  return /^[\d.]+$/.test(name) ? name : name.replace(/\..*/, "");
+}
+
+function namesOf({ name, dnsName = name, address }: Called): string[] {
+  return [name, dnsName, shortName(dnsName), address];
+}
+
+/** Whether one of the names is a field of the line, as in "pve1 secret", "pve1,secret" or {"pve1": "secret"}. */
+function mentions(text: string | undefined, names: readonly string[]): boolean {
+  const fields = text?.toLowerCase().split(/[\s,;:=|>@#/"'()[\]{}]+/) ?? [];
+  const wanted = names.map((name) => name.toLowerCase());
+  return (
+    fields.length > 1 && fields.some((field) => wanted.includes(field) || wanted.includes(shortName(field)))
   );
 }
 
-function unclear(what: string, likely: string): UserError {
-  return new UserError("E_PASSWORD_FILE", what, {
+/** Matches "root:secret", "password secret", "export ROOT_PW=secret", JSON and an IPv6 address. */
+const LABELLED =
+  /^\s*(?:root[\s,;:/]|root@[\w.-]+\s+[^\s=]|(?:password|passwd|pass|pw)[\s:=]|export\s|[a-z]+_\w+=.|\{\s*"|fd7a:)/i;
+
+/** Returns the password without its quotes. Throws E_PASSWORD_FILE if the text may be more or less than that. */
+function passwordIn(text: string, host: string, line: number): string {
+  const doubt = doubtAbout(text, host);
+  if (doubt) throw unclear(line, ...doubt);
+  const password = QUOTED.exec(text)?.[2] ?? text;
+  keepSecret(password);
+  return password;
+}
+
+/** A comment may follow the closing quote. */
+const QUOTED = /^\s*(["'])((?:(?!\1\s).)*)\1(?:\s+#.*|\s*)$/s;
+
+function doubtAbout(text: string, host: string): [what: string, likely: string] | undefined {
+  const quoted = QUOTED.exec(text)?.[2];
+  const password = quoted ?? text;
+  if (password === "") return ["has no password", "the line is incomplete"];
+  if (/[^\P{Cc}\t]/u.test(password)) return ["contains a control character", "this is not a text file"];
+  if (/^\s*(?:(?:tskey|hskey)-|ssh-(?:rsa|ed25519) |\$(?:[156y]|2[aby])\$.*\$.{22})/.test(password))
+    return ["contains a key or a hash instead of a password", "this is the wrong file"];
+  if (quoted !== undefined) return undefined;
+  if (text.trim() !== text)
+    return ["has a space before or after the password", "a stray space, which is easy to miss in an editor"];
+  if (/^(["']).*\1(?:\s|[,;]$)|^[“„‘«].*[”“’»]$/s.test(text))
+    return [
+      "has quotes that may be part of the password",
+      "text follows them, or an editor has replaced them",
+    ];
+  const next = /[,;]([a-z0-9][a-z0-9.-]*)[=:]/i.exec(text)?.[1];
+  const isMore = /\s(?:#|\/\/|;|\(.*\)$|[\w.@-]+=)|\t|^(?:[=>]\s|root[\s,;:/]|22[=:\s])/.test(text);
+  return isMore || (next !== undefined && isSimilar(next, host))
+    ? ["may contain more than the password", "it also has a comment, a user name, a port or a second host"]
+    : undefined;
+}
+
+function unclear(line: number, what: string, likely: string): UserError {
+  return new UserError("E_PASSWORD_FILE", `line ${line} of the password file ${what}`, {
     likely,
-    fix: 'write HOST=PASSWORD; if spaces or quotes are part of the password, put quotes around it: pve1="..."',
+    fix: 'write one HOST=PASSWORD on each line; if the password has spaces, quotes or the like, put quotes around it: HOST="..."',
   });
 }
 
-function withoutHost(lines: number): UserError {
-  return new UserError("E_PASSWORD_FILE", "the password file does not say which host the password is for", {
-    likely:
-      lines > 1
-        ? "a line has no HOST= before the password"
-        : "it contains one password, and neither the file nor the command names a host",
-    fix: "write HOST=PASSWORD, such as pve1=..., or name the host in the command: tailmox up --join pve1, tailmox check pve1",
-  });
+function notBare(line: number): UserError {
+  return unclear(
+    line,
+    "is neither HOST=PASSWORD nor clearly just a password",
+    "it also contains a host name, a user name or a label",
+  );
+}
+
+function withoutHost(line: number): UserError {
+  return new UserError(
+    "E_PASSWORD_FILE",
+    `line ${line} of the password file does not say which host the password is for`,
+    {
+      likely: "the line has no HOST= before the password",
+      fix: "write HOST=PASSWORD, such as pve1=...; if the file has just one password, you can instead name the host in the command: tailmox up --join pve1, tailmox check pve1",
+    },
+  );
 }

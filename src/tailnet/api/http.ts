@@ -1,11 +1,11 @@
 import { z } from "zod";
 import { type ErrorCode, messageOf, UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
-import { keyLines } from "../../host/given-file.ts";
 import { parseJson } from "../../host/json.ts";
 import { type Journal, keepSecret, noJournal } from "../../host/log.ts";
 import { trustedFetch } from "../../host/tls.ts";
 import { isPrivate } from "../../ip.ts";
+import type { Credential } from "../keys.ts";
 
 /** One request to a control server's API. */
 interface ApiRequest {
@@ -290,40 +290,4 @@ function failureOf({ status, text }: ApiAnswer, scope: string, base: string): Us
   return status >= 500
     ? refusal("E_API_BUSY", what, "the server has a problem; try again later")
     : refusal("E_API_ANSWER", what, "correct the problem in the server's message above");
-}
-
-/** An administrator's credential for a control server. */
-export type Credential =
-  | { readonly kind: "token"; readonly token: string }
-  | { readonly kind: "oauth"; readonly clientId: string; readonly clientSecret: string };
-
-/**
- * Parses a credential: an API token, an OAuth client secret, or a client ID and its secret on two lines. Throws
- * E_API_CREDENTIALS, whose message never contains the text. Sources: docs/facts/tailscale.md#tags-and-keys,
- * docs/facts/tailscale.md#control-api.
- */
-export function parseCredential(text: string): Credential {
-  const lines = keyLines(text);
-  for (const line of lines) keepSecret(line);
-  const [first = "", second, ...more] = lines;
-  if (first === "" || more.length > 0) throw unknownForm("it is empty, or has more than two lines");
-  if (second !== undefined) {
-    const isSwapped = /^(?:tskey|hskey)-client-/.test(first);
-    const [clientId, clientSecret] = isSwapped ? [second, first] : [first, second];
-    return { kind: "oauth", clientId, clientSecret };
-  }
-  if (/\s/.test(first)) throw unknownForm("it contains whitespace");
-  if (/^(?:tskey|hskey)-auth-/.test(first))
-    throw unknownForm("it is an auth key, which logs hosts in but gives no access to the API");
-  // The secret contains the client's ID.
-  const [, id] = /^(?:tskey|hskey)-client-([^-]+)-/.exec(first) ?? [];
-  if (id !== undefined) return { kind: "oauth", clientId: id, clientSecret: first };
-  return { kind: "token", token: first };
-}
-
-function unknownForm(likely: string): UserError {
-  return new UserError("E_API_CREDENTIALS", "the credential is neither an API token nor an OAuth client", {
-    likely,
-    fix: "use an API token (tskey-api-... or hskey-api-...), an OAuth client secret (tskey-client-...), or a client ID and its secret on two lines",
-  });
 }

@@ -1,7 +1,8 @@
 import { UserError } from "../../errors.ts";
 import { trustedFetch } from "../../host/tls.ts";
+import { type Credential, isHeadscaleKey } from "../keys.ts";
 import { headscaleControl } from "./headscale.ts";
-import { type ApiOptions, type Credential, openApi, unreachable } from "./http.ts";
+import { type ApiOptions, openApi, unreachable } from "./http.ts";
 import type { ControlPlane } from "./server.ts";
 import { hostedControl } from "./tailscale.ts";
 
@@ -19,7 +20,7 @@ export async function openControlPlane(
 ): Promise<ControlPlane> {
   const api = openApi(url, credential, options);
   const secret = credential.kind === "token" ? credential.token : credential.clientSecret;
-  if (api.url === HOSTED_API && secret.startsWith("hskey-")) {
+  if (api.url === HOSTED_API && isHeadscaleKey(secret)) {
     throw new UserError("E_API_CREDENTIALS", `a Headscale API key would be sent to ${HOSTED_API}`, {
       likely: "the URL of your Headscale server was not given",
       fix: "run the command again with --api-url https://headscale.example.com, or set TAILMOX_API_URL",

@@ -1,5 +1,6 @@
 import { messageOf, UserError } from "../../errors.ts";
 import { trustedFetch } from "../../host/tls.ts";
+import { isHeadscaleKey } from "../keys.ts";
 
 /** The result of `tailscale up`. */
 export type LoginAnswer =
@@ -33,7 +34,7 @@ export function keyObjection(key: string, loginServer: string | undefined): stri
   if (key === "") return "the key is empty";
   if (/\s/.test(key)) return "the key contains whitespace";
   if (key.startsWith("tskey-api-")) return "it is an API access token, not an auth key";
-  if (key.startsWith("hskey-") && loginServer === undefined) {
+  if (isHeadscaleKey(key) && loginServer === undefined) {
     return "it is a Headscale key, but --login-server URL is missing";
   }
   if (!key.startsWith("tskey-client-")) return undefined;

@@ -1,6 +1,6 @@
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
-import { parseCredential } from "../../../src/tailnet/api/http.ts";
 import { openControlPlane } from "../../../src/tailnet/api/open.ts";
+import { parseCredential } from "../../../src/tailnet/keys.ts";
 
 /** As much of headscale as a race needs; the real one is asked in test/lab/policy. */
 describe("headscale's API, which knows no versions", () => {

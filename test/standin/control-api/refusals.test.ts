@@ -1,6 +1,7 @@
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
-import { openApi, parseCredential } from "../../../src/tailnet/api/http.ts";
+import { openApi } from "../../../src/tailnet/api/http.ts";
 import { openControlPlane } from "../../../src/tailnet/api/open.ts";
+import { parseCredential } from "../../../src/tailnet/keys.ts";
 import { makeTailnet, type TestTailnet, TOKEN } from "./tailnet.ts";
 
 describe("a control API that refuses, is slow, or is not there", () => {
@@ -47,7 +48,9 @@ describe("a control API that refuses, is slow, or is not there", () => {
 
   test("an OAuth client with the wrong secret is not let in", async () => {
     tailnet.state.clients.set("kID", { secret: "other", scopes: ["all"], tags: [] });
-    await expect(tailnet.plane("kID\nsecret").devices()).rejects.toMatchObject({ code: "E_API_LOGIN" });
+    await expect(tailnet.plane("kID\ntskey-client-kID-wrong").devices()).rejects.toMatchObject({
+      code: "E_API_LOGIN",
+    });
   });
 
   test("a token that ends half way through is said to be unknown, and nothing was written", async () => {

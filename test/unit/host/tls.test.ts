@@ -5,8 +5,8 @@ import { join } from "node:path";
 import { runOk } from "../../../scripts/run-ok.ts";
 import { webhook } from "../../../src/health/monitor/notify.ts";
 import { type TlsAnswer, tryTls, untilSteady } from "../../../src/host/tls.ts";
-import { parseCredential } from "../../../src/tailnet/api/http.ts";
 import { openControlPlane } from "../../../src/tailnet/api/open.ts";
+import { parseCredential } from "../../../src/tailnet/keys.ts";
 
 const NEW: TlsAnswer = { kind: "verified", validTo: new Date("2027-01-01") };
 const OLD: TlsAnswer = { kind: "not verified", reason: "self-signed certificate in certificate chain" };

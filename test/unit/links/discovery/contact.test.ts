@@ -232,8 +232,8 @@ describe("one login", () => {
       await askPeers(how, visible, [], { version: "0.1.0" }, { progress, ask: undefined });
       return notes.join("\n");
     };
-    expect(await notesOf(false)).toContain("named pve9");
+    expect(await notesOf(false)).toMatch(/^!! Line 1 of the password file is not used(?!.*pve9)/s);
     // One file for all hosts names also those that are still to come.
-    expect(await notesOf(true)).not.toContain("named pve9");
+    expect(await notesOf(true)).not.toContain("password file");
   });
 });

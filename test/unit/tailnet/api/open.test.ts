@@ -1,6 +1,7 @@
 import { expect, spyOn, test } from "bun:test";
-import { openApi, parseCredential } from "../../../../src/tailnet/api/http.ts";
+import { openApi } from "../../../../src/tailnet/api/http.ts";
 import { HOSTED_API, openControlPlane } from "../../../../src/tailnet/api/open.ts";
+import { parseCredential } from "../../../../src/tailnet/keys.ts";
 
 test.each(["hskey-api-secret", "hskey-client-id-secret"])(
   "a Headscale key is not sent to Tailscale's API when no URL is given: %s",

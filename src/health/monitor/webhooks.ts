@@ -1,0 +1,76 @@
+import { z } from "zod";
+import { messageOf, UserError } from "../../errors.ts";
+import { givenLines, unquoted } from "../../host/given-file.ts";
+import { keepSecret } from "../../host/log.ts";
+import { webhook } from "./notify.ts";
+
+/** Parses a webhook file. Throws E_SECRET for a line that is not one URL, without quoting it, because it is a secret. */
+export function parseWebhooks(text: string): string[] {
+  const hooks = givenLines(text).flatMap(({ number, text: line }) => {
+    const hook = unquoted(line.trim());
+    if (hook.startsWith("#")) return [];
+    keepSecret(hook);
+    const likely = whyNoUrl(hook.replace(/^ntfy\+/, ""));
+    if (likely === undefined) return hook;
+    throw new UserError("E_SECRET", `line ${number} of the webhook file is not a valid URL`, {
+      likely,
+      fix: "put one URL on each line; for a self-hosted ntfy server, write ntfy+https://push.example.com/topic",
+    });
+  });
+  return [...new Set(hooks)];
+}
+
+/** A URL parser accepts stray text as part of the path, and the requests would then go to the wrong place. */
+export function whyNoUrl(text: string): string | undefined {
+  if (!/^https?:\/\//i.test(text)) return "it does not start with https:// or http://";
+  // A relay may take another URL as a parameter or as its path.
+  if (/[^=/]https?:\/\//i.test(text)) return "a second URL follows the first";
+  if (/[\s\p{Cc}<>"“”\\]|[,;']$/u.test(text)) return "other text or punctuation follows the URL";
+  if (/…|\.\.\.|\*\*\*/.test(text)) return "it was copied from a shortened display";
+  return z.url().safeParse(text).success ? undefined : "its host name or port is not valid";
+}
+
+/** The part of a URL that may be shown. Some services put the secret into a long subdomain. */
+export function serverOf(address: string): string {
+  const host = URL.parse(address.replace(/^ntfy\+/, ""))?.host ?? "an invalid URL";
+  return host.replace(/[^.]{12,}(?=\.[^.]+\.)/g, "*");
+}
+
+/** The sentences for a plan that replaces the webhooks `before` with `after`. */
+export function removalLines(before: readonly string[], after: readonly string[]): string[] {
+  const removed = before.filter((hook) => !after.includes(hook));
+  if (removed.length === 0) return [];
+  const servers = removed.map(serverOf).join(", ");
+  if (after.length === 0)
+    return [
+      `!! The file has no URL, so all webhooks are removed (${servers}). Alerts go only to root by mail.`,
+    ];
+  return [
+    removed.length === 1
+      ? `!! 1 webhook is removed, because it is not in the file: ${servers}.`
+      : `!! ${removed.length} webhooks are removed, because they are not in the file: ${servers}.`,
+  ];
+}
+
+export interface WebhookTest {
+  readonly server: string;
+  /** Why the test message was not delivered, or null if the server accepted it. */
+  readonly problem: string | null;
+}
+
+/** Sends a test message to each webhook, in the same way as an alert. It never throws. */
+export function testWebhooks(hooks: readonly string[], node: string): Promise<WebhookTest[]> {
+  const message = {
+    title: `Test of the tailmox monitor on ${node}`,
+    text: `This is only a test. Alerts from ${node} will arrive here.`,
+    level: "good",
+  } as const;
+  return Promise.all(
+    hooks.map(async (hook) => {
+      const problem = await webhook(hook)
+        .send(message)
+        .then(() => null, messageOf);
+      return { server: serverOf(hook), problem };
+    }),
+  );
+}
