@@ -1,5 +1,5 @@
 import { simulateRing } from "../../src/links/forecast/simulate.ts";
-import { stabilityModel } from "../../src/links/forecast/stability.ts";
+import { allLinkDownsPerDay, stabilityModel } from "../../src/links/forecast/stability.ts";
 import { evenMesh } from "./even-mesh.ts";
 import { type EvenCell, fastDataUp, settingsOf } from "./grid.ts";
 
@@ -18,6 +18,6 @@ export function expectedOf(
   const share = seconds / 86_400;
   return {
     changes: Number(((changes / days) * share).toPrecision(3)),
-    linkDowns: Number((model.linkDownsPerDay * share).toPrecision(3)),
+    linkDowns: Number((allLinkDownsPerDay(mesh, settings) * share).toPrecision(3)),
   };
 }

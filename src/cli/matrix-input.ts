@@ -1,8 +1,10 @@
 import { z } from "zod";
 import { messageOf, UserError } from "../errors.ts";
+import { wrap } from "../format.ts";
 import { readGiven } from "../host/given-file.ts";
 import { FORECAST_DEFAULTS } from "../links/forecast/forecast.ts";
-import { badMatrix, parseLatencyMatrix } from "../links/forecast/matrix.ts";
+import type { OnIgnored } from "../links/forecast/given-json.ts";
+import { assertFewEnough, badMatrix, parseLatencyMatrix } from "../links/forecast/matrix.ts";
 import { fullMesh, type Mesh, without } from "../links/forecast/mesh.ts";
 import type { MeasuredMesh } from "../links/latency/measure-mesh.ts";
 import { measureMesh } from "../links/latency/measure-mesh.ts";
@@ -37,6 +39,16 @@ export const matrixFlags = {
 
 type MatrixFlags = Pick<Given<typeof matrixFlags>, "matrix" | "tag" | "without"> & ReadOnlyFlags;
 
+/** Warns about the parts of the user's files that have no effect, and lists them for --json. */
+export function collectIgnored(): { readonly ignored: readonly string[]; readonly onIgnored: OnIgnored } {
+  const ignored: string[] = [];
+  const onIgnored = (sentence: string) => {
+    ignored.push(sentence);
+    console.error(wrap(sentence, "!! ", "   ").join("\n"));
+  };
+  return { ignored, onIgnored };
+}
+
 /**
  * Reads the mesh from the file that the flags name, or else measures it now. Throws E_MATRIX and related errors, or
  * E_NEEDS_MATRIX if there is nothing to measure.
@@ -44,13 +56,16 @@ type MatrixFlags = Pick<Given<typeof matrixFlags>, "matrix" | "tag" | "without">
 export async function readMesh(
   flags: MatrixFlags,
   command: string,
+  onIgnored: OnIgnored,
 ): Promise<{ readonly mesh: Mesh; readonly measured?: MeasuredMesh }> {
   const { matrix: file } = flags;
+  const excluded = new Set(flags.without.map((name) => name.toLowerCase())).size;
   if (file !== undefined) {
     const text = await readGiven(file).catch((cause: unknown) => {
       throw badMatrix(file, `it cannot be read (${messageOf(cause)})`);
     });
-    return { mesh: fullMesh(without(parseLatencyMatrix(text, file), flags.without)) };
+    const matrix = parseLatencyMatrix(text, file, { excluded, onIgnored });
+    return { mesh: fullMesh(without(matrix, flags.without)) };
   }
   if (process.getuid?.() !== 0) throw needsMatrix(command, "the command was not run as root");
   const cluster = openCluster(openReadOnlyHost(flags));
@@ -58,6 +73,9 @@ export async function readMesh(
     const isAlone = error instanceof UserError && error.code === "E_NOTHING_TO_MEASURE";
     throw isAlone ? needsMatrix(command, error.message) : error;
   });
+  const fix =
+    "exclude hosts with --without, or give the cluster's hosts a tag of their own and name it with --tag";
+  assertFewEnough(roster.hosts.length - excluded, "The measurement", fix);
   const measured = await measureMesh(cluster, roster, makeScreen(process.stderr), flags.without);
   return { mesh: measured.mesh, measured };
 }

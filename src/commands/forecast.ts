@@ -1,6 +1,6 @@
 import { z } from "zod";
 import { defineCommand, readOnlyFlags } from "../cli/command.ts";
-import { matrixFlags, readMesh } from "../cli/matrix-input.ts";
+import { collectIgnored, matrixFlags, readMesh } from "../cli/matrix-input.ts";
 import { printResult } from "../cli/report-error.ts";
 import { FORECAST_DEFAULTS, type Forecast, forecast } from "../links/forecast/forecast.ts";
 import { forecastLines, forecastResult } from "../links/forecast/report.ts";
@@ -27,7 +27,8 @@ export const forecastCommand = defineCommand({
 on a host that has tagged peers. It changes nothing.
 
 With --matrix, it needs neither root nor a cluster. The file is JSON, or CSV
-with the columns from,to,rtt_ms,jitter_ms,loss, where loss is a fraction.
+with the columns from,to,rtt_ms,jitter_ms,loss, where loss is a fraction. It
+may have up to 100 hosts.
 
 Corosync passes its token around a ring in the order of the node IDs, so that
 order determines how long a change in /etc/pve takes. The forecast also shows
@@ -42,19 +43,20 @@ Examples:
   tailmox forecast --matrix hosts.json --settings corosync.conf --ha
   tailmox forecast --matrix hosts.json --without oslo`,
   async run({ settings: asked, ha: saidHa, seed, ring: isRing, ...input }) {
+    const { ignored, onIgnored } = collectIgnored();
     // Invalid settings are rejected before any time is spent on measuring.
-    const choice = asked === undefined ? undefined : await chooseSettings(asked);
-    const { mesh, measured } = await readMesh(input, "forecast");
+    const choice = asked === undefined ? undefined : await chooseSettings(asked, onIgnored);
+    const { mesh, measured } = await readMesh(input, "forecast", onIgnored);
     const settings = asked ?? (measured?.isCluster ? "current" : "tuned");
-    const settingsFor = choice ?? (await chooseSettings(settings));
+    const settingsFor = choice ?? (await chooseSettings(settings, onIgnored));
     const ha = saidHa || measured?.ha === true;
     const options = { ...FORECAST_DEFAULTS, ha, seed, fastDataUp: hasFastDataUp(settings, measured) };
     const judged = forecast(mesh, settingsFor, options);
     const ids = nodeIds(mesh);
-    const compared = await alternativeTo(settings, mesh, options, measured);
+    const compared = alternativeTo(settings, mesh, options, measured);
     const result = isRing
       ? ringResult(judged.ring, ids)
-      : { ...forecastResult(judged, compared, settings, options), ids };
+      : { ...forecastResult(judged, compared, settings, options), ids, ignored };
     const isMeasured = measured !== undefined;
     printResult(input.json, result, forecastLines(judged, ids, compared, { settings, ha, isMeasured }));
     return 0;

@@ -10,7 +10,7 @@ import { messageOf, UserError } from "../errors.ts";
 import { alignColumns, milliseconds, wrap } from "../format.ts";
 import { plain } from "../host/log.ts";
 import { oneWayLoss } from "../host/ping.ts";
-import { matrixCsv, matrixFile, pairLoss } from "../links/latency/matrix-file.ts";
+import { linkFinder, matrixCsv, matrixFile, pairLoss } from "../links/latency/matrix-file.ts";
 import { type MeasuredLink, type Measurement, measure } from "../links/latency/measure.ts";
 import { type Roster, readRoster } from "../links/latency/roster.ts";
 import { openCluster } from "../pve/cluster.ts";
@@ -146,9 +146,10 @@ function latencyLines(measurement: Measurement): string[] {
 /** Cells show the median RTT, "?" if the row's host could not be reached, or "!!" if no ping was answered. */
 function matrixRows({ hosts, links }: Measurement): string[][] {
   const width = Math.max(...hosts.map(({ name }) => name.length), 6);
+  const find = linkFinder(links);
   const cell = (from: Measurement["hosts"][number], to: Measurement["hosts"][number]) => {
     if (from === to) return "-";
-    const link = links.find((one) => one.from === from.name && one.to === to.name);
+    const link = find(from.name, to.name);
     if (!link) return "?";
     return link.rttMs ? figure(link.rttMs.median) : "!!";
   };
@@ -167,7 +168,7 @@ interface PairRow {
 }
 
 function pairsOf({ hosts, links }: Measurement): PairRow[] {
-  const find = (from: string, to: string) => links.find((link) => link.from === from && link.to === to);
+  const find = linkFinder(links);
   return hosts.flatMap((a, i) =>
     hosts.slice(i + 1).map((b): PairRow => {
       const ends = [find(a.name, b.name), find(b.name, a.name)].filter((end) => end !== undefined);

@@ -1,7 +1,7 @@
 import { z } from "zod";
 import { changeFlags, defineCommand, type Flags, type Given, readFlags } from "../cli/command.ts";
 import { duration, riskFlag } from "../cli/flags.ts";
-import { matrixFlags, readMesh } from "../cli/matrix-input.ts";
+import { collectIgnored, matrixFlags, readMesh } from "../cli/matrix-input.ts";
 import { printResult } from "../cli/report-error.ts";
 import { changeHere, openReadOnlyHost } from "../cli/run.ts";
 import { makeScreen } from "../cli/screen.ts";
@@ -102,11 +102,12 @@ function assertFlagsApply(flags: TuneFlags): void {
 
 async function computeOnly(flags: TuneFlags): Promise<number> {
   const { dryRun, settings, ha, acceptRisk, seed, ...input } = flags;
-  const { mesh, measured } = await readMesh(input, "tune");
+  const { ignored, onIgnored } = collectIgnored();
+  const { mesh, measured } = await readMesh(input, "tune", onIgnored);
   if (!dryRun) throw onlyDry();
   const noHa = acceptRisk.includes("no-ha");
   if (ha && noHa) throw contradiction();
-  const old = (await chooseSettings(settings))(mesh, ringOrder(mesh));
+  const old = (await chooseSettings(settings, onIgnored))(mesh, ringOrder(mesh));
   const tuned = fittingSettings(mesh, noHa ? OUTAGE_LIMIT_WITHOUT_HA_MS : OUTAGE_LIMIT_MS);
   const options = { ...FORECAST_DEFAULTS, ha, seed };
   const preview = previewTune(mesh, old, tuned, options, hasFastDataUp(settings, measured));
@@ -114,7 +115,7 @@ async function computeOnly(flags: TuneFlags): Promise<number> {
     ...tuneLines(preview, settings),
     "Nothing was changed: this was calculated from the matrix only.",
   ];
-  printResult(input.json, tuneResult(preview), lines);
+  printResult(input.json, { ...tuneResult(preview), ignored }, lines);
   return 0;
 }
 

@@ -1,5 +1,4 @@
 import { z } from "zod";
-import { messageOf } from "../errors.ts";
 import { plain } from "./log.ts";
 
 /** Parses another program's output, and returns undefined if it is not JSON. */
@@ -8,15 +7,6 @@ export function parseJson(text: string): unknown {
     return JSON.parse(text);
   } catch {
     return undefined;
-  }
-}
-
-/** Parses a file that the user has written, and throws what `invalid` makes of the reason if it is not JSON. */
-export function parseGivenJson(text: string, invalid: (why: string) => Error): unknown {
-  try {
-    return JSON.parse(text);
-  } catch (error) {
-    throw invalid(`it is not valid JSON (${messageOf(error)})`);
   }
 }
 

@@ -134,7 +134,9 @@ function oneMore(mesh: Mesh, link: Link): Mesh {
 }
 
 function medianLink(mesh: Mesh): Link {
-  const links = [...linksOf(mesh)].map(({ link }) => link).sort((a, b) => a.rttMs - b.rttMs);
+  const links = linksOf(mesh)
+    .map(({ link }) => link)
+    .sort((a, b) => a.rttMs - b.rttMs);
   const middle = links[Math.floor(links.length / 2)];
   if (middle === undefined) throw new RangeError("a mesh of one host");
   return { ...middle, oneWayMs: middle.rttMs / 2 };

@@ -35,7 +35,7 @@ export function ringFigures(mesh: Mesh, order: readonly number[], settings: Tote
   const hopLoss = order.map((from, i) =>
     lossOf(linkOf(mesh, from, order[(i + 1) % order.length] ?? from), "likely"),
   );
-  const shortestRtt = Math.min(...[...linksOf(mesh)].map(({ link }) => link.rttMs));
+  const shortestRtt = Math.min(...linksOf(mesh).map(({ link }) => link.rttMs));
   return {
     rotationMs: rotation,
     timers,

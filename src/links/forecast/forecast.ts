@@ -102,8 +102,8 @@ export function forecast(mesh: Mesh, settingsFor: SettingsFor, options: Forecast
     watchdog: { limitMs: WATCHDOG_MS, marginMs: WATCHDOG_MS - outlook.figures.outageMs.crash },
     measured: {
       ...(probes !== undefined && { fewestProbes: probes }),
-      linksWithoutLoss: [...linksOf(mesh)].filter(({ link }) => link.loss === undefined).length,
-      lossBound: Math.max(...[...linksOf(mesh)].map(({ link }) => lossBounds(link).high)),
+      linksWithoutLoss: linksOf(mesh).filter(({ link }) => link.loss === undefined).length,
+      lossBound: Math.max(...linksOf(mesh).map(({ link }) => lossBounds(link).high)),
       ...(wanted && { wanted }),
     },
   };

@@ -1,6 +1,7 @@
 import { z } from "zod";
 import { UserError } from "../../errors.ts";
-import { parseGivenJson } from "../../host/json.ts";
+import { type OnIgnored, parseGivenJson, quotedList, repeatedKey, unknownKeys } from "./given-json.ts";
+import { parseLatencyCsv } from "./matrix-csv.ts";
 
 /** One direction of the link between two hosts. Times are in ms, and loss is a fraction of this direction's packets. */
 export interface Link {
@@ -50,39 +51,96 @@ const burstsSchema = z.object({
   /** The loss during a burst. 1 means an outage. */
   loss: z.number().min(0).max(1, "loss must be a fraction, such as 0.5 for 50 %").default(1),
 });
+const hostSchema = z.object({
+  name: z.string().min(1),
+  nodeid: z.int().min(1).max(65_535).optional(),
+  bursts: burstsSchema.optional(),
+});
 const matrixSchema = z.object({
   schemaVersion: z.literal(1),
-  hosts: z
-    .array(
-      z.object({
-        name: z.string().min(1),
-        nodeid: z.int().min(1).max(65_535).optional(),
-        bursts: burstsSchema.optional(),
-      }),
-    )
-    .min(1, "at least one host is required"),
+  hosts: z.array(hostSchema).min(1, "at least one host is required"),
   links: z.array(linkSchema),
 });
 
 export type HostBursts = z.output<typeof burstsSchema>;
 export type LatencyMatrixFile = z.output<typeof matrixSchema>;
 
+/** The forecast for this many hosts takes a few seconds at most (docs/latency.md#the-matrix-file). */
+export const MOST_HOSTS = 100;
+
+/** Throws E_MATRIX if there are more hosts than `tailmox forecast` can handle. */
+export function assertFewEnough(hosts: number, what: string, fix: string): void {
+  if (hosts <= MOST_HOSTS) return;
+  throw new UserError(
+    "E_MATRIX",
+    `${what} has ${hosts} hosts, but the forecast supports at most ${MOST_HOSTS}.`,
+    {
+      likely: "it includes machines that are not meant for one cluster",
+      fix,
+    },
+  );
+}
+
+interface Reading {
+  /** The number of hosts that the caller will leave out, and that do not count towards the limit. */
+  readonly excluded?: number;
+  readonly onIgnored?: OnIgnored;
+}
+
 /**
  * Parses a saved matrix: CSV, JSON with schemaVersion 1, or the output of `tailmox latency --json`. `file` is only used
- * in errors. A missing direction takes the figures of the opposite one, and a pair without either stays unknown. Throws
- * E_MATRIX if the text is not a matrix or has impossible values.
+ * in messages. Throws E_MATRIX if the text is not a matrix, has impossible values or has too many hosts.
  */
-export function parseLatencyMatrix(text: string, file: string): LatencyMatrix {
+export function parseLatencyMatrix(text: string, file: string, reading: Reading = {}): LatencyMatrix {
   const clean = text.replace(/^\uFEFF/, "");
-  const raw = clean.trimStart().startsWith("{")
-    ? matrixIn(parseGivenJson(clean, (why) => badMatrix(file, why)))
-    : parseLatencyCsv(clean, file);
+  const invalid = (why: string) => badMatrix(file, why);
+  const onIgnored = (sentence: string) => reading.onIgnored?.(`${file}: ${sentence}.`);
+  const isJson = clean.trimStart().startsWith("{");
+  const raw = isJson
+    ? matrixIn(parseGivenJson(clean, invalid))
+    : parseLatencyCsv(clean, { invalid, onIgnored });
+  // This comes before anything that takes time or memory for each pair of hosts.
+  const { hosts = [] } = z.object({ hosts: z.array(z.unknown()) }).safeParse(raw).data ?? {};
+  const what = reading.excluded ? "Even without the excluded hosts, the matrix" : "The matrix";
+  assertFewEnough(hosts.length - (reading.excluded ?? 0), what, "keep only the Proxmox VE hosts in the file");
+  if (isJson) {
+    const repeated = repeatedKey(clean);
+    if (repeated) throw invalid(repeated);
+    nameUnknownKeys(raw, onIgnored);
+  }
+  return checkedMatrix(raw, file);
+}
+
+/**
+ * Validates the JSON form and arranges it as a matrix. A missing direction takes the figures of the opposite one, and a
+ * pair without either stays unknown. Throws E_MATRIX.
+ */
+export function checkedMatrix(raw: unknown, file: string): LatencyMatrix {
   const read = matrixSchema.safeParse(raw);
   if (!read.success) {
     const [issue] = read.error.issues;
     throw badMatrix(file, `${whereInMatrix(raw, issue?.path ?? [])}${issue?.message ?? "not a matrix"}`);
   }
   return latencyMatrix(read.data, file);
+}
+
+/** Unknown keys are no error, because a later release or the user's own notes may have added them. */
+function nameUnknownKeys(raw: unknown, onIgnored: OnIgnored): void {
+  const list = z.array(z.looseObject({})).catch([]);
+  const { hosts, links } = z.object({ hosts: list, links: list }).catch({ hosts: [], links: [] }).parse(raw);
+  for (const [where, values, { shape }] of [
+    ["at the top level", [raw], matrixSchema],
+    ["in hosts", hosts, hostSchema],
+    ["in bursts", hosts.map(({ bursts }) => bursts), burstsSchema],
+    ["in links", links, linkSchema],
+  ] as const) {
+    const known = Object.keys(shape);
+    const unknown = [...new Set(values.flatMap((value) => unknownKeys(value, known)))];
+    if (unknown.length > 0)
+      onIgnored(
+        `unknown keys ${where} are ignored: ${quotedList(unknown)}. The keys there are ${known.join(", ")}`,
+      );
+  }
 }
 
 function matrixIn(raw: unknown): unknown {
@@ -158,60 +216,6 @@ function direction(
     ...(own?.mtu !== undefined && { mtu: own.mtu }),
     ...(own?.path !== undefined && { path: own.path }),
   };
-}
-
-const COLUMNS = ["from", "to", "rtt_ms", "jitter_ms", "loss"] as const;
-
-/**
- * Parses the CSV form of a matrix, `from,to,rtt_ms,jitter_ms,loss`, with one direction per line. The last two columns
- * are optional. Spreadsheets choose the separator and the decimal mark by locale (`home;parents;21,5`), and may put
- * titles above the header. Throws E_MATRIX with the line number.
- */
-export function parseLatencyCsv(text: string, file: string): unknown {
-  const all = text.split(/\r?\n/);
-  const top = all.findIndex((line) => /^\W*from\W+to\W+rtt_ms/i.test(line));
-  const [divider = ","] = /[,;\t]/.exec(all[top] ?? "") ?? [];
-  const header = cellsOf(all[top] ?? "", divider).filter((cell) => cell !== "");
-  if (top < 0 || header.join().toLowerCase() !== COLUMNS.slice(0, header.length).join()) {
-    throw badMatrix(file, `it is neither JSON nor CSV with the header ${COLUMNS.join(",")}`);
-  }
-  const hosts = new Map<string, { readonly name: string }>();
-  const links = all.slice(top + 1).flatMap((line, index) => {
-    const number = top + index + 2;
-    const cells = cellsOf(line, divider);
-    if (cells.every((cell) => cell === "")) return [];
-    if (cells.slice(COLUMNS.length).some((cell) => cell !== ""))
-      throw badMatrix(file, `line ${number} has more than five columns`);
-    const [from = "", to = "", rtt = "", jitter = "", loss = ""] = cells;
-    if (from === "" || to === "") throw badMatrix(file, `line ${number} does not name two hosts`);
-    if (rtt === "")
-      throw badMatrix(file, `line ${number} has no rtt_ms; omit the line if the link was not measured`);
-    for (const name of [from, to].filter((name) => !hosts.has(name.toLowerCase())))
-      hosts.set(name.toLowerCase(), { name });
-    const figure = (cell: string, name: string) =>
-      figureOf(cell, () => badMatrix(file, `line ${number}: ${name} is not a number`));
-    return {
-      from,
-      to,
-      rttMs: figure(rtt, "rtt_ms"),
-      jitterMs: figure(jitter, "jitter_ms"),
-      loss: figure(loss, "loss"),
-    };
-  });
-  return { schemaVersion: 1, hosts: [...hosts.values()], links };
-}
-
-/** A quoted cell may contain the separator, as in "21,5". */
-function cellsOf(line: string, divider: string): string[] {
-  const cell = new RegExp(`\\s*(?:"([^"]*)"|([^${divider}]*))\\s*(?:${divider}|$)`, "g");
-  return [...line.matchAll(cell)].map(([, quoted, plain = ""]) => (quoted ?? plain).trim());
-}
-
-function figureOf(cell: string, error: () => Error): number | undefined {
-  if (cell === "") return undefined;
-  const value = Number(cell.replace(",", "."));
-  if (!Number.isFinite(value)) throw error();
-  return value;
 }
 
 export function badMatrix(file: string, what: string): UserError {

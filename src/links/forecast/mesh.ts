@@ -4,9 +4,6 @@ import type { LatencyMatrix, Link, MatrixHost } from "./matrix.ts";
 /** A matrix in which every link is known and works. */
 export type Mesh = LatencyMatrix;
 
-/** The forecast goes through all pairs many times, and took minutes with 300 hosts. */
-const MOST_HOSTS = 100;
-
 /**
  * Checks that the matrix is a full mesh, because nothing less can be forecast: among five hosts, one broken link caused
  * 23 membership changes in 25 s and the cluster never settled (docs/facts/corosync.md#what-breaks-a-cluster). Throws
@@ -22,13 +19,6 @@ export function fullMesh(matrix: LatencyMatrix): Mesh {
         likely: "only one host has been measured, or the others were excluded",
         fix: "measure at least two hosts",
       },
-    );
-  }
-  if (matrix.hosts.length > MOST_HOSTS) {
-    throw new UserError(
-      "E_MATRIX",
-      `The matrix has ${matrix.hosts.length} hosts, but the forecast supports at most ${MOST_HOSTS}.`,
-      { likely: "the file lists all of your machines", fix: "keep only the Proxmox VE hosts in the file" },
     );
   }
   const dead = pairsWhere(matrix, (link) => link !== undefined && (link.loss ?? 0) >= 1);
@@ -55,11 +45,15 @@ export function linkOf(mesh: Mesh, from: number, to: number): Link {
   return link;
 }
 
-/** Yields each direction of each link, with the indexes of its hosts. */
-export function* linksOf(mesh: Mesh): Generator<{ from: number; to: number; link: Link }> {
-  for (const from of mesh.hosts.keys()) {
-    for (const to of mesh.hosts.keys()) if (from !== to) yield { from, to, link: linkOf(mesh, from, to) };
+/** Lists each direction of each link, with the indexes of its hosts. */
+export function linksOf(mesh: Mesh): { from: number; to: number; link: Link }[] {
+  const links = [];
+  const { length } = mesh.hosts;
+  for (let from = 0; from < length; from++) {
+    for (let to = 0; to < length; to++)
+      if (from !== to) links.push({ from, to, link: linkOf(mesh, from, to) });
   }
+  return links;
 }
 
 export function nameOf(mesh: Pick<Mesh, "hosts">, index: number): string {
@@ -77,7 +71,8 @@ export function without(matrix: LatencyMatrix, names: readonly string[]): Latenc
       });
     }
   }
-  const stays = (index: number) => !names.some(same(nameOf(matrix, index)));
+  const kept = matrix.hosts.map(({ name }) => !names.some(same(name)));
+  const stays = (index: number) => kept[index];
   return {
     hosts: matrix.hosts.filter((_, index) => stays(index)),
     links: matrix.links.filter((_, from) => stays(from)).map((row) => row.filter((_, to) => stays(to))),

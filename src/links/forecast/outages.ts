@@ -1,7 +1,7 @@
 import { downAfterMs, effectivePingIntervalMs, type KnetLink } from "./loss.ts";
 import type { HostBursts } from "./matrix.ts";
 import type { Mesh } from "./mesh.ts";
-import { seededRandom } from "./random.ts";
+import { Budget } from "./random.ts";
 import type { Hop, StabilityModel } from "./stability.ts";
 
 /** A period, starting at time 0, in which a node's uplink loses some or all packets. */
@@ -26,16 +26,21 @@ export function changesOfSilence(model: StabilityModel, silence: Silence, random
   let time = -rotationMs * (1 + random());
   let at = 0;
   // After one undisturbed rotation, the silence can have no further effect.
-  const settled = () => Math.max(silence.ms, ...views.map(({ upAt }) => upAt)) + rotationMs;
-  while (time < settled()) {
+  const settled = () => views.reduce((last, { upAt }) => Math.max(last, upAt), silence.ms) + rotationMs;
+  const before = (silence.position + hops.length - 1) % hops.length;
+  for (let end = settled(); time < end; ) {
     const hop = hops[at];
     if (hop === undefined) return changes;
     const next = (at + 1) % hops.length;
     const since = hadAt[next] === Number.NEGATIVE_INFINITY ? time - rotationMs : (hadAt[next] ?? time);
-    const arrives = arrivalOver(model, hop, time, since + timers.tokenMs, views, silence, at, random);
+    const own = at === before ? 0 : at === silence.position ? 2 : undefined;
+    const ends = own === undefined ? undefined : { sender: views[own], receiver: views[own + 1] };
+    const arrives = arrivalOver(model, hop, time, since + timers.tokenMs, ends, silence, random);
+    // A token that arrives brings a link up early.
+    if (ends && model.fastDataUp) end = settled();
     if (arrives !== undefined) {
-      hadAt[next] = arrives;
-      time = arrives;
+      time = Math.max(arrives, time + SHORTEST_HOP_MS);
+      hadAt[next] = time;
       at = next;
       continue;
     }
@@ -54,26 +59,26 @@ export function changesOfSilence(model: StabilityModel, silence: Silence, random
 
 /** The simulation of a silence stops here, because more changes would not alter the conclusion. */
 const MOST_CHANGES = 50;
+/**
+ * corosync itself takes this long per hop (docs/facts/corosync.md#symbols-and-formulas). With an RTT of 0, the simulated
+ * time would otherwise stand still.
+ */
+const SHORTEST_HOP_MS = 0.3;
 
 /** One node's view of its link to a neighbour in the ring. It goes down at most once per silence. */
 interface LinkView {
-  hop: number;
-  isSender: boolean;
   downAt: number;
   firstPongAt: number;
   upAt: number;
 }
 
-/** Returns the links over which the token reaches and leaves the silent node, each as seen from both ends. */
+/** Returns the links over which the token reaches and leaves the silent node, each as its sender and its receiver see it. */
 function viewsDuring(model: StabilityModel, silence: Silence, random: () => number): LinkView[] {
   const before = (silence.position + model.hops.length - 1) % model.hops.length;
-  return [...new Set([before, silence.position])].flatMap((hop) => {
+  return [before, silence.position].flatMap((hop) => {
     const { sender, receiver } = model.hops[hop] ?? {};
     if (sender === undefined || receiver === undefined) return [];
-    return [
-      { hop, isSender: true, ...lifeOf(sender, model, silence, random) },
-      { hop, isSender: false, ...lifeOf(receiver, model, silence, random) },
-    ];
+    return [lifeOf(sender, model, silence, random), lifeOf(receiver, model, silence, random)];
   });
 }
 
@@ -83,7 +88,7 @@ function lifeOf(
   { timers }: StabilityModel,
   silence: Silence,
   random: () => number,
-): Pick<LinkView, "downAt" | "firstPongAt" | "upAt"> {
+): LinkView {
   const interval = effectivePingIntervalMs(timers);
   const passes = (at: number) => at < 0 || at >= silence.ms || random() >= silence.loss;
   const isAnswered = (at: number) => passes(at) && passes(at + link.rttMs / 2);
@@ -109,25 +114,24 @@ const NEVER = Number.NEGATIVE_INFINITY;
 
 /**
  * Returns when the token arrives over one hop, with a retry after each retransmit timeout, or undefined if it is too
- * late.
+ * late. `ends` is undefined for a hop that does not involve the silent node.
  */
 function arrivalOver(
   { timers, fastDataUp, hops }: StabilityModel,
   { delayMs, loss }: Hop,
   first: number,
   latest: number,
-  views: readonly LinkView[],
+  ends: Record<"sender" | "receiver", LinkView | undefined> | undefined,
   silence: Silence,
-  at: number,
   random: () => number,
 ): number | undefined {
-  const own = views.filter(({ hop }) => hop === at);
-  const [sender, receiver] = [own.find(({ isSender }) => isSender), own.find(({ isSender }) => !isSender)];
+  const sender = ends?.sender;
+  const receiver = ends?.receiver;
   // With two nodes, the receiver's own retransmissions of the token bring the sender's link up.
   const sendsAgainAt = fastDataUp && hops.length === 2 ? sender?.firstPongAt : sender?.upAt;
   for (let sent = first; sent + delayMs <= latest; sent += timers.retransmitMs) {
     if (sender && sent >= sender.downAt && sent < (sendsAgainAt ?? 0)) continue;
-    const isBad = own.length > 0 && sent >= 0 && sent < silence.ms;
+    const isBad = ends !== undefined && sent >= 0 && sent < silence.ms;
     if (random() < (isBad ? Math.max(loss, silence.loss) : loss)) continue;
     const arrives = sent + delayMs;
     if (receiver && arrives >= receiver.downAt && arrives < receiver.upAt) {
@@ -151,38 +155,41 @@ export interface SilenceCost {
 /** The forecast reports outages of these lengths, with which real corosync was measured. */
 const REPORTED_MS = [1000, 2000, 5000, 8000] as const;
 const PLAYS = 100;
-/** Bursts are simulated this often, or less often if they are so long that the simulation would take seconds. */
 const BURST_PLAYS = 400;
-const BURST_ROTATIONS = 200_000;
+const SILENCE_STEPS = 2_000_000;
+/** Setting up a silence takes about as long as this many steps of the simulation. */
+const SETUP_STEPS = 50;
 
 /** Calculates the cost of a complete outage of one node, for each reported length. */
 export function costOfSilences(model: StabilityModel, seed: number): SilenceCost[] {
-  const random = seededRandom(seed);
   return REPORTED_MS.map((ms) => {
-    const costs = model.hops.map((_, position) =>
-      costOf(model, position, () => ({ ms, loss: 1 }), PLAYS, random),
-    );
+    const draws = model.hops.map((_, position) => () => ({ position, ms, loss: 1 }));
+    const costs = costsOf(model, draws, PLAYS, new Budget(seed, SILENCE_STEPS));
     const worst = costs.reduce((most, cost) => (cost.changes > most.changes ? cost : most));
     return { ms, ...worst };
   });
 }
 
-/** Calculates the membership changes per day that the loss bursts in the matrix cause. */
+/** Calculates the membership changes per day that the loss bursts in the matrix cause, in about `steps` steps. */
 export function burstChangesPerDay(
   mesh: Mesh,
   order: readonly number[],
   model: StabilityModel,
-  seed: number,
+  { seed, steps }: { seed: number; steps: number },
 ): number {
-  const random = seededRandom(seed);
-  return order.reduce((sum, host, position) => {
+  const budget = new Budget(seed, steps);
+  const sources = order.flatMap((host, position) => {
     const bursts = mesh.hosts[host]?.bursts;
-    if (bursts === undefined) return sum;
-    const affordable = Math.ceil((BURST_ROTATIONS * model.rotationMs) / bursts.meanMs);
-    const plays = Math.min(BURST_PLAYS, Math.max(affordable, 20));
-    const each = costOf(model, position, () => burstOf(bursts, random), plays, random);
-    return sum + 24 * bursts.perHour * each.changes;
-  }, 0);
+    return bursts ? { position, bursts } : [];
+  });
+  const draws = sources.map(({ position, bursts }) => () => ({
+    position,
+    ...burstOf(bursts, budget.random),
+  }));
+  const costs = costsOf(model, draws, BURST_PLAYS, budget);
+  // If the budget did not reach a host, its bursts are assumed to cost as much as the others.
+  const usual = costs.reduce((sum, { changes }) => sum + changes, 0) / costs.length;
+  return sources.reduce((sum, { bursts }, i) => sum + 24 * bursts.perHour * (costs[i]?.changes ?? usual), 0);
 }
 
 /** The length of a burst is exponentially distributed, like the bad state of the Gilbert-Elliott model. */
@@ -190,18 +197,28 @@ function burstOf({ meanMs, loss }: HostBursts, random: () => number): { ms: numb
   return { ms: -Math.log(1 - random()) * meanMs, loss };
 }
 
-function costOf(
+/**
+ * Simulates each kind of silence in turn, `plays` times or until the budget is spent. The result leaves out the last
+ * kinds if they never had their turn.
+ */
+function costsOf(
   model: StabilityModel,
-  position: number,
-  draw: () => { ms: number; loss: number },
+  draws: readonly (() => Silence)[],
   plays: number,
-  random: () => number,
-): { changes: number; share: number } {
-  let [changes, costly] = [0, 0];
+  budget: Budget,
+): { changes: number; share: number }[] {
+  const tallies = draws.map((draw) => ({ draw, played: 0, changes: 0, costly: 0 }));
   for (let play = 0; play < plays; play++) {
-    const cost = changesOfSilence(model, { position, ...draw() }, random);
-    changes += cost;
-    costly += cost > 0 ? 1 : 0;
+    for (const tally of tallies) {
+      if (budget.isSpent) break;
+      const cost = changesOfSilence(model, tally.draw(), budget.random);
+      budget.spend(SETUP_STEPS);
+      tally.played++;
+      tally.changes += cost;
+      tally.costly += cost > 0 ? 1 : 0;
+    }
   }
-  return { changes: changes / plays, share: costly / plays };
+  return tallies.flatMap(({ played, changes, costly }) =>
+    played === 0 ? [] : { changes: changes / played, share: costly / played },
+  );
 }

@@ -20,6 +20,33 @@ export function seededRandom(seed: number): () => number {
   return draw;
 }
 
+/**
+ * Random numbers with a limit on the work that a simulation may do. It counts steps instead of time, so that the result
+ * does not depend on the machine. Each draw is one step.
+ */
+export class Budget {
+  readonly random: () => number;
+  #left: number;
+
+  constructor(seed: number, steps: number) {
+    const draw = seededRandom(seed);
+    this.#left = steps;
+    this.random = () => {
+      this.#left--;
+      return draw();
+    };
+  }
+
+  get isSpent(): boolean {
+    return this.#left <= 0;
+  }
+
+  /** Accounts for work that draws no numbers. */
+  spend(steps: number): void {
+    this.#left -= steps;
+  }
+}
+
 /** Draws from the standard normal distribution with the Box-Muller transform. */
 export function normalDraw(random: () => number): number {
   return Math.sqrt(-2 * Math.log(1 - random())) * Math.cos(2 * Math.PI * random());

@@ -5,13 +5,15 @@ import { LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
 import type { SettingsFor } from "./advice.ts";
 import type { ForecastOptions } from "./forecast.ts";
 import { outlookOf } from "./forecast.ts";
+import type { OnIgnored } from "./given-json.ts";
+import { parseGivenSettings } from "./given-settings.ts";
 import type { Mesh } from "./mesh.ts";
 import { ringOrder } from "./ring.ts";
 import type { TotemSettings } from "./timers.ts";
 import { PROXMOX_DEFAULTS, parseSettingsFile, tunedSettings } from "./timers.ts";
 
 /** Resolves the value of `--settings` or `--to`. The `tuned` settings are derived from the mesh. */
-export async function chooseSettings(which: string): Promise<SettingsFor> {
+export async function chooseSettings(which: string, onIgnored: OnIgnored): Promise<SettingsFor> {
   if (which === "tuned") return (mesh, order) => tunedSettings(mesh, order).settings;
   if (which === "pve-8" || which === "pve-9") return () => PROXMOX_DEFAULTS[which];
   if (which === "current") {
@@ -21,7 +23,7 @@ export async function chooseSettings(which: string): Promise<SettingsFor> {
   const text = await readGiven(which).catch((cause: unknown) => {
     throw badSettingsFile(which, `it cannot be read (${messageOf(cause)})`);
   });
-  const settings = parseSettingsFile(text, which);
+  const settings = parseGivenSettings(text, which, onIgnored);
   return () => settings;
 }
 
@@ -54,7 +56,7 @@ function badSettingsFile(file: string, why: string): UserError {
 }
 
 /** Forecasts a second set of settings for comparison: the tuned ones, or Proxmox's if the tuned ones were requested. */
-export async function alternativeTo(
+export function alternativeTo(
   settings: string,
   mesh: Mesh,
   options: ForecastOptions,
@@ -62,7 +64,7 @@ export async function alternativeTo(
 ) {
   const name = settings === "tuned" ? "pve-9" : "tuned";
   const order = ringOrder(mesh);
-  const totem = (await chooseSettings(name))(mesh, order);
+  const totem = name === "tuned" ? tunedSettings(mesh, order).settings : PROXMOX_DEFAULTS[name];
   const fastDataUp = hasFastDataUp(name, measured);
   return { name, outlook: outlookOf(mesh, order, totem, { ...options, runs: options.runs / 4, fastDataUp }) };
 }

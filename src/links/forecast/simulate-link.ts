@@ -5,7 +5,7 @@ import {
   type KnetLink,
   pingsThatDrop,
 } from "./loss.ts";
-import { normalDraw } from "./random.ts";
+import { type Budget, normalDraw } from "./random.ts";
 import type { StabilityModel } from "./stability.ts";
 
 /** The use of a link by one hop, at either its sending or its receiving end. */
@@ -15,6 +15,16 @@ export interface Role {
   offsetMs: number;
   leadMs: number;
 }
+
+/** What the links of one simulation run share. */
+interface Run {
+  readonly model: StabilityModel;
+  readonly budget: Budget;
+  readonly horizonMs: number;
+}
+
+/** Setting up a link takes about as long as this many steps of the simulation. */
+const SETUP_STEPS = 20;
 
 /** Simulates one link over time: when it next goes down, and when pongs bring it back up. */
 export class LinkLife {
@@ -32,6 +42,7 @@ export class LinkLife {
 
   readonly #model: StabilityModel;
   readonly #random: () => number;
+  readonly #horizonMs: number;
   readonly #interval: number;
   /** The link survives fewer consecutive losses than this, whatever the jitter. */
   readonly #fewest: number;
@@ -43,12 +54,13 @@ export class LinkLife {
   /** The time of an answered ping, from which the search for the next outage starts. */
   #clock: number;
 
-  constructor(model: StabilityModel, random: () => number, link: KnetLink, role: Role, otherRole?: Role) {
+  constructor({ model, budget, horizonMs }: Run, link: KnetLink, role: Role, otherRole?: Role) {
     this.link = link;
     this.role = role;
     this.otherRole = otherRole;
     this.#model = model;
-    this.#random = random;
+    this.#random = budget.random;
+    this.#horizonMs = horizonMs;
     this.#interval = effectivePingIntervalMs(model.timers);
     const early = Math.max(0, link.rttMs - link.jitterMs);
     this.#fewest = Math.max(1, pingsThatDrop(link, model.timers, early, link.rttMs + link.jitterMs));
@@ -56,7 +68,8 @@ export class LinkLife {
     this.#logOfAnswered = Math.log1p(-link.pingLoss);
     this.#logOfNotLongEnough = Math.log1p(-(link.pingLoss ** (this.#fewest - 1)));
     this.#downAfter = downAfterMs(link, model.timers);
-    this.#clock = random() * this.#interval;
+    budget.spend(SETUP_STEPS + (this.#fewest >> 3));
+    this.#clock = this.#random() * this.#interval;
     this.nextOutage();
   }
 
@@ -78,7 +91,10 @@ export class LinkLife {
       while (failed < dropping && this.#random() < link.pingLoss) failed++;
       if (failed < dropping) {
         this.#clock += (failed + 1) * this.#interval; // The ping after the run was answered.
-        continue;
+        if (this.#clock < this.#horizonMs) continue;
+        // With much jitter, the search could go on for millions of runs of losses that are too short.
+        this.downAt = this.firstPongAt = this.upAt = Number.POSITIVE_INFINITY;
+        return;
       }
       this.downAt = this.#clock + downAfterMs(link, timers, pong);
       this.#comeBack(failed);

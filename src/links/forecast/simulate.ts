@@ -1,4 +1,4 @@
-import { seededRandom } from "./random.ts";
+import { Budget } from "./random.ts";
 import { LinkLife, type Role } from "./simulate-link.ts";
 import { DAY_MS, type Hop, type StabilityModel, tokenLossesPerDay } from "./stability.ts";
 
@@ -10,6 +10,8 @@ const SIGNIFICANT_CHANGES = 100;
 /** They also stop after the token has met this many link outages, or after ENOUGH_DAYS. */
 const ENOUGH_OUTAGES = 100_000;
 const ENOUGH_DAYS = 100_000;
+/** Large rings with much loss stop here, even in the middle of a run. They have seen thousands of outages by then. */
+export const MOST_STEPS = 4_000_000;
 
 export interface SimulationOptions {
   seed: number;
@@ -19,6 +21,8 @@ export interface SimulationOptions {
   runs: number;
   /** Scales the search for rare changes. The default is 1, and less is faster. */
   effort?: number;
+  /** The limit on the work, which is MOST_STEPS by default. */
+  steps?: number;
   /** With false, exactly `runs` runs are made. */
   stopEarly?: boolean;
 }
@@ -37,8 +41,8 @@ export interface Simulation {
  * nothing.
  */
 export function simulateRing(model: StabilityModel, options: SimulationOptions): Simulation {
-  const { seed, hours, runs, effort = 1, stopEarly = true } = options;
-  const random = seededRandom(seed);
+  const { seed, hours, runs, effort = 1, steps = MOST_STEPS, stopEarly = true } = options;
+  const budget = new Budget(seed, stopEarly ? steps : Number.POSITIVE_INFINITY);
   let [changes, outages, days, made] = [0, 0, 0, 0];
   const isPrecise = () => {
     if (!stopEarly) return made >= runs;
@@ -47,13 +51,14 @@ export function simulateRing(model: StabilityModel, options: SimulationOptions):
       changes >= SIGNIFICANT_CHANGES * effort || outages >= ENOUGH_OUTAGES * effort || days >= ENOUGH_DAYS
     );
   };
-  while (!isPrecise()) {
+  while (!isPrecise() && !budget.isSpent) {
     // Each extra run is twice as long, so a ring that is stable for centuries costs no more than one that lasts a day.
     const stretch = made < runs ? 1 : 2 ** (made - runs + 4);
-    const ring = new RingLife(model, random);
-    changes += ring.changesUntil(hours * 3_600_000 * stretch);
+    const ring = new RingLife(model, budget, hours * 3_600_000 * stretch);
+    const run = ring.run();
+    changes += run.changes;
     outages += ring.outages;
-    days += (hours * stretch) / 24;
+    days += run.ms / DAY_MS;
     made++;
   }
   return { changes, runs: made, days };
@@ -70,7 +75,9 @@ const FORMING_ROTATIONS = 6;
 /** Simulates one ring, and tracks at which hop its token is at a known time. */
 class RingLife {
   readonly #model: StabilityModel;
+  readonly #budget: Budget;
   readonly #random: () => number;
+  readonly #horizonMs: number;
   readonly #links: LinkLife[];
   readonly #senders: LinkLife[];
   readonly #receivers: LinkLife[];
@@ -87,9 +94,12 @@ class RingLife {
   /** The ring is still forming until this time. If the token is lost before then, forming starts again. */
   #formsUntil = 0;
 
-  constructor(model: StabilityModel, random: () => number) {
+  constructor(model: StabilityModel, budget: Budget, horizonMs: number) {
     this.#model = model;
-    this.#random = random;
+    this.#budget = budget;
+    this.#random = budget.random;
+    this.#horizonMs = horizonMs;
+    const run = { model, budget, horizonMs };
     let offset = 0;
     this.#offsets = model.hops.map(({ delayMs }) => {
       offset += delayMs;
@@ -104,25 +114,26 @@ class RingLife {
     const other = (hop: number) => (hop + 1) % count;
     this.#senders = model.hops.map(({ sender }, hop) => {
       const back = count === 2 ? role(other(hop), false) : undefined;
-      return new LinkLife(model, random, sender, role(hop, true), back);
+      return new LinkLife(run, sender, role(hop, true), back);
     });
     this.#receivers = model.hops.map(({ receiver }, hop) => {
       const same = count === 2 ? this.#senders[other(hop)] : undefined;
-      return same ?? new LinkLife(model, random, receiver, role(hop, false));
+      return same ?? new LinkLife(run, receiver, role(hop, false));
     });
     this.#links = [...new Set([...this.#senders, ...this.#receivers])];
     for (const link of this.#links) this.#meet(link);
   }
 
-  /** Simulates up to the horizon, and counts the membership changes. */
-  changesUntil(horizon: number): number {
+  /** Simulates up to the horizon or the end of the budget, and returns the membership changes and the time reached. */
+  run(): { changes: number; ms: number } {
     const aloneRate = tokenLossesPerDay(this.#model) / DAY_MS;
     let aloneAt = this.#exponential(aloneRate);
     let changes = 0;
     let link = this.#nextMet();
     for (;;) {
       const at = Math.min(link?.meets ?? Number.POSITIVE_INFINITY, aloneAt);
-      if (at >= horizon) return changes;
+      if (at >= this.#horizonMs) return { changes, ms: this.#horizonMs };
+      if (this.#budget.isSpent) return { changes, ms: Math.max(at, this.#time, 1) };
       if (link === undefined || aloneAt <= link.meets) {
         changes++;
         this.#reform(aloneAt + this.#model.timers.tokenMs, 0);
@@ -139,6 +150,7 @@ class RingLife {
   #nextMet(met?: LinkLife, near = Number.NEGATIVE_INFINITY): LinkLife | undefined {
     let next: LinkLife | undefined;
     let soonest = Number.POSITIVE_INFINITY;
+    this.#budget.spend(this.#links.length >> 2);
     for (const link of this.#links) {
       if (link === met || link.meets < near) this.#meet(link);
       if (link.meets >= soonest) continue;
@@ -193,6 +205,7 @@ class RingLife {
       link.meets < this.#excessUntil ? this.#excess : this.#lostElsewhere() * timers.retransmitMs;
     const before = link.meets + delayMs - rotationMs - excess; // The receiver last had the token then.
     for (let tries = 0; ; tries++) {
+      this.#budget.spend(1);
       const sent = link.meets + tries * timers.retransmitMs;
       const arrives = sent + delayMs;
       if (arrives - before > timers.tokenMs) {
@@ -260,6 +273,7 @@ class RingLife {
     const draw = this.#random();
     let lost = 0;
     while (draw < (tail[lost + 1] ?? 0)) lost++;
+    this.#budget.spend(lost >> 3);
     return lost;
   }
 

@@ -28,8 +28,6 @@ export interface StabilityModel {
    * With libknet 1.27 or later, data that follows the first pong brings a link up (docs/facts/corosync.md#knet-links).
    */
   fastDataUp: boolean;
-  /** How often per day any node marks any of its links down. */
-  linkDownsPerDay: number;
 }
 
 /** Prepares a ring for `tokenLossesPerDay` and `simulateRing`. */
@@ -57,8 +55,6 @@ export function stabilityModel(
     hops.map(({ loss }) => loss),
     most,
   );
-  let downs = 0;
-  for (const { from, to } of linksOf(mesh)) downs += linkDownRate(knetLink(mesh, from, to, losses), timers);
   return {
     hops,
     timers,
@@ -66,13 +62,19 @@ export function stabilityModel(
     meanRotationMs: lossFreeMs + rotation.meanLosses * timers.retransmitMs,
     rotation,
     fastDataUp,
-    linkDownsPerDay: downs * DAY_MS,
   };
 }
 
 /** Returns how often per day one node is expected to mark its link to another down. */
 export function linkDownsPerDay(mesh: Mesh, settings: TotemSettings, from: number, to: number): number {
   return linkDownRate(knetLink(mesh, from, to, "likely"), totemTimers(settings, mesh.hosts.length)) * DAY_MS;
+}
+
+/** Returns how often per day any node is expected to mark any of its links down. */
+export function allLinkDownsPerDay(mesh: Mesh, settings: TotemSettings): number {
+  let downs = 0;
+  for (const { from, to } of linksOf(mesh)) downs += linkDownsPerDay(mesh, settings, from, to);
+  return downs;
 }
 
 /**

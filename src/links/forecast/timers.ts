@@ -1,7 +1,6 @@
 import { z } from "zod";
 import { UserError } from "../../errors.ts";
 import { seconds } from "../../format.ts";
-import { parseGivenJson } from "../../host/json.ts";
 import {
   type ConfEdit,
   editCorosyncConf,
@@ -10,6 +9,7 @@ import {
   presentValues,
   sharedIds,
 } from "../../pve/corosync/conf.ts";
+import { parseGivenJson } from "./given-json.ts";
 import { linksOf, type Mesh } from "./mesh.ts";
 import { rotationMs } from "./ring.ts";
 
@@ -159,7 +159,7 @@ export function tunedSettings(
 
 /** The MTU never exceeds what every path is known to carry, because larger packets are dropped without any error. */
 function knetMtu(mesh: Mesh): { mtu: number; why: string } {
-  const known = [...linksOf(mesh)].map(({ link }) => link.mtu);
+  const known = linksOf(mesh).map(({ link }) => link.mtu);
   const measured = known.filter((mtu) => mtu !== undefined);
   const least = Math.min(TUNNEL_MTU, ...measured);
   if (measured.length < known.length) {
@@ -178,7 +178,7 @@ function clamp(value: number, low: number, high: number): number {
 }
 
 /** The keys may be at the top level, under `totem`, or under `result.totem` as `tune --json` prints them. */
-const jsonSettings = z.union([
+export const jsonSettings = z.union([
   z.object({ result: z.object({ totem: z.unknown() }) }).transform(({ result }) => result.totem),
   z.object({ totem: z.unknown() }).transform(({ totem }) => totem),
   z.record(z.string(), z.unknown()),
@@ -227,7 +227,7 @@ function fromCorosyncConf(text: string, file: string): unknown {
   return Object.fromEntries(numbers);
 }
 
-function badSettings(file: string, what: string): UserError {
+export function badSettings(file: string, what: string): UserError {
   return new UserError("E_SETTINGS", `${file} does not contain usable corosync settings: ${what}.`, {
     likely: "this is the wrong file, or it was edited by hand",
     fix: "specify pve-8, pve-9, tuned, a corosync.conf, or a JSON file with the totem keys",

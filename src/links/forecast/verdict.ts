@@ -2,8 +2,8 @@ import type { RingFigures } from "./delays.ts";
 import type { LossView } from "./loss.ts";
 import { linksOf, type Mesh, nameOf } from "./mesh.ts";
 import { burstChangesPerDay } from "./outages.ts";
-import { type Simulation, type SimulationOptions, simulateRing } from "./simulate.ts";
-import { DAY_MS, stabilityModel, tokenLossesPerDay } from "./stability.ts";
+import { MOST_STEPS, type Simulation, type SimulationOptions, simulateRing } from "./simulate.ts";
+import { allLinkDownsPerDay, DAY_MS, stabilityModel, tokenLossesPerDay } from "./stability.ts";
 import { OUTAGE_LIMIT_MS, OUTAGE_LIMIT_WITHOUT_HA_MS, type TotemSettings, WATCHDOG_MS } from "./timers.ts";
 
 export type Colour = "green" | "amber" | "red";
@@ -119,7 +119,8 @@ export function membershipChanges(
     const { changes, days } = simulation;
     // If the simulation saw no change, only token loss remains, and that has a formula.
     const steady = changes === 0 ? tokenLossesPerDay(model) : changes / days;
-    const perDay = steady + burstChangesPerDay(mesh, order, model, options.seed);
+    const perDay =
+      steady + burstChangesPerDay(mesh, order, model, { seed: options.seed, steps: MOST_STEPS / 4 });
     const error = (1.96 * Math.sqrt(changes)) / days;
     return { perDay, low: Math.max(0, perDay - error), high: perDay + error, model, simulation };
   };
@@ -127,13 +128,14 @@ export function membershipChanges(
   const least = play("low");
   const most = play("high");
   const highByMeasurement = Math.max(likely.perDay, most.perDay);
+  // A ring cannot break more than once per token timeout, but a break may count as two changes.
+  const mostBreaks = DAY_MS / likely.model.timers.tokenMs;
   return {
     mean: likely.perDay,
     low: Math.min(likely.low, least.low) / MODEL_FACTOR,
-    // A ring cannot break more than once per token timeout.
-    high: Math.min(Math.max(likely.high, most.high) * MODEL_FACTOR, DAY_MS / likely.model.timers.tokenMs),
+    high: Math.max(likely.perDay, Math.min(Math.max(likely.high, most.high) * MODEL_FACTOR, mostBreaks)),
     highByMeasurement,
-    linkDownsPerDay: likely.model.linkDownsPerDay,
+    linkDownsPerDay: allLinkDownsPerDay(mesh, settings),
     simulation: likely.simulation,
   };
 }
@@ -146,9 +148,11 @@ export function roughChanges(
   { seed, fastDataUp, losses = "likely" }: { seed: number; fastDataUp: boolean; losses?: LossView },
 ): number {
   const model = stabilityModel(mesh, order, settings, { losses, fastDataUp });
-  const { changes, days } = simulateRing(model, { seed, hours: 4, runs: 12, effort: 0.02 });
+  // A forecast makes one such estimate for each host, so a larger ring gets less for each.
+  const steps = (2 * MOST_STEPS) / Math.max(16, order.length);
+  const { changes, days } = simulateRing(model, { seed, hours: 4, runs: 12, effort: 0.02, steps });
   const steady = changes === 0 ? tokenLossesPerDay(model) : changes / days;
-  return steady + burstChangesPerDay(mesh, order, model, seed);
+  return steady + burstChangesPerDay(mesh, order, model, { seed, steps: steps / 2 });
 }
 
 /** The largest values with which real corosync was measured (docs/facts/corosync.md#changes-under-loss). */
@@ -163,7 +167,7 @@ export interface BeyondMeasured {
 }
 
 export function beyondMeasured(mesh: Mesh): BeyondMeasured {
-  const links = [...linksOf(mesh)];
+  const links = linksOf(mesh);
   const between = ({ from, to }: { from: number; to: number }) =>
     `${nameOf(mesh, from)} to ${nameOf(mesh, to)}`;
   const lossy = links.find(({ link }) => (link.loss ?? 0) > MEASURED.loss);

@@ -7,14 +7,20 @@ import type { MeasuredLink, Measurement } from "./measure.ts";
  * A pair that neither end could measure is left out. A pair that neither pings nor corosync can cross has a loss of 1.
  */
 export function matrixFile({ hosts, links }: Measured): LatencyMatrixFile {
+  const find = linkFinder(links);
   return {
     schemaVersion: 1,
     hosts: hosts.map(({ name, nodeid }) => ({ name, ...(nodeid !== undefined && { nodeid }) })),
-    links: links.flatMap((link) => {
-      const back = links.find(({ from, to }) => from === link.to && to === link.from);
-      return fileLink(link, back);
-    }),
+    links: links.flatMap((link) => fileLink(link, find(link.to, link.from))),
   };
+}
+
+/** Indexes the links, because searching the list for each pair takes minutes with a few hundred hosts. */
+export function linkFinder(
+  links: readonly MeasuredLink[],
+): (from: string, to: string) => MeasuredLink | undefined {
+  const byEnds = new Map(links.toReversed().map((link) => [`${link.from} ${link.to}`, link]));
+  return (from, to) => byEnds.get(`${from} ${to}`);
 }
 
 /** The part of a measurement that the file contains. */

@@ -1,7 +1,7 @@
 import type { Progress } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import type { LatencyMatrix } from "../forecast/matrix.ts";
-import { parseLatencyMatrix } from "../forecast/matrix.ts";
+import { checkedMatrix } from "../forecast/matrix.ts";
 import type { Mesh } from "../forecast/mesh.ts";
 import { fullMesh, without, withUnmeasured } from "../forecast/mesh.ts";
 import { matrixFile } from "./matrix-file.ts";
@@ -52,7 +52,7 @@ export async function measureMesh(
 
 /** The measurement goes through the file format, so that its gaps are treated exactly like those of a file. */
 export function matrixOf(measurement: Measurement): LatencyMatrix {
-  return parseLatencyMatrix(JSON.stringify(matrixFile(measurement)), "the measurement");
+  return checkedMatrix(matrixFile(measurement), "the measurement");
 }
 
 /** libknet 1.27 and later bring a link up with the first data packet (docs/facts/corosync.md#knet-links). */

@@ -81,7 +81,9 @@ export async function planTune(
     ? await undone(cluster, oldText)
     : flags.to === "tuned"
       ? fittingSettings(mesh, limitMs)
-      : withoutReasons((await chooseSettings(flags.to))(mesh, []));
+      : withoutReasons(
+          (await chooseSettings(flags.to, (sentence) => progress.note(`!! ${sentence}`)))(mesh, []),
+        );
   const edit = wanted.edit ?? settingsEdit(wanted.settings);
   const { texts, replaced } = tuneTexts(oldText, edit);
   const options = { ...FORECAST_DEFAULTS, ha, seed: flags.seed, fastDataUp };

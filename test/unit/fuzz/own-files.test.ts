@@ -3,7 +3,7 @@ import fc from "fast-check";
 import type { Reader } from "../../../src/host/host.ts";
 import { parseJson } from "../../../src/host/json.ts";
 import { parseFacts, readPacket } from "../../../src/links/discovery/beacon-protocol.ts";
-import { parseLatencyCsv, parseLatencyMatrix } from "../../../src/links/forecast/matrix.ts";
+import { parseLatencyMatrix } from "../../../src/links/forecast/matrix.ts";
 import { readArmed, readReport } from "../../../src/pve/state/join-guard.ts";
 import { anyJsonLike, anyText, survives } from "./texts.ts";
 
@@ -18,7 +18,6 @@ test("a latency matrix, however damaged, is read, or refused in words", () => {
   fc.assert(
     fc.property(fc.oneof(anyText(csv, JSON.stringify(json)), anyJsonLike(json)), (text) => {
       survives(() => parseLatencyMatrix(text, "hosts.csv"));
-      survives(() => parseLatencyCsv(text, "hosts.csv"));
     }),
     RUNS,
   );

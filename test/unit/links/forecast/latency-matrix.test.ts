@@ -8,6 +8,10 @@ const json = (links: unknown[], more: object = {}) =>
   parseLatencyMatrix(JSON.stringify({ schemaVersion: 1, hosts, links, ...more }), "m.json");
 const csv = (...lines: string[]) =>
   parseLatencyMatrix(["from,to,rtt_ms,jitter_ms,loss", ...lines].join("\n"), "m.csv");
+const read = (text: string) => {
+  const ignored: string[] = [];
+  return { matrix: parseLatencyMatrix(text, "m", { onIgnored: (one) => ignored.push(one) }), ignored };
+};
 const errorOf = (work: () => unknown): UserError => {
   try {
     work();
@@ -57,9 +61,23 @@ describe("a latency matrix from JSON", () => {
     expect(json([]).links[0]?.[1]).toBeUndefined();
   });
 
-  test("tolerates keys that it does not know, and a byte order mark", () => {
-    const text = `\uFEFF${JSON.stringify({ schemaVersion: 1, hosts, links: [], madeBy: "hand" })}`;
-    expect(parseLatencyMatrix(text, "m.json").hosts.length).toBe(3);
+  test("names the keys that it does not know, and tolerates a byte order mark", () => {
+    const bursts = { perHour: 1, meanMs: 5, los: 0.5 };
+    const links = [{ from: "a", to: "b", rttMs: 1, jitter: 2 }];
+    const file = {
+      schemaVersion: 1,
+      hosts: [{ name: "a", nodeId: 1, bursts }, { name: "b" }],
+      links,
+      by: "me",
+    };
+    const { matrix, ignored } = read(`\uFEFF${JSON.stringify(file)}`);
+    expect(matrix.hosts.length).toBe(2);
+    expect(ignored.map((sentence) => /"(\w+)"/.exec(sentence)?.[1])).toEqual([
+      "by",
+      "nodeId",
+      "los",
+      "jitter",
+    ]);
   });
 
   test.each([
@@ -92,6 +110,7 @@ describe("a latency matrix from JSON", () => {
 
   test.each([
     ["no JSON", "{", "not valid JSON"],
+    ["a key twice", '{"links":[],\n"links":[]}', 'line 2 repeats the key "links"'],
     ["another version", '{"schemaVersion":2,"hosts":[{"name":"a"}],"links":[]}', "schemaVersion"],
     ["no host", '{"schemaVersion":1,"hosts":[],"links":[]}', "at least one host is required"],
     [
@@ -126,6 +145,10 @@ describe("a latency matrix from CSV", () => {
     ["a word for a number", "from,to,rtt_ms,jitter_ms,loss\na,b,fast,,", "line 2: rtt_ms is not a number"],
     ["a line without RTT", "from,to,rtt_ms,jitter_ms,loss\na,b,,,", "line 2 has no rtt_ms"],
     ["a line without host", "from,to,rtt_ms,jitter_ms,loss\na,,1,,", "line 2"],
+    ["a decimal comma", "from,to,rtt_ms\na,b,21,5", "line 2 has a value in column 4, which has no header"],
+    ["another unit", "from,to,rtt_us\na,b,900", 'no column rtt_ms, and "rtt_us" is not understood'],
+    ["another unit in a cell", "from,to,rtt_ms\na,b,2 s", "line 2: rtt_ms is not a number"],
+    ["a column twice", "from,to,rtt_ms,loss,Loss\na,b,1,0,0", '"Loss" repeats'],
     ["six columns", "from,to,rtt_ms,jitter_ms,loss\na,b,1,2,0,9", "line 2"],
     ["loss in per cent", "from,to,rtt_ms,jitter_ms,loss\na,b,1,2,3", "link a to b, loss"],
   ])("refuses %s, with the line", (_, text, message) => {
@@ -181,6 +204,12 @@ describe("a latency matrix as spreadsheets and tailmox save it", () => {
       "quotes",
       '"from","to","rtt_ms","jitter_ms","loss"\n"home","parents","21,5","1,2","0,003"\n"parents","fra1","18,25"\n',
     ],
+    ["another order", "loss,to,from,jitter_ms,rtt_ms\n0.003,parents,home,1.2,21.5\n,fra1,parents,,18.25\n"],
+    [
+      "units, a comment and old line ends",
+      "From,To,RTT (ms),Jitter [ms],Loss %\r# in May\rhome,parents,21.5 ms,1.2,0.3\rparents,fra1,18.25\r",
+    ],
+    ["a percentage", "from,to,rtt_ms,jitter_ms,loss\nhome,parents,21.5,1.2,0.3%\nparents,fra1,18.25\n"],
     [
       "other letter cases",
       "from,to,rtt_ms,jitter_ms,loss\nhome,parents,21.5,1.2,0.003\nParents,FRA1,18.25,,\n",
@@ -191,11 +220,25 @@ describe("a latency matrix as spreadsheets and tailmox save it", () => {
     expect(matrix.links).toEqual(links);
   });
 
-  test("of 300 hosts is refused at once", () => {
-    const names = Array.from({ length: 300 }, (_, number) => `pve${number}`);
-    const lines = names.flatMap((to, place) => names.slice(0, place).map((from) => `${from},${to},20`));
-    const matrix = parseLatencyMatrix(["from,to,rtt_ms", ...lines].join("\n"), "m.csv");
-    expect(() => fullMesh(matrix)).toThrow("300 hosts");
+  test("an empty cell between tabs keeps its column", () => {
+    const { matrix } = read('from\tto\trtt_ms\tjitter_ms\tloss\n"a"\tb\t20\t\t0.01\n');
+    expect(matrix.links[0]?.[1]).toMatchObject({ jitterMs: 0, loss: 0.01 });
+  });
+
+  test("names the columns and the lines that it does not read", () => {
+    const { matrix, ignored } = read('a,c,9\nfrom,to,note,rtt_ms,los\na,b,"slow, ""DSL""\nline",20,0.1\n');
+    expect(matrix.links[0]?.[1]).toEqual({ rttMs: 20, oneWayMs: 10, jitterMs: 0 });
+    expect(ignored).toEqual([expect.stringContaining("line 1"), expect.stringContaining('"note", "los"')]);
+  });
+
+  test("of more than 100 hosts is refused before its pairs are arranged, unless enough are excluded", () => {
+    const star = (count: number) =>
+      ["from,to,rtt_ms", ...Array.from({ length: count - 1 }, (_, number) => `home,h${number},20`)].join(
+        "\n",
+      );
+    expect(() => parseLatencyMatrix(star(50_000), "m.csv")).toThrow("50000 hosts");
+    expect(() => parseLatencyMatrix(star(101), "m.csv")).toThrow("at most 100");
+    expect(parseLatencyMatrix(star(101), "m.csv", { excluded: 1 }).hosts.length).toBe(101);
   });
 
   test("three columns", () => {
