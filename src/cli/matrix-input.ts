@@ -10,6 +10,7 @@ import type { MeasuredMesh } from "../links/latency/measure-mesh.ts";
 import { measureMesh } from "../links/latency/measure-mesh.ts";
 import { readRoster } from "../links/latency/roster.ts";
 import { openCluster } from "../pve/cluster.ts";
+import { resolveNode } from "../pve/names.ts";
 import type { Flags, Given } from "./command.ts";
 import { openReadOnlyHost, type ReadOnlyFlags } from "./run.ts";
 import { makeScreen } from "./screen.ts";
@@ -76,7 +77,8 @@ export async function readMesh(
   const fix =
     "exclude hosts with --without, or give the cluster's hosts a tag of their own and name it with --tag";
   assertFewEnough(roster.hosts.length - excluded, "The measurement", fix);
-  const measured = await measureMesh(cluster, roster, makeScreen(process.stderr), flags.without);
+  const names = await Promise.all(flags.without.map((word) => resolveNode(cluster.here, word, roster.hosts)));
+  const measured = await measureMesh(cluster, roster, makeScreen(process.stderr), names);
   return { mesh: measured.mesh, measured };
 }
 

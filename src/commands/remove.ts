@@ -4,7 +4,6 @@ import { assertRoot, changeHere } from "../cli/run.ts";
 import { apiFlags, planeIfGiven } from "../cli/tailnet-flags.ts";
 import { type RemoveResult, removeFromCluster } from "../membership/remove/remove.ts";
 import { openCluster } from "../pve/cluster.ts";
-import { resolveNode } from "../pve/names.ts";
 
 export const removeCommand = defineCommand({
   name: "remove",
@@ -47,14 +46,11 @@ Examples:
   tailmox remove pve3 --credentials token
   tailmox remove pve2 --accept-risk node-is-off
       in a two-node cluster, after confirming that pve2 is powered off`,
-  async run(flags, [word = ""]) {
+  async run(flags, [node = ""]) {
     assertRoot();
     return changeHere("tailmox remove", flags, async (context) => {
       const { host, screen, journal, ask } = context;
       const plane = await planeIfGiven(flags, (message) => screen.say(message), journal);
-      // A node that an interrupted run has taken off the list still has its directory, and keeps its name.
-      const directories = (await host.list("/etc/pve/nodes")).map((name) => ({ name }));
-      const node = await resolveNode(host, word, directories);
       const options = { ...flags, node, acceptRisks: flags.acceptRisk, plane };
       const result = await removeFromCluster(openCluster(host), options, { progress: screen, ask, journal });
       return { outcome: result.outcome, result, lines: closing(result) };

@@ -1,4 +1,5 @@
 import { UserError } from "../../errors.ts";
+import { parseDuration } from "../../host/duration.ts";
 import type { Host, Reader, Writer } from "../../host/host.ts";
 import { PROGRAM } from "../../host/programs.ts";
 import { type Failure, ownProgram, runOrThrow, waitFor } from "../../host/run.ts";
@@ -247,8 +248,8 @@ export async function isInstalled(reader: Reader): Promise<boolean> {
 /** The seconds that a problem must last before the installed monitor alerts. Undefined if none is installed. */
 export async function readAfterS(reader: Pick<Reader, "text">): Promise<number | undefined> {
   const text = await reader.text(unitPath(UNIT));
-  const found = /^Environment=TAILMOX_ALERT_AFTER=([\d.]+) /m.exec(text ?? "")?.[1];
-  return found === undefined ? undefined : Number(found);
+  const ms = parseDuration(/^Environment=TAILMOX_ALERT_AFTER=(\S+) /m.exec(text ?? "")?.[1] ?? "", "s");
+  return ms === undefined ? undefined : ms / 1000;
 }
 
 /** The stored webhook URLs, which outlast `monitor off`. */

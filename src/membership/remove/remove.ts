@@ -9,6 +9,7 @@ import { fencingWarnings } from "../../pve/ha/fencing.ts";
 import { HA_RESOURCES, hasHaResources } from "../../pve/ha/resources.ts";
 import { readBlock } from "../../pve/hosts-file.ts";
 import { assertSameNodes, noCluster } from "../../pve/membership.ts";
+import { resolveNode } from "../../pve/names.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { formatAway } from "../../pve/planned-absence.ts";
 import { withShownLock } from "../../pve/shown-lock.ts";
@@ -108,10 +109,16 @@ async function readFacts(
   const status = await cluster.status();
   const own = status.members.find(({ name }) => sameName(name, local.name));
   if (!own) throw noCluster(local.name);
-  if (sameName(wanted, own.name) || wanted === own.link0) throw ownNode(own.name, status);
-  const listed = status.members.find(({ name, link0 }) => sameName(name, wanted) || link0 === wanted);
-  const node = listed?.name ?? (await here.list("/etc/pve/nodes")).find((name) => sameName(name, wanted));
+  // A node that an interrupted run has taken off the list still has its directory, and keeps its name.
+  const known = [
+    ...status.members.map(({ name, link0 }) => ({ name, address: link0 })),
+    ...(await here.list("/etc/pve/nodes")).map((name) => ({ name })),
+  ];
+  const meant = await resolveNode(here, wanted, known);
+  const node = known.find(({ name }) => sameName(name, meant))?.name;
   if (node === undefined) throw noSuchNode(wanted, status);
+  if (node === own.name) throw ownNode(own.name, status);
+  const listed = status.members.find(({ name }) => name === node);
   const staying = status.members.filter((one) => one !== listed);
   await assertRemovable(here, { status, listed, own }, acceptRisks);
   // HA does nothing without quorum, so there is nothing to wait for until this node has lowered the expected votes.

@@ -14,7 +14,7 @@ import { LEAVES } from "./parse.ts";
 for (const stream of [process.stdout, process.stderr]) stream.setMaxListeners(100);
 
 /** Runs a whole command line on pve1, and returns its envelope. */
-async function tailmox(sim: Simulator, line: string): Promise<string> {
+async function tailmox(sim: Simulator, line: string, flags = ["--dry-run", "--json"]): Promise<string> {
   const node = sim.node("pve1");
   const transport = transportOf({ node, process: node.startProcess() }, node.name, node);
   let output = "";
@@ -28,7 +28,10 @@ async function tailmox(sim: Simulator, line: string): Promise<string> {
     output += text;
     return true;
   });
-  await runProgram([...line.split(" "), "--dry-run", "--json"]);
+  using _printed = spyOn(console, "log").mockImplementation((text) => {
+    output += text;
+  });
+  await runProgram([...line.split(" "), ...flags]);
   return output;
 }
 
@@ -122,6 +125,15 @@ describe("nodes", () => {
       expect(await resolve(sim, "PVE3")).toBe("pve3");
       const output = await tailmox(sim, "remove pve3.example.ts.net");
       expect(output).toContain("could mean several nodes: pve2, pve3");
+    }));
+
+  test("forecast leaves out a node that is given by its address", () =>
+    simulate({}, async (sim) => {
+      const output = await tailmox(sim, `forecast --settings tuned --without ${sim.node("pve3").address}`, [
+        "--json",
+      ]);
+      expect(output).toContain('"pve2"');
+      expect(output).not.toContain('"pve3"');
     }));
 
   test("remove takes the leftovers of a node before another node with that tailnet name", () =>
