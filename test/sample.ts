@@ -69,6 +69,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/upgrade": 700,
   "scenarios/vote": 640,
   "scenarios/qdevice-and-nodes": 300,
+  "scenarios/qdevice-down": 300,
   "scenarios/ways-in": 230,
   "scenarios/web": 145,
   "scenarios/webhooks": 120,

@@ -9,11 +9,12 @@ import { timeSpan } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import type { Reader } from "../host/host.ts";
 import { pingHost } from "../host/ping.ts";
-import { waitFor } from "../host/run.ts";
+import { type Failure, waitFor } from "../host/run.ts";
 import { presentedHostKey } from "../host/ssh.ts";
 import type { Step } from "../host/step.ts";
 import type { Ui } from "../host/ui.ts";
-import { parseCorosyncConf } from "./corosync/conf.ts";
+import { parseCorosyncConf, qdeviceAddress } from "./corosync/conf.ts";
+import { countQdevice, ignoreQdevice, qdeviceResponds, singleVoteIn } from "./corosync/ignore-qdevice.ts";
 import { readQuorum } from "./corosync/runtime.ts";
 import type { InspectedCluster, InspectedNode } from "./node-facts.ts";
 import type { Partition } from "./partitions.ts";
@@ -127,26 +128,45 @@ export function lanFallbackWarnings(missing: readonly { readonly name: string }[
   ];
 }
 
+/** The warning for a single node that is about to get quorum without its QDevice. */
+export function silentQdeviceWarnings(partition: Partition): string[] {
+  const address = qdeviceAddress(partition.members[0].facts.conf ?? "");
+  if (partition.quorate || partition.votes > 1 || address === undefined) return [];
+  return [
+    `!! The QDevice at ${address} gives ${formatNames(partition)} no vote either. If only this site has lost its ` +
+      "internet connection, the other side still has quorum, and continuing causes a split brain.",
+  ];
+}
+
 /** Makes a partition quorate with the votes that it has. corosync reverts this when a missing node returns. */
 export function forceQuorum(partition: Partition): Step {
   const [{ shell, facts }] = partition.members;
-  // With a QDevice, a single node cannot lower the expected votes below 2 (docs/facts/corosync.md#votes).
-  const needsQDevice = partition.votes === 1 && parseCorosyncConf(facts.conf ?? "")?.qdevice === true;
+  const conf = facts.conf ?? "";
+  const isBoundByQdevice = partition.votes === 1 && qdeviceAddress(conf) !== undefined;
+  const qdevice = isBoundByQdevice ? singleVoteIn(conf) : undefined;
+  const until = qdevice
+    ? "and stop counting the QDevice's vote, until it or another node returns"
+    : "until the other nodes return";
+  const failure: Failure = (_command, _likely, { stderr }) => noQuorum(shell.name, stderr);
   return {
     name: "quorum",
-    title: `lower the expected votes to ${partition.votes} on ${formatNames(partition)}, until the other nodes return`,
+    title: `lower the expected votes to ${partition.votes} on ${formatNames(partition)}, ${until}`,
     usually: "usually 5 s",
     check: () => canWrite(shell),
     do: async (_, onProgress) => {
       const change = { what: `pvecm expected ${partition.votes}`, undo: "systemctl restart corosync" };
       await shell.change(change, async (writer) => {
-        await expectVotes(writer, partition.votes, (_command, _likely, { stderr }) =>
-          noQuorum(shell.name, stderr),
-        );
+        // A QDevice that responds decides by itself, because it knows whether the other side is running.
+        const responds = qdevice !== undefined && (await qdeviceResponds(writer, qdevice));
+        if (responds) await countQdevice(writer, failure);
+        else if (qdevice) await ignoreQdevice(writer, qdevice, failure);
+        const isLowered = !responds || (parseCorosyncConf(conf)?.nodes.length ?? 0) > 2;
+        if (isLowered) await expectVotes(writer, responds ? 2 : partition.votes, failure);
         onProgress("waiting for /etc/pve to become writable");
-        const isWritable = await waitFor(60_000, 500, () => canWrite(shell));
-        if (!isWritable && needsQDevice) throw qdeviceStillExpected(shell.name);
-        if (!isWritable) throw noQuorum(shell.name, "/etc/pve is still read-only after 60 s");
+        if (await waitFor(60_000, 500, () => canWrite(shell))) return;
+        if (responds) throw qdeviceWithholds(shell.name, qdevice.address);
+        if (isBoundByQdevice && !qdevice) throw qdeviceStillExpected(shell.name);
+        throw noQuorum(shell.name, "/etc/pve is still read-only after 60 s");
       });
       return "/etc/pve is writable";
     },
@@ -162,15 +182,18 @@ async function canWrite(reader: Reader): Promise<boolean> {
   return quorum?.quorate === true && mode.stdout.trim() === "755";
 }
 
-/**
- * tailmox does not remove the QDevice's vote by itself. Unlike the expected votes, that vote does not come back when the
- * other node does, and this node's corosync-qdevice fails. The QDevice would then vote for the other node even if that
- * one had no contact with this node, so that both would be quorate (docs/facts/corosync.md#votes).
- */
+function qdeviceWithholds(name: string, address: string): UserError {
+  return new UserError("E_RECOVER", `the QDevice at ${address} responds, but gives ${name} no vote`, {
+    likely: "it votes for the other side, which is then still running; or it rejects this node's certificate",
+    fix: `on the QDevice host, check corosync-qnetd-tool -l. Only if it lists no other node of this cluster, run systemctl stop corosync-qnetd there, and the same command here again`,
+  });
+}
+
+/** Only a QDevice with one vote can be ignored; see src/pve/corosync/ignore-qdevice.ts. */
 function qdeviceStillExpected(name: string): UserError {
   return new UserError("E_RECOVER", `could not restore quorum on ${name}`, {
-    likely: "the QDevice gives this node no vote, and corosync keeps expecting that vote",
-    fix: "bring the QDevice host back. If you cannot, follow the steps for a QDevice that is down in tailmox help failover",
+    likely: "the QDevice gives this node no vote, and corosync keeps expecting its votes",
+    fix: "bring the QDevice host or another node back, then run the same command again",
   });
 }
 

@@ -240,8 +240,12 @@ export class SimNode {
     const { files } = isInPve(path) ? this.db : this;
     if (text === undefined) files.delete(path);
     else files.set(path, text);
-    if (path === MASTER_CONF && text !== undefined)
-      for (const node of this.ring) node.files.set(LOCAL_CONF, text);
+    if (path !== MASTER_CONF || text === undefined) return;
+    for (const node of this.ring) {
+      node.files.set(LOCAL_CONF, text);
+      // The reload restores the QDevice's vote, and corosync then counts the node list again.
+      if (node.ignoresQdevice) [node.ignoresQdevice, node.expectedVotes] = [false, undefined];
+    }
   }
 
   /** Counts a write to /etc/pve. Throws `Exit` without quorum. */

@@ -35,6 +35,7 @@ import {
   formatNames,
   lanFallbackWarnings,
   probeMissingNodes,
+  silentQdeviceWarnings,
 } from "../../pve/force-quorum.ts";
 import { type CardReport, cardReport, NOT_ENABLED } from "../../pve/guests/reach.ts";
 import type { Inspection } from "../../pve/inspect.ts";
@@ -130,6 +131,7 @@ export async function failOver(cluster: Cluster, options: FailoverOptions, ui: U
             `tailmox then stops them on ${node}.`,
           ...(placed.some(({ cards }) => cards.some(({ kind }) => kind === "disabled")) ? [NOT_ENABLED] : []),
           ...qdeviceWarnings(inspection, partition),
+          ...silentQdeviceWarnings(partition),
           ...lanFallbackWarnings(
             partition.quorate
               ? []

@@ -11,7 +11,7 @@ import { agreed, type Ui } from "../../host/ui.ts";
 import { isThere } from "../../pve/backups.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { qdeviceAddress, withQdevice } from "../../pve/corosync/conf.ts";
-import { QDEVICE_DIR } from "../../pve/corosync/qdevice.ts";
+import { QDEVICE_DIR, QNETD_PORT } from "../../pve/corosync/qdevice.ts";
 import { networkCardsOf, parseGuestConfig } from "../../pve/guests/config.ts";
 import { readConfigFiles } from "../../pve/guests/guest.ts";
 import { fencingWarnings } from "../../pve/ha/fencing.ts";
@@ -31,7 +31,6 @@ import {
   enableQdevice,
   makeCertificates,
   type QdeviceHost,
-  QNETD_PORT,
   readWholeCluster,
   removeQdevice,
   untilVoting,

@@ -7,15 +7,17 @@ import { concurrently, pollUntil, runOrThrow, waitFor } from "../../host/run.ts"
 import type { Step } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { qdeviceAddress, withQdevice } from "../../pve/corosync/conf.ts";
-import { installQdeviceCertificates, QDEVICE_DIR, withQdeviceSection } from "../../pve/corosync/qdevice.ts";
+import {
+  installQdeviceCertificates,
+  QDEVICE_DIR,
+  QNETD_PORT,
+  withQdeviceSection,
+} from "../../pve/corosync/qdevice.ts";
 import { readLoadedQdevice, readQuorum } from "../../pve/corosync/runtime.ts";
 import { syncDisk, syncNode } from "../../pve/publish-address.ts";
 import { writeState } from "../../pve/state/access.ts";
 import { QDEVICE_RECORD, QDEVICE_STATE } from "../../pve/state/qdevice.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
-
-/** corosync-qnetd's port. */
-export const QNETD_PORT = 5403;
 
 /** A root connection to the QDevice host, and the address at which the nodes reach it. */
 export interface QdeviceHost {

@@ -25,6 +25,7 @@ import {
   formatNames,
   lanFallbackWarnings,
   probeMissingNodes,
+  silentQdeviceWarnings,
 } from "../../pve/force-quorum.ts";
 import { fencingDanger } from "../../pve/ha/fencing.ts";
 import type { Inspection } from "../../pve/inspect.ts";
@@ -133,6 +134,7 @@ export function planForcedQuorum(side: Partition, missing: readonly Absence[], b
       `${names} must be powered off, not just unreachable. Otherwise guests could run twice.`,
       "This only restores quorum. To start a failed node's guests from their replicas, use tailmox failover NODE. " +
         "Use tailmox remove NODE only if the node will never return, because removal is permanent.",
+      ...silentQdeviceWarnings(side),
       ...lanFallbackWarnings(missing),
       ...(usesHa
         ? [`After about 3 min, HA restarts the HA-managed guests of ${names} on the remaining nodes.`]

@@ -18,7 +18,8 @@ export async function assertRemovable(
     (node) => node !== listed && node !== own && !node.online && !node.away?.catchesUp,
   );
   const sign = listed && !listed.online ? await signOfLife(here, listed.link0) : undefined;
-  const isAlone = listed && status.members.length === 2 && status.presentVotes === own.votes;
+  const isAlone =
+    listed && status.members.length === 2 && !status.qdevice && status.presentVotes === own.votes;
   const isOpen = (risk: RemoveRisk) => !acceptRisks.includes(risk);
   throwAll([
     status.quorate || isAlone ? undefined : noQuorum(status, listed),

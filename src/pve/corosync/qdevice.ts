@@ -2,6 +2,9 @@ import { type Argv, type Host, type Reader, readBytes, type Writer } from "../..
 import { concurrently, type Failure, runOrThrow } from "../../host/run.ts";
 import { corosyncLines, linesOf, withQdevice } from "./conf.ts";
 
+/** corosync-qnetd's port. */
+export const QNETD_PORT = 5403;
+
 /** The directory with a node's QDevice certificates. */
 export const QDEVICE_DIR = "/etc/corosync/qdevice";
 

@@ -114,6 +114,11 @@ export const TEMPORARY_UNITS: readonly Installed[] = [
     createdBy: "`up` and other commands that change the cluster",
   },
   {
+    names: ["tailmox-qdevice-vote.service"],
+    purpose: "Counts the QDevice's vote again once it or another node is back.",
+    createdBy: "`failover` and `recover`, if the QDevice is down as well",
+  },
+  {
     names: ["tailmox-admit-ID.timer"],
     purpose: "Revokes the temporary SSH key of a joining host.",
     createdBy: "`admit`, `up`",

@@ -60,6 +60,8 @@ export const programs: Record<string, Program> = {
       return node.ring.map(({ id }) => `runtime.members.${id}.status (str) = joined\n`).join("");
     if (args[0] !== "-s" || args[1] !== "quorum.device.votes") return undefined;
     node.ignoresQdevice = args[3] === "0";
+    // corosync counts the node list again.
+    for (const member of node.ring) member.expectedVotes = undefined;
     return "";
   },
   "corosync-cpgtool"({ node }) {

@@ -127,7 +127,7 @@ const PROGRAMS: Record<string, (call: Call, qnetd: Qnetd) => ReturnType<Program>
   },
 };
 
-export const overrides: Record<string, Program> = Object.fromEntries(
+const ofQnetd: Record<string, Program> = Object.fromEntries(
   Object.entries(PROGRAMS).map(([name, program]): [string, Program] => [
     name,
     (call) => {
@@ -137,3 +137,21 @@ export const overrides: Record<string, Program> = Object.fromEntries(
     },
   ]),
 );
+
+const responds = ({ world, node }: Call) => node.island === world.qdeviceIsland;
+
+export const overrides: Record<string, Program> = {
+  ...ofQnetd,
+  "try-connect.pl"(call) {
+    if (call.args[1] !== "5403") return undefined;
+    if (!responds(call)) throw new Exit("Connection timed out");
+    return "";
+  },
+  async "restore-qdevice-vote.sh"(call) {
+    const { node, sleep, exec } = call;
+    while (node.ignoresQdevice && node.ring.length === 1 && !responds(call)) await sleep(2_000);
+    if (node.ignoresQdevice) await exec(["corosync-cmapctl", "-s", "quorum.device.votes", "u32", "1"]);
+    if (node.votes.device) await exec(["systemctl", "restart", "corosync-qdevice"]);
+    return "";
+  },
+};

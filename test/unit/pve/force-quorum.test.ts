@@ -10,7 +10,7 @@ import { clusterOf } from "../health/cluster-of.ts";
 afterEach(() => mock.restore());
 
 test.each([
-  ["a QDevice", "device {\n model: net\n votes: 1\n }\n", "tailmox help failover"],
+  ["a QDevice of several votes", "device {\n votes: 3\n net {\n host: 100.64.0.9\n }\n }\n", "QDevice host"],
   ["no QDevice", "", "check pvecm status"],
 ])("the advice for a single node with %s that does not regain quorum", async (_, device, advice) => {
   let nowMs = 0;

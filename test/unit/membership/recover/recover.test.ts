@@ -23,9 +23,8 @@ function recover(options: Partial<Parameters<typeof recoverCluster>[1]> = {}) {
 }
 
 describe("after the loss of quorum", () => {
-  function withoutPve2(body: (sim: Simulator) => Promise<void>, qdevice = false) {
-    return simulate({ nodes: 2, qdevice }, async (sim) => {
-      sim.qdeviceIsland = undefined;
+  function withoutPve2(body: (sim: Simulator) => Promise<void>) {
+    return simulate({ nodes: 2 }, async (sim) => {
       await sim.crash("pve2");
       await body(sim);
     });
@@ -63,13 +62,6 @@ describe("after the loss of quorum", () => {
       rejectLogins(sim, "pve2");
       await expectRefusal(sim, "E_NODE_ALIVE", "pve1", recover({ dryRun: true }));
     }));
-
-  test("the vote of a QDevice that is down is not removed, and the error names the manual's steps", () =>
-    withoutPve2(async (sim) => {
-      const error = await errorOf(sim.run("pve1", recover({ acceptRisks: ["alone"] })));
-      expect(error).toMatchObject({ code: "E_RECOVER", fix: expect.stringContaining("QDevice") });
-      expect(sim.node("pve1").ignoresQdevice).toBe(false);
-    }, true));
 });
 
 describe("after a split brain", () => {
