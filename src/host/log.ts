@@ -97,10 +97,10 @@ export function redact(text: string): string {
 /**
  * Matches the keys of Tailscale and Headscale, and Proxmox's tickets and API tokens
  * (docs/facts/tailscale.md#tags-and-keys, docs/facts/proxmox.md#tickets-and-errors). It avoids backtracking, with which
- * a peer's output could stall it for minutes.
+ * a peer's output could stall it for minutes. A prefix on its own stays, because messages name it as advice.
  */
 const KEY_FORMS =
-  /\b(?:tskey|hskey)-[A-Za-z0-9-]+|\b(?:privkey|nlpriv):[0-9a-f]+|\bPVE:[^\s":][^\s"]*|\bPVEAPIToken=\S+/g;
+  /\b(?:tskey|hskey)-(?!(?:auth|api|client)-(?![\w-]))[\w+/-]+|\b(?:privkey|nlpriv):[0-9a-f]+|\bPVE:[^\s":][^\s"]*|\bPVEAPIToken=\S+/g;
 
 /**
  * Removes control, bidirectional and zero-width characters, except line breaks and tabs. A peer's output could

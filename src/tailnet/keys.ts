@@ -101,6 +101,7 @@ export function parseCredential(text: string, source = "the credential"): Creden
   }
   if (second !== undefined) {
     const [one, other] = [KINDS[kindOf(first)], KINDS[kindOf(second)]];
+    if (one === other) throw refusal(`it has two lines, and each is ${one}`);
     throw refusal(`it has two lines, of which the first is ${one}, and the second is ${other}`);
   }
   const kind = kindOf(first);

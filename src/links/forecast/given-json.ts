@@ -5,6 +5,11 @@ import { line } from "../../host/json.ts";
 /** Receives a sentence about a part of the user's file that has no effect. */
 export type OnIgnored = (sentence: string) => void;
 
+/** A comment at the top does not hide that a file is meant to be JSON, so that the error is about the comment. */
+export function looksLikeJson(text: string): boolean {
+  return /^\s*(?:\{|\/[/*])/.test(text);
+}
+
 /** Parses a file that the user has written, and throws what `invalid` makes of the reason if it is not JSON. */
 export function parseGivenJson(text: string, invalid: (why: string) => Error): unknown {
   try {

@@ -1,7 +1,7 @@
 import { diffChars } from "diff";
 import { z } from "zod";
 import { parseJson } from "../../host/json.ts";
-import { type OnIgnored, quoted, repeatedKey, unknownKeys } from "./given-json.ts";
+import { looksLikeJson, type OnIgnored, quoted, repeatedKey, unknownKeys } from "./given-json.ts";
 import { MOST_HOSTS } from "./matrix.ts";
 import {
   badSettings,
@@ -30,7 +30,7 @@ const MOST_RETRANSMITS = 2500;
  * may contain mistakes, so every line or key that has no effect is named. Throws E_SETTINGS.
  */
 export function parseGivenSettings(text: string, file: string, onIgnored: OnIgnored): TotemSettings {
-  const isJson = text.trimStart().startsWith("{");
+  const isJson = looksLikeJson(text);
   const lines = text.split(/\r\n?|\n/);
   const invalid = (why: string) => badSettings(file, why);
   const ignore = (sentence: string) => onIgnored(`${file}: ${sentence}.`);

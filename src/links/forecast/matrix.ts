@@ -1,6 +1,13 @@
 import { z } from "zod";
 import { UserError } from "../../errors.ts";
-import { type OnIgnored, parseGivenJson, quotedList, repeatedKey, unknownKeys } from "./given-json.ts";
+import {
+  looksLikeJson,
+  type OnIgnored,
+  parseGivenJson,
+  quotedList,
+  repeatedKey,
+  unknownKeys,
+} from "./given-json.ts";
 import { parseLatencyCsv } from "./matrix-csv.ts";
 
 /** One direction of the link between two hosts. Times are in ms, and loss is a fraction of this direction's packets. */
@@ -92,10 +99,11 @@ interface Reading {
  * in messages. Throws E_MATRIX if the text is not a matrix, has impossible values or has too many hosts.
  */
 export function parseLatencyMatrix(text: string, file: string, reading: Reading = {}): LatencyMatrix {
-  const clean = text.replace(/^\uFEFF/, "");
+  // An invisible character or another encoding of an accent would turn one host into two.
+  const clean = text.replace(/\p{Cf}/gu, "").normalize();
   const invalid = (why: string) => badMatrix(file, why);
   const onIgnored = (sentence: string) => reading.onIgnored?.(`${file}: ${sentence}.`);
-  const isJson = clean.trimStart().startsWith("{");
+  const isJson = looksLikeJson(clean);
   const raw = isJson
     ? matrixIn(parseGivenJson(clean, invalid))
     : parseLatencyCsv(clean, { invalid, onIgnored });

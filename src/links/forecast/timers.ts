@@ -9,7 +9,7 @@ import {
   presentValues,
   sharedIds,
 } from "../../pve/corosync/conf.ts";
-import { parseGivenJson } from "./given-json.ts";
+import { looksLikeJson, parseGivenJson } from "./given-json.ts";
 import { linksOf, type Mesh } from "./mesh.ts";
 import { rotationMs } from "./ring.ts";
 
@@ -189,7 +189,7 @@ export const jsonSettings = z.union([
  * Throws E_SETTINGS if the text is neither, has an impossible value, or describes more than one link.
  */
 export function parseSettingsFile(text: string, file: string): TotemSettings {
-  const raw = text.trimStart().startsWith("{") ? fromJson(text, file) : fromCorosyncConf(text, file);
+  const raw = looksLikeJson(text) ? fromJson(text, file) : fromCorosyncConf(text, file);
   const read = totemSettings.safeParse(raw);
   if (read.success) return read.data;
   const [issue] = read.error.issues;

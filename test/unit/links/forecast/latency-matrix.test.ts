@@ -110,6 +110,7 @@ describe("a latency matrix from JSON", () => {
 
   test.each([
     ["no JSON", "{", "not valid JSON"],
+    ["a comment", "// in May\n{}", "not valid JSON"],
     ["a key twice", '{"links":[],\n"links":[]}', 'line 2 repeats the key "links"'],
     ["another version", '{"schemaVersion":2,"hosts":[{"name":"a"}],"links":[]}', "schemaVersion"],
     ["no host", '{"schemaVersion":1,"hosts":[],"links":[]}', "at least one host is required"],
@@ -218,6 +219,10 @@ describe("a latency matrix as spreadsheets and tailmox save it", () => {
     const matrix = parseLatencyMatrix(text, "m.csv");
     expect(matrix.hosts.map(({ name }) => name.toLowerCase())).toEqual(["home", "parents", "fra1"]);
     expect(matrix.links).toEqual(links);
+  });
+
+  test("a name is the same host in either encoding of its accent, and with an invisible character", () => {
+    expect(csv("caf\u00e9,b,1", "cafe\u0301,c,1", "b\u200B,c,1").hosts.length).toBe(3);
   });
 
   test("an empty cell between tabs keeps its column", () => {
