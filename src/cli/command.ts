@@ -25,7 +25,7 @@ export function isListValue([, , takes]: Flag, word: string): boolean {
   return splitValues(word).every((value) => takes?.safeParse([value]).success);
 }
 
-function splitValues(word: string): string[] {
+export function splitValues(word: string): string[] {
   return word.split(",").filter((value) => value !== "");
 }
 

@@ -6,7 +6,7 @@
 
 import { UserError } from "../errors.ts";
 import { type CommandLine, formatCommand } from "./argv.ts";
-import { type Command, type Flag, flagName, isList, isListValue } from "./command.ts";
+import { type Command, type Flag, flagName, isList, isListValue, splitValues } from "./command.ts";
 import { isTypoOf } from "./spelling.ts";
 
 /** A flag, and the words up to the next flag. */
@@ -65,24 +65,24 @@ function partsOf(command: Command, argv: readonly string[]): Part[] {
     if (!/^-./.test(typed)) return { ...none, typed: undefined, flag: undefined, args: all };
     const flag = Object.values(command.flags).find((one) => flagName(one) === typed.replace(/=.*/s, ""));
     if (!flag?.[0].includes("<") || typed.includes("=")) return { ...none, typed, flag, args: words };
-    const [first = "", ...more] = words;
+    const more = words.slice(1);
     const other = isList(flag) ? more.findIndex((word) => !isListValue(flag, word)) : 0;
     const count = other < 0 ? more.length : other;
     const [values, further, args] = [words.slice(0, 1), more.slice(0, count), more.slice(count)];
     // Values with a form of their own, such as risks, bridge pairs and addresses, are not mistaken for a name.
     if (!isList(flag) || !isListValue(flag, "any-name"))
       return { typed, flag, values: [...values, ...further], doubtful: [], args };
-    // Whoever separates the values with commas has finished the list.
-    return first.includes(",")
-      ? { typed, flag, values, doubtful: [], args: more }
-      : { typed, flag, values, doubtful: further, args };
+    return { typed, flag, values, doubtful: further, args };
   });
 }
 
 function wordsOf({ typed, flag, values, args }: Part): string[] {
   if (typed === undefined) return [...args];
   const isClosed = flag !== undefined && isList(flag) && values.length > 0;
-  return [...(isClosed ? [`${typed}=${values.join(",")}`] : [typed, ...values]), ...args];
+  return [
+    ...(isClosed ? [`${typed}=${values.flatMap(splitValues).join(",")}`] : [typed, ...values]),
+    ...args,
+  ];
 }
 
 /** A mistyped risk must not end the list and become a host or a device to delete. */
