@@ -12,12 +12,11 @@ import { combined, obstacleOf, UserError } from "../../errors.ts";
 import { counted } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
 import { packageSteps } from "../../host/packages.ts";
-import { concurrently, waitFor } from "../../host/run.ts";
+import { concurrently } from "../../host/run.ts";
 import { ensureStep, type Step } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { qdeviceAddress, withQdevice } from "../../pve/corosync/conf.ts";
+import { qdeviceAddress, withoutNode, withQdevice } from "../../pve/corosync/conf.ts";
 import { copyQdeviceStore, hasQdeviceStore, qdeviceSection } from "../../pve/corosync/qdevice.ts";
-import { readLoadedQdevice } from "../../pve/corosync/runtime.ts";
 import { HA_NOTE } from "../../pve/ha/disarm.ts";
 import { needsQdevice, QDEVICE_STATE, type QdeviceRecord } from "../../pve/state/qdevice.ts";
 import type { Voter } from "../votes.ts";
@@ -197,19 +196,17 @@ function leftOut({ address }: QdeviceRecord, cause: UserError): UserError {
 }
 
 /**
- * Begins to set aside a QDevice that is down, on the only node that will remain. That node has no quorum afterwards,
- * but unlike with the QDevice it can lower the expected votes to its own.
+ * Takes the other node of two and a QDevice that is down out of corosync.conf together. Any new file ends a forced
+ * quorum, so the remaining node would lose it between two separate changes. `settleQdevice` does the rest.
  */
-export async function dropSilentQdevice(cluster: Cluster, onProgress: OnProgress): Promise<void> {
+export async function dropWithQdevice(cluster: Cluster, node: string, onProgress: OnProgress): Promise<void> {
   const known = await readQdevice(cluster);
   if (!known?.isConfigured) return;
   await cluster.corosync.untilUnlocked(onProgress);
   await record(cluster, known.qdevice);
   const conf = (await cluster.corosync.read()) ?? "";
-  const change = { what: "remove the QDevice", undo: "tailmox up" };
-  await cluster.corosync.publish(conf, withQdevice(conf, undefined), change);
-  // Until corosync has loaded the file, it reports the quorum that it is about to lose.
-  await waitFor(30_000, 500, async () => (await readLoadedQdevice(cluster.here)) === undefined);
+  const change = { what: `remove ${node} and the QDevice`, undo: `tailmox up on ${node}` };
+  await cluster.corosync.publish(conf, withoutNode(withQdevice(conf, undefined), node), change);
 }
 
 async function takeOut(cluster: Cluster, nodes: readonly Host[], qdevice: QdeviceRecord): Promise<void> {

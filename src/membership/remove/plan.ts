@@ -9,7 +9,7 @@ import { removeNode } from "../../pve/pvecm.ts";
 import type { ClusterNode, ClusterStatus } from "../../pve/types.ts";
 import type { ControlPlane, Device } from "../../tailnet/api/server.ts";
 import type { NetworkPlan } from "../guest-network.ts";
-import { dropSilentQdevice, type QdevicePlan, settleQdevice } from "../qdevice/set-aside.ts";
+import { dropWithQdevice, type QdevicePlan, settleQdevice } from "../qdevice/set-aside.ts";
 import { untilVoting } from "../qdevice/steps.ts";
 import type { GoingRoot } from "../root-keys.ts";
 import { backupStep } from "../shared-steps.ts";
@@ -164,9 +164,8 @@ function leaveNodeList(
       const remove = async () => {
         // Disarming HA can take minutes, which is long enough for the node to boot.
         if ((await readQuorum(host))?.presentIds.includes(id)) throw hasReturned(name);
-        // The removal makes corosync expect the QDevice's vote again, which a single node could not do without.
         if (status.qdevice && staying.length === 1 && (await untilVoting([host], 0)).length > 0)
-          await dropSilentQdevice(cluster, onProgress);
+          await dropWithQdevice(cluster, name, onProgress);
         onProgress("pvecm delnode");
         await removeNode(host, { name, address: link0 });
         await syncNodes(reached);
