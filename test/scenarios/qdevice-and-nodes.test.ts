@@ -43,7 +43,6 @@ describeLab("the QDevice follows the number of nodes", () => {
     expect(said.text).toContain("its vote reaches 2 nodes");
     await expectVotes(["pve1", "pve3"], 3);
     expect((await fixture.sh("pve3", "pvecm status")).match(/ A,V,NMW /g)).toHaveLength(2);
-    expect(await fixture.sh("pve1", `journalctl -u corosync --since ${since}`)).not.toContain("non-primary");
   });
 
   test("it is set aside when one of two nodes leaves", async () => {
@@ -57,6 +56,7 @@ describeLab("the QDevice follows the number of nodes", () => {
     expect(await fixture.sh("pve1", "corosync-quorumtool -s")).toMatch(
       RegExp(`Expected votes: +${votes}\\n`),
     );
+    expect(await fixture.sh("pve1", `journalctl -u corosync --since ${since}`)).not.toContain("non-primary");
     if (!(await fixture.holds("pve1", "test -e /usr/sbin/pve-ha-crm"))) return;
     const status = await fixture.sh("pve1", "ha-manager status");
     expect(status).toMatch(/fencing (armed|standby)/);

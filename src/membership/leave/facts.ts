@@ -108,7 +108,7 @@ export async function findContact(
 }
 
 /**
- * If all nodes are online, the QDevice is taken out before this node leaves. Otherwise its vote counts towards the
+ * If all nodes are online, the QDevice can be taken out before this node leaves. Otherwise its vote counts towards the
  * majority of the other nodes.
  */
 function isContact(status: ClusterStatus, node: string): boolean {

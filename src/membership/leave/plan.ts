@@ -211,7 +211,7 @@ function standalone(
         await removeNode(contact.host, { name: node, address });
         await syncNodes(reached);
       };
-      const work = () => qdevice.takeOut?.during(onProgress, leave) ?? leave();
+      const work = () => qdevice.during?.(onProgress, leave) ?? leave();
       const staysDisarmed = qdevice.steps.length > 0;
       await (contact ? withHaDisarmed(contact.host, onProgress, work, { staysDisarmed }) : leave());
       return "standalone";

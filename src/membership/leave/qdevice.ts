@@ -1,5 +1,9 @@
+import { obstacleOf } from "../../errors.ts";
+import type { Host } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import { type Cluster, openCluster } from "../../pve/cluster.ts";
+import { hasQdeviceStore } from "../../pve/corosync/qdevice.ts";
+import { isWhole } from "../../pve/planned-absence.ts";
 import type { Leaving } from "../../pve/state/leave.ts";
 import type { ClusterNode } from "../../pve/types.ts";
 import {
@@ -9,17 +13,16 @@ import {
   settleQdevice,
   withQdeviceOut,
 } from "../qdevice/set-aside.ts";
+import { startDevice, untilVoting } from "../qdevice/steps.ts";
 import type { RemainingNode } from "../remove/forget-node.ts";
 import { type Voter, votersWith } from "../votes.ts";
 import type { Contact } from "./facts.ts";
 
 export interface QdeviceOfLeave {
   /** Set if the QDevice goes before this node does. */
-  readonly takeOut?: {
-    readonly title: string;
-    readonly why: string;
-    during(onProgress: (message: string) => void, leave: () => Promise<void>): Promise<void>;
-  };
+  readonly takeOut?: { readonly title: string; readonly why: string };
+  /** Wraps the leave, so that a failed one ends with the QDevice working as before. */
+  readonly during?: (onProgress: (message: string) => void, leave: () => Promise<void>) => Promise<void>;
   /** These follow the leave, and run on the remaining nodes. */
   readonly steps: readonly Step[];
   /** Whether its daemon may still be enabled on this node. */
@@ -30,8 +33,8 @@ export interface QdeviceOfLeave {
 }
 
 /**
- * While all nodes are online, the QDevice goes first, so that the remaining nodes never depend on its vote. Otherwise
- * they may depend on it already, and it is changed only once this node is gone from the node list.
+ * The remaining nodes must keep quorum when this one stops. If they need the QDevice's vote for that, it is changed only
+ * once this node is gone from the node list. Otherwise it goes first, so that they never depend on it.
  */
 export async function planQdeviceOfLeave(
   { here }: Cluster,
@@ -46,15 +49,33 @@ export async function planQdeviceOfLeave(
   if (!there || !plan) return { steps: [], notes: [], voters: staying };
   const rest = { mayRun: !plan.isOut, notes: plan.notes, voters: votersWith(staying, plan.isIn) };
   const steps = settleQdevice(there, plan, async () => hosts);
-  if (!goesFirst(contact, node)) return { steps, ...rest };
-  const during: NonNullable<QdeviceOfLeave["takeOut"]>["during"] = (onProgress, leave) =>
-    withQdeviceOut(there, [here, ...hosts], onProgress, leave);
+  if (!goesFirst(contact, node))
+    return { steps, ...rest, ...(plan.isConfigured && { during: restarting(here) }) };
+  const during: During = (onProgress, leave) => withQdeviceOut(there, [here, ...hosts], onProgress, leave);
   const title = setAsideTitle(plan.address);
   return plan.change === "set aside"
-    ? { takeOut: { title, why: SET_ASIDE_REASON, during }, steps: [], ...rest }
-    : { takeOut: { title, why: "it is set up for the current nodes", during }, steps, ...rest };
+    ? { takeOut: { title, why: SET_ASIDE_REASON }, during, steps: [], ...rest }
+    : { takeOut: { title, why: "it is set up for the current nodes" }, during, steps, ...rest };
 }
 
-function goesFirst({ status: { qdevice, members } }: Contact, node: string): boolean {
-  return qdevice && members.some(({ name }) => name === node) && members.every(({ online }) => online);
+type During = NonNullable<QdeviceOfLeave["during"]>;
+
+/** The daemon stops with corosync, and the rollback of a failed leave starts only corosync again. */
+function restarting(here: Host): During {
+  return (_, leave) =>
+    leave().catch(async (error: unknown) => {
+      await obstacleOf(async () => {
+        if ((await hasQdeviceStore(here)) && (await untilVoting([here], 0)).length > 0)
+          await startDevice(here);
+      });
+      throw error;
+    });
+}
+
+function goesFirst({ status }: Contact, node: string): boolean {
+  const { qdevice, members } = status;
+  const isNeeded = members.length === 2 && isWhole(status);
+  return (
+    qdevice && !isNeeded && members.some(({ name }) => name === node) && members.every(({ online }) => online)
+  );
 }

@@ -165,16 +165,12 @@ describe("a join", () => {
 
 describe("leave", () => {
   test(
-    "sets the QDevice aside before one of two nodes leaves, and disarms HA once",
+    "of one of two nodes sets the QDevice aside last, so that the other node keeps quorum",
     on(layout(2), async (sim) => {
+      const lapses = watchQuorum(sim);
       await sim.run("pve2", leave);
-      expectInOrder(sim.log, [
-        /disarm-ha/,
-        EDIT,
-        /^pve2: systemctl disable --now corosync-qdevice/,
-        /delnode/,
-        / arm-ha/,
-      ]);
+      expectInOrder(sim.log, [/disarm-ha/, /delnode/, EDIT, / arm-ha/]);
+      expect(lapses).toEqual([]);
       expectVotes(sim, 1, false);
       await sim.run("pve1", leave);
       for (const node of sim.nodes) {
@@ -198,12 +194,33 @@ describe("leave", () => {
   );
 
   test(
-    "that fails leaves the cluster with its QDevice",
-    on(layout(2), async (sim) => {
+    "that fails puts the QDevice back",
+    on(layout(4), async (sim) => {
       fail(sim, /^pve2: systemctl stop .*pve-ha-lrm/);
       expect(await codeOf(sim.run("pve2", leave))).toBe("E_LEAVE");
       expect(sim.logged(EDIT)).not.toEqual([]);
+      expectVotes(sim, 4, true);
+    }),
+  );
+
+  test(
+    "that is rolled back starts corosync-qdevice again",
+    on(layout(2), async (sim) => {
+      when(sim, /^pve2: systemctl stop .*corosync/, () => sim.node("pve2").stopService("corosync-qdevice"));
+      fail(sim, /^pve2: rm -rf -- \/etc\/corosync\/authkey/);
+      expect(await codeOf(sim.run("pve2", leave))).toBe("E_LEAVE");
+      await sim.wait(15_000);
       expectVotes(sim, 2, true);
+    }),
+  );
+
+  test(
+    "of one of two nodes takes a QDevice that is down out first",
+    on(layout(2), async (sim) => {
+      sim.qdeviceIsland = undefined;
+      await sim.run("pve2", leave);
+      expectInOrder(sim.log, [EDIT, /delnode/]);
+      expectVotes(sim, 1, false);
     }),
   );
 
@@ -227,6 +244,7 @@ describe("leave", () => {
       let leftOut = 0;
       const kills = await killAtEachChange(layout(nodes), async (sim, interrupted) => {
         await prepare(sim);
+        const lapses = watchQuorum(sim);
         await interrupted(name, leave);
         await sim.wait(25_000);
         const pve1 = sim.node("pve1");
@@ -238,8 +256,9 @@ describe("leave", () => {
         if (!node.isStandalone || node.read(LEAVE_STATE.path) !== undefined) await sim.run(name, leave);
         expectVotes(sim, nodes - 1, nodes === 3);
         expect(node.stopped.has("corosync-qdevice")).toBe(true);
+        expect(lapses).toEqual([]);
       });
-      expect([kills > 50, leftOut > 0]).toEqual([true, true]);
+      expect([kills > 50, leftOut > 0]).toEqual([true, nodes === 3]);
     },
     280_000,
   );
