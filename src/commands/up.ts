@@ -18,6 +18,7 @@ import { checkTimeouts, timeoutsStep } from "../links/tune/after-join.ts";
 import { networkAdvice } from "../membership/guest-network.ts";
 import { moveBackToLan, type ToLanResult } from "../membership/lan/back-to-lan.ts";
 import { moveOntoTailnet } from "../membership/lan/onto-tailnet.ts";
+import { setUpWeb } from "../membership/lan/web.ts";
 import { upFromController } from "../membership/remote/controller.ts";
 import type { ControllerOptions, ControllerResult } from "../membership/remote/hosts.ts";
 import { makeConnections, parseTargets, type Target } from "../membership/remote/ssh.ts";
@@ -51,6 +52,8 @@ const upFlags = {
     "--staging",
     "only set up Tailscale and fetch a certificate, and join later; the certificate publishes the hostname permanently (--web none skips it)",
   ],
+  // A LAN move runs this on the other nodes.
+  webOnly: ["--web-only", ""],
   toLan: ["--to-lan", "move a cluster from the tailnet back to its original LAN"],
   clusterName: [
     "--cluster-name <NAME>",
@@ -167,6 +170,10 @@ Examples:
         waitMs: flags.wait,
         joinTimeoutMs: flags.joinTimeout,
       };
+      if (flags.webOnly) {
+        const result = await setUpWeb(here, options, ui);
+        return { outcome: result.outcome, result, lines: [] };
+      }
       const isOnLan = !flags.staging && flags.join === undefined && (await readLanState(here, here.name));
       const moved = isOnLan && (await moveOntoTailnet(here, { ...options, flags: formatFlags(flags) }, ui));
       if (moved && !moved.isDone) return plannedMove(moved.own);

@@ -3,9 +3,10 @@ import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { describeLab } from "../lab-only.ts";
 import { everyFile } from "./every-file.ts";
 import { type Fixture, type Said, startFixture } from "./fixture.ts";
+import { succeeds } from "./takeovers.ts";
 
 /** Clusters that somebody else made, or changed by hand, and that a third host meets. */
-describeLab("tailmox up does not join, and changes nothing on either side, where the cluster", () => {
+describeLab("tailmox up on a third host, where the cluster", () => {
   let fixture: Fixture;
 
   beforeAll(async () => {
@@ -35,16 +36,31 @@ describeLab("tailmox up does not join, and changes nothing on either side, where
     expect(said.text).toContain("E_CLUSTER_NOT_WHOLE, exit 4");
   });
 
-  test("has a second link", async () => {
+  test("has a second link, which the join removes", async () => {
     await fixture.back("two");
     const [one = "", two = ""] = members().map(({ wan }) => wan?.address);
     await edit(`/name: pve1$/a\\    ring1_addr: ${one}
 /name: pve2$/a\\    ring1_addr: ${two}
 /^  interface {/i\\  interface {\\n    linknumber: 1\\n  }`);
     await until("corosync-cfgtool -s | grep -q 'LINK ID 1'");
-    const said = await refused();
-    expect(said.text).toContain('the nodes of "tailmox" have 2 corosync links each');
-    expect(said.text).toContain("E_COROSYNC_LINKS, exit 4");
+    expect(await succeeds(fixture, "pve3", "up --password-file /root/passwords")).toContain(
+      `remove corosync's link 1 (${one}, ${two})`,
+    );
+    expect(await links()).toBe("ring0_addr\n".repeat(3));
+  });
+
+  test("has only link 1, on which it joins, is examined and is tuned", async () => {
+    await fixture.back("two");
+    await edit("/ring0_addr/{p;s/ring0/ring1/}\n/^  interface {/i\\  interface {\\n    linknumber: 1\\n  }");
+    await until("corosync-cmapctl -m stats | grep -q 'node[0-9]*.link1.connected (u8) = 1'");
+    await edit("/ring0_addr/d\n/^  interface {/{:a;N;/}/!ba;/linknumber: 0/d}");
+    await until("! corosync-cmapctl nodelist. | grep -q ring0_addr");
+    await succeeds(fixture, "pve3", "up --password-file /root/passwords");
+    expect(await links()).toBe("ring1_addr\n".repeat(3));
+    await succeeds(fixture, "pve1", "tune");
+    await until("corosync-cmapctl runtime.config | grep -q 'interface.1.knet_ping_interval (u32) = 500'");
+    const doctor = await fixture.tailmox("pve2", "doctor");
+    expect([doctor.exitCode, doctor.text]).toEqual([0, expect.stringContaining("3 of 3 votes")]);
   });
 
   test("is one on a LAN", async () => {
@@ -59,6 +75,10 @@ describeLab("tailmox up does not join, and changes nothing on either side, where
     expect((await fixture.up("pve1")).text).toContain('"office" runs over the tailnet');
     expect((await fixture.up("pve3", "--join", "pve1")).exitCode).toBe(0);
   });
+
+  function links(): Promise<string> {
+    return fixture.sh("pve3", "grep -o 'ring._addr' /etc/corosync/corosync.conf");
+  }
 
   function members() {
     return [fixture.host("pve1"), fixture.host("pve2")];

@@ -17,39 +17,51 @@ export interface House extends Fixture {
 
 /**
  * Boots these hosts behind one router and, unless `far` is false, the host "far" at another site. None is logged in to
- * the tailnet. The second host has Proxmox VE 8.
+ * the tailnet. The second host has Proxmox VE 8, unless `mixed` is false. `witness` adds a Debian host to the LAN.
  */
 export async function startHouse(
   name: string,
   home: readonly string[],
-  { tailscale = true, far = true, zfs = false } = {},
+  { tailscale = true, far = true, zfs = false, mixed = true, witness = false, tailnet = "headscale" } = {},
 ): Promise<House> {
   const hosts = (far ? [...home, "far"] : home).map((host, index) => ({
     name: host,
     site: host === "far" ? "rented" : "home",
-    release: index === 1 ? "pve8" : "pve9",
+    release: mixed && index === 1 ? "pve8" : "pve9",
     tailscale,
     zfs,
   }));
   const sites = [{ name: "home", nat: true }, ...(far ? [{ name: "rented" }] : [])];
-  const input = { name, summary: name, tailnet: "headscale", sites, hosts, defaultLink: { rttMs: 30 } };
+  const input = {
+    name,
+    summary: name,
+    tailnet,
+    sites,
+    hosts: [...hosts, ...(witness ? [WITNESS] : [])],
+    defaultLink: { rttMs: 30 },
+  };
   const scenario = parseScenario(input, name);
   await takeDown(planLab(name, scenario));
   const plan = await labUp(name, scenario);
   return { ...fixtureOf(plan), home, flags: await giveSecrets(plan) };
 }
 
+const WITNESS = { name: "witness", site: "home", release: "pve9", plain: true, tailscale: false };
+
 /** The cluster "office" of the hosts at home, as people make it with Proxmox's own tools. */
-export async function clusterOnLan(house: House): Promise<void> {
+export async function clusterOnLan(
+  house: House,
+  links = (name: string) => `--link0 ${house.host(name).lan.address}`,
+): Promise<void> {
   const [first = "", ...others] = house.home;
   const address = (name: string) => house.host(name).lan.address;
-  await house.sh(first, `pvecm create office --link0 ${address(first)}`);
+  await house.sh(first, `pvecm create office ${links(first)}`);
   for (const [index, name] of others.entries()) {
     await untilWritable(house, [first], index + 1);
     const key = (await house.sh(name, "cat /root/.ssh/id_rsa.pub")).trim();
     await house.sh(first, `echo '${key}' >> /root/.ssh/authorized_keys`);
     await house.sh(name, `ssh-keyscan ${address(first)} >> /root/.ssh/known_hosts`);
-    await house.sh(name, `HOME=/root pvecm add ${address(first)} --use_ssh --link0 ${address(name)}`);
+    await house.sh(name, `HOME=/root pvecm add ${address(first)} --use_ssh ${links(name)}`);
   }
   await untilWritable(house, house.home);
   for (const name of house.home) await house.sh(name, "sync");

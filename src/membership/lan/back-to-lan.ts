@@ -1,10 +1,11 @@
-import { UserError } from "../../errors.ts";
+import { throwAll, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
-import { readAddresses, readLans } from "../../host/network.ts";
+import { lansOf, readAddresses, readLans } from "../../host/network.ts";
 import type { Step } from "../../host/step.ts";
 import { ensureStep } from "../../host/step.ts";
 import type { Consent } from "../../host/ui.ts";
 import { agreed } from "../../host/ui.ts";
+import { inTailnetRange } from "../../ip.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { openCluster } from "../../pve/cluster.ts";
 import { withNewAddress } from "../../pve/hosts-file.ts";
@@ -16,15 +17,18 @@ import type { ClusterStatus } from "../../pve/types.ts";
 import { hasDropIn, removeDropIn } from "../steps/corosync-drop-in.ts";
 import { hasLanFallback, removeLanFallback } from "../steps/lan-fallback.ts";
 import { withPresentAddresses } from "./changed-addresses.ts";
+import { linkEdits } from "./link-edits.ts";
 import {
   applyMove,
+  type LanLayout,
   type LanNode,
   type LanUi,
   lanLinks,
   moveLinksStep,
   reachOnLan,
-  readMovable,
 } from "./nodes.ts";
+import { clusterObstacles } from "./obstacles.ts";
+import { planVotes } from "./votes.ts";
 
 /** The `result` of `tailmox up --to-lan --json`. */
 export interface ToLanResult {
@@ -48,20 +52,31 @@ export async function moveBackToLan(host: Host, options: Consent, ui: LanUi): Pr
     phase.ok("already on its LAN");
     return { node, outcome: "nothing to do", changed: false };
   }
-  const status = await readMovable(cluster, Boolean(record?.moving));
+  const [status, conf = ""] = await Promise.all([cluster.status(), cluster.corosync.read()]);
   if (!record) throw neverOnLan(status);
   const known = await withLaterNodes(cluster, status, await withPresentAddresses(cluster, status, record));
-  const members = await reachOnLan(cluster, known);
-  await Promise.all(members.map(assertStillThere));
+  const { nodes: members, obstacle } = await reachOnLan(cluster, status, known);
+  throwAll([
+    ...(await clusterObstacles(status, conf)),
+    ...status.members.map(({ name }) => (known[name] ? undefined : notOnLan(name, status))),
+    obstacle,
+    ...(await Promise.all(members.map(lostAddress))),
+  ]);
   phase.ok(members.map(({ name, lan }) => `${name} (${lan.link0})`).join(", "));
-  const origin = new Map(status.members.map(({ name, link0 }) => [name, link0]));
-  const links = moveLinksStep(cluster, members, { to: "lan", origin, wanted: async () => lanLinks(members) });
-  const steps = [links, namesToLan(members, record)];
+  const { links: restorable, lost } = await restorableLinks(members, record);
+  const layout = { members: known, ...(restorable && { links: restorable }) };
+  const wanted = lanLinks(layout);
+  const edits = record.moving ? 0 : linkEdits(conf, wanted.slice(0, 1)).length + wanted.length - 1;
+  const links = moveLinksStep(cluster, members, { to: "lan", layout, edits, wanted: async () => wanted }, ui);
+  const votes = await planVotes(cluster, conf, members);
+  const steps = [links, namesToLan(members, record), ...votes.steps];
   const plan = {
     command: "up --to-lan",
     title: `Plan: move "${status.name}" back to its LAN`,
     steps,
     losses: [
+      ...lost,
+      ...votes.losses,
       "Guests keep running. Tailscale and the web interface on the tailnet stay until you run tailmox undo on each node.",
     ],
   };
@@ -70,7 +85,7 @@ export async function moveBackToLan(host: Host, options: Consent, ui: LanUi): Pr
   return { node, outcome: "changed", changed: true };
 }
 
-/** A node that joined after the move needs addresses in the same networks as this node's. Throws E_LAN_CLUSTER. */
+/** A node that joined after the move is included if it has addresses in the same networks as this node's. */
 async function withLaterNodes(
   cluster: Cluster,
   status: ClusterStatus,
@@ -81,28 +96,73 @@ async function withLaterNodes(
   const own = members[here.name];
   const all = status.members.map(async ({ name, link0: address }) => {
     const noted = members[name];
-    if (noted) return [name, noted] as const;
+    if (noted) return [[name, noted] as const];
     const reached = await cluster.tryNode({ name, address });
     const theirs = reached.kind === "host" ? await readLans(reached.host) : [];
     const [link0, published] = [own?.link0, own?.published].map((mine) => {
       const network = lans.find((lan) => lan.address === mine)?.network;
       return theirs.find((lan) => lan.network === network)?.address;
     });
-    if (link0 !== undefined && published !== undefined) return [name, { link0, published }] as const;
-    throw new UserError("E_LAN_CLUSTER", `${name} has no known address on the LAN of "${status.name}"`, {
-      likely: "it joined from another site after the cluster was moved to the tailnet",
-      fix: `run tailmox leave on ${name}, then run the same command again on one of the original nodes`,
-    });
+    return link0 !== undefined && published !== undefined ? [[name, { link0, published }] as const] : [];
   });
-  return Object.fromEntries(await Promise.all(all));
+  return Object.fromEntries((await Promise.all(all)).flat());
 }
 
-async function assertStillThere({ name, host, lan }: LanNode): Promise<void> {
-  if ((await readAddresses(host)).some(({ address }) => address === lan.link0)) return;
-  throw new UserError("E_LAN_CLUSTER", `${name} no longer has its address ${lan.link0}`, {
+function notOnLan(name: string, status: ClusterStatus): UserError {
+  return new UserError("E_LAN_CLUSTER", `${name} has no known address on the LAN of "${status.name}"`, {
+    likely: "it joined from another site after the cluster was moved to the tailnet",
+    fix: `run tailmox leave on ${name}, then run the same command again on one of the original nodes`,
+  });
+}
+
+async function lostAddress({ name, host, lan }: LanNode): Promise<UserError | undefined> {
+  if ((await readAddresses(host)).some(({ address }) => address === lan.link0)) return undefined;
+  return new UserError("E_LAN_CLUSTER", `${name} no longer has its address ${lan.link0}`, {
     likely: "its network configuration has changed since the cluster was moved to the tailnet",
     fix: "enter its current address in /etc/pve/tailmox-lan.json, then run the same command again",
   });
+}
+
+/**
+ * Returns the former links on which every node has an address now, and a warning for each of the others. A node that
+ * has joined since, or whose address has changed, takes part with its present address in that link's network.
+ */
+async function restorableLinks(nodes: readonly LanNode[], { links }: LanLayout) {
+  const present = await Promise.all(
+    nodes.map(async ({ name, host }) => {
+      const all = await readAddresses(host);
+      const tailnet = all.filter(
+        ({ device, address }) => device.startsWith("tailscale") && inTailnetRange(address),
+      );
+      return {
+        name,
+        all,
+        networks: [...lansOf(all), ...tailnet.map(({ address }) => ({ address, network: "tailnet" }))],
+      };
+    }),
+  );
+  const lost: string[] = [];
+  const kept = links?.flatMap((link) => {
+    const { addresses: before, number } = link;
+    if (!before) return [link];
+    const used = Object.values(before);
+    const network = present
+      .flatMap(({ networks }) => networks)
+      .find(({ address }) => used.includes(address))?.network;
+    const now = present.map(({ name, all, networks }) => {
+      const found =
+        all.find(({ address }) => address === before[name]) ??
+        networks.find((one) => one.network === network);
+      return [name, found?.address ?? ""] as const;
+    });
+    const lacking = now.flatMap(([name, address]) => (address === "" ? [name] : []));
+    if (lacking.length === 0) return [{ ...link, addresses: Object.fromEntries(now) }];
+    lost.push(
+      `!! Link ${number} (${used.join(", ")}) is not restored, because there is no address for it on ${lacking.join(", ")}.`,
+    );
+    return [];
+  });
+  return { links: kept, lost };
 }
 
 function namesToLan(members: readonly LanNode[], before: LanRecord): Step {
@@ -121,10 +181,10 @@ function namesToLan(members: readonly LanNode[], before: LanRecord): Step {
         const there = (message: string) => onProgress(`${name}: ${message}`);
         const hosts = await planRestoredHosts(host, name);
         if (hosts) await restoreHostsFile(name, { ...hosts, text: readdressed(hosts.text) }).do(host, there);
+        for (const step of await planLanRuleRemoval(host, name)) await step.do(host, there);
         await cleanTemplate(host);
         const address = hosts?.address ?? lan.published;
         await ensureStep(publishAddress({ node: name, address, renewCertificate: true }), host, there);
-        for (const step of await planLanRuleRemoval(host, name)) await step.do(host, there);
         if (await hasLanFallback(host)) await removeLanFallback(host);
         if (await hasDropIn(host)) await removeDropIn(host);
       }

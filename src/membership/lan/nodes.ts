@@ -1,31 +1,33 @@
 import { isIP } from "node:net";
-import { UserError } from "../../errors.ts";
+import { throwAll, UserError } from "../../errors.ts";
 import type { Gate } from "../../host/gate.ts";
 import type { Host } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
-import type { Ui } from "../../host/ui.ts";
+import type { Progress, Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { parseCorosyncConf, parseSections, sectionAt } from "../../pve/corosync/conf.ts";
 import { readNodeList } from "../../pve/corosync/files.ts";
-import { FENCING_REASON, fencingDanger, WITHOUT_HA } from "../../pve/ha/fencing.ts";
+import { loginError } from "../../pve/ssh.ts";
 import { addressOfLink, type LanRecord, readLanRecord, writeLanRecord } from "../../pve/state/lan-move.ts";
-import type { ClusterNode, ClusterStatus } from "../../pve/types.ts";
-import type { Addresses } from "./link-edits.ts";
-import { moveLinks } from "./links.ts";
+import type { ClusterStatus } from "../../pve/types.ts";
+import type { LocalFacts, UpOptions } from "../up/types.ts";
+import { type Link, linksIn } from "./link-edits.ts";
+import { LINK_MS, restoreLinks } from "./links.ts";
 
 // A LAN move takes a running cluster from its LAN onto the tailnet (onto-tailnet.ts), or back (back-to-lan.ts). Both
 // directions need all nodes online, reach them over the LAN, and hold the cluster lock.
 //
-// The state is the record in /etc/pve, which also holds the LAN addresses:
+// The state is the record in /etc/pve, which also holds the LAN links:
 //   no record -> moving: "tailnet" -> moving: null (on the tailnet) -> moving: "lan" -> no record
 // Either `moving` state can be resumed or reversed from any node. The steps of a move are:
 // 1. Onto the tailnet only: log all nodes in, test the paths, and prepare the nodes for their next boot.
 // 2. Record the direction.
-// 3. With HA disarmed, edit corosync.conf four times: add link 1, remove link 0, add link 0, remove link 1. The next
-//    edit depends only on the file (link-edits.ts), and is made only when all nodes run the previous one (links.ts).
+// 3. With HA disarmed, edit corosync.conf, one link at a time. A single link takes four edits: add link 1, remove
+//    link 0, add link 0, remove link 1. The edits depend only on the file (link-edits.ts), and each is made only when
+//    all nodes run the previous one (links.ts). A QDevice stays in place (votes.ts).
 //    If an edit fails, it is rolled back, and a move that started in a stable state returns to that state.
 // 4. On one node at a time, switch /etc/hosts and the address that Proxmox publishes.
-// 5. Record that the move has finished.
+// 5. Onto the tailnet only: set up the web interface on all nodes.
+// 6. Record that the move has finished.
 
 export type LanUi = Ui & { readonly gate: Gate };
 
@@ -36,94 +38,95 @@ export interface LanNode {
   readonly lan: LanRecord["members"][string];
 }
 
-/** Throws unless all nodes are online and the links in corosync.conf can be moved. It changes nothing. */
-export async function readMovable(cluster: Cluster, isMoving: boolean): Promise<ClusterStatus> {
-  const status = await cluster.status();
-  const missing = status.members.filter(({ online }) => !online).map(({ name }) => name);
-  if (missing.length > 0 || !status.quorate) {
-    const who =
-      missing.length > 0
-        ? `${missing.join(", ")} ${missing.length === 1 ? "is" : "are"} offline`
-        : "it has no quorum";
-    throw new UserError("E_CLUSTER_NOT_WHOLE", `the links of "${status.name}" cannot be moved: ${who}`, {
-      likely: "a node that misses the move could not reconnect to the others",
-      fix: "bring all nodes online (tailmox doctor shows what is wrong), then run the same command again",
-    });
-  }
-  const objection = objectionTo((await cluster.corosync.read()) ?? "", isMoving);
-  if (objection === undefined) return status;
-  const [what, fix] = objection;
-  const danger = status.qdevice && (await cluster.ha.isUsed()) && fencingDanger(status.members);
-  if (danger) {
-    throw new UserError("E_LAN_CLUSTER", `the links of "${status.name}" cannot be moved: ${what}`, {
-      likely: `the QDevice must be removed for the move. But HA is in use, and without the QDevice ${danger}. ${FENCING_REASON}`,
-      fix: `first ${WITHOUT_HA}, and wait 15 min for the watchdogs to stop. Then ${fix}. Finally, add the guests to HA again`,
-    });
-  }
-  throw new UserError("E_LAN_CLUSTER", `the links of "${status.name}" cannot be moved: ${what}`, {
-    likely: "tailmox only moves clusters with Proxmox's default setup: a single knet link and no QDevice",
-    fix,
+export interface MoveOptions extends UpOptions {
+  /** The flags for `tailmox up` on the other nodes. */
+  readonly flags: readonly string[];
+}
+
+export type MovingNode = LanNode & { readonly own: LocalFacts };
+
+/** What the record keeps of the cluster's time on the LAN. */
+export type LanLayout = Omit<LanRecord, "moving">;
+
+/** Returns the present addresses and links of a cluster that runs on a LAN, and an error for each name without address. */
+export async function readLanLayout(here: Host, status: ClusterStatus, links: readonly Link[]) {
+  const obstacles: UserError[] = [];
+  // A name is resolved now, because it may resolve to the tailnet address after the move.
+  const resolve = async (node: string, link: number, name: string) => {
+    const address = await addressOfLink(here, name);
+    if (isIP(address) === 0) obstacles.push(unresolved(node, link, name));
+    return address;
+  };
+  const members = status.members.map(async (node) => {
+    const link0 = await resolve(node.name, status.firstLink ?? 0, node.link0);
+    return [node.name, { link0, published: node.published ?? link0 }] as const;
   });
+  const noted = links.map(async ({ number, settings = {}, addresses }, index) => {
+    if (index === 0) return { number, settings };
+    const resolved = [...addresses].map(
+      async ([node, name]) => [node, await resolve(node, number, name)] as const,
+    );
+    return { number, settings, addresses: Object.fromEntries(await Promise.all(resolved)) };
+  });
+  const layout: LanLayout = {
+    members: Object.fromEntries(await Promise.all(members)),
+    links: await Promise.all(noted),
+  };
+  return { layout, obstacles };
 }
 
-export function objectionTo(
-  text: string,
-  isMoving: boolean,
-): readonly [what: string, fix: string] | undefined {
-  const conf = parseCorosyncConf(text);
-  const totem = sectionAt(parseSections(text), "totem")?.keys;
-  const links = new Set(conf?.nodes.flatMap((node) => [...node.links.keys()]));
-  if (conf?.qdevice) {
-    return [
-      "it has a QDevice",
-      "run pvecm qdevice remove on this node, and after the move, tailmox qdevice add HOST",
-    ];
-  }
-  if ([...links].some((link) => link > (isMoving ? 1 : 0))) {
-    return [
-      "it has a corosync link other than link 0",
-      "remove the extra link first; see tailmox help recovery",
-    ];
-  }
-  const [transport = "knet", version] = [totem?.get("transport"), totem?.get("ip_version")];
-  if (transport === "knet" && version !== "ipv6") return undefined;
-  const line = transport === "knet" ? "ip_version: ipv6" : `transport: ${transport}`;
-  return [
-    `corosync.conf contains "${line}"`,
-    "delete that line, and restart corosync on all nodes at the same time",
-  ];
-}
-
-/** Returns the present addresses of a node whose cluster runs on a LAN. Throws E_LAN_CLUSTER. */
-export async function lanAddressesOf(here: Host, node: ClusterNode): Promise<LanNode["lan"]> {
-  // A name is resolved now, because it will resolve to the tailnet address after the move.
-  const link0 = await addressOfLink(here, node.link0);
-  if (isIP(link0) !== 0) return { link0, published: node.published ?? link0 };
-  throw new UserError(
+function unresolved(node: string, link: number, name: string): UserError {
+  return new UserError(
     "E_LAN_CLUSTER",
-    `link 0 of ${node.name} is "${node.link0}", which does not resolve to an address`,
+    `link ${link} of ${node} is "${name}", which does not resolve to an address`,
     {
       likely: "the name is missing from /etc/hosts and DNS",
-      fix: `make the name resolve on this node, and check it with getent ahosts ${node.link0}`,
+      fix: `make the name resolve on this node, and check it with getent ahosts ${name}`,
     },
   );
 }
 
-/** Throws E_MEMBER_UNREACHED. */
-export async function reachOnLan(cluster: Cluster, known: LanRecord["members"]): Promise<LanNode[]> {
-  const addresses = Object.entries(known).map(([name, { published }]) => ({ name, address: published }));
-  return [...(await cluster.nodes(addresses))].flatMap(([name, host]) => {
+export function lanLinks({ members, links }: LanLayout): Link[] {
+  const first = new Map(Object.entries(members).map(([name, { link0 }]) => [name, link0]));
+  if (!links) return [{ number: 0, addresses: first }];
+  return links.map(({ addresses, ...link }) => ({
+    ...link,
+    addresses: addresses ? new Map(Object.entries(addresses)) : first,
+  }));
+}
+
+/** Logs in to the nodes that are online and have an address. `obstacle` names those that do not let root in. */
+export async function reachOnLan(cluster: Cluster, status: ClusterStatus, known: LanRecord["members"]) {
+  const wanted = status.members.flatMap(({ name, online }) => {
     const lan = known[name];
-    return lan ? [{ name, host, lan }] : [];
+    return online && lan?.published ? [{ name, lan, address: lan.published }] : [];
+  });
+  const tried = await cluster.tryNodes(wanted);
+  const nodes = wanted.flatMap(({ name, lan }): LanNode[] => {
+    const reached = tried.get(name);
+    return reached?.kind === "host" ? [{ name, lan, host: reached.host }] : [];
+  });
+  const failures = new Map(
+    [...tried].flatMap(([name, one]) => (one.kind === "host" ? [] : [[name, one] as const])),
+  );
+  return { nodes, obstacle: failures.size > 0 ? loginError(failures) : undefined };
+}
+
+export function notWhole(status: ClusterStatus): UserError | undefined {
+  const missing = status.members.filter(({ online }) => !online).map(({ name }) => name);
+  if (missing.length === 0 && status.quorate) return undefined;
+  const who =
+    missing.length > 0
+      ? `${missing.join(", ")} ${missing.length === 1 ? "is" : "are"} offline`
+      : "it has no quorum";
+  return new UserError("E_CLUSTER_NOT_WHOLE", `${cannotMove(status)}: ${who}`, {
+    likely: "a node that misses the move could not reconnect to the others",
+    fix: "bring all nodes online (tailmox doctor shows what is wrong), then run the same command again",
   });
 }
 
-export function recorded(nodes: readonly LanNode[]): LanRecord["members"] {
-  return Object.fromEntries(nodes.map(({ name, lan }) => [name, lan]));
-}
-
-export function lanLinks(nodes: readonly LanNode[]): Addresses {
-  return new Map(nodes.map(({ name, lan }) => [name, lan.link0]));
+export function cannotMove({ name }: ClusterStatus): string {
+  return `the links of "${name}" cannot be moved`;
 }
 
 /** Applies the steps under the cluster lock, because a concurrent move or join would leave nodes without a link. */
@@ -137,7 +140,7 @@ export async function applyMove(
   const work = async () => {
     await assertSameNodes(cluster, status);
     // A node may have failed while the plan waited. The record of a move that cannot begin would block joins.
-    await readMovable(cluster, true);
+    throwAll([notWhole(await cluster.status())]);
     await applySteps(cluster.here, steps, progress);
   };
   await cluster.withLock("is moving the cluster's links", work, {
@@ -163,34 +166,50 @@ async function assertSameNodes({ here }: Cluster, planned: ClusterStatus): Promi
   );
 }
 
+interface LinksMove {
+  readonly to: "tailnet" | "lan";
+  readonly layout: LanLayout;
+  /** The number of edits that the plan announces. */
+  readonly edits: number;
+  /** The tailnet addresses are known only once the nodes have logged in. */
+  wanted(): Promise<readonly Link[]>;
+}
+
 /**
- * Records the direction, and moves corosync to the `wanted` addresses while HA is disarmed. After a failure it tries to
- * return to `origin`, and throws the original error.
+ * Records the direction, and moves corosync to the wanted links while HA is disarmed. After a failure it tries to
+ * return to the previous links, and throws the original error.
  */
 export function moveLinksStep(
   cluster: Cluster,
   nodes: readonly LanNode[],
-  move: { readonly to: "tailnet" | "lan"; readonly origin: Addresses; wanted(): Promise<Addresses> },
+  move: LinksMove,
+  { progress }: Ui,
 ): Step {
   const network = move.to === "lan" ? "LAN" : "tailnet";
+  const count = ["two", "three", "four", "five", "six"][move.edits - 2];
   return {
     name: "links",
-    title: `move corosync to the ${network} addresses, in four edits of corosync.conf`,
+    title: `move corosync to the ${network} addresses${count ? `, in ${count} edits of corosync.conf` : ""}`,
     why: "corosync is not restarted; an edit that fails on any node is rolled back",
     usually: "usually 20-60 s",
     do: async (here, onProgress) => {
       const wanted = await move.wanted();
       const before = await readLanRecord(here);
-      await writeLanRecord(here, { moving: move.to, members: recorded(nodes) });
+      const readLinks = async () => linksIn((await cluster.corosync.read()) ?? "");
+      const origin = move.to === "lan" ? await readLinks() : lanLinks(move.layout);
+      await writeLanRecord(here, { ...move.layout, moving: move.to });
       const ring = { cluster, all: nodes.map(({ host }) => host), onProgress, linkTimeoutMs: LINK_MS };
-      await cluster.ha.withDisarmed(onProgress, async () => {
+      const failures = await cluster.ha.withDisarmed(onProgress, async () => {
         try {
-          await moveLinks(ring, wanted);
+          return await restoreLinks(ring, wanted);
         } catch (error) {
-          const isWhole = await readMovable(cluster, true).then(Boolean, () => false);
+          const isWhole = await cluster.status().then(
+            (now) => !notWhole(now),
+            () => false,
+          );
           // After an interrupted run, some names may have moved already, so there is no state to return to.
           if (!isWhole || before?.moving || !(error instanceof UserError)) throw error;
-          await moveLinks(ring, move.origin).catch(() => Promise.reject(error));
+          if ((await restoreLinks(ring, origin).catch(() => Promise.reject(error))).length > 0) throw error;
           await writeLanRecord(here, move.to === "lan" ? before : undefined);
           throw new UserError(error.code, error.message, {
             likely: `${error.likely}, and corosync is running as before`,
@@ -198,10 +217,20 @@ export function moveLinksStep(
           });
         }
       });
-      return `link 0 uses the ${network}`;
+      for (const failure of failures)
+        progress.note(`!! The cluster runs without one of its former links: ${failure}.`);
+      const numbers = (await readLinks()).map(({ number }) => number);
+      return numbers.length === 1
+        ? `link ${numbers[0]} uses the ${network}`
+        : `links ${numbers.join(" and ")} are restored`;
     },
   };
 }
 
-/** It took up to 32 s until a new link carried full-size packets (docs/facts/corosync.md#changing-links). */
-const LINK_MS = 90_000;
+const ignore = () => undefined;
+
+/** Shows a nested command within one line of this one. Only its current activity is passed on. */
+export function within(progress: Progress, onProgress: (message: string) => void = ignore): Progress {
+  const line = { update: onProgress, ok: ignore, absent: ignore, warn: ignore, pause: ignore };
+  return { ...progress, phase: () => line, step: () => line, plan: ignore, note: ignore };
+}

@@ -1,4 +1,4 @@
-import { UserError } from "../../errors.ts";
+import { obstacleOf, throwAll, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { copyProgram, hasProgram, newerThere, programFor } from "../../host/program.ts";
 import { PROGRAM, TRY_PORTS } from "../../host/programs.ts";
@@ -7,7 +7,7 @@ import type { Step } from "../../host/step.ts";
 import { ensureStep } from "../../host/step.ts";
 import { agreed, type Progress } from "../../host/ui.ts";
 import { inTailnetRange } from "../../ip.ts";
-import { openCluster } from "../../pve/cluster.ts";
+import { type Cluster, openCluster } from "../../pve/cluster.ts";
 import { boundNetworks, DATACENTER_CFG } from "../../pve/datacenter.ts";
 import { namesOfAll } from "../../pve/hosts-file.ts";
 import { distributeNames } from "../../pve/hosts-steps.ts";
@@ -16,33 +16,29 @@ import { publishAddress } from "../../pve/publish-address.ts";
 import { readLanRecord, writeLanRecord } from "../../pve/state/lan-move.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 import { PUBLISHES_HOSTNAME } from "../../pve/web-interface.ts";
+import { protectionSteps } from "../../pve/zfs/protection.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { upThere } from "../remote/remote-up.ts";
 import { corosyncOrder } from "../steps/corosync-drop-in.ts";
 import { planLanFallbacks } from "../steps/lan-fallback.ts";
-import { localRisks, readLocalHost } from "../up/check-host.ts";
-import { assertNotLockedOut } from "../up/lockout.ts";
+import { readLocalHost } from "../up/check-host.ts";
 import type { LocalFacts, UpOptions } from "../up/types.ts";
 import { up } from "../up/up.ts";
-import { hasHostsTemplate, storageRisks } from "../up/warnings.ts";
+import { linkEdits, linksIn } from "./link-edits.ts";
 import {
   applyMove,
-  type LanNode,
+  type LanLayout,
   type LanUi,
-  lanAddressesOf,
-  lanLinks,
+  type MoveOptions,
+  type MovingNode,
   moveLinksStep,
   reachOnLan,
-  readMovable,
-  recorded,
+  readLanLayout,
+  within,
 } from "./nodes.ts";
-
-interface MoveOptions extends UpOptions {
-  /** The flags for `tailmox up` on the other nodes. */
-  readonly flags: readonly string[];
-}
-
-type MovingNode = LanNode & { readonly own: LocalFacts };
+import { clusterObstacles, linkObstacle, lockouts, nodeObstacles, onNode, risksOf } from "./obstacles.ts";
+import { planVotes } from "./votes.ts";
+import { webOnAll } from "./web.ts";
 
 /**
  * Moves this node's running cluster from its LAN onto the tailnet. A second run, on any node, continues an interrupted
@@ -57,50 +53,104 @@ export async function moveOntoTailnet(
   const { here } = cluster;
   const { progress } = ui;
   const own = await readLocalHost(here, progress);
-  const phase = progress.phase("Cluster", "checking all nodes");
-  const record = await readLanRecord(here);
-  const isMoving = Boolean(record?.moving);
-  const status = await readMovable(cluster, isMoving);
-  const known = await concurrently(status.members, async (node) => {
-    const noted = isMoving ? record?.members[node.name] : undefined;
-    return [node.name, noted ?? (await lanAddressesOf(here, node))] as const;
-  });
-  const nodes = await concurrently(await reachOnLan(cluster, Object.fromEntries(known)), async (node) => ({
-    ...node,
-    own: node.host === here ? own : await readLocalHost(node.host, within(progress, ignore)),
-  }));
-  const where = nodes.map(({ name, lan }) => `${name} (${lan.link0})`).join(", ");
-  phase.absent(isMoving ? `an earlier move was interrupted: ${where}` : `on a LAN: ${where}`);
-
-  const inTailnet = await readTailnetNodes(nodes);
-  const isStaged = isMoving && inTailnet.length === nodes.length;
-  await assertAccess(nodes, inTailnet);
-  const wanted = async () => new Map((await inTheTailnet(nodes)).map(({ name, address }) => [name, address]));
+  const { status, conf, layout, nodes, inTailnet, isStaged, risks } = await inspect(
+    cluster,
+    own,
+    options,
+    progress,
+  );
+  const tailnetLink = (all: readonly { name: string; address: string }[]) => [
+    { number: 0, addresses: new Map(all.map(({ name, address }) => [name, address])) },
+  ];
+  const wanted = async () => tailnetLink(await inTheTailnet(nodes));
+  const foreseen = tailnetLink([...nodes.map(({ name }) => ({ name, address: "unknown" })), ...inTailnet]);
+  const votes = await planVotes(cluster, conf, nodes);
   const steps = [
     ...(isStaged ? [] : [...(await copyTailmox(here, nodes, options)), logInAll(here, nodes, options, ui)]),
     tryPaths(nodes),
     prepareBoot(nodes),
     ...(await planLanRules(nodes)),
-    moveLinksStep(cluster, nodes, { to: "tailnet", origin: lanLinks(nodes), wanted }),
+    moveLinksStep(
+      cluster,
+      nodes,
+      { to: "tailnet", layout, wanted, edits: linkEdits(conf, foreseen).length },
+      ui,
+    ),
     namesToTailnet(nodes),
+    ...votes.steps,
+    ...(await protectionSteps(nodes.map(({ host }) => host))),
+    ...webOnAll(nodes, options, ui),
+    finish(layout),
   ];
-  const plan = {
-    title: `Plan: move "${status.name}" onto the tailnet`,
-    steps,
-    losses: await lossesOf(here, status),
-    // The risks were accepted when the move began.
-    risks: isMoving ? [] : await risksOf(nodes, options),
-  };
+  const losses = await lossesOf(here, status, layout, votes.losses);
+  const plan = { title: `Plan: move "${status.name}" onto the tailnet`, steps, losses, risks };
   if (!(await agreed(plan, options, ui))) return { own, isDone: false };
   await applyMove(cluster, status, nodes, steps, ui);
   return { own, isDone: true };
 }
 
-async function lossesOf(here: Host, { name }: ClusterStatus): Promise<string[]> {
+/** Inspects the cluster and every node that can be reached, and throws all obstacles in one report. It only reads. */
+async function inspect(cluster: Cluster, own: LocalFacts, options: UpOptions, progress: Progress) {
+  const { here } = cluster;
+  const phase = progress.phase("Cluster", "checking all nodes");
+  const [record, status, conf = ""] = await Promise.all([
+    readLanRecord(here),
+    cluster.status(),
+    cluster.corosync.read(),
+  ]);
+  const isMoving = Boolean(record?.moving);
+  const obstacles = [...(await clusterObstacles(status, conf))];
+  const isEditable = !obstacles.some((error) => error?.code === "E_COROSYNC_CONF");
+  const now = await readLanLayout(here, status, isEditable && !isMoving ? linksIn(conf) : []);
+  const layout: LanLayout =
+    record && isMoving ? { ...record, members: { ...now.layout.members, ...record.members } } : now.layout;
+  const reached = await reachOnLan(cluster, status, layout.members);
+  obstacles.push(...(isMoving ? [] : now.obstacles), reached.obstacle);
+  const facts = new Map<string, LocalFacts>();
+  const unfit = await concurrently(reached.nodes, async ({ name, host }) => {
+    const read = async () =>
+      facts.set(name, host === here ? own : await readLocalHost(host, within(progress)));
+    return onNode(name, await obstacleOf(read));
+  });
+  const nodes = reached.nodes.flatMap((node): MovingNode[] => {
+    const found = facts.get(node.name);
+    return found ? [{ ...node, own: found }] : [];
+  });
+  const where = Object.entries(layout.members)
+    .map(([name, { link0 }]) => `${name} (${link0})`)
+    .join(", ");
+  const inTailnet = await readTailnetNodes(nodes);
+  const isStaged = isMoving && inTailnet.length === nodes.length;
+  // An offline node explains the links that are down. A move that resumes waits for its links itself.
+  const hasAllLinks = !isMoving && status.members.every(({ online }) => online);
+  const [onNodes, link, risks] = await Promise.all([
+    nodeObstacles(cluster, nodes, inTailnet, options, isStaged),
+    hasAllLinks ? linkObstacle(status, conf, nodes) : undefined,
+    // The risks were accepted when the move began.
+    isMoving ? [] : risksOf(cluster, status, nodes, options),
+  ]);
+  phase.absent(isMoving ? `an earlier move was interrupted: ${where}` : `on a LAN: ${where}`);
+  obstacles.push(...unfit.flat(), link, ...onNodes);
+  // Risks alone are left to the plan, where the user can accept them.
+  if (obstacles.some(Boolean)) throwAll([...obstacles, ...risks]);
+  return { status, conf, layout, nodes, inTailnet, isStaged, risks };
+}
+
+async function lossesOf(
+  here: Host,
+  { name }: ClusterStatus,
+  { links = [] }: LanLayout,
+  votes: readonly string[],
+): Promise<string[]> {
   const networks = boundNetworks((await here.text(DATACENTER_CFG)) ?? "");
+  const fewerLinks =
+    `!! corosync has ${links.length} links, and afterwards only one, over the tailnet. Hosts at other sites cannot use a LAN link, ` +
+    "and a link that only some nodes share can block the whole cluster. The way back restores the links.";
   return [
     `Guests keep running, and "${name}" keeps its quorum. Tailscale traffic between these nodes still uses the LAN.`,
+    ...votes,
     "Afterwards the cluster depends on Tailscale: after a boot without internet access, guests start one or two minutes later.",
+    ...(links.length > 1 ? [fewerLinks] : []),
     ...networks
       .filter((network) => !inTailnetRange(network.split("/")[0] ?? ""))
       .map(
@@ -109,30 +159,6 @@ async function lossesOf(here: Host, { name }: ClusterStatus): Promise<string[]> 
       ),
     "To undo the move: tailmox up --to-lan",
   ];
-}
-
-async function risksOf(nodes: readonly MovingNode[], { acceptRisks }: UpOptions): Promise<UserError[]> {
-  const names = nodes.map(({ name }) => ({ name, address: "its tailnet address", dnsName: "" }));
-  const found = await Promise.all(
-    nodes.map(async ({ name, host, own }, index) => {
-      // This throws if cloud-init would remove the names again.
-      await hasHostsTemplate(host);
-      return [...localRisks(own.facts, name), ...(index === 0 ? await storageRisks(host, names) : [])];
-    }),
-  );
-  return found.flat().flatMap(({ name, error }) => (acceptRisks.includes(name) ? [] : [error]));
-}
-
-/** Throws E_FIREWALL_LOCKOUT. The access between the nodes can be checked only once all of them are in the tailnet. */
-async function assertAccess(nodes: readonly MovingNode[], all: readonly { name: string; address: string }[]) {
-  await concurrently(nodes, ({ name, host, own }) => {
-    // The move and its way back reach the nodes over the LAN.
-    const onLan = nodes.map((node) => ({ name: node.name, address: node.lan.published }));
-    const peers = [...onLan, ...(all.length === nodes.length ? all : [])].filter(
-      (peer) => peer.name !== name,
-    );
-    return assertNotLockedOut(host, host, { node: name, resolvesTo: own.facts.resolvesTo }, peers, name);
-  });
 }
 
 /** Returns the step that copies this binary to the nodes that have neither it nor a newer one. */
@@ -165,7 +191,7 @@ export function logInAll(here: Host, nodes: readonly MovingNode[], options: Move
   const { progress } = ui;
   return {
     name: "Tailscale",
-    title: `on each node: install Tailscale if it is missing, log in with ${options.tag}, and serve the web interface on the tailnet`,
+    title: `on each node: install Tailscale if it is missing, and log in with ${options.tag}`,
     // The nodes show no plans of their own, so this is the only warning about the certificate.
     why: [
       "like tailmox up --staging, this also turns off Tailscale settings that would disrupt a cluster",
@@ -183,16 +209,14 @@ export function logInAll(here: Host, nodes: readonly MovingNode[], options: Move
         const shown = { ...ui, progress: { ...within(progress, there), visit } };
         const flags = [...options.flags, "--staging"];
         const timeoutMs = options.loginTimeoutMs + 300_000;
-        try {
-          if (host === here) await up(host, { ...options, staging: true, yes: true }, shown);
-          else await upThere(host, { flags, authKey: options.authKey, timeoutMs, onProgress: there, visit });
-        } catch (error) {
-          throw error instanceof UserError
-            ? new UserError(error.code, `${name}: ${error.message}`, error)
-            : error;
-        }
+        const error = await obstacleOf(() =>
+          host === here
+            ? up(host, { ...options, staging: true, yes: true }, shown)
+            : upThere(host, { flags, authKey: options.authKey, timeoutMs, onProgress: there, visit }),
+        );
+        return onNode(name, error);
       };
-      await concurrently(nodes, logIn);
+      throwAll((await concurrently(nodes, logIn)).flat());
       return (await inTheTailnet(nodes)).map(({ name, address }) => `${name} ${address}`).join(", ");
     },
   };
@@ -223,7 +247,7 @@ function tryPaths(nodes: readonly MovingNode[]): Step {
           fix: "on this node, find the cause with tailmox tailnet policy check --remote, then run the same command again",
         });
       }
-      await assertAccess(nodes, all);
+      throwAll(await lockouts(nodes, all));
       return "all ports are open";
     },
   };
@@ -254,7 +278,7 @@ function namesToTailnet(nodes: readonly MovingNode[]): Step {
       "on one node at a time: put the tailnet addresses in /etc/hosts, restart pve-cluster and renew the certificate",
     why: "so that nodes at other sites can reach it; its LAN address stays available as NAME.lan",
     usually: "usually 15 s per node",
-    do: async (here, onProgress) => {
+    do: async (_, onProgress) => {
       const all = await inTheTailnet(nodes);
       const listed = all.map(({ name, address }) => ({ name, link0: address }));
       for (const { name, address, dnsName, host } of all) {
@@ -262,8 +286,20 @@ function namesToTailnet(nodes: readonly MovingNode[]): Step {
         const step = publishAddress({ node: name, address, renewCertificate: true });
         await ensureStep(step, host, (message) => onProgress(`${name}: ${message}`));
       }
-      await writeLanRecord(here, { moving: null, members: recorded(nodes) });
       return "all nodes publish their tailnet address";
+    },
+  };
+}
+
+/** Until this step has run, `tailmox up` on any node resumes the move. */
+function finish(layout: LanLayout): Step {
+  return {
+    name: "finish",
+    title: "record that the move is complete, so that hosts can join",
+    usually: "usually 1 s",
+    do: async (here) => {
+      await writeLanRecord(here, { ...layout, moving: null });
+      return "recorded";
     },
   };
 }
@@ -288,12 +324,4 @@ async function inTheTailnet(nodes: readonly MovingNode[]) {
     likely: "Tailscale was stopped on that node, or has no internet connection",
     fix: `on ${missing.name}, check tailscale status, then run the same command again`,
   });
-}
-
-const ignore = () => undefined;
-
-/** Shows a nested command within one line of this one. Only its current activity is passed on. */
-function within(progress: Progress, onProgress: (message: string) => void): Progress {
-  const line = { update: onProgress, ok: ignore, absent: ignore, warn: ignore, pause: ignore };
-  return { ...progress, phase: () => line, step: () => line, plan: ignore, note: ignore };
 }

@@ -28,6 +28,7 @@ export interface RemoteResult {
   readonly warnings: readonly string[];
   /** The risks for which the host would refuse to apply its plan. */
   readonly risks?: readonly UserError[];
+  readonly web?: z.output<typeof webJson>;
 }
 
 /** Runs `tailmox up --dry-run` on a host, and rethrows its error. */
@@ -63,8 +64,8 @@ async function runUntilAnswered(host: Host, run: RemoteRun, attempt: Attempt): P
     const reply = answer.safeParse(parseJson(result.stdout)).data;
     if (reply?.ok) {
       const { plans = [], warnings = [] } = reply.dryRun ?? {};
-      const { outcome, risks } = reply.result;
-      return { outcome, plans, warnings, ...(risks && { risks: risks.map(asError) }) };
+      const { outcome, risks, web } = reply.result;
+      return { outcome, plans, warnings, ...(risks && { risks: risks.map(asError) }), ...(web && { web }) };
     }
     const isBusy = reply?.error.code === "E_RUN_LOCKED";
     if (reply && !isBusy) throw asError(reply.error);
@@ -103,10 +104,11 @@ const plan = z.object({
   losses: z.array(text),
 });
 const problem = z.object({ code: text, what: text, likely: text, fix: text });
+const webJson = z.object({ url: text.exactOptional(), reason: text.exactOptional() });
 const answer = z.discriminatedUnion("ok", [
   z.object({
     ok: z.literal(true),
-    result: z.object({ outcome: text, risks: z.array(problem).optional() }),
+    result: z.object({ outcome: text, risks: z.array(problem).optional(), web: webJson.optional() }),
     dryRun: z.object({ plans: z.array(plan), warnings: z.array(text) }).optional(),
   }),
   z.object({ ok: z.literal(false), error: problem.extend({ problems: z.array(problem).optional() }) }),

@@ -27,6 +27,7 @@ import { planLanFallbacks } from "../steps/lan-fallback.ts";
 import { findNodesLackingNames, updateNodeNames } from "../steps/node-names.ts";
 import { offerService } from "../steps/offer-service.ts";
 import { assertNoOtherCluster } from "./create-or-join.ts";
+import { planExtraLinks } from "./extra-links.ts";
 import { formatForecast, type JoinPreview } from "./forecast.ts";
 import { planGuests } from "./guests.ts";
 import { joinLockOn } from "./join-lock.ts";
@@ -257,6 +258,7 @@ async function allSteps(decision: PlannedDecision, input: PlanInput): Promise<St
     ...(input.renumberings?.length ? [renumberGuests(node, input.renumberings)] : []),
     // The join creates a new certificate anyway (docs/facts/proxmox.md#name-and-address).
     publishAddress({ node, address, renewCertificate: false }),
+    ...(await planExtraLinks(cluster, shell, reach, lock)),
     armGuardStep(
       { node, cluster: cluster.name, unit: JOIN_UNIT, joinTimeoutMs, program: ownProgram() },
       lock,

@@ -66,16 +66,17 @@ function errorFor(refusal: Refusal, tag: string): UserError {
     case "more links":
       return new UserError(
         "E_COROSYNC_LINKS",
-        `the nodes of "${refusal.cluster.name}" have ${refusal.links} corosync links each`,
+        `the nodes of "${refusal.cluster.name}" have ${refusal.links} corosync links each, so a join needs all of them online`,
         {
-          likely: "a second link was added by hand, and a new node needs an address on each link",
-          fix: "join by hand on this host with pvecm add NODE --link0 ... --link1 ..., or remove the second link; see tailmox help recovery",
+          likely:
+            "a new node needs an address on each link, so the join removes all but the tailnet link on every node",
+          fix: "power on the nodes that are away, then run the same command again; for a manual join, see tailmox help recovery",
         },
       );
     case "lan cluster":
       return new UserError(
         "E_LAN_CLUSTER",
-        `"${refusal.cluster.name}" is a cluster on a LAN: its link 0 is ${refusal.links.join(", ")}`,
+        `"${refusal.cluster.name}" is a cluster on a LAN: its link ${refusal.cluster.firstLink ?? 0} is ${refusal.links.join(", ")}`,
         {
           likely: "it was created without tailmox, and its nodes do not use the tailnet",
           fix: "run tailmox up on one of its nodes to move the cluster onto the tailnet, then on this host again",
@@ -99,10 +100,10 @@ function errorFor(refusal: Refusal, tag: string): UserError {
     case "own lan cluster":
       return new UserError(
         "E_LAN_CLUSTER",
-        `this host is in "${refusal.cluster.name}", which does not use the tailnet: its link 0 is ${refusal.listed}`,
+        `this host is in "${refusal.cluster.name}", which does not use the tailnet: its link ${refusal.cluster.firstLink ?? 0} is ${refusal.listed}`,
         {
           likely: "the cluster was created on a LAN, without tailmox",
-          fix: "run tailmox up on this node without --join; it moves the cluster onto the tailnet if link 0 is an address on this node's LAN",
+          fix: "run tailmox up on this node without --join; it moves the cluster onto the tailnet if that is an address on this node's LAN",
         },
       );
     case "other founder":

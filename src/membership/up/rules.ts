@@ -278,7 +278,10 @@ function clusterRefusals(own: LocalHost, cluster: ClusterStatus, isOnLan: boolea
   return [
     own.ceph ? { why: "ceph", cluster } : undefined,
     cluster.halfMoved ? { why: "half moved", cluster } : undefined,
-    links > 1 && !isOnLan && !cluster.halfMoved ? { why: "more links", cluster, links } : undefined,
+    // The join removes further links, which a node that is away would miss.
+    links > 1 && !isOnLan && !cluster.halfMoved && awayIn(cluster).length > 0
+      ? { why: "more links", cluster, links }
+      : undefined,
     isQdeviceUnfit ? { why: "qdevice", cluster } : undefined,
     isWhole(cluster) || isQdeviceUnfit ? undefined : { why: "cluster not whole", cluster },
     error && { why: "member away", error },

@@ -91,7 +91,7 @@ function unlessLoggedIn(login: Step): Step {
 }
 
 /** Returns undefined if no key was given. The user then logs in through a link. */
-function usableKey({ authKey: key, loginServer, tag }: UpOptions): string | undefined {
+export function usableKey({ authKey: key, loginServer, tag }: UpOptions): string | undefined {
   if (key === undefined) return undefined;
   keepSecret(key);
   const objection = keyObjection(key, loginServer);

@@ -120,7 +120,7 @@ function problemsOf(cluster: ClusterStatus, node: string, address: string): stri
       ? [`${cluster.presentVotes} of ${cluster.expectedVotes} votes`]
       : []),
     ...(own ? [] : [`${node} is not in the node list`]),
-    ...(own && own.link0 !== address ? [`link 0 of ${node} is ${own.link0}`] : []),
+    ...(own && own.link0 !== address ? [`link ${cluster.firstLink ?? 0} of ${node} is ${own.link0}`] : []),
     ...(own && own.published !== address
       ? [`${node} advertises ${own.published ?? "no address"}, not ${address}`]
       : []),

@@ -19,6 +19,7 @@ import {
   setCertificate,
 } from "../../pve/web-interface.ts";
 import type { Port443, ServiceName } from "../../tailnet/cli/serve.ts";
+import type { TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 import { assertServiceCan, type OfferedService, showService } from "./service.ts";
 import { type LocalTailnet, selfIn, type UpContext, type UpOptions, type WebKind } from "./types.ts";
 
@@ -131,6 +132,29 @@ async function verified(
   return { kind, url, reason: answer.reason };
 }
 
+/** Throws E_WEB_REFUSED if an explicit --web cannot work. Before the login, the tailnet's part in that is unknown. */
+export async function assertWebPossible(
+  host: Host,
+  node: string,
+  status: TailnetStatus | undefined,
+  wanted: WebKind | undefined,
+): Promise<void> {
+  if (wanted === undefined || wanted === "none") return;
+  const address = status?.self.address;
+  const facts: WebFacts =
+    status && address !== undefined
+      ? await readWeb(host, node, { status, address })
+      : {
+          certifiable: true,
+          port443: { kind: "free" },
+          proxyCertificate: await readProxyCertificate(host, node),
+          acme: await hasAcme(host, node),
+          renews: false,
+        };
+  const choice = chooseWeb(facts, wanted);
+  if (choice.kind === "none") throw refused(wanted, choice);
+}
+
 function refused(wanted: WebKind, { why, fix }: { why: string; fix?: string }): UserError {
   return new UserError("E_WEB_REFUSED", `--web ${wanted} is not possible: ${why}`, {
     likely: "a setting of this host or its tailnet prevents it; the web interface was not changed",
@@ -192,7 +216,11 @@ function chooseCert({ proxyCertificate, acme, renews }: WebFacts): WebChoice {
   return { kind: "cert", isSetUp: proxyCertificate === "tailmox" && renews };
 }
 
-async function readWeb(host: Host, node: string, { status, address }: LocalTailnet): Promise<WebFacts> {
+async function readWeb(
+  host: Host,
+  node: string,
+  { status, address }: Omit<LocalTailnet, "prefs">,
+): Promise<WebFacts> {
   const { dnsName } = status.self;
   const certifiable = status.certifiable.includes(dnsName);
   const [port443, proxyCertificate, acme, renewing] = await Promise.all([

@@ -112,7 +112,7 @@ async function untilDisarmed(reader: Reader, onProgress: (message: string) => vo
 }
 
 /** The command came with pve-ha-manager 5.1.3 (docs/facts/proxmox.md#versions). */
-function isOlder(version: string): boolean {
+export function isOlder(version: string): boolean {
   const [major = 0, minor = 0] = version.split(".").map(Number);
   return major < 9 || (major === 9 && minor < 2);
 }

@@ -30,8 +30,7 @@ export const FENCING_REASON =
   "One failed node or link is enough to lose quorum. About a minute later HA fences every node that runs HA " +
   "resources, and all guests there stay off until quorum returns.";
 
-export const WITHOUT_HA =
-  "take every guest out of HA (ha-manager remove vm:ID or ct:ID; the guest keeps running)";
+const WITHOUT_HA = "take every guest out of HA (ha-manager remove vm:ID or ct:ID; the guest keeps running)";
 
 /** How to get a spare vote. A QDevice helps only an even number of nodes. */
 export function fencingFix(voters: readonly Voter[]): string {

@@ -16,8 +16,21 @@ const address = z.string().refine((text) => isIP(text) !== 0);
 const recordJson = z.object({
   /** Where the cluster is moving to. It is null once the cluster has arrived on the tailnet. */
   moving: z.enum(["tailnet", "lan"]).nullable(),
-  /** For each node, its link 0 on the LAN, and the address that SSH and the web interface used. */
+  /** For each node, its address on the first LAN link, and the address that SSH and the web interface used. */
   members: z.record(z.string(), z.object({ link0: address, published: address })),
+  /** The links on the LAN, in ascending order. If they are absent, there was only link 0. */
+  links: z
+    .array(
+      z.object({
+        number: z.int().min(0).max(7),
+        /** The knet keys of the link's `interface` section. */
+        settings: z.record(z.string().regex(/^knet_\w+$/), z.string().regex(/^\w+$/)),
+        /** Each node's address. Those of the first link are in `members`. */
+        addresses: z.record(z.string(), address).exactOptional(),
+      }),
+    )
+    .min(1)
+    .exactOptional(),
 });
 
 /** The record of a cluster that was created on a LAN, and that tailmox has moved to the tailnet. */

@@ -60,7 +60,7 @@ const READ_BY_SCRIPT =
 export const FILES: readonly Installed[] = [
   {
     names: ["/etc/pve/tailmox-lan.json"],
-    purpose: "The nodes' LAN addresses, and the state of a move to or from the tailnet",
+    purpose: "The nodes' LAN addresses and links, and the state of a move to or from the tailnet",
     createdBy: "`up`, on a LAN cluster",
     removedBy: "`up --to-lan`",
     leave: "delete",

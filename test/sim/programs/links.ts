@@ -11,8 +11,8 @@ import { isActive, stopUnit } from "./systemd.ts";
 
 /** The conditions on the links. A test changes them at any time. */
 interface Links {
-  /** Whether corosync's packets to this address are dropped. */
-  isBlocked: (address: string) => boolean;
+  /** Whether corosync's packets to this address on this link are dropped. */
+  isBlocked: (address: string, link: number) => boolean;
   /** The number of membership changes that corosync reports. */
   rings: number;
   mbit: number;
@@ -20,9 +20,10 @@ interface Links {
 
 /**
  * Makes corosync report the links and timeouts of each node's own corosync.conf, and Proxmox publish the address of
- * /etc/hosts. A blocked link is reported as down, but does not change the membership.
+ * /etc/hosts. A blocked link is reported as down, but does not change the membership. `only` restricts
+ * this to some commands.
  */
-export function simulateLinks(world: World): Links {
+export function simulateLinks(world: World, { only = /^/ } = {}): Links {
   const links: Links = { isBlocked: () => false, rings: 1, mbit: 40 };
   const published = new Map<SimNode, string | undefined>();
   const resolve = (node: SimNode) => resolveIn(node.read("/etc/hosts") ?? "", node.name)[0];
@@ -50,6 +51,7 @@ export function simulateLinks(world: World): Links {
   };
   world.interceptors.push((line): Partial<RunResult> | undefined => {
     const [, name = "", command = ""] = /^(\S+): (.*)$/s.exec(line) ?? [];
+    if (!only.test(command)) return undefined;
     const node = world.node(name);
     if (command === `systemctl stop ${SHAPER_ROLLBACK}.timer`) stopUnit(node, `${SHAPER_ROLLBACK}.service`);
     if (command.startsWith("systemctl is-active tailmox-bandwidth.path")) {
@@ -97,7 +99,7 @@ function cmap(node: SimNode, { isBlocked, rings }: Links): string {
     for (const [link, address] of links) {
       keys.set(`nodelist.node.${index}.ring${link}_addr`, address);
       if (name === node.name) continue;
-      const isUp = node.reaches(node.world.node(name)) && !isBlocked(address);
+      const isUp = node.reaches(node.world.node(name)) && !isBlocked(address, link);
       keys.set(`stats.knet.node${id}.link${link}.connected`, Number(isUp));
       keys.set(`stats.knet.node${id}.link${link}.mtu`, 1_100);
     }

@@ -11,6 +11,8 @@ interface Tailnet {
   readonly loggedIn: Set<SimNode>;
   /** The control server rejects the login of these nodes. */
   readonly rejected: Set<string>;
+  /** Whether the tailnet issues HTTPS certificates. */
+  hasCertificates: boolean;
   /** What `tailmox up --json` does when it is started over SSH. */
   readonly up: (host: Host, args: readonly string[]) => Promise<object>;
 }
@@ -18,7 +20,7 @@ interface Tailnet {
 const tailnets = new WeakMap<World, Tailnet>();
 
 export function logOutAll(world: World, up: Tailnet["up"]): Tailnet {
-  const tailnet = { loggedIn: new Set<SimNode>(), rejected: new Set<string>(), up };
+  const tailnet = { loggedIn: new Set<SimNode>(), rejected: new Set<string>(), hasCertificates: false, up };
   tailnets.set(world, tailnet);
   return tailnet;
 }
@@ -37,7 +39,11 @@ export const overrides: Record<string, Program> = {
       return "";
     }
     if (args[0] !== "status") return undefined;
-    if (tailnet.loggedIn.has(node)) return linux.tailscale?.(call);
+    if (tailnet.loggedIn.has(node)) {
+      const CertDomains = tailnet.hasCertificates ? [`${node.name}.example.ts.net`] : [];
+      const status = JSON.parse((await linux.tailscale?.(call)) ?? "");
+      return JSON.stringify({ ...status, Self: { ...status.Self, CapMap: { https: null } }, CertDomains });
+    }
     return JSON.stringify({ Version: "1.102.3", TUN: true, BackendState: "NeedsLogin", Self: {} });
   },
   async tailmox({ world, node, process, args }) {

@@ -3,7 +3,6 @@ import { diagnose } from "../../../src/health/diagnose.ts";
 import { closedGate } from "../../../src/host/gate.ts";
 import { type Host, openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
-import { readMovable } from "../../../src/membership/lan/nodes.ts";
 import { leaveCluster } from "../../../src/membership/leave/leave.ts";
 import { setPlannedAbsence } from "../../../src/membership/planned-absence.ts";
 import { removeQdeviceHere } from "../../../src/membership/qdevice/qdevice.ts";
@@ -147,20 +146,6 @@ describe("a plan warns before HA is left without a spare vote", () => {
     expect(await join({ nodes: 1, resources: HA })).toEqual(about("pve1 or new"));
     expect(await join({ nodes: 1, resources: "" })).toEqual([]);
     expect(await join({ nodes: 2, resources: HA })).toEqual([]);
-  });
-
-  test("the advice to remove the QDevice of a LAN cluster", async () => {
-    await expect(
-      readMovable(openCluster(member({ nodes: 2, resources: HA, qdevice: true })), false),
-    ).rejects.toMatchObject({
-      likely: about("pve1 or pve2")[0],
-      fix: expect.stringMatching(/^first take every guest out of HA.*Then run pvecm qdevice remove/),
-    });
-    await expect(
-      readMovable(openCluster(member({ nodes: 2, resources: "", qdevice: true })), false),
-    ).rejects.toMatchObject({
-      fix: expect.stringMatching(/^run pvecm qdevice remove/),
-    });
   });
 });
 

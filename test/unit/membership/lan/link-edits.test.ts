@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { type Addresses, nextLinkEdit } from "../../../../src/membership/lan/link-edits.ts";
+import { type Addresses, linkEdits, linksIn } from "../../../../src/membership/lan/link-edits.ts";
 import { parseCorosyncConf } from "../../../../src/pve/corosync/conf.ts";
 import { RELEASES, recordedHost } from "../../../recordings/recorded.ts";
 
@@ -8,8 +8,7 @@ const [TAILNET, LAN] = [at("100.64.0"), at("192.168.1")];
 
 /** All texts on the way, the first one included. */
 function way(text: string, wanted: Addresses): string[] {
-  const edit = nextLinkEdit(text, wanted);
-  return [text, ...(edit ? way(edit.text, wanted) : [])];
+  return [text, ...linkEdits(text, [{ number: 0, addresses: wanted }]).map((edit) => edit.text)];
 }
 
 const linksOf = (text: string) =>
@@ -53,4 +52,18 @@ test("a file from the time of Proxmox VE 5 keeps its comments, and loses what na
     `totem {\r\n\tcluster_name: old\r\n\tinterface {\r\n${link}\t}\r\n}\r\n`;
   const old = file("pve1", "\t\tbindnetaddr: 10.0.0.1\r\n\t\tringnumber: 0\r\n");
   expect(way(old, TAILNET).at(-1)).toBe(file("100.64.0.1", "\t\tlinknumber: 0\r\n"));
+});
+
+test("a link gets its settings back even if the other link has no interface section", () => {
+  const text =
+    "nodelist {\n  node {\n    name: pve1\n    ring0_addr: 10.0.0.1\n    ring1_addr: 10.1.0.1\n  }\n}\n" +
+    "totem {\n  cluster_name: old\n  interface {\n    knet_transport: sctp\n    linknumber: 1\n  }\n}\n";
+  const moved = way(text, TAILNET).at(-1) ?? "";
+  expect(moved).not.toContain("sctp");
+  expect(linksIn(linkEdits(moved, linksIn(text)).at(-1)?.text ?? "")).toEqual(linksIn(text));
+});
+
+test("a node without a name is refused, instead of getting a link without an address", () => {
+  const text = "nodelist {\n  node {\n    ring0_addr: pve1\n  }\n}\ntotem {\n  cluster_name: old\n}\n";
+  expect(() => way(text, TAILNET)).toThrow("the node at pve1 has no known name");
 });

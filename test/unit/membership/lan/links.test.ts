@@ -3,7 +3,6 @@ import { openGate } from "../../../../src/host/gate.ts";
 import { openHost, type Writer } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { linkFaults, moveLinks } from "../../../../src/membership/lan/links.ts";
-import { objectionTo } from "../../../../src/membership/lan/nodes.ts";
 import { openCluster } from "../../../../src/pve/cluster.ts";
 import { parseCmap } from "../../../../src/pve/corosync/cmap.ts";
 import { parseCorosyncConf } from "../../../../src/pve/corosync/conf.ts";
@@ -13,7 +12,7 @@ import { fakeHost } from "../../fake-host.ts";
 import { confOf } from "../../health/cluster-of.ts";
 
 const ON_LAN = confOf(5).replaceAll("100.64.0.", "10.0.0.");
-const TAILNET = new Map([1, 2, 3].map((id) => [`pve${id}`, `100.64.0.${id}`]));
+const TAILNET = [{ number: 0, addresses: new Map([1, 2, 3].map((id) => [`pve${id}`, `100.64.0.${id}`])) }];
 
 /** What corosync says that runs this file. */
 function cmapOf(text: string, { connected = 1, mtu = 1397 } = {}): string {
@@ -43,6 +42,7 @@ function member(isBroken: boolean) {
   const here = openHost({ ...transport, run }, openGate(noJournal), noJournal);
   return {
     here,
+    transport,
     changes,
     ring: { cluster: openCluster(here), all: [here], onProgress: () => undefined, linkTimeoutMs: 0 },
   };
@@ -67,6 +67,23 @@ test("an edit that costs the quorum is rolled back through each node's own file"
   expect(await here.text(MASTER_CONF)).toContain("ring0_addr: 10.0.0.2\n    ring1_addr: 100.64.0.2");
 });
 
+test("that happens at once, and also if the QDevice keeps this node quorate", async () => {
+  const [one, other] = [member(false), member(true)];
+  // The other node's pmxcfs follows the edits until it is cut off.
+  const follow = async () => {
+    const [own, master] = await Promise.all([other.here.text(LOCAL_CONF), one.here.text(MASTER_CONF)]);
+    if (other.changes.includes("run corosync-cfgtool -R") || !own?.includes("10.0.0.")) return;
+    await other.transport.write(LOCAL_CONF, master ?? "", 0o644);
+  };
+  const cutOff = {
+    ...other.here,
+    run: (async (...args) => follow().then(() => other.here.run(...args))) as Writer["run"],
+  };
+  const ring = { ...one.ring, all: [one.here, cutOff], linkTimeoutMs: 600_000 };
+  await expect(moveLinks(ring, TAILNET)).rejects.toThrow("removing link 0 failed");
+  expect(await other.here.text(LOCAL_CONF)).toContain("ring0_addr: 10.0.0.2");
+});
+
 test("a node is not ready while it runs other links, or while only small packets get through", () => {
   const faults = (cmap: string) => linkFaults("pve1", parseCmap(cmap), ON_LAN)[0];
   expect(faults(cmapOf(ON_LAN))).toBeUndefined();
@@ -75,21 +92,6 @@ test("a node is not ready while it runs other links, or while only small packets
   expect(faults(cmapOf(ON_LAN, { mtu: 469 }))).toEndWith(
     "(10.0.0.2, UDP 5405) does not carry full-size packets yet",
   );
-});
-
-test("a QDevice, a second link and IPv6-only corosync are refused", () => {
-  const second = ON_LAN.replaceAll("nodeid:", "ring1_addr: 10.1.0.1\n nodeid:");
-  const refused = [
-    `${ON_LAN}quorum {\n device {\n model: net\n }\n}\n`,
-    second,
-    ON_LAN.replace("totem {", "totem {\n ip_version: ipv6"),
-  ];
-  expect(refused.map((text) => objectionTo(text, false)?.[0])).toEqual([
-    "it has a QDevice",
-    "it has a corosync link other than link 0",
-    'corosync.conf contains "ip_version: ipv6"',
-  ]);
-  expect([objectionTo(ON_LAN, false), objectionTo(second, true)]).toEqual([undefined, undefined]);
 });
 
 test("only an address on a device of the host's own is a LAN: not one of a tailnet, nor one that is gone", async () => {

@@ -87,7 +87,8 @@ describe.each([
         code: "E_CLUSTER_NOT_WHOLE",
         message: expect.stringContaining("pve3 is offline"),
       });
-      expect(sim.logged(/./)).toEqual([]);
+      // The protection of unreplicated data keeps working in the background.
+      expect(sim.logged(/^(?!.*holds.json)/)).toEqual([]);
     }),
   );
 
@@ -175,15 +176,6 @@ describe.each([
     expect(kills).toBeGreaterThan(15);
   });
 });
-
-test("a cluster with a QDevice is not moved", () =>
-  simulate({ onLan: true, isProtected: false, qdevice: true }, async (sim) => {
-    await prepare(sim, "LAN");
-    expect(await sim.run("pve1", ontoTailnet).catch((error) => error)).toMatchObject({
-      message: expect.stringContaining("it has a QDevice"),
-    });
-    expect(sim.logged(/./)).toEqual([]);
-  }));
 
 test("a closed port on the tailnet stops the move before anything is prepared", () =>
   simulate({ onLan: true, isProtected: false }, async (sim) => {

@@ -106,14 +106,14 @@ describe("joining", () => {
     });
   });
 
-  test("is refused if a node is hidden, or if the cluster has a second link", () => {
+  test("is refused if a node is hidden, but not for a second link", () => {
     const seen = [peer("pve1", "100.64.0.1", member(pair))];
     expect(decide(here, seen, {})).toMatchObject({
       refusal: { why: "link0 elsewhere", links: ["100.64.0.2"] },
     });
     const two = member({ ...pair, links: 2 });
     const peers = [peer("pve1", "100.64.0.1", two), peer("pve2", "100.64.0.2", two)];
-    expect(decide(here, peers, {})).toMatchObject({ refusal: { why: "more links", links: 2 } });
+    expect(decide(here, peers, {})).toMatchObject({ kind: "join" });
   });
 
   test("is refused while the cluster is between its LAN and the tailnet", () => {
