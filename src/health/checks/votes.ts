@@ -1,5 +1,5 @@
 import { inTailnetRange } from "../../ip.ts";
-import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
+import { firstLink, linkPort, parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
 import { isStarting } from "../../pve/node-facts.ts";
 import { spareSentence } from "../../pve/quorum.ts";
@@ -187,9 +187,10 @@ function describeOffline(node: InspectedNode, isQuorate: boolean): Pick<Finding,
       fix: `wait a few minutes. If it is still missing: tailmox check ${name}`,
     };
   }
+  const port = linkPort(firstLink(parseCorosyncConf(node.conf ?? "")?.nodes ?? []));
   return {
     what: `${name} is running, but corosync does not see it`,
-    fix: `check that UDP 5405 is open between the nodes: tailmox check ${name}`,
+    fix: `check that UDP ${port} is open between the nodes: tailmox check ${name}`,
   };
 }
 

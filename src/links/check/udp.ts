@@ -95,7 +95,7 @@ export function linkWarnings(knet: KnetStats | undefined): Finding[] {
     {
       check: "link",
       what: "the corosync link to that node is down",
-      likely: "corosync is not running on that node, or UDP 5405 is blocked",
+      likely: "corosync is not running on that node, or its port (UDP 5405 for link 0) is blocked",
       fix: "on that node: systemctl status corosync; tailmox status",
     },
   ];

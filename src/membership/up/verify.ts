@@ -2,6 +2,7 @@ import { messageOf, UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { concurrently, pollUntil } from "../../host/run.ts";
 import type { Phase, Progress } from "../../host/ui.ts";
+import { linkPort } from "../../pve/corosync/conf.ts";
 import { withTestFile } from "../../pve/files/probes.ts";
 import { countRunning } from "../../pve/membership.ts";
 import { missingVotes, withoutAway } from "../../pve/planned-absence.ts";
@@ -63,7 +64,7 @@ export async function verifyMember(
   );
   const problems = problemsIn(cluster);
   if (!cluster || problems.length > 0) {
-    const likely = "a node is offline, or a firewall blocks UDP 5405 between two nodes";
+    const likely = `a node is offline, or a firewall blocks UDP ${linkPort(cluster?.firstLink)} between two nodes`;
     throw failed(`after ${waitMs / 1000} s: ${problems.join("; ")}`, likely);
   }
   const read = changed ? await readElsewhere(host, cluster, node, known, phase) : [];
