@@ -1,6 +1,9 @@
+import { unbreakableParts } from "./command-spans.ts";
+
 /**
  * Wraps a text to `width` columns and keeps its line breaks. The first line starts with `first`, and the others with
  * `rest`. It cuts the text at about 100 lines, so that another program's output cannot push the plan off the screen.
+ * A command is never split, even if it is longer than a line.
  */
 export function wrap(text: string, first: string, rest: string, width = 80): string[] {
   const lines: string[] = [];
@@ -8,7 +11,7 @@ export function wrap(text: string, first: string, rest: string, width = 80): str
   for (const part of (shown === text ? text : `${shown} ...`).split("\n")) {
     let line = lines.length === 0 ? first : rest;
     let empty = true;
-    for (const word of part.split(" ")) {
+    for (const word of unbreakableParts(part)) {
       if (!empty && line.length + 1 + word.length > width) {
         lines.push(line);
         line = rest;
