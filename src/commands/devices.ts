@@ -57,13 +57,14 @@ const pruneCommand = defineCommand({
     ...changeFlags,
   },
   help: HELP,
-  run: (flags, wanted) => {
-    if (flags.yes && !flags.dryRun && wanted.length === 0) throw namesRequired();
-    return changeTailnet("tailmox tailnet devices prune", flags, async (plane, context) => {
+  run: (flags, wanted) =>
+    changeTailnet("tailmox tailnet devices prune", flags, async (plane, context) => {
       const tagged = await taggedDevices(plane, flags.tag);
       const nodeAddresses = await readNodeAddresses(context.host);
       const options = { wanted, nodeAddresses, acceptOnline: flags.acceptRisk.includes("online") };
       const chosen = chooseDevices(tagged, options, clock.now());
+      if (flags.yes && !flags.dryRun && wanted.length === 0 && chosen.length > 0)
+        throw namesRequired(chosen.map(({ device }) => device));
       const plan = {
         command: "tailnet devices prune",
         title: `Delete ${chosen.length} of ${counted(tagged.length, "device")} with ${flags.tag}`,
@@ -90,18 +91,17 @@ const pruneCommand = defineCommand({
         result,
         lines: [closing(chosen.length, flags.dryRun)],
       };
-    });
-  },
+    }),
 });
 
 /**
  * Two hosts that kept the installer's hostname look like a reinstallation. So does a host that has taken another's name
  * in order to have it deleted.
  */
-function namesRequired(): UserError {
+function namesRequired(stale: readonly Device[]): UserError {
   return new UserError("E_USAGE", "--yes needs the names or IDs of the devices to delete", {
-    likely: "stale devices are detected by hostname, which is not unique, so the list must be reviewed",
-    fix: "review it with tailmox tailnet devices prune --dry-run, then run tailmox tailnet devices prune ID --yes",
+    likely: `stale devices are detected by hostname, so a host that is only switched off may be among them: ${stale.map(({ name }) => name).join(", ")}`,
+    fix: `if these devices are no longer used, run the same command with their IDs: ${stale.map(({ id }) => id).join(" ")}`,
   });
 }
 

@@ -37,7 +37,6 @@ describe("tailmox", () => {
     [["up", "--wait", "5"], "--wait: expected a number with a unit"],
     [["tailnet", "key", "create", "--expiry", "91d"], "--expiry: must be between 1m and 90d"],
     [["help", "cooking"], 'no page of the manual mentions "cooking"'],
-    [["tailnet", "devices", "prune", "--yes"], "--yes needs the names or IDs of the devices to delete"],
     [["admit", "--yes"], "--yes would authorize the first host that asks"],
     [["admit", "--yes", "--peer", "pve3"], "--yes would authorize any host that calls itself pve3"],
   ])("%j is wrong usage: exit 2", async (argv, words) => {
