@@ -5,7 +5,7 @@ import { bootHost } from "../../lab/machines/boot.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { describeLab } from "../lab-only.ts";
 import { cutEachChangeOnce } from "./fault-injection.ts";
-import { allFindingsOn, findingsOn, untilFindings } from "./findings.ts";
+import { allFindingsOn, expectRepaired, findingsOn, untilFindings } from "./findings.ts";
 import { type Fixture, type Said, startFixture } from "./fixture.ts";
 
 /** Each test breaks one thing for real, and fixes it by what doctor says. */
@@ -51,7 +51,7 @@ describeLab("tailmox doctor names first, and ends", () => {
     await fixture.sh("pve2", "! systemctl restart pve-cluster");
     expect(await findings("pve2")).toEqual(["own-name pve2"]);
     // Root's keys are in /etc/pve: nobody else gets in there.
-    expect((await fixture.tailmox("pve2", "doctor", "--fix", "--yes")).exitCode).toBe(0);
+    await expectRepaired(fixture, "pve2");
     await fixed();
   });
 
@@ -81,7 +81,9 @@ describeLab("tailmox doctor names first, and ends", () => {
         "other-key pve2",
       ]);
       const argv = ["doctor", "--fix", "--yes", "--wait", "30s"];
-      const isDone = ({ exitCode }: Said) => exitCode === 0;
+      // The power cuts leave the finding that the cluster is unstable, for which the exit code is 1.
+      const isDone = ({ exitCode, text }: Said) =>
+        exitCode === 0 || (exitCode === 1 && !text.includes("(error E_"));
       const settle = () => until("pve1", "corosync-quorumtool -s | grep -q 'Quorate: *Yes'");
       expect(await cutEachChangeOnce(fixture, { host: "pve1", argv, fault, settle, isDone })).toBeGreaterThan(
         1,
@@ -218,7 +220,7 @@ describeLab("tailmox doctor names first, and ends", () => {
 
   /** By `tailmox doctor --fix`, and all is well then. */
   async function fixed(): Promise<void> {
-    expect((await fixture.tailmox("pve1", "doctor", "--fix", "--yes", "--wait", "30s")).exitCode).toBe(0);
+    await expectRepaired(fixture, "pve1");
     expect(await untilFindings(fixture, "pve1", ({ length }) => length === 0, 30_000)).toEqual([]);
     await votes(3);
   }

@@ -49,8 +49,28 @@ export async function expectFirst(
   expect(first(last)).toBe(finding);
 }
 
+/**
+ * Runs `doctor --fix`, and expects that it leaves nothing that it could repair. Its exit code is 1 if another problem
+ * remains, such as the link failures of the last hour.
+ */
+export async function expectRepaired(fixture: Fixture, host: string): Promise<void> {
+  const argv = ["tailmox", "doctor", "--fix", "--yes", "--json", "--wait", "30s"] as const;
+  const { exitCode, stdout } = await hostExec(fixture.plan, fixture.host(host), argv, { timeoutMs: 300_000 });
+  const { findings } = json.parse(JSON.parse(stdout)).result;
+  expect(findings.filter(({ fixable }) => fixable)).toEqual([]);
+  expect(exitCode).toBe(findings.some(({ level }) => level !== "advice") ? 1 : 0);
+}
+
 const json = z.object({
   result: z.object({
-    findings: z.array(z.object({ id: z.string(), members: z.array(z.string()), fix: z.string().nullish() })),
+    findings: z.array(
+      z.object({
+        id: z.string(),
+        members: z.array(z.string()),
+        fix: z.string().nullish(),
+        level: z.string(),
+        fixable: z.boolean(),
+      }),
+    ),
   }),
 });

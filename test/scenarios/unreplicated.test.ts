@@ -7,7 +7,7 @@ import { projectDir } from "../../lab/paths.ts";
 import { FAILOVERS_FILE } from "../../src/pve/state/failovers.ts";
 import { describeLab } from "../lab-only.ts";
 import { BOTH, DATA, twoHouses, untilQuorate } from "./copies.ts";
-import { findingsOn } from "./findings.ts";
+import { expectRepaired, findingsOn } from "./findings.ts";
 import type { Fixture } from "./fixture.ts";
 import { HAS_PIN, makePveWin, recoverAlone, untilKept, untilReleased } from "./holds.ts";
 import { until } from "./lan-house.ts";
@@ -174,7 +174,7 @@ describeLab("two nodes keep unreplicated data, whoever moves the guest", () => {
     expect(await removePackage("pve1")).toContain("no longer protected");
     expect(await findingsOn(lab, "pve2")).toContain("unprotected pve1");
 
-    await succeeds(lab, "pve2", "doctor --fix --wait 16s");
+    await expectRepaired(lab, "pve2");
 
     await untilReleased(lab, "pve1");
     expect(await findingsOn(lab, "pve2")).not.toContain("unprotected pve1");
