@@ -1,5 +1,6 @@
 import { createReadStream } from "node:fs";
 import { stat } from "node:fs/promises";
+import { leadsIntoPve, readInPve } from "./pve-mount.ts";
 
 /** The latency matrix of 300 hosts has 3 MB, so a much larger file must be the wrong one. */
 const MOST_BYTES = 16_000_000;
@@ -12,6 +13,8 @@ let hasReadInput = false;
  */
 export async function readGiven(path: string): Promise<string> {
   if (path !== "-") {
+    // pmxcfs holds no file that is too large.
+    if (await leadsIntoPve(path)) return decodeText(await readInPve(path));
     const { size } = await stat(path);
     if (size > MOST_BYTES) throw tooLarge(size);
   } else {
