@@ -3,7 +3,7 @@ import { readFileSync } from "node:fs";
 import { resolve } from "node:path";
 import { displayedCommand, recordedCommand } from "../../../src/cli/aliases.ts";
 import { hideSecrets } from "../../../src/cli/hide-secrets.ts";
-import { errorEnvelope } from "../../../src/cli/report-error.ts";
+import { envelope, errorEnvelope } from "../../../src/cli/report-error.ts";
 import { pageOf } from "../../../src/commands/help.ts";
 import { ERROR_CODES, UserError } from "../../../src/errors.ts";
 import { run } from "../../../src/host/run.ts";
@@ -165,4 +165,14 @@ test("a machine without /proc, such as a Mac, continues without hiding the key",
     expect(() => hideSecrets("/nowhere")).not.toThrow();
   }
   process.argv = before;
+});
+
+test("the findings of check --json and up --json have their fix under its first name too", () => {
+  const finding = { what: "the path uses a relay", likely: "UDP is blocked", fix: "open UDP 41641" };
+  const resultWith = (one: object) => ({
+    peers: [{ obstacles: [one], unproven: [one], warnings: [one] }],
+    warnings: [one],
+  });
+  const { result } = JSON.parse(envelope({ ok: true, result: resultWith(finding) }));
+  expect(result).toEqual(resultWith({ ...finding, mend: finding.fix }));
 });
