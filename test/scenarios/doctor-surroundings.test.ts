@@ -8,7 +8,7 @@ import { setPolicy } from "../../lab/tailnet/policy.ts";
 import { DEFAULT_POLICY } from "../../lab/tailnet/policy-text.ts";
 import { DATABASE } from "../../src/host/pve-database.ts";
 import { describeLab } from "../lab-only.ts";
-import { expectFirst, findingsOn, untilFindings } from "./findings.ts";
+import { expectFirst, expectRepaired, findingsOn, untilFindings } from "./findings.ts";
 import { dropPackets, type Fixture, startFixture } from "./fixture.ts";
 
 const ALL = '"grants": [{ "src": ["*"], "dst": ["*"], "ip": ["*"] }]';
@@ -235,7 +235,7 @@ case "$*" in *status*--json*) tailscale.real "$@" | sed 's/"ClientVersion": null
     await fixture.sh("pve3", "pkill -STOP pmxcfs");
     // Nobody else gets in while it hangs.
     await named("pve-hangs pve3", "pve3");
-    expect((await fixture.tailmox("pve3", "doctor", "--fix", "--yes")).exitCode).toBe(0);
+    await expectRepaired(fixture, "pve3");
     await untilFixed();
   });
 
@@ -246,7 +246,7 @@ case "$*" in *status*--json*) tailscale.real "$@" | sed 's/"ClientVersion": null
     const refused = await fixture.tailmox("pve3", "leave", "--yes");
     expect(refused.text).toMatch(/Fix: run tailmox doctor --fix on this host .*E_GUARD/);
     await votes(3);
-    expect((await fixture.tailmox("pve1", "doctor", "--fix", "--yes")).exitCode).toBe(0);
+    await expectRepaired(fixture, "pve1");
     await untilFixed();
     // Whatever becomes of a pmxcfs that is stopped, its files are there.
     const archive = "/var/lib/tailmox/backups/etc-pve-*.tar";
@@ -268,7 +268,7 @@ case "$*" in *status*--json*) tailscale.real "$@" | sed 's/"ClientVersion": null
       kill -9 $run`,
     );
     await named("ha-disarmed");
-    expect((await fixture.tailmox("pve1", "doctor", "--fix", "--yes")).exitCode).toBe(0);
+    await expectRepaired(fixture, "pve1");
     await fixture.sh("pve1", "rm /etc/pve/ha/resources.cfg");
     await untilFixed();
   });
