@@ -46,7 +46,7 @@ async function time(fixture: Fixture, when: string): Promise<void> {
     console.log(
       `${command}, 7 members at 150 ms, ${when}: median ${median(seconds)?.toFixed(1)} s, slowest of ${RUNS} ` +
         `${Math.max(...seconds).toFixed(1)} s${answered === undefined ? "" : `; ${answered} members answered`}` +
-        `${command === "doctor" ? "  (aim: under 10 s)" : "  (aim: 2 s)"}`,
+        `${command === "doctor" ? "  (aim: under 10 s)" : "  (aim: 2 s, unless a running member does not answer)"}`,
     );
   }
 }

@@ -1,7 +1,7 @@
 import { defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { envelope, errorEnvelope, errorLines, printResult } from "../cli/report-error.ts";
 import { assertRoot, openReadOnlyHost } from "../cli/run.ts";
-import { alignColumns, milliseconds, wrap } from "../format.ts";
+import { alignColumns, milliseconds, timeSpan, wrap } from "../format.ts";
 import type { FindingReport } from "../health/finding.ts";
 import { type NodeStatus, readStatus, type StatusReport } from "../health/overview.ts";
 import { lateLines } from "../health/report.ts";
@@ -33,15 +33,28 @@ export const statusCommand = defineCommand({
 
 /** Runs until Ctrl-C. An error, for example while Proxmox restarts, is shown and does not end it. */
 async function watch(cluster: Cluster, json: boolean): Promise<number> {
-  for (;;) {
+  for (let pauseMs = WATCH_MS; ; ) {
     const output = await readStatus(cluster, OFFLINE_MS).then(
-      (result) => ({ json: envelope({ ok: true, result }), lines: statusLines(result) }),
-      (error: unknown) => ({ json: errorEnvelope(error), lines: errorLines(error) }),
+      (result) => ({ json: envelope({ ok: true, result }), lines: statusLines(result), result }),
+      (error: unknown) => ({ json: errorEnvelope(error), lines: errorLines(error), result: undefined }),
     );
+    pauseMs = nextPause(pauseMs, output.result?.cluster?.findings ?? []);
     if (json) console.log(output.json);
-    else show(output.lines);
-    await clock.sleep(WATCH_MS);
+    else show(output.lines, pauseMs);
+    await clock.sleep(pauseMs);
   }
+}
+
+/**
+ * Each login that stalls on a hanging /etc/pve leaves a process of sshd behind. From 10 of them on, sshd drops more and
+ * more connections (sshd_config(5), MaxStartups), including the one with which the user would repair that node.
+ */
+export function nextPause(
+  lastMs: number,
+  findings: readonly Pick<FindingReport, "id" | "fixable">[],
+): number {
+  const loginStalls = findings.some(({ id, fixable }) => ["pve-hangs", "frozen"].includes(id) && !fixable);
+  return loginStalls ? Math.min(3 * lastMs, 600_000) : WATCH_MS;
 }
 
 const WATCH_MS = 3_000;
@@ -49,11 +62,11 @@ const WATCH_MS = 3_000;
 const OFFLINE_MS = 1_600;
 
 /** Redraws the screen on a terminal, and appends to the output otherwise. */
-function show(lines: readonly string[]): void {
+function show(lines: readonly string[], pauseMs: number): void {
   const time = new Date(clock.now()).toTimeString().slice(0, 8);
   const clear = process.stdout.isTTY ? "\x1b[H\x1b[2J" : "";
   console.log(
-    `${clear}${plain(lines.join("\n"))}\n${time}, refreshing every ${WATCH_MS / 1000} s; press Ctrl-C to stop\n`,
+    `${clear}${plain(lines.join("\n"))}\n${time}, refreshing every ${timeSpan(pauseMs)}; press Ctrl-C to stop\n`,
   );
 }
 

@@ -1,7 +1,7 @@
 import type { InspectedCluster } from "../pve/node-facts.ts";
 import type { IsSure } from "./age.ts";
 import { bandwidthChecks } from "./checks/bandwidth.ts";
-import { configurationChecks, givenUp } from "./checks/configuration.ts";
+import { configurationChecks, givenUp, hangs } from "./checks/configuration.ts";
 import { cutOffChecks } from "./checks/cut-off.ts";
 import { dataChecks, lostLogs } from "./checks/data.ts";
 import { failoverChecks } from "./checks/failovers.ts";
@@ -20,7 +20,14 @@ import { writtenConfChecks } from "./checks/written-conf.ts";
 import type { Check, Finding } from "./finding.ts";
 
 /** The checks that also apply to a standalone host. */
-export const STANDALONE_CHECKS: readonly Check[] = [ownName, serviceDown, givenUp, lostLogs, unreadableFiles];
+export const STANDALONE_CHECKS: readonly Check[] = [
+  ownName,
+  serviceDown,
+  hangs,
+  givenUp,
+  lostLogs,
+  unreadableFiles,
+];
 
 export const CHECKS: readonly Check[] = [
   ...configurationChecks,

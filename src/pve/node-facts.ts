@@ -247,7 +247,8 @@ export function factsOf(
     ownAddresses: hosts === undefined ? undefined : resolveIn(hosts, node.name),
     // A node that is merely busy is also late with the files on its disk.
     pveHangs:
-      text("conf") !== undefined && ["masterConf", "members", "ha"].every((name) => gathered?.late.has(name)),
+      answer("conf") !== undefined &&
+      ["masterConf", "members", "ha"].every((name) => gathered?.late.has(name)),
     published: members && new Map([...members.nodes].map(([name, { ip }]) => [name, ip])),
     links: counted && knetStats(counted),
     tailnet: parseStatus(text("tailnet") ?? ""),

@@ -70,7 +70,7 @@ function frozen(facts: InspectedCluster): Finding[] {
 }
 
 /** /etc/pve hangs on a single node, and the others are not waiting for it yet. */
-function hangs({ members }: InspectedCluster): Finding[] {
+export function hangs({ members }: InspectedCluster): Finding[] {
   return members
     .filter(({ pveHangs, loginStalls }) => pveHangs || loginStalls)
     .map((node) => ({
@@ -91,7 +91,7 @@ function hangs({ members }: InspectedCluster): Finding[] {
 function onHangingNode({ name, address }: InspectedNode, command: string): string {
   return (
     `on ${name}: ${command}. SSH keys do not work there, so log in at its console or with root's password: ` +
-    `ssh -o PubkeyAuthentication=no root@${address}`
+    `ssh -o PubkeyAuthentication=no root@${address || name}`
   );
 }
 

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { statusLines } from "../../../src/commands/status.ts";
-import { repairCluster } from "../../../src/health/doctor.ts";
+import { nextPause, statusLines } from "../../../src/commands/status.ts";
+import { diagnoseCluster, repairCluster } from "../../../src/health/doctor.ts";
 import { readStatus } from "../../../src/health/overview.ts";
 import { clock } from "../../../src/host/clock.ts";
 import type { Argv, Host } from "../../../src/host/host.ts";
@@ -117,12 +117,26 @@ test("a hanging /etc/pve is named on its own node and on the others, where --fix
       { ...hangs, fixable: true },
       { ...hangs, fixable: false },
     ]);
+    // status --watch must not fill that node's sshd with stalled logins.
+    expect([own, other].map(({ findings }) => nextPause(9_000, findings))).toEqual([3_000, 27_000]);
     expect(other.text).toContain("Fix: on pve3: tailmox doctor --fix");
     const repaired = await sim.run("pve1", (cluster, ui) => {
       const hanging = distorted(sim, cluster, delayed("pve3", Number.POSITIVE_INFINITY));
       return repairCluster(hanging, { withinMs: 8_000, yes: true, dryRun: false }, ui);
     });
     expect(repaired).toMatchObject({ outcome: "nothing to do", isHealthy: false });
+  }));
+
+test("doctor finds a hanging /etc/pve on a standalone host too", () =>
+  simulate({ nodes: 2, standalone: 1 }, async (sim) => {
+    const { findings, inspection } = await sim.run("pve3", (cluster) =>
+      diagnoseCluster(
+        distorted(sim, cluster, late(cluster.here.name, ["masterConf", "members", "ha"])),
+        8_000,
+      ),
+    );
+    expect(inspection).toBeUndefined();
+    expect(findings).toMatchObject([{ id: "pve-hangs", repair: { title: "pve3: restart pve-cluster" } }]);
   }));
 
 test("no probe that is late produces a finding, and status says that it was late", () =>
