@@ -10,6 +10,7 @@ import { seededRandom } from "../src/links/forecast/random.ts";
 const SECONDS: Readonly<Record<string, number>> = {
   "cluster/guest-network/learn": 40,
   "cluster/guest-network/kernel": 100,
+  "cluster/hanging-mount": 30,
   "cluster/tune/tune": 430,
   "lab/lans": 92,
   "lab/machines/zfs": 100,
@@ -33,6 +34,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/foreign-clusters": 260,
   "scenarios/guest-network": 330,
   "scenarios/guest-network-failover": 390,
+  "scenarios/hanging-pve": 540,
   "scenarios/heartbeat": 500,
   "scenarios/join-again": 200,
   "scenarios/join-guard": 201,

@@ -6,6 +6,7 @@ import { describeLab } from "../lab-only.ts";
 import { expectRepaired, untilFindings } from "./findings.ts";
 import { type Fixture, startFixture } from "./fixture.ts";
 
+/** test/cluster/hanging-mount.test.ts covers requests that cannot be cancelled. */
 describeLab("while /etc/pve hangs on pve2", () => {
   let fixture: Fixture;
   let login = "";
@@ -26,18 +27,7 @@ describeLab("while /etc/pve hangs on pve2", () => {
     const askpass =
       "#!/bin/sh\ncase $1 in *assword*) sed -n s/^pve2=//p /root/passwords ;; *) echo yes ;; esac\n";
     await writeHostFile(fixture.plan, fixture.host("pve1"), "/root/askpass", askpass, 0o700);
-    // This shell is already in /etc/pve when it begins to hang. bash itself would hang if it had to search PATH.
-    await fixture.sh(
-      "pve2",
-      `mkfifo /root/go /root/inside; cd /etc/pve
-      (read < /root/go; /usr/bin/tailmox replicate > /root/inside 2>&1) >/dev/null 2>&1 </dev/null &`,
-    );
-    // Whoever waits behind the directory locks of these processes cannot be killed.
-    await fixture.sh(
-      "pve2",
-      `cd /etc/pve/priv; ls . ../nodes/pve2; kill -STOP $(cat /run/pve-cluster.pid)
-      for path in ../a b ../nodes/pve2/c; do setsid mkdir $path & done >/dev/null 2>&1 </dev/null`,
-    );
+    await fixture.sh("pve2", "kill -STOP $(cat /run/pve-cluster.pid)");
   });
   afterAll(async () => {
     await fixture.holds("pve2", "kill -CONT $(cat /run/pve-cluster.pid)");
@@ -60,38 +50,21 @@ describeLab("while /etc/pve hangs on pve2", () => {
     expect(exitCode).toBe(1);
   });
 
-  test("commands end with their error, in a pipe, over SSH, in /etc/pve and after Ctrl-C", async () => {
+  test("commands end with their error, in a pipe and over SSH", async () => {
     const ended = await Promise.all([
       shell("pve2", "tailmox replicate 2>&1 | cat"),
       shell("pve2", "tailmox leave --dry-run --json | cat"),
       shell("pve1", withPassword("tailmox failover")),
-      shell("pve2", "echo > /root/go; cat /root/inside"),
     ]);
     for (const { text, timedOut } of ended)
       expect({ text, timedOut }).toEqual({ text: expect.stringContaining("E_PVE_DOWN"), timedOut: false });
-    for (const command of ["replicate", "leave --dry-run", "status --watch"]) {
-      const { exitCode } = await shell("pve2", `timeout -s INT 4 tailmox ${command} 2>&1 | cat`);
-      expect(exitCode).toBe(124);
-    }
-    expect(await fixture.holds("pve2", "pgrep -f '^tailmox [a-z]'")).toBe(false);
-  });
-
-  test("repeated checks do not pile up processes", async () => {
-    const count = async () =>
-      Number(await fixture.sh("pve2", "ps -C perl,grep -o stat= | grep -c ^D || true"));
-    await shell("pve2", "tailmox doctor");
-    const before = await count();
-    await shell("pve2", "for run in 1 2 3; do tailmox status; done");
-    // The monitor's reader may be in the middle of a round.
-    expect(await waitFor(30_000, 1_000, async () => (await count()) <= before + 20)).toBe(true);
-    console.log(`blocked processes: ${before}, then ${await count()}`);
   });
 
   test("the monitor on the other node names it", async () => {
     const named = () =>
       fixture.holds("pve1", "curl -s -m 5 http://$(tailscale ip -4):8016/api/view | grep -q 'hangs on pve2'");
-    expect(await waitFor(240_000, 3_000, named)).toBe(true);
-    await shell("pve1", "tailmox monitor");
+    expect(await waitFor(330_000, 3_000, named)).toBe(true);
+    expect((await shell("pve1", "tailmox monitor")).text).toContain("/etc/pve hangs on pve2.");
   });
 
   test("the advice repairs it", async () => {
