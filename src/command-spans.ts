@@ -13,7 +13,7 @@ export function unbreakableParts(line: string): string[] {
 }
 
 function startsCommand(words: readonly string[], at: number): boolean {
-  const program = words[at]?.replace(/^[("`]/, "") ?? "";
+  const program = words[at]?.replace(/^[("]/, "") ?? "";
   // The program's name is also the subject of many sentences.
   if (program === "tailmox") return SUBCOMMANDS.has(withoutPunctuation(words[at + 1] ?? ""));
   return PROGRAMS.has(program) || OPERATOR.test(words[at - 1] ?? "");
@@ -51,30 +51,35 @@ function isProse(words: readonly string[], at: number): boolean {
 }
 
 function withoutPunctuation(word: string): string {
-  return word.replace(/[.,;:?)"`]+$/, "");
+  return word.replace(/[.,;:?)"]+$/, "");
 }
 
-function setOf(text: string): ReadonlySet<string> {
-  return new Set(text.trim().split(/\s+/));
+function setOf(...lines: readonly string[]): ReadonlySet<string> {
+  return new Set(lines.flatMap((line) => line.split(" ")));
 }
 
 const OPERATOR = /^(?:&&|\|\|?)$/;
 
-const SUBCOMMANDS = setOf(`
-  admit attach away back bandwidth check doctor failover forecast help latency leave migrate monitor network qdevice
-  recover remove replicate status support tailnet testbed tune undo up upgrade`);
+const SUBCOMMANDS = setOf(
+  "admit attach away back bandwidth check doctor failover forecast help latency leave migrate monitor",
+  "network qdevice recover remove replicate status support tailnet testbed tune undo up upgrade",
+);
 
-const PROGRAMS = setOf(`
-  apt apt-get cat ceph chmod corosync-cfgtool corosync-cmapctl corosync-quorumtool cp curl df dmesg dpkg echo getent
-  grep ha-manager headscale hostnamectl ifreload ip iptables journalctl kill ln ls mkdir modprobe mv nft pct ping
-  proxmox-boot-tool pve-firewall pveceph pvecm pvenode pvesh pvesm pvesr pveum qm qmrestore rm rmdir scp sed ss ssh
-  ssh-copy-id ssh-keygen sysctl systemctl tailscale tar tc timedatectl touch umount vzdump zfs zpool`);
+const PROGRAMS = setOf(
+  "apt apt-get cat ceph chmod corosync-cfgtool corosync-cmapctl corosync-quorumtool cp curl df dmesg",
+  "dpkg echo getent grep ha-manager headscale hostnamectl ifreload ip iptables journalctl kill ln ls",
+  "mkdir modprobe mv nft pct ping proxmox-boot-tool pve-firewall pveceph pvecm pvenode pvesh pvesm",
+  "pvesr pveum qm qmrestore rm rmdir scp sed ss ssh ssh-copy-id ssh-keygen sysctl systemctl tailscale",
+  "tar tc timedatectl touch umount vzdump zfs zpool",
+);
 
 /** Words with which a sentence goes on after a command. */
-const PROSE = setOf(`
-  a adds adjusts after also an and are as at because before but by can cannot could did does exited explains fails for
-  from gave had has if in is it lists may measures must no of on once only or printed reports reserves says sets shows
-  so tests that the then timed to unless until was when which while will with without would`);
+const PROSE = setOf(
+  "a adds adjusts after also an and are as at because before but by can cannot could did does exited",
+  "explains fails for from gave had has if in is it lists may measures must no of on once only or",
+  "printed reports reserves says sets shows so tests that the then timed to unless until was when which",
+  "while will with without would",
+);
 
 /** These go on with the sentence even if they are its last word. */
 const ENDINGS = setOf("again failed first here instead later manually there too");

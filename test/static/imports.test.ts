@@ -7,7 +7,7 @@ import { projectDir } from "../../lab/paths.ts";
 const COMMANDS = ["main.ts", "program.ts", "commands/", "cli/"];
 const FEATURES = ["upgrade/", "testbed/", "guests/", "membership/", "health/", "links/"];
 const GROUND = ["pve/", "tailnet/", "host/"];
-const BASICS = ["command-spans.ts", "errors.ts", "format.ts", "ip.ts", "version.ts"];
+const BASICS = ["errors.ts", "format.ts", "command-spans.ts", "ip.ts", "version.ts"];
 /** A part of src/ imports only itself and the parts after it (docs/contributing.md#architecture). */
 const ORDER = [...COMMANDS, ...FEATURES, ...GROUND, ...BASICS].map((part) => `src/${part}`);
 
