@@ -18,7 +18,7 @@ import { type LanAccess, lanAccessOf } from "./lan-rule.ts";
 import { parseMembers } from "./membership.ts";
 import type { ProbeName } from "./node-probes.ts";
 import { ownLanOf } from "./own-lan.ts";
-import { hasFailedToWrite, hasLeftGroup, parseGroup, waitingMs } from "./pmxcfs.ts";
+import { hasFailedToWrite, hasLeftGroup, isRejoining, parseGroup, waitingMs } from "./pmxcfs.ts";
 import { migrationsIn, type UnfinishedMigration, type UnreadableFile, unreadableIn } from "./probed-state.ts";
 import { type PvecmStatus, parsePvecmStatus } from "./quorum.ts";
 import type { ReplicaId } from "./replication/jobs.ts";
@@ -241,7 +241,9 @@ export function factsOf(
     // The exit status is ignored, because it is 2 without quorum.
     quorum: parsePvecmStatus(answer("quorum")?.stdout ?? ""),
     group: groupText === undefined ? undefined : parseGroup(groupText),
-    hasGivenUp: hasFailedToWrite(journal ?? "") || hasLeftGroup(groupText ?? "", node.id),
+    hasGivenUp:
+      hasFailedToWrite(journal ?? "") ||
+      (hasLeftGroup(groupText ?? "", node.id) && !isRejoining(journal ?? "")),
     waitsForMs: journal === undefined || !gathered ? undefined : waitingMs(journal, gathered.clockMs),
     hasLostLog: (text("lostLog") ?? "") !== "",
     ownAddresses: hosts === undefined ? undefined : resolveIn(hosts, node.name),

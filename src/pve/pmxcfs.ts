@@ -62,6 +62,13 @@ export function hasLeftGroup(groups: string, id: number): boolean {
   return parseGroup(groups, "pve_kvstore_v1").includes(id) && !parseGroup(groups).includes(id);
 }
 
+/** A write that meets a loss of quorum makes pmxcfs leave its group for some seconds (docs/facts/proxmox.md#a-full-disk). */
+export function isRejoining(journal: string): boolean {
+  return (
+    journal.lastIndexOf("received write while not quorate") > journal.lastIndexOf("[dcdb] notice: members:")
+  );
+}
+
 /**
  * Returns how long pmxcfs has been waiting for the state of all nodes, from its log with Unix timestamps. Nobody can
  * write to /etc/pve while it waits (docs/facts/proxmox.md#after-a-split).

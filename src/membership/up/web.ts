@@ -232,7 +232,8 @@ async function readWeb(
   return { certifiable, port443, proxyCertificate, acme, renews: renewing };
 }
 
-async function readPort(host: Host, dnsName: string, address: string): Promise<Port443> {
+/** Finds out who uses port 443 of the tailnet address. */
+export async function readPort(host: Host, dnsName: string, address: string): Promise<Port443> {
   const port = await askPort443(host, dnsName);
   if (!port) return { kind: "foreign", message: "tailmox cannot parse the output of tailscale serve" };
   if (port.kind !== "free" || (await host.tryTcp(address, 443, 2_000)).kind !== "open") return port;

@@ -165,6 +165,13 @@ test("a pmxcfs that has given up after a full disk is found by the one group tha
   expect(diagnose(clusterOf({ pve1: { hasGivenUp } }))).toMatchObject([
     { id: "pve-gave-up", members: ["pve1"] },
   ]);
+  const withLog = (stdout: string) => {
+    answers.set("pmxcfs", { exitCode: 0, stdout });
+    return factsOf({ name: "pve1", id: 10, address: "100.64.0.1", here: true }, gathered).hasGivenUp;
+  };
+  const lostQuorum = "[dcdb] crit: received write while not quorate - trigger resync\n";
+  expect(withLog(lostQuorum)).toBe(false);
+  expect(withLog(`${lostQuorum}[dcdb] notice: members: 10/2849\n`)).toBe(true);
 });
 
 test.each([...RELEASES])("no recorded member of %s has given up", async (release) => {

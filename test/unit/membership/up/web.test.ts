@@ -1,5 +1,9 @@
 import { describe, expect, test } from "bun:test";
-import { chooseWeb, type WebFacts } from "../../../../src/membership/up/web.ts";
+import { closedGate } from "../../../../src/host/gate.ts";
+import { openHost } from "../../../../src/host/host.ts";
+import { noJournal } from "../../../../src/host/log.ts";
+import { chooseWeb, readPort, type WebFacts } from "../../../../src/membership/up/web.ts";
+import { fakeHost } from "../../fake-host.ts";
 
 const FACTS: WebFacts = {
   certifiable: true,
@@ -49,3 +53,22 @@ describe("the web interface", () => {
     expect(chooseWeb(FACTS, "none").kind).toBe("none");
   });
 });
+
+test.each([
+  [["tailscaled"], "free"],
+  [["nginx"], "foreign"],
+  [["tailscaled", "nginx"], "foreign"],
+  // A firewall rule forwards the port.
+  [[], "foreign"],
+])(
+  "an open port 443 on which Tailscale serves nothing, with the listeners %j, is %s",
+  async (programs, kind) => {
+    const ss = programs.map(
+      (name) => `LISTEN 0 4096 100.64.0.1:443 0.0.0.0:* users:(("${name}",pid=7,fd=9))\n`,
+    );
+    const { transport } = fakeHost({}, { "tailscale serve status": "{}", "ss -Hltnp": ss.join("") });
+    const tryTcp = async () => ({ kind: "open", ms: 1 }) as const;
+    const host = { ...openHost(transport, closedGate, noJournal), tryTcp };
+    expect(await readPort(host, "pve1.example.ts.net", "100.64.0.1")).toMatchObject({ kind });
+  },
+);
