@@ -55,6 +55,10 @@ describeLab("tailmox up refuses, and changes nothing", () => {
     expect((await fixture.up("pve1", "--create")).exitCode).toBe(0);
     await guestOn("pve2", 201);
     await fixture.sh("pve2", "echo 'lock: backup' >>/etc/pve/qemu-server/201.conf");
+    await fixture.sh("pve2", "touch /etc/pve/ceph.conf");
+    const both = await fixture.up("pve2");
+    expect(both.text).toMatch(/Found 2 problems.*Ceph configuration.*guest 201 is locked.*E_CEPH, exit 4/);
+    await fixture.sh("pve2", "rm /etc/pve/ceph.conf");
     const locked = await fixture.up("pve2");
     expect(locked.text).toContain("guest 201 is locked (backup)");
     expect(locked.text).toContain("E_GUESTS, exit 4");

@@ -20,6 +20,11 @@ test("the votes after a removal say how many more hosts may fail", () => {
   expect(words("a", "b", "c", "-d", "-e")).toEqual([3, "3 of 4 votes, 3 needed; no further node may fail"]);
   expect(words("a", "b", "c", "-d")).toEqual([3, "3 of 3 votes, 2 needed; one more node may fail"]);
   expect(words("a", "b", "-c")).toEqual([2, "2 of 2 votes, 2 needed; no further node may fail"]);
+  const heavy = cluster("a", "b", "c").members.map((node, index) => ({
+    ...node,
+    votes: index === 0 ? 3 : 1,
+  }));
+  expect(formatVoters(heavy)).toBe("5 of 5 votes, 3 needed; a must stay online, any other node may fail");
 });
 
 /** Members by name; one with a hyphen before it is off. */
