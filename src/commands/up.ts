@@ -4,7 +4,7 @@ import { clusterName, duration, loginFlags, readAuthKey, readSecretFile, riskFla
 import { assertRoot, changeHere, type Done, openReadOnlyHost } from "../cli/run.ts";
 import { makeScreen } from "../cli/screen.ts";
 import { serviceName, tagFlag } from "../cli/tailnet-flags.ts";
-import { UserError } from "../errors.ts";
+import { detailsOf, problemsOf, UserError } from "../errors.ts";
 import { counted, wrap } from "../format.ts";
 import type { Reader } from "../host/host.ts";
 import { ownHost } from "../host/local.ts";
@@ -299,12 +299,14 @@ export function formatFlags(flags: Partial<Given<typeof upFlags>>): string[] {
 function controllerResult({ hosts, cluster }: ControllerResult, dryRun: boolean): Done {
   const failed = hosts.flatMap(({ host, error }) => (error ? [{ host, error }] : []));
   const isUnchanged = hosts.every(({ outcome }) => outcome === "nothing to do");
-  const reasons = failed.flatMap(({ host, error }) => [
-    "",
-    ...wrap(`${host}: ${error.message}`, "!! ", "   "),
-    ...wrap(error.likely, "   Likely: ", "           "),
-    ...wrap(error.fix, "   Fix: ", "        "),
-  ]);
+  const reasons = failed.flatMap(({ host, error }) =>
+    problemsOf(error).flatMap(({ message, likely, fix }) => [
+      "",
+      ...wrap(`${host}: ${message}`, "!! ", "   "),
+      ...wrap(likely, "   Likely: ", "           "),
+      ...wrap(fix, "   Fix: ", "        "),
+    ]),
+  );
   const all = failed.map(({ host }) => host).join(", ");
   return {
     outcome: failed.length > 0 ? "failed" : isUnchanged ? "nothing to do" : "changed",
@@ -313,7 +315,7 @@ function controllerResult({ hosts, cluster }: ControllerResult, dryRun: boolean)
       hosts: hosts.map(({ error, ...host }) => ({
         ...host,
         ...(error && {
-          error: { code: error.code, what: error.message, likely: error.likely, fix: error.fix },
+          error: { ...detailsOf(error), problems: problemsOf(error).map(detailsOf) },
         }),
       })),
     },
