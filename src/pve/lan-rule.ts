@@ -2,6 +2,7 @@ import type { Host, Reader } from "../host/host.ts";
 import { concurrently } from "../host/run.ts";
 import type { Step } from "../host/step.ts";
 import { inTailnetRange, isPrivate } from "../ip.ts";
+import { untilWritable } from "./files/probes.ts";
 import { readPveFile } from "./files/pve-files.ts";
 import { updatePveFile } from "./files/write.ts";
 import {
@@ -33,8 +34,8 @@ function isUnedited(line: string): boolean {
 /** What has to happen to a node's host.fw, so that its LAN can reach it whenever the firewall is enabled. */
 export type LanAccess =
   | { readonly kind: "settled" }
-  /** `text` is the new host.fw. */
-  | { readonly kind: "outdated"; readonly network: string; readonly text: string }
+  /** `text` is the new host.fw. If no rule is wanted, it only loses the one for a former LAN. */
+  | { readonly kind: "outdated"; readonly network: string; readonly text: string; readonly isWanted: boolean }
   /** The datacenter restricts access. A node's rules come first, so tailmox's rule would override that. */
   | { readonly kind: "restricted"; readonly network: string };
 
@@ -53,7 +54,7 @@ export function lanAccessOf(
   if (isWanted && clusters.some((text) => restricts(parseFirewall(text), network)))
     return { kind: "restricted", network };
   const text = isWanted ? withHostRules(bare, [lanRule(network)]) : bare;
-  return text === host ? SETTLED : { kind: "outdated", network, text };
+  return text === host ? SETTLED : { kind: "outdated", network, text, isWanted };
 }
 
 const SETTLED = { kind: "settled" } as const;
@@ -76,7 +77,7 @@ export async function planLanRule(host: Reader, node: string, member: Reader = h
   const { network } = access;
   const step: Step = {
     name: "firewall rule",
-    title: access.text.includes(MARK)
+    title: access.isWanted
       ? `add a firewall rule that keeps SSH and the web interface of ${node} open to ${network}`
       : `remove the firewall rule for the former LAN of ${node}`,
     why: "whenever the Proxmox firewall is enabled, it admits only the network of the node's address",
@@ -119,9 +120,11 @@ export async function planLanRuleRemoval(host: Reader, node: string): Promise<St
     usually: "usually 2 s",
     do: async (there) => {
       // A running pve-firewall keeps the first network that it has found, which may be that of a former LAN.
-      await there.change({ what: "reload pve-firewall", undo: "nothing" }, (writer) =>
-        writer.run(["systemctl", "try-reload-or-restart", "pve-firewall"], { timeoutMs: 60_000 }),
-      );
+      await there.change({ what: "reload pve-firewall", undo: "nothing" }, async (writer) => {
+        await writer.run(["systemctl", "try-reload-or-restart", "pve-firewall"], { timeoutMs: 60_000 });
+        // pve-cluster has just been restarted.
+        await untilWritable(writer);
+      });
       return editRules(there, node, (text) => withoutHostRules(text, isOurs));
     },
   };

@@ -8,16 +8,30 @@ import type { Finding, Repair } from "../finding.ts";
 /** Finds the nodes that the Proxmox firewall closes to their LAN, now or as soon as it is enabled (src/pve/lan-rule.ts). */
 export function lanLockedOut({ members }: InspectedCluster): Finding[] {
   const nodes = members.filter(({ address }) => inTailnetRange(address));
-  const outdated = nodes.filter(({ lanAccess }) => lanAccess?.kind === "outdated");
+  const outdated = (isWanted: boolean) =>
+    nodes.filter(({ lanAccess }) => lanAccess?.kind === "outdated" && lanAccess.isWanted === isWanted);
   const restricted = nodes.flatMap((node) =>
     node.lanAccess?.kind === "restricted" && isBlocked(node, node.lanAccess.network)
       ? [finding([node], `to admit the whole LAN, run: ${admitCommand(node.name, [node.lanAccess.network])}`)]
       : [],
   );
-  if (outdated.length === 0) return restricted;
-  const isWritable = outdated.every(({ quorum }) => quorum?.quorate);
-  const found = finding(outdated, `${isWritable ? "" : "once the nodes have quorum: "}tailmox doctor --fix`);
-  return [{ ...found, ...(isWritable && { repair: repairOf(outdated) }) }, ...restricted];
+  const lacking = outdated(true);
+  const each = lacking.map((node) => `${node.name} (${networkOf(node)})`).join(", ");
+  const title = `add a firewall rule that keeps SSH and the web interface open to the LAN of ${each}`;
+  return [
+    ...(lacking.length > 0 ? [{ ...finding(lacking, ""), ...remedy(lacking, title) }] : []),
+    ...restricted,
+    ...outdated(false).map(
+      (node): Finding => ({
+        id: "former-lan-rule",
+        level: "advice",
+        members: [node.name],
+        what: `the firewall of ${node.name} still has tailmox's rule for its former LAN`,
+        why: "The rule opens SSH and the web interface to a network that the node has left.",
+        ...remedy([node], `${node.name}: remove the firewall rule for its former LAN`),
+      }),
+    ),
+  ];
 }
 
 function finding(nodes: readonly InspectedNode[], fix: string): Finding {
@@ -35,18 +49,20 @@ function finding(nodes: readonly InspectedNode[], fix: string): Finding {
   };
 }
 
-function repairOf(nodes: readonly InspectedNode[]): Repair {
-  const each = nodes.map((node) => `${node.name} to ${networkOf(node)}`);
-  return {
-    title: `add a firewall rule to each node that keeps SSH and the web interface open: ${each.join(", ")}`,
+function remedy(nodes: readonly InspectedNode[], title: string): Pick<Finding, "fix" | "repair"> {
+  if (!nodes.every(({ quorum }) => quorum?.quorate))
+    return { fix: "once the nodes have quorum: tailmox doctor --fix" };
+  const repair: Repair = {
+    title,
     usually: "usually 2 s",
     keepsHaArmed: true,
     do: async (shellOf) => {
       for (const { name } of nodes)
         for (const step of await planLanRule(shellOf(name), name)) await ensureStep(step, shellOf(name));
-      return "added";
+      return "done";
     },
   };
+  return { fix: "tailmox doctor --fix", repair };
 }
 
 function networkOf({ lanAccess }: InspectedNode): string {

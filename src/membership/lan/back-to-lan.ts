@@ -181,10 +181,11 @@ function namesToLan(members: readonly LanNode[], before: LanRecord): Step {
         const there = (message: string) => onProgress(`${name}: ${message}`);
         const hosts = await planRestoredHosts(host, name);
         if (hosts) await restoreHostsFile(name, { ...hosts, text: readdressed(hosts.text) }).do(host, there);
-        for (const step of await planLanRuleRemoval(host, name)) await step.do(host, there);
         await cleanTemplate(host);
         const address = hosts?.address ?? lan.published;
         await ensureStep(publishAddress({ node: name, address, renewCertificate: true }), host, there);
+        // Until the node has published its LAN address, only this rule keeps it reachable over the LAN.
+        for (const step of await planLanRuleRemoval(host, name)) await step.do(host, there);
         if (await hasLanFallback(host)) await removeLanFallback(host);
         if (await hasDropIn(host)) await removeDropIn(host);
       }

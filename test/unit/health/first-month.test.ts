@@ -157,6 +157,15 @@ describe("a node without a firewall rule for its LAN", () => {
     ]);
   });
 
+  test("only loses its old rule after a move to a provider's network", () => {
+    const { lanAccess } = factsFrom({ ...files, firewall: 1 });
+    const hostFirewall = lanAccess?.kind === "outdated" ? lanAccess.text : "";
+    const addresses = ADDRESSES.replace("192.168.1.11", "203.0.113.9");
+    expect(findWith({ firewall: ON, hostFirewall, addresses })).toMatchObject([
+      { id: "former-lan-rule", repair: { title: expect.stringContaining("remove") } },
+    ]);
+  });
+
   test("is left to its owner if the datacenter restricts access", () => {
     const [found] = findWith({ firewall: `${ON}[RULES]\nIN DROP\n` });
     expect(found?.fix).toContain("pvesh create /nodes/pve1/firewall/rules");

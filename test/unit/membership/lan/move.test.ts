@@ -231,5 +231,7 @@ test("the way back follows a LAN address that has changed in the meantime", () =
     Object.defineProperty(moved, "lanAddress", { value: now });
     await sim.run("pve1", backToLan);
     expectLinks(sim, "lanAddress");
+    // Without its rule, a node that still publishes its tailnet address would be closed to the LAN.
+    expect(sim.logged(/^pve2: .*(?:restart pve-cluster|host\.fw)/)[0]).toContain("restart pve-cluster");
     for (const node of sim.nodes) expect(resolveIn(node.read("/etc/hosts") ?? "", "pve2")).toEqual([now]);
   }));
