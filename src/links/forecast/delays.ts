@@ -119,6 +119,8 @@ export function lossyRotation(hopLoss: readonly number[], most: number): LossyRo
     let carried = 0;
     for (let k = 0; k < length; k++) {
       carried = carried * p + (density[k] ?? 0);
+      // Processors are very slow with subnormal numbers.
+      if (carried < 1e-280) carried = 0;
       next[k] = carried * (1 - p);
     }
     density = next;

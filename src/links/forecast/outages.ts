@@ -162,9 +162,10 @@ const SETUP_STEPS = 50;
 
 /** Calculates the cost of a complete outage of one node, for each reported length. */
 export function costOfSilences(model: StabilityModel, seed: number): SilenceCost[] {
+  const budget = new Budget(seed);
   return REPORTED_MS.map((ms) => {
     const draws = model.hops.map((_, position) => () => ({ position, ms, loss: 1 }));
-    const costs = costsOf(model, draws, PLAYS, new Budget(seed, SILENCE_STEPS));
+    const costs = costsOf(model, draws, { plays: PLAYS, steps: SILENCE_STEPS }, budget);
     const worst = costs.reduce((most, cost) => (cost.changes > most.changes ? cost : most));
     return { ms, ...worst };
   });
@@ -177,7 +178,7 @@ export function burstChangesPerDay(
   model: StabilityModel,
   { seed, steps }: { seed: number; steps: number },
 ): number {
-  const budget = new Budget(seed, steps);
+  const budget = new Budget(seed);
   const sources = order.flatMap((host, position) => {
     const bursts = mesh.hosts[host]?.bursts;
     return bursts ? { position, bursts } : [];
@@ -186,7 +187,7 @@ export function burstChangesPerDay(
     position,
     ...burstOf(bursts, budget.random),
   }));
-  const costs = costsOf(model, draws, BURST_PLAYS, budget);
+  const costs = costsOf(model, draws, { plays: BURST_PLAYS, steps }, budget);
   // If the budget did not reach a host, its bursts are assumed to cost as much as the others.
   const usual = costs.reduce((sum, { changes }) => sum + changes, 0) / costs.length;
   return sources.reduce((sum, { bursts }, i) => sum + 24 * bursts.perHour * (costs[i]?.changes ?? usual), 0);
@@ -198,27 +199,26 @@ function burstOf({ meanMs, loss }: HostBursts, random: () => number): { ms: numb
 }
 
 /**
- * Simulates each kind of silence in turn, `plays` times or until the budget is spent. The result leaves out the last
- * kinds if they never had their turn.
+ * Simulates each kind of silence `plays` times, or as often as its share of `steps` allows. The result leaves out the
+ * last kinds if the first have used up all steps.
  */
 function costsOf(
   model: StabilityModel,
   draws: readonly (() => Silence)[],
-  plays: number,
+  { plays, steps }: { plays: number; steps: number },
   budget: Budget,
 ): { changes: number; share: number }[] {
-  const tallies = draws.map((draw) => ({ draw, played: 0, changes: 0, costly: 0 }));
-  for (let play = 0; play < plays; play++) {
-    for (const tally of tallies) {
-      if (budget.isSpent) break;
-      const cost = changesOfSilence(model, tally.draw(), budget.random);
+  const start = budget.used;
+  return draws.flatMap((draw, index) => {
+    if (budget.used - start >= steps) return [];
+    const until = start + (steps * (index + 1)) / draws.length;
+    let [played, changes, costly] = [0, 0, 0];
+    do {
+      const cost = changesOfSilence(model, draw(), budget.random);
       budget.spend(SETUP_STEPS);
-      tally.played++;
-      tally.changes += cost;
-      tally.costly += cost > 0 ? 1 : 0;
-    }
-  }
-  return tallies.flatMap(({ played, changes, costly }) =>
-    played === 0 ? [] : { changes: changes / played, share: costly / played },
-  );
+      changes += cost;
+      costly += cost > 0 ? 1 : 0;
+    } while (++played < plays && budget.used < until);
+    return { changes: changes / played, share: costly / played };
+  });
 }

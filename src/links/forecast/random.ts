@@ -26,24 +26,25 @@ export function seededRandom(seed: number): () => number {
  */
 export class Budget {
   readonly random: () => number;
-  #left: number;
+  used = 0;
+  readonly #most: number;
 
-  constructor(seed: number, steps: number) {
+  constructor(seed: number, most = Number.POSITIVE_INFINITY) {
     const draw = seededRandom(seed);
-    this.#left = steps;
+    this.#most = most;
     this.random = () => {
-      this.#left--;
+      this.used++;
       return draw();
     };
   }
 
   get isSpent(): boolean {
-    return this.#left <= 0;
+    return this.used >= this.#most;
   }
 
   /** Accounts for work that draws no numbers. */
   spend(steps: number): void {
-    this.#left -= steps;
+    this.used += steps;
   }
 }
 

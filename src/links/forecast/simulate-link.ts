@@ -170,7 +170,7 @@ function cycleOfShortRun(q: number, enough: number): { mean: number; variance: n
   let total = 0;
   let mean = 0;
   let square = 0;
-  for (let run = 1, chance = 1; run < enough; run++, chance *= q) {
+  for (let run = 1, chance = 1; run < enough && chance > 1e-30; run++, chance *= q) {
     total += chance;
     mean += chance * run;
     square += chance * run * run;

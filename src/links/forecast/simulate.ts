@@ -132,8 +132,8 @@ class RingLife {
     let link = this.#nextMet();
     for (;;) {
       const at = Math.min(link?.meets ?? Number.POSITIVE_INFINITY, aloneAt);
+      if (this.#budget.isSpent) return { changes, ms: Math.max(this.#time, 1) };
       if (at >= this.#horizonMs) return { changes, ms: this.#horizonMs };
-      if (this.#budget.isSpent) return { changes, ms: Math.max(at, this.#time, 1) };
       if (link === undefined || aloneAt <= link.meets) {
         changes++;
         this.#reform(aloneAt + this.#model.timers.tokenMs, 0);
@@ -163,7 +163,7 @@ class RingLife {
   /** Sets when the token first meets an outage of this link, skipping the outages that it misses. */
   #meet(link: LinkLife): void {
     link.meets = Number.POSITIVE_INFINITY;
-    while (link.downAt < NEVER_MS) {
+    while (link.downAt < NEVER_MS && !this.#budget.isSpent) {
       this.#meetAs(link, link.role);
       if (link.otherRole) this.#meetAs(link, link.otherRole);
       if (link.meets < Number.POSITIVE_INFINITY) return;
