@@ -75,7 +75,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/qdevice-down": 300,
   "scenarios/ways-in": 230,
   "scenarios/web": 145,
-  "scenarios/webhooks": 120,
+  "scenarios/webhooks": 60,
   "smoke/failover": 292,
   "smoke/lan-move": 95,
   "smoke/leave-and-remove": 195,
