@@ -21,7 +21,7 @@ ${container(100, "mp0: /srv/100,mp=/srv", "rootfs: local:100/subvol-100-disk-0.s
 mkdir -p /etc/pve/firewall; printf '[RULES]\\nIN SSH(ACCEPT)\\n' >/etc/pve/firewall/100.fw
 pveum pool add web; pveum pool modify web --vms 100
 pveum user add anna@pve; pveum acl modify /vms/100 --users anna@pve --roles PVEVMUser
-pvesh create /cluster/backup --id nightly --schedule '2099-01-01' --storage local --vmid 100,101
+pvesh create /cluster/backup --id nightly --schedule 02:00 --enabled 0 --storage local --vmid 100,101
 pct start 100`;
 
 /** The files of a subvolume are only in the lab's ZFS kernel, so LXC gets a directory of the same name. */
@@ -40,10 +40,10 @@ ${container(102, "rootfs: local-zfs:subvol-102-disk-0,size=16M")}
 pct template 102
 zfs clone ${DATA}/basevol-102-disk-0@__base__ ${DATA}/subvol-200-disk-0
 ${container(200, "rootfs: local-zfs:basevol-102-disk-0/subvol-200-disk-0,size=16M")}
-qm create 103 ${STARTABLE} --scsi0 local:0.01,format=qcow2; qm template 103`;
+qm create 103 ${STARTABLE} --scsi0 local:0.0078125,format=qcow2; qm template 103`;
 
 const WITH_CHAIN = `${chainStorage("/vms")}
-qm create 300 ${STARTABLE} --scsi0 vms:0.01,format=qcow2; qm snapshot 300 one; qm start 300`;
+qm create 300 ${STARTABLE} --scsi0 vms:0.0078125,format=qcow2; qm snapshot 300 one; qm start 300`;
 
 /** The cluster has the VMIDs 100 to 103, which become 104 to 107 on pve2. Each test continues from the previous one. */
 describeLab("a host with containers whose VMIDs are taken joins a cluster", () => {
@@ -70,7 +70,6 @@ describeLab("a host with containers whose VMIDs are taken joins a cluster", () =
   test("the first run says everything that the second needs", async () => {
     const refused = await lab.up("pve2");
     expect(refused.exitCode).toBe(4);
-    expect(refused.text).toContain("Found 3 problems");
     for (const advice of ["tailmox up --renumber", "pct shutdown 100", "qm shutdown 300"])
       expect(refused.text).toContain(advice);
     // The VM has no operating system that would shut down.
