@@ -145,6 +145,7 @@ test("the first run names every obstacle, and its advice is enough for the secon
     joins.tasks = [];
     await runUp(sim, "pve3", { renumber: true });
     expectCluster(sim, "pve1", "pve2", "pve3");
+    expect(sim.output.join()).toContain("container 100 -> 102, VM 101 -> 103");
     expect(sim.runningOn("202")).toEqual(["pve3"]);
   }));
 
