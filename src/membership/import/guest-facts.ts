@@ -1,10 +1,9 @@
-import { z } from "zod";
 import type { Reader } from "../../host/host.ts";
-import { pveshGet } from "../../pve/ask.ts";
 import { listOf, parseSections, type Section, setting } from "../../pve/files/section-file.ts";
 import { type GuestConfig, parseGuestConfig } from "../../pve/guests/config.ts";
 import { type GuestId, readConfigFiles } from "../../pve/guests/guest.ts";
 import { isAvailableOn, listVolumes } from "../../pve/guests/storage.ts";
+import { listStopped } from "../../pve/guests/vms.ts";
 import { parseVolume, type Volume, volumesOf } from "./renumber-config.ts";
 
 export const KINDS = { qm: "qemu", pct: "lxc" } as const;
@@ -60,17 +59,15 @@ export function holdsDisksOf(storage: Section, tool: GuestId["tool"]): boolean {
 export async function readLocalGuests(reader: Reader, node: string): Promise<LocalGuest[]> {
   const files = await readConfigFiles(reader, node);
   const lists = [...new Set(files.map(({ tool }) => tool))].map((tool) =>
-    pveshGet(reader, z.array(statusJson), `/nodes/${node}/${KINDS[tool]}`),
+    listStopped(reader, node, KINDS[tool]),
   );
-  const states = new Map((await Promise.all(lists)).flat().map(({ vmid, status }) => [vmid, status]));
+  const stopped = new Set((await Promise.all(lists)).flat());
   return files.map((file) => {
     const config = parseGuestConfig(file.text);
-    const isActive = states.get(file.id) !== "stopped" || config.settings.get("lock") === "suspended";
+    const isActive = !stopped.has(file.id) || config.settings.get("lock") === "suspended";
     return { ...file, ...config, volumes: volumesOf(file.text), isActive };
   });
 }
-
-const statusJson = z.object({ vmid: z.coerce.string(), status: z.string() });
 
 /** Every volume that a guest names or a storage lists, each once. */
 export function allVolumes({ guests, stored }: GuestFacts): Volume[] {

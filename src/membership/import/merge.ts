@@ -229,13 +229,15 @@ export function guestList(ids: readonly string[]): string | undefined {
   return ids.length === 0 ? undefined : formatGuests(ids);
 }
 
+/** A node's VMs and containers, by ascending VMID. */
 export function guestsOf(files: PveFiles, node: string): Guest[] {
-  return [...files].flatMap(([path, text]): Guest[] => {
+  const guests = [...files].flatMap(([path, text]): Guest[] => {
     const [, owner, folder, id] = /^nodes\/([^/]+)\/(qemu-server|lxc)\/(\d+)\.conf$/.exec(path) ?? [];
     if (owner !== node || id === undefined) return [];
     const { name = "" } = parseGuestConfig(text);
     return [{ id, kind: folder === "lxc" ? "lxc" : "qemu", name }];
   });
+  return guests.sort((a, b) => Number(a.id) - Number(b.id));
 }
 
 function userFiles(text: (path: string) => string): UserFiles {

@@ -44,9 +44,7 @@ export async function planGuests(
     clashes.length === 0 ? NO_GUESTS : readGuestFacts(host, node),
     importObstacles(host, node, merge),
   ]);
-  const guests = facts.guests
-    .filter((guest) => clashes.some(({ id }) => id === guest.id))
-    .sort((a, b) => Number(a.id) - Number(b.id));
+  const guests = clashes.flatMap(({ id }) => facts.guests.filter((guest) => guest.id === id));
   const errors = [activeError(facts, guests), diskError(facts, guests, numbers), ...obstacles];
   throwAll([
     options.renumber ? undefined : clashError(clashes, cluster.name, errors.some(Boolean)),

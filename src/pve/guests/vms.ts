@@ -102,6 +102,12 @@ export async function readPower(reader: Reader, node: string, vmid: number): Pro
   return status === "running" ? (qmpstatus ?? status) : status;
 }
 
+/** The VMIDs of a node's VMs, or of its containers, that Proxmox reports as stopped. Throws E_COMMAND_FAILED. */
+export async function listStopped(reader: Reader, node: string, kind: "qemu" | "lxc"): Promise<string[]> {
+  const rows = await pveshGet(reader, z.array(rowJson.extend(powerJson.shape)), `/nodes/${node}/${kind}`);
+  return rows.flatMap(({ vmid, status }) => (status === "stopped" ? `${vmid}` : []));
+}
+
 /** The snapshots of a VM, oldest first, without Proxmox's entry "current". Throws E_COMMAND_FAILED. */
 export async function readSnapshots(reader: Reader, node: string, vmid: number): Promise<Snapshot[]> {
   const all = await pveshGet(reader, z.array(snapshotJson), `/nodes/${node}/qemu/${vmid}/snapshot`);
