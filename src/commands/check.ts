@@ -50,10 +50,10 @@ Examples:
     const { tag, json, passwordFile } = flags;
     assertRoot();
     const text = passwordFile === undefined ? "" : await readSecretFile(passwordFile, "--password-file");
-    const passwords = parsePasswords(text, peers.length === 1 ? peers[0] : undefined);
     const screen = json ? silentScreen : makeScreen(process.stdout);
     const host = openReadOnlyHost(flags);
     const named = await Promise.all(peers.map((peer) => resolvePeer(host, peer)));
+    const passwords = peers.length === 1 ? parsePasswords(text, peers[0], named[0]) : parsePasswords(text);
     const options = { tag, peers: named, passwords, version: VERSION };
     const report = await checkPeers(host, options, screen);
     if (json) console.log(envelope({ ok: true, result: report }));

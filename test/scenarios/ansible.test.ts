@@ -46,7 +46,11 @@ describeLab("the Ansible role", () => {
       ansible_python_interpreter: "/usr/bin/python3",
       tailmox_program: await ensureExecutable(),
       tailmox_auth_key: authKey,
-      tailmox_passwords: Object.fromEntries(lab.plan.hosts.map((host) => [host.name, host.password])),
+      tailmox_passwords: {
+        ...Object.fromEntries(lab.plan.hosts.map((host) => [host.name, host.password])),
+        // Without quotes, tailmox would refuse the whole file because of this one.
+        later: "not # a comment",
+      },
       tailmox_flags: ["--login-server", loginServer(lab.plan)],
     };
     const hosts = Object.fromEntries(HOSTS.map((host) => [host, { ansible_host: addressOf(host) }]));
@@ -71,7 +75,7 @@ describeLab("the Ansible role", () => {
     const { recap, text } = await play(
       "play.yml",
       "--limit=pve1",
-      "--extra-vars=tailmox_auth_key=hskey-auth-wrong",
+      `--extra-vars=tailmox_auth_key=hskey-auth-${"w".repeat(12)}-${"w".repeat(64)}`,
     );
     expect(recap).toEqual({ pve1: "failed" });
     expect(text).toMatch(/E_[A-Z_]+.*fix/s);

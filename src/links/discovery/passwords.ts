@@ -1,6 +1,7 @@
 import { UserError } from "../../errors.ts";
 import { givenLines } from "../../host/given-file.ts";
 import { keepSecret } from "../../host/log.ts";
+import { answersTo } from "../../host/names.ts";
 import { type Called, findPeer, isCalled } from "../../pve/types.ts";
 
 /** Root passwords. Each belongs to the one host that the user named, and is never sent to another. */
@@ -19,26 +20,27 @@ interface Entry {
   readonly line: number;
   readonly host: string;
   readonly password: string;
+  readonly isQuoted: boolean;
   /** The whole line, if it was taken for a password without a host. */
   readonly bare?: string;
 }
 
 /**
  * Parses a password file: either HOST=PASSWORD lines, or a single line with the password of `named`, the host on the
- * command line. Ambiguous lines are rejected, because a wrong password may lock the account. Messages give only line
- * numbers, because what looks like a host may be the beginning of a password. Throws E_PASSWORD_FILE.
+ * command line, which the tailnet knows as `peer`. Ambiguous lines are rejected, because a wrong password may lock the
+ * account. Messages give only line numbers, because what looks like a host may be the beginning of a password. Throws
+ * E_PASSWORD_FILE.
  */
-export function parsePasswords(text: string, named?: string): Passwords {
+export function parsePasswords(text: string, named?: string, peer = named): Passwords {
   const all = givenLines(text);
-  // If it is the only line, a single word that starts with # may be a password.
-  const isComment = (line: string) => (all.length > 1 ? /^\s*#/ : /^\s*#.*\s\S/).test(line);
-  const lines = all.filter((line) => !isComment(line.text));
+  // If it is the only line, what starts with # may be a password.
+  const lines = all.filter((line) => all.length === 1 || !/^\s*#/.test(line.text));
   const byHost = new Map<string, Entry>();
   for (const { number, text: line } of lines) {
-    const entry = entryOf(line, number, lines.length === 1 ? named : undefined);
-    const earlier = byHost.get(entry.host);
-    if (earlier && earlier.password !== entry.password)
-      throw unclear(number, `is for the same host as line ${earlier.line}`, "one of them is out of date");
+    if (line.length > LONGEST_LINE) throw unclear(number, "is too long", "this is the wrong file");
+    const read = entryOf(line, number, lines.length === 1 ? named : undefined);
+    const entry = peer && answersTo([read.host], named ?? "") ? { ...read, host: peer.toLowerCase() } : read;
+    assertSame(byHost.get(entry.host), entry);
     byHost.set(entry.host, entry);
   }
   const entries = [...byHost.values()];
@@ -51,9 +53,16 @@ export function parsePasswords(text: string, named?: string): Passwords {
     unusedLines: (hosts) =>
       entries.flatMap((entry) => {
         const host = findPeer(hosts, entry.host);
-        const isOfAnother = hosts.some((other) => other !== host && mentions(entry.bare, namesOf(other)));
-        if (host && (isOfAnother || passwordFor(host, entry) === undefined)) throw notBare(entry.line);
-        return host ? [] : entry.line;
+        if (!host) return entry.line;
+        const others = hosts.filter((other) => other !== host).flatMap(namesOf);
+        if (mentions(entry.bare, others) || passwordFor(host, entry) === undefined) throw notBare(entry.line);
+        if (furtherHosts(entry.password).some((name) => !entry.isQuoted && answersTo(others, name)))
+          throw unclear(entry.line, ...MORE);
+        assertSame(
+          entries.find((one) => isCalled(host, one.host)),
+          entry,
+        );
+        return [];
       }),
     add: ({ address }, password) => {
       keepSecret(password);
@@ -62,29 +71,42 @@ export function parsePasswords(text: string, named?: string): Passwords {
   };
 }
 
+/** PAM takes passwords of up to 512 bytes. */
+const LONGEST_LINE = 1000;
+
+function assertSame(earlier: Entry | undefined, { line, password }: Entry): void {
+  if (earlier && earlier.password !== password)
+    throw unclear(line, `is for the same host as line ${earlier.line}`, "one of them is out of date");
+}
+
 /** A line that looked like a bare password may turn out to contain another name of the host than the command used. */
 function passwordFor(host: Called, { line, password, bare }: Entry): string | undefined {
   if (bare === undefined || !mentions(bare, namesOf(host))) return password;
   const parts = split(bare);
   if (!parts || !isCalled(host, parts.host) || doubtAbout(parts.rest, parts.host)) return undefined;
-  return passwordIn(parts.rest, parts.host, line);
+  return passwordIn(parts.rest, parts.host, line).password;
 }
 
 function entryOf(text: string, line: number, named: string | undefined): Entry {
   const parts = split(text);
   const isLabel = named !== undefined && LABELLED.test(text) && parts?.host !== named.toLowerCase();
   if (parts && !isLabel && (named === undefined || namesHost(parts, named)))
-    return { line, host: parts.host, password: passwordIn(parts.rest, parts.host, line) };
+    return { line, host: parts.host, ...passwordIn(parts.rest, parts.host, line) };
   if (named === undefined) throw withoutHost(line);
-  if (isLabel || mentions(text, [named, shortName(named)])) throw notBare(line);
-  return { line, host: named.toLowerCase(), password: passwordIn(text, named, line), bare: text };
+  const [, first = ""] = /^([\w.-]+)[\s,;]/.exec(text) ?? [];
+  if (isLabel || mentions(text, [named, shortName(named)]) || looksLikeHost(first, named))
+    throw notBare(line);
+  if (/^\s*#.*\s\S/.test(text))
+    throw unclear(line, "is a comment, and no other line follows", "the password is missing");
+  return { line, host: named.toLowerCase().replace(/\.$/, ""), ...passwordIn(text, named, line), bare: text };
 }
 
 /** Splits "pve1=secret", "pve1 = secret", "pve1: secret" or "root@pve1=secret". */
 function split(text: string) {
   const [, user, host, before = "", sign = "", rest = ""] =
     /^\s*(root@)?([a-z0-9][a-z0-9.-]*)(\s*)([=:])(.*)$/is.exec(text) ?? [];
-  if (host === undefined) return undefined;
+  // In "pve1:8006=secret" and "pve1:22:secret", the number is a port.
+  if (host === undefined || /^:\d{2,5}[=:\s]/.test(`${sign}${rest}`)) return undefined;
   const isSpaced = before !== "" || (sign === ":" && /^\s/.test(rest));
   return {
     host: host.toLowerCase().replace(/\.$/, ""),
@@ -95,7 +117,11 @@ function split(text: string) {
 }
 
 function namesHost({ host, mayBeBare }: { host: string; mayBeBare: boolean }, named: string): boolean {
-  return !mayBeBare || isSimilar(host, named) || /^[\d.]{7,}$|\.ts\.net$/.test(host);
+  return !mayBeBare || looksLikeHost(host, named);
+}
+
+function looksLikeHost(word: string, named: string): boolean {
+  return isSimilar(word, named) || /^\d+(?:\.\d+){3}$|\.ts\.net$/.test(word);
 }
 
 /** Whether two names differ at most in their numbers and domains, as the names in a cluster often do. */
@@ -112,9 +138,12 @@ function namesOf({ name, dnsName = name, address }: Called): string[] {
   return [name, dnsName, shortName(dnsName), address];
 }
 
-/** Whether one of the names is a field of the line, as in "pve1 secret", "pve1,secret" or {"pve1": "secret"}. */
+/**
+ * Whether one of the names is a field of the line, as in "pve1 secret", "admin@pve1,secret" or {"pve1": "secret"}. It is
+ * not one in "pve1@home" or "pve1#2024", which are common forms of passwords.
+ */
 function mentions(text: string | undefined, names: readonly string[]): boolean {
-  const fields = text?.toLowerCase().split(/[\s,;:=|>@#/"'()[\]{}]+/) ?? [];
+  const fields = text?.toLowerCase().split(/[\s,;:=|>/"'()[\]{}：＝]+|^#|[^\s,;:=|/"']*@/) ?? [];
   const wanted = names.map((name) => name.toLowerCase());
   return (
     fields.length > 1 && fields.some((field) => wanted.includes(field) || wanted.includes(shortName(field)))
@@ -123,15 +152,15 @@ function mentions(text: string | undefined, names: readonly string[]): boolean {
 
 /** Matches "root:secret", "password secret", "export ROOT_PW=secret", JSON and an IPv6 address. */
 const LABELLED =
-  /^\s*(?:root[\s,;:/]|root@[\w.-]+\s+[^\s=]|(?:password|passwd|pass|pw)[\s:=]|export\s|[a-z]+_\w+=.|\{\s*"|fd7a:)/i;
+  /^\s*(?:root[\s,;:/]|admin[,;:]|root@[\w.-]+\s+[^\s=]|(?:password|passwd|pass|pw)[\s:=]|export\s|(?:[a-z]+_\w+|\w+_\w*(?:pass|pw)\w*)=.|\{\s*"|fd7a:)/i;
 
 /** Returns the password without its quotes. Throws E_PASSWORD_FILE if the text may be more or less than that. */
-function passwordIn(text: string, host: string, line: number): string {
+function passwordIn(text: string, host: string, line: number) {
   const doubt = doubtAbout(text, host);
   if (doubt) throw unclear(line, ...doubt);
-  const password = QUOTED.exec(text)?.[2] ?? text;
-  keepSecret(password);
-  return password;
+  const quoted = QUOTED.exec(text)?.[2];
+  keepSecret(quoted ?? text);
+  return { password: quoted ?? text, isQuoted: quoted !== undefined };
 }
 
 /** A comment may follow the closing quote. */
@@ -145,6 +174,10 @@ function doubtAbout(text: string, host: string): [what: string, likely: string] 
   if (/^\s*(?:(?:tskey|hskey)-|ssh-(?:rsa|ed25519) |\$(?:[156y]|2[aby])\$.*\$.{22})/.test(password))
     return ["contains a key or a hash instead of a password", "this is the wrong file"];
   if (quoted !== undefined) return undefined;
+  if (/^(?:https?:\/\/|-----BEGIN |\$ANSIBLE_VAULT;|\S+@\w+![\w.-]+=[\da-f-]{36}$)/.test(text))
+    return ["contains a URL, a key or a token instead of a password", "this is the wrong file"];
+  if (/^(?:\$\{\w+\}|\$[A-Z]+(?:_[A-Z]+)+|\{\{.*\}\})$/.test(text))
+    return ["contains a variable instead of a password", "the variable was not replaced by its value"];
   if (text.trim() !== text)
     return ["has a space before or after the password", "a stray space, which is easy to miss in an editor"];
   if (/^(["']).*\1(?:\s|[,;]$)|^[“„‘«].*[”“’»]$/s.test(text))
@@ -152,11 +185,21 @@ function doubtAbout(text: string, host: string): [what: string, likely: string] 
       "has quotes that may be part of the password",
       "text follows them, or an editor has replaced them",
     ];
-  const next = /[,;]([a-z0-9][a-z0-9.-]*)[=:]/i.exec(text)?.[1];
-  const isMore = /\s(?:#|\/\/|;|\(.*\)$|[\w.@-]+=)|\t|^(?:[=>]\s|root[\s,;:/]|22[=:\s])/.test(text);
-  return isMore || (next !== undefined && isSimilar(next, host))
-    ? ["may contain more than the password", "it also has a comment, a user name, a port or a second host"]
-    : undefined;
+  const isMore = COMMENT.test(text) || /\s(?!\d+=)[\w.@-]+=|\t|^(?:[=>]\s|root(?:@pam)?[\s,;:/])/.test(text);
+  return isMore || furtherHosts(text).some((name) => looksLikeHost(name, host)) ? MORE : undefined;
+}
+
+/** A passphrase may contain "#1" or ";-)", with which nobody begins a comment. */
+const COMMENT = /\s(?:#(?!\d\d?\b)|\/\/|;[\s\w]|\(.*\)$)/;
+
+const MORE: [what: string, likely: string] = [
+  "may contain more than the password",
+  "it also has a comment, a user name or a second host",
+];
+
+/** The words that could begin another HOST=PASSWORD on the same line. `echo` leaves a \n as it is. */
+function furtherHosts(text: string): string[] {
+  return [...text.matchAll(/(?:[\s,;]|\\n)([a-z0-9][a-z0-9.-]*)[=:]/gi)].map(([, name = ""]) => name);
 }
 
 function unclear(line: number, what: string, likely: string): UserError {

@@ -29,5 +29,10 @@
   vars:
     tailmox_step: Create the cluster, or join it
     tailmox_args: "{{ ['--password-file=-'] if tailmox_passwords else [] }}"
-    tailmox_secret: "{{ tailmox_passwords.items() | map('join', '=') | join('\n') }}"
+    # Without quotes, tailmox refuses a password that looks as if it ended with a comment.
+    tailmox_secret: |-
+      {% for host, password in tailmox_passwords.items() %}
+      {% set quote = "'" if '" ' in password | string else '"' %}
+      {{ host }}={{ quote }}{{ password }}{{ quote }}
+      {% endfor %}
   when: not (tailmox_live is skipped and tailmox_installed is changed)
