@@ -115,6 +115,9 @@ export async function readAuthKey(
 
 /** Reads the file with a secret that `flag` names. "-" is standard input. Throws E_SECRET. */
 export async function readSecretFile(path: string, flag: string): Promise<string> {
+  // Otherwise tailmox would seem to hang.
+  if (path === "-" && process.stdin.isTTY)
+    console.error(`Enter the text for ${flag}, then press Ctrl-D. It will be visible.`);
   try {
     return await readGiven(path);
   } catch (cause) {

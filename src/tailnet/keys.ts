@@ -7,10 +7,7 @@ export type Credential =
   | { readonly kind: "token"; readonly token: string }
   | { readonly kind: "oauth"; readonly clientId: string; readonly clientSecret: string };
 
-/**
- * What a text is by its form (docs/facts/tailscale.md#tags-and-keys). Each name completes "it is ...". The length of a
- * prefixed key is not checked, because Tailscale documents none.
- */
+/** What a text is by its form (docs/facts/tailscale.md#tags-and-keys). Each name completes "it is ...". */
 const KINDS = {
   auth: "an auth key, which logs hosts in but gives no access to the API",
   api: "an API token",
@@ -20,6 +17,8 @@ const KINDS = {
   other: "a key for another purpose",
   id: "only the ID of a key, without its secret part",
   shortened: "shortened, as in a list of keys",
+  cut: "too short, so its end is missing",
+  prefix: "a key whose beginning is missing or has been changed",
   damaged: "a key with characters that are not valid in one",
   unknown: "not in the form of any Tailscale or Headscale key",
 } as const;
@@ -28,6 +27,13 @@ const KINDS = {
 const PREFIXED = /^(?:tskey|hskey)-[\w-]+(?:--TL[\w+/-]+|\?[\w=&.:,%/-]*)?$/;
 const TAILSCALE_ID = /^(?:tskey-(?:[a-z]+-)?)?\w+CNTRL-?$/;
 const HEADSCALE_ID = /^hskey-[a-z]+-[\w-]{12}-?$/;
+/**
+ * Tailscale documents no lengths, so only clear cases count: an auth key without a secret part, a few characters after
+ * an ID of the usual form, and less than the 64 that follow Headscale's ID.
+ */
+const CUT =
+  /^(?:[th]skey-auth-\w+|tskey-(?:[a-z]+-)?\w{6,}CNTRL-\w{1,15}|hskey-[a-z]+-[\w-]{12}-[\w-]{1,63})(?:$|\?)/;
+const REMAINS = /^(?:[th]?s?key-(?:auth|api|client)-|[\w-]{0,40}CNTRL-)/i;
 /** Before 0.28, Headscale's keys had no prefix. */
 const OLD_HEADSCALE_AUTH = /^[0-9a-f]{48}$/;
 const OLD_HEADSCALE_API = /^[\w-]{7,10}\.[\w-]{32,43}$/;
@@ -37,9 +43,10 @@ function kindOf(text: string): keyof typeof KINDS {
   if (OLD_HEADSCALE_API.test(text)) return "api";
   if (TAILSCALE_ID.test(text) || HEADSCALE_ID.test(text)) return "id";
   const [, issuer, type] = /^(tskey|hskey)-(?:([a-z]+)(?:-|$))?/.exec(text) ?? [];
-  if (issuer === undefined) return "unknown";
+  if (issuer === undefined) return REMAINS.test(text) ? "prefix" : "unknown";
   if (/\.\.|[…*•]|^\w+-(?:auth|api|client)?-?$/.test(text)) return "shortened";
   if (!PREFIXED.test(text) || /.(?:tskey|hskey)-/.test(text)) return "damaged";
+  if (CUT.test(text)) return "cut";
   if (type === "auth" || type === "api" || type === "client") return type;
   if (type === "oauthtok") return "api";
   return issuer === "hskey" || type === "scim" || type === "webhook" ? "other" : "untyped";
@@ -85,7 +92,7 @@ export function parseCredential(text: string, source = "the credential"): Creden
   const refusal = (likely: string) =>
     new UserError("E_API_CREDENTIALS", `${source} is neither an API token nor an OAuth client`, {
       likely: `${likely}; nothing was sent`,
-      fix: "provide only an API token (tskey-api-... or hskey-api-...), an OAuth client secret (tskey-client-...), or a client ID and its secret on two lines",
+      fix: "provide only an API token (tskey-api-... or hskey-api-...) or an OAuth client secret (tskey-client-...), which needs no client ID",
     });
   const [first, second] = lines;
   if (first === undefined) throw refusal("it is empty");

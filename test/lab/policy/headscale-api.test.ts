@@ -157,7 +157,7 @@ describeLab("the commands for the tailnet, against a real headscale", () => {
   });
 
   test("a wrong key is told apart from a server that is away", async () => {
-    await writeFile(join(work, "wrong"), "hskey-api-abcdefghijkl-0123456789");
+    await writeFile(join(work, "wrong"), `hskey-api-abcdefghijkl-${"0".repeat(64)}`);
     expect((await tailmox("tailnet", "devices", "--credentials", join(work, "wrong"))).stderr).toContain(
       "E_API_LOGIN",
     );

@@ -106,9 +106,9 @@ describe("the commands for the tailnet, as they are typed", () => {
     expect(tailnet.state.requests).toEqual([]);
   });
 
-  test("on a terminal the token is asked for, and what is typed is not shown", async () => {
-    // script(1) is the terminal; the token is typed once the question stands there.
-    const command = `stty cols 80 rows 24; ${process.execPath} ${join(projectDir, "src/main.ts")} tailnet devices`;
+  /** script(1) is the terminal. The answer is typed once the question stands there. */
+  async function onTerminal(flags: string, question: string, answer: string) {
+    const command = `stty cols 80 rows 24; ${process.execPath} ${join(projectDir, "src/main.ts")} tailnet devices ${flags}`;
     const terminal = Bun.spawn(["script", "-qec", command, "/dev/null"], {
       env: { ...process.env, TAILMOX_API_URL: tailnet.standIn.url },
       stdin: "pipe",
@@ -117,13 +117,27 @@ describe("the commands for the tailnet, as they are typed", () => {
     });
     let shown = "";
     for await (const chunk of terminal.stdout.pipeThrough(new TextDecoderStream())) {
-      const asked = shown.includes("API token");
+      const asked = shown.includes(question);
       shown += chunk;
-      if (asked || !shown.includes("API token")) continue;
-      terminal.stdin.write(`${TOKEN}\r`);
+      if (asked || !shown.includes(question)) continue;
+      terminal.stdin.write(answer);
       await terminal.stdin.flush();
     }
-    expect(await terminal.exited).toBe(0);
+    return { shown, exitCode: await terminal.exited };
+  }
+
+  test("on a terminal, a password is refused at the prompt, and is neither shown nor sent", async () => {
+    const { shown, exitCode } = await onTerminal("", "API token", "madeUp\r");
+    expect([exitCode, shown.includes("madeUp"), tailnet.state.requests]).toEqual([2, false, []]);
+  });
+
+  test("on a terminal, --credentials - says what it waits for", async () => {
+    expect((await onTerminal("--credentials -", "Ctrl-D", `${TOKEN}\r\x04`)).exitCode).toBe(0);
+  });
+
+  test("on a terminal the token is asked for, and what is typed is not shown", async () => {
+    const { shown, exitCode } = await onTerminal("", "API token", `${TOKEN}\r`);
+    expect(exitCode).toBe(0);
     expect(shown).toContain("0 devices with tag:tailmox");
     expect(shown).not.toContain(TOKEN);
   });
