@@ -85,6 +85,7 @@ function checkConf(lines: readonly string[], { invalid, unknown, ignore }: Findi
     const [, section] = /^(\w+)\s*\{$/.exec(text) ?? [];
     const [, key, value = ""] = /^([\w.]+)\s*:\s*(.*)$/.exec(text) ?? [];
     const isRead = ["totem", "totem.interface"].includes(open.join("."));
+    const isMisplaced = !isRead || (open.length > 1 && !key?.startsWith("knet_"));
     if (section !== undefined) {
       if (open.push(section) > 20) throw invalid(`${line} is nested too deeply`);
       if (open.join(".") !== "totem") continue;
@@ -96,7 +97,8 @@ function checkConf(lines: readonly string[], { invalid, unknown, ignore }: Findi
         throw invalid(`${line}, ${quoted(text)}, is neither "key: value" nor "section {" nor "}"`);
     } else if (!MODELLED.includes(key)) {
       if (isRead || key.startsWith("totem.")) unknown(key, `${line}: `);
-    } else if (!isRead) ignore(`${line}: ${key} is ignored, because it is not directly in the totem section`);
+    } else if (isMisplaced)
+      ignore(`${line}: ${key} is ignored, because it is not directly in the totem section`);
     else {
       if (!/^\d+$/.test(value)) throw invalid(`${line}: ${key} needs a whole number without a unit`);
       if (seen.has(key))

@@ -67,15 +67,21 @@ function headerOf(lines: readonly string[], { invalid, onIgnored }: Reading) {
       return { top, divider, header, found: REQUIRED.filter((key) => header.map(keyOf).includes(key)) };
     }),
   );
+  const complete = candidates.filter(({ found }) => found.length === REQUIRED.length);
+  // Some tools write the header as a comment, but a comment may also be a former header.
   const best =
-    candidates.find(({ found }) => found.length === REQUIRED.length) ??
+    complete.find(({ top }) => !/^\s*#/.test(lines[top] ?? "")) ??
+    complete[0] ??
     candidates.find(({ found }) => found.length > 0);
   // Without a header the file may hold anything, such as passwords, so nothing of it is shown.
   if (!best) throw invalid("it is neither JSON nor CSV with the header from,to,rtt_ms,jitter_ms,loss");
   const missing = REQUIRED.filter((key) => !best.found.includes(key)).map((key) => COLUMNS[key]);
   if (missing.length > 0) {
     const unknown = best.header.filter((name) => name !== "" && keyOf(name) === undefined);
-    const instead = unknown.length > 0 ? `, and ${quotedList(unknown)} is not understood` : "";
+    const instead =
+      unknown.length > 0
+        ? `, and ${quotedList(unknown)} ${unknown.length > 1 ? "are" : "is"} not understood`
+        : "";
     throw invalid(`the header in line ${best.top + 1} has no column ${missing.join(" or ")}${instead}`);
   }
   for (const { number, cells } of rowsOf(lines.slice(0, best.top), 0, best.divider)) {

@@ -116,7 +116,23 @@ export function parseLatencyMatrix(text: string, file: string, reading: Reading 
     if (repeated) throw invalid(repeated);
     nameUnknownKeys(raw, onIgnored);
   }
-  return checkedMatrix(raw, file);
+  const matrix = checkedMatrix(raw, file);
+  nameOverruledCounts(matrix, onIgnored);
+  return matrix;
+}
+
+/** `loss` takes precedence over `lost`, which may differ from it by rounding. */
+function nameOverruledCounts({ hosts, links }: LatencyMatrix, onIgnored: OnIgnored): void {
+  const overruled = links.flatMap((row, from) =>
+    row.flatMap((link, to) => {
+      const { loss = 0, sent = 0, lost = 0 } = link ?? {};
+      return Math.abs(loss * sent - lost) > 1 + sent / 200
+        ? `${hosts[from]?.name} to ${hosts[to]?.name}`
+        : [];
+    }),
+  );
+  if (overruled.length > 0)
+    onIgnored(`loss contradicts sent and lost in ${quotedList(overruled)}. The forecast uses loss`);
 }
 
 /**

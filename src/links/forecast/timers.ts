@@ -221,7 +221,8 @@ function fromCorosyncConf(text: string, file: string): unknown {
   if (links.length > 1 || new Set(addresses).size > 1) {
     throw badSettings(file, "it has more than one link, which the forecast does not model");
   }
-  const numbers = [...totem.keys, ...(links[0]?.keys ?? [])]
+  const ofLink = [...(links[0]?.keys ?? [])].filter(([key]) => key.startsWith("knet_"));
+  const numbers = [...totem.keys, ...ofLink]
     .filter(([key]) => key in totemSettings.shape)
     .map(([key, value]) => [key, Number(value)]);
   return Object.fromEntries(numbers);

@@ -32,6 +32,7 @@ test.each([
 test.each([
   [totem("token: 12000", "netmtu: 1200"), 'line 3: the key "netmtu"'],
   [`${totem("token: 12000")}\nquorum {\ntoken: 5000\n}`, "line 5: token"],
+  [totem("token: 12000", "interface {", "token: 5000", "}"), "line 4: token"],
   [totem("token: 5000", "token: 12000"), "lines 2 and 3"],
   ['{"token": 12000, "comment": "May"}', '"comment"'],
   ['{"totem": {"token": 12000}, "join": 60}', '"join"'],

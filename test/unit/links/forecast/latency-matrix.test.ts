@@ -258,3 +258,15 @@ describe("a latency matrix as spreadsheets and tailmox save it", () => {
     expect(without(parseLatencyMatrix(JSON.stringify(own), "m.json"), ["B"]).hosts.length).toBe(2);
   });
 });
+
+test("a former header that was made a comment does not name the columns", () => {
+  const { matrix, ignored } = read("# from,to,rtt_ms,loss\nfrom,to,loss,rtt_ms\na,b,0,20\n");
+  expect([matrix.links[0]?.[1]?.rttMs, ignored]).toEqual([20, []]);
+  expect(read("# from,to,rtt_ms\na,b,20\n").matrix.links[0]?.[1]?.rttMs).toBe(20);
+});
+
+test("lost pings that contradict the loss are named", () => {
+  const header = "from,to,rtt_ms,loss,sent,lost\n";
+  expect(read(`${header}a,b,20,0,100,30`).ignored).toEqual([expect.stringContaining('"a to b"')]);
+  expect(read(`${header}a,b,20,0.03,1000,33`).ignored).toEqual([]);
+});
