@@ -40,6 +40,14 @@ interface MonitorOptions {
   readonly onLoopback: boolean;
 }
 
+/** An invalid value is only reported, because a monitor that does not start sends no alerts at all. */
+export function alertAfterS({ TAILMOX_ALERT_AFTER: text = "2m" }: NodeJS.ProcessEnv): number {
+  const ms = parseDuration(text, "s");
+  if (ms === undefined)
+    console.error("TAILMOX_ALERT_AFTER is not a duration such as 90s or 10m, so 2m is used.");
+  return (ms ?? 120_000) / 1000;
+}
+
 /**
  * The monitor's service, as install.ts sets it up. In each round it reads this node's facts from the reader, fetches
  * those of the other nodes from their monitors, runs doctor's checks, saves the history, sends alerts and the
@@ -55,7 +63,7 @@ export async function runMonitor(environment: NodeJS.ProcessEnv): Promise<never>
     node,
     factsDir,
     database: join(environment.STATE_DIRECTORY ?? "/var/lib/tailmox-monitor", "history.sqlite"),
-    afterS: (parseDuration(environment.TAILMOX_ALERT_AFTER ?? "", "s") ?? 120_000) / 1000,
+    afterS: alertAfterS(environment),
     channels: [
       mailToRoot(node),
       ...(await secret("webhooks"))

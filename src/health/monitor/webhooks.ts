@@ -24,9 +24,11 @@ export function parseWebhooks(text: string): string[] {
 export function whyNoUrl(text: string): string | undefined {
   if (!/^https?:\/\//i.test(text)) return "it does not start with https:// or http://";
   // A relay may take another URL as a parameter or as its path.
-  if (/[^=/]https?:\/\//i.test(text)) return "a second URL follows the first";
-  if (/[\s\p{Cc}<>"“”\\]|[,;']$/u.test(text)) return "other text or punctuation follows the URL";
+  if (/(?:[^=/]|:\/\/)https?:\/\//i.test(text)) return "a second URL follows the first";
+  if (/[\s\p{Cc}<>"“”\\]|[,;'’`]$|[^.]\.$|^[^(]*\)$/u.test(text))
+    return "other text or punctuation follows the URL";
   if (/…|\.\.\.|\*\*\*/.test(text)) return "it was copied from a shortened display";
+  if (/\/\$(?:\{\w+\}|[A-Z_]+)(?:\/|$)/.test(text)) return "a variable in it was not replaced by its value";
   return z.url().safeParse(text).success ? undefined : "its host name or port is not valid";
 }
 

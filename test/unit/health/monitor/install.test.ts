@@ -1,5 +1,6 @@
 import { afterEach, expect, spyOn, test } from "bun:test";
 import { readAfterS, switchOff, switchOn } from "../../../../src/health/monitor/install.ts";
+import { alertAfterS } from "../../../../src/health/monitor/monitor.ts";
 import { openGate } from "../../../../src/host/gate.ts";
 import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
@@ -45,6 +46,21 @@ test("the alert delay and the webhooks survive a second installation, as after a
   expect(await readAfterS(host)).toBe(600);
   expect(await host.text(WEBHOOKS)).toBe("https://example.org/hook\n");
   expect(await readAfterS({ text: async () => undefined })).toBeUndefined();
+});
+
+test.each(["600", "10m"])(
+  "TAILMOX_ALERT_AFTER=%s is ten minutes, to the service and to the next installation",
+  async (value) => {
+    const unit = (await (await installed()).host.text(UNIT))?.replace("AFTER=600", `AFTER=${value}`);
+    expect(await readAfterS({ text: async () => unit })).toBe(600);
+    expect(alertAfterS({ TAILMOX_ALERT_AFTER: value })).toBe(600);
+  },
+);
+
+test("an invalid TAILMOX_ALERT_AFTER is reported, and a missing one is not", () => {
+  using report = spyOn(console, "error").mockReturnValue();
+  expect([alertAfterS({}), alertAfterS({ TAILMOX_ALERT_AFTER: "soon" })]).toEqual([120, 120]);
+  expect(report).toHaveBeenCalledTimes(1);
 });
 
 test("there is nothing to do only if the monitor is running with the same settings", async () => {

@@ -29,6 +29,10 @@ test.each([
   `${HOOK};ntfy+https://chat.example/b`,
   `${HOOK},`,
   `${HOOK}…`,
+  `${HOOK}.`,
+  `${HOOK})`,
+  `https://${HOOK}`,
+  "https://ntfy.example/$TOPIC",
   `<${HOOK}>`,
   "ntfy.example/family",
 ])("%p is refused by its line number", (line) => {
