@@ -34,6 +34,7 @@ import { undoCommand } from "./commands/undo.ts";
 import { upCommand } from "./commands/up.ts";
 import { upgradeCommand } from "./commands/upgrade.ts";
 import { UserError } from "./errors.ts";
+import { withoutSecretPart } from "./host/log.ts";
 import { closeConnections } from "./host/ssh.ts";
 
 const tailnetCommands: CommandGroup = {
@@ -109,8 +110,10 @@ function whatIsMeant(argv: readonly string[], commands: Commands): CommandLine {
 function usageError({ code, message }: CommanderError, path: readonly string[]): UserError {
   const name = ["tailmox", ...path].join(" ");
   const [first = "", suggestion] = message.replace(/^error: /, "").split(/\n\((Did you mean .*)\)$/);
-  // The value of a mistyped option may be a secret.
-  const what = first.replace(/^(unknown option '[^=]*)=.*/s, "$1'");
+  // The value of a mistyped option may be a secret, and so may a surplus argument.
+  const what = first
+    .replace(/^(unknown option '(?:--[^=]*(?==)|-p(?=[^']))).*/s, "$1'")
+    .replace(/\S+/g, withoutSecretPart);
   return new UserError("E_USAGE", code === "commander.help" ? `${name} needs a subcommand` : what, {
     likely: suggestion ? `a typo. ${suggestion}` : `this is not how ${name} is used`,
     fix: `${name} --help`,

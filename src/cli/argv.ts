@@ -1,4 +1,6 @@
 import { UserError } from "../errors.ts";
+import { parseDuration } from "../host/duration.ts";
+import { withoutSecretPart } from "../host/log.ts";
 import { quote } from "../host/ssh.ts";
 import { OLD_COMMANDS, OLD_FLAGS } from "./aliases.ts";
 import { type Command, type CommandGroup, type Flag, flagName, isList, isListValue } from "./command.ts";
@@ -20,9 +22,12 @@ export interface CommandLine {
 export function findCommand(commands: Commands, argv: readonly string[]): CommandLine {
   if (argv[0] === "--help" || argv[0] === "--version") return { path: [], rest: argv };
   const names = [...commands.map(({ name }) => name), ...OLD_COMMANDS.keys()];
-  const isHost = hostTest(commands, names, argv);
-  const position = candidates(commands, names, argv).find((one) => one === 0 || !isHost(argv[one] ?? ""));
-  if (position === undefined) return descend(commands, [], ["up", ...argv]);
+  const positions = candidates(commands, names, argv);
+  const isHost = hostTest(commands, names, argv, argv[positions[0] ?? -1] ?? "");
+  const found = positions.find((one) => one === 0 || !isHost(argv[one] ?? ""));
+  if (found === undefined) return descend(commands, [], ["up", ...argv]);
+  // `--yes pve1 spare` may list two hosts, so a command never follows a word that could be a host.
+  const position = names.includes(argv[found] ?? "") ? (positions[0] ?? found) : found;
   const first = argv[position] ?? "";
   const rest = argv.toSpliced(position, 1);
   if (!names.includes(first)) {
@@ -37,15 +42,15 @@ export function findCommand(commands: Commands, argv: readonly string[]): Comman
 
 /**
  * `up` may be left out after a flag, so a word there is a host or a command. Any plain word may be meant as a command,
- * unless a flag shows that the command is `up`.
+ * unless a flag, or root@HOST as the first word, shows that the command is `up`.
  */
-function hostTest(commands: Commands, names: readonly string[], argv: readonly string[]) {
+function hostTest(commands: Commands, names: readonly string[], argv: readonly string[], first: string) {
   const flagsOf = (isChosen: (name: string) => boolean) =>
     flagsBelow(commands.filter(({ name }) => isChosen(name))).map(flagName);
   // `testbed try` passes some of its flags on to `up`.
   const others = flagsOf((name) => name !== "up" && name !== "testbed");
   const own = flagsOf((name) => name === "up").filter((flag) => !others.includes(flag));
-  const isUp = argv.some((arg) => own.includes(arg.replace(/=.*/s, "")));
+  const isUp = first.startsWith("root@") || argv.some((arg) => own.includes(arg.replace(/=.*/s, "")));
   return (word: string) => !names.some((name) => isTypoOf(word, name)) && (isUp || /[\d@.:]/.test(word));
 }
 
@@ -109,12 +114,26 @@ function renameFlags(command: Command, oldFlags: Readonly<Record<string, string>
       flags.some((flag) => flagName(flag) === arg && takesValue(flag)) &&
       argv[position + 1]?.startsWith("--"),
   );
+  assertWholeDurations(flags, renamed);
   if (starved < 0) return [...renamed, ...argv.slice(end)];
   const [flag, next] = [argv[starved], argv[starved + 1]?.replace(/=.*/s, "")];
   throw new UserError("E_USAGE", `${flag} needs a value, but is followed by ${next}`, {
     likely: "the value is missing, or a shell variable is empty",
     fix: `give the value after ${flag}. If it begins with two hyphens, write ${flag}=VALUE`,
   });
+}
+
+/** Throws E_USAGE for `--wait 5 min` and `--wait 1h 30m`, whose second word would be taken for a host or a guest. */
+function assertWholeDurations(flags: readonly Flag[], argv: readonly string[]): void {
+  for (const [position, arg] of argv.entries()) {
+    const [value, next] = [argv[position + 1], argv[position + 2]];
+    const isDuration = flags.some(([syntax]) => syntax === `${arg} <TIME>`);
+    if (!isDuration || !next || parseDuration(`${value} ${next}`) === undefined) continue;
+    throw new UserError("E_USAGE", `the duration after ${arg} is split into two words`, {
+      likely: `the shell passes "${next}" as an argument of its own`,
+      fix: `write ${arg} ${value}${next}, or ${arg}=${value} if "${next}" is a name`,
+    });
+  }
 }
 
 function unknownCommand(
@@ -124,7 +143,7 @@ function unknownCommand(
   fix: string,
 ): UserError {
   const names = [...new Set(meant)].join(" or ");
-  return new UserError("E_USAGE", `unknown command '${[...path, word].join(" ")}'`, {
+  return new UserError("E_USAGE", `unknown command '${[...path, withoutSecretPart(word)].join(" ")}'`, {
     likely: meant.length > 0 ? `a typo. Did you mean ${names}?` : "a typo, or the command is missing",
     fix,
   });

@@ -7,7 +7,7 @@
 import { UserError } from "../errors.ts";
 import { type CommandLine, formatCommand } from "./argv.ts";
 import { type Command, type Flag, flagName, isList, isListValue, splitValues } from "./command.ts";
-import { isTypoOf } from "./spelling.ts";
+import { closest } from "./spelling.ts";
 
 /** A flag, and the words up to the next flag. */
 interface Part {
@@ -85,10 +85,10 @@ function wordsOf({ typed, flag, values, args }: Part): string[] {
   ];
 }
 
-/** A mistyped risk must not end the list and become a host or a device to delete. */
+/** A mistyped or shortened risk must not end the list and become a host or a device to delete. */
 function assertSpelledRight(part: Part, format: (changed: Part) => string): void {
   const [word = "", ...args] = part.values.length > 0 ? part.args : [];
-  const risk = part.flag?.[3]?.accepted.find((name) => isTypoOf(word, name));
+  const [risk] = closest(word, part.flag?.[3]?.accepted ?? []);
   if (risk === undefined) return;
   throw new UserError("E_USAGE", `${part.typed}: "${word}" is not a risk`, {
     likely: `a typo. Did you mean ${risk}?`,

@@ -67,7 +67,9 @@ const upFlags = {
   without: [
     "--without <NAME...>",
     "create the cluster even though this peer is unreachable or its state is unknown",
-    z.array(z.string().regex(/^[\w.-]+$/, "expected a peer's tailnet name or address")).default([]),
+    z
+      .array(z.string().regex(/^(?:[\w.-]+|fd7a:[\da-f:]+)$/i, "expected a peer's tailnet name or address"))
+      .default([]),
   ],
   wait: [
     "--wait <TIME>",

@@ -8,11 +8,13 @@ const UNITS: readonly (readonly [ms: number, names: RegExp])[] = [
 ];
 
 /**
- * Converts a duration such as 90s, "5 min" or 1h30m to milliseconds, or returns undefined. Units are in lower case,
- * because 1M could be a month. A number without a unit is accepted only with `bareUnit`.
+ * Converts a duration such as 90s, "5 min" or 1h30m to milliseconds, or returns undefined. 1M is refused, because it
+ * could be a month. A number other than 0 needs a unit, unless there is a `bareUnit`.
  */
 export function parseDuration(text: string, bareUnit = ""): number | undefined {
-  const whole = /^[\d.]+$/.test(text) ? `${text}${bareUnit}` : text;
+  if (text === "0") return 0;
+  if (/M\b|M\d/.test(text)) return undefined;
+  const whole = /^[\d.]+$/.test(text) ? `${text}${bareUnit}` : text.toLowerCase();
   const parts = [...whole.matchAll(/(\d+(?:\.\d+)?) ?([a-z]+) ?/gy)];
   if (parts.length === 0 || parts.map(([part]) => part).join("") !== whole) return undefined;
   const total = parts.reduce((sum, [, number, unit = ""]) => {

@@ -109,3 +109,8 @@ const KEY_FORMS =
 export function plain(text: string): string {
   return text.replace(/\r\n?/g, "\n").replace(/[^\P{Cc}\n\t]|[\p{Cf}\p{Cs}\p{Zl}\p{Zp}]/gu, "");
 }
+
+/** A misplaced word of the command line, without the part that may be a password or the secret of a URL. */
+export function withoutSecretPart(word: string): string {
+  return word.replace(/:(?!\/\/)[^/]*@/s, ":...@").replace(/(=|:\/\/[^/]*\/).+/s, "$1...");
+}

@@ -4,7 +4,7 @@
  * is, and the command refuses it with its own error.
  */
 
-import { isIP } from "node:net";
+import { isIPv4 } from "node:net";
 import { UserError } from "../errors.ts";
 import type { Reader } from "../host/host.ts";
 import { answersTo } from "../host/names.ts";
@@ -41,7 +41,7 @@ export async function resolveNode(
   if (named.length > 0) return onlyNode(named, word);
   const [hosts = "", devices] = await Promise.all([
     here.text("/etc/hosts"),
-    isIP(word) ? [] : readDevices(here),
+    isIPv4(word) ? [] : readDevices(here),
   ]);
   const block = readBlock(hosts) ?? [];
   const fitting = names.filter((name) => {
@@ -52,7 +52,7 @@ export async function resolveNode(
     );
     const own = devices.filter(({ address }) => address !== undefined && addresses.includes(address));
     const dnsNames = [...entries, ...own].flatMap(({ dnsName }) => [dnsName, dnsName.split(".")[0]]);
-    return answersTo([...addresses, ...dnsNames], word);
+    return answersTo([...addresses, ...dnsNames, ...own.map(({ ipv6 }) => ipv6)], word);
   });
   return onlyNode(fitting, word);
 }
@@ -73,7 +73,8 @@ export async function resolvePeer(here: Reader, word: string): Promise<string> {
   const nodes = await readNodeList(here);
   if (nodes.length === 0) return word;
   const devices = await readDevices(here);
-  if (devices.some(({ name, dnsName, address }) => answersTo([name, dnsName, address], word))) return word;
+  if (devices.some(({ name, dnsName, address, ipv6 }) => answersTo([name, dnsName, address, ipv6], word)))
+    return word;
   const name = await resolveNode(here, word);
   const links = [...(nodes.find((node) => node.name === name)?.links.values() ?? [])];
   return links.find((link) => devices.some(({ address }) => address === link)) ?? word;

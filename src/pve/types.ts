@@ -81,6 +81,7 @@ export interface Peer {
   /** The full DNS name, if it has one. */
   readonly dnsName?: string | undefined;
   readonly address: string;
+  readonly ipv6?: string | undefined;
   readonly verdict: PeerMembership;
   /** The checks that failed, and those that could not be verified and whose risk was not accepted. */
   readonly obstacles: readonly Obstacle[];
@@ -136,7 +137,12 @@ export function sameName(a: string, b: string): boolean {
 }
 
 /** The names by which a user can refer to a host in the tailnet. */
-export type Called = Pick<Peer, "name" | "dnsName" | "address">;
+export type Called = Pick<Peer, "name" | "dnsName" | "address" | "ipv6">;
+
+/** Copies only the names of a host. */
+export function calledOf({ name, dnsName, address, ipv6 }: Called): Called {
+  return { name, dnsName, address, ...(ipv6 && { ipv6 }) };
+}
 
 /**
  * Finds a host by its tailnet name or address. Throws E_PEER_NOT_FOUND if two hosts have that name, which headscale
@@ -155,6 +161,6 @@ export function findPeer<One extends Called>(peers: readonly One[], wanted: stri
   );
 }
 
-export function isCalled({ name, dnsName, address }: Called, wanted: string): boolean {
-  return answersTo([name, dnsName, address], wanted);
+export function isCalled({ name, dnsName, address, ipv6 }: Called, wanted: string): boolean {
+  return answersTo([name, dnsName, address, ipv6], wanted);
 }

@@ -45,7 +45,9 @@ export interface Discovery {
 /** Parses "pve1:vmbr0.20=192.168.20.1/24", in which the address is the gateway's. Throws E_USAGE. */
 export function parseGivenLan(text: string): GivenLan {
   const [, node = "", bridge = "", tag, gateway = "", bits] =
-    /^([a-zA-Z\d.-]+):([a-zA-Z][\w-]{0,14})(?:\.(\d{1,4}))?=([\d.]+)\/(\d\d?)$/.exec(text) ?? [];
+    /^([a-zA-Z\d.-]+|[\da-fA-F]{1,4}:[\da-fA-F:]*:[\da-fA-F]{1,4}):([a-zA-Z][\w-]{0,14})(?:\.(\d{1,4}))?=([\d.]+)\/(\d\d?)$/.exec(
+      text,
+    ) ?? [];
   const vlan = tag === undefined ? undefined : Number(tag);
   const invalid = (likely: string) =>
     new UserError("E_USAGE", `"${text}" does not describe a LAN`, {

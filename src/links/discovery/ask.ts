@@ -1,7 +1,7 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import type { Ask, Phase, Ui } from "../../host/ui.ts";
-import type { Called, Peer } from "../../pve/types.ts";
+import { type Called, calledOf, type Peer } from "../../pve/types.ts";
 import type { Beacon } from "./beacon.ts";
 import { askBeacon } from "./beacon-client.ts";
 import { completeMemberships, formatMembership } from "./claims.ts";
@@ -51,8 +51,7 @@ export async function askPeers(
   const asked = await Promise.all(
     peers.map(async (peer): Promise<AskedPeer> => {
       const known = before.find(({ address }) => address === peer.address)?.contact;
-      const { name, dnsName, address } = peer;
-      return { name, dnsName, address, contact: await contactVisible(asking, peer, known) };
+      return { ...calledOf(peer), contact: await contactVisible(asking, peer, known) };
     }),
   );
   let known = await openFellowMembers(asked);
@@ -85,9 +84,9 @@ export async function askPeers(
 }
 
 /** Converts a peer to the form that the rules in claims.ts take. */
-export function claimOf({ name, dnsName, address, contact }: AskedPeer) {
+export function claimOf({ contact, ...peer }: AskedPeer) {
   const { verdict, answered, named } = contact;
-  return { name, dnsName, address, verdict, answered, named };
+  return { ...calledOf(peer), verdict, answered, named };
 }
 
 /** Prompts only for passwords that still matter. A login to one node gives access to its whole cluster. */

@@ -6,6 +6,7 @@ import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import type { Argv, Writer } from "../../host/host.ts";
 import { localTransport } from "../../host/local.ts";
+import { withoutSecretPart } from "../../host/log.ts";
 import { assertPresent, type RunOptions, type RunResult, run } from "../../host/run.ts";
 import { filesByCommand, quote } from "../../host/ssh.ts";
 
@@ -29,10 +30,18 @@ export function parseTargets(args: readonly string[]): Target[] {
 
 /** Splits the argument and reassembles it, so that every spelling results in one that ssh accepts. */
 function parseTarget(word: string): Target {
+  // ssh would send these as a user name or in a DNS query.
+  if (/^(?:ssh:\/\/)?root:.*@|^[th]skey-/s.test(word)) {
+    throw new UserError("E_USAGE", "a HOST argument contains a password or a key", {
+      likely: "secrets are never taken from arguments, where other users can see them",
+      fix: "write root@HOST, and ssh asks for the password; give an auth key with --auth-key-file FILE",
+    });
+  }
   // The name includes the port, because several hosts behind one router share an address.
   const [, scheme, user = "", name] =
     /^(ssh:\/\/)?([^@\s/]+@)?(\[[0-9A-Fa-f:.]+\](?::\d+)?|\w[\w.:%-]*)\/?$/.exec(word) ?? [];
-  if (name === undefined || user.startsWith("-")) throw badTarget(`"${word}" is not a valid host`);
+  if (name === undefined || user.startsWith("-"))
+    throw badTarget(`"${withoutSecretPart(word)}" is not a valid host`);
   const port = /^(?:\[.+\]|[^:]+):(\d+)$/.exec(name)?.[1];
   if (port !== undefined && (Number(port) < 1 || Number(port) > 65_535))
     throw badTarget(`the port in "${word}" is not between 1 and 65535`);

@@ -11,7 +11,7 @@ import { readMembership } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { isWhole } from "../../pve/planned-absence.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
-import { type Called, isCalled } from "../../pve/types.ts";
+import { type Called, calledOf, isCalled } from "../../pve/types.ts";
 import { assertFit } from "../../tailnet/cli/fit.ts";
 import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
 import { acceptKey, isKeyPermanent, withdrawKey } from "../steps/authorize.ts";
@@ -219,11 +219,7 @@ function failed(node: string, end: Exclude<JoinEnd, { kind: "joined" }>): UserEr
 }
 
 /** A host that asks to join, as it describes itself. */
-export interface Applicant {
-  /** The first label of its DNS name in the tailnet. */
-  readonly name: string;
-  readonly dnsName?: string | undefined;
-  readonly address: string;
+export interface Applicant extends Called {
   /** Its Proxmox node name. */
   readonly node: string;
   readonly pve: string;
@@ -247,10 +243,10 @@ async function readApplicants(
 ): Promise<Requests> {
   const facts = await readTailnet(host);
   const peers = facts.kind === "answers" ? withTag(facts.status.peers, tag) : [];
-  const others = peers.flatMap(({ name, dnsName, address }) =>
+  const others = peers.flatMap(({ address, ...device }) =>
     address === undefined || cluster.members.some(({ link0 }) => link0 === address)
       ? []
-      : [{ name, dnsName, address }],
+      : [calledOf({ ...device, address })],
   );
   const answers = await Promise.all(
     others.map(async (host) => ({ ...host, applicant: applicantOf(host, await ask(host.address)) })),
@@ -261,11 +257,11 @@ async function readApplicants(
   };
 }
 
-function applicantOf({ name, dnsName, address }: Called, { facts }: BeaconAnswer): Applicant | undefined {
+function applicantOf(host: Called, { facts }: BeaconAnswer): Applicant | undefined {
   if (facts?.rootKey === undefined) return undefined;
   const { node, pve, place: membership, rootKey: key } = facts;
   const guests = membership?.kind === "standalone" ? membership.guests : undefined;
-  return { name, dnsName, address, node, pve, guests, key, fingerprint: fingerprint(key) };
+  return { ...host, node, pve, guests, key, fingerprint: fingerprint(key) };
 }
 
 /** The outcome of an authorized join. */

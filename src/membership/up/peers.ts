@@ -30,7 +30,7 @@ import {
   visiblePeers,
 } from "../../links/index.ts";
 import { awayIn } from "../../pve/planned-absence.ts";
-import { type ClusterStatus, findPeer, type Peer } from "../../pve/types.ts";
+import { type ClusterStatus, calledOf, findPeer, type Peer } from "../../pve/types.ts";
 import { pruneCommand, readTailnet, type TailnetNode, withTag } from "../../tailnet/cli/tailnet.ts";
 import type { ReachNode } from "../steps/node-names.ts";
 import { startMemberProbe } from "./forecast.ts";
@@ -156,11 +156,11 @@ async function askAgain(
   options: Pick<UpOptions, "acceptRisks">,
 ): Promise<KnownPeer[]> {
   const asked = await Promise.all(
-    known.map(async ({ peer: { name, dnsName, address }, contact }): Promise<AskedPeer> => {
-      const peer = { name, dnsName, address };
+    known.map(async ({ peer: described, contact }): Promise<AskedPeer> => {
+      const peer = calledOf(described);
       return {
         ...peer,
-        contact: addresses.includes(address) ? await contactPeer(asking, peer, contact) : contact,
+        contact: addresses.includes(peer.address) ? await contactPeer(asking, peer, contact) : contact,
       };
     }),
   );

@@ -1,4 +1,4 @@
-import { isIPv4 } from "node:net";
+import { isIPv4, isIPv6 } from "node:net";
 import { z } from "zod";
 import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
@@ -24,6 +24,8 @@ export interface TailnetNode {
   readonly hostName?: string;
   /** The IPv4 address. */
   readonly address: string | undefined;
+  /** Users may name the device by this address, but tailmox never connects to it. */
+  readonly ipv6?: string;
   readonly tags: readonly string[];
   /** The subnets that it routes, such as 192.168.1.0/24. */
   readonly routes: readonly string[];
@@ -171,12 +173,14 @@ function newer(client: z.infer<typeof statusJson>["ClientVersion"]): Pick<Tailne
 
 function node(raw: z.infer<typeof peerStatus>): TailnetNode {
   const address = raw.TailscaleIPs?.find(isIPv4);
+  const ipv6 = raw.TailscaleIPs?.find(isIPv6);
   return {
     id: raw.ID,
     name: raw.DNSName.split(".")[0] || (address ?? ""),
     dnsName: raw.DNSName,
     ...(raw.HostName !== "" && { hostName: raw.HostName }),
     address,
+    ...(ipv6 && { ipv6 }),
     tags: raw.Tags ?? [],
     routes: raw.PrimaryRoutes ?? [],
     online: raw.Online,

@@ -128,7 +128,7 @@ function tailscaleStatus({ world, node }: Call): string {
   const device = (one: SimNode) => ({
     ID: one.name,
     DNSName: `${one.name}.example.ts.net.`,
-    TailscaleIPs: [one.address],
+    TailscaleIPs: [one.address, `fd7a:115c:a1e0::${one.address.split(".")[3]}`],
     Tags: ["tag:tailmox"],
     Online: node.reaches(one),
     PrimaryRoutes: routesOf(world).primaryRoutesOf(one),

@@ -10,6 +10,9 @@ test.each([
   ["5min", 300_000],
   ["5 minutes", 300_000],
   ["1h30m", 5_400_000],
+  ["0", 0],
+  ["10Min", 600_000],
+  ["2H", 7_200_000],
   ["2w", 1_209_600_000],
 ])("%s is %d ms", (text, ms) => {
   expect(parseDuration(text)).toBe(ms);

@@ -6,8 +6,11 @@ import * as local from "../../../src/host/local.ts";
 import { runProgram } from "../../../src/program.ts";
 import { editHosts } from "../../../src/pve/hosts-file.ts";
 import { resolveGuests, resolveNode, resolvePeer } from "../../../src/pve/names.ts";
+import * as creation from "../../../src/testbed/create.ts";
+import * as vms from "../../../src/testbed/vms.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 import { transportOf } from "../../sim/transport.ts";
+import { prepareHosts, upWork } from "../membership/up/simulated.ts";
 import { LEAVES } from "./parse.ts";
 
 // Each run listens for the closing of its terminal.
@@ -89,6 +92,7 @@ test.each(Object.values(LINES).map(([line, answer, state]) => [line, answer, sta
         ["PVE2", "web"],
         ["pve2.example.ts.net", "vm:100"],
         [address, "qemu/100"],
+        [`FD7A:115c:a1e0:0::${address.split(".")[3]}`, "100"],
       ] as const;
       for (const [node, guest] of names) {
         const output = await tailmox(sim, line.replace("NODE", node).replace("GUEST", guest));
@@ -97,6 +101,24 @@ test.each(Object.values(LINES).map(([line, answer, state]) => [line, answer, sta
       }
     }),
 );
+
+test("testbed create takes the name of its template", () =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("9000", { config: "name: pve-template\ntemplate: 1\n" });
+    using _host = spyOn(vms, "openTestbedHost").mockResolvedValue({} as vms.TestbedHost);
+    using create = spyOn(creation, "createTestbed").mockRejectedValue(new Error("only the options matter"));
+    for (const word of ["9000", "PVE-Template", "vm:9000"])
+      await tailmox(sim, `testbed create --template ${word}`);
+    expect(create.mock.calls.map(([, { template }]) => template)).toEqual([9000, 9000, 9000]);
+    expect(await tailmox(sim, "testbed create --template pve")).toContain("there is no guest");
+  }));
+
+test("up --join takes a peer's tailnet IPv6 address", () =>
+  simulate({ nodes: 2, standalone: 1 }, async (sim) => {
+    prepareHosts(sim);
+    const join = `fd7a:115c:a1e0::${sim.node("pve2").address.split(".")[3]}`;
+    expect((await sim.run("pve3", upWork(sim, { join }))).outcome).toBe("joined");
+  }));
 
 describe("nodes", () => {
   /** Records a tailnet name in pve1's /etc/hosts, as `tailmox up` does. */
