@@ -50,10 +50,10 @@ export function renumberJobs(text: string, from: number, to: number): string {
 
 /** Does the same for the jobs from before Proxmox VE 7.1, which are command lines in vzdump.cron. */
 export function renumberOldJobs(text: string, from: number, to: number): string {
-  const renumberWord = (word: string, option = "") =>
-    /^(?:$|--?(?:vmid|exclude)[=\s])/.test(option) ? renumberList(word, from, to) : word;
+  const renumberWord = (word: string) =>
+    /^(?:--?(?:vmid|exclude)[=\s]+)?["']?[\d,; ]+["']?$/.test(word) ? renumberList(word, from, to) : word;
   return text.replace(/(?<=^\d.*\sroot\s+\S*vzdump[ \t]).*/gm, (args) =>
-    args.replace(/(--?[a-z][a-z-]*[= \t]+)?(?:"[^"]*"|'[^']*'|\S+)/g, renumberWord),
+    args.replace(/(?:--?[a-z][a-z-]*[= \t]+)?(?:"[^"]*"|'[^']*'|\S+)/g, renumberWord),
   );
 }
 

@@ -11,6 +11,7 @@ import {
   RENAMING,
 } from "./guest-facts.ts";
 import type { Volume } from "./renumber-config.ts";
+import { isOnNetwork } from "./same-storage.ts";
 import { chainSnapshots } from "./volume-chains.ts";
 
 /** Why a guest cannot be renumbered, as the end of a sentence, and what to do about it. */
@@ -38,7 +39,7 @@ export function diskObstacles(facts: GuestFacts, guest: LocalGuest): DiskObstacl
       .filter((volume) => volume.owner === Number(guest.id) && !named.has(placeOf(volume)))
       .map((volume) => ({
         why: `guest ${id} uses ${volume.id}, which has this guest's VMID but is not in its configuration`,
-        fix: `add it as an unused disk: ${guest.tool} rescan --vmid ${guest.id}; if it is gone, remove it from guest ${id}`,
+        fix: `${attachAdvice(guest, [volume.id])}; if the disk is gone, remove it from guest ${id}`,
       })),
   );
   const snapshots = chainSnapshots(guest, facts.storages).map((name) => ({
@@ -51,11 +52,15 @@ export function diskObstacles(facts: GuestFacts, guest: LocalGuest): DiskObstacl
 function volumeObstacles(facts: GuestFacts, guest: LocalGuest, volume: Volume): DiskObstacle[] {
   const storage = storageOf(facts.storages, volume.id);
   const disk = `its disk ${volume.id}`;
-  const forget = `if the disk is gone, remove it from ${guest.tool === "qm" ? "/etc/pve/qemu-server" : "/etc/pve/lxc"}/${guest.id}.conf`;
+  const forget = `if the disk is gone, remove it from ${fileOf(guest)}`;
   if (!storage) return [{ why: `${disk} is on a storage that is not configured`, fix: forget }];
   if (!RENAMING.includes(storage.type ?? "")) {
     const why = `${disk} is on a storage of type ${storage.type}, where tailmox cannot rename disks`;
-    return [{ why, fix: `move it to ZFS, LVM-thin or a directory: ${moveCommand(guest, volume)}` }];
+    const move = `move it to ZFS, LVM-thin or a directory: ${moveCommand(guest, volume)}`;
+    // A rescan attaches the disks of every guest with this VMID, and moving one deletes the original.
+    const isUnused = allVolumesOf(guest).some(({ volid, role }) => volid === volume.id && role === "unused");
+    const detach = `if it is a disk of the cluster's guest ${guest.id}, only delete its line in ${fileOf(guest)}`;
+    return [{ why, fix: isUnused && isOnNetwork(storage) ? `${detach}; otherwise ${move}` : move }];
   }
   const listed = facts.stored.get(storage.id);
   if (typeof listed === "string") {
@@ -99,6 +104,21 @@ function pathReferences({ guests, storages }: GuestFacts, { id, tail }: Volume):
     why: `${user} refers to its disk ${id} by a path, which would change`,
     fix: `remove that path from the configuration of ${user}, and add the new path after the join`,
   }));
+}
+
+/**
+ * Says how to make volumes unused disks of a guest. A rescan is not advised, because it would also attach the disks of
+ * the cluster's guest with that VMID on a storage that both use (docs/facts/proxmox.md#another-number).
+ */
+export function attachAdvice(guest: LocalGuest, volids: readonly string[]): string {
+  const slots = [...guest.settings.keys()].map((key) => Number(/^unused(\d+)$/.exec(key)?.[1] ?? -1));
+  const free = Math.max(-1, ...slots) + 1;
+  const lines = volids.map((volid, index) => `"unused${free + index}: ${volid}"`);
+  return `add ${lines.join(" and ")} at the top of ${fileOf(guest)}${lines.length > 1 ? ", one per line" : ""}`;
+}
+
+function fileOf({ tool, id }: LocalGuest): string {
+  return `/etc/pve/${tool === "qm" ? "qemu-server" : "lxc"}/${id}.conf`;
 }
 
 /** A disk that is moved gets a name with its guest's VMID. */

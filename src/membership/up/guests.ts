@@ -12,7 +12,13 @@ import { planMerge } from "../import/import.ts";
 import type { Merge } from "../import/merge.ts";
 import { clashError, importObstacles, labelOf, shutdownCommands } from "../import/obstacles.ts";
 import type { Renumbering } from "../import/renumber.ts";
-import { affectedBy, type DiskObstacle, diskObstacles, moveCommand } from "../import/renumber-obstacles.ts";
+import {
+  affectedBy,
+  attachAdvice,
+  type DiskObstacle,
+  diskObstacles,
+  moveCommand,
+} from "../import/renumber-obstacles.ts";
 import { contactOf, otherShells } from "./peers.ts";
 import { noShell } from "./refusal-messages.ts";
 import type { Decision } from "./rules.ts";
@@ -123,12 +129,13 @@ function foreignDisks(facts: GuestFacts, guest: LocalGuest, numbers: ReadonlySet
 function strayVolumes(facts: GuestFacts, guests: readonly LocalGuest[]): string[] {
   const named = new Set(facts.guests.flatMap(({ volumes }) => volumes.map(placeOf)));
   const strays = allVolumes(facts).filter((volume) => !named.has(placeOf(volume)));
-  return guests.flatMap(({ id, tool }) => {
+  return guests.flatMap((guest) => {
+    const { id } = guest;
     const ids = strays.flatMap((volume) => (volume.owner === Number(id) ? volume.id : []));
     if (ids.length === 0) return [];
     return [
       `the cluster's guest ${id} owns ${ids.join(", ")}, which no guest of this host uses, and deleting that guest ` +
-        `can delete the data (to keep it with this host's guest, first run: ${tool} rescan --vmid ${id})`,
+        `can delete the data (if it belongs to this host's guest instead, first ${attachAdvice(guest, ids)})`,
     ];
   });
 }

@@ -132,6 +132,7 @@ test("the backup jobs in vzdump.cron get the new VMID, and keep their times and 
 PATH="/usr/sbin:/usr/bin"
 5 2 * * sat           root vzdump 1050 ${id} --bwlimit 105 --mailto 'a 105' --storage nas-105
 5 3 * * *             root #vzdump --all 1 --exclude 104,${id} --exclude-path=/105
+5 4 * * *             root vzdump ${id} --quiet --storage nas105 >/var/log/105.log
 `;
   expect(renumberOldJobs(jobs(105), 105, 110)).toBe(jobs(110));
 });

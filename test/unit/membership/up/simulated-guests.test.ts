@@ -92,17 +92,40 @@ describe("--renumber", () => {
       expect(sim.node("pve1").read(configOf("102"))).toContain("subvol-102-disk-0");
     }));
 
-  test("warns of a volume with the old VMID that no guest uses, and renames it after the advised rescan", () =>
+  test("warns of a volume with the old VMID that no guest uses, and renames it once it is attached as advised", () =>
     withHost(async (sim) => {
-      await sim.addGuest("100", { ...CONTAINER, running: false });
+      await sim.addGuest("100", {
+        ...CONTAINER,
+        running: false,
+        config: "unused0: local-zfs:subvol-100-disk-5\n",
+      });
+      sim.node("pve3").volumes.set(`${POOL}/subvol-100-disk-5`, { data: ["detached"], snapshots: [] });
       sim.node("pve3").volumes.set(`${POOL}/subvol-100-disk-7`, { data: ["forgotten"], snapshots: [] });
       await runUp(sim, "pve3", { renumber: true, dryRun: true });
-      expect(sim.output.join(" ").replace(/\s+/g, " ")).toMatch(
-        /owns local-zfs:subvol-100-disk-7,.* pct rescan --vmid 100/,
-      );
-      await type(sim, "pct rescan --vmid 100");
+      const plan = sim.output.join(" ").replace(/\s+/g, " ");
+      // A rescan would also attach the disks that the cluster's guest 100 has on a NAS which both use.
+      expect(plan).not.toContain("rescan");
+      const [, line] =
+        /owns local-zfs:subvol-100-disk-7,.* "(.*)" .* \/etc\/pve\/lxc\/100\.conf/.exec(plan) ?? [];
+      expect(line).toBe("unused1: local-zfs:subvol-100-disk-7");
+      sim.node("pve3").write(configOf("100"), `${line}\n${sim.node("pve3").read(configOf("100"))}`);
       await runUp(sim, "pve3", { renumber: true });
       expect(volumesOn(sim)).toContain("subvol-102-disk-7");
+    }));
+
+  test("does not advise deleting an unused disk on a NAS, which may be a disk of the cluster's guest", () =>
+    withHost(async (sim) => {
+      const [host, file] = [sim.node("pve3"), "/etc/pve/storage.cfg"];
+      host.write(file, `${host.read(file)}\nnfs: nas\n\tserver 192.168.1.9\n\texport /vms\n`);
+      await sim.addGuest("100", {
+        on: "pve3",
+        running: false,
+        config: "unused0: nas:100/vm-100-disk-0.qcow2\n",
+      });
+      const [problem] = await problemsOfUp(sim, true);
+      expect(problem?.fix).toMatch(
+        /^100: if it is a disk of the cluster's guest 100, only delete its line in /,
+      );
     }));
 
   test("refuses a disk that is named after a guest of the cluster", () =>
