@@ -10,6 +10,7 @@ import {
   CLUSTER_FIREWALL,
   hostFirewallPath,
   parseFirewall,
+  replacesLocalNetwork,
   restricts,
   withHostRules,
   withoutHostRules,
@@ -37,7 +38,9 @@ export type LanAccess =
   /** `text` is the new host.fw. If no rule is wanted, it only loses the one for a former LAN. */
   | { readonly kind: "outdated"; readonly network: string; readonly text: string; readonly isWanted: boolean }
   /** The datacenter restricts access. A node's rules come first, so tailmox's rule would override that. */
-  | { readonly kind: "restricted"; readonly network: string };
+  | { readonly kind: "restricted"; readonly network: string }
+  /** The restriction is newer than the rule. Only the owner can say which of them is meant. */
+  | { readonly kind: "overriding"; readonly network: string };
 
 /** `clusters` holds the texts of cluster.fw whose rules will apply, the cluster's own first. */
 export function lanAccessOf(
@@ -47,10 +50,15 @@ export function lanAccessOf(
 ): LanAccess {
   // An owner who has disabled or edited the rule has decided who gets in.
   const isTakenOver = host.split("\n").some((line) => line.includes(MARK) && !isUnedited(line));
-  if (network === undefined || isTakenOver || host.split("\n").includes(lanRule(network))) return SETTLED;
+  if (network === undefined || isTakenOver) return SETTLED;
   const bare = withoutHostRules(host, isUnedited);
   const cluster = parseFirewall(clusters[0] ?? "");
   const isWanted = isOwnNetwork(network) && !admits({ cluster, host: parseFirewall(bare) }, network);
+  if (host.split("\n").includes(lanRule(network))) {
+    // The alias restricts nothing if it names this LAN.
+    const overrides = replacesLocalNetwork(cluster) ? isWanted : restricts(cluster, network);
+    return overrides && cluster.enabled ? { kind: "overriding", network } : SETTLED;
+  }
   if (isWanted && clusters.some((text) => restricts(parseFirewall(text), network)))
     return { kind: "restricted", network };
   const text = isWanted ? withHostRules(bare, [lanRule(network)]) : bare;
@@ -60,7 +68,7 @@ export function lanAccessOf(
 const SETTLED = { kind: "settled" } as const;
 
 /** The neighbours in a public network, or behind a provider's NAT, are usually the provider's other customers. */
-function isOwnNetwork(network: string): boolean {
+export function isOwnNetwork(network: string): boolean {
   const [address = ""] = network.split("/");
   return isPrivate(address) && !inTailnetRange(address);
 }

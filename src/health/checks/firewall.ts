@@ -12,7 +12,12 @@ export function lanLockedOut({ members }: InspectedCluster): Finding[] {
     nodes.filter(({ lanAccess }) => lanAccess?.kind === "outdated" && lanAccess.isWanted === isWanted);
   const restricted = nodes.flatMap((node) =>
     node.lanAccess?.kind === "restricted" && isBlocked(node, node.lanAccess.network)
-      ? [finding([node], `to admit the whole LAN, run: ${admitCommand(node.name, [node.lanAccess.network])}`)]
+      ? [
+          finding(
+            [node],
+            `to admit the whole LAN, which overrides the datacenter's restrictions on this node, run: ${admitCommand(node.name, [node.lanAccess.network])}`,
+          ),
+        ]
       : [],
   );
   const lacking = outdated(true);
@@ -21,6 +26,7 @@ export function lanLockedOut({ members }: InspectedCluster): Finding[] {
   return [
     ...(lacking.length > 0 ? [{ ...finding(lacking, ""), ...remedy(lacking, title) }] : []),
     ...restricted,
+    ...nodes.filter(({ lanAccess }) => lanAccess?.kind === "overriding").map(overriding),
     ...outdated(false).map(
       (node): Finding => ({
         id: "former-lan-rule",
@@ -32,6 +38,20 @@ export function lanLockedOut({ members }: InspectedCluster): Finding[] {
       }),
     ),
   ];
+}
+
+function overriding(node: InspectedNode): Finding {
+  const { name } = node;
+  return {
+    id: "lan-rule-overrides",
+    level: "advice",
+    members: [name],
+    what: `tailmox's firewall rule admits all of ${networkOf(node)} to ${name}, although the datacenter's firewall restricts access`,
+    why: "A node's rules come first, so the restriction does not apply to SSH, the web interface and the consoles.",
+    fix:
+      `under ${name} > Firewall, narrow the source of the rule. Or disable it, after which you may need the console ` +
+      "whenever Tailscale fails. To keep the rule, change its comment",
+  };
 }
 
 function finding(nodes: readonly InspectedNode[], fix: string): Finding {
@@ -66,7 +86,7 @@ function remedy(nodes: readonly InspectedNode[], title: string): Pick<Finding, "
 }
 
 function networkOf({ lanAccess }: InspectedNode): string {
-  return lanAccess?.kind === "outdated" || lanAccess?.kind === "restricted" ? lanAccess.network : "";
+  return lanAccess && "network" in lanAccess ? lanAccess.network : "";
 }
 
 /** Whether a node's firewall, as it is set now, blocks logins from an address or network. */

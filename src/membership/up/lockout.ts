@@ -10,7 +10,7 @@ import {
   parseFirewall,
   replacesLocalNetwork,
 } from "../../pve/firewall.ts";
-import { admitCommand, lanAccessOf } from "../../pve/lan-rule.ts";
+import { admitCommand, isOwnNetwork, lanAccessOf } from "../../pve/lan-rule.ts";
 import { readOwnLan } from "../../pve/own-lan.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { importedHostFirewall, mergeFirewall } from "../import/firewall-settings.ts";
@@ -65,8 +65,9 @@ export async function assertNotLockedOut(
     readAdministrators(host),
   ]);
   const named = resolvesTo.map((address) => `${address} ${node}\n`).join("");
-  const network = (await readOwnLan(host, node, named + hosts))?.network;
-  const access = lanAccessOf(network, [theirs, own], rules);
+  // The rule follows /etc/hosts, whereas Proxmox has also admitted a LAN to which only DNS resolves the name.
+  const [ruled, lan] = await Promise.all([hosts, named + hosts].map((text) => readOwnLan(host, node, text)));
+  const access = lanAccessOf(ruled?.network, [theirs, own], rules);
   const imported = mergeFirewall(own, theirs, node);
   const firewall = {
     cluster: parseFirewall(imported.text),
@@ -74,9 +75,13 @@ export async function assertNotLockedOut(
     tailscaleFirst: tailnet.kind === "answers" && tailnet.prefs.filtersPackets,
   };
   // If the host has replaced Proxmox's choice of network, its LAN does not depend on its name.
-  const losesLan = access.kind === "restricted" && !replacesLocalNetwork(parseFirewall(own));
+  const losesLan =
+    lan !== undefined &&
+    isOwnNetwork(lan.network) &&
+    (access.kind === "restricted" || lan.network !== ruled?.network) &&
+    !replacesLocalNetwork(parseFirewall(own));
   const sessions = [
-    ...(losesLan ? [{ who: "this host's LAN", from: access.network }] : []),
+    ...(losesLan ? [{ who: "this host's LAN", from: lan.network }] : []),
     ...administrators.map((from) => ({ who: "a logged-in administrator", from })),
     ...peers.map(({ name, address }) => ({ who: name, from: address })),
   ];
@@ -111,7 +116,7 @@ function lockout(
   return new UserError("E_FIREWALL_LOCKOUT", `the Proxmox firewall would lock out ${names} from ${node}`, {
     likely:
       "the firewall admits the network of the node's address, which will be its tailnet address. tailmox keeps only " +
-      "a private LAN open, and only if the datacenter's settings do not restrict it",
+      "a private LAN open, and only if the datacenter's settings do not restrict it. A rule on the node overrides such a restriction",
     fix: `${fixes.join("; ")}; see tailmox help ports`,
   });
 }

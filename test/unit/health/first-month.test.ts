@@ -169,7 +169,22 @@ describe("a node without a firewall rule for its LAN", () => {
   test("is left to its owner if the datacenter restricts access", () => {
     const [found] = findWith({ firewall: `${ON}[RULES]\nIN DROP\n` });
     expect(found?.fix).toContain("pvesh create /nodes/pve1/firewall/rules");
+    expect(found?.fix).toContain("overrides the datacenter's restrictions");
     expect(found?.repair).toBeUndefined();
+  });
+
+  test("is reported once its rule overrides a later restriction, until the owner has decided", () => {
+    const { lanAccess } = factsFrom({ ...files, firewall: 1 });
+    const hostFirewall = lanAccess?.kind === "outdated" ? lanAccess.text : "";
+    const firewall = `${ON}[RULES]\nIN DROP -source 192.168.1.66\n`;
+    for (const restricting of [firewall, `${ON}[ALIASES]\nlocal_network 10.9.0.0/24\n`]) {
+      const found = findWith({ firewall: restricting, hostFirewall });
+      expect(found.map(({ id, repair }) => [id, repair])).toEqual([["lan-rule-overrides", undefined]]);
+    }
+    for (const decided of [hostFirewall.replace("IN ", "|IN "), hostFirewall.replace(/#.*/, "# mine")])
+      expect(findWith({ firewall, hostFirewall: decided })).toEqual([]);
+    for (const harmless of [ON, firewall.replace(ON, ""), `${ON}[ALIASES]\nlocal_network 192.168.1.0/24\n`])
+      expect(findWith({ firewall: harmless, hostFirewall })).toEqual([]);
   });
 
   test("is not reported if the files were not read, or the LAN is admitted", () => {

@@ -24,13 +24,16 @@ const STATUS = JSON.stringify({ Version: "1", BackendState: "Running", Self: {} 
 const CREATE: Decision = { kind: "create", why: "it is the first", alone: false, without: [] };
 
 function host(files: Record<string, string>): Host {
-  const { transport } = fakeHost(files, {
-    "ip -json address show": ADDRESSES,
-    "ip -json route show": JSON.stringify([{ gateway: "198.51.100.1" }]),
-    who: "root pts/0 2026-11-23 08:48 (203.0.113.7)\n",
-    "tailscale status": STATUS,
-    "tailscale debug": '{"NetfilterMode":2}',
-  });
+  const { transport } = fakeHost(
+    { "/etc/hosts": "192.168.1.11 pve1\n", ...files },
+    {
+      "ip -json address show": ADDRESSES,
+      "ip -json route show": JSON.stringify([{ gateway: "198.51.100.1" }]),
+      who: "root pts/0 2026-11-23 08:48 (203.0.113.7)\n",
+      "tailscale status": STATUS,
+      "tailscale debug": '{"NetfilterMode":2}',
+    },
+  );
   return openHost(transport, closedGate, noJournal);
 }
 
@@ -64,9 +67,21 @@ describe("before the node's name becomes its tailnet address", () => {
     expect(await stopped(off)).toBeUndefined();
   });
 
+  test("a LAN that only DNS knows gets no rule, so it must be admitted first", async () => {
+    const files = { [CLUSTER_FW]: MANAGED.replace("192.168.1.0/24\n", ""), "/etc/hosts": "" };
+    expect(await stopped(files)).toContain("would lock out this host's LAN (192.168.1.0/24)");
+    const rule = "[RULES]\n\nIN ACCEPT -source 192.168.1.0/24 -p tcp -dport 22,8006\n";
+    expect(await stopped({ ...files, "/etc/pve/nodes/pve1/host.fw": rule })).toBeUndefined();
+  });
+
   test("the provider's network of a rented host is never asked for", async () => {
     for (const resolvesTo of ["198.51.100.2", "100.64.0.1"]) {
-      const error = await stopped({ [CLUSTER_FW]: `${ON}[RULES]\nIN DROP\n` }, CREATE, [], [resolvesTo]);
+      const error = await stopped(
+        { [CLUSTER_FW]: `${ON}[RULES]\nIN DROP\n`, "/etc/hosts": `${resolvesTo} pve1\n` },
+        CREATE,
+        [],
+        [resolvesTo],
+      );
       expect(error).toContain("--source 203.0.113.7 ");
       expect(error).not.toMatch(/198\.51|management/);
     }
