@@ -3,6 +3,7 @@ import { messageOf, UserError } from "../errors.ts";
 import type { Reader } from "../host/host.ts";
 import type { Journal } from "../host/log.ts";
 import { readState } from "../host/state-file.ts";
+import type { Ask } from "../host/ui.ts";
 import { networkOf, overlaps, parsePrefix, TAILNET_RANGE } from "../ip.ts";
 import { NETWORK_STATE } from "../pve/state/network.ts";
 import { HOSTED_API, openControlPlane } from "../tailnet/api/open.ts";
@@ -151,12 +152,13 @@ async function recordedSubnets(here: Pick<Reader, "text">): Promise<string[]> {
  * argument. Throws E_API_CREDENTIALS.
  */
 export async function openPlane(
-  { apiUrl, credentials }: Given<typeof apiFlags>,
+  { apiUrl, credentials, json }: Given<typeof apiFlags> & { readonly json?: boolean | undefined },
   onRetry: (message: string) => void,
   journal: Journal,
 ): Promise<ControlPlane> {
   const url = apiUrl ?? process.env.TAILMOX_API_URL ?? HOSTED_API;
-  return openControlPlane(url, await credentialFor(credentials, url), { onRetry, journal });
+  const ask = json ? undefined : askOnTerminal();
+  return openControlPlane(url, await credentialFor(credentials, url, ask), { onRetry, journal });
 }
 
 /** Opens the API only if a credential was given, for commands that also work without one. */
@@ -181,7 +183,11 @@ export function changeTailnet(
   return changeHere(command, flags, withPlane, { isTailnetOnly: true, ...(stream && { stream }) });
 }
 
-async function credentialFor(file: string | undefined, url: string): Promise<Credential> {
+async function credentialFor(
+  file: string | undefined,
+  url: string,
+  ask: Ask | undefined,
+): Promise<Credential> {
   const token = givenSecret("TAILMOX_API_TOKEN");
   const id = givenSecret("TAILMOX_OAUTH_CLIENT_ID");
   const secret = givenSecret("TAILMOX_OAUTH_CLIENT_SECRET");
@@ -189,7 +195,7 @@ async function credentialFor(file: string | undefined, url: string): Promise<Cre
     return parseCredential(await readSecretFile(file, "--credentials"), `the content of ${sourceName(file)}`);
   if (token) return parseCredential(token, "TAILMOX_API_TOKEN");
   if (secret) return parseCredential(id ? `${id}\n${secret}` : secret, "TAILMOX_OAUTH_CLIENT_SECRET");
-  const typed = await askOnTerminal()?.password(`API token or OAuth client secret for ${url}`);
+  const typed = await ask?.password(`API token or OAuth client secret for ${url}`);
   if (typed) return parseCredential(typed, "what you entered");
   throw new UserError("E_API_CREDENTIALS", `no API credential was given for ${url}`, {
     likely:

@@ -43,3 +43,16 @@ test("the answers of an open terminal are passed on", async () => {
   });
   expect(notes).toEqual(["asked Go on?", "answer true", "gone false", "asked and now?", "password secret"]);
 });
+
+test("with --json, a missing API credential is an error and not a question", async () => {
+  let shown = "";
+  const argv = ["tailnet", "devices", "--json", "--api-url", "http://127.0.0.1:1"];
+  const child = Bun.spawn([process.execPath, join(import.meta.dir, "../../../src/main.ts"), ...argv], {
+    env: { PATH: process.env.PATH },
+    timeout: 30_000,
+    terminal: { cols: 80, rows: 24, data: (_, bytes) => (shown += new TextDecoder().decode(bytes)) },
+  });
+  await child.exited;
+  expect(await poll(5_000, 50, async () => shown.includes('"E_API_CREDENTIALS"') || undefined)).toBe(true);
+  expect(shown).not.toContain("client secret for");
+});
