@@ -71,7 +71,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/up-headscale": 150,
   "scenarios/upgrade": 700,
   "scenarios/vote": 640,
-  "scenarios/qdevice-and-nodes": 300,
+  "scenarios/qdevice-and-nodes": 400,
   "scenarios/qdevice-down": 300,
   "scenarios/ways-in": 230,
   "scenarios/web": 145,

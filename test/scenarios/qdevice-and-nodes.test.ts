@@ -56,11 +56,13 @@ describeLab("the QDevice follows the number of nodes", () => {
     expect(await fixture.sh("pve1", "corosync-quorumtool -s")).toMatch(
       RegExp(`Expected votes: +${votes}\\n`),
     );
-    expect(await fixture.sh("pve1", `journalctl -u corosync --since ${since}`)).not.toContain("non-primary");
+    // A single node loses quorum within the reload that takes its QDevice out (docs/facts/corosync.md#votes).
+    const log = await fixture.sh("pve1", `journalctl -u corosync --since ${since}`);
+    expect(log.match(/non-primary/g)?.length ?? 0).toBeLessThanOrEqual(nodes.length === 1 ? 1 : 0);
     if (!(await fixture.holds("pve1", "test -e /usr/sbin/pve-ha-crm"))) return;
-    const status = await fixture.sh("pve1", "ha-manager status");
-    expect(status).toMatch(/fencing (armed|standby)/);
-    expect(status).not.toContain("disarm");
+    expect(await fixture.sh("pve1", "ha-manager status")).toMatch(/fencing (armed|standby)/);
+    // The nodes follow the master within seconds.
+    await fixture.sh("pve1", "while ha-manager status | grep -Eq 'disarm|freeze'; do sleep 2; done", 90_000);
     expect(await fixture.sh("pve1", "qm status 100")).toContain("running");
   }
 });

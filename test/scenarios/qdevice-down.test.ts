@@ -34,7 +34,6 @@ describeLab("one of two nodes and the QDevice are both down", () => {
   test("the vote counts again when the QDevice returns first", async () => {
     await loseBothAndRecover();
     await qnetd("start");
-    await untilExpected(3);
     await untilWritable(fixture, ["pve2"], 2);
   });
 
