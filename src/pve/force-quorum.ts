@@ -103,7 +103,8 @@ export async function assertOff(
 ): Promise<void> {
   assertSilent(missing, acceptRisks);
   const names = missing.map(({ name }) => name).join(" and ");
-  if (acceptRisks.includes("alone")) return;
+  // If only the QDevice is missing, there is no other side.
+  if (missing.length === 0 || acceptRisks.includes("alone")) return;
   const are = missing.length === 1 ? "is" : "are";
   const question = `Has someone confirmed that ${names} ${are} powered off? Type yes`;
   if (ask && !yes && (await ask.typedYes(question))) return;
@@ -132,6 +133,8 @@ export function lanFallbackWarnings(missing: readonly { readonly name: string }[
 export function silentQdeviceWarnings(partition: Partition): string[] {
   const address = qdeviceAddress(partition.members[0].facts.conf ?? "");
   if (partition.quorate || partition.votes > 1 || address === undefined) return [];
+  if (parseCorosyncConf(partition.members[0].facts.conf ?? "")?.nodes.length === 1)
+    return [`A single node does not need the QDevice at ${address}. Afterwards, run tailmox qdevice remove.`];
   return [
     `!! The QDevice at ${address} gives ${formatNames(partition)} no vote either. If only this site has lost its ` +
       "internet connection, the other side still has quorum, and continuing causes a split brain.",

@@ -154,13 +154,15 @@ async function expectOne(writer: Writer, status: PvecmStatus, node: string): Pro
 }
 
 function failed(remainingNode: string, node: string, lastError: string): UserError {
-  const quorum = /no quorum|Permission denied|not ready/.test(lastError);
+  const quorum = /no quorum|Permission denied|not ready|^only \d+ of/.test(lastError);
   return new UserError(
     "E_DELNODE",
     `${remainingNode} could not remove ${node} from the cluster: ${lastError}`,
     {
       likely: quorum ? `${remainingNode} has no quorum on its own` : "see the message above",
-      fix: `on ${remainingNode}, run pvecm expected 1 (only if it has no quorum), then pvecm delnode ${node}`,
+      fix: quorum
+        ? `bring the other nodes and any QDevice back (tailmox doctor on ${remainingNode} shows what is missing), then run the same command again`
+        : `on ${remainingNode}, run pvecm delnode ${node}, then run the same command again`,
     },
   );
 }

@@ -258,6 +258,13 @@ function qdevice(facts: InspectedCluster): Finding[] {
     ];
   }
   const isGone = silent.length === asked.length;
+  // The record outlasts a change of the QDevice only if that was interrupted, and the daemons may then still be disabled.
+  const isUnfinished = recordOf(facts)?.isOut === false;
+  const advice = isGone
+    ? `on ${host}: systemctl status corosync-qnetd. Every node must be able to reach TCP 5403 there`
+    : isOdd
+      ? `if ${names[0]} has just joined, run tailmox up there. Otherwise remove the QDevice, which an odd number of nodes does not need: tailmox qdevice remove`
+      : `on ${names[0]}: journalctl -u corosync-qdevice. To set up the QDevice again: tailmox qdevice add root@${host}`;
   return [
     {
       id: "vote-silent",
@@ -268,20 +275,20 @@ function qdevice(facts: InspectedCluster): Finding[] {
         ? "The cluster has quorum while all nodes are online, but may lose it at the next failure."
         : "This does no harm while all nodes are online. " +
           `If another node goes down, even for a reboot, ${names.join(" and ")} may lose quorum.`,
-      fix: isGone
-        ? `on ${host}: systemctl status corosync-qnetd. Every node must be able to reach TCP 5403 there`
-        : isOdd
-          ? `if ${names[0]} has just joined, run tailmox up there. Otherwise remove the QDevice, which an odd number of nodes does not need: tailmox qdevice remove`
-          : `on ${names[0]}: journalctl -u corosync-qdevice. To set up the QDevice again: tailmox qdevice add root@${host}`,
+      fix: isUnfinished
+        ? "run tailmox up on any node to finish the interrupted change of the QDevice"
+        : advice,
     },
   ];
 }
 
+function recordOf({ members }: InspectedCluster): InspectedNode["qdeviceRecord"] {
+  return members.find(({ quorum, qdeviceRecord }) => quorum?.quorate && qdeviceRecord)?.qdeviceRecord;
+}
+
 /** `up`, `leave` and `remove` set the QDevice aside, and may have been interrupted or unable to put it back. */
 function qdeviceLeftOut(facts: InspectedCluster): Finding[] {
-  const record = facts.members.find(
-    ({ quorum, qdeviceRecord }) => quorum?.quorate && qdeviceRecord,
-  )?.qdeviceRecord;
+  const record = recordOf(facts);
   const nodes = parseCorosyncConf(newestConf(facts) ?? "")?.nodes;
   if (!record || !nodes || qdeviceHost(facts) !== undefined || !needsQdevice(record, nodes)) return [];
   return [

@@ -12,6 +12,7 @@ import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.
 import type { RemainingNode } from "../remove/forget-node.ts";
 import { readRootKeys } from "../remove/forget-node.ts";
 import { currentVoters, votesOfVoters } from "../votes.ts";
+import { isStandalone } from "./standalone.ts";
 
 /**
  * Describes this node and its cluster. If an earlier run has already stopped or replaced /etc/pve, it returns that
@@ -89,6 +90,7 @@ export async function findContact(
   { node, hostKeys }: Leaving,
   { members }: ClusterStatus,
 ): Promise<Contact | NoContact> {
+  const hasLeft = await isStandalone(cluster.here);
   let refused = false;
   const reasons: string[] = [];
   for (const other of members.filter(({ name }) => !sameName(name, node))) {
@@ -101,7 +103,8 @@ export async function findContact(
     refused ||= /Permission denied/.test(login.stderr);
     const seen = login.exitCode === 0 ? await readMembership(host).catch(reasonOf) : login.stderr.trim();
     if (typeof seen === "string") reasons.push(`${other.name}: ${seen}`);
-    else if (seen.kind === "member" && isContact(seen.cluster, node)) return { host, status: seen.cluster };
+    else if (seen.kind === "member" && isContact(seen.cluster, node, hasLeft))
+      return { host, status: seen.cluster };
     else reasons.push(`${other.name}: it has no quorum without this node`);
   }
   return { refused, reasons: reasons.join("; ") };
@@ -109,11 +112,12 @@ export async function findContact(
 
 /**
  * If all nodes are online, the QDevice can be taken out before this node leaves. Otherwise its vote counts towards the
- * majority of the other nodes.
+ * majority of the other nodes. Once this node has left, they can do without that vote if they are all online.
  */
-function isContact(status: ClusterStatus, node: string): boolean {
+function isContact(status: ClusterStatus, node: string, hasLeft: boolean): boolean {
   const { qdevice, members } = status;
   if (!qdevice) return canGoOn(status, node);
+  if (hasLeft && members.every(({ name, online }) => online || sameName(name, node))) return true;
   if (members.every(({ online }) => online))
     return canGoOn({ ...status, expectedVotes: votesOfVoters(members).expected }, node);
   const voters = currentVoters(status).filter(({ name }) => !sameName(name, node));

@@ -13,7 +13,6 @@ import { fencingWarnings } from "../../pve/ha/fencing.ts";
 import { HA_RESOURCES, hasHaResources } from "../../pve/ha/resources.ts";
 import { readBlock } from "../../pve/hosts-file.ts";
 import { writeHosts } from "../../pve/hosts-steps.ts";
-import { removeNode } from "../../pve/pvecm.ts";
 import { guestOfJob } from "../../pve/replication/jobs.ts";
 import { requestJobRemoval } from "../../pve/replication/replication.ts";
 import { writeState } from "../../pve/state/access.ts";
@@ -23,6 +22,7 @@ import { noteCluster } from "../../pve/state/left-cluster.ts";
 import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
 import { planServiceRemoval, planTableRemoval } from "../guest-network.ts";
 import { stopDevice } from "../qdevice/steps.ts";
+import { removeStoppedNode } from "../qdevice/stopped-node.ts";
 import { forgetHa } from "../remove/forget-ha.ts";
 import type { RemainingNode } from "../remove/forget-node.ts";
 import {
@@ -208,7 +208,7 @@ function standalone(
         if (!(await isStandalone(host))) await leaveHere(host, recorded, onProgress);
         if (!contact) return;
         onProgress(`pvecm delnode on ${contact.host.name}`);
-        await removeNode(contact.host, { name: node, address });
+        await removeStoppedNode(contact.host, { name: node, address }, onProgress);
         await syncNodes(reached);
       };
       const work = () => qdevice.during?.(onProgress, leave) ?? leave();

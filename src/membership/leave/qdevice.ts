@@ -1,8 +1,5 @@
-import { obstacleOf } from "../../errors.ts";
-import type { Host } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import { type Cluster, openCluster } from "../../pve/cluster.ts";
-import { hasQdeviceStore } from "../../pve/corosync/qdevice.ts";
 import { isWhole } from "../../pve/planned-absence.ts";
 import type { Leaving } from "../../pve/state/leave.ts";
 import type { ClusterNode } from "../../pve/types.ts";
@@ -13,7 +10,6 @@ import {
   settleQdevice,
   withQdeviceOut,
 } from "../qdevice/set-aside.ts";
-import { startDevice, untilVoting } from "../qdevice/steps.ts";
 import type { RemainingNode } from "../remove/forget-node.ts";
 import { type Voter, votersWith } from "../votes.ts";
 import type { Contact } from "./facts.ts";
@@ -49,27 +45,13 @@ export async function planQdeviceOfLeave(
   if (!there || !plan) return { steps: [], notes: [], voters: staying };
   const rest = { mayRun: !plan.isOut, notes: plan.notes, voters: votersWith(staying, plan.isIn) };
   const steps = settleQdevice(there, plan, async () => hosts);
-  if (!goesFirst(contact, node))
-    return { steps, ...rest, ...(plan.isConfigured && { during: restarting(here) }) };
-  const during: During = (onProgress, leave) => withQdeviceOut(there, [here, ...hosts], onProgress, leave);
+  if (!goesFirst(contact, node)) return { steps, ...rest };
+  const during: QdeviceOfLeave["during"] = (onProgress, leave) =>
+    withQdeviceOut(there, [here, ...hosts], onProgress, leave);
   const title = setAsideTitle(plan.address);
   return plan.change === "set aside"
     ? { takeOut: { title, why: SET_ASIDE_REASON }, during, steps: [], ...rest }
     : { takeOut: { title, why: "it is set up for the current nodes" }, during, steps, ...rest };
-}
-
-type During = NonNullable<QdeviceOfLeave["during"]>;
-
-/** The daemon stops with corosync, and the rollback of a failed leave starts only corosync again. */
-function restarting(here: Host): During {
-  return (_, leave) =>
-    leave().catch(async (error: unknown) => {
-      await obstacleOf(async () => {
-        if ((await hasQdeviceStore(here)) && (await untilVoting([here], 0)).length > 0)
-          await startDevice(here);
-      });
-      throw error;
-    });
 }
 
 function goesFirst({ status }: Contact, node: string): boolean {

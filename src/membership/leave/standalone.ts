@@ -5,6 +5,7 @@ import type { Failure } from "../../host/run.ts";
 import { runOrThrow, waitFor } from "../../host/run.ts";
 import { isClusterWide } from "../../host/state-file.ts";
 import { PROXMOX_MS } from "../../pve/ask.ts";
+import { resumeQdevice } from "../../pve/corosync/runtime.ts";
 import { removePveFiles } from "../../pve/files/write.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
@@ -115,6 +116,7 @@ async function restore(writer: Writer, leaving: Leaving): Promise<string | undef
   await endUnits(writer, ["pve-cluster", "corosync"]);
   await putBack(writer, leaving);
   await runOrThrow(writer, ["systemctl", "start", "corosync", "pve-cluster"], failure);
+  await resumeQdevice(writer);
   await writer.run(["systemctl", "start", ...HA_UNITS], { timeoutMs: 60_000 });
   const hasRejoined = await waitFor(60_000, 500, async () => (await tryReadCluster(writer)) !== undefined);
   return hasRejoined ? undefined : "it had not rejoined the cluster after 60 s";

@@ -20,6 +20,7 @@ import { copyQdeviceStore, hasQdeviceStore, qdeviceSection } from "../../pve/cor
 import { HA_NOTE } from "../../pve/ha/disarm.ts";
 import { needsQdevice, QDEVICE_STATE, type QdeviceRecord } from "../../pve/state/qdevice.ts";
 import type { Voter } from "../votes.ts";
+import { doWithoutQdevice } from "./lost-vote.ts";
 import {
   assertPortOpen,
   configureQdevice,
@@ -142,6 +143,7 @@ export const SET_ASIDE_REASON =
   "it helps only an even number of nodes, and tailmox puts it back when the number is even again";
 
 async function settle(cluster: Cluster, nodes: readonly Host[], onProgress: OnProgress): Promise<string> {
+  await doWithoutQdevice(cluster.here);
   const { members } = await readWholeCluster(cluster);
   const qdevice = (await readQdevice(cluster))?.qdevice;
   if (!qdevice) return cluster.ha.armAgain(onProgress).then(() => "it was removed in the meantime");
@@ -197,11 +199,14 @@ function leftOut({ address }: QdeviceRecord, cause: UserError): UserError {
 
 /**
  * Takes the other node of two and a QDevice that is down out of corosync.conf together. Any new file ends a forced
- * quorum, so the remaining node would lose it between two separate changes. `settleQdevice` does the rest.
+ * quorum, so the remaining node would lose it between two separate changes. `settleQdevice` does the rest. In any other
+ * situation it does nothing.
  */
 export async function dropWithQdevice(cluster: Cluster, node: string, onProgress: OnProgress): Promise<void> {
   const known = await readQdevice(cluster);
   if (!known?.isConfigured) return;
+  const { members, quorate } = await cluster.status();
+  if (members.length !== 2 || !quorate || (await untilVoting([cluster.here], 0)).length === 0) return;
   await cluster.corosync.untilUnlocked(onProgress);
   await record(cluster, known.qdevice);
   const conf = (await cluster.corosync.read()) ?? "";

@@ -103,7 +103,7 @@ async function restoreQuorum(
 ): Promise<RecoverResult> {
   const phase = ui.progress.phase("Missing", "checking whether the missing nodes are running");
   const missing = await probeMissingNodes(here, facts, own);
-  phase.warn(missing.map(formatAbsence).join("; "));
+  phase.warn(missing.map(formatAbsence).join("; ") || "only the QDevice's vote is missing");
   if (!options.acceptRisks.includes("alive")) assertNotShutOut(facts);
   if (!options.dryRun) await assertOff(own, missing, options, ui);
   const backupDir = backupPath("recover");
@@ -126,10 +126,14 @@ export function planForcedQuorum(side: Partition, missing: readonly Absence[], b
   const names = missing.map(({ name }) => name).join(" and ");
   const usesHa = side.members[0].facts.usesHa;
   const danger = fencingDanger(side.names.map((name) => ({ name, votes: 1, online: true })));
-  return {
+  const plan = {
     command: "recover",
-    title: `Plan: restore quorum on ${formatNames(side)} without ${names}`,
+    title: `Plan: restore quorum on ${formatNames(side)} without ${names || "the QDevice"}`,
     steps: [backupStep(backupDir), forceQuorum(side)],
+  };
+  if (missing.length === 0) return { ...plan, losses: silentQdeviceWarnings(side) };
+  return {
+    ...plan,
     losses: [
       `${names} must be powered off, not just unreachable. Otherwise guests could run twice.`,
       "This only restores quorum. To start a failed node's guests from their replicas, use tailmox failover NODE. " +

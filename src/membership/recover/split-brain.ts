@@ -22,7 +22,7 @@ import type { Plan, Step } from "../../host/step.ts";
 import { runTransient } from "../../host/transient.ts";
 import { makeBackups } from "../../pve/backups.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
-import { readQuorum } from "../../pve/corosync/runtime.ts";
+import { readQuorum, resumeQdevice } from "../../pve/corosync/runtime.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
 import { forceQuorum, formatNames } from "../../pve/force-quorum.ts";
 import type { PartitionNode } from "../../pve/partitions.ts";
@@ -252,6 +252,7 @@ function startCorosync(discarded: readonly Side[], kept: Side): Step {
               await writer.run(["systemctl", "start", unit], { timeoutMs: 60_000 });
             await writer.run(["systemctl", "reset-failed", "corosync"], { timeoutMs: 20_000 });
             await runOrThrow(writer, ["systemctl", "start", "corosync"], failed);
+            await resumeQdevice(writer);
             await writer.remove(YIELDS_TO);
           }),
         ),

@@ -10,7 +10,6 @@ import type { ClusterNode, ClusterStatus } from "../../pve/types.ts";
 import type { ControlPlane, Device } from "../../tailnet/api/server.ts";
 import type { NetworkPlan } from "../guest-network.ts";
 import { dropWithQdevice, type QdevicePlan, settleQdevice } from "../qdevice/set-aside.ts";
-import { untilVoting } from "../qdevice/steps.ts";
 import type { GoingRoot } from "../root-keys.ts";
 import { backupStep } from "../shared-steps.ts";
 import { formatVoters, formatVotes, type Voter, votesNow } from "../votes.ts";
@@ -153,7 +152,7 @@ function lossOfReplica(guest: StrandedGuest): string {
 function leaveNodeList(
   cluster: Cluster,
   { id, name, link0 }: ClusterNode,
-  { status, staying, reached, qdevice }: RemovalFacts,
+  { staying, reached, qdevice }: RemovalFacts,
 ): Step {
   return {
     name: "node list",
@@ -164,8 +163,7 @@ function leaveNodeList(
       const remove = async () => {
         // Disarming HA can take minutes, which is long enough for the node to boot.
         if ((await readQuorum(host))?.presentIds.includes(id)) throw hasReturned(name);
-        if (status.qdevice && staying.length === 1 && (await untilVoting([host], 0)).length > 0)
-          await dropWithQdevice(cluster, name, onProgress);
+        await dropWithQdevice(cluster, name, onProgress);
         onProgress("pvecm delnode");
         await removeNode(host, { name, address: link0 });
         await syncNodes(reached);

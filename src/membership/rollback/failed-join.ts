@@ -91,7 +91,7 @@ async function rollBackCluster(spec: UndoSpec, listed: boolean | undefined): Pro
     : "does not respond";
   return {
     message: `${through.name} ${state}${failure === undefined ? "" : `: ${failure}`}`,
-    manualFix: `on ${through.name}, run pvecm expected 1 (only if it has no quorum), then: pvecm delnode ${node}`,
+    manualFix: `bring all other nodes online (tailmox doctor on ${through.name} shows what is missing), then run tailmox up here; it removes the stale entry first`,
   };
 }
 

@@ -14,7 +14,7 @@ import {
 } from "../../pve/corosync/conf.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
 import { openCorosyncConfig } from "../../pve/corosync/publish.ts";
-import { readLoadedVersion } from "../../pve/corosync/runtime.ts";
+import { readLoadedVersion, resumeQdevice } from "../../pve/corosync/runtime.ts";
 import { untilWritable } from "../../pve/files/probes.ts";
 import { withHaDisarmed } from "../../pve/ha/disarm.ts";
 import { withClusterLock } from "../../pve/lock.ts";
@@ -183,6 +183,7 @@ async function rejoin(here: Host, lockNode: Host): Promise<void> {
       await writer.write(LOCAL_CONF, text, 0o644);
       await writer.run(["systemctl", "reset-failed", "corosync"], { timeoutMs: 20_000 });
       await runOrThrow(writer, ["systemctl", "start", "corosync"], commandFailed);
+      await resumeQdevice(writer);
     },
   );
   const read = () => here.text(MASTER_CONF).catch(() => undefined);

@@ -4,9 +4,9 @@ import { applySteps, type Step } from "../../host/step.ts";
 import { agreed } from "../../host/ui.ts";
 import { compareAddresses } from "../../ip.ts";
 import { readMembership } from "../../pve/membership.ts";
-import { removeNode } from "../../pve/pvecm.ts";
 import type { ClusterStatus, Peer } from "../../pve/types.ts";
 import { revertImport } from "../import/import.ts";
+import { removeStoppedNode } from "../qdevice/stopped-node.ts";
 import { limitRootKey } from "../steps/authorize.ts";
 import { removeOwnEntry } from "../steps/join-cluster.ts";
 import { planAddressChange } from "./change-address.ts";
@@ -77,7 +77,7 @@ export async function clearOwnEntry(
   const step = removeOwnEntry({
     ...{ node, address, cluster, through, readCluster },
     removeFromCluster: async () => {
-      await removeNode(shell, { name: node, address });
+      await removeStoppedNode(shell, { name: node, address });
       await revertImport(host, [shell]);
     },
     revokeKey: () => limitRootKey(host, shell, { node, address }),

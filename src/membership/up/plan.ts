@@ -6,7 +6,6 @@ import { type HostsFileSpec, hostsFile, hostsTemplate } from "../../pve/hosts-st
 import { planLanRule } from "../../pve/lan-rule.ts";
 import { awayIn, formatAway } from "../../pve/planned-absence.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
-import { removeNode } from "../../pve/pvecm.ts";
 import { formatOwed, readRecords } from "../../pve/state/imports.ts";
 import {
   type ClusterNode,
@@ -19,6 +18,7 @@ import { protectionSteps } from "../../pve/zfs/protection.ts";
 import { formerDevices, pruneCommand, type TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 import { guestList, type Merge } from "../import/merge.ts";
 import { type Renumbering, renumberGuests } from "../import/renumber.ts";
+import { removeStoppedNode } from "../qdevice/stopped-node.ts";
 import { corosyncOrder } from "../steps/corosync-drop-in.ts";
 import { createCluster, repairCorosyncKey, setInitialTimeouts } from "../steps/create-cluster.ts";
 import { dissolveCluster } from "../steps/dissolve-cluster.ts";
@@ -62,6 +62,8 @@ interface UpPlan extends Plan {
   readonly last: readonly Step[];
   /** False if the plan only concerns the web interface, Tailscale's settings and the like. */
   readonly changesMembership: boolean;
+  /** The part of `losses` that also matters if there are no steps, and therefore no plan is shown. */
+  readonly notes: readonly string[];
 }
 
 /** Phase 7: combines all remaining work into one plan. It changes nothing. */
@@ -89,6 +91,7 @@ export async function planAll(
   return {
     ...membership,
     losses: [...qdevice.notes, ...membership.losses],
+    notes: qdevice.notes,
     steps: [...first, ...last],
     first,
     last,
@@ -270,7 +273,7 @@ async function allSteps(decision: PlannedDecision, input: PlanInput): Promise<St
       member: shell,
       others: otherShells(shell, known),
       readCluster: ask,
-      removeFromCluster: () => removeNode(shell, self),
+      removeFromCluster: () => removeStoppedNode(shell, self),
       timeoutMs: joinTimeoutMs,
     }),
     updateNodeNames({ ...self, node, reach, lock }),

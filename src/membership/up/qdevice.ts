@@ -10,11 +10,13 @@ import { isThere } from "../../pve/backups.ts";
 import { type Cluster, openCluster } from "../../pve/cluster.ts";
 import { hasQdeviceStore, QDEVICE_DIR } from "../../pve/corosync/qdevice.ts";
 import { HA_NOTE } from "../../pve/ha/disarm.ts";
+import { HA_RESOURCES, hasHaResources } from "../../pve/ha/resources.ts";
+import { majorityOf } from "../../pve/quorum.ts";
 import { needsQdevice, QDEVICE_STATE } from "../../pve/state/qdevice.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import { planQdevice, type QdevicePlan, settleQdevice } from "../qdevice/set-aside.ts";
 import { failure, untilVoting } from "../qdevice/steps.ts";
-import { formatVoters, type Voter, votersWith } from "../votes.ts";
+import { formatVoters, type Voter, votersWith, votesOfVoters } from "../votes.ts";
 import { contactOf, shellOn } from "./peers.ts";
 import type { Decision } from "./rules.ts";
 import type { KnownPeer, UpContext } from "./types.ts";
@@ -53,7 +55,20 @@ export async function planQdeviceOfUp(
   );
   const plan = await planQdevice(openCluster(member), after, [...shells, host]);
   const first = plan && (await isThere(host, QDEVICE_DIR)) ? [DELETE_OLD_STORE] : [];
-  return { ...withSteps(cluster, plan, after, known, own.node.name), first };
+  const planned = withSteps(cluster, plan, after, known, own.node.name);
+  return { ...planned, first, notes: [...planned.notes, ...(await fencingRisk(member, decision.cluster))] };
+}
+
+/** Two nodes have only 2 of 4 votes during a join if they lose both the new node and the QDevice. */
+async function fencingRisk(member: Host, status: ClusterStatus): Promise<string[]> {
+  const { qdevice, members, expectedVotes } = status;
+  if (!qdevice || votesOfVoters(members).expected >= majorityOf(expectedVotes + 1)) return [];
+  if (!hasHaResources(await member.text(HA_RESOURCES))) return [];
+  const names = members.map(({ name }) => name).join(" and ");
+  return [
+    `!! During the join, ${names} need the vote of the QDevice or of this host. If they lose both for a minute, ` +
+      "for example with their internet connection, HA reboots them. To rule that out, run tailmox qdevice remove on one of them first.",
+  ];
 }
 
 async function isUnfinished(cluster: Cluster, { qdevice, members }: ClusterStatus): Promise<boolean> {

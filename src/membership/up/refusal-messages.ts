@@ -35,7 +35,7 @@ function errorFor(refusal: Refusal, tag: string): UserError {
     case "name taken":
       return nameTaken(refusal.cluster, refusal.listed);
     case "qdevice":
-      return qdeviceUnfit(refusal.cluster);
+      return qdeviceUnfit(refusal.cluster, refusal.node);
     case "cluster not whole":
       return new UserError(
         "E_CLUSTER_NOT_WHOLE",
@@ -146,7 +146,7 @@ function errorFor(refusal: Refusal, tag: string): UserError {
   }
 }
 
-function qdeviceUnfit(cluster: ClusterStatus): UserError {
+function qdeviceUnfit(cluster: ClusterStatus, node: string | undefined): UserError {
   const away = awayIn(cluster)
     .map(({ name }) => name)
     .join(", ");
@@ -162,10 +162,10 @@ function qdeviceUnfit(cluster: ClusterStatus): UserError {
   }
   return new UserError(
     "E_CLUSTER_NOT_WHOLE",
-    `the QDevice of "${cluster.name}" is not voting: ${votesOf(cluster)}`,
+    `the QDevice of "${cluster.name}" is not voting${node ? ` for ${node}` : ""}: ${votesOf(cluster)}`,
     {
       likely:
-        "its host is down or unreachable. Without its vote, the nodes would lose quorum during the join",
+        "its host is down or unreachable, or corosync-qdevice has stopped on a node. Without its vote, the nodes would lose quorum during the join",
       fix: "bring the QDevice back (tailmox doctor on a cluster node shows how), or run tailmox qdevice remove there. Then run the same command again",
     },
   );

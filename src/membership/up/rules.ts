@@ -2,6 +2,7 @@ import type { UserError } from "../../errors.ts";
 import { compareAddresses, inTailnetRange } from "../../ip.ts";
 import { isConfirmed } from "../../links/index.ts";
 import { awayIn, cannotDoWithout, isWhole, withoutAway } from "../../pve/planned-absence.ts";
+import { majorityOf } from "../../pve/quorum.ts";
 import {
   type ClusterNode,
   type ClusterStatus,
@@ -81,7 +82,7 @@ export type Refusal =
   | { readonly why: "other founder"; readonly founder: Founder; readonly dissent: readonly Peer[] }
   | { readonly why: "ceph"; readonly cluster: ClusterStatus }
   | { readonly why: "name taken"; readonly cluster: ClusterStatus; readonly listed: ClusterNode }
-  | { readonly why: "qdevice"; readonly cluster: ClusterStatus }
+  | { readonly why: "qdevice"; readonly cluster: ClusterStatus; readonly node?: string }
   | { readonly why: "cluster not whole"; readonly cluster: ClusterStatus }
   | { readonly why: "member away"; readonly error: UserError }
   | { readonly why: "half moved"; readonly cluster: ClusterStatus }
@@ -244,6 +245,7 @@ function joinOrRefuse(
   const online = { ...there, members: there.members.filter(({ link0 }) => !isOffline(link0)) };
   const [refusal, ...more] = [
     ...clusterRefusals(own, cluster, members.length === 0),
+    isWhole(cluster) && cluster.qdevice ? withoutQdeviceVote(members) : undefined,
     unattended && !named ? unconfirmed(members, peers, cluster) : undefined,
     // A node that is offline has been reported already.
     ...(isWhole(cluster) || members.length === 0
@@ -286,6 +288,18 @@ function clusterRefusals(own: LocalHost, cluster: ClusterStatus, isOnLan: boolea
     isWhole(cluster) || isQdeviceUnfit ? undefined : { why: "cluster not whole", cluster },
     error && { why: "member away", error },
   ];
+}
+
+/** Each node counts the QDevice's vote only if its own daemon gets it, so one node's report does not speak for all. */
+function withoutQdeviceVote(members: readonly Peer[]): Refusal | undefined {
+  const losesQuorum = ({ presentVotes, expectedVotes }: ClusterStatus) =>
+    presentVotes < majorityOf(expectedVotes + 1);
+  const [found] = members.flatMap(({ name, verdict }) =>
+    verdict.kind === "member" && verdict.cluster.qdevice && losesQuorum(verdict.cluster)
+      ? [{ why: "qdevice", cluster: verdict.cluster, node: name } as const]
+      : [],
+  );
+  return found;
 }
 
 /** This is checked before connectivity, so that the host does not wait to be authorized by an unconfirmed node. */

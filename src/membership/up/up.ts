@@ -190,6 +190,7 @@ async function runLaterPhases(
 
   // 7. Consent, and the steps that make this host a node.
   const { steps, changesMembership: changed } = plan;
+  if (steps.length === 0 && plan.notes.length > 0) progress.note(...plan.notes);
   if (steps.length > 0 && !(await agreed(plan, options, ui))) {
     const red = join && (await obstacleOf(() => assertNotRed(join, { ...options, dryRun: false })));
     const risks = [...(red ? [red] : []), ...(plan.risks ?? [])];

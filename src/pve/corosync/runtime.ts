@@ -1,6 +1,7 @@
 import type { Host, Reader, Writer } from "../../host/host.ts";
 import { type PvecmStatus, parsePvecmStatus } from "../quorum.ts";
 import { type Cmap, type KnetStats, knetStats, parseCmap } from "./cmap.ts";
+import { parseCorosyncConf } from "./conf.ts";
 import { LOCAL_CONF } from "./files.ts";
 
 // These functions ask the running corosync of one node. Unlike pvecm, corosync's tools start quickly and do not need
@@ -106,4 +107,15 @@ export async function generateAuthKey(writer: Writer): Promise<void> {
 export async function restartCorosync(writer: Writer): Promise<void> {
   await writer.run(["systemctl", "reset-failed", "corosync"], { timeoutMs: 20_000 });
   await writer.run(["systemctl", "restart", "corosync"], { timeoutMs: 90_000 });
+  await resumeQdevice(writer);
+}
+
+/**
+ * Call this after starting corosync. corosync-qdevice stops with it, but does not start with it, and the node would lack
+ * the QDevice's vote until its next boot (docs/facts/corosync.md#votes). `tailmox doctor` reports a failure.
+ */
+export async function resumeQdevice(writer: Writer): Promise<void> {
+  if (!parseCorosyncConf((await writer.text(LOCAL_CONF)) ?? "")?.qdevice) return;
+  await writer.run(["systemctl", "reset-failed", "corosync-qdevice"], { timeoutMs: 20_000 });
+  await writer.run(["systemctl", "start", "--no-block", "corosync-qdevice"], { timeoutMs: 20_000 });
 }

@@ -115,6 +115,14 @@ describe("after a split brain", () => {
       );
     }));
 
+  test("the discarded side gets the QDevice's vote again", () =>
+    simulate({ nodes: 2, qdevice: true }, async (sim) => {
+      await split(sim);
+      before(sim, /pve2: systemctl mask corosync/, () => sim.node("pve2").stopService("corosync-qdevice"));
+      await sim.run("pve1", recover({ keep: "pve1" }));
+      expect(sim.node("pve2").votes).toEqual({ present: 3, expected: 3, device: true });
+    }));
+
   test("a kept side without quorum gets it only after the other side has been stopped", () =>
     withSplit(async (sim) => {
       sim.node("pve1").expectedVotes = undefined;

@@ -32,6 +32,12 @@ test("corosync is stopped here while the other nodes still list the old address"
   expect(listAtStop).toContain(OLD);
 });
 
+test("corosync-qdevice, which has stopped with corosync, is started again", async () => {
+  const world = cluster({ conf: `${confOf(4)}quorum {\n  device {\n    model: net\n  }\n}\n` });
+  await move(world);
+  expect(world.here.changes).toContain("run systemctl start --no-block corosync-qdevice");
+});
+
 test("a run that is killed after any change reaches the same result when it is repeated", async () => {
   const whole = cluster();
   await move(whole);
@@ -70,13 +76,13 @@ interface World {
 }
 
 /** pve3 has a new address; pve1 and pve2 have one /etc/pve, on pve1. */
-function cluster({ present = [1, 2] }: { present?: readonly number[] } = {}): World {
+function cluster({ present = [1, 2], conf = confOf(4) } = {}): World {
   const members = JSON.stringify({
     nodename: "pve1",
     version: 3,
     cluster: { name: "tailmox", version: 4, nodes: 3, quorate: 1 },
   });
-  const files = { [CONF]: confOf(4), [MASTER]: confOf(4), "/etc/pve/.members": members };
+  const files = { [CONF]: conf, [MASTER]: conf, "/etc/pve/.members": members };
   const status = `Quorate:          ${present.length > 1 ? "Yes" : "No"}\nExpected votes:   3\nTotal votes:      ${present.length}\n${present.map((id) => `0x0000000${id}          1 100.64.0.${id}\n`).join("")}`;
   const version = (text = "") => `totem.config_version (u64) = ${parseCorosyncConf(text)?.configVersion}\n`;
   const quiet = { "systemctl show": "", "uname -n": "pve1\n" };
