@@ -32,6 +32,11 @@ function isUnedited(line: string): boolean {
   return line === lanRule(line.slice(line.lastIndexOf(" ") + 1));
 }
 
+/** The addresses of the networks that tailmox's rule admits. They still name the LAN after /etc/hosts was rewritten. */
+export function admittedLans(host: string): string[] {
+  return host.split("\n").flatMap((line) => (isUnedited(line) && /([\d.]+)\/\d+$/.exec(line)?.[1]) || []);
+}
+
 /** What has to happen to a node's host.fw, so that its LAN can reach it whenever the firewall is enabled. */
 export type LanAccess =
   | { readonly kind: "settled" }
@@ -75,11 +80,11 @@ export function isOwnNetwork(network: string): boolean {
 
 /** Plans the rule for `host`. In a join, `member` is a node of the cluster whose settings will apply. */
 export async function planLanRule(host: Reader, node: string, member: Reader = host): Promise<Step[]> {
-  const [lan, own = "", ...clusters] = await Promise.all([
-    readOwnLan(host, node),
+  const [own = "", ...clusters] = await Promise.all([
     readPveFile(host, hostFirewallPath(node)),
     ...[...new Set([member, host])].map(async (from) => (await readPveFile(from, CLUSTER_FIREWALL)) ?? ""),
   ]);
+  const lan = await readOwnLan(host, node, undefined, admittedLans(own));
   const access = lanAccessOf(lan?.network, clusters, own);
   if (access.kind !== "outdated") return [];
   const { network } = access;

@@ -14,7 +14,7 @@ import { type FirewallFile, parseFirewall } from "./firewall.ts";
 import { type BootNeeds, parseBootNeeds } from "./guests/boot-needs.ts";
 import { stuckServices } from "./ha/stuck.ts";
 import { resolveIn } from "./hosts-file.ts";
-import { type LanAccess, lanAccessOf } from "./lan-rule.ts";
+import { admittedLans, type LanAccess, lanAccessOf } from "./lan-rule.ts";
 import { parseMembers } from "./membership.ts";
 import type { ProbeName } from "./node-probes.ts";
 import { ownLanOf } from "./own-lan.ts";
@@ -336,7 +336,10 @@ export function factsOf(
     lanAccess:
       members && hosts !== undefined && answer("firewall") && answer("hostFirewall")
         ? lanAccessOf(
-            ownLanOf(node.name, hosts, lansOf(addresses), parseGateways(text("routes") ?? ""))?.network,
+            ownLanOf(node.name, hosts, lansOf(addresses), [
+              ...admittedLans(text("hostFirewall") ?? ""),
+              ...parseGateways(text("routes") ?? ""),
+            ])?.network,
             [text("firewall") ?? ""],
             text("hostFirewall") ?? "",
           )

@@ -29,12 +29,20 @@ export function lanAround(address: string, lans: readonly Lan[]): Lan | undefine
   return lans.find(({ network }) => networkOf(address, Number(network.split("/")[1])) === network);
 }
 
-/** `hosts` is the text that says where the name pointed, by default that of /etc/hosts. */
-export async function readOwnLan(reader: Reader, node: string, hosts?: string): Promise<Lan | undefined> {
+/**
+ * `hosts` is the text that says where the name pointed, by default that of /etc/hosts. If it does not decide, the
+ * networks of the addresses in `known` come before that of the router.
+ */
+export async function readOwnLan(
+  reader: Reader,
+  node: string,
+  hosts?: string,
+  known: readonly string[] = [],
+): Promise<Lan | undefined> {
   const [text = "", lans, routes] = await Promise.all([
     hosts ?? reader.text("/etc/hosts"),
     readLans(reader),
     reader.run(["ip", "-json", "route", "show", "default"], { timeoutMs: 5_000 }),
   ]);
-  return ownLanOf(node, text, lans, parseGateways(routes.stdout));
+  return ownLanOf(node, text, lans, [...known, ...parseGateways(routes.stdout)]);
 }

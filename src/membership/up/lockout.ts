@@ -10,7 +10,7 @@ import {
   parseFirewall,
   replacesLocalNetwork,
 } from "../../pve/firewall.ts";
-import { admitCommand, isOwnNetwork, lanAccessOf } from "../../pve/lan-rule.ts";
+import { admitCommand, admittedLans, isOwnNetwork, lanAccessOf } from "../../pve/lan-rule.ts";
 import { readOwnLan } from "../../pve/own-lan.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { importedHostFirewall, mergeFirewall } from "../import/firewall-settings.ts";
@@ -66,7 +66,9 @@ export async function assertNotLockedOut(
   ]);
   const named = resolvesTo.map((address) => `${address} ${node}\n`).join("");
   // The rule follows /etc/hosts, whereas Proxmox has also admitted a LAN to which only DNS resolves the name.
-  const [ruled, lan] = await Promise.all([hosts, named + hosts].map((text) => readOwnLan(host, node, text)));
+  const [ruled, lan] = await Promise.all(
+    [hosts, named + hosts].map((text) => readOwnLan(host, node, text, admittedLans(rules))),
+  );
   const access = lanAccessOf(ruled?.network, [theirs, own], rules);
   const imported = mergeFirewall(own, theirs, node);
   const firewall = {

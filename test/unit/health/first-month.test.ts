@@ -157,6 +157,15 @@ describe("a node without a firewall rule for its LAN", () => {
     ]);
   });
 
+  test("keeps its rule when /etc/hosts no longer names its LAN, and the router is in another network", () => {
+    const { lanAccess } = factsFrom({ ...files, firewall: 1 });
+    const hostFirewall = lanAccess?.kind === "outdated" ? lanAccess.text : "";
+    const uplink = { ifname: "eno1", addr_info: [{ local: "10.66.0.2", prefixlen: 24 }] };
+    const addresses = JSON.stringify([uplink, ...JSON.parse(ADDRESSES)]);
+    const rewritten = { hosts: "100.64.0.1 pve1\n", addresses, routes: '[{"gateway":"10.66.0.1"}]' };
+    expect(findWith({ firewall: ON, hostFirewall, ...rewritten })).toEqual([]);
+  });
+
   test("only loses its old rule after a move to a provider's network", () => {
     const { lanAccess } = factsFrom({ ...files, firewall: 1 });
     const hostFirewall = lanAccess?.kind === "outdated" ? lanAccess.text : "";
