@@ -7,6 +7,9 @@ import { findMethod } from "../../lab/pve/api/schema.ts";
 /** pvesh's words for the methods of the API. */
 const METHODS: Readonly<Record<string, string>> = { create: "POST", set: "PUT", delete: "DELETE" };
 
+/** The stand-in lists no backups, so tailmox never makes this call there. real/failover-backup covers it. */
+const NOT_PLAYED = ["GET /nodes/{node}/vzdump/extractconfig"];
+
 /** Every path that the sources give to `pvesh`, with the names of its variables in braces, and its method before it. */
 async function callsInSources(): Promise<[method: string, path: string][]> {
   const calls: [string, string][] = [];
@@ -16,8 +19,12 @@ async function callsInSources(): Promise<[method: string, path: string][]> {
     const found = text.matchAll(
       /(?:"(create|set|delete)",\s*)?["`](\/(?:version|nodes|cluster|storage)\b[^"`\s]*)["`]/g,
     );
-    for (const [, verb = "", path = ""] of found)
-      calls.push([METHODS[verb] ?? "GET", path.replace(/\$\{(?:\w+\.)*(\w+)\}/g, "{$1}")]);
+    for (const [, verb = "", template = ""] of found) {
+      const path = template.replace(/\$\{(?:\w+\.)*(\w+)\}/g, "{$1}");
+      // A call for either kind of guest is two calls.
+      for (const one of new Set(["qemu", "lxc"].map((kind) => path.replace("{kind}", kind))))
+        calls.push([METHODS[verb] ?? "GET", one]);
+    }
   }
   return calls;
 }
@@ -30,7 +37,7 @@ test("every call of tailmox by pvesh is in Proxmox's published schema, and playe
   expect(calls).toContainEqual(["PUT", "/cluster/options"]);
   for (const [method, path] of calls) {
     const found = findMethod(method, path);
-    expect([path, Object.keys(HANDLERS)]).toEqual([
+    expect([path, [...Object.keys(HANDLERS), ...NOT_PLAYED]]).toEqual([
       path,
       expect.arrayContaining([`${method} ${found?.path}`]),
     ]);

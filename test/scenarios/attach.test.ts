@@ -90,11 +90,13 @@ describeLab("what changes a host", () => {
     terminal.type("y");
     await terminal.until(/Plan for pve2\s*\n[\s\S]*◆ {2}Continue\?/);
     terminal.type("y");
-    await terminal.until(/3 of \d {2}\.\. {3}restart pve-cluster/);
+    await terminal.until(/4 of \d+ {2}\.\. {3}restart pve-cluster/);
     terminal.type("\x03");
     await terminal.until("Stopping after this step");
     expect(await terminal.exited).toBe(3);
-    expect(terminal.text).toMatch(/Done: log in, corosync drop-in, hosts\s+file, restart pve-cluster\./);
+    expect(terminal.text.replace(/\s+/g, " ")).toContain(
+      "Done: log in, corosync drop-in, firewall rule, hosts file, restart pve-cluster.",
+    );
     expect(terminal.text).toContain("run the same command again");
     expect((await attach(pve2)).exit).toBe(3);
   });

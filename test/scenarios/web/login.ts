@@ -59,7 +59,8 @@ export function logins({ plan, pve1, pve2, up, shell }: WebFixture): void {
     expect(prefs).toMatchObject({ RouteAll: false, CorpDNS: false, ShieldsUp: false });
     // What somebody set before the login is kept: tailscale up asks for all settings or refuses.
     expect(prefs).toMatchObject({ OperatorUser: "nobody" });
-    expect((await shell(pve1, "ls /etc/pve/corosync.conf /var/lib/tailmox")).stdout).toBe("");
+    const left = await shell(pve1, "find /etc/pve/corosync.conf /var/lib/tailmox ! -path /var/lib/tailmox");
+    expect(left.stdout).toBe("/var/lib/tailmox/login.json\n");
   });
 
   test("a host that needs approval is waited for, and goes on when it is there", async () => {
