@@ -2,6 +2,7 @@ import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { pollUntil } from "../../host/run.ts";
 import { votesOf } from "../../links/index.ts";
+import { armHaAgain, withHaDisarmed } from "../../pve/ha/disarm.ts";
 import { type HeldLock, type LockHolder, lockNodeOf, takeClusterLock } from "../../pve/lock.ts";
 import { cannotDoWithout, isWhole } from "../../pve/planned-absence.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
@@ -58,6 +59,31 @@ export function joinLockOn(
     },
   };
   return joinLock;
+}
+
+/**
+ * Keeps HA disarmed for as long as the lock is held. During a join, the nodes of a cluster with a QDevice may depend on
+ * its vote or on that of the new node, and a single internet outage would take both away and fence them all.
+ */
+export function disarmingHa(lock: JoinLock, member: Host): JoinLock {
+  let isHeld = false;
+  const release = async () => {
+    // If this fails, the step for the QDevice arms HA, or else the timer on `member` does.
+    if (isHeld) await armHaAgain(member, () => undefined).catch(() => undefined);
+    isHeld = false;
+    await lock.release();
+  };
+  const take: JoinLock["take"] = async (onProgress) => {
+    await lock.take(onProgress);
+    isHeld = true;
+    try {
+      await withHaDisarmed(member, onProgress, async () => undefined, { staysDisarmed: true });
+    } catch (error) {
+      await release();
+      throw error;
+    }
+  };
+  return { ...lock, take, release };
 }
 
 /** All nodes need a moment to count the vote of a host that has just joined. */

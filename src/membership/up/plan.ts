@@ -30,7 +30,7 @@ import { assertNoOtherCluster } from "./create-or-join.ts";
 import { planExtraLinks } from "./extra-links.ts";
 import { formatForecast, type JoinPreview } from "./forecast.ts";
 import { planGuests } from "./guests.ts";
-import { joinLockOn } from "./join-lock.ts";
+import { disarmingHa, joinLockOn } from "./join-lock.ts";
 import { contactOf, otherShells, shellOn } from "./peers.ts";
 import { planQdeviceOfUp } from "./qdevice.ts";
 import { noShell } from "./refusal-messages.ts";
@@ -250,7 +250,8 @@ async function allSteps(decision: PlannedDecision, input: PlanInput): Promise<St
   const { shell, hostKey, ask } = contactOf(through, known).contact;
   if (!shell || !hostKey) throw noShell(through);
   const contacts = known.map(({ peer, contact }) => ({ name: peer.name, address: peer.address, ...contact }));
-  const lock = joinLockOn(self, cluster, contacts, options);
+  const plainLock = joinLockOn(self, cluster, contacts, options);
+  const lock = cluster.qdevice ? disarmingHa(plainLock, shell) : plainLock;
   const { joinTimeoutMs } = options;
   return [
     corosyncOrder(),
@@ -261,7 +262,7 @@ async function allSteps(decision: PlannedDecision, input: PlanInput): Promise<St
     ...(input.renumberings?.length ? [renumberGuests(node, input.renumberings)] : []),
     // The join creates a new certificate anyway (docs/facts/proxmox.md#name-and-address).
     publishAddress({ node, address, renewCertificate: false }),
-    ...(await planExtraLinks(cluster, shell, reach, lock)),
+    ...(await planExtraLinks(cluster, shell, reach, plainLock)),
     armGuardStep(
       { node, cluster: cluster.name, unit: JOIN_UNIT, joinTimeoutMs, program: ownProgram() },
       lock,

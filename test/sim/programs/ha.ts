@@ -69,6 +69,8 @@ export function tick(node: SimNode): void {
     return;
   }
   if (!node.canWrite) {
+    // HA reports that it is disarmed only once every node has closed its watchdog.
+    if (readStatus(node).disarm) dog.renewed = Number.POSITIVE_INFINITY;
     if (world.seconds - dog.renewed < WATCHDOG_S) return;
     world.log.push(`${node.name}: (the watchdog resets the node)`);
     node.crash();

@@ -39,6 +39,18 @@ describe("a join", () => {
       expect(sim.node("pve1").isQuorate).toBe(true);
     }));
 
+  test("fences no node if two nodes lose both the QDevice and the new host, and arms HA again", () =>
+    simulate(layout(2, 1), async (sim) => {
+      prepare(sim).isCorosyncBlocked = true;
+      await sim.addGuest("100", { ha: true, disks: ["shared"] });
+      await sim.wait(30_000);
+      failQdeviceAt(sim, /pvecm add/);
+      expect(await codeOf(runUp(sim, "pve3", { joinTimeoutMs: 120_000 }))).toBe("E_JOIN_TIMEOUT");
+      expect(sim.logged(/the watchdog resets/)).toEqual([]);
+      expect(sim.runningOn("100")).toEqual(["pve1"]);
+      expect(sim.node("pve1").read(HA_NOTE)).toBeUndefined();
+    }));
+
   test.each(["pve1", "pve2"])("is refused while %s alone lacks the QDevice's vote", (name) =>
     simulate(layout(2, 1), async (sim) => {
       prepare(sim);

@@ -88,8 +88,8 @@ describe("a join", () => {
       const section = qdeviceSection(pve1.read(MASTER_CONF) ?? "");
       const lapses = watchQuorum(sim);
       await runUp(sim, "pve3");
-      expectInOrder(sim.log, [
-        /pvecm add/,
+      expectInOrder(sim.log, [/disarm-ha/, /pvecm add/, / arm-ha/, /tailmox-qdevice.json/]);
+      expectInOrder(sim.log.slice(sim.log.findIndex((line) => line.includes("tailmox-qdevice.json"))), [
         /tailmox-qdevice.json/,
         /disarm-ha/,
         /^pve3: .*corosync\.conf/,
