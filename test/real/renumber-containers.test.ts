@@ -101,7 +101,8 @@ describeLab("a host with containers whose VMIDs are taken joins a cluster", () =
     await sh(`for disk in 0 1; do mv -T /${DATA}/subvol-101-disk-$disk /${DATA}/subvol-105-disk-$disk; done`);
     expect(await sh("pct start 105; pct status 105")).toContain("running");
     expect(await onZfs()).toBe("newer 0\nnewer 1\n");
-    await sh("pct stop 105; pct rollback 105 before");
+    // A rollback unmounts the subvolumes, and the next start mounts them again.
+    await sh("pct stop 105; pct rollback 105 before; pct start 105");
     expect(await onZfs()).toBe("older 0\nolder 1\n");
   });
 
