@@ -105,7 +105,8 @@ function withSteps(
         cluster.withLock("is changing the QDevice", () => step.do(host, onProgress), { onProgress }),
     }),
   );
-  const votes = plan.change ? [`Votes afterwards: ${formatVoters(votersWith(after, plan.isIn))}.`] : [];
+  const votes =
+    plan.change === "put back" ? [`Votes afterwards: ${formatVoters(votersWith(after, plan.isIn))}.`] : [];
   return { first: [], last, notes: [...votes, ...plan.notes], isIn: plan.isIn };
 }
 
