@@ -3,6 +3,7 @@ import { inTailnetRange } from "../../ip.ts";
 import { selfHosted } from "../../pve/guests/boot-needs.ts";
 import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
 import { isStarting } from "../../pve/node-facts.ts";
+import { AFTER_HEADSCALE_LOGOUT } from "../../tailnet/cli/login.ts";
 import { DEFAULT_TAG } from "../../tailnet/cli/tailnet.ts";
 import type { Check, Finding } from "../finding.ts";
 
@@ -57,7 +58,9 @@ function loginAdvice({ name, tailnet, prefs, login }: InspectedNode): string {
   const more = login
     ? ""
     : `, and the ${server ? "--tag" : "--login-server and --tag"} of the first setup, if any`;
-  return `${command}${own && ` --login-server ${own}`} (add --auth-key-file FILE to log in with a key${more})`;
+  const advice = `${command}${own && ` --login-server ${own}`} (add --auth-key-file FILE to log in with a key${more})`;
+  const isHosted = own === "" && Boolean(login ?? server);
+  return isHosted ? advice : `${advice}. ${AFTER_HEADSCALE_LOGOUT}`;
 }
 
 /**

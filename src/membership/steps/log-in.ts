@@ -10,6 +10,7 @@ import type { Step } from "../../host/step.ts";
 import { writeState } from "../../pve/state/access.ts";
 import { LOGIN_STATE } from "../../pve/state/login.ts";
 import {
+  AFTER_HEADSCALE_LOGOUT,
   adminPage,
   type LoginAnswer,
   readLoginAnswer,
@@ -140,7 +141,10 @@ function assertLoggedIn(answer: LoginAnswer, { loginServer, timeouts }: LoginSpe
     answer.kind === "nobody came" ? "the control server did not respond within 60 s" : answer.message;
   throw new UserError("E_LOGIN_FAILED", `the login to ${loginServer ?? "Tailscale"} failed`, {
     likely: lastLines(message, 3) || "tailscale up gave no reason",
-    fix: FIXES[answer.kind],
+    fix:
+      answer.kind === "nobody came" && loginServer !== undefined
+        ? `${FIXES[answer.kind]}. If this host has logged out: ${AFTER_HEADSCALE_LOGOUT}`
+        : FIXES[answer.kind],
   });
 }
 

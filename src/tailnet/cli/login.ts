@@ -119,3 +119,8 @@ function failed(url: string, likely: string, cause?: unknown): UserError {
     cause,
   });
 }
+
+/** Otherwise the login never finishes. This keeps the host's address, unlike deleting its device (docs/facts/tailscale.md#headscale). */
+export const AFTER_HEADSCALE_LOGOUT =
+  "Headscale lets a tagged host log in again only after you have run this on its server, with the host's ID from " +
+  "headscale nodes list: headscale nodes expire --disable -i ID";

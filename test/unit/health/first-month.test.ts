@@ -2,6 +2,7 @@ import { describe, expect, mock, test } from "bun:test";
 import { withControlServerTried } from "../../../src/health/checks/cut-off.ts";
 import { diagnose } from "../../../src/health/diagnose.ts";
 import { factsOf, type InspectedNode } from "../../../src/pve/node-facts.ts";
+import { AFTER_HEADSCALE_LOGOUT } from "../../../src/tailnet/cli/login.ts";
 import { parsePrefs, parseStatus } from "../../../src/tailnet/cli/tailnet.ts";
 import { clusterOf, OFF, votes } from "./cluster-of.ts";
 
@@ -59,7 +60,11 @@ describe("a node that is logged out", () => {
   test("is told to log in with the server and the tag of its last login", () => {
     const { login } = factsFrom({ login: '{"loginServer":"https://hs.example.org","tag":"tag:pve"}' });
     expect(fixWith({ login, upMs: 1_000 })).toEqual([
-      "on pve1: tailmox up --tag tag:pve --login-server https://hs.example.org (add --auth-key-file FILE to log in with a key)",
+      "on pve1: tailmox up --tag tag:pve --login-server https://hs.example.org (add --auth-key-file FILE to log in with a key). " +
+        AFTER_HEADSCALE_LOGOUT,
+    ]);
+    expect(fixWith({ login: { tag: "tag:tailmox" } })).toEqual([
+      "on pve1: tailmox up (add --auth-key-file FILE to log in with a key)",
     ]);
   });
 
