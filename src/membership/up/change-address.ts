@@ -39,7 +39,7 @@ interface AddressChangeSpec {
 export async function planAddressChange({ node, refusal, reach }: AddressChangeSpec) {
   const { cluster: own, listed, now } = refusal;
   const isOther = ({ name }: ClusterNode) => !sameName(name, node);
-  if ((own.links ?? 1) > 1) throw refused(refusal, "the cluster has more than one corosync link");
+  if ((own.links ?? 1) > 1) throw severalLinks(refusal);
   const first = (await Promise.all(own.members.filter(isOther).map(reach))).find(isHost);
   const membership = first && (await readMembership(first));
   if (membership?.kind !== "member") throw refused(refusal, "no other node is reachable over SSH");
@@ -202,6 +202,18 @@ function failed(what: string, likely: string): UserError {
     likely,
     fix: "run tailmox up again to resume; for the manual procedure, see tailmox help recovery",
   });
+}
+
+function severalLinks({ cluster, listed, now }: AddressChangeSpec["refusal"]): UserError {
+  return new UserError(
+    "E_CLUSTER_NOT_WHOLE",
+    `this node's tailnet address is now ${now}, but "${cluster.name}" expects ${listed}`,
+    {
+      likely:
+        "the node has logged in again, and tailmox changes an address only in a cluster with a single corosync link",
+      fix: "give this node its old address back, or change the address manually; see tailmox help recovery",
+    },
+  );
 }
 
 function refused({ cluster, listed, now }: AddressChangeSpec["refusal"], likely: string): UserError {

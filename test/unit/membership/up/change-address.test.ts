@@ -68,6 +68,16 @@ test("nothing is changed while another node is offline or unreachable", async ()
   expect([away.changed.length, silent.changed.length]).toEqual([0, 0]);
 });
 
+test("a cluster with a second link is refused with advice that applies to it", async () => {
+  const world = cluster({
+    conf: confOf(4).replace(/ring0_addr: \S+\.(\d+)/g, "$&\n    ring1_addr: 192.168.1.$1"),
+  });
+  await expect(move(world)).rejects.toMatchObject({
+    fix: expect.stringContaining("change the address manually"),
+  });
+  expect(world.changed.length).toBe(0);
+});
+
 interface World {
   readonly here: FakeHost;
   readonly others: Readonly<Record<string, FakeHost>>;
