@@ -3,8 +3,7 @@ import type { Step } from "../../host/step.ts";
 import { inTailnetRange } from "../../ip.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { qdeviceAddress } from "../../pve/corosync/conf.ts";
-import { isOlder } from "../../pve/ha/disarm.ts";
-import { readNodeVersion } from "../../pve/node.ts";
+import { tooOldToDisarm } from "../../pve/ha/disarm.ts";
 import { untilVoting } from "../qdevice/steps.ts";
 import type { LanNode } from "./nodes.ts";
 
@@ -51,8 +50,7 @@ export async function planVotes(
 
 async function haLines(cluster: Cluster, nodes: readonly LanNode[]): Promise<string[]> {
   if (!(await cluster.ha.isUsed())) return [];
-  const versions = await Promise.all(nodes.map(({ name }) => readNodeVersion(cluster.here, name)));
-  const old = nodes.filter((_, index) => isOlder(versions[index] ?? "0")).map(({ name }) => name);
+  const old = await tooOldToDisarm(cluster.here, nodes);
   if (old.length === 0) return ["HA is disarmed while the links change."];
   return [
     `!! HA may stay armed, because disarming it needs Proxmox VE 9.2 on ${old.join(", ")}. ` +

@@ -9,7 +9,7 @@ import type { Step } from "../../host/step.ts";
 import { isThere } from "../../pve/backups.ts";
 import { type Cluster, openCluster } from "../../pve/cluster.ts";
 import { hasQdeviceStore, QDEVICE_DIR } from "../../pve/corosync/qdevice.ts";
-import { HA_NOTE } from "../../pve/ha/disarm.ts";
+import { HA_NOTE, tooOldToDisarm } from "../../pve/ha/disarm.ts";
 import { HA_RESOURCES, hasHaResources } from "../../pve/ha/resources.ts";
 import { majorityOf } from "../../pve/quorum.ts";
 import { needsQdevice, QDEVICE_STATE } from "../../pve/state/qdevice.ts";
@@ -56,18 +56,20 @@ export async function planQdeviceOfUp(
   const plan = await planQdevice(openCluster(member), after, [...shells, host]);
   const first = plan && (await isThere(host, QDEVICE_DIR)) ? [DELETE_OLD_STORE] : [];
   const planned = withSteps(cluster, plan, after, known, own.node.name);
-  return { ...planned, first, notes: [...planned.notes, ...(await fencingRisk(member, decision.cluster))] };
+  return { ...planned, first, notes: [...planned.notes, ...(await haNotes(member, decision.cluster))] };
 }
 
-/** Two nodes have only 2 of 4 votes during a join if they lose both the new node and the QDevice. */
-async function fencingRisk(member: Host, status: ClusterStatus): Promise<string[]> {
-  const { qdevice, members, expectedVotes } = status;
-  if (!qdevice || votesOfVoters(members).expected >= majorityOf(expectedVotes + 1)) return [];
-  if (!hasHaResources(await member.text(HA_RESOURCES))) return [];
+/** The join disarms HA, because two nodes have only 2 of 4 votes if they lose both the new node and the QDevice. */
+async function haNotes(member: Host, { qdevice, members, expectedVotes }: ClusterStatus): Promise<string[]> {
+  if (!qdevice || !hasHaResources(await member.text(HA_RESOURCES))) return [];
+  const old = await tooOldToDisarm(member, members);
+  if (old.length === 0) return ["HA is disarmed during the join, and while the QDevice is changed."];
+  if (votesOfVoters(members).expected >= majorityOf(expectedVotes + 1)) return [];
   const names = members.map(({ name }) => name).join(" and ");
   return [
-    `!! During the join, ${names} need the vote of the QDevice or of this host. If they lose both for a minute, ` +
-      "for example with their internet connection, HA reboots them. To rule that out, run tailmox qdevice remove on one of them first.",
+    `!! HA may stay armed, because disarming it needs Proxmox VE 9.2 on ${old.join(", ")}. During the join, ${names} ` +
+      "need the vote of the QDevice or of this host. If they lose both for a minute, for example with their internet " +
+      "connection, HA reboots them. To rule that out, take their guests out of HA 15 min before the join.",
   ];
 }
 

@@ -111,8 +111,17 @@ async function untilDisarmed(reader: Reader, onProgress: (message: string) => vo
   throw stillArmed(busy.length > 0 ? `HA is busy with ${busy.join(", ")}` : "HA has no active master");
 }
 
+/** The nodes whose release cannot disarm HA, or is unknown. A plan warns about them. */
+export async function tooOldToDisarm(
+  reader: Reader,
+  nodes: readonly { readonly name: string }[],
+): Promise<string[]> {
+  const versions = await Promise.all(nodes.map(({ name }) => readNodeVersion(reader, name)));
+  return nodes.filter((_, index) => isOlder(versions[index] ?? "0")).map(({ name }) => name);
+}
+
 /** The command came with pve-ha-manager 5.1.3 (docs/facts/proxmox.md#versions). */
-export function isOlder(version: string): boolean {
+function isOlder(version: string): boolean {
   const [major = 0, minor = 0] = version.split(".").map(Number);
   return major < 9 || (major === 9 && minor < 2);
 }

@@ -59,12 +59,20 @@ describe("a join", () => {
     }),
   );
 
-  test.each([2, 4])("to %d nodes with HA warns only if they depend on the QDevice meanwhile", (nodes) =>
+  test.each([
+    [2, "9.2.11", ["HA is disarmed"]],
+    [2, "8.4.21", ["!! HA may stay armed"]],
+    [4, "8.4.21", []],
+  ])("to %d nodes of version %s says in its plan what HA will do", (nodes, version, expected) =>
     simulate(layout(nodes, 1), async (sim) => {
       prepare(sim);
+      sim.interceptors.push((line) =>
+        line.includes("/nodes/pve2/version") ? { stdout: JSON.stringify({ version }) } : undefined,
+      );
       await sim.addGuest("100", { ha: true, disks: ["shared"] });
       await runUp(sim, `pve${nodes + 1}`, { dryRun: true });
-      expect(sim.output.some((line) => line.includes("During the join"))).toBe(nodes === 2);
+      const said = sim.output.flatMap((line) => /HA is disarmed|!! HA may stay armed/.exec(line)?.[0] ?? []);
+      expect(said).toEqual(expected);
     }),
   );
 
