@@ -61,7 +61,9 @@ if (unknown !== undefined) {
   );
   process.exit(2);
 }
-const isNamed = (file: string) => named.length === 0 || named.some((name) => file.startsWith(name));
+/** A file's full name means that file alone, so that `scenarios/up` does not run `scenarios/upgrade`. */
+const beginnings = named.map((name) => (known.includes(`${name}.test.ts`) ? `${name}.test.ts` : name));
+const isNamed = (file: string) => named.length === 0 || beginnings.some((name) => file.startsWith(name));
 const parts: Part[] = [
   ...(roots.length > 0 ? [] : [QUICK, BUSY]).map((groups) => ({
     name: groups.join(" and "),
