@@ -29,6 +29,7 @@ export const checkCommand = defineCommand({
     ...readOnlyFlags,
   },
   help: `PEER is a hostname or an address. Without PEER, all tagged hosts are tested.
+Once a cluster exists, offline devices that are not its nodes are left out.
 
 These are the checks that tailmox up runs before it changes anything: ping,
 TCP 22 and 8006, UDP 5405-5412 in both directions, MTU, clocks, versions and

@@ -17,6 +17,7 @@ export {
 } from "./discovery/claims.ts";
 export { type Asking, type Contact, contactPeer, openFellowMembers, openShell } from "./discovery/contact.ts";
 export { awaitPeers, type VisiblePeer, visiblePeers } from "./discovery/find.ts";
+export { formatOutsider, isOfflineOutsider, outsidersAmong } from "./discovery/outsiders.ts";
 export type { Passwords } from "./discovery/passwords.ts";
 export { workedRotationMs } from "./forecast/delays.ts";
 export { type JoinForecast, joinForecast } from "./forecast/forecast.ts";

@@ -49,7 +49,7 @@ describeLab("the first month of a cluster", () => {
   });
   afterAll(() => lab.close());
 
-  test("a join ignores the old device of a reinstalled host, and doctor names it", async () => {
+  test("a join and check ignore the old device of a reinstalled host, and doctor names it", async () => {
     await succeeds("pve2", "up", "--staging", "--web", "none", ...flags);
     const old = (await lab.sh("pve2", "tailscale ip -4")).trim();
     await lab.sh(
@@ -61,6 +61,9 @@ describeLab("the first month of a cluster", () => {
     expect(text).toContain(`(${old}) is offline and is not a node of the cluster`);
     expect(text).not.toContain("cannot form a cluster");
     expect(await finding("pve1", "stale-device")).toMatchObject({ members: ["pve2"] });
+    const checked = await lab.tailmox("pve1", "check");
+    expect(checked).toMatchObject({ exitCode: 0, text: expect.stringContaining(`(${old}) is offline`) });
+    expect((await lab.tailmox("pve1", "check", old)).exitCode).toBe(4);
   });
 
   test("each node's firewall admits its own LAN, and doctor restores a missing rule", async () => {

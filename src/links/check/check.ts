@@ -11,6 +11,7 @@ import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { askingFrom, askPeers } from "../discovery/ask.ts";
 import { startBeacon } from "../discovery/beacon.ts";
 import { awaitPeers, PEER_WAIT_MS, type VisiblePeer, visiblePeers } from "../discovery/find.ts";
+import { formatOutsider, outsidersAmong } from "../discovery/outsiders.ts";
 import type { Passwords } from "../discovery/passwords.ts";
 import { routeWarnings } from "./checks.ts";
 import { type LocalEnd, preflight, probeBySsh } from "./probe.ts";
@@ -47,11 +48,15 @@ export async function checkPeers(
   const [membership, facts] = await Promise.all([readMembership(host), readTailnet(host)]);
   const { status, prefs, address } = assertFit(facts, { tag: options.tag, loginServer: undefined });
   const own: LocalEnd = { node: node.name, pve: node.pve.version, address, membership, tag: options.tag };
-  const peers = chosen(await findPeers(host, visiblePeers(status, options.tag), options, progress), options);
+  const seen = chosen(await findPeers(host, visiblePeers(status, options.tag), options, progress), options);
   const beacon = await startBeacon(host, { ...own, version: options.version });
   try {
     const asking = askingFrom(host, address, { ...options, join: undefined }, { beacon });
-    const asked = await askPeers(asking, peers, [], options, { progress, ask: undefined });
+    const asked = await askPeers(asking, seen, [], options, { progress, ask: undefined });
+    const outsiders = options.peers.length > 0 ? [] : outsidersAmong(seen, asked, membership);
+    progress.note(...outsiders.map(formatOutsider));
+    const peers = seen.filter((peer) => !outsiders.includes(peer));
+    if (peers.length === 0) throw notFound(`no other host with ${options.tag} is online`);
     const phase = progress.phase(
       "Network",
       `testing the connection to ${counted(peers.length, "host")} (usually 2-4 s)`,

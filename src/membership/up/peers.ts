@@ -16,9 +16,12 @@ import {
   completeMemberships,
   contactPeer,
   formatFinding,
+  formatOutsider,
+  isOfflineOutsider,
   openFellowMembers,
   openShell,
   outcomeOf,
+  outsidersAmong,
   preflight,
   preflightError,
   probeBySsh,
@@ -30,8 +33,8 @@ import {
   visiblePeers,
 } from "../../links/index.ts";
 import { awayIn } from "../../pve/planned-absence.ts";
-import { type ClusterStatus, calledOf, findPeer, type Peer } from "../../pve/types.ts";
-import { pruneCommand, readTailnet, type TailnetNode, withTag } from "../../tailnet/cli/tailnet.ts";
+import { calledOf, findPeer, type Peer } from "../../pve/types.ts";
+import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
 import type { ReachNode } from "../steps/node-names.ts";
 import { startMemberProbe } from "./forecast.ts";
 import { clustersOf } from "./rules.ts";
@@ -72,15 +75,8 @@ async function surveyPeers(
   if (seen.length === 0) return [];
   const met = before.map(({ peer, contact }) => ({ name: peer.name, address: peer.address, contact }));
   const all = await askPeers(askingFrom(host, address, options, ui), seen, met, options, ui);
-  const clusters = [membership, ...all.map((one) => claimOf(one).verdict)].flatMap((one) =>
-    one.kind === "member" ? [one.cluster] : [],
-  );
-  const outsiders = seen.filter(
-    (peer) =>
-      isOfflineOutsider(peer, clusters) &&
-      all.some(({ address, contact }) => address === peer.address && contact.verdict.kind === "unknown") &&
-      (options.join === undefined || findPeer(seen, options.join) !== peer),
-  );
+  const joined = options.join === undefined ? undefined : findPeer(seen, options.join);
+  const outsiders = outsidersAmong(seen, all, membership).filter((peer) => peer !== joined);
   progress.note(...outsiders.map(formatOutsider));
   const asked = all.filter(
     (one) => !isOffOnPurpose(one, all) && !outsiders.some(({ address }) => address === one.address),
@@ -111,19 +107,6 @@ function isOffOnPurpose(peer: AskedPeer, all: readonly AskedPeer[]): boolean {
     .map(claimOf)
     .flatMap(({ verdict }) => (verdict.kind === "member" ? awayIn(verdict.cluster) : []));
   return claimOf(peer).verdict.kind === "unknown" && away.some(({ link0 }) => link0 === peer.address);
-}
-
-/** Once a cluster exists, an offline device that is not one of its nodes has no part in a join. */
-function isOfflineOutsider({ online, address }: TailnetNode, clusters: readonly ClusterStatus[]): boolean {
-  const isListed = clusters.some(({ members }) => members.some(({ link0 }) => link0 === address));
-  return !online && clusters.length > 0 && !isListed;
-}
-
-function formatOutsider(device: TailnetNode): string {
-  return (
-    `The device ${device.name} (${device.address}) is offline and is not a node of the cluster, so it is ignored. ` +
-    `If a reinstalled host has left it behind, delete it: ${pruneCommand(device)}`
-  );
 }
 
 /** Problems with this host's own routes concern no particular peer, and are only warnings. */

@@ -37,7 +37,7 @@ export async function qdeviceResponds(node: Reader, { probe }: SingleVote): Prom
   return (await node.run(probe, { timeoutMs: 40_000 })).exitCode === 0;
 }
 
-/** Asks for the vote anew. The daemon may have given up, or an interrupted run may have begun to ignore it. */
+/** Requests the vote again. The daemon may have given up, or an interrupted run may have begun to ignore it. */
 export async function countQdevice(writer: Writer, failure: Failure): Promise<void> {
   await setQdeviceVotes(writer, 1, failure);
   await writer.run(["systemctl", "reset-failed", DAEMON], { timeoutMs: 20_000 });
