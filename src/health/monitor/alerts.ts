@@ -83,7 +83,7 @@ interface Notifiers {
   readonly here: string;
   /** The nodes whose monitors respond, including this one, in the order of their IDs. */
   readonly heard: readonly string[];
-  /** The number of nodes in the cluster. */
+  /** The number of nodes in the cluster, without those that are marked as away and do not respond. */
   readonly total: number;
   readonly quorate: boolean;
 }

@@ -176,7 +176,9 @@ export function startMonitor(options: MonitorOptions): Monitor {
     for (const { level, what } of watch.came) note(level, what);
     for (const { what } of watch.went) note("good", `Resolved: ${what}`);
     const heard = nodes.map(({ name }) => name).filter((name) => name === here || reports.has(name));
-    const notifiers = { here, heard, total: nodes.length, quorate: quorate ?? false };
+    const away = facts.members.flatMap(({ awayAddresses }) => awayAddresses);
+    const expected = nodes.filter((node) => heard.includes(node.name) || !away.includes(linkAddress(node)));
+    const notifiers = { here, heard, total: expected.length, quorate: quorate ?? false };
     const alerts = toNotify(
       watch,
       notifiers,

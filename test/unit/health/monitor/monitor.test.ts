@@ -285,6 +285,22 @@ describe("the monitor", () => {
     monitor.close();
   });
 
+  test.each([
+    ["alerts if the other nodes cannot, because one of them is away", "100.64.0.3 pve3\n", 1],
+    ["leaves the alert to the other nodes if they may have quorum", "", 0],
+  ])("on a node without quorum %s", async (_, spareHosts, alerts) => {
+    const told: string[] = [];
+    await writeAll([1]);
+    await write("often", { masterConf: confOf(5), spareHosts });
+    const monitor = start({ send: async ({ title }) => void told.push(title) });
+    for (let round = 0; round < 3; round++) {
+      await monitor.round();
+      await Bun.sleep(60);
+    }
+    monitor.close();
+    expect(told).toEqual(Array(alerts).fill(expect.stringContaining("quor")));
+  });
+
   test("reports a jump of the clock once, and keeps working", async () => {
     await writeAll([1, 2, 3]);
     const monitor = start();
