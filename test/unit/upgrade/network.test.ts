@@ -1,4 +1,5 @@
-import { describe, expect } from "bun:test";
+import { describe, expect, spyOn } from "bun:test";
+import * as program from "../../../src/host/program.ts";
 import { BANDWIDTH_FILE } from "../../../src/pve/state/bandwidth.ts";
 import { lan, offerPackage, REBOOT_REQUIRED } from "../../sim/programs/upgrade.ts";
 import type { Simulator } from "../../sim/simulator.ts";
@@ -13,6 +14,23 @@ import {
   scenario,
   upgrade,
 } from "./simulated.ts";
+
+scenario(
+  "the network service is restarted on a node that gets a new tailmox",
+  async (sim) => {
+    await sim.enableNetwork();
+    sim.log.length = 0;
+    on(sim, /^pve3: .*tailmox --version/, { stdout: "tailmox 0.0.1\n" });
+    using _found = spyOn(program, "programFor").mockResolvedValue({ path: "tailmox", sha256: "" });
+    using copy = spyOn(program, "copyProgram").mockResolvedValue();
+    await upgrade(sim);
+    expect(copy).toHaveBeenCalledTimes(1);
+    expect(sim.logged(/restart tailmox-network/)).toEqual([
+      "pve3: systemctl restart tailmox-network.service",
+    ]);
+  },
+  { sites: [["pve1", "pve2"], ["pve3"]] },
+);
 
 describe("a pending interfaces.new", () => {
   const addPending = (sim: Simulator) =>
