@@ -4,11 +4,9 @@ import { redact } from "../host/log.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../pve/corosync/files.ts";
 import { QUORUM_QUERY, STATS_QUERY } from "../pve/corosync/runtime.ts";
-import type { Inspection } from "../pve/inspect.ts";
 import { stateProbes } from "../pve/state/clean-up.ts";
 import { VERSION } from "../version.ts";
-import { diagnose } from "./diagnose.ts";
-import { doctorLines } from "./report.ts";
+import { type Diagnosis, diagnoseCluster } from "./doctor.ts";
 
 interface SupportFiles {
   /** The texts by their paths in the archive. */
@@ -21,27 +19,25 @@ interface SupportFiles {
 
 /** Collects the findings, and each node's versions, state and logs, without secrets. It changes nothing. */
 export async function collectSupportFiles(cluster: Cluster): Promise<SupportFiles> {
-  const inspection = await cluster.inspect({ withinMs: 10_000, isThorough: true });
+  const diagnosis = await diagnoseCluster(cluster, 10_000);
+  const { inspection } = diagnosis;
   const shells = inspection?.shells ?? new Map([["this-host", cluster.here]]);
   const texts = await Promise.all([...shells].map(([name, shell]) => textsOf(name, shell)));
   return {
-    files: Object.fromEntries([...summaryOf(inspection), ...texts.flat()]),
+    files: Object.fromEntries([...summaryOf(diagnosis), ...texts.flat()]),
     members: [...shells.keys()],
     missing: (inspection?.facts.members ?? []).map(({ name }) => name).filter((name) => !shells.has(name)),
   };
 }
 
-function summaryOf(inspection: Inspection | undefined): [string, string][] {
+function summaryOf({ findings, lines }: Diagnosis): [string, string][] {
   const version: [string, string] = ["tailmox.txt", `tailmox ${VERSION}\n`];
-  if (!inspection) return [version];
-  const findings = diagnose(inspection.facts);
   const json = JSON.stringify(
     findings,
     (_, value: unknown) => (typeof value === "function" ? undefined : value),
     1,
   );
-  const lines = doctorLines(inspection.facts, findings).join("\n");
-  return [version, ["doctor.txt", clean(`${lines}\n`)], ["findings.json", clean(`${json}\n`)]];
+  return [version, ["doctor.txt", clean(`${lines.join("\n")}\n`)], ["findings.json", clean(`${json}\n`)]];
 }
 
 /** Returns one file for each answer of a node. State files that do not exist are left out. */

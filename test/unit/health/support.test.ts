@@ -1,5 +1,7 @@
 import { expect, test } from "bun:test";
-import { clean } from "../../../src/health/support.ts";
+import { clean, collectSupportFiles } from "../../../src/health/support.ts";
+import { LEAVE_STATE } from "../../../src/pve/state/leave.ts";
+import { simulate } from "../../sim/simulator.ts";
 
 /** `tailscale status --json` of a tailnet that belongs to a person, as far as it names her. */
 const STATUS = `{
@@ -51,3 +53,12 @@ test("a text that somebody made for it does not keep it busy", () => {
   clean(`${"a".repeat(1_000_000)} ${"a@".repeat(300_000)} ${"a.".repeat(300_000)}`);
   expect(performance.now() - started).toBeLessThan(5_000);
 });
+
+test("the archive has all of doctor's findings, also those about a state file", () =>
+  simulate({}, async (sim) => {
+    sim.node("pve1").write(LEAVE_STATE.path, "{");
+    // The simulator has no logs.
+    sim.interceptors.unshift((line) => (line.includes("/var/log/tailmox.log") ? { exitCode: 1 } : undefined));
+    const { files } = await sim.run("pve1", collectSupportFiles);
+    expect(files["doctor.txt"]).toContain(LEAVE_STATE.path);
+  }));
