@@ -51,9 +51,10 @@ const removeCommand = defineCommand({
   name: "remove",
   summary: "Remove the QDevice, even one that tailmox did not set up.",
   flags: changeFlags,
-  help: `Run this on a cluster node before a node joins or leaves, and whenever the
-number of nodes has become odd. All nodes must be online, but the QDevice host
-does not have to be.
+  help: `Run this on a cluster node when you no longer want the QDevice, or before you
+replace its host. A join, leave and remove do not need it, because they set the
+QDevice aside and put it back themselves. All nodes must be online, but the
+QDevice host does not have to be.
 
 Examples:
   tailmox qdevice remove --dry-run

@@ -22,7 +22,7 @@ import { formatMayFail, spareOf } from "../../pve/quorum.ts";
 import { withShownLock } from "../../pve/shown-lock.ts";
 import { QDEVICE_RECORD } from "../../pve/state/qdevice.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
-import { readTailnet } from "../../tailnet/cli/tailnet.ts";
+import { DEFAULT_TAG, readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { backupStep } from "../shared-steps.ts";
 import { formatVoters, formatVotes, type Votes, votesNow, votesOfVoters } from "../votes.ts";
 import {
@@ -170,9 +170,10 @@ async function assertFit(
   status: ClusterStatus,
   { address, acceptRisks }: AddOptions,
 ): Promise<string> {
-  const [links, tailnet, apt, nested] = await Promise.all([
+  const [links, tailnet, own, apt, nested] = await Promise.all([
     there.run(["ip", "-json", "address", "show"], { timeoutMs: 10_000 }),
     readTailnet(there),
+    readTailnet(here),
     there.run(["dpkg-query", "-W", "apt"], { timeoutMs: 10_000 }),
     guestsWithMac(here),
   ]);
@@ -193,8 +194,11 @@ async function assertFit(
     });
   }
   const self = tailnet.kind === "answers" ? tailnet.status.self : undefined;
-  if (self?.tags.includes("tag:tailmox")) {
-    throw unfit("has the tag tag:tailmox", {
+  // Of a node with several tags, it is unknown which one was given with --tag.
+  const [onlyTag, ...otherTags] = own.kind === "answers" ? own.status.self.tags : [];
+  const tag = onlyTag !== undefined && otherTags.length === 0 ? onlyTag : DEFAULT_TAG;
+  if (self?.tags.includes(tag)) {
+    throw unfit(`has the tag ${tag}`, {
       likely: "the nodes would treat it as an unreachable Proxmox host, and refuse new nodes",
       fix: "replace that tag by another, such as tag:qdevice: in the admin console (Machines > Edit ACL tags), or on the Headscale server with headscale nodes tag",
     });

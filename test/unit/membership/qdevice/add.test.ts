@@ -211,6 +211,22 @@ describe("a QDevice is refused", () => {
   );
 
   test(
+    "on a host with the nodes' tag, if that is not the default one",
+    on((sim, qnetd) => {
+      qnetd.tags = ["tag:pve"];
+      const stdout = JSON.stringify({
+        Version: "1.90.1",
+        BackendState: "Running",
+        Self: { Tags: ["tag:pve"] },
+      });
+      sim.interceptors.unshift((line) =>
+        line.startsWith("pve1: tailscale status") ? { stdout } : undefined,
+      );
+      return refused(sim, /has the tag tag:pve/);
+    }),
+  );
+
+  test(
     "on a host without apt",
     on((sim) => {
       sim.interceptors.push((line) => (line === "pve3: dpkg-query -W apt" ? { exitCode: 127 } : undefined));
