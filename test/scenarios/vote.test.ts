@@ -54,6 +54,14 @@ describeLab("tailmox vote", () => {
     await expectFirst(fixture, "pve1", "vote-silent");
     await fixture.sh("witness", "systemctl start corosync-qnetd");
     await expectVotes();
+    const nodes = ["pve1", "pve2"];
+    for (const name of nodes) await fixture.sh(name, "systemctl stop corosync-qdevice");
+    await expectFirst(fixture, "pve1", "vote-silent");
+    expect((await fixture.tailmox("pve1", "doctor")).text).toMatch(
+      /pve1 and pve2, run systemctl\s+start\s+corosync-qdevice/,
+    );
+    for (const name of nodes) await fixture.sh(name, "systemctl start corosync-qdevice");
+    await expectVotes();
   });
 
   test("lets the member with the lower id go on when the two lose each other, and either when one is off", async () => {

@@ -260,6 +260,13 @@ function qdevice(facts: InspectedCluster): Finding[] {
   const isGone = silent.length === asked.length;
   // The record outlasts a change of the QDevice only if that was interrupted, and the daemons may then still be disabled.
   const isUnfinished = recordOf(facts)?.isOut === false;
+  // The daemon registers with corosync when it starts, whether or not the QDevice host responds. While a node is offline,
+  // `recover` may have stopped it on purpose.
+  const isStopped =
+    !isOdd &&
+    asked.length === facts.members.length &&
+    silent.every(({ id, quorum = votes }) => (quorum?.devices.get(id) ?? "NR") === "NR");
+  const start = `on ${names.join(" and ")}, run systemctl start corosync-qdevice. If that fails, set up the QDevice again: tailmox qdevice add root@${host}`;
   const advice = isGone
     ? `on ${host}: systemctl status corosync-qnetd. Every node must be able to reach TCP 5403 there`
     : isOdd
@@ -277,7 +284,9 @@ function qdevice(facts: InspectedCluster): Finding[] {
           `If another node goes down, even for a reboot, ${names.join(" and ")} may lose quorum.`,
       fix: isUnfinished
         ? "run tailmox up on any node to finish the interrupted change of the QDevice"
-        : advice,
+        : isStopped
+          ? start
+          : advice,
     },
   ];
 }
