@@ -7,7 +7,7 @@ import { labName } from "./lab-option.ts";
 export function addRecordCommand(program: Command): void {
   program
     .command("record <rootfs>")
-    .description("record the output of a real Proxmox VE root file system in test/recordings (about 10 min)")
+    .description("record the output of a real Proxmox VE root file system in test/recordings (about 6 min)")
     .action(async (rootfs: string, _flags: unknown, command: Command) => {
       console.log(`Wrote ${await record(labName(command), rootfs, progressOnStderr())}`);
     });

@@ -20,7 +20,7 @@ export function deletedTable({ nodes }: NetworkFacts): NetworkProblem {
     level: "danger",
     members: [],
     what: `${NETWORK_FILE} has been deleted`,
-    why: "Offsite guests keep their network for now, but a guest that moves would be plugged into the other site's LAN.",
+    why: "Offsite guests keep their network for now, but tailmox refuses to fail over or migrate a guest that needs the table.",
     fix: `restore the service's copy, on ${holder}: cp ${NETWORK_COPY} ${NETWORK_FILE}`,
   };
 }
