@@ -17,7 +17,7 @@ export interface GuestConfig {
 }
 
 /** LXC's own keys may also have an equals sign. */
-export const SETTING = /^([a-z][\w.-]*)(?::|(?<=^lxc\..*)[ \t]*=)[ \t]*(.*\S)/;
+export const SETTING = /^(lxc\.[\w.-]*(?=[ \t]*=)|[a-z][\w.-]*(?=:))[ \t]*[:=][ \t]*(?![ \t])(.*\S)/;
 
 export function parseGuestConfig(text: string): GuestConfig {
   const settings = new Map<string, string>();

@@ -40,6 +40,18 @@ test.each(Object.entries(PARSERS))(
   300_000,
 );
 
+test.each(Object.entries(PARSERS))(
+  "%s: a line that ends early in one long word or gap is read within a second",
+  (_, [sample, read]) => {
+    // The random test above rarely hits these places, at which a pattern finds no end and backtracks.
+    for (const { index } of sample.matchAll(/^|(?<=[:=])/gm)) {
+      const rest = sample.slice(index).replace(/^.*/, "");
+      for (const piece of ["x", " "]) expectQuick(read, sample.slice(0, index) + piece.repeat(50_000) + rest);
+    }
+  },
+  300_000,
+);
+
 /** Once slow may be this machine; twice is the parser. */
 function expectQuick(read: (text: string) => unknown, text: string): void {
   const ms = timeOf(read, text);
