@@ -39,6 +39,8 @@ describeLab("tailmox doctor names first, and ends", () => {
   });
 
   test("a corosync that does not run", async () => {
+    // For three minutes after a boot, doctor assumes that an inactive service is still to be started.
+    await until("pve2", "ps -o etimes= -p 1 | xargs test 180 -lt", 190);
     await fixture.sh("pve2", "systemctl stop corosync");
     await votes(2);
     expect(await findings("pve1")).toEqual(["corosync-down pve2"]);
@@ -205,8 +207,11 @@ describeLab("tailmox doctor names first, and ends", () => {
     await Bun.sleep(5_000);
   }
 
-  async function until(host: string, holds: string): Promise<void> {
-    await fixture.sh(host, `timeout 50 bash -c "until ${holds.replace(/"/g, '\\"')}; do sleep 0.3; done"`);
+  async function until(host: string, holds: string, seconds = 50): Promise<void> {
+    await fixture.sh(
+      host,
+      `timeout ${seconds} bash -c "until ${holds.replace(/"/g, '\\"')}; do sleep 0.3; done"`,
+    );
   }
 
   function votes(count: number): Promise<void> {
