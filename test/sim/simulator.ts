@@ -139,7 +139,7 @@ export class Simulator extends World {
         node.stopped.add("corosync");
         node.files.set("/etc/hosts", `${node.lanAddress} ${node.name}\n`);
       }
-      node.db.files.set("/etc/pve/storage.cfg", STORAGES);
+      node.db.files.set("/etc/pve/storage.cfg", storagesWith(ring.includes(node) ? "" : ADDED_BY_PVESM));
       node.db.files.set(`/etc/pve/nodes/${node.name}/ssh_known_hosts`, `${node.name} ssh-ed25519 AAAA\n`);
     }
     for (const node of this.nodes) node.sync();
@@ -333,7 +333,11 @@ export async function killAtEachChange(
   }
 }
 
-const STORAGES = `zfspool: local-zfs\n\tpool ${POOL}\n\tcontent images,rootdir\n\nrbd: shared\n\tpool guests\n\tcontent images,rootdir\n`;
+/** The cluster's local-zfs is the installer's, and a standalone host's is from `pvesm add`. */
+const ADDED_BY_PVESM = `\tmountpoint /${POOL}\n`;
+
+const storagesWith = (zfsLines: string) =>
+  `zfspool: local-zfs\n\tpool ${POOL}\n\tcontent images,rootdir\n${zfsLines}\nrbd: shared\n\tpool guests\n\tcontent images,rootdir\n`;
 
 const NODE_FILES = {
   "/etc/os-release": 'VERSION_ID="13"\nVERSION_CODENAME=trixie\n',

@@ -19,3 +19,10 @@ export async function onDataset(
   const { exitCode, stderr } = await run(["zfs", ...words(entry.pool ?? "rpool/data")]);
   if (exitCode !== 0) throw new PveError(`zfs error: ${stderr.trim()}`);
 }
+
+/** Where a dataset is mounted, unless it is missing or has no path. A host without real pools has ZFS's default. */
+export async function mountpointOf(node: PveNode, dataset: string): Promise<string | undefined> {
+  if (!(await hasZfs(node))) return `/${dataset}`;
+  const { stdout } = await run(["zfs", "get", "-Ho", "value", "mountpoint", dataset]);
+  return stdout.startsWith("/") ? stdout.trim() : undefined;
+}

@@ -1,9 +1,11 @@
 import { statfs } from "node:fs/promises";
+import { resolve } from "node:path/posix";
 import { PveError, parameterError } from "../errors.ts";
 import { readSections, readText, setContents } from "../node/files.ts";
 import { withClusterLock } from "../node/locks.ts";
 import { at, type PveNode } from "../node/pve-node.ts";
 import type { Params } from "../params/verify.ts";
+import { mountpointOf } from "./datasets.ts";
 import { parseSize } from "./sizes.ts";
 import type { StorageEntry } from "./volume-files.ts";
 import { poolUse } from "./volume-files.ts";
@@ -34,14 +36,32 @@ export async function addStorage(node: PveNode, params: Params): Promise<void> {
     if ((await readStorages(node)).some((entry) => entry.storage === name)) {
       throw new PveError(`create storage failed: storage ID '${name}' already defined`);
     }
-    const lines = Object.entries(values).map(([key, value]) => `\t${key} ${value}\n`);
+    const all: Params = { ...values, ...(await ownSettings(node, params)) };
+    // Proxmox writes the required settings first, and each group in alphabetical order.
+    const keys = new Set([...[...needed, "path"].toSorted(), ...Object.keys(all).toSorted()]);
+    const lines = [...keys].flatMap((key) => (all[key] === undefined ? [] : `\t${key} ${all[key]}\n`));
     const text = (await readText(node, STORAGE_CFG)) ?? "";
     await setContents(node, STORAGE_CFG, `${text.trimEnd()}\n\n${type}: ${name}\n${lines.join("")}\n`, 0o640);
   });
 }
 
+/** What Proxmox writes without being asked (docs/facts/proxmox.md#storage-defaults). */
+async function ownSettings(
+  node: PveNode,
+  { type, storage, path, pool, mountpoint }: Params,
+): Promise<Params> {
+  if (type === "nfs" || type === "cifs" || type === "cephfs") return { path: path ?? `/mnt/pve/${storage}` };
+  if (type === "dir" || type === "btrfs") return { path: resolve("/", String(path)) };
+  if (type !== "zfspool" || mountpoint !== undefined) return {};
+  const mounted = await mountpointOf(node, String(pool));
+  return mounted === undefined ? {} : { mountpoint: mounted };
+}
+
 const STORAGE_CFG = "/etc/pve/storage.cfg";
 const NEEDED: Readonly<Record<string, readonly string[]>> = {
+  btrfs: ["path"],
+  cifs: ["server", "share"],
+  nfs: ["server", "export"],
   dir: ["path"],
   lvm: ["vgname"],
   lvmthin: ["vgname", "thinpool"],

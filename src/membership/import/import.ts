@@ -8,6 +8,7 @@ import type { PveChange } from "../../pve/files/write.ts";
 import { changePve } from "../../pve/files/write.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { configFolders } from "../../pve/guests/guest.ts";
+import { withStorageIds } from "../../pve/guests/storage-names.ts";
 import {
   forgetRecord,
   formatOwed,
@@ -22,7 +23,6 @@ import {
 import { AUTHORITY, readLeftCluster } from "../../pve/state/left-cluster.ts";
 import { FOLDERS, type Guest, guestList, type Merge, mergePve, withoutChanges } from "./merge.ts";
 import { type Clash, clashError, importObstacles } from "./obstacles.ts";
-import { withStorageIds } from "./storage-names.ts";
 import { probeServers } from "./storage-servers.ts";
 
 /**

@@ -8,7 +8,7 @@ import {
   setting,
   withSetting,
 } from "../../pve/files/section-file.ts";
-import { type StorageIds, storagesNamedIn, withStorageIdsIn } from "./storage-names.ts";
+import { type StorageIds, storagesNamedIn, withStorageIdsIn } from "../../pve/guests/storage-names.ts";
 import { freeId } from "./storages.ts";
 
 interface Joiner {

@@ -4,6 +4,7 @@ import type { PveFiles } from "../../pve/files/pve-files.ts";
 import { isSameSection, parseSections, putSections } from "../../pve/files/section-file.ts";
 import type { PveChange } from "../../pve/files/write.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
+import { withStorageIds } from "../../pve/guests/storage-names.ts";
 import { importedHostFirewall, isFirewallOn, mergeFirewall, withFirewallNames } from "./firewall-settings.ts";
 import { named, pairs } from "./format.ts";
 import { mergeJobs } from "./jobs.ts";
@@ -14,7 +15,6 @@ import { mergeRealms } from "./realms.ts";
 import type { SeenServers } from "./same-storage.ts";
 import { mergeNetworks } from "./sdn.ts";
 import { addSections, idsOf } from "./sections.ts";
-import { withStorageIds } from "./storage-names.ts";
 import { mergeStorages } from "./storages.ts";
 import { mergeUsers } from "./users.ts";
 

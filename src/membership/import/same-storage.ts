@@ -1,6 +1,7 @@
 import { isIP, isIPv4 } from "node:net";
 import { inTailnetRange, isPrivate } from "../../ip.ts";
 import { isOn, listOf, type Section, setting } from "../../pve/files/section-file.ts";
+import { isSameLocation, USAGE_SETTINGS } from "../../pve/guests/storage-location.ts";
 
 /** The result of probing the storage servers. */
 export interface SeenServers {
@@ -15,28 +16,8 @@ export interface SeenServers {
 /** The result when nothing was probed. */
 export const NOTHING_SEEN: SeenServers = { by: "", same: new Set(), answering: new Set() };
 
-/**
- * These settings control how a storage is used. All others identify it, which is the safe assumption for unknown types.
- */
-const USE = [
-  ...["content", "nodes", "disable", "prune-backups", "max-protected-backups", "maxfiles", "bwlimit"],
-  ...["format", "preallocation", "snapshot-as-volume-chain", "options", "smbversion", "fuse", "krbd"],
-  ...["mkdir", "create-base-path", "create-subdirs", "is_mountpoint", "nocow", "sparse", "blocksize"],
-  ...["saferemove", "saferemove_throughput", "saferemove-stepsize", "tagged_only", "nowritecache"],
-  ...["fingerprint", "skip-cert-verification"],
-];
-
 /** These types are on a node's own disks, and Proxmox expects one of the same name on each node. */
 const LOCAL = ["dir", "btrfs", "lvm", "lvmthin", "zfspool"];
-
-/** These types are mounted at /mnt/pve/ID unless a path is set. */
-const MOUNTED = ["nfs", "cifs", "glusterfs", "cephfs"];
-
-/** A storage's mount point, or undefined if it has none. */
-export function mountOf(storage: Section): string | undefined {
-  const path = setting(storage, "path");
-  return path ?? (MOUNTED.includes(storage.type ?? "") ? `/mnt/pve/${storage.id}` : undefined);
-}
 
 /** Whether other hosts can use the same storage. */
 export function isOnNetwork(storage: Section): boolean {
@@ -57,11 +38,6 @@ export function isSameStorage(theirs: Section, own: Section, seen: SeenServers):
   if (/scsi-3[\da-f]{15}/.test(setting(own, "base") ?? "")) return true;
   const servers = serversOf(theirs);
   return servers.length > 0 && servers.every(({ host }) => isSameMachine(host, theirs, seen));
-}
-
-/** Whether two storages differ only in how they are used. */
-export function isSameLocation(one: Section, other: Section): boolean {
-  return one.type === other.type && identityOf(one) === identityOf(other);
 }
 
 /** Whether the host can use a storage that the cluster offers to all nodes and that the host did not have. */
@@ -114,7 +90,7 @@ export function serversOf(storage: Section): StorageServer[] {
   const known = PORTS[storage.type ?? ""];
   const own = Number(setting(storage, "port"));
   return storage.settings.flatMap(([key, value]) => {
-    if (USE.includes(key) || (known && !/^(?:server2?|portal|monhost)$/.test(key))) return [];
+    if (USAGE_SETTINGS.includes(key) || (known && !/^(?:server2?|portal|monhost)$/.test(key))) return [];
     return listOf(value).flatMap((entry): StorageServer[] => {
       const [, inBrackets, plain, behind] = /^(?:\[([\da-f:.]+)\]|([^:]+))(?::(\d+))?$/i.exec(entry) ?? [];
       const host = isIP(entry) ? entry : (inBrackets ?? plain);
@@ -123,10 +99,4 @@ export function serversOf(storage: Section): StorageServer[] {
       return [{ host, ports: port > 0 ? [port] : (known ?? []) }];
     });
   });
-}
-
-/** Serializes the settings that identify a storage. */
-function identityOf(storage: Section): string {
-  const settings = storage.settings.filter(([key]) => key !== "path" && !USE.includes(key));
-  return JSON.stringify([["path", mountOf(storage)], ...settings.toSorted(([a], [b]) => (a < b ? -1 : 1))]);
 }

@@ -2,26 +2,18 @@ import type { PveFiles } from "../../pve/files/pve-files.ts";
 import { storageOfSecret } from "../../pve/files/pve-files.ts";
 import {
   isOn,
-  listOf,
   parseSections,
   putSections,
   type Section,
   setting,
   withSetting,
 } from "../../pve/files/section-file.ts";
-import { isConfiguredFor } from "../../pve/guests/storage.ts";
+import { extendedTo, isConfiguredFor } from "../../pve/guests/storage.ts";
+import { isSameLocation, mountOf } from "../../pve/guests/storage-location.ts";
+import { type StorageIds, withStorageIdsIn } from "../../pve/guests/storage-names.ts";
 import { named } from "./format.ts";
-import {
-  isOffered,
-  isOnNetwork,
-  isSameLocation,
-  isSameStorage,
-  mountOf,
-  NOTHING_SEEN,
-  type SeenServers,
-} from "./same-storage.ts";
+import { isOffered, isOnNetwork, isSameStorage, NOTHING_SEEN, type SeenServers } from "./same-storage.ts";
 import { idsOf } from "./sections.ts";
-import { type StorageIds, withStorageIdsIn } from "./storage-names.ts";
 
 interface Joiner {
   readonly node: string;
@@ -84,7 +76,7 @@ export function mergeStorages(
       same && (id === "local" || (was ? isSameLocation(was, same) : isSameStorage(same, storage, seen)));
     // With a different encryption key the host could no longer read its own backups.
     if (same && isTwin && JSON.stringify(secrets.get(id)) === JSON.stringify(theirSecrets.get(id))) {
-      const united = unite(same, storage, node);
+      const united = extendedTo(same, node, storage);
       if (setting(united, "content") !== setting(same, "content"))
         holds.push(
           `the cluster's storage "${id}" also allows the content types that it allowed on this host`,
@@ -164,18 +156,6 @@ function sshKeys(mine: readonly Section[], own: PveFiles, cluster: PveFiles) {
     else added.push([path, key]);
   }
   return { added, left };
-}
-
-function unite(theirs: Section, own: Section, node: string): Section {
-  const kinds = (storage: Section) => listOf(setting(storage, "content"));
-  const content = [...new Set([...kinds(theirs), ...kinds(own)])].filter(
-    (kind, _, all) => kind !== "none" || all.length === 1,
-  );
-  const wider =
-    content.length > kinds(theirs).length ? withSetting(theirs, "content", content.join(",")) : theirs;
-  return isConfiguredFor(theirs, node)
-    ? wider
-    : withSetting(wider, "nodes", [...listOf(setting(theirs, "nodes")), node].join(","));
 }
 
 export function freeId(wanted: string, isTaken: (id: string) => boolean): string {

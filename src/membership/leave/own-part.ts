@@ -8,9 +8,9 @@ import {
   setting,
 } from "../../pve/files/section-file.ts";
 import { isConfiguredFor } from "../../pve/guests/storage.ts";
+import { storagesNamedIn } from "../../pve/guests/storage-names.ts";
 import { pathsDeletedBy, planMigrationRevert } from "../../pve/state/clean-up.ts";
 import { oldJobs } from "../import/old-jobs.ts";
-import { storagesNamedIn } from "../import/storage-names.ts";
 import { editUserConfig, parseUserConfig, placeOf, rightOf, withoutGone } from "../import/user-config.ts";
 import { keyIn } from "../root-keys.ts";
 

@@ -4,7 +4,7 @@ import { z } from "zod";
 import { reasonOf } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
 import { pveshGet } from "../ask.ts";
-import { isOn, listOf, type Section, setting } from "../files/section-file.ts";
+import { isOn, listOf, type Section, setting, withSetting } from "../files/section-file.ts";
 
 /** Proxmox treats these types as shared whatever the entry says. "glusterfs" exists up to Proxmox VE 8. */
 const SHARED_TYPES = "cephfs cifs drbd glusterfs iscsi iscsidirect nfs pbs rbd zfs".split(" ");
@@ -24,6 +24,30 @@ export function isConfiguredFor(storage: Section, node: string): boolean {
 export function isAvailableOn(storage: Section, node: string): boolean {
   return !isOn(storage, "disable") && isConfiguredFor(storage, node);
 }
+
+/** Offers a storage to one more node, with the content types that the node's `own` entry for it has allowed. */
+export function extendedTo(storage: Section, node: string, own: Section): Section {
+  const allowed = contentTypesOf(storage);
+  const added = contentTypesOf(own).filter((kind) => !allowed.includes(kind));
+  const wider =
+    added.length > 0 ? withSetting(storage, "content", [...allowed, ...added].join(",")) : storage;
+  return isConfiguredFor(storage, node)
+    ? wider
+    : withSetting(wider, "nodes", [...listOf(setting(storage, "nodes")), node].join(","));
+}
+
+/** A storage without a `content` line has the default of its type (docs/facts/proxmox.md#storage-defaults). */
+function contentTypesOf(storage: Section): string[] {
+  const byDefault = DEFAULT_CONTENT.find(([, types]) => types.includes(storage.type ?? ""))?.[0];
+  return listOf(setting(storage, "content") ?? byDefault).filter((kind) => kind !== "none");
+}
+
+const DEFAULT_CONTENT: readonly (readonly [content: string, types: readonly string[]])[] = [
+  ["images,rootdir", ["dir", "btrfs", "lvmthin", "zfspool"]],
+  ["images", ["lvm", "nfs", "cifs", "glusterfs", "iscsi", "iscsidirect", "rbd", "zfs"]],
+  ["backup", ["pbs", "cephfs"]],
+  ["import", ["esxi"]],
+];
 
 /** Returns undefined for a path, and for a storage that is not configured. */
 export function storageOf(storages: readonly Section[], volid: string): Section | undefined {

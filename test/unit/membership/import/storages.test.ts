@@ -198,3 +198,52 @@ test("a storage that was common before the host left is merged again, unless it 
   expect(again(nas, `${nas}\tnodes pve1\n`)).toBe("nas-pve3");
   expect(again(nas.replace("volume1", "volume2"), nas)).toBe("nas-pve3");
 });
+
+describe("settings are compared by their effective values", () => {
+  const entry = (type: string, lines: string) => `${type}: nas\n${lines.replace(/([^|]+)\|?/g, "\t$1\n")}`;
+  const PBS = "server 100.64.0.9|datastore main";
+  const CEPH = "monhost 100.64.0.8 100.64.0.9";
+  const ISCSI = "portal 100.64.0.9|target iqn.2003-01.example:t";
+  const NFS = "server 100.64.0.9|export /v";
+
+  test.each([
+    ["zfspool", "pool rpool/data|sparse", "pool rpool/data|mountpoint /rpool/data|sparse 1", ONE],
+    ["zfspool", "pool tank|mountpoint /mnt/tank/", "pool tank|mountpoint /mnt/tank", ONE],
+    ["zfspool", "pool tank", "pool tank|mountpoint /mnt/tank", TWO],
+    ["dir", "path /srv//nas/", "path /srv/nas|shared 0", ONE],
+    ["dir", "path /srv/nas", "path /srv/nas|shared", TWO],
+    ["dir", "path /a|content-dirs iso=i,backup=b", "path /a|content-dirs backup=b,iso=i", ONE],
+    ["dir", "path /a", "path /a|content-dirs backup=dump", ONE],
+    ["dir", "path /a", "path /a|content-dirs backup=b", TWO],
+    ["btrfs", "path /a", "path /a|shared 0", ONE],
+    ["lvm", "vgname pve", "vgname pve|shared 0", ONE],
+    ["lvmthin", "vgname pve|thinpool data", "thinpool other|vgname pve", TWO],
+    ["nfs", NFS, `${NFS}/|path /mnt/pve/nas`, ONE],
+    ["cifs", "server 100.64.0.9|share s", "server 100.64.0.9|share s|subdir /", ONE],
+    ["pbs", PBS, `${PBS}|port 8007|username root@pam`, ONE],
+    ["pbs", PBS, `${PBS}|port 8008`, TWO],
+    ["pbs", PBS, `${PBS}|namespace site`, TWO],
+    ["esxi", "server 100.64.0.9", "server 100.64.0.9|port 443", ONE],
+    ["rbd", CEPH, "monhost 100.64.0.9;100.64.0.8|pool rbd|username admin", ONE],
+    ["rbd", CEPH, `${CEPH}|pool guests`, TWO],
+    ["cephfs", CEPH, `${CEPH}|subdir /|username admin`, ONE],
+    ["iscsi", ISCSI, ISCSI.replace(".9", ".9:3260"), ONE],
+    ["iscsidirect", ISCSI, ISCSI.replace(".9", ".9:3261"), TWO],
+    ["zfs", `${ISCSI}|iscsiprovider LIO`, `${ISCSI}|iscsiprovider LIO|zfs-base-path /dev`, ONE],
+    ["zfs", `${ISCSI}|iscsiprovider LIO`, `${ISCSI}|iscsiprovider LIO|zfs-base-path /dev/zvol`, TWO],
+    ["unknown", "server 100.64.0.9", "server 100.64.0.9|flag", TWO],
+  ])("%s with %p and with %p", (type, one, other, nodes) => {
+    expect(merge(entry(type, one), entry(type, other)).nodes).toEqual(nodes);
+    expect(merge(entry(type, other), entry(type, one)).nodes).toEqual(nodes);
+  });
+
+  test.each([
+    ["", "|content iso", "images,rootdir,iso"],
+    ["|content iso", "", "iso,images,rootdir"],
+    ["|content none", "|content iso", "iso"],
+    ["", "|content images", undefined],
+  ])("the content types of %p and %p stay allowed", (theirs, own, content) => {
+    const { text } = merge(entry("dir", `path /a${own}`), entry("dir", `path /a${theirs}`));
+    expect(parseSections(text).map((one) => setting(one, "content"))[1]).toBe(content);
+  });
+});

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { withStorageIds, withStorageIdsIn } from "../../../../src/membership/import/storage-names.ts";
 import { parseSections } from "../../../../src/pve/files/section-file.ts";
+import { withStorageIds, withStorageIdsIn } from "../../../../src/pve/guests/storage-names.ts";
 
 const IDS = new Map([
   ["nas", "nas-pve2"],

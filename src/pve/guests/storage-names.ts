@@ -1,5 +1,5 @@
-import type { Section } from "../../pve/files/section-file.ts";
-import { volumeRole } from "../../pve/guests/config.ts";
+import type { Section } from "../files/section-file.ts";
+import { volumeRole } from "./config.ts";
 
 /** Maps the ID of each storage on the joining host to its ID in the cluster. */
 export type StorageIds = ReadonlyMap<string, string>;
