@@ -3,8 +3,7 @@ import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
 import { writeHostFile } from "../../lab/machines/files.ts";
 import { crashHost } from "../../lab/machines/power.ts";
-import { poll } from "../../src/host/run.ts";
-import { FAILOVERS_FILE, isOpen } from "../../src/pve/state/failovers.ts";
+import { FAILOVERS_FILE } from "../../src/pve/state/failovers.ts";
 import { describeLab } from "../lab-only.ts";
 import { BOTH, DATA, twoHouses, untilQuorate, untilSent } from "./copies.ts";
 import { findingsOn } from "./findings.ts";
@@ -69,16 +68,6 @@ describeLab("a house is lost, and comes back", () => {
     const { text } = await lab.tailmox(host, ...words.split(" "), "--yes");
     expect(text).toContain(code);
     expect(text).toContain("Nothing was changed");
-  }
-
-  /** Eleven guests can take longer than `untilSaved` waits, so each gets a limit of its own. */
-  async function untilEachIsSaved(): Promise<void> {
-    const countOpen = async () => (await takeoversOn(lab, "pve2")).filter(isOpen).length;
-    for (let open = await countOpen(); open > 0; open -= 1) {
-      const saved = await poll(400_000, 2_000, async () => ((await countOpen()) < open ? true : undefined));
-      // `untilSaved` then fails with the service's journal.
-      if (!saved) return;
-    }
   }
 
   test("bad input, and a host that is there, change nothing", async () => {
@@ -169,7 +158,6 @@ describeLab("a house is lost, and comes back", () => {
     await lab.sh("pve2", `cat >${FAILOVERS_FILE} <<'END'\n${records.trim()}\nEND`);
     await bootHost(lab.plan, lab.host("pve1"));
     await untilQuorate(lab);
-    await untilEachIsSaved();
     const kept = await untilSaved(lab);
     // Those that wrote nothing have nothing to keep.
     expect(kept.map(({ guest }) => guest).sort()).toEqual(["100", "101", "102", "103", "104", "105", "120"]);

@@ -64,14 +64,25 @@ export async function takeoversOn({ sh }: Fixture, host: string): Promise<Failov
   return parseFailovers(await sh(host, script))?.takeovers ?? [];
 }
 
-/** Until the service on `host` has done all, and is gone. Gives what is kept. */
+/**
+ * Waits until the service on `host` has saved everything and is gone, and returns what is kept. Many guests take longer
+ * than one, so the time limit starts again whenever fewer are left than ever before.
+ */
 export async function untilSaved(lab: Fixture, host = "pve2"): Promise<Failover[]> {
-  const kept = await poll(600_000, 1_000, async () => {
-    if (await lab.holds(host, "test -e /etc/systemd/system/tailmox-takeover.service")) return undefined;
-    const takeovers = await takeoversOn(lab, host);
-    return takeovers.some(isOpen) ? undefined : takeovers;
-  });
-  if (kept) return kept;
+  let fewest = Number.POSITIVE_INFINITY;
+  for (;;) {
+    const progress = await poll(600_000, 1_000, async () => {
+      const isWorking = await lab.holds(host, "test -e /etc/systemd/system/tailmox-takeover.service");
+      // /etc/pve is missing for a moment whenever pve-cluster restarts.
+      const records = await takeoversOn(lab, host).catch(() => undefined);
+      if (!records) return undefined;
+      const left = records.filter(isOpen).length + Number(isWorking);
+      return left < fewest ? { left, records } : undefined;
+    });
+    if (!progress) break;
+    if (progress.left === 0) return progress.records;
+    fewest = progress.left;
+  }
   throw new Error(await lab.sh(host, `cat ${FAILOVERS_FILE}; journalctl -u tailmox-takeover -n 40`));
 }
 
