@@ -324,13 +324,7 @@ async function deleteClone(cluster: Cluster, host: PveNode, clone: GuestSetup): 
     new RegExp(`-${clone.id}-(?:rehearsal-|cloudinit$)`).test(volid),
   );
   for (const dataset of own.flatMap(({ volid }) => datasetIn(config, volid) ?? [])) {
-    const destroy = () => host.zfs.destroy(dataset).then(() => true);
-    // udev keeps a volume busy for a moment after QEMU has closed it.
-    if (
-      (await host.zfs.datasets([dataset])).has(dataset) &&
-      !(await poll(10_000, 1_000, () => destroy().catch(() => undefined)))
-    )
-      await destroy();
+    if ((await host.zfs.datasets([dataset])).has(dataset)) await host.zfs.destroy(dataset);
   }
   await editConfig(host, clone, `delete guest ${clone.id}`, () => undefined);
   // The list of guests lags by up to a second, and the next clone would get another VMID by chance.

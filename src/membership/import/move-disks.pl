@@ -59,7 +59,11 @@ sub rename_disk {
   my ($old, $number, $new) = @_;
   if (!exists_now($new)) {
     set_immutable($old, '-');
-    PVE::Storage::rename_volume($storages, $old, $number, name_of($new));
+    # udev may have a ZFS volume open for a moment (docs/facts/zfs.md#busy-datasets).
+    for (my $left = 10; !eval { PVE::Storage::rename_volume($storages, $old, $number, name_of($new)); 1 }; $left--) {
+      die $@ if !$left || $@ !~ /dataset is busy/;
+      sleep 1;
+    }
     die "$old was renamed, but $new does not exist\n" if !exists_now($new);
   }
   set_immutable($new, '+');

@@ -1,7 +1,7 @@
 import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
-import type { Argv, Host } from "../../host/host.ts";
-import type { RunResult } from "../../host/run.ts";
+import type { Argv, Host, Reader } from "../../host/host.ts";
+import { pollUntil, type RunResult } from "../../host/run.ts";
 import { transientArgv } from "../../host/transient.ts";
 import { unreached } from "../ssh.ts";
 
@@ -10,6 +10,7 @@ export const ZFS_MS = 600_000;
 
 /**
  * Runs one storage or replication command as one change, and throws what `storageFailure` returns if it fails.
+ * A `zfs` command is repeated for a while if its dataset is busy.
  * With `inScope` it runs in a systemd scope of its own, and so survives the unit that has started it.
  */
 export async function changeStorage(
@@ -17,10 +18,32 @@ export async function changeStorage(
   argv: Argv,
   { timeoutMs = ZFS_MS, inScope }: { readonly timeoutMs?: number; readonly inScope?: true } = {},
 ): Promise<void> {
-  const result = await host.change({ what: argv.join(" "), undo: "see tailmox help replication" }, (writer) =>
-    writer.run(inScope ? transientArgv(argv, { mode: "scope" }) : argv, { timeoutMs }),
+  const { result } = await host.change(
+    { what: argv.join(" "), undo: "see tailmox help replication" },
+    (writer) => {
+      const attempt = async () => {
+        const result = await writer.run(inScope ? transientArgv(argv, { mode: "scope" }) : argv, {
+          timeoutMs,
+        });
+        return { result, isFinal: argv[0] !== "zfs" || !(await isBusyWithoutHold(host, result)) };
+      };
+      return pollUntil(BUSY_MS, 500, attempt, ({ isFinal }) => isFinal);
+    },
   );
   if (result.exitCode !== 0) throw storageFailure(host.name, argv, result);
+}
+
+/** udev opens a volume for a moment whenever it appears or was written to (docs/facts/zfs.md#busy-datasets). */
+const BUSY_MS = 10_000;
+
+/** ZFS may also call a snapshot with a hold busy, and waiting does not help there. */
+async function isBusyWithoutHold(host: Reader, { exitCode, stderr }: RunResult): Promise<boolean> {
+  if (exitCode !== 1 || !stderr.includes("dataset is busy")) return false;
+  const named = stderr.matchAll(/^cannot destroy (?:snapshot |')(.+@[^']+?)'?: dataset is busy/gm);
+  const snapshots = [...named].map(([, name = ""]) => name);
+  if (snapshots.length === 0) return true;
+  const holds = await host.run(["zfs", "holds", "-H", ...snapshots], { timeoutMs: ZFS_MS });
+  return holds.exitCode === 0 && holds.stdout.trim() === "";
 }
 
 /** Returns E_MEMBER_UNREACHED if ssh failed, and E_COPY_FAILED if the command itself did. */

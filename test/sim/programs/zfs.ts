@@ -52,8 +52,11 @@ export function destroySnapshot(node: SimNode, volume: Volume, snapshot: Snapsho
 export function destroyVolume(node: SimNode, name: string): void {
   const volume = volumeOn(node, name);
   const isOpen = [...node.running.values()].some((disks) => disks.includes(volume));
-  if (isOpen || volume.snapshots.some((one) => isBusy(node, one)))
-    throw new Exit(`cannot destroy '${name}': dataset is busy`);
+  if ([...node.volumes.values()].some(({ origin }) => origin && volume.snapshots.includes(origin)))
+    throw new Exit(`cannot destroy '${name}': volume has dependent clones`);
+  const held = volume.snapshots.find(({ holds }) => holds.size > 0);
+  if (held) throw new Exit(`cannot destroy snapshot ${name}@${held.name}: dataset is busy`);
+  if (isOpen) throw new Exit(`cannot destroy '${name}': dataset is busy`);
   node.volumes.delete(name);
   destroyDeferred(node);
 }

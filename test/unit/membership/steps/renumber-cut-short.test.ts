@@ -3,6 +3,7 @@ import { cp, mkdir, mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/pr
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { projectDir } from "../../../../lab/paths.ts";
+import RESTORE_RENAME from "../../../../src/guests/failover/restore-rename.pl" with { type: "text" };
 import { openGate } from "../../../../src/host/gate.ts";
 import { openHost, type Writer } from "../../../../src/host/host.ts";
 import { localTransport } from "../../../../src/host/local.ts";
@@ -25,6 +26,7 @@ sub config { { ids => { thin => { type => 'lvmthin', vgname => 'thin' } } } }
 sub volume_size_info { -e path($_[1]) ? 0 : undef }
 sub rename_volume {
   my ($config, $old, $vmid, $name) = @_;
+  die "zfs error: cannot rename '$old': dataset is busy\\n" if unlink "$ENV{ROOT}/busy";
   mkdir "$ENV{ROOT}/local/$vmid";
   my $new = path($old =~ /^local:/ ? "local:$vmid/$name" : $old =~ s/:.*/:$name/r);
   die "target volume '$name' already exists\\n" if -e $new;
@@ -225,4 +227,21 @@ describe.each<Kind>(["qemu", "lxc"])("the renumbering of a guest of the type %s"
       expect(await filesOf(root)).toEqual(before(kind));
     }
   }, 60_000);
+});
+
+describe("a volume that is busy for a moment is renamed", () => {
+  test("by a renumbering", async () => {
+    const root = await filled("qemu", "busy");
+    await writeFile(join(root, "busy"), "");
+    expect(await cutAndFinish("qemu", root, {})).toBe(false);
+  }, 30_000);
+
+  test("by a restore", async () => {
+    const root = await filled("qemu", "busy-restore");
+    await writeFile(join(root, "busy"), "");
+    const args = ["110", "local:105/vm-105-disk-0.raw", "vm-110-disk-0.raw"];
+    const env = { PERL5LIB: modules, ROOT: root };
+    await localTransport("pve1", root).run(["perl", "-MPVE::Tools", "-e", RESTORE_RENAME, ...args], { env });
+    expect((await filesOf(root))["local/110/vm-110-disk-0.raw"]).toBe("first");
+  }, 30_000);
 });
