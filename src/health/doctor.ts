@@ -17,6 +17,7 @@ import { readLocalStateFindings } from "./checks/state.ts";
 import { CHECKS, diagnose, STANDALONE_CHECKS } from "./diagnose.ts";
 import { readGuestFindings, readLeftOutFindings } from "./doctor-guests.ts";
 import { type Finding, reportOf } from "./finding.ts";
+import { readRenamedStorages } from "./renamed-storages.ts";
 import { doctorLines, lateNodes, standaloneLines } from "./report.ts";
 
 export interface Diagnosis {
@@ -48,16 +49,17 @@ export async function diagnoseCluster(
   }
   const facts = await withControlServerTried(cluster.here, inspection.facts);
   const configs = parseGuestConfigs(gathered?.answers);
-  const [found = [], leftOut = []] = configs
+  const [found = [], leftOut = [], renamed = []] = configs
     ? await Promise.all([
         readGuestFindings(cluster, inspection, configs, withinMs),
         readLeftOutFindings(cluster, facts),
+        readRenamedStorages(cluster, facts, configs.cluster.storages),
       ])
     : [];
   // The failback attaches a disk that was left out.
   const isLeftOut = ({ id, guest, members }: Finding) =>
     id === "disk-unattached" && leftOut.some((one) => one.guest === guest && one.members[0] === members[0]);
-  const guests = [...found.filter((one) => !isLeftOut(one)), ...leftOut];
+  const guests = [...found.filter((one) => !isLeftOut(one)), ...leftOut, ...renamed];
   const network = networkFindings(networkFactsOf(facts, configs), repairCards);
   const findings = diagnose(facts, [...CHECKS, () => local, () => guests, () => network]);
   return { findings, lines: doctorLines(facts, findings), result: resultOf(facts, findings), inspection };

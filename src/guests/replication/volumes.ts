@@ -1,10 +1,17 @@
-import { dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
-import type { Section } from "../../pve/files/section-file.ts";
+import { isOn, type Section } from "../../pve/files/section-file.ts";
 import type { GuestVolume } from "../../pve/guests/config.ts";
 import { allVolumesOf, disksOf, isSet, snapshotNames, systemDiskOf } from "../../pve/guests/config.ts";
 import { type GuestSetup, moveVolumeCommand } from "../../pve/guests/guest.ts";
-import { datasetOf, isAvailableOn, isShared, ownerOfVolume, storageOf } from "../../pve/guests/storage.ts";
+import { isSplitByRename, MERGE_ADVICE } from "../../pve/guests/renamed-storage.ts";
+import {
+  datasetOf,
+  isAvailableOn,
+  isShared,
+  ownerOfVolume,
+  storageOf,
+  zfsPoolOf,
+} from "../../pve/guests/storage.ts";
 
 /** What Proxmox replicates of a guest. */
 export interface ReplicatedGuest {
@@ -49,7 +56,7 @@ export function replicatedGuest(
       reasons.set(volid, `an image that belongs to no guest, so ${target} needs its own copy`);
     else if (storage && owner !== id) reasons.set(volid, `it belongs to guest ${owner}`);
     else if (!storage || !dataset) throw notOnZfs(setup, volume);
-    else if (!isAvailableOn(storage, target)) throw noStorage(target, storage.id, dirname(dataset));
+    else if (!isAvailableOn(storage, target)) throw unavailable(setup, volume, storages, storage, target);
     else volumes.set(volid, { storage: storage.id, dataset });
   }
   const leftOut = [...reasons].flatMap(([volid, why]) => (volumes.has(volid) ? [] : [`${volid} (${why})`]));
@@ -96,6 +103,39 @@ function notOnZfs(guest: GuestSetup, volume: GuestVolume): UserError {
       : `create a ZFS storage on a spare disk, then run on the guest's node: ${moveVolumeCommand(guest, volume)}, ` +
         `which deletes the old volume after copying it. Or ${BACK_UP}`,
   });
+}
+
+function unavailable(
+  guest: GuestSetup,
+  volume: GuestVolume,
+  storages: readonly Section[],
+  storage: Section,
+  target: string,
+): UserError {
+  const { id } = storage;
+  if (isOn(storage, "disable")) {
+    return new UserError("E_COPY_STORAGE", `the storage "${id}" of ${guest.title} is disabled`, {
+      likely: "Proxmox does not replicate disks on a disabled storage",
+      fix: `pvesm set ${id} --disable 0`,
+    });
+  }
+  const pool = zfsPoolOf(storage) ?? "";
+  const other = storages.find((one) => zfsPoolOf(one) === pool && isAvailableOn(one, target));
+  if (!other) return noStorage(target, id, pool);
+  // Adding the target to this storage would give each of its volumes two names.
+  const common = `${pool}/replicated`;
+  return new UserError(
+    "E_COPY_STORAGE",
+    `${target} has ${pool} as the storage "${other.id}", not as "${id}"`,
+    {
+      likely: "Proxmox replicates only between nodes that have the same storage",
+      fix: isSplitByRename(storages, storage, target)
+        ? MERGE_ADVICE
+        : `move the disk to a storage of both nodes. On each of them: zfs create -o mountpoint=/replicated ${common}; ` +
+          `then on ${guest.home}: pvesm add zfspool replicated --pool ${common} --sparse 1 --nodes ${guest.home},${target}; ` +
+          `${moveVolumeCommand(guest, volume, "replicated")}, which deletes the old volume after copying it`,
+    },
+  );
 }
 
 export function noStorage(node: string, storage: string, pool: string): UserError {

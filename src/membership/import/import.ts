@@ -8,7 +8,7 @@ import type { PveChange } from "../../pve/files/write.ts";
 import { changePve } from "../../pve/files/write.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { configFolders } from "../../pve/guests/guest.ts";
-import { withStorageIds } from "../../pve/guests/storage-names.ts";
+import { renameInBackupDefaults, withStorageIds } from "../../pve/guests/storage-names.ts";
 import {
   forgetRecord,
   formatOwed,
@@ -188,22 +188,11 @@ export async function finishImport(host: Host): Promise<string | undefined> {
       fix: `check pvecm status, then run tailmox up again. If you have since changed or migrated these guests yourself, delete the record of the import: rm ${IMPORT_RECORD}`,
     });
   }
-  await renameInDefaults(host, storages);
+  await renameInBackupDefaults(host, storages);
   await forgetRecord(host, record);
   if (ids.length === 0) return "settings";
   return formatGuests(ids);
 }
-
-/** The host's backup defaults are outside /etc/pve, and may name a storage that was renamed. */
-async function renameInDefaults(host: Host, storages: ReadonlyMap<string, string>): Promise<void> {
-  const text = (await host.text(VZDUMP_CONF)) ?? "";
-  const renamed = withStorageIds(text, storages);
-  if (renamed === text) return;
-  const change = { what: `update the renamed storages in ${VZDUMP_CONF}`, undo: "edit it" };
-  await host.change(change, (writer) => writer.write(VZDUMP_CONF, renamed, 0o644));
-}
-
-const VZDUMP_CONF = "/etc/vzdump.conf";
 
 /**
  * Reads the guest configurations by VMID from Proxmox's dump of the database that the join replaced. A dump from before

@@ -1,3 +1,4 @@
+import type { Host } from "../../host/host.ts";
 import type { Section } from "../files/section-file.ts";
 import { volumeRole } from "./config.ts";
 
@@ -26,6 +27,17 @@ export function withStorageIds(text: string, ids: StorageIds): string {
     (_, key: string, gap: string, value: string) => `${key}${gap}${renamed(key, value, ids)}`,
   );
 }
+
+/** The host's backup defaults are outside /etc/pve, and may name a storage that was renamed. */
+export async function renameInBackupDefaults(host: Host, storages: StorageIds): Promise<void> {
+  const text = (await host.text(VZDUMP_CONF)) ?? "";
+  const renamed = withStorageIds(text, storages);
+  if (renamed === text) return;
+  const change = { what: `update the renamed storages in ${VZDUMP_CONF}`, undo: "edit it" };
+  await host.change(change, (writer) => writer.write(VZDUMP_CONF, renamed, 0o644));
+}
+
+const VZDUMP_CONF = "/etc/vzdump.conf";
 
 /** Replaces the storage IDs in an entry of jobs.cfg or storage.cfg. */
 export function withStorageIdsIn(section: Section, ids: StorageIds): Section {

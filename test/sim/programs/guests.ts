@@ -222,8 +222,10 @@ const guestCommand: Program = async ({ world, node, sleep, exec, args: [verb, id
     if (verb === "shutdown" && node.running.has(id)) await sleep(SHUTDOWN_MS);
     node.running.delete(id);
   } else if (verb === "destroy") {
-    for (const name of datasetsOf(node.db, id).filter((one) => node.volumes.has(one)))
-      destroyVolume(node, name);
+    for (const name of datasetsOf(node.db, id).filter((one) => node.volumes.has(one))) {
+      // Proxmox only warns about a disk that it cannot remove (docs/facts/zfs.md#deleting-a-guest).
+      await exec(["zfs", "destroy", "-r", name]).catch(ignoreExit);
+    }
     node.write(path, undefined);
   } else return undefined;
   return "";
@@ -233,7 +235,7 @@ export const programs: Record<string, Program> = {
   qm: guestCommand,
   pct: guestCommand,
   "stop-stray.sh": ({ node, args: [id = ""] }) => (node.running.delete(id) ? "stopped\n" : ""),
-  pvesh({ world, args: [verb, path = ""] }) {
+  pvesh({ world, args: [verb, path = "", ...options] }) {
     if (path === "/cluster/tasks") {
       const lines = world.nodes.map((node) => node.files.get(TASKS) ?? "").join("");
       const tasks = [...lines.matchAll(/^UPID:(\w+):1:1:(\w+):(\w+):(\d+)/gm)];
@@ -250,6 +252,7 @@ export const programs: Record<string, Program> = {
     if (verb !== "get" || !name) return undefined;
     const node = world.node(name);
     if (!node.isOn) throw new Exit("No route to host", 255);
+    if (rest === "tasks" && options.includes("active")) return "[]";
     if (rest === "version") return '{"version":"9.2.11"}';
     if (rest === "qemu" || rest === "lxc") {
       const guests = [...node.db.guests].filter(

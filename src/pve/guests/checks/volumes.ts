@@ -19,6 +19,7 @@ import {
 } from "../config.ts";
 import { type GuestSetup, moveVolumeCommand } from "../guest.ts";
 import type { NodeFacts } from "../node-facts.ts";
+import { isSplitByRename, MERGE_ADVICE } from "../renamed-storage.ts";
 import {
   datasetOf,
   isAvailableOn,
@@ -270,7 +271,11 @@ function locateReplica(context: Context, { slot, volid }: GuestVolume, dataset: 
   return replica.syncedMs;
 }
 
-function whyNotStorage({ node, guest }: Context, storage: Section, volume: GuestVolume): Missing | undefined {
+function whyNotStorage(
+  { cluster, node, guest }: Context,
+  storage: Section,
+  volume: GuestVolume,
+): Missing | undefined {
   const { id } = storage;
   const refuse = (why: string, args: string) => ({
     why: `the storage ${id} of ${volume.slot} ${why}`,
@@ -283,6 +288,7 @@ function whyNotStorage({ node, guest }: Context, storage: Section, volume: Guest
       `is not available on ${node.name}`,
       `--nodes ${setting(storage, "nodes")},${node.name}`,
     );
+    if (isSplitByRename(cluster.storages, storage, node.name)) return { ...missing, fix: MERGE_ADVICE };
     return { ...missing, fix: `set up that storage on ${node.name}, then: ${missing.fix}` };
   }
   const needed = isImage(volume) ? "iso" : contentOf(guest);

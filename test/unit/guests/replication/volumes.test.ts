@@ -65,7 +65,7 @@ test.each([
   ["scsi0: tank:vm-100-disk-0,replicate=0", 'clear "Skip replication" (replicate=0) in the options of scsi0'],
   ["scsi0: local-lvm:vm-100-disk-0,replicate=0", "give it a disk on ZFS"],
   ["scsi0: own:vm-100-disk-0", "add pve2 to the storage's nodes"],
-  ["scsi0: off:vm-100-disk-0", "Datacenter > Storage"],
+  ["scsi0: off:vm-100-disk-0", "pvesm set off --disable 0"],
   ["scsi0: nas:100/vm-100-disk-0.raw", "Proxmox Backup Server"],
 ])("%s is refused with advice", (config, fix) => {
   expect(() => replicated(config)).toThrow(
