@@ -51,19 +51,24 @@ export async function run(
     const stderr = withTimeoutNote(`an earlier ${file} is still blocked, and cannot be killed`, timeoutMs);
     return { argv, exitCode: null, stdout: "", stderr, timedOut: true, durationMs: timeoutMs };
   }
+  const detached = options.ownSession === true || outlivesTerminal();
   const child = execa(file, args, {
     reject: false,
     stripFinalNewline: false,
     // The output is collected here, because execa would copy all of it into its error messages, which is slow.
     buffer: false,
+    // execa would listen for signals only while a command runs, and lose one that arrives as the command ends
+    // (docs/facts/hosts.md#signals).
+    cleanup: false,
     timeout: timeoutMs,
     forceKillAfterDelay: FORCE_MS,
     input: options.inputBytes ?? bytesOf(options.input ?? ""),
     ...(options.env && { env: options.env }),
     ...(options.cwd ? { cwd: options.cwd } : workingDirectory()),
-    ...((options.ownSession || outlivesTerminal()) && { detached: true }),
+    detached,
     ...(options.signal && { cancelSignal: options.signal }),
   });
+  if (!detached) attached.add(child);
   const { onStderr } = options;
   if (onStderr) child.stderr.on("data", (chunk: Buffer) => onStderr(chunk.toString()));
   let isTooLong = false;
@@ -88,6 +93,7 @@ export async function run(
     () => unkilled,
   );
   if (result === unkilled && child.pid !== undefined) noteKilled(work, child.pid);
+  attached.delete(child);
   clearTimeout(late);
   options.signal?.removeEventListener("abort", onAbort);
   const { timedOut, durationMs } = result;
@@ -106,6 +112,12 @@ export async function run(
     durationMs,
   };
 }
+
+/** The commands that end when this process exits. Ctrl-C and systemd send their signals to these directly. */
+const attached = new Set<{ kill(): unknown }>();
+process.once("exit", () => {
+  for (const child of attached) child.kill();
+});
 
 /** Whether an absolute path names /etc/pve or something in it. Symbolic links are not followed. */
 export function isInPve(path: string, root = "/"): boolean {

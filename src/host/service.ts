@@ -24,6 +24,7 @@ StartLimitIntervalSec=0
 Type=exec
 ExecStart=${PROGRAM} ${command} --service
 Environment=HOME=/root
+TimeoutStopSec=10
 Restart=on-failure
 RestartSec=10
 Nice=10

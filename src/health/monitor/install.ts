@@ -91,6 +91,7 @@ RuntimeDirectoryMode=0700
 RuntimeDirectoryPreserve=yes
 ExecStartPre=install -d -m 755 ${FACTS_DIR}
 ExecStart=sh ${READER}
+TimeoutStopSec=10
 Restart=always
 RestartSec=10
 Nice=5
@@ -118,6 +119,7 @@ BindsTo=${READER_UNIT}
 
 [Service]
 ExecStart=${command} monitor run
+TimeoutStopSec=10
 Restart=always
 RestartSec=5
 Environment=TAILMOX_ALERT_AFTER=${afterS} TAILMOX_MONITOR_HTTPS=${dnsName === undefined ? 0 : 1}
