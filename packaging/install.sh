@@ -36,6 +36,10 @@ deb=$(grep -o "tailmox_[^/]*_$(dpkg --print-architecture)\.deb$" "$new/SHA256SUM
 get "$deb"
 (cd "$new" && sha256sum --check --ignore-missing SHA256SUMS) || stop "$deb is damaged, or not the one that was signed"
 
+# The package checks the CPU itself, but apt would bury the reason among its own errors. Older packages have no check.
+dpkg-deb --control "$new/$deb" "$new/control"
+[ ! -e "$new/control/preinst" ] || sh "$new/control/preinst" install || stop "tailmox cannot run on this host"
+
 offered=$(dpkg-deb --field "$new/$deb" Version)
 installed=$(dpkg-query -W -f '${db:Status-Status} ${Version}' tailmox 2>/dev/null | sed -n 's/^installed //p')
 if [ "$installed" ] && [ -z "$older" ] && dpkg --compare-versions "$offered" lt "$installed"; then

@@ -21,6 +21,10 @@ if (existsSync(file)) {
   process.on("SIGTERM", () => child.kill("SIGTERM"));
   child.on("error", (error) => stop(`${file} could not be started: ${error.message}`));
   child.on("exit", (code, signal) => {
+    if (signal === "SIGILL" && process.arch === "x64")
+      console.error(`tailmox stopped at an illegal instruction.
+Likely: this CPU is older than x86-64-v2, which tailmox needs
+Fix: in a VM, set the CPU type to host or x86-64-v2-AES; otherwise use a newer machine`);
     process.exitCode = code ?? 128 + constants.signals[signal];
   });
 } else {

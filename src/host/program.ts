@@ -31,10 +31,40 @@ export async function programFor(host: Reader): Promise<Program> {
   const arch = ARCHES[machine];
   if (arch === undefined)
     throw noProgram(`${host.name} has an unsupported CPU architecture, "${machine}"`, "nothing");
+  if (arch === "x64") await assertCpu(host);
   const program = found.get(arch) ?? readProgram(arch, host.name);
   found.set(arch, program);
   return program;
 }
+
+/** The executable crashes without these features (docs/facts/hosts.md#cpu). */
+const NEEDED_FLAGS = ["pni", "ssse3", "sse4_1", "sse4_2", "popcnt"];
+
+/**
+ * Throws E_SEAT_PROGRAM if the host's CPU is known to be too old. One that cannot be read is left to `copyProgram`, which
+ * tries the executable before it installs it.
+ */
+export async function assertCpu(host: Reader, fix?: string): Promise<void> {
+  const { stdout } = await host.run(["grep", "-E", "-m1", "^flags", "/proc/cpuinfo"], { timeoutMs: 20_000 });
+  const flags = stdout.split(/\s+/);
+  const lacking = NEEDED_FLAGS.filter((flag) => !flags.includes(flag));
+  if (flags[0] !== "flags" || lacking.length === 0) return;
+  const what = `tailmox needs an x86-64-v2 CPU, but that of ${host.name} lacks ${lacking.join(", ")}`;
+  const advice = flags.includes("hypervisor") ? OLD_CPU_TYPE : OLD_CPU;
+  throw new UserError("E_SEAT_PROGRAM", what, { likely: advice.likely, fix: fix ?? advice.fix });
+}
+
+const OLD_CPU_TYPE = {
+  likely: "it is a VM with a CPU type such as kvm64, which is the default of qm create",
+  fix:
+    "set the VM's CPU type to host or x86-64-v2-AES, then shut it down and start it. " +
+    "If it runs on Proxmox VE, run there: qm set VMID --cpu host",
+};
+
+const OLD_CPU = {
+  likely: "the CPU is too old",
+  fix: "use a host with at least an Intel Nehalem or AMD Bulldozer CPU",
+};
 
 async function readProgram(arch: string, name: string): Promise<Program> {
   const [own, ...script] = ownProgram();

@@ -30,12 +30,11 @@ export async function makeVm(
   const withDisk =
     plan.source.kind === "image" ? await importImage(hypervisor, plan, plan.source.file, vm, onProgress) : vm;
   const set = [
-    ...(withDisk.config.cpu === "host" || options.acceptNoNested ? [] : ["--cpu", "host"]),
+    ...cpuOption(withDisk.config.cpu, options.acceptNoNested),
     ...(withDisk.config.agent ? [] : ["--agent", "1"]),
     ...(withDisk.config.uuid === undefined ? ["--smbios1", `uuid=${crypto.randomUUID()}`] : []),
   ];
-  if (set.length > 0)
-    await setVm(hypervisor, withDisk, set, "enable nested virtualization and the guest agent");
+  if (set.length > 0) await setVm(hypervisor, withDisk, set, "set the CPU type and enable the guest agent");
   const { uuid } = await readVm(hypervisor.host, hypervisor.node, node.vmid);
   return updateMark(hypervisor, withDisk, (mark) => ({ ...mark, uuid: uuid ?? null, stage: "made" }));
 }
@@ -137,11 +136,19 @@ async function setVm(
 function hardware({ memoryMiB, cores, bridge, acceptNoNested }: CreateOptions, uuid: string): string[] {
   return [
     ...["--memory", String(memoryMiB), "--cores", String(cores)],
-    ...(acceptNoNested ? [] : ["--cpu", "host"]),
+    ...cpuOption("", acceptNoNested),
     ...["--ostype", "l26", "--scsihw", "virtio-scsi-single", "--net0", `virtio,bridge=${bridge}`],
     ...["--agent", "1", "--smbios1", `uuid=${uuid}`],
   ];
 }
+
+/** Nesting needs the host's CPU. Without nesting, any type will do that can run tailmox (docs/facts/hosts.md#cpu). */
+function cpuOption(type: string, acceptNoNested: boolean): string[] {
+  if (!acceptNoNested) return type === "host" ? [] : ["--cpu", "host"];
+  return BELOW_V2.test(type || "kvm64") ? ["--cpu", "x86-64-v2"] : [];
+}
+
+const BELOW_V2 = /^(?:kvm64|qemu64|core2duo|Conroe|Penryn|phenom|Opteron_G[123])/;
 
 /** These storage types keep disks as files, and support snapshots only with qcow2. */
 function formatFor({ type }: CreatePlan["storage"]): string[] {

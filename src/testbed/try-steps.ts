@@ -5,7 +5,7 @@ import type { Host } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
 import { redact } from "../host/log.ts";
 import type { Program } from "../host/program.ts";
-import { copyProgram, hasProgram } from "../host/program.ts";
+import { assertCpu, copyProgram, hasProgram } from "../host/program.ts";
 import { PROGRAM } from "../host/programs.ts";
 import { concurrently } from "../host/run.ts";
 import type { Step } from "../host/step.ts";
@@ -182,9 +182,13 @@ interface TrialHost {
 
 /** Copies this executable into a VM, and checks the copy. Throws E_COMMAND_FAILED, E_TESTBED_TRY. */
 async function copyTailmox({ guest, shell }: TrialHost, { executable, version }: TryOptions): Promise<void> {
-  await copyProgram(shell, executable, version).catch((error: unknown) => {
+  try {
+    // Changing the CPU type would not help, because a revert restores the one in the snapshot.
+    await assertCpu(shell, "delete the test VMs with tailmox testbed destroy, and create them again");
+    await copyProgram(shell, executable, version);
+  } catch (error) {
     throw afterChanges(error, "E_TESTBED_TRY");
-  });
+  }
   if (await hasProgram(shell, executable)) return;
   throw new UserError(
     "E_TESTBED_TRY",

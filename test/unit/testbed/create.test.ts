@@ -131,3 +131,17 @@ test("a host without Proxmox is refused", async () => {
     code: "E_NOT_PVE",
   });
 });
+
+test.each([
+  [undefined, "x86-64-v2"],
+  ["cputype=qemu64", "x86-64-v2"],
+  ["Penryn", "x86-64-v2"],
+  ["x86-64-v3", "x86-64-v3"],
+])("without nesting, a clone of a template with the CPU type %p can run tailmox", async (cpu, wanted) => {
+  const fake = fakeProxmox();
+  const conf = fake.vms.get(TEMPLATE)?.conf ?? {};
+  if (cpu === undefined) delete conf.cpu;
+  else conf.cpu = cpu;
+  await create(fake, { acceptNoNested: true, nodes: 1 });
+  expect(fake.vms.get(201)?.conf.cpu).toBe(wanted);
+});

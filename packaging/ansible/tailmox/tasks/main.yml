@@ -4,6 +4,23 @@
   changed_when: false
   register: tailmox_live
 
+# Only x86 has this line.
+- name: Read the CPU's features
+  ansible.builtin.command: grep -m1 ^flags /proc/cpuinfo
+  check_mode: false
+  changed_when: false
+  failed_when: false
+  register: tailmox_cpu
+
+- name: Check that the CPU can run tailmox
+  ansible.builtin.assert:
+    that: "['pni', 'ssse3', 'sse4_1', 'sse4_2', 'popcnt'] is subset(tailmox_cpu.stdout.split())"
+    fail_msg: >-
+      tailmox needs an x86-64-v2 CPU. If this host is a VM, set its CPU type to host or x86-64-v2-AES,
+      then shut it down and start it.
+    quiet: true
+  when: tailmox_cpu.rc == 0
+
 - name: Install tailmox
   ansible.builtin.copy:
     src: "{{ tailmox_program }}"
