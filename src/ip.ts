@@ -37,6 +37,11 @@ export function inTailnetRange(address: string): boolean {
   return isIPv4(address) && covers(TAILNET_RANGE, { family: "ipv4", address, bits: 32 });
 }
 
+/** Whether an IPv4 or IPv6 address is in one of Tailscale's ranges (tailscale.com/net/tsaddr). */
+export function isTailnetAddress(address: string): boolean {
+  return inTailnetRange(address) || address.toLowerCase().startsWith("fd7a:115c:a1e0:");
+}
+
 /** Whether an IPv4 address is loopback, private or in the tailnet's range. */
 export function isPrivate(address: string): boolean {
   return isIPv4(address) && PRIVATE.check(address);

@@ -10,7 +10,7 @@ export const undoCommand = defineCommand({
   flags: {
     tailscale: ["--tailscale", "also log out of the tailnet, and remove Tailscale and its apt repository"],
     acceptRisk: riskFlag(
-      { "lose-ssh": "remove Tailscale although an SSH or web session depends on it" },
+      { "lose-ssh": "remove Tailscale or a firewall rule although an SSH or web session depends on it" },
       RISKS,
     ),
     ...changeFlags,

@@ -6,7 +6,7 @@ import { cutOffChecks } from "./checks/cut-off.ts";
 import { dataChecks, lostLogs } from "./checks/data.ts";
 import { failoverChecks } from "./checks/failovers.ts";
 import { haWithoutSpareVote } from "./checks/fencing.ts";
-import { lanLockedOut } from "./checks/firewall.ts";
+import { lanLockedOut, tailnetFiltered } from "./checks/firewall.ts";
 import { lanFallbackChecks } from "./checks/lan-fallback.ts";
 import { linkChecks } from "./checks/links.ts";
 import { nameChecks, ownName } from "./checks/names.ts";
@@ -40,6 +40,7 @@ export const CHECKS: readonly Check[] = [
   ...cutOffChecks,
   ...tailnetChecks,
   lanLockedOut,
+  tailnetFiltered,
   ...failoverChecks,
   ...protectionChecks,
   ...dataChecks,

@@ -1,4 +1,4 @@
-import { covers, inTailnetRange, overlaps, type Prefix, parsePrefix } from "../ip.ts";
+import { covers, isTailnetAddress, overlaps, type Prefix, parsePrefix } from "../ip.ts";
 
 export const CLUSTER_FIREWALL = "/etc/pve/firewall/cluster.fw";
 
@@ -21,6 +21,7 @@ export interface FirewallFile {
   readonly acceptedPorts: readonly number[];
   /** The lines of each section without comments, by its name in lower case, such as "rules" or "group web". */
   readonly sections: ReadonlyMap<string, readonly string[]>;
+  readonly text: string;
 }
 
 /** Parses cluster.fw or host.fw. A line that is not understood allows nothing. */
@@ -53,6 +54,7 @@ export function parseFirewall(text: string): FirewallFile {
       .flatMap((rule) => /^IN ACCEPT .*-dport (\d+)(?: |$)/.exec(rule)?.[1] ?? [])
       .map(Number),
     sections,
+    text,
   };
 }
 
@@ -96,7 +98,7 @@ export interface AdminSession {
 }
 
 /** The settings that will be in force: the cluster's file, and the file of this host's node. */
-interface Firewall {
+export interface Firewall {
   readonly cluster: FirewallFile;
   readonly host: FirewallFile;
   /** Whether Tailscale's rules come first and accept everything on its interface (--netfilter-mode=on). */
@@ -112,7 +114,7 @@ export function lockedOut(firewall: Firewall, sessions: readonly AdminSession[])
   const tunnelIsOpen = !filtersTailnet(firewall);
   return sessions.filter(({ from }) => {
     if (!parsePrefix(from)) return false;
-    if (tunnelIsOpen && inTailnetRange(from.split("/")[0] ?? "")) return false;
+    if (tunnelIsOpen && isTailnetAddress(from.split("/")[0] ?? "")) return false;
     return !admits(firewall, from);
   });
 }
@@ -130,19 +132,61 @@ function dropsByDefault({ cluster, host }: Firewall): boolean {
 export function admits({ cluster, host }: Pick<Firewall, "cluster" | "host">, from: string): boolean {
   const wanted = parsePrefix(from);
   if (!wanted) return false;
-  const rules = [host, cluster].flatMap((file) => inboundRules(file.sections.get("rules"), cluster));
+  const rules = rulesOf({ cluster, host });
+  const device = isTailnetAddress(wanted.address) ? TUNNEL : undefined;
   const accepts = (port: number) =>
-    rules.some(
-      (rule) =>
-        rule.accepts &&
-        !rule.isConditional &&
-        rule.matchesPort(port) === true &&
-        rule.sources !== undefined &&
-        includes(rule.sources, wanted),
-    );
+    rules.some((rule) => acceptsAll(rule, wanted, device) && rule.matchesPort(port) === true);
   return (
     includes({ listed: cluster.management, excepted: cluster.excepted }, wanted) || LOGIN_PORTS.every(accepts)
   );
+}
+
+export type Protocol = "tcp" | "udp" | "icmp";
+
+/** "forbidden" means that the owner may have shut out some of the sources on purpose. */
+type Verdict = "accepted" | "forbidden" | "no rule";
+
+/** Returns what an enabled firewall does with packets that arrive through the tunnel. "icmp" stands for a ping. */
+export function tailnetVerdicts(
+  firewall: Firewall,
+): (from: string, protocol: Protocol, port: number) => Verdict {
+  const { cluster, host } = firewall;
+  const rules = rulesOf(firewall).filter(({ devices }) => devices.every((device) => device === TUNNEL));
+  const managed = `22,3128,5900:5999,8006${host.nftables ? "" : ",60000:60050"}`;
+  return (from, protocol, port) => {
+    const wanted = parsePrefix(from);
+    if (!wanted) return "no rule";
+    const touches = (others: readonly Prefix[]) => others.some((other) => overlaps(other, wanted));
+    const isManaged = protocol === "tcp" && isAmongPorts(port, managed);
+    const isInSet = isManaged && includes({ listed: cluster.management, excepted: cluster.excepted }, wanted);
+    // nftables has its built-in rules before the owner's, and iptables after them.
+    if (host.nftables && (isInSet || (protocol === "udp" && isAmongPorts(port, "5405:5412"))))
+      return "accepted";
+    const first = rules.find((rule) =>
+      rule.accepts
+        ? rule.matchesPort(port, protocol) === true && acceptsAll(rule, wanted, TUNNEL)
+        : rule.matchesPort(port, protocol) !== false && (!rule.sources || touches(rule.sources.listed)),
+    );
+    if (first) return first.accepts ? "accepted" : "forbidden";
+    if (isInSet) return "accepted";
+    return isManaged && touches(cluster.excepted) ? "forbidden" : "no rule";
+  };
+}
+
+const TUNNEL = "tailscale0";
+
+function rulesOf({ cluster, host }: Pick<Firewall, "cluster" | "host">): Rule[] {
+  return [host, cluster].flatMap((file) => inboundRules(file.sections.get("rules"), cluster));
+}
+
+/** `device` is the interface on which the packets arrive, if that is known. */
+function acceptsAll(
+  { accepts, isConditional, devices, sources }: Rule,
+  from: Prefix,
+  device?: string,
+): boolean {
+  const applies = !isConditional && devices.every((one) => one === device);
+  return accepts && applies && sources !== undefined && includes(sources, from);
 }
 
 /** Whether the datacenter's settings may keep a part of this network away from SSH or the web interface on purpose. */
@@ -180,29 +224,37 @@ function includes({ listed, excepted }: Addresses, wanted: Prefix): boolean {
 /** An enabled rule for incoming traffic. What tailmox does not understand is undefined. */
 interface Rule {
   readonly accepts: boolean;
-  /** It also depends on an interface, a destination or a source port. */
+  /** The interfaces that the rule and its group name. */
+  readonly devices: readonly string[];
+  /** It also depends on a destination or a source port. */
   readonly isConditional: boolean;
   readonly sources: Addresses | undefined;
-  readonly matchesPort: (tcpPort: number) => boolean | undefined;
+  /** The default is TCP. */
+  readonly matchesPort: (port: number, protocol?: Protocol) => boolean | undefined;
 }
 
 function inboundRules(lines: readonly string[] = [], cluster: FirewallFile, inGroup = false): Rule[] {
   return lines.flatMap((line): Rule[] => {
     const [type = "", action = ""] = line.split(/\s+/);
     const value = (flag: string) => new RegExp(`\\s--?(?:${flag}) (\\S+)`).exec(line)?.[1];
-    const isConditional = value("i|dest|sport") !== undefined;
+    const isConditional = value("dest|sport") !== undefined;
+    const devices = [value("i|iface") ?? []].flat();
     if (type.toUpperCase() === "GROUP" && !inGroup) {
       const rules = inboundRules(cluster.sections.get(`group ${action.toLowerCase()}`), cluster, true);
-      return rules.map((rule) => ({ ...rule, isConditional: isConditional || rule.isConditional }));
+      return rules.map((rule) => ({ ...rule, devices: [...devices, ...rule.devices] }));
     }
     const [, macro, verdict] = /^(?:(\S+)\()?(ACCEPT|DROP|REJECT)\)?$/.exec(action) ?? [];
     if (type.toUpperCase() !== "IN" || verdict === undefined) return [];
-    const isTcp = ["tcp", "6"].includes(value("p|proto") ?? "tcp");
+    const named = value("p|proto") ?? (macro && (macro.toLowerCase() === "ping" ? "icmp" : "tcp"));
+    const isPing = ["echo-request", "8", "any"].includes(value("icmp-type|dport") ?? "any");
     const ports = macro === undefined ? (value("dport") ?? "0:65535") : (MACROS[macro.toLowerCase()] ?? "0");
-    const matchesPort = (port: number) => isTcp && isAmongPorts(port, ports);
+    const matchesPort = (port: number, protocol: Protocol = "tcp") =>
+      [undefined, protocol, NUMBERS[protocol]].includes(named) &&
+      (protocol === "icmp" ? isPing : isAmongPorts(port, ports));
     return [
       {
         accepts: verdict === "ACCEPT",
+        devices,
         isConditional,
         sources: sourcesOf(value("source"), cluster),
         matchesPort,
@@ -211,9 +263,13 @@ function inboundRules(lines: readonly string[] = [], cluster: FirewallFile, inGr
   });
 }
 
-/** The macros of Proxmox that concern a management port. */
+const NUMBERS = { icmp: "1", tcp: "6", udp: "17" };
+
+/** The macros of Proxmox that concern a TCP port of the cluster. */
 const MACROS: Readonly<Record<string, string>> = {
   ssh: "22",
+  https: "443",
+  web: "80,443",
   vnc: "5900:5999",
   pmg: "8006",
   squid: "3128",
@@ -252,11 +308,11 @@ export function withHostRules(text: string, rules: readonly string[]): string {
   return lines.toSpliced(last + 1, 0, ...rules).join("\n");
 }
 
-/** Reverts `withHostRules` for one rule, byte for byte, including the section that it has created. */
+/** Reverts `withHostRules` byte for byte, including the section that it has created. */
 export function withoutHostRules(text: string, isGone: (line: string) => boolean): string {
   const lines = text.split("\n");
   const kept = lines.filter((line) => !isGone(line)).join("\n");
-  const section = `${NEW_SECTION}${lines.find(isGone)}\n`;
+  const section = `${NEW_SECTION}${lines.filter(isGone).join("\n")}\n`;
   return text.endsWith(section) && kept.endsWith(NEW_SECTION) ? kept.slice(0, -NEW_SECTION.length) : kept;
 }
 

@@ -144,7 +144,7 @@ export async function planLanRuleRemoval(host: Reader, node: string): Promise<St
   return [step];
 }
 
-async function editRules(host: Host, node: string, edit: (text: string) => string): Promise<string> {
+export async function editRules(host: Host, node: string, edit: (text: string) => string): Promise<string> {
   const path = hostFirewallPath(node);
   const undo = `edit the rules under ${node} > Firewall`;
   await host.change({ what: `edit ${path}`, undo }, (writer) =>

@@ -7,6 +7,7 @@ import type { Argv, Host, StreamingProcess, Transport } from "../../src/host/hos
 import { openHost } from "../../src/host/host.ts";
 import { noJournal } from "../../src/host/log.ts";
 import type { RunOptions, RunResult } from "../../src/host/run.ts";
+import { passesFirewall } from "./firewall.ts";
 import { receiveStream, sendStream } from "./programs/zfs-streams.ts";
 import { type Call, Exit, type Process, type SimNode } from "./world.ts";
 
@@ -122,11 +123,10 @@ export function transportOf(
   const isLocal = target === caller.node;
   const isDenied = (node: SimNode) => !isLocal && !hasPassword && !logIn(caller, node);
   const ifAlive = <T>(value: T) => (caller.process.isAlive ? value : never<T>());
+  const isOpen = () => target && caller.node.reaches(target) && passesFirewall(caller.node, target, 22);
   const connect = async (): Promise<SimNode | undefined> => {
-    await clock.sleep(
-      isLocal ? LOCAL_MS : target && caller.node.reaches(target) ? ROUND_TRIP_MS : SSH_TIMEOUT_MS,
-    );
-    return ifAlive(target && caller.node.reaches(target) ? target : undefined);
+    await clock.sleep(isLocal ? LOCAL_MS : isOpen() ? ROUND_TRIP_MS : SSH_TIMEOUT_MS);
+    return ifAlive(isOpen() ? target : undefined);
   };
   const onFiles = <T>(path: string, action: (node: SimNode) => T): Promise<T> => {
     if (isLocal) return caller.process.isAlive ? Promise.try(action, caller.node) : never();
@@ -222,7 +222,7 @@ export function transportOf(
         transportOf(caller, login.name, caller.node.world.nodeAt(login.address), login.askpass !== undefined),
       async tryTcp(address, port, timeoutMs) {
         const node = caller.node.world.nodeAt(address);
-        if (node && caller.node.reaches(node))
+        if (node && caller.node.reaches(node) && passesFirewall(caller.node, node, port))
           return [22, 8006].includes(port) ? { kind: "open", ms: ROUND_TRIP_MS } : { kind: "refused" };
         await clock.sleep(timeoutMs);
         return ifAlive({ kind: "silent", afterMs: timeoutMs });

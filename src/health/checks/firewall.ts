@@ -1,8 +1,15 @@
 import { ensureStep } from "../../host/step.ts";
 import { inTailnetRange } from "../../ip.ts";
-import { lockedOut } from "../../pve/firewall.ts";
+import { type Firewall, lockedOut } from "../../pve/firewall.ts";
 import { admitCommand, planLanRule } from "../../pve/lan-rule.ts";
 import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
+import {
+  admitPeersAdvice,
+  formatOpenings,
+  readFirewall,
+  tailnetAccessOf,
+  tailnetRuleSteps,
+} from "../../pve/tailnet-rules.ts";
 import type { Finding, Repair } from "../finding.ts";
 
 /** Finds the nodes that the Proxmox firewall closes to their LAN, now or as soon as it is enabled (src/pve/lan-rule.ts). */
@@ -90,7 +97,65 @@ function networkOf({ lanAccess }: InspectedNode): string {
 }
 
 /** Whether a node's firewall, as it is set now, blocks logins from an address or network. */
-export function isBlocked({ firewall, prefs }: InspectedNode, from: string): boolean {
-  const settings = { ...firewall, tailscaleFirst: prefs?.filtersPackets ?? true };
-  return lockedOut(settings, [{ who: from, from }]).length > 0;
+function isBlocked(node: InspectedNode, from: string): boolean {
+  return lockedOut(firewallOf(node), [{ who: from, from }]).length > 0;
+}
+
+function firewallOf({ firewall, prefs }: InspectedNode): Firewall {
+  return { ...firewall, tailscaleFirst: prefs?.filtersPackets ?? true };
+}
+
+/** Finds the nodes whose firewall drops the other nodes' traffic (src/pve/tailnet-rules.ts). */
+export function tailnetFiltered({ members }: InspectedCluster): Finding[] {
+  const nodes = members.filter(({ address }) => inTailnetRange(address));
+  // `lanAccess` is set only if both firewall files were read.
+  return nodes
+    .filter(({ lanAccess }) => lanAccess)
+    .flatMap((node): Finding[] => {
+      const { name, quorum } = node;
+      const peers = peersOf(node, nodes);
+      const { missing, restricted } = tailnetAccessOf(firewallOf(node), peers);
+      const about = (openings: typeof missing) => ({
+        id: "tailnet-filtered",
+        level: "advice" as const,
+        members: [name],
+        what: `the Proxmox firewall of ${name} does not admit ${formatOpenings(openings)} from the other nodes`,
+        why: "Whenever it is enabled, it also filters the tailnet. Joins, migrations and the monitor need this traffic.",
+      });
+      if (missing.length > 0) {
+        return quorum?.quorate
+          ? [{ ...about(missing), fix: "tailmox doctor --fix", repair: openToTailnet(node, nodes) }]
+          : [{ ...about(missing), fix: "once the nodes have quorum: tailmox doctor --fix" }];
+      }
+      if (restricted.length === 0 || peers.length === 0) return [];
+      return [
+        {
+          ...about(restricted),
+          fix: `to override your own rules ${admitPeersAdvice(name, restricted, peers)}`,
+        },
+      ];
+    });
+}
+
+function peersOf(node: InspectedNode, nodes: readonly InspectedNode[]): string[] {
+  return nodes.filter((other) => other !== node).map(({ address }) => address);
+}
+
+/** If this node shuts the others out, those that do not answer probably do the same. */
+function openToTailnet(node: InspectedNode, nodes: readonly InspectedNode[]): Repair {
+  const targets = [node, ...nodes.filter(({ isRead }) => node.here && !isRead)];
+  return {
+    title: `open the cluster's ports to the tailnet in the Proxmox firewall of ${targets.map(({ name }) => name).join(", ")}`,
+    usually: "usually 1-12 s per node",
+    keepsHaArmed: true,
+    do: async (shellOf) => {
+      const host = shellOf(node.name);
+      for (const target of targets) {
+        const firewall = await readFirewall(host, target.name, firewallOf(node).tailscaleFirst);
+        for (const step of tailnetRuleSteps(target.name, firewall, peersOf(target, nodes)))
+          await ensureStep(step, host);
+      }
+      return "done";
+    },
+  };
 }

@@ -16,7 +16,6 @@ import {
 } from "../../pve/votes.ts";
 import type { Check, Finding } from "../finding.ts";
 import { corosyncRepair } from "./configuration.ts";
-import { isBlocked } from "./firewall.ts";
 
 /** Checks which nodes are online, and whether they have quorum. */
 export const voteChecks: readonly Check[] = [
@@ -214,21 +213,12 @@ function noShell({ members }: InspectedCluster): Finding[] {
       why: "Proxmox needs SSH for migration, replication and consoles. No other check could be run on that node.",
       // Root's keys are in /etc/pve: while that is away or hangs, nobody gets in.
       fix:
-        // The silent node's settings cannot be read. If this node's firewall blocks that node, the reverse is likely too.
-        here && inTailnetRange(address) && isBlocked(here, address)
-          ? admitNodes(members)
-          : `on ${name}: tailmox doctor; if it finds nothing: pvecm updatecerts. ` +
-            `Then test from another node: ssh -o HostKeyAlias=${name} root@${address} true`,
+        (here?.firewall.cluster.enabled && inTailnetRange(address)
+          ? `run tailmox up on ${here.name}, which adds any rules that the Proxmox firewall of ${name} lacks. Otherwise, `
+          : "") +
+        `on ${name}: tailmox doctor; if it finds nothing: pvecm updatecerts. ` +
+        `Then test from another node: ssh -o HostKeyAlias=${name} root@${address} true`,
     }));
-}
-
-/** Only the nodes are admitted, because the set opens every node, and the tailnet may have many other devices. */
-function admitNodes(members: readonly InspectedNode[]): string {
-  const addresses = members.map(({ address }) => address).join(", ");
-  return (
-    `the Proxmox firewall probably blocks it. Under Datacenter > Firewall > IPSet, add the nodes' addresses ${addresses} ` +
-    'to the IP set "management"; see tailmox help ports'
-  );
 }
 
 /** A failed QDevice host goes unnoticed until a node fails as well. */

@@ -26,7 +26,7 @@ export function icmpObstacles({ sent, rttMs, refusal }: Echoes): Obstacle[] {
             ...common,
             what: `ping: no reply to any of ${sent} packets`,
             likely: "the tailnet policy or a firewall drops ICMP",
-            fix: "tailmox tailnet policy check --remote",
+            fix: FIND_DROP,
           },
         ]
       : [
@@ -34,7 +34,7 @@ export function icmpObstacles({ sent, rttMs, refusal }: Echoes): Obstacle[] {
             ...common,
             what: `ping: refused (${refusal})`,
             likely: "a firewall on one of the two hosts rejects pings",
-            fix: "check the firewall on both hosts: nft list ruleset",
+            fix: `check the firewall on both hosts: nft list ruleset. ${OPEN_FIREWALL}`,
           },
         ];
   }
@@ -49,6 +49,11 @@ export function icmpObstacles({ sent, rttMs, refusal }: Echoes): Obstacle[] {
     },
   ];
 }
+
+/** That firewall drops pings even from the set "management" (docs/facts/proxmox.md#the-nftables-firewall). */
+const OPEN_FIREWALL =
+  "If that host uses the Proxmox firewall, run tailmox up there, which adds the missing rules";
+const FIND_DROP = `run tailmox tailnet policy check --remote. ${OPEN_FIREWALL}`;
 
 /** Warns if a few pings were lost. The sample is too small to say how serious that is. */
 export function icmpWarnings({ sent, rttMs }: Echoes): Finding[] {
@@ -95,9 +100,7 @@ export function tcpObstacles(ports: ReadonlyMap<number, TcpAnswer>, pingsRefused
           ...common,
           what: `TCP ${port}: no response within ${answer.afterMs / 1000} s`,
           likely: pingsRefused ? REJECTS : "the packets are dropped, usually by the tailnet policy",
-          fix: pingsRefused
-            ? "check the firewall on both hosts: nft list ruleset"
-            : "tailmox tailnet policy check --remote",
+          fix: pingsRefused ? "check the firewall on both hosts: nft list ruleset" : FIND_DROP,
         };
       default:
         return {

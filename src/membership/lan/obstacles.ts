@@ -105,7 +105,7 @@ export function lockouts(
         (peer) => peer.name !== name,
       );
       const identity = { node: name, resolvesTo: own.facts.resolvesTo };
-      return obstacleOf(() => assertNotLockedOut(host, host, identity, peers, name));
+      return obstacleOf(() => assertNotLockedOut(host, host, identity, peers));
     }),
   );
 }

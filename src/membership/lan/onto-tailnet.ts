@@ -22,6 +22,7 @@ import { upThere } from "../remote/remote-up.ts";
 import { corosyncOrder } from "../steps/corosync-drop-in.ts";
 import { planLanFallbacks } from "../steps/lan-fallback.ts";
 import { readLocalHost } from "../up/check-host.ts";
+import { planTailnetRules } from "../up/firewall.ts";
 import type { LocalFacts, UpOptions } from "../up/types.ts";
 import { up } from "../up/up.ts";
 import { linkEdits, linksIn } from "./link-edits.ts";
@@ -65,8 +66,12 @@ export async function moveOntoTailnet(
   const wanted = async () => tailnetLink(await inTheTailnet(nodes));
   const foreseen = tailnetLink([...nodes.map(({ name }) => ({ name, address: "unknown" })), ...inTailnet]);
   const votes = await planVotes(cluster, conf, nodes);
+  const rules = await concurrently(nodes, async ({ name, host }) =>
+    planTailnetRules(host, await readTailnet(host), [{ name }], options.tag),
+  );
   const steps = [
     ...(isStaged ? [] : [...(await copyTailmox(here, nodes, options)), logInAll(here, nodes, options, ui)]),
+    ...rules.flatMap(({ steps }) => steps),
     tryPaths(nodes),
     prepareBoot(nodes),
     ...(await planLanRules(nodes)),
@@ -82,7 +87,10 @@ export async function moveOntoTailnet(
     ...webOnAll(nodes, options, ui),
     finish(layout),
   ];
-  const losses = await lossesOf(here, status, layout, votes.losses);
+  const losses = [
+    ...rules.flatMap(({ warnings }) => warnings),
+    ...(await lossesOf(here, status, layout, votes.losses)),
+  ];
   const plan = { title: `Plan: move "${status.name}" onto the tailnet`, steps, losses, risks };
   if (!(await agreed(plan, options, ui))) return { own, isDone: false };
   await applyMove(cluster, status, nodes, steps, ui);

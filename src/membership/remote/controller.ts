@@ -8,6 +8,7 @@ import { readMembership } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { tryReadCluster } from "../steps/own-cluster.ts";
+import { planTailnetRules } from "../up/firewall.ts";
 import { isSameCluster } from "../up/rules.ts";
 import { formCluster } from "./form-cluster.ts";
 import {
@@ -62,12 +63,15 @@ async function reachAll(controller: Controller, here: Host, connections: Connect
     phase.update("checking this host");
     const node = await readLocalNode(host);
     const [membership, address] = [await readMembership(host), await tailnetAddress(host, options.tag)];
+    const alone = membership.kind === "standalone" && address !== undefined ? [node] : [];
+    const rules = await planTailnetRules(host, await readTailnet(host), alone, options.tag);
+    const isFiltered = rules.steps.length > 0;
     const program = await programFor(host);
     const isReady = await hasProgram(host, program);
     const is =
       membership.kind === "member" ? `in "${membership.cluster.name}"` : formatMembership(membership);
     const message = `${node.name}, Proxmox VE ${node.pve.version}, ${is}`;
-    return [{ name: target.name, host, node, membership, address, program, isReady }, message];
+    return [{ name: target.name, host, node, membership, address, program, isReady, isFiltered }, message];
   };
   const reached = await controller.onAll<Target, RemoteHost | undefined>(
     options.targets,
@@ -152,7 +156,7 @@ async function installTailmox(controller: Controller, hosts: readonly RemoteHost
 async function joinTailnet(controller: Controller, hosts: readonly RemoteHost[]): Promise<InTailnet[]> {
   const { options, ui } = controller;
   const isIn = (one: RemoteHost): one is InTailnet => one.address !== undefined;
-  const lacking = hosts.filter((one) => options.staging || !isIn(one));
+  const lacking = hosts.filter((one) => options.staging || !isIn(one) || one.isFiltered);
   const flags = [...options.flags, "--staging", ...(options.staging ? [] : ["--web=none"])];
   const planned = await controller.onAll(lacking, "checking Tailscale", async (one, phase) => {
     // Without --staging, a dry run ends at the same plan, and first checks all that a host needs for a cluster.

@@ -47,6 +47,8 @@ export interface RemoteHost {
   readonly program: Program;
   /** Whether it already has the same tailmox binary as the controller. */
   readonly isReady: boolean;
+  /** It is in the tailnet, but lacks firewall rules. They are part of the plan for Tailscale, at which a dry run ends. */
+  readonly isFiltered: boolean;
   /** Its tailnet address, once it is logged in with the tag. */
   readonly address: string | undefined;
 }

@@ -116,7 +116,7 @@ const armFailed: Failure = (command, likely) =>
  * /etc/pve is empty for a few seconds while a join replaces it. Proxmox's firewall would remove its rules then, and its
  * scheduler would see no jobs (docs/facts/proxmox.md#joining-with-guests).
  */
-const FROZEN = ["pve-firewall.service", "pvescheduler.service"] as const;
+const FROZEN = ["pve-firewall.service", "proxmox-firewall.service", "pvescheduler.service"] as const;
 
 /** Failures are ignored, because a service that is not running cannot be frozen and does not need to be. */
 export async function freezeServices(writer: Writer): Promise<void> {

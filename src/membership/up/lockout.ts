@@ -12,6 +12,7 @@ import {
 } from "../../pve/firewall.ts";
 import { admitCommand, admittedLans, isOwnNetwork, lanAccessOf } from "../../pve/lan-rule.ts";
 import { readOwnLan } from "../../pve/own-lan.ts";
+import { admitPeersAdvice, tailnetAccessOf, withTailnetRules } from "../../pve/tailnet-rules.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { importedHostFirewall, mergeFirewall } from "../import/firewall-settings.ts";
 import type { Decision } from "./rules.ts";
@@ -37,24 +38,23 @@ export async function assertNoLockout(
   known: readonly KnownPeer[],
 ): Promise<void> {
   const peers = known.map(({ peer }) => peer);
-  if (decision.kind === "create") return assertNotLockedOut(host, host, identity, peers, undefined);
+  if (decision.kind === "create") return assertNotLockedOut(host, host, identity, peers);
   if (decision.kind !== "join") return;
-  const { name, address } = decision.through;
+  const { address } = decision.through;
   // A join is decided only with a connection to the node, so this is always set.
   const shell = known.find(({ peer }) => peer.address === address)?.contact.shell;
-  if (shell) await assertNotLockedOut(host, shell, identity, peers, name);
+  if (shell) await assertNotLockedOut(host, shell, identity, peers);
 }
 
 /**
- * Checks for a lockout against the cluster's settings on `source`, together with this host's own rules and the rule
- * that `up` adds for its LAN. `member` is the name of `source` if that is not this host.
+ * Checks for a lockout against the cluster's settings on `source`, together with this host's own rules and those
+ * that `up` adds.
  */
 export async function assertNotLockedOut(
   host: Host,
   source: Reader,
   { node, resolvesTo }: NodeIdentity,
   peers: readonly Named[],
-  member: string | undefined,
 ): Promise<void> {
   const [theirs = "", own = "", rules = "", hosts = "", tailnet, administrators] = await Promise.all([
     source.text(CLUSTER_FIREWALL),
@@ -88,33 +88,21 @@ export async function assertNotLockedOut(
     ...peers.map(({ name, address }) => ({ who: name, from: address })),
   ];
   const distinct = new Map(sessions.map((session) => [session.from, session]));
-  const out = lockedOut(firewall, [...distinct.values()]);
-  if (out.length > 0) throw lockout(out, peers, node, member ?? node);
+  const nodes = peers.map(({ address }) => address).filter(inTailnetRange);
+  const { missing, restricted } = tailnetAccessOf(firewall, nodes);
+  const opened = { ...firewall, host: parseFirewall(withTailnetRules(firewall.host.text, missing)) };
+  const out = lockedOut(opened, [...distinct.values()]);
+  if (out.length === 0) return;
+  const others = out.map(({ from }) => from).filter((from) => !nodes.includes(from));
+  const families = Map.groupBy(others, (from) => from.includes(":"));
+  throw lockout(out, node, [
+    ...[...families.values()].map((family) => `on ${node}, run: ${admitCommand(node, family)}`),
+    ...(others.length < out.length ? [admitPeersAdvice(node, restricted, nodes)] : []),
+  ]);
 }
 
-/** Only the tailnet addresses of nodes belong in the cluster-wide set. Everybody else is admitted to this node alone. */
-function lockout(
-  out: readonly AdminSession[],
-  peers: readonly Named[],
-  node: string,
-  member: string,
-): UserError {
+function lockout(out: readonly AdminSession[], node: string, fixes: readonly string[]): UserError {
   const names = out.map(({ who, from }) => `${who} (${from})`).join(", ");
-  const isNode = (from: string) => inTailnetRange(from) && peers.some(({ address }) => address === from);
-  const sources = out.map(({ from }) => from);
-  const nodes = sources.filter(isNode);
-  const families = Map.groupBy(
-    sources.filter((from) => !isNode(from)),
-    (from) => from.includes(":"),
-  );
-  const fixes = [
-    ...[...families.values()].map((family) => `on ${node}, run: ${admitCommand(node, family)}`),
-    ...(nodes.length === 0
-      ? []
-      : [
-          `in the web interface of ${member}, add ${nodes.join(", ")} to the IP set "management" (Datacenter > Firewall > IPSet)`,
-        ]),
-  ];
   return new UserError("E_FIREWALL_LOCKOUT", `the Proxmox firewall would lock out ${names} from ${node}`, {
     likely:
       "the firewall admits the network of the node's address, which will be its tailnet address. tailmox keeps only " +

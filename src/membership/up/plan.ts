@@ -28,6 +28,7 @@ import { findNodesLackingNames, updateNodeNames } from "../steps/node-names.ts";
 import { offerService } from "../steps/offer-service.ts";
 import { assertNoOtherCluster } from "./create-or-join.ts";
 import { planExtraLinks } from "./extra-links.ts";
+import { planTailnetRules } from "./firewall.ts";
 import { formatForecast, type JoinPreview } from "./forecast.ts";
 import { planGuests } from "./guests.ts";
 import { disarmingHa, joinLockOn } from "./join-lock.ts";
@@ -77,7 +78,9 @@ export async function planAll(
   const member = decision.kind === "join" ? contactOf(decision.through, known).contact.shell : undefined;
   const qdevice = await planQdeviceOfUp(context, decision, known);
   const membership = await planMembership(context, decision, found, qdevice.isIn);
-  const first = [...settings, ...qdevice.first, ...membership.steps];
+  const rules = await planFirewall(context, decision, member);
+  const notes = [...qdevice.notes, ...rules.warnings];
+  const first = [...settings, ...rules.steps, ...qdevice.first, ...membership.steps];
   const last = await pendingSteps(host, [
     ...qdevice.last,
     // An existing node gets the rule once it is known to have quorum.
@@ -90,13 +93,24 @@ export async function planAll(
   ]);
   return {
     ...membership,
-    losses: [...qdevice.notes, ...membership.losses],
-    notes: qdevice.notes,
+    losses: [...notes, ...membership.losses],
+    notes,
     steps: [...first, ...last],
     first,
     last,
     changesMembership: membership.steps.length > 0,
   };
+}
+
+/** An existing node opens the firewalls of all nodes, because a new host has to reach each of them. */
+function planFirewall(
+  { host, own, tailnet, options }: UpContext,
+  decision: PlannedDecision,
+  member: Host | undefined,
+) {
+  const cluster = decision.kind === "already member" ? decision.cluster : undefined;
+  const nodes = cluster?.quorate === false ? [] : (cluster?.members ?? [own.node]);
+  return planTailnetRules(host, { ...tailnet, kind: "answers" }, nodes, options.tag, member);
 }
 
 /** Returns the steps that are not done yet. */

@@ -3,7 +3,7 @@ import type { Host, Reader } from "../../host/host.ts";
 import { readRoute, resolveName } from "../../host/network.ts";
 import type { Step } from "../../host/step.ts";
 import type { Progress } from "../../host/ui.ts";
-import { inTailnetRange } from "../../ip.ts";
+import { isTailnetAddress } from "../../ip.ts";
 import { resolveIn } from "../../pve/hosts-file.ts";
 import { type HurtfulSetting, hurtfulSettings, type TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 import { changeSetting } from "../steps/tailscale.ts";
@@ -50,7 +50,7 @@ async function affectedSessions(host: Host, { name }: HurtfulSetting, address: s
   if (name === "ssh") return (await isTailnetSession(host, address)) ? ["your own session"] : [];
   if (name !== "accept-routes") return [];
   // Only administrators behind a subnet router depend on it.
-  const sessions = (await sessionsThroughTunnel(host)).filter((from) => !isOfTailnet(from));
+  const sessions = (await sessionsThroughTunnel(host)).filter((from) => !isTailnetAddress(from));
   return sessions.map((from) => `the session from ${from}`);
 }
 
@@ -67,7 +67,8 @@ async function throughSubnetRoute(host: Host): Promise<string[]> {
   const found = await Promise.all(
     servers.map(async (one) => {
       const address = isIPv4(one.server) ? one.server : (await resolveName(host, one.server)).find(isIPv4);
-      if (address === undefined || isOfTailnet(address) || !(await isThroughTunnel(host, address))) return [];
+      if (address === undefined || isTailnetAddress(address) || !(await isThroughTunnel(host, address)))
+        return [];
       return [formatDependency(one, `${address} is reached through a subnet route`)];
     }),
   );
@@ -121,9 +122,4 @@ export async function sessionsThroughTunnel(reader: Reader): Promise<string[]> {
 
 async function isThroughTunnel(reader: Reader, address: string): Promise<boolean> {
   return (await readRoute(reader, address))?.dev?.startsWith("tailscale") ?? false;
-}
-
-/** The prefix is the tailnet's IPv6 range (tailscale.com/net/tsaddr). */
-function isOfTailnet(address: string): boolean {
-  return inTailnetRange(address) || address.toLowerCase().startsWith("fd7a:115c:a1e0:");
 }

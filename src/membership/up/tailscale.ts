@@ -10,8 +10,9 @@ import { keyObjection } from "../../tailnet/cli/login.ts";
 import { hurtfulSettings, readTailnet, type TailnetFacts } from "../../tailnet/cli/tailnet.ts";
 import { awaitApproval, logIn } from "../steps/log-in.ts";
 import { changeSetting, installTailscale, resumeTailscale, startTailscaled } from "../steps/tailscale.ts";
+import { planTailnetRules } from "./firewall.ts";
 import { planSettings } from "./tailscale-settings.ts";
-import type { LocalTailnet, UpOptions, UpUi } from "./types.ts";
+import type { LocalTailnet, UpContext, UpOptions, UpUi } from "./types.ts";
 
 /**
  * Phase 2: installs Tailscale and logs in with the tag. The returned `settings` become steps of the second plan.
@@ -20,7 +21,7 @@ import type { LocalTailnet, UpOptions, UpUi } from "./types.ts";
  */
 export async function joinTailnet(
   host: Host,
-  node: LocalNode,
+  { node, membership }: UpContext["own"],
   options: UpOptions,
   ui: UpUi,
   obstacles: readonly UserError[] = [],
@@ -28,9 +29,17 @@ export async function joinTailnet(
   const { progress } = ui;
   let phase = progress.phase("Tailscale", "checking Tailscale");
   let facts = await settledTailnet(host);
-  const steps = planTailnet(facts, node, options, ui);
+  // The other hosts test this one before it joins. A node may need Tailscale for its quorum, so its rules come later.
+  const planRules = () =>
+    planTailnetRules(host, facts, membership.kind === "standalone" ? [node] : [], options.tag);
+  const login = planTailnet(facts, node, options, ui);
+  const steps = [...(await planRules()).steps, ...login];
   if (steps.length > 0) {
-    phase.absent(formatState(facts));
+    phase.absent(
+      login.length > 0
+        ? formatState(facts)
+        : "logged in, but the Proxmox firewall lacks rules for the tailnet",
+    );
     throwAll(obstacles);
     const plan = { title: `Plan for ${node.name}: Tailscale`, steps, losses: [] };
     if (!(await agreed(plan, options, ui))) return undefined;
@@ -40,6 +49,7 @@ export async function joinTailnet(
   }
   const tailnet: LocalTailnet = assertFit(facts, options);
   phase.ok(`running, ${options.tag}, ${tailnet.address} (${tailnet.status.self.dnsName})`);
+  for (const warning of (await planRules()).warnings) progress.note(warning);
   return { tailnet, settings: await planSettings(host, tailnet, options, progress) };
 }
 

@@ -39,6 +39,7 @@ import { hasDropIn, removeDropIn } from "../steps/corosync-drop-in.ts";
 import { hasLanFallback, removeLanFallback } from "../steps/lan-fallback.ts";
 import { askOwnServices, withdrawService } from "../steps/offer-service.ts";
 import { removePackage } from "../steps/tailscale.ts";
+import { planTailnetRuleRemoval } from "./firewall.ts";
 import { isTailnetSession, sessionsThroughTunnel } from "./tailscale-settings.ts";
 import type { Risk, UpUi } from "./types.ts";
 
@@ -120,6 +121,7 @@ async function planUndo(
     ...((await host.text(SHAPER)) === undefined ? [] : [BANDWIDTH]),
     ...recordSteps,
     ...(await undoWeb(host, node.name, tailnet)),
+    ...(await planTailnetRuleRemoval(host, node.name, tailnet, options.acceptRisks.includes("lose-ssh"))),
     ...(hosts ? [restoreHostsFile(node.name, hosts)] : []),
     ...((await hasTemplateLines(host)) ? [TEMPLATE] : []),
     ...(publish && (hosts || wasInterrupted) ? [publish] : []),

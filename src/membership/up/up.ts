@@ -134,7 +134,7 @@ async function runLaterPhases(
   const about = { node: own.node.name, pve: own.node.pve.version, host: own.facts };
 
   // 2. Tailscale.
-  const joined = await joinTailnet(host, own.node, options, ui, obstacles);
+  const joined = await joinTailnet(host, own, options, ui, obstacles);
   if (!joined) {
     progress.note("The remaining steps can be planned only after this host has joined the tailnet.");
     return { ...about, outcome: "dry run", peers: [] };

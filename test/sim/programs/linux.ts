@@ -1,4 +1,5 @@
 import { textOf } from "../../../src/host/bytes.ts";
+import { passesFirewall } from "../firewall.ts";
 import { NotSimulated } from "../transport.ts";
 import { type Call, Exit, type Program, type SimNode } from "../world.ts";
 import { isLocked } from "./replication.ts";
@@ -119,9 +120,9 @@ async function waitForLock({ node, sleep }: Call, path: string, seconds: number)
   return "";
 }
 
-function isReachable({ world, node }: Call, address = ""): boolean {
+function isReachable({ world, node }: Call, port: number | "ping", address = ""): boolean {
   const other = world.nodeAt(address);
-  return other !== undefined && node.reaches(other);
+  return other !== undefined && node.reaches(other) && passesFirewall(node, other, port);
 }
 
 function tailscaleStatus({ world, node }: Call): string {
@@ -216,7 +217,8 @@ export const programs: Record<string, Program> = {
     const address = call.args.at(-1);
     const count = Number(call.args[call.args.indexOf("-c") + 1]);
     await call.sleep(1_000);
-    if (!isReachable(call, address)) throw new Exit("", 1, `${count} packets transmitted, 0 received\n`);
+    if (!isReachable(call, "ping", address))
+      throw new Exit("", 1, `${count} packets transmitted, 0 received\n`);
     const replies = Array.from(
       { length: count },
       (_, index) => `64 bytes from ${address}: icmp_seq=${index + 1} ttl=64 time=20.0 ms\n`,
@@ -224,11 +226,11 @@ export const programs: Record<string, Program> = {
     return `${replies.join("")}${count} packets transmitted, ${count} received\n`;
   },
   "ssh-keyscan": (call) =>
-    isReachable(call, call.args.at(-1)) ? `${call.args.at(-1)} ssh-ed25519 AAAA\n` : "",
+    isReachable(call, 22, call.args.at(-1)) ? `${call.args.at(-1)} ssh-ed25519 AAAA\n` : "",
   "try-ports.pl": (call) =>
     call.args
       .slice(2)
-      .map((port) => `${port} ${isReachable(call, call.args[1]) ? "open" : "silent"}\n`)
+      .map((port) => `${port} ${isReachable(call, Number(port), call.args[1]) ? "open" : "silent"}\n`)
       .join(""),
   "gather.pl": gather,
   "change-pve.pl": changePve,

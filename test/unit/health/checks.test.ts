@@ -154,15 +154,13 @@ test("a guest's route does not cover a node's LAN, unless it hides the gateway t
   expect(idsWith("100.64.0.9", "192.168.1.50")).toEqual(["covered-lan"]);
 });
 
-test("a failed SSH login points to the firewall if that filters the tailnet", () => {
-  const fixWith = (set: string, host: string) => {
-    const cluster = parseFirewall(`[OPTIONS]\nenable: 1\n[IPSET management]\n${set}\n`);
-    const firewall = { cluster, host: parseFirewall(`[OPTIONS]\n${host}\n`) };
+test("a failed SSH login points to the firewall if that is enabled", () => {
+  const fixWith = (cluster: string) => {
+    const firewall = { cluster: parseFirewall(cluster), host: parseFirewall("") };
     return find({ pve1: { firewall }, pve2: { silent: "refused" } }).find(({ id }) => id === "no-shell")?.fix;
   };
-  expect(fixWith("", "nftables: 1")).toContain("addresses 100.64.0.1, 100.64.0.2, 100.64.0.3 to");
-  expect(fixWith("100.64.0.1\n100.64.0.2\n100.64.0.3", "nftables: 1")).toContain("pvecm updatecerts");
-  expect(fixWith("", "")).toContain("pvecm updatecerts");
+  expect(fixWith("[OPTIONS]\nenable: 1\n")).toMatch(/tailmox up on pve1.*pvecm updatecerts/);
+  expect(fixWith("")).toStartWith("on pve2: tailmox doctor");
 });
 
 test("settings that can cut the cluster off are named with the command that ends them", () => {

@@ -174,7 +174,7 @@ test("a firewall that filters the tailnet is reported until it has a rule for th
   simulate(SITES, async (sim) => {
     await enable(sim);
     const node = sim.node("pve1");
-    const options = "[OPTIONS]\nenable: 1\n";
+    const options = "[OPTIONS]\nenable: 1\n[IPSET management]\n100.64.0.0/24\n";
     node.write("/etc/pve/firewall/cluster.fw", options);
     expect(await problems(sim)).toEqual([]);
     node.write("/etc/pve/nodes/pve2/host.fw", "[OPTIONS]\nnftables: 1\n");

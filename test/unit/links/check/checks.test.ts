@@ -35,7 +35,7 @@ describe("pings", () => {
     const [silence] = icmpObstacles(echoes(0));
     const [refused] = icmpObstacles({ ...echoes(0), refusal: "Packet filtered (from 100.64.0.2)" });
     expect(silence?.what).toContain("no reply");
-    expect(silence?.fix).toBe("tailmox tailnet policy check --remote");
+    expect(silence?.fix).toContain("tailmox tailnet policy check --remote");
     expect(refused?.what).toContain("Packet filtered");
     expect(refused?.fix).toContain("nft");
   });
@@ -53,7 +53,7 @@ describe("TCP 22 and 8006", () => {
     );
     expect(silent).toMatchObject({
       what: "TCP 22: no response within 4 s",
-      fix: "tailmox tailnet policy check --remote",
+      fix: expect.stringContaining("tailmox tailnet policy check --remote"),
     });
     expect(refused?.what).toBe("TCP 8006: connection refused");
     expect(refused?.fix).toContain("systemctl status pveproxy");

@@ -4,9 +4,11 @@ import * as program from "../../../../src/host/program.ts";
 import { PROGRAM } from "../../../../src/host/programs.ts";
 import { moveOntoTailnet } from "../../../../src/membership/lan/onto-tailnet.ts";
 import { up } from "../../../../src/membership/up/up.ts";
+import { CLUSTER_FIREWALL, hostFirewallPath } from "../../../../src/pve/firewall.ts";
 import { readLanState } from "../../../../src/pve/state/lan-move.ts";
 import { VERSION } from "../../../../src/version.ts";
 import { MASTER_CONF } from "../../../sim/database.ts";
+import { passesFirewall } from "../../../sim/firewall.ts";
 import { simulateLinks } from "../../../sim/programs/links.ts";
 import { logOutAll } from "../../../sim/programs/tailscale-login.ts";
 import { killAtEachChange, type Simulator, simulate, type Work } from "../../../sim/simulator.ts";
@@ -199,3 +201,15 @@ describe("a move is refused before any login", () => {
     }),
   );
 });
+
+test(
+  "a node with the nftables firewall is opened to the tailnet before the paths are tested",
+  on(async (sim) => {
+    const [pve1, pve2] = [sim.node("pve1"), sim.node("pve2")];
+    pve1.write(CLUSTER_FIREWALL, "[OPTIONS]\nenable: 1\n");
+    pve1.write(hostFirewallPath("pve1"), "[OPTIONS]\nnftables: 1\n");
+    await sim.run("pve1", move());
+    expectMoved(sim);
+    expect(passesFirewall(pve2, pve1, "ping")).toBe(true);
+  }),
+);

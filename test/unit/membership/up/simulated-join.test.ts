@@ -84,7 +84,7 @@ describe("a join", () => {
       expect(await runUp(sim, "pve3")).toMatchObject({ outcome: "joined" });
       expect(seen).toEqual({
         ...{ isBackedUp: true, timer: true, bootTimer: true, lock: true, isImported: true },
-        frozen: ["pve-firewall.service", "pvescheduler.service"],
+        frozen: ["pve-firewall.service", "proxmox-firewall.service", "pvescheduler.service"],
         ...{ published: host.address, resolvesTo: [host.address] },
       });
       expectJoined(sim);
