@@ -39,6 +39,8 @@ export const tagFlag = {
   tag: ["--tag <TAG>", "Tailscale tag of the cluster's hosts", tagName.default("tag:tailmox")],
 } as const satisfies Flags;
 
+export const USUAL_SERVICE = "svc:tailmox";
+
 export const serviceName = z
   .string()
   .regex(/^svc:[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?$/, "a Service name is svc: followed by a DNS label");
@@ -51,6 +53,7 @@ export const featureFlags = {
     "who may reach the web interface (default: autogroup:admin; on Headscale, autogroup:member)",
     z.array(z.string().refine(isSource, "not a user, group, tag, autogroup or address")).optional(),
   ],
+  adminSsh: ["--admin-ssh", "let the same people reach the nodes and the QDevice host over SSH"],
   web: ["--no-web", "let only the nodes themselves reach the web interface"],
   console: ["--no-console", "omit the ports for VNC and SPICE consoles between nodes"],
   migration: [
@@ -64,7 +67,7 @@ export const featureFlags = {
   ],
   service: [
     "--service <SERVICE>",
-    "name of the Tailscale Service for the web interface, or none (default: svc:tailmox)",
+    "name of the Tailscale Service for the web interface, or none (default: svc:tailmox if the tailnet uses it)",
     z.preprocess(
       // --no-service is an older spelling of "none".
       (given) => (given === false ? "none" : given),
@@ -105,7 +108,7 @@ export const featureFlags = {
 
 /** headscale has neither administrators' groups nor Services (docs/facts/tailscale.md#headscale). */
 export function featuresOf(flags: Given<typeof featureFlags>, dialect: Dialect): Features {
-  const { tag, admins, web, console, migration, qdevice, service } = flags;
+  const { tag, admins, adminSsh, web, console, migration, qdevice, service } = flags;
   const usual = dialect === "headscale" ? "autogroup:member" : "autogroup:admin";
   if (dialect === "headscale" && service !== undefined && service !== "none") {
     throw new UserError("E_NO_SUCH_FEATURE", "Headscale does not support Tailscale Services", {
@@ -113,8 +116,16 @@ export function featuresOf(flags: Given<typeof featureFlags>, dialect: Dialect):
       fix: "omit --service",
     });
   }
-  const name = dialect === "headscale" || service === "none" || !web ? undefined : (service ?? "svc:tailmox");
-  return { tag, admins: web ? (admins ?? [usual]) : [], migration, console, qdevice, service: name };
+  const who = admins ?? [usual];
+  return {
+    tag,
+    admins: web ? who : [],
+    ...(adminSsh && { sshAdmins: who }),
+    migration,
+    console,
+    qdevice,
+    service: service === "none" || !web ? undefined : service,
+  };
 }
 
 /** Without --guest-subnet, the subnets come from the network table, which only a node can have. */

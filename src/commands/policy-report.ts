@@ -1,14 +1,15 @@
 /** The output of `tailmox tailnet policy check`. */
 
 import { counted, wrap } from "../format.ts";
-import { type Features, formatNeed } from "../tailnet/policy/needs.ts";
+import { type Features, formatNeed, sourcesOf } from "../tailnet/policy/needs.ts";
 import { formatMissing, type NeedReport, type PolicyReport } from "../tailnet/policy/report.ts";
 import type { Problem } from "../tailnet/policy/text.ts";
 
 /** Formats the verdict, then each need with the line that allows it, then the excess access. */
 export function policyReportLines(report: PolicyReport, features: Features, name: string): string[] {
   const { needs, excess, problems } = report;
-  const { tag, admins, service, qdevice, guests } = features;
+  const { tag, service, qdevice, guests } = features;
+  const admins = sourcesOf("admins", features);
   const problemsOf = (kind: Problem["severity"]) =>
     problems.flatMap(({ line, words, severity }) => (severity === kind ? [{ line, text: words }] : []));
   const sides: readonly (readonly [string, NeedReport["need"]["from"], NeedReport["need"]["to"], string?])[] =
@@ -17,6 +18,7 @@ export function policyReportLines(report: PolicyReport, features: Features, name
       [`From administrators (${admins.join(", ")} -> ${tag})`, "admins", "members"],
       [`To the Service (${admins.join(", ")} -> ${service ?? ""})`, "admins", "service"],
       [`To the QDevice (${tag} -> ${qdevice ?? ""})`, "members", "qdevice"],
+      [`From administrators (${admins.join(", ")} -> ${qdevice ?? ""})`, "admins", "qdevice"],
       ...(guests?.subnets ?? []).flatMap((subnet) => [
         [`To offsite guests (${guests?.users.join(", ")} -> ${subnet})`, "users", "guests", subnet] as const,
         [`From nodes to offsite guests (${tag} -> ${subnet})`, "members", "guests", subnet] as const,
@@ -62,14 +64,33 @@ export function policyReportLines(report: PolicyReport, features: Features, name
 }
 
 /** tailmox never removes a rule, so excess access is left to the user. */
-function nextLines({ verdict, needs }: PolicyReport): string[] {
+function nextLines({ verdict, needs, problems }: PolicyReport): string[] {
+  if (problems.some(({ severity }) => severity === "refused"))
+    return ["Next: correct or remove the lines that the control server would reject."];
+  if (needs.some(({ catchAll }) => catchAll))
+    return [...wrap(describeCatchAll(needs), "!! ", "   "), ADD_RULES];
   if (verdict === "works") {
     const lacksMonitor = needs.some(({ need, answer }) => need.optional && answer === "no");
     return [lacksMonitor ? "To allow the monitor's ports: tailmox tailnet policy apply" : "Nothing to fix."];
   }
   if (verdict === "too open")
-    return ["Next: if others should not have access, restrict these rules manually."];
-  return ["Next: tailmox tailnet policy apply, or tailmox tailnet policy print"];
+    return [
+      "Next: if others should not have access, restrict these rules manually.",
+      ...(needs.some(({ need }) => need.to === "qdevice")
+        ? []
+        : ["If the cluster has a QDevice, check its rules first with --qdevice HOST."]),
+    ];
+  return [ADD_RULES];
+}
+
+const ADD_RULES = "Next: tailmox tailnet policy apply, or tailmox tailnet policy print FILE";
+
+function describeCatchAll(needs: readonly NeedReport[]): string {
+  const lines = [...new Set(needs.flatMap(({ catchAll = [] }) => catchAll))].sort((a, b) => a - b);
+  if (lines.length === 0)
+    return "The cluster depends on this policy having no rules. The first rule that you add would cut it off.";
+  const isCluster = needs.some(({ need, catchAll }) => catchAll && need.from === "members");
+  return `${isCluster ? "The cluster" : "Access to the cluster"} depends on the catch-all rule in ${formatLineNumbers(lines)}. Give it rules of its own before you remove or restrict that one.`;
 }
 
 function formatVerdict({ verdict, needs, problems, unapprovedSubnets = [] }: PolicyReport): string {
@@ -93,13 +114,15 @@ function formatVerdict({ verdict, needs, problems, unapprovedSubnets = [] }: Pol
 }
 
 function needLines(report: NeedReport): string[] {
-  const { need, answer, lines, why } = report;
+  const { need, answer, lines, why, catchAll } = report;
   const no = need.optional ? "--" : "!!";
   const head = `      ${formatNeed(need).padEnd(16)}${{ yes: "ok", maybe: "??", no }[answer]}  `;
   const indent = " ".repeat(head.length);
   if (answer === "yes")
     return wrap(
-      lines.length === 0 ? "allowed, because the policy has no rules" : formatLineNumbers(lines),
+      lines.length === 0
+        ? "allowed, because the policy has no rules"
+        : `${formatLineNumbers(lines)}${catchAll ? " (catch-all)" : ""}`,
       head,
       indent,
     );

@@ -11,32 +11,33 @@ import {
 import { riskFlag } from "../cli/flags.ts";
 import { envelope, printResult } from "../cli/report-error.ts";
 import { type CommandContext, openReadOnlyHost, readOnlyJournal } from "../cli/run.ts";
-import {
-  apiFlags,
-  changeTailnet,
-  featureFlags,
-  featuresOf,
-  guestAccessOf,
-  openPlane,
-} from "../cli/tailnet-flags.ts";
-import { messageOf, UserError } from "../errors.ts";
+import { apiFlags, changeTailnet, featureFlags, openPlane } from "../cli/tailnet-flags.ts";
+import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
-import { readGiven } from "../host/given-file.ts";
 import { BACKUPS } from "../host/host.ts";
+import { plain } from "../host/log.ts";
 import { agreed } from "../host/ui.ts";
-import { parsePrefix } from "../ip.ts";
 import {
   type ApplyOutcome,
   applyPolicy,
   type PolicyDialog,
   undoPolicy,
 } from "../tailnet/api/change-policy.ts";
-import type { ControlPlane } from "../tailnet/api/server.ts";
-import type { Device } from "../tailnet/policy/access.ts";
+import { editPolicy } from "../tailnet/policy/edit.ts";
+import type { Features } from "../tailnet/policy/needs.ts";
 import { printPolicy } from "../tailnet/policy/print.ts";
-import { readPolicy } from "../tailnet/policy/read-policy.ts";
 import { reportOn } from "../tailnet/policy/report.ts";
-import { type Dialect, parsePolicyText } from "../tailnet/policy/text.ts";
+import { describeGuestAccess } from "../tailnet/policy/subnet-routers.ts";
+import type { Problem } from "../tailnet/policy/text.ts";
+import {
+  assertWholePolicy,
+  deviceAt,
+  fromTailnet,
+  mayUseService,
+  readPolicyFile,
+  unsavedPolicy,
+  wantedFeatures,
+} from "./policy-input.ts";
 import { policyReportLines } from "./policy-report.ts";
 
 const STYLES = ["grants", "acls"] as const;
@@ -46,16 +47,21 @@ const backupFlag = {
   backupDir: ["--backup-dir <DIR>", "directory for backups of the policy", z.string().default(BACKUPS)],
 } as const satisfies Flags;
 
+const styleFlag = {
+  style: [
+    "--style <STYLE>",
+    "rule syntax: grants or acls (default: the one that the policy uses, or grants)",
+    z.enum(STYLES, "grants or acls").optional(),
+  ],
+} as const satisfies Flags;
+
 const printCommand = defineCommand({
   name: "print",
-  summary: "Print the minimal policy that a cluster needs, as HuJSON with comments.",
+  summary: "Print your policy with the rules that a cluster needs, or only those rules.",
+  args: "[FILE]",
   flags: {
     ...featureFlags,
-    style: [
-      "--style <STYLE>",
-      "rule syntax: grants or acls",
-      z.enum(STYLES, "grants or acls").default("grants"),
-    ],
+    ...styleFlag,
     for: [
       "--for <SERVER>",
       "type of control server: hosted (Tailscale) or headscale",
@@ -63,19 +69,59 @@ const printCommand = defineCommand({
     ],
     ...readOnlyFlags,
   },
-  help: `Examples:
-  tailmox tailnet policy print > policy.hujson
-  tailmox tailnet policy print --style acls --admins group:ops --service none
+  help: `FILE is your present policy, and - reads it from standard input. The output is
+the complete new policy, with your rules and comments unchanged. It exits with 4
+if the control server would reject it. No API credentials are needed.
+
+Without FILE, it prints a minimal policy that blocks everything but the cluster.
+
+Examples:
+  tailmox tailnet policy print policy.hujson > new-policy.hujson
+  tailmox tailnet policy print - --qdevice tag:qdevice --admin-ssh
+  tailmox tailnet policy print --style acls --admins group:ops
   tailmox tailnet policy print --for headscale --qdevice 100.64.0.9
   tailmox tailnet policy print --guest-subnet 192.168.1.0/24`,
-  async run(flags) {
+  async run(flags, [path]) {
     const { style, for: dialect, json } = flags;
-    const guests = await guestAccessOf(flags, openReadOnlyHost(flags));
-    const policy = printPolicy({ ...featuresOf(flags, dialect), guests }, style, dialect);
-    process.stdout.write(json ? `${envelope({ ok: true, result: { policy } })}\n` : policy);
-    return 0;
+    const here = openReadOnlyHost(flags);
+    const print = (policy: string, more = {}) =>
+      process.stdout.write(json ? `${envelope({ ok: true, result: { policy, ...more } })}\n` : policy);
+    if (path === undefined) {
+      print(printPolicy(await wantedFeatures(flags, dialect, here), style ?? "grants", dialect));
+      return 0;
+    }
+    const before = await readPolicyFile(path);
+    const policy = unsavedPolicy(before, dialect);
+    assertWholePolicy(policy);
+    const features = await wantedFeatures(flags, dialect, here, { policy });
+    // Tests are added only where the server can be asked whether it accepts them.
+    const { text, added } = editPolicy(before, { features, dialect, style, tests: false });
+    const { problems } = unsavedPolicy(text, dialect);
+    // On a terminal, the output would otherwise run into the text that was pasted.
+    const isFramed = process.stdout.isTTY && !json;
+    if (isFramed) console.error("\n// ---------- The new policy begins here ----------");
+    print(text, { added, problems });
+    if (isFramed) console.error("\n// ---------- The new policy ends here ----------");
+    if (!json && !policy.hasRules)
+      console.error("A policy without rules allows everything, so the new one has an allow-all rule.");
+    if (!json) console.error(plain(mergeLines(added, problems, features).join("\n")));
+    return problems.some(({ severity }) => severity === "refused") ? 4 : 0;
   },
 });
+
+function mergeLines(added: readonly string[], problems: readonly Problem[], { guests }: Features): string[] {
+  const warnings = problems
+    .slice(0, 20)
+    .flatMap(({ line, words }) => wrap(`line ${line}: ${words}`, "!! ", "   "));
+  if (problems.some(({ severity }) => severity === "refused"))
+    return [...warnings, "The control server would reject the new policy. Correct these lines first."];
+  if (added.length === 0) return [...warnings, "The policy already has everything that a cluster needs."];
+  return [
+    ...warnings,
+    ...(guests ? wrap(describeGuestAccess(guests), "", "") : []),
+    "Next: replace your tailnet's policy with the new one, and save it.",
+  ];
+}
 
 const checkCommand = defineCommand({
   name: "check",
@@ -100,6 +146,7 @@ const checkCommand = defineCommand({
   help: `Checks FILE offline, or the tailnet's current policy with --remote. For each
 port, it shows the line of the policy that allows it. It exits with 4 if a
 required port is blocked, or if the control server would reject the policy.
+It also says if the cluster depends on a catch-all rule, such as "allow all".
 
 OAuth scopes: policy_file:read. Add devices:core:read to check rules that use
 addresses.
@@ -109,20 +156,28 @@ Examples:
   tailmox tailnet policy check --remote --credentials token
   tailmox tailnet policy check headscale.hujson --for headscale --no-web`,
   async run(flags, [path]) {
-    const { remote, for: asked, member, json, ...features } = flags;
+    const { remote, member, json, tag } = flags;
     if ((path === undefined) !== remote) throw whichOne();
-    const found = remote
-      ? await fromTailnet(
-          await openPlane(flags, (message) => console.error(message), readOnlyJournal(flags)),
-          features.tag,
-        )
-      : { text: await textOf(path ?? "-"), dialect: asked, members: [], name: path ?? "-" };
-    const members =
-      member.length > 0 ? member.map((address) => deviceAt(address, address, features.tag)) : found.members;
-    const guests = await guestAccessOf(flags, openReadOnlyHost(flags));
-    const wanted = { ...featuresOf(features, found.dialect), guests };
-    const report = reportOn(readPolicy(parsePolicyText(found.text), found.dialect), wanted, members);
-    printResult(json, report, policyReportLines(report, wanted, found.name));
+    const note = (message: string) => console.error(plain(message));
+    const plane = remote ? await openPlane(flags, note, readOnlyJournal(flags)) : undefined;
+    const { policy, members: known } = plane
+      ? await fromTailnet(plane, tag)
+      : { policy: unsavedPolicy(await readPolicyFile(path ?? "-"), flags.for), members: [] };
+    const members = member.length > 0 ? member.map((address) => deviceAt(address, address, tag)) : known;
+    const wanted = await wantedFeatures(flags, policy.dialect, openReadOnlyHost(flags), {
+      policy,
+      plane,
+      note,
+    });
+    const report = reportOn(policy, wanted, members);
+    // Scripts get this field whether or not the tailnet uses the Service.
+    const serviceApproved =
+      report.serviceApproved ?? (mayUseService(flags, policy.dialect) ? false : undefined);
+    printResult(
+      json,
+      { ...report, serviceApproved },
+      policyReportLines(report, wanted, plane?.url ?? path ?? "-"),
+    );
     return report.verdict === "broken" || report.verdict === "incomplete" ? 4 : 0;
   },
 });
@@ -132,11 +187,7 @@ const applyCommand = defineCommand({
   summary: "Add the rules that a cluster needs to the tailnet policy, keeping the rest.",
   flags: {
     ...featureFlags,
-    style: [
-      "--style <STYLE>",
-      "rule syntax: grants or acls (default: the one that the policy uses)",
-      z.enum(STYLES, "grants or acls").optional(),
-    ],
+    ...styleFlag,
     tests: ["--no-tests", "do not add policy tests"],
     acceptRisk: riskFlag({
       "subnet-router": "let the rules for guests also open a LAN that a subnet router serves",
@@ -147,7 +198,8 @@ const applyCommand = defineCommand({
   },
   help: `Shows a diff, has the control server validate the new policy, and asks for
 confirmation. It backs up the old policy, and writes the new one only if nobody
-else has changed it in the meantime.
+else has changed it in the meantime. The cluster gets rules of its own even if a
+catch-all rule already allows its traffic.
 
 OAuth scopes: policy_file, devices:core:read, devices:posture_attributes.
 
@@ -157,7 +209,10 @@ Examples:
   tailmox tailnet policy apply --api-url https://headscale.example.com --yes`,
   run: (flags) =>
     changeTailnet("tailmox tailnet policy apply", flags, async (plane, context) => {
-      const features = { ...featuresOf(flags, plane.kind), guests: await guestAccessOf(flags, context.host) };
+      const features = await wantedFeatures(flags, plane.kind, context.host, {
+        plane,
+        note: context.screen.say,
+      });
       const options = { ...flags, features, mayOpenLans: flags.acceptRisk.includes("subnet-router") };
       const result = await applyPolicy(plane, context.host, options, policyDialog("apply", flags, context));
       return { outcome: result.kind, result, lines: applyLines(result) };
@@ -203,7 +258,7 @@ export const policyCommands: CommandGroup = {
   summary: "Print, check or apply the tailnet policy rules that a cluster needs.",
   commands: [printCommand, checkCommand, applyCommand, undoCommand],
   help: `Examples:
-  tailmox tailnet policy print > policy.hujson
+  tailmox tailnet policy print policy.hujson > new-policy.hujson
   tailmox tailnet policy check --remote --credentials token
   tailmox tailnet policy apply --credentials token`,
 };
@@ -243,46 +298,6 @@ function diffLines(before: string, after: string): string[] {
     `@@ -${oldStart},${oldLines} +${newStart},${newLines} @@`,
     ...lines,
   ]);
-}
-
-interface Found {
-  readonly text: string;
-  readonly dialect: Dialect;
-  readonly members: readonly Device[];
-  readonly name: string;
-}
-
-async function fromTailnet(plane: ControlPlane, tag: string): Promise<Found> {
-  const { text } = await plane.policy();
-  // The nodes' addresses improve the report, but need another scope. Without it, the policy is checked on its own.
-  const devices = await plane.devices().catch((error: unknown) => {
-    if (error instanceof UserError && error.code === "E_API_SCOPE") return [];
-    throw error;
-  });
-  const members = devices
-    .filter(({ tags, authorized }) => tags.includes(tag) && authorized)
-    .flatMap(({ name, addresses }) => {
-      const address = addresses.find((each) => /^\d+\.\d+\.\d+\.\d+$/.test(each));
-      return address === undefined ? [] : [deviceAt(name, address, tag)];
-    });
-  return { text, dialect: plane.kind, members: members.length > 1 ? members : [], name: plane.url };
-}
-
-function deviceAt(name: string, address: string, tag: string): Device {
-  const prefix = parsePrefix(address);
-  return { name, tags: [tag], ...(prefix && { address: prefix }) };
-}
-
-async function textOf(path: string): Promise<string> {
-  try {
-    return await readGiven(path);
-  } catch (cause) {
-    throw new UserError("E_USAGE", `${path} could not be read`, {
-      likely: messageOf(cause),
-      fix: "check the path, or use --remote to check the tailnet's current policy",
-      cause,
-    });
-  }
 }
 
 function whichOne(): UserError {

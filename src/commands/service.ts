@@ -2,7 +2,14 @@ import { type CommandGroup, changeFlags, defineCommand, type Flags, readOnlyFlag
 import { duration } from "../cli/flags.ts";
 import { printResult } from "../cli/report-error.ts";
 import { type Done, readOnlyJournal } from "../cli/run.ts";
-import { apiFlags, changeTailnet, openPlane, serviceName, tagFlag } from "../cli/tailnet-flags.ts";
+import {
+  apiFlags,
+  changeTailnet,
+  openPlane,
+  serviceName,
+  tagFlag,
+  USUAL_SERVICE,
+} from "../cli/tailnet-flags.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns, wrap } from "../format.ts";
 import { plain } from "../host/log.ts";
@@ -19,7 +26,7 @@ Examples:
   tailmox tailnet service remove --yes`;
 
 const serviceFlags = {
-  name: ["--name <SERVICE>", "name of the Tailscale Service", serviceName.default("svc:tailmox")],
+  name: ["--name <SERVICE>", "name of the Tailscale Service", serviceName.default(USUAL_SERVICE)],
   ...tagFlag,
   ...apiFlags,
 } as const satisfies Flags;
@@ -42,7 +49,7 @@ const defineServiceCommand = defineCommand({
         tags: old?.tags ?? [],
         comment: old?.comment || "Proxmox VE web interface, defined by tailmox",
       };
-      const next = "Next: tailmox tailnet policy apply, then tailmox tailnet service status";
+      const next = `Next: tailmox tailnet policy apply --service ${name}`;
       const done = (outcome: string, message: string): Done => ({
         outcome,
         result: { outcome, service: wanted },

@@ -17,6 +17,7 @@ describe("docs/ports.md", async () => {
   const everything: Features = {
     tag: "tag:tailmox",
     admins: ["autogroup:admin"],
+    sshAdmins: ["autogroup:admin"],
     migration: true,
     console: true,
     qdevice: "100.64.0.9",

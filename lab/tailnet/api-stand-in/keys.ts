@@ -1,4 +1,5 @@
 import { z } from "zod";
+import { definedTags } from "./policy.ts";
 import { refuse } from "./refuse.ts";
 import type { Asked, TailnetState } from "./state.ts";
 
@@ -26,7 +27,7 @@ function create({ body, clientTags }: Asked, state: TailnetState): Response {
     return refuse(400, "keys: description had invalid characters");
   if (expirySeconds < 1 || expirySeconds > 90 * 86_400) return refuse(400, "keys: expiry out of range");
   if (clientTags && tags.length === 0) return refuse(400, "tailnet-owned auth key must have tags set");
-  const owned = tags.every((tag) => state.policy.includes(`"${tag}"`));
+  const owned = tags.every((tag) => definedTags(state.policy).includes(tag));
   const same = !clientTags || [...clientTags].sort().join() === [...tags].sort().join();
   if (!owned || !same) return refuse(400, `requested tags [${tags.join(" ")}] are invalid or not permitted`);
   const id = `k${state.keys.length + 1}CNTRL`;

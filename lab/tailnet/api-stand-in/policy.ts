@@ -1,5 +1,8 @@
 import { createHash } from "node:crypto";
 import { type ParseError, parse } from "jsonc-parser";
+import { failingTests } from "../../../src/tailnet/policy/policy-tests.ts";
+import { readPolicy } from "../../../src/tailnet/policy/read-policy.ts";
+import { parsePolicyText } from "../../../src/tailnet/policy/text.ts";
 import { refuse } from "./refuse.ts";
 import type { Asked } from "./state.ts";
 import { DEFAULT_POLICY, type TailnetState } from "./state.ts";
@@ -10,9 +13,8 @@ export function answerPolicy(asked: Asked, state: TailnetState): Response | unde
   if (path === "/acl" && method === "GET") return asked.need("policy_file:read") ?? read(asked, state);
   if (path === "/acl" && method === "POST") return asked.need("policy_file") ?? write(asked, state);
   if (path !== "/acl/validate" || method !== "POST") return undefined;
-  const fault = faultOf(body);
   // 200, whatever comes of it.
-  return asked.need("policy_file") ?? Response.json(fault ? { message: fault } : failedTests(state));
+  return asked.need("policy_file") ?? Response.json(refusalOf(body, tagsInUse(state)) ?? failedTests(state));
 }
 
 function read({ headers }: Asked, state: TailnetState): Response {
@@ -30,8 +32,8 @@ function write({ body, headers }: Asked, state: TailnetState): Response {
   const current = [etagOf(state.policy), ...(state.policy === DEFAULT_POLICY ? ['"ts-default"'] : [])];
   if (match !== null && !current.includes(match)) return refuse(412, "precondition failed, invalid old hash");
   const text = body === "" ? DEFAULT_POLICY : body;
-  const fault = faultOf(text);
-  if (fault) return refuse(400, fault);
+  const refusal = refusalOf(text, tagsInUse(state));
+  if (refusal) return refuse(400, refusal.message, { data: refusal.data });
   const failed = failedTests(state);
   if (failed.message === FAILED) return refuse(400, FAILED, { data: failed.data });
   state.policy = text;
@@ -50,6 +52,37 @@ function failedTests({ failingTests }: TailnetState): { message?: string; data?:
 
 const FAILED = "test(s) failed";
 
+function tagsInUse({ devices }: TailnetState): string[] {
+  return devices.flatMap(({ tags = [] }) => tags);
+}
+
+/**
+ * Why the hosted service would not save a policy. It uses tailmox's own reader, which test/lab/policy/recorded.test.ts
+ * compares with the service's recorded answers. No recording has a test of a tag without devices, so the mock assumes
+ * the worse case and rejects it, as Headscale does.
+ */
+export function refusalOf(
+  text: string,
+  usedTags: readonly string[],
+): { message: string; data?: unknown } | undefined {
+  const fault = faultOf(text);
+  if (fault) return { message: fault };
+  const source = parsePolicyText(text);
+  const policy = readPolicy(source, "hosted");
+  const problem = policy.problems.find(({ severity }) => severity === "refused");
+  if (problem) return { message: problem.words };
+  const tested = new Set(JSON.stringify(listOf(objectOf(parse(text)).tests)).match(/tag:[\w-]+/g));
+  const errors = [
+    ...failingTests(source, policy).map(({ words }) => words),
+    ...[...tested].filter((tag) => !usedTags.includes(tag)).map((tag) => `no device has ${tag}`),
+  ];
+  return errors.length === 0 ? undefined : { message: FAILED, data: [{ user: "tests", errors }] };
+}
+
+export function definedTags(policy: string): string[] {
+  return Object.keys(objectOf(objectOf(parse(policy)).tagOwners));
+}
+
 /** Some of what the hosted service looks at, in its words (docs/facts/tailscale.md#policy-tests). */
 function faultOf(text: string): string | undefined {
   const errors: ParseError[] = [];
@@ -59,7 +92,7 @@ function faultOf(text: string): string | undefined {
     const before = text.slice(0, first.offset).split("\n");
     return `line ${before.length}, column ${(before.at(-1)?.length ?? 0) + 1}: invalid HuJSON`;
   }
-  const owners = Object.keys(objectOf(objectOf(policy).tagOwners));
+  const owners = definedTags(text);
   for (const rule of [...listOf(objectOf(policy).acls), ...listOf(objectOf(policy).grants)]) {
     const { src, dst } = objectOf(rule);
     for (const [side, words] of [

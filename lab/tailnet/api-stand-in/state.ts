@@ -60,7 +60,8 @@ export interface StandInService {
   ports: readonly string[];
   tags: readonly string[];
   comment: string;
-  hosts: { stableNodeID: string; approvalLevel: string; configured: string }[];
+  /** The live API is reported to send `nodeId`, and its published schema has `stableNodeID`. */
+  hosts: (({ nodeId: string } | { stableNodeID: string }) & { approvalLevel: string; configured: string })[];
 }
 
 /** A tailnet with the default policy of the vendor, and nothing else. */
@@ -80,15 +81,22 @@ export function newTailnet(): TailnetState {
   };
 }
 
-/** What a new tailnet has; an empty policy brings it back. */
+/** The rule with which a new tailnet allows everything. */
+export const ALLOW_ALL = '{"src": ["*"], "dst": ["*"], "ip": ["*"]},';
+
+/** What a new tailnet has, with shorter comments; an empty policy brings it back. */
 export const DEFAULT_POLICY = `// Example/default ACLs for unrestricted connections.
 {
-	// Define access control lists for users, groups, autogroups, tags,
-	// Tailscale IP addresses, and subnet ranges.
-	"acls": [
+	// "tagOwners": {
+	//   "tag:example": ["autogroup:admin"],
+	// },
+
+	"grants": [
 		// Allow all connections.
 		// Comment this section out if you want to define specific restrictions.
-		{"action": "accept", "src": ["*"], "dst": ["*:*"]},
+		${ALLOW_ALL}
+
+		// {"src": ["group:example"], "dst": ["tag:example"], "ip": ["*"]},
 	],
 
 	// Define users and devices that can use Tailscale SSH.
@@ -100,6 +108,8 @@ export const DEFAULT_POLICY = `// Example/default ACLs for unrestricted connecti
 			"users":  ["autogroup:nonroot", "root"],
 		},
 	],
+
+	// "tests": [],
 }
 `;
 

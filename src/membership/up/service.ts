@@ -81,7 +81,7 @@ export async function showService(
 const MISSING = (service: string) => [
   `The Service is unreachable until a tailnet administrator defines ${service} and approves this host:`,
   `  tailmox tailnet service define --name ${service}      once per tailnet`,
-  "  tailmox tailnet policy apply                        auto-approves all nodes",
+  `  tailmox tailnet policy apply --service ${service}     auto-approves all nodes`,
   `  tailmox tailnet service status --name ${service}      shows what each node lacks`,
 ];
 

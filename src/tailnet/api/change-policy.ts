@@ -8,7 +8,7 @@ import { parseState, stateError } from "../../host/state-file.ts";
 import { type EditOptions, editPolicy } from "../policy/edit.ts";
 import type { Features } from "../policy/needs.ts";
 import { readPolicy } from "../policy/read-policy.ts";
-import { describeGuestAccess, formatRoutes, newlyOpened } from "../policy/subnet-routers.ts";
+import { describeGuestAccess, formatRoutes, keptOpen, newlyOpened } from "../policy/subnet-routers.ts";
 import { parsePolicyText } from "../policy/text.ts";
 import type { ControlPlane, StoredPolicy } from "./server.ts";
 
@@ -46,7 +46,7 @@ export async function applyPolicy(
   for (let attempt = 1; attempt <= 3; attempt++) {
     const stored = await plane.policy();
     assertUtf8(stored);
-    const { text, added } = editPolicy(stored.text, { ...options, dialect: plane.kind });
+    const { text, added } = await editFor(plane, stored.text, options, dialog);
     if (text === stored.text) return { kind: "nothing to do", added };
     await assertNotManagedElsewhere(plane, stored.text);
     dialog.diff(stored.text, text, added);
@@ -67,6 +67,26 @@ export async function applyPolicy(
   throw raced();
 }
 
+/**
+ * Only the server knows whether it can run the tests, for example while no device has the tag
+ * (docs/facts/tailscale.md#policy-tests). The cluster works without them, so they never stand in the way of its rules.
+ */
+async function editFor(plane: ControlPlane, text: string, options: ApplyOptions, { note }: PolicyDialog) {
+  const withTests = editPolicy(text, { ...options, dialect: plane.kind });
+  const without = editPolicy(text, { ...options, dialect: plane.kind, tests: false });
+  if (withTests.text === without.text) return without;
+  // Where tailmox may not write, missing tests alone are no reason to fail.
+  if (without.text === text && (await plane.policyObjection(text)) !== undefined) return without;
+  try {
+    await plane.validatePolicy(withTests.text);
+    return withTests;
+  } catch (error) {
+    if (!(error instanceof UserError) || error.code !== "E_POLICY_REFUSED") throw error;
+    note("The server rejects the policy with the optional tests, so they are left out.");
+    return without;
+  }
+}
+
 /** Throws E_POLICY_OPENS_LAN if the new rules would open more than guests, unless the user has accepted that. */
 async function explainGuestRules(
   plane: ControlPlane,
@@ -78,7 +98,13 @@ async function explainGuestRules(
   if (!features.guests) return;
   for (const line of ["", ...wrap(describeGuestAccess(features.guests), "", "")]) note(line);
   const policy = readPolicy(parsePolicyText(before), plane.kind);
-  const opened = newlyOpened(policy, features, await plane.routes());
+  const routes = await plane.routes();
+  const kept = keptOpen(policy, features, routes);
+  if (kept.length > 0) {
+    const warning = `The new rules keep ${formatRoutes(kept)} open even if you remove your catch-all rule. To avoid that, name only the guests with --guest-subnet ADDRESS...`;
+    for (const line of wrap(warning, "!! ", "   ")) note(line);
+  }
+  const opened = newlyOpened(policy, features, routes);
   if (opened.length === 0) return;
   const what = `the new rules would also open ${formatRoutes(opened)}`;
   if (!mayOpenLans) {
@@ -131,7 +157,7 @@ async function assertNotManagedElsewhere(plane: ControlPlane, text: string): Pro
   if (objection === undefined) return;
   throw new UserError("E_POLICY_EXTERNAL", "the policy of this tailnet is managed somewhere else", {
     likely: objection,
-    fix: "run `tailmox tailnet policy print`, and add its rules where the policy is managed",
+    fix: "run tailmox tailnet policy print FILE on the policy file where it is managed, and save the output there",
   });
 }
 

@@ -160,7 +160,7 @@ function obstacleOf(service: string, device: Device, offer: ServiceHost | undefi
   const serve = `tailscale serve --service=${service} --https=443 https+insecure://127.0.0.1:8006`;
   if (!offer) return `it does not advertise the Service. On that node, run: ${serve}`;
   if (offer.approval === "not-approved") {
-    return "it is not approved. Approve it in the admin console, or approve all nodes with tailmox tailnet policy apply";
+    return `it is not approved. Approve it in the admin console, or approve all nodes with tailmox tailnet policy apply --service ${service}`;
   }
   // tailscaled sometimes misses an approval that comes after it has advertised the Service
   // (docs/facts/tailscale.md#services).

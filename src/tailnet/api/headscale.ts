@@ -23,7 +23,7 @@ export function headscaleControl(api: Api): ControlPlane {
       return { text: parsed.data.policy, version: parsed.data.policy };
     throw new UserError("E_API_NOT_FOUND", "Headscale has no policy that can be read through its API", {
       likely: `${formatRefusal(answer.text)}; without a policy, Headscale allows all traffic`,
-      fix: "run tailmox tailnet policy print --for headscale > FILE; then, on the Headscale server: headscale policy set -f FILE",
+      fix: "on the Headscale server, run headscale policy get. Only if there is no policy, run: echo '{}' > policy.json; headscale policy set -f policy.json. That still allows all traffic. Then run this command again",
     });
   };
   return {

@@ -90,7 +90,11 @@ export function hostedControl(api: Api): ControlPlane {
       const answer = await api.request({ method: "GET", path, scope: "services:read", expect: [404] });
       if (answer.status === 404) return undefined;
       const parsed = serviceJson.safeParse(parseJson(answer.text));
-      return parsed.success ? serviceOf(parsed.data) : undefined;
+      if (parsed.success) return serviceOf(parsed.data);
+      throw new UserError("E_API_ANSWER", `tailmox cannot parse the definition of ${name}`, {
+        likely: "the URL is not Tailscale's API, or the server is much newer than tailmox",
+        fix: "check --api-url",
+      });
     },
     async serviceHosts(name) {
       const path = `${servicePath(name)}/devices`;
@@ -203,14 +207,20 @@ function serviceOf({ name, addrs, ports, tags, comment }: z.infer<typeof service
   return { name, addresses: addrs ?? [], ports: ports ?? [], tags: tags ?? [], comment: comment ?? "" };
 }
 
-const hostJson = z.object({
-  stableNodeID: z.string(),
+const hostStateJson = z.object({
   approvalLevel: z.enum(["not-approved", "approved:auto", "approved:manual"]).catch("not-approved"),
   configured: z.string().default("unknown"),
 });
 
+/** The API and its published schema use different names for the ID (docs/facts/tailscale.md#services). */
+const hostJson = z.union([
+  hostStateJson.extend({ nodeId: z.string() }),
+  hostStateJson.extend({ stableNodeID: z.string() }),
+]);
+
 const hostsJson = z.object({ hosts: z.array(hostJson).nullish() });
 
-function hostOf({ stableNodeID, approvalLevel, configured }: z.infer<typeof hostJson>): ServiceHost {
-  return { device: stableNodeID, approval: approvalLevel, configured };
+function hostOf(host: z.infer<typeof hostJson>): ServiceHost {
+  const device = "nodeId" in host ? host.nodeId : host.stableNodeID;
+  return { device, approval: host.approvalLevel, configured: host.configured };
 }

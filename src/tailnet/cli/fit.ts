@@ -66,9 +66,15 @@ function notTagged(tag: string, tags: readonly string[]): UserError {
     likely: "the auth key does not have the tag, or the host was logged in without it",
     fix:
       `tag it in the admin console (Machines > Edit ACL tags), or on the Headscale server: headscale nodes tag -i ID -t ${tag}; ` +
-      "then run tailmox up again",
+      `then run tailmox up again${tags.length === 0 ? `.\n${LOSES_ACCESS}` : ""}`,
   });
 }
+
+/** Source: docs/facts/tailscale.md#tags-and-keys. */
+const LOSES_ACCESS =
+  "A tag takes the host away from your user, so rules for your own devices stop applying to it, including the default " +
+  "rule for Tailscale SSH. If the tailnet is your only way in, first follow " +
+  '"Hosts that already run Tailscale" in tailmox help tailnet';
 
 function sameServer(a: string, b: string): boolean {
   return a.replace(/\/+$/, "") === b.replace(/\/+$/, "");

@@ -26,6 +26,8 @@ export interface Match {
   readonly answer: Exclude<Answer, "no">;
   /** What a "maybe" depends on. */
   readonly why: readonly string[];
+  /** It matches one of the two devices only through a term such as "*", which owners remove when they restrict access. */
+  readonly isCatchAll: boolean;
 }
 
 /**
@@ -39,8 +41,8 @@ export function accessOf(policy: Policy, from: Device, to: Device, traffic: Traf
 
 /** Like `accessOf`, for a pair of devices whose matches are already known. */
 export function accessBy(policy: Policy, matches: readonly Match[], traffic: Traffic): Access {
-  // Headscale treats a policy without any rules as "allow all" (docs/facts/tailscale.md#headscale).
-  if (!policy.hasRules && policy.dialect === "headscale") return { answer: "yes", by: [] };
+  // A policy without a section for rules allows everything (docs/facts/tailscale.md#policy-file).
+  if (!policy.hasRules) return { answer: "yes", by: [] };
   const { protocol, port } = traffic;
   const by = matches.filter(({ grant }) => allowsAny(grant, protocol, { first: port, last: port }));
   return { answer: best(by.map(({ answer }) => answer)), by };
@@ -51,18 +53,27 @@ export function matchesOf(policy: Policy, from: Device, to: Device): readonly Ma
   return policy.rules.flatMap((rule) => {
     const source = best(rule.sources.map(({ selector }) => sourceFits(policy, selector, from)));
     if (source === "no") return [];
+    const needsPosture = rule.posture || policy.hasDefaultPosture;
+    const namesSource = rule.sources.some(
+      (term) => !isCatchAll(policy, term, from) && sourceFits(policy, term.selector, from) === source,
+    );
     return rule.grants.flatMap((grant) => {
       const target = targetFits(policy, grant.to.selector, from, to);
-      const answer = worst([source, target, rule.posture ? "maybe" : "yes"]);
+      const answer = worst([source, target, needsPosture ? "maybe" : "yes"]);
       if (answer === "no") return [];
       const why = [
         ...(source === "maybe" ? [`whether ${from.name} is ${quoted(rule.sources)}`] : []),
         ...(target === "maybe" ? [describeUnknownTarget(to, grant.to)] : []),
-        ...(rule.posture ? [`the posture of ${from.name}`] : []),
+        ...(needsPosture ? [`the posture of ${from.name}`] : []),
       ];
-      return [{ rule, grant, answer, why }];
+      return [{ rule, grant, answer, why, isCatchAll: !namesSource || isCatchAll(policy, grant.to, to) }];
     });
   });
+}
+
+/** A catch-all also matches a device that the policy never mentions. A term that the user has asked for is none. */
+function isCatchAll(policy: Policy, { text, selector }: PolicyTerm, device: Device): boolean {
+  return text !== device.name && sourceFits(policy, selector, { name: "", tags: [""] }) === "yes";
 }
 
 function describeUnknownTarget({ name, service }: Device, { text }: PolicyTerm): string {
@@ -224,4 +235,17 @@ export interface Device {
   readonly service?: string;
   /** This is set if it stands for all addresses of a subnet behind a router. */
   readonly isSubnet?: true;
+}
+
+/** Returns a device about which nothing is known but the policy term that names it. */
+export function deviceNamed(term: string): Device {
+  if (term.startsWith("tag:")) return { name: term, tags: [term] };
+  const address = parsePrefix(term);
+  return {
+    name: term,
+    tags: [],
+    is: [term],
+    ...(term.includes("@") && { user: term }),
+    ...(address && { address }),
+  };
 }

@@ -1,20 +1,10 @@
 import { createScanner } from "jsonc-parser";
 import { UserError } from "../../errors.ts";
 import { counted } from "../../format.ts";
-import { accessOf } from "./access.ts";
 import { type Features, formatNeed, needsOf } from "./needs.ts";
-import {
-  type Approver,
-  type Entry,
-  entryLines,
-  outsiderOf,
-  partsFor,
-  rulesFor,
-  type Style,
-  testsFor,
-} from "./print.ts";
+import { type Approver, type Entry, entryLines, partsFor, rulesFor, type Style, testsFor } from "./print.ts";
 import { readPolicy } from "./read-policy.ts";
-import { adminDevice, isApproved, reportOn, unapprovedSubnets } from "./report.ts";
+import { isApproved, reportOn, unapprovedSubnets } from "./report.ts";
 import {
   type Dialect,
   itemsOf,
@@ -55,9 +45,10 @@ function addRules(text: string, { features, dialect, style: asked }: EditOptions
   const source = parsePolicyText(text);
   const policy = readPolicy(source, dialect);
   const style = asked ?? usedStyle(source);
-  const parts = partsFor(features, style, dialect);
-  const unmet = reportOn(policy, features)
-    .needs.filter(({ answer }) => answer !== "yes")
+  const parts = partsFor(features, dialect);
+  // The cluster's rules must outlast a catch-all rule. A default posture applies to any new rule too, so it asks for none.
+  const unmet = reportOn({ ...policy, hasDefaultPosture: false }, features)
+    .needs.filter(({ answer, catchAll }) => answer !== "yes" || catchAll !== undefined)
     .map(({ need }) => need);
   const owners = Object.entries(parts.owners).filter(([tag]) => !policy.tagOwners.has(tag));
   const ownerEntries = owners.map(([, entry]) => entry);
@@ -67,13 +58,20 @@ function addRules(text: string, { features, dialect, style: asked }: EditOptions
   );
   const additions = [
     inSection(source, "tagOwners", "object", ownerEntries),
-    inSection(source, style, "array", rulesFor(unmet, features, style)),
+    ...rulesFor(unmet, features, style).map(({ section, rules: [first = [], ...rest] }) =>
+      inSection(source, section, "array", [
+        ...(!policy.hasRules && section === style ? [ALLOW_ALL[style]] : []),
+        [`// Added by tailmox for the cluster ${features.tag}.`, ...first],
+        ...rest,
+      ]),
+    ),
     approve(source, approvers, features.tag),
   ];
   return {
     text: applyAdditions(source, additions),
     added: [
       ...owners.map(([tag]) => `owner of ${tag}`),
+      ...(policy.hasRules ? [] : ["a rule that allows everything, as this policy without rules did"]),
       ...unmet.map((need) => `${need.from} -> ${need.subnet ?? need.to}: ${formatNeed(need)}`),
       ...approvers.map(
         ({ section, name }) =>
@@ -83,32 +81,24 @@ function addRules(text: string, { features, dialect, style: asked }: EditOptions
   };
 }
 
-/** Adds only tests that pass, so that a policy that allows everything does not fail its own tests. */
+/** A policy without rules allows everything, so its first rule would otherwise lock out every other device. */
+const KEEPS_ACCESS = "// Allows all connections, as a policy without rules does.";
+const ALLOW_ALL: Readonly<Record<Style, Entry>> = {
+  grants: [KEEPS_ACCESS, '{ "src": ["*"], "dst": ["*"], "ip": ["*"] }'],
+  acls: [KEEPS_ACCESS, '{ "action": "accept", "src": ["*"], "dst": ["*:*"] }'],
+};
+
+/** Headscale needs a device for every name in a test, so it would reject these tests in an empty tailnet. */
 function addTests(text: string, { features, dialect }: EditOptions): PolicyEdit {
   if (dialect === "headscale") return { text, added: [] };
   const source = parsePolicyText(text);
-  const policy = readPolicy(source, dialect);
   const known = new Set(itemsOf(propertyOf(source.root, "tests")).flatMap(testKeys));
-  const outsider = outsiderOf(features);
-  const node = { name: "a node", tags: [features.tag] };
-  // "maybe" means that some of these users have access, so only "no" counts as denied.
-  const isOutsiderDenied =
-    outsider !== undefined &&
-    OUTSIDER_TRAFFIC.every((one) => accessOf(policy, adminDevice(outsider), node, one).answer === "no");
-  const tests = testsFor(needsOf(features), features, isOutsiderDenied ? outsider : undefined).filter(
-    (entry) => !isKnown(entry, known),
-  );
+  const tests = testsFor(needsOf(features), features).filter((entry) => !isKnown(entry, known));
   return {
     text: applyAdditions(source, [inSection(source, "tests", "array", tests)]),
     added: tests.length === 0 ? [] : [counted(tests.length, "policy test")],
   };
 }
-
-const OUTSIDER_TRAFFIC = [
-  { protocol: "tcp", port: 22 },
-  { protocol: "udp", port: 5405 },
-  { protocol: "udp", port: 5412 },
-] as const;
 
 /** Returns the style of the existing rules, or "grants" if there are none. */
 function usedStyle({ root }: PolicyText): Style {

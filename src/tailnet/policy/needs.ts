@@ -7,6 +7,8 @@ export interface Features {
   readonly tag: string;
   /** Who may reach the web interface, such as "autogroup:admin" or "group:ops". If it is empty, only the nodes may. */
   readonly admins: readonly string[];
+  /** The administrators, if they may reach the nodes and the QDevice host over SSH. */
+  readonly sshAdmins?: readonly string[];
   /** Unencrypted live migration (`insecure`), which needs its own ports. */
   readonly migration: boolean;
   /** VNC and SPICE consoles of guests on another node. */
@@ -48,12 +50,14 @@ export interface Need {
  * Returns the ports that a cluster with these features needs. Sources: docs/facts/proxmox.md#ports-and-services,
  * docs/facts/tailscale.md#policy-file.
  */
-export function needsOf({ admins, migration, console, qdevice, service, guests }: Features): readonly Need[] {
+export function needsOf(features: Features): readonly Need[] {
+  const { admins, sshAdmins, migration, console, qdevice, service, guests } = features;
   const members = { from: "members", to: "members", essential: true } as const;
   const extra = { ...members, essential: false } as const;
   const toQdevice = { ...extra, to: "qdevice" } as const;
   const web = { ...extra, from: "admins" } as const;
   const hasWeb = admins.length > 0;
+  const ssh = sshAdmins !== undefined && { ...web, ...tcp(22), why: "SSH" };
   const needs: readonly (Need | false)[] = [
     { ...members, ...tcp(22), why: "SSH: pvecm, migration, remote shells" },
     hasWeb && { ...extra, ...tcp(443), why: "web interface (tailscale serve)" },
@@ -76,9 +80,11 @@ export function needsOf({ admins, migration, console, qdevice, service, guests }
       why: "SSH: tailmox qdevice add, pvecm qdevice setup",
     },
     qdevice !== undefined && { ...toQdevice, ...tcp(5403), why: "QDevice (corosync-qnetd)" },
+    ssh,
     hasWeb && { ...web, ...tcp(443), why: "web interface (tailscale serve)" },
     hasWeb && { ...web, ...tcp(8006), why: "web interface" },
     hasWeb && { ...web, optional: true, ...tcp(8016, 8017), why: "monitoring dashboard and metrics" },
+    ssh && qdevice !== undefined && { ...ssh, to: "qdevice" },
     hasWeb &&
       service !== undefined && {
         ...web,
@@ -88,6 +94,14 @@ export function needsOf({ admins, migration, console, qdevice, service, guests }
       },
   ];
   return [...needs.filter((need) => need !== false), ...(guests ? guestNeeds(guests) : [])];
+}
+
+/** The terms of a policy that stand for the source of a need. */
+export function sourcesOf(
+  from: Need["from"],
+  { tag, admins, sshAdmins, guests }: Features,
+): readonly string[] {
+  return { members: [tag], admins: sshAdmins ?? admins, users: guests?.users ?? [] }[from];
 }
 
 function guestNeeds({ subnets, users }: GuestAccess): Need[] {

@@ -1,15 +1,19 @@
 import { alignColumns } from "../../format.ts";
-import { type Features, type Need, needsOf } from "./needs.ts";
+import { type Features, type Need, needsOf, sourcesOf } from "./needs.ts";
+import { canBeTested } from "./policy-tests.ts";
 import { formatPortRange } from "./rules.ts";
 import type { Dialect } from "./text.ts";
 
-/** Returns the minimal policy for a cluster with these features, as HuJSON with comments. */
+/**
+ * Returns the minimal policy for a cluster with these features, as HuJSON with comments. Each construct has its evidence
+ * in docs/facts/tailscale.md#what-tailmox-writes-into-a-policy.
+ */
 export function printPolicy(features: Features, style: Style, dialect: Dialect): string {
-  const { owners, rules, approvers, tests } = partsFor(features, style, dialect);
+  const { owners, approvers } = partsFor(features, dialect);
   const { tag } = features;
   return [
     `// The minimal policy for a Proxmox VE cluster whose nodes have ${tag}.`,
-    "// Merge it into your policy, or run: tailmox tailnet policy apply",
+    "// To add it to the policy that you have: tailmox tailnet policy print FILE",
     "{",
     dialect === "headscale"
       ? "  // The auth key assigns the tag: headscale preauthkeys create --tags"
@@ -22,19 +26,12 @@ export function printPolicy(features: Features, style: Style, dialect: Dialect):
     ...(features.guests
       ? ["  // A rule for the guests' subnet also opens that LAN if a subnet router serves it."]
       : []),
-    `  "${style}": [`,
-    ...entryLines(rules),
-    "  ],",
+    ...rulesFor(needsOf(features), features, style).flatMap(({ section, rules }) => [
+      `  "${section}": [`,
+      ...entryLines(rules),
+      "  ],",
+    ]),
     ...approverLines(approvers, features),
-    ...(tests.length > 0
-      ? [
-          "",
-          "  // The control server rejects later edits that make these tests fail.",
-          '  "tests": [',
-          ...entryLines(tests),
-          "  ],",
-        ]
-      : []),
     "}",
     "",
   ].join("\n");
@@ -81,18 +78,26 @@ export type Style = "grants" | "acls";
 /** The lines of one list entry in a policy, without a trailing comma. */
 export type Entry = readonly string[];
 
-/** The parts of the smallest policy for these features. */
+/** What a policy needs besides its rules. */
 interface Parts {
   /** The properties of `tagOwners`, by tag. */
   readonly owners: Readonly<Record<string, Entry>>;
-  readonly rules: readonly Entry[];
   readonly approvers: readonly Approver[];
-  readonly tests: readonly Entry[];
 }
 
-/** Returns the rules for these needs, grouped by source and destination. */
-export function rulesFor(needs: readonly Need[], features: Features, style: Style): readonly Entry[] {
-  const { tag, admins, qdevice = "", service = "", guests } = features;
+/** Returns the rules for these needs by section. Tailscale documents a Service as a destination only for grants. */
+export function rulesFor(
+  needs: readonly Need[],
+  features: Features,
+  style: Style,
+): { section: Style; rules: readonly Entry[] }[] {
+  const sections = Map.groupBy(needs, ({ to }): Style => (to === "service" ? "grants" : style));
+  return [...sections].map(([section, of]) => ({ section, rules: rulesIn(section, of, features) }));
+}
+
+/** Each source and destination gets one rule. */
+function rulesIn(style: Style, needs: readonly Need[], features: Features): readonly Entry[] {
+  const { tag, qdevice = "", service = "" } = features;
   const sides = [...Map.groupBy(needs, ({ from, to, subnet }) => `${from} ${to} ${subnet}`).values()];
   // An ACL entry has only one protocol, so each protocol gets its own entry.
   const groups =
@@ -100,7 +105,7 @@ export function rulesFor(needs: readonly Need[], features: Features, style: Styl
   return groups.flatMap((of) => {
     const [first] = of;
     if (!first) return [];
-    const sources = list({ members: [tag], admins, users: guests?.users ?? [] }[first.from]);
+    const sources = list(sourcesOf(first.from, features));
     const target = { members: tag, qdevice, service, guests: first.subnet }[first.to];
     const head =
       style === "grants"
@@ -114,18 +119,11 @@ export function rulesFor(needs: readonly Need[], features: Features, style: Styl
   });
 }
 
-/**
- * Returns policy tests that the needs are met, and that outsiders cannot reach SSH or corosync
- * (docs/facts/tailscale.md#policy-tests).
- */
-export function testsFor(
-  needs: readonly Need[],
-  features: Features,
-  outsider: string | undefined,
-): readonly Entry[] {
-  const { tag, admins } = features;
+/** Returns policy tests that the needs are met (docs/facts/tailscale.md#policy-tests). */
+export function testsFor(needs: readonly Need[], features: Features): readonly Entry[] {
+  const { tag } = features;
   const accept = (from: string, protocol: string, targets: readonly string[]): Entry[] =>
-    targets.length === 0 ? [] : [test(from, protocol, "accept", targets)];
+    targets.length === 0 ? [] : [test(from, protocol, targets)];
   const ports = (from: Need["from"], protocol: string) =>
     needs
       .filter((need) => need.from === from && need.to === "members" && need.protocol === protocol)
@@ -134,21 +132,13 @@ export function testsFor(
   return [
     ...accept(tag, "tcp", ports("members", "tcp")),
     ...accept(tag, "udp", ports("members", "udp")),
-    // It is not documented whether the roles of administrators can be the source of a test.
-    ...admins
-      .filter((admin) => !admin.startsWith("autogroup:"))
+    ...sourcesOf("admins", features)
+      .filter(canBeTested)
       .flatMap((admin) => accept(admin, "tcp", ports("admins", "tcp"))),
-    ...(outsider === undefined
-      ? []
-      : [
-          test(outsider, "tcp", "deny", [`${tag}:22`]),
-          test(outsider, "udp", "deny", [`${tag}:5405`, `${tag}:5412`]),
-        ]),
   ];
 }
 
-export function partsFor(features: Features, style: Style, dialect: Dialect): Parts {
-  const needs = needsOf(features);
+export function partsFor(features: Features, dialect: Dialect): Parts {
   const { tag, service, qdevice, guests } = features;
   const approver = (section: Approver["section"], name: string) => ({
     section,
@@ -159,23 +149,15 @@ export function partsFor(features: Features, style: Style, dialect: Dialect): Pa
   const tags = [tag, ...(qdevice?.startsWith("tag:") ? [qdevice] : [])];
   return {
     owners: Object.fromEntries(tags.map((each) => [each, [`"${each}": ${owners}`]])),
-    rules: rulesFor(needs, features, style),
     approvers: [
       ...(service === undefined || dialect === "headscale" ? [] : [approver("services", service)]),
       ...(guests?.subnets ?? []).map((subnet) => approver("routes", subnet)),
     ],
-    // Headscale needs a device for every name in a test, so it would reject these tests in an empty tailnet.
-    tests: dialect === "headscale" ? [] : testsFor(needs, features, outsiderOf(features)),
   };
 }
 
-/** Returns a source that must not reach the cluster: the tailnet's users, unless they are all administrators. */
-export function outsiderOf({ admins }: Features): string | undefined {
-  return admins.includes("autogroup:member") || admins.includes("*") ? undefined : "autogroup:member";
-}
-
-function test(from: string, protocol: string, verb: "accept" | "deny", targets: readonly string[]): Entry {
-  const start = `{ "src": "${from}", "proto": "${protocol}", "${verb}": [`;
+function test(from: string, protocol: string, targets: readonly string[]): Entry {
+  const start = `{ "src": "${from}", "proto": "${protocol}", "accept": [`;
   const items = targets.map((target) => `"${target}"`);
   if (items.length < 4) return [`${start}${items.join(", ")}] }`];
   const rows = Array.from({ length: Math.ceil(items.length / 4) }, (_, row) =>

@@ -27,6 +27,8 @@ export interface Policy {
   readonly rules: readonly Rule[];
   /** This is false if the file has neither `acls` nor `grants`, not even an empty one. */
   readonly hasRules: boolean;
+  /** Whether the rules that name no posture require one all the same. */
+  readonly hasDefaultPosture: boolean;
   /** What the control server would reject, and what tailmox does not understand, ordered by line. */
   readonly problems: readonly Problem[];
 }
@@ -59,14 +61,7 @@ export function readPolicy(source: PolicyText, dialect: Dialect): Policy {
   const tagOwners = namedLists(propertyOf(root, "tagowners"));
   const acls = propertyOf(root, "acls");
   const grants = propertyOf(root, "grants");
-  const rules = parseRules({
-    acls,
-    grants,
-    dialect,
-    lineOf,
-    note,
-    posture: propertyOf(root, "defaultsrcposture"),
-  });
+  const rules = parseRules({ acls, grants, dialect, lineOf, note });
   const policy: Policy = {
     dialect,
     groups,
@@ -77,11 +72,19 @@ export function readPolicy(source: PolicyText, dialect: Dialect): Policy {
     routeApprovers: namedLists(propertyOf(approvers, "routes")),
     rules,
     hasRules: [acls, grants].some((section) => section !== undefined && section.type !== "null"),
+    hasDefaultPosture: stringsOf(propertyOf(root, "defaultsrcposture")).length > 0,
     problems,
   };
   noteUndefinedNames(policy, root, note);
   problems.sort((a, b) => a.line - b.line);
   return policy;
+}
+
+/** Whether a rule or an approver names this Service. */
+export function namesService({ rules, serviceApprovers }: Policy, service: string): boolean {
+  return (
+    serviceApprovers.has(service) || rules.some(({ grants }) => grants.some(({ to }) => to.text === service))
+  );
 }
 
 function namedLists(node: Node | undefined): Map<string, readonly string[]> {

@@ -4,11 +4,12 @@ import {
   accessBy,
   allowsAny,
   type Device,
+  deviceNamed,
   type Match,
   matchesOf,
   targetFits,
 } from "./access.ts";
-import { type Features, formatGrant, formatNeed, type Need, needsOf } from "./needs.ts";
+import { type Features, formatGrant, formatNeed, type Need, needsOf, sourcesOf } from "./needs.ts";
 import type { Policy } from "./read-policy.ts";
 import { formatPortRange, type Grant, type PolicyTerm, type PortRange } from "./rules.ts";
 import type { Problem } from "./text.ts";
@@ -39,6 +40,11 @@ export interface NeedReport {
   readonly missing: readonly PortRange[];
   /** A sentence that says why the need is not met, or what that depends on. It is empty if the answer is "yes". */
   readonly why: string;
+  /**
+   * This is set if the need is met, but would not be without the catch-all rules that begin in these lines. It is empty
+   * for a policy that allows everything because it has no rules.
+   */
+  readonly catchAll?: readonly number[];
 }
 
 /** Reports whether a cluster works with a policy. `members` are the known nodes, and may be empty. */
@@ -50,9 +56,17 @@ export function reportOn(policy: Policy, features: Features, members: readonly D
     found.set(pair, known);
     return known;
   };
-  const needs = needsOf(features).map((need) =>
-    reportNeed(policy, need, pairsOf(need, features, members), matches),
-  );
+  const named = (from: Device, to: Device) => matches(from, to).filter(({ isCatchAll }) => !isCatchAll);
+  const needs = needsOf(features).map((need): NeedReport => {
+    const pairs = pairsOf(need, features, members);
+    const report = reportNeed(policy, need, pairs, matches);
+    if (report.answer !== "yes") return report;
+    if (policy.hasRules && reportNeed(policy, need, pairs, named).answer === "yes") return report;
+    const used = pairs
+      .flatMap((pair) => matches(...pair))
+      .filter(({ isCatchAll, grant }) => isCatchAll && allowsAny(grant, need.protocol, need.ports));
+    return { ...report, catchAll: [...new Set(used.map(({ rule }) => rule.line))] };
+  });
   const excess = excessOf(policy, features, members);
   const unapproved = unapprovedSubnets(policy, features);
   return {
@@ -102,14 +116,13 @@ function pairsOf(
   features: Features,
   members: readonly Device[],
 ): [Device, Device][] {
-  const { tag, admins, qdevice = "", service = "", guests } = features;
+  const { tag, qdevice = "", service = "" } = features;
   const [one, other] = [
     { name: "a node", tags: [tag] },
     { name: "another node", tags: [tag] },
   ];
   const hosts = members.length > 0 ? members : [one];
-  const sources =
-    from === "members" ? hosts : (from === "admins" ? admins : (guests?.users ?? [])).map(adminDevice);
+  const sources = from === "members" ? hosts : sourcesOf(from, features).map(deviceNamed);
   const address = parsePrefix(to === "guests" ? subnet : qdevice);
   const targets = {
     members: from === "members" && members.length === 0 ? [other] : hosts,
@@ -122,19 +135,6 @@ function pairsOf(
   return sources.flatMap((source) =>
     targets.filter((target) => target !== source).map((target): [Device, Device] => [source, target]),
   );
-}
-
-/** Returns a device about which nothing is known but the policy term that names it. */
-export function adminDevice(term: string): Device {
-  if (term.startsWith("tag:")) return { name: term, tags: [term] };
-  const address = parsePrefix(term);
-  return {
-    name: term,
-    tags: [],
-    is: [term],
-    ...(term.includes("@") && { user: term }),
-    ...(address && { address }),
-  };
 }
 
 function reportNeed(
@@ -225,10 +225,13 @@ interface Excess {
 
 /** Lists each rule that lets an outsider reach the nodes, or opens more ports than are needed. */
 function excessOf(policy: Policy, features: Features, members: readonly Device[]): readonly Excess[] {
-  if (!policy.hasRules && policy.dialect === "headscale") {
+  if (!policy.hasRules) {
     return [{ line: 1, who: "*", to: "*", what: "everything, since there are no rules", level: "danger" }];
   }
-  const needs = needsOf(features);
+  // SSH for administrators is their choice, and no excess, unless everybody counts as an administrator.
+  const admins = sourcesOf("admins", features);
+  const isEverybody = admins.some((admin) => /^(?:\*|autogroup:(?:members?|danger-all))$/.test(admin));
+  const needs = needsOf(isEverybody ? features : { ...features, sshAdmins: admins });
   const targets = members.length > 0 ? members : [{ name: "a node", tags: [features.tag] }];
   return policy.rules.flatMap((rule) => {
     const grants = rule.grants.filter((grant) => targets.some((to) => reaches(policy, grant, to)));
@@ -242,8 +245,8 @@ function reaches(policy: Policy, grant: Grant, to: Device): boolean {
 }
 
 function judge(source: PolicyTerm, grant: Grant, features: Features, needs: readonly Need[]): Excess[] {
-  const { tag, admins } = features;
-  const own = source.text === tag;
+  const admins = sourcesOf("admins", features);
+  const own = source.text === features.tag;
   const allowed = needs.filter(
     ({ from, to }) =>
       to === "members" && (own ? from === "members" : from === "admins" && admins.includes(source.text)),

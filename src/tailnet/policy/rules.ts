@@ -32,26 +32,24 @@ interface Sections {
   readonly acls: Node | undefined;
   readonly grants: Node | undefined;
   readonly dialect: Dialect;
-  readonly posture: Node | undefined;
   lineOf(offset: number): number;
   readonly note: Note;
 }
 
 /** Parses the rules of both sections. A rule that cannot be parsed is noted, and allows nothing. */
 export function parseRules(sections: Sections): readonly Rule[] {
-  const { acls, grants, note, posture } = sections;
+  const { acls, grants, note } = sections;
   for (const section of [acls, grants]) {
     if (section && section.type !== "array" && section.type !== "null")
       note(section, "this must be a list of rules");
   }
-  const byDefault = stringsOf(posture).length > 0;
   return [
-    ...itemsOf(acls).map((node) => aclRule(node, sections, byDefault)),
-    ...itemsOf(grants).map((node) => grantRule(node, sections, byDefault)),
+    ...itemsOf(acls).map((node) => aclRule(node, sections)),
+    ...itemsOf(grants).map((node) => grantRule(node, sections)),
   ];
 }
 
-function aclRule(node: Node, sections: Sections, posture: boolean): Rule {
+function aclRule(node: Node, sections: Sections): Rule {
   const { note, dialect, lineOf } = sections;
   noteUnknownFields(
     node,
@@ -83,10 +81,10 @@ function aclRule(node: Node, sections: Sections, posture: boolean): Rule {
       grants.push({ to: termOf(parts.target, line), protocols, ports, line });
     }
   }
-  return { ...common(node, sections, posture), kind: "acl", grants };
+  return { ...common(node, sections), kind: "acl", grants };
 }
 
-function grantRule(node: Node, sections: Sections, posture: boolean): Rule {
+function grantRule(node: Node, sections: Sections): Rule {
   const { note, dialect, lineOf } = sections;
   noteUnknownFields(node, sections, dialect === "headscale" ? GRANT_FIELDS : [...GRANT_FIELDS, "srcposture"]);
   const ip = stringsOf(propertyOf(node, "ip"));
@@ -106,7 +104,7 @@ function grantRule(node: Node, sections: Sections, posture: boolean): Rule {
     termOf(each.value, lineOf(each.node.offset)),
   );
   const grants = via ? [] : traffic.flatMap((each) => targets.map((to) => ({ to, ...each })));
-  return { ...common(node, sections, posture), kind: "grant", grants };
+  return { ...common(node, sections), kind: "grant", grants };
 }
 
 /** A capability has the form domain/path, and some are reserved. Source: the hosted service's error messages. */
@@ -122,12 +120,12 @@ function noteInvalidCapabilities(node: Node, note: Note): void {
 
 const OWN_CAPABILITIES = /^tailscale\.com\/cap\/(?:funnel|ingress|relay-target|drive-sharer)$/;
 
-function common(node: Node, { lineOf, dialect }: Sections, posture: boolean): Omit<Rule, "kind" | "grants"> {
+function common(node: Node, { lineOf, dialect }: Sections): Omit<Rule, "kind" | "grants"> {
   const sources = stringsOf(propertyOf(node, ...(dialect === "headscale" ? ["src"] : ["src", "users"])));
   return {
     line: lineOf(node.offset),
     sources: sources.map(({ value, node: where }) => termOf(value, lineOf(where.offset))),
-    posture: posture || stringsOf(propertyOf(node, "srcposture")).length > 0,
+    posture: stringsOf(propertyOf(node, "srcposture")).length > 0,
   };
 }
 

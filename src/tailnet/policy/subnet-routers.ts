@@ -59,6 +59,13 @@ export function newlyOpened(
   return [...new Set(opened)];
 }
 
+/** The routes that only a catch-all rule opens today, and that the rules for guests would keep open without it. */
+export function keptOpen(policy: Policy, features: Features, routes: readonly SubnetRoute[]): SubnetRoute[] {
+  return reportOn(policy, features).needs.flatMap(({ need: { from, subnet }, catchAll }) =>
+    from === "users" && subnet && catchAll ? routesInto(subnet, routes, [features.tag]) : [],
+  );
+}
+
 /** Such as "192.168.1.0/24 behind the subnet router nas". */
 export function formatRoutes(routes: readonly SubnetRoute[]): string {
   const named = routes.map(({ route, device }) => `${route} behind the subnet router ${device}`);

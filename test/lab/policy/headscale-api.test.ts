@@ -57,6 +57,15 @@ describeLab("the commands for the tailnet, against a real headscale", () => {
   const log = () => ["--log-file", join(work, "log")];
   const backups = () => ["--backup-dir", join(work, "backups")];
 
+  test("an empty policy gets the cluster's rules, and goes on allowing everything", async () => {
+    await setPolicy(plan, "{}\n");
+    const applied = await tailmox("tailnet", "policy", "apply", "--yes", ...login(), ...log(), ...backups());
+    expect(applied).toMatchObject({ exitCode: 0, stderr: "" });
+    const { stdout } = await tailmox("tailnet", "policy", "check", "--remote", ...login());
+    expect(stdout).toContain('"*" -> "*": everything');
+    expect(stdout).not.toContain("catch-all");
+  });
+
   test("apply gives headscale what a cluster lacks, keeps its comments, and undo gives the same bytes back", async () => {
     await setPolicy(plan, OWN);
     const before = await readPolicy(plan);

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { isIPv4 } from "node:net";
+import { refusalOf } from "../../../lab/tailnet/api-stand-in/policy.ts";
 import { parsePrefix } from "../../../src/ip.ts";
 import { accessOf, type Traffic } from "../../../src/tailnet/policy/access.ts";
 import { readPolicy } from "../../../src/tailnet/policy/read-policy.ts";
@@ -49,6 +50,30 @@ describeLab("policies that the hosted service was given, and the packet filters 
       expect(missed.map(({ name, refused: why }) => `${name}: ${why}`)).toEqual([]);
     });
   }
+
+  test("a policy without a section for rules allows everything", async () => {
+    const bare = (await recordings("nodeattrs")).filter(
+      ({ refused, policy }) => refused === undefined && !/"(?:acls|grants)"/.test(policy),
+    );
+    expect(bare.length).toBeGreaterThan(20);
+    for (const { questions, yes, wrong } of bare.map(compare)) expect([yes, wrong]).toEqual([questions, []]);
+  });
+
+  test("the mock accepts the recorded tests that passed, and rejects those of the kinds that it can run", async () => {
+    const all = await recordings("policytest");
+    const isRefused = ({ policy, nodes }: Recording) =>
+      refusalOf(
+        policy,
+        nodes.flatMap(({ tags }) => tags),
+      ) !== undefined;
+    const different = all.filter((one) => isRefused(one) !== (one.refused !== undefined));
+    expect(all.length).toBeGreaterThan(50);
+    expect(different.filter(({ refused }) => refused === undefined)).toEqual([]);
+    // Whether a host's name or address is reachable depends on the device that has it.
+    const namesHost = ({ policy }: Recording) =>
+      /"(?:webserver|internal|phantomhost)\b/.test(JSON.stringify(JSON.parse(policy).tests));
+    expect(different.filter((one) => !namesHost(one)).map(({ name }) => name)).toEqual([]);
+  });
 });
 
 function refusals(policy: string): string[] {

@@ -30,7 +30,7 @@ export interface FilterRule {
 }
 
 /** headscale's source holds what the hosted service answered to hundreds of policies: these are read from there. */
-export async function recordings(kind: "acl" | "grant"): Promise<Recording[]> {
+export async function recordings(kind: "acl" | "grant" | "policytest" | "nodeattrs"): Promise<Recording[]> {
   const version = moduleVersion(await Bun.file(join(projectDir, "lab/go.mod")).text(), MODULE);
   const source = join(cacheDir, `go/mod/${MODULE}@v${version}`);
   // The programs may be there from an earlier build without the sources they came from.

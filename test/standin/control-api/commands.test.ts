@@ -32,7 +32,7 @@ describe("the commands for the tailnet, as they are typed", () => {
     const applied = await tailmox("tailnet", "policy", "apply", "--yes", ...login(), ...log(), ...backups());
     expect(applied).toMatchObject({ exitCode: 0, stderr: "" });
     const checked = await tailmox("tailnet", "policy", "check", "--remote", "--json", ...login());
-    expect(JSON.parse(checked.stdout).result).toMatchObject({ verdict: "too open", serviceApproved: true });
+    expect(JSON.parse(checked.stdout).result).toMatchObject({ verdict: "too open", serviceApproved: false });
     const undone = await tailmox("tailnet", "policy", "undo", "--yes", ...login(), ...log(), ...backups());
     expect(undone.exitCode).toBe(0);
     expect(tailnet.state.policy).toBe(before);
@@ -274,7 +274,7 @@ describe("the commands for the tailnet, as they are typed", () => {
     );
     expect(waited.stdout.replace(/\s+/g, " ")).toContain("pve2: Tailscale 1.84.0 is too old for Services");
     if (defined)
-      defined.hosts = [{ stableNodeID: "npve1CNTRL", approvalLevel: "approved:auto", configured: "ready" }];
+      defined.hosts = [{ nodeId: "npve1CNTRL", approvalLevel: "approved:auto", configured: "ready" }];
     const ready = await tailmox("tailnet", "service", "status", "--wait", "5s", "--json", ...login());
     expect(JSON.parse(ready.stdout).result).toMatchObject({ ready: true });
     expect(await tailmox("tailnet", "service", "remove", "--yes", ...login(), ...log())).toMatchObject({

@@ -4,7 +4,7 @@ import { join } from "node:path";
 import fc from "fast-check";
 import { applyPolicy, undoPolicy } from "../../../src/tailnet/api/change-policy.ts";
 import { FEATURES, policyTexts } from "../../unit/tailnet/policy/policies.ts";
-import { agreeing, makeTailnet, type TestTailnet } from "./tailnet.ts";
+import { agreeing, device, makeTailnet, type TestTailnet } from "./tailnet.ts";
 
 const DIR = "/var/lib/tailmox/backups";
 const OPTIONS = { features: FEATURES, style: undefined, tests: true, backupDir: DIR, dryRun: false };
@@ -13,6 +13,7 @@ describe("policy apply and undo, against the stand-in of the control API", () =>
   let tailnet: TestTailnet;
   beforeEach(async () => {
     tailnet = await makeTailnet();
+    tailnet.state.devices.push(device({ hostname: "pve1" }));
   });
   afterEach(() => tailnet.stop());
 

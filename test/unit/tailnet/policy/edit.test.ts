@@ -1,6 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
 import { parse, visit } from "jsonc-parser";
+import { accessOf, deviceNamed } from "../../../../src/tailnet/policy/access.ts";
 import { type EditOptions, editPolicy } from "../../../../src/tailnet/policy/edit.ts";
 import { printPolicy } from "../../../../src/tailnet/policy/print.ts";
 import { readPolicy } from "../../../../src/tailnet/policy/read-policy.ts";
@@ -11,8 +12,8 @@ import { FEATURES, policyTexts } from "./policies.ts";
 const OPTIONS: EditOptions = { features: FEATURES, dialect: "hosted", style: undefined, tests: true };
 
 describe("editing a policy", () => {
-  test("an empty object gets what tailmox prints, and works", () => {
-    const { text } = editPolicy("{}", OPTIONS);
+  test("a policy that allows nothing gets what tailmox prints, and works", () => {
+    const { text } = editPolicy('{ "grants": [] }', { ...OPTIONS, tests: false });
     expect(parse(text)).toEqual(parse(printPolicy(FEATURES, "grants", "hosted")));
     expect(verdict(text)).toBe("works");
   });
@@ -25,12 +26,49 @@ describe("editing a policy", () => {
     expect(verdict(text)).toBe("works");
   });
 
-  test("a policy that lets everybody reach everything needs an owner for the tag and the Service, no more rules", () => {
-    const open = '{ "acls": [{ "action": "accept", "src": ["*"], "dst": ["*:*"] }] }';
-    const { text, added } = editPolicy(open, OPTIONS);
-    expect(added.filter((words) => words.includes("members -> members"))).toEqual([]);
-    expect(parse(text).tests).not.toContainEqual(expect.objectContaining({ deny: expect.anything() }));
-    expect(verdict(text)).toBe("too open");
+  test.each([
+    ["*", "*"],
+    ["*", "tag:tailmox"],
+    ["tag:tailmox", "*"],
+    ["autogroup:tagged", "autogroup:tagged"],
+    ["100.64.0.0/10", "100.64.0.0/10"],
+  ])("the cluster outlasts the catch-all rule from %s to %s", (from, to) => {
+    const rule = `{ "action": "accept", "src": ["${from}"], "dst": ["${to}:*"] },`;
+    const { text } = editPolicy(`{ "acls": [${rule}] }`, OPTIONS);
+    expect(verdict(text.replace(rule, ""))).toBe("works");
+  });
+
+  test("the owner's own rule between the nodes is enough", () => {
+    const own = '{ "grants": [{ "src": ["*", "tag:tailmox"], "dst": ["tag:tailmox"], "ip": ["*"] }] }';
+    expect(editPolicy(own, OPTIONS).added.filter((one) => one.startsWith("members"))).toEqual([]);
+  });
+
+  test.each(["hosted", "headscale"] as const)("the first rules lock no other device out (%s)", (dialect) => {
+    for (const style of ["grants", "acls"] as const) {
+      const { text, added } = editPolicy("{}", { ...OPTIONS, dialect, style });
+      const policy = readPolicy(parsePolicyText(text), dialect);
+      const [laptop, nas] = [deviceNamed("anna@example.com"), deviceNamed("tag:nas")];
+      expect(accessOf(policy, laptop, nas, { protocol: "tcp", port: 445 }).answer).toBe("yes");
+      expect(added).toContain("members -> members: udp 5405-5412");
+    }
+  });
+
+  test.each([
+    ["a default posture", '{ "defaultSrcPosture": ["posture:x"], "grants": [] }', FEATURES],
+    ["everybody as an administrator", '{ "grants": [] }', { ...FEATURES, admins: ["*"] }],
+  ])("a second edit adds nothing with %s", (_, old, features) => {
+    const options = { ...OPTIONS, features };
+    expect(editPolicy(editPolicy(old, options).text, options).added).toEqual([]);
+  });
+
+  test("only single identities become the source of a test", () => {
+    const admins = ["autogroup:admin", "*", "10.0.0.0/8", "ipset:x", "user:*@example.com", "group:ops"];
+    const { text } = editPolicy('{ "grants": [] }', { ...OPTIONS, features: { ...FEATURES, admins } });
+    expect(parse(text).tests).toMatchObject([
+      { src: "tag:tailmox" },
+      { src: "tag:tailmox" },
+      { src: "group:ops" },
+    ]);
   });
 
   test("a comment after the last entry stays there", () => {
@@ -39,10 +77,10 @@ describe("editing a policy", () => {
     expect(editPolicy(commented, OPTIONS).text).toContain('"ip": ["1"] }, // the owner\n');
   });
 
-  test("a policy that uses ACLs gets ACLs, unless grants are requested", () => {
+  test("a policy that uses ACLs gets ACLs, except for a Service or if grants are requested", () => {
     const acls = '{ "tagOwners": {}, "acls": [] }';
-    expect(parse(editPolicy(acls, OPTIONS).text)).not.toHaveProperty("grants");
-    expect(parse(editPolicy(acls, { ...OPTIONS, style: "grants" }).text)).toHaveProperty("grants");
+    expect(parse(editPolicy(acls, OPTIONS).text).grants).toMatchObject([{ dst: ["svc:tailmox"] }]);
+    expect(parse(editPolicy(acls, { ...OPTIONS, style: "grants" }).text).acls).toEqual([]);
   });
 
   test("approval of another tag for the Service is kept, and ours is added", () => {
@@ -88,7 +126,7 @@ describe("editing a policy", () => {
   });
 });
 
-const OUR_COMMENTS = printPolicy({ ...FEATURES, qdevice: "192.0.2.1" }, "grants", "hosted");
+const OUR_COMMENTS = editPolicy("{}", OPTIONS).text;
 
 const OWN = `// Our tailnet.
 {

@@ -40,7 +40,7 @@ describe("the rules for guests", () => {
       `users -> ${HOME}: udp 1-65535`,
       `members -> ${HOME}: icmp`,
       `routes in ${HOME} approved for tag:tailmox`,
-      "1 policy test",
+      "2 policy tests",
     ]);
   });
 

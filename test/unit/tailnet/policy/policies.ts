@@ -38,7 +38,7 @@ function policies(): fc.Arbitrary<Json> {
         { services: fc.dictionary(fc.constantFrom("svc:tailmox", "svc:x"), fc.constant(["tag:tailmox"])) },
         { requiredKeys: [] },
       ),
-      tests: fc.constant([{ src: "anna@example.com", accept: ["tag:web:443"] }]),
+      tests: fc.constant([{ src: "anna@example.com", deny: ["198.51.100.1:443"] }]),
       ssh: fc.constant([]),
       randomizeClientPort: fc.boolean(),
       // What tailmox does not look into.

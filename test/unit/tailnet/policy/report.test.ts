@@ -149,9 +149,9 @@ describe("the report on a policy", () => {
     expect(problems.map(({ words }) => words)).toEqual([`"${tag}": ${why}`]);
   });
 
-  test("a policy without rules denies all to the hosted service, and allows all to headscale", () => {
+  test("a policy without rules allows everything, with either control server", () => {
     const text = '{ "tagOwners": { "tag:tailmox": [] } }';
-    expect(reportOf(text).verdict).toBe("broken");
+    expect(reportOf(text).verdict).toBe("too open");
     const open = reportOf(
       text,
       { ...FEATURES, admins: ["autogroup:member"], service: undefined },
@@ -217,6 +217,7 @@ function variants(dialect: Dialect): Features[] {
     { ...base, service: undefined },
     { ...base, qdevice: "100.64.0.9" },
     { ...base, qdevice: "tag:vote" },
+    { ...base, qdevice: "tag:vote", sshAdmins: base.admins },
     { ...base, tag: "tag:pve" },
     { ...base, admins: ["anna@example.com", "bob@example.com"] },
   ];
