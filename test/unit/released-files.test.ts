@@ -7,6 +7,7 @@ import type { StateFile } from "../../src/host/state-file.ts";
 import { formatState, parseState, readState } from "../../src/host/state-file.ts";
 import { hasDropIn } from "../../src/membership/steps/corosync-drop-in.ts";
 import { planRestoredHosts } from "../../src/pve/hosts-steps.ts";
+import { admittedLans } from "../../src/pve/lan-rule.ts";
 import { readUplinks } from "../../src/pve/state/bandwidth.ts";
 import { CREATED_STATE } from "../../src/pve/state/created.ts";
 import { readRecords } from "../../src/pve/state/imports.ts";
@@ -33,6 +34,15 @@ function hostOf(commit: string) {
     .map((entry) => join(entry.parentPath, entry.name))
     .map((path) => [path.slice(join(folder, commit).length), readFileSync(path, "utf8")]);
   return fakeHost(Object.fromEntries(files), {}).transport;
+}
+
+function statesOf(commit: string) {
+  return FILES.flatMap(({ state }) => {
+    const path = join(folder, commit, state?.path.replace("VMID", "100") ?? "none");
+    return state && existsSync(path)
+      ? [[state.path, commit, state, readFileSync(path, "utf8")] as const]
+      : [];
+  });
 }
 
 describe.each(["4ea26a3", "c7967ee"])("what %s wrote is read", (commit) => {
@@ -102,16 +112,42 @@ describe("what c7967ee wrote is read", () => {
   });
 });
 
+/**
+ * e4c9c5b4 wrote these files in separate runs on its simulated cluster, so they do not describe one host. The list of nodes
+ * that are away comes straight from its formatter.
+ */
+describe("what e4c9c5b4 wrote is read", () => {
+  const host = hostOf("e4c9c5b4");
+  const states = statesOf("e4c9c5b4");
+
+  test("each of its state files is still known", () => {
+    expect(states).toHaveLength(25);
+  });
+
+  test.each(states)("%s is written back with all that %s reads", (_path, _commit, file, text) => {
+    const written = formatState(file, parseState(file, text));
+    if (file.text) expect(written).toBe(text);
+    else expect(JSON.parse(written)).toMatchObject(JSON.parse(text));
+  });
+
+  test("its lines in /etc/hosts", async () => {
+    const restored = await planRestoredHosts(host, "pve1");
+    expect(restored?.address).toBe("192.168.1.11");
+    expect(restored?.text).not.toContain("100.64.");
+  });
+
+  test("its firewall rule for the LAN", async () => {
+    expect(admittedLans((await host.text("/etc/pve/nodes/pve1/host.fw")) ?? "")).toEqual(["192.168.1.0"]);
+  });
+
+  test("the order in which corosync starts", async () => {
+    expect(await hasDropIn(host)).toBe(true);
+  });
+});
+
 /** The schemas of 4ea26a3, c7967ee and 890053c drop unknown fields, so they read a file to which only a version was added. */
 describe("what this release writes differs from earlier releases only by the version", () => {
-  const recorded = ["4ea26a3", "c7967ee"].flatMap((commit) =>
-    FILES.flatMap(({ state }) => {
-      const path = join(folder, commit, state?.path ?? "none");
-      return state && existsSync(path)
-        ? [[state.path, commit, state, readFileSync(path, "utf8")] as const]
-        : [];
-    }),
-  );
+  const recorded = ["4ea26a3", "c7967ee"].flatMap(statesOf);
   const address = { link0: "192.168.1.11", published: "192.168.1.11" };
   const samples: readonly (readonly [StateFile<unknown>, object])[] = [
     [LAN_STATE, { moving: null, members: { pve1: address } }],

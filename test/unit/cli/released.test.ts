@@ -9,16 +9,20 @@ import { ERROR_CODES, UserError } from "../../../src/errors.ts";
 import { run } from "../../../src/host/run.ts";
 import { parse } from "./parse.ts";
 import released from "./released.json" with { type: "json" };
+import latest from "./released-e4c9c5b4.json" with { type: "json" };
 
 /**
  * Users' scripts call these, so what a version offered works in every later one. released.json was taken from the
  * programs of 4ea26a3, c7967ee, 890053c and a409ce23: each command with its required arguments, each flag with a sample
  * value, each risk, and what that version made of the value. 4ea26a3 had no flag that the later ones lack.
+ * released-e4c9c5b4.json has the same for that commit, with the exit status of each error.
  */
 const TAILNET = /^(?:policy|key|devices|service)\b/;
-const OLD_LINES = Object.entries<Record<string, unknown>>(released.commands).flatMap(([line, flags]) =>
-  [line, ...(TAILNET.test(line) ? [`tailnet ${line}`] : [])].map((one) => [one, flags] as const),
-);
+const OLD_LINES = [released, latest]
+  .flatMap(({ commands }) => Object.entries<Record<string, unknown>>(commands))
+  .flatMap(([line, flags]) =>
+    [line, ...(TAILNET.test(line) ? [`tailnet ${line}`] : [])].map((one) => [one, flags] as const),
+  );
 
 /** Written out again, so that a wrong entry in the program's own tables fails. */
 const NOW: Readonly<Record<string, string>> = {
@@ -70,7 +74,8 @@ describe.each(OLD_LINES)("tailmox %s", (line, flags) => {
     ];
     for (const argv of lines) {
       const parsed = await parse([...argv, ...settles]);
-      const value = parsed.flags[NOW[`${line} ${flag}`] ?? flag];
+      const given = parsed.flags[NOW[`${line} ${flag}`] ?? flag];
+      const value = given instanceof Map ? [...given] : given;
       expect({ argv, name: parsed.name, args: parsed.args, value }).toEqual({
         argv,
         name,
@@ -81,10 +86,17 @@ describe.each(OLD_LINES)("tailmox %s", (line, flags) => {
   });
 });
 
-test.each(released.topics)("tailmox help %s still shows a page", async (topic) => {
-  expect(await parse(["help", topic])).toMatchObject({ name: "help", args: [topic] });
-  expect(pageOf(topic)).toStartWith("# ");
+test("each error keeps its code and its exit status", () => {
+  expect(ERROR_CODES).toMatchObject(latest.exitCodes);
 });
+
+test.each([...new Set([...released.topics, ...latest.topics])])(
+  "tailmox help %s still shows a page",
+  async (topic) => {
+    expect(await parse(["help", topic])).toMatchObject({ name: "help", args: [topic] });
+    expect(pageOf(topic)).toStartWith("# ");
+  },
+);
 
 test.each([
   ["failover pve1 --accept-risk node-is-off", "takeover --accept-risk alone pve1"],
