@@ -43,6 +43,7 @@ const READING: readonly (readonly string[])[] = [
   ["base64", "-w0"],
   ["cat", "--"],
   ["ceph", "mds", "ok-to-stop"],
+  ["ceph", "mon", "dump"],
   ["ceph", "mon", "ok-to-stop"],
   ["ceph", "node", "ls"],
   ["ceph", "osd", "ok-to-stop"],

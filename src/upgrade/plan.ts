@@ -4,7 +4,7 @@ import type { Cluster } from "../pve/cluster.ts";
 import type { InspectedCluster } from "../pve/node-facts.ts";
 import type { UpgradeCheckpoint } from "../pve/state/upgrade.ts";
 import { VERSION } from "../version.ts";
-import { cephObjection } from "./ceph.ts";
+import { planCephWait } from "./ceph.ts";
 import type { RiskName } from "./context.ts";
 import { restartWarnings } from "./guests.ts";
 import { assertHaResponds } from "./ha.ts";
@@ -48,7 +48,7 @@ export async function planNode(
     planEvacuation(cluster, host, facts, move),
     reboots ? findNeededGuests(host, facts, staying) : [],
     reboots || restartsTailscale(updates) ? controlServerRisk(host, facts) : undefined,
-    reboots ? cephObjection(host) : undefined,
+    reboots ? planCephWait(host) : undefined,
     reboots ? restartWarnings(host, staying) : [],
   ]);
   const risks = [
