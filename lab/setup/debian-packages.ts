@@ -1,5 +1,6 @@
 import { runOk } from "../../scripts/run-ok.ts";
 import { UserError } from "../../src/errors.ts";
+import { updateLists } from "../../src/host/packages.ts";
 import { run } from "../../src/host/run.ts";
 
 /** Names of Debian packages, each with what for. */
@@ -58,7 +59,7 @@ export async function ensureDebianPackages(
   }
   for (const name of missing) progress(`Debian package ${name}: ${wanted[name]}`);
   // Somebody else's broken source must not stop us: what counts is whether the install works.
-  await run(["apt-get", "update", "-qq"], { timeoutMs: 300_000 });
+  await updateLists({ run }, ["-qq"], progress);
   await runOk(["apt-get", "install", "-y", "-qq", "--no-install-recommends", ...missing], {
     timeoutMs: 900_000,
     env: { DEBIAN_FRONTEND: "noninteractive" },

@@ -2,7 +2,9 @@
 
 import { type ErrorCode, UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
-import type { Host, Reader } from "./host.ts";
+import type { Host, Reader, Writer } from "./host.ts";
+import { assertNotStopped } from "./interrupt.ts";
+import { pollUntil, type RunResult } from "./run.ts";
 import type { Step } from "./step.ts";
 
 /** The names of packages for each host. */
@@ -21,7 +23,7 @@ export async function packageSteps(wanted: Packages, code: ErrorCode): Promise<S
     usually: "usually 10-40 s",
     do: async (_, onProgress) => {
       onProgress(`apt-get on ${missing.map(([{ name }]) => name).join(", ")}`);
-      await Promise.all(missing.map(([host, names]) => install(host, names, code)));
+      await Promise.all(missing.map(([host, names]) => install(host, names, code, onProgress)));
       return "installed";
     },
   };
@@ -42,7 +44,12 @@ async function missingOn(host: Reader, names: readonly string[]): Promise<string
   return (await Promise.all(lacking)).flat();
 }
 
-async function install(host: Host, names: readonly string[], code: ErrorCode): Promise<void> {
+async function install(
+  host: Host,
+  names: readonly string[],
+  code: ErrorCode,
+  onProgress: (message: string) => void,
+): Promise<void> {
   const list = names.join(" ");
   await host.change({ what: `install ${list}`, undo: `apt-get purge ${list}` }, async (writer) => {
     // The variables are passed as arguments, because SSH does not forward the environment.
@@ -50,7 +57,7 @@ async function install(host: Host, names: readonly string[], code: ErrorCode): P
     const apt = (...args: readonly string[]) =>
       writer.run([...quietly, "apt-get", "-o", "DPkg::Lock::Timeout=120", ...args], { timeoutMs: 420_000 });
     // Proxmox's enterprise repository fails without a subscription, so only the result of the installation counts.
-    await apt("update");
+    const updated = await updateLists(writer, [], onProgress);
     const argv = ["install", "-y", "--no-install-recommends", ...names] as const;
     let done = await apt(...argv);
     if (/dpkg --configure -a/.test(`${done.stdout}${done.stderr}`)) {
@@ -61,9 +68,38 @@ async function install(host: Host, names: readonly string[], code: ErrorCode): P
     const { exitCode, stdout, stderr } = done;
     if (exitCode === 0) return;
     const reasons = `${stdout}${stderr}`.split("\n").filter((line) => /^(?:E|W|Err)[: ]/.test(line));
+    if (isLocked(updated)) reasons.push(updated.stderr.trim());
     throw new UserError(code, `${inWords(names)} could not be installed on ${host.name}`, {
       likely: lastLines(reasons.join("\n") || stderr, 3) || "no error message was printed",
-      fix: `on ${host.name}, run apt-get install ${list}, then run the same command again`,
+      fix: `on ${host.name}, run apt-get update; apt-get install ${list}, then run the same command again`,
     });
   });
+}
+
+/**
+ * Runs `apt-get update` with these flags, and returns its last result. It tries again while another apt, such as that of
+ * the daily timer, has locked the lists, because apt does not wait for that lock (docs/facts/hosts.md#apt-locks).
+ */
+export function updateLists(
+  writer: Pick<Writer, "run">,
+  flags: readonly string[],
+  onProgress: (message: string) => void,
+): Promise<RunResult> {
+  const update = async () => {
+    const result = await writer.run(["env", "LC_ALL=C", "apt-get", "update", ...flags], {
+      timeoutMs: 600_000,
+    });
+    if (isLocked(result)) {
+      assertNotStopped();
+      onProgress("waiting for another apt to release the package lists");
+    }
+    return result;
+  };
+  return pollUntil(LOCK_MS, 3_000, update, (result) => !isLocked(result));
+}
+
+const LOCK_MS = 300_000;
+
+function isLocked({ stderr }: RunResult): boolean {
+  return /^E: Could not get lock /m.test(stderr);
 }

@@ -1,7 +1,9 @@
 import { UserError } from "../errors.ts";
+import { lastLines } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import type { Argv, Host, Reader } from "../host/host.ts";
 import { plain } from "../host/log.ts";
+import { updateLists } from "../host/packages.ts";
 import { poll } from "../host/run.ts";
 import { runTransient, type Transient } from "../host/transient.ts";
 import { stopUnit } from "../host/unit.ts";
@@ -18,7 +20,10 @@ export async function installUpdates(
   fixBroken: boolean,
   onProgress: (message: string) => void,
 ): Promise<void> {
-  if (!(await isInstalling(host))) {
+  const wasInstalling = await isInstalling(host);
+  if (!wasInstalling) await refreshLists(host, onProgress);
+  // Another run may have started the unit meanwhile, and stopping it would interrupt apt.
+  if (!wasInstalling && !(await isInstalling(host))) {
     await host.change(
       { what: "apt-get dist-upgrade", undo: "see /var/log/apt/history.log" },
       async (writer) => {
@@ -57,6 +62,17 @@ export async function installUpdates(
   throw failed(`the result of apt on ${host.name} is unknown`, why, host);
 }
 
+async function refreshLists(host: Host, onProgress: (message: string) => void): Promise<void> {
+  const { exitCode, stderr } = await host.change({ what: "apt-get update", undo: "nothing" }, (writer) =>
+    updateLists(writer, ["-q", "--error-on=any"], onProgress),
+  );
+  if (exitCode === 0) return;
+  throw new UserError("E_UPGRADE", `apt could not update its package lists on ${host.name}`, {
+    likely: lastLines(stderr, 3) || "it gave no reason",
+    fix: `on ${host.name}: apt-get update. When that works, run tailmox upgrade to resume with ${host.name}`,
+  });
+}
+
 const INSTALL_MS = 3 * 3_600_000;
 const SILENT_MS = 10 * 60_000;
 
@@ -75,7 +91,6 @@ const INSTALL: Transient = {
     "KillMode=process",
     // After a power failure apt refuses to run until dpkg has. dpkg itself may fail, if dependencies are unmet.
     "ExecStartPre=-dpkg --force-confold --configure --pending",
-    `ExecStartPre=apt-get ${APT_FLAGS.join(" ")} --error-on=any update`,
     "ExecStartPost=sync",
   ],
 };

@@ -1,6 +1,7 @@
 import { UserError } from "../../errors.ts";
 import type { Argv, Host, Writer } from "../../host/host.ts";
-import { poll, waitFor } from "../../host/run.ts";
+import { updateLists } from "../../host/packages.ts";
+import { poll, type RunResult, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import {
   type Codename,
@@ -52,33 +53,37 @@ export function removePackage(host: Host): Promise<void> {
 async function installPackage(writer: Writer, onProgress: (message: string) => void): Promise<void> {
   onProgress("updating the package list");
   // Only this repository is updated, because Proxmox's enterprise repository fails without a subscription.
-  await apt(writer, [
-    "update",
+  const only = [
     "-o",
     "Dir::Etc::sourcelist=sources.list.d/tailscale.list",
     "-o",
     "Dir::Etc::sourceparts=-",
     "-o",
     "APT::Get::List-Cleanup=0",
-  ]);
+  ];
+  assertAptWorked("update", await updateLists(writer, only, onProgress));
   onProgress("installing the package");
   await apt(writer, ["install", "-y", "tailscale", "tailscale-archive-keyring"]);
 }
 
-async function apt(writer: Writer, args: readonly string[]): Promise<void> {
+async function apt(writer: Writer, args: Argv): Promise<void> {
   // Another apt, such as unattended-upgrades, may hold the lock for a while.
   const argv: Argv = ["apt-get", "-o", "DPkg::Lock::Timeout=120", ...args];
   const result = await writer.run(argv, {
     timeoutMs: 420_000,
     env: { DEBIAN_FRONTEND: "noninteractive", LC_ALL: "C" },
   });
+  assertAptWorked(args[0], result);
+}
+
+function assertAptWorked(command: string, result: RunResult): void {
   const broken = result.stdout
     .concat(result.stderr)
     .split("\n")
     .filter((line) => /^(?:E|W|Err)[: ]/.test(line));
   // apt-get update exits with 0 even if a repository is unreachable.
-  if (result.exitCode === 0 && !(args[0] === "update" && broken.length > 0)) return;
-  throw new UserError("E_TAILSCALE_INSTALL", `apt-get ${args[0]} failed`, {
+  if (result.exitCode === 0 && !(command === "update" && broken.length > 0)) return;
+  throw new UserError("E_TAILSCALE_INSTALL", `apt-get ${command} failed`, {
     likely: broken.slice(-3).join("\n") || result.stderr.trim() || "apt printed nothing",
     fix: "run apt-get manually on this host and fix the errors that it reports, then run the tailmox command again",
   });

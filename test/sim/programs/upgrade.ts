@@ -66,6 +66,7 @@ function install(node: SimNode): void {
 }
 
 export const overrides: Record<string, Program> = {
+  env: ({ args }) => (args.join(" ").startsWith("LC_ALL=C apt-get update") ? "" : undefined),
   uname: ({ node, args }) => (args[0] === "-r" ? `${kernelOf(node)}\n` : undefined),
   "systemd-run"({ world, node, args }) {
     if (!args.includes("--unit=tailmox-upgrade.service")) return undefined;

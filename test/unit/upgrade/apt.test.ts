@@ -122,3 +122,31 @@ test("a new kernel needs space in /boot", () =>
     on(sim, /^pve2: df .*\/boot/, { stdout: "90000000\n" });
     expect((await failure(sim)).message).toBe("pve2 has too little free space in /boot");
   }));
+
+const LOCKED = {
+  exitCode: 100,
+  stderr:
+    "E: Could not get lock /var/lib/apt/lists/lock. It is held by process 7 (apt-get)\n" +
+    "E: Unable to lock directory /var/lib/apt/lists/\n",
+};
+
+test("the upgrade waits while the daily timer holds the lock on the package lists", () =>
+  simulate({}, async (sim) => {
+    offerKernel(sim.node("pve2"));
+    on(sim, /apt-get .*update/, () => (sim.clock.monotonic() < 200_000 ? LOCKED : undefined));
+    expect((await upgrade(sim)).outcome).toBe("upgraded");
+  }));
+
+test.each([
+  ["stay locked", LOCKED, "process 7"],
+  ["cannot be fetched", { exitCode: 100, stderr: "E: Failed to fetch" }, "Failed to fetch"],
+])("nothing is installed from lists that %s, and a later run resumes", (_, reply, reason) =>
+  simulate({}, async (sim) => {
+    offerKernel(sim.node("pve2"));
+    on(sim, /apt-get .*update/, reply);
+    expect((await failure(sim)).likely).toContain(reason);
+    expect(sim.logged(APT)).toEqual([]);
+    sim.interceptors.shift();
+    expect((await upgrade(sim)).outcome).toBe("upgraded");
+  }),
+);
