@@ -52,3 +52,29 @@ export function parseClockSync(text: string): ClockSync {
   if (value === undefined) return "unknown";
   return value === "yes" ? "synchronised" : "not synchronised";
 }
+
+/** The time services, each with a command that shows whether it reaches its servers. */
+const TIME_SERVICES = new Map([
+  ["chrony", "chronyc sources"],
+  ["systemd-timesyncd", "timedatectl timesync-status"],
+  ["ntpsec", "ntpq -p"],
+]);
+
+/** The advice for a clock that is not synchronised, if the host's time service is not known. */
+export const CHECK_TIME_SERVICE =
+  "check that a time service runs and reaches its servers (for chrony: chronyc sources)";
+
+/** The advice for this host's clock, which is not synchronised. */
+export async function clockAdvice(reader: Reader): Promise<string> {
+  const argv = ["systemctl", "show", ...TIME_SERVICES.keys(), "--property=Id,LoadState,ActiveState"] as const;
+  const units = (await reader.run(argv, { timeoutMs: 10_000 })).stdout.split("\n\n");
+  const stateOf = (name: string) => units.find((unit) => unit.includes(`Id=${name}.service`)) ?? "";
+  for (const [name, command] of TIME_SERVICES) {
+    if (/^ActiveState=(?:active|activating)$/m.test(stateOf(name)))
+      return `${name} is running, so give it a few minutes, or check that it reaches its servers: ${command}`;
+  }
+  const chrony = /^LoadState=(.+)$/m.exec(stateOf("chrony"))?.[1];
+  if (chrony === undefined) return CHECK_TIME_SERVICE;
+  if (chrony === "not-found") return "apt-get install chrony";
+  return `${chrony === "masked" ? "systemctl unmask chrony; " : ""}systemctl enable --now chrony`;
+}

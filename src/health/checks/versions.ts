@@ -1,4 +1,5 @@
 import { counted } from "../../format.ts";
+import { CHECK_TIME_SERVICE } from "../../host/clock-skew.ts";
 import type { InspectedCluster } from "../../pve/node-facts.ts";
 import type { Check, Finding } from "../finding.ts";
 
@@ -23,7 +24,7 @@ function clocks({ members }: InspectedCluster): Finding[] {
       members: [name],
       what: `the clock of ${name} is ${Math.round(Math.abs(aheadMs - median) / 1000)} s ${aheadMs > median ? "ahead" : "behind"}`,
       why: "At a difference of five minutes, the other nodes reject its logins. HA and certificates also depend on the clock.",
-      fix: `on ${name}, run timedatectl. If the clock is not synchronized: apt-get install chrony`,
+      fix: `on ${name}, run timedatectl. If the clock is not synchronized, ${CHECK_TIME_SERVICE}`,
     }));
 }
 

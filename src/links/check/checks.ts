@@ -1,4 +1,5 @@
 import type { ClockSkew } from "../../host/clock-skew.ts";
+import { CHECK_TIME_SERVICE } from "../../host/clock-skew.ts";
 import type { TcpAnswer } from "../../host/host.ts";
 import type { Lan } from "../../host/network.ts";
 import type { Echoes, PacketSizes } from "../../host/ping.ts";
@@ -174,7 +175,7 @@ export function clockWarnings(skew: ClockSkew | undefined): Finding[] {
       what: `its clock is ${seconds(skew.aheadMs)} ${skew.aheadMs > 0 ? "ahead of" : "behind"} this host's`,
       likely:
         "one of the two clocks is not synchronized; if it drifts further, logins between the nodes will fail",
-      fix: "run timedatectl on both hosts; on the one that is not synchronized, run apt-get install chrony",
+      fix: `run timedatectl on both hosts; on the one that is not synchronized, ${CHECK_TIME_SERVICE}`,
     },
   ];
 }

@@ -1,5 +1,5 @@
 import { obstacleOf, throwAll, UserError } from "../../errors.ts";
-import { readClockSync } from "../../host/clock-skew.ts";
+import { clockAdvice, readClockSync } from "../../host/clock-skew.ts";
 import { readFreeBytes } from "../../host/free-space.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { pingedNeighbours, readNetwork, resolveName } from "../../host/network.ts";
@@ -71,13 +71,11 @@ async function inspectHost(
       ? `in "${membership.cluster.name}"`
       : `${formatGuestCount(membership.guests)}, not in a cluster`;
   phase[problems.length > 0 ? "warn" : "ok"](`${node.name}, Proxmox VE ${node.pve.version}, ${summary}`);
-  if (facts.clock === "not synchronised") progress.note(CLOCK_DRIFTS);
+  if (facts.clock === "not synchronised") progress.note(`${CLOCK_DRIFTS} Fix: ${await clockAdvice(host)}`);
   return { own: { node, membership, facts }, problems };
 }
 
-const CLOCK_DRIFTS =
-  "!! This host's clock is not synchronized. If it drifts, logins and certificates fail. " +
-  "Fix: apt-get install chrony";
+const CLOCK_DRIFTS = "!! This host's clock is not synchronized. If it drifts, logins and certificates fail.";
 
 /**
  * A join stores two copies of /etc/pve of up to 128 MiB each (docs/facts/proxmox.md#cluster-file-system), and

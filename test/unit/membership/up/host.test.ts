@@ -26,6 +26,7 @@ const ANSWERS: Answers = {
   "ip -json route show": JSON.stringify([{ dst: "default", gateway: "192.168.1.1", dev: "vmbr0" }]),
   "ip -json neigh": JSON.stringify([{ dst: "192.168.1.1", lladdr: "bc:24:11:00:00:01" }]),
   "timedatectl show": "NTPSynchronized=yes\n",
+  "systemctl show chrony": "",
   "df --output=avail": "      Avail\n9000000000\n",
   "tailscale status": { exitCode: null, stderr: "spawn tailscale ENOENT" },
   "tailscale debug": { exitCode: null, stderr: "spawn tailscale ENOENT" },
@@ -73,6 +74,24 @@ describe("this host", () => {
     };
     const { said } = await look(files, { "timedatectl show": "NTPSynchronized=no\n" });
     expect(said.slice(1)).toEqual([expect.stringContaining("clock is not synchronized")]);
+  });
+
+  test.each([
+    ["chrony", "loaded", "active", "chronyc sources"],
+    ["chrony", "loaded", "activating", "chronyc sources"],
+    ["systemd-timesyncd", "loaded", "active", "timedatectl timesync-status"],
+    ["chrony", "loaded", "failed", "systemctl enable --now chrony"],
+    ["chrony", "masked", "inactive", "systemctl unmask chrony; systemctl enable --now chrony"],
+    ["chrony", "not-found", "inactive", "apt-get install chrony"],
+  ])("with an unsynchronised clock and %s %s and %s is advised: %s", async (unit, load, state, fix) => {
+    const { said } = await look(
+      {},
+      {
+        "timedatectl show": "NTPSynchronized=no\n",
+        "systemctl show chrony": `Id=${unit}.service\nLoadState=${load}\nActiveState=${state}\n\nId=ntpsec.service\nLoadState=not-found\nActiveState=inactive\n`,
+      },
+    );
+    expect(said[1]).toEndWith(fix);
   });
 
   test("has unknown facts, not wrong ones, if its tools print nothing", async () => {
