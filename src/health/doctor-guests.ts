@@ -3,6 +3,7 @@
 import { UserError } from "../errors.ts";
 import { gather } from "../host/gather.ts";
 import { parseState } from "../host/state-file.ts";
+import { joinResults, type StepResult } from "../host/step.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import type { GuestConfigs } from "../pve/guests/guest-configs.ts";
@@ -107,9 +108,9 @@ async function withSnippetRepair(
     const why = [finding.why, ...warnings.map((one) => one.replace(/^!! /, ""))].join(" ");
     if (copied.size === 0) return { ...finding, why };
     const copy = async () => {
-      const results: string[] = [];
+      const results: StepResult[] = [];
       for (const step of steps) results.push(await step.do(cluster.here, () => undefined));
-      return results.join("; ");
+      return joinResults(...results);
     };
     const title = steps.map((step) => step.title).join("; ");
     return { ...finding, why, repair: { title, usually: "usually 5 s", keepsHaArmed: true, do: copy } };

@@ -1,4 +1,5 @@
 import type { Host } from "../host/host.ts";
+import type { StepResult } from "../host/step.ts";
 import type { InspectedCluster } from "../pve/node-facts.ts";
 import type { Problem } from "../pve/problem.ts";
 
@@ -14,7 +15,7 @@ export interface Repair {
   /** HA is disarmed during any other repair, because it may interrupt corosync or /etc/pve. */
   readonly keepsHaArmed?: true;
   /** Makes the repair, and returns a description of the result. `shellOf` throws if the node was not reached. */
-  readonly do: (shellOf: (member: string) => Host) => Promise<string>;
+  readonly do: (shellOf: (member: string) => Host) => Promise<StepResult>;
 }
 
 /** A check is a pure function of the facts. */

@@ -21,7 +21,20 @@ export interface Step {
   /** Whether there is nothing to do. A step without it runs every time, so it must be safe to repeat. */
   check?(host: Host): Promise<boolean>;
   /** Performs the step, and returns its result as a message. */
-  do(host: Host, onProgress: (message: string) => void): Promise<string>;
+  do(host: Host, onProgress: (message: string) => void): Promise<StepResult>;
+}
+
+/** A step that has left a part of its work undone returns a warning. The run continues, but does not show it as "ok". */
+export type StepResult = string | { readonly warning: string };
+
+export function resultText(result: StepResult): string {
+  return typeof result === "string" ? result : result.warning;
+}
+
+/** Combines the results of the parts of a step. A warning in any part makes the whole a warning. */
+export function joinResults(...results: readonly StepResult[]): StepResult {
+  const text = results.map(resultText).join("; ");
+  return results.every((result) => typeof result === "string") ? text : { warning: text };
 }
 
 /** Performs a step that is part of another one, unless it is already done. */
@@ -58,7 +71,9 @@ export async function applySteps(
     }
     try {
       // Ctrl-C takes effect between two steps, even if a step consists of several changes.
-      shown.ok(await uninterrupted(() => step.do(host, shown.update)));
+      const result = await uninterrupted(() => step.do(host, shown.update));
+      if (typeof result === "string") shown.ok(result);
+      else shown.warn(result.warning);
     } catch (error) {
       if (optional === "" || !(error instanceof UserError)) throw error;
       failed.set(optional, error);

@@ -1,6 +1,6 @@
 import { UserError } from "../errors.ts";
 import type { Reader, Writer } from "../host/host.ts";
-import type { Step } from "../host/step.ts";
+import { joinResults, type Step } from "../host/step.ts";
 import { runTransient } from "../host/transient.ts";
 import { inTailnetRange } from "../ip.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
@@ -41,7 +41,7 @@ export function ownNameBack({ self, members, runs }: OwnName): Step {
         { what: "start the services that failed without /etc/pve", undo: "-" },
         startFailed,
       );
-      return others.length === 0 ? published : `${published}; starting ${others.join(", ")}`;
+      return others.length === 0 ? published : joinResults(published, `starting ${others.join(", ")}`);
     },
   };
 }

@@ -1,6 +1,6 @@
 import { UserError } from "../errors.ts";
 import { clock } from "../host/clock.ts";
-import { applySteps, type Step } from "../host/step.ts";
+import { applySteps, resultText, type Step } from "../host/step.ts";
 import { agreed, type Ui } from "../host/ui.ts";
 import { readLocalNode } from "../pve/node.ts";
 import { taggedDevices } from "../tailnet/api/devices.ts";
@@ -84,7 +84,7 @@ function timed(step: Step, phases: TrialPhase[]): Step {
         phases.push({ name: step.name, seconds: (clock.monotonic() - since) / 1000, ok, words: message });
       try {
         const result = await step.do(host, onProgress);
-        note(true, result);
+        note(true, resultText(result));
         return result;
       } catch (error) {
         note(

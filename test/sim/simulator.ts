@@ -110,6 +110,8 @@ export async function simulate<T>(layout: Layout, body: (sim: Simulator) => Prom
 export class Simulator extends World {
   /** What commands have shown: phases, notes, plans and the results of steps. */
   readonly output: string[] = [];
+  /** The names of the steps and phases that ended with a warning instead of "ok". */
+  readonly warned: string[] = [];
 
   constructor({
     nodes = 3,
@@ -291,7 +293,11 @@ export class Simulator extends World {
     const say = (...lines: readonly string[]) => void this.output.push(...lines);
     const line = (name: string) => {
       const end = (message: string) => say(`${name}: ${message}`);
-      return { update: () => undefined, pause: () => undefined, ok: end, absent: end, warn: end };
+      const warn = (message: string) => {
+        this.warned.push(name);
+        end(message);
+      };
+      return { update: () => undefined, pause: () => undefined, ok: end, absent: end, warn };
     };
     return {
       ask,

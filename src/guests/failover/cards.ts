@@ -41,7 +41,9 @@ export function prepareNetwork(cluster: Cluster, placed: readonly Planned[]): St
           ),
       );
       const late = (await Promise.all(waits)).flat();
-      return late.length === 0 ? "prepared" : `NOT prepared, but the guests start anyway: ${late.join("; ")}`;
+      return late.length === 0
+        ? "prepared"
+        : { warning: `NOT prepared, but the guests start anyway: ${late.join("; ")}` };
     },
   };
   return [step];
@@ -85,7 +87,7 @@ export async function closingSteps(
       do: async () =>
         (await repairCards(cluster, id))
           ? "plugged in"
-          : "NOT changed, because the guest is busy. Later, run: tailmox doctor --fix",
+          : { warning: "NOT changed, because the guest is busy. Later, run: tailmox doctor --fix" },
     }),
   );
   const ids = [...moved, ...exposed.map(({ id }) => id)];

@@ -3,7 +3,7 @@
 import { UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
 import type { Host, Reader } from "../../host/host.ts";
-import type { Step } from "../../host/step.ts";
+import { joinResults, type Step, type StepResult } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import type { RestoreRecord } from "../../pve/state/restores.ts";
 import type { Candidates } from "./find.ts";
@@ -70,9 +70,10 @@ function restoreGuest(
       if (owners.get(guest.id) !== node) await stopStray(await cluster.node(node), guest.id);
       const placed = [{ ...planned, restore: undefined }];
       const candidates = { placed, left: [], unchosen: [], byHa: [], earlier: [], owners };
+      const results: StepResult[] = [];
       for (const step of await failoverSteps(cluster, remaining, guest.home, candidates))
-        if (!(await step.check?.(here))) await step.do(here, onProgress);
-      return `running on ${node}`;
+        if (!(await step.check?.(here))) results.push(await step.do(here, onProgress));
+      return joinResults(`running on ${node}`, ...results.filter((result) => typeof result !== "string"));
     },
   };
 }

@@ -28,9 +28,18 @@ async function untilStatus(
   const status = await pollUntil(WAIT_MS, 250, () => readStatus(node), isDone);
   if (isDone(status)) return;
   throw new UserError("E_NETWORK", `${node.name} has not ${what} after ${WAIT_MS / 1_000} s`, {
-    likely: status?.error ?? `${NETWORK_UNIT} is not running there`,
-    fix: `on ${node.name}, read journalctl -u ${NETWORK_UNIT} and run systemctl restart ${NETWORK_UNIT}; then run the same command again`,
+    likely: status?.error ?? (await whyLate(node)),
+    fix: `on ${node.name}, read journalctl -u ${NETWORK_UNIT} and, unless it is only slow, run systemctl restart ${NETWORK_UNIT}; then run the same command again`,
   });
+}
+
+async function whyLate(node: Reader): Promise<string> {
+  const state = (
+    await node.run(["systemctl", "is-active", NETWORK_UNIT], { timeoutMs: 5_000 })
+  ).stdout.trim();
+  if (state === "") return `the node did not say whether ${NETWORK_UNIT} is running`;
+  if (state === "active") return `${NETWORK_UNIT} is running there, but the node may be busy`;
+  return `${NETWORK_UNIT} is ${state === "activating" ? "still starting" : "not running"} there`;
 }
 
 /** Waits until a node has the isolated bridges of the table, and reports no error. Throws E_NETWORK. */

@@ -251,7 +251,7 @@ function endReplication(ids: readonly string[], parting: Parting, waitMs: number
         onProgress("waiting for Proxmox to delete the replicas");
         if (await waitFor(waitMs, 2_000, () => areGone(writer))) return "removed";
         await editEntries(writer, REPLICATION, parting);
-        return "removed, but replicas may remain (check with pvesm list STORAGE)";
+        return { warning: "removed, but replicas may remain (check with pvesm list STORAGE)" };
       });
     },
   };

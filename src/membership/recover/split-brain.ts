@@ -259,7 +259,7 @@ function startCorosync(discarded: readonly Side[], kept: Side): Step {
       );
       onProgress(`waiting for ${names} to reconnect to ${firstName(kept)}`);
       const hasJoined = await waitFor(45_000, 500, () => isReconnected(kept, discarded));
-      return hasJoined ? "reconnected" : "not connected yet";
+      return hasJoined ? "reconnected" : { warning: "not connected yet" };
     },
   };
 }

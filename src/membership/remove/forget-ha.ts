@@ -1,6 +1,6 @@
 import type { Reader } from "../../host/host.ts";
 import { pollUntil, waitFor } from "../../host/run.ts";
-import type { Step } from "../../host/step.ts";
+import { joinResults, type Step } from "../../host/step.ts";
 import { configPath } from "../../pve/guests/guest.ts";
 import { absentDisks } from "../../pve/guests/stranded.ts";
 import { vmidOf } from "../../pve/ha/memory.ts";
@@ -28,7 +28,7 @@ export function forgetHa(parting: Parting, entries: readonly string[], failedNod
       const left = await untilForgotten(host, parting);
       return left.length === 0
         ? result
-        : `${result}; HA still lists ${left.join(", ")} (see ha-manager status)`;
+        : joinResults(result, { warning: `HA still lists ${left.join(", ")} (see ha-manager status)` });
     },
   };
 }

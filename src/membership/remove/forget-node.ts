@@ -180,7 +180,7 @@ export function forgetName(
         const left = (await Promise.all(missed)).flat();
         return left.length === 0
           ? "updated"
-          : `not updated on ${left.join(", ")}; run tailmox up there to update it`;
+          : { warning: `not updated on ${left.join(", ")}; run tailmox up there to update it` };
       });
     },
   };

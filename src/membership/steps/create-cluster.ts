@@ -4,7 +4,7 @@ import { clock, isoNow } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import { readState } from "../../host/state-file.ts";
-import type { Step } from "../../host/step.ts";
+import type { Step, StepResult } from "../../host/step.ts";
 import { runInUnit } from "../../host/transient.ts";
 import { FIRST_ID, FOUNDERS_SETTINGS, settingsEdit, tuneTexts } from "../../links/index.ts";
 import { AUTHKEY, MASTER_CONF } from "../../pve/corosync/files.ts";
@@ -57,7 +57,7 @@ async function create(
   host: Host,
   { node, clusterName, address, assertStillFirst }: CreateSpec,
   onProgress: (message: string) => void,
-): Promise<string> {
+): Promise<StepResult> {
   await untilProxmoxAnswers(host);
   await assertStillFirst();
   const output = await host.change(
@@ -86,7 +86,8 @@ async function create(
   });
   // If pmxcfs has given up on corosync, the cluster is quorate but unusable.
   if (await readGivenUp(host, done ? FIRST_ID : undefined)) throw gaveUp("E_CREATE_FAILED", node);
-  if (done) return `"${clusterName}" is quorate, 1 of 1 votes${timers}`;
+  const result = `"${clusterName}" is quorate, 1 of 1 votes${timers}`;
+  if (done) return timers === "" ? result : { warning: result };
   const likely = lastLines(`${output.stdout}\n${output.stderr}`, 4) || "pvecm printed nothing";
   throw failed(`the cluster "${clusterName}" was not created, or has no quorum`, likely);
 }

@@ -2,7 +2,7 @@ import { messageOf } from "../../errors.ts";
 import { counted } from "../../format.ts";
 import { BACKUPS, type Host } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
-import type { Step } from "../../host/step.ts";
+import type { Step, StepResult } from "../../host/step.ts";
 import { editHosts, namesForNode, namesOfAll } from "../../pve/hosts-file.ts";
 import { distributeNames, readHosts } from "../../pve/hosts-steps.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
@@ -44,7 +44,10 @@ export function updateNodeNames(spec: NodeNamesSpec): Step {
   };
 }
 
-async function updateAllNodes(host: Host, { node, dnsName, address, reach }: NodeNamesSpec): Promise<string> {
+async function updateAllNodes(
+  host: Host,
+  { node, dnsName, address, reach }: NodeNamesSpec,
+): Promise<StepResult> {
   // pmxcfs has just been restarted, and may need a moment.
   const members = (await poll(10_000, 500, () => tryReadCluster(host)))?.members ?? [];
   await distributeNames(host, () => namesOfAll({ name: node, address, dnsName }, members));
@@ -57,7 +60,7 @@ async function updateAllNodes(host: Host, { node, dnsName, address, reach }: Nod
   );
   const left = missed.flat();
   const done = `updated on ${others.length - left.length} of ${counted(others.length, "other node")}`;
-  return left.length === 0 ? done : `${done}; run tailmox up later on ${left.join(", ")}`;
+  return left.length === 0 ? done : { warning: `${done}; run tailmox up later on ${left.join(", ")}` };
 }
 
 /** Returns undefined on success, and otherwise the reason. */

@@ -1,6 +1,7 @@
 import { test } from "bun:test";
 import { planMigrations } from "../../../../src/guests/migrate/migrate.ts";
 import { findMigrations, type MigrationRequest } from "../../../../src/guests/migrate/plan.ts";
+import { resultText } from "../../../../src/host/step.ts";
 import type { Cluster } from "../../../../src/pve/cluster.ts";
 import { MIGRATIONS_DIR } from "../../../../src/pve/state/migration.ts";
 import { type GuestSpec, type Simulator, simulate } from "../../../sim/simulator.ts";
@@ -63,7 +64,8 @@ export async function migration(cluster: Cluster, given: Partial<MigrationReques
   const { migrations } = await findMigrations(cluster, request);
   const results: string[] = [];
   for (const step of (await planMigrations(cluster, migrations, request)).steps)
-    if (!(await step.check?.(cluster.here))) results.push(await step.do(cluster.here, () => undefined));
+    if (!(await step.check?.(cluster.here)))
+      results.push(resultText(await step.do(cluster.here, () => undefined)));
   return results;
 }
 

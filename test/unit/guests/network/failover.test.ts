@@ -88,6 +88,18 @@ scenario("a guest starts although its gateway is late, and the failover says so"
   const { unrouted } = await failOverFrom(sim);
   expect([plugsOf(sim, "100"), unrouted]).toEqual([["pve2:tmx1"], [ADDRESS]]);
   expect(said(sim)).toContain("NOT prepared, but the guests start anyway");
+  expect(said(sim)).toContain("tailmox-network.service is not running there");
+  expect(sim.warned).toContain("network");
+});
+
+scenario("a service that is only slow is not reported as stopped", {}, async (sim) => {
+  before(sim, /systemctl start tailmox-takeover/, () => killService(sim));
+  sim.interceptors.push((line) =>
+    /^pve2: systemctl is-active tailmox-network/.test(line) ? { stdout: "active\n" } : undefined,
+  );
+  await failOverFrom(sim);
+  expect(said(sim)).toContain("tailmox-network.service is running there");
+  expect(sim.warned).toContain("network");
 });
 
 scenario("an unapproved route is a warning", {}, async (sim) => {

@@ -41,7 +41,9 @@ test("after a join, every reachable node has all names, and the lock is released
     },
   });
   const result = await step.do(open(here), () => undefined);
-  expect(result).toBe("updated on 2 of 3 other nodes; run tailmox up later on pve2 (ssh as root: no answer)");
+  expect(result).toEqual({
+    warning: "updated on 2 of 3 other nodes; run tailmox up later on pve2 (ssh as root: no answer)",
+  });
   expect(released).toBe(1);
   expect(await here.transport.text("/etc/hosts")).toBe(
     block("100.64.0.4 pve4.ts.net pve4", "100.64.0.1 pve1", "100.64.0.2 pve2", "100.64.0.3 pve3"),
