@@ -8,6 +8,7 @@ import { runOk } from "../../scripts/run-ok.ts";
 import { poll } from "../../src/host/run.ts";
 import { describeLab } from "../lab-only.ts";
 import { type Fixture, startFixture } from "./fixture.ts";
+import { expectPromptStops } from "./stopping.ts";
 
 const HOSTS = ["pve1", "pve2"] as const;
 
@@ -77,6 +78,9 @@ describeLab("the package", () => {
     expect(before).not.toContain("0");
     expect(UNITS.filter((_, place) => before[place] !== after[place])).toEqual(["tailmox-monitor"]);
   });
+
+  test("has a monitor that stops promptly", () =>
+    expectPromptStops(fixture, "pve1", ["tailmox-monitor", "tailmox-monitor-reader"]));
 
   test("leaves the cluster alone when it is removed, and says what stays", async () => {
     for (const host of HOSTS) {

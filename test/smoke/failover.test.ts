@@ -10,6 +10,7 @@ import { describeLab } from "../lab-only.ts";
 import { BOTH, DATA } from "../scenarios/copies.ts";
 import { type Fixture, STARTABLE, startFixture } from "../scenarios/fixture.ts";
 import { until, untilWritable } from "../scenarios/lan-house.ts";
+import { expectPromptStops } from "../scenarios/stopping.ts";
 import {
   lateSchedule,
   obeyShutdown,
@@ -76,6 +77,9 @@ describeLab("two nodes with real ZFS and a QDevice survive the loss of one node"
     expect(await runningOn(lab, "pve2")).toEqual([100]);
     expect(await checksumOf(lab, "pve2", DISK)).toBe(replicated);
   });
+
+  test("the services that wait for the failed node stop promptly", () =>
+    expectPromptStops(lab, "pve2", ["tailmox-takeover", "tailmox-protect"]));
 
   test("when the node returns, its unreplicated writes are saved and replication is reversed", async () => {
     const afterFailover = await fillVolume(lab, "pve2", DISK);
