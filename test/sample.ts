@@ -68,7 +68,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/ring": 190,
   "scenarios/rootfs": 79,
   "scenarios/seat": 165,
-  "scenarios/simulator-contract": 150,
+  "scenarios/simulator-contract": 170,
   "scenarios/takeover": 900,
   "scenarios/takeover-faults": 2200,
   "scenarios/tune-cut-short": 232,

@@ -144,6 +144,19 @@ export const CONTRACT: readonly (readonly [title: string, run: (subject: Subject
     },
   ],
   [
+    "a run sends the snapshot of another program, and deletes it once the source has",
+    async ({ pve1: { here, replication }, pve2 }) => {
+      const afterRun = async () => {
+        await replication.run(here, "100-0");
+        return (await read(pve2.here)).snapshots.map(({ name }) => name);
+      };
+      await here.change(CHANGE, (writer) => writer.run(["zfs", "snapshot", `${DISK}@autosnap`]));
+      expect(await afterRun()).toContain("autosnap");
+      await here.zfs.destroySnapshots(DISK, ["autosnap"]);
+      expect(await afterRun()).not.toContain("autosnap");
+    },
+  ],
+  [
     "a run fails at a newer snapshot with a hold, and renames it",
     async ({ pve1, pve2: { here: target }, write }) => {
       await write("pve2", VOLUME);
@@ -209,6 +222,20 @@ export const CONTRACT: readonly (readonly [title: string, run: (subject: Subject
       expect(await guests.hasArrived("100", "pve1")).toBe(true);
       await guests.start(here, VM);
       expect(await guests.isRunning(here, VM)).toBe(true);
+    },
+  ],
+  [
+    "a hold keeps the volume, but does not stop the deletion of its guest",
+    async ({ pve1: { here, guests } }) => {
+      await guests.stop(here, VM);
+      await here.zfs.snapshotAndHold([`${DISK}@last`]);
+      const before = guids(await read(here)).at(-1) ?? "";
+      const { exitCode } = await here.change(CHANGE, (writer) =>
+        writer.run(["qm", "destroy", "100", "--purge"]),
+      );
+      expect(exitCode).toBe(0);
+      expect(await here.text("/etc/pve/nodes/pve1/qemu-server/100.conf")).toBeUndefined();
+      expect(guids(await read(here))).toContain(before);
     },
   ],
 ];

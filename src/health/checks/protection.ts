@@ -66,7 +66,7 @@ function remainingHolds({ members }: InspectedCluster): Finding[] {
         level: "advice",
         members: [name],
         what,
-        why: "The hold protects changes that may exist only there. It also blocks a rollback and the deletion of these volumes.",
+        why: "The hold protects changes that may exist only there. It blocks a rollback, but does not prevent the deletion of a guest.",
         fix: "wait until the hold is released automatically; see tailmox help failback",
       };
     });

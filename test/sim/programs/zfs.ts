@@ -55,7 +55,7 @@ export function destroyVolume(node: SimNode, name: string): void {
   if ([...node.volumes.values()].some(({ origin }) => origin && volume.snapshots.includes(origin)))
     throw new Exit(`cannot destroy '${name}': volume has dependent clones`);
   const held = volume.snapshots.find(({ holds }) => holds.size > 0);
-  if (held) throw new Exit(`cannot destroy snapshot ${name}@${held.name}: dataset is busy`);
+  if (held) throw new Exit(`cannot destroy snapshot ${name}@${held.name}: it's being held.`);
   if (isOpen) throw new Exit(`cannot destroy '${name}': dataset is busy`);
   node.volumes.delete(name);
   destroyDeferred(node);

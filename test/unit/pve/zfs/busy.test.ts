@@ -47,3 +47,12 @@ test("a hold is reported at once", async () => {
   expect(error).toContain("@one");
   expect(ms).toBeLessThan(500);
 });
+
+test("a hold is also reported at once where ZFS calls it busy", async () => {
+  const { error, ms } = await attempt(3_600_000, `${DISK}@two`, async (zfs) => {
+    await zfs.snapshotAndHold([`${DISK}@two`]);
+    await zfs.rollback(`${DISK}@one`, { destroyNewer: true });
+  });
+  expect(error).toContain("@two");
+  expect(ms).toBeLessThan(500);
+});
