@@ -214,7 +214,8 @@ test("the move back is refused if a node no longer has its LAN address", () =>
     expect(await sim.run("pve1", backToLan).catch((error) => error)).toMatchObject({
       message: "pve2 no longer has its address 192.168.1.12",
     });
-    expect(sim.logged(/./)).toEqual([]);
+    // The protection of unreplicated data keeps working in the background.
+    expect(sim.logged(/^(?!.*holds\.json)/)).toEqual([]);
   }));
 
 test("a cluster that was created on the tailnet has no LAN to return to", () =>
