@@ -1,11 +1,14 @@
 import { mkdir } from "node:fs/promises";
 import { join } from "node:path";
+import { parse } from "jsonc-parser";
 import { z } from "zod";
 import { UserError } from "../../src/errors.ts";
 import { runDir } from "../fabric/namespaces.ts";
 import type { LabPlan } from "../plan.ts";
 import { startDaemon } from "../processes.ts";
 import { CONTROL_PORT, MAGIC_DNS_DOMAIN, STUN_PORT } from "./addresses.ts";
+import { refusalOf } from "./api-stand-in/policy.ts";
+import { DEFAULT_POLICY } from "./api-stand-in/state.ts";
 import { tailnetDir } from "./internet.ts";
 import { ensurePrograms } from "./programs.ts";
 import { untilReady } from "./ready.ts";
@@ -94,6 +97,37 @@ export async function setHostedSettings(
   settings: { readonly httpsEnabled?: boolean; readonly devicesApprovalOn?: boolean },
 ): Promise<void> {
   await ask(plan, "POST", "/settings", z.unknown(), settings);
+}
+
+/** Saves a policy as the admin console would. From then on, its tags and rules are enforced. */
+export async function setHostedPolicy(plan: LabPlan, text: string): Promise<void> {
+  const refusal = refusalOf(
+    text,
+    (await hostedNodes(plan)).flatMap(({ tags }) => tags ?? []),
+  );
+  if (refusal) {
+    throw new UserError("E_LAB_TAILNET", "the hosted service would reject this policy", {
+      likely: JSON.stringify(refusal),
+      fix: "correct the policy",
+    });
+  }
+  const enforced = enforcedSections.parse(parse(text));
+  // Headscale's engine knows no roles. The tailnet's only user has both of these.
+  const rules = JSON.stringify(enforced).replace(/autogroup:(?:admin|owner)/g, "owner@lab.example");
+  await ask(plan, "POST", "/policy", z.unknown(), { text, rules, tags: Object.keys(enforced.tagOwners) });
+}
+
+const enforcedSections = z.object({
+  tagOwners: z.record(z.string(), z.unknown()).default({}),
+  groups: z.unknown().optional(),
+  hosts: z.unknown().optional(),
+  acls: z.unknown().optional(),
+  grants: z.unknown().optional(),
+});
+
+export async function hostedPolicy(plan: LabPlan): Promise<string> {
+  const saved = await ask(plan, "GET", "/policy", z.object({ text: z.string() }).nullable());
+  return saved?.text ?? DEFAULT_POLICY;
 }
 
 async function ask<T>(

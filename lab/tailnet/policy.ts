@@ -1,24 +1,14 @@
-import { UserError } from "../../src/errors.ts";
 import type { LabPlan } from "../plan.ts";
 import { headscalePolicy, setHeadscalePolicy } from "./headscale.ts";
+import { hostedPolicy, setHostedPolicy } from "./hosted.ts";
 import { tailnetKind } from "./login-server.ts";
 
-/** Replaces the tailnet's policy by this HuJSON text. headscale only: the hosted kind allows everything. */
+/** Replaces the tailnet's policy by this HuJSON text. */
 export async function setPolicy(plan: LabPlan, text: string): Promise<void> {
-  requirePolicy(plan);
-  await setHeadscalePolicy(plan, text);
+  await (tailnetKind(plan) === "headscale" ? setHeadscalePolicy : setHostedPolicy)(plan, text);
 }
 
 /** The tailnet's policy, as HuJSON text with its comments. */
 export async function readPolicy(plan: LabPlan): Promise<string> {
-  requirePolicy(plan);
-  return headscalePolicy(plan);
-}
-
-function requirePolicy(plan: LabPlan): void {
-  if (tailnetKind(plan) === "headscale") return;
-  throw new UserError("E_LAB_NO_TAILNET", `the tailnet of the lab "${plan.name}" has no policy`, {
-    likely: 'its scenario says tailnet: "hosted", whose test control server enforces none',
-    fix: 'choose a scenario with tailnet "headscale"',
-  });
+  return (tailnetKind(plan) === "headscale" ? headscalePolicy : hostedPolicy)(plan);
 }

@@ -30,6 +30,8 @@ func (t *tailnet) serveAdmin(path string) error {
 	mux.HandleFunc("GET /logins", func(w http.ResponseWriter, r *http.Request) { writeJSON(w, t.pendingLogins()) })
 	mux.HandleFunc("POST /logins/complete", t.adminCompleteLogin)
 	mux.HandleFunc("POST /settings", t.adminSettings)
+	mux.HandleFunc("GET /policy", func(w http.ResponseWriter, r *http.Request) { writeJSON(w, t.policy.Load()) })
+	mux.HandleFunc("POST /policy", t.adminSetPolicy)
 	return http.Serve(listener, mux)
 }
 

@@ -56,6 +56,9 @@ func (t *tailnet) improve(message []byte, self *member, compressed bool) ([]byte
 		return message, nil
 	}
 	t.improveResponse(&response, self)
+	if err := t.enforce(&response); err != nil {
+		return nil, err
+	}
 	better, err := json.Marshal(&response)
 	if err != nil || !compressed {
 		return better, err

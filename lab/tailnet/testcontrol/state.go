@@ -19,6 +19,7 @@ type savedTailnet struct {
 	DERPKey      key.NodePrivate
 	HTTPSEnabled bool
 	ApprovalOn   bool
+	Policy       *accessPolicy
 	Keys         []*authKey
 	// In the order of their ids, without a gap: the test server counts.
 	Members []savedMember
@@ -61,7 +62,7 @@ func (t *tailnet) snapshot() savedTailnet {
 	defer t.mu.Unlock()
 	saved := savedTailnet{
 		NoiseKey: t.noiseKey, DERPKey: t.derpKey,
-		HTTPSEnabled: t.httpsEnabled, ApprovalOn: t.approvalOn,
+		HTTPSEnabled: t.httpsEnabled, ApprovalOn: t.approvalOn, Policy: t.policy.Load(),
 	}
 	for _, authKey := range t.keys {
 		saved.Keys = append(saved.Keys, authKey)
@@ -96,6 +97,7 @@ func (t *tailnet) load(ctx context.Context, f *front) error {
 	}
 	t.noiseKey, t.derpKey = saved.NoiseKey, saved.DERPKey
 	t.httpsEnabled, t.approvalOn = saved.HTTPSEnabled, saved.ApprovalOn
+	t.policy.Store(saved.Policy)
 	for _, authKey := range saved.Keys {
 		t.keys[authKey.ID] = authKey
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"tailscale.com/tailcfg"
@@ -29,6 +30,7 @@ type tailnet struct {
 	stateFile string
 	noiseKey  key.MachinePrivate
 	derpKey   key.NodePrivate
+	policy    atomic.Pointer[accessPolicy]
 
 	saving       sync.Mutex
 	mu           sync.Mutex
@@ -155,7 +157,10 @@ func (t *tailnet) nameOf(m *member, hostname string) string {
 }
 
 func (t *tailnet) unknownTags(wanted []string) bool {
-	return slices.ContainsFunc(wanted, func(tag string) bool { return !slices.Contains(t.tags, tag) })
+	if saved := t.policy.Load(); saved != nil && notIn(wanted, saved.Tags) {
+		return true
+	}
+	return notIn(wanted, t.tags)
 }
 
 func stableID(id tailcfg.NodeID) string { return fmt.Sprintf("TESTCTRL%08x", int(id)) }

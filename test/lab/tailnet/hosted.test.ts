@@ -16,7 +16,8 @@ import {
 import { installTailscale } from "../../../lab/tailnet/install.ts";
 import { loginServer } from "../../../lab/tailnet/login-server.ts";
 import { deleteNode } from "../../../lab/tailnet/nodes.ts";
-import { setPolicy } from "../../../lab/tailnet/policy.ts";
+import { readPolicy, setPolicy } from "../../../lab/tailnet/policy.ts";
+import { pollUntil } from "../../../src/host/run.ts";
 import { describeLab } from "../../lab-only.ts";
 import {
   addressOf,
@@ -203,8 +204,21 @@ describeLab("a lab with the hosted kind of tailnet", () => {
     await must(plan, pve1, ["tailscale", "ping", "-c", "10", await addressOf(plan, pve2)]);
   });
 
-  test("it has no policy, and says so with a code", async () => {
-    await expect(setPolicy(plan, "{}")).rejects.toMatchObject({ code: "E_LAB_NO_TAILNET" });
+  test("a saved policy decides which tags exist, which ports are open and who is visible", async () => {
+    await setPolicy(plan, await readPolicy(plan));
+    await expect(createAuthKey(plan)).rejects.toMatchObject({ code: "E_LAB_TAILNET" });
+
+    const connect = ["bash", "-c", `: < /dev/tcp/${await addressOf(plan, pve2)}/22`] as const;
+    const isOpen = async () => (await hostExec(plan, pve1, connect, { timeoutMs: 3_000 })).exitCode === 0;
+    for (const [port, wanted] of [
+      ["tcp:80", false],
+      ["tcp:22", true],
+    ] as const) {
+      await setPolicy(plan, JSON.stringify({ grants: [{ src: ["*"], dst: ["*"], ip: [port] }] }));
+      expect(await pollUntil(30_000, 500, isOpen, (open) => open === wanted)).toBe(wanted);
+    }
+    await setPolicy(plan, '{ "grants": [] }');
+    await statusWhen(plan, pve1, ({ Peer }) => Object.keys(Peer ?? {}).length === 0);
   });
 
   /** Of two attempts the second: the first may be told what became of the one before (src/membership/steps/log-in.ts). */
