@@ -1,4 +1,5 @@
 /** Reads the console blocks of a page of the manual, and writes output into them (docs/contributing.md#output-in-the-manual). */
+import { join } from "node:path";
 import { Glob } from "bun";
 import { projectDir } from "../../lab/paths.ts";
 
@@ -78,4 +79,11 @@ export function rewritePage(text: string, blocks: readonly Block[]): string {
     lines.splice(line, endLine - line - 1, ...body.map((one) => `${indent}${one}`.trimEnd()));
   }
   return lines.join("\n");
+}
+
+/** Returns the lines of the `sh` blocks in one section of a page. The walk does not run those by itself. */
+export async function commandsUnder(page: string, heading: string): Promise<string[]> {
+  const text = await Bun.file(join(projectDir, "docs", `${page}.md`)).text();
+  const section = text.split("\n## ").find((one) => one.startsWith(`${heading}\n`)) ?? "";
+  return [...section.matchAll(/```sh\n([^`]+)```/g)].flatMap(([, block = ""]) => block.trim().split(/\n */));
 }

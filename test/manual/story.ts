@@ -17,9 +17,19 @@ import { type Fixture, fixtureOf, STARTABLE } from "../scenarios/fixture.ts";
 import { until, untilWritable } from "../scenarios/lan-house.ts";
 import { makeBootable, obeyShutdown, SMALL_DISK, untilSaved } from "../scenarios/takeovers.ts";
 import { fillVolume } from "../scenarios/volumes.ts";
-import { allowSsh, logIn } from "../scenarios/witness.ts";
+import { addRules, logInWitness, removeAllowAll } from "./tailnet.ts";
 
 const DISK = "vm-100-disk-0";
+
+/** What Proxmox's installer writes on ZFS. Unlike `pvesm add`, it leaves out the mount point. */
+const INSTALLER_STORAGES = `dir: local
+\tpath /var/lib/vz
+\tcontent iso,vztmpl,backup,import
+
+zfspool: local-zfs
+\tpool ${DATA}
+\tsparse
+\tcontent images,rootdir`;
 
 /** Boots two Proxmox hosts with ZFS and without Tailscale, and the host for the QDevice. */
 export async function bootStory(name: string, roots: readonly string[] = []): Promise<Fixture> {
@@ -33,21 +43,23 @@ export async function bootStory(name: string, roots: readonly string[] = []): Pr
 
 export const ACTIONS: Readonly<Record<string, (lab: Fixture) => Promise<unknown>>> = {
   async "both hosts have local-zfs, and VM 100 runs on pve1"(lab) {
-    for (const host of BOTH) {
-      await until(lab, host, "pvesh get /version");
-      await lab.sh(host, `pvesm add zfspool local-zfs --pool ${DATA} --content images,rootdir --sparse 1`);
-    }
+    for (const host of BOTH) await until(lab, host, "pvesh get /version");
+    await lab.sh("pve1", `echo '${INSTALLER_STORAGES}' > /etc/pve/storage.cfg`);
+    await lab.sh("pve2", `pvesm add zfspool local-zfs --pool ${DATA} --content images,rootdir --sparse 1`);
+    await lab.sh("pve2", "grep mountpoint /etc/pve/storage.cfg");
     await lab.sh("pve1", `qm create 100 --name web ${STARTABLE} --onboot 1 --scsi0 ${SMALL_DISK}`);
     await fillVolume(lab, "pve1", DISK, 12);
     await makeBootable(lab, "pve1");
     await lab.sh("pve1", "qm start 100");
   },
 
+  "add the rules to a new tailnet's policy": addRules,
+
   "save the auth key on both hosts": (lab) => giveSecrets(lab.plan),
 
-  async "log witness in, and let the nodes reach it by SSH"(lab) {
-    await allowSsh(lab, await logIn(lab, "witness", "tag:qdevice"));
-  },
+  "log witness in, and let pve1 reach it by SSH": logInWitness,
+
+  "remove the allow-all rule": removeAllowAll,
 
   async "wait for the initial sync"(lab) {
     await untilQueue(lab, (queued) => queued.length === 0);

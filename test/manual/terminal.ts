@@ -34,8 +34,11 @@ export function renderScreen(raw: string): string[] {
 
 /** The question that is waiting for an answer, with its choices. @clack/prompts draws it between these two marks. */
 export function openQuestion(screen: readonly string[]): { row: number; text: string } | undefined {
+  const last = screen.at(-1) ?? "";
+  // SSH's question about a host key, and a request to paste, are plain lines.
+  if (/(?:\[fingerprint\]\)\?|Ctrl-D\.)$/.test(last)) return { row: screen.length - 1, text: last };
   const row = screen.findLastIndex((line) => line.startsWith("◆"));
-  return row === -1 || screen.at(-1) !== "└" ? undefined : { row, text: screen.slice(row).join("\n") };
+  return row === -1 || last !== "└" ? undefined : { row, text: screen.slice(row).join("\n") };
 }
 
 export interface Session {

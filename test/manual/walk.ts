@@ -55,7 +55,7 @@ async function runCommand(lab: Fixture, { host, typed }: Command) {
   const command = typed.replace("--auth-key-file", `--login-server ${loginServer(lab.plan)} $&`);
   const enter = await entering(lab.plan, lab.host(host));
   const { status, screen } = await runOnTerminal(enter, command, (question) => answer(lab, question));
-  const key = (await lab.sh(host, "cat /root/tailnet.key")).trim();
+  const key = (await lab.sh("pve1", "cat /root/tailnet.key")).trim();
   const passwords = lab.plan.hosts.map(({ password }) => password);
   const text = withoutSecrets(screen.join("\n"));
   if ([key, ...passwords, projectDir].some((secret) => text.includes(secret)))
@@ -68,7 +68,7 @@ const CTRL_C = "\x03";
 /** Agrees to everything. A question that it does not know is cancelled, which makes the command fail. */
 function answer({ plan }: Fixture, question: string): string {
   if (/Yes \/ . No/.test(question)) return "y";
-  if (/type "?yes/i.test(question)) return "yes\r";
+  if (/type "?yes|yes\/no/i.test(question)) return "yes\r";
   const host = plan.hosts.find(({ name }) => question.includes(name));
   return host && /password/i.test(question) ? `${host.password}\r` : CTRL_C;
 }

@@ -1,10 +1,9 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { join } from "node:path";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
 import { crashHost } from "../../lab/machines/power.ts";
-import { projectDir } from "../../lab/paths.ts";
 import { describeLab } from "../lab-only.ts";
+import { commandsUnder } from "../manual/blocks.ts";
 import { bootStory } from "../manual/story.ts";
 import { followPage, pagesInOrder } from "../manual/walk.ts";
 import { BOTH } from "./copies.ts";
@@ -63,10 +62,3 @@ describeLab("the manual, followed literally", () => {
     expect(await runningOn(lab, "pve1")).toEqual([100]);
   });
 });
-
-/** Returns the lines of the `sh` blocks in one section of a page. The walk does not run those. */
-async function commandsUnder(page: string, heading: string): Promise<string[]> {
-  const text = await Bun.file(join(projectDir, "docs", `${page}.md`)).text();
-  const section = text.split("\n## ").find((one) => one.startsWith(`${heading}\n`)) ?? "";
-  return [...section.matchAll(/```sh\n([^`]+)```/g)].flatMap(([, block = ""]) => block.trim().split(/\n */));
-}
