@@ -55,7 +55,7 @@ async function runCommand(lab: Fixture, { host, typed }: Command) {
   const command = typed.replace("--auth-key-file", `--login-server ${loginServer(lab.plan)} $&`);
   const enter = await entering(lab.plan, lab.host(host));
   const { status, screen } = await runOnTerminal(enter, command, (question) => answer(lab, question));
-  const key = (await lab.sh("pve1", "cat /root/tailnet.key")).trim();
+  const key = (await lab.sh(host, "cat /root/tailnet.key")).trim();
   const passwords = lab.plan.hosts.map(({ password }) => password);
   const text = withoutSecrets(screen.join("\n"));
   if ([key, ...passwords, projectDir].some((secret) => text.includes(secret)))
