@@ -1,6 +1,7 @@
 import { UserError } from "../errors.ts";
 import { isoNow } from "./clock.ts";
 import type { Change, Gate } from "./gate.ts";
+import { NodeQueue } from "./limit.ts";
 import { type Journal, redact } from "./log.ts";
 import { assertReading } from "./read-only.ts";
 import type { RunOptions, RunResult } from "./run.ts";
@@ -112,7 +113,7 @@ export function openHost(
   transport: Transport,
   gate: Gate,
   journal: Journal,
-  connections = transport.connections,
+  connections = transport.connections && withLimit(transport.connections),
 ): Host {
   let last = "";
   const run = async (argv: Argv, options?: RunOptions) => {
@@ -156,6 +157,28 @@ export function openHost(
     other,
     beyond: (reach) => other(reach(transport)),
   };
+}
+
+/**
+ * Makes all logins to one address share a queue. Streams do not wait in it, because each end of one needs the other.
+ * `mapPerNode` bounds their number.
+ */
+function withLimit(connections: Connections): Connections {
+  const queues = new Map<string, NodeQueue>();
+  const ssh = (login: SshLogin): Transport => {
+    const transport = connections.ssh(login);
+    const queue = queues.get(login.address) ?? new NodeQueue(login.address);
+    queues.set(login.address, queue);
+    return {
+      ...transport,
+      run: (argv, options) => queue.run(argv, () => transport.run(argv, options)),
+      text: (path) => queue.inTurn(() => transport.text(path)),
+      list: (path) => queue.inTurn(() => transport.list(path)),
+      write: (path, content, mode) => queue.inTurn(() => transport.write(path, content, mode)),
+      remove: (path) => queue.inTurn(() => transport.remove(path)),
+    };
+  };
+  return { ...connections, ssh };
 }
 
 function unsupported(name: string, ability: string): never {

@@ -2,7 +2,8 @@ import { UserError } from "../errors.ts";
 import { formatGuests } from "../format.ts";
 import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
-import { concurrently, poll, waitFor } from "../host/run.ts";
+import { mapPerNode } from "../host/limit.ts";
+import { poll, waitFor } from "../host/run.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import { assessGuest } from "../pve/guests/assess.ts";
 import { readClusterFacts } from "../pve/guests/cluster-facts.ts";
@@ -12,8 +13,6 @@ import { readNodeFacts } from "../pve/guests/node-facts.ts";
 import type { Work } from "./context.ts";
 import { haFailed } from "./ha.ts";
 
-/** sshd allows ten sessions on one connection. */
-const AT_ONCE = 6;
 /** HA answers a request to stop or start a guest only by acting on it, which takes it a few rounds of 10 s. */
 const HA_MS = 300_000;
 
@@ -23,13 +22,13 @@ const HA_MS = 300_000;
  */
 export async function shutDown(work: Work, host: Host, guests: readonly GuestSetup[]): Promise<void> {
   for (const group of Map.groupBy(guests.toReversed(), (guest) => startupOf(guest).order).values()) {
-    for (let first = 0; first < group.length; first += AT_ONCE) {
+    const stopping = new Set<string>();
+    await mapPerNode(group, async (guest) => {
       assertNotStopped();
-      const batch = group.slice(first, first + AT_ONCE);
-      work.onProgress(`shutting down ${formatGuests(batch.map(({ id }) => id))}`);
-      // All of them must have ended before a failure makes the caller start the guests again.
-      await concurrently(batch, (guest) => shutDownOne(work.cluster, host, guest));
-    }
+      work.onProgress(`shutting down ${formatGuests([...stopping.add(guest.id)])}`);
+      await shutDownOne(work.cluster, host, guest);
+      stopping.delete(guest.id);
+    });
   }
 }
 

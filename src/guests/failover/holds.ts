@@ -2,6 +2,7 @@ import { basename, dirname } from "node:path/posix";
 import { reasonOf } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
+import { mapPerNode } from "../../host/limit.ts";
 import { startService } from "../../host/service.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
@@ -55,9 +56,6 @@ async function clusterDigest(here: Reader): Promise<string> {
   return (await Promise.all(paths.map((path) => here.text(path).catch(() => "")))).join("\n");
 }
 
-/** Guests are compared concurrently, because each takes a dozen short commands, some of them over a slow link. */
-const AT_ONCE = 3;
-
 /** Returns the guests whose holds stay, or undefined when there is nothing left to do. */
 export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undefined> {
   const { here } = cluster;
@@ -78,21 +76,16 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
       ? undefined
       : all("waiting", "the node has no quorum");
   const held: HeldGuest[] = [];
-  const queue = [...pinned];
-  const work = async () => {
-    for (let next = queue.shift(); next; next = queue.shift()) {
-      const [guest, own] = next;
-      try {
-        const config = await cluster.config();
-        const pending = await reconcile(cluster, config, here, guest, own);
-        if (pending) held.push({ guest, isOwn: config.homes.get(guest) === here.name, ...pending });
-      } catch (error) {
-        console.error(`guest ${guest}: ${reasonOf(error)}`);
-        held.push({ guest, isOwn: false, state: "failed", reason: reasonOf(error) });
-      }
+  await mapPerNode([...pinned], async ([guest, own]) => {
+    try {
+      const config = await cluster.config();
+      const pending = await reconcile(cluster, config, here, guest, own);
+      if (pending) held.push({ guest, isOwn: config.homes.get(guest) === here.name, ...pending });
+    } catch (error) {
+      console.error(`guest ${guest}: ${reasonOf(error)}`);
+      held.push({ guest, isOwn: false, state: "failed", reason: reasonOf(error) });
     }
-  };
-  await Promise.all(Array.from({ length: AT_ONCE }, work));
+  });
   await adoptSaved(cluster, pools);
   await ensureServiceRuns(here);
   return held.length > 0 ? held : undefined;

@@ -4,6 +4,7 @@ import { z } from "zod";
 import { reasonOf } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
+import { mapPerNode } from "../../host/limit.ts";
 import { pingHost } from "../../host/ping.ts";
 import { pveshGet } from "../ask.ts";
 import { listOf, type Section, setting } from "../files/section-file.ts";
@@ -47,7 +48,6 @@ type Guest = Pick<GuestSetup, "id" | "tool" | "name" | "settings">;
 
 /** Reading a backup's configuration starts a large Perl program, so only this many are tried for a guest. */
 const MOST_TRIED = 3;
-const AT_ONCE = 3;
 
 /**
  * Returns the backups of `guests` by node name, and never throws. It runs pvesh for each backup storage of each node,
@@ -84,12 +84,7 @@ export async function readBackups(
         if (!skipped.has(guest.id)) skipped.set(guest.id, `the backup ${backup.volid} ${why}`);
       }
     };
-    const waiting = guests.values();
-    await Promise.all(
-      Array.from({ length: AT_ONCE }, async () => {
-        for (const guest of waiting) await find(guest);
-      }),
-    );
+    await mapPerNode(guests, find);
     return [node.name, { newest, skipped, unreadable }];
   };
   return new Map(await Promise.all(nodes.map(readNode)));
