@@ -1,3 +1,4 @@
+import { AsyncLocalStorage } from "node:async_hooks";
 import TinyQueue from "tinyqueue";
 import type { Clock } from "../../src/host/clock.ts";
 
@@ -11,15 +12,24 @@ interface Timer {
 const START_MS = Date.UTC(2026, 0, 5, 12);
 const LIMIT_MS = 48 * 3_600_000;
 
+/** How far the clock of the node on which the present code runs is wrong. */
+const errorMs = new AsyncLocalStorage<number>();
+
 /** A clock that jumps to the next timer as soon as everything is waiting. */
 export class VirtualClock implements Clock {
   private elapsedMs = 0;
   private count = 0;
   private readonly timers = new TinyQueue<Timer>([], (a, b) => a.atMs - b.atMs || a.order - b.order);
 
-  now = () => START_MS + this.elapsedMs;
+  trueNow = () => START_MS + this.elapsedMs;
+  now = () => this.trueNow() + (errorMs.getStore() ?? 0);
   monotonic = () => this.elapsedMs;
   sleep = (ms: number) => new Promise<void>((resolve) => this.after(ms, resolve));
+
+  /** Makes `now` wrong by `ms` for `work`, also after it has waited. */
+  wrongBy<T>(ms: number, work: () => T): T {
+    return ms === (errorMs.getStore() ?? 0) ? work() : errorMs.run(ms, work);
+  }
 
   after(ms: number, action: () => void): () => void {
     const timer: Timer = { atMs: this.elapsedMs + Math.max(0, Math.ceil(ms)), order: this.count++, action };

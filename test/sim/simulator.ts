@@ -174,10 +174,9 @@ export class Simulator extends World {
     const gate = openGate(noJournal);
     const { promise: killed, resolve } = Promise.withResolvers<"killed">();
     const stopWatching = this.clock.every(1_000, () => process.isAlive || resolve("killed"));
-    const working = work(openCluster(hostOf({ node, process, afterChange }, gate)), {
-      ...this.ui(ask),
-      gate,
-    });
+    const working = node.atOwnTime(() =>
+      work(openCluster(hostOf({ node, process, afterChange }, gate)), { ...this.ui(ask), gate }),
+    );
     try {
       return await Promise.race([killed, working.then((result) => ({ result }))]);
     } finally {
@@ -234,7 +233,8 @@ export class Simulator extends World {
   async runJob(id: string): Promise<void> {
     for (const node of this.nodes.filter(({ canWrite }) => canWrite)) {
       const job = ownJob(node, id);
-      if (job) await withGuestLock(node, id.split("-")[0] ?? "", () => runJob(node, job));
+      if (job)
+        await withGuestLock(node, id.split("-")[0] ?? "", () => node.atOwnTime(() => runJob(node, job)));
     }
   }
 

@@ -83,7 +83,7 @@ export async function execute(
     ...world.modules.map((one) => one.overrides),
     ...world.modules.map((one) => one.programs),
   ]) {
-    const output = await programs?.[name]?.(call);
+    const output = programs?.[name] && (await node.atOwnTime(() => programs[name]?.(call)));
     if (output !== undefined) return output;
   }
   throw new NotSimulated(`test/sim/programs does not simulate: ${[name, ...args].join(" ").slice(0, 300)}`);

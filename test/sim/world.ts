@@ -105,6 +105,10 @@ export class SimNode {
   bootedMs: number;
   /** Nodes reach each other if they are on the same island. */
   island = 0;
+  /** The connections that still work to and from other islands, as behind a stateful firewall. corosync stays split. */
+  stillConnects: "in" | "out" | "both ways" | undefined;
+  /** How far its clock is ahead. */
+  clockErrorMs = 0;
   /** The files outside /etc/pve. */
   readonly files = new Map<string, string>();
   db = new Database();
@@ -190,7 +194,19 @@ export class SimNode {
     return this.memory.get(create) as T;
   }
 
+  /** Runs `work` with this node's clock. */
+  atOwnTime<T>(work: () => T): T {
+    return this.world.clock.wrongBy(this.clockErrorMs, work);
+  }
+
+  /** Whether this node can open a connection to the other one. */
   reaches(other: SimNode): boolean {
+    const isLetThrough = (this.stillConnects ?? "in") !== "in" || (other.stillConnects ?? "out") !== "out";
+    return this.hasLinkTo(other) || (this.isOn && other.isOn && isLetThrough);
+  }
+
+  /** Whether corosync's packets pass in both directions. */
+  hasLinkTo(other: SimNode): boolean {
     return this.isOn && other.isOn && this.island === other.island;
   }
 
@@ -211,7 +227,7 @@ export class SimNode {
 
   /** Between a failure and the new membership, writes to /etc/pve wait. */
   get isSettled(): boolean {
-    return this.ring.every((other) => other.ring === this.ring && this.reaches(other));
+    return this.ring.every((other) => other.ring === this.ring && this.hasLinkTo(other));
   }
 
   get canWrite(): boolean {
@@ -224,7 +240,7 @@ export class SimNode {
     if (path === "/root/.ssh/authorized_keys") return this.read("/etc/pve/priv/authorized_keys");
     if (path === "/etc/pve/.members") return this.membersFile();
     if (path === "/etc/pve/.vmlist") return this.db.derive(path, () => guestList(this.db));
-    if (path === "/proc/uptime") return `${(this.world.clock.now() - this.bootedMs) / 1000} 0\n`;
+    if (path === "/proc/uptime") return `${(this.world.clock.trueNow() - this.bootedMs) / 1000} 0\n`;
     return (isInPve(path) ? this.db.files : this.files).get(path);
   }
 
@@ -305,7 +321,7 @@ export class SimNode {
     if (this.isOn) return;
     this.isOn = true;
     this.system = this.startProcess();
-    this.bootedMs = this.world.clock.now();
+    this.bootedMs = this.world.clock.trueNow();
     this.stopped.clear();
     this.isLocalMode = false;
     if (!this.canStartCorosync) this.stopped.add("corosync");
@@ -365,7 +381,9 @@ export class World {
         // Proxmox's services write their status all the time.
         if (node.canWrite && this.isTickOf(10_000)) node.db.version += 1;
         if (this.isTickOf(WRITEBACK_MS)) node.sync();
-        for (const module of modules) module.tick?.(node);
+        node.atOwnTime(() => {
+          for (const module of modules) module.tick?.(node);
+        });
       }
     });
   }

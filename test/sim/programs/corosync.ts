@@ -40,7 +40,7 @@ function linkStatistics(node: SimNode): string {
   const others = node.world.nodes.filter((one) => one !== node && node.db.nodeNames.includes(one.name));
   const link = /ring(\d)_addr/.exec(node.read("/etc/corosync/corosync.conf") ?? "")?.[1];
   const rows = others.flatMap((one) =>
-    Object.entries({ connected: Number(node.reaches(one)), mtu: 1_100, down_count: 1 }).map(
+    Object.entries({ connected: Number(node.hasLinkTo(one)), mtu: 1_100, down_count: 1 }).map(
       ([key, value]) => `stats.knet.node${one.id}.link${link}.${key} (u32) = ${value}\n`,
     ),
   );

@@ -99,7 +99,7 @@ function cmap(node: SimNode, { isBlocked, rings }: Links): string {
     for (const [link, address] of links) {
       keys.set(`nodelist.node.${index}.ring${link}_addr`, address);
       if (name === node.name) continue;
-      const isUp = node.reaches(node.world.node(name)) && !isBlocked(address, link);
+      const isUp = node.hasLinkTo(node.world.node(name)) && !isBlocked(address, link);
       keys.set(`stats.knet.node${id}.link${link}.connected`, Number(isUp));
       keys.set(`stats.knet.node${id}.link${link}.mtu`, 1_100);
     }

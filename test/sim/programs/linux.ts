@@ -189,7 +189,7 @@ export const programs: Record<string, Program> = {
     if (node.db.directories.has(path))
       throw new Exit(`mkdir: cannot create directory '${path}': File exists`);
     node.touchDatabase(path);
-    node.db.directories.set(path, world.clock.now());
+    node.db.directories.set(path, world.clock.trueNow());
   }),
   rmdir: silent(({ node, args }) => {
     for (const path of operands(args).filter((one) => node.db.directories.has(one))) {
@@ -200,7 +200,7 @@ export const programs: Record<string, Program> = {
   touch: silent(({ world, node, args }) => {
     const path = args.at(-1) ?? "";
     if (path.startsWith("/etc/pve/")) node.touchDatabase(path);
-    if (args.includes("@0") && world.clock.now() - (node.db.directories.get(path) ?? 0) > STALE_LOCK_MS)
+    if (args.includes("@0") && world.clock.trueNow() - (node.db.directories.get(path) ?? 0) > STALE_LOCK_MS)
       node.db.directories.delete(path);
   }),
   stat: ({ node, args }) => (args.includes("--format=%a") ? `${node.isQuorate ? 755 : 555}\n` : undefined),

@@ -84,7 +84,7 @@ export const overrides: Record<string, Program> = {
     if (/^stop (?:--no-block )?pve-ha-lrm/.test(line)) freezeServices(node);
     if (line === "show --property=SystemState") return "SystemState=running\n";
     if (line.startsWith("show --property=UserspaceTimestamp"))
-      return `UserspaceTimestamp=@${Math.floor(node.bootedMs / 1000)}\n`;
+      return `UserspaceTimestamp=@${Math.floor((node.bootedMs + node.clockErrorMs) / 1000)}\n`;
     if (line.startsWith("show pve-guests"))
       return `Job=${node.remember(bootState).mustStartGuests ? 1 : ""}\n`;
     if (line.startsWith("show tailmox-upgrade")) return `ActiveState=${node.remember(apt).state}\nJob=\n`;
