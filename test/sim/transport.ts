@@ -7,6 +7,8 @@ import type { Argv, Host, StreamingProcess, Transport } from "../../src/host/hos
 import { openHost } from "../../src/host/host.ts";
 import { noJournal } from "../../src/host/log.ts";
 import type { RunOptions, RunResult } from "../../src/host/run.ts";
+import { isInPve } from "./database.ts";
+import { FAULT_TEXT, faults, resultOf } from "./faults.ts";
 import { passesFirewall } from "./firewall.ts";
 import { receiveStream, sendStream } from "./programs/zfs-streams.ts";
 import { type Call, Exit, type Process, type SimNode } from "./world.ts";
@@ -77,7 +79,14 @@ export async function execute(
     args,
     input,
     sleep,
-    exec: (argv) => execute(node, process, argv),
+    async exec(argv) {
+      if (
+        name === "gather.pl" &&
+        faults.get(world)?.(`${node.name}: probe ${normalize(argv).join(" ")}`, false)
+      )
+        throw new Exit(FAULT_TEXT, 127);
+      return execute(node, process, argv);
+    },
   };
   for (const programs of [
     ...world.modules.map((one) => one.overrides),
@@ -128,7 +137,12 @@ export function transportOf(
     await clock.sleep(isLocal ? LOCAL_MS : isOpen() ? ROUND_TRIP_MS : SSH_TIMEOUT_MS);
     return ifAlive(isOpen() ? target : undefined);
   };
+  const faultAt = (line: string, isChange = false) => faults.get(caller.node.world)?.(line, isChange);
   const onFiles = <T>(path: string, action: (node: SimNode) => T): Promise<T> => {
+    if (caller.process.isAlive && (!isLocal || isInPve(path)) && faultAt(`${name}: access ${path}`))
+      return clock.sleep(LOCAL_MS).then(() => {
+        throw new UserError("E_COMMAND_FAILED", `${path}: ${FAULT_TEXT}`, { likely: "a fault", fix: "none" });
+      });
     if (isLocal) return caller.process.isAlive ? Promise.try(action, caller.node) : never();
     return connect().then((node) => {
       if (node && !isDenied(node)) return action(node);
@@ -160,7 +174,8 @@ export function transportOf(
     if (isDenied(node)) return { exitCode: 255, stderr: DENIED };
     const line = `${node.name}: ${normalize(argv).join(" ")}`;
     if (options.ownSession) log.push(line);
-    const replaced = intercept(line);
+    const fault = faultAt(line, options.ownSession);
+    const replaced = fault === "fails" ? resultOf(fault, line) : intercept(line);
     if (replaced) return replaced;
     // An interceptor may have caused a failure.
     await ifAlive(undefined);
@@ -192,13 +207,14 @@ export function transportOf(
     );
     const result = await promise;
     for (const cancel of cancels) cancel();
+    if (fault) return resultOf(fault, line);
     return isCut() ? { exitCode: 255, stderr: UNREACHED } : result;
   }
 
   function spawn(argv: Argv, signal?: AbortSignal): StreamingProcess {
     const assertConnected = async () => {
       const node = await connect();
-      if (!node || signal?.aborted) throw new Exit(UNREACHED, 255);
+      if (!node || signal?.aborted || faultAt(line)) throw new Exit(UNREACHED, 255);
       return node;
     };
     const line = `${name}: ${argv.join(" ")}`;

@@ -72,6 +72,7 @@ async function gather({ world, exec, args: [mark, ...args] }: Call): Promise<str
       exec(args.slice(at + 3, at + 3 + Number(args[at + 2]))).then(
         (stdout) => `${mark} ${name} 0\n${stdout}\n`,
         (error: unknown) => {
+          if (error instanceof Exit && error.status === 127) return "";
           if (error instanceof Exit) return `${mark} ${name} ${error.status}\n${error.stdout}\n`;
           if (error instanceof NotSimulated) return "";
           throw error;
