@@ -3,7 +3,8 @@
 # The last writes before a power failure are only in the intent log until the dataset is mounted or has its device, and
 # `written` counts a write only after its transaction group. A replica that must not be mounted has canmount=noauto.
 for volume; do
-  case $(zfs get -Ho value mounted,canmount "$volume" | xargs) in
+  state=$(zfs get -Ho value mounted,canmount "$volume") || exit
+  case $(echo "$state" | xargs) in
   "no on") zfs mount "$volume" || exit ;;
   "- -") try=0; until [ -b "/dev/zvol/$volume" ]; do
       [ $((try += 1)) -le 30 ] || { echo "$volume is locked, or has no device" >&2; exit 1; }; sleep 1

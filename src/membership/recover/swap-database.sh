@@ -4,4 +4,4 @@
 trap 'systemctl start pve-cluster' EXIT
 systemctl stop pve-cluster
 case $(systemctl show --property=ActiveState pve-cluster) in *=inactive|*=failed) ;; *) exit 1;; esac
-rm -f "$2-wal" "$2-shm" && mv -f -T "$1" "$2" && sync "$2" "$(dirname "$2")"
+[ -s "$1" ] && rm -f "$2-wal" "$2-shm" && mv -f -T "$1" "$2" && sync "$2" "$(dirname "$2")"
