@@ -8,6 +8,7 @@ import type { StateFile } from "../../host/state-file.ts";
 import { ADJUSTMENTS_STATE } from "./adjustments.ts";
 import { BANDWIDTH_STATE } from "./bandwidth.ts";
 import { CREATED_STATE } from "./created.ts";
+import { DECISIONS_STATE } from "./decisions.ts";
 import { FAILOVERS_STATE } from "./failovers.ts";
 import { HOLDS_STATE } from "./holds.ts";
 import { IMPORT_STATE } from "./imports.ts";
@@ -22,6 +23,7 @@ import { NETWORK_STATE } from "./network.ts";
 import { KERNEL_STATE } from "./network-kernel.ts";
 import { NETWORK_STATUS, ROUTES_STATE } from "./network-status.ts";
 import { PLANNED_ABSENCE_STATE } from "./planned-absence.ts";
+import { PUT_BACK_STATE } from "./put-back.ts";
 import { QDEVICE_STATE } from "./qdevice.ts";
 import { RESTORES_STATE } from "./restores.ts";
 import { SNIPPETS_STATE } from "./snippets.ts";
@@ -67,6 +69,23 @@ export const FILES: readonly Installed[] = [
     undo: "delete",
     state: LAN_STATE,
     isShareable: true,
+  },
+  {
+    names: ["/etc/pve/tailmox-decisions.json"],
+    purpose: "For each guest, the last decision about which node's data it continues from",
+    createdBy: "`failover` and `failback --undo`",
+    leave: "delete",
+    undo: "delete",
+    state: DECISIONS_STATE,
+    isShareable: true,
+  },
+  {
+    names: ["/etc/pve/tailmox-put-back.json"],
+    purpose: "The names and checksums of the files that were put back after a split",
+    createdBy: "`tailmox-compare.service`",
+    leave: "delete",
+    undo: "delete",
+    state: PUT_BACK_STATE,
   },
   {
     names: ["/etc/pve/tailmox-qdevice.json"],
@@ -231,6 +250,16 @@ export const FILES: readonly Installed[] = [
     names: ["/var/lib/tailmox/protect.sh", "/var/lib/tailmox/replicated"],
     purpose: "The script that takes ZFS holds, and its list of pools and guests",
     createdBy: "With `tailmox-protect.service`",
+    undo: "step",
+    apt: "remove",
+    unversioned: READ_BY_SCRIPT,
+  },
+  {
+    names: ["/var/lib/tailmox/periods.pl", "/var/lib/tailmox/periods", "/etc/pve/priv/tailmox-period-ID"],
+    purpose:
+      "A script, the root-only copies of `/etc/pve` that it keeps while nodes are missing, and the marks that show whether those changes have survived",
+    createdBy: "With `tailmox-protect.service`",
+    removedBy: "The script deletes the copies and marks once all nodes are back",
     undo: "step",
     apt: "remove",
     unversioned: READ_BY_SCRIPT,

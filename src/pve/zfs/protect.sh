@@ -5,6 +5,7 @@
 #
 #   hold     takes the holds that this boot still lacks
 #   watch    takes them again when quorum is lost, or when a guest changes its node without a migration
+#            and keeps copies of /etc/pve while nodes are missing (periods.pl)
 #   remove   uninstalls the protection; on a cluster node it refuses while there are holds
 
 # The tests run this script against a directory of their own.
@@ -12,6 +13,7 @@ root=${TAILMOX_ROOT:-}
 # "pool DATASET" and "job VMID" lines. /etc/pve is not mounted yet when the holds are taken at boot.
 known=$root/var/lib/tailmox/replicated
 run=$root/run/tailmox
+periods=$root/var/lib/tailmox/periods
 compare=tailmox-compare.service
 
 # Names may contain blanks, so only line breaks separate them.
@@ -26,7 +28,7 @@ has_line() { case "$IFS$1$IFS" in *"$IFS$2$IFS"*) ;; *) return 1 ;; esac; }
 # Prints the snapshots of a storage's volumes, oldest first. Returns 2 if the pool is not imported.
 snapshots() {
   listed=$(zfs list -H -d 2 -t snapshot -s createtxg -o name,userrefs "$1" 2>&1) && { echo "$listed"; return; }
-  case $listed in *'does not exist'* | *'ZFS modules'*) return 2 ;; esac
+  case $listed in *'does not exist'* | *'ZFS modules'* | *'not found') return 2 ;; esac
   echo "$listed" >&2
   return 1
 }
@@ -121,7 +123,18 @@ taken_guests() {
     done
 }
 
+# This has a process of its own, because a write to /etc/pve can wait for a long time, and the holds must not.
+copy() {
+  while [ -e "$periods.pl" ]; do
+    said=$(perl "$periods.pl" 2>&1)
+    [ "$said" = "${reported-none}" ] || printf %s "$said" >"$run/copy-errors"
+    reported=$said
+    sleep 2 || return
+  done
+}
+
 watch() {
+  copy &
   start_comparison
   last='' misses=0 round=0
   while :; do
@@ -140,6 +153,7 @@ watch() {
         fi
         last=$view
       fi
+      [ ! -e "$run/lost-period" ] || systemctl start --no-block $compare
     elif is_clustered; then
       # A restart of corosync or pve-cluster is over within three rounds.
       misses=$((misses + 1))
@@ -181,6 +195,7 @@ remove() {
   systemctl disable --quiet tailmox-protect.service
   units=$root/etc/systemd/system
   rm -f "$units/tailmox-protect.service" "$units/$compare" "$known" "$run/held-pools" "$run/hold-errors" "$run/holds.json"
+  rm -rf "$periods" "$periods.pl" "$run/pve-view" "$run/lost-period" "$run/copy-errors" "$run/periods.lock"
   systemctl daemon-reload
   rm -f "$root/var/lib/tailmox/protect.sh"
 }

@@ -7,11 +7,13 @@ import type { Failure } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import { hasFiles, installUnit, isActive, unitFile } from "../../host/unit.ts";
 import { VERSION } from "../../version.ts";
+import PERIODS_TEXT from "../split/periods.pl" with { type: "text" };
+import { PERIODS_SCRIPT } from "../split/periods.ts";
 import SCRIPT from "./protect.sh" with { type: "text" };
 
 /*
  * Installs the protection of unreplicated data on a node. It has two halves. protect.sh always runs and only ever adds
- * holds; it is a shell script so that it can run early in the boot and costs little memory. tailmox itself runs only
+ * holds and copies of /etc/pve; it is a shell script so that it can run early in the boot and costs little memory. tailmox itself runs only
  * while there are holds, and decides what becomes of them (src/guests/failover/holds.ts).
  */
 
@@ -63,7 +65,12 @@ RestartSec=10
 `;
 
 const PROTECT_FILE = unitFile(PROTECT_UNIT, PROTECT);
-const FILES = [{ path: SCRIPT_PATH, text: SCRIPT }, unitFile(COMPARE_UNIT, COMPARE), PROTECT_FILE];
+const FILES = [
+  { path: PERIODS_SCRIPT, text: PERIODS_TEXT },
+  { path: SCRIPT_PATH, text: SCRIPT },
+  unitFile(COMPARE_UNIT, COMPARE),
+  PROTECT_FILE,
+];
 
 /**
  * Returns a step for each of these nodes that has ZFS and lacks the protection or has an outdated one. If a step fails,
@@ -111,7 +118,7 @@ export async function installProtection(node: Host): Promise<string> {
     installUnit(writer, {
       files: FILES,
       enable: [PROTECT_FILE],
-      flush: [SCRIPT_PATH],
+      flush: [SCRIPT_PATH, PERIODS_SCRIPT],
       restart: [PROTECT_UNIT],
       failure,
     }),

@@ -1,5 +1,7 @@
+import { PERIODS, PERIODS_SCRIPT } from "../../../src/pve/split/periods.ts";
 import type { Program, SimNode } from "../world.ts";
 import { migrations } from "./guests.ts";
+import { hasLostPeriod, keepPeriods } from "./periods.ts";
 import { jobsOf } from "./replication.ts";
 import { isActive, startUnit, stopUnit } from "./systemd.ts";
 import { POOL, takeSnapshot } from "./zfs.ts";
@@ -49,12 +51,14 @@ function holdAgain(node: SimNode, guests?: readonly string[]): void {
 
 export function tick(node: SimNode): void {
   if (!isActive(node, "tailmox-protect.service")) return;
+  keepPeriods(node);
   const state = node.remember(watchState);
   if (!node.isQuorate) {
     if (++state.misses === 3) holdAgain(node);
     return;
   }
   state.misses = 0;
+  if (hasLostPeriod(node)) startUnit(node, COMPARE);
   const { last } = state;
   const { db, ring, world } = node;
   if (last?.guests === db.guests && last.online === ring) return;
@@ -82,7 +86,8 @@ function uninstall(node: SimNode): string | undefined {
     stopUnit(node, unit);
     node.write(`/etc/systemd/system/${unit}`, undefined);
   }
-  for (const path of [KNOWN, "/var/lib/tailmox/protect.sh"]) node.write(path, undefined);
+  for (const path of [KNOWN, "/var/lib/tailmox/protect.sh", PERIODS_SCRIPT, ...node.find(PERIODS)])
+    node.write(path, undefined);
   return "";
 }
 

@@ -1,0 +1,99 @@
+import { bytesOf } from "../../../src/host/bytes.ts";
+import { PERIODS, PERIODS_SCRIPT } from "../../../src/pve/split/periods.ts";
+import { Exit, type Program, type SimNode } from "../world.ts";
+
+/* What src/pve/split/periods.pl does, step for step. The script itself is tested in test/unit/pve/split. */
+
+const MARK = "/etc/pve/priv/tailmox-period-";
+const VOLATILE = /\/priv\/lock\/|lrm_status|\/ha\/(?:manager_status|crm_commands)/;
+
+type Files = readonly (readonly [path: string, text: string])[];
+
+const lastRound = () => ({
+  open: undefined as string | undefined,
+  online: [] as readonly SimNode[],
+  files: [] as Files,
+  hasLost: false,
+  /** Another round would change nothing, unless the files, the nodes or the quorum do. */
+  idleWithQuorum: undefined as boolean | undefined,
+});
+
+const copies = new WeakMap<Files, string>();
+
+function format(online: readonly SimNode[], files: Files): string {
+  const line = ([path, text]: Files[number]) =>
+    `${Buffer.from(bytesOf(text)).toString("hex")} ${path.slice("/etc/pve/".length)}\n`;
+  if (!copies.has(files)) copies.set(files, files.map(line).sort().join(""));
+  return `nodes ${online.map(({ name }) => name).join(" ")}\n${copies.get(files)}`;
+}
+
+const withoutMarks = (copy = "") => copy.replace(/^(?:nodes | priv\/tailmox-period-).*\n/gm, "");
+const marksIn = (files: Files) =>
+  files.flatMap(([path]) => (path.startsWith(MARK) ? path.slice(MARK.length) : []));
+const filesOf = ({ db }: SimNode): Files =>
+  db.derive("period files", () => [...db.files].filter(([path]) => !VOLATILE.test(path)));
+
+export function hasLostPeriod(node: SimNode): boolean {
+  return node.remember(lastRound).hasLost;
+}
+
+/** One run of the script. Returns false where that exits with 75. */
+export function keepPeriods(node: SimNode): boolean {
+  if (!node.isMounted || !node.files.has(PERIODS_SCRIPT)) return false;
+  const last = node.remember(lastRound);
+  const { ring: online, isQuorate, name } = node;
+  const files = filesOf(node);
+  if (last.files === files && last.online === online && last.idleWithQuorum === isQuorate) return true;
+  const copy = (id: string, end: string) => node.files.get(`${PERIODS}/${id}.${end}`);
+  const periods = () => node.list(PERIODS).flatMap((one) => /^(.+)\.base$/.exec(one)?.[1] ?? []);
+  const forget = (id: string) => ["last", "base"].map((end) => node.files.delete(`${PERIODS}/${id}.${end}`));
+  const marks = marksIn(files);
+  if (node.isStandalone) {
+    for (const id of periods()) forget(id);
+    for (const id of node.canWrite ? marks : []) node.write(MARK + id, undefined);
+    Object.assign(last, lastRound());
+    return true;
+  }
+  const isComplete =
+    isQuorate && node.db.nodeNames.every((one) => online.some((other) => other.name === one));
+  const hasGrown = online.some((one) => !last.online.includes(one));
+  const hasShrunk = last.online.some((one) => !online.includes(one));
+  const isReplaced =
+    hasGrown || marksIn(last.files).some((id) => id.startsWith(`${name}_`) && !marks.includes(id));
+  let open = hasShrunk || isComplete || !marks.includes(last.open ?? "") ? undefined : last.open;
+  if (open === undefined && isQuorate && !isComplete) {
+    if (!node.canWrite) return false;
+    const number = 1 + Math.max(0, ...periods().map((id) => Number(id.split("_")[1])));
+    open = `${name}_${String(number).padStart(6, "0")}_${node.world.clock.monotonic().toString(16)}`;
+    node.write(MARK + open, "");
+    marks.push(open);
+    node.sync();
+    node.files.set(`${PERIODS}/${open}.base`, format(online, isReplaced ? files : last.files));
+  }
+  if (
+    open &&
+    (copy(open, "last") || withoutMarks(copy(open, "base")) !== withoutMarks(format(online, files)))
+  )
+    node.files.set(`${PERIODS}/${open}.last`, format(online, files));
+
+  const isSettled = isComplete && !hasGrown && node.canWrite;
+  for (const id of periods())
+    if (id !== open && (!copy(id, "last") || (isSettled && marks.includes(id)))) forget(id);
+  for (const id of node.canWrite ? marks : []) {
+    const [owner = ""] = id.split("_");
+    if (owner === name ? !copy(id, "base") : isSettled && !node.db.nodeNames.includes(owner))
+      node.write(MARK + id, undefined);
+  }
+  const isIdle = !hasGrown && node.isSettled && files === filesOf(node);
+  Object.assign(last, { open, online, files: filesOf(node), idleWithQuorum: isIdle ? isQuorate : undefined });
+  last.hasLost = periods().some((id) => !marks.includes(id));
+  return true;
+}
+
+export const programs: Record<string, Program> = {
+  perl({ node, args: [path] }) {
+    if (path !== PERIODS_SCRIPT) return undefined;
+    if (!keepPeriods(node)) throw new Exit("", 75);
+    return "";
+  },
+};
