@@ -2,9 +2,9 @@ import type { Reader } from "../../host/host.ts";
 import { listOf, parseSections, type Section, setting } from "../../pve/files/section-file.ts";
 import { type GuestConfig, parseGuestConfig } from "../../pve/guests/config.ts";
 import { type GuestId, readConfigFiles } from "../../pve/guests/guest.ts";
+import { parseVolume, type Volume, volumesOf } from "../../pve/guests/renumber-config.ts";
 import { isAvailableOn, listVolumes } from "../../pve/guests/storage.ts";
 import { listStopped } from "../../pve/guests/vms.ts";
-import { parseVolume, type Volume, volumesOf } from "./renumber-config.ts";
 
 export const KINDS = { qm: "qemu", pct: "lxc" } as const;
 

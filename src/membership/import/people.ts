@@ -1,6 +1,6 @@
 import { listOf } from "../../pve/files/section-file.ts";
+import { type Entry, parseUserConfig } from "../../pve/files/user-config.ts";
 import { freeId } from "./storages.ts";
-import { type Entry, parseUserConfig } from "./user-config.ts";
 
 /** The files in /etc/pve that define users and their permissions. */
 export interface UserFiles {

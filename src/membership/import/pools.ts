@@ -1,7 +1,7 @@
 import { listOf } from "../../pve/files/section-file.ts";
+import { type Entry, parseUserConfig, rightOf, singleRights } from "../../pve/files/user-config.ts";
 import type { Joiner, People } from "./people.ts";
 import { freeId } from "./storages.ts";
-import { type Entry, parseUserConfig, rightOf, singleRights } from "./user-config.ts";
 
 export interface PoolNames {
   /** Maps the host's pools to their names in the cluster. A nested pool is named "parent/child". */

@@ -1,6 +1,7 @@
 import { type Section, setting } from "../../pve/files/section-file.ts";
 import { allVolumesOf, replaceVolumes, snapshotNames } from "../../pve/guests/config.ts";
 import { moveVolumeCommand } from "../../pve/guests/guest.ts";
+import type { Volume } from "../../pve/guests/renumber-config.ts";
 import { storageOf } from "../../pve/guests/storage.ts";
 import {
   allVolumes,
@@ -10,7 +11,6 @@ import {
   placeOf,
   RENAMING,
 } from "./guest-facts.ts";
-import type { Volume } from "./renumber-config.ts";
 import { isOnNetwork } from "./same-storage.ts";
 import { chainSnapshots } from "./volume-chains.ts";
 

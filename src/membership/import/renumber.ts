@@ -5,9 +5,6 @@ import type { Step } from "../../host/step.ts";
 import { parseSections } from "../../pve/files/section-file.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
 import { configPath, readConfigFiles } from "../../pve/guests/guest.ts";
-import { syncDisk } from "../../pve/publish-address.ts";
-import { KINDS, type LocalGuest, readGuestFacts } from "./guest-facts.ts";
-import MOVE_DISKS from "./move-disks.pl" with { type: "text" };
 import {
   renumberConfig,
   renumberJobs,
@@ -15,7 +12,10 @@ import {
   renumberUsers,
   renumberVolume,
   volumesOf,
-} from "./renumber-config.ts";
+} from "../../pve/guests/renumber-config.ts";
+import { syncDisk } from "../../pve/publish-address.ts";
+import { KINDS, type LocalGuest, readGuestFacts } from "./guest-facts.ts";
+import MOVE_DISKS from "./move-disks.pl" with { type: "text" };
 import { affectedBy, diskObstacles } from "./renumber-obstacles.ts";
 import { idsOf } from "./sections.ts";
 

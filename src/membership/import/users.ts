@@ -1,8 +1,6 @@
 import { z } from "zod";
 import { parseJson } from "../../host/json.ts";
 import { listOf } from "../../pve/files/section-file.ts";
-import { type Joiner, type People, type UserFiles, whoIsWho } from "./people.ts";
-import { type PoolNames, poolNames } from "./pools.ts";
 import {
   type Entry,
   editUserConfig,
@@ -11,7 +9,9 @@ import {
   rightOf,
   singleRights,
   withoutGone,
-} from "./user-config.ts";
+} from "../../pve/files/user-config.ts";
+import { type Joiner, type People, type UserFiles, whoIsWho } from "./people.ts";
+import { type PoolNames, poolNames } from "./pools.ts";
 
 interface MergedUsers extends UserFiles {
   /** Maps the names of the host's pools to their names in the cluster. */

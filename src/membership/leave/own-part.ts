@@ -7,11 +7,17 @@ import {
   type SectionEdit,
   setting,
 } from "../../pve/files/section-file.ts";
+import {
+  editUserConfig,
+  parseUserConfig,
+  placeOf,
+  rightOf,
+  withoutGone,
+} from "../../pve/files/user-config.ts";
 import { isConfiguredFor } from "../../pve/guests/storage.ts";
 import { storagesNamedIn } from "../../pve/guests/storage-names.ts";
 import { pathsDeletedBy, planMigrationRevert } from "../../pve/state/clean-up.ts";
 import { oldJobs } from "../import/old-jobs.ts";
-import { editUserConfig, parseUserConfig, placeOf, rightOf, withoutGone } from "../import/user-config.ts";
 import { keyIn } from "../root-keys.ts";
 
 /** A file in the database of /etc/pve. The path is relative, and only READ_FILES have a text. */

@@ -2,8 +2,8 @@ import type { Reader } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import { storageOfSecret } from "../../pve/files/pve-files.ts";
 import { listOf, parseSections, setting } from "../../pve/files/section-file.ts";
+import { parseUserConfig, rightOf, withoutGone } from "../../pve/files/user-config.ts";
 import { removePveFiles, updatePveFile } from "../../pve/files/write.ts";
-import { parseUserConfig, rightOf, withoutGone } from "../import/user-config.ts";
 import type { Parting } from "./references.ts";
 
 const USERS = "/etc/pve/user.cfg";

@@ -1,9 +1,9 @@
 import { describe, expect, test } from "bun:test";
 import { guestsOf, mergePve } from "../../../../src/membership/import/merge.ts";
-import { withoutGone } from "../../../../src/membership/import/user-config.ts";
 import { ownPart } from "../../../../src/membership/leave/own-part.ts";
 import { JOB_FILES, type Parting, withoutNode } from "../../../../src/membership/remove/references.ts";
 import type { PveFiles } from "../../../../src/pve/files/pve-files.ts";
+import { withoutGone } from "../../../../src/pve/files/user-config.ts";
 import { ownConfig } from "./samples.ts";
 
 const NODE = "pve3";

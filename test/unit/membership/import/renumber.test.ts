@@ -3,7 +3,7 @@ import { openGate } from "../../../../src/host/gate.ts";
 import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { unfinishedRenumbering, whyNotRenumbered } from "../../../../src/membership/import/renumber.ts";
-import { volumesOf } from "../../../../src/membership/import/renumber-config.ts";
+import { volumesOf } from "../../../../src/pve/guests/renumber-config.ts";
 import { fakeHost } from "../../fake-host.ts";
 
 const STORAGES = `dir: local

@@ -7,7 +7,7 @@ import {
   renumberUsers,
   renumberVolume,
   volumesOf,
-} from "../../../../src/membership/import/renumber-config.ts";
+} from "../../../../src/pve/guests/renumber-config.ts";
 
 const CONFIG = `#moved from local:105/vm-105-disk-0.qcow2
 boot: order=scsi0

@@ -1,4 +1,4 @@
-import { listOf } from "../../pve/files/section-file.ts";
+import { listOf } from "./section-file.ts";
 
 /** One line of user.cfg, such as "pool:shop:All of it:100,101:disks:". */
 export interface Entry {

@@ -1,5 +1,5 @@
-import { replaceVolumes } from "../../pve/guests/config.ts";
-import { ownerOfVolume } from "../../pve/guests/storage.ts";
+import { replaceVolumes } from "./config.ts";
+import { ownerOfVolume } from "./storage.ts";
 
 /** A disk that a guest's configuration names, such as `local:105/vm-105-disk-0.qcow2` or `local-zfs:subvol-105-disk-0`. */
 export interface Volume {

@@ -1,0 +1,107 @@
+/** Merges tailmox's own state files by record. It works on the raw JSON, so that the fields of a later release survive. */
+
+import { z } from "zod";
+import { parseJson } from "../../host/json.ts";
+import { type StateFile, stateError } from "../../host/state-file.ts";
+import {
+  keepCurrent,
+  mapVersions,
+  mergeMaps,
+  mergeSets,
+  type OnConflict,
+  type TextMerge,
+  type Versions,
+} from "./three-way.ts";
+
+export function stateMerge(file: StateFile<unknown>): TextMerge {
+  return (texts, onConflict) => {
+    const giveUp = () => keepCurrent(texts, "all records", onConflict);
+    if (Object.values(texts).some((text) => text !== "" && stateError(file, text))) return giveUp();
+    const { base, lost, current } = mapVersions(texts, file.text?.parse ?? parseJson);
+    const conflicts: string[] = [];
+    // Most of these files are deleted with their last record.
+    const files = { base, lost: lost ?? withoutRecords(base), current: current ?? withoutRecords(base) };
+    const merged = mergeObjects(files, (entry) => conflicts.push(entry));
+    const text = file.text?.format(merged) ?? `${JSON.stringify(merged, null, file.indent)}\n`;
+    // If two LANs got the same number, the cards of one would be plugged into the other.
+    if (stateError(file, text) || conflicts.some((entry) => entry.startsWith("lans "))) return giveUp();
+    conflicts.forEach(onConflict);
+    return Bun.deepEquals(merged, files.current) ? texts.current : text;
+  };
+}
+
+/** The fields that identify a record, by the name of its list. */
+const IDENTITIES: Readonly<Record<string, readonly string[]>> = {
+  takeovers: ["guest", "lost", "takenMs"],
+  kept: ["node", "dataset"],
+  records: ["guest", "node", "atMs"],
+  adjustments: ["key", "section"],
+  rehearsals: ["node"],
+  restores: ["guest", "node", "vmid"],
+  copies: ["node", "path"],
+  nodes: ["link0"],
+};
+const DEFAULT_IDENTITY = ["id", "guest", "key"];
+
+/** Measurements and progress notes. Either side's will do, so a difference is not worth an alert. */
+const INCIDENTAL = new Set([
+  "rehearsals",
+  "timings",
+  "trouble",
+  "endedMs",
+  "movingMs",
+  "keeper",
+  "conflicts",
+]);
+
+function mergeObjects(objects: Versions<unknown>, onConflict: OnConflict): Record<string, unknown> {
+  const fields = mergeMaps(mapVersions(objects, fieldsOf), (values, name) => {
+    const report = INCIDENTAL.has(name) ? () => {} : onConflict;
+    if (Array.isArray(values.lost) && Array.isArray(values.current))
+      return mergeLists(mapVersions(values, itemsOf), name, report);
+    return isObject(values.lost) && isObject(values.current)
+      ? mergeObjects(values, report)
+      : keepCurrent(values, name, report);
+  });
+  return Object.fromEntries(fields);
+}
+
+function mergeLists(lists: Versions<unknown[]>, name: string, onConflict: OnConflict): unknown[] {
+  if (![...lists.lost, ...lists.current].some(isObject)) return mergeSets(lists);
+  const idOf = (record: unknown) =>
+    (IDENTITIES[name] ?? DEFAULT_IDENTITY).flatMap((field) => fieldsOf(record).get(field) ?? []).join(" ");
+  const records = mapVersions(lists, (list) => new Map(list.map((record) => [idOf(record), record])));
+  if (records.lost.size < lists.lost.length || records.current.size < lists.current.length)
+    return keepCurrent(lists, name, onConflict);
+  const merged = mergeMaps(records, (values, id) => {
+    const report = () => onConflict(`${name} ${id}`);
+    // A failover's time identifies it, so one that both sides have added is the same failover.
+    const isSame = name === "takeovers" || (values.base !== undefined && !INCIDENTAL.has(name));
+    return isSame && values.lost && values.current
+      ? mergeObjects(values, report)
+      : keepCurrent(values, id, report);
+  });
+  return [...merged.values()];
+}
+
+function withoutRecords(content: unknown): unknown {
+  const fields = [...fieldsOf(content)].flatMap(([name, value]) => {
+    if (name === "schemaVersion") return [[name, value]];
+    return Array.isArray(value) ? [[name, []]] : [];
+  });
+  return Object.fromEntries(fields);
+}
+
+const objectJson = z.record(z.string(), z.unknown());
+
+export function isObject(value: unknown): boolean {
+  return objectJson.safeParse(value).success;
+}
+
+export function fieldsOf(value: unknown): Map<string, unknown> {
+  return new Map(Object.entries(objectJson.safeParse(value).data ?? {}));
+}
+
+export function itemsOf(value: unknown): unknown[] {
+  return Array.isArray(value) ? value : [];
+}
