@@ -11,6 +11,7 @@ import { bandwidthCommands } from "./commands/bandwidth.ts";
 import { checkCommand } from "./commands/check.ts";
 import { deviceCommands } from "./commands/devices.ts";
 import { doctorCommand } from "./commands/doctor.ts";
+import { failbackCommand } from "./commands/failback.ts";
 import { failoverCommand } from "./commands/failover.ts";
 import { forecastCommand } from "./commands/forecast.ts";
 import { helpCommand, pageOf } from "./commands/help.ts";
@@ -53,7 +54,13 @@ Examples:
 /** All commands, as `tailmox --help` groups them. */
 export const COMMANDS: Readonly<Record<string, Commands>> = {
   "Set up a cluster:": [upCommand, tailnetCommands, checkCommand, admitCommand, qdeviceCommands],
-  "Replicate, fail over and migrate:": [replicateCommand, networkCommands, failoverCommand, migrateCommand],
+  "Replicate, fail over and migrate:": [
+    replicateCommand,
+    networkCommands,
+    failoverCommand,
+    failbackCommand,
+    migrateCommand,
+  ],
   "Monitor and maintain:": [statusCommand, monitorCommands, upgradeCommand, awayCommand, backCommand],
   "Measure and tune the links:": [latencyCommand, forecastCommand, tuneCommand, bandwidthCommands],
   "Troubleshoot:": [doctorCommand, recoverCommand, attachCommand, supportCommand, helpCommand],

@@ -102,7 +102,7 @@ remaining nodes have no quorum, it lowers the expected votes first.
 
 The guests start without the changes made since their last sync. When NODE
 returns, tailmox saves those unreplicated changes before replication can
-overwrite them. To fail back, use tailmox migrate.
+overwrite them. To fail back, use tailmox failback.
 
 A guest without a replica is restored from its newest backup.
 

@@ -97,11 +97,11 @@ describeLab("two nodes with real ZFS and a QDevice survive the loss of one node"
     for (const node of BOTH) expect(await checksumOf(lab, node, DISK)).toBe(afterFailover);
   });
 
-  test("move fails the guest back with its latest writes, and the saved data stays", async () => {
+  test("failback returns the guest with its latest writes, and the saved data stays", async () => {
     const latest = await fillVolume(lab, "pve2", DISK);
     await obeyShutdown(lab, "pve2", 100);
 
-    await succeeds(lab, "pve1", "move 100 pve1 --restart");
+    await succeeds(lab, "pve1", "failback --restart");
 
     expect(await runningOn(lab, "pve1")).toEqual([100]);
     expect(await runningOn(lab, "pve2")).toEqual([]);

@@ -13,7 +13,7 @@
  *
  * A guest without a replica is first restored from its backup (restore.ts), and its old disks count as whole disks.
  *
- * Failback is then an ordinary `tailmox migrate`. A node can also find unreplicated data by itself, for example after
+ * `tailmox failback` then migrates the guests back. A node can also find unreplicated data by itself, for example after
  * HA has moved a guest. It then opens a record in the stage "saving" (holds.ts).
  *
  * In a record, `lost` is the failed node, `keeper` is the node whose service works on the record, `kept` lists the saved

@@ -13,6 +13,7 @@ import {
   type GuestVolume,
   isCloudInit,
   isImage,
+  isPendingSection,
   nextSettings,
   snapshotNames,
   volumesOf,
@@ -166,7 +167,7 @@ export function adjustSections(
   return [...guest.sections].flatMap(([section, settings]) =>
     adjustments.flatMap(({ key, value, why }) => {
       if (!settings.has(key)) return [];
-      if (/^(?:pve:)?pending$/i.test(section)) return { key, section, why };
+      if (isPendingSection(section)) return { key, section, why };
       const isKept = snapshots.includes(section) && !lostSnapshots.includes(section);
       // A memory state loads only into the hardware that saved it.
       const mayChange = !settings.has("vmstate");

@@ -2,7 +2,12 @@ import { dirname } from "node:path/posix";
 import { size, wrap } from "../../format.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { describeLeftOut, listLeftOut, originOf, readRecordedGuests } from "../../pve/guests/left-out.ts";
+import {
+  describeLeftOut,
+  failbackNodeOf,
+  listLeftOut,
+  readRecordedGuests,
+} from "../../pve/guests/left-out.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import type { AdjustmentRecord } from "../../pve/state/adjustments.ts";
 import { readAdjustments } from "../../pve/state/adjustments.ts";
@@ -117,10 +122,7 @@ export function failbackCommands(
   const away = guests
     .filter(({ id }) => ids.includes(id))
     .flatMap((guest) => {
-      // A guest that HA or an earlier release has moved has no record of its settings.
-      const own = failovers.filter((one) => one.guest === guest.id && !one.detected && !one.failedBack);
-      const first = own.toSorted((one, other) => one.takenMs - other.takenMs)[0];
-      const origin = originOf(adjustments, guest) ?? first?.lost;
+      const origin = failbackNodeOf({ adjustments, failovers }, guest);
       return origin === undefined || origin === guest.home || !members.has(origin)
         ? []
         : [{ ...guest, origin }];
@@ -132,7 +134,7 @@ export function failbackCommands(
     ({ origin }) => origin,
   );
   return [
-    ...[...byOrigin].map(([origin, own]) => `tailmox migrate ${own.map(({ id }) => id).join(" ")} ${origin}`),
+    ...[...byOrigin.keys()].map((origin) => `tailmox failback ${origin}`),
     ...mustCopy.map((guest) => copyCommand(guest, guest.origin)),
   ];
 }

@@ -13,10 +13,10 @@ import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import {
   afterFailback,
   diskOf,
+  failbackNodeOf,
   formatKeys,
   isCurrent,
   leftOutOn,
-  originOf,
   presentValue,
 } from "../../pve/guests/left-out.ts";
 import { datasetOf, isAvailableOn, listVolumes, storageOf } from "../../pve/guests/storage.ts";
@@ -29,7 +29,7 @@ import {
   type SettingChange,
 } from "../../pve/state/adjustments.ts";
 import { protectLeftDisks, restoreSnapshotNames } from "../failover/left-disks.ts";
-import { editRecords } from "../failover/records.ts";
+import { editRecords, readFailovers } from "../failover/records.ts";
 
 export interface Failback {
   /** The changes that restore the guest's settings. */
@@ -125,19 +125,39 @@ export async function endFailback(
   cluster: Cluster,
   { guest: { id }, target, failback }: Arrival,
 ): Promise<void> {
-  if (!failback) return;
   const config = await cluster.config();
   const guest = await readSetup(viewFrom(target, config, id), id);
   // Until now the guest might have gone back without its disks, which would then have been unprotected.
-  await restoreSnapshotNames(config, guest, target);
-  if (originOf(await readAdjustments(cluster.here), guest) === target.name) {
-    await editRecords(cluster, `record the failback of guest ${id}`, ({ takeovers }) => ({
-      takeovers: takeovers.map((one) =>
-        one.guest === id && one.lost !== target.name ? { ...one, failedBack: true } : one,
-      ),
-    }));
-  }
-  await editAdjustments(cluster.here, `end the adjustments of guest ${id}`, (records) =>
+  if (failback) await restoreSnapshotNames(config, guest, target);
+  await markFailedBack(cluster, guest);
+  if (failback) await endAdjustments(cluster, guest);
+}
+
+/**
+ * HA or the owner may have brought a guest back without tailmox. If it now leaves that node on purpose, and lacks nothing
+ * there, no failback may return it.
+ */
+export async function forgetOrigin(cluster: Cluster, guest: GuestSetup): Promise<void> {
+  const left = leftOutOn(await readAdjustments(cluster.here), guest, guest.home);
+  if (left?.changes.length || !(await markFailedBack(cluster, guest))) return;
+  await endAdjustments(cluster, guest);
+}
+
+/** Returns whether the guest is on the node from which it first failed over. */
+async function markFailedBack(cluster: Cluster, guest: GuestSetup): Promise<boolean> {
+  const [adjustments, failovers] = await Promise.all([
+    readAdjustments(cluster.here),
+    readFailovers(cluster.here),
+  ]);
+  if (failbackNodeOf({ adjustments, failovers }, guest) !== guest.home) return false;
+  await editRecords(cluster, `record the failback of guest ${guest.id}`, ({ takeovers }) => ({
+    takeovers: takeovers.map((one) => (one.guest === guest.id ? { ...one, failedBack: true } : one)),
+  }));
+  return true;
+}
+
+function endAdjustments({ here }: Cluster, guest: GuestSetup): Promise<void> {
+  return editAdjustments(here, `end the adjustments of guest ${guest.id}`, (records) =>
     afterFailback(records, guest),
   );
 }

@@ -41,7 +41,14 @@ import { type PlannedSync, planSyncs } from "../replication/plan.ts";
 import { readQueue } from "../replication/queue.ts";
 import { forgetReturned, prepareCards, settleAnywhere, settleOn } from "./cards.ts";
 import { catchUp, migrateDirectly, migrateOffline, type Outcome } from "./direct.ts";
-import { endFailback, formatFailback, hasVolume, needsRestart, restoreSettings } from "./failback.ts";
+import {
+  endFailback,
+  forgetOrigin,
+  formatFailback,
+  hasVolume,
+  needsRestart,
+  restoreSettings,
+} from "./failback.ts";
 import { isLinkedClone } from "./live.ts";
 import type { Migration, MigrationRequest } from "./plan.ts";
 import { migrateThroughHa } from "./through-ha.ts";
@@ -49,15 +56,22 @@ import { migrateThroughHa } from "./through-ha.ts";
 /** A longer initial sync is only started, so that no guest restarts at an unexpected time days later. */
 const LONGEST_WAIT_MS = 15 * 60_000;
 
-/**
- * `later` are the migrations of which this plan only starts the initial sync. Once the plan has been applied, `unrouted`
- * has the addresses whose route was not confirmed.
- */
+interface MigrationPlan extends Plan {
+  /** The migrations of which this plan only starts the initial sync. */
+  readonly later: readonly Migration[];
+  /** Once the plan has been applied, these are the addresses whose route was not confirmed. */
+  readonly unrouted: readonly string[];
+  /** `steps` in three parts, for a caller that combines the plans of several targets. */
+  readonly before: readonly Step[];
+  readonly moves: readonly { readonly migration: Migration; readonly step: Step }[];
+  readonly after: readonly Step[];
+}
+
 export async function planMigrations(
   cluster: Cluster,
   migrations: readonly Migration[],
   request: MigrationRequest,
-): Promise<Plan & { readonly later: readonly Migration[]; readonly unrouted: readonly string[] }> {
+): Promise<MigrationPlan> {
   const all = migrations.flatMap(({ initialSyncs = [] }) => initialSyncs);
   const planned = all.filter(
     (one, index) => all.findIndex(({ sync }) => isSameReplica(sync, one.sync)) === index,
@@ -74,22 +88,16 @@ export async function planMigrations(
     ({ way, cards }) => way !== "off" && cards?.some(({ kind }) => kind === "offsite"),
   );
   const unrouted: string[] = [];
+  const before = [...syncs.steps, ...snippets.steps];
+  const moves = now.map((migration) => ({ migration, step: migrationStep(cluster, migration, request) }));
+  const routed = offsite.map(({ guest }) => guest.id);
+  const after = routed.length > 0 ? [confirmRoutes(cluster, routed, unrouted)] : [];
   return {
     title: `Plan: migrate to ${request.target}`,
-    steps: [
-      ...syncs.steps,
-      ...snippets.steps,
-      ...now.map((migration) => migrationStep(cluster, migration, request)),
-      ...(offsite.length > 0
-        ? [
-            confirmRoutes(
-              cluster,
-              offsite.map(({ guest }) => guest.id),
-              unrouted,
-            ),
-          ]
-        : []),
-    ],
+    steps: [...before, ...moves.map(({ step }) => step), ...after],
+    before,
+    moves,
+    after,
     losses: [
       ...later.map(
         ({ guest }) =>
@@ -132,14 +140,14 @@ function isTakenFromHa({ guest, target, way, failback, wiring }: Migration): boo
   return guest.ha !== undefined && way === "restart" && (needsRestart(failback) || isRewired);
 }
 
-function migrationStep(cluster: Cluster, migration: Migration, { limitMbit }: MigrationRequest): Step {
+function migrationStep(cluster: Cluster, migration: Migration, request: MigrationRequest): Step {
   const { guest } = migration;
   return {
     name: `guest ${guest.id}`,
     title: `${guest.title} on ${guest.home}: ${migration.summary}`,
     usually: "usually 1 min",
     do: (_, onProgress) =>
-      migrateGuest(cluster, migration, limitMbit, onProgress).catch(async (error: unknown) => {
+      migrateGuest(cluster, migration, request, onProgress).catch(async (error: unknown) => {
         // The first error says what matters. If this fails too, the network service does it later.
         await settleAnywhere(cluster, migration).catch(() => undefined);
         throw error;
@@ -150,7 +158,7 @@ function migrationStep(cluster: Cluster, migration: Migration, { limitMbit }: Mi
 async function migrateGuest(
   cluster: Cluster,
   migration: Migration,
-  limitMbit: number | undefined,
+  { limitMbit, isFailback }: MigrationRequest,
   onProgress: (message: string) => void,
 ): Promise<string> {
   const { guest, source, target, way, initialSyncs, unfinished, failback } = migration;
@@ -161,6 +169,7 @@ async function migrateGuest(
   if (!isOnTarget) {
     await holdOrigins(target, await readFailovers(cluster.here), guest.id);
     await removeOldCloudInit(cluster, migration);
+    await forgetOrigin(cluster, guest);
   }
   if (way === "off") {
     await prepareCards(cluster, migration, onProgress);
@@ -178,7 +187,7 @@ async function migrateGuest(
   assertNotStopped();
   const haState = isTakenFromHa(migration) ? guest.ha : unfinished?.haState;
   if (!isOnTarget || needsRestart(failback)) {
-    const record = { from: source.name, to: target.name, way, startedMs: clock.now(), haState };
+    const record = { from: source.name, to: target.name, way, startedMs: clock.now(), haState, isFailback };
     await writeMigrationRecord(cluster.here, guest.id, { schemaVersion: 1, ...record });
   }
   const beganMs = clock.monotonic();
@@ -272,13 +281,13 @@ async function migrateStopped(
 
 /** Says first where the guest is and whether it runs, because that is what the reader needs to know. */
 function notMigrated(
-  { guest, target, way }: Migration,
+  { guest, target, way, retry: command = `tailmox migrate ${guest.id} ${target.name}` }: Migration,
   { node, state, failures, isUnrestored }: Outcome,
 ): UserError {
   const { id, title } = guest;
   const likely = failures.map(reasonOf).join("\n") || "the guest's task history says why";
   const error = (what: string, fix: string) => new UserError("E_GUEST_FAILED", what, { likely, fix });
-  const retry = `correct the cause, then run: tailmox migrate ${id} ${target.name}`;
+  const retry = `correct the cause, then run: ${command}`;
   if (way === "off") return error(`${title} was not migrated to ${target.name}`, retry);
   if (state === "running") {
     if (isUnrestored)

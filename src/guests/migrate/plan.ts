@@ -33,6 +33,8 @@ export interface MigrationRequest {
   readonly overcommit: boolean;
   /** Restore what failovers have changed, if the target is a node from which the guest failed over. */
   readonly restore?: boolean;
+  /** `tailmox failback` is asking. A guest that cannot migrate is then returned as `left`, and does not stop the others. */
+  readonly isFailback?: boolean;
   /** The bridge of the target into which to plug a card that would otherwise be isolated, by the card's own. */
   readonly bridgeMap?: ReadonlyMap<string, string>;
 }
@@ -56,7 +58,11 @@ export interface Migration {
   /** What becomes of its network cards. It is undefined if the guest is on the target already. */
   readonly cards?: readonly CardReach[];
   readonly wiring?: Wiring | undefined;
+  /** The command that tries again, unless that is `tailmox migrate`. */
+  readonly retry?: string;
 }
+
+type Refused = Left & { readonly error: UserError };
 
 /**
  * Decides how each guest migrates, and changes nothing. A guest that is on the target already is included if its
@@ -65,7 +71,7 @@ export interface Migration {
 export async function findMigrations(
   cluster: Cluster,
   request: MigrationRequest,
-): Promise<{ migrations: Migration[]; left: Left[] }> {
+): Promise<{ migrations: Migration[]; left: Refused[] }> {
   const { guests, from } = request;
   const config = await cluster.config();
   for (const name of [request.target, from ?? request.target]) addressOf(config, name);
@@ -90,7 +96,7 @@ export async function findMigrations(
   const target = await cluster.node(request.target);
   const destination = await readDestination(cluster, config, target, wanted, adjustments, request.bridgeMap);
   const migrations: Migration[] = [];
-  const left: Left[] = [];
+  const left: Refused[] = [];
   for (const guest of wanted) {
     const unfinished = records.get(guest.id);
     try {
@@ -105,9 +111,9 @@ export async function findMigrations(
       migrations.push(migration);
     } catch (cause) {
       const error = unfinished && cause instanceof UserError ? mayBeOff(guest, cause) : cause;
-      if (guests !== "all" || !(error instanceof UserError) || error.code === "E_BANDWIDTH_UNKNOWN")
-        throw error;
-      left.push({ guest, why: error.code === "E_MOVE" ? error.likely : error.message });
+      if (!(error instanceof UserError)) throw error;
+      if (!request.isFailback && (guests !== "all" || error.code === "E_BANDWIDTH_UNKNOWN")) throw error;
+      left.push({ guest, error, why: error.code === "E_MOVE" ? error.likely : error.message });
     }
   }
   return { migrations, left };
@@ -212,7 +218,7 @@ async function findMigration(
     throw refusal(
       guest,
       "it has a local disk that is not on ZFS, which tailmox cannot send",
-      `copy it in full ${copyCommand(guest, target.name)}. Then, to restore its settings: tailmox migrate ${guest.id} ${target.name}`,
+      `copy it in full ${copyCommand(guest, target.name)}. Then, to restore its settings: tailmox failback ${target.name} ${guest.id}`,
     );
   await assertHasUnusedDisks(config, guest, source);
   const needsReplica = guest.disks.some(({ isShared }) => !isShared);

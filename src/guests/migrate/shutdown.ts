@@ -32,7 +32,13 @@ export async function shutDown(
   migration: Migration,
   onProgress: (message: string) => void,
 ): Promise<void> {
-  const { guest, source, target, unfinished } = migration;
+  const {
+    guest,
+    source,
+    target,
+    unfinished,
+    retry = `tailmox migrate ${guest.id} ${target.name}`,
+  } = migration;
   const { id, title } = guest;
   if (unfinished) await stopWatcher(source, guest);
   onProgress("shutting it down");
@@ -54,7 +60,7 @@ export async function shutDown(
   throw new UserError("E_GUEST_FAILED", `${title} has not shut down, and was not migrated. ${later}`, {
     likely: failure === undefined ? "it was started again" : reasonOf(failure),
     fix:
-      `run tailmox migrate ${id} ${target.name} again. If the guest ignores the request, shut it down from its ` +
+      `run ${retry} again. If the guest ignores the request, shut it down from its ` +
       `console while tailmox waits. To leave it on ${source.name}: tailmox migrate ${id} ${source.name}`,
   });
 }

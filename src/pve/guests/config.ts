@@ -37,9 +37,14 @@ export function parseGuestConfig(text: string): GuestConfig {
   return { name, settings, sections };
 }
 
+/** VMs and containers have different headings for their pending changes. */
+export function isPendingSection(heading: string | undefined): boolean {
+  return /^(?:pve:)?pending$/i.test(heading ?? "");
+}
+
 /** The settings with which the guest starts next: Proxmox applies the pending changes first. */
 export function nextSettings({ settings, sections }: GuestConfig): Settings {
-  const pending = [...sections].find(([heading]) => /^(?:pve:)?pending$/i.test(heading))?.[1] ?? new Map();
+  const pending = [...sections].find(([heading]) => isPendingSection(heading))?.[1] ?? new Map();
   const deleted = ["delete", ...(pending.get("delete")?.match(/[\w-]+/g) ?? [])];
   return new Map([...settings, ...pending].filter(([key]) => !deleted.includes(key)));
 }

@@ -2,7 +2,8 @@
 
 import type { ClusterConfig } from "../nodes.ts";
 import { type AdjustmentRecord, isRecordOf, type SettingChange } from "../state/adjustments.ts";
-import { volumesOf } from "./config.ts";
+import type { Failover } from "../state/failovers.ts";
+import { isPendingSection, volumesOf } from "./config.ts";
 import { type GuestSetup, readSetup } from "./guest.ts";
 import { isIsolated } from "./wiring.ts";
 
@@ -33,6 +34,18 @@ export function originOf(records: readonly AdjustmentRecord[], guest: Guest): st
   return recordsOf(records, guest).find(({ isStopover }) => !isStopover)?.node;
 }
 
+/** The same, also for a guest that HA or an earlier release has moved without a record of its settings. */
+export function failbackNodeOf(
+  {
+    adjustments,
+    failovers,
+  }: { readonly adjustments: readonly AdjustmentRecord[]; readonly failovers: readonly Failover[] },
+  guest: Guest,
+): string | undefined {
+  const own = failovers.filter((one) => one.guest === guest.id && !one.detected && !one.failedBack);
+  return originOf(adjustments, guest) ?? own.toSorted((one, other) => one.takenMs - other.takenMs)[0]?.lost;
+}
+
 /** Returns undefined if the guest has not failed over from that node, or has failed back since. */
 export function leftOutOn(
   records: readonly AdjustmentRecord[],
@@ -42,7 +55,7 @@ export function leftOutOn(
   const own = recordsOf(records, guest);
   const first = own.findIndex((one) => one.node === node);
   if (first < 0) return undefined;
-  const since = own.slice(first);
+  const since = own.slice(first).map(withPendingApplied);
   const named = volumesOf(guest).map(({ volid }) => volid);
   const changes: SettingChange[] = [];
   const overridden: SettingChange[] = [];
@@ -55,10 +68,29 @@ export function leftOutOn(
     const isTaken =
       change.value !== undefined && slot.value === undefined && named.includes(diskOf(change) ?? "");
     if (original.isUntouched && !isTaken && isPresent(guest, slot)) changes.push(change);
-    else if (isCurrent(slot) || slot.section === "PENDING") overridden.push(change);
+    else if (isCurrent(slot) || isPendingSection(slot.section)) overridden.push(change);
   }
   const volumes = disksOf(since.filter((one) => one.node === node)).filter((volid) => !named.includes(volid));
   return { guest: guest.id, node, home: guest.home, changes, overridden, volumes };
+}
+
+/**
+ * A pending change that was left out comes back as a current setting, because the guest's next start on its own node
+ * would have applied it, and Proxmox has removed the section since. Only Proxmox can create or replace a disk.
+ */
+function withPendingApplied(record: AdjustmentRecord): AdjustmentRecord {
+  const { adjustments, original } = record;
+  const pending = adjustments.filter(({ key, section, was }) => {
+    const [old, next] = [original[key], was].map((value) => diskOf({ key, value }));
+    return isPendingSection(section) && (old ?? next) === next && !/:[\d.]+$/.test(next ?? "");
+  });
+  const replaced = adjustments.filter((one) => isCurrent(one) && pending.some(({ key }) => key === one.key));
+  const applied = pending.map(({ key, was, why }) => {
+    const current = replaced.find((one) => one.key === key);
+    return { key, was, why, value: current ? current.value : original[key] };
+  });
+  const others = adjustments.filter((one) => !pending.includes(one) && !replaced.includes(one));
+  return { ...record, adjustments: [...others, ...applied] };
 }
 
 /** The memory of a VM that was hibernated no longer matches its disks once it has run elsewhere. */
@@ -128,7 +160,7 @@ export function afterFailback(records: readonly AdjustmentRecord[], guest: Guest
   return records.flatMap((record) => {
     if (first < 0 || own.indexOf(record) < first) return [record];
     const { changes = [], volumes = [] } = leftOutOn(records, guest, record.node) ?? {};
-    const adjustments = record.adjustments.filter(
+    const adjustments = withPendingApplied(record).adjustments.filter(
       (one) =>
         volumes.includes(diskOf({ ...one, value: one.was }) ?? "") ||
         (changes.some((change) => isSameSlot(change, one)) &&
@@ -146,7 +178,7 @@ export function describeLeftOut({ guest, node, home, changes, volumes }: LeftOut
     const where = home === node ? `is back on ${node}, but` : `is on ${home} and`;
     return {
       message: `guest ${guest} ${where} lacks its original ${formatKeys(changes)}`,
-      fix: `tailmox migrate ${guest} ${node}`,
+      fix: `tailmox failback ${node} ${guest}`,
     };
   }
   const disks = `${volumes.join(", ")} on ${node}`;

@@ -54,7 +54,7 @@ const failoverJson = z.object({
    * there under their own names, because they are not on ZFS.
    */
   disks: z.array(z.string().regex(/^\w[\w.-]*:[^\s\p{C}]+$/u)).optional(),
-  /** `tailmox migrate` has since returned the guest to the node from which it first failed over. */
+  /** A failback has since returned the guest to the node from which it first failed over. */
   failedBack: z.boolean().optional(),
   /** The last error. */
   trouble: line.optional(),

@@ -19,6 +19,8 @@ const recordJson = z.object({
   startedMs: z.number(),
   /** HA ignores the guest while a failback restores its settings. This is the state to restore. */
   haState: z.string().regex(/^\w+$/).optional(),
+  /** `tailmox failback` began it, and so finishes it even after the records of the failover have ended. */
+  isFailback: z.boolean().optional(),
 });
 
 export type MigrationRecord = z.output<typeof recordJson>;

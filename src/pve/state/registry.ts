@@ -149,7 +149,7 @@ export const FILES: readonly Installed[] = [
     names: ["/etc/pve/tailmox-adjustments.json"],
     purpose: "The original settings of guests that were failed over",
     createdBy: "`failover`",
-    removedBy: "`migrate`, when the last of these guests has failed back",
+    removedBy: "`failback`, when the last of these guests has failed back",
     leave: "delete",
     state: ADJUSTMENTS_STATE,
   },

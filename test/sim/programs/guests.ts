@@ -75,6 +75,10 @@ export function startGuest(node: SimNode, id: string): void {
     throw new Exit(`hookscript error for ${id} on pre-start: script 'local:${hook}' does not exist`, 255);
   if (hook && node.read(`/var/lib/vz/${hook}`) === "exit 1")
     throw new Exit(`hookscript error for ${id} on pre-start: command failed: exit code 1`, 255);
+  // Proxmox does not write a section without pending changes.
+  const { path, text } = configOn(node, id);
+  const written = text.replace(/\n\[(?:PENDING|pve:pending)\]\n(?=\n|$)/, "");
+  if (written !== text) node.write(path, written);
   node.plugged.set(id, portsFor(node, id));
   node.running.set(id, disksOn(node, id));
   recordTask(node, "qmstart", id, node.world.seconds);

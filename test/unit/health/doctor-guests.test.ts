@@ -145,7 +145,7 @@ test("what a failover has left out is reported once the guest can fail back, and
     await sim.boot("pve1");
     await sim.wait(180_000);
     expect(await findings(sim, /left-out/)).toMatchObject([
-      { level: "advice", what: expect.stringContaining("usb0"), fix: "tailmox migrate 100 pve1" },
+      { level: "advice", what: expect.stringContaining("usb0"), fix: "tailmox failback pve1 100" },
     ]);
     append(sim, ADJUSTMENTS_STATE.path, "}");
     expect(await findings(sim, /left-out|state-file/)).toMatchObject([{ id: "state-file" }]);

@@ -143,7 +143,7 @@ describe("the failback", () => {
     expect(await planned(sim)).toContain("stays without its original ide2: pve1 does not have the image");
     await failBack(sim);
     expect(configOf(sim)).toBe(VM.replace("local:iso/debian.iso", "none"));
-    expect(await listed(sim)).toContain("lacks its original ide2 Fix: tailmox migrate 100 pve1");
+    expect(await listed(sim)).toContain("lacks its original ide2 Fix: tailmox failback pve1 100");
     sim.node("pve1").write(iso, "");
     await failBack(sim);
     await expectRestored(sim);
@@ -241,7 +241,7 @@ describe("a guest that has gone home without tailmox", () => {
     await awayFromHome(sim);
     await goHomeByHand(sim);
     expect(await listed(sim)).toMatch(
-      /guest 100 is back on pve1, but lacks its original .* Fix: tailmox migrate 100 pve1/,
+      /guest 100 is back on pve1, but lacks its original .* Fix: tailmox failback pve1 100/,
     );
     expect(await failBack(sim, { guests: "all" })).toEqual([]);
     expect(await planned(sim)).toContain("shut it down, restore its original");
@@ -277,8 +277,8 @@ describe("after two failovers", () => {
 
   it("the hint names the first node, and each node gets only its own devices back", async (sim) => {
     await twice(sim);
-    expect((await listed(sim)).match(/To fail back: tailmox migrate 100 \w+/g)).toEqual([
-      "To fail back: tailmox migrate 100 pve1",
+    expect((await listed(sim)).match(/To fail back: tailmox failback \w+/g)).toEqual([
+      "To fail back: tailmox failback pve1",
     ]);
     await failBack(sim);
     expect([configOf(sim), stateOf(sim)]).toEqual([VM, "running on pve1"]);

@@ -1,0 +1,109 @@
+import { typedCommand } from "../cli/argv.ts";
+import { changeFlags, defineCommand } from "../cli/command.ts";
+import { riskFlag } from "../cli/flags.ts";
+import { assertRoot, changeHere } from "../cli/run.ts";
+import { UserError } from "../errors.ts";
+import { formatGuests, wrap } from "../format.ts";
+import { type FailbackResult, failBack } from "../guests/failback/failback.ts";
+import type { Selection } from "../guests/failback/find.ts";
+import { readFailovers } from "../guests/failover/records.ts";
+import { ownHost } from "../host/local.ts";
+import { type Cluster, openCluster } from "../pve/cluster.ts";
+import { resolveGuests, resolveNode } from "../pve/names.ts";
+import { type Failover, formatSavedData, isOpen, shortName } from "../pve/state/failovers.ts";
+import { rateFlag } from "../pve/uplinks.ts";
+
+export const failbackCommand = defineCommand({
+  name: "failback",
+  summary: "Return failed-over guests to the nodes that they came from.",
+  args: "[NODE] [VMID...]",
+  flags: {
+    restart: ["--restart", "shut down and restart the guests, even if they could migrate live"],
+    limitMbit: [
+      "--rate <RATE>",
+      "limit the rate for memory and initial syncs, such as 50mbit",
+      rateFlag.optional(),
+    ],
+    acceptRisk: riskFlag({ memory: "fail back although the node has too little free memory" }),
+    ...changeFlags,
+  },
+  help: `Run this on any node, at any time after the failed node has returned. Without
+arguments it returns every guest that was failed over, in start order. NODE
+limits it to the guests that came from that node.
+
+It waits until the node's unreplicated changes are saved, brings the replicas up
+to date, and migrates the guests. They keep everything that they have written
+since the failover, and get back the settings and disks that it left out.
+
+After an interruption, run the same command again. More: tailmox help failback
+
+Examples:
+  tailmox failback --dry-run
+  tailmox failback pve1
+  tailmox failback 100 104`,
+  async run(flags, args) {
+    assertRoot();
+    return changeHere("tailmox failback", flags, async (context) => {
+      const cluster = openCluster(await ownHost(context.gate, context.journal));
+      const options = {
+        ...flags,
+        ...(await readSelection(cluster, args)),
+        overcommit: flags.acceptRisk.includes("memory"),
+        command: typedCommand(),
+      };
+      const result = await failBack(cluster, options, { ...context, progress: context.screen });
+      const lines = closing(result, await readFailovers(cluster.here));
+      return {
+        outcome: result.outcome,
+        result,
+        lines: lines.length > 0 ? ["", ...lines.flatMap((line) => wrap(line, "", "  "))] : [],
+        failure: notFailedBack(result),
+      };
+    });
+  },
+});
+
+/** A first word that names neither a node nor a guest is refused later, as an unknown node. */
+export async function readSelection(cluster: Cluster, args: readonly string[]): Promise<Selection> {
+  const { here, members } = await cluster.config();
+  const [first, ...rest] = args;
+  if (first === undefined) return { guests: [] };
+  const node = await resolveNode(here, first);
+  const isGuest = !members.has(node) && (await resolveGuests(here, [first])).some((id) => /^\d+$/.test(id));
+  return isGuest
+    ? { guests: await resolveGuests(here, args) }
+    : { node, guests: await resolveGuests(here, rest) };
+}
+
+function closing({ outcome, guests, left }: FailbackResult, failovers: readonly Failover[]): string[] {
+  if (outcome === "dry run") return ["Dry run: nothing was changed."];
+  if (outcome === "nothing to do")
+    return left.length > 0
+      ? []
+      : [
+          "There is nothing to fail back.",
+          "To move a guest that has no recorded failover: tailmox migrate VMID NODE",
+        ];
+  const saved = failovers.filter((one) => !isOpen(one) && guests.some(({ guest }) => guest === one.guest));
+  return [
+    ...[...Map.groupBy(guests, ({ to }) => to)].map(
+      ([node, own]) => `Back on ${node}: ${formatGuests(own.map(({ guest }) => guest))}.`,
+    ),
+    ...saved
+      .slice(0, 1)
+      .flatMap((first) => [
+        `Saved, and not part of any guest: ${saved.map(formatSavedData).join(", ")}.`,
+        `To inspect that data: tailmox failover --unreplicated ${shortName(first, saved)}`,
+      ]),
+  ];
+}
+
+/** A script that powers the other node off next must not take a partial failback for success. */
+function notFailedBack({ outcome, left }: FailbackResult): UserError | undefined {
+  if (left.length === 0 || outcome === "dry run") return undefined;
+  const reasons = [...Map.groupBy(left, ({ why }) => why)];
+  return new UserError("E_MOVE", `${formatGuests(left.map(({ guest }) => guest))} did not fail back`, {
+    likely: reasons.map(([why, own]) => `${own.map(({ guest }) => guest).join(", ")}: ${why}`).join("\n"),
+    fix: [...new Set(left.map(({ fix }) => fix))].join("\n"),
+  });
+}

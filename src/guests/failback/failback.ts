@@ -1,0 +1,67 @@
+/**
+ * `tailmox failback` returns guests to the nodes from which they failed over. The records of their original settings say
+ * which nodes those are, and stay until then, however long ago the failover was (find.ts). The guests move by ordinary
+ * migrations (plan.ts). A guest that cannot return is reported, and does not hold the others back.
+ */
+
+import { afterChanges } from "../../errors.ts";
+import { applySteps } from "../../host/step.ts";
+import { agreed, type Consent, type Ui } from "../../host/ui.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { findReturning, type Selection, type Staying, untilReady } from "./find.ts";
+import { type MigrationOptions, type Move, planFailback } from "./plan.ts";
+
+export interface FailbackOptions extends Selection, MigrationOptions, Consent {
+  /** The command as it was typed. */
+  readonly command: string;
+}
+
+/** This is what --json prints. */
+export interface FailbackResult {
+  readonly outcome: "failed back" | "undone" | "nothing to do" | "dry run";
+  readonly guests: readonly {
+    readonly guest: string;
+    readonly from: string;
+    readonly to: string;
+    readonly way: Move["way"];
+    readonly saved: string | null;
+  }[];
+  readonly left: readonly Staying[];
+}
+
+/** After a longer wait, the guests would restart at a time that nobody expects. */
+const SAVING_MS = 15 * 60_000;
+
+export async function failBack(cluster: Cluster, options: FailbackOptions, ui: Ui): Promise<FailbackResult> {
+  const phase = ui.progress.phase("Guests", "finding the guests that were failed over");
+  const { returning, staying } = await findReturning(cluster, options);
+  const unready = await untilReady(cluster, returning, options.dryRun ? 0 : SAVING_MS, phase.update);
+  const ready = returning.filter(({ guest }) => !unready.some((one) => one.guest === guest.id));
+  phase.update("checking the nodes");
+  const plan = await planFailback(cluster, ready, options);
+  const left = [...staying, ...unready, ...plan.staying];
+  phase[left.length > 0 ? "warn" : "ok"](`${plan.moves.length} to fail back`);
+  const guests = plan.moves.map(({ guest, target, way, saved = null }) => ({
+    guest: guest.id,
+    from: guest.home,
+    to: target,
+    way,
+    saved,
+  }));
+  if (plan.steps.length === 0) return { outcome: "nothing to do", guests, left };
+  const shown = {
+    title: options.undo ? "Plan: undo the failover" : "Plan: fail back",
+    command: options.command,
+    steps: plan.steps,
+    losses: [
+      ...plan.losses,
+      ...left.map(({ guest, why }) => `!! Guest ${guest} does not fail back: ${why}.`),
+    ],
+  };
+  if (!(await agreed(shown, options, ui))) return { outcome: "dry run", guests, left };
+  await applySteps(cluster.here, plan.steps, ui.progress).catch((error: unknown) => {
+    throw afterChanges(error, "E_GUEST_FAILED");
+  });
+  const done = options.undo ? "undone" : "failed back";
+  return { outcome: guests.length > 0 ? done : "nothing to do", guests, left };
+}

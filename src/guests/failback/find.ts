@@ -1,0 +1,127 @@
+/** Finds the guests that a failback is about, and waits until their nodes are ready for them. It changes nothing. */
+
+import { UserError } from "../../errors.ts";
+import { formatGuests } from "../../format.ts";
+import { assertNotStopped } from "../../host/interrupt.ts";
+import { pollUntil } from "../../host/run.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { byBootOrder, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { failbackNodeOf, leftOutOn } from "../../pve/guests/left-out.ts";
+import { addressOf } from "../../pve/nodes.ts";
+import { jobsOf } from "../../pve/replication/jobs.ts";
+import { isOpen } from "../../pve/state/failovers.ts";
+import { readMigrationRecords } from "../../pve/state/migration.ts";
+import { readFailovers } from "../failover/records.ts";
+import { readFailoverOverview } from "../failover/report.ts";
+
+export interface Selection {
+  /** Only the guests that return to this node. */
+  readonly node?: string | undefined;
+  /** An empty list means all guests that were failed over. */
+  readonly guests: readonly string[];
+  /** Continue from the original node's data, and save what was written since the failover. */
+  readonly undo?: boolean;
+}
+
+/** A guest and the node to which it returns. It may be there already, with something left to finish. */
+export interface Returning {
+  readonly guest: GuestSetup;
+  readonly target: string;
+}
+
+/** A guest that does not fail back. This is part of --json. */
+export interface Staying {
+  readonly guest: string;
+  readonly why: string;
+  readonly fix: string;
+}
+
+/** Returns the guests in their start order. Throws for a node or a guest that does not exist. */
+export async function findReturning(cluster: Cluster, { node, guests: named }: Selection) {
+  const [config, overview] = await Promise.all([cluster.config(), readFailoverOverview(cluster)]);
+  if (node !== undefined) addressOf(config, node);
+  const moves = await readMigrationRecords(cluster.here, [...config.homes.keys()]);
+  const isNamed = named.length > 0;
+  const ids = new Set(isNamed ? named : [...overview.guests.map(({ id }) => id), ...moves.keys()]);
+  const guests = await Promise.all([...ids].map((id) => readSetup(config, id)));
+  const returning: Returning[] = [];
+  const staying: Staying[] = [];
+  for (const guest of guests.sort(byBootOrder)) {
+    const { id, home } = guest;
+    const move = moves.get(id);
+    const origin = move?.isFailback ? move.to : failbackNodeOf(overview, guest);
+    // After several failovers, a guest returns to a node in between only if both are named.
+    const isStopover = isNamed && node !== undefined && leftOutOn(overview.adjustments, guest, node);
+    const target = isStopover ? node : origin;
+    if (target !== undefined && target === (node ?? target)) returning.push({ guest, target });
+    else if (isNamed && home !== (node ?? home))
+      staying.push({
+        guest: id,
+        why: origin
+          ? `it failed over from ${origin}, not from ${node}`
+          : `no failover from ${node} is recorded for it`,
+        fix: origin
+          ? `tailmox failback ${origin} ${id}`
+          : `to move it there anyway: tailmox migrate ${id} ${node}`,
+      });
+  }
+  return { returning, staying };
+}
+
+/** Waits while the failover service saves the guests' unreplicated changes. Returns the guests that are not ready. */
+export async function untilReady(
+  cluster: Cluster,
+  returning: readonly Returning[],
+  waitMs: number,
+  onProgress: (message: string) => void,
+): Promise<Staying[]> {
+  const check = async () => {
+    assertNotStopped();
+    const found = await findUnready(cluster, returning);
+    const awaited = found.filter(({ isPassing }) => isPassing).map(({ guest }) => guest);
+    if (awaited.length > 0)
+      onProgress(`waiting until the unreplicated changes of ${formatGuests(awaited)} are saved`);
+    return found;
+  };
+  const unready = await pollUntil(waitMs, 3_000, check, (found) => !found.some(({ isPassing }) => isPassing));
+  return unready.map(({ guest, why, fix }) => ({ guest, why, fix }));
+}
+
+async function findUnready(cluster: Cluster, returning: readonly Returning[]) {
+  const [config, failovers] = await Promise.all([cluster.config(), readFailovers(cluster.here)]);
+  const online = new Set<string>();
+  for (const name of config.members.keys()) if (await cluster.isOnline(name)) online.add(name);
+  return returning.flatMap(({ guest: { id, home }, target }) => {
+    const unready = (why: string, fix: string, isPassing = false) => [{ guest: id, why, fix, isPassing }];
+    if (!config.members.has(target))
+      return unready(
+        `${target} has left the cluster`,
+        `to keep it on ${home}: tailmox failover --keep-settings ${id}`,
+      );
+    const open = failovers.filter((one) => one.guest === id && isOpen(one) && online.has(one.lost));
+    const offline = [target, home].find((name) => !online.has(name));
+    if (offline)
+      return unready(
+        `${offline} is offline`,
+        `bring ${offline} back online, then run the same command again`,
+      );
+    const stalled = open.find(({ trouble, keeper }) => trouble !== undefined || !online.has(keeper));
+    if (stalled)
+      return unready(
+        `its unreplicated changes on ${stalled.lost} cannot be saved: ${stalled.trouble ?? `${stalled.keeper} is offline`}`,
+        "tailmox doctor",
+      );
+    const again = "run the same command again. Except in a dry run, it waits for this";
+    if (open[0])
+      return unready(`its unreplicated changes on ${open[0].lost} are still being saved`, again, true);
+    return jobsOf(config, id).some(({ awaitsReversal }) => awaitsReversal)
+      ? unready("its replication job has not been reversed yet", again, true)
+      : [];
+  });
+}
+
+/** Turns a refusal into the reason why one guest stays. Any other error is thrown again. */
+export function stayingFor({ id }: GuestSetup, error: unknown): Staying {
+  if (!(error instanceof UserError)) throw error;
+  return { guest: id, why: error.code === "E_MOVE" ? error.likely : error.message, fix: error.fix };
+}
