@@ -88,6 +88,6 @@ export async function hasConflict(reader: Reader, vmid: string, node?: string): 
   });
 }
 
-export function digestOf(...parts: readonly (string | undefined)[]): string {
+function digestOf(...parts: readonly (string | undefined)[]): string {
   return createHash("sha256").update(JSON.stringify(parts)).digest("hex").slice(0, 12);
 }

@@ -25,6 +25,8 @@ const WRITTEN_BY_SERVICES = [
   // pmxcfs generates the hidden files, and the links to the directory of the local node.
   /^\.|^(?:local|qemu-server|lxc|openvz)(?:\/|$)/,
   /lrm_status|^priv\/lock\/|^ha\/(?:manager_status|crm_commands)|^tailmox-ha-disarmed$/,
+  // These record the splits themselves (src/pve/split).
+  /^priv\/tailmox-period-|^tailmox-(?:decisions|put-back)\.json$/,
   /^authkey\.pub|^priv\/authkey\.key|\.srl$|^priv\/jobs\/|^sdn\/mac-cache\.json$/,
   /\.tmp\.\d+$|\.tailmox$|^corosync\.conf\.new$|^priv\/sed\w{6}$/,
 ];

@@ -31,8 +31,6 @@ export interface Present {
   readonly storages: string;
   /** The paths of the guests that wait for a free VMID. */
   readonly duplicates: readonly string[];
-  /** Whether another node of that side has already merged the same change. */
-  isMerged(path: string): boolean;
 }
 
 export interface FileMerge {
@@ -46,7 +44,7 @@ export interface FileMerge {
 /** The merges are in the order in which they have to be applied. */
 export function planMerges(period: LostPeriod, present: Present): FileMerge[] {
   const { base, lost, skip } = period;
-  const changed = changedPaths(period).filter((path) => !present.isMerged(path));
+  const changed = changedPaths(period);
   const obstacles = new Map(changed.map((path) => [path, obstacleTo(path, period, present)]));
   const duplicates = changed.filter((path) => isDuplicate(path, period, present));
   const deletedHere = [...guestPaths(lost.keys())].flatMap(([id, path]) =>

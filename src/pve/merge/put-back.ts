@@ -3,19 +3,15 @@
  * back: plan.ts decides for each file, merge-file.ts merges its entries, and conflicts.ts saves what does not fit.
  *
  * A run may be killed, and every node of a side runs it. Applying a change twice has no effect, and a conflict is saved
- * before its file is written. A finished run records its changes, so that a node that returns later does not bring back
- * what the owner has deleted in the meantime.
+ * before its file is written.
  */
 
 import type { Host, Reader } from "../../host/host.ts";
-import { parseState, usableState } from "../../host/state-file.ts";
 import { readNodeList } from "../corosync/files.ts";
 import { readGuestNumbers, readPveFile } from "../files/pve-files.ts";
 import { editSections, isOn, parseSections, setting } from "../files/section-file.ts";
 import { updatePveFile, writeFailed } from "../files/write.ts";
-import { openState } from "../state/access.ts";
-import { MERGES_STATE } from "../state/conflicts.ts";
-import { digestOf, readConflicts, saveConflict } from "./conflicts.ts";
+import { readConflicts, saveConflict } from "./conflicts.ts";
 import { guestOf, guestPaths } from "./paths.ts";
 import { changedPaths, type FileMerge, type LostPeriod, type Present, planMerges } from "./plan.ts";
 
@@ -34,16 +30,15 @@ export async function putBack(
     if (isWritten) merged.push(merge.path);
     if (hasConflict) conflicts.push(merge.path);
   }
-  if (merges.length > 0) await recordMerge(here, period);
   return { merged, conflicts };
 }
 
 /** Plans the merge against the present /etc/pve, and changes nothing. */
 export async function readMerges(reader: Reader, period: LostPeriod): Promise<FileMerge[]> {
-  return changedPaths(period).length === 0 ? [] : planMerges(period, await readPresent(reader, period));
+  return changedPaths(period).length === 0 ? [] : planMerges(period, await readPresent(reader));
 }
 
-async function readPresent(reader: Reader, period: LostPeriod): Promise<Present> {
+async function readPresent(reader: Reader): Promise<Present> {
   const nodes = (await readNodeList(reader)).map(({ name }) => name);
   if (nodes.length === 0)
     throw writeFailed("merging the changes of a split", "corosync.conf could not be read");
@@ -51,13 +46,6 @@ async function readPresent(reader: Reader, period: LostPeriod): Promise<Present>
   const containers = new Set<string>();
   for (const node of new Set(owners.map(([, node]) => node)))
     for (const name of await reader.list(`/etc/pve/nodes/${node}/lxc`)) containers.add(name);
-  // A merge that the period began with belongs to an earlier split, in which the same change may have been made.
-  const earlier =
-    usableState(MERGES_STATE, period.base.get(MERGES_STATE.path.replace("/etc/pve/", "")))?.merges ?? [];
-  const merges = parseState(MERGES_STATE, await readPveFile(reader, MERGES_STATE.path))?.merges ?? [];
-  const done = new Set(
-    merges.flatMap(({ id, changes }) => (earlier.some((one) => one.id === id) ? [] : changes)),
-  );
   return {
     nodes,
     guests: guestPaths(
@@ -68,7 +56,6 @@ async function readPresent(reader: Reader, period: LostPeriod): Promise<Present>
     users: (await readPveFile(reader, "/etc/pve/user.cfg")) ?? "",
     storages: (await readPveFile(reader, "/etc/pve/storage.cfg")) ?? "",
     duplicates: (await readConflicts(reader)).flatMap(({ path, duplicate }) => (duplicate ? path : [])),
-    isMerged: (path) => done.has(changeDigest(period, path)),
   };
 }
 
@@ -114,22 +101,4 @@ async function disableJobs(here: Host, jobs: readonly string[]): Promise<void> {
       (text) => text && editSections(text, ({ id }) => (jobs.includes(id) ? { disable: "" } : {})),
     ),
   );
-}
-
-/** Older merges are forgotten, because a file in /etc/pve has a limited size. */
-const MERGES_KEPT = 30;
-
-async function recordMerge(here: Host, period: LostPeriod): Promise<void> {
-  const { id } = period;
-  const changes = changedPaths(period).map((path) => changeDigest(period, path));
-  await openState(here, MERGES_STATE).update(
-    { what: `record the merge of ${id}`, undo: "nothing" },
-    (state) => ({
-      merges: [...(state?.merges ?? []).filter((one) => one.id !== id), { id, changes }].slice(-MERGES_KEPT),
-    }),
-  );
-}
-
-function changeDigest({ base, lost }: LostPeriod, path: string): string {
-  return digestOf(path, base.get(path), lost.get(path));
 }

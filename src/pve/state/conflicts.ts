@@ -6,7 +6,6 @@ import { nodeName } from "../membership.ts";
 /** The saved versions may contain secrets, and only root can read priv/. The list of them has none. */
 export const SAVED_VERSIONS = "/etc/pve/priv/tailmox-conflicts";
 const CONFLICTS_FILE = "/etc/pve/tailmox-conflicts.json";
-const MERGES_FILE = "/etc/pve/priv/tailmox-merges.json";
 
 const conflictJson = z.object({
   /** The start of the names of its files in SAVED_VERSIONS. */
@@ -36,16 +35,4 @@ export const CONFLICTS_STATE: StateFile<{ conflicts: Conflict[] }> = {
   schema: z.object({ conflicts: z.array(conflictJson) }),
   records: "the configuration changes that could not be merged after a split brain",
   fix: `run mv ${CONFLICTS_FILE} /root/. The saved versions stay in ${SAVED_VERSIONS}, but tailmox no longer reports them`,
-};
-
-const mergesJson = z.object({
-  /** Each merged period, with a short digest of each of its changes. */
-  merges: z.array(z.object({ id: z.string(), changes: z.array(z.string()) })),
-});
-
-export const MERGES_STATE: StateFile<z.output<typeof mergesJson>> = {
-  path: MERGES_FILE,
-  schema: mergesJson,
-  records: "which changes have been merged after a split brain",
-  fix: `run rm ${MERGES_FILE}. A node that has been offline since the split may then apply its side's changes again`,
 };

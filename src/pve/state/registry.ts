@@ -7,7 +7,7 @@
 import type { StateFile } from "../../host/state-file.ts";
 import { ADJUSTMENTS_STATE } from "./adjustments.ts";
 import { BANDWIDTH_STATE } from "./bandwidth.ts";
-import { CONFLICTS_STATE, MERGES_STATE } from "./conflicts.ts";
+import { CONFLICTS_STATE } from "./conflicts.ts";
 import { CREATED_STATE } from "./created.ts";
 import { DECISIONS_STATE } from "./decisions.ts";
 import { FAILOVERS_STATE } from "./failovers.ts";
@@ -186,13 +186,6 @@ export const FILES: readonly Installed[] = [
     removedBy: "`recover --dismiss`",
     leave: "delete",
     state: CONFLICTS_STATE,
-  },
-  {
-    names: ["/etc/pve/priv/tailmox-merges.json"],
-    purpose: "Digests of the changes that have been merged, so that none is applied twice",
-    createdBy: "The merge after a split brain",
-    leave: "delete",
-    state: MERGES_STATE,
   },
   {
     names: ["/etc/pve/tailmox-moves/VMID.json"],
