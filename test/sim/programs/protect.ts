@@ -1,5 +1,5 @@
 import { PERIODS, PERIODS_SCRIPT } from "../../../src/pve/split/periods.ts";
-import type { Program, SimNode } from "../world.ts";
+import { Exit, type Program, type SimNode } from "../world.ts";
 import { migrations } from "./guests.ts";
 import { hasLostPeriod, keepPeriods } from "./periods.ts";
 import { jobsOf } from "./replication.ts";
@@ -9,6 +9,7 @@ import { POOL, takeSnapshot } from "./zfs.ts";
 /* What src/pve/zfs/protect.sh does, step for step. The script itself is tested in test/unit. */
 
 const KNOWN = "/var/lib/tailmox/replicated";
+const HOLD_ERRORS = "/run/tailmox/hold-errors";
 const COMPARE = "tailmox-compare.service";
 
 const watchState = () => ({
@@ -19,6 +20,7 @@ const watchState = () => ({
 
 function holdVolumes(node: SimNode, guests?: readonly string[]): void {
   const known = node.read(KNOWN) ?? "";
+  let errors = "";
   for (const [name, { snapshots }] of node.volumes) {
     const guest = /\/(?:vm|subvol)-(\d+)-[^/]*$/.exec(name)?.[1];
     if (guest === undefined || guests?.includes(guest) === false) continue;
@@ -29,17 +31,26 @@ function holdVolumes(node: SimNode, guests?: readonly string[]): void {
     }
     if (!isExposed) continue;
     node.world.log.push(`${node.name}: (protect.sh holds ${name})`);
-    takeSnapshot(node, `${name}@tailmox-lost-${node.world.clock.now()}`).holds.add("tailmox");
+    try {
+      takeSnapshot(node, `${name}@tailmox-lost-${node.world.clock.now()}`).holds.add("tailmox");
+    } catch (error) {
+      if (!(error instanceof Exit)) throw error;
+      errors += `${error.message}\n`;
+    }
   }
+  if (errors !== "") {
+    node.files.set(HOLD_ERRORS, errors);
+    node.remember(watchState).hasHeld = false;
+  } else if (!guests) node.files.delete(HOLD_ERRORS);
 }
 
 /** Takes the holds that this boot still lacks, and returns whether there were any. */
 function holdRemaining(node: SimNode): boolean {
   const state = node.remember(watchState);
   if (state.hasHeld || node.read(KNOWN) === undefined) return false;
-  holdVolumes(node);
   state.hasHeld = true;
-  return true;
+  holdVolumes(node);
+  return state.hasHeld;
 }
 
 function holdAgain(node: SimNode, guests?: readonly string[]): void {
@@ -53,6 +64,8 @@ export function tick(node: SimNode): void {
   if (!isActive(node, "tailmox-protect.service")) return;
   keepPeriods(node);
   const state = node.remember(watchState);
+  if (node.files.has(HOLD_ERRORS) && node.world.isTickOf(10_000) && holdRemaining(node))
+    startUnit(node, COMPARE);
   if (!node.isQuorate) {
     if (++state.misses === 3) holdAgain(node);
     return;

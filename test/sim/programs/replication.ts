@@ -7,6 +7,7 @@ import {
   setting,
 } from "../../../src/pve/files/section-file.ts";
 import type { Database } from "../database.ts";
+import { assertSpace, WRITE_BYTES } from "../pool-space.ts";
 import { Exit, type Program, type SimNode, type Snapshot, type Volume } from "../world.ts";
 import {
   addSnapshot,
@@ -103,6 +104,9 @@ export function pause(node: SimNode, ms: number): Promise<void> {
   return new Promise((resolve) => node.world.clock.after(ms, () => system.isAlive && resolve()));
 }
 
+const FAILED_PIPELINE =
+  "command 'set -o pipefail && pvesm export | ssh -- pvesm import' failed: exit code 255";
+
 /** One run of a job. The caller holds the guest's lock. */
 export async function runJob(source: SimNode, job: Section): Promise<void> {
   const { world } = source;
@@ -111,13 +115,18 @@ export async function runJob(source: SimNode, job: Section): Promise<void> {
   const { last_sync: lastSync = 0, fail_count: failures = 0 } = stateOf(source, job);
   setState(source, job, { last_try: started });
   world.log.push(`${source.name}: (replication job ${job.id} runs to ${setting(job, "target")})`);
+  const log = `/var/log/pve/replicate/${job.id}`;
+  source.files.delete(log);
   try {
     await replicate(source, world.node(setting(job, "target") ?? ""), job, lastSync, started);
     setState(source, job, { last_sync: started, fail_count: 0, error: undefined });
   } catch (error) {
     if (!(error instanceof Exit)) throw error;
-    setState(source, job, { fail_count: failures + 1, error: error.message });
-    throw new Exit(error.message, 255);
+    source.files.set(log, `2026-01-05 12:00:00 ${job.id}: ${error.message}\n`);
+    // Only the log has what `zfs recv` said.
+    const message = error.message.startsWith("cannot receive") ? FAILED_PIPELINE : error.message;
+    setState(source, job, { fail_count: failures + 1, error: message });
+    throw new Exit(message, 255);
   }
 }
 
@@ -157,10 +166,10 @@ async function replicate(
   const bases = datasets.map((name) =>
     baseOf(volumeOn(source, name), target.volumes.get(name), last, name, config),
   );
-  const taken = datasets.map(
-    (name) => [volumeOn(source, name), takeSnapshot(source, `${name}@${next}`)] as const,
-  );
+  const taken: (readonly [Volume, Snapshot])[] = [];
   try {
+    for (const name of datasets)
+      taken.push([volumeOn(source, name), takeSnapshot(source, `${name}@${next}`)]);
     for (const [index, [volume, snapshot]] of taken.entries()) {
       await pause(source, 1_000);
       assertConnected();
@@ -209,7 +218,11 @@ export function importVolume(
   baseName: string | undefined,
 ): void {
   if (baseName === undefined && target.volumes.has(name)) throw new Exit(`volume '${name}' already exists`);
-  if (baseName === undefined) target.volumes.set(name, { data: [], snapshots: [] });
+  const writes = snapshots.at(-1)?.data.length ?? 0;
+  if (baseName === undefined) {
+    assertSpace(target, "receive new filesystem stream", writes * WRITE_BYTES);
+    target.volumes.set(name, { data: [], snapshots: [] });
+  }
   const replica = volumeOn(target, name);
   const base = replica.snapshots.find((one) => one.name === baseName);
   if (baseName !== undefined && !base) throw new Exit(`base snapshot '${name}@${baseName}' doesn't exist`);
@@ -227,6 +240,7 @@ export function importVolume(
       true,
     );
   if (isBlocked) throw new Exit(`cannot destroy snapshot of ${name}: dataset is busy`);
+  assertSpace(target, "receive incremental stream", (writes - replica.data.length) * WRITE_BYTES);
   const newest = snapshots.findIndex(({ guid }) => guid === replica.snapshots.at(-1)?.guid);
   for (const snapshot of snapshots.slice(newest + 1)) addSnapshot(replica, snapshot);
 }

@@ -1,4 +1,5 @@
 import type { StreamingProcess } from "../../../src/host/host.ts";
+import { assertSpace } from "../pool-space.ts";
 import { Exit, type Program, type SimNode, type Snapshot } from "../world.ts";
 import {
   addSnapshot,
@@ -132,6 +133,8 @@ function beginReceive(node: SimNode, args: readonly string[], stream: Stream): (
       );
   };
   assertUnmodified();
+  const action = `receive ${base ? "incremental" : "new filesystem"} stream`;
+  assertSpace(node, action);
   const volume = existing ?? { data: base?.data ?? [], snapshots: [], ...(base && { origin: base }) };
   if (options.has("s")) {
     volume.token = `${stream.guid}-${stream.from ?? ""}`;
@@ -139,6 +142,7 @@ function beginReceive(node: SimNode, args: readonly string[], stream: Stream): (
   }
   return () => {
     assertUnmodified();
+    assertSpace(node, action, (stream.data.length - (base?.data.length ?? 0)) * WRITE_BYTES);
     if (isForced && base && !isNew) rollBack(node, volume, base, true);
     volume.token = undefined;
     node.volumes.set(name, volume);

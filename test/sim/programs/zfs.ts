@@ -1,11 +1,18 @@
 import { dirname } from "node:path/posix";
+import {
+  assertSpace,
+  freeBytesOn,
+  POOL_BYTES,
+  reservations,
+  WRITE_BYTES,
+  writtenIntoReservation,
+} from "../pool-space.ts";
 import { Exit, type Program, type SimNode, type Snapshot, type Volume } from "../world.ts";
 
 /* The `zfs` command, for one pool with one storage. Source: docs/facts/zfs.md. */
 
 export const POOL = "rpool/data";
-/** The size of each write. */
-export const WRITE_BYTES = 65_536;
+export { WRITE_BYTES };
 
 export function volumeOn(node: SimNode, name: string): Volume {
   const volume = node.volumes.get(name.split("@")[0] ?? "");
@@ -24,6 +31,7 @@ export function takeSnapshot(node: SimNode, path: string): Snapshot {
   const name = path.split("@")[1] ?? "";
   if (volume.snapshots.some((one) => one.name === name))
     throw new Exit(`cannot create snapshot '${path}': dataset already exists`);
+  assertSpace(node, `create snapshot '${path}'`, writtenIntoReservation(volume));
   return addSnapshot(volume, { name, guid: node.world.nextSerial(), data: volume.data });
 }
 
@@ -107,6 +115,7 @@ function list(node: SimNode, args: readonly string[]): string {
   const { options, operands } = parseArgs(args, "dsto");
   const rows: Row[] = [];
   const missing: string[] = [];
+  const available = freeBytesOn(node);
   const isRecursive = operands.length === 0 || Number(options.get("d")?.[0] ?? 0) > 0;
   for (const operand of operands.length > 0 ? operands : ["rpool", POOL]) {
     const isParent = operand === POOL || operand === "rpool";
@@ -118,8 +127,12 @@ function list(node: SimNode, args: readonly string[]): string {
       rows.push(...volumes.flatMap(([name, volume]) => snapshotRows(name, volume)));
     else
       rows.push(
-        ...(isParent ? [{ name: operand, ...SPACE }] : []),
-        ...volumes.map(([name, volume]) => volumeRow(node, name, volume)),
+        ...(isParent ? [{ name: operand, ...SPACE, available, used: POOL_BYTES - available }] : []),
+        ...volumes.map(([name, volume]) => ({
+          ...volumeRow(node, name, volume),
+          available,
+          refreservation: reservations.get(volume) ?? 0,
+        })),
       );
   }
   const fields = (options.get("o")?.[0] ?? "name").split(",");
@@ -128,7 +141,7 @@ function list(node: SimNode, args: readonly string[]): string {
   return output;
 }
 
-const SPACE = { written: 0, used: 0, available: 1e12, refreservation: 0 };
+const SPACE = { written: 0, refreservation: 0 };
 
 function volumeRow(node: SimNode, name: string, { data, snapshots, origin, token, size }: Volume): Row {
   const bytesSince = (snapshot: Snapshot | undefined) =>
@@ -136,7 +149,6 @@ function volumeRow(node: SimNode, name: string, { data, snapshots, origin, token
   const sizes = { written: bytesSince(snapshots.at(-1) ?? origin), used: bytesSince(origin) };
   return {
     name,
-    ...SPACE,
     ...sizes,
     origin: pathOf(node, origin),
     receive_resume_token: token,
@@ -199,7 +211,10 @@ function rename(node: SimNode, [from = "", to = ""]: readonly string[]): void {
 const CHANGES: Readonly<Record<string, (node: SimNode, args: readonly string[]) => unknown>> = {
   destroy,
   rename,
-  create: (node, args) => node.volumes.set(args.at(-1) ?? "", { data: ["empty"], snapshots: [] }),
+  create(node, args) {
+    assertSpace(node, `create '${args.at(-1)}'`);
+    node.volumes.set(args.at(-1) ?? "", { data: ["empty"], snapshots: [] });
+  },
   snapshot: (node, paths) => paths.map((path) => takeSnapshot(node, path)),
   hold: (node, args) => setHolds(node, args, true),
   release: (node, args) => setHolds(node, args, false),
@@ -214,6 +229,7 @@ const CHANGES: Readonly<Record<string, (node: SimNode, args: readonly string[]) 
     const [from = "", to = ""] = args.slice(-2);
     const origin = snapshotOn(node, from);
     if (node.volumes.has(to)) throw new Exit(`cannot create '${to}': dataset already exists`);
+    assertSpace(node, `create '${to}'`);
     node.volumes.set(to, { data: origin.data, snapshots: [], origin });
   },
   set: (node, args) => volumeOn(node, args.at(-1) ?? ""),
