@@ -33,6 +33,9 @@ export interface Zfs {
   /** Discards what was written since a snapshot. It fails if there are newer snapshots, unless `destroyNewer` is set. */
   rollback(snapshot: string, options?: { readonly destroyNewer: boolean }): Promise<void>;
   clone(snapshot: string, dataset: string, properties?: Properties): Promise<void>;
+  /** Gives a clone the snapshots up to its origin. The dataset that had them becomes a clone of it. */
+  promote(clone: string): Promise<void>;
+  set(dataset: string, properties: Properties): Promise<void>;
   /** Resets a property that was overridden in `receive` to the value that the sender has. */
   revertToReceived(dataset: string, property: string): Promise<void>;
 
@@ -94,6 +97,9 @@ export function openZfs(host: Host): Zfs {
     rename: (from, to) => zfs("rename", from, to),
     rollback: (snapshot, options) => zfs("rollback", ...(options?.destroyNewer ? ["-r"] : []), snapshot),
     clone: (snapshot, dataset, properties) => zfs("clone", ...propertyArgs(properties), snapshot, dataset),
+    promote: (clone) => zfs("promote", clone),
+    set: (dataset, properties) =>
+      zfs("set", ...Object.entries(properties).map((pair) => pair.join("=")), dataset),
     revertToReceived: (dataset, property) => zfs("inherit", "-S", property, dataset),
 
     async remainder(stream, token) {

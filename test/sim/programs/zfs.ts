@@ -208,9 +208,26 @@ function rename(node: SimNode, [from = "", to = ""]: readonly string[]): void {
   else node.volumes.set(to, volume).delete(from);
 }
 
+/** The clone takes over the snapshots up to its origin, and their volume becomes a clone of it. */
+function promote(node: SimNode, [name = ""]: readonly string[]): void {
+  const clone = volumeOn(node, name);
+  const { origin } = clone;
+  if (!origin) throw new Exit(`cannot promote '${name}': not a cloned filesystem`);
+  const parent = volumeOn(node, pathOf(node, origin) ?? "");
+  const moved = parent.snapshots.slice(0, parent.snapshots.indexOf(origin) + 1);
+  if (moved.some((one) => clone.snapshots.some((own) => own.name === one.name)))
+    throw new Exit(`cannot promote '${name}': conflicting snapshot from parent`);
+  clone.snapshots = [...moved, ...clone.snapshots];
+  parent.snapshots = parent.snapshots.slice(moved.length);
+  if (parent.origin) clone.origin = parent.origin;
+  else delete clone.origin;
+  parent.origin = origin;
+}
+
 const CHANGES: Readonly<Record<string, (node: SimNode, args: readonly string[]) => unknown>> = {
   destroy,
   rename,
+  promote,
   create(node, args) {
     assertSpace(node, `create '${args.at(-1)}'`);
     node.volumes.set(args.at(-1) ?? "", { data: ["empty"], snapshots: [] });
@@ -232,7 +249,10 @@ const CHANGES: Readonly<Record<string, (node: SimNode, args: readonly string[]) 
     assertSpace(node, `create '${to}'`);
     node.volumes.set(to, { data: origin.data, snapshots: [], origin });
   },
-  set: (node, args) => volumeOn(node, args.at(-1) ?? ""),
+  set(node, args) {
+    const volume = volumeOn(node, args.at(-1) ?? "");
+    if (args.includes("refreservation=none")) reservations.delete(volume);
+  },
   inherit: (node, args) => volumeOn(node, args.at(-1) ?? ""),
 };
 
