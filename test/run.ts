@@ -40,7 +40,7 @@ const NOT_ON_ROOTS = "test/scenarios/testbed.test.ts";
 
 const DEFAULT_RESULTS = join(cacheDir, "test-results.json");
 /** These make a test run only some of its cases, which must not be remembered as a pass. */
-const NARROWING = [SLICE_VARIABLE, "TAILMOX_FROM_CHANGE", "TAILMOX_HISTORIES", "TAILMOX_NO_LAB"];
+const NARROWING = [SLICE_VARIABLE, "TAILMOX_FROM_CHANGE", "TAILMOX_NO_LAB"];
 
 const QUICK_LIMIT = "--timeout=300000";
 const LAB_LIMIT = "--timeout=3600000";

@@ -45,7 +45,7 @@ function setOption(node: SimNode, id: string, key: string, value: string | null)
 /** The disks that a guest would open on this node. */
 export function disksOn(node: SimNode, id: string): Volume[] {
   return [
-    ...configOn(node, id).text.matchAll(
+    ...configOn(node, id).text.replace(/\n\[.*/s, "").matchAll(
       /^(?!unused)\w+: (local-zfs|local-lvm|shared):(?:base-[\w-]+\/)?([\w./-]+)/gm,
     ),
   ].map(([, storage, name]) => {

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { diagnoseCluster } from "../../../src/health/doctor.ts";
-import { play } from "../../sim/history.ts";
+import { play } from "../../sim/histories/play.ts";
 import { migrateGuest } from "../../sim/programs/guests.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 import { addEquipped, bringBack, failOverFrom, LEFT_DISK, VM } from "../guests/migrate/failed-over.ts";
@@ -12,25 +12,10 @@ async function diskFindings(sim: Simulator): Promise<string[]> {
 }
 
 test("doctor's advice brings back a disk that was added while two nodes ran in turn", async () => {
-  const kinds = [
-    "crash",
-    "heal",
-    "heal",
-    "heal",
-    "heal",
-    "heal",
-    "heal",
-    "heal",
-    "crash",
-    "boot",
-    "add a disk",
-  ] as const;
-  const events = kinds.map((kind) => [
-    { kind, node: 0, other: 0, guest: 0, seconds: 12, run: "wait" } as const,
-  ]);
-  expect(await play({ nodes: 2, qdevice: true, guests: [{ kind: "vm", replicas: 1 }], events })).toContain(
-    "rescan",
-  );
+  const { failure, log } = await play({ nodes: 2, qdevice: "elsewhere", guests: [{ kind: "vm", replicas: 1 }],
+  events: [{ kind: "crash", seconds: 96 }, "crash", "boot", "add a disk"] });
+  expect(failure).toBeUndefined();
+  expect(log.join()).toContain("doctor advises: on pve1: qm rescan");
 });
 
 for (const [when, edit] of [

@@ -1,27 +1,14 @@
 import { expect, test } from "bun:test";
-import fc from "fast-check";
-import { history, play } from "../../sim/history.ts";
+import { hardlyCompleted, search, seedsFrom } from "../../sim/histories/search.ts";
 
-/** The seed is fixed, so that a change fails only for its own faults. Other seeds are for searching. */
-const seed = Number(process.env.TAILMOX_HISTORY_SEED ?? 1);
-const numRuns = Number(process.env.TAILMOX_HISTORIES ?? 1_000);
+/** The seeds are fixed, so that a change fails only for its own faults. `npm run histories` plays others. */
+const COUNT = 400;
 
-test(`${numRuns} random histories lose no write, run no guest twice, and keep the quorum`, async () => {
-  const completed = new Set<string>();
-  const property = fc.asyncProperty(history, async (one) => {
-    for (const command of await play(one)) completed.add(command);
-  });
-
-  // A failure prints the seed and the shortest history that was found in time, with its log.
-  await fc.assert(property, {
-    seed,
-    numRuns,
-    includeErrorInReport: true,
-    interruptAfterTimeLimit: 900_000,
-    markInterruptAsFailure: true,
-  });
-
-  // Histories in which every command is refused would prove nothing.
-  const essential = ["failover", "failover --delete", "migrate", "replicate", "recover", "remove", "upgrade"];
-  expect(essential.filter((command) => !completed.has(command))).toEqual([]);
-}, 0);
+test(`${COUNT} random histories keep the invariants, and complete each command`, async () => {
+  const failures: string[] = [];
+  const found = await search(seedsFrom(1, COUNT), (seed, failure) =>
+    failures.push(`${failure} (npm run histories -- ${seed} --shrink)`),
+  );
+  expect(failures).toEqual([]);
+  expect(hardlyCompleted(found)).toEqual([]);
+}, 900_000);

@@ -1,7 +1,7 @@
-import { macOf } from "./cards.ts";
-import { advertisersOf, proxiesOf } from "./guest-network.ts";
-import { routesOf } from "./programs/routes.ts";
-import type { Simulator } from "./simulator.ts";
+import { macOf } from "../cards.ts";
+import { advertisersOf, proxiesOf } from "../guest-network.ts";
+import { routesOf } from "../programs/routes.ts";
+import type { Simulator } from "../simulator.ts";
 
 const OWNERS_ROUTES = ["10.1.0.0/16", "0.0.0.0/0", "::/0"];
 

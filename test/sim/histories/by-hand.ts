@@ -1,0 +1,123 @@
+import { isOn } from "../../../src/pve/files/section-file.ts";
+import { migrateGuest, moveConfig, recordTask, startGuest } from "../programs/guests.ts";
+import { HA_RESOURCES } from "../programs/ha.ts";
+import { datasetsOf, ignoreExit, isLocked, JOBS, jobsOf } from "../programs/replication.ts";
+import { destroySnapshot, destroyVolume, newerThan, POOL, snapshotOn, takeSnapshot, volumeOn } from "../programs/zfs.ts";
+import type { Simulator } from "../simulator.ts";
+import type { SimNode } from "../world.ts";
+import { type ByHand, type Event, pick } from "./history.ts";
+import type { Setup } from "./setup.ts";
+
+/** Does what the owner can do with Proxmox's own tools. What Proxmox would refuse does not happen. */
+export async function doByHand(setup: Setup, kind: ByHand, event: Event): Promise<void> {
+  const { sim, ids } = setup;
+  const id = pick(ids, event.guest) ?? "";
+  if (kind === "wait") return sim.wait(30_000);
+  if (kind === "run jobs") return runJobs(sim);
+  if (kind === "migrate by hand" || kind === "move by hand") return relocate(setup, kind, id, event.node);
+  const hosts = sim.nodes.filter((one) => one.canWrite && one.running.has(id) && one.db.guests.get(id)?.node === one.name);
+  const node = pick(hosts, event.node);
+  const path = node?.db.guests.get(id)?.path ?? "";
+  const config = node?.read(path) ?? "";
+  if (!node || !config.includes(": local-zfs:") || /^lock:/m.test(config) || isLocked(node, id)) return;
+  sim.log.push(`-- ${kind}: ${id} on ${node.name}`);
+  await node.atOwnTime(() => Promise.try(EDITS[kind], { node, id, path, config }, setup)).catch(ignoreExit);
+  for (const one of node.ring) one.sync();
+}
+
+export async function runJobs(sim: Simulator): Promise<void> {
+  const enabled = sim.nodes
+    .filter(({ canWrite }) => canWrite)
+    .flatMap(({ db }) => jobsOf(db))
+    .filter((job) => !isOn(job, "disable"));
+  // A run never ends if its node is reset meanwhile.
+  for (const id of new Set(enabled.map((job) => job.id)))
+    await Promise.race([sim.runJob(id).catch(ignoreExit), sim.wait(60_000)]);
+}
+
+async function relocate({ sim, invariants }: Setup, kind: ByHand, id: string, index: number): Promise<void> {
+  const target = pick(sim.nodes.filter((one) => one.canWrite && one.db.guests.get(id)?.node !== one.name), index);
+  const source = sim.nodes.find(({ name }) => name === target?.db.guests.get(id)?.node);
+  if (!target || !source || target.read(HA_RESOURCES)?.includes(id)) return;
+  const hasReplica =
+    jobsOf(target.db, id).length > 0 &&
+    datasetsOf(target.db, id).every((name) => target.volumes.get(name)?.snapshots.length);
+  // Moving is Proxmox's documented recovery, for a node that is known to be off and a target with a replica.
+  if (kind === "move by hand" ? source.isOn || !hasReplica : !source.isOn) return;
+  sim.log.push(`-- ${kind} ${id} from ${source.name} to ${target.name}`);
+  if (kind === "migrate by hand")
+    return void source.atOwnTime(() => migrateGuest(source, id, target, true)).catch(ignoreExit);
+  invariants.instances.allowTwice(id);
+  invariants.choices.announce(id, kind, [target]);
+  moveConfig(target, id, target.name);
+  await sim.wait(3_000);
+  await target.atOwnTime(() => Promise.try(startGuest, target, id)).catch(ignoreExit);
+}
+
+/** A running guest with disks on ZFS. */
+interface Guest {
+  readonly node: SimNode;
+  readonly id: string;
+  readonly path: string;
+  readonly config: string;
+}
+
+const EDITS = { "add a disk": addDisk, "take a snapshot": snapshot, "roll back": rollBack, "delete a guest": destroy };
+
+function disksIn(section: string): string[] {
+  return [...section.matchAll(/^(?!unused)\w+: local-zfs:([\w-]+)/gm)].map(([, name]) => `${POOL}/${name}`);
+}
+
+/** Like Proxmox, it takes the first slot and the first name that are free. */
+function addDisk({ node, id, path, config }: Guest): void {
+  const slot = [1, 2, 3].find((index) => !config.includes(`scsi${index}:`));
+  const name = [0, 1, 2, 3].map((index) => `vm-${id}-disk-${index}`).find((one) => !node.volumes.has(`${POOL}/${one}`));
+  if (!config.includes("scsi0:") || !slot || !name) return;
+  const disk = { data: ["empty"], snapshots: [] };
+  node.volumes.set(`${POOL}/${name}`, disk);
+  node.running.set(id, [...(node.running.get(id) ?? []), disk]);
+  node.write(path, config.replace(/(?=\n\[)|$/, `scsi${slot}: local-zfs:${name},size=1G\n`));
+}
+
+function snapshot({ node, path, config }: Guest): void {
+  const [current = ""] = config.split("\n[");
+  const name = `snap${node.world.nextSerial()}`;
+  for (const disk of disksIn(current)) takeSnapshot(node, `${disk}@${name}`);
+  const section = `\n[${name}]\n${current.replace(/^unused.*\n/gm, "")}snaptime: ${node.world.seconds}\n`;
+  node.write(path, `parent: ${name}\n${current.replace(/^parent:.*\n/m, "")}${config.slice(current.length)}${section}`);
+}
+
+/**
+ * `qm rollback --start 1` to the newest snapshot, unless the guest had other disks then
+ * (docs/facts/proxmox.md#a-configuration-that-is-newer-than-its-replica).
+ */
+function rollBack({ node, id, path, config }: Guest, { invariants }: Setup): void {
+  const [current = "", ...sections] = config.split("\n[");
+  const name = /^parent: (.*)/m.exec(current)?.[1];
+  const names = disksIn(sections.find((one) => one.startsWith(`${name}]`)) ?? "");
+  if (names.length === 0 || names.join() !== disksIn(current).join()) return;
+  const disks = names.map((one) => [volumeOn(node, one), snapshotOn(node, `${one}@${name}`)] as const);
+  const blockers = disks.flatMap(([volume, base]) => newerThan(volume, base).map((one) => [volume, one] as const));
+  if (blockers.some(([, one]) => !one.name.startsWith("__replicate_"))) return;
+  if (!blockers.every(([volume, one]) => destroySnapshot(node, volume, one))) return;
+  node.running.delete(id);
+  for (const [volume, base] of disks) {
+    invariants.writes.giveUp(volume.data.slice(base.data.length));
+    volume.data = base.data;
+  }
+  node.write(path, config);
+  recordTask(node, path.includes("/lxc/") ? "vzrollback" : "qmrollback", id, node.world.seconds);
+  invariants.choices.announce(id, "rollback", [node]);
+  startGuest(node, id);
+}
+
+/** `qm stop` and `qm destroy --purge` (docs/facts/zfs.md#deleting-a-guest). */
+async function destroy({ node, id, path, config }: Guest, { invariants }: Setup): Promise<void> {
+  invariants.writes.giveUp(node.running.get(id)?.flatMap(({ data }) => data) ?? []);
+  invariants.givenUp.add(id);
+  node.running.delete(id);
+  node.write(path, undefined);
+  const entries = new RegExp(`^\\w+: ${id}\\b.*\n(?:\t.*\n)*\n?`, "gm");
+  for (const file of [JOBS, HA_RESOURCES]) node.write(file, node.read(file)?.replace(entries, ""));
+  for (const name of disksIn(config)) await Promise.try(destroyVolume, node, name).catch(ignoreExit);
+}

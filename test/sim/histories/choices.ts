@@ -1,0 +1,98 @@
+import type { Simulator } from "../simulator.ts";
+import type { SimNode, Volume } from "../world.ts";
+
+interface Choice {
+  readonly what: string;
+  /** The newest write of the chosen history, on the guest's first disk. */
+  tip: string;
+  /** The nodes that can know of the choice, because they were in a membership with one that could. */
+  readonly informed: Set<SimNode>;
+}
+
+/**
+ * Follows the history of each guest that the owner chose last. It looks only at what runs and at what is on the disks,
+ * never at tailmox's records. A choice counts from the moment at which the guest starts because of it. A migration or a
+ * reboot continues a history, because the new instance has its newest write.
+ */
+export class Choices {
+  /** There are several if nothing says which of them the owner prefers. */
+  private readonly valid = new Map<string, readonly Choice[]>();
+  private readonly announced = new Map<string, { what: string; nodes: readonly SimNode[] }[]>();
+  private readonly seen = new WeakSet<readonly Volume[]>();
+
+  constructor(
+    private readonly sim: Simulator,
+    private readonly ids: readonly string[],
+  ) {
+    for (const id of ids) this.valid.set(id, [{ what: "first start", tip: "empty", informed: new Set(sim.nodes) }]);
+  }
+
+  /** The next instance that starts on one of these nodes is the chosen one. */
+  announce(id: string, what: string, nodes: readonly SimNode[]): void {
+    this.announced.set(id, [{ what, nodes }, ...(this.announced.get(id) ?? [])]);
+  }
+
+  /** HA acts for the owner, unless it recovers an instance that the owner has already replaced. */
+  announceByHa(id: string, node: SimNode): void {
+    const isAnnounced = this.announced.get(id)?.some(({ nodes }) => nodes.includes(node));
+    if (!isAnnounced && this.validOf(id).some(({ informed }) => informed.has(node))) this.announce(id, BY_HA, [node]);
+  }
+
+  /** Chooses the instance that runs on a node. With `mayLose`, the earlier choices stay valid too. */
+  choose(id: string, what: string, node: SimNode, mayLose = false): void {
+    // Only clocks can order two choices that were made on sides without contact.
+    const hasClocks = this.sim.nodes.every(({ clockErrorMs }) => clockErrorMs === node.clockErrorMs);
+    const rivals = this.validOf(id).filter(({ informed }) => mayLose || !(hasClocks || informed.has(node)));
+    const tip = node.running.get(id)?.[0]?.data.at(-1) ?? "";
+    this.valid.set(id, [...rivals, { what: `${what} on ${node.name}`, tip, informed: new Set(node.ring) }]);
+    this.sim.log.push(`-- (the history of ${id} is now that of the ${what} on ${node.name})`);
+  }
+
+  /** Ends the validity of what was chosen before `what`. */
+  confirm(what: string): void {
+    for (const [id, choices] of this.valid) if (choices.at(-1)?.what.startsWith(what)) this.valid.set(id, choices.slice(-1));
+  }
+
+  hasNewInstance(): boolean {
+    return this.instances().some(({ disks }) => !this.seen.has(disks));
+  }
+
+  /** Call this each time after every instance has written once. */
+  follow(): void {
+    for (const { id, node, disks } of this.instances()) {
+      const [before, write = ""] = disks[0]?.data.slice(-2) ?? [];
+      const announced = this.announced.get(id) ?? [];
+      const choice = this.seen.has(disks) ? undefined : announced.find(({ nodes }) => nodes.includes(node));
+      this.seen.add(disks);
+      if (choice) {
+        this.announced.set(id, announced.slice(0, announced.indexOf(choice)));
+        this.choose(id, choice.what, node, choice.what === BY_HA);
+      } else for (const one of this.validOf(id)) if (one.tip === before) one.tip = write;
+    }
+  }
+
+  spreadNews(): void {
+    for (const { informed } of [...this.valid.values()].flat())
+      for (const { ring, canWrite } of informed) if (canWrite) for (const node of ring) informed.add(node);
+  }
+
+  /** Describes what is wrong if the guest runs on this node with another history. */
+  violation(id: string, node: SimNode): string | undefined {
+    const data = node.running.get(id)?.[0]?.data ?? [];
+    if (this.validOf(id).some(({ tip }) => data.includes(tip))) return undefined;
+    const { what, tip } = this.validOf(id).at(-1) ?? {};
+    return `guest ${id} runs on ${node.name} without the history of the ${what}: it lacks ${tip}`;
+  }
+
+  private validOf(id: string): readonly Choice[] {
+    return this.valid.get(id) ?? [];
+  }
+
+  private instances() {
+    return this.sim.nodes.flatMap((node) =>
+      [...node.running].filter(([id]) => this.ids.includes(id)).map(([id, disks]) => ({ id, node, disks })),
+    );
+  }
+}
+
+const BY_HA = "recovery by HA";

@@ -1,0 +1,50 @@
+import { parseArgs } from "node:util";
+import { type History, historyOf } from "./history.ts";
+import { play } from "./play.ts";
+import { hardlyCompleted, search, seedsFrom, shrink } from "./search.ts";
+
+const USAGE = `npm run histories -- 1-10000        play these seeds, and list the failures by kind
+npm run histories -- 17,40-45       the same for a list of seeds
+npm run histories -- 17             replay one seed with its log
+npm run histories -- 17 --shrink    the same, but simplify the history first
+npm run histories -- '{"nodes":...' replay a history that one of these has printed`;
+
+/** The services' routine work. TAILMOX_SIM_LOG=1 shows it too. */
+const ROUTINE = /touch -c|holds\.json|pidwait|: sync |flush-volumes|: (?:ip|nft|bridge|sysctl) |write \/run\/tailmox-network/;
+
+const { values, positionals } = parseArgs({ options: { shrink: { type: "boolean" } }, allowPositionals: true });
+const [wanted = ""] = positionals;
+if (/^\d+$/.test(wanted)) process.exit(await replay(historyOf(Number(wanted))));
+if (wanted.startsWith("{")) process.exit(await replay(JSON.parse(wanted)));
+if (/^(?:\d+[-,])+\d+$/.test(wanted)) process.exit(await playAll(wanted.split(",").flatMap(seedsIn)));
+console.error(USAGE);
+process.exit(2);
+
+function seedsIn(range: string): number[] {
+  const [first = 0, last = first] = range.split("-").map(Number);
+  return seedsFrom(first, last);
+}
+
+async function replay(given: History): Promise<number> {
+  const history = values.shrink ? await shrink(given) : given;
+  const { failure, log } = await play(history);
+  console.log(log.filter((line) => !ROUTINE.test(line)).join("\n"));
+  console.log(`\n${JSON.stringify(history)}\n${failure ?? "It passed."}`);
+  return Number(failure !== undefined);
+}
+
+async function playAll(seeds: readonly number[]): Promise<number> {
+  const found = await search(seeds, (seed, failure) => console.log(`seed ${seed}: ${failure}`));
+  for (const [what, tries] of Map.groupBy(found.outcomes, (one) => one.what)) {
+    const ends = [...Map.groupBy(tries, ({ end }) => end)].sort(([, a], [, b]) => b.length - a.length);
+    console.log(`  ${what.padEnd(24)}${ends.map(([end, { length }]) => `${length} ${end}`).join(", ")}`);
+  }
+  // A few histories say nothing about how often a command completes.
+  const rare = seeds.length >= 300 ? hardlyCompleted(found) : [];
+  for (const line of rare) console.log(line);
+  for (const [kind, failed] of found.failures) console.log(`${failed.length} times: ${kind}: ${failed.join(",")}`);
+  const { user, system } = process.cpuUsage();
+  const failed = [...found.failures.values()].flat().length;
+  console.log(`${seeds.length - failed} of ${seeds.length} histories passed, in ${Math.round((user + system) / 1e6)} s of CPU.`);
+  return Number(failed + rare.length > 0);
+}

@@ -1,0 +1,106 @@
+import { failOver } from "../../../src/guests/failover/failover.ts";
+import { deleteSavedData, showSavedData } from "../../../src/guests/failover/saved-data.ts";
+import { testFailover } from "../../../src/guests/failover/test-failover.ts";
+import { planMigrations } from "../../../src/guests/migrate/migrate.ts";
+import { findMigrations } from "../../../src/guests/migrate/plan.ts";
+import { removeReplicas, replicateGuests } from "../../../src/guests/replication/replicate.ts";
+import { diagnoseCluster, repairCluster } from "../../../src/health/doctor.ts";
+import { applySteps } from "../../../src/host/step.ts";
+import { leaveCluster } from "../../../src/membership/leave/leave.ts";
+import { recoverCluster } from "../../../src/membership/recover/recover.ts";
+import { removeFromCluster } from "../../../src/membership/remove/remove.ts";
+import { upgradeCluster } from "../../../src/upgrade/upgrade.ts";
+import { upWork } from "../../unit/membership/up/simulated.ts";
+import { offerKernel } from "../programs/upgrade.ts";
+import type { Work } from "../simulator.ts";
+import type { SimNode } from "../world.ts";
+import { watchPlans } from "./consent.ts";
+import { COMMANDS, type Command } from "./history.ts";
+import type { Setup } from "./setup.ts";
+
+/** A command with the node on which it runs, and its arguments. */
+export interface Invocation {
+  readonly command: Command;
+  readonly here: SimNode;
+  readonly node: SimNode;
+  readonly guest: string;
+}
+
+/** The work resolves to undefined if the command had nothing to do. */
+export function workOf(setup: Setup, invocation: Invocation): Work<unknown> {
+  const { sim } = setup;
+  const { command, here, guest } = invocation;
+  const node = invocation.node.name;
+  const consent = { command, yes: true, dryRun: false };
+  // From the internet, a site without internet looks as if it were off. Owners of shared disks have to make sure.
+  const isMisled = here.island === 0 && sim.shared.size === 0 && command !== "remove";
+  const acceptRisks = isMisled || sim.nodes.every((one) => here.reaches(one) || !one.isOn) ? (["alone"] as const) : [];
+  const selection = { ...consent, node, guests: [], all: true, acceptRisks: [...acceptRisks, "missing-data"] };
+  const saved = { ...consent, id: guest, acceptRisks: [] };
+  return async (cluster, given) => {
+    const ui = watchPlans(setup, invocation, given);
+    switch (command) {
+      case "failover":
+        return (await failOver(cluster, selection, ui)).guests[0];
+      case "failover --test":
+        return (await testFailover(cluster, { ...selection, waitMs: 60_000 }, ui))?.guests.find(({ ok }) => ok);
+      case "failover --unreplicated":
+        return showSavedData(cluster, saved, ui);
+      case "failover --delete":
+        return deleteSavedData(cluster, saved, ui);
+      case "migrate":
+        return migrate(guest, node)(cluster, ui);
+      case "replicate":
+        return replicateGuests(cluster, { ...consent, guests: [guest], target: node, schedule: "*/5" }, ui);
+      case "replicate --remove":
+        return removeReplicas(cluster, { ...consent, guests: [guest], target: node, keep: false }, ui);
+      case "recover":
+        return recoverCluster(cluster, { ...consent, keep: undefined, acceptRisks }, ui);
+      case "recover --keep": {
+        const { yielding } = await recoverCluster(cluster, { ...consent, keep: node, acceptRisks: [] }, ui);
+        setup.invariants.choices.confirm(command);
+        return yielding[0];
+      }
+      case "remove":
+        if (invocation.node.isOn) return undefined;
+        setup.removed.add(invocation.node);
+        return removeFromCluster(cluster, { ...consent, node, acceptRisks, plane: undefined }, ui);
+      case "leave":
+        return leaveCluster(cluster, { ...consent, acceptRisks: [] }, ui);
+      case "up":
+        return upWork(sim, { join: node, waitMs: 30_000 })(cluster, ui);
+      case "upgrade":
+        offerKernel(invocation.node);
+        return upgradeCluster(cluster, { ...consent, move: [], acceptRisks: [], waitMs: 240_000 }, ui);
+      case "doctor --fix":
+        return (await repairCluster(cluster, { ...consent, withinMs: 8_000 }, ui)).fixed[0];
+      case "follow doctor":
+        for (const { fix } of (await diagnoseCluster(cluster, 8_000)).findings) {
+          const advice = parseAdvice(fix, invocation);
+          if (!advice) continue;
+          sim.log.push(`-- doctor advises: ${fix}`);
+          return workOf(setup, advice)(cluster, given);
+        }
+    }
+  };
+}
+
+function migrate(guest: string, target: string): Work<unknown> {
+  const usual = { from: undefined, limitMbit: undefined, restart: false, overcommit: false, restore: true };
+  const request = { ...usual, guests: [guest], target };
+  return async (cluster, { progress }) => {
+    const { migrations } = await findMigrations(cluster, request);
+    await applySteps(cluster.here, (await planMigrations(cluster, migrations, request)).steps, progress);
+    return migrations[0];
+  };
+}
+
+/** Finds the first command in a finding's advice that changes something. */
+function parseAdvice(fix: string, { here, node, guest }: Invocation): Invocation | undefined {
+  const [, name, args = ""] =
+    /tailmox (failover(?= pve| --)|failback|migrate|recover|remove|upgrade|replicate|doctor --fix)((?: (?:pve\d|\d[\d-]*|--[a-z]+))*)/.exec(fix) ?? [];
+  const flag = ["--delete", "--unreplicated", "--remove", "--test", "--keep", "--undo"].find((one) => args.includes(one));
+  const command = COMMANDS.find((one) => one === (flag ? `${name} ${flag}` : name));
+  const named = here.world.nodes.find((one) => args.includes(one.name));
+  return command && { command, here, node: named ?? node, guest: / (\d[\d-]*)/.exec(args)?.[1] ?? guest };
+}

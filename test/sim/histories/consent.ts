@@ -1,0 +1,40 @@
+import type { Ui } from "../../../src/host/ui.ts";
+import type { Invocation } from "./commands.ts";
+import type { Setup } from "./setup.ts";
+
+/** Notes what the owner chooses and gives up with each plan. Nothing is excused that the plan does not name. */
+export function watchPlans<T extends Ui>(setup: Setup, invocation: Invocation, ui: T): T {
+  const plan: Ui["progress"]["plan"] = (title, steps, losses) => {
+    const text = [title, ...steps.map((step) => step.title), ...losses].join("\n");
+    setup.sim.log.push(`(plan) ${text.replaceAll("\n", "\n(plan)   ")}`);
+    accept(setup, invocation, text);
+  };
+  return { ...ui, progress: { ...ui.progress, plan } };
+}
+
+function accept(setup: Setup, invocation: Invocation, plan: string): void {
+  const { ids, invariants } = setup;
+  const { command, here, node } = invocation;
+  const guests = ids.filter((id) => here.db.guests.get(id)?.node === node.name && plan.includes(id));
+  // Quorum is forced only with --accept-risk node-is-off. Any guest may then be moved on one side only.
+  if (plan.includes("lower the expected votes")) for (const id of ids) invariants.instances.allowTwice(id);
+  if (plan.includes("This permanently destroys unreplicated data")) invariants.writes.giveUpSaved(plan);
+  if (command === "remove") for (const id of guests) invariants.givenUp.add(id);
+  if (command === "recover --keep") keepSide(setup, invocation);
+  if (command !== "failover") return;
+  const isWarned = node.isOn && plan.includes(`If ${node.name} is unreachable but still running`);
+  for (const id of guests) {
+    invariants.choices.announce(id, command, here.ring);
+    // A warning about a node that is still running is not enough for a shared disk.
+    if (plan.includes("start there a second time") || (isWarned && !setup.sim.shared.has(`shared:vm-${id}-disk-0`)))
+      invariants.instances.allowTwice(id);
+  }
+}
+
+/** `recover --keep` chooses among two instances. Until it is complete, either may win. */
+function keepSide({ sim, ids, invariants }: Setup, { command, node }: Invocation): void {
+  for (const id of ids.filter((one) => sim.runningOn(one).length > 1)) {
+    const host = node.ring.find(({ running }) => running.has(id));
+    if (host) invariants.choices.choose(id, command, host, true);
+  }
+}

@@ -1,0 +1,131 @@
+import fc from "fast-check";
+
+/*
+ * Random histories of a cluster: failures (failures.ts), what the owner does with Proxmox's own tools (by-hand.ts), and
+ * tailmox's commands (operator.ts), in any order. play.ts plays one and checks it against invariants.ts, and search.ts
+ * plays many. See docs/contributing.md#random-histories.
+ */
+
+export const FAILURES = [
+  "crash", "boot", "partition", "one-way partition", "block corosync", "heal", "toggle the QDevice", "stop corosync",
+  "site loses power", "site loses internet", "site gets power", "database gets ahead", "fill a pool", "free the pools",
+] as const;
+export const BY_HAND = [
+  "wait", "run jobs", "migrate by hand", "move by hand", "add a disk", "take a snapshot", "roll back", "delete a guest",
+] as const;
+export const COMMANDS = [
+  "failover", "failover --test", "failover --unreplicated", "failover --delete", "migrate", "replicate",
+  "replicate --remove", "recover", "recover --keep", "remove", "leave", "up", "upgrade", "doctor --fix", "follow doctor",
+] as const;
+const GUESTS = ["vm", "ct", "two disks", "ha", "shared", "unreplicated disk", "backup only"] as const;
+
+export type Failure = (typeof FAILURES)[number];
+export type ByHand = (typeof BY_HAND)[number];
+export type Command = (typeof COMMANDS)[number];
+
+/** The numbers select among the nodes and guests that make sense for the event at that moment. */
+export interface Event {
+  readonly kind: Failure | ByHand | Command;
+  readonly node: number;
+  readonly other: number;
+  readonly guest: number;
+  /** How long it takes until the next event. */
+  readonly seconds: number;
+  /** A command is waited for, or runs beside the next events, or is killed after this many changes. */
+  readonly run: "wait" | "background" | number;
+}
+
+/** As `node` or `other`, this selects among all nodes, whether that makes sense or not. */
+export const ANY = 7;
+export const USUAL = { node: 0, other: 0, guest: 0, seconds: 12, run: "wait" } as const;
+
+export interface History {
+  readonly nodes: number;
+  /** The first nodes share the home site, and each other one has its own. The default is 1. */
+  readonly homeNodes?: number;
+  /** Only an even number of nodes gets one. */
+  readonly qdevice?: "at home" | "elsewhere" | undefined;
+  /** How far the clock of each node is ahead. */
+  readonly clockErrorsS?: readonly number[] | undefined;
+  /** Enables the guest network. */
+  readonly network?: "equal subnets" | "different subnets" | undefined;
+  readonly guests: readonly { readonly kind: (typeof GUESTS)[number]; readonly replicas: number }[];
+  /** What an event leaves out is `USUAL`. */
+  readonly events: readonly (Event["kind"] | (Pick<Event, "kind"> & Partial<Event>))[];
+}
+
+export function eventsOf({ events }: History): Event[] {
+  return events.map((one) => ({ ...USUAL, ...(typeof one === "string" ? { kind: one } : one) }));
+}
+
+/** The services of the guest network look at the cluster several times a second, which makes their histories slow. */
+const NETWORK_EVERY = 25;
+
+/** A seed names the same history for as long as this file stays the same. */
+export function historyOf(seed: number): History {
+  const [drawn] = fc.sample(history, { seed: Bun.hash.crc32(String(seed)), numRuns: 1, unbiased: true });
+  if (!drawn) throw new Error("fast-check has drawn no history");
+  if (seed % NETWORK_EVERY !== 0) return drawn;
+  // The simulated join knows no network devices.
+  const events = eventsOf(drawn).filter(({ kind }) => kind !== "up");
+  return { ...drawn, events, network: seed % 2 === 0 ? "equal subnets" : "different subnets" };
+}
+
+export function pick<T>(among: readonly T[], index: number): T | undefined {
+  return among[index % among.length];
+}
+
+function eventOf(...kinds: readonly Event["kind"][]): fc.Arbitrary<Event> {
+  return fc.record({
+    kind: fc.constantFrom(...kinds),
+    node: fc.nat(ANY),
+    other: fc.nat(ANY),
+    guest: fc.nat(1),
+    seconds: fc.constantFrom(12, 12, 12, 12, 1, 4, 40, 150),
+    run: fc.oneof(
+      { arbitrary: fc.constant("wait" as const), weight: 4 },
+      fc.constant("background" as const),
+      fc.integer({ min: 1, max: 25 }),
+    ),
+  });
+}
+
+const anyEvent = eventOf(...BY_HAND, ...FAILURES, ...COMMANDS);
+const failover = eventOf("failover");
+const reaction = eventOf("failover", "failover", "failover", "recover", "move by hand");
+const aftermath = [
+  eventOf("wait", "wait", "wait", "run jobs"),
+  eventOf("migrate", "follow doctor", "failover --unreplicated", "failover --delete", "crash"),
+];
+const meanwhile = eventOf("wait", "fill a pool", "roll back", "delete a guest", "add a disk", "migrate");
+const ahead = eventOf("database gets ahead", "database gets ahead", "wait", "migrate by hand");
+
+/** Independent events would seldom get as far as a failover and its aftermath, so some come in that order. */
+const EPISODES: readonly (readonly [weight: number, ...events: fc.Arbitrary<Event>[]])[] = [
+  [10, anyEvent],
+  [3, eventOf("add a disk", "take a snapshot", "migrate")],
+  [1, eventOf("take a snapshot"), eventOf("run jobs", "wait"), eventOf("roll back")],
+  [1, eventOf("stop corosync"), eventOf("doctor --fix", "follow doctor")],
+  [2, eventOf("crash", "site loses power", "partition", "one-way partition"), reaction],
+  [1, eventOf("crash"), reaction, eventOf("remove")],
+  [3, eventOf("crash"), reaction, eventOf("boot"), ...aftermath],
+  [1, eventOf("crash"), failover, meanwhile, eventOf("boot"), ...aftermath],
+  [2, eventOf("site loses power"), failover, eventOf("site gets power"), ahead, eventOf("heal"), ...aftermath],
+  [2, eventOf("site loses internet", "partition"), failover, ahead, eventOf("heal"), ...aftermath],
+  [1, eventOf("site loses internet"), failover, eventOf("block corosync"), eventOf("recover --keep"), eventOf("heal")],
+];
+const episode = fc.oneof(...EPISODES.map(([weight, ...events]) => ({ weight, arbitrary: fc.tuple(...events) })));
+
+const wrongClocks = fc.array(fc.constantFrom(0, 0, 90, -90, 7_200, -7_200), { minLength: 5, maxLength: 5 });
+
+const history: fc.Arbitrary<History> = fc.record({
+  nodes: fc.constantFrom(2, 2, 2, 3, 3, 3, 3, 4, 5),
+  homeNodes: fc.constantFrom(1, 2, 3),
+  qdevice: fc.constantFrom(undefined, "at home", "elsewhere"),
+  clockErrorsS: fc.oneof({ arbitrary: fc.constant(undefined), weight: 4 }, wrongClocks),
+  guests: fc.array(
+    fc.record({ kind: fc.constantFrom("vm", ...GUESTS), replicas: fc.constantFrom(1, 1, 1, 2, 2, 0) }),
+    { minLength: 1, maxLength: 2 },
+  ),
+  events: fc.array(episode, { minLength: 1, maxLength: 5, size: "max" }).map((episodes) => episodes.flat()),
+});

@@ -1,0 +1,95 @@
+import type { Finding } from "../../../src/health/finding.ts";
+import type { Simulator } from "../simulator.ts";
+import { Choices } from "./choices.ts";
+import { Instances } from "./instances.ts";
+import { Writes } from "./writes.ts";
+
+/** The findings that say that a guest does not run as it should. Others, such as "kept", merely mention its VMID. */
+const NOT_RUNNING = ["guest-off"];
+
+/**
+ * What must hold in every history. consent.ts has what the owner gives up by accepting a plan.
+ *
+ * 1. Each acknowledged write is on the guest's current disk, in saved unreplicated data, on a disk that tailmox lists
+ *    as left behind, or on a node that was removed (writes.ts).
+ * 2. No guest runs twice, except during an outage for which the owner has accepted that risk (instances.ts).
+ * 3. No command costs the quorum.
+ * 4. Once the failures have ended, each guest runs exactly once, or `doctor` says that it does not.
+ * 5. It then runs the history that the owner chose last (choices.ts).
+ */
+export class Invariants {
+  readonly writes: Writes;
+  readonly instances: Instances;
+  readonly choices: Choices;
+  /** The guests that the owner has deleted, or removed with their node. */
+  readonly givenUp = new Set<string>();
+  private violation: string | undefined;
+  private linesRead = 0;
+
+  constructor(
+    private readonly sim: Simulator,
+    private readonly ids: readonly string[],
+  ) {
+    this.writes = new Writes(sim);
+    this.instances = new Instances(sim);
+    this.choices = new Choices(sim, ids);
+    sim.clock.every(2_000, () => {
+      this.choices.spreadNews();
+      this.followHa();
+      if (sim.clock.monotonic() % 30_000 < 2_000 || this.choices.hasNewInstance()) this.write();
+      for (const id of ids) this.violation ??= this.instances.violation(id);
+    });
+  }
+
+  write(): void {
+    this.followHa();
+    for (const id of this.ids) this.writes.write(id);
+    this.choices.follow();
+  }
+
+  private followHa(): void {
+    const { sim } = this;
+    for (; this.linesRead < sim.log.length; this.linesRead++) {
+      const [, id, name] = /^\w+: \(HA recovers \w+:(\d+) to (\w+)/.exec(sim.log[this.linesRead] ?? "") ?? [];
+      if (!id || !name) continue;
+      this.choices.announceByHa(id, sim.node(name));
+      // The QDevice can give quorum to a node that has missed the recovery. tailmox has no part in that.
+      if (sim.node(name).votes.device) this.instances.allowTwice(id);
+    }
+  }
+
+  /** Waits for a command during which nothing else fails. */
+  async keepingQuorum(command: Promise<void>): Promise<void> {
+    const { sim } = this;
+    const on = sim.nodes.filter(({ isOn, isStandalone }) => isOn && !isStandalone);
+    const isStable = on.every(({ isSettled }) => isSettled) && on.some(({ canWrite }) => canWrite);
+    const stop = sim.clock.every(2_000, () => {
+      if (isStable && !on.some(({ isQuorate }) => isQuorate)) this.violation ??= "a command has cost the quorum";
+    });
+    await command.finally(stop);
+  }
+
+  /** Throws if something has been violated that must hold at all times. */
+  check(): void {
+    const lost = this.writes.destroyed();
+    if (this.violation ?? lost) throw new Error(this.violation ?? `${lost} has been destroyed`);
+  }
+
+  /** Describes the first thing that is not as it must be in the end, given what `doctor` finds. */
+  unsettled(findings: readonly Finding[] = []): string | undefined {
+    const write = this.writes.unsaved();
+    const unsaved = write && `${write} is neither in the guest nor saved: it is in ${this.sim.whereIs(write).join(", ")}`;
+    return this.ids.map((id) => this.unsettledGuest(id, findings)).find(Boolean) ?? unsaved;
+  }
+
+  private unsettledGuest(id: string, findings: readonly Finding[]): string | undefined {
+    const [host, second] = this.sim.nodes.filter(({ running }) => running.has(id));
+    const isGivenUp = this.givenUp.has(id);
+    if (host && !second && host.db.guests.get(id)?.node === host.name)
+      return isGivenUp ? undefined : this.choices.violation(id, host);
+    const isNamed = findings.some((one) => NOT_RUNNING.includes(one.id) && one.what.includes(id));
+    if (isNamed || (isGivenUp && !host)) return undefined;
+    const state = second ? "runs twice" : host ? "runs on a node that does not own it" : "is off";
+    return `guest ${id} ${state}, and doctor does not say so: it finds ${findings.map((one) => one.id).join(", ")}`;
+  }
+}

@@ -1,0 +1,70 @@
+import { UserError } from "../../../src/errors.ts";
+import type { Work } from "../simulator.ts";
+import type { SimNode } from "../world.ts";
+import { type Invocation, workOf } from "./commands.ts";
+import { ANY, type Command, type Event, pick } from "./history.ts";
+import type { Setup } from "./setup.ts";
+
+/** The operator gives up on a command after this long. */
+const PATIENCE_MS = 6 * 60_000;
+
+/** Runs a command, and returns "completed", "killed", "nothing to do" or the code of its error. */
+export async function operate(setup: Setup, invocation: Invocation, run: Event["run"]): Promise<string> {
+  const { sim, removed } = setup;
+  const { command, here, node, guest } = invocation;
+  sim.log.push(`-- on ${here.name}: ${command} (${node.name}, ${guest}, ${run})`);
+  const work: Work<unknown> = (cluster, ui) => Promise.race([workOf(setup, invocation)(cluster, ui), sim.wait(PATIENCE_MS)]);
+  try {
+    const outcome = await sim.runUntilKilled(here.name, typeof run === "number" ? run : Infinity, work);
+    const end = outcome === "killed" ? outcome : outcome.result === undefined ? "nothing to do" : "completed";
+    sim.log.push(`-- ${end}`);
+    return end;
+  } catch (error) {
+    const code = error instanceof UserError ? error.code : "E_INTERNAL";
+    if (code === "E_INTERNAL") sim.defects.push(error);
+    sim.log.push(`-- ${error}`);
+    return code;
+  } finally {
+    for (const one of removed) if (sim.nodes.every(({ isStandalone, db }) => isStandalone || db.nodeNames.includes(one.name))) removed.delete(one);
+  }
+}
+
+/** Chooses where a command runs, and its arguments. Most choices make sense, because refusals alone prove little. */
+export function invocationOf({ sim, ids }: Setup, command: Command, event: Event): Invocation | undefined {
+  const members = sim.nodes.filter(({ isStandalone }) => !isStandalone);
+  const hosts = command === "up" ? sim.nodes.slice(-1) : members;
+  const here = prefer(hosts.filter(({ isOn }) => isOn), event.node, [
+    ({ island }) => island === 0,
+    ({ stopped }) => !stopped.has("corosync"),
+    ({ isQuorate }) => isQuorate,
+    ({ running }) => command !== "failover --test" || running.size === 0,
+  ]);
+  if (!here) return undefined;
+  const hasVolume = ({ volumes }: SimNode, part: string) => [...volumes.keys()].some((name) => name.includes(part));
+  const isAboutSaved = /--unreplicated|--delete|failback/.test(command);
+  const guest = prefer(ids, event.guest, [(id) => !isAboutSaved || members.some((one) => hasVolume(one, `/kept-${id}-`))]) ?? "";
+  const isOwner = ({ name }: SimNode) => here.db.guests.get(guest)?.node === name;
+  const isMissing = (one: SimNode) => !here.ring.includes(one);
+  const isTarget = (one: SimNode) => !isOwner(one) && !isMissing(one);
+  const hasReplica = (one: SimNode) => hasVolume(one, `-${guest}-disk`);
+  const wishes: Partial<Record<Command, Wish<SimNode>[]>> = {
+    failover: [isMissing, isOwner],
+    "failover --test": [isOwner],
+    remove: [isMissing, ({ isOn }) => !isOn],
+    migrate: [isTarget, hasReplica],
+    replicate: [isTarget],
+    "replicate --remove": [isTarget, hasReplica],
+    up: [({ isQuorate }) => isQuorate],
+    upgrade: [(one) => one !== here],
+  };
+  const node = prefer(members, event.other, wishes[command] ?? []);
+  return node && { command, here, node, guest };
+}
+
+type Wish<T> = (one: T) => boolean;
+
+/** Narrows the candidates by each wish that any of them fulfils. */
+function prefer<T>(candidates: readonly T[], index: number, wishes: readonly Wish<T>[]): T | undefined {
+  const narrow = (left: readonly T[], wish: Wish<T>) => (left.some(wish) ? left.filter(wish) : left);
+  return pick(index === ANY ? candidates : wishes.reduce(narrow, candidates), index);
+}

@@ -1,0 +1,104 @@
+import { diagnoseCluster } from "../../../src/health/doctor.ts";
+import type { Finding } from "../../../src/health/finding.ts";
+import { LEAVE_STATE } from "../../../src/pve/state/leave.ts";
+import { simulate } from "../simulator.ts";
+import { doByHand, runJobs } from "./by-hand.ts";
+import { cause, endFailures } from "./failures.ts";
+import { BY_HAND, COMMANDS, type Event, eventsOf, FAILURES, type History } from "./history.ts";
+import { invocationOf, operate } from "./operator.ts";
+import { layoutOf, type Setup, setUp } from "./setup.ts";
+
+export interface Played {
+  /** The invariant that was broken. Its details follow a colon. */
+  failure: string | undefined;
+  /** How each command ended. */
+  readonly outcomes: { readonly what: string; readonly end: string }[];
+  log: readonly string[];
+}
+
+export async function play(history: History): Promise<Played> {
+  const played: Played = { failure: undefined, outcomes: [], log: [] };
+  await simulate(layoutOf(history), async (sim) => {
+    played.log = sim.log;
+    const setup = await setUp(sim, history);
+    await playEvents(setup, eventsOf(history), played);
+    await finish(setup, played);
+  }).catch((error: unknown) => {
+    played.failure = error instanceof Error ? error.message : String(error);
+  });
+  return played;
+}
+
+async function playEvents(setup: Setup, events: readonly Event[], { outcomes }: Played): Promise<void> {
+  const { sim, invariants } = setup;
+  // One command runs at a time, as with one operator.
+  let running: Promise<void> | undefined;
+  for (const event of events) {
+    const { kind, run } = event;
+    invariants.write();
+    if (isAmong(FAILURES, kind)) cause(setup, kind, event);
+    if (isAmong(BY_HAND, kind)) await doByHand(setup, kind, event);
+    if (isAmong(COMMANDS, kind)) {
+      await running;
+      const invocation = invocationOf(setup, kind, event);
+      running = invocation && operate(setup, invocation, run).then((end) => void outcomes.push({ what: kind, end }));
+      if (running && run !== "background") await invariants.keepingQuorum(running);
+    }
+    await sim.wait(event.seconds * 1_000);
+    invariants.check();
+  }
+  invariants.write();
+  await running;
+}
+
+function isAmong<T extends string>(kinds: readonly T[], kind: string): kind is T {
+  return kinds.some((one) => one === kind);
+}
+
+/** How long the whole cluster gets in the end to save what is unreplicated, and to start its guests. */
+const SETTLE_MS = 10 * 60_000;
+
+/** Ends the failures, and lets tailmox and then Proxmox's replication do their work. */
+async function finish(setup: Setup, { outcomes }: Played): Promise<void> {
+  const { sim, invariants, network } = setup;
+  const settle = async () => {
+    for (let waitedMs = 0; waitedMs < SETTLE_MS && invariants.unsettled(); waitedMs += 10_000) await sim.wait(10_000);
+  };
+  endFailures(setup);
+  await sim.wait(20_000);
+  // A host that has half left is in no cluster until its owner runs the command again.
+  for (const here of sim.nodes.filter(({ isOn, files }) => isOn && files.has(LEAVE_STATE.path)))
+    await operate(setup, { command: "leave", here, node: here, guest: "" }, "wait");
+  await runJobs(sim);
+  await settle();
+  const findings = invariants.unsettled() ? await diagnose(setup) : undefined;
+  if (findings) await rescanAsAdvised(setup, findings);
+  await runJobs(sim);
+  // What is right now must also stay right.
+  await sim.wait(30_000);
+  if (!findings) await settle();
+  invariants.check();
+  const problem = invariants.unsettled() && invariants.unsettled(await diagnose(setup));
+  if (problem) throw new Error(problem);
+  network?.check();
+  if (network) outcomes.push({ what: "an offsite guest", end: network.assertReachable() ? "completed" : "none" });
+}
+
+/** Runs `doctor` in the cluster, and on each host that is outside it. */
+async function diagnose({ sim }: Setup): Promise<Finding[]> {
+  const findings: Finding[] = [];
+  for (const { name } of sim.nodes.filter((node) => node.isOn && node.ring[0] === node))
+    findings.push(...(await sim.run(name, (cluster) => diagnoseCluster(cluster, 8_000))).findings);
+  sim.log.push(...findings.map(({ id, what, fix }) => `(doctor) ${id}: ${what}; fix: ${fix}`));
+  return findings;
+}
+
+/** tailmox only reports a disk that Proxmox has dropped from a configuration, because the guest may have it open. */
+async function rescanAsAdvised({ sim }: Setup, findings: readonly Finding[]): Promise<void> {
+  for (const { fix } of findings) {
+    const [, name, command] = /^on (\w+): (\w+ rescan --vmid \d+)/.exec(fix) ?? [];
+    if (!name || !command) continue;
+    sim.log.push(`-- doctor advises: ${fix}`);
+    await sim.exec(sim.node(name), sim.node(name).system, command.split(" "));
+  }
+}

@@ -1,0 +1,83 @@
+import { prepareHosts, skipForecast } from "../../unit/membership/up/simulated.ts";
+import { cardLine, macOf, portsFor } from "../cards.ts";
+import { addBackupStorage, addThinGuest, backUp } from "../programs/backups.ts";
+import { certifyQdevice } from "../programs/qdevice.ts";
+import { POOL } from "../programs/zfs.ts";
+import type { Layout, Simulator } from "../simulator.ts";
+import type { SimNode } from "../world.ts";
+import { eventsOf, type History } from "./history.ts";
+import { Invariants } from "./invariants.ts";
+import { NetworkInvariants } from "./network-invariants.ts";
+
+/** The cluster on which a history is played. */
+export interface Setup {
+  readonly sim: Simulator;
+  readonly history: History;
+  readonly ids: readonly string[];
+  readonly invariants: Invariants;
+  readonly network: NetworkInvariants | undefined;
+  /** `remove` is permanent, so these nodes never boot again. */
+  readonly removed: Set<SimNode>;
+}
+
+export function layoutOf(history: History): Layout {
+  const { nodes, qdevice, network, homeNodes = 1 } = history;
+  const standalone = Number(eventsOf(history).some(({ kind }) => kind === "up"));
+  const names = Array.from({ length: nodes + standalone }, (_, index) => `pve${index + 1}`);
+  const home = names.splice(0, Math.min(homeNodes, nodes - 1));
+  return {
+    nodes,
+    standalone,
+    qdevice: qdevice !== undefined && nodes % 2 === 0,
+    sites: [home, ...names.map((name) => [name])],
+    equalSubnets: network === "equal subnets",
+  };
+}
+
+/** Starts the guests on pve1. */
+export async function setUp(sim: Simulator, history: History): Promise<Setup> {
+  const { guests, clockErrorsS = [] } = history;
+  for (const [index, node] of sim.nodes.entries()) node.clockErrorMs = 1_000 * (clockErrorsS[index] ?? 0);
+  if (sim.nodes.length > history.nodes) {
+    skipForecast(sim);
+    prepareHosts(sim);
+  }
+  if (sim.node("pve1").votes.device) certifyQdevice(sim);
+  if (guests.some(({ kind }) => kind === "backup only")) addBackupStorage(sim);
+  const ids = guests.map((_, index) => String(100 + index));
+  for (const [index, guest] of guests.entries()) await addGuest(sim, String(100 + index), guest);
+  const network = history.network && (await enableNetwork(sim, ids));
+  return { sim, history, ids, network, invariants: new Invariants(sim, ids), removed: new Set() };
+}
+
+async function enableNetwork(sim: Simulator, ids: readonly string[]): Promise<NetworkInvariants> {
+  const node = sim.node("pve1");
+  for (const id of ids) {
+    const { path = "" } = node.db.guests.get(id) ?? {};
+    node.write(path, cardLine(id, path.includes("/lxc/") ? "ct" : "vm") + node.read(path));
+    node.plugged.set(id, portsFor(node, id));
+    sim.addresses.set(macOf(id), `192.168.1.${id}`);
+  }
+  const invariants = new NetworkInvariants(sim, ids);
+  await sim.enableNetwork();
+  return invariants;
+}
+
+async function addGuest(sim: Simulator, id: string, { kind, replicas }: History["guests"][number]) {
+  if (kind === "backup only") {
+    await addThinGuest(sim, id);
+    return backUp(sim, id);
+  }
+  // The first replica is at another site.
+  const others = sim.node("pve1").ring.slice(1).map(({ name }) => name).reverse();
+  const isPartial = kind === "unreplicated disk";
+  if (isPartial) sim.node("pve1").volumes.set(`${POOL}/vm-${id}-disk-1`, { data: ["empty"], snapshots: [] });
+  await sim.addGuest(id, {
+    kind: kind === "ct" ? "ct" : "vm",
+    disks: kind === "shared" ? ["shared"] : kind === "two disks" ? ["local-zfs", "local-zfs"] : ["local-zfs"],
+    ha: kind === "ha",
+    replicas: kind === "shared" ? [] : others.slice(0, kind === "ha" ? Math.max(1, replicas) : replicas),
+    schedule: "*/5",
+    config: isPartial ? `scsi1: local-zfs:vm-${id}-disk-1,replicate=0,size=1G\n` : "",
+  });
+}

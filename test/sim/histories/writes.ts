@@ -1,0 +1,82 @@
+import { basename } from "node:path";
+import { parseState } from "../../../src/host/state-file.ts";
+import { ADJUSTMENTS_STATE } from "../../../src/pve/state/adjustments.ts";
+import { FAILOVERS_FILE, failoversIn } from "../../../src/pve/state/failovers.ts";
+import type { Database } from "../database.ts";
+import { THIN_POOL } from "../programs/guests.ts";
+import type { Simulator } from "../simulator.ts";
+import type { SimNode, Volume } from "../world.ts";
+
+/** The writes that guests have had acknowledged, and where they are now. */
+export class Writes {
+  private readonly acknowledged = new Set<string>();
+
+  constructor(private readonly sim: Simulator) {}
+
+  write(id: string): void {
+    for (const write of this.sim.write(id)) this.acknowledged.add(write);
+  }
+
+  giveUp(writes: readonly string[]): void {
+    for (const write of writes) this.acknowledged.delete(write);
+  }
+
+  /** Gives up what only the saved datasets in a plan contain. */
+  giveUpSaved(plan: string): void {
+    for (const [name, volume] of this.sim.nodes.flatMap((node) => [...node.volumes]))
+      if (name.includes("/kept-") && plan.includes(name)) this.giveUp(contentOf(volume).slice(volume.origin?.data.length));
+  }
+
+  /** Returns a write that exists nowhere. */
+  destroyed(): string | undefined {
+    return this.missingFrom((_node, _name, volume) => contentOf(volume));
+  }
+
+  /** Returns a write that is in none of the places where a user would find it. A node that is off has been removed. */
+  unsaved(): string | undefined {
+    return this.missingFrom((node, name, volume) => {
+      if (!node.isOn || name.includes("/kept-")) return contentOf(volume);
+      const { db } = node;
+      const volid = `${name.startsWith(THIN_POOL) ? "local-lvm" : "local-zfs"}:${basename(name)}`;
+      const isCurrent = [...db.guests.values()].some(
+        (guest) => guest.node === node.name && db.files.get(guest.path)?.includes(volid),
+      );
+      return isCurrent || this.isLeftByHa(node, name, volume) || isRecorded(db, node.name, volid) ? volume.data : [];
+    });
+  }
+
+  /**
+   * HA may move a guest to a node without a replica. It cannot start there, and its disk stays behind, either as the only
+   * one or under a hold.
+   */
+  private isLeftByHa(node: SimNode, name: string, { snapshots }: Volume): boolean {
+    const { sim } = this;
+    const id = /-(\d+)-disk/.exec(name)?.[1] ?? "";
+    if (sim.runningOn(id).length > 0 || sim.logged(new RegExp(`HA recovers \\w+:${id}`)).length === 0) return false;
+    const owner = sim.nodes.find((one) => one.name === node.db.guests.get(id)?.node);
+    const isHeld = !owner?.volumes.has(name) && snapshots.some(({ holds }) => holds.size > 0);
+    return isHeld || sim.nodes.every((other) => other === node || !other.volumes.get(name)?.snapshots.length);
+  }
+
+  private missingFrom(read: (node: SimNode, name: string, volume: Volume) => readonly string[]): string | undefined {
+    const { nodes, shared } = this.sim;
+    const local = nodes.flatMap((node) => [...node.volumes].flatMap(([name, volume]) => read(node, name, volume)));
+    const found = new Set([...local, ...[...shared.values()].flatMap(({ data }) => data)]);
+    return [...this.acknowledged].find((write) => !found.has(write));
+  }
+}
+
+/** Whether tailmox lists a volume as a disk that a failover left out, or as the old disk of a restored guest. */
+function isRecorded({ files }: Database, node: string, volid: string): boolean {
+  const { records = [] } = parseState(ADJUSTMENTS_STATE, files.get(ADJUSTMENTS_STATE.path)) ?? {};
+  return (
+    records.some((one) => one.node === node && one.adjustments.some(({ was }) => was?.includes(volid))) ||
+    failoversIn(files.get(FAILOVERS_FILE)).takeovers.some(
+      (one) => one.lost === node && one.disks?.includes(volid),
+    )
+  );
+}
+
+function contentOf({ data, snapshots }: Volume): string[] {
+  return [...new Set([...snapshots.flatMap((snapshot) => snapshot.data), ...data])];
+}
