@@ -88,11 +88,8 @@ export async function execute(
       return execute(node, process, argv);
     },
   };
-  for (const programs of [
-    ...world.modules.map((one) => one.overrides),
-    ...world.modules.map((one) => one.programs),
-  ]) {
-    const output = programs?.[name] && (await node.atOwnTime(() => programs[name]?.(call)));
+  for (const program of world.programsNamed(name)) {
+    const output = await node.atOwnTime(() => program(call));
     if (output !== undefined) return output;
   }
   throw new NotSimulated(`test/sim/programs does not simulate: ${[name, ...args].join(" ").slice(0, 300)}`);

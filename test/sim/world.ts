@@ -365,6 +365,7 @@ export class World {
   readonly interceptors: ((line: string) => Partial<RunResult> | undefined)[] = [];
   /** Errors in the simulator itself, such as a command that it does not know. They fail the test. */
   readonly defects: unknown[] = [];
+  private readonly programs = new Map<string, readonly Program[]>();
   private serial = 0;
   private qdeviceChoice: SimNode | undefined;
 
@@ -376,16 +377,28 @@ export class World {
     count: number,
   ) {
     this.nodes = Array.from({ length: count }, (_, index) => new SimNode(this, index + 1));
+    const ticks = modules.flatMap(({ tick }) => tick ?? []);
     clock.every(2_000, () => {
       for (const node of this.nodes.filter(({ isOn }) => isOn)) {
         // Proxmox's services write their status all the time.
         if (node.canWrite && this.isTickOf(10_000)) node.db.version += 1;
         if (this.isTickOf(WRITEBACK_MS)) node.sync();
         node.atOwnTime(() => {
-          for (const module of modules) module.tick?.(node);
+          for (const tick of ticks) tick(node);
         });
       }
     });
+  }
+
+  /** The programs that may answer to a name, in the order in which they are asked. */
+  programsNamed(name: string): readonly Program[] {
+    const found =
+      this.programs.get(name) ??
+      (["overrides", "programs"] as const).flatMap((key) =>
+        this.modules.flatMap((one) => one[key]?.[name] ?? []),
+      );
+    this.programs.set(name, found);
+    return found;
   }
 
   /** Whether the current tick is the one of a longer period. */

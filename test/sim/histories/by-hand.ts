@@ -2,7 +2,15 @@ import { isOn } from "../../../src/pve/files/section-file.ts";
 import { migrateGuest, moveConfig, recordTask, startGuest } from "../programs/guests.ts";
 import { HA_RESOURCES } from "../programs/ha.ts";
 import { datasetsOf, ignoreExit, isLocked, JOBS, jobsOf } from "../programs/replication.ts";
-import { destroySnapshot, destroyVolume, newerThan, POOL, snapshotOn, takeSnapshot, volumeOn } from "../programs/zfs.ts";
+import {
+  destroySnapshot,
+  destroyVolume,
+  newerThan,
+  POOL,
+  snapshotOn,
+  takeSnapshot,
+  volumeOn,
+} from "../programs/zfs.ts";
 import type { Simulator } from "../simulator.ts";
 import type { SimNode } from "../world.ts";
 import { type ByHand, type Event, pick } from "./history.ts";
@@ -15,7 +23,9 @@ export async function doByHand(setup: Setup, kind: ByHand, event: Event): Promis
   if (kind === "wait") return sim.wait(30_000);
   if (kind === "run jobs") return runJobs(sim);
   if (kind === "migrate by hand" || kind === "move by hand") return relocate(setup, kind, id, event.node);
-  const hosts = sim.nodes.filter((one) => one.canWrite && one.running.has(id) && one.db.guests.get(id)?.node === one.name);
+  const hosts = sim.nodes.filter(
+    (one) => one.canWrite && one.running.has(id) && one.db.guests.get(id)?.node === one.name,
+  );
   const node = pick(hosts, event.node);
   const path = node?.db.guests.get(id)?.path ?? "";
   const config = node?.read(path) ?? "";
@@ -36,7 +46,10 @@ export async function runJobs(sim: Simulator): Promise<void> {
 }
 
 async function relocate({ sim, invariants }: Setup, kind: ByHand, id: string, index: number): Promise<void> {
-  const target = pick(sim.nodes.filter((one) => one.canWrite && one.db.guests.get(id)?.node !== one.name), index);
+  const target = pick(
+    sim.nodes.filter((one) => one.canWrite && one.db.guests.get(id)?.node !== one.name),
+    index,
+  );
   const source = sim.nodes.find(({ name }) => name === target?.db.guests.get(id)?.node);
   if (!target || !source || target.read(HA_RESOURCES)?.includes(id)) return;
   const hasReplica =
@@ -62,7 +75,12 @@ interface Guest {
   readonly config: string;
 }
 
-const EDITS = { "add a disk": addDisk, "take a snapshot": snapshot, "roll back": rollBack, "delete a guest": destroy };
+const EDITS = {
+  "add a disk": addDisk,
+  "take a snapshot": snapshot,
+  "roll back": rollBack,
+  "delete a guest": destroy,
+};
 
 function disksIn(section: string): string[] {
   return [...section.matchAll(/^(?!unused)\w+: local-zfs:([\w-]+)/gm)].map(([, name]) => `${POOL}/${name}`);
@@ -71,7 +89,9 @@ function disksIn(section: string): string[] {
 /** Like Proxmox, it takes the first slot and the first name that are free. */
 function addDisk({ node, id, path, config }: Guest): void {
   const slot = [1, 2, 3].find((index) => !config.includes(`scsi${index}:`));
-  const name = [0, 1, 2, 3].map((index) => `vm-${id}-disk-${index}`).find((one) => !node.volumes.has(`${POOL}/${one}`));
+  const name = [0, 1, 2, 3]
+    .map((index) => `vm-${id}-disk-${index}`)
+    .find((one) => !node.volumes.has(`${POOL}/${one}`));
   if (!config.includes("scsi0:") || !slot || !name) return;
   const disk = { data: ["empty"], snapshots: [] };
   node.volumes.set(`${POOL}/${name}`, disk);
@@ -84,7 +104,10 @@ function snapshot({ node, path, config }: Guest): void {
   const name = `snap${node.world.nextSerial()}`;
   for (const disk of disksIn(current)) takeSnapshot(node, `${disk}@${name}`);
   const section = `\n[${name}]\n${current.replace(/^unused.*\n/gm, "")}snaptime: ${node.world.seconds}\n`;
-  node.write(path, `parent: ${name}\n${current.replace(/^parent:.*\n/m, "")}${config.slice(current.length)}${section}`);
+  node.write(
+    path,
+    `parent: ${name}\n${current.replace(/^parent:.*\n/m, "")}${config.slice(current.length)}${section}`,
+  );
 }
 
 /**
@@ -97,7 +120,9 @@ function rollBack({ node, id, path, config }: Guest, { invariants }: Setup): voi
   const names = disksIn(sections.find((one) => one.startsWith(`${name}]`)) ?? "");
   if (names.length === 0 || names.join() !== disksIn(current).join()) return;
   const disks = names.map((one) => [volumeOn(node, one), snapshotOn(node, `${one}@${name}`)] as const);
-  const blockers = disks.flatMap(([volume, base]) => newerThan(volume, base).map((one) => [volume, one] as const));
+  const blockers = disks.flatMap(([volume, base]) =>
+    newerThan(volume, base).map((one) => [volume, one] as const),
+  );
   if (blockers.some(([, one]) => !one.name.startsWith("__replicate_"))) return;
   if (!blockers.every(([volume, one]) => destroySnapshot(node, volume, one))) return;
   node.running.delete(id);

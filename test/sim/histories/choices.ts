@@ -24,7 +24,8 @@ export class Choices {
     private readonly sim: Simulator,
     private readonly ids: readonly string[],
   ) {
-    for (const id of ids) this.valid.set(id, [{ what: "first start", tip: "empty", informed: new Set(sim.nodes) }]);
+    for (const id of ids)
+      this.valid.set(id, [{ what: "first start", tip: "empty", informed: new Set(sim.nodes) }]);
   }
 
   /** The next instance that starts on one of these nodes is the chosen one. */
@@ -35,7 +36,8 @@ export class Choices {
   /** HA acts for the owner, unless it recovers an instance that the owner has already replaced. */
   announceByHa(id: string, node: SimNode): void {
     const isAnnounced = this.announced.get(id)?.some(({ nodes }) => nodes.includes(node));
-    if (!isAnnounced && this.validOf(id).some(({ informed }) => informed.has(node))) this.announce(id, BY_HA, [node]);
+    if (!isAnnounced && this.validOf(id).some(({ informed }) => informed.has(node)))
+      this.announce(id, BY_HA, [node]);
   }
 
   /** Chooses the instance that runs on a node. With `mayLose`, the earlier choices stay valid too. */
@@ -48,9 +50,9 @@ export class Choices {
     this.sim.log.push(`-- (the history of ${id} is now that of the ${what} on ${node.name})`);
   }
 
-  /** Ends the validity of what was chosen before `what`. */
-  confirm(what: string): void {
-    for (const [id, choices] of this.valid) if (choices.at(-1)?.what.startsWith(what)) this.valid.set(id, choices.slice(-1));
+  /** Ends the validity of all choices but the last one. */
+  confirm(id: string): void {
+    this.valid.set(id, this.validOf(id).slice(-1));
   }
 
   hasNewInstance(): boolean {

@@ -10,9 +10,13 @@ npm run histories -- 17 --shrink    the same, but simplify the history first
 npm run histories -- '{"nodes":...' replay a history that one of these has printed`;
 
 /** The services' routine work. TAILMOX_SIM_LOG=1 shows it too. */
-const ROUTINE = /touch -c|holds\.json|pidwait|: sync |flush-volumes|: (?:ip|nft|bridge|sysctl) |write \/run\/tailmox-network/;
+const ROUTINE =
+  /touch -c|holds\.json|pidwait|: sync |flush-volumes|: (?:ip|nft|bridge|sysctl) |write \/run\/tailmox-network/;
 
-const { values, positionals } = parseArgs({ options: { shrink: { type: "boolean" } }, allowPositionals: true });
+const { values, positionals } = parseArgs({
+  options: { shrink: { type: "boolean" } },
+  allowPositionals: true,
+});
 const [wanted = ""] = positionals;
 if (/^\d+$/.test(wanted)) process.exit(await replay(historyOf(Number(wanted))));
 if (wanted.startsWith("{")) process.exit(await replay(JSON.parse(wanted)));
@@ -42,9 +46,12 @@ async function playAll(seeds: readonly number[]): Promise<number> {
   // A few histories say nothing about how often a command completes.
   const rare = seeds.length >= 300 ? hardlyCompleted(found) : [];
   for (const line of rare) console.log(line);
-  for (const [kind, failed] of found.failures) console.log(`${failed.length} times: ${kind}: ${failed.join(",")}`);
+  for (const [kind, failed] of found.failures)
+    console.log(`${failed.length} times: ${kind}: ${failed.join(",")}`);
   const { user, system } = process.cpuUsage();
   const failed = [...found.failures.values()].flat().length;
-  console.log(`${seeds.length - failed} of ${seeds.length} histories passed, in ${Math.round((user + system) / 1e6)} s of CPU.`);
+  console.log(
+    `${seeds.length - failed} of ${seeds.length} histories passed, in ${Math.round((user + system) / 1e6)} s of CPU.`,
+  );
   return Number(failed + rare.length > 0);
 }

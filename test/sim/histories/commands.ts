@@ -1,3 +1,5 @@
+import { UserError } from "../../../src/errors.ts";
+import { failBack } from "../../../src/guests/failback/failback.ts";
 import { failOver } from "../../../src/guests/failover/failover.ts";
 import { deleteSavedData, showSavedData } from "../../../src/guests/failover/saved-data.ts";
 import { testFailover } from "../../../src/guests/failover/test-failover.ts";
@@ -26,6 +28,9 @@ export interface Invocation {
   readonly guest: string;
 }
 
+/** An initial sync needs a limit where the bandwidth has not been measured. */
+const limitMbit = 100;
+
 /** The work resolves to undefined if the command had nothing to do. */
 export function workOf(setup: Setup, invocation: Invocation): Work<unknown> {
   const { sim } = setup;
@@ -34,8 +39,15 @@ export function workOf(setup: Setup, invocation: Invocation): Work<unknown> {
   const consent = { command, yes: true, dryRun: false };
   // From the internet, a site without internet looks as if it were off. Owners of shared disks have to make sure.
   const isMisled = here.island === 0 && sim.shared.size === 0 && command !== "remove";
-  const acceptRisks = isMisled || sim.nodes.every((one) => here.reaches(one) || !one.isOn) ? (["alone"] as const) : [];
-  const selection = { ...consent, node, guests: [], all: true, acceptRisks: [...acceptRisks, "missing-data"] };
+  const acceptRisks =
+    isMisled || sim.nodes.every((one) => here.reaches(one) || !one.isOn) ? (["alone"] as const) : [];
+  const selection = {
+    ...consent,
+    node,
+    guests: [],
+    all: true,
+    acceptRisks: [...acceptRisks, "missing-data"],
+  };
   const saved = { ...consent, id: guest, acceptRisks: [] };
   return async (cluster, given) => {
     const ui = watchPlans(setup, invocation, given);
@@ -43,24 +55,29 @@ export function workOf(setup: Setup, invocation: Invocation): Work<unknown> {
       case "failover":
         return (await failOver(cluster, selection, ui)).guests[0];
       case "failover --test":
-        return (await testFailover(cluster, { ...selection, waitMs: 60_000 }, ui))?.guests.find(({ ok }) => ok);
+        return (await testFailover(cluster, { ...selection, waitMs: 60_000 }, ui))?.guests.find(
+          ({ ok }) => ok,
+        );
       case "failover --unreplicated":
         return showSavedData(cluster, saved, ui);
       case "failover --delete":
         return deleteSavedData(cluster, saved, ui);
+      case "failback":
+        return (await failBack(cluster, { ...consent, guests: [], limitMbit }, ui)).guests[0];
       case "migrate":
         return migrate(guest, node)(cluster, ui);
       case "replicate":
-        return replicateGuests(cluster, { ...consent, guests: [guest], target: node, schedule: "*/5" }, ui);
+        return replicateGuests(
+          cluster,
+          { ...consent, guests: [guest], target: node, schedule: "*/5", limitMbit },
+          ui,
+        );
       case "replicate --remove":
         return removeReplicas(cluster, { ...consent, guests: [guest], target: node, keep: false }, ui);
       case "recover":
         return recoverCluster(cluster, { ...consent, keep: undefined, acceptRisks }, ui);
-      case "recover --keep": {
-        const { yielding } = await recoverCluster(cluster, { ...consent, keep: node, acceptRisks: [] }, ui);
-        setup.invariants.choices.confirm(command);
-        return yielding[0];
-      }
+      case "recover --keep":
+        return keepSide(setup, invocation.node)(cluster, ui);
       case "remove":
         if (invocation.node.isOn) return undefined;
         setup.removed.add(invocation.node);
@@ -85,8 +102,39 @@ export function workOf(setup: Setup, invocation: Invocation): Work<unknown> {
   };
 }
 
+/** As `recover` advises, the owner shuts down the other side's instance of each guest that runs twice. */
+function keepSide(setup: Setup, kept: SimNode): Work<unknown> {
+  const { sim, invariants } = setup;
+  const options = { yes: true, dryRun: false, keep: kept.name, acceptRisks: [] };
+  return async (cluster, ui) => {
+    const chosen: string[] = [];
+    for (;;) {
+      try {
+        const { yielding } = await recoverCluster(cluster, options, ui);
+        for (const id of chosen) {
+          invariants.choices.confirm(id);
+          invariants.shutDown.delete(id);
+        }
+        return yielding[0];
+      } catch (error) {
+        const advice =
+          error instanceof UserError
+            ? /the one on (\w+), run on (\w+): qm shutdown (\d+)/.exec(error.fix)
+            : null;
+        const [, host, other, id] = advice ?? [];
+        if (!host || !other || !id || !sim.node(other).running.delete(id)) throw error;
+        sim.log.push(`-- shut down ${id} on ${other}`);
+        // Until the command is complete, either side may win.
+        invariants.choices.choose(id, "recover --keep", sim.node(host), true);
+        invariants.shutDown.add(id);
+        chosen.push(id);
+      }
+    }
+  };
+}
+
 function migrate(guest: string, target: string): Work<unknown> {
-  const usual = { from: undefined, limitMbit: undefined, restart: false, overcommit: false, restore: true };
+  const usual = { from: undefined, limitMbit, restart: false, overcommit: false, restore: true };
   const request = { ...usual, guests: [guest], target };
   return async (cluster, { progress }) => {
     const { migrations } = await findMigrations(cluster, request);
@@ -98,8 +146,12 @@ function migrate(guest: string, target: string): Work<unknown> {
 /** Finds the first command in a finding's advice that changes something. */
 function parseAdvice(fix: string, { here, node, guest }: Invocation): Invocation | undefined {
   const [, name, args = ""] =
-    /tailmox (failover(?= pve| --)|failback|migrate|recover|remove|upgrade|replicate|doctor --fix)((?: (?:pve\d|\d[\d-]*|--[a-z]+))*)/.exec(fix) ?? [];
-  const flag = ["--delete", "--unreplicated", "--remove", "--test", "--keep", "--undo"].find((one) => args.includes(one));
+    /tailmox (failover(?= pve| --)|failback|migrate|recover|remove|upgrade|replicate|doctor --fix)((?: (?:pve\d|\d[\d-]*|--[a-z]+))*)/.exec(
+      fix,
+    ) ?? [];
+  const flag = ["--delete", "--unreplicated", "--remove", "--test", "--keep", "--undo"].find((one) =>
+    args.includes(one),
+  );
   const command = COMMANDS.find((one) => one === (flag ? `${name} ${flag}` : name));
   const named = here.world.nodes.find((one) => args.includes(one.name));
   return command && { command, here, node: named ?? node, guest: / (\d[\d-]*)/.exec(args)?.[1] ?? guest };

@@ -26,14 +26,17 @@ function accept(setup: Setup, invocation: Invocation, plan: string): void {
   for (const id of guests) {
     invariants.choices.announce(id, command, here.ring);
     // A warning about a node that is still running is not enough for a shared disk.
-    if (plan.includes("start there a second time") || (isWarned && !setup.sim.shared.has(`shared:vm-${id}-disk-0`)))
+    if (
+      plan.includes("start there a second time") ||
+      (isWarned && !setup.sim.shared.has(`shared:vm-${id}-disk-0`))
+    )
       invariants.instances.allowTwice(id);
   }
 }
 
-/** `recover --keep` chooses among two instances. Until it is complete, either may win. */
-function keepSide({ sim, ids, invariants }: Setup, { command, node }: Invocation): void {
-  for (const id of ids.filter((one) => sim.runningOn(one).length > 1)) {
+/** `recover --keep` may prefer any instance on the kept side. */
+function keepSide({ ids, invariants }: Setup, { command, node }: Invocation): void {
+  for (const id of ids) {
     const host = node.ring.find(({ running }) => running.has(id));
     if (host) invariants.choices.choose(id, command, host, true);
   }

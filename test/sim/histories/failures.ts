@@ -7,7 +7,8 @@ export function cause(setup: Setup, failure: Failure, event: Event): void {
   const { sim, ids } = setup;
   const on = sim.nodes.filter(({ isOn, isStandalone }) => isOn && !isStandalone);
   // Most failures hit the node that runs a guest.
-  const host = event.node === ANY ? undefined : on.find(({ running }) => running.has(pick(ids, event.guest) ?? ""));
+  const host =
+    event.node === ANY ? undefined : on.find(({ running }) => running.has(pick(ids, event.guest) ?? ""));
   const victim = host ?? pick(on, event.other) ?? sim.node("pve1");
   sim.log.push(`-- ${failure} ${EFFECTS[failure](setup, victim, event)}`);
   sim.networkChanged();

@@ -7,15 +7,48 @@ import fc from "fast-check";
  */
 
 export const FAILURES = [
-  "crash", "boot", "partition", "one-way partition", "block corosync", "heal", "toggle the QDevice", "stop corosync",
-  "site loses power", "site loses internet", "site gets power", "database gets ahead", "fill a pool", "free the pools",
+  "crash",
+  "boot",
+  "partition",
+  "one-way partition",
+  "block corosync",
+  "heal",
+  "toggle the QDevice",
+  "stop corosync",
+  "site loses power",
+  "site loses internet",
+  "site gets power",
+  "database gets ahead",
+  "fill a pool",
+  "free the pools",
 ] as const;
 export const BY_HAND = [
-  "wait", "run jobs", "migrate by hand", "move by hand", "add a disk", "take a snapshot", "roll back", "delete a guest",
+  "wait",
+  "run jobs",
+  "migrate by hand",
+  "move by hand",
+  "add a disk",
+  "take a snapshot",
+  "roll back",
+  "delete a guest",
 ] as const;
 export const COMMANDS = [
-  "failover", "failover --test", "failover --unreplicated", "failover --delete", "migrate", "replicate",
-  "replicate --remove", "recover", "recover --keep", "remove", "leave", "up", "upgrade", "doctor --fix", "follow doctor",
+  "failover",
+  "failover --test",
+  "failover --unreplicated",
+  "failover --delete",
+  "failback",
+  "migrate",
+  "replicate",
+  "replicate --remove",
+  "recover",
+  "recover --keep",
+  "remove",
+  "leave",
+  "up",
+  "upgrade",
+  "doctor --fix",
+  "follow doctor",
 ] as const;
 const GUESTS = ["vm", "ct", "two disks", "ha", "shared", "unreplicated disk", "backup only"] as const;
 
@@ -95,7 +128,7 @@ const failover = eventOf("failover");
 const reaction = eventOf("failover", "failover", "failover", "recover", "move by hand");
 const aftermath = [
   eventOf("wait", "wait", "wait", "run jobs"),
-  eventOf("migrate", "follow doctor", "failover --unreplicated", "failover --delete", "crash"),
+  eventOf("failback", "migrate", "follow doctor", "failover --unreplicated", "failover --delete", "crash"),
 ];
 const meanwhile = eventOf("wait", "fill a pool", "roll back", "delete a guest", "add a disk", "migrate");
 const ahead = eventOf("database gets ahead", "database gets ahead", "wait", "migrate by hand");
@@ -103,6 +136,7 @@ const ahead = eventOf("database gets ahead", "database gets ahead", "wait", "mig
 /** Independent events would seldom get as far as a failover and its aftermath, so some come in that order. */
 const EPISODES: readonly (readonly [weight: number, ...events: fc.Arbitrary<Event>[]])[] = [
   [10, anyEvent],
+  [2, eventOf("up", "leave", "replicate", "replicate --remove", "failover --test")],
   [3, eventOf("add a disk", "take a snapshot", "migrate")],
   [1, eventOf("take a snapshot"), eventOf("run jobs", "wait"), eventOf("roll back")],
   [1, eventOf("stop corosync"), eventOf("doctor --fix", "follow doctor")],
@@ -110,11 +144,28 @@ const EPISODES: readonly (readonly [weight: number, ...events: fc.Arbitrary<Even
   [1, eventOf("crash"), reaction, eventOf("remove")],
   [3, eventOf("crash"), reaction, eventOf("boot"), ...aftermath],
   [1, eventOf("crash"), failover, meanwhile, eventOf("boot"), ...aftermath],
-  [2, eventOf("site loses power"), failover, eventOf("site gets power"), ahead, eventOf("heal"), ...aftermath],
+  [
+    2,
+    eventOf("site loses power"),
+    failover,
+    eventOf("site gets power"),
+    ahead,
+    eventOf("heal"),
+    ...aftermath,
+  ],
   [2, eventOf("site loses internet", "partition"), failover, ahead, eventOf("heal"), ...aftermath],
-  [1, eventOf("site loses internet"), failover, eventOf("block corosync"), eventOf("recover --keep"), eventOf("heal")],
+  [
+    1,
+    eventOf("site loses internet"),
+    failover,
+    eventOf("block corosync"),
+    eventOf("recover --keep"),
+    eventOf("heal"),
+  ],
 ];
-const episode = fc.oneof(...EPISODES.map(([weight, ...events]) => ({ weight, arbitrary: fc.tuple(...events) })));
+const episode = fc.oneof(
+  ...EPISODES.map(([weight, ...events]) => ({ weight, arbitrary: fc.tuple(...events) })),
+);
 
 const wrongClocks = fc.array(fc.constantFrom(0, 0, 90, -90, 7_200, -7_200), { minLength: 5, maxLength: 5 });
 
@@ -127,5 +178,5 @@ const history: fc.Arbitrary<History> = fc.record({
     fc.record({ kind: fc.constantFrom("vm", ...GUESTS), replicas: fc.constantFrom(1, 1, 1, 2, 2, 0) }),
     { minLength: 1, maxLength: 2 },
   ),
-  events: fc.array(episode, { minLength: 1, maxLength: 5, size: "max" }).map((episodes) => episodes.flat()),
+  events: fc.array(episode, { minLength: 1, maxLength: 4, size: "max" }).map((episodes) => episodes.flat()),
 });

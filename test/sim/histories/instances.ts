@@ -20,10 +20,13 @@ export class Instances {
   violation(id: string): string | undefined {
     const { nodes, clock } = this.sim;
     const nowMs = clock.monotonic();
-    if (nodes.some(({ canWrite, ring, db }) => !canWrite || ring.length < db.nodeNames.length)) this.lastOutageMs = nowMs;
+    if (nodes.some(({ canWrite, ring, db }) => !canWrite || ring.length < db.nodeNames.length))
+      this.lastOutageMs = nowMs;
     const hosts = nodes.filter(({ running }) => running.has(id));
     if (hosts.length < 2 && nowMs - this.lastOutageMs > GRACE_MS) this.allowed.delete(id);
-    const isTogether = hosts.some((one) => one.canWrite && hosts.some((other) => other !== one && other.ring === one.ring));
+    const isTogether = hosts.some(
+      (one) => one.canWrite && hosts.some((other) => other !== one && other.ring === one.ring),
+    );
     if (!isTogether) this.togetherSinceMs.set(id, nowMs);
     if (hosts.length < 2) return undefined;
     const names = hosts.map(({ name }) => name).join(" and ");

@@ -23,6 +23,8 @@ export class Invariants {
   readonly choices: Choices;
   /** The guests that the owner has deleted, or removed with their node. */
   readonly givenUp = new Set<string>();
+  /** The guests of which the owner has shut down an instance, for a `recover --keep` that did not complete. */
+  readonly shutDown = new Set<string>();
   private violation: string | undefined;
   private linesRead = 0;
 
@@ -64,7 +66,8 @@ export class Invariants {
     const on = sim.nodes.filter(({ isOn, isStandalone }) => isOn && !isStandalone);
     const isStable = on.every(({ isSettled }) => isSettled) && on.some(({ canWrite }) => canWrite);
     const stop = sim.clock.every(2_000, () => {
-      if (isStable && !on.some(({ isQuorate }) => isQuorate)) this.violation ??= "a command has cost the quorum";
+      if (isStable && !on.some(({ isQuorate }) => isQuorate))
+        this.violation ??= "a command has cost the quorum";
     });
     await command.finally(stop);
   }
@@ -78,7 +81,8 @@ export class Invariants {
   /** Describes the first thing that is not as it must be in the end, given what `doctor` finds. */
   unsettled(findings: readonly Finding[] = []): string | undefined {
     const write = this.writes.unsaved();
-    const unsaved = write && `${write} is neither in the guest nor saved: it is in ${this.sim.whereIs(write).join(", ")}`;
+    const unsaved =
+      write && `${write} is neither in the guest nor saved: it is in ${this.sim.whereIs(write).join(", ")}`;
     return this.ids.map((id) => this.unsettledGuest(id, findings)).find(Boolean) ?? unsaved;
   }
 
@@ -88,7 +92,7 @@ export class Invariants {
     if (host && !second && host.db.guests.get(id)?.node === host.name)
       return isGivenUp ? undefined : this.choices.violation(id, host);
     const isNamed = findings.some((one) => NOT_RUNNING.includes(one.id) && one.what.includes(id));
-    if (isNamed || (isGivenUp && !host)) return undefined;
+    if (isNamed || (!host && (isGivenUp || this.shutDown.has(id)))) return undefined;
     const state = second ? "runs twice" : host ? "runs on a node that does not own it" : "is off";
     return `guest ${id} ${state}, and doctor does not say so: it finds ${findings.map((one) => one.id).join(", ")}`;
   }

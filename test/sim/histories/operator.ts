@@ -13,7 +13,8 @@ export async function operate(setup: Setup, invocation: Invocation, run: Event["
   const { sim, removed } = setup;
   const { command, here, node, guest } = invocation;
   sim.log.push(`-- on ${here.name}: ${command} (${node.name}, ${guest}, ${run})`);
-  const work: Work<unknown> = (cluster, ui) => Promise.race([workOf(setup, invocation)(cluster, ui), sim.wait(PATIENCE_MS)]);
+  const work: Work<unknown> = (cluster, ui) =>
+    Promise.race([workOf(setup, invocation)(cluster, ui), sim.wait(PATIENCE_MS)]);
   try {
     const outcome = await sim.runUntilKilled(here.name, typeof run === "number" ? run : Infinity, work);
     const end = outcome === "killed" ? outcome : outcome.result === undefined ? "nothing to do" : "completed";
@@ -25,7 +26,9 @@ export async function operate(setup: Setup, invocation: Invocation, run: Event["
     sim.log.push(`-- ${error}`);
     return code;
   } finally {
-    for (const one of removed) if (sim.nodes.every(({ isStandalone, db }) => isStandalone || db.nodeNames.includes(one.name))) removed.delete(one);
+    for (const one of removed)
+      if (sim.nodes.every(({ isStandalone, db }) => isStandalone || db.nodeNames.includes(one.name)))
+        removed.delete(one);
   }
 }
 
@@ -33,16 +36,24 @@ export async function operate(setup: Setup, invocation: Invocation, run: Event["
 export function invocationOf({ sim, ids }: Setup, command: Command, event: Event): Invocation | undefined {
   const members = sim.nodes.filter(({ isStandalone }) => !isStandalone);
   const hosts = command === "up" ? sim.nodes.slice(-1) : members;
-  const here = prefer(hosts.filter(({ isOn }) => isOn), event.node, [
-    ({ island }) => island === 0,
-    ({ stopped }) => !stopped.has("corosync"),
-    ({ isQuorate }) => isQuorate,
-    ({ running }) => command !== "failover --test" || running.size === 0,
-  ]);
+  const here = prefer(
+    hosts.filter(({ isOn }) => isOn),
+    event.node,
+    [
+      ({ island }) => island === 0,
+      ({ stopped }) => !stopped.has("corosync"),
+      ({ isQuorate }) => isQuorate,
+      ({ running }) => command !== "failover --test" || running.size === 0,
+    ],
+  );
   if (!here) return undefined;
-  const hasVolume = ({ volumes }: SimNode, part: string) => [...volumes.keys()].some((name) => name.includes(part));
+  const hasVolume = ({ volumes }: SimNode, part: string) =>
+    [...volumes.keys()].some((name) => name.includes(part));
   const isAboutSaved = /--unreplicated|--delete|failback/.test(command);
-  const guest = prefer(ids, event.guest, [(id) => !isAboutSaved || members.some((one) => hasVolume(one, `/kept-${id}-`))]) ?? "";
+  const guest =
+    prefer(ids, event.guest, [
+      (id) => !isAboutSaved || members.some((one) => hasVolume(one, `/kept-${id}-`)),
+    ]) ?? "";
   const isOwner = ({ name }: SimNode) => here.db.guests.get(guest)?.node === name;
   const isMissing = (one: SimNode) => !here.ring.includes(one);
   const isTarget = (one: SimNode) => !isOwner(one) && !isMissing(one);

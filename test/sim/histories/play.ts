@@ -41,7 +41,8 @@ async function playEvents(setup: Setup, events: readonly Event[], { outcomes }: 
     if (isAmong(COMMANDS, kind)) {
       await running;
       const invocation = invocationOf(setup, kind, event);
-      running = invocation && operate(setup, invocation, run).then((end) => void outcomes.push({ what: kind, end }));
+      running =
+        invocation && operate(setup, invocation, run).then((end) => void outcomes.push({ what: kind, end }));
       if (running && run !== "background") await invariants.keepingQuorum(running);
     }
     await sim.wait(event.seconds * 1_000);
@@ -62,7 +63,8 @@ const SETTLE_MS = 10 * 60_000;
 async function finish(setup: Setup, { outcomes }: Played): Promise<void> {
   const { sim, invariants, network } = setup;
   const settle = async () => {
-    for (let waitedMs = 0; waitedMs < SETTLE_MS && invariants.unsettled(); waitedMs += 10_000) await sim.wait(10_000);
+    for (let waitedMs = 0; waitedMs < SETTLE_MS && invariants.unsettled(); waitedMs += 10_000)
+      await sim.wait(10_000);
   };
   endFailures(setup);
   await sim.wait(20_000);
@@ -81,7 +83,8 @@ async function finish(setup: Setup, { outcomes }: Played): Promise<void> {
   const problem = invariants.unsettled() && invariants.unsettled(await diagnose(setup));
   if (problem) throw new Error(problem);
   network?.check();
-  if (network) outcomes.push({ what: "an offsite guest", end: network.assertReachable() ? "completed" : "none" });
+  if (network)
+    outcomes.push({ what: "an offsite guest", end: network.assertReachable() ? "completed" : "none" });
 }
 
 /** Runs `doctor` in the cluster, and on each host that is outside it. */

@@ -7,7 +7,10 @@ export interface Search {
   readonly outcomes: Played["outcomes"];
 }
 
-export async function search(seeds: readonly number[], onFailure?: (seed: number, failure: string) => void): Promise<Search> {
+export async function search(
+  seeds: readonly number[],
+  onFailure?: (seed: number, failure: string) => void,
+): Promise<Search> {
   const found: Search = { failures: new Map(), outcomes: [] };
   for (const seed of seeds) {
     const { failure, outcomes } = await play(historyOf(seed));
@@ -34,7 +37,9 @@ export function hardlyCompleted({ outcomes }: Search): string[] {
   return [...COMMANDS, "an offsite guest"].flatMap((command) => {
     const tries = outcomes.filter(({ what, end }) => what === command && end !== "killed");
     const completed = tries.filter(({ end }) => end === "completed").length;
-    return completed > MIN_COMPLETED * tries.length ? [] : `${command} completed ${completed} times of ${tries.length}`;
+    return completed > MIN_COMPLETED * tries.length
+      ? []
+      : `${command} completed ${completed} times of ${tries.length}`;
   });
 }
 

@@ -69,7 +69,11 @@ async function addGuest(sim: Simulator, id: string, { kind, replicas }: History[
     return backUp(sim, id);
   }
   // The first replica is at another site.
-  const others = sim.node("pve1").ring.slice(1).map(({ name }) => name).reverse();
+  const others = sim
+    .node("pve1")
+    .ring.slice(1)
+    .map(({ name }) => name)
+    .reverse();
   const isPartial = kind === "unreplicated disk";
   if (isPartial) sim.node("pve1").volumes.set(`${POOL}/vm-${id}-disk-1`, { data: ["empty"], snapshots: [] });
   await sim.addGuest(id, {

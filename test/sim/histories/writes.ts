@@ -24,7 +24,8 @@ export class Writes {
   /** Gives up what only the saved datasets in a plan contain. */
   giveUpSaved(plan: string): void {
     for (const [name, volume] of this.sim.nodes.flatMap((node) => [...node.volumes]))
-      if (name.includes("/kept-") && plan.includes(name)) this.giveUp(contentOf(volume).slice(volume.origin?.data.length));
+      if (name.includes("/kept-") && plan.includes(name))
+        this.giveUp(contentOf(volume).slice(volume.origin?.data.length));
   }
 
   /** Returns a write that exists nowhere. */
@@ -41,7 +42,9 @@ export class Writes {
       const isCurrent = [...db.guests.values()].some(
         (guest) => guest.node === node.name && db.files.get(guest.path)?.includes(volid),
       );
-      return isCurrent || this.isLeftByHa(node, name, volume) || isRecorded(db, node.name, volid) ? volume.data : [];
+      return isCurrent || this.isLeftByHa(node, name, volume) || isRecorded(db, node.name, volid)
+        ? volume.data
+        : [];
     });
   }
 
@@ -52,15 +55,20 @@ export class Writes {
   private isLeftByHa(node: SimNode, name: string, { snapshots }: Volume): boolean {
     const { sim } = this;
     const id = /-(\d+)-disk/.exec(name)?.[1] ?? "";
-    if (sim.runningOn(id).length > 0 || sim.logged(new RegExp(`HA recovers \\w+:${id}`)).length === 0) return false;
+    if (sim.runningOn(id).length > 0 || sim.logged(new RegExp(`HA recovers \\w+:${id}`)).length === 0)
+      return false;
     const owner = sim.nodes.find((one) => one.name === node.db.guests.get(id)?.node);
     const isHeld = !owner?.volumes.has(name) && snapshots.some(({ holds }) => holds.size > 0);
     return isHeld || sim.nodes.every((other) => other === node || !other.volumes.get(name)?.snapshots.length);
   }
 
-  private missingFrom(read: (node: SimNode, name: string, volume: Volume) => readonly string[]): string | undefined {
+  private missingFrom(
+    read: (node: SimNode, name: string, volume: Volume) => readonly string[],
+  ): string | undefined {
     const { nodes, shared } = this.sim;
-    const local = nodes.flatMap((node) => [...node.volumes].flatMap(([name, volume]) => read(node, name, volume)));
+    const local = nodes.flatMap((node) =>
+      [...node.volumes].flatMap(([name, volume]) => read(node, name, volume)),
+    );
     const found = new Set([...local, ...[...shared.values()].flatMap(({ data }) => data)]);
     return [...this.acknowledged].find((write) => !found.has(write));
   }

@@ -45,9 +45,9 @@ function setOption(node: SimNode, id: string, key: string, value: string | null)
 /** The disks that a guest would open on this node. */
 export function disksOn(node: SimNode, id: string): Volume[] {
   return [
-    ...configOn(node, id).text.replace(/\n\[.*/s, "").matchAll(
-      /^(?!unused)\w+: (local-zfs|local-lvm|shared):(?:base-[\w-]+\/)?([\w./-]+)/gm,
-    ),
+    ...configOn(node, id)
+      .text.replace(/\n\[.*/s, "")
+      .matchAll(/^(?!unused)\w+: (local-zfs|local-lvm|shared):(?:base-[\w-]+\/)?([\w./-]+)/gm),
   ].map(([, storage, name]) => {
     const volume =
       storage === "shared"

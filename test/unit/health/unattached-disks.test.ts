@@ -12,8 +12,12 @@ async function diskFindings(sim: Simulator): Promise<string[]> {
 }
 
 test("doctor's advice brings back a disk that was added while two nodes ran in turn", async () => {
-  const { failure, log } = await play({ nodes: 2, qdevice: "elsewhere", guests: [{ kind: "vm", replicas: 1 }],
-  events: [{ kind: "crash", seconds: 96 }, "crash", "boot", "add a disk"] });
+  const { failure, log } = await play({
+    nodes: 2,
+    qdevice: "elsewhere",
+    guests: [{ kind: "vm", replicas: 1 }],
+    events: [{ kind: "crash", seconds: 96 }, "crash", "boot", "add a disk"],
+  });
   expect(failure).toBeUndefined();
   expect(log.join()).toContain("doctor advises: on pve1: qm rescan");
 });
