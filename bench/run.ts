@@ -17,6 +17,7 @@ const BENCHES: Readonly<Record<string, () => Promise<() => Promise<unknown>>>> =
   bandwidth: async () => (await import("./bandwidth.ts")).benchBandwidth,
   copy: async () => (await import("./copy.ts")).benchCopy,
   failover: async () => (await import("./failover.ts")).benchFailover,
+  "many-guests": async () => (await import("./many-guests.ts")).benchManyGuests,
   "guest-network": async () => (await import("./guest-network.ts")).benchGuestNetwork,
 };
 
@@ -26,7 +27,9 @@ if (unknown.length > 0) {
   console.error(`No bench called ${unknown.join(", ")}.  Names: ${Object.keys(BENCHES).join(", ")}`);
   process.exit(2);
 }
-await ensureSetup(progressOnStderr(), [{ release: "pve8" }, { release: "pve9" }]);
+// The simulator needs no lab.
+if (asked.join() !== "many-guests")
+  await ensureSetup(progressOnStderr(), [{ release: "pve8" }, { release: "pve9" }]);
 for (const [name, load] of Object.entries(BENCHES)) {
   if (asked.length > 0 && !asked.includes(name)) continue;
   console.log(`\n== ${name}`);

@@ -10,7 +10,9 @@ import type { RunOptions, RunResult } from "../../src/host/run.ts";
 import { isInPve } from "./database.ts";
 import { FAULT_TEXT, faults, resultOf } from "./faults.ts";
 import { passesFirewall } from "./firewall.ts";
+import { meters } from "./meter.ts";
 import { receiveStream, sendStream } from "./programs/zfs-streams.ts";
+import { acceptsConnection, openSession, REFUSED } from "./sshd.ts";
 import { type Call, Exit, type Process, type SimNode } from "./world.ts";
 
 /** One process of tailmox, and what a test wants to do to it. */
@@ -134,6 +136,10 @@ export function transportOf(
     await clock.sleep(isLocal ? LOCAL_MS : isOpen() ? ROUND_TRIP_MS : SSH_TIMEOUT_MS);
     return ifAlive(isOpen() ? target : undefined);
   };
+  const needsSshd = () => !isLocal && caller.process.isAlive && isOpen();
+  const beginSession = () =>
+    target && needsSshd() ? openSession(caller.process, target, ROUND_TRIP_MS) : () => undefined;
+  const meter = () => meters.get(caller.node.world);
   const faultAt = (line: string, isChange = false) => faults.get(caller.node.world)?.(line, isChange);
   const onFiles = <T>(path: string, action: (node: SimNode) => T): Promise<T> => {
     if (caller.process.isAlive && (!isLocal || isInPve(path)) && faultAt(`${name}: access ${path}`))
@@ -141,10 +147,16 @@ export function transportOf(
         throw new UserError("E_COMMAND_FAILED", `${path}: ${FAULT_TEXT}`, { likely: "a fault", fix: "none" });
       });
     if (isLocal) return caller.process.isAlive ? Promise.try(action, caller.node) : never();
+    const endSession = beginSession();
     return connect().then((node) => {
-      if (node && !isDenied(node)) return action(node);
+      endSession?.();
+      if (node && endSession && !isDenied(node)) {
+        const result = action(node);
+        meter()?.(`${name}: ${path}`, String(result ?? "").length);
+        return result;
+      }
       throw new UserError("E_COMMAND_FAILED", `${path} could not be read on ${name}`, {
-        likely: node ? DENIED : UNREACHED,
+        likely: endSession ? (node ? DENIED : UNREACHED) : REFUSED,
         fix: "ssh",
       });
     });
@@ -160,8 +172,14 @@ export function transportOf(
 
   async function run(argv: Argv, options: RunOptions = {}): Promise<RunResult> {
     const startedMs = clock.monotonic();
-    const node = await connect();
-    const result = node ? await runOn(node, argv, options) : { exitCode: 255, stderr: UNREACHED };
+    const endSession = beginSession();
+    const reached = await connect();
+    const node = endSession && reached;
+    const result = node
+      ? await runOn(node, argv, options)
+      : { exitCode: 255, stderr: endSession ? UNREACHED : REFUSED };
+    endSession?.();
+    meter()?.(`${name}: ${argv.join(" ")}`, (options.input ?? "").length + (result.stdout ?? "").length);
     if (node && options.ownSession) caller.afterChange?.();
     const durationMs = clock.monotonic() - startedMs;
     return ifAlive({ argv, exitCode: 0, stdout: "", stderr: "", timedOut: false, durationMs, ...result });
@@ -209,13 +227,16 @@ export function transportOf(
   }
 
   function spawn(argv: Argv, signal?: AbortSignal): StreamingProcess {
+    const isRefused = target && needsSshd() && !acceptsConnection(target, ROUND_TRIP_MS);
     const assertConnected = async () => {
       const node = await connect();
+      if (isRefused) throw new Exit(REFUSED, 255);
       if (!node || signal?.aborted || faultAt(line)) throw new Exit(UNREACHED, 255);
       return node;
     };
     const line = `${name}: ${argv.join(" ")}`;
     log.push(line);
+    meter()?.(line, 0);
     intercept(line);
     return argv[1] === "send"
       ? sendStream(assertConnected, argv.slice(2))

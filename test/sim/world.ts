@@ -116,6 +116,7 @@ export class SimNode {
   durable = Object.assign(new Database(), { version: 0 });
   /** The corosync membership, which follows the network some seconds late. */
   ring: readonly SimNode[] = [this];
+  private readonly seenRings = new Set<readonly SimNode[]>();
   /** Set by `pvecm expected`. */
   expectedVotes: number | undefined;
   ignoresQdevice = false;
@@ -337,7 +338,7 @@ export class SimNode {
         `  "${node.name}": { "id": ${node.id}, "online": ${Number(this.ring.includes(node))}, "ip": "${this.world.isOnLan ? node.lanAddress : node.address}"}`,
     );
     const cluster = `{ "name": "tailmox", "version": 1, "nodes": ${nodes.length}, "quorate": ${Number(this.isQuorate)} }`;
-    return `{\n"nodename": "${this.name}",\n"version": 1,\n"cluster": ${cluster},\n"nodelist": {\n${rows.join(",\n")}\n  }\n}\n`;
+    return `{\n"nodename": "${this.name}",\n"version": ${this.seenRings.add(this.ring).size},\n"cluster": ${cluster},\n"nodelist": {\n${rows.join(",\n")}\n  }\n}\n`;
   }
 }
 

@@ -1,0 +1,7 @@
+import type { World } from "./world.ts";
+
+/**
+ * Sees each command of tailmox and each access to a file over SSH, as "NODE: ARGV", with the size of its input and
+ * output. The content of a stream is not counted.
+ */
+export const meters = new WeakMap<World, (line: string, bytes: number) => void>();
