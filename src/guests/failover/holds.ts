@@ -16,6 +16,7 @@ import { REPLICATED_FILE } from "../../pve/zfs/protection.ts";
 import { deletePins, isHeldPin, VOLUME } from "./pins.ts";
 import { reconcile } from "./reconcile.ts";
 import { editRecords, hasCurrentFiles, readFailovers } from "./records.ts";
+import { startRound } from "./round.ts";
 import { listSaved } from "./save.ts";
 import { SERVICE } from "./service.ts";
 
@@ -76,10 +77,11 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
       ? undefined
       : all("waiting", "the node has no quorum");
   const held: HeldGuest[] = [];
+  const round = startRound(cluster);
   await mapPerNode([...pinned], async ([guest, own]) => {
     try {
-      const config = await cluster.config();
-      const pending = await reconcile(cluster, config, here, guest, own);
+      const config = await round.config();
+      const pending = await reconcile(round, config, await round.node(here.name), guest, own);
       if (pending) held.push({ guest, isOwn: config.homes.get(guest) === here.name, ...pending });
     } catch (error) {
       console.error(`guest ${guest}: ${reasonOf(error)}`);
@@ -94,7 +96,7 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
 /** Returns the pools in which each guest has a pin. */
 async function readPinned(here: PveNode, pools: readonly string[]): Promise<Map<string, string[]>> {
   const names = (await namesIn(here, pools)).filter((name) => guestOf(name) !== undefined);
-  const pinned = [...(await here.zfs.datasets(names)).values()].filter(
+  const pinned = [...(await here.zfs.selected(names)).values()].filter(
     ({ name, snapshots }) => names.includes(name) && snapshots.some(isHeldPin),
   );
   return new Map(
@@ -106,8 +108,7 @@ async function readPinned(here: PveNode, pools: readonly string[]): Promise<Map<
 }
 
 async function namesIn(here: PveNode, pools: readonly string[]): Promise<string[]> {
-  const found = await here.zfs.datasets(pools.map((pool) => `${pool}/any`));
-  return [...found.keys()].filter((name) => pools.includes(dirname(name)));
+  return (await here.zfs.names(pools)).filter((name) => pools.includes(dirname(name)));
 }
 
 function guestOf(dataset: string): string | undefined {
@@ -139,7 +140,7 @@ async function adoptSaved(cluster: Cluster, pools: readonly string[]): Promise<v
     if (isListed(before, name, dataset)) continue;
     const scope = { guest, takenMs, pools: [], otherPools: [...pools] };
     const kept = (await listSaved([here], scope)).filter((one) => one.dataset === dataset);
-    const origin = (await here.zfs.datasets([dataset])).get(dataset)?.origin?.split("@")[1] ?? "";
+    const origin = (await here.zfs.selected([dataset])).get(dataset)?.origin?.split("@")[1] ?? "";
     const copiedMs = 1000 * runTime({ name: origin }) || takenMs;
     await editRecords(cluster, `list ${dataset} again`, ({ takeovers }) => {
       if (isListed(takeovers, name, dataset)) return {};

@@ -44,7 +44,7 @@ function datasetsOf({ storages }: ClusterConfig, volids: readonly string[]): str
  */
 export async function protectLeftDisks(config: ClusterConfig, guest: string, node: PveNode): Promise<void> {
   const names = await readLeftDatasets(config, guest, node.name);
-  for (const { name, snapshots } of (await node.zfs.datasets(names)).values()) {
+  for (const { name, snapshots } of (await node.zfs.selected(names)).values()) {
     if (!names.includes(name)) continue;
     const ofJobs = snapshots.filter((one) => isOfJob(one) && !one.isHeld);
     await node.zfs.destroySnapshots(

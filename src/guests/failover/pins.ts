@@ -3,7 +3,7 @@
  * was written before it (docs/facts/zfs.md#a-lost-host).
  */
 
-import { basename } from "node:path/posix";
+import { basename, dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
@@ -49,16 +49,19 @@ async function readNamed(
   { pools, otherPools = [] }: Scope,
   pattern: RegExp,
 ): Promise<Datasets> {
-  const all = await node.zfs.datasets([...pools, ...otherPools].map((pool) => `${pool}/any`));
-  const absent = pools.find((pool) => !all.has(pool));
+  const listed = await node.zfs.names([...pools, ...otherPools]);
+  const names = listed.filter((name) => pattern.test(basename(name)));
+  const found = await node.zfs.selected(names);
+  // The names may be from the start of the round (round.ts), and the node may have rebooted since.
+  const absent =
+    pools.find((pool) => !listed.includes(pool)) ?? names.map(dirname).find((pool) => !found.has(pool));
   if (absent !== undefined) {
     throw new UserError("E_TAKEOVER", `${node.name} does not have the ZFS dataset ${absent}`, {
       likely: "its pool is not imported",
       fix: `on ${node.name}: zpool import`,
     });
   }
-  const names = [...all.keys()].filter((name) => pattern.test(basename(name)));
-  return new Map([...(await node.zfs.datasets(names))].filter(([name]) => names.includes(name)));
+  return new Map([...found].filter(([name]) => names.includes(name)));
 }
 
 const PIN = "tailmox-lost-";

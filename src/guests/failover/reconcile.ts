@@ -1,7 +1,7 @@
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { readGuestNumbers } from "../../pve/files/pve-files.ts";
+import { readOwner } from "../../pve/files/pve-files.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { findJob, jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
@@ -80,10 +80,7 @@ async function releaseOwn(
       return waiting(`${name} is offline, and the guest may have been started there from its replica`);
     }
     const peer = await cluster.node(name);
-    if (
-      (await readGuestNumbers(peer)).get(id) !== node.name ||
-      !(await cluster.replication.isIdle(peer, id, 0))
-    )
+    if ((await readOwner(peer, id)) !== node.name || !(await cluster.replication.isIdle(peer, id, 0)))
       return waiting(`${name} still treats the guest as its own`);
   }
   await cluster.replication.endImports(node, [id]);
@@ -106,8 +103,7 @@ async function compare(
   const { guest } = scope;
   if (setup && !(await cluster.isOnline(setup.home))) return waiting(`its node ${setup.home} is offline`);
   const home = setup && (await cluster.node(setup.home));
-  if (home && (await readGuestNumbers(home)).get(guest) !== home.name)
-    return waiting("the guest is changing nodes");
+  if (home && (await readOwner(home, guest)) !== home.name) return waiting("the guest is changing nodes");
   const isMigrating = setup?.settings.get("lock") === "migrate";
   // During a migration the process on this node is its other end. A lock that a crash left behind is no reason to wait.
   if (

@@ -57,12 +57,30 @@ export async function updateFailovers(
 /**
  * After a boot or a network partition, /etc/pve is outdated until pmxcfs has synchronised with the other nodes. Acting on
  * it could stop a guest that has since failed back. A write succeeds only after the synchronisation, whose result shows
- * in all files a second later.
+ * in all files a second later. A service that only waits does not repeat the write, because writes decide which /etc/pve
+ * survives a split.
  */
 export async function hasCurrentFiles({ here }: Cluster): Promise<boolean> {
-  const isWritten = await here.change({ what: "write the time of a directory", undo: "nothing" }, tryWrite);
+  const epoch = await readEpoch(here);
+  const isProven = epoch !== undefined && provenEpochs.get(here) === epoch;
+  const isWritten =
+    isProven || (await here.change({ what: "write the time of a directory", undo: "nothing" }, tryWrite));
   await clock.sleep(1_500);
+  if (isProven && (await readEpoch(here)) !== epoch) return false;
+  provenEpochs.set(here, isWritten ? epoch : undefined);
   return isWritten;
+}
+
+const provenEpochs = new WeakMap<Reader, string | undefined>();
+
+/**
+ * Returns a text that changes with the membership, the quorum and each start of pmxcfs
+ * (docs/facts/proxmox.md#cluster-file-system), or undefined if it cannot be read.
+ */
+async function readEpoch(here: Reader): Promise<string | undefined> {
+  const paths = ["/etc/pve/.members", "/etc/pve/.version"];
+  const [members, counters = ""] = await Promise.all(paths.map((path) => here.text(path))).catch(() => []);
+  return members ? `${/"starttime": *\d+/.exec(counters)} ${members}` : undefined;
 }
 
 /** The datasets of all ZFS storages except `pools`. A disk that was removed from the guest may be on any of them. */

@@ -62,6 +62,7 @@ export async function saveMore(
   failed: PveNode,
   home: PveNode | undefined,
   failover: Failover,
+  inTurn: <T>(transfer: () => Promise<T>) => Promise<T>,
 ): Promise<boolean> {
   const [old, live, saved] = await Promise.all([
     readVolumes(failed, failover).then((all) => withoutLeftDisks(config, failover.guest, failed.name, all)),
@@ -87,7 +88,7 @@ export async function saveMore(
     const stream = nextStream(volume, hasBegun ? clone : running);
     if (!stream) continue;
     const origin = hasBegun ? undefined : `${volume.name}@${base.name}`;
-    await send({ failed, home, name, origin, stream, limitMbit });
+    await inTurn(() => send({ failed, home, name, origin, stream, limitMbit }));
     hasSent = true;
   }
   return hasSent;
@@ -118,7 +119,7 @@ const STREAM_MS = 30 * 60_000;
 
 async function send({ failed, home, name, origin, stream, limitMbit }: Transfer): Promise<void> {
   await home.zfs.endReceiver(name);
-  const datasets = await home.zfs.datasets([name]);
+  const datasets = await home.zfs.selected([name]);
   const token = datasets.get(name)?.token;
   const rest = await failed.zfs.remainder(stream, token);
   if (!rest) return home.zfs.discardPartial(datasets.get(name));

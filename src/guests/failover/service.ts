@@ -1,17 +1,17 @@
 import { reasonOf, UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
+import { mapPerNode } from "../../host/limit.ts";
 import { removeService, type Service } from "../../host/service.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { parseGuestNumbers, readGuestNumbers } from "../../pve/files/pve-files.ts";
+import { readGuestNumbers, readOwner } from "../../pve/files/pve-files.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
-import { GUEST_LIST } from "../../pve/ha/stuck.ts";
 import { parseMembers } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { syncDisk } from "../../pve/publish-address.ts";
-import { findJob, jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
-import { FAILOVER_UNIT, type Failover, isOpen, nameOf, oldDisksOf } from "../../pve/state/failovers.ts";
+import { findJob, type ReplicationJob } from "../../pve/replication/jobs.ts";
+import { FAILOVER_UNIT, type Failover, isOpen, nameOf } from "../../pve/state/failovers.ts";
 import { isUnchangedReplica } from "../../pve/zfs/compare.ts";
+import { Batch, resumableJobs } from "./batch.ts";
 import { restoreHa } from "./frozen.ts";
 import { forgetSavedDisks, protectLeftDisks } from "./left-disks.ts";
 import { keepOldDisks } from "./old-disks.ts";
@@ -28,6 +28,7 @@ import {
 } from "./pins.ts";
 import { reconcile } from "./reconcile.ts";
 import { hasCurrentFiles, nodesWithVolumes, readFailovers, updateFailovers } from "./records.ts";
+import { startRound } from "./round.ts";
 import { isAllSaved, lastSignOfLife, listSaved, saveMore, turnIntoReplicas } from "./save.ts";
 
 export const SERVICE: Service = {
@@ -77,14 +78,15 @@ async function watchNode(cluster: Cluster, name: string): Promise<void> {
     const config = await cluster.config();
     const failed = await cluster.node(name).catch(() => undefined);
     if (!config.members.has(name)) {
-      for (const failover of open) await close(cluster, failover);
+      const [round, batch] = [startRound(cluster), new Batch(cluster)];
+      for (const failover of open) await close(round, batch, failover);
+      await batch.commit();
     } else if (failed) {
       const due = open.filter((one) => !one.trouble || isDue(nameOf(one)));
-      await advanceAll(cluster, failed, due);
+      await advanceAll(startRound(cluster), name, due);
     } else {
-      // Only one guest is handled per round, so that the failed node's return is noticed quickly.
-      const next = open.find((one) => isDue(`jobs ${one.guest}`));
-      if (next && !next.mustStart) await resumeOtherJobs(cluster, config, next);
+      const due = open.filter((one) => !one.mustStart && isDue(`jobs ${one.guest}`));
+      if (due.length > 0) await resumeOtherJobs(startRound(cluster), due);
     }
   }
 }
@@ -93,24 +95,53 @@ async function watchNode(cluster: Cluster, name: string): Promise<void> {
  * Takes each record of a node that has returned one step further. All guests are pinned first, and concurrently, because
  * HA will soon migrate its guests back, and a migration runs even a disabled job.
  */
-async function advanceAll(cluster: Cluster, failed: PveNode, failovers: readonly Failover[]): Promise<void> {
-  const secured = await Promise.allSettled(failovers.map((one) => stopAndPin(cluster, failed, one)));
-  for (const [index, failover] of failovers.entries()) {
-    let lastError: string | undefined;
-    try {
-      const outcome = secured[index];
-      if (outcome?.status === "rejected") throw outcome.reason;
-      await advance(cluster, failed, failover, outcome?.value === true);
-    } catch (error) {
-      console.error(`guest ${failover.guest}: ${reasonOf(error)}`);
-      const isTransient =
-        error instanceof UserError && ["E_MEMBER_UNREACHED", "E_PVE_WRITE"].includes(error.code);
-      // A node that is still booting has not imported its pools yet.
-      if (isTransient || !(await cluster.isOnline(failed.name))) return;
-      lastError = reasonOf(error);
+async function advanceAll(cluster: Cluster, lost: string, failovers: readonly Failover[]): Promise<void> {
+  const secured = new Set<Failover>();
+  const secure: Step = async (batch, failed, failover) => {
+    if (await stopAndPin(cluster, failed, failover))
+      batch.update(failover, { ranTwice: true, endedMs: clock.now() });
+    else secured.add(failover);
+  };
+  const step: Step = async (batch, failed, failover) => {
+    await advance(cluster, batch, failed, failover);
+    if (failover.trouble) batch.update(failover, { trouble: undefined });
+  };
+  await stepAll(cluster, lost, failovers, secure);
+  // The transfers come last, because they may take hours.
+  for (const stage of ["away", "saved", "saving"])
+    await stepAll(
+      cluster,
+      lost,
+      failovers.filter((one) => one.stage === stage && secured.has(one)),
+      step,
+    );
+}
+
+type Step = (batch: Batch, failed: PveNode, failover: Failover) => Promise<void>;
+
+/** Takes a step for each record, and then records the results and the errors. One guest's records take turns. */
+async function stepAll(
+  cluster: Cluster,
+  lost: string,
+  failovers: readonly Failover[],
+  step: Step,
+): Promise<void> {
+  const batch = new Batch(cluster);
+  await mapPerNode([...Map.groupBy(failovers, ({ guest }) => guest).values()], async (own) => {
+    for (const failover of own) {
+      try {
+        await step(batch, await cluster.node(lost), failover);
+      } catch (error) {
+        console.error(`guest ${failover.guest}: ${reasonOf(error)}`);
+        const isTransient =
+          error instanceof UserError && ["E_MEMBER_UNREACHED", "E_PVE_WRITE"].includes(error.code);
+        // A node that is still booting has not imported its pools yet.
+        if (!isTransient && (await cluster.isOnline(lost)))
+          batch.update(failover, { trouble: reasonOf(error) });
+      }
     }
-    if (lastError !== failover.trouble) await updateFailovers(cluster, [failover], { trouble: lastError });
-  }
+  });
+  await batch.commit().catch((error: unknown) => console.error(reasonOf(error)));
 }
 
 /** Returns whether the guest was still running on the failed node. */
@@ -131,40 +162,29 @@ async function stopAndPin(cluster: Cluster, failed: PveNode, failover: Failover)
  * sides merge, and that /etc/pve may win. If this instance had been stopped by then, the guest would run nowhere.
  */
 async function claimsGuest(node: Reader, guest: string): Promise<boolean> {
-  const [members = "", guests = ""] = await Promise.all([
-    node.text("/etc/pve/.members"),
-    node.text(GUEST_LIST),
-  ]);
-  return (
-    parseMembers(members)?.cluster?.quorate === true && parseGuestNumbers(guests)?.get(guest) === node.name
-  );
+  const members = parseMembers((await node.text("/etc/pve/.members")) ?? "");
+  return members?.cluster?.quorate === true && (await readOwner(node, guest)) === node.name;
 }
 
-async function advance(
-  cluster: Cluster,
-  failed: PveNode,
-  failover: Failover,
-  wasRunning: boolean,
-): Promise<void> {
+async function advance(cluster: Cluster, batch: Batch, failed: PveNode, failover: Failover): Promise<void> {
   const { guest, stage } = failover;
-  const update = (changes: Partial<Failover>) => updateFailovers(cluster, [failover], changes);
+  const update = (changes: Partial<Failover>) => batch.update(failover, changes);
   const config = await cluster.config();
   const owner = config.homes.get(guest);
   await protectLeftDisks(config, guest, failed);
-  if (owner === failed.name) return closeIfGuestStays(cluster, failed, failover);
-  if (wasRunning) return update({ ranTwice: true, endedMs: clock.now() });
+  if (owner === failed.name) return closeIfGuestStays(cluster, batch, failed, failover);
   if (stage === "away")
     return update({ stage: "saving", endedMs: failover.endedMs ?? (await lastSignOfLife(failed, failover)) });
   // Until the failed node knows that the guest has moved, it may start the guest again.
-  if (!(await cluster.isOnline(failed.name)) || (await readGuestNumbers(failed)).get(guest) !== owner) return;
+  if (!(await cluster.isOnline(failed.name)) || (await readOwner(failed, guest)) !== owner) return;
   // If the guest has been deleted in the meantime, its volumes are set aside where they are.
   const home = owner === undefined ? undefined : await cluster.node(owner);
-  if (stage === "saved") return restoreReplication(cluster, config, failover, failed, home);
+  if (stage === "saved") return restoreReplication(cluster, batch, config, failover, failed, home);
   // This comes first, because it also proves that the pools of a restored guest's disks have been imported.
   const disks = failover.disks && { disks: await keepOldDisks(config, failed, failover) };
-  if (await saveMore(config, failed, home, failover)) return;
+  if (await saveMore(config, failed, home, failover, batch.inTurn)) return;
   await forgetSavedDisks(cluster, config, guest, failed);
-  await update({
+  update({
     stage: "saved",
     kept: await listSaved(home ? [home, failed] : [failed], failover),
     ...disks,
@@ -177,7 +197,12 @@ function isFresh({ takenMs }: Failover): boolean {
 }
 
 /** Closes the record of a guest that is on the failed node, once nothing is about to move it. */
-async function closeIfGuestStays(cluster: Cluster, failed: PveNode, failover: Failover): Promise<void> {
+async function closeIfGuestStays(
+  cluster: Cluster,
+  batch: Batch,
+  failed: PveNode,
+  failover: Failover,
+): Promise<void> {
   const { guest, lost } = failover;
   if (isFresh(failover) || !(await cluster.isOnline(lost))) return;
   // Once HA has begun to fence a node, it recovers the guests even if that node returns.
@@ -185,16 +210,17 @@ async function closeIfGuestStays(cluster: Cluster, failed: PveNode, failover: Fa
   // The list of guests lags up to a second behind HA's own file.
   await clock.sleep(1_500);
   if ((await readGuestNumbers(cluster.here)).get(guest) !== lost) return;
-  if (!failover.disks) return close(cluster, failover);
+  if (!failover.disks) return close(cluster, batch, failover);
   // A second failover may have restored the guest onto this node, beside the disks that it had there before.
   const disks = await keepOldDisks(await cluster.config(), failed, failover);
   await updateFailovers(cluster, [failover], { disks });
-  await close(cluster, { ...failover, stage: "saved", disks });
+  await close(cluster, batch, failover, { stage: "saved" });
 }
 
 /** Handles the stage "saved". `home` is undefined if the guest has been deleted. */
 async function restoreReplication(
   cluster: Cluster,
+  batch: Batch,
   config: ClusterConfig,
   failover: Failover,
   failed: PveNode,
@@ -202,22 +228,27 @@ async function restoreReplication(
 ): Promise<void> {
   const job = findJob(config, { guest: failover.guest, target: failed.name });
   // The record that says "saved" has to survive a power failure, because the rollback will.
-  await cluster.here.change({ what: "sync", undo: "nothing" }, syncDisk);
+  await batch.sync();
   if (failover.kept.length > 0)
     for (const node of await onlineNodesOf(cluster, config, failover))
       await setOriginHolds(node, failover, "hold");
   // The pins then stay, and `close` opens a new record for what has not been saved.
-  if (!(await isAllSaved(config, failed, home, failover))) return close(cluster, failover);
+  if (!(await isAllSaved(config, failed, home, failover))) return close(cluster, batch, failover);
   const lastSync = home ? await turnIntoReplicas(config, failed, home, failover, job?.id) : 0;
   await unpin(failed, failover);
   if (home && job && !job.isEnabled) await cluster.replication.reverse(home, job, lastSync);
   // Only the record knows that the guest has yet to be started.
   if (failover.mustStart && failover.kept.length === 0 && isFresh(failover)) return;
-  await close(cluster, failover);
+  await close(cluster, batch, failover);
 }
 
 /** Closes a record and enables the jobs that it paused, unless a replica cannot be compared yet. */
-async function close(cluster: Cluster, failover: Failover): Promise<void> {
+async function close(
+  cluster: Cluster,
+  batch: Batch,
+  failover: Failover,
+  changes?: Partial<Failover>,
+): Promise<void> {
   const { guest, pools } = failover;
   const readOthers = async () =>
     (await readFailovers(cluster.here)).filter((one) => nameOf(one) !== nameOf(failover));
@@ -234,13 +265,15 @@ async function close(cluster: Cluster, failover: Failover): Promise<void> {
     if (!mustCompare && node.name === failover.lost) await deletePins(node, failover);
   }
   const others = await readOthers();
-  if (home && !others.some((one) => one.guest === guest && isOpen(one))) await deletePins(home, failover);
+  const isLast = !others.some((one) => one.guest === guest && isOpen(one));
+  if (home && isLast) await deletePins(home, failover);
   if (home) await holdOrigins(home, others, guest);
   await restoreHa(cluster, [failover]);
-  const jobs = resumableJobs(await cluster.config(), failover, others).map(({ id }) => id);
-  await cluster.replication.setEnabled(jobs, true);
-  const hasData = failover.kept.length + oldDisksOf(failover).length > 0;
-  await updateFailovers(cluster, [failover], hasData ? { stage: "kept" } : undefined);
+  // Two records of a guest that both waited for their batches would each leave the pins and the jobs to the other.
+  const closing = isLast ? batch : new Batch(cluster);
+  if (changes) closing.update(failover, changes);
+  closing.close(failover);
+  if (!isLast) await closing.commit();
 }
 
 async function hasHeldPin(node: PveNode, failover: Failover): Promise<boolean> {
@@ -259,37 +292,40 @@ async function onlineNodesOf(
   return (await Promise.all(nodes)).flat();
 }
 
-/** Returns the jobs that a failover has paused, except those that involve a node for which one of `records` waits. */
-export function resumableJobs(
-  config: Pick<ClusterConfig, "jobs" | "homes">,
-  { guest, jobs }: Failover,
-  records: readonly Failover[],
-): ReplicationJob[] {
-  const awaited = records.filter((one) => one.guest === guest && isOpen(one)).map(({ lost }) => lost);
-  return jobsOf(config, guest)
-    .filter(({ id, isEnabled }) => jobs.includes(id) && !isEnabled)
-    .filter(({ source = "", target }) => !awaited.includes(target) && !awaited.includes(source));
-}
-
 /**
  * Resumes replication to third nodes while the failed node is away, except to one whose replica is newer than the one
  * that the guest started from.
  */
-async function resumeOtherJobs(cluster: Cluster, config: ClusterConfig, failover: Failover): Promise<void> {
-  const read = async (name = "") => readVolumes(await cluster.node(name), failover);
-  for (const { id, source, target } of resumableJobs(config, failover, await readFailovers(cluster.here))) {
-    if (!(await cluster.isOnline(target))) continue;
+async function resumeOtherJobs(cluster: Cluster, failovers: readonly Failover[]): Promise<void> {
+  const readJobs = async () => {
+    const [config, records] = [await cluster.config(), await readFailovers(cluster.here)];
+    return failovers.flatMap((failover) =>
+      resumableJobs(config, failover, records).map((job) => ({ ...job, failover, records })),
+    );
+  };
+  const ready: ReplicationJob[] = [];
+  await mapPerNode(await readJobs(), async ({ failover, records, ...job }) => {
+    const { id, source = "", target } = job;
+    // The failed node's return is more urgent.
+    if ((await cluster.isOnline(failover.lost)) && ready.length > 0) return;
+    if (!(await cluster.isOnline(target))) return;
+    const read = async (name: string) => readVolumes(await cluster.node(name), failover);
     try {
       const [live, volumes] = await Promise.all([read(source), read(target)]);
       const replicas = [...volumes.values()].filter(
         ({ name, snapshots }) => live.has(name) && snapshots.length > 0,
       );
       if (!replicas.every((replica) => isUnchangedReplica(live.get(replica.name), replica, () => false)))
-        continue;
-      await holdOrigins(await cluster.node(source ?? ""), await readFailovers(cluster.here), failover.guest);
-      await cluster.replication.setEnabled([id], true);
+        return;
+      await holdOrigins(await cluster.node(source), records, failover.guest);
+      ready.push(job);
     } catch (error) {
       console.error(`job ${id}: ${reasonOf(error)}`);
     }
-  }
+  });
+  // A guest may have moved, or got another record, while the others were compared.
+  const ids = (await readJobs())
+    .filter(({ id, source }) => ready.some((job) => job.id === id && job.source === source))
+    .map(({ id }) => id);
+  await cluster.replication.setEnabled(ids, true).catch((error: unknown) => console.error(reasonOf(error)));
 }

@@ -2,6 +2,7 @@ import { z } from "zod";
 import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
+import { readJsonEntry } from "../../host/json-entry.ts";
 import { READ_PVE } from "../../host/programs.ts";
 
 /**
@@ -53,6 +54,13 @@ export async function readGuestNumbers(reader: Reader): Promise<ReadonlyMap<stri
   const owners = parseGuestNumbers((await reader.text("/etc/pve/.vmlist")) ?? "");
   if (!owners) throw unreadable(reader.name, "/etc/pve/.vmlist is missing");
   return owners;
+}
+
+/** The node of one guest as another node sees it, without a transfer of the whole list. Throws as `readGuestNumbers` does. */
+export async function readOwner(reader: Reader, guest: string): Promise<string | undefined> {
+  const entry = await readJsonEntry(reader, "/etc/pve/.vmlist", guest);
+  const owner = vmlistJson.shape.ids.safeParse(parseJson(entry ?? "{}")).data?.[guest]?.node;
+  return owner ?? (await readGuestNumbers(reader)).get(guest);
 }
 
 export function parseGuestNumbers(text: string): ReadonlyMap<string, string> | undefined {

@@ -1,14 +1,15 @@
 import { z } from "zod";
 import type { Host, Reader, Writer } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
+import { readJsonEntry } from "../../host/json-entry.ts";
 import { PROXMOX_MS } from "../ask.ts";
 import { readPveFile } from "../files/pve-files.ts";
-import { editSections, type Section, type SectionEdit } from "../files/section-file.ts";
+import { editSections, type Section, type SectionEdit, setting } from "../files/section-file.ts";
 import type { TextUpdate } from "../files/write.ts";
 import { updatePveFile } from "../files/write.ts";
 import type { Nodes } from "../nodes.ts";
 import { changeStorage } from "../zfs/command.ts";
-import { isSameReplica, jobsOf, parseJob, type ReplicaId, type ReplicationJob } from "./jobs.ts";
+import { guestOfJob, isSameReplica, jobsOf, parseJob, type ReplicaId, type ReplicationJob } from "./jobs.ts";
 import { type JobState, parseReplicationState, REPLICATION_STATE } from "./state.ts";
 
 /**
@@ -70,7 +71,7 @@ export function openReplication(nodes: Nodes): Replication {
   return {
     jobs,
     state: async (source, replica) =>
-      parseReplicationState((await source.text(REPLICATION_STATE)) ?? "").find((one) =>
+      parseReplicationState(await readStates(source, replica.guest)).find((one) =>
         isSameReplica(one, replica),
       ),
 
@@ -87,12 +88,16 @@ export function openReplication(nodes: Nodes): Replication {
         disable: isEnabled ? null : "1",
       })),
     async reverse(source, { guest, target }, lastSync) {
-      const ids = (await jobs(guest)).map(({ id }) => id);
+      // The scheduler has usually reversed them already.
+      const ids = (await nodes.config()).jobs
+        .filter((job) => guestOfJob(job.id) === guest)
+        .filter((job) => setting(job, "source") !== source.name || setting(job, "target") === source.name)
+        .map(({ id }) => id);
       await editJobs(source, "turn round", ids, (job) => ({
         target: parseJob(job, source.name).target,
         source: source.name,
       }));
-      const known = rawStates.parse(parseJson((await source.text(REPLICATION_STATE)) ?? ""))[guest];
+      const known = rawStates.parse(parseJson(await readStates(source, guest)))[guest];
       const synced = { last_sync: lastSync, last_try: lastSync, fail_count: 0 };
       await pvesr(source, "set-state", guest, JSON.stringify({ ...known, [`local/${target}`]: synced }));
     },
@@ -145,6 +150,13 @@ function migrationLock(guest: string): string {
   return `${LOCKS}/pve-migrate-${guest}`;
 }
 
+/** The text of REPLICATION_STATE, which may lack the other guests. */
+async function readStates(source: Reader, guest: string): Promise<string> {
+  return (
+    (await readJsonEntry(source, REPLICATION_STATE, guest)) ?? (await source.text(REPLICATION_STATE)) ?? ""
+  );
+}
+
 const rawStates = z.record(z.string(), z.record(z.string(), z.unknown())).catch({});
 
 async function editJobs(
@@ -153,6 +165,7 @@ async function editJobs(
   ids: readonly string[],
   edit: (job: Section) => SectionEdit,
 ): Promise<void> {
+  if (ids.length === 0) return;
   const path = "/etc/pve/replication.cfg";
   const update: TextUpdate = (text) =>
     text && editSections(text, (job) => (ids.includes(job.id) ? edit(job) : {}));

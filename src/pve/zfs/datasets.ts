@@ -46,34 +46,56 @@ export type Datasets = ReadonlyMap<string, Dataset>;
  * datasets and their origins. A node that does not answer causes an error, and is never taken for one without them.
  */
 export async function readDatasets(host: Reader, names: readonly string[]): Promise<Datasets> {
-  const fields =
-    "name,written,used,available,refreservation,origin,keystatus,receive_resume_token,volsize,refquota";
-  const rows = await list(host, "filesystem,volume", fields, names.map(dirname));
+  const rows = await list(host, "filesystem,volume", FIELDS, names.map(dirname));
   const wanted = rows.filter(([name = ""]) => names.includes(name));
   const withOrigins = wanted.flatMap(([name, , , , , origin]) =>
     [name ?? [], origin?.split("@")[0] ?? []].flat(),
   );
-  const snapshots = await list(
+  return withSnapshots(host, rows, withOrigins);
+}
+
+/** Like `readDatasets`, but without siblings and origins, so that its cost does not grow with the pool. */
+export async function readSelected(host: Reader, names: readonly string[]): Promise<Datasets> {
+  const rows = await list(host, "filesystem,volume", FIELDS, [...names.map(dirname), ...names], "-d0");
+  const found = new Set(rows.map(([name]) => name));
+  return withSnapshots(
     host,
-    "snapshot",
-    "name,guid,written,referenced,userrefs,creation",
-    withOrigins,
+    rows,
+    names.filter((name) => found.has(name)),
   );
+}
+
+/** The names of those of the pools that exist, and of the datasets directly below them. */
+export async function readNames(host: Reader, pools: readonly string[]): Promise<string[]> {
+  // The second column tells a row from anything that a login shell prints.
+  return (await list(host, "filesystem,volume", "name,type", pools)).map(([name = ""]) => name);
+}
+
+const FIELDS =
+  "name,written,used,available,refreservation,origin,keystatus,receive_resume_token,volsize,refquota";
+
+type Row = readonly (string | undefined)[];
+
+async function withSnapshots(
+  host: Reader,
+  rows: readonly Row[],
+  names: readonly string[],
+): Promise<Datasets> {
+  const snapshots = await list(host, "snapshot", "name,guid,written,referenced,userrefs,creation", names);
   const held = await heldByTailmox(
     host,
     snapshots.flatMap(([name = "", , , , holds]) => (Number(holds) > 0 ? [name] : [])),
   );
+  const byDataset = Map.groupBy(snapshots, ([name = ""]) => name.split("@")[0]);
   const snapshotsOf = (dataset: string) =>
-    snapshots
-      .filter(([name]) => name?.startsWith(`${dataset}@`))
-      .map(([name = "", guid = "", written, referenced, , created]) => ({
-        name: name.slice(dataset.length + 1),
-        guid,
-        written: Number(written),
-        referenced: Number(referenced),
-        ...(created !== undefined && { created: Number(created) }),
-        isHeld: held.has(name),
-      }));
+    (byDataset.get(dataset) ?? []).map(([name = "", guid = "", written, referenced, , created]) => ({
+      name: name.slice(dataset.length + 1),
+      guid,
+      written: Number(written),
+      referenced: Number(referenced),
+      ...(created !== undefined && { created: Number(created) }),
+      isHeld: held.has(name),
+    }));
   return new Map(
     rows.map(([name = "", written, used, available, reserved = 0, origin, key, token, volsize, quota]) => {
       const size = volsize ?? quota;
@@ -91,9 +113,9 @@ export async function readDatasets(host: Reader, names: readonly string[]): Prom
   );
 }
 
-async function list(host: Reader, types: string, fields: string, names: readonly string[]) {
+async function list(host: Reader, types: string, fields: string, names: readonly string[], depth = "-d1") {
   if (names.length === 0) return [];
-  const argv = ["zfs", "list", "-Hp", "-d1", "-s", "createtxg", "-t", types, "-o", fields] as const;
+  const argv = ["zfs", "list", "-Hp", depth, "-s", "createtxg", "-t", types, "-o", fields] as const;
   const result = await host.run([...argv, "--", ...new Set(names)], { timeoutMs: ZFS_MS });
   const isAbsent = isMissing(result) || /dataset does not exist|ZFS modules/.test(result.stderr);
   if (result.exitCode !== 0 && !isAbsent) throw storageFailure(host.name, argv, result);

@@ -1,7 +1,14 @@
 import type { Argv, Host } from "../../host/host.ts";
 import { changeStorage, storageFailure, ZFS_MS } from "./command.ts";
 import type { Stream } from "./compare.ts";
-import { type Dataset, type Datasets, readDatasets, type Snapshot } from "./datasets.ts";
+import {
+  type Dataset,
+  type Datasets,
+  readDatasets,
+  readNames,
+  readSelected,
+  type Snapshot,
+} from "./datasets.ts";
 import { feed, outputOf } from "./pipe.ts";
 
 /**
@@ -11,6 +18,10 @@ import { feed, outputOf } from "./pipe.ts";
 export interface Zfs {
   /** See `readDatasets`. */
   datasets(names: readonly string[]): Promise<Datasets>;
+  /** See `readSelected`. */
+  selected(names: readonly string[]): Promise<Datasets>;
+  /** See `readNames`. */
+  names(pools: readonly string[]): Promise<string[]>;
   /** Whether any file differs between two snapshots of a file system. A failed comparison counts as a difference. */
   hasChangedFiles(from: string, to: string): Promise<boolean>;
 
@@ -72,6 +83,8 @@ export function openZfs(host: Host): Zfs {
   const [hold, release] = [setHolds("hold"), setHolds("release")];
   return {
     datasets: (names) => readDatasets(host, names),
+    selected: (names) => readSelected(host, names),
+    names: (pools) => readNames(host, pools),
     async hasChangedFiles(from, to) {
       const { exitCode, stdout } = await host.run(["zfs", "diff", "-H", from, to], { timeoutMs: 60_000 });
       return exitCode !== 0 || stdout !== "";

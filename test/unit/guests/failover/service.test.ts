@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
+import { resumableJobs } from "../../../../src/guests/failover/batch.ts";
 import { nextStream } from "../../../../src/guests/failover/save.ts";
 import { findSaved } from "../../../../src/guests/failover/saved-data.ts";
-import { resumableJobs } from "../../../../src/guests/failover/service.ts";
 import { withNewRecords } from "../../../../src/guests/failover/steps.ts";
 import { parseSections } from "../../../../src/pve/files/section-file.ts";
 import { isFencing } from "../../../../src/pve/ha/memory.ts";

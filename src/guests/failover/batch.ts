@@ -1,0 +1,81 @@
+import { formatGuests } from "../../format.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
+import { syncNode } from "../../pve/publish-address.ts";
+import { jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
+import { type Failover, isOpen, nameOf, oldDisksOf } from "../../pve/state/failovers.ts";
+import { editRecords, readFailovers } from "./records.ts";
+
+/**
+ * Collects the results of one step of many records, and writes them to /etc/pve together, because each write sends a
+ * whole file to every node. If the service is killed before `commit`, it repeats the step.
+ */
+export class Batch {
+  private readonly changes = new Map<string, Partial<Failover>>();
+  private readonly closed = new Set<string>();
+  private synced: Promise<void> | undefined;
+  private lastTransfer: Promise<unknown> = Promise.resolve();
+
+  constructor(private readonly cluster: Cluster) {}
+
+  update(failover: Failover, changes: Partial<Failover>): void {
+    this.changes.set(keyOf(failover), { ...this.changes.get(keyOf(failover)), ...changes });
+  }
+
+  /** Enables the jobs that the record has paused, and ends it. */
+  close(failover: Failover): void {
+    this.closed.add(keyOf(failover));
+  }
+
+  /** Makes the records, as they were read before this batch began, survive a power failure. */
+  sync(): Promise<void> {
+    this.synced ??= syncNode(this.cluster.here);
+    return this.synced;
+  }
+
+  /** Runs one transfer at a time, because each may use the whole rate limit and the pool's free space. */
+  readonly inTurn = <T>(transfer: () => Promise<T>): Promise<T> => {
+    const result = this.lastTransfer.then(transfer);
+    this.lastTransfer = result.catch(() => undefined);
+    return result;
+  };
+
+  async commit(): Promise<void> {
+    const { cluster, changes, closed } = this;
+    if (changes.size + closed.size === 0) return;
+    const records = await readFailovers(cluster.here);
+    const ending = records.filter((one) => closed.has(keyOf(one)));
+    const others = records.filter((one) => !ending.includes(one));
+    const config = await cluster.config();
+    const jobs = ending.flatMap((one) => resumableJobs(config, one, others)).map(({ id }) => id);
+    await cluster.replication.setEnabled(jobs, true);
+    const what = [
+      ...[...changes].map(([key, change]) => `${key}: ${JSON.stringify(change)}`),
+      ...(ending.length > 0 ? [`ended for ${formatGuests(ending.map(({ guest }) => guest))}`] : []),
+    ];
+    await editRecords(cluster, `record the state of failover ${what.join(", ")}`, ({ takeovers }) => ({
+      takeovers: takeovers.flatMap((one): Failover[] => {
+        const next = { ...one, ...changes.get(keyOf(one)) };
+        if (!closed.has(keyOf(one))) return [next];
+        return next.kept.length + oldDisksOf(next).length > 0 ? [{ ...next, stage: "kept" }] : [];
+      }),
+    }));
+  }
+}
+
+/** A result does not apply to a record whose stage another process, or another /etc/pve, has changed meanwhile. */
+function keyOf(failover: Failover): string {
+  return `${nameOf(failover)} (${failover.stage})`;
+}
+
+/** Returns the jobs that a failover has paused, except those that involve a node for which one of `records` waits. */
+export function resumableJobs(
+  config: Pick<ClusterConfig, "jobs" | "homes">,
+  { guest, jobs }: Failover,
+  records: readonly Failover[],
+): ReplicationJob[] {
+  const awaited = records.filter((one) => one.guest === guest && isOpen(one)).map(({ lost }) => lost);
+  return jobsOf(config, guest)
+    .filter(({ id, isEnabled }) => jobs.includes(id) && !isEnabled)
+    .filter(({ source = "", target }) => !awaited.includes(target) && !awaited.includes(source));
+}

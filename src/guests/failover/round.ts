@@ -1,0 +1,74 @@
+import { dirname } from "node:path/posix";
+import { clock } from "../../host/clock.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import type { PveNode } from "../../pve/nodes.ts";
+
+/**
+ * Returns the cluster for one round of a service over many guests. Its `node` logs in to each node once, and that node
+ * lists each pool once, instead of many times for each guest.
+ *
+ * Only the names of the datasets are remembered. Whether one still exists, its snapshots, its holds and what was written
+ * to it are read anew each time, so no rollback or release rests on an old listing. A volume that another program
+ * creates meanwhile is left alone until the next round. A step must check and change a node through the same `PveNode`,
+ * so that it cannot change a volume that it has not checked.
+ */
+export function startRound(cluster: Cluster): Cluster {
+  const nodes = new Map<string, Promise<PveNode>>();
+  const created = new Set<string>();
+  let homes: ReadonlyMap<string, string> | undefined;
+  let sinceMs = clock.monotonic();
+  const forget = () => {
+    nodes.clear();
+    sinceMs = clock.monotonic();
+  };
+  return {
+    ...cluster,
+    async config() {
+      const config = await cluster.config();
+      // A migration brings volumes along, which would seem to be missing on the guest's new node.
+      if (homes && !Bun.deepEquals(config.homes, homes)) forget();
+      homes = config.homes;
+      return config;
+    },
+    node(name) {
+      if (typeof name !== "string") return cluster.node(name);
+      if (clock.monotonic() - sinceMs > OLDEST_MS) forget();
+      const node = nodes.get(name) ?? cluster.node(name).then((one) => withOneListing(one, created));
+      nodes.set(name, node);
+      return node;
+    },
+  };
+}
+
+/** A round that transfers much data takes hours. */
+const OLDEST_MS = 60_000;
+
+/** `created` has the names that this round has given to datasets. A name too many is harmless, on any node. */
+function withOneListing(node: PveNode, created: Set<string>): PveNode {
+  const { zfs } = node;
+  const listings = new Map<string, Promise<string[]>>();
+  const list = (pool: string) => {
+    const listing = listings.get(pool) ?? zfs.names([pool]);
+    listings.set(pool, listing);
+    return listing;
+  };
+  const noted = (name: string) => {
+    if (!name.includes("@")) created.add(name);
+    return name;
+  };
+  return {
+    ...node,
+    zfs: {
+      ...zfs,
+      async names(pools) {
+        const listed = (await Promise.all(pools.map(list))).flat();
+        const added = [...created].filter((name) => listed.includes(dirname(name)));
+        return [...new Set([...listed, ...added])];
+      },
+      createVolume: (dataset, bytes) => zfs.createVolume(noted(dataset), bytes),
+      rename: (from, to) => zfs.rename(from, noted(to)),
+      clone: (snapshot, dataset, properties) => zfs.clone(snapshot, noted(dataset), properties),
+      receive: (dataset, input, options) => zfs.receive(noted(dataset), input, options),
+    },
+  };
+}
