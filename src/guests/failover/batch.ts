@@ -4,6 +4,7 @@ import type { ClusterConfig } from "../../pve/nodes.ts";
 import { syncNode } from "../../pve/publish-address.ts";
 import { jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
 import { type Failover, isOpen, nameOf, oldDisksOf } from "../../pve/state/failovers.ts";
+import { Transfers } from "../../pve/zfs/pipe.ts";
 import { editRecords, readFailovers } from "./records.ts";
 
 /**
@@ -11,10 +12,10 @@ import { editRecords, readFailovers } from "./records.ts";
  * whole file to every node. If the service is killed before `commit`, it repeats the step.
  */
 export class Batch {
+  readonly transfers = new Transfers();
   private readonly changes = new Map<string, Partial<Failover>>();
   private readonly closed = new Set<string>();
   private synced: Promise<void> | undefined;
-  private lastTransfer: Promise<unknown> = Promise.resolve();
 
   constructor(private readonly cluster: Cluster) {}
 
@@ -32,13 +33,6 @@ export class Batch {
     this.synced ??= syncNode(this.cluster.here);
     return this.synced;
   }
-
-  /** Runs one transfer at a time, because each may use the whole rate limit and the pool's free space. */
-  readonly inTurn = <T>(transfer: () => Promise<T>): Promise<T> => {
-    const result = this.lastTransfer.then(transfer);
-    this.lastTransfer = result.catch(() => undefined);
-    return result;
-  };
 
   async commit(): Promise<void> {
     const { cluster, changes, closed } = this;

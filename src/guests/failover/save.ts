@@ -15,7 +15,7 @@ import {
 } from "../../pve/zfs/compare.ts";
 import type { Dataset, Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
 import { jobPrefix, runTime } from "../../pve/zfs/names.ts";
-import { paced } from "../../pve/zfs/pipe.ts";
+import { paced, type Transfers } from "../../pve/zfs/pipe.ts";
 import { withoutLeftDisks } from "./left-disks.ts";
 import { isPin, isPinned, readFlushed, readSaved, readVolumes, type Scope } from "./pins.ts";
 import { isCloudInitName, isOfJob, mustSetAside } from "./unreplicated.ts";
@@ -62,7 +62,7 @@ export async function saveMore(
   failed: PveNode,
   home: PveNode | undefined,
   failover: Failover,
-  inTurn: <T>(transfer: () => Promise<T>) => Promise<T>,
+  transfers: Transfers,
 ): Promise<boolean> {
   const [old, live, saved] = await Promise.all([
     readVolumes(failed, failover).then((all) => withoutLeftDisks(config, failover.guest, failed.name, all)),
@@ -88,7 +88,9 @@ export async function saveMore(
     const stream = nextStream(volume, hasBegun ? clone : running);
     if (!stream) continue;
     const origin = hasBegun ? undefined : `${volume.name}@${base.name}`;
-    await inTurn(() => send({ failed, home, name, origin, stream, limitMbit }));
+    await transfers.inTurn(stream.bytes, () =>
+      send({ failed, home, name, origin, stream, limitMbit }, transfers),
+    );
     hasSent = true;
   }
   return hasSent;
@@ -117,7 +119,10 @@ interface Transfer {
 /** A stream is aborted after this time in case it hangs. One that is merely long resumes in the next round. */
 const STREAM_MS = 30 * 60_000;
 
-async function send({ failed, home, name, origin, stream, limitMbit }: Transfer): Promise<void> {
+async function send(
+  { failed, home, name, origin, stream, limitMbit }: Transfer,
+  { pace }: Transfers,
+): Promise<void> {
   await home.zfs.endReceiver(name);
   const datasets = await home.zfs.selected([name]);
   const token = datasets.get(name)?.token;
@@ -128,7 +133,7 @@ async function send({ failed, home, name, origin, stream, limitMbit }: Transfer)
   const { signal } = controller;
   const cancelTimeout = clock.after(STREAM_MS, () => controller.abort());
   try {
-    await home.zfs.receive(name, paced(failed.zfs.send(rest, signal), limitMbit), {
+    await home.zfs.receive(name, paced(failed.zfs.send(rest, signal), limitMbit, undefined, pace), {
       what: `receive ${name}`,
       undo: "tailmox failover --unreplicated",
       properties: { ...(token === undefined && origin !== undefined && { origin }), readonly: "on" },

@@ -182,7 +182,7 @@ async function advance(cluster: Cluster, batch: Batch, failed: PveNode, failover
   if (stage === "saved") return restoreReplication(cluster, batch, config, failover, failed, home);
   // This comes first, because it also proves that the pools of a restored guest's disks have been imported.
   const disks = failover.disks && { disks: await keepOldDisks(config, failed, failover) };
-  if (await saveMore(config, failed, home, failover, batch.inTurn)) return;
+  if (await saveMore(config, failed, home, failover, batch.transfers)) return;
   await forgetSavedDisks(cluster, config, guest, failed);
   update({
     stage: "saved",
@@ -306,7 +306,7 @@ async function resumeOtherJobs(cluster: Cluster, failovers: readonly Failover[])
   const ready: ReplicationJob[] = [];
   await mapPerNode(await readJobs(), async ({ failover, records, ...job }) => {
     const { id, source = "", target } = job;
-    // The failed node's return is more urgent.
+    // The failed node's return is more urgent, but each round makes some progress.
     if ((await cluster.isOnline(failover.lost)) && ready.length > 0) return;
     if (!(await cluster.isOnline(target))) return;
     const read = async (name: string) => readVolumes(await cluster.node(name), failover);

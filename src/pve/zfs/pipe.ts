@@ -43,8 +43,8 @@ export async function* paced(
   input: AsyncIterable<Uint8Array>,
   mbit: number | undefined,
   onBytes?: (bytes: number) => void,
+  pace = { dueMs: clock.monotonic() },
 ): AsyncGenerator<Uint8Array> {
-  let dueMs = clock.monotonic();
   // A slice is 20 ms of the link's capacity. A larger one would queue up in the router, ahead of corosync's packets.
   const sliceBytes = mbit === undefined ? 2 ** 30 : Math.round(mbit * 2_500);
   for await (const chunk of input) {
@@ -53,8 +53,26 @@ export async function* paced(
       yield slice;
       onBytes?.(slice.length);
       if (mbit === undefined) continue;
-      dueMs = Math.max(dueMs, clock.monotonic() - 50) + (slice.length * 8) / (mbit * 1000);
-      if (dueMs > clock.monotonic()) await clock.sleep(dueMs - clock.monotonic());
+      pace.dueMs = Math.max(pace.dueMs, clock.monotonic() - 50) + (slice.length * 8) / (mbit * 1000);
+      if (pace.dueMs > clock.monotonic()) await clock.sleep(pace.dueMs - clock.monotonic());
     }
   }
 }
+
+/** Lets concurrent streams share a link and a pool. */
+export class Transfers {
+  /** Streams that pass this to `paced` stay below the rate limit together. */
+  readonly pace = { dueMs: 0 };
+  private last: Promise<unknown> = Promise.resolve();
+
+  /** Large transfers take turns, because each can fill the link, and counts on all of the pool's free space. */
+  inTurn<T>(bytes: number, transfer: () => Promise<T>): Promise<T> {
+    if (bytes < SMALL_BYTES) return transfer();
+    const result = this.last.then(transfer);
+    this.last = result.catch(() => undefined);
+    return result;
+  }
+}
+
+/** Below this size, the logins and the commands around a transfer take much of its time. */
+const SMALL_BYTES = 10e6;
