@@ -10,9 +10,11 @@ export interface Service {
   readonly unit: string;
   readonly command: string;
   readonly description: string;
+  /** It keeps the normal priority, because a VM inherits that of the process that starts it. */
+  readonly startsGuests?: boolean;
 }
 
-function unitText({ command, description }: Service): string {
+function unitText({ command, description, startsGuests }: Service): string {
   return `# Written by tailmox ${command}. It removes itself when its work is done.
 [Unit]
 Description=${description} (tailmox ${command})
@@ -27,7 +29,7 @@ Environment=HOME=/root
 TimeoutStopSec=10
 Restart=on-failure
 RestartSec=10
-Nice=10
+Nice=${startsGuests ? 0 : 10}
 
 [Install]
 WantedBy=multi-user.target
@@ -42,10 +44,18 @@ export async function startService(host: Host, service: Service): Promise<void> 
   );
 }
 
-export async function stopService(host: Host, { unit }: Service): Promise<void> {
-  await host.change({ what: `stop ${unit}`, undo: `systemctl start ${unit}` }, async (writer) => {
+export function stopService(host: Host, service: Service): Promise<void> {
+  return controlIfInstalled(host, "stop", service);
+}
+
+export function restartService(host: Host, service: Service): Promise<void> {
+  return controlIfInstalled(host, "restart", service);
+}
+
+async function controlIfInstalled(host: Host, verb: "stop" | "restart", { unit }: Service): Promise<void> {
+  await host.change({ what: `${verb} ${unit}`, undo: `systemctl start ${unit}` }, async (writer) => {
     if ((await writer.text(unitPath(unit))) !== undefined)
-      await runOrThrow(writer, ["systemctl", "stop", unit], failure);
+      await runOrThrow(writer, ["systemctl", verb, unit], failure);
   });
 }
 

@@ -125,7 +125,7 @@ export function lanFallbackWarnings(missing: readonly { readonly name: string }[
   if (missing.length < 2) return [];
   const names = missing.map(({ name }) => name).join(" and ");
   return [
-    `!! If ${names} share a LAN, keep them powered off until their internet connection is back. Without it, they form their own quorum and start their guests.`,
+    `!! If ${names} share a LAN and boot before their internet connection is back, they form their own quorum and start their guests.`,
   ];
 }
 

@@ -11,6 +11,7 @@ import { isInPve } from "./database.ts";
 import { FAULT_TEXT, faults, resultOf } from "./faults.ts";
 import { passesFirewall } from "./firewall.ts";
 import { meters } from "./meter.ts";
+import { processFile } from "./processes.ts";
 import { receiveStream, sendStream } from "./programs/zfs-streams.ts";
 import { acceptsConnection, openSession, REFUSED } from "./sshd.ts";
 import { type Call, Exit, type Process, type SimNode } from "./world.ts";
@@ -247,7 +248,7 @@ export function transportOf(
     name,
     run,
     spawn,
-    text: (path) => onFiles(path, (node) => node.read(path)),
+    text: (path) => onFiles(path, (node) => processFile(node, caller.process, path) ?? node.read(path)),
     list: (path) => onFiles(path, (node) => node.list(path)),
     write: (path, content) => changeFile("write", path, Buffer.from(content).toString()),
     remove: (path) => changeFile("remove", path, undefined),

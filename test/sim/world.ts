@@ -127,7 +127,7 @@ export class SimNode {
   readonly units = new Map<string, Unit>();
   /** The owner of everything that ends only with the node's power. */
   system: Process = { isAlive: true };
-  private readonly processes = new Set([this.system]);
+  readonly processes = new Set([this.system]);
   readonly volumes = new Map<string, Volume>();
   /** The guests that run here, with the disks that they have open. */
   readonly running = new Map<string, readonly Volume[]>();

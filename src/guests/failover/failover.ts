@@ -2,8 +2,9 @@
  * A failover starts the guests of a failed node from their replicas, without destroying what they wrote on that node
  * after their last sync. Each guest gets a record in /etc/pve (`Failover`), whose `stage` goes through these states:
  *
- *   away    The command (steps.ts) writes the record, disables the guest's replication jobs and starts the service.
+ *   away    The command (steps.ts) starts the service, writes the record and disables the guest's replication jobs.
  *           Only then does it reassign, adjust and start the guest. The service (service.ts) waits for the failed node.
+ *           If the command ends early, the service performs its remaining steps (finish.ts).
  *   saving  That node is reachable again. The service has stopped the guest there and pinned its volumes (pins.ts), and
  *           now sends their unreplicated changes to a read-only clone on the guest's new node (save.ts).
  *   saved   Everything has been sent. The service checks that in ZFS, rolls the old volumes back so that they are
@@ -21,7 +22,9 @@
  */
 
 import { afterChanges, reasonOf, UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
+import { restartService } from "../../host/service.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Progress, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
@@ -37,14 +40,19 @@ import {
   probeMissingNodes,
   silentQdeviceWarnings,
 } from "../../pve/force-quorum.ts";
+import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { type CardReport, cardReport, NOT_ENABLED } from "../../pve/guests/reach.ts";
 import type { Inspection } from "../../pve/inspect.ts";
 import { addressOf, type ClusterConfig } from "../../pve/nodes.ts";
 import { type Partition, readPartitions } from "../../pve/partitions.ts";
+import { isOpen, willBeStarted } from "../../pve/state/failovers.ts";
 import { assertNotShutOut } from "../../pve/votes.ts";
+import { protectionSteps } from "../../pve/zfs/protection.ts";
 import { closingSteps } from "./cards.ts";
 import { type Candidates, findGuests, formatCandidates, type Selection } from "./find.ts";
+import { holdService, SERVICE } from "./handover.ts";
 import { dataRisks } from "./place.ts";
+import { readFailovers } from "./records.ts";
 import { leftoverSteps, restoreSteps } from "./restore-steps.ts";
 import { failoverSteps } from "./steps.ts";
 
@@ -114,13 +122,21 @@ export async function failOver(cluster: Cluster, options: FailoverOptions, ui: U
   };
   if (!hasWork) return { outcome: "nothing to do", ...result };
 
-  if (placed.length > 0 || !partition.quorate)
-    await assertNodeIsOff(here, inspection, partition, candidates, options, ui);
-  const steps = [
-    ...(partition.quorate ? [] : [forceQuorum(partition)]),
-    ...leftovers,
-    ...(await failoverSteps(cluster, remaining, node, candidates)),
-  ];
+  const shared = await sharedGuests(cluster, node, candidates, isBack);
+  if (placed.length + shared.length > 0 || !partition.quorate)
+    await assertNodeIsOff(here, inspection, partition, shared, options, ui);
+  const stepsFor = async (chosen: Candidates) => {
+    const steps = [
+      // It keeps a copy of /etc/pve as it is before the first change.
+      ...(await protectionSteps([here])),
+      ...(partition.quorate ? [] : [forceQuorum(partition)]),
+      ...(await leftoverSteps(cluster, remaining, node, chosen.placed)),
+      ...(await failoverSteps(cluster, remaining, node, chosen, options)),
+    ];
+    const restoring = await restoreSteps(cluster, remaining, node, chosen);
+    const closing = await closingSteps(cluster, node, chosen, unrouted);
+    return { steps, restoring, closing, all: [...steps, ...restoring, ...closing] };
+  };
   const losses =
     placed.length === 0
       ? []
@@ -130,26 +146,33 @@ export async function failOver(cluster: Cluster, options: FailoverOptions, ui: U
           `!! If ${node} is unreachable but still running, these guests run on two nodes at once until it reconnects. ` +
             `tailmox then stops them on ${node}.`,
           ...(placed.some(({ cards }) => cards.some(({ kind }) => kind === "disabled")) ? [NOT_ENABLED] : []),
-          ...qdeviceWarnings(inspection, partition),
           ...silentQdeviceWarnings(partition),
-          ...lanFallbackWarnings(
-            partition.quorate
-              ? []
-              : inspection.facts.members.filter(({ name }) => !partition.names.includes(name)),
-          ),
+          ...secondStartWarnings(inspection, partition),
         ];
   const title = `Plan: fail over the guests of ${node}`;
-  const closing = await closingSteps(cluster, node, candidates, unrouted);
-  const all = [...steps, ...restores, ...closing];
-  const plan = { command: options.command, title, steps: all, losses, risks: dataRisks(placed, options) };
+  const planned = await stepsFor(candidates);
+  const plan = {
+    command: options.command,
+    title,
+    steps: planned.all,
+    losses,
+    risks: dataRisks(placed, options),
+  };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
+  const { steps, restoring, closing, all } = earlier.some(willBeStarted)
+    ? await stepsFor(await takeFromService(cluster, remaining, node, candidates))
+    : planned;
+  if (placed.length > 0)
+    ui.progress.note(
+      "Once replication is paused, Ctrl-C does not cancel the failover: it continues in the background.",
+    );
   let notStarted: UserError | undefined;
   await applyFailover(here, steps, ui.progress, all).catch((error: unknown) => {
     // A guest that does not start from its replica must not keep the others from being restored.
     if (!(error instanceof UserError && error.code === "E_GUEST_FAILED")) throw error;
     notStarted = error;
   });
-  const failed = await applyFailover(here, restores, ui.progress, all);
+  const failed = await applyFailover(here, restoring, ui.progress, all);
   const interruption = [...failed.values()].find(({ code }) => code === "E_INTERRUPTED");
   if (!interruption) await applyFailover(here, closing, ui.progress, all);
   if (notStarted) throw notStarted;
@@ -165,6 +188,61 @@ export async function failOver(cluster: Cluster, options: FailoverOptions, ui: U
   };
 }
 
+/** The guests with a disk on shared storage that this run starts while the failed node is away. */
+async function sharedGuests(
+  cluster: Cluster,
+  node: string,
+  { placed, earlier }: Candidates,
+  isBack: boolean,
+): Promise<GuestSetup[]> {
+  const config = await cluster.config();
+  const resumed = earlier
+    .filter(({ guest, mustStart }) => mustStart && !isBack && (config.homes.get(guest) ?? node) !== node)
+    .filter(({ guest }) => !placed.some((one) => one.guest.id === guest))
+    .map(({ guest }) => readSetup(config, guest));
+  return [...placed.map(({ guest }) => guest), ...(await Promise.all(resumed))].filter(({ disks }) =>
+    disks.some(({ isShared }) => isShared),
+  );
+}
+
+/** Interrupts the service that is finishing an earlier run, and leaves out what it has done since the plan was made. */
+async function takeFromService(
+  cluster: Cluster,
+  remaining: readonly Host[],
+  node: string,
+  candidates: Candidates,
+): Promise<Candidates> {
+  const { here } = cluster;
+  const unfinished = candidates.earlier.filter(willBeStarted);
+  await holdService(here, node);
+  // After a restart, another node's service waits for long enough to see that this node has taken its records.
+  for (const host of remaining)
+    if (host.name !== here.name && unfinished.some(({ keeper }) => keeper === host.name))
+      await restartService(host, SERVICE);
+  // The list of guests lags by up to a second.
+  await clock.sleep(1_500);
+  const [{ homes }, records] = await Promise.all([cluster.config(), readFailovers(here)]);
+  const hasArrived = (id: string) =>
+    homes.get(id) !== candidates.owners.get(id) &&
+    unfinished.some(({ guest, confirmed }) => guest === id && confirmed?.on === homes.get(id));
+  return {
+    ...candidates,
+    placed: candidates.placed.filter(({ guest }) => !hasArrived(guest.id)),
+    earlier: records.filter((one) => one.lost === node && (isOpen(one) || one.mustStart)),
+  };
+}
+
+function secondStartWarnings(inspection: Inspection, partition: Partition): string[] {
+  const missing = inspection.facts.members.filter(({ name }) => !partition.names.includes(name));
+  const warnings = [
+    ...qdeviceWarnings(inspection, partition),
+    ...lanFallbackWarnings(partition.quorate ? [] : missing),
+  ];
+  const outcome =
+    "When the nodes reconnect, this failover stands: tailmox stops those instances and saves their changes.";
+  return warnings.length > 0 ? [...warnings, outcome] : [];
+}
+
 /**
  * The QDevice does not know which nodes have the newer /etc/pve. If half of the nodes miss the failover, it can later give
  * them quorum, and they start the guests from their old configuration.
@@ -175,8 +253,8 @@ function qdeviceWarnings({ facts }: Inspection, partition: Partition): string[] 
   if (!hasQdevice || names.length < partition.names.length) return [];
   const [failed, remaining] = [formatNames({ names }), formatNames(partition)];
   return [
-    `!! Power on ${failed} only while ${remaining} ${partition.names.length === 1 ? "is" : "are"} online. ` +
-      `Otherwise the QDevice gives ${failed} quorum, and these guests start there a second time.`,
+    `!! If the QDevice gives ${failed} quorum while ${remaining} ${partition.names.length === 1 ? "is" : "are"} offline, ` +
+      "these guests start there a second time.",
   ];
 }
 
@@ -236,7 +314,7 @@ async function assertNodeIsOff(
   here: Host,
   { facts }: Inspection,
   partition: Partition,
-  { placed }: Candidates,
+  shared: readonly GuestSetup[],
   options: FailoverOptions,
   ui: Ui,
 ): Promise<void> {
@@ -245,10 +323,9 @@ async function assertNodeIsOff(
     ({ name }) => name === options.node || !partition.quorate,
   );
   phase.warn(missing.map(formatAbsence).join("; "));
-  const shared = placed.filter(({ guest }) => guest.disks.some(({ isShared }) => isShared));
   ui.progress.note(
     ...shared.map(
-      ({ guest }) =>
+      (guest) =>
         `!! ${guest.title} uses shared storage: running it on two nodes at once would destroy its disk`,
     ),
   );

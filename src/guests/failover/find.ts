@@ -29,6 +29,8 @@ export interface Selection extends Allowances {
   /** An empty list selects the guests that start at boot. */
   readonly guests: readonly string[];
   readonly all: boolean;
+  /** The node that an earlier plan has chosen for each guest. */
+  readonly targets?: ReadonlyMap<string, string>;
 }
 
 export interface Candidates {
@@ -115,6 +117,7 @@ export async function findGuests(
   }));
   const survey = await readSurvey(cluster, remaining, [...stranded, ...moved.map(({ guest }) => guest)]);
   const fixed = new Map(stuck.flatMap(({ guest, hasDisks }) => (hasDisks ? [[guest.id, guest.home]] : [])));
+  for (const [id, target] of selection.targets ?? []) if (!fixed.has(id)) fixed.set(id, target);
   const ofHa = stranded.filter(
     (guest) =>
       guest.ha !== undefined &&

@@ -13,12 +13,13 @@ import { FAILOVERS_FILE, type Failover, isOpen, nameOf } from "../../pve/state/f
 import { type HeldGuest, HOLDS_STATE } from "../../pve/state/holds.ts";
 import { runTime } from "../../pve/zfs/names.ts";
 import { REPLICATED_FILE } from "../../pve/zfs/protection.ts";
+import { withdrawConfirmations } from "./confirmed.ts";
+import { SERVICE } from "./handover.ts";
 import { deletePins, isHeldPin, VOLUME } from "./pins.ts";
 import { reconcile } from "./reconcile.ts";
 import { editRecords, hasCurrentFiles, readFailovers } from "./records.ts";
 import { startRound } from "./round.ts";
 import { listSaved } from "./save.ts";
-import { SERVICE } from "./service.ts";
 
 /*
  * Only ZFS knows for certain what a node has not replicated, because another partition can overwrite the records.
@@ -78,6 +79,8 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
       : all("waiting", "the node has no quorum");
   const held: HeldGuest[] = [];
   const round = startRound(cluster);
+  // The keeper may be offline, and must not take these guests in a later outage.
+  await withdrawConfirmations(cluster, here.name).catch((error: unknown) => console.error(reasonOf(error)));
   await mapPerNode([...pinned], async ([guest, own]) => {
     try {
       const config = await round.config();
@@ -165,7 +168,7 @@ async function ensureServiceRuns(here: Host): Promise<void> {
   const { exitCode, stdout } = await here.run(["systemctl", "is-active", SERVICE.unit], {
     timeoutMs: 10_000,
   });
-  // `tailmox failover` stops the service and starts it again. A start in between would make that stop fail.
+  // `tailmox failover` restarts the service. A start in between would make that fail.
   if (exitCode !== 0 && stdout.trim() !== "deactivating") await startService(here, SERVICE);
 }
 

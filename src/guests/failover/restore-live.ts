@@ -75,6 +75,20 @@ export async function startLive(
   await putRecord(cluster, record, { ...record, live: { ...record.live, isFirewallBack: true } });
 }
 
+/** A restore is "broken" if it has begun, and has then failed or was forgotten in a reboot. */
+export async function readLiveState(
+  host: Host,
+  record: LiveRecord,
+): Promise<"unfinished" | "done" | "broken"> {
+  const { guest: id, tool, live } = record;
+  if (live.emptiedS === undefined) return "unfinished";
+  const { state } = await readUnit(host, record);
+  if (state === "done") return state;
+  const isDue =
+    state === "absent" && (await readPveFile(host, configPath({ id, tool }, host.name))) === EMPTY;
+  return state === "running" || isDue ? "unfinished" : "broken";
+}
+
 /** Waits for the end of the restore. If it has failed, the guest returns to its own node. Throws E_RESTORE. */
 export async function finishLive(
   cluster: Cluster,

@@ -1,6 +1,6 @@
 /** The steps that a failover and its test add for the guests that start from a backup. */
 
-import { UserError } from "../../errors.ts";
+import { reasonOf, UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { joinResults, type Step, type StepResult } from "../../host/step.ts";
@@ -14,6 +14,7 @@ import { readFailovers } from "./records.ts";
 import { discardRestore, isRecordOf, readRestores, restoreDisks } from "./restore.ts";
 import { finishLive, isLive, prepareLive } from "./restore-live.ts";
 import { formatExpectedTime, type Restore } from "./restore-plan.ts";
+import { giveUpStarts } from "./start.ts";
 import { failoverSteps } from "./steps.ts";
 
 /**
@@ -40,7 +41,7 @@ export async function restoreSteps(
   ];
 }
 
-function restoreGuest(
+export function restoreGuest(
   cluster: Cluster,
   remaining: readonly Host[],
   planned: Planned,
@@ -64,7 +65,14 @@ function restoreGuest(
       // HA would move the guest from node to node meanwhile, and fail to start it on each.
       await takeFromHa(cluster, [guest]);
       if (isLive) await prepareLive(cluster, restore);
-      else await restoreDisks(cluster, restore, false, onProgress);
+      else {
+        await restoreDisks(cluster, restore, false, onProgress).catch(async (error: unknown) => {
+          // A restore can take hours, so the service does not repeat one that has failed.
+          if (error instanceof UserError && error.code === "E_RESTORE")
+            await giveUpStarts(cluster, guest.home, new Map([[guest.id, reasonOf(error)]]));
+          throw error;
+        });
+      }
       const { homes: owners } = await cluster.config();
       // An instance that has outlived an earlier failover from that node would be taken for the restored guest.
       if (owners.get(guest.id) !== node) await stopStray(await cluster.node(node), guest.id);

@@ -2,17 +2,19 @@ import { reasonOf, UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { mapPerNode } from "../../host/limit.ts";
-import { removeService, type Service } from "../../host/service.ts";
+import { removeService } from "../../host/service.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readGuestNumbers, readOwner } from "../../pve/files/pve-files.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import { parseMembers } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { findJob, type ReplicationJob } from "../../pve/replication/jobs.ts";
-import { FAILOVER_UNIT, type Failover, isOpen, nameOf } from "../../pve/state/failovers.ts";
+import { type Failover, isOpen, nameOf, willBeStarted } from "../../pve/state/failovers.ts";
 import { isUnchangedReplica } from "../../pve/zfs/compare.ts";
 import { Batch, resumableJobs } from "./batch.ts";
+import { finishFailover, isUnfinished, rememberIfOff } from "./finish.ts";
 import { restoreHa } from "./frozen.ts";
+import { readRun, SERVICE } from "./handover.ts";
 import { forgetSavedDisks, protectLeftDisks } from "./left-disks.ts";
 import { keepOldDisks } from "./old-disks.ts";
 import {
@@ -31,12 +33,6 @@ import { hasCurrentFiles, nodesWithVolumes, readFailovers, updateFailovers } fro
 import { startRound } from "./round.ts";
 import { isAllSaved, lastSignOfLife, listSaved, saveMore, turnIntoReplicas } from "./save.ts";
 
-export const SERVICE: Service = {
-  unit: FAILOVER_UNIT,
-  command: "takeover",
-  description: "Saves what guests last wrote on a lost member",
-};
-
 /**
  * This is the loop of the failover service. It takes each record that this node owns through the stages that failover.ts
  * describes, and removes its own unit when none is open. It may be killed at any moment, because it reads its next
@@ -45,11 +41,18 @@ export const SERVICE: Service = {
 export async function serveFailovers(cluster: Cluster): Promise<void> {
   // A record about another failed node may be opened at any time.
   const watching = new Map<string, Promise<unknown>>();
+  const ensure = (key: string, work: () => Promise<void>) => {
+    if (!watching.has(key))
+      watching.set(
+        key,
+        work().then(() => watching.delete(key)),
+      );
+  };
   for (;;) {
-    for (const { lost } of await readOwnRecords(cluster)) {
-      if (watching.has(lost)) continue;
-      const watcher = watchNode(cluster, lost).then(() => watching.delete(lost));
-      watching.set(lost, watcher);
+    while ((await readRun(cluster.here))?.isHolding) await clock.sleep(500);
+    for (const [lost, own] of Map.groupBy(await readOwnRecords(cluster), (one) => one.lost)) {
+      ensure(lost, () => watchNode(cluster, lost));
+      if (await isUnfinished(cluster, own)) ensure(`finish ${lost}`, () => finishFailover(cluster, lost));
     }
     if (watching.size === 0) break;
     await Promise.race([clock.sleep(3_000), ...watching.values()]);
@@ -79,7 +82,7 @@ async function watchNode(cluster: Cluster, name: string): Promise<void> {
     const failed = await cluster.node(name).catch(() => undefined);
     if (!config.members.has(name)) {
       const [round, batch] = [startRound(cluster), new Batch(cluster)];
-      for (const failover of open) await close(round, batch, failover);
+      for (const failover of open) if (!willBeStarted(failover)) await close(round, batch, failover);
       await batch.commit();
     } else if (failed) {
       const due = open.filter((one) => !one.trouble || isDue(nameOf(one)));
@@ -179,6 +182,8 @@ async function advance(cluster: Cluster, batch: Batch, failed: PveNode, failover
   if (!(await cluster.isOnline(failed.name)) || (await readOwner(failed, guest)) !== owner) return;
   // If the guest has been deleted in the meantime, its volumes are set aside where they are.
   const home = owner === undefined ? undefined : await cluster.node(owner);
+  // Only the record knows that the guest has yet to be started.
+  if (stage === "saved" && willBeStarted(failover)) return;
   if (stage === "saved") return restoreReplication(cluster, batch, config, failover, failed, home);
   // This comes first, because it also proves that the pools of a restored guest's disks have been imported.
   const disks = failover.disks && { disks: await keepOldDisks(config, failed, failover) };
@@ -191,11 +196,6 @@ async function advance(cluster: Cluster, batch: Batch, failed: PveNode, failover
   });
 }
 
-/** For a minute, the command that wrote a record may still be about to reassign or start the guest. */
-function isFresh({ takenMs }: Failover): boolean {
-  return Math.abs(clock.now() - takenMs) < 60_000;
-}
-
 /** Closes the record of a guest that is on the failed node, once nothing is about to move it. */
 async function closeIfGuestStays(
   cluster: Cluster,
@@ -204,7 +204,7 @@ async function closeIfGuestStays(
   failover: Failover,
 ): Promise<void> {
   const { guest, lost } = failover;
-  if (isFresh(failover) || !(await cluster.isOnline(lost))) return;
+  if (failover.mustStart || !(await cluster.isOnline(lost))) return;
   // Once HA has begun to fence a node, it recovers the guests even if that node returns.
   if (await cluster.ha.isFencing(lost)) return;
   // The list of guests lags up to a second behind HA's own file.
@@ -237,8 +237,6 @@ async function restoreReplication(
   const lastSync = home ? await turnIntoReplicas(config, failed, home, failover, job?.id) : 0;
   await unpin(failed, failover);
   if (home && job && !job.isEnabled) await cluster.replication.reverse(home, job, lastSync);
-  // Only the record knows that the guest has yet to be started.
-  if (failover.mustStart && failover.kept.length === 0 && isFresh(failover)) return;
   await close(cluster, batch, failover);
 }
 
@@ -269,6 +267,7 @@ async function close(
   if (home && isLast) await deletePins(home, failover);
   if (home) await holdOrigins(home, others, guest);
   await restoreHa(cluster, [failover]);
+  await rememberIfOff(cluster, config, failover);
   // Two records of a guest that both waited for their batches would each leave the pins and the jobs to the other.
   const closing = isLast ? batch : new Batch(cluster);
   if (changes) closing.update(failover, changes);

@@ -3,6 +3,7 @@
 import { reasonOf, UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
+import { mapPerNode } from "../../host/limit.ts";
 import type { Step } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
@@ -12,6 +13,7 @@ import { byBootOrder, configPath, type GuestSetup, readSetup } from "../../pve/g
 import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { applyAdjustments } from "../../pve/state/adjustments.ts";
+import { type Failover, isOpen } from "../../pve/state/failovers.ts";
 import { settleBeforeStart } from "./cards.ts";
 import { restoreHa } from "./frozen.ts";
 import {
@@ -23,7 +25,7 @@ import {
   withCorrections,
 } from "./outdated.ts";
 import { pin, pinGuests } from "./pins.ts";
-import { readFailovers, UNDO, updateFailovers } from "./records.ts";
+import { editRecords, readFailovers, UNDO, updateFailovers } from "./records.ts";
 import { finishRestore, readOwnRestore } from "./restore-finish.ts";
 
 /** Why each guest has failed so far, by VMID. */
@@ -86,9 +88,6 @@ async function correct(node: PveNode, { storages }: ClusterConfig, guest: GuestS
   );
 }
 
-/** Each start runs a large Perl program, so only a few run at once. */
-const AT_ONCE = 3;
-
 function startGuests(cluster: Cluster, ids: readonly string[], failures: Failures): Step {
   return {
     name: "start",
@@ -104,30 +103,70 @@ function startGuests(cluster: Cluster, ids: readonly string[], failures: Failure
       );
       const ready = (await Promise.all(prepared)).flat().sort((a, b) => byBootOrder(a.guest, b.guest));
       for (const waiting of Map.groupBy(ready, ({ guest }) => startupOf(guest).order).values()) {
-        const work = async () => {
-          for (let next = waiting.shift(); next; next = waiting.shift()) {
-            onProgress(next.guest.title);
-            try {
-              await start(cluster, next.node, next.guest);
-              if (next !== ready.at(-1)) await clock.sleep(startupOf(next.guest).upMs);
-            } catch (error) {
-              failures.set(next.guest.id, reasonOf(error));
-            }
+        const work = async (next: (typeof ready)[number]) => {
+          onProgress(next.guest.title);
+          try {
+            await start(cluster, next.node, next.guest);
+            if (next !== ready.at(-1)) await clock.sleep(startupOf(next.guest).upMs);
+          } catch (error) {
+            failures.set(next.guest.id, reasonOf(error));
           }
         };
-        const hasDelays = waiting.some(({ guest }) => startupOf(guest).upMs > 0);
-        await Promise.all(Array.from({ length: hasDelays ? 1 : AT_ONCE }, work));
+        if (waiting.some(({ guest }) => startupOf(guest).upMs > 0))
+          for (const next of waiting) await work(next);
+        else await mapPerNode(waiting, work, ({ node }) => node.name);
       }
       const started = (await readFailovers(here)).filter(
         ({ guest, mustStart }) => mustStart && ids.includes(guest) && !failures.has(guest),
       );
       // HA would shut a guest down again whose state was "stopped".
-      await restoreHa(cluster, started, "started");
-      await updateFailovers(cluster, started, { mustStart: false, haState: undefined });
+      await endStarts(cluster, started, "started");
+      await recordFailures(cluster, failures);
       assertNoFailures(failures, `did not start${started.length > 0 ? "; the others are running" : ""}`);
       return `${ids.length} running`;
     },
   };
+}
+
+/** Records that these guests no longer have to be started, and returns them to HA as `restoreHa` does. */
+export async function endStarts(
+  cluster: Cluster,
+  records: readonly Failover[],
+  haState?: string,
+): Promise<void> {
+  if (records.length === 0) return;
+  await restoreHa(cluster, records, haState);
+  await updateFailovers(cluster, records, {
+    ...{ mustStart: false, haState: undefined, confirmed: undefined },
+    ...{ lastTask: undefined, notStarted: undefined, attempts: undefined, isGivenUp: undefined },
+  });
+}
+
+/** Records why these guests have not started so far. */
+export function recordFailures(cluster: Cluster, failures: Failures): Promise<void> {
+  return noteReasons(cluster, failures, ({ mustStart }) => mustStart, {});
+}
+
+/** Like `recordFailures`, but the service does not try again. */
+export function giveUpStarts(cluster: Cluster, lost: string, failures: Failures): Promise<void> {
+  return noteReasons(cluster, failures, (one) => one.lost === lost && isOpen(one), { isGivenUp: true });
+}
+
+async function noteReasons(
+  cluster: Cluster,
+  failures: Failures,
+  isMeant: (one: Failover) => boolean,
+  more: Partial<Failover>,
+) {
+  if (failures.size === 0) return;
+  const reasons = [...failures].map(([id, why]) => `guest ${id} has not started: ${why}`);
+  await editRecords(cluster, `record that ${reasons.join("; ")}`, ({ takeovers }) => ({
+    takeovers: takeovers.map((one) =>
+      failures.has(one.guest) && isMeant(one)
+        ? { ...one, ...more, notStarted: failures.get(one.guest) }
+        : one,
+    ),
+  }));
 }
 
 function assertNoFailures(failures: Failures, what: string): void {
@@ -173,6 +212,8 @@ async function prepare(
 async function start(cluster: Cluster, node: PveNode, guest: GuestSetup): Promise<void> {
   // A live restore starts its VM itself. If it has just failed, a start would boot the incomplete disks.
   if ((await readOwnRestore(cluster, guest))?.live) return;
+  // The lock of a guest that runs already belongs to a task on its new node.
+  if ((await listRunning(node)).includes(guest.id) && (await cluster.guests.isRunning(node, guest))) return;
   if (hasBreakableLock(guest)) await cluster.guests.unlock(node, guest);
   const failure = await cluster.guests.start(node, guest).catch((error: unknown) => error);
   // Asking Proxmox costs another start of Perl, so it only decides the doubtful cases.

@@ -1,10 +1,10 @@
-import { UserError } from "../../errors.ts";
+import { reasonOf, UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import { programSteps } from "../../host/program.ts";
-import { startService, stopService } from "../../host/service.ts";
-import type { Step } from "../../host/step.ts";
+import { startService } from "../../host/service.ts";
+import { joinResults, type Step, type StepResult } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import { allVolumesOf, isImage } from "../../pve/guests/config.ts";
@@ -12,30 +12,35 @@ import { isShared, storageOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
+import { keepCopy } from "../../pve/split/periods.ts";
 import { recordAdjustments, withChanges } from "../../pve/state/adjustments.ts";
 import { type Failover, isOpen } from "../../pve/state/failovers.ts";
 import { readNetwork } from "../../pve/state/network.ts";
 import { protectionSteps } from "../../pve/zfs/protection.ts";
 import { changesOf } from "../network/rewire.ts";
 import { prepareNetwork } from "./cards.ts";
+import { type Confirmations, confirmationsOf } from "./confirmed.ts";
+import { recordDecisions } from "./decisions.ts";
 import type { Candidates } from "./find.ts";
 import { takeFromHa } from "./frozen.ts";
+import { holdService, releaseService, SERVICE } from "./handover.ts";
 import { hasCorrections } from "./outdated.ts";
-import type { Planned } from "./place.ts";
+import type { Allowances, Planned } from "./place.ts";
 import { editRecords, otherPoolsOf, readFailovers } from "./records.ts";
-import { SERVICE } from "./service.ts";
 import { startSteps } from "./start.ts";
 
 /**
  * In this order, nothing is lost wherever the run is interrupted: no guest is reassigned before its jobs are disabled
  * and the service is waiting for the failed node, and a configuration changes only as it leaves that node. A
- * guest that has yet to be restored only gets its record here (restore-steps.ts).
+ * guest that has yet to be restored only gets its record here (restore-steps.ts). Without `allowances`, these steps
+ * continue a failover that is on record already.
  */
 export async function failoverSteps(
   cluster: Cluster,
   remaining: readonly Host[],
   node: string,
   candidates: Candidates,
+  allowances?: Allowances,
 ): Promise<Step[]> {
   const { left, byHa, earlier } = candidates;
   const placed = candidates.placed.filter(({ restore }) => !restore);
@@ -63,7 +68,9 @@ export async function failoverSteps(
   ];
   return [
     ...(await programSteps(cluster.here)),
-    pauseReplication(cluster, remaining, node, candidates),
+    ...(allowances || candidates.placed.length > 0
+      ? [pauseReplication(cluster, remaining, node, candidates, allowances)]
+      : []),
     ...prepareNetwork(cluster, placed),
     ...(placed.length > 0 ? [reassignGuests(cluster, node, { ...candidates, placed })] : []),
     ...(toStart.length + byHa.length > 0
@@ -71,7 +78,7 @@ export async function failoverSteps(
       : []),
     ...startSteps(cluster, [...new Set(toAdjust)], toStart),
     // This comes last, because copying tailmox over a slow link must not delay the guests.
-    ...(await protectionSteps(remaining)),
+    ...(await protectionSteps(remaining.filter(({ name }) => name !== cluster.here.name))),
   ];
 }
 
@@ -80,6 +87,7 @@ function pauseReplication(
   remaining: readonly Host[],
   node: string,
   candidates: Candidates,
+  allowances: Allowances | undefined,
 ): Step {
   return {
     name: "replication",
@@ -87,24 +95,52 @@ function pauseReplication(
     why: `otherwise Proxmox would overwrite those changes when ${node} returns`,
     usually: "usually 5 s",
     do: async (here) => {
-      const config = await cluster.config();
-      await stopService(here, SERVICE);
-      try {
-        await editRecords(cluster, `record the failover from ${node}`, ({ takeovers }) => ({
-          takeovers: withNewRecords(takeovers, config, node, candidates),
-        }));
-        const open = (await readFailovers(here)).filter((one) => one.lost === node && isOpen(one));
-        const ids = open.flatMap(({ jobs }) => jobs);
-        await cluster.replication.setEnabled(ids, false);
-        await syncAll(remaining);
-        return ids.length === 0
+      if (allowances) await recordFailover(cluster, remaining, node, candidates, allowances);
+      const open = (await readFailovers(here)).filter((one) => one.lost === node && isOpen(one));
+      assertRecorded(here, open, candidates);
+      const ids = open.flatMap(({ jobs }) => jobs);
+      await cluster.replication.setEnabled(ids, false);
+      const warnings = await syncAll(remaining);
+      if (allowances) await releaseService(here, node);
+      const result =
+        ids.length === 0
           ? "no jobs to pause"
           : `disabled ${ids.length === 1 ? "job" : "jobs"} ${ids.join(", ")}`;
-      } finally {
-        await startService(here, SERVICE);
-      }
+      return joinResults(result, ...warnings);
     },
   };
+}
+
+/** The service comes first, so that there is never a record that nothing would finish. */
+async function recordFailover(
+  cluster: Cluster,
+  remaining: readonly Host[],
+  node: string,
+  candidates: Candidates,
+  allowances: Allowances,
+): Promise<void> {
+  const confirmations = await confirmationsOf(remaining, candidates.placed, allowances);
+  await holdService(cluster.here, node);
+  await startService(cluster.here, SERVICE);
+  const config = await cluster.config();
+  await editRecords(cluster, `record the failover from ${node}`, ({ takeovers }) => ({
+    takeovers: withNewRecords(takeovers, config, node, candidates, confirmations),
+  }));
+}
+
+function assertRecorded(here: Host, open: readonly Failover[], { placed }: Candidates): void {
+  const ids = placed
+    .map(({ guest }) => guest.id)
+    .filter((id) => !open.some(({ guest, keeper }) => guest === id && keeper === here.name));
+  if (ids.length === 0) return;
+  throw new UserError(
+    "E_TAKEOVER",
+    `${here.name} is no longer in charge of the failover of ${formatGuests(ids)}`,
+    {
+      likely: "tailmox failover was run on another node in the meantime",
+      fix: "tailmox failover without arguments shows its state",
+    },
+  );
 }
 
 /**
@@ -115,6 +151,7 @@ export function withNewRecords(
   config: Pick<ClusterConfig, "jobs" | "homes" | "storages"> & { readonly here: { readonly name: string } },
   lost: string,
   { placed, byHa }: Pick<Candidates, "placed" | "byHa">,
+  confirmations: Confirmations = new Map(),
 ): Failover[] {
   const keeper = config.here.name;
   const takenMs = clock.now();
@@ -136,6 +173,7 @@ export function withNewRecords(
           .filter((job) => job.isEnabled || paused.includes(job.id))
           .map(({ id }) => id),
         mustStart: placed.some((one) => one.guest === guest),
+        ...confirmations.get(guest.id),
         stage: "away",
         kept: [],
         ...backupFields(
@@ -145,7 +183,13 @@ export function withNewRecords(
       }),
     );
   const others = known.filter((one) => !(isOurs(one) && fresh.some(({ guest }) => guest === one.guest)));
-  return [...others.map((one) => (isOurs(one) ? { ...one, keeper } : one)), ...fresh];
+  // This run starts the guests that have been reassigned, also those on which the service has given up.
+  const takeOver = (one: Failover) => ({
+    ...one,
+    keeper,
+    ...(config.homes.get(one.guest) !== lost && { attempts: undefined, isGivenUp: undefined }),
+  });
+  return [...others.map((one) => (isOurs(one) ? takeOver(one) : one)), ...fresh];
 }
 
 /** A restored guest shares nothing with its old volumes, so all of them count as whole disks. */
@@ -178,6 +222,10 @@ function reassignGuests(cluster: Cluster, node: string, { placed, owners }: Cand
       await recordAdjustments(
         here,
         placed.map(({ guest, changes }) => ({ guest, owner: owners.get(guest.id), adjustments: changes })),
+      );
+      await recordDecisions(
+        cluster,
+        placed.map((one) => ({ guest: one.guest.id, node: one.node })),
       );
       const targets = await cluster.nodes(byTarget.map(([name]) => name));
       const table = placed.some(({ move }) => move) ? await readNetwork(here) : undefined;
@@ -234,15 +282,17 @@ function endImports(
     usually: "usually 2 s",
     do: async () => {
       await Promise.all(remaining.map((one) => cluster.replication.endImports(one, guests)));
-      await syncAll(remaining);
-      return "no unfinished runs remain";
+      return joinResults("no unfinished runs remain", ...(await syncAll(remaining)));
     },
   };
 }
 
 /**
  * Without this, a power failure could give a guest back to the failed node, whose job would then roll this side back.
+ * Returns a warning for each node that could not keep a copy of /etc/pve, which must not keep the guests off.
  */
-async function syncAll(nodes: readonly Host[]): Promise<void> {
+async function syncAll(nodes: readonly Host[]): Promise<StepResult[]> {
   await Promise.all(nodes.map((node) => node.change({ what: "sync", undo: "nothing" }, syncDisk)));
+  const copies = await Promise.allSettled(nodes.map((node) => keepCopy(node)));
+  return copies.flatMap((copy) => (copy.status === "rejected" ? { warning: reasonOf(copy.reason) } : []));
 }

@@ -29,7 +29,28 @@ const failoverJson = z.object({
   otherPools: z.array(line).optional(),
   /** The replication jobs that tailmox has disabled. */
   jobs: z.array(line),
+  /** The guest has yet to be started. The next five fields end with this one (src/guests/failover/finish.ts). */
   mustStart: z.boolean(),
+  /** The plan and the options that the owner confirmed. Without them, the service does not reassign the guest. */
+  confirmed: z
+    .object({
+      on: nodeName,
+      /** The names of the settings that are left out or changed. */
+      changes: z.array(line),
+      risks: z.array(line),
+      changeHardware: z.boolean(),
+      bridges: z.array(z.tuple([line, line])),
+      restoreTo: line.optional(),
+    })
+    .optional(),
+  /** The last task that had started or stopped the guest on its new node before the failover, or "" if there was none. */
+  lastTask: line.optional(),
+  /** Why the guest has not started. */
+  notStarted: line.optional(),
+  /** How often the service has tried to start it. */
+  attempts: z.number().optional(),
+  /** The service does not try again. */
+  isGivenUp: z.boolean().optional(),
   /**
    * "away": the failed node has not returned. "saved": the data is safe, but the jobs are still disabled. "kept": only
    * the saved data is left. "shown": somebody has looked at it.
@@ -117,6 +138,11 @@ export function failoversIn(text: string | undefined): FailoverRecords {
 /** Whether the failover service still has work to do for it. */
 export function isOpen({ stage }: Failover): boolean {
   return stage !== "kept" && stage !== "shown";
+}
+
+/** Whether the command or the service is still going to start the guest. */
+export function willBeStarted(failover: Failover): boolean {
+  return isOpen(failover) && failover.mustStart && !failover.isGivenUp;
 }
 
 /** The failovers that involve a node. Throws E_TAKEOVER for a damaged or newer file. */

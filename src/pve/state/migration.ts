@@ -1,5 +1,6 @@
 import { z } from "zod";
 import type { Host, Reader } from "../../host/host.ts";
+import { line } from "../../host/json.ts";
 import { readState, type StateFile } from "../../host/state-file.ts";
 import { nodeName } from "../membership.ts";
 import { writeState } from "./access.ts";
@@ -17,6 +18,8 @@ const recordJson = z.object({
   to: nodeName,
   way: z.enum(["live", "restart"]),
   startedMs: z.number(),
+  /** It was a failover that left the guest off, for this reason. */
+  notStarted: line.optional(),
   /** HA ignores the guest while a failback restores its settings. This is the state to restore. */
   haState: z.string().regex(/^\w+$/).optional(),
   /** `tailmox failback` began it, and so finishes it even after the records of the failover have ended. */

@@ -398,7 +398,7 @@ export const FILES: readonly Installed[] = [
     removedBy: "A reboot",
     state: HOLDS_STATE,
     unversioned:
-      "Except for holds.json, these are read by scripts, or only describe a run for tailmox attach.",
+      "Except for holds.json, these are read by scripts, or only describe a run that is in progress.",
     isShareable: true,
   },
   {

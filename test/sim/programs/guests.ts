@@ -225,6 +225,7 @@ const guestCommand: Program = async ({ world, node, sleep, exec, args: [verb, id
     assertUnlocked(node, id);
     if (verb === "shutdown" && node.running.has(id)) await sleep(SHUTDOWN_MS);
     node.running.delete(id);
+    recordTask(node, `qm${verb}`, id, world.seconds);
   } else if (verb === "destroy") {
     for (const name of datasetsOf(node.db, id).filter((one) => node.volumes.has(one))) {
       // Proxmox only warns about a disk that it cannot remove (docs/facts/zfs.md#deleting-a-guest).

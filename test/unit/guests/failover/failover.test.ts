@@ -191,9 +191,9 @@ describe("the order of the steps", () => {
       expect(seen).toEqual([true, true]);
       expectOrder(
         sim,
+        /systemctl start tailmox-takeover/,
         /write .*takeovers.json/,
         /write .*replication.cfg/,
-        /systemctl start tailmox-takeover/,
         /mv -T/,
         /pve3: .*pvesm import/,
         /pve3: qm start 100/,
@@ -202,21 +202,27 @@ describe("the order of the steps", () => {
       expect([sim.runningOn("100"), disabledJobs(sim)]).toEqual([["pve3"], ["100-0"]]);
     }));
 
-  test("the replica is pinned before the start, and the protection is installed after it", () =>
+  test("the replica is pinned before the start, and only this node's protection is installed before it", () =>
     simulate({ isProtected: false }, async (sim) => {
       await failPve1(sim);
       await sim.run("pve2", failover());
-      expectOrder(sim, /pve2: zfs hold/, /qm start 100/, /systemctl restart tailmox-protect/);
+      expectOrder(
+        sim,
+        /pve2: systemctl restart tailmox-protect/,
+        /pve2: zfs hold|pve2: \(protect.sh holds/,
+        /qm start 100/,
+        /pve3: systemctl restart tailmox-protect/,
+      );
     }));
 
-  test("a running service is stopped while the records are rewritten", () =>
+  test("a running service is restarted, and idles while the records are rewritten", () =>
     simulate({}, async (sim) => {
       await sim.addGuest("101", { replicas: ["pve2"] });
       await failPve1(sim);
       await sim.run("pve2", failover({ guests: ["101"] }));
       sim.log.length = 0;
       await sim.run("pve2", failover());
-      expectOrder(sim, /stop tailmox-takeover/, /write .*takeovers.json/, /start tailmox-takeover/);
+      expectOrder(sim, /write .*failover-run/, /restart tailmox-takeover/, /write .*takeovers.json/);
     }));
 
   test("no guest moves if its job cannot be disabled", () =>

@@ -3,12 +3,7 @@ import { simulate } from "../../../sim/simulator.ts";
 import { failover } from "./on-simulator.ts";
 
 test.each([
-  [
-    2,
-    [
-      "!! Power on pve1 only while pve2 is online. Otherwise the QDevice gives pve1 quorum, and these guests start there a second time.",
-    ],
-  ],
+  [2, ["!! If the QDevice gives pve1 quorum while pve2 is offline, these guests start there a second time."]],
   [4, []],
 ])(
   "with %d nodes and a QDevice, the plan says whether the failed node could get quorum alone",

@@ -213,7 +213,6 @@ describe("a failover from a backup", () => {
       repair();
       await sim.boot("pve1");
       await sim.wait(RESTORE_MS);
-      await sim.run("pve2", failover());
       expect(sim.runningOn("100")).toEqual(["pve1"]);
       expectNoLeftovers(sim);
     }));

@@ -104,16 +104,6 @@ describe("the failover service", () => {
 
   test.each<[string, string, (sim: Simulator) => void]>([
     [
-      "the command may be about to reassign the guest",
-      "pve1",
-      (sim) => setRecord(sim, { takenMs: sim.clock.now() }),
-    ],
-    [
-      "the command may be about to start the guest",
-      "pve2",
-      (sim) => setRecord(sim, { takenMs: sim.clock.now(), mustStart: true }),
-    ],
-    [
       "HA is fencing the guest's node",
       "pve1",
       (sim) => sim.node("pve2").write("/etc/pve/ha/manager_status", FENCING),

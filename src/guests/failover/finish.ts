@@ -1,0 +1,305 @@
+/**
+ * Finishes the failovers whose command has ended early, with the command's own steps. A record with `mustStart` stays open
+ * until one of these has happened:
+ *
+ * - The guest runs, or the owner has stopped or deleted it.
+ * - The failed node has returned before the guest was reassigned, and keeps it.
+ * - `START_ATTEMPTS` have failed. The guest is then a finding, also after the record has been closed.
+ *
+ * The service never forces quorum. It never starts a guest on shared storage while the failed node is away, because it
+ * cannot know that the node is still powered off.
+ */
+
+import { reasonOf, UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
+import { line } from "../../host/json.ts";
+import { mapPerNode } from "../../host/limit.ts";
+import { ensureStep, type Step } from "../../host/step.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { byBootOrder, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { listRunning, parseMembers } from "../../pve/membership.ts";
+import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import { type Failover, isOpen, nameOf, willBeStarted } from "../../pve/state/failovers.ts";
+import { writeMigrationRecord } from "../../pve/state/migration.ts";
+import type { RestoreRecord } from "../../pve/state/restores.ts";
+import { closingSteps } from "./cards.ts";
+import { planAgain, readLastTasks, withdrawConfirmations } from "./confirmed.ts";
+import { readRun } from "./handover.ts";
+import { editRecords, hasCurrentFiles, readFailovers } from "./records.ts";
+import { readRestores } from "./restore.ts";
+import { finishLive, isLive, readLiveState } from "./restore-live.ts";
+import { leftoverSteps, restoreGuest } from "./restore-steps.ts";
+import { endStarts, giveUpStarts, recordFailures } from "./start.ts";
+import { failoverSteps } from "./steps.ts";
+
+/** It also gives a program that a killed command has left running the time to end. */
+const ROUND_MS = 10_000;
+const RETRY_MS = 60_000;
+const START_ATTEMPTS = 3;
+
+/** Whether `finishFailover` has work for one of this node's open records. */
+export async function isUnfinished(cluster: Cluster, records: readonly Failover[]): Promise<boolean> {
+  if (records.some(({ mustStart }) => mustStart)) return true;
+  if (!records.some(({ backup }) => backup)) return false;
+  // The command reports a damaged file, which must not keep the service from saving data.
+  const restores = await readRestores(cluster).catch(() => []);
+  return records.some((one) => liveRestoreOf(restores, one));
+}
+
+/** Returns when nothing is unfinished in the failover from `lost`. It writes nothing while it waits. */
+export async function finishFailover(cluster: Cluster, lost: string): Promise<void> {
+  const { here } = cluster;
+  const isCommandRunning = async () => (await readRun(here))?.lost === lost;
+  while (await isUnfinished(cluster, await readOwn(cluster, lost))) {
+    if (await isCommandRunning()) {
+      await clock.sleep(2_000);
+      continue;
+    }
+    await clock.sleep(ROUND_MS);
+    try {
+      const isQuorate = parseMembers((await here.text("/etc/pve/.members")) ?? "")?.cluster?.quorate;
+      if (!isQuorate || (await survey(cluster, lost)).due.length === 0) continue;
+      if (!(await hasCurrentFiles(cluster)) || (await isCommandRunning())) continue;
+      if (await act(cluster, await survey(cluster, lost))) continue;
+    } catch (error) {
+      console.error(`the failover from ${lost}: ${reasonOf(error)}`);
+    }
+    await clock.sleep(RETRY_MS - ROUND_MS);
+  }
+}
+
+async function readOwn({ here }: Cluster, lost: string): Promise<Failover[]> {
+  const open = (await readFailovers(here)).filter(isOpen);
+  // If a guest was failed over again before it had started, the later failover starts it.
+  const isSuperseded = ({ guest }: Failover, index: number) =>
+    open.slice(index + 1).some((later) => later.guest === guest && willBeStarted(later));
+  return open.filter(
+    (one, index) => one.keeper === here.name && one.lost === lost && !isSuperseded(one, index),
+  );
+}
+
+function liveRestoreOf(restores: readonly RestoreRecord[], { guest, lost, backup }: Failover) {
+  return restores
+    .filter(isLive)
+    .find((one) => one.guest === guest && one.from === lost && one.backup === backup);
+}
+
+type Action =
+  | { readonly kind: "start" | "runs" | "stopped" | "stays" | "restored" }
+  | { readonly kind: "wait" | "give up"; readonly why: string };
+
+interface Situation {
+  readonly lost: string;
+  readonly isBack: boolean;
+  readonly config: ClusterConfig;
+  readonly restores: readonly RestoreRecord[];
+  /** The nodes that are online and have answered. */
+  readonly nodes: readonly NodeState[];
+  readonly haveAllAnswered: boolean;
+}
+
+interface NodeState {
+  readonly node: PveNode;
+  readonly running: readonly string[];
+  readonly tasks: ReadonlyMap<string, string>;
+}
+
+async function survey(cluster: Cluster, lost: string) {
+  const [config, records, isBack] = await Promise.all([
+    cluster.config(),
+    readOwn(cluster, lost),
+    cluster.isOnline(lost),
+  ]);
+  const states = await Promise.all(
+    [...config.members.keys()].map(async (name) =>
+      (await cluster.isOnline(name)) ? readNode(cluster, name).catch(() => undefined) : [],
+    ),
+  );
+  const situation: Situation = {
+    ...{ lost, isBack, config, nodes: states.flatMap((state) => state ?? []) },
+    haveAllAnswered: !states.includes(undefined),
+    restores: records.some(({ backup }) => backup) ? await readRestores(cluster) : [],
+  };
+  const due = await mapPerNode(records, async (record) => {
+    const action = await decide(cluster, situation, record).catch((error: unknown) => wait(reasonOf(error)));
+    const isKnown =
+      action?.kind === "wait"
+        ? record.isGivenUp || action.why === record.notStarted
+        : action?.kind === "give up" && record.isGivenUp;
+    return !action || isKnown ? [] : [{ record, ...action }];
+  });
+  return { ...situation, due: due.flat() };
+}
+
+async function readNode(cluster: Cluster, name: string): Promise<NodeState | undefined> {
+  const node = await cluster.node(name);
+  const [running, tasks] = await Promise.all([listRunning(node), readLastTasks(node)]);
+  return tasks && { node, running, tasks };
+}
+
+async function decide(cluster: Cluster, situation: Situation, record: Failover): Promise<Action | undefined> {
+  const { config, lost, isBack, nodes } = situation;
+  const { guest: id, confirmed, mustStart } = record;
+  const home = config.homes.get(id);
+  const live = liveRestoreOf(situation.restores, record);
+  const there = nodes.find(({ node }) => node.name === (home === lost ? confirmed?.on : home));
+  if (live && there && live.node === home) {
+    const state = await readLiveState(there.node, live);
+    if (state === "done" && !mustStart) return { kind: "restored" };
+    // Beginning again would delete disks to which the VM has written.
+    if (state === "broken") return giveUp("its live restore has failed or was interrupted");
+  }
+  if (!mustStart) return undefined;
+  if (home === undefined || (home === lost && (isBack || !config.members.has(lost))))
+    return { kind: "stays" };
+  const guest = await readSetup(config, id);
+  const seen = there && home !== lost ? await whatBecameOf(cluster, there, guest, record) : undefined;
+  if (seen || !willBeStarted(record)) return seen;
+  if ((record.attempts ?? 0) >= START_ATTEMPTS)
+    return giveUp(record.notStarted ?? "each attempt was interrupted");
+  if (home === lost && !confirmed) return giveUp("the failover has to be confirmed again");
+  if (!there) return wait(`${home === lost ? confirmed?.on : home} cannot be reached`);
+  return sharedDiskObstacle(situation, guest) ?? { kind: "start" };
+}
+
+/** Finds out whether a guest has been started on its new node since the failover was recorded. */
+async function whatBecameOf(
+  cluster: Cluster,
+  { node, running, tasks }: NodeState,
+  guest: GuestSetup,
+  record: Failover,
+): Promise<Action | undefined> {
+  const { lastTask, backup, attempts = 0 } = record;
+  if (running.includes(guest.id) && (await cluster.guests.isRunning(node, guest))) {
+    // A boot may have started it before the command had matched its configuration to its disks.
+    const hasStepsLeft =
+      (lastTask ?? backup) !== undefined && attempts < START_ATTEMPTS && willBeStarted(record);
+    return { kind: hasStepsLeft ? "start" : "runs" };
+  }
+  const task = tasks.get(guest.id);
+  if (lastTask === undefined || task === undefined || task === lastTask) return undefined;
+  if (!/:(?:qm|vz)start:/.test(task)) return { kind: "stopped" };
+  // A shutdown from inside the guest leaves no task, and neither does a crash.
+  const hasRun = willBeStarted(record) && (await cluster.guests.wasStartedSinceBoot(node, guest));
+  return hasRun ? giveUp("it was started, and has stopped again") : undefined;
+}
+
+function sharedDiskObstacle(
+  { lost, isBack, config, nodes, haveAllAnswered }: Situation,
+  guest: GuestSetup,
+): Action | undefined {
+  if (!guest.disks.some(({ isShared }) => isShared)) return undefined;
+  const because = (reason: string) => wait(`it uses shared storage, and ${reason}`);
+  if (!config.members.has(lost)) return giveUp(`it uses shared storage, and may still run on ${lost}`);
+  if (!isBack) return because(`somebody has to confirm that ${lost} is still powered off`);
+  const other = nodes.find(({ node, running }) => node.name !== guest.home && running.includes(guest.id));
+  if (other) return because(`still runs on ${other.node.name}`);
+  return haveAllAnswered ? undefined : because("may run on a node that does not answer");
+}
+
+function wait(why: string): Action {
+  // It is compared with the record, which holds a single line.
+  return { kind: "wait", why: line.parse(why) };
+}
+
+function giveUp(why: string): Action {
+  return { kind: "give up", why };
+}
+
+/** Returns false if a guest has failed to start. */
+async function act(
+  cluster: Cluster,
+  { due, ...situation }: Awaited<ReturnType<typeof survey>>,
+): Promise<boolean> {
+  const { lost, isBack, nodes, restores } = situation;
+  const remaining = nodes.map(({ node }) => node).filter(({ name }) => name !== lost);
+  const recordsOf = (kind: Action["kind"]) => due.flatMap((one) => (one.kind === kind ? one.record : []));
+  const reasonsOf = (kind: Action["kind"]) =>
+    new Map(due.flatMap((one) => (one.kind === kind && "why" in one ? [[one.record.guest, one.why]] : [])));
+  if (isBack) await withdrawConfirmations(cluster, lost);
+  await recordFailures(cluster, reasonsOf("wait"));
+  await giveUpStarts(cluster, lost, reasonsOf("give up"));
+  await endStarts(cluster, recordsOf("runs"), "started");
+  await endStarts(cluster, recordsOf("stopped"), "stopped");
+  if (recordsOf("stays").some(({ backup }) => backup))
+    await perform(cluster, await leftoverSteps(cluster, remaining, lost, []));
+  await endStarts(cluster, recordsOf("stays"));
+  for (const live of recordsOf("restored").flatMap((one) => liveRestoreOf(restores, one) ?? []))
+    await finishLive(cluster, live, () => undefined);
+  const starts = recordsOf("start");
+  if (starts.length === 0) return true;
+  await attempt(cluster, situation, remaining, starts);
+  return !(await readOwn(cluster, lost)).some(willBeStarted);
+}
+
+async function attempt(
+  cluster: Cluster,
+  { lost, isBack, config }: Situation,
+  remaining: readonly PveNode[],
+  records: readonly Failover[],
+): Promise<void> {
+  const names = records.map(nameOf);
+  // It is counted first, because a start may crash this node.
+  await editRecords(cluster, `try to finish the failover from ${lost}`, ({ takeovers }) => ({
+    takeovers: takeovers.map((one) =>
+      names.includes(nameOf(one)) ? { ...one, attempts: (one.attempts ?? 0) + 1 } : one,
+    ),
+  }));
+  try {
+    // HA may have moved a guest to a node on which it cannot start as it is.
+    const unsettled = isBack
+      ? []
+      : records.filter((one) => config.homes.get(one.guest) === lost || one.haState);
+    const { placed, refused } = await planAgain(cluster, remaining, lost, unsettled);
+    await recordFailures(cluster, refused);
+    placed.sort((a, b) => byBootOrder(a.guest, b.guest));
+    const earlier = records.filter(({ guest }) => !refused.has(guest));
+    const candidates = { placed, left: [], unchosen: [], byHa: [], earlier, owners: config.homes };
+    if (earlier.length > 0) {
+      await perform(cluster, [
+        ...(await leftoverSteps(cluster, remaining, lost, placed)),
+        ...(await failoverSteps(cluster, remaining, lost, candidates)),
+        ...placed.flatMap((one) => (one.restore ? restoreGuest(cluster, remaining, one, one.restore) : [])),
+        ...(await closingSteps(cluster, lost, candidates, [])),
+      ]);
+    }
+  } catch (error) {
+    await recordFailures(cluster, new Map(records.map(({ guest }) => [guest, reasonOf(error)])));
+  }
+}
+
+async function perform({ here }: Cluster, steps: readonly Step[]): Promise<void> {
+  for (const step of steps) {
+    await ensureStep(step, here).catch((error: unknown) => {
+      // The start has recorded why each guest failed, and the others can still be restored.
+      const isRecorded =
+        step.name === "start" && error instanceof UserError && error.code === "E_GUEST_FAILED";
+      if (!isRecorded && step.optional === undefined) throw error;
+      console.error(`${step.name}: ${reasonOf(error)}`);
+    });
+  }
+}
+
+/**
+ * Call this before a record is closed. A guest that has not started gets the record of a migration that has left it off,
+ * so that `doctor` still reports it, and `migrate` starts it.
+ */
+export async function rememberIfOff(
+  cluster: Cluster,
+  { homes }: ClusterConfig,
+  record: Failover,
+): Promise<void> {
+  const { guest, lost: from, takenMs: startedMs, notStarted = "the failover was interrupted" } = record;
+  const to = homes.get(guest);
+  if (!record.mustStart || to === undefined || to === from) return;
+  await writeMigrationRecord(cluster.here, guest, {
+    schemaVersion: 1,
+    from,
+    to,
+    way: "restart",
+    startedMs,
+    notStarted,
+  });
+  // The command needs `mustStart` to find the disks that were restored for the guest.
+  if (!record.backup) await endStarts(cluster, [record]);
+}
