@@ -126,6 +126,7 @@ export function transportOf(
   name: string,
   target: SimNode | undefined,
   hasPassword = false,
+  address = name,
 ): Transport {
   const { clock, log, interceptors, defects } = caller.node.world;
   const intercept = (line: string) => interceptors.map((interceptor) => interceptor(line)).find(Boolean);
@@ -178,7 +179,7 @@ export function transportOf(
     const node = endSession && reached;
     const result = node
       ? await runOn(node, argv, options)
-      : { exitCode: 255, stderr: endSession ? UNREACHED : REFUSED };
+      : { exitCode: 255, stderr: endSession ? UNREACHED.replace("host", `host ${address}`) : REFUSED };
     endSession?.();
     meter()?.(`${name}: ${argv.join(" ")}`, (options.input ?? "").length + (result.stdout ?? "").length);
     if (node && options.ownSession) caller.afterChange?.();
@@ -254,7 +255,13 @@ export function transportOf(
     remove: (path) => changeFile("remove", path, undefined),
     connections: {
       ssh: (login) =>
-        transportOf(caller, login.name, caller.node.world.nodeAt(login.address), login.askpass !== undefined),
+        transportOf(
+          caller,
+          login.name,
+          caller.node.world.nodeAt(login.address),
+          login.askpass !== undefined,
+          login.address,
+        ),
       async tryTcp(address, port, timeoutMs) {
         const node = caller.node.world.nodeAt(address);
         if (node && caller.node.reaches(node) && passesFirewall(caller.node, node, port))
