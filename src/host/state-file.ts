@@ -44,9 +44,10 @@ export async function readState<T>(
 
 /** The same for text that was read already. */
 export function parseState<T>(file: StateFile<T>, text: string | undefined, node?: string): T | undefined {
-  const error = stateError(file, text, node);
+  const state = usableState(file, text);
+  const error = state === undefined && stateError(file, text, node);
   if (error) throw error;
-  return usableState(file, text);
+  return state;
 }
 
 /** For health checks, which report `stateError` separately: returns undefined for a text that cannot be used. */

@@ -1,5 +1,6 @@
 import { UserError } from "../errors.ts";
 import type { Host, Reader, SshLogin } from "../host/host.ts";
+import { rememberLast } from "../host/remember-last.ts";
 import { linkAddress } from "./corosync/conf.ts";
 import { readNodeList } from "./corosync/files.ts";
 import { readGuestNumbers } from "./files/pve-files.ts";
@@ -97,8 +98,11 @@ export async function readClusterConfig(here: Host): Promise<ClusterConfig> {
     here.text("/etc/pve/replication.cfg"),
   ]);
   const homes = await readGuestNumbers(here);
-  return { here, members, homes, storages: parseSections(storages), jobs: parseSections(jobs) };
+  return { here, members, homes, storages: storagesIn(storages), jobs: jobsIn(jobs) };
 }
+
+const storagesIn = rememberLast(parseSections);
+const jobsIn = rememberLast(parseSections);
 
 async function readAddresses(here: Reader): Promise<Map<string, string>> {
   return new Map((await readNodeList(here)).map(({ name, links }) => [name, linkAddress({ links })]));

@@ -1,5 +1,6 @@
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
+import { rememberLast } from "../../host/remember-last.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { tryWrite } from "../../pve/files/probes.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
@@ -21,8 +22,12 @@ export async function readRecords(node: Reader): Promise<FailoverRecords> {
 }
 
 export async function readFailovers(node: Reader): Promise<Failover[]> {
-  return (await readRecords(node)).takeovers;
+  return [...frozenFailoversIn(await readPveFile(node, FAILOVERS_FILE))];
 }
+
+const frozenFailoversIn = rememberLast((text) =>
+  failoversIn(text).takeovers.map((one) => Object.freeze(one)),
+);
 
 /** `edit` returns the parts that change, and may run several times. The file is deleted when it becomes empty. */
 export async function editRecords(

@@ -4,6 +4,7 @@ import type { Reader } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 import { readJsonEntry } from "../../host/json-entry.ts";
 import { READ_PVE } from "../../host/programs.ts";
+import { rememberLast } from "../../host/remember-last.ts";
 
 /**
  * Texts of files by their path relative to /etc/pve, such as "storage.cfg". Each character is one byte (latin1), unlike
@@ -51,7 +52,7 @@ export async function readPveFile(reader: Reader, path: string): Promise<string 
 
 /** The node of each guest in the cluster, by VMID. Throws E_COMMAND_FAILED if /etc/pve is absent. */
 export async function readGuestNumbers(reader: Reader): Promise<ReadonlyMap<string, string>> {
-  const owners = parseGuestNumbers((await reader.text("/etc/pve/.vmlist")) ?? "");
+  const owners = ownersIn((await reader.text("/etc/pve/.vmlist")) ?? "");
   if (!owners) throw unreadable(reader.name, "/etc/pve/.vmlist is missing");
   return owners;
 }
@@ -62,6 +63,8 @@ export async function readOwner(reader: Reader, guest: string): Promise<string |
   const owner = vmlistJson.shape.ids.safeParse(parseJson(entry ?? "{}")).data?.[guest]?.node;
   return owner ?? (await readGuestNumbers(reader)).get(guest);
 }
+
+const ownersIn = rememberLast(parseGuestNumbers);
 
 export function parseGuestNumbers(text: string): ReadonlyMap<string, string> | undefined {
   const list = vmlistJson.safeParse(parseJson(text)).data;
