@@ -16,7 +16,7 @@ import { REPLICATED_FILE } from "../../pve/zfs/protection.ts";
 import { withdrawConfirmations } from "./confirmed.ts";
 import { SERVICE } from "./handover.ts";
 import { deletePins, isHeldPin, VOLUME } from "./pins.ts";
-import { reconcile } from "./reconcile.ts";
+import { openRecords, reconcile } from "./reconcile.ts";
 import { editRecords, hasCurrentFiles, readFailovers } from "./records.ts";
 import { startRound } from "./round.ts";
 import { listSaved } from "./save.ts";
@@ -78,6 +78,7 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
       ? undefined
       : all("waiting", "the node has no quorum");
   const held: HeldGuest[] = [];
+  const records: Failover[] = [];
   const round = startRound(cluster);
   // The keeper may be offline, and must not take these guests in a later outage.
   await withdrawConfirmations(cluster, here.name).catch((error: unknown) => console.error(reasonOf(error)));
@@ -85,11 +86,20 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
     try {
       const config = await round.config();
       const pending = await reconcile(round, config, await round.node(here.name), guest, own);
-      if (pending) held.push({ guest, isOwn: config.homes.get(guest) === here.name, ...pending });
+      if (!pending) return;
+      const { record, ...why } = pending;
+      if (record) records.push(record);
+      held.push({ guest, isOwn: config.homes.get(guest) === here.name, ...why });
     } catch (error) {
       console.error(`guest ${guest}: ${reasonOf(error)}`);
       held.push({ guest, isOwn: false, state: "failed", reason: reasonOf(error) });
     }
+  });
+  await openRecords(cluster, records).catch((error: unknown) => {
+    console.error(reasonOf(error));
+    for (const [index, one] of held.entries())
+      if (records.some(({ guest }) => guest === one.guest))
+        held[index] = { ...one, state: "failed", reason: reasonOf(error) };
   });
   await adoptSaved(cluster, pools);
   await ensureServiceRuns(here);

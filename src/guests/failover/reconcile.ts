@@ -17,15 +17,15 @@ import { editRecords, otherPoolsOf, readFailovers } from "./records.ts";
 import { lastSignOfLife, readAttached } from "./save.ts";
 import { type Evidence, isOfJob, lastMigration, unreplicatedIn } from "./unreplicated.ts";
 
-/** Why the holds stay for now. */
-type Pending = Pick<HeldGuest, "state" | "reason">;
+/** Why the holds stay for now. The caller passes `record` to `openRecords`, together with those of other guests. */
+type Pending = Pick<HeldGuest, "state" | "reason"> & { readonly record?: Failover };
 
 /**
  * Decides what becomes of the holds on one guest's volumes on one node. `config` must be current: see
  * `hasCurrentFiles`. `ending` is a record that the caller is about to close. There are three outcomes:
  *
  * - Nothing would be lost, so the holds are released, and the result is undefined.
- * - The node has data that the guest's current node lacks. This opens a failover record that this node owns, and
+ * - The node has data that the guest's current node lacks. This results in a failover record that this node owns, and
  *   the service in service.ts saves the data as it does after `tailmox failover`.
  * - That cannot be decided yet, so the holds stay.
  */
@@ -138,7 +138,7 @@ async function compare(
     return undefined;
   }
   const wasEnabled = (one: ReplicationJob) => one.isEnabled || open.some(({ jobs }) => jobs.includes(one.id));
-  await openRecord(cluster, {
+  const record: Failover = {
     ...scope,
     ...(await timesOf(node, differing, live, ranTwice)),
     lost: node.name,
@@ -149,8 +149,11 @@ async function compare(
     kept: [],
     detected: true,
     ...(ranTwice && { ranTwice }),
-  });
-  return { state: "saving", reason: `the changes on ${node.name} have not been saved yet` };
+  };
+  // The next pass would find the data again, but not that the guest was running.
+  if (ranTwice) await openRecords(cluster, [record]);
+  const reason = `the changes on ${node.name} have not been saved yet`;
+  return { state: "saving", reason, ...(!ranTwice && { record }) };
 }
 
 interface Compared {
@@ -210,22 +213,26 @@ async function timesOf(node: Reader, differing: readonly Dataset[], live: Datase
   return { ...times, endedMs };
 }
 
-async function openRecord(cluster: Cluster, record: Failover): Promise<void> {
-  await editRecords(
-    cluster,
-    `note unreplicated data of guest ${record.guest} on ${record.lost}`,
-    ({ takeovers }) => {
-      // A record's name ends with the second in which it was made, and must not be that of another one.
-      let { takenMs } = record;
-      while (takeovers.some((one) => nameOf(one) === nameOf({ ...record, takenMs }))) takenMs += 1_000;
-      const isKnown = takeovers.some(
-        (one) =>
-          one.guest === record.guest && one.lost === record.lost && isOpen(one) && one.stage !== "saved",
-      );
-      return { takeovers: isKnown ? takeovers : [...takeovers, { ...record, takenMs }] };
-    },
+/** Opens the records that `reconcile` has returned, and pauses their jobs. */
+export async function openRecords(cluster: Cluster, records: readonly Failover[]): Promise<void> {
+  if (records.length === 0) return;
+  const list = records.map(({ guest, lost }) => `guest ${guest} on ${lost}`).join(", ");
+  await editRecords(cluster, `note unreplicated data of ${list}`, ({ takeovers }) => ({
+    takeovers: records.reduce(withRecord, takeovers),
+  }));
+  await cluster.replication.setEnabled(
+    records.flatMap(({ jobs }) => jobs),
+    false,
   );
-  await cluster.replication.setEnabled(record.jobs, false);
+}
+
+function withRecord(takeovers: Failover[], record: Failover): Failover[] {
+  const own = takeovers.filter(({ guest }) => guest === record.guest);
+  // A record's name ends with the second in which it was made, and must not be that of another one.
+  let { takenMs } = record;
+  while (own.some((one) => nameOf(one) === nameOf({ ...record, takenMs }))) takenMs += 1_000;
+  const isKnown = own.some((one) => one.lost === record.lost && isOpen(one) && one.stage !== "saved");
+  return isKnown ? takeovers : [...takeovers, { ...record, takenMs }];
 }
 
 /** A run that failed at the hold, or while the node was off, would otherwise be retried only after up to 30 minutes. */

@@ -28,7 +28,7 @@ import {
   stopStray,
   unpin,
 } from "./pins.ts";
-import { reconcile } from "./reconcile.ts";
+import { openRecords, reconcile } from "./reconcile.ts";
 import { hasCurrentFiles, nodesWithVolumes, readFailovers, updateFailovers } from "./records.ts";
 import { startRound } from "./round.ts";
 import { isAllSaved, lastSignOfLife, listSaved, saveMore, turnIntoReplicas } from "./save.ts";
@@ -258,8 +258,9 @@ async function close(
     // A third node's replica may be newer than the one that the guest started from, and its job would overwrite it.
     const mustCompare =
       node.name === failover.lost ? await hasHeldPin(node, failover) : resuming.includes(node.name);
-    if (mustCompare && (await reconcile(cluster, config, node, guest, pools, failover))?.state === "waiting")
-      return;
+    const pending = mustCompare ? await reconcile(cluster, config, node, guest, pools, failover) : undefined;
+    if (pending?.state === "waiting") return;
+    if (pending?.record) await openRecords(cluster, [pending.record]);
     if (!mustCompare && node.name === failover.lost) await deletePins(node, failover);
   }
   const others = await readOthers();

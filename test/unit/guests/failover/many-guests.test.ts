@@ -27,6 +27,19 @@ test("all guests replicate to a third node again while the failed one is offline
     expect(disabledJobs(sim)).toHaveLength(15);
   }));
 
+test("guests that were moved by hand share the writes of their records", () =>
+  simulate({}, async (sim) => {
+    const ids = Array.from({ length: 12 }, (_, index) => String(100 + index));
+    await Promise.all(ids.map((id) => sim.addGuest(id, { replicas: ["pve2"] })));
+    for (const id of ids) sim.write(id);
+    await sim.crash("pve1");
+    for (const id of ids) moveConfig(sim.node("pve2"), id, "pve2");
+    await sim.boot("pve1");
+    await sim.wait(90_000);
+    expect(records(sim).map(({ stage }) => stage)).toEqual(ids.map(() => "kept"));
+    expect(sim.logged(/write .*takeovers.json/)).toHaveLength(3);
+  }));
+
 const WAITS: Record<string, (sim: Simulator) => Promise<unknown>> = {
   "a failed node": async () => undefined,
   "a node that answers, but does not join the cluster": async (sim) => {
