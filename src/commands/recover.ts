@@ -2,6 +2,9 @@ import { z } from "zod";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
+import { UserError } from "../errors.ts";
+import { dismissConflicts } from "../membership/recover/dismiss.ts";
+import { renumberDuplicate } from "../membership/recover/duplicate.ts";
 import { counted } from "../format.ts";
 import { type RecoverResult, recoverCluster } from "../membership/recover/recover.ts";
 import { openCluster } from "../pve/cluster.ts";
@@ -14,6 +17,16 @@ export const recoverCommand = defineCommand({
       "--keep <NODE>",
       "after a split brain, keep the side that NODE is on (default: ask)",
       z.string().optional(),
+    ],
+    renumber: [
+      "--renumber <VMID>",
+      "if both sides of a split brain created a guest with this VMID, give the one that is no longer listed a free VMID",
+      z.string().optional(),
+    ],
+    dismiss: [
+      "--dismiss <CONFLICT...>",
+      "keep the present configuration, and stop reporting these conflicts, which tailmox doctor names",
+      z.array(z.string()).optional(),
     ],
     acceptRisk: riskFlag({
       alone: {
@@ -34,7 +47,7 @@ until they return. First confirm that they are powered off.
 Split brain: both sides have made changes, and when they reconnect, the side
 with more writes overwrites the other. This command shows both sides and lets
 you choose which to keep. The other side's changes are merged where they do not
-conflict, and are always kept in a backup.
+conflict, and are always kept in a backup. tailmox doctor lists the conflicts.
 
 It does not start the guests of a failed node, and it removes no node:
 
@@ -51,18 +64,40 @@ Examples:
   tailmox recover --keep pve1
       after a split brain, keep the side that pve1 is on`,
   async run(flags) {
+    if ([flags.keep, flags.renumber, flags.dismiss].filter((flag) => flag !== undefined).length > 1) {
+      throw new UserError("E_USAGE", "--keep, --renumber and --dismiss cannot be combined", {
+        likely: "each of them is a step of its own",
+        fix: "run tailmox recover once for each",
+      });
+    }
     assertRoot();
     return changeHere("tailmox recover", flags, async ({ host, screen, journal, ask }) => {
       const options = { ...flags, acceptRisks: flags.acceptRisk };
-      const result = await recoverCluster(openCluster(host), options, { progress: screen, ask, journal });
+      const [cluster, ui] = [openCluster(host), { progress: screen, ask, journal }];
+      if (flags.renumber !== undefined) {
+        const result = await renumberDuplicate(cluster, flags.renumber, options, ui);
+        return reported(result, `The guest on ${result.node} now has the VMID ${result.to}.`);
+      }
+      if (flags.dismiss) {
+        const result = await dismissConflicts(cluster, flags.dismiss, options, ui);
+        return reported(result, `The saved versions are now in ${result.copies}.`);
+      }
+      const result = await recoverCluster(cluster, options, ui);
       return { outcome: result.outcome, result, lines: closing(result) };
     });
   },
 });
 
+const DRY_RUN = ["", "Dry run: nothing was changed."];
+
+function reported(result: { readonly outcome: string }, message: string) {
+  const { outcome } = result;
+  return { outcome, result, lines: outcome === "dry run" ? DRY_RUN : ["", message, "Next: tailmox doctor"] };
+}
+
 function closing(result: RecoverResult): string[] {
   const { outcome, living, yielding, joined, putBack, aside, copies } = result;
-  if (outcome === "dry run") return ["", "Dry run: nothing was changed."];
+  if (outcome === "dry run") return DRY_RUN;
   const kept = living.join(" and ");
   if (yielding.length === 0) {
     return [
@@ -88,7 +123,7 @@ function closing(result: RecoverResult): string[] {
     `Merged from ${others}: ${counted(putBack.length, "file")}`,
     ...(aside.length === 0
       ? []
-      : [`Not merged: ${counted(aside.length, "file")}, saved in aside/ in the discarded side's backup`]),
+      : [`Conflicts: ${counted(aside.length, "file")}; tailmox doctor shows what to do`]),
     `Backup on each side: ${copies}`,
     "Next: tailmox doctor     To restore from the backup: tailmox help recovery",
   ];

@@ -2,6 +2,7 @@ import type { InspectedCluster } from "../pve/node-facts.ts";
 import type { IsSure } from "./age.ts";
 import { bandwidthChecks } from "./checks/bandwidth.ts";
 import { configurationChecks, givenUp, hangs } from "./checks/configuration.ts";
+import { mergeConflicts } from "./checks/conflicts.ts";
 import { cutOffChecks } from "./checks/cut-off.ts";
 import { dataChecks, lostLogs } from "./checks/data.ts";
 import { failoverChecks } from "./checks/failovers.ts";
@@ -42,6 +43,7 @@ export const CHECKS: readonly Check[] = [
   lanLockedOut,
   tailnetFiltered,
   ...failoverChecks,
+  mergeConflicts,
   ...protectionChecks,
   ...dataChecks,
   unreadableFiles,

@@ -30,6 +30,7 @@ import {
   untriedJobs,
 } from "./replication/state.ts";
 import { parseShaping, type Shaping } from "./state/bandwidth.ts";
+import { type Conflict, parseConflicts } from "./state/conflicts.ts";
 import { type FailoverRecords, parseFailovers } from "./state/failovers.ts";
 import { type Protection, protectionOf } from "./state/holds.ts";
 import { initialSyncs, type SyncProgress } from "./state/initial-syncs.ts";
@@ -134,6 +135,7 @@ export interface InspectedNode {
   readonly initialSyncs?: readonly SyncProgress[];
   readonly untriedJobs?: readonly ReplicaId[];
   readonly failovers?: FailoverRecords | undefined;
+  readonly conflicts?: readonly Conflict[] | undefined;
   readonly protection?: Protection | undefined;
   /** Whether the service of `tailmox failover` is running on the node. */
   readonly hasFailoverService?: boolean | undefined;
@@ -301,6 +303,7 @@ export function factsOf(
       parseSections(text("copyJobs") ?? ""),
       text("copies") ?? "",
     ),
+    conflicts: parseConflicts(text("conflicts")),
     failovers: parseFailovers(text("takeovers") ?? ""),
     protection: protectionOf(node.name, owners ?? new Map(), text),
     hasFailoverService: answer("takeoverUnit") && text("takeoverUnit") !== undefined,

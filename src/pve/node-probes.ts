@@ -13,6 +13,7 @@ import { HA_RESOURCES } from "./ha/resources.ts";
 import { GUEST_LIST } from "./ha/stuck.ts";
 import { REPLICATION_STATE } from "./replication/state.ts";
 import { BANDWIDTH_FILE, SHAPER } from "./state/bandwidth.ts";
+import { CONFLICTS_STATE } from "./state/conflicts.ts";
 import { FAILOVER_UNIT, FAILOVERS_FILE } from "./state/failovers.ts";
 import { PROTECTION_PROBES } from "./state/holds.ts";
 import { QUEUE_FILE } from "./state/initial-syncs.ts";
@@ -80,6 +81,7 @@ const PROBES = {
   datacenter: { argv: ["grep", "-E", "^(migration|replication):", "/etc/pve/datacenter.cfg"], seconds: 5 },
   copies: file(REPLICATION_STATE),
   firstCopies: file(QUEUE_FILE),
+  conflicts: file(CONFLICTS_STATE.path),
   takeovers: file(FAILOVERS_FILE),
   takeoverUnit: { argv: ["systemctl", "is-active", FAILOVER_UNIT], seconds: 6 },
   ...PROTECTION_PROBES,

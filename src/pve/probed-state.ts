@@ -1,6 +1,7 @@
 import type { UserError } from "../errors.ts";
 import { type StateFile, stateError, usableState } from "../host/state-file.ts";
 import { BANDWIDTH_STATE } from "./state/bandwidth.ts";
+import { CONFLICTS_STATE } from "./state/conflicts.ts";
 import { FAILOVERS_STATE } from "./state/failovers.ts";
 import { HOLDS_STATE } from "./state/holds.ts";
 import { QUEUE_STATE } from "./state/initial-syncs.ts";
@@ -20,6 +21,7 @@ const PROBED = {
   firstCopies: QUEUE_STATE,
   upgrade: UPGRADE_STATE,
   takeovers: FAILOVERS_STATE,
+  conflicts: CONFLICTS_STATE,
   holds: HOLDS_STATE,
   networkTable: NETWORK_STATE,
 };

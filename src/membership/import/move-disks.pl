@@ -2,7 +2,8 @@
 # renamed, all disks get their old names back. It keeps running if tailmox is killed.
 # Arguments: qm or pct, the old VMID, the new VMID, then the old and the new volume ID of each disk.
 # Input, separated by NUL: the configuration as it was read, marked, unmarked and renumbered, then the placeholder
-# configuration that reserves the new VMID.
+# configuration that reserves the new VMID. The first three are empty for a guest that has lost its VMID to another
+# guest in a split brain. The files of the old VMID are then left alone.
 use strict;
 use PVE::LXC;
 use PVE::LXC::Config;
@@ -77,8 +78,9 @@ sub rename_disk {
 sub sync_all { system('sync') == 0 or die "sync failed\n" }
 
 sub move {
-  die "its configuration was changed in the meantime\n" if PVE::Tools::file_get_contents($old_file) ne $read;
-  die "it is running\n" if $is_running->($from);
+  die "its configuration was changed in the meantime\n" if $read ne "" && PVE::Tools::file_get_contents($old_file) ne $read;
+  # With the second argument, Proxmox does not insist on a configuration.
+  die "it is running\n" if $is_running->($from, 1);
   my $again = -e $new_file;
   die "VMID $to is already in use\n" if $again && PVE::Tools::file_get_contents($new_file) ne $reserved;
   for my $disk (@disks) {
@@ -89,7 +91,7 @@ sub move {
     die "its disk $old cannot be found\n" if !$is_old && !$is_new;
   }
   eval {
-    PVE::Tools::file_set_contents($old_file, $marked);
+    PVE::Tools::file_set_contents($old_file, $marked) if $read ne "";
     PVE::Tools::file_set_contents($new_file, $reserved);
     sync_all();
     rename_disk($_->[0], $to, $_->[1]) for @disks;
@@ -99,12 +101,12 @@ sub move {
     eval { rename_disk($_->[1], $from, $_->[0]) for reverse @disks; 1 } or die $why =~ s/\n*$/; and then: $@/r;
     sync_all();
     unlink $new_file or -e $new_file and die "$new_file: $!\n";
-    PVE::Tools::file_set_contents($old_file, $free);
+    PVE::Tools::file_set_contents($old_file, $free) if $read ne "";
     die $why;
   }
   sync_all();
   my ($old_rules, $new_rules) = map { "/etc/pve/firewall/$_.fw" } $from, $to;
-  !-e $old_rules or rename $old_rules, $new_rules or die "$old_rules: $!\n";
+  $read eq "" or !-e $old_rules or rename $old_rules, $new_rules or die "$old_rules: $!\n";
   if ($tool eq 'pct') {
     # Each start generates these again. Like pct destroy, this leaves other files there, such as the user's hooks.
     rmdir "/var/lib/lxc/$from/rootfs";

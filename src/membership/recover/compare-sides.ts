@@ -1,4 +1,5 @@
 import { FILE, type PveDatabase, type PveEntry } from "../../pve/database.ts";
+import { guestOf, isWrittenByServices } from "../../pve/merge/paths.ts";
 
 /** What one side of a split brain has in /etc/pve. */
 export interface SideFiles extends PveDatabase {
@@ -57,7 +58,8 @@ export function changesOf(own: SideFiles, other: SideFiles, nodes: readonly stri
 }
 
 /**
- * Decides which changes of the discarded side are merged. `nodes` are the names of that side's nodes. A guest's
+ * Decides by the versions alone which whole files of the discarded side are merged, for changes of which it has no
+ * copies. `nodes` are the names of that side's nodes. A guest's
  * configuration must never exist twice, so it is merged only if it belongs to one of those nodes and no other node has
  * its VMID.
  */
@@ -102,11 +104,6 @@ const CLUSTER_WIDE = /^(?:ha\/|replication\.cfg$|corosync\.conf|priv\/(?:authori
 /** These paths are used on another node, so they must not contain "..". */
 const SAFE_PATH = /^(?!.*\.\.)[\w.+@:/-]+$/;
 
-export function guestOf(path: string): { readonly id: string; readonly node: string } | undefined {
-  const [, node, id] = /^nodes\/([^/]+)\/(?:qemu-server|lxc)\/(\d+)\.conf$/.exec(path) ?? [];
-  return node === undefined || id === undefined ? undefined : { id, node };
-}
-
 /**
  * Returns the highest version that both sides have certainly seen. Versions count changes, so they agree up to the
  * split. An entry that a node of the other side wrote is from before the split.
@@ -127,8 +124,5 @@ function lastCommonVersion(one: SideFiles, other: SideFiles): number {
 
 /** Excludes directories, and the files that Proxmox's services rewrite automatically. */
 function isUserFile({ path, type }: PveEntry): boolean {
-  return type === FILE && !WRITTEN_BY_SERVICES.test(path);
+  return type === FILE && !isWrittenByServices(path);
 }
-
-const WRITTEN_BY_SERVICES =
-  /lrm_status|^priv\/lock\/|^ha\/(?:manager_status|crm_commands)|^authkey\.pub|^priv\/authkey\.key|\.srl$|\.tmp\.\d+$|\.tailmox$/;

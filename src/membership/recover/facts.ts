@@ -6,7 +6,8 @@ import { readDatabase } from "../../pve/database.ts";
 import type { Inspection } from "../../pve/inspect.ts";
 import { type Partition, type PartitionNode, readPartitions } from "../../pve/partitions.ts";
 import { sameName } from "../../pve/types.ts";
-import { guestOf, type SideFiles } from "./compare-sides.ts";
+import { guestOf } from "../../pve/merge/paths.ts";
+import type { SideFiles } from "./compare-sides.ts";
 
 /** A partition of the cluster, with the contents of its /etc/pve. */
 export interface Side extends Partition {

@@ -34,8 +34,11 @@ import { resolveNode } from "../../pve/names.ts";
 import type { Partition } from "../../pve/partitions.ts";
 import { assertNotShutOut } from "../../pve/votes.ts";
 import { backupStep } from "../shared-steps.ts";
-import { changesOf, planMerge, type SideChange, wins } from "./compare-sides.ts";
+import { changesOf, type SideChange, wins } from "./compare-sides.ts";
 import { countOwnGuests, firstName, hasRemoved, readSides, runningTwice, type Side } from "./facts.ts";
+import { protectionSteps } from "../../pve/zfs/protection.ts";
+import { previewMerge } from "./merge-sides.ts";
+import { formatReversals, type Reversal, readReversals } from "./reversals.ts";
 import { isReconnected, planSplitBrain } from "./split-brain.ts";
 
 interface RecoverOptions extends Consent {
@@ -54,7 +57,7 @@ export interface RecoverResult {
   readonly yielding: readonly string[];
   /** Whether corosync has reconnected all sides. */
   readonly joined: boolean;
-  /** The files that were merged from the discarded sides. `aside` lists those that are only in the backup. */
+  /** The files that were merged from the discarded sides. `aside` lists those with a conflict. */
   readonly putBack: readonly string[];
   readonly aside: readonly { readonly path: string; readonly why: string }[];
   /** The backup directory on each node that was changed. */
@@ -107,7 +110,10 @@ async function restoreQuorum(
   if (!options.acceptRisks.includes("alive")) assertNotShutOut(facts);
   if (!options.dryRun) await assertOff(own, missing, options, ui);
   const backupDir = backupPath("recover");
-  const plan = planForcedQuorum(own, missing, backupDir);
+  const forced = planForcedQuorum(own, missing, backupDir);
+  // The missing nodes may return with a database that replaces this one, so the copies must be kept from the start.
+  const protection = missing.length > 0 ? await protectionSteps(own.members.map(({ shell }) => shell)) : [];
+  const plan = { ...forced, steps: [...protection, ...forced.steps] };
   const result = {
     cluster: facts.name,
     living: own.names,
@@ -161,20 +167,21 @@ async function resolveSplitBrain(
   const winner = sides.reduce((best, side) => (wins(side.files, best.files) ? side : best));
   const losers = sides.filter((side, index) => side !== winner && (changes[index]?.length ?? 0) > 0);
   if (losers.length === 0 && !interrupted) throw nothingToChoose(winner, sides);
-  const keep = options.keep ?? interrupted?.keep ?? (await askSideToKeep(sides, winner, losers, options, ui));
+  const reversals = await readReversals(sides);
+  const keep = options.keep ?? interrupted?.keep ?? (await askSideToKeep(reversals, winner, losers, options, ui));
   const kept = sides.find(({ names }) => names.includes(keep));
   if (!kept) throw notReached(keep);
   const discarded = sides.filter((side) => side !== kept);
   await assertCanDiscard(kept, discarded);
-  const merges = discarded.map((side) => planMerge(side.files, kept.files, side.names));
+  const merge = await previewMerge(discarded, kept);
   const backupDir = interrupted?.backupDir ?? backupPath("recover");
-  const plan = planSplitBrain({ kept, discarded, merges, backupDir });
+  const plan = planSplitBrain({ kept, discarded, merge, reversals: formatReversals(kept, reversals.get(kept) ?? []), backupDir });
   const result = {
     cluster: clusterName,
     living: kept.names,
     yielding: discarded.flatMap(({ names }) => names),
-    putBack: merges.flatMap(({ merged }) => merged.map(({ path }) => path)),
-    aside: merges.flatMap(({ aside }) => aside.map(({ path, why }) => ({ path, why }))),
+    putBack: merge.merged,
+    aside: merge.conflicts,
     copies: backupDir,
   };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", joined: false, ...result };
@@ -217,7 +224,7 @@ function sideLines(sides: readonly Side[], changes: readonly (readonly SideChang
 const MOST_SHOWN = 12;
 
 async function askSideToKeep(
-  sides: readonly Side[],
+  reversals: ReadonlyMap<Side, readonly Reversal[]>,
   winner: Side,
   losers: readonly Side[],
   { dryRun }: RecoverOptions,
@@ -225,9 +232,12 @@ async function askSideToKeep(
 ): Promise<string> {
   const lost = losers.map(formatNames).join(" and ");
   progress.note(
-    `If the sides reconnected now, the configuration of ${formatNames(winner)} would win because it has more writes${lost === "" ? "" : `, and the changes made on ${lost} would be lost`}.`,
+    `If the sides reconnected now, the configuration of ${formatNames(winner)} would win because it has more writes${lost === "" ? "" : `, and the changes made on ${lost} would be lost unless tailmox has copies of them`}.`,
+    ...[...reversals].flatMap(([side, reversed]) => formatReversals(side, reversed)),
   );
-  const names = sides.map((side) => firstName(side));
+  const sides = [...reversals].sort(([, one], [, other]) => one.length - other.length);
+  const names = sides.map(([side]) => firstName(side));
+  const harmless = sides.filter(([, reversed]) => reversed.length === 0).map(([side]) => firstName(side));
   const chosen = dryRun ? undefined : await ask?.choose("Which side do you want to keep?", names);
   if (chosen !== undefined) return chosen;
   throw new UserError("E_NOT_AGREED", "no side was chosen to keep; nothing was changed", {
@@ -235,7 +245,7 @@ async function askSideToKeep(
       ask && !dryRun
         ? "the question was not answered"
         : "tailmox cannot ask during a dry run or without a terminal",
-    fix: `name a node of the side to keep: tailmox recover --keep ${names.join(", or --keep ")}`,
+    fix: `name a node of the side to keep: tailmox recover --keep ${harmless.join(", or --keep ") || "NODE"}`,
   });
 }
 
@@ -294,7 +304,7 @@ function nothingToRecover(cluster: string, own: Side, missing: readonly string[]
       `there is nothing to recover: "${cluster}" has quorum, and all nodes are online`,
       {
         likely: "the cluster recovered by itself",
-        fix: "if changes are missing after a split brain, see tailmox help recovery",
+        fix: "if changes are missing after a split brain, run tailmox doctor, and see tailmox help recovery",
       },
     );
   }

@@ -5,7 +5,7 @@
  * 2. Stop and mask corosync on the discarded nodes, and write YIELDS_TO there. From then on, the sides cannot reconnect
  *    and let pmxcfs choose a winner, not even after a power failure.
  * 3. Back up /etc/pve on the discarded nodes.
- * 4. Give the kept side quorum if it has none, and merge the files that only a discarded side has changed.
+ * 4. Give the kept side quorum if it has none, and merge the changes of the discarded sides (merge-sides.ts).
  * 5. Replace the database on the discarded nodes with that of the kept side.
  * 6. Start corosync there, and delete YIELDS_TO.
  *
@@ -23,30 +23,30 @@ import { runTransient } from "../../host/transient.ts";
 import { makeBackups } from "../../pve/backups.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
 import { readQuorum, resumeQdevice } from "../../pve/corosync/runtime.ts";
-import { updatePveFile } from "../../pve/files/write.ts";
+import { keepCopy } from "../../pve/split/periods.ts";
 import { forceQuorum, formatNames } from "../../pve/force-quorum.ts";
 import type { PartitionNode } from "../../pve/partitions.ts";
 import { HA_UNITS, stopHa } from "../leave/standalone.ts";
 import { endUnits } from "../rollback/restore.ts";
 import { tryReadMembers } from "../steps/own-cluster.ts";
-import { type MergePlan, planMerge } from "./compare-sides.ts";
-import { firstName, readSideFiles, type Side, YIELDS_TO } from "./facts.ts";
+import { mergeSides, type SidesMerge } from "./merge-sides.ts";
+import { firstName, type Side, YIELDS_TO } from "./facts.ts";
 import SWAP_DATABASE from "./swap-database.sh" with { type: "text" };
 
 /** The side to keep, and what happens to the others. */
 interface Resolution {
   readonly kept: Side;
   readonly discarded: readonly Side[];
-  /** One for each discarded side, in the same order. */
-  readonly merges: readonly MergePlan[];
+  readonly merge: SidesMerge;
+  /** Warnings about the failovers that keeping this side reverses. */
+  readonly reversals: readonly string[];
   /** The directory for the backups on each node. */
   readonly backupDir: string;
 }
 
-export function planSplitBrain({ kept, discarded, merges, backupDir }: Resolution): Plan {
+export function planSplitBrain({ kept, discarded, merge, reversals, backupDir }: Resolution): Plan {
   const members = discarded.flatMap((side) => side.members);
   const names = discarded.map(formatNames).join(" and ");
-  const merged = merges.flatMap((one) => one.merged.map(({ path }) => path));
   return {
     command: `recover --keep ${firstName(kept)}`,
     title: `Plan: keep the configuration of ${formatNames(kept)}, discard that of ${names}`,
@@ -55,14 +55,15 @@ export function planSplitBrain({ kept, discarded, merges, backupDir }: Resolutio
       stopCorosync(members, kept, backupDir),
       backUp(members, backupDir),
       ...(kept.quorate ? [] : [forceQuorum(kept)]),
-      mergeChanges(discarded, kept, backupDir, merged),
+      mergeChanges(discarded, kept, backupDir, merge),
       replaceDatabases(members, kept, backupDir),
       startCorosync(discarded, kept),
     ],
-    losses: merges.flatMap(({ aside, undeleted }) => [
-      ...aside.map(({ path, why }) => `Not merged, but kept in the backup: ${path} (${why}).`),
-      ...undeleted.map(({ path }) => `${path} was deleted on the discarded side, and will reappear.`),
-    ]),
+    losses: [
+      ...reversals,
+      ...merge.conflicts.map(({ path, why }) => `Conflict in ${path}: ${why}. Both versions are saved.`),
+      ...merge.warnings,
+    ],
   };
 }
 
@@ -74,7 +75,8 @@ function stopCorosync(members: readonly PartitionNode[], kept: Side, backupDir: 
     usually: "usually 3 s, or up to 60 s with HA",
     do: async () => {
       await Promise.all(
-        members.map(({ shell, facts }) => {
+        members.map(async ({ shell, facts, quorum }) => {
+          if (quorum?.quorate) await keepCopy(shell);
           const undo = `systemctl unmask corosync; systemctl start corosync; rm ${YIELDS_TO}`;
           return shell.change({ what: `stop corosync on ${facts.name}`, undo }, async (writer) => {
             await assertStillSplit(writer, kept);
@@ -124,7 +126,7 @@ function mergeChanges(
   discarded: readonly Side[],
   kept: Side,
   backupDir: string,
-  paths: readonly string[],
+  { merged: paths, conflicts }: SidesMerge,
 ): Step {
   const few = `${paths.slice(0, 3).join(", ")}${paths.length > 3 ? ` and ${paths.length - 3} more` : ""}`;
   return {
@@ -132,41 +134,26 @@ function mergeChanges(
     title:
       paths.length === 0
         ? "merge changes from the discarded side (there are none to merge)"
-        : `merge the files that changed only on the discarded side: ${few}`,
+        : `merge the changes of the discarded side into ${few}`,
     usually: "usually 1 s",
     do: async () => {
-      let count = 0;
-      for (const side of discarded) count += await mergeSide(side, kept, backupDir);
-      return `${counted(count, "file")} merged`;
+      for (const side of discarded) await setAside(side, conflicts, backupDir);
+      return `${counted(await mergeSides(discarded, kept), "file")} merged`;
     },
   };
 }
 
-/** The databases are read again, so that files that an earlier run has merged are skipped. */
-async function mergeSide(side: Side, kept: Side, backupDir: string): Promise<number> {
-  const [{ shell: from }] = side.members;
-  const [{ shell: to }] = kept.members;
-  const [theirs, ours] = await Promise.all([readSideFiles(side), readSideFiles(kept)]);
-  const { merged, aside } = planMerge(theirs, ours, side.names);
-  if (aside.length > 0) {
-    const change = { what: `save ${counted(aside.length, "file")} in ${backupDir}/aside`, undo: "nothing" };
-    await from.change(change, async (writer) => {
-      await runOrThrow(writer, ["install", "-d", "-m", "0700", `${backupDir}/aside`], failed);
-      const paths = aside.map(({ path }) => `./${path}`);
-      const tar: Argv = ["tar", "-x", "-C", `${backupDir}/aside`, "-f", `${backupDir}/etc-pve.tar`];
-      await runOrThrow(writer, [...tar, "--", ...paths], failed);
-    });
-  }
-  if (merged.length === 0) return 0;
-  const undo = `restore the files from ${backupDir}/etc-pve.tar`;
-  const what = `merge ${counted(merged.length, "file")} from ${formatNames(side)}`;
-  await to.change({ what, undo }, async (writer) => {
-    for (const { path } of merged) {
-      const text = await from.text(`/etc/pve/${path}`);
-      if (text !== undefined) await updatePveFile(writer, `/etc/pve/${path}`, () => text);
-    }
+/** Unpacks a side's own versions of the files in conflict from its backup. */
+async function setAside({ members: [{ shell }] }: Side, conflicts: SidesMerge["conflicts"], backupDir: string): Promise<void> {
+  const inBackup = (await shell.text(`${backupDir}/digests`)) ?? "";
+  const paths = conflicts.filter(({ path }) => inBackup.includes(`/etc/pve/${path}\n`)).map(({ path }) => `./${path}`);
+  if (paths.length === 0) return;
+  const change = { what: `save ${counted(paths.length, "file")} in ${backupDir}/aside`, undo: "nothing" };
+  await shell.change(change, async (writer) => {
+    await runOrThrow(writer, ["install", "-d", "-m", "0700", `${backupDir}/aside`], failed);
+    const tar: Argv = ["tar", "-x", "-C", `${backupDir}/aside`, "-f", `${backupDir}/etc-pve.tar`];
+    await runOrThrow(writer, [...tar, "--", ...paths], failed);
   });
-  return merged.length;
 }
 
 /**

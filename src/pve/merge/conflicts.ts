@@ -5,7 +5,7 @@ import { basename } from "node:path/posix";
 import type { Host, Reader } from "../../host/host.ts";
 import { parseState } from "../../host/state-file.ts";
 import { readPveFile } from "../files/pve-files.ts";
-import { updatePveFile } from "../files/write.ts";
+import { removePveFiles, updatePveFile } from "../files/write.ts";
 import { updateState } from "../state/access.ts";
 import { CONFLICTS_STATE, type Conflict, SAVED_VERSIONS } from "../state/conflicts.ts";
 import { guestOf, type PveFiles } from "./paths.ts";
@@ -20,8 +20,17 @@ interface NewConflict {
   readonly text: string | undefined;
   /** A clause without secrets, such as "both sides changed it". */
   readonly why: string;
-  /** For a guest whose VMID is taken: the jobs that are being disabled, and its side's files that refer to it. */
-  readonly duplicate?: { readonly jobs: readonly string[]; readonly references: PveFiles } | undefined;
+  readonly duplicate?: Duplicate | undefined;
+}
+
+/** What belongs to a guest whose VMID is taken. */
+interface Duplicate {
+  /** The other guest's jobs that are being disabled. */
+  readonly jobs: readonly string[];
+  /** The files of its side that refer to it. */
+  readonly references: PveFiles;
+  /** Its configuration at the start of the period, if an earlier period has created it. */
+  readonly replaces: string | undefined;
 }
 
 /**
@@ -37,9 +46,9 @@ export async function saveConflict(
     .slice(0, 40)}-${digestOf(path, text).slice(0, 6)}`;
   const isSaved = (one: Conflict) => one.id === id;
   const saved = await readConflicts(here);
+  const first = duplicate && saved.find((one) => one.duplicate && one.path === path);
+  if (first && (await updateDuplicate(here, first, text, duplicate))) return;
   if (saved.some(isSaved)) return;
-  // Another node of that side may have saved another version of the same guest, which can be renumbered only once.
-  const isFirst = !saved.some((one) => one.duplicate && one.path === path);
   const conflict: Conflict = {
     id,
     period,
@@ -47,7 +56,8 @@ export async function saveConflict(
     path,
     why,
     ...(text === undefined && { isDeleted: true }),
-    ...(duplicate && isFirst && { duplicate: { jobs: [...duplicate.jobs] } }),
+    // A guest can be renumbered only once, however many versions of it there are.
+    ...(duplicate && !first && { duplicate: { jobs: [...duplicate.jobs] } }),
   };
   const files = savedFiles(conflict);
   const texts = [
@@ -64,6 +74,34 @@ export async function saveConflict(
     await updateState(writer, CONFLICTS_STATE, (state = { conflicts: [] }) =>
       state.conflicts.some(isSaved) ? state : { conflicts: [...state.conflicts, conflict] },
     );
+  });
+}
+
+/** Takes the later state of a guest that is already saved. Returns false if this version does not descend from that one. */
+async function updateDuplicate(here: Host, conflict: Conflict, text: string | undefined, { references, replaces }: Duplicate): Promise<boolean> {
+  const files = savedFiles(conflict);
+  const saved = await readPveFile(here, files.discarded);
+  if (saved !== replaces) return saved === text;
+  await here.change({ what: `update ${files.discarded}`, undo: "nothing" }, async (writer) => {
+    await updatePveFile(writer, files.references, () => JSON.stringify(Object.fromEntries(references)));
+    await updatePveFile(writer, files.discarded, () => text);
+  });
+  return true;
+}
+
+/** Ends a conflict, and moves its saved versions to a directory of this node. */
+export async function closeConflict(here: Host, { id }: Conflict, backupDir: string): Promise<void> {
+  const files = Object.values(savedFiles({ id }));
+  await here.change({ what: `move the conflict ${id} to ${backupDir}`, undo: "nothing" }, async (writer) => {
+    for (const file of files) {
+      const text = await readPveFile(writer, file);
+      if (text !== undefined) await writer.write(`${backupDir}/${basename(file)}`, text, 0o600);
+    }
+    await updateState(writer, CONFLICTS_STATE, (state) => {
+      const conflicts = state?.conflicts.filter((one) => one.id !== id) ?? [];
+      return conflicts.length > 0 ? { conflicts } : undefined;
+    });
+    await removePveFiles(writer, files);
   });
 }
 

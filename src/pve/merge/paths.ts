@@ -1,6 +1,30 @@
 /** Texts of files by their path relative to /etc/pve, as `Reader.text` returns them. */
 export type PveFiles = ReadonlyMap<string, string>;
 
+/** A period in which some nodes changed an /etc/pve that has been discarded since. */
+export interface LostPeriod {
+  /** A name that is safe in a file name. */
+  readonly id: string;
+  /** The nodes of that side. */
+  readonly nodes: readonly string[];
+  /** /etc/pve at the start and at the end of the period. */
+  readonly base: PveFiles;
+  readonly lost: PveFiles;
+  /** The paths that the caller deals with. */
+  readonly skip?: (path: string) => boolean;
+}
+
+/** What the rules need to know about the present /etc/pve. */
+export interface Present {
+  readonly nodes: readonly string[];
+  /** The path of each guest's configuration, by VMID. */
+  readonly guests: ReadonlyMap<string, string>;
+  /** The texts of user.cfg and storage.cfg, and of the guests that the discarded side has elsewhere or has deleted. */
+  readonly files: PveFiles;
+  /** The paths of the guests that wait for a free VMID. */
+  readonly duplicates: readonly string[];
+}
+
 export function guestOf(path: string): { readonly id: string; readonly node: string } | undefined {
   const [, node, id] = /^nodes\/([^/]+)\/(?:qemu-server|lxc)\/(\d+)\.conf$/.exec(path) ?? [];
   return node === undefined || id === undefined ? undefined : { id, node };

@@ -2,39 +2,19 @@
 
 import { storageOfSecret } from "../files/pve-files.ts";
 import { parseSections } from "../files/section-file.ts";
-import { mergeFile } from "./merge-file.ts";
-import { guestOf, guestPaths, isWrittenByServices, type PveFiles } from "./paths.ts";
+import { parseGuestConfig } from "../guests/config.ts";
+import { isSameGuest } from "../guests/identity.ts";
+import { type GuestObstacle, guestObstacles, isWithheld } from "./guests.ts";
+import { mergeFile, mergeMovedGuest } from "./merge-file.ts";
+import { guestOf, isWrittenByServices, type LostPeriod, type Present, type PveFiles } from "./paths.ts";
 import { withoutGuests } from "./references.ts";
 import { withoutSecretsOf } from "./second-factors.ts";
 import { removedIn } from "./users.ts";
 
-/** A period in which some nodes changed an /etc/pve that has been discarded since. */
-export interface LostPeriod {
-  /** A name that is safe in a file name. */
-  readonly id: string;
-  /** The nodes of that side. */
-  readonly nodes: readonly string[];
-  /** /etc/pve at the start and at the end of the period. */
-  readonly base: PveFiles;
-  readonly lost: PveFiles;
-  /** The paths that the caller deals with. */
-  readonly skip?: (path: string) => boolean;
-}
-
-/** What the rules need to know about the present /etc/pve. */
-export interface Present {
-  readonly nodes: readonly string[];
-  /** The path of each guest's configuration, by VMID. */
-  readonly guests: ReadonlyMap<string, string>;
-  /** The texts of user.cfg and storage.cfg. */
-  readonly users: string;
-  readonly storages: string;
-  /** The paths of the guests that wait for a free VMID. */
-  readonly duplicates: readonly string[];
-}
-
 export interface FileMerge {
   readonly path: string;
+  /** The discarded version, which is saved if there is a conflict. */
+  readonly lost: string | undefined;
   /** For a guest whose VMID belongs to another guest: the discarded side's files that refer to it. */
   readonly references?: PveFiles;
   /** Computes the new text from the present one. `why` is set if there is a conflict. */
@@ -45,53 +25,52 @@ export interface FileMerge {
 export function planMerges(period: LostPeriod, present: Present): FileMerge[] {
   const { base, lost, skip } = period;
   const changed = changedPaths(period);
-  const obstacles = new Map(changed.map((path) => [path, obstacleTo(path, period, present)]));
-  const duplicates = changed.filter((path) => isDuplicate(path, period, present));
-  const deletedHere = [...guestPaths(lost.keys())].flatMap(([id, path]) =>
-    base.has(path) && !present.guests.has(id) && !skip?.(path) ? path : [],
-  );
-  // What that side says about these guests is taken out of both of its versions, so that it is no change.
-  const withheld = new Set(
-    guestPaths([
-      ...changed.filter((path) => obstacles.get(path)),
-      ...deletedHere,
-      ...present.duplicates.filter((path) => lost.has(path)),
-    ]).keys(),
-  );
-  const isRemoved = removedIn({
-    base: base.get("user.cfg") ?? "",
-    lost: lost.get("user.cfg") ?? "",
-    current: present.users,
-  });
+  const isSkipped = ({ paths }: GuestObstacle) => Object.values(paths).some((path) => path && skip?.(path));
+  // Whoever deals with a duplicate, its entries must never reach the other guest.
+  const guests = guestObstacles(period, present).filter((one) => one.kind === "duplicate" || !isSkipped(one));
+  const isRemoved = removedIn({ base: base.get("user.cfg") ?? "", lost: lost.get("user.cfg") ?? "", current: present.files.get("user.cfg") ?? "" });
   const secrets = changed.includes("user.cfg") ? SECRETS.filter((path) => !skip?.(path)) : [];
 
   const apply = (path: string, current: string | undefined) => {
-    const why = obstacles.get(path);
+    const why = obstacleTo(path, period, present);
     if (why) return current === lost.get(path) ? { text: current } : { text: current, why };
-    // A permission that was removed is a revocation, whichever guest it is on.
-    const before = path === "user.cfg" ? base.get(path) : withoutGuests(path, base.get(path), withheld);
-    const after = obstacles.has(path) ? withoutGuests(path, lost.get(path), withheld) : before;
+    // What that side says about these guests is taken out of both of its versions, so that it is no change.
+    const withheld = new Set(guests.filter((one) => isWithheld(one, path)).map(({ id }) => id));
+    const [before, after] = [base, lost].map((files) => withoutGuests(path, files.get(path), withheld));
     const { text, hasConflict, entries } = mergeFile(path, before, after, current);
     return {
-      text:
-        text && SECRETS.includes(path) ? withoutSecretsOf(text, (name) => isRemoved("token", name)) : text,
+      text: text && SECRETS.includes(path) ? withoutSecretsOf(text, (name) => isRemoved("token", name)) : text,
       ...(hasConflict && { why: describe(entries, after, current) }),
     };
   };
   const rank = (path: string) => {
-    if (duplicates.includes(path)) return 0;
     // A user must not be able to log in before the second factor is there, and a guest needs its storage and its rules.
-    if (/^(?:priv\/|firewall\/|storage\.cfg$)/.test(path)) return 1;
+    if (/^(?:priv\/|firewall\/|storage\.cfg$)/.test(path)) return 0;
     // A VMID has to be free before it is used again, and a guest has to exist before its jobs do.
-    return guestOf(path) ? (lost.has(path) ? 3 : 2) : 4;
+    return guestOf(path) ? (lost.has(path) ? 2 : 1) : 3;
   };
-  return [...new Set([...changed, ...secrets])]
+  const files = [...new Set([...changed, ...secrets])]
+    .filter((path) => !guests.some(({ id }) => id === guestOf(path)?.id))
     .sort((one, other) => rank(one) - rank(other))
-    .map((path) => ({
-      path,
-      apply: (current) => apply(path, current),
-      ...(duplicates.includes(path) && { references: referencesTo(path, lost) }),
-    }));
+    .map((path): FileMerge => ({ path, lost: lost.get(path), apply: (current) => apply(path, current) }));
+  return [...guests.flatMap((one) => (isSkipped(one) ? [] : planGuest(one, period, present))), ...files];
+}
+
+function planGuest({ id, paths, kind, why }: GuestObstacle, period: LostPeriod, present: Present): FileMerge[] {
+  const path = paths.lost ?? paths.base ?? "";
+  const [base, lost] = [period.base.get(path), period.lost.get(path)];
+  const conflict: FileMerge = { path, lost, apply: (text) => ({ text, why }) };
+  if (kind === "duplicate") return [{ ...conflict, references: referencesTo(id, period.lost) }];
+  if (base === lost) return [];
+  const now = paths.current;
+  if (!base || !lost || !now || !isSameGuest(parseGuestConfig(base), parseGuestConfig(present.files.get(now) ?? ""))) return [conflict];
+  // That side has edited the guest where it was, so the settings can follow it.
+  const apply = (current: string | undefined) => {
+    if (current === undefined) return { text: current, why };
+    const { text, hasConflict } = mergeMovedGuest(now, base, lost, current);
+    return { text, ...(hasConflict && { why }) };
+  };
+  return [{ path: now, lost, apply }];
 }
 
 const SECRETS = ["priv/token.cfg", "priv/shadow.cfg", "priv/tfa.cfg"];
@@ -116,28 +95,16 @@ function obstacleTo(path: string, period: LostPeriod, present: Present): string 
   if (node === undefined) return obstacleToSecret(path, period, present);
   if (!present.nodes.includes(node))
     return lost.has(path) ? `${node} is not a node of the cluster` : undefined;
-  // Only a guest's own node can stop it and delete its disks.
-  if (!lost.has(path))
-    return nodes.includes(node)
-      ? undefined
-      : `it was deleted without contact to ${node}, which still uses it`;
-  const id = guestOf(path)?.id ?? "";
-  const other = present.guests.get(id);
-  if (other === undefined || other === path) return undefined;
-  if (isDuplicate(path, period, present))
-    return `VMID ${id} was also given to a guest on ${guestOf(other)?.node}`;
-  // A VM was replaced by a container, or the reverse. The old one is deleted first.
-  return guestOf(other)?.node === node && base.has(other) && nodes.includes(node)
-    ? undefined
-    : `guest ${id} is now on ${guestOf(other)?.node}`;
+  return lost.has(path) || nodes.includes(node) ? undefined : `it was deleted without contact to ${node}, which still uses it`;
 }
 
 /** If both sides have added a storage with one ID, the password or the encryption key of one does not fit the other. */
 function obstacleToSecret(
   path: string,
   { base, lost }: LostPeriod,
-  { storages }: Present,
+  { files }: Present,
 ): string | undefined {
+  const storages = files.get("storage.cfg") ?? "";
   const id = storageOfSecret(
     path,
     parseSections(storages).map((one) => one.id),
@@ -147,15 +114,8 @@ function obstacleToSecret(
   return entries.includes(id) ? `the sides disagree about the storage ${id}` : undefined;
 }
 
-function isDuplicate(path: string, { base, lost }: LostPeriod, present: Present): boolean {
-  const guest = guestOf(path);
-  const owner = guestOf(present.guests.get(guest?.id ?? "") ?? "")?.node;
-  if (!guest || !lost.has(path) || !present.nodes.includes(guest.node)) return false;
-  return owner !== undefined && owner !== guest.node && !guestPaths(base.keys()).has(guest.id);
-}
-
-function referencesTo(guestPath: string, files: PveFiles): PveFiles {
-  const ids = new Set(guestPaths([guestPath]).keys());
+function referencesTo(id: string, files: PveFiles): PveFiles {
+  const ids = new Set([id]);
   return new Map([...files].filter(([path, text]) => withoutGuests(path, text, ids) !== text));
 }
 

@@ -12,8 +12,8 @@ import { readGuestNumbers, readPveFile } from "../files/pve-files.ts";
 import { editSections, isOn, parseSections, setting } from "../files/section-file.ts";
 import { updatePveFile, writeFailed } from "../files/write.ts";
 import { readConflicts, saveConflict } from "./conflicts.ts";
-import { guestOf, guestPaths } from "./paths.ts";
-import { changedPaths, type FileMerge, type LostPeriod, type Present, planMerges } from "./plan.ts";
+import { guestOf, guestPaths, type LostPeriod, type Present, type PveFiles } from "./paths.ts";
+import { changedPaths, type FileMerge, planMerges } from "./plan.ts";
 
 export type { PveFiles } from "./paths.ts";
 
@@ -33,12 +33,15 @@ export async function putBack(
   return { merged, conflicts };
 }
 
+/** Texts that count instead of those in /etc/pve, because an earlier merge is going to write them. */
+type Pending = ReadonlyMap<string, string | undefined>;
+
 /** Plans the merge against the present /etc/pve, and changes nothing. */
-export async function readMerges(reader: Reader, period: LostPeriod): Promise<FileMerge[]> {
-  return changedPaths(period).length === 0 ? [] : planMerges(period, await readPresent(reader));
+export async function readMerges(reader: Reader, period: LostPeriod, pending: Pending = new Map()): Promise<FileMerge[]> {
+  return changedPaths(period).length === 0 ? [] : planMerges(period, await readPresent(reader, period, pending));
 }
 
-async function readPresent(reader: Reader): Promise<Present> {
+async function readPresent(reader: Reader, { base, lost }: LostPeriod, pending: Pending): Promise<Present> {
   const nodes = (await readNodeList(reader)).map(({ name }) => name);
   if (nodes.length === 0)
     throw writeFailed("merging the changes of a split", "corosync.conf could not be read");
@@ -46,28 +49,29 @@ async function readPresent(reader: Reader): Promise<Present> {
   const containers = new Set<string>();
   for (const node of new Set(owners.map(([, node]) => node)))
     for (const name of await reader.list(`/etc/pve/nodes/${node}/lxc`)) containers.add(name);
+  const listed = (owners.map(([id, node]) => `nodes/${node}/${containers.has(`${id}.conf`) ? "lxc" : "qemu-server"}/${id}.conf`));
+  const guests = guestPaths([...listed, ...pending.keys()].filter((path) => !pending.has(path) || pending.get(path) !== undefined));
+  const known = guestPaths([...base.keys(), ...lost.keys()]);
+  const elsewhere = [...guests].flatMap(([id, path]) => (known.has(id) && !lost.has(path) ? path : []));
+  const files = new Map<string, string>();
+  for (const path of ["user.cfg", "storage.cfg", ...elsewhere]) files.set(path, pending.get(path) ?? (await readPveFile(reader, `/etc/pve/${path}`)) ?? "");
   return {
     nodes,
-    guests: guestPaths(
-      owners.map(
-        ([id, node]) => `nodes/${node}/${containers.has(`${id}.conf`) ? "lxc" : "qemu-server"}/${id}.conf`,
-      ),
-    ),
-    users: (await readPveFile(reader, "/etc/pve/user.cfg")) ?? "",
-    storages: (await readPveFile(reader, "/etc/pve/storage.cfg")) ?? "",
+    guests,
+    files,
     duplicates: (await readConflicts(reader)).flatMap(({ path, duplicate }) => (duplicate ? path : [])),
   };
 }
 
-async function applyMerge(here: Host, period: LostPeriod, { path, references, apply }: FileMerge) {
-  const { id, nodes, lost } = period;
+async function applyMerge(here: Host, period: LostPeriod, { path, lost, references, apply }: FileMerge) {
+  const { id, nodes, base } = period;
   const file = `/etc/pve/${path}`;
   for (let attempt = 0; attempt < 10; attempt++) {
     const current = await readPveFile(here, file);
     const { text, why } = apply(current);
-    const duplicate = references && { references, jobs: await jobsOnto(here, path) };
-    if (why) await saveConflict({ here }, { id, nodes, path, text: lost.get(path), why, duplicate });
-    if (duplicate) await disableJobs(here, duplicate.jobs);
+    const duplicate = references && { references, replaces: base.get(path), jobs: await jobsOnto(here, path, references) };
+    if (why) await saveConflict({ here }, { id, nodes, path, text: lost, why, duplicate });
+    if (duplicate) await setJobsDisabled(here, duplicate.jobs, true);
     const outcome = { isWritten: text !== current, hasConflict: why !== undefined };
     if (text === current) return outcome;
     const change = { what: `merge the changes of ${nodes.join(", ")} into ${file}`, undo: `edit ${file}` };
@@ -80,25 +84,25 @@ async function applyMerge(here: Host, period: LostPeriod, { path, references, ap
 
 const JOBS_FILE = "/etc/pve/replication.cfg";
 
-/** The enabled jobs that would take a second guest's disks for replicas, because they have the same names. */
-async function jobsOnto(reader: Reader, path: string): Promise<string[]> {
+/** The enabled jobs that would take a second guest's disks or replicas for their own, because the names are the same. */
+async function jobsOnto(reader: Reader, path: string, references: PveFiles): Promise<string[]> {
   const guest = guestOf(path);
-  return parseSections((await readPveFile(reader, JOBS_FILE)) ?? "")
-    .filter(
-      (job) =>
-        job.id.startsWith(`${guest?.id}-`) && setting(job, "target") === guest?.node && !isOn(job, "disable"),
-    )
+  const jobsIn = (text = "") => parseSections(text).filter(({ id }) => id.startsWith(`${guest?.id}-`));
+  const nodes = [guest?.node, ...jobsIn(references.get("replication.cfg")).map((job) => setting(job, "target"))];
+  return jobsIn(await readPveFile(reader, JOBS_FILE))
+    .filter((job) => nodes.includes(setting(job, "target")) && !isOn(job, "disable"))
     .map(({ id }) => id);
 }
 
-async function disableJobs(here: Host, jobs: readonly string[]): Promise<void> {
+export async function setJobsDisabled(here: Host, jobs: readonly string[], isDisabled: boolean): Promise<void> {
   if (jobs.length === 0) return;
-  const change = { what: `disable the replication job ${jobs.join(", ")}`, undo: "pvesr enable JOB" };
+  const [verb, inverse] = isDisabled ? ["disable", "enable"] : ["enable", "disable"];
+  const change = { what: `${verb} the replication job ${jobs.join(", ")}`, undo: `pvesr ${inverse} JOB` };
   await here.change(change, (writer) =>
     updatePveFile(
       writer,
       JOBS_FILE,
-      (text) => text && editSections(text, ({ id }) => (jobs.includes(id) ? { disable: "" } : {})),
+      (text) => text && editSections(text, ({ id }) => (jobs.includes(id) ? { disable: isDisabled ? "" : null } : {})),
     ),
   );
 }

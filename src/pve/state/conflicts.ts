@@ -1,6 +1,6 @@
 import { z } from "zod";
 import { line } from "../../host/json.ts";
-import type { StateFile } from "../../host/state-file.ts";
+import { type StateFile, usableState } from "../../host/state-file.ts";
 import { nodeName } from "../membership.ts";
 
 /** The saved versions may contain secrets, and only root can read priv/. The list of them has none. */
@@ -25,6 +25,8 @@ const conflictJson = z.object({
       jobs: z.array(line),
       /** The free VMID that it is being given. */
       to: z.int().optional(),
+      /** It was running when that began. */
+      mustStart: z.boolean().optional(),
     })
     .optional(),
 });
@@ -36,3 +38,8 @@ export const CONFLICTS_STATE: StateFile<{ conflicts: Conflict[] }> = {
   records: "the configuration changes that could not be merged after a split brain",
   fix: `run mv ${CONFLICTS_FILE} /root/. The saved versions stay in ${SAVED_VERSIONS}, but tailmox no longer reports them`,
 };
+
+/** For `status` and `doctor`, which report a damaged file as a finding: returns undefined for one. */
+export function parseConflicts(text: string | undefined): Conflict[] | undefined {
+  return usableState(CONFLICTS_STATE, text)?.conflicts;
+}

@@ -1,0 +1,141 @@
+import { z } from "zod";
+import { UserError } from "../../errors.ts";
+import { parseJson } from "../../host/json.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { readGuestNumbers, readPveFile } from "../../pve/files/pve-files.ts";
+import { parseSections, type Section, setting } from "../../pve/files/section-file.ts";
+import { configPath, type GuestId, readConfigFiles } from "../../pve/guests/guest.ts";
+import { parseVolume, volumesOf } from "../../pve/guests/renumber-config.ts";
+import { isShared, listVolumes, storageOf } from "../../pve/guests/storage.ts";
+import { listRunning } from "../../pve/membership.ts";
+import { readConflicts, savedFiles } from "../../pve/merge/conflicts.ts";
+import { withoutTaskLock } from "../../pve/merge/guest-config.ts";
+import { guestOf, type PveFiles } from "../../pve/merge/paths.ts";
+import type { PveNode } from "../../pve/nodes.ts";
+import type { Conflict } from "../../pve/state/conflicts.ts";
+import { readStorages } from "../import/guest-facts.ts";
+
+/** A guest that is not in /etc/pve, because another guest has its VMID. */
+interface Unlisted {
+  readonly conflict: Conflict;
+  /** The name of its node. */
+  readonly home: string;
+  readonly node: PveNode;
+  /** The nodes to which it was replicated. */
+  readonly targets: readonly PveNode[];
+  readonly tool: GuestId["tool"];
+  readonly from: number;
+  readonly config: string;
+  /** The files of its side that referred to it. */
+  readonly references: PveFiles;
+  /** The IDs of the volumes that have its VMID in their names. */
+  readonly volumes: readonly string[];
+  readonly storages: readonly Section[];
+}
+
+export interface Duplicate extends Unlisted {
+  readonly to: number;
+  readonly mustStart: boolean;
+  /** An earlier run has renamed its disks and created its configuration. */
+  readonly isRenamed: boolean;
+}
+
+/** Throws E_NOTHING_TO_RECOVER, E_MEMBER_UNREACHED or E_RENUMBER. */
+export async function readDuplicate(cluster: Cluster, vmid: string): Promise<Duplicate> {
+  const guest = await readUnlisted(cluster, vmid);
+  const { conflict, node, home, tool, from, config, volumes } = guest;
+  const { to: chosen, mustStart: wasRunning = false } = conflict.duplicate ?? {};
+  const there = chosen && (await readPveFile(node, configPath({ id: `${chosen}`, tool }, home)));
+  if (chosen && there === placeholderFor(from)) return { ...guest, to: chosen, mustStart: wasRunning, isRenamed: false };
+  const stored = await readStored(guest, [node]);
+  // If the disks still have their names, somebody else has taken the chosen VMID since.
+  if (chosen && there && (volumes.length > 0 ? !volumes.some((id) => stored.includes(id)) : there === config))
+    return { ...guest, to: chosen, mustStart: wasRunning, isRenamed: true };
+  await assertSoleUser(guest);
+  const disks = [...stored, ...(await readStored(guest, guest.targets))];
+  const taken = new Set([...[...(await readGuestNumbers(node)).keys()].map(Number), ...disks.map((id) => parseVolume(id)?.owner)]);
+  let to = from + 1;
+  while (taken.has(to)) to++;
+  return { ...guest, to, mustStart: wasRunning || (await listRunning(node)).includes(vmid), isRenamed: false };
+}
+
+async function readUnlisted(cluster: Cluster, vmid: string): Promise<Unlisted> {
+  const { here } = cluster;
+  const conflict = (await readConflicts(here)).find(({ path, duplicate }) => duplicate && guestOf(path)?.id === vmid);
+  const home = conflict && guestOf(conflict.path)?.node;
+  if (!conflict || !home) {
+    throw new UserError("E_NOTHING_TO_RECOVER", `no second guest has the VMID ${vmid}`, {
+      likely: "it has already been renumbered, or this is not its VMID",
+      fix: "tailmox doctor shows each conflict with its command",
+    });
+  }
+  const files = savedFiles(conflict);
+  const config = await readPveFile(here, files.discarded);
+  const references = z.record(z.string(), z.string()).safeParse(parseJson((await readPveFile(here, files.references)) ?? "")).data;
+  if (!config || !references) {
+    throw new UserError("E_STATE_FILE", `${config ? files.references : files.discarded} is missing or damaged`, {
+      likely: "it was edited or deleted by hand",
+      fix: `restore the file, or give the guest up: tailmox recover --dismiss ${conflict.id}`,
+    });
+  }
+  const { members } = await cluster.status();
+  const jobs = parseSections(references["replication.cfg"] ?? "").filter(({ id }) => id.startsWith(`${vmid}-`));
+  const targets = members.map(({ name }) => name).filter((name) => jobs.some((job) => setting(job, "target") === name));
+  return {
+    conflict,
+    home,
+    node: await cluster.node(home),
+    targets: [...(await cluster.nodes(targets)).values()],
+    tool: /\/lxc\/\d+\.conf$/.test(conflict.path) ? "pct" : "qm",
+    from: Number(vmid),
+    config: withoutTaskLock(config, undefined),
+    references: new Map(Object.entries(references)),
+    volumes: volumesOf(config).flatMap(({ id, owner }) => (owner === Number(vmid) ? id : [])),
+    storages: await readStorages(here),
+  };
+}
+
+/** All volumes that these nodes have on the guest's storages. A target need not have every storage. */
+async function readStored(guest: Unlisted, nodes: readonly PveNode[]): Promise<string[]> {
+  const stored: string[] = [];
+  for (const storage of new Set(guest.volumes.flatMap((id) => parseVolume(id)?.storage ?? []))) {
+    for (const node of nodes) {
+      const listed = await listVolumes(node, node.name, storage);
+      if (typeof listed !== "string") stored.push(...listed);
+      else if (node === guest.node) throw cannotRenumber(guest, `the storage ${storage} cannot be listed (${listed})`);
+    }
+  }
+  return stored;
+}
+
+/** The process and the disks are only known by their VMID, so no listed guest may have a claim to them. */
+async function assertSoleUser(guest: Unlisted): Promise<void> {
+  const { node, home, from, volumes, storages } = guest;
+  const owner = (await readGuestNumbers(node)).get(`${from}`);
+  if (owner === home) {
+    throw new UserError("E_RENUMBER", `both guests with the VMID ${from} are on ${home}`, {
+      likely: "the listed one has been moved there, and tailmox cannot tell their processes and disks apart",
+      fix: `move it to another node with tailmox migrate ${from} NODE, then run the same command again`,
+    });
+  }
+  const shared = volumes.filter((id) => storages.some((one) => one === storageOf(storages, id) && isShared(one)));
+  for (const name of new Set([home, owner ?? home])) {
+    const reachable = name === home ? volumes : shared;
+    for (const { id, text } of await readConfigFiles(node, name)) {
+      const used = reachable.find((volid) => volumesOf(text).some((one) => `${one.id}/`.startsWith(`${volid}/`)));
+      if (used) throw cannotRenumber(guest, `guest ${id} on ${name} also uses ${used}`);
+    }
+  }
+}
+
+/** This configuration reserves the new VMID while the disks are renamed. */
+export function placeholderFor(from: number): string {
+  return `#"tailmox recover --renumber ${from}" is giving this number to a guest\nlock: create\n`;
+}
+
+export function cannotRenumber({ from, home }: Unlisted, likely: string): UserError {
+  return new UserError("E_RENUMBER", `the second guest ${from} on ${home} could not be renumbered`, {
+    likely,
+    fix: "fix the cause, then run the same command again. If its disks cannot be renamed, see tailmox help recovery",
+  });
+}

@@ -1,0 +1,146 @@
+/**
+ * `tailmox recover --renumber` brings back a guest whose VMID the other side of a split brain has also given away. The
+ * new VMID is recorded in the conflict first, and the conflict ends last, so a second run resumes the first.
+ */
+
+import { UserError } from "../../errors.ts";
+import { type Argv, backupPath } from "../../host/host.ts";
+import { runOrThrow } from "../../host/run.ts";
+import { applySteps, type Step } from "../../host/step.ts";
+import { agreed, type Consent, type Ui } from "../../host/ui.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { guestTitle, parseGuestConfig, startupOf } from "../../pve/guests/config.ts";
+import { renumberConfig, renumberJobs, renumberUsers, renumberVolume } from "../../pve/guests/renumber-config.ts";
+import { datasetOf, storageOf } from "../../pve/guests/storage.ts";
+import { closeConflict } from "../../pve/merge/conflicts.ts";
+import { putBack, setJobsDisabled } from "../../pve/merge/put-back.ts";
+import { withoutGuests } from "../../pve/merge/references.ts";
+import type { PveNode } from "../../pve/nodes.ts";
+import { syncDisk } from "../../pve/publish-address.ts";
+import { CONFLICTS_STATE } from "../../pve/state/conflicts.ts";
+import { jobSnapshot, parseJobSnapshot } from "../../pve/zfs/names.ts";
+import MOVE_DISKS from "../import/move-disks.pl" with { type: "text" };
+import { cannotRenumber, type Duplicate, placeholderFor, readDuplicate } from "./duplicate-facts.ts";
+import SHUT_DOWN from "./shut-down-unlisted.pl" with { type: "text" };
+
+export async function renumberDuplicate(cluster: Cluster, vmid: string, options: Consent, ui: Ui) {
+  const guest = await readDuplicate(cluster, vmid);
+  const { home, from, to, config, mustStart } = guest;
+  const steps = [renameDisks(cluster, guest), restoreSettings(cluster, guest), finish(cluster, guest)];
+  const plan = {
+    command: `recover --renumber ${from}`,
+    title: `Plan: give ${guestTitle(vmid, parseGuestConfig(config))} on ${home} the VMID ${to}`,
+    steps,
+    losses: [
+      ...(mustStart ? ["The guest is shut down, and started again with its new VMID."] : []),
+      `Its existing backups keep the VMID ${from}, so pruning the other guest's backups can delete them.`,
+    ],
+  };
+  const result = { node: home, from, to };
+  if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
+  await applySteps(cluster.here, steps, ui.progress);
+  return { outcome: "renumbered", ...result };
+}
+
+function renameDisks(cluster: Cluster, guest: Duplicate): Step {
+  const { conflict, node, tool, from, to, config, volumes, mustStart, isRenamed } = guest;
+  return {
+    name: "renumber",
+    title: `${mustStart ? "shut the guest down, " : ""}rename its disks and create its configuration`,
+    usually: "usually 5 s, plus the shutdown",
+    check: async () => isRenamed,
+    do: async () => {
+      const change = { what: `give the second guest ${from} the VMID ${to}`, undo: "nothing" };
+      const duplicate = { jobs: [], ...conflict.duplicate, to, mustStart };
+      await cluster.state(CONFLICTS_STATE).update(change, (state) => state && { conflicts: state.conflicts.map((one) => (one.id === conflict.id ? { ...one, duplicate } : one)) });
+      const disks = volumes.flatMap((id) => [id, renumberVolume(id, from, to)]);
+      const input = ["", "", "", renumberConfig(config, from, to), placeholderFor(from)].join("\0");
+      const { downS } = startupOf(parseGuestConfig(config));
+      const staysUp = (_: string, likely: string) =>
+        new UserError("E_RENUMBER", `the second guest ${from} on ${guest.home} did not shut down`, {
+          likely,
+          fix: "log in to the guest and shut it down, then run the same command again",
+        });
+      await node.change(change, async (writer) => {
+        await runOrThrow(writer, ["perl", "-e", SHUT_DOWN, tool, `${from}`, `${downS}`], staysUp, { timeoutMs: (downS + 60) * 1000 });
+        const argv: Argv = ["perl", "-e", MOVE_DISKS, tool, `${from}`, `${to}`, ...disks];
+        await runOrThrow(writer, argv, (_, likely) => cannotRenumber(guest, likely), { input, timeoutMs: 300_000 });
+        await syncDisk(writer);
+      });
+      return `${from} -> ${to}`;
+    },
+  };
+}
+
+function restoreSettings(cluster: Cluster, guest: Duplicate): Step {
+  const { conflict, node, targets, from, to, references } = guest;
+  return {
+    name: "settings",
+    title: "restore its replicas, jobs, HA entry, firewall rules and permissions",
+    usually: "usually 3 s",
+    do: async () => {
+      for (const target of [...targets, node]) await renameReplicas(guest, target);
+      const [base, lost] = [new Map<string, string>(), new Map<string, string>()];
+      for (const [path, text] of references) {
+        const renumbered = RENUMBER[path]?.(text, from, to);
+        if (path === `firewall/${from}.fw`) lost.set(`firewall/${to}.fw`, text);
+        if (renumbered === undefined) continue;
+        base.set(path, withoutGuests(path, text, new Set([`${from}`])) ?? "");
+        lost.set(path, renumbered);
+      }
+      const { conflicts } = await putBack(cluster, { id: conflict.period, nodes: conflict.nodes, base, lost });
+      return conflicts.length === 0 ? "restored" : { warning: `tailmox doctor shows a conflict in ${conflicts.join(", ")}` };
+    },
+  };
+}
+
+/** tailmox's own records are left out. The network service learns the guest's addresses again. */
+const RENUMBER: Readonly<Record<string, typeof renumberJobs>> = {
+  "user.cfg": renumberUsers,
+  "jobs.cfg": renumberJobs,
+  "replication.cfg": (text, from, to) => text.replace(new RegExp(`(?<=^local:\\s*)${from}(?=-)`, "gm"), `${to}`),
+  "ha/resources.cfg": renumberResources,
+  "ha/rules.cfg": renumberResources,
+};
+
+function renumberResources(text: string, from: number, to: number): string {
+  return text.replace(new RegExp(`(?<=\\b(?:vm|ct): *)${from}\\b`, "g"), `${to}`);
+}
+
+/**
+ * A replica is this guest's only if it shares a snapshot with its disk. The snapshots are renamed too, because a job
+ * deletes only those with its own ID (docs/facts/zfs.md#what-proxmox-can-build-on).
+ */
+async function renameReplicas({ node, volumes, storages, from, to }: Duplicate, { zfs }: PveNode): Promise<void> {
+  for (const volid of volumes) {
+    const [old, renamed] = [volid, renumberVolume(volid, from, to)].map((id) => datasetOf(storageOf(storages, id), id));
+    if (!old || !renamed) continue;
+    const own = (await node.zfs.datasets([renamed])).get(renamed)?.snapshots ?? [];
+    const there = await zfs.datasets([old, renamed]);
+    const replica = there.get(renamed) ?? there.get(old);
+    if (!replica?.snapshots.some(({ guid }) => own.some((one) => one.guid === guid))) continue;
+    if (replica.name === old) await zfs.rename(old, renamed);
+    for (const { name } of replica.snapshots) {
+      const run = parseJobSnapshot(name);
+      if (run?.job.startsWith(`${from}-`))
+        await zfs.rename(`${renamed}@${name}`, `${renamed}@${jobSnapshot(run.job.replace(/^\d+/, `${to}`), run.time)}`);
+    }
+  }
+}
+
+function finish(cluster: Cluster, { conflict, node, tool, to, mustStart }: Duplicate): Step {
+  const jobs = conflict.duplicate?.jobs ?? [];
+  const enable = `enable the other guest's replication (${jobs.join(", ")})`;
+  return {
+    name: "finish",
+    title: [...(jobs.length > 0 ? [enable] : []), ...(mustStart ? [`start guest ${to}`] : []), "close the conflict"].join(", "),
+    usually: "usually 5 s",
+    do: async (here) => {
+      await setJobsDisabled(here, jobs, false);
+      const guest = { id: `${to}`, tool };
+      if (mustStart && !(await cluster.guests.isRunning(node, guest))) await cluster.guests.start(node, guest);
+      await closeConflict(here, conflict, backupPath("conflicts"));
+      return "done";
+    },
+  };
+}
