@@ -3,9 +3,9 @@ import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
+import { counted } from "../format.ts";
 import { dismissConflicts } from "../membership/recover/dismiss.ts";
 import { renumberDuplicate } from "../membership/recover/duplicate.ts";
-import { counted } from "../format.ts";
 import { type RecoverResult, recoverCluster } from "../membership/recover/recover.ts";
 import { openCluster } from "../pve/cluster.ts";
 

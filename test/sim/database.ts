@@ -5,6 +5,8 @@ export class Database {
   directories = new Map<string, number>();
   /** Grows with every write. When two sides meet, the higher one wins (docs/facts/proxmox.md#after-a-split). */
   version = 1;
+  /** The version at the last write of each path, and the ID of the node that made it. */
+  writes = new Map<string, { readonly version: number; readonly writer: number }>();
   /** Values that were derived from the files, until the next write. */
   readonly derived = new Map<string, unknown>();
 
@@ -14,17 +16,18 @@ export class Database {
       version,
       files: new Map(files),
       directories: new Map(directories),
+      writes: new Map(this.writes),
     });
   }
 
   /** The content of the database file, or of a copy of it. */
   get image(): string {
-    return JSON.stringify({ version: this.version, files: [...this.files] });
+    return JSON.stringify({ version: this.version, files: [...this.files], writes: [...this.writes] });
   }
 
   static fromImage(image: string): Database {
-    const { version, files } = JSON.parse(image);
-    return Object.assign(new Database(), { version, files: new Map(files) });
+    const { version, files, writes } = JSON.parse(image);
+    return Object.assign(new Database(), { version, files: new Map(files), writes: new Map(writes) });
   }
 
   derive<T>(key: string, compute: () => T): T {

@@ -269,6 +269,7 @@ export class SimNode {
   touchDatabase(path: string): void {
     if (!this.canWrite) throw new Exit(`${path}: Permission denied`);
     this.db.version += 1;
+    this.db.writes.set(path, { version: this.db.version, writer: this.id });
     this.db.derived.clear();
   }
 

@@ -7,7 +7,9 @@ import type { Finding } from "../finding.ts";
 /** Reports the changes that could not be merged after a split brain, until the owner has dealt with them. */
 export function mergeConflicts({ members }: InspectedCluster): Finding[] {
   const conflicts = members.find(({ here }) => here)?.conflicts ?? [];
-  return conflicts.map((conflict) => (conflict.duplicate ? duplicateFinding(conflict) : fileFinding(conflict)));
+  return conflicts.map((conflict) =>
+    conflict.duplicate ? duplicateFinding(conflict) : fileFinding(conflict),
+  );
 }
 
 function duplicateFinding(conflict: Conflict): Finding {

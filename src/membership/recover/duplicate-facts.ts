@@ -22,7 +22,7 @@ interface Unlisted {
   readonly home: string;
   readonly node: PveNode;
   /** The nodes to which it was replicated. */
-  readonly targets: readonly PveNode[];
+  readonly targets: ReadonlyMap<string, PveNode>;
   readonly tool: GuestId["tool"];
   readonly from: number;
   readonly config: string;
@@ -46,22 +46,33 @@ export async function readDuplicate(cluster: Cluster, vmid: string): Promise<Dup
   const { conflict, node, home, tool, from, config, volumes } = guest;
   const { to: chosen, mustStart: wasRunning = false } = conflict.duplicate ?? {};
   const there = chosen && (await readPveFile(node, configPath({ id: `${chosen}`, tool }, home)));
-  if (chosen && there === placeholderFor(from)) return { ...guest, to: chosen, mustStart: wasRunning, isRenamed: false };
-  const stored = await readStored(guest, [node]);
+  if (chosen && there === placeholderFor(from))
+    return { ...guest, to: chosen, mustStart: wasRunning, isRenamed: false };
+  const stored = await readStored(guest, new Map([[home, node]]));
   // If the disks still have their names, somebody else has taken the chosen VMID since.
   if (chosen && there && (volumes.length > 0 ? !volumes.some((id) => stored.includes(id)) : there === config))
     return { ...guest, to: chosen, mustStart: wasRunning, isRenamed: true };
   await assertSoleUser(guest);
   const disks = [...stored, ...(await readStored(guest, guest.targets))];
-  const taken = new Set([...[...(await readGuestNumbers(node)).keys()].map(Number), ...disks.map((id) => parseVolume(id)?.owner)]);
+  const taken = new Set([
+    ...[...(await readGuestNumbers(node)).keys()].map(Number),
+    ...disks.map((id) => parseVolume(id)?.owner),
+  ]);
   let to = from + 1;
   while (taken.has(to)) to++;
-  return { ...guest, to, mustStart: wasRunning || (await listRunning(node)).includes(vmid), isRenamed: false };
+  return {
+    ...guest,
+    to,
+    mustStart: wasRunning || (await listRunning(node)).includes(vmid),
+    isRenamed: false,
+  };
 }
 
 async function readUnlisted(cluster: Cluster, vmid: string): Promise<Unlisted> {
   const { here } = cluster;
-  const conflict = (await readConflicts(here)).find(({ path, duplicate }) => duplicate && guestOf(path)?.id === vmid);
+  const conflict = (await readConflicts(here)).find(
+    ({ path, duplicate }) => duplicate && guestOf(path)?.id === vmid,
+  );
   const home = conflict && guestOf(conflict.path)?.node;
   if (!conflict || !home) {
     throw new UserError("E_NOTHING_TO_RECOVER", `no second guest has the VMID ${vmid}`, {
@@ -71,21 +82,31 @@ async function readUnlisted(cluster: Cluster, vmid: string): Promise<Unlisted> {
   }
   const files = savedFiles(conflict);
   const config = await readPveFile(here, files.discarded);
-  const references = z.record(z.string(), z.string()).safeParse(parseJson((await readPveFile(here, files.references)) ?? "")).data;
+  const references = z
+    .record(z.string(), z.string())
+    .safeParse(parseJson((await readPveFile(here, files.references)) ?? "")).data;
   if (!config || !references) {
-    throw new UserError("E_STATE_FILE", `${config ? files.references : files.discarded} is missing or damaged`, {
-      likely: "it was edited or deleted by hand",
-      fix: `restore the file, or give the guest up: tailmox recover --dismiss ${conflict.id}`,
-    });
+    throw new UserError(
+      "E_STATE_FILE",
+      `${config ? files.references : files.discarded} is missing or damaged`,
+      {
+        likely: "it was edited or deleted by hand",
+        fix: `restore the file, or give the guest up: tailmox recover --dismiss ${conflict.id}`,
+      },
+    );
   }
   const { members } = await cluster.status();
-  const jobs = parseSections(references["replication.cfg"] ?? "").filter(({ id }) => id.startsWith(`${vmid}-`));
-  const targets = members.map(({ name }) => name).filter((name) => jobs.some((job) => setting(job, "target") === name));
+  const jobs = parseSections(references["replication.cfg"] ?? "").filter(({ id }) =>
+    id.startsWith(`${vmid}-`),
+  );
+  const targets = members
+    .map(({ name }) => name)
+    .filter((name) => jobs.some((job) => setting(job, "target") === name));
   return {
     conflict,
     home,
     node: await cluster.node(home),
-    targets: [...(await cluster.nodes(targets)).values()],
+    targets: await cluster.nodes(targets),
     tool: /\/lxc\/\d+\.conf$/.test(conflict.path) ? "pct" : "qm",
     from: Number(vmid),
     config: withoutTaskLock(config, undefined),
@@ -96,13 +117,14 @@ async function readUnlisted(cluster: Cluster, vmid: string): Promise<Unlisted> {
 }
 
 /** All volumes that these nodes have on the guest's storages. A target need not have every storage. */
-async function readStored(guest: Unlisted, nodes: readonly PveNode[]): Promise<string[]> {
+async function readStored(guest: Unlisted, nodes: Unlisted["targets"]): Promise<string[]> {
   const stored: string[] = [];
   for (const storage of new Set(guest.volumes.flatMap((id) => parseVolume(id)?.storage ?? []))) {
-    for (const node of nodes) {
-      const listed = await listVolumes(node, node.name, storage);
+    for (const [name, node] of nodes) {
+      const listed = await listVolumes(node, name, storage);
       if (typeof listed !== "string") stored.push(...listed);
-      else if (node === guest.node) throw cannotRenumber(guest, `the storage ${storage} cannot be listed (${listed})`);
+      else if (node === guest.node)
+        throw cannotRenumber(guest, `the storage ${storage} cannot be listed (${listed})`);
     }
   }
   return stored;
@@ -118,11 +140,15 @@ async function assertSoleUser(guest: Unlisted): Promise<void> {
       fix: `move it to another node with tailmox migrate ${from} NODE, then run the same command again`,
     });
   }
-  const shared = volumes.filter((id) => storages.some((one) => one === storageOf(storages, id) && isShared(one)));
+  const shared = volumes.filter((id) =>
+    storages.some((one) => one === storageOf(storages, id) && isShared(one)),
+  );
   for (const name of new Set([home, owner ?? home])) {
     const reachable = name === home ? volumes : shared;
     for (const { id, text } of await readConfigFiles(node, name)) {
-      const used = reachable.find((volid) => volumesOf(text).some((one) => `${one.id}/`.startsWith(`${volid}/`)));
+      const used = reachable.find((volid) =>
+        volumesOf(text).some((one) => `${one.id}/`.startsWith(`${volid}/`)),
+      );
       if (used) throw cannotRenumber(guest, `guest ${id} on ${name} also uses ${used}`);
     }
   }

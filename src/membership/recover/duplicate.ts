@@ -10,7 +10,12 @@ import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { guestTitle, parseGuestConfig, startupOf } from "../../pve/guests/config.ts";
-import { renumberConfig, renumberJobs, renumberUsers, renumberVolume } from "../../pve/guests/renumber-config.ts";
+import {
+  renumberConfig,
+  renumberJobs,
+  renumberUsers,
+  renumberVolume,
+} from "../../pve/guests/renumber-config.ts";
 import { datasetOf, storageOf } from "../../pve/guests/storage.ts";
 import { closeConflict } from "../../pve/merge/conflicts.ts";
 import { putBack, setJobsDisabled } from "../../pve/merge/put-back.ts";
@@ -52,7 +57,15 @@ function renameDisks(cluster: Cluster, guest: Duplicate): Step {
     do: async () => {
       const change = { what: `give the second guest ${from} the VMID ${to}`, undo: "nothing" };
       const duplicate = { jobs: [], ...conflict.duplicate, to, mustStart };
-      await cluster.state(CONFLICTS_STATE).update(change, (state) => state && { conflicts: state.conflicts.map((one) => (one.id === conflict.id ? { ...one, duplicate } : one)) });
+      await cluster
+        .state(CONFLICTS_STATE)
+        .update(
+          change,
+          (state) =>
+            state && {
+              conflicts: state.conflicts.map((one) => (one.id === conflict.id ? { ...one, duplicate } : one)),
+            },
+        );
       const disks = volumes.flatMap((id) => [id, renumberVolume(id, from, to)]);
       const input = ["", "", "", renumberConfig(config, from, to), placeholderFor(from)].join("\0");
       const { downS } = startupOf(parseGuestConfig(config));
@@ -62,9 +75,14 @@ function renameDisks(cluster: Cluster, guest: Duplicate): Step {
           fix: "log in to the guest and shut it down, then run the same command again",
         });
       await node.change(change, async (writer) => {
-        await runOrThrow(writer, ["perl", "-e", SHUT_DOWN, tool, `${from}`, `${downS}`], staysUp, { timeoutMs: (downS + 60) * 1000 });
+        await runOrThrow(writer, ["perl", "-e", SHUT_DOWN, tool, `${from}`, `${downS}`], staysUp, {
+          timeoutMs: (downS + 60) * 1000,
+        });
         const argv: Argv = ["perl", "-e", MOVE_DISKS, tool, `${from}`, `${to}`, ...disks];
-        await runOrThrow(writer, argv, (_, likely) => cannotRenumber(guest, likely), { input, timeoutMs: 300_000 });
+        await runOrThrow(writer, argv, (_, likely) => cannotRenumber(guest, likely), {
+          input,
+          timeoutMs: 300_000,
+        });
         await syncDisk(writer);
       });
       return `${from} -> ${to}`;
@@ -79,7 +97,7 @@ function restoreSettings(cluster: Cluster, guest: Duplicate): Step {
     title: "restore its replicas, jobs, HA entry, firewall rules and permissions",
     usually: "usually 3 s",
     do: async () => {
-      for (const target of [...targets, node]) await renameReplicas(guest, target);
+      for (const target of [...targets.values(), node]) await renameReplicas(guest, target);
       const [base, lost] = [new Map<string, string>(), new Map<string, string>()];
       for (const [path, text] of references) {
         const renumbered = RENUMBER[path]?.(text, from, to);
@@ -88,8 +106,15 @@ function restoreSettings(cluster: Cluster, guest: Duplicate): Step {
         base.set(path, withoutGuests(path, text, new Set([`${from}`])) ?? "");
         lost.set(path, renumbered);
       }
-      const { conflicts } = await putBack(cluster, { id: conflict.period, nodes: conflict.nodes, base, lost });
-      return conflicts.length === 0 ? "restored" : { warning: `tailmox doctor shows a conflict in ${conflicts.join(", ")}` };
+      const { conflicts } = await putBack(cluster, {
+        id: conflict.period,
+        nodes: conflict.nodes,
+        base,
+        lost,
+      });
+      return conflicts.length === 0
+        ? "restored"
+        : { warning: `tailmox doctor shows a conflict in ${conflicts.join(", ")}` };
     },
   };
 }
@@ -98,7 +123,8 @@ function restoreSettings(cluster: Cluster, guest: Duplicate): Step {
 const RENUMBER: Readonly<Record<string, typeof renumberJobs>> = {
   "user.cfg": renumberUsers,
   "jobs.cfg": renumberJobs,
-  "replication.cfg": (text, from, to) => text.replace(new RegExp(`(?<=^local:\\s*)${from}(?=-)`, "gm"), `${to}`),
+  "replication.cfg": (text, from, to) =>
+    text.replace(new RegExp(`(?<=^local:\\s*)${from}(?=-)`, "gm"), `${to}`),
   "ha/resources.cfg": renumberResources,
   "ha/rules.cfg": renumberResources,
 };
@@ -111,9 +137,14 @@ function renumberResources(text: string, from: number, to: number): string {
  * A replica is this guest's only if it shares a snapshot with its disk. The snapshots are renamed too, because a job
  * deletes only those with its own ID (docs/facts/zfs.md#what-proxmox-can-build-on).
  */
-async function renameReplicas({ node, volumes, storages, from, to }: Duplicate, { zfs }: PveNode): Promise<void> {
+async function renameReplicas(
+  { node, volumes, storages, from, to }: Duplicate,
+  { zfs }: PveNode,
+): Promise<void> {
   for (const volid of volumes) {
-    const [old, renamed] = [volid, renumberVolume(volid, from, to)].map((id) => datasetOf(storageOf(storages, id), id));
+    const [old, renamed] = [volid, renumberVolume(volid, from, to)].map((id) =>
+      datasetOf(storageOf(storages, id), id),
+    );
     if (!old || !renamed) continue;
     const own = (await node.zfs.datasets([renamed])).get(renamed)?.snapshots ?? [];
     const there = await zfs.datasets([old, renamed]);
@@ -123,7 +154,10 @@ async function renameReplicas({ node, volumes, storages, from, to }: Duplicate, 
     for (const { name } of replica.snapshots) {
       const run = parseJobSnapshot(name);
       if (run?.job.startsWith(`${from}-`))
-        await zfs.rename(`${renamed}@${name}`, `${renamed}@${jobSnapshot(run.job.replace(/^\d+/, `${to}`), run.time)}`);
+        await zfs.rename(
+          `${renamed}@${name}`,
+          `${renamed}@${jobSnapshot(run.job.replace(/^\d+/, `${to}`), run.time)}`,
+        );
     }
   }
 }
@@ -133,12 +167,17 @@ function finish(cluster: Cluster, { conflict, node, tool, to, mustStart }: Dupli
   const enable = `enable the other guest's replication (${jobs.join(", ")})`;
   return {
     name: "finish",
-    title: [...(jobs.length > 0 ? [enable] : []), ...(mustStart ? [`start guest ${to}`] : []), "close the conflict"].join(", "),
+    title: [
+      ...(jobs.length > 0 ? [enable] : []),
+      ...(mustStart ? [`start guest ${to}`] : []),
+      "close the conflict",
+    ].join(", "),
     usually: "usually 5 s",
     do: async (here) => {
       await setJobsDisabled(here, jobs, false);
       const guest = { id: `${to}`, tool };
-      if (mustStart && !(await cluster.guests.isRunning(node, guest))) await cluster.guests.start(node, guest);
+      if (mustStart && !(await cluster.guests.isRunning(node, guest)))
+        await cluster.guests.start(node, guest);
       await closeConflict(here, conflict, backupPath("conflicts"));
       return "done";
     },

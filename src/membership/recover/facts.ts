@@ -4,9 +4,9 @@ import { BACKUPS } from "../../host/host.ts";
 import { readNodeList } from "../../pve/corosync/files.ts";
 import { readDatabase } from "../../pve/database.ts";
 import type { Inspection } from "../../pve/inspect.ts";
+import { guestOf } from "../../pve/merge/paths.ts";
 import { type Partition, type PartitionNode, readPartitions } from "../../pve/partitions.ts";
 import { sameName } from "../../pve/types.ts";
-import { guestOf } from "../../pve/merge/paths.ts";
 import type { SideFiles } from "./compare-sides.ts";
 
 /** A partition of the cluster, with the contents of its /etc/pve. */

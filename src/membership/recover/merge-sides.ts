@@ -4,8 +4,8 @@
  * discarded nodes have no copies, the versions in the databases only tell which side has changed it.
  */
 
-import { formatNames } from "../../pve/force-quorum.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
+import { formatNames } from "../../pve/force-quorum.ts";
 import { saveConflict } from "../../pve/merge/conflicts.ts";
 import { changedPaths } from "../../pve/merge/plan.ts";
 import { putBack, readMerges } from "../../pve/merge/put-back.ts";
@@ -44,9 +44,13 @@ export async function previewMerge(discarded: readonly Side[], kept: Side): Prom
     const rest = await planWithoutCopies(side, kept, periods);
     for (const { path } of rest.merged) merged.add(path);
     for (const { path, why } of rest.aside) conflicts.set(path, why);
-    warnings.push(...rest.undeleted.map(({ path }) => `${path} was deleted on the discarded side, and will reappear.`));
+    warnings.push(
+      ...rest.undeleted.map(({ path }) => `${path} was deleted on the discarded side, and will reappear.`),
+    );
     if (rest.aside.some(({ path }) => /^(?:user\.cfg$|priv\/)/.test(path)))
-      warnings.push(`!! There is no copy from before the split, so users, tokens and keys that were revoked on ${formatNames(side)} may work again. Revoke them again afterwards.`);
+      warnings.push(
+        `!! There is no copy from before the split, so users, tokens and keys that were revoked on ${formatNames(side)} may work again. Revoke them again afterwards.`,
+      );
   }
   return { merged: [...merged], conflicts: [...conflicts].map(([path, why]) => ({ path, why })), warnings };
 }
@@ -85,7 +89,10 @@ async function planWithoutCopies(side: Side, kept: Side, periods: readonly Perio
   const { receipts = [] } = (await openState(kept.members[0].shell, PUT_BACK_STATE).read()) ?? {};
   const closed = receipts.filter(({ id }) => [...theirs.entries.keys()].some((mark) => mark.endsWith(id)));
   const own = periods.filter(({ nodes }) => nodes.some((name) => side.names.includes(name)));
-  const covered = new Set([...own.flatMap(changedPaths), ...closed.flatMap(({ changes }) => Object.keys(changes))]);
+  const covered = new Set([
+    ...own.flatMap(changedPaths),
+    ...closed.flatMap(({ changes }) => Object.keys(changes)),
+  ]);
   const isLeft = ({ path }: { readonly path: string }) => !covered.has(path);
   const { merged, aside, undeleted } = planMerge(theirs, ours, side.names);
   return { merged: merged.filter(isLeft), aside: aside.filter(isLeft), undeleted: undeleted.filter(isLeft) };
@@ -94,7 +101,12 @@ async function planWithoutCopies(side: Side, kept: Side, periods: readonly Perio
 async function mergeWithoutCopies(side: Side, kept: Side, periods: readonly Period[]): Promise<string[]> {
   const [[{ shell: from }], [{ shell: here }]] = [side.members, kept.members];
   const { merged, aside } = await planWithoutCopies(side, kept, periods);
-  const period = { id: "recover", nodes: side.names, base: new Map<string, string>(), lost: new Map<string, string>() };
+  const period = {
+    id: "recover",
+    nodes: side.names,
+    base: new Map<string, string>(),
+    lost: new Map<string, string>(),
+  };
   for (const { path, why } of aside)
     await saveConflict({ here }, { ...period, path, why, text: await readPveFile(from, `/etc/pve/${path}`) });
   // The kept side has not changed these files, so it still has them as they were at the split.

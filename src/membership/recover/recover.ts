@@ -33,10 +33,10 @@ import { findNode, noCluster } from "../../pve/membership.ts";
 import { resolveNode } from "../../pve/names.ts";
 import type { Partition } from "../../pve/partitions.ts";
 import { assertNotShutOut } from "../../pve/votes.ts";
+import { protectionSteps } from "../../pve/zfs/protection.ts";
 import { backupStep } from "../shared-steps.ts";
 import { changesOf, type SideChange, wins } from "./compare-sides.ts";
 import { countOwnGuests, firstName, hasRemoved, readSides, runningTwice, type Side } from "./facts.ts";
-import { protectionSteps } from "../../pve/zfs/protection.ts";
 import { previewMerge } from "./merge-sides.ts";
 import { formatReversals, type Reversal, readReversals } from "./reversals.ts";
 import { isReconnected, planSplitBrain } from "./split-brain.ts";
@@ -168,14 +168,21 @@ async function resolveSplitBrain(
   const losers = sides.filter((side, index) => side !== winner && (changes[index]?.length ?? 0) > 0);
   if (losers.length === 0 && !interrupted) throw nothingToChoose(winner, sides);
   const reversals = await readReversals(sides);
-  const keep = options.keep ?? interrupted?.keep ?? (await askSideToKeep(reversals, winner, losers, options, ui));
+  const keep =
+    options.keep ?? interrupted?.keep ?? (await askSideToKeep(reversals, winner, losers, options, ui));
   const kept = sides.find(({ names }) => names.includes(keep));
   if (!kept) throw notReached(keep);
   const discarded = sides.filter((side) => side !== kept);
   await assertCanDiscard(kept, discarded);
   const merge = await previewMerge(discarded, kept);
   const backupDir = interrupted?.backupDir ?? backupPath("recover");
-  const plan = planSplitBrain({ kept, discarded, merge, reversals: formatReversals(kept, reversals.get(kept) ?? []), backupDir });
+  const plan = planSplitBrain({
+    kept,
+    discarded,
+    merge,
+    reversals: formatReversals(kept, reversals.get(kept) ?? []),
+    backupDir,
+  });
   const result = {
     cluster: clusterName,
     living: kept.names,

@@ -23,14 +23,14 @@ import { runTransient } from "../../host/transient.ts";
 import { makeBackups } from "../../pve/backups.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
 import { readQuorum, resumeQdevice } from "../../pve/corosync/runtime.ts";
-import { keepCopy } from "../../pve/split/periods.ts";
 import { forceQuorum, formatNames } from "../../pve/force-quorum.ts";
 import type { PartitionNode } from "../../pve/partitions.ts";
+import { keepCopy } from "../../pve/split/periods.ts";
 import { HA_UNITS, stopHa } from "../leave/standalone.ts";
 import { endUnits } from "../rollback/restore.ts";
 import { tryReadMembers } from "../steps/own-cluster.ts";
-import { mergeSides, type SidesMerge } from "./merge-sides.ts";
 import { firstName, type Side, YIELDS_TO } from "./facts.ts";
+import { mergeSides, type SidesMerge } from "./merge-sides.ts";
 import SWAP_DATABASE from "./swap-database.sh" with { type: "text" };
 
 /** The side to keep, and what happens to the others. */
@@ -144,9 +144,15 @@ function mergeChanges(
 }
 
 /** Unpacks a side's own versions of the files in conflict from its backup. */
-async function setAside({ members: [{ shell }] }: Side, conflicts: SidesMerge["conflicts"], backupDir: string): Promise<void> {
+async function setAside(
+  { members: [{ shell }] }: Side,
+  conflicts: SidesMerge["conflicts"],
+  backupDir: string,
+): Promise<void> {
   const inBackup = (await shell.text(`${backupDir}/digests`)) ?? "";
-  const paths = conflicts.filter(({ path }) => inBackup.includes(`/etc/pve/${path}\n`)).map(({ path }) => `./${path}`);
+  const paths = conflicts
+    .filter(({ path }) => inBackup.includes(`/etc/pve/${path}\n`))
+    .map(({ path }) => `./${path}`);
   if (paths.length === 0) return;
   const change = { what: `save ${counted(paths.length, "file")} in ${backupDir}/aside`, undo: "nothing" };
   await shell.change(change, async (writer) => {

@@ -78,7 +78,12 @@ export async function saveConflict(
 }
 
 /** Takes the later state of a guest that is already saved. Returns false if this version does not descend from that one. */
-async function updateDuplicate(here: Host, conflict: Conflict, text: string | undefined, { references, replaces }: Duplicate): Promise<boolean> {
+async function updateDuplicate(
+  here: Host,
+  conflict: Conflict,
+  text: string | undefined,
+  { references, replaces }: Duplicate,
+): Promise<boolean> {
   const files = savedFiles(conflict);
   const saved = await readPveFile(here, files.discarded);
   if (saved !== replaces) return saved === text;

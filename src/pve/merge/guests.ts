@@ -18,7 +18,11 @@ export interface GuestObstacle {
 }
 
 export function guestObstacles(period: LostPeriod, present: Present): GuestObstacle[] {
-  const all = { base: guestPaths(period.base.keys()), lost: guestPaths(period.lost.keys()), current: present.guests };
+  const all = {
+    base: guestPaths(period.base.keys()),
+    lost: guestPaths(period.lost.keys()),
+    current: present.guests,
+  };
   return [...new Set([...all.base.keys(), ...all.lost.keys()])].flatMap((id) => {
     const paths = mapVersions(all, (guests) => guests.get(id));
     const obstacle = obstacleTo(id, paths, period, present);
@@ -26,7 +30,12 @@ export function guestObstacles(period: LostPeriod, present: Present): GuestObsta
   });
 }
 
-function obstacleTo(id: string, paths: GuestObstacle["paths"], period: LostPeriod, present: Present): Pick<GuestObstacle, "kind" | "why"> | undefined {
+function obstacleTo(
+  id: string,
+  paths: GuestObstacle["paths"],
+  period: LostPeriod,
+  present: Present,
+): Pick<GuestObstacle, "kind" | "why"> | undefined {
   const { base, lost, current } = paths;
   if (lost === current) return undefined;
   const nodes = mapVersions(paths, (path) => guestOf(path ?? "")?.node ?? "");
@@ -43,16 +52,28 @@ function obstacleTo(id: string, paths: GuestObstacle["paths"], period: LostPerio
   const text = present.files.get(current) ?? "";
   const isUntouched = wasOnSide && text === period.base.get(current);
   if (lost === undefined)
-    return isUntouched ? undefined : { kind: "undeleted", why: `one side deleted guest ${id}, but the other still uses it on ${nodes.current}` };
-  if (present.duplicates.includes(lost) || (base === undefined && !haveOneOrigin(period.lost.get(lost) ?? "", text)))
-    return isMember ? { kind: "duplicate", why: `VMID ${id} was also given to a guest on ${nodes.current}` } : noMember;
+    return isUntouched
+      ? undefined
+      : {
+          kind: "undeleted",
+          why: `one side deleted guest ${id}, but the other still uses it on ${nodes.current}`,
+        };
+  if (
+    present.duplicates.includes(lost) ||
+    (base === undefined && !haveOneOrigin(period.lost.get(lost) ?? "", text))
+  )
+    return isMember
+      ? { kind: "duplicate", why: `VMID ${id} was also given to a guest on ${nodes.current}` }
+      : noMember;
   if (isUntouched && isMember && period.nodes.includes(nodes.lost)) return undefined;
   return { kind: "moved", why: `guest ${id} stays on ${nodes.current}` };
 }
 
 /** Only a UUID or a MAC address counts, because two new guests may well have the same name. */
 function haveOneOrigin(one: string, other: string): boolean {
-  const named = (text: string, name: string) => ({ settings: new Map(parseGuestConfig(text).settings).set("name", name) });
+  const named = (text: string, name: string) => ({
+    settings: new Map(parseGuestConfig(text).settings).set("name", name),
+  });
   return isSameGuest(named(one, "one"), named(other, "other"));
 }
 

@@ -28,7 +28,11 @@ export function planMerges(period: LostPeriod, present: Present): FileMerge[] {
   const isSkipped = ({ paths }: GuestObstacle) => Object.values(paths).some((path) => path && skip?.(path));
   // Whoever deals with a duplicate, its entries must never reach the other guest.
   const guests = guestObstacles(period, present).filter((one) => one.kind === "duplicate" || !isSkipped(one));
-  const isRemoved = removedIn({ base: base.get("user.cfg") ?? "", lost: lost.get("user.cfg") ?? "", current: present.files.get("user.cfg") ?? "" });
+  const isRemoved = removedIn({
+    base: base.get("user.cfg") ?? "",
+    lost: lost.get("user.cfg") ?? "",
+    current: present.files.get("user.cfg") ?? "",
+  });
   const secrets = changed.includes("user.cfg") ? SECRETS.filter((path) => !skip?.(path)) : [];
 
   const apply = (path: string, current: string | undefined) => {
@@ -39,7 +43,8 @@ export function planMerges(period: LostPeriod, present: Present): FileMerge[] {
     const [before, after] = [base, lost].map((files) => withoutGuests(path, files.get(path), withheld));
     const { text, hasConflict, entries } = mergeFile(path, before, after, current);
     return {
-      text: text && SECRETS.includes(path) ? withoutSecretsOf(text, (name) => isRemoved("token", name)) : text,
+      text:
+        text && SECRETS.includes(path) ? withoutSecretsOf(text, (name) => isRemoved("token", name)) : text,
       ...(hasConflict && { why: describe(entries, after, current) }),
     };
   };
@@ -56,14 +61,24 @@ export function planMerges(period: LostPeriod, present: Present): FileMerge[] {
   return [...guests.flatMap((one) => (isSkipped(one) ? [] : planGuest(one, period, present))), ...files];
 }
 
-function planGuest({ id, paths, kind, why }: GuestObstacle, period: LostPeriod, present: Present): FileMerge[] {
+function planGuest(
+  { id, paths, kind, why }: GuestObstacle,
+  period: LostPeriod,
+  present: Present,
+): FileMerge[] {
   const path = paths.lost ?? paths.base ?? "";
   const [base, lost] = [period.base.get(path), period.lost.get(path)];
   const conflict: FileMerge = { path, lost, apply: (text) => ({ text, why }) };
   if (kind === "duplicate") return [{ ...conflict, references: referencesTo(id, period.lost) }];
   if (base === lost) return [];
   const now = paths.current;
-  if (!base || !lost || !now || !isSameGuest(parseGuestConfig(base), parseGuestConfig(present.files.get(now) ?? ""))) return [conflict];
+  if (
+    !base ||
+    !lost ||
+    !now ||
+    !isSameGuest(parseGuestConfig(base), parseGuestConfig(present.files.get(now) ?? ""))
+  )
+    return [conflict];
   // That side has edited the guest where it was, so the settings can follow it.
   const apply = (current: string | undefined) => {
     if (current === undefined) return { text: current, why };
@@ -95,15 +110,13 @@ function obstacleTo(path: string, period: LostPeriod, present: Present): string 
   if (node === undefined) return obstacleToSecret(path, period, present);
   if (!present.nodes.includes(node))
     return lost.has(path) ? `${node} is not a node of the cluster` : undefined;
-  return lost.has(path) || nodes.includes(node) ? undefined : `it was deleted without contact to ${node}, which still uses it`;
+  return lost.has(path) || nodes.includes(node)
+    ? undefined
+    : `it was deleted without contact to ${node}, which still uses it`;
 }
 
 /** If both sides have added a storage with one ID, the password or the encryption key of one does not fit the other. */
-function obstacleToSecret(
-  path: string,
-  { base, lost }: LostPeriod,
-  { files }: Present,
-): string | undefined {
+function obstacleToSecret(path: string, { base, lost }: LostPeriod, { files }: Present): string | undefined {
   const storages = files.get("storage.cfg") ?? "";
   const id = storageOfSecret(
     path,

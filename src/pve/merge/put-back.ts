@@ -37,8 +37,14 @@ export async function putBack(
 type Pending = ReadonlyMap<string, string | undefined>;
 
 /** Plans the merge against the present /etc/pve, and changes nothing. */
-export async function readMerges(reader: Reader, period: LostPeriod, pending: Pending = new Map()): Promise<FileMerge[]> {
-  return changedPaths(period).length === 0 ? [] : planMerges(period, await readPresent(reader, period, pending));
+export async function readMerges(
+  reader: Reader,
+  period: LostPeriod,
+  pending: Pending = new Map(),
+): Promise<FileMerge[]> {
+  return changedPaths(period).length === 0
+    ? []
+    : planMerges(period, await readPresent(reader, period, pending));
 }
 
 async function readPresent(reader: Reader, { base, lost }: LostPeriod, pending: Pending): Promise<Present> {
@@ -49,12 +55,17 @@ async function readPresent(reader: Reader, { base, lost }: LostPeriod, pending: 
   const containers = new Set<string>();
   for (const node of new Set(owners.map(([, node]) => node)))
     for (const name of await reader.list(`/etc/pve/nodes/${node}/lxc`)) containers.add(name);
-  const listed = (owners.map(([id, node]) => `nodes/${node}/${containers.has(`${id}.conf`) ? "lxc" : "qemu-server"}/${id}.conf`));
-  const guests = guestPaths([...listed, ...pending.keys()].filter((path) => !pending.has(path) || pending.get(path) !== undefined));
+  const listed = owners.map(
+    ([id, node]) => `nodes/${node}/${containers.has(`${id}.conf`) ? "lxc" : "qemu-server"}/${id}.conf`,
+  );
+  const guests = guestPaths(
+    [...listed, ...pending.keys()].filter((path) => !pending.has(path) || pending.get(path) !== undefined),
+  );
   const known = guestPaths([...base.keys(), ...lost.keys()]);
   const elsewhere = [...guests].flatMap(([id, path]) => (known.has(id) && !lost.has(path) ? path : []));
   const files = new Map<string, string>();
-  for (const path of ["user.cfg", "storage.cfg", ...elsewhere]) files.set(path, pending.get(path) ?? (await readPveFile(reader, `/etc/pve/${path}`)) ?? "");
+  for (const path of ["user.cfg", "storage.cfg", ...elsewhere])
+    files.set(path, pending.get(path) ?? (await readPveFile(reader, `/etc/pve/${path}`)) ?? "");
   return {
     nodes,
     guests,
@@ -69,7 +80,11 @@ async function applyMerge(here: Host, period: LostPeriod, { path, lost, referenc
   for (let attempt = 0; attempt < 10; attempt++) {
     const current = await readPveFile(here, file);
     const { text, why } = apply(current);
-    const duplicate = references && { references, replaces: base.get(path), jobs: await jobsOnto(here, path, references) };
+    const duplicate = references && {
+      references,
+      replaces: base.get(path),
+      jobs: await jobsOnto(here, path, references),
+    };
     if (why) await saveConflict({ here }, { id, nodes, path, text: lost, why, duplicate });
     if (duplicate) await setJobsDisabled(here, duplicate.jobs, true);
     const outcome = { isWritten: text !== current, hasConflict: why !== undefined };
@@ -88,13 +103,20 @@ const JOBS_FILE = "/etc/pve/replication.cfg";
 async function jobsOnto(reader: Reader, path: string, references: PveFiles): Promise<string[]> {
   const guest = guestOf(path);
   const jobsIn = (text = "") => parseSections(text).filter(({ id }) => id.startsWith(`${guest?.id}-`));
-  const nodes = [guest?.node, ...jobsIn(references.get("replication.cfg")).map((job) => setting(job, "target"))];
+  const nodes = [
+    guest?.node,
+    ...jobsIn(references.get("replication.cfg")).map((job) => setting(job, "target")),
+  ];
   return jobsIn(await readPveFile(reader, JOBS_FILE))
     .filter((job) => nodes.includes(setting(job, "target")) && !isOn(job, "disable"))
     .map(({ id }) => id);
 }
 
-export async function setJobsDisabled(here: Host, jobs: readonly string[], isDisabled: boolean): Promise<void> {
+export async function setJobsDisabled(
+  here: Host,
+  jobs: readonly string[],
+  isDisabled: boolean,
+): Promise<void> {
   if (jobs.length === 0) return;
   const [verb, inverse] = isDisabled ? ["disable", "enable"] : ["enable", "disable"];
   const change = { what: `${verb} the replication job ${jobs.join(", ")}`, undo: `pvesr ${inverse} JOB` };
@@ -102,7 +124,9 @@ export async function setJobsDisabled(here: Host, jobs: readonly string[], isDis
     updatePveFile(
       writer,
       JOBS_FILE,
-      (text) => text && editSections(text, ({ id }) => (jobs.includes(id) ? { disable: isDisabled ? "" : null } : {})),
+      (text) =>
+        text &&
+        editSections(text, ({ id }) => (jobs.includes(id) ? { disable: isDisabled ? "" : null } : {})),
     ),
   );
 }

@@ -1,17 +1,11 @@
-import type { Database } from "../database.ts";
 import type { Program, SimNode, World } from "../world.ts";
 
 /*
- * A split brain, and the programs with which `tailmox recover` resolves it (docs/facts/proxmox.md#after-a-split). They
- * answer only in a cluster that was passed to `splitCorosync`.
+ * A split brain, and the programs with which `tailmox recover` resolves it (docs/facts/proxmox.md#after-a-split).
  */
-
-/** /etc/pve as it was before each cluster split. */
-const splitWorlds = new WeakMap<World, Database>();
 
 /** Gives each group of nodes its own membership, quorum and /etc/pve. SSH between the groups keeps working. */
 export function splitCorosync(world: World, ...groups: readonly (readonly string[])[]): void {
-  splitWorlds.set(world, world.node("pve1").db.clone());
   for (const names of groups) {
     const ring = names.map((name) => world.node(name));
     const db = ring[0]?.db.clone();
@@ -19,17 +13,16 @@ export function splitCorosync(world: World, ...groups: readonly (readonly string
   }
 }
 
-/** A file that has changed since the split has a newer version, and this node as its writer. */
-function listDatabase({ world, db, id }: SimNode): string {
+function listDatabase({ db }: SimNode): string {
   const root = { path: "", digest: "", version: db.version, writer: 0, mtime: 0, type: 8 };
   const files = [...db.files].map(([path, text]) => ({
     ...{ ...root, path: path.slice("/etc/pve/".length), digest: String(Bun.hash(text)) },
-    ...(splitWorlds.get(world)?.files.get(path) === text ? { version: 1 } : { version: 2, writer: id }),
+    ...(db.writes.get(path) ?? { version: 1 }),
   }));
   return JSON.stringify([root, ...files]);
 }
 
-const SPLIT_PROGRAMS: Record<string, Program> = {
+export const programs: Record<string, Program> = {
   "pve-database.sh": ({ node, args }) => (args[2] === "ask" ? listDatabase(node) : undefined),
   async "swap-database.sh"({ exec, args: [from = "", to = ""] }) {
     await exec(["systemctl", "stop", "pve-cluster"]);
@@ -44,10 +37,3 @@ const SPLIT_PROGRAMS: Record<string, Program> = {
     return "";
   },
 };
-
-export const programs: Record<string, Program> = Object.fromEntries(
-  Object.entries(SPLIT_PROGRAMS).map(([name, program]): [string, Program] => [
-    name,
-    (call) => (splitWorlds.has(call.world) ? program(call) : undefined),
-  ]),
-);

@@ -185,20 +185,6 @@ async function systemctl({ node, args, sleep }: Call): Promise<string | undefine
   return "";
 }
 
-/** The outline of src/membership/import/move-disks.pl. renumber-cut-short.test.ts runs the real script. */
-function moveDisks({ node, args: [tool, , to, ...disks], input }: Call): string {
-  const datasets = disks.map((volid) => volid.replace("local-zfs:", `${POOL}/`));
-  for (const [index, name] of datasets.entries()) {
-    const volume = index % 2 === 0 && node.volumes.get(name);
-    if (!volume) continue;
-    node.volumes.delete(name);
-    node.volumes.set(datasets[index + 1] ?? "", volume);
-  }
-  const folder = tool === "pct" ? "lxc" : "qemu-server";
-  node.write(`/etc/pve/nodes/${node.name}/${folder}/${to}.conf`, input.split("\0")[3]);
-  return "";
-}
-
 const digestOf = (text: string) => new Bun.CryptoHasher("sha256").update(text).digest("hex");
 
 const PROGRAMS: Record<string, Program> = {
@@ -210,7 +196,6 @@ const PROGRAMS: Record<string, Program> = {
     return "";
   },
   "pvecm-in-unit": pvecmInUnit,
-  "move-disks.pl": moveDisks,
   pmxcfs({ node }) {
     node.stopped.delete("pve-cluster");
     node.isLocalMode = true;

@@ -76,11 +76,11 @@ describe.each([
       sub rename_volume { system "rename"; -e "no effect" or rename $_[1], "thin:$_[3]" or die }
       sub PVE::Storage::LVMPlugin::lvm_list_volumes { +{ vg => { map { ($_, 1) } glob "snap_*" } } }`,
   }).map(([name, code]) => [`perl/PVE/${name}.pm`, `package PVE::${name.replace("/", "::")}; ${code} 1;`]);
-  const move = (more: Record<string, string>, sync = "") =>
+  const move = (more: Record<string, string>, sync = "", old = ["read", "marked", "free"]) =>
     runScript("membership/import/move-disks.pl", [tool, "105", "110", OLD, NEW], {
       files: { ...Object.fromEntries(modules), [`${directory}/105.conf`]: "read", [OLD]: "data", ...more },
       programs: { sync, lock: "", write: "", rename: "" },
-      input: ["read", "marked", "free", "renumbered", "reserved"].join("\0"),
+      input: [...old, "renumbered", "reserved"].join("\0"),
     });
 
   test("renames under both locks, after the marks have reached the disk", () => {
@@ -112,6 +112,13 @@ describe.each([
     expect(move(files)).toMatchObject({ stderr: `${reason}\n`, calls: ["lock 105", "lock 110"] });
   });
 
+  test("leaves the files of the old VMID alone if they belong to another guest", () => {
+    const rules = { "etc/pve/firewall/105.fw": "rules" };
+    const files = { ...rules, [`${directory}/105.conf`]: "read" };
+    expect(move(rules, "", ["", "", ""])).toMatchObject({ status: 0, files: { ...files, [NEW]: "data" } });
+    expect(move({ ...rules, "no effect": "" }, "", ["", "", ""])).toMatchObject({ files });
+  });
+
   test("renames nothing if the marks cannot be synced", () => {
     expect(move({}, "exit 1")).toMatchObject({ stderr: "sync failed\n", files: { [OLD]: "data" } });
   });
@@ -119,5 +126,30 @@ describe.each([
   test("does not trust a rename that has had no effect", () => {
     const { stderr, calls } = move({ "no effect": "" });
     expect([stderr, calls.at(-1)]).toEqual([`${OLD} was renamed, but ${NEW} does not exist\n`, "write free"]);
+  });
+});
+
+describe.each([
+  ["qm", "monitor 105 system_powerdown"],
+  ["pct", "lxc-stop -n 105 --nokill --nowait"],
+])("shut-down-unlisted.pl for %s", (tool, request) => {
+  const shutDown = (state: string, reaction: string) =>
+    runScript("membership/recover/shut-down-unlisted.pl", [tool, "105", "0"], {
+      files: {
+        state,
+        "perl/PVE/LXC.pm": 'sub PVE::LXC::check_running { -s "state" } 1;',
+        "perl/PVE/QemuServer.pm": `sub PVE::QemuServer::check_running { $_[1] or die; -s "state" }
+          sub PVE::QemuServer::Monitor::mon_cmd { system "monitor", @_ } 1;`,
+      },
+      programs: { monitor: reaction, "lxc-stop": reaction },
+    });
+
+  test("asks a running guest to shut down, and fails instead of forcing it", () => {
+    expect(shutDown("", "")).toMatchObject({ status: 0, calls: [] });
+    expect(shutDown("running", ": > state")).toMatchObject({ status: 0, calls: [request] });
+    expect(shutDown("running", "")).toMatchObject({
+      stderr: "it is still running after 0 s\n",
+      calls: [request],
+    });
   });
 });

@@ -67,11 +67,12 @@ describe("after the loss of quorum", () => {
 describe("after a split brain", () => {
   /** Each side creates a guest. pve2 has written more, so pmxcfs would keep its files. */
   async function split(sim: Simulator): Promise<void> {
+    await sim.wait(4_000);
     splitCorosync(sim, ["pve1"], ["pve2"]);
     await sim.addGuest("101", { on: "pve1" });
     await sim.addGuest("202", { on: "pve2" });
-    sim.node("pve1").write("/etc/pve/user.cfg", "kept");
-    sim.node("pve2").write("/etc/pve/user.cfg", "discarded");
+    sim.node("pve1").write("/etc/pve/notes", "kept");
+    sim.node("pve2").write("/etc/pve/notes", "discarded");
     sim.node("pve2").db.version += 1_000;
   }
 
@@ -83,7 +84,7 @@ describe("after a split brain", () => {
     const node = sim.node("pve2");
     expect(node.ring).toHaveLength(2);
     expect([...node.db.guests.keys()].sort()).toEqual(["101", "202"]);
-    expect(node.read("/etc/pve/user.cfg")).toBe("kept");
+    expect(node.read("/etc/pve/notes")).toBe("kept");
     expect(node.read(COROSYNC_MASK)).toBeUndefined();
     const backups = node.find("/var/lib/tailmox/backups").filter((path) => path.endsWith("/config.db"));
     expect(backups.map((path) => node.read(path)?.includes("discarded"))).toEqual([true]);
@@ -180,7 +181,7 @@ describe("after a split brain", () => {
         /pve2: sqlite3 .*living/.test(line) ? { stdout: "ok\n0\n" } : undefined,
       );
       expect(await errorOf(sim.run("pve1", recover({ keep: "pve1" })))).toMatchObject({ code: "E_RECOVER" });
-      expect(sim.node("pve2").read("/etc/pve/user.cfg")).toBe("discarded");
+      expect(sim.node("pve2").read("/etc/pve/notes")).toBe("discarded");
     }));
 
   test("a second run finishes a recovery that was killed at any change, and keeps the first backup", async () => {
