@@ -5,7 +5,7 @@ import type { Cluster } from "../../pve/cluster.ts";
 import { readGuestNumbers, readPveFile } from "../../pve/files/pve-files.ts";
 import { parseSections, type Section, setting } from "../../pve/files/section-file.ts";
 import { configPath, type GuestId, readConfigFiles } from "../../pve/guests/guest.ts";
-import { parseVolume, volumesOf } from "../../pve/guests/renumber-config.ts";
+import { parseVolume, renumberVolume, volumesOf } from "../../pve/guests/renumber-config.ts";
 import { isShared, listVolumes, storageOf } from "../../pve/guests/storage.ts";
 import { listRunning } from "../../pve/membership.ts";
 import { readConflicts, savedFiles } from "../../pve/merge/conflicts.ts";
@@ -50,7 +50,13 @@ export async function readDuplicate(cluster: Cluster, vmid: string): Promise<Dup
     return { ...guest, to: chosen, mustStart: wasRunning, isRenamed: false };
   const stored = await readStored(guest, new Map([[home, node]]));
   // If the disks still have their names, somebody else has taken the chosen VMID since.
-  if (chosen && there && (volumes.length > 0 ? !volumes.some((id) => stored.includes(id)) : there === config))
+  if (
+    chosen &&
+    there &&
+    (volumes.length > 0
+      ? volumes.every((id) => !stored.includes(id) && there.includes(renumberVolume(id, from, chosen)))
+      : there === config)
+  )
     return { ...guest, to: chosen, mustStart: wasRunning, isRenamed: true };
   await assertSoleUser(guest);
   const disks = [...stored, ...(await readStored(guest, guest.targets))];

@@ -57,15 +57,13 @@ function renameDisks(cluster: Cluster, guest: Duplicate): Step {
     do: async () => {
       const change = { what: `give the second guest ${from} the VMID ${to}`, undo: "nothing" };
       const duplicate = { jobs: [], ...conflict.duplicate, to, mustStart };
-      await cluster
-        .state(CONFLICTS_STATE)
-        .update(
-          change,
-          (state) =>
-            state && {
-              conflicts: state.conflicts.map((one) => (one.id === conflict.id ? { ...one, duplicate } : one)),
-            },
-        );
+      await cluster.state(CONFLICTS_STATE).update(
+        change,
+        (state) =>
+          state && {
+            conflicts: state.conflicts.map((one) => (one.id === conflict.id ? { ...one, duplicate } : one)),
+          },
+      );
       const disks = volumes.flatMap((id) => [id, renumberVolume(id, from, to)]);
       const input = ["", "", "", renumberConfig(config, from, to), placeholderFor(from)].join("\0");
       const { downS } = startupOf(parseGuestConfig(config));

@@ -39,7 +39,7 @@ export function ownerOfSecret(line: string): string {
 export const mergeAuthorizedKeys: TextMerge = (texts, onConflict) =>
   mergeLines(
     texts,
-    (line) => /^(?!\s*#).*?\b(?:ssh|ecdsa|sk)-\S+\s+(\S+)/.exec(line)?.[1] ?? line,
+    (line) => /^(?!\s*#).*?\b(?:ssh|ecdsa|sk)-\S+\s+(AAAA\S*)/.exec(line)?.[1] ?? line,
     (values) => keepRemoval(values, "an SSH key", onConflict),
   );
 
@@ -51,12 +51,19 @@ export const mergeLineSets: TextMerge = (texts) =>
     ({ lost, current }) => lost && current,
   );
 
-/** The order of firewall rules decides what they allow, so two edits of one list of rules are a conflict. */
-export const mergeFirewall: TextMerge = (texts, onConflict) =>
-  mergeBlocks(texts, (blocks, heading) => {
-    if (existsInAll(blocks) && /^options$/i.test(heading)) return mergeSettings(blocks, onConflict);
-    return keepCurrent(blocks, `[${heading}]`, onConflict);
+/**
+ * The order of firewall rules decides what they allow, so two edits of one list are a conflict. Nothing of the file is
+ * applied then: a firewall that is enabled without the rules that were written for it could lock the owner out.
+ */
+export const mergeFirewall: TextMerge = (texts, onConflict) => {
+  const conflicts: string[] = [];
+  const note = (entry: string) => conflicts.push(entry);
+  const merged = mergeBlocks(texts, (blocks, heading) => {
+    if (existsInAll(blocks) && /^options$/i.test(heading)) return mergeSettings(blocks, note);
+    return keepCurrent(blocks, `[${heading}]`, note);
   });
+  return conflicts.length === 0 ? merged : keepCurrent(texts, conflicts.join(", "), onConflict);
+};
 
 /** Merges by the headings in brackets. The text before the first one has the heading "". */
 export function mergeBlocks(texts: Versions<string>, resolve: Resolve): string {

@@ -17,9 +17,9 @@ export function withoutGuests(
   if (path === "user.cfg")
     return withoutGone(text, { guest: isGone, node: () => false, storage: () => false });
   if (path === "replication.cfg" || path === "ha/resources.cfg")
-    return editSections(text, ({ id }) => (isGone(id) ? undefined : {}));
+    return editSections(text, ({ id }) => (isGone(id) ? undefined : {})) || undefined;
   if (path === "jobs.cfg" || path === "ha/rules.cfg")
-    return editSections(text, (one) => withoutListed(one, isGone));
+    return editSections(text, (one) => withoutListed(one, isGone)) || undefined;
   return /^tailmox-[\w-]+\.json$/.test(path) ? withoutRecords(text, isGone) : text;
 }
 

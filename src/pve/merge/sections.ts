@@ -43,7 +43,7 @@ export function sectionMerge(path: string): TextMerge {
     const staying = editSections(texts.current, ({ id }) => (merged.has(id) ? {} : undefined));
     return putSections(
       staying,
-      changed.filter((one) => !refused.includes(one)),
+      changed.filter((one) => !refused.includes(one)).map((one) => asWritten(one, texts.current)),
     );
   };
 }
@@ -56,6 +56,18 @@ function sorted(section: Section): Section {
     ([key, value]) => [key, LISTS.has(key) ? listOf(value).sort().join() : value] as const,
   );
   return { ...section, settings: settings.sort(([one], [other]) => one.localeCompare(other)) };
+}
+
+/** Gives the lists that are unchanged their order from the text again. */
+function asWritten(section: Section, text: string): Section {
+  const written = parseSections(text).find(({ id }) => id === section.id)?.settings ?? [];
+  const settings = section.settings.map(
+    ([key, value]) =>
+      written.find(
+        ([name, list]) => name === key && LISTS.has(key) && listOf(list).sort().join() === value,
+      ) ?? ([key, value] as const),
+  );
+  return { ...section, settings };
 }
 
 function mergeSection(sections: Versions<Section>, onConflict: OnConflict): Section {

@@ -6,7 +6,6 @@ import { hostOf } from "../transport.ts";
 import type { Call, Program, SimNode, World } from "../world.ts";
 import { bootState } from "./guests.ts";
 import { isActive, startUnit, stopUnit } from "./systemd.ts";
-import { POOL } from "./zfs.ts";
 
 /*
  * What `tailmox up` runs on a host that is already in the tailnet: `pvecm create`, `pvecm add`, and the timers of the
