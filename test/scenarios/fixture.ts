@@ -114,11 +114,11 @@ export function fixtureOf(plan: LabPlan): Fixture {
 
 /**
  * A shell command. HA's services write these files by themselves, and Proxmox each file by way of `NAME.tmp.PID`
- * (docs/facts/proxmox.md#high-availability).
+ * (docs/facts/proxmox.md#high-availability). periods.pl sets its mark whenever a node is missing.
  */
 export const PVE_DIGESTS =
   "find /etc/pve -path /etc/pve/priv/lock -prune -o -type f ! -name '.*' ! -name '*.tmp.*' " +
-  "! -name lrm_status ! -name manager_status ! -name crm_commands -print | sort | xargs -d '\\n' sha256sum";
+  "! -name 'tailmox-period-*' ! -name lrm_status ! -name manager_status ! -name crm_commands -print | sort | xargs -d '\\n' sha256sum";
 
 /** For `qm create`: a VM that Proxmox's own programs can start in the lab, which has little memory and no KVM. */
 export const STARTABLE = "--memory 32 --kvm 0";

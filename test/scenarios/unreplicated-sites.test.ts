@@ -4,9 +4,10 @@ import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { describeLab } from "../lab-only.ts";
 import { DATA } from "./copies.ts";
 import { findingsOn } from "./findings.ts";
+import { STARTABLE } from "./fixture.ts";
 import { makePveWin, untilKept, untilReleased } from "./holds.ts";
 import { cutPower, type House, startHouse, switchOn, until, untilWritable } from "./lan-house.ts";
-import { copiedVm, deleteKept, runningOn, succeeds, untilSaved } from "./takeovers.ts";
+import { copiedVm, deleteKept, obeyShutdown, runningOn, succeeds, untilSaved } from "./takeovers.ts";
 import { checksumOf, fillVolume } from "./volumes.ts";
 
 const HOME = ["pve1", "pve2"];
@@ -37,10 +38,13 @@ describeLab("three nodes at two sites keep unreplicated data", () => {
     await waitForVotes(lab.plan, [lab.host("far")], { quorate: false, votes: 1 });
   }
 
-  test("a site without internet starts a guest a second time: one instance stops, and both histories survive", async () => {
+  test("a site without internet starts a guest a second time: the failover stands, and both histories survive", async () => {
     await loseHomeSite();
     await succeeds(lab, "far", FAIL_OVER);
     const atFar = await fillVolume(lab, "far", DISK);
+    const pid = await lab.sh("far", "cat /run/qemu-server/100.pid");
+    await lab.sh("far", `qm create 200 ${STARTABLE} && qm start 200`);
+    await lab.sh("far", "echo 'user:anna@pve:1:0::::::' >>/etc/pve/user.cfg");
     await cutRole(lab.plan, "router-home");
     await switchOn(lab, HOME);
     await untilWritable(lab, HOME);
@@ -48,18 +52,23 @@ describeLab("three nodes at two sites keep unreplicated data", () => {
     const atHome = await fillVolume(lab, "pve1", DISK);
     // This side knows nothing of the failover, so its record is lost.
     await makePveWin(lab, "pve1");
-    expect(await runningOn(lab, "far")).toEqual([100]);
 
     await heal(lab.plan);
     await untilWritable(lab, ALL);
 
-    expect(await untilKept(lab, "far", 100)).toEqual([atFar]);
-    expect(await checksumOf(lab, "pve1", DISK)).toBe(atHome);
-    expect(await Promise.all(ALL.map((name) => runningOn(lab, name)))).toEqual([[100], [], []]);
-    expect(await findingsOn(lab, "pve1")).toContain("ran-twice far");
+    expect(await untilKept(lab, "pve1", 100)).toEqual([atHome]);
+    expect(await checksumOf(lab, "far", DISK)).toBe(atFar);
+    expect(await Promise.all(ALL.map((name) => runningOn(lab, name)))).toEqual([[], [], [100, 200]]);
+    expect(await lab.sh("far", "cat /run/qemu-server/100.pid")).toBe(pid);
+    await lab.sh("pve2", "grep anna /etc/pve/user.cfg && test -e /etc/pve/nodes/far/qemu-server/200.conf");
+    expect(await findingsOn(lab, "pve1")).toContain("ran-twice pve1");
+    await lab.sh("far", "journalctl -u tailmox-compare | grep 'put back the changes of far'");
     await until(lab, "pve1", "grep -rq 'ran on two nodes at once' /var/lib/tailmox-monitor/");
     await untilReleased(lab, ...ALL);
     await deleteKept(lab);
+    await obeyShutdown(lab, "far", 100);
+    await succeeds(lab, "far", "failback --restart");
+    expect(await checksumOf(lab, "pve1", DISK)).toBe(atFar);
   });
 
   test("a replica that is newer than the one a guest started from is listed, and saved before it is overwritten", async () => {

@@ -162,11 +162,11 @@ describeLab("two nodes keep unreplicated data, whoever moves the guest", () => {
 
     await boot("pve1");
 
-    expect(await untilKept(lab, "pve1", 100)).toEqual([afterFailover]);
+    expect(await untilKept(lab, "pve2", 100)).toEqual([afterRecovery]);
     await untilReleased(lab, ...BOTH);
-    expect(await runningOn(lab, "pve1")).toEqual([]);
-    await lab.sh("pve2", "pvesr run --id 100-0");
-    for (const node of BOTH) expect(await checksumOf(lab, node, DISK)).toBe(afterRecovery);
+    expect(await Promise.all(BOTH.map((node) => runningOn(lab, node)))).toEqual([[100], []]);
+    await lab.sh("pve1", "pvesr run --id 100-0");
+    for (const node of BOTH) expect(await checksumOf(lab, node, DISK)).toBe(afterFailover);
     await succeeds(lab, "pve2", "takeover --kept 100 --delete");
   });
 

@@ -241,6 +241,7 @@ export class SimNode {
     if (path === "/root/.ssh/authorized_keys") return this.read("/etc/pve/priv/authorized_keys");
     if (path === "/etc/pve/.members") return this.membersFile();
     if (path === "/etc/pve/.vmlist") return this.db.derive(path, () => guestList(this.db));
+    if (path === "/proc/stat") return `btime ${Math.floor((this.bootedMs + this.clockErrorMs) / 1000)}\n`;
     if (path === "/proc/uptime") return `${(this.world.clock.trueNow() - this.bootedMs) / 1000} 0\n`;
     return (isInPve(path) ? this.db.files : this.files).get(path);
   }

@@ -8,8 +8,10 @@ import { randomUUID } from "node:crypto";
 import { formatGuests } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
+import { readState } from "../../host/state-file.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { DECISIONS_STATE, type Decision } from "../../pve/state/decisions.ts";
+import { BOOT_ID } from "../../pve/state/join-guard.ts";
 
 /** Records that these guests continue from the data on these nodes. Call it before their configurations move. */
 export async function recordDecisions(
@@ -37,6 +39,11 @@ export async function storeDecisions(cluster: Cluster, latest: readonly Decision
     for (const one of latest) all.set(one.guest, replacing(one, all.get(one.guest)));
     return { decisions: [...all.values()] };
   });
+}
+
+/** The last decision about a guest, as one node's /etc/pve has it. */
+export async function readDecision(node: Reader, guest: string): Promise<Decision | undefined> {
+  return (await readState(node, DECISIONS_STATE))?.decisions.find((one) => one.guest === guest);
 }
 
 export function replacing(latest: Decision, other: Decision | undefined): Decision {
@@ -74,7 +81,7 @@ async function ageOf(cluster: Cluster, { madeOn }: Decision): Promise<number> {
 }
 
 async function readClocks(node: Reader) {
-  const paths = ["/proc/sys/kernel/random/boot_id", "/proc/uptime", "/proc/stat"];
+  const paths = [BOOT_ID, "/proc/uptime", "/proc/stat"];
   const [boot = "", uptime = "", stat = ""] = await Promise.all(paths.map((path) => node.text(path)));
   const uptimeMs = Math.round(1000 * Number.parseFloat(uptime)) || 0;
   const bootedMs = 1000 * Number(/^btime (\d+)$/m.exec(stat)?.[1]);

@@ -11,13 +11,15 @@ import type { PveNode } from "../../pve/nodes.ts";
 import { writeState } from "../../pve/state/access.ts";
 import { FAILOVERS_FILE, type Failover, isOpen, nameOf } from "../../pve/state/failovers.ts";
 import { type HeldGuest, HOLDS_STATE } from "../../pve/state/holds.ts";
+import { PUT_BACK_FILE } from "../../pve/state/put-back.ts";
 import { runTime } from "../../pve/zfs/names.ts";
 import { REPLICATED_FILE } from "../../pve/zfs/protection.ts";
 import { withdrawConfirmations } from "./confirmed.ts";
 import { SERVICE } from "./handover.ts";
 import { deletePins, isHeldPin, VOLUME } from "./pins.ts";
-import { openRecords, reconcile } from "./reconcile.ts";
+import { NOT_MERGED, openRecords, reconcile } from "./reconcile.ts";
 import { editRecords, hasCurrentFiles, readFailovers } from "./records.ts";
+import { reinstate } from "./reinstate.ts";
 import { startRound } from "./round.ts";
 import { listSaved } from "./save.ts";
 
@@ -26,7 +28,8 @@ import { listSaved } from "./save.ts";
  *
  * 1. src/pve/zfs/protect.sh takes a snapshot with a hold (a "pin") of the replicated volumes at boot, on loss of quorum,
  *    and when a guest changes its node without a migration. No replication run can roll a volume back past a pin.
- * 2. It then starts this loop, which hands each pinned guest to `reconcile` until no pin is left.
+ * 2. It then starts this loop, which first puts back what /etc/pve has lost in a split (reinstate.ts), and then hands
+ *    each pinned guest to `reconcile` until no pin is left.
  * 3. `reconcile` releases the pins, or opens a record.
  * 4. service.ts works through the record (see failover.ts). It releases the pins only in the stage "saved".
  *
@@ -39,9 +42,11 @@ export async function compareHolds(cluster: Cluster): Promise<void> {
   const { here } = cluster;
   for (let pauseMs = FIRST_PAUSE_MS; ; pauseMs = Math.min(2 * pauseMs, LONGEST_PAUSE_MS)) {
     const before = await clusterDigest(here);
+    const notPutBack = await reinstate(cluster, () => ensureServiceRuns(here)).catch(reasonOf);
+    if (notPutBack) console.error(notPutBack);
     const held = await comparePass(cluster);
-    await report(here, held ?? []);
-    if (held === undefined) return;
+    await report(here, held ?? [], notPutBack);
+    if (held === undefined && !notPutBack) return;
     const until = clock.monotonic() + pauseMs;
     do await clock.sleep(1_500);
     while (clock.monotonic() < until && (await clusterDigest(here)) === before);
@@ -54,7 +59,7 @@ const LONGEST_PAUSE_MS = 60_000;
 
 /** Returns a text that changes whenever something happens that a hold may be waiting for. */
 async function clusterDigest(here: Reader): Promise<string> {
-  const paths = ["/etc/pve/.members", "/etc/pve/.vmlist", FAILOVERS_FILE];
+  const paths = ["/etc/pve/.members", "/etc/pve/.vmlist", FAILOVERS_FILE, PUT_BACK_FILE];
   return (await Promise.all(paths.map((path) => here.text(path).catch(() => "")))).join("\n");
 }
 
@@ -76,7 +81,7 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
   if (!members?.cluster?.quorate || !(await hasCurrentFiles(cluster)))
     return pinned.size === 0 && !(await hasSavedData(here, pools))
       ? undefined
-      : all("waiting", "the node has no quorum");
+      : all("waiting", members?.cluster?.quorate ? NOT_MERGED : "the node has no quorum");
   const held: HeldGuest[] = [];
   const records: Failover[] = [];
   const round = startRound(cluster);
@@ -182,8 +187,8 @@ async function ensureServiceRuns(here: Host): Promise<void> {
   if (exitCode !== 0 && stdout.trim() !== "deactivating") await startService(here, SERVICE);
 }
 
-async function report(here: Host, guests: readonly HeldGuest[]): Promise<void> {
+async function report(here: Host, guests: readonly HeldGuest[], notPutBack?: string): Promise<void> {
   await here.change({ what: `write ${HOLDS_STATE.path}`, undo: "nothing" }, (writer) =>
-    writeState(writer, HOLDS_STATE, { schemaVersion: 1, guests: [...guests] }),
+    writeState(writer, HOLDS_STATE, { schemaVersion: 1, guests: [...guests], notPutBack }),
   );
 }

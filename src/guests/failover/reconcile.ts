@@ -3,8 +3,10 @@ import type { Reader } from "../../host/host.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readOwner } from "../../pve/files/pve-files.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { hasConflict } from "../../pve/merge/conflicts.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { findJob, jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
+import { listLostPeriods } from "../../pve/split/periods.ts";
 import { type Failover, isOpen, nameOf } from "../../pve/state/failovers.ts";
 import type { HeldGuest } from "../../pve/state/holds.ts";
 import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../../pve/state/planned-absence.ts";
@@ -16,6 +18,8 @@ import { deletePins, isPin, pin, readVolumes, type Scope, stopStray } from "./pi
 import { editRecords, otherPoolsOf, readFailovers } from "./records.ts";
 import { lastSignOfLife, readAttached } from "./save.ts";
 import { type Evidence, isOfJob, lastMigration, unreplicatedIn } from "./unreplicated.ts";
+
+export const NOT_MERGED = "the changes to /etc/pve from both sides of a split are being merged";
 
 /** Why the holds stay for now. The caller passes `record` to `openRecords`, together with those of other guests. */
 type Pending = Pick<HeldGuest, "state" | "reason"> & { readonly record?: Failover };
@@ -44,6 +48,10 @@ export async function reconcile(
     (one) => (isOwn || one.lost === node.name) && !(ending && nameOf(one) === nameOf(ending)),
   );
   if (record) return { state: "saving", reason: `the changes on ${record.lost} have not been saved yet` };
+  if (await hasConflict(cluster.here, guest)) return waiting("two guests have this VMID");
+  // The sides of a split may have met since the round began.
+  if ((await listLostPeriods(node)).length > 0) return waiting(NOT_MERGED);
+  if ((await readOwner(cluster.here, guest)) !== setup?.home) return waiting("the guest is changing nodes");
   // A pool that the guest uses must be there on both nodes: one that is not imported would look like lost disks.
   const used = pools.filter((pool) => setup?.pools.includes(pool));
   const otherPools = [...new Set([...pools, ...otherPoolsOf(config, used)])].filter(

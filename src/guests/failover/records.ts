@@ -7,6 +7,7 @@ import { readPveFile } from "../../pve/files/pve-files.ts";
 import { zfsPoolOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
+import { hasLostChanges } from "../../pve/split/online.ts";
 import {
   FAILOVERS_FILE,
   FAILOVERS_STATE,
@@ -65,7 +66,7 @@ export async function updateFailovers(
  * in all files a second later. A service that only waits does not repeat the write, because writes decide which /etc/pve
  * survives a split.
  */
-export async function hasCurrentFiles({ here }: Cluster): Promise<boolean> {
+export async function isSynchronised({ here }: Cluster): Promise<boolean> {
   const epoch = await readEpoch(here);
   const isProven = epoch !== undefined && provenEpochs.get(here) === epoch;
   const isWritten =
@@ -77,6 +78,18 @@ export async function hasCurrentFiles({ here }: Cluster): Promise<boolean> {
 }
 
 const provenEpochs = new WeakMap<Reader, string | undefined>();
+
+/** Whether a service may act on /etc/pve: it is synchronised, and has got back what that discarded (reinstate.ts). */
+export async function hasCurrentFiles(cluster: Cluster): Promise<boolean> {
+  if (!(await isSynchronised(cluster))) return false;
+  const epoch = provenEpochs.get(cluster.here);
+  if (epoch !== undefined && completeEpochs.get(cluster.here) === epoch) return true;
+  if (await hasLostChanges(cluster).catch(() => true)) return false;
+  completeEpochs.set(cluster.here, epoch);
+  return true;
+}
+
+const completeEpochs = new WeakMap<Reader, string | undefined>();
 
 /**
  * Returns a text that changes with the membership, the quorum and each start of pmxcfs

@@ -9,9 +9,11 @@ import { readSetup } from "../../pve/guests/guest.ts";
 import { parseMembers } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { findJob, type ReplicationJob } from "../../pve/replication/jobs.ts";
+import { listLostPeriods } from "../../pve/split/periods.ts";
 import { type Failover, isOpen, nameOf, willBeStarted } from "../../pve/state/failovers.ts";
 import { isUnchangedReplica } from "../../pve/zfs/compare.ts";
 import { Batch, resumableJobs } from "./batch.ts";
+import { knows, readDecision } from "./decisions.ts";
 import { finishFailover, isUnfinished, rememberIfOff } from "./finish.ts";
 import { restoreHa } from "./frozen.ts";
 import { readRun, SERVICE } from "./handover.ts";
@@ -153,7 +155,8 @@ async function stopAndPin(cluster: Cluster, failed: PveNode, failover: Failover)
   const guest = config.homes.has(failover.guest) ? await readSetup(config, failover.guest) : undefined;
   if (guest?.home === failed.name || failover.stage === "saved") return false;
   // During a migration, the process on that node is the migration's other end.
-  const mayStop = guest?.settings.get("lock") !== "migrate" && !(await claimsGuest(failed, failover.guest));
+  const mayStop =
+    guest?.settings.get("lock") !== "migrate" && !(await claimsGuest(cluster, failed, failover.guest));
   const wasRunning = mayStop && (await stopStray(failed, failover.guest));
   // Flushing in every round would be slow. `isAllSaved` flushes again before anything is rolled back.
   await pin(failed, failover, wasRunning || failover.stage === "away" ? readFlushed : readVolumes);
@@ -161,12 +164,18 @@ async function stopAndPin(cluster: Cluster, failed: PveNode, failover: Failover)
 }
 
 /**
- * Whether a node has a quorum of its own, and owns the guest according to its /etc/pve. SSH works again before the two
- * sides merge, and that /etc/pve may win. If this instance had been stopped by then, the guest would run nowhere.
+ * Whether the instance on this node may turn out to be the one that continues. SSH works again before the two sides have
+ * merged, and if that instance had been stopped by then, the guest would run nowhere.
  */
-async function claimsGuest(node: Reader, guest: string): Promise<boolean> {
+async function claimsGuest({ here }: Cluster, node: Reader, guest: string): Promise<boolean> {
   const members = parseMembers((await node.text("/etc/pve/.members")) ?? "");
-  return members?.cluster?.quorate === true && (await readOwner(node, guest)) === node.name;
+  if (!members) return false;
+  if ((await listLostPeriods(node)).length > 0) return true;
+  if ((await readOwner(node, guest)) !== node.name) return false;
+  return (
+    members.cluster?.quorate === true ||
+    !knows(await readDecision(here, guest), await readDecision(node, guest))
+  );
 }
 
 async function advance(cluster: Cluster, batch: Batch, failed: PveNode, failover: Failover): Promise<void> {

@@ -5,7 +5,13 @@ import { COMPARE_UNIT, installProtection, PROTECT_UNIT, protectionTitle } from "
 import type { Check, Finding } from "../finding.ts";
 
 /** Checks that each node would keep its unreplicated data, and reports what its holds are waiting for. */
-export const protectionChecks: readonly Check[] = [unprotected, failedHolds, remainingHolds];
+export const protectionChecks: readonly Check[] = [
+  unprotected,
+  failedHolds,
+  remainingHolds,
+  missingCopies,
+  discardedChanges,
+];
 
 function unprotected({ members }: InspectedCluster): Finding[] {
   return members
@@ -19,11 +25,52 @@ function unprotected({ members }: InspectedCluster): Finding[] {
         "If HA or an administrator moves a guest to another node, " +
         `the next replication run erases the changes that exist only on ${name}.`,
       fix: "tailmox doctor --fix",
-      repair: {
-        title: protectionTitle(name),
-        usually: "usually 3 s",
-        do: (shellOf) => installProtection(shellOf(name)),
+      repair: reinstall(name),
+    }));
+}
+
+function reinstall(name: string): NonNullable<Finding["repair"]> {
+  return {
+    title: protectionTitle(name),
+    usually: "usually 3 s",
+    do: (shellOf) => installProtection(shellOf(name)),
+  };
+}
+
+function missingCopies({ members }: InspectedCluster): Finding[] {
+  return members.flatMap(({ name, protection }): Finding[] => {
+    if (!protection?.isRunning || protection.copyErrors === "") return [];
+    const about = {
+      id: "changes-unprotected",
+      members: [name],
+      why: `If the other side's /etc/pve wins after a split, the changes that were made on ${name} meanwhile are lost.`,
+    } as const;
+    if (protection.copyErrors === undefined) {
+      const what = `${PROTECT_UNIT} on ${name} is from an earlier release, and keeps no copies of /etc/pve`;
+      return [{ ...about, level: "advice", what, fix: "tailmox doctor --fix", repair: reinstall(name) }];
+    }
+    const what = `${name} cannot keep a copy of /etc/pve: ${protection.copyErrors}`;
+    return [
+      {
+        ...about,
+        level: "danger",
+        what,
+        fix: `on ${name}, check df /var/lib/tailmox /run; the copy is retried every 2 s`,
       },
+    ];
+  });
+}
+
+function discardedChanges({ members }: InspectedCluster): Finding[] {
+  return members
+    .filter(({ protection }) => protection?.notPutBack)
+    .map(({ name, protection }) => ({
+      id: "changes-discarded",
+      level: "broken",
+      members: [name],
+      what: `the changes that ${name} made to /etc/pve during a split could not be put back: ${protection?.notPutBack}`,
+      why: `They are safe on ${name}. Until they are back, a guest that was failed over may run twice, and tailmox stops neither instance.`,
+      fix: `correct the cause; tailmox retries every minute. For details, on ${name}: journalctl -u ${COMPARE_UNIT}`,
     }));
 }
 

@@ -96,7 +96,7 @@ my $files = files_below("");
 $files eq $before or $files eq files_below("") or try_later;
 text_of("$pve/.members") eq $members or try_later;
 my %is_marked = map { $_ => 1 } $files =~ /^ \Q$MARK\E(.+)$/gm;
-my $is_replaced = $has_grown || grep { !$is_marked{$_} } $before =~ /^ \Q$MARK\E(\Q$self\E_.+)$/gm;
+my $is_replaced = $has_grown || grep { $_ ne "-" && !$is_marked{$_} } $open, $before =~ /^ \Q$MARK\E(\Q$self\E_.+)$/gm;
 
 sub update_last {
   my $last = text_of("$kept/$open.last");

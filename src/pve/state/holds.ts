@@ -7,7 +7,13 @@ import { plain } from "../../host/log.ts";
 import { readState, type StateFile, usableState } from "../../host/state-file.ts";
 import { parseSections } from "../files/section-file.ts";
 import { jobsOf } from "../replication/jobs.ts";
-import { COMPARE_UNIT, HOLD_ERRORS_FILE, LIST_POOLS, PROTECT_UNIT } from "../zfs/protection.ts";
+import {
+  COMPARE_UNIT,
+  COPY_ERRORS_FILE,
+  HOLD_ERRORS_FILE,
+  LIST_POOLS,
+  PROTECT_UNIT,
+} from "../zfs/protection.ts";
 
 /** Why each guest's volumes on this node still have a hold. The comparison rewrites it after every pass. */
 const HOLDS_FILE = "/run/tailmox/holds.json";
@@ -22,7 +28,12 @@ const heldGuest = z.object({
 });
 export type HeldGuest = z.output<typeof heldGuest>;
 
-const holdsJson = z.object({ schemaVersion: z.literal(1), guests: z.array(heldGuest) });
+const holdsJson = z.object({
+  schemaVersion: z.literal(1),
+  guests: z.array(heldGuest),
+  /** Why the changes to /etc/pve that a split has discarded could not be put back. */
+  notPutBack: line.optional(),
+});
 
 export const HOLDS_STATE: StateFile<z.output<typeof holdsJson>> = {
   path: HOLDS_FILE,
@@ -45,6 +56,9 @@ export interface Protection {
   /** The comparison ends with an error each time that it is started. */
   readonly isComparisonBroken: boolean;
   readonly holdErrors: string;
+  /** The errors of periods.pl, or undefined if the service is of a release without that script. */
+  readonly copyErrors?: string | undefined;
+  readonly notPutBack?: string | undefined;
   readonly held: readonly HeldGuest[];
 }
 
@@ -55,6 +69,7 @@ export const PROTECTION_PROBES = {
     seconds: 6,
   },
   holdErrors: { argv: ["cat", "--", HOLD_ERRORS_FILE], seconds: 5 },
+  copyErrors: { argv: ["cat", "--", COPY_ERRORS_FILE], seconds: 5 },
   holds: { argv: ["cat", "--", HOLDS_FILE], seconds: 5 },
 } as const satisfies Readonly<Record<string, Probe>>;
 
@@ -69,11 +84,16 @@ export function protectionOf(
   const unit = (name: string) => units.find((one) => one.includes(`Id=${name}`)) ?? "";
   const jobs = jobsOf({ jobs: parseSections(text("copyJobs") ?? ""), homes });
   const takesPart = jobs.some(({ source, target }) => source === node || target === node);
+  // Every release writes the first file, so without it nothing is known about the second.
+  const copyErrors = text("holdErrors") === undefined ? "" : text("copyErrors");
+  const holds = usableState(HOLDS_STATE, text("holds"));
   return {
     isNeeded: takesPart && (text("pools") ?? "").trim() !== "",
     isRunning: /^ActiveState=active$/m.test(unit(PROTECT_UNIT)),
     isComparisonBroken: /^Result=exit-code$/m.test(unit(COMPARE_UNIT)),
     holdErrors: plain(lastLines(text("holdErrors") ?? "", 2)),
-    held: usableState(HOLDS_STATE, text("holds"))?.guests ?? [],
+    copyErrors: copyErrors && plain(lastLines(copyErrors, 2)),
+    notPutBack: holds?.notPutBack,
+    held: holds?.guests ?? [],
   };
 }

@@ -126,9 +126,9 @@ taken_guests() {
 # This has a process of its own, because a write to /etc/pve can wait for a long time, and the holds must not.
 copy() {
   while [ -e "$periods.pl" ]; do
-    said=$(perl "$periods.pl" 2>&1)
-    [ "$said" = "${reported-none}" ] || printf %s "$said" >"$run/copy-errors"
+    [ "$said" = "${reported-none}" ] || { (umask 077; mkdir -p "$run"); printf %s "$said" >"$run/copy-errors"; }
     reported=$said
+    said=$(perl "$periods.pl" 2>&1)
     sleep 2 || return
   done
 }

@@ -23,6 +23,8 @@ export const COMPARE_UNIT = "tailmox-compare.service";
 export const REPLICATED_FILE = "/var/lib/tailmox/replicated";
 /** Here protect.sh records ZFS's error messages when it cannot take a hold. */
 export const HOLD_ERRORS_FILE = "/run/tailmox/hold-errors";
+/** The same for the copies of /etc/pve. */
+export const COPY_ERRORS_FILE = "/run/tailmox/copy-errors";
 export const LIST_POOLS: Argv = ["zfs", "list", "-H", "-d0", "-o", "name"];
 
 const SCRIPT_PATH = "/var/lib/tailmox/protect.sh";
@@ -73,7 +75,7 @@ const FILES = [
 ];
 
 /**
- * Returns a step for each of these nodes that has ZFS and lacks the protection or has an outdated one. If a step fails,
+ * Returns a step for each of these nodes that lacks the protection or has an outdated one. If a step fails,
  * the command warns and goes on, unless the node is `required`: there it needs tailmox itself.
  */
 export async function protectionSteps(
@@ -81,12 +83,11 @@ export async function protectionSteps(
   required: readonly Host[] = [],
 ): Promise<Step[]> {
   const steps = [...new Map(nodes.map((node) => [node.name, node])).values()].map(async (node) => {
-    const { stdout } = await node.run(LIST_POOLS, { timeoutMs: 60_000 });
-    if (stdout.trim() === "" || (await isProtected(node))) return [];
+    if (await isProtected(node)) return [];
     const step: Step = {
       name: "data protection",
       title: protectionTitle(node.name),
-      why: "after a boot or a loss of quorum, replication must not overwrite changes that exist only on that node",
+      why: "after an outage, nothing may overwrite the data and settings that exist only on that node",
       usually: "usually 3 s",
       optional: required.some(({ name }) => name === node.name) ? undefined : protectionTitle(node.name),
       check: async () => false,

@@ -55,7 +55,14 @@ test("a guest that ran twice is a danger until the user has inspected the other 
   expect(said({ stage: "shown", ranTwice: true }).join()).not.toContain("danger");
 });
 
-const PROTECTED = { isNeeded: true, isRunning: true, isComparisonBroken: false, holdErrors: "", held: [] };
+const PROTECTED = {
+  isNeeded: true,
+  isRunning: true,
+  isComparisonBroken: false,
+  holdErrors: "",
+  copyErrors: "",
+  held: [],
+};
 
 test("a node without the protection is a danger also when it is back, and the advice to replicate names the loss", () => {
   const failedCopies = [{ guest: "104", target: "pve3", times: 1, error: "", lastMs: 0 }];
@@ -80,6 +87,8 @@ test.each([
     { held: [{ guest: "104", isOwn: false, state: "failed", reason: "it is locked" }] },
     "danger hold-stalled",
   ],
+  [{ copyErrors: undefined }, "advice changes-unprotected"],
+  [{ copyErrors: "No space left on device" }, "danger changes-unprotected"],
   [{ isComparisonBroken: true }, "danger hold-stalled"],
   [{ holdErrors: "out of space" }, "danger hold-failed"],
 ] as const)("holds that are not released are reported: %j", (more, expected) => {

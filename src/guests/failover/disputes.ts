@@ -1,0 +1,106 @@
+/** Finds the guests about whose node two sides of a split disagree, and decides which instance continues. */
+
+import { parseState } from "../../host/state-file.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { readPveFile } from "../../pve/files/pve-files.ts";
+import { configPath, type GuestSetup, readSetup, setupOf } from "../../pve/guests/guest.ts";
+import { hasConflict } from "../../pve/merge/conflicts.ts";
+import { guestOf, guestPaths } from "../../pve/merge/paths.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
+import type { Period } from "../../pve/split/periods.ts";
+import { DECISIONS_STATE, type Decision } from "../../pve/state/decisions.ts";
+import { isLater, knows, readDecision, replacing } from "./decisions.ts";
+import { readFailovers } from "./records.ts";
+
+/** A guest as one state of /etc/pve has it. */
+export interface Instance extends GuestSetup {
+  /** Relative to /etc/pve. */
+  readonly path: string;
+  readonly text: string;
+  readonly decision: Decision | undefined;
+}
+
+export interface Dispute {
+  /** The guest at the start and at the end of the lost period, and now, unless it has been deleted. */
+  readonly base: Instance;
+  readonly lost: Instance;
+  readonly current: Instance | undefined;
+  readonly lostWins: boolean;
+}
+
+/**
+ * `done` are the paths that another node has put back. The result's `decisions` are to be stored once the disputes are
+ * settled.
+ */
+export async function findDisputes(cluster: Cluster, period: Period, done: ReadonlySet<string>) {
+  const config = await cluster.config();
+  const stored = (await cluster.state(DECISIONS_STATE).read())?.decisions ?? [];
+  const before = instancesIn(config, period.base);
+  const disputes: Dispute[] = [];
+  const decisions: Decision[] = [];
+  for (const lost of instancesIn(config, period.lost).values()) {
+    const { id, home, decision } = lost;
+    const base = before.get(id);
+    const isUntouched = base?.home === home && base.text === lost.text && knows(base.decision, decision);
+    if (isUntouched || done.has(lost.path) || (await hasConflict(cluster.here, id))) continue;
+    const present = stored.find(({ guest }) => guest === id);
+    const current = await readInstance(config, id, present);
+    const hasMoved = base !== undefined && (base.home !== home || (current?.home ?? home) !== home);
+    const lostWins =
+      !hasMoved || (config.members.has(home) && (await wins(cluster, period, { base, lost, current })));
+    if (hasMoved) disputes.push({ base, lost, current, lostWins });
+    if (decision && !knows(present, decision))
+      decisions.push(lostWins || !present ? decision : replacing(present, decision));
+  }
+  return { disputes, decisions };
+}
+
+/** Whether the guest continues on the node that it had in the lost period. */
+async function wins(cluster: Cluster, { nodes }: Period, { base, lost, current }: Omit<Dispute, "lostWins">) {
+  // A failover that was cut short before the guest moved has not produced a history that could continue.
+  const hasActed = lost.home !== base.home || nodes.includes(lost.home);
+  const own = hasActed && !knows(base.decision, lost.decision) ? lost.decision : undefined;
+  // A guest that the owner deleted in knowledge of this failover stays deleted.
+  if (!current) return own === undefined || !knows(await readDecision(cluster.here, lost.id), own);
+  const isPending = (await readFailovers(cluster.here)).some(
+    (one) =>
+      one.guest === lost.id &&
+      one.mustStart &&
+      one.lost === current.home &&
+      one.keeper === current.decision?.madeOn.node,
+  );
+  const other = isPending && !knows(current.decision, own) ? undefined : current.decision;
+  if (own) return isLater(cluster, own, other);
+  // A migration or a recovery by HA holds only against a side that has left the guest where it was.
+  return knows(lost.decision, other) && current.home === base.home && (await mayHaveDisks(cluster, lost));
+}
+
+/** HA also recovers a guest on a node that has no replica of it. */
+async function mayHaveDisks(cluster: Cluster, { home, disks }: Instance): Promise<boolean> {
+  const names = disks.flatMap(({ dataset }) => dataset ?? []);
+  if (names.length === 0 || !(await cluster.isOnline(home))) return true;
+  const found = await (await cluster.node(home)).zfs.datasets(names);
+  return names.some((name) => found.has(name) || !found.has(name.slice(0, name.lastIndexOf("/"))));
+}
+
+const relative = (path: string) => path.slice("/etc/pve/".length);
+
+function instancesIn({ storages }: ClusterConfig, files: Period["base"]): Map<string, Instance> {
+  const { decisions = [] } = parseState(DECISIONS_STATE, files.get(relative(DECISIONS_STATE.path))) ?? {};
+  const all = [...guestPaths(files.keys())].map(([id, path]) => {
+    const text = files.get(path) ?? "";
+    const tool = path.includes("/lxc/") ? "pct" : "qm";
+    const setup = setupOf({ id, tool, home: guestOf(path)?.node ?? "", ha: undefined }, text, storages);
+    return [id, { ...setup, path, text, decision: decisions.find(({ guest }) => guest === id) }] as const;
+  });
+  return new Map(all);
+}
+
+async function readInstance(config: ClusterConfig, id: string, decision: Decision | undefined) {
+  if (!config.homes.has(id)) return undefined;
+  const setup = await readSetup(config, id);
+  const path = configPath(setup, setup.home);
+  const text = await readPveFile(config.here, path);
+  if (text === undefined) throw new Error(`${setup.title} is changing nodes`);
+  return { ...setup, path: relative(path), text, decision };
+}

@@ -1,0 +1,150 @@
+/**
+ * Makes /etc/pve agree with the outcome of each dispute (disputes.ts). As in a failover, the record and the disabled jobs
+ * come before the move. The failover service then stops the other instance and saves its data.
+ */
+
+import { reasonOf } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { movePveFile, updatePveFile } from "../../pve/files/write.ts";
+import { isMeantToRun } from "../../pve/guests/guest.ts";
+import { listRunning } from "../../pve/membership.ts";
+import { saveConflict } from "../../pve/merge/conflicts.ts";
+import { withoutTaskLock } from "../../pve/merge/guest-config.ts";
+import { mergeFile, mergeMovedGuest } from "../../pve/merge/merge-file.ts";
+import { jobsOf } from "../../pve/replication/jobs.ts";
+import type { Period } from "../../pve/split/periods.ts";
+import { type Failover, isOpen, nameOf } from "../../pve/state/failovers.ts";
+import { knows } from "./decisions.ts";
+import type { Dispute, Instance } from "./disputes.ts";
+import { takeFromHa } from "./frozen.ts";
+import { editRecords, otherPoolsOf, UNDO } from "./records.ts";
+
+export async function settleDisputes(
+  cluster: Cluster,
+  period: Period,
+  disputes: readonly Dispute[],
+): Promise<void> {
+  for (const dispute of disputes) await recordLoser(cluster, period, dispute);
+  const moving = disputes.flatMap(({ lost, current, lostWins }) =>
+    lostWins && current && current.home !== lost.home ? current : [],
+  );
+  // An HA stack without a master does nothing to the guests either, and must not keep them running twice.
+  await takeFromHa(cluster, moving).catch((error: unknown) => console.error(reasonOf(error)));
+  for (const dispute of disputes) await writeConfig(cluster, period, dispute);
+  for (const { lost, lostWins } of disputes)
+    if (lostWins) await cluster.guests.hasArrived(lost.id, lost.home);
+}
+
+/** Makes sure that exactly one record waits for the node of the instance that does not continue. */
+async function recordLoser(cluster: Cluster, { nodes }: Period, { base, lost, current, lostWins }: Dispute) {
+  if (!current || current.home === lost.home) return;
+  const [winner, loser] = lostWins ? [lost, current] : [current, lost];
+  const config = await cluster.config();
+  const isLoserRunning = await runs(cluster, loser);
+  const mustStart =
+    lostWins &&
+    (isLoserRunning || isMeantToRun({ ...winner, ha: current.ha })) &&
+    (await hasMissedItsStart(cluster, winner));
+  const haState = lostWins ? current.ha : undefined;
+  const isDecided = !knows(base.decision, winner.decision) && !(lostWins && nodes.includes(loser.home));
+  // Otherwise this was an ordinary migration or a recovery by HA, and the holds find whatever it has left behind.
+  if (!config.members.has(loser.home) || !(isDecided || mustStart || haState || (lostWins && isLoserRunning)))
+    return;
+  const jobs = jobsOf(config, lost.id).flatMap(({ id, isEnabled }) => (isEnabled ? id : []));
+  const pools = loser.pools.filter((pool) => winner.pools.includes(pool));
+  const disks = loser.disks.flatMap(({ volid, isShared, dataset }) => (isShared || dataset ? [] : volid));
+  await editRecords(cluster, `record that ${winner.title} continues on ${winner.home}`, ({ takeovers }) => {
+    let takenMs = clock.now();
+    while (takeovers.some((one) => nameOf(one) === nameOf({ guest: lost.id, takenMs }))) takenMs += 1_000;
+    const fresh: Failover = {
+      ...{ guest: lost.id, lost: loser.home, keeper: cluster.here.name, takenMs },
+      copiedMs: Math.min(takenMs, (loser.decision ?? winner.decision)?.madeOn.timeMs ?? takenMs),
+      ...{
+        pools,
+        otherPools: otherPoolsOf(config, pools),
+        jobs: [],
+        mustStart: false,
+        stage: "away",
+        kept: [],
+      },
+      ...(disks.length > 0 && { disks }),
+      detected: true,
+    };
+    // The record that closes last enables the jobs.
+    const paused = takeovers.flatMap((one) => (one.guest === lost.id && isOpen(one) ? one.jobs : []));
+    const known = takeovers.find((one) => isSameWait(one, fresh));
+    const record: Failover = {
+      ...(known ?? fresh),
+      jobs: [...new Set([...paused, ...jobs])],
+      ...(mustStart && { mustStart, keeper: cluster.here.name, attempts: 0, isGivenUp: false }),
+      ...(haState && { haState }),
+    };
+    const all = known ? takeovers.map((one) => (one === known ? record : one)) : [...takeovers, record];
+    // If both sides have failed the guest over from one node, two services would save the same data.
+    return {
+      takeovers: all.filter((one, index) => !all.slice(0, index).some((other) => isSameWait(one, other))),
+    };
+  });
+  await cluster.replication.setEnabled(jobs, false);
+}
+
+function isSameWait(one: Failover, other: Failover): boolean {
+  const isWaiting = ({ stage }: Failover) => stage === "away" || stage === "saving";
+  return one.guest === other.guest && one.lost === other.lost && isWaiting(one) && isWaiting(other);
+}
+
+async function runs(cluster: Cluster, { id, home }: Instance): Promise<boolean> {
+  return (await cluster.isOnline(home)) && (await listRunning(await cluster.node(home))).includes(id);
+}
+
+/** A node that booted into the other side's /etc/pve did not know that the guest was its own. */
+async function hasMissedItsStart(cluster: Cluster, guest: Instance): Promise<boolean> {
+  if (!(await cluster.isOnline(guest.home)) || (await runs(cluster, guest))) return false;
+  return !(await cluster.guests.wasStartedSinceBoot(await cluster.node(guest.home), guest));
+}
+
+/** These name the hardware of one node. */
+const NODE_BOUND = /^(?:hostpci|usb|dev|serial|parallel|virtiofs)\d+:.*\n/gm;
+
+/** The winner's configuration with the other side's changes, and whether some of them do not fit. */
+function mergeConfigs(base: Instance, winner: Instance, other: Instance | undefined) {
+  const text = withoutTaskLock(winner.text, base.text);
+  if (!other || withoutTaskLock(other.text, base.text) === base.text) return { text, hasConflict: false };
+  if (other.home === winner.home) return mergeFile(winner.path, base.text, other.text, text);
+  // A failover adjusts the configuration to its own target.
+  if (!knows(base.decision, other.decision)) return { text, hasConflict: other.text !== text };
+  const portable = (one: Instance) => one.text.replace(NODE_BOUND, "");
+  const merged = mergeMovedGuest(winner.path, portable(base), portable(other), text);
+  const hasOtherHardware = !Bun.deepEquals(base.text.match(NODE_BOUND), other.text.match(NODE_BOUND));
+  return { text: merged.text, hasConflict: merged.hasConflict || hasOtherHardware };
+}
+
+async function writeConfig(cluster: Cluster, { id }: Period, { base, lost, current, lostWins }: Dispute) {
+  const [winner, other] = lostWins && current?.home !== lost.home ? [lost, current] : [current, lost];
+  const { text = winner?.text, hasConflict = true } = winner ? mergeConfigs(base, winner, other) : {};
+  if (hasConflict && other) {
+    const why = winner
+      ? `the guest continues on ${winner.home}, where some of these changes do not apply`
+      : "the guest has been deleted";
+    await saveConflict(cluster, { id, nodes: [other.home], path: other.path, text: other.text, why });
+  }
+  if (
+    !winner ||
+    text === undefined ||
+    (winner === current && text === withoutTaskLock(current.text, base.text))
+  )
+    return;
+  const replace = (now: string | undefined) => {
+    if (now !== current?.text) throw new Error(`the configuration of ${winner.title} has just changed`);
+    return text;
+  };
+  const to = `/etc/pve/${winner.path}`;
+  await cluster.here.change(
+    { what: `keep ${winner.title} on ${winner.home}`, undo: UNDO },
+    async (writer) => {
+      if (current && current !== winner) await movePveFile(writer, `/etc/pve/${current.path}`, to, replace);
+      else await updatePveFile(writer, to, replace);
+    },
+  );
+}
