@@ -143,7 +143,7 @@ describeLab("two nodes keep unreplicated data, whoever moves the guest", () => {
       expect(await lab.sh(node, "zfs list -Ho name,userrefs -t all")).not.toMatch(/kept-|\t[1-9]/);
   });
 
-  test("writes after a failover survive when the other node's /etc/pve replaces the record", async () => {
+  test("a failover stands when the other node's /etc/pve replaces the record", async () => {
     await lab.sh("pve2", "pvesr run --id 100-0; zpool sync; sync");
     await lab.sh("pve1", "zpool sync; sync");
     await crash("pve2");

@@ -8,14 +8,12 @@
 
 import { counted } from "../../format.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { saveConflict } from "../../pve/merge/conflicts.ts";
 import { putBack } from "../../pve/merge/put-back.ts";
+import { skipRepeated } from "../../pve/merge/repeated.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { onlineNodes } from "../../pve/split/online.ts";
 import { listLostPeriods, type Period, readLostPeriods } from "../../pve/split/periods.ts";
-import { closePeriod, compareWithReceipts } from "../../pve/split/receipts.ts";
-import { DECISIONS_FILE } from "../../pve/state/decisions.ts";
-import { PUT_BACK_FILE, PUT_BACK_STATE } from "../../pve/state/put-back.ts";
+import { closePeriod } from "../../pve/split/receipts.ts";
 import { storeDecisions } from "./decisions.ts";
 import { findDisputes } from "./disputes.ts";
 import { isSynchronised } from "./records.ts";
@@ -51,22 +49,12 @@ async function nextPeriod(nodes: readonly PveNode[]) {
   );
 }
 
-/** The files in which a late change could bring back something that has been revoked. */
-const GRANTS_ACCESS = /^(?:user\.cfg$|priv\/)/;
-
 async function putBackPeriod(cluster: Cluster, period: Period): Promise<void> {
   const { id, nodes, base, lost } = period;
-  const { receipts = [] } = (await cluster.state(PUT_BACK_STATE).read()) ?? {};
-  const { done, overtaken } = compareWithReceipts(period, receipts);
+  const { done, skipped } = await skipRepeated(cluster.here, period);
   const { disputes, decisions } = await findDisputes(cluster, period, done);
-  const unsafe = [...overtaken].filter((path) => GRANTS_ACCESS.test(path));
-  for (const path of unsafe) {
-    const why = "it was changed again later, so this version may grant access that has been revoked";
-    await saveConflict(cluster, { id, nodes, path, text: lost.get(path), why });
-  }
-  const skipped = new Set([...done, ...unsafe, ...disputes.flatMap((one) => [one.base.path, one.lost.path])]);
-  const skip = (path: string) =>
-    skipped.has(path) || [DECISIONS_FILE, PUT_BACK_FILE].includes(`/etc/pve/${path}`);
+  const disputed = disputes.flatMap((one) => [one.base.path, one.lost.path]);
+  const skip = (path: string) => skipped.has(path) || disputed.includes(path);
   const { merged, conflicts } = await putBack(cluster, { id, nodes, base, lost, skip });
   await settleDisputes(cluster, period, disputes);
   await storeDecisions(cluster, decisions);
