@@ -18,6 +18,7 @@ export const failbackCommand = defineCommand({
   summary: "Return failed-over guests to the nodes that they came from.",
   args: "[NODE] [VMID...]",
   flags: {
+    undo: ["--undo", "continue from the original node's data, and save what was written since the failover"],
     restart: ["--restart", "shut down and restart the guests, even if they could migrate live"],
     limitMbit: [
       "--rate <RATE>",
@@ -35,12 +36,17 @@ It waits until the node's unreplicated changes are saved, brings the replicas up
 to date, and migrates the guests. They keep everything that they have written
 since the failover, and get back the settings and disks that it left out.
 
+Use --undo if the failover was a mistake, for example because the guests kept
+working on a node that was only unreachable. They restart with the data that
+they had there. In both cases the other history stays saved until you delete it.
+
 After an interruption, run the same command again. More: tailmox help failback
 
 Examples:
   tailmox failback --dry-run
   tailmox failback pve1
-  tailmox failback 100 104`,
+  tailmox failback 100 104
+  tailmox failback 104 --undo`,
   async run(flags, args) {
     assertRoot();
     return changeHere("tailmox failback", flags, async (context) => {
@@ -87,7 +93,8 @@ function closing({ outcome, guests, left }: FailbackResult, failovers: readonly 
   const saved = failovers.filter((one) => !isOpen(one) && guests.some(({ guest }) => guest === one.guest));
   return [
     ...[...Map.groupBy(guests, ({ to }) => to)].map(
-      ([node, own]) => `Back on ${node}: ${formatGuests(own.map(({ guest }) => guest))}.`,
+      ([node, own]) =>
+        `Back on ${node}${outcome === "undone" ? " with the original data" : ""}: ${formatGuests(own.map(({ guest }) => guest))}.`,
     ),
     ...saved
       .slice(0, 1)

@@ -21,7 +21,7 @@ export const SYNONYMS: Readonly<Record<string, string>> = {
   "guest-network":
     "guest address, guest ip, keep ip, dhcp, bridge, isolated bridge, subnet route, routes, vxlan, sdn, stretched lan, home lan",
   failover: "disaster, disaster recovery, dr, rto, test failover, rehearse, rehearsal, drill, recovery time",
-  failback: "unreplicated, unreplicated changes, unreplicated data",
+  failback: "unreplicated, unreplicated changes, unreplicated data, undo failover",
   failures:
     "failure, outage, fencing, fence, ha, high availability, watchdog, node down, site down, power, power failure, power cut, power outage, internet outage",
   monitoring:

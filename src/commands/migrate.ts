@@ -46,7 +46,7 @@ that does not start there is migrated back.
 
 If a guest has failed over from NODE, the settings and disks that the failover
 left out are restored, which needs a restart. This also works for a guest that
-is on NODE already.
+is on NODE already. tailmox failback does this for all failed-over guests.
 
 With tailmox network enabled, a guest keeps its address at another site.
 

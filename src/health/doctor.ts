@@ -19,6 +19,7 @@ import { readGuestFindings, readLeftOutFindings } from "./doctor-guests.ts";
 import { type Finding, reportOf } from "./finding.ts";
 import { readRenamedStorages } from "./renamed-storages.ts";
 import { doctorLines, lateNodes, standaloneLines } from "./report.ts";
+import { readUndoFindings } from "./unfinished-undo.ts";
 
 export interface Diagnosis {
   /** The worst finding comes first. */
@@ -49,17 +50,18 @@ export async function diagnoseCluster(
   }
   const facts = await withControlServerTried(cluster.here, inspection.facts);
   const configs = parseGuestConfigs(gathered?.answers);
-  const [found = [], leftOut = [], renamed = []] = configs
+  const [found = [], leftOut = [], renamed = [], undos = []] = configs
     ? await Promise.all([
         readGuestFindings(cluster, inspection, configs, withinMs),
         readLeftOutFindings(cluster, facts),
         readRenamedStorages(cluster, facts, configs.cluster.storages),
+        readUndoFindings(cluster),
       ])
     : [];
   // The failback attaches a disk that was left out.
   const isLeftOut = ({ id, guest, members }: Finding) =>
     id === "disk-unattached" && leftOut.some((one) => one.guest === guest && one.members[0] === members[0]);
-  const guests = [...found.filter((one) => !isLeftOut(one)), ...leftOut, ...renamed];
+  const guests = [...found.filter((one) => !isLeftOut(one)), ...leftOut, ...renamed, ...undos];
   const network = networkFindings(networkFactsOf(facts, configs), repairCards);
   const findings = diagnose(facts, [...CHECKS, () => local, () => guests, () => network]);
   return { findings, lines: doctorLines(facts, findings), result: resultOf(facts, findings), inspection };

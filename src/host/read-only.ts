@@ -103,6 +103,7 @@ const READING: readonly (readonly string[])[] = [
   ["uname", "-r"],
   ["who"],
   ["zfs", "diff", "-H"],
+  ["zfs", "get"],
   ["zfs", "holds", "-H"],
   ["zfs", "list"],
   ["zfs", "send", "-nP"],

@@ -49,7 +49,7 @@ describeLab("the manual, followed literally", () => {
     await deleteKept(lab);
     await makeBootable(lab, "pve1");
     await obeyShutdown(lab, "pve2", 100);
-    await succeeds(lab, "pve2", "migrate 100 pve1");
+    await succeeds(lab, "pve2", "failback");
   });
 
   test("undoing the quick start leaves two standalone hosts, and VM 100 running", async () => {

@@ -1,7 +1,8 @@
 /**
  * `tailmox failback` returns guests to the nodes from which they failed over. The records of their original settings say
  * which nodes those are, and stay until then, however long ago the failover was (find.ts). The guests move by ordinary
- * migrations (plan.ts). A guest that cannot return is reported, and does not hold the others back.
+ * migrations (plan.ts), on which --undo builds (undo.ts).
+ * A guest that cannot return is reported, and does not hold the others back.
  */
 
 import { afterChanges } from "../../errors.ts";
@@ -9,7 +10,8 @@ import { applySteps } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { findReturning, type Selection, type Staying, untilReady } from "./find.ts";
-import { type MigrationOptions, type Move, planFailback } from "./plan.ts";
+import { type MigrationOptions, type Move, planFailback, withStartDelays } from "./plan.ts";
+import { planUndo } from "./undo.ts";
 
 export interface FailbackOptions extends Selection, MigrationOptions, Consent {
   /** The command as it was typed. */
@@ -38,7 +40,8 @@ export async function failBack(cluster: Cluster, options: FailbackOptions, ui: U
   const unready = await untilReady(cluster, returning, options.dryRun ? 0 : SAVING_MS, phase.update);
   const ready = returning.filter(({ guest }) => !unready.some((one) => one.guest === guest.id));
   phase.update("checking the nodes");
-  const plan = await planFailback(cluster, ready, options);
+  const plan = await (options.undo ? planUndo : planFailback)(cluster, ready, options);
+  const steps = [...plan.before, ...withStartDelays(plan.moves), ...plan.after];
   const left = [...staying, ...unready, ...plan.staying];
   phase[left.length > 0 ? "warn" : "ok"](`${plan.moves.length} to fail back`);
   const guests = plan.moves.map(({ guest, target, way, saved = null }) => ({
@@ -48,18 +51,18 @@ export async function failBack(cluster: Cluster, options: FailbackOptions, ui: U
     way,
     saved,
   }));
-  if (plan.steps.length === 0) return { outcome: "nothing to do", guests, left };
+  if (steps.length === 0) return { outcome: "nothing to do", guests, left };
   const shown = {
     title: options.undo ? "Plan: undo the failover" : "Plan: fail back",
     command: options.command,
-    steps: plan.steps,
+    steps,
     losses: [
       ...plan.losses,
       ...left.map(({ guest, why }) => `!! Guest ${guest} does not fail back: ${why}.`),
     ],
   };
   if (!(await agreed(shown, options, ui))) return { outcome: "dry run", guests, left };
-  await applySteps(cluster.here, plan.steps, ui.progress).catch((error: unknown) => {
+  await applySteps(cluster.here, steps, ui.progress).catch((error: unknown) => {
     throw afterChanges(error, "E_GUEST_FAILED");
   });
   const done = options.undo ? "undone" : "failed back";

@@ -9,8 +9,9 @@ import { byBootOrder, type GuestSetup, readSetup } from "../../pve/guests/guest.
 import { failbackNodeOf, leftOutOn } from "../../pve/guests/left-out.ts";
 import { addressOf } from "../../pve/nodes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
-import { isOpen } from "../../pve/state/failovers.ts";
+import { isOpen, nameOf } from "../../pve/state/failovers.ts";
 import { readMigrationRecords } from "../../pve/state/migration.ts";
+import { readOpenSwitches } from "../../pve/state/switches.ts";
 import { readFailovers } from "../failover/records.ts";
 import { readFailoverOverview } from "../failover/report.ts";
 
@@ -37,22 +38,26 @@ export interface Staying {
 }
 
 /** Returns the guests in their start order. Throws for a node or a guest that does not exist. */
-export async function findReturning(cluster: Cluster, { node, guests: named }: Selection) {
+export async function findReturning(cluster: Cluster, { node, guests: named, undo }: Selection) {
   const [config, overview] = await Promise.all([cluster.config(), readFailoverOverview(cluster)]);
   if (node !== undefined) addressOf(config, node);
   const moves = await readMigrationRecords(cluster.here, [...config.homes.keys()]);
+  const switches = new Map((undo ? await readOpenSwitches(config) : []).map((one) => [one.guest, one]));
   const isNamed = named.length > 0;
-  const ids = new Set(isNamed ? named : [...overview.guests.map(({ id }) => id), ...moves.keys()]);
+  const ids = new Set(
+    isNamed ? named : [...overview.guests.map(({ id }) => id), ...moves.keys(), ...switches.keys()],
+  );
   const guests = await Promise.all([...ids].map((id) => readSetup(config, id)));
   const returning: Returning[] = [];
   const staying: Staying[] = [];
   for (const guest of guests.sort(byBootOrder)) {
     const { id, home } = guest;
     const move = moves.get(id);
-    const origin = move?.isFailback ? move.to : failbackNodeOf(overview, guest);
+    const origin = switches.get(id)?.node ?? (move?.isFailback ? move.to : failbackNodeOf(overview, guest));
     // After several failovers, a guest returns to a node in between only if both are named.
     const isStopover = isNamed && node !== undefined && leftOutOn(overview.adjustments, guest, node);
-    const target = isStopover ? node : origin;
+    const target = isStopover && !switches.has(id) ? node : origin;
+    const saved = overview.failovers.findLast((one) => one.guest === id);
     if (target !== undefined && target === (node ?? target)) returning.push({ guest, target });
     else if (isNamed && home !== (node ?? home))
       staying.push({
@@ -63,6 +68,12 @@ export async function findReturning(cluster: Cluster, { node, guests: named }: S
         fix: origin
           ? `tailmox failback ${origin} ${id}`
           : `to move it there anyway: tailmox migrate ${id} ${node}`,
+      });
+    else if (isNamed && undo && saved?.failedBack && !saved.isUndone)
+      staying.push({
+        guest: id,
+        why: "it has failed back already, so its failover can no longer be undone",
+        fix: `to copy files from its saved changes: tailmox failover --unreplicated ${nameOf(saved)}`,
       });
   }
   return { returning, staying };
@@ -89,6 +100,8 @@ export async function untilReady(
 
 async function findUnready(cluster: Cluster, returning: readonly Returning[]) {
   const [config, failovers] = await Promise.all([cluster.config(), readFailovers(cluster.here)]);
+  // Nothing may delay a guest that is locked in the middle of --undo.
+  const locked = (await readOpenSwitches(config)).filter(({ stage }) => stage === "switching");
   const online = new Set<string>();
   for (const name of config.members.keys()) if (await cluster.isOnline(name)) online.add(name);
   return returning.flatMap(({ guest: { id, home }, target }) => {
@@ -105,6 +118,7 @@ async function findUnready(cluster: Cluster, returning: readonly Returning[]) {
         `${offline} is offline`,
         `bring ${offline} back online, then run the same command again`,
       );
+    if (locked.some(({ guest }) => guest === id)) return [];
     const stalled = open.find(({ trouble, keeper }) => trouble !== undefined || !online.has(keeper));
     if (stalled)
       return unready(

@@ -9,7 +9,9 @@ import { planMigrations } from "../migrate/migrate.ts";
 import { findMigrations, type Migration, type MigrationRequest } from "../migrate/plan.ts";
 import { type Returning, type Staying, stayingFor } from "./find.ts";
 
-export type MigrationOptions = Partial<Pick<MigrationRequest, "limitMbit" | "restart" | "overcommit">>;
+export type MigrationOptions = Partial<
+  Pick<MigrationRequest, "limitMbit" | "restart" | "overcommit" | "switchData">
+>;
 
 /** The step that brings one guest back. */
 export interface Move extends Returning {
@@ -20,7 +22,9 @@ export interface Move extends Returning {
 }
 
 export interface FailbackPlan {
-  readonly steps: readonly Step[];
+  /** The steps before and after those of the guests. */
+  readonly before: readonly Step[];
+  readonly after: readonly Step[];
   readonly losses: readonly string[];
   readonly moves: readonly Move[];
   readonly staying: readonly Staying[];
@@ -50,11 +54,8 @@ export async function planFailback(
       fix: "when tailmox replicate shows that the sync is complete, run the same command again",
     }));
   return {
-    steps: [
-      ...plans.flatMap(({ before }) => before),
-      ...withStartDelays(moves),
-      ...plans.flatMap(({ after }) => after),
-    ],
+    before: plans.flatMap(({ before }) => before),
+    after: plans.flatMap(({ after }) => after),
     losses: [...new Set(plans.flatMap(({ losses }) => losses))],
     moves,
     staying: [...found.flatMap(({ staying }) => staying), ...syncing],
@@ -62,8 +63,8 @@ export async function planFailback(
 }
 
 /** Checks the guests of each target together, because they share its memory. */
-export function findWaysBack(cluster: Cluster, returning: readonly Returning[], options: MigrationOptions) {
-  const { limitMbit, restart = false, overcommit = false } = options;
+function findWaysBack(cluster: Cluster, returning: readonly Returning[], options: MigrationOptions) {
+  const { limitMbit, restart = false, overcommit = false, switchData } = options;
   const found = [...Map.groupBy(returning, ({ target }) => target)].map(async ([target, own]) => {
     const guests = own.map(({ guest }) => guest.id);
     const request = {
@@ -74,12 +75,16 @@ export function findWaysBack(cluster: Cluster, returning: readonly Returning[], 
       restart,
       overcommit,
       restore: true,
+      switchData,
       isFailback: true,
     };
     const { migrations, left } = await findMigrations(cluster, request);
     return {
       request,
-      migrations: migrations.map((one) => ({ ...one, retry: `tailmox failback ${target} ${one.guest.id}` })),
+      migrations: migrations.map((one) => ({
+        ...one,
+        retry: `tailmox failback ${target} ${one.guest.id}${switchData ? " --undo" : ""}`,
+      })),
       staying: left.map(({ guest, error }) => stayingFor(guest, error)),
     };
   });

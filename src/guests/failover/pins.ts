@@ -64,7 +64,7 @@ async function readNamed(
   return new Map([...found].filter(([name]) => names.includes(name)));
 }
 
-const PIN = "tailmox-lost-";
+export const PIN = "tailmox-lost-";
 
 /** A replication run that fails at a pin renames it (docs/facts/zfs.md#a-lost-host). */
 export function isPin({ name, isHeld }: Snapshot): boolean {

@@ -37,7 +37,7 @@ export async function lastSignOfLife(
 /**
  * A saved dataset is a sibling of its volume, so that it has the same encryption. Proxmox ignores a name of this form.
  */
-function savedName(failover: Failover, dataset: string): string {
+export function savedName(failover: Pick<Failover, "guest" | "takenMs">, dataset: string): string {
   return `${dirname(dataset)}/kept-${nameOf(failover)}-${basename(dataset)}`;
 }
 
@@ -119,9 +119,9 @@ interface Transfer {
 /** A stream is aborted after this time in case it hangs. One that is merely long resumes in the next round. */
 const STREAM_MS = 30 * 60_000;
 
-async function send(
+export async function send(
   { failed, home, name, origin, stream, limitMbit }: Transfer,
-  { pace }: Transfers,
+  { pace }: Partial<Transfers> = {},
 ): Promise<void> {
   await home.zfs.endReceiver(name);
   const datasets = await home.zfs.selected([name]);

@@ -1,6 +1,7 @@
 import { basename } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
+import type { Host } from "../../host/host.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
@@ -12,6 +13,7 @@ import {
   nameOf,
   oldDisksOf,
 } from "../../pve/state/failovers.ts";
+import { assertNotSwitching } from "../../pve/state/switches.ts";
 import { changeStorage, storageFailure } from "../../pve/zfs/command.ts";
 import { applyFailover, type FailoverOptions } from "./failover.ts";
 import MOUNT_SAVED from "./mount-saved.sh" with { type: "text" };
@@ -83,6 +85,10 @@ export function findSaved(failovers: readonly Failover[], id: string): Failover 
 
 const MOUNTS = "/mnt/tailmox";
 
+export function unmountSaved(node: Host, dataset: string): Promise<void> {
+  return changeStorage(node, ["sh", "-c", UNMOUNT_SAVED, "tailmox", `${MOUNTS}/${basename(dataset)}`]);
+}
+
 /** A saved dataset after it has been mounted. This is part of --json. */
 export interface MountedVolume {
   readonly node: string;
@@ -136,6 +142,7 @@ function planShow(cluster: Cluster, failover: Failover, mounted: MountedVolume[]
 /** Leaves out the data that has been renamed, attached to a guest or destroyed, and the data on removed nodes. */
 async function withExistingData(cluster: Cluster, failover: Failover): Promise<Failover> {
   const config = await cluster.config();
+  await assertNotSwitching(config, failover.guest);
   const { members } = config;
   const found = failover.kept.map(async (one) => {
     if (!members.has(one.node)) return [];
@@ -177,7 +184,7 @@ function planDelete(cluster: Cluster, failover: Failover, existing: Failover, wi
       );
       for (const { node, dataset } of deleted.kept) {
         const host = await cluster.node(node);
-        await changeStorage(host, ["sh", "-c", UNMOUNT_SAVED, "tailmox", `${MOUNTS}/${basename(dataset)}`]);
+        await unmountSaved(host, dataset);
         // A disk whose record was lost may still have its pin.
         await host.zfs.releaseHeld(
           dataset,

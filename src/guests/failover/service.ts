@@ -34,6 +34,7 @@ import { openRecords, reconcile } from "./reconcile.ts";
 import { hasCurrentFiles, nodesWithVolumes, readFailovers, updateFailovers } from "./records.ts";
 import { startRound } from "./round.ts";
 import { isAllSaved, lastSignOfLife, listSaved, saveMore, turnIntoReplicas } from "./save.ts";
+import { keepWayBack } from "./way-back.ts";
 
 /**
  * This is the loop of the failover service. It takes each record that this node owns through the stages that failover.ts
@@ -197,6 +198,7 @@ async function advance(cluster: Cluster, batch: Batch, failed: PveNode, failover
   // This comes first, because it also proves that the pools of a restored guest's disks have been imported.
   const disks = failover.disks && { disks: await keepOldDisks(config, failed, failover) };
   if (await saveMore(config, failed, home, failover, batch.transfers)) return;
+  if (home) await keepWayBack(config, failed, home, failover);
   await forgetSavedDisks(cluster, config, guest, failed);
   update({
     stage: "saved",

@@ -36,13 +36,20 @@ export interface Destination {
   reserve(guest: GuestSetup): void;
 }
 
+export interface Choices {
+  /** The bridge of the target into which to plug a card that would otherwise be isolated, by the card's own. */
+  readonly bridgeMap?: ReadonlyMap<string, string>;
+  /** The guests of `failback --undo`, each with the exchange of its disks unless that has been done. */
+  readonly switchData?: ReadonlyMap<string, Failback["switchData"]> | undefined;
+}
+
 export async function readDestination(
   cluster: Cluster,
   config: ClusterConfig,
   node: PveNode,
   guests: readonly GuestSetup[],
   records: readonly AdjustmentRecord[],
-  bridgeMap: ReadonlyMap<string, string> = new Map(),
+  { bridgeMap = new Map(), switchData }: Choices = {},
 ): Promise<Destination> {
   const restored = guests.map((one) =>
     withChangedSettings(one, leftOutOn(records, one, node.name)?.changes ?? []),
@@ -55,15 +62,17 @@ export async function readDestination(
   return {
     node,
     network,
-    failbackOf(guest) {
+    async failbackOf(guest) {
       // The cards get their bridges from the table, which needs no restart.
       const returning = returningCards(network, records, guest, node.name);
       const wired = withChangedSettings(guest, wiringOn(network, guest, node.name, returning));
-      return findFailback(config, records, wired, node, (changes) => {
+      const found = await findFailback(config, records, wired, node, (changes) => {
         const options = { purpose: "migration", origin: node.name, overcommit: true } as const;
         const { obstacles } = assessGuest(clusterFacts, withChangedSettings(wired, changes), facts, options);
         return new Map(obstacles.map(({ key, why }) => [key, why]));
       });
+      const exchange = switchData?.get(guest.id);
+      return exchange ? { changes: [], warnings: [], ...found, switchData: exchange } : found;
     },
     async check(guest, failback, { staysOff, overcommit }) {
       const { copied } = await planSnippets(cluster, config, [{ guest, target: node.name }], {

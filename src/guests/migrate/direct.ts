@@ -59,6 +59,8 @@ export async function migrateDirectly(
     await shutDown(cluster, migration, onProgress);
     outcome = await migrateAndStart(migration, () => migrateOffline(cluster, migration));
   }
+  // The old node has the other history.
+  if (migration.failback?.switchData) return outcome;
   // Only a guest that is known to be off may go back, because otherwise it could run twice.
   if (outcome.state !== "off" || outcome.node === source.name) return outcome;
   const back = { ...migration, guest: { ...guest, home: target.name }, source: target, target: source };
@@ -75,7 +77,7 @@ async function startOnTarget(
   const { target, failback } = migration;
   const startIt = () => start(cluster, target, migration, failures, onProgress);
   if (!needsRestart(failback)) return startIt();
-  onProgress("restoring its settings");
+  onProgress(failback?.switchData ? "exchanging its disks" : "restoring its settings");
   try {
     await settleOn(cluster, migration, target);
     const reverting = await restoreSettings(cluster, migration);

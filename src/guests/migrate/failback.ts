@@ -36,6 +36,8 @@ export interface Failback {
   readonly changes: readonly SettingChange[];
   /** One sentence for each setting that is not restored. */
   readonly warnings: readonly string[];
+  /** Exchanges the disks of the stopped guest on the target, before its settings are restored. */
+  readonly switchData?: (() => Promise<void>) | undefined;
 }
 
 /** The part of a migration that matters once the guest is on its target. */
@@ -82,12 +84,14 @@ export async function findFailback(
 
 /** A running guest would not notice a restored setting, unless that is only an unused disk or part of a snapshot. */
 export function needsRestart(failback: Failback | undefined): boolean {
+  if (failback?.switchData) return true;
   return failback?.changes.some((one) => isCurrent(one) && volumeRole(one.key) !== "unused") === true;
 }
 
 /** Such as "restore its original scsi1 and usb0", or undefined if there is nothing to restore. */
 export function formatFailback(failback: Failback | undefined): string | undefined {
-  return failback?.changes.length ? `restore its original ${formatKeys(failback.changes)}` : undefined;
+  const parts = [...(failback?.switchData ? [{ key: "data" }] : []), ...(failback?.changes ?? [])];
+  return parts.length > 0 ? `restore its original ${formatKeys(parts)}` : undefined;
 }
 
 /**
@@ -98,6 +102,7 @@ export async function restoreSettings(
   cluster: Cluster,
   { guest: { id }, target, failback }: Arrival,
 ): Promise<SettingChange[]> {
+  await failback?.switchData?.();
   if (!failback?.changes.length) return [];
   const config = await cluster.config();
   const guest = await readSetup(viewFrom(target, config, id), id);

@@ -32,6 +32,7 @@ import { isSameReplica } from "../../pve/replication/jobs.ts";
 import { planSnippets } from "../../pve/replication/snippets.ts";
 import { sendingMs } from "../../pve/state/initial-syncs.ts";
 import { migrationState, removeMigrationRecord, writeMigrationRecord } from "../../pve/state/migration.ts";
+import { setSwitch } from "../../pve/state/switches.ts";
 import { restoreHa, takeFromHa } from "../failover/frozen.ts";
 import { freeVolume } from "../failover/old-disks.ts";
 import { holdOrigins } from "../failover/pins.ts";
@@ -158,10 +159,12 @@ function migrationStep(cluster: Cluster, migration: Migration, request: Migratio
 async function migrateGuest(
   cluster: Cluster,
   migration: Migration,
-  { limitMbit, isFailback }: MigrationRequest,
+  { limitMbit, isFailback, switchData }: MigrationRequest,
   onProgress: (message: string) => void,
 ): Promise<string> {
   const { guest, source, target, way, initialSyncs, unfinished, failback } = migration;
+  // This migration is the owner's later choice, so it replaces an --undo that was interrupted.
+  if (!switchData) await setSwitch(cluster.here, guest.id, undefined);
   for (const one of initialSyncs ?? []) await untilSynced(one, onProgress);
   const isOnTarget = guest.home === target.name;
   const repaired =
@@ -176,6 +179,7 @@ async function migrateGuest(
     if (!isOnTarget) await migrateStopped(cluster, migration, onProgress);
     await arrive(cluster, migration, true);
     if (!isOnTarget) return `migrated to ${target.name}`;
+    if (failback?.switchData) return "it stays stopped";
     return formatFailback(failback) ? "its settings are restored" : repaired;
   }
   // For a guest that is off already, a separate sync would only prolong the downtime.
@@ -281,7 +285,7 @@ async function migrateStopped(
 
 /** Says first where the guest is and whether it runs, because that is what the reader needs to know. */
 function notMigrated(
-  { guest, target, way, retry: command = `tailmox migrate ${guest.id} ${target.name}` }: Migration,
+  { guest, target, way, failback, retry: command = `tailmox migrate ${guest.id} ${target.name}` }: Migration,
   { node, state, failures, isUnrestored }: Outcome,
 ): UserError {
   const { id, title } = guest;
@@ -290,6 +294,8 @@ function notMigrated(
   const retry = `correct the cause, then run: ${command}`;
   if (way === "off") return error(`${title} was not migrated to ${target.name}`, retry);
   if (state === "running") {
+    if (isUnrestored && failback?.switchData)
+      return error(`${title} is running on ${node}, but its failover has not been undone completely`, retry);
     if (isUnrestored)
       return error(
         `${title} is running on ${node}, but without its original settings`,
@@ -308,6 +314,8 @@ function notMigrated(
       `when ${node} is reachable again, run: tailmox migrate ${id} ${node}. If ${node} has failed: tailmox failover ${node}`,
     );
   }
+  if (failback?.switchData)
+    return error(`${title} is OFF on ${node}. No data is lost, but do not unlock it by hand`, retry);
   return error(
     `${title} is OFF on ${node}, and could not be started`,
     `${retry}. If it should stay off, delete the record that it was running: rm ${migrationState(id).path}`,

@@ -12,10 +12,11 @@ import { readAdjustments } from "../../pve/state/adjustments.ts";
 import { readUplinks } from "../../pve/state/bandwidth.ts";
 import { sendingMs } from "../../pve/state/initial-syncs.ts";
 import { type MigrationRecord, readMigrationRecords } from "../../pve/state/migration.ts";
+import { assertNotSwitching } from "../../pve/state/switches.ts";
 import { between } from "../../pve/uplinks.ts";
 import { commonSnapshot, writtenSince } from "../../pve/zfs/compare.ts";
 import { findSyncs, type PlannedSync } from "../replication/plan.ts";
-import type { Destination } from "./assess.ts";
+import type { Choices, Destination } from "./assess.ts";
 import { readDestination } from "./assess.ts";
 import type { Failback } from "./failback.ts";
 import { formatFailback, needsRestart } from "./failback.ts";
@@ -23,7 +24,7 @@ import { copyCommand, mustBeCopied, readMachine, whyNotLive } from "./live.ts";
 import { findWiring, hasPendingLan, needsRepair, type Wiring } from "./plan-cards.ts";
 import { assertHasOrigins, assertHasUnusedDisks, assertMayMigrate, refusal } from "./refusals.ts";
 
-export interface MigrationRequest {
+export interface MigrationRequest extends Choices {
   readonly guests: readonly string[] | "all";
   /** With "all", only the guests of this node are migrated. */
   readonly from: string | undefined;
@@ -35,8 +36,6 @@ export interface MigrationRequest {
   readonly restore?: boolean;
   /** `tailmox failback` is asking. A guest that cannot migrate is then returned as `left`, and does not stop the others. */
   readonly isFailback?: boolean;
-  /** The bridge of the target into which to plug a card that would otherwise be isolated, by the card's own. */
-  readonly bridgeMap?: ReadonlyMap<string, string>;
 }
 
 export interface Migration {
@@ -85,7 +84,9 @@ export async function findMigrations(
   const adjustments = request.restore ? await readAdjustments(cluster.here) : [];
   const { network } = await readClusterFacts(cluster.here);
   const isUnfinished = (guest: GuestSetup) =>
-    leftOutOn(adjustments, guest, guest.home) || (request.restore && needsRepair(network, guest));
+    request.switchData?.get(guest.id) ||
+    leftOutOn(adjustments, guest, guest.home) ||
+    (request.restore && needsRepair(network, guest));
   const wanted = named
     .filter((guest) => {
       const origin = guest.home === request.target ? records.get(guest.id)?.from : guest.home;
@@ -94,12 +95,13 @@ export async function findMigrations(
     .filter((guest) => guests !== "all" || !isSet(guest, "template"))
     .sort(byBootOrder);
   const target = await cluster.node(request.target);
-  const destination = await readDestination(cluster, config, target, wanted, adjustments, request.bridgeMap);
+  const destination = await readDestination(cluster, config, target, wanted, adjustments, request);
   const migrations: Migration[] = [];
   const left: Refused[] = [];
   for (const guest of wanted) {
     const unfinished = records.get(guest.id);
     try {
+      if (!request.switchData) await assertNotSwitching(config, guest.id);
       const migration =
         guest.home !== target.name
           ? await findMigration(cluster, config, guest, destination, request, unfinished)
@@ -110,7 +112,10 @@ export async function findMigrations(
       if (migration.way !== "off" && (unfinished || guest.home !== target.name)) destination.reserve(guest);
       migrations.push(migration);
     } catch (cause) {
-      const error = unfinished && cause instanceof UserError ? mayBeOff(guest, cause) : cause;
+      const error =
+        unfinished && guest.home !== target.name && cause instanceof UserError
+          ? mayBeOff(guest, cause)
+          : cause;
       if (!(error instanceof UserError)) throw error;
       if (!request.isFailback && (guests !== "all" || error.code === "E_BANDWIDTH_UNKNOWN")) throw error;
       left.push({ guest, error, why: error.code === "E_MOVE" ? error.likely : error.message });
@@ -142,7 +147,8 @@ async function findRestoration(
     : undefined;
   if (isUnnamed && (mustRestart || !(formatFailback(failback) ?? repair))) return undefined;
   const lock = guest.settings.get("lock");
-  if (lock !== undefined)
+  // An interrupted exchange of its disks has left its own lock.
+  if (lock !== undefined && !(lock === "rollback" && failback?.switchData))
     throw refusal(
       guest,
       `it is locked (${lock})`,
@@ -175,9 +181,12 @@ async function findRestart(
     const back = await findMigration(cluster, config, guest, there, options, unfinished);
     return back.initialSyncs?.length ? target : old;
   };
-  const source = unfinished.from === target.name ? target : await findWayBack().catch(() => target);
-  const back = source === target ? "" : `; if it does not start, migrate it back to ${source.name}`;
   const failback = await destination.failbackOf(guest);
+  const source =
+    unfinished.from === target.name || failback?.switchData
+      ? target
+      : await findWayBack().catch(() => target);
+  const back = source === target ? "" : `; if it does not start, migrate it back to ${source.name}`;
   const restore = formatFailback(failback);
   const first =
     restore === undefined

@@ -93,6 +93,8 @@ interface AdjustedGuest {
   readonly guest: GuestId & { readonly home: string };
   /** The node that has its configuration, if HA has already moved it. */
   readonly owner?: string | undefined;
+  /** The time of the failover, if that is not now. */
+  readonly atMs?: number;
   readonly adjustments: readonly (SettingChange & { readonly why: string })[];
 }
 
@@ -112,7 +114,7 @@ export async function recordAdjustments(here: Host, guests: readonly AdjustedGue
 
 function withRecord(
   records: AdjustmentRecord[],
-  { guest, adjustments }: AdjustedGuest,
+  { guest, adjustments, atMs = clock.now() }: AdjustedGuest,
   text: string | undefined,
 ): AdjustmentRecord[] {
   if (text === undefined) return records;
@@ -127,7 +129,7 @@ function withRecord(
       guest: guest.id,
       tool: guest.tool,
       node: guest.home,
-      atMs: clock.now(),
+      atMs,
       original,
       adjustments: adjustments.map((one) => {
         const { key, section, value, why } = one;

@@ -77,6 +77,8 @@ const failoverJson = z.object({
   disks: z.array(z.string().regex(/^\w[\w.-]*:[^\s\p{C}]+$/u)).optional(),
   /** A failback has since returned the guest to the node from which it first failed over. */
   failedBack: z.boolean().optional(),
+  /** This is what the guest wrote after a failover that `failback --undo` has reversed. */
+  isUndone: z.boolean().optional(),
   /** The last error. */
   trouble: line.optional(),
   /** A node found this data by itself, without `tailmox failover`. It may have had only a replica. */

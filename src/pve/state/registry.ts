@@ -28,6 +28,7 @@ import { PUT_BACK_STATE } from "./put-back.ts";
 import { QDEVICE_STATE } from "./qdevice.ts";
 import { RESTORES_STATE } from "./restores.ts";
 import { SNIPPETS_STATE } from "./snippets.ts";
+import { SWITCHES_STATE } from "./switches.ts";
 import { TUNE_STATE } from "./tune.ts";
 import { TRIAL_STATE, UPGRADE_STATE } from "./upgrade.ts";
 
@@ -152,6 +153,15 @@ export const FILES: readonly Installed[] = [
     removedBy: "`failback`, when the last of these guests has failed back",
     leave: "delete",
     state: ADJUSTMENTS_STATE,
+  },
+  {
+    names: ["/etc/pve/tailmox-switches.json"],
+    purpose: "The guests whose failover is being undone",
+    createdBy: "`failback --undo`",
+    removedBy: "`failback --undo`, when it has finished",
+    leave: "delete",
+    state: SWITCHES_STATE,
+    isShareable: true,
   },
   {
     names: ["/etc/pve/tailmox-network.json"],

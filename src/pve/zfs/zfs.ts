@@ -47,6 +47,9 @@ export interface Zfs {
   /** Gives a clone the snapshots up to its origin. The dataset that had them becomes a clone of it. */
   promote(clone: string): Promise<void>;
   set(dataset: string, properties: Properties): Promise<void>;
+  /** The properties that were set on a dataset or received with it, as opposed to those that it inherits. */
+  ownProperties(dataset: string): Promise<Properties>;
+  inherit(dataset: string, property: string): Promise<void>;
   /** Resets a property that was overridden in `receive` to the value that the sender has. */
   revertToReceived(dataset: string, property: string): Promise<void>;
 
@@ -113,6 +116,14 @@ export function openZfs(host: Host): Zfs {
     promote: (clone) => zfs("promote", clone),
     set: (dataset, properties) =>
       zfs("set", ...Object.entries(properties).map((pair) => pair.join("=")), dataset),
+    async ownProperties(dataset) {
+      const argv = ["zfs", "get", "-Hp", "-o", "property,value", "-s", "local,received", "all"] as const;
+      const result = await host.run([...argv, dataset], { timeoutMs: ZFS_MS });
+      if (result.exitCode !== 0) throw storageFailure(host.name, argv, result);
+      const rows = [...result.stdout.matchAll(/^(\S+)\t(.*)$/gm)];
+      return Object.fromEntries(rows.map(([, name = "", value = ""]) => [name, value]));
+    },
+    inherit: (dataset, property) => zfs("inherit", property, dataset),
     revertToReceived: (dataset, property) => zfs("inherit", "-S", property, dataset),
 
     async remainder(stream, token) {

@@ -198,8 +198,13 @@ function baseOf(
   config: string,
 ): string | undefined {
   if (!replica) return undefined;
+  // A side that has the last run's snapshot does not offer the job's others, even if a hold has kept them.
+  const hasLast = [volume, replica].some(({ snapshots }) => snapshots.some(({ name }) => name === last));
+  const isStale = (name: string) =>
+    hasLast && !last.endsWith("_0__") && name !== last && name.startsWith(last.replace(/\d+__$/, ""));
   const common = volume.snapshots.filter(
     ({ name, guid }) =>
+      !isStale(name) &&
       (name.startsWith("__replicate_") || config.includes(`\n[${name}]`)) &&
       replica.snapshots.some((one) => one.name === name && one.guid === guid),
   );

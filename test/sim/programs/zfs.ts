@@ -259,6 +259,8 @@ const CHANGES: Readonly<Record<string, (node: SimNode, args: readonly string[]) 
 export const programs: Record<string, Program> = {
   zfs({ node, args: [verb = "", ...args] }) {
     if (verb === "list") return list(node, args);
+    // Properties are not simulated.
+    if (verb === "get" && args.includes("all")) return volumeOn(node, args.at(-1) ?? "") && "";
     if (verb === "holds")
       return args
         .slice(1)

@@ -1,7 +1,8 @@
 import { expect, test } from "bun:test";
 import { readSelection } from "../../../../src/commands/failback.ts";
 import { killAtEachChange } from "../../../sim/simulator.ts";
-import { records } from "../failover/on-simulator.ts";
+import { backedUp } from "../failover/backed-up.ts";
+import { failover, records } from "../failover/on-simulator.ts";
 import {
   addEquipped,
   bringBack,
@@ -97,6 +98,17 @@ for (const [text, heading, line] of [
     expect(hasRecords(sim)).toBe(false);
   });
 }
+
+it("a guest that was restored from a backup onto ZFS returns after an initial sync, but not with --undo", async (sim) => {
+  const { unsaved } = await backedUp(sim);
+  await sim.crash("pve1");
+  await sim.run("pve2", failover({ restoreTo: "local-zfs" }));
+  await bringBack(sim);
+  expect((await sim.run("pve3", failback({ undo: true }))).left[0]?.why).toContain("restore from a backup");
+  expect((await sim.run("pve3", failback())).left[0]?.fix).toContain("--rate");
+  await sim.run("pve3", failback({ limitMbit: 100 }));
+  expect([stateOf(sim), sim.whereIs(unsaved).length]).toEqual(["running on pve1", 1]);
+});
 
 it("the first argument is a node or a guest", async (sim) => {
   await sim.addGuest("100", { config: "name: web\n" });

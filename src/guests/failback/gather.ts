@@ -1,0 +1,121 @@
+/** What precedes make-live.ts while the guest still runs: everything that is slow, or likely to fail. */
+
+import { basename } from "node:path/posix";
+import { UserError } from "../../errors.ts";
+import { size } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
+import { assertNotStopped } from "../../host/interrupt.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import type { PveNode } from "../../pve/nodes.ts";
+import type { Failover } from "../../pve/state/failovers.ts";
+import type { DataSwitch } from "../../pve/state/switches.ts";
+import { changeStorage, ZFS_MS } from "../../pve/zfs/command.ts";
+import { missingStreams } from "../../pve/zfs/compare.ts";
+import type { Dataset, Datasets } from "../../pve/zfs/datasets.ts";
+import { PIN } from "../failover/pins.ts";
+import { editRecords, readFailovers } from "../failover/records.ts";
+import { send } from "../failover/save.ts";
+import { unmountSaved } from "../failover/saved-data.ts";
+
+/** The properties that make saved data safe to look at. */
+export const READ_ONLY = ["readonly", "setuid", "devices"];
+/** These belong to one dataset only. */
+const NOT_COPIED = [...READ_ONLY, "volsize", "refreservation", "mountpoint", "keylocation"];
+
+/** A saved dataset, with the snapshot on the guest's future node of which it is or becomes a clone. */
+type Clone = Failover["kept"][number] & { readonly base: string };
+
+/**
+ * The saved data that has to be on the node of the switch, which has `volumes`. That includes the clones of later
+ * snapshots, because no replica can keep such a snapshot.
+ */
+export function clonesFor({ disks }: DataSwitch, failovers: readonly Failover[], volumes: Datasets): Clone[] {
+  return disks.flatMap(({ volume, saved, origin }) => {
+    const snapshots = volumes.get(volume)?.snapshots ?? [];
+    const indexOf = (wanted: string | undefined) => snapshots.findIndex(({ guid }) => guid === wanted);
+    return failovers
+      .flatMap(({ kept }) => kept)
+      .filter((one) => one.dataset === saved || indexOf(one.origin) > indexOf(origin))
+      .map((one) => ({ ...one, base: `${volume}@${snapshots[indexOf(one.origin)]?.name}` }));
+  });
+}
+
+/** Brings the saved data to the node of the switch, and prepares it for use as a disk. It stays listed as saved. */
+export async function gatherSaved(
+  cluster: Cluster,
+  change: DataSwitch,
+  limitMbit: number | undefined,
+  onProgress: (message: string) => void,
+): Promise<void> {
+  const node = await cluster.node(change.node);
+  const volumes = await node.zfs.datasets(change.disks.map(({ volume }) => volume));
+  for (const clone of clonesFor(change, await readFailovers(cluster.here), volumes)) {
+    if (clone.node === node.name) continue;
+    onProgress(`sending ${size(clone.bytes)} of saved changes to ${node.name}`);
+    await moveClone(cluster, clone, node, limitMbit);
+  }
+  for (const { volume, saved } of change.disks) {
+    await unmount(node, saved);
+    // A clone has none of its origin's properties, such as a container's quota and ACLs.
+    const [wanted, own] = await Promise.all([node.zfs.ownProperties(volume), node.zfs.ownProperties(saved)]);
+    const lacking = Object.entries(wanted).filter(([name]) => !(name in own) && !NOT_COPIED.includes(name));
+    if (lacking.length > 0) await node.zfs.set(saved, Object.fromEntries(lacking));
+  }
+}
+
+/** A stream that is not complete after half an hour is resumed, up to this many times. */
+const MOST_RESUMES = 48;
+
+async function moveClone(
+  cluster: Cluster,
+  { node, dataset, base }: Clone,
+  to: PveNode,
+  limitMbit: number | undefined,
+) {
+  const from = await cluster.node(node);
+  const read = async (on: PveNode) => (await on.zfs.datasets([dataset])).get(dataset);
+  const incomplete = new UserError("E_COPY_FAILED", `${dataset} has not arrived on ${to.name}`, {
+    likely: `the link is too slow, or the dataset is in use or missing on ${node}`,
+    fix: `on ${node}: zfs list ${dataset}; then run the same command again`,
+  });
+  // An interrupted run may have destroyed it there already.
+  if (await read(from)) {
+    await unmount(from, dataset);
+    await snapshotSaved(from, await read(from));
+    for (let round = 0; ; round++) {
+      assertNotStopped();
+      const [original, arrived] = await Promise.all([read(from), read(to)]);
+      if (!original || original.written > 0 || round > original.snapshots.length + MOST_RESUMES)
+        throw incomplete;
+      const [stream] = missingStreams(original, arrived, () => true);
+      if (!stream) break;
+      const origin = arrived?.snapshots.length ? undefined : base;
+      await send({ failed: from, home: to, name: dataset, origin, stream, limitMbit });
+    }
+    // The clone of a disk without changes has nothing to send.
+    if (!(await read(to))) await to.zfs.clone(base, dataset, { readonly: "on" });
+    await from.zfs.releaseHeld(dataset, (await read(from))?.snapshots ?? []);
+    await from.zfs.destroy(dataset);
+  }
+  const arrived = await read(to);
+  if (!arrived || arrived.token !== undefined) throw incomplete;
+  await editRecords(cluster, `list ${dataset} on ${to.name}`, ({ takeovers }) => ({
+    takeovers: takeovers.map((record) => {
+      const moved = record.kept.find((one) => one.dataset === dataset);
+      const others = record.kept.filter((one) => one.dataset !== dataset);
+      return moved ? { ...record, kept: [...others, { ...moved, node: to.name }] } : record;
+    }),
+  }));
+}
+
+/** Only what is in a snapshot can be sent, and stays as it is when the data is mounted. */
+export async function snapshotSaved(node: PveNode, saved: Dataset | undefined): Promise<void> {
+  if (saved?.written) await changeStorage(node, ["zfs", "snapshot", `${saved.name}@${PIN}${clock.now()}`]);
+}
+
+/** The owner may have inspected the data, and a shell that is still in its directory would block the exchange. */
+async function unmount(node: PveNode, dataset: string): Promise<void> {
+  if (!basename(dataset).includes("-subvol-")) return unmountSaved(node, dataset);
+  const { stdout } = await node.run(["zfs", "list", "-H", "-o", "mounted", dataset], { timeoutMs: ZFS_MS });
+  if (stdout.trim() === "yes") await changeStorage(node, ["zfs", "unmount", dataset]);
+}
