@@ -1,5 +1,5 @@
 import { basename, dirname } from "node:path/posix";
-import { reasonOf } from "../../errors.ts";
+import { reasonOf, UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { mapPerNode } from "../../host/limit.ts";
@@ -42,7 +42,7 @@ export async function compareHolds(cluster: Cluster): Promise<void> {
   const { here } = cluster;
   for (let pauseMs = FIRST_PAUSE_MS; ; pauseMs = Math.min(2 * pauseMs, LONGEST_PAUSE_MS)) {
     const before = await clusterDigest(here);
-    const notPutBack = await reinstate(cluster, () => ensureServiceRuns(here)).catch(reasonOf);
+    const notPutBack = await reinstate(cluster, () => ensureServiceRuns(here)).catch(withFix);
     if (notPutBack) console.error(notPutBack);
     const held = await comparePass(cluster);
     await report(here, held ?? [], notPutBack);
@@ -52,6 +52,12 @@ export async function compareHolds(cluster: Cluster): Promise<void> {
     while (clock.monotonic() < until && (await clusterDigest(here)) === before);
     if ((await clusterDigest(here)) !== before) pauseMs = FIRST_PAUSE_MS / 2;
   }
+}
+
+/** Only the owner can decide what becomes of a damaged file, so its advice has to reach `doctor`. */
+function withFix(error: unknown): string {
+  const isDamaged = error instanceof UserError && ["E_STATE_FILE", "E_TAKEOVER"].includes(error.code);
+  return isDamaged ? `${error.message} (${error.fix})` : reasonOf(error);
 }
 
 const FIRST_PAUSE_MS = 4_000;

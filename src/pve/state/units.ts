@@ -5,15 +5,15 @@ export const PERMANENT_UNITS: readonly Installed[] = [
   {
     names: ["tailmox-protect.service"],
     purpose:
-      "Puts ZFS holds on replicated volumes at boot, after a loss of quorum and after a failover. It starts before sshd.",
-    createdBy: "`up`, `replicate`, `failover` and `doctor --fix`, on nodes with ZFS",
+      "Puts ZFS holds on replicated volumes at boot, after a loss of quorum and after a failover. It starts before sshd. It also keeps copies of `/etc/pve` while nodes are missing.",
+    createdBy: "`up`, `replicate`, `failover` and `doctor --fix`",
     undo: "step",
     apt: "remove",
   },
   {
     names: ["tailmox-compare.service"],
     purpose:
-      "Compares held volumes with each guest's current node and releases the holds. It runs only while there are holds, and it stops a guest that also runs on its current node.",
+      "Puts back the changes to `/etc/pve` that a split has discarded, compares held volumes with each guest's current node, and releases the holds. It runs only while it has such work, and it stops a guest that also runs on its current node.",
     createdBy: "The same commands",
     undo: "step",
     apt: "remove",
