@@ -26,7 +26,6 @@ const SUBVOL = "subvol-120-disk-0";
 describeLab("guests fail back with either history", () => {
   let lab: Fixture;
 
-  const tailmox = async (host: string, words: string) => console.log(await succeeds(lab, host, words));
   const checksumsOn = (host: string, prefix = "") =>
     Promise.all([SYSTEM, QUIET].map((disk) => checksumOf(lab, host, prefix + disk)));
   const inVolume = async (host: string, volume: string, command: string) =>
@@ -46,7 +45,7 @@ describeLab("guests fail back with either history", () => {
     await lab.sh("pve1", "sync");
     await crashHost(lab.plan, lab.host("pve1"));
     await waitForVotes(lab.plan, [lab.host("pve2")], { quorate: false, votes: 1 });
-    await tailmox("pve2", "failover pve1 --accept-risk node-is-off alive");
+    await succeeds(lab, "pve2", "failover pve1 --accept-risk node-is-off alive");
     await bootHost(lab.plan, lab.host("pve1"));
     await lab.sh("pve1", "ln -sf ptmx /dev/ttyS9");
     await untilQuorate(lab);
@@ -63,11 +62,11 @@ describeLab("guests fail back with either history", () => {
     await lab.sh("pve1", "qm set 100 --serial1 /dev/ttyS9");
     expect(await lab.sh("pve1", "qm pending 100")).toContain("new serial1");
     await failOverAndReturn();
-    expect(await lab.sh("pve2", "cat /etc/pve/qemu-server/100.conf")).not.toMatch(/serial1|PENDING/);
+    expect(await lab.sh("pve2", "cat /etc/pve/qemu-server/100.conf")).not.toContain("serial1");
     const latest = await fillVolume(lab, "pve2", SYSTEM);
     await obeyShutdown(lab, "pve2", 100);
 
-    await tailmox("pve2", "failback");
+    await succeeds(lab, "pve2", "failback");
 
     expect(await runningOn(lab, "pve1")).toEqual([100]);
     expect(await checksumOf(lab, "pve1", SYSTEM)).toBe(latest);
@@ -94,10 +93,10 @@ describeLab("guests fail back with either history", () => {
     await lab.sh("pve2", "pct snapshot 120 late && pvesr run --id 100-0");
     await fillVolume(lab, "pve2", SYSTEM);
     const since = await checksumsOn("pve2");
-    await tailmox("pve2", "failover --unreplicated 120");
+    await succeeds(lab, "pve2", "failover --unreplicated 120");
     await obeyShutdown(lab, "pve2", 100);
 
-    await tailmox("pve1", "failback pve1 --undo");
+    await succeeds(lab, "pve1", "failback pve1 --undo");
 
     expect(await runningOn(lab, "pve1")).toEqual([100]);
     expect(await lab.sh("pve1", "pct status 120")).toContain("running");
@@ -124,7 +123,7 @@ describeLab("guests fail back with either history", () => {
     await lab.sh("pve2", "pvesr run --id 100-0");
     expect(await checksumOf(lab, "pve1", SYSTEM)).toBe(latest);
 
-    for (const id of [100, 120]) await tailmox("pve1", `failover --unreplicated ${id} --delete`);
+    for (const id of [100, 120]) await succeeds(lab, "pve1", `failover --unreplicated ${id} --delete`);
 
     await lab.sh("pve2", "pvesr run --id 100-0");
     await lab.sh("pve1", "pvesr run --id 120-0");

@@ -76,7 +76,7 @@ export function leftOutOn(
 
 /**
  * A pending change that was left out comes back as a current setting, because the guest's next start on its own node
- * would have applied it, and Proxmox has removed the section since. Only Proxmox can create or replace a disk.
+ * would have applied it, and a migration drops the empty section. Only Proxmox can create or replace a disk.
  */
 function withPendingApplied(record: AdjustmentRecord): AdjustmentRecord {
   const { adjustments, original } = record;

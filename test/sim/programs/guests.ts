@@ -38,7 +38,10 @@ function assertUnlocked(node: SimNode, id: string): void {
 
 function setOption(node: SimNode, id: string, key: string, value: string | null): void {
   const { path, text } = configOn(node, id);
-  const others = text.replace(new RegExp(`^${key}:.*\n`, "m"), "");
+  // Proxmox does not write a section without pending changes.
+  const others = text
+    .replace(new RegExp(`^${key}:.*\n`, "m"), "")
+    .replace(/\n\[(?:PENDING|pve:pending)\]\n(?=\n|$)/, "");
   node.write(path, value === null ? others : `${key}: ${value}\n${others}`);
 }
 
@@ -75,10 +78,6 @@ export function startGuest(node: SimNode, id: string): void {
     throw new Exit(`hookscript error for ${id} on pre-start: script 'local:${hook}' does not exist`, 255);
   if (hook && node.read(`/var/lib/vz/${hook}`) === "exit 1")
     throw new Exit(`hookscript error for ${id} on pre-start: command failed: exit code 1`, 255);
-  // Proxmox does not write a section without pending changes.
-  const { path, text } = configOn(node, id);
-  const written = text.replace(/\n\[(?:PENDING|pve:pending)\]\n(?=\n|$)/, "");
-  if (written !== text) node.write(path, written);
   node.plugged.set(id, portsFor(node, id));
   node.running.set(id, disksOn(node, id));
   recordTask(node, "qmstart", id, node.world.seconds);

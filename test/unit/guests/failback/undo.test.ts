@@ -1,8 +1,10 @@
 import { expect, test } from "bun:test";
+import { UserError } from "../../../../src/errors.ts";
 import { deleteSavedData } from "../../../../src/guests/failover/saved-data.ts";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { FAILOVERS_FILE } from "../../../../src/pve/state/failovers.ts";
 import { SWITCHES_STATE } from "../../../../src/pve/state/switches.ts";
+import { failEachCommand } from "../../../sim/fail-each.ts";
 import { HA_RESOURCES } from "../../../sim/programs/ha.ts";
 import { destroyVolume, POOL, takeSnapshot, volumeOn } from "../../../sim/programs/zfs.ts";
 import { type GuestSpec, killAtEachChange, type Simulator } from "../../../sim/simulator.ts";
@@ -191,3 +193,18 @@ for (const ha of [true, false]) {
     });
   }, 300_000);
 }
+
+test(
+  "--undo is finished by a second run if any command fails",
+  () =>
+    failEachCommand({}, async (sim, disturbed) => {
+      const histories = await diverge(sim);
+      const run = async () => {
+        const [left] = (await sim.run("pve3", undo)).left;
+        if (left) throw new UserError("E_MOVE", left.why, { likely: "", fix: left.fix });
+      };
+      if (!(await disturbed(run))) await run();
+      await expectUndone(sim, histories);
+    }),
+  3_600_000,
+);
