@@ -1,3 +1,4 @@
+import { spaceChecks } from "./checks/space.ts";
 import type { InspectedCluster } from "../pve/node-facts.ts";
 import type { IsSure } from "./age.ts";
 import { bandwidthChecks } from "./checks/bandwidth.ts";
@@ -42,6 +43,7 @@ export const CHECKS: readonly Check[] = [
   ...tailnetChecks,
   lanLockedOut,
   tailnetFiltered,
+  ...spaceChecks,
   ...failoverChecks,
   mergeConflicts,
   ...protectionChecks,

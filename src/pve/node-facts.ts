@@ -1,3 +1,4 @@
+import { type PoolSpace, parseSpace } from "./zfs/space.ts";
 import type { ClockSkew } from "../host/clock-skew.ts";
 import type { Answer, Gathered } from "../host/gather.ts";
 import type { HomeLan } from "../host/lan-fallback-file.ts";
@@ -21,7 +22,7 @@ import { ownLanOf } from "./own-lan.ts";
 import { hasFailedToWrite, hasLeftGroup, isRejoining, parseGroup, waitingMs } from "./pmxcfs.ts";
 import { migrationsIn, type UnfinishedMigration, type UnreadableFile, unreadableIn } from "./probed-state.ts";
 import { type PvecmStatus, parsePvecmStatus } from "./quorum.ts";
-import type { ReplicaId } from "./replication/jobs.ts";
+import { jobsOf, type ReplicaId } from "./replication/jobs.ts";
 import {
   type FailedCopy,
   failedCopies,
@@ -132,6 +133,8 @@ export interface InspectedNode {
   readonly certificateDays: number | undefined;
   readonly failedCopies: readonly FailedCopy[] | undefined;
   readonly lateCopies: readonly LateCopy[] | undefined;
+  /** The space of the storages in which the node has a replicated guest or a replica. */
+  readonly replicatedPools?: readonly PoolSpace[];
   readonly initialSyncs?: readonly SyncProgress[];
   readonly untriedJobs?: readonly ReplicaId[];
   readonly failovers?: FailoverRecords | undefined;
@@ -227,6 +230,7 @@ export function factsOf(
   const hosts = text("hosts");
   const upMs = parseUpMs(text("uptime"), text("init"));
   const owners = answer("copies") && parseGuestNumbers(text("guestList") ?? "");
+  const jobs = jobsOf({ jobs: parseSections(text("copyJobs") ?? ""), homes: owners ?? new Map() });
   const moves = migrationsIn(text("moves") ?? "", owners ?? new Map(), gathered?.clockMs ?? 0);
   const shaping = isLate("shaper") ? undefined : text("shaping");
   const prefs = parsePrefs(text("prefs") ?? "");
@@ -294,7 +298,8 @@ export function factsOf(
     unfinishedMigrations: moves.unfinished,
     unreadableFiles: [...unreadableIn(node.name, text), ...moves.unreadable],
     certificateDays: daysLeft(text("certificate") ?? ""),
-    failedCopies: failedCopies(text("copies") ?? ""),
+    failedCopies: failedCopies(text("copies") ?? "", jobs, text("spaceErrors")),
+    replicatedPools: [...parseSpace(text("poolSpace") ?? "").values()].filter(({ guests }) => jobs.some(({ guest }) => guests.includes(guest))),
     initialSyncs: initialSyncs(text("firstCopies") ?? "", gathered?.clockMs ?? 0, upMs),
     lateCopies: gathered && lateCopies(text("copies") ?? "", text("copyJobs") ?? "", gathered.clockMs),
     untriedJobs: untriedJobs(

@@ -1,3 +1,5 @@
+import { SPACE_PROBE } from "./zfs/space.ts";
+import { SPACE_ERRORS_PROBE } from "./replication/out-of-space.ts";
 import type { Probe } from "../host/gather.ts";
 import { LAN_FALLBACK_FILE } from "../host/lan-fallback-file.ts";
 import { TRY_PORTS } from "../host/programs.ts";
@@ -85,6 +87,8 @@ const PROBES = {
   takeovers: file(FAILOVERS_FILE),
   takeoverUnit: { argv: ["systemctl", "is-active", FAILOVER_UNIT], seconds: 6 },
   ...PROTECTION_PROBES,
+  poolSpace: SPACE_PROBE,
+  spaceErrors: SPACE_ERRORS_PROBE,
   copyJobs: file("/etc/pve/replication.cfg"),
   rootKey: file("/root/.ssh/id_rsa.pub"),
   keysLetIn: file(CLUSTER_KEYS),

@@ -1,3 +1,4 @@
+import { spaceCheck } from "./space.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { assessGuest, withGuest } from "../../pve/guests/assess.ts";
 import type { Obstacle } from "../../pve/guests/assessment.ts";
@@ -32,6 +33,7 @@ export interface Destination {
     readonly cards: CardReach[];
     readonly wiring: Wiring | undefined;
   }>;
+  readonly claimSpace: ReturnType<typeof spaceCheck>;
   /** Counts the guest's memory as used. */
   reserve(guest: GuestSetup): void;
 }
@@ -62,6 +64,7 @@ export async function readDestination(
   return {
     node,
     network,
+    claimSpace: spaceCheck(),
     async failbackOf(guest) {
       // The cards get their bridges from the table, which needs no restart.
       const returning = returningCards(network, records, guest, node.name);

@@ -254,6 +254,7 @@ async function findMigration(
     );
 
   await assertHasOrigins(cluster, guest, target);
+  if (facts) destination.claimSpace(guest, facts);
 
   const rates = [limitMbit ?? [], between(source.name, target.name, uplinks) ?? []].flat();
   const mbit = rates.length > 0 ? Math.min(...rates) : undefined;

@@ -65,8 +65,8 @@ function notesOf({ protection, replicas, firstCopies: syncs, backup }: GuestRow,
       if (kind === "offsite") return `${card} stays reachable as ${address}`;
       return kind === "home" ? `${card} stays on its LAN` : [];
     }),
-    ...replicas.flatMap(({ place, job, enabled, failed, paused }) => [
-      ...(failed ? [`!! the last run of job ${job} to ${place} failed`] : []),
+    ...replicas.flatMap(({ place, job, enabled, failed, paused, outOfSpace }) => [
+      ...(failed ? [`!! the last run of job ${job} to ${place} failed${outOfSpace ? `: ${outOfSpace} ran out of space` : ""}`] : []),
       ...(paused ? [`job ${job} is paused until the unreplicated changes on ${place} are saved`] : []),
       ...(enabled || paused || syncs.some(({ target }) => target === place)
         ? []

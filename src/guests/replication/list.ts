@@ -1,5 +1,6 @@
 /** Reads what `tailmox replicate` lists. It needs neither quorum nor the guests' own nodes. */
 
+import { nodeOutOfSpace, SPACE_ERRORS_PROBE } from "../../pve/replication/out-of-space.ts";
 import {
   assessProtection,
   type GuestProtection,
@@ -47,6 +48,8 @@ interface Replica extends RecoveryPoint {
   readonly answered?: false;
   /** This is present while the job must stay disabled, because a failover has yet to save the changes on that node. */
   readonly paused?: true;
+  /** The node that had no space for the last run, if that is why it failed. */
+  readonly outOfSpace?: string;
 }
 
 interface RecoveryPoint {
@@ -76,6 +79,7 @@ export async function listReplicas(cluster: Cluster): Promise<GuestRow[]> {
       copies: file(REPLICATION_STATE),
       firstCopies: file(QUEUE_FILE),
       guests: guestsProbe(name),
+      spaceErrors: SPACE_ERRORS_PROBE,
     };
     const gathered = await gather(host, probes, 20_000);
     return gathered?.late.size === 0 ? [[name, gathered] as const] : [];
@@ -100,7 +104,10 @@ export async function listReplicas(cluster: Cluster): Promise<GuestRow[]> {
     const guest = guests.find((one) => one.id === id);
     const own = copies.filter((one) => one.guest === id && one.node === node);
     const backup = own.find(({ kind }) => kind === "backup");
-    const replicas = jobsOf(config, id).map(({ id: job, target, isEnabled: enabled }): Replica => {
+    const spaceErrors = logs.get(node)?.answers.get("spaceErrors")?.stdout ?? "";
+    const replicas = jobsOf(config, id).map((entry): Replica => {
+      const { id: job, target, isEnabled: enabled } = entry;
+      const outOfSpace = nodeOutOfSpace(spaceErrors, entry);
       const { time = null, ok = true } =
         own.find((one) => one.kind === "replica" && one.place === target) ?? {};
       const isPaused = failovers.some((one) => one.guest === id && one.lost === target);
@@ -110,6 +117,7 @@ export async function listReplicas(cluster: Cluster): Promise<GuestRow[]> {
         failed: !ok,
         job,
         enabled,
+        ...(!ok && outOfSpace !== undefined && { outOfSpace }),
         ...(isPaused && { paused: true as const }),
       };
       const { datasets } = nodes.find(({ name }) => name === target) ?? {};

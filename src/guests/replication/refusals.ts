@@ -100,7 +100,7 @@ export async function assertStaysEncrypted({ source, target, disks, onTarget }: 
 }
 
 /** What a new snapshot needs on the source. A volume without thin provisioning reserves its written data again. */
-export function snapshotNeeds(disks: readonly Disk[]): SpaceNeed[] {
+export function snapshotNeeds(disks: readonly Pick<Disk, "dataset" | "volume">[]): SpaceNeed[] {
   return disks.map(({ dataset, volume }) => ({ dataset, bytes: Math.min(volume.reserved, volume.written) }));
 }
 

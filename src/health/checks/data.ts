@@ -63,9 +63,10 @@ export function runAdvice(members: InspectedCluster["members"], target: string, 
   );
 }
 
+/** space.ts reports the runs that failed for lack of space. */
 function failedReplications({ members }: InspectedCluster): Finding[] {
   return members.flatMap(({ name, failedCopies: failed = [] }) =>
-    failed.map(({ guest, target, times, error, lastMs }) => ({
+    failed.filter(({ outOfSpace }) => !outOfSpace).map(({ guest, target, times, error, lastMs }) => ({
       id: "replication",
       level: "danger",
       members: [name],

@@ -1,3 +1,4 @@
+import { describeSpace } from "../../pve/zfs/space.ts";
 import { utcTime } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import { verdictOf } from "../../pve/guests/assessment.ts";
@@ -45,6 +46,10 @@ export function guestFindings(
     const problems = source.kind === "none" && !there.datasets ? [] : problemsOf(assessment);
     const reasons = [...new Set(problems.map(({ why }) => why))].join("; ");
     const blockers = obstacles.filter((one) => problems.includes(one));
+    // One finding about the pool stands for all of its guests.
+    const isPoolReported = members.some(({ name, replicatedPools }) => name === node && replicatedPools?.length);
+    const ofPools = isPoolReported ? [...(there.space?.values() ?? [])].map((one) => describeSpace(node, one)) : [];
+    if (blockers.length > 0 && blockers.every(({ why }) => ofPools.includes(why))) return [];
     const cannotStart = {
       ...about,
       id: "guest-cannot-start",
@@ -97,7 +102,7 @@ export function guestFindings(
       const why = "A failover starts it without that, and only with --accept-risk missing-data.";
       return [{ ...about, id: "guest-incomplete", level, what, why }];
     }
-    if (verdictOf(assessment) !== "unknown") return [];
+    if (verdictOf(assessment) !== "unknown" || unknowns.every((one) => ofPools.includes(one))) return [];
     return [
       {
         ...about,

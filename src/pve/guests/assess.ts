@@ -3,6 +3,7 @@
  * or vouches for a guest asks here. It is pure: the facts come from cluster-facts.ts and node-facts.ts.
  */
 
+import { checkSpace } from "./checks/space.ts";
 import { dirname } from "node:path/posix";
 import { isRecoveredByHa, nodeAffinityOf, preferredNodes } from "../ha/rules.ts";
 import { type Assessment, type AssessOptions, isRisky } from "./assessment.ts";
@@ -45,6 +46,7 @@ export function assessGuest(
   }
   if (guest.tool === "qm") for (const check of [checkKvm, checkBootDevice]) check(context);
   checkMemory(context);
+  checkSpace(context, source);
   checkProperties(context);
   checkHa(context, source);
   return {

@@ -15,7 +15,7 @@ export type Source =
 
 /** A reason why the guest cannot start on the node. */
 export interface Obstacle {
-  /** The configuration key, or "ha". */
+  /** The configuration key, "ha" or "space". */
   readonly key: string;
   /** Such as "pve2 has 4 CPUs, but it needs 8". */
   readonly why: string;

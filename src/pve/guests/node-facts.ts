@@ -1,5 +1,6 @@
 /** What a node offers to guests. A part that could not be read is undefined, which means unknown. */
 
+import { type PoolSpace, parseSpace, SPACE_PROBE } from "../zfs/space.ts";
 import { type Answer, gather, type Probe } from "../../host/gather.ts";
 import type { Reader } from "../../host/host.ts";
 import { READ_GUEST_FILES, READ_HARDWARE } from "../../host/programs.ts";
@@ -19,6 +20,8 @@ export interface NodeFacts {
   readonly files: ReadonlyMap<string, FileFacts>;
   /** Every dataset of the imported pools. */
   readonly datasets: ReadonlyMap<string, DatasetFacts> | undefined;
+  /** By a storage's dataset. It is empty for the monitor of an earlier release, which does not report it. */
+  readonly space: ReadonlyMap<string, PoolSpace> | undefined;
   /** The volumes on each shared storage that was listed, or the reason why the listing failed. */
   readonly volumes: ReadonlyMap<string, ReadonlySet<string> | string>;
 }
@@ -83,6 +86,7 @@ export const NODE_PROBES = {
     argv: ["zfs", "list", "-H", "-t", "filesystem,volume", "-o", "name,keystatus"],
     seconds: 60,
   },
+  poolSpace: { ...SPACE_PROBE, seconds: 60 },
   // Names alone are listed without opening each snapshot, which is many times faster.
   nodeSnapshots: { argv: ["zfs", "list", "-H", "-t", "snapshot", "-o", "name", "-s", "name"], seconds: 60 },
 } as const satisfies Record<string, Probe>;
@@ -105,6 +109,7 @@ export function parseNodeFacts(name: string, answers: ReadonlyMap<string, Answer
     servesNetwork: unitState ? unitState === "active" : undefined,
     files: new Map(files),
     datasets: parseDatasets(output("nodeDatasets"), output("nodeSnapshots")),
+    space: answers.get("poolSpace")?.exitCode ? undefined : parseSpace(output("poolSpace") ?? ""),
     volumes: new Map(),
   };
 }

@@ -1,7 +1,8 @@
+import { nodeOutOfSpace } from "./out-of-space.ts";
 import { z } from "zod";
 import { line, parseJson } from "../../host/json.ts";
 import { parseSections, type Section } from "../files/section-file.ts";
-import { isSameReplica, jobsOf, parseJob, type ReplicaId } from "./jobs.ts";
+import { isSameReplica, jobsOf, parseJob, type ReplicaId, type ReplicationJob } from "./jobs.ts";
 import { longestPauseMs } from "./schedule.ts";
 
 /** Where each node records the results of the jobs that it runs (docs/facts/proxmox.md#migration-and-replication). */
@@ -38,13 +39,19 @@ export interface FailedCopy extends ReplicaId {
   readonly error: string;
   /** When the last good run began, in milliseconds since 1970. It is 0 if there was none. */
   readonly lastMs: number;
+  /** The node that had no space for the last run, and the ID of the job. */
+  readonly outOfSpace?: { readonly node: string; readonly job: string };
 }
 
 /** `state` is the text of REPLICATION_STATE, here and below. */
-export function failedCopies(state: string): FailedCopy[] {
+export function failedCopies(state: string, jobs: readonly ReplicationJob[] = [], spaceErrors = ""): FailedCopy[] {
   return parseReplicationState(state).flatMap(
-    ({ guest, target, fail_count: times, error, last_sync: last }) =>
-      times === 0 ? [] : [{ guest, target, times, error, lastMs: last * 1000 }],
+    ({ guest, target, fail_count: times, error, last_sync: last }) => {
+      if (times === 0) return [];
+      const job = jobs.find((one) => isSameReplica(one, { guest, target }));
+      const node = job && nodeOutOfSpace(spaceErrors, job);
+      return { guest, target, times, error, lastMs: last * 1000, ...(node && { outOfSpace: { node, job: job.id } }) };
+    },
   );
 }
 

@@ -31,6 +31,7 @@ export function takeSnapshot(node: SimNode, path: string): Snapshot {
   const name = path.split("@")[1] ?? "";
   if (volume.snapshots.some((one) => one.name === name))
     throw new Exit(`cannot create snapshot '${path}': dataset already exists`);
+  assertSpace(node, "create snapshots ");
   assertSpace(node, `create snapshot '${path}'`, writtenIntoReservation(volume));
   return addSnapshot(volume, { name, guid: node.world.nextSerial(), data: volume.data });
 }

@@ -146,7 +146,7 @@ describe("the failover service", () => {
       answer(sim, /zfs send -nP/, { stdout: `incremental\ta\tb\t${1e12}\n` });
       await serve(sim);
       expect(records(sim)).toMatchObject([
-        { stage: "saving", trouble: expect.stringContaining("is needed") },
+        { stage: "kept", kept: [{ node: "pve1" }], shortage: expect.stringContaining("lacked") },
       ]);
     }));
 

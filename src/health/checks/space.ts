@@ -1,0 +1,59 @@
+import { formatGuests, utcTime } from "../../format.ts";
+import type { InspectedCluster } from "../../pve/node-facts.ts";
+import { freeUpAdvice } from "../../pve/zfs/capacity.ts";
+import { describeSpace, fillOf } from "../../pve/zfs/space.ts";
+import type { Check, Finding } from "../finding.ts";
+
+/** Checks the space in the pools that hold replicated guests or their replicas. */
+export const spaceChecks: readonly Check[] = [fillingPools, jobsOutOfSpace];
+
+/** A full pool has an ID of its own, so that it causes a second alert. */
+function fillingPools({ members }: InspectedCluster): Finding[] {
+  return members.flatMap(({ name, replicatedPools = [] }) => {
+    const distinct = new Map(replicatedPools.map((pool) => [pool.name, pool]));
+    const short = [...distinct.values()].filter((pool) => fillOf(pool) !== "ok");
+    return [...Map.groupBy(short, (pool) => fillOf(pool) === "full")].map(
+      ([isFull, pools]): Finding => ({
+        id: isFull ? "pool-full" : "pool-low",
+        level: pools.every((pool) => fillOf(pool) === "filling") ? "advice" : "danger",
+        members: [name],
+        what: pools.map((pool) => describeSpace(name, pool)).join(", and "),
+        why: `${isFull ? "Until it has space again" : "Once it is full"}, guests on it cannot write, replication fails, and no guest can fail over to it.`,
+        fix: freeUpAdvice(name, pools.map((pool) => pool.name).join(" ")),
+      }),
+    );
+  });
+}
+
+/** A large run can fail on a pool that looks healthy afterwards, because ZFS discards what it had received. */
+function jobsOutOfSpace({ members }: InspectedCluster): Finding[] {
+  return members.flatMap(({ name, failedCopies = [] }) =>
+    members.flatMap(({ name: full, replicatedPools = [] }): Finding[] => {
+      const failed = failedCopies.filter(({ outOfSpace }) => outOfSpace?.node === full);
+      if (failed.length === 0) return [];
+      const ids = [...new Set(failed.map(({ guest }) => guest))];
+      const targets = [...new Set(failed.map(({ target }) => target))];
+      const used = replicatedPools.filter(({ guests }) => ids.some((id) => guests.includes(id)));
+      const pools = [...new Set(used.map((pool) => pool.name))];
+      const oldestMs = Math.min(...failed.map(({ lastMs }) => lastMs));
+      const retries = failed.map(({ outOfSpace }) => `pvesr schedule-now ${outOfSpace?.job}`);
+      return [
+        {
+          id: "replication",
+          level: "danger",
+          members: [name],
+          what:
+            `replication of ${formatGuests(ids)} from ${name} to ${targets.join(", ")} has failed, ` +
+            `because ${pools.join(" or ") || "ZFS"} on ${full} ran out of space`,
+          why:
+            oldestMs === 0
+              ? "There has been no successful sync from that node yet."
+              : `If ${name} fails, the changes since ${utcTime(oldestMs)} UTC are lost.`,
+          fix:
+            `${freeUpAdvice(full, pools.join(" "))}. Proxmox retries within 30 min. ` +
+            `To retry now, on ${name}: ${retries.length > 3 ? "pvesr schedule-now JOB" : retries.join("; ")}`,
+        },
+      ];
+    }),
+  );
+}
