@@ -1,4 +1,3 @@
-import { spaceChecks } from "./checks/space.ts";
 import type { InspectedCluster } from "../pve/node-facts.ts";
 import type { IsSure } from "./age.ts";
 import { bandwidthChecks } from "./checks/bandwidth.ts";
@@ -14,6 +13,7 @@ import { linkChecks } from "./checks/links.ts";
 import { nameChecks, ownName } from "./checks/names.ts";
 import { protectionChecks } from "./checks/protection.ts";
 import { rebootChecks } from "./checks/reboot.ts";
+import { spaceChecks } from "./checks/space.ts";
 import { unfinishedMigrations, unreadableFiles } from "./checks/state.ts";
 import { tailnetChecks } from "./checks/tailnet.ts";
 import { versionChecks } from "./checks/versions.ts";

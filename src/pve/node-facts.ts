@@ -1,4 +1,3 @@
-import { type PoolSpace, parseSpace } from "./zfs/space.ts";
 import type { ClockSkew } from "../host/clock-skew.ts";
 import type { Answer, Gathered } from "../host/gather.ts";
 import type { HomeLan } from "../host/lan-fallback-file.ts";
@@ -44,6 +43,7 @@ import { QDEVICE_STATE, type QdeviceRecord } from "./state/qdevice.ts";
 import { UPGRADE_STATE, type UpgradeCheckpoint } from "./state/upgrade.ts";
 import { parseRouter } from "./uplinks.ts";
 import { daysLeft } from "./web-certificate.ts";
+import { type PoolSpace, parseSpace } from "./zfs/space.ts";
 
 /** What one node reported. A field that is undefined is unknown, because the node did not answer in time. */
 export interface InspectedNode {
@@ -299,7 +299,9 @@ export function factsOf(
     unreadableFiles: [...unreadableIn(node.name, text), ...moves.unreadable],
     certificateDays: daysLeft(text("certificate") ?? ""),
     failedCopies: failedCopies(text("copies") ?? "", jobs, text("spaceErrors")),
-    replicatedPools: [...parseSpace(text("poolSpace") ?? "").values()].filter(({ guests }) => jobs.some(({ guest }) => guests.includes(guest))),
+    replicatedPools: [...parseSpace(text("poolSpace") ?? "").values()].filter(({ guests }) =>
+      jobs.some(({ guest }) => guests.includes(guest)),
+    ),
     initialSyncs: initialSyncs(text("firstCopies") ?? "", gathered?.clockMs ?? 0, upMs),
     lateCopies: gathered && lateCopies(text("copies") ?? "", text("copyJobs") ?? "", gathered.clockMs),
     untriedJobs: untriedJobs(

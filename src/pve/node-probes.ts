@@ -1,5 +1,3 @@
-import { SPACE_PROBE } from "./zfs/space.ts";
-import { SPACE_ERRORS_PROBE } from "./replication/out-of-space.ts";
 import type { Probe } from "../host/gather.ts";
 import { LAN_FALLBACK_FILE } from "../host/lan-fallback-file.ts";
 import { TRY_PORTS } from "../host/programs.ts";
@@ -13,6 +11,7 @@ import { HA_NOTE } from "./ha/disarm.ts";
 import { HA_MEMORY } from "./ha/memory.ts";
 import { HA_RESOURCES } from "./ha/resources.ts";
 import { GUEST_LIST } from "./ha/stuck.ts";
+import { SPACE_ERRORS_PROBE } from "./replication/out-of-space.ts";
 import { REPLICATION_STATE } from "./replication/state.ts";
 import { BANDWIDTH_FILE, SHAPER } from "./state/bandwidth.ts";
 import { CONFLICTS_STATE } from "./state/conflicts.ts";
@@ -28,6 +27,7 @@ import { PLANNED_ABSENCE_FILE } from "./state/planned-absence.ts";
 import { QDEVICE_RECORD } from "./state/qdevice.ts";
 import { TUNE_RECORD } from "./state/tune.ts";
 import { UPGRADE_RECORD } from "./state/upgrade.ts";
+import { SPACE_PROBE } from "./zfs/space.ts";
 
 /**
  * The commands that every node runs in an inspection. Those that fill a column of `tailmox status` come first, because

@@ -9,7 +9,7 @@ import { byBootOrder, type GuestSetup, readSetup } from "../../pve/guests/guest.
 import { failbackNodeOf, leftOutOn } from "../../pve/guests/left-out.ts";
 import { addressOf } from "../../pve/nodes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
-import { isOpen, nameOf } from "../../pve/state/failovers.ts";
+import { isOpen, nameOf, spaceAdvice } from "../../pve/state/failovers.ts";
 import { readMigrationRecords } from "../../pve/state/migration.ts";
 import { readOpenSwitches } from "../../pve/state/switches.ts";
 import { readFailovers } from "../failover/records.ts";
@@ -123,7 +123,7 @@ async function findUnready(cluster: Cluster, returning: readonly Returning[]) {
     if (stalled)
       return unready(
         `its unreplicated changes on ${stalled.lost} cannot be saved: ${stalled.trouble ?? `${stalled.keeper} is offline`}`,
-        "tailmox doctor",
+        spaceAdvice(stalled) ?? "tailmox doctor",
       );
     const again = "run the same command again. Except in a dry run, it waits for this";
     if (open[0])

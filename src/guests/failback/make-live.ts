@@ -24,10 +24,11 @@ import { changeSettings } from "../../pve/state/adjustments.ts";
 import { type Failover, isOpen, nameOf, oldDisksOf } from "../../pve/state/failovers.ts";
 import { type DataSwitch, setSwitch, undoCommand } from "../../pve/state/switches.ts";
 import { jobPrefix, runTime } from "../../pve/zfs/names.ts";
+import { savedName } from "../failover/in-place.ts";
 import { findCorrections, hasCorrections, readReplicas, withCorrections } from "../failover/outdated.ts";
 import { isPin, readSaved, readVolumes } from "../failover/pins.ts";
 import { editRecords, otherPoolsOf, UNDO } from "../failover/records.ts";
-import { listSaved, savedName } from "../failover/save.ts";
+import { listSaved } from "../failover/save.ts";
 import { isOfJob } from "../failover/unreplicated.ts";
 import { READ_ONLY, snapshotSaved } from "./gather.ts";
 

@@ -10,6 +10,7 @@ import { listLostPeriods } from "../../pve/split/periods.ts";
 import { type Failover, isOpen, nameOf } from "../../pve/state/failovers.ts";
 import type { HeldGuest } from "../../pve/state/holds.ts";
 import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../../pve/state/planned-absence.ts";
+import { unlessOutOfSpace } from "../../pve/zfs/capacity.ts";
 import { commonSnapshot, writtenSince } from "../../pve/zfs/compare.ts";
 import type { Dataset, Datasets } from "../../pve/zfs/datasets.ts";
 import { lastSyncMs, runTime } from "../../pve/zfs/names.ts";
@@ -123,7 +124,8 @@ async function compare(
   )
     return waiting("the guest is migrating");
   const ranTwice = home !== undefined && !isMigrating && (await stopStray(node, guest));
-  await pin(node, scope);
+  // On a full pool, the record that disables the job is the only protection left.
+  await pin(node, scope).catch(unlessOutOfSpace);
   await protectLeftDisks(config, guest, node);
 
   const volumes = await withoutLeftDisks(config, guest, node.name, await readVolumes(node, scope));

@@ -19,6 +19,7 @@ import {
   nameOf,
   oldDisksOf,
   shortName,
+  spaceAdvice,
 } from "../../pve/state/failovers.ts";
 import type { HeldGuest } from "../../pve/state/holds.ts";
 import { copyCommand, mustBeCopied } from "../migrate/live.ts";
@@ -74,7 +75,13 @@ export function formatFailovers(overview: FailoverOverview, held: readonly HeldG
     return ["No failover is in progress, and no unreplicated changes are saved.", ...leftOut];
   const done = failovers.filter((one) => !isOpen(one));
   return [
-    ...failovers.flatMap((one) => [`  ${nameOf(one)}  ${stateOf(one)}`, ...snapshotWarnings(one)]),
+    ...failovers.flatMap((one) => [
+      ...(one.trouble
+        ? wrap(stateOf(one), `  ${nameOf(one)}  `, "    ")
+        : [`  ${nameOf(one)}  ${stateOf(one)}`]),
+      ...spaceNotes(one),
+      ...snapshotWarnings(one),
+    ]),
     ...holds,
     ...leftOut,
     ...done
@@ -90,6 +97,14 @@ export function formatFailovers(overview: FailoverOverview, held: readonly HeldG
         .filter((id) => !failovers.some((one) => one.guest === id && isOpen(one))),
     ).map((command) => `To fail back: ${command}`),
   ];
+}
+
+function spaceNotes(failover: Failover): string[] {
+  const { lost, shortage, kept } = failover;
+  const advice = spaceAdvice(failover);
+  if (advice !== undefined) return wrap(`Fix: ${advice}`, "    ", "      ");
+  if (shortage === undefined || !kept.some(({ node, origin }) => node === lost && origin)) return [];
+  return wrap(`They are kept on ${lost}, because ${shortage}.`, "    ", "    ");
 }
 
 /** Proxmox fails to delete a snapshot that has a clone, and leaves the guest locked. */

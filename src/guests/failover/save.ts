@@ -1,11 +1,12 @@
-import { basename, dirname } from "node:path/posix";
+import { UserError } from "../../errors.ts";
+import { size } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { readAttachedDatasets } from "../../pve/guests/attached.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
-import { type Failover, nameOf } from "../../pve/state/failovers.ts";
-import { assertCapacity } from "../../pve/zfs/capacity.ts";
+import type { Failover } from "../../pve/state/failovers.ts";
+import { findShortage, freeUpAdvice, SNAPSHOT_BYTES, unlessOutOfSpace } from "../../pve/zfs/capacity.ts";
 import {
   commonSnapshot,
   extraSnapshots,
@@ -16,8 +17,10 @@ import {
 import type { Dataset, Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
 import { jobPrefix, runTime } from "../../pve/zfs/names.ts";
 import { paced, type Transfers } from "../../pve/zfs/pipe.ts";
+import type { Batch } from "./batch.ts";
+import { readSetAside, rebuildReplicas, savedName, setAside } from "./in-place.ts";
 import { withoutLeftDisks } from "./left-disks.ts";
-import { isPin, isPinned, readFlushed, readSaved, readVolumes, type Scope } from "./pins.ts";
+import { isPin, isPinned, pin, readFlushed, readSaved, readVolumes, type Scope } from "./pins.ts";
 import { isCloudInitName, isOfJob, mustSetAside } from "./unreplicated.ts";
 
 /**
@@ -34,13 +37,6 @@ export async function lastSignOfLife(
   return ms >= copiedMs ? ms : takenMs;
 }
 
-/**
- * A saved dataset is a sibling of its volume, so that it has the same encryption. Proxmox ignores a name of this form.
- */
-export function savedName(failover: Pick<Failover, "guest" | "takenMs">, dataset: string): string {
-  return `${dirname(dataset)}/kept-${nameOf(failover)}-${basename(dataset)}`;
-}
-
 /** Searching all configurations is slow, so it is done only if some volume has no counterpart in `live`. */
 export async function readAttached(
   config: ClusterConfig,
@@ -55,45 +51,71 @@ export async function readAttached(
 /**
  * Makes progress in saving what the guest's current node lacks, and returns false once nothing is left. It sends
  * changes to a clone on `home`. A volume that shares no snapshot with that node is renamed where it is, so that no job
- * can touch it.
+ * can touch it. Changes that do not fit stay where they are as well (in-place.ts).
  */
 export async function saveMore(
   config: ClusterConfig,
   failed: PveNode,
   home: PveNode | undefined,
   failover: Failover,
-  transfers: Transfers,
+  batch: Batch,
 ): Promise<boolean> {
-  const [old, live, saved] = await Promise.all([
-    readVolumes(failed, failover).then((all) => withoutLeftDisks(config, failover.guest, failed.name, all)),
+  const { transfers } = batch;
+  const [pinned, live, saved, inPlace] = await Promise.all([
+    readPinned(failed, failover),
     home && readVolumes(home, failover),
     home && readSaved(home, failover),
+    readSaved(failed, failover),
   ]);
+  const old = await withoutLeftDisks(config, failover.guest, failed.name, pinned.volumes);
   const attached = await readAttached(config, failover.guest, old, live ?? new Map());
   const limits = jobsOf(config, failover.guest).flatMap(({ limitMbit }) => limitMbit ?? []);
   const limitMbit = limits.length > 0 ? Math.min(...limits) : undefined;
   let hasSent = false;
+  const staying = new Map<Dataset, string>();
   for (const volume of old.values()) {
     const running = live?.get(volume.name);
     const name = savedName(failover, volume.name);
     const base = running && commonSnapshot(running, volume);
+    if (running && volume.origin?.startsWith(`${name}@`)) continue;
     if (!home || !base) {
       if (mustSetAside(volume, running, attached)) await failed.zfs.rename(volume.name, name);
       continue;
     }
-    if (!isPinned(volume)) return true;
-    if (writtenSince(volume, base) === 0) continue;
+    if (!isPinned(volume) && pinned.hasSpace) return true;
+    const bytes = writtenSince(volume, base);
+    // ZFS itself writes to a replica that has been rebuilt. `isAllSaved` notices if a pin has more than was saved.
+    if (bytes === 0 || (inPlace.has(name) && (isPinned(volume) || bytes < SNAPSHOT_BYTES))) continue;
+    if (!isPinned(volume)) {
+      staying.set(volume, `${failed.name} had no space for the snapshot with which to send them`);
+      continue;
+    }
     const clone = saved?.get(name);
     const hasBegun = clone !== undefined && clone.snapshots.length > 0;
     const stream = nextStream(volume, hasBegun ? clone : running);
     if (!stream) continue;
     const origin = hasBegun ? undefined : `${volume.name}@${base.name}`;
-    await transfers.inTurn(stream.bytes, () =>
-      send({ failed, home, name, origin, stream, limitMbit }, transfers),
+    const shortage = await transfers.inTurn(stream.bytes, () =>
+      sendIfItFits({ failed, home, name, origin, stream, limitMbit }, transfers),
     );
-    hasSent = true;
+    if (shortage === undefined) hasSent = true;
+    else staying.set(volume, shortage);
   }
-  return hasSent;
+  // The rest waits for the last round, because another one would pin the new replicas.
+  if (hasSent || !home || !live || staying.size + inPlace.size === 0) return hasSent;
+  if (staying.size > 0) batch.update(failover, { shortage: [...new Set(staying.values())].join("; ") });
+  for (const volume of staying.keys()) await setAside(failed, home, volume, savedName(failover, volume.name));
+  await rebuildReplicas(failed, await readSetAside(failed, failover, live));
+  return false;
+}
+
+/** Reads the volumes. If one lacks its pin, only an attempt tells whether there is space for it. */
+async function readPinned(node: PveNode, failover: Failover) {
+  const volumes = await readVolumes(node, failover);
+  if ([...volumes.values()].every((one) => one.snapshots.length === 0 || isPinned(one)))
+    return { volumes, hasSpace: true };
+  const hasSpace = await pin(node, failover).then(() => true, unlessOutOfSpace);
+  return { volumes: await readFlushed(node, failover), hasSpace };
 }
 
 /**
@@ -119,16 +141,28 @@ interface Transfer {
 /** A stream is aborted after this time in case it hangs. One that is merely long resumes in the next round. */
 const STREAM_MS = 30 * 60_000;
 
-export async function send(
+/** Throws E_COPY_ROOM if the stream does not fit. */
+export async function send(transfer: Transfer): Promise<void> {
+  const { home, name } = transfer;
+  const likely = await sendIfItFits(transfer);
+  if (likely === undefined) return;
+  const fix = freeUpAdvice(home.name, name.split("/")[0]);
+  throw new UserError("E_COPY_ROOM", `${name} does not fit on ${home.name}`, { likely, fix });
+}
+
+/** Returns what was lacking if the stream does not fit. */
+async function sendIfItFits(
   { failed, home, name, origin, stream, limitMbit }: Transfer,
   { pace }: Partial<Transfers> = {},
-): Promise<void> {
+): Promise<string | undefined> {
   await home.zfs.endReceiver(name);
   const datasets = await home.zfs.selected([name]);
   const token = datasets.get(name)?.token;
   const rest = await failed.zfs.remainder(stream, token);
-  if (!rest) return home.zfs.discardPartial(datasets.get(name));
-  assertCapacity(home.name, datasets, [{ dataset: name, bytes: rest.bytes }]);
+  if (!rest) return home.zfs.discardPartial(datasets.get(name)).then(() => undefined);
+  const shortage = findShortage(datasets, [{ dataset: name, bytes: rest.bytes }]);
+  if (shortage)
+    return `${shortage.parent} on ${home.name} lacked ${size(shortage.missing)} for ${size(rest.bytes)} of changes and a safety margin`;
   const controller = new AbortController();
   const { signal } = controller;
   const cancelTimeout = clock.after(STREAM_MS, () => controller.abort());
@@ -139,8 +173,11 @@ export async function send(
       properties: { ...(token === undefined && origin !== undefined && { origin }), readonly: "on" },
       signal,
     });
+    return undefined;
   } catch (error) {
-    if (!signal.aborted) throw error;
+    if (signal.aborted) return undefined;
+    unlessOutOfSpace(error);
+    return `${home.name} ran out of space while it received ${size(rest.bytes)}`;
   } finally {
     cancelTimeout();
   }

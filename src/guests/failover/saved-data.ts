@@ -12,6 +12,7 @@ import {
   isWholeDisk,
   nameOf,
   oldDisksOf,
+  waitsForSpace,
 } from "../../pve/state/failovers.ts";
 import { assertNotSwitching } from "../../pve/state/switches.ts";
 import { changeStorage, storageFailure } from "../../pve/zfs/command.ts";
@@ -20,6 +21,7 @@ import MOUNT_SAVED from "./mount-saved.sh" with { type: "text" };
 import { freeVolume, readOldDisks } from "./old-disks.ts";
 import { setOriginHolds } from "./pins.ts";
 import { nodesWithVolumes, readFailovers, updateFailovers } from "./records.ts";
+import { planDiscard, withWaitingData } from "./stalled-data.ts";
 import UNMOUNT_SAVED from "./unmount-saved.sh" with { type: "text" };
 
 export interface SavedDataOptions
@@ -31,7 +33,7 @@ export interface SavedDataOptions
 /** Mounts a guest's saved data read-only. The record that it returns lists only the datasets that still exist. */
 export async function showSavedData(cluster: Cluster, options: SavedDataOptions, ui: Ui) {
   const record = findSaved(await readFailovers(cluster.here), options.id);
-  const failover = await withExistingData(cluster, record);
+  const failover = await (waitsForSpace(record) ? withWaitingData : withExistingData)(cluster, record);
   const volumes: MountedVolume[] = [];
   const isApplied = await applyIfAgreed(cluster, planShow(cluster, failover, volumes), options, ui);
   return isApplied ? { failover, volumes } : undefined;
@@ -41,7 +43,9 @@ export async function showSavedData(cluster: Cluster, options: SavedDataOptions,
 export async function deleteSavedData(cluster: Cluster, options: SavedDataOptions, ui: Ui) {
   const failover = findSaved(await readFailovers(cluster.here), options.id);
   const existing = await withExistingData(cluster, failover);
-  const plan = planDelete(cluster, failover, existing, options.acceptRisks.includes("whole-disk"));
+  const plan = waitsForSpace(failover)
+    ? await planDiscard(cluster, failover, unmountSaved)
+    : planDelete(cluster, failover, existing, options.acceptRisks.includes("whole-disk"));
   return (await applyIfAgreed(cluster, plan, options, ui)) ? failover : undefined;
 }
 
@@ -56,10 +60,10 @@ async function applyIfAgreed(
   return true;
 }
 
-/** Finds a closed record by its name, or by its VMID if the guest has only one. Throws E_NOT_KEPT. */
+/** Finds a record that is closed or waits for space, by its name or by a VMID that has only one. Throws E_NOT_KEPT. */
 export function findSaved(failovers: readonly Failover[], id: string): Failover {
   const named = failovers.filter((one) => one.guest === id || nameOf(one) === id);
-  const [first, ...more] = named.filter((one) => !isOpen(one));
+  const [first, ...more] = named.filter((one) => !isOpen(one) || waitsForSpace(one));
   if (first && more.length === 0) return first;
   if (first) {
     throw new UserError(
@@ -125,7 +129,7 @@ function planShow(cluster: Cluster, failover: Failover, mounted: MountedVolume[]
             .flatMap((line) => (line.startsWith(prefix) ? [line.slice(prefix.length)] : []));
         mounted.push({ node, dataset, folders: after("at "), changed: after("file ") });
       }
-      await updateFailovers(cluster, [failover], { stage: "shown" });
+      if (!isOpen(failover)) await updateFailovers(cluster, [failover], { stage: "shown" });
       return `${mounted.flatMap(({ folders }) => folders).length} mounted`;
     },
   };

@@ -11,6 +11,7 @@ import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { findJob, type ReplicationJob } from "../../pve/replication/jobs.ts";
 import { listLostPeriods } from "../../pve/split/periods.ts";
 import { type Failover, isOpen, nameOf, willBeStarted } from "../../pve/state/failovers.ts";
+import { unlessOutOfSpace } from "../../pve/zfs/capacity.ts";
 import { isUnchangedReplica } from "../../pve/zfs/compare.ts";
 import { Batch, resumableJobs } from "./batch.ts";
 import { knows, readDecision } from "./decisions.ts";
@@ -160,7 +161,10 @@ async function stopAndPin(cluster: Cluster, failed: PveNode, failover: Failover)
     guest?.settings.get("lock") !== "migrate" && !(await claimsGuest(cluster, failed, failover.guest));
   const wasRunning = mayStop && (await stopStray(failed, failover.guest));
   // Flushing in every round would be slow. `isAllSaved` flushes again before anything is rolled back.
-  await pin(failed, failover, wasRunning || failover.stage === "away" ? readFlushed : readVolumes);
+  // `saveMore` deals with a pool that has no space for the pins.
+  await pin(failed, failover, wasRunning || failover.stage === "away" ? readFlushed : readVolumes).catch(
+    unlessOutOfSpace,
+  );
   return wasRunning;
 }
 
@@ -197,7 +201,7 @@ async function advance(cluster: Cluster, batch: Batch, failed: PveNode, failover
   if (stage === "saved") return restoreReplication(cluster, batch, config, failover, failed, home);
   // This comes first, because it also proves that the pools of a restored guest's disks have been imported.
   const disks = failover.disks && { disks: await keepOldDisks(config, failed, failover) };
-  if (await saveMore(config, failed, home, failover, batch.transfers)) return;
+  if (await saveMore(config, failed, home, failover, batch)) return;
   if (home) await keepWayBack(config, failed, home, failover);
   await forgetSavedDisks(cluster, config, guest, failed);
   update({

@@ -5,10 +5,11 @@ import { leftOutOn } from "../../pve/guests/left-out.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { readAdjustments, recordAdjustments } from "../../pve/state/adjustments.ts";
 import type { Failover } from "../../pve/state/failovers.ts";
+import { unlessOutOfSpace } from "../../pve/zfs/capacity.ts";
 import { commonSnapshot, writtenSince } from "../../pve/zfs/compare.ts";
 import type { Dataset } from "../../pve/zfs/datasets.ts";
+import { savedName } from "./in-place.ts";
 import { readSaved, readVolumes } from "./pins.ts";
-import { savedName } from "./save.ts";
 import { isOfJob } from "./unreplicated.ts";
 
 /** Call it once the guest's changes on `failed` are saved. It can be repeated. */
@@ -53,7 +54,10 @@ async function saveUnchangedDisks(
   for (const disk of disks.filter(({ name }) => !saved.has(savedName(failover, name)))) {
     const base = commonSnapshot(disk, live.get(disk.name));
     if (!base || writtenSince(disk, base) > 0) continue;
-    // The returned node runs none of these disks, so its pool is the less likely one to be full.
-    await failed.zfs.clone(`${disk.name}@${base.name}`, savedName(failover, disk.name), { readonly: "on" });
+    // The returned node runs none of these disks, so its pool is the less likely one to be full. If it is, --undo
+    // refuses later, which is better than a guest that is not replicated.
+    await failed.zfs
+      .clone(`${disk.name}@${base.name}`, savedName(failover, disk.name), { readonly: "on" })
+      .catch(unlessOutOfSpace);
   }
 }

@@ -1,4 +1,3 @@
-import { spaceCheck } from "./space.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { assessGuest, withGuest } from "../../pve/guests/assess.ts";
 import type { Obstacle } from "../../pve/guests/assessment.ts";
@@ -15,6 +14,7 @@ import type { NetworkTable } from "../../pve/state/network.ts";
 import { type Failback, findFailback } from "./failback.ts";
 import { findWiring, returningCards, type Wiring } from "./plan-cards.ts";
 import { refusal } from "./refusals.ts";
+import { spaceCheck } from "./space.ts";
 
 /** The node to which guests migrate, as the assessment of src/pve/guests/assess.ts sees it. */
 export interface Destination {

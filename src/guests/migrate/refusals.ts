@@ -6,7 +6,7 @@ import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetOf, storageOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
-import { FAILOVERS_STATE, type Failover, isOpen, nameOf } from "../../pve/state/failovers.ts";
+import { FAILOVERS_STATE, type Failover, isOpen, nameOf, spaceAdvice } from "../../pve/state/failovers.ts";
 import { readVolumes } from "../failover/pins.ts";
 import { otherPoolsOf } from "../failover/records.ts";
 import { isLinkedClone } from "./live.ts";
@@ -24,7 +24,7 @@ export async function assertMayMigrate(
     throw refusal(
       guest,
       `its unreplicated changes on ${open.lost} have not been saved yet`,
-      "wait until tailmox failover no longer lists them as waiting or saving",
+      spaceAdvice(open) ?? "wait until tailmox failover no longer lists them as waiting or saving",
     );
   if (jobsOf(config, id).some((job) => job.awaitsReversal))
     throw refusal(

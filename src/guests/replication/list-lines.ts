@@ -66,7 +66,11 @@ function notesOf({ protection, replicas, firstCopies: syncs, backup }: GuestRow,
       return kind === "home" ? `${card} stays on its LAN` : [];
     }),
     ...replicas.flatMap(({ place, job, enabled, failed, paused, outOfSpace }) => [
-      ...(failed ? [`!! the last run of job ${job} to ${place} failed${outOfSpace ? `: ${outOfSpace} ran out of space` : ""}`] : []),
+      ...(failed
+        ? [
+            `!! the last run of job ${job} to ${place} failed${outOfSpace ? `: ${outOfSpace} ran out of space` : ""}`,
+          ]
+        : []),
       ...(paused ? [`job ${job} is paused until the unreplicated changes on ${place} are saved`] : []),
       ...(enabled || paused || syncs.some(({ target }) => target === place)
         ? []

@@ -1,6 +1,5 @@
 /** Reads what `tailmox replicate` lists. It needs neither quorum nor the guests' own nodes. */
 
-import { nodeOutOfSpace, SPACE_ERRORS_PROBE } from "../../pve/replication/out-of-space.ts";
 import {
   assessProtection,
   type GuestProtection,
@@ -21,6 +20,7 @@ import { type NodeFacts, parseNodeFacts, readNodeFacts } from "../../pve/guests/
 import { isShared } from "../../pve/guests/storage.ts";
 import { file } from "../../pve/node-probes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
+import { nodeOutOfSpace, SPACE_ERRORS_PROBE } from "../../pve/replication/out-of-space.ts";
 import { REPLICATION_STATE } from "../../pve/replication/state.ts";
 import { FAILOVERS_FILE, isOpen, parseFailovers } from "../../pve/state/failovers.ts";
 import { initialSyncs, QUEUE_FILE, type SyncProgress } from "../../pve/state/initial-syncs.ts";

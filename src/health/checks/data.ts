@@ -66,26 +66,28 @@ export function runAdvice(members: InspectedCluster["members"], target: string, 
 /** space.ts reports the runs that failed for lack of space. */
 function failedReplications({ members }: InspectedCluster): Finding[] {
   return members.flatMap(({ name, failedCopies: failed = [] }) =>
-    failed.filter(({ outOfSpace }) => !outOfSpace).map(({ guest, target, times, error, lastMs }) => ({
-      id: "replication",
-      level: "danger",
-      members: [name],
-      what: `replication of guest ${guest} from ${name} to ${target} has failed ${times === 1 ? "once" : `${times} times in a row`}`,
-      why:
-        (lastMs === 0
-          ? "There is no replica yet"
-          : `The last successful sync was on ${utcTime(lastMs)} UTC`) +
-        (error === "" ? "." : `. Error: ${error}`),
-      // Proxmox advises deleting that volume, but it may be a disk that a failover has left behind.
-      fix: error.includes("No common base snapshot")
-        ? `do not delete that volume on ${target}, because it may be the only copy of another disk. ` +
-          "Set it aside there instead: zfs rename POOL/VOLUME POOL/kept-VOLUME"
-        : runAdvice(
-            members,
-            target,
-            `on ${name}, find the job with pvesr status, then run: pvesr run --id JOB --verbose`,
-          ),
-    })),
+    failed
+      .filter(({ outOfSpace }) => !outOfSpace)
+      .map(({ guest, target, times, error, lastMs }) => ({
+        id: "replication",
+        level: "danger",
+        members: [name],
+        what: `replication of guest ${guest} from ${name} to ${target} has failed ${times === 1 ? "once" : `${times} times in a row`}`,
+        why:
+          (lastMs === 0
+            ? "There is no replica yet"
+            : `The last successful sync was on ${utcTime(lastMs)} UTC`) +
+          (error === "" ? "." : `. Error: ${error}`),
+        // Proxmox advises deleting that volume, but it may be a disk that a failover has left behind.
+        fix: error.includes("No common base snapshot")
+          ? `do not delete that volume on ${target}, because it may be the only copy of another disk. ` +
+            "Set it aside there instead: zfs rename POOL/VOLUME POOL/kept-VOLUME"
+          : runAdvice(
+              members,
+              target,
+              `on ${name}, find the job with pvesr status, then run: pvesr run --id JOB --verbose`,
+            ),
+      })),
   );
 }
 

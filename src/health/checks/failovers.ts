@@ -1,7 +1,13 @@
 import { formatGuests } from "../../format.ts";
 import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
 import { isStarting } from "../../pve/node-facts.ts";
-import { describeSavedData, type Failover, isOpen, shortName } from "../../pve/state/failovers.ts";
+import {
+  describeSavedData,
+  type Failover,
+  isOpen,
+  shortName,
+  spaceAdvice,
+} from "../../pve/state/failovers.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /** Checks for changes that guests made on a failed node after their last replication. */
@@ -68,7 +74,11 @@ function openFailovers({ members }: InspectedCluster): Finding[] {
     const failed = open.find(({ trouble }) => trouble !== undefined);
     if (failed) {
       const what = `the unreplicated changes of guest ${failed.guest} on ${lost} cannot be saved: ${failed.trouble}`;
-      return { ...stalled, what, fix: "correct the cause; tailmox retries every minute" };
+      return {
+        ...stalled,
+        what,
+        fix: spaceAdvice(failed) ?? "correct the cause; tailmox retries every minute",
+      };
     }
     const waits = { ...about, id: "takeover", level: "advice" } as const;
     return isOfflineNode(members, lost)

@@ -1,4 +1,3 @@
-import { describeSpace } from "../../pve/zfs/space.ts";
 import { utcTime } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import { verdictOf } from "../../pve/guests/assessment.ts";
@@ -7,6 +6,7 @@ import type { NodeFacts } from "../../pve/guests/node-facts.ts";
 import type { InspectedCluster } from "../../pve/node-facts.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { isOpen } from "../../pve/state/failovers.ts";
+import { describeSpace } from "../../pve/zfs/space.ts";
 import type { Finding } from "../finding.ts";
 import { fixesOf, type GuestProtection, problemsOf } from "../guest-protection.ts";
 import { runAdvice } from "./data.ts";
@@ -47,8 +47,12 @@ export function guestFindings(
     const reasons = [...new Set(problems.map(({ why }) => why))].join("; ");
     const blockers = obstacles.filter((one) => problems.includes(one));
     // One finding about the pool stands for all of its guests.
-    const isPoolReported = members.some(({ name, replicatedPools }) => name === node && replicatedPools?.length);
-    const ofPools = isPoolReported ? [...(there.space?.values() ?? [])].map((one) => describeSpace(node, one)) : [];
+    const isPoolReported = members.some(
+      ({ name, replicatedPools }) => name === node && replicatedPools?.length,
+    );
+    const ofPools = isPoolReported
+      ? [...(there.space?.values() ?? [])].map((one) => describeSpace(node, one))
+      : [];
     if (blockers.length > 0 && blockers.every(({ why }) => ofPools.includes(why))) return [];
     const cannotStart = {
       ...about,

@@ -3,7 +3,6 @@
  * or vouches for a guest asks here. It is pure: the facts come from cluster-facts.ts and node-facts.ts.
  */
 
-import { checkSpace } from "./checks/space.ts";
 import { dirname } from "node:path/posix";
 import { isRecoveredByHa, nodeAffinityOf, preferredNodes } from "../ha/rules.ts";
 import { type Assessment, type AssessOptions, isRisky } from "./assessment.ts";
@@ -11,6 +10,7 @@ import { Context } from "./checks/context.ts";
 import { checkCpuCount, checkDefaultArch, checkKvm, checkMachine, checkMemory } from "./checks/cpu.ts";
 import { checkBootDevice } from "./checks/devices.ts";
 import { checkOf } from "./checks/keys.ts";
+import { checkSpace } from "./checks/space.ts";
 import { checkHa, checkProperties } from "./checks/state.ts";
 import { checkVolumes, replicaNodes } from "./checks/volumes.ts";
 import type { ClusterFacts } from "./cluster-facts.ts";

@@ -1,11 +1,11 @@
 /** What a node offers to guests. A part that could not be read is undefined, which means unknown. */
 
-import { type PoolSpace, parseSpace, SPACE_PROBE } from "../zfs/space.ts";
 import { type Answer, gather, type Probe } from "../../host/gather.ts";
 import type { Reader } from "../../host/host.ts";
 import { READ_GUEST_FILES, READ_HARDWARE } from "../../host/programs.ts";
 import { NETWORK_UNIT } from "../state/network-status.ts";
 import { runTime } from "../zfs/names.ts";
+import { type PoolSpace, parseSpace, SPACE_PROBE } from "../zfs/space.ts";
 import type { GuestSetup } from "./guest.ts";
 import { isAvailableOn, listVolumes } from "./storage.ts";
 

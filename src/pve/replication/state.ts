@@ -1,8 +1,8 @@
-import { nodeOutOfSpace } from "./out-of-space.ts";
 import { z } from "zod";
 import { line, parseJson } from "../../host/json.ts";
 import { parseSections, type Section } from "../files/section-file.ts";
 import { isSameReplica, jobsOf, parseJob, type ReplicaId, type ReplicationJob } from "./jobs.ts";
+import { nodeOutOfSpace } from "./out-of-space.ts";
 import { longestPauseMs } from "./schedule.ts";
 
 /** Where each node records the results of the jobs that it runs (docs/facts/proxmox.md#migration-and-replication). */
@@ -44,13 +44,24 @@ export interface FailedCopy extends ReplicaId {
 }
 
 /** `state` is the text of REPLICATION_STATE, here and below. */
-export function failedCopies(state: string, jobs: readonly ReplicationJob[] = [], spaceErrors = ""): FailedCopy[] {
+export function failedCopies(
+  state: string,
+  jobs: readonly ReplicationJob[] = [],
+  spaceErrors = "",
+): FailedCopy[] {
   return parseReplicationState(state).flatMap(
     ({ guest, target, fail_count: times, error, last_sync: last }) => {
       if (times === 0) return [];
       const job = jobs.find((one) => isSameReplica(one, { guest, target }));
       const node = job && nodeOutOfSpace(spaceErrors, job);
-      return { guest, target, times, error, lastMs: last * 1000, ...(node && { outOfSpace: { node, job: job.id } }) };
+      return {
+        guest,
+        target,
+        times,
+        error,
+        lastMs: last * 1000,
+        ...(node && { outOfSpace: { node, job: job.id } }),
+      };
     },
   );
 }

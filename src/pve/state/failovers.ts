@@ -81,6 +81,8 @@ const failoverJson = z.object({
   isUndone: z.boolean().optional(),
   /** The last error. */
   trouble: line.optional(),
+  /** Why changes were saved on the failed node, instead of being sent to the guest's current one. */
+  shortage: line.optional(),
   /** A node found this data by itself, without `tailmox failover`. It may have had only a replica. */
   detected: z.boolean().optional(),
   /** The guest was still running on the failed node, and was stopped there. */
@@ -145,6 +147,22 @@ export function isOpen({ stage }: Failover): boolean {
 /** Whether the command or the service is still going to start the guest. */
 export function willBeStarted(failover: Failover): boolean {
   return isOpen(failover) && failover.mustStart && !failover.isGivenUp;
+}
+
+/** These words in `trouble` mark a record that waits for space. An earlier release would drop a field of its own. */
+export const NO_SPACE = "has no space left";
+
+export function waitsForSpace({ stage, trouble }: Failover): boolean {
+  return stage === "saving" && trouble?.includes(NO_SPACE) === true;
+}
+
+/** The ways out for a record that waits for space, or undefined for any other. */
+export function spaceAdvice(failover: Failover): string | undefined {
+  if (!waitsForSpace(failover)) return undefined;
+  return (
+    `to keep the changes, free up space on ${failover.lost} until zfs list shows some as available; tailmox retries every minute. ` +
+    `To inspect them now: tailmox failover --unreplicated ${nameOf(failover)}. To discard them permanently, add --delete`
+  );
 }
 
 /** The failovers that involve a node. Throws E_TAKEOVER for a damaged or newer file. */

@@ -21,7 +21,8 @@ export function assertCapacity(node: string, datasets: Datasets, needs: readonly
     "E_COPY_ROOM",
     `${parent} on ${node} has ${size(available)} free, but ${size(available + missing)} is needed`,
     {
-      likely: "that figure includes a safety margin, and the space reserved by disks without thin provisioning",
+      likely:
+        "that figure includes a safety margin, and the space reserved by disks without thin provisioning",
       fix: freeUpAdvice(node, parent.split("/")[0], missing),
     },
   );

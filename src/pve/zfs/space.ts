@@ -40,7 +40,9 @@ export function parseSpace(text: string): Map<string, PoolSpace> {
       .map((_, depth, parts) => all.get(parts.slice(0, depth + 1).join("/")))
       .find((one) => one && one.freeBytes <= 1.05 * dataset.freeBytes + SNAPSHOT_BYTES);
     const guests = own.map(([, , guest = ""]) => guest);
-    const fullVolumes = own.flatMap(([name]) => ((all.get(name)?.freeBytes ?? 0) < SNAPSHOT_BYTES ? name : []));
+    const fullVolumes = own.flatMap(([name]) =>
+      (all.get(name)?.freeBytes ?? 0) < SNAPSHOT_BYTES ? name : [],
+    );
     spaces.set(parent, { ...(limiting ?? dataset), freeBytes: dataset.freeBytes, guests, fullVolumes });
   }
   return spaces;
@@ -54,7 +56,10 @@ export function parseSpace(text: string): Map<string, PoolSpace> {
  *
  * The absolute limits keep a large pool from being reported while it has space for months.
  */
-export function fillOf({ freeBytes, totalBytes }: PoolSpace): "full" | "exhausted" | "low" | "filling" | "ok" {
+export function fillOf({
+  freeBytes,
+  totalBytes,
+}: PoolSpace): "full" | "exhausted" | "low" | "filling" | "ok" {
   if (freeBytes < SNAPSHOT_BYTES) return "full";
   if (freeBytes < Math.min(1e9, 0.01 * totalBytes)) return "exhausted";
   if (freeBytes < Math.min(500e9, 0.1 * totalBytes)) return "low";

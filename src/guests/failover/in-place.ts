@@ -1,0 +1,103 @@
+/**
+ * Saves unreplicated changes on the node that has them, if there is no space to send them. This copies nothing:
+ *
+ * 1. The volume gets the name of saved data, so that no job can touch it. ZFS allows that on a full pool.
+ * 2. A clone of its last replicated snapshot gets the volume's name. This needs a little space.
+ * 3. That clone is promoted. It is now the replica, and the saved data is a clone of it, as if it had been sent.
+ *
+ * ZFS itself shows which step is next. If step 2 has to wait for space, saved-data.ts can show or discard the changes.
+ * See docs/facts/zfs.md#full-pools.
+ */
+
+import { basename, dirname } from "node:path/posix";
+import { UserError } from "../../errors.ts";
+import { size } from "../../format.ts";
+import type { PveNode } from "../../pve/nodes.ts";
+import { type Failover, NO_SPACE, nameOf } from "../../pve/state/failovers.ts";
+import { freeUpAdvice, SNAPSHOT_BYTES, unlessOutOfSpace } from "../../pve/zfs/capacity.ts";
+import { commonSnapshot, extraSnapshots } from "../../pve/zfs/compare.ts";
+import type { Dataset, Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
+import { readSaved } from "./pins.ts";
+
+/**
+ * A saved dataset is a sibling of its volume, so that it has the same encryption. Proxmox ignores a name of this form.
+ */
+export function savedName(failover: Pick<Failover, "guest" | "takenMs">, dataset: string): string {
+  return `${dirname(dataset)}/kept-${nameOf(failover)}-${basename(dataset)}`;
+}
+
+/** Step 1. It also frees the part that was sent to `home`, provided that the volume has all of that. */
+export async function setAside(failed: PveNode, home: PveNode, volume: Dataset, name: string): Promise<void> {
+  const readPart = async () => (await home.zfs.selected([name])).get(name);
+  await home.zfs.discardPartial(await readPart());
+  const part = await readPart();
+  if (part && part.snapshots.length > 0 && extraSnapshots(volume, part).length === 0)
+    await home.zfs.destroy(name);
+  await failed.zfs.rename(volume.name, name);
+}
+
+/** A volume between steps 1 and 3. */
+interface SetAside {
+  readonly saved: Dataset;
+  /** The volume on the guest's current node, whose name it had. */
+  readonly running: Dataset;
+  /** The newest snapshot that the two share. */
+  readonly base: Snapshot;
+  /** The result of step 2. */
+  readonly clone: Dataset | undefined;
+}
+
+/** `live` are the guest's volumes on its current node. */
+export async function readSetAside(failed: PveNode, failover: Failover, live: Datasets): Promise<SetAside[]> {
+  const all = await readSaved(failed, failover);
+  const found: SetAside[] = [];
+  for (const running of live.values()) {
+    const saved = all.get(savedName(failover, running.name));
+    const base = saved && commonSnapshot(saved, running);
+    if (!base) continue;
+    const clone = (await failed.zfs.selected([running.name])).get(running.name);
+    // A migration may have sent a new replica in full, and the saved data then stays a whole disk.
+    if (!clone || clone.origin?.startsWith(`${saved.name}@`)) found.push({ saved, running, base, clone });
+  }
+  return found;
+}
+
+/** Steps 2 and 3. Throws E_COPY_ROOM if the pool has no space at all. */
+export async function rebuildReplicas(failed: PveNode, volumes: readonly SetAside[]): Promise<void> {
+  // The replica gets its reservation and its other properties with the job's next run.
+  for (const { saved } of volumes)
+    await failed.zfs.set(saved.name, { refreservation: "none", readonly: "on" });
+  for (const { saved, running, base, clone } of volumes) {
+    // A container cannot start without these, and may be failed over before that run.
+    const properties = isFileSystem(running)
+      ? { acltype: "posixacl", xattr: "sa", refquota: String(running.size || "none") }
+      : {};
+    try {
+      if (!clone) await failed.zfs.clone(`${saved.name}@${base.name}`, running.name, properties);
+    } catch (error) {
+      unlessOutOfSpace(error);
+      const pool = saved.name.split("/")[0];
+      throw new UserError("E_COPY_ROOM", `${pool} on ${failed.name} ${NO_SPACE}`, {
+        likely: `it needs ${size(SNAPSHOT_BYTES)} free to separate the changes from the replica. Both are safe in ${saved.name}`,
+        fix: freeUpAdvice(failed.name, pool, SNAPSHOT_BYTES),
+      });
+    }
+    await failed.zfs.promote(running.name);
+  }
+}
+
+/** Destroys the changes of a volume that waits for step 2, and makes it the replica. This needs no space. */
+export async function discardChanges(failed: PveNode, { saved, running, base }: SetAside): Promise<void> {
+  await failed.zfs.releaseHeld(saved.name, extraSnapshots(running, saved));
+  await failed.zfs.rollback(`${saved.name}@${base.name}`, { destroyNewer: true });
+  // `rebuildReplicas` and mount-saved.sh have set these.
+  const ofContainer = isFileSystem(running) ? ["setuid", "devices"] : [];
+  for (const property of ["readonly", ...ofContainer])
+    await failed.zfs.revertToReceived(saved.name, property);
+  await failed.zfs.revertToReceived(saved.name, "refreservation").catch(unlessOutOfSpace);
+  await failed.zfs.rename(saved.name, running.name);
+}
+
+function isFileSystem({ name }: Dataset): boolean {
+  return /^(?:sub|base)vol-/.test(basename(name));
+}

@@ -1,0 +1,80 @@
+/** `--unreplicated` for changes that wait on a pool without any space (in-place.ts). */
+
+import { UserError } from "../../errors.ts";
+import { size } from "../../format.ts";
+import { startService, stopService } from "../../host/service.ts";
+import type { Plan, Step } from "../../host/step.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { ownerOf, type PveNode } from "../../pve/nodes.ts";
+import { type Failover, formatSavedData, nameOf, waitsForSpace } from "../../pve/state/failovers.ts";
+import { writtenSince } from "../../pve/zfs/compare.ts";
+import { SERVICE } from "./handover.ts";
+import { discardChanges, readSetAside } from "./in-place.ts";
+import { readVolumes } from "./pins.ts";
+import { readFailovers, updateFailovers } from "./records.ts";
+import { listSaved } from "./save.ts";
+
+/** Returns the record with all of its changes in `kept`, also those that wait. */
+export async function withWaitingData(cluster: Cluster, failover: Failover): Promise<Failover> {
+  const { home, failed, waiting } = await readWaiting(cluster, failover);
+  const kept = (await listSaved([home, failed], failover)).map((one) => {
+    const found = waiting.find(({ saved }) => one.node === failed.name && saved.name === one.dataset);
+    return found ? { ...one, origin: found.base.guid, bytes: writtenSince(found.saved, found.base) } : one;
+  });
+  return { ...failover, kept };
+}
+
+/** The plan discards only the changes that wait. Those of other disks, which did fit, stay saved. */
+export async function planDiscard(
+  cluster: Cluster,
+  failover: Failover,
+  unmount: (node: PveNode, dataset: string) => Promise<void>,
+): Promise<Plan> {
+  const planned = await readWaiting(cluster, failover);
+  if (planned.waiting.length === 0) throw hasMovedOn(failover);
+  const list = planned.waiting.map(
+    ({ saved, running, base }) => `${running.name} (${size(writtenSince(saved, base))})`,
+  );
+  const step: Step = {
+    name: "delete",
+    title: `on ${failover.lost}, discard the changes to ${list.join(", ")}, and keep the replica`,
+    usually: "usually 10 s",
+    do: async (here) => {
+      const keeper = await cluster.node(failover.keeper);
+      await stopService(keeper, SERVICE);
+      try {
+        const { home, failed, waiting } = await readWaiting(cluster, failover);
+        const current = (await readFailovers(here)).find((one) => nameOf(one) === nameOf(failover));
+        if (!current || !waitsForSpace(current) || waiting.length !== list.length) throw hasMovedOn(failover);
+        for (const volume of waiting) {
+          await unmount(failed, volume.saved.name);
+          await discardChanges(failed, volume);
+        }
+        // The service would take what ZFS itself writes in a rollback for more changes.
+        const kept = await listSaved([home, failed], failover);
+        await updateFailovers(cluster, [failover], { stage: "saved", kept, trouble: undefined });
+        return kept.length > 0 ? "deleted; tailmox failover lists the guest's other saved data" : "deleted";
+      } finally {
+        await startService(keeper, SERVICE);
+      }
+    },
+  };
+  const losses = [
+    `!! This permanently destroys unreplicated data: ${formatSavedData(failover)}. The guest itself is not affected.`,
+  ];
+  return { title: `Plan: delete ${nameOf(failover)}`, steps: [step], losses };
+}
+
+async function readWaiting(cluster: Cluster, failover: Failover) {
+  const home = await cluster.node(ownerOf(await cluster.config(), failover.guest));
+  const failed = await cluster.node(failover.lost);
+  const all = await readSetAside(failed, failover, await readVolumes(home, failover));
+  return { home, failed, waiting: all.filter(({ clone }) => !clone) };
+}
+
+function hasMovedOn({ guest, lost }: Failover): UserError {
+  return new UserError("E_NOT_KEPT", `the changes of guest ${guest} no longer wait for space`, {
+    likely: `${lost} has space again, or an earlier run of this command was interrupted`,
+    fix: "run tailmox doctor, which shows what is left to do",
+  });
+}
