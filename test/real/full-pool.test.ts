@@ -97,8 +97,10 @@ describeLab("the pools of two nodes run full", () => {
     const kept = (await untilSaved(lab)).flatMap((one) => one.kept);
     await says("pve2", "failover");
     expect(kept).toMatchObject([{ node: "pve1", origin: expect.any(String) }]);
+    await lab.sh("pve2", `zfs set refreservation=512K ${DATA}/${DISK}`);
     for (const job of ["100-0", "120-0"]) await lab.sh("pve2", `pvesr run --id ${job}`);
     expect(await checksumOf(lab, "pve1", basename(kept[0]?.dataset ?? ""))).toBe(unreplicated);
+    expect(await lab.sh("pve1", `zfs get -Ho value refreservation ${DATA}/${DISK}`)).toBe("512K\n");
   });
 
   test("the guest fails back, and deleting the saved changes leaves nothing behind", async () => {
