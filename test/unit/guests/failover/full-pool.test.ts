@@ -7,6 +7,7 @@ import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { fillPool, freePool, reservations, WRITE_BYTES } from "../../../sim/pool-space.ts";
 import { POOL, volumeOn } from "../../../sim/programs/zfs.ts";
 import { type GuestSpec, type Simulator, simulate, type Work } from "../../../sim/simulator.ts";
+import { failback } from "../failback/simulated.ts";
 import { migrate, migration } from "../migrate/simulated.ts";
 import { rehearse } from "./backed-up.ts";
 import {
@@ -140,7 +141,7 @@ async function failOverAndReturn(sim: Simulator): Promise<void> {
 /** The guest returns with its latest write, and is replicated again. */
 async function expectFailback(sim: Simulator): Promise<void> {
   const [latest] = sim.write("100");
-  await migrate(sim, { target: "pve1" });
+  await sim.run("pve3", failback());
   await sim.runJob("100-0");
   expect(sim.runningOn("100")).toEqual(["pve1"]);
   expect(sim.whereIs(latest)).toEqual(["pve1:vm-100-disk-0", "pve2:vm-100-disk-0"]);
@@ -168,6 +169,22 @@ describe("unreplicated changes that do not fit", () => {
     await sim.run("pve3", discard());
     expect([leftovers(sim), records(sim)]).toEqual([[], []]);
   });
+
+  for (const [node, free] of [
+    ["pve2", 10e6],
+    ["pve1", 0],
+  ] as const)
+    scenario(`on ${node} can still become the guest's disk again with --undo`, async (sim) => {
+      const write = writeMuch(sim);
+      fillPool(sim.node(node), free);
+      await failOverAndReturn(sim);
+      freePool(sim.node("pve1"));
+      await sim.wait(90_000);
+      const [since] = sim.write("100");
+      await sim.run("pve3", failback({ undo: true }));
+      expect(sim.whereIs(write)).toEqual(["pve1:vm-100-disk-0", "pve2:vm-100-disk-0"]);
+      expect(sim.whereIs(since)).toEqual(IN_PLACE);
+    });
 
   scenario("leave no part behind if the pool runs full during the transfer", async (sim) => {
     const write = writeMuch(sim);
@@ -228,6 +245,16 @@ describe("unreplicated changes on a pool without any space", () => {
     await sim.wait(90_000);
     await expectFailback(sim);
     expect(sim.whereIs(write)).toEqual(IN_PLACE);
+  });
+
+  scenario("can be started as the manual says if the guest's new node is lost too", async (sim) => {
+    const write = await stalled(sim);
+    await sim.crash("pve2");
+    freePool(sim.node("pve1"));
+    const [waiting = ""] = sim.node("pve1").volumes.keys();
+    await sim.run("pve1", ({ here }) => here.zfs.rename(waiting, `${POOL}/vm-100-disk-0`));
+    await sim.run("pve1", failover({ node: "pve2" }));
+    expect([sim.runningOn("100"), sim.whereIs(write)]).toEqual([["pve1"], ["pve1:vm-100-disk-0"]]);
   });
 
   scenario("are discarded only with consent, which keeps the replica", async (sim) => {
