@@ -47,6 +47,14 @@ describeLab("tailmox recover", () => {
   });
 
   test("joins a split that both sides wrote, with what the side that gives way had changed", async () => {
+    await fixture.sh(
+      "pve1",
+      "pvesm set local --content images; echo 'user:bob@pve:1:0::::::' > /etc/pve/user.cfg",
+    );
+    await fixture.sh(
+      "pve2",
+      "until grep -q $(printf bob@pve | od -An -tx1 | tr -d ' ') /run/tailmox/pve-view; do sleep 0.5; done",
+    );
     await fixture.sh("pve2", `nft '${APART}'`);
     for (const host of ["pve1", "pve2"]) {
       await waitForVotes(fixture.plan, [fixture.host(host)], { quorate: false, votes: 1 });
@@ -57,6 +65,11 @@ describeLab("tailmox recover", () => {
       await fixture.sh(host, "rmdir /etc/pve/writable");
     }
     await fixture.sh("pve1", "qm create 100 --name mine; echo 'keyboard: de' > /etc/pve/datacenter.cfg");
+    await fixture.sh("pve1", "echo 'user:ann@pve:1:0::::::' >> /etc/pve/user.cfg");
+    await fixture.sh(
+      "pve2",
+      "sed -i /bob@pve/d /etc/pve/user.cfg; qm create 100 --name second --scsi0 local:0.0078125,format=raw",
+    );
     // It writes more, so it would win by itself.
     await fixture.sh(
       "pve2",
@@ -86,9 +99,28 @@ describeLab("tailmox recover", () => {
         "pve1/qemu-server/100.conf\npve2/qemu-server/200.conf\n60\n",
       );
     }
+    expect(await fixture.sh("pve2", "grep -o '[a-z]*@pve' /etc/pve/user.cfg")).toBe("ann@pve\n");
     const aside = "cat /var/lib/tailmox/backups/recover-*/aside/datacenter.cfg";
     expect(await fixture.sh("pve2", aside)).toBe("keyboard: fr\n");
     await expectOnDisk(fixture, ["pve1", "pve2"], 310);
+  });
+
+  test("the commands that doctor shows resolve the conflicts", async () => {
+    const commands = async () =>
+      (await fixture.tailmox("pve1", "doctor", "--json")).text.match(
+        /recover --(?:renumber|dismiss) [\w.-]+/g,
+      ) ?? [];
+    const shown = new Set(await commands());
+    expect([...shown]).toEqual([
+      "recover --renumber 100",
+      expect.stringContaining("--dismiss datacenter.cfg"),
+    ]);
+    for (const command of shown)
+      expect(await fixture.tailmox("pve1", ...command.split(" "), "--yes")).toMatchObject({ exitCode: 0 });
+    expect(await commands()).toEqual([]);
+    expect(await fixture.sh("pve2", "qm config 101")).toContain("local:101/vm-101-disk-0.raw");
+    expect(await fixture.holds("pve2", "test -f /var/lib/vz/images/101/vm-101-disk-0.raw")).toBe(true);
+    expect(await fixture.sh("pve1", "qm config 100")).toContain("name: mine");
   });
 
   function votes(names: readonly string[], count: number): Promise<void> {

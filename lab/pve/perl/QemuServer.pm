@@ -5,7 +5,8 @@ use strict;
 use warnings;
 
 sub check_running {
-  my ($vmid) = @_;
+  my ($vmid, $nocheck) = @_;
+  return -e "/run/qemu-server/$vmid.pid" if $nocheck && !-f "/etc/pve/qemu-server/$vmid.conf";
   die "unable to find configuration file for VM $vmid on this node\n" if !-f "/etc/pve/qemu-server/$vmid.conf";
   open(my $status, '-|', 'qm', 'status', $vmid) or die "qm: $!\n";
   return scalar(<$status>) !~ /stopped/;

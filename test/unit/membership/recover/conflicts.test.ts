@@ -113,7 +113,7 @@ describe("a VMID that both sides have given away", () => {
   const access = (id: number) => `${users("bob")}acl:1:/vms/${id}:bob@pve:PVEVMUser:\n`;
 
   /** Returns a write of the second guest that its replica lacks. */
-  async function createTwice(sim: Simulator): Promise<string | undefined> {
+  async function createTwice(sim: Simulator, isUnattended = false): Promise<string | undefined> {
     await split(sim);
     await sim.addGuest("105", { on: "pve2", replicas: ["pve3"] });
     await sim.addGuest("105", { on: "pve1", running: false });
@@ -127,7 +127,9 @@ describe("a VMID that both sides have given away", () => {
     sim.node("pve2").write("/etc/pve/firewall/105.fw", "[RULES]\n");
     sim.node("pve2").write("/etc/pve/jobs.cfg", "vzdump: daily\n\tvmid 105\n");
     await sim.wait(4_000);
-    await sim.run("pve1", keep("pve1"));
+    sim.node("pve1").db.version += 1_000;
+    if (isUnattended) sim.formRings();
+    else await sim.run("pve1", keep("pve1"));
     await sim.wait(60_000);
     return sim.write("105")[0];
   }
@@ -137,18 +139,23 @@ describe("a VMID that both sides have given away", () => {
       (path) => sim.node("pve1").read(`/etc/pve/${path}`) ?? "",
     );
 
-  test("leaves the second guest running, and gives none of its settings to the first", () =>
-    simulate({}, async (sim) => {
-      await createTwice(sim);
-      expect(sim.runningOn("105")).toContain("pve2");
-      expect(settings(sim, 105)).toEqual([users("bob"), "", ""]);
-      expect(disabledJobs(sim)).toEqual(["105-0"]);
-      expect(await findings(sim)).toMatchObject([{ fix: expect.stringMatching(/recover --renumber 105$/) }]);
-      // The user is deleted before the guest comes back.
-      sim.node("pve1").write("/etc/pve/user.cfg", "");
-      await sim.run("pve1", renumber);
-      expect(settings(sim, 106)[0]).toBe("");
-    }));
+  test.each([false, true])(
+    "leaves the second guest running, and gives the first none of its settings (unattended: %p)",
+    (isUnattended) =>
+      simulate({}, async (sim) => {
+        await createTwice(sim, isUnattended);
+        expect(sim.runningOn("105")).toContain("pve2");
+        expect(settings(sim, 105)).toEqual([users("bob"), "", ""]);
+        expect(disabledJobs(sim)).toEqual(["105-0"]);
+        expect(await findings(sim)).toMatchObject([
+          { fix: expect.stringMatching(/recover --renumber 105$/) },
+        ]);
+        // The user is deleted before the guest comes back.
+        sim.node("pve1").write("/etc/pve/user.cfg", "");
+        await sim.run("pve1", renumber);
+        expect(settings(sim, 106)[0]).toBe("");
+      }),
+  );
 
   test("is not renumbered while it stays up, or while another guest uses its disk", () =>
     simulate({}, async (sim) => {
