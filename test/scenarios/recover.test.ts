@@ -4,7 +4,7 @@ import { bootHost } from "../../lab/machines/boot.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { describeLab } from "../lab-only.ts";
 import { cutEachChangeOnce } from "./fault-injection.ts";
-import { findingsOn } from "./findings.ts";
+import { allFindingsOn, findingsOn } from "./findings.ts";
 import { expectOnDisk, type Fixture, startFixture } from "./fixture.ts";
 
 /** Two members; each command is killed at each of its changes, and has to go on from there. */
@@ -47,10 +47,7 @@ describeLab("tailmox recover", () => {
   });
 
   test("joins a split that both sides wrote, with what the side that gives way had changed", async () => {
-    await fixture.sh(
-      "pve1",
-      "pvesm set local --content images; echo 'user:bob@pve:1:0::::::' > /etc/pve/user.cfg",
-    );
+    await fixture.sh("pve1", "echo 'user:bob@pve:1:0::::::' > /etc/pve/user.cfg");
     await fixture.sh(
       "pve2",
       "until grep -q $(printf bob@pve | od -An -tx1 | tr -d ' ') /run/tailmox/pve-view; do sleep 0.5; done",
@@ -107,9 +104,9 @@ describeLab("tailmox recover", () => {
 
   test("the commands that doctor shows resolve the conflicts", async () => {
     const commands = async () =>
-      (await fixture.tailmox("pve1", "doctor", "--json")).text.match(
-        /recover --(?:renumber|dismiss) [\w.-]+/g,
-      ) ?? [];
+      (await allFindingsOn(fixture, "pve1")).flatMap(
+        ({ fix }) => fix?.match(/recover --(?:renumber|dismiss) \S+$/) ?? [],
+      );
     const shown = new Set(await commands());
     expect([...shown]).toEqual([
       "recover --renumber 100",

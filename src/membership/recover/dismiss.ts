@@ -49,7 +49,7 @@ function lossesOf({ path, duplicate }: Conflict): string[] {
     `!! This gives up the second guest ${guest.id} on ${guest.node}. tailmox will stop it, and Proxmox takes its disks for those of the other guest. To keep it, run tailmox recover --renumber ${guest.id} instead.`,
     ...duplicate.jobs.map(
       (job) =>
-        `The replication job ${job} stays disabled. When those disks are gone, run: pvesr enable ${job}`,
+        `The replication job ${job} stays disabled, because it could overwrite those disks. When they are gone, run: pvesr enable ${job}`,
     ),
   ];
 }

@@ -8,7 +8,7 @@ import { sectionMerge } from "./sections.ts";
 import { keepCurrent, keepRemoval, mapVersions, mergeValue, type TextMerge } from "./three-way.ts";
 import { mergeUsers } from "./users.ts";
 
-export interface MergedFile {
+interface MergedFile {
   /** Undefined stands for no file. */
   readonly text: string | undefined;
   /** A change of one side is not in the text. */

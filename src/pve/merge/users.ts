@@ -54,7 +54,7 @@ export const mergeUsers: TextMerge = (texts, onConflict) => {
 };
 
 /** Tells whether either side has deleted an entry of user.cfg. A token is deleted with its user. */
-export type IsRemoved = (kind: string, name: string) => boolean;
+type IsRemoved = (kind: string, name: string) => boolean;
 
 export function removedIn(texts: Versions<string>): IsRemoved {
   const { base, lost, current } = mapVersions(texts, entriesOf);
