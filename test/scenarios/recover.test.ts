@@ -47,6 +47,8 @@ describeLab("tailmox recover", () => {
   });
 
   test("joins a split that both sides wrote, with what the side that gives way had changed", async () => {
+    const storage = "dir: local\n\tpath /var/lib/vz\n\tcontent images";
+    await fixture.sh("pve1", `echo '${storage}' > /etc/pve/storage.cfg`);
     await fixture.sh("pve1", "echo 'user:bob@pve:1:0::::::' > /etc/pve/user.cfg");
     await fixture.sh(
       "pve2",
