@@ -11,9 +11,10 @@
  */
 
 import { dirname } from "node:path/posix";
-import { UserError } from "../../errors.ts";
+import { reasonOf, UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import { waitFor } from "../../host/run.ts";
+import type { StepResult } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
 import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
@@ -32,7 +33,10 @@ import { listSaved } from "../failover/save.ts";
 import { isOfJob } from "../failover/unreplicated.ts";
 import { READ_ONLY, snapshotSaved } from "./gather.ts";
 
-/** The guest must be stopped and on `change.node`, and `gatherSaved` must have run. It stays stopped. */
+/**
+ * The guest must be stopped and on `change.node`, and `gatherSaved` must have run. It stays stopped.
+ * `reserveSpace` and `updateReplica` follow, and may wait until it runs.
+ */
 export async function makeLive(cluster: Cluster, change: DataSwitch): Promise<void> {
   const { here, replication } = cluster;
   const node = await cluster.node(change.node);
@@ -69,11 +73,7 @@ function setLock(node: PveNode, guest: GuestSetup, value: string | undefined): P
   ]);
 }
 
-async function exchange(
-  node: PveNode,
-  change: DataSwitch,
-  { volume, saved, isThick }: DataSwitch["disks"][number],
-) {
+async function exchange(node: PveNode, change: DataSwitch, { volume, saved }: DataSwitch["disks"][number]) {
   const { zfs } = node;
   const aside = savedName(change, volume);
   const before = await zfs.datasets([volume, saved]);
@@ -99,7 +99,6 @@ async function exchange(
     volume,
     pins.map(({ name }) => name),
   );
-  if (isThick && live.reserved === 0) await node.zfs.set(volume, { refreservation: "auto" });
 }
 
 /** The snapshots of the present state have left with it, and so does the memory that they saved. */
@@ -187,6 +186,21 @@ async function rebaseReplicas(cluster: Cluster, node: PveNode, { pools }: GuestS
     const lastSync = Math.max(0, ...runs.flat().filter((time) => runs.every((own) => own.includes(time))));
     await cluster.replication.reverse(node, job, lastSync);
   }
+}
+
+/** Reserves the space of thick volumes again. This is apart from `makeLive`, so that a full pool keeps no guest locked. */
+export async function reserveSpace(node: PveNode, { disks }: DataSwitch): Promise<StepResult[]> {
+  const warnings: StepResult[] = [];
+  for (const { volume } of disks.filter(({ isThick }) => isThick)) {
+    await node.zfs
+      .set(volume, { refreservation: "auto" })
+      .catch((error: unknown) =>
+        warnings.push({
+          warning: `a disk is thin provisioned now (${reasonOf(error)}). Fix, on ${node.name}: zfs set refreservation=auto ${volume}`,
+        }),
+      );
+  }
+  return warnings;
 }
 
 /** Sends the live data to a replica. Holds on snapshots that have left with the former state would make that fail. */

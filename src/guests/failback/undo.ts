@@ -18,7 +18,7 @@ import { type DataSwitch, readOpenSwitches, setSwitch, undoCommand } from "../..
 import { recordDecisions } from "../failover/decisions.ts";
 import { type Returning, type Staying, stayingFor } from "./find.ts";
 import { gatherSaved } from "./gather.ts";
-import { makeLive, updateReplica } from "./make-live.ts";
+import { makeLive, reserveSpace, updateReplica } from "./make-live.ts";
 import { type FailbackPlan, formatRoute, type MigrationOptions, type Move, planFailback } from "./plan.ts";
 import { findUndo, type Undo } from "./undo-facts.ts";
 
@@ -98,10 +98,12 @@ function undoStep(
         );
       }
       const moved = migration ? [await migration.do(here, onProgress)] : [];
-      await keepCopy(await cluster.node(change.node));
+      const node = await cluster.node(change.node);
+      await keepCopy(node);
+      const warnings = await reserveSpace(node, change);
       await updateReplicas(cluster, change, onProgress);
       await setSwitch(here, change.guest, undefined);
-      return joinResults(...moved, "undone");
+      return joinResults(...moved, "replicated", ...warnings);
     },
   };
 }

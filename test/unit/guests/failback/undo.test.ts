@@ -5,6 +5,7 @@ import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { FAILOVERS_FILE } from "../../../../src/pve/state/failovers.ts";
 import { SWITCHES_STATE } from "../../../../src/pve/state/switches.ts";
 import { failEachCommand } from "../../../sim/fail-each.ts";
+import { reservations } from "../../../sim/pool-space.ts";
 import { HA_RESOURCES } from "../../../sim/programs/ha.ts";
 import { destroyVolume, POOL, takeSnapshot, volumeOn } from "../../../sim/programs/zfs.ts";
 import { type GuestSpec, killAtEachChange, type Simulator } from "../../../sim/simulator.ts";
@@ -130,6 +131,15 @@ it("without saved changes it refuses, and does not take those of an earlier fail
   await failOverFrom(sim);
   await bringBack(sim);
   expect(await refusalOf(sim)).toMatch(/is not saved.* tailmox failback pve1 100/);
+});
+
+it("a thick disk whose space cannot be reserved again does not keep the guest off", async (sim) => {
+  const histories = await diverge(sim);
+  reservations.set(volumeOn(sim.node("pve1"), FIRST), 2 ** 30);
+  failing(sim, /refreservation=auto/);
+  await sim.run("pve3", undo);
+  expect(sim.warned).toContain("guest 100");
+  await expectUndone(sim, histories);
 });
 
 it("a disk on shared storage is refused", async (sim) => {
