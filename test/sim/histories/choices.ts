@@ -9,6 +9,13 @@ interface Choice {
   readonly informed: Set<SimNode>;
 }
 
+interface Announcement {
+  readonly what: string;
+  readonly nodes: readonly SimNode[];
+  /** If this is set, the instance has to start from one of these writes. */
+  readonly tips?: readonly string[];
+}
+
 /**
  * Follows the history of each guest that the owner chose last. It looks only at what runs and at what is on the disks,
  * never at tailmox's records. A choice counts from the moment at which the guest starts because of it. A migration or a
@@ -17,7 +24,9 @@ interface Choice {
 export class Choices {
   /** There are several if nothing says which of them the owner prefers. */
   private readonly valid = new Map<string, readonly Choice[]>();
-  private readonly announced = new Map<string, { what: string; nodes: readonly SimNode[] }[]>();
+  private readonly announced = new Map<string, readonly Announcement[]>();
+  /** The writes that no later one on the same node has followed. */
+  private readonly lastWrites = new Map<string, SimNode>();
   private readonly seen = new WeakSet<readonly Volume[]>();
 
   constructor(
@@ -29,8 +38,18 @@ export class Choices {
   }
 
   /** The next instance that starts on one of these nodes is the chosen one. */
-  announce(id: string, what: string, nodes: readonly SimNode[]): void {
-    this.announced.set(id, [{ what, nodes }, ...(this.announced.get(id) ?? [])]);
+  announce(id: string, what: string, nodes: readonly SimNode[], tips?: readonly string[]): void {
+    this.announced.set(id, [{ what, nodes, ...(tips && { tips }) }, ...(this.announced.get(id) ?? [])]);
+  }
+
+  /** The guest is to continue a history that ended on its original node, with all that it wrote there. */
+  announceUndo(id: string, origin: SimNode): void {
+    const tips = [...this.lastWrites].flatMap(([write, node]) => (node === origin ? write : []));
+    this.announce(id, UNDO, [origin], tips.filter((write) => !this.validOf(id).some(({ tip }) => tip === write)));
+  }
+
+  isUndoPending(id: string): boolean {
+    return this.announced.get(id)?.[0]?.what === UNDO;
   }
 
   /** HA acts for the owner, unless it recovers an instance that the owner has already replaced. */
@@ -62,10 +81,12 @@ export class Choices {
   /** Call this each time after every instance has written once. */
   follow(): void {
     for (const { id, node, disks } of this.instances()) {
-      const [before, write = ""] = disks[0]?.data.slice(-2) ?? [];
+      const [before = "", write = ""] = disks[0]?.data.slice(-2) ?? [];
       const announced = this.announced.get(id) ?? [];
-      const choice = this.seen.has(disks) ? undefined : announced.find(({ nodes }) => nodes.includes(node));
+      const choice = this.seen.has(disks) ? undefined : announced.find(({ nodes, tips }) => nodes.includes(node) && tips?.includes(before) !== false);
       this.seen.add(disks);
+      if (this.lastWrites.get(before) === node) this.lastWrites.delete(before);
+      this.lastWrites.set(write, node);
       if (choice) {
         this.announced.set(id, announced.slice(0, announced.indexOf(choice)));
         this.choose(id, choice.what, node, choice.what === BY_HA);
@@ -97,4 +118,5 @@ export class Choices {
   }
 }
 
+const UNDO = "failback --undo";
 const BY_HA = "recovery by HA";

@@ -21,6 +21,8 @@ function accept(setup: Setup, invocation: Invocation, plan: string): void {
   if (plan.includes("This permanently destroys unreplicated data")) invariants.writes.giveUpSaved(plan);
   if (command === "remove") for (const id of guests) invariants.givenUp.add(id);
   if (command === "recover --keep") keepSide(setup, invocation);
+  const origin = /goes back to the data that it had on (\w+)/.exec(plan)?.[1];
+  if (origin) invariants.choices.announceUndo(invocation.guest, setup.sim.node(origin));
   if (command !== "failover") return;
   const isWarned = node.isOn && plan.includes(`If ${node.name} is unreachable but still running`);
   for (const id of guests) {

@@ -1,3 +1,4 @@
+import { fillPool, freePool, WRITE_BYTES } from "../pool-space.ts";
 import type { SimNode } from "../world.ts";
 import { ANY, type Event, type Failure, pick } from "./history.ts";
 import type { Setup } from "./setup.ts";
@@ -77,7 +78,12 @@ const EFFECTS: Record<Failure, (setup: Setup, victim: SimNode, event: Event) => 
     for (const { db } of writers) db.version += 1_000;
     return each(writers, (node) => node.sync());
   },
-  "fill a pool": () => "",
+  "fill a pool"({ sim }, victim, { node, other }) {
+    const full = node % 2 === 0 ? victim : (pick(sim.nodes, other) ?? victim);
+    const writes = pick([0, 2, 8], other) ?? 0;
+    fillPool(full, writes * WRITE_BYTES);
+    return `${full.name} has space for ${writes} writes`;
+  },
   "free the pools": freePools,
 };
 
@@ -87,8 +93,8 @@ function heal({ sim }: Setup): string {
   return "";
 }
 
-function freePools(_: Setup): string {
-  return "";
+function freePools({ sim }: Setup): string {
+  return each(sim.nodes, freePool);
 }
 
 /** The nodes of the site still reach each other. */

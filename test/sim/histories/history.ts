@@ -38,6 +38,7 @@ export const COMMANDS = [
   "failover --unreplicated",
   "failover --delete",
   "failback",
+  "failback --undo",
   "migrate",
   "replicate",
   "replicate --remove",
@@ -128,7 +129,7 @@ const failover = eventOf("failover");
 const reaction = eventOf("failover", "failover", "failover", "recover", "move by hand");
 const aftermath = [
   eventOf("wait", "wait", "wait", "run jobs"),
-  eventOf("failback", "migrate", "follow doctor", "failover --unreplicated", "failover --delete", "crash"),
+  eventOf("failback", "failback --undo", "failback --undo", "migrate", "follow doctor", "failover --unreplicated", "failover --delete", "crash"),
 ];
 const meanwhile = eventOf("wait", "fill a pool", "roll back", "delete a guest", "add a disk", "migrate");
 const ahead = eventOf("database gets ahead", "database gets ahead", "wait", "migrate by hand");
@@ -137,7 +138,7 @@ const ahead = eventOf("database gets ahead", "database gets ahead", "wait", "mig
 const EPISODES: readonly (readonly [weight: number, ...events: fc.Arbitrary<Event>[]])[] = [
   [10, anyEvent],
   [2, eventOf("up", "leave", "replicate", "replicate --remove", "failover --test")],
-  [3, eventOf("add a disk", "take a snapshot", "migrate")],
+  [3, eventOf("add a disk", "take a snapshot", "migrate", "fill a pool")],
   [1, eventOf("take a snapshot"), eventOf("run jobs", "wait"), eventOf("roll back")],
   [1, eventOf("stop corosync"), eventOf("doctor --fix", "follow doctor")],
   [2, eventOf("crash", "site loses power", "partition", "one-way partition"), reaction],

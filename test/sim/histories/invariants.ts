@@ -5,7 +5,8 @@ import { Instances } from "./instances.ts";
 import { Writes } from "./writes.ts";
 
 /** The findings that say that a guest does not run as it should. Others, such as "kept", merely mention its VMID. */
-const NOT_RUNNING = ["guest-off"];
+const NOT_RUNNING = ["guest-left-off", "guest-stray", "undo-unfinished"];
+const HA_ERROR = "it is in HA's error state";
 
 /**
  * What must hold in every history. consent.ts has what the owner gives up by accepting a plan.
@@ -60,6 +61,13 @@ export class Invariants {
     }
   }
 
+  /** Call this when `failback --undo` has reported success. */
+  assertUndone(id: string): void {
+    this.write();
+    if (this.choices.isUndoPending(id) && this.sim.runningOn(id).length > 0)
+      this.violation ??= `guest ${id} runs without its original node's data after --undo`;
+  }
+
   /** Waits for a command during which nothing else fails. */
   async keepingQuorum(command: Promise<void>): Promise<void> {
     const { sim } = this;
@@ -91,7 +99,7 @@ export class Invariants {
     const isGivenUp = this.givenUp.has(id);
     if (host && !second && host.db.guests.get(id)?.node === host.name)
       return isGivenUp ? undefined : this.choices.violation(id, host);
-    const isNamed = findings.some((one) => NOT_RUNNING.includes(one.id) && one.what.includes(id));
+    const isNamed = findings.some((one) => one.guest === id && (NOT_RUNNING.includes(one.id) || one.what.includes(HA_ERROR)));
     if (isNamed || (!host && (isGivenUp || this.shutDown.has(id)))) return undefined;
     const state = second ? "runs twice" : host ? "runs on a node that does not own it" : "is off";
     return `guest ${id} ${state}, and doctor does not say so: it finds ${findings.map((one) => one.id).join(", ")}`;
