@@ -8,13 +8,14 @@ import { dataChecks, lostLogs } from "./checks/data.ts";
 import { failoverChecks } from "./checks/failovers.ts";
 import { haWithoutSpareVote } from "./checks/fencing.ts";
 import { lanLockedOut, tailnetFiltered } from "./checks/firewall.ts";
+import { instanceChecks } from "./checks/instances.ts";
 import { lanFallbackChecks } from "./checks/lan-fallback.ts";
 import { linkChecks } from "./checks/links.ts";
 import { nameChecks, ownName } from "./checks/names.ts";
 import { protectionChecks } from "./checks/protection.ts";
 import { rebootChecks } from "./checks/reboot.ts";
 import { spaceChecks } from "./checks/space.ts";
-import { unfinishedMigrations, unreadableFiles } from "./checks/state.ts";
+import { unreadableFiles } from "./checks/state.ts";
 import { tailnetChecks } from "./checks/tailnet.ts";
 import { versionChecks } from "./checks/versions.ts";
 import { serviceDown, voteChecks } from "./checks/votes.ts";
@@ -44,12 +45,12 @@ export const CHECKS: readonly Check[] = [
   lanLockedOut,
   tailnetFiltered,
   ...spaceChecks,
+  ...instanceChecks,
   ...failoverChecks,
   mergeConflicts,
   ...protectionChecks,
   ...dataChecks,
   unreadableFiles,
-  unfinishedMigrations,
   ...rebootChecks,
   ...bandwidthChecks,
   ...versionChecks,

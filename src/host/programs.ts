@@ -5,6 +5,7 @@
 import askArp from "./scripts/ask-arp.pl" with { type: "text" };
 import controlAddresses from "./scripts/control-addresses.sh" with { type: "text" };
 import findOtherCopies from "./scripts/find-other-copies.sh" with { type: "text" };
+import listGuestProcesses from "./scripts/list-guest-processes.pl" with { type: "text" };
 import listRebootReasons from "./scripts/list-reboot-reasons.sh" with { type: "text" };
 import listUpdates from "./scripts/list-updates.sh" with { type: "text" };
 import measureStream from "./scripts/measure-stream.pl" with { type: "text" };
@@ -31,6 +32,9 @@ export const CONTROL_ADDRESSES = ["sh", "-c", controlAddresses] as const;
  * (0 or 1), its path, and its version. A script is not asked for its version, because it could do anything.
  */
 export const FIND_OTHER_COPIES = ["sh", "-c", findOtherCopies, "tailmox"] as const;
+
+/** Prints each VM and container that runs on this host, with the node that has its configuration. */
+export const LIST_GUEST_PROCESSES = ["perl", "-e", listGuestProcesses, "--"] as const;
 
 /** Prints the kernels that were installed since this host booted, and the packages that have asked for a reboot. */
 export const LIST_REBOOT_REASONS = ["sh", "-c", listRebootReasons] as const;

@@ -7,11 +7,13 @@ import { usableState } from "../host/state-file.ts";
 import { inTailnetRange } from "../ip.ts";
 import { type Prefs, parsePrefs, parseStatus, type TailnetStatus } from "../tailnet/cli/tailnet.ts";
 import { type KnetStats, knetStats, parseCmap } from "./corosync/cmap.ts";
+import { countUnrest, type Unrest } from "./corosync/unrest.ts";
 import { boundNetworks, describeUnfitMigration } from "./datacenter.ts";
 import { parseGuestNumbers } from "./files/pve-files.ts";
 import { parseSections } from "./files/section-file.ts";
 import { type FirewallFile, parseFirewall } from "./firewall.ts";
 import { type BootNeeds, parseBootNeeds } from "./guests/boot-needs.ts";
+import { type GuestProcess, parseGuestProcesses } from "./guests/processes.ts";
 import { stuckServices } from "./ha/stuck.ts";
 import { resolveIn } from "./hosts-file.ts";
 import { admittedLans, type LanAccess, lanAccessOf } from "./lan-rule.ts";
@@ -123,6 +125,9 @@ export interface InspectedNode {
   readonly movingTo?: ReturnType<typeof movingTo>;
   /** The QDevice that tailmox has set aside. */
   readonly qdeviceRecord?: QdeviceRecord | undefined;
+  /** The node of each guest, by VMID. */
+  readonly owners?: ReadonlyMap<string, string> | undefined;
+  readonly guestProcesses?: readonly GuestProcess[] | undefined;
   readonly unfinishedMigrations?: readonly UnfinishedMigration[];
   readonly unreadableFiles?: readonly UnreadableFile[];
   /** Whether this node reaches the TCP ports of the others, by node ID. Only a thorough inspection tries them. */
@@ -185,13 +190,6 @@ export interface PingCount {
   readonly lost: number;
 }
 
-/** What corosync logged within the last hour. */
-interface Unrest {
-  /** How often the link to each other node went down, by node ID. */
-  readonly linksDown: ReadonlyMap<number, number>;
-  readonly ringsBroken: number;
-}
-
 /** "silent" means that the packets are dropped on the way. */
 type PortAnswer = "open" | "refused" | "silent";
 
@@ -231,6 +229,7 @@ export function factsOf(
   const upMs = parseUpMs(text("uptime"), text("init"));
   const owners = answer("copies") && parseGuestNumbers(text("guestList") ?? "");
   const jobs = jobsOf({ jobs: parseSections(text("copyJobs") ?? ""), homes: owners ?? new Map() });
+  const processes = text("guestProcesses");
   const moves = migrationsIn(text("moves") ?? "", owners ?? new Map(), gathered?.clockMs ?? 0);
   const shaping = isLate("shaper") ? undefined : text("shaping");
   const prefs = parsePrefs(text("prefs") ?? "");
@@ -272,7 +271,7 @@ export function factsOf(
     ports: byNode(gathered, "ports", (_, text) => parsePorts(text)),
     isLetIn: isAmong(text("rootKey"), text("keysLetIn")),
     // The exit status is ignored, because it is 1 if no line matches.
-    lastHour: gathered && countUnrest(answer("unrest")?.stdout ?? ""),
+    lastHour: gathered && countUnrest(answer("unrest")?.stdout ?? "", gathered.clockMs),
     messages: counted && {
       sent: Number(counted.get("stats.srp.mcast_tx") ?? 0),
       repeated: Number(counted.get("stats.srp.mcast_retx") ?? 0),
@@ -295,6 +294,8 @@ export function factsOf(
           },
     movingTo: movingTo(text("lanRecord")),
     qdeviceRecord: usableState(QDEVICE_STATE, text("qdeviceRecord")),
+    owners,
+    guestProcesses: processes === undefined ? undefined : parseGuestProcesses(processes),
     unfinishedMigrations: moves.unfinished,
     unreadableFiles: [...unreadableIn(node.name, text), ...moves.unreadable],
     certificateDays: daysLeft(text("certificate") ?? ""),
@@ -413,13 +414,6 @@ function parsePorts(text: string): Map<number, PortAnswer> {
 function isAmong(key: string | undefined, keys: string | undefined): boolean | undefined {
   const own = key?.split(" ")[1];
   return own === undefined || keys === undefined ? undefined : keys.includes(own);
-}
-
-/** Counts the link failures and token timeouts in corosync's log (docs/facts/corosync.md#tools-and-log-lines). */
-export function countUnrest(log: string): Unrest {
-  const byHost = Map.groupBy(log.matchAll(/host: (\d+) link: 0 is down/g), ([, host]) => host);
-  const linksDown = new Map([...byHost].map(([host, { length }]) => [Number(host), length]));
-  return { linksDown, ringsBroken: [...log.matchAll(/A processor failed, forming/g)].length };
 }
 
 /**

@@ -1,6 +1,6 @@
 import type { Probe } from "../host/gather.ts";
 import { LAN_FALLBACK_FILE } from "../host/lan-fallback-file.ts";
-import { TRY_PORTS } from "../host/programs.ts";
+import { LIST_GUEST_PROCESSES, TRY_PORTS } from "../host/programs.ts";
 import { FIND_LOST_LOG } from "../host/pve-database.ts";
 import { type ConfNode, linkAddress } from "./corosync/conf.ts";
 import { AUTHKEY, LOCAL_CONF, MASTER_CONF } from "./corosync/files.ts";
@@ -73,8 +73,8 @@ const PROBES = {
     // The log is selected by identifier, because corosync leaves its unit's cgroup if it gets no real-time priority
     // there.
     argv: [
-      ...["journalctl", "--no-pager", "-t", "corosync", "--since=-1h", "-o", "cat", "-n", "500"],
-      "--grep=link: 0 is down|processor failed",
+      ...["journalctl", "--no-pager", "-t", "corosync", "--since=-1h", "-o", "short-unix", "-n", "500"],
+      "--grep=link: 0 is (down|up)|processor failed|starting up",
     ],
     seconds: 6,
   },
@@ -107,6 +107,7 @@ const PROBES = {
   },
   networkTable: file(NETWORK_FILE),
   networkStatus: file(NETWORK_STATUS.path),
+  guestProcesses: { argv: LIST_GUEST_PROCESSES, seconds: 6 },
   guestList: file(GUEST_LIST),
   firewall: file("/etc/pve/firewall/cluster.fw"),
   lines: file(BANDWIDTH_FILE),

@@ -59,6 +59,8 @@ export interface UnfinishedMigration {
   readonly node: string;
   readonly target: string;
   readonly ageMs: number;
+  /** It was a failover or an upgrade that left the guest off, for this reason. */
+  readonly notStarted?: string | undefined;
 }
 
 /** Parses the output of PRINT_MIGRATION_RECORDS. Records of guests that no longer exist are ignored. */
@@ -72,7 +74,9 @@ export function migrationsIn(
     unfinished: texts.flatMap(([guest, text]) => {
       const [file, node] = [migrationState(guest), homes.get(guest)];
       const record = usableState(file, text);
-      return record && node ? [{ guest, node, target: record.to, ageMs: nowMs - record.startedMs }] : [];
+      return record && node
+        ? [{ guest, node, target: record.to, ageMs: nowMs - record.startedMs, notStarted: record.notStarted }]
+        : [];
     }),
     unreadable: texts.flatMap(([guest, text]) => unreadable(migrationState(guest), text)),
   };

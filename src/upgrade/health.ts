@@ -14,6 +14,8 @@ const TOLERATED = [
   "ha-no-spare-vote",
   ...["lossy", "restless", "repeated", "old-tailscale", "key-expires", "certificate", "same-name"],
   ...["replication-late", "first-copy", "migration-address", "ha-timers"],
+  // An interrupted upgrade may have left one of its own migrations unfinished.
+  ...["move-unfinished", "guest-left-off"],
   // Guests are replicated before each reboot, so there is no unreplicated data to protect.
   "unprotected",
   // The upgrade handles these itself, for each node that it restarts.

@@ -9,6 +9,7 @@ import { poll } from "../host/run.ts";
 import { isActive } from "../host/unit.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import { isQuorate } from "../pve/corosync/runtime.ts";
+import { recordLeftOff } from "../pve/state/migration.ts";
 import { NETWORK_UNIT } from "../pve/state/network-status.ts";
 import type { UpgradeCheckpoint } from "../pve/state/upgrade.ts";
 import { votesOf } from "../pve/votes.ts";
@@ -117,7 +118,13 @@ async function finish(work: Work, { host, bootId }: Booted, checkpoint: UpgradeC
     const fix = guest.ha === undefined ? `on ${node}: ${guest.tool} start ${guest.id}` : undefined;
     // If a guest was started in this boot and is off again, somebody has stopped it on purpose.
     await attempt(
-      async () => (await cluster.guests.wasStartedSinceBoot(host, guest)) || start(work, host, guest),
+      async () =>
+        (await cluster.guests.wasStartedSinceBoot(host, guest)) ||
+        start(work, host, guest).catch(async (error: unknown) => {
+          // The record of the upgrade ends below, and doctor still has to report the guest.
+          await recordLeftOff(cluster.here, guest.id, { from: node, to: node, notStarted: reasonOf(error) });
+          throw error;
+        }),
       fix,
     );
   }

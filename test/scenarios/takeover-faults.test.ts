@@ -10,6 +10,7 @@ import { describeLab } from "../lab-only.ts";
 import { slicedTests } from "../slice.ts";
 import { BOTH, DATA } from "./copies.ts";
 import { cutEachChangeOnce } from "./fault-injection.ts";
+import { allFindingsOn } from "./findings.ts";
 import { type Fixture, type Said, startFixture } from "./fixture.ts";
 import { copiedVm, runningOn, succeeds, untilSaved, Writers } from "./takeovers.ts";
 import { allowVotes, logInWitness } from "./witness.ts";
@@ -110,6 +111,32 @@ describeLab("a takeover loses no write", () => {
     expect(Number(await lab.sh("pve2", "wc -l </root/killed"))).toBeGreaterThan(8);
   });
 
+  test("when the command is killed between two guests, and nobody runs it again", async () => {
+    await losePower();
+    const killing = `#!/bin/sh
+      /usr/bin/mv "$@" || exit
+      case "$*" in *pve1/qemu-server/100.conf*) kill -KILL $(cat /run/tailmox/run.lock);; esac`;
+    await writeHostFile(lab.plan, lab.host("pve2"), "/usr/local/bin/mv", killing, 0o755);
+    expect((await lab.tailmox("pve2", ...TAKE_OVER.split(" "), "--yes")).exitCode).not.toBe(0);
+    await lab.sh(
+      "pve2",
+      `while grep -q '"mustStart":true' /etc/pve/tailmox-takeovers.json; do sleep 1; done`,
+    );
+    expect(await runningOn(lab, "pve2")).toEqual(GUESTS);
+    // A VM inherits the priority of the service that starts it.
+    expect(Number(await lab.sh("pve2", "ps -o nice= $(cat /run/qemu-server/101.pid)"))).toBe(0);
+    await writers.start("pve2", ...VOLUMES);
+    await bootHost(lab.plan, lab.host("pve1"));
+    await expectAllOnPve2();
+
+    await lab.sh("pve2", "rm /etc/pve/qemu-server/101.conf");
+    const strays = async () => (await allFindingsOn(lab, "pve1")).filter(({ id }) => id === "guest-stray");
+    const found = await strays();
+    expect(found).toMatchObject([{ what: "guest 101 runs on pve2, but has no configuration" }]);
+    await lab.sh("pve2", found[0]?.fix.split(": ").at(-1) ?? "false");
+    expect(await strays()).toEqual([]);
+  });
+
   test("when the survivor loses its power at each change, and while it saves", async () => {
     await losePower();
     const argv = [...TAKE_OVER.split(" "), "--yes"];
@@ -130,7 +157,7 @@ describeLab("a takeover loses no write", () => {
     await expectAllOnPve2();
   });
 
-  test("when the host is back between two guests: each runs once, and the next run ends the work", async () => {
+  test("when the host is back between two guests: each runs once, and the service ends the work", async () => {
     await losePower();
     const signal = (name: string) => `pkill -${name} -f '^tailmox takeover pve1'`;
     // From within the first move: the second follows sooner than anybody who reads the log can act.
@@ -145,7 +172,6 @@ describeLab("a takeover loses no write", () => {
     await untilBooted("pve1");
     await lab.sh("pve2", signal("CONT"));
     expect((await running).text).toContain("pve1 is back online, and keeps the guests");
-    await succeeds(lab, "pve2", "takeover pve1");
     expect((await untilSaved(lab)).map(({ guest }) => guest)).toEqual(["100"]);
     expect(await runningOn(lab, "pve1")).toEqual([101]);
     expect(await runningOn(lab, "pve2")).toEqual([100]);

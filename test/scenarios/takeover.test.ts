@@ -165,7 +165,7 @@ describeLab("a house is lost, and comes back", () => {
     await writers.expectAll("pve2", "pve1");
     expect(await lab.sh("pve2", `zfs mount -a; zfs-exec sh -c 'cat /${DATA}/kept-120-*/new'`)).toBe("new\n");
     expect((await lab.tailmox("pve1", "status")).text).toMatch(
-      /has been saved: .*\d+ min of changes from guest 100, /,
+      /has been saved: .*changes from guest 100 since [\d :-]+ UTC, /,
     );
     await expectRefused("pve1", "leave", "E_COPY_IN_THE_WAY");
   });

@@ -3,7 +3,7 @@ import type { Cluster } from "../../pve/cluster.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { syncNode } from "../../pve/publish-address.ts";
 import { jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
-import { type Failover, isOpen, nameOf, oldDisksOf } from "../../pve/state/failovers.ts";
+import { type Failover, hasSavedData, isOpen, nameOf } from "../../pve/state/failovers.ts";
 import { Transfers } from "../../pve/zfs/pipe.ts";
 import { editRecords, readFailovers } from "./records.ts";
 
@@ -51,7 +51,8 @@ export class Batch {
       takeovers: takeovers.flatMap((one): Failover[] => {
         const next = { ...one, ...changes.get(keyOf(one)) };
         if (!closed.has(keyOf(one))) return [next];
-        return next.kept.length + oldDisksOf(next).length > 0 ? [{ ...next, stage: "kept" }] : [];
+        // The owner has to learn that an instance was stopped, even if nothing was saved.
+        return hasSavedData(next) || next.ranTwice ? [{ ...next, stage: "kept" }] : [];
       }),
     }));
   }

@@ -20,7 +20,7 @@ import { byBootOrder, type GuestSetup, readSetup } from "../../pve/guests/guest.
 import { listRunning, parseMembers } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { type Failover, isOpen, nameOf, willBeStarted } from "../../pve/state/failovers.ts";
-import { writeMigrationRecord } from "../../pve/state/migration.ts";
+import { recordLeftOff } from "../../pve/state/migration.ts";
 import type { RestoreRecord } from "../../pve/state/restores.ts";
 import { closingSteps } from "./cards.ts";
 import { planAgain, readLastTasks, withdrawConfirmations } from "./confirmed.ts";
@@ -280,26 +280,16 @@ async function perform({ here }: Cluster, steps: readonly Step[]): Promise<void>
   }
 }
 
-/**
- * Call this before a record is closed. A guest that has not started gets the record of a migration that has left it off,
- * so that `doctor` still reports it, and `migrate` starts it.
- */
+/** Call this before a record is closed, so that a guest that has not started stays a finding. */
 export async function rememberIfOff(
   cluster: Cluster,
   { homes }: ClusterConfig,
   record: Failover,
 ): Promise<void> {
-  const { guest, lost: from, takenMs: startedMs, notStarted = "the failover was interrupted" } = record;
+  const { guest, lost: from, notStarted = "the failover was interrupted" } = record;
   const to = homes.get(guest);
   if (!record.mustStart || to === undefined || to === from) return;
-  await writeMigrationRecord(cluster.here, guest, {
-    schemaVersion: 1,
-    from,
-    to,
-    way: "restart",
-    startedMs,
-    notStarted,
-  });
+  await recordLeftOff(cluster.here, guest, { from, to, notStarted });
   // The command needs `mustStart` to find the disks that were restored for the guest.
   if (!record.backup) await endStarts(cluster, [record]);
 }

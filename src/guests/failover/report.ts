@@ -14,6 +14,7 @@ import { readAdjustments } from "../../pve/state/adjustments.ts";
 import {
   type Failover,
   formatSavedData,
+  hasSavedData,
   isOpen,
   isWholeDisk,
   nameOf,
@@ -85,6 +86,7 @@ export function formatFailovers(overview: FailoverOverview, held: readonly HeldG
     ...holds,
     ...leftOut,
     ...done
+      .filter(hasSavedData)
       .slice(0, 1)
       .flatMap((one) => [
         "",
@@ -124,6 +126,8 @@ function stateOf(one: Failover): string {
     return one.stage === "away"
       ? `waiting for ${one.lost} to return`
       : `saving unreplicated changes from ${one.lost}`;
+  if (one.ranTwice && !hasSavedData(one))
+    return `a second instance was stopped on ${one.lost}; nothing was saved`;
   // The size of a disk that is not on ZFS is not recorded.
   const bytes = one.kept.reduce((sum, kept) => sum + kept.bytes, 0);
   return `saved: ${formatSavedData(one)}${oldDisksOf(one).length > 0 ? ` on ${one.lost}` : ` (${size(bytes)})`}`;

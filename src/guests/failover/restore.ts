@@ -28,12 +28,13 @@ import {
   volumesOf,
 } from "../../pve/guests/config.ts";
 import { withoutSnapshots, withSettings } from "../../pve/guests/edit-config.ts";
-import { configPath } from "../../pve/guests/guest.ts";
+import { configPath, type GuestId } from "../../pve/guests/guest.ts";
 import { volumeName } from "../../pve/guests/storage.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { RESTORES_STATE, type RestoreRecord, type Restores } from "../../pve/state/restores.ts";
 import { freeVolume } from "./old-disks.ts";
+import { stopStray } from "./pins.ts";
 import { UNDO } from "./records.ts";
 import type { Restore } from "./restore-plan.ts";
 import RENAME from "./restore-rename.pl" with { type: "text" };
@@ -260,7 +261,7 @@ export async function discardRestore(cluster: Cluster, record: RestoreRecord): P
     await removeUnit(host, record);
     const spare = { id: record.vmid, tool: record.tool };
     const exists = (await readPveFile(host, sparePath(record))) !== undefined;
-    if (exists && (await cluster.guests.isRunning(host, spare))) await cluster.guests.stop(host, spare);
+    if (exists) await stopSpare(cluster, host, spare);
     if (record.tool === "pct") await releaseContainer(cluster, host, record);
     await freeRestored(host, record);
     // qm destroy would also release the IP addresses of the guest's MAC addresses in Proxmox's IPAM.
@@ -270,6 +271,20 @@ export async function discardRestore(cluster: Cluster, record: RestoreRecord): P
     });
   }
   await putRecord(cluster, record, undefined);
+}
+
+/** Stops a clone or a spare guest, even if Proxmox cannot tell whether it runs. Returns whether it was running. */
+export async function stopSpare({ guests }: Cluster, host: Host, spare: GuestId): Promise<boolean> {
+  const isRunning = await guests.isRunning(host, spare).catch(() => undefined);
+  if (isRunning === false) return false;
+  try {
+    await guests.stop(host, spare);
+    return true;
+  } catch (error) {
+    if (isRunning) throw error;
+    // pct stop also fails for a container that is not running.
+    return stopStray(host, spare.id);
+  }
 }
 
 /**

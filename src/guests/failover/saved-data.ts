@@ -8,6 +8,7 @@ import type { Cluster } from "../../pve/cluster.ts";
 import {
   type Failover,
   formatSavedData,
+  hasSavedData,
   isOpen,
   isWholeDisk,
   nameOf,
@@ -171,7 +172,7 @@ function planDelete(cluster: Cluster, failover: Failover, existing: Failover, wi
   const riskHint = `To destroy that disk permanently: tailmox failover --unreplicated ${nameOf(failover)} --delete --accept-risk whole-disk`;
   if (isKeepingDisks && deleted.kept.length === 0) {
     throw new UserError("E_RISK", `this would destroy a whole disk, not only recent changes: ${diskList}`, {
-      likely: `the running guest ${failover.guest} does not have that disk, so this may be its only copy`,
+      likely: `guest ${failover.guest} does not have that disk, so this may be its only copy`,
       fix: `tailmox failover --unreplicated ${nameOf(failover)} shows how to reattach it. ${riskHint}`,
     });
   }
@@ -180,7 +181,7 @@ function planDelete(cluster: Cluster, failover: Failover, existing: Failover, wi
     title:
       formatDatasets(deleted) !== ""
         ? `delete ${formatDatasets(deleted)}`
-        : "remove the entry; its datasets no longer exist",
+        : `remove the entry; ${hasSavedData(failover) ? "its datasets no longer exist" : "it has no saved data"}`,
     usually: "usually 3 s",
     do: async (here) => {
       const nodes = await Promise.all(

@@ -238,7 +238,7 @@ function reassignGuests(cluster: Cluster, node: string, { placed, owners }: Cand
             `${node} is back online, and keeps the guests that have not been reassigned yet`,
             {
               likely: "its power or its internet connection has just returned",
-              fix: `run tailmox failover ${node} again to start the guests that were reassigned. Replication of the others resumes automatically`,
+              fix: "wait a minute, then check with tailmox status. The guests that were reassigned start automatically, and replication of the others resumes",
             },
           );
         }

@@ -21,7 +21,7 @@ import { assertSelectable, formatCandidates, guestsOn, isChosen, skippedGuests }
 import { absentCloudInitDrives, CLOUD_INIT_BYTES, readReplicas } from "./outdated.ts";
 import { dataRisks, type Planned, planStarts, readSurvey } from "./place.ts";
 import { editRecords, UNDO } from "./records.ts";
-import { discardRestore, restoreDisks, withRestoredDisks } from "./restore.ts";
+import { discardRestore, restoreDisks, stopSpare, withRestoredDisks } from "./restore.ts";
 import { formatExpectedTime, type Restore } from "./restore-plan.ts";
 import { leftoverSteps } from "./restore-steps.ts";
 
@@ -304,9 +304,8 @@ function deleteLeftover(cluster: Cluster, clone: GuestSetup): Step {
  */
 const POST_STOP_MS = 10_000;
 
-async function stopClone({ guests }: Cluster, host: Host, clone: GuestSetup): Promise<void> {
-  if (!(await guests.isRunning(host, clone))) return;
-  await guests.stop(host, clone);
+async function stopClone(cluster: Cluster, host: Host, clone: GuestSetup): Promise<void> {
+  if (!(await stopSpare(cluster, host, clone))) return;
   if (clone.tool === "qm" && clone.settings.has("hookscript")) await clock.sleep(POST_STOP_MS);
 }
 

@@ -4,11 +4,14 @@ import { isStarting } from "../../pve/node-facts.ts";
 import {
   describeSavedData,
   type Failover,
+  hasSavedData,
   isOpen,
+  oldDisksOf,
   shortName,
   spaceAdvice,
 } from "../../pve/state/failovers.ts";
 import type { Check, Finding } from "../finding.ts";
+import { instanceOf } from "./instances.ts";
 
 /** Checks for changes that guests made on a failed node after their last replication. */
 export const failoverChecks: readonly Check[] = [rollbackAhead, openFailovers, ranTwice, savedData];
@@ -39,16 +42,40 @@ function rollbackAhead({ members }: InspectedCluster): Finding[] {
 
 function ranTwice({ members }: InspectedCluster): Finding[] {
   const twice = failoversOf(members).filter((one) => one.ranTwice && one.stage !== "shown");
-  return [...Map.groupBy(twice, ({ lost }) => lost)].map(([lost, own]) => ({
-    id: "ran-twice",
-    level: "danger",
-    members: [lost],
-    what: `${formatVmids(own)} ran on two nodes at once, and tailmox stopped the instance on ${lost}`,
+  return twice.map((one) => {
+    const { guest, lost } = one;
+    const { home, runs } = instanceOf(members, guest);
+    const state = runs === undefined ? "is the one that counts" : runs ? "keeps running" : "is off as well";
+    const other = home === undefined || home === lost ? "" : `; the one on ${home} ${state}`;
+    return {
+      ...{ id: "ran-twice", level: "danger", guest, members: [lost] },
+      what: `guest ${guest} ran on two nodes at once, and tailmox stopped the instance on ${lost}${other}`,
+      ...aboutStoppedData(one, `tailmox failover --unreplicated ${firstName([one], members)}`),
+    };
+  });
+}
+
+function aboutStoppedData(failover: Failover, command: string): Pick<Finding, "why" | "fix"> {
+  const { lost, kept } = failover;
+  const lacks = "The guest does not have what the stopped instance wrote.";
+  if (isOpen(failover)) {
+    return {
+      why: `${lacks} That data is still on ${lost}, and has yet to be saved.`,
+      fix: `when tailmox failover lists the changes as saved, inspect them: ${command}`,
+    };
+  }
+  const places = [
+    ...kept.map(({ dataset, node }) => `${dataset} on ${node}`),
+    ...oldDisksOf(failover).map((volid) => `${volid} on ${lost}`),
+  ];
+  if (places.length > 0)
+    return { why: `${lacks} That data is in ${places.join(", ")}.`, fix: `inspect it: ${command}` };
+  return {
     why:
-      "The nodes could not reach each other. The data of both instances is preserved, " +
-      `but the running guest does not have what was written on ${lost}.`,
-    fix: `when tailmox failover lists the changes as saved, inspect them: tailmox failover --unreplicated ${firstName(own, members)}`,
-  }));
+      `tailmox has saved no changes from ZFS. Any other local disk of the stopped instance is still on ${lost}. ` +
+      "A disk on shared storage may be damaged, because both instances could write to it.",
+    fix: `check the guest's file systems if it uses shared storage. Then dismiss this: ${command} --delete`,
+  };
 }
 
 function openFailovers({ members }: InspectedCluster): Finding[] {
@@ -99,7 +126,7 @@ function openFailovers({ members }: InspectedCluster): Finding[] {
 
 function savedData({ members }: InspectedCluster): Finding[] {
   const byStage = Map.groupBy(
-    failoversOf(members).filter((one) => !isOpen(one)),
+    failoversOf(members).filter((one) => !isOpen(one) && (hasSavedData(one) || !one.ranTwice)),
     ({ stage }) => stage,
   );
   return [...byStage].map(([stage, kept]) => ({
@@ -108,7 +135,7 @@ function savedData({ members }: InspectedCluster): Finding[] {
     level: stage === "kept" ? "danger" : "advice",
     members: [],
     what: describeSavedData(kept),
-    why: "This data was never replicated to the guest's current node, so the running guest does not have it.",
+    why: "This data was never replicated to the guest's current node, so the guest does not have it.",
     fix:
       `${stage === "kept" ? "inspect it" : "when you have copied what you need, delete it permanently"}: ` +
       `tailmox failover --unreplicated ${firstName(kept, members)}${stage === "kept" ? "" : " --delete"}`,

@@ -227,7 +227,9 @@ function restless({ members }: InspectedCluster): Finding[] {
         .map(({ id }) => lastHour.linksDown.get(id) ?? 0);
     const linksDown = Math.max(0, ...downOf(false));
     const ringsBroken = downOf(true).reduce((left, down) => Math.max(0, left - down), lastHour.ringsBroken);
-    return linksDown >= MANY || ringsBroken >= MANY ? [{ name, linksDown, ringsBroken }] : [];
+    // Each node of a site that fails may cause a timeout of its own.
+    const others = downOf(false).reduce((sum, down) => sum + down, 0) - linksDown;
+    return linksDown >= MANY || ringsBroken - others >= MANY ? [{ name, linksDown, ringsBroken }] : [];
   });
   if (bad.length === 0) return [];
   const phrases = bad.map(

@@ -5,6 +5,7 @@ import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
 import { isStarting } from "../../pve/node-facts.ts";
 import { votesOf } from "../../pve/votes.ts";
 import type { Check, Finding } from "../finding.ts";
+import { instanceOf } from "./instances.ts";
 
 /** Checks that each node would come back from a reboot, and that `tailmox upgrade` has left none unfinished. */
 export const rebootChecks: readonly Check[] = [unfinishedUpgrade, routerGuests, controlServer];
@@ -14,8 +15,11 @@ function unfinishedUpgrade({ members }: InspectedCluster): Finding[] {
   const current = members.filter(({ quorum }) => quorum?.quorate);
   const checkpoint = (current.length > 0 ? current : members).find(({ upgrade }) => upgrade)?.upgrade;
   if (!checkpoint || !members.some(({ name }) => name === checkpoint.node)) return [];
-  const stopped = checkpoint.reboot?.running ?? [];
+  const ran = checkpoint.reboot?.running ?? [];
+  const off = ran.filter((id) => instanceOf(members, id).runs === false);
+  const stopped = ran.filter((id) => instanceOf(members, id).runs === undefined);
   const left = [
+    ...(off.length > 0 ? [`${formatGuests(off)} ${off.length === 1 ? "is" : "are"} off`] : []),
     ...(stopped.length > 0 ? [`${formatGuests(stopped)} may still be stopped`] : []),
     ...(checkpoint.moving.length > 0
       ? [`${formatGuests(checkpoint.moving)} may still run on another node`]

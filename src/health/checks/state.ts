@@ -7,7 +7,6 @@ import { importStates } from "../../pve/state/imports.ts";
 import { ARMED_STATE } from "../../pve/state/join-guard.ts";
 import { LEAVE_STATE } from "../../pve/state/leave.ts";
 import { LEFT_CLUSTER_STATE } from "../../pve/state/left-cluster.ts";
-import { migrationState } from "../../pve/state/migration.ts";
 import type { Finding } from "../finding.ts";
 
 /** A file in /etc/pve is the same on all nodes, and is reported once. */
@@ -31,17 +30,4 @@ export async function readLocalStateFindings(here: Reader): Promise<Finding[]> {
 export function findingOf({ message, likely, fix }: UnreadableFile, members: readonly string[]): Finding {
   const why = `${likely.charAt(0).toUpperCase()}${likely.slice(1)}. Commands that need it will fail.`;
   return { id: "state-file", level: "danger", members, what: message, why, fix };
-}
-
-/** A migration that is still running looks the same, so this is only advice during the first hour. */
-export function unfinishedMigrations({ members }: InspectedCluster): Finding[] {
-  const moves = members.find(({ here }) => here)?.unfinishedMigrations ?? [];
-  return moves.map(({ guest, node, target, ageMs }) => ({
-    id: "move-unfinished",
-    level: ageMs < 3_600_000 ? "advice" : "danger",
-    members: [node],
-    what: `the migration of guest ${guest} to ${target} has not finished, and the guest may be off`,
-    why: "It was running before the migration, and tailmox has not seen it running since.",
-    fix: `unless the migration is still in progress: tailmox migrate ${guest} ${target}. If the guest should stay as it is, delete the record that it was running: rm ${migrationState(guest).path}`,
-  }));
 }

@@ -48,6 +48,8 @@ const INCIDENTAL = new Set([
   "rehearsals",
   "timings",
   "trouble",
+  "notStarted",
+  "attempts",
   "endedMs",
   "movingMs",
   "keeper",

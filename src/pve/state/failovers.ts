@@ -1,5 +1,5 @@
 import { z } from "zod";
-import { counted, longTime } from "../../format.ts";
+import { counted, longTime, utcTime } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
 import { line } from "../../host/json.ts";
 import { parseState, type StateFile, stateError } from "../../host/state-file.ts";
@@ -196,18 +196,23 @@ export function oldDisksOf({ stage, disks = [] }: Failover): readonly string[] {
   return stage === "away" || stage === "saving" ? [] : disks;
 }
 
-/** For example "12 min of changes from guest 104", or "1 whole disk from guest 104". */
-export function formatSavedData(failover: Failover): string {
-  const { guest, copiedMs, takenMs, endedMs = takenMs, kept } = failover;
-  const disks = kept.filter(isWholeDisk).length + oldDisksOf(failover).length;
-  const parts = [
-    ...(disks === 0 || !kept.every(isWholeDisk) ? [`${longTime(endedMs - copiedMs)} of changes`] : []),
-    ...(disks > 0 ? [counted(disks, "whole disk")] : []),
-  ];
-  return `${parts.join(" and ")} from guest ${guest}`;
+export function hasSavedData(failover: Failover): boolean {
+  return failover.kept.length + oldDisksOf(failover).length > 0;
 }
 
-/** For example "unreplicated data has been saved: 12 min of changes from guest 104". */
+/**
+ * For example "changes from guest 104 since 2026-03-01 14:05 UTC", or "1 whole disk from guest 104". It gives no duration,
+ * because the guest may have been off for most of the time until `endedMs`.
+ */
+export function formatSavedData(failover: Failover): string {
+  const { guest, copiedMs, kept } = failover;
+  const disks = kept.filter(isWholeDisk).length + oldDisksOf(failover).length;
+  const since = `since ${utcTime(copiedMs)} UTC`;
+  if (disks === 0) return `changes from guest ${guest} ${since}`;
+  return `${counted(disks, "whole disk")} from guest ${guest}${kept.every(isWholeDisk) ? "" : ` and its changes ${since}`}`;
+}
+
+/** For example "unreplicated data has been saved: 1 whole disk from guest 104". */
 export function describeSavedData(failovers: readonly Failover[]): string {
   const list = failovers.map(formatSavedData).join(", ");
   return `unreplicated data has been saved: ${list}`;

@@ -1,4 +1,5 @@
 import { z } from "zod";
+import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { line } from "../../host/json.ts";
 import { readState, type StateFile } from "../../host/state-file.ts";
@@ -18,7 +19,7 @@ const recordJson = z.object({
   to: nodeName,
   way: z.enum(["live", "restart"]),
   startedMs: z.number(),
-  /** It was a failover that left the guest off, for this reason. */
+  /** It was a failover or an upgrade that left the guest off, for this reason. */
   notStarted: line.optional(),
   /** HA ignores the guest while a failback restores its settings. This is the state to restore. */
   haState: z.string().regex(/^\w+$/).optional(),
@@ -64,6 +65,21 @@ export async function writeMigrationRecord(
   const file = migrationState(guest);
   const change = { what: `write ${file.path}`, undo: `rm ${file.path}` };
   await here.change(change, (writer) => writeState(writer, file, record));
+}
+
+/** Records a guest that tailmox could not start on `to`, so that `doctor` reports it and `migrate` starts it. */
+export function recordLeftOff(
+  here: Host,
+  guest: string,
+  record: Required<Pick<MigrationRecord, "from" | "to" | "notStarted">>,
+): Promise<void> {
+  // With "restart", the next migration would wait for a shutdown that is under way.
+  return writeMigrationRecord(here, guest, {
+    schemaVersion: 1,
+    way: "live",
+    startedMs: clock.now(),
+    ...record,
+  });
 }
 
 /** Throws E_PVE_WRITE. */

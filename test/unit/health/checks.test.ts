@@ -3,9 +3,10 @@ import { diagnose } from "../../../src/health/diagnose.ts";
 import { doctorLines } from "../../../src/health/report.ts";
 import { FOUNDERS_SETTINGS, settingsEdit, type TotemSettings } from "../../../src/links/forecast/timers.ts";
 import { editCorosyncConf } from "../../../src/pve/corosync/conf.ts";
+import { countUnrest } from "../../../src/pve/corosync/unrest.ts";
 import { parseFirewall } from "../../../src/pve/firewall.ts";
 import { stuckServices } from "../../../src/pve/ha/stuck.ts";
-import { countUnrest, type InspectedCluster, type InspectedNode } from "../../../src/pve/node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "../../../src/pve/node-facts.ts";
 import { parsePvecmStatus } from "../../../src/pve/quorum.ts";
 import { failedCopies, lateCopies } from "../../../src/pve/replication/state.ts";
 import { parsePrefs, parseStatus, type TailnetStatus } from "../../../src/tailnet/cli/tailnet.ts";
@@ -55,6 +56,23 @@ test("links that come and go are one finding, a reboot is none", () => {
   expect(withSpare((down + broken).repeat(5))).toEqual([]);
   expect(withSpare(down + broken.repeat(5))).toMatchObject([{ id: "restless" }]);
   expect(withSpare(down.replace("3", "2").repeat(4))).toMatchObject([{ id: "restless" }]);
+});
+
+test("an outage is no instability, even if its links come and go as it begins and ends", () => {
+  const ids = (...downs: readonly (readonly [number, number, number?])[]) => {
+    const lines = downs.flatMap(([fromS, toS, host = 3]) => [
+      `${fromS}.000001 pve1 corosync[9]:   [KNET  ] link: host: ${host} link: 0 is down`,
+      `${fromS + 2}.000001 pve1 corosync[9]:   [TOTEM ] A processor failed, forming new configuration`,
+      `${toS}.000001 pve1 corosync[9]:   [KNET  ] rx: host: ${host} link: 0 is up`,
+    ]);
+    return find({ pve1: { lastHour: countUnrest(lines.reverse().join("\n"), 3_600_000) } }).map(
+      ({ id }) => id,
+    );
+  };
+  expect(ids([100, 110], [130, 900], [920, 930], [950, 960])).toEqual([]);
+  expect(ids([100, 160], [110, 160, 2], [500, 560], [510, 560, 2])).toEqual([]);
+  expect(ids([100, 110], [130, 140], [160, 170], [190, 200])).toEqual(["restless"]);
+  expect(ids([100, 900], [1200, 1210], [1500, 1510], [1800, 1810], [2100, 2110])).toEqual(["restless"]);
 });
 
 test("HA that a broken-off run left disarmed is said, and can be armed where there is quorum", () => {

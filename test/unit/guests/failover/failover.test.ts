@@ -2,8 +2,8 @@ import { describe, expect, test } from "bun:test";
 import { LOST_LOG } from "../../../../src/host/pve-database.ts";
 import { HA_MEMORY } from "../../../../src/pve/ha/memory.ts";
 import { splitCorosync } from "../../../sim/programs/cluster-split.ts";
-import { freezeServices, HA_RESOURCES } from "../../../sim/programs/ha.ts";
-import { type GuestSpec, killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
+import { HA_RESOURCES } from "../../../sim/programs/ha.ts";
+import { type GuestSpec, killAtEachChange, simulate } from "../../../sim/simulator.ts";
 import {
   before,
   disabledJobs,
@@ -12,20 +12,11 @@ import {
   expectRefusal,
   failing,
   failover,
+  failPve1,
   records,
   rejectLogins,
   user,
 } from "./on-simulator.ts";
-
-/** VM 100 replicates from pve1 to pve2, and writes once more before pve1 fails. Returns that write. */
-async function failPve1(sim: Simulator, spec: GuestSpec = {}): Promise<string | undefined> {
-  await sim.addGuest("100", { replicas: ["pve2"], ...spec });
-  const [write] = sim.write("100");
-  if (spec.ha) freezeServices(sim.node("pve1"));
-  await sim.crash("pve1");
-  sim.log.length = 0;
-  return write;
-}
 
 const SHARED: GuestSpec = { disks: ["shared"], replicas: [] };
 

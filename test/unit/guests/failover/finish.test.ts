@@ -1,43 +1,23 @@
 import { describe, expect, test } from "bun:test";
-import type { FailoverOptions } from "../../../../src/guests/failover/failover.ts";
 import { identify } from "../../../../src/guests/failover/handover.ts";
 import { localTransport } from "../../../../src/host/local.ts";
 import { FAILOVERS_FILE } from "../../../../src/pve/state/failovers.ts";
 import { RESTORE_MS } from "../../../sim/programs/backups.ts";
-import { freezeServices, HA_RESOURCES } from "../../../sim/programs/ha.ts";
-import { type GuestSpec, killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
+import { HA_RESOURCES } from "../../../sim/programs/ha.ts";
+import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { backedUp, configOf, expectNoLeftovers, KINDS, LAYOUT, openDisks } from "./backed-up.ts";
 import {
-  before,
   disabledJobs,
   errorOf,
   expectOrder,
   expectRefusal,
   failing,
   failover,
+  failPve1,
+  killBefore,
   records,
   user,
 } from "./on-simulator.ts";
-
-async function failPve1(sim: Simulator, spec: GuestSpec = {}): Promise<string | undefined> {
-  await sim.addGuest("100", { replicas: ["pve2"], ...spec });
-  const [write] = sim.write("100");
-  if (spec.ha) freezeServices(sim.node("pve1"));
-  await sim.crash("pve1");
-  sim.log.length = 0;
-  return write;
-}
-
-/** Ends a failover on pve2 as it is about to run a matching command. */
-function killBefore(sim: Simulator, command: RegExp, options: Partial<FailoverOptions> = {}) {
-  return sim.runUntilKilled("pve2", Number.POSITIVE_INFINITY, (cluster, ui) => {
-    const process = [...sim.node("pve2").processes].at(-1) ?? { isAlive: false };
-    before(sim, command, () => {
-      process.isAlive = false;
-    });
-    return failover(options)(cluster, ui);
-  });
-}
 
 const [REASSIGNMENT, START] = [/mv -T/, /qm start/];
 const IS_OFF = { acceptRisks: ["alone"] };

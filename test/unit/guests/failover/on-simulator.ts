@@ -4,7 +4,8 @@ import type { Ask, Ui } from "../../../../src/host/ui.ts";
 import type { Cluster } from "../../../../src/pve/cluster.ts";
 import { FAILOVERS_FILE, failoversIn } from "../../../../src/pve/state/failovers.ts";
 import { splitCorosync } from "../../../sim/programs/cluster-split.ts";
-import type { Simulator } from "../../../sim/simulator.ts";
+import { freezeServices } from "../../../sim/programs/ha.ts";
+import type { GuestSpec, Simulator } from "../../../sim/simulator.ts";
 
 export const OPTIONS: FailoverOptions = {
   ...{ node: "pve1", guests: [], all: false, acceptRisks: [] },
@@ -82,4 +83,25 @@ export async function expectRefusal(
 
 export function errorOf(running: Promise<unknown>): Promise<unknown> {
   return running.catch((error: unknown) => error);
+}
+
+/** VM 100 replicates from pve1 to pve2, and writes once more before pve1 fails. Returns that write. */
+export async function failPve1(sim: Simulator, spec: GuestSpec = {}): Promise<string | undefined> {
+  await sim.addGuest("100", { replicas: ["pve2"], ...spec });
+  const [write] = sim.write("100");
+  if (spec.ha) freezeServices(sim.node("pve1"));
+  await sim.crash("pve1");
+  sim.log.length = 0;
+  return write;
+}
+
+/** Ends a failover on pve2 as it is about to run a matching command. */
+export function killBefore(sim: Simulator, command: RegExp, options: Partial<FailoverOptions> = {}) {
+  return sim.runUntilKilled("pve2", Number.POSITIVE_INFINITY, (cluster, ui) => {
+    const process = [...sim.node("pve2").processes].at(-1) ?? { isAlive: false };
+    before(sim, command, () => {
+      process.isAlive = false;
+    });
+    return failover(options)(cluster, ui);
+  });
 }

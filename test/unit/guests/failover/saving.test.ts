@@ -219,14 +219,14 @@ describe("saved data whose record has been lost", () => {
   test("is listed again", () =>
     adopted([SAVED, WHOLE_DISK], async (sim) => {
       expect(records(sim).map(formatSavedData)).toEqual([
-        "10 min of changes and 1 whole disk from guest 100",
+        "1 whole disk from guest 100 and its changes since 1970-01-01 00:23 UTC",
       ]);
     }));
 
   test("--delete destroys recent changes, but a whole disk only if that risk is accepted", () =>
     adopted([SAVED, WHOLE_DISK], async (sim) => {
       expect(await deleteFirst(sim)).toMatch(
-        /destroys unreplicated data: 10 min of changes from guest 100.*\nA whole disk is not deleted/,
+        /destroys unreplicated data: changes from guest 100.*\nA whole disk is not deleted/,
       );
       expect([exists(sim, SAVED), exists(sim, WHOLE_DISK)]).toEqual([false, true]);
       expect(await errorOf(deleteFirst(sim))).toMatchObject({ code: "E_RISK" });

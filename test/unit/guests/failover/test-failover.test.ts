@@ -38,6 +38,16 @@ test("a test failover needs consent, boots a clone without a network, and delete
     expectOnlyTheGuest(sim);
   }));
 
+test.each([/pct status/, /pct (status|stop)/])("a clone is stopped and deleted although %p fails", (broken) =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve2"], kind: "ct" });
+    failing(sim, broken);
+    await sim.run("pve2", rehearse());
+    const { running, db } = sim.node("pve2");
+    expect([running.size, [...db.guests.keys()]]).toEqual([0, ["100"]]);
+  }),
+);
+
 test("a clone that does not boot is reported and deleted", () =>
   simulate({}, async (sim) => {
     await sim.addGuest("100", { replicas: ["pve2"], config: "agent: 1\n" });

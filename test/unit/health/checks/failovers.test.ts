@@ -43,7 +43,7 @@ test("waiting for a failed node raises no alarm, unless the service is missing o
 
 test("saved data raises an alarm until the user has inspected it", () => {
   expect(said({ stage: "kept" })).toEqual([
-    "danger: unreplicated data has been saved: 12 min of changes from guest 104. inspect it: tailmox failover --unreplicated 104",
+    "danger: unreplicated data has been saved: changes from guest 104 since 1970-01-01 00:00 UTC. inspect it: tailmox failover --unreplicated 104",
   ]);
   expect(said({ stage: "shown" }).join()).toStartWith("advice: ");
 });

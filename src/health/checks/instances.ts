@@ -1,0 +1,137 @@
+/** Compares where guests run with where they should run. */
+
+import { configPath } from "../../pve/guests/guest.ts";
+import type { GuestProcess } from "../../pve/guests/processes.ts";
+import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
+import { type Failover, isOpen, willBeStarted } from "../../pve/state/failovers.ts";
+import { migrationState } from "../../pve/state/migration.ts";
+import type { Check, Finding } from "../finding.ts";
+
+export const instanceChecks: readonly Check[] = [strays, unstarted, unfinishedMigrations];
+
+type Nodes = readonly InspectedNode[];
+
+/** A guest's node, and whether it runs there. Each is undefined if it is unknown. */
+export function instanceOf(members: Nodes, guest: string) {
+  const home = members.find(({ here }) => here)?.owners?.get(guest);
+  return { home, runs: runsOn(members, home, guest) };
+}
+
+function runsOn(members: Nodes, node: string | undefined, guest: string): boolean | undefined {
+  return members.find(({ name }) => name === node)?.guestProcesses?.some(({ id }) => id === guest);
+}
+
+/** Finds processes that Proxmox neither lists nor stops, because their node does not have their configuration. */
+function strays({ members }: InspectedCluster): Finding[] {
+  const current = members.find(({ quorum, owners }) => quorum?.quorate && owners)?.owners;
+  return members.flatMap(({ name, quorum, guestProcesses = [] }) =>
+    guestProcesses.flatMap((process) => {
+      // A node without quorum does not learn that its guests have been failed over.
+      const owner =
+        quorum?.quorate === false && current?.has(process.id) ? current.get(process.id) : process.owner;
+      // A live migration has a process on both nodes.
+      if (owner === undefined || owner === name || process.isMigrating) return [];
+      return [strayFinding(members, name, process, owner)];
+    }),
+  );
+}
+
+function strayFinding(members: Nodes, node: string, process: GuestProcess, owner: string | null): Finding {
+  const { id, tool } = process;
+  const about = { id: "guest-stray", level: "danger", guest: id, members: [node] } as const;
+  const stop =
+    `copy what you need from it, and shut it down from inside. Or power it off on ${node}: ` +
+    (tool === "qm" ? `pkill -F /run/qemu-server/${id}.pid` : `lxc-stop --kill -n ${id}`);
+  if (owner === null) {
+    return {
+      ...about,
+      what: `guest ${id} runs on ${node}, but has no configuration`,
+      why: "Proxmox does not show it or back it up, and cannot start it again. Stopping it leaves its disks in place.",
+      fix: `if you have a copy of its configuration, save that as ${configPath(process, node)}. Otherwise ${stop}`,
+    };
+  }
+  const runs = runsOn(members, owner, id);
+  return {
+    ...about,
+    what: `guest ${id} runs on ${node}, but belongs to ${owner}${runs === undefined ? "" : `, where it ${runs ? "runs too" : "is off"}`}`,
+    why:
+      `Proxmox does not show the instance on ${node}. What it writes to local disks does not reach ${owner}, ` +
+      "and two instances destroy a disk on shared storage.",
+    fix: `if you can log in to the instance on ${node}, ${stop}`,
+  };
+}
+
+/** Finds the guests that a failover has yet to start. */
+function unstarted({ members }: InspectedCluster): Finding[] {
+  const own = members.find(({ here }) => here);
+  const isOnline = (node: string) =>
+    members.some(({ name, id }) => name === node && own?.quorum?.presentIds.includes(id));
+  const waiting = (own?.failovers?.takeovers ?? []).filter(
+    (one) => one.mustStart || (isOpen(one) && one.notStarted),
+  );
+  return [...new Map(waiting.map((one) => [one.guest, one])).values()].flatMap((record): Finding[] => {
+    const { guest, lost, keeper, notStarted } = record;
+    const { home, runs } = instanceOf(members, guest);
+    const isDeleted = own?.owners !== undefined && home === undefined;
+    if (isDeleted || runs || (home === lost && isOnline(lost))) return [];
+    const hasService = isOnline(keeper) && members.find(({ name }) => name === keeper)?.hasFailoverService;
+    const isUnderWay = willBeStarted(record) && hasService && own?.quorum?.quorate && !notStarted;
+    const state = runs === false || home === lost ? "has not been started" : "may not have been started";
+    return [
+      {
+        ...{ id: "guest-left-off", level: "danger", guest, members: [] },
+        what: `guest ${guest} ${state} after its failover from ${lost}${notStarted ? `: ${notStarted}` : ""}`,
+        why: isUnderWay
+          ? `The failover is still in progress on ${keeper}.`
+          : "The failover was confirmed, but is not complete.",
+        fix: isUnderWay
+          ? `wait; on ${keeper}, journalctl -u tailmox-takeover shows what happens in the background`
+          : resumeAdvice(record, home === undefined || isOnline(home) ? lost : home),
+      },
+    ];
+  });
+}
+
+/** `failed` is the guest's new node if that has failed as well. */
+function resumeAdvice({ guest, notStarted }: Failover, failed: string): string {
+  return `${notStarted ? "correct the cause, then run" : "run"} on a node other than ${failed}: tailmox failover ${failed} ${guest}`;
+}
+
+/** A migration that is still running looks the same, so during the first hour this is only advice unless the guest is off. */
+function unfinishedMigrations({ members }: InspectedCluster): Finding[] {
+  const own = members.find(({ here }) => here);
+  return (own?.unfinishedMigrations ?? []).flatMap(
+    ({ guest, node, target, ageMs, notStarted }): Finding[] => {
+      const runs = runsOn(members, node, guest);
+      const remove = `rm ${migrationState(guest).path}`;
+      const off = runs === false ? "is off" : "may be off";
+      if (notStarted === undefined) {
+        // The nodes do not answer at the same moment, so a guest that has just moved may show on the other one.
+        const isOff = runs === false && !runsOn(members, target, guest);
+        return [
+          {
+            ...{ id: "move-unfinished", guest, members: [node] },
+            level: ageMs < 3_600_000 && !isOff ? "advice" : "danger",
+            what: `the migration of guest ${guest} to ${target} has not finished${isOff || runs === undefined ? `, and the guest ${off}` : ""}`,
+            why: "It was running before the migration, and is meant to run afterwards.",
+            fix: `unless the migration is still in progress: tailmox migrate ${guest} ${target}. If the guest should stay as it is, delete the record that it was running: ${remove}`,
+          },
+        ];
+      }
+      if (runs) {
+        const what = `guest ${guest} runs, but is still on record as left off`;
+        const why = "If you stop it, tailmox reports that as a fault, and its next migration starts it.";
+        return [{ id: "guest-started", level: "advice", guest, members: [], what, why, fix: remove }];
+      }
+      if (own?.failovers?.takeovers.some((one) => one.guest === guest && one.mustStart)) return [];
+      return [
+        {
+          ...{ id: "guest-left-off", level: "danger", guest, members: [] },
+          what: `guest ${guest} ${off}, and tailmox has given up starting it: ${notStarted}`,
+          why: "It was meant to run after a failover or an upgrade.",
+          fix: `correct the cause, then start it where it is: tailmox migrate ${guest} ${node}. If it should stay off: ${remove}`,
+        },
+      ];
+    },
+  );
+}
