@@ -70,7 +70,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/seat": 165,
   "scenarios/simulator-contract": 170,
   "scenarios/takeover": 900,
-  "scenarios/takeover-faults": 2200,
+  "scenarios/takeover-faults": 2900,
   "scenarios/tune-cut-short": 232,
   "scenarios/tune-power-cut": 430,
   "scenarios/undo-cut-short": 310,
@@ -102,7 +102,7 @@ const SLICES: Readonly<Record<string, number>> = {
   "scenarios/faults-in-create": 2,
   "scenarios/faults-in-join": 5,
   "scenarios/faults-on-member": 3,
-  "scenarios/takeover-faults": 3,
+  "scenarios/takeover-faults": 4,
 };
 
 /** Every slice builds its own lab. */

@@ -113,20 +113,18 @@ async function finish(work: Work, { host, bootId }: Booted, checkpoint: UpgradeC
       );
     }
   };
+  const leftOff = new Map<string, string>();
   // Guests that HA or somebody else has moved to another node are left out.
   for (const guest of await cluster.guests.list(node, checkpoint.reboot?.running ?? [])) {
     const fix = guest.ha === undefined ? `on ${node}: ${guest.tool} start ${guest.id}` : undefined;
+    const earlier = failures.length;
     // If a guest was started in this boot and is off again, somebody has stopped it on purpose.
     await attempt(
-      async () =>
-        (await cluster.guests.wasStartedSinceBoot(host, guest)) ||
-        start(work, host, guest).catch(async (error: unknown) => {
-          // The record of the upgrade ends below, and doctor still has to report the guest.
-          await recordLeftOff(cluster.here, guest.id, { from: node, to: node, notStarted: reasonOf(error) });
-          throw error;
-        }),
+      async () => (await cluster.guests.wasStartedSinceBoot(host, guest)) || start(work, host, guest),
       fix,
     );
+    const failure = failures[earlier];
+    if (failure) leftOff.set(guest.id, reasonOf(failure));
   }
   await attempt(async () => {
     const failed = await endTrial(host, bootId);
@@ -148,6 +146,8 @@ async function finish(work: Work, { host, bootId }: Booted, checkpoint: UpgradeC
       fix: `on ${node}: journalctl -b -1; then run tailmox upgrade to start its guests`,
     });
   }
+  for (const [id, notStarted] of leftOff)
+    await recordLeftOff(cluster.here, id, { from: node, to: node, notStarted });
   await release(work, checkpoint, undefined);
   if (failures.length === 0) return;
   throw new UserError(

@@ -111,32 +111,6 @@ describeLab("a takeover loses no write", () => {
     expect(Number(await lab.sh("pve2", "wc -l </root/killed"))).toBeGreaterThan(8);
   });
 
-  test("when the command is killed between two guests, and nobody runs it again", async () => {
-    await losePower();
-    const killing = `#!/bin/sh
-      /usr/bin/mv "$@" || exit
-      case "$*" in *pve1/qemu-server/100.conf*) kill -KILL $(cat /run/tailmox/run.lock);; esac`;
-    await writeHostFile(lab.plan, lab.host("pve2"), "/usr/local/bin/mv", killing, 0o755);
-    expect((await lab.tailmox("pve2", ...TAKE_OVER.split(" "), "--yes")).exitCode).not.toBe(0);
-    await lab.sh(
-      "pve2",
-      `while grep -q '"mustStart":true' /etc/pve/tailmox-takeovers.json; do sleep 1; done`,
-    );
-    expect(await runningOn(lab, "pve2")).toEqual(GUESTS);
-    // A VM inherits the priority of the service that starts it.
-    expect(Number(await lab.sh("pve2", "ps -o nice= $(cat /run/qemu-server/101.pid)"))).toBe(0);
-    await writers.start("pve2", ...VOLUMES);
-    await bootHost(lab.plan, lab.host("pve1"));
-    await expectAllOnPve2();
-
-    await lab.sh("pve2", "rm /etc/pve/qemu-server/101.conf");
-    const strays = async () => (await allFindingsOn(lab, "pve1")).filter(({ id }) => id === "guest-stray");
-    const found = await strays();
-    expect(found).toMatchObject([{ what: "guest 101 runs on pve2, but has no configuration" }]);
-    await lab.sh("pve2", found[0]?.fix.split(": ").at(-1) ?? "false");
-    expect(await strays()).toEqual([]);
-  });
-
   test("when the survivor loses its power at each change, and while it saves", async () => {
     await losePower();
     const argv = [...TAKE_OVER.split(" "), "--yes"];
@@ -191,6 +165,33 @@ describeLab("a takeover loses no write", () => {
     expect(await untilSaved(lab)).toEqual([]);
     expect(await runningOn(lab, "pve2")).toEqual(GUESTS);
     expect(await lab.sh("pve2", "zfs list -Ho name -t all")).not.toContain("tailmox");
+  });
+
+  test("when the command is killed between two guests, and nobody runs it again", async () => {
+    await losePower();
+    const killing = `#!/bin/sh
+      /usr/bin/mv "$@" || exit
+      case "$*" in *pve1/qemu-server/100.conf*) kill -KILL $(cat /run/tailmox/run.lock);; esac`;
+    await writeHostFile(lab.plan, lab.host("pve2"), "/usr/local/bin/mv", killing, 0o755);
+    expect((await lab.tailmox("pve2", ...TAKE_OVER.split(" "), "--yes")).exitCode).not.toBe(0);
+    await lab.sh(
+      "pve2",
+      `while grep -q '"mustStart":true' /etc/pve/tailmox-takeovers.json; do sleep 1; done`,
+    );
+    expect(await runningOn(lab, "pve2")).toEqual(GUESTS);
+    // A VM inherits the priority of the service that starts it.
+    expect(Number(await lab.sh("pve2", "ps -o nice= $(cat /run/qemu-server/101.pid)"))).toBe(0);
+    await writers.start("pve2", ...VOLUMES);
+    await bootHost(lab.plan, lab.host("pve1"));
+    await expectAllOnPve2();
+
+    await lab.sh("pve2", "rm /etc/pve/qemu-server/101.conf");
+    const strays = async () => (await allFindingsOn(lab, "pve1")).filter(({ id }) => id === "guest-stray");
+    const found = await strays();
+    const advice = found[0]?.fix?.split(": ").at(-1) ?? "false";
+    expect(found).toMatchObject([{ members: ["pve2"], fix: expect.stringContaining("101.conf") }]);
+    await lab.sh("pve2", advice);
+    expect(await strays()).toEqual([]);
   });
 });
 

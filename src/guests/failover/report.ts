@@ -81,6 +81,7 @@ export function formatFailovers(overview: FailoverOverview, held: readonly HeldG
         ? wrap(stateOf(one), `  ${nameOf(one)}  `, "    ")
         : [`  ${nameOf(one)}  ${stateOf(one)}`]),
       ...spaceNotes(one),
+      ...startWarnings(one),
       ...snapshotWarnings(one),
     ]),
     ...holds,
@@ -117,6 +118,15 @@ function snapshotWarnings({ kept }: Failover): string[] {
       "    ",
       "    ",
     ),
+  );
+}
+
+function startWarnings({ guest, mustStart, notStarted }: Failover): string[] {
+  if (!mustStart) return [];
+  return wrap(
+    `!! tailmox has not started guest ${guest}${notStarted ? `: ${notStarted}` : " yet"}`,
+    "    ",
+    "       ",
   );
 }
 

@@ -75,6 +75,7 @@ describe("guests", () => {
       fix: expect.stringMatching(/qm start 200/),
     });
     expect([running(sim), reboots(sim)]).toEqual([["201 pve2"], ["pve2"]]);
+    expect(sim.node("pve1").read("/etc/pve/tailmox-moves/200.json")).toContain("no such USB device");
     expect((await upgrade(sim)).hosts).toMatchObject([{ name: "pve3", outcome: "rebooted" }]);
   });
 
