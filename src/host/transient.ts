@@ -168,9 +168,11 @@ async function untilEnded(writer: Writer, options: UnitOptions, started: number)
     const output = (await writer.text(streamFile(unit, "out"))) ?? "";
     onOutput?.(output);
     limitMs = timeoutMs + (moreMs?.(output) ?? 0);
-    const { stdout } = await writer.run(["systemctl", "show", unit, "--property=ActiveState"], {
+    const { exitCode, stdout } = await writer.run(["systemctl", "show", unit, "--property=ActiveState"], {
       timeoutMs: 10_000,
     });
+    // Without an answer the program may still be running, and the caller must not start to undo its work.
+    if (exitCode !== 0) continue;
     if (!/^ActiveState=(active|activating|deactivating|reloading)$/m.test(stdout)) return true;
   }
   return false;

@@ -1,5 +1,6 @@
 import type { Reader } from "../host/host.ts";
-import { type Lan, parseGateways, readLans } from "../host/network.ts";
+import { type Lan, lansOf, parseAddresses, parseGateways } from "../host/network.ts";
+import { commandFailed, runOrThrow } from "../host/run.ts";
 import { isPrivate, networkOf } from "../ip.ts";
 import { resolveIn } from "./hosts-file.ts";
 
@@ -39,10 +40,13 @@ export async function readOwnLan(
   hosts?: string,
   known: readonly string[] = [],
 ): Promise<Lan | undefined> {
-  const [text = "", lans, routes] = await Promise.all([
+  // A host without a LAN gets no firewall rule for it, so a failure must not look like one.
+  const ip = (...args: string[]) => runOrThrow(reader, ["ip", "-json", ...args], commandFailed(reader), { timeoutMs: 15_000 });
+  const [text = "", addresses, routes] = await Promise.all([
     hosts ?? reader.text("/etc/hosts"),
-    readLans(reader),
-    reader.run(["ip", "-json", "route", "show", "default"], { timeoutMs: 5_000 }),
+    ip("address", "show"),
+    ip("route", "show", "default"),
   ]);
+  const lans = lansOf(parseAddresses(addresses.stdout));
   return ownLanOf(node, text, lans, [...known, ...parseGateways(routes.stdout)]);
 }

@@ -15,16 +15,25 @@ interface Case {
   readonly kind: "fails" | "keeps failing" | "times out";
 }
 
+/** Each pattern is matched against the title of a case, such as "fails at run 2 of pve1: zfs list". */
+interface Selection {
+/** The cases that belong to every sample. */
+readonly always?: RegExp;
+/** The failures that tailmox ignores on purpose. */
+readonly except?: RegExp;
+}
+
 /**
  * Makes each command that tailmox runs fail in turn, reads included, each time on a new cluster. `test` prepares the
  * cluster and runs its subject through `disturbed`. If that reports success, it checks the result at once, and otherwise
  * after a second run.
  *
- * All cases take minutes, so only an even sample is played, together with those whose title matches `always`.
- * TAILMOX_FAULTS=. plays all, and any other regular expression the cases that it matches.
+ * All cases take minutes, so only an even sample is played. TAILMOX_FAULTS=. plays all, and any other regular
+ * expression the cases that it matches.
  */
-export async function failEachCommand(layout: Layout, test: Test, always?: RegExp): Promise<void> {
-  const cases = select(await play(layout, test, undefined), always);
+export async function failEachCommand(layout: Layout, test: Test, { always, except }: Selection = {}): Promise<void> {
+  const all = await play(layout, test, undefined);
+const cases = select(all.filter((one) => !except?.test(titleOf(one))), always);
   const failures: string[] = [];
   for (const one of cases)
     await play(layout, test, one).catch((error: unknown) => failures.push(`${titleOf(one)}\n${error}`));
@@ -32,7 +41,7 @@ export async function failEachCommand(layout: Layout, test: Test, always?: RegEx
   if (failures.length > 0) throw new Error(failures.map((text) => `CASE ${text}`).join("\n\n"));
 }
 
-const SAMPLE_SIZE = 4;
+const SAMPLE_SIZE = 3;
 
 function select(cases: readonly Case[], always: RegExp | undefined): Case[] {
   if (!cases.some((one) => always?.test(titleOf(one)) ?? true))

@@ -2,7 +2,7 @@ import { UserError } from "../../errors.ts";
 import { parseDuration } from "../../host/duration.ts";
 import type { Host, Reader, Writer } from "../../host/host.ts";
 import { PROGRAM } from "../../host/programs.ts";
-import { type Failure, ownProgram, runOrThrow, waitFor } from "../../host/run.ts";
+import { commandFailed, type Failure, ownProgram, runOrThrow, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import {
   hasFiles,
@@ -225,7 +225,8 @@ export function switchOff({ forget }: { readonly forget: boolean }): Step {
           stop: [READER_UNIT],
           disable: [UNIT],
           cleanUp: async () => {
-            await writer.run(["rm", "-rf", "--", "/run/tailmox-monitor", ...(forget ? DATA : [])]);
+            const paths = ["/run/tailmox-monitor", ...(forget ? DATA : [])];
+await runOrThrow(writer, ["rm", "-rf", "--", ...paths], commandFailed(host));
             const off = ["tailscale", "serve", "--yes", `--https=${MONITOR_HTTPS_PORT}`, "off"] as const;
             if (isServed) await writer.run(off, { timeoutMs: 30_000 });
           },

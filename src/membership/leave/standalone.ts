@@ -1,4 +1,4 @@
-import { reasonOf, UserError } from "../../errors.ts";
+import { messageOf, reasonOf, UserError } from "../../errors.ts";
 import type { Host, Writer } from "../../host/host.ts";
 import { DATABASE } from "../../host/pve-database.ts";
 import type { Failure } from "../../host/run.ts";
@@ -34,7 +34,7 @@ export async function leaveHere(
     // The rollback stops corosync too, for which the watchdog of a running HA service could fence this node.
     await stopHa(writer).catch(async (error: unknown) => {
       await writer.run(["systemctl", "start", "--no-block", ...HA_UNITS], { timeoutMs: 20_000 });
-      throw new UserError("E_LEAVE", `${node} could not leave its cluster: ${reasonOf(error)}`, {
+      throw new UserError("E_LEAVE", `${node} could not leave its cluster: ${messageOf(error)}`, {
         likely: "HA is still starting, stopping or migrating a guest on this node",
         fix: "on this node, check ha-manager status and journalctl -u pve-ha-lrm, then run tailmox leave again",
       });
@@ -93,7 +93,11 @@ export const HA_UNITS = ["pve-ha-lrm", "pve-ha-crm"];
 export async function stopHa(writer: Writer): Promise<void> {
   for (const unit of HA_UNITS) {
     await writer.run(["systemctl", "stop", "--no-block", unit], { timeoutMs: 20_000 });
-    if (!(await waitFor(85_000, 500, () => isOff(writer, unit)))) throw new Error(`${unit} did not stop`);
+    if (await waitFor(85_000, 500, () => isOff(writer, unit))) continue;
+throw new UserError("E_COMMAND_FAILED", `${unit} did not stop`, {
+likely: `HA is still starting, stopping or migrating a guest on ${writer.name}`,
+fix: `on ${writer.name}, check ha-manager status and journalctl -u ${unit}, then run the same command again`,
+});
   }
 }
 

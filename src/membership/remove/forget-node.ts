@@ -186,12 +186,9 @@ export function forgetName(
   };
 }
 
-/** The nodes whose block in /etc/hosts has this name. A node whose file cannot be read is left out. */
+/** The nodes whose block in /etc/hosts has this name. A file that cannot be read may have it. */
 export async function whoKnows(node: string, remaining: readonly RemainingNode[]): Promise<RemainingNode[]> {
-  const texts = await Promise.all(
-    remaining.map(({ host }) => host.text("/etc/hosts").catch(() => undefined)),
-  );
-  return remaining.filter((_, index) =>
-    readBlock(texts[index] ?? "")?.some(({ name }) => sameName(name, node)),
-  );
+const hasName = (text = "") => readBlock(text)?.some(({ name }) => sameName(name, node));
+const knows = await Promise.all(remaining.map(({ host }) => host.text("/etc/hosts").then(hasName, () => true)));
+return remaining.filter((_, index) => knows[index]);
 }

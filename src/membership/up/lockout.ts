@@ -1,6 +1,7 @@
 import { isIP } from "node:net";
 import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
+import { commandFailed, runOrThrow } from "../../host/run.ts";
 import { inTailnetRange } from "../../ip.ts";
 import {
   type AdminSession,
@@ -116,12 +117,13 @@ function lockout(out: readonly AdminSession[], node: string, fixes: readonly str
  * sessions and connections to the web interface are included as well. A console session has no address.
  */
 export async function readAdministrators(
-  reader: Pick<Reader, "run">,
+  reader: Pick<Reader, "name" | "run">,
   ssh: string | undefined = process.env.SSH_CONNECTION,
 ): Promise<string[]> {
   const [who, ss] = await Promise.all([
     reader.run(["who"], { timeoutMs: 5_000 }),
-    reader.run(["ss", "-Htn", "state", "established", LOGIN_PORTS], { timeoutMs: 5_000 }),
+    // Only this lists every connection, so its failure must not mean that nobody can be locked out.
+runOrThrow(reader, ["ss", "-Htn", "state", "established", LOGIN_PORTS], commandFailed(reader), { timeoutMs: 15_000 }),
   ]);
   // The fields of SSH_CONNECTION are the client's address and port, and the server's address and port.
   const all = [ssh?.split(" ")[0] ?? "", ...parseWho(who.stdout), ...parseSs(ss.stdout)];

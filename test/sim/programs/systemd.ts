@@ -95,10 +95,9 @@ function controlBuiltIn(node: SimNode, verb: string, name: string, isNow: boolea
   node.startService(name);
 }
 
-const VERBS = ["start", "stop", "restart", "enable", "disable", "daemon-reload", "reset-failed"];
+const VERBS = ["start", "stop", "kill", "restart", "enable", "disable", "daemon-reload", "reset-failed"];
 const BUILT_IN_VERBS = [
   ...VERBS,
-  "kill",
   "mask",
   "unmask",
   "reload-or-restart",
@@ -129,7 +128,7 @@ export const programs: Record<string, Program> = {
       const { transient } = node.units.get(name) ?? {};
       if (verb === "enable" || verb === "disable")
         node.write(`${WANTS}/${name}`, verb === "enable" ? "" : undefined);
-      if (verb === "stop" || verb === "restart" || (verb === "disable" && isNow)) stopUnit(node, name);
+      if (["stop", "kill", "restart"].includes(verb) || (verb === "disable" && isNow)) stopUnit(node, name);
       if (verb === "start" || verb === "restart" || (verb === "enable" && isNow))
         startUnit(node, name, transient);
     }

@@ -7,7 +7,8 @@ import { runSyncService } from "../../../src/guests/replication/service.ts";
 import { openCluster } from "../../../src/pve/cluster.ts";
 import { VERSION } from "../../../src/version.ts";
 import { hostOf } from "../transport.ts";
-import type { Program } from "../world.ts";
+import { UserError } from "../../../src/errors.ts";
+import { Exit, type Program } from "../world.ts";
 
 /* The services that tailmox's units start. They are the product's own code. */
 
@@ -25,7 +26,8 @@ export const programs: Record<string, Program> = {
   async tailmox({ node, process, args }) {
     if (args[0] === "--version") return `tailmox ${VERSION}\n`;
     const service = SERVICES.get(args.join(" "));
-    await service?.(openCluster(hostOf({ node, process })));
+    await service?.(openCluster(hostOf({ node, process }))).catch((error: unknown) => {
+throw error instanceof UserError ? new Exit(error.message) : error;});
     return service && "";
   },
 };

@@ -3,9 +3,10 @@ import { moveBackToLan } from "../../../../src/membership/lan/back-to-lan.ts";
 import { moveOntoTailnet } from "../../../../src/membership/lan/onto-tailnet.ts";
 import { parseCorosyncConf } from "../../../../src/pve/corosync/conf.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../../../src/pve/corosync/files.ts";
-import { hostFirewallPath } from "../../../../src/pve/firewall.ts";
+import { CLUSTER_FIREWALL, hostFirewallPath } from "../../../../src/pve/firewall.ts";
 import { resolveIn } from "../../../../src/pve/hosts-file.ts";
 import { LAN_RECORD } from "../../../../src/pve/state/lan-move.ts";
+import { failEachCommand } from "../../../sim/fail-each.ts";
 import { simulateLinks } from "../../../sim/programs/links.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { OPTIONS } from "../up/options.ts";
@@ -163,6 +164,14 @@ describe.each([
     }),
   );
 
+  test("finishes whichever command fails", () =>
+    failEachCommand({ onLan: true, nodes: 2, isProtected: false }, async (sim, disturbed) => {
+      await prepare(sim, from);
+      const run = () => sim.run("pve2", move);
+      if (!(await disturbed(run)) && record(sim).moving !== ended) await run();
+      expectMoved(sim);
+    }, { always: /^keeps .*pve1: ip -json address/ }));
+
   test("is finished by a second run after a kill at any change", async () => {
     const kills = await killAtEachChange(
       { onLan: true, nodes: 2, isProtected: false },
@@ -236,3 +245,13 @@ test("the way back follows a LAN address that has changed in the meantime", () =
     expect(sim.logged(/^pve2: .*(?:restart pve-cluster|host\.fw)/)[0]).toContain("restart pve-cluster");
     for (const node of sim.nodes) expect(resolveIn(node.read("/etc/hosts") ?? "", "pve2")).toEqual([now]);
   }));
+
+test("whichever command fails, no move begins that would lock out an administrator", () =>
+failEachCommand({ onLan: true, nodes: 2, isProtected: false }, async (sim, disturbed) => {
+await prepare(sim, "LAN");
+sim.node("pve1").write(CLUSTER_FIREWALL, "[OPTIONS]\nenable: 1\n");
+const stdout = "0 0 192.168.1.12:8006 203.0.113.7:50000\n";
+sim.interceptors.unshift((line) => (line.startsWith("pve2: ss -Htn") ? { stdout } : undefined));
+expect(await disturbed(() => sim.run("pve1", ontoTailnet))).toBe(false);
+expect(sim.logged(EDIT)).toEqual([]);
+}, { always: /^keeps .*pve2: ss / }));

@@ -4,6 +4,7 @@ import { addQdevice } from "../../../../src/membership/qdevice/qdevice.ts";
 import type { Cluster } from "../../../../src/pve/cluster.ts";
 import { HA_NOTE } from "../../../../src/pve/ha/disarm.ts";
 import { MASTER_CONF } from "../../../sim/database.ts";
+import { failEachCommand } from "../../../sim/fail-each.ts";
 import { addQdeviceHost, installPackage } from "../../../sim/programs/qdevice.ts";
 import { killAtEachChange, type Layout, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { confirmsAfter, expectInOrder, expectRefusal, when } from "../simulated.ts";
@@ -287,3 +288,15 @@ describe("a QDevice is refused", () => {
     }),
   );
 });
+
+test("whichever command fails, adding a QDevice keeps the quorum and finishes", () =>
+  failEachCommand(PAIR, async (sim, disturbed) => {
+    addQdeviceHost(sim, "pve3");
+    await sim.addGuest("100", { ha: true, disks: ["shared"] });
+    const run = () => sim.run("pve1", add());
+    const isDone = await disturbed(run);
+    expect(sim.node("pve2").canWrite).toBe(true);
+    if (!isDone) await run();
+    expectVoting(sim);
+    expectInOrder(sim.log, [/disarm-ha/, EDIT]);
+  }));

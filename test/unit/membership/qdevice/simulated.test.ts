@@ -3,6 +3,7 @@ import type { Ui } from "../../../../src/host/ui.ts";
 import { removeQdeviceHere } from "../../../../src/membership/qdevice/qdevice.ts";
 import type { Cluster } from "../../../../src/pve/cluster.ts";
 import { MASTER_CONF } from "../../../sim/database.ts";
+import { failEachCommand } from "../../../sim/fail-each.ts";
 import { killAtEachChange, simulate } from "../../../sim/simulator.ts";
 import { confirmsAfter, expectInOrder, expectRefusal, when } from "../simulated.ts";
 
@@ -57,4 +58,15 @@ test("the QDevice stays if a node fails while HA is being disarmed", () =>
     when(sim, /disarm-ha/, () => sim.node("pve2").crash());
     expect(await sim.run("pve1", remove()).catch((error) => error.message)).toMatch(/pve2 is offline/);
     expect(sim.node("pve1").isQuorate).toBe(true);
+  }));
+
+test("whichever command fails, a removal keeps the quorum and finishes", () =>
+  failEachCommand(PAIR, async (sim, disturbed) => {
+    for (const node of sim.nodes) node.write("/etc/corosync/qdevice/net/key", "");
+    const run = () => sim.run("pve1", remove());
+    const isDone = await disturbed(run);
+    expect(sim.node("pve2").canWrite).toBe(true);
+    if (!isDone) await run();
+    expect(sim.node("pve1").read(MASTER_CONF)).not.toContain("device");
+    expect(sim.nodes.flatMap((node) => node.find("/etc/corosync/qdevice"))).toEqual([]);
   }));

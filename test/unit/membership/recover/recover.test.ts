@@ -3,6 +3,7 @@ import type { Ui } from "../../../../src/host/ui.ts";
 import { YIELDS_TO } from "../../../../src/membership/recover/facts.ts";
 import { recoverCluster } from "../../../../src/membership/recover/recover.ts";
 import type { Cluster } from "../../../../src/pve/cluster.ts";
+import { failEachCommand } from "../../../sim/fail-each.ts";
 import { splitCorosync } from "../../../sim/programs/cluster-split.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { COROSYNC_MASK } from "../../../sim/world.ts";
@@ -182,6 +183,17 @@ describe("after a split brain", () => {
       );
       expect(await errorOf(sim.run("pve1", recover({ keep: "pve1" })))).toMatchObject({ code: "E_RECOVER" });
       expect(sim.node("pve2").read("/etc/pve/notes")).toBe("discarded");
+    }));
+
+  test("whichever command fails, the chosen side wins and the other is backed up", () =>
+    failEachCommand({ nodes: 2 }, async (sim, disturbed) => {
+      await split(sim);
+      const run = () => sim.run("pve1", recover({ keep: "pve1" }));
+      if (!(await disturbed(run))) {
+        await sim.wait(10_000);
+        if (sim.node("pve2").ring.length === 1) await run();
+      }
+      expectResolved(sim);
     }));
 
   test("a second run finishes a recovery that was killed at any change, and keeps the first backup", async () => {

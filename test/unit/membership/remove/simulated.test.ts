@@ -3,6 +3,7 @@ import type { Ui } from "../../../../src/host/ui.ts";
 import { type RemoveOptions, removeFromCluster } from "../../../../src/membership/remove/remove.ts";
 import { type Cluster, openCluster } from "../../../../src/pve/cluster.ts";
 import { MASTER_CONF } from "../../../sim/database.ts";
+import { failEachCommand } from "../../../sim/fail-each.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { addKeysAndNames, confirmsAfter, expectInOrder, expectRefusal, KEYS } from "../simulated.ts";
 
@@ -26,7 +27,7 @@ async function failWithGuests(sim: Simulator): Promise<void> {
   await sim.crash("pve3");
 }
 
-function expectRemoved(sim: Simulator): void {
+function expectRemoved(sim: Simulator, sharedOn = "pve1"): void {
   const pve1 = sim.node("pve1");
   expect({
     nodes: pve1.db.nodeNames,
@@ -41,7 +42,7 @@ function expectRemoved(sim: Simulator): void {
   }).toEqual({
     nodes: ["pve1", "pve2"],
     directories: ["pve1", "pve2"],
-    guests: { 300: "pve2", 301: "pve1" },
+    guests: { 300: "pve2", 301: sharedOn },
     mentions: [],
     hosts: [],
     running: [],
@@ -254,3 +255,14 @@ test("HA is armed after a second run, wherever the first two were killed", async
     expect((await sim.run("pve1", ({ ha }) => ha.status())).fencing).toBe("armed");
   });
 });
+
+test("whichever command fails, a removal finishes and keeps the guests that can be kept", () =>
+  failEachCommand({}, async (sim, disturbed) => {
+    await failWithGuests(sim);
+    const run = () => sim.run("pve1", remove("pve3"));
+    if (!(await disturbed(run)) || sim.warned.includes("hosts file"))
+      await run().catch((error: unknown) => expect(error).toMatchObject({ code: "E_NO_SUCH_NODE" }));
+    // If pve1 could not be assessed, the guest on shared storage goes to pve2.
+expectRemoved(sim, expect.stringMatching(/^pve[12]$/));
+  },
+{always: /^fails at run 1 of pve2: access \/etc\/hosts/}));

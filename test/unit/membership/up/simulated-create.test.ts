@@ -1,5 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { MASTER_CONF } from "../../../sim/database.ts";
+import { failEachCommand } from "../../../sim/fail-each.ts";
 import { hostState } from "../../../sim/programs/join.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { confirmsAfter, expectInOrder } from "../simulated.ts";
@@ -135,3 +136,12 @@ test("a host that is killed while it dissolves its own cluster keeps its setting
   });
   expect(kills).toBeGreaterThan(40);
 }, 120_000);
+
+test("whichever command fails, a founder completes its cluster", () =>
+  failEachCommand({ nodes: 0, standalone: 1 }, async (sim, disturbed) => {
+    prepareHosts(sim);
+    const run = () => runUp(sim, "pve1", { create: true });
+    if (!(await disturbed(run)) || sim.warned.includes("create")) await sim.wait(10_000).then(run);
+    expectCluster(sim, "pve1");
+    expect(sim.node("pve1").read(MASTER_CONF)).toMatch(TOKEN);
+  }));

@@ -2,6 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { resolveIn } from "../../../../src/pve/hosts-file.ts";
 import { ARMED_FILE, BOOT_TIMER, GUARD_TIMER } from "../../../../src/pve/state/join-guard.ts";
 import { Database, MASTER_CONF } from "../../../sim/database.ts";
+import { failEachCommand } from "../../../sim/fail-each.ts";
 import { hostState, type Joins, KEYS } from "../../../sim/programs/join.ts";
 import { isActive } from "../../../sim/programs/systemd.ts";
 import { killAtEachChange, type Layout, type Simulator, simulate } from "../../../sim/simulator.ts";
@@ -421,3 +422,22 @@ test("a join into a cluster whose firewall is enabled keeps only the new node op
     expect([read("nodes/pve1/host.fw"), read("firewall/cluster.fw")]).toEqual([undefined, cluster]);
     expect(await runUp(sim, "pve3")).toMatchObject({ outcome: "nothing to do" });
   }));
+
+test("whichever command fails, a joining host keeps its guest and its logins, and the join finishes", () =>
+  failEachCommand(LAYOUT, async (sim, disturbed) => {
+    await prepare(sim);
+    // After a failed login, tailmox tries the host keys in /etc/pve, which a standalone host does not have.
+fail(sim, /: ssh -F/);
+    if (!(await disturbed(() => runUp(sim, "pve3", { joinTimeoutMs: 30_000, waitMs: 30_000 })))) {
+      await sim.wait(150_000);
+      expect(sim.nodes.map(({ canWrite }) => canWrite)).toEqual([true, true, true]);
+      expect(sim.node("pve3").read(KEYS)).toContain(ADMIN_KEY);
+      await runUp(sim, "pve3");
+    }
+if (sim.warned.includes("node names")) for (const name of ["pve1", "pve2"]) await runUp(sim, name);
+    expectJoined(sim);
+  },
+{
+always: /^fails at run 1 .*systemctl show tailmox-join-\d/,
+// What is left of a disarmed rollback does nothing.
+except: /disable .*guard-boot|rm -rf -- \S+\/guard /}));

@@ -7,6 +7,7 @@ import { NETWORK_STATUS, ROUTES_STATE } from "../../../../src/pve/state/network-
 import { FILES, type Installed } from "../../../../src/pve/state/registry.ts";
 import { PERMANENT_UNITS, TEMPORARY_UNITS } from "../../../../src/pve/state/units.ts";
 import { CERTIFICATE } from "../../../../src/pve/web-certificate.ts";
+import { failEachCommand } from "../../../sim/fail-each.ts";
 import { killAtEachChange, type Simulator, simulate, type Work } from "../../../sim/simulator.ts";
 import { prepareHosts } from "./simulated.ts";
 
@@ -70,3 +71,13 @@ test("undo removes what leave and monitor off have kept for it", () =>
     await sim.run("pve1", runUndo);
     expect(present(sim, REMOVED)).toEqual([]);
   }));
+
+test("whichever command fails, undo finishes", () =>
+  failEachCommand(HOST, async (sim, disturbed) => {
+    install(sim, [...REMOVED, ...KEPT]);
+    const run = () => sim.run("pve1", runUndo);
+    if (!(await disturbed(run))) await run();
+    expect([present(sim, REMOVED), present(sim, KEPT)]).toEqual([[], KEPT]);
+  },
+// The next boot empties /run.
+{always: /^fails .*rm .*monitor-webhooks/, except: /rm -rf \/run\/tailmox-network/}));
