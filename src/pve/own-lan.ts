@@ -41,7 +41,8 @@ export async function readOwnLan(
   known: readonly string[] = [],
 ): Promise<Lan | undefined> {
   // A host without a LAN gets no firewall rule for it, so a failure must not look like one.
-  const ip = (...args: string[]) => runOrThrow(reader, ["ip", "-json", ...args], commandFailed(reader), { timeoutMs: 15_000 });
+  const ip = (...args: string[]) =>
+    runOrThrow(reader, ["ip", "-json", ...args], commandFailed(reader), { timeoutMs: 15_000 });
   const [text = "", addresses, routes] = await Promise.all([
     hosts ?? reader.text("/etc/hosts"),
     ip("address", "show"),

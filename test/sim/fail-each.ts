@@ -17,10 +17,10 @@ interface Case {
 
 /** Each pattern is matched against the title of a case, such as "fails at run 2 of pve1: zfs list". */
 interface Selection {
-/** The cases that belong to every sample. */
-readonly always?: RegExp;
-/** The failures that tailmox ignores on purpose. */
-readonly except?: RegExp;
+  /** The cases that belong to every sample. */
+  readonly always?: RegExp;
+  /** The failures that tailmox ignores on purpose. */
+  readonly except?: RegExp;
 }
 
 /**
@@ -31,9 +31,16 @@ readonly except?: RegExp;
  * All cases take minutes, so only an even sample is played. TAILMOX_FAULTS=. plays all, and any other regular
  * expression the cases that it matches.
  */
-export async function failEachCommand(layout: Layout, test: Test, { always, except }: Selection = {}): Promise<void> {
+export async function failEachCommand(
+  layout: Layout,
+  test: Test,
+  { always, except }: Selection = {},
+): Promise<void> {
   const all = await play(layout, test, undefined);
-const cases = select(all.filter((one) => !except?.test(titleOf(one))), always);
+  const cases = select(
+    all.filter((one) => !except?.test(titleOf(one))),
+    always,
+  );
   const failures: string[] = [];
   for (const one of cases)
     await play(layout, test, one).catch((error: unknown) => failures.push(`${titleOf(one)}\n${error}`));

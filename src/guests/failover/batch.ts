@@ -1,7 +1,7 @@
 import { formatGuests } from "../../format.ts";
+import { commandFailed, runOrThrow, SYNC_MS } from "../../host/run.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { syncNode } from "../../pve/publish-address.ts";
 import { jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
 import { type Failover, hasSavedData, isOpen, nameOf } from "../../pve/state/failovers.ts";
 import { Transfers } from "../../pve/zfs/pipe.ts";
@@ -30,7 +30,12 @@ export class Batch {
 
   /** Makes the records, as they were read before this batch began, survive a power failure. */
   sync(): Promise<void> {
-    this.synced ??= syncNode(this.cluster.here);
+    // `syncNode` ignores a failure, but a rollback cannot be undone and can wait for the next round.
+    this.synced ??= this.cluster.here.change({ what: "sync", undo: "nothing" }, async (writer) => {
+      await runOrThrow(writer, ["sync", "--file-system", "/var/lib/pve-cluster"], commandFailed(writer), {
+        timeoutMs: SYNC_MS,
+      });
+    });
     return this.synced;
   }
 

@@ -226,7 +226,7 @@ export function switchOff({ forget }: { readonly forget: boolean }): Step {
           disable: [UNIT],
           cleanUp: async () => {
             const paths = ["/run/tailmox-monitor", ...(forget ? DATA : [])];
-await runOrThrow(writer, ["rm", "-rf", "--", ...paths], commandFailed(host));
+            await runOrThrow(writer, ["rm", "-rf", "--", ...paths], commandFailed(host));
             const off = ["tailscale", "serve", "--yes", `--https=${MONITOR_HTTPS_PORT}`, "off"] as const;
             if (isServed) await writer.run(off, { timeoutMs: 30_000 });
           },

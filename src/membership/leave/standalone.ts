@@ -94,10 +94,10 @@ export async function stopHa(writer: Writer): Promise<void> {
   for (const unit of HA_UNITS) {
     await writer.run(["systemctl", "stop", "--no-block", unit], { timeoutMs: 20_000 });
     if (await waitFor(85_000, 500, () => isOff(writer, unit))) continue;
-throw new UserError("E_COMMAND_FAILED", `${unit} did not stop`, {
-likely: `HA is still starting, stopping or migrating a guest on ${writer.name}`,
-fix: `on ${writer.name}, check ha-manager status and journalctl -u ${unit}, then run the same command again`,
-});
+    throw new UserError("E_COMMAND_FAILED", `${unit} did not stop`, {
+      likely: `HA is still starting, stopping or migrating a guest on ${writer.name}`,
+      fix: `on ${writer.name}, check ha-manager status and journalctl -u ${unit}, then run the same command again`,
+    });
   }
 }
 

@@ -188,7 +188,9 @@ export function forgetName(
 
 /** The nodes whose block in /etc/hosts has this name. A file that cannot be read may have it. */
 export async function whoKnows(node: string, remaining: readonly RemainingNode[]): Promise<RemainingNode[]> {
-const hasName = (text = "") => readBlock(text)?.some(({ name }) => sameName(name, node));
-const knows = await Promise.all(remaining.map(({ host }) => host.text("/etc/hosts").then(hasName, () => true)));
-return remaining.filter((_, index) => knows[index]);
+  const hasName = (text = "") => readBlock(text)?.some(({ name }) => sameName(name, node));
+  const knows = await Promise.all(
+    remaining.map(({ host }) => host.text("/etc/hosts").then(hasName, () => true)),
+  );
+  return remaining.filter((_, index) => knows[index]);
 }

@@ -123,7 +123,9 @@ export async function readAdministrators(
   const [who, ss] = await Promise.all([
     reader.run(["who"], { timeoutMs: 5_000 }),
     // Only this lists every connection, so its failure must not mean that nobody can be locked out.
-runOrThrow(reader, ["ss", "-Htn", "state", "established", LOGIN_PORTS], commandFailed(reader), { timeoutMs: 15_000 }),
+    runOrThrow(reader, ["ss", "-Htn", "state", "established", LOGIN_PORTS], commandFailed(reader), {
+      timeoutMs: 15_000,
+    }),
   ]);
   // The fields of SSH_CONNECTION are the client's address and port, and the server's address and port.
   const all = [ssh?.split(" ")[0] ?? "", ...parseWho(who.stdout), ...parseSs(ss.stdout)];

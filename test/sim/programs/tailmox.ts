@@ -1,3 +1,4 @@
+import { UserError } from "../../../src/errors.ts";
 import { compareHolds } from "../../../src/guests/failover/holds.ts";
 import { serveFailovers } from "../../../src/guests/failover/service.ts";
 import { settleAtBoot } from "../../../src/guests/network/boot.ts";
@@ -7,7 +8,6 @@ import { runSyncService } from "../../../src/guests/replication/service.ts";
 import { openCluster } from "../../../src/pve/cluster.ts";
 import { VERSION } from "../../../src/version.ts";
 import { hostOf } from "../transport.ts";
-import { UserError } from "../../../src/errors.ts";
 import { Exit, type Program } from "../world.ts";
 
 /* The services that tailmox's units start. They are the product's own code. */
@@ -27,7 +27,8 @@ export const programs: Record<string, Program> = {
     if (args[0] === "--version") return `tailmox ${VERSION}\n`;
     const service = SERVICES.get(args.join(" "));
     await service?.(openCluster(hostOf({ node, process }))).catch((error: unknown) => {
-throw error instanceof UserError ? new Exit(error.message) : error;});
+      throw error instanceof UserError ? new Exit(error.message) : error;
+    });
     return service && "";
   },
 };

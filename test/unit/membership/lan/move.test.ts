@@ -165,12 +165,16 @@ describe.each([
   );
 
   test("finishes whichever command fails", () =>
-    failEachCommand({ onLan: true, nodes: 2, isProtected: false }, async (sim, disturbed) => {
-      await prepare(sim, from);
-      const run = () => sim.run("pve2", move);
-      if (!(await disturbed(run)) && record(sim).moving !== ended) await run();
-      expectMoved(sim);
-    }, { always: /^keeps .*pve1: ip -json address/ }));
+    failEachCommand(
+      { onLan: true, nodes: 2, isProtected: false },
+      async (sim, disturbed) => {
+        await prepare(sim, from);
+        const run = () => sim.run("pve2", move);
+        if (!(await disturbed(run)) && record(sim).moving !== ended) await run();
+        expectMoved(sim);
+      },
+      { always: /^keeps .*pve1: ip -json address/ },
+    ));
 
   test("is finished by a second run after a kill at any change", async () => {
     const kills = await killAtEachChange(
@@ -247,11 +251,15 @@ test("the way back follows a LAN address that has changed in the meantime", () =
   }));
 
 test("whichever command fails, no move begins that would lock out an administrator", () =>
-failEachCommand({ onLan: true, nodes: 2, isProtected: false }, async (sim, disturbed) => {
-await prepare(sim, "LAN");
-sim.node("pve1").write(CLUSTER_FIREWALL, "[OPTIONS]\nenable: 1\n");
-const stdout = "0 0 192.168.1.12:8006 203.0.113.7:50000\n";
-sim.interceptors.unshift((line) => (line.startsWith("pve2: ss -Htn") ? { stdout } : undefined));
-expect(await disturbed(() => sim.run("pve1", ontoTailnet))).toBe(false);
-expect(sim.logged(EDIT)).toEqual([]);
-}, { always: /^keeps .*pve2: ss / }));
+  failEachCommand(
+    { onLan: true, nodes: 2, isProtected: false },
+    async (sim, disturbed) => {
+      await prepare(sim, "LAN");
+      sim.node("pve1").write(CLUSTER_FIREWALL, "[OPTIONS]\nenable: 1\n");
+      const stdout = "0 0 192.168.1.12:8006 203.0.113.7:50000\n";
+      sim.interceptors.unshift((line) => (line.startsWith("pve2: ss -Htn") ? { stdout } : undefined));
+      expect(await disturbed(() => sim.run("pve1", ontoTailnet))).toBe(false);
+      expect(sim.logged(EDIT)).toEqual([]);
+    },
+    { always: /^keeps .*pve2: ss / },
+  ));

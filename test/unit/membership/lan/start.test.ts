@@ -214,9 +214,13 @@ test(
   }),
 );
 
-test("the firewall is checked for a lockout again after the logins, before the cluster changes",
-on(async (sim) => {
-when(sim, /try-ports/, () => sim.node("pve1").write(CLUSTER_FIREWALL, "[OPTIONS]\nenable: 1\n[RULES]\nIN DROP -i vmbr1\n"));
-expect(await sim.run("pve1", move()).then(() => "moved", String)).toContain("lock out");
-expect(sim.logged(/write \/etc\/(?:pve\/corosync.conf|hosts)/)).toEqual([]);
-}));
+test(
+  "the firewall is checked for a lockout again after the logins, before the cluster changes",
+  on(async (sim) => {
+    when(sim, /try-ports/, () =>
+      sim.node("pve1").write(CLUSTER_FIREWALL, "[OPTIONS]\nenable: 1\n[RULES]\nIN DROP -i vmbr1\n"),
+    );
+    expect(await sim.run("pve1", move()).then(() => "moved", String)).toContain("lock out");
+    expect(sim.logged(/write \/etc\/(?:pve\/corosync.conf|hosts)/)).toEqual([]);
+  }),
+);

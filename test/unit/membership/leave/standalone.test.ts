@@ -182,20 +182,23 @@ test("without contact, the node becomes standalone and changes nothing on the ot
   }));
 
 test("whichever command fails, a leave finishes and both sides keep their guests", () =>
-  failEachCommand({ nodes: 2, isProtected: false }, async (sim, disturbed) => {
-    const host = lastOf(sim);
-    await prepare(sim, true);
-    const run = () => sim.run(host.name, leave());
-    if (!(await disturbed(run))) {
+  failEachCommand(
+    { nodes: 2, isProtected: false },
+    async (sim, disturbed) => {
+      const host = lastOf(sim);
+      await prepare(sim, true);
+      const run = () => sim.run(host.name, leave());
+      if (!(await disturbed(run))) {
+        await sim.wait(20_000);
+        if (!host.isStandalone || host.read(LEAVE_STATE.path) !== undefined) await run();
+      }
       await sim.wait(20_000);
-      if (!host.isStandalone || host.read(LEAVE_STATE.path) !== undefined) await run();
-    }
-    await sim.wait(20_000);
-    expectStandalone(sim);
-// HA is armed by now, so a note that could not be deleted does no harm.
-expect(sim.logged(/arm-ha( freeze)?$/).at(-1)).toEndWith(" arm-ha");
-sim.node("pve1").write(HA_NOTE, undefined);
-if (!sim.warned.includes("hosts file")) expectForgotten(sim);
-  },
-// The HA services may be masked.
-{except: /systemctl start pve-ha-lrm/}));
+      expectStandalone(sim);
+      // HA is armed by now, so a note that could not be deleted does no harm.
+      expect(sim.logged(/arm-ha( freeze)?$/).at(-1)).toEndWith(" arm-ha");
+      sim.node("pve1").write(HA_NOTE, undefined);
+      if (!sim.warned.includes("hosts file")) expectForgotten(sim);
+    },
+    // The HA services may be masked.
+    { except: /systemctl start pve-ha-lrm/ },
+  ));

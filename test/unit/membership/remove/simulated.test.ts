@@ -257,12 +257,17 @@ test("HA is armed after a second run, wherever the first two were killed", async
 });
 
 test("whichever command fails, a removal finishes and keeps the guests that can be kept", () =>
-  failEachCommand({}, async (sim, disturbed) => {
-    await failWithGuests(sim);
-    const run = () => sim.run("pve1", remove("pve3"));
-    if (!(await disturbed(run)) || sim.warned.includes("hosts file"))
-      await run().catch((error: unknown) => expect(error).toMatchObject({ code: "E_NO_SUCH_NODE" }));
-    // If pve1 could not be assessed, the guest on shared storage goes to pve2.
-expectRemoved(sim, expect.stringMatching(/^pve[12]$/));
-  },
-{always: /^fails at run 1 of pve2: access \/etc\/hosts/}));
+  failEachCommand(
+    {},
+    async (sim, disturbed) => {
+      await failWithGuests(sim);
+      const run = () => sim.run("pve1", remove("pve3"));
+      if (!(await disturbed(run)))
+        await run().catch((error: unknown) => expect(error).toMatchObject({ code: "E_NO_SUCH_NODE" }));
+      // That warning leaves the file to the owner.
+      if (sim.warned.includes("hosts file")) sim.node("pve2").write("/etc/hosts", "");
+      // If pve1 could not be assessed, the guest on shared storage goes to pve2.
+      expectRemoved(sim, expect.stringMatching(/^pve[12]$/));
+    },
+    { always: /^fails at run 1 of pve2: access \/etc\/hosts/ },
+  ));

@@ -82,7 +82,7 @@ test("administrators are found through the session, who and open connections, wi
     "0      0      [::ffff:127.0.0.1]:8006   [::ffff:127.0.0.1]:50025\n";
   expect(parseWho(who)).toEqual(["203.0.113.7", "laptop.lan", "fe80::1"]);
   const reader = {
-name: "pve1",
+    name: "pve1",
     run: async ([program]: readonly string[]) => {
       const stdout = program === "who" ? who : ss;
       return { argv: [], exitCode: 0, stdout, stderr: "", timedOut: false, durationMs: 1 };

@@ -424,20 +424,24 @@ test("a join into a cluster whose firewall is enabled keeps only the new node op
   }));
 
 test("whichever command fails, a joining host keeps its guest and its logins, and the join finishes", () =>
-  failEachCommand(LAYOUT, async (sim, disturbed) => {
-    await prepare(sim);
-    // After a failed login, tailmox tries the host keys in /etc/pve, which a standalone host does not have.
-fail(sim, /: ssh -F/);
-    if (!(await disturbed(() => runUp(sim, "pve3", { joinTimeoutMs: 30_000, waitMs: 30_000 })))) {
-      await sim.wait(150_000);
-      expect(sim.nodes.map(({ canWrite }) => canWrite)).toEqual([true, true, true]);
-      expect(sim.node("pve3").read(KEYS)).toContain(ADMIN_KEY);
-      await runUp(sim, "pve3");
-    }
-if (sim.warned.includes("node names")) for (const name of ["pve1", "pve2"]) await runUp(sim, name);
-    expectJoined(sim);
-  },
-{
-always: /^fails at run 1 .*systemctl show tailmox-join-\d/,
-// What is left of a disarmed rollback does nothing.
-except: /disable .*guard-boot|rm -rf -- \S+\/guard /}));
+  failEachCommand(
+    LAYOUT,
+    async (sim, disturbed) => {
+      await prepare(sim);
+      // After a failed login, tailmox tries the host keys in /etc/pve, which a standalone host does not have.
+      fail(sim, /: ssh -F/);
+      if (!(await disturbed(() => runUp(sim, "pve3", { joinTimeoutMs: 30_000, waitMs: 30_000 })))) {
+        await sim.wait(150_000);
+        expect(sim.nodes.map(({ canWrite }) => canWrite)).toEqual([true, true, true]);
+        expect(sim.node("pve3").read(KEYS)).toContain(ADMIN_KEY);
+        await runUp(sim, "pve3");
+      }
+      if (sim.warned.includes("node names")) for (const name of ["pve1", "pve2"]) await runUp(sim, name);
+      expectJoined(sim);
+    },
+    {
+      always: /^fails at run 1 .*systemctl show tailmox-join-\d/,
+      // What is left of a disarmed rollback does nothing.
+      except: /disable .*guard-boot|rm -rf -- \S+\/guard /,
+    },
+  ));

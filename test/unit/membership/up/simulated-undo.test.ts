@@ -73,11 +73,14 @@ test("undo removes what leave and monitor off have kept for it", () =>
   }));
 
 test("whichever command fails, undo finishes", () =>
-  failEachCommand(HOST, async (sim, disturbed) => {
-    install(sim, [...REMOVED, ...KEPT]);
-    const run = () => sim.run("pve1", runUndo);
-    if (!(await disturbed(run))) await run();
-    expect([present(sim, REMOVED), present(sim, KEPT)]).toEqual([[], KEPT]);
-  },
-// The next boot empties /run.
-{always: /^fails .*rm .*monitor-webhooks/, except: /rm -rf \/run\/tailmox-network/}));
+  failEachCommand(
+    HOST,
+    async (sim, disturbed) => {
+      install(sim, [...REMOVED, ...KEPT]);
+      const run = () => sim.run("pve1", runUndo);
+      if (!(await disturbed(run))) await run();
+      expect([present(sim, REMOVED), present(sim, KEPT)]).toEqual([[], KEPT]);
+    },
+    // The next boot empties /run.
+    { always: /^fails .*rm .*monitor-webhooks/, except: /rm -rf \/run\/tailmox-network/ },
+  ));
