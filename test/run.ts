@@ -189,6 +189,7 @@ async function testAll(
       TAILMOX_NO_LAB: missing.length > 0 ? "1" : "",
       [ROOTS_VARIABLE]: roots.map((dir) => resolve(dir)).join(delimiter),
       [SLICE_VARIABLE]: slice,
+      ...(flags.all && { TAILMOX_FAULTS: "." }),
       TMPDIR: "/tmp",
       FORCE_COLOR: "0",
     },
