@@ -181,6 +181,10 @@ holds() {
 }
 
 remove() {
+  if is_clustered && [ -e "$run/lost-period" ]; then
+    echo "$periods has changes to /etc/pve that exist only there. See: tailmox doctor" >&2
+    return 1
+  fi
   systemctl stop tailmox-protect.service $compare
   if ! left=$(holds) || { [ -n "$left" ] && is_clustered; }; then
     systemctl start tailmox-protect.service
@@ -196,6 +200,8 @@ remove() {
   units=$root/etc/systemd/system
   rm -f "$units/tailmox-protect.service" "$units/$compare" "$known" "$run/held-pools" "$run/hold-errors" "$run/holds.json"
   rm -rf "$periods" "$periods.pl" "$run/pve-view" "$run/lost-period" "$run/copy-errors" "$run/periods.lock"
+  # In a cluster, the marks of the other nodes have to stay.
+  is_clustered || timeout 10 find "$root/etc/pve/priv" -maxdepth 1 -name 'tailmox-period-*' -delete 2>/dev/null
   systemctl daemon-reload
   rm -f "$root/var/lib/tailmox/protect.sh"
 }

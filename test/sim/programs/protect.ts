@@ -99,7 +99,15 @@ function uninstall(node: SimNode): string | undefined {
     stopUnit(node, unit);
     node.write(`/etc/systemd/system/${unit}`, undefined);
   }
-  for (const path of [KNOWN, "/var/lib/tailmox/protect.sh", PERIODS_SCRIPT, ...node.find(PERIODS)])
+  const marks = node.find("/etc/pve/priv").filter((path) => node.isStandalone && path.includes("-period-"));
+  for (const path of [
+    ...marks,
+    PERIODS,
+    KNOWN,
+    "/var/lib/tailmox/protect.sh",
+    PERIODS_SCRIPT,
+    ...node.find(PERIODS),
+  ])
     node.write(path, undefined);
   return "";
 }

@@ -151,3 +151,17 @@ test("removal releases the holds of a standalone host, and only those of tailmox
     "zfs release tailmox rpool/data/vm-100-disk-0@recv-7-1",
   ]);
 });
+
+test("removal refuses while changes to /etc/pve have yet to be put back", async () => {
+  const { exitCode, log } = await protect("remove", { "run/tailmox/lost-period": "" });
+  expect([exitCode, log]).toEqual([1, []]);
+});
+
+test("lost changes to /etc/pve start the comparison, also on a node without ZFS", async () => {
+  const { log } = await protect("watch", {
+    "var/lib/tailmox/replicated": undefined,
+    "etc/pve/storage.cfg": "",
+    rounds: "touch run/tailmox/lost-period\n",
+  });
+  expect(log.slice(1)).toEqual(["systemctl start --no-block tailmox-compare.service"]);
+});
