@@ -9,7 +9,6 @@ import type { Cluster } from "../../pve/cluster.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import type { Failover } from "../../pve/state/failovers.ts";
 import type { DataSwitch } from "../../pve/state/switches.ts";
-import { changeStorage, ZFS_MS } from "../../pve/zfs/command.ts";
 import { missingStreams } from "../../pve/zfs/compare.ts";
 import type { Dataset, Datasets } from "../../pve/zfs/datasets.ts";
 import { PIN } from "../failover/pins.ts";
@@ -110,12 +109,10 @@ async function moveClone(
 
 /** Only what is in a snapshot can be sent, and stays as it is when the data is mounted. */
 export async function snapshotSaved(node: PveNode, saved: Dataset | undefined): Promise<void> {
-  if (saved?.written) await changeStorage(node, ["zfs", "snapshot", `${saved.name}@${PIN}${clock.now()}`]);
+  if (saved?.written) await node.zfs.snapshot(`${saved.name}@${PIN}${clock.now()}`);
 }
 
 /** The owner may have inspected the data, and a shell that is still in its directory would block the exchange. */
-async function unmount(node: PveNode, dataset: string): Promise<void> {
-  if (!basename(dataset).includes("-subvol-")) return unmountSaved(node, dataset);
-  const { stdout } = await node.run(["zfs", "list", "-H", "-o", "mounted", dataset], { timeoutMs: ZFS_MS });
-  if (stdout.trim() === "yes") await changeStorage(node, ["zfs", "unmount", dataset]);
+function unmount(node: PveNode, dataset: string): Promise<void> {
+  return basename(dataset).includes("-subvol-") ? node.zfs.unmount(dataset) : unmountSaved(node, dataset);
 }

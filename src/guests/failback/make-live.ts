@@ -192,13 +192,11 @@ async function rebaseReplicas(cluster: Cluster, node: PveNode, { pools }: GuestS
 export async function reserveSpace(node: PveNode, { disks }: DataSwitch): Promise<StepResult[]> {
   const warnings: StepResult[] = [];
   for (const { volume } of disks.filter(({ isThick }) => isThick)) {
-    await node.zfs
-      .set(volume, { refreservation: "auto" })
-      .catch((error: unknown) =>
-        warnings.push({
-          warning: `a disk is thin provisioned now (${reasonOf(error)}). Fix, on ${node.name}: zfs set refreservation=auto ${volume}`,
-        }),
-      );
+    await node.zfs.set(volume, { refreservation: "auto" }).catch((error: unknown) =>
+      warnings.push({
+        warning: `a disk is thin provisioned now (${reasonOf(error)}). Fix, on ${node.name}: zfs set refreservation=auto ${volume}`,
+      }),
+    );
   }
   return warnings;
 }

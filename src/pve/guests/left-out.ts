@@ -30,7 +30,7 @@ function recordsOf(records: readonly AdjustmentRecord[], guest: Guest): Adjustme
 }
 
 /** The node from which a guest first failed over, if it has not failed back since. */
-export function originOf(records: readonly AdjustmentRecord[], guest: Guest): string | undefined {
+function originOf(records: readonly AdjustmentRecord[], guest: Guest): string | undefined {
   return recordsOf(records, guest).find(({ isStopover }) => !isStopover)?.node;
 }
 

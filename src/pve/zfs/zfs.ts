@@ -27,6 +27,9 @@ export interface Zfs {
 
   /** Creates an empty volume without a reservation. */
   createVolume(dataset: string, bytes: number): Promise<void>;
+  /** Unmounts a file system if it is mounted. */
+  unmount(dataset: string): Promise<void>;
+  snapshot(snapshot: string): Promise<void>;
   /** Takes the snapshots, atomically within each pool, and puts tailmox's hold on them. */
   snapshotAndHold(snapshots: readonly string[]): Promise<void>;
   /** Puts tailmox's hold on the snapshots with one command. An empty list changes nothing. */
@@ -94,6 +97,13 @@ export function openZfs(host: Host): Zfs {
     },
 
     createVolume: (dataset, bytes) => zfs("create", "-s", "-V", String(bytes), dataset),
+    async unmount(dataset) {
+      const argv = ["zfs", "list", "-H", "-o", "mounted", dataset] as const;
+      const result = await host.run(argv, { timeoutMs: ZFS_MS });
+      if (result.exitCode !== 0) throw storageFailure(host.name, argv, result);
+      if (result.stdout.trim() === "yes") await zfs("unmount", dataset);
+    },
+    snapshot: (snapshot) => zfs("snapshot", snapshot),
     async snapshotAndHold(snapshots) {
       // One `zfs snapshot` cannot span pools.
       for (const inPool of Map.groupBy(snapshots, (name) => name.split("/")[0]).values()) {

@@ -18,6 +18,7 @@ const CHANGING = [
   "replicate",
   "migrate",
   "failover",
+  "failback",
   ...["enable", "set", "disable"].map((name) => `network ${name}`),
   "leave",
   "recover",

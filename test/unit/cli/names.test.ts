@@ -49,6 +49,7 @@ const LINES: Readonly<Record<string, readonly [line: string, answer: string, sta
   failover: ["failover NODE GUEST", '"guest": "100"', "down"],
   "failover --unreplicated": ["failover --unreplicated GUEST --delete", 'saved for \\"100\\"'],
   "failover --keep-settings": ["failover --keep-settings GUEST", "recorded for guest 100"],
+  failback: ["failback NODE GUEST", '"nothing to do"'],
   migrate: ["migrate GUEST pve1", '"guest": "100"'],
   "migrate --from": ["migrate --all --from NODE pve1", '"guest": "100"'],
   "upgrade --move": ["upgrade --move GUEST", '"ok": true'],
