@@ -5,7 +5,7 @@ import { Instances } from "./instances.ts";
 import { Writes } from "./writes.ts";
 
 /** The findings that say that a guest does not run as it should. Others, such as "kept", merely mention its VMID. */
-const NOT_RUNNING = ["guest-left-off", "guest-stray", "undo-unfinished"];
+const NOT_RUNNING = ["guest-left-off", "guest-stray", "undo-unfinished", "move-unfinished"];
 const HA_ERROR = "it is in HA's error state";
 
 /**
