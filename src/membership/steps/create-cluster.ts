@@ -81,7 +81,8 @@ async function create(
   await host.change({ what: "flush the changes to disk", undo: "nothing" }, async (writer) => {
     // pvecm creates the key first. If it stayed, the next run would refuse it as a leftover of an earlier cluster.
     if (end?.kind === "standalone") await writer.remove(AUTHKEY);
-    if (!done) await writeState(writer, CREATED_STATE, undefined);
+    // If the state is unknown, the cluster may exist, and the next run still has to set its timeouts.
+    if (end?.kind === "standalone") await writeState(writer, CREATED_STATE, undefined);
     await syncDisk(writer);
   });
   // If pmxcfs has given up on corosync, the cluster is quorate but unusable.

@@ -138,10 +138,14 @@ test("a host that is killed while it dissolves its own cluster keeps its setting
 }, 120_000);
 
 test("whichever command fails, a founder completes its cluster", () =>
-  failEachCommand({ nodes: 0, standalone: 1 }, async (sim, disturbed) => {
-    prepareHosts(sim);
-    const run = () => runUp(sim, "pve1", { create: true });
-    if (!(await disturbed(run)) || sim.warned.includes("create")) await sim.wait(10_000).then(run);
-    expectCluster(sim, "pve1");
-    expect(sim.node("pve1").read(MASTER_CONF)).toMatch(TOKEN);
-  }));
+  failEachCommand(
+    { nodes: 0, standalone: 1 },
+    async (sim, disturbed) => {
+      prepareHosts(sim);
+      const run = () => runUp(sim, "pve1", { create: true });
+      if (!(await disturbed(run)) || sim.warned.includes("create")) await sim.wait(10_000).then(run);
+      expectCluster(sim, "pve1");
+      expect(sim.node("pve1").read(MASTER_CONF)).toMatch(TOKEN);
+    },
+    { always: /^keeps .*pvecm status/ },
+  ));
