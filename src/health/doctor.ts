@@ -14,6 +14,7 @@ import { votesOf } from "../pve/votes.ts";
 import { withControlServerTried } from "./checks/cut-off.ts";
 import { networkFindings, type RepairCards } from "./checks/network.ts";
 import { readLocalStateFindings } from "./checks/state.ts";
+import { stoppedGuestFindings } from "./checks/stopped-guests.ts";
 import { CHECKS, diagnose, STANDALONE_CHECKS } from "./diagnose.ts";
 import { readGuestFindings, readLeftOutFindings } from "./doctor-guests.ts";
 import { type Finding, reportOf } from "./finding.ts";
@@ -63,7 +64,8 @@ export async function diagnoseCluster(
     id === "disk-unattached" && leftOut.some((one) => one.guest === guest && one.members[0] === members[0]);
   const guests = [...found.filter((one) => !isLeftOut(one)), ...leftOut, ...renamed, ...undos];
   const network = networkFindings(networkFactsOf(facts, configs), repairCards);
-  const findings = diagnose(facts, [...CHECKS, () => local, () => guests, () => network]);
+  const known = diagnose(facts, [...CHECKS, () => local, () => guests, () => network]);
+  const findings = [...known, ...stoppedGuestFindings(facts, configs?.guests ?? [], known)];
   return { findings, lines: doctorLines(facts, findings), result: resultOf(facts, findings), inspection };
 }
 
