@@ -1,7 +1,7 @@
 import { isOn } from "../../../src/pve/files/section-file.ts";
 import { migrateGuest, moveConfig, recordTask, startGuest } from "../programs/guests.ts";
 import { HA_RESOURCES } from "../programs/ha.ts";
-import { datasetsOf, ignoreExit, isLocked, JOBS, jobsOf } from "../programs/replication.ts";
+import { ignoreExit, isLocked, JOBS, jobsOf } from "../programs/replication.ts";
 import {
   destroySnapshot,
   destroyVolume,
@@ -54,10 +54,13 @@ async function relocate({ sim, invariants }: Setup, kind: ByHand, id: string, in
   if (!target || !source || target.read(HA_RESOURCES)?.includes(id)) return;
   const hasReplica =
     jobsOf(target.db, id).length > 0 &&
-    datasetsOf(target.db, id).every((name) => target.volumes.get(name)?.snapshots.length);
+    disksIn(target.read(target.db.guests.get(id)?.path ?? "") ?? "").every(
+      (name) => target.volumes.get(name)?.snapshots.length,
+    );
   // Moving is Proxmox's documented recovery, for a node that is known to be off and a target with a replica.
   if (kind === "move by hand" ? source.isOn || !hasReplica : !source.isOn) return;
   sim.log.push(`-- ${kind} ${id} from ${source.name} to ${target.name}`);
+  invariants.movedByProxmox.add(id);
   if (kind === "migrate by hand")
     return void source.atOwnTime(() => migrateGuest(source, id, target, true)).catch(ignoreExit);
   invariants.instances.allowTwice(id);

@@ -45,7 +45,12 @@ export class Choices {
   /** The guest is to continue a history that ended on its original node, with all that it wrote there. */
   announceUndo(id: string, origin: SimNode): void {
     const tips = [...this.lastWrites].flatMap(([write, node]) => (node === origin ? write : []));
-    this.announce(id, UNDO, [origin], tips.filter((write) => !this.validOf(id).some(({ tip }) => tip === write)));
+    this.announce(
+      id,
+      UNDO,
+      [origin],
+      tips.filter((write) => !this.instances().some(({ disks }) => disks[0]?.data.at(-1) === write)),
+    );
   }
 
   isUndoPending(id: string): boolean {
@@ -61,9 +66,7 @@ export class Choices {
 
   /** Chooses the instance that runs on a node. With `mayLose`, the earlier choices stay valid too. */
   choose(id: string, what: string, node: SimNode, mayLose = false): void {
-    // Only clocks can order two choices that were made on sides without contact.
-    const hasClocks = this.sim.nodes.every(({ clockErrorMs }) => clockErrorMs === node.clockErrorMs);
-    const rivals = this.validOf(id).filter(({ informed }) => mayLose || !(hasClocks || informed.has(node)));
+    const rivals = mayLose ? this.validOf(id) : [];
     const tip = node.running.get(id)?.[0]?.data.at(-1) ?? "";
     this.valid.set(id, [...rivals, { what: `${what} on ${node.name}`, tip, informed: new Set(node.ring) }]);
     this.sim.log.push(`-- (the history of ${id} is now that of the ${what} on ${node.name})`);
@@ -83,7 +86,9 @@ export class Choices {
     for (const { id, node, disks } of this.instances()) {
       const [before = "", write = ""] = disks[0]?.data.slice(-2) ?? [];
       const announced = this.announced.get(id) ?? [];
-      const choice = this.seen.has(disks) ? undefined : announced.find(({ nodes, tips }) => nodes.includes(node) && tips?.includes(before) !== false);
+      const choice = this.seen.has(disks)
+        ? undefined
+        : announced.find(({ nodes, tips }) => nodes.includes(node) && tips?.includes(before) !== false);
       this.seen.add(disks);
       if (this.lastWrites.get(before) === node) this.lastWrites.delete(before);
       this.lastWrites.set(write, node);

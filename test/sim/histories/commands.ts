@@ -65,7 +65,11 @@ export function workOf(setup: Setup, invocation: Invocation): Work<unknown> {
       case "failback":
         return (await failBack(cluster, { ...consent, guests: [], limitMbit }, ui)).guests[0];
       case "failback --undo": {
-        const { guests } = await failBack(cluster, { ...consent, guests: [guest], limitMbit, undo: true }, ui);
+        const { guests } = await failBack(
+          cluster,
+          { ...consent, guests: [guest], limitMbit, undo: true },
+          ui,
+        );
         if (guests.length > 0) setup.invariants.assertUndone(guest);
         return guests[0];
       }

@@ -129,7 +129,16 @@ const failover = eventOf("failover");
 const reaction = eventOf("failover", "failover", "failover", "recover", "move by hand");
 const aftermath = [
   eventOf("wait", "wait", "wait", "run jobs"),
-  eventOf("failback", "failback --undo", "failback --undo", "migrate", "follow doctor", "failover --unreplicated", "failover --delete", "crash"),
+  eventOf(
+    "failback",
+    "failback --undo",
+    "failback --undo",
+    "migrate",
+    "follow doctor",
+    "failover --unreplicated",
+    "failover --delete",
+    "crash",
+  ),
 ];
 const meanwhile = eventOf("wait", "fill a pool", "roll back", "delete a guest", "add a disk", "migrate");
 const ahead = eventOf("database gets ahead", "database gets ahead", "wait", "migrate by hand");

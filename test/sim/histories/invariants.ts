@@ -1,12 +1,12 @@
 import type { Finding } from "../../../src/health/finding.ts";
 import type { Simulator } from "../simulator.ts";
 import { Choices } from "./choices.ts";
+import type { Command } from "./history.ts";
 import { Instances } from "./instances.ts";
 import { Writes } from "./writes.ts";
 
 /** The findings that say that a guest does not run as it should. Others, such as "kept", merely mention its VMID. */
 const NOT_RUNNING = ["guest-left-off", "guest-stray", "undo-unfinished", "move-unfinished"];
-const HA_ERROR = "it is in HA's error state";
 
 /**
  * What must hold in every history. consent.ts has what the owner gives up by accepting a plan.
@@ -26,6 +26,8 @@ export class Invariants {
   readonly givenUp = new Set<string>();
   /** The guests of which the owner has shut down an instance, for a `recover --keep` that did not complete. */
   readonly shutDown = new Set<string>();
+  /** The guests that HA or the owner has moved without tailmox. Only for them is it enough that `doctor` sees that they are off. */
+  readonly movedByProxmox = new Set<string>();
   private violation: string | undefined;
   private linesRead = 0;
 
@@ -55,6 +57,7 @@ export class Invariants {
     for (; this.linesRead < sim.log.length; this.linesRead++) {
       const [, id, name] = /^\w+: \(HA recovers \w+:(\d+) to (\w+)/.exec(sim.log[this.linesRead] ?? "") ?? [];
       if (!id || !name) continue;
+      this.movedByProxmox.add(id);
       this.choices.announceByHa(id, sim.node(name));
       // The QDevice can give quorum to a node that has missed the recovery. tailmox has no part in that.
       if (sim.node(name).votes.device) this.instances.allowTwice(id);
@@ -69,15 +72,18 @@ export class Invariants {
   }
 
   /** Waits for a command during which nothing else fails. */
-  async keepingQuorum(command: Promise<void>): Promise<void> {
+  async keepingQuorum(command: Command, running: Promise<string>): Promise<void> {
     const { sim } = this;
     const on = sim.nodes.filter(({ isOn, isStandalone }) => isOn && !isStandalone);
     const isStable = on.every(({ isSettled }) => isSettled) && on.some(({ canWrite }) => canWrite);
-    const stop = sim.clock.every(2_000, () => {
+    const check = () => {
       if (isStable && !on.some(({ isQuorate }) => isQuorate))
         this.violation ??= "a command has cost the quorum";
-    });
-    await command.finally(stop);
+    };
+    // These two restart corosync or take away one of two votes, so they only have to end with quorum.
+    const mayInterrupt = command === "recover --keep" || (command === "leave" && on.length <= 2);
+    const stop = sim.clock.every(2_000, () => mayInterrupt || check());
+    if ((await running.finally(stop)) === "completed") check();
   }
 
   /** Throws if something has been violated that must hold at all times. */
@@ -99,7 +105,8 @@ export class Invariants {
     const isGivenUp = this.givenUp.has(id);
     if (host && !second && host.db.guests.get(id)?.node === host.name)
       return isGivenUp ? undefined : this.choices.violation(id, host);
-    const isNamed = findings.some((one) => one.guest === id && (NOT_RUNNING.includes(one.id) || one.what.includes(HA_ERROR)));
+    const expected = this.movedByProxmox.has(id) ? [...NOT_RUNNING, "guest-off"] : NOT_RUNNING;
+    const isNamed = findings.some((one) => one.guest === id && expected.includes(one.id));
     if (isNamed || (!host && (isGivenUp || this.shutDown.has(id)))) return undefined;
     const state = second ? "runs twice" : host ? "runs on a node that does not own it" : "is off";
     return `guest ${id} ${state}, and doctor does not say so: it finds ${findings.map((one) => one.id).join(", ")}`;

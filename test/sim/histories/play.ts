@@ -32,7 +32,7 @@ export async function play(history: History): Promise<Played> {
 async function playEvents(setup: Setup, events: readonly Event[], { outcomes }: Played): Promise<void> {
   const { sim, invariants } = setup;
   // One command runs at a time, as with one operator.
-  let running: Promise<void> | undefined;
+  let running: Promise<string> | undefined;
   for (const event of events) {
     const { kind, run } = event;
     invariants.write();
@@ -42,8 +42,12 @@ async function playEvents(setup: Setup, events: readonly Event[], { outcomes }: 
       await running;
       const invocation = invocationOf(setup, kind, event);
       running =
-        invocation && operate(setup, invocation, run).then((end) => void outcomes.push({ what: kind, end }));
-      if (running && run !== "background") await invariants.keepingQuorum(running);
+        invocation &&
+        operate(setup, invocation, run).then((end) => {
+          outcomes.push({ what: kind, end });
+          return end;
+        });
+      if (running && run !== "background") await invariants.keepingQuorum(kind, running);
     }
     await sim.wait(event.seconds * 1_000);
     invariants.check();

@@ -127,6 +127,16 @@ export async function migrateGuest(
       for (const name of job ? [] : datasets) copyVolume(source, target, name);
       // QEMU mirrors what was written after the last snapshot.
       for (const name of datasets) volumeOn(target, name).data = volumeOn(source, name).data;
+      // It also mirrors the local disks that are not replicated, which the source then deletes.
+      const mirrored = [...source.volumes].filter(
+        ([name, disk]) => source.running.get(id)?.includes(disk) && !datasets.includes(name),
+      );
+      // Proxmox would choose another name for a disk whose name is taken, which is not simulated.
+      if (mirrored.some(([name]) => target.volumes.has(name))) throw new Exit("migration aborted", 255);
+      for (const [name, disk] of mirrored) {
+        target.volumes.set(name, { data: disk.data, snapshots: [] });
+        source.volumes.delete(name);
+      }
       setOption(source, id, "lock", null);
       source.running.delete(id);
       moveConfig(source, id, target.name);

@@ -226,6 +226,13 @@ export const programs: Record<string, Program> = {
     );
     return `${replies.join("")}${count} packets transmitted, ${count} received\n`;
   },
+  /** Only the test of a login from one node to another. */
+  ssh(call) {
+    if (!call.args.at(-1)?.endsWith("true")) return undefined;
+    if (isReachable(call, 22, call.args.find((arg) => arg.startsWith("root@"))?.slice("root@".length)))
+      return "";
+    throw new Exit("ssh: connect to host port 22: Connection timed out", 255);
+  },
   "ssh-keyscan": (call) =>
     isReachable(call, 22, call.args.at(-1)) ? `${call.args.at(-1)} ssh-ed25519 AAAA\n` : "",
   "try-ports.pl": (call) =>
