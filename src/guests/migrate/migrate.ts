@@ -28,6 +28,7 @@ import type { Cluster } from "../../pve/cluster.ts";
 import { isCloudInit, volumesOf } from "../../pve/guests/config.ts";
 import { NOT_ENABLED } from "../../pve/guests/reach.ts";
 import { datasetOf, isShared, storageOf, volumeName } from "../../pve/guests/storage.ts";
+import { syncNode } from "../../pve/publish-address.ts";
 import { isSameReplica } from "../../pve/replication/jobs.ts";
 import { planSnippets } from "../../pve/replication/snippets.ts";
 import { sendingMs } from "../../pve/state/initial-syncs.ts";
@@ -197,6 +198,9 @@ async function migrateGuest(
   const beganMs = clock.monotonic();
   const outcome = await migrateRunning(cluster, migration, haState, limitMbit, onProgress);
   const tookMs = clock.monotonic() - beganMs;
+  // Otherwise either node could boot after a power failure with the guest in its old place.
+  if (outcome.state === "running" && outcome.node !== source.name)
+    await Promise.all([source, target].map(syncNode));
   if (outcome.state === "running" && outcome.node === target.name)
     await arrive(cluster, migration, !needsRestart(failback));
   if (outcome.state === "running") await removeMigrationRecord(cluster.here, guest.id);

@@ -34,6 +34,8 @@ describe.each([
         `pve1: ${tool} migrate 100 pve2`,
         expect.stringMatching(/^pve2: sync/),
         `pve2: ${tool} start 100`,
+        expect.stringMatching(/^pve1: sync/),
+        expect.stringMatching(/^pve2: sync/),
         "pve3: delete the record",
       ]);
       expect([stateOf(sim), sim.whereIs(write).length]).toEqual(["running on pve2", 2]);
