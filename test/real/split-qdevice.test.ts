@@ -7,7 +7,7 @@ import { findingsOn } from "../scenarios/findings.ts";
 import { type Fixture, STARTABLE, startFixture } from "../scenarios/fixture.ts";
 import { makePveWin, untilKept, untilReleased } from "../scenarios/holds.ts";
 import { until, untilWritable } from "../scenarios/lan-house.ts";
-import { copiedVm, runningOn, SMALL_DISK, succeeds } from "../scenarios/takeovers.ts";
+import { copiedVm, makeBootable, runningOn, SMALL_DISK, succeeds } from "../scenarios/takeovers.ts";
 import { checksumOf, fillVolume } from "../scenarios/volumes.ts";
 import { allowVotes, logInWitness } from "../scenarios/witness.ts";
 
@@ -17,7 +17,7 @@ const DISK = "vm-100-disk-0";
 describeLab("a node and its QDevice share a site that loses its internet connection", () => {
   let lab: Fixture;
   let secondGuest: string;
-  const show = async (command: string) => console.log((await lab.tailmox("pve2", command)).text);
+  const show = async (command: string) => lab.tailmox("pve2", command);
 
   beforeAll(async () => {
     const node = { release: "pve9", tailscale: true, zfs: true } as const;
@@ -36,6 +36,7 @@ describeLab("a node and its QDevice share a site that loses its internet connect
     await untilWritable(lab, BOTH, 3);
     await lab.sh("pve1", `pvesm add zfspool local-zfs --pool ${DATA} --content images --sparse 1`);
     await copiedVm(lab, 100);
+    await makeBootable(lab, "pve2");
     await lab.sh(
       "pve1",
       "set -e; qm start 100; pveum user add old@pve; pveum user token add root@pam leaked",
@@ -48,7 +49,7 @@ describeLab("a node and its QDevice share a site that loses its internet connect
     await cutRole(lab.plan, "router-home");
     await waitForVotes(lab.plan, [lab.host("pve2")], { quorate: false, votes: 1 });
     await untilWritable(lab, ["pve1"], 2);
-    console.log(await succeeds(lab, "pve2", "failover pve1 --accept-risk node-is-off alive"));
+    await succeeds(lab, "pve2", "failover pve1 --accept-risk node-is-off alive");
     const pid = await lab.sh("pve2", "cat /run/qemu-server/100.pid");
     const [stale, chosen] = [await fillVolume(lab, "pve1", DISK), await fillVolume(lab, "pve2", DISK)];
     await lab.sh(
@@ -92,7 +93,7 @@ describeLab("a node and its QDevice share a site that loses its internet connect
 
   test("the second guest with one VMID gets a free one, as doctor advises", async () => {
     expect((await findingsOn(lab, "pve1")).join()).toContain("vmid-twice");
-    console.log(await succeeds(lab, "pve1", "recover --renumber 101"));
+    await succeeds(lab, "pve1", "recover --renumber 101");
     expect(await runningOn(lab, "pve2")).toEqual([100, 102]);
     expect(await checksumOf(lab, "pve2", "vm-102-disk-0")).toBe(secondGuest);
     await show("status");

@@ -106,7 +106,7 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
       held.push({ guest, isOwn: false, state: "failed", reason: reasonOf(error) });
     }
   });
-  await openRecords(cluster, records).catch((error: unknown) => {
+  await openRecords(round, records).catch((error: unknown) => {
     console.error(reasonOf(error));
     for (const [index, one] of held.entries())
       if (records.some(({ guest }) => guest === one.guest))

@@ -50,9 +50,8 @@ export async function reconcile(
   );
   if (record) return { state: "saving", reason: `the changes on ${record.lost} have not been saved yet` };
   if (await hasConflict(cluster.here, guest)) return waiting("two guests have this VMID");
-  // The sides of a split may have met since the round began.
+  // `hasCurrentFiles` passes over a node that accepts no login at that moment.
   if ((await listLostPeriods(node)).length > 0) return waiting(NOT_MERGED);
-  if ((await readOwner(cluster.here, guest)) !== setup?.home) return waiting("the guest is changing nodes");
   // A pool that the guest uses must be there on both nodes: one that is not imported would look like lost disks.
   const used = pools.filter((pool) => setup?.pools.includes(pool));
   const otherPools = [...new Set([...pools, ...otherPoolsOf(config, used)])].filter(

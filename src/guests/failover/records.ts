@@ -1,7 +1,8 @@
+import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
-import type { Reader } from "../../host/host.ts";
+import type { Host, Reader } from "../../host/host.ts";
 import { rememberLast } from "../../host/remember-last.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import { type Cluster, openCluster } from "../../pve/cluster.ts";
 import { tryWrite } from "../../pve/files/probes.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { zfsPoolOf } from "../../pve/guests/storage.ts";
@@ -86,10 +87,30 @@ export async function hasCurrentFiles(cluster: Cluster): Promise<boolean> {
   if (epoch !== undefined && completeEpochs.get(cluster.here) === epoch) return true;
   if (await hasLostChanges(cluster).catch(() => true)) return false;
   completeEpochs.set(cluster.here, epoch);
-  return true;
+  return provenEpochs.get(cluster.here) === epoch;
 }
 
 const completeEpochs = new WeakMap<Reader, string | undefined>();
+
+/**
+ * Returns the cluster for work that rests on the check that has just passed. Once the membership has changed, pmxcfs may
+ * have replaced the files that the work has read, so each further change on any node throws E_PVE_WRITE.
+ */
+export function untilMembershipChanges({ here }: Cluster): Cluster {
+  const epoch = provenEpochs.get(here);
+  const guard = (host: Host): Host => ({
+    ...host,
+    ssh: (login) => guard(host.ssh(login)),
+    async change(change, apply) {
+      if (epoch !== undefined && (await readEpoch(here)) === epoch) return host.change(change, apply);
+      throw new UserError("E_PVE_WRITE", "the cluster's membership has changed", {
+        likely: "a node has connected or disconnected",
+        fix: "wait; the service starts again from the present state",
+      });
+    },
+  });
+  return openCluster(guard(here));
+}
 
 /**
  * Returns a text that changes with the membership, the quorum and each start of pmxcfs

@@ -16,7 +16,7 @@ import { listLostPeriods, type Period, readLostPeriods } from "../../pve/split/p
 import { closePeriod } from "../../pve/split/receipts.ts";
 import { storeDecisions } from "./decisions.ts";
 import { findDisputes } from "./disputes.ts";
-import { isSynchronised } from "./records.ts";
+import { isSynchronised, untilMembershipChanges } from "./records.ts";
 import { settleDisputes } from "./settle.ts";
 
 /**
@@ -25,15 +25,12 @@ import { settleDisputes } from "./settle.ts";
  */
 export async function reinstate(cluster: Cluster, startService: () => Promise<void>): Promise<undefined> {
   while ((await listLostPeriods(cluster.here)).length > 0 && (await isSynchronised(cluster))) {
-    const nodes = await onlineNodes(cluster);
-    const next = await nextPeriod(nodes);
+    const steady = untilMembershipChanges(cluster);
+    const next = await nextPeriod(await onlineNodes(cluster));
     if (next?.node !== cluster.here) return;
-    await putBackPeriod(cluster, next.period);
+    await putBackPeriod(steady, next.period);
     await startService();
-    // A node that has arrived meanwhile may have replaced the database once more.
-    const hasGrown = (await onlineNodes(cluster)).some(({ name }) => !nodes.some((one) => one.name === name));
-    if (hasGrown) return;
-    await closePeriod(cluster.here, next.period);
+    await closePeriod(steady.here, next.period);
   }
 }
 

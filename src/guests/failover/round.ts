@@ -2,17 +2,19 @@ import { dirname } from "node:path/posix";
 import { clock } from "../../host/clock.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import type { PveNode } from "../../pve/nodes.ts";
+import { untilMembershipChanges } from "./records.ts";
 
 /**
- * Returns the cluster for one round of a service over many guests. Its `node` logs in to each node once, and that node
- * lists each pool once, instead of many times for each guest.
+ * Returns the cluster for one round of a service over many guests. Call it right after `hasCurrentFiles`. Its `node` logs
+ * in to each node once, and that node lists each pool once, instead of many times for each guest.
  *
  * Only the names of the datasets are remembered. Whether one still exists, its snapshots, its holds and what was written
  * to it are read anew each time, so no rollback or release rests on an old listing. A volume that another program
  * creates meanwhile is left alone until the next round. A step must check and change a node through the same `PveNode`,
  * so that it cannot change a volume that it has not checked.
  */
-export function startRound(cluster: Cluster): Cluster {
+export function startRound(checked: Cluster): Cluster {
+  const cluster = untilMembershipChanges(checked);
   const nodes = new Map<string, Promise<PveNode>>();
   const created = new Set<string>();
   let homes: ReadonlyMap<string, string> | undefined;

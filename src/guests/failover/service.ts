@@ -80,20 +80,21 @@ async function watchNode(cluster: Cluster, name: string): Promise<void> {
   };
   for (;;) {
     if (!(await hasCurrentFiles(cluster))) continue;
+    const round = startRound(cluster);
     const open = (await readOwnRecords(cluster)).filter(({ lost }) => lost === name);
     if (open.length === 0) return;
     const config = await cluster.config();
     const failed = await cluster.node(name).catch(() => undefined);
     if (!config.members.has(name)) {
-      const [round, batch] = [startRound(cluster), new Batch(cluster)];
+      const batch = new Batch(round);
       for (const failover of open) if (!willBeStarted(failover)) await close(round, batch, failover);
       await batch.commit();
     } else if (failed) {
       const due = open.filter((one) => !one.trouble || isDue(nameOf(one)));
-      await advanceAll(startRound(cluster), name, due);
+      await advanceAll(round, name, due);
     } else {
       const due = open.filter((one) => !one.mustStart && isDue(`jobs ${one.guest}`));
-      if (due.length > 0) await resumeOtherJobs(startRound(cluster), due);
+      if (due.length > 0) await resumeOtherJobs(round, due);
     }
   }
 }

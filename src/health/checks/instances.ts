@@ -2,6 +2,7 @@
 
 import { configPath } from "../../pve/guests/guest.ts";
 import type { GuestProcess } from "../../pve/guests/processes.ts";
+import { guestOf } from "../../pve/merge/paths.ts";
 import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
 import { type Failover, isOpen, willBeStarted } from "../../pve/state/failovers.ts";
 import { migrationState } from "../../pve/state/migration.ts";
@@ -24,6 +25,9 @@ function runsOn(members: Nodes, node: string | undefined, guest: string): boolea
 /** Finds processes that Proxmox neither lists nor stops, because their node does not have their configuration. */
 function strays({ members }: InspectedCluster): Finding[] {
   const current = members.find(({ quorum, owners }) => quorum?.quorate && owners)?.owners;
+  const duplicates = (members.find(({ here }) => here)?.conflicts ?? []).flatMap(
+    ({ path, duplicate }) => (duplicate && guestOf(path)) || [],
+  );
   return members.flatMap(({ name, quorum, guestProcesses = [] }) =>
     guestProcesses.flatMap((process) => {
       // A node without quorum does not learn that its guests have been failed over.
@@ -31,6 +35,8 @@ function strays({ members }: InspectedCluster): Finding[] {
         quorum?.quorate === false && current?.has(process.id) ? current.get(process.id) : process.owner;
       // A live migration has a process on both nodes.
       if (owner === undefined || owner === name || process.isMigrating) return [];
+      // A second guest with one VMID is no stale instance, and has a finding of its own.
+      if (duplicates.some((one) => one.id === process.id && one.node === name)) return [];
       return [strayFinding(members, name, process, owner)];
     }),
   );

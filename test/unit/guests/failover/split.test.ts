@@ -6,7 +6,7 @@ import { addBackupStorage, addThinGuest, backUp } from "../../../sim/programs/ba
 import { migrateGuest } from "../../../sim/programs/guests.ts";
 import { stopUnit } from "../../../sim/programs/systemd.ts";
 import { type GuestSpec, type Simulator, simulate } from "../../../sim/simulator.ts";
-import { disabledJobs, failing, failover, records } from "./on-simulator.ts";
+import { before, disabledJobs, expectOrder, failing, failover, records } from "./on-simulator.ts";
 
 /* Both sides of a split have quorum, and then meet. */
 
@@ -148,6 +148,7 @@ describe.each(["pve1", "pve3"])("when the database of %s wins", (winner) => {
         ["pve1:vm-200-disk-0"],
         ["pve3:vm-200-disk-0"],
       ]);
+      expect((await findings(sim)).filter((id) => /vmid|stray/.test(id))).toEqual(["vmid-twice"]);
     }));
 });
 
@@ -221,6 +222,21 @@ test("nothing is stopped for as long as the changes cannot be put back, and doct
     repair();
     await sim.wait(200_000);
     expectDecided(sim, "pve3", writes);
+  }));
+
+test("a round of the failover service that began before the sides met changes nothing afterwards", () =>
+  simulate({}, async (sim) => {
+    const writes = await splitHome(sim);
+    const [{ takenMs } = { takenMs: 0 }] = records(sim, "pve3");
+    sim.node("pve1").db.version += 100_000;
+    sim.log.length = 0;
+    // SSH works first, and the database is replaced while the service is logging in.
+    before(sim, /^pve1: true/, () => sim.formRings());
+    for (const node of sim.nodes) node.island = 0;
+    await sim.wait(150_000);
+    expectDecided(sim, "pve3", writes);
+    expect(records(sim)).toMatchObject([{ takenMs, ranTwice: true }]);
+    expectOrder(sim, /pve3: write .*tailmox-period/, /pve1: zfs (?:snapshot|destroy)/);
   }));
 
 test("the failover stands wherever putting it back is killed", async () => {

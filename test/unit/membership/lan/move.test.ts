@@ -89,7 +89,7 @@ describe.each([
         message: expect.stringContaining("pve3 is offline"),
       });
       // The protection of unreplicated data keeps working in the background.
-      expect(sim.logged(/^(?!.*holds.json)/)).toEqual([]);
+      expect(sim.logged(/^(?!.*(?:holds.json|touch -c))/)).toEqual([]);
     }),
   );
 
@@ -228,7 +228,7 @@ test("the move back is refused if a node no longer has its LAN address", () =>
       message: "pve2 no longer has its address 192.168.1.12",
     });
     // The protection of unreplicated data keeps working in the background.
-    expect(sim.logged(/^(?!.*holds\.json)/)).toEqual([]);
+    expect(sim.logged(/^(?!.*(?:holds\.json|touch -c))/)).toEqual([]);
   }));
 
 test("a cluster that was created on the tailnet has no LAN to return to", () =>

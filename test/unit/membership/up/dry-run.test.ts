@@ -33,6 +33,9 @@ const PVE = {
   pveversion: "pve-manager/9.1.2/9d436f37a0ac4172 (running kernel: 6.17.2-1-pve)\n",
   "uname -n": "pve1\n",
   "pvesh get": "{}",
+  "systemctl is-active tailmox-protect": "active\n",
+  // The protection of a newer release is left alone.
+  "/usr/bin/tailmox --version": "tailmox 99.0.0\n",
   "systemctl show": "ActiveState=inactive\n",
   journalctl: "resolved node name 'pve1' to '192.168.1.11' for default node IP address\n",
 };
