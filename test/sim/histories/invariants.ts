@@ -80,8 +80,8 @@ export class Invariants {
       if (isStable && !on.some(({ isQuorate }) => isQuorate))
         this.violation ??= "a command has cost the quorum";
     };
-    // These two restart corosync or take away one of two votes, so they only have to end with quorum.
-    const mayInterrupt = command === "recover --keep" || (command === "leave" && on.length <= 2);
+    // These restart corosync, or change between one vote and two, so they only have to end with quorum.
+    const mayInterrupt = command === "recover --keep" || (command === "leave" && on.length <= 2) || (command === "up" && on.length === 1);
     const stop = sim.clock.every(2_000, () => mayInterrupt || check());
     if ((await running.finally(stop)) === "completed") check();
   }
