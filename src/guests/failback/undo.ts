@@ -12,10 +12,10 @@
 import { reasonOf, UserError } from "../../errors.ts";
 import { joinResults, type Step } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
+import { recordDecisions } from "../../pve/split/decisions.ts";
 import { keepCopy } from "../../pve/split/periods.ts";
 import { nameOf } from "../../pve/state/failovers.ts";
 import { type DataSwitch, readOpenSwitches, setSwitch, undoCommand } from "../../pve/state/switches.ts";
-import { recordDecisions } from "../failover/decisions.ts";
 import { type Returning, type Staying, stayingFor } from "./find.ts";
 import { gatherSaved } from "./gather.ts";
 import { makeLive, reserveSpace, updateReplica } from "./make-live.ts";

@@ -7,9 +7,9 @@ import { configPath, type GuestSetup, readSetup, setupOf } from "../../pve/guest
 import { hasConflict } from "../../pve/merge/conflicts.ts";
 import { guestOf, guestPaths } from "../../pve/merge/paths.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
+import { isLater, knows, readDecision, replacing } from "../../pve/split/decisions.ts";
 import type { Period } from "../../pve/split/periods.ts";
 import { DECISIONS_STATE, type Decision } from "../../pve/state/decisions.ts";
-import { isLater, knows, readDecision, replacing } from "./decisions.ts";
 import { readFailovers } from "./records.ts";
 
 /** A guest as one state of /etc/pve has it. */

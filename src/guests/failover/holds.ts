@@ -84,6 +84,7 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
   }
   const all = (state: HeldGuest["state"], reason: string) =>
     [...pinned.keys()].map((guest) => ({ guest, isOwn: false, state, reason }));
+  if (members?.cluster?.quorate && pinned.size === 0) await ensureServiceRuns(here);
   if (!members?.cluster?.quorate || !(await hasCurrentFiles(cluster)))
     return pinned.size === 0 && !(await hasSavedData(here, pools))
       ? undefined

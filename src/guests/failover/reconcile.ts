@@ -3,6 +3,7 @@ import type { Reader } from "../../host/host.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readOwner } from "../../pve/files/pve-files.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { otherPoolsOf } from "../../pve/guests/storage.ts";
 import { hasConflict } from "../../pve/merge/conflicts.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { findJob, jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
@@ -16,7 +17,7 @@ import type { Dataset, Datasets } from "../../pve/zfs/datasets.ts";
 import { lastSyncMs, runTime } from "../../pve/zfs/names.ts";
 import { protectLeftDisks, withoutLeftDisks } from "./left-disks.ts";
 import { deletePins, isPin, pin, readVolumes, type Scope, stopStray } from "./pins.ts";
-import { editRecords, otherPoolsOf, readFailovers } from "./records.ts";
+import { editRecords, readFailovers } from "./records.ts";
 import { lastSignOfLife, readAttached } from "./save.ts";
 import { type Evidence, isOfJob, lastMigration, unreplicatedIn } from "./unreplicated.ts";
 

@@ -5,7 +5,6 @@ import { rememberLast } from "../../host/remember-last.ts";
 import { type Cluster, openCluster } from "../../pve/cluster.ts";
 import { tryWrite } from "../../pve/files/probes.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
-import { zfsPoolOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { hasLostChanges } from "../../pve/split/online.ts";
@@ -120,15 +119,6 @@ async function readEpoch(here: Reader): Promise<string | undefined> {
   const paths = ["/etc/pve/.members", "/etc/pve/.version"];
   const [members, counters = ""] = await Promise.all(paths.map((path) => here.text(path))).catch(() => []);
   return members ? `${/"starttime": *\d+/.exec(counters)} ${members}` : undefined;
-}
-
-/** The datasets of all ZFS storages except `pools`. A disk that was removed from the guest may be on any of them. */
-export function otherPoolsOf(
-  { storages }: Pick<ClusterConfig, "storages">,
-  pools: readonly string[],
-): string[] {
-  const all = storages.flatMap((storage) => zfsPoolOf(storage) || []);
-  return [...new Set(all)].filter((pool) => !pools.includes(pool));
 }
 
 /** The nodes that have the guest or a replica of it. For a deleted guest, they are the two nodes that the record names. */

@@ -4,7 +4,6 @@
  */
 
 import { reasonOf } from "../../errors.ts";
-import { clock } from "../../host/clock.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { movePveFile, updatePveFile } from "../../pve/files/write.ts";
 import { isMeantToRun } from "../../pve/guests/guest.ts";
@@ -12,13 +11,12 @@ import { listRunning } from "../../pve/membership.ts";
 import { saveConflict } from "../../pve/merge/conflicts.ts";
 import { withoutTaskLock } from "../../pve/merge/guest-config.ts";
 import { mergeFile, mergeMovedGuest } from "../../pve/merge/merge-file.ts";
-import { jobsOf } from "../../pve/replication/jobs.ts";
+import { knows } from "../../pve/split/decisions.ts";
 import type { Period } from "../../pve/split/periods.ts";
-import { type Failover, isOpen, nameOf } from "../../pve/state/failovers.ts";
-import { knows } from "./decisions.ts";
+import { recordStaleInstance } from "../../pve/split/stale-instance.ts";
 import type { Dispute, Instance } from "./disputes.ts";
 import { takeFromHa } from "./frozen.ts";
-import { editRecords, otherPoolsOf, UNDO } from "./records.ts";
+import { UNDO } from "./records.ts";
 
 export async function settleDisputes(
   cluster: Cluster,
@@ -36,7 +34,6 @@ export async function settleDisputes(
     if (lostWins) await cluster.guests.hasArrived(lost.id, lost.home);
 }
 
-/** Makes sure that exactly one record waits for the node of the instance that does not continue. */
 async function recordLoser(cluster: Cluster, { nodes }: Period, { base, lost, current, lostWins }: Dispute) {
   if (!current || current.home === lost.home) return;
   const [winner, loser] = lostWins ? [lost, current] : [current, lost];
@@ -51,47 +48,8 @@ async function recordLoser(cluster: Cluster, { nodes }: Period, { base, lost, cu
   // Otherwise this was an ordinary migration or a recovery by HA, and the holds find whatever it has left behind.
   if (!config.members.has(loser.home) || !(isDecided || mustStart || haState || (lostWins && isLoserRunning)))
     return;
-  const jobs = jobsOf(config, lost.id).flatMap(({ id, isEnabled }) => (isEnabled ? id : []));
-  const pools = loser.pools.filter((pool) => winner.pools.includes(pool));
-  const disks = loser.disks.flatMap(({ volid, isShared, dataset }) => (isShared || dataset ? [] : volid));
-  await editRecords(cluster, `record that ${winner.title} continues on ${winner.home}`, ({ takeovers }) => {
-    let takenMs = clock.now();
-    while (takeovers.some((one) => nameOf(one) === nameOf({ guest: lost.id, takenMs }))) takenMs += 1_000;
-    const fresh: Failover = {
-      ...{ guest: lost.id, lost: loser.home, keeper: cluster.here.name, takenMs },
-      copiedMs: Math.min(takenMs, (loser.decision ?? winner.decision)?.madeOn.timeMs ?? takenMs),
-      ...{
-        pools,
-        otherPools: otherPoolsOf(config, pools),
-        jobs: [],
-        mustStart: false,
-        stage: "away",
-        kept: [],
-      },
-      ...(disks.length > 0 && { disks }),
-      detected: true,
-    };
-    // The record that closes last enables the jobs.
-    const paused = takeovers.flatMap((one) => (one.guest === lost.id && isOpen(one) ? one.jobs : []));
-    const known = takeovers.find((one) => isSameWait(one, fresh));
-    const record: Failover = {
-      ...(known ?? fresh),
-      jobs: [...new Set([...paused, ...jobs])],
-      ...(mustStart && { mustStart, keeper: cluster.here.name, attempts: 0, isGivenUp: false }),
-      ...(haState && { haState }),
-    };
-    const all = known ? takeovers.map((one) => (one === known ? record : one)) : [...takeovers, record];
-    // If both sides have failed the guest over from one node, two services would save the same data.
-    return {
-      takeovers: all.filter((one, index) => !all.slice(0, index).some((other) => isSameWait(one, other))),
-    };
-  });
-  await cluster.replication.setEnabled(jobs, false);
-}
-
-function isSameWait(one: Failover, other: Failover): boolean {
-  const isWaiting = ({ stage }: Failover) => stage === "away" || stage === "saving";
-  return one.guest === other.guest && one.lost === other.lost && isWaiting(one) && isWaiting(other);
+  const sinceMs = (loser.decision ?? winner.decision)?.madeOn.timeMs;
+  await recordStaleInstance(cluster, { winner, loser, sinceMs, mustStart, haState });
 }
 
 async function runs(cluster: Cluster, { id, home }: Instance): Promise<boolean> {

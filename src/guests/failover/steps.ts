@@ -8,10 +8,11 @@ import { joinResults, type Step, type StepResult } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import { allVolumesOf, isImage } from "../../pve/guests/config.ts";
-import { isShared, storageOf } from "../../pve/guests/storage.ts";
+import { isShared, otherPoolsOf, storageOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
+import { recordDecisions } from "../../pve/split/decisions.ts";
 import { keepCopy } from "../../pve/split/periods.ts";
 import { recordAdjustments, withChanges } from "../../pve/state/adjustments.ts";
 import { type Failover, isOpen } from "../../pve/state/failovers.ts";
@@ -20,13 +21,12 @@ import { protectionSteps } from "../../pve/zfs/protection.ts";
 import { changesOf } from "../network/rewire.ts";
 import { prepareNetwork } from "./cards.ts";
 import { type Confirmations, confirmationsOf } from "./confirmed.ts";
-import { recordDecisions } from "./decisions.ts";
 import type { Candidates } from "./find.ts";
 import { takeFromHa } from "./frozen.ts";
 import { holdService, releaseService, SERVICE } from "./handover.ts";
 import { hasCorrections } from "./outdated.ts";
 import type { Allowances, Planned } from "./place.ts";
-import { editRecords, otherPoolsOf, readFailovers } from "./records.ts";
+import { editRecords, readFailovers } from "./records.ts";
 import { startSteps } from "./start.ts";
 
 /**

@@ -3,12 +3,11 @@ import { UserError } from "../../errors.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { datasetOf, storageOf } from "../../pve/guests/storage.ts";
+import { datasetOf, otherPoolsOf, storageOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { FAILOVERS_STATE, type Failover, isOpen, nameOf, spaceAdvice } from "../../pve/state/failovers.ts";
 import { readVolumes } from "../failover/pins.ts";
-import { otherPoolsOf } from "../failover/records.ts";
 import { isLinkedClone } from "./live.ts";
 
 /** Throws E_MOVE for a migration that would overwrite data, or would fail only after the guest has been shut down. */

@@ -180,7 +180,7 @@ async function resolveSplitBrain(
     kept,
     discarded,
     merge,
-    reversals: formatReversals(kept, reversals.get(kept) ?? []),
+    reversals: reversals.get(kept) ?? [],
     backupDir,
   });
   const result = {

@@ -2,8 +2,14 @@
 
 import { formatGuests } from "../../format.ts";
 import { usableState } from "../../host/state-file.ts";
+import { openCluster } from "../../pve/cluster.ts";
 import { formatNames } from "../../pve/force-quorum.ts";
+import { isMeantToRun, readSetup } from "../../pve/guests/guest.ts";
+import { listRunning } from "../../pve/membership.ts";
 import { guestOf, guestPaths } from "../../pve/merge/paths.ts";
+import { readClusterConfig } from "../../pve/nodes.ts";
+import { readDecision, recordDecisions } from "../../pve/split/decisions.ts";
+import { recordStaleInstance } from "../../pve/split/stale-instance.ts";
 import { DECISIONS_STATE } from "../../pve/state/decisions.ts";
 import { nameOf } from "../../pve/state/failovers.ts";
 import { changesOf } from "./compare-sides.ts";
@@ -54,11 +60,38 @@ async function readFailovers({ members: [{ shell, facts }] }: Side) {
   ];
 }
 
+/**
+ * Records the choice as the latest decision about each of these guests. Once the sides have reconnected, the failover
+ * service stops the discarded instance, saves its data and starts the kept one.
+ */
+export async function recordReversals(
+  discarded: readonly Side[],
+  kept: Side,
+  reversals: readonly Reversal[],
+): Promise<void> {
+  const cluster = openCluster(kept.members[0].shell);
+  for (const { guest, from, to } of reversals) {
+    const side = discarded.find(
+      ({ files }) => guestOf(guestPaths(files.entries.keys()).get(guest) ?? "")?.node === from,
+    );
+    if (!side) continue;
+    const { shell } = side.members.find(({ facts }) => facts.name === from) ?? side.members[0];
+    const winner = await readSetup(await cluster.config(), guest);
+    const loser = await readSetup(await readClusterConfig(shell), guest);
+    const theirs = await readDecision(shell, guest);
+    const mustStart = isMeantToRun(winner) || (await listRunning(shell)).includes(guest);
+    await recordStaleInstance(cluster, { winner, loser, mustStart, sinceMs: theirs?.madeOn.timeMs });
+    await recordDecisions(cluster, [
+      { guest, node: to, replaces: theirs ? [theirs.id, ...theirs.replaces] : [] },
+    ]);
+  }
+}
+
 export function formatReversals(kept: Side, reversals: readonly Reversal[]): string[] {
   const routes = Map.groupBy(
     reversals,
     ({ from, to }) =>
-      `to ${from}. The data on ${to} applies again, without what has been written on ${from}. To keep the failover, use --keep ${from}.`,
+      `to ${from}. The instance on ${from} is stopped, and the one on ${to} continues without what has been written on ${from}. To keep the failover, use --keep ${from}.`,
   );
   return [...routes].map(
     ([route, some]) =>

@@ -31,6 +31,7 @@ import { endUnits } from "../rollback/restore.ts";
 import { tryReadMembers } from "../steps/own-cluster.ts";
 import { firstName, type Side, YIELDS_TO } from "./facts.ts";
 import { mergeSides, type SidesMerge } from "./merge-sides.ts";
+import { formatReversals, type Reversal, recordReversals } from "./reversals.ts";
 import SWAP_DATABASE from "./swap-database.sh" with { type: "text" };
 
 /** The side to keep, and what happens to the others. */
@@ -38,8 +39,8 @@ interface Resolution {
   readonly kept: Side;
   readonly discarded: readonly Side[];
   readonly merge: SidesMerge;
-  /** Warnings about the failovers that keeping this side reverses. */
-  readonly reversals: readonly string[];
+  /** The failovers that keeping this side reverses. */
+  readonly reversals: readonly Reversal[];
   /** The directory for the backups on each node. */
   readonly backupDir: string;
 }
@@ -55,12 +56,12 @@ export function planSplitBrain({ kept, discarded, merge, reversals, backupDir }:
       stopCorosync(members, kept, backupDir),
       backUp(members, backupDir),
       ...(kept.quorate ? [] : [forceQuorum(kept)]),
-      mergeChanges(discarded, kept, backupDir, merge),
+      mergeChanges(discarded, kept, backupDir, merge, reversals),
       replaceDatabases(members, kept, backupDir),
       startCorosync(discarded, kept),
     ],
     losses: [
-      ...reversals,
+      ...formatReversals(kept, reversals),
       ...merge.conflicts.map(({ path, why }) => `Conflict in ${path}: ${why}. Both versions are saved.`),
       ...merge.warnings,
     ],
@@ -127,6 +128,7 @@ function mergeChanges(
   kept: Side,
   backupDir: string,
   { merged: paths, conflicts }: SidesMerge,
+  reversals: readonly Reversal[],
 ): Step {
   const few = `${paths.slice(0, 3).join(", ")}${paths.length > 3 ? ` and ${paths.length - 3} more` : ""}`;
   return {
@@ -138,7 +140,9 @@ function mergeChanges(
     usually: "usually 1 s",
     do: async () => {
       for (const side of discarded) await setAside(side, conflicts, backupDir);
-      return `${counted(await mergeSides(discarded, kept), "file")} merged`;
+      const count = await mergeSides(discarded, kept);
+      await recordReversals(discarded, kept, reversals);
+      return `${counted(count, "file")} merged`;
     },
   };
 }

@@ -85,3 +85,12 @@ export async function listVolumes(
   const volumes = await pveshGet(host, z.array(z.object({ volid: z.string() })), path).catch(reasonOf);
   return typeof volumes === "string" ? volumes : new Set(volumes.map(({ volid }) => volid));
 }
+
+/** The datasets of all ZFS storages except `pools`. A disk that was removed from the guest may be on any of them. */
+export function otherPoolsOf(
+  { storages }: { readonly storages: readonly Section[] },
+  pools: readonly string[],
+): string[] {
+  const all = storages.flatMap((storage) => zfsPoolOf(storage) || []);
+  return [...new Set(all)].filter((pool) => !pools.includes(pool));
+}

@@ -71,7 +71,11 @@ hold_remaining() {
   return $progress
 }
 
-start_comparison() { [ -z "$(pools)" ] || systemctl start --no-block $compare; }
+# Without ZFS, it only has to start the service for a failover that another node has recorded.
+start_comparison() {
+  [ -n "$(pools)" ] || timeout 10 test -e "$root/etc/pve/tailmox-takeovers.json" || return 0
+  systemctl start --no-block $compare
+}
 
 # A comparison that began earlier could release a hold that is needed now, so it is restarted.
 hold_again() {

@@ -104,7 +104,7 @@ describe("recover --keep", () => {
       await sim.partition();
       await sim.wait(180_000);
       expect(home.db.guests.get("100")?.node).toBe("pve1");
-      expect(sim.runningOn("100")).not.toContain("pve2");
+      expect(sim.runningOn("100")).toEqual(["pve1"]);
       expect(sim.whereIs(write).join()).toContain("kept-");
     }));
 });

@@ -1,7 +1,7 @@
 /**
  * A decision is the owner's choice of the data that a guest continues from. It names the decisions that it replaces, so
  * two of them are ordered without a clock whenever the second was made in knowledge of the first. It outlives /etc/pve in
- * the copies of src/pve/split/periods.ts.
+ * the copies of periods.ts.
  */
 
 import { randomUUID } from "node:crypto";
@@ -9,21 +9,21 @@ import { formatGuests } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { readState } from "../../host/state-file.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import { DECISIONS_STATE, type Decision } from "../../pve/state/decisions.ts";
-import { BOOT_ID } from "../../pve/state/join-guard.ts";
+import type { Cluster } from "../cluster.ts";
+import { DECISIONS_STATE, type Decision } from "../state/decisions.ts";
+import { BOOT_ID } from "../state/join-guard.ts";
 
 /** Records that these guests continue from the data on these nodes. Call it before their configurations move. */
 export async function recordDecisions(
   cluster: Cluster,
-  chosen: readonly Pick<Decision, "guest" | "node">[],
+  chosen: readonly (Pick<Decision, "guest" | "node"> & Partial<Pick<Decision, "replaces">>)[],
 ): Promise<void> {
   if (chosen.length === 0) return;
   const madeOn = { node: await cluster.ownName(), ...(await readClocks(cluster.here)) };
   const id = randomUUID().slice(0, 13);
   await storeDecisions(
     cluster,
-    chosen.map(({ guest, node }) => ({ guest, node, id, replaces: [], madeOn })),
+    chosen.map(({ guest, node, replaces = [] }) => ({ guest, node, id, replaces, madeOn })),
   );
 }
 
