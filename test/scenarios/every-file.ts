@@ -32,6 +32,7 @@ const SELF_MOVING = [
 ];
 const STATES = [
   "/var/lib/tailscale",
+  "/var/lib/tailmox/periods",
   "/var/lib/systemd",
   "/var/lib/pve-cluster",
   "/var/lib/pve-manager",
