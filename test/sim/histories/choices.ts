@@ -12,7 +12,7 @@ interface Choice {
 interface Announcement {
   readonly what: string;
   readonly nodes: readonly SimNode[];
-  /** If this is set, the instance has to start from one of these writes. */
+  /** If this is set, the instance has to contain one of these writes. */
   readonly tips?: readonly string[];
 }
 
@@ -49,7 +49,7 @@ export class Choices {
       id,
       UNDO,
       [origin],
-      tips.filter((write) => !this.instances().some(({ disks }) => disks[0]?.data.at(-1) === write)),
+      tips.filter((write) => !this.instances().some(({ disks }) => disks[0]?.data.includes(write))),
     );
   }
 
@@ -59,7 +59,7 @@ export class Choices {
 
   /** HA acts for the owner, unless it recovers an instance that the owner has already replaced. */
   announceByHa(id: string, node: SimNode): void {
-    const isAnnounced = this.announced.get(id)?.some(({ nodes }) => nodes.includes(node));
+    const isAnnounced = this.announced.get(id)?.some(({ nodes, tips }) => nodes.includes(node) && !tips);
     if (!isAnnounced && this.validOf(id).some(({ informed }) => informed.has(node)))
       this.announce(id, BY_HA, [node]);
   }
@@ -88,7 +88,7 @@ export class Choices {
       const announced = this.announced.get(id) ?? [];
       const choice = this.seen.has(disks)
         ? undefined
-        : announced.find(({ nodes, tips }) => nodes.includes(node) && tips?.includes(before) !== false);
+        : announced.find(({ nodes, tips }) => nodes.includes(node) && tips?.some((tip) => disks[0]?.data.includes(tip)) !== false);
       this.seen.add(disks);
       if (this.lastWrites.get(before) === node) this.lastWrites.delete(before);
       this.lastWrites.set(write, node);

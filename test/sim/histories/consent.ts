@@ -19,6 +19,10 @@ function accept(setup: Setup, invocation: Invocation, plan: string): void {
   // Quorum is forced only with --accept-risk node-is-off. Any guest may then be moved on one side only.
   if (plan.includes("lower the expected votes")) for (const id of ids) invariants.instances.allowTwice(id);
   if (plan.includes("This permanently destroys unreplicated data")) invariants.writes.giveUpSaved(plan);
+  for (const [, name = "", volume = ""] of plan.matchAll(/on (\w+), discard the changes to \S+\/(\S+)/g))
+    invariants.writes.giveUpUnreplicated(setup.sim.node(name), volume);
+  for (const id of ids.filter((one) => new RegExp(`reverses the failover of [^.]*${one}`).test(plan)))
+    invariants.choices.announce(id, command, node.ring);
   if (command === "remove") for (const id of guests) invariants.givenUp.add(id);
   if (command === "recover --keep") keepSide(setup, invocation);
   const origin = /goes back to the data that it had on (\w+)/.exec(plan)?.[1];

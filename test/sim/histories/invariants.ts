@@ -1,4 +1,5 @@
 import type { Finding } from "../../../src/health/finding.ts";
+import { HOLD_ERRORS } from "../programs/protect.ts";
 import type { Simulator } from "../simulator.ts";
 import { Choices } from "./choices.ts";
 import type { Command } from "./history.ts";
@@ -41,6 +42,7 @@ export class Invariants {
     sim.clock.every(2_000, () => {
       this.choices.spreadNews();
       this.followHa();
+      this.excuseFullPools();
       if (sim.clock.monotonic() % 30_000 < 2_000 || this.choices.hasNewInstance()) this.write();
       for (const id of ids) this.violation ??= this.instances.violation(id);
     });
@@ -50,6 +52,13 @@ export class Invariants {
     this.followHa();
     for (const id of this.ids) this.writes.write(id);
     this.choices.follow();
+  }
+
+  /** docs/failback.md names this limit: without a failover, only a snapshot keeps the next run from rolling a volume back. */
+  private excuseFullPools(): void {
+    for (const node of this.sim.nodes.filter(({ files }) => files.has(HOLD_ERRORS)))
+      for (const id of this.movedByProxmox)
+        if (node.db.guests.get(id)?.node !== node.name) this.writes.giveUpUnreplicated(node, `-${id}-disk`);
   }
 
   private followHa(): void {

@@ -15,6 +15,7 @@ export async function operate(setup: Setup, invocation: Invocation, run: Event["
   sim.log.push(`-- on ${here.name}: ${command} (${node.name}, ${guest}, ${run})`);
   const work: Work<unknown> = (cluster, ui) =>
     Promise.race([workOf(setup, invocation)(cluster, ui), sim.wait(PATIENCE_MS)]);
+  const removedBefore = new Set(removed);
   try {
     const outcome = await sim.runUntilKilled(here.name, typeof run === "number" ? run : Infinity, work);
     const end = outcome === "killed" ? outcome : outcome.result === undefined ? "nothing to do" : "completed";
@@ -26,9 +27,8 @@ export async function operate(setup: Setup, invocation: Invocation, run: Event["
     sim.log.push(`-- ${error}`);
     return code;
   } finally {
-    for (const one of removed)
-      if (sim.nodes.every(({ isStandalone, db }) => isStandalone || db.nodeNames.includes(one.name)))
-        removed.delete(one);
+    // A node that the command has failed to remove may boot again.
+    for (const one of removed.difference(removedBefore)) if (here.db.nodeNames.includes(one.name)) removed.delete(one);
   }
 }
 

@@ -1,10 +1,12 @@
 import { diagnoseCluster } from "../../../src/health/doctor.ts";
 import type { Finding } from "../../../src/health/finding.ts";
 import { LEAVE_STATE } from "../../../src/pve/state/leave.ts";
+import { HA_NOTE } from "../../../src/pve/ha/disarm.ts";
+import type { SimNode } from "../world.ts";
 import { simulate } from "../simulator.ts";
 import { doByHand, runJobs } from "./by-hand.ts";
 import { cause, endFailures } from "./failures.ts";
-import { BY_HAND, COMMANDS, type Event, eventsOf, FAILURES, type History } from "./history.ts";
+import { BY_HAND, COMMANDS, type Command, type Event, eventsOf, FAILURES, type History } from "./history.ts";
 import { invocationOf, operate } from "./operator.ts";
 import { layoutOf, type Setup, setUp } from "./setup.ts";
 
@@ -72,9 +74,7 @@ async function finish(setup: Setup, { outcomes }: Played): Promise<void> {
   };
   endFailures(setup);
   await sim.wait(20_000);
-  // A host that has half left is in no cluster until its owner runs the command again.
-  for (const here of sim.nodes.filter(({ isOn, files }) => isOn && files.has(LEAVE_STATE.path)))
-    await operate(setup, { command: "leave", here, node: here, guest: "" }, "wait");
+  await repairMembership(setup, outcomes);
   await runJobs(sim);
   await settle();
   const findings = invariants.unsettled() ? await diagnose(setup) : undefined;
@@ -89,6 +89,25 @@ async function finish(setup: Setup, { outcomes }: Played): Promise<void> {
   network?.check();
   if (network)
     outcomes.push({ what: "an offsite guest", end: network.assertReachable() ? "completed" : "none" });
+}
+
+/** These may leave corosync stopped or HA disarmed. Unlike a failover, nothing finishes them without the owner. */
+const NEED_THE_OWNER = ["leave", "recover --keep", "doctor --fix", "follow doctor", "remove", "up"];
+
+async function repairMembership(setup: Setup, outcomes: Played["outcomes"]): Promise<void> {
+  const { sim } = setup;
+  const run = (command: Command, here: SimNode) => operate(setup, { command, here, node: here, guest: "" }, "wait");
+  const finishLeaving = async () => {
+    for (const node of sim.nodes) if (node.isOn && node.files.has(LEAVE_STATE.path)) await run("leave", node);
+  };
+  if (outcomes.every(({ what, end }) => end === "completed" || !NEED_THE_OWNER.includes(what))) return;
+  await finishLeaving();
+  const members = sim.nodes.filter(({ isOn, isStandalone }) => isOn && !isStandalone);
+  const here = members.find(({ isMounted }) => isMounted);
+  if (!here || members.every((node) => node.canWrite && node.read(HA_NOTE) === undefined)) return;
+  await run("doctor --fix", here);
+  await sim.wait(30_000);
+  await finishLeaving();
 }
 
 /** Runs `doctor` in the cluster, and on each host that is outside it. */

@@ -28,6 +28,14 @@ export class Writes {
         this.giveUp(contentOf(volume).slice(volume.origin?.data.length));
   }
 
+  /** Gives up what was written to a node's volumes of this name since their last sync. */
+  giveUpUnreplicated(node: SimNode, volumeName: string): void {
+    for (const [name, { data, snapshots }] of node.volumes) {
+      const synced = snapshots.find((one) => one.name.startsWith("__replicate_"));
+      if (name.includes(volumeName) && synced) this.giveUp(data.slice(synced.data.length));
+    }
+  }
+
   /** Returns a write that exists nowhere. */
   destroyed(): string | undefined {
     return this.missingFrom((_node, _name, volume) => contentOf(volume));

@@ -91,6 +91,8 @@ function manage(master: SimNode, { disarm, node_status: nodes, service_status: s
   if (disarm) return;
   const { db, ring, world } = master;
   const requested = requestedStates(db);
+  // A master measures with its own clock, so the clocks of earlier masters do not matter.
+  const nowS = world.clock.monotonic() / 1000;
   const online = ring.map(({ name }) => name);
   for (const name of online) nodes[name] = "online";
   for (const sid of Object.keys(services)) if (!requested.has(sid)) delete services[sid];
@@ -102,9 +104,9 @@ function manage(master: SimNode, { disarm, node_status: nodes, service_status: s
     services[sid] = Object.assign(service, { node: owner });
     if (online.includes(owner) && service.state !== "fence") service.missed = undefined;
     else if (!["freeze", "error", "disabled"].includes(service.state)) {
-      service.missed ??= world.seconds;
-      if (world.seconds - service.missed >= FENCE_S) [service.state, nodes[owner]] = ["fence", "fence"];
-      if (world.seconds - service.missed < RECOVER_S) continue;
+      service.missed ??= nowS;
+      if (nowS - service.missed >= FENCE_S) [service.state, nodes[owner]] = ["fence", "fence"];
+      if (nowS - service.missed < RECOVER_S) continue;
       // This assumes a node affinity rule that prefers the nodes with a replica.
       const others = online.filter((name) => name !== owner);
       const to =

@@ -9,7 +9,7 @@ import { POOL, takeSnapshot } from "./zfs.ts";
 /* What src/pve/zfs/protect.sh does, step for step. The script itself is tested in test/unit. */
 
 const KNOWN = "/var/lib/tailmox/replicated";
-const HOLD_ERRORS = "/run/tailmox/hold-errors";
+export const HOLD_ERRORS = "/run/tailmox/hold-errors";
 const COMPARE = "tailmox-compare.service";
 
 const watchState = () => ({

@@ -5,6 +5,8 @@ import { play } from "../../sim/histories/play.ts";
 /* The shortest forms of random histories that have found a fault. */
 
 const VM = [{ kind: "vm", replicas: 1 }] as const;
+const BACKED_UP = [{ kind: "backup only", replicas: 0 }] as const;
+const KEEP_HOME = ["site loses internet", "failover", "block corosync", "recover --keep"] as const;
 
 const FOUND: Record<string, History> = {
   "a guest starts after a power failure that follows its migration": {
@@ -13,6 +15,10 @@ const FOUND: Record<string, History> = {
     guests: VM,
     events: ["migrate", "wait", { kind: "migrate", seconds: 1 }, "site loses power", "site gets power"],
   },
+"recover --keep starts the instance that a failover has stopped": { nodes: 2, guests: VM, events: KEEP_HOME },
+"recover --keep stops a restored instance": { nodes: 2, guests: BACKED_UP, events: KEEP_HOME },
+"recover --keep records the disk of a restored instance": { nodes: 3, homeNodes: 2, guests: BACKED_UP, events: KEEP_HOME },
+"recover --keep does not leave two instances on a shared disk": { nodes: 2, guests: [{ kind: "shared", replicas: 0 }], events: ["one-way partition", "crash", "failover", "boot", "recover --keep"] },
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
