@@ -38,7 +38,7 @@ import { backupStep } from "../shared-steps.ts";
 import { changesOf, type SideChange, wins } from "./compare-sides.ts";
 import { countOwnGuests, firstName, hasRemoved, readSides, runningTwice, type Side } from "./facts.ts";
 import { previewMerge } from "./merge-sides.ts";
-import { formatReversals, type Reversal, readReversals } from "./reversals.ts";
+import { assertNoSharedDiskInUse, formatReversals, type Reversal, readReversals } from "./reversals.ts";
 import { isReconnected, planSplitBrain } from "./split-brain.ts";
 
 interface RecoverOptions extends Consent {
@@ -174,6 +174,7 @@ async function resolveSplitBrain(
   if (!kept) throw notReached(keep);
   const discarded = sides.filter((side) => side !== kept);
   await assertCanDiscard(kept, discarded);
+  await assertNoSharedDiskInUse(discarded, reversals.get(kept) ?? []);
   const merge = await previewMerge(discarded, kept);
   const backupDir = interrupted?.backupDir ?? backupPath("recover");
   const plan = planSplitBrain({

@@ -1,5 +1,6 @@
 /** Guests stay where the kept side has them, so keeping a side reverses the failovers that it has not seen. */
 
+import { UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
 import { usableState } from "../../host/state-file.ts";
 import { openCluster } from "../../pve/cluster.ts";
@@ -58,6 +59,32 @@ async function readFailovers({ members: [{ shell, facts }] }: Side) {
     ...decisions.map(({ guest, id, replaces }) => ({ guest, ids: [id, ...replaces] })),
     ...older.map((one) => ({ guest: one.guest, ids: [nameOf(one)] })),
   ];
+}
+
+/** With quorum, the kept side may start a guest before tailmox can stop its other instance. Throws E_RUNS_TWICE. */
+export async function assertNoSharedDiskInUse(
+  discarded: readonly Side[],
+  reversals: readonly Reversal[],
+): Promise<void> {
+  for (const { guest, from, to } of reversals) {
+    const shell = discarded.flatMap(({ members }) => members).find(({ facts }) => facts.name === from)?.shell;
+    if (!shell) continue;
+    const setup = await readSetup(await readClusterConfig(shell), guest);
+    if (
+      !setup.disks.some(({ isShared }) => isShared) ||
+      !(await openCluster(shell).guests.isRunning(shell, setup))
+    )
+      continue;
+    throw new UserError(
+      "E_RUNS_TWICE",
+      `guest ${guest} is running on ${from}, and may start on ${to} as well`,
+      {
+        likely:
+          "the side to keep does not know about its failover, and two instances destroy a disk on shared storage",
+        fix: `to continue with the one on ${to}, run on ${from}: ${setup.tool} shutdown ${guest}, then run the same command again. Otherwise: tailmox recover --keep ${from}`,
+      },
+    );
+  }
 }
 
 /**

@@ -81,6 +81,27 @@ describe("recover --keep", () => {
       expect(node.find("/var/lib/tailmox/backups").map((path) => node.read(path))).toContain(users("eve"));
     }));
 
+  test("does not give quorum to a node that would start a guest whose shared disk is in use", () =>
+    simulate({}, async (sim) => {
+      await sim.addGuest("100", { disks: ["shared"] });
+      await sim.crash("pve1");
+      await sim.run("pve2", failover({ acceptRisks: ["alone"] }));
+      const [host = ""] = sim.runningOn("100");
+      await sim.partition("pve1");
+      await sim.boot("pve1");
+      sim.node("pve1").db.version += 1_000;
+      sim.node("pve1").stillConnects = "both ways";
+      expect(await errorOf(sim.run("pve1", keep("pve1")))).toMatchObject({
+        code: "E_RUNS_TWICE",
+        fix: expect.stringContaining(`run on ${host}: qm shutdown 100`),
+      });
+      sim.node(host).running.delete("100");
+      await sim.run("pve1", keep("pve1"));
+      await sim.partition();
+      await sim.wait(60_000);
+      expect(sim.runningOn("100")).toEqual(["pve1"]);
+    }));
+
   test("never proposes a side that reverses a failover, but obeys that choice and saves the newer data", () =>
     simulate({}, async (sim) => {
       await sim.addGuest("100", { replicas: ["pve2"] });
