@@ -108,7 +108,8 @@ function findSource(
     failovers.find((one) => nameOf(one) === begun?.source) ??
     own.findLast(({ detected }) => !detected) ??
     own[0];
-  if (source) return source;
+  // A record may only say that the guest ran twice.
+  if (source && (source.kept.length > 0 || source.backup)) return source;
   throw refusal(
     `its state from before the failover is not saved: it wrote nothing on ${target} after its last sync, or the saved changes were deleted`,
     `${keepPresent(returning)}. To go back in time, use a snapshot or a backup`,
