@@ -52,7 +52,6 @@ describeLab("the pools of two nodes run full", () => {
     await leaveFree("pve2", 4e6);
     unreplicated = await fillVolume(lab, "pve1", DISK, 12);
     expect(await lab.holds("pve1", "pvesr run --id 100-0")).toBe(false);
-    console.log(await lab.sh("pve1", "cat /var/log/pve/replicate/100-0"));
     expect(await says("pve1", "doctor --wait 30s", 1)).toContain("because rpool on pve2 ran out of space");
     expect(await says("pve1", "migrate 100 pve2 --yes", 4)).toMatch(/on pve2 lacks [\d.]+ MB/);
   });
@@ -82,14 +81,18 @@ describeLab("the pools of two nodes run full", () => {
     const areWaiting = async () => (await takeoversOn(lab, "pve2")).every(waitsForSpace) || undefined;
     await poll(120_000, 2_000, areWaiting);
     expect(await says("pve2", "failover")).toContain("rpool on pve1 has no space left");
-    expect(await says("pve2", "doctor --wait 30s", 1)).toContain("--unreplicated");
+    expect(await says("pve2", "doctor --wait 30s", 1)).toMatch(/rpool on pve1 is full.*--unreplicated/);
     // The files themselves are only in the lab's ZFS kernel.
-    await lab.sh("pve1", "mkdir -p /$(zfs list -Ho name | grep kept-120)");
-    expect(await says("pve2", "failover --unreplicated 120 --yes")).toContain(`On pve1: /${DATA}/kept-120-`);
-    expect(await lab.holds("pve1", `zfs-exec sh -c 'test -s /${DATA}/kept-120-*/lost'`)).toBe(true);
+    await lab.sh("pve1", "mkdir -p /run/mnt/tailmox/$(zfs list -Ho name | grep -o 'kept-120.*')");
+    expect(await says("pve2", "failover --unreplicated 120 --yes")).toContain(
+      "On pve1: /run/mnt/tailmox/kept-120-",
+    );
+    expect(await lab.holds("pve1", "zfs-exec sh -c 'test -s /run/mnt/tailmox/kept-120-*/lost'")).toBe(true);
 
     await says("pve2", "failover --unreplicated 120 --delete --yes");
-    expect(await lab.sh("pve1", `zfs get -Ho value readonly,setuid,devices ${SUBVOL}`)).toBe("off\non\non\n");
+    expect(await lab.sh("pve1", `zfs get -Ho value readonly,setuid,devices,mountpoint ${SUBVOL}`)).toBe(
+      `off\non\non\n/${SUBVOL}\n`,
+    );
   });
 
   test("with a little space, changes that fit nowhere else are saved where they are", async () => {
@@ -114,10 +117,9 @@ describeLab("the pools of two nodes run full", () => {
       expect(await lab.sh(host, "zfs list -Ho name,userrefs -t all")).not.toMatch(/kept-|\t[1-9]/);
   });
 
-  /** Runs tailmox, prints what it says, and returns that as one line. */
+  /** Runs tailmox, and returns what it says as one line. */
   async function says(host: string, words: string, status = 0): Promise<string> {
     const { exitCode, text } = await lab.tailmox(host, ...words.split(" "));
-    console.log(`root@${host}:~# tailmox ${words}\n${text}`);
     expect(exitCode).toBe(status);
     return text.replace(/\s+/g, " ");
   }

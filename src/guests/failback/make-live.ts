@@ -92,6 +92,8 @@ async function exchange(node: PveNode, change: DataSwitch, { volume, saved }: Da
   await snapshotSaved(node, old);
   const own = await node.zfs.ownProperties(volume);
   for (const name of READ_ONLY.filter((one) => one in own)) await zfs.inherit(volume, name);
+  // mount-saved.sh moves the mount point there if the pool is full.
+  if (own.mountpoint?.startsWith("/run/")) await zfs.inherit(volume, "mountpoint");
   // Proxmox cannot roll back past a snapshot that it does not know. An origin stays, because it has a clone.
   const origin = old.origin.split("@")[1];
   const pins = live.snapshots.filter((one) => isPin(one) && !one.isHeld && one.name !== origin);

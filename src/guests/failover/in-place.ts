@@ -33,7 +33,7 @@ export async function setAside(failed: PveNode, home: PveNode, volume: Dataset, 
   const part = await readPart();
   if (part && part.snapshots.length > 0 && extraSnapshots(volume, part).length === 0)
     await home.zfs.destroy(name);
-  await failed.zfs.rename(volume.name, name);
+  await rename(failed, volume.name, name);
 }
 
 /** A volume between steps 1 and 3. */
@@ -94,8 +94,19 @@ export async function discardChanges(failed: PveNode, { saved, running, base }: 
   const ofContainer = isFileSystem(running) ? ["setuid", "devices"] : [];
   for (const property of ["readonly", ...ofContainer])
     await failed.zfs.revertToReceived(saved.name, property);
-  await failed.zfs.revertToReceived(saved.name, "refreservation").catch(unlessOutOfSpace);
-  await failed.zfs.rename(saved.name, running.name);
+  // The mount point changes even if the mount then fails, and the job's next run brings the reservation.
+  for (const property of ["refreservation", ...(isFileSystem(running) ? ["mountpoint"] : [])])
+    await failed.zfs.revertToReceived(saved.name, property).catch(unlessOutOfSpace);
+  await rename(failed, saved.name, running.name);
+}
+
+/** A full pool may rename a file system, and then fail to mount it under its new name. */
+async function rename({ zfs }: PveNode, from: string, to: string): Promise<void> {
+  await zfs.rename(from, to).catch(async (error: unknown) => {
+    unlessOutOfSpace(error);
+    const found = await zfs.selected([from, to]);
+    if (found.has(from) || !found.has(to)) throw error;
+  });
 }
 
 function isFileSystem({ name }: Dataset): boolean {

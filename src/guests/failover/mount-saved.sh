@@ -8,7 +8,12 @@ since=$3
 mounted=$(zfs get -Ho value mounted "$1")
 if [ "$mounted" != - ]; then
   zfs set readonly=on setuid=off devices=off "$1"
-  [ "$mounted" = yes ] || zfs mount "$1"
+  if [ "$mounted" != yes ] && ! said=$(zfs mount "$1" 2>&1); then
+    case $said in *'No space left'* | *'quota exceeded'*) ;; *) echo "$said" >&2; exit 1 ;; esac
+    # A full pool has no space for the mount point (docs/facts/zfs.md#full-pools).
+    zfs set mountpoint="/run$2" "$1"
+    [ "$(zfs get -Ho value mounted "$1")" = yes ] || zfs mount "$1"
+  fi
   list "$(zfs get -Ho value mountpoint "$1")"
   exit
 fi

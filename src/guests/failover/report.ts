@@ -220,6 +220,9 @@ export function formatWholeDisks(failover: Failover, volumes: readonly MountedVo
       ),
       ...(isContainer ? [] : folders.map((folder) => `  umount ${folder}`)),
       `  zfs set readonly=off ${isContainer ? "setuid=on devices=on " : ""}${dataset}`,
+      ...(folders.some((folder) => folder.startsWith("/run/"))
+        ? [`  zfs inherit mountpoint ${dataset}`]
+        : []),
       `  zfs rename ${dataset} ${name}`,
       `  ${isContainer ? "pct" : "qm"} rescan --vmid ${guest}`,
     ];

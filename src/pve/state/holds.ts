@@ -91,7 +91,7 @@ export function protectionOf(
     isNeeded: takesPart && (text("pools") ?? "").trim() !== "",
     isRunning: /^ActiveState=active$/m.test(unit(PROTECT_UNIT)),
     isComparisonBroken: /^Result=exit-code$/m.test(unit(COMPARE_UNIT)),
-    holdErrors: plain(lastLines(text("holdErrors") ?? "", 2)),
+    holdErrors: plain(lastLines([...new Set(text("holdErrors")?.split("\n"))].join("\n"), 2)),
     copyErrors: copyErrors && plain(lastLines(copyErrors, 2)),
     notPutBack: holds?.notPutBack,
     held: holds?.guests ?? [],

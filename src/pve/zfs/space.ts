@@ -10,7 +10,7 @@ export interface PoolSpace {
   readonly name: string;
   readonly freeBytes: number;
   readonly totalBytes: number;
-  /** The VMIDs that have a volume there. */
+  /** The VMIDs that have a volume or saved data there. */
   readonly guests: readonly string[];
   /** The volumes that can take no more data. One without thin provisioning still has its reservation. */
   readonly fullVolumes: readonly string[];
@@ -29,7 +29,7 @@ export function parseSpace(text: string): Map<string, PoolSpace> {
       { name, freeBytes: Number(free), totalBytes: Number(used) + Number(free) },
     ]),
   );
-  const volumes = text.matchAll(/^(.+)\/(?:vm|subvol|base|basevol)-(\d+)-[^/\t]+(?=\t)/gm);
+  const volumes = text.matchAll(/^(.+)\/(?:vm|subvol|base|basevol|kept)-(\d+)-[^/\t]+(?=\t)/gm);
   const spaces = new Map<string, PoolSpace>();
   for (const [parent, own] of Map.groupBy(volumes, ([, parent = ""]) => parent)) {
     const dataset = all.get(parent);

@@ -99,6 +99,14 @@ describe("mount-saved.sh", () => {
     expect(mount({ zfs }, "9999999999").stdout).toBe("at /mnt/kept\n");
   });
 
+  test.each([
+    ["No space left on device", true],
+    ["encryption key not loaded", false],
+  ])("after the error %p, moving the mount point out of the pool is %p", (error, isMoved) => {
+    const { calls } = mount({ zfs: `case $1 in get) echo no ;; mount) echo ${error} >&2; exit 1 ;; esac` });
+    expect(calls.some((call) => call.startsWith("zfs set mountpoint="))).toBe(isMoved);
+  });
+
   test("mounts the known file systems of a zvol read-only", () => {
     const { stdout, calls } = mount({});
     expect(stdout).toBe("at /run/saved/kept-part1\n");
