@@ -60,7 +60,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/preflight": 67,
   "scenarios/qdevice-and-nodes": 200,
   "scenarios/qdevice-down": 210,
-  "scenarios/recover": 250,
+  "scenarios/recover": 380,
   "scenarios/refusals": 560,
   "scenarios/remove": 730,
   "scenarios/renumber": 240,
