@@ -189,6 +189,8 @@ function replaceDatabases(members: readonly PartitionNode[], kept: Side, backupD
           await swapDatabase(writer, database, version);
         });
       }
+      // Both sides now have the marks of the open periods, so later changes need new ones in case the split goes on.
+      await Promise.all([...kept.members, ...members].map(({ shell }) => keepCopy(shell, "anew")));
       return `version ${version}`;
     },
   };

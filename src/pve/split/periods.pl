@@ -7,7 +7,7 @@
 #   /var/lib/tailmox/periods/ID.base   /etc/pve at its start
 #   /var/lib/tailmox/periods/ID.last   the last /etc/pve that had the mark, if anything has changed
 #
-# A copy is the line "nodes NAME...", and a line "HEX PATH" for each file.
+# A copy is the line "nodes NAME...", and a line "HEX PATH" for each file. The argument "anew" ends the open period.
 use strict;
 
 # The tests run this script against a directory of their own.
@@ -105,7 +105,7 @@ sub update_last {
   save("$kept/$open.last", $copy) unless $is_same;
 }
 
-$open = "-" if $has_shrunk || $is_complete || !$is_marked{$open} || !-e "$kept/$open.base";
+$open = "-" if $ARGV[0] eq "anew" || $has_shrunk || $is_complete || !$is_marked{$open} || !-e "$kept/$open.base";
 
 # This comes first, so that nothing piles up while a full disk ends each round early.
 my $is_settled = $is_complete && !$has_grown;

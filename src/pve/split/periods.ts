@@ -98,10 +98,10 @@ export async function markPeriod(node: Host, id: string): Promise<void> {
 const TRY_LATER = 75;
 
 /**
- * Brings a node's copy of /etc/pve up to date now. It does nothing on a node without the script. Throws
- * E_COMMAND_FAILED.
+ * Brings a node's copy of /etc/pve up to date now, and with "anew" begins a new period. It does nothing on a node
+ * without the script. Throws E_COMMAND_FAILED.
  */
-export async function keepCopy(node: Host): Promise<void> {
+export async function keepCopy(node: Host, ...mode: [] | ["anew"]): Promise<void> {
   if ((await node.text(PERIODS_SCRIPT)) === undefined) return;
   await node.change({ what: `write a copy of /etc/pve to ${PERIODS}`, undo: "nothing" }, async (writer) => {
     const failure = (likely: string) =>
@@ -110,7 +110,9 @@ export async function keepCopy(node: Host): Promise<void> {
         fix: `on ${node.name}, check df /var/lib/tailmox and pvecm status, then run the same command again`,
       });
     const isKept = await waitFor(30_000, 500, async () => {
-      const { exitCode, stderr } = await writer.run(["perl", PERIODS_SCRIPT], { timeoutMs: 120_000 });
+      const { exitCode, stderr } = await writer.run(["perl", PERIODS_SCRIPT, ...mode], {
+        timeoutMs: 120_000,
+      });
       if (exitCode !== 0 && exitCode !== TRY_LATER) throw failure(lastLines(stderr, 2));
       return exitCode === 0;
     });

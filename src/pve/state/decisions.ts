@@ -3,7 +3,7 @@ import { line } from "../../host/json.ts";
 import type { StateFile } from "../../host/state-file.ts";
 import { nodeName } from "../membership.ts";
 
-export const DECISIONS_FILE = "/etc/pve/tailmox-decisions.json";
+const DECISIONS_FILE = "/etc/pve/tailmox-decisions.json";
 
 const decisionJson = z.object({
   guest: z.string().regex(/^\d{1,9}$/),

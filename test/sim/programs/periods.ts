@@ -91,8 +91,10 @@ export function keepPeriods(node: SimNode): boolean {
 }
 
 export const programs: Record<string, Program> = {
-  perl({ node, args: [path] }) {
+  perl({ node, args: [path, mode] }) {
     if (path !== PERIODS_SCRIPT) return undefined;
+    if (mode === "anew")
+      Object.assign(node.remember(lastRound), { open: undefined, idleWithQuorum: undefined });
     if (!keepPeriods(node)) throw new Exit("", 75);
     return "";
   },

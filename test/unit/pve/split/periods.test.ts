@@ -36,9 +36,9 @@ const node: Reader = {
   text: async (path) => (existsSync(root + path) ? readFileSync(root + path, "utf8") : undefined),
 };
 
-async function runScript(): Promise<number | null> {
+async function runScript(...args: string[]): Promise<number | null> {
   const env = { TAILMOX_ROOT: root, PATH: `${root}/bin:${process.env.PATH}` };
-  return (await run(["perl", join(projectDir, "src/pve/split/periods.pl")], { env })).exitCode;
+  return (await run(["perl", join(projectDir, "src/pve/split/periods.pl"), ...args], { env })).exitCode;
 }
 
 async function round(online: readonly string[], { quorate = 1, status = 0 } = {}): Promise<void> {
@@ -119,6 +119,17 @@ test("what the other side has seen before a second node went missing is not lost
   await round(["pve1", "pve2"]);
   fork();
   await round(["pve1"], { quorate: 0 });
+  setUsers("ours");
+  await round(["pve1"]);
+  otherSideWins();
+  expect(await lostUsers()).toEqual([["shared", "ours"]]);
+});
+
+test("after recover has given the database to the other side, later changes get a mark of their own", async () => {
+  setUsers("shared");
+  await round(["pve1"]);
+  fork();
+  await runScript("anew");
   setUsers("ours");
   await round(["pve1"]);
   otherSideWins();
