@@ -83,7 +83,10 @@ async function contactFor(
   const found = status.members.length === 1 ? undefined : await findContact(cluster, leaving, status);
   if (found && "host" in found) {
     const failovers = await failoversWith(found.host, leaving.node);
-    const held = (await readHolds(here)).filter(
+    // An interrupted run that has stopped pmxcfs is past the replicas. The loss of quorum has caused new holds, which
+    // nothing can release before this host is standalone.
+    const isMounted = (await here.text("/etc/pve/.members").catch(() => "")) !== undefined;
+    const held = (isMounted ? await readHolds(here) : []).filter(
       ({ isOwn, guest }) => !isOwn && !failovers.some((failover) => failover.guest === guest),
     );
     throwAll([

@@ -40,6 +40,7 @@ import { forgetRights } from "../remove/forget-rights.ts";
 import { HA_FILES, JOB_FILES, type Parting } from "../remove/references.ts";
 import { readRootKey } from "../steps/authorize.ts";
 import { type Contact, connectAll } from "./facts.ts";
+import { leftDiskWarnings } from "./left-disks.ts";
 import { planQdeviceOfLeave, type QdeviceOfLeave } from "./qdevice.ts";
 import { isStandalone, leaveHere, makeKeys } from "./standalone.ts";
 
@@ -94,6 +95,7 @@ export async function planLeaving(
           ]),
       ...(migration.kind === "revert" ? [`On ${node} only, this will also ${migration.title}.`] : []),
       ...(migration.kind === "unknown" ? [migration.warning] : []),
+      ...(contact ? await leftDiskWarnings(contact.host, leaving) : []),
       ...network.warnings,
       ...(there?.warnings ?? []),
       ...qdevice.notes,

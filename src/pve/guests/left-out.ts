@@ -204,7 +204,7 @@ export function diskOf({ key, value }: SettingChange): string | undefined {
   return volume?.storageId !== undefined && !volume.isCdrom ? volume.volid : undefined;
 }
 
-function disksOf(records: readonly Pick<AdjustmentRecord, "adjustments">[]): string[] {
+export function disksOf(records: readonly Pick<AdjustmentRecord, "adjustments">[]): string[] {
   const removed = records
     .flatMap(({ adjustments }) => adjustments)
     .filter((one) => one.value === undefined && !isHibernation(one));

@@ -36,6 +36,16 @@ test("HA and replication end before the node leaves, and its SSH key is revoked 
     ]);
   }));
 
+test("a leave resumes despite the holds that its own interruption has caused", () =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve2"] });
+    for (let changes = 1; sim.node("pve2").isMounted; changes++) {
+      await sim.runUntilKilled("pve2", changes, leave());
+      await sim.wait(30_000);
+    }
+    expect((await sim.run("pve2", leave())).outcome).toBe("left");
+  }));
+
 describe("leave refuses", () => {
   const refused = (sim: Simulator, message: RegExp) =>
     expectRefusal(sim, () => sim.run("pve2", leave()), message);
