@@ -94,8 +94,29 @@ export async function planTableRemoval(reader: Reader, parting: Parting): Promis
       return "removed";
     },
   };
-  const owners = new Map([...(await readGuestNumbers(reader)), ...parting.homes]);
-  return { steps: [step], warnings: homeWarnings(table, parting, owners) };
+  const before = await readGuestNumbers(reader);
+  const owners = new Map([...before, ...parting.homes]);
+  return {
+    steps: [step],
+    warnings: [...homeWarnings(table, parting, owners), ...wiringWarnings(table, parting, before)],
+  };
+}
+
+/** `remove` moves a guest's configuration as it is, with the bridges of the removed node. */
+function wiringWarnings(
+  { lans, cards }: NetworkTable,
+  { node, gone, homes }: Parting,
+  before: ReadonlyMap<string, string>,
+): string[] {
+  const ids = cards.flatMap(({ guest, lan: id }) => {
+    const [lan, to = node] = [lans.find((one) => one.id === id), homes.get(guest)];
+    const isMoved = before.get(guest) === node && !gone.has(guest);
+    return lan && isMoved && isOnLan(lan, node) && !isOnLan(lan, to) ? guest : [];
+  });
+  if (ids.length === 0) return [];
+  return [
+    `!! After the removal, ${formatGuests([...new Set(ids)])} would start on another site's LAN. To correct that, run: tailmox doctor --fix`,
+  ];
 }
 
 /** A damaged table must not keep a node in the cluster. `doctor` reports it. */

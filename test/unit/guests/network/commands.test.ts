@@ -6,6 +6,7 @@ import { listNetwork } from "../../../../src/guests/network/list.ts";
 import { networkLines } from "../../../../src/guests/network/list-lines.ts";
 import { repairCards } from "../../../../src/guests/network/rewire.ts";
 import { setAddress, setHome } from "../../../../src/guests/network/set.ts";
+import { repairCluster } from "../../../../src/health/doctor.ts";
 import { parseState } from "../../../../src/host/state-file.ts";
 import { unitPath } from "../../../../src/host/unit.ts";
 import { leaveCluster } from "../../../../src/membership/leave/leave.ts";
@@ -307,4 +308,23 @@ test("remove keeps the home LAN of an offsite guest without its node", () =>
     expect(tableOn(sim)?.lans.map(({ bridges }) => Object.keys(bridges))).toEqual([[], ["pve2", "pve3"]]);
     await sim.wait(30_000);
     expect((await sim.run("pve2", listNetwork)).guests).toMatchObject([{ reachableFrom: ["tailnet"] }]);
+  }));
+
+test("the advice of remove keeps a guest that it moves off the other site's LAN", () =>
+  simulate(SITES, async (sim) => {
+    await prepare(sim);
+    await sim.enableNetwork();
+    await sim.crash("pve1");
+    const options = { ...YES, node: "pve1", acceptRisks: [], plane: undefined };
+    await sim.run("pve2", (cluster, ui) => removeFromCluster(cluster, options, ui));
+    expect(sim.output.join()).toContain("guest 100 would start on another site's LAN");
+    await sim.run("pve2", async (cluster, ui) => {
+      await repairCluster(
+        cluster,
+        { ...YES, withinMs: 8_000, repairCards: (id) => repairCards(cluster, id) },
+        ui,
+      );
+      await cluster.guests.start(cluster.here, { id: "100", tool: "qm" });
+    });
+    expect(plugsOf(sim, "100")).toEqual(["pve2:tmx1"]);
   }));
