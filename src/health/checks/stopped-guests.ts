@@ -5,7 +5,14 @@ import type { Finding } from "../finding.ts";
 import { instanceOf } from "./instances.ts";
 
 /** These findings know why a guest is off, or why it must not simply be started. */
-const EXPLANATIONS = ["guest-left-off", "guest-stray", "move-unfinished", "undo-unfinished", "split"];
+const EXPLANATIONS = [
+  "guest-left-off",
+  "guest-stray",
+  "move-unfinished",
+  "undo-unfinished",
+  "upgrade-unfinished",
+  "split",
+];
 
 /**
  * Finds the guests that should run, and that Proxmox itself has left off: it starts them only once per boot, and not

@@ -74,7 +74,12 @@ export class Choices {
 
   /** Ends the validity of all choices but the last one, of which every node has learnt. */
   confirm(id: string): void {
-    this.valid.set(id, this.validOf(id).slice(-1).map((one) => ({ ...one, informed: new Set(this.sim.nodes) })));
+    this.valid.set(
+      id,
+      this.validOf(id)
+        .slice(-1)
+        .map((one) => ({ ...one, informed: new Set(this.sim.nodes) })),
+    );
   }
 
   hasNewInstance(): boolean {
@@ -88,7 +93,10 @@ export class Choices {
       const announced = this.announced.get(id) ?? [];
       const choice = this.seen.has(disks)
         ? undefined
-        : announced.find(({ nodes, tips }) => nodes.includes(node) && tips?.some((tip) => disks[0]?.data.includes(tip)) !== false);
+        : announced.find(
+            ({ nodes, tips }) =>
+              nodes.includes(node) && tips?.some((tip) => disks[0]?.data.includes(tip)) !== false,
+          );
       this.seen.add(disks);
       if (this.lastWrites.get(before) === node) this.lastWrites.delete(before);
       this.lastWrites.set(write, node);

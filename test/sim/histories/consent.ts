@@ -1,3 +1,4 @@
+import { basename } from "node:path";
 import type { Ui } from "../../../src/host/ui.ts";
 import type { Invocation } from "./commands.ts";
 import type { Setup } from "./setup.ts";
@@ -15,7 +16,7 @@ export function watchPlans<T extends Ui>(setup: Setup, invocation: Invocation, u
 function accept(setup: Setup, invocation: Invocation, plan: string): void {
   const { ids, invariants } = setup;
   const { command, here, node } = invocation;
-  const guests = ids.filter((id) => here.db.guests.get(id)?.node === node.name && plan.includes(id));
+  const isOnNode = (id: string) => [here, node].some(({ db }) => db.guests.get(id)?.node === node.name);
   // Quorum is forced only with --accept-risk node-is-off. Any guest may then be moved on one side only.
   if (plan.includes("lower the expected votes")) for (const id of ids) invariants.instances.allowTwice(id);
   if (plan.includes("This permanently destroys unreplicated data")) invariants.writes.giveUpSaved(plan);
@@ -23,13 +24,15 @@ function accept(setup: Setup, invocation: Invocation, plan: string): void {
     invariants.writes.giveUpUnreplicated(setup.sim.node(name), volume);
   for (const id of ids.filter((one) => new RegExp(`reverses the failover of [^.]*${one}`).test(plan)))
     invariants.choices.announce(id, command, node.ring);
-  if (command === "remove") for (const id of guests) invariants.givenUp.add(id);
+  if (command === "remove") for (const id of ids.filter(isOnNode)) invariants.givenUp.add(id);
+  for (const [name, { data }] of command === "leave" ? here.volumes : [])
+    if (plan.includes(`:${basename(name)} stays on this host`)) invariants.writes.giveUp(data);
   if (command === "recover --keep") keepSide(setup, invocation);
   const origin = /goes back to the data that it had on (\w+)/.exec(plan)?.[1];
   if (origin) invariants.choices.announceUndo(invocation.guest, setup.sim.node(origin));
   if (command !== "failover") return;
   const isWarned = node.isOn && plan.includes(`If ${node.name} is unreachable but still running`);
-  for (const id of guests) {
+  for (const id of ids.filter((one) => new RegExp(`^(?:reassign|restore|start) .*${one}`, "m").test(plan))) {
     invariants.choices.announce(id, command, here.ring);
     // A warning about a node that is still running is not enough for a shared disk.
     if (
@@ -41,8 +44,11 @@ function accept(setup: Setup, invocation: Invocation, plan: string): void {
 }
 
 /** `recover --keep` may prefer any instance on the kept side. */
-function keepSide({ ids, invariants }: Setup, { command, node }: Invocation): void {
+function keepSide({ sim, ids, invariants }: Setup, { command, node }: Invocation): void {
   for (const id of ids) {
+    // The command reaches both sides, so it must not let a second instance open a shared disk.
+    if (sim.shared.has(`shared:vm-${id}-disk-0`) && sim.runningOn(id).length < 2)
+      invariants.instances.forbidTwice(id);
     const host = node.ring.find(({ running }) => running.has(id));
     if (host) invariants.choices.choose(id, command, host, true);
   }

@@ -126,7 +126,7 @@ function eventOf(...kinds: readonly Event["kind"][]): fc.Arbitrary<Event> {
 
 const anyEvent = eventOf(...BY_HAND, ...FAILURES, ...COMMANDS);
 const failover = eventOf("failover");
-const reaction = eventOf("failover", "failover", "failover", "recover", "move by hand");
+const reaction = eventOf("failover", "failover", "failover", "move by hand");
 const aftermath = [
   eventOf("wait", "wait", "wait", "run jobs"),
   eventOf(
@@ -152,6 +152,7 @@ const EPISODES: readonly (readonly [weight: number, ...events: fc.Arbitrary<Even
   [1, eventOf("stop corosync"), eventOf("doctor --fix", "follow doctor")],
   [2, eventOf("crash", "site loses power", "partition", "one-way partition"), reaction],
   [1, eventOf("crash"), reaction, eventOf("remove")],
+  [1, eventOf("site loses power"), eventOf("recover"), reaction],
   [3, eventOf("crash"), reaction, eventOf("boot"), ...aftermath],
   [1, eventOf("crash"), failover, meanwhile, eventOf("boot"), ...aftermath],
   [

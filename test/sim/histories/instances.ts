@@ -16,6 +16,10 @@ export class Instances {
     this.lastOutageMs = this.sim.clock.monotonic();
   }
 
+  forbidTwice(id: string): void {
+    this.allowed.delete(id);
+  }
+
   /** Call this every few seconds. */
   violation(id: string): string | undefined {
     const { nodes, clock } = this.sim;

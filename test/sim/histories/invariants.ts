@@ -7,7 +7,13 @@ import { Instances } from "./instances.ts";
 import { Writes } from "./writes.ts";
 
 /** The findings that say that a guest does not run as it should. Others, such as "kept", merely mention its VMID. */
-const NOT_RUNNING = ["guest-left-off", "guest-stray", "undo-unfinished", "move-unfinished"];
+const NOT_RUNNING = [
+  "guest-left-off",
+  "guest-stray",
+  "undo-unfinished",
+  "move-unfinished",
+  "upgrade-unfinished",
+];
 
 /**
  * What must hold in every history. consent.ts has what the owner gives up by accepting a plan.
@@ -90,7 +96,10 @@ export class Invariants {
         this.violation ??= "a command has cost the quorum";
     };
     // These restart corosync, or change between one vote and two, so they only have to end with quorum.
-    const mayInterrupt = command === "recover --keep" || (command === "leave" && on.length <= 2) || (command === "up" && on.length === 1);
+    const mayInterrupt =
+      command === "recover --keep" ||
+      (command === "leave" && on.length <= 2) ||
+      (command === "up" && on.length === 1);
     const stop = sim.clock.every(2_000, () => mayInterrupt || check());
     if ((await running.finally(stop)) === "completed") check();
   }
@@ -115,7 +124,7 @@ export class Invariants {
     if (host && !second && host.db.guests.get(id)?.node === host.name)
       return isGivenUp ? undefined : this.choices.violation(id, host);
     const expected = this.movedByProxmox.has(id) ? [...NOT_RUNNING, "guest-off"] : NOT_RUNNING;
-    const isNamed = findings.some((one) => one.guest === id && expected.includes(one.id));
+    const isNamed = findings.some((one) => one.what.includes(id) && expected.includes(one.id));
     if (isNamed || (!host && (isGivenUp || this.shutDown.has(id)))) return undefined;
     const state = second ? "runs twice" : host ? "runs on a node that does not own it" : "is off";
     return `guest ${id} ${state}, and doctor does not say so: it finds ${findings.map((one) => one.id).join(", ")}`;

@@ -11,7 +11,7 @@ const LAG_MS = 6_000;
 /**
  * What must hold in every history with `tailmox network enable`, for guests whose home is the site of pve1:
  *
- * 1. No guest is on another site's LAN, unless HA or an administrator has put it there.
+ * 1. No guest is on another site's LAN, unless HA or an administrator has put it there, or `remove` has warned of it.
  * 2. At most one running node advertises an address, and only with quorum.
  * 3. The routes that the owner advertises stay.
  * 4. No node is the proxy of a guest that is at home.
@@ -51,7 +51,10 @@ export class NetworkInvariants {
       ({ name, ports }) =>
         !isHome(name) && ports.some(({ guest, bridge }) => guest === id && bridge === "vmbr0"),
     );
-    const isByOthers = () => sim.log.some((line) => /HA recovers|^-- (?:move|migrate) by hand/.test(line));
+    const isByOthers = () =>
+      sim.log.some((line) =>
+        /HA recovers|^-- (?:move|migrate) by hand|would start on another site's LAN/.test(line),
+      );
     return [
       ...strays.filter(() => !isByOthers()).map(({ name }) => `guest ${id} is on the LAN of ${name}`),
       ...advertisers

@@ -28,7 +28,8 @@ export async function operate(setup: Setup, invocation: Invocation, run: Event["
     return code;
   } finally {
     // A node that the command has failed to remove may boot again.
-    for (const one of removed.difference(removedBefore)) if (here.db.nodeNames.includes(one.name)) removed.delete(one);
+    for (const one of removed.difference(removedBefore))
+      if (here.db.nodeNames.includes(one.name)) removed.delete(one);
   }
 }
 

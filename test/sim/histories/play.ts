@@ -1,9 +1,9 @@
 import { diagnoseCluster } from "../../../src/health/doctor.ts";
 import type { Finding } from "../../../src/health/finding.ts";
-import { LEAVE_STATE } from "../../../src/pve/state/leave.ts";
 import { HA_NOTE } from "../../../src/pve/ha/disarm.ts";
-import type { SimNode } from "../world.ts";
+import { LEAVE_STATE } from "../../../src/pve/state/leave.ts";
 import { simulate } from "../simulator.ts";
+import { COROSYNC_MASK, type SimNode } from "../world.ts";
 import { doByHand, runJobs } from "./by-hand.ts";
 import { cause, endFailures } from "./failures.ts";
 import { BY_HAND, COMMANDS, type Command, type Event, eventsOf, FAILURES, type History } from "./history.ts";
@@ -79,6 +79,7 @@ async function finish(setup: Setup, { outcomes }: Played): Promise<void> {
   await settle();
   const findings = invariants.unsettled() ? await diagnose(setup) : undefined;
   if (findings) await rescanAsAdvised(setup, findings);
+  if (findings && setup.removed.size > 0) await replaceKeeper(setup, findings);
   await runJobs(sim);
   // What is right now must also stay right.
   await sim.wait(30_000);
@@ -96,11 +97,14 @@ const NEED_THE_OWNER = ["leave", "recover --keep", "doctor --fix", "follow docto
 
 async function repairMembership(setup: Setup, outcomes: Played["outcomes"]): Promise<void> {
   const { sim } = setup;
-  const run = (command: Command, here: SimNode) => operate(setup, { command, here, node: here, guest: "" }, "wait");
+  const run = (command: Command, here: SimNode) =>
+    operate(setup, { command, here, node: here, guest: "" }, "wait");
   const finishLeaving = async () => {
     for (const node of sim.nodes) if (node.isOn && node.files.has(LEAVE_STATE.path)) await run("leave", node);
   };
-  if (outcomes.every(({ what, end }) => end === "completed" || !NEED_THE_OWNER.includes(what))) return;
+  if (outcomes.every(({ what }) => !NEED_THE_OWNER.includes(what))) return;
+  const yielding = sim.nodes.find(({ isOn, files }) => isOn && files.has(COROSYNC_MASK));
+  if (yielding) await run("recover", yielding);
   await finishLeaving();
   const members = sim.nodes.filter(({ isOn, isStandalone }) => isOn && !isStandalone);
   const here = members.find(({ isMounted }) => isMounted);
@@ -126,5 +130,17 @@ async function rescanAsAdvised({ sim }: Setup, findings: readonly Finding[]): Pr
     if (!name || !command) continue;
     sim.log.push(`-- doctor advises: ${fix}`);
     await sim.exec(sim.node(name), sim.node(name).system, command.split(" "));
+  }
+}
+
+/** No service works on the records of a node that has been removed, until the owner runs the failover again. */
+async function replaceKeeper(setup: Setup, findings: readonly Finding[]): Promise<void> {
+  const { sim } = setup;
+  for (const { what } of findings) {
+    const name = /^no node is set up to save .* on (\w+)$/.exec(what)?.[1];
+    const here = sim.nodes.find((one) => one.canWrite && one.name !== name);
+    if (!name || !here) continue;
+    await operate(setup, { command: "failover", here, node: sim.node(name), guest: "" }, "wait");
+    await sim.wait(60_000);
   }
 }

@@ -71,7 +71,12 @@ function show(node: SimNode, name: string, wanted: readonly string[]): string {
   const hasFile = BUILT_IN.test(name) || node.read(`${UNITS}/${name}`) !== undefined;
   const properties: Record<string, string> = {
     Id: name,
-    LoadState: hasFile || unit ? "loaded" : "not-found",
+    LoadState:
+      name === "corosync.service" && node.files.has(COROSYNC_MASK)
+        ? "masked"
+        : hasFile || unit
+          ? "loaded"
+          : "not-found",
     ActiveState: isActive(node, name) ? "active" : unit?.hasFailed ? "failed" : "inactive",
     Result: unit?.hasFailed ? "exit-code" : "success",
     Description: unit?.transient?.properties.get("description") ?? name,

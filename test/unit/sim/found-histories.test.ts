@@ -15,10 +15,28 @@ const FOUND: Record<string, History> = {
     guests: VM,
     events: ["migrate", "wait", { kind: "migrate", seconds: 1 }, "site loses power", "site gets power"],
   },
-"recover --keep starts the instance that a failover has stopped": { nodes: 2, guests: VM, events: KEEP_HOME },
-"recover --keep stops a restored instance": { nodes: 2, guests: BACKED_UP, events: KEEP_HOME },
-"recover --keep records the disk of a restored instance": { nodes: 3, homeNodes: 2, guests: BACKED_UP, events: KEEP_HOME },
-"recover --keep does not leave two instances on a shared disk": { nodes: 2, guests: [{ kind: "shared", replicas: 0 }], events: ["one-way partition", "crash", "failover", "boot", "recover --keep"] },
+  "recover --keep starts the instance that a failover has stopped": {
+    nodes: 2,
+    guests: VM,
+    events: KEEP_HOME,
+  },
+  "recover --keep stops a restored instance": { nodes: 2, guests: BACKED_UP, events: KEEP_HOME },
+  "recover --keep records the disk of a restored instance": {
+    nodes: 3,
+    homeNodes: 2,
+    guests: BACKED_UP,
+    events: KEEP_HOME,
+  },
+  "recover --keep does not leave two instances on a shared disk": {
+    nodes: 2,
+    guests: [{ kind: "shared", replicas: 0 }],
+    events: ["one-way partition", "crash", "failover", "boot", "recover --keep"],
+  },
+  "leave names a disk that a failover has left on its node": {
+    nodes: 2,
+    guests: [{ kind: "unreplicated disk", replicas: 1 }],
+    events: ["crash", "failover", "boot", "wait", "failover --delete", "leave"],
+  },
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
