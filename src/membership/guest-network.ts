@@ -115,7 +115,7 @@ function wiringWarnings(
   });
   if (ids.length === 0) return [];
   return [
-    `!! After the removal, ${formatGuests([...new Set(ids)])} would start on another site's LAN. To correct that, run: tailmox doctor --fix`,
+    `!! After the removal, ${formatGuests([...new Set(ids)])} would start on another site's LAN. To prevent that, first run: tailmox failover ${node}`,
   ];
 }
 

@@ -37,6 +37,12 @@ const FOUND: Record<string, History> = {
     guests: [{ kind: "unreplicated disk", replicas: 1 }],
     events: ["crash", "failover", "boot", "wait", "failover --delete", "leave"],
   },
+  "a failover stands that follows recover --keep before the sides have met": {
+    nodes: 3,
+    homeNodes: 2,
+    guests: BACKED_UP,
+    events: [...KEEP_HOME, "site loses internet", "failover"],
+  },
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {

@@ -1,4 +1,5 @@
 import { describe, expect, test } from "bun:test";
+import { failOver } from "../../../../src/guests/failover/failover.ts";
 import { disableNetwork } from "../../../../src/guests/network/disable.ts";
 import { enableNetwork } from "../../../../src/guests/network/enable.ts";
 import { parseGivenLan } from "../../../../src/guests/network/lans.ts";
@@ -6,7 +7,6 @@ import { listNetwork } from "../../../../src/guests/network/list.ts";
 import { networkLines } from "../../../../src/guests/network/list-lines.ts";
 import { repairCards } from "../../../../src/guests/network/rewire.ts";
 import { setAddress, setHome } from "../../../../src/guests/network/set.ts";
-import { repairCluster } from "../../../../src/health/doctor.ts";
 import { parseState } from "../../../../src/host/state-file.ts";
 import { unitPath } from "../../../../src/host/unit.ts";
 import { leaveCluster } from "../../../../src/membership/leave/leave.ts";
@@ -315,16 +315,16 @@ test("the advice of remove keeps a guest that it moves off the other site's LAN"
     await prepare(sim);
     await sim.enableNetwork();
     await sim.crash("pve1");
-    const options = { ...YES, node: "pve1", acceptRisks: [], plane: undefined };
-    await sim.run("pve2", (cluster, ui) => removeFromCluster(cluster, options, ui));
-    expect(sim.output.join()).toContain("guest 100 would start on another site's LAN");
-    await sim.run("pve2", async (cluster, ui) => {
-      await repairCluster(
-        cluster,
-        { ...YES, withinMs: 8_000, repairCards: (id) => repairCards(cluster, id) },
-        ui,
-      );
-      await cluster.guests.start(cluster.here, { id: "100", tool: "qm" });
-    });
+    const options = { ...YES, node: "pve1", acceptRisks: ["alone"] as const, plane: undefined };
+    const warns = async (dryRun: boolean) => {
+      sim.output.length = 0;
+      await sim.run("pve2", (cluster, ui) => removeFromCluster(cluster, { ...options, dryRun }, ui));
+      return sim.output.join().includes("guest 100 would start on another site's LAN");
+    };
+    expect(await warns(true)).toBe(true);
+    await sim.run("pve2", (cluster, ui) =>
+      failOver(cluster, { ...options, command: "", guests: [], all: false }, ui),
+    );
+    expect(await warns(false)).toBe(false);
     expect(plugsOf(sim, "100")).toEqual(["pve2:tmx1"]);
   }));
