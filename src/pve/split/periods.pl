@@ -102,7 +102,10 @@ sub update_last {
   my $last = text_of("$kept/$open.last");
   my $copy = "nodes @online\n$files";
   my $is_same = defined $last ? $last eq $copy : without_marks(text_of("$kept/$open.base")) eq without_marks($copy);
-  save("$kept/$open.last", $copy) unless $is_same;
+  return if $is_same;
+  save("$kept/$open.last", $copy);
+  # Otherwise a power failure could leave a database that has the mark, but not the changes for which it stands.
+  flush("--file-system", "$root/var/lib/pve-cluster");
 }
 
 $open = "-" if $ARGV[0] eq "anew" || $has_shrunk || $is_complete || !$is_marked{$open} || !-e "$kept/$open.base";

@@ -73,8 +73,10 @@ export function keepPeriods(node: SimNode): boolean {
   if (
     open &&
     (copy(open, "last") || withoutMarks(copy(open, "base")) !== withoutMarks(format(online, files)))
-  )
+  ) {
+    if (copy(open, "last") !== format(online, files)) node.sync();
     node.files.set(`${PERIODS}/${open}.last`, format(online, files));
+  }
 
   const isSettled = isComplete && !hasGrown && node.canWrite;
   for (const id of periods())

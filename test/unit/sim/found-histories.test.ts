@@ -43,6 +43,12 @@ const FOUND: Record<string, History> = {
     guests: BACKED_UP,
     events: [...KEEP_HOME, "site loses internet", "failover"],
   },
+  "a move by hand outlives a power failure of its only node": {
+    nodes: 4,
+    homeNodes: 3,
+    guests: VM,
+    events: ["site loses power", "recover", "move by hand", "crash"],
+  },
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
