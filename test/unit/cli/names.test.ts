@@ -57,6 +57,7 @@ const LINES: Readonly<Record<string, readonly [line: string, answer: string, sta
   back: ["back NODE", '"nothing to do"', "down"],
   "bandwidth measure": ["bandwidth measure NODE --up 40mbit --down 200mbit", "pve2"],
   "recover --keep": ["recover --keep NODE", "cannot log in to pve2", "down"],
+  "recover --renumber": ["recover --renumber GUEST", "no second guest has the VMID 100"],
   remove: ["remove NODE", '"node": "pve2"', "down"],
 };
 

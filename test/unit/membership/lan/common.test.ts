@@ -172,7 +172,7 @@ describe("the way back restores the first link alone", () => {
       await sim.run("pve1", back);
       expectFirstLink(sim);
     });
-  }, 120_000);
+  });
 
   test("if a node has no address for the second any more", () =>
     simulate(PAIR, async (sim) => {
@@ -296,7 +296,7 @@ describe("in a tailnet with HTTPS certificates", () => {
       if (await sim.run("pve1", ({ here }) => readLanState(here, "pve1"))) await sim.run("pve1", move());
       expect([...serving].sort()).toEqual(["pve1", "pve2"]);
     });
-  }, 120_000);
+  });
 
   test("a node on which that fails is named, and the move is finished", () =>
     simulate(PAIR, async (sim) => {
