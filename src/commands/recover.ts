@@ -5,10 +5,10 @@ import { assertRoot, changeHere } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { counted } from "../format.ts";
 import { dismissConflicts } from "../membership/recover/dismiss.ts";
-import { resolveGuest } from "../pve/names.ts";
 import { renumberDuplicate } from "../membership/recover/duplicate.ts";
 import { type RecoverResult, recoverCluster } from "../membership/recover/recover.ts";
 import { openCluster } from "../pve/cluster.ts";
+import { resolveGuest } from "../pve/names.ts";
 
 export const recoverCommand = defineCommand({
   name: "recover",
@@ -76,7 +76,12 @@ Examples:
       const options = { ...flags, acceptRisks: flags.acceptRisk };
       const [cluster, ui] = [openCluster(host), { progress: screen, ask, journal }];
       if (flags.renumber !== undefined) {
-        const result = await renumberDuplicate(cluster, await resolveGuest(cluster.here, flags.renumber), options, ui);
+        const result = await renumberDuplicate(
+          cluster,
+          await resolveGuest(cluster.here, flags.renumber),
+          options,
+          ui,
+        );
         return reported(result, `The guest on ${result.node} now has the VMID ${result.to}.`);
       }
       if (flags.dismiss) {
