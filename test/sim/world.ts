@@ -236,6 +236,7 @@ export class SimNode {
   }
 
   read(path: string): string | undefined {
+    this.world.assertTimePasses();
     if (!this.isMounted && isInPve(path)) return undefined;
     if (path === DATABASE) return this.db.image;
     if (path === "/root/.ssh/authorized_keys") return this.read("/etc/pve/priv/authorized_keys");
@@ -369,6 +370,7 @@ export class World {
   /** Errors in the simulator itself, such as a command that it does not know. They fail the test. */
   readonly defects: unknown[] = [];
   private readonly programs = new Map<string, readonly Program[]>();
+  private reads = { atMs: 0, count: 0 };
   private serial = 0;
   private qdeviceChoice: SimNode | undefined;
 
@@ -402,6 +404,16 @@ export class World {
       );
     this.programs.set(name, found);
     return found;
+  }
+
+  /** A loop that never waits would otherwise fill the memory, because no timeout can end it. */
+  assertTimePasses(): void {
+    const atMs = this.clock.monotonic();
+    if (atMs !== this.reads.atMs) this.reads = { atMs, count: 0 };
+    if (++this.reads.count % 500_000 !== 0) return;
+    const error = new Error("a loop reads files without ever waiting");
+    this.defects.push(error);
+    throw error;
   }
 
   /** Whether the current tick is the one of a longer period. */

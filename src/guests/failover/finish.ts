@@ -38,7 +38,8 @@ const RETRY_MS = 60_000;
 const START_ATTEMPTS = 3;
 
 /** Whether `finishFailover` has work for one of this node's open records. */
-export async function isUnfinished(cluster: Cluster, records: readonly Failover[]): Promise<boolean> {
+export async function isUnfinished(cluster: Cluster, lost: string): Promise<boolean> {
+  const records = await readOwn(cluster, lost);
   if (records.some(({ mustStart }) => mustStart)) return true;
   if (!records.some(({ backup }) => backup)) return false;
   // The command reports a damaged file, which must not keep the service from saving data.
@@ -50,7 +51,7 @@ export async function isUnfinished(cluster: Cluster, records: readonly Failover[
 export async function finishFailover(cluster: Cluster, lost: string): Promise<void> {
   const { here } = cluster;
   const isCommandRunning = async () => (await readRun(here))?.lost === lost;
-  while (await isUnfinished(cluster, await readOwn(cluster, lost))) {
+  while (await isUnfinished(cluster, lost)) {
     if (await isCommandRunning()) {
       await clock.sleep(2_000);
       continue;

@@ -54,9 +54,9 @@ export async function serveFailovers(cluster: Cluster): Promise<void> {
   };
   for (;;) {
     while ((await readRun(cluster.here))?.isHolding) await clock.sleep(500);
-    for (const [lost, own] of Map.groupBy(await readOwnRecords(cluster), (one) => one.lost)) {
+    for (const lost of new Set((await readOwnRecords(cluster)).map((one) => one.lost))) {
       ensure(lost, () => watchNode(cluster, lost));
-      if (await isUnfinished(cluster, own)) ensure(`finish ${lost}`, () => finishFailover(cluster, lost));
+      if (await isUnfinished(cluster, lost)) ensure(`finish ${lost}`, () => finishFailover(cluster, lost));
     }
     if (watching.size === 0) break;
     await Promise.race([clock.sleep(3_000), ...watching.values()]);

@@ -23,7 +23,8 @@ function accept(setup: Setup, invocation: Invocation, plan: string): void {
   for (const [, name = "", volume = ""] of plan.matchAll(/on (\w+), discard the changes to \S+\/(\S+)/g))
     invariants.writes.giveUpUnreplicated(setup.sim.node(name), volume);
   for (const id of ids.filter((one) => new RegExp(`reverses the failover of [^.]*${one}`).test(plan)))
-    invariants.choices.announce(id, command, node.ring);
+    if (!node.ring.some(({ running }) => running.has(id)))
+      invariants.choices.announce(id, command, node.ring);
   if (command === "remove") for (const id of ids.filter(isOnNode)) invariants.givenUp.add(id);
   for (const [name, { data }] of command === "leave" ? here.volumes : [])
     if (plan.includes(`:${basename(name)} stays on this host`)) invariants.writes.giveUp(data);

@@ -49,6 +49,18 @@ const FOUND: Record<string, History> = {
     guests: VM,
     events: ["site loses power", "recover", "move by hand", "crash"],
   },
+  "the service waits while a later failover is to start its guest": {
+    nodes: 3,
+    homeNodes: 2,
+    guests: VM,
+    events: [
+      ...KEEP_HOME,
+      "heal",
+      "site loses power",
+      { kind: "failover", run: 15, seconds: 1 },
+      { kind: "site gets power", seconds: 8 },
+    ],
+  },
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
