@@ -102,7 +102,7 @@ const SLICES: Readonly<Record<string, number>> = {
   "scenarios/faults-in-create": 2,
   "scenarios/faults-in-join": 5,
   "scenarios/faults-on-member": 3,
-  "scenarios/takeover-faults": 4,
+  "scenarios/takeover-faults": 6,
 };
 
 /** Every slice builds its own lab. */

@@ -323,8 +323,9 @@ export class Killed extends Error {}
 export async function killAtEachChange(
   layout: Layout,
   test: (sim: Simulator, interrupted: (name: string, work: Work<unknown>) => Promise<void>) => Promise<void>,
+  step = 1,
 ): Promise<number> {
-  for (let changes = 1; ; changes++) {
+  for (let changes = 1; ; changes += step) {
     let wasKilled = false;
     await simulate(layout, (sim) =>
       test(sim, async (name, work) => {
@@ -335,9 +336,13 @@ export async function killAtEachChange(
         });
       }),
     );
-    if (!wasKilled) return changes - 1;
+    if (!wasKilled) return (changes - 1) / step;
   }
 }
+
+/** For the slowest series: kills after every third change, and after each one only with TAILMOX_FAULTS set. */
+export const killAtSomeChanges: typeof killAtEachChange = (layout, test) =>
+  killAtEachChange(layout, test, process.env.TAILMOX_FAULTS ? 1 : 3);
 
 /** The cluster's local-zfs is the installer's, and a standalone host's is from `pvesm add`. */
 const ADDED_BY_PVESM = `\tmountpoint /${POOL}\n`;

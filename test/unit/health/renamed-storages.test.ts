@@ -76,7 +76,7 @@ test("a merge that is killed leaves the guest's storage defined, and the next ru
     expect(sim.runningOn("100")).toEqual(["pve2"]);
   });
   expect(kills).toBeGreaterThan(6);
-}, 120_000);
+});
 
 for (const [advice, path, text] of [
   ["permissions", "/etc/pve/user.cfg", "acl:1:/storage/local-zfs-pve2:a@pve:PVEAdmin:\n"],

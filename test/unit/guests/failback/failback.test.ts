@@ -128,4 +128,4 @@ test("a failback that is killed at any change is finished by the same command", 
     await sim.run("pve2", failback());
     expect([stateOf(sim), configOf(sim), hasRecords(sim)]).toEqual(["running on pve1", VM, false]);
   });
-}, 120_000);
+});

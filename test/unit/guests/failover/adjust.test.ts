@@ -178,7 +178,7 @@ test("a new node that reboots after any change never starts the guest with the f
     expect([sim.runningOn("100"), settings(sim).hostpci0]).toEqual([["pve2"], undefined]);
   });
   expect(kills).toBeGreaterThan(5);
-}, 60_000);
+});
 
 test("a rollback on the new node does not bring a device of the failed node back", () =>
   simulate({}, async (sim) => {

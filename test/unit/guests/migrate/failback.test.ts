@@ -428,6 +428,6 @@ describe("a failback that is killed at any change is finished by the next run", 
         if (ha) expect(sim.node("pve3").read(HA_RESOURCES)).toContain("state started");
       });
       expect(kills).toBeGreaterThan(5);
-    }, 60_000);
+    });
   }
 });

@@ -131,7 +131,7 @@ describe("a left disk that shares a snapshot of the guest with its stale replica
       expect([snapshotsOfLeftDisk(sim), sim.whereIs(write)]).toEqual([["before"], ["pve1:vm-100-disk-1"]]);
     });
     expect(kills).toBeGreaterThan(5);
-  }, 60_000);
+  });
 });
 
 test("a left disk survives a job that ran while a failback tried in vain to start the guest with it", () =>

@@ -83,4 +83,4 @@ test("repeating the command copies a hookscript that was added later, also after
     expect((await sim.run("pve3", listReplicas))[0]?.protection?.verdict).toBe("starts");
   });
   expect(kills).toBeGreaterThan(1);
-}, 120_000);
+});

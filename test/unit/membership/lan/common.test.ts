@@ -15,7 +15,13 @@ import * as webInterface from "../../../../src/pve/web-interface.ts";
 import { VERSION } from "../../../../src/version.ts";
 import { secondLanAddress, setLinks, simulateLinks } from "../../../sim/programs/links.ts";
 import { logOutAll } from "../../../sim/programs/tailscale-login.ts";
-import { killAtEachChange, type Simulator, simulate, type Work } from "../../../sim/simulator.ts";
+import {
+  killAtEachChange,
+  killAtSomeChanges,
+  type Simulator,
+  simulate,
+  type Work,
+} from "../../../sim/simulator.ts";
 import type { SimNode } from "../../../sim/world.ts";
 import { OPTIONS, silentProgress } from "../up/options.ts";
 
@@ -164,7 +170,7 @@ describe("the way back restores the first link alone", () => {
     }));
 
   test("if the second does not come up, wherever the first run was killed", async () => {
-    await killAtEachChange(PAIR, async (sim, interrupted) => {
+    await killAtSomeChanges(PAIR, async (sim, interrupted) => {
       const { links } = await prepare(sim, TWO_LANS);
       await sim.run("pve1", move());
       links.isBlocked = (address) => address.startsWith("10.10.10.");
@@ -290,7 +296,7 @@ describe("in a tailnet with HTTPS certificates", () => {
   }
 
   test("every node serves its web interface, wherever the first run was killed", async () => {
-    await killAtEachChange(PAIR, async (sim, interrupted) => {
+    await killAtSomeChanges(PAIR, async (sim, interrupted) => {
       const serving = await withCertificates(sim);
       await interrupted("pve2", move());
       if (await sim.run("pve1", ({ here }) => readLanState(here, "pve1"))) await sim.run("pve1", move());

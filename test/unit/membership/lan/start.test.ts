@@ -136,7 +136,7 @@ test("a run that is killed after any change is finished by a second one on anoth
     expectMoved(sim);
   });
   expect(kills).toBeGreaterThan(30);
-}, 60_000);
+});
 
 describe("a move is refused before any login", () => {
   const refused = async (sim: Simulator, message: RegExp, work = move(), options = {}) => {

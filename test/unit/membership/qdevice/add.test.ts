@@ -92,7 +92,7 @@ test("a run that is killed after any change costs no quorum, and is finished by 
       expect(sim.node("pve1").read("/etc/systemd/system/tailmox-arm-ha.service")).toContain("arm-ha");
   });
   expect(kills).toBeGreaterThan(50);
-}, 60_000);
+});
 
 describe("corosync.conf", () => {
   const failure = (sim: Simulator, name = "pve3") => sim.run("pve1", add({}, name)).catch((error) => error);

@@ -11,7 +11,13 @@ import { LEAVE_STATE } from "../../../../src/pve/state/leave.ts";
 import { needsQdevice, QDEVICE_RECORD } from "../../../../src/pve/state/qdevice.ts";
 import { MASTER_CONF } from "../../../sim/database.ts";
 import { certifyQdevice } from "../../../sim/programs/qdevice.ts";
-import { killAtEachChange, type Layout, type Simulator, simulate } from "../../../sim/simulator.ts";
+import {
+  killAtEachChange,
+  killAtSomeChanges,
+  type Layout,
+  type Simulator,
+  simulate,
+} from "../../../sim/simulator.ts";
 import { expectInOrder, when } from "../simulated.ts";
 import { codeOf, expectRefusal, fail, prepareHosts, runUp, skipForecast, upWork } from "../up/simulated.ts";
 
@@ -146,7 +152,7 @@ describe("a join", () => {
     "that %s the QDevice is finished by a second run after any kill",
     async (_, nodes) => {
       const joiner = `pve${nodes + 1}`;
-      const kills = await killAtEachChange(layout(2, nodes - 1), async (sim, interrupted) => {
+      const kills = await killAtSomeChanges(layout(2, nodes - 1), async (sim, interrupted) => {
         await prepare(sim);
         if (nodes === 3) await runUp(sim, "pve3");
         const lapses = watchQuorum(sim);
@@ -157,7 +163,7 @@ describe("a join", () => {
         expectVotes(sim, nodes + 1, nodes === 3);
         expect(lapses).toEqual([]);
       });
-      expect(kills).toBeGreaterThan(100);
+      expect(kills).toBeGreaterThan(33);
     },
     280_000,
   );

@@ -87,4 +87,4 @@ test("a second run joins after a kill at any change", async () => {
     await runUp(sim, "pve3");
     expectJoined(sim);
   });
-}, 120_000);
+});

@@ -110,7 +110,7 @@ test("a founder that is killed after any change completes its cluster in the nex
     expect(sim.node("pve1").read(MASTER_CONF)).toMatch(TOKEN);
   });
   expect(kills).toBeGreaterThan(25);
-}, 120_000);
+});
 
 test("a host does not dissolve its own cluster if a guest was created there while the plan was shown", () =>
   withHosts(2, async (sim) => {
@@ -135,7 +135,7 @@ test("a host that is killed while it dissolves its own cluster keeps its setting
     expect(sim.node("pve1").read("/etc/pve/user.cfg")).toContain("ann@pve");
   });
   expect(kills).toBeGreaterThan(40);
-}, 120_000);
+});
 
 test("whichever command fails, a founder completes its cluster", () =>
   failEachCommand(

@@ -63,7 +63,7 @@ test("undo removes exactly what the registry says, even if it is killed after an
     expect(await sim.run("pve1", runUndo)).toMatchObject({ outcome: "nothing to do" });
   });
   expect(kills).toBeGreaterThan(30);
-}, 60_000);
+});
 
 test("undo removes what leave and monitor off have kept for it", () =>
   simulate(HOST, async (sim) => {
