@@ -350,6 +350,9 @@ const MEMBERSHIP_MS = 8_000;
 /** How long the kernel may keep a write in memory. */
 const WRITEBACK_MS = 30_000;
 
+/** The most files that may be read without any time passing. */
+const MOST_READS = 500_000;
+
 /** The nodes and the network between them. */
 export class World {
   readonly nodes: readonly SimNode[];
@@ -409,8 +412,9 @@ export class World {
   /** A loop that never waits would otherwise fill the memory, because no timeout can end it. */
   assertTimePasses(): void {
     const atMs = this.clock.monotonic();
-    if (atMs !== this.reads.atMs) this.reads = { atMs, count: 0 };
-    if (++this.reads.count % 500_000 !== 0) return;
+    // Every later read fails too, because systemd would start the same loop again.
+    if (atMs !== this.reads.atMs && this.reads.count < MOST_READS) this.reads = { atMs, count: 0 };
+    if (++this.reads.count < MOST_READS) return;
     const error = new Error("a loop reads files without ever waiting");
     this.defects.push(error);
     throw error;

@@ -52,13 +52,15 @@ const FOUND: Record<string, History> = {
   "the service waits while a later failover is to start its guest": {
     nodes: 3,
     homeNodes: 2,
-    guests: VM,
+    guests: [{ kind: "ct", replicas: 1 }, ...BACKED_UP],
     events: [
-      ...KEEP_HOME,
+      { kind: "site loses internet", seconds: 1 },
+      ...KEEP_HOME.slice(1),
       "heal",
-      "site loses power",
+      { kind: "site loses power", seconds: 40 },
       { kind: "failover", run: 15, seconds: 1 },
       { kind: "site gets power", seconds: 8 },
+      { kind: "heal", seconds: 40 },
     ],
   },
 };
