@@ -11,7 +11,7 @@ async function diskFindings(sim: Simulator): Promise<string[]> {
   return findings.map(({ id }) => id).filter((id) => id === "disk-unattached" || id === "left-out");
 }
 
-test("doctor's advice brings back a disk that was added while two nodes ran in turn", async () => {
+test("a disk that was added while two nodes ran in turn comes back without any advice", async () => {
   const { failure, log } = await play({
     nodes: 2,
     qdevice: "elsewhere",
@@ -19,7 +19,19 @@ test("doctor's advice brings back a disk that was added while two nodes ran in t
     events: [{ kind: "crash", seconds: 96 }, "crash", "boot", "add a disk"],
   });
   expect(failure).toBeUndefined();
-  expect(log.join()).toContain("doctor advises: on pve1: qm rescan");
+  expect(log.join()).toContain("put back the changes of pve1");
+  expect(log.join()).not.toContain("qm rescan");
+});
+
+scenario("doctor's advice brings back a disk that no configuration names", {}, async (sim) => {
+  const node = sim.node("pve1");
+  node.volumes.set(LEFT_DISK, { data: ["empty"], snapshots: [] });
+  const { findings } = await sim.run("pve3", (cluster) => diagnoseCluster(cluster, 8_000));
+  const [command = ""] = findings.flatMap(
+    ({ fix }) => /^on pve1: (qm rescan --vmid \d+)/.exec(fix)?.[1] ?? [],
+  );
+  await sim.exec(node, node.system, command.split(" "));
+  expect(await diskFindings(sim)).toEqual([]);
 });
 
 for (const [when, edit] of [
