@@ -28,7 +28,11 @@ function receiptOf({ id, earlier, known, base, lost }: Period): Receipt {
  * side changed again afterwards, in a period that has been put back out of turn.
  */
 export function compareWithReceipts(period: Period, receipts: readonly Receipt[]) {
-  const related = receipts.filter(({ id, known }) => known.includes(period.id) || period.known.includes(id));
+  // What had been dealt with before the period began is not among its changes, even if the owner has repeated it.
+  const old = receiptsIn(period.base).map(({ id }) => id);
+  const related = receipts
+    .filter(({ id }) => !old.includes(id))
+    .filter(({ id, known }) => known.includes(period.id) || period.known.includes(id));
   const [done, overtaken] = [new Set<string>(), new Set<string>()];
   for (const [path, [from, to]] of Object.entries(receiptOf(period).changes)) {
     const covers = ({ id, changes: { [path]: change } }: Receipt) =>
@@ -40,14 +44,17 @@ export function compareWithReceipts(period: Period, receipts: readonly Receipt[]
   return { done, overtaken };
 }
 
+function receiptsIn(files: Period["base"]): Receipt[] {
+  return parseState(PUT_BACK_STATE, files.get(PUT_BACK_FILE.slice("/etc/pve/".length)))?.receipts ?? [];
+}
+
 /** A file in /etc/pve may have 1 MiB. */
 const MOST_BYTES = 256_000;
 
 /** Notes in the /etc/pve of `node` that a period has been dealt with, so that no node puts its changes back again. */
 export async function closePeriod(node: Host, period: Period): Promise<void> {
   // The period may itself have put others back.
-  const carried =
-    parseState(PUT_BACK_STATE, period.lost.get(PUT_BACK_FILE.slice("/etc/pve/".length)))?.receipts ?? [];
+  const carried = receiptsIn(period.lost);
   const change = { what: `note the changes of period ${period.id}`, undo: "nothing" };
   await openState(node, PUT_BACK_STATE).update(change, (current) => {
     const all = [...carried, ...(current?.receipts ?? []), receiptOf(period)];
