@@ -4,6 +4,8 @@ import { reasonOf } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import { publicAmong } from "../../ip.ts";
 import type { Cluster } from "../../pve/cluster.ts";
+import { onlineNodes } from "../../pve/split/online.ts";
+import { listLostPeriods } from "../../pve/split/periods.ts";
 import {
   type Card,
   isOnLan,
@@ -44,7 +46,7 @@ export class Upkeep {
     if (this.running || (!isDue && view === this.view)) return;
     this.view = view;
     if (isDue) this.nextLearnMs = clock.monotonic() + LEARN_MS;
-    const repairs = this.guestsToRepair(view).map((guest) => () => repairCards(this.cluster, guest));
+    const repairs = this.guestsToRepair(view).map((guest) => () => this.repair(guest));
     const regular = isDue
       ? [() => this.publishAddresses(view.table, address), () => this.learn(view.table)]
       : [];
@@ -59,6 +61,12 @@ export class Upkeep {
     for (const task of tasks) await task().catch((error: unknown) => errors.push(reasonOf(error)));
     for (const error of errors) if (!this.errors.includes(error)) console.error(error);
     this.errors = errors;
+  }
+
+  /** After a split, the table is put back before the guest's configuration, so the guest only seems to have come home. */
+  private async repair(guest: string): Promise<void> {
+    const lost = await Promise.all((await onlineNodes(this.cluster)).map((node) => listLostPeriods(node)));
+    if (lost.flat().length === 0) await repairCards(this.cluster, guest);
   }
 
   /** This node's guests whose move was killed, and those that HA or an administrator has brought home. */

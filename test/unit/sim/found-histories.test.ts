@@ -63,6 +63,19 @@ const FOUND: Record<string, History> = {
       { kind: "heal", seconds: 40 },
     ],
   },
+  "a guest keeps its route when its failover is put back": {
+    nodes: 2,
+    qdevice: "at home",
+    network: "different subnets",
+    guests: VM,
+    events: ["site loses power", "failover", "site gets power", "database gets ahead"],
+  },
+  "a failover stands that repeats one which recover --keep has reversed": {
+    nodes: 3,
+    homeNodes: 2,
+    guests: VM,
+    events: [...KEEP_HOME, "site loses internet", "failover"],
+  },
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
