@@ -4,8 +4,7 @@ import { reasonOf } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import { publicAmong } from "../../ip.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { onlineNodes } from "../../pve/split/online.ts";
-import { listLostPeriods } from "../../pve/split/periods.ts";
+import { hasLostChanges } from "../../pve/split/online.ts";
 import {
   type Card,
   isOnLan,
@@ -65,8 +64,7 @@ export class Upkeep {
 
   /** After a split, the table is put back before the guest's configuration, so the guest only seems to have come home. */
   private async repair(guest: string): Promise<void> {
-    const lost = await Promise.all((await onlineNodes(this.cluster)).map((node) => listLostPeriods(node)));
-    if (lost.flat().length === 0) await repairCards(this.cluster, guest);
+    if (!(await hasLostChanges(this.cluster))) await repairCards(this.cluster, guest);
   }
 
   /** This node's guests whose move was killed, and those that HA or an administrator has brought home. */
