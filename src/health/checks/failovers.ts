@@ -135,7 +135,9 @@ function savedData({ members }: InspectedCluster): Finding[] {
     level: stage === "kept" ? "danger" : "advice",
     members: [],
     what: describeSavedData(kept),
-    why: "This data was never replicated to the guest's current node, so the guest does not have it.",
+    why: kept.some(({ isUndone }) => isUndone)
+      ? "The guest continues from other data, so it does not have this."
+      : "This data was never replicated to the guest's current node, so the guest does not have it.",
     fix:
       `${stage === "kept" ? "inspect it" : "when you have copied what you need, delete it permanently"}: ` +
       `tailmox failover --unreplicated ${firstName(kept, members)}${stage === "kept" ? "" : " --delete"}`,

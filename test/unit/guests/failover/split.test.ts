@@ -6,6 +6,7 @@ import { addBackupStorage, addThinGuest, backUp } from "../../../sim/programs/ba
 import { migrateGuest } from "../../../sim/programs/guests.ts";
 import { stopUnit } from "../../../sim/programs/systemd.ts";
 import { type GuestSpec, type Simulator, simulate } from "../../../sim/simulator.ts";
+import { failback } from "../failback/simulated.ts";
 import { before, disabledJobs, expectOrder, failing, failover, records } from "./on-simulator.ts";
 
 /* Both sides of a split have quorum, and then meet. */
@@ -91,6 +92,24 @@ describe.each(["pve1", "pve3"])("when the database of %s wins", (winner) => {
       await migrateGuest(sim.node("pve1"), "100", sim.node("pve2"), true);
       await meet(sim, winner);
       expectDecided(sim, "pve3", writes);
+    }));
+
+  test("nor is its deletion", () =>
+    simulate({}, async (sim) => {
+      const { chosen } = await splitHome(sim);
+      sim.node("pve1").running.delete("100");
+      sim.node("pve1").write(configOn("pve1"), undefined);
+      await meet(sim, winner);
+      expect([sim.runningOn("100"), sim.node("pve1").db.guests.get("100")?.node]).toEqual([["pve3"], "pve3"]);
+      expect(sim.whereIs(chosen)).toContain("pve3:vm-100-disk-0");
+    }));
+
+  test("failback --undo continues from the stopped instance instead", () =>
+    simulate({}, async (sim) => {
+      const { stale, chosen } = await splitHome(sim);
+      await meet(sim, winner);
+      await sim.run("pve1", failback({ guests: ["100"], undo: true }));
+      expectDecided(sim, "pve1", { stale: chosen, chosen: stale });
     }));
 
   test("hardware that the stale instance got is saved, and not given to the other node", () =>
