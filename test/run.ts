@@ -190,6 +190,8 @@ async function testAll(
       [ROOTS_VARIABLE]: roots.map((dir) => resolve(dir)).join(delimiter),
       [SLICE_VARIABLE]: slice,
       ...(flags.all && { TAILMOX_FAULTS: "." }),
+      // The last stage of the JIT compiler costs short tests more time than it saves them.
+      ...(name === QUICK.join(" and ") && { BUN_JSC_useFTLJIT: "0" }),
       TMPDIR: "/tmp",
       FORCE_COLOR: "0",
     },
