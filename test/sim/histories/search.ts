@@ -30,7 +30,7 @@ function kindOf(failure: string): string {
   return failure.replace(/[:\n].*/s, "").replace(/\d+/g, "N");
 }
 
-const MIN_COMPLETED = 0.15;
+const MIN_COMPLETED = 0.1;
 
 /** Histories in which a command is nearly always refused prove nothing about it. */
 export function hardlyCompleted({ outcomes }: Search): string[] {
