@@ -7,7 +7,7 @@
  * 3. Back up /etc/pve on the discarded nodes.
  * 4. Give the kept side quorum if it has none, and merge the changes of the discarded sides (merge-sides.ts).
  * 5. Replace the database on the discarded nodes with that of the kept side.
- * 6. Start corosync there, and delete YIELDS_TO.
+ * 6. Start corosync there, and delete YIELDS_TO. HA follows once the sides have reconnected.
  *
  * Each step can be repeated. A second run reads the choice and the backup directory from YIELDS_TO, and starts again at
  * step 1. Source: docs/facts/proxmox.md#after-a-split.
@@ -20,6 +20,7 @@ import { COPY_DATABASE, DATABASE } from "../../host/pve-database.ts";
 import { runOrThrow, waitFor } from "../../host/run.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { runTransient } from "../../host/transient.ts";
+import { stopUnit } from "../../host/unit.ts";
 import { makeBackups } from "../../pve/backups.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
 import { readQuorum, resumeQdevice } from "../../pve/corosync/runtime.ts";
@@ -32,6 +33,7 @@ import { tryReadMembers } from "../steps/own-cluster.ts";
 import { firstName, type Side, YIELDS_TO } from "./facts.ts";
 import { mergeSides, type SidesMerge } from "./merge-sides.ts";
 import { formatReversals, type Reversal, recordReversals } from "./reversals.ts";
+import START_HA from "./start-ha.sh" with { type: "text" };
 import SWAP_DATABASE from "./swap-database.sh" with { type: "text" };
 
 /** The side to keep, and what happens to the others. */
@@ -236,19 +238,18 @@ async function swapDatabase(writer: Writer, database: string, version: string): 
 function startCorosync(discarded: readonly Side[], kept: Side): Step {
   const members = discarded.flatMap((side) => side.members);
   const names = members.map(({ facts }) => facts.name).join(" and ");
+  const usesHa = [...kept.members, ...members].some(({ facts }) => facts.usesHa);
   return {
     name: "start",
-    title: `start corosync on ${names}`,
+    title: `start corosync on ${names}${usesHa ? ", and HA once the sides have reconnected" : ""}`,
     usually: "usually 10 s",
     do: async (_, onProgress) => {
       await Promise.all(
         members.map(({ shell, facts }) =>
           shell.change({ what: `start corosync on ${facts.name}`, undo: "nothing" }, async (writer) => {
             await runOrThrow(writer, ["systemctl", "unmask", "corosync"], failed);
-            // HA starts first, because a run that is interrupted once corosync is up will not be resumed. Failures are
-            // ignored, because not every release has all of these units.
-            for (const unit of HA_UNITS)
-              await writer.run(["systemctl", "start", unit], { timeoutMs: 60_000 });
+            // This comes first, because a run that is interrupted once corosync is up will not be resumed.
+            await (usesHa ? startHaOnceReconnected(writer, kept) : startHa(writer));
             await writer.run(["systemctl", "reset-failed", "corosync"], { timeoutMs: 20_000 });
             await runOrThrow(writer, ["systemctl", "start", "corosync"], failed);
             await resumeQdevice(writer);
@@ -261,6 +262,23 @@ function startCorosync(discarded: readonly Side[], kept: Side): Step {
       return hasJoined ? "reconnected" : { warning: "not connected yet" };
     },
   };
+}
+
+/** Failures are ignored, because not every release has all of these units. */
+async function startHa(writer: Writer): Promise<void> {
+  for (const unit of HA_UNITS) await writer.run(["systemctl", "start", unit], { timeoutMs: 60_000 });
+}
+
+/** A discarded side may still have a quorum of its own, with which HA would recover the kept side's guests. */
+async function startHaOnceReconnected(writer: Writer, kept: Side): Promise<void> {
+  const unit = "tailmox-start-ha.service";
+  const ids = kept.members.map(({ facts }) => facts.id).join("|");
+  await stopUnit(writer, unit);
+  await runTransient(writer, ["sh", "-c", START_HA, "tailmox", ids, ...HA_UNITS], {
+    unit,
+    description: "tailmox: starts HA once the sides of a split have reconnected",
+    failure: failed,
+  });
 }
 
 /** Whether the kept side has quorum, and sees all nodes of the discarded sides. */

@@ -119,6 +119,11 @@ export const TEMPORARY_UNITS: readonly Installed[] = [
     createdBy: "`failover` and `recover`, if the QDevice is down as well",
   },
   {
+    names: ["tailmox-start-ha.service"],
+    purpose: "Starts HA on a discarded side once it has reconnected to the kept side.",
+    createdBy: "`recover --keep`, if HA is in use",
+  },
+  {
     names: ["tailmox-admit-ID.timer"],
     purpose: "Revokes the temporary SSH key of a joining host.",
     createdBy: "`admit`, `up`",

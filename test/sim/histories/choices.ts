@@ -72,14 +72,14 @@ export class Choices {
     this.sim.log.push(`-- (the history of ${id} is now that of the ${what} on ${node.name})`);
   }
 
-  /** Ends the validity of all choices but the last one. */
+  /** Ends the validity of all choices but the last one, of which every node has learnt. */
   confirm(id: string): void {
-    this.valid.set(id, this.validOf(id).slice(-1));
-  }
-
-  /** `recover` gives the kept side's database to these nodes, even while corosync stays split. */
-  inform(nodes: readonly SimNode[]): void {
-    for (const { informed } of [...this.valid.values()].flat()) for (const node of nodes) informed.add(node);
+    this.valid.set(
+      id,
+      this.validOf(id)
+        .slice(-1)
+        .map((one) => ({ ...one, informed: new Set(this.sim.nodes) })),
+    );
   }
 
   hasNewInstance(): boolean {

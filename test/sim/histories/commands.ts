@@ -124,7 +124,6 @@ function keepSide(setup: Setup, kept: SimNode): Work<unknown> {
           invariants.choices.confirm(id);
           invariants.shutDown.delete(id);
         }
-        invariants.choices.inform(yielding.map((name) => sim.node(name)));
         return yielding[0];
       } catch (error) {
         const advice =

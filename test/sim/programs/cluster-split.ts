@@ -29,6 +29,11 @@ export const programs: Record<string, Program> = {
     await exec(["mv", from, to]);
     return exec(["systemctl", "start", "pve-cluster"]);
   },
+  async "start-ha.sh"({ node, exec, sleep, args: [ids = "", ...units] }) {
+    while (!node.ring.some(({ id }) => ids.split("|").includes(String(id)))) await sleep(2_000);
+    for (const unit of units) await exec(["systemctl", "start", unit]);
+    return "";
+  },
   /** Packing and unpacking the database. */
   sh({ node, input, args: [, script = "", , path = ""] }) {
     if (script.includes("gzip -c")) return node.read(path);

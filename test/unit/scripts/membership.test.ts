@@ -1,4 +1,5 @@
 import { describe, expect, test } from "bun:test";
+import { recorded } from "../../recordings/recorded.ts";
 import { runScript } from "./sandbox.ts";
 
 describe("swap-database.sh", () => {
@@ -55,6 +56,18 @@ describe("restore-qdevice-vote.sh", () => {
   test("does not bring back a QDevice that has been removed", () => {
     expect(changesAfter(": >votes", "quorum {\n")).toEqual(["sleep 2"]);
   });
+});
+
+test("start-ha.sh waits until corosync sees a node of the kept side", () => {
+  const answer = (state: string) => recorded(`pve9/${state}`, "corosync-cmapctl runtime.").stdout;
+  const { calls } = runScript("membership/recover/start-ha.sh", ["2|10", "pve-ha-lrm", "pve-ha-crm"], {
+    files: { now: answer("no-quorum"), later: answer("three-members") },
+    programs: { "corosync-cmapctl": "cat now", sleep: "mv later now", systemctl: "" },
+  });
+  expect(calls.filter((call) => !call.startsWith("corosync"))).toEqual([
+    "sleep 2",
+    "systemctl start pve-ha-lrm pve-ha-crm",
+  ]);
 });
 
 // Interruptions and failed renames are in membership/steps/renumber-cut-short.test.ts.
