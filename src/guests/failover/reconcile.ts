@@ -130,10 +130,8 @@ async function compare(
 
   const volumes = await withoutLeftDisks(config, guest, node.name, await readVolumes(node, scope));
   const live: Datasets = home ? await readVolumes(home, scope) : new Map();
-  // HA may recover a guest on a node without a replica. These volumes are then the only ones from which it can start.
-  const disks = setup?.disks.flatMap(({ dataset }) => dataset ?? []) ?? [];
-  if (disks.some((name) => volumes.has(name)) && !disks.some((name) => live.has(name)))
-    return waiting(`its node ${setup?.home} has none of its disks`);
+  const stranded = setup && whyStranded(setup, volumes, live);
+  if (stranded) return waiting(stranded);
   const job = setup && findJob(config, { guest, target: node.name });
   const evidence = await readEvidence(cluster, config, { node, home, job, volumes, live, guest });
   const differing: Dataset[] = [];
@@ -164,6 +162,13 @@ async function compare(
   if (ranTwice) await openRecords(cluster, [record]);
   const reason = `the changes on ${node.name} have not been saved yet`;
   return { state: "saving", reason, ...(!ranTwice && { record }) };
+}
+
+/** HA may recover a guest on a node without a replica. Its `old` volumes are then the only ones from which it can start. */
+export function whyStranded({ home, disks }: GuestSetup, old: Datasets, live: Datasets): string | undefined {
+  const names = disks.flatMap(({ dataset }) => dataset ?? []);
+  if (!names.some((name) => old.has(name)) || names.some((name) => live.has(name))) return undefined;
+  return `its node ${home} has none of its disks (see "If HA chose a node without a replica" in tailmox help failback)`;
 }
 
 interface Compared {

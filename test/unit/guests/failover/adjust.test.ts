@@ -3,6 +3,7 @@ import type { FailoverOptions } from "../../../../src/guests/failover/failover.t
 import { testFailover } from "../../../../src/guests/failover/test-failover.ts";
 import { parseGuestConfig } from "../../../../src/pve/guests/config.ts";
 import { ADJUSTMENTS_FILE } from "../../../../src/pve/state/adjustments.ts";
+import { FAILOVERS_FILE } from "../../../../src/pve/state/failovers.ts";
 import { moveConfig, recordTask } from "../../../sim/programs/guests.ts";
 import { freezeServices, HA_RESOURCES } from "../../../sim/programs/ha.ts";
 import { POOL, takeSnapshot, volumeOn } from "../../../sim/programs/zfs.ts";
@@ -359,6 +360,34 @@ describe("a guest that HA cannot start", () => {
       await sim.wait(150_000);
       await sim.run("pve2", failover(RISK));
       await expectStarted(sim);
+    }));
+
+  test("keeps its disks if its node returns while it is on one without a replica", () =>
+    simulate({}, async (sim) => {
+      await sim.addGuest("100", { replicas: ["pve2"], ha: true });
+      const [write = ""] = sim.write("100");
+      await sim.crash("pve1");
+      await sim.run("pve2", failover());
+      const node = sim.node("pve2");
+      moveConfig(node, "100", "pve3");
+      await sim.boot("pve1");
+      await sim.wait(120_000);
+      expect(sim.node("pve1").volumes.has(DISK)).toBe(true);
+      expect(node.read(FAILOVERS_FILE)).toContain("its node pve3 has none of its disks");
+
+      // These are the steps of docs/failback.md.
+      const nodes = "/etc/pve/nodes";
+      for (const argv of [
+        ["ha-manager", "set", "100", "--state", "disabled"],
+        ["mv", `${nodes}/pve3/qemu-server/100.conf`, `${nodes}/pve1/qemu-server/100.conf`],
+        ["ha-manager", "set", "100", "--state", "started"],
+      ]) {
+        await sim.exec(node, node.system, argv);
+        await sim.wait(40_000);
+      }
+      await sim.runJob("100-0");
+      expect([sim.runningOn("100"), node.read(FAILOVERS_FILE)]).toEqual([["pve1"], undefined]);
+      expect(volumeOn(node, DISK).data).toContain(write);
     }));
 
   test("is not moved if HA has moved it since the plan, and the next run starts it", () =>
