@@ -22,6 +22,7 @@ import { editRecords, hasCurrentFiles, readFailovers } from "./records.ts";
 import { reinstate } from "./reinstate.ts";
 import { startRound } from "./round.ts";
 import { listSaved } from "./save.ts";
+import { findStrays } from "./strays.ts";
 
 /*
  * Only ZFS knows for certain what a node has not replicated, because another partition can overwrite the records.
@@ -82,6 +83,8 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
     for (const [guest, own] of pinned) await deletePins(here, { guest, pools: own });
     return undefined;
   }
+  if (members?.cluster?.quorate)
+    await addStrays(cluster, pools, pinned).catch((error: unknown) => console.error(reasonOf(error)));
   const all = (state: HeldGuest["state"], reason: string) =>
     [...pinned.keys()].map((guest) => ({ guest, isOwn: false, state, reason }));
   if (members?.cluster?.quorate && pinned.size === 0) await ensureServiceRuns(here);
@@ -130,6 +133,14 @@ async function readPinned(here: PveNode, pools: readonly string[]): Promise<Map<
       [...new Set(volumes.map(({ name }) => dirname(name)))],
     ]),
   );
+}
+
+/** A guest that is not replicated has no pin, but `reconcile` has to stop its second instance all the same. */
+async function addStrays(cluster: Cluster, pools: readonly string[], pinned: Map<string, string[]>) {
+  const strays = (await findStrays(cluster)).filter((guest) => !pinned.has(guest));
+  const names = strays.length > 0 ? await namesIn(cluster.here, pools) : [];
+  for (const guest of strays)
+    pinned.set(guest, [...new Set(names.filter((name) => guestOf(name) === guest).map(dirname))]);
 }
 
 async function namesIn(here: PveNode, pools: readonly string[]): Promise<string[]> {

@@ -1,3 +1,6 @@
+import type { Reader } from "../../host/host.ts";
+import { LIST_GUEST_PROCESSES } from "../../host/programs.ts";
+import { commandFailed, runOrThrow } from "../../host/run.ts";
 import type { GuestId } from "./guest.ts";
 
 /** A VM or a container that runs on a node. */
@@ -5,6 +8,11 @@ export interface GuestProcess extends GuestId {
   /** The node that has its configuration, as this node sees it. It is null if none has, and undefined if that is unknown. */
   readonly owner: string | null | undefined;
   readonly isMigrating: boolean;
+}
+
+export async function readGuestProcesses(node: Reader): Promise<GuestProcess[]> {
+  const { stdout } = await runOrThrow(node, LIST_GUEST_PROCESSES, commandFailed(node), { timeoutMs: 30_000 });
+  return parseGuestProcesses(stdout);
 }
 
 /** Parses the output of LIST_GUEST_PROCESSES. */

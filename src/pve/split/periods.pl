@@ -52,6 +52,7 @@ sub files_below {
 }
 
 sub without_marks { $_[0] =~ s/^(?:nodes | \Q$MARK\E).*\n//gmr }
+sub guests_in { join " ", $_[0] =~ m{ (nodes/[^/]+/(?:qemu-server|lxc)/\d+)\.conf$}gm }
 sub periods { map { /^(.+)\.base$/ } names_in($kept) }
 sub marks { map { "priv/$_" =~ /^\Q$MARK\E(.+)$/ } names_in("$pve/priv") }
 
@@ -138,3 +139,6 @@ update_last if $open ne "-";
 my $view = "$open @online\n$files";
 save("$run/pve-view", $view) if $view ne $previous;
 if (grep { !$is_marked{$_} } periods) { save("$run/lost-period", "") } else { unlink("$run/lost-period") }
+
+# Proxmox does not flush a migration. After a power failure, the old node would start the guest again.
+flush("--file-system", "$root/var/lib/pve-cluster") if $files ne $before && guests_in($files) ne guests_in($before);

@@ -71,9 +71,10 @@ hold_remaining() {
   return $progress
 }
 
-# Without ZFS, it only has to start the service for a failover that another node has recorded.
+# Without ZFS, it has work only once a guest has been failed over.
 start_comparison() {
-  [ -n "$(pools)" ] || timeout 10 test -e "$root/etc/pve/tailmox-takeovers.json" || return 0
+  [ -n "$(pools)" ] || timeout 10 test -e "$root/etc/pve/tailmox-takeovers.json" ||
+    timeout 10 test -e "$root/etc/pve/tailmox-decisions.json" || return 0
   systemctl start --no-block $compare
 }
 

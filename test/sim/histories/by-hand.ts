@@ -61,13 +61,8 @@ async function relocate({ sim, invariants }: Setup, kind: ByHand, id: string, in
   if (kind === "move by hand" ? source.isOn || !hasReplica : !source.isOn) return;
   sim.log.push(`-- ${kind} ${id} from ${source.name} to ${target.name}`);
   invariants.movedByProxmox.add(id);
-  // Proxmox does not flush, and tailmox cannot help if both nodes then lose power. docs/failback.md names this limit.
-  const flush = () => [source, target].map((node) => node.sync());
   if (kind === "migrate by hand")
-    return void source
-      .atOwnTime(() => migrateGuest(source, id, target, true))
-      .then(flush)
-      .catch(ignoreExit);
+    return void source.atOwnTime(() => migrateGuest(source, id, target, true)).catch(ignoreExit);
   invariants.instances.allowTwice(id);
   invariants.choices.announce(id, kind, [target]);
   moveConfig(target, id, target.name);

@@ -30,6 +30,7 @@ function format(online: readonly SimNode[], files: Files): string {
 const withoutMarks = (copy = "") => copy.replace(/^(?:nodes | priv\/tailmox-period-).*\n/gm, "");
 const marksIn = (files: Files) =>
   files.flatMap(([path]) => (path.startsWith(MARK) ? path.slice(MARK.length) : []));
+const guestsIn = (files: Files) => files.flatMap(([path]) => (/\/\d+\.conf$/.test(path) ? path : [])).join();
 const filesOf = ({ db }: SimNode): Files =>
   db.derive("period files", () => [...db.files].filter(([path]) => !VOLATILE.test(path)));
 
@@ -86,6 +87,7 @@ export function keepPeriods(node: SimNode): boolean {
     if (owner === name ? !copy(id, "base") : isSettled && !node.db.nodeNames.includes(owner))
       node.write(MARK + id, undefined);
   }
+  if (guestsIn(files) !== guestsIn(last.files)) node.sync();
   const isIdle = !hasGrown && node.isSettled && files === filesOf(node);
   Object.assign(last, { open, online, files: filesOf(node), idleWithQuorum: isIdle ? isQuorate : undefined });
   last.hasLost = periods().some((id) => !marks.includes(id));

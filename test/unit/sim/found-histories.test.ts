@@ -15,6 +15,23 @@ const FOUND: Record<string, History> = {
     guests: VM,
     events: ["migrate", "wait", { kind: "migrate", seconds: 1 }, "site loses power", "site gets power"],
   },
+  "a migration by hand outlives a power failure of both nodes": {
+    nodes: 3,
+    homeNodes: 2,
+    guests: [...BACKED_UP, ...VM],
+    events: ["migrate by hand", "site loses power", "site gets power", "database gets ahead"],
+  },
+  "HA on the discarded side does not reverse recover --keep": {
+    nodes: 4,
+    homeNodes: 2,
+    qdevice: "elsewhere",
+    guests: [{ kind: "ha", replicas: 2 }],
+    events: [
+      { kind: "site loses internet", node: 1, other: 1, seconds: 150 },
+      "block corosync",
+      { kind: "recover --keep", node: 3, other: 5, seconds: 150 },
+    ],
+  },
   "recover --keep starts the instance that a failover has stopped": {
     nodes: 2,
     guests: VM,

@@ -96,6 +96,19 @@ test("a change right after the split outlives the database and a reboot, with ev
   ]);
 });
 
+test("a migration is flushed to disk, and other changes of a complete cluster are not", async () => {
+  write("/etc/pve/nodes/pve1/qemu-server/100.conf", "memory: 32");
+  await round(ALL);
+  write("/bin/sync", `#!/bin/sh\necho "$@" >>${root}/flushed\n`);
+  setUsers("ours");
+  await round(ALL);
+  expect(await node.text("/flushed")).toBeUndefined();
+  rmSync(`${root}/etc/pve/nodes/pve1/qemu-server/100.conf`);
+  write("/etc/pve/nodes/pve2/qemu-server/100.conf", "memory: 32");
+  for (const _ of ALL) await round(ALL);
+  expect(await node.text("/flushed")).toBe(`--file-system ${root}/var/lib/pve-cluster\n`);
+});
+
 test("the other side's files never become this side's copy, even before .members shows that side", async () => {
   setUsers("ours");
   await round(["pve1"]);
