@@ -6,9 +6,11 @@ import { mapPerNode } from "../../host/limit.ts";
 import { startService } from "../../host/service.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
+import { readGuestProcesses } from "../../pve/guests/processes.ts";
 import { parseMembers } from "../../pve/membership.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { writeState } from "../../pve/state/access.ts";
+import { DECISIONS_STATE } from "../../pve/state/decisions.ts";
 import { FAILOVERS_FILE, type Failover, isOpen, nameOf } from "../../pve/state/failovers.ts";
 import { type HeldGuest, HOLDS_STATE } from "../../pve/state/holds.ts";
 import { PUT_BACK_FILE } from "../../pve/state/put-back.ts";
@@ -22,7 +24,6 @@ import { editRecords, hasCurrentFiles, readFailovers } from "./records.ts";
 import { reinstate } from "./reinstate.ts";
 import { startRound } from "./round.ts";
 import { listSaved } from "./save.ts";
-import { findStrays } from "./strays.ts";
 
 /*
  * Only ZFS knows for certain what a node has not replicated, because another partition can overwrite the records.
@@ -83,13 +84,19 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
     for (const [guest, own] of pinned) await deletePins(here, { guest, pools: own });
     return undefined;
   }
-  if (members?.cluster?.quorate)
-    await addStrays(cluster, pools, pinned).catch((error: unknown) => console.error(reasonOf(error)));
+  // A failed search must neither delay the pinned guests nor end the loop.
+  let mustSearchAgain = false;
+  try {
+    if (members?.cluster?.quorate) await addStrays(cluster, pools, pinned);
+  } catch (error) {
+    console.error(reasonOf(error));
+    mustSearchAgain = true;
+  }
   const all = (state: HeldGuest["state"], reason: string) =>
     [...pinned.keys()].map((guest) => ({ guest, isOwn: false, state, reason }));
   if (members?.cluster?.quorate && pinned.size === 0) await ensureServiceRuns(here);
   if (!members?.cluster?.quorate || !(await hasCurrentFiles(cluster)))
-    return pinned.size === 0 && !(await hasSavedData(here, pools))
+    return pinned.size === 0 && !mustSearchAgain && !(await hasSavedData(here, pools))
       ? undefined
       : all("waiting", members?.cluster?.quorate ? NOT_MERGED : "the node has no quorum");
   const held: HeldGuest[] = [];
@@ -118,7 +125,7 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
   });
   await adoptSaved(cluster, pools);
   await ensureServiceRuns(here);
-  return held.length > 0 ? held : undefined;
+  return held.length > 0 || mustSearchAgain ? held : undefined;
 }
 
 /** Returns the pools in which each guest has a pin. */
@@ -141,6 +148,23 @@ async function addStrays(cluster: Cluster, pools: readonly string[], pinned: Map
   const names = strays.length > 0 ? await namesIn(cluster.here, pools) : [];
   for (const guest of strays)
     pinned.set(guest, [...new Set(names.filter((name) => guestOf(name) === guest).map(dirname))]);
+}
+
+/**
+ * Lists the guests that have been failed over, and run here as well as on their own node. The failover record may name
+ * another node, because one that loses power just after a migration boots with the guest that it has given away.
+ */
+async function findStrays(cluster: Cluster): Promise<string[]> {
+  const { here } = cluster;
+  const decided = (await cluster.state(DECISIONS_STATE).read())?.decisions.map(({ guest }) => guest) ?? [];
+  if (decided.length === 0) return [];
+  const own = (await readGuestProcesses(here)).filter((one) => decided.includes(one.id) && !one.isMigrating);
+  const twice = [...Map.groupBy(own, ({ owner }) => owner)].map(async ([owner, guests]) => {
+    if (!owner || owner === here.name || !(await cluster.isOnline(owner))) return [];
+    const there = await readGuestProcesses(await cluster.node(owner));
+    return guests.map(({ id }) => id).filter((id) => there.some((one) => one.id === id));
+  });
+  return (await Promise.all(twice)).flat();
 }
 
 async function namesIn(here: PveNode, pools: readonly string[]): Promise<string[]> {

@@ -18,7 +18,7 @@ import { lastSyncMs, runTime } from "../../pve/zfs/names.ts";
 import { protectLeftDisks, withoutLeftDisks } from "./left-disks.ts";
 import { deletePins, isPin, pin, readVolumes, type Scope, stopStray } from "./pins.ts";
 import { editRecords, readFailovers } from "./records.ts";
-import { lastSignOfLife, readAttached } from "./save.ts";
+import { lastSignOfLife, readAttached, whyStranded } from "./save.ts";
 import { type Evidence, isOfJob, lastMigration, unreplicatedIn } from "./unreplicated.ts";
 
 export const NOT_MERGED = "the changes to /etc/pve from both sides of a split are being merged";
@@ -162,13 +162,6 @@ async function compare(
   if (ranTwice) await openRecords(cluster, [record]);
   const reason = `the changes on ${node.name} have not been saved yet`;
   return { state: "saving", reason, ...(!ranTwice && { record }) };
-}
-
-/** HA may recover a guest on a node without a replica. Its `old` volumes are then the only ones from which it can start. */
-export function whyStranded({ home, disks }: GuestSetup, old: Datasets, live: Datasets): string | undefined {
-  const names = disks.flatMap(({ dataset }) => dataset ?? []);
-  if (!names.some((name) => old.has(name)) || names.some((name) => live.has(name))) return undefined;
-  return `its node ${home} has none of its disks (see "If HA chose a node without a replica" in tailmox help failback)`;
 }
 
 interface Compared {

@@ -3,6 +3,7 @@ import { size } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { readAttachedDatasets } from "../../pve/guests/attached.ts";
+import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import type { Failover } from "../../pve/state/failovers.ts";
@@ -48,6 +49,13 @@ export async function readAttached(
   return hasOrphans ? readAttachedDatasets(config, guest) : new Set();
 }
 
+/** HA may recover a guest on a node without a replica. Its `old` volumes are then the only ones from which it can start. */
+export function whyStranded({ home, disks }: GuestSetup, old: Datasets, live: Datasets): string | undefined {
+  const names = disks.flatMap(({ dataset }) => dataset ?? []);
+  if (!names.some((name) => old.has(name)) || names.some((name) => live.has(name))) return undefined;
+  return `its node ${home} has none of its disks (see "If HA chose a node without a replica" in tailmox help failback)`;
+}
+
 /**
  * Makes progress in saving what the guest's current node lacks, and returns false once nothing is left. It sends
  * changes to a clone on `home`. A volume that shares no snapshot with that node is renamed where it is, so that no job
@@ -68,6 +76,8 @@ export async function saveMore(
     readSaved(failed, failover),
   ]);
   const old = await withoutLeftDisks(config, failover.guest, failed.name, pinned.volumes);
+  const stranded = live && whyStranded(await readSetup(config, failover.guest), old, live);
+  if (stranded) throw new Error(stranded);
   const attached = await readAttached(config, failover.guest, old, live ?? new Map());
   const limits = jobsOf(config, failover.guest).flatMap(({ limitMbit }) => limitMbit ?? []);
   const limitMbit = limits.length > 0 ? Math.min(...limits) : undefined;

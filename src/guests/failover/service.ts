@@ -31,7 +31,7 @@ import {
   stopStray,
   unpin,
 } from "./pins.ts";
-import { openRecords, reconcile, whyStranded } from "./reconcile.ts";
+import { openRecords, reconcile } from "./reconcile.ts";
 import { hasCurrentFiles, nodesWithVolumes, readFailovers, updateFailovers } from "./records.ts";
 import { startRound } from "./round.ts";
 import { isAllSaved, lastSignOfLife, listSaved, saveMore, turnIntoReplicas } from "./save.ts";
@@ -200,7 +200,6 @@ async function advance(cluster: Cluster, batch: Batch, failed: PveNode, failover
   // Only the record knows that the guest has yet to be started.
   if (stage === "saved" && willBeStarted(failover)) return;
   if (stage === "saved") return restoreReplication(cluster, batch, config, failover, failed, home);
-  if (home) await assertNotStranded(config, failed, home, failover);
   // This comes first, because it also proves that the pools of a restored guest's disks have been imported.
   const disks = failover.disks && { disks: await keepOldDisks(config, failed, failover) };
   if (await saveMore(config, failed, home, failover, batch)) return;
@@ -211,14 +210,6 @@ async function advance(cluster: Cluster, batch: Batch, failed: PveNode, failover
     kept: await listSaved(home ? [home, failed] : [failed], failover),
     ...disks,
   });
-}
-
-/** Saving would set the guest's only disks aside. */
-async function assertNotStranded(config: ClusterConfig, failed: PveNode, home: PveNode, failover: Failover) {
-  const guest = await readSetup(config, failover.guest);
-  if (guest.ha === undefined) return;
-  const why = whyStranded(guest, await readVolumes(failed, failover), await readVolumes(home, failover));
-  if (why) throw new Error(why);
 }
 
 /** Closes the record of a guest that is on the failed node, once nothing is about to move it. */

@@ -390,6 +390,18 @@ describe("a guest that HA cannot start", () => {
       expect(volumeOn(node, DISK).data).toContain(write);
     }));
 
+  test("keeps those disks if the owner has removed it from HA", () =>
+    simulate({}, async (sim) => {
+      await sim.addGuest("100", { replicas: ["pve2"], ha: true });
+      await sim.crash("pve1");
+      await sim.run("pve2", failover());
+      moveConfig(sim.node("pve2"), "100", "pve3");
+      sim.node("pve2").write(HA_RESOURCES, "");
+      await sim.boot("pve1");
+      await sim.wait(120_000);
+      expect(sim.node("pve1").volumes.has(DISK)).toBe(true);
+    }));
+
   test("is not moved if HA has moved it since the plan, and the next run starts it", () =>
     simulate({}, async (sim) => {
       await addGuest(sim, SKIPPED, { ha: true });

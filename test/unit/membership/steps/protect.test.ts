@@ -89,6 +89,16 @@ test("a standalone host takes no hold", async () => {
   expect((await protect("hold", { "etc/corosync/corosync.conf": undefined })).log).toEqual([]);
 });
 
+test.each([
+  ["tailmox-takeovers.json", true],
+  ["tailmox-decisions.json", true],
+  ["user.cfg", false],
+])("without ZFS, %s starts the comparison: %p", async (name, starts) => {
+  const files = { "etc/pve/storage.cfg": "", "var/lib/tailmox/replicated": "", [`etc/pve/${name}`]: "" };
+  const { log } = await protect("watch", files);
+  expect(log.includes("systemctl start --no-block tailmox-compare.service")).toBe(starts);
+});
+
 const LOSE_QUORUM = `sed -i 's/"quorate": 1/"quorate": 0/' etc/pve/.members`;
 const REGAIN_QUORUM = `sed -i 's/"quorate": 0/"quorate": 1/' etc/pve/.members`;
 const move = (from: string, to: string) => `sed -i '/"100"/s/${from}/${to}/' etc/pve/.vmlist`;
