@@ -27,6 +27,7 @@ import { PLANNED_ABSENCE_STATE } from "./planned-absence.ts";
 import { PUT_BACK_STATE } from "./put-back.ts";
 import { QDEVICE_STATE } from "./qdevice.ts";
 import { RESTORES_STATE } from "./restores.ts";
+import { SECRETS_STATE, SETTINGS_STATE } from "./settings.ts";
 import { SNIPPETS_STATE } from "./snippets.ts";
 import { SWITCHES_STATE } from "./switches.ts";
 import { TUNE_STATE } from "./tune.ts";
@@ -62,6 +63,23 @@ const READ_BY_SCRIPT =
   "An installed script, which may be of an earlier release, takes every line for an entry.";
 
 export const FILES: readonly Installed[] = [
+  {
+    names: ["/etc/pve/tailmox-settings.json"],
+    purpose: "The cluster's [settings](settings.md)",
+    createdBy: "`config set`, the commands that change a setting, and `tailmox-config.service`",
+    leave: "delete",
+    undo: "delete",
+    state: SETTINGS_STATE,
+    isShareable: true,
+  },
+  {
+    names: ["/etc/pve/priv/tailmox-secrets.json"],
+    purpose: "The secret settings, readable only by root",
+    createdBy: "The same",
+    leave: "delete",
+    undo: "delete",
+    state: SECRETS_STATE,
+  },
   {
     names: ["/etc/pve/tailmox-lan.json"],
     purpose: "The nodes' LAN addresses and links, and the state of a move to or from the tailnet",

@@ -1,0 +1,27 @@
+import { z } from "zod";
+import type { StateFile } from "../../host/state-file.ts";
+
+/** Values are stored as they were typed, and checked when they are used, so that those of a later release survive. */
+const settingsJson = z.looseObject({ settings: z.record(z.string(), z.string()).default({}) });
+export type StoredSettings = z.infer<typeof settingsJson>;
+
+const SETTINGS_FILE = "/etc/pve/tailmox-settings.json";
+
+export const SETTINGS_STATE: StateFile<StoredSettings> = {
+  path: SETTINGS_FILE,
+  schema: settingsJson,
+  indent: 2,
+  records: "the cluster's settings",
+  fix: `correct the file, or give up the settings and enter them again with tailmox config set: mv ${SETTINGS_FILE} /root/`,
+};
+
+/** Only root can read /etc/pve/priv. The web server's group can read the rest of /etc/pve. */
+const SECRETS_FILE = "/etc/pve/priv/tailmox-secrets.json";
+
+export const SECRETS_STATE: StateFile<StoredSettings> = {
+  path: SECRETS_FILE,
+  schema: settingsJson,
+  indent: 2,
+  records: "the cluster's secret settings, such as webhook URLs",
+  fix: `correct the file, or give up these settings and enter them again with tailmox config set: rm ${SECRETS_FILE}`,
+};

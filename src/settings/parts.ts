@@ -1,0 +1,18 @@
+import type { Part } from "../pve/settings/part.ts";
+
+/** The parts of the step that applies the settings, in the order in which they run. */
+export const PARTS: readonly Part[] = [
+  // The files and services of the installed release come first, because they protect data.
+
+  // The sites, on which the later parts depend.
+
+  // The monitor.
+
+  // The web interface, traffic shaping and the guest network.
+
+  // Guests that have moved.
+
+  // Replication.
+
+  // Test failovers.
+];
