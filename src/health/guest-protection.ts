@@ -26,22 +26,24 @@ export interface GuestProtection {
 /**
  * Plans the failover of each node in turn, so that its guests compete for memory as they would then. `nodes` are all
  * nodes, including those that did not answer. Templates are left out, because they never start.
+ * With `lost`, these nodes fail together instead, and only their guests are returned.
  */
 export function assessProtection(
   cluster: ClusterFacts,
   guests: readonly GuestSetup[],
   nodes: readonly NodeFacts[],
-  options: Pick<AssessOptions, "backups"> = {},
+  options: Pick<AssessOptions, "backups" | "lost"> = {},
 ): GuestProtection[] {
-  const byHome = Map.groupBy(
-    guests.filter((guest) => !isSet(guest, "template")),
-    ({ home }) => home,
-  );
-  const all = [...byHome.values()].flatMap((own) => {
-    const { placed, left } = placeGuests(cluster, own, nodes, options);
+  const startable = guests.filter((guest) => !isSet(guest, "template"));
+  const homes = new Set(startable.map(({ home }) => home));
+  const outages = options.lost ? [options.lost] : [...homes].map((home) => new Set([home]));
+  const all = outages.flatMap((lost) => {
+    const own = startable.filter(({ home }) => lost.has(home));
+    const { placed, left } = placeGuests(cluster, own, nodes, { ...options, lost });
+    const nowhere = lost.size > 1 ? NO_OTHER_SITE : NO_OTHER_NODE;
     return [
       ...placed.map(({ guest, ...assessment }) => ({ guest, assessment })),
-      ...left.map(({ guest, assessment = NO_OTHER_NODE }) => ({ guest, assessment })),
+      ...left.map(({ guest, assessment = nowhere }) => ({ guest, assessment })),
     ];
   });
   return all.sort((a, b) => Number(a.guest.id) - Number(b.guest.id));
@@ -55,6 +57,13 @@ const NO_OTHER_NODE: Assessment = {
   cards: [],
   unknowns: [],
   remarks: [],
+};
+
+const NO_OTHER_SITE: Assessment = {
+  ...NO_OTHER_NODE,
+  obstacles: [
+    { key: "node", why: "there is no node at another site", fix: "run tailmox up on a host at another site" },
+  ],
 };
 
 /** Whether the guest is known to start. */

@@ -61,7 +61,7 @@ export function assessGuest(
 }
 
 /**
- * Assesses the guest on each of these nodes other than its own, and returns the best first: one where it starts, with
+ * Assesses the guest on each of these nodes that remains, and returns the best first: one where it starts, with
  * all of its data, and from the newest replica, because replication continues from the guest's new node and overwrites
  * all other replicas. Equal nodes keep their order.
  */
@@ -73,7 +73,7 @@ export function assessOnNodes(
 ): Assessment[] {
   const home = nodes.find(({ name }) => name === guest.home);
   const assessments = nodes
-    .filter((node) => node !== home)
+    .filter((node) => node !== home && !options.lost?.has(node.name))
     .map((node) => assessGuest(cluster, guest, node, { ...(home && { home }), ...options }));
   const rank = (one: Assessment) => [
     Number(one.obstacles.length > 0),
@@ -204,7 +204,7 @@ export function placeGuests(
     }
     const newer = others.filter((one) => one.source.kind === "replica" && dataTime(one) > dataTime(best));
     const unread = replicaNodes(cluster, guest).filter(
-      (name) => !nodes.some((one) => one.name === name && one.datasets),
+      (name) => !options.lost?.has(name) && !nodes.some((one) => one.name === name && one.datasets),
     );
     const remarks = [
       ...newer.map(

@@ -71,6 +71,12 @@ export interface AssessOptions {
    * failover would adjust is an obstacle. The same holds for a restart on the guest's own node.
    */
   readonly purpose?: "failover" | "migration" | "restart";
+  /**
+   * The nodes that are supposed to fail, such as those of a site, the guest's own included. No guest is placed on them,
+   * and the storages that depend on them count as lost even if they answer now. A real failover leaves it out, and goes
+   * by what answers.
+   */
+  readonly lost?: ReadonlySet<string>;
   /** The guest is migrated while it is off and stays off, so only what Proxmox's migration refuses is an obstacle. */
   readonly staysOff?: boolean;
   /** Start it although the node has too little free memory. */
