@@ -32,7 +32,7 @@ export function assessProtection(
   cluster: ClusterFacts,
   guests: readonly GuestSetup[],
   nodes: readonly NodeFacts[],
-  options: Pick<AssessOptions, "backups" | "lost"> = {},
+  options: Pick<AssessOptions, "backups" | "lost" | "lostSite"> = {},
 ): GuestProtection[] {
   const startable = guests.filter((guest) => !isSet(guest, "template"));
   const homes = new Set(startable.map(({ home }) => home));
