@@ -1,5 +1,6 @@
 import { parseFirewall } from "../../../src/pve/firewall.ts";
 import type { InspectedCluster, InspectedNode } from "../../../src/pve/node-facts.ts";
+import { parseStatus, type TailnetStatus } from "../../../src/tailnet/cli/tailnet.ts";
 
 /** The corosync.conf of three members. */
 export function confOf(version: number, name = "tailmox"): string {
@@ -96,3 +97,9 @@ export const OFF: Partial<InspectedNode> = {
   published: undefined,
   links: undefined,
 };
+
+/** Tailscale's status on a member, and what is different about it. */
+export function tailnet(id: number, self: object = {}, more: object = {}): TailnetStatus | undefined {
+  const Self = { Online: true, TailscaleIPs: [`100.64.0.${id}`], Tags: ["tag:tailmox"], ...self };
+  return parseStatus(JSON.stringify({ Version: "1.90.1-t1", BackendState: "Running", Self, ...more }));
+}
