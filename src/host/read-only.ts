@@ -81,6 +81,7 @@ const READING: readonly (readonly string[])[] = [
   ["pveversion"],
   ["pct", "status"],
   ["qm", "status"],
+  ["readlink"],
   ["sha256sum"],
   ["ss", "-Hltnp"],
   ["ss", "-Htn"],

@@ -89,6 +89,8 @@ export interface Unit {
   /** Only a transient unit has these. */
   readonly transient?: { readonly argv: readonly string[]; readonly properties: ReadonlyMap<string, string> };
   hasFailed?: boolean;
+  /** The files that were replaced after it had started. */
+  replaced?: readonly string[];
 }
 
 const LOCAL_CONF = "/etc/corosync/corosync.conf";

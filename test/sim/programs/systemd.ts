@@ -62,6 +62,13 @@ export function stopUnit(node: SimNode, name: string): void {
   node.units.delete(name);
 }
 
+/** Replaces /usr/bin/tailmox under the units that are running, as a package update does. */
+export function replaceProgram(node: SimNode): void {
+  for (const unit of node.units.values()) unit.replaced = [...(unit.replaced ?? []), "/usr/bin/tailmox"];
+}
+
+const pidOf = (name: string) => String(Bun.hash.crc32(name));
+
 export function boot(node: SimNode): void {
   for (const name of node.list(WANTS)) if (node.read(`${UNITS}/${name}`) !== undefined) startUnit(node, name);
 }
@@ -78,6 +85,7 @@ function show(node: SimNode, name: string, wanted: readonly string[]): string {
           ? "loaded"
           : "not-found",
     ActiveState: isActive(node, name) ? "active" : unit?.hasFailed ? "failed" : "inactive",
+    MainPID: isActive(node, name) ? pidOf(name) : "0",
     Result: unit?.hasFailed ? "exit-code" : "success",
     Description: unit?.transient?.properties.get("description") ?? name,
     UnitFileState:
@@ -138,6 +146,13 @@ export const programs: Record<string, Program> = {
         startUnit(node, name, transient);
     }
     return "";
+  },
+  /** Only the executable of a unit's process. */
+  readlink({ node, args: [path = ""] }) {
+    const name = [...node.units.keys()].find((one) => path === `/proc/${pidOf(one)}/exe`);
+    if (name === undefined) throw new Exit("");
+    const file = /^ExecStart=(\S+)/m.exec(node.read(`${UNITS}/${name}`) ?? "")?.[1] ?? "";
+    return `${file}${node.units.get(name)?.replaced?.includes(file) ? " (deleted)" : ""}\n`;
   },
   "systemd-run"({ world, node, args }) {
     const first = args.findIndex((arg) => !arg.startsWith("--"));

@@ -1,0 +1,22 @@
+import type { Reader } from "./host.ts";
+import { commandFailed, runOrThrow } from "./run.ts";
+
+/**
+ * Whether the main process of a unit runs an executable that has since been replaced, as by a package update. It is false
+ * for a unit that is not running. Throws E_COMMAND_FAILED if systemd does not answer.
+ */
+export async function runsReplacedProgram(host: Reader, unit: string): Promise<boolean> {
+  const pid = await mainPid(host, unit);
+  if (pid === undefined) return false;
+  // This fails only if the process has just ended. The kernel adds the suffix (proc_pid_exe(5)).
+  const { stdout } = await host.run(["readlink", `/proc/${pid}/exe`], BRIEFLY);
+  return stdout.trimEnd().endsWith(" (deleted)");
+}
+
+async function mainPid(host: Reader, unit: string): Promise<string | undefined> {
+  const argv = ["systemctl", "show", "--property=MainPID", unit] as const;
+  const { stdout } = await runOrThrow(host, argv, commandFailed(host), BRIEFLY);
+  return /^MainPID=([1-9]\d*)$/m.exec(stdout)?.[1];
+}
+
+const BRIEFLY = { timeoutMs: 10_000 };
