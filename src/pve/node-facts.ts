@@ -31,6 +31,7 @@ import {
   lateCopies,
   untriedJobs,
 } from "./replication/state.ts";
+import { parseSettings, type Settings } from "./settings/settings.ts";
 import { parseShaping, type Shaping } from "./state/bandwidth.ts";
 import { type Conflict, parseConflicts } from "./state/conflicts.ts";
 import { type FailoverRecords, parseFailovers } from "./state/failovers.ts";
@@ -78,6 +79,8 @@ export interface InspectedNode {
   readonly conf: string | undefined;
   /** The text of MASTER_CONF, as this node sees it. */
   readonly masterConf: string | undefined;
+  /** The cluster's settings as this node sees them, without the secrets. */
+  readonly settings?: Settings | undefined;
   /** The SHA-256 digest of corosync's key. */
   readonly keyDigest: string | undefined;
   /** The state of each unit, such as "active", "failed", "inactive" or "masked". */
@@ -241,6 +244,7 @@ export function factsOf(
     isRead: (["conf", "key", "units", "packages"] as const).every((name) => answer(name) !== undefined),
     conf: text("conf"),
     masterConf: text("masterConf"),
+    settings: members && answer("settings") && parseSettings(text("settings")),
     keyDigest: text("key")?.split(" ")[0],
     units: parseUnits([text("units"), text("networkUnit")].join("\n\n")),
     // The exit status is ignored, because it is 2 without quorum.

@@ -25,6 +25,7 @@ import { NETWORK_FILE } from "./state/network.ts";
 import { NETWORK_STATUS, NETWORK_UNIT } from "./state/network-status.ts";
 import { PLANNED_ABSENCE_FILE } from "./state/planned-absence.ts";
 import { QDEVICE_RECORD } from "./state/qdevice.ts";
+import { SETTINGS_STATE } from "./state/settings.ts";
 import { TUNE_RECORD } from "./state/tune.ts";
 import { UPGRADE_RECORD } from "./state/upgrade.ts";
 import { SPACE_PROBE } from "./zfs/space.ts";
@@ -46,6 +47,7 @@ const PROBES = {
   conf: file(LOCAL_CONF),
   masterConf: file(MASTER_CONF),
   members: file("/etc/pve/.members"),
+  settings: file(SETTINGS_STATE.path),
   key: { argv: ["sha256sum", "--", AUTHKEY], seconds: 6 },
   units: {
     argv: [

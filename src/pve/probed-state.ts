@@ -9,6 +9,7 @@ import { LAN_STATE } from "./state/lan-move.ts";
 import { migrationState, splitMigrationRecords } from "./state/migration.ts";
 import { NETWORK_STATE } from "./state/network.ts";
 import { QDEVICE_STATE } from "./state/qdevice.ts";
+import { SETTINGS_STATE } from "./state/settings.ts";
 import { TUNE_STATE } from "./state/tune.ts";
 import { UPGRADE_STATE } from "./state/upgrade.ts";
 
@@ -24,6 +25,7 @@ const PROBED = {
   conflicts: CONFLICTS_STATE,
   holds: HOLDS_STATE,
   networkTable: NETWORK_STATE,
+  settings: SETTINGS_STATE,
 };
 
 /** One file that tailmox cannot use. */

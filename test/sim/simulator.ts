@@ -11,6 +11,7 @@ import { formatState } from "../../src/host/state-file.ts";
 import type { Ask, Ui } from "../../src/host/ui.ts";
 import { type Cluster, openCluster } from "../../src/pve/cluster.ts";
 import { NETWORK_FILE, NETWORK_STATE } from "../../src/pve/state/network.ts";
+import { SETTINGS_STATE } from "../../src/pve/state/settings.ts";
 import { installProtection } from "../../src/pve/zfs/protection.ts";
 import { cardLine, macOf } from "./cards.ts";
 import { VirtualClock } from "./clock.ts";
@@ -46,6 +47,8 @@ export interface Layout {
   readonly isProtected?: boolean;
   /** The nodes of each site. The sites have 192.168.1.0/24, 192.168.2.0/24 and so on. The default is one site. */
   readonly sites?: readonly (readonly string[])[];
+  /** Like `sites`, and also stores these names in the settings. A site may list "qdevice" beside its nodes. */
+  readonly namedSites?: Readonly<Record<string, readonly string[]>>;
   /** All sites have 192.168.1.0/24. */
   readonly equalSubnets?: boolean;
 }
@@ -118,18 +121,20 @@ export class Simulator extends World {
     standalone = 0,
     qdevice = false,
     onLan = false,
-    sites = [],
+    namedSites,
+    sites = Object.values(namedSites ?? {}),
     equalSubnets,
   }: Layout) {
     super(new VirtualClock(), modules, execute, nodes + standalone);
     this.isOnLan = onLan;
     for (const [index, names] of sites.entries())
-      for (const name of names)
+      for (const name of names.filter((one) => one !== "qdevice"))
         this.node(name).site = siteOf(index + 1, equalSubnets ? "192.168.1" : undefined);
     const ring = this.nodes.slice(0, nodes);
     const shared = new Database();
     const conf = corosyncConf(ring, onLan, qdevice);
     shared.files.set(MASTER_CONF, conf);
+    if (namedSites) shared.files.set(SETTINGS_STATE.path, siteSettings(namedSites, ring));
     const hosts = ring.map((node) => `${onLan ? node.lanAddress : node.address} ${node.name}\n`).join("");
     for (const node of this.nodes) {
       for (const [path, text] of Object.entries(NODE_FILES)) node.files.set(path, text);
@@ -357,6 +362,14 @@ const NODE_FILES = {
   "/proc/meminfo": "MemAvailable: 8000000 kB\n",
   "/sys/class/net/vmbr0/mtu": "1500\n",
 };
+
+function siteSettings(sites: NonNullable<Layout["namedSites"]>, ring: readonly SimNode[]): string {
+  const keys = new Map(ring.map(({ name }) => [name, `site.${name}`])).set("qdevice", "qdevice-site");
+  const entries = Object.entries(sites).flatMap(([site, names]) =>
+    names.flatMap((name) => keys.get(name) ?? []).map((key) => [key, site]),
+  );
+  return formatState(SETTINGS_STATE, { settings: Object.fromEntries(entries.sort()) });
+}
 
 function corosyncConf(nodes: readonly SimNode[], onLan: boolean, qdevice: boolean): string {
   const list = nodes.map(

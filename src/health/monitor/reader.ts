@@ -42,7 +42,7 @@ const OFTEN = [
   ...["guestList", "guestProcesses"],
   ...["conf", "masterConf", "members", "group", "pmxcfs", "tailnet", "copies", "copyJobs", "upgrade"],
   ...["ha", "haNote", "spareHosts", "lanRecord", "firstCopies", "takeovers", "takeoverUnit"],
-  ...["protectUnits", "holds", "holdErrors", "networkTable", "qdeviceRecord"],
+  ...["protectUnits", "holds", "holdErrors", "networkTable", "qdeviceRecord", "settings"],
 ];
 
 function partOf(probe: string): Part {

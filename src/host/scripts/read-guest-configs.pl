@@ -12,7 +12,7 @@ for my $path (@ARGV, @guests) {
     $isSnapshot = !/^\[(?:pve:)?pending\]/i if /^\[/;
     next if $isSnapshot || /^#/;
     s/^(cipassword|description|entrypoint|env|lxc\.environment[\w.]*|sshkeys)\s*[:=].*/$1: hidden/;
-    s/^(\s+\S*(?:key|pass|secret|token)\S*)\s.*/$1 hidden/;
+    s/^(\s+\S*(?:key|pass|secret|token)\S*)\s.*/$1 hidden/ unless $path =~ /\.json$/;
     s/\b(data|osk|password|secret|string|value)=[^\s,]*/$1=hidden/g if /^args:/;
     s/^(lxc\.hook[\w.-]*\s*[:=]\s*\S+).*/$1/;
     print ">$_\n";

@@ -7,7 +7,9 @@ import { parseSections, type Section } from "../files/section-file.ts";
 import { HA_MEMORY, parseHaMemory } from "../ha/memory.ts";
 import { HA_RESOURCES } from "../ha/resources.ts";
 import type { HaConfig } from "../ha/rules.ts";
+import { parseSettings, type Settings } from "../settings/settings.ts";
 import { NETWORK_FILE, NETWORK_STATE, type NetworkTable } from "../state/network.ts";
+import { SETTINGS_STATE } from "../state/settings.ts";
 
 export interface ClusterFacts {
   readonly storages: readonly Section[];
@@ -22,6 +24,8 @@ export interface ClusterFacts {
   readonly hasNetworkFile: boolean;
   /** Why the network table cannot be used. */
   readonly networkError: UserError | undefined;
+  /** They do not include the secrets. */
+  readonly settings: Settings;
 }
 
 /** By a name that can serve as that of a probe. Any of these files may be missing. */
@@ -38,6 +42,7 @@ export const CLUSTER_FILES = {
   cpuModels: "/etc/pve/virtual-guest/cpu-models.conf",
   vnets: "/etc/pve/sdn/vnets.cfg",
   networkTable: NETWORK_FILE,
+  settings: SETTINGS_STATE.path,
 } as const;
 
 /** `textOf` gets a path from CLUSTER_FILES. */
@@ -58,6 +63,7 @@ export function parseClusterFacts(textOf: (path: string) => string | undefined):
     vnets: sections("vnets"),
     network: network?.disabled ? undefined : network,
     hasNetworkFile: textOf(NETWORK_FILE) !== undefined,
+    settings: parseSettings(textOf(SETTINGS_STATE.path)),
     networkError: stateError(NETWORK_STATE, textOf(NETWORK_FILE)),
   };
 }

@@ -11,11 +11,16 @@ export const SITE: Setting<string> = {
   byDefault: "detected",
   schema: z
     .string()
-    .regex(
-      /^[a-z][a-z0-9-]{0,30}$/i,
-      "expected up to 31 letters, digits and hyphens, starting with a letter",
-    ),
+    .regex(/^[a-z][a-z0-9-]{0,30}$/i, "expected up to 31 letters, digits and hyphens, starting with a letter")
+    .toLowerCase(),
+};
+
+export const QDEVICE_SITE: Setting<string> = {
+  key: "qdevice-site",
+  meaning: "The site of the QDevice host: that of a node, or any other name if no node is there.",
+  byDefault: "detected",
+  schema: SITE.schema,
 };
 
 /** In the order in which they are listed. */
-export const SETTINGS: readonly Setting[] = [SITE];
+export const SETTINGS: readonly Setting[] = [SITE, QDEVICE_SITE];

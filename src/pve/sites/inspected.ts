@@ -1,0 +1,20 @@
+/** The settings and the sites for health checks and the monitor, which know /etc/pve only from the nodes' answers. */
+
+import type { InspectedCluster, InspectedNode } from "../node-facts.ts";
+import { parseSettings, type Settings } from "../settings/settings.ts";
+import { newestConf } from "../votes.ts";
+import { type Sites, sitesOf } from "./sites.ts";
+
+/**
+ * Returns the settings without the secrets, or undefined if no node could read them. A node without quorum may have an
+ * outdated copy, so a quorate one is preferred.
+ */
+export function inspectedSettings({ members }: InspectedCluster): Settings | undefined {
+  const rank = ({ quorum, here }: InspectedNode) => (quorum?.quorate ? 2 : 0) + Number(here);
+  return members.toSorted((a, b) => rank(b) - rank(a)).find(({ settings }) => settings)?.settings;
+}
+
+/** If the settings could not be read, every site is unknown. */
+export function inspectedSites(facts: InspectedCluster): Sites {
+  return sitesOf(inspectedSettings(facts) ?? parseSettings(undefined), newestConf(facts) ?? "");
+}
