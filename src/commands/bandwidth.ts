@@ -4,7 +4,7 @@ import { riskFlag } from "../cli/flags.ts";
 import { printResult } from "../cli/report-error.ts";
 import { assertRoot, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
-import { alignColumns, seconds, wrap } from "../format.ts";
+import { alignColumns, seconds } from "../format.ts";
 import { openGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
 import type { Ui } from "../host/ui.ts";
@@ -13,6 +13,7 @@ import type { BandwidthFacts, NodeRow } from "../links/bandwidth/nodes.ts";
 import { readBandwidthFacts, readOverview } from "../links/bandwidth/nodes.ts";
 import { applyShaping, undoShaping } from "../links/bandwidth/plan.ts";
 import { enterRates, measureRates } from "../links/bandwidth/rates.ts";
+import { appliedLines, undoneLines } from "../links/bandwidth/switch.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import { openCluster } from "../pve/cluster.ts";
 import { resolveNode } from "../pve/names.ts";
@@ -107,16 +108,7 @@ Examples:
     assertRoot();
     return changeBandwidth("apply", flags, undefined, async (cluster, facts, ui) => {
       const result = await applyShaping(cluster, facts, flags, ui);
-      const { outcome, notes } = result;
-      if (outcome === "dry run") return dryRun(notes);
-      const lines =
-        outcome === "nothing to do"
-          ? ["Nothing to do: traffic shaping is active on every node.", ...notes]
-          : [
-              ...notes.flatMap((note) => wrap(`!! ${note}`, "", "   ")),
-              "Traffic shaping is active on every node. To undo: tailmox bandwidth undo",
-            ];
-      return { outcome, result, lines: ["", ...lines] };
+      return { outcome: result.outcome, result, lines: ["", ...appliedLines(result)] };
     });
   },
 });
@@ -137,11 +129,7 @@ Examples:
     return changeBandwidth("undo", flags, undefined, async (cluster, facts, ui) => {
       const outcome = await undoShaping(cluster, facts, flags, ui);
       if (outcome === "dry run") return dryRun();
-      const closing =
-        outcome === "nothing to do"
-          ? "Nothing to do: tailmox is not shaping traffic on any node."
-          : "Traffic shaping has been removed from all nodes. The recorded rates are kept.";
-      return { outcome, result: { outcome }, lines: ["", closing] };
+      return { outcome, result: { outcome }, lines: ["", ...undoneLines(outcome)] };
     });
   },
 });
@@ -174,9 +162,9 @@ function changeBandwidth(
   });
 }
 
-function dryRun(notes: readonly string[] = []): Done {
-  const result = { outcome: "dry run", notes };
-  return { outcome: "dry run", result, lines: ["", ...notes, "Dry run: nothing was changed."] };
+function dryRun(): Done {
+  const result = { outcome: "dry run", notes: [] };
+  return { outcome: "dry run", result, lines: ["", "Dry run: nothing was changed."] };
 }
 
 function showLines({ members, writeMs }: { members: readonly NodeRow[]; writeMs: number | null }): string[] {

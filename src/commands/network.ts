@@ -5,15 +5,15 @@ import { type CommandGroup, changeFlags, defineCommand, readOnlyFlags } from "..
 import { printResult } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
-import { wrap } from "../format.ts";
 import { settleAtBoot } from "../guests/network/boot.ts";
-import { type DisableResult, disableNetwork, uninstallHere } from "../guests/network/disable.ts";
-import { type EnableResult, enableNetwork } from "../guests/network/enable.ts";
+import { disableNetwork, uninstallHere } from "../guests/network/disable.ts";
+import { enableNetwork } from "../guests/network/enable.ts";
 import { parseGivenLan } from "../guests/network/lans.ts";
 import { listNetwork } from "../guests/network/list.ts";
 import { networkLines } from "../guests/network/list-lines.ts";
 import { afterServiceStop, serveNetwork } from "../guests/network/service.ts";
 import { setAddress, setHome } from "../guests/network/set.ts";
+import { disabledLines, enabledLines } from "../guests/network/switch.ts";
 import { closedGate, openGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
 import { noJournal } from "../host/log.ts";
@@ -83,7 +83,7 @@ Examples:
       const lans = await Promise.all(
         given.map(async (lan) => ({ ...lan, node: await resolveNode(context.host, lan.node) })),
       );
-      return enabled(await enableNetwork(await clusterOf(context), { ...flags, lans }, context));
+      return done(await enableNetwork(await clusterOf(context), { ...flags, lans }, context), enabledLines);
     });
   },
 });
@@ -157,7 +157,7 @@ Examples:
   async run(flags) {
     assertRoot();
     return changeHere("tailmox network disable", flags, async (context) =>
-      disabled(await disableNetwork(await clusterOf(context), flags, context)),
+      done(await disableNetwork(await clusterOf(context), flags, context), disabledLines),
     );
   },
 });
@@ -182,33 +182,8 @@ async function clusterOf({ gate, journal }: CommandContext): Promise<Cluster> {
   return openCluster(await ownHost(gate, journal));
 }
 
-function enabled(result: EnableResult): Done {
-  const { outcome, warnings } = result;
-  const policy = [
-    "If you have not done so yet, add the tailnet policy's rules for the guests:",
-    "  tailmox tailnet policy apply --credentials FILE",
-    "Next: tailmox network     To undo: tailmox network disable",
-  ];
-  const lines = {
-    "dry run": [DRY_RUN],
-    "nothing to do": [...warningLines(warnings), "Nothing to do: the guest network is already enabled."],
-    enabled: ["The guest network is enabled.", ...policy],
-  }[outcome];
-  return { outcome, result, lines: ["", ...lines] };
-}
-
-function disabled(result: DisableResult): Done {
-  const { outcome, warnings } = result;
-  const lines = {
-    "dry run": [DRY_RUN],
-    "nothing to do": [...warningLines(warnings), "Nothing to do."],
-    disabled: ["The guest network is disabled.", "To undo: tailmox network enable"],
-  }[outcome];
-  return { outcome, result, lines: ["", ...lines] };
-}
-
-function warningLines(warnings: readonly string[]): string[] {
-  return warnings.flatMap((warning) => [...wrap(warning, "!! ", "   "), ""]);
+function done<T extends { readonly outcome: string }>(result: T, linesOf: (result: T) => string[]): Done {
+  return { outcome: result.outcome, result, lines: ["", ...linesOf(result)] };
 }
 
 function usage(what: string): UserError {

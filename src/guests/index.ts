@@ -2,3 +2,4 @@
 
 export { planMigrations } from "./migrate/migrate.ts";
 export { findMigrations, type Migration, type MigrationRequest } from "./migrate/plan.ts";
+export { switchNetwork } from "./network/switch.ts";

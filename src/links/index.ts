@@ -2,6 +2,7 @@
 
 export { unshape } from "./bandwidth/apply.ts";
 export { isShaped } from "./bandwidth/shaper.ts";
+export { isShapingOn, switchShaping } from "./bandwidth/switch.ts";
 export { routeWarnings } from "./check/checks.ts";
 export { preflight, probeBySsh, type Reach } from "./check/probe.ts";
 export { formatFinding, outcomeOf, preflightError, showOutcome } from "./check/report.ts";
