@@ -42,10 +42,20 @@ export async function testFailover(
   options: TestOptions,
   ui: Ui,
 ): Promise<TestFailover | undefined> {
+  return (await testFailovers(cluster, options, [options.node], ui))?.[0];
+}
+
+/** The same for nodes that fail together, with a report for each. `options.node` is their name in messages. */
+export async function testFailovers(
+  cluster: Cluster,
+  options: TestOptions,
+  lost: readonly string[],
+  ui: Ui,
+): Promise<TestFailover[] | undefined> {
   const { node } = options;
   const config = await cluster.config();
-  addressOf(config, node);
-  const own = await guestsOn(config, node);
+  for (const name of lost) addressOf(config, name);
+  const own = (await Promise.all(lost.map((name) => guestsOn(config, name)))).flat();
   assertSelectable(
     config,
     options,
@@ -53,7 +63,7 @@ export async function testFailover(
   );
   const phase = ui.progress.phase("Guests", "checking their replicas");
   const chosen = own.filter((guest) => isChosen(options, guest) && !isClone(guest));
-  const others = [...config.members.keys()].filter((name) => name !== node);
+  const others = [...config.members.keys()].filter((name) => !lost.includes(name));
   const remaining = (await Promise.all(others.map((name) => cluster.node(name).catch(() => [])))).flat();
   const survey = await readSurvey(cluster, remaining, chosen);
   const { placed, left } = await planStarts(cluster, remaining, survey, chosen, options);
@@ -78,16 +88,22 @@ export async function testFailover(
       ageMs: 0,
     }),
   );
-  const report = { node, atMs: clock.now(), guests };
+  const atMs = clock.now();
+  const reports = () =>
+    lost.map((name) => ({
+      node: name,
+      atMs,
+      guests: guests.filter(({ guest }) => config.homes.get(guest) === name),
+    }));
   const leftovers = (await Promise.all(remaining.map(({ name }) => guestsOn(config, name))))
     .flat()
     .filter(isClone);
   const steps = [
     ...leftovers.map((clone) => deleteLeftover(cluster, clone)),
-    ...(await leftoverSteps(cluster, remaining, node)),
+    ...(await leftoverSteps(cluster, remaining, lost[0] ?? node)),
     ...testable.map((one) => testGuest(cluster, one, options, guests)),
   ];
-  if (steps.length + guests.length === 0) return report;
+  if (steps.length + guests.length === 0) return reports();
   const losses = [
     "The clones have no network, no passed-through devices and no host directories. " +
       "The guests and their replicas are not affected.",
@@ -100,9 +116,9 @@ export async function testFailover(
   await applySteps(cluster.here, steps, ui.progress);
   assertNotStopped();
   await editRecords(cluster, "record the test failover", ({ rehearsals }) => ({
-    rehearsals: [...rehearsals.filter((one) => one.node !== node), report],
+    rehearsals: [...rehearsals.filter((one) => !lost.includes(one.node)), ...reports()],
   }));
-  return report;
+  return reports();
 }
 
 function formatHookscripts(testable: readonly Planned[], { skipHookscripts }: TestOptions): string[] {
