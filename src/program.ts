@@ -9,6 +9,7 @@ import { attachCommand } from "./commands/attach.ts";
 import { awayCommand, backCommand } from "./commands/away.ts";
 import { bandwidthCommands } from "./commands/bandwidth.ts";
 import { checkCommand } from "./commands/check.ts";
+import { configCommands } from "./commands/config.ts";
 import { deviceCommands } from "./commands/devices.ts";
 import { doctorCommand } from "./commands/doctor.ts";
 import { failbackCommand } from "./commands/failback.ts";
@@ -53,7 +54,14 @@ Examples:
 
 /** All commands, as `tailmox --help` groups them. */
 export const COMMANDS: Readonly<Record<string, Commands>> = {
-  "Set up a cluster:": [upCommand, tailnetCommands, checkCommand, admitCommand, qdeviceCommands],
+  "Set up a cluster:": [
+    upCommand,
+    tailnetCommands,
+    checkCommand,
+    admitCommand,
+    qdeviceCommands,
+    configCommands,
+  ],
   "Replicate, fail over and migrate:": [
     replicateCommand,
     networkCommands,

@@ -5,7 +5,7 @@ import { interrupted, outliveTerminal, type StopPoint, stopBetweenChanges } from
 import { localTransport } from "../host/local.ts";
 import { type Journal, noJournal, openJournal, redact } from "../host/log.ts";
 import { pollUntil } from "../host/run.ts";
-import { lockRun } from "../host/run-lock.ts";
+import { lockRun, lockSettings } from "../host/run-lock.ts";
 import { APPLY_UNIT, leaveSession, leftoversOf } from "../host/session.ts";
 import type { ShownPlan, Ui } from "../host/ui.ts";
 import { VERSION } from "../version.ts";
@@ -91,6 +91,7 @@ export async function changeHere(
     if (!flags.dryRun && !isTailnetOnly) {
       lockRun();
       await waitForKilledRun(screen);
+      await waitForSettings(screen);
     }
     const ask = flags.json
       ? undefined
@@ -136,6 +137,19 @@ async function waitForKilledRun(screen: Screen): Promise<void> {
   const left = await pollUntil(60_000, 200, leftovers, ({ length }) => length === 0);
   if (left.length === 0) phase.ok("was killed; its processes have ended");
   else phase.warn(`was killed; still running: ${left.join(", ")}`);
+}
+
+/** The timer's run stops after its present step once a command has begun. One that hangs must not prevent a failover. */
+async function waitForSettings(screen: Screen): Promise<void> {
+  const isIdle = async (waitMs: number) => {
+    const release = await lockSettings(waitMs).catch(() => undefined);
+    release?.();
+    return release !== undefined;
+  };
+  if (await isIdle(3_000)) return;
+  const phase = screen.phase("Settings", "are being applied; waiting for the present step");
+  if (await isIdle(30_000)) phase.ok("the step that was running has ended");
+  else phase.warn("are still being applied; continuing anyway");
 }
 
 /** Progress goes to the run's record, and also to the terminal unless --json is given without --verbose. */

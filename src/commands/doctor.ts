@@ -38,6 +38,8 @@ Examples:
       const { findings, lines, result } = await diagnoseCluster(
         openCluster(openReadOnlyHost(flags)),
         flags.wait,
+        undefined,
+        true,
       );
       printResult(flags.json, result, lines);
       return findings.some(isSerious) ? 1 : 0;
@@ -57,7 +59,14 @@ async function fix(
   const cluster = openCluster(context.host);
   const { outcome, diagnosis, fixed, isHealthy } = await repairCluster(
     cluster,
-    { withinMs: wait, dryRun, yes, onDiagnosis, repairCards: (guest) => repairCards(cluster, guest) },
+    {
+      withinMs: wait,
+      dryRun,
+      yes,
+      onDiagnosis,
+      comparesSettings: true,
+      repairCards: (guest) => repairCards(cluster, guest),
+    },
     context,
   );
   const lines = {

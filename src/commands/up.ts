@@ -28,6 +28,7 @@ import { openCluster } from "../pve/cluster.ts";
 import { awayIn } from "../pve/planned-absence.ts";
 import { readLanState } from "../pve/state/lan-move.ts";
 import { type ClusterStatus, isCalled } from "../pve/types.ts";
+import { applyAfterJoin } from "../settings/change.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
 import { VERSION } from "../version.ts";
 
@@ -191,6 +192,8 @@ Examples:
         cluster && result.outcome === "joined"
           ? await slowLinkAdvice(ownCluster, { node: result.node, status: cluster }, ui)
           : [];
+      if (result.cluster && result.changed && !flags.dryRun && !flags.staging)
+        await applyAfterJoin(ownCluster, ui);
       const network = result.cluster && !flags.dryRun ? await networkAdvice(here, result.node) : [];
       return {
         outcome: result.outcome,

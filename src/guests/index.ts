@@ -1,5 +1,6 @@
 /* This feature replicates guests, fails them over and migrates them. Other features may use only what is listed here. */
 
+export { hasCurrentFiles, untilMembershipChanges } from "./failover/records.ts";
 export { planMigrations } from "./migrate/migrate.ts";
 export { findMigrations, type Migration, type MigrationRequest } from "./migrate/plan.ts";
 export { switchNetwork } from "./network/switch.ts";

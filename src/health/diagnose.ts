@@ -14,6 +14,7 @@ import { linkChecks } from "./checks/links.ts";
 import { nameChecks, ownName } from "./checks/names.ts";
 import { protectionChecks } from "./checks/protection.ts";
 import { rebootChecks } from "./checks/reboot.ts";
+import { recordedSettingFindings } from "./checks/settings.ts";
 import { spaceChecks } from "./checks/space.ts";
 import { unreadableFiles } from "./checks/state.ts";
 import { tailnetChecks } from "./checks/tailnet.ts";
@@ -51,6 +52,7 @@ export const CHECKS: readonly Check[] = [
   ...protectionChecks,
   ...dataChecks,
   unreadableFiles,
+  recordedSettingFindings,
   ...rebootChecks,
   ...bandwidthChecks,
   ...versionChecks,
@@ -134,6 +136,7 @@ const FOLLOWS: Readonly<Record<string, readonly string[]>> = {
     "moved-address",
   ],
   "network-service-error": ["no-quorum", "tailscale-down", "frozen"],
+  "settings-failing": ["state-file", "no-quorum", "pve-hangs"],
   "hold-waiting": ["no-quorum"],
   restless: ["lossy", "blocked-port"],
   repeated: ["big-packets", "lossy", "restless"],

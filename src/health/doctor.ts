@@ -13,6 +13,7 @@ import type { InspectedCluster } from "../pve/node-facts.ts";
 import { votesOf } from "../pve/votes.ts";
 import { withControlServerTried } from "./checks/cut-off.ts";
 import { networkFindings, type RepairCards } from "./checks/network.ts";
+import { readSettingFindings, recordedSettingFindings } from "./checks/settings.ts";
 import { readLocalStateFindings } from "./checks/state.ts";
 import { stoppedGuestFindings } from "./checks/stopped-guests.ts";
 import { CHECKS, diagnose, STANDALONE_CHECKS } from "./diagnose.ts";
@@ -38,6 +39,7 @@ export async function diagnoseCluster(
   cluster: Cluster,
   withinMs: number,
   repairCards?: RepairCards,
+  comparesSettings = false,
 ): Promise<Diagnosis> {
   const [inspection, local, gathered] = await Promise.all([
     cluster.inspect({ withinMs, isThorough: true }),
@@ -64,7 +66,11 @@ export async function diagnoseCluster(
     id === "disk-unattached" && leftOut.some((one) => one.guest === guest && one.members[0] === members[0]);
   const guests = [...found.filter((one) => !isLeftOut(one)), ...leftOut, ...renamed, ...undos];
   const network = networkFindings(networkFactsOf(facts, configs), repairCards);
-  const known = diagnose(facts, [...CHECKS, () => local, () => guests, () => network]);
+  const settings = comparesSettings
+    ? await readSettingFindings(inspection, withinMs)
+    : recordedSettingFindings(facts);
+  const checks = CHECKS.map((check) => (check === recordedSettingFindings ? () => settings : check));
+  const known = diagnose(facts, [...checks, () => local, () => guests, () => network]);
   const findings = [...known, ...stoppedGuestFindings(facts, configs?.guests ?? [], known)];
   return { findings, lines: doctorLines(facts, findings), result: resultOf(facts, findings), inspection };
 }
@@ -73,6 +79,8 @@ interface RepairOptions extends Consent {
   /** How long each inspection waits for the nodes. */
   readonly withinMs: number;
   readonly repairCards?: RepairCards;
+  /** Each node is compared with the settings now, instead of being judged by its last run. */
+  readonly comparesSettings?: boolean;
   /** Receives the first diagnosis, before the plan is shown. */
   readonly onDiagnosis?: (diagnosis: Diagnosis) => void;
 }
@@ -97,7 +105,12 @@ export function isSerious({ level }: Finding): boolean {
 
 /** `tailmox doctor --fix`: diagnoses, asks for consent, applies the safe repairs, and diagnoses again. */
 export async function repairCluster(cluster: Cluster, options: RepairOptions, ui: Ui): Promise<Repaired> {
-  const before = await diagnoseCluster(cluster, options.withinMs, options.repairCards);
+  const before = await diagnoseCluster(
+    cluster,
+    options.withinMs,
+    options.repairCards,
+    options.comparesSettings,
+  );
   options.onDiagnosis?.(before);
   const repairs = before.findings.flatMap(({ repair }) => repair ?? []);
   const unrepaired = before.findings.filter(({ repair }) => !repair);
@@ -124,7 +137,7 @@ export async function repairCluster(cluster: Cluster, options: RepairOptions, ui
   const diagnosis = await pollUntil(
     SETTLE_MS,
     2_000,
-    () => diagnoseCluster(cluster, options.withinMs, options.repairCards),
+    () => diagnoseCluster(cluster, options.withinMs, options.repairCards, options.comparesSettings),
     (now) =>
       isChecked(now) &&
       now.findings.filter(isSerious).every(({ id }) => unrepaired.some((old) => old.id === id)),

@@ -111,6 +111,7 @@ const READING: readonly (readonly string[])[] = [
   ["zfs", "send", "-nP"],
   [PROGRAM, "--version"],
   [PROGRAM, "attach"],
+  [PROGRAM, "config", "apply", "--compare"],
   [PROGRAM, "up", "--dry-run"],
   // These scripts do nothing but answer echoes, send ARP requests, print files, or load a link for a few seconds.
   ASK_ARP,

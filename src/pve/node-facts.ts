@@ -32,6 +32,7 @@ import {
   untriedJobs,
 } from "./replication/state.ts";
 import { parseSettings, type Settings } from "./settings/settings.ts";
+import { APPLIED_STATE, type Applied } from "./state/applied.ts";
 import { parseShaping, type Shaping } from "./state/bandwidth.ts";
 import { type Conflict, parseConflicts } from "./state/conflicts.ts";
 import { type FailoverRecords, parseFailovers } from "./state/failovers.ts";
@@ -147,6 +148,8 @@ export interface InspectedNode {
   readonly untriedJobs?: readonly ReplicaId[];
   readonly failovers?: FailoverRecords | undefined;
   readonly conflicts?: readonly Conflict[] | undefined;
+  /** What the node could not apply of the settings, and the time by its clock. */
+  readonly applied?: (Applied & { readonly nowMs: number }) | undefined;
   readonly protection?: Protection | undefined;
   /** Whether the service of `tailmox failover` is running on the node. */
   readonly hasFailoverService?: boolean | undefined;
@@ -316,6 +319,11 @@ export function factsOf(
       text("copies") ?? "",
     ),
     conflicts: parseConflicts(text("conflicts")),
+    applied: gathered && {
+      parts: [],
+      ...usableState(APPLIED_STATE, text("applied")),
+      nowMs: gathered.clockMs,
+    },
     failovers: parseFailovers(text("takeovers") ?? ""),
     protection: protectionOf(node.name, owners ?? new Map(), text),
     hasFailoverService: answer("takeoverUnit") && text("takeoverUnit") !== undefined,

@@ -13,6 +13,7 @@ import { HA_RESOURCES } from "./ha/resources.ts";
 import { GUEST_LIST } from "./ha/stuck.ts";
 import { SPACE_ERRORS_PROBE } from "./replication/out-of-space.ts";
 import { REPLICATION_STATE } from "./replication/state.ts";
+import { APPLIED_STATE, CONFIG_TIMER, CONFIG_UNIT } from "./state/applied.ts";
 import { BANDWIDTH_FILE, SHAPER } from "./state/bandwidth.ts";
 import { CONFLICTS_STATE } from "./state/conflicts.ts";
 import { FAILOVER_UNIT, FAILOVERS_FILE } from "./state/failovers.ts";
@@ -104,9 +105,17 @@ const PROBES = {
   qdeviceRecord: file(QDEVICE_RECORD),
   tuneRecord: file(TUNE_RECORD),
   networkUnit: {
-    argv: ["systemctl", "show", "--property=Id,ActiveState,LoadState", NETWORK_UNIT],
+    argv: [
+      "systemctl",
+      "show",
+      "--property=Id,ActiveState,LoadState",
+      NETWORK_UNIT,
+      CONFIG_TIMER,
+      CONFIG_UNIT,
+    ],
     seconds: 6,
   },
+  applied: file(APPLIED_STATE.path),
   networkTable: file(NETWORK_FILE),
   networkStatus: file(NETWORK_STATUS.path),
   guestProcesses: { argv: LIST_GUEST_PROCESSES, seconds: 6 },

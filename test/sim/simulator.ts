@@ -10,16 +10,20 @@ import { noJournal } from "../../src/host/log.ts";
 import { formatState } from "../../src/host/state-file.ts";
 import type { Ask, Ui } from "../../src/host/ui.ts";
 import { type Cluster, openCluster } from "../../src/pve/cluster.ts";
+import type { Applied } from "../../src/pve/state/applied.ts";
 import { NETWORK_FILE, NETWORK_STATE } from "../../src/pve/state/network.ts";
 import { SETTINGS_STATE } from "../../src/pve/state/settings.ts";
 import { installProtection } from "../../src/pve/zfs/protection.ts";
+import { applySettings } from "../../src/settings/apply.ts";
 import { cardLine, macOf } from "./cards.ts";
 import { VirtualClock } from "./clock.ts";
 import { Database, MASTER_CONF } from "./database.ts";
 import { tableOf } from "./guest-network.ts";
+import { commandList } from "./processes.ts";
 import { startGuest } from "./programs/guests.ts";
 import { HA_RESOURCES } from "./programs/ha.ts";
 import { JOBS, ownJob, runJob, withGuestLock } from "./programs/replication.ts";
+import { applyInTurn, untilApplied } from "./programs/settings.ts";
 import { POOL } from "./programs/zfs.ts";
 import { execute, hostOf } from "./transport.ts";
 import { type Module, type SimNode, siteOf, World } from "./world.ts";
@@ -77,6 +81,8 @@ export type Work<T> = (cluster: Cluster, ui: Ui & { readonly gate: Gate }) => Pr
 interface RunOptions {
   /** Without it there is no terminal. */
   readonly ask?: Ask;
+  /** It takes no run lock, so the step that applies the settings does not give way to it. */
+  readonly isService?: boolean;
 }
 
 /** Runs a test on a new cluster. Time passes only while `body` waits. */
@@ -168,10 +174,11 @@ export class Simulator extends World {
     name: string,
     changes: number,
     work: Work<T>,
-    { ask }: RunOptions = {},
+    { ask, isService }: RunOptions = {},
   ): Promise<"killed" | { readonly result: T }> {
     const node = this.node(name);
     const process = node.startProcess();
+    if (!isService) node.remember(commandList).push(process);
     let left = changes;
     const afterChange = () => {
       if (--left === 0) process.isAlive = false;
@@ -179,15 +186,24 @@ export class Simulator extends World {
     const gate = openGate(noJournal);
     const { promise: killed, resolve } = Promise.withResolvers<"killed">();
     const stopWatching = this.clock.every(1_000, () => process.isAlive || resolve("killed"));
-    const working = node.atOwnTime(() =>
-      work(openCluster(hostOf({ node, process, afterChange }, gate)), { ...this.ui(ask), gate }),
-    );
+    const start = () =>
+      node.atOwnTime(() =>
+        work(openCluster(hostOf({ node, process, afterChange }, gate)), { ...this.ui(ask), gate }),
+      );
+    const working = isService ? applyInTurn(node, process, start) : untilApplied(node, start);
     try {
       return await Promise.race([killed, working.then((result) => ({ result }))]);
     } finally {
       process.isAlive = false;
       stopWatching();
     }
+  }
+
+  /** Runs the step as the timer would, on these nodes or on all that are on, at the same time. */
+  applySettings(...names: readonly string[]): Promise<Applied[]> {
+    const all = this.nodes.filter(({ isOn }) => isOn).map(({ name }) => name);
+    const apply = (name: string) => this.run(name, (cluster) => applySettings(cluster), { isService: true });
+    return Promise.all((names.length > 0 ? names : all).map(apply));
   }
 
   async addGuest(id: string, spec: GuestSpec = {}): Promise<void> {

@@ -39,7 +39,7 @@ const LONGEST_S = 15;
 const NOW = ["quorum", "stats", "units", "uptime", "init"];
 const OFTEN = [
   ...["moves", "poolSpace", "spaceErrors"],
-  ...["guestList", "guestProcesses"],
+  ...["guestList", "guestProcesses", "applied"],
   ...["conf", "masterConf", "members", "group", "pmxcfs", "tailnet", "copies", "copyJobs", "upgrade"],
   ...["ha", "haNote", "spareHosts", "lanRecord", "firstCopies", "takeovers", "takeoverUnit"],
   ...["protectUnits", "holds", "holdErrors", "networkTable", "qdeviceRecord", "settings"],

@@ -41,6 +41,8 @@ export interface PartContext {
 export interface PartPlan {
   /** Each takes seconds, because a user's command waits for it. Longer work belongs in a unit of its own. */
   readonly steps: readonly Step[];
+  /** The steps only update tailmox's own records, so `doctor` does not show them as a difference. */
+  readonly isBookkeeping?: boolean;
   /** What the part cannot put right. These become findings and alerts, so their wording must not vary between runs. */
   readonly problems?: readonly Problem[];
 }

@@ -6,6 +6,7 @@
 
 import type { StateFile } from "../../host/state-file.ts";
 import { ADJUSTMENTS_STATE } from "./adjustments.ts";
+import { APPLIED_STATE } from "./applied.ts";
 import { BANDWIDTH_STATE } from "./bandwidth.ts";
 import { CONFLICTS_STATE } from "./conflicts.ts";
 import { CREATED_STATE } from "./created.ts";
@@ -316,6 +317,16 @@ export const FILES: readonly Installed[] = [
     leave: "step",
     undo: "step",
     state: ROUTES_STATE,
+    isShareable: true,
+  },
+  {
+    names: ["/run/tailmox/config.json"],
+    purpose: "What this node could not apply of the settings",
+    createdBy: "`tailmox-config.service`",
+    removedBy: "The same service once nothing remains, or a reboot",
+    leave: "delete",
+    undo: "delete",
+    state: APPLIED_STATE,
     isShareable: true,
   },
   {

@@ -1,0 +1,184 @@
+import { z } from "zod";
+import { type CommandGroup, changeFlags, defineCommand, type Given, readOnlyFlags } from "../cli/command.ts";
+import { readSecretFile } from "../cli/flags.ts";
+import { printResult } from "../cli/report-error.ts";
+import { assertRoot, changeHere, readOnlyJournal } from "../cli/run.ts";
+import { closest } from "../cli/spelling.ts";
+import { UserError } from "../errors.ts";
+import { wrap } from "../format.ts";
+import { closedGate, openGate } from "../host/gate.ts";
+import { outliveTerminal } from "../host/interrupt.ts";
+import { ownHost } from "../host/local.ts";
+import { keepSecret, noJournal, openJournal, withoutSecretPart } from "../host/log.ts";
+import { lockSettings } from "../host/run-lock.ts";
+import { serviceJournal } from "../host/service.ts";
+import { openCluster } from "../pve/cluster.ts";
+import { onOrOff } from "../pve/settings/keys.ts";
+import { shortfallsOf } from "../pve/settings/steps.ts";
+import { type ApplyOptions, applySettings } from "../settings/apply.ts";
+import { applyNow, changeSetting, parseValue } from "../settings/change.ts";
+import { listSettings, readKnownSettings, settingLines } from "../settings/list.ts";
+import { SWITCHES } from "../settings/switches.ts";
+
+const DRY_RUN = "Dry run: nothing was changed.";
+
+const listCommand = defineCommand({
+  name: "list",
+  summary: "List the cluster's settings, with their meaning and defaults.",
+  flags: readOnlyFlags,
+  help: `Secrets are never shown.
+
+Examples:
+  tailmox config
+  tailmox config --json`,
+  async run(flags) {
+    assertRoot();
+    const settings = await listSettings(openCluster(await ownHost(closedGate, readOnlyJournal(flags))));
+    printResult(flags.json, { settings }, settingLines(settings));
+    return 0;
+  },
+});
+
+const setCommand = defineCommand({
+  name: "set",
+  summary: "Change a setting, and apply it on all nodes.",
+  args: "<KEY> <VALUE>",
+  flags: changeFlags,
+  help: `For a secret, VALUE is the file that contains it, or - for standard input.
+
+Examples:
+  tailmox config set site.pve3 parents
+  tailmox config set test-failover "sun 03:00"`,
+  run: (flags, [key = "", value = ""]) => change(flags, key, value),
+});
+
+const unsetCommand = defineCommand({
+  name: "unset",
+  summary: "Return a setting to its default.",
+  args: "<KEY>",
+  flags: changeFlags,
+  help: `tailmox config lists the defaults.
+
+Examples:
+  tailmox config unset test-failover`,
+  run: (flags, [key = ""]) => change(flags, key, undefined),
+});
+
+function change(flags: Given<typeof changeFlags>, typed: string, given: string | undefined): Promise<number> {
+  assertRoot();
+  return changeHere(`tailmox config ${given === undefined ? "unset" : "set"}`, flags, async (context) => {
+    const cluster = openCluster(await ownHost(context.gate, context.journal));
+    const { known } = await readKnownSettings(cluster);
+    const keys = [...known.map(({ setting }) => setting.key), ...SWITCHES.map(({ key }) => key)];
+    const key = keys.includes(typed) ? typed : keys.find((one) => one.toLowerCase() === typed.toLowerCase());
+    const feature = SWITCHES.find((one) => one.key === key);
+    if (feature) {
+      const isOn = parseValue({ ...feature, schema: onOrOff }, given ?? "off");
+      const lines = await feature.set(cluster, isOn, flags, context);
+      const outcome = flags.dryRun ? "dry run" : context.gate.passed > 0 ? "changed" : "nothing to do";
+      return { outcome, result: { outcome, key, value: given ?? null }, lines };
+    }
+    const found = known.find(({ setting }) => setting.key === key);
+    if (!found) throw unknownKey(typed, keys);
+    const { isSecret, byDefault } = found.setting;
+    const value = isSecret && given !== undefined ? await readSecret(given, found.setting.key) : given;
+    const outcome = await changeSetting(cluster, found, value, flags, context);
+    const state = value === undefined ? `not set (default: ${byDefault})` : isSecret ? "set" : value;
+    const lines = {
+      "nothing to do": [`Nothing to do: ${key} is ${state}.`],
+      "dry run": [DRY_RUN],
+      changed: ["", `${key} is now ${state}.`],
+    };
+    return {
+      outcome,
+      result: { outcome, key, value: isSecret ? null : (value ?? null) },
+      lines: lines[outcome],
+    };
+  });
+}
+
+async function readSecret(path: string, key: string): Promise<string> {
+  const text = (await readSecretFile(path, key)).trim();
+  for (const line of text.split("\n")) keepSecret(line.trim());
+  return text;
+}
+
+function unknownKey(typed: string, keys: readonly string[]): UserError {
+  const siblings = keys.filter((key) => key.startsWith(`${typed.split(".")[0]}.`));
+  const meant = siblings.length > 0 ? siblings : closest(typed, keys);
+  return new UserError("E_USAGE", `there is no setting "${withoutSecretPart(typed)}"`, {
+    likely: meant.length > 0 ? `a typo. Did you mean ${meant.join(" or ")}?` : "a typo",
+    fix: "to list the settings, run: tailmox config",
+  });
+}
+
+const applyCommand = defineCommand({
+  name: "apply",
+  summary: "Make all nodes match the settings now.",
+  flags: {
+    ...changeFlags,
+    // These act on this node only. The timer uses the first, and src/pve/settings/steps.ts the others.
+    service: ["--service", ""],
+    compare: ["--compare", ""],
+    caller: ["--caller <NODE>", "", z.string().optional()],
+    parts: ["--parts <PART...>", "", z.array(z.string()).optional()],
+  },
+  help: `Each node does this by itself every 5 minutes, so use it only if you do not want
+to wait. The exit code is 1 if an online node has failed or has to wait.
+
+Examples:
+  tailmox config apply --dry-run
+  tailmox config apply`,
+  async run(flags) {
+    assertRoot();
+    if (flags.service || flags.compare || flags.caller !== undefined)
+      return applyHere({ ...flags, compare: flags.compare || flags.dryRun });
+    return changeHere("tailmox config apply", flags, async (context) => {
+      const cluster = openCluster(await ownHost(context.gate, context.journal));
+      const { outcome, reports } = await applyNow(cluster, flags, context);
+      const nodes = [...reports].map(([name, report]) => ({ name, ...report }));
+      const shortfalls = nodes.flatMap((node) => shortfallsOf(node.name, node));
+      const problems = nodes.flatMap((node) =>
+        node.kind === "answered" ? node.parts.flatMap((part) => part.problems.map(({ what }) => what)) : [],
+      );
+      const left = [...new Set([...shortfalls, ...problems])].flatMap((line) => wrap(line, "!! ", "   "));
+      const verdict = left.length > 0 ? "For details, run: tailmox doctor" : "All nodes match the settings.";
+      const lines = {
+        "nothing to do": ["", ...left, verdict],
+        "dry run": [...left, DRY_RUN],
+        changed: ["", verdict],
+      };
+      const hasFailed = nodes.some(
+        (node) => node.kind !== "offline" && shortfallsOf(node.name, node).length > 0,
+      );
+      return { outcome, result: { outcome, nodes }, lines: lines[outcome], exitCode: hasFailed ? 1 : 0 };
+    });
+  },
+});
+
+/** A part that fails is in the report, so the exit status is 0 whenever there is one. */
+async function applyHere(options: ApplyOptions & { readonly service: boolean; readonly logFile: string }) {
+  const { compare, service, logFile } = options;
+  if (!compare && !service) outliveTerminal();
+  if (!compare) await lockSettings();
+  const gate = compare ? closedGate : openGate(service ? serviceJournal : openJournal(logFile));
+  const applied = await applySettings(openCluster(await ownHost(gate, noJournal)), options);
+  if (!service) console.log(JSON.stringify(applied));
+  for (const { title, error } of applied.parts)
+    if (error) console.error(`${title}: ${error.what}: ${error.likely}`);
+  return 0;
+}
+
+export const configCommands: CommandGroup = {
+  name: "config",
+  summary: "List or change the settings that every node follows.",
+  commands: [listCommand, setCommand, unsetCommand, applyCommand],
+  usual: "list",
+  help: `Set something once, on any node. A node that is new, reinstalled or offline
+catches up by itself. More: tailmox help settings
+
+Examples:
+  tailmox config
+  tailmox config set site.pve3 parents
+  tailmox config unset test-failover`,
+};

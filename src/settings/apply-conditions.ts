@@ -1,0 +1,40 @@
+/** Decides whether a node may apply the settings now. Each reason completes the sentence "It waits, because ...". */
+
+import type { Reader } from "../host/host.ts";
+import { hasRunningCommand } from "../host/run-lock.ts";
+import type { Cluster } from "../pve/cluster.ts";
+import { LOCAL_CONF } from "../pve/corosync/files.ts";
+import { lockHolder } from "../pve/lock.ts";
+import { readMembers } from "../pve/membership.ts";
+import { onlineNodes } from "../pve/split/online.ts";
+import { isJoining } from "../pve/state/join-guard.ts";
+import { LEAVE_STATE } from "../pve/state/leave.ts";
+import { hasProtection } from "../pve/zfs/protection.ts";
+
+/** The package may also be installed on a standalone host, or only to run `doctor`. Nothing is set up there. */
+export async function followsSettings(here: Reader): Promise<boolean> {
+  return (await here.text(LOCAL_CONF)) !== undefined && hasProtection(here);
+}
+
+export async function whyNoQuorum(here: Reader, node: string): Promise<string | undefined> {
+  const members = await readMembers(here).catch(() => undefined);
+  if (!members) return `/etc/pve is not available on ${node}`;
+  return members.cluster?.quorate ? undefined : `${node} has no quorum`;
+}
+
+/** A command on any node may be changing this one. The command on `caller` is the one that has asked for this run. */
+export async function whyBusy(cluster: Cluster, caller: string | undefined): Promise<string | undefined> {
+  const { here } = cluster;
+  if (await isJoining(here)) return `the join of ${here.name} is unfinished`;
+  if ((await here.text(LEAVE_STATE.path)) !== undefined) return `${here.name} is leaving the cluster`;
+  // Without /etc/pve, root's authorized keys are missing, so no other node can log in here.
+  const others = (await onlineNodes(cluster).catch(() => [])).filter((node) => node !== here);
+  const reasons = [here, ...others].map(async (node) => {
+    const [hasCommand, holder] = await Promise.all([
+      node.name !== caller && hasRunningCommand(node),
+      lockHolder(node),
+    ]);
+    return holder ?? (hasCommand ? `a tailmox command is running on ${node.name}` : undefined);
+  });
+  return (await Promise.all(reasons)).find((reason) => reason !== undefined);
+}

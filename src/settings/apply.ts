@@ -1,0 +1,167 @@
+/**
+ * The one step that makes a node match the cluster's settings and the installed release. Each part goes through these
+ * states, and a part that fails or waits does not hold up the others:
+ *
+ *   plan    It only reads. Without steps the part is done, so a node that matches writes nothing.
+ *   prove   /etc/pve may be outdated after a boot or a split. That takes a write to find out, and then a new plan.
+ *   apply   Before each step, the run gives way to any command. A change of the membership ends the part.
+ *   verify  The next plan must have no steps.
+ */
+
+import { messageOf, UserError } from "../errors.ts";
+import { hasCurrentFiles, untilMembershipChanges } from "../guests/index.ts";
+import { clock } from "../host/clock.ts";
+import type { Host } from "../host/host.ts";
+import { redact } from "../host/log.ts";
+import { formatState, usableState } from "../host/state-file.ts";
+import { resultText, type Step } from "../host/step.ts";
+import type { Cluster } from "../pve/cluster.ts";
+import type { Part, PartPlan } from "../pve/settings/part.ts";
+import { parseSettings, readSettings } from "../pve/settings/settings.ts";
+import { writeState } from "../pve/state/access.ts";
+import { APPLIED_STATE, type Applied, type PartReport } from "../pve/state/applied.ts";
+import { followsSettings, whyBusy, whyNoQuorum } from "./apply-conditions.ts";
+import { PARTS } from "./parts.ts";
+
+export interface ApplyOptions {
+  /** The IDs of the parts that a command has asked for. They do not give way to commands. By default all parts run. */
+  readonly parts?: readonly string[] | undefined;
+  /** The node whose command has asked for this run. */
+  readonly caller?: string | undefined;
+  /** Only finds the difference. */
+  readonly compare?: boolean;
+}
+
+/** The caller ensures that only one run at a time changes a node. */
+export async function applySettings(
+  cluster: Cluster,
+  options: ApplyOptions = {},
+  all: readonly Part[] = PARTS,
+): Promise<Applied> {
+  const isChosen = ({ id }: { readonly id: string }) => options.parts?.includes(id) ?? true;
+  const run: Run = { cluster, node: await cluster.ownName(), options };
+  const parts: PartReport[] = [];
+  for (const part of all.filter(isChosen)) {
+    // A local part may just have installed the timer.
+    if (part.isLocal || options.parts || (await followsSettings(cluster.here)))
+      parts.push(await runPart(run, part));
+  }
+  if (!options.compare) await record(cluster.here, parts, isChosen);
+  return { parts };
+}
+
+interface Run {
+  readonly cluster: Cluster;
+  readonly node: string;
+  readonly options: ApplyOptions;
+  /** It is remembered, because each attempt to read a hanging /etc/pve takes long. */
+  noQuorum?: string | undefined;
+}
+
+/** A part may need one pass to adopt what is installed, one to install, and one to record that. */
+const MOST_PASSES = 3;
+
+async function runPart(run: Run, part: Part): Promise<PartReport> {
+  const { node, options } = run;
+  const done: string[] = [];
+  let plan: PartPlan = { steps: [] };
+  const report = (more: Pick<PartReport, "waiting" | "error"> = {}): PartReport => ({
+    id: part.id,
+    title: part.title,
+    pending: plan.isBookkeeping ? [] : plan.steps.map(({ title }) => title),
+    done,
+    problems: plan.problems ?? [],
+    ...more,
+  });
+  const busy = async () => (options.parts ? undefined : whyBusy(run.cluster, options.caller));
+  try {
+    if (!part.isLocal) {
+      run.noQuorum ??= await whyNoQuorum(run.cluster.here, node);
+      if (run.noQuorum !== undefined) return report({ waiting: run.noQuorum });
+    }
+    let { cluster } = run;
+    plan = await planOf(part, cluster, node);
+    if (options.compare || plan.steps.length === 0) return report();
+    if (!part.isLocal) {
+      const waiting = (await busy()) ?? ((await hasCurrentFiles(cluster)) ? undefined : NOT_CURRENT);
+      if (waiting !== undefined) return report({ waiting });
+      cluster = untilMembershipChanges(cluster);
+      plan = await planOf(part, cluster, node);
+    }
+    for (let pass = 1; pass <= MOST_PASSES && plan.steps.length > 0; pass++) {
+      const errors = new Map<string, unknown>();
+      for (const step of plan.steps) {
+        if (errors.has(step.optional ?? "")) continue;
+        const waiting = await busy();
+        if (waiting !== undefined) return report({ waiting });
+        try {
+          done.push(resultText(await step.do(cluster.here, () => undefined)));
+        } catch (error) {
+          if (step.optional === undefined) throw error;
+          errors.set(step.optional, error);
+        }
+      }
+      plan = await planOf(part, cluster, node);
+      for (const error of errors.values()) throw error;
+    }
+    const [left] = plan.steps;
+    if (left) throw hasNoEffect(left, node);
+    return report();
+  } catch (error) {
+    return report({ error: describe(error) });
+  }
+}
+
+const NOT_CURRENT = "its /etc/pve is still being synchronised";
+
+async function planOf(part: Part, cluster: Cluster, node: string): Promise<PartPlan> {
+  const settings = part.isLocal ? parseSettings(undefined) : await readSettings(cluster.here);
+  const plan = await part.plan({ cluster, node, settings });
+  const isDone = await Promise.all(plan.steps.map((step) => step.check?.(cluster.here)));
+  return { ...plan, steps: plan.steps.filter((_, index) => !isDone[index]) };
+}
+
+function hasNoEffect({ title }: Step, node: string): UserError {
+  return new UserError("E_COMMAND_FAILED", `this step is still needed after it ran: ${title}`, {
+    likely: "a service stops again at once, or another program reverts the change",
+    fix: `on ${node}: journalctl -u 'tailmox-*' -n 50`,
+  });
+}
+
+function describe(error: unknown): PartReport["error"] {
+  const { likely, fix } =
+    error instanceof UserError
+      ? error
+      : { likely: "a full disk, or a bug in tailmox", fix: "check df -h, or else please report this bug" };
+  return { what: redact(messageOf(error)), likely: redact(likely), fix: redact(fix) };
+}
+
+/** Keeps what remains for `status` and the monitor. It writes only if that has changed. */
+async function record(
+  here: Host,
+  reports: readonly PartReport[],
+  wasChosen: (part: PartReport) => boolean,
+): Promise<void> {
+  const text = await here.text(APPLIED_STATE.path);
+  const before = usableState(APPLIED_STATE, text)?.parts ?? [];
+  const now = reports.map((report): PartReport => {
+    const earlier = before.find(({ id }) => id === report.id);
+    const isStuck = report.error !== undefined || report.pending.length > 0;
+    const isUnknown = (report.error ?? report.waiting) !== undefined && report.problems.length === 0;
+    return {
+      ...report,
+      done: [],
+      // A problem does not end because it could not be looked for.
+      problems: isUnknown ? (earlier?.problems ?? []) : report.problems,
+      stuckSinceMs: isStuck ? Math.min(earlier?.stuckSinceMs ?? Infinity, clock.now()) : undefined,
+    };
+  });
+  const parts = [...before.filter((part) => !wasChosen(part)), ...now]
+    .filter(({ stuckSinceMs, problems }) => stuckSinceMs !== undefined || problems.length > 0)
+    .sort((a, b) => a.id.localeCompare(b.id));
+  const next = parts.length > 0 ? APPLIED_STATE.schema.parse({ parts }) : undefined;
+  if ((next && formatState(APPLIED_STATE, next)) === text) return;
+  await here.change({ what: `write ${APPLIED_STATE.path}`, undo: "nothing" }, (writer) =>
+    writeState(writer, APPLIED_STATE, next),
+  );
+}

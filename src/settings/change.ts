@@ -1,0 +1,113 @@
+/** `tailmox config set`, `config unset` and `config apply`. */
+
+import { UserError } from "../errors.ts";
+import { applySteps, type Step } from "../host/step.ts";
+import { agreed, type Consent, type Ui } from "../host/ui.ts";
+import type { Cluster } from "../pve/cluster.ts";
+import { readSettings, type Setting, type SettingChange } from "../pve/settings/settings.ts";
+import {
+  applyOnAll,
+  askAllNodes,
+  compareOn,
+  type NodeReport,
+  resultOfReports,
+  settingSteps,
+} from "../pve/settings/steps.ts";
+import { whyNoQuorum } from "./apply-conditions.ts";
+import type { KnownSetting } from "./list.ts";
+import { PARTS } from "./parts.ts";
+
+export type Outcome = "nothing to do" | "dry run" | "changed";
+
+/** Throws E_USAGE unless a setting accepts this value. */
+export function parseValue<T>({ key, meaning, schema }: Omit<Setting<T>, "byDefault">, value: string): T {
+  const parsed = schema.safeParse(value);
+  if (parsed.success) return parsed.data;
+  throw new UserError("E_USAGE", `invalid value for ${key}`, {
+    likely: parsed.error.issues[0]?.message ?? "a typo",
+    fix: `give another value. ${meaning}`,
+  });
+}
+
+/** Sets a setting, or unsets it for undefined, and applies that on all nodes. Throws E_USAGE or E_PVE_WRITE. */
+export async function changeSetting(
+  cluster: Cluster,
+  { setting, declared }: KnownSetting,
+  value: string | undefined,
+  consent: Consent,
+  ui: Ui,
+): Promise<Outcome> {
+  if (value !== undefined) parseValue(setting, value);
+  const node = await cluster.ownName();
+  const noQuorum = await whyNoQuorum(cluster.here, node);
+  if (noQuorum !== undefined) {
+    throw new UserError("E_PVE_WRITE", `cannot change ${setting.key}: ${noQuorum}`, {
+      likely: "the settings are stored in /etc/pve, which is read-only without quorum",
+      fix: "run the same command when tailmox status shows quorum again",
+    });
+  }
+  const before = await readSettings(cluster.here);
+  if (before.texts.get(setting.key) === value) return "nothing to do";
+  const changes: SettingChange[] = [[setting, value]];
+  const parts = PARTS.filter((part) => part.settings?.includes(declared));
+  const context = { cluster, node, settings: before.with(changes) };
+  const previews = await Promise.all(parts.map((part) => part.preview?.(context, before) ?? []));
+  const steps = await settingSteps(
+    cluster,
+    changes,
+    parts.map(({ id }) => id),
+  );
+  const command = value === undefined ? `config unset ${setting.key}` : `config set ${setting.key} VALUE`;
+  if (!(await agreed({ command, title: "Plan", steps, losses: previews.flat() }, consent, ui)))
+    return "dry run";
+  await applySteps(cluster.here, steps, ui.progress);
+  return "changed";
+}
+
+/** Shows what each node would do, and has all of them do it now. The reports are the last ones of the nodes. */
+export async function applyNow(
+  cluster: Cluster,
+  consent: Consent,
+  ui: Ui,
+): Promise<{ readonly outcome: Outcome; readonly reports: ReadonlyMap<string, NodeReport> }> {
+  const phase = ui.progress.phase("Nodes", "comparing each node with the settings");
+  let reports = await askAllNodes(cluster, (node) => compareOn(node, 120_000));
+  const answered = [...reports].flatMap(([name, report]) =>
+    report.kind === "answered" ? { name, ...report } : [],
+  );
+  phase.ok(`compared ${answered.length} of ${reports.size}`);
+  const steps = answered.flatMap(({ name, parts }) =>
+    parts.flatMap(({ pending }) => pending.map((title) => ({ title: `on ${name}: ${title}` }))),
+  );
+  if (steps.length === 0) {
+    // The run also brings each node's record up to date, from which `status` reads the problems.
+    return { outcome: "nothing to do", reports: consent.dryRun ? reports : await applyOnAll(cluster) };
+  }
+  if (!(await agreed({ command: "config apply", title: "Plan", steps, losses: [] }, consent, ui)))
+    return { outcome: "dry run", reports };
+  const apply: Step = {
+    name: "nodes",
+    title: "apply the settings on every node",
+    usually: "usually 5-30 s",
+    async do() {
+      reports = await applyOnAll(cluster);
+      return resultOfReports(reports);
+    },
+  };
+  await applySteps(cluster.here, [apply], ui.progress);
+  return { outcome: "changed", reports };
+}
+
+/** Ends `up`. The other nodes run the step as well, because they may now have a node to replicate to. */
+export async function applyAfterJoin(cluster: Cluster, { progress }: Pick<Ui, "progress">): Promise<void> {
+  const phase = progress.phase("Settings", "applying the cluster's settings");
+  try {
+    const result = resultOfReports(await applyOnAll(cluster));
+    if (typeof result === "string") phase.ok(result);
+    else phase.warn(result.warning);
+  } catch (error) {
+    // The join has succeeded, and the timer tries again.
+    if (!(error instanceof UserError) || error.code === "E_INTERRUPTED") throw error;
+    phase.warn(`will be applied later: ${error.message}`);
+  }
+}

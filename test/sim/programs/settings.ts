@@ -1,0 +1,39 @@
+import { closedGate } from "../../../src/host/gate.ts";
+import { waitFor } from "../../../src/host/run.ts";
+import { openCluster } from "../../../src/pve/cluster.ts";
+import { applySettings } from "../../../src/settings/apply.ts";
+import { hostOf } from "../transport.ts";
+import type { Process, Program, SimNode } from "../world.ts";
+
+/* `tailmox config apply` on one node, and the lock that lets only one such run change it. */
+
+const settingsLock = (): { holder?: Process | undefined } => ({});
+
+export async function applyInTurn<T>(node: SimNode, process: Process, work: () => Promise<T>): Promise<T> {
+  const lock = node.remember(settingsLock);
+  while (lock.holder?.isAlive) await node.world.clock.sleep(200);
+  lock.holder = process;
+  try {
+    return await work();
+  } finally {
+    if (lock.holder === process) lock.holder = undefined;
+  }
+}
+
+/** A command waits for such a run as `changeHere` does. */
+export function untilApplied<T>(node: SimNode, work: () => Promise<T>): Promise<T> {
+  const isIdle = () => !node.remember(settingsLock).holder?.isAlive;
+  return isIdle() ? work() : waitFor(33_000, 200, async () => isIdle()).then(work);
+}
+
+export const programs: Record<string, Program> = {
+  async tailmox({ node, process, args }) {
+    if (args[0] !== "config" || args[1] !== "apply") return undefined;
+    const flag = (name: string) => args.find((arg) => arg.startsWith(`--${name}=`))?.split("=")[1];
+    const compare = args.includes("--compare");
+    const cluster = openCluster(hostOf({ node, process }, compare ? closedGate : undefined));
+    const apply = () =>
+      applySettings(cluster, { compare, caller: flag("caller"), parts: flag("parts")?.split(",") });
+    return JSON.stringify(await (compare ? apply() : applyInTurn(node, process, apply)));
+  },
+};
