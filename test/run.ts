@@ -12,7 +12,7 @@ import { messageOf } from "../src/errors.ts";
 import { type Counts, openResults, type Part } from "./results.ts";
 import {
   IN_LAB,
-  MINUTES,
+  minutesFor,
   nameOf,
   type Run,
   readSeed,
@@ -161,8 +161,10 @@ async function remembered(part: Part, work: () => Promise<Counts>): Promise<void
 async function chosen(): Promise<readonly Run[]> {
   if (flags.all || named.length > 0) return inLab.map((file) => ({ file }));
   const seed = await readSeed();
-  const runs = sampleOf(inLab, seed, { minutes, ci: flags.ci === true });
-  const again = `npm test -- ${flags.ci ? "--ci " : ""}--minutes ${minutes}`;
+  const ci = flags.ci === true;
+  const budget = flags.minutes === undefined ? minutesFor(ci, performance.now()) : minutes;
+  const runs = sampleOf(inLab, seed, { minutes: budget, ci });
+  const again = `npm test -- ${flags.ci ? "--ci " : ""}--minutes ${budget}`;
   console.log(
     `\n== Lab tests: a sample of ${runs.length} of ${inLab.length} files (npm run test:long runs all)`,
   );
@@ -247,8 +249,7 @@ function readArgs() {
     const narrowing = NARROWING.find((name) => process.env[name]);
     if (narrowing && values.all)
       throw new Error(`npm run test:long runs every case. Unset ${narrowing}, or use npm test -- NAME.`);
-    const usual = values.ci ? MINUTES.ci : MINUTES.local;
-    const minutes = Number(values.minutes ?? (values.all ? Number.POSITIVE_INFINITY : usual));
+    const minutes = Number(values.minutes ?? Number.POSITIVE_INFINITY);
     if (!(minutes > 0))
       throw new Error(`--minutes must be a number greater than 0, not "${values.minutes}".`);
     return { flags: values, names: positionals, minutes };

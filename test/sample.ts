@@ -28,13 +28,13 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/concurrent-hosts": 293,
   "scenarios/copy": 500,
   "scenarios/copy-faults": 700,
-  "scenarios/disk-full": 950,
-  "scenarios/dissolve-cut-short": 1100,
+  "scenarios/disk-full": 1700,
+  "scenarios/dissolve-cut-short": 1280,
   "scenarios/doctor": 700,
   "scenarios/doctor-surroundings": 1000,
-  "scenarios/faults-in-create": 1000,
-  "scenarios/faults-in-join": 2400,
-  "scenarios/faults-on-member": 1500,
+  "scenarios/faults-in-create": 1210,
+  "scenarios/faults-in-join": 3370,
+  "scenarios/faults-on-member": 1900,
   "scenarios/first-month": 250,
   "scenarios/foreign-clusters": 290,
   "scenarios/guest-network": 330,
@@ -69,7 +69,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/rootfs": 79,
   "scenarios/seat": 165,
   "scenarios/simulator-contract": 170,
-  "scenarios/takeover": 900,
+  "scenarios/takeover": 1510,
   "scenarios/takeover-faults": 2900,
   "scenarios/tune-cut-short": 232,
   "scenarios/tune-power-cut": 430,
@@ -83,7 +83,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/ways-in": 230,
   "scenarios/web": 220,
   "scenarios/webhooks": 60,
-  "smoke/failover": 292,
+  "smoke/failover": 380,
   "smoke/lan-move": 95,
   "smoke/leave-and-remove": 195,
   "smoke/upgrade": 150,
@@ -99,9 +99,9 @@ const SECONDS: Readonly<Record<string, number>> = {
 const SLICES: Readonly<Record<string, number>> = {
   "scenarios/disk-full": 2,
   "scenarios/dissolve-cut-short": 3,
-  "scenarios/faults-in-create": 2,
-  "scenarios/faults-in-join": 5,
-  "scenarios/faults-on-member": 3,
+  "scenarios/faults-in-create": 3,
+  "scenarios/faults-in-join": 8,
+  "scenarios/faults-on-member": 5,
   "scenarios/takeover-faults": 6,
 };
 
@@ -118,8 +118,13 @@ const ALWAYS = [
 /** The folders under test/ whose files need a lab. */
 export const IN_LAB = ["lab", "contract", "standin", "cluster", "smoke", "scenarios"] as const;
 
-/** How long the lab tests of a sample may take, unless `--minutes` is given. */
-export const MINUTES = { local: 4, ci: 15 } as const;
+/**
+ * How many minutes the lab tests of a sample may take, unless `--minutes` is given. CI has 40 in all, of which the
+ * set-up and the other tests take a share that depends on the machine. Five are kept for wrong estimates.
+ */
+export function minutesFor(ci: boolean, elapsedMs: number): number {
+  return ci ? Math.max(1, Math.floor(35 - elapsedMs / 60_000)) : 4;
+}
 
 /** A test file, or one slice of it such as "2/4". */
 export interface Run {
@@ -129,7 +134,7 @@ export interface Run {
 
 /**
  * Draws files in the order of the seed for as long as they fit into the time. For CI it first takes every smoke
- * scenario and one other scenario of any length, even if these exceed the time: otherwise a long one would never run.
+ * scenario, even if these exceed the time, and then one other scenario: otherwise short files would crowd out a long one.
  */
 export function sampleOf(
   files: readonly string[],
@@ -144,11 +149,10 @@ export function sampleOf(
   const taken = shuffled.filter(
     ({ file }) => ALWAYS.includes(file) || (ci && file.startsWith("test/smoke/")),
   );
-  const anyLength = shuffled.find((run) => !taken.includes(run) && run.file.startsWith("test/scenarios/"));
-  if (ci && anyLength) taken.push(anyLength);
-  for (const run of shuffled) {
-    if (!taken.includes(run) && scheduleOf([...taken, run]).seconds <= minutes * 60) taken.push(run);
-  }
+  const fits = (run: Run) => !taken.includes(run) && scheduleOf([...taken, run]).seconds <= minutes * 60;
+  const scenario = shuffled.find((run) => run.file.startsWith("test/scenarios/") && fits(run));
+  if (ci && scenario) taken.push(scenario);
+  for (const run of shuffled) if (fits(run)) taken.push(run);
   return taken;
 }
 

@@ -2,11 +2,12 @@ import { expect, test } from "bun:test";
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { projectDir } from "../../lab/paths.ts";
-import { IN_LAB, MINUTES, type Run, sampleOf, scheduleOf, testFiles } from "../sample.ts";
+import { IN_LAB, minutesFor, type Run, sampleOf, scheduleOf, testFiles } from "../sample.ts";
 import { inSlice } from "../slice.ts";
 
-const CI = { minutes: MINUTES.ci, ci: true };
-const LOCAL = { minutes: MINUTES.local, ci: false };
+/** A machine that needs 9 minutes before the first lab test. */
+const CI = { minutes: minutesFor(true, 9 * 60_000), ci: true };
+const LOCAL = { minutes: minutesFor(false, 0), ci: false };
 
 const files = testFiles(IN_LAB);
 const seeds = Array.from({ length: 1_000 }, (_, seed) => seed.toString(16));
@@ -28,7 +29,7 @@ test("CI runs every smoke scenario in full, whatever the seed and however short 
     expect(sample).toEqual(expect.arrayContaining(smoke));
 });
 
-test("CI can draw every file that needs a lab", () => {
+test("on a fast machine, CI can draw every file that needs a lab", () => {
   const drawn = new Set(filesOf(inCi.flat()));
   expect(files.filter((file) => !drawn.has(file))).toEqual([]);
 });
@@ -44,16 +45,14 @@ test("CI can draw every slice of a sliced file, and such a file does select its 
   }
 });
 
-// Of CI's 40 minutes, the first set-up, the ZFS kernel and the tests without a lab need up to half.
-test("CI plans at most 20 minutes in the lab, and usually no more than its budget", () => {
-  const tooLong = inCi.filter((sample) => minutesOf(sample) > 20);
-  expect(tooLong.slice(0, 1)).toEqual([]);
-  const withinBudget = inCi.filter((sample) => minutesOf(sample) <= MINUTES.ci);
-  expect(withinBudget.length).toBeGreaterThan(inCi.length / 2);
+test.each([9, 18, 22])("CI plans to end within 35 minutes if the lab tests begin after %d", (before) => {
+  const options = { minutes: minutesFor(true, before * 60_000), ci: true };
+  const planned = seeds.slice(0, 100).map((seed) => minutesOf(sampleOf(files, seed, options)));
+  expect(before + Math.max(...planned)).toBeLessThanOrEqual(35);
 });
 
 test("npm test stays within its time, and draws nothing that builds the ZFS kernel", async () => {
-  expect(Math.max(...local.map(minutesOf))).toBeLessThanOrEqual(MINUTES.local);
+  expect(Math.max(...local.map(minutesOf))).toBeLessThanOrEqual(LOCAL.minutes);
   for (const file of new Set(filesOf(local.flat())))
     expect([file, /\bzfs: |twoHouses\(|loadScenario\("zfs"\)/.test(await read(file))]).toEqual([file, false]);
 });
