@@ -1,3 +1,4 @@
+import { readFileSync } from "node:fs";
 import { writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import type { Command } from "commander";
@@ -14,6 +15,8 @@ import {
 import { TOPICS, titleOf } from "../src/commands/help.ts";
 import { EXIT_STATUS, EXPLAINED_ERRORS } from "../src/commands/help-errors.ts";
 import { COMMANDS, makeProgram } from "../src/program.ts";
+import { SETTINGS } from "../src/pve/settings/keys.ts";
+import { SWITCHES } from "../src/settings/switches.ts";
 import { hostChanges } from "./host-changes.ts";
 
 /** The pages that `npm run docs` writes. */
@@ -21,7 +24,17 @@ export const WRITTEN: Readonly<Record<string, () => string>> = {
   "docs/commands.md": commandReference,
   "docs/errors.md": errorReference,
   "docs/host-changes.md": hostChanges,
+  "docs/settings.md": settingsPage,
 };
+
+/** docs/settings.md, with its table written again from the declarations. */
+function settingsPage(): string {
+  const rows = [...SETTINGS, ...SWITCHES.map((one) => ({ ...one, byDefault: "off" }))].map(
+    ({ key, byDefault, meaning }) => `| \`${key}\` | ${byDefault} | ${meaning} |\n`.replaceAll("*", "\\*"),
+  );
+  const page = readFileSync(join(import.meta.dir, "../docs/settings.md"), "utf8");
+  return page.replace(/(?<=---\|\n)(?:\|.*\n)+/, () => rows.join(""));
+}
 
 /** The reference of all commands, generated from their help. */
 function commandReference(): string {

@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { runOk } from "../../scripts/run-ok.ts";
 import { UserError } from "../../src/errors.ts";
 import { machinesOf, vmsDir } from "../hypervisor/bays.ts";
-import type { LabPlan } from "../plan.ts";
+import type { HostPlan, LabPlan } from "../plan.ts";
 import { markOf } from "../processes.ts";
 import { bootHost } from "./boot.ts";
 import { copyControlState, freezeControl, restoreControlState } from "./control-state.ts";
@@ -54,6 +54,13 @@ export async function restoreLab(plan: LabPlan, name: string): Promise<void> {
     restoreControlState(plan, join(dir, "tailnet")),
   ]);
   await Promise.all(machinesOf(plan).map((host) => bootHost(plan, host)));
+}
+
+/** Puts back the disk of one host and boots it, which stands for a reinstallation. Throws E_LAB_BOOT. */
+export async function restoreHost(plan: LabPlan, host: HostPlan, name: string): Promise<void> {
+  await crashHost(plan, host);
+  await copyDisk(plan, join(snapshotDir(plan, name), `${host.name}.img`), diskImage(host));
+  await bootHost(plan, host);
 }
 
 /** The snapshots that a lab has. */

@@ -23,6 +23,7 @@ import remove from "../../docs/remove.md" with { type: "text" };
 import replication from "../../docs/replication.md" with { type: "text" };
 import requirements from "../../docs/requirements.md" with { type: "text" };
 import scripting from "../../docs/scripting.md" with { type: "text" };
+import settings from "../../docs/settings.md" with { type: "text" };
 import tailnet from "../../docs/tailnet.md" with { type: "text" };
 import testbed from "../../docs/testbed.md" with { type: "text" };
 import testbedTemplate from "../../docs/testbed-template.md" with { type: "text" };
@@ -53,7 +54,7 @@ const GROUPS: Readonly<Record<string, Pages>> = {
     failback,
     failures,
   },
-  Operate: { monitoring, latency, migrate, upgrade, remove },
+  Operate: { settings, monitoring, latency, migrate, upgrade, remove },
   Troubleshoot: { troubleshooting, recovery },
   Reference: { commands, ports, "host-changes": hostChanges, scripting, errors, security, glossary },
   "Test VMs": { testbed, "testbed-template": testbedTemplate },
