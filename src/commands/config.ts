@@ -13,7 +13,8 @@ import { keepSecret, noJournal, openJournal, withoutSecretPart } from "../host/l
 import { lockSettings } from "../host/run-lock.ts";
 import { serviceJournal } from "../host/service.ts";
 import { openCluster } from "../pve/cluster.ts";
-import { onOrOff } from "../pve/settings/keys.ts";
+import { onOrOff, SITE } from "../pve/settings/keys.ts";
+import { forNode } from "../pve/settings/settings.ts";
 import { shortfallsOf } from "../pve/settings/steps.ts";
 import { type ApplyOptions, applySettings } from "../settings/apply.ts";
 import { applyNow, changeSetting, parseValue } from "../settings/change.ts";
@@ -68,7 +69,12 @@ function change(flags: Given<typeof changeFlags>, typed: string, given: string |
   assertRoot();
   return changeHere(`tailmox config ${given === undefined ? "unset" : "set"}`, flags, async (context) => {
     const cluster = openCluster(await ownHost(context.gate, context.journal));
-    const { known } = await readKnownSettings(cluster);
+    // `site.SITE` renames a whole site.
+    const sites = given === undefined ? [] : (await cluster.sites()).all;
+    const known = [
+      ...(await readKnownSettings(cluster)).known,
+      ...sites.map(({ name }) => ({ setting: forNode(SITE, name), declared: SITE })),
+    ];
     const keys = [...known.map(({ setting }) => setting.key), ...SWITCHES.map(({ key }) => key)];
     const key = keys.includes(typed) ? typed : keys.find((one) => one.toLowerCase() === typed.toLowerCase());
     const feature = SWITCHES.find((one) => one.key === key);

@@ -22,6 +22,7 @@ import { setUpWeb } from "../membership/lan/web.ts";
 import { upFromController } from "../membership/remote/controller.ts";
 import type { ControllerOptions, ControllerResult } from "../membership/remote/hosts.ts";
 import { makeConnections, parseTargets, type Target } from "../membership/remote/ssh.ts";
+import { assertSiteHosts, siteAdvice, siteFlag } from "../membership/up/site.ts";
 import type { LocalFacts, Risk } from "../membership/up/types.ts";
 import { type UpResult, up } from "../membership/up/up.ts";
 import { openCluster } from "../pve/cluster.ts";
@@ -60,6 +61,11 @@ const upFlags = {
     "--cluster-name <NAME>",
     "name of a new cluster, at most 15 characters",
     clusterName.default("tailmox"),
+  ],
+  site: [
+    "--site <NAME>",
+    "name of this host's site (default: detected); with HOST arguments, that of the new nodes, or HOST=NAME,HOST=NAME",
+    siteFlag.optional(),
   ],
   create: [
     "--create",
@@ -150,6 +156,7 @@ Examples:
   tailmox up --dry-run
       show the plan without changing anything`,
   async run(flags, hosts) {
+    assertSiteHosts(flags.site, parseTargets(hosts));
     const authKey = await readAuthKey(flags);
     if (hosts.length > 0) return upOnAll(parseTargets(hosts), flags, authKey);
     assertRoot();
@@ -195,13 +202,19 @@ Examples:
       if (result.cluster && result.changed && !flags.dryRun && !flags.staging)
         await applyAfterJoin(ownCluster, ui);
       const network = result.cluster && !flags.dryRun ? await networkAdvice(here, result.node) : [];
+      const sites = result.cluster && result.changed ? await siteAdvice(here) : [];
       return {
         outcome: result.outcome,
         result: {
           ...result,
           ...(timers && { timers: { outcome: timers.outcome, changes: timers.changes } }),
         },
-        lines: closing(result, [...(timers?.lines ?? []), ...bandwidth, ...network], journal, Boolean(moved)),
+        lines: closing(
+          result,
+          [...sites, ...(timers?.lines ?? []), ...bandwidth, ...network],
+          journal,
+          Boolean(moved),
+        ),
       };
     });
   },
@@ -285,7 +298,7 @@ async function upOnAll(
 
 /** The controller sets these flags for each host itself. */
 const NOT_PASSED: readonly string[] = [
-  ...["authKeyFile", "authKey", "staging", "create", "join", "passwordFile"],
+  ...["authKeyFile", "authKey", "staging", "create", "join", "passwordFile", "site"],
   ...Object.keys(changeFlags),
 ];
 
@@ -301,7 +314,7 @@ export function formatFlags(flags: Partial<Given<typeof upFlags>>): string[] {
   });
 }
 
-function controllerResult({ hosts, cluster }: ControllerResult, dryRun: boolean): Done {
+function controllerResult({ hosts, cluster, sites = [] }: ControllerResult, dryRun: boolean): Done {
   const failed = hosts.flatMap(({ host, error }) => (error ? [{ host, error }] : []));
   const isUnchanged = hosts.every(({ outcome }) => outcome === "nothing to do");
   const reasons = failed.flatMap(({ host, error }) =>
@@ -326,7 +339,7 @@ function controllerResult({ hosts, cluster }: ControllerResult, dryRun: boolean)
     },
     lines: [
       "",
-      ...(dryRun ? ["Dry run: nothing was changed."] : summarize(hosts, cluster, isUnchanged)),
+      ...(dryRun ? ["Dry run: nothing was changed."] : summarize(hosts, cluster, sites, isUnchanged)),
       ...reasons,
     ],
     failure:
@@ -346,6 +359,7 @@ function controllerResult({ hosts, cluster }: ControllerResult, dryRun: boolean)
 function summarize(
   hosts: ControllerResult["hosts"],
   cluster: ControllerResult["cluster"],
+  sites: readonly string[],
   isUnchanged: boolean,
 ): readonly string[] {
   const staged = hosts.filter(({ outcome }) => outcome === "staged").map(({ host }) => host);
@@ -358,6 +372,7 @@ function summarize(
   return [
     ...wrap(`${isUnchanged ? "Nothing to do: " : ""}"${name}" has ${size}: ${all}.`, "", ""),
     `Web interface: https://${members[0]?.link0}:8006`,
+    ...(isUnchanged ? [] : sites).flatMap((line) => wrap(line, "", "")),
     "Next, on any node: tailmox status",
   ];
 }

@@ -4,6 +4,7 @@ import { UserError } from "../errors.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Consent, type Ui } from "../host/ui.ts";
 import type { Cluster } from "../pve/cluster.ts";
+import { SITE } from "../pve/settings/keys.ts";
 import { readSettings, type Setting, type SettingChange } from "../pve/settings/settings.ts";
 import {
   applyOnAll,
@@ -13,6 +14,7 @@ import {
   resultOfReports,
   settingSteps,
 } from "../pve/settings/steps.ts";
+import { siteChanges } from "../pve/sites/names.ts";
 import { whyNoQuorum } from "./apply-conditions.ts";
 import type { KnownSetting } from "./list.ts";
 import { PARTS } from "./parts.ts";
@@ -47,8 +49,11 @@ export async function changeSetting(
     });
   }
   const before = await readSettings(cluster.here);
-  if (before.texts.get(setting.key) === value) return "nothing to do";
-  const changes: SettingChange[] = [[setting, value]];
+  const changes: SettingChange[] =
+    declared === SITE && value !== undefined
+      ? siteChanges(await cluster.sites(), setting.key.slice("site.".length), value)
+      : [[setting, value]];
+  if (changes.every(([{ key }, text]) => before.texts.get(key) === text)) return "nothing to do";
   const parts = PARTS.filter((part) => part.settings?.includes(declared));
   const context = { cluster, node, settings: before.with(changes) };
   const previews = await Promise.all(parts.map((part) => part.preview?.(context, before) ?? []));

@@ -1,10 +1,12 @@
 import type { Part } from "../pve/settings/part.ts";
+import { sitesPart } from "../pve/sites/part.ts";
 
 /** The parts of the step that applies the settings, in the order in which they run. */
 export const PARTS: readonly Part[] = [
   // The files and services of the installed release come first, because they protect data.
 
   // The sites, on which the later parts depend.
+  sitesPart,
 
   // The monitor.
 

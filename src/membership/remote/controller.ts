@@ -10,6 +10,7 @@ import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { tryReadCluster } from "../steps/own-cluster.ts";
 import { planTailnetRules } from "../up/firewall.ts";
 import { isSameCluster } from "../up/rules.ts";
+import { siteAdvice } from "../up/site.ts";
 import { formCluster } from "./form-cluster.ts";
 import {
   type Controller,
@@ -46,8 +47,13 @@ export async function upFromController(
   if (!options.staging) await formCluster(controller, inTailnet);
   else if (!options.dryRun) for (const { name } of inTailnet) controller.end(name, "staged");
   const members = hosts.filter(({ name }) => !["failed", "dry run"].includes(controller.endOf(name).outcome));
-  const cluster = (await Promise.all(members.map(({ host }) => tryReadCluster(host)))).find(Boolean);
-  return { hosts: controller.ends(), cluster };
+  const clusters = await Promise.all(members.map(({ host }) => tryReadCluster(host)));
+  const node = members[clusters.findIndex(Boolean)]?.host;
+  return {
+    hosts: controller.ends(),
+    cluster: clusters.find(Boolean),
+    sites: node ? await siteAdvice(node) : [],
+  };
 }
 
 /** Logs in to all hosts at once, and then one by one to those for which ssh has to prompt the user. */

@@ -5,6 +5,7 @@ import type { Program } from "../../host/program.ts";
 import type { Phase, ShownPlan, Together, Ui } from "../../host/ui.ts";
 import type { LocalNode } from "../../pve/node.ts";
 import type { ClusterStatus, Membership } from "../../pve/types.ts";
+import { siteFlagFor } from "../up/site.ts";
 import { planThere, type RemoteResult, type RemoteRun } from "./remote-up.ts";
 import type { Target } from "./ssh.ts";
 
@@ -14,6 +15,7 @@ export interface ControllerOptions {
   readonly flags: readonly string[];
   readonly authKey: string | undefined;
   readonly tag: string;
+  readonly site?: string | undefined;
   readonly staging: boolean;
   readonly yes: boolean;
   readonly dryRun: boolean;
@@ -34,6 +36,8 @@ export interface ControllerResult {
   readonly hosts: readonly HostResult[];
   /** Undefined if none of the hosts is in a cluster. */
   readonly cluster: ClusterStatus | undefined;
+  /** Sentences about its sites. */
+  readonly sites?: readonly string[];
 }
 
 export type ControllerUi = Ui & Together;
@@ -147,10 +151,12 @@ export function runOn(
   phase: Phase,
   flags: readonly string[],
 ): RemoteRun {
-  const { authKey, upMs } = controller.options;
+  const { authKey, upMs, site, targets } = controller.options;
+  const isNew = flags.includes("--create") || flags.includes("--join");
+  const all = [...flags, ...siteFlagFor(site, name, isNew || targets.length === 1)];
   const visit: RemoteRun["visit"] = (message, url) =>
     controller.ui.progress.visit(`${name}: ${message}`, url);
-  return { flags, authKey, timeoutMs: upMs, onProgress: phase.update, visit };
+  return { flags: all, authKey, timeoutMs: upMs, onProgress: phase.update, visit };
 }
 
 interface Planned {

@@ -9,6 +9,8 @@ import { MASTER_CONF } from "../../pve/corosync/files.ts";
 import { removePveDirectory, updatePveFile, writeFailed } from "../../pve/files/write.ts";
 import { readBlock } from "../../pve/hosts-file.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
+import { SETTINGS } from "../../pve/settings/keys.ts";
+import { forNode, readSettings, writeSettings } from "../../pve/settings/settings.ts";
 import { type ClusterNode, sameName } from "../../pve/types.ts";
 import { type GoingRoot, keyIn, keysOfNobody, keysOfNode, sharesKey } from "../root-keys.ts";
 import { forgetRootKey, readClusterKeys, readRootKey } from "../steps/authorize.ts";
@@ -140,11 +142,22 @@ export function forgetDirectory(node: string, backup: string): Step {
     usually: "usually under 1 s",
     check: async (host) => !(await host.list("/etc/pve/nodes")).includes(node),
     do: async (host) => {
+      await forgetSettings(host, node);
       const change = { what: `remove ${directory}`, undo: `cp -r ${backup}/${node} /etc/pve/nodes/` };
       await host.change(change, (writer) => removeDirectory(writer, directory, `${backup}/${node}`));
       return "removed";
     },
   };
+}
+
+/** A later node of this name may be at another site. A damaged file yields no keys, and so cannot block a removal. */
+async function forgetSettings(host: Host, node: string): Promise<void> {
+  const { texts } = await readSettings(host);
+  const own = SETTINGS.filter(({ key }) => key.endsWith(".NODE")).map((setting) => forNode(setting, node));
+  await writeSettings(
+    host,
+    own.filter(({ key }) => texts.has(key)).map((setting) => [setting, undefined]),
+  );
 }
 
 /** If an earlier run was interrupted while deleting the directory, that run's backup has the complete copy. */

@@ -36,6 +36,7 @@ import { contactOf, otherShells, shellOn } from "./peers.ts";
 import { planQdeviceOfUp } from "./qdevice.ts";
 import { noShell } from "./refusal-messages.ts";
 import type { Decision } from "./rules.ts";
+import { planOwnSite } from "./site.ts";
 import { type KnownPeer, selfIn, type UpContext, type UpOptions } from "./types.ts";
 import {
   aloneRisk,
@@ -83,6 +84,7 @@ export async function planAll(
   const first = [...settings, ...rules.steps, ...qdevice.first, ...membership.steps];
   const last = await pendingSteps(host, [
     ...qdevice.last,
+    await planOwnSite(context, decision.kind === "create" ? [] : decision.cluster.members, member),
     // An existing node gets the rule once it is known to have quorum.
     ...(decision.kind === "already member" ? await planLanRule(host, context.own.node.name) : []),
     ...web.steps,

@@ -25,6 +25,8 @@ export interface UpOptions {
   readonly web: WebKind | undefined;
   /** The Tailscale Service to advertise after the join, such as "svc:tailmox". */
   readonly service?: string | undefined;
+  /** The name of this host's site. By default the site is detected. */
+  readonly site?: string | undefined;
   /** Stops after logging in to Tailscale and fetching the certificate. */
   readonly staging: boolean;
   readonly acceptRisks: readonly Risk[];

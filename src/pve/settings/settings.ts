@@ -98,23 +98,37 @@ export function writeSettings(here: Host, changes: readonly SettingChange[]): Pr
   return store(here, changes, () => true);
 }
 
-/** The same for what tailmox has detected: a setting that has a value by now keeps it. */
-export function proposeSettings(here: Host, changes: readonly SettingChange[]): Promise<void> {
+/**
+ * The same for what tailmox has detected: a setting that has a value by now keeps it. Changes that depend on other
+ * settings are given as a function, which is called again if another node has written in between. It handles no secrets.
+ */
+export function proposeSettings(here: Host, changes: Proposal): Promise<void> {
   return store(here, changes, (present) => present === undefined);
 }
 
+type Proposal = readonly SettingChange[] | ((current: Settings) => readonly SettingChange[]);
+
 async function store(
   here: Host,
-  changes: readonly SettingChange[],
+  proposal: Proposal,
   mayReplace: (present: string | undefined) => boolean,
 ): Promise<void> {
+  const changesOf = (stored: StoredSettings | undefined) =>
+    typeof proposal === "function"
+      ? proposal(settingsOf(new Map(Object.entries(stored?.settings ?? {})), undefined, undefined))
+      : proposal;
+  const changes =
+    typeof proposal === "function" ? changesOf(await openState(here, SETTINGS_STATE).read()) : proposal;
   // The secrets come first, so that nothing is switched on without them.
   for (const file of [SECRETS_STATE, SETTINGS_STATE]) {
-    const own = changes.filter(([setting]) => fileOf(setting) === file);
+    const isOwn = ([setting]: SettingChange) => fileOf(setting) === file;
+    const own = changes.filter(isOwn);
     if (own.length === 0) continue;
     const change = { what: own.map(describeChange).join("; "), undo: "tailmox config set, or config unset" };
     await openState(here, file).update(change, (current) => {
-      const allowed = own.filter(([{ key }]) => mayReplace(current?.settings[key]));
+      const allowed = changesOf(current)
+        .filter(isOwn)
+        .filter(([{ key }]) => mayReplace(current?.settings[key]));
       const next = [...changed(Object.entries(current?.settings ?? {}), allowed)];
       if (!current && next.length === 0) return undefined;
       return { ...current, settings: Object.fromEntries(next.sort(([a], [b]) => (a < b ? -1 : 1))) };

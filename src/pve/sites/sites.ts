@@ -31,6 +31,10 @@ export interface Sites {
   readonly qdevice:
     | { readonly address: string; readonly votes: number; readonly site: string | undefined }
     | undefined;
+  /** The votes of each node, by name. */
+  readonly votes: ReadonlyMap<string, number>;
+  /** Whether corosync is configured so that half of the votes may have quorum. */
+  readonly breaksTies: boolean;
   /** The votes of all nodes and of the QDevice. */
   readonly totalVotes: number;
 }
@@ -39,10 +43,9 @@ export interface Sites {
 export function sitesOf(settings: Settings, conf: string): Sites {
   const nodes = (parseCorosyncConf(conf)?.nodes ?? []).toSorted((a, b) => a.id - b.id);
   const address = qdeviceAddress(conf);
+  const quorum = sectionAt(parseSections(conf), "quorum");
   // Only the algorithm lms may leave out the votes.
-  const votes = Number(
-    sectionAt(parseSections(conf), "quorum", "device")?.keys.get("votes") ?? nodes.length - 1,
-  );
+  const votes = Number(sectionAt(quorum, "device")?.keys.get("votes") ?? nodes.length - 1);
   const qdevice = address === undefined ? undefined : { address, votes, site: settings.peek(QDEVICE_SITE) };
   const groups = Map.groupBy(nodes, ({ name }) => siteOf(settings, name));
   const votesOf = (some: typeof nodes, hasQdevice: boolean) =>
@@ -55,6 +58,8 @@ export function sitesOf(settings: Settings, conf: string): Sites {
     }),
     unknown: (groups.get(undefined) ?? []).map(({ name }) => name),
     qdevice,
+    votes: new Map(nodes.map((node) => [node.name, node.votes])),
+    breaksTies: ["two_node", "auto_tie_breaker"].some((key) => quorum?.keys.get(key) === "1"),
     totalVotes: votesOf(nodes, qdevice !== undefined),
   };
 }

@@ -29,6 +29,7 @@ import { PUT_BACK_STATE } from "./put-back.ts";
 import { QDEVICE_STATE } from "./qdevice.ts";
 import { RESTORES_STATE } from "./restores.ts";
 import { SECRETS_STATE, SETTINGS_STATE } from "./settings.ts";
+import { SITE_DETECTION_STATE } from "./site-detection.ts";
 import { SNIPPETS_STATE } from "./snippets.ts";
 import { SWITCHES_STATE } from "./switches.ts";
 import { TUNE_STATE } from "./tune.ts";
@@ -328,6 +329,13 @@ export const FILES: readonly Installed[] = [
     undo: "delete",
     state: APPLIED_STATE,
     isShareable: true,
+  },
+  {
+    names: ["/run/tailmox-sites.json"],
+    purpose: "When a [site](sites.md) could last not be detected",
+    createdBy: "The detection of sites",
+    removedBy: "A reboot",
+    state: SITE_DETECTION_STATE,
   },
   {
     names: ["/run/tailmox-network"],

@@ -206,12 +206,7 @@ const PROGRAMS: Record<string, Program> = {
     await runGuard(hostOf({ node, process }));
     return "";
   },
-  tailscale({ world, node, args }) {
-    if (args[0] === "debug") return "{}";
-    if (args[0] !== "ping") return undefined;
-    const peer = world.nodeAt(args.at(-1) ?? "");
-    return peer && node.reaches(peer) ? `pong from ${peer.name} via ${peer.lanAddress}:41641 in 20ms\n` : "";
-  },
+  tailscale: ({ args }) => (args[0] === "debug" ? "{}" : undefined),
   journalctl({ node, args }) {
     const { published } = node.remember(hostState);
     return args.includes("pve-cluster") ? `resolved node name '${node.name}' to '${published}'\n` : undefined;

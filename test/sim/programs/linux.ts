@@ -220,9 +220,12 @@ export const programs: Record<string, Program> = {
     await call.sleep(1_000);
     if (!isReachable(call, "ping", address))
       throw new Exit("", 1, `${count} packets transmitted, 0 received\n`);
+    const other = call.world.nodeAt(address ?? "");
+    const ms =
+      other && other.lanAddress === address && other.site.id === call.node.site.id ? "0.300" : "20.0";
     const replies = Array.from(
       { length: count },
-      (_, index) => `64 bytes from ${address}: icmp_seq=${index + 1} ttl=64 time=20.0 ms\n`,
+      (_, index) => `64 bytes from ${address}: icmp_seq=${index + 1} ttl=64 time=${ms} ms\n`,
     );
     return `${replies.join("")}${count} packets transmitted, ${count} received\n`;
   },

@@ -1,0 +1,40 @@
+import type { Call, Program, SimNode, World } from "../world.ts";
+
+/* The paths below the tunnel, as `tailscale ping` reports them (docs/facts/tailscale.md#ping). */
+
+/** A test changes these at any time. */
+interface Paths {
+  /** The nodes that reach all others only through a DERP relay. */
+  readonly relayed: Set<string>;
+  /** The ID of the site of a QDevice host that is no simulated host. By default no node is there. */
+  qdeviceSite: number;
+}
+
+const worlds = new WeakMap<World, Paths>();
+
+export function pathsOf(world: World): Paths {
+  const paths = worlds.get(world) ?? { relayed: new Set<string>(), qdeviceSite: 0 };
+  worlds.set(world, paths);
+  return paths;
+}
+
+const QDEVICE_ADDRESS = "100.64.0.99";
+
+function pong({ world, node, args }: Call): string {
+  const peer = world.nodeAt(args.at(-1) ?? "");
+  if (peer) return node.reaches(peer) ? pongFrom(node, peer.name, peer.site.id, peer.lanAddress) : "";
+  return args.at(-1) === QDEVICE_ADDRESS && node.island === world.qdeviceIsland
+    ? pongFrom(node, "qdevice", pathsOf(world).qdeviceSite, `${node.site.prefix}.99`)
+    : "";
+}
+
+function pongFrom(node: SimNode, name: string, site: number, lanAddress: string): string {
+  const { relayed } = pathsOf(node.world);
+  const direct = site === node.site.id ? `${lanAddress}:41641 in 0s` : `203.0.113.${site}:41641 in 20ms`;
+  return `pong from ${name} via ${relayed.has(name) || relayed.has(node.name) ? "DERP(fra) in 40ms" : direct}\n`;
+}
+
+export const overrides: Record<string, Program> = {
+  tailscale: (call) =>
+    call.args[0] === "ping" && !call.node.stopped.has("tailscaled") ? pong(call) : undefined,
+};
