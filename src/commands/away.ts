@@ -6,27 +6,28 @@ import { openCluster } from "../pve/cluster.ts";
 export const awayCommand = defineCommand({
   name: "away",
   summary: "Mark nodes that are offline on purpose, so that they raise no alert.",
-  args: "<NODE...>",
+  args: "<NODE|SITE...>",
   flags: changeFlags,
   help: `Use this for nodes that run only occasionally. Run it on any cluster node; the
 mark stays until you run tailmox back. While a marked node is offline, there is
 no alert and doctor exits with 0. Its vote is still expected: status, doctor and
 the dashboard show how many more nodes may fail, and you are still alerted when
-too few are left.
+too few are left. A site stands for the nodes that it has now.
 
 Run it while the nodes are online. tailmox then confirms that they fetch the
 latest corosync.conf at boot, so that joins, tune and remove can proceed while
 they are offline.
 
 Examples:
-  tailmox away pve5 pve6`,
+  tailmox away pve5 pve6
+  tailmox away cabin`,
   run: (flags, nodes) => mark("away", flags, nodes),
 });
 
 export const backCommand = defineCommand({
   name: "back",
   summary: "Undo tailmox away: expect these nodes to be online again.",
-  args: "<NODE...>",
+  args: "<NODE|SITE...>",
   flags: changeFlags,
   help: `Run this on any cluster node. Afterwards, these nodes raise an alert again when
 they are offline.

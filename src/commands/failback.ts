@@ -16,7 +16,7 @@ import { rateFlag } from "../pve/uplinks.ts";
 export const failbackCommand = defineCommand({
   name: "failback",
   summary: "Return failed-over guests to the nodes that they came from.",
-  args: "[NODE] [VMID...]",
+  args: "[NODE|SITE] [VMID...]",
   flags: {
     undo: ["--undo", "continue from the original node's data, and save what was written since the failover"],
     restart: ["--restart", "shut down and restart the guests, even if they could migrate live"],
@@ -29,8 +29,8 @@ export const failbackCommand = defineCommand({
     ...changeFlags,
   },
   help: `Run this on any node, at any time after the failed node has returned. Without
-arguments it returns every guest that was failed over, in start order. NODE
-limits it to the guests that came from that node.
+arguments it returns every guest that was failed over, in start order. NODE or
+SITE limits it to the guests that came from there.
 
 It waits until the node's unreplicated changes are saved, brings the replicas up
 to date, and migrates the guests. They keep everything that they have written
@@ -45,6 +45,7 @@ After an interruption, run the same command again. More: tailmox help failback
 Examples:
   tailmox failback --dry-run
   tailmox failback pve1
+  tailmox failback home
   tailmox failback 100 104
   tailmox failback 104 --undo`,
   async run(flags, args) {
@@ -69,7 +70,7 @@ Examples:
   },
 });
 
-/** A first word that names neither a node nor a guest is refused later, as an unknown node. */
+/** A first word that names neither a node nor a guest is a site, or is refused later. */
 export async function readSelection(cluster: Cluster, args: readonly string[]): Promise<Selection> {
   const { here, members } = await cluster.config();
   const [first, ...rest] = args;

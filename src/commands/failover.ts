@@ -20,7 +20,7 @@ import {
 } from "../guests/failover/report.ts";
 import { deleteSavedData, type SavedDataOptions, showSavedData } from "../guests/failover/saved-data.ts";
 import { serveFailovers } from "../guests/failover/service.ts";
-import { type TestOptions, testFailover } from "../guests/failover/test-failover.ts";
+import { type TestOptions, testFailovers } from "../guests/failover/test-failover.ts";
 import { clock } from "../host/clock.ts";
 import { closedGate, openGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
@@ -30,6 +30,7 @@ import type { Ui } from "../host/ui.ts";
 import { type Cluster, openCluster } from "../pve/cluster.ts";
 import { listLeftOut } from "../pve/guests/left-out.ts";
 import { resolveGuest, resolveGuests, resolveNode } from "../pve/names.ts";
+import { findNodeOrSite } from "../pve/sites/arguments.ts";
 import { formatTestFailover, nameOf } from "../pve/state/failovers.ts";
 import { readHolds } from "../pve/state/holds.ts";
 
@@ -93,12 +94,15 @@ type FailoverFlags = Given<typeof failoverFlags>;
 
 export const failoverCommand = defineCommand({
   name: "failover",
-  summary: "Start the guests of a failed node from their replicas or backups.",
-  args: "[NODE] [VMID...]",
+  summary: "Start the guests of a failed node or site from replicas or backups.",
+  args: "[NODE|SITE] [VMID...]",
   flags: failoverFlags,
   help: `Run this on one of the remaining nodes; NODE is the failed node. It starts the
 guests that have "Start at boot" set, or the guests that you name. If the
 remaining nodes have no quorum, it lowers the expected votes first.
+
+With a SITE, one plan covers all of its nodes that are offline, and their guests
+start at other sites. tailmox status lists the sites.
 
 The guests start without the changes made since their last sync. When NODE
 returns, tailmox saves those unreplicated changes before replication can
@@ -116,6 +120,7 @@ More: tailmox help failover, tailmox help failback, tailmox help backups
 Examples:
   tailmox failover pve1 --test
   tailmox failover pve1
+  tailmox failover home
   tailmox failover pve1 104 --accept-risk node-is-off
       two nodes without a QDevice, and you know that pve1 is powered off
   tailmox failover pve1 --map-bridge vmbr1=vmbr0
@@ -152,7 +157,7 @@ function assertUsage(flags: FailoverFlags, args: readonly string[]): void {
           flags.restoreTo !== undefined ||
           flags.bridgeMap.size > 0 ||
           flags.acceptRisks.some((risk) => risk !== "whole-disk")),
-      "name the failed node",
+      "name the failed node or site",
     ],
     [
       flags.forget && (args.length > 0 || flags.kept),
@@ -235,10 +240,13 @@ async function act(
   };
 }
 
-function closing({ outcome, node, alone, guests }: FailoverResult, overview: FailoverOverview): string[] {
+function closing(
+  { outcome, node, nodes, alone, guests }: FailoverResult,
+  overview: FailoverOverview,
+): string[] {
   if (outcome === "nothing to do") return ["No guest was failed over."];
   return [
-    `When ${node} returns, tailmox saves the guests' unreplicated changes. ` +
+    `When ${nodes ? "site " : ""}${node} returns, tailmox saves the guests' unreplicated changes. ` +
       "Until then, do not enable or delete their replication jobs.",
     ...(alone ? ["If this node reboots, it loses quorum. In that case, run this command again."] : []),
     "To see the state of the failover: tailmox failover",
@@ -257,9 +265,15 @@ function notRunning(left: FailoverResult["left"], fix: string): UserError | unde
   });
 }
 
-async function runTest(cluster: Cluster, options: TestOptions, ui: Ui): Promise<Done> {
-  const report = await testFailover(cluster, options, ui);
-  if (!report) return DRY_RUN;
+export async function runTest(cluster: Cluster, options: TestOptions, ui: Ui): Promise<Done> {
+  const { title, site, nodes } = await findNodeOrSite(await cluster.config(), options.node);
+  const reports = await testFailovers(cluster, { ...options, node: title }, nodes, ui);
+  if (!reports?.[0]) return DRY_RUN;
+  const report = {
+    ...reports[0],
+    ...(site !== undefined && { node: site, nodes }),
+    guests: reports.flatMap(({ guests }) => guests),
+  };
   const failed = report.guests.filter(({ ok }) => !ok).map(({ guest, words }) => ({ guest, why: words }));
   const outcome = report.guests.length > 0 ? "rehearsed" : "nothing to do";
   return {

@@ -6,12 +6,14 @@ import { HA_RESOURCES, hasHaResources } from "../pve/ha/resources.ts";
 import { findNode } from "../pve/membership.ts";
 import { resolveNode } from "../pve/names.ts";
 import { catchUpFix, STAYS_BEHIND } from "../pve/planned-absence.ts";
+import { findNodeOrSite } from "../pve/sites/arguments.ts";
 import { PLANNED_ABSENCE_FILE, PLANNED_ABSENCE_STATE } from "../pve/state/planned-absence.ts";
 import type { ClusterNode } from "../pve/types.ts";
 import { fetchesAtBoot } from "./steps/corosync-drop-in.ts";
 import { currentVoters, formatVoters, votesOfVoters } from "./votes.ts";
 
 interface PlannedAbsenceOptions extends Consent {
+  /** Nodes or sites. */
   readonly nodes: readonly string[];
   /** Removes their marks instead. */
   readonly undo: boolean;
@@ -36,7 +38,11 @@ export async function setPlannedAbsence(
   const resolved = await Promise.all(
     options.nodes.map((node) => resolveNode(cluster.here, node, status.members)),
   );
-  const named = [...new Set(resolved)].map((name) => findNode(status, name));
+  const members = new Map(status.members.map(({ name, link0 }) => [name, link0]));
+  const meant = await Promise.all(
+    resolved.map((word) => findNodeOrSite({ here: cluster.here, members }, word)),
+  );
+  const named = [...new Set(meant.flatMap(({ nodes }) => nodes))].map((name) => findNode(status, name));
   const state = cluster.state(PLANNED_ABSENCE_STATE);
   const recorded = await state.read();
   const before = status.members.flatMap(({ name, link0 }) => {
@@ -64,10 +70,20 @@ export async function setPlannedAbsence(
   }
   if (Bun.deepEquals(after, before)) return { outcome: "nothing to do", ...result };
   const names = named.map(({ name }) => name).join(" and ");
+  const isAway = (name: string) => result.spare.includes(name);
+  // A QDevice goes offline with its site.
+  const sites = status.qdevice ? (await cluster.sites()).all : [];
+  const withQdevice = sites.find(({ hasQdevice, nodes }) => hasQdevice && nodes.every(isAway));
+  const isSiteOff = withQdevice !== undefined && meant.some(({ site }) => site === withQdevice.name);
   const voters = currentVoters(status).map((voter) => ({
     ...voter,
-    online: voter.online && !after.some(({ name }) => name === voter.name),
+    online: voter.online && !(members.has(voter.name) ? isAway(voter.name) : isSiteOff),
   }));
+  if (withQdevice) {
+    ui.progress.note(
+      `!! The QDevice is at site ${withQdevice.name} too. The votes below assume that it ${isSiteOff ? "goes offline with the site" : "stays online"}.`,
+    );
+  }
   const { present, quorum } = votesOfVoters(voters);
   const usesHa = !undo && hasHaResources(await cluster.here.text(HA_RESOURCES));
   const title = undo

@@ -112,13 +112,17 @@ async function readAddresses(here: Reader): Promise<Map<string, string>> {
 export function addressOf({ members }: Pick<ClusterConfig, "members">, name: string): string {
   const address = members.get(name);
   if (address !== undefined) return address;
+  throw noSuchNode({ members }, name);
+}
+
+export function noSuchNode({ members }: Pick<ClusterConfig, "members">, name: string): UserError {
   if (members.size === 0) {
-    throw new UserError("E_NO_CLUSTER", "this host is not in a cluster", {
+    return new UserError("E_NO_CLUSTER", "this host is not in a cluster", {
       likely: "guests can be replicated or migrated only between the nodes of a cluster",
       fix: "tailmox up",
     });
   }
-  throw new UserError("E_NO_SUCH_NODE", `"${name}" is not a node of this cluster`, {
+  return new UserError("E_NO_SUCH_NODE", `"${name}" is not a node of this cluster`, {
     likely: "a typo, or the node name is missing from the command",
     fix: `use one of these nodes: ${[...members.keys()].join(", ")}`,
   });

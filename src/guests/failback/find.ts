@@ -7,8 +7,8 @@ import { pollUntil } from "../../host/run.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { byBootOrder, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { failbackNodeOf, leftOutOn } from "../../pve/guests/left-out.ts";
-import { addressOf } from "../../pve/nodes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
+import { findNodeOrSite } from "../../pve/sites/arguments.ts";
 import { isOpen, nameOf, spaceAdvice } from "../../pve/state/failovers.ts";
 import { readMigrationRecords } from "../../pve/state/migration.ts";
 import { readOpenSwitches } from "../../pve/state/switches.ts";
@@ -16,7 +16,7 @@ import { readFailovers } from "../failover/records.ts";
 import { readFailoverOverview } from "../failover/report.ts";
 
 export interface Selection {
-  /** Only the guests that return to this node. */
+  /** Only the guests that return to this node or site. */
   readonly node?: string | undefined;
   /** An empty list means all guests that were failed over. */
   readonly guests: readonly string[];
@@ -40,7 +40,8 @@ export interface Staying {
 /** Returns the guests in their start order. Throws for a node or a guest that does not exist. */
 export async function findReturning(cluster: Cluster, { node, guests: named, undo }: Selection) {
   const [config, overview] = await Promise.all([cluster.config(), readFailoverOverview(cluster)]);
-  if (node !== undefined) addressOf(config, node);
+  const wanted = node === undefined ? undefined : await findNodeOrSite(config, node);
+  const isWanted = (name: string) => wanted?.nodes.includes(name) ?? true;
   const moves = await readMigrationRecords(cluster.here, [...config.homes.keys()]);
   const switches = new Map((undo ? await readOpenSwitches(config) : []).map((one) => [one.guest, one]));
   const isNamed = named.length > 0;
@@ -55,19 +56,21 @@ export async function findReturning(cluster: Cluster, { node, guests: named, und
     const move = moves.get(id);
     const origin = switches.get(id)?.node ?? (move?.isFailback ? move.to : failbackNodeOf(overview, guest));
     // After several failovers, a guest returns to a node in between only if both are named.
-    const isStopover = isNamed && node !== undefined && leftOutOn(overview.adjustments, guest, node);
-    const target = isStopover && !switches.has(id) ? node : origin;
+    const mayStopOver = isNamed && !switches.has(id) && !(origin && isWanted(origin));
+    const stopover =
+      mayStopOver && wanted?.nodes.find((name) => leftOutOn(overview.adjustments, guest, name));
+    const target = stopover || origin;
     const saved = overview.failovers.findLast((one) => one.guest === id);
-    if (target !== undefined && target === (node ?? target)) returning.push({ guest, target });
-    else if (isNamed && home !== (node ?? home))
+    if (target !== undefined && isWanted(target)) returning.push({ guest, target });
+    else if (isNamed && wanted && !isWanted(home))
       staying.push({
         guest: id,
         why: origin
-          ? `it failed over from ${origin}, not from ${node}`
-          : `no failover from ${node} is recorded for it`,
+          ? `it failed over from ${origin}, not from ${wanted.title}`
+          : `no failover from ${wanted.title} is recorded for it`,
         fix: origin
           ? `tailmox failback ${origin} ${id}`
-          : `to move it there anyway: tailmox migrate ${id} ${node}`,
+          : `to move it there anyway: tailmox migrate ${id} ${wanted.nodes[0]}`,
       });
     else if (isNamed && undo && saved?.failedBack && !saved.isUndone)
       staying.push({

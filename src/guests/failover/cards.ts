@@ -13,6 +13,7 @@ import { confirmRoutes } from "../network/confirm.ts";
 import { offsiteEntries, recordMoves, repairCards, settleCards } from "../network/rewire.ts";
 import { untilPrepared } from "../network/wait.ts";
 import type { Candidates } from "./find.ts";
+import type { Outage } from "./outage.ts";
 import type { Planned } from "./place.ts";
 
 /** It precedes the reassignment, which changes the bridges. */
@@ -63,15 +64,15 @@ export async function settleBeforeStart(cluster: Cluster, node: Host, guest: Gue
 /** The steps that follow all starts. They only warn. `unrouted` gets the addresses whose route is not confirmed. */
 export async function closingSteps(
   cluster: Cluster,
-  node: string,
+  { nodes }: Outage,
   { placed, byHa, earlier }: Candidates,
   unrouted: string[],
 ): Promise<Step[]> {
   const { network } = await readClusterFacts(cluster.here);
   if (!network) return [];
   const exposed = byHa
-    .map(({ guest }) => guest)
-    .filter((guest) => guest.home !== node && misplacedCards(network, guest).length > 0);
+    .filter(({ guest, from }) => guest.home !== from && misplacedCards(network, guest).length > 0)
+    .map(({ guest }) => guest);
   const resumed = earlier.filter(({ guest }) =>
     network.cards.some((one) => one.guest === guest && one.offsite),
   );
@@ -97,7 +98,7 @@ export async function closingSteps(
     const config = await cluster.config();
     for (const id of moved.filter((one) => config.homes.has(one))) {
       const guest = await readSetup(config, id);
-      if (guest.home !== node) await settleCards(cluster, await cluster.node(guest.home), guest);
+      if (!nodes.includes(guest.home)) await settleCards(cluster, await cluster.node(guest.home), guest);
     }
     return confirm.do(here, onProgress);
   };

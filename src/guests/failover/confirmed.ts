@@ -3,7 +3,7 @@
 import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { formatAbsence, probeMissingNodes } from "../../pve/force-quorum.ts";
+import { type Absence, formatAbsence, probeMissingNodes } from "../../pve/force-quorum.ts";
 import { readPartitions } from "../../pve/partitions.ts";
 import type { Failover } from "../../pve/state/failovers.ts";
 import { findGuests } from "./find.ts";
@@ -66,7 +66,6 @@ export async function withdrawConfirmations(cluster: Cluster, returned: string):
 export async function planAgain(
   cluster: Cluster,
   remaining: readonly Reader[],
-  lost: string,
   records: readonly Failover[],
 ) {
   const placed: Planned[] = [];
@@ -74,22 +73,24 @@ export async function planAgain(
   const byOptions = Map.groupBy(records, ({ confirmed }) =>
     JSON.stringify({ ...confirmed, on: "", changes: [] }),
   );
-  let signs: Promise<string | undefined> | undefined;
+  let absences: Absence[] | undefined;
   for (const own of byOptions.values()) {
     if (!own[0]?.confirmed) continue;
     const { risks, changeHardware, bridges, restoreTo } = own[0].confirmed;
+    const nodes = [...new Set(own.map(({ lost }) => lost))];
     const selection = {
-      ...{ node: lost, guests: own.map(({ guest }) => guest), all: false, yes: false },
+      ...{ node: own[0].lost, guests: own.map(({ guest }) => guest), all: false, yes: false },
       ...{ acceptRisks: risks, changeHardware, bridgeMap: new Map(bridges), restoreTo },
       targets: new Map(own.map(({ guest, confirmed }) => [guest, confirmed?.on ?? ""])),
     };
-    const found = await findGuests(cluster, remaining, selection, false);
+    const found = await findGuests(cluster, remaining, selection, { nodes, down: nodes });
     for (const { guest, why } of found.left) refused.set(guest.id, why);
     for (const record of own) {
       const planned = found.placed.find(({ guest }) => guest.id === record.guest);
       if (!planned) continue;
-      signs ??= signsOfLife(cluster, lost);
-      const alive = await signs;
+      absences ??= await probeOthers(cluster);
+      const absence = absences.find(({ name, signs }) => name === record.lost && signs.length > 0);
+      const alive = absence && formatAbsence(absence);
       const why = differenceOf(record, planned) ?? (risks.includes("alive") ? undefined : alive);
       if (why === undefined) placed.push(planned);
       else refused.set(record.guest, why);
@@ -107,7 +108,7 @@ function differenceOf({ confirmed, backup, copiedMs }: Failover, planned: Planne
     : undefined;
 }
 
-async function signsOfLife(cluster: Cluster, lost: string): Promise<string | undefined> {
+async function probeOthers(cluster: Cluster): Promise<Absence[]> {
   const inspection = await cluster.inspect({ withinMs: 45_000 });
   const [own, ...others] = inspection ? await readPartitions(inspection) : [];
   if (!inspection || !own?.quorate || others.some(({ quorate }) => quorate)) {
@@ -116,8 +117,5 @@ async function signsOfLife(cluster: Cluster, lost: string): Promise<string | und
       fix: "tailmox doctor",
     });
   }
-  const absence = (await probeMissingNodes(cluster.here, inspection.facts, own)).find(
-    ({ name }) => name === lost,
-  );
-  return absence && absence.signs.length > 0 ? formatAbsence(absence) : undefined;
+  return probeMissingNodes(cluster.here, inspection.facts, own);
 }

@@ -43,18 +43,26 @@ import {
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { type CardReport, cardReport, NOT_ENABLED } from "../../pve/guests/reach.ts";
 import type { Inspection } from "../../pve/inspect.ts";
-import { addressOf, type ClusterConfig } from "../../pve/nodes.ts";
 import { type Partition, readPartitions } from "../../pve/partitions.ts";
-import { isOpen, willBeStarted } from "../../pve/state/failovers.ts";
+import { findNodeOrSite } from "../../pve/sites/arguments.ts";
+import { willBeStarted } from "../../pve/state/failovers.ts";
 import { assertNotShutOut } from "../../pve/votes.ts";
 import { protectionSteps } from "../../pve/zfs/protection.ts";
 import { closingSteps } from "./cards.ts";
-import { type Candidates, findGuests, formatCandidates, type Selection } from "./find.ts";
+import { type Candidates, findGuests, formatCandidates, type Selection, unfinishedOf } from "./find.ts";
 import { holdService, SERVICE } from "./handover.ts";
+import {
+  assertElsewhere,
+  describeExtent,
+  hasNotFailed,
+  type Outage,
+  remainingNodes,
+  withVerb,
+} from "./outage.ts";
 import { dataRisks } from "./place.ts";
 import { readFailovers } from "./records.ts";
 import { leftoverSteps, restoreSteps } from "./restore-steps.ts";
-import { failoverSteps } from "./steps.ts";
+import { failoverSteps, unstartedGuests } from "./steps.ts";
 
 export interface FailoverOptions extends Selection {
   /** The command line as the user typed it, without "tailmox". */
@@ -65,7 +73,10 @@ export interface FailoverOptions extends Selection {
 /** The `result` of `tailmox failover NODE --json`. Times are in seconds since 1970. */
 export interface FailoverResult {
   readonly outcome: "taken over" | "nothing to do" | "dry run";
+  /** The node or the site that was named. */
   readonly node: string;
+  /** Only for a site: all of its nodes. */
+  readonly nodes?: readonly string[];
   /** Whether this command had to force quorum on the remaining nodes. */
   readonly alone: boolean;
   readonly guests: readonly {
@@ -85,27 +96,37 @@ export interface FailoverResult {
   readonly left: readonly { readonly guest: string; readonly why: string }[];
 }
 
-/** Starts the guests of a failed node from their replicas. A second run resumes an interrupted one. */
+/** Starts the guests of a failed node or site from their replicas. A second run resumes an interrupted one. */
 export async function failOver(cluster: Cluster, options: FailoverOptions, ui: Ui): Promise<FailoverResult> {
   const { here } = cluster;
-  const { node } = options;
-  assertOtherNode(await cluster.config(), node);
-  const { inspection, partition } = await findOwnPartition(cluster, node, ui);
-  const remaining = partition.members.map(({ shell }) => shell).filter(({ name }) => name !== node);
-  const isBack = partition.names.includes(node);
+  const config = await cluster.config();
+  const named = await findNodeOrSite(config, options.node);
+  assertElsewhere(config, named);
+  const { nodes } = named;
+  const { inspection, partition } = await findOwnPartition(cluster, nodes, ui);
+  const remaining = remainingNodes(
+    partition.members.map(({ shell }) => shell),
+    nodes,
+  );
+  const down = nodes.filter((name) => !partition.names.includes(name));
+  const outage = { nodes, down };
 
   const phase = ui.progress.phase("Guests", "checking their replicas");
-  const candidates = await findGuests(cluster, remaining, options, isBack);
+  const candidates = await findGuests(cluster, remaining, options, outage);
   const { placed, left, byHa, earlier } = candidates;
-  const leftovers = await leftoverSteps(cluster, remaining, node, placed);
-  const restores = await restoreSteps(cluster, remaining, node, candidates);
+  const leftovers = await leftoverSteps(cluster, remaining, nodes, placed);
+  const restores = await restoreSteps(cluster, remaining, outage, candidates);
   const hasWork = [placed, byHa, earlier, leftovers, restores].some(({ length }) => length > 0);
-  if (isBack && !hasWork) throw hasNotFailed(node, here.name);
+  if (down.length === 0 && !hasWork) throw hasNotFailed(named, here.name);
   phase[left.length > 0 ? "warn" : "ok"](`${placed.length} to fail over`);
-  ui.progress.note(...formatCandidates(candidates, node));
+  ui.progress.note(
+    ...formatCandidates(candidates),
+    ...(await describeExtent(cluster, named, partition.names)),
+  );
   const unrouted: string[] = [];
   const result = {
-    node,
+    node: named.site ?? options.node,
+    ...(named.site !== undefined && { nodes }),
     alone: hasWork && !partition.quorate,
     guests: placed.map(({ guest, node: on, copiedMs, restore, adjustments, cards, remarks, unknowns }) => ({
       guest: guest.id,
@@ -122,34 +143,35 @@ export async function failOver(cluster: Cluster, options: FailoverOptions, ui: U
   };
   if (!hasWork) return { outcome: "nothing to do", ...result };
 
-  const shared = await sharedGuests(cluster, node, candidates, isBack);
+  const shared = await sharedGuests(cluster, outage, candidates);
   if (placed.length + shared.length > 0 || !partition.quorate)
-    await assertNodeIsOff(here, inspection, partition, shared, options, ui);
+    await assertNodeIsOff(here, inspection, partition, outage, shared, options, ui);
   const stepsFor = async (chosen: Candidates) => {
     const steps = [
       // It keeps a copy of /etc/pve as it is before the first change.
       ...(await protectionSteps([here])),
       ...(partition.quorate ? [] : [forceQuorum(partition)]),
-      ...(await leftoverSteps(cluster, remaining, node, chosen.placed)),
-      ...(await failoverSteps(cluster, remaining, node, chosen, options)),
+      ...(await leftoverSteps(cluster, remaining, nodes, chosen.placed)),
+      ...(await failoverSteps(cluster, remaining, outage, chosen, options)),
     ];
-    const restoring = await restoreSteps(cluster, remaining, node, chosen);
-    const closing = await closingSteps(cluster, node, chosen, unrouted);
+    const restoring = await restoreSteps(cluster, remaining, outage, chosen);
+    const closing = await closingSteps(cluster, outage, chosen, unrouted);
     return { steps, restoring, closing, all: [...steps, ...restoring, ...closing] };
   };
+  const failedNodes = formatNames({ names: down });
   const losses =
     placed.length === 0
       ? []
       : [
           `The guests start without the changes made since their last ${restores.length > 0 ? "sync or backup" : "sync"}. ` +
-            `Those changes stay on ${node}, and tailmox saves them when it returns.`,
-          `!! If ${node} is unreachable but still running, these guests run on two nodes at once until it reconnects. ` +
-            `tailmox then stops them on ${node}.`,
+            `Those changes stay on ${failedNodes}, and tailmox saves them when ${down.length > 1 ? "each node" : "it"} returns.`,
+          `!! If ${down.join(" or ")} is unreachable but still running, these guests run on two nodes at once until it reconnects. ` +
+            `tailmox then stops them on ${failedNodes}.`,
           ...(placed.some(({ cards }) => cards.some(({ kind }) => kind === "disabled")) ? [NOT_ENABLED] : []),
           ...silentQdeviceWarnings(partition),
           ...secondStartWarnings(inspection, partition),
         ];
-  const title = `Plan: fail over the guests of ${node}`;
+  const title = `Plan: fail over the guests of ${named.title}`;
   const planned = await stepsFor(candidates);
   const plan = {
     command: options.command,
@@ -160,7 +182,7 @@ export async function failOver(cluster: Cluster, options: FailoverOptions, ui: U
   };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
   const { steps, restoring, closing, all } = earlier.some(willBeStarted)
-    ? await stepsFor(await takeFromService(cluster, remaining, node, candidates))
+    ? await stepsFor(await takeFromService(cluster, remaining, nodes, candidates))
     : planned;
   if (placed.length > 0)
     ui.progress.note(
@@ -191,15 +213,13 @@ export async function failOver(cluster: Cluster, options: FailoverOptions, ui: U
 /** The guests with a disk on shared storage that this run starts while the failed node is away. */
 async function sharedGuests(
   cluster: Cluster,
-  node: string,
+  { down }: Outage,
   { placed, earlier }: Candidates,
-  isBack: boolean,
 ): Promise<GuestSetup[]> {
   const config = await cluster.config();
-  const resumed = earlier
-    .filter(({ guest, mustStart }) => mustStart && !isBack && (config.homes.get(guest) ?? node) !== node)
-    .filter(({ guest }) => !placed.some((one) => one.guest.id === guest))
-    .map(({ guest }) => readSetup(config, guest));
+  const resumed = unstartedGuests(unfinishedOf(earlier, down), config.homes, down)
+    .filter((id) => !placed.some(({ guest }) => guest.id === id))
+    .map((id) => readSetup(config, id));
   return [...placed.map(({ guest }) => guest), ...(await Promise.all(resumed))].filter(({ disks }) =>
     disks.some(({ isShared }) => isShared),
   );
@@ -209,12 +229,12 @@ async function sharedGuests(
 async function takeFromService(
   cluster: Cluster,
   remaining: readonly Host[],
-  node: string,
+  nodes: readonly string[],
   candidates: Candidates,
 ): Promise<Candidates> {
   const { here } = cluster;
   const unfinished = candidates.earlier.filter(willBeStarted);
-  await holdService(here, node);
+  await holdService(here, nodes);
   // After a restart, another node's service waits for long enough to see that this node has taken its records.
   for (const host of remaining)
     if (host.name !== here.name && unfinished.some(({ keeper }) => keeper === host.name))
@@ -228,7 +248,7 @@ async function takeFromService(
   return {
     ...candidates,
     placed: candidates.placed.filter(({ guest }) => !hasArrived(guest.id)),
-    earlier: records.filter((one) => one.lost === node && (isOpen(one) || one.mustStart)),
+    earlier: unfinishedOf(records, nodes),
   };
 }
 
@@ -273,7 +293,7 @@ export async function applyFailover(
 }
 
 /** Throws E_NODE_ALIVE if another partition has quorum, because this node is then the one that is isolated. */
-async function findOwnPartition(cluster: Cluster, node: string, { progress }: Ui) {
+async function findOwnPartition(cluster: Cluster, nodes: readonly string[], { progress }: Ui) {
   const { here } = cluster;
   const phase = progress.phase("Cluster", "checking all nodes");
   // The timeout is long so that a slow node is not mistaken for a failed one.
@@ -299,9 +319,10 @@ async function findOwnPartition(cluster: Cluster, node: string, { progress }: Ui
       },
     );
   }
-  const state = partition.names.includes(node) ? "online" : "offline";
+  const byState = Map.groupBy(nodes, (name) => (partition.names.includes(name) ? "online" : "offline"));
+  const states = [...byState].map(([state, names]) => `${withVerb(names, "is", "are")} ${state}`);
   phase[partition.quorate ? "ok" : "warn"](
-    `"${inspection.facts.name}" has ${partition.quorate ? "quorum" : "no quorum"}; ${node} is ${state}`,
+    `"${inspection.facts.name}" has ${partition.quorate ? "quorum" : "no quorum"}; ${states.join(", ")}`,
   );
   return { inspection, partition };
 }
@@ -314,13 +335,17 @@ async function assertNodeIsOff(
   here: Host,
   { facts }: Inspection,
   partition: Partition,
+  { nodes }: Outage,
   shared: readonly GuestSetup[],
   options: FailoverOptions,
   ui: Ui,
 ): Promise<void> {
-  const phase = ui.progress.phase("Failed node", `checking whether ${options.node} is still running`);
+  const phase = ui.progress.phase(
+    "Failed node",
+    `checking whether ${withVerb(nodes, "is", "are")} still running`,
+  );
   const missing = (await probeMissingNodes(here, facts, partition)).filter(
-    ({ name }) => name === options.node || !partition.quorate,
+    ({ name }) => nodes.includes(name) || !partition.quorate,
   );
   phase.warn(missing.map(formatAbsence).join("; "));
   ui.progress.note(
@@ -333,20 +358,4 @@ async function assertNodeIsOff(
   if (options.dryRun) return;
   if (partition.quorate && shared.length === 0) assertSilent(missing, options.acceptRisks);
   else await assertOff(partition, missing, options, ui, options.command);
-}
-
-function assertOtherNode(config: ClusterConfig, node: string): void {
-  addressOf(config, node);
-  if (node !== config.here.name) return;
-  throw new UserError("E_OWN_NODE", `${node} is the node that you are logged in to`, {
-    likely: "NODE must be the failed node, and the command must run on one of the remaining nodes",
-    fix: `run it on another node. To move the guests off a working node: tailmox migrate --all --from ${node} NODE`,
-  });
-}
-
-function hasNotFailed(node: string, here: string): UserError {
-  return new UserError("E_NODE_ALIVE", `${node} has not failed: corosync still sees it`, {
-    likely: "it is back online, or it failed less than a minute ago",
-    fix: `try again in a minute. To move the guests off a working node: tailmox migrate --all --from ${node} ${here}`,
-  });
 }

@@ -11,7 +11,8 @@ import { formatCards } from "../../pve/guests/reach.ts";
 import { type ClusterConfig, ownerOf } from "../../pve/nodes.ts";
 import { type Failover, isOpen } from "../../pve/state/failovers.ts";
 import { formatTakeover, haObstacle, isGivenUp } from "./frozen.ts";
-import { findMovedGuests, findStuckGuests } from "./moved.ts";
+import { findMovedGuests, findStuckGuests, possibleOrigins } from "./moved.ts";
+import type { Outage } from "./outage.ts";
 import {
   absentCloudInitDrives,
   type Corrections,
@@ -23,7 +24,7 @@ import { type Allowances, complete, type Planned, planStarts, readSurvey, type S
 import { readFailovers } from "./records.ts";
 import { formatBackup } from "./restore-plan.ts";
 
-/** The guests that the user wants to fail over from `node`. */
+/** The guests that the user wants to fail over from `node`, which may be a site. */
 export interface Selection extends Allowances {
   readonly node: string;
   /** An empty list selects the guests that start at boot. */
@@ -39,7 +40,10 @@ export interface Candidates {
   readonly left: readonly Left[];
   readonly unchosen: readonly GuestSetup[];
   /** The guests that HA has moved or is going to move. tailmox only has to protect their unreplicated data. */
-  readonly byHa: readonly (Pick<Planned, "guest" | "copiedMs"> & { readonly corrections?: Corrections })[];
+  readonly byHa: readonly (Pick<Planned, "guest" | "copiedMs"> & {
+    readonly from: string;
+    readonly corrections?: Corrections;
+  })[];
   /** The node that has the configuration of each guest. For one that HA has moved in vain, it is not the failed node. */
   readonly owners: ReadonlyMap<string, string>;
   /** The unfinished records of earlier runs. */
@@ -68,13 +72,14 @@ export function assertSelectable(
   config: ClusterConfig,
   { node, guests }: Selection,
   known: readonly string[],
+  nodes: readonly string[] = [node],
 ): void {
   const unknown = guests.find((id) => !known.includes(id));
   if (unknown === undefined) return;
   const home = ownerOf(config, unknown);
   throw new UserError(
     "E_COPY_GUEST",
-    `guest ${unknown} is ${home === node ? "a template" : `on ${home}, not on ${node}`}`,
+    `guest ${unknown} is ${nodes.includes(home) ? "a template" : `on ${home}, not on ${nodes.join(" or ")}`}`,
     {
       likely: "a typo",
       fix: "tailmox replicate lists all guests",
@@ -83,38 +88,42 @@ export function assertSelectable(
 }
 
 /**
- * Decides what happens to each guest of the failed node. If that node `isBack`, it keeps the guests that it still has.
+ * Decides what happens to each guest of the failed nodes. One that is back keeps the guests that it still has.
  */
 export async function findGuests(
   cluster: Cluster,
   remaining: readonly Reader[],
   selection: Selection,
-  isBack: boolean,
+  { nodes, down }: Outage,
 ): Promise<Candidates> {
-  const { node } = selection;
   const config = await cluster.config();
   const [own, moved, failovers, ha] = await Promise.all([
-    guestsOn(config, node),
-    Promise.all(remaining.map((host) => findMovedGuests(config, host, node))).then((found) => found.flat()),
+    Promise.all(nodes.map((node) => guestsOn(config, node))).then((found) => found.flat()),
+    Promise.all(remaining.map((host) => findMovedGuests(config, host, nodes))).then((found) => found.flat()),
     readFailovers(cluster.here),
     cluster.ha.memory(),
   ]);
-  const earlier = failovers.filter((one) => one.lost === node && (isOpen(one) || one.mustStart));
-  const stuck = isBack
-    ? []
-    : await findStuckGuests(config, remaining, selection.guests, { moved, earlier, ha });
-  assertSelectable(config, selection, [
+  const earlier = unfinishedOf(failovers, nodes);
+  const known = {
+    moved: moved.filter(({ from }) => down.includes(from)),
+    earlier: unfinishedOf(failovers, down),
+    ha,
+  };
+  const stuck = (
+    down.length === 0 ? [] : await findStuckGuests(config, remaining, selection.guests, known)
+  ).map((one) => ({ ...one, origins: possibleOrigins(config, down, one.guest.id, known) }));
+  const selectable = [
     ...own.map(({ id }) => id),
     ...[...moved, ...stuck].map(({ guest }) => guest.id),
     ...earlier.map(({ guest }) => guest),
-  ]);
+  ];
+  assertSelectable(config, selection, selectable, nodes);
   // An interrupted run may have left a guest in HA's state "ignored".
-  const takenFromHa = (id: string) => earlier.find((one) => one.guest === id)?.haState;
-  const stranded = [...(isBack ? [] : own), ...stuck.map(({ guest }) => guest)].map((guest) => ({
-    ...guest,
-    home: node,
-    ha: guest.ha ?? takenFromHa(guest.id),
-  }));
+  const takenFromHa = (id: string) => earlier.find((one) => one.guest === id && one.haState)?.haState;
+  const stranded = [
+    ...own.filter(({ home }) => down.includes(home)),
+    ...stuck.flatMap(({ guest, origins: [home, other] }) => (home && !other ? { ...guest, home } : [])),
+  ].map((guest) => ({ ...guest, ha: guest.ha ?? takenFromHa(guest.id) }));
   const survey = await readSurvey(cluster, remaining, [...stranded, ...moved.map(({ guest }) => guest)]);
   const fixed = new Map(stuck.flatMap(({ guest, hasDisks }) => (hasDisks ? [[guest.id, guest.home]] : [])));
   for (const [id, target] of selection.targets ?? []) if (!fixed.has(id)) fixed.set(id, target);
@@ -130,7 +139,15 @@ export async function findGuests(
     !stuck.some((one) => one.guest.id === guest.id && !one.hasDisks) &&
     startsAsItIs(survey, guest, fixed.get(guest.id));
   const wanted = stranded.filter((guest) => isChosen(selection, guest) && !isLeftToHa(guest));
-  const { placed, left } = await planStarts(cluster, remaining, survey, wanted, selection, fixed);
+  const avoided = nodes.filter((name) => !down.includes(name));
+  const { placed, left } = await planStarts(
+    cluster,
+    remaining,
+    survey,
+    wanted,
+    { ...selection, avoided },
+    fixed,
+  );
   const isPlaced = ({ id }: GuestSetup) => placed.some(({ guest }) => guest.id === id);
   const movedByHa = moved.map((one) => {
     const replicas = survey.replicas.get(one.guest.home);
@@ -138,11 +155,16 @@ export async function findGuests(
   });
   // HA moves its guests even if they cannot start, so their unreplicated data needs protection in any case.
   const recoveredByHa = ofHa
-    .filter(({ id }) => config.homes.get(id) === node)
-    .map((guest) => ({ guest, copiedMs: newestReplicaMs(survey, guest) }));
+    .filter(({ id, home }) => config.homes.get(id) === home)
+    .map((guest) => ({ guest, from: guest.home, copiedMs: newestReplicaMs(survey, guest) }));
   return {
     placed: placed.map((one) => ({ ...one, remarks: [...formatTakeover(one.guest, ha), ...one.remarks] })),
-    left,
+    left: [
+      ...left,
+      ...stuck
+        .filter(({ guest, origins }) => origins.length > 1 && isChosen(selection, guest))
+        .map(withoutOrigin),
+    ],
     unchosen: skippedGuests(
       selection,
       stranded.filter((guest) => !ofHa.includes(guest)),
@@ -150,6 +172,19 @@ export async function findGuests(
     byHa: [...movedByHa, ...recoveredByHa].filter(({ guest }) => !isPlaced(guest)),
     owners: config.homes,
     earlier,
+  };
+}
+
+export function unfinishedOf(records: readonly Failover[], nodes: readonly string[]): Failover[] {
+  return records.filter((one) => nodes.includes(one.lost) && (isOpen(one) || one.mustStart));
+}
+
+/** After a guess, tailmox would look for the guest's disks on the wrong node, and fail it back there. */
+function withoutOrigin({ guest, origins }: { guest: GuestSetup; origins: readonly string[] }): Left {
+  const commands = origins.map((name) => `tailmox failover ${name} ${guest.id}`).join(", or ");
+  return {
+    guest,
+    why: `HA has moved it to ${guest.home} without recording from where (name the node on which it ran: ${commands})`,
   };
 }
 
@@ -177,10 +212,12 @@ function newestReplicaMs({ facts, nodes }: Survey, guest: GuestSetup): number | 
   return times.length > 0 ? Math.max(...times) : undefined;
 }
 
-export function formatCandidates(
-  { placed, left, unchosen, byHa }: Omit<Candidates, "earlier" | "owners">,
-  node: string,
-): string[] {
+export function formatCandidates({
+  placed,
+  left,
+  unchosen,
+  byHa,
+}: Omit<Candidates, "earlier" | "owners">): string[] {
   const age = (ms: number) => `a replica that is ${longTime(clock.now() - ms)} old`;
   const warn = ({ title }: GuestSetup, lines: readonly string[]) =>
     lines.map((line) => `!! ${title}: ${line}`);
@@ -197,7 +234,7 @@ export function formatCandidates(
     ),
     ...byHa
       .filter(({ guest }) => !left.some((one) => one.guest.id === guest.id))
-      .flatMap(({ guest, copiedMs: ms, corrections }) => [
+      .flatMap(({ guest, from: node, copiedMs: ms, corrections }) => [
         guest.home === node
           ? `${guest.title}: HA recovers it automatically within 4 min${ms === undefined ? "" : `; there is ${age(ms)}`}`
           : `${guest.title}: already moved to ${guest.home}${guest.ha ? " by HA" : ""}`,

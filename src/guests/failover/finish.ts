@@ -19,12 +19,14 @@ import type { Cluster } from "../../pve/cluster.ts";
 import { byBootOrder, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { listRunning, parseMembers } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import { siteWith } from "../../pve/sites/sites.ts";
 import { type Failover, isOpen, nameOf, willBeStarted } from "../../pve/state/failovers.ts";
 import { recordLeftOff } from "../../pve/state/migration.ts";
 import type { RestoreRecord } from "../../pve/state/restores.ts";
 import { closingSteps } from "./cards.ts";
 import { planAgain, readLastTasks, withdrawConfirmations } from "./confirmed.ts";
 import { readRun } from "./handover.ts";
+import { type Outage, remainingNodes } from "./outage.ts";
 import { editRecords, hasCurrentFiles, readFailovers } from "./records.ts";
 import { readRestores } from "./restore.ts";
 import { finishLive, isLive, readLiveState } from "./restore-live.ts";
@@ -37,8 +39,19 @@ const ROUND_MS = 10_000;
 const RETRY_MS = 60_000;
 const START_ATTEMPTS = 3;
 
-/** Whether `finishFailover` has work for one of this node's open records. */
-export async function isUnfinished(cluster: Cluster, lost: string): Promise<boolean> {
+/** Those of these nodes for which `finishFailover` has work. The nodes of a site form a group, which has one start order. */
+export async function findUnfinished(cluster: Cluster, failed: readonly string[]): Promise<string[][]> {
+  const nodes = await unfinishedAmong(cluster, failed);
+  const sites = nodes.length > 1 ? await cluster.sites().catch(() => undefined) : undefined;
+  return [...Map.groupBy(nodes, (name) => (sites && siteWith(sites, name)) ?? name).values()];
+}
+
+async function unfinishedAmong(cluster: Cluster, failed: readonly string[]): Promise<string[]> {
+  const found = await Promise.all(failed.map((lost) => isUnfinished(cluster, lost)));
+  return failed.filter((_, index) => found[index]);
+}
+
+async function isUnfinished(cluster: Cluster, lost: string): Promise<boolean> {
   const records = await readOwn(cluster, lost);
   if (records.some(({ mustStart }) => mustStart)) return true;
   if (!records.some(({ backup }) => backup)) return false;
@@ -47,23 +60,27 @@ export async function isUnfinished(cluster: Cluster, lost: string): Promise<bool
   return records.some((one) => liveRestoreOf(restores, one));
 }
 
-/** Returns when nothing is unfinished in the failover from `lost`. It writes nothing while it waits. */
-export async function finishFailover(cluster: Cluster, lost: string): Promise<void> {
+/** Returns when nothing is unfinished in the failover from these nodes. It writes nothing while it waits. */
+export async function finishFailover(cluster: Cluster, failed: readonly string[]): Promise<void> {
   const { here } = cluster;
-  const isCommandRunning = async () => (await readRun(here))?.lost === lost;
-  while (await isUnfinished(cluster, lost)) {
-    if (await isCommandRunning()) {
+  const withoutCommand = async () => {
+    const run = await readRun(here);
+    return failed.filter((lost) => !run?.lost.includes(lost));
+  };
+  const surveyAll = async () => Promise.all((await withoutCommand()).map((lost) => survey(cluster, lost)));
+  while ((await unfinishedAmong(cluster, failed)).length > 0) {
+    if ((await withoutCommand()).length === 0) {
       await clock.sleep(2_000);
       continue;
     }
     await clock.sleep(ROUND_MS);
     try {
       const isQuorate = parseMembers((await here.text("/etc/pve/.members")) ?? "")?.cluster?.quorate;
-      if (!isQuorate || (await survey(cluster, lost)).due.length === 0) continue;
-      if (!(await hasCurrentFiles(cluster)) || (await isCommandRunning())) continue;
-      if (await act(cluster, await survey(cluster, lost))) continue;
+      if (!isQuorate || (await surveyAll()).every(({ due }) => due.length === 0)) continue;
+      if (!(await hasCurrentFiles(cluster))) continue;
+      if (await act(cluster, await surveyAll())) continue;
     } catch (error) {
-      console.error(`the failover from ${lost}: ${reasonOf(error)}`);
+      console.error(`the failover from ${failed.join(", ")}: ${reasonOf(error)}`);
     }
     await clock.sleep(RETRY_MS - ROUND_MS);
   }
@@ -207,11 +224,25 @@ function giveUp(why: string): Action {
   return { kind: "give up", why };
 }
 
+type Surveyed = Awaited<ReturnType<typeof survey>>;
+
 /** Returns false if a guest has failed to start. */
-async function act(
-  cluster: Cluster,
-  { due, ...situation }: Awaited<ReturnType<typeof survey>>,
-): Promise<boolean> {
+async function act(cluster: Cluster, surveys: readonly Surveyed[]): Promise<boolean> {
+  for (const one of surveys) await recordOutcomes(cluster, one);
+  const startsOf = ({ due }: Surveyed) => due.flatMap(({ kind, record }) => (kind === "start" ? record : []));
+  const starting = surveys.filter((one) => startsOf(one).length > 0);
+  if (!starting[0]) return true;
+  const outage = {
+    nodes: starting.map(({ lost }) => lost),
+    down: starting.flatMap(({ lost, isBack }) => (isBack ? [] : lost)),
+  };
+  await attempt(cluster, starting[0], outage, starting.flatMap(startsOf));
+  const records = await Promise.all(outage.nodes.map((lost) => readOwn(cluster, lost)));
+  return !records.flat().some(willBeStarted);
+}
+
+/** Takes every action other than a start. */
+async function recordOutcomes(cluster: Cluster, { due, ...situation }: Surveyed): Promise<void> {
   const { lost, isBack, nodes, restores } = situation;
   const remaining = nodes.map(({ node }) => node).filter(({ name }) => name !== lost);
   const recordsOf = (kind: Action["kind"]) => due.flatMap((one) => (one.kind === kind ? one.record : []));
@@ -223,45 +254,50 @@ async function act(
   await endStarts(cluster, recordsOf("runs"), "started");
   await endStarts(cluster, recordsOf("stopped"), "stopped");
   if (recordsOf("stays").some(({ backup }) => backup))
-    await perform(cluster, await leftoverSteps(cluster, remaining, lost, []));
+    await perform(cluster, await leftoverSteps(cluster, remaining, [lost], []));
   await endStarts(cluster, recordsOf("stays"));
   for (const live of recordsOf("restored").flatMap((one) => liveRestoreOf(restores, one) ?? []))
     await finishLive(cluster, live, () => undefined);
-  const starts = recordsOf("start");
-  if (starts.length === 0) return true;
-  await attempt(cluster, situation, remaining, starts);
-  return !(await readOwn(cluster, lost)).some(willBeStarted);
 }
 
 async function attempt(
   cluster: Cluster,
-  { lost, isBack, config }: Situation,
-  remaining: readonly PveNode[],
+  { config, nodes }: Situation,
+  outage: Outage,
   records: readonly Failover[],
 ): Promise<void> {
+  const remaining = remainingNodes(
+    nodes.map(({ node }) => node),
+    outage.nodes,
+  );
   const names = records.map(nameOf);
   // It is counted first, because a start may crash this node.
-  await editRecords(cluster, `try to finish the failover from ${lost}`, ({ takeovers }) => ({
-    takeovers: takeovers.map((one) =>
-      names.includes(nameOf(one)) ? { ...one, attempts: (one.attempts ?? 0) + 1 } : one,
-    ),
-  }));
+  await editRecords(
+    cluster,
+    `try to finish the failover from ${outage.nodes.join(", ")}`,
+    ({ takeovers }) => ({
+      takeovers: takeovers.map((one) =>
+        names.includes(nameOf(one)) ? { ...one, attempts: (one.attempts ?? 0) + 1 } : one,
+      ),
+    }),
+  );
   try {
     // HA may have moved a guest to a node on which it cannot start as it is.
-    const unsettled = isBack
-      ? []
-      : records.filter((one) => config.homes.get(one.guest) === lost || one.haState);
-    const { placed, refused } = await planAgain(cluster, remaining, lost, unsettled);
+    const unsettled = records.filter(
+      ({ guest, lost, haState }) =>
+        outage.down.includes(lost) && (config.homes.get(guest) === lost || haState),
+    );
+    const { placed, refused } = await planAgain(cluster, remaining, unsettled);
     await recordFailures(cluster, refused);
     placed.sort((a, b) => byBootOrder(a.guest, b.guest));
     const earlier = records.filter(({ guest }) => !refused.has(guest));
     const candidates = { placed, left: [], unchosen: [], byHa: [], earlier, owners: config.homes };
     if (earlier.length > 0) {
       await perform(cluster, [
-        ...(await leftoverSteps(cluster, remaining, lost, placed)),
-        ...(await failoverSteps(cluster, remaining, lost, candidates)),
+        ...(await leftoverSteps(cluster, remaining, outage.nodes, placed)),
+        ...(await failoverSteps(cluster, remaining, outage, candidates)),
         ...placed.flatMap((one) => (one.restore ? restoreGuest(cluster, remaining, one, one.restore) : [])),
-        ...(await closingSteps(cluster, lost, candidates, [])),
+        ...(await closingSteps(cluster, outage, candidates, [])),
       ]);
     }
   } catch (error) {

@@ -21,17 +21,17 @@ const RUN_FILE = "/run/tailmox/failover-run";
  * Makes the service drop what it is doing, and idle until `releaseService` or the end of this process. It is restarted
  * instead of stopped, because a command that is killed could not start it again.
  */
-export async function holdService(here: Host, lost: string): Promise<void> {
+export async function holdService(here: Host, lost: readonly string[]): Promise<void> {
   await writeRun(here, lost, "holding");
   await restartService(here, SERVICE);
 }
 
 /** Lets the service save data again. It still leaves the guests of `lost` to this process. */
-export function releaseService(here: Host, lost: string): Promise<void> {
+export function releaseService(here: Host, lost: readonly string[]): Promise<void> {
   return writeRun(here, lost, "working");
 }
 
-async function writeRun(here: Host, lost: string, state: "holding" | "working"): Promise<void> {
+async function writeRun(here: Host, lost: readonly string[], state: "holding" | "working"): Promise<void> {
   const own = await identify(here, "self");
   if (own === undefined) {
     throw new UserError("E_TAKEOVER", `/proc/self/stat cannot be read on ${here.name}`, {
@@ -40,16 +40,16 @@ async function writeRun(here: Host, lost: string, state: "holding" | "working"):
     });
   }
   await here.change({ what: `write ${RUN_FILE}`, undo: "nothing" }, (writer) =>
-    writer.write(RUN_FILE, `${own} ${lost} ${state}\n`, 0o600),
+    writer.write(RUN_FILE, `${own} ${lost.join()} ${state}\n`, 0o600),
   );
 }
 
 /** The `tailmox failover` that is running on this node, if there is one. */
-export async function readRun(here: Reader): Promise<{ lost: string; isHolding: boolean } | undefined> {
+export async function readRun(here: Reader): Promise<{ lost: string[]; isHolding: boolean } | undefined> {
   const [, own, pid, lost = "", state] =
     /^((\d+) \d+) (\S+) (\w+)/.exec((await here.text(RUN_FILE)) ?? "") ?? [];
   if (pid === undefined || (await identify(here, pid)) !== own) return undefined;
-  return { lost, isHolding: state === "holding" };
+  return { lost: lost.split(","), isHolding: state === "holding" };
 }
 
 /** The ID and the start time of a living process, because IDs are used again. These are fields 1 and 22 (proc(5)). */

@@ -6,15 +6,16 @@ import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import type { HaMemory } from "../../pve/ha/memory.ts";
 import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { jobsOf } from "../../pve/replication/jobs.ts";
+import { findJob, jobsOf } from "../../pve/replication/jobs.ts";
 import { REPLICATION_STATE, untriedJobs } from "../../pve/replication/state.ts";
 import { readAdjustments } from "../../pve/state/adjustments.ts";
 import type { Failover } from "../../pve/state/failovers.ts";
 import { readDatasets } from "../../pve/zfs/datasets.ts";
-import { lastSyncMs } from "../../pve/zfs/names.ts";
+import { jobPrefix, lastSyncMs, runTime } from "../../pve/zfs/names.ts";
 
 interface Moved {
   readonly guest: GuestSetup;
+  readonly from: string;
   readonly copiedMs: number;
 }
 
@@ -22,20 +23,46 @@ function datasetsOf({ disks }: GuestSetup): string[] {
   return disks.flatMap(({ dataset }) => dataset ?? []);
 }
 
-/** Finds the guests that have moved to `host`, and whose job has not yet overwritten their volumes on `node`. */
-export async function findMovedGuests(config: ClusterConfig, host: Reader, node: string): Promise<Moved[]> {
+/** Finds the guests that have moved to `host`, and whose job has not yet overwritten their volumes on one of `nodes`. */
+export async function findMovedGuests(
+  config: ClusterConfig,
+  host: Reader,
+  nodes: readonly string[],
+): Promise<Moved[]> {
   const state = (await host.text(REPLICATION_STATE)) ?? "";
-  const untried = untriedJobs(host.name, config.homes, config.jobs, state);
+  const untried = untriedJobs(host.name, config.homes, config.jobs, state).filter(({ target }) =>
+    nodes.includes(target),
+  );
   const guests = await Promise.all(
-    untried.filter(({ target }) => target === node).map(({ guest }) => readSetup(config, guest)),
+    [...new Set(untried.map(({ guest }) => guest))].map((id) => readSetup(config, id)),
   );
   const datasets = await readDatasets(host, guests.flatMap(datasetsOf));
-  return guests
-    .map((guest) => ({
-      guest,
-      copiedMs: Math.max(0, ...datasetsOf(guest).map((name) => lastSyncMs(datasets.get(name)))),
-    }))
-    .filter((one) => one.copiedMs > 0);
+  return guests.flatMap((guest) => {
+    const own = datasetsOf(guest).map((name) => datasets.get(name));
+    const copiedMs = Math.max(0, ...own.map(lastSyncMs));
+    const jobs = untried.flatMap((one) => (one.guest === guest.id && findJob(config, one)) || []);
+    // The job that brought the replica here has been reversed, and so leads to the node on which the guest ran.
+    const newest = own[0]?.snapshots.findLast(runTime)?.name;
+    const job =
+      jobs.find(({ awaitsReversal }) => awaitsReversal) ??
+      jobs.find(({ id }) => newest?.startsWith(jobPrefix(id))) ??
+      jobs[0];
+    return job && copiedMs > 0 ? { guest, from: job.target, copiedMs } : [];
+  });
+}
+
+/** The nodes among `down` from which HA may have recovered a guest. No job replicates a guest to its own node. */
+export function possibleOrigins(
+  config: ClusterConfig,
+  down: readonly string[],
+  id: string,
+  { moved, earlier }: Known,
+): readonly string[] {
+  const known =
+    earlier.findLast(({ guest }) => guest === id)?.lost ?? moved.find(({ guest }) => guest.id === id)?.from;
+  if (known !== undefined) return [known];
+  const untargeted = down.filter((target) => !findJob(config, { guest: id, target }));
+  return untargeted.length > 0 ? untargeted : down;
 }
 
 interface Known {
@@ -57,7 +84,7 @@ export async function findStuckGuests(
   { moved, earlier, ha }: Known,
 ): Promise<{ readonly guest: GuestSetup; readonly hasDisks: boolean }[]> {
   const adjustments = await readAdjustments(config.here);
-  const recordOf = (id: string) => earlier.find(({ guest }) => guest === id);
+  const recordOf = (id: string) => earlier.findLast(({ guest }) => guest === id);
   const cameFromNode = (id: string) => {
     const record = recordOf(id);
     // Once its adjustments are recorded, the interrupted run only has to be resumed.

@@ -52,6 +52,7 @@ export interface Allowances {
   readonly bridgeMap?: ReadonlyMap<string, string>;
   /** The storage onto which backups are restored. */
   readonly restoreTo?: string | undefined;
+  readonly avoided?: AssessOptions["avoided"];
 }
 
 /** A guest with its new node, and with everything that changes in its configuration. */
@@ -143,8 +144,8 @@ function placeAllowed(
   fixed: ReadonlyMap<string, string>,
   backups: ReadonlyMap<string, NodeBackups>,
 ): { readonly placed: Planned[]; readonly left: Left[] } {
-  const { acceptRisks, yes, changeHardware = false, bridgeMap = new Map() } = allowances;
-  const options = { overcommit: acceptRisks.includes("memory"), changeHardware, bridgeMap, backups };
+  const { acceptRisks, yes, changeHardware = false, bridgeMap = new Map(), avoided } = allowances;
+  const options = { overcommit: acceptRisks.includes("memory"), changeHardware, bridgeMap, avoided, backups };
   const { placed, left } = place(
     { ...survey, facts: asFrozen(survey.facts, guests) },
     guests,

@@ -9,6 +9,7 @@ import {
   readRecordedGuests,
 } from "../../pve/guests/left-out.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
+import { siteArgument } from "../../pve/sites/arguments.ts";
 import type { AdjustmentRecord } from "../../pve/state/adjustments.ts";
 import { readAdjustments } from "../../pve/state/adjustments.ts";
 import {
@@ -33,6 +34,8 @@ export interface FailoverOverview {
   readonly adjustments: readonly AdjustmentRecord[];
   readonly guests: readonly GuestSetup[];
   readonly members: ClusterConfig["members"];
+  /** The sites from which several nodes have failed over, each with the word that names it. */
+  readonly sites: readonly { readonly word: string; readonly nodes: readonly string[] }[];
 }
 
 export async function readFailoverOverview(cluster: Cluster): Promise<FailoverOverview> {
@@ -42,7 +45,12 @@ export async function readFailoverOverview(cluster: Cluster): Promise<FailoverOv
     readFailovers(here),
     readAdjustments(here),
   ]);
+  const origins = new Set([...failovers.map(({ lost }) => lost), ...adjustments.map(({ node }) => node)]);
+  const sites = (origins.size > 1 ? (await cluster.sites()).all : [])
+    .filter(({ nodes }) => nodes.filter((name) => origins.has(name)).length > 1)
+    .map(async ({ name, nodes }) => ({ word: await siteArgument(here, name), nodes }));
   return {
+    sites: await Promise.all(sites),
     failovers,
     adjustments,
     members: config.members,
@@ -145,7 +153,7 @@ function stateOf(one: Failover): string {
 
 /** The commands that return these guests to the nodes from which they first failed over. */
 export function failbackCommands(
-  { failovers, adjustments, guests, members }: FailoverOverview,
+  { failovers, adjustments, guests, members, sites }: FailoverOverview,
   ids: readonly string[],
 ): string[] {
   const away = guests
@@ -158,12 +166,11 @@ export function failbackCommands(
     })
     .sort((one, other) => Number(one.id) - Number(other.id));
   const mustCopy = away.filter(mustBeCopied);
-  const byOrigin = Map.groupBy(
-    away.filter((one) => !mustCopy.includes(one)),
-    ({ origin }) => origin,
-  );
+  const origins = new Set(away.filter((one) => !mustCopy.includes(one)).map(({ origin }) => origin));
+  const whole = sites.filter(({ nodes }) => nodes.filter((name) => origins.has(name)).length > 1);
+  const words = [...origins].map((name) => whole.find(({ nodes }) => nodes.includes(name))?.word ?? name);
   return [
-    ...[...byOrigin.keys()].map((origin) => `tailmox failback ${origin}`),
+    ...[...new Set(words)].map((word) => `tailmox failback ${word}`),
     ...mustCopy.map((guest) => copyCommand(guest, guest.origin)),
   ];
 }

@@ -8,6 +8,7 @@ import type { Cluster } from "../../pve/cluster.ts";
 import type { RestoreRecord } from "../../pve/state/restores.ts";
 import type { Candidates } from "./find.ts";
 import { takeFromHa } from "./frozen.ts";
+import type { Outage } from "./outage.ts";
 import { stopStray } from "./pins.ts";
 import type { Planned } from "./place.ts";
 import { readFailovers } from "./records.ts";
@@ -24,12 +25,17 @@ import { failoverSteps } from "./steps.ts";
 export async function restoreSteps(
   cluster: Cluster,
   remaining: readonly Host[],
-  node: string,
+  { nodes, down }: Outage,
   { placed }: Candidates,
 ): Promise<Step[]> {
   const { homes } = await cluster.config();
+  // A live restore that an earlier failover began at the same site has ended with its node.
   const resumed = (await readRestores(cluster)).filter(
-    (one) => one.from === node && isLive(one) && homes.get(one.guest) === one.node,
+    (one) =>
+      nodes.includes(one.from) &&
+      !down.includes(one.node) &&
+      isLive(one) &&
+      homes.get(one.guest) === one.node,
   );
   const live = [
     ...resumed.map(({ guest }) => guest),
@@ -78,8 +84,9 @@ export function restoreGuest(
       if (owners.get(guest.id) !== node) await stopStray(await cluster.node(node), guest.id);
       const placed = [{ ...planned, restore: undefined }];
       const candidates = { placed, left: [], unchosen: [], byHa: [], earlier: [], owners };
+      const outage = { nodes: [guest.home], down: [guest.home] };
       const results: StepResult[] = [];
-      for (const step of await failoverSteps(cluster, remaining, guest.home, candidates))
+      for (const step of await failoverSteps(cluster, remaining, outage, candidates))
         if (!(await step.check?.(here))) results.push(await step.do(here, onProgress));
       return joinResults(`running on ${node}`, ...results.filter((result) => typeof result !== "string"));
     },
@@ -105,31 +112,32 @@ function waitForLive(cluster: Cluster, id: string): Step {
 }
 
 /**
- * Deletes what earlier runs have restored for the guests of `node`, and what nothing is going to use. A test passes no
+ * Deletes what earlier runs have restored for the guests of `nodes`, and what nothing is going to use. A test passes no
  * `placed`, and also deletes the clones of earlier tests.
  */
 export async function leftoverSteps(
   cluster: Cluster,
   remaining: readonly Reader[],
-  node: string,
+  nodes: readonly string[],
   placed?: readonly Planned[],
 ): Promise<Step[]> {
   const records = (await readRestores(cluster)).filter((one) =>
     remaining.some(({ name }) => name === one.node),
   );
   if (records.length === 0) return [];
-  const [{ homes }, failovers, isBack] = await Promise.all([
+  const [{ homes }, failovers, areBack] = await Promise.all([
     cluster.config(),
     readFailovers(cluster.here),
-    cluster.isOnline(node),
+    Promise.all(nodes.map((node) => cluster.isOnline(node))),
   ]);
   const isLeftover = (record: RestoreRecord) => {
     if (record.isTest) return placed === undefined;
-    if (record.from !== node) return false;
+    if (!nodes.includes(record.from)) return false;
     const hasArrived = homes.get(record.guest) === record.node;
     const mustStart = failovers.some((one) => one.guest === record.guest && one.mustStart);
     const planned = placed?.find(({ guest }) => guest.id === record.guest);
     if (planned) return !planned.restore || !isRecordOf(planned.restore, record);
+    const isBack = areBack[nodes.indexOf(record.from)];
     return isBack && !(hasArrived && (mustStart || record.live?.emptiedS !== undefined));
   };
   return records.filter(isLeftover).map((record) => ({

@@ -15,7 +15,7 @@ import { type Failover, isOpen, nameOf, willBeStarted } from "../../pve/state/fa
 import { unlessOutOfSpace } from "../../pve/zfs/capacity.ts";
 import { isUnchangedReplica } from "../../pve/zfs/compare.ts";
 import { Batch, resumableJobs } from "./batch.ts";
-import { finishFailover, isUnfinished, rememberIfOff } from "./finish.ts";
+import { findUnfinished, finishFailover, rememberIfOff } from "./finish.ts";
 import { restoreHa } from "./frozen.ts";
 import { readRun, SERVICE } from "./handover.ts";
 import { forgetSavedDisks, protectLeftDisks } from "./left-disks.ts";
@@ -54,9 +54,12 @@ export async function serveFailovers(cluster: Cluster): Promise<void> {
   };
   for (;;) {
     while ((await readRun(cluster.here))?.isHolding) await clock.sleep(500);
-    for (const lost of new Set((await readOwnRecords(cluster)).map((one) => one.lost))) {
-      ensure(lost, () => watchNode(cluster, lost));
-      if (await isUnfinished(cluster, lost)) ensure(`finish ${lost}`, () => finishFailover(cluster, lost));
+    const failed = [...new Set((await readOwnRecords(cluster)).map((one) => one.lost))];
+    for (const lost of failed) ensure(lost, () => watchNode(cluster, lost));
+    const idle = failed.filter((lost) => !watching.has(`finish ${lost}`));
+    for (const nodes of await findUnfinished(cluster, idle)) {
+      const finishing = finishFailover(cluster, nodes);
+      for (const lost of nodes) ensure(`finish ${lost}`, () => finishing);
     }
     if (watching.size === 0) break;
     await Promise.race([clock.sleep(3_000), ...watching.values()]);

@@ -7,6 +7,7 @@ import { startService } from "../../host/service.ts";
 import { joinResults, type Step, type StepResult } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
+import { formatNames } from "../../pve/force-quorum.ts";
 import { allVolumesOf, isImage } from "../../pve/guests/config.ts";
 import { isShared, otherPoolsOf, storageOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
@@ -24,6 +25,7 @@ import { type Confirmations, confirmationsOf } from "./confirmed.ts";
 import type { Candidates } from "./find.ts";
 import { takeFromHa } from "./frozen.ts";
 import { holdService, releaseService, SERVICE } from "./handover.ts";
+import { type Outage, withVerb } from "./outage.ts";
 import { hasCorrections } from "./outdated.ts";
 import type { Allowances, Planned } from "./place.ts";
 import { editRecords, readFailovers } from "./records.ts";
@@ -38,7 +40,7 @@ import { startSteps } from "./start.ts";
 export async function failoverSteps(
   cluster: Cluster,
   remaining: readonly Host[],
-  node: string,
+  { nodes, down }: Outage,
   candidates: Candidates,
   allowances?: Allowances,
 ): Promise<Step[]> {
@@ -46,11 +48,7 @@ export async function failoverSteps(
   const placed = candidates.placed.filter(({ restore }) => !restore);
   const { homes } = await cluster.config();
   const decided = [...candidates.placed, ...left].map(({ guest }) => guest.id);
-  const unstarted = earlier
-    .filter(
-      ({ guest, mustStart }) => mustStart && (homes.get(guest) ?? node) !== node && !decided.includes(guest),
-    )
-    .map(({ guest }) => guest);
+  const unstarted = unstartedGuests(earlier, homes, down).filter((id) => !decided.includes(id));
   const toStart = [...unstarted, ...placed.map(({ guest }) => guest.id)];
   const toAdjust = [
     ...unstarted,
@@ -69,12 +67,12 @@ export async function failoverSteps(
   return [
     ...(await programSteps(cluster.here)),
     ...(allowances || candidates.placed.length > 0
-      ? [pauseReplication(cluster, remaining, node, candidates, allowances)]
+      ? [pauseReplication(cluster, remaining, nodes, candidates, allowances)]
       : []),
     ...prepareNetwork(cluster, placed),
-    ...(placed.length > 0 ? [reassignGuests(cluster, node, { ...candidates, placed })] : []),
+    ...(placed.length > 0 ? [reassignGuests(cluster, { ...candidates, placed })] : []),
     ...(toStart.length + byHa.length > 0
-      ? [endImports(cluster, remaining, node, [...toStart, ...byHa.map(({ guest }) => guest.id)])]
+      ? [endImports(cluster, remaining, nodes, [...toStart, ...byHa.map(({ guest }) => guest.id)])]
       : []),
     ...startSteps(cluster, [...new Set(toAdjust)], toStart),
     // This comes last, because copying tailmox over a slow link must not delay the guests.
@@ -82,26 +80,38 @@ export async function failoverSteps(
   ];
 }
 
+/** The guests that an earlier run has reassigned but not started, unless their new node is `down` as well. */
+export function unstartedGuests(
+  earlier: readonly Failover[],
+  homes: ClusterConfig["homes"],
+  down: readonly string[],
+): string[] {
+  const waiting = earlier.filter(
+    ({ guest, lost, mustStart }) => mustStart && ![lost, ...down].includes(homes.get(guest) ?? lost),
+  );
+  return [...new Set(waiting.map(({ guest }) => guest))];
+}
+
 function pauseReplication(
   cluster: Cluster,
   remaining: readonly Host[],
-  node: string,
+  nodes: readonly string[],
   candidates: Candidates,
   allowances: Allowances | undefined,
 ): Step {
   return {
     name: "replication",
-    title: `pause the guests' replication until their unreplicated changes on ${node} are saved`,
-    why: `otherwise Proxmox would overwrite those changes when ${node} returns`,
+    title: `pause the guests' replication until their unreplicated changes on ${formatNames({ names: nodes })} are saved`,
+    why: `otherwise Proxmox would overwrite those changes when ${withVerb(nodes, "returns", "return")}`,
     usually: "usually 5 s",
     do: async (here) => {
-      if (allowances) await recordFailover(cluster, remaining, node, candidates, allowances);
-      const open = (await readFailovers(here)).filter((one) => one.lost === node && isOpen(one));
+      if (allowances) await recordFailover(cluster, remaining, nodes, candidates, allowances);
+      const open = (await readFailovers(here)).filter((one) => nodes.includes(one.lost) && isOpen(one));
       assertRecorded(here, open, candidates);
       const ids = open.flatMap(({ jobs }) => jobs);
       await cluster.replication.setEnabled(ids, false);
       const warnings = await syncAll(remaining);
-      if (allowances) await releaseService(here, node);
+      if (allowances) await releaseService(here, nodes);
       const result =
         ids.length === 0
           ? "no jobs to pause"
@@ -115,17 +125,24 @@ function pauseReplication(
 async function recordFailover(
   cluster: Cluster,
   remaining: readonly Host[],
-  node: string,
+  nodes: readonly string[],
   candidates: Candidates,
   allowances: Allowances,
 ): Promise<void> {
   const confirmations = await confirmationsOf(remaining, candidates.placed, allowances);
-  await holdService(cluster.here, node);
+  await holdService(cluster.here, nodes);
   await startService(cluster.here, SERVICE);
   const config = await cluster.config();
-  await editRecords(cluster, `record the failover from ${node}`, ({ takeovers }) => ({
-    takeovers: withNewRecords(takeovers, config, node, candidates, confirmations),
-  }));
+  await editRecords(
+    cluster,
+    `record the failover from ${formatNames({ names: nodes })}`,
+    ({ takeovers }) => ({
+      takeovers: nodes.reduce(
+        (known, node) => withNewRecords(known, config, node, candidates, confirmations),
+        takeovers,
+      ),
+    }),
+  );
 }
 
 function assertRecorded(here: Host, open: readonly Failover[], { placed }: Candidates): void {
@@ -144,7 +161,7 @@ function assertRecorded(here: Host, open: readonly Failover[], { placed }: Candi
 }
 
 /**
- * Adds a record for each guest. This node also takes over the open records that another node has for the failed node.
+ * Adds a record for each guest of `lost`. This node also takes over the open records that another node has for that node.
  */
 export function withNewRecords(
   known: readonly Failover[],
@@ -157,7 +174,10 @@ export function withNewRecords(
   const takenMs = clock.now();
   const isOurs = (one: Failover) => one.lost === lost && isOpen(one);
   const paused = known.filter(isOpen).flatMap(({ jobs }) => jobs);
-  const fresh = [...placed, ...byHa]
+  const fresh = [
+    ...placed.filter(({ guest }) => guest.home === lost),
+    ...byHa.filter(({ from }) => from === lost),
+  ]
     .filter(({ guest }) => guest.home === lost || !known.some((one) => isOurs(one) && one.guest === guest.id))
     .map(
       ({ guest, copiedMs = takenMs }): Failover => ({
@@ -206,7 +226,7 @@ function backupFields(
   return { backup, disks: [...new Set(disks)], pools: [], otherPools: otherPoolsOf(config, []) };
 }
 
-function reassignGuests(cluster: Cluster, node: string, { placed, owners }: Candidates): Step {
+function reassignGuests(cluster: Cluster, { placed, owners }: Candidates): Step {
   const byTarget = [...Map.groupBy(placed, (one) => one.node)];
   const ofHa = placed.filter(({ guest }) => guest.ha !== undefined).map(({ guest }) => guest.id);
   return {
@@ -218,7 +238,7 @@ function reassignGuests(cluster: Cluster, node: string, { placed, owners }: Cand
         cluster,
         placed.map(({ guest }) => guest),
       );
-      await assertUnmoved(here, node, ofHa, owners);
+      await assertUnmoved(here, ofHa, owners);
       await recordAdjustments(
         here,
         placed.map(({ guest, changes }) => ({ guest, owner: owners.get(guest.id), adjustments: changes })),
@@ -230,12 +250,12 @@ function reassignGuests(cluster: Cluster, node: string, { placed, owners }: Cand
       const targets = await cluster.nodes(byTarget.map(([name]) => name));
       const table = placed.some(({ move }) => move) ? await readNetwork(here) : undefined;
       for (const { guest, node: name, changes, move } of placed) {
-        const [owner = node, target] = [owners.get(guest.id), targets.get(name)];
+        const [owner = guest.home, target] = [owners.get(guest.id), targets.get(name)];
         if (!target || owner === name) continue;
-        if (await cluster.isOnline(node)) {
+        if (await cluster.isOnline(guest.home)) {
           throw new UserError(
             "E_NODE_ALIVE",
-            `${node} is back online, and keeps the guests that have not been reassigned yet`,
+            `${guest.home} is back online, and keeps the guests that have not been reassigned yet`,
             {
               likely: "its power or its internet connection has just returned",
               fix: "wait a minute, then check with tailmox status. The guests that were reassigned start automatically, and replication of the others resumes",
@@ -256,7 +276,7 @@ function reassignGuests(cluster: Cluster, node: string, { placed, owners }: Cand
 }
 
 /** Until HA has let go of a guest, it may move it to another node and start it there. */
-async function assertUnmoved(here: Host, node: string, ids: readonly string[], owners: Candidates["owners"]) {
+async function assertUnmoved(here: Host, ids: readonly string[], owners: Candidates["owners"]) {
   if (ids.length === 0) return;
   // The list of guests lags up to a second behind HA's own file.
   await clock.sleep(1_500);
@@ -264,7 +284,7 @@ async function assertUnmoved(here: Host, node: string, ids: readonly string[], o
   const moved = ids.filter((id) => homes.get(id) !== owners.get(id));
   if (moved.length === 0) return;
   throw new UserError("E_GUEST_FAILED", `HA has just moved ${formatGuests(moved)}, so the plan is outdated`, {
-    likely: `HA recovered the guests of ${node} while the plan was waiting for confirmation`,
+    likely: "HA recovered the guests while the plan was waiting for confirmation",
     fix: "run the same command again",
   });
 }
@@ -273,12 +293,12 @@ async function assertUnmoved(here: Host, node: string, ids: readonly string[], o
 function endImports(
   cluster: Cluster,
   remaining: readonly Host[],
-  node: string,
+  nodes: readonly string[],
   guests: readonly string[],
 ): Step {
   return {
     name: "replicas",
-    title: `stop any unfinished replication runs from ${node}`,
+    title: `stop any unfinished replication runs from ${formatNames({ names: nodes })}`,
     usually: "usually 2 s",
     do: async () => {
       await Promise.all(remaining.map((one) => cluster.replication.endImports(one, guests)));

@@ -60,6 +60,7 @@ export async function testFailovers(
     config,
     options,
     own.map(({ id }) => id),
+    lost,
   );
   const phase = ui.progress.phase("Guests", "checking their replicas");
   const chosen = own.filter((guest) => isChosen(options, guest) && !isClone(guest));
@@ -73,7 +74,7 @@ export async function testFailovers(
   });
   phase[left.length > 0 ? "warn" : "ok"](`${testable.length} to test`);
   ui.progress.note(
-    ...formatCandidates({ placed: testable, left, byHa: [], unchosen: skippedGuests(options, own) }, node),
+    ...formatCandidates({ placed: testable, left, byHa: [], unchosen: skippedGuests(options, own) }),
     ...placed
       .filter((one) => !testable.includes(one))
       .map(({ guest }) => `${guest.title} is not tested: only disks on ZFS can be cloned`),
@@ -100,7 +101,7 @@ export async function testFailovers(
     .filter(isClone);
   const steps = [
     ...leftovers.map((clone) => deleteLeftover(cluster, clone)),
-    ...(await leftoverSteps(cluster, remaining, lost[0] ?? node)),
+    ...(await leftoverSteps(cluster, remaining, lost)),
     ...testable.map((one) => testGuest(cluster, one, options, guests)),
   ];
   if (steps.length + guests.length === 0) return reports();

@@ -11,7 +11,7 @@ import { checkCpuCount, checkDefaultArch, checkKvm, checkMachine, checkMemory } 
 import { checkBootDevice } from "./checks/devices.ts";
 import { checkOf } from "./checks/keys.ts";
 import { checkSpace } from "./checks/space.ts";
-import { checkHa, checkProperties } from "./checks/state.ts";
+import { checkAvoided, checkHa, checkProperties } from "./checks/state.ts";
 import { checkVolumes, replicaNodes } from "./checks/volumes.ts";
 import type { ClusterFacts } from "./cluster-facts.ts";
 import { byBootOrder, type GuestSetup, isMeantToRun } from "./guest.ts";
@@ -49,6 +49,7 @@ export function assessGuest(
   checkSpace(context, source);
   checkProperties(context);
   checkHa(context, source);
+  checkAvoided(context);
   return {
     node: node.name,
     source,

@@ -79,6 +79,8 @@ export interface AssessOptions {
   readonly lost?: ReadonlySet<string>;
   /** The site that fails, if `lost` stands for one. It takes the storage servers on its LAN along. */
   readonly lostSite?: string | undefined;
+  /** The nodes that are still online at a site that is being failed over. They get no guest. */
+  readonly avoided?: readonly string[] | undefined;
   /** The guest is migrated while it is off and stays off, so only what Proxmox's migration refuses is an obstacle. */
   readonly staysOff?: boolean;
   /** Start it although the node has too little free memory. */

@@ -32,6 +32,15 @@ export const checkTemplate: Check = (context, key) => {
     context.block({ key, why: "it is a template", fix: "clone it, and replicate the clone" });
 };
 
+export function checkAvoided({ options, node, guest, obstacles }: Context): void {
+  if (!options.avoided?.includes(node.name)) return;
+  obstacles.push({
+    key: "site",
+    why: `${node.name} is at the site that is being failed over`,
+    fix: `to allow that node: tailmox failover ${guest.home} ${guest.id}`,
+  });
+}
+
 /** An older release drops a key that it does not know, and starts the guest without it. */
 export function needsRelease(major: number): Check {
   return (context, key) => {
