@@ -148,6 +148,9 @@ export async function findGuests(
     { ...selection, avoided },
     fixed,
   );
+  const online = own.filter(
+    ({ id, home }) => down.length > 0 && avoided.includes(home) && selection.guests.includes(id),
+  );
   const isPlaced = ({ id }: GuestSetup) => placed.some(({ guest }) => guest.id === id);
   const movedByHa = moved.map((one) => {
     const replicas = survey.replicas.get(one.guest.home);
@@ -161,6 +164,7 @@ export async function findGuests(
     placed: placed.map((one) => ({ ...one, remarks: [...formatTakeover(one.guest, ha), ...one.remarks] })),
     left: [
       ...left,
+      ...online.map((guest) => ({ guest, why: `its node ${guest.home} is online, and keeps it` })),
       ...stuck
         .filter(({ guest, origins }) => origins.length > 1 && isChosen(selection, guest))
         .map(withoutOrigin),

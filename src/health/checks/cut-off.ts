@@ -6,6 +6,7 @@ import { isStarting } from "../../pve/node-facts.ts";
 import { AFTER_HEADSCALE_LOGOUT } from "../../tailnet/cli/login.ts";
 import { DEFAULT_TAG } from "../../tailnet/cli/tailnet.ts";
 import type { Check, Finding } from "../finding.ts";
+import { firstFailedSite } from "./votes.ts";
 
 /** Finds the reasons why a node has no tailnet. diagnose.ts hides everything that follows from them. */
 export const cutOffChecks: readonly Check[] = [tailscaleDown, noInternet];
@@ -77,6 +78,8 @@ function noInternet(facts: InspectedCluster): Finding[] {
     // The other nodes report a node that is booting as offline, which says enough.
     if (isEarly && !node.here) return [];
     const wait = isEarly ? "wait a minute, and if nothing changes, " : "";
+    // A self-hosted control server fails together with its site.
+    const site = isEarly ? undefined : firstFailedSite(facts);
     return [
       {
         id: "no-internet",
@@ -88,7 +91,8 @@ function noInternet(facts: InspectedCluster): Finding[] {
         why: "Nodes at other sites may still be running. Without quorum, /etc/pve is read-only and no guest starts.",
         fix:
           `${wait}check the router, the default route and DNS of ${name}; it reconnects by itself. ` +
-          "If its internet connection works, the control server or the other site is down; see tailmox help troubleshooting",
+          "If its internet connection works, the control server or the other site is down; see tailmox help troubleshooting" +
+          (site ? `. Only if you know that the other site has failed: tailmox failover ${site}` : ""),
       },
     ];
   });

@@ -3,6 +3,8 @@ import { firstLink, linkPort, parseCorosyncConf } from "../../pve/corosync/conf.
 import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
 import { isStarting } from "../../pve/node-facts.ts";
 import { spareSentence } from "../../pve/quorum.ts";
+import { failoverTarget } from "../../pve/sites/arguments.ts";
+import { inspectedSites } from "../../pve/sites/inspected.ts";
 import { needsQdevice } from "../../pve/state/qdevice.ts";
 import {
   assertNotShutOut,
@@ -63,6 +65,7 @@ function split({ members }: InspectedCluster): Finding[] {
 function noQuorum(facts: InspectedCluster): Finding[] {
   const votes = votesOf(facts);
   if (votes === undefined || votes.quorate) return [];
+  const site = firstFailedSite(facts);
   return [
     {
       id: "no-quorum",
@@ -71,10 +74,28 @@ function noQuorum(facts: InspectedCluster): Finding[] {
       what: `no quorum: ${votes.totalVotes} of ${votes.expectedVotes} votes`,
       why: "/etc/pve is read-only, and guests do not start after a reboot.",
       fix:
-        "bring the missing nodes back online. If a node has failed, run on a remaining node: " +
-        "tailmox failover NODE to start its guests, or tailmox recover to restore quorum only",
+        `bring the missing nodes back online. If ${site ? "their site" : "a node"} has failed, run on a remaining node: ` +
+        `tailmox failover ${site ?? "NODE"} to start its guests, or tailmox recover to restore quorum only`,
     },
   ];
+}
+
+export function firstFailedSite(facts: InspectedCluster): string | undefined {
+  return facts.members.flatMap(({ name }) => failedSiteOf(facts, name) ?? [])[0];
+}
+
+/** The argument that names a node's site, if none of the site's nodes votes or answers. */
+function failedSiteOf(facts: InspectedCluster, node: string): string | undefined {
+  const { members } = facts;
+  const present = votesOf(facts)?.presentIds ?? [];
+  const down = members.filter(({ id, silent }) => silent !== undefined && !present.includes(id));
+  const aliases = members
+    .flatMap(({ tailnet }) => (tailnet ? [tailnet.self, ...tailnet.peers] : []))
+    .filter((device) => members.some(({ address }) => address === device.address))
+    .flatMap(({ dnsName }) => dnsName.split(".", 1));
+  const isDown = (name: string) => down.some((one) => one.name === name);
+  const word = failoverTarget(inspectedSites(facts), node, isDown, aliases);
+  return word === node ? undefined : word;
 }
 
 /** The node answers over SSH, but its corosync is not running. */
@@ -157,7 +178,7 @@ function away(facts: InspectedCluster): Finding[] {
       level: excused.includes(node) ? "advice" : "broken",
       members: [node.name],
       why: votes.quorate ? `The remaining nodes have quorum. ${others}` : "Its vote is missing.",
-      ...describeOffline(node, votes.quorate),
+      ...describeOffline(node, votes.quorate, failedSiteOf(facts, node.name)),
     }));
 }
 
@@ -169,15 +190,19 @@ export function formatPlannedAbsence(facts: InspectedCluster): string {
     : `; ${names.join(" and ")} ${names.length === 1 ? "is" : "are"} offline on purpose`;
 }
 
-function describeOffline(node: InspectedNode, isQuorate: boolean): Pick<Finding, "what" | "fix"> {
+function describeOffline(
+  node: InspectedNode,
+  isQuorate: boolean,
+  site: string | undefined,
+): Pick<Finding, "what" | "fix"> {
   const { name, silent } = node;
   if (silent !== undefined) {
     return {
       what: `${name} is offline or unreachable: corosync does not see it, and ${SILENT[silent]}`,
       fix:
         `power it on. If it is running: tailmox check ${name}. ` +
-        "If it has failed, run this on a remaining node to start its guests: " +
-        `tailmox failover ${name}${isQuorate ? `. If it is offline on purpose: tailmox away ${name}` : ""}`,
+        `If ${site ? "its whole site" : "it"} has failed, run this on a remaining node to start its guests: ` +
+        `tailmox failover ${site ?? name}${isQuorate ? `. If it is offline on purpose: tailmox away ${site ?? name}` : ""}`,
     };
   }
   if (isStarting(node)) {
