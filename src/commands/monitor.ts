@@ -26,13 +26,13 @@ import {
   serverOf,
   testWebhooks,
   type WebhookTest,
-  whyNoUrl,
 } from "../health/monitor/webhooks.ts";
 import type { Host } from "../host/host.ts";
 import { keepSecret, plain } from "../host/log.ts";
 import { waitFor } from "../host/run.ts";
 import { applySteps } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
+import { whyNoUrl } from "../pve/settings/urls.ts";
 
 const onCommand = defineCommand({
   name: "on",

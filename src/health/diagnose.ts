@@ -160,7 +160,7 @@ export function diagnose(
   );
 }
 
-function follows(finding: Finding, cause: Finding): boolean {
+export function follows(finding: Finding, cause: Finding): boolean {
   // Whatever follows from a stopped Tailscale also follows from a missing internet connection.
   const id = cause.id === "no-internet" ? "tailscale-down" : cause.id;
   if (!FOLLOWS[finding.id]?.includes(id)) return false;

@@ -1,15 +1,10 @@
-import { z } from "zod";
 import { messageOf, UserError } from "../../errors.ts";
-import { givenLines, unquoted } from "../../host/given-file.ts";
-import { keepSecret } from "../../host/log.ts";
+import { urlLines, whyNoUrl } from "../../pve/settings/urls.ts";
 import { webhook } from "./notify.ts";
 
 /** Parses a webhook file. Throws E_SECRET for a line that is not one URL, without quoting it, because it is a secret. */
 export function parseWebhooks(text: string): string[] {
-  const hooks = givenLines(text).flatMap(({ number, text: line }) => {
-    const hook = unquoted(line.trim());
-    if (hook.startsWith("#")) return [];
-    keepSecret(hook);
+  const hooks = urlLines(text).map(({ number, url: hook }) => {
     const likely = whyNoUrl(hook.replace(/^ntfy\+/, ""));
     if (likely === undefined) return hook;
     throw new UserError("E_SECRET", `line ${number} of the webhook file is not a valid URL`, {
@@ -18,18 +13,6 @@ export function parseWebhooks(text: string): string[] {
     });
   });
   return [...new Set(hooks)];
-}
-
-/** A URL parser accepts stray text as part of the path, and the requests would then go to the wrong place. */
-export function whyNoUrl(text: string): string | undefined {
-  if (!/^https?:\/\//i.test(text)) return "it does not start with https:// or http://";
-  // A relay may take another URL as a parameter or as its path.
-  if (/(?:[^=/]|:\/\/)https?:\/\//i.test(text)) return "a second URL follows the first";
-  if (/[\s\p{Cc}<>"“”\\]|[,;'’`]$|[^.]\.$|^[^(]*\)$/u.test(text))
-    return "other text or punctuation follows the URL";
-  if (/…|\.\.\.|\*\*\*/.test(text)) return "it was copied from a shortened display";
-  if (/\/\$(?:\{\w+\}|[A-Z_]+)(?:\/|$)/.test(text)) return "a variable in it was not replaced by its value";
-  return z.url().safeParse(text).success ? undefined : "its host name or port is not valid";
 }
 
 /** The part of a URL that may be shown. Some services put the secret into a long subdomain. */

@@ -1,7 +1,9 @@
 /** Declares every setting of the cluster. `tailmox config` and the table in docs/settings.md are derived from it. */
 
 import { z } from "zod";
+import { parseDuration } from "../../host/duration.ts";
 import type { Setting } from "./settings.ts";
+import { urlList } from "./urls.ts";
 
 export const onOrOff = z.enum(["on", "off"], "expected on or off").transform((text) => text === "on");
 
@@ -22,5 +24,56 @@ export const QDEVICE_SITE: Setting<string> = {
   schema: SITE.schema,
 };
 
+export const MONITOR: Setting<boolean> = {
+  key: "monitor",
+  meaning: "Whether every node runs the monitor, which sends the alerts and serves the dashboard: on or off.",
+  byDefault: "only where it is installed",
+  schema: onOrOff,
+};
+
+export const NODE_MONITOR: Setting<boolean> = {
+  key: "monitor.NODE",
+  meaning: "Whether this node runs the monitor, whatever the others do: on or off.",
+  byDefault: "as the setting monitor",
+  schema: onOrOff,
+};
+
+const ALERT_DELAYS = "expected a time from 10s to 1h";
+
+/** In seconds. */
+export const ALERT_AFTER: Setting<number> = {
+  key: "alert-after",
+  meaning: "How long a problem must last before an alert is sent, from 10s to 1h.",
+  byDefault: "2m",
+  schema: z
+    .string()
+    .transform((text) => (parseDuration(text) ?? 0) / 1000)
+    .pipe(z.number().min(10, ALERT_DELAYS).max(3_600, ALERT_DELAYS)),
+};
+
+export const WEBHOOKS: Setting<string[]> = {
+  key: "webhooks",
+  meaning: "The URLs that receive alerts, one on each line, or off.",
+  byDefault: "only mail to root",
+  schema: urlList(/^ntfy\+/),
+  isSecret: true,
+};
+
+export const HEARTBEAT: Setting<string[]> = {
+  key: "heartbeat",
+  meaning: "The URLs that are requested every minute while no node is missing, one on each line, or off.",
+  byDefault: "off",
+  schema: urlList(),
+  isSecret: true,
+};
+
 /** In the order in which they are listed. */
-export const SETTINGS: readonly Setting[] = [SITE, QDEVICE_SITE];
+export const SETTINGS: readonly Setting[] = [
+  SITE,
+  QDEVICE_SITE,
+  MONITOR,
+  NODE_MONITOR,
+  ALERT_AFTER,
+  WEBHOOKS,
+  HEARTBEAT,
+];
