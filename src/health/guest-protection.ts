@@ -39,7 +39,7 @@ export function assessProtection(
   const outages = options.lost ? [options.lost] : [...homes].map((home) => new Set([home]));
   const all = outages.flatMap((lost) => {
     const own = startable.filter(({ home }) => lost.has(home));
-    const { placed, left } = placeGuests(cluster, own, nodes, { ...options, lost });
+    const { placed, left } = placeGuests(cluster, own, nodes, { ...options, lost, guests });
     const nowhere = lost.size > 1 ? NO_OTHER_SITE : NO_OTHER_NODE;
     return [
       ...placed.map(({ guest, ...assessment }) => ({ guest, assessment })),

@@ -12,9 +12,9 @@ import type { Nodes } from "./nodes.ts";
 import { openNodes } from "./nodes.ts";
 import type { Replication } from "./replication/replication.ts";
 import { openReplication } from "./replication/replication.ts";
-import { readSites, type Sites } from "./sites/sites.ts";
 import type { State } from "./state/access.ts";
 import { openState } from "./state/access.ts";
+import { readSitesWithStorages, type SitesWithStorages } from "./storages/by-site.ts";
 import type { ClusterStatus, Membership } from "./types.ts";
 
 /** A Proxmox VE cluster, as seen from one of its nodes. A command opens one and hands it to its feature. */
@@ -23,8 +23,8 @@ export interface Cluster extends Nodes {
   membership(): Promise<Membership>;
   /** Like `membership`, but throws E_NO_CLUSTER on a standalone host. */
   status(): Promise<ClusterStatus>;
-  /** The stored sites with their nodes and votes. It only reads files. */
-  sites(): Promise<Sites>;
+  /** The stored sites with their nodes, votes and storages. It only reads files. */
+  sites(): Promise<SitesWithStorages>;
   /** Whether this node is in contact with another one. It only reads a file, so it is cheap enough to poll. */
   isOnline(node: string): Promise<boolean>;
   /**
@@ -55,7 +55,7 @@ export function openCluster(here: Host): Cluster {
       if (membership.kind === "member") return membership.cluster;
       throw noCluster(await nodes.ownName());
     },
-    sites: () => readSites(here),
+    sites: () => readSitesWithStorages(here),
     isOnline: (node) => isOnline(here, node),
     inspect: (options) => inspectCluster(here, options),
     withLock: (purpose, work, options) => withLock(nodes, purpose, work, options),

@@ -1,5 +1,6 @@
 import type { Part } from "../pve/settings/part.ts";
 import { sitesPart } from "../pve/sites/part.ts";
+import { storagesPart } from "../pve/storages/part.ts";
 
 /** The parts of the step that applies the settings, in the order in which they run. */
 export const PARTS: readonly Part[] = [
@@ -7,6 +8,7 @@ export const PARTS: readonly Part[] = [
 
   // The sites, on which the later parts depend.
   sitesPart,
+  storagesPart,
 
   // The monitor.
 

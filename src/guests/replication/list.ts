@@ -12,7 +12,7 @@ import { clock } from "../../host/clock.ts";
 import { gather } from "../../host/gather.ts";
 import type { Reader } from "../../host/host.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { readBackupSite, readBackups } from "../../pve/guests/backups.ts";
+import { readBackups } from "../../pve/guests/backups.ts";
 import { type ClusterFacts, readClusterFacts } from "../../pve/guests/cluster-facts.ts";
 import { isReplicated, volumesOf } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
@@ -24,6 +24,7 @@ import { nodeOutOfSpace, SPACE_ERRORS_PROBE } from "../../pve/replication/out-of
 import { REPLICATION_STATE } from "../../pve/replication/state.ts";
 import { FAILOVERS_FILE, isOpen, parseFailovers } from "../../pve/state/failovers.ts";
 import { initialSyncs, QUEUE_FILE, type SyncProgress } from "../../pve/state/initial-syncs.ts";
+import { withNewSightings } from "../../pve/storages/observe.ts";
 
 /** A guest in the output of `tailmox replicate --json`. */
 export interface GuestRow {
@@ -63,7 +64,7 @@ interface RecoveryPoint {
 
 export async function listReplicas(cluster: Cluster): Promise<GuestRow[]> {
   const config = await cluster.config();
-  const [facts, guests, failovers, reached] = await Promise.all([
+  const [stored, guests, failovers, reached] = await Promise.all([
     readClusterFacts(cluster.here),
     Promise.all([...config.homes.keys()].map((id) => readSetup(config, id))),
     cluster.here
@@ -89,7 +90,8 @@ export async function listReplicas(cluster: Cluster): Promise<GuestRow[]> {
     const foreign = guests.filter(({ home }) => home !== name);
     return host ? readNodeFacts(host, foreign) : parseNodeFacts(name, new Map());
   };
-  const [logs, nodes] = await Promise.all([
+  const [facts, logs, nodes] = await Promise.all([
+    withNewSightings(stored, [...hosts.values()]),
     Promise.all([...hosts].map(readLogs)).then((all) => new Map(all.flat())),
     Promise.all([...reached.keys()].map(readFacts)),
   ]);
@@ -158,29 +160,11 @@ async function withBackups(
   const needy = assessProtection(cluster, guests, nodes).flatMap(({ guest, assessment }) =>
     assessment.source.kind === "none" ? guest : [],
   );
-  const backups = await readBackups([...hosts.values()], cluster.storages, needy);
-  const sites = new Map<string, ReturnType<typeof readBackupSite>>();
-  const warningOf = async ({ guest: { id, home }, assessment: { source } }: GuestProtection) => {
-    if (source.kind === "none" && backups.get(home)?.newest.has(id))
-      return `its only backup is on ${home} itself, and is lost with that node`;
-    const host = hosts.get(home);
-    if (source.kind !== "backup" || !isShared(source.backup.storage) || !host) return undefined;
-    const { storage } = source.backup;
-    const site = sites.get(`${home} ${storage.id}`) ?? readBackupSite(host, storage);
-    sites.set(`${home} ${storage.id}`, site);
-    return {
-      "same site": `its backup is on ${storage.id}, at the same site as ${home}, and is lost if the whole site is`,
-      unknown: `it is not known whether its backup on ${storage.id} is at another site than ${home}`,
-      offsite: undefined,
-    }[await site];
-  };
-  return Promise.all(
-    assessProtection(cluster, guests, nodes, { backups }).map(async (one) => {
-      const { guest, assessment } = one;
-      const warning = await warningOf(one);
-      return warning
-        ? { guest, assessment: { ...assessment, remarks: [...assessment.remarks, warning] } }
-        : one;
-    }),
-  );
+  const backups = await readBackups([...hosts.values()], cluster.storages, needy, { onEveryStorage: true });
+  return assessProtection(cluster, guests, nodes, { backups }).map(({ guest, assessment }) => {
+    const own = backups.get(guest.home)?.newest.get(guest.id);
+    if (assessment.source.kind !== "none" || !own || isShared(own.storage)) return { guest, assessment };
+    const warning = `its only backup is on ${guest.home} itself, and is lost with that node`;
+    return { guest, assessment: { ...assessment, remarks: [...assessment.remarks, warning] } };
+  });
 }

@@ -11,6 +11,8 @@ for my $path (@ARGV, @guests) {
     chomp;
     $isSnapshot = !/^\[(?:pve:)?pending\]/i if /^\[/;
     next if $isSnapshot || /^#/;
+    # Other lines of ceph.conf may hold a password.
+    next if $path =~ m{/ceph\.conf$} && !/^\s*mon[ _-]host\b/;
     s/^(cipassword|description|entrypoint|env|lxc\.environment[\w.]*|sshkeys)\s*[:=].*/$1: hidden/;
     s/^(\s+\S*(?:key|pass|secret|token)\S*)\s.*/$1 hidden/ unless $path =~ /\.json$/;
     s/\b(data|osk|password|secret|string|value)=[^\s,]*/$1=hidden/g if /^args:/;

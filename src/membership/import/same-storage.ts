@@ -1,7 +1,8 @@
 import { isIP, isIPv4 } from "node:net";
 import { inTailnetRange, isPrivate } from "../../ip.ts";
 import { isOn, listOf, type Section, setting } from "../../pve/files/section-file.ts";
-import { isSameLocation, USAGE_SETTINGS } from "../../pve/guests/storage-location.ts";
+import { isSameLocation } from "../../pve/guests/storage-location.ts";
+import { LOCAL_TYPES, serversOf } from "../../pve/storages/servers.ts";
 
 /** The result of probing the storage servers. */
 export interface SeenServers {
@@ -16,12 +17,9 @@ export interface SeenServers {
 /** The result when nothing was probed. */
 export const NOTHING_SEEN: SeenServers = { by: "", same: new Set(), answering: new Set() };
 
-/** These types are on a node's own disks, and Proxmox expects one of the same name on each node. */
-const LOCAL = ["dir", "btrfs", "lvm", "lvmthin", "zfspool"];
-
 /** Whether other hosts can use the same storage. */
 export function isOnNetwork(storage: Section): boolean {
-  return !LOCAL.includes(storage.type ?? "") || isOn(storage, "shared");
+  return !LOCAL_TYPES.includes(storage.type ?? "") || isOn(storage, "shared");
 }
 
 /**
@@ -62,41 +60,4 @@ export function isGlobalAddress(address: string): boolean {
   if (isIPv4(address))
     return inTailnetRange(address) || !(isPrivate(address) || /^(?:169\.254|0)\./.test(address));
   return isIP(address) === 6 && /^(?:[23]|fd7a:115c:a1e0:)/i.test(address);
-}
-
-/** A storage's server. It is working if one of these ports responds. */
-interface StorageServer {
-  readonly host: string;
-  readonly ports: readonly number[];
-}
-
-/** The default ports of Proxmox's storage plugins. */
-const PORTS: Readonly<Record<string, readonly number[]>> = {
-  nfs: [2049],
-  cifs: [445],
-  glusterfs: [24007],
-  pbs: [8007],
-  esxi: [443],
-  iscsi: [3260],
-  iscsidirect: [3260],
-  zfs: [3260],
-  rbd: [3300, 6789],
-  cephfs: [3300, 6789],
-};
-
-/** The servers that a storage's settings name. For an unknown type, every IP address in them counts. */
-export function serversOf(storage: Section): StorageServer[] {
-  if (LOCAL.includes(storage.type ?? "")) return [];
-  const known = PORTS[storage.type ?? ""];
-  const own = Number(setting(storage, "port"));
-  return storage.settings.flatMap(([key, value]) => {
-    if (USAGE_SETTINGS.includes(key) || (known && !/^(?:server2?|portal|monhost)$/.test(key))) return [];
-    return listOf(value).flatMap((entry): StorageServer[] => {
-      const [, inBrackets, plain, behind] = /^(?:\[([\da-f:.]+)\]|([^:]+))(?::(\d+))?$/i.exec(entry) ?? [];
-      const host = isIP(entry) ? entry : (inBrackets ?? plain);
-      if (host === undefined || (!known && !isIP(host))) return [];
-      const port = Number(behind) || own;
-      return [{ host, ports: port > 0 ? [port] : (known ?? []) }];
-    });
-  });
 }

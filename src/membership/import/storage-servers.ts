@@ -3,9 +3,9 @@ import { z } from "zod";
 import type { Reader } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 import { parseNeighbours, resolveName } from "../../host/network.ts";
-import { TRY_PORTS } from "../../host/programs.ts";
 import { parseSections, setting } from "../../pve/files/section-file.ts";
-import { isGlobalAddress, NOTHING_SEEN, type SeenServers, serversOf } from "./same-storage.ts";
+import { serversOf, tryServer } from "../../pve/storages/servers.ts";
+import { isGlobalAddress, NOTHING_SEEN, type SeenServers } from "./same-storage.ts";
 
 /**
  * Probes the cluster's storage servers from the joining host and from a node. A private address counts as the same
@@ -86,12 +86,6 @@ const devicesJson = z.array(
 );
 
 async function doesAnswer(reader: Reader, servers: ReturnType<typeof serversOf>): Promise<boolean> {
-  const tries = servers.map(async ({ host, ports }) => {
-    if (ports.length === 0) return false;
-    const { stdout } = await reader.run([...TRY_PORTS, "3", host, ...ports.map(String)], {
-      timeoutMs: 10_000,
-    });
-    return / open$/m.test(stdout);
-  });
+  const tries = servers.map((server) => tryServer(reader, server));
   return (await Promise.all(tries)).includes(true);
 }

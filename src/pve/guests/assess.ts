@@ -5,6 +5,7 @@
 
 import { dirname } from "node:path/posix";
 import { isRecoveredByHa, nodeAffinityOf, preferredNodes } from "../ha/rules.ts";
+import { backingOf, servingGuests } from "../storages/locate.ts";
 import { type Assessment, type AssessOptions, isRisky } from "./assessment.ts";
 import { Context } from "./checks/context.ts";
 import { checkCpuCount, checkDefaultArch, checkKvm, checkMachine, checkMemory } from "./checks/cpu.ts";
@@ -178,7 +179,7 @@ export interface Left {
 
 /**
  * Gives each guest the best node that can start it; among equals, the one with the most free memory. The guests that
- * are meant to run choose first, in their boot order.
+ * are meant to run choose first: the servers of storages, and then the others in their boot order.
  */
 export function placeGuests(
   cluster: ClusterFacts,
@@ -189,14 +190,16 @@ export function placeGuests(
   let nodes = facts;
   const placed: Placed[] = [];
   const left: Left[] = [];
-  const first = (guest: GuestSetup) => Number(isMeantToRun(guest));
+  const servers = cluster.storages.flatMap((storage) => servingGuests(backingOf(cluster, storage)));
+  const restarted = new Map<string, Assessment>();
+  const first = (guest: GuestSetup) => (isMeantToRun(guest) ? 1 + Number(servers.includes(guest.id)) : 0);
   const free = ({ hardware }: NodeFacts) => hardware?.freeBytes ?? 0;
   for (const guest of guests.toSorted((a, b) => first(b) - first(a) || byBootOrder(a, b))) {
     const [best, ...others] = assessOnNodes(
       cluster,
       guest,
       nodes.toSorted((a, b) => free(b) - free(a)),
-      options,
+      { ...options, restarted },
     );
     if (!best || best.obstacles.length > 0) {
       const why = best?.obstacles.map((one) => one.why).join("; ") ?? "no other node is reachable";
@@ -218,6 +221,7 @@ export function placeGuests(
       ...best.remarks,
     ];
     nodes = nodes.map((node) => (node.name === best.node ? withGuest(node, guest) : node));
+    if (isMeantToRun(guest)) restarted.set(guest.id, best);
     placed.push({ ...best, guest, remarks });
   }
   return { placed: placed.sort((a, b) => byBootOrder(a.guest, b.guest)), left };

@@ -1,6 +1,7 @@
 /** The answer to "can this guest start on that node, from which data, and without what?". assess.ts computes it. */
 
 import type { Backup, NodeBackups } from "./backups.ts";
+import type { GuestSetup } from "./guest.ts";
 import type { NodeFacts } from "./node-facts.ts";
 import type { CardReach } from "./reach.ts";
 
@@ -81,6 +82,10 @@ export interface AssessOptions {
   readonly lostSite?: string | undefined;
   /** The nodes that are still online at a site that is being failed over. They get no guest. */
   readonly avoided?: readonly string[] | undefined;
+  /** All guests of the cluster. One that serves a storage may itself have a disk on a storage that is lost. */
+  readonly guests?: readonly GuestSetup[];
+  /** The guests of `lost` that the failover starts, by VMID. `placeGuests` finds them itself. */
+  readonly restarted?: ReadonlyMap<string, Assessment>;
   /** The guest is migrated while it is off and stays off, so only what Proxmox's migration refuses is an obstacle. */
   readonly staysOff?: boolean;
   /** Start it although the node has too little free memory. */

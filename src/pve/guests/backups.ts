@@ -5,7 +5,6 @@ import { reasonOf } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
 import { mapPerNode } from "../../host/limit.ts";
-import { pingHost } from "../../host/ping.ts";
 import { pveshGet } from "../ask.ts";
 import { listOf, type Section, setting } from "../files/section-file.ts";
 import {
@@ -38,10 +37,17 @@ export interface Backup {
 export interface NodeBackups {
   /** The newest usable backup of each guest, by VMID. */
   readonly newest: ReadonlyMap<string, Backup>;
+  /** With `onEveryStorage`, the newest one on each other storage, newest first. */
+  readonly older?: ReadonlyMap<string, readonly Backup[]>;
   /** Why a guest's newer backups, or all of them, cannot be used, by VMID. */
   readonly skipped: ReadonlyMap<string, string>;
   /** Why a storage could not be listed, by its ID. It may hold a backup of any guest. */
   readonly unreadable: ReadonlyMap<string, string>;
+}
+
+export interface BackupOptions extends TargetOptions {
+  /** For an outage that is only supposed, and that may take the storage of the newest backup along. */
+  readonly onEveryStorage?: boolean;
 }
 
 type Guest = Pick<GuestSetup, "id" | "tool" | "name" | "settings">;
@@ -57,7 +63,7 @@ export async function readBackups(
   nodes: readonly Reader[],
   storages: readonly Section[],
   guests: readonly Guest[],
-  options: TargetOptions = {},
+  options: BackupOptions = {},
 ): Promise<Map<string, NodeBackups>> {
   const configs = new Map<string, Promise<GuestConfig | string>>();
   const readNode = async (node: Reader): Promise<[string, NodeBackups]> => {
@@ -65,8 +71,8 @@ export async function readBackups(
     const newest = new Map<string, Backup>();
     const skipped = new Map<string, string>();
     let spaces: ReturnType<typeof readSpace> | undefined;
-    const find = async (guest: Guest) => {
-      const own = listed.filter(({ vmid, tool }) => vmid === guest.id && tool === guest.tool);
+    const older = new Map<string, Backup[]>();
+    const firstUsable = async (guest: Guest, own: typeof listed): Promise<Backup[]> => {
       for (const { vmid, tool, isCorrupt, ...backup } of own.slice(0, MOST_TRIED)) {
         const key = isShared(backup.storage) ? backup.volid : `${node.name} ${backup.volid}`;
         const reading = isCorrupt
@@ -77,15 +83,24 @@ export async function readBackups(
         if (typeof config !== "string" && isSameGuest(guest, config)) {
           spaces ??= readSpace(node);
           const target = chooseTarget(guest, { ...backup, config }, node.name, await spaces, options);
-          newest.set(guest.id, { ...backup, config, target });
-          return;
+          return [{ ...backup, config, target }];
         }
         const why = typeof config === "string" ? config : "belongs to another guest that had the same VMID";
         if (!skipped.has(guest.id)) skipped.set(guest.id, `the backup ${backup.volid} ${why}`);
       }
+      return [];
+    };
+    const find = async (guest: Guest) => {
+      const own = listed.filter(({ vmid, tool }) => vmid === guest.id && tool === guest.tool);
+      const usable: Backup[] = [];
+      for (const group of Map.groupBy(own, ({ storage }) => options.onEveryStorage && storage.id).values())
+        usable.push(...(await firstUsable(guest, group)));
+      const [first, ...rest] = usable.sort((a, b) => b.timeMs - a.timeMs);
+      if (first) newest.set(guest.id, first);
+      older.set(guest.id, rest);
     };
     await mapPerNode(guests, find);
-    return [node.name, { newest, skipped, unreadable }];
+    return [node.name, { newest, older, skipped, unreadable }];
   };
   return new Map(await Promise.all(nodes.map(readNode)));
 }
@@ -176,24 +191,4 @@ export function backedUpDisks(guest: Pick<Guest, "settings">, { config }: Backup
       return found ? [[slot, found.slot]] : [];
     }),
   );
-}
-
-/** Where a backup storage is, as seen from a guest's node. */
-type BackupSite = "same site" | "offsite" | "unknown";
-
-/** A LAN answers faster than the first of these, and hardly any internet connection faster than the second. */
-const [LAN_MS, INTERNET_MS] = [1.5, 4];
-
-/**
- * Judges by the round-trip time from `home`, the guest's own node, to the server of a shared storage. Addresses would
- * not tell: many sites use the same private range, and a tailnet address can be anywhere. It never throws.
- */
-export async function readBackupSite(home: Reader, storage: Section): Promise<BackupSite> {
-  const server = setting(storage, "server");
-  if (server === undefined || server.startsWith("-")) return "unknown";
-  const echoes = await pingHost(home, server.replace(/^\[(.*)\]$/, "$1"), 3).catch(() => undefined);
-  if (!echoes?.rttMs.length) return "unknown";
-  const fastestMs = Math.min(...echoes.rttMs);
-  if (fastestMs < LAN_MS) return "same site";
-  return fastestMs > INTERNET_MS ? "offsite" : "unknown";
 }

@@ -3,6 +3,7 @@
 import type { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
 import { stateError, usableState } from "../../host/state-file.ts";
+import { parseGuestNumbers } from "../files/pve-files.ts";
 import { parseSections, type Section } from "../files/section-file.ts";
 import { HA_MEMORY, parseHaMemory } from "../ha/memory.ts";
 import { HA_RESOURCES } from "../ha/resources.ts";
@@ -10,6 +11,7 @@ import type { HaConfig } from "../ha/rules.ts";
 import { parseSettings, type Settings } from "../settings/settings.ts";
 import { NETWORK_FILE, NETWORK_STATE, type NetworkTable } from "../state/network.ts";
 import { SETTINGS_STATE } from "../state/settings.ts";
+import { type Observer, STORAGES_STATE } from "../state/storages.ts";
 
 export interface ClusterFacts {
   readonly storages: readonly Section[];
@@ -26,6 +28,11 @@ export interface ClusterFacts {
   readonly networkError: UserError | undefined;
   /** They do not include the secrets. */
   readonly settings: Settings;
+  /** The node of each guest, by VMID. */
+  readonly homes: ReadonlyMap<string, string>;
+  readonly cephConf: string;
+  /** What the nodes know about the storages' servers. Without a record, a server is unknown. */
+  readonly observers: readonly Observer[];
 }
 
 /** By a name that can serve as that of a probe. Any of these files may be missing. */
@@ -43,6 +50,9 @@ export const CLUSTER_FILES = {
   vnets: "/etc/pve/sdn/vnets.cfg",
   networkTable: NETWORK_FILE,
   settings: SETTINGS_STATE.path,
+  guestList: "/etc/pve/.vmlist",
+  cephConf: "/etc/pve/ceph.conf",
+  storageServers: STORAGES_STATE.path,
 } as const;
 
 /** `textOf` gets a path from CLUSTER_FILES. */
@@ -64,6 +74,9 @@ export function parseClusterFacts(textOf: (path: string) => string | undefined):
     network: network?.disabled ? undefined : network,
     hasNetworkFile: textOf(NETWORK_FILE) !== undefined,
     settings: parseSettings(textOf(SETTINGS_STATE.path)),
+    homes: parseGuestNumbers(textOf(CLUSTER_FILES.guestList) ?? "") ?? new Map(),
+    cephConf: textOf(CLUSTER_FILES.cephConf) ?? "",
+    observers: usableState(STORAGES_STATE, textOf(STORAGES_STATE.path))?.observers ?? [],
     networkError: stateError(NETWORK_STATE, textOf(NETWORK_FILE)),
   };
 }

@@ -8,11 +8,14 @@ import {
   type GuestConfig,
   type GuestVolume,
   guestTitle,
+  isCloudInit,
   isSet,
   memoryBytesOf,
   parseGuestConfig,
   startupOf,
+  volumesOf,
 } from "./config.ts";
+import { snippetsOf } from "./snippets.ts";
 import { datasetOf, isShared, storageOf, zfsPoolOf } from "./storage.ts";
 
 /** A guest's configuration, together with what the cluster's other files say about it. */
@@ -26,6 +29,8 @@ export interface GuestSetup extends GuestConfig {
   readonly memoryBytes: number;
   /** The volumes without which it cannot start. */
   readonly disks: readonly GuestDisk[];
+  /** The shared storages with its disks, its cloud-init drive or its snippets. */
+  readonly sharedStorages: readonly Section[];
   /** The datasets of the ZFS storages on which it has any volume, including unused ones and those of snapshots. */
   readonly pools: readonly string[];
   /** The state that is requested from HA, or undefined if HA does not manage the guest. */
@@ -79,12 +84,16 @@ export function setupOf(
   });
   const used = allVolumesOf(config).map(({ storageId }) => storageId);
   const pools = storages.flatMap((storage) => (used.includes(storage.id) && zfsPoolOf(storage)) || []);
+  const needed = [...disks, ...volumesOf(config).filter(isCloudInit), ...snippetsOf(config, storages)].map(
+    ({ volid }) => storageOf(storages, volid),
+  );
   return {
     ...known,
     ...config,
     title: guestTitle(known.id, config),
     memoryBytes: memoryBytesOf(config),
     disks,
+    sharedStorages: storages.filter((one) => needed.includes(one) && isShared(one)),
     pools: [...new Set(pools)],
   };
 }

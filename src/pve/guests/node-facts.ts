@@ -117,10 +117,8 @@ export function parseNodeFacts(name: string, answers: ReadonlyMap<string, Answer
 /** Runs the probes, and also lists the shared storages of these guests. A node that does not answer is all unknown. */
 export async function readNodeFacts(host: Reader, guests: readonly GuestSetup[]): Promise<NodeFacts> {
   const shared = guests
-    .flatMap(({ disks }) => disks)
-    .flatMap(({ isShared, storage }) =>
-      isShared && storage && isAvailableOn(storage, host.name) ? storage.id : [],
-    );
+    .flatMap(({ sharedStorages }) => sharedStorages)
+    .flatMap((storage) => (isAvailableOn(storage, host.name) ? storage.id : []));
   // A guest may be given with settings that are not in /etc/pve, such as those that a failback restores.
   const lines = guests.flatMap(({ settings }) =>
     [...settings].flatMap(([key, value]) =>

@@ -47,6 +47,7 @@ const DEFAULT_IDENTITY = ["id", "guest", "key"];
 const INCIDENTAL = new Set([
   "rehearsals",
   "timings",
+  "observers",
   "trouble",
   "notStarted",
   "attempts",

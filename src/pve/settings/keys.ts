@@ -24,6 +24,14 @@ export const QDEVICE_SITE: Setting<string> = {
   schema: SITE.schema,
 };
 
+export const STORAGE_SERVER: Setting<string> = {
+  key: "served-by.STORAGE",
+  meaning:
+    "What the storage is lost with: the VMID of the guest that serves it, a node, or the site of its server. Any other name stands for a site without nodes.",
+  byDefault: "detected",
+  schema: z.string().regex(/^[a-z0-9][a-z0-9-]{0,62}$/i, "expected a VMID, a node or a site"),
+};
+
 export const MONITOR: Setting<boolean> = {
   key: "monitor",
   meaning: "Whether every node runs the monitor, which sends the alerts and serves the dashboard: on or off.",
@@ -71,6 +79,7 @@ export const HEARTBEAT: Setting<string[]> = {
 export const SETTINGS: readonly Setting[] = [
   SITE,
   QDEVICE_SITE,
+  STORAGE_SERVER,
   MONITOR,
   NODE_MONITOR,
   ALERT_AFTER,

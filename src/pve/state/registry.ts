@@ -31,6 +31,7 @@ import { RESTORES_STATE } from "./restores.ts";
 import { SECRETS_STATE, SETTINGS_STATE } from "./settings.ts";
 import { SITE_DETECTION_STATE } from "./site-detection.ts";
 import { SNIPPETS_STATE } from "./snippets.ts";
+import { STORAGES_STATE } from "./storages.ts";
 import { SWITCHES_STATE } from "./switches.ts";
 import { TUNE_STATE } from "./tune.ts";
 import { TRIAL_STATE, UPGRADE_STATE } from "./upgrade.ts";
@@ -201,6 +202,15 @@ export const FILES: readonly Installed[] = [
     undo: "delete",
     state: SNIPPETS_STATE,
     isShareable: true,
+  },
+  {
+    names: ["/etc/pve/tailmox-storages.json"],
+    purpose:
+      "What each node has seen of the [storages' servers](backups.md#a-storage-is-lost-with-its-server)",
+    createdBy: "`tailmox-config.service`",
+    leave: "delete",
+    undo: "delete",
+    state: STORAGES_STATE,
   },
   {
     names: ["/etc/pve/tailmox-restores.json"],

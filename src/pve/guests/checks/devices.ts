@@ -4,6 +4,7 @@ import { isOn } from "../../files/section-file.ts";
 import { propertiesOf, type Settings, systemDiskOf } from "../config.ts";
 import type { Hardware } from "../node-facts.ts";
 import type { Check, Context } from "./context.ts";
+import { whyPathIsLost } from "./storages.ts";
 
 /**
  * These paths mean the same on every node that has them. Any other, such as /dev/sdb or /dev/ttyUSB0, may be a different
@@ -112,7 +113,10 @@ export const checkVirtiofs: Check = (context, key, value) => {
   const id = propertiesOf(value, "dirid").get("dirid") ?? "";
   if (context.hardware()?.features.has("virtiofsd") === false)
     return context.omit("data", key, `${name} has no virtiofsd`, `on ${name}: apt install virtiofsd`);
-  checkMapping(context, key, "dir", id, (entry) => whyNotPath(context, entry.get("path") ?? "", true));
+  checkMapping(context, key, "dir", id, (entry) => {
+    const path = entry.get("path") ?? "";
+    return whyPathIsLost(context, path) ?? whyNotPath(context, path, true);
+  });
 };
 
 function checkMapping(

@@ -6,6 +6,7 @@ import { snippetsOf } from "../snippets.ts";
 import { isAvailableOn, isShared } from "../storage.ts";
 import type { Check, Context } from "./context.ts";
 import { whyNotPath } from "./devices.ts";
+import { moveAdvice, whyStorageIsLost, whyStorageIsSilent } from "./storages.ts";
 import { replicaNodes } from "./volumes.ts";
 
 export const checkHookscript: Check = (context, key, volid) => {
@@ -13,7 +14,12 @@ export const checkHookscript: Check = (context, key, volid) => {
   const [missing] = missingSnippets(context, key);
   const kind = context.node.files.get(volid)?.kind;
   if (missing)
-    context.omit("script", key, `${name} does not have its hookscript ${volid}`, provide(context, missing));
+    context.omit(
+      "script",
+      key,
+      whyStorageIsLost(context, missing.storage) ?? `${name} does not have its hookscript ${volid}`,
+      provide(context, missing),
+    );
   else if (kind !== undefined && kind !== "executable")
     context.omit(
       "script",
@@ -38,7 +44,9 @@ export const checkCloudInitSnippets: Check = (context, key, value) => {
         .filter((part) => !volids.some((volid) => part.endsWith(`=${volid}`)))
         .join() || undefined,
     summary: `without ${key}`,
-    why: `${context.node.name} does not have its cloud-init snippet ${volids.join(", ")}`,
+    why:
+      whyStorageIsLost(context, first.storage) ??
+      `${context.node.name} does not have its cloud-init snippet ${volids.join(", ")}`,
     fix: provide(context, first),
   });
 };
@@ -48,6 +56,7 @@ function missingSnippets(context: Context, key: string): Snippet[] {
   const { node, options, cluster, guest } = context;
   const snippets = snippetsOf(context, cluster.storages).filter((snippet) => snippet.key === key);
   return snippets.filter(({ volid, storage }) => {
+    if (whyStorageIsLost(context, storage) ?? whyStorageIsSilent(context, storage)) return true;
     // Proxmox activates the storage of a cloud-init snippet, but only looks up the path of a hookscript.
     if (key === "cicustom" && storage && !isAvailableOn(storage, node.name)) return true;
     const [own, there] = [options.home?.files.get(volid)?.digest, node.files.get(volid)?.digest];
@@ -57,10 +66,9 @@ function missingSnippets(context: Context, key: string): Snippet[] {
   });
 }
 
-function provide(
-  { guest, node, cluster, isOrigin }: Context,
-  { volid, storage, path = volid }: Snippet,
-): string {
+function provide(context: Context, { volid, storage, path = volid }: Snippet): string {
+  const { guest, node, cluster, isOrigin } = context;
+  if (whyStorageIsLost(context, storage)) return moveAdvice(context, volid);
   if (storage && (isShared(storage) || !isAvailableOn(storage, node.name)))
     return `make the storage ${storage.id} available on ${node.name}, with the file ${path}`;
   if (isOrigin) return `restore ${path} on ${node.name}`;

@@ -31,6 +31,14 @@ import {
 } from "../storage.ts";
 import { Context } from "./context.ts";
 import { whyNotPath } from "./devices.ts";
+import {
+  moveAdvice,
+  survivingBackup,
+  whyCdIsLost,
+  whyPathIsLost,
+  whyStorageIsLost,
+  whyStorageIsSilent,
+} from "./storages.ts";
 
 /** The nodes on which a job keeps a replica of the guest. A job that is being removed keeps none. */
 export function replicaNodes({ jobs }: Pick<ClusterFacts, "jobs">, { id, home }: GuestSetup): string[] {
@@ -47,6 +55,8 @@ interface Missing {
   readonly isUnknown?: boolean;
   /** Proxmox refuses to migrate a guest with this volume. */
   readonly stopsMigration?: boolean;
+  /** No storage of the two nodes could hold a replica. */
+  readonly needsBackup?: boolean;
 }
 
 /** The last sync of a replica, "present" for a volume that needs none, or why the volume is missing. */
@@ -93,12 +103,13 @@ function checkBackup(
   const { guest, node, options } = context;
   const found = options.backups?.get(node.name);
   // A replica that may be there is probably newer than a backup, and a restore must not overwrite it.
-  const backup = lacking.isUnknown ? undefined : found?.newest.get(guest.id);
+  const surviving = lacking.isUnknown ? undefined : survivingBackup(context);
+  const [backup, whyLost] = typeof surviving === "string" ? [undefined, surviving] : [surviving];
   const saved = backup && backedUpDisks(context, backup);
   if (!backup || !saved?.has(system.slot)) {
     const unusable = backup
       ? `the backup ${backup.volid} lacks ${system.slot}`
-      : found?.skipped.get(guest.id);
+      : (whyLost ?? found?.skipped.get(guest.id));
     const unread = [...(found?.unreadable ?? [])].map(
       ([id, why]) => `${node.name} cannot list the backups on ${id}: ${why}`,
     );
@@ -106,7 +117,9 @@ function checkBackup(
     context.unknowns.clear();
     for (const why of lacking.isUnknown ? [lacking.why] : unread) context.unknowns.add(why);
     const why = [lacking.why, unusable ?? [], unread].flat().join(", and ");
-    context.obstacles.splice(0, Infinity, { key: system.slot, why, fix: lacking.fix });
+    const elsewhere = `${moveAdvice(context, "its backups")} (tailmox help backups)`;
+    const fix = whyLost && lacking.needsBackup ? elsewhere : lacking.fix;
+    context.obstacles.splice(0, Infinity, { key: system.slot, why, fix });
     return { kind: "none" };
   }
   if ("why" in backup.target) context.block({ key: system.slot, ...backup.target });
@@ -193,6 +206,8 @@ function locate(context: Context, volume: GuestVolume): Presence {
     return notOnZfs(context, volume);
   const unusable = storage && whyNotStorage(context, storage, volume);
   if (unusable) return unusable;
+  const lost = storage && (volume.isCdrom ? whyCdIsLost : whyStorageIsLost)(context, storage);
+  if (lost) return { why: lost, fix: moveAdvice(context, slot) };
   if (storage && isShared(storage)) return locateShared(context, volume, storage);
   if (isFile) return locateImage(context, volume);
   if (context.isPlanned || dataset === undefined) return "present";
@@ -225,7 +240,7 @@ function notOnZfs({ cluster, guest, node }: Context, volume: GuestVolume): Missi
   const fix = zfs
     ? `on ${guest.home}: ${moveVolumeCommand(guest, volume, zfs.id)}; then tailmox replicate ${guest.id} ${node.name}`
     : `back it up to a storage that ${node.name} can reach (tailmox help backups)`;
-  return { why: `${slot} is on ${storageId}, which Proxmox cannot replicate`, fix };
+  return { why: `${slot} is on ${storageId}, which Proxmox cannot replicate`, fix, needsBackup: !zfs };
 }
 
 function locateReplica(context: Context, { slot, volid }: GuestVolume, dataset: string): Presence {
@@ -355,6 +370,8 @@ function importImage(context: Context, slot: string, volid: string): string {
 function locatePath(context: Context, { slot, volid, options }: GuestVolume): Presence {
   const { node, guest, isOrigin } = context;
   const isMarked = isSet({ settings: options }, "shared");
+  const lost = isMarked && whyPathIsLost(context, volid);
+  if (lost) return { why: lost, fix: moveAdvice(context, volid) };
   const why =
     context.isPlanned && !isMarked && !isOrigin
       ? `${volid} belongs to ${context.origin}`
@@ -403,7 +420,10 @@ function checkCloudInitDrive(context: Context, volume: GuestVolume, system: Gues
   const { guest, cluster } = context;
   const { slot: key } = volume;
   const storage = storageOf(cluster.storages, volume.volid);
-  const missing = storage && whyNotStorage(context, storage, volume);
+  const lost = whyStorageIsLost(context, storage) ?? whyStorageIsSilent(context, storage);
+  const missing = lost
+    ? { why: lost, fix: moveAdvice(context, key) }
+    : storage && whyNotStorage(context, storage, volume);
   if (!missing) return;
   const other = system && storageOf(cluster.storages, system.volid);
   if (context.options.purpose === "migration")

@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import type { Reader } from "../../../../src/host/host.ts";
 import { parseSections } from "../../../../src/pve/files/section-file.ts";
-import { backedUpDisks, readBackupSite, readBackups } from "../../../../src/pve/guests/backups.ts";
+import { backedUpDisks, readBackups } from "../../../../src/pve/guests/backups.ts";
 import { setupOf } from "../../../../src/pve/guests/guest.ts";
 
 const STORAGES = parseSections(`dir: local
@@ -130,19 +130,4 @@ describe("backedUpDisks", () => {
     expect(await disks(reattached, VM)).toEqual({ virtio0: "scsi0" });
     expect(await disks(VM.replace("local-lvm", "fast"), VM)).toEqual({ scsi0: "scsi0" });
   });
-});
-
-test.each([
-  [0.3, "same site"],
-  [2.5, "unknown"],
-  [18, "offsite"],
-  [undefined, "unknown"],
-] as const)("a backup server that answers in %p ms is %s", async (ms, site) => {
-  const stdout = ms === undefined ? "" : `64 bytes from 100.64.0.9: icmp_seq=2 ttl=64 time=${ms} ms\n`;
-  const home: Reader = {
-    ...nodeWith([]).node,
-    run: async (argv) => ({ argv, exitCode: 0, stdout, stderr: "", timedOut: false, durationMs: 1 }),
-  };
-  const sites = STORAGES.filter(({ id }) => id === "vault").map((vault) => readBackupSite(home, vault));
-  expect(await Promise.all(sites)).toEqual([site]);
 });
