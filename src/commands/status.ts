@@ -5,6 +5,7 @@ import { alignColumns, milliseconds, timeSpan, wrap } from "../format.ts";
 import type { FindingReport } from "../health/finding.ts";
 import { type NodeStatus, readStatus, type StatusReport } from "../health/overview.ts";
 import { lateLines } from "../health/report.ts";
+import { siteLines } from "../health/site-loss.ts";
 import { clock } from "../host/clock.ts";
 import { plain } from "../host/log.ts";
 import type { Cluster } from "../pve/cluster.ts";
@@ -14,7 +15,7 @@ import { formatPath } from "../tailnet/cli/tailnet.ts";
 
 export const statusCommand = defineCommand({
   name: "status",
-  summary: "Show quorum, the nodes, the links to them, and any problems.",
+  summary: "Show quorum, the nodes, their links and sites, and any problems.",
   flags: { watch: ["--watch", "refresh every few seconds until you press Ctrl-C"], ...readOnlyFlags },
   help: `Examples:
   tailmox status
@@ -71,7 +72,15 @@ function show(lines: readonly string[], pauseMs: number): void {
 }
 
 /** The report for people: the verdict first, and then a row for each node. */
-export function statusLines({ node, pve, tailnet, guard, findings = [], cluster }: StatusReport): string[] {
+export function statusLines({
+  node,
+  pve,
+  tailnet,
+  guard,
+  findings = [],
+  sites,
+  cluster,
+}: StatusReport): string[] {
   const tailscale = tailnet.version === null ? "" : ` ${tailnet.version}`;
   const own = `${node}, Proxmox VE ${pve}; Tailscale${tailscale} ${tailnet.state}`;
   const guardLines = guard === null ? [] : wrap(guard, "!! ", "   ");
@@ -91,6 +100,7 @@ export function statusLines({ node, pve, tailnet, guard, findings = [], cluster 
     quorate === null
       ? "quorum unknown: corosync did not respond in time"
       : `${quorate ? "quorate" : "NOT QUORATE"}  ${votes}`;
+  const ofSites = sites ? siteLines(sites, "no offsite replica") : [];
   const rows = cluster.members.map(memberRow);
   return [
     ...wrap(`${name}  ${verdict}`, "", "  "),
@@ -100,6 +110,7 @@ export function statusLines({ node, pve, tailnet, guard, findings = [], cluster 
     ]),
     ...cluster.members.flatMap((one) => (one.offOnPurpose ? [`${one.name} is offline on purpose.`] : [])),
     ...lateLines(cluster.late),
+    ...(ofSites.length > 1 ? ["", ...ofSites, ""] : ofSites),
     ...guardLines,
     ...cluster.findings.flatMap(findingLines),
     own,

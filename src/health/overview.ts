@@ -16,6 +16,8 @@ import { type Finding, type FindingReport, reportOf } from "./finding.ts";
 import { askView } from "./monitor/peers.ts";
 import type { ClusterView } from "./monitor/view.ts";
 import { lateNodes } from "./report.ts";
+import type { SitesReport } from "./site-loss.ts";
+import { readSiteStatus } from "./site-status.ts";
 
 export interface NodeStatus {
   readonly id: number;
@@ -54,6 +56,8 @@ export interface StatusReport {
   readonly guard: string | null;
   /** Only a standalone host has this field. The findings of a node are in `cluster`. */
   readonly findings?: readonly FindingReport[];
+  /** What the loss of each site would mean, without counting backups. A standalone host lacks this field. */
+  readonly sites?: SitesReport;
   /** This is null on a standalone host, and if an unfinished join has left no configuration. */
   readonly cluster: {
     readonly name: string;
@@ -120,12 +124,16 @@ async function inspectStatus(cluster: Cluster, offlineMs: number): Promise<Statu
     const standalone = await readStandalone(here, guard !== null || local.length > 0);
     return { ...standalone, guard, findings: local.map(reportOf), cluster: null };
   }
-  const network = networkFindings(await completeNetworkFacts(here, inspection.facts, RUNNING_MS));
+  const [network, sites] = await Promise.all([
+    completeNetworkFacts(here, inspection.facts, RUNNING_MS).then(networkFindings),
+    readSiteStatus(inspection),
+  ]);
   return {
     node: own.name,
     pve: own.packages.get("pve-manager") ?? "?",
     tailnet: tailnetOf(own.tailnet, lacksTailscale(own) ? "not installed" : "does not answer"),
     guard,
+    sites,
     cluster: clusterStatus(inspection.facts, own, [...local, ...network]),
   };
 }

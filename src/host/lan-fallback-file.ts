@@ -1,9 +1,11 @@
+import { isSameLan } from "./same-lan.ts";
+
 /** How a host is connected at its site. */
 export interface HomeLan {
   readonly address: string;
   /** A network such as 192.168.1.0/24, which many sites use. */
   readonly network: string;
-  /** The MAC address of the router, which identifies the site. */
+  /** The MAC address of the router. */
   readonly router: string;
 }
 
@@ -14,10 +16,11 @@ export interface LanFallback {
   readonly address: string;
   /** It is "unknown" if the node was unreachable. */
   readonly lan: HomeLan | "unknown" | undefined;
+  readonly site?: string | undefined;
 }
 
 /**
- * A node that shares its LAN with others has a line "TAILNET-ADDRESS LAN-ADDRESS NAME" here for each node of the site.
+ * A node that shares its LAN with others has a line "TAILNET-ADDRESS LAN-ADDRESS NAME" here for each node on that LAN.
  */
 export const LAN_FALLBACK_FILE = "/etc/tailmox/house";
 
@@ -25,15 +28,15 @@ export const LAN_FALLBACK_FILE = "/etc/tailmox/house";
 export const ON_LAN_MARK = /^# tailmox: link \d is the LAN, until the tailnet is back/;
 
 /**
- * The text of that file on the node `own`, or "" if it is alone at its site. An unreachable node keeps its previous
+ * The text of that file on the node `own`, or "" if it is alone on its LAN. An unreachable node keeps its previous
  * line.
  */
 export function formatLanFallback(own: LanFallback, members: readonly LanFallback[], before: string): string {
   const home = own.lan;
   if (home === "unknown") return before;
-  const lines = members.flatMap(({ name, address, lan }) => {
+  const lines = members.flatMap(({ name, address, lan, site }) => {
     if (lan === "unknown") return before.split("\n").filter((line) => line.startsWith(`${address} `));
-    return lan && lan.router === home?.router && lan.network === home.network
+    return lan && home && isSameLan({ ...lan, site }, { ...home, site: own.site })
       ? [`${address} ${lan.address} ${name}`]
       : [];
   });

@@ -1,10 +1,12 @@
 /** Decides whether a node will reach the cluster again after a reboot (docs/facts/proxmox.md#reboots). */
+
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import { needsTailnetForQuorum } from "../health/index.ts";
 import type { Reader } from "../host/host.ts";
 import { pingedNeighbours, readNetwork } from "../host/network.ts";
 import { CONTROL_ADDRESSES, TRY_CONNECT } from "../host/programs.ts";
+import { isSameLan } from "../host/same-lan.ts";
 import {
   looksLikeRouter,
   type NeededGuest,
@@ -15,6 +17,7 @@ import {
 import { isSet, macsOf } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import type { InspectedCluster } from "../pve/node-facts.ts";
+import { inspectedSiteOf } from "../pve/sites/inspected.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
 
 const INTERFACES = "/etc/network/interfaces";
@@ -127,9 +130,13 @@ function needsTailnet(facts: InspectedCluster, node: string): boolean {
 }
 
 /** The other nodes behind the same router. Only there can a router or a DNS server go on serving its site. */
-export function nodesOnSameLan({ members }: InspectedCluster, node: string): string[] {
-  const router = members.find(({ name }) => name === node)?.uplink.router;
-  return members
-    .filter(({ name, uplink }) => name !== node && router && uplink.router === router)
-    .map(({ name }) => name);
+export function nodesOnSameLan(facts: InspectedCluster, node: string): string[] {
+  const all = facts.members.map(({ name, uplink, lanFallback }) => ({
+    name,
+    router: uplink.router,
+    network: lanFallback?.lan?.network,
+    site: inspectedSiteOf(facts, name),
+  }));
+  const own = all.find(({ name }) => name === node);
+  return all.filter((other) => own && other !== own && isSameLan(own, other)).map(({ name }) => name);
 }

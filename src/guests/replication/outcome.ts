@@ -5,11 +5,13 @@ import { clock } from "../../host/clock.ts";
 import type { Plan } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { parseSections } from "../../pve/files/section-file.ts";
+import { replicaNodes } from "../../pve/guests/checks/volumes.ts";
 import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import { type NodeFacts, readNodeFacts } from "../../pve/guests/node-facts.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { planSnippets } from "../../pve/replication/snippets.ts";
+import { sameSiteWarnings } from "../../pve/sites/layout.ts";
 import type { ReplicaFacts } from "./facts.ts";
 
 interface Outcome extends Pick<Plan, "steps" | "losses"> {
@@ -49,5 +51,9 @@ export async function planOutcome(
     const own = guests.filter((guest) => guest.home === home.name);
     return assessProtection({ ...facts, jobs: [...facts.jobs, ...jobs] }, own, [home, future]);
   });
-  return { steps: snippets.steps, losses: snippets.warnings, protections };
+  const added = guests
+    .map((guest) => ({ ...guest, replicas: replicaNodes(facts, guest) }))
+    .filter((guest) => !guest.replicas.includes(target.name));
+  const losses = [...sameSiteWarnings(await cluster.sites(), added, target.name), ...snippets.warnings];
+  return { steps: snippets.steps, losses, protections };
 }

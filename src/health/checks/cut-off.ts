@@ -3,6 +3,7 @@ import { inTailnetRange } from "../../ip.ts";
 import { selfHosted } from "../../pve/guests/boot-needs.ts";
 import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
 import { isStarting } from "../../pve/node-facts.ts";
+import { inspectedSiteOf, inspectedSites } from "../../pve/sites/inspected.ts";
 import { AFTER_HEADSCALE_LOGOUT } from "../../tailnet/cli/login.ts";
 import { DEFAULT_TAG } from "../../tailnet/cli/tailnet.ts";
 import type { Check, Finding } from "../finding.ts";
@@ -117,12 +118,19 @@ export async function withControlServerTried(
   return { ...facts, members: facts.members.map((node) => (node === own ? { ...own, tailnet } : node)) };
 }
 
-function reachesNoOtherSite(node: InspectedNode, { members }: InspectedCluster): boolean {
+function reachesNoOtherSite(node: InspectedNode, facts: InspectedCluster): boolean {
   const { here, tailnet, quorum, lanFallback } = node;
   if (!here || tailnet?.state !== "Running") return false;
-  const atSite = (lanFallback?.noted ?? "").split("\n").map((line) => line.split(" ")[0]);
-  const outside = members.filter((other) => other !== node && !atSite.includes(other.address));
-  const hasQdevice = quorum?.devices.get(node.id)?.startsWith("A,V") ?? false;
+  const site = inspectedSiteOf(facts, node.name);
+  const onLan = (lanFallback?.noted ?? "").split("\n").map((line) => line.split(" ")[0]);
+  const isHere = (name: string | undefined) => site !== undefined && name === site;
+  const outside = facts.members.filter(
+    (other) =>
+      other !== node && !isHere(inspectedSiteOf(facts, other.name)) && !onLan.includes(other.address),
+  );
+  // A QDevice at this site answers without an internet connection.
+  const hasQdevice =
+    quorum?.devices.get(node.id)?.startsWith("A,V") && !isHere(inspectedSites(facts).qdevice?.site);
   const isLost = ({ id, silent }: InspectedNode) =>
     silent !== undefined && silent !== "shut out" && !quorum?.presentIds.includes(id);
   return outside.length > 0 && outside.every(isLost) && !hasQdevice;

@@ -1,6 +1,7 @@
 import { formatLanFallback, type LanFallback, ON_LAN_MARK } from "../../host/lan-fallback-file.ts";
 import { inTailnetRange } from "../../ip.ts";
 import type { InspectedCluster } from "../../pve/node-facts.ts";
+import { inspectedSiteOf } from "../../pve/sites/inspected.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /**
@@ -44,10 +45,17 @@ function onLan({ members }: InspectedCluster): Finding[] {
 }
 
 /** The nodes joined with an older tailmox, or their LAN addresses have changed since. */
-function unknownLanAddresses({ members }: InspectedCluster): Finding[] {
+function unknownLanAddresses(facts: InspectedCluster): Finding[] {
+  const { members } = facts;
   if (!members.every(({ address }) => inTailnetRange(address))) return [];
   const sites = members.map(({ name, address, lanFallback }): LanFallback & { readonly noted: string } => {
-    return { name, address, lan: lanFallback ? lanFallback.lan : "unknown", noted: lanFallback?.noted ?? "" };
+    return {
+      name,
+      address,
+      site: inspectedSiteOf(facts, name),
+      lan: lanFallback ? lanFallback.lan : "unknown",
+      noted: lanFallback?.noted ?? "",
+    };
   });
   const names = sites.flatMap((member) => {
     const wanted = formatLanFallback(member, sites, member.noted).split("\n").filter(Boolean);

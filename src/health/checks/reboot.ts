@@ -44,8 +44,8 @@ function routerGuests(facts: InspectedCluster): Finding[] {
     const { name, bootNeeds, lanFallback } = node;
     const needed = bootNeeds && needsTailnetForQuorum(facts, node) ? neededGuests(bootNeeds) : [];
     if (needed.length === 0) return [];
-    const atSite = (lanFallback?.noted ?? "").split("\n").filter(Boolean).length;
-    const hasLanQuorum = atSite * 2 > facts.members.length;
+    const onLan = (lanFallback?.noted ?? "").split("\n").filter(Boolean).length;
+    const hasLanQuorum = onLan * 2 > facts.members.length;
     return [
       {
         id: "router-guest",

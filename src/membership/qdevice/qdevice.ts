@@ -25,6 +25,7 @@ import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import { DEFAULT_TAG, readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { backupStep } from "../shared-steps.ts";
 import { formatVoters, formatVotes, type Votes, votesNow, votesOfVoters } from "../votes.ts";
+import { planQdeviceSite } from "./site.ts";
 import {
   assertPortOpen,
   CONNECT_S,
@@ -51,6 +52,8 @@ export interface QdeviceResult {
   readonly votes: { readonly before: Votes; readonly after: Votes };
   /** Which side keeps quorum in a network partition. */
   readonly sides: readonly string[];
+  /** What the plan of `qdevice add` says about the host's site. */
+  readonly warnings?: readonly string[];
   /** The directory of the configuration backup, or null if nothing was changed. */
   readonly copies: string | null;
 }
@@ -70,7 +73,8 @@ export async function addQdevice(
   if (status.members.length % 2 === 1) throw isOdd(status);
   phase.ok(`"${status.name}", ${formatVotes(votesNow(status))}`);
   const checking = ui.progress.phase("QDevice", `checking ${there.name}`);
-  const qdevice = { host: there, address: await assertFit(cluster.here, there, status, options) };
+  const { address, guest } = await assertFit(cluster.here, there, status, options);
+  const qdevice = { host: there, address };
   const present = qdeviceAddress(conf);
   if (present !== undefined && present !== qdevice.address) throw hasAnother(present);
   // This throws if the file cannot be edited.
@@ -91,6 +95,7 @@ export async function addQdevice(
   checking.update(`testing TCP ${QNETD_PORT} from each node (usually 8 s)`);
   const packages = await planPackages(qdevice, nodes);
   await assertReachable(qdevice, nodes);
+  const { steps: siteSteps, warnings } = await planQdeviceSite(cluster, conf, qdevice, guest);
   checking.ok(`${there.name}, ${qdevice.address}; every node can reach TCP ${QNETD_PORT}`);
   const copies = backupPath("vote-add");
   const plan = {
@@ -101,14 +106,15 @@ export async function addQdevice(
       ...packages,
       makeCertificates(qdevice, nodes, status.name),
       enableQdevice(cluster, qdevice, nodes),
+      ...siteSteps,
     ],
     forecast: `Votes afterwards: ${formatVoters(voters)}.`,
-    losses: result.sides,
+    losses: [...result.sides, ...warnings],
   };
-  if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
+  if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result, warnings };
   await applyLocked(cluster, status, nodes, plan.steps, ui);
   const silent = await untilVoting(nodes, 10_000);
-  if (silent.length === 0) return { outcome: "added", ...result, copies };
+  if (silent.length === 0) return { outcome: "added", ...result, warnings, copies };
   throw new UserError("E_VERIFY_FAILED", `the vote of ${there.name} no longer reaches ${silent.join(", ")}`, {
     likely: `${there.name} or its internet connection has just gone down`,
     fix: "on this node, run tailmox doctor, or remove the QDevice again with tailmox qdevice remove",
@@ -163,13 +169,13 @@ async function reachAll(cluster: Cluster, status: ClusterStatus): Promise<readon
   return [...nodes.values()];
 }
 
-/** Checks the QDevice host, and returns the address at which the nodes reach it. Throws E_VOTE_HOST or E_RISK. */
+/** Checks the QDevice host, and returns its address and, if it is a guest, its VMID. Throws E_VOTE_HOST or E_RISK. */
 async function assertFit(
   here: Host,
   there: Host,
   status: ClusterStatus,
   { address, acceptRisks }: AddOptions,
-): Promise<string> {
+): Promise<{ readonly address: string; readonly guest: string | undefined }> {
   const [links, tailnet, own, apt, nested] = await Promise.all([
     there.run(["ip", "-json", "address", "show"], { timeoutMs: 10_000 }),
     readTailnet(there),
@@ -211,7 +217,7 @@ async function assertFit(
     });
   }
   const found = address ?? self?.address;
-  if (found !== undefined && isIPv4(found)) return found;
+  if (found !== undefined && isIPv4(found)) return { address: found, guest };
   throw unfit("has no tailnet address", {
     likely: "Tailscale is not running on it, or is not logged in",
     fix:

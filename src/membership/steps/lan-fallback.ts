@@ -12,6 +12,7 @@ interface SiteNode {
   readonly name: string;
   readonly address: string;
   readonly shell: Host | undefined;
+  readonly site?: string | undefined;
 }
 
 /**

@@ -6,7 +6,10 @@ import { type HostsFileSpec, hostsFile, hostsTemplate } from "../../pve/hosts-st
 import { planLanRule } from "../../pve/lan-rule.ts";
 import { awayIn, formatAway } from "../../pve/planned-absence.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
+import { parseSettings } from "../../pve/settings/settings.ts";
+import { siteOf } from "../../pve/sites/sites.ts";
 import { formatOwed, readRecords } from "../../pve/state/imports.ts";
+import { SETTINGS_STATE } from "../../pve/state/settings.ts";
 import {
   type ClusterNode,
   type ClusterStatus,
@@ -188,7 +191,10 @@ async function planSiteFallback(
         shell: typeof shell === "string" ? undefined : shell,
       };
     });
-  return planLanFallbacks([{ ...self, shell: host }, ...(await Promise.all(others))]);
+  const all = [{ ...self, shell: host }, ...(await Promise.all(others))];
+  const reader = all.find(({ name, shell }) => shell && members.some((one) => one.name === name))?.shell;
+  const settings = parseSettings(await reader?.text(SETTINGS_STATE.path));
+  return planLanFallbacks(all.map((node) => ({ ...node, site: siteOf(settings, node.name) })));
 }
 
 /** A host that logs in again gets a different tailnet name as long as its old device exists. */

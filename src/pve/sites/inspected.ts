@@ -3,7 +3,7 @@
 import type { InspectedCluster, InspectedNode } from "../node-facts.ts";
 import { parseSettings, type Settings } from "../settings/settings.ts";
 import { newestConf } from "../votes.ts";
-import { type Sites, sitesOf } from "./sites.ts";
+import { type Sites, siteOf, sitesOf } from "./sites.ts";
 
 /**
  * Returns the settings without the secrets, or undefined if no node could read them. A node without quorum may have an
@@ -17,4 +17,10 @@ export function inspectedSettings({ members }: InspectedCluster): Settings | und
 /** If the settings could not be read, every site is unknown. */
 export function inspectedSites(facts: InspectedCluster): Sites {
   return sitesOf(inspectedSettings(facts) ?? parseSettings(undefined), newestConf(facts) ?? "");
+}
+
+/** Returns the name of a node's site, or undefined if it is not known. */
+export function inspectedSiteOf(facts: InspectedCluster, node: string): string | undefined {
+  const settings = inspectedSettings(facts);
+  return settings && siteOf(settings, node);
 }

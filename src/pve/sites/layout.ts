@@ -1,6 +1,7 @@
 /** What the distribution of the votes over the sites means, and how commands describe it. */
 
-import type { Site, Sites } from "./sites.ts";
+import { formatGuests } from "../../format.ts";
+import { type Site, type Sites, siteWith } from "./sites.ts";
 
 export type QuorumVerdict = "kept" | "lost" | "unknown";
 
@@ -57,5 +58,27 @@ export function unknownSiteAdvice(nodes: readonly string[], isQdeviceUnknown: bo
     ...(isQdeviceUnknown
       ? ["The site of the QDevice is not known. To enter it: tailmox config set qdevice-site NAME"]
       : []),
+  ];
+}
+
+/**
+ * Warns about new replicas that leave a guest with all its data at one site. `replicas` are the nodes that have one
+ * already. A cluster at one site has no choice, and gets no warning.
+ */
+export function sameSiteWarnings(
+  sites: Sites,
+  guests: readonly { readonly id: string; readonly home: string; readonly replicas: readonly string[] }[],
+  target: string,
+): string[] {
+  const site = siteWith(sites, target);
+  const offsite = sites.all.filter((other) => other !== site).flatMap(({ nodes }) => nodes);
+  const ids = guests
+    .filter(
+      ({ home, replicas }) => site?.nodes.includes(home) && !replicas.some((node) => offsite.includes(node)),
+    )
+    .map(({ id }) => id);
+  if (!site || ids.length === 0 || offsite.length === 0) return [];
+  return [
+    `!! ${target} is at the same site as ${formatGuests(ids)}, so a replica there is lost if the whole site ${site.name} fails. For an offsite replica: tailmox replicate ${ids.join(" ")} ${offsite[0]}`,
   ];
 }

@@ -118,10 +118,10 @@ function whyNotIsolated({ node, guest }: Context, table: NetworkTable, card: Kno
 function whyNotKept(context: Context, table: NetworkTable, key: string, own: string): Refusal | undefined {
   const { cluster, node, guest } = context;
   const bridge = node.hardware?.bridges.get(own);
-  const isSameSite = table.lans.some((lan) => isOnLan(lan, node.name) && isOnLan(lan, guest.home));
+  const sharesLan = table.lans.some((lan) => isOnLan(lan, node.name) && isOnLan(lan, guest.home));
   const isLocal = bridge?.vlans === "none" && !table.lans.some((lan) => lan.bridges[node.name] === own);
   const isVnet = cluster.vnets.some(({ id }) => id === own);
-  if (context.isOrigin || isSameSite || isVnet || isLocal || (node.hardware && !bridge)) return undefined;
+  if (context.isOrigin || sharesLan || isVnet || isLocal || (node.hardware && !bridge)) return undefined;
   const excluded = [node.name, guest.home].find((name) => !Object.hasOwn(table.nodes, name));
   if (excluded !== undefined) return notIncluded(excluded);
   return {
