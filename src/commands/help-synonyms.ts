@@ -4,7 +4,7 @@
  */
 export const SYNONYMS: Readonly<Record<string, string>> = {
   "how-it-works":
-    "overview, introduction, architecture, concepts, site, sites, multi site, stretch cluster, corosync, quorum, votes, lan fallback",
+    "overview, introduction, architecture, concepts, stretch cluster, corosync, quorum, votes, lan fallback",
   requirements:
     "requirement, prerequisites, limitations, limits, supported, versions, tested, ceph, wan, storage, lxc, container, containers, cost, price, licence, license, subscription, vlan, nodes",
   install: "installation, download, package, deb, workstation",
@@ -13,6 +13,7 @@ export const SYNONYMS: Readonly<Record<string, string>> = {
     "tailscale, headscale, acl, acls, grants, tag, auth key, oauth, credentials, api token, control server, coordination server, subnet router, exit node",
   cluster: "setup, create, join, add, add node, ansible",
   "existing-guests": "existing, import, renumber, vmid, lan, lan cluster",
+  sites: "site, multi site, location, failure domain, rename site",
   qdevice: "witness, tiebreaker, tie breaker, two nodes, third vote, qnetd, arbiter, raspberry, raspberry pi",
   web: "gui, ui, web interface, certificate, certificates, https, tls, ssl",
   replication:

@@ -24,6 +24,7 @@ import replication from "../../docs/replication.md" with { type: "text" };
 import requirements from "../../docs/requirements.md" with { type: "text" };
 import scripting from "../../docs/scripting.md" with { type: "text" };
 import settings from "../../docs/settings.md" with { type: "text" };
+import sites from "../../docs/sites.md" with { type: "text" };
 import tailnet from "../../docs/tailnet.md" with { type: "text" };
 import testbed from "../../docs/testbed.md" with { type: "text" };
 import testbedTemplate from "../../docs/testbed-template.md" with { type: "text" };
@@ -44,7 +45,7 @@ type Pages = Readonly<Record<string, string>>;
 /** The pages that the executable carries, in the order in which they are listed. */
 const GROUPS: Readonly<Record<string, Pages>> = {
   "Start here": { "how-it-works": howItWorks, requirements, install, "quick-start": quickStart },
-  "Set up": { tailnet, cluster, "existing-guests": existingGuests, qdevice, web },
+  "Set up": { tailnet, cluster, "existing-guests": existingGuests, sites, qdevice, web },
   "Replication and disaster recovery": {
     replication,
     protection,

@@ -28,6 +28,12 @@ describeLab("a house that boots without internet", () => {
   });
   afterAll(() => lab.close());
 
+  test("is one site, which holds most of the votes", async () => {
+    const { text } = await lab.tailmox("far", "status");
+    expect(text).toMatch(/site1 +pve\d, pve\d +quorum is lost/);
+    expect(text).toMatch(/site2 +far +quorum is kept/);
+  });
+
   test("gets its quorum over the LAN, starts its guests, and says so", async () => {
     expect(await lab.holds("far", "test -e /etc/tailmox/house")).toBe(false);
     await cutPower(lab, HOME);

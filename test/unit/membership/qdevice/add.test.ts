@@ -33,6 +33,25 @@ function expectVoting(sim: Simulator): void {
     expect(sim.node(name).votes).toEqual({ present: 3, expected: 3, device: true });
 }
 
+test.each([
+  ["beside a node", [["pve1"], ["pve2", "pve3"]], false, "site2"],
+  ["that is a guest", [["pve1"], ["pve2"], ["pve3"]], true, "site2"],
+  ["at a third site", [["pve1"], ["pve2"], ["pve3"]], false, "site3"],
+  ["at the only site", [], false, "site1"],
+])("a host %s gets its site, with a warning if its vote fails with one half", (_, sites, isGuest, site) =>
+  on(
+    async (sim, { mac }) => {
+      if (isGuest) await sim.addGuest("200", { on: "pve2", config: `net0: virtio=${mac},bridge=vmbr0\n` });
+      expect((await sim.run("pve1", add({ acceptRisks: ["guest"] }))).outcome).toBe("added");
+      expect(sim.output.some((line) => line.startsWith("!! pve3 is at the same site"))).toBe(
+        site === "site2",
+      );
+      expect((await sim.run("pve1", (cluster) => cluster.sites())).qdevice?.site).toBe(site);
+    },
+    { sites },
+  )(),
+);
+
 test(
   "the certificates are on all nodes before corosync.conf changes, and the daemons start while HA is disarmed",
   on(async (sim) => {

@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { leaveCluster } from "../../../../src/membership/leave/leave.ts";
 import { SITE } from "../../../../src/pve/settings/keys.ts";
 import { forNode, writeSettings } from "../../../../src/pve/settings/settings.ts";
 import { detectSites } from "../../../../src/pve/sites/detect.ts";
@@ -9,6 +10,7 @@ import { applySettings } from "../../../../src/settings/apply.ts";
 import { changeSetting } from "../../../../src/settings/change.ts";
 import { pathsOf } from "../../../sim/programs/paths.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
+import { addKeysAndNames } from "../../membership/simulated.ts";
 import { prepareHosts, runUp, skipForecast } from "../../membership/up/simulated.ts";
 
 const TWO_AND_ONE = { sites: [["pve1", "pve2"], ["pve3"]], equalSubnets: true };
@@ -112,6 +114,16 @@ test("the sites of hosts that were removed with other tools are forgotten", () =
     await sim.run("pve1", ({ here }) => writeSettings(here, [[forNode(SITE, "old"), "attic"]]));
     await detect(sim);
     expect(sim.node("pve1").read(SETTINGS_STATE.path)).not.toMatch(/attic|qdevice/);
+  }));
+
+test("a node that leaves takes its settings along", () =>
+  simulate({ namedSites: { home: ["pve1", "pve2"], parents: ["pve3"] } }, async (sim) => {
+    addKeysAndNames(sim);
+    await sim.run("pve3", (cluster, ui) =>
+      leaveCluster(cluster, { yes: true, dryRun: false, acceptRisks: [] }, ui),
+    );
+    expect(sim.node("pve1").read(SETTINGS_STATE.path)).not.toContain("pve3");
+    expect(await layoutOf(sim)).toBe("home (pve1, pve2)");
   }));
 
 test("naming the nodes one by one never splits a site, and splitting a named one is announced", () =>
