@@ -8,6 +8,8 @@ import { pollUntil } from "../host/run.ts";
 import { lockRun, lockSettings } from "../host/run-lock.ts";
 import { APPLY_UNIT, leaveSession, leftoversOf } from "../host/session.ts";
 import type { ShownPlan, Ui } from "../host/ui.ts";
+import { openCluster } from "../pve/cluster.ts";
+import { untilTestsGiveWay } from "../pve/test-failovers.ts";
 import { VERSION } from "../version.ts";
 import type { changeFlags, Given, readOnlyFlags } from "./command.ts";
 import { askOnTerminal, watchTerminal } from "./prompt.ts";
@@ -92,6 +94,7 @@ export async function changeHere(
       lockRun();
       await waitForKilledRun(screen);
       await waitForSettings(screen);
+      await untilTestsGiveWay(openCluster(host), screen);
     }
     const ask = flags.json
       ? undefined

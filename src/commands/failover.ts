@@ -20,12 +20,15 @@ import {
 } from "../guests/failover/report.ts";
 import { deleteSavedData, type SavedDataOptions, showSavedData } from "../guests/failover/saved-data.ts";
 import { serveFailovers } from "../guests/failover/service.ts";
-import { type TestOptions, testFailovers } from "../guests/failover/test-failover.ts";
+import { BOOT_MS, type TestOptions, testFailovers } from "../guests/failover/test-failover.ts";
+import { deleteLeftovers } from "../guests/scheduled-tests/leftovers.ts";
+import { runScheduledTests } from "../guests/scheduled-tests/service.ts";
 import { clock } from "../host/clock.ts";
 import { closedGate, openGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
 import { noJournal, plain } from "../host/log.ts";
 import { serviceJournal } from "../host/service.ts";
+import { usableState } from "../host/state-file.ts";
 import type { Ui } from "../host/ui.ts";
 import { type Cluster, openCluster } from "../pve/cluster.ts";
 import { listLeftOut } from "../pve/guests/left-out.ts";
@@ -33,6 +36,7 @@ import { resolveGuest, resolveGuests, resolveNode } from "../pve/names.ts";
 import { findNodeOrSite } from "../pve/sites/arguments.ts";
 import { formatTestFailover, nameOf } from "../pve/state/failovers.ts";
 import { readHolds } from "../pve/state/holds.ts";
+import { TESTS_STATE } from "../pve/state/scheduled-tests.ts";
 
 const failoverFlags = {
   all: ["--all", "include guests that do not start at boot"],
@@ -88,6 +92,7 @@ const failoverFlags = {
   ],
   service: ["--service", ""],
   compare: ["--compare", ""],
+  scheduled: ["--scheduled <WORK>", "", z.enum(["run", "clean-up"]).optional()],
   ...changeFlags,
 } as const satisfies Flags;
 type FailoverFlags = Given<typeof failoverFlags>;
@@ -130,9 +135,10 @@ Examples:
   async run(flags, args) {
     assertUsage(flags, args);
     assertRoot();
-    if (flags.service || flags.compare) {
+    if (flags.service || flags.compare || flags.scheduled) {
       const cluster = openCluster(await ownHost(openGate(serviceJournal), noJournal));
-      await (flags.service ? serveFailovers(cluster) : compareHolds(cluster));
+      if (flags.scheduled) await (flags.scheduled === "run" ? runScheduledTests : deleteLeftovers)(cluster);
+      else await (flags.service ? serveFailovers(cluster) : compareHolds(cluster));
     } else if (args.length === 0 && flags.kept === undefined && flags.forget === undefined) await list(flags);
     else return changeHere("tailmox failover", flags, (context) => act(flags, args, context));
     return 0;
@@ -187,10 +193,20 @@ async function list(flags: FailoverFlags): Promise<void> {
       "  ",
     ),
   );
+  const scheduledTests = usableState(TESTS_STATE, await here.text(TESTS_STATE.path))?.testResults ?? [];
+  for (const { guest, atMs, outcome, message } of scheduledTests)
+    tests.push(
+      ...wrap(
+        `Scheduled test of guest ${guest}, ${longTime(clock.now() - atMs)} ago, ${outcome}: ${message}`,
+        "",
+        "  ",
+      ),
+    );
   const leftOut = listLeftOut(overview.adjustments, overview.guests);
   const result = {
     takeovers: takeovers.map((one) => ({ name: nameOf(one), ...one })),
     rehearsals,
+    scheduledTests,
     holds,
     leftOut,
   };
@@ -226,7 +242,7 @@ async function act(
     return (flags.delete ? runDelete : runShow)(cluster, { ...options, id }, ui);
   }
   if (flags.rehearse)
-    return runTest(cluster, { ...options, waitMs: flags.bootTimeout ?? flags.wait ?? 180_000 }, ui);
+    return runTest(cluster, { ...options, waitMs: flags.bootTimeout ?? flags.wait ?? BOOT_MS }, ui);
   const result = await failOver(cluster, options, ui);
   if (result.outcome === "dry run") return { ...DRY_RUN, result };
   const fix =

@@ -6,6 +6,7 @@ import type { FindingReport } from "../health/finding.ts";
 import { type NodeStatus, readStatus, type StatusReport } from "../health/overview.ts";
 import { lateLines } from "../health/report.ts";
 import { siteLines } from "../health/site-loss.ts";
+import { describeTestFailover } from "../health/test-failovers.ts";
 import { clock } from "../host/clock.ts";
 import { plain } from "../host/log.ts";
 import type { Cluster } from "../pve/cluster.ts";
@@ -111,6 +112,7 @@ export function statusLines({
     ...cluster.members.flatMap((one) => (one.offOnPurpose ? [`${one.name} is offline on purpose.`] : [])),
     ...lateLines(cluster.late),
     ...(ofSites.length > 1 ? ["", ...ofSites, ""] : ofSites),
+    ...(cluster.testFailover ? wrap(describeTestFailover(cluster.testFailover), "", "  ") : []),
     ...guardLines,
     ...cluster.findings.flatMap(findingLines),
     own,

@@ -4,3 +4,4 @@ export { hasCurrentFiles, untilMembershipChanges } from "./failover/records.ts";
 export { planMigrations } from "./migrate/migrate.ts";
 export { findMigrations, type Migration, type MigrationRequest } from "./migrate/plan.ts";
 export { switchNetwork } from "./network/switch.ts";
+export { testFailoverPart } from "./scheduled-tests/part.ts";

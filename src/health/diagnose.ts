@@ -22,6 +22,7 @@ import { versionChecks } from "./checks/versions.ts";
 import { serviceDown, voteChecks } from "./checks/votes.ts";
 import { writtenConfChecks } from "./checks/written-conf.ts";
 import type { Check, Finding } from "./finding.ts";
+import { testFailoverFindings } from "./test-failovers.ts";
 
 /** The checks that also apply to a standalone host. */
 export const STANDALONE_CHECKS: readonly Check[] = [
@@ -48,6 +49,7 @@ export const CHECKS: readonly Check[] = [
   ...spaceChecks,
   ...instanceChecks,
   ...failoverChecks,
+  testFailoverFindings,
   mergeConflicts,
   ...protectionChecks,
   ...dataChecks,

@@ -16,6 +16,7 @@ import { isSet } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import type { NodeFacts } from "../pve/guests/node-facts.ts";
 import { type CardReport, cardReport, isReachable } from "../pve/guests/reach.ts";
+import { isScheduledVmid } from "../pve/test-failovers.ts";
 
 export interface GuestProtection {
   readonly guest: GuestSetup;
@@ -34,7 +35,7 @@ export function assessProtection(
   nodes: readonly NodeFacts[],
   options: Pick<AssessOptions, "backups" | "lost" | "lostSite"> = {},
 ): GuestProtection[] {
-  const startable = guests.filter((guest) => !isSet(guest, "template"));
+  const startable = guests.filter((guest) => !isSet(guest, "template") && !isScheduledVmid(guest.id));
   const homes = new Set(startable.map(({ home }) => home));
   const outages = options.lost ? [options.lost] : [...homes].map((home) => new Set([home]));
   const all = outages.flatMap((lost) => {

@@ -18,6 +18,7 @@ import type { ClusterView } from "./monitor/view.ts";
 import { lateNodes } from "./report.ts";
 import type { SitesReport } from "./site-loss.ts";
 import { readSiteStatus } from "./site-status.ts";
+import { type TestFailoverStatus, testFailoverStatus } from "./test-failovers.ts";
 
 export interface NodeStatus {
   readonly id: number;
@@ -76,6 +77,7 @@ export interface StatusReport {
     readonly members: readonly NodeStatus[];
     /** The nodes that are not offline, but on which some checks did not finish in time. */
     readonly late: readonly string[];
+    readonly testFailover?: TestFailoverStatus | null;
     readonly findings: readonly FindingReport[];
   } | null;
 }
@@ -189,6 +191,7 @@ function clusterStatus(
       online: votes?.presentIds.includes(member.id) ?? null,
       offOnPurpose: plannedOfflineNodes.includes(member),
     })),
+    testFailover: testFailoverStatus(facts),
     late: lateNodes(facts)
       .filter(({ id, silent }) => !silent || (votes?.presentIds.includes(id) ?? true))
       .map(({ name }) => name),

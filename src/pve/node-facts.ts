@@ -44,6 +44,7 @@ import { NETWORK_STATE, type NetworkTable } from "./state/network.ts";
 import { NETWORK_STATUS, type NetworkStatus } from "./state/network-status.ts";
 import { parsePlannedAbsence } from "./state/planned-absence.ts";
 import { QDEVICE_STATE, type QdeviceRecord } from "./state/qdevice.ts";
+import { type ScheduledTests, TESTS_STATE } from "./state/scheduled-tests.ts";
 import { UPGRADE_STATE, type UpgradeCheckpoint } from "./state/upgrade.ts";
 import { parseRouter } from "./uplinks.ts";
 import { daysLeft } from "./web-certificate.ts";
@@ -147,6 +148,7 @@ export interface InspectedNode {
   readonly initialSyncs?: readonly SyncProgress[];
   readonly untriedJobs?: readonly ReplicaId[];
   readonly failovers?: FailoverRecords | undefined;
+  readonly scheduledTests?: ScheduledTests | undefined;
   readonly conflicts?: readonly Conflict[] | undefined;
   /** What the node could not apply of the settings, and the time by its clock. */
   readonly applied?: (Applied & { readonly nowMs: number }) | undefined;
@@ -324,6 +326,7 @@ export function factsOf(
       ...usableState(APPLIED_STATE, text("applied")),
       nowMs: gathered.clockMs,
     },
+    scheduledTests: usableState(TESTS_STATE, text("scheduledTests")),
     failovers: parseFailovers(text("takeovers") ?? ""),
     protection: protectionOf(node.name, owners ?? new Map(), text),
     hasFailoverService: answer("takeoverUnit") && text("takeoverUnit") !== undefined,

@@ -26,6 +26,7 @@ import { NETWORK_FILE } from "./state/network.ts";
 import { NETWORK_STATUS, NETWORK_UNIT } from "./state/network-status.ts";
 import { PLANNED_ABSENCE_FILE } from "./state/planned-absence.ts";
 import { QDEVICE_RECORD } from "./state/qdevice.ts";
+import { TESTS_STATE } from "./state/scheduled-tests.ts";
 import { SETTINGS_STATE } from "./state/settings.ts";
 import { TUNE_RECORD } from "./state/tune.ts";
 import { UPGRADE_RECORD } from "./state/upgrade.ts";
@@ -87,6 +88,7 @@ const PROBES = {
   copies: file(REPLICATION_STATE),
   firstCopies: file(QUEUE_FILE),
   conflicts: file(CONFLICTS_STATE.path),
+  scheduledTests: file(TESTS_STATE.path),
   takeovers: file(FAILOVERS_FILE),
   takeoverUnit: { argv: ["systemctl", "is-active", FAILOVER_UNIT], seconds: 6 },
   ...PROTECTION_PROBES,

@@ -9,6 +9,7 @@ import { LAN_STATE } from "./state/lan-move.ts";
 import { migrationState, splitMigrationRecords } from "./state/migration.ts";
 import { NETWORK_STATE } from "./state/network.ts";
 import { QDEVICE_STATE } from "./state/qdevice.ts";
+import { TESTS_STATE } from "./state/scheduled-tests.ts";
 import { SETTINGS_STATE } from "./state/settings.ts";
 import { TUNE_STATE } from "./state/tune.ts";
 import { UPGRADE_STATE } from "./state/upgrade.ts";
@@ -21,6 +22,7 @@ const PROBED = {
   tuneRecord: TUNE_STATE,
   firstCopies: QUEUE_STATE,
   upgrade: UPGRADE_STATE,
+  scheduledTests: TESTS_STATE,
   takeovers: FAILOVERS_STATE,
   conflicts: CONFLICTS_STATE,
   holds: HOLDS_STATE,

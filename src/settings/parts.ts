@@ -1,3 +1,4 @@
+import { testFailoverPart } from "../guests/index.ts";
 import type { Part } from "../pve/settings/part.ts";
 import { sitesPart } from "../pve/sites/part.ts";
 import { storagesPart } from "../pve/storages/part.ts";
@@ -19,4 +20,5 @@ export const PARTS: readonly Part[] = [
   // Replication.
 
   // Test failovers.
+  testFailoverPart,
 ];

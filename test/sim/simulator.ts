@@ -12,7 +12,9 @@ import type { Ask, Ui } from "../../src/host/ui.ts";
 import { type Cluster, openCluster } from "../../src/pve/cluster.ts";
 import type { Applied } from "../../src/pve/state/applied.ts";
 import { NETWORK_FILE, NETWORK_STATE } from "../../src/pve/state/network.ts";
+import { TEST_UNIT } from "../../src/pve/state/scheduled-tests.ts";
 import { SETTINGS_STATE } from "../../src/pve/state/settings.ts";
+import { untilTestsGiveWay } from "../../src/pve/test-failovers.ts";
 import { installProtection } from "../../src/pve/zfs/protection.ts";
 import { applySettings } from "../../src/settings/apply.ts";
 import { cardLine, macOf } from "./cards.ts";
@@ -187,9 +189,12 @@ export class Simulator extends World {
     const { promise: killed, resolve } = Promise.withResolvers<"killed">();
     const stopWatching = this.clock.every(1_000, () => process.isAlive || resolve("killed"));
     const start = () =>
-      node.atOwnTime(() =>
-        work(openCluster(hostOf({ node, process, afterChange }, gate)), { ...this.ui(ask), gate }),
-      );
+      node.atOwnTime(async () => {
+        const [cluster, ui] = [openCluster(hostOf({ node, process, afterChange }, gate)), this.ui(ask)];
+        if (!isService && this.nodes.some(({ units }) => units.has(TEST_UNIT)))
+          await untilTestsGiveWay(cluster, ui.progress);
+        return work(cluster, { ...ui, gate });
+      });
     const working = isService ? applyInTurn(node, process, start) : untilApplied(node, start);
     try {
       return await Promise.race([killed, working.then((result) => ({ result }))]);
@@ -375,7 +380,7 @@ const NODE_FILES = {
   "/etc/os-release": 'VERSION_ID="13"\nVERSION_CODENAME=trixie\n',
   "/proc/1/stat": `1 (systemd) ${"0 ".repeat(20)}`,
   "/proc/cpuinfo": "model name\t: Simulated CPU\n",
-  "/proc/meminfo": "MemAvailable: 8000000 kB\n",
+  "/proc/meminfo": "MemTotal: 16000000 kB\nMemAvailable: 8000000 kB\n",
   "/sys/class/net/vmbr0/mtu": "1500\n",
 };
 

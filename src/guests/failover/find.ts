@@ -10,6 +10,7 @@ import { type GuestSetup, isMeantToRun, readSetup } from "../../pve/guests/guest
 import { formatCards } from "../../pve/guests/reach.ts";
 import { type ClusterConfig, ownerOf } from "../../pve/nodes.ts";
 import { type Failover, isOpen } from "../../pve/state/failovers.ts";
+import { isClone } from "./clone-config.ts";
 import { formatTakeover, haObstacle, isGivenUp } from "./frozen.ts";
 import { findMovedGuests, findStuckGuests, possibleOrigins } from "./moved.ts";
 import type { Outage } from "./outage.ts";
@@ -50,11 +51,11 @@ export interface Candidates {
   readonly earlier: readonly Failover[];
 }
 
-/** Returns a node's guests, except its templates, which never run. */
+/** Returns a node's guests, except its templates, which never run, and the clones of test failovers. */
 export async function guestsOn(config: ClusterConfig, node: string): Promise<GuestSetup[]> {
   const ids = [...config.homes].filter(([, home]) => home === node).map(([id]) => id);
   const guests = await Promise.all(ids.map((id) => readSetup(config, id)));
-  return guests.filter((guest) => !isSet(guest, "template"));
+  return guests.filter((guest) => !isSet(guest, "template") && !isClone(guest));
 }
 
 export function isChosen({ guests, all }: Selection, guest: GuestSetup): boolean {

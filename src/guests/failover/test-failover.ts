@@ -2,7 +2,7 @@ import { reasonOf, UserError } from "../../errors.ts";
 import { formatGuests, timeSpan } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
-import { assertNotStopped, stopAsked } from "../../host/interrupt.ts";
+import { assertNotStopped, interrupted, stopAsked } from "../../host/interrupt.ts";
 import { poll, waitFor } from "../../host/run.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
@@ -14,24 +14,35 @@ import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.t
 import { datasetOf, storageOf } from "../../pve/guests/storage.ts";
 import { addressOf, type ClusterConfig, type PveNode, readClusterConfig } from "../../pve/nodes.ts";
 import type { TestFailover } from "../../pve/state/failovers.ts";
+import { TESTS_STATE, type TestResult, testResultOf } from "../../pve/state/scheduled-tests.ts";
 import { runTime } from "../../pve/zfs/names.ts";
 import { adjustedSettings, cloneConfig, cloneVolume, isClone, ownDisks } from "./clone-config.ts";
 import type { FailoverOptions } from "./failover.ts";
 import { assertSelectable, formatCandidates, guestsOn, isChosen, skippedGuests } from "./find.ts";
 import { absentCloudInitDrives, CLOUD_INIT_BYTES, readReplicas } from "./outdated.ts";
-import { dataRisks, type Planned, planStarts, readSurvey } from "./place.ts";
+import { stopStray } from "./pins.ts";
+import { type Allowances, dataRisks, type Planned, planStarts, readSurvey } from "./place.ts";
 import { editRecords, UNDO } from "./records.ts";
 import { discardRestore, restoreDisks, stopSpare, withRestoredDisks } from "./restore.ts";
 import { formatExpectedTime, type Restore } from "./restore-plan.ts";
 import { leftoverSteps } from "./restore-steps.ts";
 
 /** `words` is the sign of life that the clone gave, or the reason why it failed. */
-type GuestResult = TestFailover["guests"][number];
+export type GuestResult = TestFailover["guests"][number];
 
-export interface TestOptions extends FailoverOptions {
+/** How long a clone may take to boot, unless the user allows more. */
+export const BOOT_MS = 180_000;
+
+interface CloneOptions {
   readonly waitMs: number;
   readonly skipHookscripts?: boolean;
+  /** The clone of a replica gets the first free VMID from this one on. */
+  readonly firstVmid?: number;
+  /** It is asked before the clone starts and while it boots. The test fails as soon as it returns true. */
+  readonly mustEnd?: () => Promise<boolean>;
 }
+
+export type TestOptions = FailoverOptions & CloneOptions;
 
 /**
  * Boots a clone of each replica or backup on the node where a failover would start the guest, one at a time, and deletes it
@@ -63,15 +74,10 @@ export async function testFailovers(
     lost,
   );
   const phase = ui.progress.phase("Guests", "checking their replicas");
-  const chosen = own.filter((guest) => isChosen(options, guest) && !isClone(guest));
+  const chosen = own.filter((guest) => isChosen(options, guest));
   const others = [...config.members.keys()].filter((name) => !lost.includes(name));
   const remaining = (await Promise.all(others.map((name) => cluster.node(name).catch(() => [])))).flat();
-  const survey = await readSurvey(cluster, remaining, chosen);
-  const { placed, left } = await planStarts(cluster, remaining, survey, chosen, options);
-  const testable = placed.filter((one) => {
-    const disks = ownDisks(adjustedSettings(one));
-    return one.restore || (disks.length > 0 && disks.every(({ volid }) => datasetIn(config, volid)));
-  });
+  const { placed, left, testable } = await planTests(cluster, lost, remaining, chosen, options);
   phase[left.length > 0 ? "warn" : "ok"](`${testable.length} to test`);
   ui.progress.note(
     ...formatCandidates({ placed: testable, left, byHa: [], unchosen: skippedGuests(options, own) }),
@@ -96,7 +102,7 @@ export async function testFailovers(
       atMs,
       guests: guests.filter(({ guest }) => config.homes.get(guest) === name),
     }));
-  const leftovers = (await Promise.all(remaining.map(({ name }) => guestsOn(config, name))))
+  const leftovers = (await Promise.all(remaining.map(({ name }) => cluster.guests.list(name))))
     .flat()
     .filter(isClone);
   const steps = [
@@ -119,7 +125,41 @@ export async function testFailovers(
   await editRecords(cluster, "record the test failover", ({ rehearsals }) => ({
     rehearsals: [...rehearsals.filter((one) => !lost.includes(one.node)), ...reports()],
   }));
+  await updateScheduled(cluster, guests);
   return reports();
+}
+
+/** Places the guests of the `lost` nodes as their failover would, and finds those of which a clone can be made. */
+export async function planTests(
+  cluster: Cluster,
+  lost: readonly string[],
+  hosts: readonly PveNode[],
+  chosen: readonly GuestSetup[],
+  options: Allowances & Pick<TestOptions, "node">,
+) {
+  const config = await cluster.config();
+  const remaining = hosts.filter(({ name }) => !lost.includes(name));
+  const survey = await readSurvey(cluster, remaining, chosen);
+  const { placed, left } = await planStarts(cluster, remaining, survey, chosen, options);
+  const testable = placed.filter((one) => {
+    const disks = ownDisks(adjustedSettings(one));
+    return one.restore || (disks.length > 0 && disks.every(({ volid }) => datasetIn(config, volid)));
+  });
+  return { placed, left, testable };
+}
+
+/** A test by hand ends the failure of a scheduled one. It adds no guest, because the schedule may not cover it. */
+function updateScheduled(cluster: Cluster, guests: readonly GuestResult[]): Promise<void> {
+  const updated = (last: TestResult) => {
+    const tried = guests.find(({ guest, on }) => guest === last.guest && on !== null);
+    return tried ? testResultOf(tried, clock.now()) : last;
+  };
+  return cluster
+    .state(TESTS_STATE)
+    .update(
+      { what: "update the results of the scheduled tests", undo: UNDO },
+      (tests) => tests && { ...tests, testResults: tests.testResults.map(updated) },
+    );
 }
 
 function formatHookscripts(testable: readonly Planned[], { skipHookscripts }: TestOptions): string[] {
@@ -143,7 +183,12 @@ function datasetIn({ storages }: ClusterConfig, volid: string): string | undefin
 /** Starts a clone whose disks are ready, and waits until it has booted. `untried` is as in `cloneConfig`. */
 type Boot = (host: Host, clone: GuestSetup, untried: readonly string[], dataMs: number) => Promise<void>;
 
-function testGuest(cluster: Cluster, planned: Planned, options: TestOptions, results: GuestResult[]): Step {
+export function testGuest(
+  cluster: Cluster,
+  planned: Planned,
+  options: CloneOptions,
+  results: GuestResult[],
+): Step {
   const { guest, node: target, unknowns, restore } = planned;
   return {
     name: `guest ${guest.id}`,
@@ -156,9 +201,10 @@ function testGuest(cluster: Cluster, planned: Planned, options: TestOptions, res
       const beganMs = clock.now();
       const boot: Boot = async (host, clone, untried, dataMs) => {
         result.ageMs = beganMs - dataMs;
+        if (await options.mustEnd?.()) throw interrupted("between");
         await cluster.guests.start(host, clone).catch(blameHookscript);
         onProgress("waiting for it to boot");
-        const sign = await waitForBoot(cluster, host, clone, options.waitMs);
+        const sign = await waitForBoot(cluster, host, clone, options);
         assertChecked(unknowns);
         result.words =
           untried.length === 0 ? sign : `${sign} (checked, but not tried: ${untried.join(", ")})`;
@@ -190,11 +236,11 @@ async function bootReplica(
   cluster: Cluster,
   guest: GuestSetup,
   target: string,
-  { skipHookscripts }: TestOptions,
+  { skipHookscripts, firstVmid = FIRST_VMID }: CloneOptions,
   boot: Boot,
 ): Promise<void> {
   const config = await cluster.config();
-  let number = FIRST_VMID;
+  let number = firstVmid;
   while (config.homes.has(String(number))) number += 1;
   const clone = { ...guest, id: String(number) };
   const volumes = new Map(
@@ -224,7 +270,7 @@ async function bootRestored(
   cluster: Cluster,
   guest: GuestSetup,
   restore: Restore,
-  { skipHookscripts }: TestOptions,
+  { skipHookscripts }: CloneOptions,
   boot: Boot,
   onProgress: (message: string) => void,
 ): Promise<void> {
@@ -279,10 +325,15 @@ function assertChecked(unknowns: readonly string[]): void {
 }
 
 /** Returns a description of the sign that the clone has booted. Throws E_GUEST_FAILED. */
-async function waitForBoot(cluster: Cluster, host: Host, clone: GuestSetup, waitMs: number): Promise<string> {
+async function waitForBoot(
+  cluster: Cluster,
+  host: Host,
+  clone: GuestSetup,
+  { waitMs, mustEnd }: CloneOptions,
+): Promise<string> {
   const [sign, isSeen] = bootSignOf(cluster, host, clone);
-  if (await poll(waitMs, 2_000, async () => (stopAsked() ? false : (await isSeen()) || undefined)))
-    return sign;
+  const look = async () => (stopAsked() || (await mustEnd?.()) ? false : (await isSeen()) || undefined);
+  if (await poll(waitMs, 2_000, look)) return sign;
   throw new UserError("E_GUEST_FAILED", `the clone showed no sign of booting within ${timeSpan(waitMs)}`, {
     likely: `it does not boot, or ${isSet(clone, "agent") ? "its guest agent is not running" : "it is waiting for a network"}`,
     fix: "repeat the test with --boot-timeout 10m, and watch the clone's console",
@@ -326,8 +377,9 @@ async function stopClone(cluster: Cluster, host: Host, clone: GuestSetup): Promi
   if (clone.tool === "qm" && clone.settings.has("hookscript")) await clock.sleep(POST_STOP_MS);
 }
 
-async function deleteClone(cluster: Cluster, host: PveNode, clone: GuestSetup): Promise<void> {
-  await stopClone(cluster, host, clone);
+export async function deleteClone(cluster: Cluster, host: PveNode, clone: GuestSetup): Promise<void> {
+  // Proxmox may refuse the stop, and without quorum the clone's memory may be needed for a real failover.
+  await stopClone(cluster, host, clone).catch(() => stopStray(host, clone.id));
   // A hookscript may have attached a disk that is not the clone's own, or replaced the tag.
   if (!isClone(clone)) {
     throw new UserError("E_GUEST_FAILED", "the clone was changed during the test, and was only stopped", {

@@ -1,6 +1,7 @@
 import type { InspectedCluster } from "../../pve/node-facts.ts";
 import { spareVotes, votesOf } from "../checks/votes.ts";
 import { survives } from "../guest-protection.ts";
+import { testFailoverStatus } from "../test-failovers.ts";
 import type { ClusterView } from "./view.ts";
 
 type Sample = readonly [labels: Readonly<Record<string, string>>, value: number | null | undefined];
@@ -16,6 +17,7 @@ export function metricsOf(facts: InspectedCluster, view: ClusterView): string {
   const down = [...(own?.links?.values() ?? [])].filter(({ connected }) => !connected).length;
   const node = own?.name ?? "";
   const labelsOf = (name: string) => ({ node: name });
+  const tested = testFailoverStatus(facts)?.guests ?? [];
   return [
     metric("ha_cluster_corosync_quorate", "Whether this node has quorum.", [
       [{}, votes && Number(votes.quorate)],
@@ -100,6 +102,16 @@ export function metricsOf(facts: InspectedCluster, view: ClusterView): string {
         { guest, node },
         reach && Number(reach.isReachable),
       ]),
+    ),
+    metric(
+      "tailmox_test_failover_passed",
+      "Whether the guest started in its last test failover. A guest that was skipped has 0.",
+      tested.map(({ guest, outcome }) => [{ guest, outcome }, Number(outcome === "passed")]),
+    ),
+    metric(
+      "tailmox_test_failover_timestamp_seconds",
+      "Unix time of the guest's last test failover. A guest that was skipped has none.",
+      tested.map(({ guest, outcome, time }) => [{ guest }, outcome === "skipped" ? null : time]),
     ),
     metric("tailmox_monitor_info", "The node and cluster that serve these metrics.", [
       [{ node, cluster: facts.name }, 1],

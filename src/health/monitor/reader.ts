@@ -41,7 +41,16 @@ const OFTEN = [
   ...["moves", "poolSpace", "spaceErrors"],
   ...["guestList", "guestProcesses", "applied"],
   ...["conf", "masterConf", "members", "group", "pmxcfs", "tailnet", "copies", "copyJobs", "upgrade"],
-  ...["ha", "haNote", "spareHosts", "lanRecord", "firstCopies", "takeovers", "takeoverUnit"],
+  ...[
+    "ha",
+    "haNote",
+    "spareHosts",
+    "lanRecord",
+    "firstCopies",
+    "takeovers",
+    "takeoverUnit",
+    "scheduledTests",
+  ],
   ...["protectUnits", "holds", "holdErrors", "networkTable", "qdeviceRecord", "settings"],
 ];
 

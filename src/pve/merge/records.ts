@@ -46,6 +46,9 @@ const DEFAULT_IDENTITY = ["id", "guest", "key"];
 /** Measurements and progress notes. Either side's will do, so a difference is not worth an alert. */
 const INCIDENTAL = new Set([
   "rehearsals",
+  "nextTests",
+  "testQueue",
+  "testResults",
   "timings",
   "observers",
   "trouble",

@@ -114,6 +114,28 @@ export function longestPauseMs(schedule: string, fromMs: number): number | undef
 }
 
 /**
+ * The first time after `afterMs` that a schedule names, to the minute, in this node's time zone unless it ends with UTC.
+ * It is infinite if there is none.
+ */
+export function nextRunMs(schedule: string, afterMs: number): number {
+  const event = parseEvent(schedule);
+  if (!event) return Number.POSITIVE_INFINITY;
+  const isUtc = schedule.trim().endsWith("UTC");
+  // The local date may be a day behind.
+  const fromMs = afterMs - DAY_MS;
+  for (const day of runDays(event, fromMs)) {
+    const date = new Date(fromMs + day * DAY_MS);
+    for (const hour of event.hours.filter((one) => one < 24))
+      for (const minute of event.minutes.filter((one) => one < 60)) {
+        const fields = [date.getUTCFullYear(), date.getUTCMonth(), date.getUTCDate(), hour, minute] as const;
+        const ms = isUtc ? Date.UTC(...fields) : new Date(...fields).getTime();
+        if (ms > afterMs) return ms;
+      }
+  }
+  return Number.POSITIVE_INFINITY;
+}
+
+/**
  * Proxmox carries a step over the end of an hour, a day or a month, and skips the values that it jumps over: the hours
  * 0/5 go from 20 to 25, which is 01:00, so there is no run at midnight. `ends` are the field's possible last values.
  */

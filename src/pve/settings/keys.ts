@@ -2,6 +2,8 @@
 
 import { z } from "zod";
 import { parseDuration } from "../../host/duration.ts";
+import { clock } from "../../host/clock.ts";
+import { scheduleError } from "../replication/schedule.ts";
 import type { Setting } from "./settings.ts";
 import { urlList } from "./urls.ts";
 
@@ -75,6 +77,35 @@ export const HEARTBEAT: Setting<string[]> = {
   isSecret: true,
 };
 
+export const NO_SCHEDULE = "off";
+
+export const TEST_FAILOVER: Setting<string> = {
+  key: "test-failover",
+  meaning:
+    'When the replicated guests get a test failover: a Proxmox calendar event such as "sun 03:00", or off.',
+  byDefault: NO_SCHEDULE,
+  schema: z
+    .string()
+    .trim()
+    .overwrite((text) => text.replace(/\s+/g, " "))
+    .superRefine((text, context) => {
+      const error = text === NO_SCHEDULE ? undefined : scheduleError(text, clock.now());
+      if (error)
+        context.addIssue(
+          error
+            .replace(/, so the replica .*/, "")
+            .replace(/(?<=examples: ).*/, '"sun 03:00", "daily", "monthly" and "off"'),
+        );
+    }),
+};
+
+export const TEST_HOOKSCRIPTS: Setting<boolean> = {
+  key: "test-failover-hookscripts",
+  meaning: "Whether scheduled test failovers run the guests' hookscripts: on or off.",
+  byDefault: "off",
+  schema: onOrOff,
+};
+
 /** In the order in which they are listed. */
 export const SETTINGS: readonly Setting[] = [
   SITE,
@@ -85,4 +116,6 @@ export const SETTINGS: readonly Setting[] = [
   ALERT_AFTER,
   WEBHOOKS,
   HEARTBEAT,
+  TEST_FAILOVER,
+  TEST_HOOKSCRIPTS,
 ];

@@ -28,6 +28,7 @@ import { PLANNED_ABSENCE_STATE } from "./planned-absence.ts";
 import { PUT_BACK_STATE } from "./put-back.ts";
 import { QDEVICE_STATE } from "./qdevice.ts";
 import { RESTORES_STATE } from "./restores.ts";
+import { TESTS_STATE } from "./scheduled-tests.ts";
 import { SECRETS_STATE, SETTINGS_STATE } from "./settings.ts";
 import { SITE_DETECTION_STATE } from "./site-detection.ts";
 import { SNIPPETS_STATE } from "./snippets.ts";
@@ -165,6 +166,17 @@ export const FILES: readonly Installed[] = [
     removedBy: "tailmox, once it lists nothing",
     leave: "delete",
     state: FAILOVERS_STATE,
+    isShareable: true,
+  },
+  {
+    names: ["/etc/pve/tailmox-test-failovers.json"],
+    purpose:
+      "The queue and the results of scheduled test failovers, for guests without the tag `tailmox-no-test`",
+    createdBy: "`config set test-failover`",
+    removedBy: "`config unset test-failover`",
+    leave: "delete",
+    undo: "delete",
+    state: TESTS_STATE,
     isShareable: true,
   },
   {

@@ -159,6 +159,11 @@ export const TEMPORARY_UNITS: readonly Installed[] = [
     createdBy: "`upgrade`",
   },
   {
+    names: ["tailmox-test-failover.service"],
+    purpose: "Runs this node's scheduled test failovers, and deletes their clones.",
+    createdBy: "`tailmox-config.service`, when a test is due",
+  },
+  {
     names: ["tailmox-restore-VMID.service"],
     purpose: "Runs the restore of a backup, and keeps its result until tailmox has read it.",
     createdBy: "`failover`, for a guest that is restored from a backup",

@@ -5,6 +5,8 @@ import { settleAtBoot } from "../../../src/guests/network/boot.ts";
 import { uninstallHere } from "../../../src/guests/network/disable.ts";
 import { serveNetwork } from "../../../src/guests/network/service.ts";
 import { runSyncService } from "../../../src/guests/replication/service.ts";
+import { deleteLeftovers } from "../../../src/guests/scheduled-tests/leftovers.ts";
+import { runScheduledTests } from "../../../src/guests/scheduled-tests/service.ts";
 import { openCluster } from "../../../src/pve/cluster.ts";
 import { VERSION } from "../../../src/version.ts";
 import { hostOf } from "../transport.ts";
@@ -15,6 +17,8 @@ import { Exit, type Program } from "../world.ts";
 const SERVICES = new Map([
   ["takeover --service", serveFailovers],
   ["takeover --compare", compareHolds],
+  ["failover --scheduled run", runScheduledTests],
+  ["failover --scheduled clean-up", deleteLeftovers],
   ["copy --service", runSyncService],
   ["network --service", serveNetwork],
   ["network --boot", settleAtBoot],

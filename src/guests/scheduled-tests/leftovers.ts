@@ -1,0 +1,30 @@
+/** What a scheduled test leaves on its node if it is killed, or loses quorum or power. */
+
+import type { Cluster } from "../../pve/cluster.ts";
+import { readGuestNumbers } from "../../pve/files/pve-files.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { isAvailableOn, zfsPoolOf } from "../../pve/guests/storage.ts";
+import { listRunning } from "../../pve/membership.ts";
+import { isScheduledVmid } from "../../pve/test-failovers.ts";
+import { isClone } from "../failover/clone-config.ts";
+import { stopStray } from "../failover/pins.ts";
+import { deleteClone } from "../failover/test-failover.ts";
+
+export async function findLeftovers(cluster: Cluster, node: string): Promise<GuestSetup[]> {
+  const ids = [...(await readGuestNumbers(cluster.here)).keys()].filter(isScheduledVmid);
+  return ids.length === 0 ? [] : (await cluster.guests.list(node, ids)).filter(isClone);
+}
+
+/** It cannot wait for the next round, because a clone of an outdated snapshot makes replication fail. */
+export async function deleteLeftovers(cluster: Cluster): Promise<void> {
+  const { here } = cluster;
+  for (const clone of await findLeftovers(cluster, here.name)) await deleteClone(cluster, here, clone);
+  // A power failure or a merge of /etc/pve may have discarded a clone's configuration.
+  const { homes, storages } = await cluster.config();
+  const isOrphan = (id = "") => isScheduledVmid(id) && !homes.has(id);
+  for (const id of (await listRunning(here)).filter(isOrphan)) await stopStray(here, id);
+  const pools = storages.flatMap((one) => (isAvailableOn(one, here.name) && zfsPoolOf(one)) || []);
+  for (const name of pools.length > 0 ? await here.zfs.names(pools) : [])
+    if (isOrphan(/\/(?:vm|subvol)-(\d+)-(?:rehearsal-\d+|cloudinit)$/.exec(name)?.[1]))
+      await here.zfs.destroy(name);
+}

@@ -1,0 +1,93 @@
+/** The reasons for which a scheduled test failover does not begin, or ends early. */
+
+import { dirname } from "node:path/posix";
+import { messageOf } from "../../errors.ts";
+import { size } from "../../format.ts";
+import type { Reader } from "../../host/host.ts";
+import { hasRunningCommand } from "../../host/run-lock.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { memoryBytesOf, nextSettings } from "../../pve/guests/config.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { lockHolder } from "../../pve/lock.ts";
+import { listRunning, readMembers } from "../../pve/membership.ts";
+import { isOpen } from "../../pve/state/failovers.ts";
+import { PLANNED_ABSENCE_STATE } from "../../pve/state/planned-absence.ts";
+import { UPGRADE_RECORD } from "../../pve/state/upgrade.ts";
+import { describeSpace, fillOf, parseSpace, SPACE_PROBE } from "../../pve/zfs/space.ts";
+import { readFailovers } from "../failover/records.ts";
+import { onlineNodes } from "./round.ts";
+
+/** Says why all tests have to wait. Whatever cannot be read is a reason too. */
+export function clusterObstacle(cluster: Cluster): Promise<string | undefined> {
+  return findObstacle(cluster).catch(messageOf);
+}
+
+/** The lasting states come first, because they are found without starting a program. */
+async function findObstacle(cluster: Cluster): Promise<string | undefined> {
+  const { here } = cluster;
+  const members = await readMembers(here);
+  if (!members?.cluster?.quorate) return "there is no quorum";
+  const away = (await cluster.state(PLANNED_ABSENCE_STATE).read())?.nodes ?? [];
+  for (const [name, { online }] of members.nodes)
+    if (!online && !away.some((one) => one.name === name)) return `${name} is offline`;
+  if ((await readFailovers(here)).some(isOpen)) return "a failover is unfinished";
+  if ((await here.text(UPGRADE_RECORD)) !== undefined) return "an upgrade is unfinished";
+  const { stdout } = await here.run(["systemctl", "is-active", "pve-guests"], { timeoutMs: 10_000 });
+  if (stdout.includes("activating")) return `${here.name} is starting or stopping its guests`;
+  const nodes = [...(await cluster.nodes(await onlineNodes(cluster))).values()];
+  const reasons = nodes.map(async (node) =>
+    (await hasRunningCommand(node)) ? `a tailmox command is running on ${node.name}` : lockHolder(node),
+  );
+  return (await Promise.all(reasons)).find((reason) => reason !== undefined);
+}
+
+/** A migration and a rollback delete snapshots of the replica, which a clone prevents. */
+export function lockObstacle({ settings }: GuestSetup): string | undefined {
+  const lock = settings.get("lock");
+  return lock === "migrate" || lock === "rollback" ? `it is locked (${lock})` : undefined;
+}
+
+/** What must be left for the node beside a clone. A running test ends at half of it. */
+const RESERVE_BYTES = 2 ** 30;
+
+/**
+ * A VM takes its memory only as it uses it, so all that the running ones may take counts as needed. The limits of
+ * containers often add up to more than a node has, so for them only `shortage` watches what is really free.
+ */
+export async function lackOfRoom(cluster: Cluster, guest: GuestSetup): Promise<string | undefined> {
+  const { here } = cluster;
+  const { freeBytes, totalBytes } = await readMemory(here);
+  const running = await cluster.guests.list(here.name, await listRunning(here));
+  const promised = running.reduce((sum, one) => sum + (one.tool === "qm" ? one.memoryBytes : 0), 0);
+  const spare = Math.max(0, Math.min(freeBytes, totalBytes - promised) - RESERVE_BYTES);
+  const needed = memoryBytesOf({ settings: nextSettings(guest) });
+  if (needed <= spare) return lackOfSpace(here, guest);
+  return `it needs ${size(needed)} of memory, but ${here.name} can spare only ${size(spare)}`;
+}
+
+/** The same while the clone runs. */
+export async function shortage(here: Reader, guest: GuestSetup): Promise<string | undefined> {
+  const { freeBytes } = await readMemory(here);
+  return freeBytes < RESERVE_BYTES / 2 ? `${here.name} ran short of memory` : lackOfSpace(here, guest);
+}
+
+/** A figure that cannot be read counts as 0. ZFS's cache shrinks to its minimum when guests need the memory. */
+async function readMemory(here: Reader) {
+  const texts = await Promise.all([here.text("/proc/meminfo"), here.text("/proc/spl/kstat/zfs/arcstats")]);
+  const figure = (pattern: RegExp) => Number(pattern.exec(texts.join("\n"))?.[1] ?? 0);
+  const cached = Math.max(0, figure(/^size +\d +(\d+)/m) - figure(/^c_min +\d +(\d+)/m));
+  return {
+    freeBytes: 1024 * figure(/^MemAvailable: +(\d+)/m) + cached,
+    totalBytes: 1024 * figure(/^MemTotal: +(\d+)/m),
+  };
+}
+
+async function lackOfSpace(here: Reader, { disks }: GuestSetup): Promise<string | undefined> {
+  const { exitCode, stdout } = await here.run(SPACE_PROBE.argv, { timeoutMs: 30_000 });
+  if (exitCode !== 0) return `the free space on ${here.name} could not be read`;
+  const spaces = parseSpace(stdout);
+  const scarce = disks
+    .flatMap(({ dataset }) => spaces.get(dirname(dataset ?? "")) ?? [])
+    .find((space) => !["ok", "filling"].includes(fillOf(space)));
+  return scarce && describeSpace(here.name, scarce);
+}

@@ -1,0 +1,119 @@
+/**
+ * Scheduled test failovers. When a round is due, the first node queues each guest for the node on which a failover
+ * would start it (round.ts). Each node works through its own entries (service.ts), so a clone never depends on another
+ * node to be stopped. Both happen in a transient unit, which this part starts. The unit takes no lock. It watches for
+ * anything more important (obstacles.ts), and then deletes its clone and leaves the entry for the timer's next run.
+ */
+
+import { clock } from "../../host/clock.ts";
+import { PROGRAM } from "../../host/programs.ts";
+import { commandFailed } from "../../host/run.ts";
+import type { Step } from "../../host/step.ts";
+import { runTransient } from "../../host/transient.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { NO_SCHEDULE, TEST_FAILOVER, TEST_HOOKSCRIPTS } from "../../pve/settings/keys.ts";
+import type { Part } from "../../pve/settings/part.ts";
+import { NO_TEST_TAG, TEST_UNIT, TESTS_STATE } from "../../pve/state/scheduled-tests.ts";
+import { isTesting } from "../../pve/test-failovers.ts";
+import { findLeftovers } from "./leftovers.ts";
+import { clusterObstacle } from "./obstacles.ts";
+import { dutiesOf, editTests, isWanted } from "./round.ts";
+
+export const testFailoverPart: Part = {
+  id: "test-failover",
+  title: "scheduled test failovers",
+  settings: [TEST_FAILOVER, TEST_HOOKSCRIPTS],
+  async plan({ cluster, node, settings }) {
+    const schedule = settings.get(TEST_FAILOVER) ?? NO_SCHEDULE;
+    const tests = await cluster.state(TESTS_STATE).read();
+    const duties = await dutiesOf(cluster, node, tests);
+    if (schedule !== (tests?.nextTests.schedule ?? NO_SCHEDULE) || duties.isClockBehind)
+      return { steps: [reschedule(cluster, schedule)] };
+    const failed =
+      tests?.testResults.flatMap(({ guest, outcome }) => (outcome === "failed" ? guest : [])) ?? [];
+    const unwanted =
+      failed.length > 0 ? (await cluster.guests.list(node, failed)).filter((one) => !isWanted(one)) : [];
+    if (unwanted.length > 0)
+      return { steps: unwanted.map(({ id }) => forgetFailure(cluster, id)), isBookkeeping: true };
+    const isDue = duties.isRoundDue || duties.own.length + duties.orphaned.length > 0;
+    const mayTest = isDue && (await clusterObstacle(cluster)) === undefined;
+    if (!mayTest && (await findLeftovers(cluster, node)).length === 0) return { steps: [] };
+    // A test that waits for the timer's next run is nothing for `doctor` to report.
+    return { steps: (await isTesting(cluster.here)) ? [] : [startUnit(mayTest)], isBookkeeping: mayTest };
+  },
+  async preview({ settings }) {
+    if ((settings.peek(TEST_FAILOVER) ?? NO_SCHEDULE) === NO_SCHEDULE) return [];
+    return [
+      "At each scheduled time, a clone of each replicated guest that starts at boot is booted without a network, " +
+        `and deleted again. To leave a guest out, give it the Proxmox tag ${NO_TEST_TAG}.`,
+      settings.peek(TEST_HOOKSCRIPTS)
+        ? "!! Proxmox runs each hookscript as root when its clone starts and stops. Whatever the script does can " +
+          "affect the node and the real guests."
+        : "No hookscript is run, so the tests do not show whether a guest would fail at one.",
+    ];
+  },
+};
+
+function reschedule(cluster: Cluster, schedule: string): Step {
+  const isOff = schedule === NO_SCHEDULE;
+  const title = isOff ? "end the scheduled test failovers" : `schedule test failovers for "${schedule}"`;
+  return {
+    name: "test failovers",
+    title,
+    usually: "usually 1 s",
+    async do() {
+      const nextTests = { schedule, afterMs: clock.now() };
+      await editTests(cluster, title, (tests) =>
+        isOff ? undefined : { testQueue: [], testResults: [], ...tests, nextTests },
+      );
+      return `test failovers are ${isOff ? "no longer " : ""}scheduled`;
+    },
+  };
+}
+
+function forgetFailure(cluster: Cluster, id: string): Step {
+  const title = `forget the failed test failover of guest ${id}, which is no longer tested`;
+  return {
+    name: `guest ${id}`,
+    title,
+    usually: "usually 1 s",
+    async do() {
+      await editTests(
+        cluster,
+        title,
+        (tests) => tests && { ...tests, testResults: tests.testResults.filter(({ guest }) => guest !== id) },
+      );
+      return `guest ${id} is no longer tested`;
+    },
+  };
+}
+
+function startUnit(mayTest: boolean): Step {
+  const title = mayTest
+    ? "start the test failover that is due"
+    : "clean up after an interrupted test failover";
+  return {
+    name: "test failover",
+    title,
+    usually: "it continues in the background",
+    async do(here) {
+      await here.change({ what: title, undo: `systemctl stop ${TEST_UNIT}` }, (writer) =>
+        runTransient(writer, [PROGRAM, "failover", "--scheduled", "run"], {
+          unit: TEST_UNIT,
+          description: "Scheduled test failover (tailmox)",
+          type: "exec",
+          properties: [
+            "Environment=HOME=/root",
+            // At a shutdown it then ends before /etc/pve does.
+            "After=pve-cluster.service corosync.service",
+            "RuntimeMaxSec=12h",
+            // A clone runs outside the unit, so it would outlive a kill.
+            `ExecStopPost=${PROGRAM} failover --scheduled clean-up`,
+          ],
+          failure: commandFailed(here),
+        }),
+      );
+      return `started ${TEST_UNIT}`;
+    },
+  };
+}

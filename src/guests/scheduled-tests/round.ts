@@ -1,0 +1,147 @@
+/** Decides when a round of scheduled test failovers is due, and keeps its queue and its results. */
+
+import { clock } from "../../host/clock.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { type GuestSetup, isMeantToRun } from "../../pve/guests/guest.ts";
+import { readMembers } from "../../pve/membership.ts";
+import type { PveNode } from "../../pve/nodes.ts";
+import { nextRunMs } from "../../pve/replication/schedule.ts";
+import {
+  NO_TEST_TAG,
+  type ScheduledTests,
+  TESTS_STATE,
+  type TestResult,
+} from "../../pve/state/scheduled-tests.ts";
+import { guestsOn } from "../failover/find.ts";
+import type { Planned } from "../failover/place.ts";
+import { planTests } from "../failover/test-failover.ts";
+
+const DAY_MS = 86_400_000;
+
+/** The nodes that are online, by name. */
+export async function onlineNodes({ here }: Cluster): Promise<string[]> {
+  const nodes = [...((await readMembers(here))?.nodes ?? [])];
+  return nodes.flatMap(([name, { online }]) => (online ? name : [])).sort();
+}
+
+/** Only the first node reads the calendar, because nodes with different clocks or time zones would each start a round. */
+export async function dutiesOf(cluster: Cluster, node: string, tests: ScheduledTests | undefined) {
+  const online = tests ? await onlineNodes(cluster) : [];
+  const queue = tests?.testQueue ?? [];
+  const next = online[0] === node ? tests?.nextTests : undefined;
+  return {
+    isRoundDue: next !== undefined && nextRunMs(next.schedule, next.afterMs) <= clock.now(),
+    /** The last round was recorded by a clock that was far ahead. A smaller error only delays the next one. */
+    isClockBehind: next !== undefined && next.afterMs > clock.now() + DAY_MS,
+    own: queue.filter(({ on }) => on === node),
+    /** The entries of nodes that are offline or have been removed. */
+    orphaned: next ? queue.filter(({ on }) => !online.includes(on)) : [],
+  };
+}
+
+export function editTests(
+  cluster: Cluster,
+  what: string,
+  update: (tests: ScheduledTests | undefined) => ScheduledTests | undefined,
+): Promise<void> {
+  return cluster.state(TESTS_STATE).update({ what, undo: "tailmox config unset test-failover" }, update);
+}
+
+export function isWanted(guest: GuestSetup): boolean {
+  return (
+    isMeantToRun(guest) && !guest.settings.get("tags")?.toLowerCase().split(/[;, ]/).includes(NO_TEST_TAG)
+  );
+}
+
+/** The next round counts from now, so any number of missed times gives one round. */
+export async function beginRound(cluster: Cluster): Promise<void> {
+  const config = await cluster.config();
+  const hosts = [...(await cluster.nodes(await onlineNodes(cluster))).values()];
+  const placed: Planned[] = [];
+  const results: TestResult[] = [];
+  for (const node of config.members.keys()) {
+    const guests = (await guestsOn(config, node)).filter(isWanted);
+    if (guests.length === 0) continue;
+    const sorted = await sortOut(cluster, node, guests, hosts);
+    placed.push(...sorted.testable);
+    results.push(...sorted.results);
+  }
+  const nowMs = clock.now();
+  const fresh = placed.map(({ guest, node }) => ({
+    guest: guest.id,
+    on: node,
+    queuedMs: nowMs,
+    attempts: 0,
+  }));
+  const covered = new Set([...fresh, ...results].map(({ guest }) => guest));
+  await recordResults(cluster, results, ({ nextTests, testQueue, testResults }) => {
+    // What the last round has not reached stays in front, or a short schedule would never get to it.
+    const waiting = testQueue.filter(({ guest, on }) =>
+      fresh.some((one) => one.guest === guest && one.on === on),
+    );
+    return {
+      nextTests: { ...nextTests, afterMs: nowMs },
+      testQueue: [...waiting, ...fresh.filter(({ guest }) => !waiting.some((one) => one.guest === guest))],
+      testResults: testResults.filter(({ guest }) => covered.has(guest)),
+    };
+  });
+}
+
+export function resultOf(guest: string, outcome: TestResult["outcome"], message: string): TestResult {
+  return { guest, outcome, message, atMs: clock.now() };
+}
+
+/**
+ * Places the guests of `node` as a failover without flags would. A guest that it would leave is skipped and not failed,
+ * because the checks of its protection report that already, and at once.
+ */
+export async function sortOut(
+  cluster: Cluster,
+  node: string,
+  guests: readonly GuestSetup[],
+  hosts: readonly PveNode[],
+) {
+  const { placed, left, testable } = await planTests(cluster, [node], hosts, guests, {
+    node,
+    acceptRisks: [],
+    yes: true,
+  });
+  const cloned = testable.filter(({ restore }) => !restore);
+  const reasonFor = ({ guest, restore }: Planned) =>
+    restore
+      ? `it would be restored from a backup, which only a test by hand does: tailmox failover ${node} ${guest.id} --test`
+      : "only disks on ZFS can be cloned";
+  return {
+    testable: cloned,
+    results: [
+      ...left.map(({ guest, why }) => resultOf(guest.id, "skipped", `a failover would not start it: ${why}`)),
+      ...placed
+        .filter((one) => !cloned.includes(one))
+        .map((one) => resultOf(one.guest.id, "skipped", reasonFor(one))),
+    ],
+  };
+}
+
+/** Takes these guests off the queue. A skip does not end the failure of a guest that is still replicated. */
+export async function recordResults(
+  cluster: Cluster,
+  results: readonly TestResult[],
+  prepare = (tests: ScheduledTests) => tests,
+): Promise<void> {
+  const { jobs } = await cluster.config();
+  await editTests(cluster, "record the scheduled test failover", (current) => {
+    if (!current) return undefined;
+    const { nextTests, testQueue, testResults } = prepare(current);
+    const byGuest = new Map(testResults.map((one) => [one.guest, one]));
+    for (const result of results) {
+      const hasFailed = byGuest.get(result.guest)?.outcome === "failed";
+      const isReplicated = jobs.some(({ id }) => id.startsWith(`${result.guest}-`));
+      if (result.outcome !== "skipped" || !hasFailed || !isReplicated) byGuest.set(result.guest, result);
+    }
+    return {
+      nextTests,
+      testQueue: testQueue.filter(({ guest }) => !results.some((one) => one.guest === guest)),
+      testResults: [...byGuest.values()],
+    };
+  });
+}

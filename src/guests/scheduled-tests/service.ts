@@ -1,0 +1,146 @@
+/** The work of the unit that part.ts starts. Its output goes to the journal. */
+
+import { messageOf, UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { listRunning } from "../../pve/membership.ts";
+import { syncNode } from "../../pve/publish-address.ts";
+import { TEST_HOOKSCRIPTS } from "../../pve/settings/keys.ts";
+import { readSettings } from "../../pve/settings/settings.ts";
+import {
+  FIRST_SCHEDULED_VMID,
+  type QueuedTest,
+  TESTS_STATE,
+  type TestResult,
+  testResultOf,
+} from "../../pve/state/scheduled-tests.ts";
+import { isScheduledVmid } from "../../pve/test-failovers.ts";
+import type { Planned } from "../failover/place.ts";
+import { hasCurrentFiles, untilMembershipChanges } from "../failover/records.ts";
+import { BOOT_MS, type GuestResult, testGuest } from "../failover/test-failover.ts";
+import { deleteLeftovers } from "./leftovers.ts";
+import { clusterObstacle, lackOfRoom, lockObstacle, shortage } from "./obstacles.ts";
+import { beginRound, dutiesOf, editTests, isWanted, recordResults, resultOf, sortOut } from "./round.ts";
+
+/** Returns when this node has nothing left to test, or has to wait. */
+export async function runScheduledTests(cluster: Cluster): Promise<void> {
+  for (let isFirst = true; ; isFirst = false) {
+    await deleteLeftovers(cluster);
+    const obstacle =
+      (await clusterObstacle(cluster)) ??
+      ((await hasCurrentFiles(cluster)) ? undefined : "/etc/pve is still being synchronised");
+    if (obstacle !== undefined) return console.log(`The tests wait, because ${obstacle}.`);
+    // A clone has to be deleted in any case, so only the records depend on the membership.
+    const guarded = untilMembershipChanges(cluster);
+    const tests = await cluster.state(TESTS_STATE).read();
+    const {
+      isRoundDue,
+      own: [next],
+      orphaned,
+    } = await dutiesOf(cluster, cluster.here.name, tests);
+    if (isRoundDue && isFirst) await beginRound(guarded);
+    else if (orphaned.length > 0)
+      await recordResults(
+        guarded,
+        orphaned.map(({ guest, on }) => resultOf(guest, "skipped", `${on} was offline`)),
+      );
+    else if (next) {
+      const last = tests?.testResults.find(({ guest }) => guest === next.guest);
+      const result = await testQueued(cluster, guarded, next, last);
+      if (!result) return;
+      console.log(`guest ${result.guest} ${result.outcome}: ${result.message}`);
+      await recordResults(guarded, [result]);
+    } else return;
+  }
+}
+
+/** A clone that crashes its node must not do so after every boot. */
+const MOST_ATTEMPTS = 3;
+
+/** Returns undefined if the test has given way, and is to be repeated. */
+async function testQueued(
+  cluster: Cluster,
+  guarded: Cluster,
+  { guest: id, attempts }: QueuedTest,
+  last: TestResult | undefined,
+): Promise<TestResult | undefined> {
+  const { here } = cluster;
+  const skip = (why: string) => resultOf(id, "skipped", why);
+  if (attempts >= MOST_ATTEMPTS) return skip(`its test on ${here.name} was interrupted ${attempts} times`);
+  const config = await cluster.config();
+  const guest = config.homes.has(id) ? await readSetup(config, id) : undefined;
+  if (!guest || !isWanted(guest) || guest.home === here.name)
+    return skip("it was moved, changed or deleted before its turn");
+  const obstacle = lockObstacle(guest) ?? (await lackOfRoom(cluster, guest));
+  if (obstacle !== undefined) return skip(obstacle);
+  const disturbance = await watchFor(cluster, guest);
+  const {
+    testable: [planned],
+    results,
+  } = await sortOut(cluster, guest.home, [guest], [here]);
+  if (!planned) return results[0];
+  await editTests(guarded, `record the start of the test of guest ${id}`, (tests) => {
+    const count = (one: QueuedTest) => (one.guest === id ? { ...one, attempts: attempts + 1 } : one);
+    return tests && { ...tests, testQueue: tests.testQueue.map(count) };
+  });
+  await syncNode(here);
+  // A slow guest gets the time that it has needed, for example in a test by hand with --boot-timeout.
+  return boot(cluster, planned, Math.max(BOOT_MS, 2 * (last?.startMs ?? 0)), disturbance);
+}
+
+/** Returns a reason to give way. */
+type Disturbance = () => Promise<string | undefined>;
+
+/** This also sees what Proxmox's own tools and HA do. */
+async function watchFor(cluster: Cluster, { id, home }: GuestSetup): Promise<Disturbance> {
+  const before = await listRunning(cluster.here);
+  const find = async () => {
+    const started = (await listRunning(cluster.here)).find(
+      (one) => !before.includes(one) && !isScheduledVmid(one),
+    );
+    if (started !== undefined) return `guest ${started} has started on this node`;
+    const guest = await readSetup(await cluster.config(), id);
+    return guest.home === home ? (lockObstacle(guest) ?? clusterObstacle(cluster)) : "it has moved";
+  };
+  return () => find().catch(messageOf);
+}
+
+async function boot(
+  cluster: Cluster,
+  planned: Planned,
+  waitMs: number,
+  disturbance: Disturbance,
+): Promise<TestResult | undefined> {
+  const { here } = cluster;
+  const { guest } = planned;
+  let givenWay: string | undefined;
+  let lack: string | undefined;
+  const mustEnd = async () => {
+    givenWay ??= await disturbance();
+    lack ??= await shortage(here, guest);
+    return (givenWay ?? lack) !== undefined;
+  };
+  const options = {
+    waitMs,
+    mustEnd,
+    skipHookscripts: (await readSettings(here)).peek(TEST_HOOKSCRIPTS) !== true,
+    // The nodes test at the same time, so each has VMIDs of its own.
+    firstVmid: FIRST_SCHEDULED_VMID + 5 * [...(await cluster.config()).members.keys()].indexOf(here.name),
+  };
+  const results: GuestResult[] = [];
+  try {
+    if (!(await mustEnd())) await testGuest(cluster, planned, options, results).do(here, () => undefined);
+  } catch (error) {
+    if (!(error instanceof UserError)) throw error;
+    // What has failed during a disturbance says nothing about the guest.
+    await mustEnd();
+  }
+  const [result] = results;
+  if (lack !== undefined) return resultOf(guest.id, "skipped", lack);
+  if (givenWay !== undefined || !result) {
+    console.log(`The test of guest ${guest.id} has given way, because ${givenWay}.`);
+    return undefined;
+  }
+  return testResultOf(result, clock.now());
+}

@@ -1,0 +1,121 @@
+/** The last test failover, for `status`, the metrics and the alerts. */
+
+import { counted, longTime } from "../format.ts";
+import { clock } from "../host/clock.ts";
+import type { InspectedCluster } from "../pve/node-facts.ts";
+import { nextRunMs } from "../pve/replication/schedule.ts";
+import {
+  NO_TEST_TAG,
+  type ScheduledTests,
+  TEST_UNIT,
+  type TestResult,
+  testResultOf,
+} from "../pve/state/scheduled-tests.ts";
+import type { Finding } from "./finding.ts";
+
+/** `cluster.testFailover` of `tailmox status --json`. Times are in seconds since 1970. */
+export interface TestFailoverStatus {
+  /** Without a schedule, the results are those of the last `failover --test`. */
+  readonly schedule: string | null;
+  /** The time of the newest result, or null if there is none yet. */
+  readonly time: number | null;
+  readonly ageSeconds: number | null;
+  /** The VMIDs whose turn in the present round has yet to come. */
+  readonly waiting: readonly string[];
+  readonly guests: readonly (Pick<TestResult, "guest" | "outcome" | "message"> & { readonly time: number })[];
+}
+
+/** Returns null if no test has run and none is scheduled. */
+export function testFailoverStatus({ members }: InspectedCluster): TestFailoverStatus | null {
+  const { scheduledTests: tests, failovers } = members.find(({ here }) => here) ?? {};
+  const reports = failovers?.rehearsals ?? [];
+  const byHand = reports
+    .filter(({ atMs }) => atMs === reports.at(-1)?.atMs)
+    .flatMap(({ guests, atMs }) => guests.map((one) => testResultOf(one, atMs)));
+  const results = tests?.testResults.length ? tests.testResults : byHand;
+  if (!tests && results.length === 0) return null;
+  const guests = results.map(({ guest, outcome, message, atMs }) => ({
+    guest,
+    outcome,
+    message,
+    time: Math.floor(atMs / 1000),
+  }));
+  const time = guests.length > 0 ? Math.max(...guests.map((one) => one.time)) : null;
+  return {
+    schedule: tests?.nextTests.schedule ?? null,
+    time,
+    ageSeconds: time && Math.max(0, Math.floor(clock.now() / 1000) - time),
+    waiting: tests?.testQueue.map(({ guest }) => guest) ?? [],
+    guests,
+  };
+}
+
+export function describeTestFailover({ schedule, ageSeconds, guests, waiting }: TestFailoverStatus): string {
+  const queue = waiting.length > 0 ? ` Still to be tested: ${counted(waiting.length, "guest")}.` : "";
+  if (ageSeconds === null)
+    return `No guest has had a test failover yet. The schedule is "${schedule}".${queue}`;
+  const count = (wanted: TestResult["outcome"]) => guests.filter(({ outcome }) => outcome === wanted).length;
+  const others = (["failed", "skipped"] as const)
+    .map((one) => (count(one) > 0 ? `, ${count(one)} ${one}` : ""))
+    .join("");
+  const started = `${count("passed")} of ${counted(guests.length, "guest")} started`;
+  const details = count("skipped") > 0 ? " For the reasons: tailmox failover" : "";
+  return `Last test failover: ${longTime(1000 * ageSeconds)} ago, ${started}${others}.${queue}${details}`;
+}
+
+export function testFailoverFindings({ members }: InspectedCluster): Finding[] {
+  const { scheduledTests: tests, owners } = members.find(({ here }) => here) ?? {};
+  if (!tests) return [];
+  const results = tests.testResults.filter(({ guest }) => owners?.has(guest) !== false);
+  const isUseless = tests.testQueue.length === 0 && results.every(({ outcome }) => outcome === "skipped");
+  return [
+    ...results
+      .filter(({ outcome }) => outcome === "failed")
+      .map((one) => failed(one, owners?.get(one.guest))),
+    ...(isUseless ? results.slice(0, 1).map(allSkipped) : []),
+    ...overdue(tests),
+  ];
+}
+
+const DANGER = { level: "danger", members: [] } as const;
+
+function failed({ guest, message }: TestResult, home = "NODE"): Finding {
+  return {
+    ...DANGER,
+    id: "test-failover-failed",
+    guest,
+    what: `guest ${guest} failed its test failover: ${message}`,
+    why: "It may not start in a real failover either.",
+    fix:
+      `correct the cause, then repeat the test: tailmox failover ${home} ${guest} --test --boot-timeout 10m. ` +
+      `If the guest cannot boot in isolation, give it the Proxmox tag ${NO_TEST_TAG}`,
+  };
+}
+
+function allSkipped({ guest, message }: TestResult): Finding {
+  return {
+    ...DANGER,
+    id: "test-failover-skipped",
+    what: "the scheduled test failover had to skip every guest",
+    why: `It shows nothing about a failover. Guest ${guest} was skipped because ${message}.`,
+    fix: "correct the causes that tailmox failover lists, or end the tests: tailmox config unset test-failover",
+  };
+}
+
+/** It allows for a night's maintenance, and for nodes in different time zones. */
+const OVERDUE_MS = 24 * 3_600_000;
+
+function overdue({ nextTests, testQueue }: ScheduledTests): Finding[] {
+  const isLate = (ms: number) => clock.now() - ms > OVERDUE_MS;
+  const nodes = [...new Set(testQueue.filter(({ queuedMs }) => isLate(queuedMs)).map(({ on }) => on))];
+  if (nodes.length === 0 && !isLate(nextRunMs(nextTests.schedule, nextTests.afterMs))) return [];
+  return [
+    {
+      ...DANGER,
+      id: "test-failover-overdue",
+      what: "the scheduled test failover is more than a day overdue",
+      why: "Tests wait during an outage, a failover, an upgrade or a command, and do not run on a node with an older tailmox.",
+      fix: `resolve the other findings of tailmox doctor, and update tailmox on all nodes. Otherwise, on ${nodes.join(" and ") || "each node"}: journalctl -u ${TEST_UNIT} -n 30`,
+    },
+  ];
+}
