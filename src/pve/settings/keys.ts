@@ -1,8 +1,8 @@
 /** Declares every setting of the cluster. `tailmox config` and the table in docs/settings.md are derived from it. */
 
 import { z } from "zod";
-import { parseDuration } from "../../host/duration.ts";
 import { clock } from "../../host/clock.ts";
+import { parseDuration } from "../../host/duration.ts";
 import { scheduleError } from "../replication/schedule.ts";
 import type { Setting } from "./settings.ts";
 import { urlList } from "./urls.ts";
