@@ -49,4 +49,8 @@ fi
 # shellcheck disable=SC2086 # It is one option or empty.
 apt-get install --yes $older "$new/$deb"
 echo
-echo "Next: tailmox up --dry-run     (shows the plan and changes nothing)"
+if [ -e /etc/systemd/system/tailmox-config.timer ]; then
+  echo "The scripts and services of tailmox on this host are updated in the background."
+else
+  echo "Next: tailmox up --dry-run     (shows the plan and changes nothing)"
+fi

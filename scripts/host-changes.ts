@@ -1,7 +1,8 @@
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { isClusterWide } from "../src/host/state-file.ts";
-import { FILES, type Installed } from "../src/pve/state/registry.ts";
+import type { Installed } from "../src/pve/state/installed.ts";
+import { FILES } from "../src/pve/state/registry.ts";
 import { PERMANENT_UNITS, TEMPORARY_UNITS } from "../src/pve/state/units.ts";
 
 /** docs/host-changes.md, with its tables of units and files written again from the registry. */

@@ -16,6 +16,7 @@ import { openCluster } from "../pve/cluster.ts";
 import { onOrOff, SITE } from "../pve/settings/keys.ts";
 import { forNode } from "../pve/settings/settings.ts";
 import { shortfallsOf } from "../pve/settings/steps.ts";
+import { startAfterUpdate } from "../pve/settings/timer.ts";
 import { type ApplyOptions, applySettings } from "../settings/apply.ts";
 import { applyNow, changeSetting, parseValue } from "../settings/change.ts";
 import { listSettings, readKnownSettings, settingLines } from "../settings/list.ts";
@@ -123,6 +124,8 @@ const applyCommand = defineCommand({
   summary: "Make all nodes match the settings now.",
   flags: {
     ...changeFlags,
+    // The package and `copyProgram` use this one.
+    updated: ["--updated", ""],
     // These act on this node only. The timer uses the first, and src/pve/settings/steps.ts the others.
     service: ["--service", ""],
     compare: ["--compare", ""],
@@ -137,6 +140,10 @@ Examples:
   tailmox config apply`,
   async run(flags) {
     assertRoot();
+    if (flags.updated) {
+      if (!flags.dryRun) await startAfterUpdate(await ownHost(openGate(serviceJournal), noJournal));
+      return 0;
+    }
     if (flags.service || flags.compare || flags.caller !== undefined)
       return applyHere({ ...flags, compare: flags.compare || flags.dryRun });
     return changeHere("tailmox config apply", flags, async (context) => {

@@ -5,3 +5,4 @@ export { planMigrations } from "./migrate/migrate.ts";
 export { findMigrations, type Migration, type MigrationRequest } from "./migrate/plan.ts";
 export { switchNetwork } from "./network/switch.ts";
 export { testFailoverPart } from "./scheduled-tests/part.ts";
+export { servicesPart } from "./services-part.ts";

@@ -108,6 +108,11 @@ export async function hasCurrentProgram(host: Reader): Promise<boolean> {
   return version !== undefined && Bun.semver.order(version, VERSION) >= 0;
 }
 
+/** Whether the host has exactly this version. The scripts of one release must not call the executable of another. */
+export async function isInstalledProgram(host: Reader): Promise<boolean> {
+  return (await versionThere(host)) === VERSION;
+}
+
 /** Returns the step that installs this version of tailmox on a host, unless that is unnecessary. */
 export async function programSteps(host: Host): Promise<Step[]> {
   if (await hasCurrentProgram(host)) return [];
@@ -179,6 +184,10 @@ export async function copyProgram(host: Host, { path }: Program, version: string
       fix: "check whether that host's disk is full, then run the same command again",
     });
   }
+  // As in packaging/postinst, a failure is no reason to stop: `doctor` shows what is outdated.
+  await host.change({ what: "start the update of tailmox's services", undo: "nothing" }, (writer) =>
+    writer.run([PROGRAM, "config", "apply", "--updated"], { timeoutMs: 30_000 }),
+  );
 }
 
 /** Compression halves the size, which matters on a slow uplink. Each executable is compressed only once. */

@@ -73,6 +73,7 @@ const READING: readonly (readonly string[])[] = [
   ["journalctl", "--no-pager"],
   ["nft", "-json", "list", "table", "bridge", "tailmox_learn"],
   ["nft", "list", "tables"],
+  ["pgrep", "--parent"],
   ["ping", "-n"],
   ["pve8to9"],
   ["pvecm", "nodes"],

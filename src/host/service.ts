@@ -3,6 +3,7 @@ import type { Host } from "./host.ts";
 import { type Journal, noJournal } from "./log.ts";
 import { PROGRAM } from "./programs.ts";
 import { type Failure, runOrThrow } from "./run.ts";
+import { runsReplacedProgram } from "./running-unit.ts";
 import { installUnit, removeUnit, unitFile, unitPath } from "./unit.ts";
 
 /** A unit that runs `tailmox COMMAND --service`, also after a reboot, until its work is done. */
@@ -36,11 +37,26 @@ WantedBy=multi-user.target
 `;
 }
 
-export async function startService(host: Host, service: Service): Promise<void> {
+export function startService(host: Host, service: Service): Promise<void> {
+  return install(host, "start", service);
+}
+
+/** Whether it is installed with the unit of another release, or runs a replaced executable. */
+export async function isOutdated(host: Host, service: Service): Promise<boolean> {
+  const text = await host.text(unitPath(service.unit));
+  return text !== undefined && (text !== unitText(service) || runsReplacedProgram(host, service.unit));
+}
+
+/** If the service has just removed itself, this brings it back, and it removes itself again. */
+export function updateService(host: Host, service: Service): Promise<void> {
+  return install(host, "restart", service);
+}
+
+async function install(host: Host, verb: "start" | "restart", service: Service): Promise<void> {
   const { unit } = service;
   const file = unitFile(unit, unitText(service));
-  await host.change({ what: `start ${unit}`, undo: `systemctl disable --now ${unit}` }, (writer) =>
-    installUnit(writer, { files: [file], enable: [file], start: [unit], failure }),
+  await host.change({ what: `${verb} ${unit}`, undo: `systemctl disable --now ${unit}` }, (writer) =>
+    installUnit(writer, { files: [file], enable: [file], [verb]: [unit], failure }),
   );
 }
 

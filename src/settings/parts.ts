@@ -1,11 +1,16 @@
-import { testFailoverPart } from "../guests/index.ts";
+import { servicesPart, testFailoverPart } from "../guests/index.ts";
+import { corosyncPart } from "../membership/index.ts";
 import type { Part } from "../pve/settings/part.ts";
 import { sitesPart } from "../pve/sites/part.ts";
 import { storagesPart } from "../pve/storages/part.ts";
+import { protectionPart } from "../pve/zfs/protection-part.ts";
 
 /** The parts of the step that applies the settings, in the order in which they run. */
 export const PARTS: readonly Part[] = [
   // The files and services of the installed release come first, because they protect data.
+  protectionPart,
+  servicesPart,
+  corosyncPart,
 
   // The sites, on which the later parts depend.
   sitesPart,

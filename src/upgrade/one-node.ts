@@ -1,16 +1,13 @@
 import { reasonOf, UserError } from "../errors.ts";
 import { timeSpan } from "../format.ts";
-import { isInstalled } from "../health/index.ts";
 import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { copyProgram, programFor } from "../host/program.ts";
-import { PROGRAM } from "../host/programs.ts";
 import { poll } from "../host/run.ts";
 import { isActive } from "../host/unit.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import { isQuorate } from "../pve/corosync/runtime.ts";
 import { recordLeftOff } from "../pve/state/migration.ts";
-import { NETWORK_UNIT } from "../pve/state/network-status.ts";
 import type { UpgradeCheckpoint } from "../pve/state/upgrade.ts";
 import { votesOf } from "../pve/votes.ts";
 import { VERSION } from "../version.ts";
@@ -77,22 +74,9 @@ async function install(work: Work, host: Host, { node, moving }: UpgradeCheckpoi
   }
   assertNotStopped();
   await installUpdates(host, updates.unfinished.length > 0, onProgress);
-  if (updates.oldTailmox !== undefined) await renewTailmox(host, onProgress);
-}
-
-/** Replaces the node's tailmox and restarts its monitor and its network service, as the package would. */
-async function renewTailmox(host: Host, onProgress: Work["onProgress"]): Promise<void> {
+  if (updates.oldTailmox === undefined) return;
   onProgress(`copying tailmox ${VERSION}`);
   await copyProgram(host, await programFor(host), VERSION);
-  if (await isActive(host, NETWORK_UNIT)) {
-    await host.change({ what: "restart the network service", undo: "nothing" }, (writer) =>
-      writer.run(["systemctl", "restart", NETWORK_UNIT], { timeoutMs: 60_000 }),
-    );
-  }
-  if (!(await isInstalled(host))) return;
-  await host.change({ what: "restart the monitor", undo: "nothing" }, (writer) =>
-    writer.run([PROGRAM, "monitor", "on", "--yes"], { timeoutMs: 180_000 }),
-  );
 }
 
 /**

@@ -9,6 +9,7 @@ import { openGate } from "../../src/host/gate.ts";
 import { noJournal } from "../../src/host/log.ts";
 import { formatState } from "../../src/host/state-file.ts";
 import type { Ask, Ui } from "../../src/host/ui.ts";
+import { DROP_IN_FILES } from "../../src/membership/steps/corosync-drop-in.ts";
 import { type Cluster, openCluster } from "../../src/pve/cluster.ts";
 import type { Applied } from "../../src/pve/state/applied.ts";
 import { NETWORK_FILE, NETWORK_STATE } from "../../src/pve/state/network.ts";
@@ -49,7 +50,7 @@ export interface Layout {
   readonly qdevice?: boolean;
   /** corosync and Proxmox use the nodes' LAN addresses. */
   readonly onLan?: boolean;
-  /** Whether tailmox-protect.service is installed, as `tailmox up` leaves it. The default is true. */
+  /** Whether the protection, the timer and the drop-in are installed, as `tailmox up` leaves them. The default is true. */
   readonly isProtected?: boolean;
   /** The nodes of each site. The sites have 192.168.1.0/24, 192.168.2.0/24 and so on. The default is one site. */
   readonly sites?: readonly (readonly string[])[];
@@ -129,6 +130,7 @@ export class Simulator extends World {
     standalone = 0,
     qdevice = false,
     onLan = false,
+    isProtected = true,
     namedSites,
     sites = Object.values(namedSites ?? {}),
     equalSubnets,
@@ -150,6 +152,7 @@ export class Simulator extends World {
         Object.assign(node, { db: shared, ring });
         node.files.set("/etc/corosync/corosync.conf", conf).set("/etc/corosync/authkey", "key");
         node.files.set("/etc/hosts", hosts);
+        if (isProtected && !onLan) for (const [path, text] of DROP_IN_FILES) node.files.set(path, text);
       } else {
         node.stopped.add("corosync");
         node.files.set("/etc/hosts", `${node.lanAddress} ${node.name}\n`);

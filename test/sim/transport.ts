@@ -12,6 +12,7 @@ import { FAULT_TEXT, faults, resultOf } from "./faults.ts";
 import { passesFirewall } from "./firewall.ts";
 import { meters } from "./meter.ts";
 import { processFile } from "./processes.ts";
+import { replaceProgram } from "./programs/systemd.ts";
 import { receiveStream, sendStream } from "./programs/zfs-streams.ts";
 import { acceptsConnection, openSession, REFUSED } from "./sshd.ts";
 import { type Call, Exit, type Process, type SimNode } from "./world.ts";
@@ -167,6 +168,7 @@ export function transportOf(
     await onFiles(path, (node) => {
       log.push(`${node.name}: ${verb} ${path}`);
       node.write(path, text);
+      if (path.endsWith(".sh")) replaceProgram(node, path);
     });
     caller.afterChange?.();
     await ifAlive(undefined);

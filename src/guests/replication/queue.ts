@@ -7,7 +7,7 @@ import { isSameReplica } from "../../pve/replication/jobs.ts";
 import { writeState } from "../../pve/state/access.ts";
 import { type InitialSync, QUEUE_FILE, QUEUE_STATE } from "../../pve/state/initial-syncs.ts";
 
-const SERVICE: Service = {
+export const SERVICE: Service = {
   unit: "tailmox-copy.service",
   command: "copy",
   description: "Sends first copies of guests to other members",

@@ -1,9 +1,9 @@
 import type { Host, Reader } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import { hasFiles, installUnit, removeUnit } from "../../host/unit.ts";
+import { DROP_IN_PATH } from "../../pve/settings/managed.ts";
 import newestConf from "./newest-conf.sh" with { type: "text" };
 
-export const DROP_IN_PATH = "/etc/systemd/system/corosync.service.d/tailmox.conf";
 /** The script can be in the same directory, because systemd reads only the files that end in .conf. */
 const SCRIPT_PATH = "/etc/systemd/system/corosync.service.d/tailmox-newest-conf";
 
@@ -18,7 +18,7 @@ export function corosyncOrder(): Step {
     title: "install a systemd drop-in for corosync",
     why: "at boot, it fetches the newest corosync.conf from the other nodes; at shutdown, corosync stops before Tailscale",
     usually: "usually 1 s",
-    check: (host) => hasFiles(host, FILES),
+    check: hasCurrentDropIn,
     do: async (host) => {
       const undo = `rm ${DROP_IN_PATH} ${SCRIPT_PATH}`;
       await host.change({ what: `write ${DROP_IN_PATH}`, undo }, (writer) =>
@@ -33,6 +33,10 @@ export function removeDropIn(host: Host): Promise<void> {
   return host.change({ what: `remove ${DROP_IN_PATH}`, undo: "tailmox up" }, (writer) =>
     removeUnit(writer, { files: [SCRIPT_PATH, DROP_IN_PATH] }),
   );
+}
+
+export function hasCurrentDropIn(host: Reader): Promise<boolean> {
+  return hasFiles(host, FILES);
 }
 
 /** Reports whether any version of tailmox has installed the drop-in. */
@@ -67,7 +71,7 @@ TimeoutStartSec=180
  * Nodes are authenticated with their SSH host keys in /etc/pve. A power failure soon after a join can lose such a key,
  * and nothing restores it before corosync runs, so the script does not wait for that node.
  *
- * The installed file is compared with this text, so any edit makes `up` install it again.
+ * The installed file is compared with this text, so any edit reaches the nodes with the next update.
  */
 export const NEWEST_CONF = newestConf;
 

@@ -1,10 +1,18 @@
 import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
-import { formatLanFallback, LAN_FALLBACK_FILE, type LanFallback } from "../../host/lan-fallback-file.ts";
+import {
+  formatLanFallback,
+  LAN_FALLBACK_FILE,
+  type LanFallback,
+  ON_LAN_MARK,
+} from "../../host/lan-fallback-file.ts";
 import { readHomeLan } from "../../host/network.ts";
 import type { Failure } from "../../host/run.ts";
+import { runsReplacedScript } from "../../host/running-unit.ts";
 import type { Step } from "../../host/step.ts";
 import { hasFiles, installUnit, isActive, removeUnit, unitFile, unitPath } from "../../host/unit.ts";
+import { LOCAL_CONF } from "../../pve/corosync/files.ts";
+import { isQuorate, STATS_QUERY } from "../../pve/corosync/runtime.ts";
 import lanFallback from "./lan-fallback.sh" with { type: "text" };
 
 /** A node with its tailnet address, and a root connection if it is reachable. */
@@ -76,6 +84,38 @@ function install(host: Host, text: string): Promise<void> {
   );
 }
 
+/** Plans the update of an installed fallback. It keeps its addresses, and stays off if the owner has stopped it. */
+export async function lanFallbackUpdate(here: Reader): Promise<Step[]> {
+  const isDue =
+    (await here.text(UNIT_PATH)) !== undefined &&
+    (!(await hasFiles(here, FILES)) || (await runsReplacedScript(here, UNIT, SCRIPT_PATH))) &&
+    (await isAtRest(here));
+  const step: Step = {
+    name: "LAN fallback",
+    title: `update ${UNIT}`,
+    usually: "usually 2 s",
+    do: async (host) => {
+      const restart = (await isActive(host, UNIT)) ? [UNIT] : [];
+      await host.change({ what: `update ${UNIT}`, undo: "nothing" }, (writer) =>
+        installUnit(writer, { files: FILES, restart, failure: commandFailed }),
+      );
+      return "updated";
+    },
+  };
+  return isDue ? [step] : [];
+}
+
+/** Whether the script neither uses the LAN nor counts the minute before it does. A restart could forget both. */
+async function isAtRest(here: Reader): Promise<boolean> {
+  const conf = await here.text(LOCAL_CONF);
+  if (conf === undefined) return true;
+  if (ON_LAN_MARK.test(conf) || !(await isQuorate(here))) return false;
+  // pmxcfs removes the mark whenever nodes meet. Until the script restores it, only corosync knows of the link.
+  const { exitCode, stdout } = await here.run(STATS_QUERY, { timeoutMs: 10_000 });
+  const links = [...stdout.matchAll(/\.link(\d)\.connected /g)];
+  return exitCode === 0 && links.every(([, link]) => link === "0" || conf.includes(`ring${link}_addr`));
+}
+
 /** The unit is checked too, because purging an earlier package deleted the configuration and left the unit behind. */
 export async function hasLanFallback(host: Pick<Reader, "text">): Promise<boolean> {
   const texts = await Promise.all([LAN_FALLBACK_FILE, UNIT_PATH, SCRIPT_PATH].map((path) => host.text(path)));
@@ -129,7 +169,7 @@ WantedBy=multi-user.target
  * - The site has a majority of the votes.
  *
  * It runs permanently, because a node that still has its tailnet must cooperate with one that has booted without it.
- * The installed file is compared with this text, so any edit makes `up` install it again.
+ * The installed file is compared with this text, so any edit reaches the nodes with the next update.
  */
 export const LAN_FALLBACK_SCRIPT = lanFallback;
 

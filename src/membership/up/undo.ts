@@ -18,6 +18,7 @@ import { readMembership } from "../../pve/membership.ts";
 import { type LocalNode, readLocalNode } from "../../pve/node.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
 import { hasSnippetTimer, removeSnippetTimer } from "../../pve/replication/snippets.ts";
+import { hasTimer, installTimer, removeTimer } from "../../pve/settings/timer.ts";
 import { SHAPER } from "../../pve/state/bandwidth.ts";
 import { planStateUndo } from "../../pve/state/clean-up.ts";
 import { readLanRecord, readLanState } from "../../pve/state/lan-move.ts";
@@ -114,7 +115,9 @@ async function planUndo(
   // old address again.
   const wasInterrupted = !hosts && hasOrder && publish && !(await publish.check?.(host));
   return [
-    // This comes first, because it refuses while a ZFS hold is still needed.
+    // The timer would install things again after an interrupted undo.
+    ...((await hasTimer(host)) ? [TIMER] : []),
+    // This comes next, because it refuses while a ZFS hold is still needed.
     ...((await hasProtection(host)) ? [PROTECTION] : []),
     ...((await monitor.check?.(host)) ? [] : [monitor]),
     ...((await hasSnippetTimer(host)) ? [SNIPPET_TIMER] : []),
@@ -179,7 +182,21 @@ function removing(path: string) {
     host.change({ what: `remove ${path}`, undo: "tailmox up" }, (writer) => writer.remove(path));
 }
 
-const PROTECTION = revertStep(removeProtection, {
+/** A protection that has to stay keeps the timer that maintains it. */
+async function removeProtectionOrKeepTimer(host: Host): Promise<void> {
+  try {
+    await removeProtection(host);
+  } catch (error) {
+    await installTimer(host);
+    throw error;
+  }
+}
+
+const TIMER = revertStep(removeTimer, {
+  name: "settings timer",
+  title: "remove the timer that applies the cluster's settings",
+});
+const PROTECTION = revertStep(removeProtectionOrKeepTimer, {
   name: "data protection",
   title: "remove the service that protects unreplicated data, and release its ZFS holds",
   usually: "usually 2 s",

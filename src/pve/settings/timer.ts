@@ -1,11 +1,14 @@
 /** The units that apply the cluster's settings on a node after a boot, and then every few minutes. */
 
+import type { Host, Reader } from "../../host/host.ts";
 import { PROGRAM } from "../../host/programs.ts";
-import { unitFile } from "../../host/unit.ts";
-import { CONFIG_TIMER, CONFIG_UNIT } from "../state/applied.ts";
+import { commandFailed, runOrThrow } from "../../host/run.ts";
+import { hasFiles, installUnit, isActive, removeUnit, stopUnit, unitFile } from "../../host/unit.ts";
+import { APPLIED_STATE, CONFIG_TIMER, CONFIG_UNIT } from "../state/applied.ts";
+import { isManaged } from "./managed.ts";
 
 /** The log levels keep systemd's own lines about each run out of the journal. */
-export const CONFIG_SERVICE_FILE = unitFile(
+const CONFIG_SERVICE_FILE = unitFile(
   CONFIG_UNIT,
   `# Written by tailmox. See: tailmox help settings
 [Unit]
@@ -26,7 +29,7 @@ LogLevelMax=notice
 );
 
 /** Its times are monotonic, so a wrong clock cannot hold it up. */
-export const CONFIG_TIMER_FILE = unitFile(
+const CONFIG_TIMER_FILE = unitFile(
   CONFIG_TIMER,
   `# Written by tailmox. See: tailmox help settings
 [Unit]
@@ -41,3 +44,44 @@ AccuracySec=10s
 WantedBy=timers.target
 `,
 );
+
+const FILES = [CONFIG_SERVICE_FILE, CONFIG_TIMER_FILE];
+
+export async function hasTimer(host: Reader): Promise<boolean> {
+  return (await host.text(CONFIG_SERVICE_FILE.path)) !== undefined;
+}
+
+export async function hasCurrentTimer(host: Reader): Promise<boolean> {
+  return (await hasFiles(host, FILES)) && isActive(host, CONFIG_TIMER);
+}
+
+/** Changes nothing if the timer is current. */
+export async function installTimer(host: Host): Promise<void> {
+  if (await hasCurrentTimer(host)) return;
+  const change = { what: `start ${CONFIG_TIMER}`, undo: `systemctl disable --now ${CONFIG_TIMER}` };
+  await host.change(change, (writer) =>
+    installUnit(writer, { files: FILES, enable: [CONFIG_TIMER_FILE], start: [CONFIG_TIMER] }),
+  );
+}
+
+export function removeTimer(host: Host): Promise<void> {
+  return host.change({ what: `remove ${CONFIG_TIMER}`, undo: "tailmox up" }, (writer) =>
+    removeUnit(writer, {
+      disable: [CONFIG_TIMER],
+      cleanUp: () => stopUnit(writer, CONFIG_UNIT),
+      files: [APPLIED_STATE.path, CONFIG_TIMER_FILE.path, CONFIG_SERVICE_FILE.path],
+    }),
+  );
+}
+
+/**
+ * Starts the step in the background after the executable has been replaced. The timer is installed even while a command
+ * is running, because the step then gives way, and nothing else would start it again.
+ */
+export async function startAfterUpdate(here: Host): Promise<void> {
+  if (!(await isManaged(here, here.name))) return;
+  await installTimer(here);
+  await here.change({ what: `start ${CONFIG_UNIT}`, undo: "nothing" }, (writer) =>
+    runOrThrow(writer, ["systemctl", "start", "--no-block", CONFIG_UNIT], commandFailed(here)),
+  );
+}

@@ -1,6 +1,6 @@
 /** What `leave`, `undo` and `support` do with the files of the registry. */
 
-import { basename } from "node:path";
+import { basename, dirname } from "node:path";
 import type { Probe } from "../../host/gather.ts";
 import type { Reader } from "../../host/host.ts";
 import { isClusterWide, stateError, usableState } from "../../host/state-file.ts";
@@ -62,9 +62,10 @@ export async function planStateUndo(
   const revert = await readMigrationRevert(reader);
   const warnings = revert.kind === "unknown" ? [revert.warning] : [];
   if (isInCluster) return { steps: [], warnings: revert.kind === "revert" ? [STAYS_IN_CLUSTER] : warnings };
-  const names = await reader.list("/etc/pve");
-  const paths = pathsDeletedBy("undo")
-    .filter((path) => isClusterWide({ path }) && names.includes(basename(path)))
+  const declared = pathsDeletedBy("undo").filter((path) => isClusterWide({ path }));
+  const neighbours = await Promise.all(declared.map((path) => reader.list(dirname(path))));
+  const paths = declared
+    .filter((path, index) => neighbours[index]?.includes(basename(path)))
     .filter((path) => path !== BANDWIDTH_FILE || revert.kind !== "unknown");
   if (paths.length === 0) return { steps: [], warnings };
   const step: Step = {

@@ -4,7 +4,6 @@
  * code names a path or a unit that is missing here, or if packaging/postrm disagrees.
  */
 
-import type { StateFile } from "../../host/state-file.ts";
 import { ADJUSTMENTS_STATE } from "./adjustments.ts";
 import { APPLIED_STATE } from "./applied.ts";
 import { BANDWIDTH_STATE } from "./bandwidth.ts";
@@ -15,6 +14,7 @@ import { FAILOVERS_STATE } from "./failovers.ts";
 import { HOLDS_STATE } from "./holds.ts";
 import { IMPORT_STATE } from "./imports.ts";
 import { QUEUE_STATE } from "./initial-syncs.ts";
+import type { Installed } from "./installed.ts";
 import { ARMED_STATE, REPORT_STATE } from "./join-guard.ts";
 import { LAN_STATE } from "./lan-move.ts";
 import { LEAVE_STATE } from "./leave.ts";
@@ -36,32 +36,6 @@ import { STORAGES_STATE } from "./storages.ts";
 import { SWITCHES_STATE } from "./switches.ts";
 import { TUNE_STATE } from "./tune.ts";
 import { TRIAL_STATE, UPGRADE_STATE } from "./upgrade.ts";
-
-/** Files or units that are created and removed together. */
-export interface Installed {
-  /**
-   * Absolute paths or unit names. A word in capitals is a placeholder, and a directory includes its contents. Paths below
-   * /etc/pve are cluster-wide, and all others belong to one node.
-   */
-  readonly names: readonly string[];
-  /** This and the next two fields are Markdown for the manual. */
-  readonly purpose: string;
-  readonly createdBy: string;
-  /** What removes it, apart from `leave`, `undo` and apt. */
-  readonly removedBy?: string;
-  /** "delete" makes the command delete it. "step" means that a dedicated step of the command removes it. */
-  readonly leave?: "delete" | "step";
-  /** As for `leave`. It deletes cluster-wide files only on a host that is in no cluster. */
-  readonly undo?: "delete" | "step";
-  /** Whether `apt remove` or only `apt purge` deletes it. */
-  readonly apt?: "remove" | "purge";
-  /** The state file among these paths, with its schema. It has the version STATE_VERSION. */
-  readonly state?: StateFile<unknown>;
-  /** Why recorded data in these files cannot carry a version. */
-  readonly unversioned?: string;
-  /** `tailmox support` includes the state file, or else the first path. It must contain no secrets and no settings of users. */
-  readonly isShareable?: true;
-}
 
 const READ_BY_SCRIPT =
   "An installed script, which may be of an earlier release, takes every line for an entry.";
@@ -348,7 +322,7 @@ export const FILES: readonly Installed[] = [
     createdBy: "`tailmox-config.service`",
     removedBy: "The same service once nothing remains, or a reboot",
     leave: "delete",
-    undo: "delete",
+    undo: "step",
     state: APPLIED_STATE,
     isShareable: true,
   },

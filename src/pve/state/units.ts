@@ -1,12 +1,20 @@
-import type { Installed } from "./registry.ts";
+import type { Installed } from "./installed.ts";
 
 /** The part of the registry with the units that stay in /etc/systemd/system. */
 export const PERMANENT_UNITS: readonly Installed[] = [
   {
+    names: ["tailmox-config.timer", "tailmox-config.service"],
+    purpose:
+      "Make the node match the cluster's [settings](settings.md) and the installed release, after a boot and every 5 minutes.",
+    createdBy: "With `tailmox-protect.service`, and by an update on a host that has any of these units",
+    undo: "step",
+    apt: "remove",
+  },
+  {
     names: ["tailmox-protect.service"],
     purpose:
       "Puts ZFS holds on replicated volumes at boot, after a loss of quorum and after a failover. It starts before sshd. It also keeps copies of `/etc/pve` while nodes are missing.",
-    createdBy: "`up`, `replicate`, `failover` and `doctor --fix`",
+    createdBy: "`up`, `replicate`, `failover` and `tailmox-config.service`",
     undo: "step",
     apt: "remove",
   },

@@ -6,6 +6,7 @@
 #   hold     takes the holds that this boot still lacks
 #   watch    takes them again when quorum is lost, or when a guest changes its node without a migration
 #            and keeps copies of /etc/pve while nodes are missing (periods.pl)
+#   note     records where the guests are, for the next "watch"
 #   remove   uninstalls the protection; on a cluster node it refuses while there are holds
 
 # The tests run this script against a directory of their own.
@@ -138,7 +139,11 @@ copy() {
   done
 }
 
+# A guest may change its node while the service restarts, so the next watcher begins with the last view that was handled.
+note() { (umask 077; mkdir -p "$run") && echo "$1" >"$run/guest-view.new" && mv "$run/guest-view.new" "$run/guest-view"; }
+
 watch() {
+  noted=$(cat "$run/guest-view" 2>/dev/null)
   copy &
   start_comparison
   last='' misses=0 round=0
@@ -148,7 +153,7 @@ watch() {
       misses=0
       if [ "$view" != "$last" ]; then
         remember "$view"
-        taken=$(taken_guests "$last" "$view" | paste -s -d '|' -)
+        taken=$(taken_guests "${last:-$noted}" "$view" | paste -s -d '|' -)
         if [ -n "$taken" ]; then
           echo "holding the volumes of guests that changed their node without a migration: $taken"
           hold_again "$taken"
@@ -157,6 +162,7 @@ watch() {
           start_comparison
         fi
         last=$view
+        note "$view"
       fi
       [ ! -e "$run/lost-period" ] || systemctl start --no-block $compare
     elif is_clustered; then
@@ -204,7 +210,7 @@ remove() {
   systemctl disable --quiet tailmox-protect.service
   units=$root/etc/systemd/system
   rm -f "$units/tailmox-protect.service" "$units/$compare" "$known" "$run/held-pools" "$run/hold-errors" "$run/holds.json"
-  rm -rf "$periods" "$periods.pl" "$run/pve-view" "$run/lost-period" "$run/copy-errors" "$run/periods.lock"
+  rm -rf "$periods" "$periods.pl" "$run/pve-view" "$run/lost-period" "$run/copy-errors" "$run/periods.lock" "$run/guest-view"
   # In a cluster, the marks of the other nodes have to stay.
   is_clustered || timeout 10 find "$root/etc/pve/priv" -maxdepth 1 -name 'tailmox-period-*' -delete 2>/dev/null
   systemctl daemon-reload
@@ -213,6 +219,7 @@ remove() {
 
 case $1 in
   hold) hold_remaining; [ ! -s "$run/hold-errors" ] || { cat "$run/hold-errors" >&2; exit 1; } ;;
+  note) note "$(read_view)" ;;
   watch | remove) "$1" ;;
-  *) echo "usage: $0 hold|watch|remove" >&2; exit 2 ;;
+  *) echo "usage: $0 hold|watch|note|remove" >&2; exit 2 ;;
 esac

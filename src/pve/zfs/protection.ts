@@ -1,12 +1,15 @@
 import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
-import type { Argv, Host, Reader } from "../../host/host.ts";
+import { clock } from "../../host/clock.ts";
+import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { copyProgram, hasCurrentProgram, programFor, versionThere } from "../../host/program.ts";
 import { PROGRAM } from "../../host/programs.ts";
-import type { Failure } from "../../host/run.ts";
+import { type Failure, runOrThrow } from "../../host/run.ts";
+import { runsReplacedScript } from "../../host/running-unit.ts";
 import type { Step } from "../../host/step.ts";
 import { hasFiles, installUnit, isActive, unitFile } from "../../host/unit.ts";
 import { VERSION } from "../../version.ts";
+import { hasCurrentTimer, installTimer } from "../settings/timer.ts";
 import PERIODS_TEXT from "../split/periods.pl" with { type: "text" };
 import { PERIODS_SCRIPT } from "../split/periods.ts";
 import SCRIPT from "./protect.sh" with { type: "text" };
@@ -28,6 +31,7 @@ export const COPY_ERRORS_FILE = "/run/tailmox/copy-errors";
 export const LIST_POOLS: Argv = ["zfs", "list", "-H", "-d0", "-o", "name"];
 
 const SCRIPT_PATH = "/var/lib/tailmox/protect.sh";
+const VIEW_FILE = "/run/tailmox/guest-view";
 
 /** sshd waits for the holds, but for a minute at most and also if they fail, so that nobody is locked out. */
 const PROTECT = `# Written by tailmox. See: tailmox help takeover
@@ -87,7 +91,7 @@ export async function protectionSteps(
     const step: Step = {
       name: "data protection",
       title: protectionTitle(node.name),
-      why: "after an outage, nothing may overwrite the data and settings that exist only on that node",
+      why: "after an outage, nothing may overwrite what exists only on that node; a timer keeps the node up to date",
       usually: "usually 3 s",
       optional: required.some(({ name }) => name === node.name) ? undefined : protectionTitle(node.name),
       check: async () => false,
@@ -103,28 +107,53 @@ export function protectionTitle(node: string): string {
 }
 
 async function isProtected(node: Reader): Promise<boolean> {
-  const [isRunning, version = "0.0.0", hasCurrentFiles] = await Promise.all([
-    isActive(node, PROTECT_UNIT),
+  const [version = "0.0.0", isCurrent, hasTimer] = await Promise.all([
     versionThere(node),
-    hasFiles(node, FILES),
+    hasCurrentProtection(node),
+    hasCurrentTimer(node),
   ]);
   // The files of a newer tailmox are left alone.
-  return isRunning && ((version === VERSION && hasCurrentFiles) || Bun.semver.order(version, VERSION) > 0);
+  if (Bun.semver.order(version, VERSION) > 0) return isActive(node, PROTECT_UNIT);
+  return version === VERSION && isCurrent && hasTimer;
 }
 
+/** The files alone prove nothing, because an update may have been interrupted before the restart. */
+export async function hasCurrentProtection(node: Reader): Promise<boolean> {
+  const [isRunning, hasCurrentFiles] = await Promise.all([
+    isActive(node, PROTECT_UNIT),
+    hasFiles(node, FILES),
+  ]);
+  return isRunning && hasCurrentFiles && !(await runsReplacedScript(node, PROTECT_UNIT, SCRIPT_PATH));
+}
+
+/** Installs what every node has: tailmox, the protection, and the timer that keeps the node up to date. */
 export async function installProtection(node: Host): Promise<string> {
   if (!(await hasCurrentProgram(node))) await copyProgram(node, await programFor(node), VERSION);
-  await node.change({ what: `start ${PROTECT_UNIT}`, undo: `sh ${SCRIPT_PATH} remove` }, (writer) =>
-    // The files are flushed because the protection is needed most at the boot after a power failure.
-    installUnit(writer, {
-      files: FILES,
-      enable: [PROTECT_FILE],
-      flush: [SCRIPT_PATH, PERIODS_SCRIPT],
-      restart: [PROTECT_UNIT],
-      failure,
-    }),
-  );
+  if (!(await hasCurrentProtection(node))) {
+    await node.change({ what: `start ${PROTECT_UNIT}`, undo: `sh ${SCRIPT_PATH} remove` }, async (writer) => {
+      await noteView(writer);
+      // The files are flushed because the protection is needed most at the boot after a power failure.
+      await installUnit(writer, {
+        files: FILES,
+        enable: [PROTECT_FILE],
+        flush: [SCRIPT_PATH, PERIODS_SCRIPT],
+        restart: [PROTECT_UNIT],
+        failure,
+      });
+    });
+  }
+  await installTimer(node);
   return `${PROTECT_UNIT} is running on ${node.name}`;
+}
+
+/**
+ * The watcher of an earlier release leaves no view for its successor, so this records one. That watcher then gets another
+ * round for the guests that moved before it, and the new one deals with those that move after it.
+ */
+async function noteView(writer: Writer): Promise<void> {
+  if (!(await isActive(writer, PROTECT_UNIT)) || (await writer.text(VIEW_FILE)) !== undefined) return;
+  await runOrThrow(writer, ["sh", "-c", SCRIPT, "tailmox", "note"], failure);
+  await clock.sleep(3_000);
 }
 
 export async function hasProtection(node: Reader): Promise<boolean> {

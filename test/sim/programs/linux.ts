@@ -152,6 +152,8 @@ const STALE_LOCK_MS = 120_000;
 export const programs: Record<string, Program> = {
   true: silent(),
   journalctl: silent(),
+  /** The LAN fallback runs, but never switches. */
+  "house.sh": () => new Promise(() => undefined),
   "flush-volumes.sh": silent(),
   "mount-saved.sh": ({ args }) => `at ${args[1]}\n`,
   "unmount-saved.sh": silent(),

@@ -10,11 +10,13 @@ import { POOL, takeSnapshot } from "./zfs.ts";
 
 const KNOWN = "/var/lib/tailmox/replicated";
 export const HOLD_ERRORS = "/run/tailmox/hold-errors";
+const VIEW = "/run/tailmox/guest-view";
 const COMPARE = "tailmox-compare.service";
 
 const watchState = () => ({
   hasHeld: false,
   misses: 0,
+  noted: undefined as SimNode["db"]["guests"] | undefined,
   last: undefined as { guests: SimNode["db"]["guests"]; online: readonly SimNode[] } | undefined,
 });
 
@@ -83,12 +85,19 @@ export function tick(node: SimNode): void {
       .join("")}pool ${POOL}\n`,
   );
   const taken = [...db.guests].flatMap(([id, { node: owner }]) => {
-    const before = last?.guests.get(id)?.node ?? owner;
+    const before = (last?.guests ?? state.noted)?.get(id)?.node ?? owner;
     const hasLeft = before !== owner && (before === node.name || !ring.some(({ name }) => name === before));
     return hasLeft && world.seconds - (node.remember(migrations).get(id) ?? 0) >= 60 ? [id] : [];
   });
   if (taken.length > 0) holdAgain(node, taken);
   else if (holdRemaining(node) || ring.length > (last?.online.length ?? 0)) startUnit(node, COMPARE);
+  note(node);
+}
+
+function note(node: SimNode): string {
+  node.remember(watchState).noted = node.db.guests;
+  node.files.set(VIEW, "");
+  return "";
 }
 
 /** Only the removal on a host without holds is simulated. */
@@ -104,6 +113,7 @@ function uninstall(node: SimNode): string | undefined {
     ...marks,
     PERIODS,
     KNOWN,
+    VIEW,
     "/var/lib/tailmox/protect.sh",
     PERIODS_SCRIPT,
     ...node.find(PERIODS),
@@ -116,6 +126,7 @@ export const programs: Record<string, Program> = {
   "protect.sh"({ node, args: [verb] }) {
     if (verb === "hold") holdRemaining(node);
     if (verb === "hold") return "";
+    if (verb === "note") return note(node);
     if (verb === "remove") return uninstall(node);
     if (verb !== "watch") return undefined;
     Object.assign(node.remember(watchState), { last: undefined, misses: 0 });

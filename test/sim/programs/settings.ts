@@ -1,6 +1,7 @@
 import { closedGate } from "../../../src/host/gate.ts";
 import { waitFor } from "../../../src/host/run.ts";
 import { openCluster } from "../../../src/pve/cluster.ts";
+import { startAfterUpdate } from "../../../src/pve/settings/timer.ts";
 import { applySettings } from "../../../src/settings/apply.ts";
 import { hostOf } from "../transport.ts";
 import type { Process, Program, SimNode } from "../world.ts";
@@ -29,6 +30,7 @@ export function untilApplied<T>(node: SimNode, work: () => Promise<T>): Promise<
 export const programs: Record<string, Program> = {
   async tailmox({ node, process, args }) {
     if (args[0] !== "config" || args[1] !== "apply") return undefined;
+    if (args.includes("--updated")) return startAfterUpdate(hostOf({ node, process })).then(() => "");
     const flag = (name: string) => args.find((arg) => arg.startsWith(`--${name}=`))?.split("=")[1];
     const compare = args.includes("--compare");
     const cluster = openCluster(hostOf({ node, process }, compare ? closedGate : undefined));

@@ -63,8 +63,8 @@ export function stopUnit(node: SimNode, name: string): void {
 }
 
 /** Replaces /usr/bin/tailmox under the units that are running, as a package update does. */
-export function replaceProgram(node: SimNode): void {
-  for (const unit of node.units.values()) unit.replaced = [...(unit.replaced ?? []), "/usr/bin/tailmox"];
+export function replaceProgram(node: SimNode, path = "/usr/bin/tailmox"): void {
+  for (const unit of node.units.values()) unit.replaced = [...(unit.replaced ?? []), path];
 }
 
 const pidOf = (name: string) => String(Bun.hash.crc32(name));
@@ -108,15 +108,18 @@ function controlBuiltIn(node: SimNode, verb: string, name: string, isNow: boolea
   node.startService(name);
 }
 
-const VERBS = ["start", "stop", "kill", "restart", "enable", "disable", "daemon-reload", "reset-failed"];
-const BUILT_IN_VERBS = [
-  ...VERBS,
-  "mask",
-  "unmask",
-  "reload-or-restart",
+const VERBS = [
+  "start",
+  "stop",
+  "kill",
+  "restart",
   "try-restart",
-  "try-reload-or-restart",
+  "enable",
+  "disable",
+  "daemon-reload",
+  "reset-failed",
 ];
+const BUILT_IN_VERBS = [...VERBS, "mask", "unmask", "reload-or-restart", "try-reload-or-restart"];
 
 export const programs: Record<string, Program> = {
   systemctl({ node, args }) {
@@ -139,6 +142,10 @@ export const programs: Record<string, Program> = {
       controlBuiltIn(node, verb, shortName(name), isNow);
     for (const name of names.filter((one) => !BUILT_IN.test(one))) {
       const { transient } = node.units.get(name) ?? {};
+      if (verb === "try-restart" && isActive(node, name)) {
+        stopUnit(node, name);
+        startUnit(node, name, transient);
+      }
       if (verb === "enable" || verb === "disable")
         node.write(`${WANTS}/${name}`, verb === "enable" ? "" : undefined);
       if (["stop", "kill", "restart"].includes(verb) || (verb === "disable" && isNow)) stopUnit(node, name);
@@ -147,12 +154,18 @@ export const programs: Record<string, Program> = {
     }
     return "";
   },
-  /** Only the executable of a unit's process. */
+  /** Only the executable or the script of a unit's process. */
   readlink({ node, args: [path = ""] }) {
-    const name = [...node.units.keys()].find((one) => path === `/proc/${pidOf(one)}/exe`);
+    const name = [...node.units.keys()].find((one) => path.startsWith(`/proc/${pidOf(one)}/`));
     if (name === undefined) throw new Exit("");
-    const file = /^ExecStart=(\S+)/m.exec(node.read(`${UNITS}/${name}`) ?? "")?.[1] ?? "";
+    const argv = /^ExecStart=(.*)/m.exec(node.read(`${UNITS}/${name}`) ?? "")?.[1]?.split(" ");
+    const file = argv?.[path.endsWith("/exe") ? 0 : 1] ?? "";
     return `${file}${node.units.get(name)?.replaced?.includes(file) ? " (deleted)" : ""}\n`;
+  },
+  /** A simulated stream has no process. */
+  pgrep({ args }) {
+    if (args[0] !== "--parent") return undefined;
+    throw new Exit("");
   },
   "systemd-run"({ world, node, args }) {
     const first = args.findIndex((arg) => !arg.startsWith("--"));

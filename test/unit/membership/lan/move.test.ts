@@ -263,3 +263,13 @@ test("whichever command fails, no move begins that would lock out an administrat
     },
     { always: /^keeps .*pve2: ss / },
   ));
+
+test("the timer does not bring back what the move to the LAN has removed", () =>
+  simulate({ onLan: true, isProtected: false }, async (sim) => {
+    await prepare(sim, "tailnet");
+    await sim.applySettings();
+    await sim.run("pve1", backToLan);
+    await sim.applySettings();
+    for (const node of sim.nodes)
+      expect(node.find("/etc/systemd/system").join()).not.toMatch(/corosync|house/);
+  }));

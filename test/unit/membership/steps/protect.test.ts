@@ -128,6 +128,20 @@ test.each([
   else expect(log.join()).not.toContain("zfs");
 });
 
+test.each([
+  ["pve1", true],
+  ["pve3", false],
+])("after a restart, a guest that the previous watcher saw on %s is held: %p", async (node, holds) => {
+  const { log } = await protect("watch", { "run/tailmox/guest-view": `self pve1\nguest 100 ${node}\n` });
+  expect(log.includes(HOLD)).toBe(holds);
+  expect(read("run/tailmox/guest-view")).toContain("guest 100 pve3\n");
+});
+
+test("note records the view for a watcher that does not", async () => {
+  expect(await protect("note")).toMatchObject({ exitCode: 0, log: [] });
+  expect(read("run/tailmox/guest-view")).toContain("guest 100 pve3\n");
+});
+
 test("a pool that is imported late gets its holds then, and new storages and jobs are noted for the next boot", async () => {
   const { log } = await protect("watch", {
     "run/tailmox/held-pools": "",

@@ -1,0 +1,117 @@
+/**
+ * Restarts the services of unfinished work after an update, because they may wait for weeks. Each is restarted only while
+ * it waits. Work can begin just after that check, which is harmless, because they all resume after a kill.
+ */
+
+import { clock } from "../host/clock.ts";
+import type { Host } from "../host/host.ts";
+import { isInstalledProgram } from "../host/program.ts";
+import { commandFailed, runOrThrow } from "../host/run.ts";
+import { mayHaveChild, runsReplacedProgram } from "../host/running-unit.ts";
+import { isOutdated, type Service, updateService } from "../host/service.ts";
+import type { Step } from "../host/step.ts";
+import type { Cluster } from "../pve/cluster.ts";
+import { readMembers } from "../pve/membership.ts";
+import type { Part } from "../pve/settings/part.ts";
+import { listLostPeriods } from "../pve/split/periods.ts";
+import { type Failover, isOpen, willBeStarted } from "../pve/state/failovers.ts";
+import { HOLDS_STATE } from "../pve/state/holds.ts";
+import { isWithin } from "../pve/state/initial-syncs.ts";
+import { COMPARE_UNIT } from "../pve/zfs/protection.ts";
+import { SERVICE as FAILOVER_SERVICE, readRun } from "./failover/handover.ts";
+import { readFailovers } from "./failover/records.ts";
+import { readQueue, SERVICE as SYNC_SERVICE } from "./replication/queue.ts";
+
+export const servicesPart: Part = {
+  id: "services",
+  title: "the services of unfinished work",
+  isLocal: true,
+  async plan({ cluster }) {
+    const steps: Step[] = [];
+    for (const worker of WORKERS) if (await isDue(cluster, worker)) steps.push(restartStep(cluster, worker));
+    return { steps: steps.length > 0 && (await isInstalledProgram(cluster.here)) ? steps : [] };
+  },
+};
+
+interface Worker {
+  readonly unit: string;
+  isOutdated(here: Host): Promise<boolean>;
+  isWaiting(cluster: Cluster): Promise<boolean>;
+  restart(here: Host): Promise<unknown>;
+}
+
+const WORKERS: readonly Worker[] = [
+  {
+    unit: COMPARE_UNIT,
+    isOutdated: (here) => runsReplacedProgram(here, COMPARE_UNIT),
+    isWaiting: isComparisonWaiting,
+    // protect.sh stops it while it takes holds, and it must not be started then.
+    restart: (here) =>
+      here.change({ what: `restart ${COMPARE_UNIT}`, undo: "nothing" }, (writer) =>
+        runOrThrow(writer, ["systemctl", "try-restart", COMPARE_UNIT], commandFailed(here)),
+      ),
+  },
+  workerOf(FAILOVER_SERVICE, areFailoversWaiting),
+  workerOf(SYNC_SERVICE, areSyncsWaiting),
+];
+
+function workerOf(service: Service, isWaiting: Worker["isWaiting"]): Worker {
+  return {
+    unit: service.unit,
+    isOutdated: (here) => isOutdated(here, service),
+    isWaiting,
+    restart: (here) => updateService(here, service),
+  };
+}
+
+async function isDue(cluster: Cluster, worker: Worker): Promise<boolean> {
+  if (!(await worker.isOutdated(cluster.here))) return false;
+  // Without /etc/pve, every node would seem to be offline and every record closed.
+  return (await readMembers(cluster.here)) !== undefined && worker.isWaiting(cluster);
+}
+
+function restartStep(cluster: Cluster, worker: Worker): Step {
+  return {
+    name: "service",
+    title: `restart ${worker.unit} with the installed release of tailmox`,
+    why: "it is only waiting, so nothing is interrupted",
+    usually: "usually 2 s",
+    do: async () => {
+      if (!(await isDue(cluster, worker)))
+        return `left ${worker.unit} alone, because it is no longer waiting`;
+      await worker.restart(cluster.here);
+      return `restarted ${worker.unit}`;
+    },
+  };
+}
+
+/** Its only long work is to put back what a split has discarded. If that keeps failing, the update may be the fix. */
+async function isComparisonWaiting(cluster: Cluster): Promise<boolean> {
+  if ((await listLostPeriods(cluster.here)).length === 0) return true;
+  return (await cluster.state(HOLDS_STATE).read())?.notPutBack !== undefined;
+}
+
+async function areFailoversWaiting(cluster: Cluster): Promise<boolean> {
+  const { here } = cluster;
+  if (await readRun(here)) return false;
+  const node = await cluster.ownName();
+  const own = (await readFailovers(here)).filter((one) => one.keeper === node && isOpen(one));
+  if (own.some(mayBeStarting)) return false;
+  for (const { lost, trouble } of own) if (!trouble && (await cluster.isOnline(lost))) return false;
+  // A record keeps its last error during the next attempt, whose transfer may take hours.
+  return !(await mayHaveChild(here, FAILOVER_SERVICE.unit, "zfs.*(send|recv|receive)"));
+}
+
+/** The service counts an attempt before it begins, but a node of an earlier release may drop that count. */
+function mayBeStarting(failover: Failover): boolean {
+  return willBeStarted(failover) && (failover.attempts ?? failover.backup) !== undefined;
+}
+
+async function areSyncsWaiting(cluster: Cluster): Promise<boolean> {
+  for (const { stage, trouble, only, target } of await readQueue(cluster.here)) {
+    const isHeldUp = trouble !== undefined || !isWithin(only, new Date(clock.now()));
+    if (stage === "sending" || (stage === "queued" && !isHeldUp)) return false;
+    if (stage === "handing over" && (await cluster.isOnline(target))) return false;
+  }
+  return true;
+}

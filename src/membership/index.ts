@@ -1,0 +1,3 @@
+/* This feature adds nodes to a cluster and removes them. Other features may use only what is listed here. */
+
+export { corosyncPart } from "./steps/corosync-part.ts";

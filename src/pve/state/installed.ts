@@ -1,0 +1,27 @@
+import type { StateFile } from "../../host/state-file.ts";
+
+/** Files or units that are created and removed together. */
+export interface Installed {
+  /**
+   * Absolute paths or unit names. A word in capitals is a placeholder, and a directory includes its contents. Paths below
+   * /etc/pve are cluster-wide, and all others belong to one node.
+   */
+  readonly names: readonly string[];
+  /** This and the next two fields are Markdown for the manual. */
+  readonly purpose: string;
+  readonly createdBy: string;
+  /** What removes it, apart from `leave`, `undo` and apt. */
+  readonly removedBy?: string;
+  /** "delete" makes the command delete it. "step" means that a dedicated step of the command removes it. */
+  readonly leave?: "delete" | "step";
+  /** As for `leave`. It deletes cluster-wide files only on a host that is in no cluster. */
+  readonly undo?: "delete" | "step";
+  /** Whether `apt remove` or only `apt purge` deletes it. */
+  readonly apt?: "remove" | "purge";
+  /** The state file among these paths, with its schema. It has the version STATE_VERSION. */
+  readonly state?: StateFile<unknown>;
+  /** Why recorded data in these files cannot carry a version. */
+  readonly unversioned?: string;
+  /** `tailmox support` includes the state file, or else the first path. It must contain no secrets and no settings of users. */
+  readonly isShareable?: true;
+}
