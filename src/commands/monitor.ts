@@ -5,38 +5,23 @@ import { printResult } from "../cli/report-error.ts";
 import { assertRoot, changeHere, openReadOnlyHost } from "../cli/run.ts";
 import type { Screen } from "../cli/screen.ts";
 import { UserError } from "../errors.ts";
-import { counted, utcTime } from "../format.ts";
+import { counted, utcTime, wrap } from "../format.ts";
 import { heartbeatProblem } from "../health/monitor/heartbeat.ts";
-import {
-  isInstalled,
-  type MonitorSettings,
-  pageOf,
-  reachableProgram,
-  readAfterS,
-  readSettings,
-  readWebhooks,
-  switchOff,
-  switchOn,
-} from "../health/monitor/install.ts";
+import { isInstalled, pageOf, provideProgram, readDashboard } from "../health/monitor/install.ts";
 import { askView, type MonitorState, monitorState } from "../health/monitor/peers.ts";
+import { planMonitorOff, planMonitorOn } from "../health/monitor/switch.ts";
 import type { ClusterView } from "../health/monitor/view.ts";
-import {
-  parseWebhooks,
-  removalLines,
-  serverOf,
-  testWebhooks,
-  type WebhookTest,
-} from "../health/monitor/webhooks.ts";
-import type { Host } from "../host/host.ts";
+import { parseWebhooks, serverOf, testWebhooks, type WebhookTest } from "../health/monitor/webhooks.ts";
 import { keepSecret, plain } from "../host/log.ts";
 import { waitFor } from "../host/run.ts";
 import { applySteps } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
+import { openCluster } from "../pve/cluster.ts";
 import { whyNoUrl } from "../pve/settings/urls.ts";
 
 const onCommand = defineCommand({
   name: "on",
-  summary: "Start the monitor on this node, or change its settings.",
+  summary: "Start the monitor on all nodes, or change its settings.",
   flags: {
     webhookFile: [
       "--webhook-file <FILE>",
@@ -55,15 +40,16 @@ const onCommand = defineCommand({
     ],
     ...changeFlags,
   },
-  help: `Run this on every node. Each node's dashboard shows the whole cluster, and one
-node sends the alerts. They go to root by mail, and to your webhooks: ntfy,
-Discord, Slack, or any service that accepts JSON. A webhook URL is a secret, so
-it is read from a file. The file replaces the present webhooks, and each URL in
-it gets a test message.
+  help: `Run this once, on any node. Nodes that are offline or join later follow by
+themselves. Each node's dashboard shows the whole cluster, and one node sends
+the alerts. They go to root by mail, and to your webhooks: ntfy, Discord, Slack,
+or any service that accepts JSON. A webhook URL is a secret, so it is read from
+a file. The file replaces the present webhooks, and each URL in it gets a test
+message.
 
-A site that has lost power cannot send an alert. To cover that case, give every
-node the same --heartbeat URL, from a service such as healthchecks.io or Uptime
-Kuma. That service alerts you when the requests stop.
+A cluster that has lost power cannot send an alert. To cover that case, give a
+--heartbeat URL from a service such as healthchecks.io or Uptime Kuma. That
+service alerts you when the requests stop.
 
 Examples:
   tailmox monitor on
@@ -78,43 +64,43 @@ Examples:
         flags.webhookFile === undefined
           ? undefined
           : parseWebhooks(await readSecretFile(flags.webhookFile, "--webhook-file"));
-      const webhooks = hooks?.map((hook) => `${hook}\n`).join("");
-      const given = { afterS: await afterS(host, flags.after), webhooks, heartbeat };
-      const settings = { ...(await readSettings(host)), ...given };
-      const page = pageOf(settings);
-      const kept = await readWebhooks(host);
-      // Each upgrade runs this command again without a file, and must not send a message from every node.
-      const tested = hooks ?? ((await isInstalled(host)) ? [] : kept);
-      const step = switchOn(settings);
-      if (await step.check?.(host)) {
-        const tests = flags.dryRun ? [] : await showTests(tested, settings.node, screen);
-        return {
-          outcome: "nothing to do",
-          result: { page, webhooks: tests },
-          lines: [`The monitor is already running: ${page}`, ...failureLines(tests)],
+      const dashboard = await readDashboard(host);
+      const page = pageOf(dashboard);
+      const { steps, losses, warnings, tested } = await planMonitorOn(openCluster(host), dashboard, {
+        afterS: flags.after === undefined ? undefined : flags.after / 1000,
+        webhooks: hooks,
+        heartbeat: heartbeat === undefined ? undefined : [heartbeat].filter(Boolean),
+      });
+      if (steps.length > 0) {
+        const test =
+          tested.length > 0 ? [{ title: `send a test message to ${counted(tested.length, "webhook")}` }] : [];
+        const plan = {
+          command: "monitor on",
+          title: "Plan",
+          steps: [...steps, ...test],
+          losses: [...losses, ...warnings],
         };
+        if (!(await agreed(plan, flags, { progress: screen, journal, ask })))
+          return { outcome: "dry run", result: { page }, lines: ["", "Dry run: nothing was changed."] };
+        if (heartbeat) await assertHeartbeatWorks(heartbeat, screen);
+        await provideProgram(host);
+        await applySteps(host, steps, screen);
       }
-      const test = { title: `send a test message to ${counted(tested.length, "webhook")}` };
-      const plan = {
-        command: "monitor on",
-        title: `Plan for ${settings.node}`,
-        steps: tested.length > 0 ? [step, test] : [step],
-        losses: removalLines(kept, hooks ?? kept),
-      };
-      if (!(await agreed(plan, flags, { progress: screen, journal, ask }))) return dryRun(settings);
-      if (heartbeat) await assertHeartbeatWorks(heartbeat, screen);
-      const program = await reachableProgram(host, settings.program);
-      await applySteps(host, [switchOn({ ...settings, program })], screen);
-      const tests = await showTests(tested, settings.node, screen);
-      const next = "Next: run the same command on every other node.";
+      const tests = flags.dryRun ? [] : await showTests(tested, dashboard.node, screen);
+      const verdict =
+        steps.length > 0 ? ["", `Dashboard: ${page}`] : [`The monitor is already running: ${page}`];
       return {
-        outcome: "on",
-        result: { page, webhooks: tests },
-        lines: ["", `Dashboard: ${page}`, ...failureLines(tests), next],
+        outcome: steps.length > 0 ? "on" : "nothing to do",
+        result: { page, webhooks: tests, warnings },
+        lines: [...verdict, ...failureLines(tests), ...warningLines(warnings)],
       };
     });
   },
 });
+
+function warningLines(warnings: readonly string[]): string[] {
+  return warnings.flatMap((warning) => wrap(warning, "!! ", "   "));
+}
 
 async function showTests(hooks: readonly string[], node: string, screen: Screen): Promise<WebhookTest[]> {
   if (hooks.length === 0) return [];
@@ -136,19 +122,6 @@ function failureLines(tests: readonly WebhookTest[]): string[] {
     `!! The test failed for ${failed} of ${counted(tests.length, "webhook")}, so alerts may not arrive there.`,
     "   Check the URLs, then run: tailmox monitor on --webhook-file FILE",
   ];
-}
-
-/** Without the flag the present setting is kept, because `monitor on` is run again after each upgrade. */
-async function afterS(host: Host, givenMs: number | undefined): Promise<number> {
-  return givenMs === undefined ? ((await readAfterS(host)) ?? 120) : givenMs / 1000;
-}
-
-function dryRun(settings: MonitorSettings) {
-  return {
-    outcome: "dry run",
-    result: { page: pageOf(settings) },
-    lines: ["", "Dry run: nothing was changed."],
-  };
 }
 
 /** Returns "" for "off". Throws E_USAGE for a value that is not a URL, without quoting it. */
@@ -187,31 +160,33 @@ async function assertHeartbeatWorks(address: string, screen: Screen): Promise<vo
 
 const offCommand = defineCommand({
   name: "off",
-  summary: "Stop and remove the monitor on this node.",
+  summary: "Stop and remove the monitor on all nodes.",
   flags: {
     forget: ["--purge", "also delete the history, the webhook URLs and the heartbeat URL"],
     ...changeFlags,
   },
-  help: `Examples:
+  help: `To remove it from only one node, run: tailmox config set monitor.NODE off
+
+Examples:
   tailmox monitor off
   tailmox monitor off --purge`,
   async run(flags) {
     assertRoot();
     return changeHere("tailmox monitor off", flags, async ({ host, screen, journal, ask }) => {
-      const step = switchOff(flags);
-      const steps = [step];
-      if (await step.check?.(host))
+      const { steps, warnings } = await planMonitorOff(openCluster(host), flags);
+      const lines = warningLines(warnings);
+      if (steps.length === 0)
         return {
           outcome: "nothing to do",
-          result: {},
-          lines: ["The monitor is not installed on this node."],
+          result: { warnings },
+          lines: ["The monitor is not installed on this node.", ...lines],
         };
-      const plan = { command: "monitor off", title: "Plan", steps, losses: [] };
+      const plan = { command: "monitor off", title: "Plan", steps, losses: warnings };
       if (!(await agreed(plan, flags, { progress: screen, journal, ask }))) {
         return { outcome: "dry run", result: {}, lines: ["", "Dry run: nothing was changed."] };
       }
       await applySteps(host, steps, screen);
-      return { outcome: "off", result: {}, lines: [] };
+      return { outcome: "off", result: { warnings }, lines };
     });
   },
 });
@@ -226,7 +201,7 @@ const statusCommand = defineCommand({
   async run(flags) {
     assertRoot();
     const here = openReadOnlyHost(flags);
-    const settings = await readSettings(here);
+    const settings = await readDashboard(here);
     const isOn = await isInstalled(here);
     const view = isOn ? await readView(settings.address) : undefined;
     const members = await Promise.all(
@@ -265,7 +240,7 @@ const statusCommand = defineCommand({
 const STATE_LABELS: Readonly<Record<MonitorState, string>> = {
   on: "on",
   starting: "starting; collecting its first data",
-  off: "!! off or still starting; on that node, run tailmox monitor on",
+  off: "!! off or still starting; to start it: tailmox monitor on",
   silent: "!! not responding; check tailmox status",
 };
 

@@ -14,4 +14,5 @@ export {
 } from "./guest-protection.ts";
 export { guestsProbe, replicasOf } from "./monitor/guests.ts";
 export { isInstalled, switchOff } from "./monitor/install.ts";
+export { monitorFilesPart, monitorPart } from "./monitor/part.ts";
 export { type GuestFate, ifLost, type SitesReport, siteLines, sitesReport } from "./site-loss.ts";

@@ -1,4 +1,5 @@
 import { servicesPart, testFailoverPart } from "../guests/index.ts";
+import { monitorFilesPart, monitorPart } from "../health/index.ts";
 import { corosyncPart } from "../membership/index.ts";
 import type { Part } from "../pve/settings/part.ts";
 import { sitesPart } from "../pve/sites/part.ts";
@@ -17,6 +18,8 @@ export const PARTS: readonly Part[] = [
   storagesPart,
 
   // The monitor.
+  monitorPart,
+  monitorFilesPart,
 
   // The web interface, traffic shaping and the guest network.
 

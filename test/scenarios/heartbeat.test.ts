@@ -31,15 +31,16 @@ describeLab("the heartbeat of the monitor", () => {
 
   test("comes from one member, and its address is in no log", async () => {
     await lab.sh("pve1", `echo ${service}/${SECRET} | tailmox monitor on --yes --heartbeat -`);
-    for (const host of HOSTS.slice(1)) expect((await on(host, `${service}/${SECRET}`)).exitCode).toBe(0);
+    // The monitors start together, and each calls until it has heard of an earlier one.
+    await Bun.sleep(30_000);
     expect(await callersWithin(80_000)).toEqual(["pve1"]);
     expect((await lab.tailmox("pve3", "monitor")).text).toContain("pve1  on; sends the heartbeat");
-    const kept = "/var/log/tailmox.log /run/tailmox /etc/systemd/system";
+    const kept = "/var/log/tailmox.log /run/tailmox /etc/systemd/system /etc/pve/tailmox-settings.json";
     expect(await lab.sh("pve1", `journalctl | grep -rls ${SECRET} - ${kept} || true`)).toBe("");
   });
 
-  test("comes from the next one when the first has none", async () => {
-    expect((await on("pve1", "off")).exitCode).toBe(0);
+  test("comes from the next one when the first has no monitor", async () => {
+    expect((await lab.tailmox("pve1", "config", "set", "monitor.pve1", "off", "--yes")).exitCode).toBe(0);
     await untilCalledBy("pve2");
   });
 

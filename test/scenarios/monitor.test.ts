@@ -46,21 +46,20 @@ describeLab("tailmox monitor", () => {
       const isOn = await fixture.holds("pve2", "systemctl is-active tailmox-monitor tailmox-monitor-reader");
       expect(isOn).toBe(argv === ON);
     }
-    await expectNoTrace("pve2");
+    for (const host of HOSTS) await expectNoTrace(host);
   });
 
-  test("is switched on on each member, and each shows all of them", async () => {
+  test("is switched on once, and each node shows all of them", async () => {
     await fixture.sh("pve3", `qm create 100 --name web; qm create 101 --name mail; ${BACKUP_LOG}`);
-    for (const host of HOSTS) {
-      const said = await fixture.tailmox(host, ...ON);
-      expect(said.exitCode).toBe(0);
-      expect(said.text).toContain(`http://${addresses.get(host)}:8016`);
-      expect(said.text).toContain("accepted a test message");
-      expect(said.text).not.toContain("/secret");
-    }
+    const said = await fixture.tailmox("pve3", ...ON);
+    expect(said.exitCode).toBe(0);
+    expect(said.text).toContain(`http://${addresses.get("pve3")}:8016`);
+    expect(said.text).toContain("accepted a test message");
+    expect(said.text).not.toContain("/secret");
+    await until("pve1", () => true);
     expect((await fixture.tailmox("pve1", ...ON)).text).toContain("already running");
     const tests = (await received()).map(({ title }) => TEST_TITLE.exec(title)?.[1]);
-    expect(tests.slice(-4)).toEqual([...HOSTS, "pve1"]);
+    expect(tests.slice(-2)).toEqual(["pve3", "pve1"]);
     for (const host of HOSTS) {
       const view = await until(host, ({ members, links, copies }) =>
         [
@@ -114,11 +113,19 @@ describeLab("tailmox monitor", () => {
     }
     await look("off", /pve1 is off/, "away");
     const messages = await told();
+    expect(messages.filter(({ text }) => text.includes("pve1 is off"))).toHaveLength(1);
     expect(new Set(messages.map(({ title }) => title)).size).toBe(messages.length);
   });
 
+  test("alerts from the last node, and is removed there without quorum", async () => {
+    await cutRole(fixture.plan, "pve2");
+    const [alert] = await untilTold(/no quorum.*without pve2/);
+    expect(alert?.text).toContain(`http://${addresses.get("pve3")}:8016`);
+    expect((await fixture.tailmox("pve3", ...OFF)).text).toContain("changes only this node");
+    await expectNoTrace("pve3");
+  });
+
   test("has a page also on a member that has lost its quorum", async () => {
-    await cutRole(fixture.plan, "pve3");
     await look("no-quorum", /quorum/, "away");
   });
 

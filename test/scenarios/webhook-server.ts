@@ -5,6 +5,7 @@ export const WEBHOOK_SERVER = `cat > /root/webhook.pl <<'END'
   while (my $client = $server->accept) {
     my $length = 0;
     while (<$client>) { $length = $1 if /^content-length: (\\d+)/i; last if /^\\r?$/ }
+    next unless $length;
     read $client, my $body, $length;
     open my $told, ">>", "/root/told" or die;
     print $told "$body\\n";

@@ -42,6 +42,17 @@ describeLab("the webhooks of tailmox monitor on", () => {
     expect(await lab.holds("pve1", "journalctl | grep -qs hidden-topic - /var/log/tailmox.log")).toBe(false);
   });
 
+  test("are in no list, probe or support archive, and only root can read them", async () => {
+    const files = "/etc/tailmox/monitor-webhooks /etc/pve/priv/tailmox-secrets.json";
+    expect(await lab.sh("pve1", `stat -c %a ${files}`)).toMatch(/^600\n600\s*$/);
+    await lab.sh(
+      "pve1",
+      "mkdir /root/shown && cd /root/shown && tailmox config --json > config && tailmox support && tar xf *.tar*",
+    );
+    const places = "/root/shown /run/tailmox* /var/lib/tailmox-monitor/ /etc/pve/tailmox*";
+    expect(await lab.sh("pve1", `grep -rls hidden-topic ${places} || true`)).toBe("");
+  });
+
   test("are tested again with the file, but not when the monitor is only restarted", async () => {
     expect((await on("--after", "5m")).exitCode).toBe(0);
     expect((await onWith(`${CLOSED} ${WORKS}`, "--dry-run")).text).toContain("already running");

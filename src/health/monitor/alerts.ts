@@ -20,11 +20,13 @@ const watched = z.object({
   isNoted: z.boolean(),
   /** The node that sent the alert, or null if none has. */
   toldBy: z.string().nullable(),
+  /** This node would have sent the alert, but had no internet. */
+  delayed: z.enum(["waiting", "mailed"]).optional(),
 });
 export const watchedList = z.array(watched);
 export type Watched = z.infer<typeof watched>;
 
-interface Watch {
+export interface Watch {
   readonly watched: readonly Watched[];
   /** The findings that became due for an alert in this round, and those that were resolved in it. */
   readonly came: readonly Watched[];
@@ -73,27 +75,36 @@ export function watchFindings(
 }
 
 /** A finding may return soon, so it must stay away for longer than it had to last. */
-const GONE_TIMES = 2;
+export const GONE_TIMES = 2;
 
-function keyOf({ id, members, guest }: Finding): string {
+export function keyOf({ id, members, guest }: Finding): string {
   return [id, ...[...members].sort(), ...(guest ? [`guest:${guest}`] : [])].join(" ");
 }
 
-interface Notifiers {
+/** The reverse of watching a finding. */
+export function findingOf({ key, level, what, why, fix }: Watched): Finding {
+  const [about = "", guest] = key.split(" guest:");
+  const [id = "", ...members] = about.split(" ");
+  return { id, level, members, what, why, fix, ...(guest && { guest }) };
+}
+
+export interface Notifiers {
   readonly here: string;
   /** The nodes whose monitors respond, including this one, in the order of their IDs. */
   readonly heard: readonly string[];
   /** The number of nodes in the cluster, without those that are marked as away and do not respond. */
   readonly total: number;
   readonly quorate: boolean;
+  /** Nothing on this node explains why it misses the others, so they may all have failed. */
+  readonly mayBeLast?: boolean;
 }
 
 /**
  * Whether this node sends the alerts, which is the task of the first of the nodes that reach each other. A node in a
- * minority without quorum leaves it to the others, which probably have quorum.
+ * minority without quorum leaves it to the others only if it knows that the fault is its own.
  */
-export function isNotifier({ here, heard, total, quorate }: Notifiers): boolean {
-  return heard[0] === here && (quorate || heard.length * 2 >= total);
+export function isNotifier({ here, heard, total, quorate, mayBeLast }: Notifiers): boolean {
+  return heard[0] === here && (quorate || mayBeLast || heard.length * 2 >= total);
 }
 
 /** Returns the alerts that this node must send now, and the watched findings with that recorded. */
@@ -101,6 +112,7 @@ export function toNotify(
   { watched, went }: Watch,
   notifiers: Notifiers,
   toldByOthers: Readonly<Record<string, string>>,
+  isDue: (one: Watched) => boolean = ({ isNoted }) => isNoted,
 ): {
   readonly watched: readonly Watched[];
   readonly came: readonly Watched[];
@@ -110,7 +122,7 @@ export function toNotify(
   const came: Watched[] = [];
   const after = watched.map((one) => {
     const toldBy = one.toldBy ?? toldByOthers[one.key] ?? null;
-    if (toldBy !== null || !one.isNoted || !notifies) return { ...one, toldBy };
+    if (toldBy !== null || !isDue(one) || !notifies) return { ...one, toldBy };
     came.push(one);
     return { ...one, toldBy: notifiers.here };
   });
@@ -127,8 +139,8 @@ export function alertMessage(
   page: string,
 ): Message {
   const items = [
-    ...came.map(({ what, why, fix }) => ({ what, more: [why, `Fix: ${fix}`] })),
-    ...went.map(({ what }) => ({ what: `resolved: ${what}`, more: [] })),
+    ...distinct(came).map(({ what, why, fix }) => ({ what, more: [why, `Fix: ${fix}`] })),
+    ...distinct(went).map(({ what }) => ({ what: `resolved: ${what}`, more: [] })),
   ];
   const [first, ...others] = items;
   const more = others.length > 0 ? ` (and ${others.length} more)` : "";
@@ -140,6 +152,11 @@ export function alertMessage(
     text: plain([...parts.map((lines) => lines.join("\n")), page].filter((part) => part !== "").join("\n\n")),
     level: came.some(({ level }) => level === "broken") ? "broken" : came.length > 0 ? "danger" : "good",
   };
+}
+
+/** Several nodes may be missing for one reason. */
+export function distinct(some: readonly Watched[]): Watched[] {
+  return some.filter(({ what }, index) => some.findIndex((one) => one.what === what) === index);
 }
 
 const LONGEST_TITLE = 250;

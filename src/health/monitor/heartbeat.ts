@@ -13,8 +13,9 @@ interface Heartbeat {
   beat(isWanted: boolean, nowMs: number): Promise<readonly News[]>;
 }
 
-/** With an empty address it sends nothing. */
-export function openHeartbeat(address: string): Heartbeat {
+/** Takes one URL on each line. Without any it sends nothing. */
+export function openHeartbeat(list: string): Heartbeat {
+  const addresses = list.split("\n").filter(Boolean);
   let isBeating = false;
   let isBroken = false;
   let dueMs = 0;
@@ -24,12 +25,13 @@ export function openHeartbeat(address: string): Heartbeat {
     },
     async beat(isWanted, nowMs) {
       if (!isWanted) isBeating = false;
-      if (address === "" || !isWanted || nowMs < dueMs) return [];
+      if (addresses.length === 0 || !isWanted || nowMs < dueMs) return [];
       dueMs = nowMs + LEAST_MS;
-      const lastError = await heartbeatProblem(address);
+      const problems = await Promise.all(addresses.map(heartbeatProblem));
+      const lastError = problems.find((problem) => problem !== undefined);
       const wasBroken = isBroken;
       isBroken = lastError !== undefined;
-      isBeating = !isBroken;
+      isBeating = problems.includes(undefined);
       if (isBroken === wasBroken) return [];
       const message = isBroken
         ? `The heartbeat cannot be sent: ${lastError}`

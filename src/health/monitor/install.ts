@@ -1,5 +1,4 @@
 import { UserError } from "../../errors.ts";
-import { parseDuration } from "../../host/duration.ts";
 import type { Host, Reader, Writer } from "../../host/host.ts";
 import { PROGRAM } from "../../host/programs.ts";
 import { commandFailed, type Failure, ownProgram, runOrThrow, waitFor } from "../../host/run.ts";
@@ -11,7 +10,6 @@ import {
   isActive,
   removeUnit,
   type UnitFile,
-  unitArgument,
   unitFile,
   unitPath,
 } from "../../host/unit.ts";
@@ -20,40 +18,32 @@ import { isThere } from "../../pve/backups.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
-import { VERSION } from "../../version.ts";
-import { MONITOR_PORT } from "./peers.ts";
+import { type AlertOptions, HEARTBEAT_FILE, MONITOR_UNIT, WEBHOOKS_FILE } from "./installed.ts";
+import { MONITOR_PORT, monitorState } from "./peers.ts";
 import { FACTS_DIR, readerProgram } from "./reader.ts";
 
-export interface MonitorSettings {
+export interface Dashboard {
   readonly node: string;
   readonly address: string;
-  /** The path of the running executable, followed by the script if Bun runs it from source. */
-  readonly program: readonly [string, ...string[]];
-  readonly afterS: number;
-  /** The webhook URLs, one per line. Undefined keeps the present ones. */
-  readonly webhooks: string | undefined;
-  /** The heartbeat URL, or "" for none. Undefined keeps the present one. */
-  readonly heartbeat: string | undefined;
   /** The node's DNS name, if Tailscale can issue a certificate for it. */
   readonly dnsName: string | undefined;
 }
 
-const UNIT = "tailmox-monitor.service";
+interface MonitorSettings extends AlertOptions, Omit<Dashboard, "dnsName"> {
+  readonly hasHttps: boolean;
+}
+
 const READER_UNIT = "tailmox-monitor-reader.service";
 const READER = "/var/lib/tailmox/monitor-reader.sh";
-const WEBHOOKS = "/etc/tailmox/monitor-webhooks";
-const HEARTBEAT = "/etc/tailmox/monitor-heartbeat";
 /** The port on which `tailscale serve` offers the dashboard over HTTPS. */
 const MONITOR_HTTPS_PORT = 8017;
 
 /** Throws E_NO_CLUSTER, or E_LAN_CLUSTER if the nodes do not communicate over the tailnet. */
-export async function readSettings(
-  host: Host,
-): Promise<Omit<MonitorSettings, "afterS" | "webhooks" | "heartbeat">> {
-  const [{ name: node }, membership, tailnet] = await Promise.all([
+export async function readDashboard(host: Host): Promise<Dashboard> {
+  const [{ name: node }, membership, dnsName] = await Promise.all([
     readLocalNode(host),
     readMembership(host),
-    readTailnet(host),
+    readDnsName(host),
   ]);
   if (membership.kind !== "member") {
     throw new UserError("E_NO_CLUSTER", `${node} is not in a cluster`, {
@@ -72,14 +62,17 @@ export async function readSettings(
       },
     );
   }
-  const self = tailnet.kind === "answers" ? tailnet.status : undefined;
-  const dnsName = self?.certifiable.find((name) => name === self.self.dnsName);
-  return { node, address, program: ownProgram(), dnsName };
+  return { node, address, dnsName };
+}
+
+export async function readDnsName(host: Reader): Promise<string | undefined> {
+  const tailnet = await readTailnet(host);
+  const status = tailnet.kind === "answers" ? tailnet.status : undefined;
+  return status?.certifiable.find((name) => name === status.self.dnsName);
 }
 
 /** The reader runs as root and accepts no input. The monitor listens on the network and has no privileges. */
-function monitorUnits({ program, afterS, dnsName }: MonitorSettings): UnitFile[] {
-  const command = program.map(unitArgument).join(" ");
+function monitorUnits({ afterS, hasHttps }: MonitorSettings): UnitFile[] {
   const reader = `# Written by tailmox monitor on.
 [Unit]
 Description=Reads the figures of this cluster member for tailmox-monitor
@@ -110,24 +103,23 @@ LockPersonality=yes
 RestrictNamespaces=yes
 RestrictRealtime=yes
 `;
-  // The text contains the version, so that `monitor on` restarts the monitor after an upgrade.
-  const monitor = `# Written by tailmox ${VERSION} monitor on.
+  const monitor = `# Written by tailmox monitor on.
 [Unit]
 Description=Page, history and alerts of this cluster (tailmox monitor)
 After=network.target ${READER_UNIT}
 BindsTo=${READER_UNIT}
 
 [Service]
-ExecStart=${command} monitor run
+ExecStart=${PROGRAM} monitor run
 TimeoutStopSec=10
 Restart=always
 RestartSec=5
-Environment=TAILMOX_ALERT_AFTER=${afterS} TAILMOX_MONITOR_HTTPS=${dnsName === undefined ? 0 : 1}
+Environment=TAILMOX_ALERT_AFTER=${afterS} TAILMOX_MONITOR_HTTPS=${hasHttps ? 1 : 0}
 # Without compiled JavaScript it needs 14 MB less, and no more CPU.
 Environment=BUN_JSC_useJIT=0
 MemoryDenyWriteExecute=yes
-LoadCredential=webhooks:${WEBHOOKS}
-LoadCredential=heartbeat:${HEARTBEAT}
+LoadCredential=webhooks:${WEBHOOKS_FILE}
+LoadCredential=heartbeat:${HEARTBEAT_FILE}
 # A user of its own, with no right to anything but its history.
 DynamicUser=yes
 StateDirectory=tailmox-monitor
@@ -169,32 +161,50 @@ LimitNOFILE=1024
 [Install]
 WantedBy=multi-user.target
 `;
-  return [unitFile(READER_UNIT, reader), unitFile(UNIT, monitor)];
+  return [unitFile(READER_UNIT, reader), unitFile(MONITOR_UNIT, monitor)];
 }
 
-export function switchOn(settings: MonitorSettings): Step {
-  const { node, address, dnsName, heartbeat } = settings;
-  const beats = heartbeat === undefined ? "" : `, ${heartbeat === "" ? "no " : ""}heartbeat`;
+/** Writes the monitor's files and starts it anew. It does not wait for the first data. */
+export function installMonitor(settings: MonitorSettings, title: string): Step {
   return {
     name: "monitor",
-    title: `start the monitor: dashboard at http://${address}:${MONITOR_PORT}, history, alerts${beats}`,
+    title,
+    usually: "usually 2 s",
+    do: async (host) => {
+      await host.change({ what: `start ${MONITOR_UNIT}`, undo: "tailmox monitor off" }, async (writer) => {
+        // It is stopped first, so that an interrupted run cannot leave it running with its old settings.
+        await writer.run(["systemctl", "stop", MONITOR_UNIT, READER_UNIT], { timeoutMs: 60_000 });
+        const enable = monitorUnits(settings).filter(({ name }) => name === MONITOR_UNIT);
+        await installUnit(writer, {
+          files: filesOf(settings),
+          enable,
+          start: [READER_UNIT, MONITOR_UNIT],
+          failure,
+        });
+        if (settings.hasHttps) await serveHttps(writer);
+      });
+      return "started the monitor";
+    },
+  };
+}
+
+/** Installs the monitor unless it is running with these settings, and waits until it serves the dashboard. */
+export function switchOn(settings: MonitorSettings): Step {
+  const { node, address, heartbeat } = settings;
+  const title = `start the monitor: dashboard at http://${address}:${MONITOR_PORT}, history, alerts${heartbeat.length > 0 ? ", heartbeat" : ""}`;
+  const isServing = async () => (await monitorState(address)) === "on";
+  return {
+    name: "monitor",
+    title,
     why: "the monitor is read-only, and the dashboard runs as an unprivileged user",
     usually: "usually 5-20 s",
-    check: async (host) => (await isAsWanted(host, settings)) && (await isServing(address)),
+    check: async (host) => (await isAsWanted(host, settings)) && (await isServing()),
     do: async (host, onProgress) => {
-      const change = { what: `start ${UNIT}`, undo: "tailmox monitor off" };
-      await host.change(change, async (writer) => {
-        // It is stopped first, so that an interrupted run cannot leave it running with its old settings.
-        await writer.run(["systemctl", "stop", UNIT, READER_UNIT], { timeoutMs: 60_000 });
-        const files = await filesOf(writer, settings);
-        const enable = monitorUnits(settings).filter(({ name }) => name === UNIT);
-        await installUnit(writer, { files, enable, start: [READER_UNIT, UNIT], failure });
-        if (dnsName !== undefined) await serveHttps(writer);
-      });
       onProgress("waiting for the first data");
-      if (await waitFor(120_000, 500, () => isServing(address))) {
-        return pageOf(settings);
-      }
+      // A monitor that runs but does not answer gets a restart.
+      if ((await isAsWanted(host, settings)) && (await waitFor(45_000, 500, isServing))) return "running";
+      await installMonitor(settings, title).do(host, onProgress);
+      if (await waitFor(120_000, 500, isServing)) return "running";
       throw new UserError("E_MONITOR", `the monitor on ${node} does not respond`, {
         likely: "another process is using its port, or its service has stopped",
         fix: `on ${node}: journalctl -u tailmox-monitor -u tailmox-monitor-reader -n 30; ss -ltnp sport = :${MONITOR_PORT}`,
@@ -204,33 +214,40 @@ export function switchOn(settings: MonitorSettings): Step {
 }
 
 /** The URL of the dashboard. */
-export function pageOf({ address, dnsName }: Pick<MonitorSettings, "address" | "dnsName">): string {
+export function pageOf({ address, dnsName }: Dashboard): string {
   return dnsName === undefined
     ? `http://${address}:${MONITOR_PORT}`
     : `https://${dnsName}:${MONITOR_HTTPS_PORT}`;
 }
 
-/** Removes the monitor. Its history and its secret URLs stay unless `forget` is set. */
-export function switchOff({ forget }: { readonly forget: boolean }): Step {
+interface Removal {
+  /** Also deletes the history and the URLs. */
+  readonly forget: boolean;
+  /** Also deletes this node's copies of the cluster's secret URLs. */
+  readonly withUrls?: boolean;
+}
+
+/** Removes this node's monitor. It never changes the cluster's settings. */
+export function switchOff({ forget, withUrls }: Removal): Step {
+  const data = forget ? DATA : withUrls ? [WEBHOOKS_FILE, HEARTBEAT_FILE] : [];
   return {
     name: "monitor",
     title: `stop and remove the monitor${forget ? ", and delete its history, webhooks and heartbeat URL" : ""}`,
     usually: "usually 2 s",
-    // `leave` and a plain `monitor off` remove the monitor, but keep its data.
-    check: async (host) => !(await isInstalled(host)) && !(forget && (await hasData(host))),
+    check: async (host) => !(await isInstalled(host)) && !(await hasAny(host, data)),
     do: async (host) => {
-      await host.change({ what: `remove ${UNIT}`, undo: "tailmox monitor on" }, async (writer) => {
-        const isServed = (await writer.text(unitPath(UNIT)))?.includes("TAILMOX_MONITOR_HTTPS=1");
+      await host.change({ what: `remove ${MONITOR_UNIT}`, undo: "tailmox monitor on" }, async (writer) => {
+        const isServed = (await writer.text(unitPath(MONITOR_UNIT)))?.includes("TAILMOX_MONITOR_HTTPS=1");
         await removeUnit(writer, {
           stop: [READER_UNIT],
-          disable: [UNIT],
+          disable: [MONITOR_UNIT],
           cleanUp: async () => {
-            const paths = ["/run/tailmox-monitor", ...(forget ? DATA : [])];
+            const paths = ["/run/tailmox-monitor", ...data];
             await runOrThrow(writer, ["rm", "-rf", "--", ...paths], commandFailed(host));
             const off = ["tailscale", "serve", "--yes", `--https=${MONITOR_HTTPS_PORT}`, "off"] as const;
             if (isServed) await writer.run(off, { timeoutMs: 30_000 });
           },
-          files: [unitPath(READER_UNIT), READER, unitPath(UNIT)],
+          files: [unitPath(READER_UNIT), READER, unitPath(MONITOR_UNIT)],
         });
       });
       return "removed";
@@ -238,50 +255,31 @@ export function switchOff({ forget }: { readonly forget: boolean }): Step {
   };
 }
 
-const DATA = [WEBHOOKS, HEARTBEAT, "/var/lib/private/tailmox-monitor", "/var/lib/tailmox-monitor"];
+const DATA = [WEBHOOKS_FILE, HEARTBEAT_FILE, "/var/lib/private/tailmox-monitor", "/var/lib/tailmox-monitor"];
 
-async function hasData(reader: Reader): Promise<boolean> {
-  return (await Promise.all(DATA.map((path) => isThere(reader, path)))).includes(true);
+async function hasAny(reader: Reader, paths: readonly string[]): Promise<boolean> {
+  return (await Promise.all(paths.map((path) => isThere(reader, path)))).includes(true);
 }
 
 export async function isInstalled(reader: Reader): Promise<boolean> {
-  return (await reader.text(unitPath(UNIT))) !== undefined;
-}
-
-/** The seconds that a problem must last before the installed monitor alerts. Undefined if none is installed. */
-export async function readAfterS(reader: Pick<Reader, "text">): Promise<number | undefined> {
-  const text = await reader.text(unitPath(UNIT));
-  const ms = parseDuration(/^Environment=TAILMOX_ALERT_AFTER=(\S+) /m.exec(text ?? "")?.[1] ?? "", "s");
-  return ms === undefined ? undefined : ms / 1000;
-}
-
-/** The stored webhook URLs, which outlast `monitor off`. */
-export async function readWebhooks(reader: Pick<Reader, "text">): Promise<string[]> {
-  return ((await reader.text(WEBHOOKS)) ?? "").split("\n").filter((line) => line.trim() !== "");
+  return (await reader.text(unitPath(MONITOR_UNIT))) !== undefined;
 }
 
 async function isAsWanted(reader: Reader, settings: MonitorSettings): Promise<boolean> {
-  return (await hasFiles(reader, await filesOf(reader, settings))) && isActive(reader, UNIT, 60_000);
+  return (await hasMonitorFiles(reader, settings)) && isActive(reader, MONITOR_UNIT, 60_000);
 }
 
-async function filesOf(reader: Reader, settings: MonitorSettings): Promise<InstalledFile[]> {
-  const webhooks = settings.webhooks ?? (await reader.text(WEBHOOKS)) ?? "";
-  const heartbeat = settings.heartbeat ?? (await reader.text(HEARTBEAT)) ?? "";
+export function hasMonitorFiles(reader: Reader, settings: MonitorSettings): Promise<boolean> {
+  return hasFiles(reader, filesOf(settings));
+}
+
+function filesOf(settings: MonitorSettings): InstalledFile[] {
   return [
     { path: READER, text: readerProgram(settings), mode: 0o600 },
-    { path: WEBHOOKS, text: webhooks, mode: 0o600 },
-    { path: HEARTBEAT, text: heartbeat, mode: 0o600 },
+    { path: WEBHOOKS_FILE, text: settings.webhooks.map((hook) => `${hook}\n`).join(""), mode: 0o600 },
+    { path: HEARTBEAT_FILE, text: settings.heartbeat.join("\n"), mode: 0o600 },
     ...monitorUnits(settings),
   ];
-}
-
-/** Whether the monitor has collected its first data and serves it. */
-async function isServing(address: string): Promise<boolean> {
-  const response = await fetch(`http://${address}:${MONITOR_PORT}/api/view`, {
-    signal: AbortSignal.timeout(3_000),
-  }).catch(() => undefined);
-  await response?.body?.cancel();
-  return response?.ok ?? false;
 }
 
 async function serveHttps(writer: Writer): Promise<void> {
@@ -291,19 +289,13 @@ async function serveHttps(writer: Writer): Promise<void> {
   await writer.run(argv, { timeoutMs: 30_000 });
 }
 
-/**
- * Returns the executable to name in the unit. One that the monitor's user could not start, such as a file in /root or
- * on a USB stick, is first copied to the package's path.
- */
-export async function reachableProgram(
-  host: Host,
-  [file, ...script]: MonitorSettings["program"],
-): Promise<MonitorSettings["program"]> {
-  if (/^\/(usr|opt)\//.test(file) || script.length > 0) return [file, ...script];
+/** The unit starts the executable at the package's path, so one that runs from /root or a USB stick is copied there. */
+export async function provideProgram(host: Host): Promise<void> {
+  const [file, ...script] = ownProgram();
+  if (script.length > 0 || (/^\/(usr|opt)\//.test(file) && (await isThere(host, PROGRAM)))) return;
   await host.change({ what: `copy ${file} to ${PROGRAM}`, undo: `rm ${PROGRAM}` }, (writer) =>
     runOrThrow(writer, ["install", "-m", "0755", file, PROGRAM], failure),
   );
-  return [PROGRAM];
 }
 
 const failure: Failure = (command, likely) =>

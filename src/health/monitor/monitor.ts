@@ -10,15 +10,16 @@ import { knetStats, parseCmap } from "../../pve/corosync/cmap.ts";
 import { type ConfNode, linkAddress } from "../../pve/corosync/conf.ts";
 import type { InspectedCluster } from "../../pve/node-facts.ts";
 import { sameName } from "../../pve/types.ts";
-import { ageOfVerdict, canSeeEnd, openAges } from "../age.ts";
+import { ageOfVerdict, openAges } from "../age.ts";
 import { CHECKS, diagnose } from "../diagnose.ts";
-import { alertMessage, toNotify, type Watched, watchedList, watchFindings } from "./alerts.ts";
+import { openAlerter } from "./alerter.ts";
+import { alertMessage, distinct } from "./alerts.ts";
 import { isToBeat, openHeartbeat } from "./heartbeat.ts";
 import { openHistory } from "./history.ts";
 import { openListeners } from "./listeners.ts";
 import { metricsOf } from "./metrics.ts";
 import { networkFindingsOf } from "./network.ts";
-import { type Channel, mailToRoot, type News, openOutbox, webhook } from "./notify.ts";
+import { type Channel, hasInternet, mailToRoot, type News, openOutbox, webhook } from "./notify.ts";
 import { askMonitor, MONITOR_PORT, type PeerReport, reportText, STALE_MS, withIds } from "./peers.ts";
 import { watchProtection } from "./protection.ts";
 import { type OwnAnswers, ROUND_S, readAnswers, writtenMs } from "./reader.ts";
@@ -34,7 +35,7 @@ interface MonitorOptions {
   /** The seconds that a finding must last before an alert is sent. */
   readonly afterS: number;
   readonly channels: readonly Channel[];
-  /** The heartbeat URL, or "" for none. */
+  /** The heartbeat URLs, one on each line. */
   readonly heartbeat: string;
   /** Whether to listen on loopback too, where `tailscale serve` adds HTTPS. */
   readonly onLoopback: boolean;
@@ -109,7 +110,8 @@ export function startMonitor(options: MonitorOptions): Monitor {
   const news: News[] = [];
   const addNews = (ok: boolean, message: string) => void news.push({ ok, message });
   const history = openHistory(options.database, addNews);
-  const outbox = openOutbox(options.channels);
+  const outbox = openOutbox(options.channels, history);
+  const alerter = openAlerter(options.afterS, history);
   const heartbeat = openHeartbeat(options.heartbeat);
   const loss = lossMeter();
   const listeners = openListeners(options.onLoopback, () => served, addNews);
@@ -119,7 +121,6 @@ export function startMonitor(options: MonitorOptions): Monitor {
   const names = new Set([options.node]);
   let changed = { state: "", ms: 0 };
   let served: Served | undefined;
-  let watched: readonly Watched[] = watchedList.catch([]).parse(history.noted("watched"));
   let verdict = verdictNote.catch(undefined).parse(history.noted("verdict"));
 
   const note = (level: Event["level"], text: string) => {
@@ -140,7 +141,7 @@ export function startMonitor(options: MonitorOptions): Monitor {
     const addresses = nodes.map(linkAddress).filter(Boolean);
     const ownAddress = linkAddress(nodes.find(({ name }) => name === here));
     const ownReport = () => ({
-      text: reportText(own, { told: toldBy(watched), isBeating: heartbeat.isBeating }, addresses),
+      text: reportText(own, { ...alerter.shared, isBeating: heartbeat.isBeating }, addresses),
     });
     // The other monitors get the new report at once, before this one waits for theirs.
     if (served) served = { ...served, facts: ownReport() };
@@ -156,8 +157,6 @@ export function startMonitor(options: MonitorOptions): Monitor {
     for (const [name, one] of answers)
       loss.add(name, one.answers.get("stats")?.stdout ?? "", clock.monotonic());
     const facts = factsOfAll({ ...members, here, answers }, loss);
-    const state = stateOf(facts);
-    if (state !== changed.state) changed = { state, ms: clock.monotonic() };
     const guests = verdicts(facts, answers, nowMs);
     const network = networkFindingsOf(facts, own.answers);
     const findings = diagnose(
@@ -170,27 +169,24 @@ export function startMonitor(options: MonitorOptions): Monitor {
     const quorate = facts.members.find((member) => member.here)?.quorum?.quorate;
     history.add({ links: view.links, quorate }, nowS);
 
-    const watch = watchFindings(watched, findings, passedS, options.afterS, (...about) =>
-      canSeeEnd(facts, ...about),
-    );
-    for (const { level, what } of watch.came) note(level, what);
-    for (const { what } of watch.went) note("good", `Resolved: ${what}`);
-    const heard = nodes.map(({ name }) => name).filter((name) => name === here || reports.has(name));
-    const away = facts.members.flatMap(({ awayAddresses }) => awayAddresses);
-    const expected = nodes.filter((node) => heard.includes(node.name) || !away.includes(linkAddress(node)));
-    const notifiers = { here, heard, total: expected.length, quorate: quorate ?? false };
-    const alerts = toNotify(
-      watch,
-      notifiers,
-      Object.assign({}, ...[...reports.values()].map((one) => one.told)),
-    );
-    if (JSON.stringify(alerts.watched.map(lasting)) !== JSON.stringify(watched.map(lasting))) {
-      history.note("watched", alerts.watched);
+    const loginServer = facts.members.find((member) => member.here)?.prefs?.loginServer;
+    const { events, send, mail } = await alerter.round({
+      ...{ facts, findings, peers: reports, passedS },
+      hasInternet: () => hasInternet(options.channels, loginServer),
+    });
+    for (const { level, what } of distinct(events.came)) note(level, what);
+    for (const { what } of distinct(events.went)) note("good", `Resolved: ${what}`);
+    const page = `http://${ownAddress}:${MONITOR_PORT}/`;
+    if (send.came.length + send.went.length > 0) {
+      const isMailed = send.went.length === 0 && send.came.every(({ delayed }) => delayed === "mailed");
+      outbox.add(alertMessage(send, view.cluster, page), ({ url }) => url !== undefined || !isMailed);
+      // Sending may take long, and the others must know of it if this node fails meanwhile.
+      if (served) served = { ...served, facts: ownReport() };
     }
-    watched = alerts.watched;
-    if (alerts.came.length + alerts.went.length > 0) {
-      outbox.add(alertMessage(alerts, view.cluster, `http://${ownAddress}:${MONITOR_PORT}/`));
-    }
+    if (mail.length > 0)
+      outbox.add(alertMessage({ came: mail, went: [] }, view.cluster, page), ({ url }) => !url);
+    const state = stateOf(facts) + alerter.state;
+    if (state !== changed.state) changed = { state, ms: clock.monotonic() };
     const isBeating = (name: string) => (name === here ? heartbeat : reports.get(name))?.isBeating === true;
     const sent = await Promise.all([
       outbox.flush(),
@@ -206,7 +202,7 @@ export function startMonitor(options: MonitorOptions): Monitor {
       ...view,
       time: nowS,
       protection: guests.protection,
-      heartbeat: heard.find(isBeating) ?? null,
+      heartbeat: nodes.map(({ name }) => name).find(isBeating) ?? null,
       verdict: {
         ...view.verdict,
         since: verdict.since,
@@ -263,16 +259,6 @@ async function askAll(nodes: readonly ConfNode[], own: OwnAnswers): Promise<Map<
 function stateOf({ members }: InspectedCluster): string {
   const heard = members.map(({ links }) => [...(links ?? [])].map(([id, { connected }]) => [id, connected]));
   return JSON.stringify([heard, members.map(({ quorum, silent }) => [quorum?.ringId, silent])]);
-}
-
-/** Maps each finding to the node that has sent its alert. */
-function toldBy(watched: readonly Watched[]): Record<string, string> {
-  return Object.fromEntries(watched.flatMap((one) => (one.toldBy === null ? [] : [[one.key, one.toldBy]])));
-}
-
-/** The fields of a watched finding whose change is worth a write to the disk. */
-function lasting({ key, isNoted, toldBy }: Watched): string {
-  return `${key} ${isNoted} ${toldBy}`;
 }
 
 /** Reads each span of the history at most once per round, and only on request. */

@@ -1,18 +1,25 @@
 import { connect } from "node:net";
+import { z } from "zod";
 import { clock } from "../../host/clock.ts";
 import { line } from "../../host/json.ts";
+import { tryTcp } from "../../host/network.ts";
 import { trustedFetch } from "../../host/tls.ts";
+import { selfHosted } from "../../pve/guests/boot-needs.ts";
+import type { History } from "./history.ts";
 
-export interface Message {
-  /** The title has a single line. */
-  readonly title: string;
-  readonly text: string;
-  readonly level: "good" | "danger" | "broken";
-}
+/** The title has a single line. */
+const messageJson = z.object({
+  title: z.string(),
+  text: z.string(),
+  level: z.enum(["good", "danger", "broken"]),
+});
+export type Message = Readonly<z.infer<typeof messageJson>>;
 
 /** A way to deliver alerts. Its errors never contain its address, which is a secret. */
 export interface Channel {
   readonly name: string;
+  /** Only a webhook has one. */
+  readonly url?: URL;
   send(message: Message): Promise<void>;
 }
 
@@ -88,6 +95,7 @@ export function webhook(address: string): Channel {
   const isNtfy = address.startsWith("ntfy+") || url.hostname.startsWith("ntfy.");
   return {
     name: "webhook",
+    url,
     async send({ title, text, level }) {
       const priority = { good: "default", danger: "high", broken: "urgent" }[level];
       const full = `${title}\n\n${text}`;
@@ -115,6 +123,23 @@ export async function call(url: URL, request: BunFetchRequestInit): Promise<stri
   return new TextDecoder().decode(first?.value);
 }
 
+/**
+ * Whether an alert could leave this site now, judging by the servers that this node uses anyway. In doubt it says yes. A
+ * self-hosted control server proves nothing, because it may be at this site or at the one that has failed.
+ */
+export async function hasInternet(channels: readonly Channel[], loginServer = ""): Promise<boolean> {
+  const control = selfHosted(loginServer) === "" ? URL.parse(loginServer) : null;
+  const servers = [...channels.flatMap(({ url }) => url ?? []), ...(control ? [control] : [])];
+  if (servers.length === 0 || Object.keys(process.env).some((name) => /^https?_proxy$/i.test(name)))
+    return true;
+  const answers = await Promise.all(
+    servers.map(({ hostname, port, protocol }) =>
+      tryTcp(hostname.replace(/^\[|\]$/g, ""), Number(port || (protocol === "http:" ? 80 : 443))),
+    ),
+  );
+  return answers.some(({ kind }) => kind === "open" || kind === "refused");
+}
+
 /** An entry for the dashboard's list of events. */
 export interface News {
   readonly ok: boolean;
@@ -123,25 +148,30 @@ export interface News {
 
 /** Keeps messages until they are delivered, and reports once when a channel fails and once when it recovers. */
 interface Outbox {
-  add(message: Message): void;
+  add(message: Message, isFor?: (channel: Channel) => boolean): void;
   /** Tries to send the pending messages, and returns the channels' failures and recoveries. */
   flush(): Promise<readonly News[]>;
 }
 
-export function openOutbox(channels: readonly Channel[]): Outbox {
-  const queues = channels.map((channel) => ({
-    channel,
-    pending: [] as Message[],
-    isBroken: false,
-    pauseRounds: 0,
-  }));
+const pendingNote = z.record(z.string(), z.array(messageJson)).catch({});
+
+/** With `notes`, pending messages outlast a restart. The other monitors already count them as sent. */
+export function openOutbox(channels: readonly Channel[], notes?: Pick<History, "note" | "noted">): Outbox {
+  const saved = pendingNote.parse(notes?.noted("outbox"));
+  const queues = channels.map((channel) => {
+    const id = Bun.SHA256.hash(channel.url?.href ?? channel.name, "hex");
+    return { id, channel, pending: [...(saved[id] ?? [])], isBroken: false, pauseRounds: 0 };
+  });
+  const save = () =>
+    notes?.note("outbox", Object.fromEntries(queues.map(({ id, pending }) => [id, pending])));
   return {
-    add(message) {
-      for (const { pending } of queues) {
+    add(message, isFor = () => true) {
+      for (const { pending } of queues.filter(({ channel }) => isFor(channel))) {
         pending.push(message);
         // After weeks offline, only the newest messages are of interest.
         if (pending.length > MAX_PENDING) pending.shift();
       }
+      save();
     },
     async flush() {
       const news = await Promise.all(
@@ -155,6 +185,7 @@ export function openOutbox(channels: readonly Channel[]): Outbox {
             try {
               await channel.send(next);
               pending.shift();
+              save();
             } catch (error) {
               queue.isBroken = true;
               queue.pauseRounds = PAUSE_ROUNDS;

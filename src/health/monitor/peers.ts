@@ -29,6 +29,10 @@ const report = z.object({
   late: z.array(z.string()).default([]),
   /** The findings for which an alert was sent, each with the node that sent it. */
   told: z.record(z.string().max(400), line).default({}),
+  /** The findings whose end this node has reported. Older monitors send neither this nor the next field. */
+  resolved: z.array(z.string().max(400)).default([]),
+  /** For each node that an outage has affected, the seconds since that ended. */
+  affected: z.record(line, z.number()).default({}),
   /** Whether the node sends the heartbeat. */
   isBeating: z.boolean().default(false),
 });
@@ -39,13 +43,19 @@ export interface Report extends Gathered, OwnAnswers {
   readonly nowMs: number;
 }
 
+export type SharedAlerts = Readonly<Pick<z.infer<typeof report>, "told" | "resolved" | "affected">>;
+
 /** The alerts and the heartbeat that a monitor has sent on behalf of the cluster. */
-type Notified = Readonly<Pick<z.infer<typeof report>, "told" | "isBeating">>;
+type Notified = SharedAlerts & { readonly isBeating: boolean };
 
 export type PeerReport = Report & Notified;
 
 /** Serializes this node's report. */
-export function reportText(own: OwnAnswers, notified: Notified, addresses: readonly string[]): string {
+export function reportText(
+  own: OwnAnswers,
+  notified: Partial<Notified>,
+  addresses: readonly string[],
+): string {
   const answers = Object.fromEntries(
     [...own.answers].flatMap(([name, answer]) => {
       const stdout = (PASSED_ON[name] ?? asItIs)(answer.stdout, addresses);

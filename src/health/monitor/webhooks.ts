@@ -47,7 +47,7 @@ export interface WebhookTest {
 export function testWebhooks(hooks: readonly string[], node: string): Promise<WebhookTest[]> {
   const message = {
     title: `Test of the tailmox monitor on ${node}`,
-    text: `This is only a test. Alerts from ${node} will arrive here.`,
+    text: `This is only a test. The cluster's alerts will arrive here.`,
     level: "good",
   } as const;
   return Promise.all(

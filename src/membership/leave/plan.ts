@@ -1,5 +1,5 @@
 import { formatGuests } from "../../format.ts";
-import { isInstalled, switchOff } from "../../health/index.ts";
+import { switchOff } from "../../health/index.ts";
 import type { Reader } from "../../host/host.ts";
 import { waitFor } from "../../host/run.ts";
 import { readState } from "../../host/state-file.ts";
@@ -60,6 +60,7 @@ export async function planLeaving(
   const migration = await readMigrationRevert(here);
   const there = contact && (await planForgetting(here, contact, leaving, { staying, reached, hasLeft }));
   const network = await planServiceRemoval(here, node, hasLeft || contact === undefined);
+  const monitor = switchOff({ forget: false, withUrls: true });
   const isForgotten = contact !== undefined || status.members.length === 1 || hasLeft;
   const qdevice = await planQdeviceOfLeave(cluster, leaving, contact, staying, reached);
   const usesHa = hasHaResources(await contact?.host.text(HA_RESOURCES), new Set(guests));
@@ -77,7 +78,7 @@ export async function planLeaving(
       ownKeys(node),
       ...(there?.after ?? []),
       ...(await ownName(here, node, leaving.address)),
-      ...((await isInstalled(here)) ? [switchOff({ forget: false })] : []),
+      ...((await monitor.check?.(here)) ? [] : [monitor]),
     ],
     losses: [
       status.members.length === 1

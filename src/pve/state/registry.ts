@@ -256,9 +256,10 @@ export const FILES: readonly Installed[] = [
   },
   {
     names: ["/etc/tailmox/monitor-webhooks", "/etc/tailmox/monitor-heartbeat"],
-    purpose: "The alert URLs, readable only by root. They are kept until they are deleted on purpose.",
+    purpose: "This node's copies of the webhook and heartbeat URLs, readable only by root",
     createdBy: "`monitor on`",
-    removedBy: "`monitor off --purge`",
+    removedBy: "`monitor off`",
+    leave: "step",
     undo: "step",
     apt: "purge",
     unversioned: "The monitor takes every line for a URL.",

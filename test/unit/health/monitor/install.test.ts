@@ -1,5 +1,6 @@
 import { afterEach, expect, spyOn, test } from "bun:test";
-import { readAfterS, switchOff, switchOn } from "../../../../src/health/monitor/install.ts";
+import { switchOff, switchOn } from "../../../../src/health/monitor/install.ts";
+import { readInstalled } from "../../../../src/health/monitor/installed.ts";
 import { alertAfterS } from "../../../../src/health/monitor/monitor.ts";
 import { openGate } from "../../../../src/host/gate.ts";
 import { openHost } from "../../../../src/host/host.ts";
@@ -9,11 +10,10 @@ import { type Answers, fakeHost } from "../../fake-host.ts";
 const SETTINGS = {
   node: "pve1",
   address: "127.0.0.1",
-  program: ["/usr/bin/tailmox"],
   afterS: 600,
-  webhooks: undefined,
-  heartbeat: undefined,
-  dnsName: "pve1.example.ts.net",
+  webhooks: ["https://example.org/hook"],
+  heartbeat: [],
+  hasHttps: true,
 } as const;
 const UNIT = "/etc/systemd/system/tailmox-monitor.service";
 const WEBHOOKS = "/etc/tailmox/monitor-webhooks";
@@ -21,10 +21,10 @@ const WEBHOOKS = "/etc/tailmox/monitor-webhooks";
 let dashboard: { mockRestore(): void } | undefined;
 afterEach(() => dashboard?.mockRestore());
 
-/** Runs `monitor on` on a host that already has a webhook. */
+/** Runs `monitor on` on a new host. */
 async function installed(answers: Answers = {}) {
   dashboard = spyOn(globalThis, "fetch").mockResolvedValue(new Response(null));
-  const { transport, changes } = fakeHost({ [WEBHOOKS]: "https://example.org/hook\n" }, answers);
+  const { transport, changes } = fakeHost({}, answers);
   const host = openHost(transport, openGate(noJournal), noJournal);
   await switchOn(SETTINGS).do(host, () => undefined);
   return { host, changes };
@@ -41,18 +41,16 @@ test("the monitor is stopped before its files change, and is started once it is 
   ]);
 });
 
-test("the alert delay and the webhooks survive a second installation, as after an upgrade", async () => {
-  const { host } = await installed();
-  expect(await readAfterS(host)).toBe(600);
-  expect(await host.text(WEBHOOKS)).toBe("https://example.org/hook\n");
-  expect(await readAfterS({ text: async () => undefined })).toBeUndefined();
+test("the options can be read back, as an update does", async () => {
+  const { afterS, webhooks, hasHttps } = SETTINGS;
+  expect(await readInstalled((await installed()).host)).toMatchObject({ afterS, webhooks, hasHttps });
 });
 
 test.each(["600", "10m"])(
   "TAILMOX_ALERT_AFTER=%s is ten minutes, to the service and to the next installation",
   async (value) => {
     const unit = (await (await installed()).host.text(UNIT))?.replace("AFTER=600", `AFTER=${value}`);
-    expect(await readAfterS({ text: async () => unit })).toBe(600);
+    expect((await readInstalled(fakeHost({ [UNIT]: unit ?? "" }, {}).transport)).afterS).toBe(600);
     expect(alertAfterS({ TAILMOX_ALERT_AFTER: value })).toBe(600);
   },
 );

@@ -287,7 +287,7 @@ describe("the monitor", () => {
 
   test.each([
     ["alerts if the other nodes cannot, because one of them is away", "100.64.0.3 pve3\n", 1],
-    ["leaves the alert to the other nodes if they may have quorum", "", 0],
+    ["alerts, because the other nodes may all have failed", "", 1],
   ])("on a node without quorum %s", async (_, spareHosts, alerts) => {
     const told: string[] = [];
     await writeAll([1]);

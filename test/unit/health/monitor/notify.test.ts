@@ -1,5 +1,12 @@
 import { describe, expect, test } from "bun:test";
-import { type Message, mailToRoot, openOutbox, webhook } from "../../../../src/health/monitor/notify.ts";
+import { openHistory } from "../../../../src/health/monitor/history.ts";
+import {
+  hasInternet,
+  type Message,
+  mailToRoot,
+  openOutbox,
+  webhook,
+} from "../../../../src/health/monitor/notify.ts";
 
 const message: Message = { title: "tailmox: pve3 is off", text: "pve3 is off.\n.\nFix: ü", level: "broken" };
 
@@ -105,4 +112,25 @@ describe("a webhook", () => {
     expect(String(title)).toBe(message.title);
     expect(body).toBe(message.text);
   });
+});
+
+test("an undelivered alert outlasts a restart, for the channel that lacks it", async () => {
+  const history = openHistory(":memory:", () => undefined);
+  const got: string[] = [];
+  const channel = (name: string) => ({ name, send: async () => void got.push(name) });
+  const first = openOutbox(
+    [channel("a"), { name: "b", send: () => Promise.reject(new Error("down")) }],
+    history,
+  );
+  first.add(message);
+  await first.flush();
+  for (const _ of [1, 2]) await openOutbox([channel("a"), channel("b")], history).flush();
+  history.close();
+  expect(got).toEqual(["a", "b"]);
+});
+
+test("an alert does not wait for the internet if a webhook's server answers, or if there is none to ask", async () => {
+  using server = Bun.serve({ hostname: "127.0.0.1", port: 0, fetch: () => new Response("") });
+  expect(await hasInternet([webhook(server.url.href)])).toBe(true);
+  expect(await hasInternet([mailToRoot("pve1")])).toBe(true);
 });

@@ -1,0 +1,207 @@
+/** The plans of `monitor on` and `monitor off`. Where the settings cannot be changed, they cover only this node. */
+
+import { UserError } from "../../errors.ts";
+import type { Host } from "../../host/host.ts";
+import { ensureStep, type Step } from "../../host/step.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { readNodeList } from "../../pve/corosync/files.ts";
+import { readMembers } from "../../pve/membership.ts";
+import { ALERT_AFTER, HEARTBEAT, MONITOR, NODE_MONITOR, WEBHOOKS } from "../../pve/settings/keys.ts";
+import { forNode, readSettings, type SettingChange, type Settings } from "../../pve/settings/settings.ts";
+import { settingSteps } from "../../pve/settings/steps.ts";
+import { adoptedDelay, collectionSteps, formatDelay, isWantedOn, optionsOf } from "./adopt.ts";
+import { type Dashboard, switchOff, switchOn } from "./install.ts";
+import { type AlertOptions, type InstalledMonitor, readInstalled } from "./installed.ts";
+import { monitorFilesPart, monitorPart } from "./part.ts";
+import { removalLines, serverOf } from "./webhooks.ts";
+
+/** An option that is undefined stays as it is. */
+export type GivenOptions = { readonly [Key in keyof AlertOptions]?: AlertOptions[Key] | undefined };
+
+interface SwitchPlan {
+  /** It is empty if there is nothing to do. */
+  readonly steps: readonly Step[];
+  readonly losses: readonly string[];
+  /** What the command leaves undone. */
+  readonly warnings: readonly string[];
+}
+
+/** `tested` are the webhooks that should get a test message. */
+export async function planMonitorOn(
+  cluster: Cluster,
+  { node, address, dnsName }: Dashboard,
+  given: GivenOptions,
+): Promise<SwitchPlan & { readonly tested: readonly string[] }> {
+  const { here } = cluster;
+  const [installed, before, scope] = await Promise.all([
+    readInstalled(here),
+    readSettings(here),
+    scopeOf(here),
+  ]);
+  const own = forNode(NODE_MONITOR, node).key;
+  const changes: SettingChange[] = [
+    [MONITOR, "on"],
+    ...withoutExceptions(before, (key, value) => value === "on" || key === own),
+    ...(given.afterS === undefined
+      ? adoptedDelay(before, node, installed)
+      : [[ALERT_AFTER, formatDelay(given.afterS)] as const]),
+    ...urlChanges(given),
+  ];
+  const settings = before.with(changes);
+  const options = optionsOf(settings, installed);
+  const start = switchOn({ ...options, node, address, hasHttps: dnsName !== undefined });
+  const isRunning = await start.check?.(here);
+  const tested = given.webhooks ?? (installed.isOn ? [] : options.webhooks);
+  if (scope !== "cluster") {
+    const warnings = scope === "no quorum" && differs(before, changes) ? [ONLY_HERE] : [];
+    return { steps: isRunning ? [] : [start], losses: lossesOf(given, [installed]), warnings, tested };
+  }
+  const { reached, unreached } = await otherNodes(cluster);
+  const others = await Promise.all(
+    [...reached].map(async ([name, host]) => ({ name, ...(await readInstalled(host)) })),
+  );
+  const matches = (one: InstalledMonitor) =>
+    one.isRunning && Bun.deepEquals(one, { ...one, ...optionsOf(settings, one) });
+  const collection = collectionSteps(settings, [installed, ...others.filter(({ isOn }) => isOn)]);
+  const isDone =
+    isRunning &&
+    !differs(before, changes) &&
+    collection.length === 0 &&
+    others.every((one) => !isWantedOn(settings, one.name) || matches(one));
+  const stored = { webhooks: before.peek(WEBHOOKS) ?? [], heartbeat: before.peek(HEARTBEAT) ?? [] };
+  const excepted = [...reached.keys(), ...unreached].filter((name) => !isWantedOn(settings, name));
+  // The settings are read again, because they may have gained the URLs of other nodes.
+  const current = async () =>
+    switchOn({
+      ...optionsOf(await readSettings(here), installed),
+      node,
+      address,
+      hasHttps: dnsName !== undefined,
+    });
+  const verify: Step = {
+    ...start,
+    check: async () => false,
+    do: async (...args) => (await current()).do(...args),
+  };
+  return {
+    steps: isDone
+      ? []
+      : [
+          ...collection,
+          ...(await settingSteps(cluster, changes, [monitorPart.id, monitorFilesPart.id])),
+          verify,
+        ],
+    losses: lossesOf(given, [stored, installed, ...others]),
+    warnings: excepted.map(
+      (name) => `The monitor stays off on ${name}. To include it: tailmox config unset monitor.${name}`,
+    ),
+    tested,
+  };
+}
+
+export async function planMonitorOff(
+  cluster: Cluster,
+  { forget }: { readonly forget: boolean },
+): Promise<SwitchPlan> {
+  const { here } = cluster;
+  const scope = await scopeOf(here);
+  const remove = switchOff({ forget });
+  if (scope !== "cluster")
+    return {
+      steps: (await remove.check?.(here)) ? [] : [remove],
+      losses: [],
+      warnings: scope === "no quorum" ? [ONLY_HERE] : [],
+    };
+  const before = await readSettings(here);
+  const changes: SettingChange[] = [
+    [MONITOR, "off"],
+    ...withoutExceptions(before, (_, value) => value !== "off"),
+    ...(forget ? urlChanges({ webhooks: [], heartbeat: [] }) : []),
+  ];
+  const { reached, unreached } = await otherNodes(cluster);
+  const left = await Promise.all(
+    [here, ...reached.values()].map(async (host) => ((await remove.check?.(host)) ? [] : [host])),
+  );
+  const hosts = left.flat();
+  const warnings = forget
+    ? unreached.map(
+        (name) => `${name} was not reached, and keeps its history. Run this again when it is back.`,
+      )
+    : [];
+  // A cluster that never had a monitor needs no setting, unless a node that cannot be asked may have one.
+  const needed = changes.filter(([{ key }]) => unreached.length > 0 || before.texts.has(key));
+  if (hosts.length === 0 && !differs(before, needed)) return { steps: [], losses: [], warnings };
+  // The step that applies the settings never deletes data, and a node with an earlier release does not run it.
+  const everywhere: Step = {
+    ...remove,
+    check: async () => hosts.length === 0,
+    async do() {
+      await Promise.all(hosts.map((host) => ensureStep(remove, host)));
+      return "removed";
+    },
+  };
+  return {
+    steps: [...(await settingSteps(cluster, changes, [monitorPart.id])), everywhere],
+    losses: [],
+    warnings,
+  };
+}
+
+const ONLY_HERE =
+  "Without quorum, this changes only this node, and only until the cluster's settings apply again. " +
+  "Run the same command when tailmox status shows quorum.";
+
+/** The package's scripts, also those of earlier releases, mean only their own node. dpkg(1) sets the variable. */
+async function scopeOf(here: Host): Promise<"cluster" | "node" | "no quorum"> {
+  if (process.env.DPKG_MAINTSCRIPT_PACKAGE === "tailmox") return "node";
+  const members = await readMembers(here).catch((error: unknown) => {
+    if (!(error instanceof UserError)) throw error;
+  });
+  if (members?.cluster?.quorate) return "cluster";
+  return (await readNodeList(here)).length === 0 ? "node" : "no quorum";
+}
+
+async function otherNodes(cluster: Cluster) {
+  const own = await cluster.ownName();
+  const names = [...(await cluster.config()).members.keys()].filter((name) => name !== own);
+  const online = await Promise.all(names.map(async (name) => ((await cluster.isOnline(name)) ? [name] : [])));
+  const tried = await cluster.tryNodes(online.flat());
+  const reached = new Map(
+    [...tried].flatMap(([name, one]) => (one.kind === "host" ? [[name, one.host] as const] : [])),
+  );
+  return { reached, unreached: names.filter((name) => !reached.has(name)) };
+}
+
+/** Unsets the chosen monitor.NODE settings. */
+function withoutExceptions(
+  { texts }: Settings,
+  isChosen: (key: string, value: string) => boolean,
+): SettingChange[] {
+  return [...texts]
+    .filter(([key, value]) => key.startsWith(`${MONITOR.key}.`) && isChosen(key, value))
+    .map(([key]) => [{ ...NODE_MONITOR, key }, undefined]);
+}
+
+function urlChanges({ webhooks, heartbeat }: GivenOptions): SettingChange[] {
+  return [
+    ...(webhooks ? [[WEBHOOKS, webhooks.join("\n") || "off"] as const] : []),
+    ...(heartbeat ? [[HEARTBEAT, heartbeat.join("\n") || "off"] as const] : []),
+  ];
+}
+
+function differs({ texts }: Settings, changes: readonly SettingChange[]): boolean {
+  return changes.some(([{ key }, value]) => texts.get(key) !== value);
+}
+
+function lossesOf(given: GivenOptions, present: readonly Omit<AlertOptions, "afterS">[]): string[] {
+  const hooks = [...new Set(present.flatMap(({ webhooks }) => webhooks))];
+  const beats = [...new Set(present.flatMap(({ heartbeat }) => heartbeat))];
+  return [
+    ...removalLines(hooks, given.webhooks ?? hooks),
+    ...beats
+      .filter((url) => given.heartbeat?.includes(url) === false)
+      .map(
+        (url) => `!! The present heartbeat to ${serverOf(url)} ends, so that service will raise its alarm.`,
+      ),
+  ];
+}
