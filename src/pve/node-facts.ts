@@ -280,7 +280,8 @@ export function factsOf(
     ports: byNode(gathered, "ports", (_, text) => parsePorts(text)),
     isLetIn: isAmong(text("rootKey"), text("keysLetIn")),
     // The exit status is ignored, because it is 1 if no line matches.
-    lastHour: gathered && countUnrest(answer("unrest")?.stdout ?? "", gathered.clockMs),
+    lastHour:
+      gathered && countUnrest(answer("unrest")?.stdout ?? "", gathered.clockMs, answer("rings")?.stdout),
     messages: counted && {
       sent: Number(counted.get("stats.srp.mcast_tx") ?? 0),
       repeated: Number(counted.get("stats.srp.mcast_retx") ?? 0),

@@ -82,6 +82,13 @@ const PROBES = {
     ],
     seconds: 6,
   },
+  rings: {
+    argv: [
+      ...["journalctl", "--no-pager", "-t", "corosync", "--since=-1h", "-o", "short-unix", "-n", "500"],
+      "--grep=was formed. Members (joined|left)",
+    ],
+    seconds: 6,
+  },
   addresses: { argv: ["ip", "-json", "address", "show"], seconds: 6 },
   // The rest of the file may contain a proxy password, and the monitor passes its answers on to other nodes.
   datacenter: { argv: ["grep", "-E", "^(migration|replication):", "/etc/pve/datacenter.cfg"], seconds: 5 },

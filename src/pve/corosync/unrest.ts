@@ -13,40 +13,69 @@ const EDGE_S = 120;
 /**
  * Counts the link failures and token timeouts in corosync's log (docs/facts/corosync.md#tools-and-log-lines), except those
  * around the beginning and the end of an outage. The lines of an older monitor have no times, and all count.
+ *
+ * knet does not always log that a link is up, so `rings` has the lines about membership changes. An older monitor does
+ * not send them.
  */
-export function countUnrest(log: string, nowMs = 0): Unrest {
-  const events = log
+export function countUnrest(log: string, nowMs = 0, rings?: string): Unrest {
+  const events = `${log}\n${rings ?? ""}`
     .split("\n")
-    .map((line) => {
-      const [, host, state] = /host: (\d+) link: 0 is (down|up)/.exec(line) ?? [];
-      return { line, host: Number(host), state, atS: Number(/^\d+\.\d+/.exec(line)?.[0]) };
-    })
-    .filter(
-      ({ line, state }) =>
-        state !== undefined || /A processor failed, forming|Engine .*starting up/.test(line),
-    )
+    .flatMap(eventsIn)
     // With --grep and -n, some versions of journalctl print the newest line first.
     .sort((a, b) => a.atS - b.atS || 0);
-  const edges: number[] = [];
-  const downSince = new Map<number, number>();
-  // A link is down from the start of corosync, or of the log, until it first comes up.
-  let beganS = nowMs / 1000 - 3_600;
-  for (const { line, host, state, atS } of events) {
-    if (line.includes("starting up")) beganS = atS;
-    if (state === "down" && !downSince.has(host)) downSince.set(host, atS);
-    if (state !== "up") continue;
-    const sinceS = downSince.get(host) ?? beganS;
-    if (atS - sinceS >= OUTAGE_S) edges.push(sinceS, atS);
-    downSince.delete(host);
-  }
-  edges.push(...[...downSince.values()].filter((sinceS) => nowMs / 1000 - sinceS >= OUTAGE_S));
+  const edges = edgesOfOutages(events, nowMs / 1000, rings !== undefined);
   const counted = events.filter(({ atS }) => !edges.some((edgeS) => Math.abs(atS - edgeS) <= EDGE_S));
   const byHost = Map.groupBy(
-    counted.filter(({ state }) => state === "down"),
+    counted.filter(({ kind }) => kind === "down"),
     ({ host }) => host,
   );
   return {
     linksDown: new Map([...byHost].map(([host, { length }]) => [host, length])),
-    ringsBroken: counted.filter(({ line }) => line.includes("processor failed")).length,
+    ringsBroken: counted.filter(({ kind }) => kind === "timeout").length,
   };
+}
+
+interface Event {
+  readonly kind: "start" | "timeout" | "down" | "left" | "up";
+  readonly host: number;
+  readonly atS: number;
+}
+
+function eventsIn(line: string): Event[] {
+  const atS = Number(/^\d+\.\d+/.exec(line)?.[0]);
+  if (/Engine .*starting up/.test(line)) return [{ kind: "start", host: 0, atS }];
+  if (line.includes("A processor failed, forming")) return [{ kind: "timeout", host: 0, atS }];
+  const each = (kind: Event["kind"], ids: RegExp) =>
+    (ids.exec(line)?.[1]?.match(/\d+/g) ?? []).map((id) => ({ kind, host: Number(id), atS }));
+  return [
+    ...each("down", /host: (\d+) link: 0 is down/),
+    ...each("left", / left:([ \d]+)/),
+    ...each("up", /host: (\d+) link: 0 is up/),
+    ...each("up", /Members joined:([ \d]+)/),
+  ];
+}
+
+/** The times at which outages began and ended. The start of corosync ends one of this node. */
+function edgesOfOutages(events: readonly Event[], nowS: number, hasRings: boolean): number[] {
+  const edges: number[] = [];
+  const links = new Map<number, "up" | { readonly sinceS: number; readonly hasLeft: boolean }>();
+  // A link is down from the start of corosync, or of the log, until it first comes up.
+  let beganS = nowS - 3_600;
+  for (const { kind, host, atS } of events) {
+    const link = links.get(host);
+    const down = link === "up" ? undefined : link;
+    if (kind === "start") {
+      beganS = atS;
+      edges.push(atS);
+    }
+    if (kind === "down" && !down?.hasLeft) links.set(host, { sinceS: atS, hasLeft: !hasRings });
+    if (kind === "left" && !down?.hasLeft)
+      links.set(host, { sinceS: down && atS - down.sinceS < OUTAGE_S ? down.sinceS : atS, hasLeft: true });
+    if (kind !== "up") continue;
+    const sinceS = down?.sinceS ?? beganS;
+    if (link !== "up" && atS - sinceS >= OUTAGE_S) edges.push(sinceS, atS);
+    links.set(host, "up");
+  }
+  const open = [...links.values()].flatMap((link) => (link !== "up" && link.hasLeft ? link.sinceS : []));
+  return [...edges, ...open.filter((sinceS) => nowS - sinceS >= OUTAGE_S)];
 }
