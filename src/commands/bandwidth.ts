@@ -10,7 +10,7 @@ import { ownHost } from "../host/local.ts";
 import type { Ui } from "../host/ui.ts";
 import { LIMITS } from "../links/bandwidth/measure.ts";
 import type { BandwidthFacts, NodeRow } from "../links/bandwidth/nodes.ts";
-import { readBandwidthFacts, readOverview } from "../links/bandwidth/nodes.ts";
+import { readBandwidthFacts, readOverview, readUndoFacts } from "../links/bandwidth/nodes.ts";
 import { applyShaping, undoShaping } from "../links/bandwidth/plan.ts";
 import { enterRates, measureRates } from "../links/bandwidth/rates.ts";
 import { appliedLines, undoneLines } from "../links/bandwidth/switch.ts";
@@ -99,7 +99,7 @@ const applyCommand = defineCommand({
 This limits tailnet traffic to slightly less than each node's bandwidth, gives
 corosync priority, and uses BBR for TCP between the nodes. Where possible, it
 also sets Proxmox's migration type to "insecure" on the tailnet, because
-Tailscale already encrypts that traffic.
+Tailscale already encrypts that traffic. Nodes that join later are shaped too.
 
 Examples:
   tailmox bandwidth apply --dry-run
@@ -117,8 +117,8 @@ const undoCommand = defineCommand({
   name: "undo",
   summary: "Revert the changes of tailmox bandwidth apply on every node.",
   flags: changeFlags,
-  help: `The recorded rates are kept. If tailmox cannot reach a node, run these commands
-on that node:
+  help: `The recorded rates are kept. A node that is offline follows when it is back. To
+stop traffic shaping on one node by hand, run these commands there:
   /var/lib/tailmox/bandwidth.sh stop
   systemctl disable --now tailmox-bandwidth.path tailmox-bandwidth.service
 
@@ -129,7 +129,7 @@ Examples:
     return changeBandwidth("undo", flags, undefined, async (cluster, facts, ui) => {
       const outcome = await undoShaping(cluster, facts, flags, ui);
       if (outcome === "dry run") return dryRun();
-      return { outcome, result: { outcome }, lines: ["", ...undoneLines(outcome)] };
+      return { outcome, result: { outcome }, lines: ["", ...undoneLines(outcome, facts)] };
     });
   },
 });
@@ -158,7 +158,8 @@ function changeBandwidth(
   return changeHere(`tailmox bandwidth ${command}`, flags, async (context) => {
     const cluster = openCluster(await ownHost(context.gate, context.journal));
     const name = node && (await resolveNode(cluster.here, node));
-    return work(cluster, await readBandwidthFacts(cluster, name), context, name);
+    const facts = await (command === "undo" ? readUndoFacts(cluster) : readBandwidthFacts(cluster, name));
+    return work(cluster, facts, context, name);
   });
 }
 

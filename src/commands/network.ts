@@ -68,8 +68,8 @@ const enableCommand = defineCommand({
   },
   help: `Run this once on any node, while the guests are running at their own sites. It
 records each site's LANs and the guests' addresses, and starts a service on all
-nodes. No guest is changed or interrupted. Run it again after you add a node, a
-bridge or a VLAN. New guests are included automatically.
+nodes. No guest is changed or interrupted. New nodes and guests are included
+automatically. Run it again to record a new bridge or VLAN.
 
 Examples:
   tailmox network enable --dry-run

@@ -10,12 +10,11 @@ import type { Reader } from "../host/host.ts";
 import { ownHost } from "../host/local.ts";
 import type { Journal } from "../host/log.ts";
 import { inTailnetRange } from "../ip.ts";
-import { slowLinkAdvice } from "../links/bandwidth/after-join.ts";
+import { measureAfterJoin } from "../links/bandwidth/after-join.ts";
 import { PEER_WAIT_MS } from "../links/discovery/find.ts";
 import { parsePasswords } from "../links/discovery/passwords.ts";
 import type { Mesh } from "../links/forecast/mesh.ts";
 import { checkTimeouts, timeoutsStep } from "../links/tune/after-join.ts";
-import { networkAdvice } from "../membership/guest-network.ts";
 import { moveBackToLan, type ToLanResult } from "../membership/lan/back-to-lan.ts";
 import { moveOntoTailnet } from "../membership/lan/onto-tailnet.ts";
 import { setUpWeb } from "../membership/lan/web.ts";
@@ -42,7 +41,7 @@ const upFlags = {
   ],
   web: [
     "--web <MODE>",
-    "HTTPS for the web interface: serve (port 443), cert (port 8006) or none; serve and cert publish the hostname permanently (default: serve, if possible)",
+    "HTTPS for the web interface: serve (port 443), cert (port 8006) or none; serve and cert publish the hostname permanently (default: the remembered mode, or serve if possible)",
     z.enum(["serve", "cert", "none"], "serve, cert or none").optional(),
   ],
   service: [
@@ -56,6 +55,7 @@ const upFlags = {
   ],
   // A LAN move runs this on the other nodes.
   webOnly: ["--web-only", ""],
+  webLater: ["--web-later", ""],
   toLan: ["--to-lan", "move a cluster from the tailnet back to its original LAN"],
   clusterName: [
     "--cluster-name <NAME>",
@@ -197,11 +197,10 @@ Examples:
         cluster && (await checkTimeouts(ownCluster, { mesh, node: result.node, status: cluster }, ui));
       const bandwidth =
         cluster && result.outcome === "joined"
-          ? await slowLinkAdvice(ownCluster, { node: result.node, status: cluster }, ui)
+          ? await measureAfterJoin(ownCluster, { node: result.node, status: cluster }, ui)
           : [];
-      if (result.cluster && result.changed && !flags.dryRun && !flags.staging)
+      if (result.cluster && (result.changed || flags.web) && !flags.dryRun && !flags.staging)
         await applyAfterJoin(ownCluster, ui);
-      const network = result.cluster && !flags.dryRun ? await networkAdvice(here, result.node) : [];
       const sites = result.cluster && result.changed ? await siteAdvice(here) : [];
       return {
         outcome: result.outcome,
@@ -209,12 +208,7 @@ Examples:
           ...result,
           ...(timers && { timers: { outcome: timers.outcome, changes: timers.changes } }),
         },
-        lines: closing(
-          result,
-          [...sites, ...(timers?.lines ?? []), ...bandwidth, ...network],
-          journal,
-          Boolean(moved),
-        ),
+        lines: closing(result, [...sites, ...(timers?.lines ?? []), ...bandwidth], journal, Boolean(moved)),
       };
     });
   },

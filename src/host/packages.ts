@@ -34,7 +34,7 @@ function inWords(names: readonly string[]): string {
   return new Intl.ListFormat("en-GB").format(names);
 }
 
-async function missingOn(host: Reader, names: readonly string[]): Promise<string[]> {
+export async function missingOn(host: Reader, names: readonly string[]): Promise<string[]> {
   // biome-ignore lint/suspicious/noTemplateCurlyInString: dpkg-query's own format, not a template of ours.
   const format = "--showformat=${db:Status-Status}";
   const lacking = names.map(async (name) => {

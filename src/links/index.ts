@@ -1,6 +1,7 @@
 /* This feature finds other hosts, measures the links to them, and tunes corosync for those links. Other features may use only what is listed here. */
 
 export { unshape } from "./bandwidth/apply.ts";
+export { shapingPart } from "./bandwidth/part.ts";
 export { isShaped } from "./bandwidth/shaper.ts";
 export { isShapingOn, switchShaping } from "./bandwidth/switch.ts";
 export { routeWarnings } from "./check/checks.ts";

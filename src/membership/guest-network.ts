@@ -26,13 +26,6 @@ export interface NetworkPlan {
   readonly warnings: readonly string[];
 }
 
-/** A join does not install the service, because that needs packages and a look at the new site's LAN. */
-export async function networkAdvice(here: Reader, node: string): Promise<string[]> {
-  const table = await readTable(here);
-  if (!table || table.disabled || Object.hasOwn(table.nodes, node)) return [];
-  return [`To let guests keep their address on ${node} too: tailmox network enable`];
-}
-
 /**
  * Plans the removal of this host's network service. Throws E_NETWORK_REFUSED if one of its guests needs it, unless
  * `isCutOff` says that the host has no cluster any more, in which the guest could be moved or reconnected.

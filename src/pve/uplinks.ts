@@ -30,6 +30,18 @@ export const uplinksJson = z.object({
   ways: z.array(way).max(4096),
   /** Proxmox's `migration` setting before `apply` changed it, or "" for none. It is absent if it was not changed. */
   migration: z.string().max(200).optional(),
+  // Older releases drop the following fields when they rewrite the file.
+  /**
+   * What tailmox has measured by itself. It is apart from `ways`, which every release turns into limits. A join's brief
+   * measurement is only a lower bound, whereas a reliable one was taken at full length on an idle, direct path.
+   */
+  samples: z
+    .array(way.extend({ isReliable: z.boolean().optional() }))
+    .max(4096)
+    .optional(),
+  isShaping: z.literal(true).optional(),
+  /** The nodes that have yet to remove their traffic shaping after `bandwidth undo`. */
+  toUnshape: z.array(nodeName).optional(),
 });
 export type Uplinks = z.output<typeof uplinksJson>;
 
@@ -49,17 +61,31 @@ export interface Shape {
   readonly received: number;
 }
 
-/** Returns undefined for a node whose rates are unknown. */
+/** The highest rate that can be recorded. */
+const UNLIMITED_MBIT = 100_000;
+
+/**
+ * Returns undefined for a node whose rates are unknown. A sample cannot tell which end is the slow one, so it limits only
+ * its own link. On a fast link, it may show merely what one stream or the CPU can do, and limits nothing.
+ */
 export function shapeOf(host: string, known: Uplinks): Shape | undefined {
   const { lines } = known;
   const own = lines[host];
-  if (!own) return undefined;
   const kbit = (mbit: number) => Math.round(mbit * USED * 1000);
+  const samples = (known.samples ?? []).filter(({ from, isReliable }) => from === host && isReliable);
+  const sampled = samples
+    .filter(({ to, mbit }) => mbit < SLOW_MBIT && between(host, to, known) === undefined)
+    .map(({ to, mbit }) => [to, kbit(Math.min(mbit, own?.up ?? mbit))] as const);
+  if (!own && samples.length === 0) return undefined;
+  if (!own) return { total: kbit(UNLIMITED_MBIT), members: new Map(sampled), received: 0 };
   const others = Object.keys(lines).filter((name) => name !== host);
   const arriving = others.reduce((sum, name) => sum + (between(name, host, known) ?? 0), 0);
   return {
     total: kbit(own.up),
-    members: new Map(others.map((name) => [name, kbit(between(host, name, known) ?? 0)])),
+    members: new Map([
+      ...others.map((name) => [name, kbit(between(host, name, known) ?? 0)] as const),
+      ...sampled,
+    ]),
     received: arriving > own.down ? kbit(own.down) : 0,
   };
 }
@@ -70,6 +96,49 @@ export function between(from: string, to: string, { lines, ways }: Uplinks): num
   if (up === undefined || down === undefined) return undefined;
   const measured = ways.find((way) => way.from === from && way.to === to)?.mbit;
   return Math.min(up, down, measured ?? Number.POSITIVE_INFINITY);
+}
+
+/** Like `between`, but falls back on any sample. That is good enough to predict how long a transfer takes. */
+export function expectedRate(from: string, to: string, known: Uplinks): number | undefined {
+  return between(from, to, known) ?? known.samples?.find((one) => one.from === from && one.to === to)?.mbit;
+}
+
+/** Like `between`, but falls back on a sample that traffic shaping takes into account. */
+export function reliableRate(from: string, to: string, known: Uplinks): number | undefined {
+  return expectedRate(
+    from,
+    to,
+    keepSamples(known, ({ isReliable }) => isReliable === true),
+  );
+}
+
+type Sample = NonNullable<Uplinks["samples"]>[number];
+
+export function withSamples(old: Uplinks, added: readonly Sample[]): Uplinks {
+  const isKept = ({ from, to }: Way) => !added.some((one) => one.from === from && one.to === to);
+  return { ...old, samples: [...(old.samples ?? []).filter(isKept), ...added] };
+}
+
+export function withoutSamples(old: Uplinks, host: string): Uplinks {
+  return keepSamples(old, ({ from, to }) => from !== host && to !== host);
+}
+
+function keepSamples(old: Uplinks, isKept: (sample: Sample) => boolean): Uplinks {
+  return old.samples ? { ...old, samples: old.samples.filter(isKept) } : old;
+}
+
+/** Turns traffic shaping on or off. `toUnshape` names the nodes that still have it although it is off. */
+export function withShaping(old: Uplinks, isOn: boolean, toUnshape: string[] = []): Uplinks {
+  const { isShaping: _, toUnshape: __, ...rest } = old;
+  return { ...rest, ...(isOn && { isShaping: true }), ...(toUnshape.length > 0 && { toUnshape }) };
+}
+
+export function withUnshaped(old: Uplinks, nodes: readonly string[]): Uplinks {
+  return withShaping(
+    old,
+    old.isShaping === true,
+    old.toUnshape?.filter((name) => !nodes.includes(name)),
+  );
 }
 
 /**
@@ -99,14 +168,23 @@ export function withMeasured(
 /** Entered rates replace the measurements from and to this node. */
 export function withGiven(old: Uplinks, host: string, given: Omit<Line, "how">): Uplinks {
   const ways = old.ways.filter(({ from, to }) => from !== host && to !== host);
-  return { ...old, lines: { ...old.lines, [host]: { ...given, how: "given" } }, ways };
+  // The connection may have changed, so its samples no longer limit anything.
+  const stale = old.samples?.flatMap(({ from, to, mbit }) =>
+    [from, to].includes(host) ? { from, to, mbit } : [],
+  );
+  return {
+    ...(stale ? withSamples(old, stale) : old),
+    lines: { ...old.lines, [host]: { ...given, how: "given" } },
+    ways,
+  };
 }
 
 /** Drops the entries of hosts that are no longer nodes. */
-export function onlyOf(members: readonly string[], { lines, ways, ...rest }: Uplinks): Uplinks {
+export function onlyOf(members: readonly string[], known: Uplinks): Uplinks {
+  const { lines, ways } = known;
   const isMember = (name: string) => members.includes(name);
   return {
-    ...rest,
+    ...keepSamples(known, ({ from, to }) => isMember(from) && isMember(to)),
     lines: Object.fromEntries(Object.entries(lines).filter(([name]) => isMember(name))),
     ways: ways.filter(({ from, to }) => isMember(from) && isMember(to)),
   };

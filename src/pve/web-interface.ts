@@ -256,6 +256,24 @@ export async function renews(reader: Reader, spec: { node: string; dnsName: stri
   return (await hasFiles(reader, renewalUnits(spec))) && isActive(reader, TIMER, 60_000);
 }
 
+/** Brings installed units up to this release. It keeps their hostname, because a certificate would publish another one. */
+export async function planRenewalUpdate(reader: Reader, node: string): Promise<Step[]> {
+  const texts = await Promise.all(renewalPaths().map((path) => reader.text(path)));
+  const dnsName = /^ExecStart=tailscale cert .* (\S+)$/m.exec(texts.join("\n"))?.[1];
+  if (dnsName === undefined) return [];
+  // The file of a masked unit is empty.
+  const files = renewalUnits({ node, dnsName }).filter(
+    ({ text }, index) => texts[index] !== "" && texts[index] !== text,
+  );
+  if (files.length === 0) return [];
+  const title = `update ${TIMER} and its services to this release`;
+  const update = async (host: Host) => {
+    await host.change({ what: title, undo: "tailmox undo" }, (writer) => installUnit(writer, { files }));
+    return "updated";
+  };
+  return [{ name: "renewal", title, usually: "usually 1 s", do: update }];
+}
+
 /** Whether any of the renewal units is installed. */
 export async function hasRenewal(reader: Reader): Promise<boolean> {
   const texts = await Promise.all(renewalPaths().map((path) => reader.text(path)));

@@ -80,13 +80,13 @@ async function runPart(run: Run, part: Part): Promise<PartReport> {
       if (run.noQuorum !== undefined) return report({ waiting: run.noQuorum });
     }
     let { cluster } = run;
-    plan = await planOf(part, cluster, node);
+    plan = await planOf(part, cluster, run);
     if (options.compare || plan.steps.length === 0) return report();
     if (!part.isLocal) {
       const waiting = (await busy()) ?? ((await hasCurrentFiles(cluster)) ? undefined : NOT_CURRENT);
       if (waiting !== undefined) return report({ waiting });
       cluster = untilMembershipChanges(cluster);
-      plan = await planOf(part, cluster, node);
+      plan = await planOf(part, cluster, run);
     }
     for (let pass = 1; pass <= MOST_PASSES && plan.steps.length > 0; pass++) {
       const errors = new Map<string, unknown>();
@@ -101,7 +101,7 @@ async function runPart(run: Run, part: Part): Promise<PartReport> {
           errors.set(step.optional, error);
         }
       }
-      plan = await planOf(part, cluster, node);
+      plan = await planOf(part, cluster, run);
       for (const error of errors.values()) throw error;
     }
     const [left] = plan.steps;
@@ -114,9 +114,9 @@ async function runPart(run: Run, part: Part): Promise<PartReport> {
 
 const NOT_CURRENT = "its /etc/pve is still being synchronised";
 
-async function planOf(part: Part, cluster: Cluster, node: string): Promise<PartPlan> {
+async function planOf(part: Part, cluster: Cluster, { node, cluster: unguarded }: Run): Promise<PartPlan> {
   const settings = part.isLocal ? parseSettings(undefined) : await readSettings(cluster.here);
-  const plan = await part.plan({ cluster, node, settings });
+  const plan = await part.plan({ cluster, unguarded, node, settings });
   const isDone = await Promise.all(plan.steps.map((step) => step.check?.(cluster.here)));
   return { ...plan, steps: plan.steps.filter((_, index) => !isDone[index]) };
 }

@@ -1,6 +1,7 @@
-import { servicesPart, testFailoverPart } from "../guests/index.ts";
+import { networkPart, networkServicePart, servicesPart, testFailoverPart } from "../guests/index.ts";
 import { monitorFilesPart, monitorPart } from "../health/index.ts";
-import { corosyncPart } from "../membership/index.ts";
+import { shapingPart } from "../links/index.ts";
+import { corosyncPart, renewalPart, webPart } from "../membership/index.ts";
 import type { Part } from "../pve/settings/part.ts";
 import { sitesPart } from "../pve/sites/part.ts";
 import { storagesPart } from "../pve/storages/part.ts";
@@ -22,6 +23,11 @@ export const PARTS: readonly Part[] = [
   monitorFilesPart,
 
   // The web interface, traffic shaping and the guest network.
+  renewalPart,
+  webPart,
+  shapingPart,
+  networkServicePart,
+  networkPart,
 
   // Guests that have moved.
 

@@ -13,7 +13,7 @@ import { readUplinks } from "../../pve/state/bandwidth.ts";
 import { sendingMs } from "../../pve/state/initial-syncs.ts";
 import { type MigrationRecord, readMigrationRecords } from "../../pve/state/migration.ts";
 import { assertNotSwitching } from "../../pve/state/switches.ts";
-import { between } from "../../pve/uplinks.ts";
+import { expectedRate } from "../../pve/uplinks.ts";
 import { commonSnapshot, writtenSince } from "../../pve/zfs/compare.ts";
 import { findSyncs, type PlannedSync } from "../replication/plan.ts";
 import type { Choices, Destination } from "./assess.ts";
@@ -256,7 +256,7 @@ async function findMigration(
   await assertHasOrigins(cluster, guest, target);
   if (facts) destination.claimSpace(guest, facts);
 
-  const rates = [limitMbit ?? [], between(source.name, target.name, uplinks) ?? []].flat();
+  const rates = [limitMbit ?? [], expectedRate(source.name, target.name, uplinks) ?? []].flat();
   const mbit = rates.length > 0 ? Math.min(...rates) : undefined;
   const bytes = (facts?.guest.volumes ?? []).reduce((sum, { dataset }) => {
     const volume = facts?.onSource.get(dataset);

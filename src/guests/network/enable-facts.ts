@@ -30,7 +30,7 @@ import { hasService } from "./unit.ts";
  * dnsmasq-base has no unit, and installing nftables neither enables nor starts nftables.service, which would flush the
  * ruleset (docs/facts/guest-network.md#packages).
  */
-const PACKAGES = ["nftables", "dnsmasq-base", "conntrack"];
+export const PACKAGES = ["nftables", "dnsmasq-base", "conntrack"];
 
 interface ReadyNode {
   readonly name: string;
@@ -122,7 +122,7 @@ export function withFacts(current: NetworkTable | undefined, findings: Findings)
   return findings.learned.reduce(withLearned, withLans(table, findings.discovery.lans));
 }
 
-async function checkNode(
+export async function checkNode(
   name: string,
   login: Reached<Host>,
 ): Promise<{ node?: ReadyNode; obstacles: Obstacle[] }> {
@@ -211,7 +211,7 @@ function missingLans({ lans, skipped }: Discovery, given: readonly GivenLan[]): 
   return [{ what: "no node has a bridge that leads to a LAN with an IPv4 gateway", fix }];
 }
 
-function refusal(obstacles: readonly Obstacle[]): UserError {
+export function refusal(obstacles: readonly Obstacle[]): UserError {
   return new UserError("E_NETWORK_REFUSED", "the guest network cannot be enabled", {
     likely: obstacles.map(({ what }) => what).join("\n"),
     fix: [...new Set(obstacles.map(({ fix }) => fix))].join("\n"),

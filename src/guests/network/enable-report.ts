@@ -4,6 +4,7 @@ import { formatGuests } from "../../format.ts";
 import { OPEN_TUNNEL } from "../../pve/network/services.ts";
 import { type Card, type Lan, type NetworkTable, TUNNEL_PORT } from "../../pve/state/network.ts";
 import type { EnableFacts } from "./enable-facts.ts";
+import type { Discovery } from "./lans.ts";
 
 /** Such as "192.168.20.0/24 (VLAN 20)". */
 export function lanTitle({ subnet, vlan }: Pick<Lan, "subnet" | "vlan">): string {
@@ -38,22 +39,22 @@ export function warningsOf({ status, nodes, table, discovery, policy }: EnableFa
     ...cards.flatMap(({ guest, key, refusal }) =>
       refusal === undefined ? [] : `Guest ${guest} cannot keep the address of ${key}: ${refusal}.`,
     ),
-    ...discovery.skipped.map(({ node, name, guests, why, fix }) => {
-      const affected = guests.length === 0 ? "" : `, and with it ${formatGuests(guests)}`;
-      return `${name} on ${node} is left out${affected}: ${why}. Fix: ${fix}`;
-    }),
+    ...discovery.skipped.map(describeSkipped),
     unknown &&
       `No address is known yet for ${unknown}. It is learned while a guest runs, or you can give it: tailmox network set VMID --address ADDRESS`,
     several && `Only one address of each network card is kept, and more were seen for ${several}.`,
     servers &&
       `The home LAN gets no DHCP service from ${servers} while offsite, because broadcasts stay at their site.`,
-    ...offline.map(
-      ({ name }) => `${name} is offline and is left out. When it is back, run tailmox network enable again.`,
-    ),
+    ...offline.map(({ name }) => `${name} is offline. It adds itself when it is back.`),
     filtering &&
       `The Proxmox firewall of ${filtering} drops UDP ${TUNNEL_PORT}, so an offsite guest would be cut off from its home LAN.\nFix: ${OPEN_TUNNEL}`,
     ...policy.warnings,
   ].filter((warning) => warning !== "");
+}
+
+export function describeSkipped({ node, name, guests, why, fix }: Discovery["skipped"][number]): string {
+  const affected = guests.length === 0 ? "" : `, and with it ${formatGuests(guests)}`;
+  return `${name} on ${node} is left out${affected}: ${why}. Fix: ${fix}`;
 }
 
 /** Such as "guests 100, 104", or "" without cards. */

@@ -44,7 +44,19 @@ WantedBy=multi-user.target
 
 /** Whether this release's unit is installed and running. */
 export async function hasService(node: Reader): Promise<boolean> {
-  return (await hasFiles(node, [UNIT, BOOT_UNIT])) && isActive(node, NETWORK_UNIT);
+  return (await hasCurrentUnits(node)) && isActive(node, NETWORK_UNIT);
+}
+
+export function hasCurrentUnits(node: Reader): Promise<boolean> {
+  return hasFiles(node, [UNIT, BOOT_UNIT]);
+}
+
+/** A service that the owner has stopped stays stopped. */
+export async function refreshService(node: Host): Promise<void> {
+  if (await isActive(node, NETWORK_UNIT)) return installService(node);
+  await node.change({ what: `update ${NETWORK_UNIT}`, undo: "tailmox network disable" }, (writer) =>
+    installUnit(writer, { files: [UNIT, BOOT_UNIT] }),
+  );
 }
 
 /** The node must be in the table already, and have tailmox and the packages. A running service is restarted. */

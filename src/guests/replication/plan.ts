@@ -13,7 +13,7 @@ import { MIN_LIMIT_MBIT, updateArgs } from "../../pve/replication/replication.ts
 import { longestPauseMs } from "../../pve/replication/schedule.ts";
 import { readShaping, readUplinks } from "../../pve/state/bandwidth.ts";
 import { formatDuration, type InitialSync, sendingMs } from "../../pve/state/initial-syncs.ts";
-import { between, formatRate } from "../../pve/uplinks.ts";
+import { formatRate, reliableRate } from "../../pve/uplinks.ts";
 import { assertCapacity } from "../../pve/zfs/capacity.ts";
 import { protectionSteps } from "../../pve/zfs/protection.ts";
 import { type ReplicaFacts, readReplica } from "./facts.ts";
@@ -122,7 +122,7 @@ async function initialSyncOf(
 
 async function expectedMbit(source: Host, { target, limitMbit }: SyncRequest): Promise<number> {
   const [uplinks, shaping] = await Promise.all([readUplinks(source), readShaping(source)]);
-  const linkMbit = between(source.name, target, uplinks);
+  const linkMbit = reliableRate(source.name, target, uplinks);
   if (limitMbit !== undefined)
     return Math.min(limitMbit, USABLE_SHARE * (linkMbit ?? Number.POSITIVE_INFINITY));
   if (linkMbit !== undefined && shaping === "ours") return USABLE_SHARE * linkMbit;

@@ -4,7 +4,7 @@ import { rttFigures } from "../../host/ping.ts";
 import { isShaped } from "../../links/index.ts";
 import type { InspectedCluster } from "../../pve/node-facts.ts";
 import { parseUplinks } from "../../pve/state/bandwidth.ts";
-import { NO_UPLINKS, type Uplinks } from "../../pve/uplinks.ts";
+import { NO_UPLINKS, shapeOf, type Uplinks } from "../../pve/uplinks.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /** Checks the uplinks and their traffic shaping. Only saturation is reported if `tailmox bandwidth` was never used. */
@@ -16,7 +16,8 @@ const QUEUE_MS = 200;
 /** Finds links that are saturated right now. Relayed paths are skipped, because their latency is not comparable. */
 function saturatedLinks(facts: InspectedCluster): Finding[] {
   const own = facts.members.find(({ here }) => here);
-  const isUsed = knownUplinks(facts) !== NO_UPLINKS;
+  const known = knownUplinks(facts);
+  const isUsed = typeof known === "string" || Object.keys(known.lines).length > 0;
   return facts.members.flatMap(({ id, name, address }) => {
     const path = own?.tailnet?.peers.find((peer) => peer.address === address)?.path;
     const rttMs = rttFigures(own?.echoes.get(id)?.rttMs ?? [])?.median;
@@ -54,11 +55,15 @@ function unshaped(facts: InspectedCluster): Finding[] {
     shaping === undefined ? [] : [{ name, line: { shaping, shaper } }],
   );
   // This cannot be judged without the uplink speeds.
-  if (typeof lines === "string" || lines === NO_UPLINKS) return [];
+  if (typeof lines === "string" || lines === NO_UPLINKS || lines.toUnshape) return [];
   if (!asked.some(({ line }) => line.shaping === "ours")) return [];
-  const others = asked.filter(({ name, line }) => !isShaped(name, line, lines)).map(({ name }) => name);
+  // A node updates its own shaper, and reports what prevents that.
+  const others = asked
+    .filter(({ line }) => !(lines.isShaping && line.shaping === "ours"))
+    .filter(({ name, line }) => !isShaped(name, line, lines))
+    .map(({ name }) => name);
   if (others.length === 0) return [];
-  const unknown = others.filter((name) => lines.lines[name] === undefined);
+  const unknown = others.filter((name) => shapeOf(name, lines) === undefined);
   const fix =
     unknown.length > 0
       ? "tailmox bandwidth measure, then tailmox bandwidth apply"

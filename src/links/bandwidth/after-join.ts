@@ -1,52 +1,64 @@
+import { UserError } from "../../errors.ts";
 import type { Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import type { ClusterStatus } from "../../pve/types.ts";
-import { formatRate, SLOW_MBIT } from "../../pve/uplinks.ts";
-import { measureWays } from "./measure.ts";
+import { readUplinks, updateUplinks } from "../../pve/state/bandwidth.ts";
+import type { ClusterNode, ClusterStatus } from "../../pve/types.ts";
+import { formatRate, SLOW_MBIT, type Way, withoutSamples, withSamples } from "../../pve/uplinks.ts";
+import { measureLink } from "./measure.ts";
 import { isPortAllowed } from "./migration.ts";
 
+/** This is enough to tell a slow link from a fast one, even at an RTT of 200 ms. */
+const SHORT = { seconds: 2, megabytes: 16 };
+
 /**
- * Measures the link to one other node at the end of a join, and returns advice if it is slow. It returns no lines if the
- * link is fast or cannot be measured, and it never throws.
+ * Estimates and records the rates to the other nodes at the end of a join, and returns advice if a link is slow. Each
+ * link is measured, because that to a neighbour on the LAN says nothing about the others. It never throws.
  */
-export async function slowLinkAdvice(
+export async function measureAfterJoin(
   cluster: Cluster,
   { node, status }: { readonly node: string; readonly status: ClusterStatus },
   { journal, progress }: Pick<Ui, "journal" | "progress">,
 ): Promise<string[]> {
-  const { here: host } = cluster;
+  const { here } = cluster;
+  const log = (error: unknown) => journal.write({ event: "line", error: String(error) });
+  // An earlier node of this name may have had another connection.
+  await updateUplinks(here, (known) => withoutSamples(known, node)).catch(log);
   const own = status.members.find(({ name }) => name === node);
-  const other = status.members.find(({ name, online }) => name !== node && online);
-  if (!own || !other || !(await isPortAllowed(host, other.link0))) return [];
-  const phase = progress.phase(
-    "Bandwidth",
-    `measuring to and from ${other.name}, at most ${SHORT.megabytes} MB each way`,
-  );
-  try {
-    const there = await cluster.node({ name: other.name, address: other.link0 });
-    const ends = [
-      { host, address: own.link0 },
-      { host: there, address: other.link0 },
-    ] as const;
-    const { ways } = await measureWays(
-      host,
-      [ends, [ends[1], ends[0]]],
-      () => undefined,
-      () => SHORT,
-    );
-    const [up = 0, down = 0] = ways.map(({ mbit }) => mbit);
-    phase.ok(`${formatRate(up)} to ${other.name}, ${formatRate(down)} from it`);
-    if (Math.min(up, down) >= SLOW_MBIT) return [];
-    return [
-      "One backup over this link could slow down the whole cluster.",
-      "To prevent that, run tailmox bandwidth measure, then tailmox bandwidth apply.",
-    ];
-  } catch (error) {
-    journal.write({ event: "line", error: String(error) });
+  const online = status.members.filter(({ name, online }) => name !== node && online);
+  const allowed = await Promise.all(online.map(({ link0 }) => isPortAllowed(here, link0)));
+  const others = online.filter((_, index) => allowed[index]);
+  if (!own || others.length === 0) return [];
+  const phase = progress.phase("Bandwidth", "measuring");
+  const ways: Way[] = [];
+  for (const other of others) {
+    phase.update(`measuring to and from ${other.name}, at most ${SHORT.megabytes} MB each way`);
+    try {
+      ways.push(...(await estimate(cluster, own, other)));
+    } catch (error) {
+      log(error);
+      if (error instanceof UserError && error.code === "E_BANDWIDTH_RING") break;
+    }
+  }
+  const [slowest] = ways.toSorted((one, other) => one.mbit - other.mbit);
+  if (!slowest) {
     phase.absent("could not be measured");
     return [];
   }
+  const peer = slowest.from === node ? slowest.to : slowest.from;
+  const [up, down] = ways.flatMap(({ from, to, mbit }) =>
+    [from, to].includes(peer) ? formatRate(mbit) : [],
+  );
+  phase.ok(`${up} to ${peer}, ${down} from it`);
+  if (slowest.mbit >= SLOW_MBIT || (await readUplinks(here).catch(() => undefined))?.isShaping) return [];
+  return [
+    "One backup over this link could slow down the whole cluster.",
+    "To prevent that, run tailmox bandwidth measure, then tailmox bandwidth apply.",
+  ];
 }
 
-/** This is enough to tell a slow link from a fast one, even at an RTT of 200 ms. */
-const SHORT = { seconds: 2, megabytes: 16 };
+async function estimate(cluster: Cluster, own: ClusterNode, { name, link0: address }: ClusterNode) {
+  const there = { host: await cluster.node({ name, address }), address };
+  const ways = await measureLink({ host: cluster.here, address: own.link0 }, there, SHORT);
+  await updateUplinks(cluster.here, (known) => withSamples(known, ways));
+  return ways;
+}

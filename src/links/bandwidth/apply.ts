@@ -7,9 +7,9 @@ import { runTransient } from "../../host/transient.ts";
 import type { StepDisplay } from "../../host/ui.ts";
 import { installUnit, removeUnit, stopUnit } from "../../host/unit.ts";
 import { readCorosyncState } from "../../pve/corosync/runtime.ts";
-import { SHAPER } from "../../pve/state/bandwidth.ts";
+import { readShaping, SHAPER } from "../../pve/state/bandwidth.ts";
 import type { NodeUplink } from "./shaper.ts";
-import { readNodeUplink, SHAPER_SERVICE, SHAPER_WATCH } from "./shaper.ts";
+import { SHAPER_SERVICE, SHAPER_WATCH } from "./shaper.ts";
 
 // Traffic shaping is switched on in two stages, because a mistake would also cut the SSH connection that could repair it.
 // 1. `start` installs the shaper on a node, sets a timer that stops it again after 90 s, and then starts it.
@@ -25,7 +25,7 @@ const TIMEOUT_MS = 45_000;
 
 /** Shapes these nodes concurrently, and returns warnings about what a node could not do. Throws E_BANDWIDTH_TAKEN_BACK. */
 export async function shapeNodes(
-  wanted: readonly { readonly node: NodeUplink; readonly shaper: string }[],
+  wanted: readonly { readonly node: Pick<NodeUplink, "host">; readonly shaper: string }[],
   display: StepDisplay,
 ): Promise<string[]> {
   const hosts = wanted.map(({ node }) => node.host);
@@ -46,12 +46,15 @@ export async function shapeNodes(
     await clock.sleep(WATCH_MS);
     const [after, uplinks] = await Promise.all([
       Promise.all(hosts.map(readCorosyncState)),
-      Promise.all(wanted.map(({ node: { host, address } }) => readNodeUplink(host, address))),
+      Promise.all(hosts.map(async (host) => ({ host, shaping: await readShaping(host) }))),
     ]);
     const worse = after.flatMap(({ name, quorate, ringsFormed, linksDown }, index) => [
       ...(quorate ? [] : [`${name} has no quorum`]),
       ...(ringsFormed === before[index]?.ringsFormed ? [] : [`${name} saw a membership change`]),
-      ...(linksDown.length === 0 ? [] : [`${name} has a corosync link down`]),
+      // The link to an offline node was down before.
+      ...(linksDown.every((id) => before[index]?.linksDown.includes(id))
+        ? []
+        : [`${name} has a corosync link down`]),
     ]);
     const unset = uplinks.filter(({ shaping }, index) => shaping !== "ours" && warnings[index] === "");
     worse.push(

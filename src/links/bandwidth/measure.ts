@@ -50,6 +50,19 @@ export async function measureWays(
   return { ways: found, sentMegabytes };
 }
 
+/** Measures from this node to another one, and then back. */
+export async function measureLink(here: StreamEnd, there: StreamEnd, limits: StreamLimits): Promise<Way[]> {
+  const both = waysAmong([here, there], [here.host.name]);
+  return (
+    await measureWays(
+      here.host,
+      both,
+      () => undefined,
+      () => limits,
+    )
+  ).ways;
+}
+
 function assertRing(before: CorosyncState, now: CorosyncState, from: StreamEnd, to: StreamEnd): void {
   if (now.ringsFormed === before.ringsFormed && now.quorate) return;
   const way = `${from.host.name} to ${to.host.name}`;

@@ -8,7 +8,7 @@ import { type Roster, readRoster } from "../latency/roster.ts";
 import type { NodeUplink } from "./shaper.ts";
 import { isShaped, readNodeUplink } from "./shaper.ts";
 
-/** What is known before anything is changed. All nodes have been reached. */
+/** What is known before anything is changed. */
 export interface BandwidthFacts {
   readonly roster: Roster;
   readonly nodes: readonly NodeUplink[];
@@ -30,11 +30,21 @@ export async function readBandwidthFacts(cluster: Cluster, wanted?: string): Pro
   return { roster, nodes, uplinks: onlyOf(names, await readUplinks(cluster.here)) };
 }
 
+/** The facts for `undo`, whose `nodes` lack those that are offline. Without quorum, all nodes must be reached. */
+export async function readUndoFacts(cluster: Cluster): Promise<BandwidthFacts> {
+  const roster = await readClusterRoster(cluster);
+  const { quorate, members } = await cluster.status();
+  const offline = members.flatMap(({ name, online }) => (online || !quorate ? [] : name));
+  const reached = await cluster.nodes(roster.hosts.filter(({ name }) => !offline.includes(name)));
+  const nodes = await readNodes(roster, (name) => reached.get(name));
+  return { roster, nodes, uplinks: await readUplinks(cluster.here) };
+}
+
 /** Builds the `result` of `tailmox bandwidth show --json`. Unreachable nodes are listed as such. */
 export async function readOverview(cluster: Cluster) {
   const roster = await readClusterRoster(cluster);
   const reached = await cluster.tryNodes(roster.hosts);
-  const uplinks = await readUplinks(cluster.here);
+  const uplinks = onlyOf([...reached.keys()], await readUplinks(cluster.here));
   const nodes = await readNodes(roster, (name) => {
     const node = reached.get(name);
     return node?.kind === "host" ? node.host : undefined;

@@ -4,8 +4,8 @@ import type { Consent, Ui } from "../../host/ui.ts";
 import { agreed } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { goesThroughTunnel, readMigration, setMigration } from "../../pve/datacenter.ts";
-import { writeUplinks } from "../../pve/state/bandwidth.ts";
-import { formatRate, type Uplinks } from "../../pve/uplinks.ts";
+import { updateUplinks } from "../../pve/state/bandwidth.ts";
+import { formatRate, type Uplinks, withShaping, withUnshaped } from "../../pve/uplinks.ts";
 import { isPersistent, shapeNodes, unshapeNodes } from "./apply.ts";
 import { type MigrationPlan, planMigration } from "./migration.ts";
 import type { BandwidthFacts } from "./nodes.ts";
@@ -37,7 +37,11 @@ export async function applyShaping(
   const migration = await planMigration(here, nodes);
   const notes =
     migration.kind === "left" ? [`Proxmox's migration setting is left unchanged: ${migration.why}.`] : [];
-  if (todo.length === 0 && migration.kind !== "set") return { outcome: "nothing to do", notes };
+  if (todo.length === 0 && migration.kind !== "set") {
+    // An interrupted undo must not be finished by the nodes.
+    if (uplinks.toUnshape && !flags.dryRun) await updateUplinks(here, (now) => withShaping(now, true));
+    return { outcome: "nothing to do", notes };
+  }
   const plan = {
     command: "bandwidth apply",
     title: `Plan for ${nodes.length} nodes`,
@@ -54,9 +58,10 @@ export async function applyShaping(
   const warnings = await underLock(cluster, facts, ui, async () => {
     for (const { host, qdisc } of foreign) await removeQdisc(host, qdisc);
     const warnings = todo.length === 0 ? [] : await shapeNodes(todo, ui.progress);
+    await updateUplinks(here, (now) => withShaping(now, true));
     if (migration.kind === "set") {
       // The old value is recorded first, so that undo knows it even if this run is interrupted.
-      await writeUplinks(here, { migration: migration.from, ...uplinks });
+      await updateUplinks(here, (now) => ({ migration: migration.from, ...now }));
       await setMigration(here, migration.to, "tailmox bandwidth undo");
     }
     return warnings;
@@ -69,7 +74,10 @@ function planSteps(
   known: Uplinks,
   migration: MigrationPlan,
 ): { title: string; why?: string }[] {
-  const rates = hosts.map((name) => `${name} ${formatRate(known.lines[name]?.up ?? 0)}`);
+  const rates = hosts.map((name) => {
+    const line = known.lines[name];
+    return `${name} ${line ? formatRate(line.up) : "as measured for each link"}`;
+  });
   const shaping = [
     {
       title: `give corosync priority, and limit tailnet traffic to slightly below the upload rate: ${rates.join(", ")}`,
@@ -131,12 +139,13 @@ export async function undoShaping(
   const { here } = cluster;
   const { nodes, uplinks } = facts;
   const shaped = nodes.filter(({ shaping, shaper }) => shaping === "ours" || shaper !== undefined);
-  const { migration, ...rates } = uplinks;
-  if (shaped.length === 0 && migration === undefined) return "nothing to do";
+  const { migration, isShaping } = uplinks;
+  if (shaped.length === 0 && migration === undefined && !isShaping) return "nothing to do";
+  const offline = offlineNodes(facts);
   const hosts = shaped.map(({ host }) => host);
   const names = hosts.map(({ name }) => name).join(", ");
   const steps = [
-    ...(hosts.length === 0 ? [] : [{ title: `remove traffic shaping from ${names}` }]),
+    { title: hosts.length === 0 ? "turn traffic shaping off" : `remove traffic shaping from ${names}` },
     ...(migration === undefined
       ? []
       : [{ title: `restore Proxmox's migration setting to ${migration || "its default"}` }]),
@@ -144,22 +153,32 @@ export async function undoShaping(
   const plan = { command: "bandwidth undo", title: "Plan", steps, losses: [] };
   if (!(await agreed(plan, flags, ui))) return "dry run";
   const left = await underLock(cluster, facts, ui, async () => {
+    // This comes first, or a node that is still shaped would turn it on again for all.
+    const all = hosts.map(({ name }) => name);
+    await updateUplinks(here, (now) => withShaping(now, false, [...all, ...offline]));
     if (migration !== undefined) {
       // A setting that somebody has chosen since then is left alone.
       if (goesThroughTunnel(await readMigration(here))) {
         await setMigration(here, migration, "tailmox bandwidth apply");
       }
-      await writeUplinks(here, rates);
+      await updateUplinks(here, ({ migration: _, ...rest }) => rest);
     }
-    return unshapeNodes(hosts);
+    const failed = await unshapeNodes(hosts);
+    const done = all.filter((name) => !failed.includes(name));
+    await updateUplinks(here, (now) => withUnshaped(now, done));
+    return failed;
   });
   if (left.length > 0) {
     throw new UserError("E_BANDWIDTH_LEFT", `traffic shaping is still active on ${left.join(", ")}`, {
       likely: "the SSH connection was interrupted",
-      fix: "run tailmox bandwidth undo again; tailmox bandwidth undo --help lists the manual steps",
+      fix: "each node tries again within 5 minutes; tailmox bandwidth undo --help lists the manual steps",
     });
   }
   return "undone";
+}
+
+export function offlineNodes({ roster, nodes }: BandwidthFacts): string[] {
+  return roster.hosts.flatMap(({ name }) => (nodes.some(({ host }) => host.name === name) ? [] : name));
 }
 
 function removeQdisc(host: Host, qdisc: string): Promise<unknown> {

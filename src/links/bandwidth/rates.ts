@@ -1,10 +1,11 @@
 import { isoNow } from "../../host/clock.ts";
+import type { Host } from "../../host/host.ts";
 import type { Consent, Ui } from "../../host/ui.ts";
 import { agreed } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { writeUplinks } from "../../pve/state/bandwidth.ts";
+import { readUplinks, updateUplinks } from "../../pve/state/bandwidth.ts";
 import type { Uplinks } from "../../pve/uplinks.ts";
-import { formatRate, readRouter, withGiven, withMeasured } from "../../pve/uplinks.ts";
+import { formatRate, onlyOf, readRouter, withGiven, withMeasured } from "../../pve/uplinks.ts";
 import { LIMITS, limitsFor, measureWays, waysAmong } from "./measure.ts";
 import type { BandwidthFacts } from "./nodes.ts";
 import { nodeRows } from "./nodes.ts";
@@ -12,18 +13,22 @@ import { nodeRows } from "./nodes.ts";
 /** Records the rates that the operator entered for a node. Returns undefined for a dry run. */
 export async function enterRates(
   cluster: Cluster,
-  { nodes, uplinks }: BandwidthFacts,
+  { nodes }: BandwidthFacts,
   { name, up, down }: { readonly name: string; readonly up: number; readonly down: number },
   consent: Consent,
   ui: Ui,
 ): Promise<Uplinks | undefined> {
   const node = nodes.find(({ host }) => host.name === name);
   const router = node ? await readRouter(node.host) : null;
-  const updated = withGiven(uplinks, name, { up, down, time: isoNow(), router });
   const title = `record the bandwidth of ${name} as ${formatRate(up)} up and ${formatRate(down)} down`;
   if (!(await agreed({ ...PLAN, steps: [{ title }] }, consent, ui))) return undefined;
-  await writeUplinks(cluster.here, updated);
-  return updated;
+  return record(cluster.here, nodes, (known) => withGiven(known, name, { up, down, time: isoNow(), router }));
+}
+
+async function record(here: Host, nodes: BandwidthFacts["nodes"], edit: (known: Uplinks) => Uplinks) {
+  const names = nodes.map(({ host }) => host.name);
+  await updateUplinks(here, (known) => edit(onlyOf(names, known)));
+  return readUplinks(here);
 }
 
 const PLAN = { command: "bandwidth measure", title: "Plan", losses: [] };
@@ -49,11 +54,12 @@ export async function measureRates(
   const routers = await Promise.all(
     nodes.map(async ({ host }) => [host.name, await readRouter(host)] as const),
   );
-  // Naming a node replaces its rates, even if they were entered by hand.
-  const { [only ?? ""]: _, ...others } = uplinks.lines;
   const now = { time: isoNow(), routers: new Map(routers) };
-  const updated = withMeasured({ ...uplinks, lines: others }, measured.ways, now);
-  await writeUplinks(here, updated);
+  const updated = await record(here, nodes, (known) => {
+    // Naming a node replaces its rates, even if they were entered by hand.
+    const { [only ?? ""]: _, ...others } = known.lines;
+    return withMeasured({ ...known, lines: others }, measured.ways, now);
+  });
   return {
     sentMegabytes: measured.sentMegabytes,
     members: nodeRows(roster, nodes, updated),

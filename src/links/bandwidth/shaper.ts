@@ -76,7 +76,22 @@ export function shaperScript({ total, members, received }: Shape, buffer: number
 /** Returns the shaper for the recorded rates, or undefined if this node's rates are unknown. */
 export function wantedShaper(name: string, uplinks: Uplinks): string | undefined {
   const shape = shapeOf(name, uplinks);
-  return shape && shaperScript(shape, bufferFor(shape));
+  return shape && shaperFor(shape);
+}
+
+export function shaperFor(shape: Shape): string {
+  return shaperScript(shape, bufferFor(shape));
+}
+
+/** Returns the limits in an installed shaper. */
+export function parseShaper(text: string): Shape | undefined {
+  const [, total, members = "", received] =
+    /^total=(\d+)\nmembers='([^']*)'\nreceived=(\d+)$/m.exec(text) ?? [];
+  if (total === undefined) return undefined;
+  const rates = [...members.matchAll(/^(\S+) (\d+)$/gm)].map(
+    ([, name = "", kbit]) => [name, Number(kbit)] as const,
+  );
+  return { total: Number(total), members: new Map(rates), received: Number(received) };
 }
 
 /**

@@ -3,14 +3,17 @@
 import { wrap } from "../../format.ts";
 import type { Consent, Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
+import { readUplinks, SHAPER } from "../../pve/state/bandwidth.ts";
 import { isPersistent } from "./apply.ts";
-import { readBandwidthFacts } from "./nodes.ts";
-import { applyShaping, undoShaping } from "./plan.ts";
+import { type BandwidthFacts, readBandwidthFacts, readUndoFacts } from "./nodes.ts";
+import { applyShaping, offlineNodes, undoShaping } from "./plan.ts";
 
 const DRY_RUN = "Dry run: nothing was changed.";
 
+/** An older release shapes the nodes without recording that. */
 export async function isShapingOn({ here }: Cluster): Promise<boolean> {
-  return isPersistent(here);
+  const { isShaping, toUnshape } = await readUplinks(here);
+  return isShaping ?? (!toUnshape && (await here.text(SHAPER)) !== undefined && isPersistent(here));
 }
 
 export async function switchShaping(
@@ -19,8 +22,8 @@ export async function switchShaping(
   consent: Consent,
   ui: Ui,
 ): Promise<string[]> {
-  const facts = await readBandwidthFacts(cluster);
-  if (!isOn) return undoneLines(await undoShaping(cluster, facts, consent, ui));
+  const facts = await (isOn ? readBandwidthFacts : readUndoFacts)(cluster);
+  if (!isOn) return undoneLines(await undoShaping(cluster, facts, consent, ui), facts);
   return appliedLines(await applyShaping(cluster, facts, { ...consent, acceptRisk: [] }, ui));
 }
 
@@ -35,10 +38,18 @@ export function appliedLines({ outcome, notes }: Awaited<ReturnType<typeof apply
   }[outcome];
 }
 
-export function undoneLines(outcome: Awaited<ReturnType<typeof undoShaping>>): string[] {
+export function undoneLines(
+  outcome: Awaited<ReturnType<typeof undoShaping>>,
+  facts: BandwidthFacts,
+): string[] {
+  const offline = offlineNodes(facts);
+  const node = offline.length === 0 ? "node" : "online node";
   return {
     "dry run": [DRY_RUN],
-    "nothing to do": ["Nothing to do: tailmox is not shaping traffic on any node."],
-    undone: ["Traffic shaping has been removed from all nodes. The recorded rates are kept."],
+    "nothing to do": [`Nothing to do: tailmox is not shaping traffic on any ${node}.`],
+    undone: [
+      ...wrap(`Traffic shaping has been removed from all ${node}s. The recorded rates are kept.`, "", ""),
+      ...offline.map((name) => `${name} removes it when it is back and has this release of tailmox.`),
+    ],
   }[outcome];
 }

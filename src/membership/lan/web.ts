@@ -8,7 +8,7 @@ import { upThere } from "../remote/remote-up.ts";
 import { offerService } from "../steps/offer-service.ts";
 import { readLocalHost } from "../up/check-host.ts";
 import type { UpOptions, UpUi } from "../up/types.ts";
-import { planWeb, showWeb, type Web } from "../up/web.ts";
+import { planWeb, rememberDefault, showWeb, type Web } from "../up/web.ts";
 import { type LanUi, type MoveOptions, type MovingNode, within } from "./nodes.ts";
 import { onNode } from "./obstacles.ts";
 
@@ -25,6 +25,7 @@ export async function setUpWeb(
   if (steps.length === 0) return { outcome: "nothing to do", web: plan.web };
   if (!(await agreed({ title: `Plan for ${own.node.name}`, steps, losses: [] }, options, ui)))
     return { outcome: "dry run", web: plan.web };
+  await rememberDefault(context, plan);
   const failed = await applySteps(host, steps, ui.progress);
   // The approval of the Service is reported once, by the `up` that follows the move.
   const { web } = await showWeb(context, { ...plan, service: undefined }, failed);

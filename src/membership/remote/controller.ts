@@ -163,7 +163,7 @@ async function joinTailnet(controller: Controller, hosts: readonly RemoteHost[])
   const { options, ui } = controller;
   const isIn = (one: RemoteHost): one is InTailnet => one.address !== undefined;
   const lacking = hosts.filter((one) => options.staging || !isIn(one) || one.isFiltered);
-  const flags = [...options.flags, "--staging", ...(options.staging ? [] : ["--web=none"])];
+  const flags = [...options.flags, "--staging", ...(options.staging ? [] : ["--web=none", "--web-later"])];
   const planned = await controller.onAll(lacking, "checking Tailscale", async (one, phase) => {
     // Without --staging, a dry run ends at the same plan, and first checks all that a host needs for a cluster.
     const end = await planOf(controller, one, phase, options.staging ? flags : options.flags);

@@ -21,8 +21,10 @@ export interface UpOptions {
   /** The names or addresses of peers whose unknown state does not prevent creating a cluster. */
   readonly without: readonly string[];
   readonly passwords: Passwords;
-  /** The default is "serve" if the tailnet supports it, and otherwise "none". */
+  /** The default is the remembered mode, or else "serve" if the tailnet supports it. */
   readonly web: WebKind | undefined;
+  /** `up HOST...` has passed --web none only to postpone the certificate, so that is not the owner's choice. */
+  readonly webLater?: boolean;
   /** The Tailscale Service to advertise after the join, such as "svc:tailmox". */
   readonly service?: string | undefined;
   /** The name of this host's site. By default the site is detected. */

@@ -23,6 +23,7 @@ import { SHAPER } from "../../pve/state/bandwidth.ts";
 import { planStateUndo } from "../../pve/state/clean-up.ts";
 import { readLanRecord, readLanState } from "../../pve/state/lan-move.ts";
 import { LOGIN_STATE } from "../../pve/state/login.ts";
+import { WEB_STATE } from "../../pve/state/web.ts";
 import { CERTIFICATE, readProxyCertificate } from "../../pve/web-certificate.ts";
 import {
   askPort443,
@@ -273,9 +274,15 @@ async function undoWeb(host: Host, node: string, tailnet: TailnetFacts): Promise
     ...((await hasRenewal(host)) ? [RENEWAL] : []),
     ...(isSet ? [revertStep((own) => unsetCertificate(own, node), PROXY_CERTIFICATE)] : []),
     ...(hasFiles ? [CERTIFICATE_FILES] : []),
+    ...((await host.text(WEB_STATE.path)) === undefined ? [] : [WEB_MODE]),
   ];
 }
 
+const WEB_MODE = revertStep(removing(WEB_STATE.path), {
+  name: "web mode",
+  title: "forget the mode of --web",
+  usually: "usually under 1 s",
+});
 const SERVE = revertStep(stopServing, {
   name: "web interface",
   title: "stop serving the web interface on port 443 of the tailnet (tailscale serve --https=443 off)",

@@ -8,13 +8,21 @@ import { type CheckedHost, checkHost, openLocalRisks } from "./check-host.ts";
 import { checkForOtherCluster, clearOwnEntry, decideWhatToDo } from "./create-or-join.ts";
 import { assertNotRed, forecastResult, previewOnce } from "./forecast.ts";
 import { unlessObstructed } from "./obstacles.ts";
-import { answerPeers, discoverPeers } from "./peers.ts";
+import { answerPeers, contactOf, discoverPeers } from "./peers.ts";
 import { planAll } from "./plan.ts";
 import type { OfferedService } from "./service.ts";
 import { joinTailnet } from "./tailscale.ts";
 import type { HostFacts, KnownPeer, UpContext, UpOptions, UpUi } from "./types.ts";
 import { verify } from "./verify.ts";
-import { planWeb, showWeb, type Web, type WebPlan } from "./web.ts";
+import {
+  followCluster,
+  planWeb,
+  rememberDefault,
+  rememberWeb,
+  showWeb,
+  type Web,
+  type WebPlan,
+} from "./web.ts";
 
 /** The `result` of `tailmox up --json`. */
 export interface UpResult {
@@ -145,14 +153,14 @@ async function runLaterPhases(
   const alone: UpContext = { host, own, tailnet, options, ui };
 
   // 3. Web.
-  const web = await planWeb(alone).catch((error: unknown): WebPlan => {
+  const ownWeb = await planWeb(alone).catch((error: unknown): WebPlan => {
     if (!(error instanceof UserError) || error.exitCode !== 4) throw error;
     obstacles.push(error);
     return { web: { kind: "none" }, steps: [], service: undefined };
   });
   if (options.staging) {
     throwAll(obstacles);
-    return stage(alone, found, [...settings, ...web.steps], web.web);
+    return stage(alone, found, [...settings, ...ownWeb.steps], ownWeb.web);
   }
 
   // 4. Peers.
@@ -169,6 +177,8 @@ async function runLaterPhases(
   // 5. Decision: create, join or stay.
   const { decision, known, addressChange } = await decideWhatToDo(context, state.known);
   state.known = known;
+  const member = decision.kind === "join" ? contactOf(decision.through, known).contact.shell : undefined;
+  const web = await followCluster(context, ownWeb, member);
   const seen = { ...found, web: web.web, peers: known.map(summary) };
   if (decision.kind === "own entry") {
     throwAll(obstacles);
@@ -196,6 +206,7 @@ async function runLaterPhases(
     const risks = [...(red ? [red] : []), ...(plan.risks ?? [])];
     return { ...foreseen, outcome: "dry run", risks: risks.map(detailsOf) };
   }
+  await rememberWeb(context);
   if (changed && decision.kind !== "already member") {
     const joins = decision.kind === "join" ? decision : undefined;
     await state.beacon.releasePort({ runsHere: joins?.leaves !== undefined, link: joins?.cluster.firstLink });
@@ -209,6 +220,7 @@ async function runLaterPhases(
 
   // 8. Verify, and the steps that need a working cluster.
   const cluster = await verify(context, { known, changed, before: state.before });
+  await rememberDefault(context, web);
   const shown = await showWeb(context, web, await applySteps(host, plan.last, progress, steps));
   const rest = steps.length > 0 || hasFinishedEarlier ? "changed" : "nothing to do";
   return {
@@ -224,14 +236,23 @@ const OUTCOMES = { create: "created", join: "joined", "already member": "changed
 
 /** Ends a run with --staging, which sets up only Tailscale and the certificate. */
 async function stage(
-  { host, own: { membership }, options, ui }: UpContext,
+  context: UpContext,
   found: Omit<UpOutcome, "outcome" | "peers">,
   steps: readonly Step[],
   web: Web,
 ): Promise<UpOutcome> {
+  const {
+    host,
+    own: { membership },
+    options,
+    ui,
+  } = context;
   const plan = { title: `Plan for ${found.node}`, steps, losses: [] };
   const isAgreed = steps.length === 0 ? !options.dryRun : await agreed(plan, options, ui);
-  if (isAgreed) await applySteps(host, steps, ui.progress);
+  if (isAgreed) {
+    await rememberWeb(context);
+    await applySteps(host, steps, ui.progress);
+  }
   const cluster = membership.kind === "member" && { cluster: membership.cluster };
   return { ...found, outcome: isAgreed ? "staged" : "dry run", web, peers: [], ...cluster };
 }

@@ -18,6 +18,7 @@ import {
   serveWeb,
   setCertificate,
 } from "../../pve/web-interface.ts";
+import { readWebModes, recordWebMode } from "../../pve/web-mode.ts";
 import type { Port443, ServiceName } from "../../tailnet/cli/serve.ts";
 import type { TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 import { assertServiceCan, type OfferedService, showService } from "./service.ts";
@@ -55,6 +56,35 @@ export async function planWeb(context: UpContext): Promise<WebPlan> {
   return { ...(await planPage(context, selfIn(context))), service };
 }
 
+/** Plans again if the cluster that this host joins has another mode for it. `member` is a node of that cluster. */
+export async function followCluster(
+  context: UpContext,
+  plan: WebPlan,
+  member: Host | undefined,
+): Promise<WebPlan> {
+  if (!member || context.options.web !== undefined || plan.steps.length === 0) return plan;
+  const { own, usual } = await readWebModes(context.host, context.own.node.name, member).catch(
+    () => UNREADABLE,
+  );
+  if ((own ?? usual ?? plan.web.kind) === plan.web.kind) return plan;
+  return { ...plan, ...(await planPage(context, selfIn(context), member)) };
+}
+
+/** A choice that cannot be read may have been "none". */
+const UNREADABLE = { own: "none", usual: undefined } as const;
+
+/** Remembers --web, once the plan has been accepted. The part in web-part.ts copies it to the cluster's settings. */
+export async function rememberWeb({ host, own, options }: UpContext, mode = options.web): Promise<void> {
+  if (mode === undefined || options.dryRun || options.webLater) return;
+  const known = await readWebModes(host, own.node.name, host).catch(() => undefined);
+  if (known?.own !== mode) await recordWebMode(host, mode, { isNew: true });
+}
+
+/** Remembers a default that is about to be set up. After a failure, it would otherwise look like a choice of "none". */
+export async function rememberDefault(context: UpContext, { web, steps }: WebPlan): Promise<void> {
+  if (steps.length > 0) await rememberWeb(context, web.kind);
+}
+
 /** Tests the web interface and the Service after their steps have run, unless those steps failed. */
 export async function showWeb(
   context: UpContext,
@@ -67,9 +97,16 @@ export async function showWeb(
 }
 
 /** Plans the access to the web interface under this host's own name. */
-async function planPage({ host, tailnet, options, ui }: UpContext, page: HostsEntry): Promise<PagePlan> {
+async function planPage(
+  { host, tailnet, options, ui }: UpContext,
+  page: HostsEntry,
+  member = host,
+): Promise<PagePlan> {
   const phase = ui.progress.phase("Web", "checking port 443 and the certificate");
-  const choice = chooseWeb(await readWeb(host, page.name, tailnet), options.web);
+  const facts = await readWeb(host, page.name, tailnet);
+  const choice = options.web
+    ? chooseWeb(facts, options.web)
+    : await chooseRemembered(facts, host, page.name, member);
   if (choice.kind === "none") {
     if (options.web !== undefined && options.web !== "none") throw refused(options.web, choice);
     phase.absent(`not set up: ${choice.why}`);
@@ -83,9 +120,22 @@ async function planPage({ host, tailnet, options, ui }: UpContext, page: HostsEn
   return { web: { kind }, steps: stepsFor(kind, page, options).map((step) => ({ ...step, optional })) };
 }
 
+async function chooseRemembered(facts: WebFacts, host: Host, node: string, member: Host): Promise<WebChoice> {
+  const present = chooseWeb(facts, undefined);
+  if (!facts.certifiable) return present;
+  const modes = await readWebModes(host, node, member).catch(() => UNREADABLE);
+  const isSetUp = present.kind !== "none" && present.isSetUp;
+  const mode = modes.own ?? (isSetUp ? undefined : modes.usual);
+  if (mode !== "none") return chooseWeb(facts, mode);
+  // "none" removes nothing, so what exists is still tested and shown.
+  if (isSetUp) return present;
+  const why = modes === UNREADABLE ? "the remembered mode cannot be read" : "--web none is remembered";
+  return { kind: "none", why: `${why}; to set it up, add --web serve` };
+}
+
 const WEB_PAGE = "web page";
 
-function stepsFor(
+export function stepsFor(
   kind: "serve" | "cert",
   { name: node, dnsName, address }: HostsEntry,
   { staging }: Pick<UpOptions, "staging">,
@@ -155,7 +205,7 @@ export async function assertWebPossible(
   if (choice.kind === "none") throw refused(wanted, choice);
 }
 
-function refused(wanted: WebKind, { why, fix }: { why: string; fix?: string }): UserError {
+export function refused(wanted: WebKind, { why, fix }: { why: string; fix?: string }): UserError {
   return new UserError("E_WEB_REFUSED", `--web ${wanted} is not possible: ${why}`, {
     likely: "a setting of this host or its tailnet prevents it; the web interface was not changed",
     fix: fix ?? "tailmox up --web none",
@@ -216,7 +266,7 @@ function chooseCert({ proxyCertificate, acme, renews }: WebFacts): WebChoice {
   return { kind: "cert", isSetUp: proxyCertificate === "tailmox" && renews };
 }
 
-async function readWeb(
+export async function readWeb(
   host: Host,
   node: string,
   { status, address }: Omit<LocalTailnet, "prefs">,

@@ -38,7 +38,9 @@ function leftOut({ name, isOnline }: NetworkNode): NetworkProblem {
     members: [name],
     what: `${name} is not part of the guest network`,
     why: "No guest keeps its address when it moves to or from that node.",
-    fix: `${isOnline ? "" : `when ${name} is online: `}tailmox network enable`,
+    fix: isOnline
+      ? "it adds itself within minutes if its tailmox is up to date. To add it now: tailmox network enable"
+      : `bring ${name} online, and it adds itself`,
   };
 }
 

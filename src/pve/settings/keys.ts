@@ -4,6 +4,7 @@ import { z } from "zod";
 import { clock } from "../../host/clock.ts";
 import { parseDuration } from "../../host/duration.ts";
 import { scheduleError } from "../replication/schedule.ts";
+import { type WebMode, webMode } from "../state/web.ts";
 import type { Setting } from "./settings.ts";
 import { urlList } from "./urls.ts";
 
@@ -106,6 +107,21 @@ export const TEST_HOOKSCRIPTS: Setting<boolean> = {
   schema: onOrOff,
 };
 
+export const WEB: Setting<WebMode> = {
+  key: "web",
+  meaning:
+    "The default of tailmox up --web: serve, cert, none or auto. serve and cert publish the hostname permanently.",
+  byDefault: "none if the other nodes use that, or else serve",
+  schema: webMode,
+};
+
+export const NODE_WEB: Setting<WebMode> = {
+  key: "web.NODE",
+  meaning: "HTTPS for the node's web interface: serve, cert or none. With auto, the next tailmox up chooses.",
+  byDefault: "detected",
+  schema: webMode,
+};
+
 /** In the order in which they are listed. */
 export const SETTINGS: readonly Setting[] = [
   SITE,
@@ -118,4 +134,6 @@ export const SETTINGS: readonly Setting[] = [
   HEARTBEAT,
   TEST_FAILOVER,
   TEST_HOOKSCRIPTS,
+  WEB,
+  NODE_WEB,
 ];

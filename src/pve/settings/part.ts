@@ -32,6 +32,8 @@ export interface Part {
 
 export interface PartContext {
   readonly cluster: Cluster;
+  /** `cluster` refuses changes once the membership has changed. This one is for a step that must roll back then. */
+  readonly unguarded?: Cluster;
   /** The node name of `cluster.here`. */
   readonly node: string;
   /** They are read anew for each part. A local part gets none. */

@@ -4,7 +4,7 @@ import { parseJson } from "../../host/json.ts";
 import { isMissing } from "../../host/run.ts";
 import { parseState, type StateFile } from "../../host/state-file.ts";
 import { NO_UPLINKS, type Uplinks, uplinksJson } from "../uplinks.ts";
-import { writeState } from "./access.ts";
+import { openState } from "./access.ts";
 
 /** It is in /etc/pve, so that every node knows the bandwidth of all others. */
 export const BANDWIDTH_FILE = "/etc/pve/tailmox-bandwidth.json";
@@ -28,9 +28,13 @@ export function parseUplinks(text: string | undefined): Uplinks {
   return parseState(BANDWIDTH_STATE, text) ?? NO_UPLINKS;
 }
 
-export async function writeUplinks(host: Host, lines: Uplinks): Promise<void> {
+/** Several nodes write the file, so `edit` gets its present content. Throws E_BANDWIDTH_FILE or E_PVE_WRITE. */
+export function updateUplinks(host: Host, edit: (known: Uplinks) => Uplinks): Promise<void> {
   const change = { what: `write ${BANDWIDTH_FILE}`, undo: `rm ${BANDWIDTH_FILE}` };
-  await host.change(change, (writer) => writeState(writer, BANDWIDTH_STATE, lines));
+  return openState(host, BANDWIDTH_STATE).update(change, (current) => {
+    const next = edit(current ?? NO_UPLINKS);
+    return !current && Bun.deepEquals(next, NO_UPLINKS) ? undefined : next;
+  });
 }
 
 /** The script that `tailmox bandwidth apply` installs on each node. */

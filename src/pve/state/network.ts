@@ -91,6 +91,8 @@ const networkJson = z.object({
   nodes: z.record(nodeName, address),
   /** The public addresses on each node's own devices. Offsite guests may not connect to them. */
   publicAddresses: z.record(nodeName, z.array(address)).optional(),
+  /** The subnets that nodes have added by themselves since the last `enable`. The tailnet policy may lack them. */
+  newSubnets: z.array(subnet).optional(),
   lans: z.array(lanJson),
   cards: z.array(cardJson),
 });

@@ -6,6 +6,7 @@
 
 import { ADJUSTMENTS_STATE } from "./adjustments.ts";
 import { APPLIED_STATE } from "./applied.ts";
+import { ATTEMPTS_STATE } from "./attempts.ts";
 import { BANDWIDTH_STATE } from "./bandwidth.ts";
 import { CONFLICTS_STATE } from "./conflicts.ts";
 import { CREATED_STATE } from "./created.ts";
@@ -36,6 +37,7 @@ import { STORAGES_STATE } from "./storages.ts";
 import { SWITCHES_STATE } from "./switches.ts";
 import { TUNE_STATE } from "./tune.ts";
 import { TRIAL_STATE, UPGRADE_STATE } from "./upgrade.ts";
+import { WEB_STATE } from "./web.ts";
 
 const READ_BY_SCRIPT =
   "An installed script, which may be of an earlier release, takes every line for an entry.";
@@ -106,8 +108,8 @@ export const FILES: readonly Installed[] = [
   },
   {
     names: ["/etc/pve/tailmox-bandwidth.json"],
-    purpose: "Each node's link rates, and the previous migration setting",
-    createdBy: "`bandwidth measure`, `bandwidth apply`",
+    purpose: "Each node's link rates, whether traffic is shaped, and the previous migration setting",
+    createdBy: "A join, `bandwidth measure`, `bandwidth apply`",
     leave: "delete",
     undo: "delete",
     state: BANDWIDTH_STATE,
@@ -391,6 +393,20 @@ export const FILES: readonly Installed[] = [
     createdBy: "`up`, when it logs in",
     undo: "step",
     state: LOGIN_STATE,
+  },
+  {
+    names: ["/var/lib/tailmox/web-mode.json"],
+    purpose: "The mode of `up --web`, also for a host that is in no cluster yet",
+    createdBy: "`up`, `tailmox-config.service`",
+    undo: "step",
+    state: WEB_STATE,
+  },
+  {
+    names: ["/run/tailmox/attempts.json"],
+    purpose: "Failed attempts to set up traffic shaping or the guest network",
+    createdBy: "`tailmox-config.service`",
+    removedBy: "A reboot",
+    state: ATTEMPTS_STATE,
   },
   {
     names: ["/var/lib/tailmox/leaving.json"],

@@ -152,6 +152,11 @@ export const TEMPORARY_UNITS: readonly Installed[] = [
     createdBy: "`bandwidth apply`",
   },
   {
+    names: ["tailmox-network-packages.service"],
+    purpose: "Installs the packages that the guest network needs.",
+    createdBy: "`tailmox-config.service`, on a node that joins the guest network",
+  },
+  {
     names: ["tailmox-dhcp-LAN.service"],
     purpose: "Gives offsite guests their addresses by DHCP, on the isolated bridge only.",
     createdBy: "The network service, while this node has offsite guests",

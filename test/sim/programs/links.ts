@@ -16,6 +16,10 @@ interface Links {
   /** The number of membership changes that corosync reports. */
   rings: number;
   mbit: number;
+  /** Two nodes with 900 Mbit/s between them. */
+  fastPair?: readonly string[];
+  /** The traffic of each node, apart from measurements. */
+  otherMbit?: number;
 }
 
 /**
@@ -43,10 +47,12 @@ export function simulateLinks(world: World, { only = /^/ } = {}): Links {
     if (/^journalctl .*pve-cluster/.test(command))
       return `resolved node name '${node.name}' to '${published.get(node)}'\n`;
     if (command.startsWith("measure-stream.pl send")) return "sent 1000000 time\n";
+    if (command.startsWith("cat -- /sys/class/net/tailscale0/"))
+      return `${Math.round(world.seconds * (links.otherMbit ?? 0) * 125_000)}\n`.repeat(2);
+    const isFast = links.fastPair?.every((name) => command.includes(` ${world.node(name).address} `));
+    const mbit = isFast ? 900 : links.mbit;
     if (command.startsWith("measure-stream.pl receive"))
-      return Array.from({ length: 30 }, (_, step) => `${step * 100} ${step * links.mbit * 12_500}\n`).join(
-        "",
-      );
+      return Array.from({ length: 30 }, (_, step) => `${step * 100} ${step * mbit * 12_500}\n`).join("");
     return undefined;
   };
   world.interceptors.push((line): Partial<RunResult> | undefined => {

@@ -7,6 +7,8 @@ import { isHostOf } from "./subnet.ts";
 import type { Member } from "./survey.ts";
 
 const MOST_LANS = 250;
+/** VRRP, CARP and HSRP use the same MAC addresses at every site (RFC 5798, RFC 2281). */
+const VIRTUAL_ROUTER = /^00:00:(?:5e|0c):/;
 
 /**
  * `isUnknown` says whether nothing could be found out about a recorded segment, which then stays as it is. Also returns
@@ -79,7 +81,11 @@ function matchGroups(
         isRecordedIn(lan, candidate.node.name, candidate),
       ).length;
       const score = (exact > 0 ? 4_000 : 0) + (hasRouter ? 2_000 : 0) + (isInUse(lan) ? 1_000 : 0) + exact;
-      return shared.length === 0 ? [] : { lan, group, score };
+      if (shared.length > 0) return { lan, group, score };
+      // A LAN whose last node was replaced has only its router to be recognized by.
+      const isResumed =
+        hasRouter && Object.keys(lan.bridges).length === 0 && !VIRTUAL_ROUTER.test(lan.gatewayMac);
+      return isResumed ? { lan, group, score: -1 } : [];
     }),
   );
   const successors = new Map<Lan, readonly Member[]>();

@@ -1,0 +1,126 @@
+/** Makes a node catch up with the network table, and its service with the installed release. */
+
+import { reasonOf } from "../../errors.ts";
+import type { Host } from "../../host/host.ts";
+import { missingOn } from "../../host/packages.ts";
+import { commandFailed } from "../../host/run.ts";
+import { runsReplacedProgram } from "../../host/running-unit.ts";
+import type { Step } from "../../host/step.ts";
+import { runTransient } from "../../host/transient.ts";
+import { isActive, unitPath } from "../../host/unit.ts";
+import type { Problem } from "../../pve/problem.ts";
+import type { Part, PartContext, PartPlan } from "../../pve/settings/part.ts";
+import { attempt, countAttempt, readAttempts } from "../../pve/state/attempts.ts";
+import { isOnLan, NETWORK_STATE, type NetworkTable } from "../../pve/state/network.ts";
+import { NETWORK_UNIT } from "../../pve/state/network-status.ts";
+import { addNode } from "./add-node.ts";
+import { uninstallHere } from "./disable.ts";
+import { PACKAGES } from "./enable-facts.ts";
+import { hasCurrentUnits, refreshService } from "./unit.ts";
+
+const NOTHING: PartPlan = { steps: [] };
+
+/** Bridges, gateways and routes outlive a restart of the service, so offsite guests are not interrupted. */
+export const networkServicePart: Part = {
+  id: "network-service",
+  title: "the network service",
+  isLocal: true,
+  async plan({ cluster: { here } }) {
+    // The file of a masked unit is empty.
+    if (!(await here.text(unitPath(NETWORK_UNIT)))) return NOTHING;
+    if ((await hasCurrentUnits(here)) && !(await runsReplacedProgram(here, NETWORK_UNIT))) return NOTHING;
+    const title = `update ${NETWORK_UNIT} to this release`;
+    return { steps: [step(title, () => refreshService(here).then(() => "updated"))] };
+  },
+};
+
+export const networkPart: Part = { id: "guest-network", title: "the guest network", plan };
+
+async function plan({ cluster, node }: PartContext): Promise<PartPlan> {
+  const { here } = cluster;
+  const table = await cluster.state(NETWORK_STATE).read();
+  // A missing table may have been deleted by accident, so an installed service stays.
+  if (!table) return NOTHING;
+  const isListed = Object.hasOwn(table.nodes, node);
+  const isInstalled = (await here.text(unitPath(NETWORK_UNIT))) !== undefined;
+  if (table.disabled) {
+    // A service that is running removes itself.
+    if (!(isListed || isInstalled) || (await isActive(here, NETWORK_UNIT))) return NOTHING;
+    const title = `remove the guest network from ${node}, because it has been disabled`;
+    return { steps: [step(title, () => uninstallHere(cluster).then(() => "removed"))] };
+  }
+  const { count, isDue, error } = await readAttempts(here, "joining the network");
+  if (isListed && isInstalled && (count === 0 || (await isActive(here, NETWORK_UNIT))))
+    return { steps: [], problems: unapprovedSubnets(table, node) };
+  const missing = await missingOn(here, PACKAGES);
+  if (missing.length > 0) return planPackages(here, node, missing);
+  // The next plan reports a failure, in the same words each time.
+  const add = () =>
+    attempt(here, "joining the network", () => addNode(cluster, node)).catch((cause: unknown) => ({
+      warning: reasonOf(cause),
+    }));
+  if (isDue) return { steps: [step(`record the LANs of ${node}, and start ${NETWORK_UNIT}`, add)] };
+  const fix = "remove the cause, and tailmox tries again later. To add the node now: tailmox network enable";
+  return { steps: [], problems: error === undefined ? [] : [blocked(node, error, fix)] };
+}
+
+const APT_UNIT = "tailmox-network-packages.service";
+
+/** apt can take minutes, and may have to wait for the dpkg that is installing tailmox, so it gets a unit of its own. */
+async function planPackages(here: Host, node: string, missing: readonly string[]): Promise<PartPlan> {
+  const { count, isDue } = await readAttempts(here, "network packages");
+  const { stdout } = await here.run(["systemctl", "is-active", APT_UNIT], { timeoutMs: 10_000 });
+  const isRunning = /^(?:active|activating|deactivating)$/m.test(stdout);
+  const names = missing.join(" ");
+  const install = async () => {
+    await countAttempt(here, "network packages");
+    const flags = ["-y", "--no-install-recommends", "--no-remove"];
+    await here.change({ what: `install ${names}`, undo: `apt-get purge ${names}` }, (writer) =>
+      runTransient(writer, ["apt-get", "-o", "DPkg::Lock::Timeout=600", "install", ...flags, ...missing], {
+        unit: APT_UNIT,
+        mode: "no-block",
+        type: "oneshot",
+        properties: [
+          "Environment=DEBIAN_FRONTEND=noninteractive",
+          "TimeoutStartSec=3600",
+          // Proxmox's enterprise repository fails without a subscription.
+          "ExecStartPre=-/usr/bin/apt-get update",
+          "ExecStartPost=-/usr/bin/systemctl start --no-block tailmox-config.service",
+        ],
+        failure: commandFailed(writer),
+      }),
+    );
+    return `apt runs in the background; ${node} joins the guest network afterwards`;
+  };
+  const fix = `on ${node}: apt-get update; apt-get install ${names}`;
+  return {
+    steps: isDue && !isRunning ? [step(`install with apt, in the background: ${names}`, install)] : [],
+    problems: count > Number(isRunning) ? [blocked(node, `apt could not install ${names}`, fix)] : [],
+  };
+}
+
+/** Without credentials, a missing approval would show only after a failover (docs/facts/guest-network.md#routes). */
+function unapprovedSubnets({ lans, newSubnets = [] }: NetworkTable, node: string): Problem[] {
+  const own = newSubnets.filter((subnet) => lans.some((lan) => lan.subnet === subnet && isOnLan(lan, node)));
+  if (own.length === 0) return [];
+  return [
+    {
+      id: "network-new-subnet",
+      level: "advice",
+      members: [node],
+      what: `the tailnet policy may not cover ${own.join(", ")}, which ${node} has added to the guest network`,
+      why: "Tailnet devices reach an offsite guest only if the policy approves its route.",
+      fix: "tailmox tailnet policy apply --credentials FILE; then confirm the new LAN: tailmox network enable",
+    },
+  ];
+}
+
+function blocked(node: string, reason: string, fix: string): Problem {
+  const what = `${node} cannot set up the guest network: ${reason}`;
+  const why = "No guest keeps its address when it moves to or from that node.";
+  return { id: "network-setup-failed", level: "danger", members: [node], what, why, fix };
+}
+
+function step(title: string, work: Step["do"]): Step {
+  return { name: "guest network", title, usually: "usually 5 s", do: work };
+}
