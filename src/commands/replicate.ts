@@ -13,6 +13,7 @@ import {
   type Applied,
   importSeed,
   removeReplicas,
+  replicateAutomatically,
   replicateGuests,
 } from "../guests/replication/replicate.ts";
 import { runSyncService } from "../guests/replication/service.ts";
@@ -24,15 +25,10 @@ import { serviceJournal } from "../host/service.ts";
 import { quote } from "../host/ssh.ts";
 import { openCluster } from "../pve/cluster.ts";
 import { resolveGuests, resolveNode } from "../pve/names.ts";
-import { scheduleError } from "../pve/replication/schedule.ts";
+import { repeatingSchedule } from "../pve/replication/schedule.ts";
 import { updateSnippets } from "../pve/replication/snippets.ts";
 import { timeWindow } from "../pve/state/initial-syncs.ts";
 import { rateFlag } from "../pve/uplinks.ts";
-
-const schedule = z.string().superRefine((text, context) => {
-  const message = scheduleError(text, clock.now());
-  if (message) context.addIssue({ code: "custom", message });
-});
 
 const folder = z
   .string()
@@ -41,6 +37,7 @@ const folder = z
 
 const replicateFlags = {
   all: ["--all", "instead of VMIDs: all guests that are not on NODE"],
+  auto: ["--auto", "replicate all present and future guests to another site"],
   only: [
     "--window <HOURS>",
     "run the initial sync only during these hours, such as 23:00-07:00",
@@ -50,7 +47,7 @@ const replicateFlags = {
   schedule: [
     "--schedule <WHEN>",
     'replication schedule (default: "*/15", every 15 min)',
-    schedule.optional(),
+    repeatingSchedule.optional(),
   ],
   byDisk: [
     "--seed-to <DIR>",
@@ -86,11 +83,15 @@ nodes need ZFS. Replication is not a backup: deletions are replicated as well.
 Without arguments, it lists for each guest whether it would start on another
 node if its own failed, from which data, and without what.
 
+--auto chooses the nodes itself, and skips guests with the Proxmox tag
+tailmox-no-replica. To turn it off: tailmox config set replicate-auto off
+
 --rate also limits the later runs, but Proxmox raises a limit below 8 Mbit/s to
 that value. More: tailmox help replication
 
 Examples:
   tailmox replicate
+  tailmox replicate --auto --rate 20mbit
   tailmox replicate 100 104 pve2
   tailmox replicate --all pve2 --window 23:00-07:00
   tailmox replicate 104 pve2 --seed-to /mnt/usb
@@ -115,6 +116,7 @@ const MODES = {
   snippets: ["snippets"],
   fromDisk: ["fromDisk"],
   stop: ["stop", "keep", "all"],
+  auto: ["auto", "only", "limitMbit", "schedule"],
   start: ["all", "only", "limitMbit", "schedule", "byDisk"],
 } as const;
 
@@ -124,7 +126,8 @@ function modeOf(flags: ReplicateFlags, args: readonly string[]): keyof typeof MO
     .flat()
     .filter((name) => flags[name]);
   if (given.length + args.length === 0) return "list";
-  const mode = (["service", "snippets", "fromDisk", "stop"] as const).find((name) => flags[name]) ?? "start";
+  const mode =
+    (["service", "snippets", "fromDisk", "auto", "stop"] as const).find((name) => flags[name]) ?? "start";
   const word = (name: (typeof given)[number]) => replicateFlags[name][0].split(" ")[0];
   const stray = given.find((name) => !MODES[mode].some((one) => one === name));
   if (stray)
@@ -164,13 +167,15 @@ async function change(
   const options = { ...flags, command: typedCommand(), guests, target } as const;
   const applied = await (seedFrom
     ? importSeed(cluster, { ...options, seedFrom }, context)
-    : flags.stop
-      ? removeReplicas(cluster, options, context)
-      : replicateGuests(
-          cluster,
-          { ...options, window: flags.only, seedTo, mayLackSystemDisk: flags.acceptRisk.length > 0 },
-          context,
-        ));
+    : flags.auto
+      ? replicateAutomatically(cluster, { ...options, window: flags.only }, context)
+      : flags.stop
+        ? removeReplicas(cluster, options, context)
+        : replicateGuests(
+            cluster,
+            { ...options, window: flags.only, seedTo, mayLackSystemDisk: flags.acceptRisk.length > 0 },
+            context,
+          ));
   const { outcome, details, unprotected = [] } = applied;
   const warning = `!! Until you apply the fixes above, ${formatGuests(unprotected)} cannot start on ${target}.`;
   const lines = [
@@ -193,6 +198,11 @@ function closingLines({ outcome, warnings, unprotected }: Applied, target: strin
       return [
         "The initial sync continues in the background, so you can log out.",
         "To see its progress: tailmox replicate",
+      ];
+    case "automatic":
+      return [
+        "Automatic replication is on. Its initial syncs run in the background.",
+        "To see their progress: tailmox replicate",
       ];
     case "written":
       return [

@@ -1,4 +1,10 @@
-import { networkPart, networkServicePart, servicesPart, testFailoverPart } from "../guests/index.ts";
+import {
+  networkPart,
+  networkServicePart,
+  replicationPart,
+  servicesPart,
+  testFailoverPart,
+} from "../guests/index.ts";
 import { monitorFilesPart, monitorPart } from "../health/index.ts";
 import { shapingPart } from "../links/index.ts";
 import { corosyncPart, renewalPart, webPart } from "../membership/index.ts";
@@ -32,6 +38,7 @@ export const PARTS: readonly Part[] = [
   // Guests that have moved.
 
   // Replication.
+  replicationPart,
 
   // Test failovers.
   testFailoverPart,

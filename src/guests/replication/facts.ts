@@ -48,7 +48,12 @@ export async function readReplica(
     target.zfs.datasets([...names, ...origins]),
     job && cluster.replication.state(source, id),
   ]);
-  const lastSync = state?.last_sync ?? 0;
+  return withDisks({ guest, source, target, job, lastSync: state?.last_sync ?? 0, onSource, onTarget });
+}
+
+/** Finds the disks that need an initial sync. Throws E_COPY_STORAGE if a disk or the target's storage is missing. */
+export function withDisks(facts: Omit<ReplicaFacts, "disks">): ReplicaFacts {
+  const { guest, source, target, job, lastSync, onSource, onTarget } = facts;
   const disks = guest.volumes.flatMap(({ storage, dataset }): Disk[] => {
     const [volume, replica] = [onSource.get(dataset), onTarget.get(dataset)];
     if (!onTarget.has(dirname(dataset))) throw noStorage(target.name, storage, dirname(dataset));
@@ -57,7 +62,7 @@ export async function readReplica(
       job && lastSync > 0 && isOnBoth({ onSource, onTarget }, `${dataset}@${jobSnapshot(job.id, lastSync)}`);
     return isSynced ? [] : [{ storage, dataset, volume, replica }];
   });
-  return { guest, source, target, job, lastSync, disks, onSource, onTarget };
+  return { ...facts, disks };
 }
 
 /** Throws E_COPY_GUEST or E_COPY_STORAGE if the guest cannot be replicated to that target. */

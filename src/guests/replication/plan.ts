@@ -5,14 +5,24 @@ import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
+import { readSetup } from "../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { addressOf } from "../../pve/nodes.ts";
 import { DEFAULT_SCHEDULE, isSameReplica } from "../../pve/replication/jobs.ts";
+import {
+  predecessorOf,
+  type ReplicaRecords,
+  readRecords,
+  recordOf,
+  unlessDamaged,
+} from "../../pve/replication/remembered.ts";
 import type { JobSettings } from "../../pve/replication/replication.ts";
 import { MIN_LIMIT_MBIT, updateArgs } from "../../pve/replication/replication.ts";
 import { longestPauseMs } from "../../pve/replication/schedule.ts";
+import { readSettings } from "../../pve/settings/settings.ts";
 import { readShaping, readUplinks } from "../../pve/state/bandwidth.ts";
 import { formatDuration, type InitialSync, sendingMs } from "../../pve/state/initial-syncs.ts";
+import type { ReplicaRecord } from "../../pve/state/replicas.ts";
 import { formatRate, reliableRate } from "../../pve/uplinks.ts";
 import { assertCapacity } from "../../pve/zfs/capacity.ts";
 import { protectionSteps } from "../../pve/zfs/protection.ts";
@@ -28,9 +38,12 @@ import {
 } from "./refusals.ts";
 import { missingBytes } from "./snapshots.ts";
 
-export interface SyncRequest extends Pick<InitialSync, "target" | "limitMbit" | "schedule"> {
+export interface SyncSettings extends Pick<InitialSync, "target" | "limitMbit" | "schedule"> {
   /** The hours during which data may be sent, such as "23:00-07:00". */
   readonly window?: string | undefined;
+}
+
+export interface SyncRequest extends SyncSettings {
   readonly guests: readonly string[] | "all";
   /** Replicate a guest although its system disk is left out. */
   readonly mayLackSystemDisk?: boolean;
@@ -65,6 +78,7 @@ export async function findSyncs(
   const planned: PlannedSync[] = [];
   const replicated: ReplicaFacts[] = [];
   const skipped: Findings["skipped"][number][] = [];
+  let records: Promise<ReplicaRecords | undefined> | undefined;
   const add = async (guest: string): Promise<void> => {
     if ([...planned.map(({ facts }) => facts), ...replicated].some((one) => one.guest.id === guest)) return;
     const facts = await readReplica(cluster, config, { guest, target });
@@ -74,12 +88,13 @@ export async function findSyncs(
       replicated.push(facts);
       return;
     }
-    const sync = await initialSyncOf(facts, request, queued);
-    assertOnlyReplicas(facts, sync);
-    await assertStaysEncrypted(facts);
-    assertCapacity(facts.source.name, facts.onSource, snapshotNeeds(facts.disks));
+    records ??= readRecords(config.here).catch(unlessDamaged);
+    const lost =
+      facts.job || queued ? undefined : await lostJobOf(config, (await records)?.get(guest), target);
+    const own = withSettingsOf(request, { ...lost, target });
+    const one = await planSync(facts, own, await expectedMbit(facts.source, own), queued);
     for (const template of missingTemplates(facts)) await add(template);
-    planned.push({ facts, sync });
+    planned.push(one);
   };
   for (const guest of guests === "all" ? config.homes.keys() : guests) {
     if (guests === "all" && config.homes.get(guest) === target) continue;
@@ -96,15 +111,33 @@ export async function findSyncs(
   return { planned, replicated, skipped };
 }
 
-/** The entry takes its settings from this request alone, even if it is already queued with others. */
-async function initialSyncOf(
+/** The job that the guest has lost, from which a new one inherits the settings that the request leaves out. */
+async function lostJobOf(config: ClusterConfig, record: ReplicaRecord | undefined, target: string) {
+  if (!record?.lost.length) return undefined;
+  const [guest, settings] = await Promise.all([readSetup(config, record.guest), readSettings(config.here)]);
+  const job = predecessorOf(recordOf(record, guest).lost, target, settings);
+  // Whoever asks now does not expect to wait for the night.
+  return job && { ...job, window: undefined };
+}
+
+export function withSettingsOf(
+  first: Omit<SyncSettings, "target"> | undefined,
+  rest: SyncSettings,
+): SyncSettings {
+  const { schedule = rest.schedule, limitMbit = rest.limitMbit, window = rest.window } = first ?? {};
+  return { target: rest.target, schedule, limitMbit, window };
+}
+
+/** The entry takes its settings from this request alone, even if it is already queued with others. Throws E_COPY_*. */
+export async function planSync(
   facts: ReplicaFacts,
-  request: SyncRequest,
-  queued: InitialSync | undefined,
-): Promise<InitialSync> {
+  request: SyncSettings,
+  mbit: number,
+  queued?: InitialSync,
+): Promise<PlannedSync> {
   const { target, window, limitMbit, schedule } = request;
   const leftBytes = missingBytes(...facts.disks);
-  return {
+  const sync: InitialSync = {
     guest: facts.guest.id,
     target,
     only: window,
@@ -116,11 +149,16 @@ async function initialSyncOf(
     sent: queued?.sent ?? [],
     totalBytes: Math.max(queued?.totalBytes ?? 0, leftBytes),
     leftBytes,
-    mbit: await expectedMbit(facts.source, request),
+    mbit,
   };
+  assertOnlyReplicas(facts, sync);
+  await assertStaysEncrypted(facts);
+  assertCapacity(facts.source.name, facts.onSource, snapshotNeeds(facts.disks));
+  return { facts, sync };
 }
 
-async function expectedMbit(source: Host, { target, limitMbit }: SyncRequest): Promise<number> {
+/** Throws E_BANDWIDTH_UNKNOWN. */
+export async function expectedMbit(source: Host, { target, limitMbit }: SyncSettings): Promise<number> {
   const [uplinks, shaping] = await Promise.all([readUplinks(source), readShaping(source)]);
   const linkMbit = reliableRate(source.name, target, uplinks);
   if (limitMbit !== undefined)
@@ -149,14 +187,14 @@ export async function planSyncs(
   const steps = await protectionSteps(nodes, sourcesOf(planned));
   for (const source of sourcesOf(planned)) {
     const own = planned.filter(({ facts }) => facts.source.name === source.name);
-    steps.push(queueStep(source, own, request));
+    steps.push(queueStep(source, own));
   }
   const settings = { schedule: request.schedule, limitMbit: request.limitMbit };
   for (const { source, job } of updateArgs(settings).length > 0 ? replicated : []) {
     if (job) steps.push(settingsStep(cluster, source, job.id, settings));
   }
   const isOnlySettings = planned.length === 0 && replicated.length > 0;
-  const losses = isOnlySettings ? rateNotes(request.limitMbit) : syncNotes(planned, request);
+  const losses = isOnlySettings ? rateNotes(request.limitMbit) : syncNotes(planned);
   return { title: "Plan", steps, losses };
 }
 
@@ -164,14 +202,20 @@ export function sourcesOf(planned: readonly PlannedSync[]): Host[] {
   return [...new Map(planned.map(({ facts: { source } }) => [source.name, source])).values()];
 }
 
-function queueStep(source: Host, own: readonly PlannedSync[], { target, window }: SyncRequest): Step {
+/** Such as "20 GB from pve1 to pve2 at 40 Mbit/s: about 1 h". The syncs have the same source and target. */
+export function describeTransfer(own: readonly PlannedSync[]): string {
+  const { facts, sync: first } = own[0] ?? {};
+  const bytes = own.reduce((sum, { sync }) => sum + sync.leftBytes, 0);
+  const mbit = Math.min(...own.map(({ sync }) => sync.mbit));
+  const time = formatDuration(sendingMs(bytes, mbit), first?.only);
+  return `${size(bytes)} from ${facts?.source.name} to ${first?.target} at ${formatRate(mbit)}: ${time}`;
+}
+
+function queueStep(source: Host, own: readonly PlannedSync[]): Step {
   const syncs = own.map(({ sync }) => sync);
-  const bytes = syncs.reduce((sum, { leftBytes }) => sum + leftBytes, 0);
-  const mbit = Math.min(...syncs.map((sync) => sync.mbit));
-  const time = formatDuration(sendingMs(bytes, mbit), window);
   return {
     name: "initial sync",
-    title: `send ${size(bytes)} from ${source.name} to ${target} at ${formatRate(mbit)}: ${time}`,
+    title: `send ${describeTransfer(own)}`,
     usually: "usually 2 s",
     do: async () => {
       await enqueue(source, syncs);
@@ -222,10 +266,10 @@ function rateNotes(limitMbit: number | undefined): string[] {
 }
 
 /** The notes that apply both to a sync over the network and to a seed disk. */
-export function syncNotes(planned: readonly PlannedSync[], { schedule, limitMbit }: SyncRequest): string[] {
+export function syncNotes(planned: readonly PlannedSync[]): string[] {
   if (planned.length === 0) return [];
   const schedules = new Set(
-    planned.map(({ facts: { job } }) => schedule ?? job?.schedule ?? DEFAULT_SCHEDULE),
+    planned.map(({ facts: { job }, sync }) => sync.schedule ?? job?.schedule ?? DEFAULT_SCHEDULE),
   );
   const ages = [...schedules].map((one) => {
     const ms = longestPauseMs(one, clock.now());
@@ -236,10 +280,10 @@ export function syncNotes(planned: readonly PlannedSync[], { schedule, limitMbit
   const perGb = longTime(sendingMs(1e9, Math.min(...planned.map(({ sync }) => sync.mbit))));
   return [
     `After the initial sync, Proxmox updates the replicas ${ages.join(" or ")}. Each GB of changes takes ${perGb} to send.` +
-      (schedule === undefined
+      (planned.some(({ sync }) => sync.schedule === undefined)
         ? ' To change the schedule, add --schedule, such as "*/5" (every 5 min) or "2:30" (daily).'
         : ""),
-    ...rateNotes(limitMbit),
+    ...new Set(planned.flatMap(({ sync }) => rateNotes(sync.limitMbit))),
     "The guests keep running. Until the initial sync is complete, do not migrate, restore or delete them, " +
       "and do not delete their snapshots.",
     ...planned.flatMap(({ facts: { job } }) =>

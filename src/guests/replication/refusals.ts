@@ -45,10 +45,39 @@ export function assertOnlyReplicas(facts: ReplicaFacts, sync: InitialSync): void
   }
 }
 
+/**
+ * The stricter check for a sync that nobody has confirmed. Throws E_COPY_IN_THE_WAY for any volume with the guest's VMID
+ * that is not provably its replica, because a job also deletes the volumes that an earlier job with its ID has left
+ * (docs/facts/zfs.md#what-proxmox-can-build-on).
+ */
+export function assertNoLeftovers({ guest, target, disks, onTarget }: ReplicaFacts): void {
+  // Proxmox generates a cloud-init drive at every start.
+  const ofGuest = new RegExp(`/(?:vm|subvol|base|basevol)-${guest.id}-(?!cloudinit$)[^/]+$`);
+  const isReplica = ({ volume, replica }: Disk) =>
+    replica && commonSnapshot(volume, replica) && isUnchangedReplica(volume, replica, () => false);
+  const names = [...onTarget.keys()].filter(
+    (name) => ofGuest.test(name) && !disks.some((disk) => disk.dataset === name && isReplica(disk)),
+  );
+  if (names.length === 0) return;
+  const renames = names.map((name) => {
+    let aside = `${dirname(name)}/kept-${basename(name)}`;
+    while (onTarget.has(aside)) aside += "-2";
+    return `zfs rename ${name} ${aside}`;
+  });
+  throw new UserError(
+    "E_COPY_IN_THE_WAY",
+    `${names.join(", ")} on ${target.name} may contain data that exists nowhere else`,
+    {
+      likely: "it is left over from a deleted guest, or the guest has run on that node",
+      fix: `set that data aside, on ${target.name}: ${renames.join("; ")}`,
+    },
+  );
+}
+
 /** Throws E_COPY_STORAGE if the replica would have only data disks, or only the tiny disk of the firmware. */
 export function assertHasSystemDisk({
   guest: { title, missingSystemDisk: slot, leftOut },
-}: ReplicaFacts): void {
+}: Pick<ReplicaFacts, "guest">): void {
   if (slot === undefined) return;
   throw new UserError(
     "E_COPY_STORAGE",
@@ -106,12 +135,14 @@ export function snapshotNeeds(disks: readonly Pick<Disk, "dataset" | "volume">[]
 
 /** Throws E_COPY_ROOM unless the common target of these guests has space for all of them together. */
 export function assertTargetCapacity(target: string, guests: readonly ReplicaFacts[]): void {
-  // A volume without thin provisioning reserves its whole size, in addition to its snapshots.
-  const needs = guests.flatMap(({ disks }) =>
-    disks.map((disk) => ({
-      dataset: disk.dataset,
-      bytes: missingBytes(disk) + Math.max(0, disk.volume.reserved - (disk.replica?.reserved ?? 0)),
-    })),
-  );
+  const needs = guests.flatMap(targetNeeds);
   assertCapacity(target, new Map(guests.flatMap(({ onTarget }) => [...onTarget])), needs);
+}
+
+/** A volume without thin provisioning reserves its whole size, in addition to its snapshots. */
+export function targetNeeds({ disks }: ReplicaFacts): SpaceNeed[] {
+  return disks.map((disk) => ({
+    dataset: disk.dataset,
+    bytes: missingBytes(disk) + Math.max(0, disk.volume.reserved - (disk.replica?.reserved ?? 0)),
+  }));
 }

@@ -10,6 +10,7 @@ import type { InitialSync } from "../../pve/state/initial-syncs.ts";
 import { commonSnapshot, isUnchangedReplica } from "../../pve/zfs/compare.ts";
 import type { Dataset, Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
 import { initialSyncPrefix, jobPrefix, parseJobSnapshot } from "../../pve/zfs/names.ts";
+import { acceptLoss, acceptSteps } from "./auto/accept.ts";
 import { readReplicatedGuest } from "./facts.ts";
 import { editQueue, readQueue, union } from "./queue.ts";
 import { dropSnapshots } from "./snapshots.ts";
@@ -30,10 +31,22 @@ interface Removal extends ReplicaId {
 }
 
 /** Plans to end initial syncs and jobs, and to delete those datasets on the target that are provably replicas. */
-export async function planRemoval(cluster: Cluster, { guests, target, keep }: RemoveRequest): Promise<Plan> {
+export async function planRemoval(cluster: Cluster, request: RemoveRequest): Promise<Plan> {
   const config = await cluster.config();
-  addressOf(config, target);
-  const removals = await findRemovals(cluster, config, guests, target);
+  const accepting = await acceptSteps(config, request.guests, request.target);
+  if (accepting.length > 0 && !config.members.has(request.target))
+    return { title: "Plan", steps: accepting, losses: [] };
+  addressOf(config, request.target);
+  const plan = await planStops(cluster, config, request);
+  return { ...plan, steps: [...accepting, ...plan.steps] };
+}
+
+async function planStops(
+  cluster: Cluster,
+  config: ClusterConfig,
+  { guests, target, keep }: RemoveRequest,
+): Promise<Plan> {
+  const removals = await findRemovals(cluster, config, { guests, target, keep });
   const running = removals.filter(({ queued, job }) => queued || job);
   if (keep) {
     const note =
@@ -79,8 +92,7 @@ export async function planRemoval(cluster: Cluster, { guests, target, keep }: Re
 async function findRemovals(
   cluster: Cluster,
   config: ClusterConfig,
-  guests: RemoveRequest["guests"],
-  target: string,
+  { guests, target, keep }: RemoveRequest,
 ): Promise<Removal[]> {
   // All queues are searched, because an initial sync stays in its node's queue when the guest is migrated or deleted.
   const queues = [...config.members.keys()]
@@ -102,7 +114,7 @@ async function findRemovals(
     const { queued, source = await cluster.node(ownerOf(config, guest)) } =
       queue.find((one) => isSameReplica(one.queued, id)) ?? {};
     const job = findJob(config, id)?.id;
-    const volumes = queued && !job ? [] : (await readReplicatedGuest(config, id)).volumes;
+    const volumes = (queued || keep) && !job ? [] : (await readReplicatedGuest(config, id)).volumes;
     const datasets = union(
       queued?.datasets ?? [],
       volumes.map(({ dataset }) => dataset),
@@ -193,7 +205,11 @@ function stopStep(
   const { guest, target, source, queued, job } = removal;
   const end = async () => {
     // The job is looked up again, because the service on the source may have created it since the plan was made.
-    const current = findJob(await readClusterConfig(source), removal);
+    const config = await readClusterConfig(source);
+    const current = findJob(config, removal);
+    // Cleaning up after a guest that has moved on says nothing about whether it should have a replica.
+    if (current || (queued && config.homes.get(guest) === source.name))
+      await acceptLoss(config, [guest], target);
     if (current) await cluster.replication.deleteEntry(source, current);
     return cleanUp();
   };

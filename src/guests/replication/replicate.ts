@@ -1,4 +1,5 @@
 /** The changing actions of `tailmox replicate`. Each one plans, asks for consent, and applies its plan. */
+
 import type { GuestProtection } from "../../health/index.ts";
 import { fixesOf, formatVerdict, protectionReport } from "../../health/index.ts";
 import { clock } from "../../host/clock.ts";
@@ -6,8 +7,19 @@ import { applySteps, type Plan } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { verdictOf } from "../../pve/guests/assessment.ts";
+import { REPLICATION_PART } from "../../pve/replication/remembered.ts";
+import {
+  AUTO_REPLICATE,
+  REPLICATE_RATE,
+  REPLICATE_SCHEDULE,
+  REPLICATE_WINDOW,
+} from "../../pve/settings/keys.ts";
+import { readSettings, type SettingChange } from "../../pve/settings/settings.ts";
+import { settingSteps } from "../../pve/settings/steps.ts";
+import { refreshFindings } from "./auto/accept.ts";
+import { previewAuto } from "./auto/preview.ts";
 import { planOutcome } from "./outcome.ts";
-import { describeFindings, findSyncs, planSyncs, type SyncRequest } from "./plan.ts";
+import { describeFindings, findSyncs, planSyncs, type SyncRequest, type SyncSettings } from "./plan.ts";
 import { planRemoval, type RemoveRequest } from "./remove.ts";
 import { planSeedFrom, planSeedTo } from "./seed.ts";
 
@@ -17,7 +29,7 @@ interface Confirmation extends Consent {
 }
 
 export interface Applied {
-  readonly outcome: "nothing to do" | "dry run" | "queued" | "changed" | "written" | "stopped";
+  readonly outcome: "nothing to do" | "dry run" | "queued" | "changed" | "written" | "stopped" | "automatic";
   /** The plan's warnings. They have been shown already, unless there was nothing to do. */
   readonly warnings: readonly string[];
   /** The guests that could not start on the target, even after the plan. */
@@ -48,7 +60,7 @@ export async function replicateGuests(
   phase[skipped.length > 0 ? "warn" : "ok"](`${planned.length} to replicate`);
   ui.progress.note(...describeFindings(findings));
   const [syncs, { steps, losses, protections }] = await Promise.all([
-    seedTo ? planSeedTo(cluster, config, planned, options, seedTo) : planSyncs(cluster, findings, options),
+    seedTo ? planSeedTo(cluster, config, planned, seedTo) : planSyncs(cluster, findings, options),
     planOutcome(cluster, config, [...planned.map(({ facts }) => facts), ...replicated]),
   ]);
   const plan = {
@@ -91,6 +103,41 @@ function describeOutcome({ guest, assessment }: GuestProtection): string[] {
   ];
 }
 
+/** Switches on automatic replication (auto/part.ts). A setting whose option is left out stays as it is. */
+export async function replicateAutomatically(
+  cluster: Cluster,
+  options: Omit<SyncSettings, "target"> & Confirmation,
+  ui: Ui,
+): Promise<Applied> {
+  const { schedule, limitMbit, window } = options;
+  const all: SettingChange[] = [
+    [AUTO_REPLICATE, "on"],
+    [REPLICATE_SCHEDULE, schedule],
+    [REPLICATE_RATE, limitMbit === undefined ? undefined : `${Number(limitMbit.toFixed(3))}mbit`],
+    [REPLICATE_WINDOW, window],
+  ];
+  const changes = all.filter(([, value]) => value !== undefined);
+  const phase = ui.progress.phase("Guests", "choosing a node at another site for each");
+  const before = await readSettings(cluster.here);
+  const { lines, planned, skipped } = await previewAuto(cluster, before.with(changes), before);
+  phase[skipped.some(({ fix }) => fix) ? "warn" : "ok"](`${planned.length} to replicate`);
+  const plan = {
+    title: "Plan",
+    steps: await settingSteps(cluster, changes, [REPLICATION_PART]),
+    losses: lines,
+  };
+  const details = {
+    guests: planned.map(({ sync: { guest, target, leftBytes, mbit } }) => ({
+      guest,
+      target,
+      bytes: leftBytes,
+      mbit,
+    })),
+    skipped: skipped.map(({ guest, why }) => ({ guest, why })),
+  };
+  return { ...(await apply(cluster, plan, "automatic", options, ui)), details };
+}
+
 /** Imports the seed disk that is mounted at `seedFrom` on the target node, and queues the rest of its syncs. */
 export async function importSeed(
   cluster: Cluster,
@@ -120,5 +167,6 @@ async function apply(
   if (!(await agreed({ ...plan, command: consent.command }, consent, ui)))
     return { outcome: "dry run", warnings };
   await applySteps(cluster.here, plan.steps, ui.progress);
+  if (outcome !== "automatic") await refreshFindings(cluster);
   return { outcome, warnings };
 }

@@ -15,7 +15,7 @@ import { protectionSteps } from "../../pve/zfs/protection.ts";
 import { type ReplicaFacts, readReplica } from "./facts.ts";
 import { pauseJob } from "./hand-over.ts";
 import { isComplete, readParts, writeParts } from "./parts.ts";
-import { type PlannedSync, type SyncRequest, sourcesOf, syncNotes } from "./plan.ts";
+import { type PlannedSync, sourcesOf, syncNotes } from "./plan.ts";
 import { enqueue, readQueue, UNDO_SYNC } from "./queue.ts";
 import { assertOnlyReplicas, assertTargetCapacity } from "./refusals.ts";
 import { bytesOf, missingBytes, ownSnapshots, streamsOf, takeSnapshot } from "./snapshots.ts";
@@ -25,7 +25,6 @@ export async function planSeedTo(
   cluster: Cluster,
   config: ClusterConfig,
   planned: readonly PlannedSync[],
-  request: SyncRequest,
   mountPoint: string,
 ): Promise<Plan> {
   const { here } = cluster;
@@ -56,7 +55,7 @@ export async function planSeedTo(
   ];
   const readable =
     "!! Anyone who has the disk can read the guests' data, unless you have encrypted the disk.";
-  return { title: "Plan", steps, losses: [readable, ...syncNotes(planned, request)] };
+  return { title: "Plan", steps, losses: [readable, ...syncNotes(planned)] };
 }
 
 function assertCanBeSeeded(here: Host, { guest, source, disks }: ReplicaFacts): void {

@@ -12,6 +12,7 @@
  * The service may be killed at any moment, because it derives each action from ZFS and /etc/pve. Before each action it
  * checks that the target has nothing but what came from the guest, since the job would overwrite anything else.
  */
+
 import { messageOf, reasonOf, UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Cluster } from "../../pve/cluster.ts";
@@ -20,10 +21,17 @@ import { assertCapacity } from "../../pve/zfs/capacity.ts";
 import { commonSnapshot, extraSnapshots, type Stream, writtenSince } from "../../pve/zfs/compare.ts";
 import type { Dataset } from "../../pve/zfs/datasets.ts";
 import { initialSyncPrefix } from "../../pve/zfs/names.ts";
+import { rememberJob, whyCancelled } from "./auto/unattended.ts";
 import { type Disk, type ReplicaFacts, readReplica } from "./facts.ts";
 import { handOver, hasBases, nameBase, pauseJob } from "./hand-over.ts";
 import { readQueue, removeQueue, union, writeQueue } from "./queue.ts";
-import { assertOnlyReplicas, assertStaysEncrypted, missingTemplates, snapshotNeeds } from "./refusals.ts";
+import {
+  assertNoLeftovers,
+  assertOnlyReplicas,
+  assertStaysEncrypted,
+  missingTemplates,
+  snapshotNeeds,
+} from "./refusals.ts";
 import { send } from "./send.ts";
 import { bytesOf, dropSnapshots, ownSnapshots, streamsOf, takeSnapshot, wasSent } from "./snapshots.ts";
 
@@ -92,11 +100,12 @@ async function advance(
 ): Promise<"advanced" | "waiting" | "ended"> {
   const { here } = cluster;
   const config = await cluster.config();
-  if (!config.members.has(sync.target)) {
+  const cancelled = config.members.has(sync.target)
+    ? sync.isAutomatic && (await whyCancelled(config, sync))
+    : `${sync.target} is no longer in the cluster`;
+  if (cancelled) {
     await dropSnapshots(here, sync.datasets, [initialSyncPrefix(sync.target)]);
-    console.log(
-      `guest ${sync.guest}: initial sync cancelled, because ${sync.target} is no longer in the cluster`,
-    );
+    console.log(`guest ${sync.guest}: initial sync cancelled, because ${cancelled}`);
     return "ended";
   }
   if (config.homes.get(sync.guest) !== here.name) throw guestIsGone(here.name, sync);
@@ -106,6 +115,8 @@ async function advance(
   const facts = await readReplica(cluster, config, sync);
   const { job } = facts;
   assertOnlyReplicas(facts, sync);
+  if (sync.isAutomatic && sync.sent.length === 0) assertNoLeftovers(facts);
+  if (job) await rememberJob(config, sync);
   if (job && sync.stage === "handing over" && hasBases(facts)) {
     await handOver(cluster, config, facts, job.id, sync);
     console.log(

@@ -38,6 +38,7 @@ import {
 } from "../remove/forget-node.ts";
 import { forgetRights } from "../remove/forget-rights.ts";
 import { HA_FILES, JOB_FILES, type Parting } from "../remove/references.ts";
+import { rememberJobs, reviewProtection } from "../remove/remember-jobs.ts";
 import { readRootKey } from "../steps/authorize.ts";
 import { type Contact, connectAll } from "./facts.ts";
 import { leftDiskWarnings } from "./left-disks.ts";
@@ -127,6 +128,7 @@ async function planForgetting(
     readRootKey(here),
     planTableRemoval(contact.host, parting),
   ]);
+  const replicas = await rememberJobs(contact.host, parting);
   // Replication has a step of its own.
   const others = jobs.filter((entry) => !entry.startsWith("replication"));
   const on = (step: Step): Step => ({
@@ -138,6 +140,7 @@ async function planForgetting(
   return {
     before: [
       ...(ha.length > 0 ? [on(forgetHa(parting, ha))] : []),
+      ...replicas.map(on),
       ...(replicated.length > 0 ? [on(endReplication(replicated, parting, hasLeft ? 0 : 120_000))] : []),
     ],
     after: [
@@ -147,6 +150,7 @@ async function planForgetting(
       on(forgetDirectory(node, copies)),
       ...(knownBy.length > 0 ? [on(forgetName(node, staying, knownBy))] : []),
       ...(haNote === undefined ? [] : [on(ARM_HA)]),
+      ...(replicas.length > 0 ? [reviewProtection(reached)] : []),
       on(forgetKey({ node, key: ownKey, names: staying.map(({ name }) => name), keys: rootKeys })),
     ],
     warnings: network.warnings,

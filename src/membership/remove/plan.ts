@@ -26,6 +26,7 @@ import {
 } from "./forget-node.ts";
 import { JOB_FILES, type Parting } from "./references.ts";
 import { hasReturned } from "./refusals.ts";
+import { reviewProtection } from "./remember-jobs.ts";
 
 /** Everything that is read before the first change. */
 export interface RemovalFacts {
@@ -48,6 +49,8 @@ export interface RemovalFacts {
   readonly jobs: readonly string[];
   /** The step that removes permissions, if there are any. */
   readonly rights: readonly Step[];
+  /** The step that remembers the replication jobs, if there are any. */
+  readonly replicas: readonly Step[];
   readonly network: NetworkPlan;
   readonly going: GoingRoot;
   /** The text of the cluster's authorized_keys. */
@@ -84,12 +87,14 @@ export function planRemoval(
       ...(ha.length > 0 ? [forgetHa(parting, ha, node)] : []),
       // The replication jobs must outlast this step, because they tell a second run where the replicas are.
       ...(moving.length > 0 ? [moveGuests(node, moving)] : []),
+      ...facts.replicas,
       ...facts.rights,
       ...facts.network.steps,
       ...(jobs.length > 0 ? [forgetEntries("jobs and storages", JOB_FILES, parting, jobs)] : []),
       forgetKey(going),
       ...(device && plane ? [forgetDevice(plane, device)] : []),
       ...(knownBy.length > 0 ? [forgetName(node, staying, knownBy)] : []),
+      ...(facts.replicas.length > 0 ? [reviewProtection(reached)] : []),
       // The directory goes last, because it tells a second run that work is left.
       forgetDirectory(node, backup),
     ],

@@ -85,7 +85,7 @@ function haGroup(section: Section, { node }: Parting): SectionEdit {
 }
 
 /** If a guest is now on its job's target, Proxmox would reverse the job and replicate to the removed node. */
-function replicationJob(section: Section, { node, gone, homes }: Parting): SectionEdit {
+export function replicationJob(section: Section, { node, gone, homes }: Parting): SectionEdit {
   const guest = section.id.replace(/-\d+$/, "");
   const target = setting(section, "target");
   return gone.has(guest) || target === node || target === homes.get(guest) ? undefined : {};

@@ -26,6 +26,7 @@ import { forgetRights } from "./forget-rights.ts";
 import { planRemoval, type RemovalFacts } from "./plan.ts";
 import { HA_FILES, JOB_FILES, type Parting } from "./references.ts";
 import { assertRemovable, hasReturned, noSuchNode, ownNode, type RemoveRisk } from "./refusals.ts";
+import { rememberJobs } from "./remember-jobs.ts";
 
 export interface RemoveOptions {
   readonly node: string;
@@ -157,6 +158,7 @@ async function readFacts(
     staying,
     reached,
     network,
+    replicas: await rememberJobs(here, parting),
     ...(await planVotes(cluster, status, staying, reached)),
   };
   return { ...nodes, guests, parting, ha, jobs, takenByHa, diskless, rights, going, keys, knownBy, device };

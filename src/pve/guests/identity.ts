@@ -9,17 +9,20 @@ export function isSameGuest(
   one: Pick<GuestConfig, "settings">,
   other: Pick<GuestConfig, "settings">,
 ): boolean {
-  const otherMarks = marksOf(other);
-  for (const [index, marks] of marksOf(one).entries()) {
+  return haveSameMarks(marksOf(one), marksOf(other));
+}
+
+export function haveSameMarks(ownMarks: readonly string[][], otherMarks: readonly string[][]): boolean {
+  for (const [index, marks] of ownMarks.entries()) {
     const others = new Set(otherMarks[index]);
     if (marks.length > 0 && others.size > 0) return marks.some((mark) => others.has(mark));
   }
   return false;
 }
 
-function marksOf({ settings }: Pick<GuestConfig, "settings">): string[][] {
+export function marksOf({ settings }: Pick<GuestConfig, "settings">): string[][] {
   return [
-    /uuid=[\w-]+/.exec(settings.get("smbios1")?.toLowerCase() ?? "") ?? [],
+    [...(/uuid=[\w-]+/.exec(settings.get("smbios1")?.toLowerCase() ?? "") ?? [])],
     networkCardsOf({ settings }).flatMap(({ mac }) => mac ?? []),
     [settings.get("name") ?? settings.get("hostname") ?? ""],
   ];

@@ -1,4 +1,5 @@
 import type { Reader, Writer } from "../../host/host.ts";
+import { rememberLast } from "../../host/remember-last.ts";
 import { editSections, parseSections, setting } from "../files/section-file.ts";
 import { updatePveFile } from "../files/write.ts";
 
@@ -17,10 +18,12 @@ export function hasHaResources(text: string | undefined, leaving: ReadonlySet<st
 
 /** The state that the text of HA_RESOURCES requests for a guest, or undefined if HA leaves the guest alone. */
 export function requestedState(text: string, vmid: string): string | undefined {
-  const resource = parseSections(text).find(({ id }) => id === vmid);
+  const resource = resourcesIn(text).find(({ id }) => id === vmid);
   const state = resource && (setting(resource, "state") ?? "started");
   return state === "ignored" ? undefined : state;
 }
+
+const resourcesIn = rememberLast(parseSections);
 
 /**
  * Sets the requested state of resources by VMID, all in one write; null restores the default. With `onlyIf`, a resource

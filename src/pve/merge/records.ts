@@ -51,6 +51,7 @@ const INCIDENTAL = new Set([
   "testResults",
   "timings",
   "observers",
+  "replicas",
   "trouble",
   "notStarted",
   "attempts",

@@ -3,6 +3,9 @@
  * [WEEKDAYS] [[YEAR-]MONTH-DAY] [[HOUR:]MINUTE[:SECOND]] [UTC], or a keyword such as "daily".
  */
 
+import { z } from "zod";
+import { clock } from "../../host/clock.ts";
+
 const DAY_MS = 86_400_000;
 const WEEKDAYS = ["sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"];
 
@@ -201,3 +204,9 @@ function corrected(schedule: string): string {
       .replace(/\*(?=\/\d+,)|(?<=,)\*(?=\/)/g, "0")
   );
 }
+
+/** A schedule as a flag or a setting takes it. */
+export const repeatingSchedule = z.string().superRefine((text, context) => {
+  const message = scheduleError(text, clock.now());
+  if (message) context.addIssue({ code: "custom", message });
+});

@@ -3,8 +3,10 @@
 import { z } from "zod";
 import { clock } from "../../host/clock.ts";
 import { parseDuration } from "../../host/duration.ts";
-import { scheduleError } from "../replication/schedule.ts";
+import { repeatingSchedule, scheduleError } from "../replication/schedule.ts";
+import { timeWindow } from "../state/initial-syncs.ts";
 import { type WebMode, webMode } from "../state/web.ts";
+import { rateFlag } from "../uplinks.ts";
 import type { Setting } from "./settings.ts";
 import { urlList } from "./urls.ts";
 
@@ -78,6 +80,36 @@ export const HEARTBEAT: Setting<string[]> = {
   isSecret: true,
 };
 
+export const AUTO_REPLICATE: Setting<boolean> = {
+  key: "replicate-auto",
+  meaning:
+    "Whether every guest is replicated to another site, unless it has the tag tailmox-no-replica: on or off.",
+  byDefault: "off",
+  schema: onOrOff,
+};
+
+export const REPLICATE_SCHEDULE: Setting<string> = {
+  key: "replicate-schedule",
+  meaning: "The schedule of the jobs that automatic replication creates, such as hourly.",
+  byDefault: "every 15 min",
+  schema: repeatingSchedule,
+};
+
+export const REPLICATE_RATE: Setting<number> = {
+  key: "replicate-rate",
+  meaning:
+    "The rate limit of those jobs and their initial syncs, such as 20mbit. It is required without traffic shaping.",
+  byDefault: "no limit",
+  schema: rateFlag,
+};
+
+export const REPLICATE_WINDOW: Setting<string> = {
+  key: "replicate-window",
+  meaning: "The hours during which automatic initial syncs may send, such as 23:00-07:00.",
+  byDefault: "any time",
+  schema: timeWindow,
+};
+
 export const NO_SCHEDULE = "off";
 
 export const TEST_FAILOVER: Setting<string> = {
@@ -132,6 +164,10 @@ export const SETTINGS: readonly Setting[] = [
   ALERT_AFTER,
   WEBHOOKS,
   HEARTBEAT,
+  AUTO_REPLICATE,
+  REPLICATE_SCHEDULE,
+  REPLICATE_RATE,
+  REPLICATE_WINDOW,
   TEST_FAILOVER,
   TEST_HOOKSCRIPTS,
   WEB,

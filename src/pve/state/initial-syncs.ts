@@ -27,6 +27,8 @@ const initialSyncJson = z.object({
   limitMbit: rate.optional(),
   /** By default, the schedule of an existing job or else Proxmox's default applies. */
   schedule: line.optional(),
+  /** Nobody has requested it by name, so it is dropped if it is no longer wanted. */
+  isAutomatic: z.boolean().optional(),
   stage: z.enum(["by disk", "queued", "sending", "handing over"]),
   /** Every dataset that it has snapshotted. The guest may have dropped some since, or may no longer exist. */
   datasets: z.array(line),

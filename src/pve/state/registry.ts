@@ -28,6 +28,7 @@ import { NETWORK_STATUS, ROUTES_STATE } from "./network-status.ts";
 import { PLANNED_ABSENCE_STATE } from "./planned-absence.ts";
 import { PUT_BACK_STATE } from "./put-back.ts";
 import { QDEVICE_STATE } from "./qdevice.ts";
+import { REPLICAS_STATE } from "./replicas.ts";
 import { RESTORES_STATE } from "./restores.ts";
 import { TESTS_STATE } from "./scheduled-tests.ts";
 import { SECRETS_STATE, SETTINGS_STATE } from "./settings.ts";
@@ -78,6 +79,14 @@ export const FILES: readonly Installed[] = [
     undo: "delete",
     state: DECISIONS_STATE,
     isShareable: true,
+  },
+  {
+    names: ["/etc/pve/tailmox-replicas.json"],
+    purpose: "The replication jobs that each guest has and had, with their schedules and rates",
+    createdBy: "`replicate`, `remove`, `leave` and `tailmox-config.service`",
+    leave: "delete",
+    undo: "delete",
+    state: REPLICAS_STATE,
   },
   {
     names: ["/etc/pve/tailmox-put-back.json"],

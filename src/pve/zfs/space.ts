@@ -62,8 +62,13 @@ export function fillOf({
 }: PoolSpace): "full" | "exhausted" | "low" | "filling" | "ok" {
   if (freeBytes < SNAPSHOT_BYTES) return "full";
   if (freeBytes < Math.min(1e9, 0.01 * totalBytes)) return "exhausted";
-  if (freeBytes < Math.min(500e9, 0.1 * totalBytes)) return "low";
-  return freeBytes < Math.min(1e12, 0.2 * totalBytes) ? "filling" : "ok";
+  if (freeBytes < reserveOf(totalBytes, "low")) return "low";
+  return freeBytes < reserveOf(totalBytes, "filling") ? "filling" : "ok";
+}
+
+/** The free space below which a pool has that fill level. */
+export function reserveOf(totalBytes: number, level: "low" | "filling"): number {
+  return level === "low" ? Math.min(500e9, 0.1 * totalBytes) : Math.min(1e12, 0.2 * totalBytes);
 }
 
 export function hasQuota({ name }: PoolSpace): boolean {

@@ -1,0 +1,144 @@
+/**
+ * Protection that maintains itself. Every few minutes, each node does this for its own guests:
+ *
+ * 1. survey.ts compares their jobs with the remembered ones, and finds the guests that need a replica: those whose
+ *    target has been replaced, and with `replicate --auto` all that have none at another site.
+ * 2. place.ts chooses the targets, with the checks of `tailmox replicate` and stricter ones.
+ * 3. The node claims the space in /etc/pve, and adds the syncs to its own queue. From there on, ../service.ts works.
+ * 4. problems.ts reports what is left.
+ *
+ * Nothing here changes a job or a volume, or anything on another node.
+ */
+
+import { formatGuests } from "../../../format.ts";
+import { clock } from "../../../host/clock.ts";
+import type { Step } from "../../../host/step.ts";
+import {
+  changeRecords,
+  hasContent,
+  REPLICATION_PART,
+  type ReplicaRecords,
+  readRecords,
+} from "../../../pve/replication/remembered.ts";
+import {
+  AUTO_REPLICATE,
+  REPLICATE_RATE,
+  REPLICATE_SCHEDULE,
+  REPLICATE_WINDOW,
+} from "../../../pve/settings/keys.ts";
+import type { Part } from "../../../pve/settings/part.ts";
+import { type InitialSync, isWithin } from "../../../pve/state/initial-syncs.ts";
+import type { ReplicaRecord } from "../../../pve/state/replicas.ts";
+import type { PlannedSync } from "../plan.ts";
+import { enqueue, readQueue } from "../queue.ts";
+import { targetNeeds } from "../refusals.ts";
+import { placeReplicas } from "./place.ts";
+import { previewAuto } from "./preview.ts";
+import { problemsOf } from "./problems.ts";
+import { type ClusterView, type Survey, surveyNode } from "./survey.ts";
+
+export const replicationPart: Part = {
+  id: REPLICATION_PART,
+  title: "replication",
+  settings: [AUTO_REPLICATE, REPLICATE_SCHEDULE, REPLICATE_RATE, REPLICATE_WINDOW],
+  preview: async ({ cluster, settings }, before) => (await previewAuto(cluster, settings, before)).lines,
+  async plan({ cluster, node, settings }) {
+    // A job is created before it is recorded, so in this order a new job is never taken for a deleted one.
+    const records = await readRecords(cluster.here);
+    const config = await cluster.config();
+    const isInUse = records.size + config.jobs.length > 0 || settings.get(AUTO_REPLICATE);
+    if (!isInUse || config.members.size === 0) return { steps: [] };
+    const view = { config, settings, records };
+    const survey = await surveyNode(view, cluster.here, node);
+    const updates = updatesOf(view, survey);
+    const updated = {
+      ...view,
+      records: new Map([...records, ...updates.map((one) => [one.guest, one] as const)]),
+    };
+    const placement = await placeReplicas(cluster, updated, survey);
+    const canQueue = placement.planned.length > 0 && survey.queue.every(isWaiting);
+    return {
+      steps: [
+        ...(updates.length > 0 ? [recordStep(records, updates)] : []),
+        ...(canQueue ? [queueStep(updated.records, survey, placement.planned)] : []),
+      ],
+      isBookkeeping: !canQueue,
+      problems: problemsOf(view, survey, placement),
+    };
+  },
+};
+
+/** The records that differ from the stored ones. Those of deleted guests become empty. */
+function updatesOf({ config, records }: ClusterView, { guests }: Survey): ReplicaRecord[] {
+  const deleted = [...records.keys()].filter((guest) => !config.homes.has(guest));
+  return [
+    ...guests.flatMap(({ record }) => (isStored(record, records) ? [] : record)),
+    ...deleted.map((guest) => ({ guest, marks: [], jobs: [], lost: [] })),
+  ];
+}
+
+function isStored(record: ReplicaRecord, stored: ReplicaRecords): boolean {
+  return Bun.deepEquals(hasContent(record) ? record : undefined, stored.get(record.guest));
+}
+
+function recordStep(seen: ReplicaRecords, updates: readonly ReplicaRecord[]): Step {
+  return {
+    name: "replicas",
+    title: `remember the replication jobs of ${formatGuests(updates.map(({ guest }) => guest))}`,
+    usually: "usually under 1 s",
+    async do(host) {
+      await changeRecords(host, (stored) =>
+        updates.filter(({ guest }) => Bun.deepEquals(stored.get(guest), seen.get(guest))),
+      );
+      return "recorded the replication jobs";
+    },
+  };
+}
+
+/**
+ * Editing the queue stops its service, so new syncs wait while one is running. They would have to wait for it in the
+ * queue too. A sync that cannot proceed must not hold them up.
+ */
+function isWaiting({ stage, trouble, only }: InitialSync): boolean {
+  if (stage === "sending") return false;
+  return (
+    stage === "by disk" ||
+    trouble !== undefined ||
+    (stage === "queued" && !isWithin(only, new Date(clock.now())))
+  );
+}
+
+function queueStep(seen: ReplicaRecords, { guests }: Survey, planned: readonly PlannedSync[]): Step {
+  const syncs = planned.map(({ sync }) => sync);
+  const byTarget = Map.groupBy(syncs, ({ target }) => target);
+  const list = [...byTarget].map(
+    ([target, own]) => `${formatGuests(own.map(({ guest }) => guest))} to ${target}`,
+  );
+  const claims = planned.flatMap(({ facts, sync }) => {
+    const volumes = targetNeeds(facts).map(({ dataset, bytes }) => ({
+      dataset,
+      bytes: bytes + (facts.onTarget.get(dataset)?.used ?? 0),
+    }));
+    const record = guests.find(({ guest }) => guest.id === sync.guest)?.record;
+    return record ? { record, claim: { target: sync.target, volumes } } : [];
+  });
+  const isRival = ({ guest, claim }: ReplicaRecord) =>
+    claim && byTarget.has(claim.target) && !Bun.deepEquals(claim, seen.get(guest)?.claim);
+  return {
+    name: "initial sync",
+    title: `start replicating ${list.join(" and ")}`,
+    usually: "usually 2 s",
+    async do(host) {
+      let isClaimed = false;
+      await changeRecords(host, (stored) => {
+        isClaimed =
+          ![...stored.values()].some(isRival) && claims.every(({ record }) => isStored(record, stored));
+        return isClaimed ? claims.map(({ record, claim }) => ({ ...record, claim })) : [];
+      });
+      if (!isClaimed || !(await readQueue(host)).every(isWaiting))
+        return "another initial sync came first, so the targets are chosen again";
+      await enqueue(host, syncs);
+      return `queued the initial sync of ${list.join(" and ")}`;
+    },
+  };
+}

@@ -1,0 +1,242 @@
+/** Chooses a target for each guest that needs one. It lists each node's datasets once, however many guests there are. */
+
+import { UserError } from "../../../errors.ts";
+import type { Cluster } from "../../../pve/cluster.ts";
+import { allVolumesOf, isSet } from "../../../pve/guests/config.ts";
+import { byBootOrder, isMeantToRun } from "../../../pve/guests/guest.ts";
+import { datasetOf, storageOf } from "../../../pve/guests/storage.ts";
+import type { PveNode } from "../../../pve/nodes.ts";
+import { findJob, isSameReplica } from "../../../pve/replication/jobs.ts";
+import { hasNoReplicaTag, predecessorOf } from "../../../pve/replication/remembered.ts";
+import { REPLICATE_RATE, REPLICATE_SCHEDULE, REPLICATE_WINDOW } from "../../../pve/settings/keys.ts";
+import { isSameSite, siteOf } from "../../../pve/sites/sites.ts";
+import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../../../pve/state/planned-absence.ts";
+import { freeUpAdvice } from "../../../pve/zfs/capacity.ts";
+import type { Datasets } from "../../../pve/zfs/datasets.ts";
+import { withDisks } from "../facts.ts";
+import { expectedMbit, type PlannedSync, planSync, type SyncSettings, withSettingsOf } from "../plan.ts";
+import { assertHasSystemDisk, assertNoLeftovers, missingTemplates } from "../refusals.ts";
+import { replicatedGuest } from "../volumes.ts";
+import { type ClusterView, isRestorable, type Survey, type Surveyed } from "./survey.ts";
+import { poolOf, Target } from "./target.ts";
+
+export interface Placement {
+  /** Templates come before their clones. */
+  readonly planned: readonly PlannedSync[];
+  /** By VMID, why each node that was considered cannot take the guest. */
+  readonly refused: ReadonlyMap<string, readonly UserError[]>;
+}
+
+/** The placements of several sources share `targets`, so that each counts what the others have planned. */
+export async function placeReplicas(
+  cluster: Cluster,
+  view: ClusterView,
+  survey: Survey,
+  targets = new Map<string, Target>(),
+): Promise<Placement> {
+  const wanted = survey.guests.filter(isWanted);
+  const first = ({ guest, missed }: Surveyed) => 2 * Math.sign(missed.length) + Number(isMeantToRun(guest));
+  const placer = new Placer(cluster, view, survey, targets);
+  // If there is not room for all, those that were protected come first, and then those that start at boot.
+  for (const one of wanted.sort((a, b) => first(b) - first(a) || byBootOrder(a.guest, b.guest)))
+    await placer.place(one);
+  return placer;
+}
+
+export function isWanted({ needsOffsite, replacements, isQueued }: Surveyed): boolean {
+  return !isQueued && (needsOffsite || replacements.length > 0);
+}
+
+interface Option {
+  readonly target: Target;
+  /** The guest's sync, after those of its templates. */
+  readonly syncs: readonly (PlannedSync & Pick<Surveyed, "guest" | "busy">)[];
+  readonly freeBytes: number;
+}
+
+class Placer implements Placement {
+  readonly planned: PlannedSync[] = [];
+  readonly refused = new Map<string, readonly UserError[]>();
+  private readonly listings = new Map<string, Promise<{ node: PveNode; datasets: Datasets }>>();
+  private readonly rates = new Map<string, Promise<number>>();
+  private readonly online = new Map<string, Promise<boolean>>();
+  private away: Promise<string | undefined> | undefined;
+
+  constructor(
+    private readonly cluster: Cluster,
+    private readonly view: ClusterView,
+    private readonly survey: Survey,
+    private readonly targets: Map<string, Target>,
+  ) {}
+
+  async place(one: Surveyed): Promise<void> {
+    if (this.isPlanned(one.guest.id)) return;
+    const errors: UserError[] = [];
+    for (const names of await this.candidatesOf(one)) {
+      const options: Option[] = [];
+      for (const name of names) {
+        try {
+          options.push(await this.tryOn(one, name));
+        } catch (error) {
+          if (!(error instanceof UserError)) throw error;
+          errors.push(error);
+        }
+      }
+      const [best] = options.sort((a, b) => a.syncs.length - b.syncs.length || b.freeBytes - a.freeBytes);
+      if (!best) continue;
+      // A busy guest is checked all the same, so that a nightly backup does not end its finding and raise it again.
+      if (best.syncs.some(({ busy }) => busy !== undefined)) return;
+      for (const { guest, facts } of best.syncs) best.target.add(guest, facts);
+      this.planned.push(...best.syncs);
+      return;
+    }
+    this.refused.set(one.guest.id, errors.length > 0 ? errors : [noOtherSite(this.view, one)]);
+  }
+
+  private isPlanned(guest: string): boolean {
+    return this.planned.some(({ sync }) => sync.guest === guest);
+  }
+
+  /** The groups of nodes to try, best first. A replica on a node that is often off would often be outdated. */
+  private async candidatesOf({ guest, record, replacements, needsOffsite }: Surveyed): Promise<string[][]> {
+    const { config, settings } = this.view;
+    this.away ??= config.here.text(PLANNED_ABSENCE_FILE);
+    const marked = parsePlannedAbsence((await this.away) ?? "");
+    const isAway = (name: string) => marked.some(({ link0 }) => link0 === config.members.get(name));
+    const offsite = [...config.members.keys()].filter(
+      (name) =>
+        needsOffsite && !replacements.includes(name) && isSameSite(settings, guest.home, name) === false,
+    );
+    return [replacements, offsite.filter((name) => !isAway(name)), offsite.filter(isAway)].map((names) =>
+      names.filter((name) => !isDeclined({ record }, name)),
+    );
+  }
+
+  private async tryOn(one: Surveyed, name: string): Promise<Option> {
+    const target = cached(this.targets, name, () => new Target(this.cluster, this.view, name));
+    const own = await this.syncOf(one, name);
+    const syncs = [own];
+    for (const id of new Set(missingTemplates(own.facts))) {
+      const coming = [...this.survey.queue, ...this.planned.map(({ sync }) => sync)];
+      if (coming.some((sync) => isSameReplica(sync, { guest: id, target: name }))) continue;
+      const template = this.survey.guests.find(({ guest }) => guest.id === id);
+      if (!template || hasNoReplicaTag(template.guest) || isDeclined(template, name))
+        throw noTemplate(id, name);
+      syncs.unshift(await this.syncOf(template, name));
+    }
+    const all = syncs.map(({ facts }) => facts);
+    const freeBytes = await target.assertRoom(all, one.missed.length > 0 ? "low" : "filling");
+    // The owner chose the node that this one replaces, and `doctor` reports it if the guest cannot start there.
+    if (!one.replacements.includes(name)) await target.assertStarts(one.guest, own.facts);
+    return { target, syncs, freeBytes };
+  }
+
+  /** The checks that need no other node come first. */
+  private async syncOf(one: Surveyed, name: string): Promise<Option["syncs"][number]> {
+    const { config } = this.view;
+    const { source } = this.survey;
+    const guest = replicatedGuest(one.guest, config.storages, name);
+    if (!one.replacements.includes(name)) assertHasSystemDisk({ guest });
+    if (!(await cached(this.online, name, () => this.cluster.isOnline(name)))) throw offline(name);
+    const job = findJob(config, { guest: guest.id, target: name });
+    if (job) throw unfinishedJob(job.id, source.name);
+    const request = settingsFor(this.view, one, name);
+    const mbit = await cached(this.rates, `${name} ${request.limitMbit}`, () =>
+      unattendedMbit(source, request),
+    );
+    const [{ datasets: onSource }, { node: target, datasets: onTarget }] = await Promise.all([
+      this.list(one.guest.home),
+      this.list(name),
+    ]);
+    const facts = withDisks({ guest, source, target, job, lastSync: 0, onSource, onTarget });
+    assertNoLeftovers(facts);
+    const { sync } = await planSync(facts, request, mbit).catch((error: unknown) => {
+      throw error instanceof UserError && error.code === "E_COPY_ROOM" ? sourceIsFull(source.name) : error;
+    });
+    return { facts, sync: { ...sync, isAutomatic: true }, guest: one.guest, busy: one.busy };
+  }
+
+  private list(name: string) {
+    return cached(this.listings, name, async () => {
+      const { storages } = this.view.config;
+      const own = this.survey.guests
+        .filter((one) => isWanted(one) || isSet(one.guest, "template"))
+        .flatMap(({ guest }) => allVolumesOf(guest))
+        .flatMap(({ volid }) => datasetOf(storageOf(storages, volid), volid) ?? []);
+      // The parent of each name is listed too, which brings the size of the whole pool.
+      const names = [...new Set([...own, ...own.map((dataset) => `${poolOf(dataset)}/-`)])];
+      const node = await this.cluster.node(name);
+      return { node, datasets: await node.zfs.datasets(names) };
+    });
+  }
+}
+
+function cached<T>(cache: Map<string, T>, key: string, make: () => T): T {
+  const value = cache.get(key) ?? make();
+  cache.set(key, value);
+  return value;
+}
+
+function isDeclined({ record }: Pick<Surveyed, "record">, node: string): boolean {
+  return record.lost.some((job) => job.target === node && !isRestorable(job));
+}
+
+function settingsFor({ settings }: ClusterView, { record }: Surveyed, target: string): SyncSettings {
+  return withSettingsOf(predecessorOf(record.lost, target, settings), {
+    target,
+    schedule: settings.get(REPLICATE_SCHEDULE),
+    limitMbit: settings.get(REPLICATE_RATE),
+    window: settings.get(REPLICATE_WINDOW),
+  });
+}
+
+/** Like `expectedMbit`, but its advice names the setting instead of the flag. */
+function unattendedMbit(source: PveNode, request: SyncSettings): Promise<number> {
+  return expectedMbit(source, request).catch((error: unknown) => {
+    if (!(error instanceof UserError) || error.code !== "E_BANDWIDTH_UNKNOWN") throw error;
+    throw new UserError(error.code, error.message, { likely: error.likely, fix: RATE_ADVICE });
+  });
+}
+
+export const RATE_ADVICE =
+  "run tailmox bandwidth measure, then tailmox bandwidth apply. Or set a limit well below the link's speed, " +
+  `such as: tailmox config set ${REPLICATE_RATE.key} 20mbit`;
+
+function noOtherSite({ config, settings }: ClusterView, { guest: { home } }: Surveyed): UserError {
+  const unknown = [home, ...config.members.keys()].find((name) => siteOf(settings, name) === undefined);
+  const what = unknown ? `the site of ${unknown} is not known` : "no node at another site is available";
+  return new UserError("E_NO_SUCH_NODE", what, {
+    likely: "automatic replication chooses only a node that is known to be at another site",
+    fix: unknown
+      ? `name it: tailmox config set site.${unknown} NAME`
+      : "run tailmox up on a host at another site, or correct the sites: tailmox config set site.NODE NAME",
+  });
+}
+
+function offline(node: string): UserError {
+  return new UserError("E_MEMBER_UNREACHED", `${node} is offline`, {
+    likely: "an initial sync needs both nodes",
+    fix: `bring ${node} back online`,
+  });
+}
+
+function unfinishedJob(job: string, node: string): UserError {
+  return new UserError("E_COPY_IN_THE_WAY", `replication job ${job} has not finished its work`, {
+    likely: "Proxmox is still removing the job, or has not completed its first run",
+    fix: `on ${node}: pvesr status`,
+  });
+}
+
+function sourceIsFull(node: string): UserError {
+  return new UserError("E_COPY_ROOM", `${node} has too little free space for the snapshots of replication`, {
+    likely: "a disk without thin provisioning reserves its data again for a snapshot",
+    fix: freeUpAdvice(node),
+  });
+}
+
+function noTemplate(template: string, node: string): UserError {
+  return new UserError("E_COPY_GUEST", `template ${template} has no replica on ${node}`, {
+    likely: "a linked clone needs its template, which is excluded from replication or is on another node",
+    fix: `tailmox replicate ${template} ${node}`,
+  });
+}

@@ -1,0 +1,98 @@
+/** Says what automatic replication would do on every node, for the plans of `replicate --auto` and `config set`. */
+
+import { UserError } from "../../../errors.ts";
+import { formatGuests, size } from "../../../format.ts";
+import type { Cluster } from "../../../pve/cluster.ts";
+import { NO_REPLICA_TAG, readRecords } from "../../../pve/replication/remembered.ts";
+import { AUTO_REPLICATE, REPLICATE_RATE } from "../../../pve/settings/keys.ts";
+import type { Settings } from "../../../pve/settings/settings.ts";
+import { readShaping } from "../../../pve/state/bandwidth.ts";
+import { describeTransfer, type PlannedSync, syncNotes } from "../plan.ts";
+import { isWanted, placeReplicas, RATE_ADVICE } from "./place.ts";
+import { fixesOf, reasonsOf } from "./problems.ts";
+import { surveyNode } from "./survey.ts";
+import type { Target } from "./target.ts";
+
+interface Preview {
+  readonly lines: readonly string[];
+  readonly planned: readonly PlannedSync[];
+  readonly skipped: readonly Skipped[];
+}
+
+/** One without a fix is left out on purpose, or only for now. */
+interface Skipped {
+  readonly guest: string;
+  readonly why: string;
+  readonly fix?: string;
+}
+
+/** Throws E_BANDWIDTH_UNKNOWN if nothing would keep the syncs from saturating the uplink. */
+export async function previewAuto(cluster: Cluster, settings: Settings, before: Settings): Promise<Preview> {
+  if (!settings.get(AUTO_REPLICATE))
+    return { lines: before.peek(AUTO_REPLICATE) ? [SWITCHED_OFF] : [], planned: [], skipped: [] };
+  await cluster.status();
+  if (settings.get(REPLICATE_RATE) === undefined && (await readShaping(cluster.here)) !== "ours") {
+    throw new UserError(
+      "E_BANDWIDTH_UNKNOWN",
+      "initial syncs could saturate an uplink and slow down the cluster",
+      {
+        likely: "there is no --rate, and corosync traffic is not yet prioritized",
+        fix: RATE_ADVICE,
+      },
+    );
+  }
+  const view = { records: await readRecords(cluster.here), config: await cluster.config(), settings };
+  const targets = new Map<string, Target>();
+  const planned: PlannedSync[] = [];
+  const skipped: Skipped[] = [];
+  for (const [home, own] of Map.groupBy(view.config.homes, ([, node]) => node)) {
+    const reached = (await cluster.isOnline(home)) ? await cluster.tryNode(home) : undefined;
+    if (reached?.kind !== "host") {
+      skipped.push(...own.map(([guest]) => ({ guest, why: `${home} is unreachable, and catches up later` })));
+      continue;
+    }
+    const survey = await surveyNode(view, reached.host, home);
+    const placement = await placeReplicas(cluster, view, survey, targets);
+    planned.push(...placement.planned);
+    for (const one of survey.guests) {
+      const errors = placement.refused.get(one.guest.id);
+      const why = isWanted(one) ? one.busy : one.skipped;
+      if (errors) skipped.push({ guest: one.guest.id, why: reasonsOf(errors), fix: fixesOf(errors) });
+      else if (why !== undefined) skipped.push({ guest: one.guest.id, why });
+    }
+  }
+  const lines = [
+    ...plannedLines(planned),
+    ...skippedLines(skipped),
+    ...syncNotes(planned),
+    `New guests follow within 5 min, unless they have the tag ${NO_REPLICA_TAG}.`,
+    ...(view.config.jobs.length > 0 ? [EXISTING_JOBS] : []),
+  ];
+  return { lines, planned, skipped };
+}
+
+const SWITCHED_OFF =
+  "New guests will no longer be replicated. Existing jobs and the initial syncs that have begun continue.";
+const EXISTING_JOBS =
+  "Existing jobs keep their targets, schedules and rates. To change one: tailmox replicate VMID NODE --schedule WHEN";
+
+function plannedLines(planned: readonly PlannedSync[]): string[] {
+  const links = Map.groupBy(planned, ({ facts }) => `${facts.source.name} ${facts.target.name}`);
+  return [...links.values()].flatMap((own) => [
+    `Send ${describeTransfer(own)}`,
+    ...own.map(({ facts, sync }) => `   ${facts.guest.title}: ${size(sync.leftBytes)}`),
+  ]);
+}
+
+function skippedLines(skipped: readonly Skipped[]): string[] {
+  return [...Map.groupBy(skipped, ({ why, fix }) => `${why} ${fix}`).values()].flatMap((same) => {
+    const ids = same.map(({ guest }) => guest);
+    const { why, fix } = same[0] ?? {};
+    return fix === undefined
+      ? `Skipping ${formatGuests(ids)}: ${why}.`
+      : [
+          `!! Cannot replicate ${formatGuests(ids)}: ${why}.`,
+          `   Fix: ${fix.replaceAll("VMID", ids.join(" "))}`,
+        ];
+  });
+}

@@ -1,0 +1,101 @@
+/** The findings about guests without a replica. Guests with the same cause share one, so that it gives one alert. */
+
+import type { UserError } from "../../../errors.ts";
+import { formatGuests } from "../../../format.ts";
+import type { Problem } from "../../../pve/problem.ts";
+import { NO_REPLICA_TAG } from "../../../pve/replication/remembered.ts";
+import { isSameSite, siteOf } from "../../../pve/sites/sites.ts";
+import type { LostJob } from "../../../pve/state/replicas.ts";
+import { isWanted, type Placement } from "./place.ts";
+import { type ClusterView, isRestorable, type Survey, type Surveyed } from "./survey.ts";
+
+/** In `what`, GUESTS stands for "guests 100, 104", and in `fix`, VMID stands for "100 104". */
+type Draft = Pick<Problem, "id" | "level" | "what" | "why" | "fix">;
+
+export function problemsOf(view: ClusterView, { guests }: Survey, { refused }: Placement): Problem[] {
+  const drafts = guests.flatMap((one) => {
+    const errors = refused.get(one.guest.id) ?? [];
+    const own =
+      one.missed.length > 0 ? one.missed.map((job) => loss(view, one, job, errors)) : gap(one, errors);
+    return own.map((draft) => ({ draft, guest: one.guest }));
+  });
+  return [...Map.groupBy(drafts, ({ draft }) => JSON.stringify(draft)).values()].flatMap((same) => {
+    const ids = same.map(({ guest }) => guest.id).sort((a, b) => Number(a) - Number(b));
+    return same.slice(0, 1).map(({ draft, guest }) => ({
+      ...draft,
+      members: [guest.home],
+      what: draft.what.replace("GUESTS", ids.length === 1 ? guest.title : formatGuests(ids)),
+      fix: draft.fix.replaceAll("VMID", ids.join(" ")),
+    }));
+  });
+}
+
+function loss(view: ClusterView, one: Surveyed, job: LostJob, errors: readonly UserError[]): Draft {
+  const { guest, record } = one;
+  const cause = job.cause === "node" ? "that node left the cluster" : "the job was deleted";
+  const what = `replication of GUESTS from ${guest.home} to ${job.target} ended when ${cause}`;
+  if (one.isQueued || (isWanted(one) && errors.length === 0 && one.busy === undefined)) {
+    const why =
+      "A new initial sync is under way or about to begin. Its replica can be used once it is complete.";
+    return {
+      id: "protection-returning",
+      level: "advice",
+      what,
+      why,
+      fix: "to see its progress: tailmox replicate",
+    };
+  }
+  const replicas = record.jobs.flatMap(({ nodes }) => nodes).filter((name) => name !== guest.home);
+  const isOnsite = (name: string) => isSameSite(view.settings, guest.home, name) === true;
+  const wasOffsite = job.site !== undefined && job.site !== siteOf(view.settings, guest.home);
+  const isExposed = replicas.length === 0 || (wasOffsite && replicas.every(isOnsite));
+  const consequence = isExposed
+    ? `If ${replicas.length === 0 ? "" : "the site of "}${guest.home} fails, there is no current replica to start from.`
+    : "Another replica remains.";
+  const obstacle = errors.length > 0 ? reasonsOf(errors) : isWanted(one) ? one.busy : undefined;
+  const free = [...view.config.members.keys()].filter(
+    (name) => name !== guest.home && !replicas.includes(name),
+  );
+  const node =
+    free.find((name) => name === job.target) ?? free.findLast((name) => !isOnsite(name)) ?? free[0];
+  const restore = [
+    ...(isRestorable(job) && !job.wasTagged && !view.config.members.has(job.target)
+      ? [`run tailmox up on a host that replaces ${job.target}, and replication returns by itself`]
+      : []),
+    `restore it with its schedule and rate: tailmox replicate VMID ${node ?? "NODE"}`,
+  ];
+  return {
+    id: "protection-lost",
+    level: isExposed ? "danger" : "advice",
+    what,
+    why: obstacle === undefined ? consequence : `${consequence} It cannot be restored yet: ${obstacle}.`,
+    fix: `${errors.length > 0 ? fixesOf(errors) : restore.join(". Or ")}. To accept the loss: tailmox replicate --remove --keep VMID ${job.target}`,
+  };
+}
+
+/** A guest that is about to get its first replica is no finding. */
+function gap(one: Surveyed, errors: readonly UserError[]): Draft[] {
+  const what = (reason: string) =>
+    `GUESTS on ${one.guest.home} cannot be replicated automatically: ${reason}`;
+  const why = "If that site fails, no other site has a replica. tailmox tries again every 5 min.";
+  if (errors.length === 0) {
+    if (!isWanted(one) || one.busy === undefined) return [];
+    const fix = "wait for that to end. If it does not, check the guest's task history and the other findings";
+    return [{ id: "not-replicated", level: "advice", what: what(one.busy), why, fix }];
+  }
+  // An offline node has an alert of its own, and a guest that is not on ZFS may be protected by its backups.
+  const isOnZfs = one.guest.disks.some(({ dataset }) => dataset !== undefined);
+  const isUrgent = isOnZfs && !errors.some(({ code }) => code === "E_MEMBER_UNREACHED");
+  const fix = `${fixesOf(errors)}. To do without a replica, add the tag ${NO_REPLICA_TAG}`;
+  return [
+    { id: "not-replicated", level: isUrgent ? "danger" : "advice", what: what(reasonsOf(errors)), why, fix },
+  ];
+}
+
+export function reasonsOf(errors: readonly UserError[]): string {
+  return [...new Set(errors.map(({ message }) => message))].join("; ");
+}
+
+export function fixesOf(errors: readonly UserError[]): string {
+  return [...new Set(errors.map(({ fix }) => fix))].join(". Or ");
+}

@@ -1,0 +1,152 @@
+/** Finds the guests of one node that lack a replica. It reads only files, because it runs every few minutes. */
+
+import { readState } from "../../../host/state-file.ts";
+import { allVolumesOf, isReplicated, systemDiskOf } from "../../../pve/guests/config.ts";
+import { type GuestSetup, readConfigFiles, setupOf } from "../../../pve/guests/guest.ts";
+import { HA_RESOURCES, requestedState } from "../../../pve/ha/resources.ts";
+import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
+import { jobsOf } from "../../../pve/replication/jobs.ts";
+import {
+  hasNoReplicaTag,
+  NO_REPLICA_TAG,
+  observeJobs,
+  type ReplicaRecords,
+  readFailedOver,
+} from "../../../pve/replication/remembered.ts";
+import { AUTO_REPLICATE } from "../../../pve/settings/keys.ts";
+import type { Settings } from "../../../pve/settings/settings.ts";
+import { isSameSite, siteOf } from "../../../pve/sites/sites.ts";
+import { readHolds } from "../../../pve/state/holds.ts";
+import type { InitialSync } from "../../../pve/state/initial-syncs.ts";
+import { MIGRATIONS_DIR } from "../../../pve/state/migration.ts";
+import type { LostJob, ReplicaRecord } from "../../../pve/state/replicas.ts";
+import { RESTORES_STATE } from "../../../pve/state/restores.ts";
+import { UPGRADE_RECORD } from "../../../pve/state/upgrade.ts";
+import { isClone } from "../../failover/clone-config.ts";
+import { readQueue } from "../queue.ts";
+
+export interface ClusterView {
+  readonly config: ClusterConfig;
+  readonly settings: Settings;
+  readonly records: ReplicaRecords;
+}
+
+export interface Survey {
+  readonly source: PveNode;
+  readonly queue: readonly InitialSync[];
+  readonly guests: readonly Surveyed[];
+}
+
+export interface Surveyed {
+  readonly guest: GuestSetup;
+  /** Its record as it should be stored. */
+  readonly record: ReplicaRecord;
+  /** The lost jobs that the owner has to be told about. */
+  readonly missed: readonly LostJob[];
+  /** The nodes that have taken the place of a removed node with its replica. */
+  readonly replacements: readonly string[];
+  /** Whether automatic replication has to find it a node at another site. */
+  readonly needsOffsite: boolean;
+  /** Why automatic replication passes it over, unless that is for having a replica. */
+  readonly skipped: string | undefined;
+  /** What has to end before its initial sync may be queued. */
+  readonly busy: string | undefined;
+  readonly isQueued: boolean;
+}
+
+/** Throws if one of the state files cannot be used. */
+export async function surveyNode(view: ClusterView, source: PveNode, home: string): Promise<Survey> {
+  const { config, settings, records } = view;
+  const { here } = config;
+  const [files, queue, holds, failedOver, restores, migrations, upgrade, resources = ""] = await Promise.all([
+    readConfigFiles(here, home),
+    readQueue(source),
+    readHolds(source),
+    readFailedOver(here),
+    readState(here, RESTORES_STATE),
+    here.list(MIGRATIONS_DIR),
+    here.text(UPGRADE_RECORD),
+    here.text(HA_RESOURCES),
+  ]);
+  const whyBusy = ({ id, settings: own }: GuestSetup) => {
+    if (failedOver.has(id) || holds.some(({ guest }) => guest === id))
+      return "its unreplicated changes have not been compared or saved yet";
+    if (migrations.includes(`${id}.json`)) return "its migration has not finished";
+    if (upgrade !== undefined) return "an upgrade has not finished";
+    // A hibernated VM keeps its lock for as long as it is off, and Proxmox replicates it all the same.
+    return (own.get("lock") ?? "suspended") === "suspended" ? undefined : `it is locked (${own.get("lock")})`;
+  };
+  const seen = { members: [...config.members.keys()], settings, failedOver, queue };
+  const jobs = Map.groupBy(jobsOf(config), ({ guest }) => guest);
+  // A guest may have arrived or left since the list of guests was read.
+  const guests = files
+    .filter(({ id, text }) => text !== "" && config.homes.get(id) === home)
+    .map(({ id, tool, text }): Surveyed => {
+      const guest = setupOf({ id, tool, home, ha: requestedState(resources, id) }, text, config.storages);
+      const record = observeJobs(records.get(id), guest, jobs.get(id) ?? [], seen);
+      const isRestored = restores?.restores.some(
+        (one) => one.vmid === id || (one.guest === id && !one.isTest),
+      );
+      const unfit = isRestored ? "it is being restored" : whyUnfit(guest, text);
+      const isQueued = queue.some((sync) => sync.guest === id);
+      return { guest, record, isQueued, busy: whyBusy(guest), ...needsOf(view, guest, record, unfit) };
+    });
+  return { source, queue, guests };
+}
+
+/** Why there is nothing to protect, at least for now. */
+function whyUnfit(guest: GuestSetup, text: string): string | undefined {
+  if (guest.settings.get("lock") === "create") return "it is still being created or restored";
+  if (isClone(guest) || TEST_VM.test(text)) return "it exists only for a test";
+  if (!systemDiskOf(guest)) return "it has no disk yet";
+  return guest.disks.length > 0 && guest.disks.every(({ isShared }) => isShared)
+    ? "its disks are on shared storage"
+    : undefined;
+}
+
+/** The marker in the description of a VM of `tailmox testbed` (src/testbed/vms.ts). */
+const TEST_VM = /^#tailmox-testbed/m;
+
+function needsOf(
+  { config, settings }: ClusterView,
+  guest: GuestSetup,
+  { jobs, lost }: ReplicaRecord,
+  unfit: string | undefined,
+): Pick<Surveyed, "missed" | "replacements" | "needsOffsite" | "skipped"> {
+  if (unfit !== undefined) return { missed: [], replacements: [], needsOffsite: false, skipped: unfit };
+  const isTagged = hasNoReplicaTag(guest);
+  const taken = new Set([guest.home, ...jobs.flatMap(({ nodes }) => nodes)]);
+  const missed = lost.filter(
+    ({ cause, wasTagged }) =>
+      (cause === "node" || (cause === "deleted" && jobs.length === 0)) && (!isTagged || wasTagged),
+  );
+  const restorable = isTagged ? [] : lost.filter(isRestorable);
+  const replacements = [...config.members.keys()].filter(
+    (name) => !taken.has(name) && restorable.some((job) => isReplacedBy(job, name, settings)),
+  );
+  // A job to a node of unknown site may well be offsite.
+  const isOffsite = [...taken].some((name) => isSameSite(settings, guest.home, name) !== true);
+  const skipped = isOffsite ? undefined : whyExcluded(guest, lost);
+  const needsOffsite = !isOffsite && skipped === undefined && settings.get(AUTO_REPLICATE) === true;
+  return { missed, replacements, needsOffsite, skipped };
+}
+
+function whyExcluded(guest: GuestSetup, lost: readonly LostJob[]): string | undefined {
+  if (hasNoReplicaTag(guest)) return `it has the tag ${NO_REPLICA_TAG}`;
+  if (lost.length > 0 && !lost.some(isRestorable))
+    return "you removed or disabled its job (tailmox replicate VMID NODE creates a new one)";
+  return allVolumesOf(guest).some((volume) => !volume.isCdrom && isReplicated(volume))
+    ? undefined
+    : 'its disks have "Skip replication" set';
+}
+
+export function isRestorable({ cause, isDisabled }: LostJob): boolean {
+  return cause === "node" && !isDisabled;
+}
+
+/** A replacement has the removed node's name, or has joined at its site since. */
+function isReplacedBy({ target, site, others }: LostJob, node: string, settings: Settings): boolean {
+  return (
+    node === target || (site !== undefined && siteOf(settings, node) === site && !others?.includes(node))
+  );
+}

@@ -1,0 +1,168 @@
+/** What a node can still take, once everything that is on its way there has arrived. */
+
+import { dirname } from "node:path/posix";
+import { UserError } from "../../../errors.ts";
+import { clock } from "../../../host/clock.ts";
+import type { Cluster } from "../../../pve/cluster.ts";
+import { parseSections } from "../../../pve/files/section-file.ts";
+import { assessGuest, withGuest } from "../../../pve/guests/assess.ts";
+import type { Obstacle } from "../../../pve/guests/assessment.ts";
+import { readClusterFacts } from "../../../pve/guests/cluster-facts.ts";
+import { isSet } from "../../../pve/guests/config.ts";
+import { type GuestSetup, isMeantToRun, readSetup } from "../../../pve/guests/guest.ts";
+import { readNodeFacts } from "../../../pve/guests/node-facts.ts";
+import { snippetsOf } from "../../../pve/guests/snippets.ts";
+import { type HaConfig, nodeAffinityOf } from "../../../pve/ha/rules.ts";
+import { jobsOf } from "../../../pve/replication/jobs.ts";
+import { isSameSite } from "../../../pve/sites/sites.ts";
+import type { InitialSync } from "../../../pve/state/initial-syncs.ts";
+import { freeUpAdvice, type SpaceNeed } from "../../../pve/zfs/capacity.ts";
+import type { Datasets } from "../../../pve/zfs/datasets.ts";
+import { reserveOf } from "../../../pve/zfs/space.ts";
+import type { ReplicaFacts } from "../facts.ts";
+import { readQueue } from "../queue.ts";
+import { targetNeeds } from "../refusals.ts";
+import type { ClusterView } from "./survey.ts";
+
+/** Each fact is read once, and only when a guest has passed the cheaper checks. The messages name no varying figures. */
+export class Target {
+  private readonly added: { readonly guest: GuestSetup; readonly needs: readonly SpaceNeed[] }[] = [];
+  private queued: Promise<InitialSync[]> | undefined;
+  private offer: ReturnType<Target["readOffer"]> | undefined;
+
+  constructor(
+    private readonly cluster: Cluster,
+    private readonly view: ClusterView,
+    readonly name: string,
+  ) {}
+
+  add(guest: GuestSetup, facts: ReplicaFacts): void {
+    this.added.push({ guest, needs: targetNeeds(facts) });
+  }
+
+  /** Returns the bytes that would stay free. Throws E_COPY_ROOM if a pool would reach the fill level `limit`. */
+  async assertRoom(all: readonly ReplicaFacts[], limit: "filling" | "low"): Promise<number> {
+    const own = all.flatMap(targetNeeds);
+    const datasets = all[0]?.onTarget ?? new Map();
+    const planned = [...own, ...this.added.flatMap(({ needs }) => needs), ...this.claimed(datasets)];
+    const leftAfter = (needs: readonly SpaceNeed[]) =>
+      Math.min(...own.map(({ dataset }) => this.leftIn(dirname(dataset), datasets, needs, limit)));
+    leftAfter(planned);
+    const unclaimed = (await this.readQueued()).filter(({ guest }) => !this.claimOf(guest));
+    const requested = unclaimed.flatMap(({ datasets: names, leftBytes }) =>
+      [...new Set(names.map(poolOf))].map((dataset) => ({ dataset, bytes: leftBytes })),
+    );
+    return leftAfter([...planned, ...requested]);
+  }
+
+  private leftIn(parent: string, datasets: Datasets, needs: readonly SpaceNeed[], limit: "filling" | "low") {
+    const { used = 0, available = 0 } = datasets.get(parent) ?? {};
+    const pool = datasets.get(poolOf(parent));
+    // Without a quota, the findings about space go by the size of the whole pool.
+    const total = pool && pool.available <= 1.05 * available ? pool.used + pool.available : used + available;
+    const left = needs
+      .filter(({ dataset }) => poolOf(dataset) === poolOf(parent))
+      .reduce((rest, { bytes }) => rest - bytes, available);
+    if (left >= reserveOf(total, limit)) return left;
+    throw new UserError("E_COPY_ROOM", `${parent} on ${this.name} would get too full`, {
+      likely: `automatic replication leaves ${limit === "low" ? "10 % or 500 GB" : "20 % or 1 TB"} free`,
+      fix: freeUpAdvice(this.name, poolOf(parent)),
+    });
+  }
+
+  private claimOf(guest: string) {
+    const claim = this.view.records.get(guest)?.claim;
+    return claim?.target === this.name ? claim : undefined;
+  }
+
+  private claimed(datasets: Datasets): SpaceNeed[] {
+    return [...this.view.records.keys()]
+      .flatMap((guest) => this.claimOf(guest)?.volumes ?? [])
+      .map(({ dataset, bytes }) => ({
+        dataset,
+        bytes: Math.max(0, bytes - (datasets.get(dataset)?.used ?? 0)),
+      }));
+  }
+
+  /** The syncs that the owner has requested have no claim. One that cannot be seen checks the space itself. */
+  private readQueued(): Promise<InitialSync[]> {
+    const { cluster, name } = this;
+    const read = async (source: string) => {
+      const reached = source !== name && (await cluster.isOnline(source)) && (await cluster.tryNode(source));
+      return reached && reached.kind === "host" ? readQueue(reached.host) : [];
+    };
+    this.queued ??= Promise.all([...this.view.config.members.keys()].map(read)).then((queues) =>
+      queues.flat().filter(({ target }) => target === name),
+    );
+    return this.queued;
+  }
+
+  /** Throws E_COPY_GUEST unless the guest would start here, beside the others that the loss of its site brings. */
+  async assertStarts(guest: GuestSetup, { disks }: ReplicaFacts): Promise<void> {
+    if (isSet(guest, "template")) return;
+    const { name } = this;
+    this.offer ??= this.readOffer();
+    const { facts, node, expected } = await this.offer;
+    if (!node.hardware || !node.datasets) {
+      throw new UserError("E_COPY_GUEST", `the hardware or the datasets of ${name} could not be read`, {
+        likely: "the node is overloaded, or a pool does not respond",
+        fix: `on ${name}: zpool status`,
+      });
+    }
+    const rivals = [...expected, ...this.added.map((one) => one.guest)].filter(
+      (one) =>
+        one.id !== guest.id &&
+        [one, guest].every(isMeantToRun) &&
+        isSameSite(this.view.settings, one.home, guest.home) !== false,
+    );
+    // The snippets are copied once the guest has a job.
+    const snippets = snippetsOf(guest, facts.storages).map(({ volid }) => [volid, COPIED] as const);
+    const sent = disks.map(({ dataset }) => [dataset, { syncedMs: clock.now(), isLocked: false }] as const);
+    const future = {
+      ...rivals.reduce(withGuest, node),
+      files: new Map([...node.files, ...snippets]),
+      datasets: new Map([...node.datasets, ...sent]),
+    };
+    const jobs = parseSections(`local: ${guest.id}-0\n\ttarget ${name}\n`);
+    // What only HA's own recovery cannot cope with is no reason to go without a replica, but its rules are.
+    const { obstacles } = assessGuest({ ...facts, jobs }, { ...guest, ha: undefined }, future);
+    const obstacle = obstacles.find(({ key }) => key !== "lock") ?? forbiddenByHa(facts.ha, guest, name);
+    if (!obstacle) return;
+    const what =
+      obstacle.key === "memory"
+        ? `${name} has too little free memory for all the guests that would fail over to it`
+        : `it could not start on ${name}: ${obstacle.why}`;
+    throw new UserError("E_COPY_GUEST", what, {
+      likely: "automatic replication chooses only a node that could start the guest",
+      fix: `${obstacle.fix}. Or replicate it anyway: tailmox replicate VMID ${name}`,
+    });
+  }
+
+  private async readOffer() {
+    const { config, records } = this.view;
+    const replicas = [...jobsOf(config), ...(await this.readQueued())];
+    const ids = new Set([
+      ...replicas.flatMap(({ guest, target }) => (target === this.name ? guest : [])),
+      ...[...records.keys()].filter((guest) => this.claimOf(guest)),
+    ]);
+    const [facts, node, expected] = await Promise.all([
+      readClusterFacts(config.here),
+      this.cluster.node(this.name).then((host) => readNodeFacts(host, [])),
+      Promise.all([...ids].filter((id) => config.homes.has(id)).map((id) => readSetup(config, id))),
+    ]);
+    return { facts, node, expected: expected.filter((guest) => !isSet(guest, "template")) };
+  }
+}
+
+const COPIED = { kind: "executable", digest: undefined };
+
+export function poolOf(dataset: string): string {
+  return dataset.replace(/\/.*/, "");
+}
+
+function forbiddenByHa(ha: HaConfig, { id, ha: state }: GuestSetup, node: string): Obstacle | undefined {
+  const rule = state === undefined ? undefined : nodeAffinityOf(ha, id);
+  if (!rule?.isStrict || rule.priorities.has(node)) return undefined;
+  const fix = rule.setNodes(new Map(rule.priorities).set(node, 0));
+  return { key: "ha", why: `${rule.title} does not allow that node`, fix };
+}
