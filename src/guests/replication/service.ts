@@ -16,12 +16,13 @@
 import { messageOf, reasonOf, UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Cluster } from "../../pve/cluster.ts";
+import { unlessDamaged } from "../../pve/replication/remembered.ts";
 import { type InitialSync, isWithin } from "../../pve/state/initial-syncs.ts";
 import { assertCapacity } from "../../pve/zfs/capacity.ts";
 import { commonSnapshot, extraSnapshots, type Stream, writtenSince } from "../../pve/zfs/compare.ts";
 import type { Dataset } from "../../pve/zfs/datasets.ts";
 import { initialSyncPrefix } from "../../pve/zfs/names.ts";
-import { rememberJob, whyCancelled } from "./auto/unattended.ts";
+import { followSettings, rememberJob, whyCancelled } from "./auto/unattended.ts";
 import { type Disk, type ReplicaFacts, readReplica } from "./facts.ts";
 import { handOver, hasBases, nameBase, pauseJob } from "./hand-over.ts";
 import { readQueue, removeQueue, union, writeQueue } from "./queue.ts";
@@ -109,6 +110,7 @@ async function advance(
     return "ended";
   }
   if (config.homes.get(sync.guest) !== here.name) throw guestIsGone(here.name, sync);
+  if (sync.isAutomatic) await followSettings(config, sync).catch(unlessDamaged);
   if (sync.stage === "by disk" || !isWithin(sync.only, new Date(clock.now()))) return "waiting";
   const target = await cluster.node(sync.target);
   for (const dataset of sync.datasets) await target.zfs.endReceiver(dataset);

@@ -9,8 +9,10 @@ import type { PveNode } from "../../../pve/nodes.ts";
 import { findJob, isSameReplica } from "../../../pve/replication/jobs.ts";
 import { hasNoReplicaTag, predecessorOf } from "../../../pve/replication/remembered.ts";
 import { REPLICATE_RATE, REPLICATE_SCHEDULE, REPLICATE_WINDOW } from "../../../pve/settings/keys.ts";
+import type { Settings } from "../../../pve/settings/settings.ts";
 import { isSameSite, siteOf } from "../../../pve/sites/sites.ts";
 import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../../../pve/state/planned-absence.ts";
+import type { ReplicaRecord } from "../../../pve/state/replicas.ts";
 import { freeUpAdvice } from "../../../pve/zfs/capacity.ts";
 import type { Datasets } from "../../../pve/zfs/datasets.ts";
 import { withDisks } from "../facts.ts";
@@ -140,7 +142,7 @@ class Placer implements Placement {
     if (!(await cached(this.online, name, () => this.cluster.isOnline(name)))) throw offline(name);
     const job = findJob(config, { guest: guest.id, target: name });
     if (job) throw unfinishedJob(job.id, source.name);
-    const request = settingsFor(this.view, one, name);
+    const request = settingsFor(this.view.settings, one.record, name);
     const mbit = await cached(this.rates, `${name} ${request.limitMbit}`, () =>
       unattendedMbit(source, request),
     );
@@ -181,7 +183,8 @@ function isDeclined({ record }: Pick<Surveyed, "record">, node: string): boolean
   return record.lost.some((job) => job.target === node && !isRestorable(job));
 }
 
-function settingsFor({ settings }: ClusterView, { record }: Surveyed, target: string): SyncSettings {
+/** A job that returns keeps its own settings. */
+export function settingsFor(settings: Settings, record: ReplicaRecord, target: string): SyncSettings {
   return withSettingsOf(predecessorOf(record.lost, target, settings), {
     target,
     schedule: settings.get(REPLICATE_SCHEDULE),

@@ -10,7 +10,7 @@ import { isWanted, type Placement } from "./place.ts";
 import { type ClusterView, isRestorable, type Survey, type Surveyed } from "./survey.ts";
 
 /** In `what`, GUESTS stands for "guests 100, 104", and in `fix`, VMID stands for "100 104". */
-type Draft = Pick<Problem, "id" | "level" | "what" | "why" | "fix">;
+type Draft = Omit<Problem, "members">;
 
 export function problemsOf(view: ClusterView, { guests }: Survey, { refused }: Placement): Problem[] {
   const drafts = guests.flatMap((one) => {
@@ -60,12 +60,16 @@ function loss(view: ClusterView, one: Surveyed, job: LostJob, errors: readonly U
     free.find((name) => name === job.target) ?? free.findLast((name) => !isOnsite(name)) ?? free[0];
   const restore = [
     ...(isRestorable(job) && !job.wasTagged && !view.config.members.has(job.target)
-      ? [`run tailmox up on a host that replaces ${job.target}, and replication returns by itself`]
+      ? [
+          `run tailmox up on a host with the name or the site of ${job.target}, and replication returns by itself`,
+        ]
       : []),
     `restore it with its schedule and rate: tailmox replicate VMID ${node ?? "NODE"}`,
   ];
   return {
     id: "protection-lost",
+    // Each deletion is an event of its own.
+    ...(job.cause === "deleted" && { guest: guest.id }),
     level: isExposed ? "danger" : "advice",
     what,
     why: obstacle === undefined ? consequence : `${consequence} It cannot be restored yet: ${obstacle}.`,
@@ -85,10 +89,18 @@ function gap(one: Surveyed, errors: readonly UserError[]): Draft[] {
   }
   // An offline node has an alert of its own, and a guest that is not on ZFS may be protected by its backups.
   const isOnZfs = one.guest.disks.some(({ dataset }) => dataset !== undefined);
-  const isUrgent = isOnZfs && !errors.some(({ code }) => code === "E_MEMBER_UNREACHED");
+  const codes = errors.map(({ code }) => code);
+  const isUrgent = isOnZfs && !codes.includes("E_MEMBER_UNREACHED");
   const fix = `${fixesOf(errors)}. To do without a replica, add the tag ${NO_REPLICA_TAG}`;
   return [
-    { id: "not-replicated", level: isUrgent ? "danger" : "advice", what: what(reasonsOf(errors)), why, fix },
+    {
+      id: codes.includes("E_COPY_ROOM") ? "replica-no-room" : "not-replicated",
+      ...(codes.includes("E_COPY_IN_THE_WAY") && { guest: one.guest.id }),
+      level: isUrgent ? "danger" : "advice",
+      what: what(reasonsOf(errors)),
+      why,
+      fix,
+    },
   ];
 }
 

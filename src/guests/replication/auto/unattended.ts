@@ -15,6 +15,7 @@ import {
 import { AUTO_REPLICATE } from "../../../pve/settings/keys.ts";
 import { readSettings } from "../../../pve/settings/settings.ts";
 import type { InitialSync } from "../../../pve/state/initial-syncs.ts";
+import { settingsFor } from "./place.ts";
 import { isRestorable } from "./survey.ts";
 
 /**
@@ -42,6 +43,18 @@ export async function whyCancelled(config: ClusterConfig, sync: InitialSync): Pr
   // A template may be queued for the sake of a linked clone whose job is being restored.
   const isRestoring = lost.some(isRestorable) || isSet(guest, "template");
   return isRestoring || settings.get(AUTO_REPLICATE) ? undefined : "automatic replication is off";
+}
+
+/** Gives an automatic sync the present settings. It keeps a limit that has been unset, because that is the safe side. */
+export async function followSettings(config: ClusterConfig, sync: InitialSync): Promise<void> {
+  const record = (await readRecords(config.here)).get(sync.guest);
+  if (!record || findJob(config, sync)) return;
+  const {
+    schedule,
+    window,
+    limitMbit = sync.limitMbit,
+  } = settingsFor(await readSettings(config.here), record, sync.target);
+  Object.assign(sync, { schedule, only: window, limitMbit } satisfies Partial<InitialSync>);
 }
 
 /** Records a new job at once, so that it is not created again if the owner deletes it before the timer has seen it. */
