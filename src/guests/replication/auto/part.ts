@@ -10,6 +10,8 @@
  * Nothing here changes a job or a volume, or anything on another node.
  */
 
+import { startService } from "../../../host/service.ts";
+import { isActive } from "../../../host/unit.ts";
 import { formatGuests } from "../../../format.ts";
 import { clock } from "../../../host/clock.ts";
 import type { Step } from "../../../host/step.ts";
@@ -30,7 +32,7 @@ import type { Part } from "../../../pve/settings/part.ts";
 import { type InitialSync, isWithin } from "../../../pve/state/initial-syncs.ts";
 import type { ReplicaRecord } from "../../../pve/state/replicas.ts";
 import type { PlannedSync } from "../plan.ts";
-import { enqueue, readQueue } from "../queue.ts";
+import { enqueue, readQueue, SERVICE } from "../queue.ts";
 import { targetNeeds } from "../refusals.ts";
 import { placeReplicas } from "./place.ts";
 import { previewAuto } from "./preview.ts";
@@ -61,11 +63,21 @@ export const replicationPart: Part = {
       steps: [
         ...(updates.length > 0 ? [recordStep(records, updates)] : []),
         ...(canQueue ? [queueStep(updated.records, survey, placement.planned)] : []),
+        ...(survey.queue.some(({ isAutomatic }) => isAutomatic) ? [RESUME] : []),
       ],
       isBookkeeping: !canQueue,
       problems: problemsOf(view, survey, placement),
     };
   },
+};
+
+/** A run may have been killed between writing the queue and starting its service. */
+const RESUME: Step = {
+  name: "initial sync",
+  title: `start ${SERVICE.unit}`,
+  usually: "usually 1 s",
+  check: async (host) => (await isActive(host, SERVICE.unit)) || (await readQueue(host)).length === 0,
+  do: (host) => startService(host, SERVICE).then(() => `started ${SERVICE.unit}`),
 };
 
 /** The records that differ from the stored ones. Those of deleted guests become empty. */
