@@ -27,7 +27,7 @@ export interface EnableResult {
   readonly warnings: readonly string[];
 }
 
-/** A second run resumes the first, and includes the nodes and LANs that have been added since. */
+/** A second run resumes the first, and includes the LANs that have been added since. part.ts adds later nodes. */
 export async function enableNetwork(cluster: Cluster, options: EnableOptions, ui: Ui): Promise<EnableResult> {
   const facts = await readEnableFacts(cluster, options.lans ?? [], ui.progress);
   const { status, nodes, known, table } = facts;
