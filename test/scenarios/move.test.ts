@@ -31,7 +31,7 @@ describeLab("a move that goes wrong ends with the guest running", () => {
   const signalDuringShutdown = (signal: string) =>
     lab.sh(
       "pve1",
-      `tailmox move 100 pve2 --yes >/tmp/move.out 2>&1 & move=$!
+      `tailmox move 100 pve2 --restart --yes >/tmp/move.out 2>&1 & move=$!
       until [ -e /tmp/asked ]; do sleep 0.2; done; rm /tmp/asked
       kill -${signal} $move; wait $move; cat /tmp/move.out`,
     );
@@ -39,7 +39,7 @@ describeLab("a move that goes wrong ends with the guest running", () => {
   test("a VM that does not start on the target is moved back, and replication goes on", async () => {
     await wrapQm("pve2", '[ "$1" != start ] || { echo "start failed: no KVM" >&2; exit 255; }');
     await obeyShutdown(lab, "pve1", 100);
-    const { exitCode, text } = await lab.tailmox("pve1", "move", "100", "pve2", "--yes");
+    const { exitCode, text } = await lab.tailmox("pve1", "move", "100", "pve2", "--restart", "--yes");
     await unwrapQm("pve2");
     expect(text).toContain("guest 100 was not migrated to pve2, and is running on pve1");
     expect(exitCode).toBe(5);

@@ -200,7 +200,7 @@ describeLab("a house is lost, and comes back", () => {
     await lab.sh("pve2", "qm start 101");
     await writers.start("pve2", "vm-101-disk-0");
     await obeyShutdown(lab, "pve2", 101);
-    const text = await succeeds(lab, "pve1", "move 100 101 102 103 104 105 pve1");
+    const text = await succeeds(lab, "pve1", "move 100 101 102 103 104 105 pve1 --restart");
     expect(text).toMatch(/guest 101: running on pve1, after \d+ s of downtime/);
     expect(await runningOn(lab, "pve1")).toEqual([101]);
     expect(await runningOn(lab, "pve2")).toEqual([106, 107, 108, 109]);

@@ -143,7 +143,7 @@ export const WEB: Setting<WebMode> = {
   key: "web",
   meaning:
     "The default of tailmox up --web: serve, cert, none or auto. serve and cert publish the hostname permanently.",
-  byDefault: "none if the other nodes use that, or else serve",
+  byDefault: "serve, unless the nodes use none",
   schema: webMode,
 };
 

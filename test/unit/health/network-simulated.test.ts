@@ -262,7 +262,7 @@ test("a guest on the wrong LAN whose address is unknown moves back, and is given
     await expectSolved(sim, "pve1:vmbr0");
   }));
 
-test("a node that was offline is reported until the feature is enabled again, and can then take a guest", () =>
+test("a node that was offline is reported until it has added itself, and can then take a guest", () =>
   simulate(SITES, async (sim) => {
     sim.interceptors.push((line) =>
       /dpkg-query .*(?:nftables|dnsmasq-base|conntrack)$/.test(line) ? { stdout: "installed" } : undefined,
@@ -271,9 +271,9 @@ test("a node that was offline is reported until the feature is enabled again, an
     await sim.addGuest("100", { address: ADDRESS, replicas: ["pve2"] });
     await sim.crash("pve2");
     await runEnable();
-    await expectAdvice(sim, "network-node-missing", "when pve2 is online: tailmox network enable");
+    await expectAdvice(sim, "network-node-missing", "bring pve2 online, and it adds itself");
     await sim.boot("pve2").then(() => sim.wait(60_000));
-    await runEnable();
+    await sim.applySettings("pve2");
     await migrate(sim);
     await expectSolved(sim, "pve2:tmx1");
   }));
