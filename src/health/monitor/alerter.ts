@@ -105,11 +105,10 @@ export function openAlerter(afterS: number, notes: Pick<History, "note" | "noted
     const events = watchFindings(watched, all, passedS, afterS, (...about) => canSeeEnd(facts, ...about));
     const watch = endingTogether(withNewsOf(peers, events, notifiers.here), afterS);
 
-    // A monitor that is slow to forget an alert must not keep its sender from reporting the problem's return.
+    // A monitor that is slow to forget an alert must not hide the problem's return.
     const claims = [...peers.values()].flatMap(({ told }) => Object.entries(told));
-    const told = Object.fromEntries(
-      claims.filter(([key, by]) => by !== notifiers.here || !resolved.includes(key)),
-    );
+    const resolvedBy = (node: string) => (node === notifiers.here ? resolved : peers.get(node)?.resolved);
+    const told = Object.fromEntries(claims.filter(([key, by]) => !resolvedBy(by)?.includes(key)));
     const isTold = (key: string) =>
       key in told || watched.some((one) => one.key === key && one.toldBy !== null);
     // When a partition ends, the monitors may meet before corosync does.

@@ -171,6 +171,21 @@ describe.each([10, 120])("with a delay of %d s", (afterS) => {
     await sends(8, /^pve1: resolved: .*certificate/);
   });
 
+  test.each([0, 20, 40])(
+    "a problem that returns just after another sender has resolved it is reported (%d)",
+    async (shiftS) => {
+      world.pve1.hasMonitor = false;
+      world.pve3.facts = { certificateDays: 3 };
+      await sends(6, /^pve2: .*certificate/);
+      world.pve1.restart();
+      await sends(4 + shiftS / 60);
+      world.pve3.facts = {};
+      for (let step = 0; (await world.after(4)).length === 0; step++) expect(step).toBeLessThan(200);
+      world.pve3.facts = { certificateDays: 3 };
+      await sends(6, /^pve1: the .*certificate/);
+    },
+  );
+
   test("each of several outages is reported", async () => {
     for (const _ of [1, 2]) {
       world.pve3.isOn = false;
