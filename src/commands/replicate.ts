@@ -7,7 +7,7 @@ import { printResult } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { formatGuests, wrap } from "../format.ts";
-import { listReplicas } from "../guests/replication/list.ts";
+import { readReplicaList } from "../guests/replication/list.ts";
 import { listLines } from "../guests/replication/list-lines.ts";
 import {
   type Applied,
@@ -151,8 +151,8 @@ function usage(what: string): UserError {
 
 async function list(flags: ReplicateFlags): Promise<void> {
   const here = await ownHost(closedGate, readOnlyJournal({ ...flags, logFile: undefined }));
-  const guests = await listReplicas(openCluster(here));
-  printResult(flags.json, { guests }, listLines(guests, clock.now()));
+  const { guests, sites } = await readReplicaList(openCluster(here));
+  printResult(flags.json, { guests, sites }, listLines(guests, clock.now(), sites));
 }
 
 async function change(

@@ -15,4 +15,11 @@ export {
 export { guestsProbe, replicasOf } from "./monitor/guests.ts";
 export { isInstalled, switchOff } from "./monitor/install.ts";
 export { monitorFilesPart, monitorPart } from "./monitor/part.ts";
-export { type GuestFate, ifLost, type SitesReport, siteLines, sitesReport } from "./site-loss.ts";
+export {
+  type GuestFacts,
+  type GuestFate,
+  ifLost,
+  type SitesReport,
+  siteLines,
+  sitesReport,
+} from "./site-loss.ts";

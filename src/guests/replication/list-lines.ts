@@ -1,17 +1,20 @@
 /** The list of `tailmox replicate` for people: a row for each guest, a summary, and the fixes. */
 
 import { alignColumns, counted, longTime, wrap } from "../../format.ts";
-import { survives } from "../../health/index.ts";
+import { type GuestFate, type SitesReport, siteLines, survives } from "../../health/index.ts";
 import type { GuestRow } from "./list.ts";
 
 /** If the other columns are wider than this, the verdict begins on a line of its own. */
 const WIDEST_HEAD = 56;
 
-export function listLines(rows: readonly GuestRow[], nowMs: number): string[] {
+export function listLines(rows: readonly GuestRow[], nowMs: number, sites?: SitesReport): string[] {
   if (rows.length === 0) return ["There are no guests."];
+  const fates = new Map(
+    sites?.known.flatMap(({ ifLost }) => ifLost.guests ?? []).map((fate) => [fate.guest, fate]),
+  );
   const table = [
     { cells: ["guest", "node", "replica", "last sync"], verdict: "if its node fails", notes: [] },
-    ...rows.flatMap((row) => tableRows(row, nowMs)),
+    ...rows.flatMap((row) => tableRows(row, nowMs, fates.get(row.guest))),
   ];
   const heads = alignColumns(table.map(({ cells }) => cells));
   const width = 2 + Math.max(...heads.map(({ length }) => length));
@@ -23,11 +26,18 @@ export function listLines(rows: readonly GuestRow[], nowMs: number): string[] {
         : wrap(verdict, head.padEnd(width), " ".repeat(width));
     return [...lines, ...notes.flatMap((note) => wrap(note, "    ", "      "))];
   });
-  return [...body, "", ...[...summary(rows), ...fixes(rows)].flatMap((line) => wrap(line, "", "  "))];
+  const ofSites = sites ? siteLines(sites, "not protected") : [];
+  return [
+    ...body,
+    "",
+    ...ofSites,
+    ...(ofSites.length > 1 ? [""] : []),
+    ...[...summary(rows), ...fixes(rows)].flatMap((line) => wrap(line, "", "  ")),
+  ];
 }
 
 /** A guest takes one row for each replica. */
-function tableRows(row: GuestRow, nowMs: number) {
+function tableRows(row: GuestRow, nowMs: number, fate: GuestFate | undefined) {
   const { guest, name, node, replicas, firstCopies: syncs } = row;
   const targets = [...new Set([...replicas.map(({ place }) => place), ...syncs.map(({ target }) => target)])];
   return (targets.length > 0 ? targets : ["-"]).map((target, index, all) => {
@@ -37,7 +47,7 @@ function tableRows(row: GuestRow, nowMs: number) {
     return {
       cells: index === 0 ? [`${guest} ${name ?? ""}`.slice(0, 24), node, target, age] : ["", "", target, age],
       verdict: index === 0 ? verdictOf(row) : "",
-      notes: index === all.length - 1 ? notesOf(row, nowMs) : [],
+      notes: index === all.length - 1 ? [...siteNotes(row, fate), ...notesOf(row, nowMs)] : [],
     };
   });
 }
@@ -47,6 +57,19 @@ function verdictOf({ protection, firstCopies }: GuestRow): string {
   return protection.verdict === "unprotected" && firstCopies.length > 0
     ? "NOT PROTECTED YET"
     : protection.text;
+}
+
+/** The loss of the guest's site is mentioned only if it ends differently from that of its node. */
+function siteNotes(
+  { protection, answered, firstCopies, replicas }: GuestRow,
+  fate: GuestFate | undefined,
+): string[] {
+  if (!fate || fate.text === protection?.text) return [];
+  // A job that a failover has paused must not be enabled, because it would overwrite unreplicated changes.
+  const isWaiting = firstCopies.length > 0 || replicas.some(({ paused }) => paused);
+  const isFixable = answered && fate.verdict !== "unknown" && !isWaiting;
+  const fixes = new Set(isFixable ? fate.obstacles.map(({ fix }) => fix) : []);
+  return [`if its site fails: ${fate.text}${fixes.size > 0 ? `. Fix: ${[...fixes].join("; ")}` : ""}`];
 }
 
 function notesOf({ protection, replicas, firstCopies: syncs, backup }: GuestRow, nowMs: number): string[] {
@@ -126,7 +149,9 @@ function fixes(rows: readonly GuestRow[]): string[] {
       fix: fix.replace(/^tailmox replicate \d+ (?=\S+$)/, REPLICATE),
     }));
   });
-  const unreachable = new Set(rows.flatMap(({ node, answered }) => (answered ? [] : node)));
+  const unreachable = new Set(
+    rows.flatMap(({ node, answered, failover = node }) => (answered ? [] : failover)),
+  );
   return [
     ...[...unreachable].map((node) => `${node} is unreachable. If it has failed: tailmox failover ${node}`),
     ...[...Map.groupBy(all, ({ fix }) => fix)].map(([fix, same]) => {

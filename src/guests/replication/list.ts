@@ -2,18 +2,22 @@
 
 import {
   assessProtection,
+  type GuestFacts,
   type GuestProtection,
   guestsProbe,
+  ifLost,
   type ProtectionReport,
   protectionReport,
   replicasOf,
+  type SitesReport,
+  sitesReport,
 } from "../../health/index.ts";
 import { clock } from "../../host/clock.ts";
 import { gather } from "../../host/gather.ts";
 import type { Reader } from "../../host/host.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readBackups } from "../../pve/guests/backups.ts";
-import { type ClusterFacts, readClusterFacts } from "../../pve/guests/cluster-facts.ts";
+import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
 import { isReplicated, volumesOf } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { type NodeFacts, parseNodeFacts, readNodeFacts } from "../../pve/guests/node-facts.ts";
@@ -22,6 +26,9 @@ import { file } from "../../pve/node-probes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { nodeOutOfSpace, SPACE_ERRORS_PROBE } from "../../pve/replication/out-of-space.ts";
 import { REPLICATION_STATE } from "../../pve/replication/state.ts";
+import { failoverTarget } from "../../pve/sites/arguments.ts";
+import type { Absent } from "../../pve/sites/layout.ts";
+import type { Sites } from "../../pve/sites/sites.ts";
 import { FAILOVERS_FILE, isOpen, parseFailovers } from "../../pve/state/failovers.ts";
 import { initialSyncs, QUEUE_FILE, type SyncProgress } from "../../pve/state/initial-syncs.ts";
 import { withNewSightings } from "../../pve/storages/observe.ts";
@@ -33,6 +40,8 @@ export interface GuestRow {
   readonly node: string;
   /** This is false if its node does not answer, in which case failed runs and initial syncs are not known. */
   readonly answered: boolean;
+  /** The argument of `tailmox failover` if its node does not answer: the node, or its site if all of that is down. */
+  readonly failover?: string;
   /** Its unfinished initial syncs. */
   readonly firstCopies: readonly SyncProgress[];
   readonly replicas: readonly Replica[];
@@ -62,8 +71,18 @@ interface RecoveryPoint {
   readonly failed: boolean;
 }
 
+/** The `result` of `tailmox replicate --json`. */
+export interface ReplicaList {
+  readonly guests: GuestRow[];
+  readonly sites: SitesReport;
+}
+
 export async function listReplicas(cluster: Cluster): Promise<GuestRow[]> {
-  const config = await cluster.config();
+  return (await readReplicaList(cluster)).guests;
+}
+
+export async function readReplicaList(cluster: Cluster): Promise<ReplicaList> {
+  const [config, sites] = await Promise.all([cluster.config(), cluster.sites()]);
   const [stored, guests, failovers, reached] = await Promise.all([
     readClusterFacts(cluster.here),
     Promise.all([...config.homes.keys()].map((id) => readSetup(config, id))),
@@ -90,12 +109,14 @@ export async function listReplicas(cluster: Cluster): Promise<GuestRow[]> {
     const foreign = guests.filter(({ home }) => home !== name);
     return host ? readNodeFacts(host, foreign) : parseNodeFacts(name, new Map());
   };
-  const [facts, logs, nodes] = await Promise.all([
+  const [absent, facts, logs, nodes] = await Promise.all([
+    sites.all.length > 1 ? readAbsent(cluster) : {},
     withNewSightings(stored, [...hosts.values()]),
     Promise.all([...hosts].map(readLogs)).then((all) => new Map(all.flat())),
     Promise.all([...reached.keys()].map(readFacts)),
   ]);
-  const protections = await withBackups(facts, guests, nodes, hosts);
+  const assessed = await withBackups({ cluster: facts, guests, nodes }, sites, hosts);
+  const protections = protectionsOf(assessed);
   const { copies } = replicasOf(logs);
   const queued = [...logs].flatMap(([node, { answers, clockMs }]) =>
     initialSyncs(answers.get("firstCopies")?.stdout ?? "", clockMs).map((sync) => ({ node, sync })),
@@ -132,13 +153,28 @@ export async function listReplicas(cluster: Cluster): Promise<GuestRow[]> {
       name: guest?.name ?? null,
       node,
       answered: logs.has(node),
+      ...(!logs.has(node) && { failover: failoverTarget(sites, node, (name) => !hosts.has(name)) }),
       firstCopies: queued.map(({ sync }) => sync).filter((sync) => sync.guest === id),
       replicas,
       backup: backup ? { place: backup.place, time: backup.time, failed: !backup.ok } : null,
       protection: assessment ? protectionReport(assessment, clock.now()) : null,
     };
   });
-  return rows.sort((a, b) => Number(a.guest) - Number(b.guest));
+  return {
+    guests: rows.sort((a, b) => Number(a.guest) - Number(b.guest)),
+    sites: sitesReport({ sites, absent, guests: assessed }, clock.now()),
+  };
+}
+
+/** The list must also work while corosync does not, and then goes by the configured votes. */
+async function readAbsent(cluster: Cluster): Promise<Absent> {
+  const status = await cluster.status().catch(() => undefined);
+  if (!status?.presentVotes) return {};
+  const ofNodes = status.members.reduce((sum, { online, votes }) => sum + (online ? votes : 0), 0);
+  return {
+    nodes: status.members.filter(({ online }) => !online).map(({ name }) => name),
+    qdevice: status.presentVotes <= ofNodes,
+  };
 }
 
 /** The replica's own snapshots decide, because the guest's node may be down, or new to the guest after a failover. */
@@ -152,15 +188,24 @@ function lastSync(guest: GuestSetup, datasets: NonNullable<NodeFacts["datasets"]
 
 /** Looking for a backup takes seconds, so it is done only for the guests that would need one. */
 async function withBackups(
-  cluster: ClusterFacts,
-  guests: readonly GuestSetup[],
-  nodes: readonly NodeFacts[],
+  facts: GuestFacts,
+  sites: Sites,
   hosts: ReadonlyMap<string, Reader>,
-): Promise<GuestProtection[]> {
-  const needy = assessProtection(cluster, guests, nodes).flatMap(({ guest, assessment }) =>
+): Promise<Required<GuestFacts>> {
+  const { cluster, guests, nodes } = facts;
+  const ofSites = (sites.all.length > 1 ? sites.all : []).flatMap(
+    (site) => ifLost(site, { sites, guests: facts }).guests ?? [],
+  );
+  const needy = [...assessProtection(cluster, guests, nodes), ...ofSites].flatMap(({ guest, assessment }) =>
     assessment.source.kind === "none" ? guest : [],
   );
-  const backups = await readBackups([...hosts.values()], cluster.storages, needy, { onEveryStorage: true });
+  const backups = await readBackups([...hosts.values()], cluster.storages, [...new Set(needy)], {
+    onEveryStorage: true,
+  });
+  return { ...facts, backups };
+}
+
+function protectionsOf({ cluster, guests, nodes, backups }: Required<GuestFacts>): GuestProtection[] {
   return assessProtection(cluster, guests, nodes, { backups }).map(({ guest, assessment }) => {
     const own = backups.get(guest.home)?.newest.get(guest.id);
     if (assessment.source.kind !== "none" || !own || isShared(own.storage)) return { guest, assessment };

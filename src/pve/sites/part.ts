@@ -117,7 +117,7 @@ async function preview({ cluster, settings }: PartContext, previous: Settings): 
     `Sites afterwards: ${formatLayout(after)}.`,
     ...(isUnset ? ["tailmox then detects the missing site again."] : []),
     ...regroupingNotes(before, after),
-    ...majorityWarnings(after),
+    ...(majorityWarnings(before).length === 0 ? majorityWarnings(after) : []),
   ];
 }
 

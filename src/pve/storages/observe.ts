@@ -14,6 +14,7 @@ import type { ClusterFacts } from "../guests/cluster-facts.ts";
 import { networkCardsOf } from "../guests/config.ts";
 import type { GuestSetup } from "../guests/guest.ts";
 import { CONFIG_PROBES, parseGuestConfigs } from "../guests/guest-configs.ts";
+import { INTERNET_MS, LAN_MS } from "../sites/evidence.ts";
 import type { Observer, Sighting } from "../state/storages.ts";
 import { allServersOf, parseMounts, type StorageServer, tryServer } from "./servers.ts";
 
@@ -82,9 +83,6 @@ interface Viewpoint {
   readonly cluster: ClusterFacts;
   readonly guests: readonly GuestSetup[];
 }
-
-/** A LAN answers faster than the first of these, and hardly any internet connection faster than the second. */
-const [LAN_MS, INTERNET_MS] = [1.5, 4];
 
 async function identify(from: Viewpoint, server: StorageServer): Promise<Sighting> {
   const { host, guests } = from;

@@ -1,10 +1,12 @@
 import { expect, test } from "bun:test";
 import { statusLines } from "../../../src/commands/status.ts";
+import { readReplicaList } from "../../../src/guests/replication/list.ts";
+import { listLines } from "../../../src/guests/replication/list-lines.ts";
 import { readStatus } from "../../../src/health/overview.ts";
 import { isSameLan } from "../../../src/host/same-lan.ts";
 import { SETTINGS_STATE } from "../../../src/pve/state/settings.ts";
 import { type Layout, type Simulator, simulate } from "../../sim/simulator.ts";
-import { replicate } from "../guests/replication/simulated.ts";
+import { replicate, untilSynced } from "../guests/replication/simulated.ts";
 
 const TWO_AND_ONE = { namedSites: { home: ["pve1", "pve2"], parents: ["pve3"] } };
 
@@ -50,6 +52,29 @@ test("a node whose site is not known vouches neither for quorum nor for a replic
     const { text } = await statusOf(sim);
     expect(text).toContain("quorum may be lost; 0 of 1 guest can start elsewhere; not known: 100");
     expect(text).toContain("tailmox config set site.pve2 NAME");
+  }));
+
+test("the list of replicas names a guest that is lost with its site, until its fix has been followed", () =>
+  simulate(TWO_AND_ONE, async (sim) => {
+    const list = async () => {
+      const { guests, sites } = await sim.run("pve3", readReplicaList);
+      return listLines(guests, sim.clock.now(), sites).join("\n");
+    };
+    await sim.addGuest("100", { replicas: ["pve2"] });
+    expect(await list()).toContain("if its site fails: NOT PROTECTED. Fix: tailmox replicate 100 pve3");
+    await sim.run("pve1", replicate({ target: "pve3" }));
+    await untilSynced(sim);
+    expect(await list()).toContain("quorum is lost; 1 of 1 guest can start at parents");
+    await sim.crash("pve1");
+    await sim.crash("pve2");
+    expect(await list()).toContain("If it has failed: tailmox failover home");
+  }));
+
+test("the guests of a site compete for the memory of the other sites", () =>
+  simulate(TWO_AND_ONE, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve3"], config: "memory: 5000\n" });
+    await sim.addGuest("101", { on: "pve2", replicas: ["pve3"], config: "memory: 5000\n" });
+    expect((await statusOf(sim)).text).toContain("1 of 2 guests can start at parents; cannot start: 101");
   }));
 
 test("damaged settings are a finding, and make every site unknown", () =>
