@@ -3,7 +3,6 @@
  * it waits. Work can begin just after that check, which is harmless, because they all resume after a kill.
  */
 
-import { clock } from "../host/clock.ts";
 import type { Host } from "../host/host.ts";
 import { isInstalledProgram } from "../host/program.ts";
 import { commandFailed, runOrThrow } from "../host/run.ts";
@@ -16,11 +15,10 @@ import type { Part } from "../pve/settings/part.ts";
 import { listLostPeriods } from "../pve/split/periods.ts";
 import { type Failover, isOpen, willBeStarted } from "../pve/state/failovers.ts";
 import { HOLDS_STATE } from "../pve/state/holds.ts";
-import { isWithin } from "../pve/state/initial-syncs.ts";
 import { COMPARE_UNIT } from "../pve/zfs/protection.ts";
 import { SERVICE as FAILOVER_SERVICE, readRun } from "./failover/handover.ts";
 import { readFailovers } from "./failover/records.ts";
-import { readQueue, SERVICE as SYNC_SERVICE } from "./replication/queue.ts";
+import { areSyncsWaiting, SERVICE as SYNC_SERVICE } from "./replication/queue.ts";
 
 export const servicesPart: Part = {
   id: "services",
@@ -105,13 +103,4 @@ async function areFailoversWaiting(cluster: Cluster): Promise<boolean> {
 /** The service counts an attempt before it begins, but a node of an earlier release may drop that count. */
 function mayBeStarting(failover: Failover): boolean {
   return willBeStarted(failover) && (failover.attempts ?? failover.backup) !== undefined;
-}
-
-async function areSyncsWaiting(cluster: Cluster): Promise<boolean> {
-  for (const { stage, trouble, only, target } of await readQueue(cluster.here)) {
-    const isHeldUp = trouble !== undefined || !isWithin(only, new Date(clock.now()));
-    if (stage === "sending" || (stage === "queued" && !isHeldUp)) return false;
-    if (stage === "handing over" && (await cluster.isOnline(target))) return false;
-  }
-  return true;
 }

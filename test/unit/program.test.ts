@@ -27,6 +27,8 @@ describe("tailmox", () => {
   test.each([
     [["up", "--frob"], "unknown option '--frob'"],
     [["copy", "100"], "followed by the node"],
+    [["replicate", "--auto", "pve2"], "--auto takes no VMID or node"],
+    [["replicate", "--auto", "--remove"], "--remove cannot be combined with --auto"],
     [["copy", "100", "pve2", "--keep"], "--keep needs --remove"],
     [["copy", "100", "pve2", "--schedule", "8-17:00"], "--schedule: Proxmox does not accept this schedule"],
     [["upp"], "Did you mean up?"],

@@ -19,6 +19,7 @@ import {
 import type { JobSettings } from "../../pve/replication/replication.ts";
 import { MIN_LIMIT_MBIT, updateArgs } from "../../pve/replication/replication.ts";
 import { longestPauseMs } from "../../pve/replication/schedule.ts";
+import { REPLICATE_RATE } from "../../pve/settings/keys.ts";
 import { readSettings } from "../../pve/settings/settings.ts";
 import { readShaping, readUplinks } from "../../pve/state/bandwidth.ts";
 import { formatDuration, type InitialSync, sendingMs } from "../../pve/state/initial-syncs.ts";
@@ -91,8 +92,8 @@ export async function findSyncs(
     records ??= readRecords(config.here).catch(unlessDamaged);
     const lost =
       facts.job || queued ? undefined : await lostJobOf(config, (await records)?.get(guest), target);
-    const own = withSettingsOf(request, { ...lost, target });
-    const one = await planSync(facts, own, await expectedMbit(facts.source, own), queued);
+    const { own, mbit } = await withSafeRate(facts.source, withSettingsOf(request, { ...lost, target }));
+    const one = await planSync(facts, own, mbit, queued);
     for (const template of missingTemplates(facts)) await add(template);
     planned.push(one);
   };
@@ -118,6 +119,17 @@ async function lostJobOf(config: ClusterConfig, record: ReplicaRecord | undefine
   const job = predecessorOf(recordOf(record, guest).lost, target, settings);
   // Whoever asks now does not expect to wait for the night.
   return job && { ...job, window: undefined };
+}
+
+/** Falls back on the rate of automatic replication, instead of refusing a request that needs a limit and has none. */
+async function withSafeRate(source: Host, request: SyncSettings) {
+  try {
+    return { own: request, mbit: await expectedMbit(source, request) };
+  } catch (error) {
+    if (!(error instanceof UserError) || error.code !== "E_BANDWIDTH_UNKNOWN") throw error;
+    const own = { ...request, limitMbit: (await readSettings(source)).peek(REPLICATE_RATE) };
+    return { own, mbit: await expectedMbit(source, own) };
+  }
 }
 
 export function withSettingsOf(

@@ -3,9 +3,10 @@ import type { Host, Reader } from "../../host/host.ts";
 import { uninterrupted } from "../../host/interrupt.ts";
 import { removeService, type Service, startService, stopService } from "../../host/service.ts";
 import { readState } from "../../host/state-file.ts";
+import type { Cluster } from "../../pve/cluster.ts";
 import { isSameReplica } from "../../pve/replication/jobs.ts";
 import { writeState } from "../../pve/state/access.ts";
-import { type InitialSync, QUEUE_FILE, QUEUE_STATE } from "../../pve/state/initial-syncs.ts";
+import { type InitialSync, isWithin, QUEUE_FILE, QUEUE_STATE } from "../../pve/state/initial-syncs.ts";
 
 export const SERVICE: Service = {
   unit: "tailmox-copy.service",
@@ -18,6 +19,16 @@ export const UNDO_SYNC = "tailmox replicate --remove (deletes the replica)";
 /** Reads the initial syncs that a node still has to send. Throws E_COPY_FAILED if the file is damaged. */
 export async function readQueue(host: Reader): Promise<InitialSync[]> {
   return (await readState(host, QUEUE_STATE))?.copies ?? [];
+}
+
+/** Whether stopping this node's service would interrupt nothing. */
+export async function areSyncsWaiting(cluster: Cluster): Promise<boolean> {
+  for (const { stage, trouble, only, target } of await readQueue(cluster.here)) {
+    const isHeldUp = trouble !== undefined || !isWithin(only, new Date(clock.now()));
+    const isDue = stage === "handing over" || (stage === "queued" && !isHeldUp);
+    if (stage === "sending" || (isDue && (await cluster.isOnline(target)))) return false;
+  }
+  return true;
 }
 
 /** Only the service writes the queue directly. Everything else uses `editQueue`. */

@@ -36,7 +36,10 @@ export async function rememberJobs(reader: Host, parting: Parting): Promise<Step
       ending,
     };
     await changeRecords(host, (stored) =>
-      guests.map((guest) => observeJobs(stored.get(guest.id), guest, jobsOf(config, guest.id), seen)),
+      guests.map((guest) => ({
+        ...observeJobs(stored.get(guest.id), guest, jobsOf(config, guest.id), seen),
+        hasLeft: parting.gone.has(guest.id) || undefined,
+      })),
     );
     return "recorded";
   };
@@ -77,8 +80,8 @@ async function readAffected(host: Host, parting: Parting) {
   ]);
   const ending = config.jobs.filter((job) => !replicationJob(job, parting)).map(({ id }) => id);
   const recorded = [...(records?.values() ?? [])].flatMap(({ guest, jobs }) =>
-    jobs.some(({ nodes }) => nodes.includes(parting.node)) ? guest : [],
+    parting.gone.has(guest) || jobs.some(({ nodes }) => nodes.includes(parting.node)) ? guest : [],
   );
   const ids = [...new Set([...ending.map(guestOfJob), ...recorded])];
-  return { config, ending, ids: ids.filter((id) => config.homes.has(id) && !parting.gone.has(id)) };
+  return { config, ending, ids: ids.filter((id) => config.homes.has(id)) };
 }

@@ -84,7 +84,7 @@ export function recordOf(stored: ReplicaRecord | undefined, guest: GuestSetup): 
   // While a backup is restored over a guest, its configuration may consist of nothing but the lock.
   const marks = stored && guest.settings.get("lock") === "create" ? stored.marks : marksOf(guest);
   return stored && haveSameMarks(stored.marks, marks)
-    ? { ...stored, marks }
+    ? { ...stored, marks, hasLeft: undefined }
     : { guest: guest.id, marks, jobs: [], lost: [] };
 }
 

@@ -42,6 +42,8 @@ const recordJson = z.object({
   marks: z.array(z.array(z.string())),
   jobs: z.array(jobJson),
   lost: z.array(lostJson),
+  /** The guest has left with its node. Its record is kept, because that host may join again. */
+  hasLeft: z.boolean().optional(),
   /** What a queued automatic sync will take on its target, so that other nodes do not plan with the same space. */
   claim: z
     .object({ target: nodeName, volumes: z.array(z.object({ dataset: line, bytes: z.number() })) })

@@ -10,11 +10,11 @@
  * Nothing here changes a job or a volume, or anything on another node.
  */
 
-import { startService } from "../../../host/service.ts";
-import { isActive } from "../../../host/unit.ts";
 import { formatGuests } from "../../../format.ts";
-import { clock } from "../../../host/clock.ts";
+import { startService } from "../../../host/service.ts";
 import type { Step } from "../../../host/step.ts";
+import { isActive } from "../../../host/unit.ts";
+import type { Cluster } from "../../../pve/cluster.ts";
 import {
   changeRecords,
   hasContent,
@@ -29,10 +29,9 @@ import {
   REPLICATE_WINDOW,
 } from "../../../pve/settings/keys.ts";
 import type { Part } from "../../../pve/settings/part.ts";
-import { type InitialSync, isWithin } from "../../../pve/state/initial-syncs.ts";
 import type { ReplicaRecord } from "../../../pve/state/replicas.ts";
 import type { PlannedSync } from "../plan.ts";
-import { enqueue, readQueue, SERVICE } from "../queue.ts";
+import { areSyncsWaiting, enqueue, readQueue, SERVICE } from "../queue.ts";
 import { targetNeeds } from "../refusals.ts";
 import { placeReplicas } from "./place.ts";
 import { previewAuto } from "./preview.ts";
@@ -58,11 +57,12 @@ export const replicationPart: Part = {
       records: new Map([...records, ...updates.map((one) => [one.guest, one] as const)]),
     };
     const placement = await placeReplicas(cluster, updated, survey);
-    const canQueue = placement.planned.length > 0 && survey.queue.every(isWaiting);
+    // Editing the queue stops its service. New syncs would have to wait for the running one in the queue too.
+    const canQueue = placement.planned.length > 0 && (await areSyncsWaiting(cluster));
     return {
       steps: [
         ...(updates.length > 0 ? [recordStep(records, updates)] : []),
-        ...(canQueue ? [queueStep(updated.records, survey, placement.planned)] : []),
+        ...(canQueue ? [queueStep(cluster, updated.records, survey, placement.planned)] : []),
         ...(survey.queue.some(({ isAutomatic }) => isAutomatic) ? [RESUME] : []),
       ],
       isBookkeeping: !canQueue,
@@ -82,10 +82,10 @@ const RESUME: Step = {
 
 /** The records that differ from the stored ones. Those of deleted guests become empty. */
 function updatesOf({ config, records }: ClusterView, { guests }: Survey): ReplicaRecord[] {
-  const deleted = [...records.keys()].filter((guest) => !config.homes.has(guest));
+  const deleted = [...records.values()].filter(({ guest, hasLeft }) => !config.homes.has(guest) && !hasLeft);
   return [
     ...guests.flatMap(({ record }) => (isStored(record, records) ? [] : record)),
-    ...deleted.map((guest) => ({ guest, marks: [], jobs: [], lost: [] })),
+    ...deleted.map(({ guest }) => ({ guest, marks: [], jobs: [], lost: [] })),
   ];
 }
 
@@ -107,20 +107,12 @@ function recordStep(seen: ReplicaRecords, updates: readonly ReplicaRecord[]): St
   };
 }
 
-/**
- * Editing the queue stops its service, so new syncs wait while one is running. They would have to wait for it in the
- * queue too. A sync that cannot proceed must not hold them up.
- */
-function isWaiting({ stage, trouble, only }: InitialSync): boolean {
-  if (stage === "sending") return false;
-  return (
-    stage === "by disk" ||
-    trouble !== undefined ||
-    (stage === "queued" && !isWithin(only, new Date(clock.now())))
-  );
-}
-
-function queueStep(seen: ReplicaRecords, { guests }: Survey, planned: readonly PlannedSync[]): Step {
+function queueStep(
+  cluster: Cluster,
+  seen: ReplicaRecords,
+  { guests }: Survey,
+  planned: readonly PlannedSync[],
+): Step {
   const syncs = planned.map(({ sync }) => sync);
   const byTarget = Map.groupBy(syncs, ({ target }) => target);
   const list = [...byTarget].map(
@@ -147,7 +139,7 @@ function queueStep(seen: ReplicaRecords, { guests }: Survey, planned: readonly P
           ![...stored.values()].some(isRival) && claims.every(({ record }) => isStored(record, stored));
         return isClaimed ? claims.map(({ record, claim }) => ({ ...record, claim })) : [];
       });
-      if (!isClaimed || !(await readQueue(host)).every(isWaiting))
+      if (!isClaimed || !(await areSyncsWaiting(cluster)))
         return "another initial sync came first, so the targets are chosen again";
       await enqueue(host, syncs);
       return `queued the initial sync of ${list.join(" and ")}`;

@@ -9,7 +9,7 @@ import type { Settings } from "../../../pve/settings/settings.ts";
 import { readShaping } from "../../../pve/state/bandwidth.ts";
 import { describeTransfer, type PlannedSync, syncNotes } from "../plan.ts";
 import { isWanted, placeReplicas, RATE_ADVICE } from "./place.ts";
-import { fixesOf, reasonsOf } from "./problems.ts";
+import { fixesOf, forAll, reasonsOf } from "./problems.ts";
 import { surveyNode } from "./survey.ts";
 import type { Target } from "./target.ts";
 
@@ -87,7 +87,7 @@ function plannedLines(planned: readonly PlannedSync[]): string[] {
 function skippedLines(skipped: readonly Skipped[]): string[] {
   return [...Map.groupBy(skipped, ({ why, fix }) => `${why} ${fix}`).values()].flatMap((same) => {
     const ids = same.map(({ guest }) => guest);
-    const { why, fix } = same[0] ?? {};
+    const [why, fix] = [forAll(ids, same[0]?.why ?? ""), same[0]?.fix];
     return fix === undefined
       ? `Skipping ${formatGuests(ids)}: ${why}.`
       : [

@@ -24,7 +24,7 @@ export function problemsOf(view: ClusterView, { guests }: Survey, { refused }: P
     return same.slice(0, 1).map(({ draft, guest }) => ({
       ...draft,
       members: [guest.home],
-      what: draft.what.replace("GUESTS", ids.length === 1 ? guest.title : formatGuests(ids)),
+      what: forAll(ids, draft.what).replace("GUESTS", ids.length === 1 ? guest.title : formatGuests(ids)),
       fix: draft.fix.replaceAll("VMID", ids.join(" ")),
     }));
   });
@@ -32,7 +32,7 @@ export function problemsOf(view: ClusterView, { guests }: Survey, { refused }: P
 
 function loss(view: ClusterView, one: Surveyed, job: LostJob, errors: readonly UserError[]): Draft {
   const { guest, record } = one;
-  const cause = job.cause === "node" ? "that node left the cluster" : "the job was deleted";
+  const cause = job.cause === "node" ? "a node left the cluster" : "the job was deleted";
   const what = `replication of GUESTS from ${guest.home} to ${job.target} ended when ${cause}`;
   if (one.isQueued || (isWanted(one) && errors.length === 0 && one.busy === undefined)) {
     const why =
@@ -102,6 +102,11 @@ function gap(one: Surveyed, errors: readonly UserError[]): Draft[] {
       fix,
     },
   ];
+}
+
+/** Makes a reason that was written for one guest fit several. */
+export function forAll(ids: readonly string[], reason: string): string {
+  return ids.length === 1 ? reason : reason.replace(/(?<=^|[:;] )it\b/g, "each").replace(/\bits\b/g, "their");
 }
 
 export function reasonsOf(errors: readonly UserError[]): string {

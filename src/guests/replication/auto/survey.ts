@@ -68,11 +68,13 @@ export async function surveyNode(view: ClusterView, source: PveNode, home: strin
     here.text(UPGRADE_RECORD),
     here.text(HA_RESOURCES),
   ]);
+  const stalled = queue.find(({ stage, trouble }) => stage === "handing over" && trouble?.fix);
   const whyBusy = ({ id, settings: own }: GuestSetup) => {
     if (failedOver.has(id) || holds.some(({ guest }) => guest === id))
       return "its unreplicated changes have not been compared or saved yet";
     if (migrations.includes(`${id}.json`)) return "its migration has not finished";
     if (upgrade !== undefined) return "an upgrade has not finished";
+    if (stalled) return `the initial sync of guest ${stalled.guest} has stalled`;
     // A hibernated VM keeps its lock for as long as it is off, and Proxmox replicates it all the same.
     return (own.get("lock") ?? "suspended") === "suspended" ? undefined : `it is locked (${own.get("lock")})`;
   };
@@ -122,7 +124,11 @@ function needsOf(
   );
   const restorable = isTagged ? [] : lost.filter(isRestorable);
   const replacements = [...config.members.keys()].filter(
-    (name) => !taken.has(name) && restorable.some((job) => isReplacedBy(job, name, settings)),
+    (name) =>
+      !taken.has(name) &&
+      restorable.some((job) =>
+        config.members.has(job.target) ? name === job.target : isNewAtSite(job, name, settings),
+      ),
   );
   // A job to a node of unknown site may well be offsite.
   const isOffsite = [...taken].some((name) => isSameSite(settings, guest.home, name) !== true);
@@ -144,9 +150,7 @@ export function isRestorable({ cause, isDisabled }: LostJob): boolean {
   return cause === "node" && !isDisabled;
 }
 
-/** A replacement has the removed node's name, or has joined at its site since. */
-function isReplacedBy({ target, site, others }: LostJob, node: string, settings: Settings): boolean {
-  return (
-    node === target || (site !== undefined && siteOf(settings, node) === site && !others?.includes(node))
-  );
+/** Whether a node has joined at the site of the removed one since. */
+function isNewAtSite({ site, others }: LostJob, node: string, settings: Settings): boolean {
+  return site !== undefined && siteOf(settings, node) === site && !others?.includes(node);
 }

@@ -20,17 +20,17 @@ import { isRestorable } from "./survey.ts";
 
 /**
  * Why an automatic sync is dropped. It may have waited for days, and nobody has told the owner to leave the guest alone
- * meanwhile. Once it has sent data, only the deletion of its job ends it, because a part of a replica would stay behind.
+ * meanwhile. Once it has sent data, it is not dropped lightly, because a part of a replica would stay behind unnoticed.
  */
 export async function whyCancelled(config: ClusterConfig, sync: InitialSync): Promise<string | undefined> {
   const { here } = config;
   const job = findJob(config, sync);
-  if (sync.stage === "handing over")
-    return config.homes.get(sync.guest) === here.name && (!job || job.isBeingRemoved)
-      ? "its job was deleted"
-      : undefined;
+  if (config.homes.get(sync.guest) !== here.name) {
+    const leavesNothing = sync.sent.length === 0 || job?.isEnabled;
+    return leavesNothing ? `the guest is no longer on ${here.name}` : undefined;
+  }
+  if (sync.stage === "handing over") return !job || job.isBeingRemoved ? "its job was deleted" : undefined;
   if (sync.sent.length > 0) return undefined;
-  if (config.homes.get(sync.guest) !== here.name) return `the guest is no longer on ${here.name}`;
   if (job) return `it has the job ${job.id} by now`;
   const [guest, settings, records] = await Promise.all([
     readSetup(config, sync.guest),

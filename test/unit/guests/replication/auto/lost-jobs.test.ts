@@ -2,6 +2,7 @@ import { expect, test } from "bun:test";
 import { failOver } from "../../../../../src/guests/failover/failover.ts";
 import { diagnose } from "../../../../../src/health/diagnose.ts";
 import { diagnoseCluster } from "../../../../../src/health/doctor.ts";
+import { watchFindings } from "../../../../../src/health/monitor/alerts.ts";
 import { leaveCluster } from "../../../../../src/membership/leave/leave.ts";
 import { removeFromCluster } from "../../../../../src/membership/remove/remove.ts";
 import { SITE } from "../../../../../src/pve/settings/keys.ts";
@@ -70,8 +71,9 @@ test("a job that ends with its node is reported at once, and returns on a new no
   withOwnJob(async (sim) => {
     await sim.addGuest("101");
     await removeNode(sim);
-    const what = "replication of guest 100 from pve1 to pve3 ended when that node left the cluster";
+    const what = "replication of guest 100 from pve1 to pve3 ended when a node left the cluster";
     expect(await shown(sim)).toMatchObject([{ level: "danger", what }]);
+    expect(watchFindings([], await shown(sim), 0, 0).watched).toMatchObject([{ what }]);
     const { findings } = await sim.run("pve2", (cluster) => diagnoseCluster(cluster, 8_000, undefined, true));
     expect(findings.map((one) => one.what)).toContain(what);
     await join(sim, "pve4", "parents");
@@ -79,13 +81,18 @@ test("a job that ends with its node is reported at once, and returns on a new no
     expect(jobs(sim, SETTINGS)).toEqual(["100-0 pve4 2:30 3"]);
   }));
 
-test("it returns on a node that leaves and joins again", () =>
+test("it returns on a node that leaves and joins again, and so do the jobs of that node's guests", () =>
   withOwnJob(async (sim) => {
+    await sim.addGuest("300", { on: "pve3", replicas: ["pve2"], schedule: "hourly" });
+    await shell(sim, "pve3", "pvesr update 300-0 --rate 2");
     await sim.run("pve3", (cluster, ui) => leaveCluster(cluster, { ...CONSENT, acceptRisks: [] }, ui));
     expect(await shown(sim)).toHaveLength(1);
+    // Proxmox deletes the replica with the job.
+    sim.node("pve3").volumes.delete(DISK);
+    sim.node("pve2").volumes.clear();
     await join(sim, "pve3", "elsewhere");
     expect(await settle(sim)).toEqual([]);
-    expect(jobs(sim, SETTINGS)).toEqual(["100-0 pve3 2:30 3"]);
+    expect(jobs(sim, SETTINGS)).toEqual(["100-0 pve3 2:30 3", "300-0 pve2 hourly 2"]);
   }));
 
 test("a node that is not clearly the replacement is only suggested, and that command restores the settings", () =>

@@ -58,7 +58,7 @@ test("the guests of one site must fit into the target's memory together, queued 
     expect(await tick(sim)).toMatchObject([
       { level: "danger", what: saying("too little free memory"), fix: saying("tailmox replicate 200 pve3") },
     ]);
-    editGuest(sim, "200", tagged);
+    await sim.run("pve2", replicate({ guests: ["200"], target: "pve3", limitMbit: undefined }));
     expect(await tick(sim)).toEqual([]);
   }));
 
@@ -104,6 +104,8 @@ test.each<[string, string, (sim: Simulator) => unknown]>([
     await sim.addGuest("100");
     await prepare(sim);
     expect(await settle(sim)).toMatchObject([{ id: "not-replicated", level, what: saying(reason) }]);
+    editGuest(sim, "100", tagged);
+    expect(await tick(sim)).toEqual([]);
     expect(jobs(sim)).toEqual([]);
   }),
 );
