@@ -6,6 +6,7 @@ import { makeScreen } from "../cli/screen.ts";
 import { serviceName, tagFlag } from "../cli/tailnet-flags.ts";
 import { detailsOf, problemsOf, UserError } from "../errors.ts";
 import { counted, wrap } from "../format.ts";
+import { isInstalled } from "../health/monitor/install.ts";
 import type { Reader } from "../host/host.ts";
 import { ownHost } from "../host/local.ts";
 import type { Journal } from "../host/log.ts";
@@ -202,13 +203,16 @@ Examples:
       if (result.cluster && (result.changed || flags.web) && !flags.dryRun && !flags.staging)
         await applyAfterJoin(ownCluster, ui);
       const sites = result.cluster && result.changed ? await siteAdvice(here) : [];
+      const advice = [...sites, ...(timers?.lines ?? []), ...bandwidth];
+      if (result.outcome === "joined" && !(await isInstalled(here)))
+        advice.push("For alerts and a dashboard: tailmox monitor on");
       return {
         outcome: result.outcome,
         result: {
           ...result,
           ...(timers && { timers: { outcome: timers.outcome, changes: timers.changes } }),
         },
-        lines: closing(result, [...sites, ...(timers?.lines ?? []), ...bandwidth], journal, Boolean(moved)),
+        lines: closing(result, advice, journal, Boolean(moved)),
       };
     });
   },
@@ -398,6 +402,5 @@ function closing(result: UpResult, timers: readonly string[], { path }: Journal,
   const next = outcome === "created" || isMoved ? "tailmox up on the next host" : "tailmox status";
   const url = web?.url ?? (tailnet && `https://${tailnet.address}:8006`) ?? "";
   const about = timers.flatMap((line) => wrap(line, "", ""));
-  if (outcome === "joined") about.push("For alerts and a dashboard: tailmox monitor on");
   return ["", messages[outcome], `Web interface: ${url}`, ...about, `Next: ${next}${log}`];
 }

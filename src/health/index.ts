@@ -13,7 +13,7 @@ export {
   survives,
 } from "./guest-protection.ts";
 export { guestsProbe, replicasOf } from "./monitor/guests.ts";
-export { isInstalled, switchOff } from "./monitor/install.ts";
+export { switchOff } from "./monitor/install.ts";
 export { monitorFilesPart, monitorPart } from "./monitor/part.ts";
 export {
   type GuestFacts,
