@@ -102,9 +102,7 @@ async function withSnippetRepair(
 ): Promise<Finding> {
   try {
     const config = await cluster.config();
-    const { steps, warnings, copied } = await planSnippets(cluster, config, [{ guest, target }], {
-      keepCurrent: true,
-    });
+    const { steps, warnings, copied } = await planSnippets(cluster, config, [{ guest, target }]);
     const why = [finding.why, ...warnings.map((one) => one.replace(/^!! /, ""))].join(" ");
     if (copied.size === 0) return { ...finding, why };
     const copy = async () => {

@@ -8,6 +8,8 @@ import {
 import { monitorFilesPart, monitorPart } from "../health/index.ts";
 import { shapingPart } from "../links/index.ts";
 import { corosyncPart, renewalPart, webPart } from "../membership/index.ts";
+import { backupJobsPart } from "../pve/guests/backup-part.ts";
+import { snippetsPart } from "../pve/replication/snippets-part.ts";
 import type { Part } from "../pve/settings/part.ts";
 import { sitesPart } from "../pve/sites/part.ts";
 import { storagesPart } from "../pve/storages/part.ts";
@@ -36,6 +38,8 @@ export const PARTS: readonly Part[] = [
   networkPart,
 
   // Guests that have moved.
+  snippetsPart,
+  backupJobsPart,
 
   // Replication.
   replicationPart,

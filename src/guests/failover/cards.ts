@@ -88,7 +88,7 @@ export async function closingSteps(
       do: async () =>
         (await repairCards(cluster, id))
           ? "plugged in"
-          : { warning: "NOT changed, because the guest is busy. Later, run: tailmox doctor --fix" },
+          : { warning: "NOT changed, because the guest is busy. The network service tries again" },
     }),
   );
   const ids = [...moved, ...exposed.map(({ id }) => id)];

@@ -78,9 +78,7 @@ export async function readDestination(
       return exchange ? { changes: [], warnings: [], ...found, switchData: exchange } : found;
     },
     async check(guest, failback, { staysOff, overcommit }) {
-      const { copied } = await planSnippets(cluster, config, [{ guest, target: node.name }], {
-        keepCurrent: false,
-      });
+      const { copied } = await planSnippets(cluster, config, [{ guest, target: node.name }]);
       const files = new Map(facts.files);
       for (const one of copied)
         files.set(one.slice(node.name.length + 1), { kind: "executable", digest: undefined });

@@ -85,7 +85,7 @@ export async function planMigrations(
   const now = migrations.filter((migration) => !later.includes(migration));
   const moving = now.filter(({ guest }) => guest.home !== request.target);
   const targets = moving.map(({ guest }) => ({ guest, target: request.target }));
-  const snippets = await planSnippets(cluster, await cluster.config(), targets, { keepCurrent: false });
+  const snippets = await planSnippets(cluster, await cluster.config(), targets);
   const offsite = now.filter(
     ({ way, cards }) => way !== "off" && cards?.some(({ kind }) => kind === "offsite"),
   );

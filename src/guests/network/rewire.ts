@@ -37,6 +37,7 @@ import {
   type NetworkTable,
   readNetwork,
 } from "../../pve/state/network.ts";
+import { readDevices } from "./learn/devices.ts";
 
 /** The bridges that cards get instead of those that follow from the table, by the card's key. */
 export type Mapped = ReadonlyMap<string, string>;
@@ -202,13 +203,28 @@ export async function repairCards(cluster: Cluster, id: string): Promise<boolean
   });
 }
 
-/** Moves the port of a running card to another bridge. With Proxmox's firewall, that is the port of its own bridge. */
-async function replug(owner: Host, { id, tool }: GuestId, key: string, value: string): Promise<void> {
+/** Replugs the cards that a start has put on their former bridge, because it read the file before a repair. */
+export async function replugStrays(owner: Host, guest: GuestId, cards: readonly KnownCard[]): Promise<void> {
+  const devices = cards.length > 0 ? await readDevices(owner) : [];
+  const masters = new Map(devices.map(({ name, master }) => [name, master]));
+  for (const { key, value } of cards) {
+    const master = masters.get(portOf(guest, key, [...masters.keys()]));
+    if (master !== undefined && master !== bridgeOf(value)) await replug(owner, guest, key, value);
+  }
+}
+
+/** With Proxmox's firewall, a card reaches its bridge through the port of a bridge of its own. */
+function portOf({ id, tool }: GuestId, key: string, devices: readonly string[]): string {
   const number = key.slice("net".length);
+  const outer = `fwpr${id}p${number}`;
+  return devices.includes(outer) ? outer : `${tool === "qm" ? "tap" : "veth"}${id}i${number}`;
+}
+
+/** Moves the port of a running card to another bridge. */
+async function replug(owner: Host, guest: GuestId, key: string, value: string): Promise<void> {
   const bridge = bridgeOf(value) ?? "";
-  const hasFirewall = (await owner.list("/sys/class/net")).includes(`fwpr${id}p${number}`);
-  const port = hasFirewall ? `fwpr${id}p${number}` : `${tool === "qm" ? "tap" : "veth"}${id}i${number}`;
-  await owner.change({ what: `plug ${key} of guest ${id} into ${bridge}`, undo: UNDO }, (writer) =>
+  const port = portOf(guest, key, await owner.list("/sys/class/net"));
+  await owner.change({ what: `plug ${key} of guest ${guest.id} into ${bridge}`, undo: UNDO }, (writer) =>
     runOrThrow(writer, ["ip", "link", "set", "dev", port, "master", bridge], commandFailed(owner)),
   );
 }

@@ -13,6 +13,7 @@ import {
   type NetworkTable,
 } from "../../pve/state/network.ts";
 import { learnCards, withLearned } from "./addresses.ts";
+import { Arrivals } from "./arrivals.ts";
 import type { ClusterView } from "./derive-layout.ts";
 import { readDevices } from "./learn/devices.ts";
 import { repairCards } from "./rewire.ts";
@@ -32,22 +33,30 @@ export class Upkeep {
   /** When this node first saw each move. The time in the table comes from another node's clock. */
   private moves = new Map<number, number>();
   private errors: readonly string[] = [];
+  private readonly arrivals: Arrivals;
 
   /** A move that is already recorded when the node has booted cannot be running any more. */
   constructor(
     private readonly cluster: Cluster,
     private hasBooted: boolean,
-  ) {}
+  ) {
+    this.arrivals = new Arrivals(cluster);
+  }
 
   /** `address` is this node's present tailnet address, if it is known. */
   startIfDue(view: ClusterView, address: string | undefined): void {
+    this.arrivals.notice(view);
     const isDue = clock.monotonic() >= this.nextLearnMs;
     if (this.running || (!isDue && view === this.view)) return;
     this.view = view;
     if (isDue) this.nextLearnMs = clock.monotonic() + LEARN_MS;
     const repairs = this.guestsToRepair(view).map((guest) => () => this.repair(guest));
     const regular = isDue
-      ? [() => this.publishAddresses(view.table, address), () => this.learn(view.table)]
+      ? [
+          ...this.arrivals.tasks(),
+          () => this.publishAddresses(view.table, address),
+          () => this.learn(view.table),
+        ]
       : [];
     if (repairs.length + regular.length === 0) return;
     this.running = this.run([...repairs, ...regular]).finally(() => {

@@ -32,7 +32,7 @@ export async function planOutcome(
   const targets = guests.map((guest) => ({ guest, target: target.name }));
   const [facts, snippets, present, homes] = await Promise.all([
     readClusterFacts(cluster.here),
-    planSnippets(cluster, config, targets, { keepCurrent: true }),
+    planSnippets(cluster, config, targets),
     readNodeFacts(target, guests),
     Promise.all([...sources.values()].map((source) => readNodeFacts(source, []))),
   ]);

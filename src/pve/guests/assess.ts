@@ -173,6 +173,8 @@ export interface Placed extends Assessment {
 export interface Left {
   readonly guest: GuestSetup;
   readonly why: string;
+  /** The storage that it needs, and whose server the same failover starts. */
+  readonly waitsFor?: string;
   /** That of the node that comes closest. */
   readonly assessment?: Assessment | undefined;
 }

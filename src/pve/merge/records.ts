@@ -52,6 +52,7 @@ const INCIDENTAL = new Set([
   "timings",
   "observers",
   "replicas",
+  "covered",
   "trouble",
   "notStarted",
   "attempts",

@@ -123,7 +123,7 @@ function movableByHa(context: Context, guest: GuestSetup, cards: readonly GuestC
       guest: guest.id,
       members: [guest.home],
       what: `HA may move ${guest.title} to ${others.join(" or ")}, at another site`,
-      why: "HA plugs it into that site's LAN, where it cannot be reached under its address until tailmox doctor --fix has run.",
+      why: "HA plugs it into that site's LAN, where it may collide with a device or take a DHCP lease in the minute before tailmox reconnects it.",
       fix: site.length > 1 ? `keep it at its site:\n${restrict}\nOr ${remove}` : remove,
     },
   ];

@@ -1,7 +1,7 @@
 /**
  * Copies the hookscripts and cloud-init snippets of guests to the nodes with their replicas, which Proxmox does not do.
- * A file on the target is replaced only if tailmox copied it there from the same node, nobody has changed it since, and
- * no guest of the target uses it. A timer on each node keeps the copies of that node's guests current.
+ * A file on the target is replaced only if tailmox copied it there, nobody has changed it since, and no guest of the
+ * target or of a third node depends on it. snippets-part.ts keeps the copies current.
  */
 
 import { basename, dirname } from "node:path/posix";
@@ -9,16 +9,13 @@ import { reasonOf, UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
 import { bytesOf } from "../../host/bytes.ts";
 import type { Host, Reader } from "../../host/host.ts";
-import { copyProgram, hasCurrentProgram, programFor } from "../../host/program.ts";
-import { PROGRAM } from "../../host/programs.ts";
 import { quote } from "../../host/ssh.ts";
 import type { Step } from "../../host/step.ts";
-import { hasFiles, installUnit, isActive, removeUnit, unitFile } from "../../host/unit.ts";
-import { VERSION } from "../../version.ts";
+import { removeUnit, unitPath } from "../../host/unit.ts";
 import type { Cluster } from "../cluster.ts";
 import { setting } from "../files/section-file.ts";
 import { parseGuestConfig } from "../guests/config.ts";
-import { type GuestSetup, readConfigFiles, readSetup } from "../guests/guest.ts";
+import { configFolders, type GuestSetup, readConfigFiles, readSetup } from "../guests/guest.ts";
 import { MAX_SNIPPET_BYTES, readSnippet, snippetsOf } from "../guests/snippets.ts";
 import { isAvailableOn, isShared } from "../guests/storage.ts";
 import type { ClusterConfig } from "../nodes.ts";
@@ -59,20 +56,17 @@ interface SnippetPlan {
   readonly copied: ReadonlySet<string>;
 }
 
-/** Plans one copy of what the targets lack. `keepCurrent` adds the timers. Throws what `cluster.node` throws. */
+/** Plans one copy of what the targets lack. Throws what `cluster.node` throws. */
 export async function planSnippets(
   cluster: Cluster,
   config: ClusterConfig,
   targets: readonly SnippetTarget[],
-  { keepCurrent }: { readonly keepCurrent: boolean },
 ): Promise<SnippetPlan> {
   const transfers = transfersOf(config, targets);
   const decided = await Promise.all(
     transfers.map(async (one) => ({ ...one, ...(await decide(cluster, config, one)) })),
   );
   const wanted = decided.filter(({ kind }) => kind === "copy");
-  const names = keepCurrent ? new Set(transfers.flatMap(({ from, to }) => [from, to])) : [];
-  const timers = await Promise.all([...names].map(async (name) => timerSteps(await cluster.node(name))));
   const steps = wanted.map(
     (one): Step => ({
       name: "snippet",
@@ -87,7 +81,7 @@ export async function planSnippets(
     }),
   );
   return {
-    steps: [...steps, ...timers.flat()],
+    steps,
     warnings: decided.flatMap((one) =>
       one.kind === "refuse" ? [`!! ${one.volid} of ${one.guestTitle} is not copied: ${one.why}`] : [],
     ),
@@ -95,33 +89,37 @@ export async function planSnippets(
   };
 }
 
-/** The replicas of the guests on these nodes. */
-export async function replicaTargets(
-  config: ClusterConfig,
-  nodes: readonly string[],
-): Promise<SnippetTarget[]> {
-  const found = [...config.homes].map(async ([id, home]) => {
-    const jobs = nodes.includes(home)
-      ? jobsOf(config, id).filter(({ isBeingRemoved }) => !isBeingRemoved)
-      : [];
+/** The replicas of those guests of a node that have a hookscript or a snippet. */
+export async function replicaTargets(config: ClusterConfig, home: string): Promise<SnippetTarget[]> {
+  if (config.jobs.length === 0) return [];
+  const argv = ["grep", "-E", "-r", "^(hookscript|cicustom):", ...configFolders(home)] as const;
+  const result = await config.here.run(argv, { timeoutMs: 10_000 });
+  const found = new Set(result.stdout.match(/\d+(?=\.conf:)/g));
+  // grep only saves reading every configuration, which is what happens if it fails.
+  const isComplete = result.exitCode === 0 || result.exitCode === 1;
+  const ids = [...config.homes].flatMap(([id, node]) =>
+    node === home && (found.has(id) || !isComplete) ? id : [],
+  );
+  const targets = ids.map(async (id) => {
+    const jobs = jobsOf(config, id).filter(({ isBeingRemoved }) => !isBeingRemoved);
     if (jobs.length === 0) return [];
     const guest = await readSetup(config, id);
     return jobs.map(({ target }) => ({ guest, target }));
   });
-  return (await Promise.all(found)).flat();
+  return (await Promise.all(targets)).flat();
 }
 
-/** What the timer runs. A file that cannot be copied is only logged, because `doctor` reports what a replica lacks. */
+/** What an earlier release's timer runs, until it is removed. A file that cannot be copied is only logged. */
 export async function updateSnippets(cluster: Cluster): Promise<void> {
   const config = await cluster.config();
-  for (const one of transfersOf(config, await replicaTargets(config, [cluster.here.name]))) {
+  for (const one of transfersOf(config, await replicaTargets(config, cluster.here.name))) {
     if (await cluster.isOnline(one.to))
       await transfer(cluster, config, one).catch((error: unknown) => console.error(reasonOf(error)));
   }
 }
 
 /** Each file is listed once, however many guests use it. A node already sees a file on shared storage. */
-function transfersOf({ storages }: ClusterConfig, targets: readonly SnippetTarget[]): Transfer[] {
+export function transfersOf({ storages }: ClusterConfig, targets: readonly SnippetTarget[]): Transfer[] {
   const all = targets.flatMap(({ guest, target: to }) =>
     snippetsOf(guest, storages).flatMap(({ volid, path, storage }): Transfer[] => {
       if (!path || !storage || isShared(storage) || !isAvailableOn(storage, to) || to === guest.home)
@@ -150,20 +148,23 @@ async function decide(
   if (existing.kind === "missing") {
     return (await target.list(dirname(base))).includes(basename(base))
       ? { ...original, kind: "copy", replaces: [] }
-      : refuse(`${to} has no directory ${base}. Mount or create it there, and run this command again.`);
+      : refuse(`${to} has no directory ${base}. Mount or create it there.`);
   }
   const hasSameText = existing.kind === "file" && existing.text === original.text;
   if (hasSameText && existing.mode === original.mode) return { kind: "same" };
   const { copies = [] } = (await cluster.state(SNIPPETS_STATE).read()) ?? {};
-  const record = copies.find((one) => one.node === to && one.path === path && one.from === from);
+  const record = copies.find((one) => one.node === to && one.path === path);
+  // After a move, the guest's new node takes over the copies that its former node has made.
+  const isOurs = record && (record.from === from || !(await isUsedOn(config, record.from, path)));
   const digest = existing.kind === "file" ? digestOf(existing.text) : "";
   const isUsed = await isUsedOn(config, to, path);
-  if (record?.digests.includes(digest) && !isUsed) return { ...original, kind: "copy", replaces: [digest] };
+  if (isOurs && record.digests.includes(digest) && !isUsed)
+    return { ...original, kind: "copy", replaces: [digest] };
   if (hasSameText) return { kind: "same" };
   return refuse(
     isUsed
       ? `a guest on ${to} uses a different file of that name. Rename one of the two files, and change its guest's setting.`
-      : `${to} has a different file of that name. To replace it, run on ${to}: mv ${quote(path)} /root/, and then this command again.`,
+      : `${to} has a different file of that name. To replace it, run on ${to}: mv ${quote(path)} /root/`,
   );
 }
 
@@ -201,76 +202,16 @@ function digestOf(text: string): string {
   return Bun.SHA256.hash(bytesOf(text), "hex");
 }
 
-const SERVICE = unitFile(
-  "tailmox-snippets.service",
-  `# Written by tailmox. See: tailmox help replication
-[Unit]
-Description=tailmox: copies changed hookscripts and snippets to the nodes with replicas
-After=pve-cluster.service
-ConditionPathExists=${PROGRAM}
-ConditionPathExists=/etc/corosync/corosync.conf
-
-[Service]
-Type=oneshot
-ExecStart=${PROGRAM} replicate --snippets
-Environment=HOME=/root
-TimeoutStartSec=600
-Nice=10
-`,
-);
-
-const TIMER = unitFile(
-  "tailmox-snippets.timer",
-  `# Written by tailmox. See: tailmox help replication
-[Unit]
-Description=tailmox: keeps the copies of hookscripts and snippets current
-
-[Timer]
-OnCalendar=*:0/15
-RandomizedDelaySec=60
-
-[Install]
-WantedBy=timers.target
-`,
-);
-
-async function timerSteps(node: Host): Promise<Step[]> {
-  const [isInstalled, hasProgram, isRunning] = await Promise.all([
-    hasFiles(node, [SERVICE, TIMER]),
-    hasCurrentProgram(node),
-    isActive(node, TIMER.name),
-  ]);
-  if (isInstalled && hasProgram && isRunning) return [];
-  const title = `install ${TIMER.name} and ${PROGRAM} on ${node.name}`;
-  const install = async () => {
-    if (!(await hasCurrentProgram(node))) await copyProgram(node, await programFor(node), VERSION);
-    await node.change(
-      { what: `start ${TIMER.name}`, undo: `systemctl disable --now ${TIMER.name}` },
-      (writer) => installUnit(writer, { files: [SERVICE, TIMER], enable: [TIMER], start: [TIMER.name] }),
-    );
-    return `${TIMER.name} is running on ${node.name}`;
-  };
-  const why = "it copies changed hookscripts and snippets every 15 min";
-  return [
-    {
-      name: "snippet timer",
-      title,
-      why,
-      usually: "usually 3 s",
-      optional: title,
-      check: async () => false,
-      do: install,
-    },
-  ];
-}
+/** Earlier releases installed these units, and a node that still runs one may do so again. */
+const [SERVICE, TIMER] = ["tailmox-snippets.service", "tailmox-snippets.timer"];
 
 export async function hasSnippetTimer(node: Reader): Promise<boolean> {
-  return (await node.text(SERVICE.path)) !== undefined;
+  return (await node.text(unitPath(SERVICE))) !== undefined;
 }
 
 /** The copies stay, because guests may use them by now. */
 export async function removeSnippetTimer(node: Host): Promise<void> {
-  await node.change({ what: `remove ${TIMER.name}`, undo: "tailmox replicate VMID NODE" }, (writer) =>
-    removeUnit(writer, { stop: [SERVICE.name], disable: [TIMER.name], files: [TIMER.path, SERVICE.path] }),
+  await node.change({ what: `remove ${TIMER}`, undo: "nothing" }, (writer) =>
+    removeUnit(writer, { stop: [SERVICE], disable: [TIMER], files: [unitPath(TIMER), unitPath(SERVICE)] }),
   );
 }

@@ -7,6 +7,7 @@
 import { ADJUSTMENTS_STATE } from "./adjustments.ts";
 import { APPLIED_STATE } from "./applied.ts";
 import { ATTEMPTS_STATE } from "./attempts.ts";
+import { BACKUP_JOBS_STATE } from "./backup-jobs.ts";
 import { BANDWIDTH_STATE } from "./bandwidth.ts";
 import { CONFLICTS_STATE } from "./conflicts.ts";
 import { CREATED_STATE } from "./created.ts";
@@ -194,7 +195,7 @@ export const FILES: readonly Installed[] = [
   {
     names: ["/etc/pve/tailmox-snippets.json"],
     purpose: "The hookscripts and snippets that tailmox has copied to other nodes, and may therefore update",
-    createdBy: "`replicate`, `migrate`, `doctor --fix`",
+    createdBy: "`replicate`, `migrate`, `tailmox-config.service`",
     leave: "delete",
     undo: "delete",
     state: SNIPPETS_STATE,
@@ -208,6 +209,14 @@ export const FILES: readonly Installed[] = [
     leave: "delete",
     undo: "delete",
     state: STORAGES_STATE,
+  },
+  {
+    names: ["/etc/pve/tailmox-backup-jobs.json"],
+    purpose: "The node on which a [backup job](backups.md#backup-jobs-after-a-move) last covered each guest",
+    createdBy: "`tailmox-config.service`",
+    leave: "delete",
+    undo: "delete",
+    state: BACKUP_JOBS_STATE,
   },
   {
     names: ["/etc/pve/tailmox-restores.json"],

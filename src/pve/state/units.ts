@@ -29,7 +29,8 @@ export const PERMANENT_UNITS: readonly Installed[] = [
   {
     names: ["tailmox-snippets.timer", "tailmox-snippets.service"],
     purpose: "Copy changed hookscripts and cloud-init snippets to the nodes with replicas, every 15 minutes.",
-    createdBy: "`replicate` and `doctor --fix`, for a guest that has such a file",
+    createdBy: "Earlier releases",
+    removedBy: "`tailmox-config.service`, which does their work",
     undo: "step",
   },
   {

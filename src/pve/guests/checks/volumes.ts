@@ -55,6 +55,8 @@ interface Missing {
   readonly isUnknown?: boolean;
   /** Proxmox refuses to migrate a guest with this volume. */
   readonly stopsMigration?: boolean;
+  /** Its storage fails together with the node or the site. */
+  readonly isLost?: boolean;
   /** No storage of the two nodes could hold a replica. */
   readonly needsBackup?: boolean;
 }
@@ -103,7 +105,8 @@ function checkBackup(
   const { guest, node, options } = context;
   const found = options.backups?.get(node.name);
   // A replica that may be there is probably newer than a backup, and a restore must not overwrite it.
-  const surviving = lacking.isUnknown ? undefined : survivingBackup(context);
+  // Nor does a failover replace a system disk whose storage is out of reach.
+  const surviving = lacking.isUnknown || lacking.isLost ? undefined : survivingBackup(context);
   const [backup, whyLost] = typeof surviving === "string" ? [undefined, surviving] : [surviving];
   const saved = backup && backedUpDisks(context, backup);
   if (!backup || !saved?.has(system.slot)) {
@@ -207,7 +210,7 @@ function locate(context: Context, volume: GuestVolume): Presence {
   const unusable = storage && whyNotStorage(context, storage, volume);
   if (unusable) return unusable;
   const lost = storage && (volume.isCdrom ? whyCdIsLost : whyStorageIsLost)(context, storage);
-  if (lost) return { why: lost, fix: moveAdvice(context, slot) };
+  if (lost) return { why: lost, fix: moveAdvice(context, slot), isLost: true };
   if (storage && isShared(storage)) return locateShared(context, volume, storage);
   if (isFile) return locateImage(context, volume);
   if (context.isPlanned || dataset === undefined) return "present";

@@ -22,7 +22,7 @@ async function prepare(sim: Simulator, storageOptions = ""): Promise<void> {
 const copy: Work<readonly string[]> = async (cluster, ui) => {
   const config = await cluster.config();
   const targets = await replicaTargets(config, [cluster.here.name]);
-  const { steps, warnings } = await planSnippets(cluster, config, targets, { keepCurrent: true });
+  const { steps, warnings } = await planSnippets(cluster, config, targets);
   await applySteps(cluster.here, steps, ui.progress);
   return warnings;
 };
