@@ -130,11 +130,12 @@ describeLab("a Linux VM and a container keep their addresses", () => {
     await expectAtHome();
   });
 
-  test("doctor --fix connects a VM that qm migrate has put on the other site's LAN", async () => {
+  test("the service connects a VM that qm migrate has put on the other site's LAN", async () => {
     await lab.sh("pve1", `qm migrate ${VM.id} pve2 --online --with-local-disks`);
-    expect(await networkFindings(lab, "pve1")).toContain("guest-wrong-lan");
-
-    await lab.tailmox("pve1", "doctor", "--fix", "--yes");
+    await lab.sh(
+      "pve2",
+      `timeout 100 sh -c 'until grep -q bridge=tmx /etc/pve/qemu-server/${VM.id}.conf; do sleep 2; done'`,
+    );
 
     for (const client of ["laptop", "printer"]) await expectReachedFrom(client, [VM]);
     await eventually(() => networkFindings(lab, "pve1"), []);

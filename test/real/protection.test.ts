@@ -106,7 +106,7 @@ describeLab("the prediction, the test failover and the failover agree", () => {
     await succeeds(lab, "pve1", `replicate --all pve2 --schedule ${lateSchedule()}`);
     await lab.sh(
       "pve1",
-      `set -e; echo '# changed' >>/var/lib/vz/snippets/user.yml; systemctl start tailmox-snippets.service
+      `set -e; echo '# changed' >>/var/lib/vz/snippets/user.yml; systemctl start tailmox-config.service
       qm snapshot 104 late; qm disk resize 104 scsi0 +16M; qm set 104 --scsi1 ${SMALL_DISK}; qm set 106 --cores 512`,
     );
     expect(await lab.sh("pve2", "cat /var/lib/vz/snippets/user.yml")).toBe("#cloud-config\n# changed\n");

@@ -63,6 +63,7 @@ import { dataRisks } from "./place.ts";
 import { readFailovers } from "./records.ts";
 import { leftoverSteps, restoreSteps } from "./restore-steps.ts";
 import { failoverSteps, unstartedGuests } from "./steps.ts";
+import { continueWithStorages } from "./storages.ts";
 
 export interface FailoverOptions extends Selection {
   /** The command line as the user typed it, without "tailmox". */
@@ -93,11 +94,17 @@ export interface FailoverResult {
   /** The addresses that the guests keep, but whose route was not confirmed. */
   readonly unrouted: readonly string[];
   readonly byHa: readonly string[];
-  readonly left: readonly { readonly guest: string; readonly why: string }[];
+  /** `waitsFor` is a storage that the guest needs, and whose server is among `guests`. */
+  readonly left: readonly { readonly guest: string; readonly why: string; readonly waitsFor?: string }[];
 }
 
 /** Starts the guests of a failed node or site from their replicas. A second run resumes an interrupted one. */
 export async function failOver(cluster: Cluster, options: FailoverOptions, ui: Ui): Promise<FailoverResult> {
+  const next = (guests: readonly string[]) => failOver(cluster, { ...options, guests }, ui);
+  return continueWithStorages(cluster, await failOverOnce(cluster, options, ui), next, ui);
+}
+
+async function failOverOnce(cluster: Cluster, options: FailoverOptions, ui: Ui): Promise<FailoverResult> {
   const { here } = cluster;
   const config = await cluster.config();
   const named = await findNodeOrSite(config, options.node);
@@ -139,7 +146,7 @@ export async function failOver(cluster: Cluster, options: FailoverOptions, ui: U
     })),
     unrouted,
     byHa: byHa.map(({ guest }) => guest.id),
-    left: left.map(({ guest, why }) => ({ guest: guest.id, why })),
+    left: left.map(({ guest, why, waitsFor }) => ({ guest: guest.id, why, ...(waitsFor && { waitsFor }) })),
   };
   if (!hasWork) return { outcome: "nothing to do", ...result };
 

@@ -19,8 +19,7 @@ import {
   isRisky,
   type Obstacle,
 } from "../../pve/guests/assessment.ts";
-import type { TargetOptions } from "../../pve/guests/backup-target.ts";
-import type { NodeBackups } from "../../pve/guests/backups.ts";
+import type { BackupOptions, NodeBackups } from "../../pve/guests/backups.ts";
 import { type ClusterFacts, readClusterFacts } from "../../pve/guests/cluster-facts.ts";
 import { nextSettings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
 import { byBootOrder, type GuestSetup } from "../../pve/guests/guest.ts";
@@ -28,6 +27,7 @@ import type { ClusterTask } from "../../pve/guests/guests.ts";
 import { withChangedSettings } from "../../pve/guests/left-out.ts";
 import { type NodeFacts, readNodeFacts } from "../../pve/guests/node-facts.ts";
 import type { SettingChange } from "../../pve/state/adjustments.ts";
+import type { Outage } from "../../pve/storages/fate.ts";
 import { leavesItsBridge, type Move, mappedBridges } from "../network/rewire.ts";
 import { haObstacle } from "./frozen.ts";
 import {
@@ -41,6 +41,7 @@ import {
   readReplicas,
 } from "./outdated.ts";
 import { planRestores, type Restore, readRestorable, restoreRemarks } from "./restore-plan.ts";
+import { holdForServers, withBackupGaps } from "./storages.ts";
 
 /** What the user allows in order to start a guest. */
 export interface Allowances {
@@ -75,6 +76,8 @@ export interface Survey {
   /** By node name. */
   readonly replicas: ReadonlyMap<string, Replicas | undefined>;
   readonly tasks: readonly ClusterTask[];
+  /** The outage that a test supposes. */
+  readonly supposed?: Outage;
 }
 
 export async function readSurvey(
@@ -119,15 +122,20 @@ export async function planStarts(
   });
   const guests = wanted.filter((guest) => !blocked.some((one) => one.guest === guest));
   const { restoreTo, acceptRisks } = allowances;
-  const target: TargetOptions = { restoreTo, mayNotFit: acceptRisks.includes("disk-space") };
+  const target: BackupOptions = {
+    restoreTo,
+    onEveryStorage: survey.supposed !== undefined,
+    mayNotFit: acceptRisks.includes("disk-space"),
+  };
   const unreplicated = guests.filter((guest) =>
     assessOnNodes(survey.facts, guest, survey.nodes).every(({ source }) => source.kind === "none"),
   );
   const backups = await readRestorable(cluster, remaining, unreplicated, target);
-  const { placed, left } = placeAllowed(survey, guests, allowances, fixed, backups);
+  const allowed = placeAllowed(survey, guests, allowances, fixed, backups);
+  const { placed, left } = survey.supposed ? allowed : holdForServers(survey, backups, allowed);
   const { restores, left: tooLarge } = await planRestores(cluster, placed, target);
   return {
-    placed: placed
+    placed: (await withBackupGaps(cluster, remaining, survey.facts, placed))
       .filter((one) => !tooLarge.some(({ guest }) => guest === one.guest))
       .map((one) => {
         const restore = restores.find(({ guest }) => guest === one.guest);
@@ -149,7 +157,7 @@ function placeAllowed(
   const { placed, left } = place(
     { ...survey, facts: asFrozen(survey.facts, guests) },
     guests,
-    options,
+    { ...options, ...survey.supposed },
     fixed,
   );
   const refused = yes && !acceptRisks.includes(MISSING_DATA) ? placed.filter(lacksData) : [];

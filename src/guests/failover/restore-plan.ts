@@ -7,7 +7,13 @@ import type { Cluster } from "../../pve/cluster.ts";
 import type { Left, Placed } from "../../pve/guests/assess.ts";
 import type { Adjustment } from "../../pve/guests/assessment.ts";
 import { savedDisks, type TargetOptions, tooLittleSpace } from "../../pve/guests/backup-target.ts";
-import { type Backup, backedUpDisks, type NodeBackups, readBackups } from "../../pve/guests/backups.ts";
+import {
+  type Backup,
+  type BackupOptions,
+  backedUpDisks,
+  type NodeBackups,
+  readBackups,
+} from "../../pve/guests/backups.ts";
 import { disksOf, isCloudInit, type Settings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { CardReach } from "../../pve/guests/reach.ts";
@@ -37,7 +43,7 @@ export async function readRestorable(
   cluster: Cluster,
   nodes: readonly Reader[],
   guests: readonly GuestSetup[],
-  options: TargetOptions,
+  options: BackupOptions,
 ): Promise<Map<string, NodeBackups>> {
   if (guests.length === 0) return new Map();
   const found = await readBackups(nodes, (await cluster.config()).storages, guests, options);

@@ -21,11 +21,12 @@ import type { FailoverOptions } from "./failover.ts";
 import { assertSelectable, formatCandidates, guestsOn, isChosen, skippedGuests } from "./find.ts";
 import { absentCloudInitDrives, CLOUD_INIT_BYTES, readReplicas } from "./outdated.ts";
 import { stopStray } from "./pins.ts";
-import { type Allowances, dataRisks, type Planned, planStarts, readSurvey } from "./place.ts";
+import { type Allowances, dataRisks, type Planned, planStarts } from "./place.ts";
 import { editRecords, UNDO } from "./records.ts";
 import { discardRestore, restoreDisks, stopSpare, withRestoredDisks } from "./restore.ts";
 import { formatExpectedTime, type Restore } from "./restore-plan.ts";
 import { leftoverSteps } from "./restore-steps.ts";
+import { readTestSurvey } from "./supposed.ts";
 
 /** `words` is the sign of life that the clone gave, or the reason why it failed. */
 export type GuestResult = TestFailover["guests"][number];
@@ -139,7 +140,7 @@ export async function planTests(
 ) {
   const config = await cluster.config();
   const remaining = hosts.filter(({ name }) => !lost.includes(name));
-  const survey = await readSurvey(cluster, remaining, chosen);
+  const survey = await readTestSurvey(cluster, remaining, chosen, lost, options.node);
   const { placed, left } = await planStarts(cluster, remaining, survey, chosen, options);
   const testable = placed.filter((one) => {
     const disks = ownDisks(adjustedSettings(one));

@@ -9,6 +9,8 @@ import { type NodeFacts, parseNodeFacts } from "../../pve/guests/node-facts.ts";
 import { isAvailableOn, isShared } from "../../pve/guests/storage.ts";
 import type { InspectedCluster } from "../../pve/node-facts.ts";
 import { isOpen } from "../../pve/state/failovers.ts";
+import { fateOf } from "../../pve/storages/fate.ts";
+import { backingOf } from "../../pve/storages/locate.ts";
 import { guestFindings } from "../checks/guests.ts";
 import type { Finding } from "../finding.ts";
 import { assessProtection, fixesOf, formatVerdict, type GuestProtection } from "../guest-protection.ts";
@@ -100,7 +102,17 @@ function assess({ members }: InspectedCluster, reports: Reports, nowMs: number):
     const { guest, assessment } = one;
     // vzdump keeps only the log of the last attempt, and only on the guest's node.
     const isLogMissing = !reports.has(guest.home) || logOf(guest)?.time === null;
-    if (verdictOf(assessment) !== "unprotected" || storages.length === 0 || !isLogMissing) return one;
+    const outage = { lost: new Set([guest.home]), guests };
+    const lost = storages.filter(
+      (storage) => fateOf(cluster, backingOf(cluster, storage), outage).kind === "lost",
+    );
+    // The log does not say which Proxmox Backup Server it was, or whether another storage has an older backup.
+    const isUnclear = lost.length < storages.length && loggedBackup(guest, logOf(guest), lost) !== undefined;
+    const isUnknown =
+      verdictOf(assessment) === "unprotected"
+        ? isUnclear || (storages.length > 0 && isLogMissing)
+        : isUnclear && assessment.source.kind === "backup";
+    if (!isUnknown) return one;
     const unknowns = ["it has no replica, and tailmox replicate tells whether it has a backup"];
     return { guest, assessment: { ...assessment, unknowns } };
   });

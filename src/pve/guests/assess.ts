@@ -193,7 +193,7 @@ export function placeGuests(
   const placed: Placed[] = [];
   const left: Left[] = [];
   const servers = cluster.storages.flatMap((storage) => servingGuests(backingOf(cluster, storage)));
-  const restarted = new Map<string, Assessment>();
+  const restarted = new Map(options.restarted);
   const first = (guest: GuestSetup) => (isMeantToRun(guest) ? 1 + Number(servers.includes(guest.id)) : 0);
   const free = ({ hardware }: NodeFacts) => hardware?.freeBytes ?? 0;
   for (const guest of guests.toSorted((a, b) => first(b) - first(a) || byBootOrder(a, b))) {

@@ -84,7 +84,7 @@ export interface AssessOptions {
   readonly avoided?: readonly string[] | undefined;
   /** All guests of the cluster. One that serves a storage may itself have a disk on a storage that is lost. */
   readonly guests?: readonly GuestSetup[];
-  /** The guests of `lost` that the failover starts, by VMID. `placeGuests` finds them itself. */
+  /** The guests of `lost` that the failover starts, by VMID. `placeGuests` adds those that it places. */
   readonly restarted?: ReadonlyMap<string, Assessment>;
   /** The guest is migrated while it is off and stays off, so only what Proxmox's migration refuses is an obstacle. */
   readonly staysOff?: boolean;

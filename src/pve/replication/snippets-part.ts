@@ -22,8 +22,9 @@ export const snippetsPart: Part = {
     const plans = [...byTarget].map(async ([name, targets]) => {
       const pathsOf = (some: typeof targets) => transfersOf(config, some).map(({ path }) => path);
       const paths = pathsOf(targets);
-      const reached = paths.length > 0 && (await cluster.isOnline(name)) && (await cluster.tryNode(name));
-      if (!reached || reached.kind !== "host") return [];
+      if (paths.length === 0 || !(await cluster.isOnline(name))) return [];
+      const reached = await cluster.tryNode(name);
+      if (reached.kind !== "host") return [];
       const [own, there] = await Promise.all([
         fingerprints(cluster.here, paths),
         fingerprints(reached.host, paths),

@@ -277,3 +277,22 @@ test("a node that was offline is reported until it has added itself, and can the
     await migrate(sim);
     await expectSolved(sim, "pve2:tmx1");
   }));
+
+test("the service connects a guest that was migrated by hand, also if its start overlaps with that", () =>
+  simulate(SITES, async (sim) => {
+    await enable(sim);
+    await migrateByHand(sim);
+    await expectSolved(sim, "pve2:tmx1");
+    expect(advertisersOf(sim, ADDRESS)).toEqual(["pve2"]);
+    for (const port of sim.node("pve2").ports) port.bridge = "vmbr0";
+    await expectSolved(sim, "pve2:tmx1");
+  }));
+
+test("the service leaves a guest on the LAN where it was before the service started", () =>
+  simulate(SITES, async (sim) => {
+    await enable(sim);
+    await migrateByHand(sim);
+    await run(sim, "pve2", "systemctl", "restart", "tailmox-network.service");
+    await sim.wait(90_000);
+    await expectAdvice(sim, "guest-wrong-lan", "tailmox doctor --fix");
+  }));

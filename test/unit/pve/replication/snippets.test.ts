@@ -10,34 +10,50 @@ const HOOK = "/srv/files/snippets/hook.sh";
 const USES_HOOK = "hookscript: files:snippets/hook.sh\n";
 const [FIRST, SECOND, FOREIGN] = ["#!/bin/sh\necho 1\n", "#!/bin/sh\necho 2\n", "#!/bin/sh\necho other\n"];
 
-async function prepare(sim: Simulator, storageOptions = ""): Promise<void> {
+async function prepare(sim: Simulator, storageOptions = "", replicas = ["pve2"]): Promise<void> {
   const node = sim.node("pve1");
   const storages = node.read("/etc/pve/storage.cfg");
   node.write("/etc/pve/storage.cfg", `${storages}\ndir: files\n\tpath /srv/files\n${storageOptions}`);
   for (const one of sim.nodes) one.write("/srv/files/readme", "");
   node.write(HOOK, FIRST);
-  await sim.addGuest("100", { replicas: ["pve2"], running: false, config: USES_HOOK });
+  await sim.addGuest("100", { replicas, running: false, config: USES_HOOK });
 }
 
 const copy: Work<readonly string[]> = async (cluster, ui) => {
   const config = await cluster.config();
-  const targets = await replicaTargets(config, [cluster.here.name]);
+  const targets = await replicaTargets(config, cluster.here.name);
   const { steps, warnings } = await planSnippets(cluster, config, targets);
   await applySteps(cluster.here, steps, ui.progress);
   return warnings;
 };
 
 describe("the copies of hookscripts and snippets", () => {
-  test("only the node with the replica gets the file, and both get the timer", () =>
+  test("only the node with the replica gets the file", () =>
     simulate({}, async (sim) => {
       await prepare(sim);
       expect(await sim.run("pve1", copy)).toEqual([]);
       expect(sim.nodes.map((node) => node.read(HOOK))).toEqual([FIRST, FIRST, undefined]);
-      const timers = sim.nodes.map((node) => node.read("/etc/systemd/system/tailmox-snippets.timer"));
-      expect(timers.map(Boolean)).toEqual([true, true, false]);
       sim.log.length = 0;
       await sim.run("pve1", copy);
       expect(sim.logged(/write|systemctl (?:start|enable)/)).toEqual([]);
+    }));
+
+  test("the step replaces the old timer, and keeps the copies current after a move", () =>
+    simulate({}, async (sim) => {
+      await prepare(sim, "", ["pve2", "pve3"]);
+      const [first, second] = [sim.node("pve1"), sim.node("pve2")];
+      const units = ["timer", "service"].map((kind) => `/etc/systemd/system/tailmox-snippets.${kind}`);
+      for (const path of units) first.write(path, "[Unit]\n");
+      await sim.applySettings();
+      expect([second.read(HOOK), units.flatMap((path) => first.read(path) ?? [])]).toEqual([FIRST, []]);
+      await sim.run("pve1", ({ here }) =>
+        here.change({ what: "migrate", undo: "nothing" }, (writer) =>
+          writer.run(["qm", "migrate", "100", "pve2"], { timeoutMs: 600_000 }),
+        ),
+      );
+      second.write(HOOK, SECOND);
+      await sim.applySettings();
+      expect(sim.nodes.map((node) => node.read(HOOK))).toEqual([FIRST, SECOND, SECOND]);
     }));
 
   test("a killed update is completed by the next one", async () => {

@@ -1,0 +1,34 @@
+/** A test runs while everything answers, so it has to work out which storages the real outage would take along. */
+
+import type { Reader } from "../../host/host.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { placeGuests } from "../../pve/guests/assess.ts";
+import { type GuestSetup, isMeantToRun, readSetup } from "../../pve/guests/guest.ts";
+import { onlineNodes } from "../../pve/split/online.ts";
+import { backingOf, servingGuests } from "../../pve/storages/locate.ts";
+import { withNewSightings } from "../../pve/storages/observe.ts";
+import { readSurvey, type Survey } from "./place.ts";
+
+/** Like `readSurvey`, for a test of `nodes`. `name` is what the user has named: one of them, or their site. */
+export async function readTestSurvey(
+  cluster: Cluster,
+  remaining: readonly Reader[],
+  tested: readonly GuestSetup[],
+  nodes: readonly string[],
+  name: string,
+): Promise<Survey> {
+  const [survey, config] = await Promise.all([readSurvey(cluster, remaining, tested), cluster.config()]);
+  const facts = await withNewSightings(survey.facts, await onlineNodes(cluster));
+  const servers = new Set(facts.storages.flatMap((storage) => servingGuests(backingOf(facts, storage))));
+  const guests = await Promise.all([...servers].map((id) => readSetup(config, id)));
+  const outage = {
+    lost: new Set(nodes),
+    lostSite: nodes.includes(name) ? undefined : name.toLowerCase(),
+    guests,
+  };
+  // The failover would start a server even if this test is only about another guest.
+  const failed = guests.filter((guest) => nodes.includes(guest.home) && isMeantToRun(guest));
+  const { placed } = placeGuests(facts, failed, survey.nodes, outage);
+  const restarted = new Map(placed.map((one) => [one.guest.id, one]));
+  return { ...survey, facts, supposed: { ...outage, restarted } };
+}
