@@ -2,6 +2,7 @@ import { portsFor } from "../cards.ts";
 import type { Simulator } from "../simulator.ts";
 import { type Call, Exit, type Process, type Program, type SimNode, type World } from "../world.ts";
 import { disksOn, TASKS, THIN_POOL } from "./guests.ts";
+import { assertOnline } from "./network-storages.ts";
 import { POOL } from "./zfs.ts";
 
 /*
@@ -198,7 +199,9 @@ export const overrides: Record<string, Program> = {
   },
   pct: (call) =>
     call.args[0] === "restore" ? restore(call, call.args[2] ?? "", call.args[1] ?? "") : undefined,
-  pvesh({ world, args }) {
+  pvesh(call) {
+    const { world, args } = call;
+    assertOnline(call);
     const vault = vaults.get(world);
     const [, name, path = ""] = /^\/nodes\/([^/]+)\/(.*)$/.exec(args[1] ?? "") ?? [];
     if (!vault || args[0] !== "get" || !name || !world.node(name).isOn) return undefined;

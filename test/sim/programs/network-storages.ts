@@ -30,14 +30,14 @@ function serverAt({ world }: Call, address: string | undefined): Server | undefi
   return servers.get(world)?.find((one) => (one.tailnetAddress ?? one.address) === address);
 }
 
+/** Fails a call of pvesh that lists a storage whose server is out of reach. */
+export function assertOnline({ world, node, args }: Call): undefined {
+  const server = servers.get(world)?.find(({ storage }) => args[1]?.endsWith(`/storage/${storage}/content`));
+  if (server && !reaches(node, server)) throw new Exit(`storage '${server.storage}' is not online`, 255);
+}
+
 export const overrides: Record<string, Program> = {
-  pvesh({ world, node, args }) {
-    const server = servers
-      .get(world)
-      ?.find(({ storage }) => args[1]?.endsWith(`/storage/${storage}/content`));
-    if (server && !reaches(node, server)) throw new Exit(`storage '${server.storage}' is not online`, 255);
-    return undefined;
-  },
+  pvesh: assertOnline,
   "try-ports.pl"(call) {
     const server = serverAt(call, call.args[1]);
     return server && `${call.args[2]} ${reaches(call.node, server) ? "open" : "silent"}\n`;

@@ -35,7 +35,7 @@ function filesWith(storages: string, settings = {}): Files {
     settings: JSON.stringify({
       settings: { "site.a": "home", "site.c": "home", "site.b": "away", ...settings },
     }),
-    guestList: JSON.stringify({ ids: { 2: { node: "a" }, 3: { node: "b" } } }),
+    guestList: JSON.stringify({ version: 1, ids: { 2: { node: "a" }, 3: { node: "b" } } }),
     cephConf: "[global]\n\tmon_host = [v2:10.0.0.1:3300/0,v1:10.0.0.1:6789/0] fd00::3 b\n",
   };
 }
