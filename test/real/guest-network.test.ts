@@ -132,9 +132,10 @@ describeLab("a Linux VM and a container keep their addresses", () => {
 
   test("the service connects a VM that qm migrate has put on the other site's LAN", async () => {
     await lab.sh("pve1", `qm migrate ${VM.id} pve2 --online --with-local-disks`);
-    await lab.sh(
-      "pve2",
-      `timeout 100 sh -c 'until grep -q bridge=tmx /etc/pve/qemu-server/${VM.id}.conf; do sleep 2; done'`,
+    await eventually(
+      async () => (await lab.sh("pve2", `qm config ${VM.id}`)).includes("bridge=tmx"),
+      true,
+      100_000,
     );
 
     for (const client of ["laptop", "printer"]) await expectReachedFrom(client, [VM]);
