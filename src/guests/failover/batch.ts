@@ -4,6 +4,7 @@ import type { Cluster } from "../../pve/cluster.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
 import { type Failover, hasSavedData, isOpen, nameOf } from "../../pve/state/failovers.ts";
+import { endOvertakenSwitches, readPausedJobs } from "../../pve/state/switches.ts";
 import { Transfers } from "../../pve/zfs/pipe.ts";
 import { editRecords, readFailovers } from "./records.ts";
 
@@ -47,7 +48,18 @@ export class Batch {
     const others = records.filter((one) => !ending.includes(one));
     const config = await cluster.config();
     const jobs = ending.flatMap((one) => resumableJobs(config, one, others)).map(({ id }) => id);
-    await cluster.replication.setEnabled(jobs, true);
+    // A guest that has stayed on the failed node may still be in the middle of `failback --undo`.
+    const hasStayed = ending.some(({ guest, lost }) => config.homes.get(guest) === lost);
+    const paused = hasStayed ? await readPausedJobs(config) : [];
+    await cluster.replication.setEnabled(
+      jobs.filter((id) => !paused.includes(id)),
+      true,
+    );
+    await endOvertakenSwitches(
+      cluster.here,
+      config,
+      ending.map(({ guest }) => guest),
+    );
     const what = [
       ...[...changes].map(([key, change]) => `${key}: ${JSON.stringify(change)}`),
       ...(ending.length > 0 ? [`ended for ${formatGuests(ending.map(({ guest }) => guest))}`] : []),

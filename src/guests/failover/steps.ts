@@ -18,6 +18,7 @@ import { keepCopy } from "../../pve/split/periods.ts";
 import { recordAdjustments, withChanges } from "../../pve/state/adjustments.ts";
 import { type Failover, isOpen } from "../../pve/state/failovers.ts";
 import { readNetwork } from "../../pve/state/network.ts";
+import { readPausedJobs } from "../../pve/state/switches.ts";
 import { protectionSteps } from "../../pve/zfs/protection.ts";
 import { changesOf } from "../network/rewire.ts";
 import { prepareNetwork } from "./cards.ts";
@@ -133,12 +134,14 @@ async function recordFailover(
   await holdService(cluster.here, nodes);
   await startService(cluster.here, SERVICE);
   const config = await cluster.config();
+  // With a damaged file those jobs stay disabled, which is no reason to leave the guests off.
+  const pausedByUndo = await readPausedJobs(config).catch(() => []);
   await editRecords(
     cluster,
     `record the failover from ${formatNames({ names: nodes })}`,
     ({ takeovers }) => ({
       takeovers: nodes.reduce(
-        (known, node) => withNewRecords(known, config, node, candidates, confirmations),
+        (known, node) => withNewRecords(known, config, node, candidates, confirmations, pausedByUndo),
         takeovers,
       ),
     }),
@@ -169,11 +172,12 @@ export function withNewRecords(
   lost: string,
   { placed, byHa }: Pick<Candidates, "placed" | "byHa">,
   confirmations: Confirmations = new Map(),
+  pausedByUndo: readonly string[] = [],
 ): Failover[] {
   const keeper = config.here.name;
   const takenMs = clock.now();
   const isOurs = (one: Failover) => one.lost === lost && isOpen(one);
-  const paused = known.filter(isOpen).flatMap(({ jobs }) => jobs);
+  const paused = [...known.filter(isOpen).flatMap(({ jobs }) => jobs), ...pausedByUndo];
   const fresh = [
     ...placed.filter(({ guest }) => guest.home === lost),
     ...byHa.filter(({ from }) => from === lost),

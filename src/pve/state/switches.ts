@@ -54,6 +54,23 @@ export async function readOpenSwitches({ here, homes }: ClusterConfig): Promise<
   );
 }
 
+/** The replication jobs that are disabled only because their guests' disks are being exchanged. */
+export async function readPausedJobs(config: ClusterConfig): Promise<string[]> {
+  return (await readOpenSwitches(config)).flatMap(({ stage, jobs }) => (stage === "switching" ? jobs : []));
+}
+
+/** Ends the switches of these guests that a failover has overtaken, which would count again once the guest is back. */
+export async function endOvertakenSwitches(
+  here: Host,
+  { homes }: ClusterConfig,
+  guests: readonly string[],
+): Promise<void> {
+  // `doctor` reports a damaged file, which must not keep a failover from ending.
+  for (const { guest, node, stage } of await readSwitches(here).catch(() => []))
+    if (guests.includes(guest) && stage !== "planned" && homes.get(guest) !== node)
+      await setSwitch(here, guest, undefined);
+}
+
 /** Replaces the record of a guest, or deletes it if `next` is undefined. Throws E_PVE_WRITE. */
 export async function setSwitch(here: Host, guest: string, next: DataSwitch | undefined): Promise<void> {
   const what = `record the switch of guest ${guest} to its saved data: ${next?.stage ?? "ended"}`;
