@@ -2,6 +2,7 @@
 
 import { UserError } from "../errors.ts";
 import { gather } from "../host/gather.ts";
+import { mapPerNode } from "../host/limit.ts";
 import { parseState } from "../host/state-file.ts";
 import { joinResults, type StepResult } from "../host/step.ts";
 import type { Cluster } from "../pve/cluster.ts";
@@ -20,6 +21,7 @@ import { guestFindings } from "./checks/guests.ts";
 import { findingOf } from "./checks/state.ts";
 import type { Finding } from "./finding.ts";
 import { assessProtection } from "./guest-protection.ts";
+import { checkedAdvice, shadowedDiskFindings } from "./left-disks.ts";
 import { readUnattachedDisks } from "./unattached-disks.ts";
 
 /** Asks the nodes once more, for at most `withinMs`, unless there are no replication jobs. */
@@ -66,11 +68,12 @@ export async function readLeftOutFindings(
   const records = parseState(ADJUSTMENTS_STATE, text)?.records ?? [];
   const guests = await readRecordedGuests(await cluster.config(), records);
   const failovers = members.find(({ here }) => here)?.failovers?.takeovers.filter(isOpen) ?? [];
-  return listLeftOut(records, guests).flatMap((one): Finding[] => {
+  const ready = members
+    .filter(({ name, isRead }) => isRead && !failovers.some(({ lost }) => lost === name))
+    .map(({ name }) => name);
+  const found = await mapPerNode(listLeftOut(records, guests), async (one): Promise<Finding[]> => {
     const { guest, node, home, changes } = one;
-    const canFailBack =
-      members.some(({ name, isRead }) => name === node && isRead) &&
-      !failovers.some(({ lost }) => lost === node);
+    const canFailBack = ready.includes(node);
     const isAway = changes.length > 0 && home !== node;
     if (isAway && !canFailBack) return [];
     const { message: what, fix } = describeLeftOut(one);
@@ -79,8 +82,10 @@ export async function readLeftOutFindings(
         ? "A failover changed that, so that the guest could start. The failback restores it, and restarts the guest."
         : "No guest refers to that disk, so it is neither replicated nor backed up.";
     const level = isAway || home === undefined ? "advice" : "danger";
-    return [{ id: "left-out", level, guest, members: [node], what, why, fix }];
+    const finding: Finding = { id: "left-out", level, guest, members: [node], what, why, fix };
+    return [canFailBack ? await checkedAdvice(cluster, one, finding) : finding];
   });
+  return [...found.flat(), ...(await shadowedDiskFindings(cluster, records, guests, ready))];
 }
 
 function unchecked(members: readonly string[]): Finding {

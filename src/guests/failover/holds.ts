@@ -6,6 +6,7 @@ import { mapPerNode } from "../../host/limit.ts";
 import { startService } from "../../host/service.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
+import { readSetup } from "../../pve/guests/guest.ts";
 import { readGuestProcesses } from "../../pve/guests/processes.ts";
 import { parseMembers } from "../../pve/membership.ts";
 import type { PveNode } from "../../pve/nodes.ts";
@@ -24,6 +25,7 @@ import { editRecords, hasCurrentFiles, readFailovers } from "./records.ts";
 import { reinstate } from "./reinstate.ts";
 import { startRound } from "./round.ts";
 import { listSaved } from "./save.ts";
+import { mayBeMigrating } from "./stale-lock.ts";
 
 /*
  * Only ZFS knows for certain what a node has not replicated, because another partition can overwrite the records.
@@ -158,11 +160,18 @@ async function findStrays(cluster: Cluster): Promise<string[]> {
   const { here } = cluster;
   const decided = (await cluster.state(DECISIONS_STATE).read())?.decisions.map(({ guest }) => guest) ?? [];
   if (decided.length === 0) return [];
-  const own = (await readGuestProcesses(here)).filter((one) => decided.includes(one.id) && !one.isMigrating);
+  const own = (await readGuestProcesses(here)).filter((one) => decided.includes(one.id));
   const twice = [...Map.groupBy(own, ({ owner }) => owner)].map(async ([owner, guests]) => {
     if (!owner || owner === here.name || !(await cluster.isOnline(owner))) return [];
     const there = await readGuestProcesses(await cluster.node(owner));
-    return guests.map(({ id }) => id).filter((id) => there.some((one) => one.id === id));
+    const strays: string[] = [];
+    for (const { id, isMigrating } of guests.filter((guest) => there.some((one) => one.id === guest.id))) {
+      const guest = await readSetup(await cluster.config(), id);
+      // A migration may have ended since the processes were listed.
+      const hasEnded = isMigrating && !guest.settings.has("lock");
+      if (!hasEnded && !(await mayBeMigrating(cluster, here, guest))) strays.push(id);
+    }
+    return strays;
   });
   return (await Promise.all(twice)).flat();
 }

@@ -1,11 +1,13 @@
 import type { Cluster } from "../../pve/cluster.ts";
 import { allVolumesOf, type GuestConfig } from "../../pve/guests/config.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
-import { leftOutOn, listLeftOut, readRecordedGuests } from "../../pve/guests/left-out.ts";
+import { diskOf, disksOf, leftOutOn, listLeftOut, readRecordedGuests } from "../../pve/guests/left-out.ts";
+import { lookForVolume } from "../../pve/guests/look-for-volume.ts";
 import { datasetOf, storageOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import type { AdjustmentRecord } from "../../pve/state/adjustments.ts";
 import { editAdjustments, readAdjustments } from "../../pve/state/adjustments.ts";
+import type { Failover } from "../../pve/state/failovers.ts";
 import type { Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
 import { isPin } from "./pins.ts";
 import { isOfJob } from "./unreplicated.ts";
@@ -119,4 +121,55 @@ export async function forgetSavedDisks(
   await editAdjustments(here, `end the adjustments of guest ${guest}`, (all) =>
     all.filter((one) => !isOurs(one)),
   );
+}
+
+/**
+ * HA moves a guest's configuration without its unreplicated disks, so a later failover may have recorded such a disk on a
+ * node that never had it. Once that node is back or removed, this moves the disk to the record of the earlier node.
+ */
+export async function locateLeftDisks(
+  cluster: Cluster,
+  { members }: ClusterConfig,
+  { guest, lost, mustStart }: Failover,
+): Promise<void> {
+  // The start applies the adjustments of the newest record.
+  if (mustStart) return;
+  const records = (await readAdjustments(cluster.here)).filter((one) => one.guest === guest);
+  const from = records.findLast(({ node }) => node === lost);
+  if (!from) return;
+  for (const volid of disksOf([from])) {
+    const earlier = records
+      .slice(0, records.indexOf(from))
+      .filter(
+        ({ node, original }) =>
+          node !== lost && Object.entries(original).some(([key, value]) => diskOf({ key, value }) === volid),
+      );
+    if (earlier.length === 0) continue;
+    if (members.has(lost) && (await lookForVolume(cluster, lost, volid)) !== "absent") continue;
+    const found = await Promise.all(earlier.map(({ node }) => lookForVolume(cluster, node, volid)));
+    const to = earlier[found.lastIndexOf("present")] ?? earlier[found.indexOf("unknown")];
+    if (!to || disksOf([to]).includes(volid)) continue;
+    await editAdjustments(cluster.here, `record that ${volid} is on ${to.node}`, (all) =>
+      withDiskMoved(all, volid, from, to),
+    );
+  }
+}
+
+function withDiskMoved(
+  records: readonly AdjustmentRecord[],
+  volid: string,
+  ...ends: [from: AdjustmentRecord, to: AdjustmentRecord]
+): AdjustmentRecord[] {
+  const [from, to] = ends.map(({ guest, node, atMs }) =>
+    records.find((one) => one.guest === guest && one.node === node && one.atMs === atMs),
+  );
+  if (!from || !to) return [...records];
+  const moved = from.adjustments.filter(({ key, was }) => diskOf({ key, value: was }) === volid);
+  return records.map((record) => ({
+    ...record,
+    adjustments: [
+      ...record.adjustments.filter((one) => !moved.includes(one)),
+      ...(record === to ? moved : []),
+    ],
+  }));
 }

@@ -19,6 +19,7 @@ import { protectLeftDisks, withoutLeftDisks } from "./left-disks.ts";
 import { deletePins, isPin, pin, readVolumes, type Scope, stopStray } from "./pins.ts";
 import { editRecords, readFailovers } from "./records.ts";
 import { lastSignOfLife, readAttached, whyStranded } from "./save.ts";
+import { mayBeMigrating } from "./stale-lock.ts";
 import { type Evidence, isOfJob, lastMigration, unreplicatedIn } from "./unreplicated.ts";
 
 export const NOT_MERGED = "the changes to /etc/pve from both sides of a split are being merged";
@@ -123,7 +124,8 @@ async function compare(
     )
   )
     return waiting("the guest is migrating");
-  const ranTwice = home !== undefined && !isMigrating && (await stopStray(node, guest));
+  const ranTwice =
+    home !== undefined && !(await mayBeMigrating(cluster, node, setup)) && (await stopStray(node, guest));
   // On a full pool, the record that disables the job is the only protection left.
   await pin(node, scope).catch(unlessOutOfSpace);
   await protectLeftDisks(config, guest, node);

@@ -18,7 +18,7 @@ import { Batch, resumableJobs } from "./batch.ts";
 import { findUnfinished, finishFailover, rememberIfOff } from "./finish.ts";
 import { restoreHa } from "./frozen.ts";
 import { readRun, SERVICE } from "./handover.ts";
-import { forgetSavedDisks, protectLeftDisks } from "./left-disks.ts";
+import { forgetSavedDisks, locateLeftDisks, protectLeftDisks } from "./left-disks.ts";
 import { keepOldDisks } from "./old-disks.ts";
 import {
   deletePins,
@@ -35,6 +35,7 @@ import { openRecords, reconcile } from "./reconcile.ts";
 import { hasCurrentFiles, nodesWithVolumes, readFailovers, updateFailovers } from "./records.ts";
 import { startRound } from "./round.ts";
 import { isAllSaved, lastSignOfLife, listSaved, saveMore, turnIntoReplicas } from "./save.ts";
+import { mayBeMigrating } from "./stale-lock.ts";
 import { keepWayBack } from "./way-back.ts";
 
 /**
@@ -160,9 +161,8 @@ async function stopAndPin(cluster: Cluster, failed: PveNode, failover: Failover)
   const config = await cluster.config();
   const guest = config.homes.has(failover.guest) ? await readSetup(config, failover.guest) : undefined;
   if (guest?.home === failed.name || failover.stage === "saved") return false;
-  // During a migration, the process on that node is the migration's other end.
   const mayStop =
-    guest?.settings.get("lock") !== "migrate" && !(await claimsGuest(cluster, failed, failover.guest));
+    !(await mayBeMigrating(cluster, failed, guest)) && !(await claimsGuest(cluster, failed, failover.guest));
   const wasRunning = mayStop && (await stopStray(failed, failover.guest));
   // Flushing in every round would be slow. `isAllSaved` flushes again before anything is rolled back.
   // `saveMore` deals with a pool that has no space for the pins.
@@ -286,6 +286,7 @@ async function close(
   const isLast = !others.some((one) => one.guest === guest && isOpen(one));
   if (home && isLast) await deletePins(home, failover);
   if (home) await holdOrigins(home, others, guest);
+  await locateLeftDisks(cluster, config, failover);
   await restoreHa(cluster, [failover]);
   await rememberIfOff(cluster, config, failover);
   // Two records of a guest that both waited for their batches would each leave the pins and the jobs to the other.

@@ -33,12 +33,26 @@ function strays({ members }: InspectedCluster): Finding[] {
       // A node without quorum does not learn that its guests have been failed over.
       const owner =
         quorum?.quorate === false && current?.has(process.id) ? current.get(process.id) : process.owner;
+      if (owner === undefined || owner === name) return [];
       // A live migration has a process on both nodes.
-      if (owner === undefined || owner === name || process.isMigrating) return [];
+      if (process.isMigrating && !hasStaleLock(members, process, owner)) return [];
       // A second guest with one VMID is no stale instance, and has a finding of its own.
       if (duplicates.some((one) => one.id === process.id && one.node === name)) return [];
       return [strayFinding(members, name, process, owner)];
     }),
+  );
+}
+
+/** The nodes do not answer at the same moment, so the owner must not look as it does just before or after a migration. */
+function hasStaleLock(members: Nodes, process: GuestProcess, owner: string | null): boolean {
+  if (!process.isLockIdle) return false;
+  // The lock is in a configuration that the cluster has replaced.
+  if (process.owner !== owner) return true;
+  const home = members.find(({ name }) => name === owner);
+  if (!home?.guestProcesses) return false;
+  return (
+    home.guestProcesses.find(({ id }) => id === process.id)?.isLockIdle ??
+    home.owners?.get(process.id) === owner
   );
 }
 
@@ -62,7 +76,10 @@ function strayFinding(members: Nodes, node: string, process: GuestProcess, owner
     what: `guest ${id} runs on ${node}, but belongs to ${owner}${runs === undefined ? "" : `, where it ${runs ? "runs too" : "is off"}`}`,
     why:
       `Proxmox does not show the instance on ${node}. What it writes to local disks does not reach ${owner}, ` +
-      "and two instances destroy a disk on shared storage.",
+      "and two instances destroy a disk on shared storage." +
+      (process.isMigrating
+        ? ` An interrupted migration has left it locked, so the instance on ${node} may have the newer data.`
+        : ""),
     fix: `if you can log in to the instance on ${node}, ${stop}`,
   };
 }

@@ -1,5 +1,6 @@
 # Prints "TOOL VMID OWNER LOCK" for each guest process on this node, also for those that qm and pct do not list because
 # the node lacks their configuration. OWNER is "-" if no node has one, and "?" if that is unknown. LOCK is "-" for none.
+# "idle VMID" follows for a guest with the lock "migrate" if no task on this node is migrating it.
 # The optional argument is the root directory. See docs/facts/proxmox.md#guest-processes.
 use strict;
 my $root = $ARGV[0] // '';
@@ -43,6 +44,15 @@ sub owner {
     return @nodes && -e "$root/etc/pve/.members" ? '- -' : '? -';
 }
 
+# Trying to take the lock could make a migration fail, so this looks for its inode among the locks that are held.
+sub is_idle {
+    my $locks = text('/proc/locks') // return 0;
+    my $inode = (stat "$root/var/lock/pve-manager/pve-migrate-$_[0]")[1] // return $!{ENOENT};
+    return $locks !~ /:$inode /;
+}
+
 my %owners = map { $_ => owner($_) } keys %{ processes() };
+my @idle = grep { is_idle($_) } map { /(\d+)/ } grep { $owners{$_} =~ / migrate$/ } sort keys %owners;
 # A guest that has stopped meanwhile may have been migrated or deleted since.
 print "$_ ", $owners{$_} // '? -', "\n" for sort keys %{ processes() };
+print "idle $_\n" for @idle;

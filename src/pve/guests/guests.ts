@@ -22,6 +22,8 @@ export interface Guests {
   /** The guests that run on a node, in boot order. */
   listRunning(node: Reader): Promise<GuestSetup[]>;
   isRunning(node: Reader, guest: GuestId): Promise<boolean>;
+  /** Such as "running", "stopped" or "paused". */
+  state(node: Reader, guest: GuestId): Promise<string>;
   /** Whether Proxmox's task list has a successful start of the guest since the node booted. */
   wasStartedSinceBoot(node: Reader, guest: GuestId): Promise<boolean>;
   /** The last tasks of each node. Those of a failed node stay listed until this node reboots. */
@@ -66,6 +68,7 @@ export function openGuests(nodes: Nodes): Guests {
       return candidates.filter((_, index) => runs[index]);
     },
     isRunning,
+    state: readState,
     wasStartedSinceBoot,
     recentTasks: () => pveshGet(here, z.array(clusterTaskJson), "/cluster/tasks"),
     start: (node, { tool, id }) => order(node, [tool, "start", id]),
@@ -106,11 +109,15 @@ export function openGuests(nodes: Nodes): Guests {
   };
 }
 
-async function isRunning(node: Reader, { id, tool }: GuestId): Promise<boolean> {
+async function isRunning(node: Reader, guest: GuestId): Promise<boolean> {
+  return (await readState(node, guest)) !== "stopped";
+}
+
+async function readState(node: Reader, { id, tool }: GuestId): Promise<string> {
   const { stdout, stderr } = await ask(node, [tool, "status", id]);
   const state = /^status: (\w+)/m.exec(stdout)?.[1];
   if (state === undefined) throw failed(node, [tool, "status", id], stderr);
-  return state !== "stopped";
+  return state;
 }
 
 async function wasStartedSinceBoot(node: Reader, { id, tool }: GuestId): Promise<boolean> {

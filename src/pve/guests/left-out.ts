@@ -11,7 +11,7 @@ type Guest = Pick<GuestSetup, "id" | "tool" | "home" | "settings" | "sections">;
 type Adjustment = AdjustmentRecord["adjustments"][number];
 
 /** What a guest had on one node before its failovers, and does not have now. */
-interface LeftOut {
+export interface LeftOut {
   readonly guest: string;
   readonly node: string;
   /** The node that has the guest. It is undefined if the guest was deleted, even if another one has its VMID now. */
@@ -72,6 +72,16 @@ export function leftOutOn(
   }
   const volumes = disksOf(since.filter((one) => one.node === node)).filter((volid) => !named.includes(volid));
   return { guest: guest.id, node, home: guest.home, changes, overridden, volumes };
+}
+
+/**
+ * The disks that a guest left on a node, and whose names it has since given to disks on another one. Only the node can
+ * tell whether they are still there.
+ */
+export function shadowedDisks(records: readonly AdjustmentRecord[], guest: Guest, node: string): string[] {
+  if (node === guest.home) return [];
+  const left = disksOf(recordsOf(records, guest).filter((one) => one.node === node));
+  return left.filter((name) => volumesOf(guest).some(({ volid }) => volid === name));
 }
 
 /**
@@ -160,9 +170,10 @@ export function afterFailback(records: readonly AdjustmentRecord[], guest: Guest
   return records.flatMap((record) => {
     if (first < 0 || own.indexOf(record) < first) return [record];
     const { changes = [], volumes = [] } = leftOutOn(records, guest, record.node) ?? {};
+    const disks = [...volumes, ...shadowedDisks(records, guest, record.node)];
     const adjustments = withPendingApplied(record).adjustments.filter(
       (one) =>
-        volumes.includes(diskOf({ ...one, value: one.was }) ?? "") ||
+        disks.includes(diskOf({ ...one, value: one.was }) ?? "") ||
         (changes.some((change) => isSameSlot(change, one)) &&
           (record.node === guest.home || one.value === undefined)),
     );

@@ -7,7 +7,10 @@ import type { GuestId } from "./guest.ts";
 export interface GuestProcess extends GuestId {
   /** The node that has its configuration, as this node sees it. It is null if none has, and undefined if that is unknown. */
   readonly owner: string | null | undefined;
+  /** Its configuration has the lock of a migration. */
   readonly isMigrating: boolean;
+  /** It has that lock, although no task on this node is migrating it. */
+  readonly isLockIdle: boolean;
 }
 
 export async function readGuestProcesses(node: Reader): Promise<GuestProcess[]> {
@@ -22,5 +25,6 @@ export function parseGuestProcesses(text: string): GuestProcess[] {
     tool: tool === "qm" ? "qm" : "pct",
     owner: owner === "-" ? null : owner === "?" ? undefined : owner,
     isMigrating: lock === "migrate",
+    isLockIdle: new RegExp(`^idle ${id}$`, "m").test(text),
   }));
 }

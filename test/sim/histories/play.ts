@@ -79,7 +79,6 @@ async function finish(setup: Setup, { outcomes }: Played): Promise<void> {
   await settle();
   const findings = invariants.unsettled() ? await diagnose(setup) : undefined;
   if (findings) await rescanAsAdvised(setup, findings);
-  if (findings) await setAsideAsAdvised(setup, findings);
   if (findings && setup.removed.size > 0) await replaceKeeper(setup, findings);
   await runJobs(sim);
   // What is right now must also stay right.
@@ -143,16 +142,5 @@ async function replaceKeeper(setup: Setup, findings: readonly Finding[]): Promis
     if (!name || !here) continue;
     await operate(setup, { command: "failover", here, node: sim.node(name), guest: "" }, "wait");
     await sim.wait(60_000);
-  }
-}
-
-/** A new disk may get the name of one that a failover has left on another node. Replication then fails, and spares it. */
-async function setAsideAsAdvised({ sim }: Setup, findings: readonly Finding[]): Promise<void> {
-  for (const { why, fix } of findings) {
-    const name = /^do not delete that volume on (\w+)/.exec(fix)?.[1];
-    const [volume, pool, disk] = /(\S+)\/(\w+-\d+-disk-\d+)/.exec(why) ?? [];
-    if (!name || !volume) continue;
-    sim.log.push(`-- doctor advises: ${fix}`);
-    await sim.exec(sim.node(name), sim.node(name).system, ["zfs", "rename", volume, `${pool}/kept-${disk}`]);
   }
 }

@@ -86,12 +86,7 @@ export class Writes {
 function isRecorded({ files }: Database, node: string, volid: string): boolean {
   const { records = [] } = parseState(ADJUSTMENTS_STATE, files.get(ADJUSTMENTS_STATE.path)) ?? {};
   return (
-    // A failback to the node also restores what later failovers of the guest have left out.
-    records.some(
-      (one, index) =>
-        records.slice(0, index + 1).some((first) => first.guest === one.guest && first.node === node) &&
-        one.adjustments.some(({ was }) => was?.includes(volid)),
-    ) ||
+    records.some((one) => one.node === node && one.adjustments.some(({ was }) => was?.includes(volid))) ||
     failoversIn(files.get(FAILOVERS_FILE)).takeovers.some(
       (one) => one.lost === node && one.disks?.includes(volid),
     )

@@ -1,4 +1,5 @@
 import type { Program } from "../world.ts";
+import { isLocked } from "./replication.ts";
 
 export const programs: Record<string, Program> = {
   "list-guest-processes.pl": ({ node }) =>
@@ -6,7 +7,8 @@ export const programs: Record<string, Program> = {
       .map((id) => {
         const { node: owner = "-", path = "" } = node.db.guests.get(id) ?? {};
         const lock = /^lock: (\w+)/m.exec(node.read(path) ?? "")?.[1] ?? "-";
-        return `${path.includes("/lxc/") ? "pct" : "qm"} ${id} ${node.isMounted ? owner : "?"} ${lock}\n`;
+        const idle = lock === "migrate" && !isLocked(node, id) ? `idle ${id}\n` : "";
+        return `${path.includes("/lxc/") ? "pct" : "qm"} ${id} ${node.isMounted ? owner : "?"} ${lock}\n${idle}`;
       })
       .join(""),
 };

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { mkdtemp, rm } from "node:fs/promises";
+import { mkdtemp, rm, symlink } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { deleteSavedData } from "../../../../src/guests/failover/saved-data.ts";
@@ -130,6 +130,21 @@ describe("a guest process on the wrong node", () => {
       "guest 101 runs on pve1, but belongs to pve2, where it is off: pkill -F /run/qemu-server/101.pid",
       "guest 103 runs on pve1, but has no configuration: pkill -F /run/qemu-server/103.pid",
     ]);
+  });
+
+  test("has an idle migration lock only while no process holds Proxmox's lock file", async () => {
+    const root = await mkdtemp(join(tmpdir(), "tailmox-processes-"));
+    const lock = "var/lock/pve-manager/pve-migrate-102";
+    for (const [path, text] of Object.entries({ ...PROCESSES, ...CONFIGS, [lock]: "" }))
+      await Bun.write(join(root, path), text);
+    await symlink("/proc/locks", join(root, "proc/locks"));
+    const free = await run([...LIST_GUEST_PROCESSES, root]);
+    const held = await run(["flock", join(root, lock), ...LIST_GUEST_PROCESSES, root]);
+    await rm(root, { recursive: true });
+    const locked = [free, held].flatMap(({ stdout }) =>
+      parseGuestProcesses(stdout).filter(({ isMigrating }) => isMigrating),
+    );
+    expect(locked.map(({ isLockIdle }) => isLockIdle)).toEqual([true, false]);
   });
 
   test("is not suspected while /etc/pve is not mounted", async () => {
