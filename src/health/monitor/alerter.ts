@@ -254,7 +254,7 @@ function withVotes(came: readonly Watched[], findings: readonly Finding[]): read
   const nodes = outages.flatMap((one) => findingOf(one).members).join(" and ");
   const votes = findings.filter(({ id }) => ABOUT_VOTES.includes(id));
   const lost = votes.filter(({ id }) => id === "no-quorum");
-  const asAlert = ({ what, why, fix }: Finding) => ({ ...first, what, why, fix });
+  const asAlert = ({ id, what, why, fix }: Finding) => ({ ...first, key: id, what, why, fix });
   return [
     ...lost.map((one) => asAlert({ ...one, what: `${one.what}, without ${nodes}` })),
     ...outages,

@@ -143,7 +143,8 @@ export function alertMessage(
     ...distinct(went).map(({ what }) => ({ what: `resolved: ${what}`, more: [] })),
   ];
   const [first, ...others] = items;
-  const more = others.length > 0 ? ` (and ${others.length} more)` : "";
+  // That title names the missing nodes, so a count would read as further nodes.
+  const more = others.length > 0 && came[0]?.key !== "no-quorum" ? ` (and ${others.length} more)` : "";
   const title = plain(`${cluster}: ${first?.what ?? ""}${more}`);
   const isCut = title.length > LONGEST_TITLE;
   const parts = items.map((one) => [...(one === first && !isCut ? [] : [sentence(one.what)]), ...one.more]);

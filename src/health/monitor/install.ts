@@ -188,6 +188,19 @@ export function installMonitor(settings: MonitorSettings, title: string): Step {
   };
 }
 
+/** The reader keeps running, so the monitor has its data at once. */
+export const RESTART_MONITOR: Step = {
+  name: "monitor",
+  title: "restart the monitor with this release",
+  usually: "usually 2 s",
+  async do(host) {
+    await host.change({ what: `restart ${MONITOR_UNIT}`, undo: "nothing" }, (writer) =>
+      installUnit(writer, { restart: [MONITOR_UNIT], failure }),
+    );
+    return "started the monitor";
+  },
+};
+
 /** Installs the monitor unless it is running with these settings, and waits until it serves the dashboard. */
 export function switchOn(settings: MonitorSettings): Step {
   const { node, address, heartbeat } = settings;

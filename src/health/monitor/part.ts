@@ -9,7 +9,14 @@ import { ALERT_AFTER, HEARTBEAT, MONITOR, NODE_MONITOR, WEBHOOKS } from "../../p
 import type { Part } from "../../pve/settings/part.ts";
 import { sameName } from "../../pve/types.ts";
 import { adoptionSteps, isWantedOn, optionsOf } from "./adopt.ts";
-import { hasMonitorFiles, installMonitor, isInstalled, readDnsName, switchOff } from "./install.ts";
+import {
+  hasMonitorFiles,
+  installMonitor,
+  isInstalled,
+  RESTART_MONITOR,
+  readDnsName,
+  switchOff,
+} from "./install.ts";
 import { MONITOR_UNIT, readInstalled } from "./installed.ts";
 import { removalLines } from "./webhooks.ts";
 
@@ -23,9 +30,9 @@ export const monitorFilesPart: Part = {
     const address = installed.isOn ? await addressOf(here, node) : "";
     if (address === "") return { steps: [] };
     const wanted = { ...installed, node, address };
-    const isCurrent =
-      (await hasMonitorFiles(here, wanted)) && !(await runsReplacedProgram(here, MONITOR_UNIT));
-    return { steps: isCurrent ? [] : [installMonitor(wanted, "restart the monitor with this release")] };
+    if (!(await hasMonitorFiles(here, wanted)))
+      return { steps: [installMonitor(wanted, RESTART_MONITOR.title)] };
+    return { steps: (await runsReplacedProgram(here, MONITOR_UNIT)) ? [RESTART_MONITOR] : [] };
   },
 };
 

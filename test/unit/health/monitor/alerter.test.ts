@@ -62,14 +62,14 @@ describe.each([10, 120])("with a delay of %d s", (afterS) => {
     world.more = () => [finding("vote-silent"), finding("ran-twice", "pve3")];
     await sends(5, /vote-silent \(and 1 more/);
     world.pve1.isOn = false;
-    await sends(10, /^pve2: no quorum.*without pve1 /);
+    await sends(10, /^pve2: no quorum.*without pve1$/);
   });
 
   test("the last node reports the loss of a site, whose nodes fail and return one after the other", async () => {
     world.pve1.isOn = false;
     await sends(0.1);
     world.pve2.isOn = false;
-    await sends(5, /^pve3: no quorum: 1 of 3 votes, without pve1 and pve2/);
+    await sends(5, /^pve3: no quorum: 1 of 3 votes, without pve1 and pve2$/);
     world.pve3.facts = failingTo("pve1");
     world.more = () => [finding("no-internet", "pve3")];
     await sends(15);

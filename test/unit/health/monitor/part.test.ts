@@ -10,6 +10,7 @@ import { monitorFilesPart, monitorPart } from "../../../../src/health/monitor/pa
 import { type GivenOptions, planMonitorOff, planMonitorOn } from "../../../../src/health/monitor/switch.ts";
 import { applySteps } from "../../../../src/host/step.ts";
 import { unitPath } from "../../../../src/host/unit.ts";
+import { leaveCluster } from "../../../../src/membership/leave/leave.ts";
 import { mergeFile } from "../../../../src/pve/merge/merge-file.ts";
 import { ALERT_AFTER, NODE_MONITOR, WEBHOOKS } from "../../../../src/pve/settings/keys.ts";
 import { forNode, parseSettings, writeSettings } from "../../../../src/pve/settings/settings.ts";
@@ -188,6 +189,21 @@ describe("the secret settings", () => {
       sim.node("pve1").write(SECRETS_STATE.path, undefined);
       await apply(sim, ["pve1"]);
       expect(sim.node("pve1").read(SECRETS_STATE.path)).toContain(A);
+    }));
+
+  test("stay in the cluster when a node leaves, and do not go with it", () =>
+    simulate({}, async (sim) => {
+      await on(sim, "pve1", { webhooks: [A] });
+      await sim.run("pve3", (cluster, ui) =>
+        leaveCluster(cluster, { yes: true, dryRun: false, acceptRisks: [] }, ui),
+      );
+      expect([await apply(sim), running(sim), stored(sim).monitor]).toEqual([[], ["pve1", "pve2"], "on"]);
+      expect([...urls(sim), sim.node("pve3").read(SECRETS_STATE.path)]).toEqual([
+        [A],
+        [A],
+        undefined,
+        undefined,
+      ]);
     }));
 
   test("are deleted by undo", () =>
