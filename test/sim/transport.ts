@@ -131,6 +131,10 @@ export function transportOf(
 ): Transport {
   const { clock, log, interceptors, defects } = caller.node.world;
   const intercept = (line: string) => interceptors.map((interceptor) => interceptor(line)).find(Boolean);
+  const record = (line: string) => {
+    log.push(line);
+    caller.node.world.onChange?.(line, caller.node, caller.process);
+  };
   const isLocal = target === caller.node;
   const isDenied = (node: SimNode) => !isLocal && !hasPassword && !logIn(caller, node);
   const ifAlive = <T>(value: T) => (caller.process.isAlive ? value : never<T>());
@@ -166,7 +170,7 @@ export function transportOf(
   };
   const changeFile = async (verb: string, path: string, text: string | undefined) => {
     await onFiles(path, (node) => {
-      log.push(`${node.name}: ${verb} ${path}`);
+      record(`${node.name}: ${verb} ${path}`);
       node.write(path, text);
       if (path.endsWith(".sh")) replaceProgram(node, path);
     });
@@ -192,7 +196,7 @@ export function transportOf(
   async function runOn(node: SimNode, argv: Argv, options: RunOptions): Promise<Partial<RunResult>> {
     if (isDenied(node)) return { exitCode: 255, stderr: DENIED };
     const line = `${node.name}: ${normalize(argv).join(" ")}`;
-    if (options.ownSession) log.push(line);
+    if (options.ownSession) record(line);
     const fault = faultAt(line, options.ownSession);
     const replaced = fault === "fails" ? resultOf(fault, line) : intercept(line);
     if (replaced) return replaced;
@@ -239,7 +243,7 @@ export function transportOf(
       return node;
     };
     const line = `${name}: ${argv.join(" ")}`;
-    log.push(line);
+    record(line);
     meter()?.(line, 0);
     intercept(line);
     return argv[1] === "send"

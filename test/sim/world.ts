@@ -372,6 +372,8 @@ export class World {
   readonly log: string[] = [];
   /** Each sees every command of tailmox as "NODE: ARGV" before it runs. The first result replaces the command. */
   readonly interceptors: ((line: string) => Partial<RunResult> | undefined)[] = [];
+  /** Sees each line of `log` that a process of tailmox causes. */
+  onChange: ((line: string, node: SimNode, process: Process) => void) | undefined;
   /** Errors in the simulator itself, such as a command that it does not know. They fail the test. */
   readonly defects: unknown[] = [];
   private readonly programs = new Map<string, readonly Program[]>();

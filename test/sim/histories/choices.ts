@@ -33,8 +33,11 @@ export class Choices {
     private readonly sim: Simulator,
     private readonly ids: readonly string[],
   ) {
-    for (const id of ids)
-      this.valid.set(id, [{ what: "first start", tip: "empty", informed: new Set(sim.nodes) }]);
+    for (const id of ids) this.add(id, sim.nodes);
+  }
+
+  add(id: string, informed: readonly SimNode[]): void {
+    this.valid.set(id, [{ what: "first start", tip: "empty", informed: new Set(informed) }]);
   }
 
   /** The next instance that starts on one of these nodes is the chosen one. */

@@ -5,6 +5,7 @@ import { hardlyCompleted, search, seedsFrom, shrink } from "./search.ts";
 
 const USAGE = `npm run histories -- 1-10000        play these seeds, and list the failures by kind
 npm run histories -- 17,40-45       the same for a list of seeds
+npm run histories -- 1-9000/3       the same for the multiples of 3, which play the settings
 npm run histories -- 17             replay one seed with its log
 npm run histories -- 17 --shrink    the same, but simplify the history first
 npm run histories -- '{"nodes":...' replay a history that one of these has printed`;
@@ -20,13 +21,13 @@ const { values, positionals } = parseArgs({
 const [wanted = ""] = positionals;
 if (/^\d+$/.test(wanted)) process.exit(await replay(historyOf(Number(wanted))));
 if (wanted.startsWith("{")) process.exit(await replay(JSON.parse(wanted)));
-if (/^(?:\d+[-,])+\d+$/.test(wanted)) process.exit(await playAll(wanted.split(",").flatMap(seedsIn)));
+if (/^(?:\d+[-,/])+\d+$/.test(wanted)) process.exit(await playAll(wanted.split(",").flatMap(seedsIn)));
 console.error(USAGE);
 process.exit(2);
 
 function seedsIn(range: string): number[] {
-  const [first = 0, last = first] = range.split("-").map(Number);
-  return seedsFrom(first, last);
+  const [first = 0, last = first, every = 1] = range.split(/[-/]/).map(Number);
+  return seedsFrom(first, last).filter((seed) => seed % every === 0);
 }
 
 async function replay(given: History): Promise<number> {

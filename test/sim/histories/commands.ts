@@ -2,15 +2,21 @@ import { UserError } from "../../../src/errors.ts";
 import { failBack } from "../../../src/guests/failback/failback.ts";
 import { failOver } from "../../../src/guests/failover/failover.ts";
 import { deleteSavedData, showSavedData } from "../../../src/guests/failover/saved-data.ts";
-import { testFailover } from "../../../src/guests/failover/test-failover.ts";
+import { testFailovers } from "../../../src/guests/failover/test-failover.ts";
 import { planMigrations } from "../../../src/guests/migrate/migrate.ts";
 import { findMigrations } from "../../../src/guests/migrate/plan.ts";
-import { removeReplicas, replicateGuests } from "../../../src/guests/replication/replicate.ts";
+import {
+  removeReplicas,
+  replicateAutomatically,
+  replicateGuests,
+} from "../../../src/guests/replication/replicate.ts";
 import { diagnoseCluster, repairCluster } from "../../../src/health/doctor.ts";
 import { applySteps } from "../../../src/host/step.ts";
 import { leaveCluster } from "../../../src/membership/leave/leave.ts";
+import { setPlannedAbsence } from "../../../src/membership/planned-absence.ts";
 import { recoverCluster } from "../../../src/membership/recover/recover.ts";
 import { removeFromCluster } from "../../../src/membership/remove/remove.ts";
+import { findNodeOrSite } from "../../../src/pve/sites/arguments.ts";
 import { upgradeCluster } from "../../../src/upgrade/upgrade.ts";
 import { upWork } from "../../unit/membership/up/simulated.ts";
 import { offerKernel } from "../programs/upgrade.ts";
@@ -18,6 +24,7 @@ import type { Work } from "../simulator.ts";
 import type { SimNode } from "../world.ts";
 import { watchPlans } from "./consent.ts";
 import { COMMANDS, type Command } from "./history.ts";
+import { configure } from "./settings.ts";
 import type { Setup } from "./setup.ts";
 
 /** A command with the node on which it runs, and its arguments. */
@@ -26,6 +33,10 @@ export interface Invocation {
   readonly here: SimNode;
   readonly node: SimNode;
   readonly guest: string;
+  /** It replaces the node for the commands that take a site. */
+  readonly site?: string | undefined;
+  /** Selects the setting that `config set` changes. */
+  readonly variant?: number;
 }
 
 /** An initial sync needs a limit where the bandwidth has not been measured. */
@@ -33,8 +44,8 @@ const limitMbit = 100;
 
 /** The work resolves to undefined if the command had nothing to do. */
 export function workOf(setup: Setup, invocation: Invocation): Work<unknown> {
-  const { sim } = setup;
-  const { command, here, guest } = invocation;
+  const { sim, step } = setup;
+  const { command, here, guest, site } = invocation;
   const node = invocation.node.name;
   const consent = { command, yes: true, dryRun: false };
   // From the internet, a site without internet looks as if it were off. Owners of shared disks have to make sure.
@@ -43,7 +54,7 @@ export function workOf(setup: Setup, invocation: Invocation): Work<unknown> {
     isMisled || sim.nodes.every((one) => here.reaches(one) || !one.isOn) ? (["alone"] as const) : [];
   const selection = {
     ...consent,
-    node,
+    node: site ?? node,
     guests: [],
     all: true,
     acceptRisks: [...acceptRisks, "missing-data"],
@@ -54,16 +65,19 @@ export function workOf(setup: Setup, invocation: Invocation): Work<unknown> {
     switch (command) {
       case "failover":
         return (await failOver(cluster, selection, ui)).guests[0];
-      case "failover --test":
-        return (await testFailover(cluster, { ...selection, waitMs: 60_000 }, ui))?.guests.find(
-          ({ ok }) => ok,
-        );
+      case "failover --test": {
+        const { nodes } = await findNodeOrSite(await cluster.config(), selection.node);
+        const reports = await testFailovers(cluster, { ...selection, waitMs: 60_000 }, nodes, ui);
+        return reports?.flatMap(({ guests }) => guests).find(({ ok }) => ok);
+      }
       case "failover --unreplicated":
         return showSavedData(cluster, saved, ui);
       case "failover --delete":
         return deleteSavedData(cluster, saved, ui);
       case "failback":
-        return (await failBack(cluster, { ...consent, guests: [], limitMbit }, ui)).guests[0];
+        return (
+          await failBack(cluster, { ...consent, guests: [], limitMbit, ...(site && { node: site }) }, ui)
+        ).guests[0];
       case "failback --undo": {
         const { guests } = await failBack(
           cluster,
@@ -74,15 +88,35 @@ export function workOf(setup: Setup, invocation: Invocation): Work<unknown> {
         return guests[0];
       }
       case "migrate":
+        // It creates a job for the transfer, and keeps it.
+        step?.allowJobs(guest);
         return migrate(guest, node)(cluster, ui);
       case "replicate":
+        step?.allowJobs(guest);
         return replicateGuests(
           cluster,
           { ...consent, guests: [guest], target: node, schedule: "*/5", limitMbit },
           ui,
         );
       case "replicate --remove":
-        return removeReplicas(cluster, { ...consent, guests: [guest], target: node, keep: false }, ui);
+        return removeReplicas(
+          cluster,
+          { ...consent, guests: [guest], target: node, keep: false },
+          ui,
+        ).finally(step?.watchRemoval(here, guest));
+      case "replicate --auto": {
+        const done = step?.watchSetting(here, "replicate-auto", "on");
+        const result = await replicateAutomatically(cluster, { ...consent, limitMbit }, ui);
+        done?.();
+        return result;
+      }
+      case "config set":
+        return configure(setup, invocation)(cluster, ui);
+      case "away":
+      case "back": {
+        const options = { ...consent, nodes: [site ?? node], undo: command === "back" };
+        return (await setPlannedAbsence(cluster, options, ui)).outcome === "changed" || undefined;
+      }
       case "recover":
         return recoverCluster(cluster, { ...consent, keep: undefined, acceptRisks }, ui);
       case "recover --keep":
@@ -99,7 +133,13 @@ export function workOf(setup: Setup, invocation: Invocation): Work<unknown> {
         offerKernel(invocation.node);
         return upgradeCluster(cluster, { ...consent, move: [], acceptRisks: [], waitMs: 240_000 }, ui);
       case "doctor --fix":
-        return (await repairCluster(cluster, { ...consent, withinMs: 8_000 }, ui)).fixed[0];
+        return (
+          await repairCluster(
+            cluster,
+            { ...consent, withinMs: 8_000, comparesSettings: step !== undefined },
+            ui,
+          )
+        ).fixed[0];
       case "follow doctor":
         for (const { fix } of (await diagnoseCluster(cluster, 8_000)).findings) {
           const advice = parseAdvice(fix, invocation);
@@ -155,7 +195,7 @@ function migrate(guest: string, target: string): Work<unknown> {
 /** Finds the first command in a finding's advice that changes something. */
 function parseAdvice(fix: string, { here, node, guest }: Invocation): Invocation | undefined {
   const [, name, args = ""] =
-    /tailmox (failover(?= pve| --)|failback|migrate|recover|remove|upgrade|replicate|doctor --fix)((?: (?:pve\d|\d[\d-]*|--[a-z]+))*)/.exec(
+    /tailmox (failover(?= pve| site| --)|failback|migrate|recover|remove|upgrade|replicate|doctor --fix)((?: (?:pve\d|site\d|\d[\d-]*|--[a-z]+))*)/.exec(
       fix,
     ) ?? [];
   const flag = ["--delete", "--unreplicated", "--remove", "--test", "--keep", "--undo"].find((one) =>
@@ -163,5 +203,13 @@ function parseAdvice(fix: string, { here, node, guest }: Invocation): Invocation
   );
   const command = COMMANDS.find((one) => one === (flag ? `${name} ${flag}` : name));
   const named = here.world.nodes.find((one) => args.includes(one.name));
-  return command && { command, here, node: named ?? node, guest: / (\d[\d-]*)/.exec(args)?.[1] ?? guest };
+  return (
+    command && {
+      command,
+      here,
+      site: /site\d/.exec(args)?.[0],
+      node: named ?? node,
+      guest: / (\d[\d-]*)/.exec(args)?.[1] ?? guest,
+    }
+  );
 }

@@ -28,11 +28,16 @@ function accept(setup: Setup, invocation: Invocation, plan: string): void {
   if (command === "remove") for (const id of ids.filter(isOnNode)) invariants.givenUp.add(id);
   for (const [name, { data }] of command === "leave" ? here.volumes : [])
     if (plan.includes(`:${basename(name)} stays on this host`)) invariants.writes.giveUp(data);
+  if (plan.includes("The old disks become replicas"))
+    for (const id of ids.filter((one) => plan.includes(`guest ${one} from`))) setup.step?.allowJobs(id);
   if (command === "recover --keep") keepSide(setup, invocation);
   const origin = /goes back to the data that it had on (\w+)/.exec(plan)?.[1];
   if (origin) invariants.choices.announceUndo(invocation.guest, setup.sim.node(origin));
   if (command !== "failover") return;
-  const isWarned = node.isOn && plan.includes(`If ${node.name} is unreachable but still running`);
+  const isWarned = /If (.+) is unreachable but still running/
+    .exec(plan)?.[1]
+    ?.split(" or ")
+    .some((name) => setup.sim.node(name).isOn);
   for (const id of ids.filter((one) => new RegExp(`^(?:reassign|restore|start) .*${one}`, "m").test(plan))) {
     invariants.choices.announce(id, command, here.ring);
     // A warning about a node that is still running is not enough for a shared disk.

@@ -32,7 +32,7 @@ export const BY_HAND = [
   "roll back",
   "delete a guest",
 ] as const;
-export const COMMANDS = [
+const BASIC_COMMANDS = [
   "failover",
   "failover --test",
   "failover --unreplicated",
@@ -51,15 +51,28 @@ export const COMMANDS = [
   "doctor --fix",
   "follow doctor",
 ] as const;
+/** These and `UPKEEP` occur only in histories with `settings`. */
+const SETTINGS_COMMANDS = ["config set", "replicate --auto", "away", "back"] as const;
+export const COMMANDS = [...BASIC_COMMANDS, ...SETTINGS_COMMANDS] as const;
+export const UPKEEP = [
+  "kill the step",
+  "wait for a test",
+  "kill the tests",
+  "create a guest",
+  "delete a job",
+  "update the package",
+  "reinstall",
+] as const;
 const GUESTS = ["vm", "ct", "two disks", "ha", "shared", "unreplicated disk", "backup only"] as const;
 
 export type Failure = (typeof FAILURES)[number];
 export type ByHand = (typeof BY_HAND)[number];
+export type Upkeep = (typeof UPKEEP)[number];
 export type Command = (typeof COMMANDS)[number];
 
 /** The numbers select among the nodes and guests that make sense for the event at that moment. */
 export interface Event {
-  readonly kind: Failure | ByHand | Command;
+  readonly kind: Failure | ByHand | Upkeep | Command;
   readonly node: number;
   readonly other: number;
   readonly guest: number;
@@ -83,6 +96,18 @@ export interface History {
   readonly clockErrorsS?: readonly number[] | undefined;
   /** Enables the guest network. */
   readonly network?: "equal subnets" | "different subnets" | undefined;
+  /** The timer runs the step that applies the settings, and step-invariants.ts checks it. */
+  readonly settings?:
+    | {
+        readonly everyS: number;
+        readonly auto?: boolean;
+        readonly tests?: boolean;
+        /** The step has never run, as just after an update from a release without it. */
+        readonly isFresh?: boolean;
+        /** The owner names a node's site to `failover`, `failback` and `away`. */
+        readonly bySite?: boolean;
+      }
+    | undefined;
   readonly guests: readonly { readonly kind: (typeof GUESTS)[number]; readonly replicas: number }[];
   /** What an event leaves out is `USUAL`. */
   readonly events: readonly (Event["kind"] | (Pick<Event, "kind"> & Partial<Event>))[];
@@ -94,14 +119,19 @@ export function eventsOf({ events }: History): Event[] {
 
 /** The services of the guest network look at the cluster several times a second, which makes their histories slow. */
 const NETWORK_EVERY = 25;
+const SETTINGS_EVERY = 3;
 
 /** A seed names the same history for as long as this file stays the same. */
 export function historyOf(seed: number): History {
-  const [drawn] = fc.sample(history, { seed: Bun.hash.crc32(String(seed)), numRuns: 1, unbiased: true });
+  const [drawn] = fc.sample(seed % SETTINGS_EVERY === 0 ? historyWithSettings : history, {
+    seed: Bun.hash.crc32(String(seed)),
+    numRuns: 1,
+    unbiased: true,
+  });
   if (!drawn) throw new Error("fast-check has drawn no history");
   if (seed % NETWORK_EVERY !== 0) return drawn;
   // The simulated join knows no network devices.
-  const events = eventsOf(drawn).filter(({ kind }) => kind !== "up");
+  const events = eventsOf(drawn).filter(({ kind }) => kind !== "up" && kind !== "reinstall");
   return { ...drawn, events, network: seed % 2 === 0 ? "equal subnets" : "different subnets" };
 }
 
@@ -124,7 +154,7 @@ function eventOf(...kinds: readonly Event["kind"][]): fc.Arbitrary<Event> {
   });
 }
 
-const anyEvent = eventOf(...BY_HAND, ...FAILURES, ...COMMANDS);
+const anyEvent = eventOf(...BY_HAND, ...FAILURES, ...BASIC_COMMANDS);
 const failover = eventOf("failover");
 const reaction = eventOf("failover", "failover", "failover", "move by hand");
 const aftermath = [
@@ -174,13 +204,35 @@ const EPISODES: readonly (readonly [weight: number, ...events: fc.Arbitrary<Even
     eventOf("heal"),
   ],
 ];
-const episode = fc.oneof(
-  ...EPISODES.map(([weight, ...events]) => ({ weight, arbitrary: fc.tuple(...events) })),
-);
+
+const change = eventOf("config set", "config set", "create a guest", "delete a job", "replicate --auto");
+const outage = eventOf("crash", "site loses power", "site loses internet", "partition");
+const update = eventOf("update the package");
+const atOnce = (...kinds: readonly Event["kind"][]) =>
+  eventOf(...kinds).map((one) => ({ ...one, seconds: 0 }));
+const SETTINGS_EPISODES: typeof EPISODES = [
+  [6, eventOf(...SETTINGS_COMMANDS, "create a guest", "delete a job", "update the package")],
+  [2, eventOf("away"), eventOf("site loses power", "wait"), eventOf("back", "back", "create a guest")],
+  [3, atOnce("create a guest", "update the package", "boot"), eventOf("kill the step"), anyEvent],
+  [2, eventOf("create a guest"), outage, failover],
+  [2, eventOf("replicate --auto"), eventOf("delete a job", "replicate --remove")],
+  [2, atOnce("wait for a test"), fc.oneof(anyEvent, eventOf("kill the tests", "migrate", "upgrade"))],
+  [2, atOnce("wait for a test"), outage, failover],
+  [3, eventOf("site loses internet"), failover, change, change, ahead, eventOf("heal")],
+  [2, eventOf("crash"), failover, update, eventOf("boot"), update, ...aftermath],
+  [3, eventOf("crash"), failover, eventOf("remove"), eventOf("reinstall", "wait"), eventOf("up")],
+];
+
+function eventsFrom(episodes: typeof EPISODES): fc.Arbitrary<Event[]> {
+  const episode = fc.oneof(
+    ...episodes.map(([weight, ...events]) => ({ weight, arbitrary: fc.tuple(...events) })),
+  );
+  return fc.array(episode, { minLength: 1, maxLength: 4, size: "max" }).map((drawn) => drawn.flat());
+}
 
 const wrongClocks = fc.array(fc.constantFrom(0, 0, 90, -90, 7_200, -7_200), { minLength: 5, maxLength: 5 });
 
-const history: fc.Arbitrary<History> = fc.record({
+const layout = {
   nodes: fc.constantFrom(2, 2, 2, 3, 3, 3, 3, 4, 5),
   homeNodes: fc.constantFrom(1, 2, 3),
   qdevice: fc.constantFrom(undefined, "at home", "elsewhere"),
@@ -189,5 +241,19 @@ const history: fc.Arbitrary<History> = fc.record({
     fc.record({ kind: fc.constantFrom("vm", ...GUESTS), replicas: fc.constantFrom(1, 1, 1, 2, 2, 0) }),
     { minLength: 1, maxLength: 2 },
   ),
-  events: fc.array(episode, { minLength: 1, maxLength: 4, size: "max" }).map((episodes) => episodes.flat()),
+};
+
+const history: fc.Arbitrary<History> = fc.record({ ...layout, events: eventsFrom(EPISODES) });
+
+const historyWithSettings: fc.Arbitrary<History> = fc.record({
+  ...layout,
+  settings: fc.record({
+    // The real timer is slower, but would seldom meet anything in a history of a few minutes.
+    everyS: fc.constantFrom(20, 50, 50, 300),
+    auto: fc.constantFrom(true, true, false),
+    tests: fc.constantFrom(true, false, false),
+    isFresh: fc.constantFrom(true, false, false, false),
+    bySite: fc.boolean(),
+  }),
+  events: eventsFrom([...EPISODES, ...SETTINGS_EPISODES]),
 });

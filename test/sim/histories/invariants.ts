@@ -33,8 +33,10 @@ export class Invariants {
   readonly givenUp = new Set<string>();
   /** The guests of which the owner has shut down an instance, for a `recover --keep` that did not complete. */
   readonly shutDown = new Set<string>();
-  /** The guests that HA or the owner has moved without tailmox. Only for them is it enough that `doctor` sees that they are off. */
+  /** The guests that HA or the owner has moved without tailmox. For them it is enough that `doctor` sees that they are off. */
   readonly movedByProxmox = new Set<string>();
+  /** The same holds for these, because a node that boots may get their configuration back only after it has started its guests. */
+  readonly createdInOutage = new Set<string>();
   private violation: string | undefined;
   private linesRead = 0;
 
@@ -123,7 +125,10 @@ export class Invariants {
     const isGivenUp = this.givenUp.has(id);
     if (host && !second && host.db.guests.get(id)?.node === host.name)
       return isGivenUp ? undefined : this.choices.violation(id, host);
-    const expected = this.movedByProxmox.has(id) ? [...NOT_RUNNING, "guest-off"] : NOT_RUNNING;
+    const expected =
+      this.movedByProxmox.has(id) || this.createdInOutage.has(id)
+        ? [...NOT_RUNNING, "guest-off"]
+        : NOT_RUNNING;
     const isNamed = findings.some((one) => one.what.includes(id) && expected.includes(one.id));
     if (isNamed || (!host && (isGivenUp || this.shutDown.has(id)))) return undefined;
     const state = second ? "runs twice" : host ? "runs on a node that does not own it" : "is off";

@@ -1,9 +1,11 @@
 import { UserError } from "../../../src/errors.ts";
+import { PLANNED_ABSENCE_FILE } from "../../../src/pve/state/planned-absence.ts";
 import type { Work } from "../simulator.ts";
 import type { SimNode } from "../world.ts";
 import { type Invocation, workOf } from "./commands.ts";
 import { ANY, type Command, type Event, pick } from "./history.ts";
 import type { Setup } from "./setup.ts";
+import { settingOn } from "./step-invariants.ts";
 
 /** The operator gives up on a command after this long. */
 const PATIENCE_MS = 6 * 60_000;
@@ -12,7 +14,9 @@ const PATIENCE_MS = 6 * 60_000;
 export async function operate(setup: Setup, invocation: Invocation, run: Event["run"]): Promise<string> {
   const { sim, removed } = setup;
   const { command, here, node, guest } = invocation;
-  sim.log.push(`-- on ${here.name}: ${command} (${node.name}, ${guest}, ${run})`);
+  sim.log.push(
+    `-- on ${here.name}: ${command} (${[node.name, invocation.site ?? []].flat().join(" at ")}, ${guest}, ${run})`,
+  );
   const work: Work<unknown> = (cluster, ui) =>
     Promise.race([workOf(setup, invocation)(cluster, ui), sim.wait(PATIENCE_MS)]);
   const removedBefore = new Set(removed);
@@ -34,14 +38,20 @@ export async function operate(setup: Setup, invocation: Invocation, run: Event["
 }
 
 /** Chooses where a command runs, and its arguments. Most choices make sense, because refusals alone prove little. */
-export function invocationOf({ sim, ids }: Setup, command: Command, event: Event): Invocation | undefined {
+export function invocationOf(
+  { sim, ids, history }: Setup,
+  command: Command,
+  event: Event,
+): Invocation | undefined {
   const members = sim.nodes.filter(({ isStandalone }) => !isStandalone);
-  const hosts = command === "up" ? sim.nodes.slice(-1) : members;
+  const isReinstalled = (one: SimNode) => one.isStandalone && sim.log.includes(`-- reinstall ${one.name}`);
+  const hosts = command === "up" ? [sim.nodes.find(isReinstalled) ?? sim.nodes.slice(-1)].flat() : members;
   const here = prefer(
     hosts.filter(({ isOn }) => isOn),
     event.node,
     [
-      ({ island }) => island === 0,
+      // Settings are changed on both sides of a split.
+      ({ island }) => island === 0 || command === "config set",
       ({ stopped }) => !stopped.has("corosync"),
       ({ isQuorate }) => isQuorate,
       ({ running }) => command !== "failover --test" || running.size === 0,
@@ -67,10 +77,16 @@ export function invocationOf({ sim, ids }: Setup, command: Command, event: Event
     replicate: [isTarget],
     "replicate --remove": [isTarget, hasReplica],
     up: [({ isQuorate }) => isQuorate],
+    away: [(one) => one.site.id !== sim.node("pve1").site.id],
+    back: [({ name }) => here.read(PLANNED_ABSENCE_FILE)?.includes(name) === true],
     upgrade: [(one) => one !== here],
   };
   const node = prefer(members, event.other, wishes[command] ?? []);
-  return node && { command, here, node, guest };
+  if (!node) return undefined;
+  // A site cannot be failed over from one of its own nodes.
+  const isBySite = history.settings?.bySite && (command !== "failover" || node.site.id !== here.site.id);
+  const site = isBySite ? settingOn(here, `site.${command === "failback" ? "pve1" : node.name}`) : undefined;
+  return { command, here, node, guest, site, variant: event.other };
 }
 
 type Wish<T> = (one: T) => boolean;

@@ -6,9 +6,21 @@ import { simulate } from "../simulator.ts";
 import { COROSYNC_MASK, type SimNode } from "../world.ts";
 import { doByHand, runJobs } from "./by-hand.ts";
 import { cause, endFailures } from "./failures.ts";
-import { BY_HAND, COMMANDS, type Command, type Event, eventsOf, FAILURES, type History } from "./history.ts";
+import {
+  BY_HAND,
+  COMMANDS,
+  type Command,
+  type Event,
+  eventsOf,
+  FAILURES,
+  type History,
+  UPKEEP,
+} from "./history.ts";
 import { invocationOf, operate } from "./operator.ts";
+import { postponeTests } from "./settings.ts";
 import { layoutOf, type Setup, setUp } from "./setup.ts";
+import { startTimers } from "./timer.ts";
+import { doUpkeep } from "./upkeep.ts";
 
 export interface Played {
   /** The invariant that was broken. Its details follow a colon. */
@@ -23,8 +35,9 @@ export async function play(history: History): Promise<Played> {
   await simulate(layoutOf(history), async (sim) => {
     played.log = sim.log;
     const setup = await setUp(sim, history);
+    const stopTimers = history.settings && startTimers(sim, history.settings.everyS);
     await playEvents(setup, eventsOf(history), played);
-    await finish(setup, played);
+    await finish(setup, played, stopTimers);
   }).catch((error: unknown) => {
     played.failure = error instanceof Error ? error.message : String(error);
   });
@@ -40,6 +53,7 @@ async function playEvents(setup: Setup, events: readonly Event[], { outcomes }: 
     invariants.write();
     if (isAmong(FAILURES, kind)) cause(setup, kind, event);
     if (isAmong(BY_HAND, kind)) await doByHand(setup, kind, event);
+    if (isAmong(UPKEEP, kind)) await doUpkeep(setup, kind, event);
     if (isAmong(COMMANDS, kind)) {
       await running;
       const invocation = invocationOf(setup, kind, event);
@@ -66,8 +80,8 @@ function isAmong<T extends string>(kinds: readonly T[], kind: string): kind is T
 const SETTLE_MS = 10 * 60_000;
 
 /** Ends the failures, and lets tailmox and then Proxmox's replication do their work. */
-async function finish(setup: Setup, { outcomes }: Played): Promise<void> {
-  const { sim, invariants, network } = setup;
+async function finish(setup: Setup, { outcomes }: Played, stopTimers?: () => void): Promise<void> {
+  const { sim, invariants, network, step } = setup;
   const settle = async () => {
     for (let waitedMs = 0; waitedMs < SETTLE_MS && invariants.unsettled(); waitedMs += 10_000)
       await sim.wait(10_000);
@@ -81,12 +95,17 @@ async function finish(setup: Setup, { outcomes }: Played): Promise<void> {
   if (findings) await rescanAsAdvised(setup, findings);
   if (findings && setup.removed.size > 0) await replaceKeeper(setup, findings);
   await runJobs(sim);
+  stopTimers?.();
+  postponeTests(sim);
+  await step?.settle();
   // What is right now must also stay right.
   await sim.wait(30_000);
   if (!findings) await settle();
   invariants.check();
   const problem = invariants.unsettled() && invariants.unsettled(await diagnose(setup));
   if (problem) throw new Error(problem);
+  await step?.settle();
+  await step?.check(setup.ids, () => diagnose(setup));
   network?.check();
   if (network)
     outcomes.push({ what: "an offsite guest", end: network.assertReachable() ? "completed" : "none" });
@@ -115,10 +134,13 @@ async function repairMembership(setup: Setup, outcomes: Played["outcomes"]): Pro
 }
 
 /** Runs `doctor` in the cluster, and on each host that is outside it. */
-async function diagnose({ sim }: Setup): Promise<Finding[]> {
+async function diagnose({ sim, step }: Setup): Promise<Finding[]> {
   const findings: Finding[] = [];
   for (const { name } of sim.nodes.filter((node) => node.isOn && node.ring[0] === node))
-    findings.push(...(await sim.run(name, (cluster) => diagnoseCluster(cluster, 8_000))).findings);
+    findings.push(
+      ...(await sim.run(name, (cluster) => diagnoseCluster(cluster, 8_000, undefined, step !== undefined)))
+        .findings,
+    );
   sim.log.push(...findings.map(({ id, what, fix }) => `(doctor) ${id}: ${what}; fix: ${fix}`));
   return findings;
 }

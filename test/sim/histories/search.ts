@@ -53,7 +53,15 @@ export async function shrink(history: History): Promise<History> {
     if (Bun.deepEquals(simpler, shortest)) return;
     if (kindOf((await play(simpler)).failure ?? "") === kindOf(failure)) shortest = simpler;
   };
-  for (const key of ["network", "clockErrorsS", "qdevice"]) await attempt({ [key]: undefined });
+  for (const key of ["network", "clockErrorsS", "qdevice", "settings"]) await attempt({ [key]: undefined });
+  for (const simpler of [
+    { tests: false },
+    { auto: false },
+    { isFresh: false },
+    { bySite: false },
+    { everyS: 300 },
+  ])
+    await attempt({ settings: shortest.settings && { ...shortest.settings, ...simpler } });
   for (const guest of history.guests) await attempt({ guests: [guest] });
   for (const count of [4, 1, 1])
     for (let at = shortest.events.length - count; at >= 0; at -= count)

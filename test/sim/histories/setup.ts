@@ -8,12 +8,16 @@ import type { SimNode } from "../world.ts";
 import { eventsOf, type History } from "./history.ts";
 import { Invariants } from "./invariants.ts";
 import { NetworkInvariants } from "./network-invariants.ts";
+import { prepareSettings } from "./settings.ts";
+import { StepInvariants } from "./step-invariants.ts";
 
 /** The cluster on which a history is played. */
 export interface Setup {
   readonly sim: Simulator;
   readonly history: History;
-  readonly ids: readonly string[];
+  /** It grows when the owner creates a guest. */
+  readonly ids: string[];
+  readonly step: StepInvariants | undefined;
   readonly invariants: Invariants;
   readonly network: NetworkInvariants | undefined;
   /** `remove` is permanent, so these nodes never boot again. */
@@ -47,7 +51,9 @@ export async function setUp(sim: Simulator, history: History): Promise<Setup> {
   const ids = guests.map((_, index) => String(100 + index));
   for (const [index, guest] of guests.entries()) await addGuest(sim, String(100 + index), guest);
   const network = history.network && (await enableNetwork(sim, ids));
-  return { sim, history, ids, network, invariants: new Invariants(sim, ids), removed: new Set() };
+  const step = history.settings && new StepInvariants(sim);
+  if (history.settings) await prepareSettings(sim, history.settings);
+  return { sim, history, ids, step, network, invariants: new Invariants(sim, ids), removed: new Set() };
 }
 
 async function enableNetwork(sim: Simulator, ids: readonly string[]): Promise<NetworkInvariants> {

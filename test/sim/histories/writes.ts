@@ -36,6 +36,16 @@ export class Writes {
     }
   }
 
+  /** Erases the disks of a removed node. The owner gave up what is not safe elsewhere when removing it. */
+  eraseDisks(node: SimNode): void {
+    const erased = [...node.volumes.values()].flatMap(contentOf);
+    node.volumes.clear();
+    const inUse = new Set(
+      this.sim.nodes.flatMap(({ running }) => [...running.values()].flat().flatMap(({ data }) => data)),
+    );
+    this.giveUp(erased.filter((write) => !inUse.has(write)));
+  }
+
   /** Returns a write that exists nowhere. */
   destroyed(): string | undefined {
     return this.missingFrom((_node, _name, volume) => contentOf(volume));

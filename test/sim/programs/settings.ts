@@ -21,6 +21,10 @@ export async function applyInTurn<T>(node: SimNode, process: Process, work: () =
   }
 }
 
+export function isApplying(node: SimNode, process: Process): boolean {
+  return node.remember(settingsLock).holder === process;
+}
+
 /** A command waits for such a run as `changeHere` does. */
 export function untilApplied<T>(node: SimNode, work: () => Promise<T>): Promise<T> {
   const isIdle = () => !node.remember(settingsLock).holder?.isAlive;

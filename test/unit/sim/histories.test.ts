@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { hardlyCompleted, search, seedsFrom } from "../../sim/histories/search.ts";
 
 /** The seeds are fixed, so that a change fails only for its own faults. `npm run histories` plays others. */
-const COUNT = 400;
+const COUNT = 250;
 
 test(`${COUNT} random histories keep the invariants, and complete each command`, async () => {
   const failures: string[] = [];

@@ -1,0 +1,183 @@
+import type { Finding } from "../../../src/health/finding.ts";
+import { usableState } from "../../../src/host/state-file.ts";
+import { isOn } from "../../../src/pve/files/section-file.ts";
+import { jobsOf as parseJobs } from "../../../src/pve/replication/jobs.ts";
+import { parseSettings } from "../../../src/pve/settings/settings.ts";
+import { CONFLICTS_STATE } from "../../../src/pve/state/conflicts.ts";
+import { QUEUE_FILE } from "../../../src/pve/state/initial-syncs.ts";
+import { REPLICAS_STATE } from "../../../src/pve/state/replicas.ts";
+import { TEST_UNIT, TESTS_STATE } from "../../../src/pve/state/scheduled-tests.ts";
+import { SETTINGS_STATE } from "../../../src/pve/state/settings.ts";
+import { jobsOf } from "../programs/replication.ts";
+import { isApplying } from "../programs/settings.ts";
+import { POOL } from "../programs/zfs.ts";
+import type { Simulator } from "../simulator.ts";
+import type { SimNode, Volume } from "../world.ts";
+import { runStep } from "./timer.ts";
+import { OUTDATED } from "./upkeep.ts";
+
+const FORBIDDEN =
+  /corosync\.conf|: (?:pvecm|corosync-|stop-stray|pvesm free|pvesr delete|ha-manager (?:set|migrate|relocate))|systemctl (?:stop|restart|kill) .*(?:corosync|pve-cluster)|(?:qm|pct) (?:stop|shutdown|reboot|destroy|migrate)|zfs (?:destroy|rollback|rec|rename|release)/;
+const CLONE = /\b9999995\d\d\b/;
+
+/**
+ * What must hold for the step that applies the settings.
+ *
+ * 1. It never edits corosync.conf, changes votes, stops a guest, or destroys or overwrites a volume. A scheduled test does
+ *    so only to its clone, which is gone in the end, and it reports no failure for a guest that would boot.
+ * 2. Once the failures have ended it settles: no part fails, no file is outdated, and another run changes nothing.
+ * 3. With automatic replication, each guest then has a replica at another site, or a finding says why not.
+ * 4. A job that the owner has removed stays removed.
+ * 5. A setting has a value that the owner gave it and has not replaced, even if that was on one side of a split.
+ */
+export class StepInvariants {
+  private changes: string[] = [];
+  private readonly planted = new Map<Volume, readonly [SimNode, string]>();
+  /** The pairs of nodes between which the owner has removed a job, by guest. */
+  private readonly removedJobs = new Map<string, string[]>();
+  private readonly values = new Map<string, Set<string | undefined>>();
+
+  constructor(private readonly sim: Simulator) {
+    sim.onChange = (line, node, process) => {
+      const isTest = node.units.get(TEST_UNIT)?.process === process;
+      if (!isApplying(node, process) && (!isTest || CLONE.test(line))) return;
+      this.changes.push(line);
+      if (FORBIDDEN.test(line)) sim.defects.push(new Error(`the step has made a forbidden change: ${line}`));
+    };
+  }
+
+  /** Somebody else's volume, which has the name that a replica would get. */
+  plantVolume(node: SimNode, name: string): void {
+    const volume = { data: [FOREIGN], snapshots: [] };
+    node.volumes.set(name, volume);
+    this.planted.set(volume, [node, name]);
+  }
+
+  forgetNode(node: SimNode): void {
+    for (const [volume, [on]] of this.planted) if (on === node) this.planted.delete(volume);
+  }
+
+  /** Call this before the owner removes a job, and the returned function afterwards. */
+  watchRemoval(node: SimNode, id: string): () => void {
+    const before = pairsOf(node, id);
+    return () => {
+      // tailmox cannot know of a job that was deleted before the step first ran in the cluster.
+      if (node.read(REPLICAS_STATE.path) === undefined) return;
+      const gone = before.filter((pair) => !pairsOf(node, id).includes(pair));
+      this.removedJobs.set(id, [...(this.removedJobs.get(id) ?? []), ...gone]);
+    };
+  }
+
+  /** The owner has accepted a plan that creates a job for this guest. */
+  allowJobs(id: string): void {
+    if (this.removedJobs.has(id)) this.removedJobs.set(id, []);
+  }
+
+  /** Call this before the owner changes a setting, and the returned function once that has succeeded. */
+  watchSetting(node: SimNode, key: string, value: string | undefined): () => void {
+    const before = settingOn(node, key);
+    const allowed = (this.values.get(key) ?? new Set([before])).add(value);
+    this.values.set(key, allowed);
+    return () => void (before === value || allowed.delete(before));
+  }
+
+  /** Runs the step on all nodes until it has nothing left to do. */
+  async settle(): Promise<void> {
+    const { sim } = this;
+    for (let round = 1; ; round++) {
+      this.changes = [];
+      const reports = (
+        await Promise.all(sim.nodes.filter((node) => node.isOn).map((node) => runStep(sim, node)))
+      ).flat();
+      const [change] = this.changes.toReversed();
+      const failed = reports.find(({ error }) => error);
+      const isBusy = sim.nodes.some(
+        ({ units, files, isOn }) => units.has(TEST_UNIT) || (isOn && files.has(QUEUE_FILE)),
+      );
+      if (round === MOST_ROUNDS && failed)
+        throw new Error(`the part ${failed.id} keeps failing: ${failed.error?.what}`);
+      if (round === MOST_ROUNDS && change) throw new Error(`the step does not settle: ${change}`);
+      if (round === MOST_ROUNDS || !(change || failed || isBusy)) return;
+      await sim.wait(isBusy ? 20_000 : 4_000);
+    }
+  }
+
+  /** Throws what is wrong in the end. `diagnose` is slow, so it is called only for a guest that lacks a replica. */
+  async check(ids: readonly string[], diagnose: () => Promise<readonly Finding[]>): Promise<void> {
+    const members = this.sim.nodes.filter(({ canWrite, isStandalone }) => canWrite && !isStandalone);
+    const problem = this.overwritten() ?? members.map((node) => this.problemOn(node)).find(Boolean);
+    if (problem) throw new Error(problem);
+    const lacking = ids.filter(
+      (id) => !this.removedJobs.has(id) && members.some((node) => lacksReplica(node, id)),
+    );
+    const findings = lacking.length > 0 ? await diagnose() : [];
+    const silent = lacking.find(
+      (id) => !findings.some((one) => EXPLANATIONS.includes(one.id) && one.what.includes(id)),
+    );
+    if (silent)
+      throw new Error(
+        `guest ${silent} has no replica offsite, and doctor does not say so: it finds ${findings.map(({ id }) => id).join(", ")}`,
+      );
+  }
+
+  private overwritten(): string | undefined {
+    for (const [volume, [node, name]] of this.planted)
+      if (![...node.volumes.values()].includes(volume) || volume.data[0] !== FOREIGN)
+        return `somebody else's volume has been overwritten: ${name} on ${node.name}`;
+    return undefined;
+  }
+
+  private problemOn(node: SimNode): string | undefined {
+    const outdated = [...node.files].find(([, text]) => text.endsWith(OUTDATED));
+    if (outdated) return `a file stays outdated: ${outdated[0]} on ${node.name}`;
+    const own = [...node.db.guests].flatMap(([id, guest]) => (guest.node === node.name ? id : []));
+    const clone = [...own, ...node.volumes.keys(), ...node.running.keys()].find((name) => CLONE.test(name));
+    if (clone) return `a scheduled test has left its clone: ${clone} on ${node.name}`;
+    const failed = usableState(TESTS_STATE, node.read(TESTS_STATE.path))?.testResults.find(
+      ({ outcome }) => outcome === "failed",
+    );
+    if (failed) return `a scheduled test has failed: ${failed.message}`;
+    for (const [id, pairs] of this.removedJobs)
+      if (pairsOf(node, id).some((pair) => pairs.includes(pair)))
+        return `the removed job of guest ${id} is back`;
+    for (const [key, allowed] of this.values)
+      if (
+        !allowed.has(settingOn(node, key)) &&
+        !node.read(CONFLICTS_STATE.path)?.includes("tailmox-settings")
+      )
+        return `a change of a setting has been lost: ${key} is ${settingOn(node, key)}`;
+    return undefined;
+  }
+}
+
+const FOREIGN = "somebody else's data";
+const MOST_ROUNDS = 10;
+
+/** The findings that say that a guest has no usable replica. */
+const EXPLANATIONS = ["not-replicated", "protection-lost", "replication-disabled", "guest-cannot-start"];
+
+export function settingOn({ db }: SimNode, key: string): string | undefined {
+  return parseSettings(db.files.get(SETTINGS_STATE.path)).texts.get(key);
+}
+
+/** A job reverses when its guest moves, so its two nodes are sorted. */
+function pairsOf({ db }: SimNode, id: string): string[] {
+  const homes = new Map([[id, db.guests.get(id)?.node ?? ""]]);
+  return parseJobs({ jobs: jobsOf(db, id), homes }).map(({ source, target }) =>
+    [source, target].sort().join(),
+  );
+}
+
+/** It goes by where the nodes really are, and not by the sites that tailmox has detected. */
+function lacksReplica(node: SimNode, id: string): boolean {
+  const guest = node.db.guests.get(id);
+  if (settingOn(node, "replicate-auto") !== "on" || guest?.node !== node.name) return false;
+  const config = node.read(guest.path) ?? "";
+  const disk = /^(?:scsi0|rootfs): local-zfs:([\w-]+)/m.exec(config)?.[1];
+  const hasReplica = (other: SimNode) =>
+    other.site.id !== node.site.id &&
+    pairsOf(node, id).some((pair) => pair.includes(other.name)) &&
+    other.volumes.get(`${POOL}/${disk}`)?.snapshots.length;
+  const isPaused = jobsOf(node.db, id).every((job) => isOn(job, "disable"));
+  return !config.includes("scsi0: shared:") && (isPaused || !node.ring.some(hasReplica));
+}
