@@ -4,6 +4,7 @@ import type { Reader } from "../../host/host.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { placeGuests } from "../../pve/guests/assess.ts";
 import { type GuestSetup, isMeantToRun, readSetup } from "../../pve/guests/guest.ts";
+import { siteOf } from "../../pve/sites/sites.ts";
 import { onlineNodes } from "../../pve/split/online.ts";
 import { backingOf, servingGuests } from "../../pve/storages/locate.ts";
 import { withNewSightings } from "../../pve/storages/observe.ts";
@@ -23,7 +24,7 @@ export async function readTestSurvey(
   const guests = await Promise.all([...servers].map((id) => readSetup(config, id)));
   const outage = {
     lost: new Set(nodes),
-    lostSite: nodes.includes(name) ? undefined : name.toLowerCase(),
+    lostSite: nodes.includes(name) ? undefined : siteOf(facts.settings, nodes[0] ?? ""),
     guests,
   };
   // The failover would start a server even if this test is only about another guest.

@@ -3,6 +3,7 @@
 import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import { readClusterFacts } from "../guests/cluster-facts.ts";
+import { isShared } from "../guests/storage.ts";
 import { STORAGE_SERVER } from "../settings/keys.ts";
 import type { Part } from "../settings/part.ts";
 import { STORAGES_STATE } from "../state/storages.ts";
@@ -34,9 +35,16 @@ export const storagesPart: Part = {
   },
   async preview({ cluster, settings }, before) {
     const [{ storages, homes, members }, sites] = await Promise.all([cluster.config(), cluster.sites()]);
-    return storages.flatMap(({ id }) => {
+    return storages.flatMap((storage) => {
+      const { id } = storage;
       const name = settings.peek(serverSetting(id));
       if (name === undefined || name === before.peek(serverSetting(id))) return [];
+      if (!isShared(storage) && (storage.type !== "dir" || id === "local")) {
+        throw new UserError("E_USAGE", `the storage ${id} has no server`, {
+          likely: "each node has it on its own disks",
+          fix: "name a shared storage, or a directory on which a share is mounted",
+        });
+      }
       const names = [...members.keys(), ...sites.all.map((site) => site.name)];
       if (homes.has(name) || names.some((one) => sameName(one, name))) return [];
       if (!/^\d+$/.test(name))

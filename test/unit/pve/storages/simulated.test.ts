@@ -1,11 +1,15 @@
 import { expect, test } from "bun:test";
+import { runTest } from "../../../../src/commands/failover.ts";
 import { listReplicas } from "../../../../src/guests/replication/list.ts";
+import { STORAGE_SERVER } from "../../../../src/pve/settings/keys.ts";
+import { serverSetting } from "../../../../src/pve/storages/locate.ts";
+import { changeSetting } from "../../../../src/settings/change.ts";
 import { macOf } from "../../../sim/cards.ts";
 import { addBackupStorage, addThinGuest, backUp } from "../../../sim/programs/backups.ts";
 import { serveStorage } from "../../../sim/programs/network-storages.ts";
 import { type GuestSpec, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { LAYOUT, rehearse, said } from "../../guests/failover/backed-up.ts";
-import { failing, failover, user } from "../../guests/failover/on-simulator.ts";
+import { errorOf, failing, failover, OPTIONS, user } from "../../guests/failover/on-simulator.ts";
 
 const address = "192.168.1.60";
 const STORAGES = "/etc/pve/storage.cfg";
@@ -107,4 +111,24 @@ test("a NAS keeps its site while it is off, although a guest at another site has
     expect(done).toMatchObject([{ done: [] }, { done: [] }]);
     const { all } = await sim.run("pve2", (cluster) => cluster.sites());
     expect(all.map(({ storages }) => storages)).toEqual([["vault"], []]);
+  }));
+
+test("the owner names the site of a server that cannot be located, and a test of that site then fails", () =>
+  simulate(TWO_SITES, async (sim) => {
+    addBackupStorage(sim);
+    await addThinGuest(sim, "101");
+    backUp(sim, "101");
+    const set = (id: string, value: string) =>
+      sim.run("pve2", (cluster, ui) =>
+        changeSetting(cluster, { setting: serverSetting(id), declared: STORAGE_SERVER }, value, OPTIONS, ui),
+      );
+    expect((await protection(sim))?.remarks.join()).toContain("tailmox config set served-by.vault SITE");
+    expect(await errorOf(set("vault", "999"))).toMatchObject({ code: "E_COPY_GUEST" });
+    expect(await errorOf(set("local-zfs", "home"))).toMatchObject({ code: "E_USAGE" });
+    await set("vault", "home");
+    expect((await protection(sim))?.remarks.join()).toContain("at the same site as pve1");
+    await sim.run("pve2", (cluster, ui) =>
+      runTest(cluster, { ...OPTIONS, node: "home", waitMs: 60_000 }, ui),
+    );
+    expect(said(sim)).toContain("its backup is on vault, which is at site home");
   }));
