@@ -8,6 +8,7 @@ import { runOk } from "../../scripts/run-ok.ts";
 import { poll } from "../../src/host/run.ts";
 import { describeLab } from "../lab-only.ts";
 import { type Fixture, startFixture } from "./fixture.ts";
+import { until } from "./lan-house.ts";
 import { expectPromptStops } from "./stopping.ts";
 
 const HOSTS = ["pve1", "pve2"] as const;
@@ -74,6 +75,7 @@ describeLab("the package", () => {
       (await fixture.sh("pve1", `systemctl show -P MainPID ${UNITS.join(" ")}`)).split("\n").filter(Boolean);
     const before = await started();
     await fixture.sh("pve1", install("1.0.1"));
+    await until(fixture, "pve1", "systemctl show -P ActiveState tailmox-config | grep -x inactive");
     const after = await started();
     expect(before).not.toContain("0");
     expect(UNITS.filter((_, place) => before[place] !== after[place])).toEqual(["tailmox-monitor"]);

@@ -8,6 +8,7 @@ import { hostChanges } from "../../scripts/host-changes.ts";
 import { runOk } from "../../scripts/run-ok.ts";
 import { FILES } from "../../src/pve/state/registry.ts";
 import { PERMANENT_UNITS, TEMPORARY_UNITS } from "../../src/pve/state/units.ts";
+import { PARTS } from "../../src/settings/parts.ts";
 import { type Features, formatNeed, type Need, needsOf } from "../../src/tailnet/policy/needs.ts";
 
 const read = (file: string) => readFile(join(projectDir, file), "utf8");
@@ -121,6 +122,17 @@ describe("docs/host-changes.md", async () => {
     expect(stems).toContain("tailmox-house");
     expect(stems.filter((stem) => !code.includes(stem))).toEqual([]);
   });
+});
+
+test("every permanent unit and script names the part that updates it", () => {
+  const scripts = FILES.filter(({ names }) =>
+    names.some((name) => /\.(?:sh|pl)$|^\/etc\/systemd\//.test(name)),
+  );
+  const named = [...FILES, ...TEMPORARY_UNITS].filter(({ part }) => part !== undefined);
+  const orphans = [...PERMANENT_UNITS, ...scripts, ...named].filter(
+    ({ part }) => !PARTS.some(({ id }) => id === part),
+  );
+  expect(orphans.flatMap(({ names }) => names)).toEqual([]);
 });
 
 test("packaging/postrm deletes exactly the files that the registry gives to apt purge", async () => {

@@ -7,6 +7,8 @@ export interface Installed {
    * /etc/pve are cluster-wide, and all others belong to one node.
    */
   readonly names: readonly string[];
+  /** The ID of the part that brings it to the installed release. Every permanent unit and script needs one. */
+  readonly part?: string;
   /** This and the next two fields are Markdown for the manual. */
   readonly purpose: string;
   readonly createdBy: string;

@@ -268,6 +268,7 @@ export const FILES: readonly Installed[] = [
   },
   {
     names: ["/etc/tailmox/house", "/var/lib/tailmox/house.sh"],
+    part: "corosync",
     purpose: "The addresses and the script of the LAN fallback",
     createdBy: "`up`",
     removedBy: "`up --to-lan`",
@@ -295,6 +296,7 @@ export const FILES: readonly Installed[] = [
   },
   {
     names: ["/var/lib/tailmox/monitor-reader.sh"],
+    part: "monitor-files",
     purpose: "The script that collects the status",
     createdBy: "`monitor on`",
     removedBy: "`monitor off`",
@@ -304,6 +306,7 @@ export const FILES: readonly Installed[] = [
   },
   {
     names: ["/var/lib/tailmox/protect.sh", "/var/lib/tailmox/replicated"],
+    part: "protection",
     purpose: "The script that takes ZFS holds, and its list of pools and guests",
     createdBy: "With `tailmox-protect.service`",
     undo: "step",
@@ -312,6 +315,7 @@ export const FILES: readonly Installed[] = [
   },
   {
     names: ["/var/lib/tailmox/periods.pl", "/var/lib/tailmox/periods", "/etc/pve/priv/tailmox-period-ID"],
+    part: "protection",
     purpose:
       "A script, the root-only copies of `/etc/pve` that it keeps while nodes are missing, and the marks that show whether those changes have survived",
     createdBy: "With `tailmox-protect.service`",
@@ -322,6 +326,7 @@ export const FILES: readonly Installed[] = [
   },
   {
     names: ["/var/lib/tailmox/bandwidth.sh"],
+    part: "traffic-shaping",
     purpose: "The traffic shaping script",
     createdBy: "`bandwidth apply`",
     removedBy: "`bandwidth undo`",
@@ -484,6 +489,7 @@ export const FILES: readonly Installed[] = [
       "/etc/systemd/system/corosync.service.d/tailmox.conf",
       "/etc/systemd/system/corosync.service.d/tailmox-newest-conf",
     ],
+    part: "corosync",
     purpose: "[The corosync drop-in](#the-corosync-drop-in) and its script",
     createdBy: "`up`",
     removedBy: "`up --to-lan`",

@@ -4,6 +4,7 @@ import type { Installed } from "./installed.ts";
 export const PERMANENT_UNITS: readonly Installed[] = [
   {
     names: ["tailmox-config.timer", "tailmox-config.service"],
+    part: "protection",
     purpose:
       "Make the node match the cluster's [settings](settings.md) and the installed release, after a boot and every 5 minutes.",
     createdBy: "With `tailmox-protect.service`, and by an update on a host that has any of these units",
@@ -12,6 +13,7 @@ export const PERMANENT_UNITS: readonly Installed[] = [
   },
   {
     names: ["tailmox-protect.service"],
+    part: "protection",
     purpose:
       "Puts ZFS holds on replicated volumes at boot, after a loss of quorum and after a failover. It starts before sshd. It also keeps copies of `/etc/pve` while nodes are missing.",
     createdBy: "`up`, `replicate`, `failover` and `tailmox-config.service`",
@@ -20,6 +22,7 @@ export const PERMANENT_UNITS: readonly Installed[] = [
   },
   {
     names: ["tailmox-compare.service"],
+    part: "protection",
     purpose:
       "Puts back the changes to `/etc/pve` that a split has discarded, compares held volumes with each guest's current node, and releases the holds. It runs only while it has such work, and it stops a guest that also runs on its current node.",
     createdBy: "The same commands",
@@ -28,6 +31,7 @@ export const PERMANENT_UNITS: readonly Installed[] = [
   },
   {
     names: ["tailmox-snippets.timer", "tailmox-snippets.service"],
+    part: "snippets",
     purpose: "Copy changed hookscripts and cloud-init snippets to the nodes with replicas, every 15 minutes.",
     createdBy: "Earlier releases",
     removedBy: "`tailmox-config.service`, which does their work",
@@ -35,6 +39,7 @@ export const PERMANENT_UNITS: readonly Installed[] = [
   },
   {
     names: ["tailmox-house.service"],
+    part: "corosync",
     purpose:
       "Provides the [LAN fallback](how-it-works.md#when-a-site-loses-its-internet-connection) by temporarily adding the LAN as link 1 to the local `corosync.conf`.",
     createdBy: "`up`, on nodes behind the same router",
@@ -43,6 +48,7 @@ export const PERMANENT_UNITS: readonly Installed[] = [
   },
   {
     names: ["tailmox-bandwidth.service", "tailmox-bandwidth.path"],
+    part: "traffic-shaping",
     purpose: "Apply traffic shaping whenever tailscaled starts or `corosync.conf` changes.",
     createdBy: "`bandwidth apply`, on all nodes",
     removedBy: "`bandwidth undo`",
@@ -50,6 +56,7 @@ export const PERMANENT_UNITS: readonly Installed[] = [
   },
   {
     names: ["tailmox-network.service", "tailmox-network-boot.service"],
+    part: "network-service",
     purpose:
       "Keeps the isolated bridges, gateways, proxies and routes with which guests keep their addresses at other sites. Both start before the guests. The second waits for quorum, and corrects the bridges of guests whose move was interrupted.",
     createdBy: "`network enable`, on all nodes",
@@ -60,6 +67,7 @@ export const PERMANENT_UNITS: readonly Installed[] = [
   },
   {
     names: ["tailmox-monitor.service"],
+    part: "monitor-files",
     purpose: "Serves the dashboard and sends alerts, as an unprivileged user.",
     createdBy: "`monitor on`",
     removedBy: "`monitor off`",
@@ -69,6 +77,7 @@ export const PERMANENT_UNITS: readonly Installed[] = [
   },
   {
     names: ["tailmox-monitor-reader.service"],
+    part: "monitor-files",
     purpose: "Collects the node's status for the monitor, as root.",
     createdBy: "`monitor on`",
     removedBy: "`monitor off`",
@@ -78,6 +87,7 @@ export const PERMANENT_UNITS: readonly Installed[] = [
   },
   {
     names: ["tailmox-certificate.timer", "tailmox-certificate.service", "tailmox-certificate-set.service"],
+    part: "certificate",
     purpose: "Renew the web interface's certificate and restart pveproxy with it.",
     createdBy: "`up --web cert`",
     undo: "step",
@@ -101,9 +111,15 @@ export const TEMPORARY_UNITS: readonly Installed[] = [
     purpose: "Arms HA again after 10 minutes if tailmox disarmed it and was interrupted.",
     createdBy: "Commands that change corosync while HA is in use",
   },
-  { names: ["tailmox-copy.service"], purpose: "Sends initial syncs.", createdBy: "`replicate`, `migrate`" },
+  {
+    names: ["tailmox-copy.service"],
+    part: "services",
+    purpose: "Sends initial syncs.",
+    createdBy: "`replicate`, `migrate`",
+  },
   {
     names: ["tailmox-takeover.service"],
+    part: "services",
     purpose: "Waits for a failed node and saves its unreplicated changes.",
     createdBy: "`failover`, `tailmox-compare.service`",
   },

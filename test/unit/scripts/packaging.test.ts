@@ -1,0 +1,37 @@
+import { expect, test } from "bun:test";
+import { runScript, type Setup } from "./sandbox.ts";
+
+const TIMER = {
+  "etc/systemd/system/tailmox-config.timer": "",
+  "etc/systemd/system/tailmox-config.service": "",
+};
+
+const runInRoot = (script: string, action: string, setup: Setup) =>
+  runScript(`../packaging/${script}`, [action], { ...setup, prelude: "DPKG_ROOT=$PWD\n" });
+
+test.each(["configure", "abort-remove"])("postinst %s succeeds even if tailmox hangs", (action) => {
+  const setup = { files: { "run/systemd/system/unit": "" }, programs: { timeout: "exit 124" } };
+  expect(runScript("../packaging/postinst", [action], setup)).toMatchObject({
+    status: 0,
+    stdout: expect.stringContaining("run: tailmox config apply"),
+    calls: [expect.stringContaining("config apply --updated")],
+  });
+});
+
+test("prerm stops the timer and its service before it removes the protection", () => {
+  const { calls, files } = runInRoot("prerm", "remove", {
+    files: { ...TIMER, "var/lib/tailmox/protect.sh": "" },
+    programs: { systemctl: "", sh: "" },
+  });
+  expect(calls.join()).toMatch(/--now tailmox-config.timer.*stop tailmox-config.service.*protect.sh remove/);
+  expect(Object.keys(files).join()).not.toContain("tailmox-config");
+});
+
+test.each([
+  ["echo E_USAGE >&2; exit 2", {}],
+  ["exit 0", TIMER],
+  ["exit 124", TIMER],
+])("postrm removes the timer only for a release that does not know its command: %s", (timeout, files) => {
+  const result = runInRoot("postrm", "upgrade", { files: TIMER, programs: { systemctl: "", timeout } });
+  expect([result.status, result.files]).toEqual([0, files]);
+});
