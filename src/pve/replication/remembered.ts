@@ -137,7 +137,7 @@ export function hasNoReplicaTag(guest: Pick<GuestSetup, "settings">): boolean {
 }
 
 /** Proxmox accepts semicolons, commas and spaces between tags. */
-export function tagsOf({ settings }: Pick<GuestSetup, "settings">): string[] {
+function tagsOf({ settings }: Pick<GuestSetup, "settings">): string[] {
   return settings.get("tags")?.match(/[^;,\s]+/g) ?? [];
 }
 

@@ -83,7 +83,8 @@ export const FILES: readonly Installed[] = [
   },
   {
     names: ["/etc/pve/tailmox-replicas.json"],
-    purpose: "The replication jobs that each guest has and had, with their schedules and rates",
+    purpose:
+      "The replication jobs that each guest has and had, so that they can be restored unless it has the tag `tailmox-no-replica`",
     createdBy: "`replicate`, `remove`, `leave` and `tailmox-config.service`",
     leave: "delete",
     undo: "delete",

@@ -73,7 +73,7 @@ function loss(view: ClusterView, one: Surveyed, job: LostJob, errors: readonly U
     level: isExposed ? "danger" : "advice",
     what,
     why: obstacle === undefined ? consequence : `${consequence} It cannot be restored yet: ${obstacle}.`,
-    fix: `${errors.length > 0 ? fixesOf(errors) : restore.join(". Or ")}. To accept the loss: tailmox replicate --remove --keep VMID ${job.target}`,
+    fix: `${errors.length > 0 ? fixesOf(errors) : restore.join(". Or ")}. To accept the loss, which deletes nothing: tailmox replicate --remove --keep VMID ${job.target}`,
   };
 }
 
