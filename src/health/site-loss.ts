@@ -19,14 +19,14 @@ export interface GuestFacts extends GuestConfigs, Pick<AssessOptions, "backups">
   readonly nodes: readonly NodeFacts[];
 }
 
-export interface SiteFacts {
+interface SiteFacts {
   readonly sites: Sites;
   readonly absent?: Absent;
   /** It is undefined if the guests could not be read. */
   readonly guests: GuestFacts | undefined;
 }
 
-export interface SiteLoss {
+interface SiteLoss {
   readonly quorum: QuorumVerdict;
   /** The guests of the site, which compete for the remaining nodes. */
   readonly guests: readonly GuestProtection[] | undefined;

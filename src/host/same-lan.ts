@@ -3,7 +3,7 @@
  * migration of a router ask here. The guest network needs the answer for every bridge and VLAN, and surveys them itself.
  */
 
-export interface LanPosition {
+interface LanPosition {
   /** The MAC address of the host's router, in lower case. */
   readonly router: string | null | undefined;
   /** Such as 192.168.1.0/24, which many sites use. */

@@ -72,7 +72,7 @@ interface RecoveryPoint {
 }
 
 /** The `result` of `tailmox replicate --json`. */
-export interface ReplicaList {
+interface ReplicaList {
   readonly guests: GuestRow[];
   readonly sites: SitesReport;
 }

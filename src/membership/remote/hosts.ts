@@ -153,7 +153,8 @@ export function runOn(
 ): RemoteRun {
   const { authKey, upMs, site, targets } = controller.options;
   const isNew = flags.includes("--create") || flags.includes("--join");
-  const all = [...flags, ...siteFlagFor(site, name, isNew || targets.length === 1)];
+  const all =
+    site === undefined ? flags : [...flags, ...siteFlagFor(site, name, isNew || targets.length === 1)];
   const visit: RemoteRun["visit"] = (message, url) =>
     controller.ui.progress.visit(`${name}: ${message}`, url);
   return { flags: all, authKey, timeoutMs: upMs, onProgress: phase.update, visit };

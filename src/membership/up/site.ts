@@ -97,8 +97,8 @@ export function assertSiteHosts(flag: string | undefined, hosts: readonly { read
  * The option for one host of `up HOST...`. A plain name is not for a node that is only listed so that the other hosts
  * join its cluster.
  */
-export function siteFlagFor(flag: string | undefined, host: string, takesPlainName: boolean): string[] {
+export function siteFlagFor(flag: string, host: string, takesPlainName: boolean): string[] {
   const plain = takesPlainName ? flag : undefined;
-  const name = flag?.includes("=") ? new Map(pairsIn(flag)).get(host.toLowerCase()) : plain;
+  const name = flag.includes("=") ? new Map(pairsIn(flag)).get(host.toLowerCase()) : plain;
   return name === undefined ? [] : [`--site=${name}`];
 }

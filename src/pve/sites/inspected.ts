@@ -9,7 +9,7 @@ import { type Sites, siteOf, sitesOf } from "./sites.ts";
  * Returns the settings without the secrets, or undefined if no node could read them. A node without quorum may have an
  * outdated copy, so a quorate one is preferred.
  */
-export function inspectedSettings({ members }: InspectedCluster): Settings | undefined {
+function inspectedSettings({ members }: InspectedCluster): Settings | undefined {
   const rank = ({ quorum, here }: InspectedNode) => (quorum?.quorate ? 2 : 0) + Number(here);
   return members.toSorted((a, b) => rank(b) - rank(a)).find(({ settings }) => settings)?.settings;
 }

@@ -13,7 +13,7 @@ import type { Part, PartContext } from "../settings/part.ts";
 import { forNode, type Setting, type Settings, writeSettings } from "../settings/settings.ts";
 import { writeState } from "../state/access.ts";
 import { QDEVICE_RECORD } from "../state/qdevice.ts";
-import { SITE_DETECTION_STATE } from "../state/site-detection.ts";
+import { SITE_DETECTION_STATE } from "../state/settings.ts";
 import { detectSites, QDEVICE } from "./detect.ts";
 import { formatLayout, majorityWarnings } from "./layout.ts";
 import { assertNoNodeName } from "./names.ts";

@@ -25,3 +25,21 @@ export const SECRETS_STATE: StateFile<StoredSettings> = {
   records: "the cluster's secret settings, such as webhook URLs",
   fix: `correct the file, or give up these settings and enter them again with tailmox config set: rm ${SECRETS_FILE}`,
 };
+
+const attemptJson = z.object({
+  /** The sites and the online nodes afterwards. Any change is a reason to measure again. */
+  situation: z.string(),
+  atMs: z.number(),
+  /** How many attempts in a row have ended in this situation. */
+  count: z.number(),
+});
+
+const DETECTION_FILE = "/run/tailmox-sites.json";
+
+/** It keeps the timer from probing all nodes every few minutes for a site that cannot be detected. */
+export const SITE_DETECTION_STATE: StateFile<z.infer<typeof attemptJson>> = {
+  path: DETECTION_FILE,
+  schema: attemptJson,
+  records: "the last detection that left a site unknown",
+  fix: `rm ${DETECTION_FILE}`,
+};
