@@ -37,7 +37,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/faults-on-member": 1900,
   "scenarios/first-month": 250,
   "scenarios/foreign-clusters": 290,
-  "scenarios/guest-network": 330,
+  "scenarios/guest-network": 530,
   "scenarios/guest-network-failover": 390,
   "scenarios/hanging-pve": 540,
   "scenarios/heartbeat": 500,

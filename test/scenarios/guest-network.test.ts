@@ -1,8 +1,10 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
+import { setLink } from "../../lab/fabric/relay-control.ts";
 import { PUBLIC_SERVER } from "../../lab/lan/plan.ts";
 import scenario from "../../lab/scenarios/lans.ts";
+import { poll } from "../../src/host/run.ts";
 import { describeLab } from "../lab-only.ts";
-import type { Fixture } from "./fixture.ts";
+import { type Fixture, startFixture } from "./fixture.ts";
 import {
   answerAt,
   applyPolicy,
@@ -242,4 +244,38 @@ describeLab("guests keep their addresses when they migrate", () => {
     else await untilReaches(guest, PUBLIC_SERVER.address, "server");
     await expectIsolated(lab, guest, { node: "pve2", mac: macOf(id), others: ["pve1"] });
   }
+});
+
+describeLab("a node that joins later", () => {
+  let lab: Fixture;
+
+  beforeAll(async () => {
+    const third = { name: "pve3", site: "parents", release: "pve9", tailscale: true } as const;
+    lab = await startFixture("late-node", {
+      sites: scenario.sites,
+      hosts: [...scenario.hosts.slice(0, 2), third],
+    });
+  });
+  afterAll(() => lab.close());
+
+  test("it gets traffic shaping and the guest network by itself", async () => {
+    expect((await lab.up("pve1", "--create")).exitCode).toBe(0);
+    expect((await lab.up("pve2")).exitCode).toBe(0);
+    for (const command of [
+      "bandwidth measure pve1 --up 8mbit --down 100mbit",
+      "bandwidth measure pve2 --up 1gbit --down 1gbit",
+      "config set traffic-shaping on",
+      "config set guest-network on",
+    ])
+      await succeeds(lab, "pve1", command);
+    await setLink(lab.plan, "pve1", "pve3", { rateMbit: 8, queueBytes: 200_000 }, { oneWay: true });
+    const joined = await lab.up("pve3");
+    expect(joined.exitCode).toBe(0);
+    const hasBoth = "systemctl is-active tailmox-bandwidth.path && ip link show tmx1";
+    const isDone = await poll(90_000, 1_000, async () => (await lab.holds("pve3", hasBoth)) || undefined);
+    expect(isDone).toBe(true);
+    expect(await lab.sh("pve3", "tc class show dev tailscale0")).toContain("7a11:1 root rate 92Gbit");
+    await succeeds(lab, "pve1", "config apply");
+    expect(await lab.sh("pve1", "cat /var/lib/tailmox/bandwidth.sh")).toMatch(/^pve3 \d{4}'$/m);
+  });
 });

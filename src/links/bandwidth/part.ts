@@ -175,7 +175,7 @@ function shapeStep(facts: Facts, shaper: string, previous: string | undefined): 
   const node = { host: (facts.unguarded ?? facts.cluster).here };
   return {
     name: "traffic shaping",
-    title: `${previous === undefined ? "start" : "update"} traffic shaping on ${facts.node}`,
+    title: `${previous === undefined ? "start" : "update"} traffic shaping`,
     usually: "usually 15 s",
     do: (_, update) =>
       underLock(facts, "shaping", async () => {

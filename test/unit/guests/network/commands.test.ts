@@ -88,7 +88,7 @@ describe("enable", () => {
       await prepare(sim);
       await sim.crash("pve3");
       await sim.run("pve1", enable);
-      expect(sim.output.join("\n")).toContain("pve3 is offline and is left out");
+      expect(sim.output.join("\n")).toContain("pve3 is offline. It adds itself when it is back.");
       await sim.boot("pve3");
       await sim.run("pve1", enable);
       expect(serving(sim)).toEqual(ALL);
