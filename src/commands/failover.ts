@@ -282,8 +282,8 @@ function notRunning(left: FailoverResult["left"], fix: string): UserError | unde
 }
 
 export async function runTest(cluster: Cluster, options: TestOptions, ui: Ui): Promise<Done> {
-  const { title, site, nodes } = await findNodeOrSite(await cluster.config(), options.node);
-  const reports = await testFailovers(cluster, { ...options, node: title }, nodes, ui);
+  const { site, nodes } = await findNodeOrSite(await cluster.config(), options.node);
+  const reports = await testFailovers(cluster, { ...options, node: site ?? options.node }, nodes, ui);
   if (!reports?.[0]) return DRY_RUN;
   const report = {
     ...reports[0],

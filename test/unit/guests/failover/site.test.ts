@@ -1,6 +1,9 @@
 import { expect, test } from "bun:test";
 import { runTest } from "../../../../src/commands/failover.ts";
 import { failbackCommands, readFailoverOverview } from "../../../../src/guests/failover/report.ts";
+import { STORAGE_SERVER } from "../../../../src/pve/settings/keys.ts";
+import { writeSettings } from "../../../../src/pve/settings/settings.ts";
+import { addBackupStorage, backUp } from "../../../sim/programs/backups.ts";
 import { moveConfig } from "../../../sim/programs/guests.ts";
 import { killAtEachChange } from "../../../sim/simulator.ts";
 import { failback } from "../failback/simulated.ts";
@@ -71,6 +74,23 @@ it("the guests of a site share the memory elsewhere, in a test as in a failover"
     { guest: "102", why: expect.stringContaining("--accept-risk memory") },
     { guest: "103" },
   ]);
+});
+
+it("the restores of a site share the space, and a test does without the site's backup server", async (sim) => {
+  addBackupStorage(sim).freeBytes = 1.5 * 2 ** 30;
+  await sim.addGuest("100");
+  await sim.addGuest("101", { on: "pve2" });
+  for (const id of ["100", "101"]) backUp(sim, id);
+  const server = { ...STORAGE_SERVER, key: "served-by.vault" };
+  await sim.run("pve3", ({ here }) => writeSettings(here, [[server, "home"]]));
+  const options = { ...OPTIONS, node: "site:Home", waitMs: 1_000 };
+  const { result } = await sim.run("pve3", (cluster, ui) => runTest(cluster, options, ui));
+  expect(result).toMatchObject({ guests: [{ on: null }, { on: null }] });
+  // A real failover uses the server if it still answers.
+  await crashHome(sim);
+  const { left } = await sim.run("pve3", failHome());
+  expect(left).toEqual([{ guest: "101", why: expect.stringContaining("--accept-risk disk-space") }]);
+  expect(sim.runningOn("100")).toEqual(["pve3"]);
 });
 
 it("a node of the site that is online keeps its guests and gets none", async (sim) => {
