@@ -9,7 +9,7 @@ import { isShapingOn, switchShaping } from "../links/index.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import { readNetwork } from "../pve/state/network.ts";
 
-export interface Switch {
+interface Switch {
   readonly key: string;
   readonly meaning: string;
   /** Throws if the feature's file is damaged. */
