@@ -8,7 +8,7 @@ import { type Backing, backingOf, isAtSiteOf, type Machine } from "./locate.ts";
 
 export type Outage = Pick<AssessOptions, "lost" | "lostSite" | "guests" | "restarted">;
 
-export interface Fate {
+interface Fate {
   /**
    * - "returns": its server is a guest that the failover starts
    * - "unlocated": it is not known where its server is

@@ -22,6 +22,7 @@ import {
   expectOffsite,
   killMoves,
   killService,
+  missArrival,
   SITES,
   scenario,
   THREE_SITES,
@@ -149,7 +150,7 @@ scenario(
   { ha: true, replicas: ["pve2"] },
   async (sim, original) => {
     await sim.crash("pve1");
-    await sim.wait(240_000);
+    await missArrival(sim).then(() => sim.wait(60_000));
     expect(plugsOf(sim, "100")).toEqual(["pve2:vmbr0"]);
     await sim.run("pve3", failover());
     await expectOffsite(sim, original);
@@ -319,3 +320,13 @@ test("the protection list says whether a guest will be reachable", () =>
     ])
       expect(text).toContain(part);
   }));
+
+scenario(
+  "a guest that HA recovers needs no command",
+  { ha: true, replicas: ["pve2"] },
+  async (sim, original) => {
+    await sim.crash("pve1");
+    await sim.wait(240_000);
+    await expectOffsite(sim, original);
+  },
+);

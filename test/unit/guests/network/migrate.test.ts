@@ -27,6 +27,7 @@ import {
   expectOffsite,
   killMoves,
   killService,
+  missArrival,
   SITES,
   scenario,
   THREE_SITES,
@@ -296,7 +297,8 @@ scenario(
   "a killed migration does not hide that a guest is on the wrong LAN",
   { replicas: ["pve2", "pve4"] },
   async (sim, original) => {
-    await migrateGuest(sim.node("pve1"), "100", sim.node("pve2"), true).then(() => untilReversed(sim));
+    await migrateGuest(sim.node("pve1"), "100", sim.node("pve2"), true);
+    await missArrival(sim).then(() => untilReversed(sim));
     await abandonMigration(sim, "pve4");
     await expectOffsite(sim, original);
   },
@@ -334,6 +336,7 @@ for (const [how, repair] of [
 ] as const)
   scenario(`${how} isolates a running guest that was migrated by hand`, {}, async (sim, original) => {
     await migrateGuest(sim.node("pve1"), "100", sim.node("pve2"), true);
+    await missArrival(sim);
     await sim.wait(40_000);
     expect(plugsOf(sim, "100")).toEqual(["pve2:vmbr0"]);
     await repair(sim);

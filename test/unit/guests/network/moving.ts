@@ -106,3 +106,14 @@ export function killService(sim: Simulator): void {
   const process = sim.node("pve2").units.get(NETWORK_UNIT)?.process;
   if (process) process.isAlive = false;
 }
+
+/** Restarts pve2's service once guest 100 is there, so that the service does not connect the guest itself. */
+export async function missArrival(sim: Simulator): Promise<void> {
+  while (sim.node("pve2").db.guests.get("100")?.node !== "pve2") await sim.wait(500);
+  await sim.wait(2_000);
+  await sim.run("pve2", ({ here }) =>
+    here.change({ what: "restart", undo: "" }, (writer) =>
+      writer.run(["systemctl", "restart", NETWORK_UNIT]),
+    ),
+  );
+}

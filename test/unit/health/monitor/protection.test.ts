@@ -155,10 +155,13 @@ test("with the guest network, the dashboard and the metrics say which guests sta
 test.each([
   ["", "unprotected"],
   [">pbs: second\n>\n", "unknown"],
-])("a logged backup on a storage that the guest's node serves, beside %j, is %s", (other, verdict) => {
-  const all = reports(2, [1, 1], `backup 102 ${NOW / 1000 - 7_200} ok vzdump|/mnt/pve/nas/dump/a.vma\n`);
-  const answers = all.get("pve1")?.answers;
-  const stdout = `${answers?.get("guestConfigs")?.stdout.replace(">nfs", `${other}>nfs`)}/etc/pve/tailmox-settings.json\n>{"settings":{"site.pve1":"home","served-by.nas":"pve1"}}\n`;
-  answers?.set("guestConfigs", { exitCode: 0, stdout });
-  expect(watchProtection()(facts, all, NOW).protection?.guests[2]?.verdict).toBe(verdict);
-});
+] as const)(
+  "a logged backup on a storage that the guest's node serves, beside %j, is %s",
+  (other, verdict) => {
+    const all = reports(2, [1, 1], `backup 102 ${NOW / 1000 - 7_200} ok vzdump|/mnt/pve/nas/dump/a.vma\n`);
+    const answers = all.get("pve1")?.answers;
+    const stdout = `${answers?.get("guestConfigs")?.stdout.replace(">nfs", `${other}>nfs`)}/etc/pve/tailmox-settings.json\n>{"settings":{"site.pve1":"home","served-by.nas":"pve1"}}\n`;
+    answers?.set("guestConfigs", { exitCode: 0, stdout });
+    expect(watchProtection()(facts, all, NOW).protection?.guests[2]?.verdict).toBe(verdict);
+  },
+);
