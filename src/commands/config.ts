@@ -129,7 +129,7 @@ const applyCommand = defineCommand({
     // These act on this node only. The timer uses the first, and src/pve/settings/steps.ts the others.
     service: ["--service", ""],
     compare: ["--compare", ""],
-    caller: ["--caller <NODE>", "", z.string().optional()],
+    caller: ["--caller <NAME>", "", z.string().optional()],
     parts: ["--parts <PART...>", "", z.array(z.string()).optional()],
   },
   help: `Each node does this by itself every 5 minutes, so use it only if you do not want

@@ -9,7 +9,7 @@ import { SETTINGS } from "../pve/settings/keys.ts";
 import { readSettings, type Setting, type Settings } from "../pve/settings/settings.ts";
 import { SWITCHES } from "./switches.ts";
 
-export interface ListedSetting {
+interface ListedSetting {
   readonly key: string;
   /** "invalid" means that this release cannot use the value, and "unknown" that it does not know the key. */
   readonly state: "set" | "default" | "invalid" | "unknown";

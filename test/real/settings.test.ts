@@ -7,9 +7,10 @@ import { makePackage } from "../../scripts/package.ts";
 import { waitFor } from "../../src/host/run.ts";
 import { describeLab } from "../lab-only.ts";
 import { DATA } from "../scenarios/copies.ts";
+import { allFindingsOn } from "../scenarios/findings.ts";
 import { type Fixture, STARTABLE, startFixture } from "../scenarios/fixture.ts";
 import { cutPower, switchOn, until, untilWritable } from "../scenarios/lan-house.ts";
-import { runningOn, SMALL_DISK, succeeds, untilSaved } from "../scenarios/takeovers.ts";
+import { makeBootable, runningOn, SMALL_DISK, succeeds, untilSaved } from "../scenarios/takeovers.ts";
 import { checksumOf, fillVolume } from "../scenarios/volumes.ts";
 import { WEBHOOK_SERVER } from "../scenarios/webhook-server.ts";
 
@@ -40,6 +41,10 @@ describeLab("what the owner has set once stays true", () => {
 
   test("alerts and automatic replication are set up with one command each", async () => {
     await createGuest("pve1", 100);
+    await lab.sh(
+      "pve1",
+      "pvesh create /cluster/backup --node pve1 --all 1 --storage local --schedule yearly",
+    );
     await succeeds(lab, "pve1", "monitor on --webhook-file /root/webhook --after 30s");
     await succeeds(lab, "pve1", "replicate --auto --schedule */2 --rate 80mbit");
     for (const name of ALL) await lab.sh(name, "systemctl is-active tailmox-monitor");
@@ -87,9 +92,15 @@ describeLab("what the owner has set once stays true", () => {
   });
 
   test("the timer protects a new guest, and runs a scheduled test failover", async () => {
-    await lab.sh("pve1", `tailmox config set test-failover "$(date -d '2 min' +%H:%M)" --yes`);
+    await makeBootable(lab, "pve3");
+    await lab.sh("pve1", `tailmox config set test-failover "$(date -d '70 sec' +%H:%M)" --yes`);
     await createGuest("pve2", 101);
     await untilProtected("pve2", 101);
+    // The first node plans the round, and the replicas' node plays it. This saves waiting for both timers.
+    for (const name of ["pve1", "pve3"]) {
+      await lab.sh(name, "systemctl start tailmox-config");
+      await until(lab, name, "! systemctl is-active tailmox-test-failover");
+    }
     await until(lab, "pve1", "tailmox status | grep -i 'test failover.* started'");
     for (const command of ["status", "replicate", "doctor"]) await lab.tailmox("pve3", command);
   });
@@ -109,6 +120,12 @@ describeLab("what the owner has set once stays true", () => {
   test("the whole site fails over and back", async () => {
     await succeeds(lab, "pve3", "failover home --accept-risk node-is-off alive");
     expect(await runningOn(lab, "pve3")).toEqual([100, 101]);
+    const gaps = async () => (await allFindingsOn(lab, "pve3")).filter(({ id }) => id === "backup-job-lost");
+    await until(lab, "pve3", "tailmox doctor --json | grep backup-job-lost");
+    const [gap] = await gaps();
+    console.log(gap?.fix);
+    await lab.sh("pve3", /pvesh .*/.exec(gap?.fix ?? "")?.[0] ?? "false");
+    expect(await gaps()).toEqual([]);
     await switchOn(lab, HOME);
     await untilWritable(lab, ALL);
     await untilSaved(lab, "pve3");

@@ -4,127 +4,29 @@
  * code names a path or a unit that is missing here, or if packaging/postrm disagrees.
  */
 
-import { ADJUSTMENTS_STATE } from "./adjustments.ts";
 import { APPLIED_STATE } from "./applied.ts";
 import { ATTEMPTS_STATE } from "./attempts.ts";
-import { BACKUP_JOBS_STATE } from "./backup-jobs.ts";
-import { BANDWIDTH_STATE } from "./bandwidth.ts";
-import { CONFLICTS_STATE } from "./conflicts.ts";
+import { CLUSTER_WIDE_FILES } from "./cluster-files.ts";
 import { CREATED_STATE } from "./created.ts";
-import { DECISIONS_STATE } from "./decisions.ts";
-import { FAILOVERS_STATE } from "./failovers.ts";
 import { HOLDS_STATE } from "./holds.ts";
 import { IMPORT_STATE } from "./imports.ts";
 import { QUEUE_STATE } from "./initial-syncs.ts";
 import type { Installed } from "./installed.ts";
 import { ARMED_STATE, REPORT_STATE } from "./join-guard.ts";
-import { LAN_STATE } from "./lan-move.ts";
 import { LEAVE_STATE } from "./leave.ts";
 import { LEFT_CLUSTER_STATE } from "./left-cluster.ts";
 import { LOGIN_STATE } from "./login.ts";
-import { migrationState } from "./migration.ts";
-import { NETWORK_STATE } from "./network.ts";
 import { KERNEL_STATE } from "./network-kernel.ts";
 import { NETWORK_STATUS, ROUTES_STATE } from "./network-status.ts";
-import { PLANNED_ABSENCE_STATE } from "./planned-absence.ts";
-import { PUT_BACK_STATE } from "./put-back.ts";
-import { QDEVICE_STATE } from "./qdevice.ts";
-import { REPLICAS_STATE } from "./replicas.ts";
-import { RESTORES_STATE } from "./restores.ts";
-import { TESTS_STATE } from "./scheduled-tests.ts";
-import { SECRETS_STATE, SETTINGS_STATE, SITE_DETECTION_STATE } from "./settings.ts";
-import { SNIPPETS_STATE } from "./snippets.ts";
-import { STORAGES_STATE } from "./storages.ts";
-import { SWITCHES_STATE } from "./switches.ts";
-import { TUNE_STATE } from "./tune.ts";
-import { TRIAL_STATE, UPGRADE_STATE } from "./upgrade.ts";
+import { SITE_DETECTION_STATE } from "./settings.ts";
+import { TRIAL_STATE } from "./upgrade.ts";
 import { WEB_STATE } from "./web.ts";
 
 const READ_BY_SCRIPT =
   "An installed script, which may be of an earlier release, takes every line for an entry.";
 
 export const FILES: readonly Installed[] = [
-  {
-    names: ["/etc/pve/tailmox-settings.json"],
-    purpose: "The cluster's [settings](settings.md)",
-    createdBy: "`config set`, the commands that change a setting, and `tailmox-config.service`",
-    leave: "delete",
-    undo: "delete",
-    state: SETTINGS_STATE,
-    isShareable: true,
-  },
-  {
-    names: ["/etc/pve/priv/tailmox-secrets.json"],
-    purpose: "The secret settings, readable only by root",
-    createdBy: "The same",
-    leave: "delete",
-    undo: "delete",
-    state: SECRETS_STATE,
-  },
-  {
-    names: ["/etc/pve/tailmox-lan.json"],
-    purpose: "The nodes' LAN addresses and links, and the state of a move to or from the tailnet",
-    createdBy: "`up`, on a LAN cluster",
-    removedBy: "`up --to-lan`",
-    leave: "delete",
-    undo: "delete",
-    state: LAN_STATE,
-    isShareable: true,
-  },
-  {
-    names: ["/etc/pve/tailmox-decisions.json"],
-    purpose: "For each guest, the last decision about which node's data it continues from",
-    createdBy: "`failover` and `failback --undo`",
-    leave: "delete",
-    undo: "delete",
-    state: DECISIONS_STATE,
-    isShareable: true,
-  },
-  {
-    names: ["/etc/pve/tailmox-replicas.json"],
-    purpose:
-      "The replication jobs that each guest has and had, so that they can be restored unless it has the tag `tailmox-no-replica`",
-    createdBy: "`replicate`, `remove`, `leave` and `tailmox-config.service`",
-    leave: "delete",
-    undo: "delete",
-    state: REPLICAS_STATE,
-  },
-  {
-    names: ["/etc/pve/tailmox-put-back.json"],
-    purpose: "The names and checksums of the files that were put back after a split",
-    createdBy: "`tailmox-compare.service`",
-    leave: "delete",
-    undo: "delete",
-    state: PUT_BACK_STATE,
-  },
-  {
-    names: ["/etc/pve/tailmox-qdevice.json"],
-    purpose: "The settings of a QDevice that is set aside until the cluster needs it again",
-    createdBy: "`up`, `leave` and `remove`",
-    removedBy: "The command that puts the QDevice back, `qdevice add` or `qdevice remove`",
-    leave: "delete",
-    undo: "delete",
-    state: QDEVICE_STATE,
-    isShareable: true,
-  },
-  {
-    names: ["/etc/pve/tailmox-tune.json"],
-    purpose: "The timeouts before the last change, and its confirmation",
-    createdBy: "`tune`",
-    leave: "delete",
-    undo: "delete",
-    state: TUNE_STATE,
-    isShareable: true,
-  },
-  {
-    names: ["/etc/pve/tailmox-bandwidth.json"],
-    purpose: "Each node's link rates, whether traffic is shaped, and the previous migration setting",
-    createdBy: "A join, `bandwidth measure`, `bandwidth apply`",
-    leave: "delete",
-    undo: "delete",
-    state: BANDWIDTH_STATE,
-    isShareable: true,
-  },
+  ...CLUSTER_WIDE_FILES,
   {
     names: ["/run/tailmox-network/kernel.json"],
     purpose: "Whether the network service has turned IPv4 forwarding on",
@@ -133,131 +35,6 @@ export const FILES: readonly Installed[] = [
     leave: "step",
     undo: "step",
     state: KERNEL_STATE,
-    isShareable: true,
-  },
-  {
-    names: ["/etc/pve/tailmox-spare-hosts"],
-    purpose: "The nodes that may be offline",
-    createdBy: "`away`",
-    removedBy: "`back`, for the last such node",
-    leave: "delete",
-    undo: "delete",
-    state: PLANNED_ABSENCE_STATE,
-    isShareable: true,
-  },
-  {
-    names: ["/etc/pve/tailmox-takeovers.json"],
-    purpose: "Unfinished failovers, saved data, and the results of test failovers",
-    createdBy: "`failover` and its services",
-    removedBy: "tailmox, once it lists nothing",
-    leave: "delete",
-    state: FAILOVERS_STATE,
-    isShareable: true,
-  },
-  {
-    names: ["/etc/pve/tailmox-test-failovers.json"],
-    purpose:
-      "The queue and the results of scheduled test failovers, for guests without the tag `tailmox-no-test`",
-    createdBy: "`config set test-failover`",
-    removedBy: "`config unset test-failover`",
-    leave: "delete",
-    undo: "delete",
-    state: TESTS_STATE,
-    isShareable: true,
-  },
-  {
-    names: ["/etc/pve/tailmox-adjustments.json"],
-    purpose: "The original settings of guests that were failed over",
-    createdBy: "`failover`",
-    removedBy: "`failback`, when the last of these guests has failed back",
-    leave: "delete",
-    state: ADJUSTMENTS_STATE,
-  },
-  {
-    names: ["/etc/pve/tailmox-switches.json"],
-    purpose: "The guests whose failover is being undone",
-    createdBy: "`failback --undo`",
-    removedBy: "`failback --undo`, when it has finished",
-    leave: "delete",
-    state: SWITCHES_STATE,
-    isShareable: true,
-  },
-  {
-    names: ["/etc/pve/tailmox-network.json"],
-    purpose: "Each site's LANs, and the addresses that guests [keep at other sites](guest-network.md)",
-    createdBy: "`network enable`",
-    removedBy: "`network disable`, once every node has removed its service",
-    leave: "delete",
-    undo: "delete",
-    state: NETWORK_STATE,
-    isShareable: true,
-  },
-  {
-    names: ["/etc/pve/tailmox-snippets.json"],
-    purpose: "The hookscripts and snippets that tailmox has copied to other nodes, and may therefore update",
-    createdBy: "`replicate`, `migrate`, `tailmox-config.service`",
-    leave: "delete",
-    undo: "delete",
-    state: SNIPPETS_STATE,
-    isShareable: true,
-  },
-  {
-    names: ["/etc/pve/tailmox-storages.json"],
-    purpose:
-      "What each node has seen of the [storages' servers](backups.md#a-storage-is-lost-with-its-server)",
-    createdBy: "`tailmox-config.service`",
-    leave: "delete",
-    undo: "delete",
-    state: STORAGES_STATE,
-  },
-  {
-    names: ["/etc/pve/tailmox-backup-jobs.json"],
-    purpose: "The node on which a [backup job](backups.md#backup-jobs-after-a-move) last covered each guest",
-    createdBy: "`tailmox-config.service`",
-    leave: "delete",
-    undo: "delete",
-    state: BACKUP_JOBS_STATE,
-  },
-  {
-    names: ["/etc/pve/tailmox-restores.json"],
-    purpose: "Unfinished restores from backups, and how long each guest's last restore took",
-    createdBy: "`failover`",
-    leave: "delete",
-    state: RESTORES_STATE,
-  },
-  {
-    names: ["/etc/pve/tailmox-conflicts.json", "/etc/pve/priv/tailmox-conflicts"],
-    purpose: "The changes that could not be merged after a split brain, with both versions of each file",
-    createdBy: "The merge after a split brain",
-    removedBy: "`recover --dismiss`",
-    leave: "delete",
-    state: CONFLICTS_STATE,
-  },
-  {
-    names: ["/etc/pve/tailmox-moves/VMID.json"],
-    purpose: "A note that the guest should be running after its migration",
-    createdBy: "`migrate`",
-    removedBy: "`migrate`, when the guest runs",
-    leave: "delete",
-    state: migrationState("VMID"),
-    isShareable: true,
-  },
-  {
-    names: ["/etc/pve/tailmox-upgrade.json"],
-    purpose: "The node that is being updated, and its guests",
-    createdBy: "`upgrade`",
-    removedBy: "`upgrade`, when it has finished",
-    leave: "delete",
-    state: UPGRADE_STATE,
-    isShareable: true,
-  },
-  {
-    names: ["/etc/pve/tailmox-ha-disarmed"],
-    purpose: "A note that tailmox disarmed HA",
-    createdBy: "Commands that change corosync",
-    removedBy: "tailmox, when HA is armed again",
-    leave: "delete",
-    unversioned: "Only its presence is read.",
     isShareable: true,
   },
   {
