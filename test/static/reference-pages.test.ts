@@ -68,7 +68,9 @@ describe("docs/host-changes.md", async () => {
   const page = await read("docs/host-changes.md");
   const files = [...new Glob("src/**/*.{ts,sh,pl}").scanSync(projectDir)];
   const texts = await Promise.all(files.map(read));
-  const sources = texts.filter((_, index) => !/state\/(?:registry|units)\.ts$/.test(files[index] ?? ""));
+  const sources = texts.filter(
+    (_, index) => !/state\/(?:registry|cluster-files|units)\.ts$/.test(files[index] ?? ""),
+  );
   const code = sources.join("\n").replace(/^\s*(?:\/?\*|\/\/|#).*$/gm, "");
 
   /** Names of units, files, snapshots and interfaces, up to a placeholder or the end of the stem. */
