@@ -4,6 +4,7 @@ import { counted, longTime } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import type { InspectedCluster } from "../pve/node-facts.ts";
 import { nextRunMs } from "../pve/replication/schedule.ts";
+import { formatTestFailover } from "../pve/state/failovers.ts";
 import {
   NO_TEST_TAG,
   type ScheduledTests,
@@ -54,13 +55,43 @@ export function describeTestFailover({ schedule, ageSeconds, guests, waiting }: 
   const queue = waiting.length > 0 ? ` Still to be tested: ${counted(waiting.length, "guest")}.` : "";
   if (ageSeconds === null)
     return `No guest has had a test failover yet. The schedule is "${schedule}".${queue}`;
+  const details = guests.some(({ outcome }) => outcome === "skipped")
+    ? " For the reasons: tailmox failover"
+    : "";
+  return `Last test failover: ${longTime(1000 * ageSeconds)} ago, ${countOutcomes(guests)}.${queue}${details}`;
+}
+
+function countOutcomes(guests: readonly Pick<TestResult, "outcome">[]): string {
   const count = (wanted: TestResult["outcome"]) => guests.filter(({ outcome }) => outcome === wanted).length;
   const others = (["failed", "skipped"] as const)
     .map((one) => (count(one) > 0 ? `, ${count(one)} ${one}` : ""))
     .join("");
-  const started = `${count("passed")} of ${counted(guests.length, "guest")} started`;
-  const details = count("skipped") > 0 ? " For the reasons: tailmox failover" : "";
-  return `Last test failover: ${longTime(1000 * ageSeconds)} ago, ${started}${others}.${queue}${details}`;
+  return `${count("passed")} of ${counted(guests.length, "guest")} started${others}`;
+}
+
+/** The dashboard's line for each node. Scheduled results take precedence, because a test by hand updates them too. */
+export function testsByNode({ members }: InspectedCluster) {
+  const { scheduledTests, failovers, owners } = members.find(({ here }) => here) ?? {};
+  const scheduled = Map.groupBy(scheduledTests?.testResults ?? [], ({ guest }) => owners?.get(guest));
+  const byHand = (failovers?.rehearsals ?? []).filter(({ node }) => !scheduled.has(node));
+  return [
+    ...byHand.map((one) => ({
+      node: one.node,
+      time: Math.round(one.atMs / 1000),
+      words: formatTestFailover(one),
+      ok: one.guests.every(({ ok }) => ok),
+    })),
+    ...[...scheduled].flatMap(([node, results]) =>
+      node === undefined
+        ? []
+        : {
+            node,
+            time: Math.round(Math.max(...results.map(({ atMs }) => atMs)) / 1000),
+            words: countOutcomes(results),
+            ok: results.every(({ outcome }) => outcome === "passed"),
+          },
+    ),
+  ];
 }
 
 export function testFailoverFindings({ members }: InspectedCluster): Finding[] {

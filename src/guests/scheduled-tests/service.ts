@@ -2,6 +2,7 @@
 
 import { messageOf, UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
+import { withDeadline } from "../../host/run.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { listRunning } from "../../pve/membership.ts";
@@ -103,7 +104,8 @@ async function watchFor(cluster: Cluster, { id, home }: GuestSetup): Promise<Dis
     const guest = await readSetup(await cluster.config(), id);
     return guest.home === home ? (lockObstacle(guest) ?? clusterObstacle(cluster)) : "it has moved";
   };
-  return () => find().catch(messageOf);
+  // A connection to a node that has just failed hangs for longer than corosync needs to notice.
+  return () => withDeadline(find(), 10_000, () => new Error("a node does not answer")).catch(messageOf);
 }
 
 async function boot(

@@ -4,11 +4,11 @@ import { linksWithStats, parseCmap } from "../../pve/corosync/cmap.ts";
 import { type ConfNode, linkAddress, parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { factsOf, type InspectedCluster, type InspectedNode, type PingCount } from "../../pve/node-facts.ts";
 import { spareSentence } from "../../pve/quorum.ts";
-import { formatTestFailover } from "../../pve/state/failovers.ts";
 import { sameName } from "../../pve/types.ts";
 import { formatPlannedAbsence, plannedOffline, votesOf, whoMayFail } from "../checks/votes.ts";
 import type { Finding, FindingReport } from "../finding.ts";
 import { reportOf } from "../finding.ts";
+import { testsByNode } from "../test-failovers.ts";
 import { replicasOf } from "./guests.ts";
 import type { Report } from "./peers.ts";
 import type { ClusterView } from "./view.ts";
@@ -154,12 +154,7 @@ export function viewOf(
       .map((finding): FindingReport => reportOf(finding))
       .map((finding) => ({ ...finding, members: [...finding.members] })),
     ...replicasOf(answers),
-    rehearsals: (facts.members.find(({ here }) => here)?.failovers?.rehearsals ?? []).map((one) => ({
-      node: one.node,
-      time: Math.round(one.atMs / 1000),
-      words: formatTestFailover(one),
-      ok: one.guests.every(({ ok }) => ok),
-    })),
+    rehearsals: testsByNode(facts),
     firstCopies: facts.members.flatMap(({ name: node, initialSyncs = [] }) =>
       initialSyncs.map(({ guest, target, words, fix }) => ({ guest, node, target, words, ok: fix === null })),
     ),

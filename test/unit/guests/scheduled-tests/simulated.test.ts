@@ -2,6 +2,8 @@ import { expect, test } from "bun:test";
 import { failOver } from "../../../../src/guests/failover/failover.ts";
 import { testFailover } from "../../../../src/guests/failover/test-failover.ts";
 import { testFailoverPart } from "../../../../src/guests/index.ts";
+import { metricsOf } from "../../../../src/health/monitor/metrics.ts";
+import { viewOf } from "../../../../src/health/monitor/sampler.ts";
 import { readStatus } from "../../../../src/health/overview.ts";
 import { describeTestFailover } from "../../../../src/health/test-failovers.ts";
 import { formatState, parseState } from "../../../../src/host/state-file.ts";
@@ -99,6 +101,27 @@ test("missed times give one round, in which a guest without a replica is skipped
     await set(sim, TEST_FAILOVER, undefined);
     await timer(sim);
     expect(stateOf(sim)).toBeUndefined();
+  }));
+
+test("neither the metrics nor the dashboard count a skipped guest as passed", () =>
+  whenDue(async (sim) => {
+    await sim.addGuest("101");
+    await timer(sim);
+    const facts = (await sim.run("pve3", (cluster) => cluster.inspect({ withinMs: 8_000 })))?.facts;
+    if (!facts) throw new Error("there is no cluster");
+    const view = { ...viewOf(facts, [], new Map()), time: 0, heartbeat: null, events: [], protection: null };
+    expect(view.rehearsals).toMatchObject([
+      { node: "pve1", words: "1 of 2 guests started, 1 skipped", ok: false },
+    ]);
+    expect(
+      metricsOf(facts, { ...view, verdict: { ...view.verdict, since: 0 } }).match(
+        /(?<=^tailmox_test_failover_).*/gm,
+      ),
+    ).toEqual([
+      'passed{guest="101",outcome="skipped"} 0',
+      'passed{guest="100",outcome="passed"} 1',
+      expect.stringMatching(/^timestamp_seconds\{guest="100"\} \d{10}$/),
+    ]);
   }));
 
 test("a wrong clock causes at most one round, and does not stop the later ones", () =>
