@@ -34,7 +34,7 @@ describeLab("a cluster of an earlier release is updated one node at a time, duri
   beforeAll(async () => {
     into = await mkdtemp("/tmp/tailmox-update-");
     const starting = startFixture("real-update", {
-      sites: [{ name: "a" }, { name: "b" }],
+      sites: [{ name: "a" }, { name: "b", nat: true }],
       hosts: [
         { name: "pve1", site: "a", release: "pve9", tailscale: true, zfs: true },
         { name: "pve2", site: "b", release: "pve9", tailscale: true, zfs: true },
@@ -110,11 +110,10 @@ describeLab("a cluster of an earlier release is updated one node at a time, duri
     await update("pve1");
     await lab.sh("pve2", "pvesr run --id 100-0");
     await lab.tailmox("pve1", "doctor");
+    await until(lab, "pve2", "grep -qi 'resolved: pve1' /root/told");
     const told = await lab.sh("pve2", "cat /root/told");
     console.log(told);
-    const titles: string[] = told.match(/"title":"[^"]*"/g) ?? [];
-    expect(titles).toEqual([...new Set(titles)]);
-    expect(titles.filter((title) => title.includes("pve1")).length).toBeGreaterThan(1);
+    expect(told.split("\n").filter((message) => message.includes("pve1 is offline"))).toHaveLength(2);
     // The next run of each timer is brought forward.
     for (const node of NODES) await lab.sh(node, "systemctl start tailmox-config");
     expect(await succeeds(lab, "pve1", "config apply --dry-run")).toContain("All nodes match the settings");

@@ -104,8 +104,9 @@ describeLab("a cluster that was made on a LAN", () => {
       "100.64.",
     );
     expect(await succeeds(lab, "pve3", "up --to-lan")).toContain("Nothing to do");
-    // Tailscale stays logged in, so only the timer, the protection and the records of --web and the login are left.
-    expect(await succeeds(lab, "pve3", "undo")).toMatch(/; 4 changes to revert.*login\.json/);
+    // Tailscale stays logged in, so only the timer, the protection and the record of that login are left.
+    // If the timer has run, there is also a record of the web interface's mode.
+    expect(await succeeds(lab, "pve3", "undo")).toMatch(/; [34] changes to revert.*login\.json/);
     expect(await succeeds(lab, "pve3", "undo")).toContain("pve3 has no changes to revert");
     const running = up("pve1", "--yes");
     await lab.sh(
