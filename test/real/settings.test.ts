@@ -10,7 +10,14 @@ import { DATA } from "../scenarios/copies.ts";
 import { allFindingsOn } from "../scenarios/findings.ts";
 import { type Fixture, STARTABLE, startFixture } from "../scenarios/fixture.ts";
 import { cutPower, switchOn, until, untilWritable } from "../scenarios/lan-house.ts";
-import { makeBootable, runningOn, SMALL_DISK, succeeds, untilSaved } from "../scenarios/takeovers.ts";
+import {
+  lateSchedule,
+  makeBootable,
+  runningOn,
+  SMALL_DISK,
+  succeeds,
+  untilSaved,
+} from "../scenarios/takeovers.ts";
 import { checksumOf, fillVolume } from "../scenarios/volumes.ts";
 import { WEBHOOK_SERVER } from "../scenarios/webhook-server.ts";
 
@@ -20,7 +27,6 @@ const ALL = [...HOME, "pve3"];
 /** Each node plays its own webhook. Each test continues where the previous one ended. */
 describeLab("what the owner has set once stays true", () => {
   let lab: Fixture;
-  const checksums = new Map<number, string>();
 
   beforeAll(async () => {
     const node = { release: "pve9", tailscale: true, zfs: true } as const;
@@ -43,7 +49,7 @@ describeLab("what the owner has set once stays true", () => {
     await createGuest("pve1", 100);
     await lab.sh(
       "pve1",
-      "pvesh create /cluster/backup --node pve1 --all 1 --storage local --schedule yearly",
+      `pvesh create /cluster/backup --node pve1 --all 1 --storage local --schedule ${lateSchedule()}`,
     );
     await succeeds(lab, "pve1", "monitor on --webhook-file /root/webhook --after 30s");
     await succeeds(lab, "pve1", "replicate --auto --schedule */2 --rate 80mbit");
@@ -59,7 +65,8 @@ describeLab("what the owner has set once stays true", () => {
     await until(lab, "pve1", "corosync-quorumtool -s | grep -q '^Nodes: *2$'");
     await untilWritable(lab, HOME);
     await succeeds(lab, "pve1", "remove pve3");
-    expect((await lab.tailmox("pve1", "doctor", "--wait", "30s")).text).toMatch(/100.*protect/);
+    await lab.tailmox("pve1", "status");
+    expect((await allFindingsOn(lab, "pve1")).map(({ id }) => id)).toContain("protection-lost");
     await restoreHost(lab.plan, lab.host("pve3"), "staged");
     await until(lab, "pve3", "pvesh get /version && tailscale ping -c 1 --until-direct=false pve1");
     expect(await lab.sh("pve3", "zfs list")).not.toContain("vm-100");
@@ -138,7 +145,7 @@ describeLab("what the owner has set once stays true", () => {
 
   async function createGuest(node: string, id: number): Promise<void> {
     await lab.sh(node, `qm create ${id} ${STARTABLE} --onboot 1 --scsi0 ${SMALL_DISK}`);
-    checksums.set(id, await fillVolume(lab, node, `vm-${id}-disk-0`));
+    await fillVolume(lab, node, `vm-${id}-disk-0`);
     await lab.sh(node, `qm start ${id}`);
   }
 
@@ -148,7 +155,7 @@ describeLab("what the owner has set once stays true", () => {
     const isSent = async () =>
       (await lab.holds("pve3", `zfs list -t snapshot | grep -q vm-${id}-disk-0@__replicate_`)) &&
       (await lab.holds(node, `pvesr status --guest ${id} | grep -E 'Yes +local/pve3 +20.* OK'`)) &&
-      (await checksumOf(lab, "pve3", `vm-${id}-disk-0`)) === checksums.get(id);
+      (await checksumOf(lab, "pve3", `vm-${id}-disk-0`)) === (await checksumOf(lab, node, `vm-${id}-disk-0`));
     expect(await waitFor(15 * 60_000, 5_000, isSent)).toBe(true);
     console.log(`${id} was protected after ${Math.round((performance.now() - started) / 1_000)} s`);
     expect(await lab.sh(node, `pvesr list | grep ^${id}-`)).toMatch(/^\S+ +local\/pve3 +\*\/2 +10 .*\n$/);
