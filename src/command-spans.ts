@@ -61,7 +61,7 @@ function setOf(...lines: readonly string[]): ReadonlySet<string> {
 const OPERATOR = /^(?:&&|\|\|?)$/;
 
 const SUBCOMMANDS = setOf(
-  "admit attach away back bandwidth check doctor failback failover forecast help latency leave migrate",
+  "admit attach away back bandwidth check config doctor failback failover forecast help latency leave migrate",
   "monitor network qdevice recover remove replicate status support tailnet testbed tune undo up upgrade",
 );
 
