@@ -87,10 +87,11 @@ function change(flags: Given<typeof changeFlags>, typed: string, given: string |
     }
     const found = known.find(({ setting }) => setting.key === key);
     if (!found) throw unknownKey(typed, keys);
-    const { isSecret, byDefault } = found.setting;
+    const { byDefault } = found.setting;
+    const isSecret = found.setting.isSecret && given !== "off";
     const value = isSecret && given !== undefined ? await readSecret(given, found.setting.key) : given;
     const outcome = await changeSetting(cluster, found, value, flags, context);
-    const state = value === undefined ? `not set (default: ${byDefault})` : isSecret ? "set" : value;
+    const state = value === undefined ? `at its default (${byDefault})` : isSecret ? "set" : value;
     const lines = {
       "nothing to do": [`Nothing to do: ${key} is ${state}.`],
       "dry run": [DRY_RUN],

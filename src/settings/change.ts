@@ -52,7 +52,7 @@ export async function changeSetting(
   const changes: SettingChange[] =
     declared === SITE && value !== undefined
       ? siteChanges(await cluster.sites(), setting.key.slice("site.".length), value)
-      : [[setting, value]];
+      : [[setting, value ?? (setting.unsetsToOff && "off")]];
   if (changes.every(([{ key }, text]) => before.texts.get(key) === text)) return "nothing to do";
   const parts = PARTS.filter((part) => part.settings?.includes(declared));
   const context = { cluster, node, settings: before.with(changes) };

@@ -77,7 +77,7 @@ function invalidIfUnreadable(error: unknown): "invalid" {
 function listed({ key, meaning, byDefault, isSecret, schema }: Setting, { texts }: Settings): ListedSetting {
   const text = texts.get(key);
   const state = text === undefined ? "default" : schema.safeParse(text).success ? "set" : "invalid";
-  const value = isSecret ? null : (text ?? null);
+  const value = isSecret && text !== "off" ? null : (text ?? null);
   return { key, state, value, secret: isSecret ?? false, default: byDefault, meaning };
 }
 

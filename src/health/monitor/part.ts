@@ -59,17 +59,8 @@ export const monitorPart: Part = {
     return { steps: [installMonitor({ ...options, node, address, hasHttps }, title)] };
   },
   async preview({ settings }, before) {
-    const unset = [MONITOR, WEBHOOKS, HEARTBEAT].filter(
-      ({ key }) => before.texts.has(key) && !settings.texts.has(key),
-    );
     const hooks = before.peek(WEBHOOKS) ?? [];
-    return [
-      ...unset.map(
-        ({ key }) =>
-          `The nodes keep what they have, and store it as ${key} again. To remove it, set it to off.`,
-      ),
-      ...removalLines(hooks, settings.peek(WEBHOOKS) ?? hooks),
-    ];
+    return removalLines(hooks, settings.peek(WEBHOOKS) ?? hooks);
   },
 };
 

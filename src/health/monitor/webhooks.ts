@@ -27,9 +27,7 @@ export function removalLines(before: readonly string[], after: readonly string[]
   if (removed.length === 0) return [];
   const servers = removed.map(serverOf).join(", ");
   if (after.length === 0)
-    return [
-      `!! The file has no URL, so all webhooks are removed (${servers}). Alerts go only to root by mail.`,
-    ];
+    return [`!! No URL remains, so all webhooks are removed (${servers}). Alerts go only to root by mail.`];
   return [
     removed.length === 1
       ? `!! 1 webhook is removed, because it is not in the file: ${servers}.`

@@ -40,7 +40,8 @@ export const STORAGE_SERVER: Setting<string> = {
 export const MONITOR: Setting<boolean> = {
   key: "monitor",
   meaning: "Whether every node runs the monitor, which sends the alerts and serves the dashboard: on or off.",
-  byDefault: "only where it is installed",
+  byDefault: "off",
+  unsetsToOff: true,
   schema: onOrOff,
 };
 
@@ -69,6 +70,7 @@ export const WEBHOOKS: Setting<string[]> = {
   meaning: "The URLs that receive alerts, one on each line, or off.",
   byDefault: "only mail to root",
   schema: urlList(/^ntfy\+/),
+  unsetsToOff: true,
   isSecret: true,
 };
 
@@ -77,6 +79,7 @@ export const HEARTBEAT: Setting<string[]> = {
   meaning: "The URLs that are requested every minute while no node is missing, one on each line, or off.",
   byDefault: "off",
   schema: urlList(),
+  unsetsToOff: true,
   isSecret: true,
 };
 

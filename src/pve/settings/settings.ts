@@ -20,6 +20,8 @@ export interface Setting<T = unknown> {
   readonly schema: z.ZodType<T, string>;
   /** It is stored where only root can read it, and is never shown or taken from the command line. */
   readonly isSecret?: true;
+  /** `config unset` stores "off", because without a value the nodes would adopt what they have installed again. */
+  readonly unsetsToOff?: true;
 }
 
 export function forNode<T>(setting: Setting<T>, node: string): Setting<T> {
@@ -143,5 +145,5 @@ function fileOf({ isSecret }: Setting): StateFile<StoredSettings> {
 /** A line for a plan or the log. */
 export function describeChange([{ key, isSecret }, value]: SettingChange): string {
   if (value === undefined) return `unset ${key}`;
-  return isSecret ? `set ${key}` : `set ${key} to ${value}`;
+  return isSecret && value !== "off" ? `set ${key}` : `set ${key} to ${value}`;
 }

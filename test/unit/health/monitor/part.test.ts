@@ -12,11 +12,12 @@ import { applySteps } from "../../../../src/host/step.ts";
 import { unitPath } from "../../../../src/host/unit.ts";
 import { leaveCluster } from "../../../../src/membership/leave/leave.ts";
 import { mergeFile } from "../../../../src/pve/merge/merge-file.ts";
-import { ALERT_AFTER, NODE_MONITOR, WEBHOOKS } from "../../../../src/pve/settings/keys.ts";
+import { ALERT_AFTER, MONITOR, NODE_MONITOR, WEBHOOKS } from "../../../../src/pve/settings/keys.ts";
 import { forNode, parseSettings, writeSettings } from "../../../../src/pve/settings/settings.ts";
 import { planStateUndo, stateProbes } from "../../../../src/pve/state/clean-up.ts";
 import { SECRETS_STATE, SETTINGS_STATE } from "../../../../src/pve/state/settings.ts";
 import { applySettings } from "../../../../src/settings/apply.ts";
+import { changeSetting } from "../../../../src/settings/change.ts";
 import { serveDashboards } from "../../../sim/programs/monitor.ts";
 import { isActive, replaceProgram } from "../../../sim/programs/systemd.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
@@ -92,6 +93,21 @@ describe("monitor on and off", () => {
       expect(
         JSON.stringify([urls(sim), sim.node("pve1").read(SECRETS_STATE.path), sim.output, sim.log]),
       ).not.toContain("hidden");
+    }));
+
+  test("are reverted by config unset, and the nodes do not bring their copies back", () =>
+    simulate({}, async (sim) => {
+      await on(sim, "pve1", { webhooks: [A] });
+      const unset = async (setting: typeof WEBHOOKS | typeof MONITOR) => {
+        await sim.run("pve2", (cluster, ui) =>
+          changeSetting(cluster, { setting, declared: setting }, undefined, { yes: true, dryRun: false }, ui),
+        );
+        await apply(sim);
+      };
+      await unset(WEBHOOKS);
+      expect([urls(sim), running(sim)]).toEqual([[[], [], []], ALL]);
+      await unset(MONITOR);
+      expect(running(sim)).toEqual([]);
     }));
 
   test("may run on all nodes at once", () =>
