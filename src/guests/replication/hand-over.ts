@@ -1,6 +1,6 @@
 import { UserError } from "../../errors.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import type { ClusterConfig } from "../../pve/nodes.ts";
+import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import type { InitialSync } from "../../pve/state/initial-syncs.ts";
 import { commonSnapshot } from "../../pve/zfs/compare.ts";
 import { isChangedByMount } from "../../pve/zfs/datasets.ts";
@@ -30,7 +30,7 @@ export async function nameBase(facts: ReplicaFacts, job: string): Promise<void> 
       // Only one side has the snapshot of the job's last run, or this disk would need no initial sync. On that side, the
       // job would take the new base for stale and delete it.
       if (lastRun !== base && side?.snapshots.some(({ name }) => name === lastRun))
-        await node.zfs.destroySnapshots(disk.dataset, [lastRun]);
+        await retire(node, disk.dataset, lastRun, jobSnapshot(job, lastSync - 1));
       const snapshot = side?.snapshots.find(({ guid }) => guid === newest?.guid);
       if (!snapshot || snapshot.name === base) continue;
       if (side?.snapshots.some(({ name }) => name === base))
@@ -39,6 +39,13 @@ export async function nameBase(facts: ReplicaFacts, job: string): Promise<void> 
       await node.zfs.rename(`${disk.dataset}@${snapshot.name}`, `${disk.dataset}@${base}`);
     }
   }
+}
+
+/** A snapshot outlives its destruction while it has a clone, such as saved changes. It then has to lose its name. */
+async function retire({ zfs }: PveNode, dataset: string, name: string, otherName: string): Promise<void> {
+  await zfs.destroySnapshots(dataset, [name]);
+  if ((await zfs.datasets([dataset])).get(dataset)?.snapshots.some((one) => one.name === name))
+    await zfs.rename(`${dataset}@${name}`, `${dataset}@${otherName}`);
 }
 
 /** Whether the job can continue from what the target has. */
