@@ -8,6 +8,7 @@ import { PROGRAM } from "../../host/programs.ts";
 import { isMissing, type RunResult } from "../../host/run.ts";
 import { joinResults, type Step, type StepResult } from "../../host/step.ts";
 import type { Cluster } from "../cluster.ts";
+import { syncNode } from "../publish-address.ts";
 import { appliedJson, type PartReport } from "../state/applied.ts";
 import { protectionSteps } from "../zfs/protection.ts";
 import { describeChange, readSettings, type SettingChange, writeSettings } from "./settings.ts";
@@ -125,6 +126,8 @@ export async function settingSteps(
     usually: "usually 1 s",
     async do() {
       await writeSettings(here, differing);
+      // pmxcfs does not flush its database, so a power failure could undo what is reported as stored.
+      await syncNode(here);
       return "stored for the cluster";
     },
   };
