@@ -99,11 +99,7 @@ export function workOf(setup: Setup, invocation: Invocation): Work<unknown> {
           ui,
         );
       case "replicate --remove":
-        return removeReplicas(
-          cluster,
-          { ...consent, guests: [guest], target: node, keep: false },
-          ui,
-        ).finally(step?.watchRemoval(here, guest));
+        return removeReplicas(cluster, { ...consent, guests: [guest], target: node, keep: false }, ui);
       case "replicate --auto": {
         const done = step?.watchSetting(here, "replicate-auto", "on");
         const result = await replicateAutomatically(cluster, { ...consent, limitMbit }, ui);

@@ -20,11 +20,14 @@ function accept(setup: Setup, invocation: Invocation, plan: string): void {
   // Quorum is forced only with --accept-risk node-is-off. Any guest may then be moved on one side only.
   if (plan.includes("lower the expected votes")) for (const id of ids) invariants.instances.allowTwice(id);
   if (plan.includes("This permanently destroys unreplicated data")) invariants.writes.giveUpSaved(plan);
-  for (const [, name = "", volume = ""] of plan.matchAll(/on (\w+), discard the changes to \S+\/(\S+)/g))
-    invariants.writes.giveUpUnreplicated(setup.sim.node(name), volume);
+  for (const [, name = "", list = ""] of plan.matchAll(/on (\w+), discard the changes to (.+)/g))
+    for (const [, volume = ""] of list.matchAll(/\S+\/(\S+)/g))
+      invariants.writes.giveUpUnreplicated(setup.sim.node(name), volume);
   for (const id of ids.filter((one) => new RegExp(`reverses the failover of [^.]*${one}`).test(plan)))
     if (!node.ring.some(({ running }) => running.has(id)))
       invariants.choices.announce(id, command, node.ring);
+  if (command === "replicate --remove") setup.step?.unwanted.add(invocation.guest);
+  if (command === "remove") setup.step?.forgetNode(node, here);
   if (command === "remove") for (const id of ids.filter(isOnNode)) invariants.givenUp.add(id);
   for (const [name, { data }] of command === "leave" ? here.volumes : [])
     if (plan.includes(`:${basename(name)} stays on this host`)) invariants.writes.giveUp(data);

@@ -77,7 +77,9 @@ export class NetworkInvariants {
   /** Returns whether any guest is offsite. */
   assertReachable(): boolean {
     const { sim } = this;
-    const hasHomeNode = sim.nodes.some((node) => node.isQuorate && node.site.id === sim.node("pve1").site.id);
+    const hasHomeNode = sim.nodes.some(
+      (node) => node.isQuorate && !node.isStandalone && node.site.id === sim.node("pve1").site.id,
+    );
     const offsite = sim.nodes
       .filter(({ isQuorate }) => isQuorate)
       .flatMap((node) => node.ports.map((port) => ({ node, ...port })))

@@ -20,6 +20,7 @@ export async function operate(setup: Setup, invocation: Invocation, run: Event["
   const work: Work<unknown> = (cluster, ui) =>
     Promise.race([workOf(setup, invocation)(cluster, ui), sim.wait(PATIENCE_MS)]);
   const removedBefore = new Set(removed);
+  const noteRemoval = command === "replicate --remove" ? setup.step?.watchRemoval(here, guest) : undefined;
   try {
     const outcome = await sim.runUntilKilled(here.name, typeof run === "number" ? run : Infinity, work);
     const end = outcome === "killed" ? outcome : outcome.result === undefined ? "nothing to do" : "completed";
@@ -31,6 +32,7 @@ export async function operate(setup: Setup, invocation: Invocation, run: Event["
     sim.log.push(`-- ${error}`);
     return code;
   } finally {
+    noteRemoval?.();
     // A node that the command has failed to remove may boot again.
     for (const one of removed.difference(removedBefore))
       if (here.db.nodeNames.includes(one.name)) removed.delete(one);

@@ -106,6 +106,7 @@ async function finish(setup: Setup, { outcomes }: Played, stopTimers?: () => voi
   if (problem) throw new Error(problem);
   await step?.settle();
   await step?.check(setup.ids, () => diagnose(setup));
+  outcomes.push(...(step?.outcomes() ?? []));
   network?.check();
   if (network)
     outcomes.push({ what: "an offsite guest", end: network.assertReachable() ? "completed" : "none" });

@@ -34,7 +34,7 @@ const MIN_COMPLETED = 0.1;
 
 /** Histories in which a command is nearly always refused prove nothing about it. */
 export function hardlyCompleted({ outcomes }: Search): string[] {
-  return [...COMMANDS, "an offsite guest"].flatMap((command) => {
+  return [...COMMANDS, "an offsite guest", "a scheduled test", "an automatic sync"].flatMap((command) => {
     const tries = outcomes.filter(({ what, end }) => what === command && end !== "killed");
     const completed = tries.filter(({ end }) => end === "completed").length;
     return completed > MIN_COMPLETED * tries.length

@@ -1,15 +1,16 @@
 import type { Finding } from "../../../src/health/finding.ts";
-import { usableState } from "../../../src/host/state-file.ts";
 import { isOn } from "../../../src/pve/files/section-file.ts";
 import { jobsOf as parseJobs } from "../../../src/pve/replication/jobs.ts";
 import { parseSettings } from "../../../src/pve/settings/settings.ts";
 import { CONFLICTS_STATE } from "../../../src/pve/state/conflicts.ts";
+import { FAILOVER_UNIT } from "../../../src/pve/state/failovers.ts";
 import { QUEUE_FILE } from "../../../src/pve/state/initial-syncs.ts";
 import { REPLICAS_STATE } from "../../../src/pve/state/replicas.ts";
-import { TEST_UNIT, TESTS_STATE } from "../../../src/pve/state/scheduled-tests.ts";
+import { TEST_UNIT } from "../../../src/pve/state/scheduled-tests.ts";
 import { SETTINGS_STATE } from "../../../src/pve/state/settings.ts";
 import { jobsOf } from "../programs/replication.ts";
 import { isApplying } from "../programs/settings.ts";
+import { isActive } from "../programs/systemd.ts";
 import { POOL } from "../programs/zfs.ts";
 import type { Simulator } from "../simulator.ts";
 import type { SimNode, Volume } from "../world.ts";
@@ -29,12 +30,15 @@ const CLONE = /\b9999995\d\d\b/;
  * 3. With automatic replication, each guest then has a replica at another site, or a finding says why not.
  * 4. A job that the owner has removed stays removed.
  * 5. A setting has a value that the owner gave it and has not replaced, even if that was on one side of a split.
+ * 6. The detected sites are the real ones.
  */
 export class StepInvariants {
+  /** The guests of which the owner has removed a job, or accepted its loss. They need no replica. */
+  readonly unwanted = new Set<string>();
   private changes: string[] = [];
   private readonly planted = new Map<Volume, readonly [SimNode, string]>();
   /** The pairs of nodes between which the owner has removed a job, by guest. */
-  private readonly removedJobs = new Map<string, string[]>();
+  private readonly removedJobs = new Map<string, { pair: string; inSplitOn?: string | undefined }[]>();
   private readonly values = new Map<string, Set<string | undefined>>();
 
   constructor(private readonly sim: Simulator) {
@@ -53,7 +57,10 @@ export class StepInvariants {
     this.planted.set(volume, [node, name]);
   }
 
-  forgetNode(node: SimNode): void {
+  /** What only a removed node has known or stored is lost with it. */
+  forgetNode(node: SimNode, remaining: SimNode): void {
+    for (const [key, allowed] of this.values)
+      if (settingOn(node, key) !== settingOn(remaining, key)) allowed.add(settingOn(remaining, key));
     for (const [volume, [on]] of this.planted) if (on === node) this.planted.delete(volume);
   }
 
@@ -63,14 +70,18 @@ export class StepInvariants {
     return () => {
       // tailmox cannot know of a job that was deleted before the step first ran in the cluster.
       if (node.read(REPLICAS_STATE.path) === undefined) return;
-      const gone = before.filter((pair) => !pairsOf(node, id).includes(pair));
+      const inSplitOn = isSplit(node) ? node.db.guests.get(id)?.node : undefined;
+      const gone = before
+        .filter((pair) => !pairsOf(node, id).includes(pair))
+        .map((pair) => ({ pair, inSplitOn }));
+      if (gone.length > 0) this.unwanted.add(id);
       this.removedJobs.set(id, [...(this.removedJobs.get(id) ?? []), ...gone]);
     };
   }
 
   /** The owner has accepted a plan that creates a job for this guest. */
   allowJobs(id: string): void {
-    if (this.removedJobs.has(id)) this.removedJobs.set(id, []);
+    this.removedJobs.delete(id);
   }
 
   /** Call this before the owner changes a setting, and the returned function once that has succeeded. */
@@ -92,7 +103,9 @@ export class StepInvariants {
       const [change] = this.changes.toReversed();
       const failed = reports.find(({ error }) => error);
       const isBusy = sim.nodes.some(
-        ({ units, files, isOn }) => units.has(TEST_UNIT) || (isOn && files.has(QUEUE_FILE)),
+        (node) =>
+          [TEST_UNIT, FAILOVER_UNIT].some((unit) => isActive(node, unit)) ||
+          (node.isOn && node.files.has(QUEUE_FILE)),
       );
       if (round === MOST_ROUNDS && failed)
         throw new Error(`the part ${failed.id} keeps failing: ${failed.error?.what}`);
@@ -108,7 +121,7 @@ export class StepInvariants {
     const problem = this.overwritten() ?? members.map((node) => this.problemOn(node)).find(Boolean);
     if (problem) throw new Error(problem);
     const lacking = ids.filter(
-      (id) => !this.removedJobs.has(id) && members.some((node) => lacksReplica(node, id)),
+      (id) => !this.unwanted.has(id) && members.some((node) => lacksReplica(node, id)),
     );
     const findings = lacking.length > 0 ? await diagnose() : [];
     const silent = lacking.find(
@@ -118,6 +131,18 @@ export class StepInvariants {
       throw new Error(
         `guest ${silent} has no replica offsite, and doctor does not say so: it finds ${findings.map(({ id }) => id).join(", ")}`,
       );
+  }
+
+  /** What has happened without the owner, so that `hardlyCompleted` notices if it never works. */
+  outcomes(): { what: string; end: string }[] {
+    const ends = (what: string, pattern: RegExp, good: string) =>
+      this.sim.log
+        .flatMap((line) => pattern.exec(line)?.[1] ?? [])
+        .map((end) => ({ what, end: end === good ? "completed" : end }));
+    return [
+      ...ends("a scheduled test", /^\(journal\) .*guest \d+ (passed|failed|skipped|has given way)/, "passed"),
+      ...ends("an automatic sync", /^\(step\) \w+, replication: (queued|FAILED)/, "queued"),
+    ];
   }
 
   private overwritten(): string | undefined {
@@ -133,18 +158,27 @@ export class StepInvariants {
     const own = [...node.db.guests].flatMap(([id, guest]) => (guest.node === node.name ? id : []));
     const clone = [...own, ...node.volumes.keys(), ...node.running.keys()].find((name) => CLONE.test(name));
     if (clone) return `a scheduled test has left its clone: ${clone} on ${node.name}`;
-    const failed = usableState(TESTS_STATE, node.read(TESTS_STATE.path))?.testResults.find(
-      ({ outcome }) => outcome === "failed",
+    const failed = this.sim.log.find((line) => /^\(journal\) guest \d+ failed: /.test(line));
+    if (failed) return `a scheduled test has failed: ${failed}`;
+    const siteOf = ({ name }: SimNode) => settingOn(node, `site.${name}`);
+    const misplaced = node.ring.find(
+      (one) => (siteOf(one) === siteOf(node)) !== (one.site.id === node.site.id),
     );
-    if (failed) return `a scheduled test has failed: ${failed.message}`;
+    if (misplaced)
+      return `the sites are wrong: ${node.name} is at ${siteOf(node)}, and ${misplaced.name} at ${siteOf(misplaced)}`;
+    // If both sides of a split have changed an entry, `doctor` asks the owner.
+    const hasConflict = (file: string) => node.read(CONFLICTS_STATE.path)?.includes(file);
+    // The merge ignores what one side has done to the jobs of a guest that the other side has failed over.
+    const counts = (id: string, inSplitOn?: string) =>
+      [undefined, node.db.guests.get(id)?.node].includes(inSplitOn);
     for (const [id, pairs] of this.removedJobs)
-      if (pairsOf(node, id).some((pair) => pairs.includes(pair)))
+      if (
+        pairs.some(({ pair, inSplitOn }) => counts(id, inSplitOn) && pairsOf(node, id).includes(pair)) &&
+        !hasConflict("replication.cfg")
+      )
         return `the removed job of guest ${id} is back`;
     for (const [key, allowed] of this.values)
-      if (
-        !allowed.has(settingOn(node, key)) &&
-        !node.read(CONFLICTS_STATE.path)?.includes("tailmox-settings")
-      )
+      if (!allowed.has(settingOn(node, key)) && !hasConflict("tailmox-settings"))
         return `a change of a setting has been lost: ${key} is ${settingOn(node, key)}`;
     return undefined;
   }
@@ -154,7 +188,18 @@ const FOREIGN = "somebody else's data";
 const MOST_ROUNDS = 10;
 
 /** The findings that say that a guest has no usable replica. */
-const EXPLANATIONS = ["not-replicated", "protection-lost", "replication-disabled", "guest-cannot-start"];
+const EXPLANATIONS = [
+  "not-replicated",
+  "protection-lost",
+  "replication-disabled",
+  "guest-cannot-start",
+  "takeover-stalled",
+  "undo-unfinished",
+];
+
+function isSplit({ ring, db }: SimNode): boolean {
+  return ring.length < db.nodeNames.length;
+}
 
 export function settingOn({ db }: SimNode, key: string): string | undefined {
   return parseSettings(db.files.get(SETTINGS_STATE.path)).texts.get(key);

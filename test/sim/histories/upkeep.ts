@@ -80,14 +80,13 @@ const OF_THE_RELEASE =
 export const OUTDATED = "# An earlier release wrote this.\n";
 
 /** A removed node returns as an empty host of the same name, which may log in to the others. */
-function reinstall({ sim, removed, invariants, step }: Setup, member: SimNode): void {
+function reinstall({ sim, removed, invariants }: Setup, member: SimNode): void {
   const [node] = removed;
   const isListed = sim.nodes.some((one) => one !== node && one.db.nodeNames.includes(node?.name ?? ""));
   if (!node || isListed || !member.canWrite) return;
   sim.log.push(`-- reinstall ${node.name}`);
   removed.delete(node);
   invariants.writes.eraseDisks(node);
-  step?.forgetNode(node);
   for (const path of node.files.keys())
     if (/tailmox|corosync|known_hosts/.test(path)) node.files.delete(path);
   node.files.set("/etc/hosts", `${node.lanAddress} ${node.name}\n`);

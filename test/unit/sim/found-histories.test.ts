@@ -93,6 +93,28 @@ const FOUND: Record<string, History> = {
     guests: VM,
     events: [...KEEP_HOME, "site loses internet", "failover"],
   },
+  "a setting survives a power failure just after it was stored": {
+    nodes: 2,
+    guests: VM,
+    settings: { everyS: 300 },
+    events: [{ kind: "config set", other: 1, seconds: 0 }, { kind: "crash", seconds: 0 }, "crash"],
+  },
+  "a replaced node gets its replica although saved changes keep the snapshot of the last run": {
+    nodes: 5,
+    guests: [{ kind: "two disks", replicas: 1 }, ...VM],
+    settings: { everyS: 50 },
+    events: [
+      "site loses internet",
+      "failover",
+      { kind: "heal", seconds: 40 },
+      "replicate --auto",
+      "crash",
+      "failover",
+      "remove",
+      "reinstall",
+      "up",
+    ],
+  },
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
