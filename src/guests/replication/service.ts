@@ -16,12 +16,14 @@
 import { messageOf, reasonOf, UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Cluster } from "../../pve/cluster.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
 import { unlessDamaged } from "../../pve/replication/remembered.ts";
 import { type InitialSync, isWithin } from "../../pve/state/initial-syncs.ts";
 import { assertCapacity } from "../../pve/zfs/capacity.ts";
 import { commonSnapshot, extraSnapshots, type Stream, writtenSince } from "../../pve/zfs/compare.ts";
 import type { Dataset } from "../../pve/zfs/datasets.ts";
 import { initialSyncPrefix } from "../../pve/zfs/names.ts";
+import { hasCurrentFiles } from "../failover/records.ts";
 import { followSettings, rememberJob, whyCancelled } from "./auto/unattended.ts";
 import { type Disk, type ReplicaFacts, readReplica } from "./facts.ts";
 import { handOver, hasBases, nameBase, pauseJob } from "./hand-over.ts";
@@ -101,10 +103,10 @@ async function advance(
 ): Promise<"advanced" | "waiting" | "ended"> {
   const { here } = cluster;
   const config = await cluster.config();
-  const cancelled = config.members.has(sync.target)
-    ? sync.isAutomatic && (await whyCancelled(config, sync))
-    : `${sync.target} is no longer in the cluster`;
-  if (cancelled) {
+  if (await whyObsolete(config, sync)) {
+    // After a power failure, /etc/pve may lack the new job or node until it has been synchronised.
+    const cancelled = (await hasCurrentFiles(cluster)) && (await whyObsolete(await cluster.config(), sync));
+    if (!cancelled) return "waiting";
     await dropSnapshots(here, sync.datasets, [initialSyncPrefix(sync.target)]);
     console.log(`guest ${sync.guest}: initial sync cancelled, because ${cancelled}`);
     return "ended";
@@ -141,6 +143,11 @@ async function advance(
   await save();
   await perform(cluster, facts, sync, action);
   return "advanced";
+}
+
+async function whyObsolete(config: ClusterConfig, sync: InitialSync): Promise<string | undefined> {
+  if (!config.members.has(sync.target)) return `${sync.target} is no longer in the cluster`;
+  return sync.isAutomatic ? whyCancelled(config, sync) : undefined;
 }
 
 type Action =

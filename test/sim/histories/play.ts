@@ -105,7 +105,10 @@ async function finish(setup: Setup, { outcomes }: Played, stopTimers?: () => voi
   const problem = invariants.unsettled() && invariants.unsettled(await diagnose(setup));
   if (problem) throw new Error(problem);
   await step?.settle();
-  await step?.check(setup.ids, () => diagnose(setup));
+  await step?.check(
+    setup.ids.filter((id) => !invariants.givenUp.has(id)),
+    () => diagnose(setup),
+  );
   outcomes.push(...(step?.outcomes() ?? []));
   network?.check();
   if (network)

@@ -188,14 +188,7 @@ const FOREIGN = "somebody else's data";
 const MOST_ROUNDS = 10;
 
 /** The findings that say that a guest has no usable replica. */
-const EXPLANATIONS = [
-  "not-replicated",
-  "protection-lost",
-  "replication-disabled",
-  "guest-cannot-start",
-  "takeover-stalled",
-  "undo-unfinished",
-];
+const EXPLANATIONS = ["not-replicated", "protection-lost", "takeover-stalled", "undo-unfinished"];
 
 function isSplit({ ring, db }: SimNode): boolean {
   return ring.length < db.nodeNames.length;

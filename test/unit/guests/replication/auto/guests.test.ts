@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { AUTO_REPLICATE, REPLICATE_WINDOW } from "../../../../../src/pve/settings/keys.ts";
+import { QUEUE_FILE } from "../../../../../src/pve/state/initial-syncs.ts";
 import { REPLICAS_STATE } from "../../../../../src/pve/state/replicas.ts";
 import { RESTORES_STATE } from "../../../../../src/pve/state/restores.ts";
 import { UPGRADE_RECORD } from "../../../../../src/pve/state/upgrade.ts";
@@ -160,6 +161,27 @@ test("nor is one that the owner removes while it is being handed over", () =>
     expect(await settle(sim)).toMatchObject([{ id: "protection-lost" }]);
     expect(jobs(sim)).toEqual([]);
   }));
+
+test.each([1, 3])(
+  "a new job is not taken for a removed one if %d nodes lose power before it is on their disks",
+  (count) =>
+    withAuto(async (sim) => {
+      await sim.addGuest("100");
+      const failed = sim.nodes.slice(0, count);
+      before(sim, /pvesr update/, () => {
+        // The service has just saved its stage, as it does every 5 s.
+        const source = sim.node("pve1");
+        source.write(QUEUE_FILE, source.read(QUEUE_FILE)?.replace(/"sending"|"queued"/, '"handing over"'));
+        for (const node of failed) node.crash();
+      });
+      await tick(sim);
+      await sim.wait(30_000);
+      await Promise.all(failed.map(({ name }) => sim.boot(name)));
+      await untilIdle(sim);
+      expect(await settle(sim)).toEqual([]);
+      expect(jobs(sim, ["target", "disable"])).toEqual(["100-0 pve3"]);
+    }),
+);
 
 test("a new guest does not inherit the choice for an earlier one with its VMID, but a restored guest keeps it", () =>
   withAuto(async (sim) => {
