@@ -23,6 +23,8 @@ import { WEBHOOK_SERVER } from "../scenarios/webhook-server.ts";
 
 const HOME = ["pve1", "pve2"];
 const ALL = [...HOME, "pve3"];
+/** On a real host, Proxmox's installer does this. */
+const ADD_STORAGE = `pvesm add zfspool local-zfs --pool ${DATA} --content images --sparse 1`;
 
 /** Each node plays its own webhook. Each test continues where the previous one ended. */
 describeLab("what the owner has set once stays true", () => {
@@ -39,7 +41,7 @@ describeLab("what the owner has set once stays true", () => {
     });
     expect((await lab.up("pve1", "--site", "home")).exitCode).toBe(0);
     for (const name of ["pve2", "pve3"]) expect((await lab.up(name)).exitCode).toBe(0);
-    await lab.sh("pve1", `pvesm add zfspool local-zfs --pool ${DATA} --content images --sparse 1`);
+    await lab.sh("pve1", ADD_STORAGE);
     for (const name of ALL) await lab.sh(name, WEBHOOK_SERVER);
     await lab.sh("pve1", "echo http://127.0.0.1:9000/hidden-topic > /root/webhook");
   });
@@ -70,7 +72,7 @@ describeLab("what the owner has set once stays true", () => {
     await restoreHost(lab.plan, lab.host("pve3"), "staged");
     await until(lab, "pve3", "pvesh get /version && tailscale ping -c 1 --until-direct=false pve1");
     expect(await lab.sh("pve3", "zfs list")).not.toContain("vm-100");
-    await lab.sh("pve3", WEBHOOK_SERVER);
+    await lab.sh("pve3", `${ADD_STORAGE}; ${WEBHOOK_SERVER}`);
 
     expect((await lab.up("pve3")).exitCode).toBe(0);
 
