@@ -1,12 +1,15 @@
 import { expect, test } from "bun:test";
+import { historyOf } from "../../sim/histories/history.ts";
 import { hardlyCompleted, search, seedsFrom } from "../../sim/histories/search.ts";
 
 /** The seeds are fixed, so that a change fails only for its own faults. `npm run histories` plays others. */
-const COUNT = 250;
+const SEEDS = seedsFrom(1, 300)
+  // A history with settings takes twice as long.
+  .filter((seed) => seed <= 120 || !historyOf(seed).settings);
 
-test(`${COUNT} random histories keep the invariants, and complete each command`, async () => {
+test(`${SEEDS.length} random histories keep the invariants, and complete each command`, async () => {
   const failures: string[] = [];
-  const found = await search(seedsFrom(1, COUNT), (seed, failure) =>
+  const found = await search(SEEDS, (seed, failure) =>
     failures.push(`${failure} (npm run histories -- ${seed} --shrink)`),
   );
   expect(failures).toEqual([]);
