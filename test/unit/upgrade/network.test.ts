@@ -1,6 +1,7 @@
 import { describe, expect, spyOn } from "bun:test";
 import * as program from "../../../src/host/program.ts";
 import { BANDWIDTH_FILE } from "../../../src/pve/state/bandwidth.ts";
+import { replaceProgram } from "../../sim/programs/systemd.ts";
 import { lan, offerPackage, REBOOT_REQUIRED } from "../../sim/programs/upgrade.ts";
 import type { Simulator } from "../../sim/simulator.ts";
 import {
@@ -25,6 +26,9 @@ scenario(
     using copy = spyOn(program, "copyProgram").mockResolvedValue();
     await upgrade(sim);
     expect(copy).toHaveBeenCalledTimes(1);
+    sim.interceptors.length = 0;
+    replaceProgram(sim.node("pve3"));
+    await sim.applySettings();
     expect(sim.logged(/restart tailmox-network/)).toEqual([
       "pve3: systemctl restart tailmox-network.service",
     ]);

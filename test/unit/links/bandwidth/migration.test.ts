@@ -62,6 +62,8 @@ describe("Proxmox's migration setting", () => {
     await applyShaping(cluster, { roster, nodes: [], uplinks: NO_UPLINKS }, flags, ui);
     const order = fake.changes.filter((change) => /tailmox-bandwidth.json|--migration/.test(change));
     expect(order).toEqual([
+      // The first write records that shaping is on.
+      `write ${BANDWIDTH_FILE}`,
       `write ${BANDWIDTH_FILE}`,
       "run pvesh set /cluster/options --migration type=insecure,network=100.64.0.0/10",
     ]);
