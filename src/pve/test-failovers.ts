@@ -32,7 +32,7 @@ export async function untilTestsGiveWay(cluster: Cluster, progress: Pick<Progres
       () => true,
     );
   if (await isClear()) return;
-  const phase = progress.phase("Test failover", "waiting for a scheduled test to delete its clone");
+  const phase = progress.phase("Test clone", "waiting for a scheduled test to delete its clone");
   if (await waitFor(GIVE_WAY_MS, 500, isClear)) phase.ok("the scheduled test continues after this command");
   else phase.warn("a scheduled test has not deleted its clone yet");
 }
