@@ -310,7 +310,10 @@ function notMigrated(
           `${title} is running on ${node}, but its migration reported an error`,
           "check its task history, and run: tailmox doctor",
         )
-      : error(`${title} was not migrated to ${target.name}, and is running on ${node}`, retry);
+      : error(
+          `${title} was not migrated to ${target.name}, and is running on ${node}`,
+          way === "live" ? `${retry}. To shut it down for the move instead: ${command} --restart` : retry,
+        );
   }
   if (state === "unknown") {
     return error(

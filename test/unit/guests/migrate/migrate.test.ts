@@ -281,3 +281,18 @@ describe("a guest that HA manages", () => {
     expect([stateOf(sim), sim.logged(/ha-manager set/)]).toEqual(["running on pve1", []]);
   });
 });
+
+scenario(
+  "a VM whose live migration fails can be moved with a restart, as the error advises",
+  {},
+  async (sim) => {
+    sim.interceptors.push((line) =>
+      / migrate .*--online/.test(line) ? { exitCode: 255, stderr: "no" } : undefined,
+    );
+    expect(await failureOf(sim, { restart: false, limitMbit: 1_000 })).toMatchObject({
+      fix: expect.stringContaining("tailmox migrate 100 pve2 --restart"),
+    });
+    await migrate(sim, { restart: true, limitMbit: 1_000 });
+    expect(stateOf(sim)).toBe("running on pve2");
+  },
+);
