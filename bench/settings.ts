@@ -8,7 +8,7 @@ export async function benchSettings(): Promise<void> {
     await lab.sh("pve1", GUESTS, 900_000);
     for (const command of [
       "monitor on",
-      "replicate --auto",
+      "replicate --auto --rate 50mbit",
       "config set test-failover yearly",
       "config apply",
     ])
@@ -41,7 +41,7 @@ for id in $(seq 100 199); do
 done
 cat /root/jobs > /etc/pve/replication.cfg`;
 
-const CPU_MICROSECONDS = `systemd-run --quiet --wait --pipe --collect --unit=bench --setenv=HOME=/root sh -c \\
+const CPU_MICROSECONDS = `systemd-run --quiet --wait --pipe --collect --unit=bench env $(systemctl show -P Environment tailmox-config) sh -c \\
   'tailmox config apply --service && sed -n "s/^usage_usec //p" /sys/fs/cgroup/system.slice/bench.service/cpu.stat'`;
 
 const WRITTEN =

@@ -17,7 +17,7 @@ import { formatState, usableState } from "../host/state-file.ts";
 import { resultText, type Step } from "../host/step.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import type { Part, PartPlan } from "../pve/settings/part.ts";
-import { parseSettings, readSettings } from "../pve/settings/settings.ts";
+import { parseSettings, readSettings, type Settings } from "../pve/settings/settings.ts";
 import { writeState } from "../pve/state/access.ts";
 import { APPLIED_STATE, type Applied, type PartReport } from "../pve/state/applied.ts";
 import { followsSettings, whyBusy, whyNoQuorum } from "./apply-conditions.ts";
@@ -41,10 +41,11 @@ export async function applySettings(
   const isChosen = ({ id }: { readonly id: string }) => options.parts?.includes(id) ?? true;
   const run: Run = { cluster, node: await cluster.ownName(), options };
   const parts: PartReport[] = [];
+  let follows = options.parts !== undefined;
   for (const part of all.filter(isChosen)) {
     // A local part may just have installed the timer.
-    if (part.isLocal || options.parts || (await followsSettings(cluster.here)))
-      parts.push(await runPart(run, part));
+    if (!part.isLocal) follows ||= await followsSettings(cluster.here);
+    if (part.isLocal || follows) parts.push(await runPart(run, part));
   }
   if (!options.compare) await record(cluster.here, parts, isChosen);
   return { parts };
@@ -56,6 +57,8 @@ interface Run {
   readonly options: ApplyOptions;
   /** It is remembered, because each attempt to read a hanging /etc/pve takes long. */
   noQuorum?: string | undefined;
+  /** The parts share these for their first plan, until one of them has something to do. */
+  settings?: Settings | undefined;
 }
 
 /** A part may need one pass to adopt what is installed, one to install, and one to record that. */
@@ -75,13 +78,15 @@ async function runPart(run: Run, part: Part): Promise<PartReport> {
   });
   const busy = async () => (options.parts ? undefined : whyBusy(run.cluster, options.caller));
   try {
-    if (!part.isLocal) {
+    if (!part.isLocal && !run.settings) {
       run.noQuorum ??= await whyNoQuorum(run.cluster.here, node);
       if (run.noQuorum !== undefined) return report({ waiting: run.noQuorum });
+      run.settings = await readSettings(run.cluster.here);
     }
     let { cluster } = run;
     plan = await planOf(part, cluster, run);
     if (options.compare || plan.steps.length === 0) return report();
+    run.settings = undefined;
     if (!part.isLocal) {
       const waiting = (await busy()) ?? ((await hasCurrentFiles(cluster)) ? undefined : NOT_CURRENT);
       if (waiting !== undefined) return report({ waiting });
@@ -114,8 +119,11 @@ async function runPart(run: Run, part: Part): Promise<PartReport> {
 
 const NOT_CURRENT = "its /etc/pve is still being synchronised";
 
-async function planOf(part: Part, cluster: Cluster, { node, cluster: unguarded }: Run): Promise<PartPlan> {
-  const settings = part.isLocal ? parseSettings(undefined) : await readSettings(cluster.here);
+async function planOf(part: Part, cluster: Cluster, run: Run): Promise<PartPlan> {
+  const { node, cluster: unguarded } = run;
+  const settings = part.isLocal
+    ? parseSettings(undefined)
+    : (run.settings ?? (await readSettings(cluster.here)));
   const plan = await part.plan({ cluster, unguarded, node, settings });
   const isDone = await Promise.all(plan.steps.map((step) => step.check?.(cluster.here)));
   return { ...plan, steps: plan.steps.filter((_, index) => !isDone[index]) };

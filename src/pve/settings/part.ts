@@ -36,7 +36,7 @@ export interface PartContext {
   readonly unguarded?: Cluster;
   /** The node name of `cluster.here`. */
   readonly node: string;
-  /** They are read anew for each part. A local part gets none. */
+  /** They include what earlier parts have stored. A local part gets none. */
   readonly settings: Settings;
 }
 

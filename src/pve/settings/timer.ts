@@ -21,6 +21,8 @@ StartLimitIntervalSec=0
 Type=oneshot
 ExecStart=${PROGRAM} config apply --service
 Environment=HOME=/root
+# Compiling JavaScript costs such a short run more than it saves.
+Environment=BUN_JSC_useBaselineJIT=0
 TimeoutStartSec=30min
 TimeoutStopSec=10
 SyslogLevel=notice
