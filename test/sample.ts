@@ -37,7 +37,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/faults-on-member": 1900,
   "scenarios/first-month": 250,
   "scenarios/foreign-clusters": 290,
-  "scenarios/guest-network": 530,
+  "scenarios/guest-network": 640,
   "scenarios/guest-network-failover": 390,
   "scenarios/hanging-pve": 540,
   "scenarios/heartbeat": 500,
@@ -72,7 +72,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/takeover": 1510,
   "scenarios/takeover-faults": 2900,
   "scenarios/tune-cut-short": 232,
-  "scenarios/tune-power-cut": 430,
+  "scenarios/tune-power-cut": 530,
   "scenarios/undo-cut-short": 310,
   "scenarios/unreplicated": 780,
   "scenarios/unreplicated-sites": 460,
@@ -120,10 +120,11 @@ export const IN_LAB = ["lab", "contract", "standin", "cluster", "smoke", "scenar
 
 /**
  * How many minutes the lab tests of a sample may take, unless `--minutes` is given. CI has 40 in all, of which the
- * set-up and the other tests take a share that depends on the machine. Five are kept for wrong estimates.
+ * set-up and the other tests take a share that depends on the machine. On a slow one, the lab tests also take up to
+ * a third longer than SECONDS says.
  */
 export function minutesFor(ci: boolean, elapsedMs: number): number {
-  return ci ? Math.max(1, Math.floor(35 - elapsedMs / 60_000)) : 4;
+  return ci ? Math.max(1, Math.floor(0.75 * (36 - elapsedMs / 60_000))) : 4;
 }
 
 /** A test file, or one slice of it such as "2/4". */

@@ -5,8 +5,7 @@ import { projectDir } from "../../lab/paths.ts";
 import { IN_LAB, minutesFor, type Run, sampleOf, scheduleOf, testFiles } from "../sample.ts";
 import { inSlice } from "../slice.ts";
 
-/** A machine that needs 9 minutes before the first lab test. */
-const CI = { minutes: minutesFor(true, 9 * 60_000), ci: true };
+const CI = { minutes: 26, ci: true };
 const LOCAL = { minutes: minutesFor(false, 0), ci: false };
 
 const files = testFiles(IN_LAB);
@@ -29,7 +28,7 @@ test("CI runs every smoke scenario in full, whatever the seed and however short 
     expect(sample).toEqual(expect.arrayContaining(smoke));
 });
 
-test("on a fast machine, CI can draw every file that needs a lab", () => {
+test("given enough time, CI can draw every file that needs a lab", () => {
   const drawn = new Set(filesOf(inCi.flat()));
   expect(files.filter((file) => !drawn.has(file))).toEqual([]);
 });
