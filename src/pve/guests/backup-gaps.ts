@@ -73,7 +73,7 @@ export async function findBackupGaps(
       `${job.title} writes to ${storage}, whose server does not answer ${node}`;
     // Without its node, a job for all guests or for a pool would also back up guests that it has never covered.
     if (works(storage) && job.id !== undefined && job.options.has("vmid"))
-      return { guests, why, fix: `pvesh set ${quote(`/cluster/backup/${job.id}`)} --delete node` };
+      return { guests, why, fix: `pvesh set /cluster/backup/${quote(job.id)} --delete node` };
     const target = works(storage) ? storage : (spare?.id ?? "STORAGE");
     const first = works(storage) || spare ? "" : `add a backup storage to ${node}, and `;
     return {
