@@ -78,10 +78,7 @@ describeLab("the package", () => {
     await until(fixture, "pve1", "systemctl show -P ActiveState tailmox-config | grep -x inactive");
     const after = await started();
     expect(before).not.toContain("0");
-    expect(UNITS.filter((_, place) => before[place] !== after[place])).toEqual([
-      "tailmox-monitor-reader",
-      "tailmox-monitor",
-    ]);
+    expect(UNITS.filter((_, place) => before[place] !== after[place])).toEqual(["tailmox-monitor"]);
   });
 
   test("has a monitor that stops promptly", () =>
