@@ -61,8 +61,8 @@ function setOf(...lines: readonly string[]): ReadonlySet<string> {
 const OPERATOR = /^(?:&&|\|\|?)$/;
 
 const SUBCOMMANDS = setOf(
-  "admit attach away back bandwidth check config doctor failback failover forecast help latency leave migrate",
-  "monitor network qdevice recover remove replicate status support tailnet testbed tune undo up upgrade",
+  "admit attach away back bandwidth check config doctor failback failover forecast guest help latency leave",
+  "migrate monitor network qdevice recover remove replicate status support tailnet testbed tune undo up upgrade",
 );
 
 const PROGRAMS = setOf(

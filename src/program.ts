@@ -15,6 +15,7 @@ import { doctorCommand } from "./commands/doctor.ts";
 import { failbackCommand } from "./commands/failback.ts";
 import { failoverCommand } from "./commands/failover.ts";
 import { forecastCommand } from "./commands/forecast.ts";
+import { guestCommands } from "./commands/guest.ts";
 import { helpCommand, pageOf } from "./commands/help.ts";
 import { keyCommands } from "./commands/key.ts";
 import { latencyCommand } from "./commands/latency.ts";
@@ -71,7 +72,7 @@ export const COMMANDS: Readonly<Record<string, Commands>> = {
   ],
   "Monitor and maintain:": [statusCommand, monitorCommands, upgradeCommand, awayCommand, backCommand],
   "Measure and tune the links:": [latencyCommand, forecastCommand, tuneCommand, bandwidthCommands],
-  "Troubleshoot:": [doctorCommand, recoverCommand, attachCommand, supportCommand, helpCommand],
+  "Troubleshoot:": [doctorCommand, guestCommands, recoverCommand, attachCommand, supportCommand, helpCommand],
   "Remove nodes and uninstall:": [leaveCommand, removeCommand, undoCommand],
   "Try it in test VMs:": [testbedCommands],
 };

@@ -230,6 +230,7 @@ const MEANINGS: Readonly<Record<UserCode, readonly [topic: string, meaning: stri
     "The failover cannot continue: corosync is not running, a volume is missing, or the failover record is damaged.",
   ],
   E_GUEST_FAILED: ["failover", "A guest did not start, shut down or migrate as planned."],
+  E_GUEST_REFUSED: ["start-without-quorum", "This node may not start or stop the guest now."],
   E_RESTORE: ["backups", "A guest could not be restored from its backup."],
   E_NOT_KEPT: ["failback", "No saved unreplicated changes match that ID, or more than one set does."],
   E_MONITOR: ["monitoring", "The monitor did not start, or its heartbeat could not be sent."],

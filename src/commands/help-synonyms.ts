@@ -13,6 +13,7 @@ export const SYNONYMS: Readonly<Record<string, string>> = {
     "tailscale, headscale, acl, acls, grants, tag, auth key, oauth, credentials, api token, control server, coordination server, subnet router, exit node",
   cluster: "setup, create, join, add, add node, ansible",
   "existing-guests": "existing, import, renumber, vmid, lan, lan cluster",
+  "start-without-quorum": "without quorum, onboot, start at boot, autostart, router guest, opnsense, pfsense",
   sites: "site, multi site, location, failure domain, rename site",
   qdevice: "witness, tiebreaker, tie breaker, two nodes, third vote, qnetd, arbiter, raspberry, raspberry pi",
   web: "gui, ui, web interface, certificate, certificates, https, tls, ssl",

@@ -25,6 +25,7 @@ import requirements from "../../docs/requirements.md" with { type: "text" };
 import scripting from "../../docs/scripting.md" with { type: "text" };
 import settings from "../../docs/settings.md" with { type: "text" };
 import sites from "../../docs/sites.md" with { type: "text" };
+import startWithoutQuorum from "../../docs/start-without-quorum.md" with { type: "text" };
 import tailnet from "../../docs/tailnet.md" with { type: "text" };
 import testbed from "../../docs/testbed.md" with { type: "text" };
 import testbedTemplate from "../../docs/testbed-template.md" with { type: "text" };
@@ -45,7 +46,15 @@ type Pages = Readonly<Record<string, string>>;
 /** The pages that the executable carries, in the order in which they are listed. */
 const GROUPS: Readonly<Record<string, Pages>> = {
   "Start here": { "how-it-works": howItWorks, requirements, install, "quick-start": quickStart },
-  "Set up": { tailnet, cluster, "existing-guests": existingGuests, sites, qdevice, web },
+  "Set up": {
+    tailnet,
+    cluster,
+    "existing-guests": existingGuests,
+    sites,
+    qdevice,
+    "start-without-quorum": startWithoutQuorum,
+    web,
+  },
   "Replication and disaster recovery": {
     replication,
     protection,

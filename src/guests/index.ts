@@ -5,6 +5,7 @@ export { planMigrations } from "./migrate/migrate.ts";
 export { findMigrations, type Migration, type MigrationRequest } from "./migrate/plan.ts";
 export { networkPart, networkServicePart } from "./network/part.ts";
 export { switchNetwork } from "./network/switch.ts";
+export { startPart } from "./no-quorum/part.ts";
 export { replicationPart } from "./replication/auto/part.ts";
 export { testFailoverPart } from "./scheduled-tests/part.ts";
 export { servicesPart } from "./services-part.ts";

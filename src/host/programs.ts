@@ -9,6 +9,7 @@ import listGuestProcesses from "./scripts/list-guest-processes.pl" with { type: 
 import listRebootReasons from "./scripts/list-reboot-reasons.sh" with { type: "text" };
 import listUpdates from "./scripts/list-updates.sh" with { type: "text" };
 import measureStream from "./scripts/measure-stream.pl" with { type: "text" };
+import noQuorum from "./scripts/no-quorum.pl" with { type: "text" };
 import readGuestConfigs from "./scripts/read-guest-configs.pl" with { type: "text" };
 import readGuestFiles from "./scripts/read-guest-files.pl" with { type: "text" };
 import readGuests from "./scripts/read-guests.pl" with { type: "text" };
@@ -107,3 +108,6 @@ export const READ_GUEST_FILES = ["perl", "-e", readGuestFiles, "--"] as const;
  * Arguments: the milliseconds to run, then the questions as src/guests/network/learn/arp.ts writes them.
  */
 export const ASK_ARP = ["perl", "-e", askArp, "--"] as const;
+
+/** Prints "ok" if the module that starts guests without quorum fits the installed Proxmox, and otherwise the reason. */
+export const CHECK_NO_QUORUM = ["perl", "-e", noQuorum, "--"] as const;

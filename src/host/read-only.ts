@@ -2,6 +2,7 @@ import { UserError } from "../errors.ts";
 import { gatheredCommands } from "./gather.ts";
 import {
   ASK_ARP,
+  CHECK_NO_QUORUM,
   CONTROL_ADDRESSES,
   FIND_OTHER_COPIES,
   LIST_GUEST_PROCESSES,
@@ -117,6 +118,7 @@ const READING: readonly (readonly string[])[] = [
   // These scripts do nothing but answer echoes, send ARP requests, print files, or load a link for a few seconds.
   ASK_ARP,
   ASK_DATABASE,
+  CHECK_NO_QUORUM,
   CONTROL_ADDRESSES,
   FIND_LOST_LOG,
   FIND_OTHER_COPIES,

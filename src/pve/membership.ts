@@ -233,6 +233,15 @@ export async function isOnline(reader: Reader, node: string): Promise<boolean> {
   return (await readMembers(reader))?.nodes.get(node)?.online === true;
 }
 
+/**
+ * Whether Proxmox would refuse to start a guest for lack of quorum. Until corosync runs, .members looks like that of a
+ * standalone host (docs/facts/no-quorum.md#what-proxmox-does). It is false while /etc/pve is not mounted.
+ */
+export async function lacksQuorum(reader: Pick<Reader, "text">): Promise<boolean> {
+  const cluster = (await readMembers(reader))?.cluster;
+  return cluster ? !cluster.quorate : (await reader.text(MASTER_CONF)) !== undefined;
+}
+
 /** Returns undefined while /etc/pve is not mounted. */
 export async function readMembers(reader: Pick<Reader, "text">): Promise<Members | undefined> {
   return parseMembers((await reader.text("/etc/pve/.members")) ?? "");

@@ -3,6 +3,7 @@ import {
   networkServicePart,
   replicationPart,
   servicesPart,
+  startPart,
   testFailoverPart,
 } from "../guests/index.ts";
 import { monitorFilesPart, monitorPart } from "../health/index.ts";
@@ -21,6 +22,9 @@ export const PARTS: readonly Part[] = [
   protectionPart,
   servicesPart,
   corosyncPart,
+
+  // A node may depend on this to come back from its next reboot.
+  startPart,
 
   // The sites, on which the later parts depend.
   sitesPart,

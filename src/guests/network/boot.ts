@@ -5,12 +5,11 @@
 
 import { reasonOf } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
-import type { Reader } from "../../host/host.ts";
 import { PROGRAM } from "../../host/programs.ts";
 import { unitFile } from "../../host/unit.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readConfigFiles } from "../../pve/guests/guest.ts";
-import { listRunning, parseMembers } from "../../pve/membership.ts";
+import { lacksQuorum, listRunning } from "../../pve/membership.ts";
 import { readNetwork } from "../../pve/state/network.ts";
 import { settleCards } from "./rewire.ts";
 
@@ -49,9 +48,4 @@ export async function settleAtBoot(cluster: Cluster): Promise<void> {
       continue;
     await settleCards(cluster, here, guest).catch((error: unknown) => console.error(reasonOf(error)));
   }
-}
-
-/** It is false in any doubt, so that this unit never holds back a guest that Proxmox would start. */
-async function lacksQuorum(here: Reader): Promise<boolean> {
-  return parseMembers((await here.text("/etc/pve/.members")) ?? "")?.cluster?.quorate === false;
 }

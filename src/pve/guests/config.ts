@@ -85,6 +85,11 @@ export function isSet({ settings }: Pick<GuestConfig, "settings">, key: string):
   return /(?:^|,)(?:enabled=)?(?:1|on|yes|true)(?:,|$)/i.test(settings.get(key) ?? "");
 }
 
+/** Proxmox accepts semicolons, commas and spaces between tags. */
+export function tagsOf({ settings }: Pick<GuestConfig, "settings">): string[] {
+  return settings.get("tags")?.match(/[^;,\s]+/g) ?? [];
+}
+
 /** Reads `startup: order=2,up=30,down=60`. Guests without an order start last. */
 export function startupOf({ settings }: Pick<GuestConfig, "settings">) {
   const text = settings.get("startup") ?? "";

@@ -172,7 +172,9 @@ const statusJson = z.object({
 });
 
 function failed({ name }: Reader, argv: Argv, output: string): UserError {
-  return new UserError("E_GUEST_FAILED", `${argv.slice(0, 3).join(" ")} failed on ${name}`, {
+  // Without quorum, the options that load a module come before the command.
+  const command = /\b(?:qm|pct) \S+ \S+/.exec(argv.join(" "))?.[0] ?? argv.slice(0, 3).join(" ");
+  return new UserError("E_GUEST_FAILED", `${command} failed on ${name}`, {
     likely: lastLines(output, 3) || "it timed out",
     fix: `correct the cause, then run the same command again. The task history of ${name} has the details`,
   });

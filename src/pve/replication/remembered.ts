@@ -9,6 +9,7 @@
 
 import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
+import { tagsOf } from "../guests/config.ts";
 import type { GuestSetup } from "../guests/guest.ts";
 import { haveSameMarks, marksOf } from "../guests/identity.ts";
 import type { Settings } from "../settings/settings.ts";
@@ -134,11 +135,6 @@ export const NO_REPLICA_TAG = "tailmox-no-replica";
 
 export function hasNoReplicaTag(guest: Pick<GuestSetup, "settings">): boolean {
   return tagsOf(guest).some((tag) => tag.toLowerCase() === NO_REPLICA_TAG);
-}
-
-/** Proxmox accepts semicolons, commas and spaces between tags. */
-function tagsOf({ settings }: Pick<GuestSetup, "settings">): string[] {
-  return settings.get("tags")?.match(/[^;,\s]+/g) ?? [];
 }
 
 /** Throws E_TAKEOVER if the records of failovers cannot be used. */

@@ -37,6 +37,18 @@ export const STORAGE_SERVER: Setting<string> = {
   schema: z.string().regex(/^[a-z0-9][a-z0-9-]{0,62}$/i, "expected a VMID, a node or a site"),
 };
 
+const startMode = z.enum(["all", "tagged", "off"], "expected all, tagged or off");
+export type StartMode = z.output<typeof startMode>;
+
+export const START_WITHOUT_QUORUM: Setting<StartMode> = {
+  key: "start-without-quorum",
+  meaning:
+    'Which guests with "Start at boot" also start when their node boots without quorum: all, tagged or off.',
+  byDefault: "off",
+  unsetsToOff: true,
+  schema: startMode,
+};
+
 export const MONITOR: Setting<boolean> = {
   key: "monitor",
   meaning: "Whether every node runs the monitor, which sends the alerts and serves the dashboard: on or off.",
@@ -162,6 +174,7 @@ export const SETTINGS: readonly Setting[] = [
   SITE,
   QDEVICE_SITE,
   STORAGE_SERVER,
+  START_WITHOUT_QUORUM,
   MONITOR,
   NODE_MONITOR,
   ALERT_AFTER,

@@ -8,6 +8,7 @@ import type { Installed } from "./installed.ts";
 import { LAN_STATE } from "./lan-move.ts";
 import { migrationState } from "./migration.ts";
 import { NETWORK_STATE } from "./network.ts";
+import { NEEDED_STATE } from "./no-quorum.ts";
 import { PLANNED_ABSENCE_STATE } from "./planned-absence.ts";
 import { PUT_BACK_STATE } from "./put-back.ts";
 import { QDEVICE_STATE } from "./qdevice.ts";
@@ -132,6 +133,15 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
     leave: "delete",
     undo: "delete",
     state: TESTS_STATE,
+    isShareable: true,
+  },
+  {
+    names: ["/etc/pve/tailmox-needed-guests.json"],
+    purpose: "The router, DNS and control server guests that each node needs to reach the others",
+    createdBy: "`tailmox-config.service`, if there is such a guest",
+    leave: "delete",
+    undo: "delete",
+    state: NEEDED_STATE,
     isShareable: true,
   },
   {

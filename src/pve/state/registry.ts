@@ -38,6 +38,13 @@ export const FILES: readonly Installed[] = [
     isShareable: true,
   },
   {
+    names: ["/run/tailmox-no-quorum", "/run/systemd/system/UNIT.d/tailmox.conf"],
+    purpose:
+      "The Perl module that starts guests without quorum, its list of guests, and the drop-ins that load it into `qmeventd` and those containers",
+    createdBy: "The setting `start-without-quorum`, and `guest` without quorum",
+    removedBy: "Only a reboot, because running guests need the module",
+  },
+  {
     names: ["/var/log/tailmox.log"],
     purpose:
       "The log of commands. It is rotated at 5 MB, and three older files are kept. Purging the package keeps it.",

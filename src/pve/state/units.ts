@@ -30,6 +30,16 @@ export const PERMANENT_UNITS: readonly Installed[] = [
     apt: "remove",
   },
   {
+    names: ["tailmox-start-guests.service"],
+    part: "start-without-quorum",
+    purpose: "[Starts the chosen guests](start-without-quorum.md) if the node boots without quorum.",
+    createdBy: "The setting `start-without-quorum`, on all nodes",
+    removedBy: "Setting it to `off`",
+    leave: "step",
+    undo: "step",
+    apt: "remove",
+  },
+  {
     names: ["tailmox-snippets.timer", "tailmox-snippets.service"],
     part: "snippets",
     purpose: "Copy changed hookscripts and cloud-init snippets to the nodes with replicas, every 15 minutes.",
@@ -96,6 +106,12 @@ export const PERMANENT_UNITS: readonly Installed[] = [
 
 /** The part of the registry with the units that exist only while an operation is unfinished. The first five survive a reboot. */
 export const TEMPORARY_UNITS: readonly Installed[] = [
+  {
+    names: ["tailmox-stop-guests.service"],
+    purpose: "Shuts the guests down with the node while `pve-guests` still waits for quorum.",
+    createdBy: "The setting `start-without-quorum`, and `guest` without quorum",
+    removedBy: "A reboot",
+  },
   {
     names: ["tailmox-guard.service", "tailmox-guard.timer", "tailmox-guard-boot.timer"],
     purpose: "Roll back a join that does not succeed.",

@@ -21,6 +21,7 @@ const CHANGING = [
   "failover",
   "failback",
   ...["enable", "set", "disable"].map((name) => `network ${name}`),
+  ...["start", "shutdown", "reboot", "stop"].map((name) => `guest ${name}`),
   "leave",
   "recover",
   "doctor",

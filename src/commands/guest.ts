@@ -1,0 +1,99 @@
+import { type CommandGroup, changeFlags, defineCommand, readOnlyFlags } from "../cli/command.ts";
+import { printResult } from "../cli/report-error.ts";
+import { assertRoot, changeHere, readOnlyJournal } from "../cli/run.ts";
+import { startAtBoot } from "../guests/no-quorum/boot.ts";
+import { checkAfterUpdate } from "../guests/no-quorum/fit.ts";
+import { guestLines, listGuests } from "../guests/no-quorum/list.ts";
+import { type PowerAction, powerGuests } from "../guests/no-quorum/power.ts";
+import { closedGate, openGate } from "../host/gate.ts";
+import { ownHost } from "../host/local.ts";
+import { noJournal } from "../host/log.ts";
+import { serviceJournal } from "../host/service.ts";
+import { openCluster } from "../pve/cluster.ts";
+
+const listCommand = defineCommand({
+  name: "list",
+  summary: "Show this node's guests, and which of them start without quorum.",
+  // The unit runs the first hidden flag, and the package the second.
+  flags: { ...readOnlyFlags, boot: ["--boot", ""], check: ["--check", ""] },
+  help: `It asks no other node, so it also works during an outage.
+
+Examples:
+  tailmox guest
+  tailmox guest --json`,
+  async run(flags) {
+    assertRoot();
+    if (flags.boot || flags.check) {
+      const cluster = openCluster(await ownHost(openGate(serviceJournal), noJournal));
+      await (flags.boot ? startAtBoot(cluster) : checkAfterUpdate(cluster.here));
+      return 0;
+    }
+    const list = await listGuests(openCluster(await ownHost(closedGate, readOnlyJournal(flags))));
+    printResult(flags.json, list, guestLines(list));
+    return 0;
+  },
+});
+
+function powerCommand(action: PowerAction, summary: string, details: string) {
+  return defineCommand({
+    name: action,
+    summary,
+    args: "<VMID...>",
+    flags: changeFlags,
+    help: `${details}
+
+Examples:
+  tailmox guest ${action} 104
+  tailmox guest ${action} dns heating --yes`,
+    run(flags, guests) {
+      assertRoot();
+      return changeHere(`tailmox guest ${action}`, flags, async (context) => {
+        const cluster = openCluster(await ownHost(context.gate, context.journal));
+        const result = await powerGuests(cluster, { ...flags, action, guests }, context);
+        const closing = {
+          changed: "Next: tailmox guest",
+          "dry run": "Dry run: nothing was changed.",
+          "nothing to do": `Nothing to do: already ${action === "start" ? "running" : "stopped"}.`,
+        };
+        return { outcome: result.outcome, result, lines: ["", closing[result.outcome]] };
+      });
+    },
+  });
+}
+
+export const guestCommands: CommandGroup = {
+  name: "guest",
+  summary: "Start and stop this node's guests, also without quorum.",
+  usual: "list",
+  commands: [
+    listCommand,
+    powerCommand(
+      "start",
+      "Start guests of this node.",
+      `Without quorum, it refuses a guest that uses shared storage, is locked or
+hibernated, or has moved according to a node that can be reached.`,
+    ),
+    powerCommand(
+      "shutdown",
+      "Ask guests of this node to shut down.",
+      "If a guest does not react, power it off with tailmox guest stop.",
+    ),
+    powerCommand(
+      "reboot",
+      "Shut guests of this node down, and start them again.",
+      "A guest that would not be allowed to start again is not shut down.",
+    ),
+    powerCommand(
+      "stop",
+      "Power guests of this node off at once.",
+      "Use it only for a guest that does not react to tailmox guest shutdown.",
+    ),
+  ],
+  help: `Proxmox starts no guest on a node without quorum. These commands do, whatever
+the setting start-without-quorum says. /etc/pve stays read-only, so pending
+changes stay pending. More: tailmox help start-without-quorum
+
+Examples:
+  tailmox guest
+  tailmox guest start 104`,
+};

@@ -1,0 +1,149 @@
+import { counted } from "../../format.ts";
+import type { Step } from "../../host/step.ts";
+import { tagsOf } from "../../pve/guests/config.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { isCovered, MAY_RUN_TWICE, whyNotChosen, whyNotCovered } from "../../pve/no-quorum/coverage.ts";
+import { allowGuests, allowsExactly, whyModuleUnfit } from "../../pve/no-quorum/module.ts";
+import {
+  hasCurrentStartUnit,
+  hasStartUnit,
+  installStartUnit,
+  removeStartUnit,
+} from "../../pve/no-quorum/unit.ts";
+import type { Problem } from "../../pve/problem.ts";
+import { START_WITHOUT_QUORUM, type StartMode } from "../../pve/settings/keys.ts";
+import type { Part } from "../../pve/settings/part.ts";
+import { START_TAG, START_UNIT, WAIT_TAG } from "../../pve/state/no-quorum.ts";
+import { QUORUM_WAIT_MS, readNeeded } from "./boot.ts";
+import { CHECKED_FILE, readFingerprint, unfitError } from "./fit.ts";
+
+/** Installs the unit, and keeps the module ready, so that a covered guest can also reboot itself during an outage. */
+export const startPart: Part = {
+  id: "start-without-quorum",
+  title: "starting guests without quorum",
+  settings: [START_WITHOUT_QUORUM],
+  async plan({ cluster, node, settings }) {
+    const { here } = cluster;
+    const mode = settings.get(START_WITHOUT_QUORUM) ?? "off";
+    const allowing = async (guests: readonly GuestSetup[]) =>
+      (await allowsExactly(here, guests)) ? [] : [allow(guests)];
+    if (mode === "off") {
+      const mustRemove = settings.texts.has(START_WITHOUT_QUORUM.key) && (await hasStartUnit(here));
+      return mustRemove ? { steps: [REMOVE] } : { steps: await allowing([]), isBookkeeping: true };
+    }
+    if (!(await hasCurrentStartUnit(here))) return { steps: [INSTALL] };
+    const fingerprint = await readFingerprint(here);
+    const isChecked = fingerprint !== undefined && fingerprint === (await here.text(CHECKED_FILE));
+    const unfit = isChecked ? undefined : await whyModuleUnfit(here);
+    if (unfit)
+      return { steps: await allowing([]), isBookkeeping: true, problems: [unfitProblem(node, unfit)] };
+    const guests = await cluster.guests.list(node);
+    return {
+      steps: [
+        ...(await allowing(guests.filter((guest) => isCovered(mode, guest)))),
+        ...(isChecked || fingerprint === undefined ? [] : [noteCheck(fingerprint)]),
+      ],
+      isBookkeeping: true,
+      problems: guests.flatMap((guest) => taggedInVain(mode, guest)),
+    };
+  },
+  async preview({ cluster, settings }) {
+    const mode = settings.get(START_WITHOUT_QUORUM) ?? "off";
+    const lines = mode === "off" ? [] : [choice(mode)];
+    for (const node of (await cluster.config()).members.keys()) {
+      const [guests, needed] = await Promise.all([cluster.guests.list(node), readNeeded(cluster.here, node)]);
+      const covered = guests.filter((guest) => isCovered(mode, guest)).map(({ id }) => id);
+      if (covered.length > 0) lines.push(`On ${node}, that covers: ${covered.join(", ")}.`);
+      for (const guest of guests) {
+        const [obstacle] = whyNotCovered(mode, guest);
+        if (obstacle && needed.includes(guest.id))
+          lines.push(
+            `!! ${node} needs ${guest.title} to reach the other nodes, and will not come back from a reboot while ${obstacle.why}.`,
+          );
+        else if (obstacle && whyNotChosen(mode, guest).length === 0)
+          lines.push(`On ${node}, ${guest.title} still waits for quorum, because ${obstacle.why}.`);
+      }
+    }
+    return mode === "off" ? lines : [...lines, MAY_RUN_TWICE];
+  },
+};
+
+function choice(mode: StartMode): string {
+  const which = mode === "all" ? `, except those with the tag ${WAIT_TAG}` : ` and the tag ${START_TAG}`;
+  return `A node that boots and gets no quorum within ${QUORUM_WAIT_MS / 1_000} s starts its guests that have "Start at boot"${which}.`;
+}
+
+function unfitProblem(node: string, reason: string): Problem {
+  const { message, likely, fix } = unfitError(node, reason);
+  return {
+    id: "start-without-quorum-unfit",
+    level: "danger",
+    members: [node],
+    what: message,
+    why: likely,
+    fix,
+  };
+}
+
+function taggedInVain(mode: StartMode, guest: GuestSetup): Problem[] {
+  const obstacles = tagsOf(guest).some((tag) => tag.toLowerCase() === START_TAG)
+    ? whyNotCovered(mode, guest)
+    : [];
+  if (obstacles.length === 0) return [];
+  return [
+    {
+      id: "start-without-quorum-tag",
+      level: "advice",
+      members: [guest.home],
+      guest: guest.id,
+      what: `${guest.title} does not start without quorum, despite its tag`,
+      why: obstacles.map(({ why }) => why).join(", and "),
+      fix: obstacles.map(({ fix }) => fix).join("; "),
+    },
+  ];
+}
+
+const STEP = { name: "start without quorum", usually: "usually 1 s" };
+
+const INSTALL: Step = {
+  ...STEP,
+  title: `install ${START_UNIT}`,
+  async do(here) {
+    await installStartUnit(here);
+    return `installed ${START_UNIT}`;
+  },
+};
+
+const REMOVE: Step = {
+  ...STEP,
+  title: `remove ${START_UNIT}`,
+  async do(here) {
+    await removeStartUnit(here);
+    return `removed ${START_UNIT}`;
+  },
+};
+
+function allow(guests: readonly GuestSetup[]): Step {
+  return {
+    ...STEP,
+    title: "update the list of guests that start without quorum",
+    async do(here) {
+      await allowGuests(here, guests, { keepsOthers: false });
+      return `${counted(guests.length, "guest")} can start without quorum`;
+    },
+  };
+}
+
+function noteCheck(fingerprint: string): Step {
+  const title = "record that the installed Proxmox can start guests without quorum";
+  return {
+    ...STEP,
+    title,
+    async do(here) {
+      await here.change({ what: title, undo: "nothing" }, (writer) =>
+        writer.write(CHECKED_FILE, fingerprint, 0o644),
+      );
+      return "checked the installed Proxmox";
+    },
+  };
+}
