@@ -8,6 +8,7 @@ import { CURL, macOf, nodesOf, type Place, runAt } from "../scenarios/guest-lans
 import { newJob, SMALL_DISK } from "../scenarios/takeovers.ts";
 
 export const LANS_WITH_ZFS = { ...lans, hosts: lans.hosts.map((host) => ({ ...host, zfs: !host.plain })) };
+export const TWO_HOMES = { ...lans, sites: lans.sites.slice(0, 2), hosts: LANS_WITH_ZFS.hosts.slice(0, 2) };
 
 export const VM = { id: 100, name: "vm", address: "192.168.1.50" } as const;
 export const CONTAINER = { id: 101, name: "container", address: "192.168.1.51" } as const;
@@ -51,7 +52,7 @@ function scriptFile(path: string, text: string): string {
 }
 
 /** A script that fills a directory with a root file system, and stays in it. */
-function busyBoxRoot(directory: string, { name }: LinuxGuest, boot: string): string {
+export function busyBoxRoot(directory: string, { name }: { name: string }, boot: string): string {
   return `mkdir -p ${directory}; cd ${directory}; mkdir -p bin sbin etc dev proc sys var/run var/log
 cp /bin/busybox ${DEVICE_PROGRAM} bin
 for applet in $(busybox --list | grep -vx busybox); do ln -sf busybox bin/$applet; done
