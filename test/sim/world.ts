@@ -89,10 +89,14 @@ export interface Unit {
   /** Only a transient unit has these. */
   readonly transient?: { readonly argv: readonly string[]; readonly properties: ReadonlyMap<string, string> };
   hasFailed?: boolean;
+  /** The units that are ordered after it still wait. */
+  isStarting?: boolean;
   /** The files that were replaced after it had started. */
   replaced?: readonly string[];
 }
 
+/** How long corosync waits at boot on a node that reaches no other one. */
+const COROSYNC_WAIT_MS = 65_000;
 const LOCAL_CONF = "/etc/corosync/corosync.conf";
 const AUTHKEY = "/etc/corosync/authkey";
 export const COROSYNC_MASK = "/etc/systemd/system/corosync.service";
@@ -105,8 +109,9 @@ export class SimNode {
   site = siteOf(1);
   isOn = true;
   bootedMs: number;
-  /** Nodes reach each other if they are on the same island. */
-  island = 0;
+  private chosenIsland = 0;
+  /** pmxcfs knows no cluster until it has reached corosync once since the boot. */
+  private hasSeenCorosync = true;
   /** The connections that still work to and from other islands, as behind a stateful firewall. corosync stays split. */
   stillConnects: "in" | "out" | "both ways" | undefined;
   /** How far its clock is ahead. */
@@ -145,6 +150,15 @@ export class SimNode {
     this.name = `pve${number}`;
     this.address = `100.64.0.${number}`;
     this.bootedMs = world.clock.now() - 86_400_000;
+  }
+
+  /** Nodes reach each other if they are on the same island. A site whose router is off has islands of its own. */
+  get island(): number {
+    return this.chosenIsland + (this.world.hasRouter(this.site.id) ? 0 : 100 * this.site.id);
+  }
+
+  set island(island: number) {
+    this.chosenIsland = island % 100;
   }
 
   get lanAddress(): string {
@@ -205,7 +219,8 @@ export class SimNode {
   /** Whether this node can open a connection to the other one. */
   reaches(other: SimNode): boolean {
     const isLetThrough = (this.stillConnects ?? "in") !== "in" || (other.stillConnects ?? "out") !== "out";
-    return this.hasLinkTo(other) || (this.isOn && other.isOn && isLetThrough);
+    const isOnline = ({ isOn, site }: SimNode) => isOn && this.world.hasRouter(site.id);
+    return this.hasLinkTo(other) || (isLetThrough && isOnline(this) && isOnline(other));
   }
 
   /** Whether corosync's packets pass in both directions. */
@@ -329,14 +344,26 @@ export class SimNode {
     this.system = this.startProcess();
     this.bootedMs = this.world.clock.trueNow();
     this.stopped.clear();
+    this.hasSeenCorosync = false;
     this.isLocalMode = false;
     if (!this.canStartCorosync) this.stopped.add("corosync");
     for (const module of this.world.modules) module.boot?.(this);
     this.world.networkChanged();
   }
 
+  /** Returns whether pmxcfs has reached corosync, which at boot waits for the other nodes. */
+  lookForCorosync(): boolean {
+    this.hasSeenCorosync ||=
+      !this.stopped.has("corosync") &&
+      (this.ring.length > 1 ||
+        this.isQuorate ||
+        this.world.clock.trueNow() - this.bootedMs >= COROSYNC_WAIT_MS);
+    return this.hasSeenCorosync;
+  }
+
   private membersFile(): string {
-    if (this.isStandalone) return `{\n"nodename": "${this.name}",\n"version": 0\n}\n`;
+    if (this.isStandalone || !this.lookForCorosync())
+      return `{\n"nodename": "${this.name}",\n"version": 0\n}\n`;
     const nodes = this.world.nodes.filter(({ name }) => this.db.nodeNames.includes(name));
     const rows = nodes.map(
       (node) =>
@@ -368,6 +395,9 @@ export class World {
   readonly addresses = new Map<string, string>();
   /** The devices on the LANs that are neither routers, nodes nor guests. */
   readonly devices: { readonly site: number; readonly mac: string; address: string }[] = [];
+  /** The routers that are guests, by the ID of their site (programs/routers.ts). */
+  readonly routers = new Map<number, { readonly guest: string; wasRunning: boolean }>();
+  onStartWithoutQuorum: ((node: SimNode, id: string) => void) | undefined;
   /** Each command that tailmox ran inside a change, and what Proxmox did by itself, as "NODE: ARGV". */
   readonly log: string[] = [];
   /** Each sees every command of tailmox as "NODE: ARGV" before it runs. The first result replaces the command. */
@@ -392,6 +422,7 @@ export class World {
     const ticks = modules.flatMap(({ tick }) => tick ?? []);
     clock.every(2_000, () => {
       for (const node of this.nodes.filter(({ isOn }) => isOn)) {
+        node.lookForCorosync();
         // Proxmox's services write their status all the time.
         if (node.canWrite && this.isTickOf(10_000)) node.db.version += 1;
         if (this.isTickOf(WRITEBACK_MS)) node.sync();
@@ -457,6 +488,16 @@ export class World {
       this.qdeviceChoice = others.every(({ ring }) => ring === first?.ring) ? first : undefined;
     }
     return isReached(node) && node.ring === this.qdeviceChoice?.ring;
+  }
+
+  /** Returns false while the site's router is a guest that runs on none of its nodes. */
+  hasRouter(site: number): boolean {
+    const router = this.routers.get(site);
+    if (!router) return true;
+    const isRunning = this.nodes.some((node) => node.site.id === site && node.running.has(router.guest));
+    if (isRunning !== router.wasRunning) this.networkChanged();
+    router.wasRunning = isRunning;
+    return isRunning;
   }
 
   networkChanged(): void {

@@ -1,10 +1,7 @@
-import { formatState } from "../../../src/host/state-file.ts";
-import { parseSettings } from "../../../src/pve/settings/settings.ts";
-import { SETTINGS_STATE } from "../../../src/pve/state/settings.ts";
 import { changeSetting } from "../../../src/settings/change.ts";
 import { readKnownSettings } from "../../../src/settings/list.ts";
+import { storeSettings } from "../isolated-boot.ts";
 import type { Simulator, Work } from "../simulator.ts";
-import type { SimNode } from "../world.ts";
 import type { Invocation } from "./commands.ts";
 import { type History, pick } from "./history.ts";
 import type { Setup } from "./setup.ts";
@@ -18,7 +15,7 @@ export async function prepareSettings(
   sim: Simulator,
   { auto, tests, isFresh }: NonNullable<History["settings"]>,
 ) {
-  store(sim.node("pve1"), { ...(auto && AUTO), ...(tests && { "test-failover": "*:*" }) });
+  storeSettings(sim.node("pve1"), { ...(auto && AUTO), ...(tests && { "test-failover": "*:*" }) });
   // A clone takes some time to boot, so that other events meet it.
   let probes = 0;
   sim.interceptors.push((line) =>
@@ -33,12 +30,8 @@ export async function prepareSettings(
 /** With a round every minute, the step would never be idle. */
 export function postponeTests(sim: Simulator): void {
   for (const node of sim.nodes)
-    if (node.canWrite && settingOn(node, "test-failover")) store(node, { "test-failover": "sun 3:00" });
-}
-
-function store(node: SimNode, values: Record<string, string>): void {
-  const settings = { ...Object.fromEntries(parseSettings(node.read(SETTINGS_STATE.path)).texts), ...values };
-  node.write(SETTINGS_STATE.path, formatState(SETTINGS_STATE, { settings }));
+    if (node.canWrite && settingOn(node, "test-failover"))
+      storeSettings(node, { "test-failover": "sun 3:00" });
 }
 
 const VALUES = [

@@ -13,7 +13,6 @@ import {
   settingsOf,
   withGuestLock,
 } from "./replication.ts";
-import { isHeldBack } from "./systemd.ts";
 import { destroySnapshot, destroyVolume, POOL, takeSnapshot, volumeOn } from "./zfs.ts";
 
 /* `qm` and `pct` (docs/facts/proxmox.md#shutting-down-and-migrating-a-guest). */
@@ -21,9 +20,9 @@ import { destroySnapshot, destroyVolume, POOL, takeSnapshot, volumeOn } from "./
 export const TASKS = "/var/log/pve/tasks/index";
 /** The volumes of the storage "local-lvm" have this in place of a ZFS pool (backups.ts). */
 export const THIN_POOL = "pve";
-const SHUTDOWN_MS = 5_000;
+export const SHUTDOWN_MS = 5_000;
 
-function configOn(node: SimNode, id: string): { readonly path: string; readonly text: string } {
+export function configOn(node: SimNode, id: string): { readonly path: string; readonly text: string } {
   const guest = node.db.guests.get(id);
   if (guest?.node !== node.name)
     throw new Exit(`Configuration file 'nodes/${node.name}/qemu-server/${id}.conf' does not exist`, 2);
@@ -36,7 +35,7 @@ function assertUnlocked(node: SimNode, id: string): void {
   if (!node.canWrite) throw new Exit("cluster not ready - no quorum?", 255);
 }
 
-function setOption(node: SimNode, id: string, key: string, value: string | null): void {
+export function setOption(node: SimNode, id: string, key: string, value: string | null): void {
   const { path, text } = configOn(node, id);
   // Proxmox does not write a section without pending changes.
   const others = text
@@ -72,6 +71,11 @@ export function recordTask(node: SimNode, type: string, id: string, started: num
 
 export function startGuest(node: SimNode, id: string): void {
   assertUnlocked(node, id);
+  launchGuest(node, id);
+}
+
+/** What a start does once it has passed the checks of the lock and the quorum. */
+export function launchGuest(node: SimNode, id: string): void {
   if (node.running.has(id)) throw new Exit(`VM ${id} already running`, 255);
   const hook = /^hookscript: local:(.*)/m.exec(configOn(node, id).text)?.[1];
   if (hook && node.read(`/var/lib/vz/${hook}`) === undefined)
@@ -164,31 +168,9 @@ function copyVolume(source: SimNode, target: SimNode, name: string): void {
   }
 }
 
-function isManaged(node: SimNode, id: string): boolean {
+export function isManaged(node: SimNode, id: string): boolean {
   const resources = node.read("/etc/pve/ha/resources.cfg") ?? "";
   return new RegExp(`^\\w+: ${id}\n(?!\tstate ignored)`, "m").test(resources);
-}
-
-export const bootState = () => ({ mustStartGuests: false });
-
-export function boot(node: SimNode): void {
-  node.remember(bootState).mustStartGuests = true;
-}
-
-/** pve-guests waits for quorum, and then starts the guests that have "Start at boot" set and are not managed by HA. */
-export function tick(node: SimNode): void {
-  const state = node.remember(bootState);
-  if (!state.mustStartGuests || !node.canWrite || isHeldBack(node, "pve-guests.service")) return;
-  state.mustStartGuests = false;
-  for (const [id, { node: owner, path }] of node.db.guests) {
-    if (owner !== node.name || isManaged(node, id) || !/^onboot: 1/m.test(node.read(path) ?? "")) continue;
-    node.world.log.push(`${node.name}: (guest ${id} starts at boot)`);
-    try {
-      startGuest(node, id);
-    } catch (error) {
-      ignoreExit(error);
-    }
-  }
 }
 
 /** Proxmox first waits for the device of a drive that does not exist (docs/facts/proxmox.md#cloud-init-drives). */

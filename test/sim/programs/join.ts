@@ -4,7 +4,7 @@ import { VERSION } from "../../../src/version.ts";
 import { Database, MASTER_CONF } from "../database.ts";
 import { hostOf } from "../transport.ts";
 import type { Call, Program, SimNode, World } from "../world.ts";
-import { bootState } from "./guests.ts";
+import { bootState } from "./pve-guests.ts";
 import { isActive, startUnit, stopUnit } from "./systemd.ts";
 
 /*

@@ -9,7 +9,7 @@ export function devicesOnLan({ world, site }: SimNode): (readonly [address: stri
   const nodes = world.nodes.filter((node) => node.isOn && node.site.id === site.id);
   const ports = nodes.flatMap((node) => node.ports).filter(({ bridge }) => bridge === "vmbr0");
   return [
-    [`${site.prefix}.1`, site.gatewayMac],
+    ...(world.routers.has(site.id) ? [] : [[`${site.prefix}.1`, site.gatewayMac] as const]),
     ...nodes.map((node) => [node.lanAddress, macOfNode(node)] as const),
     ...world.devices.filter((one) => one.site === site.id).map(({ address, mac }) => [address, mac] as const),
     ...ports.map(({ mac }) => [world.addresses.get(mac) ?? "", mac] as const),

@@ -1,8 +1,10 @@
+import { NETWORK_STATUS, NETWORK_UNIT } from "../../../src/pve/state/network-status.ts";
 import { COROSYNC_MASK, Exit, type Program, type SimNode, type Unit } from "../world.ts";
 
 /* systemd, as far as tailmox's own units need it. A unit runs its ExecStart as a simulated program. */
 
 const UNITS = "/etc/systemd/system";
+export const RUNTIME_UNITS = "/run/systemd/system";
 const WANTS = `${UNITS}/multi-user.target.wants`;
 /** Proxmox's own services run unless they are in `SimNode.stopped`. */
 const BUILT_IN = /^(?:corosync|pve|tailscaled|ssh)/;
@@ -16,27 +18,43 @@ export function isActive(node: SimNode, name: string): boolean {
   return node.units.get(fullName(name))?.process?.isAlive === true;
 }
 
-/** Whether a unit has to wait for a oneshot unit that is ordered before it. */
+const unitText = (node: SimNode, name: string) =>
+  node.read(`${UNITS}/${name}`) ?? node.read(`${RUNTIME_UNITS}/${name}`);
+
+/** Whether a unit has to wait for one that is ordered before it, and has not finished starting. */
 export function isHeldBack(node: SimNode, name: string): boolean {
-  return [...node.units.keys()].some((other) => {
-    const lines = node.read(`${UNITS}/${other}`)?.split("\n") ?? [];
-    return isActive(node, other) && lines.includes("Type=oneshot") && lines.includes(`Before=${name}`);
-  });
+  return [...node.units].some(
+    ([other, { isStarting }]) =>
+      isStarting && isActive(node, other) && unitText(node, other)?.includes(`\nBefore=${name}\n`),
+  );
+}
+
+/** The start of the network service ends with its first status, or after 45 s. */
+function awaitsNetwork(node: SimNode, text = ""): boolean {
+  return (
+    isActive(node, NETWORK_UNIT) &&
+    !node.files.has(NETWORK_STATUS.path) &&
+    node.world.clock.trueNow() - node.bootedMs < 45_000 &&
+    new RegExp(`^After=.*${NETWORK_UNIT}`, "m").test(text)
+  );
 }
 
 export function startUnit(node: SimNode, name: string, transient?: Unit["transient"]): void {
   if (isActive(node, name)) return;
-  const text = node.read(`${UNITS}/${name}`);
+  const text = unitText(node, name);
   if (text === undefined && !transient) throw new Exit(`Failed to start ${name}: Unit ${name} not found.`, 5);
   const command = (key: string) => new RegExp(`^${key}=-?(.*)$`, "m").exec(text ?? "")?.[1]?.split(" ");
   const process = node.startProcess();
-  const unit: Unit = { process, ...(transient && { transient }) };
+  const isStarting = /^Type=(?:oneshot|notify)$/m.test(text ?? "");
+  const unit: Unit = { process, isStarting, ...(transient && { transient }) };
   node.units.set(name, unit);
   const { world } = node;
   const work = async () => {
     const [before, argv = transient?.argv] = [command("ExecStartPre"), command("ExecStart")];
+    while (awaitsNetwork(node, text)) await world.exec(node, process, ["sleep", "0.2"]);
     if (before) await world.exec(node, process, before);
     if (argv) await world.exec(node, process, argv);
+    unit.isStarting = false;
     return argv !== undefined && !/^RemainAfterExit=yes/m.test(text ?? "");
   };
   const end = (hasFailed: boolean) => {
@@ -75,7 +93,7 @@ export function boot(node: SimNode): void {
 
 function show(node: SimNode, name: string, wanted: readonly string[]): string {
   const unit = node.units.get(name);
-  const hasFile = BUILT_IN.test(name) || node.read(`${UNITS}/${name}`) !== undefined;
+  const hasFile = BUILT_IN.test(name) || unitText(node, name) !== undefined;
   const properties: Record<string, string> = {
     Id: name,
     LoadState:
@@ -142,6 +160,8 @@ export const programs: Record<string, Program> = {
       controlBuiltIn(node, verb, shortName(name), isNow);
     for (const name of names.filter((one) => !BUILT_IN.test(one))) {
       const { transient } = node.units.get(name) ?? {};
+      if (verb.endsWith("start") && unitText(node, name)?.includes("\nRefuseManualStart=yes"))
+        throw new Exit(`Operation refused, unit ${name} may be requested by dependency only`, 4);
       if (verb === "try-restart" && isActive(node, name)) {
         stopUnit(node, name);
         startUnit(node, name, transient);
@@ -152,6 +172,12 @@ export const programs: Record<string, Program> = {
       if (verb === "start" || verb === "restart" || (verb === "enable" && isNow))
         startUnit(node, name, transient);
     }
+    return "";
+  },
+  "systemd-notify"({ node, process }) {
+    const unit = [...node.units.values()].find((one) => one.process === process);
+    if (!unit) throw new Exit("No status data could be sent: $NOTIFY_SOCKET was not set");
+    unit.isStarting = false;
     return "";
   },
   /** Only the executable or the script of a unit's process. */

@@ -4,6 +4,7 @@ import { serveFailovers } from "../../../src/guests/failover/service.ts";
 import { settleAtBoot } from "../../../src/guests/network/boot.ts";
 import { uninstallHere } from "../../../src/guests/network/disable.ts";
 import { serveNetwork } from "../../../src/guests/network/service.ts";
+import { startAtBoot } from "../../../src/guests/no-quorum/boot.ts";
 import { runSyncService } from "../../../src/guests/replication/service.ts";
 import { deleteLeftovers } from "../../../src/guests/scheduled-tests/leftovers.ts";
 import { runScheduledTests } from "../../../src/guests/scheduled-tests/service.ts";
@@ -22,6 +23,7 @@ const SERVICES = new Map([
   ["copy --service", runSyncService],
   ["network --service", serveNetwork],
   ["network --boot", settleAtBoot],
+  ["guest --boot", startAtBoot],
   ["network --uninstall", uninstallHere],
 ]);
 

@@ -1,6 +1,8 @@
 import { Exit, type Program, type SimNode } from "../world.ts";
-import { bootState, TASKS } from "./guests.ts";
+import { TASKS } from "./guests.ts";
 import { freezeServices } from "./ha.ts";
+import { changePackages, shutDownGuests } from "./no-quorum.ts";
+import { bootState } from "./pve-guests.ts";
 import { isActive } from "./systemd.ts";
 
 /* apt, the boot loader, a reboot, and what `upgrade` asks before one (docs/facts/proxmox.md#reboots). */
@@ -46,6 +48,7 @@ export function boot(node: SimNode): void {
 export function reboot(node: SimNode): void {
   node.world.log.push(`${node.name}: (reboot)`);
   if (!node.read("/etc/pve/datacenter.cfg")?.includes("shutdown_policy=failover")) freezeServices(node);
+  shutDownGuests(node);
   node.sync();
   node.crash();
   node.world.clock.after(REBOOT_MS, () => node.boot());
@@ -63,6 +66,7 @@ function install(node: SimNode): void {
     node.write(REBOOT_REQUIRED, `${node.read(REBOOT_REQUIRED) ?? ""}vmlinuz-${NEW_KERNEL}\n`);
   }
   node.write(PENDING, undefined);
+  changePackages(node);
 }
 
 export const overrides: Record<string, Program> = {

@@ -1,0 +1,30 @@
+import { formatState } from "../../src/host/state-file.ts";
+import { START_WITHOUT_QUORUM, type StartMode } from "../../src/pve/settings/keys.ts";
+import { parseSettings } from "../../src/pve/settings/settings.ts";
+import { SETTINGS_STATE } from "../../src/pve/state/settings.ts";
+import type { Simulator } from "./simulator.ts";
+import type { SimNode } from "./world.ts";
+
+/* What tests of the setting start-without-quorum share. */
+
+export function storeSettings(node: SimNode, values: Record<string, string>): void {
+  const settings = { ...Object.fromEntries(parseSettings(node.read(SETTINGS_STATE.path)).texts), ...values };
+  node.write(SETTINGS_STATE.path, formatState(SETTINGS_STATE, { settings }));
+}
+
+/** Stores the setting, lets the timer apply it, and flushes /etc/pve. */
+export async function setStartMode(sim: Simulator, mode: StartMode): Promise<void> {
+  storeSettings(sim.nodes.find(({ canWrite }) => canWrite) ?? sim.node("pve1"), {
+    [START_WITHOUT_QUORUM.key]: mode,
+  });
+  await sim.applySettings();
+  for (const node of sim.nodes) node.sync();
+}
+
+/** Cuts the node's power if it is on, and boots it without contact. `sim.partition()` lets the sites meet. */
+export async function bootIsolated(sim: Simulator, name: string, waitMs = 60_000): Promise<void> {
+  sim.node(name).crash();
+  await sim.partition(name);
+  sim.node(name).boot();
+  await sim.wait(waitMs);
+}

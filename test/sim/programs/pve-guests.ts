@@ -1,0 +1,69 @@
+import { Exit, type Program, type SimNode } from "../world.ts";
+import { isManaged, setOption, startGuest } from "./guests.ts";
+import { ignoreExit } from "./replication.ts";
+import { isHeldBack } from "./systemd.ts";
+
+/* pve-guests.service waits for quorum, and then starts the guests that have "Start at boot" and are not managed by HA. */
+
+interface Start {
+  readonly id: string;
+  readonly order: number;
+  readonly upMs: number;
+}
+
+export const bootState = () => ({
+  mustStartGuests: false,
+  /** It has lost quorum between two guests, and does not try again. */
+  hasGivenUp: false,
+  left: undefined as Start[] | undefined,
+  nextMs: 0,
+});
+
+export function boot(node: SimNode): void {
+  node.remember(bootState).mustStartGuests = true;
+}
+
+/** Also removes the locks of interrupted backups. */
+function listStarts(node: SimNode): Start[] {
+  const own = [...node.db.guests].filter(([, guest]) => guest.node === node.name);
+  const starts = own.flatMap(([id, { path }]) => {
+    const text = node.read(path) ?? "";
+    if (/^lock: backup/m.test(text)) setOption(node, id, "lock", null);
+    if (isManaged(node, id) || !/^onboot: 1/m.test(text)) return [];
+    const order = Number(/^startup: .*order=(\d+)/m.exec(text)?.[1] ?? Number.MAX_SAFE_INTEGER);
+    return { id, order, upMs: 1_000 * Number(/^startup: .*up=(\d+)/m.exec(text)?.[1] ?? 0) };
+  });
+  return starts.sort((a, b) => a.order - b.order);
+}
+
+export function tick(node: SimNode): void {
+  const state = node.remember(bootState);
+  if (!state.mustStartGuests) return;
+  if (!state.left && (!node.canWrite || isHeldBack(node, "pve-guests.service"))) return;
+  const { clock, log } = node.world;
+  state.left ??= listStarts(node);
+  while (clock.monotonic() >= state.nextMs && node.isSettled) {
+    const next = state.left.shift();
+    if (!next || !node.canWrite) {
+      if (next) log.push(`${node.name}: (pve-guests gives up)`);
+      Object.assign(state, { mustStartGuests: false, hasGivenUp: next !== undefined, left: undefined });
+      return;
+    }
+    if (node.running.has(next.id)) continue;
+    log.push(`${node.name}: (guest ${next.id} starts at boot)`);
+    try {
+      startGuest(node, next.id);
+      state.nextMs = clock.monotonic() + next.upMs;
+    } catch (error) {
+      ignoreExit(error);
+    }
+  }
+}
+
+export const overrides: Record<string, Program> = {
+  systemctl({ node, args }) {
+    if (args[0] !== "is-system-running") return undefined;
+    if (node.remember(bootState).mustStartGuests) throw new Exit("", 1, "starting\n");
+    return "running\n";
+  },
+};

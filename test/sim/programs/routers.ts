@@ -1,0 +1,27 @@
+import { macOf } from "../cards.ts";
+import type { GuestSpec, Simulator } from "../simulator.ts";
+import type { Program, SimNode } from "../world.ts";
+
+/* A guest that is the router of its site. While it runs on none of the site's nodes, they reach only each other. */
+
+export async function addRouter(sim: Simulator, id: string, spec: GuestSpec = {}): Promise<void> {
+  const { site } = sim.node(spec.on ?? "pve1");
+  await sim.addGuest(id, { ...spec, address: `${site.prefix}.1` });
+  for (const node of sim.nodes) if (node.site.id === site.id) node.site = { ...site, gatewayMac: macOf(id) };
+  sim.routers.set(site.id, { guest: id, wasRunning: true });
+}
+
+/** Asking is what lets corosync notice a change. */
+export function tick({ world, site }: SimNode): void {
+  world.hasRouter(site.id);
+}
+
+export const overrides: Record<string, Program> = {
+  ip({ world, node: { site }, args }) {
+    if (!world.routers.has(site.id) || args.join(" ") !== "-json neigh show") return undefined;
+    const entry = world.hasRouter(site.id)
+      ? { lladdr: site.gatewayMac, state: ["REACHABLE"] }
+      : { state: ["FAILED"] };
+    return JSON.stringify([{ dst: `${site.prefix}.1`, dev: "vmbr0", ...entry }]);
+  },
+};
