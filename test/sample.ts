@@ -8,11 +8,13 @@ import { seededRandom } from "../src/links/forecast/random.ts";
  * the ZFS kernel. The figures only decide what fits into a run. An unlisted scenario counts as 300, any other file as 60.
  */
 const SECONDS: Readonly<Record<string, number>> = {
+  "cluster/guest-network/forward-policy": 30,
   "cluster/guest-network/host-settings": 20,
   "cluster/guest-network/isolation": 20,
   "cluster/guest-network/kernel": 20,
   "cluster/guest-network/learn": 40,
   "cluster/guest-network/repair": 60,
+  "cluster/guest-network/vlans": 20,
   "cluster/hanging-mount": 30,
   "cluster/latency": 190,
   "cluster/tune/tune": 430,

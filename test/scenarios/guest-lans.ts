@@ -188,10 +188,7 @@ export async function expectIsolated(
 ): Promise<void> {
   const host = placeOf(lab, node);
   const tailnet = await Promise.all([node, ...others].map((name) => tailnetAddress(lab, name)));
-  const ports = [
-    ...[lab.host(node).lan.address, ...tailnet].map((address) => ({ address, port: 22 })),
-    { address: lab.plan.internet.address, port: 80 },
-  ];
+  const ports = [lab.host(node).lan.address, ...tailnet].map((address) => ({ address, port: 22 }));
   const [untagged] = siteOf(lab, node).networks ?? [];
   await Promise.all([
     ...ports.map(async ({ address, port }) => {
@@ -203,9 +200,20 @@ export async function expectIsolated(
       await untilReaches(host, address, name);
       expect((await answerAt(guest, address))?.name).not.toBe(name);
     }),
+    expectUpstreamClosed(lab, guest, node),
     expectNoIpv6Neighbour(guest),
   ]);
   await expectUnseen(lab, node, mac);
+}
+
+/** The routers of all sites lead to this private address. A guest may get there from home, but not from its node. */
+async function expectUpstreamClosed(lab: Fixture, guest: Place, node: string): Promise<void> {
+  const { address } = lab.plan.internet;
+  await canConnect(guest, address, 80);
+  await eventually(() => canConnect(placeOf(lab, node), address, 80), true);
+  const tracked = await lab.sh(node, `conntrack --dump --proto tcp --orig-dst ${address} --dport 80`);
+  expect(tracked).toContain(`src=${lab.host(node).lan.address} `);
+  expect(tracked).not.toContain("src=240.");
 }
 
 /** Only other guests, which have Proxmox's MAC prefix, answer on the guest's link. */

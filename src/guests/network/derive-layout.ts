@@ -64,13 +64,25 @@ function proxyOf(
 function guestsOf(cards: readonly PlacedCard[]): OffsiteGuest[] {
   return cards
     .filter((one) => one === cards.find(({ address }) => address === one.address))
-    .map(({ address, card, ownerAddress }) => ({ address, mac: card.mac, node: ownerAddress }));
+    .map(({ address, card: { guest, key, mac }, ownerAddress }) => ({
+      card: { guest, key },
+      address,
+      mac,
+      node: ownerAddress,
+    }));
 }
 
 /** A guest that is still or again at home is reached like the rest of its LAN, since only the proxy has a tunnel. */
 function throughProxy(view: ClusterView, placed: PlacedCard): PlacedCard {
   const proxy = isOffsite(placed) ? undefined : proxyOf(view, placed.lan);
   return proxy ? { ...placed, ownerAddress: proxy[1] } : placed;
+}
+
+function isOtherVlan(lan: Lan, other: Lan): boolean {
+  return (
+    other.vlan !== lan.vlan &&
+    Object.entries(lan.bridges).some(([node, bridge]) => other.bridges[node] === bridge)
+  );
 }
 
 /** The offsite cards for which this node is the proxy. */
@@ -116,6 +128,7 @@ export function deriveLayout(
         lan,
         guests: guestsOf(marked.filter((one) => one.lan === lan).map((one) => throughProxy(view, one))),
         proxy: proxyOf(view, lan)?.[1],
+        otherVlans: lans.filter((other) => isOtherVlan(lan, other)).map(({ subnet }) => subnet),
       })),
     proxied: lans.flatMap((lan) => {
       const guests = guestsOf(answered.filter((one) => one.lan === lan));

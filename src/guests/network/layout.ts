@@ -1,6 +1,6 @@
 /** What one node's kernel should look like. The service derives it from the network table, and kernel/ applies it. */
 
-import type { Lan } from "../../pve/state/network.ts";
+import type { Card, Lan } from "../../pve/state/network.ts";
 
 export interface Layout {
   /** This node's tailnet address. */
@@ -18,6 +18,7 @@ export interface Layout {
 }
 
 export interface OffsiteGuest {
+  readonly card: Pick<Card, "guest" | "key">;
   readonly address: string;
   readonly mac: string;
   /** The tailnet address of the node that has the guest. */
@@ -30,6 +31,8 @@ export interface RemoteLan {
   readonly guests: readonly OffsiteGuest[];
   /** The tailnet address of the node that connects them to their home LAN, unless no node there is online. */
   readonly proxy: string | undefined;
+  /** The subnets of the other recorded VLANs on its bridge, which need not be private. */
+  readonly otherVlans?: readonly string[];
 }
 
 export interface ProxiedLan {
@@ -44,6 +47,6 @@ export interface Applied {
   readonly proxied: readonly { readonly address: string; readonly lan: number }[];
   /** Another device answers for the address on the home LAN, so this node does not. */
   readonly conflicts: readonly { readonly address: string; readonly lan: number; readonly mac: string }[];
-  /** Why a proxy or a DHCP server could not be set up. Everything else was applied. */
+  /** Why a proxy, a DHCP server or the rule in iptables could not be set up. Everything else was applied. */
   readonly error?: string;
 }

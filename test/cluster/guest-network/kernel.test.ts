@@ -77,10 +77,9 @@ describeKernel("the guest network in the kernel", () => {
   test("the router at home answers DNS, and the host's resolver does while no node is there", async () => {
     expect(await w.web.peer("resolve", MAIN.gateway)).toBe(ANSWERS.home);
     expect(await w.web.peer("resolve", SERVER)).toBe(ANSWERS.internet);
-    for (const server of ["192.0.2.53", "10.9.9.9"])
-      expect(await w.web.peer("resolve", server)).toBe(ANSWERS.other);
+    expect(await w.web.peer("resolve", "192.0.2.53")).toBe(ANSWERS.other);
     await apply(w.pve2, PVE2, { isHomeUp: false });
-    for (const server of [MAIN.gateway, "192.168.1.2"])
+    for (const server of [MAIN.gateway, "192.168.1.2", "10.9.9.9"])
       expect(await w.web.peer("resolve", server)).toBe(ANSWERS.other);
     expect(await get(w.laptop, web.address)).toStartWith("web ");
     expect(await get(w.web, SERVER)).toStartWith("internet ");

@@ -119,7 +119,8 @@ export function asNode(machine: Machine) {
         ...argv.slice(1).map((arg) => arg.replace(/^\/etc/, `${machine.root}/etc`)),
       ]);
     if (program === "systemctl" && verb === "is-active") return result(units.get(unit)?.isRunning() === true);
-    if (argv.includes("-json") || argv.includes("list")) return machine.run(argv, options);
+    if (argv.includes("-json") || argv.includes("list") || program.endsWith("-save"))
+      return machine.run(argv, options);
     if (control.stepsLeft === 0 && argv.includes("-batch")) {
       const lines = options?.input?.split("\n") ?? [];
       await machine.run(argv, { input: `${lines.slice(0, lines.length / 2).join("\n")}\n` });

@@ -1,6 +1,7 @@
 /**
- * Three sites. pve1 is at the guests' home, which has two LANs. The site of pve2 uses the same subnet, and both pve2 and
- * a stranger there have the address of a guest. pve3 is rented, and has a neighbour in its public subnet.
+ * Three sites. pve1 is at the guests' home, whose router keeps two LANs apart. A third one there has no node. The site
+ * of pve2 uses the same subnet, and both pve2 and a stranger there have the address of a guest.
+ * pve3 is rented, and has a neighbour in its public subnet.
  */
 
 import type { Layout, OffsiteGuest } from "../../../src/guests/network/layout.ts";
@@ -36,12 +37,19 @@ export const VLAN: Lan = {
   bridges,
 };
 
+export const DESKTOP = "172.16.30.20";
+
 export const GUESTS = {
-  web: { lan: MAIN, address: "192.168.1.50", mac: "bc:24:11:00:00:50", node: PVE2 },
-  mail: { lan: MAIN, address: "192.168.1.51", mac: "bc:24:11:00:00:51", node: PVE2 },
-  rented: { lan: MAIN, address: "192.168.1.52", mac: "bc:24:11:00:00:52", node: PVE3 },
-  camera: { lan: VLAN, address: "10.20.1.50", mac: "bc:24:11:00:20:50", node: PVE2 },
+  web: guestOf("150", MAIN, "192.168.1.50", "bc:24:11:00:00:50", PVE2),
+  mail: guestOf("151", MAIN, "192.168.1.51", "bc:24:11:00:00:51", PVE2),
+  rented: guestOf("152", MAIN, "192.168.1.52", "bc:24:11:00:00:52", PVE3),
+  camera: guestOf("250", VLAN, "10.20.1.50", "bc:24:11:00:20:50", PVE2),
 };
+
+function guestOf(guest: string, lan: Lan, address: string, mac: string, node: string): Guest {
+  return { card: { guest, key: "net0" }, lan, address, mac, node };
+}
+
 export type Guest = OffsiteGuest & { readonly lan: Lan };
 
 export function layoutOf(
@@ -52,7 +60,7 @@ export function layoutOf(
     lan,
     guests: guests
       .filter((guest) => guest.lan === lan)
-      .map(({ address, mac, node }) => ({ address, mac, node })),
+      .map(({ card, address, mac, node }) => ({ card, address, mac, node })),
   }));
   return {
     self,
@@ -71,6 +79,7 @@ const NAMES = [
     "other",
     "printer",
     "recorder",
+    "desktop",
     "stranger",
     "neighbour",
   ] as const),
@@ -97,7 +106,9 @@ export async function buildWorld(started: Machine[]) {
   await home.ip(
     ...bridge("lan", "192.168.1.1/24", MAIN.gatewayMac),
     ...bridge("lan20", "10.20.0.1/16", VLAN.gatewayMac),
+    ...bridge("lan30", "172.16.30.1/24"),
   );
+  for (const rule of ROUTER_FIREWALL) await home.must("iptables-legacy", ...rule.split(" "));
   await other.ip(...bridge("lan", "192.168.1.1/24"), "address add 192.168.1.99/24 dev lan");
   await tailnet.ip("address add 100.100.100.100/32 dev lo");
   for (const router of [internet, tailnet, home, other]) await router.sysctl("net.ipv4.ip_forward=1");
@@ -111,6 +122,7 @@ export async function buildWorld(started: Machine[]) {
   );
   await attach(all.printer, home, "lan", "192.168.1.20/24", "192.168.1.1");
   await attach(all.recorder, home, "lan20", "10.20.0.20/16", "10.20.0.1");
+  await attach(all.desktop, home, "lan30", `${DESKTOP}/24`, "172.16.30.1");
   await attach(all.stranger, other, "lan", `${GUESTS.mail.address}/24`, "192.168.1.1");
   await attach(all.neighbour, internet, "rack", "203.0.113.20/24", "203.0.113.1");
 
@@ -137,6 +149,13 @@ export async function buildWorld(started: Machine[]) {
     receivers: (text: string) => NAMES.filter((name) => servers.get(name)?.lines().includes(text)),
   };
 }
+
+const ROUTER_FIREWALL = [
+  "-A FORWARD -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT",
+  "-A FORWARD -i lan -o lan20 -j REJECT",
+  "-A FORWARD -i lan20 -o lan -j REJECT",
+  "-A INPUT -i lan20 -d 192.168.1.1 -j REJECT",
+];
 
 export function startDns(machine: Machine, answer: string, ...options: string[]): Daemon {
   const fixed = ["--keep-in-foreground", "--conf-file=/dev/null", "--pid-file=", "--no-resolv", "--no-hosts"];
@@ -225,7 +244,7 @@ export async function plug(
   master: string,
   hasFirewall = false,
 ) {
-  const id = `${guest.lan.id}${guest.address.split(".").at(-1)}`;
+  const id = guest.card.guest;
   const firewall = [
     `link add fwbr${id}i0 address 02:cc:00:00:00:01 up type bridge`,
     `link add fwpr${id}p0 master ${master} up type veth peer name fwln${id}i0`,

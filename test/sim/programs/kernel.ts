@@ -83,6 +83,8 @@ export const programs: Record<string, Program> = {
     return rows && JSON.stringify(rows);
   },
   conntrack: () => "",
+  "iptables-legacy-save": () => "",
+  "iptables-nft-save": () => "",
   bridge: () => "",
   sysctl({ node, args }) {
     const value = args.find((arg) => arg.startsWith("net.ipv4.ip_forward="));

@@ -12,6 +12,7 @@ import type { Applied, Layout } from "../layout.ts";
 import { stackOf } from "./commands.ts";
 import { isDhcpRunning, lansWithDhcp, serveDhcp } from "./dhcp.ts";
 import { type Devices, isLoopback, isUp, readDevices, readSite, readTables, type Site } from "./facts.ts";
+import { passForwardPolicy, policyChanges } from "./forward-policy.ts";
 import { borrowForwarding, readForwarding, returnForwarding, startForwarding } from "./forwarding.ts";
 import {
   addBridges,
@@ -41,7 +42,9 @@ export async function removeLayout(host: Host): Promise<void> {
   await host.change(change, async (writer) => {
     const bridges = lansWithBridge(await readDevices(writer));
     await stackOf(writer).ip(bridges.map((id) => `link del ${gatewayNames(id).bridge}`));
-    await converge(writer, { self: "", nodes: [], remote: [], proxied: [] });
+    const { error } = await converge(writer, { self: "", nodes: [], remote: [], proxied: [] });
+    // Only iptables can have failed, and no later round would try it again.
+    if (error !== undefined) await passForwardPolicy(writer, false);
     await writer.remove(KERNEL_STATE.path);
   });
 }
@@ -60,6 +63,7 @@ export async function isIntact(host: Reader, layout: Layout): Promise<boolean> {
   if (record.applied !== stampOf([layout, rulesFor(layout, devices, site, record)])) return false;
   const checks = await Promise.all([
     readTables(host).then((tables) => HOST_TABLES.every((table) => tables.includes(table))),
+    policyChanges(host, true).then(({ length }) => length === 0),
     routed.length === 0 || readForwarding(host).then((forwarding) => forwarding.includes("all")),
     ...gateways.map(({ lan }) => site.routes.includes(innerSubnet(lan.id))),
     ...gateways.map(
@@ -120,7 +124,7 @@ async function converge(writer: Writer, layout: Layout): Promise<Applied> {
   const site = needsRules ? await readSite(writer) : undefined;
   const rules = site ? rulesFor(layout, devices, site, record) : [];
   if (site) {
-    await concurrently(gateways, (remote) => prepareGateway(writer, devices, layout, remote, site.networks));
+    await concurrently(gateways, (remote) => prepareGateway(writer, devices, layout, remote, site));
     await stackOf(writer).nft(rules);
     await concurrently(gateways, (remote) =>
       plugGateway(writer, remote, layout.self, isLoopback(site.resolver)),
@@ -134,6 +138,7 @@ async function converge(writer: Writer, layout: Layout): Promise<Applied> {
 
   // One LAN's failure here must not keep the guests of the others from being reachable.
   const results = await Promise.allSettled([
+    passForwardPolicy(writer, needsRules),
     ...proxies.map((proxied) => updateProxy(writer, devices, layout, proxied)),
     ...gateways.map((remote) => serveDhcp(writer, remote.lan, guestsOn(layout.self, remote))),
   ]);

@@ -3,13 +3,17 @@
  * on that bridge, `far` to the other nodes, and `out` to the host, which leads to the internet and the tailnet.
  */
 
+import { covers, parsePrefix } from "../../../ip.ts";
 import type { Lan } from "../../../pve/state/network.ts";
-import type { OffsiteGuest, RemoteLan } from "../layout.ts";
+import type { Layout, OffsiteGuest, RemoteLan } from "../layout.ts";
+import type { Site } from "./facts.ts";
 import { deviceMac, gatewayNames, INNER_RESOLVER, innerAddress, innerSubnet } from "./names.ts";
 import { type Blueprint, CLAMP_MSS, CLEAR_MARK, MARK, PASS_ON, through, withTunnel } from "./namespace.ts";
 import { chain, forAny, hooked, IS_DNS, type Lines, table } from "./nft.ts";
+import { admitCrossings, crossingsOf, onlyAnswers } from "./other-cards.ts";
 
-const PRIVATE = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10"];
+const LAN_RANGES = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"];
+const PRIVATE = [...LAN_RANGES, "100.64.0.0/10"];
 
 /** Everything that is not the internet. Link-local includes the metadata services of hosting providers. */
 export const CLOSED = [...PRIVATE, "0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3"];
@@ -21,7 +25,7 @@ export const SPARE_RESOLVER = "192.0.2.53";
 const NEXT_HOP = "240.0.0.1";
 const TO_HOST = `via ${NEXT_HOP} dev out onlink`;
 
-/** It marks the routes to guests, so that those of departed guests can be found. */
+/** It marks the routes that come and go, so that outdated ones can be found. */
 export const GUEST_ROUTES = ["proto", "99"];
 
 export function guestsOn(node: string, { guests }: RemoteLan): OffsiteGuest[] {
@@ -48,10 +52,28 @@ export function gatewayBlueprint({ id, gateway, gatewayMac }: Lan, self: string)
 /** The gateway answers ARP at once for every address that it routes elsewhere. */
 export const GATEWAY_SETTINGS = ["net.ipv4.conf.lan.proxy_arp=1", "net.ipv4.neigh.lan.proxy_delay=0"];
 
-/** The `ip` commands that say where each address is. `routed` are the guests that have a route at present. */
+/**
+ * What the guests reach through their home router, whose firewall decides. Most VLANs have no guest and are not
+ * recorded, so that is every private range. The other site's subnet is no exception, because the home may use it too.
+ */
+function behindRouter({ lan, proxy, otherVlans = [] }: RemoteLan): Lines {
+  if (proxy === undefined) return [];
+  return [...LAN_RANGES, ...otherVlans.filter(isPublic)].filter((network) => network !== lan.subnet);
+}
+
+/** A route for a VLAN in Tailscale's range would take the answers away from the tailnet's devices. */
+function isPublic(subnet: string): boolean {
+  const inner = parsePrefix(subnet);
+  return !CLOSED.map(parsePrefix).some((outer) => outer && inner && covers(outer, inner));
+}
+
+/** The `ip` commands that say where each address is. `routed` are the present destinations of GUEST_ROUTES. */
 export function gatewayRoutes(remote: RemoteLan, self: string, routed: Lines): Lines {
   const { lan, guests, proxy } = remote;
-  const departed = routed.filter((address) => !guests.some((guest) => guest.address === address));
+  const atHome = behindRouter(remote);
+  const wanted = [...guests.map(({ address }) => address), ...atHome];
+  const departed = routed.filter((destination) => !wanted.includes(destination));
+  const homeward = proxy === undefined ? TO_HOST : through(proxy);
   return [
     // The host ignores frames for this MAC address unless a rule accepts them, so a flushed ruleset stops all traffic.
     `neigh replace ${NEXT_HOP} lladdr ${deviceMac(lan.id, "nobody")} dev out nud permanent`,
@@ -65,20 +87,22 @@ export function gatewayRoutes(remote: RemoteLan, self: string, routed: Lines): L
         `route replace ${address} ${node === self ? "dev lan" : through(node)} ${GUEST_ROUTES.join(" ")}`,
     ),
     // Without a proxy the subnet still needs a route, so that ARP is answered for DNS servers. The rules refuse the rest.
-    `route replace ${lan.subnet} ${proxy === undefined ? TO_HOST : through(proxy)}`,
+    `route replace ${lan.subnet} ${homeward}`,
+    ...atHome.map((network) => `route replace ${network} ${homeward} ${GUEST_ROUTES.join(" ")}`),
     `route replace ${proxy === undefined ? "unreachable default" : `default ${through(proxy)}`} table ${PASS_ON}`,
     ...departed.map((address) => `route del ${address}`),
   ];
 }
 
-/** `siteNetworks` are the host's own networks, which need not be private. */
-export function gatewayRules(remote: RemoteLan, self: string, siteNetworks: Lines): Lines {
-  const here = guestsOn(self, remote);
+export function gatewayRules(remote: RemoteLan, layout: Layout, site: Site): Lines {
+  const here = guestsOn(layout.self, remote);
+  const crossings = crossingsOf(layout);
   const { id, gateway } = remote.lan;
   return [
-    ...table("netdev guests", admission(here)),
+    ...table("netdev guests", admission(here, admitCrossings(crossings, id))),
     ...table(
       "ip gateway",
+      onlyAnswers(crossings, id),
       marks(remote),
       hooked("destinations", "nat hook prerouting priority -100", [
         ...here.map(
@@ -86,7 +110,7 @@ export function gatewayRules(remote: RemoteLan, self: string, siteNetworks: Line
         ),
         `iifname "lan" ${IS_DNS} jump names`,
       ]),
-      names(remote),
+      names(remote, site.resolver),
       hooked("sources", "nat hook postrouting priority 100", [
         ...here.map(
           ({ address }) => `oifname "out" ip saddr ${address} snat to ${innerAddress(id, address)}`,
@@ -117,7 +141,7 @@ export function gatewayRules(remote: RemoteLan, self: string, siteNetworks: Line
         "ct direction reply accept",
         `ct status dnat ip daddr ${INNER_RESOLVER} accept`,
         `ip daddr ${remote.lan.subnet} reject with icmp type host-unreachable`,
-        ...[...CLOSED, ...siteNetworks].map(
+        ...[...CLOSED, ...site.networks].map(
           (network) => `ip daddr ${network} reject with icmp type admin-prohibited`,
         ),
       ]),
@@ -129,7 +153,7 @@ export function gatewayRules(remote: RemoteLan, self: string, siteNetworks: Line
  * Admits only known guests, each with its own address. A guest may send to any MAC address, because it remembers those
  * of its neighbours at home. The bridge floods such frames, so they arrive here.
  */
-function admission(here: readonly OffsiteGuest[]): Lines {
+function admission(here: readonly OffsiteGuest[], crossings: Lines): Lines {
   const pairs = here.map(({ mac, address }) => `${mac} . ${address}`);
   return hooked("admission", 'filter hook ingress device "lan" priority 0', [
     "meta pkttype other meta pkttype set host",
@@ -141,6 +165,7 @@ function admission(here: readonly OffsiteGuest[]): Lines {
       here.map(({ mac }) => mac),
       (known) => `ether saddr ${known} ip saddr 0.0.0.0 udp dport 67 accept`,
     ),
+    ...crossings,
     "drop",
   ]);
 }
@@ -158,7 +183,8 @@ function marks({ lan: { subnet, gateway }, proxy }: RemoteLan): Lines {
 }
 
 /** The host's resolver answers in place of every DNS server that the guest cannot reach from here. */
-function names({ lan, guests, proxy }: RemoteLan): Lines {
+function names(remote: RemoteLan, resolver: string): Lines {
+  const { lan, guests, proxy } = remote;
   const redirect = `dnat to ${INNER_RESOLVER}`;
   return chain("names", [
     ...forAny(
@@ -166,6 +192,8 @@ function names({ lan, guests, proxy }: RemoteLan): Lines {
       (offsite) => `ip daddr ${offsite} return`,
     ),
     `ip daddr ${lan.subnet} ${proxy === undefined ? redirect : "return"}`,
+    // A container without a DNS server of its own gets that of the node on which it starts.
+    ...behindRouter(remote).map((network) => `ip daddr ${network} ip daddr != ${resolver} return`),
     ...[...PRIVATE, SPARE_RESOLVER].map((network) => `ip daddr ${network} ${redirect}`),
   ]);
 }

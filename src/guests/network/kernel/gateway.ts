@@ -6,7 +6,7 @@ import type { Writer } from "../../../host/host.ts";
 import type { Layout, RemoteLan } from "../layout.ts";
 import { stackOf } from "./commands.ts";
 import { stopDhcp } from "./dhcp.ts";
-import { type Devices, isUp } from "./facts.ts";
+import { type Devices, isUp, type Site } from "./facts.ts";
 import {
   GATEWAY_SETTINGS,
   GUEST_ROUTES,
@@ -16,7 +16,6 @@ import {
 } from "./gateway-rules.ts";
 import { deviceMac, gatewayNames, innerSubnet, lansNamed, stampOf } from "./names.ts";
 import { buildNamespace, openTunnel, removeNamespace } from "./namespace.ts";
-import type { Lines } from "./nft.ts";
 
 /** The LANs that have an isolated bridge. The MAC address tells it from a user's device of the same name. */
 export function lansWithBridge({ links }: Devices): number[] {
@@ -82,10 +81,11 @@ export function isGatewayPlugged(devices: Devices, remote: RemoteLan, self: stri
 export async function prepareGateway(
   writer: Writer,
   devices: Devices,
-  { self, nodes }: Layout,
+  layout: Layout,
   remote: RemoteLan,
-  siteNetworks: Lines,
+  site: Site,
 ): Promise<void> {
+  const { self, nodes } = layout;
   const { lan } = remote;
   const inside = stackOf(writer, gatewayNames(lan.id).namespace);
   if (!isBuilt(devices, remote, self)) {
@@ -93,7 +93,7 @@ export async function prepareGateway(
     await buildNamespace(writer, gatewayBlueprint(lan, self));
     await inside.sysctl(GATEWAY_SETTINGS);
   }
-  await inside.nft(gatewayRules(remote, self, siteNetworks));
+  await inside.nft(gatewayRules(remote, layout, site));
   await openTunnel(inside, lan.id, nodes);
   const routes = await inside.show(
     ["route", "show", ...GUEST_ROUTES],

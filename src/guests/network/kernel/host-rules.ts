@@ -1,8 +1,9 @@
-/** The host's own rules. They only ever drop or translate, so they cannot open anything that its firewall closes. */
+/** The host's own rules. They cannot open anything that a rule of its firewall closes. */
 
 import { TUNNEL_PORT } from "../../../pve/state/network.ts";
 import type { Layout } from "../layout.ts";
 import { isLoopback, type Site } from "./facts.ts";
+import { markingChains } from "./forward-policy.ts";
 import { CLOSED, guestsOn } from "./gateway-rules.ts";
 import {
   gatewayNames,
@@ -13,6 +14,7 @@ import {
   TAILNET_DEVICE,
 } from "./names.ts";
 import { chain, forAny, hooked, IS_DNS, type Lines, quoted, table } from "./nft.ts";
+import { crossingsOf, handOver } from "./other-cards.ts";
 
 const [FILTER, INGRESS, ARP] = ["inet tailmox_guests", "netdev tailmox_guests", "arp tailmox_guests"];
 export const HOST_TABLES = [FILTER, INGRESS, ARP];
@@ -79,6 +81,7 @@ export function hostRules(layout: Layout, facts: HostFacts): Lines {
         ]),
         ...notRouting(facts),
       ]),
+      markingChains(layout),
       chain("from_guest", [
         "ct state invalid drop",
         "ct direction reply accept",
@@ -103,6 +106,7 @@ export function hostRules(layout: Layout, facts: HostFacts): Lines {
           "meta pkttype set host",
         ]),
       ),
+      handOver(crossingsOf(layout)),
     ),
     // The host would answer for its own address, which may be that of a neighbour at the guest's home.
     ...table(
