@@ -75,6 +75,7 @@ COMMIT`;
 const FOOTPRINT = `ls /sys/class/net; ip netns list; ip -4 rule; ip -4 route | cut -d' ' -f1-3
 cat /etc/network/interfaces
 nft list tables 2>/dev/null | grep tailmox
+iptables-save | grep tailmox
 find /run /etc /var/lib/tailmox -name 'tailmox-network*' -o -name 'tailmox-dhcp*' -o -path '*/tailmox/network*'
 systemctl list-units --all --plain --no-legend 'tailmox-network*' 'tailmox-dhcp*'
 pgrep -a dnsmasq
@@ -141,11 +142,14 @@ describeLab("guests keep their addresses when they migrate", () => {
     expect(await ringIds()).toEqual(ring);
   });
 
-  test("a guest on a VLAN keeps its address", async () => {
+  test("a guest on a VLAN keeps its address, and reaches the other VLAN of its home", async () => {
     await succeeds(lab, "pve1", `migrate ${TAGGED.id} pve2 --rate 100mbit`);
 
     expect(await configOf(lab, "pve2", TAGGED.id)).not.toContain("tag=");
     await expectOffsite(TAGGED);
+    const guest = await guestOn(lab, "pve2", TAGGED.id);
+    expect(await answerAt(guest, PRINTER)).toEqual({ name: "printer", client: TAGGED.address });
+    await untilReaches(guest, WEB.address, "100@pve2");
     await untilListed(GUESTS, "pve2: home LAN, tailnet");
     await lab.tailmox("pve1", "network");
     await eventually(() => networkFindings(lab, "pve1"), []);
@@ -168,7 +172,7 @@ describeLab("guests keep their addresses when they migrate", () => {
     await Promise.all(GUESTS.map(expectOffsite));
   });
 
-  test("with Proxmox's firewall they stay reachable, and a guest's own rules hold", async () => {
+  test("with Proxmox's firewall and Docker's policy they stay reachable, and a guest's own rules hold", async () => {
     const laptop = placeOf(lab, "laptop");
     expect(await canConnect(laptop, WEB.address, 7)).toBe(true);
 
@@ -179,6 +183,8 @@ describeLab("guests keep their addresses when they migrate", () => {
     await onBoth(
       `sysctl net.bridge.bridge-nf-call-iptables=1; iptables-restore --noflush <<< '${PROXMOX_FIREWALL}'`,
     );
+    await lab.sh("pve2", "iptables -P FORWARD DROP");
+    await eventually(async () => (await lab.sh("pve2", "iptables -S FORWARD")).includes("tailmox"), true);
 
     await Promise.all(GUESTS.map(expectOffsite));
     expect(await leaseAt(await guestOn(lab, "pve2", WEB.id))).toMatchObject({ address: WEB.address });

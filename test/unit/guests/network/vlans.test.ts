@@ -6,7 +6,14 @@ import { crossingsOf } from "../../../../src/guests/network/kernel/other-cards.t
 import type { Card, Lan } from "../../../../src/pve/state/network.ts";
 
 function lanOf(id: number, prefix: string, bridges: Lan["bridges"], vlan?: number): Lan {
-  return { id, subnet: `${prefix}.0/24`, gateway: `${prefix}.1`, gatewayMac: "02:aa:00:00:00:01", bridges, vlan };
+  return {
+    id,
+    subnet: `${prefix}.0/24`,
+    gateway: `${prefix}.1`,
+    gatewayMac: "02:aa:00:00:00:01",
+    bridges,
+    vlan,
+  };
 }
 
 const lans = [
@@ -18,7 +25,14 @@ const lans = [
 ];
 
 const offsite = { original: "bridge=vmbr0" };
-const first = { guest: "100", key: "net0", mac: "bc:24:11:00:00:01", lan: 1, address: "192.168.1.5", offsite };
+const first = {
+  guest: "100",
+  key: "net0",
+  mac: "bc:24:11:00:00:01",
+  lan: 1,
+  address: "192.168.1.5",
+  offsite,
+};
 const second = { ...first, key: "net1", mac: "bc:24:11:00:00:02", lan: 2, address: "198.18.0.5" };
 
 function layoutWith(...cards: Card[]) {
@@ -33,7 +47,11 @@ test("the private ranges and the home's VLANs lead home, but not the tailnet or 
   const { remote, self } = layoutWith(first);
   const routes = remote.slice(0, 1).flatMap((one) => gatewayRoutes(one, self, []));
   expect(routes.flatMap((route) => /(\S+\/\d+) via 100\.64\.0\.1 /.exec(route)?.[1] ?? [])).toEqual([
-    "192.168.1.0/24", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "198.18.0.0/24",
+    "192.168.1.0/24",
+    "10.0.0.0/8",
+    "172.16.0.0/12",
+    "192.168.0.0/16",
+    "198.18.0.0/24",
   ]);
 });
 
