@@ -74,6 +74,8 @@ const READING: readonly (readonly string[])[] = [
   ["journalctl", "--no-pager"],
   ["nft", "-json", "list", "table", "bridge", "tailmox_learn"],
   ["nft", "list", "tables"],
+  ["iptables-legacy-save"],
+  ["iptables-nft-save", "-t", "filter"],
   ["pgrep", "--parent"],
   ["ping", "-n"],
   ["pve8to9"],
