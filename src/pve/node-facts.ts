@@ -12,7 +12,7 @@ import { boundNetworks, describeUnfitMigration } from "./datacenter.ts";
 import { parseGuestNumbers } from "./files/pve-files.ts";
 import { parseSections } from "./files/section-file.ts";
 import { type FirewallFile, parseFirewall } from "./firewall.ts";
-import { type BootNeeds, parseBootNeeds } from "./guests/boot-needs.ts";
+import { type ProbedNeeds, parseBootNeeds } from "./guests/probed-needs.ts";
 import { type GuestProcess, parseGuestProcesses } from "./guests/processes.ts";
 import { stuckServices } from "./ha/stuck.ts";
 import { resolveIn } from "./hosts-file.ts";
@@ -177,7 +177,7 @@ export interface InspectedNode {
   };
   /** The record of an unfinished `tailmox upgrade`. */
   readonly upgrade?: UpgradeCheckpoint | undefined;
-  readonly bootNeeds?: BootNeeds;
+  readonly bootNeeds?: ProbedNeeds;
   /** The addresses of the nodes that are marked with `tailmox away`. */
   readonly awayAddresses: readonly string[];
   /** The Proxmox firewall settings of the cluster and of this node. */
@@ -353,7 +353,7 @@ export function factsOf(
       router: parseRouter(text("routes") ?? "", text("neighbours") ?? ""),
     },
     upgrade: usableState(UPGRADE_STATE, text("upgrade")),
-    bootNeeds: parseBootNeeds((probe) => answer(probe)?.stdout ?? "", prefs?.loginServer ?? ""),
+    bootNeeds: parseBootNeeds(node.name, answer, prefs?.loginServer),
     awayAddresses: parsePlannedAbsence(text("spareHosts") ?? "").map(({ link0 }) => link0),
     firewall: {
       cluster: firewallFile("firewall"),

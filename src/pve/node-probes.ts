@@ -6,7 +6,7 @@ import { type ConfNode, linkAddress } from "./corosync/conf.ts";
 import { AUTHKEY, LOCAL_CONF, MASTER_CONF } from "./corosync/files.ts";
 import { QUORUM_QUERY, STATS_QUERY } from "./corosync/runtime.ts";
 import { CLUSTER_KEYS } from "./files/root-keys.ts";
-import { bootNeedsProbes } from "./guests/boot-needs.ts";
+import { bootNeedsProbes } from "./guests/probed-needs.ts";
 import { HA_NOTE } from "./ha/disarm.ts";
 import { HA_MEMORY } from "./ha/memory.ts";
 import { HA_RESOURCES } from "./ha/resources.ts";

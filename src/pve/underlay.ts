@@ -33,19 +33,26 @@ export function inProvidersNat({ addresses, gateways, resolvers, ownTailnet }: U
  * addresses.
  */
 export function guestsOnTheWay(
-  { gateways, resolvers, controlAddresses = [] }: Omit<Underlay, "addresses" | "ownTailnet">,
+  services: Services,
   neighbours: ReadonlyMap<string, string>,
   guestMacs: ReadonlyMap<string, string>,
 ): string[] {
+  const { gateways, resolvers, controlAddresses = [] } = services;
   return [...new Set([...gateways, ...resolvers, ...controlAddresses])].flatMap((address) => {
     const guest = guestMacs.get(neighbours.get(address) ?? "");
-    const kinds = [
-      ...(gateways.includes(address) ? ["gateway"] : []),
-      ...(resolvers.includes(address) ? ["DNS server"] : []),
-      ...(controlAddresses.includes(address) ? ["control server"] : []),
-    ];
     return guest === undefined
       ? []
-      : [`the ${kinds.join(" and ")} ${address} is ${guest} on the host itself`];
+      : [`the ${rolesOf(services, address)} ${address} is ${guest} on the host itself`];
   });
+}
+
+type Services = Omit<Underlay, "addresses" | "ownTailnet">;
+
+/** Such as "gateway and DNS server". */
+export function rolesOf({ gateways, resolvers, controlAddresses = [] }: Services, address: string): string {
+  return [
+    ...(gateways.includes(address) ? ["gateway"] : []),
+    ...(resolvers.includes(address) ? ["DNS server"] : []),
+    ...(controlAddresses.includes(address) ? ["control server"] : []),
+  ].join(" and ");
 }

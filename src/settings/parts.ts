@@ -10,6 +10,7 @@ import { monitorFilesPart, monitorPart } from "../health/index.ts";
 import { shapingPart } from "../links/index.ts";
 import { corosyncPart, renewalPart, webPart } from "../membership/index.ts";
 import { backupJobsPart } from "../pve/guests/backup-part.ts";
+import { needsPart } from "../pve/guests/needs-part.ts";
 import { snippetsPart } from "../pve/replication/snippets-part.ts";
 import type { Part } from "../pve/settings/part.ts";
 import { sitesPart } from "../pve/sites/part.ts";
@@ -28,6 +29,7 @@ export const PARTS: readonly Part[] = [
 
   // The sites, on which the later parts depend.
   sitesPart,
+  needsPart,
   storagesPart,
 
   // The monitor.

@@ -5,6 +5,7 @@ import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import type { InspectedCluster } from "../pve/node-facts.ts";
+import { UNFIT_PROBLEM } from "../pve/state/no-quorum.ts";
 import { plannedOffline, votesOf } from "../pve/votes.ts";
 import type { Work } from "./context.ts";
 
@@ -19,7 +20,7 @@ const TOLERATED = [
   // Guests are replicated before each reboot, so there is no unreplicated data to protect.
   "unprotected",
   // The upgrade handles these itself, for each node that it restarts.
-  ...["upgrade-unfinished", "router-guest", "control-server"],
+  ...["upgrade-unfinished", "router-guest", "control-server", UNFIT_PROBLEM],
 ];
 
 /** The findings of `tailmox doctor` that prevent an upgrade, except those that concern only the node `besides`. */
@@ -87,7 +88,7 @@ export function quorumRisk(facts: InspectedCluster, name: string): UserError | u
     });
   }
   return new UserError("E_RISK", what, {
-    likely: `their guests keep running, but no guest can start and no configuration can change until ${name} is back`,
+    likely: `their guests keep running, but Proxmox starts no guest and changes no configuration until ${name} is back`,
     fix: `${fix}; or accept this risk: --accept-risk no-quorum`,
   });
 }

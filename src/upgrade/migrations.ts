@@ -5,7 +5,8 @@ import type { Cluster } from "../pve/cluster.ts";
 import type { InspectedCluster } from "../pve/node-facts.ts";
 import { plannedOffline } from "../pve/votes.ts";
 import type { Work } from "./context.ts";
-import { findNeededGuests, nodesOnSameLan } from "./network.ts";
+import { nodesOnSameLan } from "./network.ts";
+import { findNeededGuests } from "./routers.ts";
 
 /** Finds another node for each of `ids` that still runs on this one, for the time of its reboot. Throws E_UPGRADE_REFUSED. */
 export async function planEvacuation(
@@ -26,9 +27,9 @@ export async function planEvacuation(
     running
       .filter(({ id }) => ids.includes(id))
       .map(({ id }) => {
-        const need = needed.find((guest) => guest.id === id);
+        const need = needed.find(({ guest }) => guest.id === id);
         if (!need) return findEvacuation(cluster, id, others, false);
-        if (nearby.length > 0) return findEvacuation(cluster, id, nearby, need.isRouter);
+        if (nearby.length > 0) return findEvacuation(cluster, id, nearby, need.routes.length > 0);
         throw new UserError("E_UPGRADE_REFUSED", `guest ${id} cannot leave the site of ${host.name}`, {
           likely: `${need.reason}, and no other node is on that LAN`,
           fix: "leave this guest out of --move; see tailmox help upgrade",

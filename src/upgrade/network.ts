@@ -4,18 +4,8 @@ import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import { needsTailnetForQuorum } from "../health/index.ts";
 import type { Reader } from "../host/host.ts";
-import { pingedNeighbours, readNetwork } from "../host/network.ts";
-import { CONTROL_ADDRESSES, TRY_CONNECT } from "../host/programs.ts";
+import { TRY_CONNECT } from "../host/programs.ts";
 import { isSameLan } from "../host/same-lan.ts";
-import {
-  looksLikeRouter,
-  type NeededGuest,
-  neededGuests,
-  parseControlAddresses,
-  selfHosted,
-} from "../pve/guests/boot-needs.ts";
-import { isSet, macsOf } from "../pve/guests/config.ts";
-import type { GuestSetup } from "../pve/guests/guest.ts";
 import type { InspectedCluster } from "../pve/node-facts.ts";
 import { inspectedSiteOf } from "../pve/sites/inspected.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
@@ -31,69 +21,6 @@ export async function assertNoPendingNetwork(host: Reader): Promise<void> {
     fix:
       `on ${host.name}, set them aside: mv ${INTERFACES}.new /root/; or apply them in the web interface ` +
       "(System, Network) while you can reach the console. Then run tailmox upgrade again",
-  });
-}
-
-/** Those of the running guests that this node needs to reach the cluster, or that another node uses as its gateway. */
-export async function findNeededGuests(
-  host: Reader,
-  facts: InspectedCluster,
-  running: readonly GuestSetup[],
-): Promise<NeededGuest[]> {
-  if (running.length === 0 || !needsTailnet(facts, host.name)) return [];
-  const [network, resolved, tailnet] = await Promise.all([
-    readNetwork(host),
-    host.run(CONTROL_ADDRESSES, { timeoutMs: 30_000 }),
-    readTailnet(host),
-  ]);
-  const controlAddresses = parseControlAddresses(resolved.stdout);
-  const guests = new Map(
-    running.map(({ id, settings }) => [id, [...settings].map((entry) => entry.join(": ")).join("\n")]),
-  );
-  const own = neededGuests({
-    ...network,
-    neighbours: await pingedNeighbours(host, network, controlAddresses),
-    controlUrl: tailnet.kind === "answers" ? selfHosted(tailnet.prefs.loginServer) : "",
-    controlAddresses,
-    guests,
-  });
-  const routers = running.flatMap(({ id, title, name, settings }) => {
-    if (own.some((guest) => guest.id === id && guest.isRouter)) return [];
-    const macs = new Map(macsOf(id, { name, settings }));
-    const user = facts.members.find(({ uplink }) => macs.has(uplink.router?.toLowerCase() ?? ""));
-    if (user) return [{ id, reason: `guest ${id} is the gateway of ${user.name}`, isRouter: true }];
-    return looksLikeRouter({ name, settings })
-      ? [{ id, reason: `${title} looks like a router with its own network card`, isRouter: true }]
-      : [];
-  });
-  return [...routers, ...own.filter(({ id }) => !routers.some((router) => router.id === id))];
-}
-
-/**
- * The risk of rebooting a node while these guests are on it. tailmox cannot stop or start them without cutting its own
- * connection, so it throws E_UPGRADE_REFUSED unless the node's own shutdown and boot take care of them.
- */
-export function routerRisk(
-  node: string,
-  needed: readonly NeededGuest[],
-  running: readonly GuestSetup[],
-): UserError | undefined {
-  if (needed.length === 0) return undefined;
-  const what = `${node} may not come back from a reboot: ${needed.map(({ reason }) => reason).join("; ")}`;
-  const move = `if another node is on the same LAN: tailmox upgrade --move ${needed.map(({ id }) => id).join(" ")}`;
-  const unfit = running.find(
-    (guest) =>
-      needed.some(({ id }) => id === guest.id) && (guest.ha !== undefined || !isSet(guest, "onboot")),
-  );
-  if (unfit) {
-    throw new UserError("E_UPGRADE_REFUSED", what, {
-      likely: `${unfit.title} ${unfit.ha === undefined ? "does not start at boot" : "is managed by HA"}, and tailmox cannot stop or start it without losing its connection`,
-      fix: `${move}. Otherwise see tailmox help upgrade`,
-    });
-  }
-  return new UserError("E_RISK", what, {
-    likely: "guests start only with quorum, and without this guest the node may not reach the cluster",
-    fix: `${move}. If someone can reach the console of ${node}, accept this risk: --accept-risk router-guest`,
   });
 }
 
@@ -125,7 +52,7 @@ async function whyNoControlServer(host: Reader): Promise<string | undefined> {
   return exitCode === 0 ? undefined : `a new connection to ${url.host} failed: ${lastLines(stderr, 1)}`;
 }
 
-function needsTailnet(facts: InspectedCluster, node: string): boolean {
+export function needsTailnet(facts: InspectedCluster, node: string): boolean {
   return facts.members.some((member) => member.name === node && needsTailnetForQuorum(facts, member));
 }
 

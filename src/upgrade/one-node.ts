@@ -7,6 +7,7 @@ import { poll } from "../host/run.ts";
 import { isActive } from "../host/unit.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import { isQuorate } from "../pve/corosync/runtime.ts";
+import { lacksQuorum } from "../pve/membership.ts";
 import { recordLeftOff } from "../pve/state/migration.ts";
 import type { UpgradeCheckpoint } from "../pve/state/upgrade.ts";
 import { votesOf } from "../pve/votes.ts";
@@ -187,5 +188,7 @@ async function probeBoot(
   const isUp = /=(?:starting|running|degraded)$/m.test(system.stdout) && !isRebootOrdered;
   if (bootId === ended || !isUp) return "it is shutting down";
   if (!hasQuorum) return "it has no quorum";
+  // This node may be behind the router that has just started there.
+  if (await lacksQuorum(cluster.here)) return `${cluster.here.name} has no quorum`;
   return /^(?:Job=\s*)+$/.test(jobs.stdout) ? { host, bootId } : "it is starting its guests";
 }

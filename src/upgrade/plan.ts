@@ -10,7 +10,8 @@ import { restartWarnings } from "./guests.ts";
 import { assertHaResponds } from "./ha.ts";
 import { quorumRisk } from "./health.ts";
 import { planEvacuation } from "./migrations.ts";
-import { assertNoPendingNetwork, controlServerRisk, findNeededGuests, routerRisk } from "./network.ts";
+import { assertNoPendingNetwork, controlServerRisk } from "./network.ts";
+import { findNeededGuests, routerRisks } from "./routers.ts";
 import { isKernel, readUpdates, restartsTailscale, staysOnKernel, type Updates } from "./updates.ts";
 
 /** What the upgrade would do on one node. */
@@ -30,6 +31,7 @@ export async function planNode(
   facts: InspectedCluster,
   name: string,
   move: readonly string[],
+  accepted: readonly RiskName[],
 ): Promise<NodePlan> {
   const host = await cluster.node(name);
   const updates = await readUpdates(host);
@@ -53,7 +55,6 @@ export async function planNode(
   ]);
   const risks = [
     ["no-quorum", quorumRisk(facts, name)],
-    ["router-guest", routerRisk(name, needed, staying)],
     ["no-control-server", control],
   ] as const;
   const guests = [
@@ -68,10 +69,17 @@ export async function planNode(
   return {
     ...updates,
     ...{ name, isDue, guests: guests.join(""), moving: migrations.map(({ guest }) => guest.id) },
-    risks: risks.flatMap(([risk, error]) => (error ? [{ name: risk, error }] : [])),
+    risks: [
+      ...risks.flatMap(([risk, error]) => (error ? [{ name: risk, error }] : [])),
+      ...(await routerRisks(host, facts, needed, accepted)),
+    ],
     notes: [
       ...(ceph === undefined ? [] : [`${name} waits until Ceph allows it to stop (${ceph}).`]),
       ...kernelNotes(name, updates),
+      ...needed.map(
+        ({ guest, routes }) =>
+          `On ${name}, ${guest.title} keeps running until the node shuts down, so its last changes are not replicated.${routes.length > 0 ? " Everything behind that router is offline during the reboot." : ""}`,
+      ),
       ...warnings,
     ],
   };

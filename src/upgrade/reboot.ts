@@ -22,9 +22,10 @@ import { assertHaResponds, freezeHa, thawHa } from "./ha.ts";
 import { SETTLE_MS, untilSafe } from "./health.ts";
 import { beginTrial, endTrial } from "./kernel.ts";
 import { evacuate } from "./migrations.ts";
-import { assertNoPendingNetwork, controlServerRisk, findNeededGuests, routerRisk } from "./network.ts";
+import { assertNoPendingNetwork, controlServerRisk } from "./network.ts";
 import { advance, assertCheckpoint, equals, readCheckpoint, release } from "./record.ts";
 import { jobsOfNode, replicate } from "./replication.ts";
+import { assertRoutersReturn, findNeededGuests } from "./routers.ts";
 
 /** While its timer is active, a reboot has been ordered. */
 export const REBOOT_UNIT = "tailmox-reboot";
@@ -52,8 +53,7 @@ export async function rebootNode(
 
     const running = await guests.listRunning(host);
     const needed = await findNeededGuests(host, facts, running);
-    const risk = routerRisk(host.name, needed, running);
-    if (risk && !work.accepted.includes("router-guest")) throw risk;
+    await assertRoutersReturn(work, host, facts, needed);
     assertUnlocked(host, running);
     assertNotStopped();
     const ids = [...new Set([...(checkpoint.reboot?.running ?? []), ...running.map(({ id }) => id)])];
@@ -69,8 +69,13 @@ export async function rebootNode(
     await replicateGuests(work, host, facts);
 
     // If one of the stopped guests was an unrecognised control server, DNS server or QDevice, these checks fail now.
-    await assertWillReturn(work, host, await untilSafe(work, host.name, LAST_CHECK_MS), LAST_CHECK_MS);
-    assertAllStopped(host, without(await guests.listRunning(host), needed));
+    const last = await untilSafe(work, host.name, LAST_CHECK_MS);
+    await assertWillReturn(work, host, last, LAST_CHECK_MS);
+    const left = await guests.listRunning(host);
+    assertAllStopped(host, without(left, needed));
+    // A tag, a lock or the setting may have changed while the other guests shut down.
+    assertUnlocked(host, left);
+    await assertRoutersReturn(work, host, last, await findNeededGuests(host, last, left));
     await assertCheckpoint(work, checkpoint);
     assertNotStopped();
     await orderReboot(host, host.name === cluster.here.name);
@@ -111,7 +116,7 @@ async function replicateGuests(work: Work, host: Host, facts: InspectedCluster):
 }
 
 function without(guests: readonly GuestSetup[], needed: readonly NeededGuest[]): GuestSetup[] {
-  return guests.filter((guest) => !needed.some(({ id }) => id === guest.id));
+  return guests.filter(({ id }) => !needed.some(({ guest }) => id === guest.id));
 }
 
 function assertUnlocked({ name }: Host, running: readonly GuestSetup[]): void {

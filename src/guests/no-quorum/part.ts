@@ -13,7 +13,7 @@ import {
 import type { Problem } from "../../pve/problem.ts";
 import { START_WITHOUT_QUORUM, type StartMode } from "../../pve/settings/keys.ts";
 import type { Part } from "../../pve/settings/part.ts";
-import { START_TAG, START_UNIT, WAIT_TAG } from "../../pve/state/no-quorum.ts";
+import { START_TAG, START_UNIT, UNFIT_PROBLEM, WAIT_TAG } from "../../pve/state/no-quorum.ts";
 import { QUORUM_WAIT_MS, readNeeded } from "./boot.ts";
 import { CHECKED_FILE, readFingerprint, unfitError } from "./fit.ts";
 
@@ -76,7 +76,7 @@ function choice(mode: StartMode): string {
 function unfitProblem(node: string, reason: string): Problem {
   const { message, likely, fix } = unfitError(node, reason);
   return {
-    id: "start-without-quorum-unfit",
+    id: UNFIT_PROBLEM,
     level: "danger",
     members: [node],
     what: message,

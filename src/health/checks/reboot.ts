@@ -1,8 +1,14 @@
 import { formatGuests } from "../../format.ts";
 import { inTailnetRange } from "../../ip.ts";
-import { neededGuests } from "../../pve/guests/boot-needs.ts";
+import { neededAmong } from "../../pve/guests/boot-needs.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { inspectedNeeds } from "../../pve/guests/probed-needs.ts";
+import { type StartObstacle, whyNotCovered } from "../../pve/no-quorum/coverage.ts";
 import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
 import { isStarting } from "../../pve/node-facts.ts";
+import { START_WITHOUT_QUORUM, type StartMode } from "../../pve/settings/keys.ts";
+import { parseSettings } from "../../pve/settings/settings.ts";
+import { START_UNIT, UNFIT_PROBLEM } from "../../pve/state/no-quorum.ts";
 import { votesOf } from "../../pve/votes.ts";
 import type { Check, Finding } from "../finding.ts";
 import { instanceOf } from "./instances.ts";
@@ -40,10 +46,18 @@ function unfinishedUpgrade({ members }: InspectedCluster): Finding[] {
 }
 
 function routerGuests(facts: InspectedCluster): Finding[] {
+  const settings = facts.members.find((node) => node.settings)?.settings ?? parseSettings(undefined);
+  const needs = inspectedNeeds(facts.members, settings);
   return facts.members.flatMap((node): Finding[] => {
     const { name, bootNeeds, lanFallback } = node;
-    const needed = bootNeeds && needsTailnetForQuorum(facts, node) ? neededGuests(bootNeeds) : [];
+    if (!bootNeeds || !needsTailnetForQuorum(facts, node)) return [];
+    const mode = (node.settings ?? settings).peek(START_WITHOUT_QUORUM);
+    const needed = neededAmong(bootNeeds.guests, needs, settings).filter(
+      ({ guest }) => whyWaiting(node, mode, guest).length > 0,
+    );
     if (needed.length === 0) return [];
+    const obstacles = needed.flatMap(({ guest }) => whyWaiting(node, mode, guest));
+    const all = (key: keyof StartObstacle) => [...new Set(obstacles.map((one) => one[key]))];
     const onLan = (lanFallback?.noted ?? "").split("\n").filter(Boolean).length;
     const hasLanQuorum = onLan * 2 > facts.members.length;
     return [
@@ -52,13 +66,28 @@ function routerGuests(facts: InspectedCluster): Finding[] {
         level: hasLanQuorum ? "advice" : "danger",
         members: [name],
         what: `${name} depends on one of its own guests to reach the cluster: ${needed.map(({ reason }) => reason).join("; ")}`,
-        why: hasLanQuorum
-          ? "After a reboot that guest starts only when the nodes at this site have formed a quorum over their LAN."
-          : "After a reboot guests start only with quorum, so the node stays cut off until someone fixes it on site.",
-        fix: `run that service outside ${name}; see tailmox help upgrade`,
+        why: `After a reboot that guest waits for quorum, because ${all("why").join(", and ")}. ${
+          hasLanQuorum
+            ? "It starts only when the nodes at this site have formed a quorum over their LAN."
+            : "The node stays cut off until someone fixes it on site."
+        }`,
+        fix: `on ${name}: ${all("fix").join("; ")} (see tailmox help start-without-quorum)`,
       },
     ];
   });
+}
+
+/** The setting alone is not enough: the node must have applied it, and found that its Proxmox fits. */
+function whyWaiting(node: InspectedNode, mode: StartMode | undefined, guest: GuestSetup): StartObstacle[] {
+  const { name, bootNeeds, applied, isPartial } = node;
+  const fix = "update tailmox";
+  if (applied?.parts.some(({ problems }) => problems.some(({ id }) => id === UNFIT_PROBLEM)))
+    return [{ why: `the tailmox on ${name} does not fit its Proxmox`, fix }];
+  if (bootNeeds?.hasStartUnit === undefined && !isPartial)
+    return [{ why: `${name} has an earlier release of tailmox`, fix }];
+  const obstacles = whyNotCovered(mode, guest);
+  if (obstacles.length > 0 || bootNeeds?.hasStartUnit !== false) return obstacles;
+  return [{ why: `${START_UNIT} is not enabled on ${name}`, fix: "tailmox config apply" }];
 }
 
 function controlServer(facts: InspectedCluster): Finding[] {

@@ -39,7 +39,7 @@ const LONGEST_S = 15;
 const NOW = ["quorum", "stats", "units", "uptime", "init"];
 const OFTEN = [
   ...["moves", "poolSpace", "spaceErrors"],
-  ...["guestList", "guestProcesses", "applied"],
+  ...["guestList", "guestProcesses", "applied", "startUnit"],
   ...["conf", "masterConf", "members", "group", "pmxcfs", "tailnet", "copies", "copyJobs", "upgrade"],
   ...[
     "ha",

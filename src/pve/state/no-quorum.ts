@@ -9,6 +9,9 @@ export const START_TAG = "tailmox-start-without-quorum";
 export const WAIT_TAG = "tailmox-wait-for-quorum";
 
 export const START_UNIT = "tailmox-start-guests.service";
+/** The parts that make a node follow the setting. */
+export const START_PARTS = ["start-without-quorum", "needed-guests"];
+export const UNFIT_PROBLEM = "start-without-quorum-unfit";
 
 const neededJson = z.object({
   guest: z.string().regex(/^\d{1,9}$/),
@@ -17,6 +20,8 @@ const neededJson = z.object({
   /** Such as "the gateway 192.168.1.1 is guest 100 (router) of this host". */
   reason: line,
   isRouter: z.boolean(),
+  /** It was recognized by its name, and not by its MAC address. */
+  isGuess: z.boolean().optional(),
 });
 export type RecordedNeed = z.output<typeof neededJson>;
 
