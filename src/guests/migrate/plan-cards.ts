@@ -4,7 +4,14 @@ import { nextSettings } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { leftOutOn } from "../../pve/guests/left-out.ts";
 import type { CardReach } from "../../pve/guests/reach.ts";
-import { bridgeOf, findCard, isIsolated, knownCards, misplacedCards } from "../../pve/guests/wiring.ts";
+import {
+  bridgeOf,
+  findCard,
+  isIsolated,
+  knownCards,
+  misplacedCards,
+  returnsToLeftOut,
+} from "../../pve/guests/wiring.ts";
 import type { AdjustmentRecord } from "../../pve/state/adjustments.ts";
 import { isOnLan, type NetworkTable } from "../../pve/state/network.ts";
 import { leavesItsBridge, type Mapped, mappedBridges } from "../network/rewire.ts";
@@ -36,7 +43,8 @@ export function findWiring(
 
 /**
  * A guest that failed over before `tailmox network enable` is on the other site's LAN, and the table takes that for its
- * home. This returns the bridges that such cards had on the target, by their key.
+ * home. So it does for a guest from a bridge that is left out.
+ * This returns the bridges that such cards had on the target, by their key.
  */
 export function returningCards(
   table: NetworkTable | undefined,
@@ -44,11 +52,13 @@ export function returningCards(
   guest: GuestSetup,
   target: string,
 ): Mapped {
-  if (!table || !leftOutOn(records, guest, target)) return new Map();
-  const original = records.findLast((one) => one.guest === guest.id && one.node === target)?.original ?? {};
+  if (!table) return new Map();
+  const record = records.findLast((one) => one.guest === guest.id && one.node === target);
+  const original = (leftOutOn(records, guest, target) && record?.original) || {};
   return new Map(
     knownCards(table, guest).flatMap(({ key, mac = "", value, lan }) => {
-      const was = original[key]?.toLowerCase().includes(mac) ? original[key] : undefined;
+      const kept = returnsToLeftOut(table, target, value) ? value : undefined;
+      const was = original[key]?.toLowerCase().includes(mac) ? original[key] : kept;
       const bridge = isIsolated(was) ? undefined : bridgeOf(was ?? "");
       const isMistaken = isOnLan(lan, guest.home) && !isOnLan(lan, target) && !isIsolated(value);
       return bridge !== undefined && isMistaken ? [[key, bridge] as const] : [];

@@ -13,7 +13,7 @@ import {
 } from "../../pve/state/network.ts";
 import { checkNode, refusal } from "./enable-facts.ts";
 import { describeSkipped } from "./enable-report.ts";
-import { type Discovery, discoverLans } from "./lans.ts";
+import { type Discovery, discoverLans, withLeftOut } from "./lans.ts";
 import { installService } from "./unit.ts";
 import { untilServing } from "./wait.ts";
 
@@ -34,7 +34,8 @@ export async function addNode(cluster: Cluster, node: string): Promise<StepResul
     if (!current || current.disabled || !Bun.deepEquals(current.lans, known.lans)) return current;
     const newSubnets = [...new Set([...(current.newSubnets ?? []), ...added])];
     const nodes = { ...current.nodes, [node]: ready.address };
-    return { ...current, nodes, lans, ...(newSubnets.length > 0 && { newSubnets }) };
+    const noted = withLeftOut(current, discovery, (name) => name === node);
+    return { ...noted, nodes, lans, ...(newSubnets.length > 0 && { newSubnets }) };
   });
   const table = await readNetwork(here);
   if (table?.nodes[node] !== ready.address || !Bun.deepEquals(table.lans, lans))

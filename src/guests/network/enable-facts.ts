@@ -22,7 +22,8 @@ import type { ClusterStatus } from "../../pve/types.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { checkGuestPolicy } from "../../tailnet/policy/on-nodes.ts";
 import { type Learned, learnCards, withLearned } from "./addresses.ts";
-import { type Discovery, discoverLans, type GivenLan, withLans } from "./lans.ts";
+import { readImpact } from "./enable-impact.ts";
+import { type Discovery, discoverLans, type GivenLan, withLans, withLeftOut } from "./lans.ts";
 import { segmentName } from "./learn/devices.ts";
 import { hasService } from "./unit.ts";
 
@@ -58,6 +59,8 @@ export interface EnableFacts extends Findings {
   readonly table: NetworkTable;
   /** The steps that install packages and tailmox itself. */
   readonly installing: readonly Step[];
+  /** The warnings about guests that the table keeps from starting at another site. */
+  readonly impact: readonly string[];
   readonly policy: Awaited<ReturnType<typeof checkGuestPolicy>>;
 }
 
@@ -100,26 +103,35 @@ export async function readEnableFacts(
   );
 
   const readers = nodes.map(({ name, address, host }) => ({ name, address, reader: host }));
-  const [policy, packages] = await Promise.all([
+  const [policy, packages, impact] = await Promise.all([
     checkGuestPolicy(readers, subnets),
     packageSteps(new Map(nodes.map(({ host }) => [host, PACKAGES])), "E_NETWORK"),
+    readImpact(
+      cluster,
+      table,
+      status.members.map(({ name }) => name),
+      nodes,
+    ),
   ]);
   const installing = [...packages, ...nodes.flatMap((node) => node.programSteps)];
-  return { status, known, nodes, discovery, learned, table, installing, policy };
+  return { status, known, nodes, discovery, learned, table, installing, impact, policy };
 }
 
 /** Of a disabled table, only the nodes that have not yet removed their service are left, and they keep it. */
 export function withFacts(current: NetworkTable | undefined, findings: Findings): NetworkTable {
   const addresses = Object.fromEntries(findings.nodes.map(({ name, address }) => [name, address]));
-  const { lans = [], cards = [], nodes = {}, publicAddresses } = current ?? {};
+  const { lans = [], cards = [], nodes = {}, publicAddresses, leftOut } = current ?? {};
   const table: NetworkTable = {
     schemaVersion: 1,
     nodes: { ...nodes, ...addresses },
     ...(publicAddresses && { publicAddresses }),
+    ...(leftOut && { leftOut }),
     lans,
     cards,
   };
-  return findings.learned.reduce(withLearned, withLans(table, findings.discovery.lans));
+  const { discovery, learned } = findings;
+  const noted = withLeftOut(table, discovery, (node) => !discovery.unreached.includes(node));
+  return learned.reduce(withLearned, withLans(noted, discovery.lans));
 }
 
 export async function checkNode(

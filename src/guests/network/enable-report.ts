@@ -1,8 +1,16 @@
 /** The paragraphs below the plan of `tailmox network enable`. */
 
 import { formatGuests } from "../../format.ts";
+import { SPLIT_TRUNKS } from "../../pve/guests/checks/site-bound.ts";
+import { whyRouter, whyUnreachable } from "../../pve/guests/reach.ts";
 import { OPEN_TUNNEL } from "../../pve/network/services.ts";
-import { type Card, type Lan, type NetworkTable, TUNNEL_PORT } from "../../pve/state/network.ts";
+import {
+  type Card,
+  gatewayNodeOf,
+  type Lan,
+  type NetworkTable,
+  TUNNEL_PORT,
+} from "../../pve/state/network.ts";
 import type { EnableFacts } from "./enable-facts.ts";
 import type { Discovery } from "./lans.ts";
 
@@ -15,7 +23,8 @@ export function describeLans({ lans, cards }: NetworkTable): string[] {
   const lines = lans.map((lan) => {
     const nodes = Object.keys(lan.bridges).join(", ") || "no node";
     const kept = guestsOf(cards.filter((card) => card.lan === lan.id && card.address && !card.refusal));
-    return `  ${lanTitle(lan)} on ${nodes}, gateway ${lan.gateway}${kept && `: ${kept}`}`;
+    const router = gatewayNodeOf(lan);
+    return `  ${lanTitle(lan)} on ${nodes}, gateway ${lan.gateway}${router ? ` (${router} itself)` : ""}${kept && `: ${kept}`}`;
   });
   return ["LANs, and the guests that will keep their address:", ...lines];
 }
@@ -27,7 +36,7 @@ export function describeReach({ lans }: NetworkTable): string[] {
   ];
 }
 
-export function warningsOf({ status, nodes, table, discovery, policy }: EnableFacts): string[] {
+export function warningsOf({ status, nodes, table, discovery, impact, policy }: EnableFacts): string[] {
   const { cards } = table;
   const usable = cards.filter(({ refusal }) => refusal === undefined);
   const unknown = guestsOf(usable.filter(({ address }) => address === undefined));
@@ -36,10 +45,9 @@ export function warningsOf({ status, nodes, table, discovery, policy }: EnableFa
   const filtering = nodes.flatMap(({ name, blocksTunnel }) => (blocksTunnel ? name : [])).join(", ");
   const offline = status.members.filter(({ name, online }) => !online && !Object.hasOwn(table.nodes, name));
   return [
-    ...cards.flatMap(({ guest, key, refusal }) =>
-      refusal === undefined ? [] : `Guest ${guest} cannot keep the address of ${key}: ${refusal}.`,
-    ),
+    ...cards.flatMap((card) => describeRefused(table, card)),
     ...discovery.skipped.map(describeSkipped),
+    ...impact,
     unknown &&
       `No address is known yet for ${unknown}. It is learned while a guest runs, or you can give it: tailmox network set VMID --address ADDRESS`,
     several && `Only one address of each network card is kept, and more were seen for ${several}.`,
@@ -50,6 +58,15 @@ export function warningsOf({ status, nodes, table, discovery, policy }: EnableFa
       `The Proxmox firewall of ${filtering} drops UDP ${TUNNEL_PORT}, so an offsite guest would be cut off from its home LAN.\nFix: ${OPEN_TUNNEL}`,
     ...policy.warnings,
   ].filter((warning) => warning !== "");
+}
+
+function describeRefused({ lans }: NetworkTable, card: Card): string[] {
+  const { guest, key, mac, refusal } = card;
+  if (refusal === undefined) return [];
+  const what = `Guest ${guest} cannot keep the address of ${key}: ${refusal}.`;
+  if (whyRouter(lans, mac, card)) return [what];
+  if (refusal.endsWith("(trunks)")) return [`${what} Fix: ${SPLIT_TRUNKS}`];
+  return [`${what} The card has no network at another site. Fix: ${whyUnreachable(guest, key, card)?.fix}`];
 }
 
 export function describeSkipped({ node, name, guests, why, fix }: Discovery["skipped"][number]): string {

@@ -6,12 +6,12 @@ import type { Reader } from "../../host/host.ts";
 import { concurrently } from "../../host/run.ts";
 import { networkOf } from "../../ip.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { readPveFile } from "../../pve/files/pve-files.ts";
-import { parseSections } from "../../pve/files/section-file.ts";
-import { CLUSTER_FILES } from "../../pve/guests/cluster-facts.ts";
+import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
+import type { Vnet } from "../../pve/network/vnets.ts";
 import { addressOf } from "../../pve/nodes.ts";
 import type { Lan, NetworkTable } from "../../pve/state/network.ts";
 import { isSameSegment, readDefaultRoutes, readDevices, type Segment, segmentName } from "./learn/devices.ts";
+import { deviceWith, readNatRules } from "./learn/nat.ts";
 import { type Guest, plugsOf } from "./learn/plugs.ts";
 import { recordLans } from "./learn/record.ts";
 import {
@@ -22,8 +22,8 @@ import {
   lanOption,
   type Obstacle,
 } from "./learn/segments.ts";
-import { isHostOf } from "./learn/subnet.ts";
-import { survey } from "./learn/survey.ts";
+import { isHostOf, partsOf } from "./learn/subnet.ts";
+import { type Member, survey } from "./learn/survey.ts";
 
 export type { GivenLan };
 
@@ -33,6 +33,8 @@ interface Skipped extends Obstacle {
   /** Such as "vmbr0" or "vmbr0.20". */
   readonly name: string;
   readonly guests: readonly string[];
+  /** Those of the cards on it. */
+  readonly macs: readonly string[];
 }
 
 export interface Discovery {
@@ -68,10 +70,10 @@ export async function discoverLans(
   known: NetworkTable | undefined,
   given: readonly GivenLan[],
 ): Promise<Discovery> {
-  const [config, { members }, vnets = ""] = await Promise.all([
+  const [config, { members }, { vnets }] = await Promise.all([
     cluster.config(),
     cluster.status(),
-    readPveFile(cluster.here, CLUSTER_FILES.vnets),
+    readClusterFacts(cluster.here),
   ]);
   for (const { node } of given) addressOf(config, node);
   const reached = await cluster.tryNodes(members.flatMap(({ name, online }) => (online ? name : [])));
@@ -83,12 +85,7 @@ export async function discoverLans(
       guests: await cluster.guests.list(name),
     };
   });
-  return discoverOn(
-    nodes,
-    known,
-    given,
-    parseSections(vnets).map(({ id }) => id),
-  );
+  return discoverOn(nodes, known, given, vnets);
 }
 
 interface ClusterMember {
@@ -103,14 +100,18 @@ export async function discoverOn(
   members: readonly ClusterMember[],
   known: NetworkTable | undefined,
   given: readonly GivenLan[],
-  vnets: readonly string[],
+  vnets: readonly Vnet[],
 ): Promise<Discovery> {
   const before = known ?? { lans: [], cards: [] };
   const reached = members.flatMap(({ host, ...member }) => (host ? { ...member, host } : []));
   const unreached = members.flatMap(({ name, host }) => (host ? [] : name));
   const facts = await concurrently(reached, async ({ name, host, guests }) => {
-    const [devices, routes] = await Promise.all([readDevices(host), readDefaultRoutes(host)]);
-    return { name, devices, routes, plugs: guests.flatMap(plugsOf) };
+    const [devices, routes, natRules] = await Promise.all([
+      readDevices(host),
+      readDefaultRoutes(host),
+      readNatRules(host),
+    ]);
+    return { name, devices, routes, natRules, plugs: guests.flatMap(plugsOf) };
   });
   const tagged = [...facts.flatMap(({ plugs }) => plugs), ...given, ...before.lans];
   const vlans = [...new Set(tagged.flatMap(({ vlan }) => vlan ?? []))].toSorted((one, other) => one - other);
@@ -122,11 +123,25 @@ export async function discoverOn(
   const isUnknown = (node: string, segment: Segment) =>
     unreached.includes(node) ||
     missing.some((one) => one.node.name === node && isSameSegment(one, segment) && !one.obstacle);
-  const { lans, leftOut } = recordLans(groups, before, isUnknown);
+  const isChosen = ({ node, ...segment }: Candidate) =>
+    given.some((one) => one.node === node.name && isSameSegment(one, segment)) ||
+    before.lans.some((lan) => isRecordedIn(lan, node.name, segment));
+  const repeated = groups.filter((group) =>
+    group.every((one) => isRepeated(one, groups) && !isChosen(one.candidate)),
+  );
+  const { lans, leftOut } = recordLans(
+    groups.filter((group) => !repeated.includes(group)),
+    before,
+    isUnknown,
+  );
+  for (const one of repeated.flat()) leftOut.set(one.candidate, repeatedBridge(one));
   for (const one of missing) leftOut.set(one, one.obstacle ?? silentGateway(one, lans));
   const skipped = candidates.flatMap((one) => {
     const obstacle = one.matters && leftOut.get(one);
-    return obstacle ? { node: one.node.name, name: segmentName(one), guests: one.guests, ...obstacle } : [];
+    const macs = one.node.plugs.flatMap((plug) => (isSameSegment(plug, one) ? plug.mac : []));
+    return obstacle
+      ? { node: one.node.name, name: segmentName(one), guests: one.guests, macs, ...obstacle }
+      : [];
   });
   const untried = given
     .filter(({ node }) => unreached.includes(node))
@@ -134,10 +149,43 @@ export async function discoverOn(
       node: one.node,
       name: segmentName(one),
       guests: [],
+      macs: [],
       why: `${one.node} cannot be reached`,
       fix: "run the same command again when it is online",
     }));
   return { lans, skipped: [...skipped, ...untried], unreached };
+}
+
+/**
+ * Whether a neighbour of the node has the same NAT bridge. HA and the web interface can move guests between such nodes,
+ * which would end if each bridge became a LAN of its own.
+ */
+function isRepeated({ candidate, gateway }: Member, groups: readonly (readonly Member[])[]): boolean {
+  const lans = groups.map((group) => group.map((one) => one.candidate.node));
+  const neighbours = new Set(lans.filter((nodes) => nodes.includes(candidate.node)).flat());
+  const gateways = [...neighbours].filter(({ devices }) => deviceWith(devices, candidate, gateway));
+  return gateways.length > 1 && gateways.includes(candidate.node);
+}
+
+function repeatedBridge({ candidate, subnet, gateway }: Member): Obstacle {
+  const option = lanOption(candidate.node.name, candidate, `${gateway}/${partsOf(subnet).bits}`);
+  return {
+    why: "another node of its site has the same NAT bridge, and HA or the web interface may move guests between the two",
+    fix: `if you move these guests only with tailmox: ${option}`,
+  };
+}
+
+/** Notes the bridges that these nodes leave out, so that later advice can name the remedy. */
+export function withLeftOut(
+  { leftOut: before = [], ...table }: NetworkTable,
+  { skipped }: Discovery,
+  isSurveyed: (node: string) => boolean,
+): NetworkTable {
+  const found = skipped.flatMap(({ node, name, fix, macs }) =>
+    isSurveyed(node) && macs.length > 0 ? { node, name, fix, macs: [...macs] } : [],
+  );
+  const leftOut = [...before.filter(({ node }) => !isSurveyed(node)), ...found];
+  return leftOut.length > 0 ? { ...table, leftOut } : table;
 }
 
 function silentGateway(candidate: Candidate, lans: readonly Lan[]): Obstacle {

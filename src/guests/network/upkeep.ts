@@ -13,6 +13,7 @@ import {
   type NetworkTable,
 } from "../../pve/state/network.ts";
 import { learnCards, withLearned } from "./addresses.ts";
+import { announceGateway, lansReturnedTo } from "./announce.ts";
 import { Arrivals } from "./arrivals.ts";
 import type { ClusterView } from "./derive-layout.ts";
 import { readDevices } from "./learn/devices.ts";
@@ -48,9 +49,14 @@ export class Upkeep {
     this.arrivals.notice(view);
     const isDue = clock.monotonic() >= this.nextLearnMs;
     if (this.running || (!isDue && view === this.view)) return;
+    const { here } = this.cluster;
+    const returned = lansReturnedTo(this.view ?? view, view, here.name);
     this.view = view;
     if (isDue) this.nextLearnMs = clock.monotonic() + LEARN_MS;
-    const repairs = this.guestsToRepair(view).map((guest) => () => this.repair(guest));
+    const repairs = [
+      ...returned.map((lan) => () => announceGateway(here, lan)),
+      ...this.guestsToRepair(view).map((guest) => () => this.repair(guest)),
+    ];
     const regular = isDue
       ? [
           ...this.arrivals.tasks(),

@@ -8,6 +8,7 @@ import { parseSections, type Section } from "../files/section-file.ts";
 import { HA_MEMORY, parseHaMemory } from "../ha/memory.ts";
 import { HA_RESOURCES } from "../ha/resources.ts";
 import type { HaConfig } from "../ha/rules.ts";
+import { type Vnet, vnetsOf } from "../network/vnets.ts";
 import { parseSettings, type Settings } from "../settings/settings.ts";
 import { NETWORK_FILE, NETWORK_STATE, type NetworkTable } from "../state/network.ts";
 import { SETTINGS_STATE } from "../state/settings.ts";
@@ -19,7 +20,7 @@ export interface ClusterFacts {
   readonly ha: HaConfig;
   readonly mappings: Readonly<Record<"usb" | "pci" | "dir", readonly Section[]>>;
   readonly cpuModels: readonly Section[];
-  readonly vnets: readonly Section[];
+  readonly vnets: readonly Vnet[];
   /** It is undefined if `tailmox network` is not enabled, or if there is a `networkError`. */
   readonly network: NetworkTable | undefined;
   /** It is also true for a disabled table. */
@@ -48,6 +49,8 @@ export const CLUSTER_FILES = {
   dirMappings: "/etc/pve/mapping/directory.cfg",
   cpuModels: "/etc/pve/virtual-guest/cpu-models.conf",
   vnets: "/etc/pve/sdn/vnets.cfg",
+  zones: "/etc/pve/sdn/zones.cfg",
+  subnets: "/etc/pve/sdn/subnets.cfg",
   networkTable: NETWORK_FILE,
   settings: SETTINGS_STATE.path,
   guestList: "/etc/pve/.vmlist",
@@ -70,7 +73,7 @@ export function parseClusterFacts(textOf: (path: string) => string | undefined):
     },
     mappings: { usb: sections("usbMappings"), pci: sections("pciMappings"), dir: sections("dirMappings") },
     cpuModels: sections("cpuModels"),
-    vnets: sections("vnets"),
+    vnets: vnetsOf(sections("vnets"), sections("zones"), sections("subnets")),
     network: network?.disabled ? undefined : network,
     hasNetworkFile: textOf(NETWORK_FILE) !== undefined,
     settings: parseSettings(textOf(SETTINGS_STATE.path)),

@@ -7,7 +7,7 @@ import type { Card, Lan } from "../state/network.ts";
  * - "offsite": the card keeps its address on the isolated bridge
  * - "unreachable": it is on the isolated bridge without a network, because its address is unknown or cannot be used
  * - "mapped": it is on a bridge that the user has chosen, where its address may not work
- * - "unmanaged": it keeps its bridge, which leads to no site's LAN, such as an SDN network or a bridge without a port
+ * - "unmanaged": it keeps its bridge, which leads to no site's LAN, such as a VXLAN or a bridge without a port
  * - "disabled": it keeps its bridge, whatever LAN that is, because `tailmox network enable` has not been run
  */
 export type ReachKind = "home" | "offsite" | "unreachable" | "mapped" | "unmanaged" | "disabled";
@@ -23,6 +23,8 @@ export interface CardReach {
   /** For an unreachable card, such as "the address of net0 is not known". */
   readonly why?: string;
   readonly fix?: string;
+  /** What a plan says about an unmanaged card. */
+  readonly note?: string;
 }
 
 /** A card as --json shows it. */
@@ -58,7 +60,11 @@ export function whyUnreachable(
   entry: Card | undefined,
 ): Pick<Required<CardReach>, "why" | "fix"> | undefined {
   const fix = `tailmox network set ${guest} --card ${key} --address ADDRESS`;
-  if (entry?.refusal !== undefined) return { why: `${key} cannot keep its address: ${entry.refusal}`, fix };
+  if (entry?.refusal !== undefined)
+    return {
+      why: `${key} cannot keep its address: ${entry.refusal}`,
+      fix: `give the guest a free address of its LAN, then: ${fix}`,
+    };
   return entry?.address === undefined ? { why: `the address of ${key} is not known`, fix } : undefined;
 }
 
@@ -77,7 +83,8 @@ export function whyRouter(
 
 /** One line for each card that a plan has to mention. Those that the user may not expect begin with "!! ". */
 export function formatCards(title: string, node: string, cards: readonly CardReach[]): string[] {
-  return cards.flatMap(({ key, kind, bridge, isRewired, address, why, fix }) => {
+  return cards.flatMap(({ key, kind, bridge, isRewired, address, why, fix, note }) => {
+    if (note !== undefined) return `${title}: ${note}`;
     if (kind === "offsite")
       return `${title}: ${key} keeps the address ${address} on ${node}, isolated from that site's LAN`;
     if (kind === "unreachable")

@@ -4,7 +4,14 @@
  */
 
 import type { SettingChange } from "../state/adjustments.ts";
-import { type Card, isOnLan, isolatedBridge, type Lan, type NetworkTable } from "../state/network.ts";
+import {
+  type Card,
+  isOnLan,
+  isolatedBridge,
+  type Lan,
+  type LeftOutBridge,
+  type NetworkTable,
+} from "../state/network.ts";
 import { type GuestConfig, networkCardsOf, nextSettings, propertiesOf, withProperty } from "./config.ts";
 
 /** `home` is the node whose bridges the configuration names. */
@@ -66,6 +73,21 @@ export function findCard(
     lans.find((one) => one.bridges[home] === bridge && hasTag(one)) ??
     (fits ? recorded : undefined);
   return lan && { key, value, mac, lan, entry: lan === recorded ? entry : undefined };
+}
+
+/** What `network enable` has noted about the card's bridge and VLAN on a node, if it has left that out. */
+export function leftOutBridge(
+  { leftOut }: NetworkTable,
+  node: string,
+  value: string,
+): LeftOutBridge | undefined {
+  const name = [bridgeOf(value), propertiesOf(value).get("tag")].filter(Boolean).join(".");
+  return leftOut?.find((one) => one.node === node && one.name === name);
+}
+
+/** Whether the card came from its bridge on this node, which is not a recorded LAN. */
+export function returnsToLeftOut(table: NetworkTable, node: string, value: string): boolean {
+  return leftOutBridge(table, node, value)?.macs.some((mac) => value.toLowerCase().includes(mac)) ?? false;
 }
 
 /** The cards with which the guest starts next, and those that it has until then. */

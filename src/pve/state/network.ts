@@ -80,6 +80,17 @@ const cardJson = z.object({
 });
 export type Card = z.output<typeof cardJson>;
 
+/** A bridge or a VLAN with guests that could not be recorded as a LAN. */
+const leftOutJson = z.object({
+  node: nodeName,
+  /** Such as "vmbr0" or "vmbr0.20". */
+  name: line,
+  fix: line,
+  /** The cards that were on it. They may return to it without --map-bridge. */
+  macs: z.array(mac),
+});
+export type LeftOutBridge = z.output<typeof leftOutJson>;
+
 const networkJson = z.object({
   schemaVersion: z.literal(1),
   /**
@@ -93,6 +104,8 @@ const networkJson = z.object({
   publicAddresses: z.record(nodeName, z.array(address)).optional(),
   /** The subnets that nodes have added by themselves since the last `enable`. The tailnet policy may lack them. */
   newSubnets: z.array(subnet).optional(),
+  /** An earlier release drops it, so no safety check may depend on it. */
+  leftOut: z.array(leftOutJson).optional(),
   lans: z.array(lanJson),
   cards: z.array(cardJson),
 });
@@ -121,6 +134,15 @@ export function withoutService(table: NetworkTable | undefined, node: string): N
 /** The bridge that replaces this LAN on the nodes of other sites. */
 export function isolatedBridge({ id }: Pick<Lan, "id">): string {
   return `tmx${id}`;
+}
+
+/** The node that is itself the LAN's gateway, as on the NAT bridge of a rented server. */
+export function gatewayNodeOf({ gateway, nodeAddresses = {} }: Lan): string | undefined {
+  return Object.entries(nodeAddresses).find(([, own]) => own.includes(gateway))?.[0];
+}
+
+export function shareLan({ lans }: NetworkTable, one: string, other: string): boolean {
+  return lans.some((lan) => isOnLan(lan, one) && isOnLan(lan, other));
 }
 
 export function isOnLan({ bridges }: Lan, node: string): boolean {

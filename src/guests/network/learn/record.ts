@@ -133,12 +133,12 @@ const CHANGED: Obstacle = {
 
 const TOO_MANY: Obstacle = {
   why: `a cluster can have at most ${MOST_LANS} LANs`,
-  fix: "to let its guests keep their addresses, connect them to one of the recorded LANs",
+  fix: "connect the guests to one of the recorded LANs",
 };
 
 function secondBridge(first: string): Obstacle {
   return {
     why: `it leads to the same LAN as ${first}, and only one bridge of a node is recorded for each LAN`,
-    fix: `connect its guests to ${first}`,
+    fix: `connect the guests to ${first}`,
   };
 }

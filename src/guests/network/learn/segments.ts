@@ -1,6 +1,7 @@
 /** Decides for each bridge and VLAN of a node which subnets and gateways it may have, or why it cannot be a LAN. */
 
 import { inTailnetRange, isPrivate, networkOf } from "../../../ip.ts";
+import type { Vnet } from "../../../pve/network/vnets.ts";
 import type { Lan } from "../../../pve/state/network.ts";
 import {
   addressesOn,
@@ -11,6 +12,7 @@ import {
   segmentName,
   uplinksOf,
 } from "./devices.ts";
+import { deviceWith, natAddresses } from "./nat.ts";
 import type { Plug } from "./plugs.ts";
 import { isHostOf, partsOf } from "./subnet.ts";
 
@@ -19,6 +21,7 @@ export interface NodeFacts {
   readonly devices: readonly Device[];
   readonly routes: readonly { readonly dev?: string | undefined; readonly gateway?: string | undefined }[];
   readonly plugs: readonly Plug[];
+  readonly natRules: readonly string[];
 }
 
 /** What a segment may be. It counts only once the gateway has answered there. */
@@ -53,7 +56,7 @@ export interface Candidate extends Segment {
 interface Sources {
   readonly known: readonly Lan[];
   readonly given: readonly GivenLan[];
-  readonly vnets: readonly string[];
+  readonly vnets: readonly Vnet[];
   /** The tags that any node uses. A node may be connected to a VLAN in which it has no guest yet. */
   readonly vlans: readonly number[];
 }
@@ -65,8 +68,13 @@ export function candidatesOf(node: NodeFacts, sources: Sources): Candidate[] {
   );
   // Proxmox makes vmbr0v20 for the tag 20 on vmbr0.
   const bridges = names.filter((name) => !names.includes(/^(.+)v\d+$/.exec(name)?.[1] ?? ""));
+  const vnetOf = (bridge: string) => sources.vnets.find(({ id }) => id === bridge);
+  const tagsOn = (bridge: string) => (vnetOf(bridge)?.isVlanAware === false ? [] : sources.vlans);
   const all = [
-    ...bridges.flatMap((bridge) => [undefined, ...sources.vlans].map((vlan) => ({ bridge, vlan }))),
+    ...bridges
+      // A QinQ zone has a bridge of its own, which must not be recorded in place of its VNets.
+      .filter((bridge) => !sources.vnets.some(({ zone }) => bridge === `z_${zone}`))
+      .flatMap((bridge) => [undefined, ...tagsOn(bridge)].map((vlan) => ({ bridge, vlan }))),
     ...node.plugs,
     ...given,
   ].filter(({ bridge }) => !/^(?:fwbr|tmx)\d/.test(bridge));
@@ -75,8 +83,8 @@ export function candidatesOf(node: NodeFacts, sources: Sources): Candidate[] {
     const segment = { bridge, vlan };
     const plugs = node.plugs.filter((plug) => isSameSegment(plug, segment));
     const told = given.findLast((one) => isSameSegment(one, segment));
-    const unfit = unfitBridge(node, bridge, sources.vnets);
-    const all = unfit ? [] : told ? [told] : guessesFor(node, segment, plugs, sources.known);
+    const unfit = unfitBridge(node, bridge, vnetOf(bridge));
+    const all = unfit ? [] : told ? [told] : guessesFor(node, segment, plugs, sources.known, vnetOf(bridge));
     const guesses = all.filter((guess) => !unfitGuess(node, segment, guess));
     const [best] = all;
     const obstacle = unfit ?? (best ? unfitGuess(node, segment, best) : nothingKnown(node, segment));
@@ -104,8 +112,8 @@ export function isRecordedIn({ bridges, vlan }: Lan, node: string, segment: Segm
 }
 
 /** The option with which the user describes a segment. */
-export function lanOption(node: string, segment: Segment): string {
-  return `tailmox network enable --lan ${node}:${segmentName(segment)}=GATEWAY/BITS`;
+export function lanOption(node: string, segment: Segment, gateway = "GATEWAY/BITS"): string {
+  return `tailmox network enable --lan ${node}:${segmentName(segment)}=${gateway}`;
 }
 
 function gatewaysOn({ devices, routes }: NodeFacts, segment: Segment): string[] {
@@ -118,6 +126,7 @@ function guessesFor(
   segment: Segment,
   plugs: readonly Plug[],
   known: readonly Lan[],
+  vnet: Vnet | undefined,
 ): Guess[] {
   const subnets = addressesOn(node.devices, segment).map(({ address, bits }) => networkOf(address, bits));
   const ownSubnet = (gateway: string) => subnets.find((subnet) => isHostOf(subnet, gateway));
@@ -133,24 +142,40 @@ function guessesFor(
   );
   // A recorded subnet in which the node has no address was the user's choice, and must survive a run without the option.
   const chosen = recorded.filter(({ gateway }) => ownSubnet(gateway) === undefined);
-  return [...chosen, ...routed, ...recorded, ...configured];
+  const translated = natAddresses(node.devices, node.natRules, segment).map(({ address, bits }) => ({
+    subnet: networkOf(address, bits),
+    gateway: address,
+  }));
+  const declared = segment.vlan === undefined ? (vnet?.subnets ?? []) : [];
+  // The node needs no answer from itself, so it would replace a recorded router that is merely off.
+  const replacesRouter = ({ subnet, gateway }: Guess) =>
+    deviceWith(node.devices, segment, gateway) && recorded.some((lan) => lan.subnet === subnet);
+  const ofGuests = plugs.length > 0 ? [...configured, ...declared, ...translated] : [];
+  return [...chosen, ...routed, ...recorded, ...ofGuests.filter((guess) => !replacesRouter(guess))];
 }
 
-const USE_BRIDGE = "to let a guest keep its address, connect it to a Linux bridge on its site's LAN";
+const USE_BRIDGE =
+  "connect the guests to a Linux bridge that leads to a LAN or to the node's own NAT, then run tailmox network enable";
+const USE_NAT =
+  "give the guests private addresses on a NAT bridge without a port, then run tailmox network enable";
 
 function unfitBridge(
   { name, devices }: NodeFacts,
   bridge: string,
-  vnets: readonly string[],
+  vnet: Vnet | undefined,
 ): Obstacle | undefined {
-  if (vnets.includes(bridge))
+  if (vnet?.extent === "tunnels")
     return {
-      why: "it is an SDN VNet, which tailmox leaves alone",
-      fix: "a VNet that spans the sites needs nothing more; otherwise connect the guest to a Linux bridge",
+      why: "it is an SDN VNet with tunnels of its own, so its guests stay on it at every site",
+      fix: `nothing, if the tunnels of the zone ${vnet.zone} reach the other sites; otherwise ${USE_BRIDGE}`,
+    };
+  if (vnet?.isolatesPorts)
+    return {
+      why: "it is an SDN VNet that isolates its guests from each other, which tailmox cannot do at another site",
+      fix: `if the guests may reach each other, turn off "Isolate Ports" for ${bridge} and apply the SDN configuration, then run tailmox network enable`,
     };
   const device = devices.find((one) => one.name === bridge);
-  if (!device)
-    return { why: `${name} has no such bridge`, fix: `check the bridges of ${name} (System > Network)` };
+  if (!device) return { why: `${name} has no such bridge`, fix: USE_BRIDGE };
   if (device.kind === "openvswitch") return { why: "Open vSwitch is not supported", fix: USE_BRIDGE };
   if (device.kind !== "bridge") return { why: "it is not a bridge", fix: USE_BRIDGE };
   if (!/^[a-zA-Z][\w.-]{0,14}$/.test(bridge))
@@ -161,7 +186,7 @@ function unfitBridge(
   if (!tunnel) return undefined;
   return {
     why: `the tunnel ${tunnel.name} extends it beyond its site`,
-    fix: "a network that spans the sites needs nothing more; otherwise connect the guest to another bridge",
+    fix: `replace ${bridge} with a VNet of an SDN VXLAN zone, or ${USE_BRIDGE}`,
   };
 }
 
@@ -169,36 +194,45 @@ function isOfSite(address: string): boolean {
   return isPrivate(address) && !inTailnetRange(address) && !address.startsWith("127.");
 }
 
-function unfitGuess(
-  { name, devices }: NodeFacts,
-  segment: Segment,
-  { subnet, gateway }: Guess,
-): Obstacle | undefined {
+function unfitGuess(node: NodeFacts, segment: Segment, { subnet, gateway }: Guess): Obstacle | undefined {
+  const { name, devices, plugs } = node;
   const { first, bits } = partsOf(subnet);
   if (!isOfSite(first) || bits > 30 || !isHostOf(subnet, gateway))
     return {
       why: `${subnet} with the gateway ${gateway} is a public or a provider's network, whose addresses cannot move`,
-      fix: `nothing, if this is a rented server: ${name} can still run the guests of other sites`,
+      fix: plugs.some((plug) => isSameSegment(plug, segment))
+        ? USE_NAT
+        : `nothing, if this is a rented server: ${name} can still run the guests of other sites`,
     };
   if (bits < 16)
     return {
       why: `${subnet} is larger than /16`,
-      fix: `name the part of it that has the gateway and the guests: ${lanOption(name, segment)}`,
+      fix: `name the part of ${subnet} that has the gateway and the guests: ${lanOption(name, segment)}`,
     };
   if (!devices.some(({ addresses }) => addresses.some(({ address }) => address === gateway)))
     return undefined;
+  // On the node's uplink, a provider would see the proxy's MAC addresses, and may block the server for that.
+  if (deviceWith(devices, segment, gateway) && gatewaysOn(node, segment).length === 0) return undefined;
   return {
-    why: `its gateway ${gateway} is ${name} itself, so it exists only behind that node`,
-    fix: USE_BRIDGE,
+    why: `its gateway ${gateway} is ${name} itself, but it is not a separate NAT bridge`,
+    fix: USE_NAT,
   };
 }
 
 function nothingKnown({ name, devices }: NodeFacts, segment: Segment): Obstacle {
   const own = ownDevicesOf(devices, segment);
   const hasIpv4 = own.some(({ addresses }) => addresses.length > 0);
-  const fix = `if it has an IPv4 router, name it: ${lanOption(name, segment)}`;
-  if (hasIpv4 && uplinksOf(devices, segment.bridge).length === 0)
-    return { why: `it is internal to ${name}, and has no known router other than that node`, fix };
+  const fix = `if ${segmentName(segment)} has an IPv4 router, name it: ${lanOption(name, segment)}`;
+  const [first] = addressesOn(devices, segment).filter(
+    ({ address, bits }) => isOfSite(address) && bits <= 30,
+  );
+  if (hasIpv4 && !first)
+    return { why: `${name} has no private subnet on it, and public addresses cannot move`, fix: USE_NAT };
+  if (first && uplinksOf(devices, segment.bridge).length === 0)
+    return {
+      why: `it is internal to ${name}, and neither a router nor a NAT rule was found for it`,
+      fix: `name the guests' gateway. If that is ${name}: ${lanOption(name, segment, `${first.address}/${Math.max(16, first.bits)}`)}`,
+    };
   if (!hasIpv4 && own.some(({ hasIpv6 }) => hasIpv6))
     return { why: `${name} has only IPv6 on it, and guests can keep only IPv4 addresses`, fix };
   return {

@@ -11,6 +11,7 @@ import type { Reader } from "../../../host/host.ts";
 import { concurrently } from "../../../host/run.ts";
 import { askArp, type Question, type Reply } from "./arp.ts";
 import { addressesOn, waysInto } from "./devices.ts";
+import { deviceWith, gatewayMacOf } from "./nat.ts";
 import { type Candidate, distinct, type Guess } from "./segments.ts";
 import { isHostOf } from "./subnet.ts";
 
@@ -36,7 +37,7 @@ export async function survey(
     nodes,
     candidates.flatMap((one) => questionsOf(one, candidates)),
   );
-  const answered = replies.filter(({ answers }) => answers.length > 0);
+  const answered = replies.map(withOwnAnswer).filter(({ answers }) => answers.length > 0);
   const own = candidates.flatMap(
     (one) => answered.find((reply) => reply.candidate === one && !reply.isBorrowed) ?? [],
   );
@@ -63,6 +64,16 @@ export async function survey(
       gatewayMacs: answers.map(({ mac }) => mac).toSorted(),
     })),
   );
+}
+
+/** A node that is the gateway does not answer its own request. */
+function withOwnAnswer(reply: Asked & Reply): Asked & Reply {
+  const { candidate, gateway, isBorrowed } = reply;
+  const { name, devices } = candidate.node;
+  const device = isBorrowed ? undefined : deviceWith(devices, candidate, gateway);
+  return device
+    ? { ...reply, answers: [{ address: gateway, mac: gatewayMacOf(name, devices, device) }] }
+    : reply;
 }
 
 function haveMet(one: Asked & Reply, other: Asked & Reply): boolean {

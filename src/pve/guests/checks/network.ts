@@ -1,6 +1,6 @@
 /** The checks of network cards (pve-common, `tap_plug`). */
 
-import { setting } from "../../files/section-file.ts";
+import { shareLan } from "../../state/network.ts";
 import { propertiesOf, withProperty } from "../config.ts";
 import { bridgeOf, isIsolated } from "../wiring.ts";
 import type { Check, Context } from "./context.ts";
@@ -18,8 +18,8 @@ export const checkNetworkCard: Check = (context, key, value) => {
   if ("obstacle" in plug) {
     const { why, fix, mapping } = plug.obstacle;
     // A guest that is migrated while it is off would be plugged into the wrong LAN at its next start.
-    if (context.isPlanned) return context.blockMigration({ key, why, fix, mapping });
-    return refuse(why, fix, { override: "bridgeMap", mapping });
+    if (context.isPlanned) return context.blockMigration({ key, ...plug.obstacle });
+    return refuse(why, fix, mapping === undefined ? {} : { override: "bridgeMap", mapping });
   }
   const { reach, value: plugged } = plug;
   const used = reach.bridge;
@@ -67,7 +67,7 @@ export const checkNetworkCard: Check = (context, key, value) => {
 function addBridge({ cluster, node }: Context, bridge: string): string {
   const vnet = cluster.vnets.find(({ id }) => id === bridge);
   return vnet
-    ? `add ${node.name} to the SDN zone ${setting(vnet, "zone")}, and apply the SDN configuration`
+    ? `add ${node.name} to the SDN zone ${vnet.zone}, and apply the SDN configuration`
     : `create the bridge ${bridge} on ${node.name} (System > Network)`;
 }
 
@@ -76,7 +76,14 @@ export const checkRawNetwork: Check = (context, key, link) => {
   const prefix = /^(.+\.)link$/.exec(key)?.[1];
   if (prefix === undefined || context.isOrigin) return;
   const isTaken = context.settings.get(`${prefix}type`) === "phys";
-  if (!isTaken && context.hardware()?.bridges.has(link) !== false) return;
+  if (!isTaken && context.hardware()?.bridges.has(link) !== false) {
+    const { cluster, node, origin } = context;
+    if (cluster.network && !shareLan(cluster.network, node.name, origin))
+      context.remarks.add(
+        `${key} is plugged into ${link} of ${node.name}, which may be another site's network`,
+      );
+    return;
+  }
   const why = `${key} names ${link}, an interface of ${context.origin}`;
   const fix = "replace these lines with a network card on a bridge that both nodes have";
   const keys = [...context.settings.keys()].filter((one) => one.startsWith(prefix));

@@ -9,8 +9,7 @@ import {
   type NetworkTable,
 } from "../../state/network.ts";
 import { NETWORK_UNIT } from "../../state/network-status.ts";
-import { propertiesOf } from "../config.ts";
-import { type CardReach, type ReachKind, whyRouter, whyUnreachable } from "../reach.ts";
+import { type CardReach, type ReachKind, whyUnreachable } from "../reach.ts";
 import {
   bridgeOf,
   findCard,
@@ -21,16 +20,12 @@ import {
   valueOn,
 } from "../wiring.ts";
 import type { Context } from "./context.ts";
-
-interface Refusal {
-  readonly why: string;
-  readonly fix: string;
-}
+import { mappingFor, noteVnet, notIncluded, type Refusal, whyNotKept, whySiteBound } from "./site-bound.ts";
 
 type Plug =
   /** `value` is the card's setting on the node. */
   | { readonly reach: CardReach; readonly value: string }
-  | { readonly obstacle: Refusal & { readonly mapping: string } };
+  | { readonly obstacle: Refusal & { readonly mapping?: string } };
 
 /** `own` is the bridge that the setting names. */
 export function choosePlug(context: Context, key: string, value: string, own: string): Plug {
@@ -50,17 +45,23 @@ export function choosePlug(context: Context, key: string, value: string, own: st
   const chosen = options.bridgeMap?.get(own) ?? options.bridgeMap?.get(named);
   const refusal =
     whyNoTable(context) ??
-    (table && (card ? whyNotIsolated(context, table, card) : whyNotKept(context, table, key, own)));
+    (table &&
+      (card
+        ? (whySiteBound(context, table, card) ?? whyNotServed(context, table, card))
+        : whyNotKept(context, table, key, value)));
   const isMissing = node.hardware?.bridges.has(own) === false;
   // Only the table lets a migration that was interrupted find the original bridge again.
   const mayMap = card !== undefined || ((refusal || isMissing) && (!context.isPlanned || chosen === own));
   if (chosen !== undefined && mayMap) return plug("mapped", mappedValue(value, chosen, card));
   if (refusal) {
-    const local = table?.lans.find((lan) => isOnLan(lan, node.name))?.bridges[node.name];
-    const bridge = node.hardware?.bridges.has(named) ? named : (local ?? "BRIDGE");
-    return { obstacle: { ...refusal, mapping: `${named}=${bridge}` } };
+    const mapping = mappingFor(context, mappedValue(value, named, card), named);
+    return { obstacle: { ...refusal, ...(mapping && { mapping }) } };
   }
-  if (!card) return plug(table ? "unmanaged" : "disabled", value);
+  if (!table) return plug("disabled", value);
+  if (!card) {
+    const note = noteVnet(context, table, key, value);
+    return plug("unmanaged", value, note === undefined ? {} : { note });
+  }
 
   const { entry, lan } = card;
   if (node.servesNetwork === undefined)
@@ -92,44 +93,12 @@ function whyNoTable({ cluster: { networkError, hasNetworkFile }, node }: Context
   };
 }
 
-function whyNotIsolated({ node, guest }: Context, table: NetworkTable, card: KnownCard): Refusal | undefined {
-  const { key, value, mac, lan, entry } = card;
+function whyNotServed({ node }: Context, table: NetworkTable, { lan }: KnownCard): Refusal | undefined {
   const { name } = node;
-  const router = whyRouter(table.lans, mac, entry);
-  if (router !== undefined)
-    return {
-      why: `${router}, and ${name} is at another site`,
-      fix: `keep it on ${guest.home}, or on another node of that LAN`,
-    };
-  if (propertiesOf(value).has("trunks"))
-    return {
-      why: `${key} has VLAN trunks, which cannot follow it to the site of ${name}`,
-      fix: `on ${guest.home}: give the guest one network card for each VLAN`,
-    };
   if (!Object.hasOwn(table.nodes, name)) return notIncluded(name);
   const fix = `on ${name}: systemctl restart ${NETWORK_UNIT}`;
   if (node.servesNetwork === false) return { why: `${NETWORK_UNIT} is not running on ${name}`, fix };
   return node.hardware?.bridges.has(isolatedBridge(lan)) === false
     ? { why: `${NETWORK_UNIT} has not created the bridge ${isolatedBridge(lan)} on ${name}`, fix }
     : undefined;
-}
-
-/** A card on none of the known LANs may keep its bridge only if that cannot lead to another site's LAN. */
-function whyNotKept(context: Context, table: NetworkTable, key: string, own: string): Refusal | undefined {
-  const { cluster, node, guest } = context;
-  const bridge = node.hardware?.bridges.get(own);
-  const sharesLan = table.lans.some((lan) => isOnLan(lan, node.name) && isOnLan(lan, guest.home));
-  const isLocal = bridge?.vlans === "none" && !table.lans.some((lan) => lan.bridges[node.name] === own);
-  const isVnet = cluster.vnets.some(({ id }) => id === own);
-  if (context.isOrigin || sharesLan || isVnet || isLocal || (node.hardware && !bridge)) return undefined;
-  const excluded = [node.name, guest.home].find((name) => !Object.hasOwn(table.nodes, name));
-  if (excluded !== undefined) return notIncluded(excluded);
-  return {
-    why: `the LAN of ${key} is not known, and ${own} on ${node.name} may lead to another one`,
-    fix: `on ${guest.home}: tailmox network enable, which records that LAN or says why it cannot`,
-  };
-}
-
-function notIncluded(node: string): Refusal {
-  return { why: `tailmox network is not enabled on ${node}`, fix: "tailmox network enable" };
 }

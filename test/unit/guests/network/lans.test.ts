@@ -4,7 +4,9 @@ import type { Device } from "../../../../src/guests/network/learn/devices.ts";
 import { plugsOf } from "../../../../src/guests/network/learn/plugs.ts";
 import { recordLans } from "../../../../src/guests/network/learn/record.ts";
 import { candidatesOf } from "../../../../src/guests/network/learn/segments.ts";
+import { parseSections } from "../../../../src/pve/files/section-file.ts";
 import { parseGuestConfig } from "../../../../src/pve/guests/config.ts";
+import { type Vnet, vnetsOf } from "../../../../src/pve/network/vnets.ts";
 import type { Card, Lan } from "../../../../src/pve/state/network.ts";
 
 function candidate(
@@ -12,7 +14,7 @@ function candidate(
   bridge: Partial<Device> = {},
   gateway?: string,
   card = "",
-  vnets: string[] = [],
+  vnets: Vnet[] = [],
 ) {
   const device: Device = {
     ...{ name: "vmbr0", kind: "bridge", mac: "", master: undefined, parent: undefined, vlan: undefined },
@@ -23,20 +25,34 @@ function candidate(
     tool: "pct",
     ...parseGuestConfig(`net0: bridge=vmbr0,hwaddr=bc:24:11:00:01:00${card}`),
   });
-  const node = { name, devices: [device], routes: [{ dev: "vmbr0", gateway }], plugs };
+  const node = { name, devices: [device], routes: [{ dev: "vmbr0", gateway }], plugs, natRules: [] };
   const [first] = candidatesOf(node, { known: [], given: [], vnets, vlans: [] });
   if (!first) throw new Error("no candidate");
   return first;
 }
+const VXLAN = vnetsOf(parseSections("vnet: vmbr0\n\tzone z\n"), parseSections("vxlan: z\n"), []);
 const at = (address: string, bits = 24) => ({ addresses: [{ address, bits }] });
 
 test.each([
   ["Open vSwitch", candidate("pve1", { kind: "openvswitch", ...at("10.0.0.2") }, "10.0.0.1")],
-  ["SDN VNet", candidate("pve1", {}, undefined, ",ip=10.0.0.5/24,gw=10.0.0.1", ["vmbr0"])],
+  ["SDN VNet", candidate("pve1", {}, undefined, ",ip=10.0.0.5/24,gw=10.0.0.1", VXLAN)],
   ["provider's network", candidate("pve1", at("203.0.113.5"), "203.0.113.1")],
   ["provider's network", candidate("pve1", at("10.0.0.5", 32), "10.0.0.1")],
   ["larger than /16", candidate("pve1", at("10.0.0.2", 8), "10.0.0.1")],
-  ["is pve1 itself", candidate("pve1", at("10.0.0.1"), undefined, ",ip=10.0.0.5/24,gw=10.0.0.1")],
+  [
+    "provider's network",
+    candidate(
+      "pve1",
+      {
+        addresses: [
+          { address: "203.0.113.5", bits: 24 },
+          { address: "10.0.0.1", bits: 24 },
+        ],
+      },
+      "203.0.113.1",
+      ",ip=10.0.0.5/24,gw=10.0.0.1",
+    ),
+  ],
   ["only IPv6", candidate("pve1", { hasIpv6: true })],
   ["names its subnet and gateway", candidate("pve1")],
 ])("a bridge is left out with the reason: %s", (why, { guesses, obstacle }) => {
@@ -94,6 +110,18 @@ test("when two LANs turn out to be one, their cards follow", () => {
   const { lans } = recordLans([[member("pve1"), member("pve2")]], table, () => false);
   expect(nodesOf(lans)).toEqual(["1: pve1,pve2"]);
   expect(withLans(table, lans).cards).toEqual([{ ...CARD, lan: 1 }]);
+});
+
+test("a node does not replace a recorded router as the gateway", () => {
+  const { node, guesses } = candidate(
+    "pve1",
+    at("192.168.1.2"),
+    undefined,
+    ",ip=192.168.1.5/24,gw=192.168.1.2",
+  );
+  expect(guesses).toMatchObject([{ gateway: "192.168.1.2" }]);
+  const [again] = candidatesOf(node, { known: [lan(1, "pve1")], given: [], vnets: [], vlans: [] });
+  expect(again?.guesses).toMatchObject([{ gateway: "192.168.1.1" }]);
 });
 
 test("a renumbered LAN keeps its old entry while one of its guests is offsite", () => {

@@ -72,7 +72,6 @@ const OBSTACLES: readonly (readonly [string, string, Case])[] = [
     NET0,
     enabled(tableWith({ refusal: "it is the router of 10.0.0.0/24" })),
   ],
-  ["net0 has VLAN trunks", `${NET0},trunks=2;3`, { ...enabled(), hardware: "" }],
   ["is not enabled on b", NET0, enabled(tableWith({}, { nodes: { a: "100.64.0.1" } }))],
   ["service is not running on b", NET0, { ...enabled(), unit: "failed" }],
   ["has not created the bridge tmx1", NET0, { ...enabled(), hardware: "" }],
@@ -90,13 +89,44 @@ test.each(OBSTACLES)("%s is an obstacle, even for a guest that stays off", (why,
   expect(outcome(assess(config, { ...given, changeHardware: true }))).toBe("starts without net0");
 });
 
-test.each(OBSTACLES.filter(([why]) => !why.includes("trunks")))(
-  "--map-bridge lifts: %s",
-  (_, config, given) => {
-    const assessment = assess(config, { ...given, bridgeMap: new Map([["vmbr0", "vmbr0"]]) });
-    expect([outcome(assessment), reachOf(assessment.cards)]).toEqual(["starts", "mapped"]);
-  },
-);
+test.each(OBSTACLES)("--map-bridge lifts: %s", (_, config, given) => {
+  const assessment = assess(config, { ...given, bridgeMap: new Map([["vmbr0", "vmbr0"]]) });
+  expect([outcome(assessment), reachOf(assessment.cards)]).toEqual(["starts", "mapped"]);
+});
+
+test("VLAN trunks are an obstacle, for which --map-bridge is offered only where it works", () => {
+  const config = `${NET0},trunks=2;3`;
+  const expected = {
+    key: "net0",
+    why: expect.stringContaining("net0 has VLAN trunks"),
+    fix: expect.any(String),
+  };
+  expect(assess(config, enabled()).obstacles).toEqual([{ ...expected, override: "changeHardware" }]);
+  expect(assess(config, { ...enabled(), purpose: "migration", staysOff: true }).obstacles).toEqual([
+    expected,
+  ]);
+  expect(outcome(assess(config, { ...enabled(), changeHardware: true }))).toBe("starts without net0");
+  const lans = [lan(1, { a: "vmbr0" }), lan(2, { b: "vmbr7" })];
+  const aware = { ...enabled(tableWith({}, { lans })), hardware: "bridge vmbr7 1500 trunks" };
+  expect(assess(config, aware).obstacles).toMatchObject([{ mapping: "vmbr0=vmbr7" }]);
+  expect(assess(config, { ...aware, bridgeMap: new Map([["vmbr0", "vmbr7"]]) }).obstacles).toEqual([]);
+});
+
+test.each([
+  ...["vlan: z", "qinq: z", "faucet: z", "future: z", ""].map((zone) => [zone, "blocked: the LAN of net1"]),
+  ["simple: z", "starts !! net1 stays on the VNet sdn, which on b is a separate network"],
+  ["vxlan: z\n\tpeers 192.168.1.2,192.168.1.3", "starts !! net1 stays on the VNet sdn and may be cut off"],
+  ["vxlan: z\n\tpeers 100.64.0.1,100.64.0.2", "starts net1 stays on the VNet sdn, and depends on"],
+  ["evpn: z", "starts net1 stays on the VNet sdn, and depends on"],
+])("an unrecorded VNet of the zone %j does not change sites silently", (zones = "", expected = "?") => {
+  const cluster = { ...enabled().cluster, vnets: "vnet: sdn\n\tzone z\n", zones };
+  const one = assess("net1: virtio=02:00:00:00:09:09,bridge=sdn", {
+    cluster,
+    hardware: "bridge sdn 1500 tags",
+  });
+  const said = [outcome(one), ...one.remarks.map((remark) => `!! ${remark}`), one.cards[0]?.note];
+  expect(said.join(" ")).toStartWith(expected);
+});
 
 test("a damaged table is no obstacle to a restart, or to a guest without a card", () => {
   const cluster = { networkTable: "" };
@@ -106,7 +136,7 @@ test("a damaged table is no obstacle to a restart, or to a guest without a card"
 
 test("a card keeps a bridge that leads to no site's LAN", () => {
   const given = enabled();
-  const cluster = { ...given.cluster, vnets: "vnet: sdn\n\tzone z\n" };
+  const cluster = { ...given.cluster, vnets: "vnet: sdn\n\tzone z\n", zones: "vxlan: z\n" };
   const hardware = "bridge sdn 1500 tags\nbridge vmbr8 1500 none\nbridge vmbr9 1500 tags";
   const on = (bridge: string) =>
     assess(`net1: virtio=02:00:00:00:09:09,bridge=${bridge}`, { ...given, cluster, hardware });
