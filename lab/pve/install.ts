@@ -6,21 +6,27 @@ import type { StandIn } from "./build.ts";
 import { RELEASE_FILE, RELEASES, type Release } from "./node/release.ts";
 
 const EXECUTABLE = "/usr/lib/lab-pve/lab-pve";
-/** The programs that are one executable, by the names under which Proxmox has them in /usr/bin. */
-/** Proxmox's own modules, as far as tailmox calls them (docs/facts/proxmox.md#another-number). */
-const PERL_MODULES = ["LXC", "LXC/Config", "QemuConfig", "QemuServer", "Storage", "Tools"];
-const PROGRAMS = [
-  "pvecm",
-  "pvesh",
-  "pvenode",
-  "pveversion",
-  "pveproxy",
-  "pvestatd",
-  "qm",
-  "pvesm",
-  "pvesr",
-  "ha-manager",
+/** Proxmox's own modules, as far as tailmox calls them (docs/facts/proxmox.md#another-number, docs/facts/no-quorum.md). */
+const PERL_MODULES = [
+  "API2/LXC/Status",
+  "API2/Qemu",
+  "AbstractConfig",
+  "Cluster",
+  "LXC",
+  "LXC/Config",
+  "QemuConfig",
+  "QemuServer",
+  "Storage",
+  "Tools",
 ];
+const PERL_PROGRAMS = {
+  "/usr/sbin/qm": "qm",
+  "/usr/bin/pvesh": "qm",
+  "/usr/sbin/pct": "pct",
+  "/usr/share/lxc/hooks/lxc-pve-prestart-hook": "prestart-hook",
+};
+/** The programs that are one executable, by the names under which Proxmox has them in /usr/bin. */
+const PROGRAMS = ["pvecm", "pvenode", "pveversion", "pveproxy", "pvestatd", "pvesm", "pvesr", "ha-manager"];
 const FOLDERS = [
   "/etc/pve",
   "/var/lib/pve-cluster",
@@ -42,6 +48,18 @@ const UNITS = [
   "qemu-guest-agent",
 ];
 
+export const PERL_FILES = [
+  ...PERL_MODULES.map((name) => ({
+    path: `/usr/share/perl5/PVE/${name}.pm`,
+    from: join(projectDir, `lab/pve/perl/${name}.pm`),
+  })),
+  ...Object.entries(PERL_PROGRAMS).map(([path, name]) => ({
+    path,
+    from: join(projectDir, `lab/pve/programs/${name}.pl`),
+    mode: 0o755,
+  })),
+];
+
 /** Everything that turns a Debian root into a host that plays a Proxmox release. */
 export async function standInFiles(release: Release["name"], built: StandIn): Promise<ImageFile[]> {
   const units = await Promise.all(UNITS.map(unitFiles));
@@ -55,10 +73,7 @@ export async function standInFiles(release: Release["name"], built: StandIn): Pr
     })),
     { path: "/usr/lib/lab-pve/pve-ha-lrm", content: HA_LRM, mode: 0o755 },
     { path: "/usr/lib/lab-pve/pve-firewall", content: FIREWALL, mode: 0o755 },
-    ...PERL_MODULES.map((name) => ({
-      path: `/usr/share/perl5/PVE/${name}.pm`,
-      from: join(projectDir, `lab/pve/perl/${name}.pm`),
-    })),
+    ...PERL_FILES,
     { path: RELEASE_FILE, content: `${JSON.stringify(RELEASES[release], undefined, 2)}\n` },
     ...units.flat(),
     // Folders that Proxmox's packages bring; an image of files has no empty ones.

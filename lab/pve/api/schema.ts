@@ -50,10 +50,9 @@ const UNLISTED = {
       "destroy-unreferenced-disks": { type: "boolean", optional: 1 },
     }),
   },
-  // Its `force` and `vms` are not played.
-  "/nodes/{node}/startall": {
-    POST: { proxyto: "node", parameters: { properties: { node: { type: "string", format: "pve-node" } } } },
-  },
+  // The options of these two are not played.
+  "/nodes/{node}/startall": { POST: nodeMethod() },
+  "/nodes/{node}/stopall": { POST: nodeMethod() },
   "/nodes/{node}/qemu/{vmid}/feature": {
     GET: vmMethod({
       feature: { type: "string", enum: ["snapshot", "clone", "copy"] },
@@ -63,11 +62,14 @@ const UNLISTED = {
 };
 
 function vmMethod(own: object): object {
-  const properties = {
-    node: { type: "string", format: "pve-node" },
+  return nodeMethod({
     vmid: { type: "integer", format: "pve-vmid", minimum: 100, maximum: 999_999_999 },
     ...own,
-  };
+  });
+}
+
+function nodeMethod(own: object = {}): object {
+  const properties = { node: { type: "string", format: "pve-node" }, ...own };
   return { proxyto: "node", parameters: { properties } };
 }
 

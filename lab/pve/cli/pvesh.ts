@@ -17,7 +17,8 @@ const VERBS: Readonly<Record<string, string>> = { get: "GET", create: "POST", se
 
 /** The API on the command line, as root@pam and without the daemons (docs/facts/proxmox.md#rest-api). */
 export async function pveshMain(argv: readonly string[]): Promise<number> {
-  const [command = "", ...rest] = argv;
+  const isSilent = argv[0] === "--nooutput";
+  const [command = "", ...rest] = argv.slice(isSilent ? 1 : 0);
   const verb = VERBS[command];
   if (!verb) {
     complain(
@@ -31,20 +32,32 @@ export async function pveshMain(argv: readonly string[]): Promise<number> {
     return 255;
   }
   try {
-    return await call(await openUp(), command, verb, rest);
+    return await call(await openUp(), command, verb, rest, isSilent);
   } catch (error) {
     complain(errorText(error));
     return error instanceof PveError ? error.exitCode : 255;
   }
 }
 
-async function call(node: PveNode, command: string, verb: string, argv: readonly string[]): Promise<number> {
+async function call(
+  node: PveNode,
+  command: string,
+  verb: string,
+  argv: readonly string[],
+  isSilent: boolean,
+): Promise<number> {
   const pathAt = argv.findIndex((word) => word.startsWith("/"));
   if (pathAt < 0) throw new PveError("400 not enough arguments", { status: 400 });
   const path = `/${(argv[pathAt] ?? "").split("/").filter(Boolean).join("/")}`;
   const method = methodFor(command, verb, path);
   const words = [...argv.slice(0, pathAt), ...argv.slice(pathAt + 1)];
-  const remote = await runOnMember(node, method, ["pvesh", command, path, ...words]);
+  const remote = await runOnMember(node, method, [
+    "pvesh",
+    ...(isSilent ? ["--nooutput"] : []),
+    command,
+    path,
+    ...words,
+  ]);
   if (remote !== undefined) return remote;
   const schemas: ParamSchemas = Object.fromEntries(
     Object.entries(method.parameters).filter(([name]) => method.pathParams[name] === undefined),
@@ -59,7 +72,7 @@ async function call(node: PveNode, command: string, verb: string, argv: readonly
     },
     print: (text) => writeAll(1, text),
   });
-  writeAll(1, formatOutput(data, readOutputFormat(options)));
+  if (!isSilent) writeAll(1, formatOutput(data, readOutputFormat(options)));
   return 0;
 }
 

@@ -6,14 +6,16 @@ import type { TaskOutput } from "../tasks/task.ts";
 import { assertBridges, createCards, hasGuestNetwork } from "./cards.ts";
 import { bootDrive } from "./drives.ts";
 import { askHypervisor } from "./hypervisor.ts";
+import { callPerl, hasPerl } from "./perl.ts";
 import { killProcess, markPaused, runningVm, startProcess } from "./running.ts";
 import { EMPTY_CONFIG, type VmConfig, without } from "./vm-config.ts";
 import { assertThere, assertUnlocked, isTemplate, loadVm, withVmLock, writeVm } from "./vm-files.ts";
 
 /** The task `qmstart`. Throws for a template, a locked VM and one that runs. */
 export async function startVm(node: PveNode, params: Params, _output: TaskOutput): Promise<void> {
-  await assertQuorate(node);
   const vmid = Number(params.vmid);
+  if (hasPerl) callPerl("quorum", vmid);
+  else await assertQuorate(node);
   await withVmLock(node, vmid, async () => {
     const config = await loadVm(node, vmid);
     if (isTemplate(config)) throw new PveError("you can't start a vm if it's a template");

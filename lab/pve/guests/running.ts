@@ -1,6 +1,7 @@
 import { spawn } from "node:child_process";
 import { readFile, rm } from "node:fs/promises";
 import { runOk } from "../../../scripts/run-ok.ts";
+import { run } from "../../../src/host/run.ts";
 import { PveError } from "../errors.ts";
 import { makeFolder, readText, setContents } from "../node/files.ts";
 import { at, type PveNode } from "../node/pve-node.ts";
@@ -83,13 +84,20 @@ async function giveScope(vmid: number, pid: number): Promise<void> {
     ...["3", "PIDs", "au", "1", `${pid}`],
     ...["Slice", "s", "qemu.slice", "Before", "as", "1", "pve-guests.service"],
   ];
-  await runOk(
-    [
-      ...(["busctl", "--quiet", "call", ...manager, "StartTransientUnit"] as const),
-      ...["ssa(sv)a(sa(sv))", `${vmid}-${pid}.scope`, "fail", ...properties, "0"],
-    ],
-    { timeoutMs: 30_000 },
-  );
+  const scope = `${vmid}.scope`;
+  const create = () =>
+    runOk(
+      [
+        ...(["busctl", "--quiet", "call", ...manager, "StartTransientUnit"] as const),
+        ...["ssa(sv)a(sa(sv))", scope, "fail", ...properties, "0"],
+      ],
+      { timeoutMs: 30_000 },
+    );
+  await create().catch(async () => {
+    // systemd may still have the scope of the VM's previous run.
+    for (const verb of ["stop", "reset-failed"]) await run(["systemctl", verb, scope], { timeoutMs: 30_000 });
+    await create();
+  });
 }
 
 /** Kills a VM's process: the plug is pulled. Returns when it is gone. */

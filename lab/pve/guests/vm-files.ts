@@ -4,11 +4,13 @@ import { PveError } from "../errors.ts";
 import { exists, makeFolder, readText, setContents } from "../node/files.ts";
 import { withFileLock } from "../node/locks.ts";
 import { at, type PveNode } from "../node/pve-node.ts";
+import { callPerl, hasPerl } from "./perl.ts";
 import { formatVmConfig, parseVmConfig, type Section, type VmConfig, without } from "./vm-config.ts";
 
 /** A VM of this node as its file says. Throws `Configuration file 'nodes/...' does not exist` with status 2. */
 export async function loadVm(node: PveNode, vmid: number): Promise<VmConfig> {
-  return parseVmConfig(await mustReadVm(node, vmid));
+  const text = await mustReadVm(node, vmid);
+  return parseVmConfig(hasPerl ? callPerl("load", vmid) : text);
 }
 
 /** Some commands look before they lock the file, and miss it in other words than `loadVm`. */
@@ -26,7 +28,8 @@ export async function vmDigest(node: PveNode, vmid: number): Promise<string> {
 
 /** Writes a VM's file. Throws `... Permission denied` without quorum, as every write below /etc/pve. */
 export async function writeVm(node: PveNode, vmid: number, config: VmConfig): Promise<void> {
-  await setContents(node, vmPath(node, vmid), formatVmConfig(config), 0o640);
+  if (hasPerl) callPerl("write", vmid, formatVmConfig(config));
+  else await setContents(node, vmPath(node, vmid), formatVmConfig(config), 0o640);
 }
 
 /** Takes a VM's file away: its number is free again. */

@@ -4,6 +4,9 @@ package PVE::QemuConfig;
 use strict;
 use warnings;
 use PVE::Tools;
+use parent 'PVE::AbstractConfig';
+
+sub cfs_config_path { return "qemu-server/$_[1].conf" }
 
 sub lock_config {
   my ($class, $vmid, $code) = @_;

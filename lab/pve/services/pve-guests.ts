@@ -32,7 +32,8 @@ export async function startAll(node: PveNode, output: TaskOutput): Promise<void>
   }
 }
 
-async function stopAll(node: PveNode): Promise<void> {
+/** The task `stopall`, which needs no quorum. */
+export async function stopAll(node: PveNode): Promise<void> {
   const running = (await vmStatuses(node)).filter(({ status }) => status === "running");
   await Promise.all(
     running.map(({ vmid }) =>

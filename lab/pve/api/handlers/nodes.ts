@@ -3,7 +3,7 @@ import os from "node:os";
 import { parameterError } from "../../errors.ts";
 import type { PveNode } from "../../node/pve-node.ts";
 import { managerLine } from "../../node/release.ts";
-import { startAll } from "../../services/pve-guests.ts";
+import { startAll, stopAll } from "../../services/pve-guests.ts";
 import { endedTasks, runningTasks, taskState } from "../../tasks/task-files.ts";
 import type { Call, Handlers } from "../call.ts";
 import { listGuests } from "../guest-list.ts";
@@ -24,6 +24,7 @@ export const nodeHandlers: Handlers = {
   },
   "POST /nodes/{node}/startall": ({ node, startTask }) =>
     startTask("startall", "", (output) => startAll(node, output)),
+  "POST /nodes/{node}/stopall": ({ node, startTask }) => startTask("stopall", "", () => stopAll(node)),
   "GET /nodes/{node}/lxc": async ({ node, params }) =>
     (await listGuests(node))
       .filter((guest) => guest.type === "lxc" && guest.node === params.node)

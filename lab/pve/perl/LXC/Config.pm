@@ -4,6 +4,11 @@ package PVE::LXC::Config;
 use strict;
 use warnings;
 use PVE::Tools;
+use parent 'PVE::AbstractConfig';
+
+sub cfs_config_path { return "lxc/$_[1].conf" }
+
+sub parse_pct_config { return PVE::AbstractConfig::from_text($_[1]) }
 
 sub lock_config {
   my ($class, $vmid, $code) = @_;
