@@ -1,8 +1,9 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { basename } from "node:path/posix";
 import { z } from "zod";
+import { cutRole, heal } from "../../lab/fabric/relay-control.ts";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
-import { bootHost } from "../../lab/machines/boot.ts";
+import { switchOn } from "../../lab/machines/boot.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import scenario from "../../lab/scenarios/vote.ts";
 import { poll } from "../../src/host/run.ts";
@@ -23,15 +24,20 @@ import { checksumOf, fillVolume } from "../scenarios/volumes.ts";
 import { allowVotes, logInWitness } from "../scenarios/witness.ts";
 
 const DISK = "vm-100-disk-0";
+/** It reads a copy, because nothing may open the database beside pmxcfs (docs/facts/proxmox.md#the-database). */
+const LAST_WRITE = `cd "$(mktemp -d)" && cp /var/lib/pve-cluster/config.db* . &&
+  sqlite3 config.db 'select max(mtime) from tree'`;
 
 /**
- * The QDevice and the failover share a lab, because one power failure proves both. Each test continues where the
- * previous one ended. No scheduled replication runs meanwhile, so the checksum of every version of the disk is known.
+ * The QDevice, the failover and the start without quorum share a lab, because one power failure proves them all. Each
+ * test continues where the previous one ended. No scheduled replication runs meanwhile, so the checksum of every version
+ * of the disk is known.
  */
 describeLab("two nodes with real ZFS and a QDevice survive the loss of one node", () => {
   let lab: Fixture;
   let replicated: string;
   let unreplicated: string;
+  let crashedAtS: number;
 
   beforeAll(async () => {
     const hosts = scenario.hosts.map((host) => ({ ...host, zfs: host.name !== "witness" }));
@@ -60,10 +66,16 @@ describeLab("two nodes with real ZFS and a QDevice survive the loss of one node"
   });
 
   test("the QDevice keeps the remaining node quorate after a power failure", async () => {
-    await lab.sh("pve1", "qm start 100");
+    await succeeds(lab, "pve1", "config set start-without-quorum all");
+    // An ordinary start would write this pending change to /etc/pve.
+    await lab.sh("pve1", "qm start 100 && qm set 100 --memory 48 && sync /var/lib/pve-cluster/config.db*");
     unreplicated = await fillVolume(lab, "pve1", DISK);
 
     await crashHost(lab.plan, lab.host("pve1"));
+    crashedAtS = Date.now() / 1_000;
+    // The power returns before the internet. pve1 waits for quorum during the failover, so its wait costs little time.
+    await cutRole(lab.plan, lab.host("pve1").wan ? "pve1" : "router-home");
+    await switchOn(lab.plan, lab.host("pve1"), console.log);
 
     // There are two votes also while pve1 is still listed and the QDevice withholds its own.
     await until(lab, "pve2", "grep -q 'pve1.*online.: 0' /etc/pve/.members");
@@ -81,10 +93,23 @@ describeLab("two nodes with real ZFS and a QDevice survive the loss of one node"
   test("the services that wait for the failed node stop promptly", () =>
     expectPromptStops(lab, "pve2", ["tailmox-takeover", "tailmox-protect"]));
 
-  test("when the node returns, its unreplicated writes are saved and replication is reversed", async () => {
+  test("the isolated node starts the guest too, and writes nothing to its database", async () => {
+    await until(lab, "pve1", "systemctl is-active tailmox-start-guests | grep -xE 'active|failed'");
+
+    const journal = await lab.sh("pve1", "journalctl -b -u tailmox-start-guests");
+    expect(await runningOn(lab, "pve1"), journal).toEqual([100]);
+    expect(await lab.sh("pve1", "! qm start 100 2>&1")).toContain("no quorum");
+    expect(await lab.sh("pve1", "cat /etc/pve/qemu-server/100.conf")).toContain("[PENDING]");
+    expect(Number(await lab.sh("pve1", LAST_WRITE))).toBeWithin(crashedAtS - 600, crashedAtS);
+    expect(await checksumOf(lab, "pve1", DISK)).toBe(unreplicated);
+    // This leaves half of what was written before the power failure, so one checksum covers both.
+    unreplicated = await fillVolume(lab, "pve1", DISK, 2);
+  });
+
+  test("when the sites meet, the guest runs once, both histories are kept and replication is reversed", async () => {
     const afterFailover = await fillVolume(lab, "pve2", DISK);
 
-    await bootHost(lab.plan, lab.host("pve1"));
+    await heal(lab.plan);
     await untilWritable(lab, BOTH, 3);
     await until(lab, "pve1", "systemctl is-active pve-guests");
     await untilSaved(lab);
