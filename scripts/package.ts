@@ -81,6 +81,7 @@ export async function makePackage(spec: PackageSpec): Promise<string> {
       .replace("SIZE", String(sizes.reduce((sum, size) => sum + size, 0)));
     await put("DEBIAN/control", control);
     await put("DEBIAN/md5sums", sums.join(""));
+    await put("DEBIAN/triggers", await readFile(part("triggers"), "utf8"));
     for (const script of ["preinst", "postinst", "prerm", "postrm"]) {
       await put(`DEBIAN/${script}`, await readFile(part(script), "utf8"), 0o755);
     }
