@@ -13,6 +13,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "cluster/guest-network/isolation": 20,
   "cluster/guest-network/kernel": 20,
   "cluster/guest-network/learn": 40,
+  "cluster/guest-network/nat": 35,
   "cluster/guest-network/repair": 60,
   "cluster/guest-network/vlans": 20,
   "cluster/hanging-mount": 30,

@@ -77,10 +77,10 @@ describeLab("a guest behind the NAT of a rented server", () => {
     }
   }
 
-  /** As in a live migration, the guest keeps its ARP cache. */
+  /** As in a live migration, the guest keeps its ARP cache, and its port gets another MAC address. */
   async function move(from: Node, to: Node, bridge: string): Promise<void> {
     await from.ip(`link set tap101i0 netns ${to.pid}`);
-    await to.ip(`link set tap101i0 master ${bridge} up`);
+    await to.ip(`link set tap101i0 address fe:00:00:00:01:0${to.name.at(-1)} master ${bridge} up`);
   }
 
   test("the NAT bridge is recorded as a LAN, and the provider's network is not", async () => {
