@@ -68,11 +68,16 @@ for module in /*.ko; do insmod $module; done
 for input in /dev/input/event*; do (head -c 24 $input >/dev/null && poweroff -f) & done
 ip link set eth0 up; udhcpc -b -s /etc/lease`;
 
+/** In the order of loading. Debian 13 has the first five built in, and Debian 12 compresses none. */
+const VM_MODULES =
+  "virtio virtio_ring virtio_pci_legacy_dev virtio_pci_modern_dev virtio_pci failover net_failover virtio_net button evdev";
+
 const VM_FILES = `${busyBoxRoot("/tmp/initrd", VM, VM_BOOT)}
 ln -sf bin/busybox init
 ${scriptFile("etc/lease", '[ "$1" = bound ] && ip address add $ip/$mask dev eth0 && ip route add default via $router')}
-for module in failover net_failover virtio_net button evdev; do
-  xzcat $(find /usr/lib/modules/*-cloud-* -name $module.ko.xz) >$module.ko
+order=10
+for file in $(for module in ${VM_MODULES}; do find /usr/lib/modules/*-cloud-* -name "$module.ko*"; done); do
+  xzcat --force $file >$((order++)).ko
 done
 find . | busybox cpio -o -H newc >${INITRD}`;
 
