@@ -16,6 +16,7 @@ import { isSet } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import type { NodeFacts } from "../pve/guests/node-facts.ts";
 import { type CardReport, cardReport, isReachable } from "../pve/guests/reach.ts";
+import { failsOverOnlyByName } from "../pve/guests/routers.ts";
 import { isScheduledVmid } from "../pve/test-failovers.ts";
 
 export interface GuestProtection {
@@ -43,7 +44,12 @@ export function assessProtection(
     const { placed, left } = placeGuests(cluster, own, nodes, { ...options, lost, guests });
     const nowhere = lost.size > 1 ? NO_OTHER_SITE : NO_OTHER_NODE;
     return [
-      ...placed.map(({ guest, ...assessment }) => ({ guest, assessment })),
+      ...placed.map(({ guest, ...assessment }) => ({
+        guest,
+        assessment: failsOverOnlyByName(cluster, guest)
+          ? { ...assessment, onlyByName: true as const }
+          : assessment,
+      })),
       ...left.map(({ guest, assessment = nowhere }) => ({ guest, assessment })),
     ];
   });
@@ -84,7 +90,8 @@ export function formatVerdict(assessment: Assessment, nowMs: number): string {
     source.kind === "backup"
       ? `restores on ${node} from a backup (${longTime(nowMs - source.backup.timeMs)} old)`
       : `starts on ${node}`;
-  const adjusted = `${outcome} ${formatAdjustments(adjustments)}`.trimEnd();
+  const condition = assessment.onlyByName ? " (a router: only if you name it)" : "";
+  const adjusted = `${outcome} ${formatAdjustments(adjustments)}`.trimEnd() + condition;
   return verdict === "unknown" ? `probably ${adjusted}, but ${unknowns.join("; ")}` : adjusted;
 }
 
@@ -104,7 +111,7 @@ export function fixesOf(assessment: Assessment): string[] {
 }
 
 /** An assessment as --json shows it. */
-export interface ProtectionReport extends Pick<Assessment, "unknowns" | "remarks"> {
+export interface ProtectionReport extends Pick<Assessment, "unknowns" | "remarks" | "onlyByName"> {
   readonly verdict: Verdict;
   /** The verdict for people. */
   readonly text: string;
@@ -141,5 +148,6 @@ export function protectionReport(assessment: Assessment, nowMs: number): Protect
     network: cards.map(cardReport),
     unknowns,
     remarks,
+    ...(assessment.onlyByName && { onlyByName: true }),
   };
 }

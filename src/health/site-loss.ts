@@ -154,6 +154,7 @@ function outcomeOf({ offline, ifLost: { quorum, guests } }: SiteReport, unprotec
       "without a disk or script",
       (fate) => survives(fate.verdict) && fate.adjustments.some(({ risky }) => risky),
     ),
+    ...listed("router, only if you name it", ({ onlyByName }) => onlyByName === true),
     ...listed(unprotected, ({ verdict }) => verdict === "unprotected"),
     ...listed("cannot start", ({ verdict }) => verdict === "blocked"),
     ...listed("not known", ({ verdict }) => verdict === "unknown"),

@@ -40,6 +40,7 @@ import {
   probeMissingNodes,
   silentQdeviceWarnings,
 } from "../../pve/force-quorum.ts";
+import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { type CardReport, cardReport, NOT_ENABLED } from "../../pve/guests/reach.ts";
 import type { Inspection } from "../../pve/inspect.ts";
@@ -62,6 +63,7 @@ import {
 import { dataRisks } from "./place.ts";
 import { readFailovers } from "./records.ts";
 import { leftoverSteps, restoreSteps } from "./restore-steps.ts";
+import { neededGuestWarnings, withoutQuorumWarnings } from "./second-start.ts";
 import { failoverSteps, unstartedGuests } from "./steps.ts";
 import { continueWithStorages } from "./storages.ts";
 
@@ -94,6 +96,8 @@ export interface FailoverResult {
   /** The addresses that the guests keep, but whose route was not confirmed. */
   readonly unrouted: readonly string[];
   readonly byHa: readonly string[];
+  /** The routers that were left out because they were not named. */
+  readonly skippedRouters: readonly string[];
   /** `waitsFor` is a storage that the guest needs, and whose server is among `guests`. */
   readonly left: readonly { readonly guest: string; readonly why: string; readonly waitsFor?: string }[];
 }
@@ -146,6 +150,7 @@ async function failOverOnce(cluster: Cluster, options: FailoverOptions, ui: Ui):
     })),
     unrouted,
     byHa: byHa.map(({ guest }) => guest.id),
+    skippedRouters: (candidates.routers ?? []).map(({ id }) => id),
     left: left.map(({ guest, why, waitsFor }) => ({ guest: guest.id, why, ...(waitsFor && { waitsFor }) })),
   };
   if (!hasWork) return { outcome: "nothing to do", ...result };
@@ -166,6 +171,8 @@ async function failOverOnce(cluster: Cluster, options: FailoverOptions, ui: Ui):
     return { steps, restoring, closing, all: [...steps, ...restoring, ...closing] };
   };
   const failedNodes = formatNames({ names: down });
+  const facts = await readClusterFacts(here);
+  const moving = placed.map(({ guest }) => guest);
   const losses =
     placed.length === 0
       ? []
@@ -176,7 +183,8 @@ async function failOverOnce(cluster: Cluster, options: FailoverOptions, ui: Ui):
             `tailmox then stops them on ${failedNodes}.`,
           ...(placed.some(({ cards }) => cards.some(({ kind }) => kind === "disabled")) ? [NOT_ENABLED] : []),
           ...silentQdeviceWarnings(partition),
-          ...secondStartWarnings(inspection, partition),
+          ...secondStartWarnings(inspection, partition, withoutQuorumWarnings(facts, moving)),
+          ...neededGuestWarnings(facts, moving),
         ];
   const title = `Plan: fail over the guests of ${named.title}`;
   const planned = await stepsFor(candidates);
@@ -259,9 +267,14 @@ async function takeFromService(
   };
 }
 
-function secondStartWarnings(inspection: Inspection, partition: Partition): string[] {
+function secondStartWarnings(
+  inspection: Inspection,
+  partition: Partition,
+  others: readonly string[],
+): string[] {
   const missing = inspection.facts.members.filter(({ name }) => !partition.names.includes(name));
   const warnings = [
+    ...others,
     ...qdeviceWarnings(inspection, partition),
     ...lanFallbackWarnings(partition.quorate ? [] : missing),
   ];

@@ -5,9 +5,11 @@ import type { Reader } from "../../host/host.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { assessOnNodes, type Left, placeGuests } from "../../pve/guests/assess.ts";
 import { formatAdjustments } from "../../pve/guests/assessment.ts";
+import type { ClusterFacts } from "../../pve/guests/cluster-facts.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import { type GuestSetup, isMeantToRun, readSetup } from "../../pve/guests/guest.ts";
 import { formatCards } from "../../pve/guests/reach.ts";
+import { failsOverOnlyByName } from "../../pve/guests/routers.ts";
 import { type ClusterConfig, ownerOf } from "../../pve/nodes.ts";
 import { type Failover, isOpen } from "../../pve/state/failovers.ts";
 import { isClone } from "./clone-config.ts";
@@ -24,6 +26,7 @@ import {
 import { type Allowances, complete, type Planned, planStarts, readSurvey, type Survey } from "./place.ts";
 import { readFailovers } from "./records.ts";
 import { formatBackup } from "./restore-plan.ts";
+import { formatSkippedRouter } from "./second-start.ts";
 
 /** The guests that the user wants to fail over from `node`, which may be a site. */
 export interface Selection extends Allowances {
@@ -40,6 +43,8 @@ export interface Candidates {
   /** The selected guests that cannot start on any node. */
   readonly left: readonly Left[];
   readonly unchosen: readonly GuestSetup[];
+  /** The routers that stay because the user has not named them. */
+  readonly routers?: readonly GuestSetup[];
   /** The guests that HA has moved or is going to move. tailmox only has to protect their unreplicated data. */
   readonly byHa: readonly (Pick<Planned, "guest" | "copiedMs"> & {
     readonly from: string;
@@ -66,6 +71,14 @@ export function isChosen({ guests, all }: Selection, guest: GuestSetup): boolean
 /** Returns the guests to mention as skipped. A user who names guests knows that the others stay. */
 export function skippedGuests(selection: Selection, guests: readonly GuestSetup[]): GuestSetup[] {
   return selection.guests.length > 0 ? [] : guests.filter((guest) => !isChosen(selection, guest));
+}
+
+export function skippedRouters(
+  selection: Selection,
+  facts: ClusterFacts,
+  guests: readonly GuestSetup[],
+): GuestSetup[] {
+  return selection.guests.length > 0 ? [] : guests.filter((guest) => failsOverOnlyByName(facts, guest));
 }
 
 /** Throws E_COPY_GUEST if the user has named a guest that is not in `known`. */
@@ -139,7 +152,10 @@ export async function findGuests(
     ofHa.includes(guest) &&
     !stuck.some((one) => one.guest.id === guest.id && !one.hasDisks) &&
     startsAsItIs(survey, guest, fixed.get(guest.id));
-  const wanted = stranded.filter((guest) => isChosen(selection, guest) && !isLeftToHa(guest));
+  const routers = skippedRouters(selection, survey.facts, stranded);
+  const wanted = stranded.filter(
+    (guest) => isChosen(selection, guest) && !isLeftToHa(guest) && !routers.includes(guest),
+  );
   const avoided = nodes.filter((name) => !down.includes(name));
   const { placed, left } = await planStarts(
     cluster,
@@ -174,6 +190,7 @@ export async function findGuests(
       selection,
       stranded.filter((guest) => !ofHa.includes(guest)),
     ),
+    routers,
     byHa: [...movedByHa, ...recoveredByHa].filter(({ guest }) => !isPlaced(guest)),
     owners: config.homes,
     earlier,
@@ -221,6 +238,7 @@ export function formatCandidates({
   placed,
   left,
   unchosen,
+  routers = [],
   byHa,
 }: Omit<Candidates, "earlier" | "owners">): string[] {
   const age = (ms: number) => `a replica that is ${longTime(clock.now() - ms)} old`;
@@ -246,6 +264,7 @@ export function formatCandidates({
         ...warn(guest, corrections ? formatCorrections(corrections) : []),
       ]),
     ...left.map(({ guest, why }) => `!! ${guest.title} cannot start: ${why}`),
+    ...routers.map(formatSkippedRouter),
     ...(unchosen.length === 0
       ? []
       : [

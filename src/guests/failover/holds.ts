@@ -23,6 +23,7 @@ import { deletePins, isHeldPin, VOLUME } from "./pins.ts";
 import { NOT_MERGED, openRecords, reconcile } from "./reconcile.ts";
 import { editRecords, hasCurrentFiles, readFailovers } from "./records.ts";
 import { reinstate } from "./reinstate.ts";
+import { readOwnRouters, returnRouters } from "./return-router.ts";
 import { startRound } from "./round.ts";
 import { listSaved } from "./save.ts";
 import { mayBeMigrating } from "./stale-lock.ts";
@@ -88,8 +89,10 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
   }
   // A failed search must neither delay the pinned guests nor end the loop.
   let mustSearchAgain = false;
+  let hasRouters = false;
   try {
     if (members?.cluster?.quorate) await addStrays(cluster, pools, pinned);
+    hasRouters = members !== undefined && (await readOwnRouters(cluster)).length > 0;
   } catch (error) {
     console.error(reasonOf(error));
     mustSearchAgain = true;
@@ -98,12 +101,13 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
     [...pinned.keys()].map((guest) => ({ guest, isOwn: false, state, reason }));
   if (members?.cluster?.quorate && pinned.size === 0) await ensureServiceRuns(here);
   if (!members?.cluster?.quorate || !(await hasCurrentFiles(cluster)))
-    return pinned.size === 0 && !mustSearchAgain && !(await hasSavedData(here, pools))
+    return pinned.size === 0 && !mustSearchAgain && !hasRouters && !(await hasSavedData(here, pools))
       ? undefined
       : all("waiting", members?.cluster?.quorate ? NOT_MERGED : "the node has no quorum");
-  const held: HeldGuest[] = [];
   const records: Failover[] = [];
   const round = startRound(cluster);
+  const held = await returnRouters(round);
+  for (const { guest } of held) pinned.delete(guest);
   // The keeper may be offline, and must not take these guests in a later outage.
   await withdrawConfirmations(cluster, here.name).catch((error: unknown) => console.error(reasonOf(error)));
   await mapPerNode([...pinned], async ([guest, own]) => {

@@ -15,13 +15,23 @@ import type { Dataset, Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
 import FLUSH_VOLUMES from "./flush-volumes.sh" with { type: "text" };
 import STOP_STRAY from "./stop-stray.sh" with { type: "text" };
 
-/** Stops a guest on a node that no longer owns it. Returns whether it was running there. */
+/** Stops a guest that Proxmox cannot stop, and returns whether it was running. For the owner's guests, see routers.ts. */
 export async function stopStray(node: Host, guest: string): Promise<boolean> {
-  const result = await node.change({ what: `stop guest ${guest} if it runs`, undo: "nothing" }, (writer) =>
-    writer.run(["sh", "-c", STOP_STRAY, "tailmox", guest], { timeoutMs: 120_000 }),
+  return (await runStopStray(node, `stop guest ${guest} if it runs`, guest)).includes("stopped");
+}
+
+/** The state of a guest on a node that may lack its configuration. It is a change, because it takes a lock for a moment. */
+export async function readStray(node: Host, guest: string): Promise<"running" | "starting" | "off"> {
+  const state = (await runStopStray(node, `check whether guest ${guest} runs`, guest, "spare")).trim();
+  return state === "running" || state === "starting" ? state : "off";
+}
+
+async function runStopStray(node: Host, what: string, guest: string, ...mode: [] | ["spare"]) {
+  const result = await node.change({ what, undo: "nothing" }, (writer) =>
+    writer.run(["sh", "-c", STOP_STRAY, "tailmox", guest, ...mode], { timeoutMs: 120_000 }),
   );
   if (result.exitCode !== 0) throw storageFailure(node.name, ["stopping", guest], result);
-  return result.stdout.includes("stopped");
+  return result.stdout;
 }
 
 /**
@@ -86,6 +96,13 @@ export async function pin(node: PveNode, scope: Scope, read = readFlushed): Prom
     .filter((volume) => volume.snapshots.length > 0 && !isPinned(volume))
     .map(({ name }) => `${name}@${PIN}${clock.now()}`);
   await node.zfs.snapshotAndHold(snapshots);
+}
+
+/** For a guest that keeps running, and would get a new pin in every round. One hold is enough to make a job fail. */
+export async function pinOnce(node: PveNode, scope: Scope): Promise<void> {
+  const volumes = [...(await readVolumes(node, scope)).values()];
+  if (volumes.some(({ snapshots }) => snapshots.length > 0 && !snapshots.some(isHeldPin)))
+    await pin(node, scope);
 }
 
 /** Like `pin` for each of these guests, but with as many commands as for one. */

@@ -16,8 +16,9 @@ import { commonSnapshot, writtenSince } from "../../pve/zfs/compare.ts";
 import type { Dataset, Datasets } from "../../pve/zfs/datasets.ts";
 import { lastSyncMs, runTime } from "../../pve/zfs/names.ts";
 import { protectLeftDisks, withoutLeftDisks } from "./left-disks.ts";
-import { deletePins, isPin, pin, readVolumes, type Scope, stopStray } from "./pins.ts";
+import { deletePins, isPin, pin, pinOnce, readVolumes, type Scope } from "./pins.ts";
 import { editRecords, readFailovers } from "./records.ts";
+import { stopUnlessRouter } from "./routers.ts";
 import { lastSignOfLife, readAttached, whyStranded } from "./save.ts";
 import { mayBeMigrating } from "./stale-lock.ts";
 import { type Evidence, isOfJob, lastMigration, unreplicatedIn } from "./unreplicated.ts";
@@ -124,10 +125,12 @@ async function compare(
     )
   )
     return waiting("the guest is migrating");
-  const ranTwice =
-    home !== undefined && !(await mayBeMigrating(cluster, node, setup)) && (await stopStray(node, guest));
+  const mayStop = home !== undefined && !(await mayBeMigrating(cluster, node, setup));
+  const outcome = mayStop ? await stopUnlessRouter(cluster, node, guest) : "off";
+  if (outcome === "starting") return waiting("the guest is still being started on this node");
+  const ranTwice = outcome === "stopped";
   // On a full pool, the record that disables the job is the only protection left.
-  await pin(node, scope).catch(unlessOutOfSpace);
+  await (outcome === "spared" ? pinOnce : pin)(node, scope).catch(unlessOutOfSpace);
   await protectLeftDisks(config, guest, node);
 
   const volumes = await withoutLeftDisks(config, guest, node.name, await readVolumes(node, scope));
@@ -142,7 +145,7 @@ async function compare(
     if (found === "nothing") continue;
     if (found === "whole disk" || (await hasChangedFiles(node, volume, live))) differing.push(volume);
   }
-  if (differing.length === 0 && !ranTwice) {
+  if (differing.length === 0 && outcome === "off") {
     await deletePins(node, scope);
     if (home && job) await retryFailedJob(cluster, home, job);
     return undefined;

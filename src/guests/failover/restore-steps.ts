@@ -9,12 +9,12 @@ import type { RestoreRecord } from "../../pve/state/restores.ts";
 import type { Candidates } from "./find.ts";
 import { takeFromHa } from "./frozen.ts";
 import type { Outage } from "./outage.ts";
-import { stopStray } from "./pins.ts";
 import type { Planned } from "./place.ts";
 import { readFailovers } from "./records.ts";
 import { discardRestore, isRecordOf, readRestores, restoreDisks } from "./restore.ts";
 import { finishLive, isLive, prepareLive } from "./restore-live.ts";
 import { formatExpectedTime, type Restore } from "./restore-plan.ts";
+import { stopUnlessRouter } from "./routers.ts";
 import { giveUpStarts } from "./start.ts";
 import { failoverSteps } from "./steps.ts";
 
@@ -81,7 +81,7 @@ export function restoreGuest(
       }
       const { homes: owners } = await cluster.config();
       // An instance that has outlived an earlier failover from that node would be taken for the restored guest.
-      if (owners.get(guest.id) !== node) await stopStray(await cluster.node(node), guest.id);
+      if (owners.get(guest.id) !== node) await stopOldInstance(cluster, restore);
       const placed = [{ ...planned, restore: undefined }];
       const candidates = { placed, left: [], unchosen: [], byHa: [], earlier: [], owners };
       const outage = { nodes: [guest.home], down: [guest.home] };
@@ -91,6 +91,21 @@ export function restoreGuest(
       return joinResults(`running on ${node}`, ...results.filter((result) => typeof result !== "string"));
     },
   };
+}
+
+async function stopOldInstance(cluster: Cluster, { guest, node }: Restore): Promise<void> {
+  const outcome = await stopUnlessRouter(cluster, await cluster.node(node), guest.id);
+  if (outcome === "off" || outcome === "stopped") return;
+  throw new UserError(
+    "E_GUEST_FAILED",
+    `${node} still has an earlier instance of ${guest.title}`,
+    outcome === "spared"
+      ? {
+          likely: "it is that node's router, so tailmox does not stop it",
+          fix: `tailmox failback ${node} ${guest.id}`,
+        }
+      : { likely: "its start is still in progress", fix: "wait a minute, then run the same command again" },
+  );
 }
 
 function waitForLive(cluster: Cluster, id: string): Step {

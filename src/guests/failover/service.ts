@@ -12,6 +12,7 @@ import { findJob, type ReplicationJob } from "../../pve/replication/jobs.ts";
 import { knows, readDecision } from "../../pve/split/decisions.ts";
 import { listLostPeriods } from "../../pve/split/periods.ts";
 import { type Failover, isOpen, nameOf, willBeStarted } from "../../pve/state/failovers.ts";
+import { ROUTER_RUNS } from "../../pve/state/routers.ts";
 import { unlessOutOfSpace } from "../../pve/zfs/capacity.ts";
 import { isUnchangedReplica } from "../../pve/zfs/compare.ts";
 import { Batch, resumableJobs } from "./batch.ts";
@@ -25,15 +26,16 @@ import {
   holdOrigins,
   isHeldPin,
   pin,
+  pinOnce,
   readFlushed,
   readVolumes,
   setOriginHolds,
-  stopStray,
   unpin,
 } from "./pins.ts";
 import { openRecords, reconcile } from "./reconcile.ts";
 import { hasCurrentFiles, nodesWithVolumes, readFailovers, updateFailovers } from "./records.ts";
 import { startRound } from "./round.ts";
+import { readRouters, type StopOutcome, stopUnlessRouter, updateRouter } from "./routers.ts";
 import { isAllSaved, lastSignOfLife, listSaved, saveMore, turnIntoReplicas } from "./save.ts";
 import { mayBeMigrating } from "./stale-lock.ts";
 import { keepWayBack } from "./way-back.ts";
@@ -110,9 +112,13 @@ async function watchNode(cluster: Cluster, name: string): Promise<void> {
 async function advanceAll(cluster: Cluster, lost: string, failovers: readonly Failover[]): Promise<void> {
   const secured = new Set<Failover>();
   const secure: Step = async (batch, failed, failover) => {
-    if (await stopAndPin(cluster, failed, failover))
-      batch.update(failover, { ranTwice: true, endedMs: clock.now() });
-    else secured.add(failover);
+    // Until the failed node knows that the guest has moved, it may start the guest again after the stop.
+    const mayStartAgain = failover.stage === "saving" && (await stillOwns(cluster, failed, failover.guest));
+    const outcome = await stopAndPin(cluster, failed, failover);
+    if (outcome === "stopped") batch.update(failover, { ranTwice: true, endedMs: clock.now() });
+    if (outcome === "spared" && failover.trouble !== ROUTER_RUNS)
+      batch.update(failover, { trouble: ROUTER_RUNS });
+    if (outcome === "off" && !mayStartAgain) secured.add(failover);
   };
   const step: Step = async (batch, failed, failover) => {
     await advance(cluster, batch, failed, failover);
@@ -156,20 +162,29 @@ async function stepAll(
   await batch.commit().catch((error: unknown) => console.error(reasonOf(error)));
 }
 
-/** Returns whether the guest was still running on the failed node. */
-async function stopAndPin(cluster: Cluster, failed: PveNode, failover: Failover): Promise<boolean> {
+async function stillOwns({ here }: Cluster, node: Reader, guest: string): Promise<boolean> {
+  return (await readOwner(node, guest)) === node.name && (await readOwner(here, guest)) !== node.name;
+}
+
+async function stopAndPin(cluster: Cluster, failed: PveNode, failover: Failover): Promise<StopOutcome> {
   const config = await cluster.config();
   const guest = config.homes.has(failover.guest) ? await readSetup(config, failover.guest) : undefined;
-  if (guest?.home === failed.name || failover.stage === "saved") return false;
+  if (guest?.home === failed.name || failover.stage === "saved") return "off";
   const mayStop =
     !(await mayBeMigrating(cluster, failed, guest)) && !(await claimsGuest(cluster, failed, failover.guest));
-  const wasRunning = mayStop && (await stopStray(failed, failover.guest));
+  const outcome = mayStop ? await stopUnlessRouter(cluster, failed, failover.guest) : "off";
+  if (outcome === "spared") {
+    await pinOnce(failed, failover).catch(unlessOutOfSpace);
+    return outcome;
+  }
   // Flushing in every round would be slow. `isAllSaved` flushes again before anything is rolled back.
   // `saveMore` deals with a pool that has no space for the pins.
-  await pin(failed, failover, wasRunning || failover.stage === "away" ? readFlushed : readVolumes).catch(
-    unlessOutOfSpace,
-  );
-  return wasRunning;
+  await pin(
+    failed,
+    failover,
+    outcome === "stopped" || failover.stage === "away" ? readFlushed : readVolumes,
+  ).catch(unlessOutOfSpace);
+  return outcome;
 }
 
 /**
@@ -196,7 +211,6 @@ async function advance(cluster: Cluster, batch: Batch, failed: PveNode, failover
   if (owner === failed.name) return closeIfGuestStays(cluster, batch, failed, failover);
   if (stage === "away")
     return update({ stage: "saving", endedMs: failover.endedMs ?? (await lastSignOfLife(failed, failover)) });
-  // Until the failed node knows that the guest has moved, it may start the guest again.
   if (!(await cluster.isOnline(failed.name)) || (await readOwner(failed, guest)) !== owner) return;
   // If the guest has been deleted in the meantime, its volumes are set aside where they are.
   const home = owner === undefined ? undefined : await cluster.node(owner);
@@ -228,6 +242,10 @@ async function closeIfGuestStays(
   if (await cluster.ha.isFencing(lost)) return;
   // The list of guests lags up to a second behind HA's own file.
   await clock.sleep(1_500);
+  // The record for a returning router's other instance is opened before the guest leaves that node.
+  const { members } = await cluster.config();
+  const routers = await readRouters(cluster.here);
+  if (routers.some((one) => one.guest === guest && one.isReturning && members.has(one.node))) return;
   if ((await readGuestNumbers(cluster.here)).get(guest) !== lost) return;
   if (!failover.disks) return close(cluster, batch, failover);
   // A second failover may have restored the guest onto this node, beside the disks that it had there before.
@@ -289,6 +307,7 @@ async function close(
   await locateLeftDisks(cluster, config, failover);
   await restoreHa(cluster, [failover]);
   await rememberIfOff(cluster, config, failover);
+  if (!config.members.has(failover.lost)) await updateRouter(cluster, { guest, node: failover.lost });
   // Two records of a guest that both waited for their batches would each leave the pins and the jobs to the other.
   const closing = isLast ? batch : new Batch(cluster);
   if (changes) closing.update(failover, changes);

@@ -17,6 +17,7 @@ import { recordStaleInstance } from "../../pve/split/stale-instance.ts";
 import type { Dispute, Instance } from "./disputes.ts";
 import { takeFromHa } from "./frozen.ts";
 import { UNDO } from "./records.ts";
+import { updateRouter } from "./routers.ts";
 
 export async function settleDisputes(
   cluster: Cluster,
@@ -37,6 +38,8 @@ export async function settleDisputes(
 async function recordLoser(cluster: Cluster, { nodes }: Period, { base, lost, current, lostWins }: Dispute) {
   if (!current || current.home === lost.home) return;
   const [winner, loser] = lostWins ? [lost, current] : [current, lost];
+  // A router that returns gets the configuration that its own side has had last.
+  await updateRouter(cluster, { guest: loser.id, node: loser.home }, { config: loser.text });
   const config = await cluster.config();
   const isLoserRunning = await runs(cluster, loser);
   const mustStart =

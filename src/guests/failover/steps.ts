@@ -30,6 +30,7 @@ import { type Outage, withVerb } from "./outage.ts";
 import { hasCorrections } from "./outdated.ts";
 import type { Allowances, Planned } from "./place.ts";
 import { editRecords, readFailovers } from "./records.ts";
+import { recordRouters } from "./routers.ts";
 import { startSteps } from "./start.ts";
 
 /**
@@ -246,6 +247,10 @@ function reassignGuests(cluster: Cluster, { placed, owners }: Candidates): Step 
       await recordAdjustments(
         here,
         placed.map(({ guest, changes }) => ({ guest, owner: owners.get(guest.id), adjustments: changes })),
+      );
+      await recordRouters(
+        cluster,
+        placed.map(({ guest }) => guest),
       );
       await recordDecisions(
         cluster,

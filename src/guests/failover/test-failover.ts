@@ -9,6 +9,7 @@ import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import { type TextUpdate, updatePveFile } from "../../pve/files/write.ts";
+import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
 import { allVolumesOf, isSet, parseGuestConfig } from "../../pve/guests/config.ts";
 import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { datasetOf, storageOf } from "../../pve/guests/storage.ts";
@@ -18,7 +19,14 @@ import { TESTS_STATE, type TestResult, testResultOf } from "../../pve/state/sche
 import { runTime } from "../../pve/zfs/names.ts";
 import { adjustedSettings, cloneConfig, cloneVolume, isClone, ownDisks } from "./clone-config.ts";
 import type { FailoverOptions } from "./failover.ts";
-import { assertSelectable, formatCandidates, guestsOn, isChosen, skippedGuests } from "./find.ts";
+import {
+  assertSelectable,
+  formatCandidates,
+  guestsOn,
+  isChosen,
+  skippedGuests,
+  skippedRouters,
+} from "./find.ts";
 import { absentCloudInitDrives, CLOUD_INIT_BYTES, readReplicas } from "./outdated.ts";
 import { stopStray } from "./pins.ts";
 import { type Allowances, dataRisks, type Planned, planStarts } from "./place.ts";
@@ -75,13 +83,14 @@ export async function testFailovers(
     lost,
   );
   const phase = ui.progress.phase("Guests", "checking their replicas");
-  const chosen = own.filter((guest) => isChosen(options, guest));
+  const routers = skippedRouters(options, await readClusterFacts(cluster.here), own);
+  const chosen = own.filter((guest) => isChosen(options, guest) && !routers.includes(guest));
   const others = [...config.members.keys()].filter((name) => !lost.includes(name));
   const remaining = (await Promise.all(others.map((name) => cluster.node(name).catch(() => [])))).flat();
   const { placed, left, testable } = await planTests(cluster, lost, remaining, chosen, options);
   phase[left.length > 0 ? "warn" : "ok"](`${testable.length} to test`);
   ui.progress.note(
-    ...formatCandidates({ placed: testable, left, byHa: [], unchosen: skippedGuests(options, own) }),
+    ...formatCandidates({ placed: testable, left, byHa: [], routers, unchosen: skippedGuests(options, own) }),
     ...placed
       .filter((one) => !testable.includes(one))
       .map(({ guest }) => `${guest.title} is not tested: only disks on ZFS can be cloned`),

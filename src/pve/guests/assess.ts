@@ -17,6 +17,7 @@ import { checkVolumes, replicaNodes } from "./checks/volumes.ts";
 import type { ClusterFacts } from "./cluster-facts.ts";
 import { byBootOrder, type GuestSetup, isMeantToRun } from "./guest.ts";
 import type { NodeFacts } from "./node-facts.ts";
+import { failsOverOnlyByName } from "./routers.ts";
 import { isAvailableOn } from "./storage.ts";
 
 export function assessGuest(
@@ -194,7 +195,8 @@ export function placeGuests(
   const left: Left[] = [];
   const servers = cluster.storages.flatMap((storage) => servingGuests(backingOf(cluster, storage)));
   const restarted = new Map(options.restarted);
-  const first = (guest: GuestSetup) => (isMeantToRun(guest) ? 1 + Number(servers.includes(guest.id)) : 0);
+  const startsUnnamed = (guest: GuestSetup) => isMeantToRun(guest) && !failsOverOnlyByName(cluster, guest);
+  const first = (guest: GuestSetup) => (startsUnnamed(guest) ? 1 + Number(servers.includes(guest.id)) : 0);
   const free = ({ hardware }: NodeFacts) => hardware?.freeBytes ?? 0;
   for (const guest of guests.toSorted((a, b) => first(b) - first(a) || byBootOrder(a, b))) {
     const [best, ...others] = assessOnNodes(

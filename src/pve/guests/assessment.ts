@@ -64,6 +64,8 @@ export interface Assessment {
   readonly unknowns: readonly string[];
   /** What else the user must know before agreeing. */
   readonly remarks: readonly string[];
+  /** In a prediction: it is a router that a failover leaves out unless the user names it. */
+  readonly onlyByName?: true;
 }
 
 export interface AssessOptions {

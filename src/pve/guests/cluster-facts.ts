@@ -11,6 +11,7 @@ import type { HaConfig } from "../ha/rules.ts";
 import { type Vnet, vnetsOf } from "../network/vnets.ts";
 import { parseSettings, type Settings } from "../settings/settings.ts";
 import { NETWORK_FILE, NETWORK_STATE, type NetworkTable } from "../state/network.ts";
+import { NEEDED_STATE, type RecordedNeed } from "../state/no-quorum.ts";
 import { SETTINGS_STATE } from "../state/settings.ts";
 import { type Observer, STORAGES_STATE } from "../state/storages.ts";
 
@@ -34,6 +35,8 @@ export interface ClusterFacts {
   readonly cephConf: string;
   /** What the nodes know about the storages' servers. Without a record, a server is unknown. */
   readonly observers: readonly Observer[];
+  /** The guests that a node needs to reach the others. */
+  readonly needed: readonly RecordedNeed[];
 }
 
 /** By a name that can serve as that of a probe. Any of these files may be missing. */
@@ -56,6 +59,7 @@ export const CLUSTER_FILES = {
   guestList: "/etc/pve/.vmlist",
   cephConf: "/etc/pve/ceph.conf",
   storageServers: STORAGES_STATE.path,
+  neededGuests: NEEDED_STATE.path,
 } as const;
 
 /** `textOf` gets a path from CLUSTER_FILES. */
@@ -80,6 +84,7 @@ export function parseClusterFacts(textOf: (path: string) => string | undefined):
     homes: parseGuestNumbers(textOf(CLUSTER_FILES.guestList) ?? "") ?? new Map(),
     cephConf: textOf(CLUSTER_FILES.cephConf) ?? "",
     observers: usableState(STORAGES_STATE, textOf(STORAGES_STATE.path))?.observers ?? [],
+    needed: usableState(NEEDED_STATE, textOf(NEEDED_STATE.path))?.neededGuests ?? [],
     networkError: stateError(NETWORK_STATE, textOf(NETWORK_FILE)),
   };
 }

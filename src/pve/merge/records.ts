@@ -38,6 +38,7 @@ const IDENTITIES: Readonly<Record<string, readonly string[]>> = {
   adjustments: ["key", "section"],
   rehearsals: ["node"],
   restores: ["guest", "node", "vmid"],
+  routers: ["guest", "node"],
   copies: ["node", "path"],
   nodes: ["link0"],
 };

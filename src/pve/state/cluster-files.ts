@@ -14,6 +14,7 @@ import { PUT_BACK_STATE } from "./put-back.ts";
 import { QDEVICE_STATE } from "./qdevice.ts";
 import { REPLICAS_STATE } from "./replicas.ts";
 import { RESTORES_STATE } from "./restores.ts";
+import { ROUTERS_STATE } from "./routers.ts";
 import { TESTS_STATE } from "./scheduled-tests.ts";
 import { SECRETS_STATE, SETTINGS_STATE } from "./settings.ts";
 import { SNIPPETS_STATE } from "./snippets.ts";
@@ -203,6 +204,14 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
     createdBy: "`failover`",
     leave: "delete",
     state: RESTORES_STATE,
+  },
+  {
+    names: ["/etc/pve/tailmox-routers.json"],
+    purpose: "The original configuration of each [router that was failed over](failover.md#routers)",
+    createdBy: "`failover` and `failback`",
+    removedBy: "`tailmox-compare.service`, when the router's node is back",
+    leave: "delete",
+    state: ROUTERS_STATE,
   },
   {
     names: ["/etc/pve/tailmox-conflicts.json", "/etc/pve/priv/tailmox-conflicts"],

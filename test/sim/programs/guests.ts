@@ -230,7 +230,10 @@ const guestCommand: Program = async ({ world, node, sleep, exec, args: [verb, id
 export const programs: Record<string, Program> = {
   qm: guestCommand,
   pct: guestCommand,
-  "stop-stray.sh": ({ node, args: [id = ""] }) => (node.running.delete(id) ? "stopped\n" : ""),
+  "stop-stray.sh"({ node, args: [id = "", mode] }) {
+    if (mode === "spare") return node.running.has(id) ? "running\n" : "\n";
+    return node.running.delete(id) ? "stopped\n" : "";
+  },
   pvesh({ world, args: [verb, path = "", ...options] }) {
     if (path === "/cluster/tasks") {
       const lines = world.nodes.map((node) => node.files.get(TASKS) ?? "").join("");

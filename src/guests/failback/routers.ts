@@ -1,0 +1,132 @@
+/**
+ * A router that still runs on its original node cannot migrate there. That instance continues instead, and the node does
+ * the work as if the failover had announced it (src/guests/failover/return-router.ts).
+ */
+
+import { UserError } from "../../errors.ts";
+import { commandFailed, runOrThrow, waitFor } from "../../host/run.ts";
+import type { Step } from "../../host/step.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { readOwner, readPveFile } from "../../pve/files/pve-files.ts";
+import { settingsIn, withSettings } from "../../pve/guests/edit-config.ts";
+import { configPath, type GuestSetup, readSetup, setupOf } from "../../pve/guests/guest.ts";
+import { readGuestProcesses } from "../../pve/guests/processes.ts";
+import { listRunning } from "../../pve/membership.ts";
+import type { PveNode } from "../../pve/nodes.ts";
+import { findNodeOrSite } from "../../pve/sites/arguments.ts";
+import { readAdjustments } from "../../pve/state/adjustments.ts";
+import type { RouterRecord } from "../../pve/state/routers.ts";
+import { COMPARE_UNIT, protectionSteps } from "../../pve/zfs/protection.ts";
+import { findCorrections, readReplicas, withCorrections } from "../failover/outdated.ts";
+import { findObstacle } from "../failover/return-router.ts";
+import { isRouterOf, isSameRouter, putRouter, readRouters } from "../failover/routers.ts";
+import { hasVolume } from "../migrate/failback.ts";
+import type { Returning, Selection, Staying } from "./find.ts";
+import { type FailbackPlan, formatRoute, type Move } from "./plan.ts";
+
+export async function planRouters(
+  cluster: Cluster,
+  returning: readonly Returning[],
+  selection: Selection,
+): Promise<Omit<FailbackPlan, "after">> {
+  const moves: Move[] = [];
+  const staying: Staying[] = [];
+  const nodes: PveNode[] = [];
+  for (const { guest, node } of await findRunningRouters(cluster, returning, selection)) {
+    const id = { guest: guest.id, node: node.name };
+    const known = (await readRouters(cluster.here)).find((one) => isSameRouter(one, id));
+    const router = known ?? { ...id, tool: guest.tool, config: await rebuildConfig(cluster, guest, node) };
+    const obstacle = (await findObstacle(cluster, router)) ?? (await findMissingDisk(cluster, node, router));
+    if (obstacle) staying.push({ guest: guest.id, ...obstacle });
+    else {
+      nodes.push(node);
+      moves.push({ guest, target: node.name, way: "live", step: returnStep(cluster, guest, node, router) });
+    }
+  }
+  const losses = moves.map(
+    ({ guest: { title, home }, target }) =>
+      `!! ${title} is the router of ${target}, and continues with the data and settings that it has there. ` +
+      `Its instance on ${home} is stopped, and the changes made there are saved, but not merged.`,
+  );
+  return { before: await protectionSteps(nodes, nodes), moves, staying, losses };
+}
+
+/** Nothing records the origin of a router that was moved by hand, so the user names both it and its node. */
+async function findRunningRouters(cluster: Cluster, returning: readonly Returning[], selection: Selection) {
+  const config = await cluster.config();
+  const named = selection.node === undefined ? [] : (await findNodeOrSite(config, selection.node)).nodes;
+  const found: { guest: GuestSetup; node: PveNode }[] = [];
+  for (const name of new Set([...named, ...returning.map(({ target }) => target)])) {
+    // The ordinary failback reports a node that cannot be reached.
+    const node = (await cluster.isOnline(name)) && (await cluster.node(name).catch(() => undefined));
+    if (!node) continue;
+    const isWanted = (id: string) =>
+      (named.includes(name) && selection.guests.includes(id)) ||
+      returning.some(({ guest, target }) => guest.id === id && target === name);
+    for (const id of (await listRunning(node)).filter(
+      (one) => isWanted(one) && config.homes.get(one) !== name,
+    ))
+      if (
+        (await isRouterOf(cluster, node, id)) &&
+        (await readGuestProcesses(node)).some((one) => one.id === id)
+      )
+        found.push({ guest: await readSetup(config, id), node });
+  }
+  return found;
+}
+
+/** The record of a failover lacks the first two, and the others describe a past state. */
+const NOT_RESTORED = ["cipassword", "sshkeys", "parent", "lock"];
+
+/** The present configuration with the settings from before the failover, and only the snapshots that the node has. */
+async function rebuildConfig(cluster: Cluster, guest: GuestSetup, node: PveNode): Promise<string> {
+  const { here, storages } = await cluster.config();
+  const present = await readPveFile(here, configPath(guest, guest.home));
+  if (present === undefined) throw notReturned(guest, node, "its configuration has just moved");
+  const { original = settingsIn(present) ?? {} } =
+    (await readAdjustments(here)).findLast((one) => one.guest === guest.id && one.node === node.name) ?? {};
+  const keys = Object.keys({ ...settingsIn(present), ...original }).filter(
+    (key) => !NOT_RESTORED.includes(key),
+  );
+  const text = withSettings(present, new Map(keys.map((key) => [key, original[key]])));
+  const setup = setupOf(guest, text, storages);
+  return withCorrections(text, findCorrections(setup, await readReplicas(node, storages, [setup])));
+}
+
+/** With a disk that its node lacks, the router would not start at the next boot. */
+async function findMissingDisk(cluster: Cluster, node: PveNode, { guest, tool, config: text }: RouterRecord) {
+  const config = await cluster.config();
+  const { disks } = setupOf({ id: guest, tool, home: node.name, ha: undefined }, text, config.storages);
+  for (const { slot, volid, storage } of disks)
+    if (storage && !(await hasVolume(config, node, volid)))
+      return {
+        why: `its configuration names ${volid}, which ${node.name} does not have`,
+        fix: `correct or remove ${slot} in the configuration of guest ${guest}, then run the same command again`,
+      };
+  return undefined;
+}
+
+function returnStep(cluster: Cluster, guest: GuestSetup, node: PveNode, router: RouterRecord): Step {
+  return {
+    name: `guest ${guest.id}`,
+    title: `${formatRoute({ guest, target: node.name })}: keep the instance that runs there`,
+    usually: "usually 20 s",
+    async do(here) {
+      await putRouter(cluster, { ...router, isReturning: true });
+      await node.change({ what: `restart ${COMPARE_UNIT}`, undo: "nothing" }, (writer) =>
+        runOrThrow(writer, ["systemctl", "restart", COMPARE_UNIT], commandFailed(node)),
+      );
+      const hasEnded = async () => !(await readRouters(here)).some((one) => isSameRouter(one, router));
+      if ((await waitFor(300_000, 1_000, hasEnded)) && (await readOwner(here, guest.id)) === node.name)
+        return `running on ${node.name}`;
+      throw notReturned(guest, node, `${COMPARE_UNIT} has not finished, or the router has stopped there`);
+    },
+  };
+}
+
+function notReturned({ title }: GuestSetup, { name }: PveNode, likely: string): UserError {
+  return new UserError("E_GUEST_FAILED", `${title} has not returned to ${name}`, {
+    likely,
+    fix: `do not reboot ${name}. See journalctl -u ${COMPARE_UNIT} there, then run the same command again`,
+  });
+}

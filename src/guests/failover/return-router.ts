@@ -1,0 +1,175 @@
+/**
+ * Gives a router back to the node on which it was found running. That node has just lost the router's configuration, and
+ * would not come back from a reboot without it, so its own tailmox-compare.service does this at once.
+ *
+ * 1. The router's record gets `isReturning`, which keeps its failover records open.
+ * 2. As after a split, a failover record is opened for the other instance, and the jobs are paused.
+ * 3. The configuration returns as it was. The running router is not touched.
+ * 4. The router's record ends. The failover service stops the other instance and saves its data.
+ *
+ * Every step can be repeated.
+ */
+
+import { reasonOf } from "../../errors.ts";
+import { backupPath } from "../../host/host.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { readPveFile } from "../../pve/files/pve-files.ts";
+import { movePveFile, updatePveFile } from "../../pve/files/write.ts";
+import { configPath, type GuestSetup, readSetup, setupOf } from "../../pve/guests/guest.ts";
+import { isSameGuest } from "../../pve/guests/identity.ts";
+import { readGuestProcesses } from "../../pve/guests/processes.ts";
+import { hasConflict } from "../../pve/merge/conflicts.ts";
+import { withoutTaskLock } from "../../pve/merge/guest-config.ts";
+import { syncDisk } from "../../pve/publish-address.ts";
+import { recordDecisions } from "../../pve/split/decisions.ts";
+import { recordStaleInstance } from "../../pve/split/stale-instance.ts";
+import { isRecordOf, readAdjustments } from "../../pve/state/adjustments.ts";
+import { type Failover, isOpen, willBeStarted } from "../../pve/state/failovers.ts";
+import type { HeldGuest } from "../../pve/state/holds.ts";
+import type { RouterRecord } from "../../pve/state/routers.ts";
+import { endFailback } from "../migrate/failback.ts";
+import { settleCards } from "../network/rewire.ts";
+import { takeFromHa } from "./frozen.ts";
+import { readFailovers, UNDO, updateFailovers } from "./records.ts";
+import { readRestores } from "./restore.ts";
+import { isRouterOf, readRouters, updateRouter } from "./routers.ts";
+import { mayBeMigrating } from "./stale-lock.ts";
+import { endStarts } from "./start.ts";
+
+/** Returns this node's routers that need another pass. /etc/pve must be current. */
+export async function returnRouters(cluster: Cluster): Promise<HeldGuest[]> {
+  const held: HeldGuest[] = [];
+  for (const router of await readOwnRouters(cluster)) {
+    const about = { guest: router.guest, isOwn: false };
+    try {
+      const reason = await returnRouter(cluster, router);
+      if (reason) held.push({ ...about, state: "waiting", reason });
+    } catch (error) {
+      console.error(`guest ${router.guest}: ${reasonOf(error)}`);
+      held.push({ ...about, state: "failed", reason: reasonOf(error) });
+    }
+  }
+  return held;
+}
+
+export async function readOwnRouters({ here }: Cluster): Promise<RouterRecord[]> {
+  return (await readRouters(here)).filter(({ node }) => node === here.name);
+}
+
+/** Returns what it is waiting for, if anything. */
+async function returnRouter(cluster: Cluster, router: RouterRecord): Promise<string | undefined> {
+  const { here } = cluster;
+  const { guest: id, isReturning } = router;
+  const runs = (await readGuestProcesses(here)).some((one) => one.id === id);
+  const isBack = (await cluster.config()).homes.get(id) === here.name;
+  // The owner's consent ends with the failover, and until then a slow start may still produce a process.
+  const isFailedOver = (await readOpen(cluster, id)).some(({ lost }) => lost === here.name);
+  if (isFailedOver && !isReturning && (isBack || !runs)) return "its failover has not ended yet";
+  if (isBack && isReturning) await finish(cluster, router);
+  else if (!isBack && runs && (isFailedOver || isReturning)) {
+    const obstacle = await findObstacle(cluster, router);
+    if (obstacle) return obstacle.why;
+    await updateRouter(cluster, router, { isReturning: true });
+    await takeBack(cluster, router);
+    await finish(cluster, router);
+  }
+  await updateRouter(cluster, router);
+  return undefined;
+}
+
+async function readOpen({ here }: Cluster, guest: string): Promise<Failover[]> {
+  return (await readFailovers(here)).filter((one) => one.guest === guest && isOpen(one));
+}
+
+/** The guest as it runs on the router's node, and as the cluster has it, unless it has been deleted. */
+async function readInstances(cluster: Cluster, { guest: id, tool, node, config: text }: RouterRecord) {
+  const config = await cluster.config();
+  return {
+    own: setupOf({ id, tool, home: node, ha: undefined }, text, config.storages),
+    other: config.homes.has(id) ? await readSetup(config, id) : undefined,
+  };
+}
+
+/** Why a router that runs on its node cannot return to it now. */
+export async function findObstacle(cluster: Cluster, router: RouterRecord) {
+  const { guest: id, node } = router;
+  const { own, other } = await readInstances(cluster, router);
+  if (!other || other.home === node) return undefined;
+  const { home, tool } = other;
+  const wait = "wait for that to end, then run the same command again";
+  if (await hasConflict(cluster.here, id)) return { why: "two guests have this VMID", fix: "tailmox doctor" };
+  const isSame =
+    (tool === own.tool && isSameGuest(own, other)) ||
+    (await readAdjustments(cluster.here)).some((one) => one.node === node && isRecordOf(one, other));
+  if (await isBeingStarted(cluster, other))
+    return {
+      why: `its failover to ${home} has not finished`,
+      fix: `on ${home}: tailmox failover ${node} ${id}`,
+    };
+  if (!isSame)
+    return {
+      why: `another guest on ${home} has its VMID now`,
+      fix: `clone that guest to a free VMID, and then delete guest ${id} on ${home}`,
+    };
+  if (!(await cluster.isOnline(home))) return undefined;
+  if (await mayBeMigrating(cluster, await cluster.node(node), other))
+    return { why: "it is migrating", fix: wait };
+  const there = await cluster.node(home);
+  const runsThere = (await readGuestProcesses(there)).some((one) => one.id === id);
+  // On one LAN, either instance may be the one that has the uplink.
+  if (!runsThere || !(await isRouterOf(cluster, there, id))) return undefined;
+  return {
+    why: `it is also the router of ${home}, and tailmox cannot tell which instance has the uplink`,
+    fix: `while you are on their LAN, shut down the instance that you do not want. For the one on ${home}: ${tool} shutdown ${id}`,
+  };
+}
+
+/** A failover goes on changing the configuration until it has started the guest, or until its live restore has ended. */
+async function isBeingStarted(cluster: Cluster, { id, home }: GuestSetup): Promise<boolean> {
+  if (!(await cluster.isOnline(home))) return false;
+  for (const record of await readOpen(cluster, id))
+    if (willBeStarted(record) && !record.notStarted && (await cluster.isOnline(record.keeper))) return true;
+  return (await readRestores(cluster)).some((one) => one.guest === id && one.node === home && one.live);
+}
+
+async function takeBack(cluster: Cluster, router: RouterRecord): Promise<void> {
+  const { here } = cluster;
+  const { own, other } = await readInstances(cluster, router);
+  const open = await readOpen(cluster, own.id);
+  await endStarts(
+    cluster,
+    open.filter(({ mustStart }) => mustStart),
+  );
+  if (other) {
+    const sinceMs = open[0]?.takenMs;
+    await recordStaleInstance(cluster, {
+      winner: own,
+      loser: other,
+      sinceMs,
+      mustStart: false,
+      haState: other.ha,
+    });
+    await takeFromHa(cluster, [other]);
+  }
+  await recordDecisions(cluster, [router]);
+  const [to, text] = [configPath(own, here.name), withoutTaskLock(router.config, undefined)];
+  await here.change({ what: `keep ${own.title} on ${here.name}`, undo: UNDO }, async (writer) => {
+    if (!other) return void (await updatePveFile(writer, to, (present) => present ?? text));
+    const from = configPath(other, other.home);
+    const replaced = await readPveFile(writer, from);
+    if (replaced && replaced !== text) await writer.write(backupPath(`${own.id}.conf`), replaced, 0o600);
+    await movePveFile(writer, from, to, () => text);
+  });
+}
+
+async function finish(cluster: Cluster, router: RouterRecord): Promise<void> {
+  const { here } = cluster;
+  const { own } = await readInstances(cluster, router);
+  await here.change({ what: "sync", undo: "nothing" }, syncDisk);
+  await cluster.guests.hasArrived(own.id, here.name);
+  await settleCards(cluster, here, own);
+  await endFailback(cluster, { guest: own, target: here, failback: { changes: [], warnings: [] } });
+  const stalled = (await readOpen(cluster, own.id)).filter(({ trouble }) => trouble);
+  if (stalled.length > 0) await updateFailovers(cluster, stalled, { trouble: undefined });
+  console.log(`${own.title} is the router of ${here.name}, and has returned to it`);
+}
