@@ -10,7 +10,7 @@ if [ "${2-}" = spare ]; then
   # A start holds this lock from reading the configuration until the process exists, so the lock is tested first
   # (docs/facts/proxmox.md#guest-processes).
   state=''
-  for lock in "${TAILMOX_ROOT:-}/run/lock/qemu-server/lock-$1.conf" "${TAILMOX_ROOT:-}/run/lock/lxc/pve-config-$1.lock"; do
+  for lock in "/run/lock/qemu-server/lock-$1.conf" "/run/lock/lxc/pve-config-$1.lock"; do
     [ ! -e "$lock" ] || flock -n "$lock" true || state=starting
   done
   if pgrep -F "$vm" -f "$qemu" >/dev/null 2>&1 || container_runs "$1"; then state=running; fi

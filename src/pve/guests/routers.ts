@@ -15,7 +15,7 @@ export function isRouter({ needed }: Facts, guest: GuestSetup): boolean {
 }
 
 export function startsWithoutQuorum({ settings }: Facts, guest: GuestSetup): boolean {
-  return isCovered(settings.get(START_WITHOUT_QUORUM), guest);
+  return isCovered(settings.peek(START_WITHOUT_QUORUM), guest);
 }
 
 /**
