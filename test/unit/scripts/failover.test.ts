@@ -58,6 +58,21 @@ describe("stop-stray.sh", () => {
     expect([stdout, calls.at(-1)]).toEqual(["stopped\n", "lxc-stop --kill -n 100"]);
   });
 
+  test.each([
+    ["running", { pgrep: "echo 7" }, "qemu-server/lock-100.conf"],
+    ["running", { "lxc-info": "echo RUNNING" }, "other"],
+    ["starting", {}, "qemu-server/lock-100.conf"],
+    ["starting", {}, "lxc/pve-config-100.lock"],
+    ["", { flock: "" }, "lxc/pve-config-100.lock"],
+    ["", {}, "other"],
+  ])('with "spare", it only reports "%s" (%j, %s)', (state, programs, lock) => {
+    const { stdout, calls } = runScript("guests/failover/stop-stray.sh", ["100", "spare"], {
+      files: { [`run/lock/${lock}`]: "" },
+      programs: { flock: "exit 1", pgrep: "exit 1", "lxc-info": "exit 1", pkill: "", "lxc-stop": "", ...programs },
+    });
+    expect([stdout, calls.filter((call) => /^(?:pkill|lxc-stop)/.test(call))]).toEqual([`${state}\n`, []]);
+  });
+
   test("fails if the container keeps running", () => {
     expect(stop({ "lxc-info": "echo RUNNING", "lxc-stop": "exit 1" })).toMatchObject({
       status: 1,
