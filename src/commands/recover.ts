@@ -41,7 +41,7 @@ export const recoverCommand = defineCommand({
   help: `Run this on a remaining node. It works on any Proxmox VE cluster, including one
 that tailmox did not create.
 
-Lost quorum: /etc/pve is read-only and no guest can start. This command checks
+Lost quorum: /etc/pve is read-only and qm start fails. This command checks
 whether the missing nodes are still running, then lowers the expected votes
 until they return. First confirm that they are powered off.
 

@@ -28,7 +28,7 @@ function votesOf(voters: readonly Voter[]): number {
 
 export const FENCING_REASON =
   "One failed node or link is enough to lose quorum. About a minute later HA fences every node that runs HA " +
-  "resources, and all guests there stay off until quorum returns.";
+  "resources, and Proxmox starts no guest there until quorum returns.";
 
 const WITHOUT_HA = "take every guest out of HA (ha-manager remove vm:ID or ct:ID; the guest keeps running)";
 

@@ -45,7 +45,7 @@ export function majorityWarnings({ all, totalVotes }: Sites): string[] {
     .filter(({ votes }) => all.length > 1 && 2 * votes > totalVotes)
     .map(
       ({ name, votes }) =>
-        `The site "${name}" holds ${votes} of ${totalVotes} votes. If it fails, the other nodes lose quorum: their guests keep running unless HA is in use, but none can start. See tailmox help sites`,
+        `The site "${name}" holds ${votes} of ${totalVotes} votes. If it fails, the other nodes lose quorum: their guests keep running unless HA is in use, but Proxmox starts none. See tailmox help sites`,
     );
 }
 
