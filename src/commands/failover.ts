@@ -113,7 +113,8 @@ The guests start without the changes made since their last sync. When NODE
 returns, tailmox saves those unreplicated changes before replication can
 overwrite them. To fail back, use tailmox failback.
 
-A guest without a replica is restored from its newest backup.
+A guest without a replica is restored from its newest backup. A router that
+starts without quorum is left out unless you name it.
 
 A guest starts without what the new node lacks, such as a USB device. The plan
 names each such change, and the failback restores the original settings.

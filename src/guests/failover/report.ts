@@ -1,3 +1,4 @@
+import { ROUTER_RUNS } from "../../pve/state/routers.ts";
 import { dirname } from "node:path/posix";
 import { size, wrap } from "../../format.ts";
 import type { Cluster } from "../../pve/cluster.ts";
@@ -139,6 +140,7 @@ function startWarnings({ guest, mustStart, notStarted }: Failover): string[] {
 }
 
 function stateOf(one: Failover): string {
+  if (one.trouble === ROUTER_RUNS) return `still runs on ${one.lost}, as its router; see tailmox doctor`;
   if (one.trouble) return `stalled: ${one.trouble}`;
   if (isOpen(one))
     return one.stage === "away"

@@ -3,6 +3,7 @@
  * instance is therefore stopped only through `stopUnlessRouter`. return-router.ts says what becomes of one that is spared.
  */
 
+import { listRunning } from "../../pve/membership.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { parseGateways, parseNeighbours } from "../../host/network.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
@@ -29,6 +30,11 @@ export async function stopUnlessRouter(cluster: Cluster, node: Host, guest: stri
   if (state !== "running") return state;
   if (await isRouterOf(cluster, node, guest)) return "spared";
   return (await stopStray(node, guest)) ? "stopped" : "off";
+}
+
+/** For when nothing may be stopped. The volumes of a running router must not be turned into replicas then either. */
+export async function spareIfRouter(cluster: Cluster, node: Host, guest: string): Promise<StopOutcome> {
+  return (await listRunning(node)).includes(guest) && (await isRouterOf(cluster, node, guest)) ? "spared" : "off";
 }
 
 /** Any one sign is enough, so a damaged file is passed over instead of leaving all guests running twice. */

@@ -35,7 +35,7 @@ import {
 import { openRecords, reconcile } from "./reconcile.ts";
 import { hasCurrentFiles, nodesWithVolumes, readFailovers, updateFailovers } from "./records.ts";
 import { startRound } from "./round.ts";
-import { readRouters, type StopOutcome, stopUnlessRouter, updateRouter } from "./routers.ts";
+import { readRouters, type StopOutcome, spareIfRouter, stopUnlessRouter, updateRouter } from "./routers.ts";
 import { isAllSaved, lastSignOfLife, listSaved, saveMore, turnIntoReplicas } from "./save.ts";
 import { mayBeMigrating } from "./stale-lock.ts";
 import { keepWayBack } from "./way-back.ts";
@@ -112,13 +112,11 @@ async function watchNode(cluster: Cluster, name: string): Promise<void> {
 async function advanceAll(cluster: Cluster, lost: string, failovers: readonly Failover[]): Promise<void> {
   const secured = new Set<Failover>();
   const secure: Step = async (batch, failed, failover) => {
-    // Until the failed node knows that the guest has moved, it may start the guest again after the stop.
-    const mayStartAgain = failover.stage === "saving" && (await stillOwns(cluster, failed, failover.guest));
     const outcome = await stopAndPin(cluster, failed, failover);
     if (outcome === "stopped") batch.update(failover, { ranTwice: true, endedMs: clock.now() });
     if (outcome === "spared" && failover.trouble !== ROUTER_RUNS)
       batch.update(failover, { trouble: ROUTER_RUNS });
-    if (outcome === "off" && !mayStartAgain) secured.add(failover);
+    if (outcome === "off") secured.add(failover);
   };
   const step: Step = async (batch, failed, failover) => {
     await advance(cluster, batch, failed, failover);
@@ -162,17 +160,13 @@ async function stepAll(
   await batch.commit().catch((error: unknown) => console.error(reasonOf(error)));
 }
 
-async function stillOwns({ here }: Cluster, node: Reader, guest: string): Promise<boolean> {
-  return (await readOwner(node, guest)) === node.name && (await readOwner(here, guest)) !== node.name;
-}
-
 async function stopAndPin(cluster: Cluster, failed: PveNode, failover: Failover): Promise<StopOutcome> {
   const config = await cluster.config();
   const guest = config.homes.has(failover.guest) ? await readSetup(config, failover.guest) : undefined;
   if (guest?.home === failed.name || failover.stage === "saved") return "off";
   const mayStop =
     !(await mayBeMigrating(cluster, failed, guest)) && !(await claimsGuest(cluster, failed, failover.guest));
-  const outcome = mayStop ? await stopUnlessRouter(cluster, failed, failover.guest) : "off";
+  const outcome = await (mayStop ? stopUnlessRouter : spareIfRouter)(cluster, failed, failover.guest);
   if (outcome === "spared") {
     await pinOnce(failed, failover).catch(unlessOutOfSpace);
     return outcome;
@@ -211,6 +205,7 @@ async function advance(cluster: Cluster, batch: Batch, failed: PveNode, failover
   if (owner === failed.name) return closeIfGuestStays(cluster, batch, failed, failover);
   if (stage === "away")
     return update({ stage: "saving", endedMs: failover.endedMs ?? (await lastSignOfLife(failed, failover)) });
+  // Until the failed node knows that the guest has moved, it may start the guest again.
   if (!(await cluster.isOnline(failed.name)) || (await readOwner(failed, guest)) !== owner) return;
   // If the guest has been deleted in the meantime, its volumes are set aside where they are.
   const home = owner === undefined ? undefined : await cluster.node(owner);

@@ -10,6 +10,7 @@ import {
   shortName,
   spaceAdvice,
 } from "../../pve/state/failovers.ts";
+import { ROUTER_RUNS } from "../../pve/state/routers.ts";
 import type { Check, Finding } from "../finding.ts";
 import { instanceOf } from "./instances.ts";
 
@@ -79,7 +80,17 @@ function aboutStoppedData(failover: Failover, command: string): Pick<Finding, "w
 }
 
 function openFailovers({ members }: InspectedCluster): Finding[] {
-  const byHost = Map.groupBy(failoversOf(members).filter(isOpen), ({ lost }) => lost);
+  // The finding "guest-stray" says what to do about a router that is left running.
+  const isSpared = ({ trouble, lost, guest }: Failover) =>
+    trouble === ROUTER_RUNS &&
+    members.some(
+      ({ name, guestProcesses }) =>
+        name === lost && guestProcesses?.some(({ id, owner }) => id === guest && owner !== lost),
+    );
+  const byHost = Map.groupBy(
+    failoversOf(members).filter((one) => isOpen(one) && !isSpared(one)),
+    ({ lost }) => lost,
+  );
   return [...byHost].map(([lost, open]) => {
     const about = {
       members: [],

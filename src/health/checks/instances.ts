@@ -7,8 +7,9 @@ import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
 import { type Failover, isOpen, willBeStarted } from "../../pve/state/failovers.ts";
 import { migrationState } from "../../pve/state/migration.ts";
 import type { Check, Finding } from "../finding.ts";
+import { neededGuestsAway, strayRouterAdvice } from "./needed-away.ts";
 
-export const instanceChecks: readonly Check[] = [strays, unstarted, unfinishedMigrations];
+export const instanceChecks: readonly Check[] = [strays, neededGuestsAway, unstarted, unfinishedMigrations];
 
 type Nodes = readonly InspectedNode[];
 
@@ -38,7 +39,12 @@ function strays({ members }: InspectedCluster): Finding[] {
       if (process.isMigrating && !hasStaleLock(members, process, owner)) return [];
       // A second guest with one VMID is no stale instance, and has a finding of its own.
       if (duplicates.some((one) => one.id === process.id && one.node === name)) return [];
-      return [strayFinding(members, name, process, owner)];
+      return [
+        {
+          ...strayFinding(members, name, process, owner),
+          ...strayRouterAdvice(members, name, process, owner),
+        },
+      ];
     }),
   );
 }

@@ -68,7 +68,14 @@ describe("stop-stray.sh", () => {
   ])('with "spare", it only reports "%s" (%j, %s)', (state, programs, lock) => {
     const { stdout, calls } = runScript("guests/failover/stop-stray.sh", ["100", "spare"], {
       files: { [`run/lock/${lock}`]: "" },
-      programs: { flock: "exit 1", pgrep: "exit 1", "lxc-info": "exit 1", pkill: "", "lxc-stop": "", ...programs },
+      programs: {
+        flock: "exit 1",
+        pgrep: "exit 1",
+        "lxc-info": "exit 1",
+        pkill: "",
+        "lxc-stop": "",
+        ...programs,
+      },
     });
     expect([stdout, calls.filter((call) => /^(?:pkill|lxc-stop)/.test(call))]).toEqual([`${state}\n`, []]);
   });

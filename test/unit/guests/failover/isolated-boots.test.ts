@@ -42,7 +42,9 @@ test.each([...KINDS])("%s that was restored runs once, and its disk outside ZFS 
     const [home] = await runTwice(sim);
     await meet(sim, 20_000);
     expect([sim.runningOn("100"), sim.whereIs(home).length]).toEqual([["pve2"], 1]);
-    expect(records(sim)).toMatchObject([{ stage: "kept", ranTwice: true, disks: [expect.stringContaining("local-lvm:")] }]);
+    expect(records(sim)).toMatchObject([
+      { stage: "kept", ranTwice: true, disks: [expect.stringContaining("local-lvm:")] },
+    ]);
   }),
 );
 
@@ -51,7 +53,9 @@ it("a guest that was started by hand is stopped and saved", async (sim) => {
   await sim.run("pve2", failover());
   expect(said(sim)).not.toContain("without quorum");
   await bootIsolated(sim, "pve1", 10_000);
-  await sim.run("pve1", (cluster, ui) => powerGuests(cluster, { action: "start", guests: ["100"], yes: true, dryRun: false }, ui));
+  await sim.run("pve1", (cluster, ui) =>
+    powerGuests(cluster, { action: "start", guests: ["100"], yes: true, dryRun: false }, ui),
+  );
   const [home] = sim.write("100");
   await meet(sim);
   await expectFailoverStands(sim, [home]);
@@ -64,7 +68,9 @@ test.each(["failed over", "moved by hand"])("a guest that was %s is stopped afte
     await bootIsolated(sim, "pve1", 10_000);
     if (how === "failed over") await sim.run("pve2", failover());
     else moveByHand(sim);
-    sim.interceptors.push((line) => line === "pve1: stop-stray.sh 100 spare" ? { exitCode: 0, stdout: "starting\n" } : undefined);
+    sim.interceptors.push((line) =>
+      line === "pve1: stop-stray.sh 100 spare" ? { exitCode: 0, stdout: "starting\n" } : undefined,
+    );
     await meet(sim, 20_000);
     sim.interceptors.pop();
     sim.node("pve1").running.set("100", disks);
@@ -92,6 +98,8 @@ test.each(["deleted", "moved"])("a guest outside ZFS that was %s by hand is repo
     if (how === "moved") moveConfig(sim.node("pve2"), "100", "pve2");
     else sim.node("pve2").write(CONFIG, undefined);
     await meet(sim, 10_000);
-    expect(await findings(sim, "guest-stray")).toMatchObject([{ fix: expect.stringContaining("on pve1: pkill -F /run/qemu-server/100.pid") }]);
+    expect(await findings(sim, "guest-stray")).toMatchObject([
+      { fix: expect.stringContaining("on pve1: pkill -F /run/qemu-server/100.pid") },
+    ]);
   }),
 );

@@ -1,3 +1,4 @@
+import { withGuestLock } from "../../../sim/programs/replication.ts";
 import { expect, test } from "bun:test";
 import { comparePass } from "../../../../src/guests/failover/holds.ts";
 import { ADJUSTMENTS_FILE } from "../../../../src/pve/state/adjustments.ts";
@@ -10,7 +11,7 @@ import { startUnit, stopUnit } from "../../../sim/programs/systemd.ts";
 import { killAtSomeChanges, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { failback } from "../failback/simulated.ts";
 import { backedUp, rehearse, said } from "./backed-up.ts";
-import { disabledJobs, failing, failover, records } from "./on-simulator.ts";
+import { disabledJobs, expectOrder, killBefore, failing, failover, records } from "./on-simulator.ts";
 import { failHome, SITES } from "./two-sites.ts";
 import { CONFIG, expectReturned, LAYOUT, meet, recordNeed, runTwice, withRouter } from "./with-router.ts";
 
@@ -75,17 +76,21 @@ it("a router returns while its new node is offline", async (sim) => {
   await expectReturned(sim, config, writes);
 });
 
-it("a router keeps what its own site has changed with a quorum of its own", async (sim) => {
-  const config = `cores: 2\n${await withRouter(sim, { replicas: ["pve3"] })}`;
-  await sim.partition("pve1", "pve2");
-  await sim.run("pve3", failHome({ guests: ["100"] }));
-  sim.node("pve1").write(CONFIG, config);
-  const [, away] = sim.write("100");
-  await sim.wait(10_000);
-  await meet(sim, 60_000);
-  expect([sim.runningOn("100"), sim.node("pve1").read(CONFIG)]).toEqual([["pve1"], config]);
-  expect(sim.whereIs(away).join()).toContain(":kept-");
-}, SITES);
+it(
+  "a router keeps what its own site has changed with a quorum of its own",
+  async (sim) => {
+    const config = `cores: 2\n${await withRouter(sim, { replicas: ["pve3"] })}`;
+    await sim.partition("pve1", "pve2");
+    await sim.run("pve3", failHome({ guests: ["100"] }));
+    sim.node("pve1").write(CONFIG, config);
+    const [, away] = sim.write("100");
+    await sim.wait(10_000);
+    await meet(sim, 60_000);
+    expect([sim.runningOn("100"), sim.node("pve1").read(CONFIG)]).toEqual([["pve1"], config]);
+    expect(sim.whereIs(away).join()).toContain(":kept-");
+  },
+  SITES,
+);
 
 it("a router that was restored from a backup returns to its own disks", async (sim) => {
   await backedUp(sim);
@@ -105,7 +110,9 @@ it("a router whose VMID was given away keeps running, and returns once that is f
   sim.node("pve2").running.delete("100");
   sim.node("pve2").write(AWAY, "name: other\n");
   await meet(sim, 20_000);
-  expect((await sim.run("pve2", FAIL_BACK)).left).toMatchObject([{ why: expect.stringContaining("its VMID") }]);
+  expect((await sim.run("pve2", FAIL_BACK)).left).toMatchObject([
+    { why: expect.stringContaining("its VMID") },
+  ]);
   sim.node("pve2").write(AWAY, undefined);
   await sim.wait(20_000);
   expect([sim.runningOn("100"), sim.node("pve1").read(CONFIG)]).toEqual([["pve1"], config]);
@@ -116,12 +123,48 @@ it("if both nodes use it as their router, the owner chooses the instance", async
   const writes = await runTwice(sim);
   recordNeed(sim, true, "pve1", "pve2");
   await meet(sim, 20_000);
-  expect((await sim.run("pve2", FAIL_BACK)).left).toMatchObject([{ fix: expect.stringContaining("qm shutdown 100") }]);
+  expect((await sim.run("pve2", FAIL_BACK)).left).toMatchObject([
+    { fix: expect.stringContaining("qm shutdown 100") },
+  ]);
   expect(sim.runningOn("100")).toEqual(["pve1", "pve2"]);
   sim.node("pve2").running.delete("100");
   await sim.wait(90_000);
   await expectReturned(sim, config, writes);
 });
+
+it("a router and its volumes are left alone while its other instance migrates", async (sim) => {
+  const config = await withRouter(sim);
+  const writes = await runTwice(sim);
+  const node = sim.node("pve2");
+  node.write(AWAY, `lock: migrate\n${node.read(AWAY)}`);
+  await withGuestLock(node, "100", () => meet(sim, 30_000));
+  expect([node.read(CONFIG), sim.whereIs(writes[0])]).toEqual([undefined, ["pve1:vm-100-disk-0"]]);
+  await sim.wait(60_000);
+  await expectReturned(sim, config, writes);
+});
+
+it("a router returns after a failover that was killed before the start", async (sim) => {
+  const config = await withRouter(sim);
+  await sim.partition("pve1");
+  await killBefore(sim, /qm start/, { guests: ["100"] });
+  await meet(sim);
+  expectOrder(sim, /^pve2: qm start 100/, /has returned to it/);
+  expect([sim.runningOn("100"), sim.node("pve1").read(CONFIG), disabledJobs(sim)]).toEqual([["pve1"], config, []]);
+});
+
+it("a restore onto the router's own node does not stop it", async (sim) => {
+  await backedUp(sim);
+  await sim.partition("pve1");
+  await sim.run("pve2", failover());
+  recordNeed(sim, true, "pve1");
+  await meet(sim, 10_000);
+  await sim.crash("pve2");
+  const { left } = await sim.run("pve1", failover({ node: "pve2" }));
+  expect(left).toMatchObject([{ why: expect.stringContaining("tailmox failback pve1 100") }]);
+  await sim.run("pve1", FAIL_BACK);
+  expect([sim.runningOn("100"), sim.logged(/stop-stray.sh 100$/)]).toEqual([["pve1"], []]);
+  expect(sim.node("pve1").read(CONFIG)).toContain("local-lvm:vm-100-disk-0");
+}, { nodes: 2, qdevice: true });
 
 it("the failover stands if the node comes back without its router", async (sim) => {
   await sim.addGuest("100", PASSED_THROUGH);

@@ -12,7 +12,12 @@ export const LAYOUT: Layout = { namedSites: { home: ["pve1"], parents: ["pve2"],
 export const CONFIG = "/etc/pve/nodes/pve1/qemu-server/100.conf";
 
 export function recordNeed(sim: Simulator, isRouter: boolean, ...nodes: string[]): void {
-  const neededGuests = nodes.map((node) => ({ guest: "100", node, isRouter, reason: "guest 100 serves it" }));
+  const neededGuests = nodes.map((node) => ({
+    guest: "100",
+    node,
+    isRouter,
+    reason: "the server 192.168.1.53 is guest 100",
+  }));
   sim.node("pve2").write(NEEDED_STATE.path, formatState(NEEDED_STATE, { neededGuests }));
 }
 
@@ -27,7 +32,7 @@ export async function withRouter(sim: Simulator, spec: GuestSpec = {}) {
 /** Fails guests over by name, and lets pve1 boot without contact. Returns a write of the router at each site. */
 export async function runTwice(sim: Simulator, guests = ["100"]): Promise<string[]> {
   await sim.crash("pve1");
-  await sim.run("pve2", failover({ guests }));
+  await sim.run("pve2", failover({ guests, bridgeMap: new Map([["vmbr0", "vmbr0"]]) }));
   await bootIsolated(sim, "pve1");
   expect(sim.runningOn("100")).toEqual(["pve1", "pve2"]);
   sim.log.length = 0;
@@ -49,7 +54,9 @@ export async function expectReturned(sim: Simulator, config: string | undefined,
   await sim.runJob("100-0");
   expect(sim.whereIs(home)).toEqual(["pve1:vm-100-disk-0", "pve2:vm-100-disk-0"]);
   expect(sim.whereIs(away)).toEqual([expect.stringContaining(":kept-100-")]);
-  expect(records(sim).filter(({ guest }) => guest === "100")).toMatchObject([{ lost: "pve2", stage: "kept" }]);
+  expect(records(sim).filter(({ guest }) => guest === "100")).toMatchObject([
+    { lost: "pve2", stage: "kept" },
+  ]);
 }
 
 export async function inspect(sim: Simulator) {
