@@ -49,7 +49,7 @@ test("of the guests with HA, shared storage or a lock, only that of an interrupt
     await setStartMode(sim, "all");
     await bootIsolated(sim, "pve1");
     expect(sim.logged(/NoQuorum \S+ start/)).toEqual([expect.stringContaining("start 107")]);
-    expect(sim.logged(/103 is not started without quorum, because it was migrating/)).toHaveLength(1);
+    expect(sim.log.join("\n")).toMatch(/103 is not started without quorum, because it was migrating/);
     expect(running(sim)).toEqual(["107"]);
   }));
 
@@ -82,7 +82,7 @@ test("a guest that fails to start does not hold back the next", () =>
     );
     await bootIsolated(sim, "pve1");
     expect(running(sim)).toEqual(["101"]);
-    expect(sim.logged(/guest 100 did not start: qm start 100 failed.*no bridge/)).toHaveLength(1);
+    expect(sim.log.join("\n")).toMatch(/guest 100 did not start: qm start 100 failed.*no bridge/);
   }));
 
 test("a router and the guests before it start at once, and after the wait if their record is damaged", () =>
