@@ -4,6 +4,7 @@ import { setting } from "../../files/section-file.ts";
 import { propertiesOf } from "../config.ts";
 import type { Check } from "./context.ts";
 import { usesKvm } from "./cpu.ts";
+import { hasFlag, linuxFlag } from "./cpu-flags.ts";
 
 const V2 = "pni ssse3 sse4_1 sse4_2 popcnt";
 const V3 = `${V2} aes avx avx2 bmi1 bmi2 f16c fma abm movbe xsave`;
@@ -58,16 +59,11 @@ const MODELS: readonly (readonly [name: RegExp, flags: string, vendor?: string])
   [/^EPYC(?:-IBPB|-v\d)?$/, EPYC, AMD],
 ];
 
-/** The features that QEMU and Linux spell differently, beyond "-" and "." for "_". */
-const LINUX_NAMES: Readonly<Record<string, string>> = {
-  sse3: "pni",
-  spec_ctrl: "ibrs",
-  amd_ssbd: "ssbd",
-  virt_ssbd: "ssbd",
-};
-
-/** KVM provides these on any CPU, or /proc/cpuinfo does not show them. */
-const UNCHECKED = /^(?:hv_|kvm_|amd_no_ssb|nested_virt|x2apic|tsc_deadline|hypervisor|invtsc)/;
+/** Proxmox still accepts these names, which QEMU has dropped (docs/facts/proxmox.md#cpu-names). */
+const RETIRED = new Map([
+  ["Icelake-Client", "Icelake-Server"],
+  ["Icelake-Client-noTSX", "Icelake-Server-noTSX"],
+]);
 
 export const checkCpuModel: Check = (context, key, value) => {
   const { node, cluster, guest } = context;
@@ -88,7 +84,8 @@ export const checkCpuModel: Check = (context, key, value) => {
     context.remarks.add(`its CPU model ${type} is not defined, so Proxmox uses the default one`);
     return;
   }
-  const model = custom ? (setting(custom, "reported-model") ?? "kvm64") : type;
+  const named = custom ? (setting(custom, "reported-model") ?? "kvm64") : type;
+  const model = RETIRED.get(named) ?? named;
   // Proxmox does not enforce "host", and software emulation needs nothing of the CPU.
   if (model === "host" || !usesKvm(context) || hardware.arch !== "x86_64") return;
   const isQemuModel = !LEVELS.has(model) && model !== "max";
@@ -100,18 +97,20 @@ export const checkCpuModel: Check = (context, key, value) => {
   for (const [, sign, name = ""] of `${custom ? setting(custom, "flags") : ""};${cpu.get("flags")}`.matchAll(
     /([+-])([\w.-]+)/g,
   )) {
-    const flag = name.replace(/[.-]/g, "_");
-    if (sign === "-") needed.delete(LINUX_NAMES[flag] ?? flag);
-    else if (!UNCHECKED.test(flag)) needed.add(LINUX_NAMES[flag] ?? flag);
-    if (sign === "+" && /^(?:amd|virt)_ssbd$/.test(flag) && hardware.vendor !== AMD)
+    const flag = linuxFlag(name, [...needed, ...hardware.flags]);
+    if (sign === "-") needed.delete(flag);
+    else needed.add(flag);
+    if (sign === "+" && /^(?:amd|virt)[_-]ssbd$/.test(name) && hardware.vendor !== AMD)
       return refuse(`its CPU flag ${name} needs an AMD CPU, which ${node.name} does not have`);
   }
-  const missing = [...needed].filter((flag) => !hardware.flags.has(flag));
+  const missing = [...needed].filter((flag) => hasFlag(hardware, flag) === false);
   if (missing.length > 0)
     return refuse(
       `the CPU of ${node.name} lacks ${missing.slice(0, 3).join(", ")}, which its CPU type ${type} needs`,
     );
-  if (model !== "max" && (flags === undefined || (vendor !== undefined && vendor !== hardware.vendor)))
+  const isUnfamiliar =
+    model !== "max" && (flags === undefined || (vendor !== undefined && vendor !== hardware.vendor));
+  if (isUnfamiliar || [...needed].some((flag) => hasFlag(hardware, flag) === undefined))
     context.unknowns.add(
       `only a start shows whether ${node.name} can run its CPU type ${type}: tailmox failover ${guest.home} ${guest.id} --test`,
     );
@@ -121,7 +120,11 @@ export const checkCpuModel: Check = (context, key, value) => {
 function impliedFlags(model: string): string[] {
   const hasTsx =
     /^(?:Haswell|Broadwell|Skylake-\w+|Cascadelake-Server|Icelake-Server)(?:-IBRS|-v1)?$|^Cooperlake|^Sapphire/;
-  return [...(hasTsx.test(model) ? ["hle", "rtm"] : []), ...(/-IB(?:RS|PB)$/.test(model) ? ["ibpb"] : [])];
+  const isVersionWithTsx = /^(?:(?:Haswell|Broadwell)-v3|(?:Skylake|Cascadelake)-\w+-v2|Icelake-Server-v7)$/;
+  return [
+    ...(hasTsx.test(model) || isVersionWithTsx.test(model) ? ["hle", "rtm"] : []),
+    ...(/-IB(?:RS|PB)$/.test(model) ? ["ibpb"] : []),
+  ];
 }
 
 function listed(flags: string): string[] {
