@@ -57,6 +57,12 @@ export function problemsOf(error: UserError): UserError[] {
   return others.length === 0 ? [error] : [new UserError(code, message, { likely, fix, cause }), ...others];
 }
 
+/** The messages and the fixes of all the problems of an error, for a report that has one line for each. */
+export function summaryOf(error: UserError): { readonly message: string; readonly fix: string } {
+  const all = (field: "message" | "fix") => [...new Set(problemsOf(error).map((one) => one[field]))];
+  return { message: all("message").join("; "), fix: all("fix").join(". Also, ") };
+}
+
 /** The fields of an error in `--json`. Scripts for the first release read `mend`. */
 export function detailsOf({ code, message, likely, fix, exitCode }: UserError) {
   return { code, what: message, likely, fix, mend: fix, exitCode };

@@ -1,4 +1,4 @@
-import { UserError } from "../errors.ts";
+import { combined, UserError } from "../errors.ts";
 import type { Finding } from "../health/index.ts";
 import { diagnose } from "../health/index.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
@@ -46,18 +46,21 @@ export async function untilHealthy(
   besides?: string,
 ): Promise<InspectedCluster> {
   let worst: Finding | undefined;
+  let others: Finding[] = [];
   const healthy = await poll(waitMs, 3_000, async () => {
     if (worst) assertNotStopped();
     const facts = await inspectNodes(cluster);
-    [worst] = blockingFindings(facts, besides);
+    [worst, ...others] = blockingFindings(facts, besides);
     if (worst) onProgress(`waiting: ${worst.what}`);
     return worst ? undefined : facts;
   });
   if (healthy) return healthy;
-  throw new UserError("E_UPGRADE_REFUSED", `the cluster is not healthy enough to upgrade: ${worst?.what}`, {
-    likely: worst?.why ?? "",
-    fix: `${worst?.fix}. Then run tailmox upgrade again`,
-  });
+  const refusal = (finding: Finding | undefined) =>
+    new UserError("E_UPGRADE_REFUSED", `the cluster is not healthy enough to upgrade: ${finding?.what}`, {
+      likely: finding?.why ?? "",
+      fix: `${finding?.fix}. Then run tailmox upgrade again`,
+    });
+  throw combined(refusal(worst), ...others.map(refusal));
 }
 
 /** Asks all nodes what `tailmox doctor` asks. Throws E_NO_CLUSTER. */

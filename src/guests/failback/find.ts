@@ -1,6 +1,6 @@
 /** Finds the guests that a failback is about, and waits until their nodes are ready for them. It changes nothing. */
 
-import { UserError } from "../../errors.ts";
+import { summaryOf, UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
 import { assertNotStopped } from "../../host/interrupt.ts";
 import { pollUntil } from "../../host/run.ts";
@@ -140,5 +140,6 @@ async function findUnready(cluster: Cluster, returning: readonly Returning[]) {
 /** Turns a refusal into the reason why one guest stays. Any other error is thrown again. */
 export function stayingFor({ id }: GuestSetup, error: unknown): Staying {
   if (!(error instanceof UserError)) throw error;
-  return { guest: id, why: error.code === "E_MOVE" ? error.likely : error.message, fix: error.fix };
+  const { message, fix } = summaryOf(error);
+  return { guest: id, why: error.code === "E_MOVE" ? error.likely : message, fix };
 }

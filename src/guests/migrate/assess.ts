@@ -4,7 +4,7 @@ import type { Obstacle } from "../../pve/guests/assessment.ts";
 import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { isCurrent, leftOutOn, withChangedSettings } from "../../pve/guests/left-out.ts";
-import { readNodeFacts } from "../../pve/guests/node-facts.ts";
+import { type NodeFacts, readNodeFacts } from "../../pve/guests/node-facts.ts";
 import { type CardReach, formatCards } from "../../pve/guests/reach.ts";
 import { bridgeOf, wiringOn } from "../../pve/guests/wiring.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
@@ -61,6 +61,7 @@ export async function readDestination(
     readNodeFacts(node, [...guests, ...restored]),
   ]);
   const { network } = clusterFacts;
+  const homes = new Map<string, NodeFacts>();
   return {
     node,
     network,
@@ -78,6 +79,8 @@ export async function readDestination(
       return exchange ? { changes: [], warnings: [], ...found, switchData: exchange } : found;
     },
     async check(guest, failback, { staysOff, overcommit }) {
+      const home = homes.get(guest.home) ?? (await readNodeFacts(await cluster.node(guest.home), []));
+      homes.set(guest.home, home);
       const { copied } = await planSnippets(cluster, config, [{ guest, target: node.name }]);
       const files = new Map(facts.files);
       for (const one of copied)
@@ -92,6 +95,7 @@ export async function readDestination(
         { ...facts, files },
         {
           purpose: "migration",
+          home,
           staysOff,
           overcommit: overcommit || staysOff,
           bridgeMap: new Map([...ownBridges, ...bridgeMap]),

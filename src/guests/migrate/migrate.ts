@@ -106,7 +106,7 @@ export async function planMigrations(
           `${guest.title} is not migrated yet: this run only starts its initial sync. When that is complete, run this command again.`,
       ),
       ...snippets.warnings,
-      ...now.flatMap(({ failback, remarks = [] }) => [...remarks, ...(failback?.warnings ?? [])]),
+      ...migrations.flatMap(({ failback, remarks = [] }) => [...remarks, ...(failback?.warnings ?? [])]),
       ...now
         .filter(isTakenFromHa)
         .map(

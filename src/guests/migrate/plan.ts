@@ -1,4 +1,4 @@
-import { UserError } from "../../errors.ts";
+import { obstacleOf, summaryOf, throwAll, UserError } from "../../errors.ts";
 import { longTime, size } from "../../format.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import type { Left } from "../../pve/guests/assess.ts";
@@ -22,7 +22,7 @@ import type { Failback } from "./failback.ts";
 import { formatFailback, needsRestart } from "./failback.ts";
 import { copyCommand, mustBeCopied, readMachine, whyNotLive } from "./live.ts";
 import { findWiring, hasPendingLan, needsRepair, type Wiring } from "./plan-cards.ts";
-import { assertHasOrigins, assertHasUnusedDisks, assertMayMigrate, refusal } from "./refusals.ts";
+import { assertHasOrigins, assertHasUnusedDisks, assertMayMigrate, refusal, refuseAll } from "./refusals.ts";
 
 export interface MigrationRequest extends Choices {
   readonly guests: readonly string[] | "all";
@@ -116,17 +116,18 @@ export async function findMigrations(
         unfinished && guest.home !== target.name && cause instanceof UserError
           ? mayBeOff(guest, cause)
           : cause;
-      if (!(error instanceof UserError)) throw error;
-      if (!request.isFailback && (guests !== "all" || error.code === "E_BANDWIDTH_UNKNOWN")) throw error;
-      left.push({ guest, error, why: error.code === "E_MOVE" ? error.likely : error.message });
+      if (!(error instanceof UserError) || error.code === "E_INTERRUPTED") throw error;
+      if (!request.isFailback && guests === "all" && error.code === "E_BANDWIDTH_UNKNOWN") throw error;
+      left.push({ guest, error, why: error.code === "E_MOVE" ? error.likely : summaryOf(error).message });
     }
   }
+  if (!request.isFailback && guests !== "all") throwAll(left.map(({ error }) => error));
   return { migrations, left };
 }
 
-function mayBeOff({ id, home }: GuestSetup, { code, message, likely, fix }: UserError): UserError {
+function mayBeOff({ id, home }: GuestSetup, { code, message, likely, fix, others }: UserError): UserError {
   const off = `An unfinished migration may have left the guest stopped. To start it where it is: tailmox migrate ${id} ${home}`;
-  return new UserError(code, message, { likely: `${likely}. ${off}`, fix });
+  return new UserError(code, message, { likely: `${likely}. ${off}`, fix, others });
 }
 
 /** For a guest that is back on its node without its original settings. Only a guest that was named is restarted for this. */
@@ -237,23 +238,25 @@ async function findMigration(
   const facts = [...(found?.replicated ?? []), ...(found?.planned.map((one) => one.facts) ?? [])].find(
     (one) => one.guest.id === guest.id,
   );
-  const unsent = guest.disks.find(
+  const unsent = guest.disks.filter(
     (disk) => !disk.isShared && !facts?.guest.volumes.some(({ dataset }) => dataset === disk.dataset),
   );
-  if (unsent)
-    throw refusal(
+  const errors = unsent.map(({ volid }) =>
+    refusal(
       guest,
-      `${unsent.volid} is not replicated`,
-      `enable replication for that disk; or transfer it in full, on ${guest.home}: ${guest.tool} migrate`,
-    );
+      `${volid} is not replicated`,
+      `enable replication for ${unsent.length > 1 ? "those disks" : "that disk"}; or copy the guest in full ${copyCommand(guest, target.name)}`,
+    ),
+  );
   if (found?.planned.length === 0 && facts?.job && !facts.job.isEnabled)
-    throw refusal(
-      guest,
-      `replication job ${facts.job.id} is disabled`,
-      `only if the guest has not run on ${target.name} since the last sync: pvesr enable ${facts.job.id}. The next run overwrites the disks there, including any unreplicated changes`,
+    errors.push(
+      refusal(
+        guest,
+        `replication job ${facts.job.id} is disabled`,
+        `only if the guest has not run on ${target.name} since the last sync: pvesr enable ${facts.job.id}. The next run overwrites the disks there, including any unreplicated changes`,
+      ),
     );
-
-  await assertHasOrigins(cluster, guest, target);
+  refuseAll(guest, [...errors, await obstacleOf(() => assertHasOrigins(cluster, guest, target))]);
   if (facts) destination.claimSpace(guest, facts);
 
   const rates = [limitMbit ?? [], expectedRate(source.name, target.name, uplinks) ?? []].flat();

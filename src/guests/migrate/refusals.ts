@@ -48,17 +48,21 @@ export async function assertHasUnusedDisks(
   guest: GuestSetup,
   source: PveNode,
 ): Promise<void> {
+  const errors: UserError[] = [];
   for (const { slot, volid } of volumesOf(guest).filter(({ role }) => role === "unused")) {
     const dataset = datasetOf(storageOf(config.storages, volid), volid);
     if (dataset === undefined) continue;
     const found = await source.zfs.datasets([dataset]);
     if (found.has(dirname(dataset)) && !found.has(dataset))
-      throw refusal(
-        guest,
-        `its unused disk ${volid} does not exist on ${source.name}, because it was never replicated there`,
-        `remove the entry on ${source.name}, which does not touch the disk on any other node: ${guest.tool} set ${guest.id} --delete ${slot}`,
+      errors.push(
+        refusal(
+          guest,
+          `its unused disk ${volid} does not exist on ${source.name}, because it was never replicated there`,
+          `remove the entry on ${source.name}, which does not touch the disk on any other node: ${guest.tool} set ${guest.id} --delete ${slot}`,
+        ),
       );
   }
+  refuseAll(guest, errors);
 }
 
 /**
@@ -74,20 +78,33 @@ export async function assertHasOrigins(cluster: Cluster, guest: GuestSetup, targ
   const otherPools = otherPoolsOf(await cluster.config(), []);
   const volumes = await readVolumes(target, { guest: guest.id, pools: [], otherPools });
   const guids = [...volumes.values()].flatMap(({ snapshots }) => snapshots.map(({ guid }) => guid));
-  const dependent = failovers.find(({ kept }) =>
+  const dependents = failovers.filter(({ kept }) =>
     kept.some(({ origin }) => origin && !guids.includes(origin)),
   );
-  if (!dependent) return;
-  throw refusal(
+  refuseAll(
     guest,
-    `its saved unreplicated changes depend on a snapshot that ${target.name} does not have`,
-    `copy what you need from the unreplicated changes, then delete them permanently: tailmox failover --unreplicated ${nameOf(dependent)} --delete`,
+    dependents.map((dependent) =>
+      refusal(
+        guest,
+        `its saved unreplicated changes depend on a snapshot that ${target.name} does not have`,
+        `copy what you need from the unreplicated changes, then delete them permanently: tailmox failover --unreplicated ${nameOf(dependent)} --delete`,
+      ),
+    ),
   );
 }
 
 async function readFailovers(cluster: Cluster, guest: string): Promise<Failover[]> {
   const records = await cluster.state(FAILOVERS_STATE).read();
   return records?.takeovers.filter((one) => one.guest === guest) ?? [];
+}
+
+/** Throws one E_MOVE with all the reasons. `throwAll` would keep only the first, because they have the same message. */
+export function refuseAll(guest: GuestSetup, found: readonly (UserError | undefined)[]): void {
+  const errors = found.filter((error) => error !== undefined);
+  const failure = errors.find(({ code }) => code !== "E_MOVE");
+  if (failure) throw failure;
+  const all = (field: "likely" | "fix") => [...new Set(errors.map((error) => error[field]))];
+  if (errors.length > 0) throw refusal(guest, all("likely").join("; "), all("fix").join(". Also, "));
 }
 
 export function refusal({ title }: GuestSetup, likely: string, fix: string): UserError {

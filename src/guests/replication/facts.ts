@@ -1,5 +1,5 @@
 import { dirname } from "node:path/posix";
-import { UserError } from "../../errors.ts";
+import { throwAll, UserError } from "../../errors.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import { type ClusterConfig, ownerOf, type PveNode } from "../../pve/nodes.ts";
@@ -54,14 +54,16 @@ export async function readReplica(
 /** Finds the disks that need an initial sync. Throws E_COPY_STORAGE if a disk or the target's storage is missing. */
 export function withDisks(facts: Omit<ReplicaFacts, "disks">): ReplicaFacts {
   const { guest, source, target, job, lastSync, onSource, onTarget } = facts;
+  const errors: UserError[] = [];
   const disks = guest.volumes.flatMap(({ storage, dataset }): Disk[] => {
     const [volume, replica] = [onSource.get(dataset), onTarget.get(dataset)];
-    if (!onTarget.has(dirname(dataset))) throw noStorage(target.name, storage, dirname(dataset));
-    if (!volume) throw noVolume(guest, source.name, dataset);
+    if (!onTarget.has(dirname(dataset))) errors.push(noStorage(target.name, storage, dirname(dataset)));
+    if (!volume) errors.push(noVolume(guest, source.name, dataset));
     const isSynced =
       job && lastSync > 0 && isOnBoth({ onSource, onTarget }, `${dataset}@${jobSnapshot(job.id, lastSync)}`);
-    return isSynced ? [] : [{ storage, dataset, volume, replica }];
+    return isSynced || !volume ? [] : [{ storage, dataset, volume, replica }];
   });
+  throwAll(errors);
   return { ...facts, disks };
 }
 

@@ -39,6 +39,10 @@ export async function planOutcome(
   const jobs = replicas.flatMap(({ guest, job }) =>
     job ? [] : parseSections(`local: ${guest.id}-0\n\ttarget ${target.name}\n`),
   );
+  // The nodes of a guest's other replicas have not been asked, and would be reported as unreachable.
+  const kept = facts.jobs.filter(
+    ({ id }) => !replicas.some(({ guest, job }) => id.startsWith(`${guest.id}-`) && id !== job?.id),
+  );
   const synced = { syncedMs: clock.now(), isLocked: false };
   const sent = replicas.flatMap(({ disks }) => disks.map(({ dataset }) => [dataset, synced] as const));
   const protections = homes.flatMap((home) => {
@@ -49,7 +53,7 @@ export async function planOutcome(
       datasets: present.datasets && new Map([...present.datasets, ...sent]),
     };
     const own = guests.filter((guest) => guest.home === home.name);
-    return assessProtection({ ...facts, jobs: [...facts.jobs, ...jobs] }, own, [home, future]);
+    return assessProtection({ ...facts, jobs: [...kept, ...jobs] }, own, [home, future]);
   });
   const added = guests
     .map((guest) => ({ ...guest, replicas: replicaNodes(facts, guest) }))

@@ -1,5 +1,5 @@
 import { basename, dirname } from "node:path/posix";
-import { UserError } from "../../errors.ts";
+import { obstacleOf, summaryOf, throwAll, UserError } from "../../errors.ts";
 import { longTime, size } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
@@ -97,14 +97,16 @@ export async function findSyncs(
     for (const template of missingTemplates(facts)) await add(template);
     planned.push(one);
   };
+  const errors: UserError[] = [];
   for (const guest of guests === "all" ? config.homes.keys() : guests) {
     if (guests === "all" && config.homes.get(guest) === target) continue;
-    await add(guest).catch((error: unknown) => {
-      if (guests !== "all" || !(error instanceof UserError) || error.code === "E_BANDWIDTH_UNKNOWN")
-        throw error;
-      skipped.push({ guest, why: error.message });
-    });
+    const error = await obstacleOf(() => add(guest));
+    if (!error) continue;
+    if (guests !== "all") errors.push(error);
+    else if (error.code === "E_BANDWIDTH_UNKNOWN") throw error;
+    else skipped.push({ guest, why: summaryOf(error).message });
   }
+  throwAll(errors);
   assertTargetCapacity(
     target,
     planned.map(({ facts }) => facts),
@@ -163,8 +165,10 @@ export async function planSync(
     leftBytes,
     mbit,
   };
-  assertOnlyReplicas(facts, sync);
-  await assertStaysEncrypted(facts);
+  throwAll([
+    await obstacleOf(() => assertOnlyReplicas(facts, sync)),
+    await obstacleOf(() => assertStaysEncrypted(facts)),
+  ]);
   assertCapacity(facts.source.name, facts.onSource, snapshotNeeds(facts.disks));
   return { facts, sync };
 }

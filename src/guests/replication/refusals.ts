@@ -1,5 +1,5 @@
 import { basename, dirname } from "node:path/posix";
-import { UserError } from "../../errors.ts";
+import { throwAll, UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
 import type { InitialSync } from "../../pve/state/initial-syncs.ts";
 import type { SpaceNeed } from "../../pve/zfs/capacity.ts";
@@ -17,12 +17,12 @@ export function assertOnlyReplicas(facts: ReplicaFacts, sync: InitialSync): void
       fix: "wait until pvesr list no longer shows the job, then run the same command again",
     });
   }
-  for (const { dataset, volume, replica } of disks) {
+  const errors = disks.map(({ dataset, volume, replica }) => {
     if (
       !replica ||
       (isUnchangedReplica(volume, replica, wasSent(facts, sync)) && volume.origin === replica.origin)
     )
-      continue;
+      return undefined;
     // Merely reading a container's files on the target changes their access times.
     const common = commonSnapshot(replica, volume);
     const orRollBack =
@@ -30,7 +30,7 @@ export function assertOnlyReplicas(facts: ReplicaFacts, sync: InitialSync): void
         ? `. If it was only mounted or read on ${target.name}, ` +
           `you can instead permanently discard the ${size(replica.written)} of changes there: zfs rollback ${dataset}@${common.name}`
         : "";
-    throw new UserError(
+    return new UserError(
       "E_COPY_IN_THE_WAY",
       `${dataset} on ${target.name} may contain data that ${guest.title} does not have`,
       {
@@ -42,7 +42,8 @@ export function assertOnlyReplicas(facts: ReplicaFacts, sync: InitialSync): void
           `zfs rename ${dataset} ${dirname(dataset)}/kept-${basename(dataset)}${orRollBack}`,
       },
     );
-  }
+  });
+  throwAll(errors);
 }
 
 /**
@@ -93,15 +94,21 @@ export function assertHasSystemDisk({
 
 /** The templates of a linked clone that the target lacks. Throws E_COPY_STORAGE for a clone of anything else. */
 export function missingTemplates(facts: ReplicaFacts): string[] {
-  return facts.disks.flatMap(({ dataset, volume: { origin } }) => {
+  const errors: UserError[] = [];
+  const templates = facts.disks.flatMap(({ dataset, volume: { origin } }) => {
     if (origin === undefined || isOnBoth(facts, origin)) return [];
     const template = /\/base(?:vol)?-(\d+)-[^/]+@__base__$/.exec(origin)?.[1];
     if (template !== undefined && template !== facts.guest.id) return [template];
-    throw new UserError("E_COPY_STORAGE", `${dataset} is a clone of ${origin}, which is not a template`, {
-      likely: "it was created manually with zfs clone",
-      fix: "make a full clone of the guest, and replicate that clone",
-    });
+    errors.push(
+      new UserError("E_COPY_STORAGE", `${dataset} is a clone of ${origin}, which is not a template`, {
+        likely: "it was created manually with zfs clone",
+        fix: "make a full clone of the guest, and replicate that clone",
+      }),
+    );
+    return [];
   });
+  throwAll(errors);
+  return templates;
 }
 
 /**
@@ -110,22 +117,28 @@ export function missingTemplates(facts: ReplicaFacts): string[] {
  */
 export async function assertStaysEncrypted({ source, target, disks, onTarget }: ReplicaFacts): Promise<void> {
   const encrypted = disks.filter(({ volume }) => volume.key !== undefined);
+  const errors: UserError[] = [];
   for (const { dataset } of encrypted) {
     const pool = dirname(dataset);
     if (onTarget.get(pool)?.key === "available") continue;
-    throw new UserError("E_COPY_STORAGE", `${dataset} is encrypted, but its replica would not be`, {
-      likely: `${pool} on ${target.name} is not encrypted, or its key is not loaded`,
-      fix: `on ${target.name}: zfs load-key ${pool}; or create that dataset again with encryption`,
-    });
+    errors.push(
+      new UserError("E_COPY_STORAGE", `${dataset} is encrypted, but its replica would not be`, {
+        likely: `${pool} on ${target.name} is not encrypted, or its key is not loaded`,
+        fix: `on ${target.name}: zfs load-key ${pool}; or create that dataset again with encryption`,
+      }),
+    );
   }
   for (const node of encrypted.length > 0 ? [source, target] : []) {
     const { stdout } = await node.run(["dpkg-query", "-W", "libpve-storage-perl"]);
     if (Bun.semver.satisfies(/\d+\.\d+\.\d+/.exec(stdout)?.[0] ?? "0.0.0", ">=9.1.3")) continue;
-    throw new UserError("E_COPY_STORAGE", `Proxmox on ${node.name} cannot replicate encrypted disks`, {
-      likely: "that requires libpve-storage-perl 9.1.3 or newer",
-      fix: `upgrade ${node.name} to Proxmox VE 9.2`,
-    });
+    errors.push(
+      new UserError("E_COPY_STORAGE", `Proxmox on ${node.name} cannot replicate encrypted disks`, {
+        likely: "that requires libpve-storage-perl 9.1.3 or newer",
+        fix: `upgrade ${node.name} to Proxmox VE 9.2`,
+      }),
+    );
   }
+  throwAll(errors);
 }
 
 /** What a new snapshot needs on the source. A volume without thin provisioning reserves its written data again. */

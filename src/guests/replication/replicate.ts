@@ -100,6 +100,7 @@ function describeOutcome({ guest, assessment }: GuestProtection): string[] {
   return [
     `${mark}If ${guest.home} fails, ${guest.title} ${verdict.replace(/^(?=NOT |unknown)/, "is ")}.`,
     ...fixesOf(assessment).map((fix) => `   Fix: ${fix}`),
+    ...assessment.remarks.map((remark) => `!! After a failover of ${guest.title}: ${remark}.`),
   ];
 }
 

@@ -1,4 +1,4 @@
-import { UserError } from "../../errors.ts";
+import { throwAll, UserError } from "../../errors.ts";
 import { isOn, type Section } from "../../pve/files/section-file.ts";
 import type { GuestVolume } from "../../pve/guests/config.ts";
 import { allVolumesOf, disksOf, isSet, snapshotNames, systemDiskOf } from "../../pve/guests/config.ts";
@@ -35,7 +35,7 @@ export interface Volume {
 
 /**
  * Selects volumes from all sections of the configuration, as Proxmox's job will
- * (docs/facts/proxmox.md#migration-and-replication). Throws E_COPY_STORAGE if that job could not run.
+ * (docs/facts/proxmox.md#migration-and-replication). Throws E_COPY_STORAGE for each disk that would stop that job.
  */
 export function replicatedGuest(
   setup: GuestSetup,
@@ -45,6 +45,8 @@ export function replicatedGuest(
   const { id, title } = setup;
   const volumes = new Map<string, Volume>();
   const reasons = new Map<string, string>();
+  const errors: UserError[] = [];
+  const stranded = new Map<Section, GuestVolume[]>();
   for (const volume of allVolumesOf(setup).filter(({ isCdrom }) => !isCdrom)) {
     const { volid, options } = volume;
     const storage = storageOf(storages, volid);
@@ -55,20 +57,26 @@ export function replicatedGuest(
     else if (storage && UNOWNED.test(volid))
       reasons.set(volid, `an image that belongs to no guest, so ${target} needs its own copy`);
     else if (storage && owner !== id) reasons.set(volid, `it belongs to guest ${owner}`);
-    else if (!storage || !dataset) throw notOnZfs(setup, volume);
-    else if (!isAvailableOn(storage, target)) throw unavailable(setup, volume, storages, storage, target);
+    else if (!storage || !dataset) errors.push(notOnZfs(setup, volume));
+    else if (!isAvailableOn(storage, target))
+      stranded.set(storage, [...(stranded.get(storage) ?? []), volume]);
     else volumes.set(volid, { storage: storage.id, dataset });
   }
+  throwAll([
+    ...errors,
+    ...[...stranded].map(([storage, own]) => unavailable(setup, own, storages, storage, target)),
+  ]);
   const leftOut = [...reasons].flatMap(([volid, why]) => (volumes.has(volid) ? [] : [`${volid} (${why})`]));
   if (volumes.size === 0) {
-    const skipped = disksOf(setup).find(
+    const skipped = disksOf(setup).filter(
       ({ volid }) => reasons.get(volid) === "replicate=0" && datasetOf(storageOf(storages, volid), volid),
     );
     throw new UserError("E_COPY_STORAGE", `${title} has no disk that can be replicated`, {
       likely: leftOut.length > 0 ? `Proxmox does not replicate ${leftOut.join(", ")}` : "it has no disks",
-      fix: skipped
-        ? `clear "Skip replication" (replicate=0) in the options of ${skipped.slot}`
-        : `give it a disk on ZFS; or ${BACK_UP}`,
+      fix:
+        skipped.length > 0
+          ? `clear "Skip replication" (replicate=0) in the options of ${skipped.map(({ slot }) => slot).join(", ")}`
+          : `give it a disk on ZFS; or ${BACK_UP}`,
     });
   }
   // The snapshot "vzdump" exists only during a backup, and "__base__" is that of a template.
@@ -107,7 +115,7 @@ function notOnZfs(guest: GuestSetup, volume: GuestVolume): UserError {
 
 function unavailable(
   guest: GuestSetup,
-  volume: GuestVolume,
+  volumes: readonly GuestVolume[],
   storages: readonly Section[],
   storage: Section,
   target: string,
@@ -124,6 +132,7 @@ function unavailable(
   if (!other) return noStorage(target, id, pool);
   // Adding the target to this storage would give each of its volumes two names.
   const common = `${pool}/replicated`;
+  const moves = new Set(volumes.map((volume) => moveVolumeCommand(guest, volume, "replicated")));
   return new UserError(
     "E_COPY_STORAGE",
     `${target} has ${pool} as the storage "${other.id}", not as "${id}"`,
@@ -133,7 +142,7 @@ function unavailable(
         ? MERGE_ADVICE
         : `move the disk to a storage of both nodes. On each of them: zfs create -o mountpoint=/replicated ${common}; ` +
           `then on ${guest.home}: pvesm add zfspool replicated --pool ${common} --sparse 1 --nodes ${guest.home},${target}; ` +
-          `${moveVolumeCommand(guest, volume, "replicated")}, which deletes the old volume after copying it`,
+          `${[...moves].join("; ")}, which deletes the old volume after copying it`,
     },
   );
 }

@@ -98,7 +98,7 @@ export interface AssessOptions {
   readonly bridgeMap?: ReadonlyMap<string, string>;
   /** The node whose devices and directories the configuration names, if that is not the guest's current node. */
   readonly origin?: string;
-  /** The facts of the guest's own node, with which its snippets are compared. `assessOnNodes` finds them itself. */
+  /** The facts of the guest's own node, with which its devices, snippets and CPU are compared. `assessOnNodes` finds them itself. */
   readonly home?: NodeFacts;
   /** What `readBackups` has found. A backup is the source on a node that does not have the system disk. */
   readonly backups?: ReadonlyMap<string, NodeBackups>;

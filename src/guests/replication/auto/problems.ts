@@ -1,6 +1,6 @@
 /** The findings about guests without a replica. Guests with the same cause share one, so that it gives one alert. */
 
-import type { UserError } from "../../../errors.ts";
+import { summaryOf, type UserError } from "../../../errors.ts";
 import { formatGuests } from "../../../format.ts";
 import type { Problem } from "../../../pve/problem.ts";
 import { NO_REPLICA_TAG } from "../../../pve/replication/remembered.ts";
@@ -110,9 +110,9 @@ export function forAll(ids: readonly string[], reason: string): string {
 }
 
 export function reasonsOf(errors: readonly UserError[]): string {
-  return [...new Set(errors.map(({ message }) => message))].join("; ");
+  return [...new Set(errors.map((error) => summaryOf(error).message))].join("; ");
 }
 
 export function fixesOf(errors: readonly UserError[]): string {
-  return [...new Set(errors.map(({ fix }) => fix))].join(". Or ");
+  return [...new Set(errors.map((error) => summaryOf(error).fix))].join(". Or ");
 }

@@ -10,7 +10,7 @@ import type { Obstacle } from "../../../pve/guests/assessment.ts";
 import { readClusterFacts } from "../../../pve/guests/cluster-facts.ts";
 import { isSet } from "../../../pve/guests/config.ts";
 import { type GuestSetup, isMeantToRun, readSetup } from "../../../pve/guests/guest.ts";
-import { readNodeFacts } from "../../../pve/guests/node-facts.ts";
+import { type NodeFacts, readNodeFacts } from "../../../pve/guests/node-facts.ts";
 import { snippetsOf } from "../../../pve/guests/snippets.ts";
 import { type HaConfig, nodeAffinityOf } from "../../../pve/ha/rules.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
@@ -27,6 +27,7 @@ import type { ClusterView } from "./survey.ts";
 /** Each fact is read once, and only when a guest has passed the cheaper checks. The messages name no varying figures. */
 export class Target {
   private readonly added: { readonly guest: GuestSetup; readonly needs: readonly SpaceNeed[] }[] = [];
+  private readonly homes = new Map<string, NodeFacts>();
   private queued: Promise<InitialSync[]> | undefined;
   private offer: ReturnType<Target["readOffer"]> | undefined;
 
@@ -98,7 +99,7 @@ export class Target {
   }
 
   /** Throws E_COPY_GUEST unless the guest would start here, beside the others that the loss of its site brings. */
-  async assertStarts(guest: GuestSetup, { disks }: ReplicaFacts): Promise<void> {
+  async assertStarts(guest: GuestSetup, { disks, source }: ReplicaFacts): Promise<void> {
     if (isSet(guest, "template")) return;
     const { name } = this;
     this.offer ??= this.readOffer();
@@ -124,17 +125,23 @@ export class Target {
       datasets: new Map([...node.datasets, ...sent]),
     };
     const jobs = parseSections(`local: ${guest.id}-0\n\ttarget ${name}\n`);
+    const home = this.homes.get(source.name) ?? (await readNodeFacts(source, []));
+    this.homes.set(source.name, home);
     // What only HA's own recovery cannot cope with is no reason to go without a replica, but its rules are.
-    const { obstacles } = assessGuest({ ...facts, jobs }, { ...guest, ha: undefined }, future);
-    const obstacle = obstacles.find(({ key }) => key !== "lock") ?? forbiddenByHa(facts.ha, guest, name);
-    if (!obstacle) return;
-    const what =
-      obstacle.key === "memory"
+    const { obstacles } = assessGuest({ ...facts, jobs }, { ...guest, ha: undefined }, future, { home });
+    const all = [
+      ...obstacles.filter(({ key }) => key !== "lock"),
+      forbiddenByHa(facts.ha, guest, name) ?? [],
+    ].flat();
+    if (all.length === 0) return;
+    const reasons = all.map(({ key, why }) =>
+      key === "memory"
         ? `${name} has too little free memory for all the guests that would fail over to it`
-        : `it could not start on ${name}: ${obstacle.why}`;
-    throw new UserError("E_COPY_GUEST", what, {
+        : `it could not start on ${name}: ${why}`,
+    );
+    throw new UserError("E_COPY_GUEST", reasons.join("; "), {
       likely: "automatic replication chooses only a node that could start the guest",
-      fix: `${obstacle.fix}. Or replicate it anyway: tailmox replicate VMID ${name}`,
+      fix: `${[...new Set(all.map(({ fix }) => fix))].join(". Also, ")}. Or replicate it anyway: tailmox replicate VMID ${name}`,
     });
   }
 

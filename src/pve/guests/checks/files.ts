@@ -114,6 +114,7 @@ export const checkAppArmorProfile: Check = (context, _, profile) => {
 
 /** Each line is "SOURCE TARGET TYPE OPTIONS". LXC passes over an `optional` one whose source is missing. */
 export const checkMountEntries: Check = (context, key, value) => {
+  const unsure: string[] = [];
   const whyNot = (line: string) => {
     const [source = "", , , options = ""] = line.split(/\s+/);
     if (!source.startsWith("/")) return undefined;
@@ -122,7 +123,9 @@ export const checkMountEntries: Check = (context, key, value) => {
       isOptional && source.startsWith("/dev/") && context.node.files.get(source)?.kind === "absent";
     if (!isSkipped) return whyNotPath(context, source);
     // Installation scripts add such lines for devices that the guest's own node does not have either.
-    if ((context.options.home?.files.get(source)?.kind ?? "absent") !== "absent")
+    const atHome = context.options.home?.files.get(source)?.kind;
+    if (atHome === undefined) unsure.push(source);
+    else if (atHome !== "absent")
       context.remarks.add(`it starts without ${source}, which ${context.node.name} does not have`);
     return undefined;
   };
@@ -131,6 +134,10 @@ export const checkMountEntries: Check = (context, key, value) => {
   const fix =
     "replace the lxc.mount.entry line with a device (dev0), or with a mount point (mp0) that has shared=1";
   omitLines(context, key, value, whyNot, kindOf, fix);
+  if (unsure.length > 0 && !context.isOrigin)
+    context.remarks.add(
+      `it starts without the optional ${unsure.join(", ")}, which ${context.node.name} does not have and which it may have used on ${context.origin}`,
+    );
 };
 
 function omitLines(

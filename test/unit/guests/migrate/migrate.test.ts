@@ -272,11 +272,15 @@ describe("a guest that HA manages", () => {
 
   scenario("is left to HA if that relocates it back by itself", { kind: "ct", ha: true }, async (sim) => {
     cannotStartOn(sim, "pve2");
-    const pve3 = sim.node("pve3");
-    // This is what `max_relocate` does instead of the error state.
-    sim.clock.every(100, () =>
-      pve3.write(STATUS, pve3.read(STATUS)?.replace('"state":"error"', '"state":"relocate","target":"pve1"')),
-    );
+    // This is what `max_relocate` does instead of the error state, which nobody ever gets to see.
+    for (const node of sim.nodes) {
+      const write = node.write.bind(node);
+      node.write = (path, text) =>
+        write(
+          path,
+          path === STATUS ? text?.replace('"state":"error"', '"state":"relocate","target":"pve1"') : text,
+        );
+    }
     expect(await failureOf(sim)).toMatchObject(saying("was not migrated to pve2, and is running on pve1"));
     expect([stateOf(sim), sim.logged(/ha-manager set/)]).toEqual(["running on pve1", []]);
   });

@@ -72,3 +72,14 @@ test.each([
     expect.objectContaining({ code: "E_COPY_STORAGE", fix: expect.stringContaining(fix) }),
   );
 });
+
+test("the advice moves every disk off a storage that the target has under another name", () => {
+  const storages = parseSections(
+    "zfspool: a\n\tpool p\n\tnodes pve1\n\nzfspool: b\n\tpool p\n\tnodes pve2\n",
+  );
+  const config = "scsi0: a:vm-100-disk-0\nscsi1: a:vm-100-disk-1\n";
+  const setup = setupOf({ id: "100", home: "pve1", tool: "qm", ha: undefined }, config, storages);
+  expect(() => replicatedGuest(setup, storages, "pve2")).toThrow(
+    expect.objectContaining({ fix: expect.stringMatching(/move 100 scsi0.*move 100 scsi1/) }),
+  );
+});

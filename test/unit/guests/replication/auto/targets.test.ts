@@ -4,6 +4,7 @@ import { forNode } from "../../../../../src/pve/settings/settings.ts";
 import { QUEUE_FILE } from "../../../../../src/pve/state/initial-syncs.ts";
 import { PLANNED_ABSENCE_FILE } from "../../../../../src/pve/state/planned-absence.ts";
 import { fillPool, freePool, POOL_BYTES, WRITE_BYTES } from "../../../../sim/pool-space.ts";
+import { HARDWARE } from "../../../../sim/programs/node-facts.ts";
 import { POOL, takeSnapshot } from "../../../../sim/programs/zfs.ts";
 import type { Simulator } from "../../../../sim/simulator.ts";
 import { DISK, replicate } from "../simulated.ts";
@@ -65,6 +66,7 @@ test("the guests of one site must fit into the target's memory together, queued 
 test.each<[string, (sim: Simulator) => unknown]>([
   ["has less space", (sim) => fillPool(sim.node("pve2"), 0.5 * POOL_BYTES)],
   ["lacks the memory", (sim) => sim.node("pve2").files.set("/proc/meminfo", "MemAvailable: 1000 kB\n")],
+  ["has another architecture", (sim) => sim.node("pve2").write(HARDWARE, "arch aarch64")],
   ["is offline", (sim) => sim.crash("pve2")],
   [
     "is often away",
@@ -99,6 +101,16 @@ test.each<[string, string, (sim: Simulator) => unknown]>([
   ["no node at another site", "danger", (sim) => set(sim, [forNode(SITE, "pve3"), "home"])],
   ["could saturate the uplink", "danger", (sim) => set(sim, [REPLICATE_RATE, undefined])],
   ["could not start on pve3", "danger", (sim) => editGuest(sim, "100", (text) => `${text}cores: 512\n`)],
+  [
+    "it needs 512; pve3 has too little",
+    "danger",
+    (sim) => editGuest(sim, "100", (text) => `${text}cores: 512\nmemory: 99999\n`),
+  ],
+  [
+    "/dev/sdb; scsi2",
+    "danger",
+    (sim) => editGuest(sim, "100", (text) => `${text}scsi1: /dev/sdb\nscsi2: /dev/sdc\n`),
+  ],
 ])("without a target it reports: %s", (reason, level, prepare) =>
   withAuto(async (sim) => {
     await sim.addGuest("100");
