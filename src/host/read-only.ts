@@ -71,6 +71,7 @@ const READING: readonly (readonly string[])[] = [
   ["ip", "-json", "neigh", "show"],
   ["ip", "-json", "route", "get"],
   ["ip", "-json", "route", "show"],
+  ["ip", "-json", "rule", "show"],
   ["journalctl", "--no-pager"],
   ["nft", "-json", "list", "table", "bridge", "tailmox_learn"],
   ["nft", "list", "tables"],

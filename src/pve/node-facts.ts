@@ -46,6 +46,7 @@ import { parsePlannedAbsence } from "./state/planned-absence.ts";
 import { QDEVICE_STATE, type QdeviceRecord } from "./state/qdevice.ts";
 import { type ScheduledTests, TESTS_STATE } from "./state/scheduled-tests.ts";
 import { UPGRADE_STATE, type UpgradeCheckpoint } from "./state/upgrade.ts";
+import { parseRouting, type Routing } from "./subnet-routes.ts";
 import { parseRouter } from "./uplinks.ts";
 import { daysLeft } from "./web-certificate.ts";
 import { type PoolSpace, parseSpace } from "./zfs/space.ts";
@@ -124,6 +125,7 @@ export interface InspectedNode {
   readonly unfitForGuests: readonly string[];
   /** The node's own networks, such as 192.168.1.0/24. */
   readonly lans: readonly string[];
+  readonly routing?: Routing | undefined;
   /** The LAN of the node's router, and the text of its LAN fallback file. */
   readonly lanFallback?: { readonly lan: HomeLan | undefined; readonly noted: string } | undefined;
   /** The direction of an unfinished move between the LAN and the tailnet. */
@@ -295,6 +297,7 @@ export function factsOf(
             (network) => describeUnfitMigration("it", network, addresses) ?? [],
           ),
     lans: lansOf(addresses).map(({ network }) => network),
+    routing: prefs?.acceptRoutes ? parseRouting(node.name, answer) : undefined,
     lanFallback:
       !answer("house") || isLate("addresses", "routes", "neighbours")
         ? undefined

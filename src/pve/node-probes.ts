@@ -30,6 +30,7 @@ import { TESTS_STATE } from "./state/scheduled-tests.ts";
 import { SETTINGS_STATE } from "./state/settings.ts";
 import { TUNE_RECORD } from "./state/tune.ts";
 import { UPGRADE_RECORD } from "./state/upgrade.ts";
+import { ROUTING_PROBES } from "./subnet-routes.ts";
 import { SPACE_PROBE } from "./zfs/space.ts";
 
 /**
@@ -136,6 +137,7 @@ const PROBES = {
   shaping: { argv: ["tc", "-json", "qdisc", "show", "dev", "tailscale0"], seconds: 6 },
   routes: { argv: ["ip", "-json", "route", "show", "default"], seconds: 6 },
   neighbours: { argv: ["ip", "-json", "neigh", "show"], seconds: 6 },
+  ...ROUTING_PROBES,
 } as const satisfies Readonly<Record<string, Probe>>;
 
 /** Returns all probes for one node. The thorough ones take about 3 s, and leave lines in the logs of sshd. */

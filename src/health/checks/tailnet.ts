@@ -1,6 +1,7 @@
-import { covers, inTailnetRange, parsePrefix } from "../../ip.ts";
+import { inTailnetRange } from "../../ip.ts";
 import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
 import { isOnLan } from "../../pve/state/network.ts";
+import { coveredLanFix, coveredLans } from "../../pve/subnet-routes.ts";
 import { votesOf } from "../../pve/votes.ts";
 import { formerDevices, hurtfulSettings, pruneCommand } from "../../tailnet/cli/tailnet.ts";
 import type { Check, Finding } from "../finding.ts";
@@ -128,12 +129,11 @@ function unfitForGuests({ members }: InspectedCluster): Finding[] {
 /** With --accept-routes, an advertised subnet takes precedence over the node's own network. */
 function coveredLan({ members }: InspectedCluster): Finding[] {
   return members.flatMap((node) => {
-    const { name, tailnet, prefs, lans } = node;
+    const { name, tailnet, prefs, lans, routing } = node;
     if (!prefs?.acceptRoutes) return [];
-    const found = (tailnet?.peers ?? []).flatMap((peer) =>
-      peer.routes
-        .filter((route) => !isGuestRoute(node, peer.address, route))
-        .flatMap((route) => lans.filter((lan) => overlaps(route, lan)).map((lan) => ({ peer, route, lan }))),
+    const peers = tailnet?.peers ?? [];
+    const found = coveredLans(peers, lans, routing).filter(
+      ({ peer, route }) => !isGuestRoute(node, peer.address, route),
     );
     const [first] = found;
     if (!first) return [];
@@ -144,7 +144,7 @@ function coveredLan({ members }: InspectedCluster): Finding[] {
         members: [name],
         what: `${name} routes its own LAN ${first.lan} through ${first.peer.name}, which advertises ${first.route}`,
         why: "The node accepts subnet routes from the tailnet, and they take precedence over its local routes.",
-        fix: `on ${name}: tailscale set --accept-routes=false`,
+        fix: coveredLanFix(name, found, peers, routing),
       },
     ];
   });
@@ -180,13 +180,6 @@ function staleDevices({ members }: InspectedCluster): Finding[] {
         fix: `unless it is another host, delete it in the admin console, or run: ${pruneCommand(device)}`,
       }));
   });
-}
-
-function overlaps(a: string, b: string): boolean {
-  const [one, other] = [parsePrefix(a), parsePrefix(b)];
-  // A default route belongs to an exit node, and is used only if that exit node is selected.
-  if (!one || !other || one.bits === 0) return false;
-  return covers(one, other) || covers(other, one);
 }
 
 /** Reports only the settings that can cut a node off. `tailmox up` asks about the others. */

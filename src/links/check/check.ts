@@ -5,6 +5,7 @@ import { readLans } from "../../host/network.ts";
 import type { Progress } from "../../host/ui.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
+import { readRouting } from "../../pve/subnet-routes.ts";
 import { findPeer } from "../../pve/types.ts";
 import { assertFit } from "../../tailnet/cli/fit.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
@@ -66,7 +67,8 @@ export async function checkPeers(
       return contact && probeBySsh(contact, { own: address, peer }, beacon.answering);
     });
     showOutcome(phase, outcomeOf(reached));
-    const routes = routeWarnings(prefs, status, await readLans(host));
+    const routing = prefs.acceptRoutes ? await readRouting(host) : undefined;
+    const routes = routeWarnings(prefs, status, await readLans(host), routing);
     progress.note(
       ...preflightTable(reached),
       ...routes.flatMap((finding) => formatFinding("this host", finding)),

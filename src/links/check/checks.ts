@@ -3,7 +3,7 @@ import { CHECK_TIME_SERVICE } from "../../host/clock-skew.ts";
 import type { TcpAnswer } from "../../host/host.ts";
 import type { Lan } from "../../host/network.ts";
 import type { Echoes, PacketSizes } from "../../host/ping.ts";
-import { covers, parsePrefix } from "../../ip.ts";
+import { coveredLanFix, coveredLans, type Routing } from "../../pve/subnet-routes.ts";
 import type { Finding, Obstacle } from "../../pve/types.ts";
 import type { Path, Prefs, TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 
@@ -283,21 +283,15 @@ export function routeWarnings(
   { acceptRoutes }: Pick<Prefs, "acceptRoutes">,
   { peers }: Pick<TailnetStatus, "peers">,
   lans: readonly Lan[],
+  routing?: Routing,
 ): Finding[] {
   if (!acceptRoutes) return [];
-  return peers.flatMap(({ name, routes }) =>
-    routes.flatMap((route) => {
-      const outer = parsePrefix(route);
-      const taken = lans.filter(({ network }) => {
-        const inner = parsePrefix(network);
-        return outer && inner && outer.bits > 0 && (covers(outer, inner) || covers(inner, outer));
-      });
-      return taken.map(({ network, device }) => ({
-        check: "routes",
-        what: `traffic for the local network ${network} (${device}) is routed to ${name}, which advertises ${route}`,
-        likely: "accept-routes is on, and both networks use the same addresses",
-        fix: "on this host: tailscale set --accept-routes=false",
-      }));
-    }),
+  return lans.flatMap(({ network, device }) =>
+    coveredLans(peers, [network], routing).map((covered) => ({
+      check: "routes",
+      what: `traffic for the local network ${network} (${device}) is routed to ${covered.peer.name}, which advertises ${covered.route}`,
+      likely: "accept-routes is on, and both networks use the same addresses",
+      fix: coveredLanFix("this host", [covered], peers, routing),
+    })),
   );
 }

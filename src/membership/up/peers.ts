@@ -33,6 +33,7 @@ import {
   visiblePeers,
 } from "../../links/index.ts";
 import { awayIn } from "../../pve/planned-absence.ts";
+import { readRouting } from "../../pve/subnet-routes.ts";
 import { calledOf, findPeer, type Peer } from "../../pve/types.ts";
 import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
 import type { ReachNode } from "../steps/node-names.ts";
@@ -111,7 +112,8 @@ function isOffOnPurpose(peer: AskedPeer, all: readonly AskedPeer[]): boolean {
 
 /** Problems with this host's own routes concern no particular peer, and are only warnings. */
 async function ownRouteLines(host: Host, { status, prefs }: LocalTailnet): Promise<string[]> {
-  const found = routeWarnings(prefs, status, await readLans(host));
+  const routing = prefs.acceptRoutes ? await readRouting(host) : undefined;
+  const found = routeWarnings(prefs, status, await readLans(host), routing);
   return found.flatMap((finding) => formatFinding("this host", finding));
 }
 

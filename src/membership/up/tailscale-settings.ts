@@ -1,14 +1,15 @@
-import { isIPv4 } from "node:net";
+import { isIP, isIPv4 } from "node:net";
 import type { Host, Reader } from "../../host/host.ts";
 import { readRoute, resolveName } from "../../host/network.ts";
 import type { Step } from "../../host/step.ts";
 import type { Progress } from "../../host/ui.ts";
 import { isTailnetAddress } from "../../ip.ts";
 import { resolveIn } from "../../pve/hosts-file.ts";
+import { type RemoteServer, readRemoteServers } from "../../pve/remote-servers.ts";
+import { subnetRoutes } from "../../pve/subnet-routes.ts";
 import { type HurtfulSetting, hurtfulSettings, type TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 import { changeSetting } from "../steps/tailscale.ts";
 import { readAdministrators } from "./lockout.ts";
-import { type RemoteServer, readRemoteServers } from "./remote-servers.ts";
 import type { LocalTailnet, UpOptions } from "./types.ts";
 
 /**
@@ -35,11 +36,15 @@ export async function planSettings(
       cutOff.length > 0
         ? `log in over the LAN or at the console, then run: ${off}; or accept this risk: tailmox up --accept-risk lose-ssh`
         : off;
+    const first =
+      needs.length > 0
+        ? "leave it enabled until this host uses the LAN or tailnet address of each of those servers. Only then: "
+        : "";
     progress.note(
       `!! ${setting.name} stays enabled in Tailscale. Risk: ${setting.why}.`,
       ...cutOff.map((who) => `   Disabling it would disconnect ${who}.`),
       ...needs.map((what) => `   This host needs it for ${what}`),
-      `   Fix: ${fix}`,
+      `   Fix: ${first}${fix}`,
     );
   }
   return steps;
@@ -56,17 +61,20 @@ async function affectedSessions(host: Host, { name }: HurtfulSetting, address: s
 
 /** Describes what would stop working on this host if a setting were disabled. */
 async function dependentsOf(host: Host, { name }: HurtfulSetting, status: TailnetStatus): Promise<string[]> {
-  if (name === "accept-routes") return throughSubnetRoute(host);
+  if (name === "accept-routes") return throughSubnetRoute(host, status);
   if (name === "accept-dns") return throughMagicDns(host, status);
   return [];
 }
 
 /** Describes the servers outside the tailnet that are routed through the tunnel. */
-async function throughSubnetRoute(host: Host): Promise<string[]> {
+async function throughSubnetRoute(host: Host, { peers }: TailnetStatus): Promise<string[]> {
   const servers = await readRemoteServers(host);
   const found = await Promise.all(
     servers.map(async (one) => {
-      const address = isIPv4(one.server) ? one.server : (await resolveName(host, one.server)).find(isIPv4);
+      const addresses = isIP(one.server) ? [one.server] : await resolveName(host, one.server);
+      const address = addresses.find(isIPv4) ?? addresses[0];
+      if (address === undefined && subnetRoutes(peers).length > 0)
+        return [formatDependency(one, "this name does not resolve now, and may be behind a subnet route")];
       if (address === undefined || isTailnetAddress(address) || !(await isThroughTunnel(host, address)))
         return [];
       return [formatDependency(one, `${address} is reached through a subnet route`)];

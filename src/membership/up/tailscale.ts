@@ -78,6 +78,11 @@ function planTailnet(
       return [resumeTailscale()];
     case "NeedsLogin":
     case "NoState":
+      // While it is logged out, no route shows what depends on the setting, and keeping it could capture the LAN.
+      if (facts.prefs.acceptRoutes && facts.prefs.loginServer !== "")
+        progress.note(
+          "!! The new login turns accept-routes off. If this host reaches a storage or another server through a subnet route, run afterwards: tailscale set --accept-routes",
+        );
       return [login()];
     case "NeedsMachineAuth":
       return [awaitApproval(facts.prefs.loginServer || undefined, timeouts)];

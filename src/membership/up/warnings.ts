@@ -6,11 +6,11 @@ import { resolveName } from "../../host/network.ts";
 import { fencingWarnings } from "../../pve/ha/fencing.ts";
 import { HA_RESOURCES, hasHaResources } from "../../pve/ha/resources.ts";
 import type { HostsEntry } from "../../pve/hosts-file.ts";
+import { inStorages } from "../../pve/remote-servers.ts";
 import { type ClusterStatus, type Peer, sameName } from "../../pve/types.ts";
 import type { Merge } from "../import/merge.ts";
 import { missingKeys } from "../rollback/service.ts";
 import { votersWith } from "../votes.ts";
-import { inStorages } from "./remote-servers.ts";
 import type { Decision } from "./rules.ts";
 import type { Risk } from "./types.ts";
 

@@ -14,7 +14,7 @@ import { parseEchoes, parseOwnMtu, parsePingRefusal } from "../../../src/host/pi
 import { parsePasswords } from "../../../src/links/discovery/passwords.ts";
 import { parseEchoLines } from "../../../src/links/latency/probe-host.ts";
 import { parseSs, parseWho } from "../../../src/membership/up/lockout.ts";
-import { inFstab, inStorages } from "../../../src/membership/up/remote-servers.ts";
+import { inFstab, inStorages } from "../../../src/pve/remote-servers.ts";
 import { parseKnownHost } from "../../../src/pve/ssh.ts";
 import { anyJsonLike, anyText } from "./texts.ts";
 

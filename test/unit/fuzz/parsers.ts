@@ -16,7 +16,6 @@ import { isFirewallOn } from "../../../src/membership/import/firewall-settings.t
 import { listen } from "../../../src/membership/remote/remote-up.ts";
 import { expiredGrants, hasOwnLine, ownersOf } from "../../../src/membership/steps/authorize.ts";
 import { parseSs, parseWho } from "../../../src/membership/up/lockout.ts";
-import { inFstab, inStorages } from "../../../src/membership/up/remote-servers.ts";
 import { knetStats, parseCmap } from "../../../src/pve/corosync/cmap.ts";
 import { editCorosyncConf, parseCorosyncConf } from "../../../src/pve/corosync/conf.ts";
 import { countUnrest } from "../../../src/pve/corosync/unrest.ts";
@@ -30,6 +29,7 @@ import { parseUnits } from "../../../src/pve/node-facts.ts";
 import { parseGroup, waitingMs } from "../../../src/pve/pmxcfs.ts";
 import { readJoinOutput } from "../../../src/pve/pvecm.ts";
 import { parsePvecmStatus } from "../../../src/pve/quorum.ts";
+import { inFstab, inStorages } from "../../../src/pve/remote-servers.ts";
 import { longestPauseMs, scheduleError } from "../../../src/pve/replication/schedule.ts";
 import { failedCopies, lateCopies } from "../../../src/pve/replication/state.ts";
 import { parseKnownHost } from "../../../src/pve/ssh.ts";

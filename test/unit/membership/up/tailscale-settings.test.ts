@@ -12,7 +12,9 @@ const STATUS = JSON.stringify({
   TUN: true,
   BackendState: "Running",
   Self: { DNSName: "pve1.tail1.ts.net.", TailscaleIPs: ["100.64.0.1"], Tags: ["tag:tailmox"] },
-  Peer: { k: { DNSName: "nas.tail1.ts.net.", TailscaleIPs: ["100.64.0.9"] } },
+  Peer: {
+    k: { DNSName: "nas.tail1.ts.net.", TailscaleIPs: ["100.64.0.9"], PrimaryRoutes: ["192.168.5.0/24"] },
+  },
 });
 const ROUTED =
   "nfs: far\n\tserver 192.168.5.2\nnfs: tail\n\tserver 100.64.0.9\nnfs: lan\n\tserver 10.0.0.2\n";
@@ -32,7 +34,9 @@ async function plan({ prefs, files = {}, acceptRisks = [], connected = "" }: Cas
     "tailscale status": STATUS,
     "tailscale debug": JSON.stringify(prefs),
     "ip -json route get 192.168.5.2": route("tailscale0"),
+    "ip -json route get fd00:5::2": route("tailscale0"),
     "ip -json route get": route("eno1"),
+    "getent ahosts": "",
     "ss -Htn": connected,
   });
   const said: string[] = [];
@@ -74,6 +78,22 @@ describe("the settings of an existing login", () => {
     });
     expect(dns).toMatchObject({ sets: [], said: expect.stringContaining("mount /mnt (nas: only MagicDNS") });
   });
+
+  test.each(["192.168.5.2", "fd00:5::2", "unresolved.example"])(
+    "accept-routes stays on for the server %s until its tailnet address is used, as advised",
+    async (server) => {
+      const planWith = (address: string) =>
+        plan({
+          prefs: { RouteAll: true },
+          files: { "/etc/pve/storage.cfg": `pbs: vault\n\tserver ${address}\n` },
+        });
+      expect(await planWith(server)).toEqual({
+        sets: [],
+        said: expect.stringMatching(/Fix: leave it enabled until .* tailnet address/),
+      });
+      expect((await planWith("100.64.0.9")).sets).toEqual(["tailscale set --accept-routes=false"]);
+    },
+  );
 
   test("accept-routes stays on while somebody is logged in by a subnet route, unless that risk is accepted", async () => {
     const prefs = { RouteAll: true };

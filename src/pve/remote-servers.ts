@@ -1,8 +1,9 @@
 import { isIPv4 } from "node:net";
-import type { Reader } from "../../host/host.ts";
-import { qdeviceAddress } from "../../pve/corosync/conf.ts";
-import { LOCAL_CONF } from "../../pve/corosync/files.ts";
-import { listOf, parseSections } from "../../pve/files/section-file.ts";
+import type { Reader } from "../host/host.ts";
+import { qdeviceAddress } from "./corosync/conf.ts";
+import { LOCAL_CONF } from "./corosync/files.ts";
+import { listOf, parseSections } from "./files/section-file.ts";
+import { isAvailableOn } from "./guests/storage.ts";
 
 /** A server on which this host depends for a storage, a mount, DNS or a vote. */
 export interface RemoteServer {
@@ -19,9 +20,19 @@ export async function readRemoteServers(reader: Pick<Reader, "text">): Promise<R
       reader.text(path),
     ),
   );
+  return remoteServersIn({ storages, fstab, resolver, corosync });
+}
+
+type Files = Readonly<Record<"storages" | "fstab" | "resolver" | "corosync", string | undefined>>;
+
+/** With `node`, the storages that it does not use are left out. */
+export function remoteServersIn(
+  { storages, fstab, resolver, corosync }: Files,
+  node?: string,
+): RemoteServer[] {
   const qnetd = qdeviceAddress(corosync ?? "");
   return [
-    ...inStorages(storages ?? ""),
+    ...inStorages(storages ?? "", node),
     ...inFstab(fstab ?? ""),
     ...inResolver(resolver ?? ""),
     ...(qnetd === undefined ? [] : [{ what: "the QDevice", server: qnetd }]),
@@ -31,8 +42,9 @@ export async function readRemoteServers(reader: Pick<Reader, "text">): Promise<R
 /**
  * Covers Proxmox's own storage types, and plugins, whose options have names such as `api_host` and `discovery_portal`.
  */
-export function inStorages(text: string): RemoteServer[] {
-  return parseSections(text).flatMap(({ id, settings }) =>
+export function inStorages(text: string, node?: string): RemoteServer[] {
+  const storages = parseSections(text).filter((one) => node === undefined || isAvailableOn(one, node));
+  return storages.flatMap(({ id, settings }) =>
     settings
       .filter(([key]) => /(?:host|server2?|portals?|address|url)$/.test(key))
       .flatMap(([, value]) => listOf(value))

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { inFstab, inStorages, readRemoteServers } from "../../../../src/membership/up/remote-servers.ts";
+import { inFstab, inStorages, readRemoteServers } from "../../../src/pve/remote-servers.ts";
 
 test("the servers of storages, mounts and the resolver are listed with what uses them", async () => {
   const files: Record<string, string> = {
