@@ -81,10 +81,11 @@ const stopped = () =>
   });
 
 /** Runs `up` and gives the titles of the steps that its plans showed. */
-async function run(host: FakeHost, options: UpOptions): Promise<string[]> {
+async function run(host: FakeHost, options: UpOptions, notes: string[] = []): Promise<string[]> {
   const titles: string[] = [];
   const progress: Progress = {
     ...silentProgress,
+    note: (...lines) => notes.push(...lines),
     plan: (_, steps) => titles.push(...steps.map(({ title }) => title)),
   };
   const gate = options.dryRun ? closedGate : openGate(noJournal);
@@ -107,6 +108,20 @@ describe("a dry run", () => {
     expect(titles.join("\n")).toContain(step);
     expect(host.changes).toEqual([]);
   });
+
+  test.each([true, false])(
+    "warns that a new login turns accept-routes off if it was on: %p",
+    async (isOn) => {
+      const host = fakeHost(FILES, {
+        ...PVE,
+        "tailscale status": STATUS.replace("Running", "NeedsLogin"),
+        "tailscale debug": PREFS.replace("false", String(isOn)),
+      });
+      const notes: string[] = [];
+      await run(host, OPTIONS, notes);
+      expect(notes.join().includes("run afterwards: tailscale set --accept-routes")).toBe(isOn);
+    },
+  );
 
   test("shows the plan of the real run, after which nothing is left to do", async () => {
     const planned = await run(enrolled(), OPTIONS);
