@@ -78,11 +78,9 @@ export async function allowGuests(
   });
 }
 
-/** A container's hooks run under systemd. A VM's scope must outlast the unit that shuts the VM down. */
+/** A container's hooks run under systemd. No unit may name a VM's scope, or the VM cannot start (docs/facts/no-quorum.md). */
 function filesOf({ id, tool }: GuestId): InstalledFile[] {
-  return tool === "pct"
-    ? [dropIn(`pve-container@${id}.service`), dropIn(`pve-container-debug@${id}.service`)]
-    : [{ path: `${STOP_FILE.path}.d/${id}.conf`, text: `[Unit]\nAfter=${id}.scope\n` }];
+  return tool === "pct" ? [`pve-container@${id}.service`, `pve-container-debug@${id}.service`].map(dropIn) : [];
 }
 
 function dropIn(unit: string): InstalledFile {
