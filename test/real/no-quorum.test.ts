@@ -53,8 +53,7 @@ describeLab("a node starts its guests without quorum", () => {
   test("an isolated boot starts the chosen guests at most a minute later, and writes nothing", async () => {
     await lab.sh(
       "pve1",
-      `set -e; qm set 100 --sata1 ${SMALL_DISK},replicate=0; qm reboot 100; sleep 10
-      until qm status 100 | grep running; do sleep 1; done
+      `set -e; qm set 100 --sata1 ${SMALL_DISK},replicate=0; qm stop 100; qm start 100
       qm set 100 --delete sata1 --force 1; pct set 101 --tty 1; pct set 101 --lock backup`,
     );
     await isolate();

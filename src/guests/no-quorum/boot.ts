@@ -116,6 +116,8 @@ async function startOne(
   const why = guest ? await whyNotNow(here, guest, views.values()) : "its configuration has changed or moved";
   if (!guest || why) return console.error(`${title} is not started without quorum, because ${why}`);
   await order(here, withModule(guest, "start"));
+  if (!(await waitFor(10_000, 500, async () => (await listRunning(here)).includes(id))))
+    return console.error(`${title} did not start, although ${guest.tool} reported success`);
   // `pve-guests` would skip the delay of a guest that runs already.
   await clock.sleep(startupOf(guest).upMs);
 }
