@@ -27,6 +27,7 @@ import type { LocalFacts, Risk } from "../membership/up/types.ts";
 import { type UpResult, up } from "../membership/up/up.ts";
 import { openCluster } from "../pve/cluster.ts";
 import { awayIn } from "../pve/planned-absence.ts";
+import { START_WITHOUT_QUORUM } from "../pve/settings/keys.ts";
 import { readLanState } from "../pve/state/lan-move.ts";
 import { type ClusterStatus, isCalled } from "../pve/types.ts";
 import { applyAfterJoin } from "../settings/change.ts";
@@ -68,6 +69,11 @@ const upFlags = {
     "name of this host's site (default: detected); with HOST arguments, that of the new nodes, or HOST=NAME,HOST=NAME",
     siteFlag.optional(),
   ],
+  startWithoutQuorum: [
+    "--start-without-quorum <GUESTS>",
+    'which guests with "Start at boot" also start when a node boots without quorum: all, tagged or off (default: ask once; with --yes, leave the setting as it is)',
+    START_WITHOUT_QUORUM.schema.optional(),
+  ],
   create: [
     "--create",
     "create the cluster on this host, even if no peer is visible or another host would be chosen",
@@ -103,7 +109,7 @@ const upFlags = {
     "lose-ssh": "turn off a Tailscale setting although an SSH session depends on it",
     cgnat: "this host uses 100.64.0.0/10 outside the tailnet, and Tailscale's firewall drops that traffic",
     "router-guest":
-      "this host's router or DNS server is one of its own guests, which do not start without quorum",
+      "this host's router, DNS or control server is one of its own guests, and start-without-quorum does not cover it",
     "storage-name": "a storage names a node as its server, and will be reached over the tailnet",
     "firewall-switch": "joining turns this host's firewall on or off, to match the cluster",
     "udp-unproven": "corosync's UDP ports to a peer could not be tested",

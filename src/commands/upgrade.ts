@@ -26,7 +26,7 @@ export const upgradeCommand = defineCommand({
     acceptRisk: riskFlag({
       "no-quorum": "the other nodes lose quorum while a node restarts",
       "router-guest":
-        "reboot a node whose router, DNS or control server is one of its own guests; it may not come back",
+        "reboot a node whose router, DNS or control server is one of its own guests, and is not covered by start-without-quorum; the node may not come back",
       "no-control-server":
         "upgrade a node that cannot reach Tailscale's control server; it may not rejoin the tailnet",
     }),

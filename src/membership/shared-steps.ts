@@ -1,5 +1,7 @@
+import type { Reader } from "../host/host.ts";
 import type { Step } from "../host/step.ts";
 import { makeBackups } from "../pve/backups.ts";
+import { hasStartUnit, removeStartUnit } from "../pve/no-quorum/unit.ts";
 
 export function backupStep(directory: string, contents = "/etc/pve"): Step {
   const title = `back up ${contents} to ${directory}`;
@@ -14,4 +16,15 @@ export function backupStep(directory: string, contents = "/etc/pve"): Step {
       return "saved";
     },
   };
+}
+
+/** This must come after the host has stopped depending on the tailnet for its quorum. */
+export async function planStartUnitRemoval(here: Reader): Promise<Step[]> {
+  const step: Step = {
+    name: "guests at boot",
+    title: "remove the service that starts guests without quorum",
+    usually: "usually 1 s",
+    do: (host) => removeStartUnit(host).then(() => "removed"),
+  };
+  return (await hasStartUnit(here)) ? [step] : [];
 }

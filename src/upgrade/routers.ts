@@ -10,7 +10,7 @@ import { isSet } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { inspectedNeeds } from "../pve/guests/probed-needs.ts";
 import { readNeeds } from "../pve/guests/read-needs.ts";
-import { isCovered, whyNotCovered } from "../pve/no-quorum/coverage.ts";
+import { isCovered, joinObstacles, whyNotCovered } from "../pve/no-quorum/coverage.ts";
 import { whyModuleUnfit } from "../pve/no-quorum/module.ts";
 import { isStartUnitEnabled } from "../pve/no-quorum/unit.ts";
 import type { InspectedCluster } from "../pve/node-facts.ts";
@@ -84,7 +84,8 @@ async function strandingRisk(host: Host, needed: readonly NeededGuest[]): Promis
   const what = mayNotReturn(host.name, needed);
   const guests = needed.map(({ guest }) => guest);
   const obstacles = await readObstacles(host, needed);
-  const cover = `${[...new Set(obstacles.map(({ fix }) => fix))].join("; ")}. Or, ${moveAdvice(needed)}`;
+  const { why, fix } = joinObstacles(obstacles);
+  const cover = `on ${host.name}: ${fix}. Or, ${moveAdvice(needed)}`;
   const stuck = guests.find((guest) => guest.ha !== undefined || !isSet(guest, "onboot"));
   if (stuck) {
     throw new UserError("E_UPGRADE_REFUSED", what, {
@@ -95,7 +96,7 @@ async function strandingRisk(host: Host, needed: readonly NeededGuest[]): Promis
   const accept = `If someone can reach the console of ${host.name}, accept this risk: --accept-risk router-guest`;
   if (obstacles.length > 0) {
     return new UserError("E_RISK", what, {
-      likely: `that guest waits for quorum, because ${[...new Set(obstacles.map(({ why }) => why))].join(", and ")}`,
+      likely: `that guest waits for quorum, because ${why}`,
       fix: `${cover}. ${accept}`,
     });
   }

@@ -52,7 +52,9 @@ describeLab("what changes a host", () => {
       exit: 0,
       text: expect.stringContaining("No tailmox command has changed this host"),
     });
-    expect((await hostExec(plan, pve1, [...up, "--yes", "--create"])).exitCode).toBe(0);
+    expect(
+      (await hostExec(plan, pve1, [...up, "--yes", "--create", "--start-without-quorum=off"])).exitCode,
+    ).toBe(0);
   });
 
   afterAll(() => takeDown(plan));

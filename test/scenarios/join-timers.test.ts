@@ -26,7 +26,7 @@ describeLab("tailmox up at a terminal, where corosync's timers do not fit the di
     await fixture.sh("pve1", "ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519");
     const admin = (await fixture.sh("pve1", "cat /root/.ssh/id_ed25519.pub")).trim();
     await fixture.sh("pve2", `mkdir -p ~/.ssh; echo '${admin}' >> ~/.ssh/authorized_keys`);
-    expect((await fixture.up("pve1", "--create")).exitCode).toBe(0);
+    expect((await fixture.up("pve1", "--create", "--start-without-quorum=off")).exitCode).toBe(0);
     await fixture.sh("pve1", PROXMOX_TIMERS);
   });
   afterAll(() => fixture.close());

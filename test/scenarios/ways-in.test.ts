@@ -11,7 +11,7 @@ describeLab("tailmox up joins", () => {
 
   beforeAll(async () => {
     fixture = await startFixture("proof-ways");
-    expect((await fixture.up("pve1", "--create")).exitCode).toBe(0);
+    expect((await fixture.up("pve1", "--create", "--start-without-quorum=off")).exitCode).toBe(0);
     await fixture.keep("founded");
   });
   beforeEach(() => fixture.back("founded"));

@@ -3,7 +3,7 @@ import { inTailnetRange } from "../../ip.ts";
 import { neededAmong } from "../../pve/guests/boot-needs.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { inspectedNeeds } from "../../pve/guests/probed-needs.ts";
-import { type StartObstacle, whyNotCovered } from "../../pve/no-quorum/coverage.ts";
+import { joinObstacles, type StartObstacle, whyNotCovered } from "../../pve/no-quorum/coverage.ts";
 import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
 import { isStarting } from "../../pve/node-facts.ts";
 import { START_WITHOUT_QUORUM, type StartMode } from "../../pve/settings/keys.ts";
@@ -56,8 +56,7 @@ function routerGuests(facts: InspectedCluster): Finding[] {
       ({ guest }) => whyWaiting(node, mode, guest).length > 0,
     );
     if (needed.length === 0) return [];
-    const obstacles = needed.flatMap(({ guest }) => whyWaiting(node, mode, guest));
-    const all = (key: keyof StartObstacle) => [...new Set(obstacles.map((one) => one[key]))];
+    const { why, fix } = joinObstacles(needed.flatMap(({ guest }) => whyWaiting(node, mode, guest)));
     const onLan = (lanFallback?.noted ?? "").split("\n").filter(Boolean).length;
     const hasLanQuorum = onLan * 2 > facts.members.length;
     return [
@@ -66,12 +65,12 @@ function routerGuests(facts: InspectedCluster): Finding[] {
         level: hasLanQuorum ? "advice" : "danger",
         members: [name],
         what: `${name} depends on one of its own guests to reach the cluster: ${needed.map(({ reason }) => reason).join("; ")}`,
-        why: `After a reboot that guest waits for quorum, because ${all("why").join(", and ")}. ${
+        why: `After a reboot that guest waits for quorum, because ${why}. ${
           hasLanQuorum
             ? "It starts only when the nodes at this site have formed a quorum over their LAN."
             : "The node stays cut off until someone fixes it on site."
         }`,
-        fix: `on ${name}: ${all("fix").join("; ")} (see tailmox help start-without-quorum)`,
+        fix: `on ${name}: ${fix} (see tailmox help start-without-quorum)`,
       },
     ];
   });

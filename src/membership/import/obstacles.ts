@@ -43,12 +43,17 @@ export function shutdownCommands(guests: readonly LocalGuest[]): string {
 
 /**
  * Finds what cannot be imported, and the work that a join would interrupt or break. Proxmox's own checks are skipped
- * when a host with guests joins.
+ * when a host with guests joins. `needed` has the VMIDs of the guests without which the host loses its connection.
  */
-export async function importObstacles(reader: Reader, node: string, merge: Merge): Promise<UserError[]> {
+export async function importObstacles(
+  reader: Reader,
+  node: string,
+  merge: Merge,
+  needed: readonly string[] = [],
+): Promise<UserError[]> {
   const [tasks, chains] = await Promise.all([
     merge.guests.length === 0 ? [] : activeTasks(reader, node),
-    chainError(reader, node, merge),
+    chainError(reader, node, merge, needed),
   ]);
   const locks = locksOf(merge);
   const why = [
@@ -99,7 +104,12 @@ async function activeTasks(reader: Reader, node: string): Promise<string[]> {
  * QEMU knows the volumes of a snapshot chain by a hash of the volume ID that the VM was started with. Once the storage
  * has another ID, Proxmox asks for names that QEMU does not have (docs/facts/proxmox.md#storage-names).
  */
-async function chainError(reader: Reader, node: string, { storages }: Merge): Promise<UserError[]> {
+async function chainError(
+  reader: Reader,
+  node: string,
+  { storages }: Merge,
+  needed: readonly string[],
+): Promise<UserError[]> {
   const renamed = (await readStorages(reader)).filter(({ id }) => (storages.get(id) ?? id) !== id);
   if (renamed.length === 0) return [];
   const found = (await readLocalGuests(reader, node)).flatMap((guest) => {
@@ -116,13 +126,23 @@ async function chainError(reader: Reader, node: string, { storages }: Merge): Pr
     found.length === 1
       ? "a VM with snapshots as a volume chain"
       : `${found.length} VMs with snapshots as volume chains`;
+  const guests = found.map(({ guest }) => guest);
+  const stoppable = guests.filter(({ id }) => !needed.includes(id));
+  const fixes = guests
+    .filter(({ id }) => needed.includes(id))
+    .map((guest) => {
+      const commands = chainSnapshots(guest, renamed).map((name) => `qm delsnapshot ${guest.id} ${name}`);
+      return `do not stop ${labelOf(guest)}, which this host needs for its connection; delete its snapshots instead:\n${commands.join("\n")}`;
+    });
+  if (stoppable.length > 0)
+    fixes.push(`shut down now, and start again after the join:\n${shutdownCommands(stoppable)}`);
   return [
     new UserError("E_GUESTS", `${what} must be stopped for the join`, {
       likely: [
         ...found.map(({ line }) => line),
         "If such a VM runs while its storage is renamed, taking or deleting a snapshot fails until it is restarted.",
       ].join("\n"),
-      fix: `shut down now, and start again after the join:\n${shutdownCommands(found.map(({ guest }) => guest))}`,
+      fix: fixes.join("\n"),
     }),
   ];
 }

@@ -23,6 +23,8 @@ import { corosyncOrder } from "../steps/corosync-drop-in.ts";
 import { planLanFallbacks } from "../steps/lan-fallback.ts";
 import { readLocalHost } from "../up/check-host.ts";
 import { planTailnetRules } from "../up/firewall.ts";
+import { chooseStartMode } from "../up/start-offer.ts";
+import { planStart } from "../up/start-plan.ts";
 import type { LocalFacts, UpOptions } from "../up/types.ts";
 import { up } from "../up/up.ts";
 import { linkEdits, linksIn } from "./link-edits.ts";
@@ -54,7 +56,7 @@ export async function moveOntoTailnet(
   const { here } = cluster;
   const { progress } = ui;
   const own = await readLocalHost(here, progress);
-  const { status, conf, layout, nodes, inTailnet, isStaged, risks } = await inspect(
+  const { status, conf, layout, nodes, inTailnet, isStaged, hosts, risks } = await inspect(
     cluster,
     own,
     options,
@@ -69,11 +71,13 @@ export async function moveOntoTailnet(
   const rules = await concurrently(nodes, async ({ name, host }) =>
     planTailnetRules(host, await readTailnet(host), [{ name }], options.tag),
   );
+  const start = await planStart(hosts, here, await chooseStartMode(hosts, here, options, ui), options);
   const steps = [
     ...(isStaged ? [] : [...(await copyTailmox(here, nodes, options)), logInAll(here, nodes, options, ui)]),
     ...rules.flatMap(({ steps }) => steps),
     tryPaths(nodes),
     prepareBoot(nodes),
+    ...start.steps,
     ...(await planLanRules(nodes)),
     moveLinksStep(
       cluster,
@@ -89,9 +93,15 @@ export async function moveOntoTailnet(
   ];
   const losses = [
     ...rules.flatMap(({ warnings }) => warnings),
+    ...start.losses,
     ...(await lossesOf(here, status, layout, votes.losses)),
   ];
-  const plan = { title: `Plan: move "${status.name}" onto the tailnet`, steps, losses, risks };
+  const plan = {
+    title: `Plan: move "${status.name}" onto the tailnet`,
+    steps,
+    losses,
+    risks: [...risks, ...start.risks],
+  };
   if (!(await agreed(plan, options, ui))) return { own, isDone: false };
   await applyMove(cluster, status, nodes, steps, ui);
   return { own, isDone: true };
@@ -139,9 +149,13 @@ async function inspect(cluster: Cluster, own: LocalFacts, options: UpOptions, pr
   ]);
   phase.absent(isMoving ? `an earlier move was interrupted: ${where}` : `on a LAN: ${where}`);
   obstacles.push(...unfit.flat(), link, ...onNodes);
+  const hosts = nodes.map(({ name, host }) => ({ name, host, isNew: !isMoving }));
   // Risks alone are left to the plan, where the user can accept them.
-  if (obstacles.some(Boolean)) throwAll([...obstacles, ...risks]);
-  return { status, conf, layout, nodes, inTailnet, isStaged, risks };
+  if (obstacles.some(Boolean)) {
+    const start = await planStart(hosts, here, options.startWithoutQuorum, options);
+    throwAll([...obstacles, ...risks, ...start.risks]);
+  }
+  return { status, conf, layout, nodes, inTailnet, isStaged, hosts, risks };
 }
 
 async function lossesOf(

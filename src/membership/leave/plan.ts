@@ -39,6 +39,7 @@ import {
 import { forgetRights } from "../remove/forget-rights.ts";
 import { HA_FILES, JOB_FILES, type Parting } from "../remove/references.ts";
 import { rememberJobs, reviewProtection } from "../remove/remember-jobs.ts";
+import { planStartUnitRemoval } from "../shared-steps.ts";
 import { readRootKey } from "../steps/authorize.ts";
 import { type Contact, connectAll } from "./facts.ts";
 import { leftDiskWarnings } from "./left-disks.ts";
@@ -79,6 +80,7 @@ export async function planLeaving(
       ownKeys(node),
       ...(there?.after ?? []),
       ...(await ownName(here, node, leaving.address)),
+      ...(await planStartUnitRemoval(here)),
       ...((await monitor.check?.(here)) ? [] : [monitor]),
     ],
     losses: [

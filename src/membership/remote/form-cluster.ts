@@ -7,11 +7,12 @@ import { readMembership } from "../../pve/membership.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { acceptKey, readRootKey, withdrawKey } from "../steps/authorize.ts";
 import { byGuests } from "../up/rules.ts";
+import { chooseStartMode } from "../up/start-offer.ts";
 import { type Controller, type InTailnet, planFor, planOf, type RemoteHost, runOn } from "./hosts.ts";
 import { type RemoteResult, upThere } from "./remote-up.ts";
 
 /** Updates the existing nodes, or creates a cluster if there are none, and then joins the other hosts one by one. */
-export async function formCluster(controller: Controller, hosts: readonly InTailnet[]): Promise<void> {
+export async function formCluster(given: Controller, hosts: readonly InTailnet[]): Promise<void> {
   const established = hosts.filter(
     ({ membership }) => membership.kind === "member" && !membership.cluster.provisional,
   );
@@ -19,6 +20,7 @@ export async function formCluster(controller: Controller, hosts: readonly InTail
     established.length > 0
       ? established
       : hosts.filter(({ membership }) => membership.kind === "member").slice(0, 1);
+  const controller = await withStartChoice(given, hosts, members[0]);
   const [through] =
     members.length > 0 ? await updateNodes(controller, members) : await createCluster(controller, hosts);
   const rest = hosts.filter((one) => !members.includes(one) && one.name !== through?.name);
@@ -28,6 +30,31 @@ export async function formCluster(controller: Controller, hosts: readonly InTail
     if (through) await joinThrough(controller, through, one);
     else controller.fail(one.name, noMember(one.name));
   }
+}
+
+/** The hosts have no terminal, so the controller makes the offer for all of them, and passes on the answer. */
+export async function withStartChoice(
+  controller: Controller,
+  hosts: readonly Pick<RemoteHost, "host" | "node" | "membership">[],
+  member: Pick<RemoteHost, "host"> | undefined,
+): Promise<Controller> {
+  const { options, ui } = controller;
+  if (hosts.length === 0 || options.startWithoutQuorum !== undefined) return controller;
+  const all = hosts.map(({ host, node, membership }) => ({
+    host,
+    name: node.name,
+    isNew: membership.kind === "standalone",
+  }));
+  // A host that has become unreachable fails by itself later, and must not hold up the others.
+  const mode = await chooseStartMode(all, member?.host, options, ui).catch((error: unknown) => {
+    if (!(error instanceof UserError) || error.code === "E_INTERRUPTED") throw error;
+    ui.progress.note(`!! The setting start-without-quorum cannot be offered now: ${reasonOf(error)}`);
+  });
+  if (mode === undefined) return controller;
+  return {
+    ...controller,
+    options: { ...options, flags: [...options.flags, `--start-without-quorum=${mode}`] },
+  };
 }
 
 function noMember(name: string): UserError {

@@ -6,10 +6,11 @@ import type { Phase, ShownPlan, Together, Ui } from "../../host/ui.ts";
 import type { LocalNode } from "../../pve/node.ts";
 import type { ClusterStatus, Membership } from "../../pve/types.ts";
 import { siteFlagFor } from "../up/site.ts";
+import type { StartChoice } from "../up/start-offer.ts";
 import { planThere, type RemoteResult, type RemoteRun } from "./remote-up.ts";
 import type { Target } from "./ssh.ts";
 
-export interface ControllerOptions {
+export interface ControllerOptions extends StartChoice {
   readonly targets: readonly Target[];
   /** The flags of `tailmox up` that are passed on to each host. */
   readonly flags: readonly string[];

@@ -6,15 +6,19 @@ import { pingedNeighbours, readNetwork, resolveName } from "../../host/network.t
 import type { Progress } from "../../host/ui.ts";
 import { formatGuestCount } from "../../links/index.ts";
 import { parseSections } from "../../pve/files/section-file.ts";
+import { neededAmong } from "../../pve/guests/boot-needs.ts";
+import { readNeeds } from "../../pve/guests/read-needs.ts";
 import { readGuestMacs } from "../../pve/guests/vms.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { readLeftovers, readLocalNode } from "../../pve/node.ts";
 import { gaveUp, readGivenUp } from "../../pve/pmxcfs.ts";
+import { START_WITHOUT_QUORUM } from "../../pve/settings/keys.ts";
 import { type Membership, sameName } from "../../pve/types.ts";
 import { guestsOnTheWay, inProvidersNat } from "../../pve/underlay.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { isFirewallOn } from "../import/firewall-settings.ts";
 import { checkEarlierJoin, finishInterruptedRun } from "./resume.ts";
+import { routerDanger } from "./start-plan.ts";
 import type { HostFacts, LocalFacts, UpOptions, UpUi } from "./types.ts";
 import { hasHostsTemplate, type NamedRisk, namedRisk } from "./warnings.ts";
 
@@ -56,7 +60,8 @@ async function inspectHost(
   const node = await readLocalNode(host);
   const membership = await readMembership(host);
   const members = membership.kind === "member" ? membership.cluster.members : [];
-  const [facts, leftovers, hasGivenUp] = await Promise.all([
+  const [{ guests, needs, settings }, facts, leftovers, hasGivenUp] = await Promise.all([
+    readNeeds(host, node.name),
     readHostFacts(host, node.name, membership),
     membership.kind === "member" ? [] : readLeftovers(host, node.name),
     readGivenUp(host, members.find(({ name }) => sameName(name, node.name))?.id),
@@ -72,7 +77,15 @@ async function inspectHost(
       : `${formatGuestCount(membership.guests)}, not in a cluster`;
   phase[problems.length > 0 ? "warn" : "ok"](`${node.name}, Proxmox VE ${node.pve.version}, ${summary}`);
   if (facts.clock === "not synchronised") progress.note(`${CLOCK_DRIFTS} Fix: ${await clockAdvice(host)}`);
-  return { own: { node, membership, facts }, problems };
+  const needed = neededAmong(
+    guests.filter(({ home }) => home === node.name),
+    needs,
+    settings,
+  );
+  return {
+    own: { node, membership, facts, needed, startMode: settings.peek(START_WITHOUT_QUORUM) },
+    problems,
+  };
 }
 
 const CLOCK_DRIFTS = "!! This host's clock is not synchronized. If it drifts, logins and certificates fail.";
@@ -102,7 +115,7 @@ function leftoversError(leftovers: readonly string[]): UserError {
   );
 }
 
-type Options = Pick<UpOptions, "acceptRisks" | "staging" | "dryRun">;
+type Options = Pick<UpOptions, "acceptRisks" | "staging" | "dryRun" | "startWithoutQuorum">;
 
 /**
  * Throws E_RISK if this host's network makes clustering dangerous and the risk was not accepted. It only warns in a dry
@@ -111,6 +124,10 @@ type Options = Pick<UpOptions, "acceptRisks" | "staging" | "dryRun">;
 export function assertLocalRisks(own: LocalFacts, options: Options, progress: Progress): void {
   if (!options.dryRun) throwAll(openLocalRisks(own, options));
   for (const { seen, likely } of risksOfRun(own, options)) progress.note(`!! ${seen}: ${likely}.`);
+  // A dry run may end before the plan that judges a router.
+  const [need] = options.dryRun && own.membership.kind === "standalone" ? (own.needed ?? []) : [];
+  if (need && options.startWithoutQuorum === undefined)
+    progress.note(`This host needs the setting start-without-quorum, because ${need.reason}.`);
 }
 
 /** The risks of this host's network that the user would have to accept. */
@@ -120,20 +137,20 @@ export function openLocalRisks(own: LocalFacts, options: Options): UserError[] {
   return open.map((risk) => namedRisk(risk.name, risk.seen, risk).error);
 }
 
-function risksOfRun({ facts }: LocalFacts, { staging }: Options) {
-  return ownRisks(facts).filter(({ name }) => !staging || name === "cgnat");
+/** A standalone host does not know its cluster's setting yet, so the plan judges a router that the setting could cover. */
+function risksOfRun(own: LocalFacts, { staging, startWithoutQuorum }: Options) {
+  const mode = startWithoutQuorum ?? (own.membership.kind === "member" ? own.startMode : "all");
+  const router = staging ? undefined : routerDanger(own.needed ?? [], mode);
+  return [...natRisks(own.facts), ...(router ? [router] : [])];
 }
 
-/** Returns the same risks for another node, as errors that name it. */
+/** Returns the risks of the addresses of another node, as errors that name it. */
 export function localRisks(facts: HostFacts, node: string): NamedRisk[] {
-  return ownRisks(facts).map((risk) => namedRisk(risk.name, `${node}: ${risk.seen}`, risk));
+  return natRisks(facts).map((risk) => namedRisk(risk.name, `${node}: ${risk.seen}`, risk));
 }
 
-function ownRisks({ providersNat, routerGuests }: HostFacts) {
-  return [
-    ...(providersNat.length > 0 ? [{ ...CGNAT, seen: providersNat.join("; ") }] : []),
-    ...(routerGuests.length > 0 ? [{ ...ROUTER_GUEST, seen: routerGuests.join("; ") }] : []),
-  ];
+function natRisks({ providersNat }: HostFacts) {
+  return providersNat.length > 0 ? [{ ...CGNAT, seen: providersNat.join("; ") }] : [];
 }
 
 /** Source: docs/facts/tailscale.md#packet-filter. */
@@ -143,16 +160,6 @@ const CGNAT = {
   fix:
     'give tag:tailmox the node attribute "disable-linux-cgnat-drop-rule" in the tailnet policy (Tailscale 1.98 or ' +
     "later), or move this network to another address range",
-} as const;
-
-/** Guests start at boot only with quorum, but the node needs this guest to reach the cluster. */
-const ROUTER_GUEST = {
-  name: "router-guest",
-  likely:
-    "after a reboot, guests do not start until the node has quorum, but without this guest the node may be " +
-    "unable to reach the cluster. Only nodes that share a LAN and hold a majority of the votes regain quorum " +
-    "without it, after a minute or two",
-  fix: "use a router and a DNS server that are not guests of this host",
 } as const;
 
 async function readHostFacts(reader: Reader, node: string, membership: Membership): Promise<HostFacts> {

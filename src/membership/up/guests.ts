@@ -46,12 +46,13 @@ export async function planGuests(
   const node = own.node.name;
   const others = otherShells(shell, known);
   const { merge, clashes, numbers, owed } = await planMerge(host, shell, { node, cluster, others });
+  const needed = (own.needed ?? []).map(({ guest }) => guest.id);
   const [facts, obstacles] = await Promise.all([
     clashes.length === 0 ? NO_GUESTS : readGuestFacts(host, node),
-    importObstacles(host, node, merge),
+    importObstacles(host, node, merge, needed),
   ]);
   const guests = clashes.flatMap(({ id }) => facts.guests.filter((guest) => guest.id === id));
-  const errors = [activeError(facts, guests), diskError(facts, guests, numbers), ...obstacles];
+  const errors = [...activeErrors(facts, guests, needed), diskError(facts, guests, numbers), ...obstacles];
   throwAll([
     options.renumber ? undefined : clashError(clashes, cluster.name, errors.some(Boolean)),
     ...errors,
@@ -81,10 +82,34 @@ function assignFreeVmids(
   });
 }
 
-function activeError(facts: GuestFacts, guests: readonly LocalGuest[]): UserError | undefined {
+function activeErrors(facts: GuestFacts, guests: readonly LocalGuest[], needed: readonly string[]) {
   const active = [...new Set(guests.flatMap((guest) => affectedBy(facts, guest)))].filter(
     (one) => one.isActive,
   );
+  const isNeeded = ({ id }: LocalGuest) => needed.includes(id);
+  return [
+    ...active.filter(isNeeded).map(neededError),
+    activeError(
+      active.filter((one) => !isNeeded(one)),
+      guests,
+    ),
+  ];
+}
+
+/** tailmox does not restart it itself, because a power failure during the renumbering would leave it locked. */
+function neededError(guest: LocalGuest): UserError {
+  return new UserError(
+    "E_GUESTS",
+    `guest ${labelOf(guest)} would have to stop for renumbering, but this host needs it`,
+    {
+      likely:
+        "it is the router, DNS or control server. Do not shut it down remotely: you could lose access to this host, and the join needs it",
+      fix: "create the cluster on this host instead, or restore that guest under a free VMID while you are on site; see tailmox help existing-guests",
+    },
+  );
+}
+
+function activeError(active: readonly LocalGuest[], guests: readonly LocalGuest[]): UserError | undefined {
   if (active.length === 0) return undefined;
   const reason = (guest: LocalGuest) =>
     guests.includes(guest) ? "it gets a new VMID" : "it uses a disk of a guest that gets a new VMID";

@@ -6,6 +6,7 @@ import { planGuests } from "./guests.ts";
 import { assertNoLockout } from "./lockout.ts";
 import { contactOf, otherShells } from "./peers.ts";
 import type { Decision } from "./rules.ts";
+import { routerDanger, routerRisks, startScope } from "./start-plan.ts";
 import { type KnownPeer, selfIn, type UpContext } from "./types.ts";
 import { aloneRisk, firewallRisk, type NamedRisk, storageRisks } from "./warnings.ts";
 
@@ -57,11 +58,18 @@ export async function withOtherObstacles(
   const refuse = (risks: readonly NamedRisk[]) =>
     throwAll(risks.map(({ name, error }) => (options.acceptRisks.includes(name) ? undefined : error)));
   const join = decision.kind === "join" ? decision : undefined;
+  // On a terminal the offer is still to come, and the first phase reports a router that no setting covers.
+  const isRouterOpen =
+    (options.yes || !context.ui.ask) &&
+    !routerDanger(context.own.needed ?? [], options.startWithoutQuorum ?? "all");
   const checks = [
     () => checkLockout(context, decision, known),
     async () => preview && assertNotRed(await preview(), { ...options, dryRun: false }),
     () => join && planGuests(context, join, known),
     async () => refuse(await storageRisks(host, namesOfAll(selfIn(context), join?.cluster.members ?? []))),
+    async () =>
+      isRouterOpen &&
+      refuse(await routerRisks(...startScope(context, decision, known), options.startWithoutQuorum)),
     async () => refuse(join ? await firewallRisks(context, join, known) : []),
   ];
   const found = await Promise.all(checks.map(obstacleOf));

@@ -6,6 +6,7 @@ import { type HostsFileSpec, hostsFile, hostsTemplate } from "../../pve/hosts-st
 import { planLanRule } from "../../pve/lan-rule.ts";
 import { awayIn, formatAway } from "../../pve/planned-absence.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
+import type { StartMode } from "../../pve/settings/keys.ts";
 import { parseSettings } from "../../pve/settings/settings.ts";
 import { siteOf } from "../../pve/sites/sites.ts";
 import { formatOwed, readRecords } from "../../pve/state/imports.ts";
@@ -40,6 +41,7 @@ import { planQdeviceOfUp } from "./qdevice.ts";
 import { noShell } from "./refusal-messages.ts";
 import type { Decision } from "./rules.ts";
 import { planOwnSite } from "./site.ts";
+import { planStart, startScope } from "./start-plan.ts";
 import { type KnownPeer, selfIn, type UpContext, type UpOptions } from "./types.ts";
 import {
   aloneRisk,
@@ -59,6 +61,8 @@ interface Findings {
   readonly addressChange?: Step | undefined;
   readonly settings: readonly Step[];
   readonly web: WebPlan;
+  /** It may ask the user, so it is called only when the import has no obstacles. */
+  readonly chooseStart: () => Promise<StartMode | undefined>;
 }
 
 /** The `first` steps run before the cluster is verified, and the `last` ones after it. `steps` lists both. */
@@ -84,9 +88,23 @@ export async function planAll(
   const membership = await planMembership(context, decision, found, qdevice.isIn);
   const rules = await planFirewall(context, decision, member);
   const notes = [...qdevice.notes, ...rules.warnings];
-  const first = [...settings, ...rules.steps, ...qdevice.first, ...membership.steps];
+  const start = await planStart(
+    ...startScope(context, decision, known),
+    await found.chooseStart(),
+    context.options,
+  );
+  // An existing node may get its quorum only from the first steps.
+  const isNode = decision.kind === "already member";
+  const first = [
+    ...settings,
+    ...rules.steps,
+    ...(isNode ? [] : start.steps),
+    ...qdevice.first,
+    ...membership.steps,
+  ];
   const last = await pendingSteps(host, [
     ...qdevice.last,
+    ...(isNode ? start.steps : []),
     await planOwnSite(context, decision.kind === "create" ? [] : decision.cluster.members, member),
     // An existing node gets the rule once it is known to have quorum.
     ...(decision.kind === "already member" ? await planLanRule(host, context.own.node.name) : []),
@@ -98,7 +116,8 @@ export async function planAll(
   ]);
   return {
     ...membership,
-    losses: [...notes, ...membership.losses],
+    losses: [...notes, ...membership.losses, ...start.losses],
+    risks: [...(membership.risks ?? []), ...start.risks],
     notes,
     steps: [...first, ...last],
     first,

@@ -3,8 +3,10 @@ import type { Host, Reader } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import type { Ui } from "../../host/ui.ts";
 import type { Beacon, Contact, HostProbe, Mesh, Passwords, Reach, startBeacon } from "../../links/index.ts";
+import type { NeededGuest } from "../../pve/guests/boot-needs.ts";
 import type { HostsEntry } from "../../pve/hosts-file.ts";
 import type { LocalNode } from "../../pve/node.ts";
+import type { StartMode } from "../../pve/settings/keys.ts";
 import type { Membership, Peer } from "../../pve/types.ts";
 import type { Prefs, TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 
@@ -29,6 +31,8 @@ export interface UpOptions {
   readonly service?: string | undefined;
   /** The name of this host's site. By default the site is detected. */
   readonly site?: string | undefined;
+  /** By default the setting stays as it is, unless the user accepts the offer. */
+  readonly startWithoutQuorum?: StartMode | undefined;
   /** Stops after logging in to Tailscale and fetching the certificate. */
   readonly staging: boolean;
   readonly acceptRisks: readonly Risk[];
@@ -74,6 +78,10 @@ export interface LocalFacts {
   readonly node: LocalNode;
   readonly membership: Membership;
   readonly facts: HostFacts;
+  /** Its guests that it needs to reach other nodes. */
+  readonly needed?: readonly NeededGuest[];
+  /** The setting start-without-quorum in its own /etc/pve. */
+  readonly startMode?: StartMode | undefined;
 }
 
 /** Further facts that matter before this host joins a cluster. They are part of the output of --json. */

@@ -37,6 +37,7 @@ import { hasProtection, removeProtection } from "../../pve/zfs/protection.ts";
 import { LIST_PATH, sourcesList } from "../../tailnet/cli/login.ts";
 import { readTailnet, type TailnetFacts } from "../../tailnet/cli/tailnet.ts";
 import { planServiceRemoval } from "../guest-network.ts";
+import { planStartUnitRemoval } from "../shared-steps.ts";
 import { hasDropIn, removeDropIn } from "../steps/corosync-drop-in.ts";
 import { hasLanFallback, removeLanFallback } from "../steps/lan-fallback.ts";
 import { askOwnServices, withdrawService } from "../steps/offer-service.ts";
@@ -121,6 +122,7 @@ async function planUndo(
     // This comes next, because it refuses while a ZFS hold is still needed.
     ...((await hasProtection(host)) ? [PROTECTION] : []),
     ...((await monitor.check?.(host)) ? [] : [monitor]),
+    ...(await planStartUnitRemoval(host)),
     ...((await hasSnippetTimer(host)) ? [SNIPPET_TIMER] : []),
     ...((await host.text(SHAPER)) === undefined ? [] : [BANDWIDTH]),
     ...recordSteps,

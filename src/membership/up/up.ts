@@ -3,6 +3,7 @@ import type { Host } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed } from "../../host/ui.ts";
 import type { Beacon, Mesh } from "../../links/index.ts";
+import type { StartMode } from "../../pve/settings/keys.ts";
 import type { ClusterStatus, Finding, Membership } from "../../pve/types.ts";
 import { type CheckedHost, checkHost, openLocalRisks } from "./check-host.ts";
 import { checkForOtherCluster, clearOwnEntry, decideWhatToDo } from "./create-or-join.ts";
@@ -11,6 +12,8 @@ import { unlessObstructed } from "./obstacles.ts";
 import { answerPeers, contactOf, discoverPeers } from "./peers.ts";
 import { planAll } from "./plan.ts";
 import type { OfferedService } from "./service.ts";
+import { chooseStartMode } from "./start-offer.ts";
+import { startScope } from "./start-plan.ts";
 import { joinTailnet } from "./tailscale.ts";
 import type { HostFacts, KnownPeer, UpContext, UpOptions, UpUi } from "./types.ts";
 import { verify } from "./verify.ts";
@@ -58,7 +61,12 @@ interface UpOutcome extends Omit<UpResult, "changed"> {
 
 /** Makes this host a node of a cluster. The phases start again if another host changes the cluster in the meantime. */
 export async function up(host: Host, options: UpOptions, ui: UpUi): Promise<UpOutcome & UpResult> {
-  const state: RoundState = { known: [], beacon: undefined, before: undefined };
+  const state: RoundState = {
+    known: [],
+    beacon: undefined,
+    before: undefined,
+    startMode: options.startWithoutQuorum,
+  };
   let hasPlan = false;
   const plan: UpUi["progress"]["plan"] = (...shown) => {
     hasPlan = true;
@@ -103,6 +111,8 @@ interface RoundState {
   beacon: Beacon | undefined;
   /** This host's membership at the start of the first round. */
   before: Membership | undefined;
+  /** The owner's choice for start-without-quorum, so that no round asks again. */
+  startMode?: StartMode | undefined;
 }
 
 /** Runs all phases once. A normal run has at most two plans: one to join the tailnet, and one for everything else. */
@@ -119,7 +129,9 @@ async function runPhases(
   try {
     const end = await runLaterPhases(host, options, ui, state, { ...checked, obstacles });
     if (end === "start over" || end.outcome !== "dry run") return end;
-    return { ...end, risks: [...ownRisks.map(detailsOf), ...(end.risks ?? [])] };
+    const risks = [...ownRisks.map(detailsOf), ...(end.risks ?? [])];
+    // The plan judges a router again, and knows more.
+    return { ...end, risks: [...new Map(risks.map((risk) => [risk.what, risk])).values()] };
   } catch (error) {
     if (!(error instanceof UserError) || error.code === "E_INTERRUPTED") throw error;
     // Without the obstacles, this host would have waited for the founder.
@@ -193,7 +205,16 @@ async function runLaterPhases(
     async () => {
       const join = await preview?.();
       if (join) assertNotRed(join, options);
-      return { join, plan: await planAll(context, decision, { known, join, addressChange, settings, web }) };
+      const chooseStart = async () => {
+        const canStore = decision.kind !== "already member" || decision.cluster.quorate;
+        if (canStore)
+          state.startMode ??= await chooseStartMode(...startScope(context, decision, known), options, ui);
+        return state.startMode;
+      };
+      return {
+        join,
+        plan: await planAll(context, decision, { known, join, addressChange, settings, web, chooseStart }),
+      };
     },
   );
   const foreseen = { ...seen, ...(join && { forecast: forecastResult(join) }) };

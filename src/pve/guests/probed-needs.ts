@@ -35,7 +35,7 @@ export function bootNeedsProbes(node: string) {
     controlAddresses: { argv: CONTROL_ADDRESSES, seconds: 3 },
     // Only these lines are read, because a configuration may contain passwords and the monitor passes on what it reads.
     guestCards: { argv: ["grep", "-E", "-r", GUEST_LINES, ...configFolders(node)], seconds: 5 },
-    storageKinds: { argv: ["grep", "-E", "^(\\S+:|\\s+shared|$)", "/etc/pve/storage.cfg"], seconds: 5 },
+    storageKinds: { argv: ["grep", "-E", "^(\\S+:|\\s+shared|\\s*$)", "/etc/pve/storage.cfg"], seconds: 5 },
     neededGuests: { argv: ["cat", "--", NEEDED_STATE.path], seconds: 5 },
     startUnit: { argv: ["cat", "--", unitPath(`multi-user.target.wants/${START_UNIT}`)], seconds: 5 },
   } as const satisfies Record<string, Probe>;

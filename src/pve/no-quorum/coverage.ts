@@ -13,6 +13,12 @@ export interface StartObstacle {
   readonly fix: string;
 }
 
+/** Combines obstacles for one message, and names each only once. */
+export function joinObstacles(obstacles: readonly StartObstacle[]): StartObstacle {
+  const all = (key: keyof StartObstacle) => [...new Set(obstacles.map((one) => one[key]))];
+  return { why: all("why").join(", and "), fix: all("fix").join("; ") };
+}
+
 export function isCovered(mode: StartMode | undefined, guest: StartFacts): boolean {
   return whyNotCovered(mode, guest).length === 0;
 }

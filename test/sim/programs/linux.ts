@@ -50,7 +50,7 @@ function grep({ node, args }: Call): string {
   const found = files.flatMap((path) =>
     (node.read(path) ?? "")
       .split("\n")
-      .filter(Boolean)
+      .filter((line, index, all) => line !== "" || index < all.length - 1)
       .flatMap((line) => {
         const matches = line.match(expression) ?? [];
         const shown = flags.includes("o") ? matches : matches.length > 0 ? [line] : [];

@@ -1,5 +1,6 @@
 import { expect } from "bun:test";
 import type { Ask } from "../../../src/host/ui.ts";
+import { addRouter } from "../../sim/programs/routers.ts";
 import type { Simulator } from "../../sim/simulator.ts";
 
 export const KEYS = "/etc/pve/priv/authorized_keys";
@@ -18,13 +19,14 @@ export function addKeysAndNames(sim: Simulator): void {
   }
 }
 
-/** A user who confirms the plan after something else has happened. */
+/** A user who confirms the plan after something else has happened, and declines the offer of `up` before it. */
 export function confirmsAfter(meanwhile: () => unknown): Ask {
   const confirm = async () => {
     await meanwhile();
     return true;
   };
-  return { goOn: confirm, typedYes: confirm, choose: async () => undefined, password: async () => undefined };
+  const goOn = async (question: string) => !question.endsWith("without quorum?") && confirm();
+  return { goOn, typedYes: confirm, choose: async () => undefined, password: async () => undefined };
 }
 
 /** Expects the first line that matches each pattern to come after that of the previous pattern. */
@@ -63,4 +65,17 @@ export function when(sim: Simulator, command: RegExp, action: () => unknown, aft
     }
     return undefined;
   });
+}
+
+/** `addRouter` for joins and LAN moves, whose simulated `ip` prints no routes and no neighbours. */
+export async function addVisibleRouter(sim: Simulator, id: string, on: string): Promise<void> {
+  await addRouter(sim, id, { on });
+  const { prefix, gatewayMac } = sim.node(on).site;
+  const answers = new Map<string, object>([
+    [`${on}: ip -json route show default`, { gateway: `${prefix}.1` }],
+    [`${on}: ip -json neigh show`, { dst: `${prefix}.1`, lladdr: gatewayMac }],
+  ]);
+  sim.interceptors.unshift((line) =>
+    answers.has(line) ? { stdout: JSON.stringify([answers.get(line)]) } : undefined,
+  );
 }

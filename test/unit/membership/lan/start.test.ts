@@ -12,7 +12,7 @@ import { passesFirewall } from "../../../sim/firewall.ts";
 import { simulateLinks } from "../../../sim/programs/links.ts";
 import { logOutAll } from "../../../sim/programs/tailscale-login.ts";
 import { killAtEachChange, type Simulator, simulate, type Work } from "../../../sim/simulator.ts";
-import { confirmsAfter, expectInOrder, expectRefusal, when } from "../simulated.ts";
+import { addVisibleRouter, confirmsAfter, expectInOrder, expectRefusal, when } from "../simulated.ts";
 import { OPTIONS, silentProgress } from "../up/options.ts";
 
 // A move of a cluster whose nodes are not in the tailnet yet. move.test.ts covers the edits of corosync.conf.
@@ -222,5 +222,20 @@ test(
     );
     expect(await sim.run("pve1", move()).then(() => "moved", String)).toContain("lock out");
     expect(sim.logged(/write \/etc\/(?:pve\/corosync.conf|hosts)/)).toEqual([]);
+  }),
+);
+
+test(
+  "a router guest needs start-without-quorum, which is in place before the first link moves",
+  on(async (sim) => {
+    await addVisibleRouter(sim, "300", "pve3");
+    await expectRefusal(sim, () => sim.run("pve1", move()), /^pve3: the gateway .* is guest 300/);
+    await sim.run("pve1", move({ startWithoutQuorum: "all" }));
+    expectInOrder(sim.log, [
+      /tailmox-settings/,
+      /^pve3: .*enable.*start-guests/,
+      /write \/etc\/pve\/corosync\.conf$/,
+    ]);
+    expectMoved(sim);
   }),
 );

@@ -3,6 +3,7 @@ import { UserError } from "../../../../src/errors.ts";
 import { closedGate } from "../../../../src/host/gate.ts";
 import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
+import { CONTROL_ADDRESSES } from "../../../../src/host/programs.ts";
 import { isFirewallOn } from "../../../../src/membership/import/firewall-settings.ts";
 import { assertLocalRisks, readLocalHost } from "../../../../src/membership/up/check-host.ts";
 import type { Risk } from "../../../../src/membership/up/types.ts";
@@ -20,6 +21,7 @@ const address = (device: string, local: string) => ({
 });
 const ANSWERS: Answers = {
   pveversion: "pve-manager/9.1.2/9d436f37a0ac4172 (running kernel: 6.17.2-1-pve)\n",
+  [CONTROL_ADDRESSES.join(" ")]: { exitCode: 1, stderr: "tailscale: not found" },
   "uname -n": "PVE1\n",
   "getent ahosts": "192.168.1.20    STREAM PVE1\n192.168.1.20    DGRAM\n",
   "ip -json address": JSON.stringify([address("lo", "127.0.0.1"), address("vmbr0", "192.168.1.20")]),
