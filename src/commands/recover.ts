@@ -41,9 +41,10 @@ export const recoverCommand = defineCommand({
   help: `Run this on a remaining node. It works on any Proxmox VE cluster, including one
 that tailmox did not create.
 
-Lost quorum: /etc/pve is read-only and qm start fails. This command checks
-whether the missing nodes are still running, then lowers the expected votes
-until they return. First confirm that they are powered off.
+Lost quorum: /etc/pve is read-only. This command checks whether the missing
+nodes are still running, then lowers the expected votes until they return.
+First confirm that they are powered off. To start this node's own guests, use
+tailmox guest start instead, which needs no quorum.
 
 Split brain: both sides have made changes, and when they reconnect, the side
 with more writes overwrites the other. This command shows both sides and lets

@@ -69,7 +69,7 @@ function unknownLanAddresses(facts: InspectedCluster): Finding[] {
       level: "advice",
       members: names,
       what: `the nodes at the site of ${names.join(" and ")} do not know each other's LAN addresses`,
-      why: "If they boot without an internet connection, they have no quorum, and Proxmox starts no guests until it returns.",
+      why: "If they boot without an internet connection, they have no quorum until it returns, and only guests covered by start-without-quorum start.",
       fix: `on ${names[0]}: tailmox up`,
     },
   ];

@@ -72,7 +72,7 @@ function noQuorum(facts: InspectedCluster): Finding[] {
       level: "broken",
       members: [],
       what: `no quorum: ${votes.totalVotes} of ${votes.expectedVotes} votes`,
-      why: "/etc/pve is read-only, and Proxmox starts no guests. tailmox guest can start them.",
+      why: "/etc/pve is read-only, and Proxmox starts no guest. To start this node's own guests, use tailmox guest.",
       fix:
         `bring the missing nodes back online. If ${site ? "their site" : "a node"} has failed, run on a remaining node: ` +
         `tailmox failover ${site ?? "NODE"} to start its guests, or tailmox recover to restore quorum only`,

@@ -142,7 +142,8 @@ export function planForcedQuorum(side: Partition, missing: readonly Absence[], b
     ...plan,
     losses: [
       `${names} must be powered off, not just unreachable. Otherwise guests could run twice.`,
-      "This only restores quorum. To start a failed node's guests from their replicas, use tailmox failover NODE. " +
+      "This only restores quorum. This node's own guests do not need that: tailmox guest start VMID. " +
+        "To start a failed node's guests from their replicas, use tailmox failover NODE. " +
         "Use tailmox remove NODE only if the node will never return, because removal is permanent.",
       ...silentQdeviceWarnings(side),
       ...lanFallbackWarnings(missing),
