@@ -70,7 +70,7 @@ const upFlags = {
     siteFlag.optional(),
   ],
   startWithoutQuorum: [
-    "--start-without-quorum <GUESTS>",
+    "--start-without-quorum <MODE>",
     'which guests with "Start at boot" also start when a node boots without quorum: all, tagged or off (default: ask once; with --yes, leave the setting as it is)',
     START_WITHOUT_QUORUM.schema.optional(),
   ],

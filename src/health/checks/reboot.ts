@@ -59,17 +59,16 @@ function routerGuests(facts: InspectedCluster): Finding[] {
     const { why, fix } = joinObstacles(needed.flatMap(({ guest }) => whyWaiting(node, mode, guest)));
     const onLan = (lanFallback?.noted ?? "").split("\n").filter(Boolean).length;
     const hasLanQuorum = onLan * 2 > facts.members.length;
+    const outcome = hasLanQuorum
+      ? "It starts only when the nodes at this site have formed a quorum over their LAN."
+      : "The node stays cut off until someone fixes it on site.";
     return [
       {
         id: "router-guest",
         level: hasLanQuorum ? "advice" : "danger",
         members: [name],
         what: `${name} depends on one of its own guests to reach the cluster: ${needed.map(({ reason }) => reason).join("; ")}`,
-        why: `After a reboot that guest waits for quorum, because ${why}. ${
-          hasLanQuorum
-            ? "It starts only when the nodes at this site have formed a quorum over their LAN."
-            : "The node stays cut off until someone fixes it on site."
-        }`,
+        why: `After a reboot that guest waits for quorum, because ${why}. ${outcome}`,
         fix: `on ${name}: ${fix} (see tailmox help start-without-quorum)`,
       },
     ];

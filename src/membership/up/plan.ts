@@ -41,6 +41,7 @@ import { planQdeviceOfUp } from "./qdevice.ts";
 import { noShell } from "./refusal-messages.ts";
 import type { Decision } from "./rules.ts";
 import { planOwnSite } from "./site.ts";
+import { chooseStartMode } from "./start-offer.ts";
 import { planStart, startScope } from "./start-plan.ts";
 import { type KnownPeer, selfIn, type UpContext, type UpOptions } from "./types.ts";
 import {
@@ -61,8 +62,8 @@ interface Findings {
   readonly addressChange?: Step | undefined;
   readonly settings: readonly Step[];
   readonly web: WebPlan;
-  /** It may ask the user, so it is called only when the import has no obstacles. */
-  readonly chooseStart: () => Promise<StartMode | undefined>;
+  /** The answer to the offer of start-without-quorum is kept here for the next round. */
+  readonly choice: { startMode?: StartMode | undefined };
 }
 
 /** The `first` steps run before the cluster is verified, and the `last` ones after it. `steps` lists both. */
@@ -88,11 +89,11 @@ export async function planAll(
   const membership = await planMembership(context, decision, found, qdevice.isIn);
   const rules = await planFirewall(context, decision, member);
   const notes = [...qdevice.notes, ...rules.warnings];
-  const start = await planStart(
-    ...startScope(context, decision, known),
-    await found.chooseStart(),
-    context.options,
-  );
+  const scope = startScope(context, decision, known);
+  // The question comes after everything that could refuse the run, and only if the answer can be stored.
+  if (decision.kind === "create" || decision.cluster.quorate)
+    found.choice.startMode ??= await chooseStartMode(...scope, context.options, ui);
+  const start = await planStart(...scope, found.choice.startMode, context.options);
   // An existing node may get its quorum only from the first steps.
   const isNode = decision.kind === "already member";
   const first = [

@@ -12,8 +12,6 @@ import { unlessObstructed } from "./obstacles.ts";
 import { answerPeers, contactOf, discoverPeers } from "./peers.ts";
 import { planAll } from "./plan.ts";
 import type { OfferedService } from "./service.ts";
-import { chooseStartMode } from "./start-offer.ts";
-import { startScope } from "./start-plan.ts";
 import { joinTailnet } from "./tailscale.ts";
 import type { HostFacts, KnownPeer, UpContext, UpOptions, UpUi } from "./types.ts";
 import { verify } from "./verify.ts";
@@ -205,16 +203,8 @@ async function runLaterPhases(
     async () => {
       const join = await preview?.();
       if (join) assertNotRed(join, options);
-      const chooseStart = async () => {
-        const canStore = decision.kind !== "already member" || decision.cluster.quorate;
-        if (canStore)
-          state.startMode ??= await chooseStartMode(...startScope(context, decision, known), options, ui);
-        return state.startMode;
-      };
-      return {
-        join,
-        plan: await planAll(context, decision, { known, join, addressChange, settings, web, chooseStart }),
-      };
+      const findings = { known, join, addressChange, settings, web, choice: state };
+      return { join, plan: await planAll(context, decision, findings) };
     },
   );
   const foreseen = { ...seen, ...(join && { forecast: forecastResult(join) }) };
