@@ -1,4 +1,3 @@
-import { ROUTER_RUNS } from "../../pve/state/routers.ts";
 import { dirname } from "node:path/posix";
 import { size, wrap } from "../../format.ts";
 import type { Cluster } from "../../pve/cluster.ts";
@@ -25,6 +24,7 @@ import {
   spaceAdvice,
 } from "../../pve/state/failovers.ts";
 import type { HeldGuest } from "../../pve/state/holds.ts";
+import { ROUTER_RUNS } from "../../pve/state/routers.ts";
 import { copyCommand, mustBeCopied } from "../migrate/live.ts";
 import { readFailovers } from "./records.ts";
 import type { MountedVolume } from "./saved-data.ts";

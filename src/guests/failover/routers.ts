@@ -3,7 +3,6 @@
  * instance is therefore stopped only through `stopUnlessRouter`. return-router.ts says what becomes of one that is spared.
  */
 
-import { listRunning } from "../../pve/membership.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { parseGateways, parseNeighbours } from "../../host/network.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
@@ -15,6 +14,7 @@ import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
 import { macsOf } from "../../pve/guests/config.ts";
 import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { isRouter } from "../../pve/guests/routers.ts";
+import { listRunning } from "../../pve/membership.ts";
 import { ADJUSTMENTS_STATE } from "../../pve/state/adjustments.ts";
 import { NEEDED_STATE } from "../../pve/state/no-quorum.ts";
 import { ROUTERS_STATE, type RouterRecord } from "../../pve/state/routers.ts";
@@ -34,7 +34,9 @@ export async function stopUnlessRouter(cluster: Cluster, node: Host, guest: stri
 
 /** For when nothing may be stopped. The volumes of a running router must not be turned into replicas then either. */
 export async function spareIfRouter(cluster: Cluster, node: Host, guest: string): Promise<StopOutcome> {
-  return (await listRunning(node)).includes(guest) && (await isRouterOf(cluster, node, guest)) ? "spared" : "off";
+  return (await listRunning(node)).includes(guest) && (await isRouterOf(cluster, node, guest))
+    ? "spared"
+    : "off";
 }
 
 /** Any one sign is enough, so a damaged file is passed over instead of leaving all guests running twice. */

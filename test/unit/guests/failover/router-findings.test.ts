@@ -21,7 +21,11 @@ test("the prediction says that a router needs naming, and gives the memory to th
       const verdicts = (memoryBytes: number) =>
         assessProtection(
           facts,
-          guests.map((one) => ({ ...one, memoryBytes, settings: new Map(one.settings).set("memory", `${memoryBytes / 2 ** 20}`) })),
+          guests.map((one) => ({
+            ...one,
+            memoryBytes,
+            settings: new Map(one.settings).set("memory", `${memoryBytes / 2 ** 20}`),
+          })),
           nodes,
         ).map(({ assessment }) => formatVerdict(assessment, 0));
       expect(verdicts(2 ** 29)).toEqual(["starts on pve2 (a router: only if you name it)", "starts on pve2"]);

@@ -1,4 +1,3 @@
-import { withGuestLock } from "../../../sim/programs/replication.ts";
 import { expect, test } from "bun:test";
 import { comparePass } from "../../../../src/guests/failover/holds.ts";
 import { ADJUSTMENTS_FILE } from "../../../../src/pve/state/adjustments.ts";
@@ -7,11 +6,12 @@ import { ROUTER_RUNS, ROUTERS_STATE } from "../../../../src/pve/state/routers.ts
 import { COMPARE_UNIT } from "../../../../src/pve/zfs/protection.ts";
 import { bootIsolated, setStartMode } from "../../../sim/isolated-boot.ts";
 import { moveConfig, startGuest } from "../../../sim/programs/guests.ts";
+import { withGuestLock } from "../../../sim/programs/replication.ts";
 import { startUnit, stopUnit } from "../../../sim/programs/systemd.ts";
 import { killAtSomeChanges, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { failback } from "../failback/simulated.ts";
 import { backedUp, rehearse, said } from "./backed-up.ts";
-import { disabledJobs, expectOrder, killBefore, failing, failover, records } from "./on-simulator.ts";
+import { disabledJobs, expectOrder, failing, failover, killBefore, records } from "./on-simulator.ts";
 import { failHome, SITES } from "./two-sites.ts";
 import { CONFIG, expectReturned, LAYOUT, meet, recordNeed, runTwice, withRouter } from "./with-router.ts";
 
@@ -149,22 +149,30 @@ it("a router returns after a failover that was killed before the start", async (
   await killBefore(sim, /qm start/, { guests: ["100"] });
   await meet(sim);
   expectOrder(sim, /^pve2: qm start 100/, /has returned to it/);
-  expect([sim.runningOn("100"), sim.node("pve1").read(CONFIG), disabledJobs(sim)]).toEqual([["pve1"], config, []]);
+  expect([sim.runningOn("100"), sim.node("pve1").read(CONFIG), disabledJobs(sim)]).toEqual([
+    ["pve1"],
+    config,
+    [],
+  ]);
 });
 
-it("a restore onto the router's own node does not stop it", async (sim) => {
-  await backedUp(sim);
-  await sim.partition("pve1");
-  await sim.run("pve2", failover());
-  recordNeed(sim, true, "pve1");
-  await meet(sim, 10_000);
-  await sim.crash("pve2");
-  const { left } = await sim.run("pve1", failover({ node: "pve2" }));
-  expect(left).toMatchObject([{ why: expect.stringContaining("tailmox failback pve1 100") }]);
-  await sim.run("pve1", FAIL_BACK);
-  expect([sim.runningOn("100"), sim.logged(/stop-stray.sh 100$/)]).toEqual([["pve1"], []]);
-  expect(sim.node("pve1").read(CONFIG)).toContain("local-lvm:vm-100-disk-0");
-}, { nodes: 2, qdevice: true });
+it(
+  "a restore onto the router's own node does not stop it",
+  async (sim) => {
+    await backedUp(sim);
+    await sim.partition("pve1");
+    await sim.run("pve2", failover());
+    recordNeed(sim, true, "pve1");
+    await meet(sim, 10_000);
+    await sim.crash("pve2");
+    const { left } = await sim.run("pve1", failover({ node: "pve2" }));
+    expect(left).toMatchObject([{ why: expect.stringContaining("tailmox failback pve1 100") }]);
+    await sim.run("pve1", FAIL_BACK);
+    expect([sim.runningOn("100"), sim.logged(/stop-stray.sh 100$/)]).toEqual([["pve1"], []]);
+    expect(sim.node("pve1").read(CONFIG)).toContain("local-lvm:vm-100-disk-0");
+  },
+  { nodes: 2, qdevice: true },
+);
 
 it("the failover stands if the node comes back without its router", async (sim) => {
   await sim.addGuest("100", PASSED_THROUGH);
