@@ -147,6 +147,11 @@ export interface Routing {
   readonly duplicates: { readonly address: string; readonly guests: string[] }[];
 }
 
+/** A node needs an address on the LAN's bridge itself, which it never has for a VLAN, and seldom on a VNet. */
+function canForward(lan: Lan, node: string): boolean {
+  return isOnLan(lan, node) && lan.vlan === undefined && lan.nodeAddresses?.[node]?.length !== 0;
+}
+
 export function deriveRouting(view: ClusterView, node: string): Routing {
   const cards = placeCards(view);
   const offsite = Map.groupBy(cards.filter(isOffsite), ({ address }) => address);
@@ -156,10 +161,7 @@ export function deriveRouting(view: ClusterView, node: string): Routing {
   const own = view.isQuorate ? cards.filter(({ owner }) => owner === node) : [];
   return {
     hosted: own.filter((one) => isOffsite(one) && offsite.get(one.address)?.length === 1),
-    // The node itself has no address in a VLAN, so it could not forward to one.
-    atHome: own.filter(
-      ({ lan, address }) => isOnLan(lan, node) && lan.vlan === undefined && !offsite.has(address),
-    ),
+    atHome: own.filter(({ lan, address }) => canForward(lan, node) && !offsite.has(address)),
     duplicates,
   };
 }

@@ -8,7 +8,7 @@ import { gatewayNames } from "./names.ts";
 import { hooked, type Lines, quoted } from "./nft.ts";
 
 /** The frames that leave one card of a guest with the address of another. */
-export interface Crossing {
+interface Crossing {
   readonly mac: string;
   readonly address: string;
   /** The LAN of the MAC address, and that of the address. They may be the same. */

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { deriveLayout } from "../../../../src/guests/network/derive-layout.ts";
+import { deriveLayout, deriveRouting } from "../../../../src/guests/network/derive-layout.ts";
 import { markingChains } from "../../../../src/guests/network/kernel/forward-policy.ts";
 import { gatewayRoutes } from "../../../../src/guests/network/kernel/gateway-rules.ts";
 import { crossingsOf } from "../../../../src/guests/network/kernel/other-cards.ts";
@@ -35,10 +35,14 @@ const first = {
 };
 const second = { ...first, key: "net1", mac: "bc:24:11:00:00:02", lan: 2, address: "198.18.0.5" };
 
-function layoutWith(...cards: Card[]) {
+function viewWith(...cards: Card[]) {
   const table = { schemaVersion: 1 as const, nodes: { pve1: "100.64.0.1", pve2: "100.64.0.2" }, lans, cards };
   const owners = new Map(cards.map(({ guest }) => [guest, "pve2"]));
-  const layout = deriveLayout({ table, owners, online: new Set(["pve1", "pve2"]), isQuorate: true }, "pve2");
+  return { table, owners, online: new Set(["pve1", "pve2"]), isQuorate: true };
+}
+
+function layoutWith(...cards: Card[]) {
+  const layout = deriveLayout(viewWith(...cards), "pve2");
   if (!layout) throw new Error("pve2 has no layout");
   return layout;
 }
@@ -64,4 +68,13 @@ test("a card may answer only for another card of its own guest that can be told 
 test("the rules name no firewall bridge that is too long for a device", () => {
   const rules = markingChains(layoutWith(first, { ...second, guest: "999999999", key: "net10" })).join("\n");
   expect(new Set(rules.match(/fwbr\w+/g))).toEqual(new Set(["fwbr100i0"]));
+});
+
+test("a node takes over no route to a bridge on which it has no address", () => {
+  const view = viewWith(first);
+  const atHome = (nodeAddresses: Lan["nodeAddresses"]) => {
+    const lan = { ...lanOf(1, "192.168.1", { pve2: "vnet1" }), nodeAddresses };
+    return deriveRouting({ ...view, table: { ...view.table, lans: [lan] } }, "pve2").atHome.length;
+  };
+  expect([{ pve2: [] }, { pve2: ["192.168.1.2"] }, undefined].map(atHome)).toEqual([0, 1, 1]);
 });
