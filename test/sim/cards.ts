@@ -15,6 +15,14 @@ export function cardLine(id: string, kind: "vm" | "ct"): string {
     : `net0: name=eth0,bridge=vmbr0,hwaddr=${mac},ip=dhcp,type=veth\n`;
 }
 
+/** Plugs the card net0 into a guest that runs on this node. */
+export function addCard(node: SimNode, id: string, address: string): void {
+  const { path = "" } = node.db.guests.get(id) ?? {};
+  node.write(path, cardLine(id, path.includes("/lxc/") ? "ct" : "vm") + node.read(path));
+  node.plugged.set(id, portsFor(node, id));
+  node.world.addresses.set(macOf(id), address);
+}
+
 /** The ports that a guest would get on `node` from its present configuration. Throws `Exit` if it cannot start there. */
 export function portsFor(node: SimNode, id: string): Port[] {
   const { path = "" } = node.db.guests.get(id) ?? {};

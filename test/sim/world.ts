@@ -97,6 +97,7 @@ export interface Unit {
 
 /** How long corosync waits at boot on a node that reaches no other one. */
 const COROSYNC_WAIT_MS = 65_000;
+const ISLANDS_PER_SITE = 100;
 const LOCAL_CONF = "/etc/corosync/corosync.conf";
 const AUTHKEY = "/etc/corosync/authkey";
 export const COROSYNC_MASK = "/etc/systemd/system/corosync.service";
@@ -152,13 +153,13 @@ export class SimNode {
     this.bootedMs = world.clock.now() - 86_400_000;
   }
 
-  /** Nodes reach each other if they are on the same island. A site whose router is off has islands of its own. */
+  /** Nodes reach each other if they are on the same island. */
   get island(): number {
-    return this.chosenIsland + (this.world.hasRouter(this.site.id) ? 0 : 100 * this.site.id);
+    return this.world.islandAt(this.site.id, this.chosenIsland);
   }
 
   set island(island: number) {
-    this.chosenIsland = island % 100;
+    this.chosenIsland = island % ISLANDS_PER_SITE;
   }
 
   get lanAddress(): string {
@@ -348,6 +349,7 @@ export class SimNode {
     this.isLocalMode = false;
     if (!this.canStartCorosync) this.stopped.add("corosync");
     for (const module of this.world.modules) module.boot?.(this);
+    this.world.onBoot?.(this);
     this.world.networkChanged();
   }
 
@@ -385,8 +387,9 @@ const MOST_READS = 500_000;
 /** The nodes and the network between them. */
 export class World {
   readonly nodes: readonly SimNode[];
-  /** The island of the QDevice host; undefined while it is off. */
-  qdeviceIsland: number | undefined = 0;
+  private chosenQdeviceIsland: number | undefined = 0;
+  /** The site whose router the QDevice host needs. */
+  qdeviceSite = 0;
   /** Whether Proxmox publishes the nodes' LAN addresses. */
   isOnLan = false;
   /** The disks on the shared storage, by volume ID. */
@@ -397,6 +400,7 @@ export class World {
   readonly devices: { readonly site: number; readonly mac: string; address: string }[] = [];
   /** The routers that are guests, by the ID of their site (programs/routers.ts). */
   readonly routers = new Map<number, { readonly guest: string; wasRunning: boolean }>();
+  onBoot: ((node: SimNode) => void) | undefined;
   onStartWithoutQuorum: ((node: SimNode, id: string) => void) | undefined;
   /** Each command that tailmox ran inside a change, and what Proxmox did by itself, as "NODE: ARGV". */
   readonly log: string[] = [];
@@ -488,6 +492,21 @@ export class World {
       this.qdeviceChoice = others.every(({ ring }) => ring === first?.ring) ? first : undefined;
     }
     return isReached(node) && node.ring === this.qdeviceChoice?.ring;
+  }
+
+  /** The island of the QDevice host; undefined while it is off. */
+  get qdeviceIsland(): number | undefined {
+    const chosen = this.chosenQdeviceIsland;
+    return chosen === undefined ? undefined : this.islandAt(this.qdeviceSite, chosen);
+  }
+
+  set qdeviceIsland(island: number | undefined) {
+    this.chosenQdeviceIsland = island && island % ISLANDS_PER_SITE;
+  }
+
+  /** A site whose router is off has islands of its own. */
+  islandAt(site: number, island: number): number {
+    return this.hasRouter(site) ? island : island + ISLANDS_PER_SITE * site;
   }
 
   /** Returns false while the site's router is a guest that runs on none of its nodes. */

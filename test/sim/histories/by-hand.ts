@@ -13,6 +13,7 @@ import {
 } from "../programs/zfs.ts";
 import type { Simulator } from "../simulator.ts";
 import type { SimNode } from "../world.ts";
+import { isRouter } from "./boots.ts";
 import { type ByHand, type Event, pick } from "./history.ts";
 import type { Setup } from "./setup.ts";
 
@@ -22,6 +23,8 @@ export async function doByHand(setup: Setup, kind: ByHand, event: Event): Promis
   const id = pick(ids, event.guest) ?? "";
   if (kind === "wait") return sim.wait(30_000);
   if (kind === "run jobs") return runJobs(sim);
+  // The owner knows that these would cut off the site.
+  if (isRouter(sim, id) && /by hand|delete/.test(kind)) return;
   if (kind === "migrate by hand" || kind === "move by hand") return relocate(setup, kind, id, event.node);
   const hosts = sim.nodes.filter(
     (one) => one.canWrite && one.running.has(id) && one.db.guests.get(id)?.node === one.name,
@@ -45,7 +48,7 @@ export async function runJobs(sim: Simulator): Promise<void> {
     await Promise.race([sim.runJob(id).catch(ignoreExit), sim.wait(60_000)]);
 }
 
-async function relocate({ sim, invariants }: Setup, kind: ByHand, id: string, index: number): Promise<void> {
+async function relocate({ sim, invariants, boots }: Setup, kind: ByHand, id: string, index: number): Promise<void> {
   const target = pick(
     sim.nodes.filter((one) => one.canWrite && one.db.guests.get(id)?.node !== one.name),
     index,
@@ -64,6 +67,7 @@ async function relocate({ sim, invariants }: Setup, kind: ByHand, id: string, in
   if (kind === "migrate by hand")
     return void source.atOwnTime(() => migrateGuest(source, id, target, true)).catch(ignoreExit);
   invariants.instances.allowTwice(id);
+  boots?.noteFailover(id);
   invariants.choices.announce(id, kind, [target]);
   moveConfig(target, id, target.name);
   await sim.wait(3_000);

@@ -6,6 +6,7 @@ import { hardlyCompleted, search, seedsFrom, shrink } from "./search.ts";
 const USAGE = `npm run histories -- 1-10000        play these seeds, and list the failures by kind
 npm run histories -- 17,40-45       the same for a list of seeds
 npm run histories -- 1-9000/3       the same for the multiples of 3, which play the settings
+npm run histories -- 1-9000/7       the same for the multiples of 7, which boot without quorum
 npm run histories -- 17             replay one seed with its log
 npm run histories -- 17 --shrink    the same, but simplify the history first
 npm run histories -- '{"nodes":...' replay a history that one of these has printed`;
@@ -42,7 +43,7 @@ async function playAll(seeds: readonly number[]): Promise<number> {
   const found = await search(seeds, (seed, failure) => console.log(`seed ${seed}: ${failure}`));
   for (const [what, tries] of Map.groupBy(found.outcomes, (one) => one.what)) {
     const ends = [...Map.groupBy(tries, ({ end }) => end)].sort(([, a], [, b]) => b.length - a.length);
-    console.log(`  ${what.padEnd(24)}${ends.map(([end, { length }]) => `${length} ${end}`).join(", ")}`);
+    console.log(`  ${what.padEnd(28)}${ends.map(([end, { length }]) => `${length} ${end}`).join(", ")}`);
   }
   // A few histories say nothing about how often a command completes.
   const rare = seeds.length >= 300 ? hardlyCompleted(found) : [];

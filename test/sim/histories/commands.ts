@@ -10,6 +10,7 @@ import {
   replicateAutomatically,
   replicateGuests,
 } from "../../../src/guests/replication/replicate.ts";
+import { powerGuests } from "../../../src/guests/no-quorum/power.ts";
 import { diagnoseCluster, repairCluster } from "../../../src/health/doctor.ts";
 import { applySteps } from "../../../src/host/step.ts";
 import { leaveCluster } from "../../../src/membership/leave/leave.ts";
@@ -42,6 +43,8 @@ export interface Invocation {
 /** An initial sync needs a limit where the bandwidth has not been measured. */
 const limitMbit = 100;
 
+const POWER_ACTIONS = { "guest start": "start", "guest shutdown": "shutdown", "guest reboot": "reboot" } as const;
+
 /** The work resolves to undefined if the command had nothing to do. */
 export function workOf(setup: Setup, invocation: Invocation): Work<unknown> {
   const { sim, step } = setup;
@@ -65,6 +68,19 @@ export function workOf(setup: Setup, invocation: Invocation): Work<unknown> {
     switch (command) {
       case "failover":
         return (await failOver(cluster, selection, ui)).guests[0];
+      case "failover VMID":
+        return (await failOver(cluster, { ...selection, guests: [guest], all: false }, ui)).guests[0];
+      case "guest start":
+      case "guest shutdown":
+      case "guest reboot": {
+        const action = POWER_ACTIONS[command];
+        const wasShutDown = setup.invariants.shutDown.has(guest);
+        const { guests } = await powerGuests(cluster, { ...consent, action, guests: [guest] }, ui);
+        // The instance that the owner has shut down may be another one than this.
+        const isOnlyOwner = sim.nodes.every(({ db }) => db.guests.get(guest)?.node === here.name);
+        if (action !== "shutdown" && (isOnlyOwner || !wasShutDown)) setup.invariants.shutDown.delete(guest);
+        return guests[0];
+      }
       case "failover --test": {
         const { nodes } = await findNodeOrSite(await cluster.config(), selection.node);
         const reports = await testFailovers(cluster, { ...selection, waitMs: 60_000 }, nodes, ui);
@@ -107,6 +123,7 @@ export function workOf(setup: Setup, invocation: Invocation): Work<unknown> {
         return result;
       }
       case "config set":
+      case "set the start mode":
         return configure(setup, invocation)(cluster, ui);
       case "away":
       case "back": {

@@ -36,13 +36,17 @@ function accept(setup: Setup, invocation: Invocation, plan: string): void {
   if (command === "recover --keep") keepSide(setup, invocation);
   const origin = /goes back to the data that it had on (\w+)/.exec(plan)?.[1];
   if (origin) invariants.choices.announceUndo(invocation.guest, setup.sim.node(origin));
-  if (command !== "failover") return;
+  if (command === "guest start" || command === "guest reboot") setup.boots?.allowStart(here, invocation.guest);
+  if (command === "guest shutdown" || command === "guest reboot") invariants.shutDown.add(invocation.guest);
+  if (!command.startsWith("guest")) setup.boots?.allowChanges(here);
+  if (command !== "failover" && command !== "failover VMID") return;
   const isWarned = /If (.+) is unreachable but still running/
     .exec(plan)?.[1]
     ?.split(" or ")
     .some((name) => setup.sim.node(name).isOn);
   for (const id of ids.filter((one) => new RegExp(`^(?:reassign|restore|start) .*${one}`, "m").test(plan))) {
     invariants.choices.announce(id, command, here.ring);
+    setup.boots?.noteFailover(id);
     // A warning about a node that is still running is not enough for a shared disk.
     if (
       plan.includes("start there a second time") ||

@@ -36,6 +36,15 @@ const EFFECTS: Record<Failure, (setup: Setup, victim: SimNode, event: Event) => 
     node?.boot();
     return node?.name ?? "";
   },
+  /** If no node is off, the victim's power fails for a moment. */
+  "isolated boot"(setup, victim, event) {
+    const node = pick(poweredOff(setup), event.node) ?? victim;
+    if (setup.removed.has(node)) return "";
+    node.crash();
+    Object.assign(node, { island: 20 + node.id, stillConnects: undefined });
+    node.boot();
+    return node.name;
+  },
   partition(_, victim, { other }) {
     victim.island = 1 + (other % 2);
     return `${victim.name} to island ${victim.island}`;
@@ -69,8 +78,8 @@ const EFFECTS: Record<Failure, (setup: Setup, victim: SimNode, event: Event) => 
   "site gets power"(setup, _, event) {
     const first = pick(poweredOff(setup), event.node);
     if (!first) return "";
-    for (const node of siteOf(setup, first)) node.boot();
-    return `${cutOffSite(setup, first)}, without internet`;
+    cutOffSite(setup, first);
+    return `${each(siteOf(setup, first), (node) => node.boot())}, without internet`;
   },
   /** This stands for the status that Proxmox's services write during a long outage. */
   "database gets ahead"({ sim }) {

@@ -1,4 +1,5 @@
 import fc from "fast-check";
+import type { StartMode } from "../../../src/pve/settings/keys.ts";
 
 /*
  * Random histories of a cluster: failures (failures.ts), what the owner does with Proxmox's own tools (by-hand.ts), and
@@ -6,7 +7,7 @@ import fc from "fast-check";
  * plays many. See docs/contributing.md#random-histories.
  */
 
-export const FAILURES = [
+const BASIC_FAILURES = [
   "crash",
   "boot",
   "partition",
@@ -22,6 +23,7 @@ export const FAILURES = [
   "fill a pool",
   "free the pools",
 ] as const;
+export const FAILURES = [...BASIC_FAILURES, "isolated boot"] as const;
 export const BY_HAND = [
   "wait",
   "run jobs",
@@ -53,7 +55,10 @@ const BASIC_COMMANDS = [
 ] as const;
 /** These and `UPKEEP` occur only in histories with `settings`. */
 const SETTINGS_COMMANDS = ["config set", "replicate --auto", "away", "back"] as const;
-export const COMMANDS = [...BASIC_COMMANDS, ...SETTINGS_COMMANDS] as const;
+/** These and `BEFORE_BOOT` occur only in histories with `startMode`. */
+const BOOT_COMMANDS = ["guest start", "guest shutdown", "guest reboot", "failover VMID", "set the start mode"] as const;
+export const COMMANDS = [...BASIC_COMMANDS, ...SETTINGS_COMMANDS, ...BOOT_COMMANDS] as const;
+export const BEFORE_BOOT = ["tag a guest", "update Proxmox", "crash in a backup", "crash in a migration"] as const;
 export const UPKEEP = [
   "kill the step",
   "wait for a test",
@@ -68,11 +73,12 @@ const GUESTS = ["vm", "ct", "two disks", "ha", "shared", "unreplicated disk", "b
 export type Failure = (typeof FAILURES)[number];
 export type ByHand = (typeof BY_HAND)[number];
 export type Upkeep = (typeof UPKEEP)[number];
+export type BeforeBoot = (typeof BEFORE_BOOT)[number];
 export type Command = (typeof COMMANDS)[number];
 
 /** The numbers select among the nodes and guests that make sense for the event at that moment. */
 export interface Event {
-  readonly kind: Failure | ByHand | Upkeep | Command;
+  readonly kind: Failure | ByHand | Upkeep | BeforeBoot | Command;
   readonly node: number;
   readonly other: number;
   readonly guest: number;
@@ -108,7 +114,17 @@ export interface History {
         readonly bySite?: boolean;
       }
     | undefined;
-  readonly guests: readonly { readonly kind: (typeof GUESTS)[number]; readonly replicas: number }[];
+  /** The setting start-without-quorum, which boot-invariants.ts checks. */
+  readonly startMode?: StartMode | undefined;
+  readonly guests: readonly {
+    readonly kind: (typeof GUESTS)[number];
+    readonly replicas: number;
+    readonly tag?: "start" | "wait" | undefined;
+    /** Its start delay. */
+    readonly upS?: number | undefined;
+    /** The home site has internet only while it runs there. */
+    readonly isRouter?: boolean | undefined;
+  }[];
   /** What an event leaves out is `USUAL`. */
   readonly events: readonly (Event["kind"] | (Pick<Event, "kind"> & Partial<Event>))[];
 }
@@ -120,10 +136,12 @@ export function eventsOf({ events }: History): Event[] {
 /** The services of the guest network look at the cluster several times a second, which makes their histories slow. */
 const NETWORK_EVERY = 25;
 const SETTINGS_EVERY = 3;
+const BOOTS_EVERY = 7;
 
 /** A seed names the same history for as long as this file stays the same. */
 export function historyOf(seed: number): History {
-  const [drawn] = fc.sample(seed % SETTINGS_EVERY === 0 ? historyWithSettings : history, {
+  const usual = seed % SETTINGS_EVERY === 0 ? historyWithSettings : history;
+  const [drawn] = fc.sample(seed % BOOTS_EVERY === 0 ? withBoots(usual) : usual, {
     seed: Bun.hash.crc32(String(seed)),
     numRuns: 1,
     unbiased: true,
@@ -132,7 +150,8 @@ export function historyOf(seed: number): History {
   if (seed % NETWORK_EVERY !== 0) return drawn;
   // The simulated join knows no network devices.
   const events = eventsOf(drawn).filter(({ kind }) => kind !== "up" && kind !== "reinstall");
-  return { ...drawn, events, network: seed % 2 === 0 ? "equal subnets" : "different subnets" };
+  const guests = drawn.guests.map(({ isRouter: _, ...guest }) => guest);
+  return { ...drawn, guests, events, network: seed % 2 === 0 ? "equal subnets" : "different subnets" };
 }
 
 export function pick<T>(among: readonly T[], index: number): T | undefined {
@@ -154,7 +173,7 @@ function eventOf(...kinds: readonly Event["kind"][]): fc.Arbitrary<Event> {
   });
 }
 
-const anyEvent = eventOf(...BY_HAND, ...FAILURES, ...BASIC_COMMANDS);
+const anyEvent = eventOf(...BY_HAND, ...BASIC_FAILURES, ...BASIC_COMMANDS);
 const failover = eventOf("failover");
 const reaction = eventOf("failover", "failover", "failover", "move by hand");
 const aftermath = [
@@ -223,11 +242,33 @@ const SETTINGS_EPISODES: typeof EPISODES = [
   [3, eventOf("crash"), failover, eventOf("remove"), eventOf("reinstall", "wait"), eventOf("up")],
 ];
 
-function eventsFrom(episodes: typeof EPISODES): fc.Arbitrary<Event[]> {
+/** Most last until the node has stopped waiting for quorum. */
+const lasting = (...kinds: readonly Event["kind"][]) =>
+  fc.tuple(eventOf(...kinds), fc.constantFrom(66, 66, 66, 90, 4, 38, 46)).map(([one, seconds]) => ({ ...one, seconds }));
+const powerFailure = eventOf("crash", "site loses power");
+const isolatedBoot = lasting("isolated boot", "site gets power");
+const anyFailover = eventOf("failover", "failover", "failover VMID", "failover VMID", "move by hand");
+const power = eventOf("guest start", "guest shutdown", "guest reboot");
+const heal = eventOf("heal");
+const BOOT_EPISODES: typeof EPISODES = [
+  [3, anyEvent],
+  [2, eventOf(...BOOT_COMMANDS, "upgrade", "migrate")],
+  [4, eventOf(...BEFORE_BOOT, "crash in a migration", "set the start mode"), lasting("isolated boot"), heal],
+  [2, eventOf("migrate", "migrate by hand", "set the start mode"), eventOf("site loses power"), isolatedBoot],
+  [2, powerFailure, isolatedBoot, power, fc.oneof(power, anyEvent)],
+  [1, eventOf("partition", "site loses internet"), eventOf("guest shutdown"), anyFailover, eventOf("guest start")],
+  [4, powerFailure, anyFailover, isolatedBoot, fc.oneof(power, ahead, isolatedBoot), heal, ...aftermath],
+  [3, powerFailure, isolatedBoot, anyFailover, fc.oneof(power, ahead, isolatedBoot), heal, ...aftermath],
+  [2, powerFailure, anyFailover, atOnce("isolated boot"), lasting("block corosync"), power],
+  [1, powerFailure, anyFailover, eventOf("boot"), lasting("isolated boot", "partition")],
+  [1, powerFailure, eventOf("boot"), lasting("partition")],
+];
+
+function eventsFrom(episodes: typeof EPISODES, maxLength = 4): fc.Arbitrary<Event[]> {
   const episode = fc.oneof(
     ...episodes.map(([weight, ...events]) => ({ weight, arbitrary: fc.tuple(...events) })),
   );
-  return fc.array(episode, { minLength: 1, maxLength: 4, size: "max" }).map((drawn) => drawn.flat());
+  return fc.array(episode, { minLength: 1, maxLength, size: "max" }).map((drawn) => drawn.flat());
 }
 
 const wrongClocks = fc.array(fc.constantFrom(0, 0, 90, -90, 7_200, -7_200), { minLength: 5, maxLength: 5 });
@@ -257,3 +298,34 @@ const historyWithSettings: fc.Arbitrary<History> = fc.record({
   }),
   events: eventsFrom([...EPISODES, ...SETTINGS_EPISODES]),
 });
+
+const taggedGuest = fc.record({
+  kind: fc.constantFrom("vm", "ct", ...GUESTS),
+  replicas: fc.constantFrom(1, 1, 1, 2, 2, 0),
+  tag: fc.constantFrom(undefined, undefined, "start", "start", "start", "wait"),
+  upS: fc.constantFrom(undefined, undefined, undefined, 20),
+});
+const router = fc
+  .tuple(taggedGuest, fc.constantFrom("vm", "vm", "ct", "backup only"))
+  .map(([guest, kind]) => ({ ...guest, kind, tag: "start" as const, isRouter: true }));
+
+const startingGuests = fc.oneof(
+  {
+    weight: 2,
+    arbitrary: fc.record({
+      startMode: fc.constantFrom("all", "all", "all", "all", "tagged", "tagged", "off"),
+      guests: fc.array(taggedGuest, { minLength: 1, maxLength: 2 }),
+    }),
+  },
+  fc.record({
+    startMode: fc.constantFrom("all", "tagged"),
+    guests: fc.oneof(fc.tuple(router), fc.tuple(router, taggedGuest), fc.tuple(taggedGuest, router)),
+  }),
+);
+
+/** Some of these histories continue with the usual events. */
+function withBoots(usual: fc.Arbitrary<History>): fc.Arbitrary<History> {
+  return fc
+    .tuple(usual, startingGuests, eventsFrom(BOOT_EPISODES, 2), fc.constantFrom(0, 0, 7))
+    .map(([drawn, guests, events, more]) => ({ ...drawn, ...guests, events: [...events, ...drawn.events.slice(0, more)] }));
+}

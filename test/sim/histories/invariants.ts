@@ -31,12 +31,14 @@ export class Invariants {
   readonly choices: Choices;
   /** The guests that the owner has deleted, or removed with their node. */
   readonly givenUp = new Set<string>();
-  /** The guests of which the owner has shut down an instance, for a `recover --keep` that did not complete. */
+  /** The guests of which the owner has shut down an instance, with `tailmox guest` or for a `recover --keep` that did not complete. */
   readonly shutDown = new Set<string>();
   /** The guests that HA or the owner has moved without tailmox. For them it is enough that `doctor` sees that they are off. */
   readonly movedByProxmox = new Set<string>();
   /** The same holds for these, because a node that boots may get their configuration back only after it has started its guests. */
   readonly createdInOutage = new Set<string>();
+  /** And for those that `pve-guests` has skipped, because of a lock or because it has lost quorum. */
+  readonly skippedAtBoot = new Set<string>();
   private violation: string | undefined;
   private linesRead = 0;
 
@@ -123,10 +125,12 @@ export class Invariants {
   private unsettledGuest(id: string, findings: readonly Finding[]): string | undefined {
     const [host, second] = this.sim.nodes.filter(({ running }) => running.has(id));
     const isGivenUp = this.givenUp.has(id);
+    // A router that its site needs continues there, whatever the owner has chosen.
+    const isNeeded = host && this.sim.routers.get(host.site.id)?.guest === id;
     if (host && !second && host.db.guests.get(id)?.node === host.name)
-      return isGivenUp ? undefined : this.choices.violation(id, host);
+      return isGivenUp || isNeeded ? undefined : this.choices.violation(id, host);
     const expected =
-      this.movedByProxmox.has(id) || this.createdInOutage.has(id)
+      this.movedByProxmox.has(id) || this.createdInOutage.has(id) || this.skippedAtBoot.has(id)
         ? [...NOT_RUNNING, "guest-off"]
         : NOT_RUNNING;
     const isNamed = findings.some((one) => one.what.includes(id) && expected.includes(one.id));

@@ -48,10 +48,16 @@ export function invocationOf(
   const members = sim.nodes.filter(({ isStandalone }) => !isStandalone);
   const isReinstalled = (one: SimNode) => one.isStandalone && sim.log.includes(`-- reinstall ${one.name}`);
   const hosts = command === "up" ? [sim.nodes.find(isReinstalled) ?? sim.nodes.slice(-1)].flat() : members;
+  const wanted = pick(ids, event.guest) ?? "";
+  const atConsole: Wish<SimNode>[] = [
+    ({ db, name }) => db.guests.get(wanted)?.node === name,
+    ({ isQuorate }) => !isQuorate,
+  ];
   const here = prefer(
     hosts.filter(({ isOn }) => isOn),
     event.node,
     [
+      ...(command.startsWith("guest") ? atConsole : []),
       // Settings are changed on both sides of a split.
       ({ island }) => island === 0 || command === "config set",
       ({ stopped }) => !stopped.has("corosync"),
@@ -73,6 +79,7 @@ export function invocationOf(
   const hasReplica = (one: SimNode) => hasVolume(one, `-${guest}-disk`);
   const wishes: Partial<Record<Command, Wish<SimNode>[]>> = {
     failover: [isMissing, isOwner],
+    "failover VMID": [isMissing, isOwner],
     "failover --test": [isOwner],
     remove: [isMissing, ({ isOn }) => !isOn],
     migrate: [isTarget, hasReplica],
@@ -86,7 +93,7 @@ export function invocationOf(
   const node = prefer(members, event.other, wishes[command] ?? []);
   if (!node) return undefined;
   // A site cannot be failed over from one of its own nodes.
-  const isBySite = history.settings?.bySite && (command !== "failover" || node.site.id !== here.site.id);
+  const isBySite = history.settings?.bySite && (!/^failover(?: VMID)?$/.test(command) || node.site.id !== here.site.id);
   const site = isBySite ? settingOn(here, `site.${command === "failback" ? "pve1" : node.name}`) : undefined;
   return { command, here, node, guest, site, variant: event.other };
 }

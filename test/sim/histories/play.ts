@@ -4,9 +4,11 @@ import { HA_NOTE } from "../../../src/pve/ha/disarm.ts";
 import { LEAVE_STATE } from "../../../src/pve/state/leave.ts";
 import { simulate } from "../simulator.ts";
 import { COROSYNC_MASK, type SimNode } from "../world.ts";
+import { doBeforeBoot, isRouter } from "./boots.ts";
 import { doByHand, runJobs } from "./by-hand.ts";
 import { cause, endFailures } from "./failures.ts";
 import {
+  BEFORE_BOOT,
   BY_HAND,
   COMMANDS,
   type Command,
@@ -35,7 +37,7 @@ export async function play(history: History): Promise<Played> {
   await simulate(layoutOf(history), async (sim) => {
     played.log = sim.log;
     const setup = await setUp(sim, history);
-    const stopTimers = history.settings && startTimers(sim, history.settings.everyS);
+    const stopTimers = (history.settings ?? history.startMode) && startTimers(sim, history.settings?.everyS ?? 300);
     await playEvents(setup, eventsOf(history), played);
     await finish(setup, played, stopTimers);
   }).catch((error: unknown) => {
@@ -54,6 +56,7 @@ async function playEvents(setup: Setup, events: readonly Event[], { outcomes }: 
     if (isAmong(FAILURES, kind)) cause(setup, kind, event);
     if (isAmong(BY_HAND, kind)) await doByHand(setup, kind, event);
     if (isAmong(UPKEEP, kind)) await doUpkeep(setup, kind, event);
+    if (isAmong(BEFORE_BOOT, kind)) doBeforeBoot(setup, kind, event);
     if (isAmong(COMMANDS, kind)) {
       await running;
       const invocation = invocationOf(setup, kind, event);
@@ -63,9 +66,11 @@ async function playEvents(setup: Setup, events: readonly Event[], { outcomes }: 
           outcomes.push({ what: kind, end });
           return end;
         });
-      if (running && run !== "background") await invariants.keepingQuorum(kind, running);
+      const stopsRouter = kind.startsWith("guest") && isRouter(sim, invocation?.guest ?? "");
+      if (running && run !== "background") await (stopsRouter ? running : invariants.keepingQuorum(kind, running));
     }
     await sim.wait(event.seconds * 1_000);
+    setup.boots?.check();
     invariants.check();
   }
   invariants.write();
@@ -81,13 +86,14 @@ const SETTLE_MS = 10 * 60_000;
 
 /** Ends the failures, and lets tailmox and then Proxmox's replication do their work. */
 async function finish(setup: Setup, { outcomes }: Played, stopTimers?: () => void): Promise<void> {
-  const { sim, invariants, network, step } = setup;
+  const { sim, invariants, network, step, boots } = setup;
   const settle = async () => {
     for (let waitedMs = 0; waitedMs < SETTLE_MS && invariants.unsettled(); waitedMs += 10_000)
       await sim.wait(10_000);
   };
   endFailures(setup);
   await sim.wait(20_000);
+  await awaitRouters(setup);
   await repairMembership(setup, outcomes);
   await runJobs(sim);
   await settle();
@@ -101,8 +107,9 @@ async function finish(setup: Setup, { outcomes }: Played, stopTimers?: () => voi
   // What is right now must also stay right.
   await sim.wait(30_000);
   if (!findings) await settle();
+  boots?.check();
   invariants.check();
-  const problem = invariants.unsettled() && invariants.unsettled(await diagnose(setup));
+  const problem = boots?.lockedOut() ?? (invariants.unsettled() && invariants.unsettled(await diagnose(setup)));
   if (problem) throw new Error(problem);
   await step?.settle();
   await step?.check(
@@ -110,9 +117,25 @@ async function finish(setup: Setup, { outcomes }: Played, stopTimers?: () => voi
     () => diagnose(setup),
   );
   outcomes.push(...(step?.outcomes() ?? []));
+  for (const what of boots?.seen ?? []) outcomes.push({ what, end: "completed" });
   network?.check();
   if (network)
     outcomes.push({ what: "an offsite guest", end: network.assertReachable() ? "completed" : "none" });
+}
+
+/** An owner who has shut a router down starts it at the console, and one who has removed its node buys another. */
+async function awaitRouters(setup: Setup): Promise<void> {
+  const { sim, invariants, removed } = setup;
+  for (const [site, { guest }] of sim.routers) {
+    const nodes = sim.nodes.filter((node) => node.site.id === site);
+    const here = nodes.find(({ isOn, db, name }) => isOn && db.guests.get(guest)?.node === name);
+    if (sim.hasRouter(site)) continue;
+    if (here && invariants.shutDown.has(guest))
+      await operate(setup, { command: "guest start", here, node: here, guest }, "wait");
+    if (nodes.some((node) => removed.has(node) || sim.log.includes(`-- reinstall ${node.name}`))) sim.routers.delete(site);
+    sim.networkChanged();
+    await sim.wait(60_000);
+  }
 }
 
 /** These may leave corosync stopped or HA disarmed. Unlike a failover, nothing finishes them without the owner. */

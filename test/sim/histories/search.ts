@@ -1,3 +1,4 @@
+import { BOOT_CASES } from "./boot-invariants.ts";
 import { COMMANDS, eventsOf, type History, historyOf, USUAL } from "./history.ts";
 import { type Played, play } from "./play.ts";
 
@@ -34,7 +35,7 @@ const MIN_COMPLETED = 0.1;
 
 /** Histories in which a command is nearly always refused prove nothing about it. */
 export function hardlyCompleted({ outcomes }: Search): string[] {
-  return [...COMMANDS, "an offsite guest", "a scheduled test", "an automatic sync"].flatMap((command) => {
+  return [...COMMANDS, ...BOOT_CASES, "an offsite guest", "a scheduled test", "an automatic sync"].flatMap((command) => {
     const tries = outcomes.filter(({ what, end }) => what === command && end !== "killed");
     const completed = tries.filter(({ end }) => end === "completed").length;
     return completed > MIN_COMPLETED * tries.length
@@ -63,6 +64,8 @@ export async function shrink(history: History): Promise<History> {
   ])
     await attempt({ settings: shortest.settings && { ...shortest.settings, ...simpler } });
   for (const guest of history.guests) await attempt({ guests: [guest] });
+  await attempt({ guests: shortest.guests.map(({ upS: _, ...guest }) => guest) });
+  await attempt({ guests: shortest.guests.map(({ isRouter: _, ...guest }) => guest) });
   for (const count of [4, 1, 1])
     for (let at = shortest.events.length - count; at >= 0; at -= count)
       await attempt({ events: shortest.events.toSpliced(at, count) });

@@ -1,10 +1,12 @@
 import { prepareHosts, skipForecast } from "../../unit/membership/up/simulated.ts";
-import { cardLine, macOf, portsFor } from "../cards.ts";
+import { addCard } from "../cards.ts";
 import { addBackupStorage, addThinGuest, backUp } from "../programs/backups.ts";
 import { certifyQdevice } from "../programs/qdevice.ts";
 import { POOL } from "../programs/zfs.ts";
 import type { Layout, Simulator } from "../simulator.ts";
 import type { SimNode } from "../world.ts";
+import { BootInvariants } from "./boot-invariants.ts";
+import { prepareBoots } from "./boots.ts";
 import { eventsOf, type History } from "./history.ts";
 import { Invariants } from "./invariants.ts";
 import { NetworkInvariants } from "./network-invariants.ts";
@@ -19,6 +21,7 @@ export interface Setup {
   readonly ids: string[];
   readonly step: StepInvariants | undefined;
   readonly invariants: Invariants;
+  readonly boots: BootInvariants | undefined;
   readonly network: NetworkInvariants | undefined;
   /** `remove` is permanent, so these nodes never boot again. */
   readonly removed: Set<SimNode>;
@@ -53,17 +56,14 @@ export async function setUp(sim: Simulator, history: History): Promise<Setup> {
   const network = history.network && (await enableNetwork(sim, ids));
   const step = history.settings && new StepInvariants(sim);
   if (history.settings) await prepareSettings(sim, history.settings);
-  return { sim, history, ids, step, network, invariants: new Invariants(sim, ids), removed: new Set() };
+  if (history.startMode) await prepareBoots(sim, history);
+  const invariants = new Invariants(sim, ids);
+  const boots = history.startMode && new BootInvariants(sim, ids, invariants);
+  return { sim, history, ids, step, network, invariants, boots, removed: new Set() };
 }
 
 async function enableNetwork(sim: Simulator, ids: readonly string[]): Promise<NetworkInvariants> {
-  const node = sim.node("pve1");
-  for (const id of ids) {
-    const { path = "" } = node.db.guests.get(id) ?? {};
-    node.write(path, cardLine(id, path.includes("/lxc/") ? "ct" : "vm") + node.read(path));
-    node.plugged.set(id, portsFor(node, id));
-    sim.addresses.set(macOf(id), `192.168.1.${id}`);
-  }
+  for (const id of ids) addCard(sim.node("pve1"), id, `192.168.1.${id}`);
   const invariants = new NetworkInvariants(sim, ids);
   await sim.enableNetwork();
   return invariants;

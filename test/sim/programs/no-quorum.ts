@@ -19,6 +19,10 @@ export function changePackages(node: SimNode): void {
   node.write(UNFIT_AFTER_UPDATE, undefined);
 }
 
+export function fitsModule(node: SimNode): boolean {
+  return !node.files.has(UNFIT);
+}
+
 /** Installs a Proxmox that the module fits, or one that it does not. */
 export function setModuleFit(node: SimNode, fits: boolean): void {
   node.write(UNFIT, fits ? undefined : "PVE::Cluster::check_cfs_quorum no longer exists");
@@ -38,7 +42,7 @@ async function withModule({ world, node, sleep, exec }: Call, argv: readonly str
   if (!node.files.has(`${MODULE_DIR}/TailmoxNoQuorum.pm`))
     throw new Exit("Can't locate TailmoxNoQuorum.pm in @INC", 2);
   const isListed = node.read(`${MODULE_DIR}/guests`)?.split("\n").includes(id);
-  if (node.isQuorate || !node.isMounted || !isListed || node.files.has(UNFIT)) return exec(argv);
+  if (node.isQuorate || !node.isMounted || !isListed || !fitsModule(node)) return exec(argv);
   await sleep(1_000);
   const text = configOn(node, id).text.replace(/\n\[.*/s, "");
   if (verb === "start" && /^(?:vmstate:|lock: suspended)/m.test(text))

@@ -1,14 +1,22 @@
-import { macOf } from "../cards.ts";
+import { addCard, macOf } from "../cards.ts";
 import type { GuestSpec, Simulator } from "../simulator.ts";
 import type { Program, SimNode } from "../world.ts";
 
 /* A guest that is the router of its site. While it runs on none of the site's nodes, they reach only each other. */
 
 export async function addRouter(sim: Simulator, id: string, spec: GuestSpec = {}): Promise<void> {
-  const { site } = sim.node(spec.on ?? "pve1");
-  await sim.addGuest(id, { ...spec, address: `${site.prefix}.1` });
-  for (const node of sim.nodes) if (node.site.id === site.id) node.site = { ...site, gatewayMac: macOf(id) };
-  sim.routers.set(site.id, { guest: id, wasRunning: true });
+  await sim.addGuest(id, spec);
+  makeRouter(sim.node(spec.on ?? "pve1"), id);
+}
+
+export function makeRouter(host: SimNode, id: string): void {
+  const { world, site } = host;
+  addCard(host, id, `${site.prefix}.1`);
+  world.routers.set(site.id, { guest: id, wasRunning: true });
+  for (const node of world.nodes) {
+    if (node.site.id === site.id) node.site = { ...site, gatewayMac: macOf(id) };
+    node.sync();
+  }
 }
 
 /** Asking is what lets corosync notice a change. */
