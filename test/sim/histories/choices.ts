@@ -12,6 +12,8 @@ interface Choice {
 interface Announcement {
   readonly what: string;
   readonly nodes: readonly SimNode[];
+  /** The instances that already ran there without their configuration. One counts as new when it gets that. */
+  readonly strays: readonly (readonly Volume[])[];
   /** If this is set, the instance has to contain one of these writes. */
   readonly tips?: readonly string[];
 }
@@ -42,7 +44,9 @@ export class Choices {
 
   /** The next instance that starts on one of these nodes is the chosen one. */
   announce(id: string, what: string, nodes: readonly SimNode[], tips?: readonly string[]): void {
-    this.announced.set(id, [{ what, nodes, ...(tips && { tips }) }, ...(this.announced.get(id) ?? [])]);
+    const strays = this.instances()
+.filter((one) => one.id === id && !owns(one.node, id)).map(({ disks }) => disks);
+    this.announced.set(id, [{ what, nodes, strays, ...(tips && { tips }) }, ...(this.announced.get(id) ?? [])]);
   }
 
   /** The guest is to continue a history that ended on its original node, with all that it wrote there. */
@@ -94,12 +98,11 @@ export class Choices {
     for (const { id, node, disks } of this.instances()) {
       const [before = "", write = ""] = disks[0]?.data.slice(-2) ?? [];
       const announced = this.announced.get(id) ?? [];
-      const choice = this.seen.has(disks)
-        ? undefined
-        : announced.find(
-            ({ nodes, tips }) =>
-              nodes.includes(node) && tips?.some((tip) => disks[0]?.data.includes(tip)) !== false,
-          );
+      const choice = announced.find(
+        ({ nodes, strays, tips }) =>
+          (!this.seen.has(disks) || (strays.includes(disks) && owns(node, id))) &&
+          nodes.includes(node) && tips?.some((tip) => disks[0]?.data.includes(tip)) !== false,
+      );
       this.seen.add(disks);
       if (this.lastWrites.get(before) === node) this.lastWrites.delete(before);
       this.lastWrites.set(write, node);
@@ -132,6 +135,10 @@ export class Choices {
       [...node.running].filter(([id]) => this.ids.includes(id)).map(([id, disks]) => ({ id, node, disks })),
     );
   }
+}
+
+function owns({ db, name }: SimNode, id: string): boolean {
+  return db.guests.get(id)?.node === name;
 }
 
 const UNDO = "failback --undo";
