@@ -44,13 +44,14 @@ export function setOption(node: SimNode, id: string, key: string, value: string 
   node.write(path, value === null ? others : `${key}: ${value}\n${others}`);
 }
 
-/** The disks that a guest would open on this node. */
+/** The disks that a guest would open on this node. Its system disk comes first, wherever the configuration names it. */
 export function disksOn(node: SimNode, id: string): Volume[] {
+  const rank = ([line]: RegExpExecArray) => Number(!/^(?:scsi0|rootfs):/.test(line));
   return [
     ...configOn(node, id)
       .text.replace(/\n\[.*/s, "")
       .matchAll(/^(?!unused)\w+: (local-zfs|local-lvm|shared):(?:base-[\w-]+\/)?([\w./-]+)/gm),
-  ].map(([, storage, name]) => {
+  ].sort((a, b) => rank(a) - rank(b)).map(([, storage, name]) => {
     const volume =
       storage === "shared"
         ? node.world.shared.get(`shared:${name}`)
@@ -142,10 +143,10 @@ export async function migrateGuest(
         source.volumes.delete(name);
       }
       setOption(source, id, "lock", null);
-      source.running.delete(id);
       moveConfig(source, id, target.name);
       handOverJobs(source, target, id);
       if (isRunning) target.running.set(id, disksOn(target, id));
+      source.running.delete(id);
       source.remember(migrations).set(id, source.world.seconds);
       recordTask(source, "qmigrate", id, started);
       for (const name of job ? [] : datasets) destroyVolume(source, name);
