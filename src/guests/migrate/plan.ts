@@ -23,6 +23,7 @@ import { formatFailback, needsRestart } from "./failback.ts";
 import { copyCommand, mustBeCopied, readMachine, whyNotLive } from "./live.ts";
 import { findWiring, hasPendingLan, needsRepair, type Wiring } from "./plan-cards.ts";
 import { assertHasOrigins, assertHasUnusedDisks, assertMayMigrate, refusal, refuseAll } from "./refusals.ts";
+import { assertKeepsRouting } from "./router.ts";
 
 export interface MigrationRequest extends Choices {
   readonly guests: readonly string[] | "all";
@@ -82,7 +83,7 @@ export async function findMigrations(
     named.map(({ id }) => id),
   );
   const adjustments = request.restore ? await readAdjustments(cluster.here) : [];
-  const { network } = await readClusterFacts(cluster.here);
+  const { network, needed } = await readClusterFacts(cluster.here);
   const isUnfinished = (guest: GuestSetup) =>
     request.switchData?.get(guest.id) ||
     leftOutOn(adjustments, guest, guest.home) ||
@@ -109,6 +110,7 @@ export async function findMigrations(
             ? await findRestart(cluster, config, guest, destination, unfinished)
             : await findRestoration(cluster, guest, destination, guests === "all");
       if (!migration) continue;
+      assertKeepsRouting(needed, config, migration);
       if (migration.way !== "off" && (unfinished || guest.home !== target.name)) destination.reserve(guest);
       migrations.push(migration);
     } catch (cause) {

@@ -6,6 +6,7 @@ import { play } from "../../sim/histories/play.ts";
 
 const VM = [{ kind: "vm", replicas: 1 }] as const;
 const BACKED_UP = [{ kind: "backup only", replicas: 0 }] as const;
+const ROUTER = [{ kind: "vm", replicas: 2, isRouter: true }] as const;
 const KEEP_HOME = ["site loses internet", "failover", "block corosync", "recover --keep"] as const;
 
 const FOUND: Record<string, History> = {
@@ -114,6 +115,12 @@ const FOUND: Record<string, History> = {
       "reinstall",
       "up",
     ],
+  },
+  "a router is not migrated away from its site": {
+    nodes: 3,
+    startMode: "all",
+    guests: ROUTER,
+    events: ["migrate"],
   },
 };
 
