@@ -113,7 +113,9 @@ export class BootInvariants {
     if (why) this.violation ??= `guest ${id} has started on ${node.name}, although it ${why}`;
     started.add(id);
     off.delete(id);
-    this.seen.add(askedFor.has(id) ? "start by hand" : isRouter ? "start of a router" : "start without quorum");
+    this.seen.add(
+      askedFor.has(id) ? "start by hand" : isRouter ? "start of a router" : "start without quorum",
+    );
     if (!this.failedOver.has(id)) return;
     this.invariants.instances.allowTwice(id);
     if (this.sim.runningOn(id).length > 1) this.seen.add("start after failover");
@@ -145,7 +147,10 @@ export class BootInvariants {
     const isDisputed = isKnownElsewhere(node, id, () => true);
     const why = off.get(id) ?? whyWaits(node, id) ?? (isDisputed ? "waits: known to have moved" : undefined);
     off.set(id, why);
-    const delaysS = this.ids.reduce((sum, one) => sum + Number(/up=(\d+)/.exec(configOf(node, one))?.[1] ?? 0), 0);
+    const delaysS = this.ids.reduce(
+      (sum, one) => sum + Number(/up=(\d+)/.exec(configOf(node, one))?.[1] ?? 0),
+      0,
+    );
     if (this.sim.clock.monotonic() - quorateMs <= START_WITHIN_MS + 1_000 * delaysS) return;
     if (why) this.seen.add(why);
     else this.violation ??= `the covered guest ${id} has not started on ${node.name}`;

@@ -12,7 +12,10 @@ import type { Setup } from "./setup.ts";
 
 const TAGS = { start: START_TAG, wait: WAIT_TAG };
 
-export async function prepareBoots(sim: Simulator, { guests, qdevice, startMode = "off" }: History): Promise<void> {
+export async function prepareBoots(
+  sim: Simulator,
+  { guests, qdevice, startMode = "off" }: History,
+): Promise<void> {
   const node = sim.node("pve1");
   for (const [index, { tag, upS, isRouter }] of guests.entries()) {
     const id = String(100 + index);
@@ -32,12 +35,16 @@ export function isRouter({ routers }: Simulator, id: string): boolean {
 export function doBeforeBoot(setup: Setup, kind: BeforeBoot, event: Event): void {
   const { sim, ids } = setup;
   const id = pick(ids, event.guest) ?? "";
-  const node = sim.nodes.find((one) => one.canWrite && one.running.has(id) && one.db.guests.get(id)?.node === one.name);
+  const node = sim.nodes.find(
+    (one) => one.canWrite && one.running.has(id) && one.db.guests.get(id)?.node === one.name,
+  );
   if (!node || /^lock:/m.test(node.read(node.db.guests.get(id)?.path ?? "") ?? "")) return;
-  if (kind === "update Proxmox" ? sim.routers.size > 0 : isRouter(sim, id) && kind !== "crash in a backup") return;
+  if (kind === "update Proxmox" ? sim.routers.size > 0 : isRouter(sim, id) && kind !== "crash in a backup")
+    return;
   sim.log.push(`-- ${kind}: ${id} on ${node.name}`);
   if (kind === "update Proxmox") setModuleFit(node, event.other % 2 === 1);
-  if (kind === "tag a guest") setOption(node, id, "tags", pick([WAIT_TAG, START_TAG, null], event.other) ?? null);
+  if (kind === "tag a guest")
+    setOption(node, id, "tags", pick([WAIT_TAG, START_TAG, null], event.other) ?? null);
   if (kind === "crash in a backup") crashWithLock(node, id, "backup");
   if (kind !== "crash in a migration") return;
   setup.invariants.skippedAtBoot.add(id);

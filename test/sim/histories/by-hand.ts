@@ -48,7 +48,12 @@ export async function runJobs(sim: Simulator): Promise<void> {
     await Promise.race([sim.runJob(id).catch(ignoreExit), sim.wait(60_000)]);
 }
 
-async function relocate({ sim, invariants, boots }: Setup, kind: ByHand, id: string, index: number): Promise<void> {
+async function relocate(
+  { sim, invariants, boots }: Setup,
+  kind: ByHand,
+  id: string,
+  index: number,
+): Promise<void> {
   const target = pick(
     sim.nodes.filter((one) => one.canWrite && one.db.guests.get(id)?.node !== one.name),
     index,

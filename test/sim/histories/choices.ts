@@ -45,8 +45,12 @@ export class Choices {
   /** The next instance that starts on one of these nodes is the chosen one. */
   announce(id: string, what: string, nodes: readonly SimNode[], tips?: readonly string[]): void {
     const strays = this.instances()
-.filter((one) => one.id === id && !owns(one.node, id)).map(({ disks }) => disks);
-    this.announced.set(id, [{ what, nodes, strays, ...(tips && { tips }) }, ...(this.announced.get(id) ?? [])]);
+      .filter((one) => one.id === id && !owns(one.node, id))
+      .map(({ disks }) => disks);
+    this.announced.set(id, [
+      { what, nodes, strays, ...(tips && { tips }) },
+      ...(this.announced.get(id) ?? []),
+    ]);
   }
 
   /** The guest is to continue a history that ended on its original node, with all that it wrote there. */
@@ -101,7 +105,8 @@ export class Choices {
       const choice = announced.find(
         ({ nodes, strays, tips }) =>
           (!this.seen.has(disks) || (strays.includes(disks) && owns(node, id))) &&
-          nodes.includes(node) && tips?.some((tip) => disks[0]?.data.includes(tip)) !== false,
+          nodes.includes(node) &&
+          tips?.some((tip) => disks[0]?.data.includes(tip)) !== false,
       );
       this.seen.add(disks);
       if (this.lastWrites.get(before) === node) this.lastWrites.delete(before);

@@ -5,12 +5,12 @@ import { deleteSavedData, showSavedData } from "../../../src/guests/failover/sav
 import { testFailovers } from "../../../src/guests/failover/test-failover.ts";
 import { planMigrations } from "../../../src/guests/migrate/migrate.ts";
 import { findMigrations } from "../../../src/guests/migrate/plan.ts";
+import { powerGuests } from "../../../src/guests/no-quorum/power.ts";
 import {
   removeReplicas,
   replicateAutomatically,
   replicateGuests,
 } from "../../../src/guests/replication/replicate.ts";
-import { powerGuests } from "../../../src/guests/no-quorum/power.ts";
 import { diagnoseCluster, repairCluster } from "../../../src/health/doctor.ts";
 import { applySteps } from "../../../src/host/step.ts";
 import { leaveCluster } from "../../../src/membership/leave/leave.ts";
@@ -43,7 +43,11 @@ export interface Invocation {
 /** An initial sync needs a limit where the bandwidth has not been measured. */
 const limitMbit = 100;
 
-const POWER_ACTIONS = { "guest start": "start", "guest shutdown": "shutdown", "guest reboot": "reboot" } as const;
+const POWER_ACTIONS = {
+  "guest start": "start",
+  "guest shutdown": "shutdown",
+  "guest reboot": "reboot",
+} as const;
 
 /** The work resolves to undefined if the command had nothing to do. */
 export function workOf(setup: Setup, invocation: Invocation): Work<unknown> {

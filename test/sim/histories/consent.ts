@@ -36,7 +36,8 @@ function accept(setup: Setup, invocation: Invocation, plan: string): void {
   if (command === "recover --keep") keepSide(setup, invocation);
   const origin = /goes back to the data that it had on (\w+)/.exec(plan)?.[1];
   if (origin) invariants.choices.announceUndo(invocation.guest, setup.sim.node(origin));
-  if (command === "guest start" || command === "guest reboot") setup.boots?.allowStart(here, invocation.guest);
+  if (command === "guest start" || command === "guest reboot")
+    setup.boots?.allowStart(here, invocation.guest);
   if (command === "guest shutdown" || command === "guest reboot") invariants.shutDown.add(invocation.guest);
   if (!command.startsWith("guest")) setup.boots?.allowChanges(here);
   if (command !== "failover" && command !== "failover VMID") return;

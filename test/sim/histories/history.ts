@@ -56,9 +56,20 @@ const BASIC_COMMANDS = [
 /** These and `UPKEEP` occur only in histories with `settings`. */
 const SETTINGS_COMMANDS = ["config set", "replicate --auto", "away", "back"] as const;
 /** These and `BEFORE_BOOT` occur only in histories with `startMode`. */
-const BOOT_COMMANDS = ["guest start", "guest shutdown", "guest reboot", "failover VMID", "set the start mode"] as const;
+const BOOT_COMMANDS = [
+  "guest start",
+  "guest shutdown",
+  "guest reboot",
+  "failover VMID",
+  "set the start mode",
+] as const;
 export const COMMANDS = [...BASIC_COMMANDS, ...SETTINGS_COMMANDS, ...BOOT_COMMANDS] as const;
-export const BEFORE_BOOT = ["tag a guest", "update Proxmox", "crash in a backup", "crash in a migration"] as const;
+export const BEFORE_BOOT = [
+  "tag a guest",
+  "update Proxmox",
+  "crash in a backup",
+  "crash in a migration",
+] as const;
 export const UPKEEP = [
   "kill the step",
   "wait for a test",
@@ -244,7 +255,9 @@ const SETTINGS_EPISODES: typeof EPISODES = [
 
 /** Most last until the node has stopped waiting for quorum. */
 const lasting = (...kinds: readonly Event["kind"][]) =>
-  fc.tuple(eventOf(...kinds), fc.constantFrom(66, 66, 66, 90, 4, 38, 46)).map(([one, seconds]) => ({ ...one, seconds }));
+  fc
+    .tuple(eventOf(...kinds), fc.constantFrom(66, 66, 66, 90, 4, 38, 46))
+    .map(([one, seconds]) => ({ ...one, seconds }));
 const powerFailure = eventOf("crash", "site loses power");
 const isolatedBoot = lasting("isolated boot", "site gets power");
 const anyFailover = eventOf("failover", "failover", "failover VMID", "failover VMID", "move by hand");
@@ -256,7 +269,13 @@ const BOOT_EPISODES: typeof EPISODES = [
   [4, eventOf(...BEFORE_BOOT, "crash in a migration", "set the start mode"), lasting("isolated boot"), heal],
   [2, eventOf("migrate", "migrate by hand", "set the start mode"), eventOf("site loses power"), isolatedBoot],
   [2, powerFailure, isolatedBoot, power, fc.oneof(power, anyEvent)],
-  [1, eventOf("partition", "site loses internet"), eventOf("guest shutdown"), anyFailover, eventOf("guest start")],
+  [
+    1,
+    eventOf("partition", "site loses internet"),
+    eventOf("guest shutdown"),
+    anyFailover,
+    eventOf("guest start"),
+  ],
   [4, powerFailure, anyFailover, isolatedBoot, fc.oneof(power, ahead, isolatedBoot), heal, ...aftermath],
   [3, powerFailure, isolatedBoot, anyFailover, fc.oneof(power, ahead, isolatedBoot), heal, ...aftermath],
   [2, powerFailure, anyFailover, atOnce("isolated boot"), lasting("block corosync"), power],
@@ -327,5 +346,9 @@ const startingGuests = fc.oneof(
 function withBoots(usual: fc.Arbitrary<History>): fc.Arbitrary<History> {
   return fc
     .tuple(usual, startingGuests, eventsFrom(BOOT_EPISODES, 2), fc.constantFrom(0, 0, 7))
-    .map(([drawn, guests, events, more]) => ({ ...drawn, ...guests, events: [...events, ...drawn.events.slice(0, more)] }));
+    .map(([drawn, guests, events, more]) => ({
+      ...drawn,
+      ...guests,
+      events: [...events, ...drawn.events.slice(0, more)],
+    }));
 }

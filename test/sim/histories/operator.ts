@@ -93,7 +93,8 @@ export function invocationOf(
   const node = prefer(members, event.other, wishes[command] ?? []);
   if (!node) return undefined;
   // A site cannot be failed over from one of its own nodes.
-  const isBySite = history.settings?.bySite && (!/^failover(?: VMID)?$/.test(command) || node.site.id !== here.site.id);
+  const isBySite =
+    history.settings?.bySite && (!/^failover(?: VMID)?$/.test(command) || node.site.id !== here.site.id);
   const site = isBySite ? settingOn(here, `site.${command === "failback" ? "pve1" : node.name}`) : undefined;
   return { command, here, node, guest, site, variant: event.other };
 }

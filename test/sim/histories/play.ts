@@ -37,7 +37,8 @@ export async function play(history: History): Promise<Played> {
   await simulate(layoutOf(history), async (sim) => {
     played.log = sim.log;
     const setup = await setUp(sim, history);
-    const stopTimers = (history.settings ?? history.startMode) && startTimers(sim, history.settings?.everyS ?? 300);
+    const stopTimers =
+      (history.settings ?? history.startMode) && startTimers(sim, history.settings?.everyS ?? 300);
     await playEvents(setup, eventsOf(history), played);
     await finish(setup, played, stopTimers);
   }).catch((error: unknown) => {
@@ -67,7 +68,8 @@ async function playEvents(setup: Setup, events: readonly Event[], { outcomes }: 
           return end;
         });
       const stopsRouter = kind.startsWith("guest") && isRouter(sim, invocation?.guest ?? "");
-      if (running && run !== "background") await (stopsRouter ? running : invariants.keepingQuorum(kind, running));
+      if (running && run !== "background")
+        await (stopsRouter ? running : invariants.keepingQuorum(kind, running));
     }
     await sim.wait(event.seconds * 1_000);
     setup.boots?.check();
@@ -109,7 +111,8 @@ async function finish(setup: Setup, { outcomes }: Played, stopTimers?: () => voi
   if (!findings) await settle();
   boots?.check();
   invariants.check();
-  const problem = boots?.lockedOut() ?? (invariants.unsettled() && invariants.unsettled(await diagnose(setup)));
+  const problem =
+    boots?.lockedOut() ?? (invariants.unsettled() && invariants.unsettled(await diagnose(setup)));
   if (problem) throw new Error(problem);
   await step?.settle();
   await step?.check(
@@ -132,7 +135,8 @@ async function awaitRouters(setup: Setup): Promise<void> {
     if (sim.hasRouter(site)) continue;
     if (here && invariants.shutDown.has(guest))
       await operate(setup, { command: "guest start", here, node: here, guest }, "wait");
-    if (nodes.some((node) => removed.has(node) || sim.log.includes(`-- reinstall ${node.name}`))) sim.routers.delete(site);
+    if (nodes.some((node) => removed.has(node) || sim.log.includes(`-- reinstall ${node.name}`)))
+      sim.routers.delete(site);
     sim.networkChanged();
     await sim.wait(60_000);
   }

@@ -42,11 +42,16 @@ const VALUES = [
 ] as const;
 
 /** `tailmox config set` or `unset`, to another value than the present one. */
-export function configure({ sim, step, boots }: Setup, { command, here, variant = 0 }: Invocation): Work<unknown> {
+export function configure(
+  { sim, step, boots }: Setup,
+  { command, here, variant = 0 }: Invocation,
+): Work<unknown> {
   return async (cluster, ui) => {
     const isStartMode = boots && command === "set the start mode";
     const modes = sim.routers.size > 0 ? ["all", "tagged"] : ["all", "tagged", "off"];
-    const [key, values] = isStartMode ? (["start-without-quorum", modes] as const) : (pick(VALUES, variant) ?? VALUES[0]);
+    const [key, values] = isStartMode
+      ? (["start-without-quorum", modes] as const)
+      : (pick(VALUES, variant) ?? VALUES[0]);
     if (isStartMode) boots.hasChangedMode = true;
     const value = pick(
       values.filter((one) => one !== settingOn(here, key)),

@@ -51,15 +51,17 @@ export function disksOn(node: SimNode, id: string): Volume[] {
     ...configOn(node, id)
       .text.replace(/\n\[.*/s, "")
       .matchAll(/^(?!unused)\w+: (local-zfs|local-lvm|shared):(?:base-[\w-]+\/)?([\w./-]+)/gm),
-  ].sort((a, b) => rank(a) - rank(b)).map(([, storage, name]) => {
-    const volume =
-      storage === "shared"
-        ? node.world.shared.get(`shared:${name}`)
-        : node.volumes.get(`${storage === "local-lvm" ? THIN_POOL : POOL}/${name}`);
-    if (!volume || (volume.token !== undefined && volume.snapshots.length === 0))
-      throw new Exit(`start failed: volume '${storage}:${name}' does not exist`, 255);
-    return volume;
-  });
+  ]
+    .sort((a, b) => rank(a) - rank(b))
+    .map(([, storage, name]) => {
+      const volume =
+        storage === "shared"
+          ? node.world.shared.get(`shared:${name}`)
+          : node.volumes.get(`${storage === "local-lvm" ? THIN_POOL : POOL}/${name}`);
+      if (!volume || (volume.token !== undefined && volume.snapshots.length === 0))
+        throw new Exit(`start failed: volume '${storage}:${name}' does not exist`, 255);
+      return volume;
+    });
 }
 
 export function recordTask(node: SimNode, type: string, id: string, started: number): void {
