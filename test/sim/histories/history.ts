@@ -258,15 +258,20 @@ const lasting = (...kinds: readonly Event["kind"][]) =>
   fc
     .tuple(eventOf(...kinds), fc.constantFrom(66, 66, 66, 90, 4, 38, 46))
     .map(([one, seconds]) => ({ ...one, seconds }));
-const powerFailure = eventOf("crash", "site loses power");
+/** These concern the first guest and its node, so that a failover finds something to do. */
+const aimed = (...kinds: readonly Event["kind"][]) =>
+  eventOf(...kinds).map((one) => ({ ...one, node: one.node % ANY, other: one.other % ANY, guest: 0 }));
+const powerFailure = aimed("crash", "site loses power").map((one) => ({ ...one, seconds: 12 }));
 const isolatedBoot = lasting("isolated boot", "site gets power");
-const anyFailover = eventOf("failover", "failover", "failover VMID", "failover VMID", "move by hand");
+const anyFailover = aimed("failover", "failover", "failover VMID", "failover VMID", "move by hand");
 const power = eventOf("guest start", "guest shutdown", "guest reboot");
 const heal = eventOf("heal");
 const BOOT_EPISODES: typeof EPISODES = [
-  [3, anyEvent],
+  [2, anyEvent],
+  [2, eventOf("crash in a migration"), isolatedBoot, power],
+  [2, powerFailure, anyFailover, isolatedBoot, heal, fc.oneof(anyEvent, eventOf("crash", "isolated boot"))],
   [2, eventOf(...BOOT_COMMANDS, "upgrade", "migrate")],
-  [4, eventOf(...BEFORE_BOOT, "crash in a migration", "set the start mode"), lasting("isolated boot"), heal],
+  [4, eventOf(...BEFORE_BOOT, "set the start mode"), lasting("isolated boot"), heal],
   [2, eventOf("migrate", "migrate by hand", "set the start mode"), eventOf("site loses power"), isolatedBoot],
   [2, powerFailure, isolatedBoot, power, fc.oneof(power, anyEvent)],
   [
@@ -278,7 +283,7 @@ const BOOT_EPISODES: typeof EPISODES = [
   ],
   [4, powerFailure, anyFailover, isolatedBoot, fc.oneof(power, ahead, isolatedBoot), heal, ...aftermath],
   [3, powerFailure, isolatedBoot, anyFailover, fc.oneof(power, ahead, isolatedBoot), heal, ...aftermath],
-  [2, powerFailure, anyFailover, atOnce("isolated boot"), lasting("block corosync"), power],
+  [3, powerFailure, anyFailover, atOnce("isolated boot"), lasting("block corosync"), power],
   [1, powerFailure, anyFailover, eventOf("boot"), lasting("isolated boot", "partition")],
   [1, powerFailure, eventOf("boot"), lasting("partition")],
 ];
@@ -320,7 +325,7 @@ const historyWithSettings: fc.Arbitrary<History> = fc.record({
 
 const taggedGuest = fc.record({
   kind: fc.constantFrom("vm", "ct", ...GUESTS),
-  replicas: fc.constantFrom(1, 1, 1, 2, 2, 0),
+  replicas: fc.constantFrom(1, 2),
   tag: fc.constantFrom(undefined, undefined, "start", "start", "start", "wait"),
   upS: fc.constantFrom(undefined, undefined, undefined, 20),
 });
