@@ -214,6 +214,11 @@ describeLab("virtual machines of a stand-in host", () => {
     expect(await isRunning(plan, bay1)).toBe(false);
     await well("qm start 101");
     await agentAnswers(101);
+    expect(await well("systemctl is-active 101.scope")).toBe("active\n");
+    expect(await well("env PERL5OPT=-Mstrict pvesh --nooutput create /nodes/localhost/stopall")).toBe("");
+    expect(await isRunning(plan, bay1)).toBe(false);
+    await well("env PERL5OPT=-Mstrict qm start 101");
+    await agentAnswers(101);
     // Else the power cut would take the VM's new file in /etc/pve, as with Proxmox.
     await well("sync");
     await crashHost(plan, pve1);
