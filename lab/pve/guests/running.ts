@@ -1,7 +1,7 @@
 import { spawn } from "node:child_process";
 import { readFile, rm } from "node:fs/promises";
 import { runOk } from "../../../scripts/run-ok.ts";
-import { run } from "../../../src/host/run.ts";
+import { run, waitFor } from "../../../src/host/run.ts";
 import { PveError } from "../errors.ts";
 import { makeFolder, readText, setContents } from "../node/files.ts";
 import { at, type PveNode } from "../node/pve-node.ts";
@@ -46,6 +46,7 @@ export async function startProcess(
   volume: string | undefined,
   source?: string,
 ): Promise<number> {
+  await removeScope(vmid);
   await makeFolder(node, "/run/qemu-server");
   await rm(at(node, pausedFile(vmid)), { force: true });
   const machine = volume !== undefined && hasHypervisor(node) ? lineTo(node, vmid, volume) : undefined;
@@ -70,34 +71,33 @@ export async function startProcess(
   return Number(child.pid);
 }
 
+/** Proxmox waits until systemd has forgotten the previous scope, which never happens while another unit names it. */
+async function removeScope(vmid: number): Promise<void> {
+  const scope = `${vmid}.scope`;
+  const bound = { timeoutMs: 30_000 };
+  const isGone = async () =>
+    (await run(["busctl", "call", ...MANAGER, "GetUnit", "s", scope], bound)).exitCode !== 0;
+  if (await isGone()) return;
+  for (const verb of ["stop", "reset-failed"]) await run(["systemctl", verb, scope], bound);
+  if (!(await waitFor(20_000, 100, isGone))) throw new PveError("timeout waiting on systemd");
+}
+
 /**
  * A VM outlives the service or login that started it, in a unit of its own, as with Proxmox. When the host shuts down
  * that unit is stopped after pve-guests, which lets VMs go in good order.
  */
 async function giveScope(vmid: number, pid: number): Promise<void> {
-  const manager = [
-    "org.freedesktop.systemd1",
-    "/org/freedesktop/systemd1",
-    "org.freedesktop.systemd1.Manager",
-  ];
   const properties = [
     ...["3", "PIDs", "au", "1", `${pid}`],
     ...["Slice", "s", "qemu.slice", "Before", "as", "1", "pve-guests.service"],
   ];
-  const scope = `${vmid}.scope`;
-  const create = () =>
-    runOk(
-      [
-        ...(["busctl", "--quiet", "call", ...manager, "StartTransientUnit"] as const),
-        ...["ssa(sv)a(sa(sv))", scope, "fail", ...properties, "0"],
-      ],
-      { timeoutMs: 30_000 },
-    );
-  await create().catch(async () => {
-    // systemd may still have the scope of the VM's previous run.
-    for (const verb of ["stop", "reset-failed"]) await run(["systemctl", verb, scope], { timeoutMs: 30_000 });
-    await create();
-  });
+  await runOk(
+    [
+      ...(["busctl", "--quiet", "call", ...MANAGER, "StartTransientUnit"] as const),
+      ...["ssa(sv)a(sa(sv))", `${vmid}.scope`, "fail", ...properties, "0"],
+    ],
+    { timeoutMs: 30_000 },
+  );
 }
 
 /** Kills a VM's process: the plug is pulled. Returns when it is gone. */
@@ -116,6 +116,7 @@ export async function markPaused(node: PveNode, vmid: number, paused: boolean): 
   else await rm(at(node, pausedFile(vmid)), { force: true });
 }
 
+const MANAGER = ["org.freedesktop.systemd1", "/org/freedesktop/systemd1", "org.freedesktop.systemd1.Manager"];
 const KVM = "/usr/bin/kvm";
 /** Clock ticks per second in /proc/PID/stat. */
 const TICKS = 100;

@@ -60,9 +60,9 @@ const UPDATES: Update[] = [
   ]),
 ];
 
-test.each(UPDATES)("it notices that %s", (reason, ...edit) => {
+test.each(UPDATES)("it notices that %s", (reason, file, old, replacement) => {
   using host = new PerlHost();
-  host.edit(...edit);
+  host.edit(file, old, replacement);
   expect(check(host)).toBe(`${reason}\n`);
 });
 
