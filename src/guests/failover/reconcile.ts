@@ -127,7 +127,6 @@ async function compare(
     return waiting("the guest is migrating");
   const mayStop = home !== undefined && !(await mayBeMigrating(cluster, node, setup));
   const outcome = mayStop ? await stopUnlessRouter(cluster, node, guest) : "off";
-  if (outcome === "starting") return waiting("the guest is still being started on this node");
   const ranTwice = outcome === "stopped";
   // On a full pool, the record that disables the job is the only protection left.
   await (outcome === "spared" ? pinOnce : pin)(node, scope).catch(unlessOutOfSpace);
@@ -145,6 +144,7 @@ async function compare(
     if (found === "nothing") continue;
     if (found === "whole disk" || (await hasChangedFiles(node, volume, live))) differing.push(volume);
   }
+  // An instance that runs or is starting has yet to write, so it gets a record as well.
   if (differing.length === 0 && outcome === "off") {
     await deletePins(node, scope);
     if (home && job) await retryFailedJob(cluster, home, job);

@@ -10,8 +10,8 @@ import { withGuestLock } from "../../../sim/programs/replication.ts";
 import { startUnit, stopUnit } from "../../../sim/programs/systemd.ts";
 import { killAtSomeChanges, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { failback } from "../failback/simulated.ts";
-import { backedUp, rehearse, said } from "./backed-up.ts";
-import { disabledJobs, expectOrder, failing, failover, killBefore, records } from "./on-simulator.ts";
+import { backedUp, rehearse, said, whenLiveVmRuns } from "./backed-up.ts";
+import { disabledJobs, failing, failover, records } from "./on-simulator.ts";
 import { failHome, SITES } from "./two-sites.ts";
 import { CONFIG, expectReturned, LAYOUT, meet, recordNeed, runTwice, withRouter } from "./with-router.ts";
 
@@ -143,17 +143,20 @@ it("a router and its volumes are left alone while its other instance migrates", 
   await expectReturned(sim, config, writes);
 });
 
-it("a router returns after a failover that was killed before the start", async (sim) => {
-  const config = await withRouter(sim);
+it("a router returns only after its live restore has ended", async (sim) => {
+  await backedUp(sim, "vm", "pbs");
+  recordNeed(sim, true, "pve1");
+  const config = sim.node("pve1").read(CONFIG);
   await sim.partition("pve1");
-  await killBefore(sim, /qm start/, { guests: ["100"] });
-  await meet(sim);
-  expectOrder(sim, /^pve2: qm start 100/, /has returned to it/);
-  expect([sim.runningOn("100"), sim.node("pve1").read(CONFIG), disabledJobs(sim)]).toEqual([
-    ["pve1"],
-    config,
-    [],
-  ]);
+  const { promise: runs, resolve } = Promise.withResolvers<void>();
+  whenLiveVmRuns(sim, resolve);
+  const restoring = sim.run("pve2", failover());
+  await runs;
+  await meet(sim, 5_000);
+  expect(sim.node("pve1").read(CONFIG)).toBeUndefined();
+  expect((await restoring).left).toEqual([]);
+  await sim.wait(70_000);
+  expect([sim.runningOn("100"), sim.node("pve1").read(CONFIG)]).toEqual([["pve1"], config]);
 });
 
 it(
@@ -234,7 +237,9 @@ test("a return that is killed is finished by the next pass", async () => {
     stopUnit(sim.node("pve1"), COMPARE_UNIT);
     repair();
     await interrupted("pve1", comparePass);
+    const { length } = records(sim);
     await sim.wait(10_000);
+    if (sim.node("pve1").read(ROUTERS_STATE.path)) expect(records(sim)).toHaveLength(length);
     startUnit(sim.node("pve1"), COMPARE_UNIT);
     await sim.wait(40_000);
     await expectReturned(sim, config, writes);
