@@ -77,7 +77,7 @@ ln -sf bin/busybox init
 ${scriptFile("etc/lease", '[ "$1" = bound ] && ip address add $ip/$mask dev eth0 && ip route add default via $router')}
 order=10
 for file in $(for module in ${VM_MODULES}; do find /usr/lib/modules/*-cloud-* -name "$module.ko*"; done); do
-  xzcat --force $file >$((order++)).ko
+  xzcat --force $file >$order.ko; order=$((order + 1))
 done
 find . | busybox cpio -o -H newc >${INITRD}`;
 
