@@ -94,18 +94,18 @@ export async function planAll(
   if (decision.kind === "create" || decision.cluster.quorate)
     found.choice.startMode ??= await chooseStartMode(...scope, context.options, ui);
   const start = await planStart(...scope, found.choice.startMode, context.options);
-  // An existing node may get its quorum only from the first steps.
-  const isNode = decision.kind === "already member";
+  // An existing node may get its quorum only from the first steps, and a No must not hold up a join.
+  const canWait = decision.kind === "already member" || found.choice.startMode === "off";
   const first = [
     ...settings,
     ...rules.steps,
-    ...(isNode ? [] : start.steps),
+    ...(canWait ? [] : start.steps),
     ...qdevice.first,
     ...membership.steps,
   ];
   const last = await pendingSteps(host, [
     ...qdevice.last,
-    ...(isNode ? start.steps : []),
+    ...(canWait ? start.steps : []),
     await planOwnSite(context, decision.kind === "create" ? [] : decision.cluster.members, member),
     // An existing node gets the rule once it is known to have quorum.
     ...(decision.kind === "already member" ? await planLanRule(host, context.own.node.name) : []),

@@ -92,13 +92,15 @@ function storeStep(hosts: readonly ChangedHost[], member: Host, mode: StartMode)
     name: "settings",
     title: `${describeChange([START_WITHOUT_QUORUM, mode])} for the cluster`,
     usually: "usually 1-5 s",
-    async do() {
-      await writeSettings(member, [[START_WITHOUT_QUORUM, mode]]);
+    async do(here) {
+      // "off" is stored when this host is a node itself.
+      const writer = mode === "off" ? here : member;
+      await writeSettings(writer, [[START_WITHOUT_QUORUM, mode]]);
       // pmxcfs does not flush its database.
       await Promise.all(
-        [...new Set([member, ...hosts.map(({ host }) => host)])].map((host) => syncNode(host)),
+        [...new Set([writer, ...hosts.map(({ host }) => host)])].map((host) => syncNode(host)),
       );
-      if (mode === "off" || hosts.some(({ host }) => host === member)) return "stored";
+      if (writer === here) return "stored";
       // The only node of a cluster begins to depend on the tailnet with this join.
       return resultOfReports(new Map([[member.name, await applyOn(member, START_PARTS)]]));
     },

@@ -98,6 +98,11 @@ scenario(
   { ...LAYOUT, nodes: 0, standalone: 2 },
 );
 
+scenario("a choice of off is stored after the join", async (sim) => {
+  await runUp(sim, "pve2", { ...JOIN, startWithoutQuorum: "off", acceptRisks: ["router-guest"] });
+  expect([modeOn(sim), hasUnit(sim, "pve2")]).toEqual(["off", false]);
+});
+
 scenario("nobody is told to shut down a router for the import", async (sim) => {
   await sim.addGuest("200");
   const append = (node: string, path: string, text: string) =>
