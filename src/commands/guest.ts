@@ -61,18 +61,16 @@ Examples:
   });
 }
 
+const START_HELP = `Without quorum, it refuses a guest that uses shared storage, is locked or
+hibernated, or has moved according to a node that can be reached.`;
+
 export const guestCommands: CommandGroup = {
   name: "guest",
   summary: "Start and stop this node's guests, also without quorum.",
   usual: "list",
   commands: [
     listCommand,
-    powerCommand(
-      "start",
-      "Start guests of this node.",
-      `Without quorum, it refuses a guest that uses shared storage, is locked or
-hibernated, or has moved according to a node that can be reached.`,
-    ),
+    powerCommand("start", "Start guests of this node.", START_HELP),
     powerCommand(
       "shutdown",
       "Ask guests of this node to shut down.",

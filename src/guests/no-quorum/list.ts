@@ -12,7 +12,7 @@ import { START_UNIT } from "../../pve/state/no-quorum.ts";
 import { QUORUM_WAIT_MS, readNeeded, urgentGuests } from "./boot.ts";
 
 /** The result of `tailmox guest --json`. */
-export interface GuestList {
+interface GuestList {
   readonly node: string;
   readonly hasQuorum: boolean;
   readonly startWithoutQuorum: StartMode;

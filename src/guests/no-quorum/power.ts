@@ -23,7 +23,7 @@ interface PowerOptions extends Consent {
   readonly guests: readonly string[];
 }
 
-export interface PowerResult {
+interface PowerResult {
   readonly outcome: "changed" | "nothing to do" | "dry run";
   readonly hasQuorum: boolean;
   /** The VMIDs of the guests that were not yet as requested. */

@@ -21,10 +21,12 @@ const RUNTIME_UNITS = "/run/systemd/system";
 const STOP_UNIT = "tailmox-stop-guests.service";
 
 /** What guests need from their start to their shutdown. corosync is not among it, because it waits for the other nodes. */
-export const GUESTS_FOLLOW = `After=pve-cluster.service pve-storage.target zfs.target dbus.service
-After=pve-firewall.service proxmox-firewall.service pve-query-machine-capabilities.service
-After=qmeventd.service lxc.service lxcfs.service lxc-monitord.service pve-lxc-syscalld.service
-After=tailmox-protect.service tailmox-network.service`;
+export const GUESTS_FOLLOW = [
+  "After=pve-cluster.service pve-storage.target zfs.target dbus.service",
+  "After=pve-firewall.service proxmox-firewall.service pve-query-machine-capabilities.service",
+  "After=qmeventd.service lxc.service lxcfs.service lxc-monitord.service pve-lxc-syscalld.service",
+  "After=tailmox-protect.service tailmox-network.service",
+].join("\n");
 
 /** Returns why the module does not fit the node's Proxmox, or why that is unknown. It costs about a second of CPU. */
 export async function whyModuleUnfit(node: Reader): Promise<string | undefined> {
@@ -80,7 +82,9 @@ export async function allowGuests(
 
 /** A container's hooks run under systemd. No unit may name a VM's scope, or the VM cannot start (docs/facts/no-quorum.md). */
 function filesOf({ id, tool }: GuestId): InstalledFile[] {
-  return tool === "pct" ? [`pve-container@${id}.service`, `pve-container-debug@${id}.service`].map(dropIn) : [];
+  return tool === "pct"
+    ? [`pve-container@${id}.service`, `pve-container-debug@${id}.service`].map(dropIn)
+    : [];
 }
 
 function dropIn(unit: string): InstalledFile {
