@@ -4,8 +4,6 @@
  */
 
 import type { Host, Reader } from "../../host/host.ts";
-import { parseGateways, parseNeighbours } from "../../host/network.ts";
-import { commandFailed, runOrThrow } from "../../host/run.ts";
 import { type StateFile, usableState } from "../../host/state-file.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
@@ -13,6 +11,7 @@ import { looksLikeRouter } from "../../pve/guests/boot-needs.ts";
 import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
 import { macsOf } from "../../pve/guests/config.ts";
 import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { readGatewayMacs } from "../../pve/guests/read-needs.ts";
 import { isRouter } from "../../pve/guests/routers.ts";
 import { listRunning } from "../../pve/membership.ts";
 import { ADJUSTMENTS_STATE } from "../../pve/state/adjustments.ts";
@@ -54,14 +53,6 @@ export async function isRouterOf(cluster: Cluster, node: Reader, guest: string):
   const versions = config.homes.has(guest) ? [before, await readSetup(config, guest)] : [before];
   const macs = new Map(versions.flatMap((one) => macsOf(guest, one)));
   return macs.size > 0 && (await readGatewayMacs(node)).some((mac) => macs.has(mac));
-}
-
-/** The node has just talked to another site, so its gateway is in the neighbour table. */
-async function readGatewayMacs(node: Reader): Promise<string[]> {
-  const ip = async (...args: readonly string[]) =>
-    (await runOrThrow(node, ["ip", "-json", ...args], commandFailed(node), { timeoutMs: 20_000 })).stdout;
-  const [routes, neighbours] = await Promise.all([ip("route", "show", "default"), ip("neigh", "show")]);
-  return parseGateways(routes).flatMap((address) => parseNeighbours(neighbours).get(address) ?? []);
 }
 
 async function readUsable<T>(here: Reader, file: StateFile<T>): Promise<T | undefined> {

@@ -9,7 +9,8 @@ import { runOrThrow } from "../../host/run.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { guestTitle, parseGuestConfig, startupOf } from "../../pve/guests/config.ts";
+import { guestTitle, networkCardsOf, parseGuestConfig, startupOf } from "../../pve/guests/config.ts";
+import { readGatewayMacs } from "../../pve/guests/read-needs.ts";
 import {
   renumberConfig,
   renumberJobs,
@@ -31,6 +32,7 @@ import SHUT_DOWN from "./shut-down-unlisted.pl" with { type: "text" };
 export async function renumberDuplicate(cluster: Cluster, vmid: string, options: Consent, ui: Ui) {
   const guest = await readDuplicate(cluster, vmid);
   const { home, from, to, config, mustStart } = guest;
+  if (mustStart && !guest.isRenamed) await assertNoRouter(guest);
   const steps = [renameDisks(cluster, guest), restoreSettings(cluster, guest), finish(cluster, guest)];
   const plan = {
     command: `recover --renumber ${from}`,
@@ -45,6 +47,16 @@ export async function renumberDuplicate(cluster: Cluster, vmid: string, options:
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
   await applySteps(cluster.here, steps, ui.progress);
   return { outcome: "renumbered", ...result };
+}
+
+/** Its shutdown would cost the quorum that the new configuration needs, and it has no other to start from. */
+async function assertNoRouter({ node, home, from, config }: Duplicate): Promise<void> {
+  const gateways = await readGatewayMacs(node);
+  if (!networkCardsOf(parseGuestConfig(config)).some(({ mac }) => mac && gateways.includes(mac))) return;
+  throw new UserError("E_RENUMBER", `the second guest ${from} is the router of ${home}`, {
+    likely: `it has to shut down for its new VMID, and ${home} would lose its connection`,
+    fix: `give ${home} another gateway for that time, then run the same command again. Do not reboot it before that`,
+  });
 }
 
 function renameDisks(cluster: Cluster, guest: Duplicate): Step {

@@ -1,8 +1,9 @@
 /** Reads the facts of boot-needs.ts from a host, which need not be in a cluster. */
 
 import type { Reader } from "../../host/host.ts";
-import { pingedNeighbours, readNetwork } from "../../host/network.ts";
+import { parseGateways, parseNeighbours, pingedNeighbours, readNetwork } from "../../host/network.ts";
 import { CONTROL_ADDRESSES } from "../../host/programs.ts";
+import { commandFailed, runOrThrow } from "../../host/run.ts";
 import { usableState } from "../../host/state-file.ts";
 import { parseGuestNumbers } from "../files/pve-files.ts";
 import { parseSections } from "../files/section-file.ts";
@@ -59,6 +60,14 @@ async function readKnownGuests(host: Reader, node: string): Promise<KnownGuests>
       ),
   );
   return { settings, recorded, guests: (await Promise.all(guests)).flat() };
+}
+
+/** For a node that is in contact with another site, and therefore has its gateway in the neighbour table. */
+export async function readGatewayMacs(node: Reader): Promise<string[]> {
+  const ip = async (...args: readonly string[]) =>
+    (await runOrThrow(node, ["ip", "-json", ...args], commandFailed(node), { timeoutMs: 20_000 })).stdout;
+  const [routes, neighbours] = await Promise.all([ip("route", "show", "default"), ip("neigh", "show")]);
+  return parseGateways(routes).flatMap((address) => parseNeighbours(neighbours).get(address) ?? []);
 }
 
 /** The exit status of getent for a name that it cannot resolve. */

@@ -5,7 +5,7 @@ import type { GuestSetup } from "../guests/guest.ts";
 import type { StartMode } from "../settings/keys.ts";
 import { START_TAG, WAIT_TAG } from "../state/no-quorum.ts";
 
-export type StartFacts = Pick<GuestSetup, "id" | "tool" | "settings" | "ha" | "sharedStorages">;
+type StartFacts = Pick<GuestSetup, "id" | "tool" | "settings" | "ha" | "sharedStorages">;
 
 export interface StartObstacle {
   /** A clause about the guest, such as "HA manages it". */

@@ -32,7 +32,8 @@ export const PERMANENT_UNITS: readonly Installed[] = [
   {
     names: ["tailmox-start-guests.service"],
     part: "start-without-quorum",
-    purpose: "[Starts the chosen guests](start-without-quorum.md) if the node boots without quorum.",
+    purpose:
+      "[Starts the chosen guests](start-without-quorum.md) if the node boots without quorum. The tags `tailmox-start-without-quorum` and `tailmox-wait-for-quorum` include and exclude a guest.",
     createdBy: "The setting `start-without-quorum`, on all nodes",
     removedBy: "Setting it to `off`",
     leave: "step",

@@ -4,6 +4,7 @@ import { dismissConflicts } from "../../../../src/membership/recover/dismiss.ts"
 import { renumberDuplicate } from "../../../../src/membership/recover/duplicate.ts";
 import { recoverCluster } from "../../../../src/membership/recover/recover.ts";
 import { listLostPeriods } from "../../../../src/pve/split/periods.ts";
+import { macOf } from "../../../sim/cards.ts";
 import { splitCorosync } from "../../../sim/programs/cluster-split.ts";
 import { killAtEachChange, type Simulator, simulate, type Work } from "../../../sim/simulator.ts";
 import {
@@ -136,7 +137,7 @@ describe("a VMID that both sides have given away", () => {
   /** Returns a write of the second guest that its replica lacks. */
   async function createTwice(sim: Simulator, isUnattended = false): Promise<string | undefined> {
     await split(sim);
-    await sim.addGuest("105", { on: "pve2", replicas: ["pve3"] });
+    await sim.addGuest("105", { on: "pve2", replicas: ["pve3"], address: "192.168.1.5" });
     await sim.addGuest("105", { on: "pve1", running: false });
     sim
       .node("pve1")
@@ -188,6 +189,17 @@ describe("a VMID that both sides have given away", () => {
         likely: expect.stringContaining("also uses"),
       });
       expect(sim.whereIs(write)).toEqual(["pve2:vm-105-disk-0"]);
+    }));
+
+  test("is renumbered only once it is no longer its node's router", () =>
+    simulate({}, async (sim) => {
+      await createTwice(sim);
+      const { site } = sim.node("pve2");
+      sim.node("pve2").site = { ...site, gatewayMac: macOf("105") };
+      await expectRefusal(sim, "E_RENUMBER", "pve1", renumber);
+      sim.node("pve2").site = site;
+      await sim.run("pve1", renumber);
+      expect(sim.runningOn("106")).toEqual(["pve2"]);
     }));
 
   test("is resolved by --renumber, even if that is killed at any change, and both guests replicate", async () => {
