@@ -12,8 +12,11 @@ import { assertSameNodes, noCluster } from "../../pve/membership.ts";
 import { resolveNode } from "../../pve/names.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { formatAway } from "../../pve/planned-absence.ts";
+import { START_WITHOUT_QUORUM } from "../../pve/settings/keys.ts";
+import { parseSettings } from "../../pve/settings/settings.ts";
 import { withShownLock } from "../../pve/shown-lock.ts";
 import { failoversWith, isOpen } from "../../pve/state/failovers.ts";
+import { SETTINGS_STATE } from "../../pve/state/settings.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import type { ControlPlane, Device } from "../../tailnet/api/server.ts";
 import { planTableRemoval } from "../guest-network.ts";
@@ -67,8 +70,14 @@ export async function removeFromCluster(
   phase.ok(`"${status.name}", ${formatVotes(votes.before)}; ${node} is offline`);
   const backup = backupPath(`remove-${node}`);
   const plan = planRemoval(cluster, facts, backup, options.plane);
+  const startMode = parseSettings(await here.text(SETTINGS_STATE.path)).peek(START_WITHOUT_QUORUM) ?? "off";
   const losses = [
     ...plan.losses,
+    ...(listed && startMode !== "off"
+      ? [
+          `!! If ${node} ever boots again, it starts its guests without quorum, and nothing will stop them. Keep it off the network until it is reinstalled.`,
+        ]
+      : []),
     ...(await failoversWith(here, node))
       .filter((failover) => isOpen(failover) && failover.lost === node)
       .map(({ guest }) => `The unreplicated changes of guest ${guest} on ${node} will not be saved.`),

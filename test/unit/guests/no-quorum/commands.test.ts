@@ -3,6 +3,7 @@ import { reasonOf } from "../../../../src/errors.ts";
 import { checkAfterUpdate } from "../../../../src/guests/no-quorum/fit.ts";
 import { guestLines, listGuests } from "../../../../src/guests/no-quorum/list.ts";
 import { type PowerAction, powerGuests } from "../../../../src/guests/no-quorum/power.ts";
+import { removeFromCluster } from "../../../../src/membership/remove/remove.ts";
 import { START_WITHOUT_QUORUM } from "../../../../src/pve/settings/keys.ts";
 import { changeSetting } from "../../../../src/settings/change.ts";
 import { bootIsolated, setStartMode } from "../../../sim/isolated-boot.ts";
@@ -116,6 +117,16 @@ test("the plan of the setting names the price, the guests that are left out and 
     expect(await choose(sim, undefined)).toContain("will not come back from a reboot");
     expect(hasUnit()).toEqual([false, false, false]);
   }));
+
+test.each(["all", "off"] as const)("remove says whether the node would start its guests again: %s", (mode) =>
+  simulate({}, async (sim) => {
+    await setStartMode(sim, mode);
+    await sim.crash("pve1");
+    const options = { ...YES, dryRun: true, node: "pve1", acceptRisks: [], plane: undefined };
+    await sim.run("pve2", (cluster, ui) => removeFromCluster(cluster, options, ui));
+    expect(sim.output.join().includes("starts its guests without quorum")).toBe(mode === "all");
+  }),
+);
 
 test("the functions are checked only after an update, and a change ends the module's use", () =>
   simulate({}, async (sim) => {

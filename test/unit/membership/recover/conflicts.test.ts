@@ -194,10 +194,12 @@ describe("a VMID that both sides have given away", () => {
   test("is renumbered only once it is no longer its node's router", () =>
     simulate({}, async (sim) => {
       await createTwice(sim);
-      const { site } = sim.node("pve2");
-      sim.node("pve2").site = { ...site, gatewayMac: macOf("105") };
+      const gateway = { dst: "192.168.1.1", dev: "vmbr0", lladdr: macOf("105"), state: ["REACHABLE"] };
+      sim.interceptors.push((line) =>
+        line === "pve2: ip -json neigh show" ? { exitCode: 0, stdout: JSON.stringify([gateway]) } : undefined,
+      );
       await expectRefusal(sim, "E_RENUMBER", "pve1", renumber);
-      sim.node("pve2").site = site;
+      gateway.lladdr = sim.node("pve2").site.gatewayMac;
       await sim.run("pve1", renumber);
       expect(sim.runningOn("106")).toEqual(["pve2"]);
     }));
