@@ -400,6 +400,8 @@ export class World {
   readonly devices: { readonly site: number; readonly mac: string; address: string }[] = [];
   /** The routers that are guests, by the ID of their site (programs/routers.ts). */
   readonly routers = new Map<number, { readonly guest: string; wasRunning: boolean }>();
+  /** How long a start without quorum takes after it has read the configuration, as with a slow hookscript. */
+  slowStartMs = 0;
   onBoot: ((node: SimNode) => void) | undefined;
   onStartWithoutQuorum: ((node: SimNode, id: string) => void) | undefined;
   /** Each command that tailmox ran inside a change, and what Proxmox did by itself, as "NODE: ARGV". */

@@ -44,7 +44,7 @@ const bootRecord = () => ({
  * What must hold for starts without quorum. It reads the configurations itself, so that it shares no fault with tailmox.
  *
  * 1. An isolated boot does not change the node's database.
- * 2. A covered guest runs within a minute, plus the start delays.
+ * 2. A covered guest runs within a minute, plus the start delays and the time that slow starts take.
  * 3. No guest starts that HA manages, that has shared storage or a lock, that was not chosen, or that a reachable node
  *    knows to have moved.
  * 4. Only a failover excuses a second instance, and only until the sites meet (instances.ts).
@@ -118,7 +118,7 @@ export class BootInvariants {
     );
     if (!this.failedOver.has(id)) return;
     this.invariants.instances.allowTwice(id);
-    if (this.sim.runningOn(id).length > 1) this.seen.add("start after failover");
+    if (this.sim.runningOn(id).length > 0) this.seen.add("start after failover");
   }
 
   private watch(node: SimNode): void {
@@ -151,7 +151,8 @@ export class BootInvariants {
       (sum, one) => sum + Number(/up=(\d+)/.exec(configOf(node, one))?.[1] ?? 0),
       0,
     );
-    if (this.sim.clock.monotonic() - quorateMs <= START_WITHIN_MS + 1_000 * delaysS) return;
+    const othersMs = 1_000 * delaysS + (this.ids.length - 1) * this.sim.slowStartMs;
+    if (this.sim.clock.monotonic() - quorateMs <= START_WITHIN_MS + othersMs) return;
     if (why) this.seen.add(why);
     else this.violation ??= `the covered guest ${id} has not started on ${node.name}`;
   }

@@ -14,7 +14,7 @@ const TAGS = { start: START_TAG, wait: WAIT_TAG };
 
 export async function prepareBoots(
   sim: Simulator,
-  { guests, qdevice, startMode = "off" }: History,
+  { guests, qdevice, startMode = "off", slowStartS = 0 }: History,
 ): Promise<void> {
   const node = sim.node("pve1");
   for (const [index, { tag, upS, isRouter }] of guests.entries()) {
@@ -24,6 +24,7 @@ export async function prepareBoots(
     if (isRouter) makeRouter(node, id);
   }
   if (qdevice === "at home") sim.qdeviceSite = node.site.id;
+  sim.slowStartMs = 1_000 * slowStartS;
   await setStartMode(sim, startMode);
 }
 

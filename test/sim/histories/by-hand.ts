@@ -24,7 +24,7 @@ export async function doByHand(setup: Setup, kind: ByHand, event: Event): Promis
   if (kind === "wait") return sim.wait(30_000);
   if (kind === "run jobs") return runJobs(sim);
   // The owner knows that these would cut off the site.
-  if (isRouter(sim, id) && /by hand|delete/.test(kind)) return;
+  if (isRouter(sim, id) && /by hand|delete|roll back/.test(kind)) return;
   if (kind === "migrate by hand" || kind === "move by hand") return relocate(setup, kind, id, event.node);
   const hosts = sim.nodes.filter(
     (one) => one.canWrite && one.running.has(id) && one.db.guests.get(id)?.node === one.name,

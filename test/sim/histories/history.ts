@@ -127,6 +127,7 @@ export interface History {
     | undefined;
   /** The setting start-without-quorum, which boot-invariants.ts checks. */
   readonly startMode?: StartMode | undefined;
+  readonly slowStartS?: number | undefined;
   readonly guests: readonly {
     readonly kind: (typeof GUESTS)[number];
     readonly replicas: number;
@@ -350,10 +351,17 @@ const startingGuests = fc.oneof(
 /** Some of these histories continue with the usual events. */
 function withBoots(usual: fc.Arbitrary<History>): fc.Arbitrary<History> {
   return fc
-    .tuple(usual, startingGuests, eventsFrom(BOOT_EPISODES, 2), fc.constantFrom(0, 0, 7))
-    .map(([drawn, guests, events, more]) => ({
+    .tuple(
+      usual,
+      startingGuests,
+      eventsFrom(BOOT_EPISODES, 2),
+      fc.constantFrom(0, 0, 7),
+      fc.constantFrom(0, 0, 40),
+    )
+    .map(([drawn, guests, events, more, slowStartS]) => ({
       ...drawn,
       ...guests,
+      slowStartS,
       events: [...events, ...drawn.events.slice(0, more)],
     }));
 }

@@ -126,7 +126,7 @@ async function finish(setup: Setup, { outcomes }: Played, stopTimers?: () => voi
     outcomes.push({ what: "an offsite guest", end: network.assertReachable() ? "completed" : "none" });
 }
 
-/** An owner who has shut a router down starts it at the console, and one who has removed its node buys another. */
+/** An owner who has shut a router down starts it at the console. One who has also failed it over, or has removed its node, replaces it. */
 async function awaitRouters(setup: Setup): Promise<void> {
   const { sim, invariants, removed } = setup;
   for (const [site, { guest }] of sim.routers) {
@@ -135,10 +135,12 @@ async function awaitRouters(setup: Setup): Promise<void> {
     if (sim.hasRouter(site)) continue;
     if (here && invariants.shutDown.has(guest))
       await operate(setup, { command: "guest start", here, node: here, guest }, "wait");
-    if (nodes.some((node) => removed.has(node) || sim.log.includes(`-- reinstall ${node.name}`)))
-      sim.routers.delete(site);
+    const isRemoved = nodes.some(
+      (node) => removed.has(node) || sim.log.includes(`-- reinstall ${node.name}`),
+    );
+    if (!here && (isRemoved || invariants.shutDown.has(guest))) sim.routers.delete(site);
     sim.networkChanged();
-    await sim.wait(60_000);
+    await sim.wait(60_000 + 2 * sim.slowStartMs);
   }
 }
 

@@ -56,7 +56,8 @@ export async function shrink(history: History): Promise<History> {
     if (Bun.deepEquals(simpler, shortest)) return;
     if (kindOf((await play(simpler)).failure ?? "") === kindOf(failure)) shortest = simpler;
   };
-  for (const key of ["network", "clockErrorsS", "qdevice", "settings"]) await attempt({ [key]: undefined });
+  for (const key of ["network", "clockErrorsS", "qdevice", "settings", "slowStartS"])
+    await attempt({ [key]: undefined });
   for (const simpler of [
     { tests: false },
     { auto: false },

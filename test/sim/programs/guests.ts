@@ -74,11 +74,15 @@ export function recordTask(node: SimNode, type: string, id: string, started: num
 
 export function startGuest(node: SimNode, id: string): void {
   assertUnlocked(node, id);
-  launchGuest(node, id);
+  beginStart(node, id)();
 }
 
-/** What a start does once it has passed the checks of the lock and the quorum. */
-export function launchGuest(node: SimNode, id: string): void {
+/** The guests whose start has read their configuration, and holds its lock. */
+const startingGuests = () => new Set<string>();
+
+/** What a start does once it has passed the checks of the lock and the quorum. The result creates the process. */
+export function beginStart(node: SimNode, id: string): () => void {
+  if (node.remember(startingGuests).has(id)) throw new Exit("can't lock file - got timeout", 255);
   if (node.running.has(id)) throw new Exit(`VM ${id} already running`, 255);
   const hook = /^hookscript: local:(.*)/m.exec(configOn(node, id).text)?.[1];
   if (hook && node.read(`/var/lib/vz/${hook}`) === undefined)
@@ -86,8 +90,13 @@ export function launchGuest(node: SimNode, id: string): void {
   if (hook && node.read(`/var/lib/vz/${hook}`) === "exit 1")
     throw new Exit(`hookscript error for ${id} on pre-start: command failed: exit code 1`, 255);
   node.plugged.set(id, portsFor(node, id));
-  node.running.set(id, disksOn(node, id));
-  recordTask(node, "qmstart", id, node.world.seconds);
+  const disks = disksOn(node, id);
+  node.remember(startingGuests).add(id);
+  return () => {
+    node.remember(startingGuests).delete(id);
+    node.running.set(id, disks);
+    recordTask(node, "qmstart", id, node.world.seconds);
+  };
 }
 
 /** Moves a guest's configuration file, as HA or an administrator does after a failure. */
@@ -134,9 +143,11 @@ export async function migrateGuest(
       for (const name of job ? [] : datasets) copyVolume(source, target, name);
       // QEMU mirrors what was written after the last snapshot.
       for (const name of datasets) volumeOn(target, name).data = volumeOn(source, name).data;
-      // It also mirrors the local disks that are not replicated, which the source then deletes.
+      // It also copies the local disks that are not replicated, which the source then deletes.
+      const isAttached = (name: string) => configOn(source, id).text.includes(`:${name.split("/").at(-1)},`);
       const mirrored = [...source.volumes].filter(
-        ([name, disk]) => source.running.get(id)?.includes(disk) && !datasets.includes(name),
+        ([name, disk]) =>
+          (source.running.get(id)?.includes(disk) ?? isAttached(name)) && !datasets.includes(name),
       );
       // Proxmox would choose another name for a disk whose name is taken, which is not simulated.
       if (mirrored.some(([name]) => target.volumes.has(name))) throw new Exit("migration aborted", 255);
@@ -234,6 +245,7 @@ export const programs: Record<string, Program> = {
   qm: guestCommand,
   pct: guestCommand,
   "stop-stray.sh"({ node, args: [id = "", mode] }) {
+    if (mode === "spare" && node.remember(startingGuests).has(id)) return "starting\n";
     if (mode === "spare") return node.running.has(id) ? "running\n" : "\n";
     return node.running.delete(id) ? "stopped\n" : "";
   },

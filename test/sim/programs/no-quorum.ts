@@ -1,6 +1,6 @@
 import { MODULE_DIR } from "../../../src/pve/no-quorum/module.ts";
 import { type Call, Exit, type Program, type SimNode } from "../world.ts";
-import { configOn, launchGuest, recordTask, SHUTDOWN_MS } from "./guests.ts";
+import { beginStart, configOn, recordTask, SHUTDOWN_MS } from "./guests.ts";
 import { bootState } from "./pve-guests.ts";
 import { isActive, RUNTIME_UNITS } from "./systemd.ts";
 
@@ -53,9 +53,13 @@ async function withModule({ world, node, sleep, exec }: Call, argv: readonly str
     const hasDropIn = node.files.has(`${RUNTIME_UNITS}/pve-container@${id}.service.d/tailmox.conf`);
     if (tool === "pct" && !hasDropIn && !node.isQuorate)
       throw new Exit(`startup for container '${id}' failed`, 255);
-    launchGuest(node, id);
+    const finish = beginStart(node, id);
     world.log.push(`${node.name}: (guest ${id} starts without quorum)`);
     world.onStartWithoutQuorum?.(node, id);
+    // Proxmox's worker outlives a caller that is killed.
+    const { system } = node;
+    world.clock.after(world.slowStartMs, () => system.isAlive && finish());
+    await sleep(world.slowStartMs);
     return "";
   }
   if (verb !== "shutdown" && verb !== "stop")
