@@ -78,17 +78,17 @@ async function removeScope(vmid: number): Promise<void> {
   const isGone = async () =>
     (await run(["busctl", "call", ...MANAGER, "GetUnit", "s", scope], bound)).exitCode !== 0;
   if (await isGone()) return;
-  for (const verb of ["stop", "reset-failed"]) await run(["systemctl", verb, scope], bound);
+  for (const verb of ["kill", "stop", "reset-failed"]) await run(["systemctl", verb, scope], bound);
   if (!(await waitFor(20_000, 100, isGone))) throw new PveError("timeout waiting on systemd");
 }
 
 /**
  * A VM outlives the service or login that started it, in a unit of its own, as with Proxmox. When the host shuts down
- * that unit is stopped after pve-guests, which lets VMs go in good order.
+ * that unit is stopped after pve-guests, which lets VMs go in good order. Stopping it signals no process.
  */
 async function giveScope(vmid: number, pid: number): Promise<void> {
   const properties = [
-    ...["3", "PIDs", "au", "1", `${pid}`],
+    ...["4", "PIDs", "au", "1", `${pid}`, "KillMode", "s", "process"],
     ...["Slice", "s", "qemu.slice", "Before", "as", "1", "pve-guests.service"],
   ];
   await runOk(
