@@ -86,7 +86,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/ways-in": 230,
   "scenarios/web": 220,
   "scenarios/webhooks": 60,
-  "smoke/failover": 380,
+  "smoke/failover": 435,
   "smoke/lan-move": 95,
   "smoke/leave-and-remove": 195,
   "smoke/upgrade": 150,
