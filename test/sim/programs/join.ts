@@ -227,7 +227,9 @@ const PROGRAMS: Record<string, Program> = {
   getent: ({ node, args }) => `${resolve(node, args[1]) ?? ""}\n`,
   date: ({ world }) => `${world.seconds}\n`,
   df: ({ world }) => `Avail\n${worlds.get(world)?.freeBytes}\n`,
-  ...Object.fromEntries(["ip", "ss", "who", "timedatectl", "sshd"].map((name) => [name, () => ""])),
+  ip: ({ world, args }) =>
+    world.routers.size > 0 && /^(?:neigh|route)$/.test(args[1] ?? "") ? undefined : "",
+  ...Object.fromEntries(["ss", "who", "timedatectl", "sshd"].map((name) => [name, () => ""])),
 };
 
 export const overrides: Record<string, Program> = Object.fromEntries(

@@ -33,7 +33,6 @@ export function simulateLinks(world: World, { only = /^/ } = {}): Links {
   const resolve = (node: SimNode) => resolveIn(node.read("/etc/hosts") ?? "", node.name)[0];
   for (const node of world.nodes) published.set(node, resolve(node));
   const answer = (node: SimNode, command: string): string | undefined => {
-    if (world.routers.size > 0 && /^ip -json (?:neigh|route)/.test(command)) return undefined;
     if (command.startsWith("corosync-cmapctl")) return cmap(node, links);
     if (
       /^(corosync-cfgtool -R|pvecm updatecerts|pvesh get \/version|ss |df |timedatectl |who|ip -json (neigh|route|-6))/.test(
