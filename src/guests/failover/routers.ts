@@ -20,8 +20,11 @@ import { ROUTERS_STATE, type RouterRecord } from "../../pve/state/routers.ts";
 import { readStray, stopStray } from "./pins.ts";
 import { UNDO } from "./records.ts";
 
-/** "spared" is a router that keeps running. "starting" is a guest whose start has not produced a process yet. */
-export type StopOutcome = "off" | "stopped" | "starting" | "spared";
+/**
+ * "spared" is a router that keeps running, and "running" is another guest that may not be stopped yet. "starting" is a
+ * guest whose start has not produced a process yet.
+ */
+export type StopOutcome = "off" | "stopped" | "starting" | "spared" | "running";
 
 /** Stops a guest on a node that no longer owns it. */
 export async function stopUnlessRouter(cluster: Cluster, node: Host, guest: string): Promise<StopOutcome> {
@@ -31,11 +34,10 @@ export async function stopUnlessRouter(cluster: Cluster, node: Host, guest: stri
   return (await stopStray(node, guest)) ? "stopped" : "off";
 }
 
-/** For when nothing may be stopped. The volumes of a running router must not be turned into replicas then either. */
-export async function spareIfRouter(cluster: Cluster, node: Host, guest: string): Promise<StopOutcome> {
-  return (await listRunning(node)).includes(guest) && (await isRouterOf(cluster, node, guest))
-    ? "spared"
-    : "off";
+/** For when nothing may be stopped. The volumes of a running guest must not be turned into replicas then either. */
+export async function leaveRunning(cluster: Cluster, node: Host, guest: string): Promise<StopOutcome> {
+  if (!(await listRunning(node)).includes(guest)) return "off";
+  return (await isRouterOf(cluster, node, guest)) ? "spared" : "running";
 }
 
 /** Any one sign is enough, so a damaged file is passed over instead of leaving all guests running twice. */

@@ -35,7 +35,7 @@ import {
 import { openRecords, reconcile } from "./reconcile.ts";
 import { hasCurrentFiles, nodesWithVolumes, readFailovers, updateFailovers } from "./records.ts";
 import { startRound } from "./round.ts";
-import { readRouters, type StopOutcome, spareIfRouter, stopUnlessRouter, updateRouter } from "./routers.ts";
+import { leaveRunning, readRouters, type StopOutcome, stopUnlessRouter, updateRouter } from "./routers.ts";
 import { isAllSaved, lastSignOfLife, listSaved, saveMore, turnIntoReplicas } from "./save.ts";
 import { mayBeMigrating } from "./stale-lock.ts";
 import { keepWayBack } from "./way-back.ts";
@@ -116,7 +116,8 @@ async function advanceAll(cluster: Cluster, lost: string, failovers: readonly Fa
     if (outcome === "stopped") batch.update(failover, { ranTwice: true, endedMs: clock.now() });
     if (outcome === "spared" && failover.trouble !== ROUTER_RUNS)
       batch.update(failover, { trouble: ROUTER_RUNS });
-    if (outcome === "off") secured.add(failover);
+    // The step from "away" only records that the node is back.
+    if (outcome === "off" || (outcome === "running" && failover.stage === "away")) secured.add(failover);
   };
   const step: Step = async (batch, failed, failover) => {
     await advance(cluster, batch, failed, failover);
@@ -166,8 +167,8 @@ async function stopAndPin(cluster: Cluster, failed: PveNode, failover: Failover)
   if (guest?.home === failed.name || failover.stage === "saved") return "off";
   const mayStop =
     !(await mayBeMigrating(cluster, failed, guest)) && !(await claimsGuest(cluster, failed, failover.guest));
-  const outcome = await (mayStop ? stopUnlessRouter : spareIfRouter)(cluster, failed, failover.guest);
-  if (outcome === "spared") {
+  const outcome = await (mayStop ? stopUnlessRouter : leaveRunning)(cluster, failed, failover.guest);
+  if (outcome === "spared" || outcome === "running") {
     await pinOnce(failed, failover).catch(unlessOutOfSpace);
     return outcome;
   }

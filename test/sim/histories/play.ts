@@ -101,6 +101,7 @@ async function finish(setup: Setup, { outcomes }: Played, stopTimers?: () => voi
   await settle();
   const findings = invariants.unsettled() ? await diagnose(setup) : undefined;
   if (findings) await rescanAsAdvised(setup, findings);
+  if (findings && powerOffAsAdvised(setup, findings)) await sim.wait(120_000);
   if (findings && setup.removed.size > 0) await replaceKeeper(setup, findings);
   await runJobs(sim);
   stopTimers?.();
@@ -186,6 +187,17 @@ async function rescanAsAdvised({ sim }: Setup, findings: readonly Finding[]): Pr
     sim.log.push(`-- doctor advises: ${fix}`);
     await sim.exec(sim.node(name), sim.node(name).system, command.split(" "));
   }
+}
+
+/** tailmox only reports a second instance that may be the target of an interrupted migration. */
+function powerOffAsAdvised({ sim, invariants }: Setup, findings: readonly Finding[]): boolean {
+  const stopped = findings.filter(({ why, fix }) => {
+    const [, name = "", id = ""] = /power it off on (\w+): \D+(\d+)/.exec(fix) ?? [];
+    const isLocked = invariants.skippedAtBoot.has(id) && why.includes("interrupted migration");
+    return isLocked && sim.node(name).running.delete(id);
+  });
+  sim.log.push(...stopped.map(({ fix }) => `-- doctor advises: ${fix}`));
+  return stopped.length > 0;
 }
 
 /** No service works on the records of a node that has been removed, until the owner runs the failover again. */

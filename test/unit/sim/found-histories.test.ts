@@ -122,6 +122,12 @@ const FOUND: Record<string, History> = {
     guests: ROUTER,
     events: ["migrate"],
   },
+  "an instance that a stale migration lock keeps running is not rolled back": {
+    nodes: 3,
+    startMode: "all",
+    guests: VM,
+    events: ["partition", "failover", "crash in a migration", "boot", "heal"],
+  },
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
