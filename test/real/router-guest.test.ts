@@ -73,7 +73,7 @@ describeLab("a node behind its own router guest", () => {
     expect((await lab.up("pve1", "--start-without-quorum", "all")).exitCode).toBe(0);
 
     expect((await lab.tailmox("pve1", "guest")).text).toMatch(/100 +gate +running +at once/);
-    expect((await allFindingsOn(lab, "pve2")).filter(({ what }) => what.includes(GATEWAY))).toEqual([]);
+    expect((await allFindingsOn(lab, "pve2")).filter(({ id }) => id === "router-guest")).toEqual([]);
   });
 
   test("survives a power failure", survivePowerFailure);

@@ -1,7 +1,14 @@
+import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import type { RecordedNeed } from "../../pve/state/no-quorum.ts";
-import type { Migration } from "./plan.ts";
 import { refusal } from "./refusals.ts";
+
+interface PlannedMigration {
+  readonly guest: GuestSetup;
+  readonly target: { readonly name: string };
+  readonly way: "off" | "live" | "restart";
+  readonly unfinished?: object | undefined;
+}
 
 /**
  * Refuses a migration that takes a running router from the nodes behind it. They would lose their connection halfway,
@@ -10,7 +17,7 @@ import { refusal } from "./refusals.ts";
 export function assertKeepsRouting(
   needed: readonly RecordedNeed[],
   { members }: Pick<ClusterConfig, "members">,
-  { guest, target, way, unfinished }: Migration,
+  { guest, target, way, unfinished }: PlannedMigration,
 ): void {
   const { id, tool, home } = guest;
   const behind = needed

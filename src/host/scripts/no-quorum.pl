@@ -69,8 +69,10 @@ sub check {
     die "$_ no longer exists\n" for missing();
     my $perl = $INC{'PVE/LXC.pm'} =~ s{/LXC\.pm$}{}r;
     my $hook = "$root/usr/share/lxc/hooks/lxc-pve-prestart-hook";
-    text($_) =~ /PVE::Cluster::check_cfs_quorum\(\)/ or die "$_ checks the quorum in another way\n"
-        for "$perl/API2/Qemu.pm", "$perl/API2/LXC/Status.pm", $hook;
+    for my $file ("$perl/API2/Qemu.pm", "$perl/API2/LXC/Status.pm", $hook) {
+        my ($start) = $file eq $hook ? text($file) : text($file) =~ /(?:name => '|^sub )vm_start\b(.*?)(?:register_method|^sub |\z)/ms;
+        ($start // '') =~ /PVE::Cluster::check_cfs_quorum\(\)/ or die "$file checks the quorum in another way\n";
+    }
     for my $call (qw(load_config write_config)) {
         text($_) =~ /Config->$call\(\$vmid/ or die "$_ no longer uses $call\n" for "$perl/QemuServer.pm", "$perl/LXC.pm";
     }

@@ -48,6 +48,12 @@ const UPDATES: Update[] = [
   ...[`${PVE}/API2/Qemu.pm`, `${PVE}/API2/LXC/Status.pm`, HOOK].map(
     (file): Update => [`${file} checks the quorum in another way`, file, "quorum()", "quorum(1) or die"],
   ),
+  [
+    `${PVE}/API2/Qemu.pm checks the quorum in another way`,
+    `${PVE}/API2/Qemu.pm`,
+    "sub vm_start",
+    "sub vm_start {}\nsub clone",
+  ],
   ...["/usr/sbin/qm", "/usr/bin/pvesh", HOOK].flatMap((file) =>
     ["#!/usr/bin/perl -wT", "#!/bin/sh"].map(
       (line): Update => [`${file} no longer loads modules from PERL5OPT`, file, "#!/usr/bin/perl", line],

@@ -6,8 +6,10 @@ use warnings;
 use PVE::QemuServer;
 use Socket;
 
+sub vm_start { PVE::Cluster::check_cfs_quorum() }
+
 my %calls = (
-  quorum => sub { PVE::Cluster::check_cfs_quorum() },
+  quorum => \&vm_start,
   load => \&PVE::QemuServer::load_text,
   write => \&PVE::QemuServer::write_text,
 );
