@@ -5,6 +5,7 @@ import { applySteps } from "../../host/step.ts";
 import type { Consent } from "../../host/ui.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
+import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import { assertSameNodes } from "../../pve/membership.ts";
 import { withShownLock } from "../../pve/shown-lock.ts";
 import { type Failover, failoversWith, isOpen, nameOf } from "../../pve/state/failovers.ts";
@@ -82,10 +83,11 @@ async function contactFor(
   const ceph = (await here.text("/etc/pve/ceph.conf")) === undefined ? undefined : hasCeph(leaving.node);
   const found = status.members.length === 1 ? undefined : await findContact(cluster, leaving, status);
   if (found && "host" in found) {
-    const failovers = await failoversWith(found.host, leaving.node);
     // An interrupted run that has stopped pmxcfs is past the replicas. The loss of quorum has caused new holds, which
     // nothing can release before this host is standalone.
     const isMounted = (await here.text("/etc/pve/.members").catch(() => "")) !== undefined;
+    const owners = isMounted ? await readGuestNumbers(found.host) : undefined;
+    const failovers = await failoversWith(found.host, leaving.node, owners);
     const held = (isMounted ? await readHolds(here) : []).filter(
       ({ isOwn, guest }) => !isOwn && !failovers.some((failover) => failover.guest === guest),
     );

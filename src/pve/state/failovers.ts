@@ -165,11 +165,22 @@ export function spaceAdvice(failover: Failover): string | undefined {
   );
 }
 
-/** The failovers that involve a node. Throws E_TAKEOVER for a damaged or newer file. */
-export async function failoversWith(reader: Reader, node: string): Promise<Failover[]> {
+/**
+ * The failovers that involve a node. Given the guests' `owners`, they include those whose data is being sent to it. Throws
+ * E_TAKEOVER for a damaged or newer file.
+ */
+export async function failoversWith(
+  reader: Reader,
+  node: string,
+  owners?: ReadonlyMap<string, string>,
+): Promise<Failover[]> {
   const { takeovers } = failoversIn(await reader.text(FAILOVERS_FILE));
   return takeovers.filter(
-    ({ lost, keeper, kept }) => lost === node || keeper === node || kept.some((one) => one.node === node),
+    ({ guest, stage, lost, keeper, kept }) =>
+      lost === node ||
+      keeper === node ||
+      kept.some((one) => one.node === node) ||
+      (stage === "saving" && owners?.get(guest) === node),
   );
 }
 

@@ -4,6 +4,7 @@ import { leaveCluster } from "../../../../src/membership/leave/leave.ts";
 import type { Cluster } from "../../../../src/pve/cluster.ts";
 import { MASTER_CONF } from "../../../sim/database.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
+import { failoverFrom } from "../../guests/migrate/simulated.ts";
 import { addKeysAndNames, confirmsAfter, expectInOrder, expectRefusal } from "../simulated.ts";
 
 // standalone.test.ts covers what happens after the plan.
@@ -98,6 +99,13 @@ describe("leave refuses", () => {
           JSON.stringify({ schemaVersion: 1, takeovers: [failover], rehearsals: [] }),
         );
       return refused(sim, /failover of guest 100 is not finished/);
+    }));
+
+  test("while it receives the unreplicated changes of one of its guests", () =>
+    simulate({ isProtected: false }, async (sim) => {
+      await sim.addGuest("100", { on: "pve2" });
+      sim.node("pve1").write("/etc/pve/tailmox-takeovers.json", failoverFrom("pve1", { stage: "saving" }));
+      await refused(sim, /failover of guest 100 is not finished/);
     }));
 
   test("while a replica may have unreplicated data", () =>
