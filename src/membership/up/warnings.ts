@@ -112,7 +112,7 @@ async function rootLogin(host: Host): Promise<string[]> {
 
 const MEMBERSHIP =
   "A node that cannot reach a majority of the cluster has no quorum: it cannot change /etc/pve, and " +
-  "does not start its guests after a reboot.";
+  "after a reboot it starts only the guests that the setting start-without-quorum covers.";
 
 function ignoredPeer({ name, address, verdict, obstacles }: Peer): string {
   const seen = (verdict.kind === "unknown" ? verdict.tried : obstacles.map(({ what }) => what)).map(

@@ -80,5 +80,5 @@ export function whyLocked({ settings }: Pick<GuestSetup, "settings">): string | 
 
 /** The price of the setting, for every plan that switches it on. */
 export const MAY_RUN_TWICE =
-  "!! If you fail such a guest over and its old node then boots without contact, it runs at both sites until they " +
-  "meet. The failover then stands: the instance on the old node is stopped, and its changes are saved, but not merged.";
+  "!! If you fail over a guest that starts without quorum, and its old node then boots without contact, it runs at both sites " +
+  "until they meet. The failover then stands: the instance on the old node is stopped, and its changes are saved, but not merged.";
