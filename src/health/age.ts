@@ -1,4 +1,4 @@
-import type { InspectedCluster, InspectedNode } from "../pve/node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "../pve/inspected.ts";
 import type { Finding } from "./finding.ts";
 
 /**

@@ -12,7 +12,7 @@ import { describeLeftOut, listLeftOut, readRecordedGuests } from "../pve/guests/
 import { NODE_PROBES, parseNodeFacts } from "../pve/guests/node-facts.ts";
 import { snippetsOf } from "../pve/guests/snippets.ts";
 import type { Inspection } from "../pve/inspect.ts";
-import type { InspectedCluster } from "../pve/node-facts.ts";
+import type { InspectedCluster } from "../pve/inspected.ts";
 import { unreadable } from "../pve/probed-state.ts";
 import { planSnippets } from "../pve/replication/snippets.ts";
 import { ADJUSTMENTS_STATE } from "../pve/state/adjustments.ts";

@@ -1,6 +1,6 @@
 import type { Host } from "../host/host.ts";
 import type { StepResult } from "../host/step.ts";
-import type { InspectedCluster } from "../pve/node-facts.ts";
+import type { InspectedCluster } from "../pve/inspected.ts";
 import type { Problem } from "../pve/problem.ts";
 
 export interface Finding extends Problem {

@@ -16,7 +16,7 @@ import { runningTasks } from "../pve/guests/qm.ts";
 import { findRenamedStorages, type RenamedStorage } from "../pve/guests/renamed-storage.ts";
 import { extendedTo } from "../pve/guests/storage.ts";
 import { renameInBackupDefaults, withStorageIds, withStorageIdsIn } from "../pve/guests/storage-names.ts";
-import type { InspectedCluster } from "../pve/node-facts.ts";
+import type { InspectedCluster } from "../pve/inspected.ts";
 import { ADJUSTMENTS_FILE } from "../pve/state/adjustments.ts";
 import { FAILOVERS_FILE } from "../pve/state/failovers.ts";
 import type { Finding } from "./finding.ts";

@@ -1,5 +1,5 @@
 import { counted, wrap } from "../format.ts";
-import type { InspectedCluster, InspectedNode } from "../pve/node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "../pve/inspected.ts";
 import { formatMayFail } from "../pve/quorum.ts";
 import { votesOf, whoMayFail } from "../pve/votes.ts";
 import { formatPlannedAbsence } from "./checks/votes.ts";

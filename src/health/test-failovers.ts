@@ -2,7 +2,7 @@
 
 import { counted, longTime } from "../format.ts";
 import { clock } from "../host/clock.ts";
-import type { InspectedCluster } from "../pve/node-facts.ts";
+import type { InspectedCluster } from "../pve/inspected.ts";
 import { nextRunMs } from "../pve/replication/schedule.ts";
 import { formatTestFailover } from "../pve/state/failovers.ts";
 import {

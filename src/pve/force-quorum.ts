@@ -16,7 +16,7 @@ import type { Ui } from "../host/ui.ts";
 import { parseCorosyncConf, qdeviceAddress } from "./corosync/conf.ts";
 import { countQdevice, ignoreQdevice, qdeviceResponds, singleVoteIn } from "./corosync/ignore-qdevice.ts";
 import { readQuorum } from "./corosync/runtime.ts";
-import type { InspectedCluster, InspectedNode } from "./node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "./inspected.ts";
 import type { Partition } from "./partitions.ts";
 import { expectVotes } from "./pvecm.ts";
 

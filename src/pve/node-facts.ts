@@ -1,222 +1,48 @@
-import type { ClockSkew } from "../host/clock-skew.ts";
 import type { Answer, Gathered } from "../host/gather.ts";
-import type { HomeLan } from "../host/lan-fallback-file.ts";
 import { homeLanOf, lansOf, parseAddresses, parseGateways } from "../host/network.ts";
 import { parseEchoes } from "../host/ping.ts";
 import { usableState } from "../host/state-file.ts";
 import { inTailnetRange } from "../ip.ts";
-import { type Prefs, parsePrefs, parseStatus, type TailnetStatus } from "../tailnet/cli/tailnet.ts";
-import { type KnetStats, knetStats, parseCmap } from "./corosync/cmap.ts";
-import { countUnrest, type Unrest } from "./corosync/unrest.ts";
+import { parsePrefs, parseStatus } from "../tailnet/cli/tailnet.ts";
+import { knetStats, parseCmap } from "./corosync/cmap.ts";
+import { countUnrest } from "./corosync/unrest.ts";
 import { boundNetworks, describeUnfitMigration } from "./datacenter.ts";
 import { parseGuestNumbers } from "./files/pve-files.ts";
 import { parseSections } from "./files/section-file.ts";
-import { type FirewallFile, parseFirewall } from "./firewall.ts";
-import { type ProbedNeeds, parseBootNeeds } from "./guests/probed-needs.ts";
-import { type GuestProcess, parseGuestProcesses } from "./guests/processes.ts";
+import { parseFirewall } from "./firewall.ts";
+import { parseBootNeeds } from "./guests/probed-needs.ts";
+import { parseGuestProcesses } from "./guests/processes.ts";
 import { stuckServices } from "./ha/stuck.ts";
 import { resolveIn } from "./hosts-file.ts";
-import { admittedLans, type LanAccess, lanAccessOf } from "./lan-rule.ts";
+import type { InspectedNode, PingResults, PortAnswer } from "./inspected.ts";
+import { admittedLans, lanAccessOf } from "./lan-rule.ts";
 import { parseMembers } from "./membership.ts";
 import type { ProbeName } from "./node-probes.ts";
 import { ownLanOf } from "./own-lan.ts";
 import { hasFailedToWrite, hasLeftGroup, isRejoining, parseGroup, waitingMs } from "./pmxcfs.ts";
-import { migrationsIn, type UnfinishedMigration, type UnreadableFile, unreadableIn } from "./probed-state.ts";
-import { type PvecmStatus, parsePvecmStatus } from "./quorum.ts";
-import { jobsOf, type ReplicaId } from "./replication/jobs.ts";
-import {
-  type FailedCopy,
-  failedCopies,
-  type LateCopy,
-  lateCopies,
-  untriedJobs,
-} from "./replication/state.ts";
-import { parseSettings, type Settings } from "./settings/settings.ts";
-import { APPLIED_STATE, type Applied } from "./state/applied.ts";
-import { parseShaping, type Shaping } from "./state/bandwidth.ts";
-import { type Conflict, parseConflicts } from "./state/conflicts.ts";
-import { type FailoverRecords, parseFailovers } from "./state/failovers.ts";
-import { type Protection, protectionOf } from "./state/holds.ts";
-import { initialSyncs, type SyncProgress } from "./state/initial-syncs.ts";
+import { migrationsIn, unreadableIn } from "./probed-state.ts";
+import { parsePvecmStatus } from "./quorum.ts";
+import { jobsOf } from "./replication/jobs.ts";
+import { failedCopies, lateCopies, untriedJobs } from "./replication/state.ts";
+import { parseSettings } from "./settings/settings.ts";
+import { APPLIED_STATE } from "./state/applied.ts";
+import { parseShaping } from "./state/bandwidth.ts";
+import { parseConflicts } from "./state/conflicts.ts";
+import { parseFailovers } from "./state/failovers.ts";
+import { protectionOf } from "./state/holds.ts";
+import { initialSyncs } from "./state/initial-syncs.ts";
 import { movingTo } from "./state/lan-move.ts";
-import { LOGIN_STATE, type Login } from "./state/login.ts";
-import { NETWORK_STATE, type NetworkTable } from "./state/network.ts";
-import { NETWORK_STATUS, type NetworkStatus } from "./state/network-status.ts";
+import { LOGIN_STATE } from "./state/login.ts";
+import { NETWORK_STATE } from "./state/network.ts";
+import { NETWORK_STATUS } from "./state/network-status.ts";
 import { parsePlannedAbsence } from "./state/planned-absence.ts";
-import { QDEVICE_STATE, type QdeviceRecord } from "./state/qdevice.ts";
-import { type ScheduledTests, TESTS_STATE } from "./state/scheduled-tests.ts";
-import { UPGRADE_STATE, type UpgradeCheckpoint } from "./state/upgrade.ts";
-import { parseRouting, type Routing } from "./subnet-routes.ts";
+import { QDEVICE_STATE } from "./state/qdevice.ts";
+import { TESTS_STATE } from "./state/scheduled-tests.ts";
+import { UPGRADE_STATE } from "./state/upgrade.ts";
+import { parseRouting } from "./subnet-routes.ts";
 import { parseRouter } from "./uplinks.ts";
 import { daysLeft } from "./web-certificate.ts";
-import { type PoolSpace, parseSpace } from "./zfs/space.ts";
-
-/** What one node reported. A field that is undefined is unknown, because the node did not answer in time. */
-export interface InspectedNode {
-  readonly name: string;
-  readonly id: number;
-  /** The node's address on link 0. */
-  readonly address: string;
-  /** Whether this is the node on which tailmox runs. */
-  readonly here: boolean;
-  /**
-   * Why the node gave no answers at all, or undefined if it answered. Its SSH server rejected root ("shut out"), the
-   * connection failed ("refused"), or the time ran out ("late"). The monitor does not use SSH, and reports "no
-   * monitor".
-   */
-  readonly silent: "shut out" | "refused" | "late" | "no monitor" | undefined;
-  /**
-   * Whether the node's SSH server responds promptly, but root's login never completes. sshd reads root's keys from
-   * /etc/pve, so this is how a hanging /etc/pve looks from another node (docs/facts/proxmox.md#a-hanging-etcpve).
-   */
-  readonly loginStalls?: boolean;
-  /** Whether some of the node's answers did not arrive in time. */
-  readonly isPartial?: boolean;
-  /** The age of the oldest answer that can change within minutes. It is 0 in a fresh inspection (src/health/age.ts). */
-  readonly ageMs: number;
-  /** The node's uptime when it was asked. */
-  readonly upMs: number | undefined;
-  /** Whether the node's own files and services were all read in time, so that what is absent is known to be absent. */
-  readonly isRead: boolean;
-  /** The text of LOCAL_CONF. */
-  readonly conf: string | undefined;
-  /** The text of MASTER_CONF, as this node sees it. */
-  readonly masterConf: string | undefined;
-  /** The cluster's settings as this node sees them, without the secrets. */
-  readonly settings?: Settings | undefined;
-  /** The SHA-256 digest of corosync's key. */
-  readonly keyDigest: string | undefined;
-  /** The state of each unit, such as "active", "failed", "inactive" or "masked". */
-  readonly units: ReadonlyMap<string, string>;
-  /** This is undefined if corosync is not running. */
-  readonly quorum: PvecmStatus | undefined;
-  /** The node IDs in the process group of pmxcfs. */
-  readonly group: readonly number[] | undefined;
-  /** Whether pmxcfs is running but no longer accepts changes. */
-  readonly hasGivenUp?: boolean;
-  /** How long pmxcfs has been waiting for the state of another node, or undefined if it is not waiting. */
-  readonly waitsForMs: number | undefined;
-  /** Whether pmxcfs writes to a deleted file, so that its changes would be lost in a power failure. */
-  readonly hasLostLog: boolean;
-  /** The addresses that the node's /etc/hosts gives its own name, without loopback addresses. */
-  readonly ownAddresses: readonly string[] | undefined;
-  /** Whether reading a file in /etc/pve blocks forever. */
-  readonly pveHangs: boolean;
-  /** The address that each node advertises, by node name. */
-  readonly published: ReadonlyMap<string, string | undefined> | undefined;
-  /** The statistics of corosync's links, by node ID. */
-  readonly links: ReadonlyMap<number, KnetStats> | undefined;
-  readonly tailnet: TailnetStatus | undefined;
-  readonly prefs: Prefs | undefined;
-  /** Whether `tailscale status` has failed, as opposed to being late. */
-  readonly isTailscaledDown?: boolean;
-  readonly login?: Login | undefined;
-  /** The versions of Debian packages, by name. */
-  readonly packages: ReadonlyMap<string, string>;
-  readonly clock: ClockSkew | undefined;
-  /** The results of pinging the other nodes, by node ID. */
-  readonly echoes: ReadonlyMap<number, PingResults>;
-  /** The counts of corosync's own pings in the last minutes, by node ID. Only the monitor has them. */
-  readonly pings: ReadonlyMap<number, PingCount>;
-  readonly lastHour: Unrest | undefined;
-  /** How many messages corosync has sent and retransmitted since it started. */
-  readonly messages: { readonly sent: number; readonly repeated: number } | undefined;
-  /** Why Proxmox refuses to migrate guests to the node: it needs exactly one address in the migration network. */
-  readonly unfitForGuests: readonly string[];
-  /** The node's own networks, such as 192.168.1.0/24. */
-  readonly lans: readonly string[];
-  readonly routing?: Routing | undefined;
-  /** The LAN of the node's router, and the text of its LAN fallback file. */
-  readonly lanFallback?: { readonly lan: HomeLan | undefined; readonly noted: string } | undefined;
-  /** The direction of an unfinished move between the LAN and the tailnet. */
-  readonly movingTo?: ReturnType<typeof movingTo>;
-  /** The QDevice that tailmox has set aside. */
-  readonly qdeviceRecord?: QdeviceRecord | undefined;
-  /** The node of each guest, by VMID. */
-  readonly owners?: ReadonlyMap<string, string> | undefined;
-  readonly guestProcesses?: readonly GuestProcess[] | undefined;
-  readonly unfinishedMigrations?: readonly UnfinishedMigration[];
-  readonly unreadableFiles?: readonly UnreadableFile[];
-  /** Whether this node reaches the TCP ports of the others, by node ID. Only a thorough inspection tries them. */
-  readonly ports: ReadonlyMap<number, ReadonlyMap<number, PortAnswer>>;
-  /** Whether the node's root key is among the cluster's authorized keys. */
-  readonly isLetIn: boolean | undefined;
-  /** The number of days for which the node's Proxmox certificate is still valid. */
-  readonly certificateDays: number | undefined;
-  readonly failedCopies: readonly FailedCopy[] | undefined;
-  readonly lateCopies: readonly LateCopy[] | undefined;
-  /** The space of the storages in which the node has a replicated guest or a replica. */
-  readonly replicatedPools?: readonly PoolSpace[];
-  readonly initialSyncs?: readonly SyncProgress[];
-  readonly untriedJobs?: readonly ReplicaId[];
-  readonly failovers?: FailoverRecords | undefined;
-  readonly scheduledTests?: ScheduledTests | undefined;
-  readonly conflicts?: readonly Conflict[] | undefined;
-  /** What the node could not apply of the settings, and the time by its clock. */
-  readonly applied?: (Applied & { readonly nowMs: number }) | undefined;
-  readonly protection?: Protection | undefined;
-  /** Whether the service of `tailmox failover` is running on the node. */
-  readonly hasFailoverService?: boolean | undefined;
-  readonly network?: {
-    /** It is undefined if the file is damaged or could not be read. */
-    readonly table: NetworkTable | "missing" | undefined;
-    /** The status of the network service, if it has a usable one, and the node's time when it was read. */
-    readonly service: { readonly status: NetworkStatus | undefined; readonly nowMs: number } | undefined;
-  };
-  readonly usesHa: boolean;
-  /** Whether tailmox has disarmed HA and not yet armed it again. */
-  readonly hasHaNote: boolean;
-  /** The HA resources that are assigned to a removed node, which blocks HA for all guests. */
-  readonly haStuck?: readonly string[];
-  /** The node's uplink, and the traffic shaping of `tailmox bandwidth`. */
-  readonly uplink: {
-    /** The text of the file with the uplink speeds of all nodes. */
-    readonly known: string | undefined;
-    /** This is undefined if `tc` did not answer. */
-    readonly shaping: Shaping | undefined;
-    readonly shaper: string | undefined;
-    readonly router: string | null;
-  };
-  /** The record of an unfinished `tailmox upgrade`. */
-  readonly upgrade?: UpgradeCheckpoint | undefined;
-  readonly bootNeeds?: ProbedNeeds;
-  /** The addresses of the nodes that are marked with `tailmox away`. */
-  readonly awayAddresses: readonly string[];
-  /** The Proxmox firewall settings of the cluster and of this node. */
-  readonly firewall: { readonly cluster: FirewallFile; readonly host: FirewallFile };
-  /** Whether the firewall's rules admit the node's LAN. */
-  readonly lanAccess?: LanAccess | undefined;
-}
-
-interface PingResults {
-  readonly sent: number;
-  readonly rttMs: readonly number[];
-  /** How many pings of 1280 bytes with "don't fragment" were answered, or undefined if none were sent. */
-  readonly big: number | undefined;
-}
-
-export interface PingCount {
-  readonly sent: number;
-  readonly lost: number;
-}
-
-/** "silent" means that the packets are dropped on the way. */
-type PortAnswer = "open" | "refused" | "silent";
-
-/** Everything that the health checks evaluate. */
-export interface InspectedCluster {
-  readonly name: string;
-  readonly members: readonly InspectedNode[];
-  /** The hosts that share a tag with this node, are not in the cluster, and accept root's key. */
-  readonly others?: readonly OtherHost[];
-}
-
-export interface OtherHost {
-  readonly name: string;
-  readonly address: string;
-  /** The host's corosync.conf, or undefined if it is standalone. */
-  readonly conf: string | undefined;
-}
+import { parseSpace } from "./zfs/space.ts";
 
 /** Parses a node's answers to its probes. Without answers, every fact is unknown. */
 export function factsOf(

@@ -3,8 +3,8 @@ import type { Host } from "../host/host.ts";
 import { poll } from "../host/run.ts";
 import { QUORUM_QUERY } from "./corosync/runtime.ts";
 import type { Inspection } from "./inspect.ts";
+import type { InspectedNode } from "./inspected.ts";
 import { listRunning } from "./membership.ts";
-import type { InspectedNode } from "./node-facts.ts";
 import { type PvecmStatus, parsePvecmStatus } from "./quorum.ts";
 
 /** A group of nodes whose corosync daemons are in contact. A healthy cluster has exactly one. */

@@ -1,6 +1,6 @@
 import { UserError } from "../errors.ts";
 import { parseCorosyncConf, qdeviceAddress } from "./corosync/conf.ts";
-import type { InspectedCluster, InspectedNode } from "./node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "./inspected.ts";
 import { type PvecmStatus, type Spare, spareOf } from "./quorum.ts";
 
 // These functions combine what the nodes reported in an inspection into one view of the cluster's votes.

@@ -4,7 +4,7 @@ import { diagnose } from "../health/index.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
 import type { Cluster } from "../pve/cluster.ts";
-import type { InspectedCluster } from "../pve/node-facts.ts";
+import type { InspectedCluster } from "../pve/inspected.ts";
 import { UNFIT_PROBLEM } from "../pve/state/no-quorum.ts";
 import { plannedOffline, votesOf } from "../pve/votes.ts";
 import type { Work } from "./context.ts";

@@ -2,7 +2,7 @@ import { reasonOf, UserError } from "../errors.ts";
 import { findMigrations, type Migration, type MigrationRequest, planMigrations } from "../guests/index.ts";
 import type { Host } from "../host/host.ts";
 import type { Cluster } from "../pve/cluster.ts";
-import type { InspectedCluster } from "../pve/node-facts.ts";
+import type { InspectedCluster } from "../pve/inspected.ts";
 import { plannedOffline } from "../pve/votes.ts";
 import type { Work } from "./context.ts";
 import { nodesOnSameLan } from "./network.ts";

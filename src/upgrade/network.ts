@@ -6,7 +6,7 @@ import { needsTailnetForQuorum } from "../health/index.ts";
 import type { Reader } from "../host/host.ts";
 import { TRY_CONNECT } from "../host/programs.ts";
 import { isSameLan } from "../host/same-lan.ts";
-import type { InspectedCluster } from "../pve/node-facts.ts";
+import type { InspectedCluster } from "../pve/inspected.ts";
 import { inspectedSiteOf } from "../pve/sites/inspected.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
 

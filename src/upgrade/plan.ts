@@ -1,7 +1,7 @@
 import type { UserError } from "../errors.ts";
 import { counted, formatGuests } from "../format.ts";
 import type { Cluster } from "../pve/cluster.ts";
-import type { InspectedCluster } from "../pve/node-facts.ts";
+import type { InspectedCluster } from "../pve/inspected.ts";
 import type { UpgradeCheckpoint } from "../pve/state/upgrade.ts";
 import { VERSION } from "../version.ts";
 import { planCephWait } from "./ceph.ts";

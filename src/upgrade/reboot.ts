@@ -12,7 +12,7 @@ import { poll } from "../host/run.ts";
 import { runTransient } from "../host/transient.ts";
 import type { NeededGuest } from "../pve/guests/boot-needs.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
-import type { InspectedCluster } from "../pve/node-facts.ts";
+import type { InspectedCluster } from "../pve/inspected.ts";
 import type { UpgradeCheckpoint } from "../pve/state/upgrade.ts";
 import { plannedOffline } from "../pve/votes.ts";
 import { untilCephAgrees } from "./ceph.ts";

@@ -2,7 +2,7 @@ import { reasonOf } from "../../errors.ts";
 import { milliseconds } from "../../format.ts";
 import { rttFigures } from "../../host/ping.ts";
 import { isShaped } from "../../links/index.ts";
-import type { InspectedCluster } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/inspected.ts";
 import { parseUplinks } from "../../pve/state/bandwidth.ts";
 import { NO_UPLINKS, shapeOf, type Uplinks } from "../../pve/uplinks.ts";
 import type { Check, Finding } from "../finding.ts";

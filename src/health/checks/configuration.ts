@@ -4,7 +4,7 @@ import { parseSettingsFile, type TotemSettings } from "../../links/index.ts";
 import { parseCorosyncConf, sharedIds } from "../../pve/corosync/conf.ts";
 import { AUTHKEY, LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
 import { isQuorate, requestReload, restartCorosync } from "../../pve/corosync/runtime.ts";
-import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "../../pve/inspected.ts";
 import { describeGivenUp } from "../../pve/pmxcfs.ts";
 import { configVersionOf, newestConf } from "../../pve/votes.ts";
 import type { Check, Finding, Repair } from "../finding.ts";

@@ -1,6 +1,6 @@
+import type { InspectedCluster } from "../../pve/inspected.ts";
 import { savedFiles } from "../../pve/merge/conflicts.ts";
 import { guestOf } from "../../pve/merge/paths.ts";
-import type { InspectedCluster } from "../../pve/node-facts.ts";
 import type { Conflict } from "../../pve/state/conflicts.ts";
 import type { Finding } from "../finding.ts";
 

@@ -1,7 +1,7 @@
 import type { Host } from "../../host/host.ts";
 import { inTailnetRange } from "../../ip.ts";
 import { selfHosted } from "../../pve/guests/boot-needs.ts";
-import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "../../pve/inspected.ts";
 import { isStarting } from "../../pve/node-facts.ts";
 import { inspectedSiteOf, inspectedSites } from "../../pve/sites/inspected.ts";
 import { AFTER_HEADSCALE_LOGOUT } from "../../tailnet/cli/login.ts";

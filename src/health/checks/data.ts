@@ -5,7 +5,7 @@ import { OUTAGE_LIMIT_MS, totemTimers, WATCHDOG_MS } from "../../links/index.ts"
 import { archivePve } from "../../pve/backups.ts";
 import { armHaAgain } from "../../pve/ha/disarm.ts";
 import { freeHa } from "../../pve/ha/stuck.ts";
-import type { InspectedCluster } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/inspected.ts";
 import type { Check, Finding } from "../finding.ts";
 import { restartPmxcfs, settingsOf } from "./configuration.ts";
 

@@ -1,5 +1,5 @@
 import { formatGuests } from "../../format.ts";
-import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "../../pve/inspected.ts";
 import { isStarting } from "../../pve/node-facts.ts";
 import {
   describeSavedData,

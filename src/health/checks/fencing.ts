@@ -1,5 +1,5 @@
 import { FENCING_REASON, fencingDanger, fencingFix } from "../../pve/ha/fencing.ts";
-import type { InspectedCluster } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/inspected.ts";
 import { plannedOffline, qdeviceHost, votesOf } from "../../pve/votes.ts";
 import type { Finding } from "../finding.ts";
 

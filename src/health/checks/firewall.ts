@@ -1,8 +1,8 @@
 import { ensureStep } from "../../host/step.ts";
 import { inTailnetRange } from "../../ip.ts";
 import { type Firewall, lockedOut } from "../../pve/firewall.ts";
+import type { InspectedCluster, InspectedNode } from "../../pve/inspected.ts";
 import { admitCommand, planLanRule } from "../../pve/lan-rule.ts";
-import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
 import {
   admitPeersAdvice,
   formatOpenings,

@@ -3,7 +3,7 @@ import { clock } from "../../host/clock.ts";
 import { verdictOf } from "../../pve/guests/assessment.ts";
 import type { ClusterFacts } from "../../pve/guests/cluster-facts.ts";
 import type { NodeFacts } from "../../pve/guests/node-facts.ts";
-import type { InspectedCluster } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/inspected.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { isOpen } from "../../pve/state/failovers.ts";
 import { describeSpace } from "../../pve/zfs/space.ts";

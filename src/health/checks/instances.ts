@@ -2,8 +2,8 @@
 
 import { configPath } from "../../pve/guests/guest.ts";
 import type { GuestProcess } from "../../pve/guests/processes.ts";
+import type { InspectedCluster, InspectedNode } from "../../pve/inspected.ts";
 import { guestOf } from "../../pve/merge/paths.ts";
-import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
 import { type Failover, isOpen, willBeStarted } from "../../pve/state/failovers.ts";
 import { migrationState } from "../../pve/state/migration.ts";
 import type { Check, Finding } from "../finding.ts";

@@ -1,6 +1,6 @@
 import { formatLanFallback, type LanFallback, ON_LAN_MARK } from "../../host/lan-fallback-file.ts";
 import { inTailnetRange } from "../../ip.ts";
-import type { InspectedCluster } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/inspected.ts";
 import { inspectedSiteOf } from "../../pve/sites/inspected.ts";
 import type { Check, Finding } from "../finding.ts";
 

@@ -1,6 +1,6 @@
 import { inTailnetRange } from "../../ip.ts";
 import { linkAddress, parseCorosyncConf } from "../../pve/corosync/conf.ts";
-import type { InspectedCluster } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/inspected.ts";
 import { ownNameBack } from "../../pve/own-name.ts";
 import type { Check, Finding } from "../finding.ts";
 

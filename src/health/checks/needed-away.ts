@@ -4,7 +4,7 @@ import { mayShareSite } from "../../pve/guests/boot-needs.ts";
 import { configPath } from "../../pve/guests/guest.ts";
 import { inspectedNeeds } from "../../pve/guests/probed-needs.ts";
 import type { GuestProcess } from "../../pve/guests/processes.ts";
-import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "../../pve/inspected.ts";
 import { parseSettings } from "../../pve/settings/settings.ts";
 import { ROUTER_RUNS } from "../../pve/state/routers.ts";
 import type { Finding } from "../finding.ts";

@@ -1,5 +1,5 @@
 import { formatGuests } from "../../format.ts";
-import type { InspectedCluster } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/inspected.ts";
 import { isStarting } from "../../pve/node-facts.ts";
 import { COMPARE_UNIT, installProtection, PROTECT_UNIT, protectionTitle } from "../../pve/zfs/protection.ts";
 import type { Check, Finding } from "../finding.ts";

@@ -1,7 +1,7 @@
 /** Reports where a node does not match the cluster's settings or its release (src/settings/apply.ts). */
 
 import type { Inspection } from "../../pve/inspect.ts";
-import type { InspectedCluster } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/inspected.ts";
 import { applyOn, compareOn, type NodeReport, resultOfReports } from "../../pve/settings/steps.ts";
 import { CONFIG_TIMER, CONFIG_UNIT, type PartReport } from "../../pve/state/applied.ts";
 import type { Finding } from "../finding.ts";

@@ -1,5 +1,5 @@
 import { formatGuests, utcTime } from "../../format.ts";
-import type { InspectedCluster } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/inspected.ts";
 import { freeUpAdvice } from "../../pve/zfs/capacity.ts";
 import { describeSpace, fillOf } from "../../pve/zfs/space.ts";
 import type { Check, Finding } from "../finding.ts";

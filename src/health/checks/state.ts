@@ -1,6 +1,6 @@
 import type { Reader } from "../../host/host.ts";
 import { isClusterWide } from "../../host/state-file.ts";
-import type { InspectedCluster } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/inspected.ts";
 import { type UnreadableFile, unreadable } from "../../pve/probed-state.ts";
 import { CREATED_STATE } from "../../pve/state/created.ts";
 import { importStates } from "../../pve/state/imports.ts";

@@ -1,5 +1,5 @@
 import { inTailnetRange } from "../../ip.ts";
-import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "../../pve/inspected.ts";
 import { isOnLan } from "../../pve/state/network.ts";
 import { coveredLanFix, coveredLans } from "../../pve/subnet-routes.ts";
 import { votesOf } from "../../pve/votes.ts";

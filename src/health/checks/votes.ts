@@ -1,6 +1,6 @@
 import { inTailnetRange } from "../../ip.ts";
 import { firstLink, linkPort, parseCorosyncConf } from "../../pve/corosync/conf.ts";
-import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "../../pve/inspected.ts";
 import { isStarting } from "../../pve/node-facts.ts";
 import { spareSentence } from "../../pve/quorum.ts";
 import { failoverTarget } from "../../pve/sites/arguments.ts";

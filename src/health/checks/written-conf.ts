@@ -1,5 +1,5 @@
 import { parseCorosyncConf, parseSections, type Section, sharedIds } from "../../pve/corosync/conf.ts";
-import type { InspectedCluster } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/inspected.ts";
 import { majorityOf } from "../../pve/quorum.ts";
 import { newestConf } from "../../pve/votes.ts";
 import type { Check, Finding } from "../finding.ts";

@@ -1,4 +1,4 @@
-import type { InspectedCluster } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/inspected.ts";
 import { spareVotes, votesOf } from "../checks/votes.ts";
 import { survives } from "../guest-protection.ts";
 import { testFailoverStatus } from "../test-failovers.ts";

@@ -1,4 +1,5 @@
-import { type InspectedCluster, isStarting } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/inspected.ts";
+import { isStarting } from "../../pve/node-facts.ts";
 import { plannedOffline, votesOf } from "../../pve/votes.ts";
 import type { Watched } from "./alerts.ts";
 import { type Affected, OUTAGE, SLOW_RECOVERY_S } from "./outages.ts";

@@ -8,7 +8,7 @@ import { undefinedIfMissing } from "../../host/local.ts";
 import { plain } from "../../host/log.ts";
 import { knetStats, parseCmap } from "../../pve/corosync/cmap.ts";
 import { type ConfNode, linkAddress } from "../../pve/corosync/conf.ts";
-import type { InspectedCluster } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/inspected.ts";
 import { sameName } from "../../pve/types.ts";
 import { ageOfVerdict, openAges } from "../age.ts";
 import { CHECKS, diagnose } from "../diagnose.ts";

@@ -4,7 +4,7 @@
  * this is a problem of its own, and gets its alert then.
  */
 
-import type { InspectedCluster } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/inspected.ts";
 import { follows } from "../diagnose.ts";
 import type { Finding } from "../finding.ts";
 import { findingOf, type Watched } from "./alerts.ts";

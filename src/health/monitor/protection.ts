@@ -7,7 +7,7 @@ import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { type GuestConfigs, parseGuestConfigs } from "../../pve/guests/guest-configs.ts";
 import { type NodeFacts, parseNodeFacts } from "../../pve/guests/node-facts.ts";
 import { isAvailableOn, isShared } from "../../pve/guests/storage.ts";
-import type { InspectedCluster } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/inspected.ts";
 import { isOpen } from "../../pve/state/failovers.ts";
 import { fateOf } from "../../pve/storages/fate.ts";
 import { backingOf } from "../../pve/storages/locate.ts";

@@ -6,7 +6,7 @@ import type { TailnetNode } from "../../tailnet/cli/tailnet.ts";
 import type { Cluster } from "../cluster.ts";
 import { filtersTailnet } from "../firewall.ts";
 import { CONFIG_PROBES, type GuestConfigs, parseGuestConfigs } from "../guests/guest-configs.ts";
-import type { InspectedCluster, InspectedNode } from "../node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "../inspected.ts";
 import { type NetworkTable, TUNNEL_PORT } from "../state/network.ts";
 import { NETWORK_UNIT, type NetworkStatus } from "../state/network-status.ts";
 import { votesOf } from "../votes.ts";

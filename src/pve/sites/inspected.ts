@@ -1,6 +1,6 @@
 /** The settings and the sites for health checks and the monitor, which know /etc/pve only from the nodes' answers. */
 
-import type { InspectedCluster, InspectedNode } from "../node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "../inspected.ts";
 import { parseSettings, type Settings } from "../settings/settings.ts";
 import { newestConf } from "../votes.ts";
 import { type Sites, siteOf, sitesOf } from "./sites.ts";

@@ -3,7 +3,7 @@ import { diagnose } from "../../../src/health/diagnose.ts";
 import { FOUNDERS_SETTINGS, settingsEdit, type TotemSettings } from "../../../src/links/forecast/timers.ts";
 import { editCorosyncConf } from "../../../src/pve/corosync/conf.ts";
 import { countUnrest } from "../../../src/pve/corosync/unrest.ts";
-import type { InspectedNode } from "../../../src/pve/node-facts.ts";
+import type { InspectedNode } from "../../../src/pve/inspected.ts";
 import { clusterOf, confOf, tailnet, votes } from "./cluster-of.ts";
 
 const find = (...args: Parameters<typeof clusterOf>) => diagnose(clusterOf(...args));

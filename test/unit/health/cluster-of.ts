@@ -1,5 +1,5 @@
 import { parseFirewall } from "../../../src/pve/firewall.ts";
-import type { InspectedCluster, InspectedNode } from "../../../src/pve/node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "../../../src/pve/inspected.ts";
 import { parseStatus, type TailnetStatus } from "../../../src/tailnet/cli/tailnet.ts";
 
 /** The corosync.conf of three members. */

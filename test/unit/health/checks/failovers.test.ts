@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { diagnose } from "../../../../src/health/diagnose.ts";
-import type { InspectedNode } from "../../../../src/pve/node-facts.ts";
+import type { InspectedNode } from "../../../../src/pve/inspected.ts";
 import type { Failover } from "../../../../src/pve/state/failovers.ts";
 import { clusterOf, OFF, votes } from "../cluster-of.ts";
 
