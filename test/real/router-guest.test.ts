@@ -40,20 +40,21 @@ WantedBy=multi-user.target
 END
 systemctl enable --now rewire`;
 
-/** Each test continues where the previous one ended. */
+/** The router is an unprivileged container. Each test continues where the previous one ended. */
 describeLab("a node behind its own router guest", () => {
   let lab: Fixture;
 
   beforeAll(async () => {
     lab = await startFixture("real-router-guest", TWO_HOMES);
     const storage = `pvesm add zfspool local-zfs --pool ${DATA} --content images,rootdir`;
-    await Promise.all(BOTH.map((node) => lab.sh(node, `set -e; ${storage}\n${ROUTER_FILES}`)));
+    const prepare = `set -e; ${storage}\n${ROUTER_FILES}\nchown -R 100000:100000 /${DATA}/${SUBVOL}`;
+    await Promise.all(BOTH.map((node) => lab.sh(node, prepare)));
     await lab.sh(
       "pve1",
       `set -e; ${REWIRE}
       zfs create -o refquota=16M ${DATA}/${SUBVOL}
       printf '%s\\n' 'arch: amd64' 'memory: 64' 'ostype: unmanaged' 'rootfs: local-zfs:${SUBVOL},size=16M' \\
-        'lxc.signal.halt: SIGUSR2' >/etc/pve/lxc/100.conf
+        'unprivileged: 1' 'lxc.signal.halt: SIGUSR2' >/etc/pve/lxc/100.conf
       pct set 100 --hostname gate --onboot 1 --startup order=1 --net0 name=eth0,bridge=vmbr0 --net1 name=eth1,bridge=vmbr1
       qm create 101 ${STARTABLE} --onboot 1 --startup down=1 --scsi0 ${SMALL_DISK}
       pct start 100; qm start 101`,
@@ -66,7 +67,7 @@ describeLab("a node behind its own router guest", () => {
   test("joins once the setting is chosen, and doctor accepts the router", async () => {
     const refusal = await lab.up("pve1");
     expect(refusal).toMatchObject({
-      exitCode: 4,
+      exitCode: 3,
       text: expect.stringContaining("--start-without-quorum all"),
     });
 
