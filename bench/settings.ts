@@ -10,6 +10,7 @@ export async function benchSettings(): Promise<void> {
       "monitor on",
       "replicate --auto --rate 50mbit",
       "config set test-failover yearly",
+      "config set start-without-quorum all",
       "config apply",
     ])
       await succeeds(lab, "pve1", command);
@@ -37,7 +38,7 @@ for id in $(seq 100 199); do
     disk=local-zfs:vm-$id-disk-0; zfs create -s -V 16M ${DATA}/vm-$id-disk-0
     printf 'local: %s-0\\n\\ttarget pve2\\n\\tsource pve1\\n\\n' $id >> /root/jobs
   fi
-  printf 'name: vm%s\\nmemory: 32\\nkvm: 0\\nscsi0: %s,size=16M\\n' $id $disk > /etc/pve/qemu-server/$id.conf
+  printf 'name: vm%s\\nmemory: 32\\nonboot: 1\\nkvm: 0\\nscsi0: %s,size=16M\\n' $id $disk > /etc/pve/qemu-server/$id.conf
 done
 cat /root/jobs > /etc/pve/replication.cfg`;
 
