@@ -8,7 +8,7 @@ import { hasConflict } from "../../pve/merge/conflicts.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { findJob, jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
 import { listLostPeriods } from "../../pve/split/periods.ts";
-import { type Failover, isOpen, nameOf } from "../../pve/state/failovers.ts";
+import { type Failover, freeTime, isOpen, nameOf } from "../../pve/state/failovers.ts";
 import type { HeldGuest } from "../../pve/state/holds.ts";
 import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../../pve/state/planned-absence.ts";
 import { unlessOutOfSpace } from "../../pve/zfs/capacity.ts";
@@ -241,9 +241,7 @@ export async function openRecords(cluster: Cluster, records: readonly Failover[]
 
 function withRecord(takeovers: Failover[], record: Failover): Failover[] {
   const own = takeovers.filter(({ guest }) => guest === record.guest);
-  // A record's name ends with the second in which it was made, and must not be that of another one.
-  let { takenMs } = record;
-  while (own.some((one) => nameOf(one) === nameOf({ ...record, takenMs }))) takenMs += 1_000;
+  const takenMs = freeTime(own, record.guest, record.takenMs);
   const isKnown = own.some((one) => one.lost === record.lost && isOpen(one) && one.stage !== "saved");
   return isKnown ? takeovers : [...takeovers, { ...record, takenMs }];
 }

@@ -163,6 +163,14 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
     isShareable: true,
   },
   {
+    names: ["/etc/pve/priv/tailmox-saved"],
+    purpose: "The configurations of deleted guests, and those from before a [restore](restore.md)",
+    createdBy: "`restore`, `failover --from`, `failback --undo` and `tailmox-compare.service`",
+    removedBy: "`restore --delete`",
+    leave: "delete",
+    unversioned: "They are in Proxmox's format.",
+  },
+  {
     names: ["/etc/pve/tailmox-network.json"],
     purpose: "Each site's LANs, and the addresses that guests [keep at other sites](guest-network.md)",
     createdBy: "`network enable`",

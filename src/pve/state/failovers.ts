@@ -79,6 +79,11 @@ const failoverJson = z.object({
   failedBack: z.boolean().optional(),
   /** This is what the guest wrote after a failover that `failback --undo` has reversed. */
   isUndone: z.boolean().optional(),
+  /**
+   * This is no failover, but a guest's state from before a restore, or the replica of a deleted guest. Such a record has
+   * `failedBack` and `isUndone`, so that it says nothing about where the guest belongs. An earlier release may drop this field.
+   */
+  reason: z.enum(["restore", "deleted"]).optional(),
   /** The last error. */
   trouble: line.optional(),
   /** Why changes were saved on the failed node, instead of being sent to the guest's current one. */
@@ -187,6 +192,13 @@ export async function failoversWith(
 /** Such as "104-20261225-171203". The time, in UTC, tells several failovers of one guest apart. */
 export function nameOf({ guest, takenMs }: Pick<Failover, "guest" | "takenMs">): string {
   return `${guest}-${new Date(takenMs).toISOString().slice(0, 19).replace(/[-:]/g, "").replace("T", "-")}`;
+}
+
+/** A time at or after `wantedMs` that gives a new record of this guest a name of its own. */
+export function freeTime(failovers: readonly Failover[], guest: string, wantedMs: number): number {
+  let takenMs = wantedMs;
+  while (failovers.some((one) => nameOf(one) === nameOf({ guest, takenMs }))) takenMs += 1_000;
+  return takenMs;
 }
 
 /** The argument for --unreplicated: the VMID, unless the guest has several records. */

@@ -35,3 +35,12 @@ export function runTime({ name }: { readonly name: string }): number {
 export function lastSyncMs(replica: Dataset | undefined): number {
   return 1000 * Math.max(0, ...(replica?.snapshots.map(runTime) ?? []));
 }
+
+/** A snapshot with this prefix exists only because something is a clone of it, and disappears with its last clone. */
+export const ORIGIN_PREFIX = "tailmox-origin-";
+
+/** Such as "20261228-0300", in the node's time zone. It names restore points. */
+export function timeStamp(ms: number): string {
+  const local = new Date(ms - 60_000 * new Date(ms).getTimezoneOffset());
+  return local.toISOString().slice(0, 16).replace(/[-:]/g, "").replace("T", "-");
+}
