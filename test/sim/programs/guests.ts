@@ -6,6 +6,7 @@ import {
   handOverJobs,
   ignoreExit,
   importVolume,
+  JOBS,
   jobsOf,
   ownJob,
   pause,
@@ -29,17 +30,19 @@ export function configOn(node: SimNode, id: string): { readonly path: string; re
   return { path: guest.path, text: node.read(guest.path) ?? "" };
 }
 
-function assertUnlocked(node: SimNode, id: string): void {
-  const lock = /^lock: (\w+)/m.exec(configOn(node, id).text)?.[1];
+export function assertUnlocked(node: SimNode, id: string): void {
+  const lock = /^lock: ([\w-]+)/m.exec(configOn(node, id).text)?.[1];
   if (lock) throw new Exit(`VM is locked (${lock})`, 255);
   if (!node.canWrite) throw new Exit("cluster not ready - no quorum?", 255);
 }
 
 export function setOption(node: SimNode, id: string, key: string, value: string | null): void {
   const { path, text } = configOn(node, id);
+  // A snapshot keeps its settings.
+  const [current = "", ...snapshots] = text.split(/(?=\n\[(?!PENDING\])[\w-]+\]\n)/);
   // Proxmox does not write a section without pending changes.
-  const others = text
-    .replace(new RegExp(`^${key}:.*\n`, "m"), "")
+  const others = [current.replace(new RegExp(`^${key}:.*\n`, "m"), ""), ...snapshots]
+    .join("")
     .replace(/\n\[(?:PENDING|pve:pending)\]\n(?=\n|$)/, "");
   node.write(path, value === null ? others : `${key}: ${value}\n${others}`);
 }
@@ -232,10 +235,18 @@ const guestCommand: Program = async ({ world, node, sleep, exec, args: [verb, id
     node.running.delete(id);
     recordTask(node, `qm${verb}`, id, world.seconds);
   } else if (verb === "destroy") {
+    assertUnlocked(node, id);
+    if (node.running.has(id)) throw new Exit(`VM ${id} is running - destroy failed`, 255);
+    const entries = new RegExp(`^\\w+: ${id}\\b.*\n(?:\t.*\n)*\n?`, "gm");
+    const users = [JOBS, "/etc/pve/ha/resources.cfg"].filter((file) => node.read(file)?.match(entries));
+    if (users.length > 0 && !args.includes("--purge"))
+      throw new Exit(`unable to remove VM ${id} - used in ${users[0]} and purge parameter not set`, 255);
     for (const name of datasetsOf(node.db, id).filter((one) => node.volumes.has(one))) {
       // Proxmox only warns about a disk that it cannot remove (docs/facts/zfs.md#deleting-a-guest).
       await exec(["zfs", "destroy", "-r", name]).catch(ignoreExit);
     }
+    // The jobs go without their last run, which would have deleted the replicas.
+    for (const file of users) node.write(file, node.read(file)?.replace(entries, ""));
     node.write(path, undefined);
   } else return undefined;
   return "";

@@ -234,6 +234,9 @@ export function importVolume(
   const foreign = replica.snapshots.filter(({ guid }) => !snapshots.some((one) => one.guid === guid));
   for (const one of foreign.filter((snapshot) => !destroySnapshot(target, replica, snapshot)))
     Object.assign(one, { name: `recv-${target.world.nextSerial()}-1`, isDeferred: true });
+  // The stream lists all snapshots with their GUIDs, so one that was renamed on the source is renamed here too.
+  for (const one of replica.snapshots)
+    one.name = snapshots.find(({ guid }) => guid === one.guid)?.name ?? one.name;
   const isBlocked = foreign.some((one) => isBusy(target, one));
   const known = base ? newerThan(replica, base) : [];
   // A run that fails rolls back too, unless a newer snapshot has a hold.

@@ -7,7 +7,7 @@ import {
   WRITE_BYTES,
   writtenIntoReservation,
 } from "../pool-space.ts";
-import { Exit, type Program, type SimNode, type Snapshot, type Volume } from "../world.ts";
+import { Exit, type Program, type SimNode, type Snapshot, type Volume, type World } from "../world.ts";
 
 /* The `zfs` command, for one pool with one storage. Source: docs/facts/zfs.md. */
 
@@ -33,8 +33,13 @@ export function takeSnapshot(node: SimNode, path: string): Snapshot {
     throw new Exit(`cannot create snapshot '${path}': dataset already exists`);
   assertSpace(node, "create snapshots ");
   assertSpace(node, `create snapshot '${path}'`, writtenIntoReservation(volume));
-  return addSnapshot(volume, { name, guid: node.world.nextSerial(), data: volume.data });
+  const guid = node.world.nextSerial();
+  creations.set(node.world, (creations.get(node.world) ?? new Map()).set(guid, node.world.seconds));
+  return addSnapshot(volume, { name, guid, data: volume.data });
 }
+
+/** When each snapshot was taken. The times are kept by GUID, because a snapshot keeps both when it is sent. */
+const creations = new WeakMap<World, Map<string, number>>();
 
 /** Adds a snapshot that was taken or received. Holds are not sent along. */
 export function addSnapshot(
@@ -125,7 +130,7 @@ function list(node: SimNode, args: readonly string[]): string {
     );
     if (!isParent && volumes.length === 0) missing.push(`cannot open '${operand}': dataset does not exist`);
     if (options.get("t")?.[0] === "snapshot")
-      rows.push(...volumes.flatMap(([name, volume]) => snapshotRows(name, volume)));
+      rows.push(...volumes.flatMap(([name, volume]) => snapshotRows(node, name, volume)));
     else
       rows.push(
         ...(isParent ? [{ name: operand, ...SPACE, available, used: POOL_BYTES - available }] : []),
@@ -157,13 +162,15 @@ function volumeRow(node: SimNode, name: string, { data, snapshots, origin, token
   };
 }
 
-function snapshotRows(volume: string, { snapshots, origin }: Volume): Row[] {
+function snapshotRows(node: SimNode, volume: string, { snapshots, origin }: Volume): Row[] {
   return snapshots.map(({ name, guid, data, holds }, index) => ({
     name: `${volume}@${name}`,
     guid,
     written: (data.length - ((snapshots[index - 1] ?? origin)?.data.length ?? 0)) * WRITE_BYTES,
     referenced: data.length * WRITE_BYTES,
     userrefs: holds.size,
+    creation: creations.get(node.world)?.get(guid),
+    clones: [...node.volumes].flatMap(([clone, one]) => (one.origin?.guid === guid ? clone : [])).join(","),
   }));
 }
 
