@@ -98,6 +98,16 @@ export const FILES: readonly Installed[] = [
     unversioned: READ_BY_SCRIPT,
   },
   {
+    names: ["/var/lib/tailmox/guests"],
+    purpose:
+      "Root-only copies of the configurations of replicated guests, with which a deleted guest can be restored",
+    createdBy: "`tailmox-protect.service`",
+    removedBy: "tailmox, once it has set a deleted guest's replica aside",
+    undo: "step",
+    apt: "remove",
+    unversioned: "Each file is a guest's configuration in Proxmox's own format.",
+  },
+  {
     names: ["/var/lib/tailmox/periods.pl", "/var/lib/tailmox/periods", "/etc/pve/priv/tailmox-period-ID"],
     part: "protection",
     purpose:
