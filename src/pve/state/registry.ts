@@ -18,6 +18,7 @@ import { LEFT_CLUSTER_STATE } from "./left-cluster.ts";
 import { LOGIN_STATE } from "./login.ts";
 import { KERNEL_STATE } from "./network-kernel.ts";
 import { NETWORK_STATUS, ROUTES_STATE } from "./network-status.ts";
+import { POINTS_STATE } from "./restore-points.ts";
 import { SITE_DETECTION_STATE } from "./settings.ts";
 import { TRIAL_STATE } from "./upgrade.ts";
 import { WEB_STATE } from "./web.ts";
@@ -224,6 +225,14 @@ export const FILES: readonly Installed[] = [
     createdBy: "`tailmox-config.service`",
     removedBy: "A reboot",
     state: ATTEMPTS_STATE,
+  },
+  {
+    names: ["/run/tailmox/restore-points.json"],
+    purpose: "Why scheduled restore points were not taken or deleted",
+    createdBy: "`tailmox-config.service` and `tailmox-restore-points.service`",
+    removedBy: "`tailmox-config.service` once the setting is off, or a reboot",
+    state: POINTS_STATE,
+    isShareable: true,
   },
   {
     names: ["/var/lib/tailmox/leaving.json"],

@@ -211,6 +211,12 @@ export const TEMPORARY_UNITS: readonly Installed[] = [
     createdBy: "`tailmox-config.service`, when a test is due",
   },
   {
+    names: ["tailmox-restore-points.service"],
+    purpose:
+      "Takes and prunes this node's scheduled restore points, unlocks a guest after a failed snapshot, and deletes the expired disks of deleted guests.",
+    createdBy: "`tailmox-config.service`, when any of that is due",
+  },
+  {
     names: ["tailmox-restore-VMID.service"],
     purpose: "Runs the restore of a backup, and keeps its result until tailmox has read it.",
     createdBy: "`failover`, for a guest that is restored from a backup",
