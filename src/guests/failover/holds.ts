@@ -17,10 +17,12 @@ import { type HeldGuest, HOLDS_STATE } from "../../pve/state/holds.ts";
 import { PUT_BACK_FILE } from "../../pve/state/put-back.ts";
 import { runTime } from "../../pve/zfs/names.ts";
 import { REPLICATED_FILE } from "../../pve/zfs/protection.ts";
+import { listCopies } from "../restore/deleted/copies.ts";
+import { handleDeleted } from "../restore/deleted/handle.ts";
 import { withdrawConfirmations } from "./confirmed.ts";
 import { SERVICE } from "./handover.ts";
 import { deletePins, isHeldPin, VOLUME } from "./pins.ts";
-import { NOT_MERGED, openRecords, reconcile } from "./reconcile.ts";
+import { NOT_MERGED, openRecords, type Pending, reconcile } from "./reconcile.ts";
 import { editRecords, hasCurrentFiles, readFailovers } from "./records.ts";
 import { reinstate } from "./reinstate.ts";
 import { readOwnRouters, returnRouters } from "./return-router.ts";
@@ -32,9 +34,10 @@ import { mayBeMigrating } from "./stale-lock.ts";
  * Only ZFS knows for certain what a node has not replicated, because another partition can overwrite the records.
  *
  * 1. src/pve/zfs/protect.sh takes a snapshot with a hold (a "pin") of the replicated volumes at boot, on loss of quorum,
- *    and when a guest changes its node without a migration. No replication run can roll a volume back past a pin.
- * 2. It then starts this loop, which first puts back what /etc/pve has lost in a split (reinstate.ts), and then hands
- *    each pinned guest to `reconcile` until no pin is left.
+ *    and when a guest is deleted or changes its node without a migration. No replication run can roll a volume back past
+ *    a pin.
+ * 2. It then starts this loop, which first puts back what /etc/pve has lost in a split (reinstate.ts), sets the volumes
+ *    of deleted guests aside (../restore/deleted/), and then hands each pinned guest to `reconcile` until no pin is left.
  * 3. `reconcile` releases the pins, or opens a record.
  * 4. service.ts works through the record (see failover.ts). It releases the pins only in the stage "saved".
  *
@@ -87,6 +90,7 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
     for (const [guest, own] of pinned) await deletePins(here, { guest, pools: own });
     return undefined;
   }
+  const hasFormerGuests = [...(await listCopies(here)).values()].some(({ former }) => former.length > 0);
   // A failed search must neither delay the pinned guests nor end the loop.
   let mustSearchAgain = false;
   let hasRouters = false;
@@ -101,7 +105,11 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
     [...pinned.keys()].map((guest) => ({ guest, isOwn: false, state, reason }));
   if (members?.cluster?.quorate && pinned.size === 0) await ensureServiceRuns(here);
   if (!members?.cluster?.quorate || !(await hasCurrentFiles(cluster)))
-    return pinned.size === 0 && !mustSearchAgain && !hasRouters && !(await hasSavedData(here, pools))
+    return pinned.size === 0 &&
+      !mustSearchAgain &&
+      !hasRouters &&
+      !hasFormerGuests &&
+      !(await hasSavedData(here, pools))
       ? undefined
       : all("waiting", members?.cluster?.quorate ? NOT_MERGED : "the node has no quorum");
   const records: Failover[] = [];
@@ -110,10 +118,24 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
   for (const { guest } of held) pinned.delete(guest);
   // The keeper may be offline, and must not take these guests in a later outage.
   await withdrawConfirmations(cluster, here.name).catch((error: unknown) => console.error(reasonOf(error)));
-  await mapPerNode([...pinned], async ([guest, own]) => {
+  const copies = await listCopies(here);
+  const deleted = [...copies].flatMap(([guest, { former }]) => (former.length > 0 ? [guest] : []));
+  const guests = new Set([
+    ...pinned.keys(),
+    ...deleted.filter((id) => !held.some(({ guest }) => guest === id)),
+  ]);
+  const unfinished = new Set(deleted);
+  await mapPerNode([...guests], async (guest) => {
     try {
+      const node = await round.node(here.name);
+      const outcome = copies.has(guest) ? await handleDeleted(round, node, guest, pools) : "done";
+      if (outcome === "done") unfinished.delete(guest);
+      if (outcome === "compare") mustSearchAgain = true;
+      const own =
+        pinned.get(guest) ?? (outcome === "compare" ? poolsOf(await namesIn(node, pools), guest) : undefined);
       const config = await round.config();
-      const pending = await reconcile(round, config, await round.node(here.name), guest, own);
+      const pending: Pending | undefined =
+        typeof outcome === "object" ? outcome : own && (await reconcile(round, config, node, guest, own));
       if (!pending) return;
       const { record, ...why } = pending;
       if (record) records.push(record);
@@ -129,7 +151,7 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
       if (records.some(({ guest }) => guest === one.guest))
         held[index] = { ...one, state: "failed", reason: reasonOf(error) };
   });
-  await adoptSaved(cluster, pools);
+  await adoptSaved(cluster, pools, unfinished);
   await ensureServiceRuns(here);
   return held.length > 0 || mustSearchAgain ? held : undefined;
 }
@@ -152,8 +174,11 @@ async function readPinned(here: PveNode, pools: readonly string[]): Promise<Map<
 async function addStrays(cluster: Cluster, pools: readonly string[], pinned: Map<string, string[]>) {
   const strays = (await findStrays(cluster)).filter((guest) => !pinned.has(guest));
   const names = strays.length > 0 ? await namesIn(cluster.here, pools) : [];
-  for (const guest of strays)
-    pinned.set(guest, [...new Set(names.filter((name) => guestOf(name) === guest).map(dirname))]);
+  for (const guest of strays) pinned.set(guest, poolsOf(names, guest));
+}
+
+function poolsOf(datasets: readonly string[], guest: string): string[] {
+  return [...new Set(datasets.filter((name) => guestOf(name) === guest).map(dirname))];
 }
 
 /**
@@ -194,8 +219,15 @@ async function hasSavedData(here: PveNode, pools: readonly string[]): Promise<bo
   return (await namesIn(here, pools)).some((name) => SAVED_DATASET.test(name));
 }
 
-/** Creates records for the saved datasets whose record has been lost. */
-async function adoptSaved(cluster: Cluster, pools: readonly string[]): Promise<void> {
+/**
+ * Creates records for the saved datasets whose record has been lost. It passes over the `unfinished` guests, because the
+ * record of a deleted guest lists no dataset until all of them have been set aside.
+ */
+async function adoptSaved(
+  cluster: Cluster,
+  pools: readonly string[],
+  unfinished: ReadonlySet<string>,
+): Promise<void> {
   const { here } = cluster;
   const isListed = (takeovers: readonly Failover[], name: string, dataset: string) =>
     takeovers.some(
@@ -208,7 +240,7 @@ async function adoptSaved(cluster: Cluster, pools: readonly string[]): Promise<v
   for (const dataset of await namesIn(here, pools)) {
     const [, guest, year, month, day, hour, minute, second] = SAVED_DATASET.exec(dataset) ?? [];
     const takenMs = Date.parse(`${year}-${month}-${day}T${hour}:${minute}:${second}Z`);
-    if (guest === undefined || Number.isNaN(takenMs)) continue;
+    if (guest === undefined || Number.isNaN(takenMs) || unfinished.has(guest)) continue;
     const name = nameOf({ guest, takenMs });
     if (isListed(before, name, dataset)) continue;
     const scope = { guest, takenMs, pools: [], otherPools: [...pools] };

@@ -26,7 +26,7 @@ import { type Evidence, isOfJob, lastMigration, unreplicatedIn } from "./unrepli
 export const NOT_MERGED = "the changes to /etc/pve from both sides of a split are being merged";
 
 /** Why the holds stay for now. The caller passes `record` to `openRecords`, together with those of other guests. */
-type Pending = Pick<HeldGuest, "state" | "reason"> & { readonly record?: Failover };
+export type Pending = Pick<HeldGuest, "state" | "reason"> & { readonly record?: Failover };
 
 /**
  * Decides what becomes of the holds on one guest's volumes on one node. `config` must be current: see

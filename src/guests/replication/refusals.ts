@@ -5,6 +5,8 @@ import type { InitialSync } from "../../pve/state/initial-syncs.ts";
 import type { SpaceNeed } from "../../pve/zfs/capacity.ts";
 import { assertCapacity } from "../../pve/zfs/capacity.ts";
 import { commonSnapshot, isUnchangedReplica } from "../../pve/zfs/compare.ts";
+import type { Dataset } from "../../pve/zfs/datasets.ts";
+import { isHeldPin } from "../failover/pins.ts";
 import { type Disk, isOnBoth, type ReplicaFacts } from "./facts.ts";
 import { missingBytes, wasSent } from "./snapshots.ts";
 
@@ -37,9 +39,11 @@ export function assertOnlyReplicas(facts: ReplicaFacts, sync: InitialSync): void
         likely:
           "a guest has written to it there, it is left over from another guest, or Proxmox is replicating to it right now",
         fix:
+          (common ? undefined : waitAdvice(target.name, [replica])) ??
           `if the guest left ${target.name} because that node failed, save the changes: tailmox failover ${target.name}. ` +
-          `Otherwise, unless pvesr status shows a running job, set the volume aside on ${target.name}: ` +
-          `zfs rename ${dataset} ${dirname(dataset)}/kept-${basename(dataset)}${orRollBack}`,
+            (common ? "" : `If ${JUST_DELETED}. `) +
+            `Otherwise, unless pvesr status shows a running job, set the volume aside on ${target.name}: ` +
+            `zfs rename ${dataset} ${dirname(dataset)}/kept-${basename(dataset)}${orRollBack}`,
       },
     );
   });
@@ -70,9 +74,22 @@ export function assertNoLeftovers({ guest, target, disks, onTarget }: ReplicaFac
     `${names.join(", ")} on ${target.name} may contain data that exists nowhere else`,
     {
       likely: "it is left over from a deleted guest, or the guest has run on that node",
-      fix: `set that data aside, on ${target.name}: ${renames.join("; ")}`,
+      fix:
+        waitAdvice(
+          target.name,
+          names.flatMap((name) => onTarget.get(name) ?? []),
+        ) ?? `if ${JUST_DELETED}. Otherwise set that data aside, on ${target.name}: ${renames.join("; ")}`,
     },
   );
+}
+
+const JUST_DELETED =
+  "a guest with this VMID has just been deleted, wait a minute while tailmox saves its replica";
+
+/** tailmox has yet to deal with a volume that has a pin. One that is renamed by hand could not be restored. */
+function waitAdvice(target: string, volumes: readonly Dataset[]): string | undefined {
+  if (!volumes.some(({ snapshots }) => snapshots.some(isHeldPin))) return undefined;
+  return `wait while tailmox saves that data, and do not rename it. If that takes more than a minute, tailmox doctor shows what the hold on ${target} is waiting for`;
 }
 
 /** Throws E_COPY_STORAGE if the replica would have only data disks, or only the tiny disk of the firmware. */

@@ -4,8 +4,8 @@
 # lost. See: tailmox help takeover
 #
 #   hold     takes the holds that this boot still lacks
-#   watch    takes them again when quorum is lost, or when a guest changes its node without a migration
-#            and keeps copies of /etc/pve while nodes are missing (periods.pl)
+#   watch    takes them again when quorum is lost, or when a guest is deleted or changes its node without a migration;
+#            keeps the configurations of replicated guests, and copies of /etc/pve while nodes are missing (periods.pl)
 #   note     records where the guests are, for the next "watch"
 #   remove   uninstalls the protection; on a cluster node it refuses while there are holds
 
@@ -15,6 +15,8 @@ root=${TAILMOX_ROOT:-}
 known=$root/var/lib/tailmox/replicated
 run=$root/run/tailmox
 periods=$root/var/lib/tailmox/periods
+# VMID.conf is a guest's latest configuration, and VMID.TIME.former is that of a guest which may have been deleted.
+configs=$root/var/lib/tailmox/guests
 compare=tailmox-compare.service
 
 # Names may contain blanks, so only line breaks separate them.
@@ -94,7 +96,7 @@ hold_again() {
   start_comparison
 }
 
-# Prints what this node's /etc/pve says, one fact per line.
+# Prints what this node's /etc/pve says, one fact per line. "complete" means that .vmlist was read to its end.
 read_view() {
   pve=$root/etc/pve
   timeout 10 grep -hs '' "$pve/.members" "$pve/.vmlist" "$pve/storage.cfg" "$pve/replication.cfg" | awk '
@@ -102,7 +104,9 @@ read_view() {
     /^"nodename":/ { print "self " quoted[4] }
     /^"cluster":.*"quorate": *1/ { print "quorate" }
     /^ *"[^"]*": *\{ *"id":.*"online": *1/ { print "online " quoted[2] }
-    /^"[0-9]+": *\{ *"node":/ { print "guest " quoted[2] " " quoted[6] }
+    /^"[0-9]+": *\{ *"node":/ { gsub(/[^0-9]/, "", quoted[13]); print "guest", quoted[2], quoted[6], quoted[10], quoted[13] }
+    /^"[0-9]+":.*\} *\}$/ || /^"version": *[0-9]+$/ { ending = 1 }
+    ending && $0 == "}" { print "complete"; ending = 0 }
     /^[a-z]+:/ { section = $1 }
     section == "zfspool:" && $1 == "pool" { sub(/^[ \t]*pool[ \t]+/, ""); sub(/[ \t\r]+$/, ""); print "pool " $0 }
     $1 == "local:" && $2 ~ /^[0-9]+-[0-9]+$/ { sub(/-.*/, "", $2); print "job " $2 }'
@@ -129,6 +133,73 @@ taken_guests() {
     done
 }
 
+# Prints the strongest mark that a configuration has, as in src/pve/guests/identity.ts. While a guest is being created
+# or destroyed, its configuration says nothing about whose disks the VMID has, so this prints "stub".
+identity_of() {
+  printf '%s\n' "$1" | awk '
+    BEGIN { byte = "[0-9a-f][0-9a-f]"; mac = byte ":" byte ":" byte ":" byte ":" byte ":" byte }
+    /^\[/ { exit }
+    /^lock:[ \t]*(create|destroyed)/ { stub = 1 }
+    /^smbios1:/ && match(tolower($0), /uuid=[0-9a-z_-]+/) { uuid = substr($0, RSTART, RLENGTH) }
+    /^net[0-9]+:/ && match(tolower($0), mac) { macs = macs " " substr($0, RSTART, RLENGTH) }
+    /^(host)?name:/ { name = $0 }
+    END { print (stub ? "stub" : uuid != "" ? uuid : macs != "" ? macs : name) }'
+}
+
+# Prints "VMID VERSION PATH" for each guest whose configuration is kept, and "VMID" for a copy whose guest is gone.
+wanted_configs() {
+  { echo "$1"; find "$configs" -type f -printf 'file %f\n' 2>/dev/null; } | awk '
+    $1 == "guest" { where[$2] = $5 " nodes/" $3 "/" ($4 == "lxc" ? "lxc" : "qemu-server") "/" $2 ".conf" }
+    $1 == "job" { wanted[$2] = 1 }
+    $1 == "file" { split($2, part, "."); wanted[part[1]] = 1; if ($2 ~ /^[0-9]+\.conf$/) copied[part[1]] = 1 }
+    END { for (id in wanted) if (id in where) print id, where[id]; else if (id in copied) print id }'
+}
+
+make_former() {
+  mv "$configs/$1.conf" "$configs/$1.$(date +%s%3N).former" || return
+  former="${former:+$former|}$1"
+  sync "$configs"
+}
+
+# Arguments: a VMID, and the path of its configuration. A file that is empty or cannot be read changes nothing.
+keep_config() {
+  text=$(timeout 10 cat "$root/etc/pve/$2" 2>/dev/null) || return
+  case $text in *[![:space:]]*) ;; *) return 1 ;; esac
+  previous=''
+  [ ! -e "$configs/$1.conf" ] || previous=$(cat "$configs/$1.conf") || return
+  [ "$text" != "$previous" ] || return 0
+  identity=$(identity_of "$text")
+  [ -z "$previous" ] || [ "$identity" = "$(identity_of "$previous")" ] || make_former "$1" || return
+  [ "$identity" != stub ] || return 0
+  (umask 077; mkdir -p "$configs" && printf '%s\n' "$text" >"$configs/new") &&
+    sync "$configs/new" && mv "$configs/new" "$configs/$1.conf" && sync "$configs"
+}
+
+# Brings the copies up to date with a view, and fails if some are left for the next round. `current` lists the versions
+# that need not be read again. A round reads only a limited number, because the holds must not wait for long.
+keep_configs() {
+  has_line "$1" complete || return 1
+  before=$current current='' former='' reads=50 postponed=''
+  for entry in $(wanted_configs "$1"); do
+    if [ "$entry" = "${entry%% *}" ]; then
+      make_former "$entry" || postponed=1
+    elif has_line "$before" "$entry"; then
+      current=$current$entry$IFS
+    elif [ $reads -gt 0 ] && keep_config "${entry%% *}" "${entry##* }"; then
+      current=$current$entry$IFS reads=$((reads - 1))
+    else
+      # After a timeout, the other files would hang as well.
+      [ $? -ne 124 ] || reads=0
+      postponed=1
+    fi
+  done
+  if [ -n "$former" ]; then
+    echo "holding the volumes of guests that may have been deleted: $former"
+    hold_again "$former"
+  fi
+  [ -z "$postponed" ]
+}
+
 # This has a process of its own, because a write to /etc/pve can wait for a long time, and the holds must not.
 copy() {
   while [ -e "$periods.pl" ]; do
@@ -146,7 +217,7 @@ watch() {
   noted=$(cat "$run/guest-view" 2>/dev/null)
   copy &
   start_comparison
-  last='' misses=0 round=0
+  last='' kept='' current='' misses=0 round=0
   while :; do
     view=$(read_view)
     if has_line "$view" quorate; then
@@ -164,14 +235,24 @@ watch() {
         last=$view
         note "$view"
       fi
+      if [ "$view" != "$kept" ]; then
+        kept=''
+        if keep_configs "$view"; then kept=$view; fi
+      fi
       [ ! -e "$run/lost-period" ] || systemctl start --no-block $compare
     elif is_clustered; then
+      # The versions in .vmlist begin again when pmxcfs restarts.
+      kept='' current=''
       # A restart of corosync or pve-cluster is over within three rounds.
       misses=$((misses + 1))
       if [ $misses -eq 3 ]; then
         echo "no quorum: holding the replicated volumes"
         hold_again
       fi
+    elif [ -e "$configs" ]; then
+      # The guests of a cluster that this host has left are not deleted guests of the next one.
+      rm -rf "$configs"
+      kept='' current=''
     fi
     round=$((round + 1))
     if [ $((round % 5)) -eq 0 ] && hold_remaining; then start_comparison; fi
@@ -211,6 +292,7 @@ remove() {
   units=$root/etc/systemd/system
   rm -f "$units/tailmox-protect.service" "$units/$compare" "$known" "$run/held-pools" "$run/hold-errors" "$run/holds.json"
   rm -rf "$periods" "$periods.pl" "$run/pve-view" "$run/lost-period" "$run/copy-errors" "$run/periods.lock" "$run/guest-view"
+  rm -rf "$configs"
   # In a cluster, the marks of the other nodes have to stay.
   is_clustered || timeout 10 find "$root/etc/pve/priv" -maxdepth 1 -name 'tailmox-period-*' -delete 2>/dev/null
   systemctl daemon-reload

@@ -1,3 +1,6 @@
+import { GUEST_COPIES } from "../../../src/guests/restore/deleted/copies.ts";
+import { parseGuestConfig } from "../../../src/pve/guests/config.ts";
+import { marksOf } from "../../../src/pve/guests/identity.ts";
 import { PERIODS, PERIODS_SCRIPT } from "../../../src/pve/split/periods.ts";
 import { Exit, type Program, type SimNode } from "../world.ts";
 import { migrations } from "./guests.ts";
@@ -62,6 +65,35 @@ function holdAgain(node: SimNode, guests?: readonly string[]): void {
   startUnit(node, COMPARE);
 }
 
+function identityOf(text: string): string {
+  const config = parseGuestConfig(text);
+  if (/^(?:create|destroyed)/.test(config.settings.get("lock") ?? "")) return "stub";
+  return String(marksOf(config).find((marks) => marks.length > 0));
+}
+
+function keepConfigs(node: SimNode): void {
+  const { db, files, world } = node;
+  if (!node.isMounted) return;
+  const names = node.list(GUEST_COPIES);
+  if (node.isStandalone) {
+    for (const name of names) files.delete(`${GUEST_COPIES}/${name}`);
+    return;
+  }
+  const former: string[] = [];
+  const wanted = [...jobsOf(db).map(({ id }) => id), ...names].map((name) => name.split(/[-.]/)[0] ?? "");
+  for (const id of new Set(wanted)) {
+    const path = `${GUEST_COPIES}/${id}.conf`;
+    const [previous, text] = [files.get(path), db.files.get(db.guests.get(id)?.path ?? "")];
+    if (text === previous || text?.trim() === "") continue;
+    if (previous !== undefined && (text === undefined || identityOf(text) !== identityOf(previous))) {
+      files.set(`${GUEST_COPIES}/${id}.${world.clock.now()}.former`, previous).delete(path);
+      former.push(id);
+    }
+    if (text !== undefined && identityOf(text) !== "stub") files.set(path, text);
+  }
+  if (former.length > 0) holdAgain(node, former);
+}
+
 export function tick(node: SimNode): void {
   if (!isActive(node, "tailmox-protect.service")) return;
   keepPeriods(node);
@@ -92,6 +124,7 @@ export function tick(node: SimNode): void {
   if (taken.length > 0) holdAgain(node, taken);
   else if (holdRemaining(node) || ring.length > (last?.online.length ?? 0)) startUnit(node, COMPARE);
   note(node);
+  keepConfigs(node);
 }
 
 function note(node: SimNode): string {
@@ -117,6 +150,8 @@ function uninstall(node: SimNode): string | undefined {
     "/var/lib/tailmox/protect.sh",
     PERIODS_SCRIPT,
     ...node.find(PERIODS),
+    GUEST_COPIES,
+    ...node.find(GUEST_COPIES),
   ])
     node.write(path, undefined);
   return "";

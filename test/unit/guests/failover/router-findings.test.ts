@@ -70,7 +70,9 @@ test("a router that was deleted by hand keeps running until the owner restores i
     ]);
     sim.node("pve1").write(CONFIG, config);
     await sim.wait(70_000);
-    expect([sim.runningOn("100"), records(sim), disabledJobs(sim)]).toEqual([["pve1"], [], []]);
+    expect([sim.runningOn("100"), disabledJobs(sim)]).toEqual([["pve1"], []]);
+    // Only the replica has been set aside, and not the disk of the instance that runs.
+    expect(records(sim)).toMatchObject([{ reason: "deleted", lost: "pve2" }]);
   }));
 
 test("the failover of a needed DNS server stands, and blocks an upgrade until it is back", () =>

@@ -1,5 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { forgetAdjustments } from "../../../../src/guests/failover/forget.ts";
+import { GUEST_COPIES } from "../../../../src/guests/restore/deleted/copies.ts";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { migrateGuest, startGuest } from "../../../sim/programs/guests.ts";
 import { freezeServices, HA_RESOURCES } from "../../../sim/programs/ha.ts";
@@ -300,6 +301,8 @@ describe("a guest that was deleted", () => {
   it("passes nothing on to a new guest with its VMID, and its disk is listed until it is forgotten", async (sim) => {
     await awayFromHome(sim);
     const other = "net0: virtio=BC:24:11:00:00:09,bridge=vmbr0\nscsi0: local-zfs:vm-100-disk-0,size=1G\n";
+    // The new guest has taken over the job, so a node that noticed the change would save the left disk at once.
+    for (const node of sim.nodes) node.write(`${GUEST_COPIES}/100.conf`, undefined);
     editConfig(sim, () => other);
     await failBack(sim);
     expect(configOf(sim)).toBe(other);

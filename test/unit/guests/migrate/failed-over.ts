@@ -49,7 +49,9 @@ export async function addEquipped(sim: Simulator, text: string, spec: GuestSpec 
   }
   const disks = text.includes("disk-1") ? (["local-zfs", "local-zfs"] as const) : undefined;
   const kind = text.includes("rootfs") ? "ct" : "vm";
-  await sim.addGuest("100", { replicas: ["pve2"], kind, ...(disks && { disks }), ...spec });
+  // With other network cards, the protection would take the edit for a new guest, and pin the volumes for a moment.
+  const config = text.match(/^net\d+:.*\n/gm)?.join("") ?? "";
+  await sim.addGuest("100", { replicas: ["pve2"], kind, config, ...(disks && { disks }), ...spec });
   editConfig(sim, () => text);
   return sim.write("100");
 }

@@ -1,5 +1,14 @@
-import { afterEach, expect, test } from "bun:test";
-import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { afterEach, describe, expect, test } from "bun:test";
+import {
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  rmSync,
+  statSync,
+  writeFileSync,
+} from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { projectDir } from "../../../../lab/paths.ts";
@@ -134,12 +143,12 @@ test.each([
 ])("after a restart, a guest that the previous watcher saw on %s is held: %p", async (node, holds) => {
   const { log } = await protect("watch", { "run/tailmox/guest-view": `self pve1\nguest 100 ${node}\n` });
   expect(log.includes(HOLD)).toBe(holds);
-  expect(read("run/tailmox/guest-view")).toContain("guest 100 pve3\n");
+  expect(read("run/tailmox/guest-view")).toContain("guest 100 pve3 qemu 2\n");
 });
 
 test("note records the view for a watcher that does not", async () => {
   expect(await protect("note")).toMatchObject({ exitCode: 0, log: [] });
-  expect(read("run/tailmox/guest-view")).toContain("guest 100 pve3\n");
+  expect(read("run/tailmox/guest-view")).toContain("guest 100 pve3 qemu 2\n");
 });
 
 test("a pool that is imported late gets its holds then, and new storages and jobs are noted for the next boot", async () => {
@@ -152,6 +161,112 @@ test("a pool that is imported late gets its holds then, and new storages and job
   });
   expect(log.indexOf(HOLD)).toBeGreaterThan(log.indexOf("-- rm unimported"));
   expect(read("var/lib/tailmox/replicated")).toBe("job 100\npool rpool/data\n");
+});
+
+describe("the copies of the configurations", () => {
+  const COPIES = "var/lib/tailmox/guests";
+  const CONF = "etc/pve/nodes/pve3/qemu-server/100.conf";
+  const CARD = "net0: virtio=BC:24:11:00:00:01,bridge=vmbr0\n";
+  const OLD = `name: web\n${CARD}smbios1: uuid=aaaa-1\n\n[before]\nlock: create\nsmbios1: uuid=cccc-3\n`;
+  const NEW = OLD.replace("aaaa-1", "bbbb-2");
+  const REPLICATED = { [CONF]: OLD, "etc/pve/replication.cfg": "local: 100-0\n\ttarget pve1\n" };
+  const NEXT_VERSION = `sed -i '/"100"/s/"version": /&1/' etc/pve/.vmlist`;
+  const REPLACE = `cp next ${CONF}; ${NEXT_VERSION}`;
+  const DELETE = `sed -i '/"100"/d' etc/pve/.vmlist; : >etc/pve/replication.cfg`;
+  const watch = async (rounds: readonly string[], files: Record<string, string | undefined> = {}) => {
+    const { log } = await protect("watch", { ...REPLICATED, rounds: `${rounds.join("\n")}\n`, ...files });
+    const names = existsSync(join(root, COPIES)) ? readdirSync(join(root, COPIES)) : [];
+    const copies = names.map((name) => [name.replace(/\.\d{13}\./, "."), read(`${COPIES}/${name}`)]);
+    return { log, isHeld: log.includes(HOLD), copies: Object.fromEntries(copies) };
+  };
+
+  test("only root can read them, and only guests with a job have one", async () => {
+    const { copies } = await watch([":"], {
+      "etc/pve/replication.cfg": "local: 101-0\n\ttarget pve1\n",
+      "etc/pve/nodes/pve3/lxc/101.conf": "hostname: db\n",
+    });
+    expect(copies).toEqual({ "101.conf": "hostname: db\n" });
+    const modes = [COPIES, `${COPIES}/101.conf`].map((path) => statSync(join(root, path)).mode & 0o777);
+    expect(modes).toEqual([0o700, 0o600]);
+  });
+
+  test("a configuration is read only for a new version, and written only for a new text", async () => {
+    const { log } = await watch([":", `sed -i '/"103"/s/pve3/pve2/' etc/pve/.vmlist`, NEXT_VERSION], {
+      "bin/timeout": '#!/bin/sh\nshift; [ "$1" != cat ] || echo read >>log; exec "$@"\n',
+      "bin/sync": "#!/bin/sh\ncase $1 in */guests/new) echo flush >>log ;; esac\n",
+    });
+    expect(log.filter((line) => /^(?:read|flush)/.test(line))).toEqual(["read", "flush", "read"]);
+    expect(log.at(-1)).toBe("read");
+  });
+
+  test.each([
+    ["one of several guests", DELETE],
+    ["the last guest", String.raw`printf '{\n"version": 8\n\n}\n' >etc/pve/.vmlist`],
+  ])("deleting %s keeps the configuration and holds the volumes", async (_, deletion) => {
+    const { log, copies } = await watch([deletion]);
+    expect(copies).toEqual({ "100.former": OLD });
+    expect(log.slice(-2)).toEqual([HOLD, "systemctl start --no-block tailmox-compare.service"]);
+  });
+
+  test.each([
+    ["another UUID", OLD, NEW, true],
+    ["another MAC address and no UUID", CARD, CARD.replace(":01", ":02"), true],
+    ["nothing but another name", "hostname: a\n", "hostname: b\n", true],
+    ["the same UUID", OLD, OLD.replace(":01", ":02").replace("web", "mail"), false],
+    ["the same MAC address", `hostname: a\n${CARD}`, `hostname: b\n${CARD}`, false],
+  ])("a configuration with %s may be of another guest", async (_, before, next, isHeld) => {
+    const result = await watch([REPLACE], { [CONF]: before, next });
+    expect(result.copies).toEqual({ "100.conf": next, ...(isHeld && { "100.former": before }) });
+    expect(result.isHeld).toBe(isHeld);
+  });
+
+  test.each(["lock: destroyed\n", `lock: create\n${OLD}`])("the stub %j is not copied", async (next) => {
+    const { copies, isHeld } = await watch([REPLACE, NEXT_VERSION], { next });
+    expect([copies, isHeld]).toEqual([{ "100.former": OLD }, true]);
+  });
+
+  test("a node that was off notices that the VMID has been reused by a guest without a job", async () => {
+    const files = { [`${COPIES}/100.conf`]: OLD, [CONF]: NEW, "etc/pve/replication.cfg": "" };
+    const { copies, isHeld } = await watch([":"], files);
+    expect([copies, isHeld]).toEqual([{ "100.conf": NEW, "100.former": OLD }, true]);
+  });
+
+  test.each([
+    ["the configuration is empty", `: >${CONF}; ${NEXT_VERSION}`],
+    ["the configuration cannot be read", `rm ${CONF}; ${NEXT_VERSION}`],
+    [".vmlist is missing", "rm etc/pve/.vmlist"],
+    [".vmlist breaks off", `sed -i '/"100"/d; /"103"/,$d' etc/pve/.vmlist`],
+    ["there is no quorum", `${LOSE_QUORUM}; ${DELETE}`],
+  ])("nothing counts as deleted if %s", async (_, round) => {
+    const { copies, isHeld } = await watch([round, ":"]);
+    expect([copies, isHeld]).toEqual([{ "100.conf": OLD }, false]);
+  });
+
+  test("a failed read is repeated although the version stays the same", async () => {
+    const { copies } = await watch([`rm ${CONF}; ${NEXT_VERSION}`, `cp next ${CONF}`], { next: NEW });
+    expect(copies).toEqual({ "100.conf": NEW, "100.former": OLD });
+  });
+
+  test("many guests are copied over several rounds", async () => {
+    const ids = Array.from({ length: 70 }, (_, index) => 200 + index);
+    const rows = ids.map((id) => `"${id}": { "node": "pve3", "type": "lxc", "version": ${id} }`);
+    const { log, copies } = await watch([`find ${COPIES} -type f | wc -l >>log`], {
+      "etc/pve/.vmlist": `{\n"version": 7,\n"ids": {\n${rows.join(",\n")}}\n\n}\n`,
+      "etc/pve/replication.cfg": ids.map((id) => `local: ${id}-0\n`).join("\n"),
+      ...Object.fromEntries(ids.map((id) => [`etc/pve/nodes/pve3/lxc/${id}.conf`, "hostname: a\n"])),
+    });
+    expect([log.at(-1), Object.keys(copies).length]).toEqual(["50", 70]);
+  });
+
+  test("a host that has left its cluster forgets them", async () => {
+    const { copies } = await watch([`rm etc/corosync/corosync.conf; ${LOSE_QUORUM}`]);
+    expect(copies).toEqual({});
+  });
+
+  test("removal deletes them", async () => {
+    const { exitCode } = await protect("remove", { [`${COPIES}/100.conf`]: OLD });
+    expect([exitCode, existsSync(join(root, COPIES))]).toEqual([0, false]);
+  });
 });
 
 const HELD = {

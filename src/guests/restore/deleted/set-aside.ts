@@ -1,0 +1,102 @@
+/**
+ * Turns a deleted guest's volumes on this node into saved data. This copies nothing and needs no space:
+ *
+ * 1. A record that lists no dataset reserves the name, and the configuration is saved under it.
+ * 2. The volumes are renamed, so that no job can touch them, and their pins are released.
+ * 3. The record lists them.
+ *
+ * After an interruption, the record without datasets tells the next pass which name to continue with.
+ */
+
+import { dirname } from "node:path/posix";
+import { clock } from "../../../host/clock.ts";
+import type { Cluster } from "../../../pve/cluster.ts";
+import type { PveNode } from "../../../pve/nodes.ts";
+import { type Failover, freeTime, isOpen } from "../../../pve/state/failovers.ts";
+import { deleteSavedConfig, saveConfig } from "../../../pve/state/saved-configs.ts";
+import type { Dataset } from "../../../pve/zfs/datasets.ts";
+import { lastSyncMs } from "../../../pve/zfs/names.ts";
+import { Batch } from "../../failover/batch.ts";
+import { savedName } from "../../failover/in-place.ts";
+import { isPin, readSaved } from "../../failover/pins.ts";
+import { editRecords, readFailovers, updateFailovers } from "../../failover/records.ts";
+import { listSaved } from "../../failover/save.ts";
+
+/** Finds the record between steps 1 and 3. It cannot rely on `reason`, which an earlier release drops. */
+export function findBegun(records: readonly Failover[], guest: string, node: string): Failover | undefined {
+  return records.find(
+    (one) =>
+      one.guest === guest &&
+      one.lost === node &&
+      one.isUndone &&
+      one.detected &&
+      !isOpen(one) &&
+      one.kept.length === 0,
+  );
+}
+
+/** `text` is the guest's last configuration. Without `volumes`, this only finishes a record that was begun. */
+export async function setAside(
+  cluster: Cluster,
+  node: PveNode,
+  { guest, text }: { readonly guest: string; readonly text: string },
+  volumes: readonly Dataset[],
+): Promise<void> {
+  const remaining = await endTransfers(cluster, node, guest, volumes);
+  if (remaining.length > 0) await begin(cluster, node.name, guest, remaining);
+  const record = findBegun(await readFailovers(cluster.here), guest, node.name);
+  if (!record) return;
+  await saveConfig(cluster.here, record, text);
+  // The new names will survive a power failure, so what explains them has to as well.
+  await new Batch(cluster).sync();
+  for (const { name } of remaining) await node.zfs.rename(name, savedName(record, name));
+  for (const { name, snapshots } of (await readSaved(node, record)).values()) {
+    const pins = snapshots.filter(isPin);
+    const empty = pins.filter(({ written }) => written === 0).map((one) => one.name);
+    await node.zfs.destroySnapshots(name, empty);
+    await node.zfs.releaseHeld(name, pins);
+  }
+  const kept = await listSaved([node], record);
+  if (kept.length === 0) await deleteSavedConfig(cluster.here, record);
+  await updateFailovers(cluster, [record], kept.length > 0 ? { kept, reason: "deleted" } : undefined);
+}
+
+/** Returns the volumes that still exist afterwards. One that was receiving its first stream does not. */
+async function endTransfers(
+  cluster: Cluster,
+  node: PveNode,
+  guest: string,
+  volumes: readonly Dataset[],
+): Promise<Dataset[]> {
+  if (volumes.length === 0) return [];
+  const names = volumes.map(({ name }) => name);
+  const read = async () =>
+    [...(await node.zfs.selected(names)).values()].filter(({ name }) => names.includes(name));
+  await cluster.replication.endImports(node, [guest]);
+  for (const name of names) await node.zfs.endReceiver(name);
+  for (const volume of await read()) await node.zfs.discardPartial(volume);
+  return read();
+}
+
+async function begin(cluster: Cluster, node: string, guest: string, volumes: readonly Dataset[]) {
+  const nowMs = clock.now();
+  const pools = volumes.map(({ name }) => dirname(name));
+  await editRecords(cluster, `note the volumes of the deleted guest ${guest} on ${node}`, ({ takeovers }) => {
+    const begun = findBegun(takeovers, guest, node);
+    const record: Failover = begun ?? {
+      ...{ guest, lost: node, keeper: node, takenMs: freeTime(takeovers, guest, nowMs) },
+      ...{ copiedMs: timeOfData(volumes) ?? nowMs, pools: [], jobs: [], mustStart: false, kept: [] },
+      ...{ stage: "shown", reason: "deleted", failedBack: true, isUndone: true, detected: true },
+    };
+    const others = takeovers.filter((one) => one !== begun);
+    return { takeovers: [...others, { ...record, pools: [...new Set([...record.pools, ...pools])] }] };
+  });
+}
+
+/** The last sync that reached every disk. The snapshots of an initial sync have no time in their name. */
+function timeOfData(volumes: readonly Dataset[]): number | undefined {
+  const times = volumes
+    .map((one) => lastSyncMs(one) || 1000 * (one.snapshots.findLast((own) => !isPin(own))?.created ?? 0))
+    .filter((ms) => ms > 0);
+  return times.length > 0 ? Math.min(...times) : undefined;
+}
