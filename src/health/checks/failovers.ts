@@ -1,4 +1,4 @@
-import { formatGuests } from "../../format.ts";
+import { formatGuests, size } from "../../format.ts";
 import type { InspectedCluster, InspectedNode } from "../../pve/inspected.ts";
 import { isStarting } from "../../pve/node-facts.ts";
 import {
@@ -15,7 +15,13 @@ import type { Check, Finding } from "../finding.ts";
 import { instanceOf } from "./instances.ts";
 
 /** Checks for changes that guests made on a failed node after their last replication. */
-export const failoverChecks: readonly Check[] = [rollbackAhead, openFailovers, ranTwice, savedData];
+export const failoverChecks: readonly Check[] = [
+  rollbackAhead,
+  openFailovers,
+  ranTwice,
+  savedData,
+  restorePoints,
+];
 
 /** A job that has never run from the guest's current node will roll its target back, unless the target has a hold. */
 function rollbackAhead({ members }: InspectedCluster): Finding[] {
@@ -137,7 +143,7 @@ function openFailovers({ members }: InspectedCluster): Finding[] {
 
 function savedData({ members }: InspectedCluster): Finding[] {
   const byStage = Map.groupBy(
-    failoversOf(members).filter((one) => !isOpen(one) && (hasSavedData(one) || !one.ranTwice)),
+    failoversOf(members).filter((one) => !isOpen(one) && !one.reason && (hasSavedData(one) || !one.ranTwice)),
     ({ stage }) => stage,
   );
   return [...byStage].map(([stage, kept]) => ({
@@ -153,6 +159,33 @@ function savedData({ members }: InspectedCluster): Finding[] {
       `${stage === "kept" ? "inspect it" : "when you have copied what you need, delete it permanently"}: ` +
       `tailmox failover --unreplicated ${firstName(kept, members)}${stage === "kept" ? "" : " --delete"}`,
   }));
+}
+
+/** The owner has caused these, so they raise no alert. They only take space. */
+function restorePoints({ members }: InspectedCluster): Finding[] {
+  const saved = failoversOf(members).filter((one) => !isOpen(one) && hasSavedData(one));
+  return [...Map.groupBy(saved, ({ reason }) => reason)].flatMap(([reason, own]): Finding[] => {
+    if (reason === undefined) return [];
+    const kept = own.flatMap((one) => one.kept);
+    const guests = [...new Set(own.map(({ guest }) => guest))];
+    const nodes = [...new Set(kept.map(({ node }) => node))].sort();
+    const space = `${size(kept.reduce((sum, { bytes }) => sum + bytes, 0))} on ${nodes.join(", ")}`;
+    const fix = `tailmox restore ${guests.length === 1 ? guests[0] : "VMID"} --list`;
+    const about = { level: "advice", members: [], fix } as const;
+    return [
+      reason === "deleted"
+        ? {
+            ...{ ...about, id: "kept-deleted" },
+            what: `the disks of the deleted ${formatGuests(guests)} take ${space}`,
+            why: "tailmox keeps the replicas of a deleted guest, so that you can bring it back.",
+          }
+        : {
+            ...{ ...about, id: "kept-before-restore" },
+            what: `the state of ${formatGuests(guests)} from before a restore takes ${space}`,
+            why: "tailmox keeps that state, so that you can reverse the restore.",
+          },
+    ];
+  });
 }
 
 function firstName([first]: readonly Failover[], members: readonly InspectedNode[]): string {

@@ -153,6 +153,17 @@ async function verify(here: Host, node: string, contact: Contact | undefined): P
 }
 
 function hasFailover(failover: Failover): UserError {
+  if (failover.reason) {
+    const { guest, reason } = failover;
+    const data =
+      reason === "deleted"
+        ? `the disks of the deleted guest ${guest}`
+        : `the state of guest ${guest} from before a restore`;
+    return new UserError("E_COPY_IN_THE_WAY", `the cluster still keeps ${data}`, {
+      likely: "that restore point involves this node, and could not be used once the node has left",
+      fix: `restore it if you need it, and then delete it: tailmox restore ${guest} --list`,
+    });
+  }
   return new UserError("E_COPY_IN_THE_WAY", `the failover of guest ${failover.guest} is not finished`, {
     likely: `leaving deletes replicas, and with them the guest's unreplicated changes on ${failover.lost}`,
     fix: isOpen(failover)

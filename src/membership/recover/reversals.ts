@@ -53,7 +53,7 @@ async function readFailovers({ members: [{ shell, facts }] }: Side) {
   const { decisions = [] } = usableState(DECISIONS_STATE, await shell.text(DECISIONS_STATE.path)) ?? {};
   // Earlier releases record no decisions.
   const older = (facts.failovers?.takeovers ?? []).filter(
-    (one) => !one.detected && !decisions.some(({ guest }) => guest === one.guest),
+    (one) => !one.detected && !one.reason && !decisions.some(({ guest }) => guest === one.guest),
   );
   return [
     ...decisions.map(({ guest, id, replaces }) => ({ guest, ids: [id, ...replaces] })),

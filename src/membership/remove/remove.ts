@@ -71,6 +71,7 @@ export async function removeFromCluster(
   const backup = backupPath(`remove-${node}`);
   const plan = planRemoval(cluster, facts, backup, options.plane);
   const startMode = parseSettings(await here.text(SETTINGS_STATE.path)).peek(START_WITHOUT_QUORUM) ?? "off";
+  const failovers = await failoversWith(here, node);
   const losses = [
     ...plan.losses,
     ...(listed && startMode !== "off"
@@ -78,9 +79,12 @@ export async function removeFromCluster(
           `!! If ${node} ever boots again, it starts its guests without quorum, and nothing will stop them. Keep it off the network until it is reinstalled.`,
         ]
       : []),
-    ...(await failoversWith(here, node))
+    ...failovers
       .filter((failover) => isOpen(failover) && failover.lost === node)
       .map(({ guest }) => `The unreplicated changes of guest ${guest} on ${node} will not be saved.`),
+    ...failovers
+      .filter(({ reason, kept }) => reason === "deleted" && kept.some((one) => one.node === node))
+      .map(({ guest }) => `The deleted guest ${guest} can no longer be restored from its disks on ${node}.`),
     ...formatAway(listed ? staying.filter(({ away }) => away?.catchesUp) : []),
     ...fencingWarnings(hasHaResources(await here.text(HA_RESOURCES), facts.parting.outOfHa), voters),
   ];
