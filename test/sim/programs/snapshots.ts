@@ -2,8 +2,8 @@ import { basename } from "node:path/posix";
 import { allVolumesOf, parseGuestConfig, volumeRole, volumesOf } from "../../../src/pve/guests/config.ts";
 import { settingsIn, withoutSnapshots, withSettings } from "../../../src/pve/guests/edit-config.ts";
 import { type Call, Exit, type Process, type Program, type SimNode } from "../world.ts";
-import { assertUnlocked, configOn, recordTask, setOption, THIN_POOL } from "./guests.ts";
-import { datasetsOf, ignoreExit, isLocked, jobsOf, withGuestLock } from "./replication.ts";
+import { assertUnlocked, configOn, recordTask, setOption, TASKS, THIN_POOL } from "./guests.ts";
+import { datasetsOf, ignoreExit, isLocked, jobsOf, settingsOf, withGuestLock } from "./replication.ts";
 import { destroySnapshot, POOL, takeSnapshot, volumeOn } from "./zfs.ts";
 
 /* `qm snapshot`, `qm delsnapshot` and the same of `pct` (docs/facts/proxmox.md#snapshots). */
@@ -33,8 +33,10 @@ async function asTask({ node, process }: Call, verb: string, id: string, work: (
   const task = { type: `${isContainer(node, id) ? "vz" : "qm"}${verb}`, id, process };
   const started = node.world.seconds;
   node.remember(activeTasks).add(task);
-  await work().finally(() => node.remember(activeTasks).delete(task));
-  recordTask(node, task.type, id, started);
+  await work().finally(() => {
+    node.remember(activeTasks).delete(task);
+    recordTask(node, task.type, id, started);
+  });
   return "";
 }
 
@@ -197,6 +199,15 @@ function resume(node: SimNode, id: string, halted: () => Set<string>): string {
   return "";
 }
 
+/** The tasks of one guest since some time, including those that were killed. */
+function tasksOf(node: SimNode, { vmid, since }: Record<string, string | null>) {
+  const ended = [...(node.read(TASKS) ?? "").matchAll(/^UPID:\w+:1:1:(\w+):(\w+):(\d+):/gm)]
+    .filter(([, time = "", , id]) => id === vmid && Number.parseInt(time, 16) >= Number(since))
+    .map(([, , type]) => ({ type, status: "OK" }));
+  const others = [...node.remember(activeTasks)].filter(({ id }) => id === vmid);
+  return [...ended, ...others.map(({ type }) => ({ type }))];
+}
+
 export const overrides: Record<string, Program> = {
   qm({ node, args: [verb, , id = "", command] }) {
     if (verb !== "guest" || command !== "fsfreeze-thaw") return undefined;
@@ -207,6 +218,8 @@ export const overrides: Record<string, Program> = {
     const id = /^\/nodes\/[^/]+\/qemu\/(\d+)\/monitor$/.exec(path)?.[1];
     if (id && verb === "create" && options.includes("savevm-end")) return resume(node, id, pausedGuests);
     const name = /^\/nodes\/([^/]+)\/tasks$/.exec(path)?.[1];
+    if (name && options.includes("--vmid") && !options.includes("--typefilter"))
+      return JSON.stringify(tasksOf(world.node(name), settingsOf(options)));
     if (!name || !options.includes("active")) return undefined;
     const tasks = [...world.node(name).remember(activeTasks)].filter(({ process }) => process.isAlive);
     const rows = tasks.map(({ type, id }) => ({ upid: `UPID:${name}:${type}:${id}`, type, id }));
@@ -227,5 +240,9 @@ export const overrides: Record<string, Program> = {
 export const programs: Record<string, Program> = {
   qm: snapshotCommand,
   pct: snapshotCommand,
+  "collect-output.sh": ({ exec, args }) =>
+    exec(args).catch((error: unknown) => {
+      throw error instanceof Exit ? new Exit("", error.status, error.message) : error;
+    }),
   "lxc-unfreeze": ({ node, args }) => resume(node, args.at(-1) ?? "", frozenGuests),
 };

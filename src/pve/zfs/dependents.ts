@@ -1,0 +1,36 @@
+/** What keeps snapshots from being destroyed. Unlike `readDatasets`, this sees all holds, and clones anywhere in the pool. */
+
+import type { Reader } from "../../host/host.ts";
+import { storageFailure, ZFS_MS } from "./command.ts";
+
+export interface SnapshotUse {
+  readonly dataset: string;
+  /** The part of its name after the "@". */
+  readonly name: string;
+  readonly guid: string;
+  readonly hasHold: boolean;
+  readonly clones: readonly string[];
+}
+
+/** Lists the snapshots of those datasets that exist, oldest first. A node that does not answer causes an error. */
+export async function readSnapshotUses(host: Reader, datasets: readonly string[]): Promise<SnapshotUse[]> {
+  if (datasets.length === 0) return [];
+  const fields = "name,guid,userrefs,clones";
+  const argv = ["zfs", "list", "-Hp", "-d1", "-s", "createtxg", "-t", "snapshot", "-o", fields] as const;
+  const result = await host.run([...argv, "--", ...new Set(datasets)], { timeoutMs: ZFS_MS });
+  if (result.exitCode !== 0 && !result.stderr.includes("dataset does not exist"))
+    throw storageFailure(host.name, argv, result);
+  return [...result.stdout.matchAll(/^([^@\n]+)@([^\t\n]+)\t(\S+)\t(\S+)\t?(.*)$/gm)].map(
+    ([, dataset = "", name = "", guid = "", holds, clones = ""]) => ({
+      dataset,
+      name,
+      guid,
+      hasHold: holds !== "0",
+      clones: clones.split(",").filter((one) => one !== "" && one !== "-"),
+    }),
+  );
+}
+
+export function isInUse({ hasHold, clones }: SnapshotUse): boolean {
+  return hasHold || clones.length > 0;
+}
