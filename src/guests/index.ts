@@ -7,5 +7,6 @@ export { networkPart, networkServicePart } from "./network/part.ts";
 export { switchNetwork } from "./network/switch.ts";
 export { startPart } from "./no-quorum/part.ts";
 export { replicationPart } from "./replication/auto/part.ts";
+export { restorePointsPart } from "./restore/scheduled/part.ts";
 export { testFailoverPart } from "./scheduled-tests/part.ts";
 export { servicesPart } from "./services-part.ts";

@@ -2,6 +2,7 @@ import {
   networkPart,
   networkServicePart,
   replicationPart,
+  restorePointsPart,
   servicesPart,
   startPart,
   testFailoverPart,
@@ -50,6 +51,7 @@ export const PARTS: readonly Part[] = [
   // Replication.
   replicationPart,
 
-  // Test failovers.
+  // Restore points and test failovers.
+  restorePointsPart,
   testFailoverPart,
 ];

@@ -32,8 +32,18 @@ async function findObstacle(cluster: Cluster): Promise<string | undefined> {
     if (!online && !away.some((one) => one.name === name)) return `${name} is offline`;
   if ((await readFailovers(here)).some(isOpen)) return "a failover is unfinished";
   if ((await here.text(UPGRADE_RECORD)) !== undefined) return "an upgrade is unfinished";
+  return activityObstacle(cluster);
+}
+
+export async function bootObstacle(here: Reader): Promise<string | undefined> {
   const { stdout } = await here.run(["systemctl", "is-active", "pve-guests"], { timeoutMs: 10_000 });
-  if (stdout.includes("activating")) return `${here.name} is starting or stopping its guests`;
+  return stdout.includes("activating") ? `${here.name} is starting or stopping its guests` : undefined;
+}
+
+/** What is going on right now, and comes before any scheduled work. Throws if an online node does not answer. */
+export async function activityObstacle(cluster: Cluster): Promise<string | undefined> {
+  const booting = await bootObstacle(cluster.here);
+  if (booting !== undefined) return booting;
   const nodes = [...(await cluster.nodes(await onlineNodes(cluster))).values()];
   const reasons = nodes.map(async (node) =>
     (await hasRunningCommand(node)) ? `a tailmox command is running on ${node.name}` : lockHolder(node),

@@ -7,6 +7,7 @@ import { repeatingSchedule, scheduleError } from "../replication/schedule.ts";
 import { timeWindow } from "../state/initial-syncs.ts";
 import { type WebMode, webMode } from "../state/web.ts";
 import { rateFlag } from "../uplinks.ts";
+import { type Retention, retentionOrOff } from "./retention.ts";
 import type { Setting } from "./settings.ts";
 import { urlList } from "./urls.ts";
 
@@ -154,6 +155,28 @@ export const TEST_HOOKSCRIPTS: Setting<boolean> = {
   schema: onOrOff,
 };
 
+export const RESTORE_POINTS: Setting<Retention | "off"> = {
+  key: "restore-points",
+  meaning:
+    "How many scheduled snapshots each guest keeps, such as keep-daily=7,keep-weekly=4, or off. The shortest period says how often one is taken.",
+  byDefault: "off",
+  schema: retentionOrOff,
+};
+
+const PERIOD_OR_FOREVER = "expected forever, or a period of at least one day, such as 30d";
+
+/** In milliseconds. */
+export const KEEP_DELETED: Setting<number> = {
+  key: "keep-deleted",
+  meaning:
+    "How long the replica of a deleted guest is kept: forever, or a period of at least 1d, such as 30d.",
+  byDefault: "forever",
+  schema: z
+    .string()
+    .transform((text) => (text === "forever" ? Number.POSITIVE_INFINITY : (parseDuration(text) ?? 0)))
+    .refine((ms) => ms >= 86_400_000, PERIOD_OR_FOREVER),
+};
+
 export const WEB: Setting<WebMode> = {
   key: "web",
   meaning:
@@ -186,6 +209,8 @@ export const SETTINGS: readonly Setting[] = [
   REPLICATE_WINDOW,
   TEST_FAILOVER,
   TEST_HOOKSCRIPTS,
+  RESTORE_POINTS,
+  KEEP_DELETED,
   WEB,
   NODE_WEB,
 ];

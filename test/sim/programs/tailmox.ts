@@ -6,6 +6,7 @@ import { uninstallHere } from "../../../src/guests/network/disable.ts";
 import { serveNetwork } from "../../../src/guests/network/service.ts";
 import { startAtBoot } from "../../../src/guests/no-quorum/boot.ts";
 import { runSyncService } from "../../../src/guests/replication/service.ts";
+import { runScheduledPoints } from "../../../src/guests/restore/scheduled/service.ts";
 import { deleteLeftovers } from "../../../src/guests/scheduled-tests/leftovers.ts";
 import { runScheduledTests } from "../../../src/guests/scheduled-tests/service.ts";
 import { openCluster } from "../../../src/pve/cluster.ts";
@@ -20,6 +21,7 @@ const SERVICES = new Map([
   ["takeover --compare", compareHolds],
   ["failover --scheduled run", runScheduledTests],
   ["failover --scheduled clean-up", deleteLeftovers],
+  ["restore --scheduled", runScheduledPoints],
   ["copy --service", runSyncService],
   ["network --service", serveNetwork],
   ["network --boot", settleAtBoot],

@@ -1,0 +1,60 @@
+/** What a node has to do now. The part and its unit both ask this, so that they cannot disagree. */
+
+import { clock } from "../../../host/clock.ts";
+import type { Cluster } from "../../../pve/cluster.ts";
+import { RESTORE_POINTS } from "../../../pve/settings/keys.ts";
+import type { Retention } from "../../../pve/settings/retention.ts";
+import type { Settings } from "../../../pve/settings/settings.ts";
+import { type Failover, nameOf } from "../../../pve/state/failovers.ts";
+import { POINTS_STATE, type Trouble } from "../../../pve/state/restore-points.ts";
+import { wantsPoints } from "./eligible.ts";
+import { listExpired, mayExpire } from "./expiry.ts";
+import { needsPoint, type PointGuest, readGuests } from "./guests.ts";
+import { findDamage, UNFINISHED } from "./repair.ts";
+import { isResting } from "./troubles.ts";
+
+/** Returns undefined if no points are scheduled. A value that cannot be read stops no repair; the part reports it. */
+export function retentionIn(settings: Settings): Retention | undefined {
+  const value = settings.peek(RESTORE_POINTS);
+  return value === "off" ? undefined : value;
+}
+
+/** It only reads. While there is nothing to do, it starts no program. */
+export async function readDuties(cluster: Cluster, node: string, settings: Settings) {
+  const retention = retentionIn(settings);
+  const runs = await cluster.state(POINTS_STATE).read();
+  const recorded = runs?.troubles ?? [];
+  const only = retention || recorded.length > 0 ? undefined : UNFINISHED;
+  const guests = await readGuests(await cluster.config(), node, only);
+  const damaged: PointGuest[] = [];
+  for (const guest of guests) if (await findDamage(cluster, guest)) damaged.push(guest);
+  const due = guests.filter((guest) => retention && needsPoint(guest, retention, clock.now()));
+  const old = (await listExpired(cluster, settings)).filter(({ lost }) => lost === node);
+  const expired: Failover[] = [];
+  for (const one of old)
+    if (!isResting(recorded, nameOf(one), "expire") && (await mayExpire(cluster, one))) expired.push(one);
+  const wanted = retention ? guests.filter(wantsPoints) : [];
+  const ids = (list: readonly PointGuest[]) => list.map(({ id }) => id);
+  const subjects: Record<Trouble["task"], readonly string[]> = {
+    take: ids(due),
+    prune: ids(wanted),
+    repair: ids(damaged),
+    start: ids(guests),
+    expire: old.map(nameOf),
+  };
+  const troubles = recorded.filter(({ task, subject }) => subjects[task].includes(subject));
+  return {
+    retention,
+    runs,
+    /** The recorded troubles that still matter. */
+    troubles,
+    guests,
+    wanted,
+    damaged,
+    due: due.filter(({ id }) => !isResting(troubles, id, "take")),
+    mustStart: troubles.some(({ subject, task }) => task === "start" && !isResting(troubles, subject, task)),
+    expired,
+  };
+}
+
+export type Duties = Awaited<ReturnType<typeof readDuties>>;

@@ -1,0 +1,83 @@
+/** The reasons for which a guest's snapshots are left alone for now. Each completes "It waits, because ...". */
+
+import { dirname } from "node:path/posix";
+import { messageOf } from "../../../errors.ts";
+import type { Cluster } from "../../../pve/cluster.ts";
+import { isReplicated, volumesOf } from "../../../pve/guests/config.ts";
+import type { GuestSetup } from "../../../pve/guests/guest.ts";
+import type { ClusterConfig } from "../../../pve/nodes.ts";
+import { jobsOf } from "../../../pve/replication/jobs.ts";
+import { QUEUE_STATE } from "../../../pve/state/initial-syncs.ts";
+import { readOpenSwitches } from "../../../pve/state/switches.ts";
+import { storageFailure } from "../../../pve/zfs/command.ts";
+import { fillOf, hasQuota, type PoolSpace, parseSpace, SPACE_PROBE } from "../../../pve/zfs/space.ts";
+import { snapshotNeeds } from "../../replication/refusals.ts";
+import { activityObstacle } from "../../scheduled-tests/obstacles.ts";
+
+export const BACKUP_RUNS = "a backup is running";
+
+/** Concerns all guests. Whatever cannot be read is a reason too, but a node that is offline is none. */
+export function nodeObstacle(cluster: Cluster): Promise<string | undefined> {
+  return activityObstacle(cluster).catch(messageOf);
+}
+
+/** Most replication runs end within this time, and they often begin on the hour, as the points do. */
+const REPLICATION_S = 30;
+
+export async function guestObstacle(cluster: Cluster, guest: GuestSetup): Promise<string | undefined> {
+  const { id, settings } = guest;
+  if (settings.has("lock")) return `it is locked (${settings.get("lock")})`;
+  if ((await cluster.state(QUEUE_STATE).read())?.copies.some((sync) => sync.guest === id))
+    return "its initial sync is unfinished";
+  if (await isSwitching(await cluster.config(), id)) return "a restore of it is unfinished";
+  const isIdle = await cluster.replication.isIdle(cluster.here, id, REPLICATION_S);
+  return isIdle ? undefined : "it is being replicated or migrated";
+}
+
+/** It also counts the guest from whose point another one is being made. */
+export async function isSwitching(config: ClusterConfig, id: string): Promise<boolean> {
+  return (await readOpenSwitches(config)).some(({ guest, restore }) => guest === id || restore?.of === id);
+}
+
+/** The guest's datasets that its jobs send. */
+export function replicatedDatasets(guest: GuestSetup): string[] {
+  const slots = volumesOf(guest).flatMap((volume) => (isReplicated(volume) ? volume.slot : []));
+  return guest.disks.flatMap(({ slot, dataset }) => (slots.includes(slot) && dataset) || []);
+}
+
+/** The pools of each node, which one run reads only once, because the list grows with the number of guests. */
+export type KnownSpace = Map<string, ReadonlyMap<string, PoolSpace>>;
+
+/** Names a pool that would be low with another point of this guest. The text has no figure, because it becomes an alert. */
+export async function lackOfSpace(cluster: Cluster, guest: GuestSetup, known: KnownSpace) {
+  const datasets = guest.disks.flatMap(({ dataset }) => dataset ?? []);
+  const volumes = [...(await cluster.here.zfs.selected(datasets)).values()];
+  const needs = snapshotNeeds(
+    volumes.filter(({ name }) => datasets.includes(name)).map((volume) => ({ dataset: volume.name, volume })),
+  );
+  const targets = jobsOf(await cluster.config(), guest.id).map(({ target }) => target);
+  for (const name of [guest.home, ...targets]) {
+    if (name !== guest.home && !(await cluster.isOnline(name))) continue;
+    const spaces = known.get(name) ?? (await readSpace(cluster, name));
+    known.set(name, spaces);
+    const own = name === guest.home ? datasets : replicatedDatasets(guest);
+    for (const parent of new Set(own.map(dirname))) {
+      const space = spaces.get(parent);
+      // All storages in one pool share its free space.
+      const bytes = needs
+        .filter(({ dataset }) => own.includes(dataset) && dataset.split("/")[0] === parent.split("/")[0])
+        .reduce((sum, need) => sum + need.bytes, 0);
+      if (space && !["ok", "filling"].includes(fillOf({ ...space, freeBytes: space.freeBytes - bytes })))
+        return `the ZFS ${hasQuota(space) ? "dataset" : "pool"} ${space.name} on ${name} has too little free space`;
+    }
+  }
+  // The snapshot of a volume without thin provisioning takes its space at once.
+  if (needs.some(({ bytes }) => bytes > 0)) known.clear();
+  return undefined;
+}
+
+async function readSpace(cluster: Cluster, name: string) {
+  const result = await (await cluster.node(name)).run(SPACE_PROBE.argv, { timeoutMs: 60_000 });
+  if (result.exitCode !== 0) throw storageFailure(name, SPACE_PROBE.argv, result);
+  return parseSpace(result.stdout);
+}

@@ -1,0 +1,162 @@
+/**
+ * Scheduled restore points, which are ordinary Proxmox snapshots. Each node looks after its own guests, in a transient
+ * unit that this part starts (service.ts). The unit repairs what an interrupted snapshot has left (repair.ts), takes the
+ * points that are due, deletes those that are no longer kept (prune.ts), and deletes the expired disks of deleted guests
+ * (expiry.ts). It takes no run lock, and gives way to anything more important (obstacles.ts).
+ */
+
+import { counted, size } from "../../../format.ts";
+import { clock } from "../../../host/clock.ts";
+import type { Reader } from "../../../host/host.ts";
+import { PROGRAM } from "../../../host/programs.ts";
+import { commandFailed } from "../../../host/run.ts";
+import type { Step } from "../../../host/step.ts";
+import { runTransient } from "../../../host/transient.ts";
+import type { Cluster } from "../../../pve/cluster.ts";
+import { NO_POINTS_TAG } from "../../../pve/guests/snapshots.ts";
+import { KEEP_DELETED, RESTORE_POINTS } from "../../../pve/settings/keys.ts";
+import type { Part, PartContext } from "../../../pve/settings/part.ts";
+import { formatSavedData } from "../../../pve/state/failovers.ts";
+import { POINTS_UNIT, type Trouble } from "../../../pve/state/restore-points.ts";
+import { type Duties, readDuties, retentionIn } from "./duties.ts";
+import { wantsPoints, whyNoPoints } from "./eligible.ts";
+import { listExpired } from "./expiry.ts";
+import { lineageOf, readGuests } from "./guests.ts";
+import { nodeObstacle } from "./obstacles.ts";
+import { LENGTHS, surplusOf } from "./retention.ts";
+import { editRuns, problemOf, unfitProblem } from "./troubles.ts";
+
+/** A unit that has to give way may have ended before its step is verified, and must not be started again at once. */
+const JUST_STARTED_MS = 20_000;
+
+export const restorePointsPart: Part = {
+  id: "restore-points",
+  title: "scheduled restore points",
+  settings: [RESTORE_POINTS, KEEP_DELETED],
+  async plan({ cluster, node, settings }) {
+    const duties = await readDuties(cluster, node, settings);
+    const { retention, runs, troubles, damaged, due, mustStart, expired } = duties;
+    const problems = [
+      ...[...troubles, ...(await heldUp(cluster, duties))].map((one) => problemOf(node, one, retention)),
+      ...duties.wanted.map(unfitProblem),
+    ].flatMap((one) => one ?? []);
+    const hasWork = mustStart || damaged.length + due.length + expired.length > 0;
+    // This throws for a value that cannot be read, which is not the same as "off".
+    if (!hasWork) for (const setting of [RESTORE_POINTS, KEEP_DELETED]) settings.get<unknown>(setting);
+    const isKept = retention !== undefined || troubles.length > 0;
+    const isOutdated = runs !== undefined && (!isKept || troubles.length < runs.troubles.length);
+    const isJustStarted = Math.abs(clock.now() - (runs?.startedMs ?? -Infinity)) < JUST_STARTED_MS;
+    if ((hasWork ? isJustStarted : !isOutdated) || (await isRunning(cluster.here)))
+      return { steps: [], problems };
+    // A point that waits for the timer's next run is nothing for `doctor` to report.
+    const step = hasWork
+      ? startUnit(cluster, troubles)
+      : forgetTroubles(cluster, isKept ? troubles : undefined);
+    return { steps: [step], problems, isBookkeeping: true };
+  },
+  async preview(context, before) {
+    const isChanged = ({ key }: { key: string }) => context.settings.texts.get(key) !== before.texts.get(key);
+    return [
+      ...(isChanged(RESTORE_POINTS) ? await previewPoints(context) : []),
+      ...(isChanged(KEEP_DELETED) ? await previewExpiry(context) : []),
+    ];
+  },
+};
+
+/** No step runs during a command, so the unit cannot record that it has to wait for a very long one. */
+async function heldUp(cluster: Cluster, { retention, runs, troubles, due }: Duties): Promise<Trouble[]> {
+  if (!retention || !runs || due.length === 0) return [];
+  const { ms } = LENGTHS[retention.period];
+  const sinceMs = runs.startedMs + ms;
+  const reason = clock.now() - sinceMs > ms ? await nodeObstacle(cluster) : undefined;
+  if (reason === undefined) return [];
+  return due
+    .filter(({ id }) => !troubles.some(({ subject, task }) => subject === id && task === "take"))
+    .map(({ id }) => ({ subject: id, task: "take", cause: "waiting", reason, sinceMs, triedMs: sinceMs }));
+}
+
+async function isRunning(node: Reader): Promise<boolean> {
+  const { stdout } = await node.run(["systemctl", "is-active", POINTS_UNIT], { timeoutMs: 10_000 });
+  return /^(?:de)?activ/.test(stdout);
+}
+
+function startUnit(cluster: Cluster, troubles: Trouble[]): Step {
+  const title = "take and delete the restore points that are due";
+  return {
+    name: "restore points",
+    title,
+    usually: "it continues in the background",
+    async do(here) {
+      await editRuns(cluster, () => ({ startedMs: clock.now(), troubles }));
+      await here.change({ what: title, undo: `systemctl stop ${POINTS_UNIT}` }, (writer) =>
+        runTransient(writer, [PROGRAM, "restore", "--scheduled"], {
+          unit: POINTS_UNIT,
+          description: "Scheduled restore points (tailmox)",
+          type: "exec",
+          properties: [
+            "Environment=HOME=/root",
+            // At a shutdown it then ends before /etc/pve does.
+            "After=pve-cluster.service corosync.service",
+            "RuntimeMaxSec=6h",
+          ],
+          failure: commandFailed(here),
+        }),
+      );
+      return `started ${POINTS_UNIT}`;
+    },
+  };
+}
+
+/** Without `troubles`, the whole record goes. */
+function forgetTroubles(cluster: Cluster, troubles: Trouble[] | undefined): Step {
+  return {
+    name: "restore points",
+    title: "update the record of the scheduled restore points",
+    usually: "usually 1 s",
+    async do() {
+      await editRuns(cluster, (runs) => troubles && { ...runs, troubles });
+      return "updated the record of the scheduled restore points";
+    },
+  };
+}
+
+async function previewPoints({ cluster, settings }: PartContext): Promise<string[]> {
+  const retention = retentionIn(settings);
+  if (!retention) return ["No more restore points are taken. The existing ones stay until you delete them."];
+  const config = await cluster.config();
+  const lists = await Promise.all([...config.members.keys()].map((node) => readGuests(config, node)));
+  const guests = lists.flat().filter(wantsPoints);
+  const surplus = guests
+    .filter((guest) => !whyNoPoints(guest))
+    .flatMap((guest) => surplusOf(retention, guest.snapshots, lineageOf(guest), clock.now()));
+  return [
+    `Each guest gets a Proxmox snapshot every ${LENGTHS[retention.period].noun}, beginning now. ` +
+      `To leave a guest out, give it the Proxmox tag ${NO_POINTS_TAG}.`,
+    "The web interface can only roll back to a guest's newest snapshot, but tailmox restore can go to any.",
+    "The points take space on the guest's node and on the nodes with its replicas. They are not a backup, " +
+      "because root on any node can delete all of them.",
+    ...(surplus.length > 0
+      ? [
+          `!! This no longer keeps ${counted(surplus.length, "existing point")}. Each is deleted permanently after its guest's next point.`,
+        ]
+      : []),
+    ...guests.flatMap((guest) => {
+      const unfit = whyNoPoints(guest);
+      return unfit
+        ? `!! No points are taken of ${guest.title}: ${unfit.why}. Instead, ${unfit.instead}.`
+        : [];
+    }),
+  ];
+}
+
+async function previewExpiry({ cluster, settings }: PartContext): Promise<string[]> {
+  if (!Number.isFinite(settings.peek(KEEP_DELETED)))
+    return ["The disks of deleted guests stay until you delete them."];
+  return [
+    `The disks of a deleted guest are deleted permanently ${settings.texts.get(KEEP_DELETED.key)} after the guest, without a question.`,
+    ...(await listExpired(cluster, settings)).map((record) => {
+      const bytes = record.kept.reduce((sum, one) => sum + one.bytes, 0);
+      return `!! This permanently deletes ${formatSavedData(record)} on ${record.lost} (${size(bytes)}) now.`;
+    }),
+  ];
+}

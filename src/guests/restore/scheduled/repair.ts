@@ -1,0 +1,158 @@
+/**
+ * Proxmox leaves a guest locked, and perhaps frozen, when the taking or deletion of a snapshot fails or is interrupted
+ * (docs/facts/proxmox.md#snapshots). This finishes what concerns tailmox: its own points, and any snapshot that the
+ * owner could not delete because saved data or another clone depends on it. Each action is derived from the
+ * configuration and from ZFS, so a second call finishes an interrupted one.
+ */
+
+import { obstacleOf, throwAll, type UserError } from "../../../errors.ts";
+import type { Cluster } from "../../../pve/cluster.ts";
+import { isSet } from "../../../pve/guests/config.ts";
+import { readSetup } from "../../../pve/guests/guest.ts";
+import { runningTasks } from "../../../pve/guests/qm.ts";
+import {
+  deleteSnapshot,
+  endSnapshotPause,
+  isUntouchedSinceBoot,
+  thaw,
+} from "../../../pve/guests/snapshot-tasks.ts";
+import type { GuestSnapshot } from "../../../pve/guests/snapshots.ts";
+import { readOpenSwitches } from "../../../pve/state/switches.ts";
+import { isInUse, readSnapshotUses } from "../../../pve/zfs/dependents.ts";
+import { ORIGIN_PREFIX } from "../../../pve/zfs/names.ts";
+import { bootObstacle } from "../../scheduled-tests/obstacles.ts";
+import { datasetsIn, type PointGuest, readAgain } from "./guests.ts";
+import { BACKUP_RUNS } from "./obstacles.ts";
+import { recordTrouble } from "./troubles.ts";
+
+/** Matches the text of every configuration that may need a repair. */
+export const UNFINISHED = /^(?:snapstate:|lock: snapshot)/m;
+
+interface Damage {
+  /** The half-taken and half-deleted snapshots that have to go. */
+  readonly leftovers: readonly GuestSnapshot[];
+  /** Whether the guest's lock belongs to them. */
+  readonly hasLock: boolean;
+}
+
+/** Proxmox may still be working on what this finds. It starts no program unless the owner is deleting a snapshot. */
+export async function findDamage(cluster: Cluster, guest: PointGuest): Promise<Damage | undefined> {
+  const unfinished = guest.snapshots.filter(({ state }) => state !== undefined);
+  const leftovers: GuestSnapshot[] = [];
+  for (const one of unfinished)
+    if (one.isScheduled || (one.state === "delete" && (await isKeptByUs(cluster, guest, one.name))))
+      leftovers.push(one);
+  const lock = guest.settings.get("lock");
+  const taking = unfinished.findLast(({ state }) => state === "prepare");
+  const deleting = unfinished.filter(({ state }) => state === "delete");
+  // A deletion sets its lock a moment before it marks the snapshot, and has changed nothing until then.
+  const isOwnDeletion =
+    deleting.length === 0
+      ? guest.snapshots.some(({ isScheduled }) => isScheduled)
+      : deleting.some((one) => leftovers.includes(one));
+  const hasLock =
+    lock === "snapshot" ? taking?.isScheduled === true : lock === "snapshot-delete" && isOwnDeletion;
+  return hasLock || leftovers.length > 0 ? { leftovers, hasLock } : undefined;
+}
+
+/** It is also true if only origins are left of the snapshot, as after an interrupted repair. */
+async function isKeptByUs(cluster: Cluster, guest: PointGuest, name: string): Promise<boolean> {
+  const datasets = datasetsIn(await cluster.config(), guest, name);
+  const all = await readSnapshotUses(cluster.here, datasets);
+  const left = all.filter((one) => one.name === name);
+  if (left.length === 0) return all.some((one) => one.name.startsWith(ORIGIN_PREFIX));
+  if (left.some(({ clones }) => clones.length > 0)) return true;
+  const volumes = [...(await cluster.here.zfs.selected(datasets)).values()];
+  return volumes.some(({ snapshots }) => snapshots.some((one) => one.name === name && one.isHeld));
+}
+
+/** Returns why it has to wait, if it does. If it throws, it has still unlocked the guest where that was possible. */
+export async function repair(cluster: Cluster, known: PointGuest): Promise<string | undefined> {
+  const guest = await readAgain(cluster, known);
+  const damage = guest && (await findDamage(cluster, guest));
+  if (!guest || !damage) return undefined;
+  const obstacle = await whyNotNow(cluster, guest, damage);
+  if (obstacle !== undefined) return obstacle;
+  const errors: (UserError | undefined)[] = [];
+  const attempt = async (work: () => Promise<void>) => errors.push(await obstacleOf(work));
+  if (damage.leftovers.some(({ state }) => state === "prepare")) await attempt(() => resume(cluster, guest));
+  if (damage.hasLock) await attempt(() => noteMissedStart(cluster, guest));
+  for (const { name } of damage.leftovers) await attempt(() => clearDisks(cluster, guest, name));
+  if (damage.hasLock) await attempt(() => cluster.guests.unlock(cluster.here, guest));
+  // Proxmox would forget a snapshot that a disk still has, and nothing would ever free its space.
+  throwAll(errors);
+  for (const { name } of damage.leftovers) {
+    if ((await deleteSnapshot(cluster.here, guest, name, { force: true })) === "backup") return BACKUP_RUNS;
+    console.log(`Removed what was left of the snapshot ${name} of ${guest.title}.`);
+  }
+  return undefined;
+}
+
+async function whyNotNow(
+  cluster: Cluster,
+  guest: PointGuest,
+  { hasLock }: Damage,
+): Promise<string | undefined> {
+  const lock = guest.settings.get("lock");
+  if (lock !== undefined && !hasLock) return `it is locked (${lock})`;
+  const switches = await readOpenSwitches(await cluster.config());
+  if (switches.some((one) => one.guest === guest.id && one.stage === "switching"))
+    return "a restore of it is unfinished";
+  // An open console is a task too. The backup of a container takes and deletes a snapshot without a task of its own.
+  const isBusy = (await runningTasks(cluster.here, guest.home)).some(({ type, vmid }) =>
+    type === "vzdump" ? guest.sections.has("vzdump") : vmid === Number(guest.id) && type.endsWith("snapshot"),
+  );
+  // A task that has ended since the configuration was read has changed it.
+  const isStale = !isBusy && (await readAgain(cluster, guest))?.text === guest.text;
+  return isStale ? undefined : "Proxmox is still working on one of its snapshots";
+}
+
+async function resume({ here, guests }: Cluster, guest: PointGuest): Promise<void> {
+  if (!(await guests.isRunning(here, guest))) return;
+  if (guest.tool === "qm") await endSnapshotPause(here, guest.home, guest);
+  // An agent answers while the file systems are frozen, and one that does not answer has not frozen them.
+  if (guest.tool === "pct" || (isSet(guest, "agent") && (await guests.responds(here, guest))))
+    await thaw(here, guest);
+}
+
+/**
+ * What has a clone or a hold disappears together with that, and gets a name that Proxmox does not use meanwhile. Those
+ * disks come last, because they are how `findDamage` recognises an interrupted repair.
+ */
+async function clearDisks(cluster: Cluster, guest: PointGuest, name: string): Promise<void> {
+  const { here } = cluster;
+  const datasets = datasetsIn(await cluster.config(), guest, name);
+  const left = (await readSnapshotUses(here, datasets)).filter((one) => one.name === name);
+  for (const one of left.sort((a, b) => Number(isInUse(a)) - Number(isInUse(b)))) {
+    await here.zfs.destroySnapshots(one.dataset, [name]);
+    if (isInUse(one))
+      await here.zfs.rename(`${one.dataset}@${name}`, `${one.dataset}@${ORIGIN_PREFIX}${one.guid}`);
+  }
+}
+
+/** A lock from before the boot has kept Proxmox from starting the guest. Once it is gone, only this record shows that. */
+async function noteMissedStart(cluster: Cluster, guest: PointGuest): Promise<void> {
+  if ((await startsAtBoot(cluster, guest)) && (await isUntouchedSinceBoot(cluster.here, guest.home, guest)))
+    await recordTrouble(cluster, guest.id, "start", { cause: "waiting", reason: "it was locked at boot" });
+}
+
+async function startsAtBoot(cluster: Cluster, { id }: PointGuest): Promise<boolean> {
+  const guest = await readSetup(await cluster.config(), id);
+  return guest.ha === undefined && isSet(guest, "onboot");
+}
+
+/** Starts a guest that `repair` has recorded, unless somebody else has by now. Returns why it has to wait, if it does. */
+export async function startMissed(cluster: Cluster, known: PointGuest): Promise<string | undefined> {
+  const { here, guests } = cluster;
+  // Proxmox may not have reached the guest yet, and knows the order.
+  const obstacle = await bootObstacle(here);
+  if (obstacle !== undefined) return obstacle;
+  const guest = await readAgain(cluster, known);
+  if (!guest || !(await startsAtBoot(cluster, guest))) return undefined;
+  if ((await guests.isRunning(here, guest)) || (await guests.wasStartedSinceBoot(here, guest)))
+    return undefined;
+  if (guest.settings.has("lock")) return `it is locked (${guest.settings.get("lock")})`;
+  await guests.start(here, guest);
+  console.log(`Started ${guest.title}, which was locked when this node booted.`);
+  return undefined;
+}
