@@ -213,7 +213,7 @@ export const TEMPORARY_UNITS: readonly Installed[] = [
   {
     names: ["tailmox-restore-points.service"],
     purpose:
-      "Takes and prunes this node's scheduled restore points, unlocks a guest after a failed snapshot, and deletes the expired disks of deleted guests.",
+      "Takes and prunes the scheduled restore points of this node's guests without the tag `tailmox-no-points`. It also unlocks a guest after a failed snapshot, and deletes the expired disks of deleted guests.",
     createdBy: "`tailmox-config.service`, when any of that is due",
   },
   {
