@@ -17,6 +17,7 @@ const BENCHES: Readonly<Record<string, () => Promise<() => Promise<unknown>>>> =
   bandwidth: async () => (await import("./bandwidth.ts")).benchBandwidth,
   copy: async () => (await import("./copy.ts")).benchCopy,
   failover: async () => (await import("./failover.ts")).benchFailover,
+  restore: async () => (await import("./restore.ts")).benchRestore,
   settings: async () => (await import("./settings.ts")).benchSettings,
   "many-guests": async () => (await import("./many-guests.ts")).benchManyGuests,
   "guest-network": async () => (await import("./guest-network.ts")).benchGuestNetwork,

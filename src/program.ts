@@ -28,6 +28,7 @@ import { qdeviceCommands } from "./commands/qdevice.ts";
 import { recoverCommand } from "./commands/recover.ts";
 import { removeCommand } from "./commands/remove.ts";
 import { replicateCommand } from "./commands/replicate.ts";
+import { restoreCommand } from "./commands/restore.ts";
 import { serviceCommands } from "./commands/service.ts";
 import { statusCommand } from "./commands/status.ts";
 import { supportCommand } from "./commands/support.ts";
@@ -63,11 +64,12 @@ export const COMMANDS: Readonly<Record<string, Commands>> = {
     qdeviceCommands,
     configCommands,
   ],
-  "Replicate, fail over and migrate:": [
+  "Replicate, fail over, restore and migrate:": [
     replicateCommand,
     networkCommands,
     failoverCommand,
     failbackCommand,
+    restoreCommand,
     migrateCommand,
   ],
   "Monitor and maintain:": [statusCommand, monitorCommands, upgradeCommand, awayCommand, backCommand],

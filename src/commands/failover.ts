@@ -40,6 +40,11 @@ import { TESTS_STATE } from "../pve/state/scheduled-tests.ts";
 
 const failoverFlags = {
   all: ["--all", "include guests that do not start at boot"],
+  from: [
+    "--from <POINT>",
+    "start the guests from an older restore point, given by its name or its time",
+    z.string().min(1).optional(),
+  ],
   bridgeMap: [
     "--map-bridge <OLD=NEW...>",
     "use the bridge NEW on a node that lacks OLD, or instead of isolating a card",
@@ -129,6 +134,8 @@ Examples:
   tailmox failover home
   tailmox failover pve1 104 --accept-risk node-is-off
       two nodes without a QDevice, and you know that pve1 is powered off
+  tailmox failover pve1 104 --from yesterday
+      the replica has the same damage as the guest
   tailmox failover pve1 --map-bridge vmbr1=vmbr0
   tailmox failover --unreplicated 104
   tailmox failover --unreplicated 104 --delete
@@ -161,6 +168,7 @@ function assertUsage(flags: FailoverFlags, args: readonly string[]): void {
         (flags.all ||
           flags.rehearse ||
           flags.changeHardware ||
+          flags.from !== undefined ||
           flags.restoreTo !== undefined ||
           flags.bridgeMap.size > 0 ||
           flags.acceptRisks.some((risk) => risk !== "whole-disk")),

@@ -24,6 +24,8 @@ export const SYNONYMS: Readonly<Record<string, string>> = {
     "guest address, guest ip, keep ip, dhcp, bridge, isolated bridge, subnet route, routes, vxlan, sdn, stretched lan, home lan",
   failover: "disaster, disaster recovery, dr, rto, test failover, rehearse, rehearsal, drill, recovery time",
   failback: "unreplicated, unreplicated changes, unreplicated data, undo failover",
+  restore:
+    "restore point, restore points, snapshot, snapshots, rollback, retention, undelete, deleted guest, ransomware, point in time",
   failures:
     "failure, outage, fencing, fence, ha, high availability, watchdog, node down, site down, power, power failure, power cut, power outage, internet outage",
   monitoring:
@@ -34,7 +36,7 @@ export const SYNONYMS: Readonly<Record<string, string>> = {
   remove:
     "uninstall, purge, replace, replace node, remove node, decommission, delnode, reinstall, rename, rename node",
   troubleshooting: "troubleshoot, problem, problems, debug, log, logs",
-  recovery: "split brain, no quorum, lost quorum, restore, read only",
+  recovery: "split brain, no quorum, lost quorum, read only",
   commands: "options, flags, reference, usage, accept risk, risks",
   ports:
     "port, firewall, nat, port forwarding, mtu, derp, relay, udp, cgnat, ip, ip address, public ip, dynamic ip, dyndns, relocate, lockout, locked out",

@@ -22,6 +22,7 @@ import recovery from "../../docs/recovery.md" with { type: "text" };
 import remove from "../../docs/remove.md" with { type: "text" };
 import replication from "../../docs/replication.md" with { type: "text" };
 import requirements from "../../docs/requirements.md" with { type: "text" };
+import restore from "../../docs/restore.md" with { type: "text" };
 import scripting from "../../docs/scripting.md" with { type: "text" };
 import settings from "../../docs/settings.md" with { type: "text" };
 import sites from "../../docs/sites.md" with { type: "text" };
@@ -62,6 +63,7 @@ const GROUPS: Readonly<Record<string, Pages>> = {
     "guest-network": guestNetwork,
     failover,
     failback,
+    restore,
     failures,
   },
   Operate: { settings, monitoring, latency, migrate, upgrade, remove },

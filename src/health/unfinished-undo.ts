@@ -1,6 +1,6 @@
 import type { Cluster } from "../pve/cluster.ts";
 import { unreadable } from "../pve/probed-state.ts";
-import { type DataSwitch, readOpenSwitches, SWITCHES_STATE, undoCommand } from "../pve/state/switches.ts";
+import { type DataSwitch, readOpenSwitches, SWITCH_FILES, undoCommand } from "../pve/state/switches.ts";
 import { findingOf } from "./checks/state.ts";
 import type { Finding } from "./finding.ts";
 
@@ -11,18 +11,28 @@ const CONSEQUENCES: Readonly<Record<DataSwitch["stage"], string>> = {
   switched: "The guest has its original data, but may be off, and its replicas may not have that data yet.",
 };
 
+const RESTORE_CONSEQUENCES: typeof CONSEQUENCES = {
+  planned: "The guest still has its present data.",
+  switching: CONSEQUENCES.switching,
+  switched:
+    "The guest has the data of that point, but may be off, and its replicas may not have that data yet.",
+};
+
 /** Call this only if /etc/pve responds. */
 export async function readUndoFindings(cluster: Cluster): Promise<Finding[]> {
-  const text = await cluster.here.text(SWITCHES_STATE.path);
-  const damaged = unreadable(SWITCHES_STATE, text);
-  if (text === undefined || damaged.length > 0) return damaged.map((file) => findingOf(file, []));
+  const texts = await Promise.all(SWITCH_FILES.map(({ path }) => cluster.here.text(path)));
+  const damaged = SWITCH_FILES.flatMap((file, index) => unreadable(file, texts[index]));
+  if (texts.every((text) => text === undefined) || damaged.length > 0)
+    return damaged.map((file) => findingOf(file, []));
   return (await readOpenSwitches(await cluster.config())).map((one) => ({
-    id: "undo-unfinished",
+    id: one.restore ? "restore-unfinished" : "undo-unfinished",
     level: "danger",
     guest: one.guest,
     members: [...new Set([one.node, one.writtenOn])],
-    what: `the failover of guest ${one.guest} has not been undone completely`,
-    why: CONSEQUENCES[one.stage],
+    what: one.restore
+      ? `the restore of guest ${one.guest} to ${one.restore.point} has not finished`
+      : `the failover of guest ${one.guest} has not been undone completely`,
+    why: (one.restore ? RESTORE_CONSEQUENCES : CONSEQUENCES)[one.stage],
     fix: `unless that command is still running: ${undoCommand(one)}`,
   }));
 }

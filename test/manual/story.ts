@@ -95,6 +95,24 @@ export const ACTIONS: Readonly<Record<string, (lab: Fixture) => Promise<unknown>
   "the link rates are unknown": (lab) => lab.sh("pve2", "rm -f /etc/pve/tailmox-bandwidth.json"),
 
   "VM 100 obeys the next shutdown request": (lab) => obeyShutdown(lab, "pve2", 100),
+
+  // Debian's QEMU cannot take Proxmox's snapshot of a running VM.
+  async "VM 100 has the snapshot before-update, and has written since"(lab) {
+    await lab.sh("pve1", "qm stop 100 && qm snapshot 100 before-update && qm start 100");
+    await fillVolume(lab, "pve1", DISK, 2);
+    await lab.sh("pve1", "pvesr run --id 100-0");
+  },
+
+  "VM 100 obeys the next shutdown request on pve1": (lab) => obeyShutdown(lab, "pve1", 100),
+
+  async "VM 100 is deleted"(lab) {
+    const saved = /saved-[\d-]+/.exec(await lab.sh("pve1", "tailmox restore 100 --list"))?.[0];
+    await lab.sh(
+      "pve1",
+      `tailmox restore 100 ${saved} --delete --yes && qm stop 100 && qm destroy 100 --purge`,
+    );
+    await until(lab, "pve1", "tailmox restore | grep -q DELETED");
+  },
 };
 
 /**

@@ -43,7 +43,8 @@ export async function findReturning(cluster: Cluster, { node, guests: named, und
   const wanted = node === undefined ? undefined : await findNodeOrSite(config, node);
   const isWanted = (name: string) => wanted?.nodes.includes(name) ?? true;
   const moves = await readMigrationRecords(cluster.here, [...config.homes.keys()]);
-  const switches = new Map((undo ? await readOpenSwitches(config) : []).map((one) => [one.guest, one]));
+  const undos = (undo ? await readOpenSwitches(config) : []).filter(({ restore }) => !restore);
+  const switches = new Map(undos.map((one) => [one.guest, one]));
   const isNamed = named.length > 0;
   const ids = new Set(
     isNamed ? named : [...overview.guests.map(({ id }) => id), ...moves.keys(), ...switches.keys()],

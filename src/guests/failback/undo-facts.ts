@@ -18,8 +18,8 @@ import { savedName } from "../failover/in-place.ts";
 import { findCorrections, type Replicas, readReplicas } from "../failover/outdated.ts";
 import { readFailovers } from "../failover/records.ts";
 import { isOfJob } from "../failover/unreplicated.ts";
+import { clonesFor } from "../restore/gather.ts";
 import type { Returning } from "./find.ts";
-import { clonesFor } from "./gather.ts";
 
 export interface Undo {
   readonly change: DataSwitch;
@@ -226,7 +226,7 @@ async function assertUsable(
 function formatSnapshots(guest: GuestSetup, afterwards: Replicas): string[] {
   return findCorrections(guest, afterwards).snapshots.map(
     (name) =>
-      `!! Snapshot ${name} of ${guest.title} is from after the failover. It leaves the guest, and stays in the saved data as a ZFS snapshot.`,
+      `!! Snapshot ${name} of ${guest.title} is from after the failover. It leaves the guest, and stays in the saved data as a restore point.`,
   );
 }
 

@@ -16,9 +16,9 @@ import { recordDecisions } from "../../pve/split/decisions.ts";
 import { keepCopy } from "../../pve/split/periods.ts";
 import { nameOf } from "../../pve/state/failovers.ts";
 import { type DataSwitch, readOpenSwitches, setSwitch, undoCommand } from "../../pve/state/switches.ts";
+import { gatherSaved } from "../restore/gather.ts";
+import { makeLive, reserveSpace, updateReplica } from "../restore/make-live.ts";
 import { type Returning, type Staying, stayingFor } from "./find.ts";
-import { gatherSaved } from "./gather.ts";
-import { makeLive, reserveSpace, updateReplica } from "./make-live.ts";
 import { type FailbackPlan, formatRoute, type MigrationOptions, type Move, planFailback } from "./plan.ts";
 import { findUndo, type Undo } from "./undo-facts.ts";
 
@@ -27,7 +27,7 @@ export async function planUndo(
   returning: readonly Returning[],
   options: MigrationOptions,
 ): Promise<FailbackPlan> {
-  const begun = await readOpenSwitches(await cluster.config());
+  const begun = (await readOpenSwitches(await cluster.config())).filter(({ restore }) => !restore);
   const undos: (Returning & Undo)[] = [];
   const staying: Staying[] = [];
   for (const one of returning) {

@@ -3,6 +3,7 @@
 import { isCloudInit, isImage, nextSettings, type Settings, volumesOf } from "../../pve/guests/config.ts";
 import { withSettings } from "../../pve/guests/edit-config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { settingsAt } from "../restore/config-at.ts";
 import type { Planned } from "./place.ts";
 
 const TAG = "tailmox-rehearsal";
@@ -13,9 +14,9 @@ export function isClone({ id, settings }: GuestSetup): boolean {
 }
 
 /** The settings with which the real failover would start the guest. */
-export function adjustedSettings({ guest, adjustments, corrections }: Planned): Settings {
-  const settings = new Map(nextSettings(guest));
-  for (const { key, value } of [...corrections.sizes, ...adjustments]) {
+export function adjustedSettings({ guest, adjustments, corrections, point }: Planned): Settings {
+  const settings = point ? settingsAt(point.text, point.snapshot) : new Map(nextSettings(guest));
+  for (const { key, value } of [...(point ? [] : corrections.sizes), ...adjustments]) {
     if (value === undefined) settings.delete(key);
     else settings.set(key, value);
   }

@@ -10,7 +10,7 @@ import { findGuests } from "./find.ts";
 import type { Allowances, Planned } from "./place.ts";
 import { readFailovers, updateFailovers } from "./records.ts";
 
-export type Confirmations = ReadonlyMap<string, Pick<Failover, "confirmed" | "lastTask">>;
+export type Confirmations = ReadonlyMap<string, Pick<Failover, "confirmed" | "lastTask" | "fromPoint">>;
 
 /** What the record of each of these guests gets, by VMID. */
 export async function confirmationsOf(
@@ -23,13 +23,16 @@ export async function confirmationsOf(
     await Promise.all(targets.map(async (one) => [one.name, await readLastTasks(one)] as const)),
   );
   return new Map(
-    placed.map(({ guest, node, changes, restore }) => {
+    placed.map(({ guest, node, changes, restore, point }) => {
       const confirmed = {
         ...{ on: node, changes: changes.map(nameOfChange), restoreTo: restore?.storageId },
         ...{ risks: [...acceptRisks], changeHardware, bridges: [...bridgeMap] },
       };
       const own = tasks.get(node);
-      return [guest.id, { confirmed, lastTask: own && (own.get(guest.id) ?? "") }];
+      return [
+        guest.id,
+        { confirmed, fromPoint: point?.snapshot, lastTask: own && (own.get(guest.id) ?? "") },
+      ];
     }),
   );
 }

@@ -22,6 +22,7 @@
  */
 
 import { afterChanges, reasonOf, UserError } from "../../errors.ts";
+import { formatGuests } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import { restartService } from "../../host/service.ts";
@@ -88,6 +89,8 @@ export interface FailoverResult {
     readonly copied: number | null;
     /** The backup from which it is restored, if it has no replica. `copied` is then the time of that backup. */
     readonly backup: string | null;
+    /** Only with --from: the restore point from which it starts. `copied` is then the time of that point. */
+    readonly point?: string;
     /** The settings that are left out or changed until the failback. */
     readonly adjustments: readonly { readonly key: string; readonly why: string }[];
     readonly network: readonly CardReport[];
@@ -139,15 +142,18 @@ async function failOverOnce(cluster: Cluster, options: FailoverOptions, ui: Ui):
     node: named.site ?? options.node,
     ...(named.site !== undefined && { nodes }),
     alone: hasWork && !partition.quorate,
-    guests: placed.map(({ guest, node: on, copiedMs, restore, adjustments, cards, remarks, unknowns }) => ({
-      guest: guest.id,
-      on,
-      copied: copiedMs ? copiedMs / 1000 : null,
-      backup: restore?.backup.volid ?? null,
-      adjustments: adjustments.map(({ key, why }) => ({ key, why })),
-      network: cards.map(cardReport),
-      remarks: [...remarks, ...unknowns],
-    })),
+    guests: placed.map(
+      ({ guest, node: on, copiedMs, restore, point, adjustments, cards, remarks, unknowns }) => ({
+        guest: guest.id,
+        on,
+        copied: copiedMs ? copiedMs / 1000 : null,
+        backup: restore?.backup.volid ?? null,
+        ...(point && { point: point.name }),
+        adjustments: adjustments.map(({ key, why }) => ({ key, why })),
+        network: cards.map(cardReport),
+        remarks: [...remarks, ...unknowns],
+      }),
+    ),
     unrouted,
     byHa: byHa.map(({ guest }) => guest.id),
     skippedRouters: (candidates.routers ?? []).map(({ id }) => id),
@@ -177,7 +183,7 @@ async function failOverOnce(cluster: Cluster, options: FailoverOptions, ui: Ui):
     placed.length === 0
       ? []
       : [
-          `The guests start without the changes made since their last ${restores.length > 0 ? "sync or backup" : "sync"}. ` +
+          `The guests start without the changes made since ${options.from ? "that point" : `their last ${restores.length > 0 ? "sync or backup" : "sync"}`}. ` +
             `Those changes stay on ${failedNodes}, and tailmox saves them when ${down.length > 1 ? "each node" : "it"} returns.`,
           `!! If ${down.join(" or ")} is unreachable but still running, these guests run on two nodes at once until it reconnects. ` +
             `tailmox then stops them on ${failedNodes}.`,
@@ -186,6 +192,16 @@ async function failOverOnce(cluster: Cluster, options: FailoverOptions, ui: Ui):
           ...secondStartWarnings(inspection, partition, withoutQuorumWarnings(facts, moving)),
           ...neededGuestWarnings(facts, moving),
         ];
+  const moved = [
+    ...byHa.map(({ guest }) => guest.id),
+    ...earlier.flatMap((one) => (one.fromPoint ? [] : one.guest)),
+  ]
+    .filter((id, index, all) => all.indexOf(id) === index && !placed.some(({ guest }) => guest.id === id))
+    .filter((id) => options.guests.length === 0 || options.guests.includes(id));
+  if (options.from !== undefined && moved.length > 0)
+    losses.push(
+      `!! --from does not apply to ${formatGuests(moved)}, which HA or an earlier run has dealt with. Use tailmox restore afterwards.`,
+    );
   const title = `Plan: fail over the guests of ${named.title}`;
   const planned = await stepsFor(candidates);
   const plan = {

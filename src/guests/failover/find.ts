@@ -12,6 +12,7 @@ import { formatCards } from "../../pve/guests/reach.ts";
 import { failsOverOnlyByName } from "../../pve/guests/routers.ts";
 import { type ClusterConfig, ownerOf } from "../../pve/nodes.ts";
 import { type Failover, isOpen } from "../../pve/state/failovers.ts";
+import { describePoint } from "../restore/list.ts";
 import { isClone } from "./clone-config.ts";
 import { formatTakeover, haObstacle, isGivenUp } from "./frozen.ts";
 import { findMovedGuests, findStuckGuests, possibleOrigins } from "./moved.ts";
@@ -148,7 +149,9 @@ export async function findGuests(
       haObstacle(guest, ha) === undefined &&
       takenFromHa(guest.id) === undefined,
   );
+  // HA would start the guest from its last sync.
   const isLeftToHa = (guest: GuestSetup) =>
+    selection.from === undefined &&
     ofHa.includes(guest) &&
     !stuck.some((one) => one.guest.id === guest.id && !one.hasDisks) &&
     startsAsItIs(survey, guest, fixed.get(guest.id));
@@ -247,8 +250,8 @@ export function formatCandidates({
   const from = (ms: number | undefined) => (ms === undefined ? "and needs no replica" : `from ${age(ms)}`);
   return [
     ...placed.flatMap(
-      ({ guest, node: target, copiedMs: ms, restore, adjustments, cards, remarks, unknowns }) => [
-        `${guest.title}: starts on ${target} ${restore ? formatBackup(restore) : from(ms)}` +
+      ({ guest, node: target, copiedMs: ms, restore, point, adjustments, cards, remarks, unknowns }) => [
+        `${guest.title}: starts on ${target} ${restore ? formatBackup(restore) : point ? `from ${describePoint(point)}` : from(ms)}` +
           (adjustments.length > 0 ? `, ${formatAdjustments(adjustments)}` : ""),
         ...warn(guest, [...new Set(adjustments.map(({ summary, why }) => `${summary}, because ${why}`))]),
         ...formatCards(guest.title, target, cards),

@@ -1,9 +1,10 @@
 # shellcheck shell=sh
 # Arguments: dataset, mount directory, time in seconds since 1970. Mounts a saved dataset read-only.
-# Prints "at DIRECTORY" for each file system, and "file PATH" for each file that has changed since that time.
+# Prints "at DIRECTORY" for each file system, and "file PATH" for each file that has changed since that time,
+# unless the time is empty.
 # A zvol is writable only while its file systems replay their journals. Its snapshot keeps the original state.
 set -e
-list() { ls "$1" >/dev/null; echo "at $1"; find "$1" -xdev -type f -newerct "@$since" -printf 'file %p\n' | head -n 10000; }
+list() { ls "$1" >/dev/null; echo "at $1"; [ -z "$since" ] || find "$1" -xdev -type f -newerct "@$since" -printf 'file %p\n' | head -n 10000; }
 since=$3
 mounted=$(zfs get -Ho value mounted "$1")
 if [ "$mounted" != - ]; then
@@ -19,6 +20,9 @@ if [ "$mounted" != - ]; then
 fi
 trap 'zfs set readonly=on "$1"' EXIT
 zfs set readonly=off "$1"
+# The devices of a new clone appear a moment later.
+for _ in 1 2 3 4 5 6 7 8 9 10; do [ -e "/dev/zvol/$1" ] || sleep 1; done
+udevadm settle --timeout 10 2>/dev/null || true
 # shellcheck disable=SC2174 # Only the last directory has to be private.
 mkdir -p -m 700 "${2%/*}"
 for device in "/dev/zvol/$1" "/dev/zvol/$1"-part*; do

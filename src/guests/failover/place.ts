@@ -29,6 +29,8 @@ import { type NodeFacts, readNodeFacts } from "../../pve/guests/node-facts.ts";
 import type { SettingChange } from "../../pve/state/adjustments.ts";
 import type { Outage } from "../../pve/storages/fate.ts";
 import { leavesItsBridge, type Move, mappedBridges } from "../network/rewire.ts";
+import { withPoints } from "../restore/failover.ts";
+import type { Point } from "../restore/points.ts";
 import { haObstacle } from "./frozen.ts";
 import {
   adjustSections,
@@ -54,6 +56,8 @@ export interface Allowances {
   /** The storage onto which backups are restored. */
   readonly restoreTo?: string | undefined;
   readonly avoided?: AssessOptions["avoided"];
+  /** The name or the time of the restore point from which the guests start. */
+  readonly from?: string | undefined;
 }
 
 /** A guest with its new node, and with everything that changes in its configuration. */
@@ -67,6 +71,8 @@ export interface Planned extends Placed {
   readonly move?: Move | undefined;
   /** The restore that has to precede its start. */
   readonly restore?: Restore | undefined;
+  /** The snapshot on its replica to which it goes back before it starts. `copiedMs` is then the time of that. */
+  readonly point?: Point;
 }
 
 /** What is known about the remaining nodes. */
@@ -134,15 +140,16 @@ export async function planStarts(
   const allowed = placeAllowed(survey, guests, allowances, fixed, backups);
   const { placed, left } = survey.supposed ? allowed : holdForServers(survey, backups, allowed);
   const { restores, left: tooLarge } = await planRestores(cluster, placed, target);
-  return {
-    placed: (await withBackupGaps(cluster, remaining, survey.facts, placed))
-      .filter((one) => !tooLarge.some(({ guest }) => guest === one.guest))
-      .map((one) => {
-        const restore = restores.find(({ guest }) => guest === one.guest);
-        return restore ? { ...one, restore, remarks: [...restoreRemarks(restore), ...one.remarks] } : one;
-      }),
-    left: [...left, ...tooLarge, ...blocked],
-  };
+  const planned = (await withBackupGaps(cluster, remaining, survey.facts, placed))
+    .filter((one) => !tooLarge.some(({ guest }) => guest === one.guest))
+    .map((one) => {
+      const restore = restores.find(({ guest }) => guest === one.guest);
+      return restore ? { ...one, restore, remarks: [...restoreRemarks(restore), ...one.remarks] } : one;
+    });
+  const { from } = allowances;
+  const chosen =
+    from === undefined ? { placed: planned, left: [] } : await withPoints(cluster, planned, from);
+  return { placed: chosen.placed, left: [...left, ...tooLarge, ...chosen.left, ...blocked] };
 }
 
 function placeAllowed(

@@ -26,8 +26,8 @@ import {
 import type { HeldGuest } from "../../pve/state/holds.ts";
 import { ROUTER_RUNS } from "../../pve/state/routers.ts";
 import { copyCommand, mustBeCopied } from "../migrate/live.ts";
+import type { MountedVolume } from "./mount.ts";
 import { readFailovers } from "./records.ts";
-import type { MountedVolume } from "./saved-data.ts";
 
 /** What the cluster has recorded about failovers. `guests` are the existing ones that any of the records names. */
 export interface FailoverOverview {
@@ -61,7 +61,9 @@ export async function readFailoverOverview(cluster: Cluster): Promise<FailoverOv
 
 /** Formats what `tailmox failover` prints without arguments. */
 export function formatFailovers(overview: FailoverOverview, held: readonly HeldGuest[]): string[] {
-  const { failovers, adjustments, guests } = overview;
+  const { adjustments, guests } = overview;
+  // `tailmox restore` lists the others.
+  const failovers = overview.failovers.filter(({ reason }) => !reason);
   const holds = held
     .filter(({ state }) => state !== "saving")
     .flatMap(({ guest, reason }) =>
@@ -91,7 +93,6 @@ export function formatFailovers(overview: FailoverOverview, held: readonly HeldG
         : [`  ${nameOf(one)}  ${stateOf(one)}`]),
       ...spaceNotes(one),
       ...startWarnings(one),
-      ...snapshotWarnings(one),
     ]),
     ...holds,
     ...leftOut,
@@ -117,17 +118,6 @@ function spaceNotes(failover: Failover): string[] {
   if (advice !== undefined) return wrap(`Fix: ${advice}`, "    ", "      ");
   if (shortage === undefined || !kept.some(({ node, origin }) => node === lost && origin)) return [];
   return wrap(`They are kept on ${lost}, because ${shortage}.`, "    ", "    ");
-}
-
-/** Proxmox fails to delete a snapshot that has a clone, and leaves the guest locked. */
-function snapshotWarnings({ kept }: Failover): string[] {
-  return [...new Set(kept.flatMap(({ snapshot }) => snapshot ?? []))].flatMap((name) =>
-    wrap(
-      `Delete these changes before you delete the guest's snapshot ${name}, on which they depend. Otherwise Proxmox fails, and leaves the guest locked.`,
-      "    ",
-      "    ",
-    ),
-  );
 }
 
 function startWarnings({ guest, mustStart, notStarted }: Failover): string[] {
@@ -179,14 +169,14 @@ export function failbackCommands(
 
 const MOST_FILES = 30;
 
-export function formatMounted(volumes: readonly MountedVolume[]): string[] {
+export function formatMounted(volumes: readonly MountedVolume[], hasChanges = true): string[] {
   const mounted = volumes.flatMap(({ node, folders, changed }) =>
     folders.flatMap((folder) => {
       const own = changed.filter((path) => path.startsWith(`${folder}/`));
       return [
         `On ${node}: ${folder}`,
         ...own.slice(0, MOST_FILES).map((path) => `  ${path.slice(folder.length + 1)}`),
-        ...(own.length === 0 ? ["  no file has changed since the last sync"] : []),
+        ...(own.length === 0 && hasChanges ? ["  no file has changed since the last sync"] : []),
         ...(own.length > MOST_FILES ? [`  and ${own.length - MOST_FILES} more (--json lists them)`] : []),
       ];
     }),

@@ -1,10 +1,9 @@
-import { basename } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
-import type { Host } from "../../host/host.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
+import type { PveNode } from "../../pve/nodes.ts";
 import {
   type Failover,
   formatSavedData,
@@ -15,15 +14,15 @@ import {
   oldDisksOf,
   waitsForSpace,
 } from "../../pve/state/failovers.ts";
+import { deleteSavedConfig } from "../../pve/state/saved-configs.ts";
 import { assertNotSwitching } from "../../pve/state/switches.ts";
-import { changeStorage, storageFailure } from "../../pve/zfs/command.ts";
+import { clonesOf, isSaved, removalOf } from "../restore/lineage.ts";
 import { applyFailover, type FailoverOptions } from "./failover.ts";
-import MOUNT_SAVED from "./mount-saved.sh" with { type: "text" };
+import { type MountedVolume, mountSaved, unmountSaved } from "./mount.ts";
 import { freeVolume, readOldDisks } from "./old-disks.ts";
 import { setOriginHolds } from "./pins.ts";
 import { nodesWithVolumes, readFailovers, updateFailovers } from "./records.ts";
 import { planDiscard, withWaitingData } from "./stalled-data.ts";
-import UNMOUNT_SAVED from "./unmount-saved.sh" with { type: "text" };
 
 export interface SavedDataOptions
   extends Pick<FailoverOptions, "acceptRisks" | "command" | "yes" | "dryRun"> {
@@ -50,6 +49,11 @@ export async function deleteSavedData(cluster: Cluster, options: SavedDataOption
   return (await applyIfAgreed(cluster, plan, options, ui)) ? failover : undefined;
 }
 
+/** The plan that destroys all of a record's saved data, including whole disks. The caller asks for consent. */
+export async function planDeletion(cluster: Cluster, failover: Failover): Promise<Plan> {
+  return planDelete(cluster, failover, await withExistingData(cluster, failover), true);
+}
+
 async function applyIfAgreed(
   { here }: Cluster,
   plan: Plan,
@@ -63,7 +67,8 @@ async function applyIfAgreed(
 
 /** Finds a record that is closed or waits for space, by its name or by a VMID that has only one. Throws E_NOT_KEPT. */
 export function findSaved(failovers: readonly Failover[], id: string): Failover {
-  const named = failovers.filter((one) => one.guest === id || nameOf(one) === id);
+  // What `tailmox restore` has saved must not make the VMID ambiguous, or be deleted in place of unreplicated changes.
+  const named = failovers.filter((one) => (one.guest === id && !one.reason) || nameOf(one) === id);
   const [first, ...more] = named.filter((one) => !isOpen(one) || waitsForSpace(one));
   if (first && more.length === 0) return first;
   if (first) {
@@ -88,21 +93,6 @@ export function findSaved(failovers: readonly Failover[], id: string): Failover 
   );
 }
 
-const MOUNTS = "/mnt/tailmox";
-
-export function unmountSaved(node: Host, dataset: string): Promise<void> {
-  return changeStorage(node, ["sh", "-c", UNMOUNT_SAVED, "tailmox", `${MOUNTS}/${basename(dataset)}`]);
-}
-
-/** A saved dataset after it has been mounted. This is part of --json. */
-export interface MountedVolume {
-  readonly node: string;
-  readonly dataset: string;
-  readonly folders: readonly string[];
-  /** The files that have changed since the last sync, up to 10,000 for each directory. */
-  readonly changed: readonly string[];
-}
-
 /** The plan's step appends its results to `mounted`. */
 function planShow(cluster: Cluster, failover: Failover, mounted: MountedVolume[]): Plan {
   const step: Step = {
@@ -113,23 +103,8 @@ function planShow(cluster: Cluster, failover: Failover, mounted: MountedVolume[]
         : `mount read-only and list the changed files: ${formatDatasets({ ...failover, disks: [] })}`,
     usually: "usually under 1 min",
     do: async () => {
-      for (const { node, dataset } of failover.kept) {
-        const host = await cluster.node(node);
-        const args = [
-          dataset,
-          `${MOUNTS}/${basename(dataset)}`,
-          String(Math.floor(failover.copiedMs / 1000)),
-        ];
-        const result = await host.change({ what: `mount ${dataset}`, undo: "umount" }, (writer) =>
-          writer.run(["sh", "-c", MOUNT_SAVED, "tailmox", ...args], { timeoutMs: 1_800_000 }),
-        );
-        if (result.exitCode !== 0) throw storageFailure(node, ["mounting", dataset], result);
-        const after = (prefix: string) =>
-          result.stdout
-            .split("\n")
-            .flatMap((line) => (line.startsWith(prefix) ? [line.slice(prefix.length)] : []));
-        mounted.push({ node, dataset, folders: after("at "), changed: after("file ") });
-      }
+      for (const { node, dataset } of failover.kept)
+        mounted.push(await mountSaved(await cluster.node(node), node, dataset, failover.copiedMs));
       if (!isOpen(failover)) await updateFailovers(cluster, [failover], { stage: "shown" });
       return `${mounted.flatMap(({ folders }) => folders).length} mounted`;
     },
@@ -187,9 +162,12 @@ function planDelete(cluster: Cluster, failover: Failover, existing: Failover, wi
       const nodes = await Promise.all(
         nodesWithVolumes(await cluster.config(), failover).map((name) => cluster.node(name)),
       );
+      for (const { node, dataset } of deleted.kept) await findHeir(await cluster.node(node), node, dataset);
       for (const { node, dataset } of deleted.kept) {
         const host = await cluster.node(node);
         await unmountSaved(host, dataset);
+        const heir = await findHeir(host, node, dataset);
+        if (heir !== undefined) await host.zfs.promote(heir);
         // A disk whose record was lost may still have its pin.
         await host.zfs.releaseHeld(
           dataset,
@@ -206,6 +184,7 @@ function planDelete(cluster: Cluster, failover: Failover, existing: Failover, wi
         others.some(({ kept }) => kept.some(({ origin }) => origin === guid));
       const freed = { ...failover, kept: failover.kept.filter(({ origin }) => !isNeeded(origin)) };
       for (const host of nodes) await setOriginHolds(host, freed, "release");
+      if (!isKeepingDisks) await deleteSavedConfig(here, failover);
       await updateFailovers(cluster, [failover], isKeepingDisks ? { kept: disks.kept } : undefined);
       return "deleted";
     },
@@ -213,7 +192,7 @@ function planDelete(cluster: Cluster, failover: Failover, existing: Failover, wi
   const losses = [
     ...(changes.kept.length > 0
       ? [
-          `!! This permanently destroys unreplicated data: ${formatSavedData(changes)}. The guest itself is not affected.`,
+          `!! This permanently destroys ${failover.reason ? "" : "unreplicated data: "}${formatSavedData(changes)}. The guest itself is not affected.`,
         ]
       : []),
     ...(diskList === ""
@@ -223,6 +202,20 @@ function planDelete(cluster: Cluster, failover: Failover, existing: Failover, wi
         : [`A whole disk is not deleted, because this may be its only copy: ${diskList}. ${riskHint}`]),
   ];
   return { title: `Plan: delete ${nameOf(failover)}`, steps: [step], losses };
+}
+
+/**
+ * After several restores, other saved data may be a clone of this dataset. The one that branches off last has to take over
+ * the snapshots that they need. Throws E_RESTORE_POINT if something else is a clone of it.
+ */
+async function findHeir(host: PveNode, node: string, dataset: string): Promise<string | undefined> {
+  const clones = clonesOf(await host.zfs.datasets([dataset]), dataset).map(({ name }) => name);
+  const other = clones.find((name) => !isSaved(name));
+  if (other === undefined) return clones.at(-1);
+  throw new UserError("E_RESTORE_POINT", `${dataset} on ${node} is in use`, {
+    likely: `${other} is a clone of it`,
+    fix: `delete that clone first, on ${node}: ${removalOf(other)}`,
+  });
 }
 
 function formatDatasets(failover: Failover): string {

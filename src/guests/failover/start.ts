@@ -14,6 +14,7 @@ import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { applyAdjustments } from "../../pve/state/adjustments.ts";
 import { type Failover, isOpen } from "../../pve/state/failovers.ts";
+import { goBackAfterFailover } from "../restore/failover.ts";
 import { settleBeforeStart } from "./cards.ts";
 import { restoreHa } from "./frozen.ts";
 import {
@@ -31,14 +32,17 @@ import { finishRestore, readOwnRestore } from "./restore-finish.ts";
 /** Why each guest has failed so far, by VMID. */
 type Failures = Map<string, string>;
 
+/** `points` has the snapshot to which a guest goes back first, by VMID. */
 export function startSteps(
   cluster: Cluster,
   toAdjust: readonly string[],
   toStart: readonly string[],
+  points: ReadonlyMap<string, string>,
 ): Step[] {
   const failures: Failures = new Map();
   return [
     ...(toAdjust.length > 0 ? [adjustGuests(cluster, toAdjust, toStart, failures)] : []),
+    ...(points.size > 0 ? [goBack(cluster, points, failures)] : []),
     ...(toStart.length > 0 ? [startGuests(cluster, toStart, failures)] : []),
   ];
 }
@@ -86,6 +90,28 @@ async function correct(node: PveNode, { storages }: ClusterConfig, guest: GuestS
     { what: `match the configuration of guest ${guest.id} to its replica`, undo: UNDO },
     (writer) => updatePveFile(writer, path, (text) => text && withCorrections(text, corrections)),
   );
+}
+
+function goBack(cluster: Cluster, points: ReadonlyMap<string, string>, failures: Failures): Step {
+  return {
+    name: "go back",
+    title: `take ${[...points].map(([id, name]) => `guest ${id} back to ${name}`).join(", ")}`,
+    why: "the later state of each replica is saved, and tailmox restore lists it",
+    usually: "usually 10 s each",
+    do: async (here, onProgress) => {
+      const records = (await readFailovers(here)).filter(({ mustStart }) => mustStart);
+      for (const [id, name] of [...points].filter(([one]) => !failures.has(one))) {
+        try {
+          const record = records.findLast(({ guest }) => guest === id);
+          if (!record) throw new Error("its failover is no longer on record");
+          await goBackAfterFailover(cluster, record, name, onProgress);
+        } catch (error) {
+          failures.set(id, reasonOf(error));
+        }
+      }
+      return `${[...points.keys()].filter((id) => !failures.has(id)).length} taken back`;
+    },
+  };
 }
 
 function startGuests(cluster: Cluster, ids: readonly string[], failures: Failures): Step {
@@ -137,7 +163,7 @@ export async function endStarts(
   if (records.length === 0) return;
   await restoreHa(cluster, records, haState);
   await updateFailovers(cluster, records, {
-    ...{ mustStart: false, haState: undefined, confirmed: undefined },
+    ...{ mustStart: false, haState: undefined, confirmed: undefined, fromPoint: undefined },
     ...{ lastTask: undefined, notStarted: undefined, attempts: undefined, isGivenUp: undefined },
   });
 }

@@ -66,6 +66,12 @@ export async function failoverSteps(
       corrections && hasCorrections(corrections) ? guest.id : [],
     ),
   ];
+  const points = new Map([
+    ...earlier
+      .filter(({ guest }) => toStart.includes(guest) && !(allowances && decided.includes(guest)))
+      .flatMap(({ guest, fromPoint }) => (fromPoint === undefined ? [] : [[guest, fromPoint] as const])),
+    ...placed.flatMap(({ guest, point }) => (point?.snapshot ? [[guest.id, point.snapshot] as const] : [])),
+  ]);
   return [
     ...(await programSteps(cluster.here)),
     ...(allowances || candidates.placed.length > 0
@@ -76,7 +82,7 @@ export async function failoverSteps(
     ...(toStart.length + byHa.length > 0
       ? [endImports(cluster, remaining, nodes, [...toStart, ...byHa.map(({ guest }) => guest.id)])]
       : []),
-    ...startSteps(cluster, [...new Set(toAdjust)], toStart),
+    ...startSteps(cluster, [...new Set(toAdjust)], toStart, points),
     // This comes last, because copying tailmox over a slow link must not delay the guests.
     ...(await protectionSteps(remaining.filter(({ name }) => name !== cluster.here.name))),
   ];

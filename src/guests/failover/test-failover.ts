@@ -223,7 +223,7 @@ export function testGuest(
       const adjusted = { ...guest, settings: adjustedSettings(planned) };
       try {
         if (restore) await bootRestored(cluster, adjusted, restore, options, boot, onProgress);
-        else await bootReplica(cluster, adjusted, target, options, boot);
+        else await bootReplica(cluster, adjusted, planned, options, boot);
       } catch (error) {
         Object.assign(result, { ok: false, words: reasonOf(error) });
         throw error;
@@ -245,7 +245,7 @@ function blameHookscript(error: unknown): never {
 async function bootReplica(
   cluster: Cluster,
   guest: GuestSetup,
-  target: string,
+  { node: target, point }: Planned,
   { skipHookscripts, firstVmid = FIRST_VMID }: CloneOptions,
   boot: Boot,
 ): Promise<void> {
@@ -264,12 +264,12 @@ async function bootReplica(
   // The configuration is written first, so that the next test finds whatever a killed one has left behind.
   await editConfig(host, clone, `make guest ${clone.id}`, (old) => old ?? text);
   try {
-    const syncedMs = await cloneDisks(host, config, clone, volumes);
+    const syncedMs = await cloneDisks(host, config, clone, volumes, point?.snapshot);
     const written = parseGuestConfig(text);
     const replicas = await readReplicas(host, config.storages, [written]);
     for (const dataset of absentCloudInitDrives(written, replicas))
       await host.zfs.createVolume(dataset, CLOUD_INIT_BYTES);
-    await boot(host, clone, untried, syncedMs);
+    await boot(host, clone, untried, point?.timeMs ?? syncedMs);
   } finally {
     await deleteClone(cluster, host, await readSetup(await readClusterConfig(host), clone.id));
   }
@@ -303,13 +303,14 @@ async function bootRestored(
 }
 
 /**
- * Returns the time of the oldest snapshot that was cloned. The datasets are read again because replication continues.
+ * Clones `snapshot`, or else the last sync, whose time it returns. The datasets are read again because replication continues.
  */
 async function cloneDisks(
   host: PveNode,
   config: ClusterConfig,
   guest: GuestSetup,
   volumes: ReadonlyMap<string, string>,
+  snapshot: string | undefined,
 ): Promise<number> {
   const times: number[] = [];
   for (const { slot, volid } of ownDisks(guest.settings)) {
@@ -319,7 +320,7 @@ async function cloneDisks(
     };
     // A clone does not inherit what Proxmox sets on a container's volume.
     const properties = guest.tool === "pct" ? { acltype: "posixacl", xattr: "sa" } : {};
-    await host.zfs.clone(`${dataset}@${newest.name}`, name, properties);
+    await host.zfs.clone(`${dataset}@${snapshot ?? newest.name}`, name, properties);
     times.push(runTime(newest) * 1000);
   }
   return Math.min(...times);

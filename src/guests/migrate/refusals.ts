@@ -76,21 +76,35 @@ export async function assertHasOrigins(cluster: Cluster, guest: GuestSetup, targ
   if (failovers.length === 0) return;
   // Unused disks and those of snapshots are replicated too.
   const otherPools = otherPoolsOf(await cluster.config(), []);
-  const volumes = await readVolumes(target, { guest: guest.id, pools: [], otherPools });
-  const guids = [...volumes.values()].flatMap(({ snapshots }) => snapshots.map(({ guid }) => guid));
-  const dependents = failovers.filter(({ kept }) =>
-    kept.some(({ origin }) => origin && !guids.includes(origin)),
-  );
-  refuseAll(
-    guest,
-    dependents.map((dependent) =>
-      refusal(
-        guest,
-        `its saved unreplicated changes depend on a snapshot that ${target.name} does not have`,
-        `copy what you need from the unreplicated changes, then delete them permanently: tailmox failover --unreplicated ${nameOf(dependent)} --delete`,
-      ),
-    ),
-  );
+  const guidsOn = async (node: PveNode) =>
+    [...(await readVolumes(node, { guest: guest.id, pools: [], otherPools })).values()].flatMap(
+      ({ snapshots }) => snapshots.map(({ guid }) => guid),
+    );
+  const guids = await guidsOn(target);
+  const isInTheWay = async ({ node, origin }: Failover["kept"][number]) => {
+    if (!origin || guids.includes(origin)) return false;
+    // Data of a deleted guest with this VMID is no clone of this guest's volumes.
+    const there = await cluster
+      .node(node)
+      .then(guidsOn)
+      .catch(() => undefined);
+    return there?.includes(origin) ?? true;
+  };
+  const found = failovers.map(async (one) => {
+    if (!(await Promise.all(one.kept.map(isInTheWay))).includes(true)) return undefined;
+    return one.reason
+      ? refusal(
+          guest,
+          `its saved state from before a restore depends on a snapshot that ${target.name} does not have`,
+          `replicate the guest to ${target.name} first, or delete that state: tailmox restore ${guest.id} --list`,
+        )
+      : refusal(
+          guest,
+          `its saved unreplicated changes depend on a snapshot that ${target.name} does not have`,
+          `copy what you need from the unreplicated changes, then delete them permanently: tailmox failover --unreplicated ${nameOf(one)} --delete`,
+        );
+  });
+  refuseAll(guest, await Promise.all(found));
 }
 
 async function readFailovers(cluster: Cluster, guest: string): Promise<Failover[]> {

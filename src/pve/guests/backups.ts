@@ -119,7 +119,7 @@ const contentJson = z.array(
 const TOOLS: Readonly<Record<string, Guest["tool"]>> = { qemu: "qm", lxc: "pct" };
 
 /** Lists the backups on all of a node's backup storages, newest first. */
-async function listBackups(node: Reader, storages: readonly Section[]) {
+export async function listBackups(node: Reader, storages: readonly Section[]) {
   const unreadable = new Map<string, string>();
   const list = async (storage: Section) => {
     if (await isEmptyDirectory(node, storage)) return [];
@@ -166,9 +166,14 @@ async function isEmptyDirectory(node: Reader, storage: Section): Promise<boolean
   return isPlain && (await node.list("/var/lib/vz/dump")).length === 0;
 }
 
+/** The text of the configuration in a backup. */
+export function extractConfig(node: Reader, volid: string): Promise<string> {
+  return pveshGet(node, z.string(), `/nodes/${node.name}/vzdump/extractconfig`, ["--volume", volid]);
+}
+
 /** Returns the reason if the configuration cannot be read, for example without the encryption key. */
 function readConfig(node: Reader, { volid }: Pick<Backup, "volid">): Promise<GuestConfig | string> {
-  return pveshGet(node, z.string(), `/nodes/${node.name}/vzdump/extractconfig`, ["--volume", volid]).then(
+  return extractConfig(node, volid).then(
     parseGuestConfig,
     (error: unknown) => `could not be read: ${lastLines(reasonOf(error))}`,
   );

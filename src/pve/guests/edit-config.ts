@@ -75,3 +75,11 @@ export function withoutSnapshots(text: string, names: readonly string[]): string
     return relinked.join("").replace(/\n+$/, "\n");
   }, text);
 }
+
+/** Replaces the current settings and the pending changes by `settings`. The snapshots stay, and so does the description. */
+export function withOnlySettings(text: string, settings: ReadonlyMap<string, string>): string {
+  const [current = "", ...sections] = splitSections(text);
+  const snapshots = sections.filter((body) => /^(?!PENDING$)[\w-]+$/i.test(headingOf(body) ?? ""));
+  const main = withSettings((current.match(/^#.*\n/gm) ?? []).join(""), settings);
+  return [main, ...snapshots].map((body) => body.replace(/\n*$/, "\n")).join("\n");
+}

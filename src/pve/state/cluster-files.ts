@@ -19,7 +19,7 @@ import { TESTS_STATE } from "./scheduled-tests.ts";
 import { SECRETS_STATE, SETTINGS_STATE } from "./settings.ts";
 import { SNIPPETS_STATE } from "./snippets.ts";
 import { STORAGES_STATE } from "./storages.ts";
-import { SWITCHES_STATE } from "./switches.ts";
+import { RESTORING_STATE, SWITCHES_STATE } from "./switches.ts";
 import { TUNE_STATE } from "./tune.ts";
 import { UPGRADE_STATE } from "./upgrade.ts";
 
@@ -160,6 +160,15 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
     removedBy: "`failback --undo`, when it has finished",
     leave: "delete",
     state: SWITCHES_STATE,
+    isShareable: true,
+  },
+  {
+    names: ["/etc/pve/tailmox-restoring.json"],
+    purpose: "The guests that are going back to a restore point",
+    createdBy: "`restore` and `failover --from`",
+    removedBy: "The same command, when it has finished",
+    leave: "delete",
+    state: RESTORING_STATE,
     isShareable: true,
   },
   {

@@ -29,8 +29,10 @@ const failoverJson = z.object({
   otherPools: z.array(line).optional(),
   /** The replication jobs that tailmox has disabled. */
   jobs: z.array(line),
-  /** The guest has yet to be started. The next five fields end with this one (src/guests/failover/finish.ts). */
+  /** The guest has yet to be started. The next six fields end with this one (src/guests/failover/finish.ts). */
   mustStart: z.boolean(),
+  /** The snapshot to which the guest goes back before it starts. */
+  fromPoint: line.optional(),
   /** The plan and the options that the owner confirmed. Without them, the service does not reassign the guest. */
   confirmed: z
     .object({
@@ -203,7 +205,8 @@ export function freeTime(failovers: readonly Failover[], guest: string, wantedMs
 
 /** The argument for --unreplicated: the VMID, unless the guest has several records. */
 export function shortName(failover: Failover, all: readonly Failover[]): string {
-  return all.filter(({ guest }) => guest === failover.guest).length > 1 ? nameOf(failover) : failover.guest;
+  const others = all.filter(({ guest, reason }) => guest === failover.guest && !reason);
+  return others.length > 1 || failover.reason ? nameOf(failover) : failover.guest;
 }
 
 /**
@@ -228,7 +231,10 @@ export function hasSavedData(failover: Failover): boolean {
  * because the guest may have been off for most of the time until `endedMs`.
  */
 export function formatSavedData(failover: Failover): string {
-  const { guest, copiedMs, kept } = failover;
+  const { guest, copiedMs, kept, reason, takenMs } = failover;
+  if (reason === "deleted") return `the disks of deleted guest ${guest}`;
+  if (reason === "restore")
+    return `a state of guest ${guest} that a restore saved at ${utcTime(takenMs)} UTC`;
   const disks = kept.filter(isWholeDisk).length + oldDisksOf(failover).length;
   const since = `since ${utcTime(copiedMs)} UTC`;
   if (disks === 0) return `changes from guest ${guest} ${since}`;

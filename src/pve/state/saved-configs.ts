@@ -5,29 +5,34 @@ import { readPveFile } from "../files/pve-files.ts";
 import { updatePveFile } from "../files/write.ts";
 import { type Failover, nameOf } from "./failovers.ts";
 
-type Saved = Pick<Failover, "guest" | "takenMs">;
+/** A record of saved data, or its name. */
+type Saved = Pick<Failover, "guest" | "takenMs"> | string;
 
 /** Only root may read it, because a configuration can contain the hash of a password. */
 const SAVED_CONFIGS = "/etc/pve/priv/tailmox-saved";
 
+function pathOf(saved: Saved): string {
+  return `${SAVED_CONFIGS}/${typeof saved === "string" ? saved : nameOf(saved)}.conf`;
+}
+
 export function readSavedConfig(node: Reader, saved: Saved): Promise<string | undefined> {
-  return readPveFile(node, `${SAVED_CONFIGS}/${nameOf(saved)}.conf`);
+  return readPveFile(node, pathOf(saved));
 }
 
 /** Keeps a configuration that is there already, so that a repeated step cannot replace it. Throws E_PVE_WRITE. */
 export async function saveConfig(host: Host, saved: Saved, text: string): Promise<void> {
   if ((await readSavedConfig(host, saved)) !== undefined) return;
-  const what = `save the configuration of guest ${saved.guest}`;
+  const what = `write ${pathOf(saved)}`;
   await host.change({ what, undo: "see tailmox help restore" }, (writer) =>
-    updatePveFile(writer, `${SAVED_CONFIGS}/${nameOf(saved)}.conf`, (old) => old ?? text),
+    updatePveFile(writer, pathOf(saved), (old) => old ?? text),
   );
 }
 
 /** Throws E_PVE_WRITE. */
 export async function deleteSavedConfig(host: Host, saved: Saved): Promise<void> {
   if ((await readSavedConfig(host, saved)) === undefined) return;
-  const what = `delete the saved configuration ${nameOf(saved)}`;
+  const what = `delete ${pathOf(saved)}`;
   await host.change({ what, undo: "nothing" }, (writer) =>
-    updatePveFile(writer, `${SAVED_CONFIGS}/${nameOf(saved)}.conf`, () => undefined),
+    updatePveFile(writer, pathOf(saved), () => undefined),
   );
 }

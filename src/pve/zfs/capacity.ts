@@ -13,8 +13,13 @@ export interface SpaceNeed {
 export const SNAPSHOT_BYTES = 1e6;
 
 /** Throws E_COPY_ROOM if `findShortage` finds one. */
-export function assertCapacity(node: string, datasets: Datasets, needs: readonly SpaceNeed[]): void {
-  const shortage = findShortage(datasets, needs);
+export function assertCapacity(
+  node: string,
+  datasets: Datasets,
+  needs: readonly SpaceNeed[],
+  marginBytes?: number,
+): void {
+  const shortage = findShortage(datasets, needs, marginBytes);
   if (!shortage) return;
   const { parent, available, missing } = shortage;
   throw new UserError(

@@ -139,3 +139,12 @@ async function heldByTailmox(host: Reader, snapshots: readonly string[]): Promis
 export function isChangedByMount(volume: Dataset | undefined): boolean {
   return volume?.key !== undefined && /^(?:sub|base)vol-/.test(basename(volume.name));
 }
+
+/** The space that destroying each snapshot of these datasets would free, by the snapshot's full name. */
+export async function readSnapshotSpace(
+  host: Reader,
+  names: readonly string[],
+): Promise<Map<string, number>> {
+  const rows = await list(host, "snapshot", "name,used", names);
+  return new Map(rows.map(([name = "", used = 0]) => [name, Number(used)]));
+}

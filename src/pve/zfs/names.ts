@@ -36,8 +36,11 @@ export function lastSyncMs(replica: Dataset | undefined): number {
   return 1000 * Math.max(0, ...(replica?.snapshots.map(runTime) ?? []));
 }
 
-/** A snapshot with this prefix exists only because something is a clone of it, and disappears with its last clone. */
-export const ORIGIN_PREFIX = "tailmox-origin-";
+/**
+ * A snapshot with this prefix exists only because something is a clone of it, and disappears with its last clone. It is
+ * the base for replication if that clone becomes the guest's disk.
+ */
+export const ORIGIN_PREFIX = "__replicate_tailmox-origin-";
 
 /** Such as "20261228-0300", in the node's time zone. It names restore points. */
 export function timeStamp(ms: number): string {

@@ -25,6 +25,7 @@ import type { Work } from "../simulator.ts";
 import type { SimNode } from "../world.ts";
 import { watchPlans } from "./consent.ts";
 import { COMMANDS, type Command } from "./history.ts";
+import { choosePoint, restoreWork } from "./points.ts";
 import { configure } from "./settings.ts";
 import type { Setup } from "./setup.ts";
 
@@ -36,7 +37,7 @@ export interface Invocation {
   readonly guest: string;
   /** It replaces the node for the commands that take a site. */
   readonly site?: string | undefined;
-  /** Selects the setting that `config set` changes. */
+  /** Selects the setting that `config set` changes, or a restore point. */
   readonly variant?: number;
 }
 
@@ -74,6 +75,15 @@ export function workOf(setup: Setup, invocation: Invocation): Work<unknown> {
         return (await failOver(cluster, selection, ui)).guests[0];
       case "failover VMID":
         return (await failOver(cluster, { ...selection, guests: [guest], all: false }, ui)).guests[0];
+      case "failover --from": {
+        const from = await choosePoint(invocation)(cluster, ui);
+        return (
+          from && (await failOver(cluster, { ...selection, guests: [guest], all: false, from }, ui)).guests[0]
+        );
+      }
+      case "restore":
+      case "restore --delete":
+        return restoreWork(setup, invocation)(cluster, ui);
       case "guest start":
       case "guest shutdown":
       case "guest reboot": {
@@ -212,7 +222,7 @@ function migrate(guest: string, target: string): Work<unknown> {
 /** Finds the first command in a finding's advice that changes something. */
 function parseAdvice(fix: string, { here, node, guest }: Invocation): Invocation | undefined {
   const [, name, args = ""] =
-    /tailmox (failover(?= pve| site| --)|failback|migrate|recover|remove|upgrade|replicate|doctor --fix)((?: (?:pve\d|site\d|\d[\d-]*|--[a-z]+))*)/.exec(
+    /tailmox (failover(?= pve| site| --)|failback|restore(?= \d+ [a-z])|migrate|recover|remove|upgrade|replicate|doctor --fix)((?: (?:pve\d|site\d|\d[\d-]*|--[a-z]+))*)/.exec(
       fix,
     ) ?? [];
   const flag = ["--delete", "--unreplicated", "--remove", "--test", "--keep", "--undo"].find((one) =>

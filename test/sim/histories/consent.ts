@@ -19,7 +19,8 @@ function accept(setup: Setup, invocation: Invocation, plan: string): void {
   const isOnNode = (id: string) => [here, node].some(({ db }) => db.guests.get(id)?.node === node.name);
   // Quorum is forced only with --accept-risk node-is-off. Any guest may then be moved on one side only.
   if (plan.includes("lower the expected votes")) for (const id of ids) invariants.instances.allowTwice(id);
-  if (plan.includes("This permanently destroys unreplicated data")) invariants.writes.giveUpSaved(plan);
+  if (/This permanently destroys (?:unreplicated data|a state|what guest|the disks)/.test(plan))
+    invariants.writes.giveUpSaved(plan);
   for (const [, name = "", list = ""] of plan.matchAll(/on (\w+), discard the changes to (.+)/g))
     for (const [, volume = ""] of list.matchAll(/\S+\/(\S+)/g))
       invariants.writes.giveUpUnreplicated(setup.sim.node(name), volume);
@@ -40,7 +41,10 @@ function accept(setup: Setup, invocation: Invocation, plan: string): void {
     setup.boots?.allowStart(here, invocation.guest);
   if (command === "guest shutdown" || command === "guest reboot") invariants.shutDown.add(invocation.guest);
   if (!command.startsWith("guest")) setup.boots?.allowChanges(here);
-  if (command !== "failover" && command !== "failover VMID") return;
+  const restored =
+    /the disks and the configuration of/.test(plan) && here.db.guests.get(invocation.guest)?.node;
+  if (restored) invariants.choices.announce(invocation.guest, "restore", [setup.sim.node(restored)]);
+  if (!["failover", "failover VMID", "failover --from"].includes(command)) return;
   const isWarned = /If (.+) is unreachable but still running/
     .exec(plan)?.[1]
     ?.split(" or ")

@@ -63,7 +63,14 @@ const BOOT_COMMANDS = [
   "failover VMID",
   "set the start mode",
 ] as const;
-export const COMMANDS = [...BASIC_COMMANDS, ...SETTINGS_COMMANDS, ...BOOT_COMMANDS] as const;
+/** These and "an hour passes" occur only in histories with `points`. */
+const POINT_COMMANDS = ["restore", "restore --delete", "failover --from"] as const;
+export const COMMANDS = [
+  ...BASIC_COMMANDS,
+  ...SETTINGS_COMMANDS,
+  ...BOOT_COMMANDS,
+  ...POINT_COMMANDS,
+] as const;
 export const BEFORE_BOOT = [
   "tag a guest",
   "update Proxmox",
@@ -89,7 +96,7 @@ export type Command = (typeof COMMANDS)[number];
 
 /** The numbers select among the nodes and guests that make sense for the event at that moment. */
 export interface Event {
-  readonly kind: Failure | ByHand | Upkeep | BeforeBoot | Command;
+  readonly kind: Failure | ByHand | Upkeep | BeforeBoot | Command | "an hour passes";
   readonly node: number;
   readonly other: number;
   readonly guest: number;
@@ -127,6 +134,8 @@ export interface History {
     | undefined;
   /** The setting start-without-quorum, which boot-invariants.ts checks. */
   readonly startMode?: StartMode | undefined;
+  /** Restore points are scheduled (points.ts). */
+  readonly points?: boolean | undefined;
   readonly slowStartS?: number | undefined;
   readonly guests: readonly {
     readonly kind: (typeof GUESTS)[number];
@@ -149,11 +158,13 @@ export function eventsOf({ events }: History): Event[] {
 const NETWORK_EVERY = 25;
 const SETTINGS_EVERY = 3;
 const BOOTS_EVERY = 7;
+const POINTS_EVERY = 11;
 
 /** A seed names the same history for as long as this file stays the same. */
 export function historyOf(seed: number): History {
   const usual = seed % SETTINGS_EVERY === 0 ? historyWithSettings : history;
-  const [drawn] = fc.sample(seed % BOOTS_EVERY === 0 ? withBoots(usual) : usual, {
+  const other = seed % POINTS_EVERY === 0 ? historyWithPoints : usual;
+  const [drawn] = fc.sample(seed % BOOTS_EVERY === 0 ? withBoots(usual) : other, {
     seed: Bun.hash.crc32(String(seed)),
     numRuns: 1,
     unbiased: true,
@@ -289,6 +300,20 @@ const BOOT_EPISODES: typeof EPISODES = [
   [1, powerFailure, eventOf("boot"), lasting("partition")],
 ];
 
+const hour = eventOf("an hour passes");
+const goBack = eventOf("restore");
+const POINT_EPISODES: typeof EPISODES = [
+  [3, anyEvent],
+  [3, hour, hour, eventOf("run jobs", "take a snapshot", "add a disk")],
+  [2, atOnce("an hour passes"), outage, failover],
+  [4, goBack, fc.oneof(hour, anyEvent), eventOf("restore", "restore", "restore --delete", "follow doctor")],
+  [2, goBack, eventOf("migrate", "migrate by hand"), goBack, eventOf("restore --delete")],
+  [2, atOnce("restore"), outage, reaction, eventOf("boot", "heal"), ...aftermath],
+  [3, eventOf("run jobs"), powerFailure, aimed("failover --from"), eventOf("boot", "restore"), ...aftermath],
+  [1, eventOf("crash"), failover, eventOf("boot"), eventOf("wait"), goBack],
+  [1, eventOf("delete a guest"), goBack],
+];
+
 function eventsFrom(episodes: typeof EPISODES, maxLength = 4): fc.Arbitrary<Event[]> {
   const episode = fc.oneof(
     ...episodes.map(([weight, ...events]) => ({ weight, arbitrary: fc.tuple(...events) })),
@@ -322,6 +347,12 @@ const historyWithSettings: fc.Arbitrary<History> = fc.record({
     bySite: fc.boolean(),
   }),
   events: eventsFrom([...EPISODES, ...SETTINGS_EPISODES]),
+});
+
+const historyWithPoints: fc.Arbitrary<History> = fc.record({
+  ...layout,
+  points: fc.constant(true),
+  events: eventsFrom(POINT_EPISODES),
 });
 
 const taggedGuest = fc.record({

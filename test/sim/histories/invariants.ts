@@ -11,6 +11,7 @@ const NOT_RUNNING = [
   "guest-left-off",
   "guest-stray",
   "undo-unfinished",
+  "restore-unfinished",
   "move-unfinished",
   "upgrade-unfinished",
 ];

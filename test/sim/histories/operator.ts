@@ -80,6 +80,7 @@ export function invocationOf(
   const wishes: Partial<Record<Command, Wish<SimNode>[]>> = {
     failover: [isMissing, isOwner],
     "failover VMID": [isMissing, isOwner],
+    "failover --from": [isMissing, isOwner],
     "failover --test": [isOwner],
     remove: [isMissing, ({ isOn }) => !isOn],
     migrate: [isTarget, hasReplica],

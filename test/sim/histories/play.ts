@@ -19,6 +19,7 @@ import {
   UPKEEP,
 } from "./history.ts";
 import { invocationOf, operate } from "./operator.ts";
+import { lockedBySnapshot, passAnHour, prunings } from "./points.ts";
 import { postponeTests } from "./settings.ts";
 import { layoutOf, type Setup, setUp } from "./setup.ts";
 import { startTimers } from "./timer.ts";
@@ -38,7 +39,8 @@ export async function play(history: History): Promise<Played> {
     played.log = sim.log;
     const setup = await setUp(sim, history);
     const stopTimers =
-      (history.settings ?? history.startMode) && startTimers(sim, history.settings?.everyS ?? 300);
+      (history.settings ?? history.startMode ?? (history.points || undefined)) &&
+      startTimers(sim, history.settings?.everyS ?? 300);
     await playEvents(setup, eventsOf(history), played);
     await finish(setup, played, stopTimers);
   }).catch((error: unknown) => {
@@ -58,6 +60,7 @@ async function playEvents(setup: Setup, events: readonly Event[], { outcomes }: 
     if (isAmong(BY_HAND, kind)) await doByHand(setup, kind, event);
     if (isAmong(UPKEEP, kind)) await doUpkeep(setup, kind, event);
     if (isAmong(BEFORE_BOOT, kind)) doBeforeBoot(setup, kind, event);
+    if (kind === "an hour passes") await passAnHour(sim);
     if (isAmong(COMMANDS, kind)) {
       await running;
       const invocation = invocationOf(setup, kind, event);
@@ -97,6 +100,7 @@ async function finish(setup: Setup, { outcomes }: Played, stopTimers?: () => voi
   await sim.wait(20_000);
   await awaitRouters(setup);
   await repairMembership(setup, outcomes);
+  if (setup.history.points) await passAnHour(sim);
   await runJobs(sim);
   await settle();
   const findings = invariants.unsettled() ? await diagnose(setup) : undefined;
@@ -120,7 +124,9 @@ async function finish(setup: Setup, { outcomes }: Played, stopTimers?: () => voi
     setup.ids.filter((id) => !invariants.givenUp.has(id)),
     () => diagnose(setup),
   );
-  outcomes.push(...(step?.outcomes() ?? []));
+  const locked = setup.history.points && lockedBySnapshot(sim);
+  if (locked) throw new Error(locked);
+  outcomes.push(...(step?.outcomes() ?? []), ...(setup.history.points ? prunings(sim) : []));
   for (const what of boots?.seen ?? []) outcomes.push({ what, end: "completed" });
   network?.check();
   if (network)

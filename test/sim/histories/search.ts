@@ -35,15 +35,20 @@ const MIN_COMPLETED = 0.1;
 
 /** Histories in which a command is nearly always refused prove nothing about it. */
 export function hardlyCompleted({ outcomes }: Search): string[] {
-  return [...COMMANDS, ...BOOT_CASES, "an offsite guest", "a scheduled test", "an automatic sync"].flatMap(
-    (command) => {
-      const tries = outcomes.filter(({ what, end }) => what === command && end !== "killed");
-      const completed = tries.filter(({ end }) => end === "completed").length;
-      return completed > MIN_COMPLETED * tries.length
-        ? []
-        : `${command} completed ${completed} times of ${tries.length}`;
-    },
-  );
+  return [
+    ...COMMANDS,
+    ...BOOT_CASES,
+    "an offsite guest",
+    "a scheduled test",
+    "an automatic sync",
+    "a pruning",
+  ].flatMap((command) => {
+    const tries = outcomes.filter(({ what, end }) => what === command && end !== "killed");
+    const completed = tries.filter(({ end }) => end === "completed").length;
+    return completed > MIN_COMPLETED * tries.length
+      ? []
+      : `${command} completed ${completed} times of ${tries.length}`;
+  });
 }
 
 /** Simplifies a history for as long as it fails in the same way. */

@@ -10,6 +10,7 @@ import { prepareBoots } from "./boots.ts";
 import { eventsOf, type History } from "./history.ts";
 import { Invariants } from "./invariants.ts";
 import { NetworkInvariants } from "./network-invariants.ts";
+import { preparePoints } from "./points.ts";
 import { prepareSettings } from "./settings.ts";
 import { StepInvariants } from "./step-invariants.ts";
 
@@ -57,6 +58,7 @@ export async function setUp(sim: Simulator, history: History): Promise<Setup> {
   const step = history.settings && new StepInvariants(sim);
   if (history.settings) await prepareSettings(sim, history.settings);
   if (history.startMode) await prepareBoots(sim, history);
+  if (history.points) await preparePoints(sim);
   const invariants = new Invariants(sim, ids);
   const boots = history.startMode && new BootInvariants(sim, ids, invariants);
   return { sim, history, ids, step, network, invariants, boots, removed: new Set() };

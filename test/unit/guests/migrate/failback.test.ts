@@ -200,21 +200,6 @@ describe("the failback", () => {
   });
 });
 
-it("the list names the guest's own snapshot on which saved data depends", async (sim) => {
-  await sim.addGuest("100", { replicas: ["pve2"] });
-  const volume = volumeOn(sim.node("pve1"), `${POOL}/vm-100-disk-0`);
-  const early = takeSnapshot(sim.node("pve1"), `${POOL}/vm-100-disk-0@early`);
-  editConfig(sim, (text) => `${text}\n[early]\n${text}`);
-  sim.write("100");
-  await sim.runJob("100-0");
-  // A rollback deletes the job's newer snapshot.
-  Object.assign(volume, { data: early.data, snapshots: [early] });
-  sim.write("100");
-  await failOverFrom(sim);
-  await bringBack(sim);
-  expect(await listed(sim)).toMatch(/before you delete the guest's snapshot early.* locked/);
-});
-
 describe("a guest that HA manages", () => {
   it("is restored before it starts, and is given back to HA", async (sim) => {
     await awayFromHome(sim, VM, { ha: true });

@@ -6,6 +6,8 @@
  *     before   volume: ... origin, present state      kept-OLD: clone of origin, saved changes
  *     after    volume: ... origin, saved changes      kept-NEW: clone of origin, present state
  *
+ * For a snapshot, a clone of it takes the place of kept-OLD, and the later snapshots stay with kept-NEW.
+ *
  * The guest is locked and its jobs are paused meanwhile, so that nothing starts or replicates disks from two histories.
  * Each action is derived from ZFS, so a second call finishes an interrupted one. The replicas follow with their next run.
  */
@@ -16,22 +18,22 @@ import { clock } from "../../host/clock.ts";
 import { waitFor } from "../../host/run.ts";
 import type { StepResult } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { updatePveFile } from "../../pve/files/write.ts";
-import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { datasetOf, otherPoolsOf, storageOf } from "../../pve/guests/storage.ts";
+import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { PveNode } from "../../pve/nodes.ts";
-import { syncDisk } from "../../pve/publish-address.ts";
+import { syncNode } from "../../pve/publish-address.ts";
 import { changeSettings } from "../../pve/state/adjustments.ts";
 import { type Failover, isOpen, nameOf, oldDisksOf } from "../../pve/state/failovers.ts";
 import { type DataSwitch, setSwitch, undoCommand } from "../../pve/state/switches.ts";
-import { jobPrefix, runTime } from "../../pve/zfs/names.ts";
+import { jobPrefix, ORIGIN_PREFIX, runTime } from "../../pve/zfs/names.ts";
 import { savedName } from "../failover/in-place.ts";
-import { findCorrections, hasCorrections, readReplicas, withCorrections } from "../failover/outdated.ts";
-import { isPin, readSaved, readVolumes } from "../failover/pins.ts";
-import { editRecords, UNDO } from "../failover/records.ts";
+import { holdOrigins, isPin, readVolumes } from "../failover/pins.ts";
+import { editRecords, readFailovers } from "../failover/records.ts";
 import { listSaved } from "../failover/save.ts";
 import { isOfJob } from "../failover/unreplicated.ts";
-import { READ_ONLY, snapshotSaved } from "./gather.ts";
+import { copyProperties, makeWritable, snapshotSaved } from "./gather.ts";
+import { findSnapshot, forkOf, isSaved, readTree, volumeOf } from "./lineage.ts";
+import { savePresentConfig, switchConfig } from "./switch-config.ts";
 
 /**
  * The guest must be stopped and on `change.node`, and `gatherSaved` must have run. It stays stopped.
@@ -41,28 +43,37 @@ export async function makeLive(cluster: Cluster, change: DataSwitch): Promise<vo
   const { here, replication } = cluster;
   const node = await cluster.node(change.node);
   const guest = await readSetup(await cluster.config(), change.guest);
-  const sync = () => node.change({ what: "sync", undo: "nothing" }, syncDisk);
-  if (change.stage === "planned" && guest.settings.has("lock"))
+  const lock = guest.settings.get("lock");
+  if (lock !== undefined && (change.stage === "planned" || lock !== "rollback"))
     throw failure(change, "another task has locked it");
-  await setSwitch(here, guest.id, { ...change, stage: "switching" });
-  await replication.setEnabled(change.jobs, false);
-  if (!(await waitFor(RUN_MS, 1_000, () => replication.isIdle(node, guest.id, 30))))
-    throw failure(change, "a replication run has not ended");
+  await pauseJobs(cluster, change);
   await setLock(node, guest, "rollback");
   if (await cluster.guests.isRunning(node, guest)) {
     await setLock(node, guest, undefined);
     throw failure(change, "it was started again");
   }
+  await savePresentConfig(node, guest, change);
   // The record and the lock have to survive a power failure, because the new names will.
-  await sync();
+  await syncNode(node);
+  for (const volume of change.restore?.unswitched ?? []) await saveContent(node, change, volume);
   for (const disk of change.disks) await exchange(node, change, disk);
-  await matchConfiguration(cluster, node, guest, change);
+  await switchConfig(cluster, node, guest, change);
   await recordSaved(cluster, node, change);
   await rebaseReplicas(cluster, node, guest, change);
   await setLock(node, guest, undefined);
   await replication.setEnabled(change.jobs, true);
   await setSwitch(here, guest.id, { ...change, stage: "switched" });
-  await sync();
+  await syncNode(node);
+}
+
+/** Records that the switch has begun, and waits until no replication run can change the guest's snapshots. */
+export async function pauseJobs(cluster: Cluster, change: DataSwitch): Promise<void> {
+  const { here, replication } = cluster;
+  const node = await cluster.node(change.node);
+  await setSwitch(here, change.guest, { ...change, stage: "switching" });
+  await replication.setEnabled(change.jobs, false);
+  if (!(await waitFor(RUN_MS, 1_000, () => replication.isIdle(node, change.guest, 30))))
+    throw failure(change, "a replication run has not ended");
 }
 
 const RUN_MS = 10 * 60_000;
@@ -73,65 +84,66 @@ function setLock(node: PveNode, guest: GuestSetup, value: string | undefined): P
   ]);
 }
 
-async function exchange(node: PveNode, change: DataSwitch, { volume, saved }: DataSwitch["disks"][number]) {
+/** The saved state is complete only with the disks that stay as well. */
+async function saveContent(node: PveNode, change: DataSwitch, volume: string): Promise<void> {
+  const [aside, name] = [savedName(change, volume), `${ORIGIN_PREFIX}${change.takenMs}`];
+  const found = await node.zfs.selected([volume, aside]);
+  if (!found.get(volume)?.snapshots.some((one) => one.name === name))
+    await node.zfs.snapshot(`${volume}@${name}`);
+  if (!found.has(aside)) await node.zfs.clone(`${volume}@${name}`, aside, { readonly: "on" });
+  await node.zfs.destroySnapshots(volume, [name]);
+}
+
+async function exchange(node: PveNode, change: DataSwitch, disk: DataSwitch["disks"][number]) {
   const { zfs } = node;
+  const { volume, saved, origin, from } = disk;
   const aside = savedName(change, volume);
-  const before = await zfs.datasets([volume, saved]);
-  if (before.has(saved)) {
-    // The pool need not have room for both reservations.
-    if (before.get(volume)?.reserved) await node.zfs.set(volume, { refreservation: "none" });
-    if (before.get(saved)?.origin?.startsWith(`${volume}@`)) await zfs.promote(saved);
-    if (before.has(volume)) await zfs.rename(volume, aside);
-    await zfs.rename(saved, volume);
+  const read = () => readTree(node, [dirname(volume)], [change.guest]);
+  let tree = await read();
+  const source = from === undefined ? undefined : findSnapshot(tree, from);
+  if (source && !tree.has(saved) && !tree.has(aside)) {
+    await zfs.clone(`${source.dataset.name}@${source.snapshot.name}`, saved);
+    tree = await read();
   }
-  const after = await zfs.datasets([volume, aside]);
-  const [live, old] = [after.get(volume), after.get(aside)];
-  if (!live || !old?.origin?.startsWith(`${volume}@`))
+  if (tree.has(saved) && tree.has(volume)) {
+    if (origin === "") throw failure(change, `${volume} has been created on ${node.name} in the meantime`);
+    if (source) await copyProperties(node, volume, saved);
+    // The pool need not have room for both reservations.
+    if (tree.get(volume)?.reserved) await zfs.set(volume, { refreservation: "none" });
+    // Each promotion moves it one level up. Saved data can be a clone of other saved data.
+    for (; forkOf(tree, saved, volume); tree = await read()) await zfs.promote(saved);
+    await zfs.rename(volume, aside);
+  }
+  if (tree.has(saved)) await zfs.rename(saved, volume);
+  tree = await read();
+  const [live, old] = [tree.get(volume), tree.get(aside)];
+  if (!live || (origin !== "" && !old?.origin?.startsWith(`${volume}@`)))
     throw failure(change, `${saved} is missing on ${node.name}`);
-  await node.zfs.set(aside, { readonly: "on" });
+  await makeWritable(node, volume);
+  if (!old) return;
+  await zfs.set(aside, { readonly: "on" });
   await snapshotSaved(node, old);
-  const own = await node.zfs.ownProperties(volume);
-  for (const name of READ_ONLY.filter((one) => one in own)) await zfs.inherit(volume, name);
-  // mount-saved.sh moves the mount point there if the pool is full.
-  if (own.mountpoint?.startsWith("/run/")) await zfs.inherit(volume, "mountpoint");
-  // Proxmox cannot roll back past a snapshot that it does not know. An origin stays, because it has a clone.
-  const origin = old.origin.split("@")[1];
-  const pins = live.snapshots.filter((one) => isPin(one) && !one.isHeld && one.name !== origin);
+  // No job can reach these snapshots any more.
+  await zfs.releaseHeld(aside, old.snapshots);
+  // Proxmox cannot roll back past a snapshot that it does not know. One that has a clone stays until that is gone.
+  const pins = live.snapshots.filter(
+    (one) => isPin(one) && !one.isHeld && !old.origin?.endsWith(`@${one.name}`),
+  );
   await zfs.destroySnapshots(
     volume,
     pins.map(({ name }) => name),
   );
 }
 
-/** The snapshots of the present state have left with it, and so does the memory that they saved. */
-async function matchConfiguration(cluster: Cluster, node: PveNode, guest: GuestSetup, change: DataSwitch) {
-  const { storages } = await cluster.config();
-  const volumes = await readReplicas(node, storages, [guest]);
-  const corrections = findCorrections(guest, volumes);
-  if (!hasCorrections(corrections)) return;
-  for (const volid of corrections.snapshots.flatMap(
-    (name) => guest.sections.get(name)?.get("vmstate") ?? [],
-  )) {
-    const memory = datasetOf(storageOf(storages, volid), volid);
-    if (memory && volumes.datasets.has(memory)) await node.zfs.rename(memory, savedName(change, memory));
-  }
-  await node.change(
-    { what: `match the configuration of guest ${guest.id} to its disks`, undo: UNDO },
-    (writer) =>
-      updatePveFile(
-        writer,
-        configPath(guest, node.name),
-        (text) => text && withCorrections(text, corrections),
-      ),
-  );
-}
-
-/** Lists the former state like any saved changes, in place of those that are live now. The origins keep their holds. */
+/** Lists the former state like any saved changes, in place of those that are live now. */
 async function recordSaved(cluster: Cluster, node: PveNode, change: DataSwitch): Promise<void> {
-  const { guest, takenMs, disks } = change;
+  const { guest, takenMs, disks, restore } = change;
   const pools = poolsOf(change);
   const scope = { guest, takenMs, pools, otherPools: otherPoolsOf(await cluster.config(), pools) };
-  const [kept, aside] = await Promise.all([listSaved([node], scope), readSaved(node, scope)]);
+  const [kept, tree] = await Promise.all([
+    listSaved([node], scope),
+    readTree(node, [...pools, ...scope.otherPools], [guest]),
+  ]);
   const record: Failover = {
     ...scope,
     lost: change.writtenOn,
@@ -140,28 +152,30 @@ async function recordSaved(cluster: Cluster, node: PveNode, change: DataSwitch):
     endedMs: clock.now(),
     jobs: [],
     mustStart: false,
-    stage: "kept",
+    // The owner has just chosen to leave this state, so it is no finding that needs attention.
+    ...(restore ? { stage: "shown", reason: "restore" } : { stage: "kept" }),
     kept,
     failedBack: true,
     isUndone: true,
   };
+  // The promotions have changed where the other saved data branches off the guest's volumes.
   const updated = (one: Failover["kept"][number]) => {
     if (disks.some(({ saved }) => saved === one.dataset)) return [];
-    // What a later failover saved is now a clone of the former state, and needs the same snapshot of the guest.
-    const parent = kept.find(({ dataset }) =>
-      aside.get(dataset)?.snapshots.some(({ guid }) => guid === one.origin),
-    );
-    return parent ? { ...one, origin: parent.origin, snapshot: parent.snapshot } : one;
+    if (one.node !== node.name || !pools.includes(dirname(one.dataset))) return one;
+    const dataset = tree.get(one.dataset);
+    const fork = forkOf(tree, one.dataset, volumeOf(one.dataset));
+    return dataset ? { ...one, bytes: dataset.used, ...(fork && { origin: fork.guid }) } : [];
   };
   await editRecords(cluster, `list the former state of guest ${guest} as saved`, ({ takeovers }) => ({
     takeovers: takeovers
       .filter((one) => nameOf(one) !== nameOf(record))
-      .map((one) => ({ ...one, kept: one.kept.flatMap(updated) }))
+      .map((one) => (one.guest === guest && !isOpen(one) ? { ...one, kept: one.kept.flatMap(updated) } : one))
       .filter(
         (one) => nameOf(one) !== change.source || isOpen(one) || one.kept.length + oldDisksOf(one).length > 0,
       )
       .concat(record),
   }));
+  await holdOrigins(node, await readFailovers(cluster.here), guest);
 }
 
 /**
@@ -211,18 +225,26 @@ export async function updateReplica(
 ) {
   const [node, target] = await Promise.all([cluster.node(change.node), cluster.node(job.target)]);
   const scope = { ...change, pools: poolsOf(change) };
-  const [aside, replicas] = await Promise.all([readSaved(node, scope), readVolumes(target, scope)]);
-  const guids = [...aside.values()].flatMap(({ snapshots }) => snapshots.map(({ guid }) => guid));
+  const [tree, replicas] = await Promise.all([
+    readTree(node, scope.pools, [change.guest]),
+    readVolumes(target, scope),
+  ]);
+  const aside = [...tree.values()].filter(({ name }) => isSaved(name));
+  const guids = aside.flatMap(({ snapshots }) => snapshots.map(({ guid }) => guid));
   for (const { name, snapshots } of replicas.values())
     await target.zfs.releaseHeld(
       name,
       snapshots.filter(({ guid }) => guids.includes(guid)),
     );
+  // The first call keeps a base that the run would delete, and the second holds those that the run has brought.
+  const failovers = await readFailovers(cluster.here);
+  await holdOrigins(target, failovers, change.guest);
   await cluster.replication.run(node, job.id);
+  await holdOrigins(target, failovers, change.guest);
 }
 
-function poolsOf({ disks }: DataSwitch): string[] {
-  return [...new Set(disks.map(({ volume }) => dirname(volume)))];
+export function poolsOf({ disks, restore }: DataSwitch): string[] {
+  return [...new Set([...disks.map(({ volume }) => volume), ...(restore?.unswitched ?? [])].map(dirname))];
 }
 
 function failure(change: DataSwitch, why: string): UserError {

@@ -11,13 +11,14 @@ import type { Failover } from "../../pve/state/failovers.ts";
 import type { DataSwitch } from "../../pve/state/switches.ts";
 import { missingStreams } from "../../pve/zfs/compare.ts";
 import type { Dataset, Datasets } from "../../pve/zfs/datasets.ts";
+import { unmountSaved } from "../failover/mount.ts";
 import { PIN } from "../failover/pins.ts";
 import { editRecords, readFailovers } from "../failover/records.ts";
 import { send } from "../failover/save.ts";
-import { unmountSaved } from "../failover/saved-data.ts";
+import { isFileSystem } from "./lineage.ts";
 
 /** The properties that make saved data safe to look at. */
-export const READ_ONLY = ["readonly", "setuid", "devices"];
+const READ_ONLY = ["readonly", "setuid", "devices"];
 /** These belong to one dataset only. */
 const NOT_COPIED = [...READ_ONLY, "volsize", "refreservation", "mountpoint", "keylocation"];
 
@@ -28,13 +29,19 @@ type Clone = Failover["kept"][number] & { readonly base: string };
  * The saved data that has to be on the node of the switch, which has `volumes`. That includes the clones of later
  * snapshots, because no replica can keep such a snapshot.
  */
-export function clonesFor({ disks }: DataSwitch, failovers: readonly Failover[], volumes: Datasets): Clone[] {
-  return disks.flatMap(({ volume, saved, origin }) => {
+export function clonesFor(
+  { disks, source }: DataSwitch,
+  failovers: readonly Failover[],
+  volumes: Datasets,
+): Clone[] {
+  return disks.flatMap(({ volume, saved, origin, from }) => {
     const snapshots = volumes.get(volume)?.snapshots ?? [];
+    const isSource = (dataset: string) =>
+      dataset === saved || (from !== undefined && basename(dataset) === `kept-${source}-${basename(volume)}`);
     const indexOf = (wanted: string | undefined) => snapshots.findIndex(({ guid }) => guid === wanted);
     return failovers
       .flatMap(({ kept }) => kept)
-      .filter((one) => one.dataset === saved || indexOf(one.origin) > indexOf(origin))
+      .filter((one) => isSource(one.dataset) || indexOf(one.origin) > indexOf(origin))
       .map((one) => ({ ...one, base: `${volume}@${snapshots[indexOf(one.origin)]?.name}` }));
   });
 }
@@ -53,13 +60,26 @@ export async function gatherSaved(
     onProgress(`sending ${size(clone.bytes)} of saved changes to ${node.name}`);
     await moveClone(cluster, clone, node, limitMbit);
   }
-  for (const { volume, saved } of change.disks) {
+  for (const { volume, saved, origin, from } of change.disks) {
+    if (from !== undefined) continue;
     await unmount(node, saved);
-    // A clone has none of its origin's properties, such as a container's quota and ACLs.
-    const [wanted, own] = await Promise.all([node.zfs.ownProperties(volume), node.zfs.ownProperties(saved)]);
-    const lacking = Object.entries(wanted).filter(([name]) => !(name in own) && !NOT_COPIED.includes(name));
-    if (lacking.length > 0) await node.zfs.set(saved, Object.fromEntries(lacking));
+    if (origin !== "") await copyProperties(node, volume, saved);
   }
+}
+
+/** A clone has none of its origin's properties, such as a container's quota and ACLs. */
+export async function copyProperties(node: PveNode, volume: string, clone: string): Promise<void> {
+  const [wanted, own] = await Promise.all([node.zfs.ownProperties(volume), node.zfs.ownProperties(clone)]);
+  const lacking = Object.entries(wanted).filter(([name]) => !(name in own) && !NOT_COPIED.includes(name));
+  if (lacking.length > 0) await node.zfs.set(clone, Object.fromEntries(lacking));
+}
+
+/** Makes a dataset that was saved data usable as a disk. */
+export async function makeWritable(node: PveNode, volume: string): Promise<void> {
+  const own = await node.zfs.ownProperties(volume);
+  for (const name of READ_ONLY.filter((one) => one in own)) await node.zfs.inherit(volume, name);
+  // mount-saved.sh moves the mount point there if the pool is full.
+  if (own.mountpoint?.startsWith("/run/")) await node.zfs.inherit(volume, "mountpoint");
 }
 
 /** A stream that is not complete after half an hour is resumed, up to this many times. */
@@ -113,6 +133,6 @@ export async function snapshotSaved(node: PveNode, saved: Dataset | undefined): 
 }
 
 /** The owner may have inspected the data, and a shell that is still in its directory would block the exchange. */
-function unmount(node: PveNode, dataset: string): Promise<void> {
-  return basename(dataset).includes("-subvol-") ? node.zfs.unmount(dataset) : unmountSaved(node, dataset);
+export function unmount(node: PveNode, dataset: string): Promise<void> {
+  return isFileSystem(dataset) ? node.zfs.unmount(dataset) : unmountSaved(node, dataset);
 }

@@ -1,0 +1,195 @@
+import { z } from "zod";
+import { typedCommand } from "../cli/argv.ts";
+import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
+import { riskFlag } from "../cli/flags.ts";
+import { envelope } from "../cli/report-error.ts";
+import { assertRoot, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
+import { UserError } from "../errors.ts";
+import { wrap } from "../format.ts";
+import { formatMounted } from "../guests/failover/report.ts";
+import { formatGuestsWithPoints, formatPoints, listUnsuited, pointJson } from "../guests/restore/list.ts";
+import { readPoints } from "../guests/restore/points.ts";
+import { type RestoreResult, restore } from "../guests/restore/restore.ts";
+import { runScheduledPoints } from "../guests/restore/scheduled/service.ts";
+import { closedGate, openGate } from "../host/gate.ts";
+import { ownHost } from "../host/local.ts";
+import { noJournal, plain } from "../host/log.ts";
+import { serviceJournal } from "../host/service.ts";
+import { type Cluster, openCluster } from "../pve/cluster.ts";
+import { resolveGuest } from "../pve/names.ts";
+import { NO_SCHEDULE, RESTORE_POINTS } from "../pve/settings/keys.ts";
+import { readSettings } from "../pve/settings/settings.ts";
+import { readOpenSwitches } from "../pve/state/switches.ts";
+
+const restoreFlags = {
+  list: ["--list", "list the guest's restore points"],
+  as: [
+    "--as <NEWID>",
+    "start the point as a second guest without a network, or bring a deleted guest back under this VMID",
+    z
+      .string()
+      .regex(/^[1-9]\d{2,8}$/, "expected a VMID from 100 on")
+      .optional(),
+  ],
+  mount: ["--mount", "show the point's files read-only"],
+  unmount: ["--unmount", "unmount all of the guest's points"],
+  delete: ["--delete", "delete the point permanently"],
+  acceptRisks: riskFlag({
+    "missing-data": "restore although the point lacks one of the guest's disks",
+    "whole-disk": "let --delete destroy whole disks, such as those of a deleted guest",
+  }),
+  scheduled: ["--scheduled", ""],
+  ...changeFlags,
+} as const satisfies Flags;
+type RestoreFlags = Given<typeof restoreFlags>;
+
+export const restoreCommand = defineCommand({
+  name: "restore",
+  summary: "Take a guest back to an earlier point, or bring a deleted guest back.",
+  args: "[VMID] [POINT]",
+  flags: restoreFlags,
+  help: `A restore point is a snapshot, a replica, saved data, a backup, or the replica
+of a deleted guest. POINT is its name in the list, or a time in this node's time
+zone, such as yesterday, 14:05 or "2026-12-28 03:00".
+
+A restore deletes nothing. The present state and the later points are saved, so
+a second restore reverses it. If it is interrupted, run it again.
+
+Without arguments, it lists the guests that have restore points.
+More: tailmox help restore
+
+Examples:
+  tailmox restore 100 --list
+  tailmox restore 100 before-update
+  tailmox restore 100 yesterday --as 900
+  tailmox restore 100 yesterday --mount
+  tailmox restore 104
+      brings the deleted guest 104 back
+  tailmox config set restore-points keep-daily=7,keep-weekly=4
+      takes a restore point of every guest each day`,
+  async run(flags, args) {
+    assertUsage(flags, args);
+    assertRoot();
+    if (flags.scheduled) {
+      await runScheduledPoints(openCluster(await ownHost(openGate(serviceJournal), noJournal)));
+      return 0;
+    }
+    const reader = openCluster(await ownHost(closedGate, readOnlyJournal({ ...flags, logFile: undefined })));
+    const [word, point] = args;
+    const guest = word === undefined ? undefined : await findVmid(reader, word);
+    const action = (["mount", "unmount", "delete"] as const).find((one) => flags[one]);
+    const isBare = point === undefined && action === undefined && flags.as === undefined;
+    if (guest === undefined || flags.list || (isBare && (await hasNothingToResume(reader, guest))))
+      return list(reader, guest, flags.json);
+    return changeHere("tailmox restore", flags, async (context) => {
+      const cluster = openCluster(await ownHost(context.gate, context.journal));
+      const options = { ...flags, guest, point, action, command: typedCommand() };
+      return done(await restore(cluster, options, { ...context, progress: context.screen }));
+    });
+  },
+});
+
+function assertUsage(flags: RestoreFlags, args: readonly string[]): void {
+  const modes = [flags.list, flags.as, flags.mount, flags.unmount, flags.delete].filter(Boolean);
+  const rules = [
+    [modes.length > 1, "give only one of --list, --as, --mount, --unmount and --delete"],
+    [modes.length > 0 && !flags.list && args.length === 0, "name the guest"],
+    [(flags.list || flags.unmount) && args.length > 1, "--list and --unmount take no restore point"],
+    [flags.delete && args.length < 2, "name the restore point to delete"],
+    [flags.acceptRisks.includes("whole-disk") && !flags.delete, "--accept-risk whole-disk needs --delete"],
+  ] as const;
+  const broken = rules.find(([isBroken]) => isBroken);
+  if (!broken) return;
+  throw new UserError("E_USAGE", broken[1], {
+    likely: "the usual form is: tailmox restore 100 before-update",
+    fix: "tailmox restore --help",
+  });
+}
+
+async function findVmid({ here }: Cluster, word: string): Promise<string> {
+  const id = await resolveGuest(here, word);
+  if (/^[1-9]\d{2,8}$/.test(id)) return id;
+  throw new UserError("E_COPY_GUEST", `there is no guest "${word}"`, {
+    likely: "a typo, or the name of a deleted guest, which is found only by its VMID",
+    fix: "tailmox restore lists the guests",
+  });
+}
+
+/** A VMID alone lists the points of an existing guest, and brings a deleted one back. */
+async function hasNothingToResume(cluster: Cluster, guest: string): Promise<boolean> {
+  const config = await cluster.config();
+  const isResumed = (await readOpenSwitches(config)).some(
+    ({ restore, stage }) => restore?.of === guest && stage !== "planned",
+  );
+  return config.homes.has(guest) && !isResumed;
+}
+
+async function list(cluster: Cluster, guest: string | undefined, json: boolean): Promise<number> {
+  const [found, settings] = await Promise.all([
+    readPoints(cluster, guest === undefined ? undefined : [guest]),
+    readSettings(cluster.here),
+  ]);
+  const stored = settings.texts.get(RESTORE_POINTS.key);
+  const schedule = stored === undefined || stored === NO_SCHEDULE ? undefined : plain(stored);
+  const result = {
+    points: found.points.map(pointJson),
+    unsuited: listUnsuited(found),
+    unknown: [...found.unknown].map(([name, why]) => ({ name, why })),
+  };
+  const lines = guest === undefined ? formatGuestsWithPoints(found, schedule) : formatPoints(found, guest);
+  console.log(json ? envelope({ ok: true, result }) : lines.join("\n"));
+  return 0;
+}
+
+function done(result: RestoreResult): Done {
+  const { outcome, guest, node, tool, hasNotStarted } = result;
+  const failure = hasNotStarted
+    ? new UserError("E_GUEST_FAILED", `guest ${guest} was restored, but did not start`, {
+        likely: "its configuration of that time needs something that the node no longer has",
+        fix: `correct the cause, then on ${node}: ${tool} start ${guest}. Or reverse the restore as shown above`,
+      })
+    : undefined;
+  return { outcome, result, lines: ["", ...closing(result)], failure };
+}
+
+function closing({ outcome, guest, point, node, tool, saved, volumes = [] }: RestoreResult): string[] {
+  const text = (sentence: string) => wrap(sentence, "", "");
+  switch (outcome) {
+    case "dry run":
+      return ["Dry run: nothing was changed."];
+    case "nothing to do":
+      return [`No restore point of guest ${guest} is mounted.`];
+    case "restored":
+      return [
+        `Guest ${guest} is back at ${point}.`,
+        ...(saved === undefined
+          ? []
+          : [
+              `To reverse this:     tailmox restore ${guest} ${saved}`,
+              `Once you are sure:   tailmox restore ${guest} ${saved} --delete`,
+            ]),
+      ];
+    case "undeleted":
+      return [
+        ...text(
+          `Guest ${guest} is back on ${node}. Proxmox deleted its firewall rules, permissions, HA entry and jobs with it, so set those up again.`,
+        ),
+        `To start it, on ${node}: ${tool} start ${guest}`,
+        `To replicate it again: tailmox replicate ${guest} NODE`,
+      ];
+    case "started":
+      return [
+        `Guest ${guest} runs on ${node}, without a network. Its console is in the web interface.`,
+        `To delete it, on ${node}: ${tool} stop ${guest}; ${tool} destroy ${guest}`,
+      ];
+    case "mounted":
+      return [
+        ...formatMounted(volumes, false).map(plain),
+        "",
+        `Copy the files that you need. Then: tailmox restore ${guest} --unmount`,
+      ];
+    case "unmounted":
+    case "deleted":
+      return [outcome === "deleted" ? `${point} is deleted.` : "Nothing is mounted any more."];
+  }
+}

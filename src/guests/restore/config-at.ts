@@ -1,0 +1,86 @@
+/** The configuration with which a guest continues from a restore point. */
+
+import {
+  allVolumesOf,
+  type GuestVolume,
+  networkCardsOf,
+  parseGuestConfig,
+  type Settings,
+  volumesOf,
+} from "../../pve/guests/config.ts";
+import { withOnlySettings, withSettings } from "../../pve/guests/edit-config.ts";
+import { withChanges } from "../../pve/state/adjustments.ts";
+
+/** A restore starts the guest from its disks, so it has no use for saved memory. */
+const MEMORY_KEYS = ["vmstate", "runningcpu", "runningmachine", "running-nets-host-mtu"];
+
+/** The settings at a snapshot, or the current ones, without what describes a moment and not the guest. */
+export function settingsAt(text: string, snapshot: string | undefined): Map<string, string> {
+  const config = parseGuestConfig(text);
+  const settings = new Map(snapshot === undefined ? config.settings : config.sections.get(snapshot));
+  for (const key of [...MEMORY_KEYS, "lock", "snaptime", "snapstate"]) settings.delete(key);
+  return snapshot === undefined ? settings : settings.set("parent", snapshot);
+}
+
+/**
+ * `then` has the point's settings, in the section `snapshot` if that is given. These stay as they are in `present`:
+ *
+ * - the cards that both have, because their bridges and addresses fit the node on which the guest is now;
+ * - the tags, which hold the owner's choices for tailmox;
+ * - the keys in `adjusted`, which a failover has fitted to that node.
+ *
+ * A disk that the point lacks becomes an unused disk, as in Proxmox's rollback.
+ */
+export function configAt(
+  then: string,
+  snapshot: string | undefined,
+  present: string,
+  adjusted: readonly string[],
+): string {
+  const settings = settingsAt(then, snapshot);
+  const now = parseGuestConfig(present);
+  for (const key of [...sharedCards(settings, now.settings), "tags", ...adjusted]) {
+    const value = now.settings.get(key);
+    if (value === undefined) settings.delete(key);
+    else settings.set(key, value);
+  }
+  const named = volumesOf({ settings }).map(({ volid }) => volid);
+  const dropped = volumesOf(now).filter(
+    ({ volid, role, isCdrom, storageId }) =>
+      !named.includes(volid) && role !== "memory" && !isCdrom && storageId !== undefined,
+  );
+  let number = 0;
+  for (const { volid } of dropped) {
+    while (settings.has(`unused${number}`)) number += 1;
+    settings.set(`unused${number}`, volid);
+  }
+  return withOnlySettings(then, settings);
+}
+
+function sharedCards(then: Settings, now: Settings): string[] {
+  const macOf = (settings: Settings, key: string) =>
+    networkCardsOf({ settings: new Map([[key, settings.get(key) ?? ""]]) })[0]?.mac;
+  return [...then.keys()]
+    .filter((key) => macOf(then, key) !== undefined && macOf(then, key) === macOf(now, key))
+    .flatMap((key) => [key, key.replace("net", "ipconfig")]);
+}
+
+/** Removes volumes from all sections. While a configuration names one that is absent, Proxmox cannot replicate the guest. */
+export function withoutVolumes(text: string, isAbsent: (volume: GuestVolume) => boolean): string {
+  const config = parseGuestConfig(text);
+  if (!allVolumesOf(config).some(isAbsent)) return text;
+  const sections = [[undefined, config.settings] as const, ...config.sections];
+  return withChanges(
+    text,
+    sections.flatMap(([section, settings]) =>
+      volumesOf({ settings })
+        .filter(isAbsent)
+        .flatMap(({ slot, role }) => (role === "memory" ? MEMORY_KEYS : [slot]))
+        .map((key) => ({ key, section })),
+    ),
+  );
+}
+
+export function withLock(text: string, lock: string | undefined): string {
+  return withSettings(text, new Map([["lock", lock]]));
+}

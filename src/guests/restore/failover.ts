@@ -1,0 +1,88 @@
+/** Lets a failover and its test start guests from an older point than their replica's last sync. */
+
+import { reasonOf, UserError } from "../../errors.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import type { Left } from "../../pve/guests/assess.ts";
+import { hasBreakableLock } from "../../pve/guests/checks/state.ts";
+import { readSetup } from "../../pve/guests/guest.ts";
+import type { Failover } from "../../pve/state/failovers.ts";
+import { readOpenSwitches, setSwitch } from "../../pve/state/switches.ts";
+import type { Planned } from "../failover/place.ts";
+import { readFailovers } from "../failover/records.ts";
+import { choosePoint } from "./choose.ts";
+import { prepareStart, switchDisks } from "./go-back.ts";
+import { planSwitch } from "./plan-switch.ts";
+import { readPoints } from "./points.ts";
+
+/** Finds the point that `word` means for each guest on its new node. A guest without one must not start from its replica. */
+export async function withPoints(cluster: Cluster, placed: readonly Planned[], word: string) {
+  const ids = placed.map(({ guest }) => guest.id);
+  const { points, trees } = await readPoints(cluster, ids, true);
+  const result: { placed: Planned[]; left: Left[] } = { placed: [], left: [] };
+  for (const planned of placed) {
+    const { guest, node } = planned;
+    try {
+      const own = points.filter(
+        ({ guest: id, saved, snapshot, disks }) =>
+          id === guest.id &&
+          !saved &&
+          snapshot &&
+          disks.some(({ copies }) => copies.some((one) => one.node === node)),
+      );
+      const point = choosePoint(own, guest.id, word);
+      const { remarks } = await planSwitch(
+        cluster,
+        { ...guest, home: node },
+        point,
+        new Map([[node, trees.get(node) ?? new Map()]]),
+        false,
+      );
+      const ofDisks = remarks
+        .filter((line) => !line.includes("does not answer"))
+        .map((line) => line.replace("!! ", ""));
+      result.placed.push({
+        ...planned,
+        point,
+        copiedMs: point.timeMs,
+        remarks: [...planned.remarks, ...ofDisks],
+      });
+    } catch (error) {
+      if (!(error instanceof UserError)) throw error;
+      result.left.push({ guest, why: `on ${node}, ${reasonOf(error)} (${error.fix})` });
+    }
+  }
+  return result;
+}
+
+/** Takes a guest that has been reassigned back to a snapshot. It can be repeated. */
+export async function goBackAfterFailover(
+  cluster: Cluster,
+  record: Failover,
+  snapshot: string,
+  onProgress: (message: string) => void,
+): Promise<void> {
+  const config = await cluster.config();
+  const guest = await readSetup(config, record.guest);
+  let change = (await readOpenSwitches(config)).find(
+    (one) => one.guest === guest.id && one.restore?.snapshot === snapshot,
+  );
+  if (!change) {
+    const isItsResult = ({ guest: id, reason, takenMs, copiedMs }: Failover) =>
+      id === guest.id && reason === "restore" && takenMs >= record.takenMs && copiedMs === record.copiedMs;
+    if (guest.settings.get("parent") === snapshot && (await readFailovers(cluster.here)).some(isItsResult))
+      return;
+    const { points, trees } = await readPoints(cluster, [guest.id], true);
+    const point = choosePoint(
+      points.filter(({ saved }) => !saved),
+      guest.id,
+      snapshot,
+    );
+    // The failover has paused the jobs and taken the guest from HA, and it starts the guest itself.
+    const own = new Map([[guest.home, trees.get(guest.home) ?? new Map()]]);
+    change = (await planSwitch(cluster, { ...guest, ha: undefined }, point, own, false)).change;
+    if (hasBreakableLock(guest)) await cluster.guests.unlock(await cluster.node(guest.home), guest);
+  }
+  if (change.stage !== "switched") await switchDisks(cluster, change, onProgress);
+  await prepareStart(cluster, change);
+  await setSwitch(cluster.here, guest.id, undefined);
+}

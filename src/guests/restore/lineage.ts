@@ -1,0 +1,65 @@
+/**
+ * A guest's volume, its saved data and the clones for `--as` and `--mount` form a tree of ZFS clones. The volume is its
+ * root, unless it is a linked clone of a template.
+ */
+
+import { basename, dirname } from "node:path/posix";
+import type { PveNode } from "../../pve/nodes.ts";
+import type { Dataset, Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
+
+/** Reads the datasets that have one of these VMIDs in their name, and their parents. */
+export async function readTree(node: PveNode, pools: readonly string[], guests: readonly string[]) {
+  const pattern = new RegExp(`^(?:vm|subvol|base|basevol|kept|restoring|mounted)-(?:${guests.join("|")})-`);
+  const names = (await node.zfs.names(pools)).filter((name) => pattern.test(basename(name)));
+  // The siblings are included, because the clones of `--as` have other VMIDs.
+  return node.zfs.datasets(names);
+}
+
+export function isSaved(dataset: string): boolean {
+  return basename(dataset).startsWith("kept-");
+}
+
+export function isFileSystem(dataset: string): boolean {
+  return /(?:^|-)(?:sub|base)vol-\d/.test(basename(dataset));
+}
+
+/** The name that a saved dataset had as a volume. It is the inverse of `savedName`. */
+export function volumeOf(saved: string): string {
+  return `${dirname(saved)}/${basename(saved).replace(/^kept-\d+-\d{8}-\d{6}-/, "")}`;
+}
+
+/** The dataset that has a snapshot now. A promotion moves snapshots from one dataset to another. */
+export function findSnapshot(tree: Datasets, guid: string) {
+  for (const dataset of tree.values()) {
+    const snapshot = dataset.snapshots.find((one) => one.guid === guid);
+    if (snapshot) return { dataset, snapshot };
+  }
+  return undefined;
+}
+
+/** The last snapshot of `volume` in the history of a dataset, or undefined if that is no clone of it, not even indirectly. */
+export function forkOf(tree: Datasets, dataset: string, volume: string): Snapshot | undefined {
+  const [parent, name] = tree.get(dataset)?.origin?.split("@") ?? [];
+  if (parent === undefined) return undefined;
+  if (parent !== volume) return forkOf(tree, parent, volume);
+  return tree.get(volume)?.snapshots.find((one) => one.name === name);
+}
+
+/** The clones of a dataset's snapshots, ordered by the age of their origins. */
+export function clonesOf(
+  tree: Datasets,
+  name: string,
+  snapshots = tree.get(name)?.snapshots ?? [],
+): Dataset[] {
+  return snapshots.flatMap((one) =>
+    [...tree.values()].filter(({ origin }) => origin === `${name}@${one.name}`),
+  );
+}
+
+/** The command that removes a clone that is not saved data. */
+export function removalOf(clone: string): string {
+  const [, kind, id] = /^(mounted|vm|subvol)-(\d+)-/.exec(basename(clone)) ?? [];
+  if (kind === undefined) return "use the tool that made it, because tailmox did not";
+  const tool = kind === "vm" ? "qm" : "pct";
+  return kind === "mounted" ? `tailmox restore ${id} --unmount` : `${tool} stop ${id}; ${tool} destroy ${id}`;
+}

@@ -1,0 +1,144 @@
+/** What `tailmox restore` prints when it only lists. */
+
+import { alignColumns, size, wrap } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
+import { plain } from "../../host/log.ts";
+import { isSet, parseGuestConfig } from "../../pve/guests/config.ts";
+import { dayOf, localTime } from "./choose.ts";
+import type { Point, PointKind, Points } from "./points.ts";
+import { whyNoPoints } from "./scheduled/eligible.ts";
+
+const KINDS: Readonly<Record<PointKind, string>> = {
+  replica: "replica",
+  snapshot: "your snapshot",
+  scheduled: "scheduled",
+  unreplicated: "unreplicated",
+  saved: "saved state",
+  deleted: "deleted guest",
+  backup: "backup",
+};
+
+/** A point in --json. The time is in seconds since 1970. */
+export function pointJson({ guest, name, kind, timeMs, on, bytes, isOfDeleted, backup }: Point) {
+  const taken = Math.floor(timeMs / 1000);
+  return {
+    guest,
+    name,
+    kind,
+    taken,
+    on,
+    bytes: bytes ?? null,
+    ofDeletedGuest: isOfDeleted,
+    backup: backup?.volid ?? null,
+  };
+}
+
+/** Such as "before-update (your snapshot, 2026-12-28 08:15)". */
+export function describePoint({ name, kind, timeMs }: Point): string {
+  return `${name} (${KINDS[kind]}, ${localTime(timeMs)})`;
+}
+
+function shortTime(ms: number): string {
+  return localTime(ms).replace(dayOf("today"), "today").replace(dayOf("yesterday"), "yesterday");
+}
+
+/** Such as "taken (UTC+01:00)". */
+function withZone(heading: string): string {
+  const minutes = -new Date(clock.now()).getTimezoneOffset();
+  const offset = new Date(60_000 * Math.abs(minutes)).toISOString().slice(11, 16);
+  return `${heading} (UTC${minutes === 0 ? "" : `${minutes < 0 ? "-" : "+"}${offset}`})`;
+}
+
+function formatUnknown({ unknown }: Points): string[] {
+  return [...unknown].flatMap(([name, why]) =>
+    wrap(`!! The points that only ${name} has may be missing: ${plain(why)}`, "", "   "),
+  );
+}
+
+/** The guests for which no restore point can be scheduled. */
+export function listUnsuited({ guests }: Points) {
+  return [...guests.values()].flatMap((guest) => {
+    const obstacle = isSet(guest, "template") ? undefined : whyNoPoints(guest);
+    return obstacle ? { guest: guest.id, ...obstacle } : [];
+  });
+}
+
+function formatUnsuited(found: Points): string[] {
+  return listUnsuited(found).flatMap(({ guest, why, instead }) =>
+    wrap(`Guest ${guest} gets no scheduled points: ${why}. Instead: ${instead}`, "", "  "),
+  );
+}
+
+export function formatPoints(found: Points, guest: string): string[] {
+  const { points } = found;
+  const notes = [...formatUnknown(found), ...formatUnsuited(found)];
+  if (points.length === 0) return [`Guest ${guest} has no restore points.`, ...notes];
+  const row = (point: Point) => [
+    point.name,
+    shortTime(point.timeMs),
+    KINDS[point.kind],
+    point.on.join(", ") || "-",
+    point.bytes === undefined ? "-" : size(point.bytes),
+  ];
+  const isTaken = found.guests.has(guest);
+  const [own, ofDeleted] = [false, true].map((is) => points.filter(({ isOfDeleted }) => isOfDeleted === is));
+  const [heading = "", ...rows] = alignColumns([
+    ["point", withZone("taken"), "kind", "on", "space"],
+    ...[own ?? [], ofDeleted ?? []].flat().map(row),
+  ]);
+  if (isTaken && ofDeleted?.length)
+    rows.splice(own?.length ?? 0, 0, "", `Of a deleted guest that had the VMID ${guest}:`);
+  const example = own?.find(({ snapshot }) => snapshot !== undefined) ?? own?.[0];
+  const deleted = ofDeleted?.find(({ kind }) => kind === "deleted") ?? ofDeleted?.[0];
+  const command = (point: Point) => `  tailmox restore ${guest} ${point.name}`;
+  return [
+    heading,
+    ...rows,
+    ...(notes.length > 0 ? ["", ...notes] : []),
+    "",
+    ...(example
+      ? [
+          "To go back, keeping the present state:",
+          command(example),
+          "Add --as NEWID to start it beside the guest, or --mount to see its files.",
+        ]
+      : []),
+    ...(deleted
+      ? ["To bring the deleted guest back:", `${command(deleted)}${isTaken ? " --as NEWID" : ""}`]
+      : []),
+  ];
+}
+
+/** `schedule` is the setting restore-points, or undefined while that is off. */
+export function formatGuestsWithPoints(found: Points, schedule: string | undefined): string[] {
+  const byGuest = Map.groupBy(found.points, ({ guest, isOfDeleted }) => `${guest} ${isOfDeleted}`);
+  const rows = [...byGuest.values()]
+    .flatMap(([newest, ...older]) => (newest ? { newest, older } : []))
+    .sort((a, b) => Number(a.newest.guest) - Number(b.newest.guest))
+    .map(({ newest, older }) => {
+      const present = newest.isOfDeleted ? undefined : found.guests.get(newest.guest);
+      const name =
+        present?.name ?? [newest, ...older].map(({ text }) => parseGuestConfig(text).name).find(Boolean);
+      return [
+        `${newest.guest} ${name ?? ""}`,
+        present?.home ?? "DELETED",
+        String(older.length + 1),
+        shortTime(newest.timeMs),
+        shortTime((older.at(-1) ?? newest).timeMs),
+      ];
+    });
+  return [
+    ...(rows.length > 0
+      ? alignColumns([["guest", "node", "points", withZone("newest"), "oldest"], ...rows])
+      : ["No guest has a restore point."]),
+    "",
+    ...formatUnknown(found),
+    ...(schedule === undefined
+      ? [
+          "No points are scheduled. To take one every day:",
+          "  tailmox config set restore-points keep-daily=7,keep-weekly=4",
+        ]
+      : [`Scheduled points: ${schedule}`, ...formatUnsuited(found)]),
+    ...(rows.length > 0 ? ["To see the points of one guest: tailmox restore VMID --list"] : []),
+  ];
+}

@@ -1,0 +1,370 @@
+/**
+ * Every version of a guest is a restore point: a time, a configuration, and disks on some nodes. This file finds them all,
+ * and changes nothing.
+ */
+
+import { reasonOf } from "../../errors.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { readPveFile } from "../../pve/files/pve-files.ts";
+import { listBackups } from "../../pve/guests/backups.ts";
+import { disksOf, type GuestVolume, isImage, parseGuestConfig, volumesOf } from "../../pve/guests/config.ts";
+import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { isSameGuest } from "../../pve/guests/identity.ts";
+import { snapshotsIn } from "../../pve/guests/snapshots.ts";
+import { datasetOf, isShared, otherPoolsOf, storageOf } from "../../pve/guests/storage.ts";
+import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import { type Failover, isOpen, isWholeDisk } from "../../pve/state/failovers.ts";
+import { readSavedConfig } from "../../pve/state/saved-configs.ts";
+import { type Datasets, readSnapshotSpace, type Snapshot } from "../../pve/zfs/datasets.ts";
+import { runTime, timeStamp } from "../../pve/zfs/names.ts";
+import { savedName } from "../failover/in-place.ts";
+import { readFailovers } from "../failover/records.ts";
+import { settingsAt } from "./config-at.ts";
+import { findSnapshot, readTree, volumeOf } from "./lineage.ts";
+
+export type PointKind =
+  | "replica"
+  | "snapshot"
+  | "scheduled"
+  | "unreplicated"
+  | "saved"
+  | "deleted"
+  | "backup";
+
+export interface Point {
+  readonly guest: string;
+  /** It is unique among the points with this VMID. */
+  readonly name: string;
+  readonly kind: PointKind;
+  readonly timeMs: number;
+  /** The nodes that have it, or the storage of a backup. */
+  readonly on: readonly string[];
+  /** The space that only this point uses, on one node. */
+  readonly bytes: number | undefined;
+  readonly tool: GuestSetup["tool"];
+  /** The configuration that has its settings, in the section `snapshot` if there is one. It is empty if that is unknown. */
+  readonly text: string;
+  readonly snapshot?: string;
+  readonly disks: readonly PointDisk[];
+  /** The saved data that it is a part of. */
+  readonly saved?: Failover;
+  /** It belongs to a deleted guest, whose VMID another guest may have by now. */
+  readonly isOfDeleted: boolean;
+  readonly backup?: Archive & { readonly nodes: readonly string[] };
+}
+
+type Archive = Awaited<ReturnType<typeof listBackups>>["listed"][number];
+
+export interface PointDisk {
+  /** It is undefined for saved data that the configuration does not name. */
+  readonly setting: GuestVolume | undefined;
+  /** The dataset's name as the guest's disk. It is undefined for a disk that is not on a node's own ZFS. */
+  readonly volume: string | undefined;
+  readonly copies: readonly Copy[];
+}
+
+/** Without `snapshot`, the dataset's present content is meant. */
+export interface Copy {
+  readonly node: string;
+  readonly dataset: string;
+  readonly snapshot?: Snapshot;
+}
+
+export interface Points {
+  /** Newest first. */
+  readonly points: readonly Point[];
+  /** The existing ones among the guests that were asked for. */
+  readonly guests: ReadonlyMap<string, GuestSetup>;
+  /** The datasets of those guests on each node that has answered. */
+  readonly trees: ReadonlyMap<string, Datasets>;
+  /** The nodes and backup storages that could not be asked, with the reason. Their points are missing. */
+  readonly unknown: ReadonlyMap<string, string>;
+}
+
+interface Seen {
+  readonly config: ClusterConfig;
+  readonly trees: Points["trees"];
+  /** By node, then by snapshot. */
+  readonly space: ReadonlyMap<string, ReadonlyMap<string, number>>;
+}
+
+/** Without `wanted`, it reads the points of all guests. `isQuick` leaves out the backups and the space, which are slow. */
+export async function readPoints(
+  cluster: Cluster,
+  wanted?: readonly string[],
+  isQuick = false,
+): Promise<Points> {
+  const [config, failovers] = await Promise.all([cluster.config(), readFailovers(cluster.here)]);
+  const ids = wanted ?? [...new Set([...config.homes.keys(), ...failovers.map(({ guest }) => guest)])];
+  const unknown = new Map<string, string>();
+  const names = config.members.size > 0 ? [...config.members.keys()] : [await cluster.ownName()];
+  const answers = await Promise.all(
+    names.map(async (name) => {
+      try {
+        if (names.length > 1 && !(await cluster.isOnline(name))) throw new Error("it is offline");
+        return [{ name, ...(await readNode(await cluster.node(name), config, ids, isQuick)) }];
+      } catch (error) {
+        unknown.set(name, reasonOf(error));
+        return [];
+      }
+    }),
+  ).then((all) => all.flat());
+  for (const [storage, why] of answers.flatMap(({ unreadable }) => [...unreadable]))
+    if (!answers.some(({ listed }) => listed.some((one) => one.storage.id === storage)))
+      unknown.set(storage, why);
+  const seen: Seen = {
+    config,
+    trees: new Map(answers.map(({ name, tree }) => [name, tree])),
+    space: new Map(answers.map(({ name, space }) => [name, space])),
+  };
+  const setups = await Promise.all(
+    ids.filter((id) => config.homes.has(id)).map((id) => readSetup(config, id)),
+  );
+  const guests = new Map(setups.map((guest) => [guest.id, guest]));
+  const found = ids.map(async (id) => {
+    const guest = guests.get(id);
+    const text = (guest && (await readPveFile(cluster.here, configPath(guest, guest.home)))) ?? "";
+    const saved = failovers
+      .filter((one) => one.guest === id && !isOpen(one) && one.kept.length > 0)
+      .map(async (one) => savedPoints(seen, one, await readSavedConfig(cluster.here, one), guest, text));
+    const own = guest ? [...replicaPoints(seen, guest, text), ...snapshotPoints(seen, guest, text)] : [];
+    return withUniqueNames([...own, ...(await Promise.all(saved)).flat()]);
+  });
+  const backups = backupPoints(answers, guests).filter(({ guest }) => wanted?.includes(guest) ?? true);
+  const points = [...(await Promise.all(found)).flat(), ...backups].sort((a, b) => b.timeMs - a.timeMs);
+  return { points, guests, trees: seen.trees, unknown };
+}
+
+async function readNode(node: PveNode, config: ClusterConfig, ids: readonly string[], isQuick: boolean) {
+  const [tree, backups] = await Promise.all([
+    readTree(node, otherPoolsOf(config, []), ids),
+    listBackups(node, isQuick ? [] : config.storages),
+  ]);
+  const named = isQuick
+    ? []
+    : [...tree.values()].flatMap(({ name, snapshots }) => (snapshots[0] ? name : []));
+  return { tree, space: await readSnapshotSpace(node, named), ...backups };
+}
+
+type Locate = (volume: string) => Copy[];
+
+/** Paths of the node and ISO images are no part of a point. */
+function disksAt({ config }: Seen, text: string, snapshot: string | undefined, locate: Locate): PointDisk[] {
+  return disksOf({ settings: settingsAt(text, snapshot) })
+    .filter((disk) => disk.storageId !== undefined && !isImage(disk))
+    .map((setting) => {
+      const volume = datasetOf(storageOf(config.storages, setting.volid), setting.volid);
+      return { setting, volume, copies: volume === undefined ? [] : locate(volume) };
+    });
+}
+
+function copiesOf({ trees }: Seen, dataset: string, isWanted: (snapshot: Snapshot) => boolean): Copy[] {
+  return [...trees].flatMap(([node, tree]) => {
+    const snapshot = tree.get(dataset)?.snapshots.findLast(isWanted);
+    return snapshot ? { node, dataset, snapshot } : [];
+  });
+}
+
+/** The nodes that have every disk that some node has. A disk with `replicate=0` counts only while its node answers. */
+export function nodesWith(disks: readonly PointDisk[]): string[] {
+  const present = disks.filter(({ copies }) => copies.length > 0);
+  const nodes = new Set(present.flatMap(({ copies }) => copies.map(({ node }) => node)));
+  return [...nodes].filter((name) => present.every(({ copies }) => copies.some(({ node }) => node === name)));
+}
+
+function spaceOf({ space }: Seen, disks: readonly PointDisk[], node: string | undefined): number | undefined {
+  if (node === undefined) return undefined;
+  return disks
+    .flatMap(({ copies }) => copies.filter((copy) => copy.node === node))
+    .reduce(
+      (sum, { dataset, snapshot }) => sum + (space.get(node)?.get(`${dataset}@${snapshot?.name}`) ?? 0),
+      0,
+    );
+}
+
+function replicaPoints(seen: Seen, guest: GuestSetup, text: string): Point[] {
+  const volumes = guest.disks.flatMap(({ dataset }) => dataset ?? []);
+  const found = [...seen.trees].flatMap(([node, tree]): Point[] => {
+    const replicas = volumes.flatMap((name) => tree.get(name) ?? []);
+    const [first] = replicas;
+    // A run that broke off has reached only some of the disks.
+    const run = first?.snapshots.findLast(
+      (one) =>
+        runTime(one) > 0 &&
+        replicas.every(({ snapshots }) => snapshots.some(({ name }) => name === one.name)),
+    );
+    if (node === guest.home || !run) return [];
+    const disks = disksAt(seen, text, undefined, (volume) => {
+      const guid = tree.get(volume)?.snapshots.find(({ name }) => name === run.name)?.guid;
+      return copiesOf(seen, volume, (one) => one.guid === guid);
+    });
+    const bytes = replicas.reduce((sum, { used }) => sum + used, 0);
+    const { id, tool } = guest;
+    const timeMs = 1000 * runTime(run);
+    return [
+      {
+        guest: id,
+        name: "replica",
+        kind: "replica",
+        timeMs,
+        on: [node],
+        bytes,
+        tool,
+        text,
+        disks,
+        isOfDeleted: false,
+      },
+    ];
+  });
+  return found.length > 1 ? found.map((one) => ({ ...one, name: `replica-${one.on[0]}` })) : found;
+}
+
+function snapshotPoints(
+  seen: Seen,
+  { id, tool }: Pick<GuestSetup, "id" | "tool">,
+  text: string,
+  datasetsFor = (volume: string) => [volume],
+): Point[] {
+  return snapshotsIn(text)
+    .filter(({ state }) => state === undefined)
+    .map(({ name, timeMs, isScheduled }) => {
+      // An older ZFS snapshot with this name belongs to a snapshot that was deleted and taken again.
+      const isIt = (one: Snapshot) => one.name === name && 1000 * (one.created ?? timeMs) >= timeMs;
+      const disks = disksAt(seen, text, name, (volume) =>
+        datasetsFor(volume).flatMap((dataset) => copiesOf(seen, dataset, isIt)),
+      );
+      const on = nodesWith(disks);
+      const kind = isScheduled ? "scheduled" : "snapshot";
+      const bytes = spaceOf(seen, disks, on[0]);
+      return {
+        guest: id,
+        name,
+        kind,
+        timeMs,
+        on,
+        bytes,
+        tool,
+        text,
+        snapshot: name,
+        disks,
+        isOfDeleted: false,
+      };
+    });
+}
+
+/** The saved state itself, followed by the snapshots that have left the guest with it. */
+function savedPoints(
+  seen: Seen,
+  saved: Failover,
+  savedText: string | undefined,
+  guest: GuestSetup | undefined,
+  presentText: string,
+): Point[] {
+  const text = savedText ?? presentText;
+  const then = parseGuestConfig(text);
+  const isClone = saved.kept.some((one) => !isWholeDisk(one) && branchesOff(seen, one, guest));
+  const isOfDeleted = !guest || (!isClone && (saved.reason === "deleted" || !isSameGuest(guest, then)));
+  const locate: Locate = (volume) =>
+    saved.kept.flatMap(({ node, dataset }) => {
+      const found = volumeOf(dataset) === volume ? seen.trees.get(node)?.get(dataset) : undefined;
+      return found ? [{ node, dataset }, ...originsOf(seen, node, dataset, volume)] : [];
+    });
+  const attached = disksAt(seen, text, undefined, locate);
+  const others = [...new Set(saved.kept.map(({ dataset }) => volumeOf(dataset)))]
+    .filter((volume) => !attached.some((disk) => disk.volume === volume))
+    .map((volume) => {
+      const isIt = ({ volid }: GuestVolume) =>
+        datasetOf(storageOf(seen.config.storages, volid), volid) === volume;
+      return { setting: volumesOf(then).find(isIt), volume, copies: locate(volume) };
+    });
+  // If the guest was deleted during a failover, that has set its disks aside.
+  const isRemains = isOfDeleted && savedText !== undefined && !saved.reason && saved.kept.every(isWholeDisk);
+  const kind =
+    saved.reason === "deleted" || isRemains ? "deleted" : saved.isUndone ? "saved" : "unreplicated";
+  const second = String(new Date(saved.takenMs).getSeconds()).padStart(2, "0");
+  const head: Point = {
+    guest: saved.guest,
+    name: `${kind === "deleted" ? kind : "saved"}-${timeStamp(saved.takenMs).slice(4)}${second}`,
+    kind,
+    timeMs: saved.reason === "deleted" ? saved.copiedMs : (saved.endedMs ?? saved.takenMs),
+    on: [...new Set(saved.kept.map(({ node }) => node))],
+    bytes: saved.kept.reduce(
+      (sum, { node, dataset, bytes }) => sum + (seen.trees.get(node)?.get(dataset)?.used ?? bytes),
+      0,
+    ),
+    tool: then.settings.has("rootfs") ? "pct" : "qm",
+    text,
+    disks: [...attached, ...others],
+    saved,
+    isOfDeleted,
+  };
+  if (savedText === undefined) return [head];
+  // A disk that was added later stayed with the guest, and so did its snapshots.
+  const datasetsFor = (volume: string) => [savedName(saved, volume), ...(isOfDeleted ? [] : [volume])];
+  const inside = snapshotPoints(seen, { id: saved.guest, tool: head.tool }, text, datasetsFor)
+    .filter(({ disks }) =>
+      disks.some(({ copies }) => copies.some(({ dataset }) => dataset !== volumeOf(dataset))),
+    )
+    .map((one) => ({ ...one, name: `${head.name}/${one.name}`, saved, isOfDeleted }));
+  return [head, ...inside];
+}
+
+/** Whether saved data is a clone of a disk that the guest has, which proves that it is of this guest. */
+function branchesOff(
+  { trees }: Seen,
+  { origin = "" }: Failover["kept"][number],
+  guest: GuestSetup | undefined,
+) {
+  const tree = trees.get(guest?.home ?? "");
+  const name = tree && findSnapshot(tree, origin)?.dataset.name;
+  return guest?.disks.some(({ dataset }) => dataset !== undefined && dataset === name) ?? false;
+}
+
+/** A clone without changes equals its origin, which the guest's other nodes have too. */
+function originsOf(seen: Seen, node: string, dataset: string, volume: string): Copy[] {
+  const tree = seen.trees.get(node);
+  const clone = tree?.get(dataset);
+  if (!clone || clone.written > 0 || clone.snapshots.length > 0) return [];
+  const guid = tree?.get(volume)?.snapshots.find(({ name }) => clone.origin === `${volume}@${name}`)?.guid;
+  return copiesOf(seen, volume, (one) => one.guid === guid).filter((copy) => copy.node !== node);
+}
+
+/** A snapshot inside saved data keeps its own name, unless another point has that name too. */
+function withUniqueNames(points: readonly Point[]): Point[] {
+  const shortName = ({ name, snapshot }: Point) => snapshot ?? name;
+  const byName = Map.groupBy(points, shortName);
+  return points.map((point) => {
+    const isAlone = byName.get(shortName(point))?.length === 1;
+    if (point.saved) return isAlone ? { ...point, name: shortName(point) } : point;
+    // The owner may have called a snapshot "replica".
+    return point.kind === "replica" && !isAlone ? { ...point, name: `replica@${point.on[0]}` } : point;
+  });
+}
+
+function backupPoints(
+  answers: readonly { readonly name: string; readonly listed: readonly Archive[] }[],
+  guests: Points["guests"],
+): Point[] {
+  const all = answers.flatMap(({ name, listed }) => listed.map((archive) => ({ node: name, archive })));
+  const byFile = Map.groupBy(
+    all,
+    ({ node, archive }) => `${isShared(archive.storage) ? "" : node} ${archive.volid}`,
+  );
+  const points = [...byFile.values()].flatMap((same): Point[] => {
+    const archive = same[0]?.archive;
+    if (!archive?.vmid || !archive.tool || archive.isCorrupt) return [];
+    const { vmid: guest, tool, timeMs, bytes, storage } = archive;
+    const nodes = same.map(({ node }) => node);
+    const on = [isShared(storage) ? storage.id : `${storage.id}@${nodes[0]}`];
+    const name = `backup-${timeStamp(timeMs)}`;
+    const backup = { ...archive, nodes };
+    const isOfDeleted = guests.get(guest)?.tool !== tool;
+    return [
+      { guest, name, kind: "backup", timeMs, on, bytes, tool, text: "", disks: [], isOfDeleted, backup },
+    ];
+  });
+  const byName = Map.groupBy(points, ({ guest, name }) => `${guest} ${name}`);
+  return [...byName.values()].flatMap((same) =>
+    same.map((one, index) => (index === 0 ? one : { ...one, name: `${one.name}-${index + 1}` })),
+  );
+}

@@ -1,0 +1,304 @@
+/** Decides what a request to `tailmox restore` means, asks for consent, and applies it. */
+
+import { afterChanges, UserError } from "../../errors.ts";
+import { readState } from "../../host/state-file.ts";
+import { applySteps, type Plan, type Step } from "../../host/step.ts";
+import { agreed, type Consent, type Ui } from "../../host/ui.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
+import { isSet } from "../../pve/guests/config.ts";
+import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { isRouter } from "../../pve/guests/routers.ts";
+import { isOpen, nameOf } from "../../pve/state/failovers.ts";
+import { QUEUE_STATE } from "../../pve/state/initial-syncs.ts";
+import { type DataSwitch, readOpenSwitches, setSwitch, undoCommand } from "../../pve/state/switches.ts";
+import type { MountedVolume } from "../failover/mount.ts";
+import { readFailovers } from "../failover/records.ts";
+import { planBeside, planMount, planUnmount } from "./beside.ts";
+import { choosePoint } from "./choose.ts";
+import { planDelete } from "./delete.ts";
+import { goBackSteps, prepareStart, switchDisks } from "./go-back.ts";
+import { describePoint } from "./list.ts";
+import { type PlannedSwitch, planSwitch, refusal } from "./plan-switch.ts";
+import { type Point, type Points, readPoints } from "./points.ts";
+import { isWhole, planUndelete, undeleteStep } from "./undelete.ts";
+import { findUnpacked, planUnpack } from "./unpack.ts";
+
+export interface RestoreOptions extends Consent {
+  readonly guest: string;
+  /** A name or a time. Without it, the newest state of a deleted guest is meant. */
+  readonly point?: string | undefined;
+  readonly action?: "mount" | "unmount" | "delete" | undefined;
+  /** The VMID of a second guest, or the new one of a deleted guest. */
+  readonly as?: string | undefined;
+  readonly acceptRisks: readonly string[];
+  /** The command line as the user typed it, without "tailmox". */
+  readonly command: string;
+}
+
+/** The `result` of --json. */
+export interface RestoreResult {
+  readonly outcome:
+    | "restored"
+    | "undeleted"
+    | "started"
+    | "mounted"
+    | "unmounted"
+    | "deleted"
+    | "nothing to do"
+    | "dry run";
+  /** The guest that has the point's data now, or else the point's own. */
+  readonly guest: string;
+  readonly point?: string;
+  readonly node?: string;
+  readonly tool?: GuestSetup["tool"];
+  /** The point under which the former state is saved. */
+  readonly saved?: string;
+  /** The guest ran before the restore, but does not run now. */
+  readonly hasNotStarted?: boolean;
+  readonly volumes?: readonly MountedVolume[];
+}
+
+export async function restore(cluster: Cluster, options: RestoreOptions, ui: Ui): Promise<RestoreResult> {
+  const { guest, action, as } = options;
+  const apply: Apply = async (plan, result) => {
+    if (!(await agreed({ ...plan, command: options.command }, options, ui)))
+      return { outcome: "dry run", guest };
+    await applySteps(cluster.here, plan.steps, ui.progress).catch((error: unknown) => {
+      throw afterChanges(error, "E_GUEST_FAILED");
+    });
+    return result();
+  };
+  const begun = await findBegun(cluster, options);
+  if (begun) return resume(cluster, begun, apply);
+  const phase = ui.progress.phase("Points", `reading those of guest ${guest}`);
+  // Listing the backups is slow, and most names show that no backup is meant.
+  const isQuick =
+    action === "unmount" || /^(?:auto|saved|deleted)-|^replica$/.test(options.point ?? "saved-");
+  let found = await readPoints(cluster, [guest], isQuick);
+  phase.ok(found.unknown.size === 0 ? "read" : `read, except on ${[...found.unknown.keys()].join(", ")}`);
+  if (action === "unmount") {
+    const plan = planUnmount(cluster, guest, found);
+    if (plan.steps.length === 0) return { outcome: "nothing to do", guest };
+    return apply(plan, () => ({ outcome: "unmounted", guest }));
+  }
+  let point =
+    options.point === undefined
+      ? newestDeleted(found, guest)
+      : choosePoint(found.points, guest, options.point);
+  if (action === "delete") {
+    const plan = await planDelete(cluster, point, found, options.acceptRisks.includes("whole-disk"));
+    return apply(plan, () => ({ outcome: "deleted", guest, point: point.name }));
+  }
+  if (point.backup) {
+    if (!findUnpacked(found, point)) {
+      const unpacked = await apply(await planUnpack(cluster, point, found), () => ({
+        outcome: "restored",
+        guest,
+      }));
+      if (unpacked.outcome === "dry run") return unpacked;
+      found = await readPoints(cluster, [guest], true);
+    }
+    point = findUnpacked(found, point) ?? choosePoint([], guest, point.name);
+  }
+  const chosen = { guest, point: point.name };
+  if (action === "mount") {
+    const volumes: MountedVolume[] = [];
+    return apply(planMount(cluster, point, found, volumes), () => ({
+      outcome: "mounted",
+      ...chosen,
+      volumes,
+    }));
+  }
+  if (point.isOfDeleted && isWhole(point, found)) return undelete(cluster, point, found, options, apply);
+  if (as !== undefined) {
+    const { node, missing, ...plan } = await planBeside(cluster, point, found, as);
+    const result = { outcome: "started", ...chosen, guest: as, node, tool: point.tool } as const;
+    return apply({ ...plan, risks: dataRisks(missing, options) }, () => result);
+  }
+  return goBack(cluster, point, found, options, apply);
+}
+
+type Apply = (plan: Plan, result: () => RestoreResult | Promise<RestoreResult>) => Promise<RestoreResult>;
+
+/** The interrupted restore that this request continues. Throws if the guest's disks are in another exchange. */
+async function findBegun(cluster: Cluster, { guest, point, action, as = guest }: RestoreOptions) {
+  if (action === "unmount") return undefined;
+  const open = (await readOpenSwitches(await cluster.config())).filter(
+    (one) => (one.guest === guest || one.restore?.of === guest) && !(one.restore && one.stage === "planned"),
+  );
+  const [first] = open;
+  if (!first) return undefined;
+  const own = open.find((one) => one.guest === as && one.restore);
+  // The name of a time or of a backup leads to another point by now, so only another name is told apart.
+  const isSame =
+    point === undefined || point === own?.restore?.point || /^(?:backup-|today|yesterday|\d)/.test(point);
+  if (own && isSame && action === undefined) return own;
+  throw refusal(
+    `an earlier command has not finished exchanging the disks of guest ${first.guest}`,
+    `finish it first: ${undoCommand(first)}`,
+  );
+}
+
+async function resume(cluster: Cluster, change: DataSwitch, apply: Apply): Promise<RestoreResult> {
+  const guest = await readSetup(await cluster.config(), change.guest);
+  const title = `Plan: finish the interrupted restore of ${guest.title} to ${change.restore?.point}`;
+  if (change.restore?.isDeleted)
+    return apply({ title, steps: undeleteSteps(cluster, change), losses: [] }, () =>
+      resultOf(cluster, change),
+    );
+  return apply({ title, steps: goBackSteps(cluster, guest, change), losses: [] }, () =>
+    resultOf(cluster, change),
+  );
+}
+
+function newestDeleted({ points, guests }: Points, guest: string): Point {
+  const point = points.find(({ kind }) => kind === "deleted");
+  if (point) return point;
+  throw new UserError("E_NO_POINT", `no deleted guest with the VMID ${guest} has been kept`, {
+    likely: guests.has(guest)
+      ? "the restore point is missing from the command"
+      : "it had no replica, or the node with its replica has been offline since",
+    fix: `to see its other points, such as backups: tailmox restore ${guest} --list`,
+  });
+}
+
+async function goBack(cluster: Cluster, point: Point, found: Points, options: RestoreOptions, apply: Apply) {
+  const guest = found.guests.get(point.guest);
+  const beside = `to start the point beside it: tailmox restore ${point.guest} ${point.name} --as NEWID`;
+  if (!guest || point.isOfDeleted)
+    throw refusal("it belongs to a deleted guest, and depends on that guest's disks", beside);
+  if (!found.trees.has(guest.home)) {
+    throw refusal(
+      `${guest.home} does not answer: ${found.unknown.get(guest.home)}`,
+      point.snapshot !== undefined && !point.saved
+        ? `if it has failed: tailmox failover ${guest.home} ${guest.id} --from ${point.name}`
+        : `if it has failed, fail over first: tailmox failover ${guest.home} ${guest.id}`,
+    );
+  }
+  const isRunning = await cluster.guests.isRunning(await cluster.node(guest.home), guest);
+  await assertAtRest(cluster, guest, isRunning, beside);
+  const planned = await planSwitch(cluster, guest, point, found.trees, isRunning);
+  const { change } = planned;
+  const plan = {
+    title: `Plan: take ${guest.title} back to ${describePoint(point)}`,
+    steps: goBackSteps(cluster, guest, change),
+    losses: [
+      `Nothing is deleted. The present state and the later points are saved on ${guest.home}, and are no longer replicated.`,
+      ...planned.remarks,
+    ],
+    risks: dataRisks(planned.missing, options),
+  };
+  return apply(plan, () => resultOf(cluster, change));
+}
+
+async function assertAtRest(cluster: Cluster, guest: GuestSetup, isRunning: boolean, beside: string) {
+  const lock = guest.settings.get("lock");
+  if (isSet(guest, "template")) throw refusal(`${guest.title} is a template`, beside);
+  if (lock !== undefined)
+    throw refusal(
+      `${guest.title} is locked (${lock})`,
+      `wait for that task, or if none is running, on ${guest.home}: ${guest.tool} unlock ${guest.id}`,
+    );
+  const open = (await readFailovers(cluster.here)).filter((one) => one.guest === guest.id && isOpen(one));
+  if (open.some(({ stage, mustStart }) => stage !== "away" || mustStart))
+    throw refusal(
+      `the failover of ${guest.title} is still being worked on`,
+      "wait until tailmox failover lists its changes as saved",
+    );
+  const queue = await readState(await cluster.node(guest.home), QUEUE_STATE);
+  if (queue?.copies.some((sync) => sync.guest === guest.id))
+    throw refusal(
+      `the initial sync of ${guest.title} is unfinished`,
+      `wait until tailmox replicate shows its end, or ${beside}`,
+    );
+  if (isRunning && isRouter(await readClusterFacts(cluster.here), guest)) {
+    throw refusal(
+      `${guest.title} is the router of ${guest.home}. While it is off, that node would lose quorum, and could not finish the restore`,
+      beside,
+    );
+  }
+}
+
+async function undelete(
+  cluster: Cluster,
+  point: Point,
+  found: Points,
+  options: RestoreOptions,
+  apply: Apply,
+) {
+  const { change, remarks, missing } = await planUndelete(cluster, point, found, options.as ?? point.guest);
+  const plan = {
+    title: `Plan: bring the deleted guest ${point.guest} back from ${describePoint(point)}`,
+    steps: undeleteSteps(cluster, change),
+    losses: ["It gets its network cards back, and stays off until you start it.", ...remarks],
+    risks: dataRisks(missing, options),
+  };
+  return apply(plan, () => resultOf(cluster, change));
+}
+
+/** For an older point, the guest comes back as it was last, and then goes back like any other. */
+function undeleteSteps(cluster: Cluster, change: DataSwitch): Step[] {
+  const snapshot = change.restore?.snapshot;
+  const finish: Step = {
+    name: "finish",
+    title:
+      snapshot === undefined ? "prepare its start" : `take it back to ${snapshot}, saving its later state`,
+    usually: "usually 5 s",
+    do: async (here, onProgress) => {
+      await prepareStart(cluster, change);
+      if (snapshot !== undefined) {
+        const { points, guests, trees } = await readPoints(cluster, [change.guest], true);
+        const point = choosePoint(
+          points.filter(({ saved }) => !saved),
+          change.guest,
+          snapshot,
+        );
+        const guest = guests.get(change.guest) ?? (await readSetup(await cluster.config(), change.guest));
+        const next = (await planSwitch(cluster, guest, point, trees, false)).change;
+        // A record in the stage "planned" would not be continued.
+        await switchDisks(
+          cluster,
+          {
+            ...next,
+            stage: "switching",
+            restore: next.restore && {
+              ...next.restore,
+              of: change.restore?.of ?? next.guest,
+              point: change.restore?.point ?? snapshot,
+            },
+          },
+          onProgress,
+        );
+        await prepareStart(cluster, next);
+      }
+      await setSwitch(here, change.guest, undefined);
+      return "ready";
+    },
+  };
+  return [undeleteStep(cluster, change), finish];
+}
+
+/** Reads the outcome again, because a step's end alone proves nothing. */
+async function resultOf(cluster: Cluster, change: DataSwitch): Promise<RestoreResult> {
+  const { guest: id, node, restore: { point = "", isDeleted = false, mustStart = false } = {} } = change;
+  const guest = await readSetup(await cluster.config(), id);
+  const known = { guest: id, point, node, tool: guest.tool };
+  if (isDeleted) return { outcome: "undeleted", ...known };
+  const { points } = await readPoints(cluster, [id], true);
+  const saved = points.find(
+    (one) => !one.snapshot && one.saved && nameOf(one.saved) === nameOf(change),
+  )?.name;
+  const hasNotStarted = mustStart && !(await cluster.guests.isRunning(await cluster.node(guest.home), guest));
+  return { outcome: "restored", ...known, ...(saved !== undefined && { saved }), hasNotStarted };
+}
+
+function dataRisks(missing: PlannedSwitch["missing"], { acceptRisks }: RestoreOptions): UserError[] {
+  if (missing.length === 0 || acceptRisks.includes("missing-data")) return [];
+  return [
+    new UserError("E_RISK", `The point does not have ${missing.join(", ")}`, {
+      likely: "the guest's services may find data from another time there, or none at all",
+      fix: "add --accept-risk missing-data",
+    }),
+  ];
+}

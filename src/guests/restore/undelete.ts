@@ -1,0 +1,157 @@
+/**
+ * Brings a deleted guest back on the node that has its disks (deleted/). They only get their names back, so nothing is
+ * copied. Its record is a `DataSwitch` whose guest has the lock "create" until the disks are complete.
+ */
+
+import { basename, dirname } from "node:path/posix";
+import type { Step } from "../../host/step.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { readPveFile } from "../../pve/files/pve-files.ts";
+import { updatePveFile } from "../../pve/files/write.ts";
+import { isImage, parseGuestConfig, systemDiskOf, type volumesOf } from "../../pve/guests/config.ts";
+import { withOnlySettings } from "../../pve/guests/edit-config.ts";
+import { configPath, readSetup } from "../../pve/guests/guest.ts";
+import { renumberConfig } from "../../pve/guests/renumber-config.ts";
+import { datasetOf, storageOf } from "../../pve/guests/storage.ts";
+import { syncNode } from "../../pve/publish-address.ts";
+import { nameOf } from "../../pve/state/failovers.ts";
+import { readSavedConfig } from "../../pve/state/saved-configs.ts";
+import { type DataSwitch, setSwitch } from "../../pve/state/switches.ts";
+import { runTime } from "../../pve/zfs/names.ts";
+import { findCorrections, readReplicas, withCorrections } from "../failover/outdated.ts";
+import { isPin } from "../failover/pins.ts";
+import { editRecords } from "../failover/records.ts";
+import { assertFreeVmid, taken } from "./beside.ts";
+import { settingsAt, withLock, withoutVolumes } from "./config-at.ts";
+import { makeWritable, unmount } from "./gather.ts";
+import { isSaved, volumeOf } from "./lineage.ts";
+import { type PlannedSwitch, refusal } from "./plan-switch.ts";
+import type { Point, Points } from "./points.ts";
+
+/** Whether a point's disks depend on no other data, so that they can simply be renamed. */
+export function isWhole({ saved, text }: Point, { trees }: Points): boolean {
+  const origins = saved?.kept.map(({ node, dataset }) => trees.get(node)?.get(dataset)?.origin);
+  return text !== "" && origins?.every((one) => one === undefined || one.endsWith("@__base__")) === true;
+}
+
+/** `id` is the VMID that the guest gets. Throws E_RESTORE_POINT. */
+export async function planUndelete(
+  cluster: Cluster,
+  point: Point,
+  found: Points,
+  id: string,
+): Promise<PlannedSwitch> {
+  const { saved, guest } = point;
+  const node = saved?.kept[0]?.node ?? "";
+  const tree = found.trees.get(node);
+  if (!saved || !tree)
+    throw refusal(`its disks are on ${node}, which does not answer`, `bring ${node} back online`);
+  await assertFreeVmid(cluster, id, found, node);
+  const lacking = point.disks.flatMap(({ setting, copies }) =>
+    setting && setting.role !== "unused" && !copies.some(({ dataset }) => isSaved(dataset)) ? setting : [],
+  );
+  const system = systemDiskOf({ settings: settingsAt(point.text, point.snapshot) });
+  if (lacking.some(({ slot }) => slot === system?.slot))
+    throw refusal(
+      `${node} does not have its system disk`,
+      `to see its files: tailmox restore ${guest} ${point.name} --mount`,
+    );
+  const disks = saved.kept
+    .filter((one) => one.node === node && tree.has(one.dataset))
+    .map(({ dataset }) => {
+      const name = basename(volumeOf(dataset)).replace(`-${guest}-`, `-${id}-`);
+      return { volume: `${dirname(dataset)}/${name}`, saved: dataset, origin: "", isThick: false };
+    });
+  const change: DataSwitch = {
+    ...{ guest: id, node, writtenOn: node, stage: "switching", source: nameOf(saved), disks, jobs: [] },
+    ...{ sinceMs: point.timeMs, takenMs: saved.takenMs },
+    restore: {
+      of: guest,
+      point: point.name,
+      snapshot: point.snapshot,
+      unswitched: [],
+      isDeleted: true,
+      mustStart: false,
+    },
+  };
+  return {
+    change,
+    remarks: lacking.map(({ slot, volid }) => `!! ${slot} is left out, because ${volid} was not replicated.`),
+    missing: lacking.flatMap(({ slot, role }) => (role === "firmware" ? [] : slot)),
+  };
+}
+
+/** The record stays, for the caller to replace or to end. */
+export function undeleteStep(cluster: Cluster, change: DataSwitch): Step {
+  const { guest: id, node: name, source, disks } = change;
+  return {
+    name: "restore",
+    title: `create guest ${id} on ${name}, and give it the disks that were kept`,
+    usually: "usually 5 s",
+    do: async (here) => {
+      const node = await cluster.node(name);
+      await setSwitch(here, id, change);
+      const saved = await readSavedConfig(node, source);
+      if (saved !== undefined) await reserve(cluster, change, saved);
+      await cluster.guests.hasArrived(id, name);
+      const config = await cluster.config();
+      const guest = await readSetup(config, id);
+      if (guest.settings.get("lock") !== "create") return "already done";
+      await syncNode(node);
+      for (const { volume, saved: dataset } of disks) {
+        if ((await node.zfs.selected([dataset])).has(dataset)) {
+          await unmount(node, dataset);
+          await node.zfs.rename(dataset, volume);
+        }
+        await makeWritable(node, volume);
+        // Proxmox cannot roll back past a snapshot that it does not know, and the jobs that took these are gone.
+        const snapshots = (await node.zfs.selected([volume])).get(volume)?.snapshots ?? [];
+        const stale = snapshots.filter((one) => isPin(one) || runTime(one) > 0);
+        await node.zfs.destroySnapshots(
+          volume,
+          stale.map((one) => one.name),
+        );
+        await node.zfs.releaseHeld(volume, stale.filter(isPin));
+      }
+      await editRecords(cluster, `end the record ${source}`, ({ takeovers }) => ({
+        takeovers: takeovers.filter((one) => nameOf(one) !== source),
+      }));
+      const replicas = await readReplicas(node, config.storages, [guest]);
+      // Proxmox has deleted every volume that the guest owned, and a new guest may have got its name since.
+      const isLost = (volume: ReturnType<typeof volumesOf>[number]) =>
+        volume.storageId !== undefined &&
+        !volume.isCdrom &&
+        !isImage(volume) &&
+        !disks.some(
+          (one) => one.volume === datasetOf(storageOf(config.storages, volume.volid), volume.volid),
+        );
+      const finish = (text: string) =>
+        withLock(withoutVolumes(withCorrections(text, findCorrections(guest, replicas)), isLost), undefined);
+      await node.change({ what: `unlock guest ${id}`, undo: "nothing" }, (writer) =>
+        updatePveFile(writer, configPath(guest, name), (text) => text && finish(text)),
+      );
+      await syncNode(node);
+      return `guest ${id} is back`;
+    },
+  };
+}
+
+/** pmxcfs refuses the file if another node or type of guest has the VMID. */
+async function reserve(
+  cluster: Cluster,
+  { guest: id, node, restore }: DataSwitch,
+  saved: string,
+): Promise<void> {
+  const renumbered = renumberConfig(saved, Number(restore?.of), Number(id));
+  const settings = settingsAt(renumbered, undefined);
+  const text = withLock(withOnlySettings(renumbered, settings), "create");
+  const path = configPath({ id, tool: settings.has("rootfs") ? "pct" : "qm" }, node);
+  const host = await cluster.node(node);
+  await host.change({ what: `make guest ${id}`, undo: "see tailmox help restore" }, (writer) =>
+    updatePveFile(writer, path, (old) => old ?? text),
+  );
+  const written = parseGuestConfig((await readPveFile(host, path)) ?? "");
+  if (systemDiskOf(written)?.volid === systemDiskOf({ settings })?.volid) return;
+  await setSwitch(cluster.here, id, undefined);
+  throw taken(id, "somebody has just created a guest with it");
+}

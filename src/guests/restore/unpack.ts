@@ -1,0 +1,139 @@
+/**
+ * Turns a backup into saved data, which `tailmox restore` then uses like any other point. Proxmox restores it under a
+ * spare VMID (failover/restore.ts), and its disks get the names of saved data.
+ */
+
+import { UserError } from "../../errors.ts";
+import { size } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
+import type { Plan, Step } from "../../host/step.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { chooseTarget, readSpace, savedDisks } from "../../pve/guests/backup-target.ts";
+import { extractConfig } from "../../pve/guests/backups.ts";
+import { disksOf, isImage, parseGuestConfig } from "../../pve/guests/config.ts";
+import { withSettings } from "../../pve/guests/edit-config.ts";
+import { setupOf } from "../../pve/guests/guest.ts";
+import { datasetOf, otherPoolsOf, storageOf } from "../../pve/guests/storage.ts";
+import { type Failover, freeTime, nameOf } from "../../pve/state/failovers.ts";
+import { saveConfig } from "../../pve/state/saved-configs.ts";
+import { savedName } from "../failover/in-place.ts";
+import { editRecords, readFailovers } from "../failover/records.ts";
+import { discardRestore, readRestores, restoreDisks, withRestoredDisks } from "../failover/restore.ts";
+import { listSaved } from "../failover/save.ts";
+import { snapshotSaved } from "./gather.ts";
+import { describePoint } from "./list.ts";
+import { refusal } from "./plan-switch.ts";
+import type { Point, Points } from "./points.ts";
+
+/** The saved data that an earlier run has made from a backup. It is complete once it lists its datasets. */
+export function findUnpacked({ points }: Points, { backup }: Point): Point | undefined {
+  return points.find(
+    ({ saved, snapshot }) => !snapshot && saved?.reason === "restore" && saved.backup === backup?.volid,
+  );
+}
+
+/** Throws E_RESTORE_POINT or E_COPY_ROOM. */
+export async function planUnpack(cluster: Cluster, point: Point, found: Points): Promise<Plan> {
+  const { guest: id, tool, backup: archive } = point;
+  const present = found.guests.get(id);
+  const name = archive?.nodes.find((one) => one === present?.home) ?? archive?.nodes[0];
+  if (!archive || name === undefined) throw new Error(`${point.name} is no backup`);
+  const [config, node] = await Promise.all([cluster.config(), cluster.node(name)]);
+  const [extracted, spaces] = await Promise.all([extractConfig(node, archive.volid), readSpace(node)]);
+  // vzdump adds its own comments, which are no part of the guest's description.
+  const text = extracted.replace(/^#(?:qmdump|vzdump)#.*\n/gm, "");
+  const then = parseGuestConfig(text);
+  const onZfs = typeof spaces === "string" ? spaces : spaces.filter(({ type }) => type === "zfspool");
+  const target = chooseTarget({ tool, ...then }, { config: then, bytes: archive.bytes }, name, onZfs);
+  if ("why" in target) {
+    const command = tool === "qm" ? `qmrestore ${archive.volid} NEWID` : `pct restore NEWID ${archive.volid}`;
+    throw new UserError("E_COPY_ROOM", `the backup cannot be unpacked onto ZFS on ${name}`, {
+      likely: target.why.replace(/ \(override .*/, ""),
+      fix: `let Proxmox restore it onto another storage, on ${name}: ${command} --storage STORAGE`,
+    });
+  }
+  const slots = savedDisks(then).map(({ slot }) => slot);
+  // The new disks get numbers that neither the backup's configuration nor the present guest uses.
+  const sections = new Map([
+    ...(present?.sections ?? []),
+    ["now", present?.settings ?? new Map<string, string>()],
+  ]);
+  const guest = { ...setupOf({ id, tool, home: name, ha: undefined }, text, config.storages), sections };
+  const isOurs = (one: Pick<Failover, "guest"> & { backup?: string | undefined }) =>
+    one.guest === id && one.backup === archive.volid;
+  const step: Step = {
+    name: "unpack",
+    title: `unpack ${archive.volid} onto ${target.storageId} of ${name}, which takes up to ${size(target.needBytes)}`,
+    usually: "the time depends on its size",
+    do: async (here, onProgress) => {
+      for (const leftover of (await readRestores(cluster)).filter((one) => isOurs(one) && one.isTest))
+        await discardRestore(cluster, leftover);
+      const scope = { pools: [], otherPools: otherPoolsOf(config, []) };
+      const isPartial = (one: Failover) => isOurs(one) && one.reason === "restore" && one.kept.length === 0;
+      for (const partial of (await readFailovers(here)).filter(isPartial))
+        for (const { dataset } of await listSaved([node], partial)) await node.zfs.destroy(dataset);
+      const backup = { ...archive, config: then, target };
+      const disks = new Map(slots.map((slot) => [slot, slot]));
+      const restore = {
+        guest,
+        node: name,
+        backup,
+        storageId: target.storageId,
+        disks,
+        isLive: false,
+        timing: undefined,
+      };
+      const spare = await restoreDisks(cluster, restore, true, onProgress);
+      const record: Failover = {
+        ...{
+          ...scope,
+          guest: id,
+          lost: name,
+          keeper: name,
+          jobs: [],
+          mustStart: false,
+          stage: "shown",
+          kept: [],
+        },
+        ...{
+          takenMs: freeTime(await readFailovers(here), id, clock.now()),
+          copiedMs: point.timeMs,
+          endedMs: point.timeMs,
+        },
+        ...{ reason: "restore", backup: archive.volid, failedBack: true, isUndone: true },
+      };
+      const put = (next: Failover) =>
+        editRecords(cluster, `list ${archive.volid} as saved data`, ({ takeovers }) => ({
+          takeovers: [...takeovers.filter((one) => !isPartial(one) && nameOf(one) !== nameOf(next)), next],
+        }));
+      await put(record);
+      const restored = Object.entries(spare.disks ?? {}).filter(([slot]) => slots.includes(slot));
+      const volumes = new Map(restored.map(([slot, { to, size }]) => [slot, { volid: to, size }]));
+      const unsaved = disksOf(then).filter(
+        (disk) => disk.storageId && !isImage(disk) && !volumes.has(disk.slot),
+      );
+      // A disk that the backup lacks stays attached only if the guest still has it.
+      const gone = unsaved.filter(({ volid }) => !present?.disks.some((disk) => disk.volid === volid));
+      const changes = new Map(gone.map(({ slot }) => [slot, undefined]));
+      await saveConfig(here, record, withSettings(withRestoredDisks(text, volumes), changes));
+      const datasetFor = (volid: string) => datasetOf(storageOf(config.storages, volid), volid) ?? "";
+      for (const [, { from, to }] of restored) {
+        const saved = savedName(record, datasetFor(to));
+        await node.zfs.rename(datasetFor(from), saved);
+        await snapshotSaved(node, (await node.zfs.selected([saved])).get(saved));
+      }
+      await discardRestore(cluster, spare);
+      await put({ ...record, kept: await listSaved([node], record) });
+      return "unpacked";
+    },
+  };
+  if (slots.length === 0)
+    throw refusal("the backup contains no disk", `choose another point: tailmox restore ${id} --list`);
+  return {
+    title: `Plan: prepare ${describePoint(point)} of guest ${id}`,
+    steps: [step],
+    losses: [
+      "No guest is affected. The result is listed as a saved state, and a second plan shows what is done with it.",
+    ],
+  };
+}

@@ -1,0 +1,75 @@
+import { readPoints } from "../../../src/guests/restore/points.ts";
+import { restore } from "../../../src/guests/restore/restore.ts";
+import { formatState } from "../../../src/host/state-file.ts";
+import { SETTINGS_STATE } from "../../../src/pve/state/settings.ts";
+import { readOpenSwitches } from "../../../src/pve/state/switches.ts";
+import type { Simulator, Work } from "../simulator.ts";
+import type { Invocation } from "./commands.ts";
+import { pick } from "./history.ts";
+import type { Setup } from "./setup.ts";
+import { runStep } from "./timer.ts";
+
+/* Restore points in the random histories. That no write is lost is checked by invariants.ts, as for every command. */
+
+/** The retention is so short that the third point prunes the first. */
+export async function preparePoints(sim: Simulator): Promise<void> {
+  const settings = { "restore-points": "keep-hourly=2" };
+  sim.node("pve1").write(SETTINGS_STATE.path, formatState(SETTINGS_STATE, { settings }));
+  await passAnHour(sim);
+}
+
+/** Only the clocks move, because simulating the hour would be slow. */
+export async function passAnHour(sim: Simulator): Promise<void> {
+  sim.log.push("-- an hour passes");
+  for (const node of sim.nodes) node.clockErrorMs += 3_600_000;
+  await Promise.all(sim.nodes.filter(({ isOn }) => isOn).map((node) => runStep(sim, node)));
+  await sim.wait(10_000);
+}
+
+/** The name of the point that `variant` selects among those that the command can use. */
+export function choosePoint({ command, guest, variant = 0 }: Invocation): Work<string | undefined> {
+  return async (cluster) => {
+    const { points } = await readPoints(cluster, [guest], true);
+    const usable = points.filter(({ saved, snapshot, kind }) => {
+      if (command === "failover --from") return snapshot && !saved;
+      return command !== "restore --delete" || (saved ? !snapshot : kind !== "replica");
+    });
+    return pick(usable, variant)?.name;
+  };
+}
+
+export function restoreWork({ sim }: Setup, invocation: Invocation): Work<unknown> {
+  const { command, guest } = invocation;
+  return async (cluster, ui) => {
+    const begun = (await readOpenSwitches(await cluster.config())).find((one) => one.guest === guest);
+    const point = begun?.restore?.point ?? (await choosePoint(invocation)(cluster, ui));
+    if (point === undefined) return undefined;
+    const isDelete = command === "restore --delete";
+    const { points } = await readPoints(cluster, [guest], true);
+    const copy = points.find(({ name }) => name === point)?.disks[0]?.copies[0];
+    const volume = copy && sim.node(copy.node).volumes.get(copy.dataset);
+    const wanted = copy?.snapshot
+      ? volume?.snapshots.find(({ name }) => name === copy.snapshot?.name)
+      : volume;
+    const data = [...(wanted?.data ?? [])];
+    const options = { command, yes: true, dryRun: false, guest, point, acceptRisks: ["missing-data"] };
+    const result = await restore(cluster, { ...options, action: isDelete ? "delete" : undefined }, ui);
+    const disk = result.outcome === "restored" && sim.node(result.node ?? "").running.get(guest)?.[0];
+    if (disk && !begun && data.some((write, index) => disk.data[index] !== write))
+      throw new Error(`guest ${guest} does not have the data of ${point}`);
+    return result;
+  };
+}
+
+/** Returns what is wrong once everything has settled. */
+export function lockedBySnapshot(sim: Simulator): string | undefined {
+  for (const { db } of sim.nodes.filter(({ canWrite }) => canWrite))
+    for (const [id, { path }] of db.guests)
+      if (/^lock: snapshot/m.test(db.files.get(path) ?? "")) return `a snapshot has left guest ${id} locked`;
+  return undefined;
+}
+
+/** So that `hardlyCompleted` notices if nothing is ever pruned. */
+export function prunings(sim: Simulator): { what: string; end: string }[] {
+  return [{ what: "a pruning", end: sim.logged(/delsnapshot \d+ auto-/).length > 0 ? "completed" : "none" }];
+}
