@@ -2,23 +2,25 @@
 
 import { reasonOf, UserError } from "../../errors.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import type { Left } from "../../pve/guests/assess.ts";
+import type { Left, Placed } from "../../pve/guests/assess.ts";
 import { hasBreakableLock } from "../../pve/guests/checks/state.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import type { Failover } from "../../pve/state/failovers.ts";
 import { readOpenSwitches, setSwitch } from "../../pve/state/switches.ts";
-import type { Planned } from "../failover/place.ts";
 import { readFailovers } from "../failover/records.ts";
 import { choosePoint } from "./choose.ts";
 import { prepareStart, switchDisks } from "./go-back.ts";
-import { planSwitch } from "./plan-switch.ts";
-import { readPoints } from "./points.ts";
+import { planSwitch, planToSnapshot } from "./plan-switch.ts";
+import { type Point, readPoints } from "./points.ts";
 
 /** Finds the point that `word` means for each guest on its new node. A guest without one must not start from its replica. */
-export async function withPoints(cluster: Cluster, placed: readonly Planned[], word: string) {
+export async function withPoints<T extends Placed>(cluster: Cluster, placed: readonly T[], word: string) {
   const ids = placed.map(({ guest }) => guest.id);
   const { points, trees } = await readPoints(cluster, ids, true);
-  const result: { placed: Planned[]; left: Left[] } = { placed: [], left: [] };
+  const result: { placed: (T & { point: Point; copiedMs: number })[]; left: Left[] } = {
+    placed: [],
+    left: [],
+  };
   for (const planned of placed) {
     const { guest, node } = planned;
     try {
@@ -71,15 +73,8 @@ export async function goBackAfterFailover(
       id === guest.id && reason === "restore" && takenMs >= record.takenMs && copiedMs === record.copiedMs;
     if (guest.settings.get("parent") === snapshot && (await readFailovers(cluster.here)).some(isItsResult))
       return;
-    const { points, trees } = await readPoints(cluster, [guest.id], true);
-    const point = choosePoint(
-      points.filter(({ saved }) => !saved),
-      guest.id,
-      snapshot,
-    );
     // The failover has paused the jobs and taken the guest from HA, and it starts the guest itself.
-    const own = new Map([[guest.home, trees.get(guest.home) ?? new Map()]]);
-    change = (await planSwitch(cluster, { ...guest, ha: undefined }, point, own, false)).change;
+    change = await planToSnapshot(cluster, { ...guest, ha: undefined }, snapshot);
     if (hasBreakableLock(guest)) await cluster.guests.unlock(await cluster.node(guest.home), guest);
   }
   if (change.stage !== "switched") await switchDisks(cluster, change, onProgress);

@@ -14,10 +14,11 @@ import type { Dataset, Datasets } from "../../pve/zfs/datasets.ts";
 import { savedName } from "../failover/in-place.ts";
 import { readFailovers } from "../failover/records.ts";
 import { isOfJob } from "../failover/unreplicated.ts";
+import { choosePoint } from "./choose.ts";
 import { settingsAt } from "./config-at.ts";
 import { clonesFor } from "./gather.ts";
 import { clonesOf, forkOf, isSaved, removalOf } from "./lineage.ts";
-import type { Point, PointDisk, Points } from "./points.ts";
+import { type Point, type PointDisk, type Points, readPoints } from "./points.ts";
 
 export interface PlannedSwitch {
   readonly change: DataSwitch;
@@ -88,6 +89,18 @@ export async function planSwitch(
     ...targets.flatMap((target) => formatReplica(change, point, target, trees)),
   ];
   return { change, remarks, missing: lacking.flatMap(({ slot, role }) => (role === "firmware" ? [] : slot)) };
+}
+
+/** For a guest that is off and has no running job, so that only its own node matters. It stays off. */
+export async function planToSnapshot(
+  cluster: Cluster,
+  guest: GuestSetup,
+  snapshot: string,
+): Promise<DataSwitch> {
+  const { points, trees } = await readPoints(cluster, [guest.id], true);
+  const own = points.filter(({ saved }) => !saved);
+  const tree = new Map([...trees].filter(([node]) => node === guest.home));
+  return (await planSwitch(cluster, guest, choosePoint(own, guest.id, snapshot), tree, false)).change;
 }
 
 /** Proxmox's snapshots of other disks would be forgotten, and those disks would be from another time. */

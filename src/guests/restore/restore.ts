@@ -2,7 +2,7 @@
 
 import { afterChanges, UserError } from "../../errors.ts";
 import { readState } from "../../host/state-file.ts";
-import { applySteps, type Plan, type Step } from "../../host/step.ts";
+import { applySteps, type Plan } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
@@ -11,17 +11,17 @@ import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { isRouter } from "../../pve/guests/routers.ts";
 import { isOpen, nameOf } from "../../pve/state/failovers.ts";
 import { QUEUE_STATE } from "../../pve/state/initial-syncs.ts";
-import { type DataSwitch, readOpenSwitches, setSwitch, undoCommand } from "../../pve/state/switches.ts";
+import { type DataSwitch, readOpenSwitches, undoCommand } from "../../pve/state/switches.ts";
 import type { MountedVolume } from "../failover/mount.ts";
 import { readFailovers } from "../failover/records.ts";
 import { planBeside, planMount, planUnmount } from "./beside.ts";
 import { choosePoint } from "./choose.ts";
 import { planDelete } from "./delete.ts";
-import { goBackSteps, prepareStart, switchDisks } from "./go-back.ts";
+import { goBackSteps } from "./go-back.ts";
 import { describePoint } from "./list.ts";
 import { type PlannedSwitch, planSwitch, refusal } from "./plan-switch.ts";
 import { type Point, type Points, readPoints } from "./points.ts";
-import { isWhole, planUndelete, undeleteStep } from "./undelete.ts";
+import { isWhole, planUndelete, undeleteSteps } from "./undelete.ts";
 import { findUnpacked, planUnpack } from "./unpack.ts";
 
 export interface RestoreOptions extends Consent {
@@ -153,7 +153,9 @@ async function resume(cluster: Cluster, change: DataSwitch, apply: Apply): Promi
 }
 
 function newestDeleted({ points, guests }: Points, guest: string): Point {
-  const point = points.find(({ kind }) => kind === "deleted");
+  const deleted = points.filter(({ kind }) => kind === "deleted");
+  // What Proxmox could not delete on the guest's own node may be only some of its disks.
+  const point = deleted.find(({ disks }) => disks.every(({ copies }) => copies.length > 0)) ?? deleted[0];
   if (point) return point;
   throw new UserError("E_NO_POINT", `no deleted guest with the VMID ${guest} has been kept`, {
     likely: guests.has(guest)
@@ -235,48 +237,6 @@ async function undelete(
     risks: dataRisks(missing, options),
   };
   return apply(plan, () => resultOf(cluster, change));
-}
-
-/** For an older point, the guest comes back as it was last, and then goes back like any other. */
-function undeleteSteps(cluster: Cluster, change: DataSwitch): Step[] {
-  const snapshot = change.restore?.snapshot;
-  const finish: Step = {
-    name: "finish",
-    title:
-      snapshot === undefined ? "prepare its start" : `take it back to ${snapshot}, saving its later state`,
-    usually: "usually 5 s",
-    do: async (here, onProgress) => {
-      await prepareStart(cluster, change);
-      if (snapshot !== undefined) {
-        const { points, guests, trees } = await readPoints(cluster, [change.guest], true);
-        const point = choosePoint(
-          points.filter(({ saved }) => !saved),
-          change.guest,
-          snapshot,
-        );
-        const guest = guests.get(change.guest) ?? (await readSetup(await cluster.config(), change.guest));
-        const next = (await planSwitch(cluster, guest, point, trees, false)).change;
-        // A record in the stage "planned" would not be continued.
-        await switchDisks(
-          cluster,
-          {
-            ...next,
-            stage: "switching",
-            restore: next.restore && {
-              ...next.restore,
-              of: change.restore?.of ?? next.guest,
-              point: change.restore?.point ?? snapshot,
-            },
-          },
-          onProgress,
-        );
-        await prepareStart(cluster, next);
-      }
-      await setSwitch(here, change.guest, undefined);
-      return "ready";
-    },
-  };
-  return [undeleteStep(cluster, change), finish];
 }
 
 /** Reads the outcome again, because a step's end alone proves nothing. */

@@ -24,8 +24,9 @@ import { editRecords } from "../failover/records.ts";
 import { assertFreeVmid, taken } from "./beside.ts";
 import { settingsAt, withLock, withoutVolumes } from "./config-at.ts";
 import { makeWritable, unmount } from "./gather.ts";
+import { prepareStart, switchDisks } from "./go-back.ts";
 import { isSaved, volumeOf } from "./lineage.ts";
-import { type PlannedSwitch, refusal } from "./plan-switch.ts";
+import { type PlannedSwitch, planToSnapshot, refusal } from "./plan-switch.ts";
 import type { Point, Points } from "./points.ts";
 
 /** Whether a point's disks depend on no other data, so that they can simply be renamed. */
@@ -81,8 +82,36 @@ export async function planUndelete(
   };
 }
 
-/** The record stays, for the caller to replace or to end. */
-export function undeleteStep(cluster: Cluster, change: DataSwitch): Step {
+/** For an older point, the guest comes back as it was last, and then goes back like any other. */
+export function undeleteSteps(cluster: Cluster, change: DataSwitch): Step[] {
+  const snapshot = change.restore?.snapshot;
+  const finish: Step = {
+    name: "finish",
+    title:
+      snapshot === undefined ? "prepare its start" : `take it back to ${snapshot}, saving its later state`,
+    usually: "usually 5 s",
+    do: async (here, onProgress) => {
+      await prepareStart(cluster, change);
+      if (change.restore && snapshot !== undefined) {
+        const { of, point } = change.restore;
+        const next = await planToSnapshot(
+          cluster,
+          await readSetup(await cluster.config(), change.guest),
+          snapshot,
+        );
+        // The owner's command continues this record only if it has these names, and is past the stage "planned".
+        const restore = next.restore && { ...next.restore, of, point };
+        await switchDisks(cluster, { ...next, stage: "switching", restore }, onProgress);
+        await prepareStart(cluster, next);
+      }
+      await setSwitch(here, change.guest, undefined);
+      return "ready";
+    },
+  };
+  return [recreateStep(cluster, change), finish];
+}
+
+function recreateStep(cluster: Cluster, change: DataSwitch): Step {
   const { guest: id, node: name, source, disks } = change;
   return {
     name: "restore",

@@ -20,6 +20,7 @@ const CHANGING = [
   "migrate",
   "failover",
   "failback",
+  "restore",
   ...["enable", "set", "disable"].map((name) => `network ${name}`),
   ...["start", "shutdown", "reboot", "stop"].map((name) => `guest ${name}`),
   "leave",

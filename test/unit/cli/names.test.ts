@@ -50,6 +50,7 @@ const LINES: Readonly<Record<string, readonly [line: string, answer: string, sta
   "failover --unreplicated": ["failover --unreplicated GUEST --delete", 'saved for \\"100\\"'],
   "failover --keep-settings": ["failover --keep-settings GUEST", "recorded for guest 100"],
   failback: ["failback NODE GUEST", '"nothing to do"'],
+  restore: ["restore GUEST replica", '"outcome": "dry run"'],
   "guest start": ["guest start GUEST", "belongs to pve2"],
   "guest shutdown": ["guest shutdown GUEST", "belongs to pve2"],
   "guest reboot": ["guest reboot GUEST", "belongs to pve2"],
