@@ -8,6 +8,7 @@ import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { FAILOVERS_STATE, type Failover, isOpen, nameOf, spaceAdvice } from "../../pve/state/failovers.ts";
 import { readVolumes } from "../failover/pins.ts";
+import { forkOf, readTree, volumeOf } from "../restore/lineage.ts";
 import { isLinkedClone } from "./live.ts";
 
 /** Throws E_MOVE for a migration that would overwrite data, or would fail only after the guest has been shut down. */
@@ -76,19 +77,16 @@ export async function assertHasOrigins(cluster: Cluster, guest: GuestSetup, targ
   if (failovers.length === 0) return;
   // Unused disks and those of snapshots are replicated too.
   const otherPools = otherPoolsOf(await cluster.config(), []);
-  const guidsOn = async (node: PveNode) =>
-    [...(await readVolumes(node, { guest: guest.id, pools: [], otherPools })).values()].flatMap(
-      ({ snapshots }) => snapshots.map(({ guid }) => guid),
-    );
-  const guids = await guidsOn(target);
-  const isInTheWay = async ({ node, origin }: Failover["kept"][number]) => {
+  const volumes = await readVolumes(target, { guest: guest.id, pools: [], otherPools });
+  const guids = [...volumes.values()].flatMap(({ snapshots }) => snapshots.map(({ guid }) => guid));
+  const isInTheWay = async ({ node, dataset, origin }: Failover["kept"][number]) => {
     if (!origin || guids.includes(origin)) return false;
-    // Data of a deleted guest with this VMID is no clone of this guest's volumes.
-    const there = await cluster
+    const tree = await cluster
       .node(node)
-      .then(guidsOn)
+      .then((one) => readTree(one, otherPools, [guest.id]))
       .catch(() => undefined);
-    return there?.includes(origin) ?? true;
+    // Data of a deleted guest with this VMID is no clone of this guest's volumes.
+    return !tree?.has(dataset) || forkOf(tree, dataset, volumeOf(dataset)) !== undefined;
   };
   const found = failovers.map(async (one) => {
     if (!(await Promise.all(one.kept.map(isInTheWay))).includes(true)) return undefined;
