@@ -38,7 +38,6 @@ describeLab("a VM with two disks and a container go back to their restore points
     await inContainer(host, "md5sum data", container),
   ];
   const sync = (host = "pve1") => lab.sh(host, "pvesr run --id 100-0 && pvesr run --id 120-0");
-  const show = async (host: string, words: string) => console.log(await succeeds(lab, host, words));
 
   async function write(state: string, host = "pve1"): Promise<void> {
     for (const disk of [0, 1]) await fillVolume(lab, host, `vm-100-disk-${disk}`, 1);
@@ -91,7 +90,7 @@ describeLab("a VM with two disks and a container go back to their restore points
 
   test("they go back two points and forward again, without a full sync", async () => {
     const [replicas, original] = [await replicaIds(), await properties()];
-    for (const id of GUESTS) await show("pve2", `restore ${id} one`);
+    for (const id of GUESTS) await succeeds(lab, "pve2", `restore ${id} one`);
     await expectAt("one");
     expect(await lab.sh("pve1", "qm config 100; pct config 120")).toMatch(/^(?!.*cores: 2).*memory: 32\n/s);
     console.log(await lab.sh("pve2", "tailmox restore; tailmox restore 100"));
@@ -109,15 +108,15 @@ describeLab("a VM with two disks and a container go back to their restore points
   });
 
   test("a point starts beside the guest, and is mounted", async () => {
-    await show("pve1", "restore 100 three --as 900");
+    await succeeds(lab, "pve1", "restore 100 three --as 900");
     expect(await checksumOf(lab, "pve1", "vm-900-disk-1")).toBe(states.get("three")?.[1] ?? "");
     expect(await runningOn(lab, "pve1")).toEqual([100, 900]);
     await lab.sh("pve1", "qm stop 900; qm destroy 900");
-    await show("pve1", "restore 100 three --mount");
+    await succeeds(lab, "pve1", "restore 100 three --mount");
     expect(await checksumOf(lab, "pve1", "mounted-100-three-vm-100-disk-0")).toBe(
       states.get("three")?.[0] ?? "",
     );
-    await show("pve1", "restore 100 --unmount");
+    await succeeds(lab, "pve1", "restore 100 --unmount");
     expect(await lab.sh("pve1", "zfs list -Ho name")).not.toMatch(/-900-|mounted-/);
   });
 
@@ -130,7 +129,8 @@ describeLab("a VM with two disks and a container go back to their restore points
     expect(await poll(120_000, 1_000, isRepaired)).toBe(true);
     await sync();
     for (const id of GUESTS)
-      for (const name of await pointsOf(id, "saved")) await show("pve1", `restore ${id} ${name} --delete`);
+      for (const name of await pointsOf(id, "saved"))
+        await succeeds(lab, "pve1", `restore ${id} ${name} --delete`);
     await sync();
     for (const host of BOTH)
       expect(await lab.sh(host, "zfs list -H -t all -o name,userrefs")).not.toMatch(/kept-|tailmox-|\t1/);
@@ -139,7 +139,7 @@ describeLab("a VM with two disks and a container go back to their restore points
   test("a scheduled point is an ordinary snapshot, and replicates", async () => {
     // Debian's QEMU cannot take Proxmox's snapshot of a running VM.
     await lab.sh("pve1", "qm stop 100");
-    await show("pve1", "config set restore-points keep-daily=7,keep-weekly=4");
+    await succeeds(lab, "pve1", "config set restore-points keep-daily=7,keep-weekly=4");
     const isTaken = async () =>
       (await lab.holds(
         "pve1",
@@ -153,13 +153,13 @@ describeLab("a VM with two disks and a container go back to their restore points
   });
 
   test("they fail over to an older point, and replicate back", async () => {
-    await show("pve2", "failover pve1 100 --test --from two --boot-timeout 5s --dry-run");
+    await succeeds(lab, "pve2", "failover pve1 100 --test --from two --boot-timeout 5s --dry-run");
     await write("lost");
     await lab.sh("pve1", "sync");
     await crashHost(lab.plan, lab.host("pve1"));
     await waitForVotes(lab.plan, [lab.host("pve2")], { quorate: false, votes: 1 });
 
-    await show("pve2", "failover pve1 --from two --accept-risk node-is-off alive");
+    await succeeds(lab, "pve2", "failover pve1 --from two --accept-risk node-is-off alive");
 
     await expectAt("two", ["pve2"]);
     expect(await runningOn(lab, "pve2")).toEqual([100]);
@@ -191,8 +191,8 @@ describeLab("a VM with two disks and a container go back to their restore points
     await lab.sh("pve2", "pvesr run --id 100-0");
     console.log(await lab.sh("pve2", "tailmox restore; tailmox restore 100; tailmox doctor; true"));
 
-    await show("pve2", "restore 100 --as 200");
-    await show("pve2", "restore 120");
+    await succeeds(lab, "pve2", "restore 100 --as 200");
+    await succeeds(lab, "pve2", "restore 120");
 
     expect(await checksums("pve1", 200)).toEqual(states.get("last") ?? []);
     await lab.sh("pve1", "qm start 200 && pct start 120");

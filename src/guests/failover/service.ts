@@ -13,6 +13,7 @@ import { knows, readDecision } from "../../pve/split/decisions.ts";
 import { listLostPeriods } from "../../pve/split/periods.ts";
 import { type Failover, isOpen, nameOf, willBeStarted } from "../../pve/state/failovers.ts";
 import { ROUTER_RUNS } from "../../pve/state/routers.ts";
+import { deleteSavedConfig } from "../../pve/state/saved-configs.ts";
 import { unlessOutOfSpace } from "../../pve/zfs/capacity.ts";
 import { isUnchangedReplica } from "../../pve/zfs/compare.ts";
 import { Batch, resumableJobs } from "./batch.ts";
@@ -303,6 +304,7 @@ async function close(
   await locateLeftDisks(cluster, config, failover);
   await restoreHa(cluster, [failover]);
   await rememberIfOff(cluster, config, failover);
+  if (failover.kept.length === 0) await deleteSavedConfig(cluster.here, failover);
   if (!config.members.has(failover.lost)) await updateRouter(cluster, { guest, node: failover.lost });
   // Two records of a guest that both waited for their batches would each leave the pins and the jobs to the other.
   const closing = isLast ? batch : new Batch(cluster);

@@ -97,10 +97,11 @@ function goBack(cluster: Cluster, points: ReadonlyMap<string, string>, failures:
     name: "go back",
     title: `take ${[...points].map(([id, name]) => `guest ${id} back to ${name}`).join(", ")}`,
     why: "the later state of each replica is saved, and tailmox restore lists it",
-    usually: "usually 10 s each",
+    usually: "usually under 1 min",
     do: async (here, onProgress) => {
       const records = (await readFailovers(here)).filter(({ mustStart }) => mustStart);
-      for (const [id, name] of [...points].filter(([one]) => !failures.has(one))) {
+      const waiting = [...points].filter(([id]) => !failures.has(id));
+      await mapPerNode(waiting, async ([id, name]) => {
         try {
           const record = records.findLast(({ guest }) => guest === id);
           if (!record) throw new Error("its failover is no longer on record");
@@ -108,7 +109,7 @@ function goBack(cluster: Cluster, points: ReadonlyMap<string, string>, failures:
         } catch (error) {
           failures.set(id, reasonOf(error));
         }
-      }
+      });
       return `${[...points.keys()].filter((id) => !failures.has(id)).length} taken back`;
     },
   };

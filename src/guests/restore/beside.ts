@@ -220,7 +220,7 @@ export function planMount(cluster: Cluster, point: Point, found: Points, mounted
     },
   };
   return {
-    title: `Plan: show the files of ${describePoint(point)} of guest ${point.guest}`,
+    title: `Plan: mount ${describePoint(point)} of guest ${point.guest}`,
     steps: [step],
     losses: [
       "The node's kernel will read the guest's file systems, so do this only for a guest that you trust.",

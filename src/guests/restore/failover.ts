@@ -6,6 +6,7 @@ import type { Left, Placed } from "../../pve/guests/assess.ts";
 import { hasBreakableLock } from "../../pve/guests/checks/state.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import type { Failover } from "../../pve/state/failovers.ts";
+import { readSavedConfig, saveConfig } from "../../pve/state/saved-configs.ts";
 import { readOpenSwitches, setSwitch } from "../../pve/state/switches.ts";
 import { readFailovers } from "../failover/records.ts";
 import { choosePoint } from "./choose.ts";
@@ -78,6 +79,9 @@ export async function goBackAfterFailover(
     if (hasBreakableLock(guest)) await cluster.guests.unlock(await cluster.node(guest.home), guest);
   }
   if (change.stage !== "switched") await switchDisks(cluster, change, onProgress);
+  // What the failed node has belongs to the later configuration too.
+  const later = await readSavedConfig(cluster.here, change);
+  if (later !== undefined) await saveConfig(cluster.here, record, later);
   await prepareStart(cluster, change);
   await setSwitch(cluster.here, guest.id, undefined);
 }

@@ -33,9 +33,9 @@ export function pointJson({ guest, name, kind, timeMs, on, bytes, isOfDeleted, b
   };
 }
 
-/** Such as "before-update (your snapshot, 2026-12-28 08:15)". */
-export function describePoint({ name, kind, timeMs }: Point): string {
-  return `${name} (${KINDS[kind]}, ${localTime(timeMs)})`;
+/** Such as "before-update (2026-12-28 08:15)". */
+export function describePoint({ name, timeMs }: Pick<Point, "name" | "timeMs">): string {
+  return `${name} (${localTime(timeMs)})`;
 }
 
 function shortTime(ms: number): string {

@@ -330,7 +330,13 @@ function originsOf(seen: Seen, node: string, dataset: string, volume: string): C
 }
 
 /** A snapshot inside saved data keeps its own name, unless another point has that name too. */
-function withUniqueNames(points: readonly Point[]): Point[] {
+function withUniqueNames(all: readonly Point[]): Point[] {
+  // After a failover to an older point, the failed node and the replica have both saved the later snapshots.
+  const isDuplicate = ({ snapshot, saved, timeMs }: Point) =>
+    snapshot !== undefined &&
+    saved?.isUndone === undefined &&
+    all.some((one) => saved && one.saved?.isUndone && one.snapshot === snapshot && one.timeMs === timeMs);
+  const points = all.filter((one) => !isDuplicate(one));
   const shortName = ({ name, snapshot }: Point) => snapshot ?? name;
   const byName = Map.groupBy(points, shortName);
   return points.map((point) => {

@@ -142,7 +142,7 @@ async function findBegun(cluster: Cluster, { guest, point, action, as = guest }:
 
 async function resume(cluster: Cluster, change: DataSwitch, apply: Apply): Promise<RestoreResult> {
   const guest = await readSetup(await cluster.config(), change.guest);
-  const title = `Plan: finish the interrupted restore of ${guest.title} to ${change.restore?.point}`;
+  const title = `Plan: finish restoring ${guest.title} to ${change.restore?.point}`;
   if (change.restore?.isDeleted)
     return apply({ title, steps: undeleteSteps(cluster, change), losses: [] }, () =>
       resultOf(cluster, change),
@@ -186,7 +186,7 @@ async function goBack(cluster: Cluster, point: Point, found: Points, options: Re
     title: `Plan: take ${guest.title} back to ${describePoint(point)}`,
     steps: goBackSteps(cluster, guest, change),
     losses: [
-      `Nothing is deleted. The present state and the later points are saved on ${guest.home}, and are no longer replicated.`,
+      `Nothing is deleted. The present state and the later points are saved, on ${guest.home} only.`,
       ...planned.remarks,
     ],
     risks: dataRisks(planned.missing, options),
@@ -231,7 +231,7 @@ async function undelete(
 ) {
   const { change, remarks, missing } = await planUndelete(cluster, point, found, options.as ?? point.guest);
   const plan = {
-    title: `Plan: bring the deleted guest ${point.guest} back from ${describePoint(point)}`,
+    title: `Plan: bring guest ${point.guest} back from ${describePoint(point)}`,
     steps: undeleteSteps(cluster, change),
     losses: ["It gets its network cards back, and stays off until you start it.", ...remarks],
     risks: dataRisks(missing, options),

@@ -1,4 +1,4 @@
-/** The configuration that a guest had when its data was saved. Saved unreplicated changes have none. */
+/** The configuration that a guest had when its data was saved. Saved unreplicated changes usually have none. */
 
 import type { Host, Reader } from "../../host/host.ts";
 import { readPveFile } from "../files/pve-files.ts";

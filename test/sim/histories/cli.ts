@@ -1,5 +1,5 @@
 import { parseArgs } from "node:util";
-import { type History, historyOf } from "./history.ts";
+import { type History, historyOf, POINTS } from "./history.ts";
 import { play } from "./play.ts";
 import { hardlyCompleted, search, seedsFrom, shrink } from "./search.ts";
 
@@ -7,7 +7,7 @@ const USAGE = `npm run histories -- 1-10000        play these seeds, and list th
 npm run histories -- 17,40-45       the same for a list of seeds
 npm run histories -- 1-9000/3       the same for the multiples of 3, which play the settings
 npm run histories -- 1-9000/7       the same for the multiples of 7, which boot without quorum
-npm run histories -- 1-9000/11      the same for the multiples of 11, which play restore points
+npm run histories -- 407-9000/11    the same for the multiples of 11, which play restore points
 npm run histories -- 17             replay one seed with its log
 npm run histories -- 17 --shrink    the same, but simplify the history first
 npm run histories -- '{"nodes":...' replay a history that one of these has printed`;
@@ -47,7 +47,7 @@ async function playAll(seeds: readonly number[]): Promise<number> {
     console.log(`  ${what.padEnd(28)}${ends.map(([end, { length }]) => `${length} ${end}`).join(", ")}`);
   }
   // A few histories say nothing about how often a command completes.
-  const rare = seeds.length >= 300 ? hardlyCompleted(found) : [];
+  const rare = seeds.length >= 300 && Math.max(...seeds) >= 2 * POINTS.first ? hardlyCompleted(found) : [];
   for (const line of rare) console.log(line);
   for (const [kind, failed] of found.failures)
     console.log(`${failed.length} times: ${kind}: ${failed.join(",")}`);

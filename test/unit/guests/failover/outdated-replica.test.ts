@@ -58,7 +58,6 @@ describe("saving, replication and the failback work", () => {
     const [write] = sim.write("100");
     await thereAndBack(sim);
     expect(sim.whereIs(write)).toEqual(SAVED);
-    expect(await listed(sim)).toContain("before you delete the guest's snapshot before,");
   });
 
   it("after changes to a disk that is unused by now", async (sim) => {

@@ -1,9 +1,21 @@
 import { expect, test } from "bun:test";
 import { testFailover } from "../../../../src/guests/failover/test-failover.ts";
+import { snapshotNames } from "../../../../src/pve/guests/config.ts";
 import { killAtSomeChanges } from "../../../sim/simulator.ts";
 import { failback } from "../failback/simulated.ts";
 import { before, failover, OPTIONS, records } from "../failover/on-simulator.ts";
-import { addHistory, configOf, dataOf, expectAt, expectKept, it, namesOf, restoring } from "./with-points.ts";
+import {
+  addHistory,
+  byHand,
+  configOf,
+  dataOf,
+  expectAt,
+  expectKept,
+  it,
+  namesOf,
+  pointsOf,
+  restoring,
+} from "./with-points.ts";
 
 it("a guest fails over to an older point, can go forward there, and fails back", async (sim) => {
   const states = await addHistory(sim);
@@ -23,6 +35,20 @@ it("a guest fails over to an older point, can go forward there, and fails back",
   expectKept(sim, states.now);
 });
 
+it("what the failed node had comes back with its own configuration and snapshots", async (sim) => {
+  const states = await addHistory(sim);
+  await sim.crash("pve1");
+  await sim.run("pve2", failover({ from: "one" }));
+  await sim.boot("pve1");
+  await sim.wait(200_000);
+  await sim.runJob("100-0");
+  expect((await namesOf(sim)).sort()).toEqual(["one", "replica", "saved", "saved", "three", "two"]);
+  await sim.run("pve2", restoring((await pointsOf(sim)).find(({ kind }) => kind === "unreplicated")?.name));
+  await expectAt(sim, states.now, "pve1");
+  expect(configOf(sim).settings.get("cores")).toBe("4");
+  expect(snapshotNames(configOf(sim))).toEqual(["one", "two", "three"]);
+});
+
 it("a guest without that point stays off, and does not start from its damaged replica", async (sim) => {
   await addHistory(sim);
   await sim.addGuest("101", { replicas: ["pve2"] });
@@ -30,6 +56,20 @@ it("a guest without that point stays off, and does not start from its damaged re
   const { left } = await sim.run("pve2", failover({ from: "two" }));
   expect(left).toMatchObject([{ guest: "101", why: expect.stringContaining('no restore point "two"') }]);
   expect([sim.runningOn("100"), sim.runningOn("101")]).toEqual([["pve2"], []]);
+});
+
+it("several guests go back together", async (sim) => {
+  const ids = ["100", "101", "102"];
+  for (const id of ids) await sim.addGuest(id, { replicas: ["pve2"] });
+  for (const id of ids) await byHand(sim, "snapshot", id, "early");
+  for (const id of ids) sim.write(id);
+  for (const id of ids) await sim.runJob(`${id}-0`);
+  await sim.crash("pve1");
+  await sim.run("pve2", failover({ from: "early" }));
+  expect(ids.map((id) => [sim.runningOn(id), dataOf(sim, id)])).toEqual(
+    ids.map(() => [["pve2"], [["empty"]]]),
+  );
+  expect(records(sim).filter(({ reason }) => reason === "restore")).toHaveLength(3);
 });
 
 it("a guest of HA is taken from HA, which would start it from its last sync", async (sim) => {
