@@ -4,12 +4,14 @@ import { z } from "zod";
 import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import type { Argv, Host, Reader } from "../../host/host.ts";
+import { commandFailed, runOrThrow } from "../../host/run.ts";
 import { transientArgv } from "../../host/transient.ts";
 import { pveshGet } from "../ask.ts";
 import COLLECT_OUTPUT from "./collect-output.sh" with { type: "text" };
 import type { GuestId } from "./guest.ts";
 import { order } from "./guests.ts";
 import { endedWell } from "./qm.ts";
+import THAW_CONTAINER from "./thaw-container.pl" with { type: "text" };
 
 /** "backup" means that nothing was done, because a backup is running on the node. */
 type Outcome = "done" | "backup";
@@ -60,10 +62,11 @@ export function endSnapshotPause(node: Host, name: string, { id }: GuestId): Pro
 }
 
 /** Thaws a container's processes, or a VM's file systems through its agent. Neither has to be frozen. */
-export function thaw(node: Host, { id, tool }: GuestId): Promise<void> {
-  const argv: Argv =
-    tool === "pct" ? ["lxc-unfreeze", "-n", id] : ["qm", "guest", "cmd", id, "fsfreeze-thaw"];
-  return order(node, argv, THAW_MS);
+export async function thaw(node: Host, { id, tool }: GuestId): Promise<void> {
+  if (tool === "qm") return order(node, ["qm", "guest", "cmd", id, "fsfreeze-thaw"], THAW_MS);
+  await node.change({ what: `thaw container ${id}`, undo: "nothing" }, (writer) =>
+    runOrThrow(writer, ["perl", "-e", THAW_CONTAINER, "--", id], commandFailed(node), { timeoutMs: THAW_MS }),
+  );
 }
 
 const THAW_MS = 120_000;

@@ -244,5 +244,5 @@ export const programs: Record<string, Program> = {
     exec(args).catch((error: unknown) => {
       throw error instanceof Exit ? new Exit("", error.status, error.message) : error;
     }),
-  "lxc-unfreeze": ({ node, args }) => resume(node, args.at(-1) ?? "", frozenGuests),
+  "thaw-container.pl": ({ node, args }) => resume(node, args.at(-1) ?? "", frozenGuests),
 };
