@@ -4,15 +4,17 @@
  */
 
 import { basename, dirname } from "node:path/posix";
+import { UserError } from "../../errors.ts";
 import type { Step } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
 import { isImage, parseGuestConfig, systemDiskOf, type volumesOf } from "../../pve/guests/config.ts";
 import { withOnlySettings } from "../../pve/guests/edit-config.ts";
-import { configPath, readSetup } from "../../pve/guests/guest.ts";
+import { configPath, type GuestSetup, readSetup, setupOf } from "../../pve/guests/guest.ts";
 import { renumberConfig } from "../../pve/guests/renumber-config.ts";
 import { datasetOf, storageOf } from "../../pve/guests/storage.ts";
+import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { syncNode } from "../../pve/publish-address.ts";
 import { nameOf } from "../../pve/state/failovers.ts";
 import { readSavedConfig } from "../../pve/state/saved-configs.ts";
@@ -124,8 +126,11 @@ function recreateStep(cluster: Cluster, change: DataSwitch): Step {
       if (saved !== undefined) await reserve(cluster, change, saved);
       await cluster.guests.hasArrived(id, name);
       const config = await cluster.config();
-      const guest = await readSetup(config, id);
-      if (guest.settings.get("lock") !== "create") return "already done";
+      const guest = await readReserved(node, id, config);
+      if (guest.settings.get("lock") !== "create") {
+        const left = await node.zfs.selected(disks.map((one) => one.saved));
+        if (!disks.some((one) => left.has(one.saved))) return "already done";
+      }
       await syncNode(node);
       for (const { volume, saved: dataset } of disks) {
         if ((await node.zfs.selected([dataset])).has(dataset)) {
@@ -163,6 +168,18 @@ function recreateStep(cluster: Cluster, change: DataSwitch): Step {
       return `guest ${id} is back`;
     },
   };
+}
+
+/** Another node may still see the new file as empty, so this asks the node that has written it. */
+async function readReserved(node: PveNode, id: string, { storages }: ClusterConfig): Promise<GuestSetup> {
+  for (const tool of ["qm", "pct"] as const) {
+    const text = await readPveFile(node, configPath({ id, tool }, node.name));
+    if (text) return setupOf({ id, tool, home: node.name, ha: undefined }, text, storages);
+  }
+  throw new UserError("E_GUEST_FAILED", `the configuration of guest ${id} cannot be read on ${node.name}`, {
+    likely: "/etc/pve is still being synchronised. The kept disks are unchanged",
+    fix: "run the same command again",
+  });
 }
 
 /** pmxcfs refuses the file if another node or type of guest has the VMID. */

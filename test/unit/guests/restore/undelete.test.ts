@@ -50,6 +50,18 @@ test("with its VMID reused, it comes back under another one at an older point, w
   expect(kills).toBeGreaterThan(8);
 }, 300_000);
 
+it("it gets its disks although its new configuration is read without the lock", async (sim) => {
+  const states = await deleteGuest(sim);
+  sim.onChange = () => {
+    const node = sim.node("pve2");
+    const path = "/etc/pve/nodes/pve2/qemu-server/100.conf";
+    if (node.read(path)?.includes("lock: create"))
+      node.write(path, node.read(path)?.replace("lock: create\n", ""));
+  };
+  await sim.run("pve1", restoring(undefined));
+  expect([dataOf(sim), records(sim)]).toEqual([states.replica, []]);
+});
+
 it("a disk that had no replica needs consent, and is not confused with a new guest's", async (sim) => {
   await sim.addGuest("100", { replicas: ["pve2"], disks: ["local-zfs", "shared"], running: false });
   await byHand(sim, "destroy", "100", "--purge");
