@@ -17,6 +17,7 @@ import { type Failover, NO_SPACE, nameOf } from "../../pve/state/failovers.ts";
 import { freeUpAdvice, SNAPSHOT_BYTES, unlessOutOfSpace } from "../../pve/zfs/capacity.ts";
 import { commonSnapshot, extraSnapshots } from "../../pve/zfs/compare.ts";
 import type { Dataset, Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
+import { isFileSystem } from "../restore/lineage.ts";
 import { readSaved } from "./pins.ts";
 
 /**
@@ -69,7 +70,7 @@ export async function rebuildReplicas(failed: PveNode, volumes: readonly SetAsid
     await failed.zfs.set(saved.name, { refreservation: "none", readonly: "on" });
   for (const { saved, running, base, clone } of volumes) {
     // A container cannot start without these, and may be failed over before that run.
-    const properties = isFileSystem(running)
+    const properties = isFileSystem(running.name)
       ? { acltype: "posixacl", xattr: "sa", refquota: String(running.size || "none") }
       : {};
     try {
@@ -91,11 +92,11 @@ export async function discardChanges(failed: PveNode, { saved, running, base }: 
   await failed.zfs.releaseHeld(saved.name, extraSnapshots(running, saved));
   await failed.zfs.rollback(`${saved.name}@${base.name}`, { destroyNewer: true });
   // `rebuildReplicas` and mount-saved.sh have set these.
-  const ofContainer = isFileSystem(running) ? ["setuid", "devices"] : [];
+  const ofContainer = isFileSystem(running.name) ? ["setuid", "devices"] : [];
   for (const property of ["readonly", ...ofContainer])
     await failed.zfs.revertToReceived(saved.name, property);
   // The mount point changes even if the mount then fails, and the job's next run brings the reservation.
-  for (const property of ["refreservation", ...(isFileSystem(running) ? ["mountpoint"] : [])])
+  for (const property of ["refreservation", ...(isFileSystem(running.name) ? ["mountpoint"] : [])])
     await failed.zfs.revertToReceived(saved.name, property).catch(unlessOutOfSpace);
   await rename(failed, saved.name, running.name);
 }
@@ -107,8 +108,4 @@ async function rename({ zfs }: PveNode, from: string, to: string): Promise<void>
     const found = await zfs.selected([from, to]);
     if (found.has(from) || !found.has(to)) throw error;
   });
-}
-
-function isFileSystem({ name }: Dataset): boolean {
-  return /^(?:sub|base)vol-/.test(basename(name));
 }

@@ -162,6 +162,7 @@ function planDelete(cluster: Cluster, failover: Failover, existing: Failover, wi
       const nodes = await Promise.all(
         nodesWithVolumes(await cluster.config(), failover).map((name) => cluster.node(name)),
       );
+      // A clone of any one disk must refuse the deletion before the others are destroyed.
       for (const { node, dataset } of deleted.kept) await findHeir(await cluster.node(node), node, dataset);
       for (const { node, dataset } of deleted.kept) {
         const host = await cluster.node(node);

@@ -37,7 +37,7 @@ export async function planUnpack(cluster: Cluster, point: Point, found: Points):
   const { guest: id, tool, backup: archive } = point;
   const present = found.guests.get(id);
   const name = archive?.nodes.find((one) => one === present?.home) ?? archive?.nodes[0];
-  if (!archive || name === undefined) throw new Error(`${point.name} is no backup`);
+  if (!archive || name === undefined) throw new Error(`${point.name} is not a backup`);
   const [config, node] = await Promise.all([cluster.config(), cluster.node(name)]);
   const [extracted, spaces] = await Promise.all([extractConfig(node, archive.volid), readSpace(node)]);
   // vzdump adds its own comments, which are no part of the guest's description.

@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import { replicateGuests } from "../../../../src/guests/replication/replicate.ts";
 import { snapshotNames } from "../../../../src/pve/guests/config.ts";
+import { fillPool } from "../../../sim/pool-space.ts";
 import { setOption } from "../../../sim/programs/guests.ts";
 import { HA_RESOURCES } from "../../../sim/programs/ha.ts";
 import { POOL } from "../../../sim/programs/zfs.ts";
@@ -208,6 +209,46 @@ it("a guest whose initial sync is unfinished is refused", async (sim) => {
   expect(await errorOf(sim.run("pve2", restoring("one")))).toMatchObject({
     likely: expect.stringContaining("initial sync"),
   });
+});
+
+it("a running router is refused, and can be started beside itself as advised", async (sim) => {
+  const states = await addHistory(sim, { config: "name: opnsense\nhostpci0: 01:00\n" });
+  expect(await errorOf(sim.run("pve2", restoring("one")))).toMatchObject({
+    likely: expect.stringContaining("is the router of pve1"),
+  });
+  await sim.run("pve2", restoring("one", { as: "900" }));
+  expect([dataOf(sim, "900"), configOf(sim, "900").settings.has("hostpci0")]).toEqual([states.one, false]);
+  await expectAt(sim, states.now);
+});
+
+it("a full pool is refused before the guest is shut down, but a nearly full one is not", async (sim) => {
+  const states = await addHistory(sim);
+  fillPool(sim.node("pve1"));
+  await expectRefusal(sim, "E_COPY_ROOM", "pve1", restoring("one"));
+  fillPool(sim.node("pve1"), 2e9);
+  await sim.run("pve1", restoring("one"));
+  await expectAt(sim, states.one);
+});
+
+it("a point that would leave the replica without a base is refused", async (sim) => {
+  await addHistory(sim);
+  for (const volume of sim.node("pve2").volumes.values())
+    volume.snapshots = volume.snapshots.filter(({ name }) => name !== "one");
+  expect(await errorOf(sim.run("pve1", restoring("one")))).toMatchObject({
+    likely: expect.stringContaining("has no snapshot from before that point"),
+  });
+});
+
+it("no disk of a saved state is deleted while one of them has a clone", async (sim) => {
+  const states = await addHistory(sim);
+  const { saved } = await sim.run("pve1", restoring("one"));
+  await sim.run("pve1", restoring("three", { as: "900" }));
+  await byHand(sim, "stop", "900");
+  sim.node("pve1").volumes.delete(`${POOL}/vm-900-disk-0`);
+  expect(await errorOf(sim.run("pve1", restoring(saved, { action: "delete" })))).toMatchObject({
+    fix: expect.stringContaining("qm destroy 900"),
+  });
+  expectKept(sim, states.now);
 });
 
 it("a snapshot with a disk on other storage is left to Proxmox", async (sim) => {
