@@ -1,17 +1,17 @@
 import { cutRole, heal, setLink } from "../lab/fabric/relay-control.ts";
 import { WIRE_SHARE } from "../src/links/bandwidth/stream.ts";
+import type { Fixture } from "../test/scenarios/fixture.ts";
 import {
   BOTH,
   copy,
-  expectCopied,
+  expectReplicated,
   makeVm,
   sentBytes,
-  twoHouses,
+  twoSites,
   untilQueue,
   untilQuorate,
   untilSent,
-} from "../test/scenarios/copies.ts";
-import type { Fixture } from "../test/scenarios/fixture.ts";
+} from "../test/scenarios/replicas.ts";
 import { done, note, PROXMOX_TCP, writeMs } from "./bandwidth.ts";
 
 const LINE = { rateMbit: 30, rttMs: 100, loss: 0.0005, queueBytes: 1_000_000 };
@@ -20,7 +20,7 @@ const CUTS = 3;
 
 /** A first copy over a far, thin line, beside Proxmox's own. Some 10 min; TAILMOX_LAB_ROOTFS gives it the real `pvesr`. */
 export async function benchCopy(): Promise<void> {
-  const lab = await twoHouses("bench-copy");
+  const lab = await twoSites("bench-copy");
   const show = (what: string, figure: string) => console.log(`${what.padEnd(44)}${figure}`);
   try {
     for (const id of [300, 301, 302, 303]) await makeVm(lab, id, MIB);
@@ -39,13 +39,13 @@ export async function benchCopy(): Promise<void> {
     show("tailmox copy", await underLoad(lab, idleMs));
     const perGb = (((await cpuSeconds(lab)) - cpu) / ((await arrived(lab)) - bytes)) * 1e9;
     show("processor time of the service, with its ssh", `${perGb.toFixed(0)} s per GB`);
-    await expectCopied(lab, "vm-302-disk-0");
+    await expectReplicated(lab, "vm-302-disk-0");
     const whole = await sentBytes(lab);
 
     await copy(lab, "303 pve2 --schedule 3:07");
     for (let cut = 0; cut < CUTS; cut++) await cutLine(lab);
     await untilQuorate(lab);
-    await expectCopied(lab, "vm-303-disk-0");
+    await expectReplicated(lab, "vm-303-disk-0");
     const twice = (await sentBytes(lab)) - whole - (whole - before);
     show("sent twice", `${(twice / CUTS / 1e6).toFixed(1)} MB per cut`);
   } finally {

@@ -1,7 +1,7 @@
 import { crashHost } from "../lab/machines/power.ts";
 import { median } from "../lab/measure.ts";
+import { clusterByHand } from "../test/mock/fire/cluster-by-hand.ts";
 import { type Fixture, startFixture } from "../test/scenarios/fixture.ts";
-import { clusterByHand } from "../test/standin/fire/cluster-by-hand.ts";
 
 const HOSTS = [1, 2, 3, 4, 5, 6, 7];
 const RUNS = 5;

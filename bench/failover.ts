@@ -1,8 +1,8 @@
 import { waitForVotes } from "../lab/flows/cut-and-return.ts";
 import { tailmoxOn } from "../lab/flows/tailmox-on.ts";
 import { crashHost } from "../lab/machines/power.ts";
-import { twoHouses } from "../test/scenarios/copies.ts";
-import { copiedVm, makeBootable, runningOn } from "../test/scenarios/takeovers.ts";
+import { makeBootable, replicatedVm, runningOn } from "../test/scenarios/failovers.ts";
+import { twoSites } from "../test/scenarios/replicas.ts";
 
 const GUESTS = 10;
 
@@ -11,10 +11,10 @@ const GUESTS = 10;
  * figure means something only on the real Proxmox programs, which TAILMOX_LAB_ROOTFS selects.
  */
 export async function benchFailover(): Promise<void> {
-  const lab = await twoHouses("bench-failover", "pve9");
+  const lab = await twoSites("bench-failover", "pve9");
   try {
     for (let index = 0; index < GUESTS; index++)
-      await copiedVm(lab, 100 + index, index === 0 ? "--ide2 local-zfs:cloudinit" : "");
+      await replicatedVm(lab, 100 + index, index === 0 ? "--ide2 local-zfs:cloudinit" : "");
     // A VM that finds nothing to boot keeps a CPU busy.
     await makeBootable(lab, "pve2");
     await crashHost(lab.plan, lab.host("pve1"));

@@ -6,6 +6,7 @@ import { DEVICE_PROGRAM } from "../lab/pve/guests/lab-paths.ts";
 import scenario from "../lab/scenarios/lans.ts";
 import { headscalePolicy, setHeadscalePolicy } from "../lab/tailnet/headscale.ts";
 import { poll } from "../src/host/run.ts";
+import { succeeds } from "../test/scenarios/failovers.ts";
 import type { Fixture } from "../test/scenarios/fixture.ts";
 import {
   applyPolicy,
@@ -23,7 +24,6 @@ import {
   tailnetAddress,
   untilReaches,
 } from "../test/scenarios/guest-lans.ts";
-import { succeeds } from "../test/scenarios/takeovers.ts";
 
 const NODES = ["pve1", "pve2"];
 const GUEST = "192.168.1.50";

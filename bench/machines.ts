@@ -22,7 +22,7 @@ export interface MachineFigures {
 }
 
 /**
- * Three hosts with the stand-in and Tailscale: what booting, power cuts and snapshots take, and how much memory
+ * Three hosts with the mock and Tailscale: what booting, power cuts and snapshots take, and how much memory
  * a host has, without and with a running corosync. About 60 s.
  */
 export async function benchMachines(): Promise<MachineFigures> {

@@ -1,6 +1,6 @@
-import { DATA, makeVm, sentBytes, twoHouses } from "../test/scenarios/copies.ts";
+import { newJob, succeeds } from "../test/scenarios/failovers.ts";
 import type { Fixture } from "../test/scenarios/fixture.ts";
-import { newJob, succeeds } from "../test/scenarios/takeovers.ts";
+import { DATA, makeVm, sentBytes, twoSites } from "../test/scenarios/replicas.ts";
 import { fillVolume } from "../test/scenarios/volumes.ts";
 
 /** The size of each VM's full disk, and how much of it changes after the restore point, in MiB. */
@@ -12,7 +12,7 @@ const CASES = [
 
 /** Going back and forward again, for disks and changes that differ by a factor of ten. It takes about 5 min. */
 export async function benchRestore(): Promise<void> {
-  const lab = await twoHouses("bench-restore", "pve9");
+  const lab = await twoSites("bench-restore", "pve9");
   try {
     for (const [index, [diskMib, changedMib]] of CASES.entries()) {
       const id = 300 + index;

@@ -1,9 +1,9 @@
-import { DATA, twoHouses } from "../test/scenarios/copies.ts";
-import { succeeds } from "../test/scenarios/takeovers.ts";
+import { succeeds } from "../test/scenarios/failovers.ts";
+import { DATA, twoSites } from "../test/scenarios/replicas.ts";
 
 /** What the timer's run costs on a node with 100 guests when nothing has changed, and whether it writes anything. */
 export async function benchSettings(): Promise<void> {
-  const lab = await twoHouses("bench-settings", "pve9");
+  const lab = await twoSites("bench-settings", "pve9");
   try {
     await lab.sh("pve1", GUESTS, 900_000);
     for (const command of [

@@ -28,14 +28,14 @@ import { SLICE_VARIABLE } from "./slice.ts";
  *
  * `npm test` runs every test that needs no lab, and a seeded sample of the others that fits into `--minutes`.
  * `npm run test:long` passes `--all`, and runs every test that has not yet passed with the present sources.
- * Arguments such as `standin scenarios/up` limit either command to these groups and files.
+ * Arguments such as `mock scenarios/up` limit either command to these groups and files.
  */
 const QUICK = ["static", "unit"] as const;
 /** Keeps all cores busy for a minute: alone, so that nothing is late for it. */
 const BUSY = ["install"] as const;
-/** What tests the lab itself or its stand-in says nothing there; what the stand-in cannot play is tested there alone. */
+/** What tests the lab itself or its mock says nothing there; what the mock cannot play is tested there alone. */
 const ON_ROOTS = ["smoke", "scenarios", "real"] as const;
-/** Its VMs are hosts of the lab, which only the stand-in can start. */
+/** Its VMs are hosts of the lab, which only the mock can start. */
 const NOT_ON_ROOTS = "test/scenarios/testbed.test.ts";
 
 const DEFAULT_RESULTS = join(cacheDir, "test-results.json");

@@ -22,6 +22,12 @@ const SECONDS: Readonly<Record<string, number>> = {
   "lab/lans": 92,
   "lab/machines/zfs": 100,
   "lab/policy/headscale": 170,
+  "mock/cluster": 150,
+  "mock/guests": 100,
+  "mock/pmxcfs-cluster": 90,
+  "mock/pmxcfs-go": 100,
+  "mock/qm": 70,
+  "mock/recordings": 80,
   "scenarios/admit-cut-short": 256,
   "scenarios/ansible": 220,
   "scenarios/attach": 130,
@@ -29,12 +35,12 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/bandwidth": 530,
   "scenarios/beacon": 88,
   "scenarios/concurrent-hosts": 293,
-  "scenarios/copy": 500,
-  "scenarios/copy-faults": 700,
   "scenarios/disk-full": 1700,
   "scenarios/dissolve-cut-short": 1280,
   "scenarios/doctor": 700,
   "scenarios/doctor-surroundings": 1000,
+  "scenarios/failover": 1510,
+  "scenarios/failover-faults": 2900,
   "scenarios/faults-in-create": 1210,
   "scenarios/faults-in-join": 3370,
   "scenarios/faults-on-member": 1900,
@@ -54,26 +60,26 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/leave": 820,
   "scenarios/logout-headscale": 40,
   "scenarios/manual": 820,
+  "scenarios/migrate": 281,
   "scenarios/monitor": 1045,
-  "scenarios/move": 281,
   "scenarios/network": 294,
   "scenarios/no-internet": 710,
   "scenarios/one-cluster": 190,
   "scenarios/package": 120,
   "scenarios/preflight": 67,
+  "scenarios/qdevice": 640,
   "scenarios/qdevice-and-nodes": 200,
   "scenarios/qdevice-down": 210,
   "scenarios/recover": 380,
   "scenarios/refusals": 560,
   "scenarios/remove": 730,
   "scenarios/renumber": 240,
+  "scenarios/replicate": 500,
+  "scenarios/replicate-faults": 700,
   "scenarios/returning-member": 300,
   "scenarios/ring": 190,
   "scenarios/rootfs": 79,
-  "scenarios/seat": 165,
   "scenarios/simulator-contract": 170,
-  "scenarios/takeover": 1510,
-  "scenarios/takeover-faults": 2900,
   "scenarios/tune-cut-short": 232,
   "scenarios/tune-power-cut": 530,
   "scenarios/undo-cut-short": 310,
@@ -81,8 +87,8 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/unreplicated-sites": 460,
   "scenarios/up": 150,
   "scenarios/up-headscale": 150,
+  "scenarios/up-remote": 165,
   "scenarios/upgrade": 700,
-  "scenarios/vote": 640,
   "scenarios/ways-in": 230,
   "scenarios/web": 220,
   "scenarios/webhooks": 60,
@@ -90,36 +96,30 @@ const SECONDS: Readonly<Record<string, number>> = {
   "smoke/lan-move": 95,
   "smoke/leave-and-remove": 195,
   "smoke/upgrade": 150,
-  "standin/cluster": 150,
-  "standin/guests": 100,
-  "standin/pmxcfs-cluster": 90,
-  "standin/pmxcfs-go": 100,
-  "standin/qm": 70,
-  "standin/recordings": 80,
 };
 
 /** A sample runs one of this many slices of these files, which select their cases through test/slice.ts. */
 const SLICES: Readonly<Record<string, number>> = {
   "scenarios/disk-full": 2,
   "scenarios/dissolve-cut-short": 3,
+  "scenarios/failover-faults": 6,
   "scenarios/faults-in-create": 3,
   "scenarios/faults-in-join": 8,
   "scenarios/faults-on-member": 5,
-  "scenarios/takeover-faults": 6,
 };
 
 /** Every slice builds its own lab. */
 const SECONDS_PER_SLICE = 150;
 
-/** Every sample has the first user's path, and the test that says whether the stand-in can be trusted. */
+/** Every sample has the first user's path, and the test that says whether the mock can be trusted. */
 const ALWAYS = [
   "test/scenarios/up.test.ts",
   "test/scenarios/up-headscale.test.ts",
-  "test/standin/recordings.test.ts",
+  "test/mock/recordings.test.ts",
 ];
 
 /** The folders under test/ whose files need a lab. */
-export const IN_LAB = ["lab", "contract", "standin", "cluster", "smoke", "scenarios"] as const;
+export const IN_LAB = ["lab", "contract", "mock", "cluster", "smoke", "scenarios"] as const;
 
 /**
  * How many minutes the lab tests of a sample may take, unless `--minutes` is given. CI has 40 in all, of which the
@@ -182,7 +182,7 @@ interface Schedule {
  * The first measures the times of the emulated internet. The others expect that a power cut loses what was not synced,
  * and a `sync` on a host of another lab writes out all disks of this machine.
  */
-const ALONE = ["lab/fabric/", "lab/machines/power-cut.", "standin/cluster.", "standin/pmxcfs-cluster."];
+const ALONE = ["lab/fabric/", "lab/machines/power-cut.", "mock/cluster.", "mock/pmxcfs-cluster."];
 
 export function scheduleOf(runs: readonly Run[]): Schedule {
   const alone = runs.filter(({ file }) => ALONE.some((name) => file.startsWith(`test/${name}`)));

@@ -10,5 +10,5 @@ export function fileDigest(file: string): string {
   return known;
 }
 
-/** By path, size and time of change: the stand-in has 100 MB, and each host asks. */
+/** By path, size and time of change: the mock has 100 MB, and each host asks. */
 const digests = new Map<string, string>();

@@ -7,9 +7,9 @@ import type { HostPlan } from "../plan.ts";
 import { bootstrap } from "./bootstrap.ts";
 import { fileDigest } from "./file-digest.ts";
 import { withLock } from "./lock.ts";
+import { mockLayer } from "./mock-layer.ts";
 import { pruneImages } from "./prune.ts";
 import { baseRecipe, type ImageFile, type Recipe, type Release, recipeDigest } from "./recipe.ts";
-import { standInLayer } from "./stand-in.ts";
 import { writeFiles } from "./write-files.ts";
 
 /** Lower directories of an overlay, the uppermost first. */
@@ -19,13 +19,13 @@ export interface ImageParts {
   /** Where images are kept; the checkout's cache otherwise. */
   readonly dir?: string;
   readonly recipe?: Recipe;
-  /** What lies over the Debian root; the Proxmox stand-in otherwise. */
+  /** What lies over the Debian root; the Proxmox mock otherwise. */
   readonly layer?: readonly ImageFile[];
 }
 
 /**
- * The root that plays a Proxmox release, as lower directories of an overlay: Debian below, the stand-in above.
- * Made when missing (about 20 s) or when its recipe changed (the stand-in's layer alone: under 1 s), repaired
+ * The root that plays a Proxmox release, as lower directories of an overlay: Debian below, the mock above.
+ * Made when missing (about 20 s) or when its recipe changed (the mock's layer alone: under 1 s), repaired
  * when its making was interrupted. Do not write to it: hosts run on it.
  * Throws E_LAB_NO_SPACE, E_LAB_IMAGE, E_LAB_BUSY.
  */
@@ -36,7 +36,7 @@ export async function ensureImage(
 ): Promise<Lowers> {
   const images = parts.dir ?? join(cacheDir, "images");
   const recipe = parts.recipe ?? baseRecipe(release);
-  const layer = parts.layer ?? (await standInLayer(release));
+  const layer = parts.layer ?? (await mockLayer(release));
   const base = join(images, `${release}-${recipeDigest(recipe)}`);
   const upper = join(images, `${release}-over-${recipeDigest({ base, layer }, fileDigest)}`);
   const lowers: Lowers = layer.length > 0 ? [upper, base] : [base];

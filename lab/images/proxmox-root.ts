@@ -36,7 +36,7 @@ export async function prepareProxmoxRoot(
     });
   }
   await requireSpace(target, 4_000, "a root with Proxmox's packages");
-  // The Debian part is the lab's own image, without the stand-in.
+  // The Debian part is the lab's own image, without the mock.
   const [base] = await ensureImage(release, progress, { layer: [] });
   const { suite, key } = RELEASES[release];
   await rm(partial, { recursive: true, force: true });

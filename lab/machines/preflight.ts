@@ -22,7 +22,7 @@ export interface MachineFacts {
 }
 
 /**
- * Memory of a host in MiB (proportional share, measured by `npm run bench`): systemd, sshd, the stand-in's
+ * Memory of a host in MiB (proportional share, measured by `npm run bench`): systemd, sshd, the mock's
  * services, tailscaled and corosync, with a third on top for what a test runs there.
  */
 export const HOST_MEMORY_MIB = 300;

@@ -5,8 +5,8 @@ import { runOk } from "../../scripts/run-ok.ts";
 import { goBuild } from "../go-build.ts";
 import { binDir, cacheDir, projectDir } from "../paths.ts";
 
-/** The programs of the stand-in, as files of this machine. */
-export interface StandIn {
+/** The programs of the mock, as files of this machine. */
+export interface MockPrograms {
   /** Plays pvecm, pvesh, pvenode, pveversion, pveproxy, pvestatd, qm, pvesm by the name it is called. */
   readonly executable: string;
   /** The cluster file system. */
@@ -17,15 +17,15 @@ export interface StandIn {
  * Builds both programs into .cache/bin unless they are there and their sources unchanged
  * (first time about 1 min, later 50 ms). Throws E_COMMAND_FAILED with the compiler's words.
  */
-export function ensureStandIn(progress: (line: string) => void = () => undefined): Promise<StandIn> {
+export function ensureMock(progress: (line: string) => void = () => undefined): Promise<MockPrograms> {
   underWay ??= build(progress);
   return underWay;
 }
 
 /** Two callers at once in one process share one build. */
-let underWay: Promise<StandIn> | undefined;
+let underWay: Promise<MockPrograms> | undefined;
 
-async function build(progress: (line: string) => void): Promise<StandIn> {
+async function build(progress: (line: string) => void): Promise<MockPrograms> {
   await mkdir(binDir, { recursive: true });
   const [executable, pmxcfs] = await Promise.all([
     ensureBuilt("lab-pve", await sources("lab/pve", ".ts", SHARED), progress, compileExecutable),

@@ -2,7 +2,7 @@ import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import type { ImageFile } from "../images/recipe.ts";
 import { projectDir } from "../paths.ts";
-import type { StandIn } from "./build.ts";
+import type { MockPrograms } from "./build.ts";
 import { RELEASE_FILE, RELEASES, type Release } from "./node/release.ts";
 
 const EXECUTABLE = "/usr/lib/lab-pve/lab-pve";
@@ -61,7 +61,7 @@ export const PERL_FILES = [
 ];
 
 /** Everything that turns a Debian root into a host that plays a Proxmox release. */
-export async function standInFiles(release: Release["name"], built: StandIn): Promise<ImageFile[]> {
+export async function mockFiles(release: Release["name"], built: MockPrograms): Promise<ImageFile[]> {
   const units = await Promise.all(UNITS.map(unitFiles));
   return [
     { path: EXECUTABLE, from: built.executable, mode: 0o755 },
@@ -154,7 +154,7 @@ Section: admin
 Maintainer: Lab <lab@example.invalid>
 Architecture: all
 Version: ${version}
-Description: part of Proxmox VE, played by a lab's stand-in
+Description: part of Proxmox VE, played by a lab's mock
 
 `;
 }

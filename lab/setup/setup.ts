@@ -1,7 +1,7 @@
 import { ensureExecutable } from "../../scripts/build.ts";
 import { ensureImage } from "../images/image.ts";
 import type { Progress } from "../progress.ts";
-import { ensureStandIn } from "../pve/build.ts";
+import { ensureMock } from "../pve/build.ts";
 import type { Scenario } from "../scenario.ts";
 import { ensureDebianRepository } from "../tailnet/debian-repository.ts";
 import { ensurePrograms } from "../tailnet/programs.ts";
@@ -44,8 +44,8 @@ export async function ensureSetup(
         ...(hosts.some(({ plain }) => plain) ? [ensureDebianRepository(note)] : []),
         ...(needsZfs ? [ensureZfs(note)] : []),
         ...releases.map(async (release) => {
-          // Debian's part does not need the stand-in, and downloads while the compilers keep the cores busy.
-          await Promise.all([ensureImage(release, note, { layer: [] }), ensureStandIn(note)]);
+          // Debian's part does not need the mock, and downloads while the compilers keep the cores busy.
+          await Promise.all([ensureImage(release, note, { layer: [] }), ensureMock(note)]);
           await ensureImage(release, note);
         }),
       ]);

@@ -7,7 +7,7 @@ import { findMethod } from "../../lab/pve/api/schema.ts";
 /** pvesh's words for the methods of the API. */
 const METHODS: Readonly<Record<string, string>> = { create: "POST", set: "PUT", delete: "DELETE" };
 
-/** The stand-in lists no backups, so tailmox never makes this call there. real/failover-backup covers it. */
+/** The mock lists no backups, so tailmox never makes this call there. real/failover-backup covers it. */
 const NOT_PLAYED = ["GET /nodes/{node}/vzdump/extractconfig"];
 
 /** Every path that the sources give to `pvesh`, with the names of its variables in braces, and its method before it. */
@@ -29,7 +29,7 @@ async function callsInSources(): Promise<[method: string, path: string][]> {
   return calls;
 }
 
-test("every call of tailmox by pvesh is in Proxmox's published schema, and played by the stand-in", async () => {
+test("every call of tailmox by pvesh is in Proxmox's published schema, and played by the mock", async () => {
   const calls = await callsInSources();
   // The search must find them, or this test could not fail.
   for (const path of ["/version", "/nodes/{node}/version", "/nodes/{node}/tasks", "/cluster/resources"])

@@ -2,6 +2,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { forgetSenders, sendersAt } from "../../lab/lan/start.ts";
 import scenario from "../../lab/scenarios/lans.ts";
 import { describeLab } from "../lab-only.ts";
+import { runningOn } from "../scenarios/failovers.ts";
 import type { Fixture } from "../scenarios/fixture.ts";
 import {
   answerAt,
@@ -17,8 +18,7 @@ import {
   startLanCluster,
   untilReaches,
 } from "../scenarios/guest-lans.ts";
-import { cutPower, switchOn } from "../scenarios/lan-house.ts";
-import { runningOn } from "../scenarios/takeovers.ts";
+import { cutPower, switchOn } from "../scenarios/lan-site.ts";
 
 /** Each test continues where the previous one ended. */
 describeLab("sites with LANs, without tailmox's guest network", () => {

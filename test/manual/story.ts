@@ -9,13 +9,13 @@ import { putFile } from "../../lab/machines/exec.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { planLab } from "../../lab/plan.ts";
 import { parseScenario } from "../../lab/scenarios/load.ts";
-import vote from "../../lab/scenarios/vote.ts";
+import withQdevice from "../../lab/scenarios/qdevice.ts";
 import { labUp } from "../../lab/up.ts";
 import { runOk } from "../../scripts/run-ok.ts";
-import { BOTH, DATA, untilQueue } from "../scenarios/copies.ts";
+import { makeBootable, obeyShutdown, SMALL_DISK, untilSaved } from "../scenarios/failovers.ts";
 import { type Fixture, fixtureOf, STARTABLE } from "../scenarios/fixture.ts";
-import { until, untilWritable } from "../scenarios/lan-house.ts";
-import { makeBootable, obeyShutdown, SMALL_DISK, untilSaved } from "../scenarios/takeovers.ts";
+import { until, untilWritable } from "../scenarios/lan-site.ts";
+import { BOTH, DATA, untilQueue } from "../scenarios/replicas.ts";
 import { fillVolume } from "../scenarios/volumes.ts";
 import { addRules, logInWitness, removeAllowAll } from "./tailnet.ts";
 
@@ -36,7 +36,7 @@ export async function bootStory(name: string, roots: readonly string[] = []): Pr
   const hosts = vote.hosts.map((host) =>
     host.name === "witness" ? host : { ...host, release: "pve9", tailscale: false, zfs: true },
   );
-  const scenario = onRoots(parseScenario({ ...vote, name, tailnet: "hosted", hosts }, name), roots);
+  const scenario = onRoots(parseScenario({ ...withQdevice, name, tailnet: "hosted", hosts }, name), roots);
   await takeDown(planLab(name, scenario));
   return fixtureOf(await labUp(name, scenario));
 }

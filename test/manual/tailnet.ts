@@ -1,13 +1,13 @@
 /** The steps of the quick start in which the owner pastes text or uses Tailscale's admin console. */
 import { entering } from "../../lab/machines/exec.ts";
-import { ALLOW_ALL, DEFAULT_POLICY } from "../../lab/tailnet/api-stand-in/state.ts";
 import { completeLogin, pendingLogins } from "../../lab/tailnet/hosted.ts";
 import { loginServer } from "../../lab/tailnet/login-server.ts";
+import { ALLOW_ALL, DEFAULT_POLICY } from "../../lab/tailnet/mock-api/state.ts";
 import { readPolicy, setPolicy } from "../../lab/tailnet/policy.ts";
 import { poll } from "../../src/host/run.ts";
-import { BOTH } from "../scenarios/copies.ts";
 import type { Fixture } from "../scenarios/fixture.ts";
-import { until, untilWritable } from "../scenarios/lan-house.ts";
+import { until, untilWritable } from "../scenarios/lan-site.ts";
+import { BOTH } from "../scenarios/replicas.ts";
 import { commandsUnder } from "./blocks.ts";
 import { runOnTerminal } from "./terminal.ts";
 

@@ -1,7 +1,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { describeLab } from "../lab-only.ts";
-import { copy, DATA, expectCopied, makeVm, twoHouses, untilSent } from "../scenarios/copies.ts";
 import type { Fixture } from "../scenarios/fixture.ts";
+import { copy, DATA, expectReplicated, makeVm, twoSites, untilSent } from "../scenarios/replicas.ts";
 
 /** Only the real programs replicate encrypted disks. */
 describeLab("an encrypted guest", () => {
@@ -15,7 +15,7 @@ describeLab("an encrypted guest", () => {
     (await lab.tailmox("pve1", "copy", "100", "pve2", "--rate", "30mbit", "--yes")).text;
 
   beforeAll(async () => {
-    lab = await twoHouses("proof-copy-encrypted", "pve9");
+    lab = await twoSites("proof-copy-encrypted", "pve9");
     await encrypt("pve1");
     await makeVm(lab, 100, 32);
   });
@@ -32,7 +32,7 @@ describeLab("an encrypted guest", () => {
       return expect(said).toContain("cannot replicate encrypted disks");
     await untilSent(lab, 8e6);
     await copy(lab, "100 pve2 --rate 80mbit");
-    await expectCopied(lab, "vm-100-disk-0");
+    await expectReplicated(lab, "vm-100-disk-0");
     expect(await lab.sh("pve2", `zfs get -Ho value encryptionroot ${DATA}/vm-100-disk-0`)).toBe(`${DATA}\n`);
   });
 });

@@ -4,19 +4,19 @@ import { bootHost } from "../../lab/machines/boot.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { nameOf } from "../../src/pve/state/failovers.ts";
 import { describeLab } from "../lab-only.ts";
-import { BOTH, DATA, twoHouses, untilQuorate } from "../scenarios/copies.ts";
-import type { Fixture } from "../scenarios/fixture.ts";
 import {
   containerRoot,
-  copiedVm,
+  failoversOn,
   newJob,
   obeyShutdown,
+  replicatedVm,
   runningOn,
   SMALL_DISK,
   succeeds,
-  takeoversOn,
   untilSaved,
-} from "../scenarios/takeovers.ts";
+} from "../scenarios/failovers.ts";
+import type { Fixture } from "../scenarios/fixture.ts";
+import { BOTH, DATA, twoSites, untilQuorate } from "../scenarios/replicas.ts";
 import { checksumOf, fillVolume } from "../scenarios/volumes.ts";
 
 const [SYSTEM, QUIET] = ["vm-100-disk-0", "vm-100-disk-1"];
@@ -52,8 +52,8 @@ describeLab("guests fail back with either history", () => {
   }
 
   beforeAll(async () => {
-    lab = await twoHouses("real-failback", "pve9");
-    await copiedVm(lab, 100, `--scsi1 ${SMALL_DISK}`);
+    lab = await twoSites("real-failback", "pve9");
+    await replicatedVm(lab, 100, `--scsi1 ${SMALL_DISK}`);
     await lab.sh(
       "pve1",
       `zfs set refreservation=auto ${DATA}/${SYSTEM} && pvesr run --id 100-0 && qm start 100`,
@@ -111,7 +111,7 @@ describeLab("guests fail back with either history", () => {
       expect(await checksumsOn(host)).toEqual(original);
       expect(await inVolume(host, SUBVOL, "ls")).toBe("original");
     }
-    const [ofVm, ofContainer] = (await takeoversOn(lab, "pve1")).map(nameOf).sort();
+    const [ofVm, ofContainer] = (await failoversOn(lab, "pve1")).map(nameOf).sort();
     expect(await checksumsOn("pve1", `kept-${ofVm}-`)).toEqual(since);
     expect(await inVolume("pve1", `kept-${ofContainer}-${SUBVOL}`, "ls")).toBe("since");
     expect(await lab.sh("pve1", "grep -F [ /etc/pve/lxc/120.conf")).toMatch(/^\[early\]\s*$/);

@@ -4,9 +4,9 @@ import { bootHost } from "../../lab/machines/boot.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { waitFor } from "../../src/host/run.ts";
 import { describeLab } from "../lab-only.ts";
-import { untilQuorate } from "../scenarios/copies.ts";
+import { containerRoot, succeeds, untilSaved } from "../scenarios/failovers.ts";
 import { type Fixture, startFixture } from "../scenarios/fixture.ts";
-import { containerRoot, succeeds, untilSaved } from "../scenarios/takeovers.ts";
+import { untilQuorate } from "../scenarios/replicas.ts";
 
 const IMAGES = "/var/lib/vz/images/120";
 const OLD_ROOT = `${IMAGES}/subvol-120-disk-0.subvol`;

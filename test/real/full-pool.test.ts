@@ -6,16 +6,16 @@ import { crashHost } from "../../lab/machines/power.ts";
 import { poll } from "../../src/host/run.ts";
 import { waitsForSpace } from "../../src/pve/state/failovers.ts";
 import { describeLab } from "../lab-only.ts";
-import { BOTH, DATA, twoHouses, untilQuorate } from "../scenarios/copies.ts";
-import type { Fixture } from "../scenarios/fixture.ts";
 import {
   containerRoot,
-  copiedVm,
+  failoversOn,
   newJob,
+  replicatedVm,
   runningOn,
-  takeoversOn,
   untilSaved,
-} from "../scenarios/takeovers.ts";
+} from "../scenarios/failovers.ts";
+import type { Fixture } from "../scenarios/fixture.ts";
+import { BOTH, DATA, twoSites, untilQuorate } from "../scenarios/replicas.ts";
 import { checksumOf, fillVolume } from "../scenarios/volumes.ts";
 
 const DISK = "vm-100-disk-0";
@@ -28,9 +28,9 @@ describeLab("the pools of two nodes run full", () => {
   let unreplicated: string;
 
   beforeAll(async () => {
-    lab = await twoHouses("full-pool", "pve9");
+    lab = await twoSites("full-pool", "pve9");
     for (const host of BOTH) await lab.sh(host, containerRoot(`/${SUBVOL}`));
-    await copiedVm(lab, 100);
+    await replicatedVm(lab, 100);
     await lab.sh(
       "pve1",
       `set -e; zfs create -o refquota=16M ${SUBVOL}
@@ -65,7 +65,7 @@ describeLab("the pools of two nodes run full", () => {
     await waitForVotes(lab.plan, [lab.host("pve2")], { quorate: false, votes: 1 });
 
     expect(await says("pve2", FAILOVER, 5)).toContain("the ZFS pool rpool on pve2 is full");
-    expect(await takeoversOn(lab, "pve2")).toEqual([]);
+    expect(await failoversOn(lab, "pve2")).toEqual([]);
     expect(await lab.holds("pve2", "test -e /etc/pve/nodes/pve1/qemu-server/100.conf")).toBe(true);
   });
 
@@ -78,7 +78,7 @@ describeLab("the pools of two nodes run full", () => {
   test("changes on a node that returns without any space can be inspected and discarded", async () => {
     await bootHost(lab.plan, lab.host("pve1"));
     await untilQuorate(lab);
-    const areWaiting = async () => (await takeoversOn(lab, "pve2")).every(waitsForSpace) || undefined;
+    const areWaiting = async () => (await failoversOn(lab, "pve2")).every(waitsForSpace) || undefined;
     await poll(120_000, 2_000, areWaiting);
     expect(await says("pve2", "failover")).toContain("rpool on pve1 has no space left");
     expect(await says("pve2", "doctor --wait 30s", 1)).toMatch(/rpool on pve1 is full.*--unreplicated/);

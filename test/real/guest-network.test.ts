@@ -2,6 +2,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { PUBLIC_SERVER } from "../../lab/lan/plan.ts";
 import { describeLab } from "../lab-only.ts";
+import { succeeds, untilSaved } from "../scenarios/failovers.ts";
 import { allFindingsOn } from "../scenarios/findings.ts";
 import type { Fixture } from "../scenarios/fixture.ts";
 import {
@@ -21,8 +22,7 @@ import {
   tailnetAddress,
   untilReaches,
 } from "../scenarios/guest-lans.ts";
-import { cutPower, switchOn, until, untilWritable } from "../scenarios/lan-house.ts";
-import { succeeds, untilSaved } from "../scenarios/takeovers.ts";
+import { cutPower, switchOn, until, untilWritable } from "../scenarios/lan-site.ts";
 import {
   CONTAINER,
   LANS_WITH_ZFS,

@@ -2,8 +2,8 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { describeLab } from "../lab-only.ts";
-import { copy, untilQueue } from "../scenarios/copies.ts";
 import { type Fixture, startFixture } from "../scenarios/fixture.ts";
+import { copy, untilQueue } from "../scenarios/replicas.ts";
 import { checksumOf, fillVolume } from "../scenarios/volumes.ts";
 
 const HOSTS = ["pve1", "pve2", "pve3"];

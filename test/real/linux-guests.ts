@@ -2,10 +2,10 @@
 
 import { DEVICE_PROGRAM } from "../../lab/pve/guests/lab-paths.ts";
 import lans from "../../lab/scenarios/lans.ts";
-import { DATA } from "../scenarios/copies.ts";
+import { newJob, SMALL_DISK } from "../scenarios/failovers.ts";
 import type { Fixture } from "../scenarios/fixture.ts";
 import { CURL, macOf, nodesOf, type Place, runAt } from "../scenarios/guest-lans.ts";
-import { newJob, SMALL_DISK } from "../scenarios/takeovers.ts";
+import { DATA } from "../scenarios/replicas.ts";
 
 export const LANS_WITH_ZFS = { ...lans, hosts: lans.hosts.map((host) => ({ ...host, zfs: !host.plain })) };
 export const TWO_HOMES = { ...lans, sites: lans.sites.slice(0, 2), hosts: LANS_WITH_ZFS.hosts.slice(0, 2) };

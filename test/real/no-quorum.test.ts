@@ -7,12 +7,12 @@ import { hostExec } from "../../lab/machines/exec.ts";
 import { shutdownHost } from "../../lab/machines/power.ts";
 import { ASK_DATABASE } from "../../src/host/pve-database.ts";
 import { describeLab } from "../lab-only.ts";
-import { BOTH, DATA } from "../scenarios/copies.ts";
+import { runningOn, SMALL_DISK, succeeds, untilSaved } from "../scenarios/failovers.ts";
 import { allFindingsOn } from "../scenarios/findings.ts";
 import { type Fixture, STARTABLE, startFixture } from "../scenarios/fixture.ts";
 import { eventually, placeOf, untilReaches } from "../scenarios/guest-lans.ts";
-import { cutPower, until, untilWritable } from "../scenarios/lan-house.ts";
-import { runningOn, SMALL_DISK, succeeds, untilSaved } from "../scenarios/takeovers.ts";
+import { cutPower, until, untilWritable } from "../scenarios/lan-site.ts";
+import { BOTH, DATA } from "../scenarios/replicas.ts";
 import { checksumOf, fillVolume } from "../scenarios/volumes.ts";
 import { CONTAINER, runInside, startLinuxGuests, TWO_HOMES, VM } from "./linux-guests.ts";
 

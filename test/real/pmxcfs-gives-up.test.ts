@@ -4,9 +4,9 @@ import { describeLab } from "../lab-only.ts";
 import { FILL } from "../scenarios/fault-injection.ts";
 import { expectFirst, untilFindings } from "../scenarios/findings.ts";
 import { type Fixture, startFixture } from "../scenarios/fixture.ts";
-import { untilWritable } from "../scenarios/lan-house.ts";
+import { untilWritable } from "../scenarios/lan-site.ts";
 
-/** On a full disk the stand-in's pmxcfs ends; the real one stays, and takes no changes. */
+/** On a full disk the mock's pmxcfs ends; the real one stays, and takes no changes. */
 describeLab("pmxcfs", () => {
   let fixture: Fixture;
 

@@ -4,9 +4,6 @@ import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { describeLab } from "../lab-only.ts";
-import { BOTH, DATA, twoHouses, untilQuorate } from "../scenarios/copies.ts";
-import { findingsOn } from "../scenarios/findings.ts";
-import { type Fixture, STARTABLE } from "../scenarios/fixture.ts";
 import {
   containerRoot,
   lateSchedule,
@@ -16,7 +13,10 @@ import {
   SMALL_DISK,
   succeeds,
   untilSaved,
-} from "../scenarios/takeovers.ts";
+} from "../scenarios/failovers.ts";
+import { findingsOn } from "../scenarios/findings.ts";
+import { type Fixture, STARTABLE } from "../scenarios/fixture.ts";
+import { BOTH, DATA, twoSites, untilQuorate } from "../scenarios/replicas.ts";
 import { checksumOf, fillVolume } from "../scenarios/volumes.ts";
 
 /** Each guest has something that people attach, and the verdict that tailmox must predict for it. */
@@ -74,7 +74,7 @@ describeLab("the prediction, the test failover and the failover agree", () => {
   const hasContainer = (host: string) => lab.holds(host, "lxc-info -sHn 120 | grep RUNNING");
 
   beforeAll(async () => {
-    lab = await twoHouses("proof-protection", "pve9");
+    lab = await twoSites("proof-protection", "pve9");
     // The files of a subvolume exist only in the lab's kernel, so LXC gets a directory of that name.
     for (const host of BOTH) await lab.sh(host, containerRoot(`/${SUBVOL}`));
     // A clone gets the second VMID if the previous clone is still in the list of guests.

@@ -5,7 +5,7 @@ import { poll } from "../../src/host/run.ts";
 import { describeLab } from "../lab-only.ts";
 import { type Fixture, STARTABLE, startFixture } from "../scenarios/fixture.ts";
 
-/** HA's managers of Proxmox itself: the lab's stand-in keeps their files and does nothing with them. */
+/** HA's managers of Proxmox itself: the lab's mock keeps their files and does nothing with them. */
 describeLab("tailmox remove of the host that led HA", () => {
   let fixture: Fixture;
   beforeAll(async () => {

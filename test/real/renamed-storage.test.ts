@@ -1,9 +1,9 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { describeLab } from "../lab-only.ts";
-import { BOTH, copy, DATA, expectCopied } from "../scenarios/copies.ts";
+import { lateSchedule, runningOn, SMALL_DISK } from "../scenarios/failovers.ts";
 import { expectRepaired } from "../scenarios/findings.ts";
 import { type Fixture, STARTABLE, startFixture } from "../scenarios/fixture.ts";
-import { lateSchedule, runningOn, SMALL_DISK } from "../scenarios/takeovers.ts";
+import { BOTH, copy, DATA, expectReplicated } from "../scenarios/replicas.ts";
 import { checksumOf, fillVolume } from "../scenarios/volumes.ts";
 
 const DISK = "vm-100-disk-0";
@@ -43,7 +43,7 @@ describeLab("a join has renamed the local-zfs of pve2", () => {
     for (const host of BOTH) await lab.sh(host, onBoth);
     await lab.sh("pve1", `set -e; ${onSource}`);
     await replicate("102 pve2");
-    await expectCopied(lab, "replicated/vm-102-disk-0");
+    await expectReplicated(lab, "replicated/vm-102-disk-0");
   });
 
   test("doctor merges what an earlier release has left, and the guest keeps running", async () => {
@@ -60,7 +60,7 @@ describeLab("a join has renamed the local-zfs of pve2", () => {
   test("replication then works in both directions", async () => {
     await replicate("100 pve1");
     await replicate("101 pve2");
-    await expectCopied(lab, DISK, "vm-101-disk-0");
+    await expectReplicated(lab, DISK, "vm-101-disk-0");
     await fillVolume(lab, "pve2", DISK, 2);
     await lab.sh("pve2", "pvesr run --id 100-0");
     expect(await checksumOf(lab, "pve1", DISK)).toBe(await checksumOf(lab, "pve2", DISK));

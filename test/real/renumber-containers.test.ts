@@ -1,8 +1,8 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { describeLab } from "../lab-only.ts";
-import { DATA } from "../scenarios/copies.ts";
+import { containerRoot } from "../scenarios/failovers.ts";
 import { type Fixture, STARTABLE, startFixture } from "../scenarios/fixture.ts";
-import { containerRoot } from "../scenarios/takeovers.ts";
+import { DATA } from "../scenarios/replicas.ts";
 
 const IMAGES = "/var/lib/vz/images";
 

@@ -4,18 +4,18 @@ import { bootHost } from "../../lab/machines/boot.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { poll } from "../../src/host/run.ts";
 import { describeLab } from "../lab-only.ts";
-import { BOTH, DATA, twoHouses, untilQuorate } from "../scenarios/copies.ts";
-import type { Fixture } from "../scenarios/fixture.ts";
 import {
   containerRoot,
-  copiedVm,
+  failoversOn,
   newJob,
+  replicatedVm,
   runningOn,
   SMALL_DISK,
   succeeds,
-  takeoversOn,
   untilSaved,
-} from "../scenarios/takeovers.ts";
+} from "../scenarios/failovers.ts";
+import type { Fixture } from "../scenarios/fixture.ts";
+import { BOTH, DATA, twoSites, untilQuorate } from "../scenarios/replicas.ts";
 import { checksumOf, fillVolume } from "../scenarios/volumes.ts";
 
 const GUESTS = [100, 120];
@@ -66,9 +66,9 @@ describeLab("a VM with two disks and a container go back to their restore points
     );
 
   beforeAll(async () => {
-    lab = await twoHouses("real-restore", "pve9");
+    lab = await twoSites("real-restore", "pve9");
     // The VM has no system that would obey a shutdown.
-    await copiedVm(lab, 100, `--scsi1 ${SMALL_DISK} --name web --startup down=2`);
+    await replicatedVm(lab, 100, `--scsi1 ${SMALL_DISK} --name web --startup down=2`);
     // The files of a subvolume exist only in the lab's kernel, so LXC gets a directory of that name.
     for (const host of BOTH) await lab.sh(host, containerRoot(`/${DATA}/${SUBVOL}`));
     await lab.sh(
@@ -185,7 +185,7 @@ describeLab("a VM with two disks and a container go back to their restore points
       qm create 100 --scsi0 ${SMALL_DISK}; ${newJob("100-0", "pve1")} || true`,
     );
     const areKept = async () =>
-      (await takeoversOn(lab, "pve1")).filter(({ reason, kept }) => reason && kept.length > 0).length === 2 ||
+      (await failoversOn(lab, "pve1")).filter(({ reason, kept }) => reason && kept.length > 0).length === 2 ||
       undefined;
     expect(await poll(120_000, 1_000, areKept)).toBe(true);
     await lab.sh("pve2", "pvesr run --id 100-0");

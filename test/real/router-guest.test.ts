@@ -1,12 +1,12 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { describeLab } from "../lab-only.ts";
-import { BOTH, DATA } from "../scenarios/copies.ts";
+import { newJob, runningOn, SMALL_DISK, succeeds, untilSaved } from "../scenarios/failovers.ts";
 import { allFindingsOn } from "../scenarios/findings.ts";
 import { type Fixture, STARTABLE, startFixture } from "../scenarios/fixture.ts";
-import { cutPower, switchOn, until, untilWritable } from "../scenarios/lan-house.ts";
+import { cutPower, switchOn, until, untilWritable } from "../scenarios/lan-site.ts";
 import { mockBootLoader, offerPackage, useOwnRepository } from "../scenarios/packages.ts";
-import { newJob, runningOn, SMALL_DISK, succeeds, untilSaved } from "../scenarios/takeovers.ts";
+import { BOTH, DATA } from "../scenarios/replicas.ts";
 import { busyBoxRoot, TWO_HOMES } from "./linux-guests.ts";
 
 const SUBVOL = "subvol-100-disk-0";

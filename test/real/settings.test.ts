@@ -6,10 +6,6 @@ import { ensureExecutable } from "../../scripts/build.ts";
 import { makePackage } from "../../scripts/package.ts";
 import { waitFor } from "../../src/host/run.ts";
 import { describeLab } from "../lab-only.ts";
-import { DATA } from "../scenarios/copies.ts";
-import { allFindingsOn } from "../scenarios/findings.ts";
-import { type Fixture, STARTABLE, startFixture } from "../scenarios/fixture.ts";
-import { cutPower, switchOn, until, untilWritable } from "../scenarios/lan-house.ts";
 import {
   lateSchedule,
   makeBootable,
@@ -17,7 +13,11 @@ import {
   SMALL_DISK,
   succeeds,
   untilSaved,
-} from "../scenarios/takeovers.ts";
+} from "../scenarios/failovers.ts";
+import { allFindingsOn } from "../scenarios/findings.ts";
+import { type Fixture, STARTABLE, startFixture } from "../scenarios/fixture.ts";
+import { cutPower, switchOn, until, untilWritable } from "../scenarios/lan-site.ts";
+import { DATA } from "../scenarios/replicas.ts";
 import { checksumOf, fillVolume } from "../scenarios/volumes.ts";
 import { WEBHOOK_SERVER } from "../scenarios/webhook-server.ts";
 

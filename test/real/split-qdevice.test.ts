@@ -2,12 +2,12 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { cutRole, heal } from "../../lab/fabric/relay-control.ts";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { describeLab } from "../lab-only.ts";
-import { BOTH, DATA } from "../scenarios/copies.ts";
+import { makeBootable, replicatedVm, runningOn, SMALL_DISK, succeeds } from "../scenarios/failovers.ts";
 import { findingsOn } from "../scenarios/findings.ts";
 import { type Fixture, STARTABLE, startFixture } from "../scenarios/fixture.ts";
 import { makePveWin, untilKept, untilReleased } from "../scenarios/holds.ts";
-import { until, untilWritable } from "../scenarios/lan-house.ts";
-import { copiedVm, makeBootable, runningOn, SMALL_DISK, succeeds } from "../scenarios/takeovers.ts";
+import { until, untilWritable } from "../scenarios/lan-site.ts";
+import { BOTH, DATA } from "../scenarios/replicas.ts";
 import { checksumOf, fillVolume } from "../scenarios/volumes.ts";
 import { allowVotes, logInWitness } from "../scenarios/witness.ts";
 
@@ -35,7 +35,7 @@ describeLab("a node and its QDevice share a site that loses its internet connect
     await succeeds(lab, "pve1", "qdevice add root@witness");
     await untilWritable(lab, BOTH, 3);
     await lab.sh("pve1", `pvesm add zfspool local-zfs --pool ${DATA} --content images --sparse 1`);
-    await copiedVm(lab, 100);
+    await replicatedVm(lab, 100);
     await makeBootable(lab, "pve2");
     await lab.sh(
       "pve1",

@@ -5,18 +5,18 @@ import { bootHost } from "../../lab/machines/boot.ts";
 import { isRunning } from "../../lab/machines/machine.ts";
 import { poll } from "../../src/host/run.ts";
 import { describeLab } from "../lab-only.ts";
-import { DATA } from "../scenarios/copies.ts";
-import { findingsOn } from "../scenarios/findings.ts";
-import { type Fixture, startFixture } from "../scenarios/fixture.ts";
 import {
-  copiedVm,
   deleteKept,
   makeBootable,
+  replicatedVm,
   runningOn,
   succeeds,
   untilSaved,
   Writers,
-} from "../scenarios/takeovers.ts";
+} from "../scenarios/failovers.ts";
+import { findingsOn } from "../scenarios/findings.ts";
+import { type Fixture, startFixture } from "../scenarios/fixture.ts";
+import { DATA } from "../scenarios/replicas.ts";
 
 const HOSTS = ["pve1", "pve2", "pve3"];
 
@@ -38,7 +38,7 @@ describeLab("a house with HA is lost", () => {
     writers = new Writers(lab);
     for (const name of HOSTS) expect((await lab.up(name)).exitCode).toBe(0);
     await lab.sh("pve1", `pvesm add zfspool local-zfs --pool ${DATA} --content images --sparse 1`);
-    for (const id of [100, 101]) await copiedVm(lab, id, "--boot order=scsi0", ["pve2", "pve3"]);
+    for (const id of [100, 101]) await replicatedVm(lab, id, "--boot order=scsi0", ["pve2", "pve3"]);
     for (const name of HOSTS) await makeBootable(lab, name);
     await lab.sh("pve1", "qm start 101; ha-manager add vm:100 --state started");
   });

@@ -4,21 +4,21 @@ import { bootHost } from "../../lab/machines/boot.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { poll } from "../../src/host/run.ts";
 import { describeLab } from "../lab-only.ts";
-import { BOTH, copy, DATA, expectCopied, twoHouses, untilQuorate } from "../scenarios/copies.ts";
-import { findingsOn } from "../scenarios/findings.ts";
-import { type Fixture, STARTABLE } from "../scenarios/fixture.ts";
 import {
   containerRoot,
   deleteKept,
+  failoversOn,
   lateSchedule,
   obeyShutdown,
   runningOn,
   SMALL_DISK,
   succeeds,
-  takeoversOn,
   untilSaved,
   Writers,
-} from "../scenarios/takeovers.ts";
+} from "../scenarios/failovers.ts";
+import { findingsOn } from "../scenarios/findings.ts";
+import { type Fixture, STARTABLE } from "../scenarios/fixture.ts";
+import { BOTH, copy, DATA, expectReplicated, twoSites, untilQuorate } from "../scenarios/replicas.ts";
 
 const SUBVOL = `${DATA}/subvol-120-disk-0`;
 const CLONE = "vm-101-disk-0";
@@ -33,7 +33,7 @@ describeLab("a house with a container and a linked clone is lost", () => {
   const withKey = (host: string, command: string) => lab.sh(host, `echo secret-of-${host} | ${command}`);
 
   beforeAll(async () => {
-    lab = await twoHouses("proof-takeover-kinds", "pve9");
+    lab = await twoSites("proof-takeover-kinds", "pve9");
     writers = new Writers(lab);
     for (const host of BOTH) {
       // A subvolume's files are only in the lab's kernel, so LXC gets a folder of that name.
@@ -57,7 +57,7 @@ describeLab("a house with a container and a linked clone is lost", () => {
   test("their first copies arrive, though the other host mounts what it has", async () => {
     await lab.sh("pve2", "systemd-run --unit mounts sh -c 'while sleep 2; do zfs mount -a; done'");
     await copy(lab, `101 120 pve2 --rate 80mbit --schedule ${lateSchedule()}`);
-    await expectCopied(lab);
+    await expectReplicated(lab);
     await lab.sh("pve2", "systemctl stop mounts");
     expect(await lab.sh("pve2", `zfs get -Ho value canmount ${SUBVOL}`)).toBe("on\n");
   });
@@ -79,7 +79,7 @@ describeLab("a house with a container and a linked clone is lost", () => {
     await untilQuorate(lab);
     if (isEncrypted()) {
       const isStuck = async () =>
-        (await takeoversOn(lab, "pve2")).every(({ trouble }) => trouble) || undefined;
+        (await failoversOn(lab, "pve2")).every(({ trouble }) => trouble) || undefined;
       expect(await poll(240_000, 2_000, isStuck)).toBe(true);
       expect(await findingsOn(lab, "pve2")).toContain("takeover-stalled");
       expect(await lab.sh("pve2", "pvesr list")).not.toMatch(/^(101|120)-.*yes/m);

@@ -5,11 +5,11 @@ import { isRunning } from "../../lab/machines/machine.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { poll } from "../../src/host/run.ts";
 import { describeLab } from "../lab-only.ts";
-import { DATA } from "../scenarios/copies.ts";
+import { deleteKept, failoversOn, replicatedVm, runningOn, succeeds } from "../scenarios/failovers.ts";
 import { type Fixture, startFixture } from "../scenarios/fixture.ts";
 import { untilKept, untilReleased } from "../scenarios/holds.ts";
-import { until, untilWritable } from "../scenarios/lan-house.ts";
-import { copiedVm, deleteKept, runningOn, succeeds, takeoversOn } from "../scenarios/takeovers.ts";
+import { until, untilWritable } from "../scenarios/lan-site.ts";
+import { DATA } from "../scenarios/replicas.ts";
 import { checksumOf, fillVolume } from "../scenarios/volumes.ts";
 
 const NODES = ["pve1", "pve2", "pve3"];
@@ -31,7 +31,7 @@ describeLab("unreplicated data survives HA", () => {
     });
     for (const name of NODES) expect((await lab.up(name)).exitCode).toBe(0);
     await lab.sh("pve1", `pvesm add zfspool local-zfs --pool ${DATA} --content images --sparse 1`);
-    await copiedVm(lab, 100, "--onboot 0");
+    await replicatedVm(lab, 100, "--onboot 0");
     // A boot sector that only halts: a QEMU that looks for one keeps a core busy.
     for (const name of ["pve1", "pve2"]) {
       const halts = String.raw`{ printf '\364\353\375'; head -c 507 /dev/zero; printf '\125\252'; }`;
@@ -56,7 +56,7 @@ describeLab("unreplicated data survives HA", () => {
 
     await untilReleased(lab, ...NODES);
     expect(await lab.sh("pve1", "journalctl -b -u tailmox-compare")).toContain("zfs release tailmox");
-    expect(await takeoversOn(lab, "pve1")).toEqual([]);
+    expect(await failoversOn(lab, "pve1")).toEqual([]);
     await lab.sh("pve2", "pvesr run --id 100-0");
   });
 

@@ -1,9 +1,9 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { describeLab } from "../lab-only.ts";
-import { DATA } from "../scenarios/copies.ts";
+import { newJob, runningOn, SMALL_DISK } from "../scenarios/failovers.ts";
 import { type Fixture, STARTABLE, startFixture } from "../scenarios/fixture.ts";
 import { useOwnRepository } from "../scenarios/packages.ts";
-import { newJob, runningOn, SMALL_DISK } from "../scenarios/takeovers.ts";
+import { DATA } from "../scenarios/replicas.ts";
 
 const HOSTS = ["pve1", "pve2", "pve3"];
 const VOLUME = `/dev/zvol/${DATA}/vm-200-disk-0`;

@@ -128,7 +128,7 @@ describeLab("the Ansible role", () => {
     return { text: stdout + stderr, recap: Object.fromEntries(recap) };
   }
 
-  /** Proxmox has Python, and the lab's stand-in has none: it gets that of this machine. */
+  /** Proxmox has Python, and the lab's mock has none: it gets that of this machine. */
   async function lendPython(host: string): Promise<void> {
     const python = (await runOk(["readlink", "-f", "/usr/bin/python3"])).trim().split("/").at(-1);
     const packages = `python3-minimal ${python}-minimal lib${python}-minimal lib${python}-stdlib libexpat1`;

@@ -3,8 +3,8 @@ import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { describeLab } from "../lab-only.ts";
+import { succeeds } from "./failovers.ts";
 import { type Fixture, startFixture } from "./fixture.ts";
-import { succeeds } from "./takeovers.ts";
 
 const NAMES = ["pve1", "pve2", "pve3", "pve4", "pve5"];
 

@@ -10,7 +10,7 @@ import { waitFor } from "../../src/host/run.ts";
 import { describeLab } from "../lab-only.ts";
 import { allFindingsOn, untilFindings } from "./findings.ts";
 import { type Fixture, fixtureOf } from "./fixture.ts";
-import { cutPower, until, untilWritable } from "./lan-house.ts";
+import { cutPower, until, untilWritable } from "./lan-site.ts";
 
 const NAME = "proof-first-month";
 const NODES = ["pve1", "pve2"];

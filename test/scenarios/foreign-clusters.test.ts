@@ -2,8 +2,8 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { describeLab } from "../lab-only.ts";
 import { everyFile } from "./every-file.ts";
+import { succeeds } from "./failovers.ts";
 import { type Fixture, type Said, startFixture } from "./fixture.ts";
-import { succeeds } from "./takeovers.ts";
 
 /** Clusters that somebody else made, or changed by hand, and that a third host meets. */
 describeLab("tailmox up on a third host, where the cluster", () => {

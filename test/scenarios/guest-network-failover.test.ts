@@ -2,7 +2,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { cutRole, heal } from "../../lab/fabric/relay-control.ts";
 import lans from "../../lab/scenarios/lans.ts";
 import { describeLab } from "../lab-only.ts";
-import { DATA } from "./copies.ts";
+import { newJob, runningOn, SMALL_DISK, succeeds, untilSaved } from "./failovers.ts";
 import type { Fixture } from "./fixture.ts";
 import {
   answerAt,
@@ -22,8 +22,8 @@ import {
   startLanCluster,
   untilReaches,
 } from "./guest-lans.ts";
-import { cutPower, switchOn, until, untilWritable } from "./lan-house.ts";
-import { newJob, runningOn, SMALL_DISK, succeeds, untilSaved } from "./takeovers.ts";
+import { cutPower, switchOn, until, untilWritable } from "./lan-site.ts";
+import { DATA } from "./replicas.ts";
 
 const NODES = ["pve1", "pve2", "pve3"];
 const ADDRESS = "192.168.1.50";

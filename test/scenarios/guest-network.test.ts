@@ -4,6 +4,7 @@ import { PUBLIC_SERVER } from "../../lab/lan/plan.ts";
 import scenario from "../../lab/scenarios/lans.ts";
 import { poll } from "../../src/host/run.ts";
 import { describeLab } from "../lab-only.ts";
+import { succeeds } from "./failovers.ts";
 import { type Fixture, startFixture } from "./fixture.ts";
 import {
   answerAt,
@@ -28,8 +29,7 @@ import {
   startLanCluster,
   untilReaches,
 } from "./guest-lans.ts";
-import { untilWritable } from "./lan-house.ts";
-import { succeeds } from "./takeovers.ts";
+import { untilWritable } from "./lan-site.ts";
 
 const NODES = ["pve1", "pve2"];
 const ROUTER = "192.168.1.1";

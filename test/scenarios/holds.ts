@@ -2,9 +2,9 @@ import { basename } from "node:path/posix";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { poll } from "../../src/host/run.ts";
 import { isOpen } from "../../src/pve/state/failovers.ts";
+import { failoversOn, succeeds, untilSaved } from "./failovers.ts";
 import type { Fixture } from "./fixture.ts";
-import { until } from "./lan-house.ts";
-import { succeeds, takeoversOn, untilSaved } from "./takeovers.ts";
+import { until } from "./lan-site.ts";
 import { checksumOf } from "./volumes.ts";
 
 /** A shell command that succeeds while a guest's volume has a pin. */
@@ -25,7 +25,7 @@ export async function untilReleased(lab: Fixture, ...nodes: string[]): Promise<v
 /** Waits until `node` has found and saved unreplicated data of a guest. Returns the checksums of the saved volumes. */
 export async function untilKept(lab: Fixture, node: string, guest: number): Promise<string[]> {
   const record = await poll(300_000, 1_000, async () =>
-    (await takeoversOn(lab, node).catch(() => [])).find(
+    (await failoversOn(lab, node).catch(() => [])).find(
       (one) => one.guest === String(guest) && one.lost === node && !isOpen(one),
     ),
   );

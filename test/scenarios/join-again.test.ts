@@ -71,7 +71,7 @@ describeLab("who may do what, through a join, a leave, and a join again", () => 
 
   const isReal = () => fixture.holds("pve1", "command -v pveum");
 
-  /** What Proxmox makes of it, of which the stand-in knows nothing. */
+  /** What Proxmox makes of it, of which the mock knows nothing. */
   async function privileges(who: string, path: string): Promise<string[]> {
     const argv = `user permissions '${who}' --path ${path} --output-format json`;
     const held = z

@@ -1,30 +1,30 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { describeLab } from "../lab-only.ts";
 import { everyFile } from "./every-file.ts";
+import { succeeds } from "./failovers.ts";
 import { STARTABLE } from "./fixture.ts";
 import {
   clusterOnLan,
   cutPower,
-  type House,
-  startHouse,
+  type LanSite,
+  startLanSite,
   switchOn,
   until,
   untilWritable,
-} from "./lan-house.ts";
-import { succeeds } from "./takeovers.ts";
+} from "./lan-site.ts";
 
 const HOME = ["pve1", "pve2", "pve3"];
 
 /** Each test goes on where the one before ended. */
 describeLab("a cluster that was made on a LAN", () => {
-  let lab: House;
+  let lab: LanSite;
   let before: string[];
   const up = (host: string, ...more: string[]) => lab.tailmox(host, "up", ...lab.flags, ...more);
   const linksAndNames = () =>
     Promise.all(HOME.map((name) => lab.sh(name, "cat /etc/corosync/corosync.conf /etc/hosts")));
 
   beforeAll(async () => {
-    lab = await startHouse("proof-lan-cluster", HOME);
+    lab = await startLanSite("proof-lan-cluster", HOME);
     await clusterOnLan(lab);
     await lab.sh("pve2", `qm create 100 ${STARTABLE} --onboot 1 && qm start 100 && sync`);
     before = await linksAndNames();

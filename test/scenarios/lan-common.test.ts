@@ -1,8 +1,8 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { describeLab } from "../lab-only.ts";
+import { succeeds } from "./failovers.ts";
 import { STARTABLE } from "./fixture.ts";
-import { clusterOnLan, type House, startHouse, until } from "./lan-house.ts";
-import { succeeds } from "./takeovers.ts";
+import { clusterOnLan, type LanSite, startLanSite, until } from "./lan-site.ts";
 import { allowSsh } from "./witness.ts";
 
 const HOME = ["pve1", "pve2"];
@@ -10,7 +10,7 @@ const second = (name: string) => `10.10.10.${name.at(-1)}`;
 
 /** Each test goes on where the one before ended. */
 describeLab("a LAN cluster of two nodes with a QDevice, two links and HA", () => {
-  let lab: House;
+  let lab: LanSite;
   let before: { links: string; running: string };
   const up = (host: string) => succeeds(lab, host, ["up", ...lab.flags].join(" "));
   const links = () =>
@@ -25,7 +25,7 @@ describeLab("a LAN cluster of two nodes with a QDevice, two links and HA", () =>
   const votesSeen = async () => (await lab.sh("pve2", "awk '{ print $3 }' /root/votes | sort -u")).trim();
 
   beforeAll(async () => {
-    lab = await startHouse("proof-lan-common", HOME, { mixed: false, witness: true, tailnet: "hosted" });
+    lab = await startLanSite("proof-lan-common", HOME, { mixed: false, witness: true, tailnet: "hosted" });
     for (const name of HOME) {
       const device = `$(ip -o address show to ${lab.host(name).lan.address} | awk '{ print $2 }')`;
       await lab.sh(name, `ip address add ${second(name)}/24 dev ${device}`);

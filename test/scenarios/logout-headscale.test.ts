@@ -2,13 +2,13 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { askHeadscale } from "../../lab/tailnet/headscale.ts";
 import { describeLab } from "../lab-only.ts";
 import { allFindingsOn } from "./findings.ts";
-import { type House, startHouse } from "./lan-house.ts";
+import { type LanSite, startLanSite } from "./lan-site.ts";
 
 describeLab("a node that has logged out of Headscale", () => {
-  let lab: House;
+  let lab: LanSite;
 
   beforeAll(async () => {
-    lab = await startHouse("proof-logout-headscale", ["pve1"], { far: false });
+    lab = await startLanSite("proof-logout-headscale", ["pve1"], { far: false });
     expect((await lab.tailmox("pve1", "up", "--yes", "--create", ...lab.flags)).exitCode).toBe(0);
   });
   afterAll(() => lab.close());

@@ -6,18 +6,18 @@ import { describeLab } from "../lab-only.ts";
 import { commandsUnder } from "../manual/blocks.ts";
 import { bootStory } from "../manual/story.ts";
 import { followPage, pagesInOrder } from "../manual/walk.ts";
-import { BOTH } from "./copies.ts";
-import type { Fixture } from "./fixture.ts";
-import { untilWritable } from "./lan-house.ts";
 import {
   deleteKept,
+  failoversOn,
   makeBootable,
   obeyShutdown,
   runningOn,
   succeeds,
-  takeoversOn,
   untilSaved,
-} from "./takeovers.ts";
+} from "./failovers.ts";
+import type { Fixture } from "./fixture.ts";
+import { untilWritable } from "./lan-site.ts";
+import { BOTH } from "./replicas.ts";
 
 /** The walk of `npm run docs:output`, which here writes nothing, and two procedures that it leaves out. */
 describeLab("the manual, followed literally", () => {
@@ -34,7 +34,7 @@ describeLab("the manual, followed literally", () => {
 
     expect(await runningOn(lab, "pve1")).toEqual([100]);
     expect(await runningOn(lab, "pve2")).toEqual([]);
-    expect(await takeoversOn(lab, "pve1")).toEqual([]);
+    expect(await failoversOn(lab, "pve1")).toEqual([]);
   });
 
   test("a failover while the QDevice is down as well", async () => {

@@ -1,9 +1,9 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { cutRole, heal } from "../../lab/fabric/relay-control.ts";
 import { describeLab } from "../lab-only.ts";
+import { succeeds } from "./failovers.ts";
 import { STARTABLE } from "./fixture.ts";
-import { cutPower, type House, startHouse, switchOn, until, untilWritable } from "./lan-house.ts";
-import { succeeds } from "./takeovers.ts";
+import { cutPower, type LanSite, startLanSite, switchOn, until, untilWritable } from "./lan-site.ts";
 
 const HOME = ["pve1", "pve2"];
 const ALL = [...HOME, "far"];
@@ -11,11 +11,11 @@ const ON_LAN = "corosync-cmapctl nodelist. | grep -q ring1_addr";
 
 /** Two of three members are at home. Each test goes on where the one before ended. */
 describeLab("a house that boots without internet", () => {
-  let lab: House;
+  let lab: LanSite;
   const dropInternet = () => cutRole(lab.plan, "router-home");
 
   beforeAll(async () => {
-    lab = await startHouse("proof-no-internet", HOME);
+    lab = await startLanSite("proof-no-internet", HOME);
     for (const name of ALL) {
       const create = name === "pve1" ? ["--create"] : [];
       expect((await lab.tailmox(name, "up", "--yes", ...lab.flags, ...create)).exitCode).toBe(0);

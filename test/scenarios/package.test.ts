@@ -8,7 +8,7 @@ import { runOk } from "../../scripts/run-ok.ts";
 import { poll } from "../../src/host/run.ts";
 import { describeLab } from "../lab-only.ts";
 import { type Fixture, startFixture } from "./fixture.ts";
-import { until } from "./lan-house.ts";
+import { until } from "./lan-site.ts";
 import { expectPromptStops } from "./stopping.ts";
 
 const HOSTS = ["pve1", "pve2"] as const;

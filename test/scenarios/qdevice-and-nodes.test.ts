@@ -1,6 +1,6 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
-import scenario from "../../lab/scenarios/vote.ts";
+import scenario from "../../lab/scenarios/qdevice.ts";
 import { describeLab } from "../lab-only.ts";
 import { type Fixture, STARTABLE, startFixture } from "./fixture.ts";
 import { allowVotes, logInWitness } from "./witness.ts";

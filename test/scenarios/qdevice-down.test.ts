@@ -2,10 +2,10 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
 import { crashHost } from "../../lab/machines/power.ts";
-import scenario from "../../lab/scenarios/vote.ts";
+import scenario from "../../lab/scenarios/qdevice.ts";
 import { describeLab } from "../lab-only.ts";
 import { type Fixture, startFixture } from "./fixture.ts";
-import { untilWritable } from "./lan-house.ts";
+import { untilWritable } from "./lan-site.ts";
 import { allowVotes, logInWitness } from "./witness.ts";
 
 describeLab("one of two nodes and the QDevice are both down", () => {

@@ -13,7 +13,7 @@ import {
  * Runs on a host of the lab, as `tailmox up` does it: first what an earlier run left, then `FROM TO [KIND]`. With `why KIND ID`
  * it says why that guest cannot be renumbered.
  */
-// The stand-in's programs are made with Bun, too, and would take it for themselves.
+// The mock's programs are made with Bun, too, and would take it for themselves.
 delete process.env.BUN_BE_BUN;
 const [first = "", second = "", third] = process.argv.slice(2);
 const node = (await Bun.file("/etc/hostname").text()).trim();

@@ -19,7 +19,7 @@ describeLab("tailmox on a root file system without Proxmox", () => {
   let login: readonly string[];
 
   beforeAll(async () => {
-    // The lab's image without its upper layer, which is the stand-in.
+    // The lab's image without its upper layer, which is the mock.
     const debian = (await ensureImage("pve9")).at(-1) ?? "";
     const scenario = parseScenario(
       {

@@ -9,9 +9,9 @@ import { filesByCommand } from "../../src/host/ssh.ts";
 import { openCluster } from "../../src/pve/cluster.ts";
 import { describeLab } from "../lab-only.ts";
 import { CONTRACT, type Subject } from "../sim/contract.ts";
-import { twoHouses } from "./copies.ts";
+import { SMALL_DISK } from "./failovers.ts";
 import { type Fixture, STARTABLE } from "./fixture.ts";
-import { SMALL_DISK } from "./takeovers.ts";
+import { twoSites } from "./replicas.ts";
 import { fillVolume } from "./volumes.ts";
 
 describeLab("what the simulator claims is true of real nodes", () => {
@@ -19,7 +19,7 @@ describeLab("what the simulator claims is true of real nodes", () => {
   let subject: Subject;
 
   beforeAll(async () => {
-    lab = await twoHouses("simulator-contract", "pve9");
+    lab = await twoSites("simulator-contract", "pve9");
     await lab.sh("pve1", `qm create 100 ${STARTABLE} --scsi0 ${SMALL_DISK}`);
     const nodes = new Map(
       await Promise.all(["pve1", "pve2"].map(async (name) => [name, await transportOf(lab, name)] as const)),

@@ -2,12 +2,12 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { cutRole, heal } from "../../lab/fabric/relay-control.ts";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { describeLab } from "../lab-only.ts";
-import { DATA } from "./copies.ts";
+import { deleteKept, obeyShutdown, replicatedVm, runningOn, succeeds, untilSaved } from "./failovers.ts";
 import { findingsOn } from "./findings.ts";
 import { STARTABLE } from "./fixture.ts";
 import { makePveWin, untilKept, untilReleased } from "./holds.ts";
-import { cutPower, type House, startHouse, switchOn, until, untilWritable } from "./lan-house.ts";
-import { copiedVm, deleteKept, obeyShutdown, runningOn, succeeds, untilSaved } from "./takeovers.ts";
+import { cutPower, type LanSite, startLanSite, switchOn, until, untilWritable } from "./lan-site.ts";
+import { DATA } from "./replicas.ts";
 import { checksumOf, fillVolume } from "./volumes.ts";
 
 const HOME = ["pve1", "pve2"];
@@ -17,16 +17,16 @@ const FAIL_OVER = "takeover pve1 --accept-risk alone alive";
 
 /** Two nodes share a LAN, and the third is at another site. Each test continues where the previous one ended. */
 describeLab("three nodes at two sites keep unreplicated data", () => {
-  let lab: House;
+  let lab: LanSite;
 
   beforeAll(async () => {
-    lab = await startHouse("proof-unreplicated-sites", HOME, { zfs: true });
+    lab = await startLanSite("proof-unreplicated-sites", HOME, { zfs: true });
     for (const name of ALL) {
       const create = name === "pve1" ? ["--create"] : [];
       expect((await lab.tailmox(name, "up", "--yes", ...lab.flags, ...create)).exitCode).toBe(0);
     }
     await lab.sh("pve1", `pvesm add zfspool local-zfs --pool ${DATA} --content images --sparse 1`);
-    await copiedVm(lab, 100, "", ["pve2", "far"]);
+    await replicatedVm(lab, 100, "", ["pve2", "far"]);
     await succeeds(lab, "pve1", "monitor on --after 10s");
     await untilReleased(lab, ...ALL);
   });

@@ -6,12 +6,12 @@ import { crashHost } from "../../lab/machines/power.ts";
 import { projectDir } from "../../lab/paths.ts";
 import { FAILOVERS_FILE } from "../../src/pve/state/failovers.ts";
 import { describeLab } from "../lab-only.ts";
-import { BOTH, DATA, twoHouses, untilQuorate } from "./copies.ts";
+import { failoversOn, newJob, replicatedVm, runningOn, SMALL_DISK, succeeds } from "./failovers.ts";
 import { expectRepaired, findingsOn } from "./findings.ts";
 import type { Fixture } from "./fixture.ts";
 import { HAS_PIN, makePveWin, recoverAlone, untilKept, untilReleased } from "./holds.ts";
-import { until } from "./lan-house.ts";
-import { copiedVm, newJob, runningOn, SMALL_DISK, succeeds, takeoversOn } from "./takeovers.ts";
+import { until } from "./lan-site.ts";
+import { BOTH, DATA, twoSites, untilQuorate } from "./replicas.ts";
 import { checksumOf, fillVolume } from "./volumes.ts";
 
 const DISK = "vm-100-disk-0";
@@ -22,9 +22,9 @@ describeLab("two nodes keep unreplicated data, whoever moves the guest", () => {
   let lab: Fixture;
 
   beforeAll(async () => {
-    lab = await twoHouses("proof-unreplicated");
-    await copiedVm(lab, 100);
-    await copiedVm(lab, 101, `--onboot 0 --scsi1 ${SMALL_DISK},replicate=0`);
+    lab = await twoSites("proof-unreplicated");
+    await replicatedVm(lab, 100);
+    await replicatedVm(lab, 101, `--onboot 0 --scsi1 ${SMALL_DISK},replicate=0`);
     await lab.sh(
       "pve1",
       `set -e; zfs create -o refquota=16M ${SUBVOL}; echo old | zfs-exec tee /${SUBVOL}/old
@@ -67,7 +67,7 @@ describeLab("two nodes keep unreplicated data, whoever moves the guest", () => {
     expect(performance.now() - bootedMs).toBeLessThan(150_000);
     expect(await checksumOf(lab, "pve2", DISK)).toBe(written);
     await untilReleased(lab, ...BOTH);
-    expect(await takeoversOn(lab, "pve1")).toEqual([]);
+    expect(await failoversOn(lab, "pve1")).toEqual([]);
     const started = (unit: string, property: string) =>
       lab.sh("pve2", `systemctl show --value -p ${property} ${unit}`).then(Number);
     expect(await started("ssh", "ExecMainStartTimestampMonotonic")).toBeGreaterThan(

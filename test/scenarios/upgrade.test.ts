@@ -1,10 +1,10 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { describeLab } from "../lab-only.ts";
-import { DATA } from "./copies.ts";
+import { containerRoot, newJob, obeyShutdown, runningOn, succeeds } from "./failovers.ts";
 import { type Fixture, STARTABLE, startFixture } from "./fixture.ts";
-import { cutPower, switchOn, until, untilWritable } from "./lan-house.ts";
+import { cutPower, switchOn, until, untilWritable } from "./lan-site.ts";
 import { INDEX, offerPackage, useOwnRepository } from "./packages.ts";
-import { containerRoot, newJob, obeyShutdown, runningOn, succeeds } from "./takeovers.ts";
+import { DATA } from "./replicas.ts";
 
 const ALL = ["pve1", "pve2", "pve3"];
 

@@ -5,13 +5,9 @@ import { cutRole, heal } from "../../lab/fabric/relay-control.ts";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { switchOn } from "../../lab/machines/boot.ts";
 import { crashHost } from "../../lab/machines/power.ts";
-import scenario from "../../lab/scenarios/vote.ts";
+import scenario from "../../lab/scenarios/qdevice.ts";
 import { poll } from "../../src/host/run.ts";
 import { describeLab } from "../lab-only.ts";
-import { BOTH, DATA } from "../scenarios/copies.ts";
-import { type Fixture, STARTABLE, startFixture } from "../scenarios/fixture.ts";
-import { until, untilWritable } from "../scenarios/lan-house.ts";
-import { expectPromptStops } from "../scenarios/stopping.ts";
 import {
   lateSchedule,
   obeyShutdown,
@@ -19,7 +15,11 @@ import {
   SMALL_DISK,
   succeeds,
   untilSaved,
-} from "../scenarios/takeovers.ts";
+} from "../scenarios/failovers.ts";
+import { type Fixture, STARTABLE, startFixture } from "../scenarios/fixture.ts";
+import { until, untilWritable } from "../scenarios/lan-site.ts";
+import { BOTH, DATA } from "../scenarios/replicas.ts";
+import { expectPromptStops } from "../scenarios/stopping.ts";
 import { checksumOf, fillVolume } from "../scenarios/volumes.ts";
 import { allowVotes, logInWitness } from "../scenarios/witness.ts";
 

@@ -1,14 +1,14 @@
 import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { describeLab } from "../lab-only.ts";
+import { succeeds } from "../scenarios/failovers.ts";
 import { STARTABLE } from "../scenarios/fixture.ts";
-import { clusterOnLan, type House, startHouse, untilWritable } from "../scenarios/lan-house.ts";
-import { succeeds } from "../scenarios/takeovers.ts";
+import { clusterOnLan, type LanSite, startLanSite, untilWritable } from "../scenarios/lan-site.ts";
 
 const HOME = ["pve1", "pve2"];
 
 /** Each needs the other for its quorum. Each test goes on where the one before ended. */
 describeLab("a LAN cluster of two, which have never seen Tailscale", () => {
-  let lab: House;
+  let lab: LanSite;
   let before: string;
   const unbroken = () =>
     lab.sh("pve2", "cat /run/qemu-server/100.pid; corosync-quorumtool -s | grep 'Ring ID'");
@@ -22,7 +22,7 @@ describeLab("a LAN cluster of two, which have never seen Tailscale", () => {
   }
 
   beforeAll(async () => {
-    lab = await startHouse("smoke-lan-move", HOME, { tailscale: false, far: false });
+    lab = await startLanSite("smoke-lan-move", HOME, { tailscale: false, far: false });
     await clusterOnLan(lab);
     await lab.sh("pve2", `qm create 100 ${STARTABLE} && qm start 100 && rm /usr/bin/tailmox`);
   });

@@ -1,9 +1,9 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { crashHost } from "../../lab/machines/power.ts";
 import { describeLab } from "../lab-only.ts";
+import { succeeds } from "../scenarios/failovers.ts";
 import { type Fixture, STARTABLE, startFixture } from "../scenarios/fixture.ts";
-import { until, untilWritable } from "../scenarios/lan-house.ts";
-import { succeeds } from "../scenarios/takeovers.ts";
+import { until, untilWritable } from "../scenarios/lan-site.ts";
 
 const GUESTS = { pve1: 100, pve2: 200, pve3: 300 };
 /** What pve1 has once pve3 has been removed. */

@@ -1,8 +1,8 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { describeLab } from "../lab-only.ts";
+import { runningOn, succeeds } from "../scenarios/failovers.ts";
 import { type Fixture, STARTABLE, startFixture } from "../scenarios/fixture.ts";
 import { mockBootLoader, offerPackage, useOwnRepository } from "../scenarios/packages.ts";
-import { runningOn, succeeds } from "../scenarios/takeovers.ts";
 
 const HOSTS = ["pve1", "pve2"];
 

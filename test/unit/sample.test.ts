@@ -53,14 +53,14 @@ test.each([9, 18, 22])("CI plans to end within 35 minutes if the lab tests begin
 test("npm test stays within its time, and draws nothing that builds the ZFS kernel", async () => {
   expect(Math.max(...local.map(minutesOf))).toBeLessThanOrEqual(LOCAL.minutes);
   for (const file of new Set(filesOf(local.flat())))
-    expect([file, /\bzfs: |twoHouses\(|loadScenario\("zfs"\)/.test(await read(file))]).toEqual([file, false]);
+    expect([file, /\bzfs: |twoSites\(|loadScenario\("zfs"\)/.test(await read(file))]).toEqual([file, false]);
 });
 
 test("the main scenario and the recordings run however short the time is", () => {
   expect(filesOf(sampleOf(files, "1", { ...LOCAL, minutes: 0.1 }))).toEqual([
+    "test/mock/recordings.test.ts",
     "test/scenarios/up-headscale.test.ts",
     "test/scenarios/up.test.ts",
-    "test/standin/recordings.test.ts",
   ]);
 });
 

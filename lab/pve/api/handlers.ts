@@ -6,7 +6,7 @@ import { nodeHandlers } from "./handlers/nodes.ts";
 import { qemuHandlers } from "./handlers/qemu.ts";
 import { storageHandlers } from "./handlers/storage.ts";
 
-/** Every call that the stand-in answers; the other published paths answer 501. */
+/** Every call that the mock answers; the other published paths answer 501. */
 export const HANDLERS: Handlers = {
   ...accessHandlers,
   ...clusterHandlers,

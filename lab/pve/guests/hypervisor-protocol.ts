@@ -8,7 +8,7 @@ const volume = z.string().min(1);
 const vmid = z.number().int().positive();
 const name = z.string().regex(/^[A-Za-z][A-Za-z0-9_-]*$/);
 
-/** What the stand-in asks of the hypervisor: volumes that a machine's disk lies in, and the machines. */
+/** What the mock asks of the hypervisor: volumes that a machine's disk lies in, and the machines. */
 export const hypervisorRequest = z.discriminatedUnion("do", [
   /** Puts the disk image that a file stands for (`imageMark`) into a volume. */
   z.object({ do: z.literal("import"), image: name, volume }),

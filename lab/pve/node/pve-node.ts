@@ -4,7 +4,7 @@ import { Pmxcfs } from "./pmxcfs.ts";
 import { type Release, readRelease } from "./release.ts";
 import { readSettings, type Settings } from "./settings.ts";
 
-/** The host that the programs run on, as every part of the stand-in sees it. */
+/** The host that the programs run on, as every part of the mock sees it. */
 export interface PveNode {
   /** `uname -n` up to the first dot (docs/facts/proxmox.md#name-and-address). */
   readonly name: string;

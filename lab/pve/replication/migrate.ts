@@ -41,7 +41,7 @@ async function migrateVm(node: PveNode, vmid: number, target: string, online: bo
   const jobs = (await ownJobs(node)).filter((one) => guestOf(one) === String(vmid));
   const job = jobs.find((one) => one.target === target);
   if (!job && drivesOf(config.current).length > 0)
-    throw new PveError("the lab's stand-in migrates only to a member that has a replica");
+    throw new PveError("the lab's mock migrates only to a member that has a replica");
   log(`starting migration of VM ${vmid} to node '${target}'`);
   if (job) {
     await runJob(node, job);

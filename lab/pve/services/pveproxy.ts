@@ -129,7 +129,7 @@ function page({ name, release }: PveNode): string {
   return `<!DOCTYPE html>
 <html lang="en"><head><meta charset="utf-8"><title>${name} - Proxmox Virtual Environment</title></head>
 <body><h1>${name}</h1>
-<p>A lab's stand-in for Proxmox VE ${release.pveManager}. It has a part of the API, and no web interface.</p>
+<p>A lab's mock for Proxmox VE ${release.pveManager}. It has a part of the API, and no web interface.</p>
 </body></html>
 `;
 }

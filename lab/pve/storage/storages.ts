@@ -95,7 +95,7 @@ export function isHere(node: PveNode, entry: StorageEntry): boolean {
   return entry.nodes === undefined || entry.nodes.split(",").includes(node.name);
 }
 
-/** Types whose volumes the stand-in keeps; others are listed and never active. */
+/** Types whose volumes the mock keeps; others are listed and never active. */
 export function isPlayed(entry: StorageEntry): boolean {
   return ["dir", "lvm", "lvmthin", "zfspool"].includes(entry.type);
 }

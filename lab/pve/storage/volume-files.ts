@@ -26,7 +26,7 @@ const volume = z.object({
   /** Oldest first; `held` are bytes that a snapshot keeps from others. */
   snapshots: z.array(z.object({ name: z.string(), held: z.number() })),
 });
-/** A volume as the stand-in remembers it: there is no LVM below, and ZFS only as datasets.ts says. */
+/** A volume as the mock remembers it: there is no LVM below, and ZFS only as datasets.ts says. */
 export type Volume = z.infer<typeof volume>;
 
 /** Where a volume is named: `local-zfs:base-9000-disk-0/vm-101-disk-0`. */

@@ -46,7 +46,7 @@ describeLab("an image", () => {
     expect(said).toEqual([]);
   });
 
-  test("gets another upper layer, and no other Debian, when the stand-in changes; the old layer goes", async () => {
+  test("gets another upper layer, and no other Debian, when the mock changes; the old layer goes", async () => {
     const layer = (content: string) => [{ path: "/lib/systemd/x.service", content, mode: 0o600 }];
     const [upper, base] = await ensureImage("pve8", undefined, smallImage(dir, layer("one")));
     expect(await readFile(join(upper, "usr/lib/systemd/x.service"), "utf8")).toBe("one");

@@ -25,7 +25,7 @@ describeLab("a root that somebody else prepared", () => {
   beforeAll(() => takeDown(named("/")));
   afterAll(() => takeDown(named("/")));
 
-  test("boots without anything of the stand-in", async () => {
+  test("boots without anything of the mock", async () => {
     // Debian alone: the lab's image without its upper layer.
     const debian = (await ensureImage("pve9")).at(-1) ?? "";
     const plan = named(debian);

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { isIPv4 } from "node:net";
-import { refusalOf } from "../../../lab/tailnet/api-stand-in/policy.ts";
+import { refusalOf } from "../../../lab/tailnet/mock-api/policy.ts";
 import { parsePrefix } from "../../../src/ip.ts";
 import { accessOf, type Traffic } from "../../../src/tailnet/policy/access.ts";
 import { readPolicy } from "../../../src/tailnet/policy/read-policy.ts";
