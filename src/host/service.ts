@@ -16,9 +16,9 @@ export interface Service {
 }
 
 function unitText({ command, description, startsGuests }: Service): string {
-  return `# Written by tailmox ${command}. It removes itself when its work is done.
+  return `# Written by tailmox. It removes itself when its work is done.
 [Unit]
-Description=${description} (tailmox ${command})
+Description=tailmox: ${description}
 After=pve-cluster.service tailscaled.service zfs.target
 ConditionPathExists=${PROGRAM}
 StartLimitIntervalSec=0

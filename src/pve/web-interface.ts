@@ -298,7 +298,7 @@ function renewalUnits(spec: { node: string; dnsName: string }): [timer: UnitFile
       TIMER,
       `# Written by tailmox up --web cert.
 [Unit]
-Description=Renew Tailscale's certificate of the Proxmox web page
+Description=Renew Tailscale's certificate of the Proxmox web interface
 
 [Timer]
 OnCalendar=daily
@@ -313,7 +313,7 @@ WantedBy=timers.target
       "tailmox-certificate.service",
       `# Written by tailmox up --web cert.
 [Unit]
-Description=Renew Tailscale's certificate of the Proxmox web page
+Description=Renew Tailscale's certificate of the Proxmox web interface
 After=tailscaled.service pve-cluster.service
 
 [Service]
@@ -329,7 +329,7 @@ TimeoutStartSec=300
       "tailmox-certificate-set.service",
       `# Written by tailmox up --web cert.
 [Unit]
-Description=Set Tailscale's renewed certificate for the Proxmox web page
+Description=Set Tailscale's renewed certificate for the Proxmox web interface
 
 [Service]
 Type=oneshot

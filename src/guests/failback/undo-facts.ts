@@ -7,7 +7,7 @@ import type { Cluster } from "../../pve/cluster.ts";
 import { snapshotNames, volumeRole, volumesOf } from "../../pve/guests/config.ts";
 import { type GuestSetup, readConfigFiles } from "../../pve/guests/guest.ts";
 import { diskOf } from "../../pve/guests/left-out.ts";
-import { datasetOf, storageOf } from "../../pve/guests/storage.ts";
+import { datasetIn } from "../../pve/guests/storage.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { type AdjustmentRecord, isRecordOf, readAdjustments } from "../../pve/state/adjustments.ts";
 import { type Failover, isOpen, nameOf } from "../../pve/state/failovers.ts";
@@ -47,7 +47,7 @@ export async function findUndo(
   const source = findSource(returning, failovers, departure, begun);
   const replicas = await readReplicas(await cluster.node(target), config.storages, [guest]);
   const disks = volumesOf(guest).flatMap(({ volid }) => {
-    const volume = replicas.datasets.get(datasetOf(storageOf(config.storages, volid), volid) ?? "");
+    const volume = replicas.datasets.get(datasetIn(config.storages, volid) ?? "");
     const saved = source.kept.find(({ dataset }) => volume && dataset === savedName(source, volume.name));
     const origin = volume?.snapshots.find(({ guid }) => guid === saved?.origin)?.guid;
     return volume && saved && origin

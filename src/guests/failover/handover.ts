@@ -11,7 +11,7 @@ import { FAILOVER_UNIT } from "../../pve/state/failovers.ts";
 export const SERVICE: Service = {
   unit: FAILOVER_UNIT,
   command: "takeover",
-  description: "Finishes failovers, and saves the unreplicated changes of failed nodes",
+  description: "finishes failovers, and saves the unreplicated changes of failed nodes",
   startsGuests: true,
 };
 

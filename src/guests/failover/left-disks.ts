@@ -3,7 +3,7 @@ import { allVolumesOf, type GuestConfig } from "../../pve/guests/config.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import { diskOf, disksOf, leftOutOn, listLeftOut, readRecordedGuests } from "../../pve/guests/left-out.ts";
 import { lookForVolume } from "../../pve/guests/look-for-volume.ts";
-import { datasetOf, storageOf } from "../../pve/guests/storage.ts";
+import { datasetIn } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import type { AdjustmentRecord } from "../../pve/state/adjustments.ts";
 import { editAdjustments, readAdjustments } from "../../pve/state/adjustments.ts";
@@ -33,7 +33,7 @@ async function readLeftDatasets(config: ClusterConfig, guest: string, node: stri
 }
 
 function datasetsOf({ storages }: ClusterConfig, volids: readonly string[]): string[] {
-  return volids.flatMap((volid) => datasetOf(storageOf(storages, volid), volid) ?? []);
+  return volids.flatMap((volid) => datasetIn(storages, volid) ?? []);
 }
 
 /**
@@ -113,9 +113,7 @@ export async function forgetSavedDisks(
   const left = listLeftOut(records, await readRecordedGuests(config, records));
   if (left.length === 0 || left.some(({ home }) => home !== undefined)) return;
   // A disk that is not on ZFS has not been renamed, and only its record says that it is there.
-  const names = left
-    .flatMap(({ volumes }) => volumes)
-    .map((volid) => datasetOf(storageOf(config.storages, volid), volid));
+  const names = left.flatMap(({ volumes }) => volumes).map((volid) => datasetIn(config.storages, volid));
   const found = await node.zfs.datasets(names.filter((name) => name !== undefined));
   if (names.some((name) => name === undefined || found.has(name))) return;
   await editAdjustments(here, `end the adjustments of guest ${guest}`, (all) =>

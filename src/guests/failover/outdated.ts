@@ -23,7 +23,7 @@ import { sizeOf } from "../../pve/guests/disk-size.ts";
 import { withoutSnapshots, withSettings } from "../../pve/guests/edit-config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { ClusterTask } from "../../pve/guests/guests.ts";
-import { datasetOf, isShared, storageOf } from "../../pve/guests/storage.ts";
+import { datasetIn, isShared, storageOf } from "../../pve/guests/storage.ts";
 import type { SettingChange } from "../../pve/state/adjustments.ts";
 import { type Dataset, type Datasets, readDatasets } from "../../pve/zfs/datasets.ts";
 
@@ -43,7 +43,7 @@ export async function readReplicas(
 }
 
 function nameOf(storages: readonly Section[], { volid }: GuestVolume): string | undefined {
-  return datasetOf(storageOf(storages, volid), volid);
+  return datasetIn(storages, volid);
 }
 
 function replicaOf({ storages, datasets }: Replicas, volume: GuestVolume): Dataset | undefined {

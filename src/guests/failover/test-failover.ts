@@ -12,7 +12,7 @@ import { type TextUpdate, updatePveFile } from "../../pve/files/write.ts";
 import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
 import { allVolumesOf, isSet, parseGuestConfig } from "../../pve/guests/config.ts";
 import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { datasetOf, storageOf } from "../../pve/guests/storage.ts";
+import { datasetIn } from "../../pve/guests/storage.ts";
 import { addressOf, type ClusterConfig, type PveNode, readClusterConfig } from "../../pve/nodes.ts";
 import type { TestFailover } from "../../pve/state/failovers.ts";
 import { TESTS_STATE, type TestResult, testResultOf } from "../../pve/state/scheduled-tests.ts";
@@ -153,7 +153,7 @@ export async function planTests(
   const { placed, left } = await planStarts(cluster, remaining, survey, chosen, options);
   const testable = placed.filter((one) => {
     const disks = ownDisks(adjustedSettings(one));
-    return one.restore || (disks.length > 0 && disks.every(({ volid }) => datasetIn(config, volid)));
+    return one.restore || (disks.length > 0 && disks.every(({ volid }) => datasetIn(config.storages, volid)));
   });
   return { placed, left, testable };
 }
@@ -185,10 +185,6 @@ function formatHookscripts(testable: readonly Planned[], { skipHookscripts }: Te
 
 /** Clones get VMIDs far above those that people choose. */
 const FIRST_VMID = 999_999_000;
-
-function datasetIn({ storages }: ClusterConfig, volid: string): string | undefined {
-  return datasetOf(storageOf(storages, volid), volid);
-}
 
 /** Starts a clone whose disks are ready, and waits until it has booted. `untried` is as in `cloneConfig`. */
 type Boot = (host: Host, clone: GuestSetup, untried: readonly string[], dataMs: number) => Promise<void>;
@@ -314,7 +310,9 @@ async function cloneDisks(
 ): Promise<number> {
   const times: number[] = [];
   for (const { slot, volid } of ownDisks(guest.settings)) {
-    const [dataset = "", name = ""] = [volid, volumes.get(slot) ?? ""].map((one) => datasetIn(config, one));
+    const [dataset = "", name = ""] = [volid, volumes.get(slot) ?? ""].map((one) =>
+      datasetIn(config.storages, one),
+    );
     const newest = (await host.zfs.datasets([dataset])).get(dataset)?.snapshots.findLast(runTime) ?? {
       name: "",
     };
@@ -402,7 +400,7 @@ export async function deleteClone(cluster: Cluster, host: PveNode, clone: GuestS
   const own = allVolumesOf(clone).filter(({ volid }) =>
     new RegExp(`-${clone.id}-(?:rehearsal-|cloudinit$)`).test(volid),
   );
-  for (const dataset of own.flatMap(({ volid }) => datasetIn(config, volid) ?? [])) {
+  for (const dataset of own.flatMap(({ volid }) => datasetIn(config.storages, volid) ?? [])) {
     if ((await host.zfs.datasets([dataset])).has(dataset)) await host.zfs.destroy(dataset);
   }
   await editConfig(host, clone, `delete guest ${clone.id}`, () => undefined);

@@ -3,7 +3,7 @@ import { UserError } from "../../errors.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { datasetOf, otherPoolsOf, storageOf } from "../../pve/guests/storage.ts";
+import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { FAILOVERS_STATE, type Failover, isOpen, nameOf, spaceAdvice } from "../../pve/state/failovers.ts";
@@ -51,7 +51,7 @@ export async function assertHasUnusedDisks(
 ): Promise<void> {
   const errors: UserError[] = [];
   for (const { slot, volid } of volumesOf(guest).filter(({ role }) => role === "unused")) {
-    const dataset = datasetOf(storageOf(config.storages, volid), volid);
+    const dataset = datasetIn(config.storages, volid);
     if (dataset === undefined) continue;
     const found = await source.zfs.datasets([dataset]);
     if (found.has(dirname(dataset)) && !found.has(dataset))

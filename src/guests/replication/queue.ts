@@ -11,7 +11,7 @@ import { type InitialSync, isWithin, QUEUE_FILE, QUEUE_STATE } from "../../pve/s
 export const SERVICE: Service = {
   unit: "tailmox-copy.service",
   command: "copy",
-  description: "Sends first copies of guests to other members",
+  description: "sends the initial syncs of guests to other nodes",
 };
 
 export const UNDO_SYNC = "tailmox replicate --remove (deletes the replica)";

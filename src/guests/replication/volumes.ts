@@ -5,6 +5,7 @@ import { allVolumesOf, disksOf, isSet, snapshotNames, systemDiskOf } from "../..
 import { type GuestSetup, moveVolumeCommand } from "../../pve/guests/guest.ts";
 import { isSplitByRename, MERGE_ADVICE } from "../../pve/guests/renamed-storage.ts";
 import {
+  datasetIn,
   datasetOf,
   isAvailableOn,
   isShared,
@@ -69,7 +70,7 @@ export function replicatedGuest(
   const leftOut = [...reasons].flatMap(([volid, why]) => (volumes.has(volid) ? [] : [`${volid} (${why})`]));
   if (volumes.size === 0) {
     const skipped = disksOf(setup).filter(
-      ({ volid }) => reasons.get(volid) === "replicate=0" && datasetOf(storageOf(storages, volid), volid),
+      ({ volid }) => reasons.get(volid) === "replicate=0" && datasetIn(storages, volid),
     );
     throw new UserError("E_COPY_STORAGE", `${title} has no disk that can be replicated`, {
       likely: leftOut.length > 0 ? `Proxmox does not replicate ${leftOut.join(", ")}` : "it has no disks",

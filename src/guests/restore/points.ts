@@ -11,7 +11,7 @@ import { disksOf, type GuestVolume, isImage, parseGuestConfig, volumesOf } from 
 import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { isSameGuest } from "../../pve/guests/identity.ts";
 import { snapshotsIn } from "../../pve/guests/snapshots.ts";
-import { datasetOf, isShared, otherPoolsOf, storageOf } from "../../pve/guests/storage.ts";
+import { datasetIn, isShared, otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { type Failover, isOpen, isWholeDisk } from "../../pve/state/failovers.ts";
 import { readSavedConfig } from "../../pve/state/saved-configs.ts";
@@ -153,7 +153,7 @@ function disksAt({ config }: Seen, text: string, snapshot: string | undefined, l
   return disksOf({ settings: settingsAt(text, snapshot) })
     .filter((disk) => disk.storageId !== undefined && !isImage(disk))
     .map((setting) => {
-      const volume = datasetOf(storageOf(config.storages, setting.volid), setting.volid);
+      const volume = datasetIn(config.storages, setting.volid);
       return { setting, volume, copies: volume === undefined ? [] : locate(volume) };
     });
 }
@@ -273,8 +273,7 @@ function savedPoints(
   const others = [...new Set(saved.kept.map(({ dataset }) => volumeOf(dataset)))]
     .filter((volume) => !attached.some((disk) => disk.volume === volume))
     .map((volume) => {
-      const isIt = ({ volid }: GuestVolume) =>
-        datasetOf(storageOf(seen.config.storages, volid), volid) === volume;
+      const isIt = ({ volid }: GuestVolume) => datasetIn(seen.config.storages, volid) === volume;
       return { setting: volumesOf(then).find(isIt), volume, copies: locate(volume) };
     });
   // If the guest was deleted during a failover, that has set its disks aside.

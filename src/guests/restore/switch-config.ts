@@ -10,7 +10,7 @@ import { updatePveFile } from "../../pve/files/write.ts";
 import { type GuestConfig, parseGuestConfig, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
 import { sizeOf } from "../../pve/guests/disk-size.ts";
 import { configPath, type GuestSetup } from "../../pve/guests/guest.ts";
-import { datasetOf, storageOf } from "../../pve/guests/storage.ts";
+import { datasetIn } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { isRecordOf, readAdjustments } from "../../pve/state/adjustments.ts";
 import { readSavedConfig, saveConfig } from "../../pve/state/saved-configs.ts";
@@ -40,7 +40,7 @@ export async function switchConfig(cluster: Cluster, node: PveNode, guest: Guest
   const { datasets } = await read();
   // Only a restore brings back settings, which may name a volume that has been deleted or left behind since.
   const text = withoutVolumes(corrected, ({ volid, isCdrom }) => {
-    const dataset = datasetIn(config, volid);
+    const dataset = datasetIn(config.storages, volid);
     return change.restore !== undefined && !isCdrom && dataset !== undefined && !datasets.has(dataset);
   });
   const path = configPath(guest, node.name);
@@ -68,7 +68,7 @@ async function wantedConfig(node: PveNode, guest: GuestSetup, change: DataSwitch
 /** A clone of a container's snapshot has got the present quota. A VM's volume has the snapshot's size by itself. */
 async function setQuotas(node: PveNode, config: ClusterConfig, wanted: GuestConfig, { disks }: DataSwitch) {
   for (const disk of volumesOf(wanted)) {
-    const { volume, from } = disks.find((one) => one.volume === datasetIn(config, disk.volid)) ?? {};
+    const { volume, from } = disks.find((one) => one.volume === datasetIn(config.storages, disk.volid)) ?? {};
     if (volume === undefined || from === undefined || !isFileSystem(volume)) continue;
     // If the files have outgrown that size since the setting was written, the configuration is corrected instead.
     if (sizeOf(disk) > 0)
@@ -87,7 +87,7 @@ async function exchangeMemory(
   const onlyIn = (own: GuestConfig, other: GuestConfig) =>
     snapshotNames(own)
       .filter((name) => !other.sections.has(name) || timeOf(own, name) !== timeOf(other, name))
-      .flatMap((name) => datasetIn(config, own.sections.get(name)?.get("vmstate") ?? "") ?? []);
+      .flatMap((name) => datasetIn(config.storages, own.sections.get(name)?.get("vmstate") ?? "") ?? []);
   const renames = [
     ...onlyIn(present, wanted).map((memory) => [memory, savedName(change, memory)] as const),
     ...onlyIn(wanted, present).map(
@@ -102,10 +102,6 @@ async function exchangeMemory(
 
 function timeOf({ sections }: GuestConfig, snapshot: string): string | undefined {
   return sections.get(snapshot)?.get("snaptime");
-}
-
-function datasetIn({ storages }: ClusterConfig, volid: string): string | undefined {
-  return datasetOf(storageOf(storages, volid), volid);
 }
 
 function gone(change: DataSwitch): UserError {

@@ -13,7 +13,7 @@ import { isImage, parseGuestConfig, systemDiskOf, type volumesOf } from "../../p
 import { withOnlySettings } from "../../pve/guests/edit-config.ts";
 import { configPath, type GuestSetup, readSetup, setupOf } from "../../pve/guests/guest.ts";
 import { renumberConfig } from "../../pve/guests/renumber-config.ts";
-import { datasetOf, storageOf } from "../../pve/guests/storage.ts";
+import { datasetIn } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { syncNode } from "../../pve/publish-address.ts";
 import { nameOf } from "../../pve/state/failovers.ts";
@@ -156,9 +156,7 @@ function recreateStep(cluster: Cluster, change: DataSwitch): Step {
         volume.storageId !== undefined &&
         !volume.isCdrom &&
         !isImage(volume) &&
-        !disks.some(
-          (one) => one.volume === datasetOf(storageOf(config.storages, volume.volid), volume.volid),
-        );
+        !disks.some((one) => one.volume === datasetIn(config.storages, volume.volid));
       const finish = (text: string) =>
         withLock(withoutVolumes(withCorrections(text, findCorrections(guest, replicas)), isLost), undefined);
       await node.change({ what: `unlock guest ${id}`, undo: "nothing" }, (writer) =>

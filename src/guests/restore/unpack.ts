@@ -13,7 +13,7 @@ import { extractConfig } from "../../pve/guests/backups.ts";
 import { disksOf, isImage, parseGuestConfig } from "../../pve/guests/config.ts";
 import { withSettings } from "../../pve/guests/edit-config.ts";
 import { setupOf } from "../../pve/guests/guest.ts";
-import { datasetOf, otherPoolsOf, storageOf } from "../../pve/guests/storage.ts";
+import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
 import { type Failover, freeTime, nameOf } from "../../pve/state/failovers.ts";
 import { saveConfig } from "../../pve/state/saved-configs.ts";
 import { savedName } from "../failover/in-place.ts";
@@ -116,7 +116,7 @@ export async function planUnpack(cluster: Cluster, point: Point, found: Points):
       const gone = unsaved.filter(({ volid }) => !present?.disks.some((disk) => disk.volid === volid));
       const changes = new Map(gone.map(({ slot }) => [slot, undefined]));
       await saveConfig(here, record, withSettings(withRestoredDisks(text, volumes), changes));
-      const datasetFor = (volid: string) => datasetOf(storageOf(config.storages, volid), volid) ?? "";
+      const datasetFor = (volid: string) => datasetIn(config.storages, volid) ?? "";
       for (const [, { from, to }] of restored) {
         const saved = savedName(record, datasetFor(to));
         await node.zfs.rename(datasetFor(from), saved);

@@ -75,7 +75,7 @@ export async function readDnsName(host: Reader): Promise<string | undefined> {
 function monitorUnits({ afterS, hasHttps }: MonitorSettings): UnitFile[] {
   const reader = `# Written by tailmox monitor on.
 [Unit]
-Description=Reads the figures of this cluster member for tailmox-monitor
+Description=tailmox: collects this node's status for the monitor
 
 [Service]
 Type=exec
@@ -105,7 +105,7 @@ RestrictRealtime=yes
 `;
   const monitor = `# Written by tailmox monitor on.
 [Unit]
-Description=Page, history and alerts of this cluster (tailmox monitor)
+Description=tailmox: serves the cluster's dashboard and sends alerts
 After=network.target ${READER_UNIT}
 BindsTo=${READER_UNIT}
 

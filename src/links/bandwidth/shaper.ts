@@ -15,9 +15,9 @@ import { PROBE_PORT } from "./stream.ts";
  */
 export const SHAPER_SERVICE = unitFile(
   "tailmox-bandwidth.service",
-  `# Written by tailmox bandwidth. Back: tailmox bandwidth undo
+  `# Written by tailmox bandwidth. To remove it: tailmox bandwidth undo
 [Unit]
-Description=tailmox: corosync first on this host's line, the rest shared
+Description=tailmox: shapes traffic on the uplink, with priority for corosync
 After=tailscaled.service
 PartOf=tailscaled.service
 StartLimitIntervalSec=0
@@ -38,7 +38,7 @@ export const SHAPER_WATCH = unitFile(
   "tailmox-bandwidth.path",
   `# Written by tailmox bandwidth.
 [Unit]
-Description=tailmox: new addresses of members
+Description=tailmox: updates traffic shaping when the nodes or their addresses change
 
 [Path]
 PathChanged=/etc/corosync/corosync.conf

@@ -70,7 +70,7 @@ export function guardDirectory({ id }: Pick<TuneGuardSpec, "id">): string {
 function guardUnit(spec: TuneGuardSpec): string {
   return `# Written by tailmox tune.
 [Unit]
-Description=tailmox: takes corosync settings back unless they are confirmed
+Description=tailmox: rolls back new corosync settings unless they are confirmed
 
 [Service]
 ExecStart=/bin/sh ${guardDirectory(spec)}/guard.sh

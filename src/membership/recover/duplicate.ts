@@ -17,7 +17,7 @@ import {
   renumberUsers,
   renumberVolume,
 } from "../../pve/guests/renumber-config.ts";
-import { datasetOf, storageOf } from "../../pve/guests/storage.ts";
+import { datasetIn } from "../../pve/guests/storage.ts";
 import { closeConflict } from "../../pve/merge/conflicts.ts";
 import { putBack, setJobsDisabled } from "../../pve/merge/put-back.ts";
 import { withoutGuests } from "../../pve/merge/references.ts";
@@ -152,9 +152,7 @@ async function renameReplicas(
   { zfs }: PveNode,
 ): Promise<void> {
   for (const volid of volumes) {
-    const [old, renamed] = [volid, renumberVolume(volid, from, to)].map((id) =>
-      datasetOf(storageOf(storages, id), id),
-    );
+    const [old, renamed] = [volid, renumberVolume(volid, from, to)].map((id) => datasetIn(storages, id));
     if (!old || !renamed) continue;
     const own = (await node.zfs.datasets([renamed])).get(renamed)?.snapshots ?? [];
     const there = await zfs.datasets([old, renamed]);

@@ -226,7 +226,7 @@ async function swapDatabase(writer: Writer, database: string, version: string): 
   // This runs as a unit because root's authorized keys are gone while /etc/pve is unmounted. If it were interrupted,
   // nobody could log in to finish it.
   await runTransient(writer, ["sh", "-c", SWAP_DATABASE, "tailmox", ready, DATABASE], {
-    unit: "tailmox-take-over",
+    unit: "tailmox-replace-config",
     mode: "wait",
     timeoutMs: 120_000,
     failure: failed,

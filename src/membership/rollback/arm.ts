@@ -179,7 +179,7 @@ WantedBy=timers.target
 function timer(when: string, trigger: string): string {
   return `# Written by tailmox.
 [Unit]
-Description=Guard of a join, ${when} (tailmox)
+Description=tailmox: automatic rollback of a join, ${when}
 
 [Timer]
 ${trigger}

@@ -177,7 +177,7 @@ function unit(id: string): string {
 async function startRevokeTimer(writer: Writer, id: string, forMs: number): Promise<void> {
   const { exitCode, stderr } = await runTransient(writer, sedCommand(["-e", deleteGrant(id)]), {
     unit: unit(id),
-    description: "Takes the key of a host away that tailmox admit let in",
+    description: "tailmox: revokes the temporary SSH key of a joining host",
     type: "oneshot",
     afterS: Math.ceil(forMs / 1000) + 30,
     properties: ["Restart=on-failure", "RestartSec=10"],

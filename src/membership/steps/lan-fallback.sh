@@ -73,7 +73,7 @@ while sleep 5; do
   elif [ $(($(seconds) - since)) -ge 60 ] && [ -n "$stats" ]; then
     on=$wanted since=$(seconds)
     if [ -n "$on" ]; then
-      echo "members of this house do not answer in the tailnet: corosync uses the LAN"
+      echo "nodes of this site do not answer in the tailnet: corosync uses the LAN"
     else
       echo "corosync uses the tailnet alone again"
       plain >"$own.lan" && put && reload

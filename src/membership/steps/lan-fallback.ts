@@ -146,7 +146,7 @@ const SERVICE = unitFile(
   UNIT,
   `# Written by tailmox.
 [Unit]
-Description=tailmox: lets the members of this house use their LAN while the tailnet is gone
+Description=tailmox: connects this site's nodes over their LAN while the tailnet is unreachable
 After=network.target
 
 [Service]

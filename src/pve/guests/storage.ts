@@ -65,6 +65,11 @@ export function datasetOf(storage: Section | undefined, volid: string): string |
   return pool && `${pool}/${volumeName(volid)}`;
 }
 
+/** As `datasetOf`, for whichever of these storages holds the volume. */
+export function datasetIn(storages: readonly Section[], volid: string): string | undefined {
+  return datasetOf(storageOf(storages, volid), volid);
+}
+
 /** The last part of a volume's id. The id of a linked clone has its base before a slash, but its dataset does not. */
 export function volumeName(volid: string): string {
   return volid.split(/[:/]/).at(-1) ?? "";

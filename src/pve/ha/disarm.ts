@@ -172,7 +172,7 @@ async function startService(writer: Writer): Promise<void> {
 /** It retries until there is quorum, and ends without arming HA if the note is gone. */
 const SERVICE = `# Written by tailmox, which takes it away when HA is armed again.
 [Unit]
-Description=tailmox: arms HA again where a change of corosync was broken off
+Description=tailmox: arms HA again if a change to corosync was interrupted
 After=pve-cluster.service
 
 [Service]

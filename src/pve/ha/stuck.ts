@@ -7,6 +7,7 @@
 import type { Writer } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import { parseCorosyncConf } from "../corosync/conf.ts";
+import { MASTER_CONF } from "../corosync/files.ts";
 import { parseGuestNumbers } from "../files/pve-files.ts";
 import { parseSections, setting } from "../files/section-file.ts";
 import { HA_MEMORY, serviceNodes, vmidOf } from "./memory.ts";
@@ -27,7 +28,7 @@ export function stuckServices(memory: string, guestList: string, conf: string): 
 /** Lets HA ignore the stuck services for a moment. It then forgets where it expected them, and looks them up again. */
 export async function freeHa(writer: Writer, onProgress: (message: string) => void): Promise<void> {
   const [memory = "", guestList = "", conf = "", resources = ""] = await Promise.all(
-    [HA_MEMORY, GUEST_LIST, "/etc/pve/corosync.conf", HA_RESOURCES].map((path) => writer.text(path)),
+    [HA_MEMORY, GUEST_LIST, MASTER_CONF, HA_RESOURCES].map((path) => writer.text(path)),
   );
   const sids = stuckServices(memory, guestList, conf);
   const stuck = parseSections(resources)

@@ -7,6 +7,10 @@ import { nodeName } from "../membership.ts";
 
 /** It records what `tailmox failover` has done and has yet to do. It is in /etc/pve, so that any node can continue. */
 export const FAILOVERS_FILE = "/etc/pve/tailmox-takeovers.json";
+/**
+ * Other nodes query, stop and start this unit by name, whichever release they run. Under a new name, an earlier release
+ * would take it for absent and work on the same data beside it.
+ */
 export const FAILOVER_UNIT = "tailmox-takeover.service";
 
 const guest = z.string().regex(/^\d{1,9}$/);

@@ -2,6 +2,7 @@ import { z } from "zod";
 import type { Host, Reader } from "../../host/host.ts";
 import { readState, type StateFile } from "../../host/state-file.ts";
 import { parseCorosyncConf } from "../corosync/conf.ts";
+import { MASTER_CONF } from "../corosync/files.ts";
 import { storageOfSecret } from "../files/pve-files.ts";
 import type { PveChange } from "../files/write.ts";
 import { writeState } from "./access.ts";
@@ -97,7 +98,7 @@ export async function memberFor<Node extends Reader>(
   nodes: readonly Node[],
 ): Promise<Node | undefined> {
   for (const node of nodes) {
-    const conf = parseCorosyncConf((await node.text("/etc/pve/corosync.conf").catch(() => undefined)) ?? "");
+    const conf = parseCorosyncConf((await node.text(MASTER_CONF).catch(() => undefined)) ?? "");
     if (conf?.clusterName !== cluster) continue;
     if (authority === undefined || (await node.text(AUTHORITY)) === authority) return node;
   }

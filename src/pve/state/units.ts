@@ -137,7 +137,7 @@ export const TEMPORARY_UNITS: readonly Installed[] = [
   {
     names: ["tailmox-takeover.service"],
     part: "services",
-    purpose: "Waits for a failed node and saves its unreplicated changes.",
+    purpose: "Finishes a failover, waits for the failed node, and saves its unreplicated changes.",
     createdBy: "`failover`, `tailmox-compare.service`",
   },
   {
@@ -176,7 +176,7 @@ export const TEMPORARY_UNITS: readonly Installed[] = [
     createdBy: "`up`",
   },
   {
-    names: ["tailmox-take-over.service"],
+    names: ["tailmox-replace-config.service"],
     purpose: "Replaces the configuration on the discarded side of a split brain.",
     createdBy: "`recover --keep`",
   },

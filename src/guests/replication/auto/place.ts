@@ -4,7 +4,7 @@ import { UserError } from "../../../errors.ts";
 import type { Cluster } from "../../../pve/cluster.ts";
 import { allVolumesOf, isSet } from "../../../pve/guests/config.ts";
 import { byBootOrder, isMeantToRun } from "../../../pve/guests/guest.ts";
-import { datasetOf, storageOf } from "../../../pve/guests/storage.ts";
+import { datasetIn } from "../../../pve/guests/storage.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import { findJob, isSameReplica } from "../../../pve/replication/jobs.ts";
 import { hasNoReplicaTag, predecessorOf } from "../../../pve/replication/remembered.ts";
@@ -164,7 +164,7 @@ class Placer implements Placement {
       const own = this.survey.guests
         .filter((one) => isWanted(one) || isSet(one.guest, "template"))
         .flatMap(({ guest }) => allVolumesOf(guest))
-        .flatMap(({ volid }) => datasetOf(storageOf(storages, volid), volid) ?? []);
+        .flatMap(({ volid }) => datasetIn(storages, volid) ?? []);
       // The parent of each name is listed too, which brings the size of the whole pool.
       const names = [...new Set([...own, ...own.map((dataset) => `${poolOf(dataset)}/-`)])];
       const node = await this.cluster.node(name);

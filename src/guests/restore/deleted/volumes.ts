@@ -1,7 +1,7 @@
 /** Tells the volumes of a deleted guest from those of the guests that exist. They may have the same names. */
 
 import { allVolumesOf, type GuestConfig, isReplicated } from "../../../pve/guests/config.ts";
-import { datasetOf, isAvailableOn, storageOf, zfsPoolOf } from "../../../pve/guests/storage.ts";
+import { datasetIn, isAvailableOn, storageOf, zfsPoolOf } from "../../../pve/guests/storage.ts";
 import { guestOf } from "../../../pve/merge/paths.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { storageFailure } from "../../../pve/zfs/command.ts";
@@ -12,7 +12,7 @@ import { isOfJob } from "../../failover/unreplicated.ts";
 
 /** The datasets that any section of a configuration names. */
 export function datasetsIn({ storages }: ClusterConfig, guest: GuestConfig): string[] {
-  return allVolumesOf(guest).flatMap(({ volid }) => datasetOf(storageOf(storages, volid), volid) ?? []);
+  return allVolumesOf(guest).flatMap(({ volid }) => datasetIn(storages, volid) ?? []);
 }
 
 /** The pools in which a node may have a replica of this guest. */
@@ -40,7 +40,7 @@ export async function readInUse(config: ClusterConfig, vmid: string, node: strin
     ([, path = "", volid = ""]) => {
       const user = guestOf(path);
       if (user?.id === vmid && user.node !== node) return [];
-      return datasetOf(storageOf(storages, volid), volid) ?? [];
+      return datasetIn(storages, volid) ?? [];
     },
   );
 }

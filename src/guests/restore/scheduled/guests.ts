@@ -11,7 +11,7 @@ import {
   setupOf,
 } from "../../../pve/guests/guest.ts";
 import { type GuestSnapshot, snapshotsIn } from "../../../pve/guests/snapshots.ts";
-import { datasetOf, storageOf } from "../../../pve/guests/storage.ts";
+import { datasetIn } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../../pve/nodes.ts";
 import type { Retention } from "../../../pve/settings/retention.ts";
 import { wantsPoints, whyNoPoints } from "./eligible.ts";
@@ -50,7 +50,7 @@ export function needsPoint(guest: PointGuest, retention: Retention, nowMs: numbe
 /** The ZFS datasets of which a snapshot consists. */
 export function datasetsIn({ storages }: ClusterConfig, { sections }: PointGuest, name: string): string[] {
   return disksOf({ settings: sections.get(name) ?? new Map() }).flatMap(
-    ({ volid }) => datasetOf(storageOf(storages, volid), volid) ?? [],
+    ({ volid }) => datasetIn(storages, volid) ?? [],
   );
 }
 

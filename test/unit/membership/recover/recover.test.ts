@@ -111,7 +111,7 @@ describe("after a split brain", () => {
         /pve2: systemctl mask corosync/,
         /pve2: write .*digests/,
         /pve1: write .*202.conf/,
-        /pve2: systemd-run .*tailmox-take-over/,
+        /pve2: systemd-run .*tailmox-replace-config/,
         /pve2: systemctl start pve-ha-lrm/,
         /pve2: systemctl start corosync/,
       );
