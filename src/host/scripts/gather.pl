@@ -30,7 +30,15 @@ sub abandon {
 }
 my @signals = qw(HUP INT PIPE TERM);
 my $parent = $$;
-$SIG{$_} = sub { if ($$ == $parent) { abandon $_ for values %of } exit 143 } for @signals;
+my ($is_starting, $is_stopped);
+# Between its fork and its entry in %of, a probe would be missed. A signal at that moment waits for the entry.
+sub stop {
+  exit 143 if $$ != $parent;
+  return $is_stopped = 1 if $is_starting;
+  abandon $_ for values %of;
+  exit 143;
+}
+$SIG{$_} = \&stop for @signals;
 sub collect {
   my ($first) = sort { $a <=> $b } map { $_->{end} } values %of;
   my $left = $first - now;
@@ -60,6 +68,7 @@ while (@ARGV) {
     next;
   }
   pipe(my $out, my $in) or die;
+  $is_starting = 1;
   my $pid = fork // die;
   if (!$pid) {
     setpgrp;
@@ -77,6 +86,8 @@ while (@ARGV) {
   close $in;
   vec($open, fileno $out, 1) = 1;
   $of{fileno $out} = { name => $name, pid => $pid, end => now + $seconds, out => $out, text => "" };
+  $is_starting = 0;
+  stop if $is_stopped;
   # A busy host takes long to start them all, and who asks may not wait for it.
   collect(0);
 }

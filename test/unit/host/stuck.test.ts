@@ -14,7 +14,12 @@ afterAll(() => {
 });
 
 function statOf(pid: number): string[] {
-  return existsSync(`/proc/${pid}`) ? readFileSync(`/proc/${pid}/stat`, "utf8").split(" ") : [];
+  try {
+    return readFileSync(`/proc/${pid}/stat`, "utf8").split(" ");
+  } catch {
+    // The process can be reaped at any moment, even between the open and the read.
+    return [];
+  }
 }
 
 /** A process in state D until it is released: clone(2) with CLONE_VFORK blocks it until its child exits. */
@@ -68,5 +73,26 @@ test.if(process.platform === "linux")(
     await running;
     expect(await waitFor(10_000, 20, async () => (statOf(readPid())[2] ?? "Z") === "Z")).toBe(true);
     expect(readFileSync(`${folder}/stuck-slow`, "utf8")).toStartWith(`${readPid()} `);
+  },
+);
+
+test.if(process.platform === "linux")(
+  "a probe is also killed if the signal arrives right after its fork",
+  async () => {
+    const hook = `*CORE::GLOBAL::fork = sub () {
+    my $pid = CORE::fork;
+    if ($pid) { print STDERR $pid; kill TERM => $$ }
+    $pid
+  }; 1`;
+    writeFileSync(`${folder}/Interrupt.pm`, hook);
+    const { stderr, exitCode } = await run(
+      gatherArgv({ early: { argv: ["sleep", "100"], seconds: 100 } }, "mark"),
+      {
+        env: { ...env, PERL5OPT: `-I${folder} -MInterrupt` },
+      },
+    );
+    expect(exitCode).toBe(143);
+    expect(readFileSync(`${folder}/stuck-early`, "utf8")).toStartWith(`${stderr} `);
+    expect(await waitFor(10_000, 20, async () => (statOf(Number(stderr))[2] ?? "Z") === "Z")).toBe(true);
   },
 );
