@@ -17,6 +17,12 @@ export interface Timing {
 
 export const LATE_MS = 5;
 
+/** The source of time. `after` returns a function that cancels the timer. */
+export interface Timers {
+  now(): number;
+  after(ms: number, call: () => void): () => void;
+}
+
 /**
  * Gives items out when they are due (`performance.now()`), in the order of their times and, for equal
  * times, in the order they came. One timer for all; none while nothing waits. Timers here have a grain of
@@ -24,30 +30,33 @@ export const LATE_MS = 5;
  * median of the lateness that is really seen: a little up after each late item, a little down after each
  * early one.
  */
-export function createSchedule<Item>(deliver: (items: Item[]) => void): Schedule<Item> {
+export function createSchedule<Item>(
+  deliver: (items: Item[]) => void,
+  timers: Timers = { now: () => performance.now(), after },
+): Schedule<Item> {
   const timing: Timing = { aheadMs: 0.5, late: 0, worstLateMs: 0 };
   const waiting = new TinyQueue<Entry<Item>>([], (a, b) => a.due - b.due || a.order - b.order);
   let order = 0;
   let alarm: { readonly rings: number; readonly cancel: () => void } | undefined;
 
   function add(item: Item, due: number): void {
-    waiting.push({ item, due, waits: due > performance.now(), order: order++ });
+    waiting.push({ item, due, waits: due > timers.now(), order: order++ });
     arm();
   }
 
   function arm(): void {
     const next = waiting.peek();
     if (!next) return;
-    const now = performance.now();
+    const now = timers.now();
     const wait = Math.max(0, Math.ceil(next.due - timing.aheadMs - now));
     if (alarm && alarm.rings <= now + wait) return;
     alarm?.cancel();
-    alarm = { rings: now + wait, cancel: after(wait, giveOut) };
+    alarm = { rings: now + wait, cancel: timers.after(wait, giveOut) };
   }
 
   function giveOut(): void {
     alarm = undefined;
-    const now = performance.now();
+    const now = timers.now();
     const due: Item[] = [];
     for (let next = waiting.peek(); next && next.due <= now + timing.aheadMs; next = waiting.peek()) {
       waiting.pop();
