@@ -13,6 +13,8 @@ export interface ImageFile {
   readonly append?: string;
   readonly from?: string;
   readonly link?: string;
+  /** With `append`: a regular expression that must match the lower layers' text, and its replacement. */
+  readonly edit?: { readonly pattern: string; readonly by: string };
 }
 
 /** All that decides what a Debian root of the lab holds. */

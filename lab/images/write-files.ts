@@ -21,10 +21,18 @@ export async function writeFiles(
       continue;
     }
     if (file.from !== undefined) await copyFile(file.from, target);
-    else if (file.append !== undefined) await writeFile(target, (await textIn(lowers, path)) + file.append);
+    else if (file.append !== undefined)
+      await writeFile(target, edited(await textIn(lowers, path), file) + file.append);
     else await writeFile(target, file.content ?? "");
     await chmod(target, file.mode ?? 0o644);
   }
+}
+
+function edited(text: string, { path, edit }: ImageFile): string {
+  if (!edit) return text;
+  const pattern = new RegExp(edit.pattern, "m");
+  if (!pattern.test(text)) throw new Error(`nothing in ${path} matches ${edit.pattern}`);
+  return text.replace(pattern, edit.by);
 }
 
 /** Debian's /bin, /sbin and /lib are links into /usr: a directory of that name in an upper layer would hide them. */

@@ -141,6 +141,8 @@ function packageFiles(release: Release): ImageFile[] {
       append: Object.entries(packages)
         .map(([name, version]) => statusEntry(name, version))
         .join(""),
+      // Debian's corosync plays Proxmox's. "+really" is Debian's way to name the version that is inside a package.
+      edit: { pattern: "^(Package: corosync\\n(?:.+\\n)*?Version: )", by: `$1${release.corosync}+really` },
     },
     ...Object.keys(packages).map((name) => ({ path: `/var/lib/dpkg/info/${name}.list`, content: "/.\n" })),
   ];

@@ -6,7 +6,7 @@ import type { Fixture } from "./fixture.ts";
 
 /**
  * What doctor says on a host, in its order, as "id member member"; without what is true of all that happens here:
- * corosync is Debian's, and the links are cut again and again, which also disconnects nodes from the control server.
+ * a root of the real programs may have Debian's corosync, and the links are cut again and again, which also disconnects nodes from the control server.
  */
 export async function findingsOn(fixture: Fixture, host: string): Promise<string[]> {
   const found = (await allFindingsOn(fixture, host)).filter(

@@ -8,6 +8,7 @@ const release = z.object({
   pveManager: z.string(),
   pveCluster: z.string(),
   proxmoxVe: z.string(),
+  corosync: z.string(),
   repoid: z.string(),
 });
 /** Which Proxmox VE a host plays; written into its root as /usr/share/lab-pve/release.json. */
@@ -22,6 +23,7 @@ export const RELEASES: Readonly<Record<Release["name"], Release>> = {
     pveManager: "8.4.1",
     pveCluster: "8.1.0",
     proxmoxVe: "8.4.0",
+    corosync: "3.1.10-pve2",
     repoid: "2a5fa54a8503f96d",
   },
   pve9: {
@@ -29,6 +31,7 @@ export const RELEASES: Readonly<Record<Release["name"], Release>> = {
     pveManager: "9.1.2",
     pveCluster: "9.1.6",
     proxmoxVe: "9.1.0",
+    corosync: "3.1.10-pve3",
     repoid: "9d436f37a0ac4172",
   },
 };

@@ -43,6 +43,17 @@ describe("files for an image", () => {
     expect(await readFile(join(root, "var/status"), "utf8")).toBe("upper\nmore\n");
   });
 
+  test("edit what the layers below have, and fail if it is not there", async () => {
+    const lower = join(root, "lower");
+    await mkdir(lower);
+    await writeFile(join(lower, "status"), "Package: a\nVersion: 1\n");
+    const write = (pattern: string) =>
+      writeFiles(root, [{ path: "/status", append: "more\n", edit: { pattern, by: "$&2+really" } }], [lower]);
+    await write("^Version: ");
+    expect(await readFile(join(root, "status"), "utf8")).toBe("Package: a\nVersion: 2+really1\nmore\n");
+    await expect(write("^Package: b")).rejects.toThrow("nothing in /status matches");
+  });
+
   test("make directories with the mode that the layer below gives them", async () => {
     const lower = join(root, "lower");
     await mkdir(join(lower, "root"), { recursive: true });
