@@ -1,6 +1,7 @@
 import { PveError, textOf } from "../errors.ts";
 import type { PveNode } from "../node/pve-node.ts";
 import type { Params } from "../params/verify.ts";
+import { guestOf, putJob, readJobs } from "../replication/jobs.ts";
 import { readStorages } from "../storage/storages.ts";
 import { findVolume, listVolumes, parseVolid } from "../storage/volume-files.ts";
 import { freeVolume, volidOf } from "../storage/volumes.ts";
@@ -11,10 +12,17 @@ import { EMPTY_CONFIG, type VmConfig } from "./vm-config.ts";
 import { assertUnlocked, isTemplate, loadVm, removeVm, withVmLock, writeVm } from "./vm-files.ts";
 
 /** Before the task: what keeps a VM from being destroyed. */
-export async function assertMayGo(node: PveNode, vmid: number): Promise<VmConfig> {
+export async function assertMayGo(node: PveNode, params: Params): Promise<VmConfig> {
+  const vmid = Number(params.vmid);
   const config = await loadVm(node, vmid);
   if (config.current.protection === "1") {
     throw new PveError(`can't remove VM ${vmid} - protection mode enabled`);
+  }
+  const [job] = await jobsOf(node, vmid);
+  if (job && !params.purge) {
+    throw new PveError(
+      `There is a replication job '${job.id}' for guest '${vmid}' - Please remove that first.`,
+    );
   }
   if (await runningVm(node, vmid)) throw new PveError(`VM ${vmid} is running - destroy failed`);
   return config;
@@ -24,7 +32,7 @@ export async function assertMayGo(node: PveNode, vmid: number): Promise<VmConfig
 export async function destroyVm(node: PveNode, params: Params, output: TaskOutput): Promise<void> {
   const vmid = Number(params.vmid);
   await withVmLock(node, vmid, async () => {
-    const config = await assertMayGo(node, vmid);
+    const config = await assertMayGo(node, params);
     if (!params.skiplock) assertUnlocked(config);
     if (isTemplate(config)) await assertNoClones(node, config);
     const snapshots = Object.values(config.snapshots);
@@ -39,9 +47,17 @@ export async function destroyVm(node: PveNode, params: Params, output: TaskOutpu
     }
     if (params["destroy-unreferenced-disks"]) await freeUnnamed(node, vmid, output);
     await writeVm(node, vmid, { ...EMPTY_CONFIG, current: { lock: "destroyed" } });
-    if (params.purge) output.print(`purging VM ${vmid} from related configurations..\n`);
+    if (params.purge) {
+      output.print(`purging VM ${vmid} from related configurations..\n`);
+      // The jobs get no last run, so their replicas stay on the other nodes.
+      for (const { id } of await jobsOf(node, vmid)) await putJob(node, id, null);
+    }
     await removeVm(node, vmid);
   });
+}
+
+async function jobsOf(node: PveNode, vmid: number) {
+  return (await readJobs(node)).filter((job) => guestOf(job) === String(vmid));
 }
 
 async function assertNoClones(node: PveNode, { current }: VmConfig): Promise<void> {

@@ -37,7 +37,7 @@ export const qemuHandlers: Handlers = {
     (await vmStatuses(node)).map(({ qmpstatus: _detail, ...shown }) => shown),
   "POST /nodes/{node}/qemu": create,
   [`DELETE ${VM}`]: async (call) => {
-    await assertMayGo(call.node, vmidOf(call));
+    await assertMayGo(call.node, call.params);
     return await task("qmdestroy", destroyVm)(call);
   },
   [`POST ${VM}/clone`]: async (call) => {
