@@ -17,12 +17,13 @@ export const SYNONYMS: Readonly<Record<string, string>> = {
   sites: "site, multi site, location, failure domain, rename site",
   qdevice: "witness, tiebreaker, tie breaker, two nodes, third vote, qnetd, arbiter, raspberry, raspberry pi",
   web: "gui, ui, web interface, certificate, certificates, https, tls, ssl",
+  protection: "test failover, rehearse, rehearsal, drill",
   replication:
     "replica, replicas, rpo, recovery point, offsite, sync, initial sync, seed, seeding, schedule, zfs, pvesr",
   backups: "backup, pbs, proxmox backup server, vzdump, live restore, lvm, lvm thin",
   "guest-network":
     "guest address, guest ip, keep ip, dhcp, bridge, isolated bridge, subnet route, routes, vxlan, sdn, stretched lan, home lan",
-  failover: "disaster, disaster recovery, dr, rto, test failover, rehearse, rehearsal, drill, recovery time",
+  failover: "disaster, disaster recovery, dr, rto, recovery time",
   failback: "unreplicated, unreplicated changes, unreplicated data, undo failover",
   restore:
     "restore point, restore points, snapshot, snapshots, rollback, retention, undelete, deleted guest, ransomware, point in time",
@@ -34,7 +35,7 @@ export const SYNONYMS: Readonly<Record<string, string>> = {
   migrate: "migration, live migration",
   upgrade: "update, updates, reboot, shutdown, maintenance, kernel, major upgrade, pve8to9, dist upgrade",
   remove:
-    "uninstall, purge, replace, replace node, remove node, decommission, delnode, reinstall, rename, rename node",
+    "uninstall, purge, replace, replace node, remove node, decommission, delnode, reinstall, rename, rename node, stolen, theft",
   troubleshooting: "troubleshoot, problem, problems, debug, log, logs",
   recovery: "split brain, no quorum, lost quorum, read only",
   commands: "options, flags, reference, usage, accept risk, risks",
@@ -44,6 +45,6 @@ export const SYNONYMS: Readonly<Record<string, string>> = {
   scripting:
     "json, script, scripts, automation, environment, environment variables, exit code, exit codes, exit status",
   errors: "error, error code, error codes",
-  security: "secrets, vulnerability, encryption, privacy, telemetry, stolen",
+  security: "secrets, vulnerability, encryption, privacy, telemetry",
   glossary: "terms, terminology",
 };

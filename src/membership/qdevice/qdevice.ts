@@ -287,7 +287,7 @@ function sidesOf({ members }: ClusterStatus, qdevice: string): string[] {
     : [`the half with ${first?.name}`, "the other half"];
   return [
     `If the ${isPair ? "nodes" : "two halves"} lose contact and both reach ${qdevice}, ${one} keeps quorum, and ${other} is read-only until they reconnect.`,
-    `If only one side reaches ${qdevice}, that side keeps quorum. Writes to /etc/pve then pause once, for about 20 s.`,
+    `If only one side reaches ${qdevice}, that side keeps quorum. Writes to /etc/pve then pause once, until corosync has detected the failure.`,
   ];
 }
 
