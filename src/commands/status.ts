@@ -6,6 +6,7 @@ import type { FindingReport } from "../health/finding.ts";
 import { type NodeStatus, readStatus, type StatusReport } from "../health/overview.ts";
 import { lateLines } from "../health/report.ts";
 import { siteLines } from "../health/site-loss.ts";
+import { leads, nextLines, situationLines } from "../health/situation/lines.ts";
 import { describeTestFailover } from "../health/test-failovers.ts";
 import { clock } from "../host/clock.ts";
 import { plain } from "../host/log.ts";
@@ -16,7 +17,7 @@ import { formatPath } from "../tailnet/cli/tailnet.ts";
 
 export const statusCommand = defineCommand({
   name: "status",
-  summary: "Show quorum, the nodes, their links and sites, and any problems.",
+  summary: "Show quorum, nodes and guests, and what to do in an outage.",
   flags: { watch: ["--watch", "refresh every few seconds until you press Ctrl-C"], ...readOnlyFlags },
   help: `Examples:
   tailmox status
@@ -72,13 +73,14 @@ function show(lines: readonly string[], pauseMs: number): void {
   );
 }
 
-/** The report for people: the verdict first, and then a row for each node. */
+/** The report for people: the verdict or the outage first, then a row for each node, and the next command last. */
 export function statusLines({
   node,
   pve,
   tailnet,
   guard,
   findings = [],
+  situation,
   sites,
   cluster,
 }: StatusReport): string[] {
@@ -103,18 +105,24 @@ export function statusLines({
       : `${quorate ? "quorate" : "NOT QUORATE"}  ${votes}`;
   const ofSites = sites ? siteLines(sites, "no offsite replica") : [];
   const rows = cluster.members.map(memberRow);
-  return [
+  const nodes = [
     ...wrap(`${name}  ${verdict}`, "", "  "),
     ...alignColumns([
       ["id", "node", "address", "path", "RTT", "loss", "link", "Proxmox", "Tailscale"],
       ...rows,
     ]),
-    ...cluster.members.flatMap((one) => (one.offOnPurpose ? [`${one.name} is offline on purpose.`] : [])),
     ...lateLines(cluster.late),
+  ];
+  const problems = [...guardLines, ...cluster.findings.filter(({ hidden }) => !hidden).flatMap(findingLines)];
+  // What a further failure would mean can wait until this one has been dealt with.
+  if (situation && leads(situation))
+    return [...situationLines(situation), "", ...nodes, ...problems, "", ...nextLines(situation)];
+  return [
+    ...nodes,
+    ...(situation ? situationLines(situation) : []),
     ...(ofSites.length > 1 ? ["", ...ofSites, ""] : ofSites),
     ...(cluster.testFailover ? wrap(describeTestFailover(cluster.testFailover), "", "  ") : []),
-    ...guardLines,
-    ...cluster.findings.flatMap(findingLines),
+    ...problems,
     own,
   ];
 }
@@ -128,13 +136,15 @@ function memberRow(member: NodeStatus): string[] {
     member;
   const versions = [version ?? "?", tailscale?.version ?? "?"];
   if (here) return [String(id), name, address, "here", "", "", "", ...versions];
+  // Tailscale remembers the last path to a node that has failed.
+  const isSilent = online === false && rttMs === null;
   return [
     String(id),
     name,
     address,
-    formatPath(path),
+    isSilent ? "-" : formatPath(path),
     milliseconds(rttMs ?? undefined),
-    loss === null ? "-" : `${Math.round(loss * 100)} %`,
+    loss === null || isSilent ? "-" : `${Math.round(loss * 100)} %`,
     online === null
       ? "?"
       : online

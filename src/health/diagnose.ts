@@ -162,7 +162,16 @@ export function diagnose(
   );
 }
 
-export function follows(finding: Finding, cause: Finding): boolean {
+/** The finding that says why corosync does not see a node. */
+export function causeOf(node: string, findings: readonly Finding[]): Finding | undefined {
+  const away = { id: "member-away", members: [node] };
+  return (
+    findings.find(({ id, members }) => id === away.id && members.includes(node)) ??
+    findings.find((one) => one.level === "broken" && follows(away, one))
+  );
+}
+
+export function follows(finding: Pick<Finding, "id" | "members">, cause: Finding): boolean {
   // Whatever follows from a stopped Tailscale also follows from a missing internet connection.
   const id = cause.id === "no-internet" ? "tailscale-down" : cause.id;
   if (!FOLLOWS[finding.id]?.includes(id)) return false;

@@ -21,6 +21,7 @@ import { readGuestFindings, readLeftOutFindings } from "./doctor-guests.ts";
 import { type Finding, reportOf } from "./finding.ts";
 import { readRenamedStorages } from "./renamed-storages.ts";
 import { doctorLines, lateNodes, standaloneLines } from "./report.ts";
+import { withConsequencesHidden } from "./situation/consequences.ts";
 import { readUndoFindings } from "./unfinished-undo.ts";
 
 export interface Diagnosis {
@@ -71,7 +72,8 @@ export async function diagnoseCluster(
     : recordedSettingFindings(facts);
   const checks = CHECKS.map((check) => (check === recordedSettingFindings ? () => settings : check));
   const known = diagnose(facts, [...checks, () => local, () => guests, () => network]);
-  const findings = [...known, ...stoppedGuestFindings(facts, configs?.guests ?? [], known)];
+  const stopped = stoppedGuestFindings(facts, configs?.guests ?? [], known);
+  const findings = withConsequencesHidden(facts, [...known, ...stopped]);
   return { findings, lines: doctorLines(facts, findings), result: resultOf(facts, findings), inspection };
 }
 

@@ -6,6 +6,8 @@ import type { Problem } from "../pve/problem.ts";
 export interface Finding extends Problem {
   /** This is set if `tailmox doctor --fix` can correct the problem without any loss. */
   readonly repair?: Repair;
+  /** Reports for people leave it out, because an outage explains it (situation/consequences.ts). */
+  readonly hidden?: true;
 }
 
 export interface Repair {
@@ -25,6 +27,18 @@ export type Check = (facts: InspectedCluster) => readonly Finding[];
 export interface FindingReport extends Omit<Finding, "repair"> {
   /** Whether `tailmox doctor --fix` can correct it. */
   readonly fixable: boolean;
+}
+
+/** A finding about a replication job belongs to its source, and only its text names the target. */
+export function mentions({ members, what }: Finding, nodes: readonly string[]): boolean {
+  return [...members, ...what.split(/[^\w-]+/)].some((word) => nodes.includes(word));
+}
+
+/** Capitalizes what was seen, unless that starts with the name of a node or a program. */
+export function sentenceOf({ what }: Finding, { members }: InspectedCluster): string {
+  const names = [...members.map(({ name }) => name), "corosync", "tailscaled", "pve"];
+  if (names.some((name) => what.startsWith(name))) return `${what}.`;
+  return `${what.charAt(0).toUpperCase()}${what.slice(1)}.`;
 }
 
 export function reportOf({ repair, ...finding }: Finding): FindingReport {

@@ -13,8 +13,17 @@ export {
   survives,
 } from "./guest-protection.ts";
 export { guestsProbe, replicasOf } from "./monitor/guests.ts";
-export { switchOff } from "./monitor/install.ts";
+export {
+  isInstalled as hasMonitor,
+  pageOf as dashboardUrl,
+  provideProgram,
+  readDashboard,
+  switchOff,
+} from "./monitor/install.ts";
+export { mailToRoot } from "./monitor/notify.ts";
 export { monitorFilesPart, monitorPart } from "./monitor/part.ts";
+export { planMonitorOn } from "./monitor/switch.ts";
+export { parseWebhooks, testMessage, testWebhooks } from "./monitor/webhooks.ts";
 export {
   type GuestFacts,
   type GuestFate,

@@ -1,3 +1,4 @@
+import { clock } from "../host/clock.ts";
 import type { Host } from "../host/host.ts";
 import { rttFigures } from "../host/ping.ts";
 import { inTailnetRange } from "../ip.ts";
@@ -9,6 +10,7 @@ import { readLocalNode } from "../pve/node.ts";
 import { formatGuard } from "../pve/state/join-guard.ts";
 import { plannedOffline, qdeviceHost, spareVotes, votesOf, whoMayFail } from "../pve/votes.ts";
 import { type NewerVersion, type Path, readTailnet, type TailnetStatus } from "../tailnet/cli/tailnet.ts";
+import { withControlServerTried } from "./checks/cut-off.ts";
 import { networkFindings } from "./checks/network.ts";
 import { readLocalStateFindings } from "./checks/state.ts";
 import { CHECKS, diagnose } from "./diagnose.ts";
@@ -17,7 +19,9 @@ import { askView } from "./monitor/peers.ts";
 import type { ClusterView } from "./monitor/view.ts";
 import { lateNodes } from "./report.ts";
 import type { SitesReport } from "./site-loss.ts";
-import { readSiteStatus } from "./site-status.ts";
+import { readGuestFacts, siteStatus, withBackups } from "./site-status.ts";
+import type { LocatedGuest, Situation } from "./situation/schema.ts";
+import { assessSituation } from "./situation/situation.ts";
 import { type TestFailoverStatus, testFailoverStatus } from "./test-failovers.ts";
 
 export interface NodeStatus {
@@ -59,6 +63,10 @@ export interface StatusReport {
   readonly findings?: readonly FindingReport[];
   /** What the loss of each site would mean, without counting backups. A standalone host lacks this field. */
   readonly sites?: SitesReport;
+  /** The cause of an outage, the affected guests and the next command. A standalone host lacks this field. */
+  readonly situation?: Situation;
+  /** It is null if the guests could not be read. A standalone host lacks this field. */
+  readonly guests?: readonly LocatedGuest[] | null;
   /** This is null on a standalone host, and if an unfinished join has left no configuration. */
   readonly cluster: {
     readonly name: string;
@@ -126,17 +134,26 @@ async function inspectStatus(cluster: Cluster, offlineMs: number): Promise<Statu
     const standalone = await readStandalone(here, guard !== null || local.length > 0);
     return { ...standalone, guard, findings: local.map(reportOf), cluster: null };
   }
-  const [network, sites] = await Promise.all([
+  const [network, known, facts] = await Promise.all([
     completeNetworkFacts(here, inspection.facts, RUNNING_MS).then(networkFindings),
-    readSiteStatus(inspection),
+    readGuestFacts(inspection),
+    withControlServerTried(here, inspection.facts),
   ]);
+  const { situation, guests, findings } = assessSituation(
+    facts,
+    diagnose(facts, [...CHECKS, () => [...local, ...network]]),
+    known && (await withBackups(inspection, known)),
+    clock.now(),
+  );
   return {
     node: own.name,
     pve: own.packages.get("pve-manager") ?? "?",
     tailnet: tailnetOf(own.tailnet, lacksTailscale(own) ? "not installed" : "does not answer"),
     guard,
-    sites,
-    cluster: clusterStatus(inspection.facts, own, [...local, ...network]),
+    situation,
+    guests: guests ?? null,
+    sites: siteStatus(facts, known),
+    cluster: clusterStatus(facts, own, findings),
   };
 }
 
@@ -172,7 +189,7 @@ function tailnetOf(status: TailnetStatus | undefined, fallbackState: string): St
 function clusterStatus(
   facts: InspectedCluster,
   own: InspectedNode,
-  local: readonly Finding[],
+  findings: readonly Finding[],
 ): StatusReport["cluster"] {
   const votes = votesOf(facts);
   const plannedOfflineNodes = plannedOffline(facts);
@@ -195,7 +212,7 @@ function clusterStatus(
     late: lateNodes(facts)
       .filter(({ id, silent }) => !silent || (votes?.presentIds.includes(id) ?? true))
       .map(({ name }) => name),
-    findings: diagnose(facts, [...CHECKS, () => local]).map(reportOf),
+    findings: findings.map(reportOf),
   };
 }
 
@@ -208,7 +225,7 @@ function nodeStatus(member: InspectedNode, own: InspectedNode): Omit<NodeStatus,
     ...{ id, name, here, address },
     published: own.published?.get(name) ?? null,
     path: own.tailnet?.peers.find((peer) => peer.address === address)?.path ?? { kind: "unknown" },
-    rttMs: rttFigures(echoes?.rttMs ?? [])?.median ?? link?.rttMs ?? null,
+    rttMs: rttFigures(echoes?.rttMs ?? [])?.median ?? (link?.connected ? link.rttMs : undefined) ?? null,
     loss: echoes?.sent ? 1 - echoes.rttMs.length / echoes.sent : null,
     link: link ? (link.connected ? "up" : "down") : null,
     version: packages.get("pve-manager") ?? null,

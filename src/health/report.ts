@@ -6,7 +6,10 @@ import { formatPlannedAbsence } from "./checks/votes.ts";
 import type { Finding } from "./finding.ts";
 
 /** The report of `tailmox doctor`: the verdict, and then each finding with its explanation and its fix. */
-export function doctorLines(facts: InspectedCluster, findings: readonly Finding[]): string[] {
+export function doctorLines(facts: InspectedCluster, all: readonly Finding[]): string[] {
+  const findings = all.filter(({ hidden }) => !hidden);
+  const waiting = all.length - findings.length;
+  const hiddenNote = `Not shown until the outage is over: ${counted(waiting, "finding")}. To see all: tailmox doctor --json`;
   const votes = votesOf(facts);
   const count = votes ? `${votes.totalVotes} of ${votes.expectedVotes} votes` : "votes unknown";
   const more = votes?.quorate
@@ -20,6 +23,7 @@ export function doctorLines(facts: InspectedCluster, findings: readonly Finding[
     ...wrap(`${facts.name}  ${verdict}  ${count}${more}`, "", "  "),
     ...lateLines(late),
     ...findings.flatMap(findingLines),
+    ...(waiting > 0 ? ["", ...wrap(hiddenNote, "", "  ")] : []),
   ];
 }
 

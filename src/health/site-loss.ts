@@ -15,7 +15,7 @@ import {
 } from "./guest-protection.ts";
 
 /** All guests and all nodes, including those that did not answer. */
-export interface GuestFacts extends GuestConfigs, Pick<AssessOptions, "backups"> {
+export interface GuestFacts extends Pick<GuestConfigs, "cluster" | "guests">, Pick<AssessOptions, "backups"> {
   readonly nodes: readonly NodeFacts[];
 }
 

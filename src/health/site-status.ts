@@ -1,20 +1,28 @@
-/** Reads what `tailmox status` says about the sites. It does not look for backups, because that takes seconds. */
+/** Reads what `tailmox status` says about the sites and the guests. */
 
 import { clock } from "../host/clock.ts";
 import { gather } from "../host/gather.ts";
+import type { Reader } from "../host/host.ts";
+import { readBackups } from "../pve/guests/backups.ts";
 import { parseClusterFacts } from "../pve/guests/cluster-facts.ts";
 import { CONFIG_PROBES, parseGuestConfigs } from "../pve/guests/guest-configs.ts";
 import { NODE_PROBES, parseNodeFacts } from "../pve/guests/node-facts.ts";
 import type { Inspection } from "../pve/inspect.ts";
+import type { InspectedCluster } from "../pve/inspected.ts";
 import { inspectedSites } from "../pve/sites/inspected.ts";
 import { votesOf } from "../pve/votes.ts";
+import { assessProtection } from "./guest-protection.ts";
 import { type GuestFacts, type SitesReport, sitesReport } from "./site-loss.ts";
+import type { KnownGuests } from "./situation/guests.ts";
+import { missingNodes, namesOf } from "./situation/missing.ts";
 
 /** Whatever a node has not answered by then is reported as not known. */
 const GUESTS_MS = 3_000;
 
-export async function readSiteStatus(inspection: Inspection): Promise<SitesReport> {
-  const { facts } = inspection;
+/** Listing backups takes seconds, so it happens only for the guests of a failed node that have no replica. */
+const BACKUPS_MS = 10_000;
+
+export function siteStatus(facts: InspectedCluster, guests: GuestFacts | undefined): SitesReport {
   const sites = inspectedSites(facts);
   const votes = votesOf(facts);
   const absent = {
@@ -22,20 +30,22 @@ export async function readSiteStatus(inspection: Inspection): Promise<SitesRepor
     // corosync lists the QDevice with the node ID 0.
     qdevice: votes !== undefined && !votes.votes.get(0),
   };
-  const guests = sites.all.length > 1 ? await readGuestFacts(inspection) : undefined;
   return sitesReport({ sites, absent, guests }, clock.now());
 }
 
 /** It takes one more round trip on the connections of the inspection, and none if there are no guests. */
-async function readGuestFacts({ facts, shells }: Inspection): Promise<GuestFacts | undefined> {
+export async function readGuestFacts({ facts, shells }: Inspection): Promise<KnownGuests | undefined> {
+  // What the nodes offer matters only if guests may have to move.
+  const hasFailure = missingNodes(facts).unreachable.length > 0;
+  const nodeProbes = hasFailure || inspectedSites(facts).all.length > 1 ? NODE_PROBES : undefined;
   const own = facts.members.find(({ here }) => here);
   if (!own?.owners || own.pveHangs) return undefined;
   if (own.owners.size === 0) return { cluster: parseClusterFacts(() => undefined), guests: [], nodes: [] };
   const all = await Promise.all(
     facts.members.map(async ({ name, here, pveHangs }) => {
-      const shell = pveHangs ? undefined : shells.get(name);
+      const shell = pveHangs || !(here || nodeProbes) ? undefined : shells.get(name);
       const gathered =
-        shell && (await gather(shell, { ...(here && CONFIG_PROBES), ...NODE_PROBES }, GUESTS_MS));
+        shell && (await gather(shell, { ...(here && CONFIG_PROBES), ...nodeProbes }, GUESTS_MS));
       return { name, here, answers: gathered?.answers };
     }),
   );
@@ -46,4 +56,24 @@ async function readGuestFacts({ facts, shells }: Inspection): Promise<GuestFacts
       nodes: all.map(({ name, answers }) => parseNodeFacts(name, answers ?? new Map())),
     }
   );
+}
+
+/** A storage that is not listed in time leaves its guests' backups unknown. */
+export async function withBackups({ facts, shells }: Inspection, known: KnownGuests): Promise<KnownGuests> {
+  const lost = new Set(namesOf(missingNodes(facts).unreachable));
+  const needy = assessProtection(known.cluster, known.guests, known.nodes, { lost }).flatMap(
+    ({ guest, assessment }) => (assessment.source.kind === "none" ? guest : []),
+  );
+  if (needy.length === 0) return known;
+  const endMs = clock.monotonic() + BACKUPS_MS;
+  const readers = facts.members.flatMap(({ name, pveHangs }): Reader[] => {
+    const shell = pveHangs ? undefined : shells.get(name);
+    const timeoutMs = () => Math.max(1, Math.round(endMs - clock.monotonic()));
+    return shell
+      ? [{ ...shell, run: (argv, options) => shell.run(argv, { ...options, timeoutMs: timeoutMs() }) }]
+      : [];
+  });
+  const backups = await readBackups(readers, known.cluster.storages, needy, { onEveryStorage: true });
+  const isCutShort = clock.monotonic() >= endMs;
+  return { ...known, backups, ...(isCutShort && { mayHaveBackup: new Set(needy.map(({ id }) => id)) }) };
 }

@@ -94,6 +94,16 @@ export function testsByNode({ members }: InspectedCluster) {
   ];
 }
 
+/** The newest result of each guest, by VMID. */
+export function lastTests({ members }: InspectedCluster): Map<string, TestResult> {
+  const { scheduledTests, failovers } = members.find(({ here }) => here) ?? {};
+  const byHand = (failovers?.rehearsals ?? []).flatMap(({ guests, atMs }) =>
+    guests.map((one) => testResultOf(one, atMs)),
+  );
+  const all = [...byHand, ...(scheduledTests?.testResults ?? [])].sort((a, b) => a.atMs - b.atMs);
+  return new Map(all.map((one) => [one.guest, one]));
+}
+
 export function testFailoverFindings({ members }: InspectedCluster): Finding[] {
   const { scheduledTests: tests, owners } = members.find(({ here }) => here) ?? {};
   if (!tests) return [];

@@ -98,6 +98,8 @@ export interface InspectedNode {
   /** The counts of corosync's own pings in the last minutes, by node ID. Only the monitor has them. */
   readonly pings: ReadonlyMap<number, PingCount>;
   readonly lastHour: Unrest | undefined;
+  /** When corosync lost each missing node, by node ID, if that was within the last hour. */
+  readonly lostAtMs?: ReadonlyMap<number, number>;
   /** How many messages corosync has sent and retransmitted since it started. */
   readonly messages: { readonly sent: number; readonly repeated: number } | undefined;
   /** Why Proxmox refuses to migrate guests to the node: it needs exactly one address in the migration network. */

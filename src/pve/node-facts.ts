@@ -5,7 +5,7 @@ import { usableState } from "../host/state-file.ts";
 import { inTailnetRange } from "../ip.ts";
 import { parsePrefs, parseStatus } from "../tailnet/cli/tailnet.ts";
 import { knetStats, parseCmap } from "./corosync/cmap.ts";
-import { countUnrest } from "./corosync/unrest.ts";
+import { countUnrest, lossTimes } from "./corosync/unrest.ts";
 import { boundNetworks, describeUnfitMigration } from "./datacenter.ts";
 import { parseGuestNumbers } from "./files/pve-files.ts";
 import { parseSections } from "./files/section-file.ts";
@@ -110,6 +110,7 @@ export function factsOf(
     // The exit status is ignored, because it is 1 if no line matches.
     lastHour:
       gathered && countUnrest(answer("unrest")?.stdout ?? "", gathered.clockMs, answer("rings")?.stdout),
+    lostAtMs: lossTimes(answer("unrest")?.stdout ?? "", answer("rings")?.stdout),
     messages: counted && {
       sent: Number(counted.get("stats.srp.mcast_tx") ?? 0),
       repeated: Number(counted.get("stats.srp.mcast_retx") ?? 0),

@@ -269,6 +269,9 @@ export function transportOf(
           login.address,
         ),
       async tryTcp(address, port, timeoutMs) {
+        // The control server is on island 0.
+        if (address === "hs.example.org" && caller.node.island === 0)
+          return { kind: "open", ms: ROUND_TRIP_MS };
         const node = caller.node.world.nodeAt(address);
         if (node && caller.node.reaches(node) && passesFirewall(caller.node, node, port))
           return [22, 8006].includes(port) ? { kind: "open", ms: ROUND_TRIP_MS } : { kind: "refused" };

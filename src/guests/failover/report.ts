@@ -1,6 +1,7 @@
 import { dirname } from "node:path/posix";
 import { size, wrap } from "../../format.ts";
 import type { Cluster } from "../../pve/cluster.ts";
+import { copyCommand, mustBeCopied } from "../../pve/guests/full-copy.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import {
   describeLeftOut,
@@ -25,7 +26,6 @@ import {
 } from "../../pve/state/failovers.ts";
 import type { HeldGuest } from "../../pve/state/holds.ts";
 import { ROUTER_RUNS } from "../../pve/state/routers.ts";
-import { copyCommand, mustBeCopied } from "../migrate/live.ts";
 import type { MountedVolume } from "./mount.ts";
 import { readFailovers } from "./records.ts";
 

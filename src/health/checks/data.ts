@@ -6,6 +6,7 @@ import { archivePve } from "../../pve/backups.ts";
 import { armHaAgain } from "../../pve/ha/disarm.ts";
 import { freeHa } from "../../pve/ha/stuck.ts";
 import type { InspectedCluster } from "../../pve/inspected.ts";
+import { plannedOffline } from "../../pve/votes.ts";
 import type { Check, Finding } from "../finding.ts";
 import { restartPmxcfs, settingsOf } from "./configuration.ts";
 
@@ -64,7 +65,9 @@ export function runAdvice(members: InspectedCluster["members"], target: string, 
 }
 
 /** space.ts reports the runs that failed for lack of space. */
-function failedReplications({ members }: InspectedCluster): Finding[] {
+function failedReplications(facts: InspectedCluster): Finding[] {
+  const { members } = facts;
+  const away = plannedOffline(facts).map(({ name }) => name);
   return members.flatMap(({ name, failedCopies: failed = [] }) =>
     failed
       .filter(({ outOfSpace }) => !outOfSpace)
@@ -82,11 +85,13 @@ function failedReplications({ members }: InspectedCluster): Finding[] {
         fix: error.includes("No common base snapshot")
           ? `do not delete that volume on ${target}, because it may be the only copy of another disk. ` +
             "Set it aside there instead: zfs rename POOL/VOLUME POOL/kept-VOLUME"
-          : runAdvice(
-              members,
-              target,
-              `on ${name}, find the job with pvesr status, then run: pvesr run --id JOB --verbose`,
-            ),
+          : away.includes(target)
+            ? `${target} is offline on purpose. Bring it online, or replicate the guest to another node`
+            : runAdvice(
+                members,
+                target,
+                `on ${name}, find the job with pvesr status, then run: pvesr run --id JOB --verbose`,
+              ),
       })),
   );
 }

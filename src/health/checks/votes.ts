@@ -66,6 +66,8 @@ function noQuorum(facts: InspectedCluster): Finding[] {
   const votes = votesOf(facts);
   if (votes === undefined || votes.quorate) return [];
   const site = firstFailedSite(facts);
+  const missing = facts.members.filter(({ id }) => !votes.presentIds.includes(id));
+  const isHandled = missing.length > 0 && missing.every(({ name }) => isFailedOver(facts, name));
   return [
     {
       id: "no-quorum",
@@ -73,19 +75,29 @@ function noQuorum(facts: InspectedCluster): Finding[] {
       members: [],
       what: `no quorum: ${votes.totalVotes} of ${votes.expectedVotes} votes`,
       why: "/etc/pve is read-only, and Proxmox starts no guest. To start this node's own guests, use tailmox guest.",
-      fix:
-        `bring the missing nodes back online. If ${site ? "their site" : "a node"} has failed, run on a remaining node: ` +
-        `tailmox failover ${site ?? "NODE"} to start its guests, or tailmox recover to restore quorum only`,
+      fix: isHandled
+        ? "bring the missing nodes back online, or run tailmox recover to restore quorum"
+        : `bring the missing nodes back online. If ${site ? "their site" : "a node"} has failed, run on a remaining node: ` +
+          `tailmox failover ${site ?? "NODE"} to start its guests, or tailmox recover to restore quorum only`,
     },
   ];
 }
 
+/** Whether the node's failover is on record, and waits for its return. */
+function isFailedOver({ members }: InspectedCluster, node: string): boolean {
+  const records = members.find(({ here }) => here)?.failovers?.takeovers ?? [];
+  return records.some((one) => one.lost === node && one.stage === "away");
+}
+
+/** The first failed site that has not been failed over. */
 export function firstFailedSite(facts: InspectedCluster): string | undefined {
-  return facts.members.flatMap(({ name }) => failedSiteOf(facts, name) ?? [])[0];
+  return facts.members.flatMap(({ name }) =>
+    isFailedOver(facts, name) ? [] : (failedSiteOf(facts, name) ?? []),
+  )[0];
 }
 
 /** The argument that names a node's site, if none of the site's nodes votes or answers. */
-function failedSiteOf(facts: InspectedCluster, node: string): string | undefined {
+export function failedSiteOf(facts: InspectedCluster, node: string): string | undefined {
   const { members } = facts;
   const present = votesOf(facts)?.presentIds ?? [];
   const down = members.filter(({ id, silent }) => silent !== undefined && !present.includes(id));
@@ -178,7 +190,7 @@ function away(facts: InspectedCluster): Finding[] {
       level: excused.includes(node) ? "advice" : "broken",
       members: [node.name],
       why: votes.quorate ? `The remaining nodes have quorum. ${others}` : "Its vote is missing.",
-      ...describeOffline(node, votes.quorate, failedSiteOf(facts, node.name)),
+      ...describeOffline(facts, node, votes.quorate),
     }));
 }
 
@@ -191,14 +203,18 @@ export function formatPlannedAbsence(facts: InspectedCluster): string {
 }
 
 function describeOffline(
+  facts: InspectedCluster,
   node: InspectedNode,
   isQuorate: boolean,
-  site: string | undefined,
 ): Pick<Finding, "what" | "fix"> {
   const { name, silent } = node;
   if (silent !== undefined) {
+    const what = `${name} is offline or unreachable: corosync does not see it, and ${SILENT[silent]}`;
+    if (isFailedOver(facts, name))
+      return { what, fix: "power it on when you can. tailmox status shows where its guests run now" };
+    const site = failedSiteOf(facts, name);
     return {
-      what: `${name} is offline or unreachable: corosync does not see it, and ${SILENT[silent]}`,
+      what,
       fix:
         `power it on. If it is running: tailmox check ${name}. ` +
         `If ${site ? "its whole site" : "it"} has failed, run this on a remaining node to start its guests: ` +

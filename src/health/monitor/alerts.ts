@@ -1,6 +1,8 @@
 import { z } from "zod";
 import { plain } from "../../host/log.ts";
 import type { Finding } from "../finding.ts";
+import { leads, situationParagraphs } from "../situation/lines.ts";
+import type { Situation } from "../situation/schema.ts";
 import type { Message } from "./notify.ts";
 
 /**
@@ -132,22 +134,58 @@ export function toNotify(
   return { watched: after, came, went: went.filter(isMine) };
 }
 
-/** Puts all alerts into one message. The title states the first one, and the text continues from there. */
+/** Whether it is about a missing node or the quorum, which the situation describes better. */
+export function isAboutOutage({ key }: Pick<Watched, "key">): boolean {
+  return key.startsWith("member-away ") || key === "no-quorum";
+}
+
+/**
+ * Puts all alerts into one message. The title states the first one, and the text continues from there. `answer` has the
+ * situation as the sending node sees it, which replaces the alerts about an outage, and follows the message of its end.
+ */
 export function alertMessage(
   { came, went }: Pick<Watch, "came" | "went">,
   cluster: string,
   page: string,
+  answer?: { readonly situation: Situation; readonly node: string },
 ): Message {
+  const told = answer && leads(answer.situation) ? [answer] : [];
+  const asItem = ({ situation, node }: (typeof told)[number]) => ({
+    what: situation.headline.replace(/\.$/, ""),
+    more: [situationParagraphs(situation, node).join("\n\n")],
+  });
+  const outage = came.some(isAboutOutage)
+    ? told.filter(({ situation }) => situation.phase !== "returned")
+    : [];
+  const isStated = (one: Watched) =>
+    outage.some(
+      ({ situation }) =>
+        one.key === "no-quorum" ||
+        (one.key === "vote-silent" && came.some(({ key }) => key === "no-quorum")) ||
+        situation.headline.includes(one.what.slice(1)) ||
+        (isAboutOutage(one) && findingOf(one).members.every((name) => situation.nodes.includes(name))),
+    );
   const items = [
-    ...distinct(came).map(({ what, why, fix }) => ({ what, more: [why, `Fix: ${fix}`] })),
+    ...outage.map(asItem),
+    ...distinct(came.filter((one) => !isStated(one))).map(({ what, why, fix }) => ({
+      what,
+      more: [why, `Fix: ${fix}`],
+    })),
     ...distinct(went).map(({ what }) => ({ what: `resolved: ${what}`, more: [] })),
   ];
   const [first, ...others] = items;
+  const afterwards = outage.length === 0 && went.some(isAboutOutage) ? told.map(asItem) : [];
   // That title names the missing nodes, so a count would read as further nodes.
-  const more = others.length > 0 && came[0]?.key !== "no-quorum" ? ` (and ${others.length} more)` : "";
+  const more =
+    others.length > 0 && outage.length === 0 && came[0]?.key !== "no-quorum"
+      ? ` (and ${others.length} more)`
+      : "";
   const title = plain(`${cluster}: ${first?.what ?? ""}${more}`);
   const isCut = title.length > LONGEST_TITLE;
-  const parts = items.map((one) => [...(one === first && !isCut ? [] : [sentence(one.what)]), ...one.more]);
+  const parts = [...items, ...afterwards].map((one) => [
+    ...(one === first && !isCut ? [] : [sentence(one.what)]),
+    ...one.more,
+  ]);
   return {
     title: isCut ? `${title.slice(0, LONGEST_TITLE - 3)}...` : title,
     text: plain([...parts.map((lines) => lines.join("\n")), page].filter((part) => part !== "").join("\n\n")),

@@ -31,7 +31,7 @@ while :; do
     while read -r _; do kill -USR1 $$; done
   sleep @ROUND_S@
 done &
-count=0 soon=
+count=0 soon= sums=
 while :; do
   next=now
   [ $((count % 2)) -ne 0 ] && [ -z "$soon" ] || next=often
@@ -43,6 +43,9 @@ while :; do
   fi
   [ $((count % 20)) -ne 0 ] || next=seldom
   probe $next
+  before=$sums
+  sums=$(grep -E '^[0-9a-f]{64}  /etc/pve/' "$next")
+  [ "$sums" = "$before" ] || [ $next = seldom ] || probe seldom
   count=$((count + 1))
   pause=@ROUND_S@
   # A flapping link must not cause more than one round in 5 s.

@@ -12,8 +12,12 @@ import type { InspectedCluster } from "../../pve/inspected.ts";
 import { sameName } from "../../pve/types.ts";
 import { ageOfVerdict, openAges } from "../age.ts";
 import { CHECKS, diagnose } from "../diagnose.ts";
+import { leads } from "../situation/lines.ts";
+import { assessSituation } from "../situation/situation.ts";
 import { openAlerter } from "./alerter.ts";
-import { alertMessage, distinct } from "./alerts.ts";
+import { alertMessage, distinct, isAboutOutage, type Watched } from "./alerts.ts";
+import { watchEvents } from "./events.ts";
+import { guestRows } from "./guest-rows.ts";
 import { isToBeat, openHeartbeat } from "./heartbeat.ts";
 import { openHistory } from "./history.ts";
 import { openListeners } from "./listeners.ts";
@@ -118,14 +122,15 @@ export function startMonitor(options: MonitorOptions): Monitor {
   const jumps = clockWatch(addNews);
   const ages = openAges();
   const verdicts = watchProtection();
+  const changes = watchEvents(history);
   const names = new Set([options.node]);
   let changed = { state: "", ms: 0 };
   let served: Served | undefined;
   let verdict = verdictNote.catch(undefined).parse(history.noted("verdict"));
 
-  const note = (level: Event["level"], text: string) => {
+  const note = (level: Event["level"], text: string, time = clock.now() / 1000) => {
     console.log(plain(text));
-    history.addEvent({ time: clock.now() / 1000, level, text });
+    history.addEvent({ time, level, text });
   };
 
   async function round(): Promise<void> {
@@ -164,8 +169,14 @@ export function startMonitor(options: MonitorOptions): Monitor {
       [...CHECKS, () => guests.findings, () => network],
       ages(facts, clock.monotonic()),
     );
-    const view = viewOf(facts, findings, answers);
+    const {
+      situation,
+      guests: located,
+      findings: marked,
+    } = assessSituation(facts, findings, guests.assessed, nowMs);
+    const view = viewOf(facts, marked, answers);
     const nowS = Math.floor(nowMs / 1000);
+    for (const { level, text, time } of changes(facts, located, nowS)) note(level, text, time);
     const quorate = facts.members.find((member) => member.here)?.quorum?.quorate;
     history.add({ links: view.links, quorate }, nowS);
 
@@ -174,17 +185,20 @@ export function startMonitor(options: MonitorOptions): Monitor {
       ...{ facts, findings, peers: reports, passedS },
       hasInternet: () => hasInternet(options.channels, loginServer),
     });
-    for (const { level, what } of distinct(events.came)) note(level, what);
-    for (const { what } of distinct(events.went)) note("good", `Resolved: ${what}`);
+    // The events have had the outage since it began.
+    const others = (some: readonly Watched[]) => distinct(some.filter((one) => !isAboutOutage(one)));
+    for (const { level, what } of others(events.came)) note(level, what);
+    for (const { what } of others(events.went)) note("good", `Resolved: ${what}`);
+    const answer = { situation, node: here };
     const page = `http://${ownAddress}:${MONITOR_PORT}/`;
     if (send.came.length + send.went.length > 0) {
       const isMailed = send.went.length === 0 && send.came.every(({ delayed }) => delayed === "mailed");
-      outbox.add(alertMessage(send, view.cluster, page), ({ url }) => url !== undefined || !isMailed);
+      outbox.add(alertMessage(send, view.cluster, page, answer), ({ url }) => url !== undefined || !isMailed);
       // Sending may take long, and the others must know of it if this node fails meanwhile.
       if (served) served = { ...served, facts: ownReport() };
     }
     if (mail.length > 0)
-      outbox.add(alertMessage({ came: mail, went: [] }, view.cluster, page), ({ url }) => !url);
+      outbox.add(alertMessage({ came: mail, went: [] }, view.cluster, page, answer), ({ url }) => !url);
     const state = stateOf(facts) + alerter.state;
     if (state !== changed.state) changed = { state, ms: clock.monotonic() };
     const isBeating = (name: string) => (name === here ? heartbeat : reports.get(name))?.isBeating === true;
@@ -201,14 +215,23 @@ export function startMonitor(options: MonitorOptions): Monitor {
     const full = {
       ...view,
       time: nowS,
+      situation,
+      ...(located && {
+        guests: guestRows(facts, located, {
+          copies: view.copies,
+          situation,
+          assessed: guests.assessed?.withBackups ?? [],
+        }),
+      }),
       protection: guests.protection,
       heartbeat: nodes.map(({ name }) => name).find(isBeating) ?? null,
       verdict: {
         ...view.verdict,
+        ...(leads(situation) && { text: situation.headline }),
         since: verdict.since,
         asOf: nowS - Math.round(ageOfVerdict(facts, findings[0]) / 1000),
       },
-      events: [...history.events()],
+      events: history.events().toSorted((a, b) => Math.floor(b.time) - Math.floor(a.time)),
     };
     const dnsName = facts.members.find((member) => member.here)?.tailnet?.self.dnsName;
     // If the host's name was already taken, its name in the tailnet differs.

@@ -5,8 +5,8 @@
  */
 
 import type { InspectedCluster } from "../../pve/inspected.ts";
-import { follows } from "../diagnose.ts";
-import type { Finding } from "../finding.ts";
+import { causeOf, follows } from "../diagnose.ts";
+import { type Finding, mentions } from "../finding.ts";
 import { findingOf, type Watched } from "./alerts.ts";
 
 /** An outage is watched under the ID of this finding, which the monitors of earlier releases know too. */
@@ -23,8 +23,7 @@ export function outageOf(node: string, findings: readonly Finding[]): Finding & 
     ...{ what: `${node} is offline or unreachable`, why: "Its vote is missing.", fix: "tailmox doctor" },
   };
   const cause = findings.find((one) => one.level === "broken" && follows(plain, one));
-  const { what, why, fix } =
-    findings.find(({ id, members }) => id === OUTAGE && members.includes(node)) ?? cause ?? plain;
+  const { what, why, fix } = causeOf(node, findings) ?? plain;
   return { ...plain, what, why, fix, ...(cause && { cause }) };
 }
 
@@ -62,17 +61,13 @@ const NAME_NO_NODE = [
 ];
 
 /** `lagS` is how long after the latest outage that still lasts the finding appeared. It is undefined without one. */
-export function isConsequence(
-  { id, members, what }: Finding,
-  affected: Affected,
-  lagS: number | undefined,
-): boolean {
+export function isConsequence(finding: Finding, affected: Affected, lagS: number | undefined): boolean {
+  const { id } = finding;
   if (id === OUTAGE || URGENT.includes(id)) return false;
   const limitS = RECOVERS_SLOWLY.test(id) ? SLOW_RECOVERY_S : RECOVERY_S;
   const nodes = affectedWithin(affected, limitS);
   if (NAME_NO_NODE.includes(id)) return lagS === undefined ? nodes.length > 0 : lagS <= limitS;
-  // A finding about a replication job belongs to its source, and only its text names the target.
-  return [...members, ...what.split(/[^\w-]+/)].some((word) => nodes.includes(word));
+  return mentions(finding, nodes);
 }
 
 export function affectedWithin(affected: Affected, limitS: number): string[] {

@@ -4,8 +4,8 @@ import { type Section, setting } from "../../pve/files/section-file.ts";
 import { verdictOf } from "../../pve/guests/assessment.ts";
 import { type Backup, holdsBackups, type NodeBackups } from "../../pve/guests/backups.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { type GuestConfigs, parseGuestConfigs } from "../../pve/guests/guest-configs.ts";
-import { type NodeFacts, parseNodeFacts } from "../../pve/guests/node-facts.ts";
+import { parseGuestConfigs } from "../../pve/guests/guest-configs.ts";
+import { parseNodeFacts } from "../../pve/guests/node-facts.ts";
 import { isAvailableOn, isShared } from "../../pve/guests/storage.ts";
 import type { InspectedCluster } from "../../pve/inspected.ts";
 import { isOpen } from "../../pve/state/failovers.ts";
@@ -14,6 +14,8 @@ import { backingOf } from "../../pve/storages/locate.ts";
 import { guestFindings } from "../checks/guests.ts";
 import type { Finding } from "../finding.ts";
 import { assessProtection, fixesOf, formatVerdict, type GuestProtection } from "../guest-protection.ts";
+import type { KnownGuests } from "../situation/guests.ts";
+import { missingNodes } from "../situation/missing.ts";
 import { replicasOf } from "./guests.ts";
 import { reachView } from "./network.ts";
 import type { Report } from "./peers.ts";
@@ -21,8 +23,7 @@ import type { ClusterView } from "./view.ts";
 
 type Reports = ReadonlyMap<string, Pick<Report, "answers" | "seldomMs" | "nowMs">>;
 
-interface Assessed extends GuestConfigs {
-  readonly nodes: readonly NodeFacts[];
+interface Assessed extends KnownGuests {
   /** When the oldest of the facts was read. */
   readonly readMs: number;
   /** From replicas and shared storage alone, as `doctor` sees them. */
@@ -33,6 +34,8 @@ interface Assessed extends GuestConfigs {
 interface Verdicts {
   readonly findings: readonly Finding[];
   readonly protection: ClusterView["protection"];
+  /** It is undefined until the guests have been read. */
+  readonly assessed?: Assessed;
 }
 
 /** Returns the function to call in each round. `reports` are by node name. */
@@ -40,11 +43,16 @@ export function watchProtection(): (facts: InspectedCluster, reports: Reports, n
   let last: { readonly key: string; readonly assessed: Assessed | undefined } | undefined;
   /** For each finding, the times of the facts in which it first appeared. */
   let firstSeen: ReadonlyMap<string, ReadonlyMap<string, number | undefined>> | undefined;
+  /** A failed node cannot report its guests' backups when they matter most, so its last report is kept. */
+  const logs = new Map<string, Pick<Report, "answers">>();
   return (facts, reports, nowMs) => {
+    for (const [name, { answers }] of reports)
+      logs.set(name, { answers: new Map([...answers].filter(([probe]) => probe === "guests")) });
+    for (const name of logs.keys()) if (!facts.members.some((one) => one.name === name)) logs.delete(name);
     const times = new Map([...reports].map(([name, { seldomMs }]) => [name, seldomMs]));
     const key = JSON.stringify([...times]);
     // While /etc/pve cannot be read, the last verdicts stand.
-    if (last?.key !== key) last = { key, assessed: assess(facts, reports, nowMs) ?? last?.assessed };
+    if (last?.key !== key) last = { key, assessed: assess(facts, reports, logs, nowMs) ?? last?.assessed };
     const { assessed } = last;
     if (!assessed) return { findings: [], protection: null };
 
@@ -66,6 +74,9 @@ export function watchProtection(): (facts: InspectedCluster, reports: Reports, n
         .every(({ name }) => seen.get(keyOf(one))?.get(name) !== times.get(name)),
     );
     const failovers = facts.members.find(({ here }) => here)?.failovers?.takeovers ?? [];
+    // The fixes need the guest's node and its target, and would be chosen without the node that is missing.
+    const { unreachable, disconnected } = missingNodes(facts);
+    const canFix = unreachable.length + disconnected.length === 0;
     const guests = assessed.withBackups.map(({ guest, assessment }) => ({
       guest: guest.id,
       name: guest.name ?? null,
@@ -74,20 +85,30 @@ export function watchProtection(): (facts: InspectedCluster, reports: Reports, n
       source: assessment.source.kind,
       text: formatVerdict(assessment, nowMs),
       // A job that a failover has paused must not be enabled, because it would overwrite unreplicated changes.
-      fixes: failovers.some((one) => one.guest === guest.id && isOpen(one)) ? [] : fixesOf(assessment),
-      reach: reachView(assessment),
+      fixes:
+        !canFix || failovers.some((one) => one.guest === guest.id && isOpen(one)) ? [] : fixesOf(assessment),
+      reach: withFixesIf(canFix, reachView(assessment)),
     }));
-    return { findings, protection: { asOf: Math.floor(assessed.readMs / 1000), guests } };
+    return { findings, protection: { asOf: Math.floor(assessed.readMs / 1000), guests }, assessed };
   };
 }
 
-function assess({ members }: InspectedCluster, reports: Reports, nowMs: number): Assessed | undefined {
+function withFixesIf(canFix: boolean, reach: ReturnType<typeof reachView>): ReturnType<typeof reachView> {
+  return reach && !canFix ? { ...reach, fixes: [] } : reach;
+}
+
+function assess(
+  { members }: InspectedCluster,
+  reports: Reports,
+  lastLogs: ReadonlyMap<string, Pick<Report, "answers">>,
+  nowMs: number,
+): Assessed | undefined {
   const configs = parseGuestConfigs(reports.get(members.find(({ here }) => here)?.name ?? "")?.answers);
   if (!configs) return undefined;
   const { cluster, guests } = configs;
   const nodes = members.map(({ name }) => parseNodeFacts(name, reports.get(name)?.answers ?? new Map()));
   const storages = cluster.storages.filter((storage) => holdsBackups(storage) && isShared(storage));
-  const logs = replicasOf(reports).copies.filter(({ kind }) => kind === "backup");
+  const logs = replicasOf(lastLogs).copies.filter(({ kind }) => kind === "backup");
   const logOf = ({ id }: GuestSetup) => logs.find(({ guest }) => guest === id);
   const backupsOn = (node: string): NodeBackups => {
     const reachable = storages.filter((storage) => isAvailableOn(storage, node));
@@ -98,10 +119,11 @@ function assess({ members }: InspectedCluster, reports: Reports, nowMs: number):
     return { newest: new Map(newest), skipped: new Map(), unreadable: new Map() };
   };
   const backups = new Map(nodes.map(({ name }) => [name, backupsOn(name)]));
+  const mayHaveBackup = new Set<string>();
   const withBackups = assessProtection(cluster, guests, nodes, { backups }).map((one) => {
     const { guest, assessment } = one;
     // vzdump keeps only the log of the last attempt, and only on the guest's node.
-    const isLogMissing = !reports.has(guest.home) || logOf(guest)?.time === null;
+    const isLogMissing = !lastLogs.has(guest.home) || logOf(guest)?.time === null;
     const outage = { lost: new Set([guest.home]), guests };
     const lost = storages.filter(
       (storage) => fateOf(cluster, backingOf(cluster, storage), outage).kind === "lost",
@@ -113,6 +135,7 @@ function assess({ members }: InspectedCluster, reports: Reports, nowMs: number):
         ? isUnclear || (storages.length > 0 && isLogMissing)
         : isUnclear && assessment.source.kind === "backup";
     if (!isUnknown) return one;
+    mayHaveBackup.add(guest.id);
     const unknowns = ["it has no replica, and tailmox replicate tells whether it has a backup"];
     return { guest, assessment: { ...assessment, unknowns } };
   });
@@ -120,6 +143,8 @@ function assess({ members }: InspectedCluster, reports: Reports, nowMs: number):
   return {
     ...configs,
     nodes,
+    backups,
+    mayHaveBackup,
     readMs: nowMs - Math.max(0, ...ages),
     replicated: assessProtection(cluster, guests, nodes),
     withBackups,

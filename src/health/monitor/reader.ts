@@ -9,6 +9,8 @@ import { unitPath } from "../../host/unit.ts";
 import { CONFIG_PROBES } from "../../pve/guests/guest-configs.ts";
 import { NODE_PROBES } from "../../pve/guests/node-facts.ts";
 import { probesFor } from "../../pve/node-probes.ts";
+import { ADJUSTMENTS_FILE } from "../../pve/state/adjustments.ts";
+import { FAILOVERS_FILE } from "../../pve/state/failovers.ts";
 import { NETWORK_UNIT } from "../../pve/state/network-status.ts";
 import { guestsProbe } from "./guests.ts";
 import READER_SCRIPT from "./monitor-reader.sh" with { type: "text" };
@@ -36,7 +38,16 @@ type Part = (typeof PARTS)[number];
 /** No probe may take longer, because the reader notices no change of the membership while it waits. */
 const LONGEST_S = 15;
 
-const NOW = ["quorum", "stats", "units", "uptime", "init"];
+/**
+ * These files change with the membership, and with a failover or a failback. The reader then reads everything at once,
+ * because the recovery points and the guests' nodes matter most at such a time.
+ */
+const CHANGES: Probe = {
+  argv: ["sha256sum", "--", "/etc/pve/.members", FAILOVERS_FILE, ADJUSTMENTS_FILE],
+  seconds: 5,
+};
+
+const NOW = ["quorum", "stats", "units", "uptime", "init", "changes"];
 const OFTEN = [
   ...["moves", "poolSpace", "spaceErrors"],
   ...["guestList", "guestProcesses", "applied", "startUnit"],
@@ -75,6 +86,7 @@ export function readerProgram({
   const probes = Object.entries({
     ...probesFor(node, [], false),
     guests: guestsProbe(node),
+    changes: CHANGES,
     ...CONFIG_PROBES,
     ...NODE_PROBES,
   });

@@ -5,10 +5,11 @@ import { type ConfNode, linkAddress, parseCorosyncConf } from "../../pve/corosyn
 import type { InspectedCluster, InspectedNode, PingCount } from "../../pve/inspected.ts";
 import { factsOf } from "../../pve/node-facts.ts";
 import { spareSentence } from "../../pve/quorum.ts";
+import { inspectedSites } from "../../pve/sites/inspected.ts";
 import { sameName } from "../../pve/types.ts";
 import { formatPlannedAbsence, plannedOffline, votesOf, whoMayFail } from "../checks/votes.ts";
 import type { Finding, FindingReport } from "../finding.ts";
-import { reportOf } from "../finding.ts";
+import { reportOf, sentenceOf } from "../finding.ts";
 import { testsByNode } from "../test-failovers.ts";
 import { replicasOf } from "./guests.ts";
 import type { Report } from "./peers.ts";
@@ -131,7 +132,7 @@ export function viewOf(
     verdict: {
       level: worst?.level ?? "healthy",
       text: worst
-        ? sentence(worst.what, facts)
+        ? sentenceOf(worst, facts)
         : votes
           ? `${votes.totalVotes} of ${votes.expectedVotes} votes are present${formatPlannedAbsence(facts)}.`
           : "The quorum status is unknown.",
@@ -149,6 +150,11 @@ export function viewOf(
       tailscale: member.tailnet?.version.split("-")[0] ?? null,
       writeSeconds: ring.includes(member) ? writeSeconds : null,
     })),
+    sites: inspectedSites(facts).all.map(({ name, nodes, hasQdevice }) => ({
+      name,
+      nodes: [...nodes],
+      hasQdevice,
+    })),
     links,
     ring: { order: ring.map(({ name }) => name), writeSeconds },
     findings: findings
@@ -160,12 +166,6 @@ export function viewOf(
       initialSyncs.map(({ guest, target, words, fix }) => ({ guest, node, target, words, ok: fix === null })),
     ),
   };
-}
-
-/** Capitalizes the text, unless it starts with a node's name. */
-function sentence(text: string, { members }: InspectedCluster): string {
-  if (members.some(({ name }) => text.startsWith(name))) return `${text}.`;
-  return `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
 }
 
 function linksOf({ members }: InspectedCluster): Link[] {

@@ -1,5 +1,6 @@
 import { z } from "zod";
 import { line } from "../../host/json.ts";
+import { locatedGuest, situationSchema } from "../situation/schema.ts";
 
 /**
  * The JSON that the monitor serves to the dashboard (src/health/monitor/page) and to `tailmox monitor`. Times are
@@ -21,6 +22,7 @@ const finding = z.object({
   why: line,
   fix: line,
   fixable: z.boolean(),
+  hidden: z.literal(true).optional(),
 });
 
 const guest = z.object({
@@ -49,6 +51,22 @@ export const clusterView = z.object({
     /** When the oldest fact behind the verdict was read. Older monitors do not send it. */
     asOf: time.optional(),
   }),
+  /** The same answer as that of `tailmox status`. Older monitors send neither this nor the next two fields. */
+  situation: situationSchema.optional(),
+  /** A node whose site is not known is in none of them. */
+  sites: z.array(z.object({ name: line, nodes: z.array(member), hasQdevice: z.boolean() })).optional(),
+  /** It is absent if the guests could not be read. */
+  guests: z
+    .array(
+      locatedGuest.extend({
+        /** The newest replica that can be reached, or else the backup from which a failover would restore it. */
+        recoveryPoint: z.object({ kind: z.enum(["replica", "backup"]), place: line, time }).nullable(),
+        lastTest: z
+          .object({ time, outcome: z.enum(["passed", "failed", "skipped"]), message: line })
+          .nullable(),
+      }),
+    )
+    .optional(),
   members: z.array(
     z.object({
       name: member,

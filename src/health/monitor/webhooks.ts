@@ -1,6 +1,6 @@
 import { messageOf, UserError } from "../../errors.ts";
 import { urlLines, whyNoUrl } from "../../pve/settings/urls.ts";
-import { webhook } from "./notify.ts";
+import { type Message, webhook } from "./notify.ts";
 
 /** Parses a webhook file. Throws E_SECRET for a line that is not one URL, without quoting it, because it is a secret. */
 export function parseWebhooks(text: string): string[] {
@@ -41,17 +41,20 @@ export interface WebhookTest {
   readonly problem: string | null;
 }
 
+export function testMessage(node: string): Message {
+  return {
+    title: `Test of the tailmox monitor on ${node}`,
+    text: "This is only a test. The cluster's alerts will arrive here.",
+    level: "good",
+  };
+}
+
 /** Sends a test message to each webhook, in the same way as an alert. It never throws. */
 export function testWebhooks(hooks: readonly string[], node: string): Promise<WebhookTest[]> {
-  const message = {
-    title: `Test of the tailmox monitor on ${node}`,
-    text: `This is only a test. The cluster's alerts will arrive here.`,
-    level: "good",
-  } as const;
   return Promise.all(
     hooks.map(async (hook) => {
       const problem = await webhook(hook)
-        .send(message)
+        .send(testMessage(node))
         .then(() => null, messageOf);
       return { server: serverOf(hook), problem };
     }),

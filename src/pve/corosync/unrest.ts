@@ -18,11 +18,7 @@ const EDGE_S = 120;
  * not send them.
  */
 export function countUnrest(log: string, nowMs = 0, rings?: string): Unrest {
-  const events = `${log}\n${rings ?? ""}`
-    .split("\n")
-    .flatMap(eventsIn)
-    // With --grep and -n, some versions of journalctl print the newest line first.
-    .sort((a, b) => a.atS - b.atS || 0);
+  const events = eventsOf(log, rings);
   const edges = edgesOfOutages(events, nowMs / 1000, rings !== undefined);
   const counted = events.filter(({ atS }) => !edges.some((edgeS) => Math.abs(atS - edgeS) <= EDGE_S));
   const byHost = Map.groupBy(
@@ -33,6 +29,28 @@ export function countUnrest(log: string, nowMs = 0, rings?: string): Unrest {
     linksDown: new Map([...byHost].map(([host, { length }]) => [host, length])),
     ringsBroken: counted.filter(({ kind }) => kind === "timeout").length,
   };
+}
+
+/** When corosync lost each node that has not returned since, by node ID and in ms since 1970. */
+export function lossTimes(log: string, rings?: string): Map<number, number> {
+  const lost = new Map<number, number>();
+  for (const { kind, host, atS } of eventsOf(log, rings)) {
+    if (kind === "start") lost.clear();
+    if (kind === "up") lost.delete(host);
+    // An earlier "down" may have ended without a line, unless the node has left soon after it.
+    const isEarlier = atS * 1000 - (lost.get(host) ?? 0) < OUTAGE_S * 1000;
+    if ((kind === "down" || (kind === "left" && !isEarlier)) && !Number.isNaN(atS))
+      lost.set(host, atS * 1000);
+  }
+  return lost;
+}
+
+function eventsOf(log: string, rings = ""): Event[] {
+  // With --grep and -n, some versions of journalctl print the newest line first.
+  return `${log}\n${rings}`
+    .split("\n")
+    .flatMap(eventsIn)
+    .sort((a, b) => a.atS - b.atS || 0);
 }
 
 interface Event {

@@ -5,18 +5,25 @@
 
 import type { Answer, Probe } from "../../host/gather.ts";
 import { READ_GUEST_CONFIGS } from "../../host/programs.ts";
+import { usableState } from "../../host/state-file.ts";
 import { HA_RESOURCES, requestedState } from "../ha/resources.ts";
+import { ADJUSTMENTS_FILE, ADJUSTMENTS_STATE, type AdjustmentRecord } from "../state/adjustments.ts";
 import { CLUSTER_FILES, type ClusterFacts, parseClusterFacts } from "./cluster-facts.ts";
 import { type GuestSetup, setupOf } from "./guest.ts";
 
 export const CONFIG_PROBES = {
-  guestConfigs: { argv: [...READ_GUEST_CONFIGS, ...Object.values(CLUSTER_FILES)], seconds: 10 },
+  guestConfigs: {
+    argv: [...READ_GUEST_CONFIGS, ...Object.values(CLUSTER_FILES), ADJUSTMENTS_FILE],
+    seconds: 10,
+  },
 } as const satisfies Record<string, Probe>;
 
 export interface GuestConfigs {
   readonly cluster: ClusterFacts;
   /** The guests of all nodes, without their snapshots and secrets. */
   readonly guests: readonly GuestSetup[];
+  /** The records of failovers. They say only where a guest came from, because all other values are hidden. */
+  readonly adjustments?: readonly AdjustmentRecord[];
 }
 
 /** Returns undefined if /etc/pve could not be read. */
@@ -39,5 +46,6 @@ export function parseGuestConfigs(
     const ha = requestedState(files.get(HA_RESOURCES) ?? "", id);
     return [setupOf({ id, home, ha, tool: folder === "lxc" ? "pct" : "qm" }, text, cluster.storages)];
   });
-  return { cluster, guests };
+  const adjustments = usableState(ADJUSTMENTS_STATE, files.get(ADJUSTMENTS_FILE))?.records;
+  return { cluster, guests, ...(adjustments && { adjustments }) };
 }

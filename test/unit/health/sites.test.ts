@@ -3,6 +3,7 @@ import { statusLines } from "../../../src/commands/status.ts";
 import { readReplicaList } from "../../../src/guests/replication/list.ts";
 import { listLines } from "../../../src/guests/replication/list-lines.ts";
 import { readStatus } from "../../../src/health/overview.ts";
+import { siteLines } from "../../../src/health/site-loss.ts";
 import { isSameLan } from "../../../src/host/same-lan.ts";
 import { SETTINGS_STATE } from "../../../src/pve/state/settings.ts";
 import { type Layout, type Simulator, simulate } from "../../sim/simulator.ts";
@@ -25,11 +26,13 @@ test("status says what each site takes along, and the layout is no finding", () 
     expect(lines.join("\n")).toContain(/```text\n(.*?)```/s.exec(manual)?.[1] ?? "the example");
     expect(cluster?.findings.filter(({ what }) => what.includes("site"))).toEqual([]);
     await sim.crash("pve2");
-    expect((await statusOf(sim)).text).toContain("parents pve3 quorum is lost");
+    const rows = async (node?: string) => {
+      const { sites } = await statusOf(sim, node);
+      return sites && siteLines(sites, "").join(" ").replace(/\s+/g, " ");
+    };
+    expect(await rows()).toContain("parents pve3 quorum is lost");
     await sim.crash("pve1");
-    expect((await statusOf(sim, "pve3")).text).toContain(
-      "it is offline now; 1 of 2 guests can start at parents",
-    );
+    expect(await rows("pve3")).toContain("it is offline now; 1 of 2 guests can start at parents");
   }));
 
 test.each<[NonNullable<Layout["namedSites"]>, string]>([

@@ -89,7 +89,7 @@ test("status does not wait for a node that is offline", () =>
     await sim.wait(60_000);
     const { ms, text } = await statusOn(sim, "pve1", asItIs);
     expect(ms).toBeLessThan(2_000);
-    expect(text).toContain("pve3 is offline");
+    expect(text).toContain("pve3 is unreachable");
     expect(text).not.toContain("did not respond in time");
   }));
 

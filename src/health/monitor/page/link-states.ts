@@ -33,8 +33,9 @@ export function linesOf({ members, links }: Pick<ClusterView, "members" | "links
     const isHeard = seen.some(({ up }) => up === true);
     const state = off.length > 0 && !isHeard ? "away" : stateOf(seen, lossRatio);
     const words = state === "away" ? `${off.join(" and ")} offline` : formatState(state, seen);
-    // Missing replies from an offline node say nothing about the link.
-    return { ends: [a, b], state, rttSeconds, lossRatio: state === "away" ? null : lossRatio, words };
+    // Missing replies from an offline node say nothing about the link, and neither do its last ones.
+    if (state === "away") return { ends: [a, b], state, rttSeconds: null, lossRatio: null, words };
+    return { ends: [a, b], state, rttSeconds, lossRatio, words };
   });
   return lines.toSorted(
     (a, b) =>

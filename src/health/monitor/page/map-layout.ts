@@ -1,4 +1,7 @@
-/** The layout of the map of links. One unit is about one pixel on a phone. */
+/**
+ * The layout of the map: the sites are boxes below each other, with their nodes and guests, and the links are arcs beside
+ * them. One unit is about one pixel on a phone.
+ */
 
 export interface Box {
   /** `x` and `y` are the centre of the box. */
@@ -9,83 +12,98 @@ export interface Box {
 }
 
 export const MAP_WIDTH = 360;
-const NODE_HEIGHT = 30;
+export const SITE_WIDTH = 240;
+/** The height of a line with a site's, a node's or a guest's name. */
+export const ROW = 22;
+const PADDING = 6;
+const SITE_GAP = 14;
 const LABEL_HEIGHT = 17;
-const LONGEST_NAME = 14;
+
+/** A node has at most this many lines for its guests. */
+export const MOST_GUEST_ROWS = 6;
+
+interface PlannedSite {
+  /** The number of guests of each node. */
+  readonly guests: readonly number[];
+  readonly hasQdevice: boolean;
+}
 
 interface MapLayout {
   readonly height: number;
-  readonly nodes: readonly (Box & { readonly label: string })[];
+  /** `nodeYs` are the middles of the nodes' lines. A node's guests follow below it, and the QDevice comes last. */
+  readonly sites: readonly {
+    readonly top: number;
+    readonly height: number;
+    readonly nodeYs: readonly number[];
+  }[];
 }
 
-/** Places the nodes on an ellipse in their order, starting at the top or the top left. */
-export function layOut(names: readonly string[]): MapLayout {
-  const labels = names.map(shorten);
-  const widest = Math.max(...labels.map(nodeWidth));
-  const count = names.length;
-  const radiusX = (MAP_WIDTH - widest) / 2 - 2;
-  const radiusY = count <= 2 ? 0 : count === 3 ? 85 : Math.min(165, 50 + 18 * count);
-  const startTurn = count === 2 ? 0.5 : count % 2 === 0 ? 0.75 - 0.5 / count : 0.75;
-  const boxes: MapLayout["nodes"][number][] = [];
-  for (const [index, label] of labels.entries()) {
-    const angle = 2 * Math.PI * (startTurn + index / count);
-    const x = MAP_WIDTH / 2 + radiusX * Math.cos(angle);
-    let node = { label, x, y: radiusY * Math.sin(angle), width: nodeWidth(label), height: NODE_HEIGHT };
-    // If two long names would overlap, the second one moves down.
-    while (boxes.some((other) => overlap(node, other))) node = { ...node, y: node.y + 6 };
-    boxes.push(node);
-  }
-  const top = Math.min(...boxes.map(({ y }) => y)) - NODE_HEIGHT / 2 - 4;
-  const bottom = Math.max(...boxes.map(({ y }) => y)) + NODE_HEIGHT / 2 + 4;
-  return { height: bottom - top, nodes: boxes.map((node) => ({ ...node, y: node.y - top })) };
+export function layOut(planned: readonly PlannedSite[]): MapLayout {
+  let y = 1;
+  const sites = planned.map(({ guests, hasQdevice }) => {
+    const top = y;
+    y += PADDING + ROW;
+    const nodeYs = guests.map((count) => {
+      const middle = y + ROW / 2;
+      y += ROW * (1 + Math.min(count, MOST_GUEST_ROWS)) + PADDING;
+      return middle;
+    });
+    if (hasQdevice) y += ROW + PADDING;
+    const height = y - top;
+    y += SITE_GAP;
+    return { top, height, nodeYs };
+  });
+  return { height: Math.max(0, y - SITE_GAP + 1), sites };
 }
 
-function nodeWidth(label: string): number {
-  return [...label].reduce((sum, letter) => sum + letterWidth(letter), 0) + 38;
-}
-
-/** Estimates a letter's width in the widest common system font, so that a name always fits its box. */
-function letterWidth(letter: string): number {
-  if (/[mwMW…]/.test(letter)) return 13;
-  if (/[A-Z]/.test(letter)) return 10;
-  return /[fijlrt.I-]/.test(letter) ? 6 : 9;
-}
-
-function shorten(name: string): string {
-  const letters = [...name];
-  return letters.length <= LONGEST_NAME ? name : `${letters.slice(0, LONGEST_NAME - 1).join("")}…`;
+export function shorten(text: string, most: number): string {
+  const letters = [...text];
+  return letters.length <= most ? text : `${letters.slice(0, most - 1).join("")}…`;
 }
 
 interface Edge {
-  readonly from: Box;
-  readonly to: Box;
+  /** The heights of its two ends. */
+  readonly from: number;
+  readonly to: number;
   readonly label: string;
 }
 
-/**
- * Finds a position on each edge where its label covers no node and no other label, or undefined if there is none.
- * Earlier edges choose first.
- */
-export function placeLabels(edges: readonly Edge[], nodes: readonly Box[]): (Box | undefined)[] {
-  const taken: Box[] = [...nodes];
-  return edges.map((edge) => {
-    if (edge.label === "") return undefined;
-    const width = edge.label.length * 7.2 + 10;
-    const free = PLACES.map((share): Box => {
-      const x = edge.from.x + (edge.to.x - edge.from.x) * share;
-      const y = edge.from.y + (edge.to.y - edge.from.y) * share;
-      return { x, y, width, height: LABEL_HEIGHT };
-    }).filter((box) => !taken.some((other) => overlap(box, other)));
-    // A label on a crossing could belong to either edge.
-    const crossed = (box: Box) => edges.filter((other) => other !== edge && crosses(other, box)).length;
-    const [best] = free.toSorted((a, b) => crossed(a) - crossed(b));
-    if (best) taken.push(best);
-    return best;
+interface Arc {
+  /** An SVG path. */
+  readonly path: string;
+  /** It is undefined if the label is empty, or would cover an earlier one. */
+  readonly label: Box | undefined;
+}
+
+const [LEAST_BULGE, MOST_BULGE] = [40, 82];
+
+/** Draws each link as half an ellipse. A longer one bulges further, so that it passes around the shorter ones. */
+export function placeArcs(edges: readonly Edge[]): Arc[] {
+  const spans = [...new Set(edges.map(({ from, to }) => Math.abs(to - from)))].sort((a, b) => a - b);
+  const taken: Box[] = [];
+  return edges.map(({ from, to, label }) => {
+    const span = Math.abs(to - from);
+    const share = spans.length === 1 ? 0.5 : spans.indexOf(span) / (spans.length - 1);
+    const bulge = LEAST_BULGE + share * (MOST_BULGE - LEAST_BULGE);
+    const top = Math.min(from, to);
+    const width = label.length * 7.2 + 8;
+    const boxes = PLACES.map((offset): Box => {
+      const x = Math.max(SITE_WIDTH + width / 2 + 2, SITE_WIDTH + bulge * Math.sqrt(1 - offset ** 2));
+      return {
+        x: Math.min(x, MAP_WIDTH - width / 2),
+        y: top + (span / 2) * (1 + offset),
+        width,
+        height: LABEL_HEIGHT,
+      };
+    });
+    const free = label === "" ? undefined : boxes.find((box) => !taken.some((other) => overlap(box, other)));
+    if (free) taken.push(free);
+    return { path: `M${SITE_WIDTH} ${top}a${bulge} ${span / 2} 0 0 1 0 ${span}`, label: free };
   });
 }
 
-/** The positions to try, as fractions of the edge's length. */
-const PLACES = [0.5, 0.46, 0.54, 0.42, 0.58, 0.38, 0.62, 0.34, 0.66, 0.3, 0.7, 0.26, 0.74, 0.22, 0.78];
+/** The positions to try, from -1 at the upper end of the arc to 1 at its lower end. */
+const PLACES = [0, -0.15, 0.15, -0.3, 0.3, -0.45, 0.45, -0.6, 0.6, -0.75, 0.75];
 
 /** Two labels without a gap would read as one. */
 const GAP = 4;
@@ -94,15 +112,5 @@ export function overlap(a: Box, b: Box): boolean {
   return (
     Math.abs(a.x - b.x) < (a.width + b.width) / 2 + GAP &&
     Math.abs(a.y - b.y) < (a.height + b.height) / 2 + GAP
-  );
-}
-
-/** Whether an edge passes through a box, judged by sampling points along it. */
-function crosses({ from, to }: Edge, box: Box): boolean {
-  const steps = 40;
-  return Array.from({ length: steps + 1 }, (_, step) => step / steps).some(
-    (share) =>
-      Math.abs(from.x + (to.x - from.x) * share - box.x) < box.width / 2 + GAP &&
-      Math.abs(from.y + (to.y - from.y) * share - box.y) < box.height / 2 + GAP,
   );
 }

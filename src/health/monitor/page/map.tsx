@@ -1,22 +1,18 @@
 import type { ClusterView } from "../view.ts";
 import { percent, roundTrip } from "./format.ts";
 import { type Line, type LinkState, linesOf } from "./link-states.ts";
-import { layOut, MAP_WIDTH, placeLabels } from "./map-layout.ts";
-import { Fold, type Level, levelOf, Section, Sign } from "./parts.tsx";
+import { layOut, MAP_WIDTH, MOST_GUEST_ROWS, placeArcs, ROW, SITE_WIDTH, shorten } from "./map-layout.ts";
+import { Fold, type Level, levelOf, Section, Sign, stateOfGuest } from "./parts.tsx";
 
-/** Shows the links between the nodes and their quality, as a map and as a table. */
+/** Shows the sites with their nodes and guests, and the links between the nodes, as a map and as a table. */
 export function Lines({ view }: { view: ClusterView }) {
   const lines = linesOf(view);
   return (
-    <Section id="lines" title="Links between nodes">
-      {lines.length === 0 ? (
-        <p>The cluster has only one node, so there are no links.</p>
-      ) : (
-        <div class="beside">
-          <LineMap members={view.members} lines={lines} />
-          <LineTable lines={lines} />
-        </div>
-      )}
+    <Section id="lines" title="Sites and links">
+      <div class="beside">
+        <SiteMap view={view} lines={lines} />
+        {lines.length > 0 && <LineTable lines={lines} />}
+      </div>
     </Section>
   );
 }
@@ -31,33 +27,73 @@ const LEVELS: Readonly<Record<LinkState, Level>> = {
   good: "good",
 };
 
-function LineMap({ members, lines }: { members: ClusterView["members"]; lines: readonly Line[] }) {
-  const { height, nodes } = layOut(members.map(({ name }) => name));
-  const nodeOf = new Map(members.map(({ name }, index) => [name, nodes[index]]));
-  const edges = lines.flatMap((line) => {
-    const [from, to] = line.ends.map((name) => nodeOf.get(name));
-    return from && to ? [{ line, from, to, label: labelOf(line, members.length) }] : [];
+type Member = ClusterView["members"][number];
+
+/** A node whose site is not known gets a box of its own. */
+function sitesOf({ sites = [], members }: ClusterView) {
+  const placed = new Set(sites.flatMap(({ nodes }) => nodes));
+  return [
+    ...sites.map(({ name, nodes, hasQdevice }) => ({
+      title: `Site ${name}`,
+      hasQdevice,
+      members: members.filter((one) => nodes.includes(one.name)),
+    })),
+    ...members
+      .filter(({ name }) => !placed.has(name))
+      .map((one) => ({ title: "Site not known", hasQdevice: false, members: [one] })),
+  ];
+}
+
+function SiteMap({ view, lines }: { view: ClusterView; lines: readonly Line[] }) {
+  const sites = sitesOf(view);
+  const countOn = ({ name }: Member) => view.guests?.filter(({ node }) => node === name).length ?? 0;
+  const layout = layOut(
+    sites.map(({ members, hasQdevice }) => ({ guests: members.map(countOn), hasQdevice })),
+  );
+  const heights = new Map(
+    sites.flatMap(({ members }, site) =>
+      members.map(({ name }, index) => [name, layout.sites[site]?.nodeYs[index] ?? 0] as const),
+    ),
+  );
+  const edges = lines.map((line) => {
+    const [from = 0, to = 0] = line.ends.map((name) => heights.get(name));
+    return { line, from, to, text: labelOf(line, view.members.length) };
   });
-  const labels = placeLabels(edges, nodes);
+  const arcs = placeArcs(edges.map(({ from, to, text }) => ({ from, to, label: text })));
+  const drawn = edges.map((edge, index) => ({ ...edge, ...arcs[index], key: edge.line.ends.join(" ") }));
   return (
-    <svg class="map" viewBox={`0 0 ${MAP_WIDTH} ${height}`} role="img" aria-labelledby="map-title">
-      <title id="map-title">Map of the links between nodes. The table shows the same data.</title>
+    <svg class="map" viewBox={`0 0 ${MAP_WIDTH} ${layout.height}`} role="img" aria-labelledby="map-title">
+      <title id="map-title">
+        Map of the sites, their nodes and guests, and the links. The tables show the same data.
+      </title>
       {/* The worst are drawn last, over the others. */}
-      {edges.toReversed().map(({ line, from, to }) => (
-        <line
-          key={line.ends.join(" ")}
-          class={`line ${line.state}`}
-          x1={from.x}
-          y1={from.y}
-          x2={to.x}
-          y2={to.y}
-        />
+      {drawn.toReversed().map(({ key, line, path }) => (
+        <path key={key} class={`line ${line.state}`} d={path} />
       ))}
-      {edges.map(({ line, label }, index) => {
-        const box = labels[index];
+      {sites.map(({ title, members, hasQdevice }, index) => {
+        const { top = 0, height = 0 } = layout.sites[index] ?? {};
+        const isDown = members.every(({ online, offOnPurpose }) => online === false && !offOnPurpose);
         return (
+          <g key={members[0]?.name} class={`site ${isDown ? "off" : ""}`}>
+            <rect x="1" y={top} width={SITE_WIDTH - 1} height={height} rx="6" />
+            <text class="quiet" x="12" y={top + 16}>
+              {shorten(title, 26)}
+            </text>
+            {members.map((member) => (
+              <MapNode key={member.name} member={member} y={heights.get(member.name) ?? 0} view={view} />
+            ))}
+            {hasQdevice && (
+              <text x="12" y={top + height - 17}>
+                QDevice
+              </text>
+            )}
+          </g>
+        );
+      })}
+      {drawn.map(
+        ({ key, line, text, label: box }) =>
           box && (
-            <g key={line.ends.join(" ")}>
+            <g key={key}>
               <rect
                 class="under"
                 x={box.x - box.width / 2}
@@ -66,33 +102,52 @@ function LineMap({ members, lines }: { members: ClusterView["members"]; lines: r
                 height={box.height}
               />
               <text class={`label ${line.state}`} x={box.x} y={box.y}>
-                {label}
+                {text}
               </text>
             </g>
-          )
-        );
-      })}
-      {members.map((member, index) => {
-        const node = nodes[index];
-        return (
-          node && (
-            <g key={member.name} class={`member ${member.online === false ? "off" : ""}`}>
-              <rect
-                x={node.x - node.width / 2}
-                y={node.y - node.height / 2}
-                width={node.width}
-                height={node.height}
-                rx="6"
-              />
-              <Sign level={levelOf(member)} onMap={{ x: node.x - node.width / 2 + 8, y: node.y - 7.5 }} />
-              <text x={node.x - node.width / 2 + 28} y={node.y}>
-                {node.label}
-              </text>
-            </g>
-          )
-        );
-      })}
+          ),
+      )}
     </svg>
+  );
+}
+
+function MapNode({ member, y, view }: { member: Member; y: number; view: ClusterView }) {
+  const guests = view.guests?.filter(({ node }) => node === member.name) ?? [];
+  const shown = guests.length > MOST_GUEST_ROWS ? guests.slice(0, MOST_GUEST_ROWS - 1) : guests;
+  const state = member.online === false ? (member.offOnPurpose ? "away" : "offline") : "";
+  return (
+    <g class="member">
+      <Sign level={levelOf(member)} onMap={{ x: 12, y: y - 7.5 }} />
+      <text class="name" x="33" y={y}>
+        {shorten(member.name, 16)}
+      </text>
+      <text class="quiet end" x={SITE_WIDTH - 10} y={y}>
+        {state}
+      </text>
+      <circle cx={SITE_WIDTH} cy={y} r="3" />
+      {shown.map((one, index) => {
+        const { level, text } = stateOfGuest(one, view);
+        const row = y + ROW * (index + 1);
+        const remark =
+          text === "stopped" ? text : one.failedOverFrom && `from ${shorten(one.failedOverFrom, 6)}`;
+        return (
+          <g key={one.guest}>
+            <Sign level={level} onMap={{ x: 33, y: row - 7.5 }} />
+            <text x="54" y={row}>
+              {shorten(`${one.guest} ${one.name ?? ""}`, remark ? 14 : 22)}
+            </text>
+            <text class="quiet end" x={SITE_WIDTH - 10} y={row}>
+              {remark}
+            </text>
+          </g>
+        );
+      })}
+      {shown.length < guests.length && (
+        <text class="quiet" x="54" y={y + ROW * MOST_GUEST_ROWS}>
+          and {guests.length - shown.length} more
+        </text>
+      )}
+    </g>
   );
 }
 
@@ -101,7 +156,7 @@ function labelOf({ state, rttSeconds, lossRatio }: Line, members: number): strin
   if (state === "down") return "down";
   if (state === "away" || state === "unknown") return "";
   if (state === "bad" || state === "lossy") return `${percent(lossRatio)} loss`;
-  return members > 5 ? "" : roundTrip(rttSeconds);
+  return members > 4 ? "" : roundTrip(rttSeconds);
 }
 
 function LineTable({ lines }: { lines: readonly Line[] }) {

@@ -1,9 +1,9 @@
 import { render } from "preact";
 import { useEffect } from "preact/hooks";
 import { useView } from "./data.ts";
+import { Guests } from "./guests.tsx";
 import { History } from "./history.tsx";
 import { Lines } from "./map.tsx";
-import { Protection } from "./protection.tsx";
 import { Copies, Events, Findings, Ring } from "./sections.tsx";
 import { Connection, headlineOf, Verdict } from "./verdict.tsx";
 
@@ -23,14 +23,13 @@ function Page() {
         {!view && !problem && <p>Loading the cluster status.</p>}
         {view && (
           <>
+            <Findings findings={view.findings} />
             <Lines view={view} />
+            <Guests view={view} />
             <div class="beside">
+              <Events events={view.events} now={view.time} />
               <Ring view={view} />
-              <Findings findings={view.findings} />
             </div>
-            {view.protection && view.protection.guests.length > 0 && (
-              <Protection verdicts={view.protection} now={view.time} />
-            )}
             <Copies
               copies={view.copies}
               firstCopies={view.firstCopies}
@@ -39,7 +38,6 @@ function Page() {
               now={view.time}
             />
             <History />
-            <Events events={view.events} now={view.time} />
           </>
         )}
       </main>

@@ -40,6 +40,18 @@ export function levelOf({ online, offOnPurpose }: ClusterView["members"][number]
   return online ? "good" : offOnPurpose ? "advice" : "broken";
 }
 
+/** A guest on a node that cannot be reached may still be running. */
+export function stateOfGuest(
+  { node, running }: NonNullable<ClusterView["guests"]>[number],
+  { members }: Pick<ClusterView, "members">,
+): { level: Level; text: string } {
+  if (running !== null)
+    return running ? { level: "good", text: "running" } : { level: "unknown", text: "stopped" };
+  const { online, offOnPurpose } = members.find(({ name }) => name === node) ?? {};
+  if (online !== false) return { level: "unknown", text: "unknown" };
+  return offOnPurpose ? { level: "unknown", text: "offline" } : { level: "broken", text: "unreachable" };
+}
+
 /** Shows a text such as "12 min ago", with the exact time as a tooltip. */
 export function Ago({ time, now }: { time: number; now: number }) {
   return (

@@ -48,10 +48,12 @@ export function Ring({ view: { ring, members } }: { view: ClusterView }) {
   );
 }
 
-export function Findings({ findings }: { findings: ClusterView["findings"] }) {
+/** Leaves out the findings that an outage explains. */
+export function Findings({ findings: all }: { findings: ClusterView["findings"] }) {
+  const findings = all.filter(({ hidden }) => !hidden);
+  if (findings.length === 0) return null;
   return (
     <Section id="findings" title="Findings">
-      {findings.length === 0 && <p>No problems found.</p>}
       <ul class="findings">
         {findings.map(({ id, level, members, what, why, fix, fixable }) => (
           <li key={`${id} ${members.join(" ")} ${what}`}>

@@ -3,6 +3,7 @@ import type { Seen, ViewProblem } from "./data.ts";
 import { ago, clock, duration, exactTime, percent } from "./format.ts";
 import { linesOf } from "./link-states.ts";
 import { type Level, Sign } from "./parts.tsx";
+import { leadingSituation, Outage } from "./situation.tsx";
 
 /** The text that precedes the duration of each level. */
 const SINCE: Readonly<Record<Level, string>> = {
@@ -16,7 +17,7 @@ const SINCE: Readonly<Record<Level, string>> = {
 interface Headline {
   readonly level: Level;
   readonly headline: string;
-  /** More detail about the votes, or the first piece of advice. */
+  /** More detail about the votes. */
   readonly more: string;
   /** It is set if the start of this state was not recorded. */
   readonly isOfNow?: true;
@@ -30,8 +31,17 @@ export function headlineOf({
   verdict,
   members,
   links,
-}: Pick<ClusterView, "verdict" | "members" | "links">): Headline {
+  situation,
+}: Pick<ClusterView, "verdict" | "members" | "links" | "situation">): Headline {
   const { level, text, mayFail } = verdict;
+  const leading = leadingSituation({ situation });
+  if (leading)
+    return {
+      level: level === "healthy" ? "advice" : level,
+      headline: leading.headline,
+      more: "",
+      isOfNow: true,
+    };
   if (level === "danger" || level === "broken") return { level, headline: text, more: "" };
   if (mayFail === null) return { level: "unknown", headline: text, more: "" };
   const lossy = linesOf({ members, links }).find(({ state }) => state === "bad" || state === "lossy");
@@ -39,12 +49,16 @@ export function headlineOf({
     const more = `The link ${lossy.ends.join(" – ")} has ${percent(lossy.lossRatio)} packet loss.`;
     return { level: "danger", headline: "Working, but a link is losing packets", more, isOfNow: true };
   }
-  return { level: level === "advice" ? "advice" : "good", headline: "Healthy", more: text };
+  // The findings follow directly, and the situation names a planned absence.
+  const more = level === "advice" || situation?.phase === "away" ? "" : text;
+  return { level: level === "advice" ? "advice" : "good", headline: "Healthy", more };
 }
 
 /** Shows the cluster's health, its duration, and how many nodes may fail. A screen reader announces each change. */
 export function Verdict({ view }: { view: ClusterView }) {
-  const { verdict, findings, cluster, time, asked } = view;
+  const { verdict, situation, cluster, time, asked } = view;
+  const findings = view.findings.filter(({ hidden }) => !hidden);
+  const leading = leadingSituation(view);
   const { level, headline, more, isOfNow } = headlineOf(view);
   return (
     <header>
@@ -53,10 +67,15 @@ export function Verdict({ view }: { view: ClusterView }) {
         <h1>
           <Sign level={level} /> {headline}
         </h1>
-        <p class="may-fail">
-          {verdict.spare} {more}
-        </p>
+        {!leading && (
+          <p class="may-fail">
+            {[situation?.headline, ...(situation?.notes ?? []), verdict.spare, more]
+              .filter(Boolean)
+              .join(" ")}
+          </p>
+        )}
       </div>
+      {leading && <Outage situation={leading} node={asked} />}
       <p class="quiet">
         {!isOfNow && (
           <>

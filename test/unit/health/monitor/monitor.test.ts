@@ -236,12 +236,78 @@ describe("the monitor", () => {
     await rounds(start(channel));
     await rounds(start(channel));
     expect(told).toHaveLength(1);
-    expect(told[0]).toContain("pve3 is offline or unreachable");
+    expect(told[0]).toContain("pve3 is unreachable");
     await writeAll([1, 2, 3]);
     await rounds(start(channel));
     expect(told).toHaveLength(2);
     expect(told[1]).toContain("resolved: pve3 is off");
   });
+
+  test("the dashboard, its events and the alert follow a guest through a failover and back", async () => {
+    const sent: Message[] = [];
+    const channel = { send: async (message: Message) => void sent.push(message) };
+    const nowS = Math.floor(Date.now() / 1000);
+    const record = {
+      guest: "100",
+      tool: "qm",
+      node: "pve3",
+      atMs: 1,
+      original: { name: "web" },
+      adjustments: [],
+    };
+    const adjustments = `/etc/pve/tailmox-adjustments.json\n>${JSON.stringify({ schemaVersion: 1, records: [record] })}\n`;
+    /** Each phase has a new monitor, which must neither repeat nor miss an event. */
+    const phase = async (ids: readonly number[], node: string, isFailedOver = false) => {
+      await writeAll(ids);
+      await write("seldom", {
+        guestConfigs:
+          "/etc/pve/storage.cfg\n>zfspool: tank\n>\tpool tank\n" +
+          `/etc/pve/replication.cfg\n>local: 100-0\n>\ttarget pve1\n>\tsource pve3\n${isFailedOver ? adjustments : ""}` +
+          `/etc/pve/nodes/${node}/qemu-server/100.conf\n>name: web\n>onboot: 1\n>kvm: 0\n>scsi0: tank:vm-100-disk-0\n`,
+        guestProcesses: node === "pve1" ? "qm 100 pve1 -\n" : "",
+        nodeHardware: "cpus 4\narch x86_64\navailable 8000000\nmachines pc-i440fx-10.0\n",
+        nodeRelease: "pve-manager\t9.2.11\n",
+        nodeDatasets: "tank\t-\ntank/vm-100-disk-0\t-\n",
+        nodeSnapshots: `tank/vm-100-disk-0@__replicate_100-0_${nowS - 600}__\n`,
+        rings: `${nowS - 360}.0 pve1 corosync[1]: A new membership (1.5) was formed. Members left: 3\n`,
+      });
+      const monitor = start(channel);
+      for (let round = 0; round < 5; round++) {
+        await monitor.round();
+        await Bun.sleep(60);
+      }
+      monitor.close();
+      return clusterView.parse(JSON.parse(monitor.served?.view.text ?? ""));
+    };
+    const healthy = await phase([1, 2, 3], "pve3");
+    expect(healthy.guests).toMatchObject([
+      { node: "pve3", recoveryPoint: { place: "pve1", time: nowS - 600 } },
+    ]);
+
+    const outage = await phase([1, 2], "pve3");
+    expect(outage.situation?.next?.command).toBe("tailmox failover pve3");
+    expect(outage.protection?.guests.flatMap(({ fixes }) => fixes)).toEqual([]);
+    expect(sent.map(({ title }) => title)).toEqual(["tailmox: pve3 has been unreachable for 6 min"]);
+    expect(sent[0]?.text).toContain("100 web on pve3: can start on pve1; data from 4 min before the outage");
+    expect(sent[0]?.text).toContain("(on pve1):\ntailmox failover pve3\n");
+
+    const failedOver = await phase([1, 2], "pve1", true);
+    expect(failedOver.situation).toMatchObject({ phase: "failed-over", next: { command: null } });
+    expect(failedOver.guests).toMatchObject([
+      { node: "pve1", running: true, failedOverFrom: "pve3", recoveryPoint: null },
+    ]);
+    expect(failedOver.findings.filter(({ hidden }) => !hidden)).toEqual([]);
+
+    await phase([1, 2, 3], "pve1", true);
+    expect(sent).toHaveLength(2);
+    expect(sent[1]?.text).toContain("tailmox failback pve3");
+    expect((await phase([1, 2, 3], "pve3")).events.map(({ text }) => text)).toEqual([
+      "Guest 100 (web) failed back from pve1 to pve3",
+      "pve3 is back online",
+      "Guest 100 (web) failed over from pve3 to pve1",
+      "pve3 became unreachable",
+    ]);
+  }, 30_000);
 
   test("alerts when the QDevice stops voting for one node while all are online", async () => {
     const told: string[] = [];
@@ -298,7 +364,7 @@ describe("the monitor", () => {
       await Bun.sleep(60);
     }
     monitor.close();
-    expect(told).toEqual(Array(alerts).fill(expect.stringContaining("quor")));
+    expect(told).toEqual(Array(alerts).fill(expect.stringContaining("Quorum is lost")));
   });
 
   test("reports a jump of the clock once, and keeps working", async () => {

@@ -3,11 +3,12 @@ import { mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { FACTS_DIR, readAnswers, readerProgram, writtenMs } from "../../../../src/health/monitor/reader.ts";
-import { poll } from "../../../../src/host/run.ts";
+import { poll, waitFor } from "../../../../src/host/run.ts";
 
-/** Programs that the machine of a developer need not have: ping, and a journal in which corosync writes when asked. */
+/** Programs that the machine of a developer need not have: ping, a checksum that changes with the news, and a journal in which corosync writes when asked. */
 const PROGRAMS = {
   ping: 'echo "6 packets transmitted, 6 received, 0% packet loss"',
+  sha256sum: `case "$*" in *.members*) printf '%064d  /etc/pve/.members\\n' "$([ -e "$NEWS" ] && echo 1 || echo 0)" ;; esac`,
   journalctl: `case "$*" in *--follow*) while [ ! -e "$NEWS" ]; do sleep 0.1; done; echo "link: host: 3 link: 0 is down"; exec sleep 100 ;; esac`,
 } as const;
 
@@ -50,6 +51,9 @@ test("the reader runs all probes, and runs them again as soon as corosync logs a
     });
     expect(later?.answers.get("masterConf")?.exitCode).toBe(1);
     expect(writtenMs(folder)).toBeGreaterThan(before);
+    // The membership has changed, so the facts about guests are read again.
+    const isReread = async () => ((await readAnswers(folder))?.seldomMs ?? 0) > (first?.seldomMs ?? Infinity);
+    expect(await waitFor(20_000, 50, isReread)).toBe(true);
     // With the network service, even the shortest round reads the guests.
     expect(await Bun.file(join(folder, "now")).text()).toMatch(/ networkGuests \d/);
   } finally {

@@ -3,6 +3,7 @@ import { mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { CONFIG_PROBES, parseGuestConfigs } from "../../../../src/pve/guests/guest-configs.ts";
+import { failbackNodeOf } from "../../../../src/pve/guests/left-out.ts";
 import { NODE_PROBES } from "../../../../src/pve/guests/node-facts.ts";
 
 /** Runs the real probe on a directory that plays /etc/pve. */
@@ -49,6 +50,20 @@ test("the probe reads the guests of all nodes with their pending changes, and no
   });
   expect(vm?.sections).toEqual(new Map([["PENDING", new Map([["cores", "4"]])]]));
   expect(container).toMatchObject({ id: "101", home: "pve2", tool: "pct", ha: "started" });
+});
+
+test("the probe tells where a guest has failed over from, without its recorded secrets", async () => {
+  const original = { name: "web", args: '-k "hunter2\\" ,"name":"hunter2"', description: "hunter2" };
+  const adjustments = [{ key: "hookscript", was: "hunter2", value: "hunter2", why: "hunter2" }];
+  const records = [{ guest: "100", tool: "qm", node: "pve1", atMs: 5, original, adjustments }];
+  const { stdout, configs } = await probe({
+    ".vmlist": "{}",
+    "tailmox-adjustments.json": JSON.stringify({ schemaVersion: 1, records }),
+    "nodes/pve2/qemu-server/100.conf": "name: web\n",
+  });
+  expect(stdout).not.toContain("hunter2");
+  const known = { adjustments: configs?.adjustments ?? [], failovers: [] };
+  expect(configs?.guests.map((guest) => failbackNodeOf(known, guest))).toEqual(["pve1"]);
 });
 
 test("the probe of files, which other monitors receive, prints paths but no command lines", async () => {
