@@ -18,7 +18,13 @@ export interface Sources {
  */
 export async function readSources(folder = project): Promise<Sources> {
   // The repository is named explicitly, because git would otherwise accept one in a parent directory.
-  const git = ["git", `--git-dir=${join(folder, ".git")}`, `--work-tree=${folder}`] as const;
+  // Without optional locks, a build by root leaves no index that belongs to root.
+  const git = [
+    "git",
+    "--no-optional-locks",
+    `--git-dir=${join(folder, ".git")}`,
+    `--work-tree=${folder}`,
+  ] as const;
   const [commit, changed] = await Promise.all([
     run([...git, "log", "-1", "--format=%ct"]),
     run([...git, "status", "--porcelain", "--untracked-files=no"]),
@@ -39,6 +45,17 @@ export async function buildAll({ version }: Sources): Promise<string[]> {
   }
   return allSystems.map(target);
 }
+
+/**
+ * Writes the executable for this Linux host to dist/, and returns its path. Its runtime is the Bun that runs the build,
+ * whose checksum install.sh has verified. Bun would otherwise download one that package-lock.json does not pin.
+ */
+export async function buildForThisHost({ version }: Sources): Promise<string> {
+  await compile(HOST_SYSTEM, version, dist, [`--compile-executable-path=${process.execPath}`]);
+  return target(HOST_SYSTEM);
+}
+
+const HOST_SYSTEM = process.arch === "arm64" ? "linux-arm64" : "linux-x64";
 
 /** Writes what `tailmox up HOST...` needs to a directory: the executable for this machine and those for the hosts. */
 export async function buildForSeat({ version }: Sources, into: string): Promise<void> {
@@ -62,7 +79,7 @@ export function ensureExecutable(): Promise<string> {
 let underWay: Promise<string> | undefined;
 
 async function compileIfStale(): Promise<string> {
-  const system = process.arch === "arm64" ? "linux-arm64" : "linux-x64";
+  const system = HOST_SYSTEM;
   // Several checkouts may share the cache, but each has its own executable.
   const stamp = join(cache, `built-${system}-${Bun.hash(dist).toString(16)}`);
   const digest = await sourcesDigest();
@@ -80,7 +97,7 @@ const project = join(import.meta.dir, "..");
 const cache = join(project, ".cache");
 export const dist = join(project, "dist");
 
-const SUMS = "SHA256SUMS";
+export const SUMS = "SHA256SUMS";
 
 /**
  * The baseline targets are used because many small servers lack AVX2. The targets other than Linux are for laptops that
@@ -112,7 +129,12 @@ const NOTHING_FROM_HERE = ["bunfig", "dotenv", "tsconfig", "package-json"].map(
   (kind) => `--no-compile-autoload-${kind}`,
 );
 
-async function compile(system: System, version: string, into: string): Promise<void> {
+async function compile(
+  system: System,
+  version: string,
+  into: string,
+  flags: readonly string[] = [],
+): Promise<void> {
   // It builds in a temporary directory, so that an interruption leaves no partial executable. The file keeps its name,
   // because the name is embedded in it.
   const folder = join(into, `unfinished-${process.pid}-${system}`);
@@ -130,6 +152,7 @@ async function compile(system: System, version: string, into: string): Promise<v
         "--bytecode",
         "--format=esm",
         ...NOTHING_FROM_HERE,
+        ...flags,
         `--define=BUILT_VERSION=${JSON.stringify(version)}`,
         `--outfile=${unfinished}`,
         join(project, "src/main.ts"),
@@ -146,16 +169,17 @@ async function compile(system: System, version: string, into: string): Promise<v
 
 /** Writes SHA256SUMS of these files into their folder, and gives its path. */
 export async function writeSums(paths: readonly string[], into: string): Promise<string> {
-  const lines = await Promise.all(
-    paths.map(async (path) => {
-      const digest = createHash("sha256")
-        .update(await readFile(path))
-        .digest("hex");
-      return `${digest}  ${basename(path)}\n`;
-    }),
-  );
+  const lines = await Promise.all(paths.map(sumLine));
   await writeFile(join(into, SUMS), lines.join(""));
   return join(into, SUMS);
+}
+
+/** A file's line in SHA256SUMS. */
+export async function sumLine(path: string): Promise<string> {
+  const digest = createHash("sha256")
+    .update(await readFile(path))
+    .digest("hex");
+  return `${digest}  ${basename(path)}\n`;
 }
 
 async function sourcesDigest(): Promise<string> {

@@ -2,21 +2,56 @@ import { createHash } from "node:crypto";
 import { chmod, copyFile, mkdir, mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { parseArgs } from "node:util";
+import manifest from "../package.json" with { type: "json" };
 import { copyright } from "../packaging/copyright.ts";
 import { messageOf } from "../src/errors.ts";
 import { wrap } from "../src/format.ts";
-import { buildAll, dist, readSources, target, writeSums } from "./build.ts";
+import { buildAll, buildForThisHost, dist, readSources, target, writeSums } from "./build.ts";
 import { bashCompletion, zshCompletion } from "./completion.ts";
 import { manPage } from "./docs.ts";
+import {
+  assertPublishable,
+  INSTALLER,
+  isSignedBy,
+  keepPrevious,
+  REPOSITORY_NAMES,
+  readIdentity,
+  sign,
+  writeRepository,
+} from "./release.ts";
 import { runOk } from "./run-ok.ts";
 
+interface ReleaseOptions {
+  /** The file of the SSH key that signs SHA256SUMS. */
+  readonly sign?: string;
+  /** The ID of the OpenPGP key that signs the apt repository. */
+  readonly "apt-key"?: string;
+  /** The directory of the previous release. */
+  readonly previous?: string;
+  /** The git tag under which the release will be published. */
+  readonly tag?: string;
+}
+
 /** `npm run package` writes all files of a release to dist/ (docs/releasing.md). */
-async function makeRelease(keyFile: string | undefined): Promise<void> {
+async function makeRelease(options: ReleaseOptions): Promise<void> {
+  const { sign: keyFile, "apt-key": aptKey, previous, tag } = options;
+  if (aptKey !== undefined && keyFile === undefined)
+    throw new Error(
+      "--apt-key needs --sign, because install.sh trusts the repository through that signature.",
+    );
+  if ((previous ?? tag) !== undefined && aptKey === undefined)
+    throw new Error("--previous and --tag need --apt-key.");
+  const identity = await readIdentity();
+  if (tag !== undefined) assertPublishable(tag, manifest.version, identity);
+
+  // The files of an earlier build would be mistaken for a part of this release.
+  await mkdir(dist, { recursive: true });
+  const isOld = (name: string) => /\.(?:deb|sig)$|^npm$/.test(name) || REPOSITORY_NAMES.includes(name);
+  for (const name of (await readdir(dist)).filter(isOld)) await rm(join(dist, name), { recursive: true });
+  if (previous !== undefined) await keepPrevious(previous, process.env.TAILMOX_KEY || identity.key, dist);
+
   const sources = await readSources();
   const executables = await buildAll(sources);
-  // Older packages have other names, and would be mistaken for a part of this release.
-  const old = (await readdir(dist)).filter((name) => name.endsWith(".deb") || name === "npm");
-  for (const name of old) await rm(join(dist, name), { recursive: true });
   const packages: string[] = [];
   for (const [arch, system] of [
     ["amd64", "linux-x64"],
@@ -25,18 +60,27 @@ async function makeRelease(keyFile: string | undefined): Promise<void> {
     packages.push(await makePackage({ arch, executable: target(system), ...sources, into: dist }));
   }
   const installer = join(dist, "install.sh");
-  await copyFile(part("install.sh"), installer);
-  const sums = await writeSums([...executables, ...packages, installer], dist);
+  await copyFile(INSTALLER, installer);
+  const keyring = aptKey === undefined ? [] : [await writeRepository(dist, aptKey)];
+  const sums = await writeSums([...executables, ...packages, installer, ...keyring], dist);
   for (const path of packages) console.log(path);
   if (keyFile !== undefined) console.log(await sign(sums, keyFile));
+  if (tag !== undefined && !(await isSignedBy(dist, identity.key)))
+    throw new Error(
+      `${keyFile} does not belong to the key in install.sh, so nobody could install this release.`,
+    );
+  console.log(
+    aptKey === undefined
+      ? "For a signed apt repository, add: -- --sign KEY_FILE --apt-key KEY_ID"
+      : `${dist} is a signed apt repository.`,
+  );
 }
 
-/** Writes FILE.sig beside the file; ssh-keygen asks for the key's passphrase. Throws E_COMMAND_FAILED. */
-export async function sign(file: string, keyFile: string): Promise<string> {
-  // ssh-keygen would ask whether to overwrite it.
-  await rm(`${file}.sig`, { force: true });
-  await runOk(["ssh-keygen", "-Y", "sign", "-f", keyFile, "-n", "file", file], { timeoutMs: 300_000 });
-  return `${file}.sig`;
+/** install.sh runs this in a copy of `clone` that has no git history. It builds only this host's package. */
+async function makeHostPackage(clone: string): Promise<void> {
+  const sources = await readSources(clone);
+  const arch = process.arch === "arm64" ? "arm64" : "amd64";
+  await makePackage({ arch, executable: await buildForThisHost(sources), ...sources, into: dist });
 }
 
 export interface PackageSpec {
@@ -54,6 +98,7 @@ export async function makePackage(spec: PackageSpec): Promise<string> {
   const { arch, executable, date, into } = spec;
   // apt sorts "~" before the end of a version, so a prerelease is older than its release (deb-version(7)).
   const version = spec.version.replace("-", "~");
+  const maintainer = (await readIdentity()).maintainer || "the tailmox authors <tailmox@localhost>";
   await mkdir(into, { recursive: true });
   const root = await mkdtemp(join(into, "package-"));
   const path = join(into, `tailmox_${version}_${arch}.deb`);
@@ -68,7 +113,7 @@ export async function makePackage(spec: PackageSpec): Promise<string> {
     await put("usr/share/bash-completion/completions/tailmox", bashCompletion());
     await put("usr/share/zsh/vendor-completions/_tailmox", zshCompletion());
     await put("usr/share/man/man1/tailmox.1.gz", zipped(manPage(spec.version, date)));
-    await put("usr/share/doc/tailmox/changelog.gz", zipped(await changelog(version, date)));
+    await put("usr/share/doc/tailmox/changelog.gz", zipped(await changelog(version, date, maintainer)));
     await put("usr/share/doc/tailmox/copyright", await copyright());
     await put("usr/share/doc/tailmox/grafana.json", await readFile(part("grafana.json"), "utf8"));
     await put("usr/share/lintian/overrides/tailmox", await readFile(part("lintian-overrides"), "utf8"));
@@ -78,7 +123,8 @@ export async function makePackage(spec: PackageSpec): Promise<string> {
     const control = (await readFile(part("control"), "utf8"))
       .replace("VERSION", version)
       .replace("ARCHITECTURE", arch)
-      .replace("SIZE", String(sizes.reduce((sum, size) => sum + size, 0)));
+      .replace("SIZE", String(sizes.reduce((sum, size) => sum + size, 0)))
+      .replace("MAINTAINER", () => maintainer);
     await put("DEBIAN/control", control);
     await put("DEBIAN/md5sums", sums.join(""));
     await put("DEBIAN/triggers", await readFile(part("triggers"), "utf8"));
@@ -116,9 +162,8 @@ async function md5(path: string): Promise<string> {
 }
 
 /** CHANGELOG.md in Debian's form (deb-changelog(5)). */
-async function changelog(version: string, date: Date): Promise<string> {
+async function changelog(version: string, date: Date, maintainer: string): Promise<string> {
   const text = await readFile(join(import.meta.dir, "..", "CHANGELOG.md"), "utf8");
-  const maintainer = /^Maintainer: (.*)$/m.exec(await readFile(part("control"), "utf8"))?.[1] ?? "";
   const [, ...releases] = text.split(/^## /m);
   // An entry needs a date: the first one has that of the sources, older ones that of their release.
   return releases
@@ -144,8 +189,12 @@ function pointOf(line: string): string[] {
 
 if (import.meta.main) {
   try {
-    const { values } = parseArgs({ options: { sign: { type: "string" } } });
-    await makeRelease(values.sign);
+    const text = { type: "string" } as const;
+    const { values } = parseArgs({
+      options: { sign: text, "apt-key": text, previous: text, tag: text, "host-only": text },
+    });
+    const clone = values["host-only"];
+    await (clone === undefined ? makeRelease(values) : makeHostPackage(clone));
   } catch (error) {
     console.error(messageOf(error));
     process.exitCode = 1;

@@ -34,6 +34,7 @@ export const FOR_LABS: Packages = {
 /** What the tests need besides. */
 export const FOR_TESTS: Packages = {
   ...FOR_LABS,
+  "apt-utils": "writes the apt repository of a release",
   chromium: "opens the monitoring dashboard in tests",
   conntrack: "deletes tracked connections in the tests of the guest network",
   iptables: "imitates the firewalls of Tailscale and Proxmox in tests",

@@ -3,16 +3,19 @@ import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { duration, riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
+import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import { ownHost } from "../host/local.ts";
 import { openCluster } from "../pve/cluster.ts";
 import { resolveGuests } from "../pve/names.ts";
+import { upgradeTailmox } from "../upgrade/tailmox-only.ts";
 import { type UpgradeResult, upgradeCluster } from "../upgrade/upgrade.ts";
 
 export const upgradeCommand = defineCommand({
   name: "upgrade",
   summary: "Install updates on all nodes, one node at a time.",
   flags: {
+    tailmoxOnly: ["--tailmox-only", "update tailmox on all nodes, and no other package"],
     move: [
       "--move <VMID...>",
       "migrate these guests to another node while their node reboots",
@@ -33,8 +36,8 @@ export const upgradeCommand = defineCommand({
     ...changeFlags,
   },
   help: `Run this on any node. It installs what apt-get dist-upgrade would, keeps the
-configuration files that you have changed, and copies this tailmox to nodes with
-an older version. It refuses to start while tailmox doctor reports a problem
+configuration files that you have changed, and installs this tailmox on nodes
+with an older one. It refuses to start while tailmox doctor reports a problem
 that a restart would make worse. It never upgrades to a new major version.
 
 A node is rebooted only for a new kernel, or if a package requires it. Its
@@ -44,12 +47,16 @@ node is upgraded when this one has rejoined and its replication jobs have run.
 
 The local node is upgraded last, and its reboot ends the run. After that, or
 after any interruption, run the command again on any node to resume.
+
+With --tailmox-only, all nodes get this node's tailmox, or a newer one from its
+apt repository. Nothing is rebooted, and the cluster need not be healthy.
 More: tailmox help upgrade
 
 Examples:
   tailmox upgrade --dry-run
   tailmox upgrade
-  tailmox upgrade --move 100 104`,
+  tailmox upgrade --move 100 104
+  tailmox upgrade --tailmox-only`,
   async run(flags) {
     const options = {
       ...flags,
@@ -57,30 +64,42 @@ Examples:
       waitMs: flags.wait,
       acceptRisks: flags.acceptRisk,
     };
+    if (flags.tailmoxOnly && flags.move.length > 0) {
+      throw new UserError("E_USAGE", "--move cannot be combined with --tailmox-only", {
+        likely: "an update of tailmox reboots no node, so no guest has to move",
+        fix: "tailmox upgrade --tailmox-only",
+      });
+    }
     assertRoot();
     return changeHere("tailmox upgrade", flags, async ({ gate, journal, screen, ask }) => {
       const ui = { progress: screen, gate, journal, ask };
       const cluster = openCluster(await ownHost(gate, journal));
       const move = await resolveGuests(cluster.here, flags.move);
-      const result = await upgradeCluster(cluster, { ...options, move }, ui);
+      const result = flags.tailmoxOnly
+        ? await upgradeTailmox(cluster, options, ui)
+        : await upgradeCluster(cluster, { ...options, move }, ui);
       return {
         outcome: result.outcome,
         result,
-        lines: ["", ...closing(result).flatMap((line) => wrap(line, "", ""))],
+        lines: ["", ...closing(result, flags.tailmoxOnly).flatMap((line) => wrap(line, "", ""))],
       };
     });
   },
 });
 
-export function closing({ outcome, hosts, away, notUpToDate }: UpgradeResult): string[] {
+export function closing(
+  { outcome, hosts, away, notUpToDate }: UpgradeResult,
+  isTailmoxOnly = false,
+): string[] {
+  const upToDate = isTailmoxOnly ? "have the same tailmox" : "are up to date";
   const but = away.length === 0 ? "" : `, except for ${away.join(" and ")}`;
   const isComplete = notUpToDate.length === 0;
   const verdicts = {
     "dry run": "Dry run: nothing was changed.",
     "nothing to do": isComplete
-      ? `Nothing to do: all nodes are up to date${but}.`
+      ? `Nothing to do: all nodes ${upToDate}${but}.`
       : `No update can be installed${but}.`,
-    upgraded: isComplete ? `All nodes are up to date${but}.` : `All other updates are installed${but}.`,
+    upgraded: isComplete ? `All nodes ${upToDate}${but}.` : `All other updates are installed${but}.`,
     rebooting:
       `${hosts.at(-1)?.name} is rebooting now. The upgrade is not finished: when the node is back, ` +
       "run tailmox upgrade again. That starts its remaining guests, migrates back those that were moved, " +

@@ -6,6 +6,7 @@ import askArp from "./scripts/ask-arp.pl" with { type: "text" };
 import controlAddresses from "./scripts/control-addresses.sh" with { type: "text" };
 import findOtherCopies from "./scripts/find-other-copies.sh" with { type: "text" };
 import listGuestProcesses from "./scripts/list-guest-processes.pl" with { type: "text" };
+import listTailmoxVersions from "./scripts/list-own-versions.sh" with { type: "text" };
 import listRebootReasons from "./scripts/list-reboot-reasons.sh" with { type: "text" };
 import listUpdates from "./scripts/list-updates.sh" with { type: "text" };
 import measureStream from "./scripts/measure-stream.pl" with { type: "text" };
@@ -39,6 +40,12 @@ export const LIST_GUEST_PROCESSES = ["perl", "-e", listGuestProcesses, "--"] as 
 
 /** Prints the kernels that were installed since this host booted, and the packages that have asked for a reboot. */
 export const LIST_REBOOT_REASONS = ["sh", "-c", listRebootReasons] as const;
+
+/**
+ * Prints "Architecture NAME", "Package SELECTION STATUS VERSION" for tailmox, and "Unfinished PACKAGE" for others that
+ * are half installed. Given the file of an apt source, it adds "Offered VERSION" for each tailmox there, or "Unreadable".
+ */
+export const LIST_TAILMOX_VERSIONS = ["sh", "-c", listTailmoxVersions, "tailmox"] as const;
 
 /**
  * Prints what `apt-get dist-upgrade` would do with the repositories as they are now. It fetches their lists into a copy,

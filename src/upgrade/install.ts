@@ -10,34 +10,47 @@ import { stopUnit } from "../host/unit.ts";
 
 const UNIT = "tailmox-upgrade.service";
 
-/**
- * Installs all updates, and keeps the configuration files that the owner has changed. apt runs in a unit, so that it
- * continues while Tailscale restarts under this connection, and so that nothing interrupts dpkg. If an earlier run has
- * started the unit, this only waits for it. Throws E_UPGRADE.
- */
-export async function installUpdates(
+/** Installs all updates, and keeps the configuration files that the owner has changed. Throws E_UPGRADE. */
+export function installUpdates(
   host: Host,
   fixBroken: boolean,
   onProgress: (message: string) => void,
 ): Promise<void> {
+  const args = ["dist-upgrade", ...(fixBroken ? ["--fix-broken"] : [])];
+  return runApt(host, { args, updateFlags: [], again: "tailmox upgrade" }, onProgress);
+}
+
+interface AptJob {
+  /** The arguments of apt-get, beginning with its command. */
+  readonly args: readonly string[];
+  /** The flags with which the package lists are updated first. Without this, they are not updated. */
+  readonly updateFlags?: readonly string[];
+  /** The command that resumes after a failure. */
+  readonly again: string;
+}
+
+/**
+ * apt runs in a unit, so that it continues while Tailscale restarts under this connection, and so that nothing
+ * interrupts dpkg. If an earlier run has started the unit, this only waits for it. Throws E_UPGRADE.
+ */
+export async function runApt(host: Host, job: AptJob, onProgress: (message: string) => void): Promise<void> {
+  const failed = (what: string, likely: string) =>
+    new UserError("E_UPGRADE", what, {
+      likely: likely.trim() || "it gave no reason",
+      fix: `on ${host.name}: journalctl -u tailmox-upgrade. Correct the cause, then run ${job.again} to resume with ${host.name}`,
+    });
   const wasInstalling = await isInstalling(host);
-  if (!wasInstalling) await refreshLists(host, onProgress);
+  if (!wasInstalling) await refreshLists(host, job, onProgress);
   // Another run may have started the unit meanwhile, and stopping it would interrupt apt.
   if (!wasInstalling && !(await isInstalling(host))) {
     await host.change(
-      { what: "apt-get dist-upgrade", undo: "see /var/log/apt/history.log" },
+      { what: `apt-get ${job.args[0]}`, undo: "see /var/log/apt/history.log" },
       async (writer) => {
         await stopUnit(writer, UNIT, 30_000);
         await writer.run(["systemctl", "reset-failed", UNIT], { timeoutMs: 30_000 });
-        const argv: Argv = [
-          "apt-get",
-          ...APT_FLAGS,
-          "--yes",
-          "dist-upgrade",
-          ...(fixBroken ? ["--fix-broken"] : []),
-        ];
+        const argv: Argv = ["apt-get", ...APT_FLAGS, "--yes", ...job.args];
         const { exitCode, stderr } = await runTransient(writer, argv, INSTALL);
-        if (exitCode !== 0) throw failed(`apt could not be started on ${host.name}`, stderr, host);
+        if (exitCode !== 0) throw failed(`apt could not be started on ${host.name}`, stderr);
       },
     );
   }
@@ -54,22 +67,27 @@ export async function installUpdates(
     return undefined;
   });
   if (state === "active") return;
-  if (state === "failed") throw failed(`apt failed on ${host.name}`, await journal(host, 6), host);
+  if (state === "failed") throw failed(`apt failed on ${host.name}`, await journal(host, 6));
   const why =
     state === "inactive"
       ? "the node was rebooted during the installation"
       : "apt may still be running; tailmox did not stop it";
-  throw failed(`the result of apt on ${host.name} is unknown`, why, host);
+  throw failed(`the result of apt on ${host.name} is unknown`, why);
 }
 
-async function refreshLists(host: Host, onProgress: (message: string) => void): Promise<void> {
+async function refreshLists(
+  host: Host,
+  { updateFlags, again }: AptJob,
+  onProgress: (message: string) => void,
+): Promise<void> {
+  if (updateFlags === undefined) return;
   const { exitCode, stderr } = await host.change({ what: "apt-get update", undo: "nothing" }, (writer) =>
-    updateLists(writer, ["-q", "--error-on=any"], onProgress),
+    updateLists(writer, ["-q", "--error-on=any", ...updateFlags], onProgress),
   );
   if (exitCode === 0) return;
   throw new UserError("E_UPGRADE", `apt could not update its package lists on ${host.name}`, {
     likely: lastLines(stderr, 3) || "it gave no reason",
-    fix: `on ${host.name}: apt-get update. When that works, run tailmox upgrade to resume with ${host.name}`,
+    fix: `on ${host.name}: apt-get update. When that works, run ${again} to resume with ${host.name}`,
   });
 }
 
@@ -119,11 +137,4 @@ async function journal(host: Reader, lines: number): Promise<string> {
     `_SYSTEMD_UNIT=${UNIT}`,
   ] as const;
   return plain((await host.run(argv, { timeoutMs: 20_000 })).stdout).trim();
-}
-
-function failed(what: string, likely: string, { name }: Reader): UserError {
-  return new UserError("E_UPGRADE", what, {
-    likely: likely.trim() || "it gave no reason",
-    fix: `on ${name}: journalctl -u tailmox-upgrade. Correct the cause, then run tailmox upgrade to resume with ${name}`,
-  });
 }

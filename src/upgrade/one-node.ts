@@ -2,7 +2,6 @@ import { reasonOf, UserError } from "../errors.ts";
 import { timeSpan } from "../format.ts";
 import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
-import { copyProgram, programFor } from "../host/program.ts";
 import { poll } from "../host/run.ts";
 import { isActive } from "../host/unit.ts";
 import type { Cluster } from "../pve/cluster.ts";
@@ -11,7 +10,6 @@ import { lacksQuorum } from "../pve/membership.ts";
 import { recordLeftOff } from "../pve/state/migration.ts";
 import type { UpgradeCheckpoint } from "../pve/state/upgrade.ts";
 import { votesOf } from "../pve/votes.ts";
-import { VERSION } from "../version.ts";
 import { untilCephAgrees } from "./ceph.ts";
 import type { Work } from "./context.ts";
 import { start } from "./guests.ts";
@@ -22,6 +20,7 @@ import { evacuate, migrateBack } from "./migrations.ts";
 import { assertControlServer, REBOOT_UNIT, rebootNode } from "./reboot.ts";
 import { release } from "./record.ts";
 import { jobsOfNode, replicate } from "./replication.ts";
+import { passOn } from "./tailmox.ts";
 import { needsReboot, readUpdates, restartsTailscale } from "./updates.ts";
 
 /** "rebooting" is for the local node, whose reboot ends the run. */
@@ -75,9 +74,7 @@ async function install(work: Work, host: Host, { node, moving }: UpgradeCheckpoi
   }
   assertNotStopped();
   await installUpdates(host, updates.unfinished.length > 0, onProgress);
-  if (updates.oldTailmox === undefined) return;
-  onProgress(`copying tailmox ${VERSION}`);
-  await copyProgram(host, await programFor(host), VERSION);
+  if (updates.oldTailmox !== undefined) await passOn(work.cluster.here, host, onProgress);
 }
 
 /**

@@ -7,6 +7,7 @@ import { versionThere } from "../host/program.ts";
 import { LIST_REBOOT_REASONS, LIST_UPDATES } from "../host/programs.ts";
 import { VERSION } from "../version.ts";
 import { type Kernels, kernelToTry, readKernels } from "./kernel.ts";
+import { readInstallation } from "./tailmox.ts";
 
 /** One package that apt would change. */
 export interface Update {
@@ -20,7 +21,7 @@ export interface Update {
 /** What is to be updated on one node. */
 export interface Updates {
   readonly packages: readonly Update[];
-  /** The version of its tailmox, if that is older than this one and no package replaces it. */
+  /** The version of its tailmox, if that is older than this one, not on hold, and no package replaces it. */
   readonly oldTailmox: string | undefined;
   /** Packages that dpkg has left unpacked, unconfigured or half installed. */
   readonly unfinished: readonly string[];
@@ -54,12 +55,13 @@ export async function readUpdates(host: Reader): Promise<Updates> {
   await assertProxmoxRepository(host, valuesOf(listed.stdout, "Offered"));
   if (packages.length > 0) await assertSpaceFor(host, listed.stdout, packages);
   const isOld = there !== undefined && Bun.semver.order(there, VERSION) < 0;
+  const isHeld = isOld && (await readInstallation(host)).isHeld;
   const keptBack = /^The following packages have been kept back:\n((?: .*\n)+)/m.exec(listed.stdout)?.[1];
   return {
     packages,
-    oldTailmox: isOld && !packages.some(({ name }) => name === "tailmox") ? there : undefined,
+    oldTailmox: isOld && !isHeld && !packages.some(({ name }) => name === "tailmox") ? there : undefined,
     unfinished: valuesOf(listed.stdout, "Unfinished"),
-    heldBack: keptBack?.match(/[\w.+:-]+/g) ?? [],
+    heldBack: [...new Set([...(keptBack?.match(/[\w.+:-]+/g) ?? []), ...(isHeld ? ["tailmox"] : [])])],
     kernels,
     reboots: (packages.some(isKernel) && !staysOnKernel(kernels)) || (await needsReboot(host, kernels)),
   };

@@ -3,7 +3,8 @@ import { mkdtemp, readdir, readFile, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { putFile } from "../../lab/machines/exec.ts";
 import { ensureExecutable, writeSums } from "../../scripts/build.ts";
-import { makePackage, sign } from "../../scripts/package.ts";
+import { makePackage } from "../../scripts/package.ts";
+import { INSTALLER, sign } from "../../scripts/release.ts";
 import { runOk } from "../../scripts/run-ok.ts";
 import { poll } from "../../src/host/run.ts";
 import { describeLab } from "../lab-only.ts";
@@ -51,7 +52,7 @@ describeLab("the package", () => {
 
   test("is installed over the program that tailmox itself had put there", async () => {
     for (const host of HOSTS) {
-      expect(await fixture.sh(host, install("1.0.0"))).toContain("Next: tailmox up --dry-run");
+      expect(await fixture.sh(host, install("1.0.0"))).toContain("Next: tailmox setup");
       expect(await fixture.sh(host, "dpkg --verify tailmox; dpkg-query -W tailmox")).toBe("tailmox\t1.0.0\n");
     }
   });
@@ -83,6 +84,24 @@ describeLab("the package", () => {
 
   test("has a monitor that stops promptly", () =>
     expectPromptStops(fixture, "pve1", ["tailmox-monitor", "tailmox-monitor-reader"]));
+
+  test("goes from one node to the other with upgrade --tailmox-only, and dpkg knows it there", async () => {
+    const version = (await fixture.sh("pve1", "tailmox --version")).replace("tailmox", "").trim();
+    for (const [host, one] of [
+      ["pve1", version],
+      ["pve2", "0.0.1"],
+    ] as const) {
+      await release(one);
+      await fixture.sh(host, `${install(one)} --allow-downgrades`);
+    }
+    const upgrade = () => fixture.sh("pve1", "tailmox upgrade --tailmox-only --yes", 600_000);
+    expect(await upgrade()).toContain("All nodes have the same tailmox.");
+    expect(await fixture.sh("pve2", "dpkg --verify tailmox; dpkg-query -W tailmox")).toBe(
+      `tailmox\t${version.replace("-", "~")}\n`,
+    );
+    expect(await upgrade()).toContain("Nothing to do");
+    expect(await votes("pve2")).toBe("2");
+  });
 
   test("leaves the cluster alone when it is removed, and says what stays", async () => {
     for (const host of HOSTS) {
@@ -123,6 +142,5 @@ describeLab("the package", () => {
   }
 });
 
-const INSTALLER = join(import.meta.dir, "../../packaging/install.sh");
 const DEB = (version: string) => `tailmox_${version}_${process.arch === "arm64" ? "arm64" : "amd64"}.deb`;
 const UNITS = ["corosync", "tailscaled", "pve-cluster", "tailmox-monitor-reader", "tailmox-monitor"];

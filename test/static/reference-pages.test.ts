@@ -76,8 +76,8 @@ describe("docs/host-changes.md", async () => {
   /** Names of units, files, snapshots and interfaces, up to a placeholder or the end of the stem. */
   const NAME = /\btailmox(?:-[a-z]+)+(?:\.(?:service|timer|path|json))?/g;
   const PATH = /\/(?:etc|var|run|mnt)\/[\w./-]*tailmox(?:[\w./-]*\w)?/g;
-  /** Release files, temporary files of the build and of `support`, and the testbed's default names. */
-  const NOT_ON_HOSTS = ["tailmox-linux", "tailmox-page", "tailmox-support", "tailmox-test"];
+  /** Release files, a flag, temporary files of the build and of `support`, and the testbed's default names. */
+  const NOT_ON_HOSTS = ["tailmox-linux", "tailmox-only", "tailmox-page", "tailmox-support", "tailmox-test"];
   /** Parent directories, units, and files that are deleted at once. */
   const UNDECLARED =
     /^\/(?:etc|var\/lib)\/tailmox$|\.service$|^\/etc\/pve\/tailmox-(?:verify|write|quorum)$|^\/var\/tmp\/|^\/mnt\//;

@@ -12,7 +12,7 @@ const find = (pattern: string) => [...new Glob(pattern).scanSync(projectDir)].so
 const read = (file: string) => readFile(join(projectDir, file), "utf8");
 const SHELL = find("src/**/*.sh");
 const PERL = find("src/**/*.pl");
-const PACKAGING = find("packaging/{*.sh,pre{inst,rm},post{inst,rm}}");
+const PACKAGING = ["install.sh", ...find("packaging/{pre{inst,rm},post{inst,rm}}")];
 
 /** Installed scripts are compared byte for byte with the copy on a host, so a directive would make those outdated. */
 const EXCLUDED: Readonly<Record<string, string>> = {

@@ -2,11 +2,13 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtemp, readFile, rm, symlink, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { writeSums } from "../../scripts/build.ts";
-import { makePackage, sign } from "../../scripts/package.ts";
+import { makePackage } from "../../scripts/package.ts";
+import { sign } from "../../scripts/release.ts";
 import { runOk } from "../../scripts/run-ok.ts";
 import { type RunResult, run } from "../../src/host/run.ts";
 import { CPUS, OLD_CPU } from "./host/cpus.ts";
 
+/** The script's earlier path, which has to keep working. */
 const INSTALLER = join(import.meta.dir, "../../packaging/install.sh");
 const arch = process.arch === "arm64" ? "arm64" : "amd64";
 
@@ -59,7 +61,7 @@ test("install.sh says what is missing where there is no ssh-keygen", async () =>
 test("install.sh replaces the previous release and the development versions of this one", async () => {
   for (const has of ["", "installed 0.1.0", "installed 0.2.0~dev.20251231235959", "config-files 0.3.0"]) {
     expect((await install({ has })).exitCode).toBe(0);
-    expect(await told()).toMatch(/^install --yes \S+\/tailmox_0\.2\.0~dev\.20260101000000_\w+\.deb\n$/);
+    expect(await told()).toMatch(/ install --yes \S+\/tailmox_0\.2\.0~dev\.20260101000000_\w+\.deb\n$/);
   }
 });
 
@@ -67,10 +69,10 @@ test("install.sh downgrades only on request", async () => {
   const has = "installed 0.2.0";
   const refused = await install({ has });
   expect(refused.stderr).toContain("tailmox 0.2.0 is installed, and 0.2.0~dev.20260101000000 is older");
-  expect(refused.stderr).toContain(`sh install.sh --allow-downgrades ${folder}/release`);
+  expect(refused.stderr).toContain(`sh ${INSTALLER} --allow-downgrades ${folder}/release`);
   expect([refused.exitCode, await told()]).toEqual([1, "nothing"]);
   expect((await install({ has, flags: ["--allow-downgrades"] })).exitCode).toBe(0);
-  expect(await told()).toStartWith("install --yes --allow-downgrades /");
+  expect(await told()).toContain(" install --yes --allow-downgrades /");
 });
 
 test.each(CPUS)("install.sh checks %s before it calls apt", async (_, cpuinfo, lacks) => {

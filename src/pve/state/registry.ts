@@ -20,7 +20,7 @@ import { KERNEL_STATE } from "./network-kernel.ts";
 import { NETWORK_STATUS, ROUTES_STATE } from "./network-status.ts";
 import { POINTS_STATE } from "./restore-points.ts";
 import { SITE_DETECTION_STATE } from "./settings.ts";
-import { TRIAL_STATE } from "./upgrade.ts";
+import { APT_KEYRING, APT_SOURCES, SENT_PACKAGE, TRIAL_STATE } from "./upgrade.ts";
 import { WEB_STATE } from "./web.ts";
 
 const READ_BY_SCRIPT =
@@ -44,6 +44,18 @@ export const FILES: readonly Installed[] = [
       "The Perl module that starts guests without quorum, its list of guests, and the drop-ins that load it into `qmeventd` and those containers",
     createdBy: "The setting `start-without-quorum`, and `guest` without quorum",
     removedBy: "Only a reboot, because running guests need the module",
+  },
+  {
+    names: [APT_SOURCES, APT_KEYRING],
+    purpose: "The apt repository of tailmox's releases, and its public key",
+    createdBy: "`install.sh`, if it knows the URL of a release",
+    apt: "purge",
+  },
+  {
+    names: [SENT_PACKAGE],
+    purpose: "The package that another node has sent",
+    createdBy: "`upgrade`",
+    removedBy: "`upgrade`, once it is installed, or `apt clean`",
   },
   {
     names: ["/var/log/tailmox.log"],

@@ -5,6 +5,13 @@ import { nodeName } from "../membership.ts";
 /** It is in /etc/pve so that any node can resume the upgrade, also after the node that began it has rebooted. */
 export const UPGRADE_RECORD = "/etc/pve/tailmox-upgrade.json";
 
+/** install.sh writes these two files for tailmox's own apt repository. */
+export const APT_SOURCES = "/etc/apt/sources.list.d/tailmox.sources";
+export const APT_KEYRING = "/etc/apt/keyrings/tailmox.gpg";
+
+/** Only root can write there, and `apt-get clean` deletes what an interrupted run leaves. */
+export const SENT_PACKAGE = "/var/cache/apt/archives/tailmox_sent.deb";
+
 const guests = z.array(z.string().regex(/^\d+$/));
 
 const recordJson = z.object({

@@ -102,6 +102,7 @@ export const overrides: Record<string, Program> = {
 
 export const programs: Record<string, Program> = {
   "list-updates.sh": ({ node }) => `Offered 9.2.11\n${node.read(PENDING) ?? ""}`,
+  "list-own-versions.sh": () => "Architecture amd64\n",
   "list-reboot-reasons.sh": ({ node }) => node.read(REBOOT_REQUIRED) ?? "",
   "control-addresses.sh": () => "",
   "try-connect.pl": () => "",

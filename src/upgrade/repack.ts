@@ -1,0 +1,25 @@
+import { UserError } from "../errors.ts";
+import { lastLines } from "../format.ts";
+import type { Host } from "../host/host.ts";
+import REPACK from "./repack.sh" with { type: "text" };
+
+/**
+ * Packs the tailmox that is installed on a host into a Debian package again, because neither apt nor install.sh keeps
+ * the original. It changes nothing. Throws E_UPGRADE.
+ */
+export async function repack(host: Host): Promise<Uint8Array> {
+  // The package is too large for the output of `run`.
+  const packing = host.spawn(["sh", "-c", REPACK], AbortSignal.timeout(600_000));
+  await packing.closeInput();
+  const chunks = await Array.fromAsync(packing.output);
+  const { exitCode, stderr } = await packing.ended;
+  if (exitCode === 0) return Buffer.concat(chunks);
+  throw new UserError(
+    "E_UPGRADE",
+    `the package tailmox on ${host.name} could not be packed for other nodes`,
+    {
+      likely: lastLines(stderr, 3) || "it gave no reason",
+      fix: `on ${host.name}, check the free space in /var/tmp, and install tailmox again (see tailmox help install). Then run the same command again`,
+    },
+  );
+}
