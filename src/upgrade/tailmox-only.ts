@@ -82,7 +82,8 @@ export async function upgradeTailmox(
       why: describe(node, version),
       usually: "usually under 1 min",
       do: async (_, onProgress) => {
-        await installTailmox(here, node.host, source, version, onProgress);
+        const again = "tailmox upgrade --tailmox-only";
+        await installTailmox(here, node.host, { source, version, again }, onProgress);
         return `installed ${version}`;
       },
     }),

@@ -62,25 +62,30 @@ export function canSend(from: Installation, to: Installation, version: string): 
 export async function passOn(here: Host, host: Host, onProgress: (message: string) => void): Promise<void> {
   const [own, other] = await Promise.all([readInstallation(here), readInstallation(host)]);
   const source = canSend(own, other, VERSION) ? "package" : "executable";
-  await installTailmox(here, host, source, VERSION, onProgress);
+  await installTailmox(here, host, { source, version: VERSION, again: "tailmox upgrade" }, onProgress);
 }
 
 /** apt does nothing for a package that has the installed version, unless it is told to reinstall. */
 const INSTALL = ["install", "--reinstall", "--no-remove"];
 
+interface Update {
+  readonly source: Source;
+  readonly version: string;
+  /** The command that resumes after a failure. */
+  readonly again: string;
+}
+
 /** Throws E_UPGRADE, or as `copyProgram` does. */
 export async function installTailmox(
   here: Host,
   host: Host,
-  source: Source,
-  version: string,
+  { source, version, again }: Update,
   onProgress: (message: string) => void,
 ): Promise<void> {
   if (source === "executable") {
     onProgress(`copying tailmox ${version}`);
     return copyProgram(host, await programFor(host), version);
   }
-  const again = "tailmox upgrade --tailmox-only";
   if (source === "repository") {
     const args = [...INSTALL, `tailmox=${version.replace("-", "~")}`];
     // Other repositories may fail, as Proxmox's enterprise repository does without a subscription.
