@@ -2,7 +2,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { describeLab } from "../lab-only.ts";
 import { type Browser, openBrowser, type Page } from "./monitor-page/browser.ts";
 import { serveRecorded, type Told } from "./monitor-page/server.ts";
-import { HOSTILE, healthy, history, hostile, lossy, NOW, off } from "./monitor-page/views.ts";
+import { HOSTILE, healthy, history, hostile, lossy, NOW, off, outage } from "./monitor-page/views.ts";
 
 /** The page alone in a real browser, with answers as a monitor gives them. */
 describeLab("the page of tailmox monitor", () => {
@@ -42,6 +42,29 @@ describeLab("the page of tailmox monitor", () => {
     await page.close();
   });
 
+  test("each guest has its node, its recovery point and its last test", async () => {
+    told.view = healthy(3);
+    const { page } = await open(1280);
+    const row = await page.locator("#protection tr", { hasText: "nextcloud" }).innerText();
+    expect(row).toMatch(/running on home\s+replica on parents, 12 min ago\s+passed 3 days ago/);
+    expect(await page.locator(".map .site", { hasText: "vps-site" }).textContent()).toContain("104 mail");
+    await page.close();
+  });
+
+  test("in an outage, a phone's first screen has the cause, the guests and the command", async () => {
+    told.view = outage();
+    const { page, complaints } = await open();
+    expect(await page.locator("h1").innerText()).toContain("vps has been unreachable for 3 min.");
+    expect(await page.locator("header li").innerText()).toContain("104 mail on vps: can start on home");
+    const box = await page.locator(".next code", { hasText: "tailmox failover vps" }).boundingBox();
+    expect((box?.y ?? Infinity) + (box?.height ?? 0)).toBeLessThan(844);
+    expect(await page.locator("#findings").count()).toBe(0);
+    expect(await page.locator("#lines").innerText()).not.toContain("777 ms");
+    expect(await page.evaluate("document.documentElement.scrollWidth - innerWidth")).toBeLessThanOrEqual(0);
+    expect(complaints).toEqual([]);
+    await page.close();
+  });
+
   test("a line that loses packets is named, also where corosync bears it", async () => {
     const { links } = lossy(3);
     told.view = { ...healthy(3), links };
@@ -70,7 +93,7 @@ describeLab("the page of tailmox monitor", () => {
     const { page, complaints } = await open();
     await page.locator("#events li").first().waitFor();
     expect(await page.locator("img, #page script").count()).toBe(0);
-    for (const part of ["header", "#lines", "#ring", "#findings", "#copies", "#events"]) {
+    for (const part of ["header", "#lines", "#ring", "#protection", "#findings", "#copies", "#events"]) {
       expect(await page.locator(part).innerText()).toContain(HOSTILE.slice(0, 20));
     }
     expect(await page.title()).toContain(HOSTILE);

@@ -113,7 +113,11 @@ describeLab("a cluster of an earlier release is updated one node at a time, duri
     await until(lab, "pve2", "grep -qi 'resolved: pve1' /root/told");
     const told = await lab.sh("pve2", "cat /root/told");
     console.log(told);
-    expect(told.split("\n").filter((message) => message.includes("pve1 is offline"))).toHaveLength(2);
+    expect(
+      told
+        .split("\n")
+        .filter((message) => /pve1 (is offline|is unreachable|has been unreachable)/.test(message)),
+    ).toHaveLength(2);
     // The next run of each timer is brought forward.
     for (const node of NODES) await lab.sh(node, "systemctl start tailmox-config");
     expect(await succeeds(lab, "pve1", "config apply --dry-run")).toContain("All nodes match the settings");

@@ -105,28 +105,28 @@ describeLab("tailmox monitor", () => {
     await fixture.sh("pve3", "systemctl start corosync");
     await until("pve2", ({ members }) => members.every(({ online }) => online));
     await crashHost(fixture.plan, fixture.host("pve1"));
-    const [second] = await untilTold(/pve1 is off/);
+    const [second] = await untilTold(PVE1_FAILED);
     expect(second?.text).toContain(`http://${addresses.get("pve2")}:8016`);
     for (const host of ["pve2", "pve3"]) {
       const view = await until(host, ({ members }) => members[0]?.online === false);
       expect(view.findings[0]).toMatchObject({ id: "member-away", members: ["pve1"] });
     }
-    await look("off", /pve1 is off/, "away");
+    await look("off", PVE1_FAILED, "away");
     const messages = await told();
-    expect(messages.filter(({ text }) => text.includes("pve1 is off"))).toHaveLength(1);
+    expect(messages.filter(({ title }) => PVE1_FAILED.test(title))).toHaveLength(1);
     expect(new Set(messages.map(({ title }) => title)).size).toBe(messages.length);
   });
 
   test("alerts from the last node, and is removed there without quorum", async () => {
     await cutRole(fixture.plan, "pve2");
-    const [alert] = await untilTold(/no quorum.*without pve2/);
+    const [alert] = await untilTold(/pve2 .*Quorum is lost|pve3 .*has no quorum/);
     expect(alert?.text).toContain(`http://${addresses.get("pve3")}:8016`);
     expect((await fixture.tailmox("pve3", ...OFF)).text).toContain("changes only this node");
     await expectNoTrace("pve3");
   });
 
   test("has a page also on a member that has lost its quorum", async () => {
-    await look("no-quorum", /quorum/, "away");
+    await look("no-quorum", /quorum|no internet/i, "away");
   });
 
   test("is taken away without a trace", async () => {
@@ -193,6 +193,8 @@ describeLab("tailmox monitor", () => {
     return found;
   }
 });
+
+const PVE1_FAILED = /pve1 (is|has been) unreachable/;
 
 const SCREENS = [
   [390, "light"],

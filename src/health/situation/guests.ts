@@ -81,7 +81,8 @@ interface Loss {
   /** All nodes that are missing, because none of them can take a guest. */
   readonly lost: ReadonlySet<string>;
   readonly lostSite: string | undefined;
-  readonly sinceMs: number | undefined;
+  /** By node, as far as it is known. */
+  readonly failedAtMs: ReadonlyMap<string, number>;
   readonly nowMs: number;
   /** HA does nothing without quorum. */
   readonly quorate: boolean;
@@ -127,7 +128,7 @@ function prospectOf({ guest, assessment }: GuestProtection, known: KnownGuests, 
   const current = guest.disks.length > 0 ? "shared storage" : "";
   const data = {
     recoveryPoint: pointMs === undefined ? null : Math.floor(pointMs / 1000),
-    data: pointMs === undefined ? current : formatPoint(pointMs, source.kind === "backup", loss),
+    data: pointMs === undefined ? current : formatPoint(pointMs, source.kind === "backup", guest.home, loss),
   };
   if (verdict === "blocked") {
     const remark = [...new Set(obstacles.map(({ why }) => why))].join("; ");
@@ -149,11 +150,10 @@ function prospectOf({ guest, assessment }: GuestProtection, known: KnownGuests, 
   };
 }
 
-function formatPoint(
-  pointMs: number,
-  isBackup: boolean,
-  { sinceMs, nowMs }: Pick<Loss, "sinceMs" | "nowMs">,
-): string {
+type Times = Pick<Loss, "failedAtMs" | "nowMs">;
+
+function formatPoint(pointMs: number, isBackup: boolean, node: string, { failedAtMs, nowMs }: Times): string {
+  const sinceMs = failedAtMs.get(node);
   if (isBackup) return `a backup, ${longTime(nowMs - pointMs)} old`;
   return sinceMs === undefined || pointMs > sinceMs
     ? `${longTime(nowMs - pointMs)} ago`
@@ -164,7 +164,7 @@ function formatPoint(
 export function movedGuest(
   located: LocatedGuest,
   records: readonly Failover[],
-  times?: Pick<Loss, "sinceMs" | "nowMs">,
+  times?: Times,
 ): AffectedGuest {
   const { guest, running, failedOverFrom } = located;
   const record = records.findLast((one) => one.guest === guest && one.lost === failedOverFrom);
@@ -176,7 +176,10 @@ export function movedGuest(
     target: null,
     recoveryPoint: pointMs === undefined ? null : Math.floor(pointMs / 1000),
     text: `${running === null ? "" : running ? "running, " : "STOPPED, "}was on ${failedOverFrom}`,
-    data: pointMs !== undefined && times ? formatPoint(pointMs, record?.backup !== undefined, times) : "",
+    data:
+      pointMs !== undefined && times
+        ? formatPoint(pointMs, record?.backup !== undefined, failedOverFrom ?? "", times)
+        : "",
     remark: "",
   };
 }

@@ -55,5 +55,5 @@ export function situationParagraphs({ notes, guests, next }: Situation, node: st
   const more =
     guests.length > rows.length ? [`${guests.length - rows.length} more are on the dashboard.`] : [];
   const step = next && (next.command === null ? next.text : `${next.text} (on ${node}):\n${next.command}`);
-  return [notes.join("\n"), [...rows, ...more].join("\n"), step ?? ""].filter(Boolean);
+  return [notes.join("\n"), step ?? "", [...rows, ...more].join("\n")].filter(Boolean);
 }

@@ -47,17 +47,19 @@ export function failuresOf(facts: InspectedCluster, unreachable: readonly Inspec
   return [...new Map(all).values()];
 }
 
-/** When the first of these nodes failed. corosync's log covers an hour, and the tailnet's memory lasts longer. */
-export function failedAtMs(
+/** When each of these nodes failed, by name. corosync's log covers an hour, and the tailnet's memory lasts longer. */
+export function failureTimes(
   { members }: InspectedCluster,
   nodes: readonly InspectedNode[],
-): number | undefined {
+): Map<string, number> {
   const own = members.find(({ here }) => here);
-  const times = nodes.flatMap(({ id, address }) => {
-    const lastSeen = own?.tailnet?.peers.find((peer) => peer.address === address)?.lastSeen;
-    return own?.lostAtMs?.get(id) ?? (Date.parse(lastSeen ?? "") || []);
-  });
-  return times.length > 0 ? Math.min(...times) : undefined;
+  return new Map(
+    nodes.flatMap(({ name, id, address }) => {
+      const lastSeen = own?.tailnet?.peers.find((peer) => peer.address === address)?.lastSeen;
+      const atMs = own?.lostAtMs?.get(id) ?? Date.parse(lastSeen ?? "");
+      return atMs > 0 ? [[name, atMs] as const] : [];
+    }),
+  );
 }
 
 export function namesOf(nodes: readonly Pick<InspectedNode, "name">[]): string[] {

@@ -10,13 +10,14 @@ import { votesOf } from "../../pve/votes.ts";
 import { sentenceOf } from "../finding.ts";
 import { type Answer, fixOf, isOrAre, listed, type Scene } from "./answer.ts";
 import { describeRunning, failoverRecords, movedGuest, strandedGuests } from "./guests.ts";
-import { type Failure, failedAtMs, failuresOf, namesOf } from "./missing.ts";
+import { type Failure, failuresOf, failureTimes, namesOf } from "./missing.ts";
 import type { AffectedGuest } from "./schema.ts";
 
 interface Outage extends Scene {
   readonly failures: readonly Failure[];
   readonly nodes: readonly string[];
   readonly quorate: boolean;
+  readonly failedAtMs: ReadonlyMap<string, number>;
   /** The guests that are still on these nodes. */
   readonly stranded: readonly AffectedGuest[];
   /** The nodes from which a guest has been failed over. */
@@ -29,9 +30,11 @@ export function duringOutage(scene: Scene): Answer | undefined {
   const failures = failuresOf(facts, missing.unreachable);
   const nodes = failures.flatMap((one) => one.nodes);
   const quorate = votesOf(facts)?.quorate === true;
-  const sinceMs = failedAtMs(facts, missing.unreachable);
+  const failedAtMs = failureTimes(facts, missing.unreachable);
+  const sinceMs =
+    failedAtMs.size === missing.unreachable.length ? Math.max(...failedAtMs.values()) : undefined;
   const lost = new Set([...nodes, ...namesOf([...missing.away, ...missing.disconnected])]);
-  const loss = { lost, lostSite: failures.find(({ site }) => site)?.site?.name, sinceMs, nowMs, quorate };
+  const loss = { lost, lostSite: failures.find(({ site }) => site)?.site?.name, failedAtMs, nowMs, quorate };
   const records = failoverRecords(facts);
   const onThem = located.filter(({ node }) => nodes.includes(node));
   const stranded = known ? strandedGuests(onThem, known, loss) : [];
@@ -42,7 +45,7 @@ export function duringOutage(scene: Scene): Answer | undefined {
     ...moved.flatMap(({ failedOverFrom }) => failedOverFrom ?? []),
     ...records.filter(isOpen).map((one) => one.lost),
   ];
-  const outage = { ...scene, failures, nodes, quorate, stranded, handled };
+  const outage = { ...scene, failures, nodes, quorate, stranded, handled, failedAtMs };
   const common = { nodes, since: sinceMs === undefined ? null : Math.floor(sinceMs / 1000) };
   const told = findings.filter(
     ({ id, members }) =>
@@ -56,6 +59,7 @@ export function duringOutage(scene: Scene): Answer | undefined {
   const advice = adviceOf(outage);
   const subject = listed(failures.map(({ site, word }) => (site ? `site ${formatSite(site)}` : word)));
   const verb = duration === "" ? isOrAre(failures) : failures.length === 1 ? "has been" : "have been";
+  const rebooted = facts.members.find(({ here }) => here)?.upgrade?.node;
   const isDone = moved.length > 0 && !advice.isPending;
   const remaining = describeRunning(located.filter(({ node }) => !lost.has(node)));
   return {
@@ -68,6 +72,9 @@ export function duringOutage(scene: Scene): Answer | undefined {
         ? ` ${counted(moved.length, "guest")} ${moved.length === 1 ? "was" : "were"} failed over.`
         : ""),
     notes: [
+      ...(rebooted !== undefined && nodes.includes(rebooted) && moved.length === 0
+        ? [`${rebooted} is being upgraded, so it may only be rebooting.`]
+        : []),
       ...describeStranded(outage, moved.length > 0),
       ...(moved.length > 0 ? [] : remaining.map((text) => `On the other nodes, ${text}`)),
       ...(advice.notes ?? []),
@@ -95,9 +102,11 @@ function describeStranded({ known, stranded, nodes }: Outage, hasMoved: boolean)
   return [`${count} ${isOrAre(stranded)} down, unless only the connection has failed.`];
 }
 
+const TOGETHER_MS = 60_000;
+
 /** Two sites rarely fail at once. A node without quorum that reaches no other site has more likely lost its uplink. */
 function seemsCutOff(outage: Outage): boolean {
-  const { facts, nodes, quorate, missing, handled } = outage;
+  const { facts, nodes, quorate, missing, handled, failedAtMs } = outage;
   if (quorate || isForming(outage) || nodes.some((name) => handled.includes(name))) return false;
   const sites = inspectedSites(facts);
   const own = facts.members.find(({ here }) => here);
@@ -109,7 +118,9 @@ function seemsCutOff(outage: Outage): boolean {
     facts.members.some(({ name }) => !absent.includes(name) && !ownSite.nodes.includes(name))
   )
     return false;
-  const silent = nodes.map((name) => siteWith(sites, name)?.name);
+  const latestMs = Math.max(...failedAtMs.values());
+  const together = nodes.filter((name) => !(latestMs - (failedAtMs.get(name) ?? latestMs) > TOGETHER_MS));
+  const silent = together.map((name) => siteWith(sites, name)?.name);
   if (sites.qdevice && sites.qdevice.site !== ownSite.name) {
     if (own.quorum?.devices.get(own.id)?.startsWith("A,V")) return false;
     silent.push(sites.qdevice.site);

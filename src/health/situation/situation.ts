@@ -7,6 +7,7 @@ import { counted, formatGuests } from "../../format.ts";
 import { copyCommand, mustBeCopied } from "../../pve/guests/full-copy.ts";
 import type { InspectedCluster } from "../../pve/inspected.ts";
 import { isOpen, shortName } from "../../pve/state/failovers.ts";
+import { votesOf } from "../../pve/votes.ts";
 import { causeOf } from "../diagnose.ts";
 import { type Finding, sentenceOf } from "../finding.ts";
 import { type Answer, fixOf, isOrAre, listed, type Scene } from "./answer.ts";
@@ -119,7 +120,8 @@ const BLOCK_FAILBACK = [
 
 function returned(scene: Scene): Answer | undefined {
   const { facts, findings, located, missing } = scene;
-  const away = namesOf(missing.away);
+  if (!votesOf(facts)?.quorate) return undefined;
+  const away = namesOf([...missing.away, ...missing.disconnected]);
   const waiting = located.filter(
     ({ node, failedOverFrom: from }) => from !== null && !away.includes(from) && !away.includes(node),
   );

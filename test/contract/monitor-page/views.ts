@@ -24,6 +24,33 @@ export function healthy(count: number): ClusterView {
       ...mayFail(Math.ceil(count / 2) - 1),
       since: NOW - 12 * DAY,
     },
+    situation: {
+      phase: "normal",
+      headline: "3 of 3 guests are running.",
+      notes: [],
+      nodes: [],
+      since: null,
+      guests: [],
+      next: null,
+    },
+    sites: names.map((name) => ({ name: `${name}-site`, nodes: [name], hasQdevice: false })),
+    guests: [
+      {
+        ...located("101", "nextcloud", "home"),
+        recoveryPoint: { kind: "replica", place: "parents", time: NOW - 720 },
+        lastTest: { time: NOW - 3 * DAY, outcome: "passed", message: "started" },
+      },
+      {
+        ...located("102", "homeassistant", "home"),
+        recoveryPoint: { kind: "replica", place: "parents", time: NOW - 840 },
+        lastTest: null,
+      },
+      {
+        ...located("104", "mail", "vps"),
+        recoveryPoint: { kind: "backup", place: "nas", time: NOW - 10 * HOUR },
+        lastTest: null,
+      },
+    ],
     members: names.map((name, place) => ({
       name,
       here: place === 0,
@@ -102,6 +129,37 @@ export function healthy(count: number): ClusterView {
       { time: NOW - 12 * DAY - 240, level: "danger", text: "parents is away" },
       { time: NOW - 40 * DAY, level: "good", text: "corosync's timers were changed by tailmox tune" },
     ],
+  };
+}
+
+function located(guest: string, name: string, node: string) {
+  return { guest, name, node, running: true, failedOverFrom: null };
+}
+
+/** vps has failed, and the monitor says what to do. */
+export function outage(): ClusterView {
+  const view = off(3, ["vps"]);
+  const mail = { ...located("104", "mail", "vps"), running: null };
+  const prospect = {
+    target: "home",
+    recoveryPoint: NOW - 430,
+    text: "can start on home",
+    remark: "without usb0",
+  };
+  return {
+    ...view,
+    situation: {
+      phase: "outage",
+      headline: "vps has been unreachable for 3 min.",
+      notes: ["1 guest is down, unless only the connection has failed."],
+      nodes: ["vps"],
+      since: NOW - 190,
+      guests: [{ ...mail, ...prospect, state: "startable", data: "4 min before the outage" }],
+      next: { text: "To start the guests elsewhere", command: "tailmox failover vps" },
+    },
+    guests: view.guests?.map((one) => (one.guest === mail.guest ? { ...one, ...mail } : one)),
+    links: view.links.map((link) => ({ ...link, rttSeconds: link.to === "vps" ? 0.777 : link.rttSeconds })),
+    findings: view.findings.map((one) => ({ ...one, hidden: true })),
   };
 }
 
@@ -238,10 +296,15 @@ export function hostile(view: ClusterView): ClusterView {
     "fix",
     "node",
     "place",
+    "headline",
+    "remark",
+    "command",
   ]);
   const change = (value: unknown, key = ""): unknown => {
     if (Array.isArray(value))
-      return value.map((entry) => change(entry, key === "order" || key === "members" ? "name" : ""));
+      return value.map((entry) =>
+        change(entry, ["order", "members", "nodes", "notes"].includes(key) ? "name" : ""),
+      );
     if (typeof value === "object" && value !== null) {
       return Object.fromEntries(Object.entries(value).map(([name, inner]) => [name, change(inner, name)]));
     }

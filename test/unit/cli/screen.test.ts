@@ -153,7 +153,9 @@ describe("the status", () => {
       thirdVote: "100.64.0.9",
       findings: [],
     };
-    const lines = statusLines({ ...report, cluster });
+    const away = { phase: "away" as const, headline: "pve2 is offline on purpose.", nodes: ["pve2"] };
+    const situation = { ...away, notes: [], since: null, guests: [], next: null };
+    const lines = statusLines({ ...report, cluster, situation });
     expect(lines.slice(0, 2)).toEqual([
       "tailmox  quorate  5 of 6 votes, pve1 must stay online, any other node may fail;",
       "  QDevice on 100.64.0.9",

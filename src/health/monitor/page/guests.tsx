@@ -44,7 +44,7 @@ export function Guests({ view }: { view: ClusterView }) {
           <td data-label="Last test">
             <LastTest guest={one} now={now} />
           </td>
-          <td data-label="Failover">
+          <td data-label="In a failover">
             <Prospect guest={one} verdict={verdicts.get(one.guest)} view={view} />
           </td>
         </tr>
@@ -74,7 +74,7 @@ export function Guests({ view }: { view: ClusterView }) {
                 <th scope="col">State</th>
                 <th scope="col">Recovery point</th>
                 <th scope="col">Last test</th>
-                <th scope="col">Failover</th>
+                <th scope="col">In a failover</th>
               </tr>
             </thead>
             <tbody>{shown}</tbody>

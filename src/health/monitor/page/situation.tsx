@@ -14,7 +14,7 @@ function levelOf({ state, running }: Situation["guests"][number]): Level {
   return state === "blocked" || state === "unprotected" ? "broken" : "danger";
 }
 
-/** The affected guests and the next command, as `tailmox status` shows them. */
+/** The affected guests and the next command, which comes first so that it stays on a phone's first screen. */
 export function Outage({ situation: { notes, guests, next }, node }: { situation: Situation; node: string }) {
   const rows = guests.map((one) => (
     <li key={one.guest}>
@@ -33,11 +33,6 @@ export function Outage({ situation: { notes, guests, next }, node }: { situation
       {notes.map((note) => (
         <p key={note}>{note}</p>
       ))}
-      {rows.length > 0 && (
-        <Fold rows={rows} what="guest">
-          {(shown) => <ul class="events">{shown}</ul>}
-        </Fold>
-      )}
       {next && (
         <p class="next">
           {next.text}
@@ -48,6 +43,11 @@ export function Outage({ situation: { notes, guests, next }, node }: { situation
             </>
           )}
         </p>
+      )}
+      {rows.length > 0 && (
+        <Fold rows={rows} what="guest">
+          {(shown) => <ul class="events">{shown}</ul>}
+        </Fold>
       )}
     </div>
   );
