@@ -62,7 +62,7 @@ const OPERATOR = /^(?:&&|\|\|?)$/;
 
 const SUBCOMMANDS = setOf(
   "admit attach away back bandwidth check config doctor failback failover forecast guest help latency leave",
-  "migrate monitor network qdevice recover remove replicate restore status support tailnet testbed",
+  "migrate monitor network qdevice recover remove replicate restore setup status support tailnet testbed",
   "tune undo up upgrade",
 );
 

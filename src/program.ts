@@ -30,6 +30,7 @@ import { removeCommand } from "./commands/remove.ts";
 import { replicateCommand } from "./commands/replicate.ts";
 import { restoreCommand } from "./commands/restore.ts";
 import { serviceCommands } from "./commands/service.ts";
+import { setupCommand } from "./commands/setup.ts";
 import { statusCommand } from "./commands/status.ts";
 import { supportCommand } from "./commands/support.ts";
 import { testbedCommands } from "./commands/testbed.ts";
@@ -57,6 +58,7 @@ Examples:
 /** All commands, as `tailmox --help` groups them. */
 export const COMMANDS: Readonly<Record<string, Commands>> = {
   "Set up a cluster:": [
+    setupCommand,
     upCommand,
     tailnetCommands,
     checkCommand,
@@ -154,9 +156,8 @@ export function makeProgram(done: (status: number) => void, groups = COMMANDS): 
 
 const PROGRAM_EXAMPLES = `
 Examples:
-  tailmox up --auth-key-file key --create   on the first host
-  tailmox up --auth-key-file key            on each further host
-  tailmox replicate 100 pve2                replicate guest 100 to node pve2
+  tailmox setup               on the first host; it says how to go on
+  tailmox setup --join pve1   on each further host
   tailmox status
 
 First steps: tailmox help quick-start     In an outage: tailmox help failures

@@ -47,8 +47,8 @@ export function findCommand(commands: Commands, argv: readonly string[]): Comman
 function hostTest(commands: Commands, names: readonly string[], argv: readonly string[], first: string) {
   const flagsOf = (isChosen: (name: string) => boolean) =>
     flagsBelow(commands.filter(({ name }) => isChosen(name))).map(flagName);
-  // `testbed try` passes some of its flags on to `up`.
-  const others = flagsOf((name) => name !== "up" && name !== "testbed");
+  // `setup` and `testbed try` pass some of their flags on to `up`.
+  const others = flagsOf((name) => !["up", "setup", "testbed"].includes(name));
   const own = flagsOf((name) => name === "up").filter((flag) => !others.includes(flag));
   const isUp = first.startsWith("root@") || argv.some((arg) => own.includes(arg.replace(/=.*/s, "")));
   return (word: string) => !names.some((name) => isTypoOf(word, name)) && (isUp || /[\d@.:]/.test(word));

@@ -36,6 +36,8 @@ interface Terminal {
    * Wraps the prompts so that each is passed to `onQuestion` first, and is answered with No once the terminal is gone.
    */
   asking(ask: Ask | undefined, onQuestion: (question: string) => void): Ask | undefined;
+  /** Returns undefined once the terminal is gone. */
+  unlessGone<T>(ask: () => Promise<T>): Promise<T | undefined>;
 }
 
 /**
@@ -57,14 +59,18 @@ export function watchTerminal(): Terminal {
     console.error(error);
     process.exit(1);
   });
+  const unlessGone = <T>(ask: () => Promise<T>) => {
+    process.stdin.off("end", hangUp).once("end", hangUp);
+    return Promise.race([ask(), gone.then(() => undefined)]);
+  };
   const orNo =
     <T>(no: T, ask: (question: string) => Promise<T>, onQuestion: (question: string) => void) =>
-    (question: string) => {
+    async (question: string) => {
       onQuestion(question);
-      process.stdin.off("end", hangUp).once("end", hangUp);
-      return Promise.race([ask(question), gone.then(() => no)]);
+      return (await unlessGone(() => ask(question))) ?? no;
     };
   return {
+    unlessGone,
     get isGone() {
       return isGone;
     },

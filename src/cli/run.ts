@@ -7,11 +7,12 @@ import { type Journal, noJournal, openJournal, redact } from "../host/log.ts";
 import { pollUntil } from "../host/run.ts";
 import { lockRun, lockSettings } from "../host/run-lock.ts";
 import { APPLY_UNIT, leaveSession, leftoversOf } from "../host/session.ts";
-import type { ShownPlan, Ui } from "../host/ui.ts";
+import type { Guide, ShownPlan, Ui } from "../host/ui.ts";
 import { openCluster } from "../pve/cluster.ts";
 import { untilTestsGiveWay } from "../pve/test-failovers.ts";
 import { VERSION } from "../version.ts";
 import type { changeFlags, Given, readOnlyFlags } from "./command.ts";
+import { guideOnTerminal } from "./guide.ts";
 import { askOnTerminal, watchTerminal } from "./prompt.ts";
 import { envelope, errorEnvelope, errorLines, reportError } from "./report-error.ts";
 import { type RunRecorder, readApply, recordRun } from "./run-record.ts";
@@ -29,6 +30,8 @@ export interface CommandContext extends Ui {
   readonly host: Host;
   readonly gate: Gate;
   readonly screen: Screen;
+  /** Asks like `ask`, for a guided command. */
+  readonly guide: Guide | undefined;
 }
 
 interface ChangeScope {
@@ -96,9 +99,8 @@ export async function changeHere(
       await waitForSettings(screen);
       await untilTestsGiveWay(openCluster(host), screen);
     }
-    const ask = flags.json
-      ? undefined
-      : terminal.asking(askOnTerminal(), (question) => recorder.output.write(redact(`  ?   ${question}\n`)));
+    const onQuestion = (question: string) => void recorder.output.write(redact(`  ?   ${question}\n`));
+    const ask = flags.json ? undefined : terminal.asking(askOnTerminal(), onQuestion);
     const {
       outcome,
       result,
@@ -112,6 +114,12 @@ export async function changeHere(
       screen,
       progress: screen,
       ask,
+      guide:
+        ask &&
+        guideOnTerminal((question, asking) => {
+          onQuestion(question);
+          return terminal.unlessGone(asking);
+        }),
     });
     journal.write({ event: "end", outcome });
     for (const line of lines) screen.say(line);

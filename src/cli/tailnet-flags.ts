@@ -166,9 +166,9 @@ export async function openPlane(
   { apiUrl, credentials, json }: Given<typeof apiFlags> & { readonly json?: boolean | undefined },
   onRetry: (message: string) => void,
   journal: Journal,
+  ask = json ? undefined : askOnTerminal(),
 ): Promise<ControlPlane> {
   const url = apiUrl ?? process.env.TAILMOX_API_URL ?? HOSTED_API;
-  const ask = json ? undefined : askOnTerminal();
   return openControlPlane(url, await credentialFor(credentials, url, ask), { onRetry, journal });
 }
 
@@ -178,8 +178,12 @@ export async function planeIfGiven(
   onRetry: (message: string) => void,
   journal: Journal,
 ): Promise<ControlPlane | undefined> {
+  return hasCredentials(flags) ? openPlane(flags, onRetry, journal) : undefined;
+}
+
+export function hasCredentials({ credentials }: Given<typeof apiFlags>): boolean {
   const inEnvironment = givenSecret("TAILMOX_API_TOKEN") || givenSecret("TAILMOX_OAUTH_CLIENT_SECRET");
-  return flags.credentials === undefined && !inEnvironment ? undefined : openPlane(flags, onRetry, journal);
+  return credentials !== undefined || Boolean(inEnvironment);
 }
 
 /** Runs a command that changes the tailnet and nothing on this host. */

@@ -235,6 +235,7 @@ const MEANINGS: Readonly<Record<UserCode, readonly [topic: string, meaning: stri
   E_NO_POINT: ["restore", "No restore point has that name or time, or more than one does."],
   E_RESTORE_POINT: ["restore", "The restore point cannot be used or deleted in that way at present."],
   E_NOT_KEPT: ["failback", "No saved unreplicated changes match that ID, or more than one set does."],
+  E_SETUP: ["quick-start", "A stage of tailmox setup failed, or its state could not be read."],
   E_MONITOR: ["monitoring", "The monitor did not start, or its heartbeat could not be sent."],
   E_NOTHING_TO_MEASURE: ["latency", "There are no other nodes or tagged peers to measure."],
   E_MATRIX: [

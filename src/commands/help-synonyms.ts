@@ -11,7 +11,7 @@ export const SYNONYMS: Readonly<Record<string, string>> = {
   "quick-start": "quickstart, start, getting started, tutorial",
   tailnet:
     "tailscale, headscale, acl, acls, grants, tag, auth key, oauth, credentials, api token, control server, coordination server, subnet router, exit node",
-  cluster: "setup, create, join, add, add node, ansible",
+  cluster: "create, join, add, add node, ansible",
   "existing-guests": "existing, import, renumber, vmid, lan, lan cluster",
   "start-without-quorum": "without quorum, onboot, start at boot, autostart, router guest, opnsense, pfsense",
   sites: "site, multi site, location, failure domain, rename site",

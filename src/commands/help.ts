@@ -77,6 +77,7 @@ export const TOPICS: Pages = Object.fromEntries(Object.values(GROUPS).flatMap(Ob
 /** Topics of earlier versions, and the page that covers each now. */
 export const MOVED: Readonly<Record<string, string>> = {
   guide: "cluster",
+  setup: "quick-start",
   trouble: "troubleshooting",
   copies: "replication",
   takeover: "failover",

@@ -9,7 +9,6 @@ import { parsePrefix } from "../ip.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
 import type { Device } from "../tailnet/policy/access.ts";
 import type { Features } from "../tailnet/policy/needs.ts";
-import { failingTests } from "../tailnet/policy/policy-tests.ts";
 import { namesService, type Policy, readPolicy } from "../tailnet/policy/read-policy.ts";
 import { type Dialect, parsePolicyText } from "../tailnet/policy/text.ts";
 
@@ -48,27 +47,6 @@ async function usesService({ policy, plane, note }: Tailnet): Promise<boolean> {
     note?.(`Services could not be read. If you use one, add --service ${USUAL_SERVICE}.`);
     return false;
   }
-}
-
-/** Reads a policy that no server has accepted yet, and therefore also runs its tests. */
-export function unsavedPolicy(text: string, dialect: Dialect): Policy {
-  const source = parsePolicyText(text);
-  const policy = readPolicy(source, dialect);
-  const problems = [...policy.problems, ...failingTests(source, policy)].sort((a, b) => a.line - b.line);
-  return { ...policy, problems };
-}
-
-/** Any other JSON object would pass for a policy that allows everything, and the owner would replace theirs with it. */
-export function assertWholePolicy({ hasRules, problems: [first] }: Policy): void {
-  if (hasRules || !first) return;
-  throw new UserError(
-    "E_POLICY_SYNTAX",
-    `this text has no rules, and in line ${first.line}, ${first.words}`,
-    {
-      likely: "it is another file, or only a part of the policy",
-      fix: "give the whole policy, from its first brace to its last",
-    },
-  );
 }
 
 async function savedPolicy(plane: ControlPlane): Promise<Policy> {

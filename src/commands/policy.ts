@@ -1,43 +1,23 @@
-import { structuredPatch } from "diff";
 import { z } from "zod";
-import {
-  type CommandGroup,
-  changeFlags,
-  defineCommand,
-  type Flags,
-  type Given,
-  readOnlyFlags,
-} from "../cli/command.ts";
+import { type CommandGroup, changeFlags, defineCommand, type Flags, readOnlyFlags } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
+import { policyDialog } from "../cli/policy-dialog.ts";
 import { envelope, printResult } from "../cli/report-error.ts";
-import { type CommandContext, openReadOnlyHost, readOnlyJournal } from "../cli/run.ts";
+import { openReadOnlyHost, readOnlyJournal } from "../cli/run.ts";
 import { apiFlags, changeTailnet, featureFlags, openPlane } from "../cli/tailnet-flags.ts";
 import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import { BACKUPS } from "../host/host.ts";
 import { plain } from "../host/log.ts";
-import { agreed } from "../host/ui.ts";
-import {
-  type ApplyOutcome,
-  applyPolicy,
-  type PolicyDialog,
-  undoPolicy,
-} from "../tailnet/api/change-policy.ts";
+import { type ApplyOutcome, applyPolicy, undoPolicy } from "../tailnet/api/change-policy.ts";
 import { editPolicy } from "../tailnet/policy/edit.ts";
 import type { Features } from "../tailnet/policy/needs.ts";
 import { printPolicy } from "../tailnet/policy/print.ts";
 import { reportOn } from "../tailnet/policy/report.ts";
 import { describeGuestAccess } from "../tailnet/policy/subnet-routers.ts";
 import type { Problem } from "../tailnet/policy/text.ts";
-import {
-  assertWholePolicy,
-  deviceAt,
-  fromTailnet,
-  mayUseService,
-  readPolicyFile,
-  unsavedPolicy,
-  wantedFeatures,
-} from "./policy-input.ts";
+import { assertWholePolicy, unsavedPolicy } from "../tailnet/policy/unsaved.ts";
+import { deviceAt, fromTailnet, mayUseService, readPolicyFile, wantedFeatures } from "./policy-input.ts";
 import { policyReportLines } from "./policy-report.ts";
 
 const STYLES = ["grants", "acls"] as const;
@@ -214,7 +194,12 @@ Examples:
         note: context.screen.say,
       });
       const options = { ...flags, features, mayOpenLans: flags.acceptRisk.includes("subnet-router") };
-      const result = await applyPolicy(plane, context.host, options, policyDialog("apply", flags, context));
+      const result = await applyPolicy(
+        plane,
+        context.host,
+        options,
+        policyDialog("tailnet policy apply", flags, context),
+      );
       return { outcome: result.kind, result, lines: applyLines(result) };
     }),
 });
@@ -247,7 +232,12 @@ Examples:
   tailmox tailnet policy undo --credentials token`,
   run: (flags) =>
     changeTailnet("tailmox tailnet policy undo", flags, async (plane, context) => {
-      const result = await undoPolicy(plane, context.host, flags, policyDialog("undo", flags, context));
+      const result = await undoPolicy(
+        plane,
+        context.host,
+        flags,
+        policyDialog("tailnet policy undo", flags, context),
+      );
       const done = `The previous policy has been restored from ${result.backup}.`;
       return { outcome: result.kind, result, lines: [result.kind === "written" ? done : DRY_RUN] };
     }),
@@ -262,43 +252,6 @@ export const policyCommands: CommandGroup = {
   tailmox tailnet policy check --remote --credentials token
   tailmox tailnet policy apply --credentials token`,
 };
-
-function policyDialog(
-  command: string,
-  flags: Given<typeof changeFlags>,
-  context: CommandContext,
-): PolicyDialog {
-  const { screen } = context;
-  const plan = {
-    command: `tailnet policy ${command}`,
-    title: "Plan",
-    steps: [{ title: "write this policy to the control server" }],
-    losses: [],
-  };
-  return {
-    diff(before, after, added) {
-      for (const line of diffLines(before, after)) screen.say(line);
-      if (added.length > 0) screen.say("\nAdds:");
-      for (const line of added.flatMap((one) => wrap(additionLabel(one), "  ", "    "))) screen.say(line);
-    },
-    note: (message) => screen.say(message),
-    agree: () => agreed(plan, flags, context),
-  };
-}
-
-/** `added` is part of --json, where the nodes are called "members". */
-function additionLabel(added: string): string {
-  return added.replace(/^members(?= -> )|(?<= -> )members(?=:)/g, "nodes");
-}
-
-/** Formats the difference like diff -u, without the two header lines. */
-function diffLines(before: string, after: string): string[] {
-  const { hunks } = structuredPatch("", "", before, after, "", "", { context: 2 });
-  return hunks.flatMap(({ oldStart, oldLines, newStart, newLines, lines }) => [
-    `@@ -${oldStart},${oldLines} +${newStart},${newLines} @@`,
-    ...lines,
-  ]);
-}
 
 function whichOne(): UserError {
   return new UserError("E_USAGE", "give either a FILE, or --remote for the tailnet's current policy", {

@@ -2,11 +2,10 @@ import { isIPv4 } from "node:net";
 import { z } from "zod";
 import { type CommandGroup, changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
-import { assertRoot, type CommandContext, changeHere, type Done } from "../cli/run.ts";
+import { assertRoot, changeHere, type Done } from "../cli/run.ts";
 import { counted, wrap } from "../format.ts";
-import type { Host } from "../host/host.ts";
 import { addQdevice, type QdeviceResult, removeQdeviceHere } from "../membership/qdevice/qdevice.ts";
-import { makeConnections, needsPerson, parseTargets } from "../membership/remote/ssh.ts";
+import { logInOverSsh, parseTargets } from "../membership/remote/ssh.ts";
 import { openCluster } from "../pve/cluster.ts";
 
 const addCommand = defineCommand({
@@ -37,7 +36,7 @@ Examples:
     assertRoot();
     const [target] = parseTargets([host]);
     return changeHere("tailmox qdevice add", flags, async (context) => {
-      const there = target && (await logIn(context, target));
+      const there = target && (await logInOverSsh(context.host, target, context));
       if (!there) throw new Error("a host was named, and none was parsed");
       const options = { ...flags, acceptRisks: flags.acceptRisk };
       return closing(
@@ -85,28 +84,6 @@ Examples:
   tailmox qdevice add root@100.64.0.9
   tailmox qdevice remove`,
 };
-
-/** Logs in with the user's own SSH configuration, which may ask about a host key or for a password. */
-async function logIn(
-  { host, screen, ask }: CommandContext,
-  target: ReturnType<typeof parseTargets>[number],
-): Promise<Host> {
-  const connections = makeConnections();
-  const open = async () => {
-    const shell = await connections.open(target);
-    const { stdout } = await shell.run(["uname", "-n"], { timeoutMs: 20_000 });
-    const name = /^[\w-]{1,63}/.exec(stdout)?.[0] ?? target.name;
-    return host.other({ ...shell, name });
-  };
-  try {
-    return await open();
-  } catch (error) {
-    if (!ask || !needsPerson(error)) throw error;
-    screen.note(`SSH needs your input to log in to ${target.name}:`);
-    await connections.ask(target);
-    return open();
-  }
-}
 
 function closing(result: QdeviceResult): Done {
   const { outcome, cluster, address, votes, copies, sides } = result;

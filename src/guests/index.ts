@@ -1,12 +1,20 @@
 /* This feature replicates guests, fails them over and migrates them. Other features may use only what is listed here. */
 
-export { hasCurrentFiles, untilMembershipChanges } from "./failover/records.ts";
+export {
+  hasCurrentFiles,
+  readRecords as readFailoverRecords,
+  untilMembershipChanges,
+} from "./failover/records.ts";
+export { BOOT_MS, testFailovers } from "./failover/test-failover.ts";
 export { planMigrations } from "./migrate/migrate.ts";
 export { findMigrations, type Migration, type MigrationRequest } from "./migrate/plan.ts";
+export { enableNetwork } from "./network/enable.ts";
 export { networkPart, networkServicePart } from "./network/part.ts";
 export { switchNetwork } from "./network/switch.ts";
 export { startPart } from "./no-quorum/part.ts";
 export { replicationPart } from "./replication/auto/part.ts";
+export { type GuestRow, listReplicas } from "./replication/list.ts";
+export { replicateAutomatically } from "./replication/replicate.ts";
 export { restorePointsPart } from "./restore/scheduled/part.ts";
 export { testFailoverPart } from "./scheduled-tests/part.ts";
 export { servicesPart } from "./services-part.ts";

@@ -49,6 +49,22 @@ export interface Ask {
   password(question: string): Promise<string | undefined>;
 }
 
+/**
+ * The questions of `tailmox setup`. Enter confirms a plan there. Because "no" only skips a stage, Ctrl-C and a closed
+ * terminal are no answers, and throw E_INTERRUPTED.
+ */
+export interface Guide extends Ask {
+  /** `whyNot` rejects an answer, which the user can then correct. Enter gives `byDefault`, or else "". */
+  text(
+    question: string,
+    rules: { byDefault?: string; whyNot(answer: string): string | undefined },
+  ): Promise<string>;
+  /** Returns the key of the chosen label. Enter chooses the first. */
+  pick<Key extends string>(question: string, labels: readonly (readonly [Key, string])[]): Promise<Key>;
+  /** Reads a text of several lines. */
+  paste(what: string): Promise<string>;
+}
+
 /** Shows the steps of a plan while they run. */
 export interface StepDisplay {
   /** `count` is such as "2 of 4". */

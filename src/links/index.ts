@@ -1,7 +1,10 @@
 /* This feature finds other hosts, measures the links to them, and tunes corosync for those links. Other features may use only what is listed here. */
 
 export { unshape } from "./bandwidth/apply.ts";
+export { readBandwidthFacts } from "./bandwidth/nodes.ts";
 export { shapingPart } from "./bandwidth/part.ts";
+export { applyShaping } from "./bandwidth/plan.ts";
+export { measureRates } from "./bandwidth/rates.ts";
 export { isShaped } from "./bandwidth/shaper.ts";
 export { isShapingOn, switchShaping } from "./bandwidth/switch.ts";
 export { routeWarnings } from "./check/checks.ts";

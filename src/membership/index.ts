@@ -1,4 +1,7 @@
 /* This feature adds nodes to a cluster and removes them. Other features may use only what is listed here. */
 
+export { addQdevice } from "./qdevice/qdevice.ts";
+export { planQdeviceTailscale, QDEVICE_TAG } from "./qdevice/tailscale.ts";
+export { logInOverSsh, parseTargets } from "./remote/ssh.ts";
 export { corosyncPart } from "./steps/corosync-part.ts";
 export { renewalPart, webPart } from "./up/web-part.ts";

@@ -48,11 +48,23 @@ export async function changeSetting(
       fix: "run the same command when tailmox status shows quorum again",
     });
   }
-  const before = await readSettings(cluster.here);
   const changes: SettingChange[] =
     declared === SITE && value !== undefined
       ? siteChanges(await cluster.sites(), setting.key.slice("site.".length), value)
       : [[setting, value ?? (setting.unsetsToOff && "off")]];
+  const command = value === undefined ? `config unset ${setting.key}` : `config set ${setting.key} VALUE`;
+  return changeSettings(cluster, declared, changes, { ...consent, command }, ui);
+}
+
+/** Applies several changes of one declared setting, such as the sites of all nodes, with one plan. */
+export async function changeSettings(
+  cluster: Cluster,
+  declared: Setting,
+  changes: readonly SettingChange[],
+  { command, ...consent }: Consent & { readonly command: string },
+  ui: Ui,
+): Promise<Outcome> {
+  const [node, before] = await Promise.all([cluster.ownName(), readSettings(cluster.here)]);
   if (changes.every(([{ key }, text]) => before.texts.get(key) === text)) return "nothing to do";
   const parts = PARTS.filter((part) => part.settings?.includes(declared));
   const context = { cluster, node, settings: before.with(changes) };
@@ -62,7 +74,6 @@ export async function changeSetting(
     changes,
     parts.map(({ id }) => id),
   );
-  const command = value === undefined ? `config unset ${setting.key}` : `config set ${setting.key} VALUE`;
   if (!(await agreed({ command, title: "Plan", steps, losses: previews.flat() }, consent, ui)))
     return "dry run";
   await applySteps(cluster.here, steps, ui.progress);

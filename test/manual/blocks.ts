@@ -20,6 +20,8 @@ export interface Block {
   readonly commands: readonly Command[];
   /** The exit status that each of its commands must have. */
   readonly status: number;
+  /** The page shows the output only from the last line that begins with this. */
+  readonly from: string | undefined;
 }
 
 /** Something that happens to the lab between two blocks. */
@@ -41,10 +43,12 @@ export function parsePage(text: string): (Block | Action)[] {
   const lines = text.split("\n");
   const steps: (Block | Action)[] = [];
   let status = 0;
+  let from: string | undefined;
   for (let index = 0; index < lines.length; index += 1) {
     const line = index + 1;
     const [, name] = /^ *<!-- lab: (.+) -->$/.exec(lines[index] ?? "") ?? [];
     if (name !== undefined && /^exit \d+$/.test(name)) status = Number(name.slice("exit ".length));
+    else if (name?.startsWith("from ")) from = name.slice("from ".length);
     else if (name !== undefined) steps.push({ kind: "action", line, name });
 
     const [, indent = "", fence, language] = /^( *)(`{3,})(\w*)$/.exec(lines[index] ?? "") ?? [];
@@ -53,8 +57,16 @@ export function parsePage(text: string): (Block | Action)[] {
     if (index === -1) throw new Error(`line ${line}: the code block is never closed`);
     if (language !== "console") continue;
     const body = lines.slice(line, index).map((one) => one.replace(indent, ""));
-    steps.push({ kind: "block", line, endLine: index + 1, indent, commands: commandsOf(body, line), status });
-    status = 0;
+    steps.push({
+      kind: "block",
+      line,
+      endLine: index + 1,
+      indent,
+      commands: commandsOf(body, line),
+      status,
+      from,
+    });
+    [status, from] = [0, undefined];
   }
   return steps;
 }
@@ -68,6 +80,14 @@ function commandsOf(body: readonly string[], line: number): Command[] {
     else commands.at(-1)?.output.push(text);
   }
   return commands;
+}
+
+/** Throws if the output lacks the line with which the excerpt begins. */
+export function excerpt(output: readonly string[], from: string | undefined): readonly string[] {
+  if (from === undefined) return output;
+  const start = output.findLastIndex((line) => line.startsWith(from));
+  if (start === -1) throw new Error(`no line of the output begins with "${from}"`);
+  return ["[...]", ...output.slice(start)];
 }
 
 /** Returns the page with the contents of these blocks replaced. They must come from `parsePage(text)`, in its order. */

@@ -2,7 +2,6 @@
 import { join } from "node:path";
 import { takeDown } from "../../lab/down.ts";
 import { inNamespace } from "../../lab/fabric/in-namespace.ts";
-import { giveSecrets } from "../../lab/flows/give-secrets.ts";
 import { onRoots } from "../../lab/images/roots.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
 import { putFile } from "../../lab/machines/exec.ts";
@@ -12,12 +11,14 @@ import { parseScenario } from "../../lab/scenarios/load.ts";
 import withQdevice from "../../lab/scenarios/qdevice.ts";
 import { labUp } from "../../lab/up.ts";
 import { runOk } from "../../scripts/run-ok.ts";
+import { NO_POINTS_TAG } from "../../src/pve/guests/snapshots.ts";
 import { makeBootable, obeyShutdown, SMALL_DISK, untilSaved } from "../scenarios/failovers.ts";
 import { type Fixture, fixtureOf, STARTABLE } from "../scenarios/fixture.ts";
 import { until, untilWritable } from "../scenarios/lan-site.ts";
-import { BOTH, DATA, untilQueue } from "../scenarios/replicas.ts";
+import { BOTH, DATA } from "../scenarios/replicas.ts";
 import { fillVolume } from "../scenarios/volumes.ts";
-import { addRules, logInWitness, removeAllowAll } from "./tailnet.ts";
+import { WEBHOOK_SERVER } from "../scenarios/webhook-server.ts";
+import { removeAllowAll } from "./tailnet.ts";
 
 const DISK = "vm-100-disk-0";
 
@@ -31,12 +32,19 @@ zfspool: local-zfs
 \tsparse
 \tcontent images,rootdir`;
 
-/** Boots two Proxmox hosts with ZFS and without Tailscale, and the host for the QDevice. */
+/** Boots two Proxmox hosts with ZFS behind routers, and a plain Debian host for the QDevice. None has Tailscale. */
 export async function bootStory(name: string, roots: readonly string[] = []): Promise<Fixture> {
-  const hosts = vote.hosts.map((host) =>
-    host.name === "witness" ? host : { ...host, release: "pve9", tailscale: false, zfs: true },
+  const hosts = withQdevice.hosts.map((host) => ({
+    ...host,
+    ...{ release: "pve9", tailscale: false, zfs: host.name !== "witness" },
+  }));
+  const sites = withQdevice.sites.map((site, index) =>
+    site.name === "rented" ? site : { ...site, nat: true, lan: { subnet: `192.168.${index + 1}.0/24` } },
   );
-  const scenario = onRoots(parseScenario({ ...withQdevice, name, tailnet: "hosted", hosts }, name), roots);
+  const scenario = onRoots(
+    parseScenario({ ...withQdevice, name, tailnet: "hosted", sites, hosts }, name),
+    roots,
+  );
   await takeDown(planLab(name, scenario));
   return fixtureOf(await labUp(name, scenario));
 }
@@ -47,24 +55,23 @@ export const ACTIONS: Readonly<Record<string, (lab: Fixture) => Promise<unknown>
     await lab.sh("pve1", `echo '${INSTALLER_STORAGES}' > /etc/pve/storage.cfg`);
     await lab.sh("pve2", `pvesm add zfspool local-zfs --pool ${DATA} --content images,rootdir --sparse 1`);
     await lab.sh("pve2", "grep mountpoint /etc/pve/storage.cfg");
-    await lab.sh("pve1", `qm create 100 --name web ${STARTABLE} --onboot 1 --scsi0 ${SMALL_DISK}`);
+    // Debian's QEMU cannot take Proxmox's snapshot of a running VM, so it gets no scheduled ones.
+    const options = `--onboot 1 --tags ${NO_POINTS_TAG} --scsi0 ${SMALL_DISK}`;
+    await lab.sh("pve1", `qm create 100 --name web ${STARTABLE} ${options}`);
     await fillVolume(lab, "pve1", DISK, 12);
     await makeBootable(lab, "pve1");
     await lab.sh("pve1", "qm start 100");
   },
 
-  "add the rules to a new tailnet's policy": addRules,
+  async "pve2 can log in to witness, which also receives webhooks"(lab) {
+    const key = (await lab.sh("pve2", "cat /root/.ssh/id_rsa.pub")).trim();
+    await lab.sh("witness", `mkdir -p /root/.ssh; echo '${key}' >> /root/.ssh/authorized_keys`);
+    await lab.sh("witness", WEBHOOK_SERVER);
+  },
 
-  "save the auth key on both hosts": (lab) => giveSecrets(lab.plan),
-
-  "log witness in, and let pve1 reach it by SSH": logInWitness,
+  "the test message has arrived": (lab) => lab.sh("witness", "grep 'Test of the tailmox monitor' /root/told"),
 
   "remove the allow-all rule": removeAllowAll,
-
-  async "wait for the initial sync"(lab) {
-    await untilQueue(lab, (queued) => queued.length === 0);
-    await makeBootable(lab, "pve2");
-  },
 
   async "VM 100 writes to its disk, and pve1 loses power"(lab) {
     await fillVolume(lab, "pve1", DISK, 2);

@@ -1,42 +1,35 @@
-/** The steps of the quick start in which the owner pastes text or uses Tailscale's admin console. */
-import { entering } from "../../lab/machines/exec.ts";
+/** What the owner does in Tailscale's admin console and at its login links. */
 import { completeLogin, pendingLogins } from "../../lab/tailnet/hosted.ts";
-import { loginServer } from "../../lab/tailnet/login-server.ts";
-import { ALLOW_ALL, DEFAULT_POLICY } from "../../lab/tailnet/mock-api/state.ts";
+import { ALLOW_ALL } from "../../lab/tailnet/mock-api/state.ts";
 import { readPolicy, setPolicy } from "../../lab/tailnet/policy.ts";
-import { poll } from "../../src/host/run.ts";
 import type { Fixture } from "../scenarios/fixture.ts";
 import { until, untilWritable } from "../scenarios/lan-site.ts";
 import { BOTH } from "../scenarios/replicas.ts";
-import { commandsUnder } from "./blocks.ts";
-import { runOnTerminal } from "./terminal.ts";
 
-const CTRL_D = "\x04";
-
-/** Pastes a new tailnet's policy into the page's command, and saves what the screen then shows. */
-export async function addRules({ plan, host }: Fixture): Promise<void> {
-  const [command = ""] = await commandsUnder("quick-start", "1. Prepare the tailnet");
-  const enter = await entering(plan, host("pve1"));
-  const { status, screen } = await runOnTerminal(enter, command, () => `${DEFAULT_POLICY}${CTRL_D}`);
-  const shown = screen.join("\n");
-  console.log(shown);
-  const [, policy] = /begins here -+\n(.*)\n\/\/ -+ The new policy ends/s.exec(shown) ?? [];
-  if (status !== 0 || policy === undefined) throw new Error(`"${command}" printed no policy`);
-  await setPolicy(plan, policy);
+/** Saves the last policy that the screen shows. */
+export async function saveShownPolicy({ plan }: Fixture, screen: readonly string[]): Promise<void> {
+  const [begin, end] = ["begins", "ends"].map((word) =>
+    screen.findLastIndex((line) => line.includes(`The new policy ${word} here`)),
+  );
+  if (begin === undefined || begin === -1) throw new Error("the screen shows no policy");
+  await setPolicy(plan, `${screen.slice(begin + 1, end).join("\n")}\n`);
 }
 
-/** Logs in with the page's command and its link. Only pve1 gets SSH access, and it does not know the host key yet. */
-export async function logInWitness(lab: Fixture): Promise<void> {
-  const [command] = await commandsUnder("quick-start", "4. Add the QDevice");
-  const openLink = async () => {
-    const login = await poll(60_000, 500, async () => (await pendingLogins(lab.plan))[0]);
-    if (!login) throw new Error("witness showed no login link");
-    await completeLogin(lab.plan, login.url);
-  };
-  await Promise.all([lab.sh("witness", `${command} --login-server ${loginServer(lab.plan)}`), openLink()]);
-  const key = (await lab.sh("pve1", "cat /root/.ssh/id_rsa.pub")).trim();
-  await lab.sh("witness", `mkdir -p /root/.ssh; echo '${key}' >> /root/.ssh/authorized_keys`);
-  for (const node of BOTH) await until(lab, node, "tailscale ping -c 1 --until-direct=false witness");
+/** Opens every login link that appears while `work` runs. */
+export async function openingLinks<T>({ plan }: Fixture, work: Promise<T>): Promise<T> {
+  const ended = work.then(
+    () => true,
+    () => true,
+  );
+  // tailmox looks for the link twice a second, and should get to show it.
+  const pause = () => Promise.race([ended, Bun.sleep(1_500).then(() => false)]);
+  while (!(await pause())) {
+    for (const { url } of await pendingLogins(plan)) {
+      await pause();
+      await completeLogin(plan, url);
+    }
+  }
+  return work;
 }
 
 /** From here on, the manual is followed with tailmox's rules alone. */

@@ -50,13 +50,13 @@ export interface Session {
 export async function runOnTerminal(
   enter: readonly string[],
   typed: string,
-  answer: (question: string) => string,
+  answer: (question: string, screen: readonly string[]) => string | Promise<string>,
 ): Promise<Session> {
   // The screen is tall enough that nothing scrolls and no pager waits for a key.
   const shell = 'stty rows 2000 cols 80; eval "$TYPED"';
   const child = Bun.spawn(
     [
-      ...[...enter, "env", "TERM=xterm", "PAGER=cat", `TYPED=${typed}`, "timeout", "--kill-after=2", "900"],
+      ...[...enter, "env", "TERM=xterm", "PAGER=cat", `TYPED=${typed}`, "timeout", "--kill-after=2", "1800"],
       ...["script", "--quiet", "--return", "--flush", "--command", shell, "/dev/null"],
     ],
     { stdin: "pipe", stdout: "pipe", stderr: "inherit" },
@@ -66,10 +66,11 @@ export async function runOnTerminal(
   let answeredRow = -1;
   for await (const chunk of child.stdout) {
     raw += decoder.decode(chunk, { stream: true });
-    const question = openQuestion(renderScreen(raw));
+    const screen = renderScreen(raw);
+    const question = openQuestion(screen);
     if (!question || question.row === answeredRow) continue;
     answeredRow = question.row;
-    await child.stdin.write(answer(question.text));
+    await child.stdin.write(await answer(question.text, screen));
     await child.stdin.flush();
   }
   return { status: await child.exited, screen: renderScreen(raw) };

@@ -5,9 +5,12 @@ import { entering } from "../../lab/machines/exec.ts";
 import { projectDir } from "../../lab/paths.ts";
 import { withoutSecrets } from "../../lab/record/secrets.ts";
 import { loginServer } from "../../lab/tailnet/login-server.ts";
+import { readPolicy } from "../../lab/tailnet/policy.ts";
+import { makeBootable } from "../scenarios/failovers.ts";
 import type { Fixture } from "../scenarios/fixture.ts";
-import { type Block, type Command, manualPages, parsePage, rewritePage } from "./blocks.ts";
+import { type Block, type Command, excerpt, manualPages, parsePage, rewritePage } from "./blocks.ts";
 import { ACTIONS } from "./story.ts";
+import { openingLinks, saveShownPolicy } from "./tailnet.ts";
 import { runOnTerminal } from "./terminal.ts";
 
 const FIRST = ["docs/quick-start.md"];
@@ -43,7 +46,7 @@ export async function followPage(lab: Fixture, page: string): Promise<string> {
       console.log(output.join("\n"));
       if (status !== step.status)
         throw new Error(`${where}: "${command.typed}" exited with ${status}, not with ${step.status}`);
-      commands.push({ ...command, output });
+      commands.push({ ...command, output: excerpt(output, step.from) });
     }
     blocks.push({ ...step, commands });
   }
@@ -52,23 +55,36 @@ export async function followPage(lab: Fixture, page: string): Promise<string> {
 
 async function runCommand(lab: Fixture, { host, typed }: Command) {
   // The only departure from the page: Tailscale's own coordination server cannot be reached from the lab.
-  const command = typed.replace("--auth-key-file", `--login-server ${loginServer(lab.plan)} $&`);
+  const own = ` --login-server ${loginServer(lab.plan)}`;
+  const isSetup = typed.startsWith("tailmox setup");
   const enter = await entering(lab.plan, lab.host(host));
-  const { status, screen } = await runOnTerminal(enter, command, (question) => answer(lab, question));
-  const key = (await lab.sh(host, "cat /root/tailnet.key")).trim();
+  const session = runOnTerminal(enter, isSetup ? typed + own : typed, (...asked) => answer(lab, ...asked));
+  const { status, screen } = await (isSetup ? openingLinks(lab, session) : session);
   const passwords = lab.plan.hosts.map(({ password }) => password);
   const text = withoutSecrets(screen.join("\n"));
-  if ([key, ...passwords, projectDir].some((secret) => text.includes(secret)))
+  if ([...passwords, WEBHOOK_PATH, projectDir].some((secret) => text.includes(secret)))
     throw new Error(`the output of "${typed}" contains a secret or a path of this machine`);
-  return { status, output: screen.length === 0 ? [] : text.split("\n") };
+  return { status, output: screen.length === 0 ? [] : text.replaceAll(own, "").split("\n") };
 }
 
-const CTRL_C = "\x03";
+const [CTRL_C, CTRL_D, ENTER] = ["\x03", "\x04", "\r"];
+const WEBHOOK_PATH = "/secret-topic";
 
 /** Agrees to everything. A question that it does not know is cancelled, which makes the command fail. */
-function answer({ plan }: Fixture, question: string): string {
+async function answer(lab: Fixture, question: string, screen: readonly string[]): Promise<string> {
+  const { plan } = lab;
+  const witness = lab.host("witness").wan?.address;
+  if (question.startsWith("Paste the policy")) return `${await readPolicy(plan)}${CTRL_D}`;
+  if (question.includes("Have you saved it?")) await saveShownPolicy(lab, screen);
+  // The replica has just arrived, and to QEMU its volume is the lab's empty scratch disk.
+  if (screen.slice(-12).some((line) => line.startsWith("Plan: test a failover")))
+    await makeBootable(lab, "pve2");
+  if (/● Yes \/|● Show me what to paste/.test(question)) return ENTER;
   if (/Yes \/ . No/.test(question)) return "y";
-  if (/type "?yes|yes\/no/i.test(question)) return "yes\r";
+  if (/type "?yes|yes\/no/i.test(question)) return `yes${ENTER}`;
+  if (question.includes("SSH destination")) return `root@${witness}${ENTER}`;
+  if (question.includes("Webhook URL")) return `http://${witness}:9000${WEBHOOK_PATH}${ENTER}`;
   const host = plan.hosts.find(({ name }) => question.includes(name));
-  return host && /password/i.test(question) ? `${host.password}\r` : CTRL_C;
+  if (host && question.includes("Name of the site")) return `${host.site}${ENTER}`;
+  return host && /password/i.test(question) ? `${host.password}${ENTER}` : CTRL_C;
 }

@@ -5,7 +5,16 @@ import { Glob } from "bun";
 import { projectDir } from "../../lab/paths.ts";
 
 const COMMANDS = ["main.ts", "program.ts", "commands/", "cli/"];
-const FEATURES = ["settings/", "upgrade/", "testbed/", "guests/", "membership/", "health/", "links/"];
+const FEATURES = [
+  "setup/",
+  "settings/",
+  "upgrade/",
+  "testbed/",
+  "guests/",
+  "membership/",
+  "health/",
+  "links/",
+];
 const GROUND = ["pve/", "tailnet/", "host/"];
 const BASICS = ["errors.ts", "format.ts", "command-spans.ts", "ip.ts", "version.ts"];
 /** A part of src/ imports only itself and the parts after it (docs/contributing.md#architecture). */

@@ -18,6 +18,8 @@ import { untilServing } from "./wait.ts";
 interface EnableOptions extends Consent {
   /** The LANs that cannot be discovered, from --lan. */
   readonly lans?: readonly GivenLan[];
+  /** It is called with the LANs' subnets once the owner has agreed, so that the tailnet policy can get its rules first. */
+  readonly preparePolicy?: (subnets: readonly string[]) => Promise<void>;
 }
 
 /** The `result` of `tailmox network enable --json`. */
@@ -56,6 +58,7 @@ export async function enableNetwork(cluster: Cluster, options: EnableOptions, ui
     losses: paragraphs.flatMap((lines) => ["", ...lines]),
   };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", warnings };
+  await options.preparePolicy?.([...new Set(table.lans.map(({ subnet }) => subnet))]);
   const reached = nodes.map(({ host }) => host);
   const lock = { purpose: "is enabling the guest network", nodes: status.members, reached };
   await withShownLock(cluster, ui.progress, lock, async () => {

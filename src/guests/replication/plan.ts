@@ -282,7 +282,7 @@ function rateNotes(limitMbit: number | undefined): string[] {
 }
 
 /** The notes that apply both to a sync over the network and to a seed disk. */
-export function syncNotes(planned: readonly PlannedSync[]): string[] {
+export function syncNotes(planned: readonly PlannedSync[], toChange = "add --schedule"): string[] {
   if (planned.length === 0) return [];
   const schedules = new Set(
     planned.map(({ facts: { job }, sync }) => sync.schedule ?? job?.schedule ?? DEFAULT_SCHEDULE),
@@ -297,7 +297,7 @@ export function syncNotes(planned: readonly PlannedSync[]): string[] {
   return [
     `After the initial sync, Proxmox updates the replicas ${ages.join(" or ")}. Each GB of changes takes ${perGb} to send.` +
       (planned.some(({ sync }) => sync.schedule === undefined)
-        ? ' To change the schedule, add --schedule, such as "*/5" (every 5 min) or "2:30" (daily).'
+        ? ` To change the schedule, ${toChange}, such as "*/5" (every 5 min) or "2:30" (daily).`
         : ""),
     ...new Set(planned.flatMap(({ sync }) => rateNotes(sync.limitMbit))),
     "The guests keep running. Until the initial sync is complete, do not migrate, restore or delete them, " +

@@ -4,11 +4,12 @@ import { networkInterfaces } from "node:os";
 import { join } from "node:path";
 import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
-import type { Argv, Writer } from "../../host/host.ts";
+import type { Argv, Host, Writer } from "../../host/host.ts";
 import { localTransport } from "../../host/local.ts";
 import { withoutSecretPart } from "../../host/log.ts";
 import { assertPresent, type RunOptions, type RunResult, run } from "../../host/run.ts";
 import { filesByCommand, quote } from "../../host/ssh.ts";
+import type { Ui } from "../../host/ui.ts";
 
 /** A host as the user names it for ssh. */
 export interface Target {
@@ -126,6 +127,25 @@ export function makeConnections(): Connections {
       await child.exited;
     },
   };
+}
+
+/** Opens one host through `here`. On a terminal, ssh may ask about its host key or for a password. */
+export async function logInOverSsh(here: Host, target: Target, { progress, ask }: Ui): Promise<Host> {
+  const connections = makeConnections();
+  const open = async () => {
+    const shell = await connections.open(target);
+    const { stdout } = await shell.run(["uname", "-n"], { timeoutMs: 20_000 });
+    const name = /^[\w-]{1,63}/.exec(stdout)?.[0] ?? target.name;
+    return here.other({ ...shell, name });
+  };
+  try {
+    return await open();
+  } catch (error) {
+    if (!ask || !needsPerson(error)) throw error;
+    progress.note(`SSH needs your input to log in to ${target.name}:`);
+    await connections.ask(target);
+    return open();
+  }
 }
 
 /** These options override forwarding and remote commands in the user's configuration, and put a limit on every wait. */

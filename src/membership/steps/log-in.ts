@@ -20,7 +20,7 @@ import {
 import { parseStatus, readTailnet, type TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 import { isRunning } from "./tailscale.ts";
 
-interface LoginSpec {
+export interface LoginSpec {
   /** Without a key, the user logs in through a link. */
   readonly authKey: string | undefined;
   /** Without a server, Tailscale's own control server is used. */
@@ -39,14 +39,7 @@ export function logIn(spec: LoginSpec): Step {
     usually: spec.authKey === undefined ? "waits for you to log in" : "usually 2-5 s",
     check: isRunning,
     do: async (host, onProgress) => {
-      const status = await host.change(
-        { what: "log in to the tailnet", undo: "tailscale logout" },
-        async (writer) => {
-          const { authKey } = spec;
-          if (authKey === undefined) return loginByLink(host, writer, spec, onProgress);
-          return withKeyFile(authKey, (keyFile) => loginByKey(host, writer, spec, keyFile, onProgress));
-        },
-      );
+      const status = await connect(host, spec, withKeyFile, onProgress);
       await host.change(
         { what: "disable Tailscale auto-update", undo: "tailscale set --auto-update" },
         disableAutoUpdate,
@@ -55,6 +48,31 @@ export function logIn(spec: LoginSpec): Step {
       return `logged in as ${status.self.name}, ${status.self.address}`;
     },
   };
+}
+
+/** The same for a host that is reached over SSH and is no node. It keeps no record there, and leaves auto-update alone. */
+export function logInOtherHost(spec: LoginSpec): Step {
+  return {
+    ...logIn(spec),
+    why: "its DNS settings and routes stay as they are",
+    do: async (host, onProgress) => {
+      const { self } = await connect(host, spec, withRemoteKeyFile, onProgress);
+      return `logged in as ${self.name}, ${self.address}`;
+    },
+  };
+}
+
+function connect(
+  host: Host,
+  spec: LoginSpec,
+  withKey: typeof withRemoteKeyFile,
+  onProgress: (message: string) => void,
+): Promise<TailnetStatus> {
+  return host.change({ what: "log in to the tailnet", undo: "tailscale logout" }, async (writer) => {
+    const { authKey } = spec;
+    if (authKey === undefined) return loginByLink(host, writer, spec, onProgress);
+    return withKey(authKey, (keyFile) => loginByKey(host, writer, spec, keyFile, onProgress), writer);
+  });
 }
 
 function recordLogin(host: Host, { loginServer, tag }: LoginSpec): Promise<void> {
@@ -204,6 +222,21 @@ async function withKeyFile<T>(key: string, use: (path: string) => Promise<T>): P
     return await use(`/proc/${process.pid}/fd/${file.fd}`);
   } finally {
     await file.close();
+  }
+}
+
+/** Another host cannot read this process's descriptors. The file is in memory, and its key admits only one host. */
+async function withRemoteKeyFile<T>(
+  key: string,
+  use: (path: string) => Promise<T>,
+  writer: Writer,
+): Promise<T> {
+  const path = "/run/tailmox-auth-key";
+  await writer.write(path, key, 0o600);
+  try {
+    return await use(path);
+  } finally {
+    await writer.remove(path);
   }
 }
 

@@ -4,7 +4,7 @@ import { updateLists } from "../../host/packages.ts";
 import { poll, type RunResult, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import {
-  type Codename,
+  type Distribution,
   fetchKeyring,
   KEYRING_PATH,
   LIST_PATH,
@@ -13,7 +13,7 @@ import {
 import { type HurtfulSetting, hurtfulSettings, readTailnet } from "../../tailnet/cli/tailnet.ts";
 
 /** Installs Tailscale from its own apt repository. Source: docs/facts/tailscale.md#installation. */
-export function installTailscale(codename: Codename): Step {
+export function installTailscale(codename: string, distribution: Distribution = "debian"): Step {
   return {
     name: "install Tailscale",
     title: "install Tailscale from pkgs.tailscale.com with apt",
@@ -21,12 +21,12 @@ export function installTailscale(codename: Codename): Step {
     check: async (host) => (await readTailnet(host)).kind !== "not installed",
     do: async (host, onProgress) => {
       onProgress("fetching the repository's signing key");
-      const keyring = await fetchKeyring(codename);
+      const keyring = await fetchKeyring(codename, distribution);
       await host.change(
         { what: "add Tailscale's apt repository", undo: `rm ${KEYRING_PATH} ${LIST_PATH}` },
         async (writer) => {
           await writer.write(KEYRING_PATH, keyring, 0o644);
-          await writer.write(LIST_PATH, sourcesList(codename), 0o644);
+          await writer.write(LIST_PATH, sourcesList(codename, distribution), 0o644);
         },
       );
       await host.change(

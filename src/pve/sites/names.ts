@@ -13,7 +13,7 @@ export function defaultName(taken: readonly string[]): string {
   return `site${number}`;
 }
 
-function isDefaultName(site: string): boolean {
+export function isDefaultName(site: string): boolean {
   return /^site\d+$/.test(site);
 }
 

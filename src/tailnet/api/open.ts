@@ -30,7 +30,7 @@ export async function openControlPlane(
 }
 
 /** Only Headscale has /health. No credential is sent with this request. Throws E_API_UNREACHABLE. */
-async function isHeadscale(base: string): Promise<boolean> {
+export async function isHeadscale(base: string): Promise<boolean> {
   if (base === HOSTED_API) return false;
   const options = { signal: AbortSignal.timeout(10_000), redirect: "error" } as const;
   const answer = await trustedFetch(`${base}/health`, options).catch((cause: unknown) => {

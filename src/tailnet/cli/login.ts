@@ -61,9 +61,12 @@ export function unmentionedFlags(stderr: string, given: readonly string[]): stri
  * (ipn.Prefs.AdminPageURL).
  */
 export function adminPage(loginServer: string | undefined): string {
-  const isHosted =
-    loginServer === undefined || /^https:\/\/(?:controlplane|login)\.tailscale\.com\/?$/.test(loginServer);
-  return `${isHosted ? "https://login.tailscale.com" : loginServer.replace(/\/+$/, "")}/admin`;
+  return `${ownLoginServer(loginServer)?.replace(/\/+$/, "") ?? "https://login.tailscale.com"}/admin`;
+}
+
+/** Returns undefined for Tailscale's own control server. */
+export function ownLoginServer(url = ""): string | undefined {
+  return url === "" || /^https:\/\/(?:controlplane|login)\.tailscale\.com\/?$/.test(url) ? undefined : url;
 }
 
 function flagName(flag: string): string {
@@ -85,20 +88,22 @@ function splitArguments(line: string): string[] {
 export const KEYRING_PATH = "/usr/share/keyrings/tailscale-archive-keyring.gpg";
 export const LIST_PATH = "/etc/apt/sources.list.d/tailscale.list";
 
-export type Codename = "bookworm" | "trixie";
+/** The distributions for which Tailscale has an apt repository, by their ID in /etc/os-release. */
+export const DISTRIBUTIONS = ["debian", "ubuntu", "raspbian"] as const;
+export type Distribution = (typeof DISTRIBUTIONS)[number];
 
 /** Returns the apt source in the form that Tailscale's own updater recognises. */
-export function sourcesList(codename: Codename): string {
+export function sourcesList(codename: string, distribution: Distribution = "debian"): string {
   return [
-    `# Tailscale packages for debian ${codename}`,
-    `deb [signed-by=${KEYRING_PATH}] ${REPOSITORY} ${codename} main`,
+    `# Tailscale packages for ${distribution} ${codename}`,
+    `deb [signed-by=${KEYRING_PATH}] ${REPOSITORY}/${distribution} ${codename} main`,
     "",
   ].join("\n");
 }
 
 /** Fetches the repository's signing key, with a timeout of 20 s. Throws E_TAILSCALE_INSTALL. */
-export async function fetchKeyring(codename: Codename): Promise<Uint8Array> {
-  const url = `${REPOSITORY}/${codename}.noarmor.gpg`;
+export async function fetchKeyring(codename: string, distribution: Distribution): Promise<Uint8Array> {
+  const url = `${REPOSITORY}/${distribution}/${codename}.noarmor.gpg`;
   const answer = await trustedFetch(url, { signal: AbortSignal.timeout(20_000) }).catch((cause: unknown) => {
     throw failed(url, messageOf(cause), cause);
   });
@@ -110,7 +115,7 @@ export async function fetchKeyring(codename: Codename): Promise<Uint8Array> {
   return key;
 }
 
-const REPOSITORY = "https://pkgs.tailscale.com/stable/debian";
+const REPOSITORY = "https://pkgs.tailscale.com/stable";
 
 function failed(url: string, likely: string, cause?: unknown): UserError {
   return new UserError("E_TAILSCALE_INSTALL", `${url} could not be fetched`, {

@@ -56,6 +56,7 @@ function addRules(text: string, { features, dialect, style: asked }: EditOptions
   const approvers = parts.approvers.filter(({ section, name }) =>
     section === "services" ? !isApproved(policy, features) : unapproved.includes(name),
   );
+  const lacksCache = features.cachesNetworkMap === true && !hasAttribute(source, features.tag, CACHE);
   const additions = [
     inSection(source, "tagOwners", "object", ownerEntries),
     ...rulesFor(unmet, features, style).map(({ section, rules: [first = [], ...rest] }) =>
@@ -66,6 +67,7 @@ function addRules(text: string, { features, dialect, style: asked }: EditOptions
       ]),
     ),
     approve(source, approvers, features.tag),
+    inSection(source, "nodeAttrs", "array", lacksCache ? [cacheEntry(features.tag)] : []),
   ];
   return {
     text: applyAdditions(source, additions),
@@ -77,8 +79,27 @@ function addRules(text: string, { features, dialect, style: asked }: EditOptions
         ({ section, name }) =>
           `${section === "routes" ? "routes in " : ""}${name} approved for ${features.tag}`,
       ),
+      ...(lacksCache ? [`the attribute ${CACHE} for ${features.tag}`] : []),
     ],
   };
+}
+
+/** Clients before 1.98 ignore it (docs/facts/tailscale.md). */
+const CACHE = "cache-network-maps";
+
+function cacheEntry(tag: string): Entry {
+  return [
+    "// The nodes find each other even if they boot while the control server is down.",
+    `{ "target": ["${tag}"], "attr": ["${CACHE}"] }`,
+  ];
+}
+
+function hasAttribute({ root }: PolicyText, tag: string, attribute: string): boolean {
+  return itemsOf(propertyOf(root, "nodeattrs")).some((entry) => {
+    const has = (key: string, ...wanted: readonly string[]) =>
+      stringsOf(propertyOf(entry, key)).some(({ value }) => wanted.includes(value));
+    return has("target", tag, "*") && has("attr", attribute);
+  });
 }
 
 /** A policy without rules allows everything, so its first rule would otherwise lock out every other device. */

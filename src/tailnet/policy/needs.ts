@@ -19,6 +19,8 @@ export interface Features {
   readonly service: string | undefined;
   /** This is set if guests keep their address at other sites (`tailmox network enable`). */
   readonly guests?: GuestAccess | undefined;
+  /** The nodes keep their network map on disk, so that they find each other while the control server is down. */
+  readonly cachesNetworkMap?: boolean;
 }
 
 export interface GuestAccess {

@@ -5,6 +5,7 @@ import { makeProgram } from "../../../src/program.ts";
 /** What changes something: a host, a cluster or a tailnet. All others only look. */
 const CHANGING = [
   ...["config set", "config unset", "config apply"],
+  "setup",
   "up",
   "undo",
   "admit",

@@ -67,7 +67,7 @@ const LINES: Readonly<Record<string, readonly [line: string, answer: string, sta
 };
 
 /** These take hosts of the tailnet, rows of a matrix, test VMs or SSH destinations, and have tests of their own. */
-const ELSEWHERE = /^(?:up|check|admit|qdevice add|forecast|tune|testbed \w+|tailnet [\w ]+)(?: --|$)/;
+const ELSEWHERE = /^(?:up|setup|check|admit|qdevice add|forecast|tune|testbed \w+|tailnet [\w ]+)(?: --|$)/;
 
 test("every argument and flag that takes a node or a guest is tested here", () => {
   const takesName = /\b(?:NODE|HOST|PEER|VMID|GUEST|ID|LAN)\b/;

@@ -56,3 +56,27 @@ test("with --json, a missing API credential is an error and not a question", asy
   expect(await poll(5_000, 50, async () => shown.includes('"E_API_CREDENTIALS"') || undefined)).toBe(true);
   expect(shown).not.toContain("client secret for");
 });
+
+test("a guide takes Enter as the default, reads a pasted text, ignores keys typed ahead, and stops at Ctrl-C", async () => {
+  let shown = "";
+  const child = Bun.spawn([process.execPath, join(import.meta.dir, "fixtures/guided.ts")], {
+    timeout: 60_000,
+    terminal: { cols: 80, rows: 24, data: (_, bytes) => (shown += new TextDecoder().decode(bytes)) },
+  });
+  const keys = {
+    "First?": "\r",
+    "Ctrl-D.": "one\ntwo\n\x04",
+    "Program?": "yes\r",
+    working: "\r\r",
+    "Second?": "n",
+    "Third?": "\r",
+    "Fourth?": "\x03",
+  };
+  for (const [cue, typed] of Object.entries(keys)) {
+    expect(await poll(30_000, 20, async () => (shown.includes(cue) ? cue : undefined))).toBe(cue);
+    child.terminal?.write(typed);
+  }
+  await child.exited;
+  const answers = await poll(5_000, 50, async () => /answers (.*\])/.exec(shown)?.[1]);
+  expect(JSON.parse(answers ?? "[]")).toEqual(["usual", "one\ntwo\n", "yes\n", false, true, "E_INTERRUPTED"]);
+});

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { type Block, parsePage, rewritePage } from "../../manual/blocks.ts";
+import { type Block, excerpt, parsePage, rewritePage } from "../../manual/blocks.ts";
 
 const PAGE = `# Title
 <!-- lab: pve1 boots -->
@@ -66,4 +66,11 @@ test.each([
   ["text\n```console\nroot@pve1:~# tailmox status\n", "line 2: the code block is never closed"],
 ])("refuses %j", (text, message) => {
   expect(() => parsePage(text)).toThrow(message);
+});
+
+test("an excerpt begins at the last line that fits, and only the next block is cut", () => {
+  const [first, second] = blocksOf(PAGE.replace("exit 4", "from The end"));
+  expect([first?.from, second?.from]).toEqual(["The end", undefined]);
+  expect(excerpt(["The end?", "no", "The end.", "yes"], first?.from)).toEqual(["[...]", "The end.", "yes"]);
+  expect(() => excerpt(["no"], first?.from)).toThrow("The end");
 });

@@ -4,7 +4,7 @@ import { UserError } from "../../../errors.ts";
 import { formatGuests, size } from "../../../format.ts";
 import type { Cluster } from "../../../pve/cluster.ts";
 import { NO_REPLICA_TAG, readRecords } from "../../../pve/replication/remembered.ts";
-import { AUTO_REPLICATE, REPLICATE_RATE } from "../../../pve/settings/keys.ts";
+import { AUTO_REPLICATE, REPLICATE_RATE, REPLICATE_SCHEDULE } from "../../../pve/settings/keys.ts";
 import type { Settings } from "../../../pve/settings/settings.ts";
 import { readShaping } from "../../../pve/state/bandwidth.ts";
 import { describeTransfer, type PlannedSync, syncNotes } from "../plan.ts";
@@ -64,7 +64,7 @@ export async function previewAuto(cluster: Cluster, settings: Settings, before: 
   const lines = [
     ...plannedLines(planned),
     ...skippedLines(skipped),
-    ...syncNotes(planned),
+    ...syncNotes(planned, `set ${REPLICATE_SCHEDULE.key} beforehand`),
     `New guests follow within 5 min, unless they have the tag ${NO_REPLICA_TAG}.`,
     ...(view.config.jobs.length > 0 ? [EXISTING_JOBS] : []),
   ];

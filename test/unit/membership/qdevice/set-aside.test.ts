@@ -18,6 +18,7 @@ import {
   type Simulator,
   simulate,
 } from "../../../sim/simulator.ts";
+import { isShortRun } from "../../../slice.ts";
 import { expectInOrder, when } from "../simulated.ts";
 import { codeOf, expectRefusal, fail, prepareHosts, runUp, skipForecast, upWork } from "../up/simulated.ts";
 
@@ -264,7 +265,8 @@ describe("leave", () => {
         expect(node.stopped.has("corosync-qdevice")).toBe(true);
         expect(lapses).toEqual([]);
       });
-      expect([kills > 50, leftOut > 0]).toEqual([true, nodes === 3]);
+      expect(kills).toBeGreaterThan(50);
+      if (!isShortRun()) expect(leftOut > 0).toBe(nodes === 3);
     },
     280_000,
   );

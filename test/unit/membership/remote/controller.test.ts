@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { makeScreen } from "../../../../src/cli/screen.ts";
-import { formatFlags } from "../../../../src/commands/up.ts";
+import { formatFlags } from "../../../../src/cli/up-flags.ts";
 import { run } from "../../../../src/host/run.ts";
 import { planFor } from "../../../../src/membership/remote/hosts.ts";
 import { listen } from "../../../../src/membership/remote/remote-up.ts";

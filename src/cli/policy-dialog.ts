@@ -1,0 +1,44 @@
+/** Shows a change of the tailnet policy on the screen, and asks for consent. */
+
+import { structuredPatch } from "diff";
+import { wrap } from "../format.ts";
+import { agreed, type Consent, type Ui } from "../host/ui.ts";
+import type { PolicyDialog } from "../tailnet/api/change-policy.ts";
+import type { CommandContext } from "./run.ts";
+
+export function policyDialog(
+  command: string,
+  flags: Consent,
+  context: Ui & Pick<CommandContext, "screen">,
+): PolicyDialog {
+  const { screen } = context;
+  const plan = {
+    command,
+    title: "Plan",
+    steps: [{ title: "write this policy to the control server" }],
+    losses: [],
+  };
+  return {
+    diff(before, after, added) {
+      for (const line of diffLines(before, after)) screen.say(line);
+      if (added.length > 0) screen.say("\nAdds:");
+      for (const line of added.flatMap((one) => wrap(additionLabel(one), "  ", "    "))) screen.say(line);
+    },
+    note: (message) => screen.say(message),
+    agree: () => agreed(plan, flags, context),
+  };
+}
+
+/** `added` is part of --json, where the nodes are called "members". */
+function additionLabel(added: string): string {
+  return added.replace(/^members(?= -> )|(?<= -> )members(?=:)/g, "nodes");
+}
+
+/** Formats the difference like diff -u, without the two header lines. */
+function diffLines(before: string, after: string): string[] {
+  const { hunks } = structuredPatch("", "", before, after, "", "", { context: 2 });
+  return hunks.flatMap(({ oldStart, oldLines, newStart, newLines, lines }) => [
+    `@@ -${oldStart},${oldLines} +${newStart},${newLines} @@`,
+    ...lines,
+  ]);
+}

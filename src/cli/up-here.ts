@@ -1,0 +1,107 @@
+/** Makes this host a node, with everything that follows a join. `tailmox up` and `tailmox setup` share it. */
+
+import type { Reader } from "../host/host.ts";
+import { ownHost } from "../host/local.ts";
+import { measureAfterJoin } from "../links/bandwidth/after-join.ts";
+import { PEER_WAIT_MS } from "../links/discovery/find.ts";
+import { type Passwords, parsePasswords } from "../links/discovery/passwords.ts";
+import type { Mesh } from "../links/forecast/mesh.ts";
+import { checkTimeouts, timeoutsStep } from "../links/tune/after-join.ts";
+import { moveOntoTailnet } from "../membership/lan/onto-tailnet.ts";
+import { siteAdvice } from "../membership/up/site.ts";
+import { type UpResult, up } from "../membership/up/up.ts";
+import { openCluster } from "../pve/cluster.ts";
+import { awayIn } from "../pve/planned-absence.ts";
+import { readLanState } from "../pve/state/lan-move.ts";
+import type { ClusterStatus } from "../pve/types.ts";
+import { applyAfterJoin } from "../settings/change.ts";
+import { VERSION } from "../version.ts";
+import type { Given } from "./command.ts";
+import { readSecretFile } from "./flags.ts";
+import type { CommandContext } from "./run.ts";
+import { makeScreen } from "./screen.ts";
+import { formatFlags, type upFlags } from "./up-flags.ts";
+
+type UpFlags = Given<typeof upFlags>;
+
+interface Secrets {
+  readonly authKey: string | undefined;
+  readonly passwords: Passwords;
+}
+
+/** Throws E_SECRET or E_PASSWORD_FILE. */
+export async function readPasswords({
+  passwordFile,
+  join,
+}: Pick<UpFlags, "passwordFile" | "join">): Promise<Passwords> {
+  return parsePasswords(
+    passwordFile === undefined ? "" : await readSecretFile(passwordFile, "--password-file"),
+    join,
+  );
+}
+
+export function upOptions(flags: UpFlags, secrets: Secrets) {
+  return {
+    ...flags,
+    ...secrets,
+    version: VERSION,
+    acceptRisks: flags.acceptRisk,
+    loginTimeoutMs: flags.loginTimeout,
+    // Other hosts may be starting right now. With --create, the wait is only for the network map to arrive.
+    peerWaitMs: flags.create ? 3_000 : PEER_WAIT_MS,
+    waitMs: flags.wait,
+    joinTimeoutMs: flags.joinTimeout,
+  };
+}
+
+interface Joined {
+  /** The `result` of `tailmox up --json`. */
+  readonly result: UpResult & { readonly timers?: object };
+  /** The sentences for the end of the run. */
+  readonly advice: Readonly<Record<"sites" | "timeouts" | "bandwidth", readonly string[]>>;
+  /** The cluster was moved from its LAN to the tailnet. */
+  readonly isMoved: boolean;
+}
+
+export async function upHere(context: CommandContext, flags: UpFlags, secrets: Secrets): Promise<Joined> {
+  const { host, progress, gate, journal, ask } = context;
+  const here = await ownHost(gate, journal);
+  const ui = { progress, gate, journal, ask };
+  const options = upOptions(flags, secrets);
+  const isOnLan = !flags.staging && flags.join === undefined && (await readLanState(here, here.name));
+  const moved = isOnLan && (await moveOntoTailnet(here, { ...options, flags: formatFlags(flags) }, ui));
+  if (moved && !moved.isDone) {
+    const { node, facts } = moved.own;
+    const about = { node: node.name, pve: node.pve.version, host: facts };
+    const result: UpResult = { ...about, outcome: "dry run", changed: true, peers: [] };
+    return { result, advice: { sites: [], timeouts: [], bandwidth: [] }, isMoved: false };
+  }
+  const ownCluster = openCluster(here);
+  const fits = (member: Reader, mesh: Mesh) =>
+    timeoutsStep(ownCluster, member, mesh, { journal, progress: makeScreen(process.stderr) });
+  const { mesh, ...end } = await up(host, options, { progress, ask, journal, fitTimers: fits });
+  const result: UpResult = moved ? { ...end, outcome: "changed", changed: true } : end;
+  const cluster = tunableCluster(result);
+  const timers =
+    cluster && (await checkTimeouts(ownCluster, { mesh, node: result.node, status: cluster }, ui));
+  const bandwidth =
+    cluster && result.outcome === "joined"
+      ? await measureAfterJoin(ownCluster, { node: result.node, status: cluster }, ui)
+      : [];
+  if (result.cluster && (result.changed || flags.web) && !flags.dryRun && !flags.staging)
+    await applyAfterJoin(ownCluster, ui);
+  const sites = result.cluster && result.changed ? await siteAdvice(here) : [];
+  return {
+    result: { ...result, ...(timers && { timers: { outcome: timers.outcome, changes: timers.changes } }) },
+    advice: { sites, timeouts: timers?.lines ?? [], bandwidth },
+    isMoved: Boolean(moved),
+  };
+}
+
+/**
+ * Returns the cluster if its timeouts can be checked, which needs several nodes and none of them offline on purpose.
+ */
+function tunableCluster({ outcome, cluster }: UpResult): ClusterStatus | undefined {
+  if (outcome === "dry run" || outcome === "staged" || !cluster) return undefined;
+  return cluster.members.length > 1 && awayIn(cluster).length === 0 ? cluster : undefined;
+}

@@ -1,0 +1,188 @@
+/** Prepares the tailnet for `tailmox setup`: through its API if there are credentials, and otherwise by the owner's hands. */
+
+import type { Given } from "../cli/command.ts";
+import { policyDialog } from "../cli/policy-dialog.ts";
+import type { CommandContext } from "../cli/run.ts";
+import { type apiFlags, hasCredentials, openPlane } from "../cli/tailnet-flags.ts";
+import { reasonOf, UserError } from "../errors.ts";
+import { wrap } from "../format.ts";
+import { BACKUPS } from "../host/host.ts";
+import { keepSecret, plain } from "../host/log.ts";
+import type { Consent, Guide } from "../host/ui.ts";
+import { QDEVICE_TAG } from "../membership/index.ts";
+import type { TailnetAdmin } from "../setup/stage.ts";
+import { applyPolicy } from "../tailnet/api/change-policy.ts";
+import { isHeadscale } from "../tailnet/api/open.ts";
+import type { ControlPlane } from "../tailnet/api/server.ts";
+import { adminPage } from "../tailnet/cli/login.ts";
+import { editPolicy } from "../tailnet/policy/edit.ts";
+import type { Features } from "../tailnet/policy/needs.ts";
+import { describeGuestAccess } from "../tailnet/policy/subnet-routers.ts";
+import type { Dialect } from "../tailnet/policy/text.ts";
+import { assertWholePolicy, unsavedPolicy } from "../tailnet/policy/unsaved.ts";
+
+export interface TailnetOptions extends Given<typeof apiFlags>, Consent {
+  readonly tag: string;
+  /** It is undefined for Tailscale's own control server. */
+  readonly loginServer: string | undefined;
+  readonly mayOpenLans: boolean;
+}
+
+export interface Tailnet extends TailnetAdmin {
+  /** Gives the policy what a new cluster needs. Returns whether it lacked anything, so that this must be the first host. */
+  prepare(): Promise<boolean>;
+  /** The control server for a login. The API of Headscale is at the same URL. */
+  loginServer(): string | undefined;
+}
+
+/** "declined" means that the owner has chosen to leave the policy alone, or that nobody could be asked. */
+type Outcome = "changed" | "complete" | "declined";
+
+type Screen = Pick<CommandContext, "host" | "screen" | "progress" | "journal" | "ask" | "guide">;
+
+/** Throws E_API_* for credentials that cannot be used. */
+export async function openTailnet(options: TailnetOptions, context: Screen): Promise<Tailnet> {
+  const { host, screen, guide, journal } = context;
+  const { tag, loginServer } = options;
+  let known: Promise<Dialect> | undefined;
+  const dialectOf = () => {
+    known ??= (async () =>
+      loginServer && (await isHeadscale(loginServer.replace(/\/+$/, ""))) ? "headscale" : "hosted")();
+    return known;
+  };
+  const open = async () => {
+    // A credential goes to the login server only if that has an API of its own.
+    const isOwn = !options.apiUrl && !process.env.TAILMOX_API_URL && (await dialectOf()) === "headscale";
+    const flags = { ...options, apiUrl: isOwn ? loginServer : options.apiUrl, json: !guide };
+    return openPlane(flags, screen.say, journal, guide);
+  };
+  let plane = hasCredentials(options) ? await open() : undefined;
+
+  const ensure = async (featuresFor: (dialect: Dialect) => Features, decline: string): Promise<Outcome> => {
+    if (!plane && guide) {
+      const way = await guide.pick("How should the tailnet policy get its rules?", [
+        ["paste", "Show me what to paste"],
+        ["api", "With an API token or OAuth client, which tailmox does not store"],
+        ["decline", decline],
+      ]);
+      const dialect = way === "paste" && (await dialectOf());
+      if (dialect) return byHand(featuresFor(dialect), dialect, loginServer, guide, screen.say);
+      if (way === "api") plane = await open();
+    }
+    return plane ? throughApi(plane, featuresFor(plane.kind), options, context) : "declined";
+  };
+  const keysFor: Tailnet["keysFor"] = (wanted, reusable = false) => {
+    const api = plane;
+    if (!api) return undefined;
+    const change = {
+      what: `create an auth key for ${wanted}`,
+      undo: "not needed; it expires within an hour",
+    };
+    const request = { tag: wanted, seconds: 3_600, reusable, description: "tailmox setup" };
+    return async () => {
+      const { key } = await host.change(change, () => api.createKey(request));
+      keepSecret(key);
+      return key;
+    };
+  };
+  // The owner may have narrowed the cluster's other rules, so a later stage adds only its own.
+  const least = { tag, admins: [], migration: false, console: false, qdevice: undefined, service: undefined };
+  return {
+    keysFor,
+    loginServer: () => loginServer ?? (plane?.kind === "headscale" ? plane.url : undefined),
+    prepare: async () =>
+      (await ensure((dialect) => newCluster(tag, dialect), "It has them already")) === "changed",
+    allow: async (more) =>
+      (await ensure(() => ({ ...least, ...more }), "I will add them later")) !== "declined",
+  };
+}
+
+/** Headscale has no group of administrators, and SSH for all of its users would be too much. */
+function newCluster(tag: string, dialect: Dialect): Features {
+  const admins = [dialect === "headscale" ? "autogroup:member" : "autogroup:admin"];
+  return {
+    ...{ tag, admins, migration: true, console: true, qdevice: QDEVICE_TAG, service: undefined },
+    ...(dialect === "hosted" && { sshAdmins: admins }),
+    cachesNetworkMap: true,
+  };
+}
+
+async function throughApi(
+  plane: ControlPlane,
+  features: Features,
+  options: TailnetOptions,
+  context: Screen,
+): Promise<Outcome> {
+  const how = { ...options, features, style: undefined, tests: true, backupDir: BACKUPS };
+  const result = await applyPolicy(plane, context.host, how, policyDialog("setup", options, context));
+  const phase = context.progress.phase("Policy", "checking");
+  if (result.kind === "written") phase.ok(`updated; the previous one is saved in ${result.backup}`);
+  else if (result.kind === "dry run") phase.absent("the control server would accept it");
+  else phase.ok("it has the rules");
+  return result.kind === "nothing to do" ? "complete" : "changed";
+}
+
+/** Throws E_NOT_AGREED unless the owner says that the new policy is saved. */
+async function byHand(
+  features: Features,
+  dialect: Dialect,
+  loginServer: string | undefined,
+  guide: Guide,
+  print: (line: string) => void,
+): Promise<Outcome> {
+  const say = (text: string) => wrap(text, "", text.startsWith("!! ") ? "   " : "").forEach(print);
+  const isHeadscale = dialect === "headscale";
+  say(
+    isHeadscale
+      ? "On the Headscale server, copy the output of headscale policy get. If there is no policy yet, paste only {}."
+      : `Open ${adminPage(loginServer)}/acls, choose the JSON editor, and copy the whole policy.`,
+  );
+  const { text, added } = await untilUsable(features, dialect, guide, say);
+  if (added.length === 0) {
+    say("The policy already has these rules.");
+    return "complete";
+  }
+  print("\n// ---------- The new policy begins here ----------");
+  print(plain(text.trimEnd()));
+  print("// ---------- The new policy ends here ----------\n");
+  say("Your own rules and comments are unchanged.");
+  if (features.guests)
+    say(
+      `${describeGuestAccess(features.guests)} If a subnet router serves one of these LANs, that opens the whole LAN to them.`,
+    );
+  say(
+    isHeadscale
+      ? "Save the new policy in a file on the server, and load it: headscale policy set -f FILE"
+      : "In the editor, replace the policy with the new one, and save it.",
+  );
+  if (await guide.goOn("Have you saved it?")) return "changed";
+  throw new UserError("E_NOT_AGREED", "the new policy was not saved", {
+    likely: "the answer was no",
+    fix: "run tailmox setup again when you can edit the tailnet policy",
+  });
+}
+
+const MOST_ATTEMPTS = 3;
+
+/** A long text is easily cut off when it is copied, so the owner can try again. Throws E_POLICY_*. */
+async function untilUsable(features: Features, dialect: Dialect, guide: Guide, say: (text: string) => void) {
+  for (let attempt = 1; ; attempt++) {
+    const before = await guide.paste("the policy");
+    try {
+      assertWholePolicy(unsavedPolicy(before, dialect));
+      // Tests are added only where the server can be asked whether it accepts them.
+      const edit = editPolicy(before, { features, dialect, style: undefined, tests: false });
+      const refused = unsavedPolicy(edit.text, dialect).problems.find(
+        ({ severity }) => severity === "refused",
+      );
+      if (!refused) return edit;
+      throw new UserError("E_POLICY_REFUSED", "the control server would reject the new policy", {
+        likely: refused.words,
+        fix: "to see the new policy with its problems, run: tailmox tailnet policy print FILE",
+      });
+    } catch (error) {
+      if (!(error instanceof UserError) || attempt === MOST_ATTEMPTS) throw error;
+      say(`!! ${reasonOf(error)}`);
+    }
+  }
+}

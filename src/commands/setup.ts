@@ -1,0 +1,269 @@
+import { z } from "zod";
+import { defineCommand, type Flags, type Given, readFlags } from "../cli/command.ts";
+import { readAuthKey, readSecretFile, riskFlag } from "../cli/flags.ts";
+import { errorLines } from "../cli/report-error.ts";
+import { assertRoot, type CommandContext, changeHere, type Done } from "../cli/run.ts";
+import { apiFlags, hasCredentials } from "../cli/tailnet-flags.ts";
+import { UP_RISKS, upFlags } from "../cli/up-flags.ts";
+import { readPasswords, upHere } from "../cli/up-here.ts";
+import { UserError } from "../errors.ts";
+import { counted, wrap } from "../format.ts";
+import { parseWebhooks } from "../health/index.ts";
+import { ownHost } from "../host/local.ts";
+import { quote } from "../host/ssh.ts";
+import type { Passwords } from "../links/index.ts";
+import { logInOverSsh, parseTargets } from "../membership/index.ts";
+import { assertSiteHosts } from "../membership/up/site.ts";
+import { RISKS } from "../membership/up/types.ts";
+import { openCluster } from "../pve/cluster.ts";
+import { readLocalNode } from "../pve/node.ts";
+import type { ClusterStatus } from "../pve/types.ts";
+import {
+  completeCluster,
+  forSetup,
+  inspectStages,
+  overviewLines,
+  STAGES,
+  type StageReport,
+} from "../setup/setup.ts";
+import type { Setup } from "../setup/stage.ts";
+import { ownLoginServer } from "../tailnet/cli/login.ts";
+import { DEFAULT_TAG, readTailnet } from "../tailnet/cli/tailnet.ts";
+import { openTailnet, type Tailnet } from "./setup-tailnet.ts";
+
+const STAGE_IDS = STAGES.map(({ id }) => id);
+
+// The errors of `up` advise its flags, so all that concern one host work here too.
+const { staging, toLan, webOnly, webLater, service, join, ...shared } = upFlags;
+
+const setupFlags = {
+  join,
+  qdevice: [
+    "--qdevice <HOST>",
+    "SSH destination of a Debian machine at a third site, which becomes the QDevice host",
+    z.string().optional(),
+  ],
+  webhookFile: [
+    "--webhook-file <FILE>",
+    "file with the webhook URLs that receive alerts, one per line",
+    z.string().optional(),
+  ],
+  skip: [
+    "--skip <STAGE...>",
+    "leave out these stages (see below)",
+    z.array(z.enum(STAGE_IDS, `expected one of: ${STAGE_IDS.join(", ")}`)).default([]),
+  ],
+  ...apiFlags,
+  ...shared,
+  site: ["--site <NAME>", "name of this host's site (default: ask after the join)", shared.site[2]],
+  acceptRisk: riskFlag({
+    ...UP_RISKS,
+    guest: "the QDevice host is a guest of this cluster, so its vote fails together with its node",
+    qdisc: "replace traffic shaping that another program has set on tailscale0",
+    "subnet-router": "let the tailnet's rules for guests also open a LAN that a subnet router serves",
+    "missing-data": "test guests without a disk, bind mount or snippet that the other node lacks",
+  }),
+  yes: ["--yes", "confirm every plan, and take the default answers"],
+} as const satisfies Flags;
+type SetupFlags = Given<typeof setupFlags>;
+
+export const setupCommand = defineCommand({
+  name: "setup",
+  summary: "Guide you from a Proxmox host to a cluster with a tested failover.",
+  flags: setupFlags,
+  help: `Run this on each host. On the first, it prepares the tailnet and creates the
+cluster. On the next, it joins, and then offers what the cluster still lacks:
+
+${wrap(STAGE_IDS.join(", "), "  ", "  ").join("\n")}
+
+Each stage shows its plan. Enter accepts it, and No skips it. You can stop at
+any time. Run it again, on any node, to see what is done and what is missing.
+
+Without a terminal, add --yes. A stage whose setting is already "off" stays off
+(tailmox help settings). More: tailmox help quick-start
+
+Examples:
+  tailmox setup
+      on the first host
+  tailmox setup --join pve1
+      on the next host
+  tailmox setup --dry-run
+      show what is missing, and change nothing
+  tailmox setup --yes --create --credentials token --site home
+      on the first host, without questions
+  tailmox setup --yes --join pve1 --credentials token --password-file password \\
+      --qdevice root@vps.example.com --webhook-file webhook --skip guest-network`,
+  async run(flags) {
+    assertSiteHosts(flags.site, []);
+    if (flags.qdevice !== undefined) parseTargets([flags.qdevice]);
+    assertRoot();
+    const authKey = await readAuthKey(flags);
+    const passwords = await readPasswords(flags);
+    const webhooks =
+      flags.webhookFile === undefined
+        ? undefined
+        : parseWebhooks(await readSecretFile(flags.webhookFile, "--webhook-file"));
+    return changeHere("tailmox setup", flags, (context) =>
+      setUp(flags, { authKey, passwords, webhooks }, context).catch((error: unknown) => {
+        throw error instanceof UserError ? forSetup(error) : error;
+      }),
+    );
+  },
+});
+
+interface Secrets {
+  readonly authKey: string | undefined;
+  readonly passwords: Passwords;
+  readonly webhooks: readonly string[] | undefined;
+}
+
+async function setUp(flags: SetupFlags, secrets: Secrets, given: CommandContext): Promise<Done> {
+  const guide = flags.yes || flags.dryRun ? undefined : given.guide;
+  const context = { ...given, guide, ask: given.guide };
+  const { host, screen, gate, journal } = context;
+  // This refuses a machine that is no Proxmox host before the tailnet is changed.
+  const { name: node } = await readLocalNode(host);
+  const cluster = openCluster(await ownHost(gate, journal));
+  const [own, before] = await Promise.all([readTailnet(host), cluster.membership()]);
+  const login =
+    own.kind === "answers" && !["NeedsLogin", "NoState"].includes(own.status.state) ? own : undefined;
+  const loginServer = flags.loginServer ?? ownLoginServer(login?.prefs.loginServer);
+  const mayOpenLans = flags.acceptRisk.includes("subnet-router");
+  const tailnet = await openTailnet({ ...flags, loginServer, mayOpenLans }, context);
+
+  const isTagged = login?.status.self.tags.includes(flags.tag) === true;
+  const isPrepared = isTagged || flags.join !== undefined || secrets.authKey !== undefined;
+  let isFirst = false;
+  if (!isTagged && (hasCredentials(flags) || (!isPrepared && guide))) {
+    screen.say(["== Tailnet", ...wrap(TAILNET_PURPOSE, "", "")].join("\n"));
+    isFirst = (await tailnet.prepare()) && flags.join === undefined;
+    screen.say("\n== Cluster");
+  }
+  const needsKey = !login && secrets.authKey === undefined && !flags.dryRun;
+  // The nodes of a LAN cluster all log in with one key.
+  const authKey = needsKey ? await tailnet.keysFor(flags.tag, before.kind === "member")?.() : secrets.authKey;
+  const forUp = {
+    ...readFlags({ staging, toLan, webOnly, webLater, service }, {}),
+    ...flags,
+    loginServer: login ? flags.loginServer : tailnet.loginServer(),
+    create: flags.create || isFirst,
+    acceptRisk: RISKS.filter((risk) => flags.acceptRisk.includes(risk)),
+  };
+  const setup: Setup = {
+    cluster,
+    guide,
+    tailnet,
+    ui: context,
+    options: {
+      ...flags,
+      webhooks: secrets.webhooks,
+      acceptRisks: flags.acceptRisk,
+      loginTimeoutMs: flags.loginTimeout,
+    },
+    say: (...lines) => screen.say(lines.join("\n")),
+    fail(error) {
+      screen.fail();
+      screen.say(errorLines(error).slice(0, -1).join("\n"));
+    },
+    async reach(destination) {
+      const [target] = parseTargets([destination]);
+      if (!target) throw new Error("a host was named, and none was parsed");
+      return logInOverSsh(host, target, context);
+    },
+  };
+  const joined = await upHere(context, forUp, { authKey, passwords: secrets.passwords }).catch(
+    async (error: unknown) => {
+      // A node that has a problem at the moment still learns what is done and what is missing.
+      const isWorthListing = before.kind === "member" && before.cluster.members.length > 1 && isTagged;
+      if (isWorthListing && error instanceof UserError && error.exitCode !== 3) {
+        screen.fail();
+        setup.say("", ...overviewLines(await inspectStages(setup).catch(() => [])));
+      }
+      throw error;
+    },
+  );
+  const { cluster: status, outcome, web, tailnet: address } = joined.result;
+  const about = { node, cluster: status?.name ?? null };
+  if (!status || outcome === "dry run")
+    return {
+      outcome: "dry run",
+      result: { outcome: "dry run", ...about, stages: [], next: null },
+      lines: ["", DRY_RUN],
+    };
+  const lines = [
+    `Web interface: ${web?.url ?? `https://${address?.address}:8006`}`,
+    ...joined.advice.timeouts.flatMap((line) => wrap(line, "", "")),
+  ];
+  if (status.members.length === 1) return firstNode(about, nextCommand(node, flags, tailnet), lines);
+  return closing(status, about, await completeCluster(setup), lines, flags.dryRun);
+}
+
+const DRY_RUN = "Dry run: nothing was changed.";
+
+const TAILNET_PURPOSE =
+  "The hosts reach each other through your tailnet. Its policy needs a tag and rules for them, once for the cluster.";
+
+function nextCommand(node: string, { tag }: SetupFlags, tailnet: Tailnet): string {
+  const server = tailnet.loginServer();
+  const flags = [
+    ...(server ? ["--login-server", server] : []),
+    ...(tag === DEFAULT_TAG ? [] : ["--tag", tag]),
+  ];
+  return ["tailmox setup --join", node, ...flags.map(quote)].join(" ");
+}
+
+function firstNode(
+  about: { node: string; cluster: string | null },
+  next: string,
+  lines: readonly string[],
+): Done {
+  const outcome = "needs another node";
+  return {
+    outcome,
+    result: { outcome, ...about, stages: [], next },
+    lines: [
+      "",
+      `${about.node} is the only node of "${about.cluster}" so far.`,
+      ...lines,
+      "",
+      "Next, install tailmox on the next host, and run there:",
+      `  ${next}`,
+    ],
+  };
+}
+
+function closing(
+  { name, members }: ClusterStatus,
+  about: object,
+  stages: readonly StageReport[],
+  lines: readonly string[],
+  dryRun: boolean,
+): Done {
+  const open = stages.filter(({ state }) => ["missing", "waiting", "failed", "unknown"].includes(state));
+  const failed = open.filter(({ state }) => state === "failed" || state === "unknown").map(({ id }) => id);
+  const outcome = dryRun ? "dry run" : open.length === 0 ? "complete" : "incomplete";
+  const next = open.length === 0 ? "tailmox status" : "tailmox setup";
+  const verdict = open.length === 0 ? "is complete" : `has ${counted(open.length, "stage")} left`;
+  return {
+    outcome,
+    result: { outcome, ...about, stages, next },
+    lines: [
+      "",
+      ...wrap(`The setup of "${name}" (${members.map((one) => one.name).join(", ")}) ${verdict}.`, "", ""),
+      ...overviewLines(stages),
+      "",
+      ...lines,
+      open.length === 0
+        ? "In an outage, tailmox status tells you what to do."
+        : `To continue, run on any node: ${next}`,
+      ...(dryRun ? [DRY_RUN] : []),
+    ],
+    failure:
+      failed.length === 0
+        ? undefined
+        : new UserError("E_SETUP", `setup could not complete: ${failed.join(", ")}`, {
+            likely: "see the reason for each stage above; the other stages are unaffected",
+            fix: "correct the cause, then run tailmox setup again",
+          }),
+  };
+}

@@ -1,0 +1,103 @@
+/** Starts the monitor, after a test message has shown that its alerts arrive. */
+
+import { messageOf, UserError } from "../errors.ts";
+import { counted } from "../format.ts";
+import {
+  dashboardUrl,
+  hasMonitor,
+  mailToRoot,
+  parseWebhooks,
+  planMonitorOn,
+  provideProgram,
+  readDashboard,
+  testMessage,
+  testWebhooks,
+} from "../health/index.ts";
+import { applySteps, type Step } from "../host/step.ts";
+import { agreed } from "../host/ui.ts";
+import { MONITOR, WEBHOOKS } from "../pve/settings/keys.ts";
+import type { Setup, Stage } from "./stage.ts";
+
+export const alertsStage: Stage = {
+  id: "alerts",
+  title: "Alerts",
+  purpose:
+    "A failover is your decision, so you need to hear about an outage. Alerts go to root by mail, and to a webhook " +
+    "such as ntfy, Discord or Slack. The monitor also serves a dashboard.",
+  async inspect({ settings }, { cluster: { here }, options }) {
+    const [isOn, stored = []] = [settings.get(MONITOR), settings.get(WEBHOOKS)];
+    if (options.webhooks && !(isOn && Bun.deepEquals(options.webhooks, stored)))
+      return { state: "missing", detail: "the webhooks in the file get no alerts" };
+    if (isOn === false) return { state: "off", detail: "the monitor is off" };
+    if (!isOn && !(await hasMonitor(here)))
+      return { state: "missing", detail: "nobody hears about an outage" };
+    const channels =
+      stored.length > 0 ? `mail to root and ${counted(stored.length, "webhook")}` : "only mail to root";
+    return { state: "done", detail: `${channels}; dashboard: ${dashboardUrl(await readDashboard(here))}` };
+  },
+  async run(setup, { settings }) {
+    const { cluster, options, ui } = setup;
+    const stored = settings.get(WEBHOOKS) ?? [];
+    const webhooks = options.webhooks ?? (stored.length > 0 ? undefined : await askForWebhook(setup));
+    const dashboard = await readDashboard(cluster.here);
+    const monitor = await planMonitorOn(cluster, dashboard, { webhooks: webhooks && [...webhooks] });
+    const steps = [
+      ...webhookSteps(webhooks ?? stored, dashboard.node),
+      mailStep(dashboard.node),
+      ...monitor.steps,
+    ];
+    const plan = { command: "setup", title: "Plan", steps, losses: [...monitor.losses, ...monitor.warnings] };
+    if (!(await agreed(plan, options, ui))) return;
+    await provideProgram(cluster.here);
+    await applySteps(cluster.here, steps, ui.progress);
+  },
+};
+
+async function askForWebhook({ guide, ui }: Setup): Promise<string[] | undefined> {
+  for (;;) {
+    const typed = await guide?.password("Webhook URL (Enter for only mail to root)");
+    if (typed === undefined) return undefined;
+    try {
+      return parseWebhooks(typed);
+    } catch (error) {
+      if (!(error instanceof UserError)) throw error;
+      ui.progress.note(`!! That URL cannot be used: ${error.likely}.`);
+    }
+  }
+}
+
+/** It comes before the URL is stored, so that the next run asks again after a typo. */
+function webhookSteps(hooks: readonly string[], node: string): Step[] {
+  if (hooks.length === 0) return [];
+  const step: Step = {
+    name: "webhook",
+    title: `send a test message to ${counted(hooks.length, "webhook")}`,
+    usually: "usually 1 s",
+    async do() {
+      const tests = await testWebhooks(hooks, node);
+      const failed = tests.filter(({ problem }) => problem !== null);
+      if (failed.length === 0)
+        return `${tests.map(({ server }) => server).join(", ")} accepted the test message`;
+      throw new UserError("E_MONITOR", "the test message was not delivered, so the monitor was not changed", {
+        likely: failed.map(({ server, problem }) => `${server}: ${problem}`).join("\n"),
+        fix: "copy the URL from the service again, then run tailmox setup again",
+      });
+    },
+  };
+  return [step];
+}
+
+function mailStep(node: string): Step {
+  return {
+    name: "mail",
+    title: "send a test mail to root",
+    usually: "usually 1 s",
+    do: () =>
+      mailToRoot(node)
+        .send(testMessage(node))
+        .then(
+          () => "this node's mail server accepted it; check that it arrives",
+          (error: unknown) => ({ warning: messageOf(error) }),
+        ),
+  };
+}

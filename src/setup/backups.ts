@@ -1,0 +1,84 @@
+/** Leads to backups for the guests that cannot be replicated. tailmox never changes backup jobs, so the owner does that. */
+
+import { formatGuests, wrap } from "../format.ts";
+import { quote } from "../host/ssh.ts";
+import { holdsBackups } from "../pve/guests/backups.ts";
+import { type ClusterFacts, readClusterFacts } from "../pve/guests/cluster-facts.ts";
+import { isAvailableOn } from "../pve/guests/storage.ts";
+import { backingOf, isAtSiteOf } from "../pve/storages/locate.ts";
+import { nodesWithZfs } from "./replication.ts";
+import type { Facts, Protected, Setup, Stage } from "./stage.ts";
+
+export const backupsStage: Stage = {
+  id: "backups",
+  title: "Protection by backups",
+  purpose:
+    "Proxmox replicates only between nodes with ZFS. A failover restores any other guest from its newest backup, " +
+    "which therefore has to be at another site.",
+  async inspect(facts, setup) {
+    const needy = await withoutZfs(facts, setup);
+    if (needy.length === 0) return { state: "not needed", detail: "no guest depends on one for a failover" };
+    const lacking = needy.filter(isUnprotected);
+    return lacking.length === 0
+      ? { state: "done", detail: `a failover restores ${formatGuests(idsOf(needy))}` }
+      : {
+          state: "missing",
+          detail: `${formatGuests(idsOf(lacking))} would be lost with ${homesOf(lacking)}`,
+        };
+  },
+  async run(setup, facts) {
+    const lacking = (await withoutZfs(facts, setup)).filter(isUnprotected);
+    const cluster = await readClusterFacts(setup.cluster.here);
+    for (const [node, own] of Map.groupBy(lacking, ({ node }) => node))
+      setup.say("", ...adviceFor(cluster, node, idsOf(own)));
+    setup.say("", "Afterwards, run tailmox setup again. It then tests the failover.");
+  },
+};
+
+async function withoutZfs(facts: Facts, { cluster }: Setup): Promise<Protected[]> {
+  const canReplicate = (await nodesWithZfs(cluster)).length > 1;
+  return (await facts.guests()).filter(({ setup: { disks }, protection }) => {
+    const local = disks.filter(({ isShared }) => !isShared);
+    const isOnZfs = canReplicate && local.every(({ dataset }) => dataset !== undefined);
+    return local.length > 0 && !isOnZfs && protection.source !== "replica";
+  });
+}
+
+function isUnprotected({ protection }: Protected): boolean {
+  return protection.source === "none";
+}
+
+function idsOf(guests: readonly Protected[]): string[] {
+  return guests.map(({ guest }) => guest);
+}
+
+function homesOf(guests: readonly Protected[]): string {
+  return [...new Set(guests.map(({ node }) => node))].join(", ");
+}
+
+function adviceFor(cluster: ClusterFacts, node: string, ids: readonly string[]): string[] {
+  const usable = cluster.storages.filter((one) => holdsBackups(one) && isAvailableOn(one, node));
+  const places = usable.map((storage) => ({
+    id: storage.id,
+    atSite: backingOf(cluster, storage, node).machines.map((one) => isAtSiteOf(cluster, one, node)),
+  }));
+  const remote = places.filter(({ atSite }) => atSite.length > 0 && !atSite.includes(true));
+  const offsite = remote.find(({ atSite }) => !atSite.includes(undefined));
+  const paragraph = (text: string) => wrap(text, "", "");
+  if (offsite) {
+    const storage = quote(offsite.id);
+    return [
+      ...paragraph(
+        `The storage ${offsite.id} is at another site than ${node}. On ${node}, make the first backup now, and add a nightly job unless there is one:`,
+      ),
+      `  vzdump ${ids.join(" ")} --storage ${storage}`,
+      `  pvesh create /cluster/backup --vmid ${ids.join(",")} --storage ${storage} --schedule 02:00`,
+    ];
+  }
+  const [unplaced] = remote;
+  return paragraph(
+    unplaced
+      ? `It is not known where the server of the storage ${unplaced.id} is. Enter its site: tailmox config set served-by.${unplaced.id} SITE`
+      : `${node} has no backup storage at another site. Add a Proxmox Backup Server, or an NFS or SMB share. For the steps: tailmox help backups`,
+  );
+}

@@ -1,0 +1,71 @@
+/** Switches on automatic replication. */
+
+import { counted } from "../format.ts";
+import { replicateAutomatically } from "../guests/index.ts";
+import type { Cluster } from "../pve/cluster.ts";
+import { isAvailableOn, zfsPoolOf } from "../pve/guests/storage.ts";
+import { AUTO_REPLICATE, REPLICATE_RATE } from "../pve/settings/keys.ts";
+import { readShaping, readUplinks } from "../pve/state/bandwidth.ts";
+import { expectedRate, rateFlag } from "../pve/uplinks.ts";
+import { atOneSite, type Facts, type Setup, type Stage } from "./stage.ts";
+
+export const replicationStage: Stage = {
+  id: "replication",
+  title: "Replication",
+  purpose:
+    "Every guest on ZFS gets a replica at another site, from which it can start when its own site fails.",
+  async inspect(facts, { cluster }) {
+    const isOn = facts.settings.get(AUTO_REPLICATE);
+    const guests = await facts.guests();
+    const replicated = guests.filter(({ protection }) => protection.source === "replica").length;
+    const syncing = guests.filter(({ firstCopies }) => firstCopies.length > 0).length;
+    const detail =
+      `${replicated} of ${counted(guests.length, "guest")} replicated` +
+      (syncing > 0 ? `, ${syncing} in the initial sync` : "");
+    if (isOn !== undefined)
+      return isOn ? { state: "done", detail: `automatic; ${detail}` } : { state: "off", detail };
+    if ((await nodesWithZfs(cluster)).length < 2)
+      return { state: "not needed", detail: "it needs ZFS on two nodes" };
+    return atOneSite(facts) ?? { state: "missing", detail: `not automatic; ${detail}` };
+  },
+  async run(setup, facts) {
+    const { cluster, options, ui } = setup;
+    const limitMbit = await chooseRate(setup, facts);
+    const sync = { limitMbit, schedule: undefined, window: undefined };
+    await replicateAutomatically(cluster, { ...options, ...sync, command: "setup" }, ui);
+  },
+};
+
+export async function nodesWithZfs(cluster: Cluster): Promise<string[]> {
+  const { members, storages } = await cluster.config();
+  return [...members.keys()].filter((node) =>
+    storages.some((one) => zfsPoolOf(one) && isAvailableOn(one, node)),
+  );
+}
+
+/** Without traffic shaping, only a limit leaves room for corosync. */
+async function chooseRate(
+  { cluster, guide }: Setup,
+  { settings, sites }: Facts,
+): Promise<number | undefined> {
+  if (settings.get(REPLICATE_RATE) !== undefined || (await readShaping(cluster.here)) === "ours")
+    return undefined;
+  const half = Math.max(1, Math.floor((await slowestRate(cluster, [...sites.votes.keys()])) / 2));
+  const answer = await guide?.text("Rate limit, well below the slowest upload speed", {
+    byDefault: `${half}mbit`,
+    whyNot: (rate) => rateFlag.safeParse(rate).error?.issues[0]?.message,
+  });
+  return answer === undefined ? half : rateFlag.parse(answer);
+}
+
+/** The upload of a modest home connection. */
+const ASSUMED_MBIT = 10;
+
+/** The rate of the slowest link between these nodes, in Mbit/s. */
+export async function slowestRate({ here }: Cluster, nodes: readonly string[]): Promise<number> {
+  const uplinks = await readUplinks(here);
+  const rates = nodes.flatMap((from) =>
+    nodes.flatMap((to) => (to === from ? [] : (expectedRate(from, to, uplinks) ?? ASSUMED_MBIT))),
+  );
+  return Math.min(...rates);
+}

@@ -1,0 +1,120 @@
+/** The stages that consist of a setting. */
+
+import { counted } from "../format.ts";
+import {
+  NO_SCHEDULE,
+  RESTORE_POINTS,
+  SITE,
+  START_WITHOUT_QUORUM,
+  TEST_FAILOVER,
+} from "../pve/settings/keys.ts";
+import type { Setting, SettingChange } from "../pve/settings/settings.ts";
+import { formatLayout } from "../pve/sites/layout.ts";
+import { defaultName, isDefaultName, siteChanges } from "../pve/sites/names.ts";
+import { sameName } from "../pve/types.ts";
+import { changeSettings } from "../settings/index.ts";
+import { nodesWithZfs } from "./replication.ts";
+import type { Facts, Setup, Stage, StageState } from "./stage.ts";
+
+async function change({ cluster, options, ui }: Setup, declared: Setting, changes: readonly SettingChange[]) {
+  await changeSettings(cluster, declared, changes, { ...options, command: "setup" }, ui);
+}
+
+/** A stored "off" is the owner's answer, so the stage is not offered again. */
+function stateOf(
+  { settings }: Facts,
+  setting: Setting,
+  ifSet: (value: string) => string,
+  ifNot: string,
+): StageState {
+  // This throws for a value that cannot be used.
+  settings.get(setting);
+  const value = settings.texts.get(setting.key);
+  if (value === undefined) return { state: "missing", detail: ifNot };
+  return value === "off" ? { state: "off", detail: ifNot } : { state: "done", detail: ifSet(value) };
+}
+
+export const sitesStage: Stage = {
+  id: "sites",
+  title: "Sites",
+  purpose:
+    "A site is what loses power or internet together. Alerts and failovers use its name, such as home or office. " +
+    "Give the same name to nodes that share a site.",
+  async inspect({ sites }) {
+    const detail = formatLayout(sites);
+    if (sites.unknown.length > 0) return { state: "missing", detail };
+    return { state: "done", detail, mayImprove: sites.all.some(({ name }) => isDefaultName(name)) };
+  },
+  async run(setup, { sites }) {
+    const { guide } = setup;
+    if (!guide) {
+      return setup.ui.progress.note(
+        ...sites.unknown.map((node) => `To enter the site of ${node}: tailmox config set site.${node} NAME`),
+      );
+    }
+    const whyNot = (name: string) =>
+      SITE.schema.safeParse(name).error?.issues[0]?.message ??
+      ([...sites.votes.keys()].some((node) => sameName(node, name)) ? "a node has this name" : undefined);
+    const ask = (nodes: readonly string[], byDefault: string) =>
+      guide.text(`Name of the site of ${nodes.join(", ")}`, { byDefault, whyNot });
+    const taken = [...sites.all.map(({ name }) => name), sites.qdevice?.site ?? ""];
+    const changes: SettingChange[] = [];
+    for (const { name, nodes } of sites.all.filter((site) => isDefaultName(site.name)))
+      changes.push(...siteChanges(sites, name, await ask(nodes, name)));
+    for (const node of sites.unknown) {
+      const name = await ask([node], defaultName(taken));
+      taken.push(name);
+      changes.push(...siteChanges(sites, node, name));
+    }
+    await change(setup, SITE, changes);
+  },
+};
+
+export const startStage: Stage = {
+  id: START_WITHOUT_QUORUM.key,
+  title: "Starting guests without quorum",
+  purpose:
+    "After a power failure, a node starts no guest until it has quorum, which may need the internet. tailmox can start them anyway.",
+  inspect: async (facts) =>
+    stateOf(
+      facts,
+      START_WITHOUT_QUORUM,
+      (mode) => `${mode} guests that start at boot`,
+      "guests wait for quorum",
+    ),
+  async run(setup) {
+    // A guest may then run twice, so --yes alone does not choose this, just as with `up`.
+    if (setup.options.yes) return setup.ui.progress.note("To choose this, add --start-without-quorum all");
+    await change(setup, START_WITHOUT_QUORUM, [[START_WITHOUT_QUORUM, "all"]]);
+  },
+};
+
+export const restorePointsStage: Stage = {
+  id: RESTORE_POINTS.key,
+  title: "Restore points",
+  purpose:
+    "A replica repeats every mistake. Scheduled snapshots let you take a guest back to an earlier day.",
+  async inspect(facts, { cluster }) {
+    const state = stateOf(facts, RESTORE_POINTS, (kept) => kept, "no scheduled snapshots");
+    const lacksZfs = state.state === "missing" && (await nodesWithZfs(cluster)).length === 0;
+    return lacksZfs ? { state: "not needed", detail: "no node has a ZFS storage" } : state;
+  },
+  run: (setup) => change(setup, RESTORE_POINTS, [[RESTORE_POINTS, "keep-daily=7,keep-weekly=4"]]),
+};
+
+export const scheduledTestsStage: Stage = {
+  id: "scheduled-tests",
+  title: "Weekly test failovers",
+  purpose: "A replica that no longer boots should cause an alert, and not a surprise during an outage.",
+  async inspect(facts, { cluster }) {
+    const state = stateOf(facts, TEST_FAILOVER, (schedule) => schedule, `the schedule is ${NO_SCHEDULE}`);
+    const { length } = await nodesWithZfs(cluster);
+    return state.state === "missing" && length < 2
+      ? {
+          state: "not needed",
+          detail: `they test replicas, and ${counted(length, "node")} with ZFS cannot have any`,
+        }
+      : state;
+  },
+  run: (setup) => change(setup, TEST_FAILOVER, [[TEST_FAILOVER, "sun 03:00"]]),
+};

@@ -1,0 +1,109 @@
+/** What the stages of `tailmox setup` have in common. A stage only strings together the steps of other features. */
+
+import type { UserError } from "../errors.ts";
+import { type GuestRow, listReplicas } from "../guests/index.ts";
+import type { Host } from "../host/host.ts";
+import type { Consent, Guide, Ui } from "../host/ui.ts";
+import type { Cluster } from "../pve/cluster.ts";
+import type { GuestSetup } from "../pve/guests/guest.ts";
+import { readSettings, type Settings } from "../pve/settings/settings.ts";
+import type { Sites } from "../pve/sites/sites.ts";
+import type { Features } from "../tailnet/policy/needs.ts";
+
+export interface Stage {
+  /** Its name in the overview, in --skip and in --json. */
+  readonly id: string;
+  readonly title: string;
+  /** Why the owner would want it. It is shown before its questions and its plan. */
+  readonly purpose: string;
+  /** It only reads, and the cluster is its only memory. That is why setup can be stopped at any time. */
+  inspect(facts: Facts, setup: Setup): Promise<StageState>;
+  /** Asks, plans and applies. It throws E_NOT_AGREED if the owner declines the plan. */
+  run(setup: Setup, facts: Facts): Promise<void>;
+}
+
+export interface StageState {
+  /** "off" is the owner's choice, and "waiting" depends on something that setup cannot do now. Neither is offered. */
+  readonly state: "done" | "missing" | "off" | "waiting" | "not needed";
+  readonly detail: string;
+  /** It is done, but is offered together with other stages, because the owner may have a better answer. */
+  readonly mayImprove?: boolean;
+}
+
+export interface SetupOptions extends Consent {
+  readonly skip: readonly string[];
+  /** The SSH destination of the QDevice host. */
+  readonly qdevice: string | undefined;
+  readonly webhooks: readonly string[] | undefined;
+  readonly acceptRisks: readonly string[];
+  readonly loginTimeoutMs: number;
+}
+
+export interface Setup {
+  readonly cluster: Cluster;
+  readonly options: SetupOptions;
+  readonly ui: Ui;
+  /** It is undefined if nobody is asked: without a terminal, with --yes, and in a dry run. */
+  readonly guide: Guide | undefined;
+  readonly tailnet: TailnetAdmin;
+  /** Prints lines as they are. */
+  say(...lines: readonly string[]): void;
+  /** Shows the error with which a stage has failed. */
+  fail(error: UserError): void;
+  /** Logs in to a host outside the cluster. */
+  reach(destination: string): Promise<Host>;
+}
+
+/** The tailnet's administration, through its API or through the owner's hands. */
+export interface TailnetAdmin {
+  /** Adds the rules for these features to the policy. Returns false if that could not be done, or the owner put it off. */
+  allow(features: Pick<Partial<Features>, "qdevice" | "guests">): Promise<boolean>;
+  /** Returns undefined without API credentials. Hosts then log in through a link. */
+  keysFor(tag: string, isReusable?: boolean): (() => Promise<string>) | undefined;
+}
+
+/** The state of the cluster between two stages. */
+export interface Facts {
+  readonly settings: Settings;
+  readonly sites: Sites;
+  /** The guests with their protection, without templates. It asks every node, but only once. */
+  guests(): Promise<readonly Protected[]>;
+}
+
+export interface Protected extends GuestRow {
+  readonly protection: NonNullable<GuestRow["protection"]>;
+  readonly setup: GuestSetup;
+}
+
+/** Throws E_STATE_FILE if the settings are damaged, because every stage would then seem to be missing. */
+export async function readFacts(cluster: Cluster): Promise<Facts> {
+  const [settings, sites] = await Promise.all([readSettings(cluster.here), cluster.sites()]);
+  if (settings.error) throw settings.error;
+  let guests: Promise<Protected[]> | undefined;
+  return {
+    settings,
+    sites,
+    guests() {
+      guests ??= readGuests(cluster, sites);
+      return guests;
+    },
+  };
+}
+
+async function readGuests(cluster: Cluster, { votes }: Sites): Promise<Protected[]> {
+  const [rows, ...lists] = await Promise.all([
+    listReplicas(cluster),
+    ...[...votes.keys()].map((node) => cluster.guests.list(node)),
+  ]);
+  const setups = new Map(lists.flat().map((guest) => [guest.id, guest]));
+  return rows.flatMap(({ protection, ...row }) => {
+    const setup = setups.get(row.guest);
+    return protection && setup ? { ...row, protection, setup } : [];
+  });
+}
+
+/** The state of a stage that matters only between sites, or undefined if there are several. */
+export function atOneSite({ sites }: Facts): StageState | undefined {
+  const isOne = sites.all.length === 1 && sites.unknown.length === 0;
+  return isOne ? { state: "not needed", detail: "all nodes are at one site" } : undefined;
+}

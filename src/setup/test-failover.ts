@@ -1,0 +1,140 @@
+/** Ends the setup with a test failover of every site, once its guests have a replica or a backup. */
+
+import { UserError } from "../errors.ts";
+import { counted, formatGuests } from "../format.ts";
+import { BOOT_MS, readFailoverRecords, testFailovers } from "../guests/index.ts";
+import { pollUntil } from "../host/run.ts";
+import type { Cluster } from "../pve/cluster.ts";
+import { tagsOf } from "../pve/guests/config.ts";
+import { isMeantToRun } from "../pve/guests/guest.ts";
+import { REPLICATE_RATE, REPLICATE_WINDOW } from "../pve/settings/keys.ts";
+import { siteWith } from "../pve/sites/sites.ts";
+import { sendingMs } from "../pve/state/initial-syncs.ts";
+import { NO_TEST_TAG, TESTS_STATE, testResultOf } from "../pve/state/scheduled-tests.ts";
+import { slowestRate } from "./replication.ts";
+import { type Facts, type Protected, readFacts, type Setup, type Stage } from "./stage.ts";
+
+/** Setup waits for initial syncs that are expected to end within this time. */
+const SYNC_MS = 600_000;
+
+export const testStage: Stage = {
+  id: "test-failover",
+  title: "Test failover",
+  purpose: "A clone of each guest boots at the other site, without a network. The guests keep running.",
+  async inspect(facts, { cluster }) {
+    const { ready, syncing } = sortOut(await facts.guests());
+    const untested = await untestedAmong(cluster, ready);
+    if (untested.length > 0)
+      return { state: "missing", detail: `${named(untested)} not tested successfully` };
+    if (syncing.length > 0) {
+      const state = (await endsSoon(cluster, facts, syncing)) ? "missing" : "waiting";
+      return { state, detail: `the initial sync of ${named(syncing)} has not ended` };
+    }
+    if (ready.length > 0) return { state: "done", detail: `${counted(ready.length, "guest")} started` };
+    return (await facts.guests()).length === 0
+      ? { state: "not needed", detail: "there are no guests" }
+      : { state: "waiting", detail: "no guest to test has a replica or a backup" };
+  },
+  async run(setup, before) {
+    const { cluster, options, ui } = setup;
+    const facts = options.dryRun ? before : await afterSyncs(setup, before);
+    const { ready } = sortOut(await facts.guests());
+    const untested = await untestedAmong(cluster, ready);
+    const failed = [];
+    for (const [name, { nodes, guests }] of outagesOf(facts, ready)) {
+      if (!guests.some((guest) => untested.includes(guest))) continue;
+      // As in a scheduled test, no hookscript runs, because it could affect the real guests.
+      const how = { waitMs: BOOT_MS, skipHookscripts: true, all: false, command: "setup" };
+      const test = { ...options, ...how, node: name, guests: guests.map(({ guest }) => guest) };
+      const reports = (await testFailovers(cluster, test, nodes, ui)) ?? [];
+      failed.push(...reports.flatMap((report) => report.guests).filter(({ ok }) => !ok));
+    }
+    if (failed.length === 0) return;
+    throw new UserError(
+      "E_GUEST_FAILED",
+      `${formatGuests(failed.map(({ guest }) => guest))} did not start in the test`,
+      {
+        likely: failed.map(({ guest, words }) => `${guest}: ${words}`).join("\n"),
+        fix: `correct the cause, then run tailmox setup again. If a guest cannot boot in isolation, give it the Proxmox tag ${NO_TEST_TAG}`,
+      },
+    );
+  },
+};
+
+function named(guests: readonly Protected[]): string {
+  return formatGuests(guests.map(({ guest }) => guest));
+}
+
+/** A failover starts the guests that start at boot. If there are none, a test of the others is still worth having. */
+function sortOut(all: readonly Protected[]): Record<"ready" | "syncing", Protected[]> {
+  const allowed = all.filter(
+    ({ setup, protection }) =>
+      !protection.onlyByName && !tagsOf(setup).some((tag) => tag.toLowerCase() === NO_TEST_TAG),
+  );
+  const atBoot = allowed.filter(({ setup }) => isMeantToRun(setup));
+  const chosen = atBoot.length > 0 ? atBoot : allowed;
+  const syncing = chosen.filter(({ firstCopies }) => firstCopies.length > 0);
+  const hasData = ({ protection: { source } }: Protected) => source === "replica" || source === "backup";
+  return { ready: chosen.filter((guest) => hasData(guest) && !syncing.includes(guest)), syncing };
+}
+
+/** The guests whose newest test, by hand or scheduled, has not passed. */
+async function untestedAmong(cluster: Cluster, guests: readonly Protected[]): Promise<Protected[]> {
+  const [{ rehearsals }, scheduled] = await Promise.all([
+    readFailoverRecords(cluster.here),
+    cluster.state(TESTS_STATE).read(),
+  ]);
+  const results = [
+    ...rehearsals.flatMap(({ guests, atMs }) => guests.map((one) => testResultOf(one, atMs))),
+    ...(scheduled?.testResults ?? []).filter(({ outcome }) => outcome !== "skipped"),
+  ];
+  const newest = new Map(
+    results.toSorted((a, b) => a.atMs - b.atMs).map(({ guest, outcome }) => [guest, outcome]),
+  );
+  return guests.filter(({ guest }) => newest.get(guest) !== "passed");
+}
+
+/** The nodes that fail together, by the name of their site. In a cluster at one site, each node fails by itself. */
+function outagesOf({ sites }: Facts, guests: readonly Protected[]) {
+  const siteOf = (node: string) => (sites.all.length > 1 ? siteWith(sites, node) : undefined);
+  const groups = Map.groupBy(guests, ({ node }) => siteOf(node)?.name ?? node);
+  return [...groups].map(
+    ([name, own]) => [name, { nodes: siteOf(own[0]?.node ?? "")?.nodes ?? [name], guests: own }] as const,
+  );
+}
+
+async function endsSoon(
+  cluster: Cluster,
+  { settings, sites }: Facts,
+  guests: readonly Protected[],
+): Promise<boolean> {
+  const syncs = guests.flatMap(({ firstCopies }) => firstCopies);
+  if (settings.peek(REPLICATE_WINDOW) || syncs.some(({ fix, stage }) => fix !== null || stage === "by disk"))
+    return false;
+  const link = await slowestRate(cluster, [...sites.votes.keys()]);
+  const bytes = syncs.reduce((sum, { leftBytes }) => sum + leftBytes, 0);
+  return sendingMs(bytes, Math.min(link, settings.peek(REPLICATE_RATE) ?? link)) < SYNC_MS;
+}
+
+async function afterSyncs({ cluster, ui }: Setup, before: Facts): Promise<Facts> {
+  const { syncing } = sortOut(await before.guests());
+  if (syncing.length === 0 || !(await endsSoon(cluster, before, syncing))) return before;
+  ui.progress.note("The initial sync continues even if you press Ctrl-C now.");
+  const phase = ui.progress.phase("Replicas", `waiting for ${named(syncing)}`);
+  const look = async () => {
+    const facts = await readFacts(cluster);
+    const left = sortOut(await facts.guests()).syncing;
+    const [first] = left.flatMap(({ firstCopies }) => firstCopies);
+    if (first) phase.update(`guest ${first.guest}: ${first.words}`);
+    return { facts, left, isWorthWaiting: left.length > 0 && (await endsSoon(cluster, facts, left)) };
+  };
+  const { facts, left } = await pollUntil(
+    1.5 * SYNC_MS,
+    3_000,
+    look,
+    ({ isWorthWaiting }) => !isWorthWaiting,
+  );
+  if (left.length === 0) phase.ok("the initial sync is complete");
+  else phase.warn(`the initial sync of ${named(left)} goes on in the background`);
+  return facts;
+}

@@ -1,0 +1,266 @@
+import { afterAll, beforeEach, expect, spyOn, test } from "bun:test";
+import * as notify from "../../../src/health/monitor/notify.ts";
+import { AUTO_REPLICATE, MONITOR, REPLICATE_RATE, RESTORE_POINTS } from "../../../src/pve/settings/keys.ts";
+import { readSettings, writeSettings } from "../../../src/pve/settings/settings.ts";
+import { SETTINGS_STATE } from "../../../src/pve/state/settings.ts";
+import { STAGES } from "../../../src/setup/setup.ts";
+import { simulateLinks } from "../../sim/programs/links.ts";
+import { serveDashboards } from "../../sim/programs/monitor.ts";
+import { addQdeviceHost } from "../../sim/programs/qdevice.ts";
+import { killAtSomeChanges, type Layout, type Simulator, simulate } from "../../sim/simulator.ts";
+import { owner, runSetup, setupWork } from "./simulated.ts";
+
+// No message may leave the test.
+const sent: string[] = [];
+const channel = (name: string) => ({
+  name,
+  async send() {
+    if (name.includes("typo")) throw new Error("the server returned HTTP 404");
+    sent.push(name);
+  },
+});
+const spies = [
+  spyOn(notify, "mailToRoot").mockImplementation(() => channel("mail")),
+  spyOn(notify, "webhook").mockImplementation(channel),
+];
+beforeEach(() => void sent.splice(0));
+afterAll(() => {
+  for (const spy of spies) spy.mockRestore();
+});
+
+const PAIR: Layout = { nodes: 2, namedSites: { home: ["pve1"], parents: ["pve2"] } };
+const HOOK = "https://ntfy.example.com/topic";
+
+const only = (...ids: readonly string[]) => STAGES.map(({ id }) => id).filter((id) => !ids.includes(id));
+const settingsOf = async (sim: Simulator) =>
+  Object.fromEntries((await sim.run("pve1", ({ here }) => readSettings(here))).texts);
+const text = (sim: Simulator) => sim.output.join(" ");
+
+function hasPackages(sim: Simulator): void {
+  sim.interceptors.push((line) =>
+    /dpkg-query .*(?:nftables|dnsmasq-base|conntrack)$/.test(line) ? { stdout: "installed" } : undefined,
+  );
+}
+
+test("with Enter for every plan, a new cluster ends with a passed test failover, and a second run asks nothing", () =>
+  simulate({ nodes: 2, sites: [["pve1"], ["pve2"]] }, async (sim) => {
+    serveDashboards(sim);
+    hasPackages(sim);
+    simulateLinks(sim, { only: /^(?:tc|measure|cat -- \/sys|systemctl|corosync-cmap|sysctl)/ });
+    await sim.addGuest("100", { address: "192.168.1.50" });
+    await sim.applySettings();
+    const allowed: unknown[] = [];
+    const tailnet = { allow: async (more: unknown) => allowed.push(more) > 0, keysFor: () => undefined };
+    const guide = owner(sim, [/site of pve1/, "home"], [/site of pve2/, "Parents"], [/Webhook/, HOOK]);
+    const skip = ["qdevice"];
+
+    const states = await runSetup(sim, { guide, tailnet, skip });
+
+    expect(Object.entries(states).filter(([, state]) => state !== "done")).toEqual([
+      ["qdevice", "skipped"],
+      ["backups", "not needed"],
+    ]);
+    expect(await settingsOf(sim)).toMatchObject({
+      ...{
+        "site.pve1": "home",
+        "site.pve2": "parents",
+        "start-without-quorum": "all",
+        "replicate-auto": "on",
+      },
+      ...{
+        "restore-points": "keep-daily=7,keep-weekly=4",
+        "test-failover": "sun 03:00",
+        monitor: "on",
+        webhooks: HOOK,
+      },
+    });
+    expect(sent).toEqual([HOOK, "mail"]);
+    expect(allowed).toEqual([
+      { guests: { subnets: ["192.168.1.0/24", "192.168.2.0/24"], users: ["autogroup:member"] } },
+    ]);
+    expect(text(sim)).toContain("guest 100: it wrote to its disk");
+    expect(text(sim)).not.toContain("add --schedule");
+    expect(sim.runningOn("100")).toEqual(["pve1"]);
+
+    const again = owner(sim);
+    expect(await runSetup(sim, { guide: again, skip }, "pve1")).toEqual(states);
+    expect(again.asked).toEqual([]);
+  }));
+
+test("No skips a stage without a change, and the later stages are still offered", () =>
+  simulate(PAIR, async (sim) => {
+    hasPackages(sim);
+    await sim.addGuest("100");
+    const before = await settingsOf(sim);
+    const guide = owner(sim, [/^(?!Weekly).*Continue/, "no"]);
+    const states = await runSetup(sim, { guide, skip: ["traffic-shaping"] });
+    expect(await settingsOf(sim)).toEqual({ ...before, "test-failover": "sun 03:00" });
+    expect(states).toMatchObject({
+      qdevice: "missing",
+      "guest-network": "missing",
+      "test-failover": "waiting",
+    });
+    expect(sent).toEqual([]);
+  }));
+
+test("Ctrl-C at a question ends the setup instead of skipping to the next stage", () =>
+  simulate(PAIR, async (sim) => {
+    const guide = owner(sim, [/^Starting/, "Ctrl-C"]);
+    const error = await runSetup(sim, { guide }).catch((thrown: unknown) => thrown);
+    expect(error).toMatchObject({ code: "E_INTERRUPTED" });
+    expect(guide.asked.at(-1)).toStartWith("Starting");
+  }));
+
+test("without a terminal or --yes, the first plan needs confirmation", () =>
+  simulate(PAIR, async (sim) => {
+    const error = await runSetup(sim, { yes: false }).catch((thrown: unknown) => thrown);
+    expect(error).toMatchObject({
+      code: "E_NOT_AGREED",
+      fix: expect.stringContaining("tailmox setup --yes"),
+    });
+  }));
+
+test("a dry run shows the plans, and changes and sends nothing", () =>
+  simulate(PAIR, async (sim) => {
+    hasPackages(sim);
+    simulateLinks(sim, { only: /^(?:tc|measure|cat -- \/sys)/ });
+    await sim.addGuest("100", { replicas: ["pve2"] });
+    sim.log.length = 0;
+    const states = await runSetup(sim, { yes: false, dryRun: true, webhooks: [HOOK] });
+    expect(Object.values(states)).not.toContain("failed");
+    for (const plan of ["test transfers", "set replicate-auto to on", "send a test message", "start a clone"])
+      expect(text(sim)).toContain(plan);
+    expect(sim.logged(/^(?!.*(?:holds.json|touch -c))/)).toEqual([]);
+    expect(sent).toEqual([]);
+  }));
+
+test("--yes leaves a setting that is off alone, and does not choose to start guests without quorum", () =>
+  simulate(PAIR, async (sim) => {
+    const off = [AUTO_REPLICATE, RESTORE_POINTS, MONITOR].map((setting) => [setting, "off"] as const);
+    await sim.run("pve1", ({ here }) => writeSettings(here, off));
+    const before = await settingsOf(sim);
+    const states = await runSetup(sim, { skip: ["traffic-shaping", "guest-network", "scheduled-tests"] });
+    expect(states).toMatchObject({
+      replication: "off",
+      "restore-points": "off",
+      alerts: "off",
+      "start-without-quorum": "missing",
+    });
+    expect(await settingsOf(sim)).toEqual(before);
+  }));
+
+test("damaged settings are an error, and do not make every stage look missing", () =>
+  simulate(PAIR, async (sim) => {
+    sim.node("pve1").write(SETTINGS_STATE.path, "{");
+    expect(await runSetup(sim).catch((error: unknown) => error)).toMatchObject({ code: "E_STATE_FILE" });
+  }));
+
+test("a webhook that fails its test is not stored, so the next run asks again", () =>
+  simulate(PAIR, async (sim) => {
+    serveDashboards(sim);
+    const skip = only("alerts", "scheduled-tests");
+    const first = await runSetup(sim, { guide: owner(sim, [/Webhook/, `${HOOK}-typo`]), skip });
+    expect(first).toMatchObject({ alerts: "failed", "scheduled-tests": "done" });
+    expect(text(sim)).toContain("HTTP 404");
+    expect(text(sim)).not.toContain("topic");
+    expect(await runSetup(sim, { guide: owner(sim, [/Webhook/, HOOK]), skip })).toMatchObject({
+      alerts: "done",
+    });
+    expect(await settingsOf(sim)).toMatchObject({ webhooks: HOOK });
+  }));
+
+test("the QDevice is added from its SSH destination, and an odd number of nodes needs none", async () => {
+  await simulate({ ...PAIR, standalone: 1 }, async (sim) => {
+    addQdeviceHost(sim, "pve3");
+    const guide = owner(sim, [/SSH destination/, "pve3"]);
+    expect(await runSetup(sim, { guide, skip: only("qdevice") })).toMatchObject({ qdevice: "done" });
+    expect(sim.node("pve1").votes).toEqual({ present: 3, expected: 3, device: true });
+  });
+  await simulate({ nodes: 3, sites: [] }, async (sim) => {
+    await sim.applySettings();
+    expect(await runSetup(sim, { skip: only() })).toMatchObject({
+      qdevice: "not needed",
+      replication: "not needed",
+    });
+  });
+});
+
+test("a QDevice that does not vote is not reported as done", () =>
+  simulate({ ...PAIR, qdevice: true }, async (sim) => {
+    expect(await runSetup(sim, { skip: only() })).toMatchObject({ qdevice: "done" });
+    sim.qdeviceIsland = 9;
+    await sim.partition();
+    expect(await runSetup(sim, { skip: only("qdevice") })).toMatchObject({ qdevice: "missing" });
+  }));
+
+test("without traffic shaping, replication gets a rate limit", () =>
+  simulate(PAIR, async (sim) => {
+    await sim.addGuest("100");
+    expect(await runSetup(sim, { skip: only("replication") })).toMatchObject({ replication: "done" });
+    expect(await settingsOf(sim)).toMatchObject({ [REPLICATE_RATE.key]: "5mbit" });
+  }));
+
+test("a test failover that fails is reported, and offered again", () =>
+  simulate(PAIR, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve2"] });
+    let isBroken = true;
+    sim.interceptors.push((line) =>
+      isBroken && /qm start 9999/.test(line) ? { exitCode: 1, stderr: "no boot" } : undefined,
+    );
+    const skip = only("test-failover");
+    expect(await runSetup(sim, { skip })).toMatchObject({ "test-failover": "failed" });
+    isBroken = false;
+    expect(await runSetup(sim, { skip })).toMatchObject({ "test-failover": "done" });
+  }));
+
+test("without ZFS, it leads to a backup storage at another site", () =>
+  simulate(PAIR, async (sim) => {
+    const pve1 = sim.node("pve1");
+    const storages = (more = "") =>
+      pve1.write("/etc/pve/storage.cfg", `lvmthin: local-lvm\n\tvgname pve\n\tthinpool data\n${more}`);
+    const advice = async () => {
+      sim.output.length = 0;
+      const states = await runSetup(sim, { skip: only("backups") });
+      expect(states).toMatchObject({
+        backups: "missing",
+        replication: "not needed",
+        "restore-points": "not needed",
+      });
+      return text(sim);
+    };
+    storages();
+    pve1.write(
+      "/etc/pve/nodes/pve1/qemu-server/110.conf",
+      "onboot: 1\nscsi0: local-lvm:vm-110-disk-0,size=1G\n",
+    );
+    expect(await advice()).toContain("pve1 has no backup storage at another site");
+
+    storages(
+      "\nnfs: vault\n\tserver 203.0.113.9\n\texport /vault\n\tpath /mnt/pve/vault\n\tcontent backup\n",
+    );
+    expect(await advice()).toContain("tailmox config set served-by.vault SITE");
+
+    const serve = (site: string) =>
+      sim.run("pve1", ({ here }) => writeSettings(here, [[{ ...MONITOR, key: "served-by.vault" }, site]]));
+    await serve("home");
+    expect(await advice()).toContain("pve1 has no backup storage at another site");
+    await serve("parents");
+    expect(await advice()).toContain("vzdump 110 --storage vault");
+  }));
+
+test("a run that is killed anywhere is completed by the next", async () => {
+  const skip = only("replication", "restore-points", "test-failover");
+  const kills = await killAtSomeChanges(PAIR, async (sim, interrupted) => {
+    await sim.addGuest("100");
+    await interrupted("pve2", setupWork(sim, { skip }));
+    // The timer finishes what a killed run has only stored.
+    await sim.applySettings();
+    expect(await runSetup(sim, { skip })).toMatchObject({
+      replication: "done",
+      "restore-points": "done",
+      "test-failover": "done",
+    });
+    expect(sim.runningOn("100")).toEqual(["pve1"]);
+  });
+  expect(kills).toBeGreaterThan(3);
+});

@@ -1,0 +1,107 @@
+import { afterEach, describe, expect, test } from "bun:test";
+import { writeFile } from "node:fs/promises";
+import { join } from "node:path";
+import { DEFAULT_POLICY } from "../../../lab/tailnet/mock-api/state.ts";
+import { makeScreen } from "../../../src/cli/screen.ts";
+import { openTailnet, type TailnetOptions } from "../../../src/commands/setup-tailnet.ts";
+import { noJournal } from "../../../src/host/log.ts";
+import type { Guide } from "../../../src/host/ui.ts";
+import { makeTailnet, type TestTailnet, TOKEN } from "../../mock/control-api/tailnet.ts";
+
+let server: TestTailnet;
+afterEach(() => server.stop());
+
+const GUESTS = { guests: { subnets: ["192.168.1.0/24"], users: ["autogroup:member"] } };
+
+async function open(options: Partial<TailnetOptions>, answers?: Partial<Guide>) {
+  let shown = "";
+  const screen = makeScreen({ write: (text) => (shown += text) });
+  const guide = answers as Guide | undefined;
+  const all = {
+    tag: "tag:tailmox",
+    loginServer: undefined,
+    mayOpenLans: false,
+    credentials: undefined,
+    dryRun: false,
+  };
+  const tailnet = await openTailnet(
+    { ...all, apiUrl: server.api.url, yes: !guide, ...options },
+    { host: server.host, screen, progress: screen, journal: noJournal, ask: guide, guide },
+  );
+  const policy = () => /begins here -+\n(.*)\n\/\/ -+ The new policy ends/s.exec(shown)?.[1] ?? "";
+  return { tailnet, shown: () => shown, policy };
+}
+
+const pasting = (texts: string[], isSaved = true) =>
+  ({
+    pick: async () => "paste",
+    paste: async () => texts.shift() ?? "",
+    goOn: async () => isSaved,
+  }) as Partial<Guide>;
+
+describe("by hand", () => {
+  test("it prints the owner's policy with the cluster's rules, and asks again after a paste that is cut off", async () => {
+    server = await makeTailnet();
+    const { tailnet, shown, policy } = await open(
+      {},
+      pasting([DEFAULT_POLICY.slice(0, -10), "", DEFAULT_POLICY]),
+    );
+    expect(await tailnet.prepare()).toBe(true);
+    expect(shown().match(/^!! /gm)).toHaveLength(2);
+    for (const part of ['"tag:qdevice"', "udp:5405-5412", "tcp:5403", "cache-network-maps"])
+      expect(policy()).toContain(part);
+    expect(await server.plane().validatePolicy(policy())).toEqual([]);
+    expect(tailnet.keysFor("tag:tailmox")).toBeUndefined();
+
+    const second = await open({}, pasting([policy()]));
+    expect(await second.tailnet.prepare()).toBe(false);
+    expect(second.policy()).toBe("");
+  });
+
+  test("it stops unless the new policy is saved", async () => {
+    server = await makeTailnet();
+    const { tailnet } = await open({}, pasting([DEFAULT_POLICY], false));
+    expect(await tailnet.prepare().catch((error: unknown) => error)).toMatchObject({ code: "E_NOT_AGREED" });
+  });
+
+  test("the rules for guests give the administrators nothing that the owner has left out", async () => {
+    server = await makeTailnet();
+    const { tailnet, policy } = await open(
+      {},
+      pasting(['{ "tagOwners": { "tag:tailmox": [] }, "grants": [] }']),
+    );
+    expect(await tailnet.allow(GUESTS)).toBe(true);
+    expect(policy()).toContain("autoApprovers");
+    expect(policy()).not.toMatch(/autogroup:admin|nodeAttrs|qdevice|60000/);
+  });
+
+  test("without a terminal, it says that the rules were not added", async () => {
+    server = await makeTailnet();
+    expect(await (await open({})).tailnet.allow(GUESTS)).toBe(false);
+    expect(server.state.requests).toEqual([]);
+  });
+});
+
+describe("through the API", () => {
+  test("it edits the policy once, and creates keys that are never shown", async () => {
+    server = await makeTailnet();
+    const credentials = join(server.root, "token");
+    await writeFile(credentials, TOKEN);
+    const { tailnet, shown } = await open({ credentials });
+    expect([await tailnet.prepare(), await tailnet.prepare()]).toEqual([true, false]);
+    expect(server.state.policy.match(/cache-network-maps/g)).toHaveLength(1);
+    const key = await tailnet.keysFor("tag:qdevice")?.();
+    expect(key).toStartWith("tskey-auth-");
+    expect(shown() + JSON.stringify(server.entries)).not.toContain(key ?? "");
+  });
+
+  test("a token that is typed once also serves the later stages", async () => {
+    server = await makeTailnet();
+    const typed = [TOKEN];
+    const answers = { pick: async () => "api", password: async () => typed.shift(), goOn: async () => true };
+    const { tailnet } = await open({}, answers as Partial<Guide>);
+    await tailnet.prepare();
+    expect(await tailnet.allow(GUESTS)).toBe(true);
+    expect(server.state.policy).toContain("192.168.1.0/24");
+  });
+});
