@@ -29,14 +29,14 @@ export interface TailnetOptions extends Given<typeof apiFlags>, Consent {
 }
 
 export interface Tailnet extends TailnetAdmin {
-  /** Gives the policy what a new cluster needs. Returns whether it lacked anything, so that this must be the first host. */
+  /** Gives the policy what a new cluster needs. Returns whether the tag is new, so that this must be the first host. */
   prepare(): Promise<boolean>;
   /** The control server for a login. The API of Headscale is at the same URL. */
   loginServer(): string | undefined;
 }
 
-/** "declined" means that the owner has chosen to leave the policy alone, or that nobody could be asked. */
-type Outcome = "changed" | "complete" | "declined";
+/** What was added to the policy. It is undefined if the owner has left the policy alone, or could not be asked. */
+type Outcome = readonly string[] | undefined;
 
 type Screen = Pick<CommandContext, "host" | "screen" | "progress" | "journal" | "ask" | "guide">;
 
@@ -69,7 +69,7 @@ export async function openTailnet(options: TailnetOptions, context: Screen): Pro
       if (dialect) return byHand(featuresFor(dialect), dialect, loginServer, guide, screen.say);
       if (way === "api") plane = await open();
     }
-    return plane ? throughApi(plane, featuresFor(plane.kind), options, context) : "declined";
+    return plane ? throughApi(plane, featuresFor(plane.kind), options, context) : undefined;
   };
   const keysFor: Tailnet["keysFor"] = (wanted, reusable = false) => {
     const api = plane;
@@ -91,9 +91,11 @@ export async function openTailnet(options: TailnetOptions, context: Screen): Pro
     keysFor,
     loginServer: () => loginServer ?? (plane?.kind === "headscale" ? plane.url : undefined),
     prepare: async () =>
-      (await ensure((dialect) => newCluster(tag, dialect), "It has them already")) === "changed",
+      (await ensure((dialect) => newCluster(tag, dialect), "It has them already"))?.includes(
+        `owner of ${tag}`,
+      ) === true,
     allow: async (more) =>
-      (await ensure(() => ({ ...least, ...more }), "I will add them later")) !== "declined",
+      (await ensure(() => ({ ...least, ...more }), "I will add them later")) !== undefined,
   };
 }
 
@@ -119,7 +121,7 @@ async function throughApi(
   if (result.kind === "written") phase.ok(`updated; the previous one is saved in ${result.backup}`);
   else if (result.kind === "dry run") phase.absent("the control server would accept it");
   else phase.ok("it has the rules");
-  return result.kind === "nothing to do" ? "complete" : "changed";
+  return result.added;
 }
 
 /** Throws E_NOT_AGREED unless the owner says that the new policy is saved. */
@@ -140,7 +142,7 @@ async function byHand(
   const { text, added } = await untilUsable(features, dialect, guide, say);
   if (added.length === 0) {
     say("The policy already has these rules.");
-    return "complete";
+    return added;
   }
   print("\n// ---------- The new policy begins here ----------");
   print(plain(text.trimEnd()));
@@ -155,7 +157,7 @@ async function byHand(
       ? "Save the new policy in a file on the server, and load it: headscale policy set -f FILE"
       : "In the editor, replace the policy with the new one, and save it.",
   );
-  if (await guide.goOn("Have you saved it?")) return "changed";
+  if (await guide.goOn("Have you saved it?")) return added;
   throw new UserError("E_NOT_AGREED", "the new policy was not saved", {
     likely: "the answer was no",
     fix: "run tailmox setup again when you can edit the tailnet policy",

@@ -58,6 +58,16 @@ describe("by hand", () => {
     expect(second.policy()).toBe("");
   });
 
+  test("a policy that already has the tag may have a cluster, whatever else it lacks", async () => {
+    server = await makeTailnet();
+    const { tailnet, policy } = await open(
+      {},
+      pasting(['{ "tagOwners": { "tag:tailmox": [] }, "grants": [] }']),
+    );
+    expect(await tailnet.prepare()).toBe(false);
+    expect(policy()).toContain("cache-network-maps");
+  });
+
   test("it stops unless the new policy is saved", async () => {
     server = await makeTailnet();
     const { tailnet } = await open({}, pasting([DEFAULT_POLICY], false));
