@@ -9,6 +9,7 @@ import { progressOnStderr } from "../lab/progress.ts";
 import { FOR_TESTS } from "../lab/setup/debian-packages.ts";
 import { ensureSetup } from "../lab/setup/setup.ts";
 import { messageOf } from "../src/errors.ts";
+import { staysInMemory } from "./in-memory.ts";
 import { type Counts, openResults, type Part } from "./results.ts";
 import {
   IN_LAB,
@@ -21,7 +22,7 @@ import {
   secondsOf,
   testFiles,
 } from "./sample.ts";
-import { SLICE_VARIABLE } from "./slice.ts";
+import { SHORT_VARIABLE, SLICE_VARIABLE } from "./slice.ts";
 
 /**
  * Sets up what the tests need, runs them, and ends with a line that counts them. docs/contributing.md lists the options.
@@ -40,7 +41,7 @@ const NOT_ON_ROOTS = "test/scenarios/testbed.test.ts";
 
 const DEFAULT_RESULTS = join(cacheDir, "test-results.json");
 /** These make a test run only some of its cases, which must not be remembered as a pass. */
-const NARROWING = [SLICE_VARIABLE, "TAILMOX_FROM_CHANGE", "TAILMOX_NO_LAB"];
+const NARROWING = [SLICE_VARIABLE, SHORT_VARIABLE, "TAILMOX_FROM_CHANGE", "TAILMOX_NO_LAB"];
 
 const QUICK_LIMIT = "--timeout=300000";
 const LAB_LIMIT = "--timeout=3600000";
@@ -51,6 +52,7 @@ const LINES_OF_A_FAILURE = 40;
 const { flags, names, minutes } = readArgs();
 const roots = flags.rootfs ?? [];
 const named = names.map((name) => `test/${name}`);
+const isPlain = named.length === 0 && !flags.ci && !flags.all;
 const forLab =
   roots.length > 0 ? testFiles(ON_ROOTS).filter((file) => file !== NOT_ON_ROOTS) : testFiles(IN_LAB);
 const known = roots.length > 0 ? forLab : [...testFiles([...QUICK, ...BUSY]), ...forLab];
@@ -109,9 +111,10 @@ const failures: string[] = [];
 const rows: string[] = [];
 
 for (const part of toRun.filter((part) => !part.inLab)) {
-  // Most unit tests wait for something, so three times as many run at once as there are cores.
-  const parallel = part.name === BUSY.join() ? [] : [`--parallel=${3 * availableParallelism()}`];
-  await remembered(part, () => testAll(part.name, part.files, [QUICK_LIMIT, ...parallel]));
+  const { name, files } = part;
+  await remembered(part, () =>
+    name === BUSY.join() ? testAll(name, files, [QUICK_LIMIT]) : testQuick(part),
+  );
 }
 // Proxmox's own programs keep two cores busy.
 if (roots.length > 0) await testInTurn(inLab.map((file) => ({ file })));
@@ -134,6 +137,30 @@ if (incomplete && !flags.table) console.log("To continue, run the same command a
 if (toRun.length > 0)
   console.log(`\n${total.passed} passed, ${total.failed} failed, ${total.skipped} skipped`);
 process.exitCode = incomplete || total.failed > 0 || (total.skipped > 0 && flags["fail-on-skip"]) ? 1 : 0;
+
+/**
+ * Tests that stay in memory leave nothing behind, so they share their workers' modules. That halves their CPU time, which
+ * is otherwise spent on loading and compiling the same code for each file. Of the others, most wait for something, so
+ * three times as many run at once as there are cores.
+ */
+async function testQuick({ name, files }: Part): Promise<Counts> {
+  // The random histories take minutes, and come late in the alphabet. They start at once among the fewer other files.
+  const shared = files.filter(
+    (file) => file.startsWith("test/unit/") && !file.includes("/histories.") && staysInMemory(file),
+  );
+  const groups = [
+    { paths: shared, more: [`--parallel=${availableParallelism()}`, "--no-isolate"] },
+    {
+      paths: files.filter((file) => !shared.includes(file)),
+      more: [`--parallel=${3 * availableParallelism()}`],
+    },
+  ].filter(({ paths }) => paths.length > 0);
+  const all = await Promise.all(
+    groups.map(({ paths, more }) => testAll(name, paths, [QUICK_LIMIT, ...more])),
+  );
+  const sum = (key: keyof Counts) => all.reduce((total, counts) => total + counts[key], 0);
+  return { passed: sum("passed"), failed: sum("failed"), skipped: sum("skipped") };
+}
 
 /** One file after the other, each with a time limit of its own. */
 async function testInTurn(runs: Iterable<Run>): Promise<void> {
@@ -191,6 +218,8 @@ async function testAll(
       TAILMOX_NO_LAB: missing.length > 0 ? "1" : "",
       [ROOTS_VARIABLE]: roots.map((dir) => resolve(dir)).join(delimiter),
       [SLICE_VARIABLE]: slice,
+      ...(isPlain && { [SHORT_VARIABLE]: "1" }),
+      ...(flags.ci && { [SHORT_VARIABLE]: "" }),
       ...(flags.all && { TAILMOX_FAULTS: "." }),
       // The last stage of the JIT compiler costs short tests more time than it saves them.
       ...(name === QUICK.join(" and ") && { BUN_JSC_useFTLJIT: "0" }),

@@ -112,11 +112,8 @@ const SLICES: Readonly<Record<string, number>> = {
 const SECONDS_PER_SLICE = 150;
 
 /** Every sample has the first user's path, and the test that says whether the mock can be trusted. */
-const ALWAYS = [
-  "test/scenarios/up.test.ts",
-  "test/scenarios/up-headscale.test.ts",
-  "test/mock/recordings.test.ts",
-];
+const ALWAYS = ["test/scenarios/up.test.ts", "test/mock/recordings.test.ts"];
+const ALWAYS_IN_CI = ["test/scenarios/up-headscale.test.ts", "test/smoke/"];
 
 /** The folders under test/ whose files need a lab. */
 export const IN_LAB = ["lab", "contract", "mock", "cluster", "smoke", "scenarios"] as const;
@@ -127,7 +124,7 @@ export const IN_LAB = ["lab", "contract", "mock", "cluster", "smoke", "scenarios
  * a third longer than SECONDS says.
  */
 export function minutesFor(ci: boolean, elapsedMs: number): number {
-  return ci ? Math.max(1, Math.floor(0.75 * (36 - elapsedMs / 60_000))) : 4;
+  return ci ? Math.max(1, Math.floor(0.75 * (36 - elapsedMs / 60_000))) : 2.5;
 }
 
 /** A test file, or one slice of it such as "2/4". */
@@ -151,7 +148,7 @@ export function sampleOf(
     .sort((a, b) => a.rank - b.rank)
     .map(({ run }) => run);
   const taken = shuffled.filter(
-    ({ file }) => ALWAYS.includes(file) || (ci && file.startsWith("test/smoke/")),
+    ({ file }) => ALWAYS.includes(file) || (ci && ALWAYS_IN_CI.some((name) => file.startsWith(name))),
   );
   const fits = (run: Run) => !taken.includes(run) && scheduleOf([...taken, run]).seconds <= minutes * 60;
   const scenario = shuffled.find((run) => run.file.startsWith("test/scenarios/") && fits(run));

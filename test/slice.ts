@@ -3,6 +3,19 @@ import { test } from "bun:test";
 /** "2/4" runs the second of four slices of a scenario's cases. Unset or empty, it runs all of them. */
 export const SLICE_VARIABLE = "TAILMOX_SLICE";
 
+/** Plain `npm test` sets it to 1. CI, `npm run check` and a run of named files play the whole series. */
+export const SHORT_VARIABLE = "TAILMOX_SHORT";
+
+export const isShortRun = () => process.env[SHORT_VARIABLE] === "1";
+
+/** Returns all cases of a series in memory, or in a short run at most `count` of them, evenly spread. */
+export function shortened<T>(cases: readonly T[], count: number, isShort = isShortRun()): T[] {
+  const picked = Array.from({ length: count }, (_, part) =>
+    Math.floor(((part + 0.5) * cases.length) / count),
+  );
+  return cases.filter((_, index) => !isShort || picked.includes(index));
+}
+
 /**
  * Selects the cases of this run from a series of independent cases. A slice takes every nth case, so that it has early
  * and late faults alike. The others are left out rather than skipped, because a skipped test fails CI.

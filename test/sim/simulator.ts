@@ -18,9 +18,11 @@ import { SETTINGS_STATE } from "../../src/pve/state/settings.ts";
 import { untilTestsGiveWay } from "../../src/pve/test-failovers.ts";
 import { installProtection } from "../../src/pve/zfs/protection.ts";
 import { applySettings } from "../../src/settings/apply.ts";
+import { isShortRun, shortened } from "../slice.ts";
 import { cardLine, macOf } from "./cards.ts";
 import { VirtualClock } from "./clock.ts";
 import { Database, MASTER_CONF } from "./database.ts";
+import { reuseForecasts } from "./forecasts.ts";
 import { tableOf } from "./guest-network.ts";
 import { commandList } from "./processes.ts";
 import { startGuest } from "./programs/guests.ts";
@@ -92,6 +94,7 @@ interface RunOptions {
 export async function simulate<T>(layout: Layout, body: (sim: Simulator) => Promise<T>): Promise<T> {
   const sim = new Simulator(layout);
   const restoreClock = useClock(sim.clock);
+  const restoreForecasts = reuseForecasts();
   const { log, error } = console;
   // tailmox's services write their journal to the console.
   console.log = console.error = (line: unknown) => sim.log.push(`(journal) ${line}`);
@@ -112,6 +115,7 @@ export async function simulate<T>(layout: Layout, body: (sim: Simulator) => Prom
     return await sim.clock.drive(prepare().then(() => body(sim)));
   } finally {
     restoreClock();
+    restoreForecasts();
     network.mockRestore();
     Object.assign(console, { log, error });
     if (process.env.TAILMOX_SIM_LOG) log(sim.log.join("\n"));
@@ -180,13 +184,13 @@ export class Simulator extends World {
     changes: number,
     work: Work<T>,
     { ask, isService }: RunOptions = {},
-  ): Promise<"killed" | { readonly result: T }> {
+  ): Promise<"killed" | { readonly result: T; readonly changes: number }> {
     const node = this.node(name);
     const process = node.startProcess();
     if (!isService) node.remember(commandList).push(process);
-    let left = changes;
+    let made = 0;
     const afterChange = () => {
-      if (--left === 0) process.isAlive = false;
+      if (++made === changes) process.isAlive = false;
     };
     const gate = openGate(noJournal);
     const { promise: killed, resolve } = Promise.withResolvers<"killed">();
@@ -200,7 +204,7 @@ export class Simulator extends World {
       });
     const working = isService ? applyInTurn(node, process, start) : untilApplied(node, start);
     try {
-      return await Promise.race([killed, working.then((result) => ({ result }))]);
+      return await Promise.race([killed, working.then((result) => ({ result, changes: made }))]);
     } finally {
       process.isAlive = false;
       stopWatching();
@@ -347,27 +351,38 @@ export class Killed extends Error {}
 /**
  * Kills a command after its first change, after its second, and so on, each time on a new cluster. `test` prepares the
  * cluster and runs the command through `interrupted`; it then runs the command again and checks the result. Returns how
- * many times the command was killed.
+ * many kills the series has. A short run (test/slice.ts) plays only a few of them.
  */
 export async function killAtEachChange(
   layout: Layout,
   test: (sim: Simulator, interrupted: (name: string, work: Work<unknown>) => Promise<void>) => Promise<void>,
   step = 1,
 ): Promise<number> {
-  for (let changes = 1; ; changes += step) {
-    let wasKilled = false;
+  /** Returns the number of the command's changes, or undefined if it was killed. */
+  const play = async (killAt: number) => {
+    let changes: number | undefined = 0;
     await simulate(layout, (sim) =>
       test(sim, async (name, work) => {
-        wasKilled = (await sim.runUntilKilled(name, changes, work)) === "killed";
+        const outcome = await sim.runUntilKilled(name, killAt, work);
+        changes = outcome === "killed" ? undefined : outcome.changes;
       }).catch((cause: unknown) => {
-        throw new Error(`after a kill at change ${changes}:\n${sim.log.slice(-60).join("\n")}\n${cause}`, {
+        throw new Error(`after a kill at change ${killAt}:\n${sim.log.slice(-60).join("\n")}\n${cause}`, {
           cause,
         });
       }),
     );
-    if (!wasKilled) return (changes - 1) / step;
+    return changes;
+  };
+  const changes = isShortRun() ? await play(Number.POSITIVE_INFINITY) : undefined;
+  if (changes === undefined) {
+    for (let kills = 0; ; kills++) if ((await play(1 + kills * step)) !== undefined) return kills;
   }
+  const all = Array.from({ length: Math.ceil(changes / step) }, (_, index) => 1 + index * step);
+  for (const killAt of shortened(all, KILLS_OF_A_SHORT_RUN)) await play(killAt);
+  return all.length;
 }
+
+const KILLS_OF_A_SHORT_RUN = 2;
 
 /** For the slowest series: kills after every third change, and after each one only with TAILMOX_FAULTS set. */
 export const killAtSomeChanges: typeof killAtEachChange = (layout, test) =>

@@ -2,8 +2,9 @@ import { expect, test } from "bun:test";
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { projectDir } from "../../lab/paths.ts";
+import { staysInMemory } from "../in-memory.ts";
 import { IN_LAB, minutesFor, type Run, sampleOf, scheduleOf, testFiles } from "../sample.ts";
-import { inSlice } from "../slice.ts";
+import { inSlice, shortened } from "../slice.ts";
 
 const CI = { minutes: 26, ci: true };
 const LOCAL = { minutes: minutesFor(false, 0), ci: false };
@@ -59,8 +60,13 @@ test("npm test stays within its time, and draws nothing that builds the ZFS kern
 test("the main scenario and the recordings run however short the time is", () => {
   expect(filesOf(sampleOf(files, "1", { ...LOCAL, minutes: 0.1 }))).toEqual([
     "test/mock/recordings.test.ts",
+    "test/scenarios/up.test.ts",
+  ]);
+  expect(filesOf(sampleOf(files, "1", { ...CI, minutes: 0.1 }))).toEqual([
+    "test/mock/recordings.test.ts",
     "test/scenarios/up-headscale.test.ts",
     "test/scenarios/up.test.ts",
+    ...testFiles(["smoke"]),
   ]);
 });
 
@@ -84,6 +90,19 @@ test("the slices of a series together have each case once, and no slice means al
     [3, 6],
   ]);
   expect(inSlice(cases, "")).toEqual(cases);
+});
+
+test("only a short run leaves out cases of a series in memory", () => {
+  const cases = [1, 2, 3, 4, 5, 6, 7, 8];
+  expect(shortened(cases, 2, true)).toEqual([3, 7]);
+  expect(shortened([1], 2, true)).toEqual([1]);
+  expect(shortened(cases, 2, false)).toEqual(cases);
+});
+
+test("a unit test shares its worker only if neither it nor its helpers leave memory", () => {
+  expect(staysInMemory("test/unit/links/tune/tune.test.ts")).toBe(true);
+  expect(staysInMemory("test/unit/host/stuck.test.ts")).toBe(false);
+  expect(staysInMemory("test/unit/scripts/failover.test.ts")).toBe(false);
 });
 
 test.each(["0/3", "4/3", "2", "1/0", "a/b"])("the slice %j is an error rather than an empty run", (slice) => {

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
+import { isShortRun } from "../../slice.ts";
 import { PARSERS } from "./parsers.ts";
 import { anyText, survives } from "./texts.ts";
 
@@ -34,7 +35,7 @@ test.each(Object.entries(PARSERS))(
         expectQuick(read, sample.slice(0, at) + filled + sample.slice(at));
       }),
       // To shrink a slow one would take longer than anybody waits.
-      { numRuns: 20, endOnFailure: true },
+      { numRuns: isShortRun() ? 4 : 20, endOnFailure: true },
     );
   },
   300_000,

@@ -1,15 +1,18 @@
 import { expect, test } from "bun:test";
 import { POINTS } from "../../sim/histories/history.ts";
 import { hardlyCompleted, search, seedsFrom } from "../../sim/histories/search.ts";
+import { isShortRun, shortened } from "../../slice.ts";
 
 /** The seeds are fixed, so that a change fails only for its own faults. `npm run histories` plays others. */
-const SEEDS = [...seedsFrom(1, 400), ...seedsFrom(0, 49).map((index) => POINTS.first + index * POINTS.every)];
+const ALL = [...seedsFrom(1, 400), ...seedsFrom(0, 49).map((index) => POINTS.first + index * POINTS.every)];
+const SEEDS = shortened(ALL, 31);
 
-test(`${SEEDS.length} random histories keep the invariants, and complete each command`, async () => {
+test(`${SEEDS.length} random histories keep the invariants${isShortRun() ? "" : ", and complete each command"}`, async () => {
   const failures: string[] = [];
   const found = await search(SEEDS, (seed, failure) =>
     failures.push(`${failure} (npm run histories -- ${seed} --shrink)`),
   );
   expect(failures).toEqual([]);
-  expect(hardlyCompleted(found)).toEqual([]);
+  // A few histories say nothing about how often a command completes.
+  if (!isShortRun()) expect(hardlyCompleted(found)).toEqual([]);
 }, 900_000);
