@@ -133,6 +133,24 @@ describe("a service with a replaced executable", () => {
       expect(sim.whereIs(write).join()).toContain("kept-100");
     }));
 
+  test("keeps the unit's name, by which earlier releases find it, and replaces their text", () =>
+    simulate({}, async (sim) => {
+      const write = await failPve1(sim);
+      await sim.run("pve2", failover());
+      const [node, path] = [sim.node("pve2"), "/etc/systemd/system/tailmox-takeover.service"];
+      const current = node.read(path) ?? "";
+      expect(current).toContain("\nExecStart=/usr/bin/tailmox takeover --service\n");
+      node.write(
+        path,
+        current.replace(/^Description=.*/m, "Description=Finishes failovers (tailmox takeover)"),
+      );
+      expect(await apply(sim, "pve2")).toContain("restarted tailmox-takeover.service");
+      expect([node.read(path), isActive(node, "tailmox-takeover.service")]).toEqual([current, true]);
+      sim.node("pve1").boot();
+      await until(() => records(sim)[0]?.stage === "kept");
+      expect(sim.whereIs(write).join()).toContain("kept-100");
+    }));
+
   test("is restarted between the attempts of a save that keeps failing", () =>
     simulate({}, async (sim) => {
       await failPve1(sim);
