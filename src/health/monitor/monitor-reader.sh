@@ -31,7 +31,7 @@ while :; do
     while read -r _; do kill -USR1 $$; done
   sleep @ROUND_S@
 done &
-count=0 soon= sums=
+count=0 soon='' sums=''
 while :; do
   next=now
   [ $((count % 2)) -ne 0 ] && [ -z "$soon" ] || next=often

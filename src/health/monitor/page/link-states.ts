@@ -70,6 +70,6 @@ export function worst(values: readonly (number | null)[]): number | null {
   return known.length === 0 ? null : Math.max(...known);
 }
 
-export function pairsOf(names: readonly string[]): [string, string][] {
+function pairsOf(names: readonly string[]): [string, string][] {
   return names.flatMap((a, index) => names.slice(index + 1).map((b): [string, string] => [a, b]));
 }
