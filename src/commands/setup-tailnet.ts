@@ -148,10 +148,7 @@ async function byHand(
   print(plain(text.trimEnd()));
   print("// ---------- The new policy ends here ----------\n");
   say("Your own rules and comments are unchanged.");
-  if (features.guests)
-    say(
-      `${describeGuestAccess(features.guests)} If a subnet router serves one of these LANs, that opens the whole LAN to them.`,
-    );
+  if (features.guests) say(describeGuestAccess(features.guests));
   say(
     isHeadscale
       ? "Save the new policy in a file on the server, and load it: headscale policy set -f FILE"

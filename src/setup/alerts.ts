@@ -31,8 +31,7 @@ export const alertsStage: Stage = {
     if (isOn === false) return { state: "off", detail: "the monitor is off" };
     if (!isOn && !(await hasMonitor(here)))
       return { state: "missing", detail: "nobody hears about an outage" };
-    const channels =
-      stored.length > 0 ? `mail to root and ${counted(stored.length, "webhook")}` : "only mail to root";
+    const channels = stored.length > 0 ? counted(stored.length, "webhook") : "only mail to root";
     return { state: "done", detail: `${channels}; dashboard: ${dashboardUrl(await readDashboard(here))}` };
   },
   async run(setup, { settings }) {
@@ -43,7 +42,7 @@ export const alertsStage: Stage = {
     const monitor = await planMonitorOn(cluster, dashboard, { webhooks: webhooks && [...webhooks] });
     const steps = [
       ...webhookSteps(webhooks ?? stored, dashboard.node),
-      mailStep(dashboard.node),
+      mailStep(dashboard.node, (webhooks ?? stored).length === 0),
       ...monitor.steps,
     ];
     const plan = { command: "setup", title: "Plan", steps, losses: [...monitor.losses, ...monitor.warnings] };
@@ -87,17 +86,21 @@ function webhookSteps(hooks: readonly string[], node: string): Step[] {
   return [step];
 }
 
-function mailStep(node: string): Step {
+function mailStep(node: string, isOnlyChannel: boolean): Step {
   return {
     name: "mail",
     title: "send a test mail to root",
     usually: "usually 1 s",
-    do: () =>
-      mailToRoot(node)
+    async do() {
+      const problem = await mailToRoot(node)
         .send(testMessage(node))
-        .then(
-          () => "this node's mail server accepted it; check that it arrives",
-          (error: unknown) => ({ warning: messageOf(error) }),
-        ),
+        .then(() => undefined, messageOf);
+      if (problem === undefined) return "this node's mail server accepted it; check that it arrives";
+      if (!isOnlyChannel) return { warning: problem };
+      throw new UserError("E_MONITOR", "no alert could be delivered, so the monitor was not changed", {
+        likely: `there is no webhook, and the test mail failed: ${problem}`,
+        fix: "run tailmox setup again with a webhook, or repair the mail server: systemctl status postfix",
+      });
+    },
   };
 }

@@ -20,7 +20,7 @@ export const qdeviceStage: Stage = {
     if (!qdevice) {
       return votes.size % 2 === 1
         ? { state: "not needed", detail: `${counted(votes.size, "node")} cannot tie` }
-        : { state: "missing", detail: `quorum is lost with ${votes.size / 2} of ${votes.size} nodes` };
+        : { state: "missing", detail: `losing ${votes.size / 2} of ${votes.size} nodes would end quorum` };
     }
     // An interrupted run leaves the QDevice in corosync.conf without its daemons.
     const { presentVotes, members } = await cluster.status();

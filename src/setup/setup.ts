@@ -44,7 +44,7 @@ export async function completeCluster(setup: Setup): Promise<StageReport[]> {
   let facts = await readFacts(cluster);
   const before = await inspectStages(setup, facts);
   if (!before.some(({ state }) => state === "missing")) return before;
-  setup.say("", ...overviewLines(before));
+  setup.say("", "What the cluster has, and what it lacks:", ...overviewLines(before));
   const errors = new Map<string, UserError>();
   for (const stage of STAGES.filter(({ id }) => !options.skip.includes(id))) {
     const { state, mayImprove } = await inspect(stage, facts, setup);

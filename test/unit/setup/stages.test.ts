@@ -1,6 +1,12 @@
 import { afterAll, beforeEach, expect, spyOn, test } from "bun:test";
 import * as notify from "../../../src/health/monitor/notify.ts";
-import { AUTO_REPLICATE, MONITOR, REPLICATE_RATE, RESTORE_POINTS } from "../../../src/pve/settings/keys.ts";
+import {
+  AUTO_REPLICATE,
+  MONITOR,
+  REPLICATE_RATE,
+  REPLICATE_WINDOW,
+  RESTORE_POINTS,
+} from "../../../src/pve/settings/keys.ts";
 import { readSettings, writeSettings } from "../../../src/pve/settings/settings.ts";
 import { SETTINGS_STATE } from "../../../src/pve/state/settings.ts";
 import { STAGES } from "../../../src/setup/setup.ts";
@@ -168,6 +174,28 @@ test("a webhook that fails its test is not stored, so the next run asks again", 
     });
     expect(await settingsOf(sim)).toMatchObject({ webhooks: HOOK });
   }));
+
+test("alerts that could reach nobody are not reported as done", () =>
+  simulate(PAIR, async (sim) => {
+    spies[0]?.mockImplementationOnce(() => channel("typo"));
+    expect(await runSetup(sim, { skip: only("alerts") })).toMatchObject({ alerts: "failed" });
+    expect(await settingsOf(sim)).not.toHaveProperty("monitor");
+  }));
+
+test("the test failover waits for a short initial sync, but not for one that sends only at night", async () => {
+  for (const [window, state] of [
+    [undefined, "done"],
+    ["01:00-02:00", "waiting"],
+  ] as const) {
+    await simulate(PAIR, async (sim) => {
+      await sim.addGuest("100");
+      await sim.run("pve1", ({ here }) => writeSettings(here, [[REPLICATE_WINDOW, window]]));
+      const states = await runSetup(sim, { skip: only("replication", "test-failover") });
+      expect(states["test-failover"]).toBe(state);
+      expect(text(sim).includes("the initial sync is complete Guests")).toBe(state === "done");
+    });
+  }
+});
 
 test("the QDevice is added from its SSH destination, and an odd number of nodes needs none", async () => {
   await simulate({ ...PAIR, standalone: 1 }, async (sim) => {
