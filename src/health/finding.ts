@@ -35,7 +35,7 @@ export function mentions({ members, what }: Finding, nodes: readonly string[]): 
 }
 
 /** Capitalizes what was seen, unless that starts with the name of a node or a program. */
-export function sentenceOf({ what }: Finding, { members }: InspectedCluster): string {
+export function sentenceOf({ what }: Pick<Finding, "what">, { members }: InspectedCluster): string {
   const names = [...members.map(({ name }) => name), "corosync", "tailscaled", "pve"];
   if (names.some((name) => what.startsWith(name))) return `${what}.`;
   return `${what.charAt(0).toUpperCase()}${what.slice(1)}.`;

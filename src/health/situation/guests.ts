@@ -73,8 +73,12 @@ export function describeRunning(guests: readonly LocatedGuest[]): string[] {
       : byNode.map(([node]) => ` on ${node}`).join("");
   const unknown = guests.length - known.length;
   const rest = unknown > 0 ? ` The state of ${counted(unknown, "guest")} is unknown.` : "";
-  const verb = running.length === 1 ? "is" : "are";
-  return [`${running.length} of ${counted(guests.length, "guest")} ${verb} running${places}.${rest}`];
+  return [`${countRunning(guests)}${places}.${rest}`];
+}
+
+export function countRunning(guests: readonly LocatedGuest[]): string {
+  const { length } = guests.filter(({ running }) => running);
+  return `${length} of ${counted(guests.length, "guest")} ${length === 1 ? "is" : "are"} running`;
 }
 
 interface Loss {

@@ -5,11 +5,11 @@ import { isStarting } from "../../pve/node-facts.ts";
 import { formatSite } from "../../pve/sites/arguments.ts";
 import { inspectedSites } from "../../pve/sites/inspected.ts";
 import { siteWith } from "../../pve/sites/sites.ts";
-import { isOpen } from "../../pve/state/failovers.ts";
+import { isOpen, willBeStarted } from "../../pve/state/failovers.ts";
 import { votesOf } from "../../pve/votes.ts";
 import { sentenceOf } from "../finding.ts";
 import { type Answer, fixOf, isOrAre, listed, type Scene } from "./answer.ts";
-import { describeRunning, failoverRecords, movedGuest, strandedGuests } from "./guests.ts";
+import { countRunning, describeRunning, failoverRecords, movedGuest, strandedGuests } from "./guests.ts";
 import { type Failure, failuresOf, failureTimes, namesOf } from "./missing.ts";
 import type { AffectedGuest } from "./schema.ts";
 
@@ -61,7 +61,7 @@ export function duringOutage(scene: Scene): Answer | undefined {
   const verb = duration === "" ? isOrAre(failures) : failures.length === 1 ? "has been" : "have been";
   const rebooted = facts.members.find(({ here }) => here)?.upgrade?.node;
   const isDone = moved.length > 0 && !advice.isPending;
-  const remaining = describeRunning(located.filter(({ node }) => !lost.has(node)));
+  const remaining = located.filter(({ node, running }) => !lost.has(node) && running !== null);
   return {
     ...common,
     phase: isDone ? "failed-over" : "outage",
@@ -76,7 +76,9 @@ export function duringOutage(scene: Scene): Answer | undefined {
         ? [`${rebooted} is being upgraded, so it may only be rebooting.`]
         : []),
       ...describeStranded(outage, moved.length > 0),
-      ...(moved.length > 0 ? [] : remaining.map((text) => `On the other nodes, ${text}`)),
+      ...(moved.length > 0 || remaining.length === 0
+        ? []
+        : [`On the other nodes, ${countRunning(remaining)}.`]),
       ...(advice.notes ?? []),
     ],
     guests: [...stranded, ...moved],
@@ -98,8 +100,10 @@ function isForming({ facts, missing }: Outage): boolean {
 function describeStranded({ known, stranded, nodes }: Outage, hasMoved: boolean): string[] {
   if (!known) return ["The guests could not be read."];
   if (stranded.length === 0) return hasMoved ? [] : [`There is no guest on ${listed(nodes)}.`];
-  const count = counted(stranded.length, hasMoved ? "more guest" : "guest");
-  return [`${count} ${isOrAre(stranded)} down, unless only the connection has failed.`];
+  const count = counted(stranded.length, "guest");
+  return [
+    `${count} ${isOrAre(stranded)} ${hasMoved ? "still down" : "down"}, unless only the connection has failed.`,
+  ];
 }
 
 const TOGETHER_MS = 60_000;
@@ -182,6 +186,12 @@ function adviceOf(outage: Outage): Advice {
       notes: [sentenceOf(urgent, facts)],
       next: fixOf(urgent),
       told: [urgent],
+    };
+  // The monitor has no finding about this until it has read all nodes again.
+  if (failoverRecords(facts).some((one) => willBeStarted(one) && nodes.includes(one.lost)))
+    return {
+      isPending: true,
+      next: { text: "A failover has begun. To see its state", command: "tailmox failover" },
     };
   if (stranded.some(({ state }) => state === "ha")) {
     const text = "HA needs up to 4 min to recover a guest. To watch it";

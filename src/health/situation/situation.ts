@@ -6,7 +6,7 @@
 import { counted, formatGuests } from "../../format.ts";
 import { copyCommand, mustBeCopied } from "../../pve/guests/full-copy.ts";
 import type { InspectedCluster } from "../../pve/inspected.ts";
-import { isOpen, shortName } from "../../pve/state/failovers.ts";
+import { describeSavedData, hasSavedData, isOpen, shortName } from "../../pve/state/failovers.ts";
 import { votesOf } from "../../pve/votes.ts";
 import { causeOf } from "../diagnose.ts";
 import { type Finding, sentenceOf } from "../finding.ts";
@@ -156,19 +156,20 @@ function returned(scene: Scene): Answer | undefined {
     };
   }
   // A failback ends the choice between the two histories, so the owner should see the other one first.
-  const unseen = records.find(({ stage }) => stage === "kept");
-  const kept = findings.find(({ id }) => id === "kept");
-  if (!unseen || !kept) return { ...answer, notes: back.notes, next: back.next };
+  // The records decide this, because the monitor has the finding only once it has read all nodes again.
   const all = facts.members.find(({ here }) => here)?.failovers?.takeovers ?? [];
+  const kept = all.filter((one) => one.stage === "kept" && !one.reason && hasSavedData(one));
+  const unseen = kept.find((one) => records.includes(one));
+  if (!unseen) return { ...answer, notes: back.notes, next: back.next };
   const afterwards = back.next.command === null ? [] : [`To fail back afterwards: ${back.next.command}`];
   return {
     ...answer,
-    notes: [sentenceOf(kept, facts), ...afterwards],
+    notes: [sentenceOf({ what: describeSavedData(kept) }, facts), ...afterwards],
     next: {
       text: "To inspect the saved data first",
       command: `tailmox failover --unreplicated ${shortName(unseen, all)}`,
     },
-    told: [kept],
+    told: findings.filter(({ id }) => id === "kept"),
   };
 }
 

@@ -2,6 +2,8 @@ import { expect, test } from "bun:test";
 import { statusLines } from "../../../src/commands/status.ts";
 import { diagnoseCluster, isSerious } from "../../../src/health/doctor.ts";
 import { readStatus } from "../../../src/health/overview.ts";
+import { readGuestFacts } from "../../../src/health/site-status.ts";
+import { assessSituation } from "../../../src/health/situation/situation.ts";
 import { PLANNED_ABSENCE_FILE } from "../../../src/pve/state/planned-absence.ts";
 import { addBackupStorage, addThinGuest, backUp } from "../../sim/programs/backups.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
@@ -33,6 +35,17 @@ async function follow(sim: Simulator, node: string): Promise<void> {
   const ask = { ask: user(true) };
   if (verb === "failover") await sim.run(node, failover({ ...options, node: named ?? "" }), ask);
   else expect(await sim.run(node, failback({ ...options, node: named }), ask)).toMatchObject({ left: [] });
+}
+
+/** The situation as the monitor has it while it still waits for a second reading of its findings. */
+function beforeConfirmation(sim: Simulator, node: string) {
+  return sim.run(node, async (cluster) => {
+    const inspection = await cluster.inspect({ withinMs: 8_000 });
+    return (
+      inspection &&
+      assessSituation(inspection.facts, [], await readGuestFacts(inspection), sim.clock.now()).situation
+    );
+  });
 }
 
 const editConfig = (sim: Simulator, id: string, edit: (text: string) => string) => {
@@ -116,6 +129,7 @@ test("saved changes come before the failback, which would end the choice between
     expect(command).toBe("tailmox failover --unreplicated 100");
     expect(text).toContain("To fail back afterwards: tailmox failback pve1");
     expect(text.match(/data has been saved/g)).toHaveLength(1);
+    expect((await beforeConfirmation(sim, "pve2"))?.next?.command).toBe(command ?? "");
   }));
 
 test(
@@ -199,6 +213,10 @@ test("an interrupted failover is not called done", () =>
     const { phase, text } = await statusOn(sim, "pve3");
     expect(phase).toBe("outage");
     expect(text).toContain("Guest 100 has not been started after its failover from pve1");
+    expect(await beforeConfirmation(sim, "pve3")).toMatchObject({
+      phase: "outage",
+      next: { command: "tailmox failover" },
+    });
   }));
 
 test("a guest that cannot start says why, and no failover is advised for it", () =>

@@ -87,7 +87,7 @@ export function Guests({ view }: { view: ClusterView }) {
 
 function RecoveryPoint({ guest, verdict, now }: { guest: Guest; verdict: Verdict | undefined; now: number }) {
   const point = guest.recoveryPoint;
-  if (!point) return <span>{verdict?.source === "shared" ? "on shared storage" : "none available"}</span>;
+  if (!point) return <span>{verdict?.source === "shared" ? "it has no local disks" : "none available"}</span>;
   return (
     <span>
       {point.kind} on {point.place}, <Ago time={point.time} now={now} />

@@ -106,7 +106,7 @@ export function Copies({
   return (
     <Section id="copies" title="Replicas and backups">
       {rows.length === 0 ? (
-        <p>No replicas or backups were found.</p>
+        <p>The nodes that respond report no replicas or backups of their own guests.</p>
       ) : (
         <Fold rows={rows} what="row">
           {(shown) => (

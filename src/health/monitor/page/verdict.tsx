@@ -69,7 +69,7 @@ export function Verdict({ view }: { view: ClusterView }) {
         </h1>
         {!leading && (
           <p class="may-fail">
-            {[situation?.headline, ...(situation?.notes ?? []), verdict.spare, more]
+            {[situation?.headline, ...(situation?.notes ?? []), more, verdict.spare]
               .filter(Boolean)
               .join(" ")}
           </p>
