@@ -1,8 +1,10 @@
+import { existsSync } from "node:fs";
 import { UserError } from "../src/errors.ts";
 import { takeDown } from "./down.ts";
 import { clusterHosts } from "./flows/cluster-hosts.ts";
 import { cutAndReturn } from "./flows/cut-and-return.ts";
 import { latencyMatrix } from "./flows/latency-matrix.ts";
+import { addGuests, failHost } from "./flows/outage.ts";
 import { tailmoxOn } from "./flows/tailmox-on.ts";
 import { writeAndRead } from "./flows/write-and-read.ts";
 import { planLab } from "./plan.ts";
@@ -10,21 +12,29 @@ import { progressOn } from "./progress.ts";
 import { loadScenario } from "./scenarios/load.ts";
 import { labExists } from "./store.ts";
 import { labUp } from "./up.ts";
+import { kernelDir } from "./zfs/kernel.ts";
 
 /**
  * `npm run demo -- [--keep] [--cut] [--scenario NAME]`: three hosts at three places, bare of Tailscale, become one
- * quorate cluster; then what it looks like, and with --cut what happens when one is cut off.
+ * quorate cluster. With --cut, one is cut off and returns. Then the last one fails, and `status` says what to do.
  */
 const keep = process.argv.includes("--keep");
 const scenarioName = process.argv[process.argv.indexOf("--scenario") + 1] ?? "demo";
-const scenario = await loadScenario(process.argv.includes("--scenario") ? scenarioName : "demo");
+const loaded = await loadScenario(process.argv.includes("--scenario") ? scenarioName : "demo");
+// Building the ZFS kernel takes longer than the demo, so the demo uses it only if it is there.
+const addsZfs = !process.argv.includes("--scenario") && existsSync(kernelDir());
+const ends = [loaded.hosts[0], loaded.hosts.at(-1)];
+const scenario = {
+  ...loaded,
+  hosts: loaded.hosts.map((host) => (addsZfs && ends.includes(host) ? { ...host, zfs: true } : host)),
+};
 const name = "demo";
 const began = performance.now();
 const progress = progressOn((text) => process.stdout.write(text), process.stdout.isTTY === true);
 
 try {
   say(`tailmox demo: ${scenario.summary}`);
-  say("This usually takes less than 2 minutes. The first run builds the lab, and takes about 5.");
+  say("This usually takes about 3 minutes. The first run builds the lab, and takes about 5 more.");
   if (labExists(name)) {
     say("Removing the lab of an earlier demo first.");
     await takeDown(planLab(name, scenario));
@@ -36,8 +46,17 @@ try {
   await clusterHosts(plan, { chapter, line: console.log });
   say(`The cluster is ready after ${secondsSoFar()} s.`);
 
-  chapter("Cluster status on pve1");
-  await tailmoxOn(plan, plan.hosts[0], ["status"], console.log);
+  const [first, ...others] = plan.hosts;
+  const last = others.at(-1);
+  if (first && last) {
+    chapter(`Guests on ${last.name}`);
+    if (!last.zfs)
+      console.log("Replication needs the lab's ZFS kernel (docs/lab.md), so VM 100 has no disk here.");
+    await addGuests(plan, last, first, progress);
+  }
+
+  chapter(`${first?.name}: tailmox status`);
+  await tailmoxOn(plan, first, ["status"], console.log);
 
   chapter("Round-trip times in ms (configured / measured through the tailnet)");
   console.log(await latencyMatrix(plan));
@@ -52,12 +71,25 @@ try {
     say("To see a node lose quorum and rejoin (30 s more): npm run demo -- --cut");
   }
 
+  if (last) {
+    chapter("An outage");
+    await failHost(plan, last, progress);
+    chapter(`${first?.name}: tailmox status`);
+    await tailmoxOn(plan, first, ["status"], console.log);
+  }
+
   say(`Done after ${secondsSoFar()} s.`);
   if (keep) {
     say("The lab is still running. Commands to try:");
-    for (const line of ["status", "shell pve2", "cut pve1 pve3", "heal", "crash pve3", "boot pve3", "down"]) {
-      console.log(`  npm run lab -- --name demo ${line}`);
-    }
+    const onFirst = (command: string) => `tailmox ${first?.name} -- ${command}`;
+    const lines = [
+      onFirst(`failover ${last?.name} --accept-risk alive --yes`),
+      onFirst("status"),
+      `boot ${last?.name}`,
+      `shell ${first?.name}`,
+      "down",
+    ];
+    for (const line of lines) console.log(`  npm run lab -- --name demo ${line}`);
     say(
       `The web interface of pve1: ip netns exec ${plan.hosts[0]?.namespace} curl -k https://127.0.0.1:8006/`,
     );
