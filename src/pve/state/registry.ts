@@ -47,7 +47,8 @@ export const FILES: readonly Installed[] = [
   },
   {
     names: [APT_SOURCES, APT_KEYRING],
-    purpose: "The apt repository of tailmox's releases, and its public key",
+    purpose:
+      "The apt repository of tailmox's releases, and its public key. Purging the package deletes both.",
     createdBy: "`install.sh`, if it knows the URL of a release",
     apt: "purge",
   },
