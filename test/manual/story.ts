@@ -99,7 +99,10 @@ export const ACTIONS: Readonly<Record<string, (lab: Fixture) => Promise<unknown>
   },
 
   // With Debian's QEMU 10.0, the real programs fail at the live migration of a replicated disk.
-  "the link rates are unknown": (lab) => lab.sh("pve2", "rm -f /etc/pve/tailmox-bandwidth.json"),
+  async "the link rates are unknown"(lab) {
+    await lab.sh("pve2", "tailmox config set replicate-rate 20mbit --yes && tailmox bandwidth undo --yes");
+    await lab.sh("pve2", "rm /etc/pve/tailmox-bandwidth.json");
+  },
 
   "VM 100 obeys the next shutdown request": (lab) => obeyShutdown(lab, "pve2", 100),
 
