@@ -79,6 +79,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/returning-member": 300,
   "scenarios/ring": 190,
   "scenarios/rootfs": 79,
+  "scenarios/setup": 200,
   "scenarios/simulator-contract": 170,
   "scenarios/tune-cut-short": 232,
   "scenarios/tune-power-cut": 530,
