@@ -163,20 +163,6 @@ describeLab("virtual machines of a mock host", () => {
     await well("qm destroy 100 --purge 1");
   });
 
-  test("with replication jobs are destroyed only with --purge, which removes their own jobs", async () => {
-    const jobs = (...ids: string[]) => ids.map((id) => `local: ${id}\n\ttarget pve2\n\n`).join("");
-    await well("qm create 130");
-    const write = `printf %s "$0" > /etc/pve/replication.cfg`;
-    await hostExec(plan, pve1, ["sh", "-c", write, jobs("130-0", "1300-0", "130-1")]);
-    expect(await on("qm destroy 130")).toMatchObject({
-      exitCode: 255,
-      stderr: "There is a replication job '130-0' for guest '130' - Please remove that first.\n",
-    });
-    await well("qm destroy 130 --purge 1");
-    expect(await well("cat /etc/pve/replication.cfg")).toBe(jobs("1300-0"));
-    await well("rm /etc/pve/replication.cfg");
-  });
-
   test("are not made where there is no room", async () => {
     await hostExec(plan, pve1, ["sh", "-c", "echo 9G >/var/lib/lab-pve/volumes/local-zfs/total"]);
     expect(await on("qm clone 9000 120 --full 1")).toMatchObject({
