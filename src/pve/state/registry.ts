@@ -29,6 +29,12 @@ const READ_BY_SCRIPT =
 export const FILES: readonly Installed[] = [
   ...CLUSTER_WIDE_FILES,
   {
+    names: ["/run/tailmox-auth-key"],
+    purpose: "On the QDevice host, an auth key that admits only that host",
+    createdBy: "`setup`, if it has API credentials",
+    removedBy: "`setup`, after the login",
+  },
+  {
     names: ["/run/tailmox-network/kernel.json"],
     purpose: "Whether the network service has turned IPv4 forwarding on",
     createdBy: "The network service",
