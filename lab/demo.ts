@@ -34,7 +34,7 @@ const progress = progressOn((text) => process.stdout.write(text), process.stdout
 
 try {
   say(`tailmox demo: ${scenario.summary}`);
-  say("This usually takes about 3 minutes. The first run builds the lab, and takes about 5 more.");
+  say("This usually takes 3 to 4 minutes. The first run builds the lab, and takes about 5 more.");
   if (labExists(name)) {
     say("Removing the lab of an earlier demo first.");
     await takeDown(planLab(name, scenario));

@@ -32,7 +32,8 @@ export async function addGuests(
   if (!hasZfs) return;
   await step(`tailmox replicate 100 ${target.name}`, "usually 30 s", async () => {
     await sh(`tailmox replicate 100 ${target.name} --rate 50mbit --yes`);
-    await runScript(plan, target, "until zfs list -t snapshot | grep -q @__replicate_100; do sleep 1; done");
+    // The initial sync runs in the background.
+    await sh(`until tailmox replicate --json | grep -Eq '"verdict": ?"(starts|adjusted)"'; do sleep 1; done`);
   });
 }
 
