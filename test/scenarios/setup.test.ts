@@ -42,8 +42,11 @@ describeLab("tailmox setup without a terminal, with Headscale's API and without 
       await writeHostFile(lab.plan, lab.host(node), "/root/api.key", `${key}\n`, 0o600);
       await until(lab, node, "pvesh get /version");
     }
-    await lab.sh("pve1", "pvesm set local --content images,backup,iso,vztmpl");
-    await lab.sh("pve1", `qm create 110 ${STARTABLE} --onboot 1 --scsi0 local:1`);
+    await lab.sh(
+      "pve1",
+      "printf 'dir: local\\n\\tpath /var/lib/vz\\n\\tcontent images\\n' > /etc/pve/storage.cfg",
+    );
+    await lab.sh("pve1", `qm create 110 ${STARTABLE} --onboot 1 --scsi0 local:0.0078125,format=raw`);
   });
   afterAll(() => lab.close());
 

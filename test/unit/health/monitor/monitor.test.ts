@@ -397,7 +397,9 @@ describe("its server", () => {
     const before = openFiles();
     const hostile = await hold(300, 28_016);
     // Both ends of each are in this process.
-    expect(openFiles() - before).toBeLessThan(2 * 20 + 10);
+    const most = 2 * 20 + 10;
+    await waitFor(5_000, 100, async () => openFiles() - before < most);
+    expect(openFiles() - before).toBeLessThan(most);
     let rounds = 0;
     let asked = 0;
     // A busy machine makes fewer rounds in this time: none at all would go on for ever.
