@@ -397,9 +397,7 @@ describe("its server", () => {
     const before = openFiles();
     const hostile = await hold(300, 28_016);
     // Both ends of each are in this process.
-    const most = 2 * 20 + 10;
-    await waitFor(5_000, 100, async () => openFiles() - before < most);
-    expect(openFiles() - before).toBeLessThan(most);
+    expect(openFiles() - before).toBeLessThan(2 * 20 + 10);
     let rounds = 0;
     let asked = 0;
     // A busy machine makes fewer rounds in this time: none at all would go on for ever.
