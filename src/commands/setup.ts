@@ -1,6 +1,6 @@
 import { z } from "zod";
 import { defineCommand, type Flags, type Given, readFlags } from "../cli/command.ts";
-import { readAuthKey, readSecretFile, riskFlag } from "../cli/flags.ts";
+import { duration, readAuthKey, readSecretFile, riskFlag } from "../cli/flags.ts";
 import { errorLines } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere, type Done } from "../cli/run.ts";
 import { apiFlags, hasCredentials } from "../cli/tailnet-flags.ts";
@@ -52,6 +52,11 @@ const setupFlags = {
     "--skip <STAGE...>",
     "leave out these stages (see below)",
     z.array(z.enum(STAGE_IDS, `expected one of: ${STAGE_IDS.join(", ")}`)).default([]),
+  ],
+  bootTimeout: [
+    "--boot-timeout <TIME>",
+    "how long a guest may take to boot in the test failover (default: 3m)",
+    duration("1s", "1h").optional(),
   ],
   ...apiFlags,
   ...shared,

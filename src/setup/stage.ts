@@ -37,6 +37,8 @@ export interface SetupOptions extends Consent {
   readonly webhooks: readonly string[] | undefined;
   readonly acceptRisks: readonly string[];
   readonly loginTimeoutMs: number;
+  /** In milliseconds. */
+  readonly bootTimeout?: number | undefined;
 }
 
 export interface Setup {

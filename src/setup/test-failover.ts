@@ -44,7 +44,12 @@ export const testStage: Stage = {
     for (const [name, { nodes, guests }] of outagesOf(facts, ready)) {
       if (!guests.some((guest) => untested.includes(guest))) continue;
       // As in a scheduled test, no hookscript runs, because it could affect the real guests.
-      const how = { waitMs: BOOT_MS, skipHookscripts: true, all: false, command: "setup" };
+      const how = {
+        waitMs: options.bootTimeout ?? BOOT_MS,
+        skipHookscripts: true,
+        all: false,
+        command: "setup",
+      };
       const test = { ...options, ...how, node: name, guests: guests.map(({ guest }) => guest) };
       const reports = (await testFailovers(cluster, test, nodes, ui)) ?? [];
       failed.push(...reports.flatMap((report) => report.guests).filter(({ ok }) => !ok));
