@@ -118,7 +118,10 @@ function skipping(ask: Ask): Ask {
 /** The steps advise running their own command again, whereas the owner has typed `setup`, which takes the same flags. */
 export function forSetup(error: UserError): UserError {
   const [first = error, ...others] = problemsOf(error).map(({ code, message, likely, fix, cause }) => {
-    const own = fix.replace(/tailmox up(?= again| --(?:create|join|yes|dry-run)\b)/g, "tailmox setup");
+    const own = fix.replace(
+      /(?<= to )tailmox up$|tailmox up(?= again| on \S+ first| --(?:create|join|yes|dry-run)\b)/g,
+      "tailmox setup",
+    );
     return new UserError(code, message, { likely, fix: own, cause });
   });
   return new UserError(first.code, first.message, {

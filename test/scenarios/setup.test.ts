@@ -51,7 +51,7 @@ describeLab("tailmox setup without a terminal, with Headscale's API and without 
   afterAll(() => lab.close());
 
   test("the first host prepares the tailnet, creates the cluster, and names the next command", async () => {
-    const { exitCode, text } = await setup("pve1", "--site", "home");
+    const { exitCode, text } = await setup("pve1", "--create", "--site", "home");
     expect(exitCode).toBe(0);
     expect(text).toContain(`tailmox setup --join pve1 --login-server ${loginServer(lab.plan)}`);
     expect(await readPolicy(lab.plan)).toContain("cache-network-maps");

@@ -1,4 +1,5 @@
 import { afterAll, beforeEach, expect, spyOn, test } from "bun:test";
+import { UserError } from "../../../src/errors.ts";
 import * as notify from "../../../src/health/monitor/notify.ts";
 import {
   AUTO_REPLICATE,
@@ -9,7 +10,7 @@ import {
 } from "../../../src/pve/settings/keys.ts";
 import { readSettings, writeSettings } from "../../../src/pve/settings/settings.ts";
 import { SETTINGS_STATE } from "../../../src/pve/state/settings.ts";
-import { STAGES } from "../../../src/setup/setup.ts";
+import { forSetup, STAGES } from "../../../src/setup/setup.ts";
 import { simulateLinks } from "../../sim/programs/links.ts";
 import { serveDashboards } from "../../sim/programs/monitor.ts";
 import { addQdeviceHost } from "../../sim/programs/qdevice.ts";
@@ -291,4 +292,16 @@ test("a run that is killed anywhere is completed by the next", async () => {
     expect(sim.runningOn("100")).toEqual(["pve1"]);
   });
   expect(kills).toBeGreaterThan(3);
+});
+
+test.each([
+  ["run tailmox up on pve1 first", "run tailmox setup on pve1 first"],
+  ["then run tailmox up again", "then run tailmox setup again"],
+  ["run: tailmox up --create", "run: tailmox setup --create"],
+  ["add --renumber to tailmox up", "add --renumber to tailmox setup"],
+  // Only `up` has this flag.
+  ["run tailmox up --to-lan", "run tailmox up --to-lan"],
+])("the advice %j becomes %j", (fix, own) => {
+  const error = new UserError("E_PEER_STANDALONE", "what", { likely: "why", fix });
+  expect(forSetup(error)).toMatchObject({ code: error.code, fix: own });
 });
