@@ -1,6 +1,5 @@
 /** The stages that consist of a setting. */
 
-import { counted } from "../format.ts";
 import {
   NO_SCHEDULE,
   RESTORE_POINTS,
@@ -112,7 +111,7 @@ export const scheduledTestsStage: Stage = {
     return state.state === "missing" && length < 2
       ? {
           state: "not needed",
-          detail: `they test replicas, and ${counted(length, "node")} with ZFS cannot have any`,
+          detail: "they need ZFS on two nodes",
         }
       : state;
   },

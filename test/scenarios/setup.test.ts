@@ -27,8 +27,9 @@ describeLab("tailmox setup without a terminal, with Headscale's API and without 
       "/root/api.key",
       ...more,
     );
+  // These hosts have no bridges.
   const statesOn = async (host: string) => {
-    const { result } = JSON.parse(await lab.sh(host, "tailmox setup --dry-run --json"));
+    const { result } = JSON.parse(await lab.sh(host, "tailmox setup --dry-run --json --skip guest-network"));
     return Object.fromEntries(result.stages.map(({ id, state }: Record<string, string>) => [id, state]));
   };
 
