@@ -65,7 +65,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/network": 294,
   "scenarios/no-internet": 710,
   "scenarios/one-cluster": 190,
-  "scenarios/package": 120,
+  "scenarios/package": 305,
   "scenarios/preflight": 67,
   "scenarios/qdevice": 640,
   "scenarios/qdevice-and-nodes": 200,
