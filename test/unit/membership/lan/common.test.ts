@@ -133,23 +133,18 @@ describe("after a kill at any change, with two LAN links", () => {
     ["the move is finished", "move", "move"],
     ["the move is reversed", "move", "back"],
     ["the way back is finished", "back", "back"],
-  ])(
-    "%s on the other node",
-    async (_, first, then) => {
-      const kills = await killAtEachChange(PAIR, async (sim, interrupted) => {
-        const { onLan, onTailnet } = await prepare(sim, TWO_LANS);
-        if (first === "back") await sim.run("pve1", move());
-        await interrupted("pve2", first === "back" ? back : move());
-        expect(sim.nodes.map(({ votes }) => votes.present)).toEqual([3, 3]);
-        if (then === "back") await sim.run("pve1", back);
-        else if (await sim.run("pve1", ({ here }) => readLanState(here, "pve1")))
-          await sim.run("pve1", move());
-        expectRunning(sim, then === "back" ? onLan : onTailnet);
-      });
-      expect(kills).toBeGreaterThan(20);
-    },
-    120_000,
-  );
+  ])("%s on the other node", async (_, first, then) => {
+    const kills = await killAtEachChange(PAIR, async (sim, interrupted) => {
+      const { onLan, onTailnet } = await prepare(sim, TWO_LANS);
+      if (first === "back") await sim.run("pve1", move());
+      await interrupted("pve2", first === "back" ? back : move());
+      expect(sim.nodes.map(({ votes }) => votes.present)).toEqual([3, 3]);
+      if (then === "back") await sim.run("pve1", back);
+      else if (await sim.run("pve1", ({ here }) => readLanState(here, "pve1"))) await sim.run("pve1", move());
+      expectRunning(sim, then === "back" ? onLan : onTailnet);
+    });
+    expect(kills).toBeGreaterThan(20);
+  });
 });
 
 describe("the way back restores the first link alone", () => {
