@@ -114,7 +114,8 @@ const SECONDS_PER_SLICE = 150;
 
 /** Every sample has the first user's path, and the test that says whether the mock can be trusted. */
 const ALWAYS = ["test/scenarios/up.test.ts", "test/mock/recordings.test.ts"];
-const ALWAYS_IN_CI = ["test/scenarios/up-headscale.test.ts", "test/smoke/"];
+/** The smoke scenarios also form their clusters with Headscale. */
+const ALWAYS_IN_CI = ["test/smoke/"];
 
 /** The folders under test/ whose files need a lab. */
 export const IN_LAB = ["lab", "contract", "mock", "cluster", "smoke", "scenarios"] as const;

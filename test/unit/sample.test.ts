@@ -64,7 +64,6 @@ test("the main scenario and the recordings run however short the time is", () =>
   ]);
   expect(filesOf(sampleOf(files, "1", { ...CI, minutes: 0.1 }))).toEqual([
     "test/mock/recordings.test.ts",
-    "test/scenarios/up-headscale.test.ts",
     "test/scenarios/up.test.ts",
     ...testFiles(["smoke"]),
   ]);
