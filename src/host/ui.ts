@@ -51,7 +51,7 @@ export interface Ask {
 
 /**
  * The questions of `tailmox setup`. Enter confirms a plan there. Because "no" only skips a stage, Ctrl-C and a closed
- * terminal are no answers, and throw E_INTERRUPTED.
+ * terminal do not count as answers, and throw E_INTERRUPTED.
  */
 export interface Guide extends Ask {
   /** `whyNot` rejects an answer, which the user can then correct. Enter gives `byDefault`, or else "". */

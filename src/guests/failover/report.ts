@@ -1,8 +1,7 @@
 import { dirname } from "node:path/posix";
 import { size, wrap } from "../../format.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { copyCommand, mustBeCopied } from "../../pve/guests/full-copy.ts";
-import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { copyCommand, type GuestSetup, mustBeCopied } from "../../pve/guests/guest.ts";
 import {
   describeLeftOut,
   failbackNodeOf,

@@ -4,8 +4,13 @@ import type { Cluster } from "../../pve/cluster.ts";
 import type { Left } from "../../pve/guests/assess.ts";
 import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
 import { isSet } from "../../pve/guests/config.ts";
-import { copyCommand, mustBeCopied } from "../../pve/guests/full-copy.ts";
-import { byBootOrder, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import {
+  byBootOrder,
+  copyCommand,
+  type GuestSetup,
+  mustBeCopied,
+  readSetup,
+} from "../../pve/guests/guest.ts";
 import { leftOutOn } from "../../pve/guests/left-out.ts";
 import type { CardReach } from "../../pve/guests/reach.ts";
 import { addressOf, type ClusterConfig, type PveNode } from "../../pve/nodes.ts";

@@ -4,7 +4,7 @@
  */
 
 import { counted, formatGuests } from "../../format.ts";
-import { copyCommand, mustBeCopied } from "../../pve/guests/full-copy.ts";
+import { copyCommand, mustBeCopied } from "../../pve/guests/guest.ts";
 import type { InspectedCluster } from "../../pve/inspected.ts";
 import { describeSavedData, hasSavedData, isOpen, shortName } from "../../pve/state/failovers.ts";
 import { votesOf } from "../../pve/votes.ts";
@@ -109,7 +109,7 @@ function disconnected({ facts, findings, located, missing }: Scene): Answer | un
   };
 }
 
-/** While one of these remains, a failback would refuse or wait in vain. */
+/** While one of these remains, a failback would be refused or time out. */
 const BLOCK_FAILBACK = [
   "guest-stray",
   "guest-left-off",

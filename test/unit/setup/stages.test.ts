@@ -1,5 +1,6 @@
 import { afterAll, beforeEach, expect, spyOn, test } from "bun:test";
 import { UserError } from "../../../src/errors.ts";
+import * as testFailover from "../../../src/guests/failover/test-failover.ts";
 import * as notify from "../../../src/health/monitor/notify.ts";
 import {
   AUTO_REPLICATE,
@@ -240,6 +241,14 @@ test("a test failover that fails is reported, and offered again", () =>
     expect(await runSetup(sim, { skip })).toMatchObject({ "test-failover": "failed" });
     isBroken = false;
     expect(await runSetup(sim, { skip })).toMatchObject({ "test-failover": "done" });
+  }));
+
+test("the test failover runs no hookscript, and allows the time of --boot-timeout", () =>
+  simulate(PAIR, async (sim) => {
+    using tests = spyOn(testFailover, "testFailovers");
+    await sim.addGuest("100", { replicas: ["pve2"] });
+    await runSetup(sim, { skip: only("test-failover"), bootTimeout: 600_000 });
+    expect(tests.mock.calls[0]?.[1]).toMatchObject({ skipHookscripts: true, waitMs: 600_000 });
   }));
 
 test("without ZFS, it leads to a backup storage at another site", () =>
