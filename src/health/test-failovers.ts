@@ -7,6 +7,7 @@ import { nextRunMs } from "../pve/replication/schedule.ts";
 import { formatTestFailover } from "../pve/state/failovers.ts";
 import {
   NO_TEST_TAG,
+  newestResults,
   type ScheduledTests,
   TEST_UNIT,
   type TestResult,
@@ -97,11 +98,7 @@ export function testsByNode({ members }: InspectedCluster) {
 /** The newest result of each guest, by VMID. */
 export function lastTests({ members }: InspectedCluster): Map<string, TestResult> {
   const { scheduledTests, failovers } = members.find(({ here }) => here) ?? {};
-  const byHand = (failovers?.rehearsals ?? []).flatMap(({ guests, atMs }) =>
-    guests.map((one) => testResultOf(one, atMs)),
-  );
-  const all = [...byHand, ...(scheduledTests?.testResults ?? [])].sort((a, b) => a.atMs - b.atMs);
-  return new Map(all.map((one) => [one.guest, one]));
+  return newestResults(failovers?.rehearsals ?? [], scheduledTests?.testResults ?? []);
 }
 
 export function testFailoverFindings({ members }: InspectedCluster): Finding[] {

@@ -10,7 +10,7 @@ import { isMeantToRun } from "../pve/guests/guest.ts";
 import { REPLICATE_RATE, REPLICATE_WINDOW } from "../pve/settings/keys.ts";
 import { siteWith } from "../pve/sites/sites.ts";
 import { sendingMs } from "../pve/state/initial-syncs.ts";
-import { NO_TEST_TAG, TESTS_STATE, testResultOf } from "../pve/state/scheduled-tests.ts";
+import { NO_TEST_TAG, newestResults, TESTS_STATE } from "../pve/state/scheduled-tests.ts";
 import { slowestRate } from "./replication.ts";
 import { type Facts, type Protected, readFacts, type Setup, type Stage } from "./stage.ts";
 
@@ -89,14 +89,9 @@ async function untestedAmong(cluster: Cluster, guests: readonly Protected[]): Pr
     readFailoverRecords(cluster.here),
     cluster.state(TESTS_STATE).read(),
   ]);
-  const results = [
-    ...rehearsals.flatMap(({ guests, atMs }) => guests.map((one) => testResultOf(one, atMs))),
-    ...(scheduled?.testResults ?? []).filter(({ outcome }) => outcome !== "skipped"),
-  ];
-  const newest = new Map(
-    results.toSorted((a, b) => a.atMs - b.atMs).map(({ guest, outcome }) => [guest, outcome]),
-  );
-  return guests.filter(({ guest }) => newest.get(guest) !== "passed");
+  const attempted = (scheduled?.testResults ?? []).filter(({ outcome }) => outcome !== "skipped");
+  const newest = newestResults(rehearsals, attempted);
+  return guests.filter(({ guest }) => newest.get(guest)?.outcome !== "passed");
 }
 
 /** The nodes that fail together, by the name of their site. In a cluster at one site, each node fails by itself. */

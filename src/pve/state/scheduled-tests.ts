@@ -42,6 +42,18 @@ export function testResultOf(
   return { guest, outcome: ok ? "passed" : "failed", message: words, atMs, ...(ok && { startMs }) };
 }
 
+/** The newest result of each guest, by VMID. */
+export function newestResults(
+  byHand: readonly TestFailover[],
+  scheduled: readonly TestResult[],
+): Map<string, TestResult> {
+  const all = [
+    ...byHand.flatMap(({ guests, atMs }) => guests.map((one) => testResultOf(one, atMs))),
+    ...scheduled,
+  ];
+  return new Map(all.sort((a, b) => a.atMs - b.atMs).map((one) => [one.guest, one]));
+}
+
 const testsJson = z.object({
   /** The next round is due at the first time of `schedule` after `afterMs`. */
   nextTests: z.object({ schedule: line, afterMs: z.number() }),
