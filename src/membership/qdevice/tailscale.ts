@@ -4,11 +4,12 @@ import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { readNetwork } from "../../host/network.ts";
 import { packageSteps } from "../../host/packages.ts";
+import { quote } from "../../host/ssh.ts";
 import type { Step } from "../../host/step.ts";
 import { inProvidersNat } from "../../pve/underlay.ts";
 import { DISTRIBUTIONS } from "../../tailnet/cli/login.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
-import { type LoginSpec, logInOtherHost } from "../steps/log-in.ts";
+import { type LoginSpec, logInOtherHost, loginFlags } from "../steps/log-in.ts";
 import { installTailscale } from "../steps/tailscale.ts";
 
 export const QDEVICE_TAG = "tag:qdevice";
@@ -25,7 +26,7 @@ export async function planQdeviceTailscale(
   const facts = await readTailnet(there);
   const isLoggedOut = facts.kind === "answers" && facts.status.state === "NeedsLogin";
   if (facts.kind !== "not installed" && !isLoggedOut) return undefined;
-  await assertStaysReachable(there);
+  await assertStaysReachable(there, spec.loginServer);
   const login = (authKey: string | undefined) => logInOtherHost({ ...spec, tag: QDEVICE_TAG, authKey });
   const logIn: Step = {
     ...login(createKey && ""),
@@ -53,11 +54,15 @@ async function readRelease(host: Reader) {
 }
 
 /** Source: docs/facts/tailscale.md#packet-filter. */
-async function assertStaysReachable(host: Reader): Promise<void> {
+async function assertStaysReachable(host: Reader, loginServer: string | undefined): Promise<void> {
   const affected = inProvidersNat({ ...(await readNetwork(host)), ownTailnet: [] });
   if (affected.length === 0) return;
+  const flags = [
+    ...loginFlags({ loginServer, tag: QDEVICE_TAG }, { askForTag: true }),
+    "--netfilter-mode=off",
+  ];
   throw new UserError("E_VOTE_HOST", `Tailscale would cut ${host.name} off from its own network`, {
     likely: `${affected.join("; ")}, and Tailscale drops packets from 100.64.0.0/10 that do not come through its tunnel`,
-    fix: `install Tailscale on ${host.name} yourself, log in with tailscale up --advertise-tags=${QDEVICE_TAG} --netfilter-mode=off, and run the same command again`,
+    fix: `install Tailscale on ${host.name} yourself, log in with tailscale up ${flags.map(quote).join(" ")}, and run the same command again`,
   });
 }

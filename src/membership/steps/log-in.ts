@@ -135,8 +135,8 @@ async function loginByKey(
   return second.kind === "ok" ? await untilRunning(host) : status;
 }
 
-function loginFlags(
-  spec: LoginSpec,
+export function loginFlags(
+  spec: Pick<LoginSpec, "loginServer" | "tag">,
   { askForTag, again }: { askForTag: boolean; again?: boolean },
 ): string[] {
   return [

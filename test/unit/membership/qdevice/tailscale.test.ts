@@ -81,3 +81,13 @@ test.each([
   expect(error).toMatchObject({ code: "E_VOTE_HOST", message: expect.stringContaining(message) });
   expect(changes).toEqual([]);
 });
+
+test("the login that it advises instead leads to the nodes' control server, and leaves DNS alone", async () => {
+  const { host } = witness("NeedsLogin", { "/etc/resolv.conf": "nameserver 100.100.2.136\n" });
+  const spec = { ...SPEC, loginServer: "https://headscale.example.com" };
+  await expect(planQdeviceTailscale(host, spec, undefined)).rejects.toMatchObject({
+    fix: expect.stringContaining(
+      "tailscale up --login-server=https://headscale.example.com --advertise-tags=tag:qdevice --accept-dns=false",
+    ),
+  });
+});
