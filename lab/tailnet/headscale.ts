@@ -13,12 +13,12 @@ import { untilReady } from "./ready.ts";
 import type { AuthKeyOptions, TailnetNode } from "./types.ts";
 
 /** Starts a real headscale with DERP and STUN, one user, and the policy that tailmox needs. */
-export async function startHeadscale(plan: LabPlan): Promise<void> {
+export async function startHeadscale(plan: LabPlan, settings = headscaleSettings(plan)): Promise<void> {
   const directory = tailnetDir(plan);
   await mkdir(directory, { recursive: true, mode: 0o700 });
   await mkdir(runDir(plan), { recursive: true });
   // JSON is YAML.
-  await writeFile(settingsFile(plan), JSON.stringify(headscaleSettings(plan), undefined, 2));
+  await writeFile(settingsFile(plan), JSON.stringify(settings, undefined, 2));
   const { headscale } = await ensurePrograms(["headscale"]);
   await startDaemon(plan, "control", [headscale, "serve", "-c", settingsFile(plan)], {
     namespace: plan.control.namespace,

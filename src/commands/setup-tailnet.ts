@@ -151,7 +151,8 @@ async function byHand(
   if (features.guests) say(describeGuestAccess(features.guests));
   say(
     isHeadscale
-      ? "Save the new policy in a file on the server, and load it: headscale policy set -f FILE"
+      ? "On the server, save the new policy in the file that policy.path names in Headscale's config.yaml, and restart Headscale. " +
+          "If that path is empty, set it. With policy.mode: database, use any file instead, and run: headscale policy set -f FILE"
       : "In the editor, replace the policy with the new one, and save it.",
   );
   if (await guide.goOn("Have you saved it?")) return added;

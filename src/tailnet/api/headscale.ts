@@ -23,7 +23,7 @@ export function headscaleControl(api: Api): ControlPlane {
       return { text: parsed.data.policy, version: parsed.data.policy };
     throw new UserError("E_API_NOT_FOUND", "Headscale has no policy that can be read through its API", {
       likely: `${formatRefusal(answer.text)}; without a policy, Headscale allows all traffic`,
-      fix: "on the Headscale server, run headscale policy get. Only if there is no policy, run: echo '{}' > policy.json; headscale policy set -f policy.json. That still allows all traffic. Then run this command again",
+      fix: "on the Headscale server, run headscale policy get. Only if there is no policy, set policy.mode to database in its config.yaml, restart Headscale, and run: echo '{}' > policy.json; headscale policy set -f policy.json. That still allows all traffic. Then run this command again",
     });
   };
   return {
@@ -95,6 +95,17 @@ function noServices(): never {
 }
 
 function policyRefused(text: string): UserError {
+  if (text.includes("update is disabled")) {
+    // Changing the mode is not advised, because Headscale would allow all traffic until the policy is loaded again.
+    return new UserError(
+      "E_POLICY_REFUSED",
+      "Headscale keeps its policy in a file, which its API cannot write",
+      {
+        likely: "policy.mode is file in its config.yaml, which is the default",
+        fix: "nothing was written. Edit the file that policy.path names, restart Headscale, and run this command again. tailmox tailnet policy print FILE --for headscale adds the rules to a copy of that file, and tailmox setup without credentials shows what to paste",
+      },
+    );
+  }
   return new UserError("E_POLICY_REFUSED", "Headscale rejected the policy", {
     likely: formatRefusal(text) || "it gave no reason",
     fix: "nothing was written; look for the error with tailmox tailnet policy check --remote",

@@ -4,7 +4,8 @@ import { join } from "node:path";
 import { takeDown } from "../../../lab/down.ts";
 import { inNamespace } from "../../../lab/fabric/in-namespace.ts";
 import { projectDir } from "../../../lab/paths.ts";
-import { createHeadscaleApiKey } from "../../../lab/tailnet/headscale.ts";
+import { stopDaemon } from "../../../lab/processes.ts";
+import { createHeadscaleApiKey, headscaleSettings, startHeadscale } from "../../../lab/tailnet/headscale.ts";
 import { loginServer } from "../../../lab/tailnet/login-server.ts";
 import { readPolicy, setPolicy } from "../../../lab/tailnet/policy.ts";
 import { run } from "../../../src/host/run.ts";
@@ -172,5 +173,39 @@ describeLab("the commands for the tailnet, against a real headscale", () => {
     );
     const away = await tailmox("tailnet", "devices", "--api-url", "http://10.66.250.250:8080", ...login());
     expect(away.stderr).toContain("E_API_UNREACHABLE");
+  });
+
+  test("with the policy in a file, as Headscale is installed, the advice leads to a working policy", async () => {
+    const restart = async (mode: string, path: string) => {
+      await stopDaemon(plan, "control");
+      await startHeadscale(plan, { ...headscaleSettings(plan), policy: { mode, path } });
+    };
+    const apply = async () => {
+      const { exitCode, stderr } = await tailmox(
+        "tailnet",
+        "policy",
+        "apply",
+        "--yes",
+        ...login(),
+        ...log(),
+        ...backups(),
+      );
+      return { exitCode, text: stderr.replace(/\s+/g, " ") };
+    };
+    await restart("file", "");
+    expect((await apply()).text).toContain("set policy.mode to database");
+    await expect(setPolicy(plan, "{}\n")).rejects.toThrow("update is disabled");
+    await restart("database", "");
+    await setPolicy(plan, "{}\n");
+    expect(await apply()).toEqual({ exitCode: 0, text: "" });
+
+    const file = join(work, "policy.hujson");
+    await writeFile(file, OWN);
+    await restart("file", file);
+    expect(await readPolicy(plan)).toContain("// the nas");
+    expect((await apply()).text).toContain("Edit the file that policy.path names");
+    await writeFile(file, (await tailmox("tailnet", "policy", "print", file, "--for", "headscale")).stdout);
+    await restart("file", file);
+    expect(await apply()).toEqual({ exitCode: 0, text: "" });
   });
 });

@@ -1,11 +1,14 @@
-import { afterEach, describe, expect, test } from "bun:test";
+import { afterEach, describe, expect, spyOn, test } from "bun:test";
 import { writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { DEFAULT_POLICY } from "../../../lab/tailnet/mock-api/state.ts";
 import { makeScreen } from "../../../src/cli/screen.ts";
 import { openTailnet, type TailnetOptions } from "../../../src/commands/setup-tailnet.ts";
 import { noJournal } from "../../../src/host/log.ts";
+import { run } from "../../../src/host/run.ts";
+import * as tls from "../../../src/host/tls.ts";
 import type { Guide } from "../../../src/host/ui.ts";
+import { HOSTED_API } from "../../../src/tailnet/api/open.ts";
 import { makeTailnet, type TestTailnet, TOKEN } from "../../mock/control-api/tailnet.ts";
 
 let server: TestTailnet;
@@ -104,6 +107,44 @@ describe("through the API", () => {
     expect(key).toStartWith("tskey-auth-");
     expect(shown() + JSON.stringify(server.entries)).not.toContain(key ?? "");
   });
+
+  test.each([
+    ["Headscale", '{"status":"pass"}', true],
+    ["something else", "<html>", false],
+  ])("only Headscale gets the credential, and this login server is %s", async (_, health, isHeadscale) => {
+    server = await makeTailnet();
+    const credentials = join(server.root, "token");
+    await writeFile(credentials, TOKEN);
+    const receivers = new Set<string>();
+    const network = spyOn(tls, "trustedFetch").mockImplementation(async (url, init) => {
+      if (!new Headers(init?.headers).has("authorization")) return new Response(health);
+      receivers.add(new URL(url).origin);
+      return new Response("", { status: 401 });
+    });
+    try {
+      const loginServer = "https://login.example.com";
+      const { tailnet } = await open({ credentials, loginServer, apiUrl: undefined });
+      await expect(tailnet.prepare()).rejects.toMatchObject({ code: "E_API_LOGIN" });
+      expect([...receivers]).toEqual([isHeadscale ? loginServer : HOSTED_API]);
+    } finally {
+      network.mockRestore();
+    }
+  });
+
+  test.skipIf(process.getuid?.() !== 0 || Bun.which("pveversion") !== null)(
+    "a machine without Proxmox is refused before the API is used",
+    async () => {
+      server = await makeTailnet();
+      const main = join(import.meta.dir, "../../../src/main.ts");
+      const flags = ["--dry-run", "--json", "--api-url", server.api.url];
+      const { stdout } = await run([process.execPath, main, "setup", ...flags], {
+        env: { TAILMOX_API_TOKEN: TOKEN },
+        timeoutMs: 60_000,
+      });
+      expect(JSON.parse(stdout)).toMatchObject({ error: { code: "E_NOT_PVE" } });
+      expect(server.state.requests).toEqual([]);
+    },
+  );
 
   test("a token that is typed once also serves the later stages", async () => {
     server = await makeTailnet();
