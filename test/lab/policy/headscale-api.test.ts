@@ -194,7 +194,9 @@ describeLab("the commands for the tailnet, against a real headscale", () => {
     };
     await restart("file", "");
     expect((await apply()).text).toContain("set policy.mode to database");
-    await expect(setPolicy(plan, "{}\n")).rejects.toThrow("update is disabled");
+    await expect(setPolicy(plan, "{}\n")).rejects.toMatchObject({
+      likely: expect.stringContaining("update is disabled"),
+    });
     await restart("database", "");
     await setPolicy(plan, "{}\n");
     expect(await apply()).toEqual({ exitCode: 0, text: "" });
