@@ -35,6 +35,7 @@ export {
   parseSettingsFile,
   settingsEdit,
   type TotemSettings,
+  totemSettings,
   totemTimers,
   tuneTexts,
   WATCHDOG_MS,

@@ -10,6 +10,16 @@ const HOME = ["pve1", "pve2"];
 describeLab("a LAN cluster of two, which have never seen Tailscale", () => {
   let lab: LanSite;
   let before: string;
+  let onLan: string[];
+  const settings = () =>
+    Promise.all(
+      HOME.map((name) =>
+        lab.sh(
+          name,
+          "cat /etc/corosync/corosync.conf; corosync-cmapctl runtime.config.totem. | grep -v interface.1",
+        ),
+      ),
+    );
   const unbroken = () =>
     lab.sh("pve2", "cat /run/qemu-server/100.pid; corosync-quorumtool -s | grep 'Ring ID'");
 
@@ -25,6 +35,7 @@ describeLab("a LAN cluster of two, which have never seen Tailscale", () => {
     lab = await startLanSite("smoke-lan-move", HOME, { tailscale: false, far: false });
     await clusterOnLan(lab);
     await lab.sh("pve2", `qm create 100 ${STARTABLE} && qm start 100 && rm /usr/bin/tailmox`);
+    onLan = await settings();
   });
   beforeEach(async () => {
     before = await unbroken();
@@ -39,9 +50,20 @@ describeLab("a LAN cluster of two, which have never seen Tailscale", () => {
     await expectUnbroken();
   });
 
+  test("survives a pause and a restart of tailscaled", async () => {
+    const signal = (name: string) => `systemctl kill --signal=${name} tailscaled`;
+    await lab.sh("pve2", `${signal("STOP")}; sleep 4; ${signal("CONT")}`);
+    await untilWritable(lab, HOME);
+    await expectUnbroken();
+    await lab.sh("pve2", "systemctl restart tailscaled");
+    await untilWritable(lab, HOME);
+    await expectUnbroken();
+  });
+
   test("goes back by one command on the other", async () => {
     expect(await succeeds(lab, "pve2", "up --to-lan")).toContain("runs on its LAN again");
     await untilWritable(lab, HOME);
+    expect(await settings()).toEqual(onLan);
     await expectUnbroken();
   });
 });

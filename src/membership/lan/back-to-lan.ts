@@ -28,6 +28,7 @@ import {
   reachOnLan,
 } from "./nodes.ts";
 import { clusterObstacles } from "./obstacles.ts";
+import { describeTimeouts } from "./timeouts.ts";
 import { planVotes } from "./votes.ts";
 
 /** The `result` of `tailmox up --to-lan --json`. */
@@ -64,7 +65,8 @@ export async function moveBackToLan(host: Host, options: Consent, ui: LanUi): Pr
   ]);
   phase.ok(members.map(({ name, lan }) => `${name} (${lan.link0})`).join(", "));
   const { links: restorable, lost } = await restorableLinks(members, record);
-  const layout = { members: known, ...(restorable && { links: restorable }) };
+  const { timeouts } = record;
+  const layout = { members: known, ...(timeouts && { timeouts }), ...(restorable && { links: restorable }) };
   const wanted = lanLinks(layout);
   const edits = record.moving ? 0 : linkEdits(conf, wanted.slice(0, 1)).length + wanted.length - 1;
   const links = moveLinksStep(cluster, members, { to: "lan", layout, edits, wanted: async () => wanted }, ui);
@@ -76,6 +78,7 @@ export async function moveBackToLan(host: Host, options: Consent, ui: LanUi): Pr
     steps,
     losses: [
       ...lost,
+      ...(timeouts ? [describeTimeouts("lan")] : []),
       ...votes.losses,
       "Guests keep running. Tailscale and the web interface on the tailnet stay until you run tailmox undo on each node.",
     ],

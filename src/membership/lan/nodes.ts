@@ -12,6 +12,7 @@ import type { ClusterStatus } from "../../pve/types.ts";
 import type { LocalFacts, UpOptions } from "../up/types.ts";
 import { type Link, linksIn } from "./link-edits.ts";
 import { LINK_MS, restoreLinks } from "./links.ts";
+import { setTimeouts } from "./timeouts.ts";
 
 // A LAN move takes a running cluster from its LAN onto the tailnet (onto-tailnet.ts), or back (back-to-lan.ts). Both
 // directions need all nodes online, reach them over the LAN, and hold the cluster lock.
@@ -25,6 +26,7 @@ import { LINK_MS, restoreLinks } from "./links.ts";
 //    link 0, add link 0, remove link 1. The edits depend only on the file (link-edits.ts), and each is made only when
 //    all nodes run the previous one (links.ts). A QDevice stays in place (votes.ts).
 //    If an edit fails, it is rolled back, and a move that started in a stable state returns to that state.
+//    A last edit sets corosync's timeouts for the new network (timeouts.ts).
 // 4. On one node at a time, switch /etc/hosts and the address that Proxmox publishes.
 // 5. Onto the tailnet only: set up the web interface on all nodes.
 // 6. Record that the move has finished.
@@ -186,10 +188,11 @@ export function moveLinksStep(
   { progress }: Ui,
 ): Step {
   const network = move.to === "lan" ? "LAN" : "tailnet";
+  const { timeouts } = move.layout;
   const count = ["two", "three", "four", "five", "six"][move.edits - 2];
   return {
     name: "links",
-    title: `move corosync to the ${network} addresses${count ? `, in ${count} edits of corosync.conf` : ""}`,
+    title: `move corosync to the ${network} addresses${count ? `, in ${count} edits of corosync.conf` : ""}${timeouts ? ", and then set its timeouts" : ""}`,
     why: "corosync is not restarted; an edit that fails on any node is rolled back",
     usually: "usually 20-60 s",
     do: async (here, onProgress) => {
@@ -199,7 +202,7 @@ export function moveLinksStep(
       const origin = move.to === "lan" ? await readLinks() : lanLinks(move.layout);
       await writeLanRecord(here, { ...move.layout, moving: move.to });
       const ring = { cluster, all: nodes.map(({ host }) => host), onProgress, linkTimeoutMs: LINK_MS };
-      const failures = await cluster.ha.withDisarmed(onProgress, async () => {
+      const moveOrReturn = async () => {
         try {
           return await restoreLinks(ring, wanted);
         } catch (error) {
@@ -216,7 +219,20 @@ export function moveLinksStep(
             fix: "fix the cause (tailmox tailnet policy check --remote tests the policy), then run the same command again",
           });
         }
-      });
+      };
+      const [failures, behind] = await cluster.ha.withDisarmed(
+        onProgress,
+        async () =>
+          [
+            await moveOrReturn(),
+            timeouts ? await setTimeouts(cluster, ring.all, move.to === "lan" ? timeouts : undefined) : [],
+          ] as const,
+      );
+      // An error would leave the cluster half moved, which is worse than the former timeouts.
+      for (const name of behind)
+        progress.note(
+          `!! corosync on ${name} has not confirmed its new timeouts. Check journalctl -u corosync there.`,
+        );
       for (const failure of failures)
         progress.note(`!! The cluster runs without one of its former links: ${failure}.`);
       const numbers = (await readLinks()).map(({ number }) => number);

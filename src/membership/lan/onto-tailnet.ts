@@ -40,6 +40,7 @@ import {
   within,
 } from "./nodes.ts";
 import { clusterObstacles, linkObstacle, lockouts, nodeObstacles, onNode, risksOf } from "./obstacles.ts";
+import { describeTimeouts, replacedTimeouts } from "./timeouts.ts";
 import { planVotes } from "./votes.ts";
 import { webOnAll } from "./web.ts";
 
@@ -56,17 +57,24 @@ export async function moveOntoTailnet(
   const { here } = cluster;
   const { progress } = ui;
   const own = await readLocalHost(here, progress);
-  const { status, conf, layout, nodes, inTailnet, isStaged, hosts, risks } = await inspect(
-    cluster,
-    own,
-    options,
-    progress,
-  );
+  const {
+    status,
+    conf,
+    layout: onLan,
+    nodes,
+    inTailnet,
+    isStaged,
+    hosts,
+    risks,
+  } = await inspect(cluster, own, options, progress);
   const tailnetLink = (all: readonly { name: string; address: string }[]) => [
     { number: 0, addresses: new Map(all.map(({ name, address }) => [name, address])) },
   ];
   const wanted = async () => tailnetLink(await inTheTailnet(nodes));
   const foreseen = tailnetLink([...nodes.map(({ name }) => ({ name, address: "unknown" })), ...inTailnet]);
+  const edits = linkEdits(conf, foreseen);
+  const timeouts = onLan.timeouts ?? replacedTimeouts(edits.at(-1)?.text ?? conf);
+  const layout = { ...onLan, ...(timeouts && { timeouts }) };
   const votes = await planVotes(cluster, conf, nodes);
   const rules = await concurrently(nodes, async ({ name, host }) =>
     planTailnetRules(host, await readTailnet(host), [{ name }], options.tag),
@@ -79,12 +87,7 @@ export async function moveOntoTailnet(
     prepareBoot(nodes),
     ...start.steps,
     ...(await planLanRules(nodes)),
-    moveLinksStep(
-      cluster,
-      nodes,
-      { to: "tailnet", layout, wanted, edits: linkEdits(conf, foreseen).length },
-      ui,
-    ),
+    moveLinksStep(cluster, nodes, { to: "tailnet", layout, wanted, edits: edits.length }, ui),
     namesToTailnet(nodes),
     ...votes.steps,
     ...(await protectionSteps(nodes.map(({ host }) => host))),
@@ -161,7 +164,7 @@ async function inspect(cluster: Cluster, own: LocalFacts, options: UpOptions, pr
 async function lossesOf(
   here: Host,
   { name }: ClusterStatus,
-  { links = [] }: LanLayout,
+  { links = [], timeouts }: LanLayout,
   votes: readonly string[],
 ): Promise<string[]> {
   const networks = boundNetworks((await here.text(DATACENTER_CFG)) ?? "");
@@ -172,6 +175,7 @@ async function lossesOf(
     `Guests keep running, and "${name}" keeps its quorum. Tailscale traffic between these nodes still uses the LAN.`,
     ...votes,
     "Afterwards the cluster depends on Tailscale: after a boot without internet access, guests start one or two minutes later.",
+    ...(timeouts ? [describeTimeouts("tailnet")] : []),
     ...(links.length > 1 ? [fewerLinks] : []),
     ...networks
       .filter((network) => !inTailnetRange(network.split("/")[0] ?? ""))

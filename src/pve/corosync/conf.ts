@@ -245,6 +245,12 @@ export function editCorosyncConf(text: string, edit: ConfEdit): string {
   );
 }
 
+/** Like `editCorosyncConf`, for a file with any links. */
+export function editTotem(text: string, keys: ConfEdit["totem"]): string {
+  const lines = corosyncLines(text);
+  return textOf(editSection(lines, onlySection(lines, "totem"), keys));
+}
+
 /** Returns the address of the QDevice host, or undefined if there is no QDevice. */
 export function qdeviceAddress(text: string): string | undefined {
   return sectionAt(parseSections(text), "quorum", "device", "net")?.keys.get("host");

@@ -44,7 +44,8 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
   },
   {
     names: ["/etc/pve/tailmox-lan.json"],
-    purpose: "The nodes' LAN addresses and links, and the state of a move to or from the tailnet",
+    purpose:
+      "The nodes' LAN addresses, links and corosync timeouts, and the state of a move to or from the tailnet",
     createdBy: "`up`, on a LAN cluster",
     removedBy: "`up --to-lan`",
     leave: "delete",

@@ -31,6 +31,8 @@ const recordJson = z.object({
     )
     .min(1)
     .exactOptional(),
+  /** The totem keys that the move replaces, with their values on the LAN. A key that was not set is null. */
+  timeouts: z.record(z.string().regex(/^\w+$/), z.int().min(0).nullable()).exactOptional(),
 });
 
 /** The record of a cluster that was created on a LAN, and that tailmox has moved to the tailnet. */

@@ -1,7 +1,7 @@
 import { dirname } from "node:path/posix";
 import type { RunResult } from "../../../src/host/run.ts";
 import { parseSettingsFile, totemTimers } from "../../../src/links/forecast/timers.ts";
-import { firstLink, parseCorosyncConf } from "../../../src/pve/corosync/conf.ts";
+import { firstLink, parseCorosyncConf, parseSections } from "../../../src/pve/corosync/conf.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../../src/pve/corosync/files.ts";
 import { resolveIn } from "../../../src/pve/hosts-file.ts";
 import type { Call, Program, SimNode, World } from "../world.ts";
@@ -123,6 +123,12 @@ function cmap(node: SimNode, { isBlocked, rings }: Links): string {
       [`interface.${link}.knet_ping_timeout`]: timers.pingTimeoutMs,
     };
     for (const [key, value] of Object.entries(totem)) keys.set(`runtime.config.totem.${key}`, value);
+  } else if (nodes.length > 0) {
+    const totem = parseSections(text)?.sections.find(({ name }) => name === "totem")?.keys;
+    const further = firstLink(nodes) === 0 ? Math.max(0, nodes.length - 2) : 0;
+    const token =
+      Number(totem?.get("token") ?? 3000) + further * Number(totem?.get("token_coefficient") ?? 650);
+    keys.set("runtime.config.totem.token", token);
   }
   return [...keys]
     .map(([key, value]) => `${key} (${typeof value === "number" ? "u32" : "str"}) = ${value}\n`)

@@ -73,7 +73,12 @@ const edit = (sim: Simulator, name: string, path: string, change: (text: string)
 async function prepare(sim: Simulator, layout: Parameters<typeof setLinks>[1]) {
   const onTailnet = sim.nodes.reduce(
     (text, node) => text.replace(node.lanAddress, node.address),
-    confOf(sim),
+    confOf(sim)
+      .replace("linknumber: 0\n", "$&    knet_ping_interval: 500\n    knet_ping_timeout: 8000\n")
+      .replace(
+        " version: 2\n",
+        "$&  token: 10000\n  token_coefficient: 0\n  token_retransmits_before_loss_const: 10\n  knet_mtu: 1200\n",
+      ),
   );
   setLinks(sim, layout);
   edit(sim, "pve1", MASTER_CONF, (text) =>
@@ -114,7 +119,7 @@ describe.each([
         /^disarm-ha (edit )+arm-ha$/,
       );
       expectRunning(sim, onTailnet);
-      await sim.run("pve2", back);
+      expect(`${plan}${await sim.run("pve2", back)}`).not.toContain("has not confirmed");
       expectRunning(sim, onLan);
     }));
 
@@ -125,6 +130,54 @@ describe.each([
       expect(await sim.run("pve1", move()).catch((error) => error.likely)).toEndWith("running as before");
       expectRunning(sim, onLan);
       expect(sim.node("pve1").read(LAN_RECORD)).toBeUndefined();
+    }));
+});
+
+describe("corosync's timeouts", () => {
+  const withTotem = async (sim: Simulator, lines: string) => {
+    await prepare(sim, TWO_LANS);
+    edit(sim, "pve1", MASTER_CONF, (text) => text.replace(" version: 2\n", `$&${lines}`));
+    for (const node of sim.nodes) node.sync();
+    return confOf(sim);
+  };
+
+  test("become longer as the plan says, and the owner's values return on the LAN", () =>
+    simulate(PAIR, async (sim) => {
+      const onLan = await withTotem(sim, "  token: 5000\n  consensus: 7000\n");
+      expect(await sim.run("pve1", move())).toContain("token timeout becomes 10 s");
+      expect(confOf(sim).match(/(token|consensus): \d+/g)).toEqual(["token: 10000"]);
+      expect(await sim.run("pve2", back)).toContain("gets the timeouts back");
+      expectRunning(sim, onLan);
+    }));
+
+  test.each([
+    ["are long enough", "  token: 15000\n"],
+    ["are ambiguous", "  token: 4000\n  token: 5000\n"],
+  ])("stay if they %s", (_, lines) =>
+    simulate(PAIR, async (sim) => {
+      await withTotem(sim, lines);
+      expect(await sim.run("pve1", move())).not.toContain("timeout");
+      expect(confOf(sim)).toEndWith(`version: 2\n${lines}}\n`);
+    }),
+  );
+
+  test("stay on the way back if an earlier release has recorded none", () =>
+    simulate(PAIR, async (sim) => {
+      await prepare(sim, TWO_LANS);
+      await sim.run("pve1", move());
+      edit(sim, "pve1", LAN_RECORD, (text) => JSON.stringify({ ...JSON.parse(text), timeouts: undefined }));
+      expect(await sim.run("pve2", back)).not.toContain("timeout");
+      expect(confOf(sim)).toContain("token: 10000");
+    }));
+
+  test("are reported if a node does not confirm them, and the move still ends", () =>
+    simulate(PAIR, async (sim) => {
+      await prepare(sim, TWO_LANS);
+      sim.interceptors.unshift((line) =>
+        line === "pve2: corosync-cmapctl runtime." ? { exitCode: 1 } : undefined,
+      );
+      expect(await sim.run("pve1", move())).toContain("corosync on pve2 has not confirmed");
+      expect(await sim.run("pve1", ({ here }) => readLanState(here, "pve1"))).toBeUndefined();
     }));
 });
 

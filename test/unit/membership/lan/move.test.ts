@@ -60,7 +60,7 @@ describe.each([
   };
 
   test(
-    "edits corosync.conf four times under the lock, after recording its direction and before changing names",
+    "edits corosync.conf five times under the lock, after recording its direction and before changing names",
     on(async (sim) => {
       const seen: unknown[] = [];
       sim.interceptors.push((line) => {
@@ -73,7 +73,7 @@ describe.each([
         return undefined;
       });
       await sim.run("pve2", move);
-      expect(seen).toEqual(Array.from({ length: 4 }, () => [moving, true, 0]));
+      expect(seen).toEqual(Array.from({ length: 5 }, () => [moving, true, 0]));
       expect(sim.logged(/restart pve-cluster/)).toHaveLength(3);
       expectMoved(sim);
     }),
@@ -133,7 +133,7 @@ describe.each([
         .logged(/arm-ha( |$)|write \/etc\/pve\/corosync\.conf$/)
         .filter((line) => !line.includes("systemd"));
       expect(order.map((line) => /(disarm|arm)-ha/.exec(line)?.[1] ?? "edit").join(" ")).toBe(
-        "disarm edit edit edit edit arm",
+        "disarm edit edit edit edit edit arm",
       );
     }),
   );
