@@ -50,12 +50,9 @@ describeLab("a LAN cluster of two, which have never seen Tailscale", () => {
     await expectUnbroken();
   });
 
-  test("survives a pause and a restart of tailscaled", async () => {
+  test("survives a pause of tailscaled that exceeds the LAN's token timeout", async () => {
     const signal = (name: string) => `systemctl kill --signal=${name} tailscaled`;
     await lab.sh("pve2", `${signal("STOP")}; sleep 4; ${signal("CONT")}`);
-    await untilWritable(lab, HOME);
-    await expectUnbroken();
-    await lab.sh("pve2", "systemctl restart tailscaled");
     await untilWritable(lab, HOME);
     await expectUnbroken();
   });

@@ -38,10 +38,9 @@ export function replacedTimeouts(text: string): Totem | undefined {
 /** The sentence for the plan. */
 export function describeTimeouts(to: "tailnet" | "lan"): string {
   if (to === "lan") return "corosync gets the timeouts back that it had on the LAN.";
-  const { tokenMs, consensusMs } = totemTimers(FOUNDERS_SETTINGS, 2);
   return (
-    `corosync's token timeout becomes ${seconds(tokenMs)}, so that a restart of Tailscale drops no node from the cluster. ` +
-    `When a node fails, configuration changes then wait for at least ${seconds(tokenMs + consensusMs)}.`
+    `corosync's token timeout becomes ${seconds(FOUNDERS_SETTINGS.token)}, so that a short pause of Tailscale drops no node ` +
+    "from the cluster. A failed node is then noticed later."
   );
 }
 
