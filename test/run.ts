@@ -113,7 +113,9 @@ const rows: string[] = [];
 for (const part of toRun.filter((part) => !part.inLab)) {
   const { name, files } = part;
   await remembered(part, () =>
-    name === BUSY.join() ? testAll(name, files, [QUICK_LIMIT]) : testQuick(part),
+    name === BUSY.join()
+      ? testAll(name, files, [QUICK_LIMIT, `--parallel=${availableParallelism()}`])
+      : testQuick(part),
   );
 }
 // Proxmox's own programs keep two cores busy.
