@@ -158,6 +158,8 @@ async function readSources(dir: string, resultsFile: string): Promise<(part: Par
 
 function dependsOn({ files, inLab }: Part, path: string): boolean {
   if (!inLab) return true;
+  // Entering the durations that a run has measured must not discard that run.
+  if (path === "test/sample.ts") return false;
   if (path.endsWith(".test.ts")) return files.includes(path);
   return !/^(docs\/|[^/]+\.md$)/.test(path) || files.includes(FOLLOWS_THE_MANUAL);
 }

@@ -57,6 +57,7 @@ test.each([
   ["test/scenarios/fixture.ts", ["unit", "up", "leave", "manual"]],
   ["test/scenarios/up.test.ts", ["unit", "up"]],
   ["docs/quick-start.md", ["unit", "manual"]],
+  ["test/sample.ts", ["unit"]],
   ["README.md", ["unit", "manual"]],
   [".cache/ignored", []],
 ])("after a change to %s, these run again: %j", async (path, expected) => {
