@@ -15,6 +15,12 @@ cd /linux
 # Linked statically it runs on hosts of both releases. The network driver forbids that for name look-ups, which a tap
 # device does not need.
 sed -i '/select MAY_HAVE_RUNTIME_DEPS/d' arch/um/drivers/Kconfig
+# This kernel keeps 2696 bytes of a process's floating-point state, but ptrace accepts only the CPU's whole state, which
+# is larger with AMX. Nothing here uses those registers, so they are padded with zeros. ptrace ignores any excess.
+sed -i '/if (ptrace(PTRACE_SETREGSET, pid, NT_X86_XSTATE/i\
+static char padded[65536];\
+iov.iov_base = __builtin_memcpy(padded, fp_regs, iov.iov_len);\
+iov.iov_len = sizeof(padded);' arch/x86/um/os-Linux/registers.c
 KCONFIG_ALLCONFIG=/kernel.config make allnoconfig
 make prepare scripts
 
