@@ -62,16 +62,16 @@ describeLab("a cluster that was made on a LAN", () => {
     ];
     for (const [index, moment] of moments.entries()) {
       // From one member and then from another; only its own disk is sure to have the edit.
-      const seat = HOME[index % 2] ?? "";
-      const running = up(seat, "--yes").catch(() => undefined);
-      await lab.sh(seat, `until ${moment}; do sleep 0.05; done; sync`);
+      const mover = HOME[index % 2] ?? "";
+      const running = up(mover, "--yes").catch(() => undefined);
+      await lab.sh(mover, `until ${moment}; do sleep 0.05; done; sync`);
       await cutPower(lab, HOME);
       await running;
       await switchOn(lab, HOME);
       await untilWritable(lab, HOME);
-      await until(lab, seat, `[ "$(grep -c '"ip"' /etc/pve/.members)" = 3 ]`);
+      await until(lab, mover, `[ "$(grep -c '"ip"' /etc/pve/.members)" = 3 ]`);
       // Proxmox would free its lock after two minutes, which the first cut waits for.
-      if (index > 0) await lab.sh(seat, "rmdir /etc/pve/priv/lock/file-corosync_conf || true");
+      if (index > 0) await lab.sh(mover, "rmdir /etc/pve/priv/lock/file-corosync_conf || true");
     }
     expect((await up("far", "--yes")).text).toContain(
       '"office" is only partly moved between its LAN and the tailnet',

@@ -123,7 +123,7 @@ describeLab("tailmox upgrade", () => {
     expect((await lab.tailmox("pve3", "status")).text).toContain("the upgrade of pve2 is not finished");
   });
 
-  test("goes on when it is back, reboots the seat last, and has all guests as they were", async () => {
+  test("goes on when it is back, reboots its own node last, and has all guests as they were", async () => {
     await switchOn(lab, ["pve2"]);
     await untilWritable(lab, ALL);
     // It ran before the reboot, and its owner has ended it since.

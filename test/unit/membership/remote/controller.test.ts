@@ -54,7 +54,7 @@ describe("HOST arguments", () => {
   );
 
   test("advice for a host with a port names an ssh command that works", async () => {
-    const folder = await mkdtemp("/tmp/tailmox-seat-");
+    const folder = await mkdtemp("/tmp/tailmox-controller-");
     const ssh = '#!/bin/sh\ncase "$*" in *" cat "*) echo "Input/output error" >&2; exit 1 ;; esac\necho 0\n';
     await writeFile(join(folder, "ssh"), ssh, { mode: 0o755 });
     const before = process.env.PATH;
@@ -116,7 +116,7 @@ test("an overlong URL is ignored and does not crash the parser", () => {
 });
 
 test("the user's SSH agent is never forwarded, whatever the SSH configuration says", async () => {
-  const folder = await mkdtemp("/tmp/tailmox-seat-");
+  const folder = await mkdtemp("/tmp/tailmox-controller-");
   const config = join(folder, "config");
   await writeFile(config, "Host *\n  ForwardAgent yes\n  RemoteForward 2222 localhost:22\n");
   // Says which settings would be in force, and answers as root.
