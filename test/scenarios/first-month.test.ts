@@ -57,7 +57,7 @@ describeLab("the first month of a cluster", () => {
       `systemctl stop tailscaled; rm /var/lib/tailscale/tailscaled.state; systemctl start tailscaled
        printf '%s' '${OWN_RULES}' > ${RULES}`,
     );
-    const text = await succeeds("pve2", "up", "--join", "pve1", ...flags);
+    const text = await succeeds("pve2", "up", "--join", "pve1", "--web", "serve", ...flags);
     expect(text).toContain(`(${old}) is offline and is not a node of the cluster`);
     expect(text).not.toContain("cannot form a cluster");
     expect(await finding("pve1", "stale-device")).toMatchObject({ members: ["pve2"] });
