@@ -17,6 +17,7 @@ import { runOk } from "../../scripts/run-ok.ts";
 import { run } from "../../src/host/run.ts";
 import { describeLab } from "../lab-only.ts";
 import { type Fixture, fixtureOf } from "./fixture.ts";
+import { until } from "./lan-site.ts";
 
 const HOSTS = ["pve1", "pve2"];
 
@@ -100,6 +101,9 @@ describeLab("the Ansible role", () => {
   });
 
   test("reports a change on the one host that had something to fix", async () => {
+    // The timer would restore the file by itself. After this run, its next one is five minutes away.
+    await until(lab, "pve2", "systemctl show -P LastTriggerUSec tailmox-config.timer | grep -q '[0-9]'");
+    await lab.sh("pve2", "systemctl start tailmox-config");
     await lab.sh("pve2", "rm /etc/systemd/system/corosync.service.d/tailmox.conf");
     expect((await play("check.yml")).recap).toEqual({ pve1: "ok", pve2: "changed" });
     expect((await play()).recap).toEqual({ pve1: "ok", pve2: "changed" });
