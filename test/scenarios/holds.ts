@@ -16,7 +16,9 @@ export async function untilReleased(lab: Fixture, ...nodes: string[]): Promise<v
   const isIdle = "systemctl is-active tailmox-protect && ! systemctl is-active tailmox-compare";
   for (const node of nodes) {
     await until(lab, node, `${isIdle} && ! ${HAS_PIN}`).catch(async (error: unknown) => {
-      console.error(await lab.sh(node, "journalctl -u 'tailmox-*' -n 60; cat /run/tailmox/holds.json; true"));
+      const evidence = `journalctl -u 'tailmox-*' -n 60; cat /run/tailmox/holds.json
+        ${HAS_PIN}; zpool history -i | tail -n 40`;
+      console.error(await lab.sh(node, evidence));
       throw error;
     });
   }

@@ -153,7 +153,8 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
   });
   await adoptSaved(cluster, pools, unfinished);
   await ensureServiceRuns(here);
-  return held.length > 0 || mustSearchAgain ? held : undefined;
+  // Nothing would start the loop again for a pin that was taken during this pass, or renamed while it was listed.
+  return held.length > 0 || mustSearchAgain || (await readPinned(here, pools)).size > 0 ? held : undefined;
 }
 
 /** Returns the pools in which each guest has a pin. */

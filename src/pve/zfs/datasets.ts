@@ -81,11 +81,7 @@ async function withSnapshots(
   rows: readonly Row[],
   names: readonly string[],
 ): Promise<Datasets> {
-  const snapshots = await list(host, "snapshot", "name,guid,written,referenced,userrefs,creation", names);
-  const held = await heldByTailmox(
-    host,
-    snapshots.flatMap(([name = "", , , , holds]) => (Number(holds) > 0 ? [name] : [])),
-  );
+  const { snapshots, held } = await listWithHolds(host, names);
   const byDataset = Map.groupBy(snapshots, ([name = ""]) => name.split("@")[0]);
   const snapshotsOf = (dataset: string) =>
     (byDataset.get(dataset) ?? []).map(([name = "", guid = "", written, referenced, , created]) => ({
@@ -123,14 +119,24 @@ async function list(host: Reader, types: string, fields: string, names: readonly
   return lines.map((line) => line.split("\t").map((cell) => (cell === "-" ? undefined : cell)));
 }
 
-async function heldByTailmox(host: Reader, snapshots: readonly string[]): Promise<Set<string>> {
-  if (snapshots.length === 0) return new Set();
-  const result = await host.run(["zfs", "holds", "-H", ...snapshots], { timeoutMs: ZFS_MS });
-  // A snapshot may have been destroyed since it was listed.
-  if (result.exitCode !== 0 && !/does not exist/.test(result.stderr))
-    throw storageFailure(host.name, ["zfs", "holds"], result);
-  return new Set([...result.stdout.matchAll(/^(.+?)\ttailmox\t/gm)].map(([, name = ""]) => name));
+/**
+ * Lists the snapshots, and the names of those that tailmox holds. One that is gone when its holds are read may only have
+ * been renamed, by a replication run that fails at it (docs/facts/zfs.md#a-lost-host), so all are listed again.
+ */
+async function listWithHolds(host: Reader, names: readonly string[]) {
+  for (let attempt = 1; ; attempt++) {
+    const snapshots = await list(host, "snapshot", "name,guid,written,referenced,userrefs,creation", names);
+    const withHolds = snapshots.flatMap(([name = "", , , , holds]) => (Number(holds) > 0 ? [name] : []));
+    if (withHolds.length === 0) return { snapshots, held: new Set<string>() };
+    const result = await host.run(["zfs", "holds", "-H", ...withHolds], { timeoutMs: ZFS_MS });
+    const held = new Set([...result.stdout.matchAll(/^(.+?)\ttailmox\t/gm)].map(([, name = ""]) => name));
+    if (result.exitCode === 0) return { snapshots, held };
+    if (attempt === MOST_LISTINGS || !/does not exist/.test(result.stderr))
+      throw storageFailure(host.name, ["zfs", "holds"], result);
+  }
 }
+
+const MOST_LISTINGS = 10;
 
 /**
  * Whether this is an encrypted container's volume. Its replica accepts no further stream once it has been mounted, as

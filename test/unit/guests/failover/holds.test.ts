@@ -1,8 +1,10 @@
 import { describe, expect, test } from "bun:test";
-import { comparePass } from "../../../../src/guests/failover/holds.ts";
+import { compareHolds, comparePass } from "../../../../src/guests/failover/holds.ts";
+import { readDatasets } from "../../../../src/pve/zfs/datasets.ts";
 import { TASKS } from "../../../sim/programs/guests.ts";
 import { POOL } from "../../../sim/programs/zfs.ts";
 import type { Simulator } from "../../../sim/simulator.ts";
+import type { Volume } from "../../../sim/world.ts";
 import {
   addVolume,
   answer,
@@ -10,6 +12,7 @@ import {
   CHANGED,
   claimGuest,
   DISK,
+  hasHold,
   outcome,
   PIN,
   setJobState,
@@ -152,6 +155,55 @@ describe("a node that does not own the guest", () => {
       volume.snapshots[1]?.holds.add("backup").delete("tailmox");
       expect(await sim.run("pve1", comparePass)).toBeUndefined();
       expect(sim.logged(/zfs (release|destroy)/)).toEqual([]);
+    }));
+});
+
+describe("a pin that a failing replication run renames", () => {
+  /** Renames the pin before the chosen ones of the matching commands. The returned function counts those commands. */
+  function renameBefore(sim: Simulator, volume: Volume, command: RegExp, isChosen: (nth: number) => boolean) {
+    let count = 0;
+    sim.interceptors.push((line) => {
+      if (command.test(line) && isChosen(++count))
+        Object.assign(volume.snapshots[1] ?? {}, { name: `recv-${count}-1`, isDeferred: true });
+      return undefined;
+    });
+    return () => count;
+  }
+
+  const read = (sim: Simulator) => sim.run("pve1", ({ here }) => readDatasets(here, [`${POOL}/${DISK}`]));
+
+  test("is released, whichever ZFS command of the comparison comes next", async () => {
+    let commands = 1;
+    for (let moment = 1; moment <= commands; moment++) {
+      await booted(UNCHANGED, {}, async (sim, volume) => {
+        const count = renameBefore(sim, volume, /^pve1: zfs /, (nth) => nth === moment);
+        await sim.run("pve1", compareHolds);
+        expect({ moment, hasHold: hasHold(sim, "pve1") }).toEqual({ moment, hasHold: false });
+        commands = count();
+      });
+    }
+    expect(commands).toBeGreaterThan(10);
+  });
+
+  test("is released although the first listing has missed it", () =>
+    booted(UNCHANGED, {}, async (sim) => {
+      let listings = 0;
+      sim.interceptors.push((line) => (/-t snapshot/.test(line) && ++listings === 1 ? {} : undefined));
+      await sim.run("pve1", compareHolds);
+      expect(hasHold(sim, "pve1")).toBe(false);
+    }));
+
+  test("is read with its hold under its new name", () =>
+    booted(CHANGED, {}, async (sim, volume) => {
+      renameBefore(sim, volume, /zfs holds/, (nth) => nth === 1);
+      const snapshots = (await read(sim)).get(`${POOL}/${DISK}`)?.snapshots;
+      expect(snapshots?.at(-1)).toMatchObject({ name: "recv-1-1", isHeld: true });
+    }));
+
+  test("causes an error if its hold can never be read", () =>
+    booted(CHANGED, {}, async (sim, volume) => {
+      renameBefore(sim, volume, /zfs holds/, () => true);
+      await expect(read(sim)).rejects.toMatchObject({ code: "E_COPY_FAILED" });
     }));
 });
 
