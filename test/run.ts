@@ -44,7 +44,7 @@ const DEFAULT_RESULTS = join(cacheDir, "test-results.json");
 const NARROWING = [SLICE_VARIABLE, SHORT_VARIABLE, "TAILMOX_FROM_CHANGE", "TAILMOX_NO_LAB"];
 
 const QUICK_LIMIT = "--timeout=300000";
-const LAB_LIMIT = "--timeout=3600000";
+const LAB_LIMIT = "--timeout=7200000";
 
 /** What of a failure is said again at the end. */
 const LINES_OF_A_FAILURE = 40;

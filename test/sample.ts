@@ -42,7 +42,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/failover": 1510,
   "scenarios/failover-faults": 2900,
   "scenarios/faults-in-create": 1210,
-  "scenarios/faults-in-join": 3370,
+  "scenarios/faults-in-join": 2420,
   "scenarios/faults-on-member": 1900,
   "scenarios/first-month": 250,
   "scenarios/foreign-clusters": 340,
@@ -66,6 +66,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/no-internet": 710,
   "scenarios/one-cluster": 190,
   "scenarios/package": 305,
+  "scenarios/power-cuts-in-join": 3000,
   "scenarios/preflight": 67,
   "scenarios/qdevice": 640,
   "scenarios/qdevice-and-nodes": 200,
@@ -90,7 +91,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/up-headscale": 150,
   "scenarios/up-remote": 240,
   "scenarios/upgrade": 700,
-  "scenarios/ways-in": 230,
+  "scenarios/ways-in": 380,
   "scenarios/web": 220,
   "scenarios/webhooks": 60,
   "smoke/failover": 435,
@@ -105,8 +106,9 @@ const SLICES: Readonly<Record<string, number>> = {
   "scenarios/dissolve-cut-short": 3,
   "scenarios/failover-faults": 6,
   "scenarios/faults-in-create": 3,
-  "scenarios/faults-in-join": 8,
+  "scenarios/faults-in-join": 6,
   "scenarios/faults-on-member": 5,
+  "scenarios/power-cuts-in-join": 8,
 };
 
 /** Every slice builds its own lab. */

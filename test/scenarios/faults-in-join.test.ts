@@ -11,7 +11,5 @@ describeLab("the guard or a second run ends well after a join that was cut, at e
   });
   afterAll(() => fixture.close());
 
-  for (const fault of ["SIGKILL of tailmox", "power cut of this host"] as const) {
-    test(`a ${fault}`, () => faultAtEveryChange(fixture, cutJoin(fault)));
-  }
+  test("a SIGKILL of tailmox", () => faultAtEveryChange(fixture, cutJoin("SIGKILL of tailmox")));
 });
