@@ -43,7 +43,9 @@ describeLab("one of two nodes and the QDevice are both down", () => {
     expect((await fixture.tailmox("pve2", "remove", "pve1", ...RISKS)).exitCode).toBe(0);
     await untilExpected(1);
     await untilWritable(fixture, ["pve2"], 1);
-    expect(await fixture.holds("pve2", "systemctl is-active tailmox-qdevice-vote")).toBe(false);
+    // The service polls every 2 s, so it can outlast the command.
+    await fixture.sh("pve2", "while systemctl is-active -q tailmox-qdevice-vote; do sleep 1; done", 20_000);
+    await untilWritable(fixture, ["pve2"], 1);
   });
 
   const qnetd = (verb: string) => fixture.sh("witness", `systemctl ${verb} corosync-qnetd`);
