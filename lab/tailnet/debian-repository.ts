@@ -61,24 +61,33 @@ async function writeSuite(
   await key.sign(join(folder, "Release"));
 }
 
-/** With settings, lists and keys of its own: this machine's apt and its Debian release do not matter. */
-async function download(codename: string, pool: string, state: string): Promise<void> {
-  await mkdir(pool, { recursive: true });
+/**
+ * Prepares `state` for an apt with its own sources, lists and locks, and returns the options that select it. This
+ * machine's apt and its Debian release then do not matter.
+ */
+export async function prepareApt(state: string, sources: string): Promise<string[]> {
   await mkdir(join(state, "lists/partial"), { recursive: true });
-  const keyring = "/usr/share/keyrings/debian-archive-keyring.gpg";
-  const list = `deb [signed-by=${keyring}] ${await debianMirror()} ${codename} main\n`;
-  await writeFile(join(state, "sources.list"), list);
-  const settings = [
+  await writeFile(join(state, "sources.list"), sources);
+  // apt creates dpkg's locks beside this file, so two labs that named /dev/null would lock each other out.
+  await writeFile(join(state, "status"), "");
+  return [
     `Dir::Etc::sourcelist=${join(state, "sources.list")}`,
     "Dir::Etc::sourceparts=-",
     `Dir::State::lists=${join(state, "lists")}`,
-    "Dir::State::status=/dev/null",
+    `Dir::State::status=${join(state, "status")}`,
     `Dir::Cache=${state}`,
     "Acquire::Languages=none",
     "Acquire::IndexTargets::deb::DEP-11::DefaultEnabled=false",
     // The cache may lie where apt's own user cannot write.
     "APT::Sandbox::User=root",
   ].flatMap((setting) => ["-o", setting]);
+}
+
+async function download(codename: string, pool: string, state: string): Promise<void> {
+  await mkdir(pool, { recursive: true });
+  const keyring = "/usr/share/keyrings/debian-archive-keyring.gpg";
+  const sources = `deb [signed-by=${keyring}] ${await debianMirror()} ${codename} main\n`;
+  const settings = await prepareApt(state, sources);
   await runOk(["apt-get", "-qq", ...settings, "update"], { timeoutMs: 300_000 });
   await runOk(["apt-get", "-qq", ...settings, "download", ...PACKAGES], { cwd: pool, timeoutMs: 300_000 });
   const install = ["install", "--download-only", "--no-install-recommends", ...WITH_DEPENDENCIES];
