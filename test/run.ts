@@ -32,7 +32,7 @@ import { SHORT_VARIABLE, SLICE_VARIABLE } from "./slice.ts";
  * Arguments such as `mock scenarios/up` limit either command to these groups and files.
  */
 const QUICK = ["static", "unit"] as const;
-/** Keeps all cores busy for a minute: alone, so that nothing is late for it. */
+/** These keep all cores busy for a minute, which would delay the unit tests and the lab tests that measure time. */
 const BUSY = ["install"] as const;
 /** What tests the lab itself or its mock says nothing there; what the mock cannot play is tested there alone. */
 const ON_ROOTS = ["smoke", "scenarios", "real"] as const;
@@ -110,22 +110,18 @@ const failures: string[] = [];
 /** A line for each file that ran in the lab. */
 const rows: string[] = [];
 
-for (const part of toRun.filter((part) => !part.inLab)) {
-  const { name, files } = part;
-  await remembered(part, () =>
-    name === BUSY.join()
-      ? testAll(name, files, [QUICK_LIMIT, `--parallel=${availableParallelism()}`])
-      : testQuick(part),
-  );
-}
+const [quick, busy] = [QUICK, BUSY].map((groups) => toRun.find(({ name }) => name === groups.join(" and ")));
+if (quick) await remembered(quick, () => testQuick(quick));
+// The few lab tests of a plain run mostly wait, so the installation tests can use the cores meanwhile.
+if (!isPlain) await testBusy();
 // Proxmox's own programs keep two cores busy.
 if (roots.length > 0) await testInTurn(inLab.map((file) => ({ file })));
-else if (inLab.length > 0) {
-  const { alone, paired } = scheduleOf(await chosen());
+else {
+  const { alone, paired } = scheduleOf(inLab.length > 0 ? await chosen() : []);
   await testInTurn(alone);
   // Both lanes take from one iterator, so a wrong estimate leaves neither of them idle.
   const queue = paired.values();
-  await Promise.all([testInTurn(queue), testInTurn(queue)]);
+  await Promise.all([testInTurn(queue), testInTurn(queue), isPlain && testBusy()]);
 }
 
 if (failures.length > 0) console.log(`\n== Failures\n${failures.join("\n")}`);
@@ -162,6 +158,12 @@ async function testQuick({ name, files }: Part): Promise<Counts> {
   );
   const sum = (key: keyof Counts) => all.reduce((total, counts) => total + counts[key], 0);
   return { passed: sum("passed"), failed: sum("failed"), skipped: sum("skipped") };
+}
+
+async function testBusy(): Promise<void> {
+  if (!busy) return;
+  const options = [QUICK_LIMIT, `--parallel=${availableParallelism()}`];
+  await remembered(busy, () => testAll(busy.name, busy.files, options));
 }
 
 /** One file after the other, each with a time limit of its own. */

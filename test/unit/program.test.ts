@@ -6,12 +6,15 @@ import { ensureExecutable } from "../../scripts/build.ts";
 import { run } from "../../src/host/run.ts";
 
 const main = join(import.meta.dir, "../../src/main.ts");
-const tailmox = (...argv: string[]) => run([process.execPath, main, ...argv], { timeoutMs: 20_000 });
+/** It starts with a fifth of the CPU time that the sources need. */
+const executable = await ensureExecutable();
+const tailmox = (...argv: string[]) => run([executable, ...argv], { timeoutMs: 20_000 });
 const isProxmox = (await run(["pveversion"])).exitCode === 0;
 
 describe("tailmox", () => {
   test("prints its version", async () => {
-    expect((await tailmox("--version")).stdout).toMatch(/^tailmox \d+\.\d+\.\d+(-dev)?\n$/);
+    const { stdout } = await run([process.execPath, main, "--version"], { timeoutMs: 20_000 });
+    expect(stdout).toMatch(/^tailmox \d+\.\d+\.\d+(-dev)?\n$/);
   });
 
   test.each([[[]], [["up"]], [["undo"]], [["status"]]])(
@@ -68,7 +71,7 @@ describe("tailmox", () => {
     const folder = await mkdtemp("/tmp/tailmox-nobody-");
     try {
       await chmod(folder, 0o755);
-      await copyFile(await ensureExecutable(), join(folder, "tailmox"));
+      await copyFile(executable, join(folder, "tailmox"));
       const { exitCode, stderr } = await run([...nobody, join(folder, "tailmox"), "up"], { cwd: "/" });
       expect(stderr).toContain("E_NOT_ROOT");
       expect(exitCode).toBe(4);
