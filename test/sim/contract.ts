@@ -225,10 +225,11 @@ export const CONTRACT: readonly (readonly [title: string, run: (subject: Subject
     },
   ],
   [
-    "a hold keeps the volume, but does not stop the deletion of its guest",
+    "the owner's hold keeps the volume, but does not stop the deletion of its guest",
     async ({ pve1: { here, guests } }) => {
       await guests.stop(here, VM);
-      await here.zfs.snapshotAndHold([`${DISK}@last`]);
+      await here.zfs.snapshot(`${DISK}@last`);
+      await here.change(CHANGE, (writer) => writer.run(["zfs", "hold", "owner", `${DISK}@last`]));
       const before = guids(await read(here)).at(-1) ?? "";
       const { exitCode } = await here.change(CHANGE, (writer) =>
         writer.run(["qm", "destroy", "100", "--purge"]),

@@ -17,8 +17,9 @@ import { type HeldGuest, HOLDS_STATE } from "../../pve/state/holds.ts";
 import { PUT_BACK_FILE } from "../../pve/state/put-back.ts";
 import { runTime } from "../../pve/zfs/names.ts";
 import { REPLICATED_FILE } from "../../pve/zfs/protection.ts";
-import { listCopies } from "../restore/deleted/copies.ts";
-import { handleDeleted } from "../restore/deleted/handle.ts";
+import { listCopies, retiredIn } from "../restore/deleted/copies.ts";
+import { dropEarlier, handleDeleted } from "../restore/deleted/handle.ts";
+import { noticeRestore } from "../restore/deleted/restored.ts";
 import { withdrawConfirmations } from "./confirmed.ts";
 import { SERVICE } from "./handover.ts";
 import { deletePins, isHeldPin, VOLUME } from "./pins.ts";
@@ -34,8 +35,8 @@ import { mayBeMigrating } from "./stale-lock.ts";
  * Only ZFS knows for certain what a node has not replicated, because another partition can overwrite the records.
  *
  * 1. src/pve/zfs/protect.sh takes a snapshot with a hold (a "pin") of the replicated volumes at boot, on loss of quorum,
- *    and when a guest is deleted or changes its node without a migration. No replication run can roll a volume back past
- *    a pin.
+ *    when a guest changes its node without a migration, and when another node's guest is deleted or restored. No
+ *    replication run can roll a volume back past a pin.
  * 2. It then starts this loop, which first puts back what /etc/pve has lost in a split (reinstate.ts), sets the volumes
  *    of deleted guests aside (../restore/deleted/), and then hands each pinned guest to `reconcile` until no pin is left.
  * 3. `reconcile` releases the pins, or opens a record.
@@ -90,7 +91,7 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
     for (const [guest, own] of pinned) await deletePins(here, { guest, pools: own });
     return undefined;
   }
-  const hasFormerGuests = [...(await listCopies(here)).values()].some(({ former }) => former.length > 0);
+  const hasFormerGuests = retiredIn(await listCopies(here)).size > 0;
   // A failed search must neither delay the pinned guests nor end the loop.
   let mustSearchAgain = false;
   let hasRouters = false;
@@ -120,9 +121,10 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
   await withdrawConfirmations(cluster, here.name).catch((error: unknown) => console.error(reasonOf(error)));
   const copies = await listCopies(here);
   const deleted = [...copies].flatMap(([guest, { former }]) => (former.length > 0 ? [guest] : []));
+  const changed = [...copies].flatMap(([guest, { earlier }]) => (earlier.length > 0 ? [guest] : []));
   const guests = new Set([
     ...pinned.keys(),
-    ...deleted.filter((id) => !held.some(({ guest }) => guest === id)),
+    ...[...deleted, ...changed].filter((id) => !held.some(({ guest }) => guest === id)),
   ]);
   const unfinished = new Set(deleted);
   await mapPerNode([...guests], async (guest) => {
@@ -134,8 +136,12 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
       const own =
         pinned.get(guest) ?? (outcome === "compare" ? poolsOf(await namesIn(node, pools), guest) : undefined);
       const config = await round.config();
-      const pending: Pending | undefined =
+      let pending: Pending | undefined =
         typeof outcome === "object" ? outcome : own && (await reconcile(round, config, node, guest, own));
+      // A guest with a former configuration has just been checked for a restore.
+      if (pending?.record && !deleted.includes(guest))
+        pending = (await noticeRestore(round, node, guest, pools)) ?? pending;
+      if (!pending && changed.includes(guest)) pending = await dropEarlier(round, node, guest, pools);
       if (!pending) return;
       const { record, ...why } = pending;
       if (record) records.push(record);
@@ -154,7 +160,9 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
   await adoptSaved(cluster, pools, unfinished);
   await ensureServiceRuns(here);
   // Nothing would start the loop again for a pin that was taken during this pass, or renamed while it was listed.
-  return held.length > 0 || mustSearchAgain || (await readPinned(here, pools)).size > 0 ? held : undefined;
+  if (held.length > 0 || mustSearchAgain || (await readPinned(here, pools)).size > 0) return held;
+  // Nor for a configuration that the script has retired without taking a pin.
+  return retiredIn(await listCopies(here)).isSubsetOf(retiredIn(copies)) ? undefined : held;
 }
 
 /** Returns the pools in which each guest has a pin. */

@@ -4,6 +4,7 @@ import type { Cluster } from "../../pve/cluster.ts";
 import { readOwner } from "../../pve/files/pve-files.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { otherPoolsOf } from "../../pve/guests/storage.ts";
+import { readListedTasks } from "../../pve/guests/task-lists.ts";
 import { hasConflict } from "../../pve/merge/conflicts.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { findJob, jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
@@ -13,7 +14,7 @@ import type { HeldGuest } from "../../pve/state/holds.ts";
 import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../../pve/state/planned-absence.ts";
 import { unlessOutOfSpace } from "../../pve/zfs/capacity.ts";
 import { commonSnapshot, writtenSince } from "../../pve/zfs/compare.ts";
-import type { Dataset, Datasets } from "../../pve/zfs/datasets.ts";
+import type { Dataset, Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
 import { lastSyncMs, runTime } from "../../pve/zfs/names.ts";
 import { protectLeftDisks, withoutLeftDisks } from "./left-disks.ts";
 import { deletePins, isPin, pin, pinOnce, readVolumes, type Scope } from "./pins.ts";
@@ -142,7 +143,8 @@ async function compare(
   for (const volume of volumes.values()) {
     const found = unreplicatedIn(volume, live.get(volume.name), evidence);
     if (found === "nothing") continue;
-    if (found === "whole disk" || (await hasChangedFiles(node, volume, live))) differing.push(volume);
+    const base = commonSnapshot(volume, live.get(volume.name));
+    if (found === "whole disk" || (await hasChangedFiles(node, volume, base))) differing.push(volume);
   }
   // An instance that runs or is starting has yet to write, so it gets a record as well.
   if (differing.length === 0 && outcome === "off") {
@@ -178,19 +180,17 @@ interface Compared {
   readonly live: Datasets;
 }
 
-const TASK_LISTS = ["index.1", "index", "active"].map((name) => `/var/log/pve/tasks/${name}`);
-
 async function readEvidence(cluster: Cluster, config: ClusterConfig, compared: Compared): Promise<Evidence> {
   const { guest, node, home, job, volumes, live } = compared;
   const [state, tasks, attached] = await Promise.all([
     home && job && cluster.replication.state(home, job),
     // Without these lists there is no evidence of a migration, so the data is saved.
-    node.run(["grep", "-E", "-hs", `:(qmigrate|qmstart):${guest}:`, ...TASK_LISTS], { timeoutMs: 60_000 }),
+    readListedTasks(node, guest, ["qmigrate", "qmstart"]).catch(() => []),
     readAttached(config, guest, volumes, live),
   ]);
   return {
     job: job && { id: job.id, lastSync: state?.last_sync ?? 0 },
-    migration: lastMigration(tasks.stdout),
+    migration: lastMigration(tasks),
     attached,
   };
 }
@@ -199,8 +199,11 @@ async function readEvidence(cluster: Cluster, config: ClusterConfig, compared: C
  * Mounting or reading a container's replica writes to it without changing a file. Anything but an empty `zfs diff` counts
  * as a change.
  */
-async function hasChangedFiles(node: PveNode, volume: Dataset, live: Datasets): Promise<boolean> {
-  const base = commonSnapshot(volume, live.get(volume.name));
+export async function hasChangedFiles(
+  node: PveNode,
+  volume: Dataset,
+  base: Snapshot | undefined,
+): Promise<boolean> {
   const last = volume.snapshots.at(-1);
   if (!base || !last || !isPin(last) || volume.written > 0 || !/\/subvol-[^/]+$/.test(volume.name))
     return true;

@@ -1,3 +1,4 @@
+import type { ListedTask } from "../../pve/guests/task-lists.ts";
 import { commonSnapshot, extraSnapshots, writtenSince } from "../../pve/zfs/compare.ts";
 import type { Dataset, Snapshot } from "../../pve/zfs/datasets.ts";
 import { jobPrefix, jobSnapshot, runTime } from "../../pve/zfs/names.ts";
@@ -80,21 +81,11 @@ function isLeftByMigration(volume: Dataset, extra: readonly Snapshot[], { migrat
   return runTime(lastSync) >= migration.start && runTime(lastSync) <= migration.end;
 }
 
-/** Reads `Evidence.migration` from the lines about one VM in a node's task lists (docs/facts/proxmox.md#tasks). */
-export function lastMigration(tasks: string): Evidence["migration"] {
-  const pattern = /^UPID:[^:]+:\w+:\w+:([0-9A-F]{8}):(\w+):\S*(?: [01](?= |$))?(?: ([0-9A-F]{8}) (.*))?$/gm;
-  const all = [...tasks.matchAll(pattern)].map(([, start = "", type, end = "", status = ""]) => ({
-    start: Number.parseInt(start, 16),
-    end: Number.parseInt(end, 16),
-    isMigration: type === "qmigrate",
-    hasSucceeded: /^(?:OK|WARNINGS)/.test(status),
-  }));
-  const last = all
-    .filter((one) => one.isMigration && one.hasSucceeded)
-    .toSorted((a, b) => a.start - b.start)
-    .at(-1);
-  if (!last || all.some((one) => !one.isMigration && one.start > last.start)) return undefined;
-  return { start: last.start, end: last.end };
+/** Reads `Evidence.migration` from the migrations and starts of one VM on a node. */
+export function lastMigration(tasks: readonly ListedTask[]): Evidence["migration"] {
+  const { start = 0, end } = tasks.findLast((one) => one.type === "qmigrate" && one.hasSucceeded) ?? {};
+  if (end === undefined || tasks.some((one) => one.type === "qmstart" && one.start > start)) return undefined;
+  return { start, end };
 }
 
 export function isOfJob({ name }: Snapshot): boolean {

@@ -13,14 +13,22 @@
  * checks that the target has nothing but what came from the guest, since the job would overwrite anything else.
  */
 
+import { dirname } from "node:path/posix";
 import { messageOf, reasonOf, UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Cluster } from "../../pve/cluster.ts";
+import { isUnderWay, REPLACING, readListedTasks } from "../../pve/guests/task-lists.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { unlessDamaged } from "../../pve/replication/remembered.ts";
 import { type InitialSync, isWithin } from "../../pve/state/initial-syncs.ts";
 import { assertCapacity } from "../../pve/zfs/capacity.ts";
-import { commonSnapshot, extraSnapshots, type Stream, writtenSince } from "../../pve/zfs/compare.ts";
+import {
+  commonSnapshot,
+  extraSnapshots,
+  isUnchangedReplica,
+  type Stream,
+  writtenSince,
+} from "../../pve/zfs/compare.ts";
 import type { Dataset } from "../../pve/zfs/datasets.ts";
 import { initialSyncPrefix } from "../../pve/zfs/names.ts";
 import { hasCurrentFiles } from "../failover/records.ts";
@@ -114,6 +122,8 @@ async function advance(
   if (config.homes.get(sync.guest) !== here.name) throw guestIsGone(here.name, sync);
   if (sync.isAutomatic) await followSettings(config, sync).catch(unlessDamaged);
   if (sync.stage === "by disk" || !isWithin(sync.only, new Date(clock.now()))) return "waiting";
+  // Proxmox cannot free a volume that is being sent. src/pve/zfs/give-way.pl ends a stream that has already begun.
+  if ((await readListedTasks(here, sync.guest, REPLACING)).some(isUnderWay)) return "waiting";
   const target = await cluster.node(sync.target);
   for (const dataset of sync.datasets) await target.zfs.endReceiver(dataset);
   const facts = await readReplica(cluster, config, sync);
@@ -133,7 +143,7 @@ async function advance(
   if (template !== undefined) throw noTemplate(template, sync);
   await assertStaysEncrypted(facts);
   await pauseJob(cluster, facts);
-  const action = nextAction(facts, sync);
+  const action = (await rewindOfFreed(facts, sync)) ?? nextAction(facts, sync);
   // Snapshots and streams are recorded before they exist, because what is not recorded is never cleaned up.
   sync.datasets = union(
     sync.datasets,
@@ -152,10 +162,23 @@ async function whyObsolete(config: ClusterConfig, sync: InitialSync): Promise<st
 
 type Action =
   /** The source has lost snapshots that were sent, so the replica has to go back to one that both still have. */
-  | { readonly kind: "rewind"; readonly volume: Dataset; readonly replica: Dataset }
+  | { readonly kind: "rewind"; readonly volume: Dataset | undefined; readonly replica: Dataset }
   | { readonly kind: "snapshot"; readonly disks: readonly Disk[] }
   | { readonly kind: "send"; readonly stream: Stream; readonly laterBytes: number }
   | { readonly kind: "prepare job" };
+
+/** A restore from a backup frees a container's disks, and gives the new ones other names. What was sent of them is useless. */
+async function rewindOfFreed(facts: ReplicaFacts, sync: InitialSync): Promise<Action | undefined> {
+  const { onSource, onTarget, target } = facts;
+  const freed = sync.datasets.filter(
+    (name) => onSource.has(dirname(name)) && !onSource.has(name) && onTarget.has(name),
+  );
+  const found = await target.zfs.selected(freed);
+  const replica = freed
+    .flatMap((name) => found.get(name) ?? [])
+    .find((one) => isUnchangedReplica(undefined, one, wasSent(facts, sync)));
+  return replica && { kind: "rewind", volume: undefined, replica };
+}
 
 /** The facts must have passed `assertOnlyReplicas`, because a rewind discards data on the target. */
 function nextAction(facts: ReplicaFacts, sync: InitialSync): Action {
@@ -195,6 +218,8 @@ async function perform(
       const { volume, replica } = action;
       const common = commonSnapshot(replica, volume);
       await target.zfs.discardPartial(replica);
+      // A volume that had only a part of its first stream is gone with that.
+      if (replica.snapshots.length === 0) return;
       if (!common) return target.zfs.destroy(replica.name);
       return target.zfs.rollback(`${replica.name}@${common.name}`, { destroyNewer: true });
     }

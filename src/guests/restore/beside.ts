@@ -19,7 +19,7 @@ import { type MountedVolume, mountSaved, unmountSaved } from "../failover/mount.
 import { absentCloudInitDrives, CLOUD_INIT_BYTES, readReplicas } from "../failover/outdated.ts";
 import { settingsAt, withLock } from "./config-at.ts";
 import { snapshotSaved } from "./gather.ts";
-import { findSnapshot, isFileSystem, readTree } from "./lineage.ts";
+import { clonesOf, findSnapshot, isFileSystem, readTree } from "./lineage.ts";
 import { describePoint } from "./list.ts";
 import { refusal } from "./plan-switch.ts";
 import { type Copy, nodesWith, type Point, type Points } from "./points.ts";
@@ -244,6 +244,9 @@ export function planUnmount(cluster: Cluster, guest: string, { trees }: Points):
             isMounted,
           )) {
             await unmountSaved(node, dataset);
+            // It has taken over the snapshots of a volume that Proxmox has freed meanwhile (src/pve/zfs/give-way.pl).
+            const heir = clonesOf(await node.zfs.datasets([dataset]), dataset).at(-1);
+            if (heir) await node.zfs.promote(heir.name);
             await node.zfs.destroy(dataset);
           }
           return "unmounted";

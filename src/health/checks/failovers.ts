@@ -182,7 +182,7 @@ function restorePoints({ members }: InspectedCluster): Finding[] {
         : {
             ...{ ...about, id: "kept-before-restore" },
             what: `the state of ${formatGuests(guests)} from before a restore takes ${space}`,
-            why: "tailmox keeps that state, so that you can reverse the restore.",
+            why: "tailmox keeps that state, in case you need its data again.",
           },
     ];
   });

@@ -169,7 +169,7 @@ const PERIOD_OR_FOREVER = "expected forever, or a period of at least one day, su
 export const KEEP_DELETED: Setting<number> = {
   key: "keep-deleted",
   meaning:
-    "How long the replica of a deleted guest is kept: forever, or a period of at least 1d, such as 30d.",
+    "How long a replica is kept after its guest is deleted or overwritten by a backup: forever, or a period of at least 1d, such as 30d.",
   byDefault: "forever",
   schema: z
     .string()

@@ -118,6 +118,16 @@ export const FILES: readonly Installed[] = [
     unversioned: READ_BY_SCRIPT,
   },
   {
+    names: ["/var/lib/tailmox/give-way.pl", "/var/lib/tailmox/give-way"],
+    part: "protection",
+    purpose:
+      "The script that takes holds and clones off a guest's volumes while Proxmox restores or deletes it, and its list of what to put back",
+    createdBy: "With `tailmox-protect.service`",
+    undo: "step",
+    apt: "remove",
+    unversioned: READ_BY_SCRIPT,
+  },
+  {
     names: ["/var/lib/tailmox/guests"],
     purpose:
       "Root-only copies of the configurations of replicated guests, with which a deleted guest can be restored",

@@ -4,18 +4,22 @@
 # lost. See: tailmox help takeover
 #
 #   hold     takes the holds that this boot still lacks
-#   watch    takes them again when quorum is lost, or when a guest is deleted or changes its node without a migration;
-#            keeps the configurations of replicated guests, and copies of /etc/pve while nodes are missing (periods.pl)
+#   watch    takes them again when quorum is lost, when a guest changes its node without a migration, or when another
+#            node's guest is deleted; keeps the configurations of replicated guests; runs periods.pl and give-way.pl
 #   note     records where the guests are, for the next "watch"
 #   remove   uninstalls the protection; on a cluster node it refuses while there are holds
 
 # The tests run this script against a directory of their own.
 root=${TAILMOX_ROOT:-}
-# "pool DATASET" and "job VMID" lines. /etc/pve is not mounted yet when the holds are taken at boot.
+# "pool DATASET", "storage ID" and "job VMID" lines. /etc/pve is not mounted yet when the holds are taken at boot.
 known=$root/var/lib/tailmox/replicated
 run=$root/run/tailmox
 periods=$root/var/lib/tailmox/periods
-# VMID.conf is a guest's latest configuration, and VMID.TIME.former is that of a guest which may have been deleted.
+give_way=$root/var/lib/tailmox/give-way
+# VMID.conf          the latest configuration of a guest on another node
+# VMID.own           the same for a guest on this node
+# VMID.TIME.former   that of a guest on another node that may have been deleted or replaced
+# VMID.TIME.earlier  the same for a guest on this node, or one that changed while this node was away; it causes no hold
 configs=$root/var/lib/tailmox/guests
 compare=tailmox-compare.service
 
@@ -108,6 +112,7 @@ read_view() {
     /^"[0-9]+":.*\} *\}$/ || /^"version": *[0-9]+$/ { ending = 1 }
     ending && $0 == "}" { print "complete"; ending = 0 }
     /^[a-z]+:/ { section = $1 }
+    /^zfspool:/ && $2 ~ /^[A-Za-z][A-Za-z0-9._-]*$/ { print "storage " $2 }
     section == "zfspool:" && $1 == "pool" { sub(/^[ \t]*pool[ \t]+/, ""); sub(/[ \t\r]+$/, ""); print "pool " $0 }
     $1 == "local:" && $2 ~ /^[0-9]+-[0-9]+$/ { sub(/-.*/, "", $2); print "job " $2 }'
 }
@@ -115,7 +120,7 @@ read_view() {
 # A pool stays in the list when its storage is removed, because it may still have holds.
 remember() {
   old=$(cat "$known" 2>/dev/null)
-  new=$({ echo "$old" | grep '^pool '; echo "$1" | grep -E '^(pool|job) '; } | sort -u)
+  new=$({ echo "$old" | grep '^pool '; echo "$1" | grep -E '^(pool|storage|job) '; } | sort -u)
   [ "$new" != "$old" ] || return 0
   echo "$new" >"$known.new" && sync "$known.new" && mv "$known.new" "$known" && sync "${known%/*}"
 }
@@ -151,13 +156,20 @@ wanted_configs() {
   { echo "$1"; find "$configs" -type f -printf 'file %f\n' 2>/dev/null; } | awk '
     $1 == "guest" { where[$2] = $5 " nodes/" $3 "/" ($4 == "lxc" ? "lxc" : "qemu-server") "/" $2 ".conf" }
     $1 == "job" { wanted[$2] = 1 }
-    $1 == "file" { split($2, part, "."); wanted[part[1]] = 1; if ($2 ~ /^[0-9]+\.conf$/) copied[part[1]] = 1 }
+    $1 == "file" { split($2, part, "."); wanted[part[1]] = 1; if ($2 ~ /^[0-9]+\.(conf|own)$/) copied[part[1]] = 1 }
     END { for (id in wanted) if (id in where) print id, where[id]; else if (id in copied) print id }'
 }
 
-make_former() {
-  mv "$configs/$1.conf" "$configs/$1.$(date +%s%3N).former" || return
-  former="${former:+$former|}$1"
+# Arguments: a VMID whose guest is gone or has changed, and "own" if the VMID is on this node now. Proxmox lets no
+# replication run reach a guest's own node, and must be free to delete or replace the volumes there, so they get no hold.
+retire() {
+  if [ -e "$configs/$1.own" ]; then
+    mv "$configs/$1.own" "$configs/$1.$(date +%s%3N).earlier" || return
+  else
+    mv "$configs/$1.conf" "$configs/$1.$(date +%s%3N).former" || return
+    [ "$2" = own ] || former="${former:+$former|}$1"
+  fi
+  retired=1
   sync "$configs"
 }
 
@@ -165,24 +177,33 @@ make_former() {
 keep_config() {
   text=$(timeout 10 cat "$root/etc/pve/$2" 2>/dev/null) || return
   case $text in *[![:space:]]*) ;; *) return 1 ;; esac
-  previous=''
-  [ ! -e "$configs/$1.conf" ] || previous=$(cat "$configs/$1.conf") || return
-  [ "$text" != "$previous" ] || return 0
+  case $2 in "nodes/$self/"*) kind=own ;; *) kind=conf ;; esac
+  latest=$configs/$1.conf previous=''
+  [ ! -e "$configs/$1.own" ] || latest=$configs/$1.own
+  [ ! -e "$latest" ] || previous=$(cat "$latest") || return
+  [ "$text" != "$previous" ] || [ "$latest" != "$configs/$1.$kind" ] || return 0
   identity=$(identity_of "$text")
-  [ -z "$previous" ] || [ "$identity" = "$(identity_of "$previous")" ] || make_former "$1" || return
+  if [ -n "$previous" ] && [ "$identity" != "$(identity_of "$previous")" ]; then
+    retire "$1" $kind || return
+  elif [ -n "$previous" ] && [ "$text" != "$previous" ]; then
+    # While this node was away, a backup may have been restored over the guest, with other names for its disks.
+    case $IFS$before in *"$IFS$1 "*) ;; *) ln "$latest" "$configs/$1.$(date +%s%3N).earlier" && retired=1 ;; esac
+  fi
   [ "$identity" != stub ] || return 0
+  [ ! -e "$latest" ] || [ "$latest" = "$configs/$1.$kind" ] || mv "$latest" "$configs/$1.$kind" || return
   (umask 077; mkdir -p "$configs" && printf '%s\n' "$text" >"$configs/new") &&
-    sync "$configs/new" && mv "$configs/new" "$configs/$1.conf" && sync "$configs"
+    sync "$configs/new" && mv "$configs/new" "$configs/$1.$kind" && sync "$configs"
 }
 
 # Brings the copies up to date with a view, and fails if some are left for the next round. `current` lists the versions
 # that need not be read again. A round reads only a limited number, because the holds must not wait for long.
 keep_configs() {
   has_line "$1" complete || return 1
-  before=$current current='' former='' reads=50 postponed=''
+  before=$current current='' former='' retired='' reads=50 postponed=''
+  self=$(echo "$1" | sed -n 's/^self //p')
   for entry in $(wanted_configs "$1"); do
     if [ "$entry" = "${entry%% *}" ]; then
-      make_former "$entry" || postponed=1
+      retire "$entry" || postponed=1
     elif has_line "$before" "$entry"; then
       current=$current$entry$IFS
     elif [ $reads -gt 0 ] && keep_config "${entry%% *}" "${entry##* }"; then
@@ -194,8 +215,10 @@ keep_configs() {
     fi
   done
   if [ -n "$former" ]; then
-    echo "holding the volumes of guests that may have been deleted: $former"
+    echo "holding the replicas of guests that may have been deleted or replaced: $former"
     hold_again "$former"
+  elif [ -n "$retired" ]; then
+    start_comparison
   fi
   [ -z "$postponed" ]
 }
@@ -216,6 +239,7 @@ note() { (umask 077; mkdir -p "$run") && echo "$1" >"$run/guest-view.new" && mv 
 watch() {
   noted=$(cat "$run/guest-view" 2>/dev/null)
   copy &
+  while [ -e "$give_way.pl" ]; do perl "$give_way.pl"; sleep 2; done &
   start_comparison
   last='' kept='' current='' misses=0 round=0
   while :; do
@@ -292,7 +316,7 @@ remove() {
   units=$root/etc/systemd/system
   rm -f "$units/tailmox-protect.service" "$units/$compare" "$known" "$run/held-pools" "$run/hold-errors" "$run/holds.json"
   rm -rf "$periods" "$periods.pl" "$run/pve-view" "$run/lost-period" "$run/copy-errors" "$run/periods.lock" "$run/guest-view"
-  rm -rf "$configs"
+  rm -rf "$configs" "$give_way" "$give_way.pl"
   # In a cluster, the marks of the other nodes have to stay.
   is_clustered || timeout 10 find "$root/etc/pve/priv" -maxdepth 1 -name 'tailmox-period-*' -delete 2>/dev/null
   systemctl daemon-reload

@@ -12,12 +12,14 @@ import { VERSION } from "../../version.ts";
 import { hasCurrentTimer, installTimer } from "../settings/timer.ts";
 import PERIODS_TEXT from "../split/periods.pl" with { type: "text" };
 import { PERIODS_SCRIPT } from "../split/periods.ts";
+import GIVE_WAY_TEXT from "./give-way.pl" with { type: "text" };
 import SCRIPT from "./protect.sh" with { type: "text" };
 
 /*
  * Installs the protection of unreplicated data on a node. It has two halves. protect.sh always runs and only ever adds
  * holds and copies of /etc/pve; it is a shell script so that it can run early in the boot and costs little memory. tailmox itself runs only
- * while there are holds, and decides what becomes of them (src/guests/failover/holds.ts).
+ * while there are holds, and decides what becomes of them (src/guests/failover/holds.ts). give-way.pl runs beside protect.sh,
+ * and keeps the holds from making a restore or a deletion in Proxmox fail.
  */
 
 export const PROTECT_UNIT = "tailmox-protect.service";
@@ -31,6 +33,7 @@ export const COPY_ERRORS_FILE = "/run/tailmox/copy-errors";
 export const LIST_POOLS: Argv = ["zfs", "list", "-H", "-d0", "-o", "name"];
 
 const SCRIPT_PATH = "/var/lib/tailmox/protect.sh";
+export const GIVE_WAY_SCRIPT = "/var/lib/tailmox/give-way.pl";
 const VIEW_FILE = "/run/tailmox/guest-view";
 
 /** sshd waits for the holds, but for a minute at most and also if they fail, so that nobody is locked out. */
@@ -73,6 +76,7 @@ RestartSec=10
 const PROTECT_FILE = unitFile(PROTECT_UNIT, PROTECT);
 const FILES = [
   { path: PERIODS_SCRIPT, text: PERIODS_TEXT },
+  { path: GIVE_WAY_SCRIPT, text: GIVE_WAY_TEXT },
   { path: SCRIPT_PATH, text: SCRIPT },
   unitFile(COMPARE_UNIT, COMPARE),
   PROTECT_FILE,
@@ -136,7 +140,7 @@ export async function installProtection(node: Host): Promise<string> {
       await installUnit(writer, {
         files: FILES,
         enable: [PROTECT_FILE],
-        flush: [SCRIPT_PATH, PERIODS_SCRIPT],
+        flush: [SCRIPT_PATH, PERIODS_SCRIPT, GIVE_WAY_SCRIPT],
         restart: [PROTECT_UNIT],
         failure,
       });

@@ -1,15 +1,18 @@
 import { portsFor } from "../cards.ts";
 import type { Simulator } from "../simulator.ts";
 import { type Call, Exit, type Process, type Program, type SimNode, type World } from "../world.ts";
-import { disksOn, TASKS, THIN_POOL } from "./guests.ts";
+import { giveWay } from "./give-way.ts";
+import { beginTask, disksOn, TASKS, THIN_POOL } from "./guests.ts";
 import { assertOnline } from "./network-storages.ts";
-import { POOL } from "./zfs.ts";
+import { ignoreExit } from "./replication.ts";
+import { destroyVolume, POOL } from "./zfs.ts";
 
 /*
  * LVM-thin as the storage "local-lvm", and backups on the storage "vault" (docs/facts/proxmox.md#restoring-a-backup). The
  * volumes of "local-lvm" are in `SimNode.volumes`, below THIN_POOL.
  */
 
+const READ_ARCHIVE_MS = 6_000;
 export const RESTORE_MS = 120_000;
 export const RESCAN_MS = 10_000;
 
@@ -25,6 +28,7 @@ interface SimBackup {
 }
 
 interface Vault {
+  readonly type: "nfs" | "pbs";
   readonly backups: SimBackup[];
   /** The free space of each local storage. */
   freeBytes: number;
@@ -39,7 +43,7 @@ export function addBackupStorage(sim: Simulator, type: "nfs" | "pbs" = "nfs"): V
   const node = sim.node("pve1");
   const added = `\nlvmthin: local-lvm\n\tcontent images,rootdir\n\n${type}: vault\n\tserver 100.64.0.50\n\tcontent backup\n`;
   node.write("/etc/pve/storage.cfg", node.read("/etc/pve/storage.cfg") + added);
-  const vault = { backups: [], freeBytes: 2 ** 40, isCorrupt: false };
+  const vault = { type, backups: [], freeBytes: 2 ** 40, isCorrupt: false };
   vaults.set(sim, vault);
   return vault;
 }
@@ -91,19 +95,52 @@ const optionOf = (args: readonly string[], name: string) =>
 
 const mountedContainers = () => new Set<string>();
 
-async function restore({ world, node, args, sleep }: Call, volid: string, id: string): Promise<string> {
+/** Returns those of the volumes that could not be freed. */
+function free(node: SimNode, volids: readonly string[]): string[] {
+  return volids.filter((volid) => {
+    node.world.shared.delete(volid);
+    try {
+      if (node.volumes.has(pathOf(volid))) destroyVolume(node, pathOf(volid));
+      return false;
+    } catch (error) {
+      ignoreExit(error);
+      return true;
+    }
+  });
+}
+
+async function restore(call: Call, volid: string, id: string): Promise<string> {
+  const { world, node, args, sleep } = call;
   const vault = vaults.get(world);
   const backup = vault?.backups.find((one) => one.volid === volid);
   if (!backup) throw new Exit(`unable to parse volume ID '${volid}'`, 255);
   const path = `/etc/pve/nodes/${node.name}/${backup.isVm ? "qemu-server" : "lxc"}/${id}.conf`;
   if (node.db.guests.has(id) && !(optionOf(args, "force") && node.read(path) !== undefined))
     throw new Exit(`VM ${id} already exists`, 255);
-  const started = world.seconds;
-  for (const [old] of (node.read(path) ?? "").matchAll(/(?:local-lvm|local-zfs|shared):[\w-]+/g)) {
-    node.volumes.delete(pathOf(old));
-    world.shared.delete(old);
+  const type = backup.isVm ? "qmrestore" : "vzrestore";
+  const endTask = beginTask(call, type, id);
+  const before = node.read(path) ?? "";
+  const oldDisks = [
+    ...before.replace(/\n\[.*/s, "").matchAll(/^(\w+): ((?:local-lvm|local-zfs|shared):[\w-]+)/gm),
+  ];
+  const replaced = oldDisks.flatMap(([, key = "", old = ""]) =>
+    !backup.isVm || backup.disks.has(key) || old.endsWith("cloudinit") ? old : [],
+  );
+  if (oldDisks.length > 0) {
+    node.write(path, `lock: create\n${before}`);
+    await sleep(READ_ARCHIVE_MS);
   }
-  node.write(path, "lock: create\n");
+  const putBack = giveWay(node, type, id);
+  // A VM loses its disks before it gets the new ones, and a container afterwards.
+  const stuck = backup.isVm ? free(node, replaced) : [];
+  const unused = oldDisks
+    .flatMap(([, , old = ""]) => (stuck.includes(old) || !replaced.includes(old) ? old : []))
+    .map((old, index) => `unused${index}: ${old}\n`);
+  // Only the stub of a restore from a Proxmox Backup Server keeps the lock.
+  node.write(
+    path,
+    backup.isVm && oldDisks.length > 0 && vault?.type !== "pbs" ? "memory: 128\n" : "lock: create\n",
+  );
   if (backup.firewall !== undefined) node.write(`/etc/pve/firewall/${id}.fw`, backup.firewall);
   const storage = optionOf(args, "storage") ?? "";
   const config = backup.config.replace(
@@ -121,6 +158,13 @@ async function restore({ world, node, args, sleep }: Call, volid: string, id: st
       return `${key}: ${made}${rest}`;
     },
   );
+  if (!backup.isVm && free(node, replaced).length > 0) {
+    free(node, config.match(/local-\w+:[\w-]+/g) ?? []);
+    for (const file of [path, `/etc/pve/firewall/${id}.fw`]) node.write(file, undefined);
+    endTask("failed");
+    putBack();
+    throw new Exit(`unable to restore CT ${id} - zfs error: cannot destroy`, 255);
+  }
   if (optionOf(args, "live-restore")) {
     node.write(path, `lock: create\n${config}`);
     node.plugged.set(id, portsFor(node, id));
@@ -130,13 +174,9 @@ async function restore({ world, node, args, sleep }: Call, volid: string, id: st
   if (!backup.isVm) node.remember(mountedContainers).add(id);
   await sleep(RESTORE_MS);
   node.remember(mountedContainers).delete(id);
-  const hex = (seconds: number) => seconds.toString(16).toUpperCase().padStart(8, "0");
-  const upid = `UPID:${node.name}:1:1:${hex(started)}:${backup.isVm ? "qm" : "vz"}restore:${id}:root@pam:`;
-  node.write(
-    TASKS,
-    `${node.read(TASKS) ?? ""}${upid} ${hex(world.seconds)} ${vault?.isCorrupt ? "failed" : "OK"}\n`,
-  );
   if (vault?.isCorrupt) {
+    endTask("failed");
+    putBack();
     node.running.delete(id);
     node.write(path, backup.isVm ? config : undefined);
     throw new Exit("command 'zstd -q -d' failed: wrong checksum", 255);
@@ -144,6 +184,9 @@ async function restore({ world, node, args, sleep }: Call, volid: string, id: st
   node.write(path, optionOf(args, "onboot") === "0" ? config.replace("onboot: 1", "onboot: 0") : config);
   // With the configuration written, the restore of a VM still scans every storage for its volumes.
   if (backup.isVm && !optionOf(args, "live-restore")) await sleep(RESCAN_MS);
+  if (unused.length > 0) node.write(path, node.read(path) + unused.join(""));
+  endTask("OK");
+  putBack();
   return "";
 }
 

@@ -1,6 +1,7 @@
 import { setting } from "../../../src/pve/files/section-file.ts";
 import { portsFor } from "../cards.ts";
-import { Exit, type Program, type SimNode, type Volume } from "../world.ts";
+import { type Call, Exit, type Program, type SimNode, type Volume } from "../world.ts";
+import { giveWay } from "./give-way.ts";
 import {
   datasetsOf,
   handOverJobs,
@@ -67,12 +68,41 @@ export function disksOn(node: SimNode, id: string): Volume[] {
     });
 }
 
-export function recordTask(node: SimNode, type: string, id: string, started: number): void {
-  const hex = (seconds: number) => seconds.toString(16).toUpperCase().padStart(8, "0");
+const ACTIVE_TASKS = "/var/log/pve/tasks/active";
+const hex = (seconds: number) => seconds.toString(16).toUpperCase().padStart(8, "0");
+const upidOf = (node: SimNode, type: string, id: string, started: number) =>
+  `UPID:${node.name}:1:1:${hex(started)}:${type}:${id}:root@pam:`;
+
+export function recordTask(node: SimNode, type: string, id: string, started: number, status = "OK"): void {
   node.write(
     TASKS,
-    `${node.read(TASKS) ?? ""}UPID:${node.name}:1:1:${hex(started)}:${type}:${id}:root@pam: ${hex(node.world.seconds)} OK\n`,
+    `${node.read(TASKS) ?? ""}${upidOf(node, type, id, started)} ${hex(node.world.seconds)} ${status}\n`,
   );
+}
+
+/** Lists a task as running until the result is called with its status, or until pvestatd finds its process gone. */
+export function beginTask(
+  { world, node, process }: Call,
+  type: string,
+  id: string,
+): (status: string) => void {
+  const started = world.seconds;
+  const line = `${upidOf(node, type, id, started)} 0\n`;
+  node.files.set(ACTIVE_TASKS, line + (node.files.get(ACTIVE_TASKS) ?? ""));
+  const unlist = () => {
+    node.files.set(ACTIVE_TASKS, node.files.get(ACTIVE_TASKS)?.replace(line, "") ?? "");
+    cancel();
+  };
+  const watch = (): (() => void) =>
+    world.clock.after(10_000, () => {
+      if (process.isAlive) cancel = watch();
+      else unlist();
+    });
+  let cancel = watch();
+  return (status) => {
+    unlist();
+    recordTask(node, type, id, started, status);
+  };
 }
 
 export function startGuest(node: SimNode, id: string): void {
@@ -241,10 +271,18 @@ const guestCommand: Program = async ({ world, node, sleep, exec, args: [verb, id
     const users = [JOBS, "/etc/pve/ha/resources.cfg"].filter((file) => node.read(file)?.match(entries));
     if (users.length > 0 && !args.includes("--purge"))
       throw new Exit(`unable to remove VM ${id} - used in ${users[0]} and purge parameter not set`, 255);
-    for (const name of datasetsOf(node.db, id).filter((one) => node.volumes.has(one))) {
-      // Proxmox only warns about a disk that it cannot remove (docs/facts/zfs.md#deleting-a-guest).
-      await exec(["zfs", "destroy", "-r", name]).catch(ignoreExit);
+    const type = path.includes("/lxc/") ? "vzdestroy" : "qmdestroy";
+    const putBack = giveWay(node, type, id);
+    try {
+      for (const name of datasetsOf(node.db, id).filter((one) => node.volumes.has(one))) {
+        const freeing = exec(["zfs", "destroy", "-r", name]);
+        // Proxmox only warns about a VM's disk that it cannot remove (docs/facts/zfs.md#deleting-a-guest).
+        await (type === "qmdestroy" ? freeing.catch(ignoreExit) : freeing);
+      }
+    } finally {
+      putBack();
     }
+    recordTask(node, type, id, world.seconds);
     // The jobs go without their last run, which would have deleted the replicas.
     for (const file of users) node.write(file, node.read(file)?.replace(entries, ""));
     node.write(path, undefined);

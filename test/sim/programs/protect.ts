@@ -2,6 +2,7 @@ import { GUEST_COPIES } from "../../../src/guests/restore/deleted/copies.ts";
 import { parseGuestConfig } from "../../../src/pve/guests/config.ts";
 import { marksOf } from "../../../src/pve/guests/identity.ts";
 import { PERIODS, PERIODS_SCRIPT } from "../../../src/pve/split/periods.ts";
+import { GIVE_WAY_SCRIPT } from "../../../src/pve/zfs/protection.ts";
 import { Exit, type Program, type SimNode } from "../world.ts";
 import { migrations } from "./guests.ts";
 import { hasLostPeriod, keepPeriods } from "./periods.ts";
@@ -71,7 +72,7 @@ function identityOf(text: string): string {
   return String(marksOf(config).find((marks) => marks.length > 0));
 }
 
-function keepConfigs(node: SimNode): void {
+function keepConfigs(node: SimNode, wasAway: boolean): void {
   const { db, files, world } = node;
   if (!node.isMounted) return;
   const names = node.list(GUEST_COPIES);
@@ -80,18 +81,27 @@ function keepConfigs(node: SimNode): void {
     return;
   }
   const former: string[] = [];
+  let hasRetired = false;
   const wanted = [...jobsOf(db).map(({ id }) => id), ...names].map((name) => name.split(/[-.]/)[0] ?? "");
   for (const id of new Set(wanted)) {
-    const path = `${GUEST_COPIES}/${id}.conf`;
+    const base = `${GUEST_COPIES}/${id}`;
+    const [wasOwn, isOwn] = [files.has(`${base}.own`), db.guests.get(id)?.node === node.name];
+    const path = `${base}.${wasOwn ? "own" : "conf"}`;
     const [previous, text] = [files.get(path), db.files.get(db.guests.get(id)?.path ?? "")];
-    if (text === previous || text?.trim() === "") continue;
-    if (previous !== undefined && (text === undefined || identityOf(text) !== identityOf(previous))) {
-      files.set(`${GUEST_COPIES}/${id}.${world.clock.now()}.former`, previous).delete(path);
-      former.push(id);
+    if ((text === previous && wasOwn === isOwn) || text?.trim() === "") continue;
+    if (previous !== undefined && text !== previous) {
+      const isOther = text === undefined || identityOf(text) !== identityOf(previous);
+      if (isOther || wasAway)
+        files.set(`${base}.${world.clock.now()}.${isOther && !wasOwn ? "former" : "earlier"}`, previous);
+      if (isOther && !wasOwn && !isOwn) former.push(id);
+      hasRetired ||= isOther || wasAway;
     }
-    if (text !== undefined && identityOf(text) !== "stub") files.set(path, text);
+    files.delete(path);
+    if (text !== undefined && identityOf(text) !== "stub")
+      files.set(`${base}.${isOwn ? "own" : "conf"}`, text);
   }
   if (former.length > 0) holdAgain(node, former);
+  else if (hasRetired) startUnit(node, COMPARE);
 }
 
 export function tick(node: SimNode): void {
@@ -104,6 +114,7 @@ export function tick(node: SimNode): void {
     if (++state.misses === 3) holdAgain(node);
     return;
   }
+  const wasAway = state.misses > 0 || !state.last;
   state.misses = 0;
   if (hasLostPeriod(node)) startUnit(node, COMPARE);
   const { last } = state;
@@ -124,7 +135,7 @@ export function tick(node: SimNode): void {
   if (taken.length > 0) holdAgain(node, taken);
   else if (holdRemaining(node) || ring.length > (last?.online.length ?? 0)) startUnit(node, COMPARE);
   note(node);
-  keepConfigs(node);
+  keepConfigs(node, wasAway);
 }
 
 function note(node: SimNode): string {
@@ -149,6 +160,8 @@ function uninstall(node: SimNode): string | undefined {
     VIEW,
     "/var/lib/tailmox/protect.sh",
     PERIODS_SCRIPT,
+    GIVE_WAY_SCRIPT,
+    "/var/lib/tailmox/give-way",
     ...node.find(PERIODS),
     GUEST_COPIES,
     ...node.find(GUEST_COPIES),

@@ -154,6 +154,7 @@ async function replicate(
   };
   for (const name of datasets) prune(source, volumeOn(source, name), last);
   assertConnected();
+  if (datasets.length === 0) throw new Exit("no volumes specified");
   if (target.db.guests.get(guest)?.node === target.name) throw new Exit(`guest '${guest}' is on local node`);
   for (const [name, volume] of [...target.volumes].filter(([name]) =>
     new RegExp(`/(vm|subvol)-${guest}-[^/]*$`).test(name),

@@ -217,7 +217,7 @@ function rename(node: SimNode, [from = "", to = ""]: readonly string[]): void {
 }
 
 /** The clone takes over the snapshots up to its origin, and their volume becomes a clone of it. */
-function promote(node: SimNode, [name = ""]: readonly string[]): void {
+export function promote(node: SimNode, [name = ""]: readonly string[]): void {
   const clone = volumeOn(node, name);
   const { origin } = clone;
   if (!origin) throw new Exit(`cannot promote '${name}': not a cloned filesystem`);

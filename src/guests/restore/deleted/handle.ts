@@ -1,8 +1,9 @@
 /**
  * `qm destroy --purge` leaves a guest's replicas behind, and the first run of a new job with that VMID destroys them
- * (docs/facts/zfs.md#deleting-a-guest). src/pve/zfs/protect.sh therefore pins the volumes of any guest that may have been
- * deleted, and keeps its last configuration as a "former" file. This decides whether the guest is really gone, and then
- * puts its volumes out of reach. The file is removed last, so the work can be interrupted anywhere.
+ * (docs/facts/zfs.md#deleting-a-guest). src/pve/zfs/protect.sh therefore pins the replica of any guest that may have been
+ * deleted or replaced, and keeps its last configuration as a "former" file. This waits for Proxmox's tasks to end, decides
+ * whether the guest's disks are really gone, and then puts the replica out of reach. The file is removed last, so the work
+ * can be interrupted anywhere. A guest's own node keeps no former file, so its volumes are never touched.
  */
 
 import { clock } from "../../../host/clock.ts";
@@ -11,6 +12,7 @@ import { readOwner } from "../../../pve/files/pve-files.ts";
 import { type GuestConfig, parseGuestConfig } from "../../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../../pve/guests/guest.ts";
 import { isSameGuest } from "../../../pve/guests/identity.ts";
+import { isUnderWay, type ListedTask, REPLACING, readListedTasks } from "../../../pve/guests/task-lists.ts";
 import { hasConflict } from "../../../pve/merge/conflicts.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { findJob } from "../../../pve/replication/jobs.ts";
@@ -25,10 +27,11 @@ import { readFailovers } from "../../failover/records.ts";
 import { whyStranded } from "../../failover/save.ts";
 import { isCloudInitName, isOfJob } from "../../failover/unreplicated.ts";
 import { dropCopy, listCopies } from "./copies.ts";
-import { findBegun, setAside } from "./set-aside.ts";
+import { hasOwnChanges, replicateSoon, wasRestored } from "./restored.ts";
+import { findBegun, type Obsolete, setAside } from "./set-aside.ts";
 import {
   datasetsIn,
-  isFirstStream,
+  isReceived,
   isReplicaOf,
   type Live,
   readInUse,
@@ -105,23 +108,57 @@ async function handleFormer(
   if (found.some(({ snapshots }) => snapshots.length === 0)) await clock.sleep(1_500);
 
   const records = (await readFailovers(cluster.here)).filter((one) => one.guest === guest);
-  const volumes = found.length === 0 ? [] : await selectVolumes(cluster, node, former, found, records);
-  if (!Array.isArray(volumes)) return volumes;
-  if (volumes.length > 0 || findBegun(records, guest, node.name))
-    await setAside(cluster, node, former, volumes);
-  else if (found.length === 0) return addToFailover(cluster, node, former, named, records);
+  // A job may still bring the old disks here while a restore reads its archive.
+  const mayHaveReplica = found.length > 0 || findJob(before, { guest, target: node.name }) !== undefined;
+  const obsolete = mayHaveReplica ? await selectBetweenTasks(cluster, node, former, found, records) : NOTHING;
+  if (typeof obsolete === "string" || "state" in obsolete) return obsolete;
+  const begun = findBegun(records, guest, node.name);
+  if (obsolete.volumes.length > 0 || begun) {
+    await setAside(cluster, node, former, obsolete);
+    if ((begun ?? obsolete).reason === "restore") await replicateSoon(cluster, guest, node.name);
+  } else if (found.length === 0)
+    return (await addToFailover(cluster, node, former.text, named, records)) ?? "done";
   return "done";
 }
 
-/** Returns those of the volumes that belong to a deleted guest, or why that cannot be decided yet. */
+const NOTHING: Obsolete = { volumes: [], reason: "deleted" };
+
+/** A configuration that is read during a task may be a stub, even without a lock (docs/facts/proxmox.md#restoring-a-backup). */
+async function selectBetweenTasks(
+  cluster: Cluster,
+  node: PveNode,
+  former: Former,
+  found: readonly Dataset[],
+  records: readonly Failover[],
+): Promise<Obsolete | Outcome> {
+  const config = await cluster.config();
+  const home = config.homes.get(former.guest);
+  if (home !== undefined && !(await cluster.isOnline(home))) return waiting(`its node ${home} is offline`);
+  const readTasks = async () =>
+    home === undefined ? [] : readListedTasks(await cluster.node(home), former.guest, REPLACING);
+  const inTask = waiting(`Proxmox is restoring, creating or deleting the guest on ${home}`);
+  const tasks = await readTasks();
+  if (tasks.some(isUnderWay)) return inTask;
+  const selected = await selectVolumes(cluster, node, former, { config, found, records, tasks });
+  return Bun.deepEquals(await readTasks(), tasks) ? selected : inTask;
+}
+
+interface Facts {
+  readonly config: ClusterConfig;
+  /** The volumes on this node that may be of the former guest. */
+  readonly found: readonly Dataset[];
+  readonly records: readonly Failover[];
+  /** The tasks with this VMID on the node that has it now. */
+  readonly tasks: readonly ListedTask[];
+}
+
+/** Returns those of the volumes whose originals are gone, or why that cannot be decided yet. */
 async function selectVolumes(
   cluster: Cluster,
   node: PveNode,
   { guest, old }: Former,
-  found: readonly Dataset[],
-  records: readonly Failover[],
-): Promise<Dataset[] | Outcome> {
-  const config = await cluster.config();
+  { config, found, records, tasks }: Facts,
+): Promise<Obsolete | Outcome> {
   const present = await readPresent(config, guest);
   if (await hasConflict(cluster.here, guest)) return waiting("two guests have this VMID");
   if (present?.settings.size === 0) return waiting(UNREADABLE);
@@ -137,17 +174,18 @@ async function selectVolumes(
   let isSame = isHere && stillUses(former, inUse);
   for (const volume of own.values()) {
     if (await isReplicaOf(volume, live)) isSame ||= named.includes(volume.name);
-    // Proxmox allocates a disk before it adds it to the configuration.
-    else if (
-      !inUse.includes(volume.name) &&
-      !(isHere && volume.snapshots.length === 0 && !isFirstStream(volume))
-    )
-      volumes.push(volume);
+    // On the node that has the VMID, anything but a replica may be a disk that the configuration does not name yet.
+    else if (!inUse.includes(volume.name) && (!isHere || isReceived(volume))) volumes.push(volume);
   }
-  // A restore over the guest has yet to replace its disks, so they prove nothing until it has ended.
+  // Proxmox sets these locks before it lists the task, and the task of a clone has the VMID of its source.
   const lock = present?.settings.get("lock") ?? "";
   const isUnsettled = ["create", "destroyed", "clone", "migrate"].includes(lock);
-  if ((isSame || volumes.length === 0) && !isUnsettled) return [];
+  const replicas = volumes.filter(isReceived);
+  const hasJob = findJob(config, { guest, target: node.name }) !== undefined;
+  const hasMarks = present !== undefined && isSameGuest(old, present);
+  // A deletion takes the job along. The restore of a VM may replace only some disks, or change its UUID.
+  const isRestored = !isHere && (hasJob || hasMarks) && wasRestored(tasks, replicas);
+  if ((isSame || volumes.length === 0) && !isUnsettled && !isRestored) return NOTHING;
 
   const saving = openOn(node, records);
   if (saving) return saving;
@@ -156,10 +194,11 @@ async function selectVolumes(
   if (isUnsettled) return waiting(`the guest with this VMID is locked (${lock})`);
   const stranded = present && live && whyStranded(present, own, live.volumes);
   if (stranded) return waiting(stranded);
-  // A guest that has kept its job was restored from a backup. The owner has to learn that the replica may be newer.
-  const wasRestored = present && isSameGuest(old, present) && findJob(config, { guest, target: node.name });
-  const isReplica = volumes.some(({ snapshots }) => snapshots.some(isOfJob));
-  return wasRestored && isReplica && !findBegun(records, guest, node.name) ? "compare" : volumes;
+  if (isRestored)
+    return (await hasOwnChanges(node, replicas)) ? "compare" : { volumes: replicas, reason: "restore" };
+  // Nothing explains why this guest has other disks, so the owner has to learn that the replica may be newer.
+  const isUnexplained = hasMarks && hasJob && volumes.some(({ snapshots }) => snapshots.some(isOfJob));
+  return isUnexplained && !findBegun(records, guest, node.name) ? "compare" : { volumes, reason: "deleted" };
 }
 
 async function readPresent(config: ClusterConfig, guest: string): Promise<GuestSetup | undefined> {
@@ -173,7 +212,6 @@ async function readLive(
   present: GuestSetup,
 ): Promise<Live | string> {
   const { id, pools } = present;
-  if (!(await cluster.isOnline(present.home))) return `its node ${present.home} is offline`;
   const home = await cluster.node(present.home);
   if ((await readOwner(home, id)) !== home.name) return "the guest is changing nodes";
   const all = await readVolumes(home, { guest: id, pools: [...pools] });
@@ -182,14 +220,36 @@ async function readLive(
   return { home, volumes: new Map([...all].filter(([name]) => named.includes(name))) };
 }
 
+/** Call this when the guest has no pins left. A failover may have saved the volumes that such a configuration describes. */
+export async function dropEarlier(
+  cluster: Cluster,
+  node: PveNode,
+  guest: string,
+  pools: readonly string[],
+): Promise<Pending | undefined> {
+  const records = (await readFailovers(cluster.here)).filter((one) => one.guest === guest);
+  const saving = openOn(node, records);
+  if (saving) return saving;
+  const volumes = await readVolumes(node, { guest, pools: [], otherPools: [...pools] });
+  for (const path of (await listCopies(node)).get(guest)?.earlier ?? []) {
+    const text = (await node.text(path)) ?? "";
+    const named = datasetsIn(await cluster.config(), parseGuestConfig(text)).filter(
+      (name) => !isCloudInitName(name),
+    );
+    if (!named.some((name) => volumes.has(name))) await addToFailover(cluster, node, text, named, records);
+    await dropCopy(node, path);
+  }
+  return undefined;
+}
+
 /** A failover may have set the volumes aside already. Its record then lacks only the configuration. */
 async function addToFailover(
   { here }: Cluster,
   node: PveNode,
-  { text }: Former,
+  text: string,
   named: readonly string[],
   records: readonly Failover[],
-): Promise<Outcome> {
+): Promise<Pending | undefined> {
   const record = records.findLast(
     (one) =>
       !one.isUndone &&
@@ -202,7 +262,7 @@ async function addToFailover(
   );
   const saving = openOn(node, records);
   if (record && !saving) await saveConfig(here, record, text);
-  return saving ?? "done";
+  return saving;
 }
 
 function openOn({ name }: PveNode, records: readonly Failover[]): Pending | undefined {

@@ -1,5 +1,5 @@
 /**
- * Turns a deleted guest's volumes on this node into saved data. This copies nothing and needs no space:
+ * Turns the replica of a guest that was deleted, or restored from a backup, into saved data. This needs no space:
  *
  * 1. A record that lists no dataset reserves the name, and the configuration is saved under it.
  * 2. The volumes are renamed, so that no job can touch them, and their pins are released.
@@ -35,15 +35,20 @@ export function findBegun(records: readonly Failover[], guest: string, node: str
   );
 }
 
+export interface Obsolete {
+  readonly volumes: readonly Dataset[];
+  readonly reason: NonNullable<Failover["reason"]>;
+}
+
 /** `text` is the guest's last configuration. Without `volumes`, this only finishes a record that was begun. */
 export async function setAside(
   cluster: Cluster,
   node: PveNode,
   { guest, text }: { readonly guest: string; readonly text: string },
-  volumes: readonly Dataset[],
+  { volumes, reason }: Obsolete,
 ): Promise<void> {
   const remaining = await endTransfers(cluster, node, guest, volumes);
-  if (remaining.length > 0) await begin(cluster, node.name, guest, remaining);
+  if (remaining.length > 0) await begin(cluster, node.name, guest, { volumes: remaining, reason });
   const record = findBegun(await readFailovers(cluster.here), guest, node.name);
   if (!record) return;
   await saveConfig(cluster.here, record, text);
@@ -58,7 +63,11 @@ export async function setAside(
   }
   const kept = await listSaved([node], record);
   if (kept.length === 0) await deleteSavedConfig(cluster.here, record);
-  await updateFailovers(cluster, [record], kept.length > 0 ? { kept, reason: "deleted" } : undefined);
+  await updateFailovers(
+    cluster,
+    [record],
+    kept.length > 0 ? { kept, reason: record.reason ?? reason } : undefined,
+  );
 }
 
 /** Returns the volumes that still exist afterwards. One that was receiving its first stream does not. */
@@ -78,15 +87,16 @@ async function endTransfers(
   return read();
 }
 
-async function begin(cluster: Cluster, node: string, guest: string, volumes: readonly Dataset[]) {
+async function begin(cluster: Cluster, node: string, guest: string, { volumes, reason }: Obsolete) {
   const nowMs = clock.now();
+  const copiedMs = timeOfData(volumes) ?? nowMs;
   const pools = volumes.map(({ name }) => dirname(name));
-  await editRecords(cluster, `note the volumes of the deleted guest ${guest} on ${node}`, ({ takeovers }) => {
+  await editRecords(cluster, `note the former replica of guest ${guest} on ${node}`, ({ takeovers }) => {
     const begun = findBegun(takeovers, guest, node);
     const record: Failover = begun ?? {
       ...{ guest, lost: node, keeper: node, takenMs: freeTime(takeovers, guest, nowMs) },
-      ...{ copiedMs: timeOfData(volumes) ?? nowMs, pools: [], jobs: [], mustStart: false, kept: [] },
-      ...{ stage: "shown", reason: "deleted", failedBack: true, isUndone: true, detected: true },
+      ...{ copiedMs, endedMs: copiedMs, pools: [], jobs: [], mustStart: false, kept: [] },
+      ...{ stage: "shown", reason, failedBack: true, isUndone: true, detected: true },
     };
     const others = takeovers.filter((one) => one !== begun);
     return { takeovers: [...others, { ...record, pools: [...new Set([...record.pools, ...pools])] }] };
@@ -94,7 +104,7 @@ async function begin(cluster: Cluster, node: string, guest: string, volumes: rea
 }
 
 /** The last sync that reached every disk. The snapshots of an initial sync have no time in their name. */
-function timeOfData(volumes: readonly Dataset[]): number | undefined {
+export function timeOfData(volumes: readonly Dataset[]): number | undefined {
   const times = volumes
     .map((one) => lastSyncMs(one) || 1000 * (one.snapshots.findLast((own) => !isPin(own))?.created ?? 0))
     .filter((ms) => ms > 0);

@@ -72,7 +72,12 @@ export async function isReplicaOf(volume: Dataset, live: Live | undefined): Prom
   return stream !== undefined && (await live.home.zfs.remainder(stream, volume.token)) !== undefined;
 }
 
+/** Whether replication may have brought a volume to this node. */
+export function isReceived(volume: Dataset): boolean {
+  return isFirstStream(volume) || volume.snapshots.some(isOfJob);
+}
+
 /** Whether a volume consists only of a part of its first stream, from which nothing can be read. */
-export function isFirstStream({ token, snapshots }: Dataset): boolean {
+function isFirstStream({ token, snapshots }: Dataset): boolean {
   return token !== undefined && snapshots.length === 0;
 }

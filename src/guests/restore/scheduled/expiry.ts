@@ -1,4 +1,4 @@
-/** Deletes the disks of deleted guests once the period of the setting `keep-deleted` has passed. */
+/** Deletes the former replicas of deleted and restored guests once the period of the setting `keep-deleted` has passed. */
 
 import { clock } from "../../../host/clock.ts";
 import { readClockSync } from "../../../host/clock-skew.ts";
@@ -11,6 +11,7 @@ import { type Failover, formatSavedData, isOpen, nameOf } from "../../../pve/sta
 import { readSnapshotUses } from "../../../pve/zfs/dependents.ts";
 import { readFailovers } from "../../failover/records.ts";
 import { deleteSavedData } from "../../failover/saved-data.ts";
+import { isOfJob } from "../../failover/unreplicated.ts";
 import { isSwitching } from "./obstacles.ts";
 
 /** The records of all nodes whose period has passed. */
@@ -20,13 +21,13 @@ export async function listExpired({ here }: Cluster, settings: Settings): Promis
   // The last sync has its time from another node, in case this node's clock was behind at the deletion.
   return (await readFailovers(here)).filter(
     (one) =>
-      one.reason === "deleted" &&
+      (one.reason === "deleted" || (one.reason === "restore" && one.detected)) &&
       !isOpen(one) &&
       Math.max(one.takenMs, one.copiedMs) + periodMs <= clock.now(),
   );
 }
 
-/** Whether the time can be trusted, and nothing needs the data. */
+/** Whether the time can be trusted, the data is a replica, and nothing needs it. */
 export async function mayExpire(cluster: Cluster, record: Failover): Promise<boolean> {
   if ((await readClockSync(cluster.here)) !== "synchronised") return false;
   if (await isSwitching(await cluster.config(), record.guest)) return false;
@@ -34,8 +35,12 @@ export async function mayExpire(cluster: Cluster, record: Failover): Promise<boo
   for (const [name, kept] of Map.groupBy(record.kept, ({ node }) => node)) {
     if (!(await cluster.isOnline(name))) return false;
     const datasets = kept.map(({ dataset }) => dataset);
-    const snapshots = await readSnapshotUses(await cluster.node(name), datasets);
+    const node = await cluster.node(name);
+    const snapshots = await readSnapshotUses(node, datasets);
     if (snapshots.some(({ clones }) => clones.some((clone) => !own.includes(clone)))) return false;
+    // A disk that was never replicated may be the only copy of one that Proxmox would have kept.
+    const found = await node.zfs.selected(datasets);
+    if (datasets.some((dataset) => found.get(dataset)?.snapshots.some(isOfJob) === false)) return false;
   }
   return true;
 }

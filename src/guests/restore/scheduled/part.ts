@@ -154,6 +154,7 @@ async function previewExpiry({ cluster, settings }: PartContext): Promise<string
     return ["The disks of deleted guests stay until you delete them."];
   return [
     `The disks of a deleted guest are deleted permanently ${settings.texts.get(KEEP_DELETED.key)} after the guest, without a question.`,
+    "The same goes for the replica from before Proxmox has restored a backup over a guest.",
     ...(await listExpired(cluster, settings)).map((record) => {
       const bytes = record.kept.reduce((sum, one) => sum + one.bytes, 0);
       return `!! This permanently deletes ${formatSavedData(record)} on ${record.lost} (${size(bytes)}) now.`;

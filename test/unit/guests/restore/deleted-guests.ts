@@ -47,7 +47,9 @@ export function createAtOnce(
 }
 
 export function formerFiles(sim: Simulator): string[] {
-  return sim.nodes.flatMap((node) => node.find(GUEST_COPIES).filter((path) => path.endsWith(".former")));
+  return sim.nodes.flatMap((node) =>
+    node.find(GUEST_COPIES).filter((path) => /\.(?:former|earlier)$/.test(path)),
+  );
 }
 
 export function pinsOn(sim: Simulator, name: string): string[] {

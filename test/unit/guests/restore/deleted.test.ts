@@ -87,7 +87,7 @@ describe("a deleted guest", () => {
       expect(records(sim)).toMatchObject([{ kept: [{ dataset: expect.stringMatching(/disk-0$/) }] }]);
     }));
 
-  test("keeps a disk that its own node could not destroy, while a new guest there gets the other name", () =>
+  test("leaves a disk alone that its own node could not destroy", () =>
     simulate({}, async (sim) => {
       await addOldGuest(sim, { disks: ["local-zfs", "local-zfs"] });
       const pve1 = sim.node("pve1");
@@ -97,8 +97,8 @@ describe("a deleted guest", () => {
       createAtOnce(sim, { disk: "vm-100-disk-1" });
       await sim.wait(20_000);
       const counts = records(sim).map(({ lost, kept }) => `${lost} ${kept.length}`);
-      expect(counts.sort()).toEqual(["pve1 1", "pve2 2"]);
-      expect([pve1.volumes.has(DISK), sim.whereIs("new guest")]).toEqual([false, ["pve1:vm-100-disk-1"]]);
+      expect(counts.sort()).toEqual(["pve2 2"]);
+      expect([pve1.volumes.has(DISK), sim.whereIs("new guest")]).toEqual([true, ["pve1:vm-100-disk-1"]]);
     }));
 
   test.each(["before", "after"])("adds its configuration to a failover whose node returns %s it", (when) =>
@@ -278,7 +278,7 @@ describe("it is no deletion", () => {
       await expectUntouched(sim);
     }));
 
-  test("if a backup is restored over the guest, whose replica is then saved as unreplicated data", () =>
+  test("if the disks are replaced without a task of Proxmox, and the replica is then saved as unreplicated data", () =>
     simulate({}, async (sim) => {
       const { writes, text } = await addOldGuest(sim);
       const [pve1, { path }] = [sim.node("pve1"), configOf(sim)];

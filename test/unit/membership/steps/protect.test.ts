@@ -160,7 +160,7 @@ test("a pool that is imported late gets its holds then, and new storages and job
     rounds: `rm unimported\n${":\n".repeat(4)}`,
   });
   expect(log.indexOf(HOLD)).toBeGreaterThan(log.indexOf("-- rm unimported"));
-  expect(read("var/lib/tailmox/replicated")).toBe("job 100\npool rpool/data\n");
+  expect(read("var/lib/tailmox/replicated")).toBe("job 100\npool rpool/data\nstorage local-zfs\n");
 });
 
 describe("the copies of the configurations", () => {
@@ -223,6 +223,45 @@ describe("the copies of the configurations", () => {
   test.each(["lock: destroyed\n", `lock: create\n${OLD}`])("the stub %j is not copied", async (next) => {
     const { copies, isHeld } = await watch([REPLACE, NEXT_VERSION], { next });
     expect([copies, isHeld]).toEqual([{ "100.former": OLD }, true]);
+  });
+
+  describe("on the guest's own node", () => {
+    const OWN = {
+      "etc/pve/.members": readFileSync(join(RECORDED, ".members"), "utf8").replace('"pve1"', '"pve3"'),
+    };
+
+    test.each([
+      ["a restore locks it", REPLACE, `lock: create\n${OLD}`],
+      ["a restore writes its stub", REPLACE, "memory: 128\n"],
+      ["it gets another UUID", REPLACE, NEW],
+      ["it is deleted", DELETE, ""],
+    ])("nothing is held when %s", async (_, round, next) => {
+      const { log, copies } = await watch([round], { ...OWN, next });
+      expect([copies["100.earlier"], copies["100.former"]]).toEqual([OLD, undefined]);
+      expect(log.join()).not.toContain("zfs");
+      expect(log.at(-1)).toBe("systemctl start --no-block tailmox-compare.service");
+    });
+
+    test("the copy from before a migration, or of an earlier release, is marked as its own", async () => {
+      const { copies } = await watch([":"], { ...OWN, [`${COPIES}/100.conf`]: OLD });
+      expect(copies).toEqual({ "100.own": OLD });
+    });
+
+    test("nothing is held when a restore begins right after the guest's arrival", async () => {
+      const files = { ...OWN, [`${COPIES}/100.conf`]: OLD, [CONF]: `lock: create\n${OLD}` };
+      expect((await watch([":"], files)).isHeld).toBe(false);
+    });
+  });
+
+  test("the node that a guest has left holds the replica when it is deleted", async () => {
+    const { copies, isHeld } = await watch([DELETE], { [`${COPIES}/100.own`]: OLD });
+    expect([copies, isHeld]).toEqual([{ "100.former": OLD }, true]);
+  });
+
+  test("a node that was off keeps the configuration that fits its replica", async () => {
+    const before = `cores: 2\n${OLD}`;
+    const { copies, isHeld } = await watch([":"], { [`${COPIES}/100.conf`]: before });
+    expect([copies, isHeld]).toEqual([{ "100.conf": OLD, "100.earlier": before }, false]);
   });
 
   test("a node that was off notices that the VMID has been reused by a guest without a job", async () => {

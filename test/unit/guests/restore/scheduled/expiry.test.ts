@@ -18,6 +18,7 @@ function withDeleted<T>(body: (sim: Simulator, dataset: string) => Promise<T>, m
     const node = sim.node("pve2");
     node.volumes.set(dataset, { data: ["empty"], snapshots: [] });
     takeSnapshot(node, `${dataset}@last`);
+    takeSnapshot(node, `${dataset}@__replicate_100-0_5__`);
     const record: Failover = {
       ...{ guest: "100", lost: "pve2", keeper: "pve2", takenMs, copiedMs: takenMs, pools: [POOL], jobs: [] },
       ...{ mustStart: false, stage: "shown", reason: "deleted", failedBack: true, isUndone: true },
@@ -52,6 +53,8 @@ const KEEPERS: Record<string, (sim: Simulator, dataset: string) => unknown> = {
     ),
   "nobody knows whether the clock is synchronised": (sim) =>
     sim.interceptors.unshift((line) => (line.includes("timedatectl") ? { exitCode: 1 } : undefined)),
+  "it has a disk that was never replicated": (sim, dataset) =>
+    byHand(sim, "pve2", "zfs", "destroy", `${dataset}@__replicate_100-0_5__`),
   "something is a clone of it": (sim, dataset) =>
     byHand(sim, "pve2", "zfs", "clone", `${dataset}@last`, "rpool/look"),
   async "it is being restored under another VMID"(sim) {
@@ -91,6 +94,16 @@ test.each([
     expect(exists(sim, dataset)).toBe(true);
   }, more),
 );
+
+test("the replica from before the restore of a backup expires too", () =>
+  withDeleted(
+    async (sim, dataset) => {
+      await set(sim, KEEP_DELETED, "1d");
+      await timer(sim, "pve2");
+      expect(exists(sim, dataset)).toBe(false);
+    },
+    { reason: "restore", detected: true },
+  ));
 
 test("a deletion that fails is reported and tried again", () =>
   withDeleted(async (sim, dataset) => {

@@ -1,0 +1,214 @@
+# Written by tailmox. Proxmox cannot free a volume that has a hold or a clone, or that is being sent, and `pct restore`
+# then deletes the container. While a task restores or destroys a guest on this node, this script takes those things off
+# the guest's volumes. Afterwards it puts them back on the volumes that are left. See: tailmox help restore
+#
+# Polling would come too late. Proxmox opens a storage's lock file before it allocates or frees a volume, so the script
+# has a lease on that file (fcntl(2)): the kernel signals it, and delays the opening until the lease ends. The script
+# never reads /etc/pve, which can hang.
+use strict;
+use Fcntl qw(O_RDONLY O_CREAT O_NOFOLLOW O_NONBLOCK F_SETLEASE F_RDLCK);
+
+# The tests run this script against a directory of their own.
+my $root = $ENV{TAILMOX_ROOT} // "";
+my $locks = "$root/var/lock/pve-manager";
+# One file for each guest, with the tab-separated lines "hold VOLUME GUID SNAPSHOT" and "promote VOLUME GUID CLONE".
+my $journals = "$root/var/lib/tailmox/give-way";
+# Proxmox gives up on the lock after 10 s.
+my $LONGEST_DELAY = 8;
+my $PIN = qr/^(?:tailmox-lost-|recv-)/;
+# Saved data, mounted restore points, and the disks of `tailmox restore --as`.
+my $OUR_CLONE = qr{/(?:kept|mounted|restoring|vm|subvol)-\d+-[^/]+$};
+
+sub text_of {
+  open(my $file, "<", $_[0]) or return "";
+  local $/;
+  return <$file> // "";
+}
+
+sub numbers_in {
+  opendir(my $directory, $_[0]) or return;
+  return grep { /^\d+$/ } readdir $directory;
+}
+
+sub rows_in { map { [split /\t/] } split /\n/, $_[0] }
+sub known { text_of("$root/var/lib/tailmox/replicated") =~ /^$_[0] (.+)$/mg }
+sub pause { select(undef, undef, undef, $_[0]) }
+
+# Errors are not logged, because storage.cfg also names the pools that only other nodes have.
+sub query {
+  open(my $output, "-|", "sh", "-c", 'exec zfs "$@" 2>/dev/null', "zfs", @_) or die "zfs: $!\n";
+  my $text = do { local $/; <$output> };
+  close $output;
+  return rows_in($text);
+}
+
+sub change {
+  print "zfs @_\n";
+  return system("zfs", @_) == 0;
+}
+
+# Returns [NAME, GUID, ORIGIN] for the storages' datasets and their volumes, by name.
+sub datasets {
+  my @pools = known("pool") or return;
+  return map { $_->[0] => $_ } query(qw(list -Hp -d1 -o), "name,guid,origin", @pools);
+}
+
+sub snapshots_of { map { $_->[0] } query(qw(list -H -d1 -t snapshot -s createtxg -o name), @_) }
+sub held_among { @_ ? map { $_->[1] eq "tailmox" ? $_->[0] : () } query("holds", "-H", @_) : () }
+
+# Returns [PID, ARGUMENT...] for each. The name comes first, because reading the arguments of a stuck process can hang.
+sub processes_named {
+  my @pids = grep { text_of("$root/proc/$_/comm") =~ $_[0] } numbers_in("$root/proc");
+  return map { [$_, split /\0/, text_of("$root/proc/$_/cmdline")] } @pids;
+}
+
+# Returns the type of the running task by VMID. Proxmox lists a task only after it has begun, so this looks for its
+# process. Anybody can give a process such a title, but only Proxmox can create the log that has its PID and start time.
+sub tasks {
+  my %types;
+  for (processes_named(qr/^task UPID:/)) {
+    my ($pid, $title) = @$_;
+    my ($upid, $worker, $start, $digit, $type, $guest) =
+      $title =~ m{^task (UPID:[\w-]+:(\w+):(\w+):\w+(\w):((?:qm|vz)(?:restore|destroy)):(\d+):[^/\s]+:)} or next;
+    next unless hex $worker == $pid && hex $start == (status_of($pid))[19];
+    $types{$guest} = $type if -e "$root/var/log/pve/tasks/$digit/$upid";
+  }
+  return %types;
+}
+
+# The fields of proc_pid_stat(5), beginning with the state.
+sub status_of { split / /, text_of("$root/proc/$_[0]/stat") =~ s/.*\) //sr }
+
+# Ends the streams of replication runs and initial syncs. Both try again by themselves.
+sub end_streams {
+  my %is_freed = map { $_ => 1 } @_;
+  for (processes_named(qr/^zfs$/)) {
+    my ($pid, undef, $verb, @args) = @$_;
+    next unless $verb eq "send";
+    my $snapshot = $args[-1];
+    next unless $snapshot =~ /\@__replicate_/ || text_of("$root/proc/$pid/cgroup") =~ m{::/system\.slice/tailmox-};
+    ($snapshot) = map { $_->[0] =~ /^(?:full|incremental)$/ ? $_->[-2] : () } query("send", "-nP", @args) if $args[0] eq "-t";
+    next unless $is_freed{ $snapshot =~ s/\@.*//r };
+    print "ending the transfer of $snapshot\n";
+    kill "KILL", $pid;
+    for (1 .. 60) { ((status_of($pid))[0] // "Z") eq "Z" ? last : pause(0.05) }
+  }
+}
+
+# A full disk must not cost the container, so the work continues without the journal.
+sub record {
+  my ($guest, @rows) = @_;
+  mkdir $journals, 0700;
+  my $file;
+  open($file, ">>", "$journals/$guest") and print $file map { join("\t", @$_) . "\n" } @rows and close $file
+    or warn "$journals/$guest: $!\n";
+  system("sync", "$journals/$guest", $journals);
+}
+
+# The clone that branches off last takes over all snapshots that the others need. The owner's own clones are left alone.
+sub heir_of {
+  my ($volume, $datasets, @snapshots) = @_;
+  my %clones;
+  push @{ $clones{ $datasets->{$_}[2] } }, $_ for reverse sort keys %$datasets;
+  my @all = map { @{ $clones{$_} // [] } } grep { index($_, "$volume\@") == 0 } @snapshots;
+  return (grep { !/$OUR_CLONE/ } @all) ? undef : $all[-1];
+}
+
+sub give_way {
+  my ($guest, $type) = @_;
+  my %datasets = datasets();
+  my @volumes = sort grep { m{/(?:vm|subvol|base|basevol)-$guest-[^/]+$} } keys %datasets or return;
+  end_streams(@volumes);
+  my @snapshots = snapshots_of(@volumes);
+  my @held = held_among(@snapshots);
+  my @holds = map { my ($volume, $name) = split /\@/; ["hold", $volume, $datasets{$volume}[1], $name] } @held;
+  # The restore of a VM keeps some disks, which must not lose their snapshots. One that it cannot free becomes unused.
+  my @promotions = grep { $_->[3] } map { ["promote", $_, $datasets{$_}[1], heir_of($_, \%datasets, @snapshots)] }
+    grep { $type ne "qmrestore" && !m{/base[^/]+$} } @volumes;
+  return unless @holds || @promotions;
+  print "giving way to the task $type of guest $guest\n";
+  record($guest, @holds, @promotions);
+  # The comparison may have released one of them in the meantime.
+  if (@held && !change("release", "tailmox", @held)) { change("release", "tailmox", $_) for held_among(@held) }
+  change("promote", $_->[3]) for @promotions;
+}
+
+sub hold_again {
+  my ($volume, $name) = @_;
+  my @snapshots = snapshots_of($volume);
+  return 0 if $?;
+  my $snapshot = "$volume\@$name";
+  if (!grep { $_ eq $snapshot } @snapshots) {
+    # A pin at which a replication run has failed disappears together with its hold.
+    return 1 unless $name =~ $PIN;
+    change("snapshot", $snapshot) or return 0;
+  }
+  return held_among($snapshot) || change("hold", "tailmox", $snapshot);
+}
+
+# It can be repeated, and returns whether it is done. A new disk may have the name of an old one, but never its GUID.
+sub put_back {
+  my ($guest) = @_;
+  my $is_done = 1;
+  for (reverse rows_in(text_of("$journals/$guest"))) {
+    my ($action, $volume, $guid, $name) = @$_;
+    next unless length $name;
+    my %datasets = datasets();
+    return 0 unless $datasets{ $volume =~ s{/[^/]+$}{}r };
+    next unless $datasets{$volume}[1] eq $guid;
+    if ($action eq "hold") { hold_again($volume, $name) or $is_done = 0 }
+    elsif (index($datasets{$volume}[2], "$name\@") == 0) { change("promote", $volume) or $is_done = 0 }
+  }
+  system(qw(systemctl start --no-block tailmox-compare.service));
+  return $is_done && unlink "$journals/$guest";
+}
+
+my (%leases, %refused, %retry_at, $is_awaited);
+
+# Returns whether some lock file is open for writing, which rules a lease out.
+sub take_leases {
+  my $is_in_use;
+  for my $storage (grep { !$leases{$_} } known("storage")) {
+    mkdir $locks;
+    my ($file, $path) = (undef, "$locks/pve-storage-$storage");
+    if (sysopen($file, $path, O_RDONLY | O_CREAT | O_NOFOLLOW | O_NONBLOCK) && fcntl($file, F_SETLEASE, F_RDLCK)) {
+      $leases{$storage} = $file;
+    } elsif ($!{EAGAIN}) {
+      $is_in_use = 1;
+    } elsif (!$refused{$storage}++) {
+      warn "$path: $!\n";
+    }
+  }
+  return $is_in_use;
+}
+
+$| = 1;
+$SIG{IO} = sub { alarm $LONGEST_DELAY unless $is_awaited++ };
+$SIG{ALRM} = sub { %leases = () };
+
+while (1) {
+  my $is_in_use = take_leases();
+  # A signal that arrives later gets a round of its own.
+  my $must_release = $is_awaited;
+  if ($must_release || $is_in_use) {
+    # More tasks may arrive at the lock while one is dealt with.
+    my %done;
+    while (1) {
+      my %types = tasks();
+      my @guests = grep { !$done{$_}++ } sort keys %types or last;
+      give_way($_, $types{$_}) for @guests;
+    }
+  }
+  if ($must_release) {
+    %leases = ();
+    alarm 0;
+    $is_awaited = 0;
+    next;
+  }
+  for my $guest (grep { time >= $retry_at{$_} } numbers_in($journals)) {
+    last if $is_awaited || $is_in_use;
+    my %types = tasks();
+    $retry_at{$guest} = time + 10 unless $types{$guest} || put_back($guest);
+  }
+  pause($is_in_use ? 0.05 : 2) unless $is_awaited;
+}
