@@ -2,6 +2,7 @@
 
 import { describe, expect, test } from "bun:test";
 import { comparePass } from "../../../../src/guests/failover/holds.ts";
+import { GUEST_COPIES } from "../../../../src/guests/restore/deleted/copies.ts";
 import { diagnose } from "../../../../src/health/diagnose.ts";
 import { PROTECT_UNIT } from "../../../../src/pve/zfs/protection.ts";
 import { addBackupStorage, backUp } from "../../../sim/programs/backups.ts";
@@ -9,13 +10,14 @@ import { moveConfig } from "../../../sim/programs/guests.ts";
 import { startUnit, stopUnit } from "../../../sim/programs/systemd.ts";
 import { POOL } from "../../../sim/programs/zfs.ts";
 import { type GuestSpec, killAtSomeChanges, type Simulator } from "../../../sim/simulator.ts";
-import { disabledJobs, errorOf, failover, records } from "../failover/on-simulator.ts";
+import { before, disabledJobs, errorOf, failover, records } from "../failover/on-simulator.ts";
 import { inspect } from "../failover/with-router.ts";
-import { replicate, until, untilSynced } from "../replication/simulated.ts";
+import { replicate, until, untilSynced, writeOnTarget } from "../replication/simulated.ts";
 import {
   addOldGuest,
   COMPARE,
   configOf,
+  DISK,
   destroy,
   expectSetAside,
   formerFiles,
@@ -171,6 +173,18 @@ describe("a VM's disk that is not in the backup", () => {
     expect(records(sim).map(({ lost }) => lost)).toEqual(["pve2"]);
   });
 
+  it("stays even if the node has taken the guest for deleted, and the restore fails", async (sim) => {
+    const { text, writes } = await withSecond(sim, "backup=0,replicate=0");
+    const pve1 = sim.node("pve1");
+    pve1.running.delete("100");
+    pve1.volumes.delete(DISK);
+    pve1.write(configOf(sim).path, "memory: 128\n");
+    // An earlier release leaves this file on the guest's own node.
+    pve1.write(`${GUEST_COPIES}/100.1.former`, text);
+    await sim.wait(70_000);
+    expect([sim.whereIs(writes[1]), formerFiles(sim)]).toEqual([["pve1:vm-100-disk-1"], []]);
+  });
+
   it("keeps its replica", async (sim) => {
     const guest = await withSecond(sim, "backup=0");
     const replica = sim.node("pve2").volumes.get(SECOND);
@@ -190,6 +204,35 @@ it("an initial sync keeps what was written on the target to a disk that the gues
   await restored;
   await untilSynced(sim);
   expect(sim.whereIs("only here")).toEqual(["pve2:subvol-100-disk-0"]);
+});
+
+it("a replica that was written to is reported after a restore", async (sim) => {
+  const { restore } = await addBackedUp(sim, {});
+  writeOnTarget(sim);
+  await restore();
+  await sim.wait(180_000);
+  expect(records(sim).map(({ stage, reason }) => [stage, reason])).toEqual([["kept", undefined]]);
+});
+
+it("a restore before the last sync does not explain why the guest has other disks", async (sim) => {
+  const guest = await addBackedUp(sim, {});
+  await guest.restore();
+  await expectSettled(sim, guest);
+  await sim.crash("pve2");
+  sim.node("pve1").volumes.set(DISK, { data: ["other"], snapshots: [] });
+  await sim.boot("pve2");
+  await sim.wait(180_000);
+  expect(records(sim).map(({ stage }) => stage)).toEqual(["shown", "kept"]);
+});
+
+it("nothing is decided if a task begins while the replica is compared", async (sim) => {
+  const { restore } = await addBackedUp(sim, {});
+  await restore();
+  stopUnit(sim.node("pve2"), COMPARE);
+  const running = "UPID:pve1:00000002:00000002:6B36EC8A:qmrestore:100:root@pam: 0\n";
+  before(sim, /^pve2: stop-stray/, () => sim.node("pve1").write("/var/log/pve/tasks/active", running));
+  expect(await sim.run("pve2", comparePass)).toMatchObject([{ state: "waiting" }]);
+  expect(records(sim)).toEqual([]);
 });
 
 it("a VM that gets another UUID from its backup does not count as deleted", async (sim) => {
