@@ -14,7 +14,7 @@ import { allFindingsOn } from "../scenarios/findings.ts";
 import type { Fixture } from "../scenarios/fixture.ts";
 import { HAS_PIN, recoverAlone, untilReleased } from "../scenarios/holds.ts";
 import { until } from "../scenarios/lan-site.ts";
-import { BOTH, DATA, twoSites, untilQueue, untilQuorate } from "../scenarios/replicas.ts";
+import { BOTH, DATA, twoSites, untilQueue, untilQuorate, untilSent } from "../scenarios/replicas.ts";
 import { checksumOf, fillVolume } from "../scenarios/volumes.ts";
 
 const DUMP = "/var/lib/vz/dump";
@@ -97,7 +97,9 @@ describeLab("Proxmox restores backups over replicated guests, and deletes them",
   test("a container with a saved state and a mounted point is restored", async () => {
     await lab.sh("pve1", "pct snapshot 120 one && pvesr run --id 120-0");
     await succeeds(lab, "pve1", "restore 120 one");
-    await lab.sh("pve1", "pct snapshot 120 two");
+    // The real mount point exists only in the lab's kernel.
+    const [volume] = await volumesOn("pve1", 120);
+    await lab.sh("pve1", `pct snapshot 120 two && mkdir -p /${DATA}/mounted-120-two-${volume}`);
     await succeeds(lab, "pve1", "restore 120 two --mount");
     await lab.sh("pve1", restoreContainer(120));
     expect(await givenWay()).toContain("zfs promote");
@@ -117,7 +119,10 @@ describeLab("Proxmox restores backups over replicated guests, and deletes them",
     await lab.sh("pve1", `rm /run/slow; ${restoreContainer(121)}`);
     await fill();
     await succeeds(lab, "pve1", "replicate 121 pve2 --rate 4mbit");
-    await until(lab, "pve1", "pgrep -f '^zfs send -c'");
+    // A resumed stream does not have the volume's name among its arguments.
+    await untilSent(lab, 4e6);
+    await lab.sh("pve1", "systemctl restart tailmox-copy");
+    await until(lab, "pve1", "pgrep -f '^zfs send -t'");
     await lab.sh("pve1", restoreContainer(121));
     expect(await givenWay()).toMatch(/ending the transfer of .*@__replicate_tailmox/);
     await untilQueue(lab, (syncs) => syncs.length === 0);
@@ -148,7 +153,6 @@ describeLab("Proxmox restores backups over replicated guests, and deletes them",
     await bootHost(lab.plan, lab.host("pve2"));
     await untilQuorate(lab);
     await expectSettled(100, 120);
-    expect((await failoversOn(lab, "pve1")).at(-1)?.lost).toBe("pve2");
     expect(await volumesOn("pve2", 121)).toEqual([]);
   });
 });

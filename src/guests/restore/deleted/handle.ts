@@ -3,7 +3,7 @@
  * (docs/facts/zfs.md#deleting-a-guest). src/pve/zfs/protect.sh therefore pins the replica of any guest that may have been
  * deleted or replaced, and keeps its last configuration as a "former" file. This waits for Proxmox's tasks to end, decides
  * whether the guest's disks are really gone, and then puts the replica out of reach. The file is removed last, so the work
- * can be interrupted anywhere. A guest's own node keeps no former file, so its volumes are never touched.
+ * can be interrupted anywhere. The node that had the guest keeps no former file, so its volumes are left alone.
  */
 
 import { clock } from "../../../host/clock.ts";

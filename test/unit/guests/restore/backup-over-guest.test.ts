@@ -297,6 +297,18 @@ it("a container with a saved state and a mounted point is restored, and both can
   expect([records(sim), sim.node("pve1").volumes.size, sim.node("pve2").volumes.size]).toEqual([[], 1, 1]);
 });
 
+it("a VM with a saved state is restored, and keeps its former disk as an unused one", async (sim) => {
+  const { restore } = await addBackedUp(sim, {});
+  await byHand(sim, "snapshot", "100", "one");
+  await sim.run("pve1", restoring("one"));
+  await restore();
+  await sim.wait(180_000);
+  expect(configOf(sim).text).toContain("unused0: local-zfs:vm-100-disk-0");
+  expect(records(sim).map(({ stage }) => stage)).toEqual(["shown"]);
+  await sim.runJob("100-0");
+  expect(volumesOn(sim, "pve2")).toEqual(volumesOn(sim, "pve1"));
+});
+
 test("setting the former replica aside continues after a kill", async () => {
   const kills = await killAtSomeChanges({}, async (sim, interrupted) => {
     const guest = await addBackedUp(sim, { disks: ["local-zfs", "local-zfs"] });
