@@ -263,6 +263,32 @@ it("a guest that is deleted and then restored, unseen by its replica's node, cou
   expectSetAside(sim, guest);
 });
 
+it("a deleted guest counts as deleted although another node restores another guest with its VMID", async (sim) => {
+  const guest = await addBackedUp(sim, {});
+  await sim.crash("pve2");
+  await destroy(sim);
+  await guest.restore("pve3");
+  sim.node("pve3").write(configOf(sim).path, guest.text.replace(OLD, NEW));
+  await sim.boot("pve2");
+  await sim.wait(70_000);
+  expectSetAside(sim, guest);
+});
+
+it("a failed node's last writes are reported although another guest was restored with that VMID", async (sim) => {
+  const { restore, text } = await addBackedUp(sim, {});
+  sim.write("100");
+  await sim.crash("pve1");
+  moveConfig(sim.node("pve2"), "100", "pve2");
+  await destroy(sim, "pve2");
+  await restore("pve3");
+  sim.node("pve3").write(configOf(sim).path, text.replace(OLD, NEW));
+  await sim.boot("pve1");
+  await sim.wait(180_000);
+  expect(records(sim).map(({ lost, stage, reason }) => [lost, stage, reason])).toEqual([
+    ["pve1", "kept", undefined],
+  ]);
+});
+
 it("a guest whose configuration file is removed keeps its disk", async (sim) => {
   const guest = await addOldGuest(sim);
   const before = volumesOn(sim, "pve1");
