@@ -1,13 +1,10 @@
 import { setting } from "../../../src/pve/files/section-file.ts";
 import { portsFor } from "../cards.ts";
 import { type Call, Exit, type Program, type SimNode, type Volume } from "../world.ts";
-import { giveWay } from "./give-way.ts";
 import {
   datasetsOf,
   handOverJobs,
-  ignoreExit,
   importVolume,
-  JOBS,
   jobsOf,
   ownJob,
   pause,
@@ -264,28 +261,6 @@ const guestCommand: Program = async ({ world, node, sleep, exec, args: [verb, id
     if (verb === "shutdown" && node.running.has(id)) await sleep(SHUTDOWN_MS);
     node.running.delete(id);
     recordTask(node, `qm${verb}`, id, world.seconds);
-  } else if (verb === "destroy") {
-    assertUnlocked(node, id);
-    if (node.running.has(id)) throw new Exit(`VM ${id} is running - destroy failed`, 255);
-    const entries = new RegExp(`^\\w+: ${id}\\b.*\n(?:\t.*\n)*\n?`, "gm");
-    const users = [JOBS, "/etc/pve/ha/resources.cfg"].filter((file) => node.read(file)?.match(entries));
-    if (users.length > 0 && !args.includes("--purge"))
-      throw new Exit(`unable to remove VM ${id} - used in ${users[0]} and purge parameter not set`, 255);
-    const type = path.includes("/lxc/") ? "vzdestroy" : "qmdestroy";
-    const putBack = giveWay(node, type, id);
-    try {
-      for (const name of datasetsOf(node.db, id).filter((one) => node.volumes.has(one))) {
-        const freeing = exec(["zfs", "destroy", "-r", name]);
-        // Proxmox only warns about a VM's disk that it cannot remove (docs/facts/zfs.md#deleting-a-guest).
-        await (type === "qmdestroy" ? freeing.catch(ignoreExit) : freeing);
-      }
-    } finally {
-      putBack();
-    }
-    recordTask(node, type, id, world.seconds);
-    // The jobs go without their last run, which would have deleted the replicas.
-    for (const file of users) node.write(file, node.read(file)?.replace(entries, ""));
-    node.write(path, undefined);
   } else return undefined;
   return "";
 };
