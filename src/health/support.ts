@@ -1,6 +1,7 @@
 import { gather, type Probe } from "../host/gather.ts";
 import type { Reader } from "../host/host.ts";
 import { redact } from "../host/log.ts";
+import { unix } from "../host/unix-text.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../pve/corosync/files.ts";
 import { QUORUM_QUERY, STATS_QUERY } from "../pve/corosync/runtime.ts";
@@ -58,7 +59,7 @@ const HIDDEN: readonly (readonly [pattern: RegExp, replacement: string])[] = [
   [/("AuthURL": *)"[^"]*"/g, '$1"[secret]"'],
   [/\bhttps?:\/\/[^\s"\\/]+\/(?:a|register)\/[^\s"\\]+/g, "[secret]"],
   // corosync.conf may contain the cluster's key. corosync accepts spaces on both sides of the colon.
-  [/((?:^|\\n)[ \t]*key[ \t]*:)[^\n\\]*/gm, "$1 [secret]"],
+  [unix(/((?:^|\\n)[ \t]*key[ \t]*:)[^\n\\]*/gm), "$1 [secret]"],
   // These fields name the users of the tailnet. A personal tailnet is also named after its owner.
   [/("(?:LoginName|DisplayName|ProfilePicURL|ProfileName|OperatorUser)": *)"[^"]*"/g, '$1"[person]"'],
   [/("CurrentTailnet": *\{\s*"Name": *)"[^"]*"/g, '$1"[person]"'],

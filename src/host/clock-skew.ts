@@ -1,5 +1,6 @@
 import { clock } from "./clock.ts";
 import type { Reader } from "./host.ts";
+import { unix } from "./unix-text.ts";
 
 /** How far another host's clock is ahead of this one's, and the possible error. */
 export interface ClockSkew {
@@ -48,7 +49,7 @@ export async function readClockSync(reader: Reader): Promise<ClockSync> {
 }
 
 export function parseClockSync(text: string): ClockSync {
-  const value = /^NTPSynchronized=(yes|no)$/m.exec(text)?.[1];
+  const value = unix(/^NTPSynchronized=(yes|no)$/m).exec(text)?.[1];
   if (value === undefined) return "unknown";
   return value === "yes" ? "synchronised" : "not synchronised";
 }
@@ -70,10 +71,10 @@ export async function clockAdvice(reader: Reader): Promise<string> {
   const units = (await reader.run(argv, { timeoutMs: 10_000 })).stdout.split("\n\n");
   const stateOf = (name: string) => units.find((unit) => unit.includes(`Id=${name}.service`)) ?? "";
   for (const [name, command] of TIME_SERVICES) {
-    if (/^ActiveState=(?:active|activating)$/m.test(stateOf(name)))
+    if (unix(/^ActiveState=(?:active|activating)$/m).test(stateOf(name)))
       return `${name} is running, so give it a few minutes, or check that it reaches its servers: ${command}`;
   }
-  const chrony = /^LoadState=(.+)$/m.exec(stateOf("chrony"))?.[1];
+  const chrony = unix(/^LoadState=(.+)$/m).exec(stateOf("chrony"))?.[1];
   if (chrony === undefined) return CHECK_TIME_SERVICE;
   if (chrony === "not-found") return "apt-get install chrony";
   return `${chrony === "masked" ? "systemctl unmask chrony; " : ""}systemctl enable --now chrony`;

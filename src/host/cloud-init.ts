@@ -1,4 +1,5 @@
 import type { Reader } from "./host.ts";
+import { unix } from "./unix-text.ts";
 
 /** The template from which Debian's cloud-init generates /etc/hosts. */
 export const HOSTS_TEMPLATE = "/etc/cloud/templates/hosts.debian.tmpl";
@@ -34,5 +35,7 @@ export async function readHostsManager(reader: Pick<Reader, "text" | "list">): P
 
 /** The value of manage_etc_hosts in lower case, or undefined if it is not set. */
 export function managesHosts(text: string): string | undefined {
-  return /^manage_etc_hosts:[ \t]*["']?(\w+)/m.exec(text)?.[1]?.toLowerCase();
+  return unix(/^manage_etc_hosts:[ \t]*["']?(\w+)/m)
+    .exec(text)?.[1]
+    ?.toLowerCase();
 }

@@ -5,6 +5,7 @@ import { clock } from "./clock.ts";
 import type { Reader, TcpAnswer } from "./host.ts";
 import { parseJson } from "./json.ts";
 import type { HomeLan } from "./lan-fallback-file.ts";
+import { unix } from "./unix-text.ts";
 
 /** How this host is connected to the internet. */
 export interface Network {
@@ -69,7 +70,7 @@ export function parseNeighbours(text: string): Map<string, string> {
 }
 
 export function parseResolvers(text: string): string[] {
-  return [...text.matchAll(/^[ \t]*nameserver[ \t]+(\S+)/gm)].flatMap(([, server]) => server ?? []);
+  return [...text.matchAll(unix(/^[ \t]*nameserver[ \t]+(\S+)/gm))].flatMap(([, server]) => server ?? []);
 }
 
 const hop = z.object({ gateway: z.string().optional() });

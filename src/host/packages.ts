@@ -6,6 +6,7 @@ import type { Host, Reader, Writer } from "./host.ts";
 import { assertNotStopped } from "./interrupt.ts";
 import { pollUntil, type RunResult } from "./run.ts";
 import type { Step } from "./step.ts";
+import { unix } from "./unix-text.ts";
 
 /** The names of packages for each host. */
 type Packages = ReadonlyMap<Host, readonly string[]>;
@@ -101,5 +102,5 @@ export function updateLists(
 const LOCK_MS = 300_000;
 
 function isLocked({ stderr }: RunResult): boolean {
-  return /^E: Could not get lock /m.test(stderr);
+  return unix(/^E: Could not get lock /m).test(stderr);
 }

@@ -1,5 +1,6 @@
 import type { Reader } from "./host.ts";
 import { assertPresent } from "./run.ts";
+import { unix } from "./unix-text.ts";
 
 /** The pings to one address, with their round-trip times in the order of the replies. */
 export interface Echoes {
@@ -31,7 +32,7 @@ export async function pingHost(
 
 /** Parses the sequence numbers and round-trip times from the output of iputils' ping. */
 export function parseEchoes(text: string): { seq: number; ms: number }[] {
-  return [...text.matchAll(/^\d+ bytes from \S+: icmp_seq=(\d+) .*time=([\d.]+) ms$/gm)].map(
+  return [...text.matchAll(unix(/^\d+ bytes from \S+: icmp_seq=(\d+) .*time=([\d.]+) ms$/gm))].map(
     ([, seq, ms]) => ({
       seq: Number(seq),
       ms: Number(ms),
@@ -41,9 +42,9 @@ export function parseEchoes(text: string): { seq: number; ms: number }[] {
 
 /** The error from a router, the other host or the local kernel, or undefined if there was none. */
 export function parsePingRefusal(stdout: string, stderr: string): string | undefined {
-  const answered = /^From (\S+) icmp_seq=\d+ (.+)$/m.exec(stdout);
+  const answered = unix(/^From (\S+) icmp_seq=\d+ (.+)$/m).exec(stdout);
   if (answered) return `${answered[2]} (from ${answered[1]})`;
-  return /^ping: (.+)$/m.exec(stderr)?.[1];
+  return unix(/^ping: (.+)$/m).exec(stderr)?.[1];
 }
 
 /** Which packet sizes got through without fragmentation. Sizes are in bytes, including the IP and ICMP headers. */

@@ -10,6 +10,7 @@ import { ownProgram } from "./run.ts";
 import PUT_PROGRAM from "./scripts/put-program.sh" with { type: "text" };
 import { quote } from "./ssh.ts";
 import type { Step } from "./step.ts";
+import { unix } from "./unix-text.ts";
 
 /** A local copy of the executable for a host's CPU. */
 export interface Program {
@@ -46,7 +47,7 @@ const NEEDED_FLAGS = ["pni", "ssse3", "sse4_1", "sse4_2", "popcnt"];
  */
 export async function assertCpu(host: Reader, fix?: string): Promise<void> {
   const { stdout } = await host.run(["grep", "-E", "-m1", "^flags", "/proc/cpuinfo"], { timeoutMs: 20_000 });
-  const flags = stdout.split(/\s+/);
+  const flags = stdout.split(unix(/\s+/));
   const lacking = NEEDED_FLAGS.filter((flag) => !flags.includes(flag));
   if (flags[0] !== "flags" || lacking.length === 0) return;
   const what = `tailmox needs an x86-64-v2 CPU, but that of ${host.name} lacks ${lacking.join(", ")}`;
@@ -152,7 +153,7 @@ export async function otherCopies(host: Reader): Promise<string[]> {
   // /sbin and /usr/sbin are the same directory, so lines may repeat.
   const lines = new Set(stdout.replace(/[^\n\x20-\x7e]/g, "").split("\n"));
   return [...lines].flatMap((line) => {
-    const [, first, path, is = ""] = /^([01]) (\/\S+) (.*)$/.exec(line) ?? [];
+    const [, first, path, is = ""] = unix(/^([01]) (\/\S+) (.*)$/).exec(line) ?? [];
     if (path === undefined) return [];
     const runs = first === "1" ? `and it runs instead of ${PROGRAM}` : `although ${PROGRAM} takes precedence`;
     const what = is.slice(0, 64) || "another program";

@@ -4,6 +4,7 @@ import { dirname } from "node:path";
 import { UserError } from "../errors.ts";
 import type { Reader } from "./host.ts";
 import { waitFor } from "./run.ts";
+import { unix } from "./unix-text.ts";
 
 /**
  * Prevents two runs of tailmox from changing one host at the same time. The kernel releases the lock when this process
@@ -34,7 +35,7 @@ export const RUN_LOCK = "/run/tailmox/run.lock";
 export async function hasRunningCommand(host: Pick<Reader, "text">): Promise<boolean> {
   const pid = (await host.text(RUN_LOCK))?.trim() ?? "";
   if (!/^\d+$/.test(pid)) return false;
-  return new RegExp(`^\\d+: FLOCK +ADVISORY +WRITE ${pid} `, "m").test(
+  return unix(new RegExp(`^\\d+: FLOCK +ADVISORY +WRITE ${pid} `, "m")).test(
     (await host.text("/proc/locks")) ?? "",
   );
 }

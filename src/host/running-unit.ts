@@ -1,5 +1,6 @@
 import type { Reader } from "./host.ts";
 import { commandFailed, runOrThrow } from "./run.ts";
+import { unix } from "./unix-text.ts";
 
 /**
  * Whether the main process of a unit runs an executable that has since been replaced, as by a package update. It is false
@@ -31,7 +32,7 @@ export async function mayHaveChild(host: Reader, unit: string, pattern: string):
 async function mainPid(host: Reader, unit: string): Promise<string | undefined> {
   const argv = ["systemctl", "show", "--property=MainPID", unit] as const;
   const { stdout } = await runOrThrow(host, argv, commandFailed(host), BRIEFLY);
-  return /^MainPID=([1-9]\d*)$/m.exec(stdout)?.[1];
+  return unix(/^MainPID=([1-9]\d*)$/m).exec(stdout)?.[1];
 }
 
 const BRIEFLY = { timeoutMs: 10_000 };

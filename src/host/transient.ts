@@ -2,6 +2,7 @@ import { UserError } from "../errors.ts";
 import { clock } from "./clock.ts";
 import type { Argv, Writer } from "./host.ts";
 import { type Failure, type RunResult, runOrThrow } from "./run.ts";
+import { unix } from "./unix-text.ts";
 
 /** The settings of a transient unit (systemd-run(1)). */
 export interface Transient {
@@ -173,7 +174,7 @@ async function untilEnded(writer: Writer, options: UnitOptions, started: number)
     });
     // Without an answer the program may still be running, and the caller must not start to undo its work.
     if (exitCode !== 0) continue;
-    if (!/^ActiveState=(active|activating|deactivating|reloading)$/m.test(stdout)) return true;
+    if (!unix(/^ActiveState=(active|activating|deactivating|reloading)$/m).test(stdout)) return true;
   }
   return false;
 }

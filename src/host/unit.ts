@@ -1,6 +1,7 @@
 import { UserError } from "../errors.ts";
 import type { Argv, Reader, Writer } from "./host.ts";
 import { commandFailed, type Failure, runOrThrow } from "./run.ts";
+import { unix } from "./unix-text.ts";
 
 const UNIT_DIR = "/etc/systemd/system";
 
@@ -60,7 +61,7 @@ export async function installUnit(writer: Writer, installation: Installation): P
 
 /** The directories in which `systemctl enable` creates links to the unit. */
 function linkDirectories({ text }: UnitFile): string[] {
-  return [...text.matchAll(/^WantedBy=(\S+)$/gm)].map(([, target]) => `${UNIT_DIR}/${target}.wants`);
+  return [...text.matchAll(unix(/^WantedBy=(\S+)$/gm))].map(([, target]) => `${UNIT_DIR}/${target}.wants`);
 }
 
 interface Removal {

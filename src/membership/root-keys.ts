@@ -1,3 +1,5 @@
+import { unix } from "../host/unix-text.ts";
+
 /** A departing node, and what distinguishes its SSH keys from those of the remaining nodes. */
 export interface GoingRoot {
   readonly node: string;
@@ -13,7 +15,7 @@ export interface GoingRoot {
 export function keyIn(line: string): string | undefined {
   return line.startsWith("#")
     ? undefined
-    : /(?:^|\s)((?:ssh|ecdsa|sk-ssh|sk-ecdsa)-[\w@.-]+ [A-Za-z0-9+/]+=*)(?=\s|$)/.exec(line)?.[1];
+    : unix(/(?:^|\s)((?:ssh|ecdsa|sk-ssh|sk-ecdsa)-[\w@.-]+ [A-Za-z0-9+/]+=*)(?=\s|$)/).exec(line)?.[1];
 }
 
 /**

@@ -1,6 +1,7 @@
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import type { Host, Reader } from "../host/host.ts";
+import { unix } from "../host/unix-text.ts";
 import { covers, parsePrefix } from "../ip.ts";
 import { PROXMOX_MS } from "./ask.ts";
 
@@ -20,7 +21,7 @@ export function goesThroughTunnel(migration: string): boolean {
 /** Returns the `migration` setting, or "" if there is none. */
 export async function readMigration(reader: Reader): Promise<string> {
   const text = (await reader.text(DATACENTER_CFG)) ?? "";
-  return /^migration:[ \t]*(\S+)[ \t]*$/m.exec(text)?.[1] ?? "";
+  return unix(/^migration:[ \t]*(\S+)[ \t\r]*$/m).exec(text)?.[1] ?? "";
 }
 
 /** Proxmox reorders the parts of the setting, and writes the type without its key. */
@@ -71,6 +72,6 @@ export function describeUnfitMigration(
 
 /** Lists the networks to which datacenter.cfg binds migration and replication. */
 export function boundNetworks(datacenter: string): string[] {
-  const lines = datacenter.matchAll(/^(?:migration|replication):[ \t]*(?:\S*,)?network=([^\s,]+)/gm);
+  const lines = datacenter.matchAll(unix(/^(?:migration|replication):[ \t]*(?:\S*,)?network=([^\s,]+)/gm));
   return [...new Set([...lines].flatMap(([, network]) => network ?? []))];
 }

@@ -1,3 +1,4 @@
+import { trim, unix } from "../host/unix-text.ts";
 import { covers, isTailnetAddress, overlaps, type Prefix, parsePrefix } from "../ip.ts";
 
 export const CLUSTER_FIREWALL = "/etc/pve/firewall/cluster.fw";
@@ -29,9 +30,9 @@ export function parseFirewall(text: string): FirewallFile {
   const sections = new Map<string, string[]>();
   let section: string[] = [];
   for (const raw of text.split("\n")) {
-    const line = (raw.split("#", 1)[0] ?? "").trim();
+    const line = trim(raw.split("#", 1)[0] ?? "");
     if (line.startsWith("[") && line.endsWith("]")) {
-      const name = line.slice(1, -1).trim().toLowerCase().replace(/\s+/, " ");
+      const name = trim(line.slice(1, -1)).toLowerCase().replace(unix(/\s+/), " ");
       section = sections.get(name) ?? [];
       sections.set(name, section);
     } else if (line !== "") section.push(line);
@@ -51,7 +52,7 @@ export function parseFirewall(text: string): FirewallFile {
     ],
     excepted: entries.flatMap(({ excepts, prefix }) => (excepts ? prefix : [])),
     acceptedPorts: (sections.get("rules") ?? [])
-      .flatMap((rule) => /^IN ACCEPT .*-dport (\d+)(?: |$)/.exec(rule)?.[1] ?? [])
+      .flatMap((rule) => unix(/^IN ACCEPT .*-dport (\d+)(?: |$)/).exec(rule)?.[1] ?? [])
       .map(Number),
     sections,
     text,
@@ -61,7 +62,7 @@ export function parseFirewall(text: string): FirewallFile {
 const POLICIES = ["ACCEPT", "DROP", "REJECT"] as const;
 
 function option(lines: readonly string[], name: string): string | undefined {
-  const pattern = new RegExp(`^${name}:\\s*(\\S+)$`, "i");
+  const pattern = unix(new RegExp(`^${name}:\\s*(\\S+)$`, "i"));
   return lines.flatMap((line) => pattern.exec(line)?.[1] ?? []).at(-1);
 }
 
@@ -69,7 +70,7 @@ function option(lines: readonly string[], name: string): string | undefined {
 function readAliases(lines: readonly string[]): Map<string, readonly Prefix[]> {
   return new Map(
     lines.map((line) => {
-      const [name = "", network = ""] = line.split(/\s+/);
+      const [name = "", network = ""] = line.split(unix(/\s+/));
       return [name.toLowerCase(), asList(parsePrefix(network))];
     }),
   );
@@ -80,7 +81,7 @@ function readEntry(
   line: string,
   aliases: ReadonlyMap<string, readonly Prefix[]>,
 ): { excepts: boolean; prefix: readonly Prefix[] } {
-  const [, mark = "", value = ""] = /^(!?)\s*(\S+)/.exec(line) ?? [];
+  const [, mark = "", value = ""] = unix(/^(!?)\s*(\S+)/).exec(line) ?? [];
   const alias = aliases.get(value.toLowerCase().replace(/^dc\//, ""));
   return { excepts: mark === "!", prefix: alias ?? asList(parsePrefix(value)) };
 }
@@ -235,15 +236,15 @@ interface Rule {
 
 function inboundRules(lines: readonly string[] = [], cluster: FirewallFile, inGroup = false): Rule[] {
   return lines.flatMap((line): Rule[] => {
-    const [type = "", action = ""] = line.split(/\s+/);
-    const value = (flag: string) => new RegExp(`\\s--?(?:${flag}) (\\S+)`).exec(line)?.[1];
+    const [type = "", action = ""] = line.split(unix(/\s+/));
+    const value = (flag: string) => unix(new RegExp(`\\s--?(?:${flag}) (\\S+)`)).exec(line)?.[1];
     const isConditional = value("dest|sport") !== undefined;
     const devices = [value("i|iface") ?? []].flat();
     if (type.toUpperCase() === "GROUP" && !inGroup) {
       const rules = inboundRules(cluster.sections.get(`group ${action.toLowerCase()}`), cluster, true);
       return rules.map((rule) => ({ ...rule, devices: [...devices, ...rule.devices] }));
     }
-    const [, macro, verdict] = /^(?:(\S+)\()?(ACCEPT|DROP|REJECT)\)?$/.exec(action) ?? [];
+    const [, macro, verdict] = unix(/^(?:(\S+)\()?(ACCEPT|DROP|REJECT)\)?$/).exec(action) ?? [];
     if (type.toUpperCase() !== "IN" || verdict === undefined) return [];
     const named = value("p|proto") ?? (macro && (macro.toLowerCase() === "ping" ? "icmp" : "tcp"));
     const isPing = ["echo-request", "8", "any"].includes(value("icmp-type|dport") ?? "any");
@@ -285,7 +286,9 @@ function isAmongPorts(port: number, list: string): boolean | undefined {
 
 /** A source is a list of networks, an alias, or an IP set such as "+dc/office". Without one, a rule matches everybody. */
 function sourcesOf(source = "0.0.0.0/0,::/0", { sections }: FirewallFile): Addresses | undefined {
-  const set = /^\+(?:dc\/)?(.+)$/.exec(source)?.[1]?.toLowerCase();
+  const set = unix(/^\+(?:dc\/)?(.+)$/)
+    .exec(source)?.[1]
+    ?.toLowerCase();
   const lines = set === undefined ? source.split(",") : sections.get(`ipset ${set}`);
   const aliases = readAliases(sections.get("aliases") ?? []);
   const entries = lines?.map((line) => readEntry(line, aliases));
@@ -300,11 +303,11 @@ function sourcesOf(source = "0.0.0.0/0,::/0", { sections }: FirewallFile): Addre
 export function withHostRules(text: string, rules: readonly string[]): string {
   if (rules.length === 0) return text;
   const lines = text.split("\n");
-  const head = lines.findLastIndex((line) => /^\s*\[RULES\]\s*$/i.test(line));
+  const head = lines.findLastIndex((line) => unix(/^\s*\[RULES\]\s*$/i).test(line));
   if (head < 0) return `${text}${NEW_SECTION}${rules.join("\n")}\n`;
-  const next = lines.findIndex((line, index) => index > head && /^\s*\[/.test(line));
+  const next = lines.findIndex((line, index) => index > head && unix(/^\s*\[/).test(line));
   const end = next < 0 ? lines.length : next;
-  const last = lines.findLastIndex((line, index) => index < end && line.trim() !== "");
+  const last = lines.findLastIndex((line, index) => index < end && trim(line) !== "");
   return lines.toSpliced(last + 1, 0, ...rules).join("\n");
 }
 

@@ -1,5 +1,6 @@
 import { isIPv4 } from "node:net";
 import { UserError } from "../errors.ts";
+import { trimEnd, unix } from "../host/unix-text.ts";
 import { type ClusterNode, sameName } from "./types.ts";
 
 /** A name and the address it must resolve to. */
@@ -125,15 +126,15 @@ function belongsTo(name: string, short: string): boolean {
 }
 
 function parseLine(line: string): { address: string | undefined; names: string[] } {
-  const [address, ...names] = (line.split("#")[0] ?? "").split(/\s+/).filter(Boolean);
+  const [address, ...names] = (line.split("#")[0] ?? "").split(unix(/\s+/)).filter(Boolean);
   return { address, names };
 }
 
 /** Replaces the names of a line, and keeps its address, first gap, comment and line ending. */
 function withNames(line: string, names: readonly string[]): string {
-  const head = /^\s*\S+\s+/.exec(line)?.[0] ?? "";
+  const head = unix(/^\s*\S+\s+/).exec(line)?.[0] ?? "";
   const [old = ""] = line.slice(head.length).split(/[#\r\n]/, 1);
-  return `${head}${names.join(" ")}${line.slice(head.length + old.trimEnd().length)}`;
+  return `${head}${names.join(" ")}${line.slice(head.length + trimEnd(old).length)}`;
 }
 
 /**

@@ -5,6 +5,7 @@ import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
 import { runTransient } from "../host/transient.ts";
 import { stopUnit } from "../host/unit.ts";
+import { unix } from "../host/unix-text.ts";
 import { linkAddress } from "./corosync/conf.ts";
 import { readNodeList } from "./corosync/files.ts";
 import { readQuorum } from "./corosync/runtime.ts";
@@ -166,11 +167,11 @@ export async function lockHolder(lockNode: Pick<Reader, "run">): Promise<string 
   );
   const units = stdout.split("\n\n");
   const lock = units.find((unit) => unit.includes(`Id=${LOCK_UNIT}`));
-  if (lock && /^LoadState=loaded$/m.test(lock)) {
-    return /^Description=([ -~]{1,200})$/m.exec(lock)?.[1] ?? "another host is joining";
+  if (lock && unix(/^LoadState=loaded$/m).test(lock)) {
+    return unix(/^Description=([ -~]{1,200})$/m).exec(lock)?.[1] ?? "another host is joining";
   }
   const guard = units.find((unit) => unit.includes(`Id=${GUARD_UNIT}`));
-  const isGuarded = guard !== undefined && /^UnitFileState=enabled$/m.test(guard);
+  const isGuarded = guard !== undefined && unix(/^UnitFileState=enabled$/m).test(guard);
   return isGuarded ? "new corosync timeouts have not been confirmed yet" : undefined;
 }
 

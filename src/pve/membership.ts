@@ -4,6 +4,7 @@ import { UserError } from "../errors.ts";
 import type { Reader } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
 import { TRY_PORTS } from "../host/programs.ts";
+import { unix } from "../host/unix-text.ts";
 import { firstLink, linkAddress, parseCorosyncConf, sharedIds } from "./corosync/conf.ts";
 import { MASTER_CONF } from "./corosync/files.ts";
 import { readPvecmStatus } from "./pvecm.ts";
@@ -134,7 +135,7 @@ async function withPlannedAbsence(reader: Reader, cluster: ClusterStatus): Promi
     const mark = marks.find(({ link0 }) => link0 === member.link0);
     if (!mark || member.online) return member;
     const { stdout } = await reader.run([...TRY_PORTS, "3", member.link0, "22"], { timeoutMs: 15_000 });
-    return /^22 (silent|refused)$/m.test(stdout)
+    return unix(/^22 (silent|refused)$/m).test(stdout)
       ? { ...member, away: { catchesUp: mark.catchesUp } }
       : member;
   });

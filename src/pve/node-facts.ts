@@ -2,6 +2,7 @@ import type { Answer, Gathered } from "../host/gather.ts";
 import { homeLanOf, lansOf, parseAddresses, parseGateways } from "../host/network.ts";
 import { parseEchoes } from "../host/ping.ts";
 import { usableState } from "../host/state-file.ts";
+import { unix } from "../host/unix-text.ts";
 import { inTailnetRange } from "../ip.ts";
 import { parsePrefs, parseStatus } from "../tailnet/cli/tailnet.ts";
 import { knetStats, parseCmap } from "./corosync/cmap.ts";
@@ -242,14 +243,14 @@ function byNode<T>(
 
 function parsePingResults(text: string, big: Answer | undefined): PingResults {
   const counted = (echoes: string) => parseEchoes(echoes).filter(({ seq }) => seq > 1);
-  const sent = Number(/^(\d+) packets transmitted/m.exec(text)?.[1] ?? 1) - 1;
+  const sent = Number(unix(/^(\d+) packets transmitted/m).exec(text)?.[1] ?? 1) - 1;
   return { sent, rttMs: counted(text).map(({ ms }) => ms), big: big && counted(big.stdout).length };
 }
 
 /** Parses the output of TRY_PORTS, whose lines look like "8006 silent". */
 function parsePorts(text: string): Map<number, PortAnswer> {
   return new Map(
-    [...text.matchAll(/^(\d+) (open|refused|silent)$/gm)].map(([, port, answer]) => [
+    [...text.matchAll(unix(/^(\d+) (open|refused|silent)$/gm))].map(([, port, answer]) => [
       Number(port),
       answer as PortAnswer,
     ]),
@@ -269,7 +270,9 @@ function isAmong(key: string | undefined, keys: string | undefined): boolean | u
 export function parseUnits(text: string): Map<string, string> {
   const blocks = text.split("\n\n").filter((block) => block.includes("Id="));
   const units = blocks.map((block) => {
-    const value = (key: string) => new RegExp(`^${key}=(.*)$`, "m").exec(block)?.[1] ?? "";
+    const lines = block.split("\n");
+    const value = (key: string) =>
+      lines.find((line) => line.startsWith(`${key}=`))?.slice(key.length + 1) ?? "";
     const cannotStart =
       ["masked", "not-found"].includes(value("LoadState")) && value("ActiveState") !== "active";
     return [value("Id").replace(/\.service$/, ""), value(cannotStart ? "LoadState" : "ActiveState")] as const;
@@ -279,6 +282,6 @@ export function parseUnits(text: string): Map<string, string> {
 
 function parsePackages(text: string): Map<string, string> {
   return new Map(
-    [...text.matchAll(/^([^\s:]+)\S*\t(\S+)$/gm)].map(([, name = "", version = ""]) => [name, version]),
+    [...text.matchAll(unix(/^([^\s:]+)\S*\t(\S+)$/gm))].map(([, name = "", version = ""]) => [name, version]),
   );
 }

@@ -3,6 +3,7 @@ import { UserError } from "../errors.ts";
 import type { Reader } from "../host/host.ts";
 import { line, parseJson } from "../host/json.ts";
 import { isMissing } from "../host/run.ts";
+import { unix } from "../host/unix-text.ts";
 import { ask } from "./ask.ts";
 import { readPmxcfsJournal } from "./pmxcfs.ts";
 
@@ -23,8 +24,8 @@ export async function readLocalNode(reader: Reader): Promise<LocalNode> {
   ]);
   const pve = parsePveVersion(version.stdout);
   if (isMissing(version) || !pve) throw notProxmox(isMissing(version) ? "" : version.stderr);
-  const codename = /^VERSION_CODENAME=(\w+)$/m.exec(osRelease ?? "")?.[1];
-  const debian = /^VERSION_ID="?(\d+)/m.exec(osRelease ?? "")?.[1] ?? "?";
+  const codename = unix(/^VERSION_CODENAME=(\w+)$/m).exec(osRelease ?? "")?.[1];
+  const debian = unix(/^VERSION_ID="?(\d+)/m).exec(osRelease ?? "")?.[1] ?? "?";
   const supported = CODENAMES[pve.major];
   if (supported === undefined || supported !== codename) throw otherVersion(pve, codename);
   if (!isNodeName(name)) throw badName(name);
@@ -72,7 +73,7 @@ interface PveVersion {
 
 /** Parses the output of `pveversion`, or returns undefined for any other text (docs/facts/proxmox.md#versions). */
 export function parsePveVersion(text: string): PveVersion | undefined {
-  const match = /^pve-manager\/((\d+)\.[\d.-]+)\/[0-9a-f]{8,64}\b/m.exec(text);
+  const match = unix(/^pve-manager\/((\d+)\.[\d.-]+)\/[0-9a-f]{8,64}\b/m).exec(text);
   return match ? { version: match[1] ?? "", major: Number(match[2]) } : undefined;
 }
 

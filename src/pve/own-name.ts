@@ -2,6 +2,7 @@ import { UserError } from "../errors.ts";
 import type { Reader, Writer } from "../host/host.ts";
 import { joinResults, type Step } from "../host/step.ts";
 import { runTransient } from "../host/transient.ts";
+import { unix } from "../host/unix-text.ts";
 import { inTailnetRange } from "../ip.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
 import { linkAddress } from "./corosync/conf.ts";
@@ -54,7 +55,7 @@ export function ownNameBack({ self, members, runs }: OwnName): Step {
 async function startFailed(writer: Writer): Promise<string[]> {
   const list = ["systemctl", "list-units", "--failed", "--plain", "--no-legend", "pve*.service"] as const;
   const { stdout } = await writer.run(list, { timeoutMs: 20_000 });
-  const units = [...stdout.matchAll(/^[ \t]*(\S+)\.service\b/gm)].flatMap(([, unit]) => unit ?? []);
+  const units = [...stdout.matchAll(unix(/^[ \t]*(\S+)\.service\b/gm))].flatMap(([, unit]) => unit ?? []);
   if (units.length === 0) return [];
   await writer.run(["systemctl", "reset-failed", ...units], { timeoutMs: 20_000 });
   const wants = units.map((unit) => `${unit}.service`).join(" ");

@@ -1,6 +1,11 @@
 import { type ErrorCode, UserError } from "../errors.ts";
 import type { Reader } from "../host/host.ts";
 import { waitFor } from "../host/run.ts";
+import { unix } from "../host/unix-text.ts";
+
+const GROUP_NAME = unix(/^\S/);
+const GROUP_MEMBER = unix(/^\s+\d+\s+(\d+)\b/);
+const NOTICE = unix(/^(\d+\.\d+) .*?\[dcdb\] notice: (.*)$/);
 
 /** Returns the latest log lines of pmxcfs, the daemon behind /etc/pve, in this boot. */
 export async function readPmxcfsJournal(reader: Reader): Promise<string> {
@@ -47,8 +52,8 @@ export function parseGroup(text: string, name = "pve_dcdb_v1"): number[] {
   const ids: number[] = [];
   let isOurs = false;
   for (const line of text.split("\n")) {
-    if (/^\S/.test(line)) isOurs = line.startsWith(name);
-    const id = /^\s+\d+\s+(\d+)\b/.exec(line)?.[1];
+    if (GROUP_NAME.test(line)) isOurs = line.startsWith(name);
+    const id = GROUP_MEMBER.exec(line)?.[1];
     if (isOurs && id !== undefined) ids.push(Number(id));
   }
   return ids;
@@ -76,7 +81,7 @@ export function isRejoining(journal: string): boolean {
 export function waitingMs(journal: string, nowMs: number): number | undefined {
   let since: number | undefined;
   for (const line of journal.split("\n")) {
-    const [, time, message = ""] = /^(\d+\.\d+) .*?\[dcdb\] notice: (.*)$/.exec(line) ?? [];
+    const [, time, message = ""] = NOTICE.exec(line) ?? [];
     if (time === undefined) continue;
     if (/^(?:starting data sync|received sync request)/.test(message)) since ??= Number(time) * 1000;
     if (/^(?:received all states|all data is up to date)/.test(message)) since = undefined;

@@ -2,6 +2,7 @@ import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import type { Argv, Host, Reader, Writer } from "../host/host.ts";
 import { type Failure, runOrThrow, waitFor } from "../host/run.ts";
+import { unix } from "../host/unix-text.ts";
 import { ask, PROXMOX_MS } from "./ask.ts";
 import { linkAddress, parseCorosyncConf } from "./corosync/conf.ts";
 import { MASTER_CONF } from "./corosync/files.ts";
@@ -72,13 +73,13 @@ export function readJoinOutput(stdout: string, stderr = ""): JoinOutput {
   const reached = STAGES.filter(([mark]) => has(mark)).at(-1);
   const complaints = [
     ...lines.filter((line) => /^[*!] /.test(line)).map((line) => line.slice(2)),
-    ...lines.flatMap((line) => line.match(/^An error occurred on the cluster node: (.*)$/)?.[1] ?? []),
+    ...lines.flatMap((line) => line.match(unix(/^An error occurred on the cluster node: (.*)$/))?.[1] ?? []),
     // Over SSH, the other node's errors arrive without a prefix.
-    ...lines.filter((line) => /^[^*!A].*(?: error: |can't |cannot |Permission denied)/.test(line)),
+    ...lines.filter((line) => unix(/^[^*!A].*(?: error: |can't |cannot |Permission denied)/).test(line)),
     ...stderr.split("\n").filter((line) => line.trim() !== ""),
   ];
   return {
-    added: lines.some((line) => /^successfully added node '.*' to cluster\.$/.test(line)),
+    added: lines.some((line) => unix(/^successfully added node '.*' to cluster\.$/).test(line)),
     requested: has("Request addition of this node") || has("copy corosync auth key"),
     quorate: has("waiting for quorum...OK"),
     stage: reached?.[1] ?? "starting",

@@ -1,3 +1,5 @@
+import { unix } from "../host/unix-text.ts";
+
 /** The quorum information that `pvecm status` and `corosync-quorumtool` print on a node whose corosync is running. */
 export interface PvecmStatus {
   readonly clusterName: string;
@@ -59,7 +61,7 @@ export function parsePvecmStatus(text: string): PvecmStatus | undefined {
 }
 
 /** Matches a row such as "0x00000002          1    A,V,NMW 100.64.0.12 (local)". */
-const MEMBER_ROW = /^[ \t]*0x([0-9a-f]{8})[ \t]+(\d+)[ \t]+(?:(NR|N?A,N?V,N?MW)[ \t]+)?\S.*$/gm;
+const MEMBER_ROW = unix(/^[ \t]*0x([0-9a-f]{8})[ \t]+(\d+)[ \t]+(?:(NR|N?A,N?V,N?MW)[ \t]+)?\S.*$/gm);
 
 /** An online node, or the QDevice, with its votes. */
 interface Voter {

@@ -1,5 +1,6 @@
 import { isIPv4 } from "node:net";
 import type { Reader } from "../host/host.ts";
+import { trim, unix } from "../host/unix-text.ts";
 import { qdeviceAddress } from "./corosync/conf.ts";
 import { LOCAL_CONF } from "./corosync/files.ts";
 import { listOf, parseSections } from "./files/section-file.ts";
@@ -48,7 +49,7 @@ export function inStorages(text: string, node?: string): RemoteServer[] {
     settings
       .filter(([key]) => /(?:host|server2?|portals?|address|url)$/.test(key))
       .flatMap(([, value]) => listOf(value))
-      .map((word) => withoutPort(word.replace(/^\w+:\/\/|\/.*$/g, "")))
+      .map((word) => withoutPort(word.replace(unix(/^\w+:\/\/|\/.*$/g), "")))
       .filter((server) => server !== "")
       .map((server) => ({ what: `storage "${id}"`, server })),
   );
@@ -57,15 +58,15 @@ export function inStorages(text: string, node?: string): RemoteServer[] {
 /** Finds the servers of devices such as `nas:/export` and `//nas/share`. */
 export function inFstab(text: string): RemoteServer[] {
   return text.split("\n").flatMap((line) => {
-    const [device = "", directory = ""] = line.trim().split(/\s+/);
+    const [device = "", directory = ""] = trim(line).split(unix(/\s+/));
     if (device.startsWith("#")) return [];
-    const server = /^\/\/([^/]+)\//.exec(device)?.[1] ?? /^([^/:=\s]+):\//.exec(device)?.[1];
+    const server = /^\/\/([^/]+)\//.exec(device)?.[1] ?? unix(/^([^/:=\s]+):\//).exec(device)?.[1];
     return server === undefined ? [] : [{ what: `mount ${directory}`, server }];
   });
 }
 
 function inResolver(text: string): RemoteServer[] {
-  return [...text.matchAll(/^nameserver\s+(\S+)/gm)].flatMap(([, server]) =>
+  return [...text.matchAll(unix(/^nameserver\s+(\S+)/gm))].flatMap(([, server]) =>
     // This is the address of MagicDNS, which accept-dns itself has put there.
     server === undefined || server === "100.100.100.100" ? [] : [{ what: "DNS server", server }],
   );

@@ -2,6 +2,7 @@ import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import type { Host, HostKey, Reader } from "../host/host.ts";
 import { presentedHostKey } from "../host/ssh.ts";
+import { trim, unix } from "../host/unix-text.ts";
 
 /** How to reach a node. */
 export interface NodeAddress {
@@ -59,7 +60,7 @@ export function knownHostsFile(node: string): string {
 /** Finds a node's key in a known_hosts file, whose lines look like `pve1 ssh-rsa AAAA...`. */
 export function parseKnownHost(text: string, name: string): HostKey | undefined {
   for (const line of text.split("\n")) {
-    const [host, type, key] = line.trim().split(/\s+/);
+    const [host, type, key] = trim(line).split(unix(/\s+/));
     if (host === name && type && key) return { type, key };
   }
   return undefined;

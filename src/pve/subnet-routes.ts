@@ -7,6 +7,7 @@ import { z } from "zod";
 import { type Answer, gather, type Probe } from "../host/gather.ts";
 import type { Reader } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
+import { unix } from "../host/unix-text.ts";
 import { covers, parsePrefix } from "../ip.ts";
 import type { TailnetStatus } from "../tailnet/cli/tailnet.ts";
 import { LOCAL_CONF } from "./corosync/files.ts";
@@ -134,7 +135,7 @@ export function parseRouting(node: string, answer: (probe: ProbeName) => Answer 
   const text = (probe: ProbeName) => answer(probe)?.stdout ?? "";
   const files = {
     // grep has dropped the empty lines that separate the sections.
-    storages: text("storageHosts").replace(/^(?=\w)/gm, "\n"),
+    storages: text("storageHosts").replace(unix(/^(?=\w)/gm), "\n"),
     fstab: text("mountHosts"),
     resolver: text("resolver"),
     corosync: text("conf"),

@@ -1,6 +1,7 @@
 import { X509Certificate } from "node:crypto";
 import { clock } from "../host/clock.ts";
 import type { Reader } from "../host/host.ts";
+import { unix } from "../host/unix-text.ts";
 
 /** The certificate that pveproxy presents: one from Proxmox's own authority, one that tailmox set, or another one. */
 export type ProxyCertificate = "own authority" | "tailmox" | "foreign";
@@ -32,7 +33,7 @@ export async function readProxyCertificate(
 
 /** Whether Proxmox fetches certificates for this node by ACME. They would replace the one from tailmox. */
 export async function hasAcme(reader: Pick<Reader, "text">, node: string): Promise<boolean> {
-  return /^acme(?:domain\d+)?:/m.test((await reader.text(`/etc/pve/nodes/${node}/config`)) ?? "");
+  return unix(/^acme(?:domain\d+)?:/m).test((await reader.text(`/etc/pve/nodes/${node}/config`)) ?? "");
 }
 
 /** Returns for how many days a PEM certificate is still valid, or undefined if the text is not a certificate. */

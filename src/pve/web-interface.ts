@@ -5,6 +5,7 @@ import type { Step } from "../host/step.ts";
 import { tryTls } from "../host/tls.ts";
 import type { UnitFile } from "../host/unit.ts";
 import { hasFiles, installUnit, isActive, removeUnit, unitArgument, unitFile } from "../host/unit.ts";
+import { unix } from "../host/unix-text.ts";
 import { type Port443, readPort443, WEB_TARGET } from "../tailnet/cli/serve.ts";
 import { PROXMOX_MS } from "./ask.ts";
 import {
@@ -95,7 +96,7 @@ function why(result: RunResult): string {
 }
 
 function consentPage({ stdout, stderr }: RunResult): string | undefined {
-  const url = /https?:\/\/\S+\/f\/\S+/.exec(stdout + stderr)?.[0];
+  const url = unix(/https?:\/\/\S+\/f\/\S+/).exec(stdout + stderr)?.[0];
   return url === undefined ? undefined : `open ${url} and enable it`;
 }
 
@@ -259,7 +260,7 @@ export async function renews(reader: Reader, spec: { node: string; dnsName: stri
 /** Brings installed units up to this release. It keeps their hostname, because a certificate would publish another one. */
 export async function planRenewalUpdate(reader: Reader, node: string): Promise<Step[]> {
   const texts = await Promise.all(renewalPaths().map((path) => reader.text(path)));
-  const dnsName = /^ExecStart=tailscale cert .* (\S+)$/m.exec(texts.join("\n"))?.[1];
+  const dnsName = unix(/^ExecStart=tailscale cert .* (\S+)$/m).exec(texts.join("\n"))?.[1];
   if (dnsName === undefined) return [];
   // The file of a masked unit is empty.
   const files = renewalUnits({ node, dnsName }).filter(

@@ -5,6 +5,7 @@ import type { Reader } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { parseJson } from "../host/json.ts";
 import { poll } from "../host/run.ts";
+import { unix } from "../host/unix-text.ts";
 
 const KINDS = ["osd", "mon", "mds"] as const;
 
@@ -80,7 +81,7 @@ async function cephObjection(host: Reader): Promise<Objection | undefined> {
 /** Ceph forgets an MDS that has stopped, so only ceph.conf shows whether there is one to start. */
 function noStandby({ name }: Reader, conf: string, running: readonly string[]): Objection {
   const why = `CephFS would be unavailable, because no standby MDS on another node can take over from ${name}`;
-  const starts = [...conf.matchAll(/^\s*\[mds\.([\w.-]+)\][^[]*?^\s*host\s*=\s*([\w-]+)/gm)]
+  const starts = [...conf.matchAll(unix(/^\s*\[mds\.([\w.-]+)\][^[]*?^\s*host\s*=\s*([\w-]+)/gm))]
     .filter(([, id = "", node]) => node !== name && !running.includes(id))
     .map(([, id, node]) => `on ${node}: systemctl restart ceph-mds@${id}`);
   if (starts.length > 0) return { why, fix: `${starts.join("; ")}. Then run tailmox upgrade` };

@@ -7,6 +7,7 @@ import { updateLists } from "../host/packages.ts";
 import { poll } from "../host/run.ts";
 import { runTransient, type Transient } from "../host/transient.ts";
 import { stopUnit } from "../host/unit.ts";
+import { unix } from "../host/unix-text.ts";
 
 const UNIT = "tailmox-upgrade.service";
 
@@ -122,7 +123,7 @@ export async function isInstalling(host: Reader): Promise<boolean> {
 async function unitState(host: Reader): Promise<string | undefined> {
   const argv = ["systemctl", "show", UNIT, "--property=ActiveState,Job"] as const;
   const { stdout } = await host.run(argv, { timeoutMs: 20_000 });
-  return /^Job=\d/m.test(stdout) ? "activating" : /^ActiveState=(\w+)$/m.exec(stdout)?.[1];
+  return unix(/^Job=\d/m).test(stdout) ? "activating" : unix(/^ActiveState=(\w+)$/m).exec(stdout)?.[1];
 }
 
 /** The last lines that apt and dpkg have printed. */

@@ -7,6 +7,7 @@ import { UserError } from "../errors.ts";
 import type { Host, Reader, Writer } from "../host/host.ts";
 import { type Failure, runOrThrow } from "../host/run.ts";
 import { readState } from "../host/state-file.ts";
+import { unix } from "../host/unix-text.ts";
 import { writeState } from "../pve/state/access.ts";
 import { type KernelTrial, TRIAL_STATE } from "../pve/state/upgrade.ts";
 
@@ -42,7 +43,8 @@ export async function readKernels(host: Reader): Promise<Kernels> {
   // Debian's kernels may be installed beside Proxmox's, with higher numbers.
   const family = installed.filter((kernel) => !running.endsWith("-pve") || kernel.endsWith("-pve"));
   const newest = [running, ...family].sort((a, b) => a.localeCompare(b, "en", { numeric: true })).at(-1);
-  const grubDefault = [...grub.matchAll(/^GRUB_DEFAULT=["']?([ -~]*?)["']?[ \t]*$/gm)].at(-1)?.[1] || "0";
+  const grubDefault =
+    [...grub.matchAll(unix(/^GRUB_DEFAULT=["']?([ -~]*?)["']?[ \t]*$/gm))].at(-1)?.[1] || "0";
   return {
     running,
     newer: newest === running ? undefined : newest,

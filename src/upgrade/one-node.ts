@@ -4,6 +4,7 @@ import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
 import { isActive } from "../host/unit.ts";
+import { unix } from "../host/unix-text.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import { isQuorate } from "../pve/corosync/runtime.ts";
 import { lacksQuorum } from "../pve/membership.ts";
@@ -182,7 +183,7 @@ async function probeBoot(
     }),
     isQuorate(host, 20_000),
   ]);
-  const isUp = /=(?:starting|running|degraded)$/m.test(system.stdout) && !isRebootOrdered;
+  const isUp = unix(/=(?:starting|running|degraded)$/m).test(system.stdout) && !isRebootOrdered;
   if (bootId === ended || !isUp) return "it is shutting down";
   if (!hasQuorum) return "it has no quorum";
   // This node may be behind the router that has just started there.

@@ -5,6 +5,7 @@ import type { Host, Reader } from "../host/host.ts";
 import { copyProgram, programFor, versionThere } from "../host/program.ts";
 import { LIST_TAILMOX_VERSIONS } from "../host/programs.ts";
 import { runOrThrow } from "../host/run.ts";
+import { unix } from "../host/unix-text.ts";
 import { APT_SOURCES, SENT_PACKAGE } from "../pve/state/upgrade.ts";
 import { VERSION } from "../version.ts";
 import { runApt } from "./install.ts";
@@ -37,14 +38,16 @@ export async function readInstallation(host: Reader, asksRepository = false): Pr
     versionThere(host),
   ]);
   const values = (pattern: string) =>
-    [...stdout.matchAll(new RegExp(`^${pattern}$`, "gm"))].map(([, value = ""]) => value.replace("~", "-"));
+    [...stdout.matchAll(unix(new RegExp(`^${pattern}$`, "gm")))].map(([, value = ""]) =>
+      value.replace("~", "-"),
+    );
   return {
     architecture: values("Architecture (\\w+)")[0] ?? "",
     version,
     packaged: values(`Package \\w+ (?:installed|triggers-\\w+) ${DEBIAN_VERSION}`)[0],
-    isHeld: /^Package hold /m.test(stdout),
+    isHeld: unix(/^Package hold /m).test(stdout),
     unfinished: values("Unfinished ([\\w.+-]+)"),
-    offered: /^Unreadable$/m.test(stdout) ? undefined : values(`Offered ${DEBIAN_VERSION}`),
+    offered: unix(/^Unreadable$/m).test(stdout) ? undefined : values(`Offered ${DEBIAN_VERSION}`),
   };
 }
 

@@ -5,6 +5,7 @@ import type { Reader } from "../host/host.ts";
 import { plain } from "../host/log.ts";
 import { versionThere } from "../host/program.ts";
 import { LIST_REBOOT_REASONS, LIST_UPDATES } from "../host/programs.ts";
+import { unix } from "../host/unix-text.ts";
 import { VERSION } from "../version.ts";
 import { type Kernels, kernelToTry, readKernels } from "./kernel.ts";
 import { readInstallation } from "./tailmox.ts";
@@ -56,7 +57,9 @@ export async function readUpdates(host: Reader): Promise<Updates> {
   if (packages.length > 0) await assertSpaceFor(host, listed.stdout, packages);
   const isOld = there !== undefined && Bun.semver.order(there, VERSION) < 0;
   const isHeld = isOld && (await readInstallation(host)).isHeld;
-  const keptBack = /^The following packages have been kept back:\n((?: .*\n)+)/m.exec(listed.stdout)?.[1];
+  const keptBack = unix(/^The following packages have been kept back:\n((?: .*\n)+)/m).exec(
+    listed.stdout,
+  )?.[1];
   return {
     packages,
     oldTailmox: isOld && !isHeld && !packages.some(({ name }) => name === "tailmox") ? there : undefined,
@@ -68,12 +71,16 @@ export async function readUpdates(host: Reader): Promise<Updates> {
 }
 
 function valuesOf(text: string, key: "Offered" | "Unfinished"): string[] {
-  return [...text.matchAll(new RegExp(`^${key} ([\\w.+:~-]+)$`, "gm"))].flatMap(([, value]) => value ?? []);
+  return [...text.matchAll(unix(new RegExp(`^${key} ([\\w.+:~-]+)$`, "gm")))].flatMap(
+    ([, value]) => value ?? [],
+  );
 }
 
 /** Reads `apt-get --simulate`: "Inst NAME [OLD] (NEW ...)", "Remv NAME [OLD]". */
 function parseUpdates(text: string): Update[] {
-  const lines = text.matchAll(/^(?:Inst|Remv) ([\w.+:-]+)(?: \[([\w.+:~-]+)\])?(?: \(([\w.+:~-]+) )?/gm);
+  const lines = text.matchAll(
+    unix(/^(?:Inst|Remv) ([\w.+:-]+)(?: \[([\w.+:~-]+)\])?(?: \(([\w.+:~-]+) )?/gm),
+  );
   return [...lines].map(([, name = "", from = null, to = null]) => ({ name, from, to }));
 }
 
@@ -147,8 +154,8 @@ async function assertSpaceFor(host: Reader, listed: string, packages: readonly U
     return Number(number.replaceAll(",", "")) * 1000 ** ["", "k", "M", "G"].indexOf(unit);
   };
   const needed =
-    bytes(/^Need to get ([\d.,]+) ([kMG]?)B/m) +
-    bytes(/^After this operation, ([\d.,]+) ([kMG]?)B of additional/m) +
+    bytes(unix(/^Need to get ([\d.,]+) ([kMG]?)B/m)) +
+    bytes(unix(/^After this operation, ([\d.,]+) ([kMG]?)B of additional/m)) +
     RESERVE_BYTES;
   await Promise.all([
     assertSpace(host, "/var", needed),

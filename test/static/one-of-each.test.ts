@@ -93,3 +93,38 @@ test.each(RULES.map((rule) => [rule.what, rule] as const))("there is one place f
   // An exception that is no longer needed must go, and a home without a match means that the pattern is outdated.
   expect(allowed.filter((path) => !users.some((file) => file.startsWith(path)))).toEqual([]);
 });
+
+/** Strings are matched too, so that a path in one is not taken for a pattern. */
+const PATTERNS =
+  /(unix\(\s*)?(?:new RegExp\(\s*(`.*?`)(?:,\s*"(\w+)")?|(?<=[\s([!]|\.\.\.)\/((?![ /*])(?:\\.|\[(?:\\.|[^\]\\\n])*\]|[^/\\\n[])+)\/([dgimsuy]*)(?=[.,;)\]\n]))|"(?:\\.|[^"\\\n])*"/g;
+
+/** The patterns that need `unix` and lack it. One with the flag "u" means Unicode's white space on purpose. */
+function barePatterns(code: string, isParser: boolean): string[] {
+  return [...code.matchAll(PATTERNS)].flatMap(
+    ([all, unix, built = "", given = "", source = built, flags = given]) => {
+      const splits = isParser && !flags.includes("u") && /\\[sS]|(?<!\\)\.[*+]/.test(source);
+      return !unix && (flags.includes("m") || splits) ? all : [];
+    },
+  );
+}
+
+test.each([
+  ["text.split(/^(?=\\[)/m);", 1],
+  ['new RegExp(`^a$`, "gm").test(text)', 1],
+  ["const [, a] = /^#(.*)/.exec(line.split(/\\s/)[0]);", 2],
+  ["text.split(unix(/^(?=\\[)/m));", 0],
+  ['run(["grep", "in /etc/.*/m."], a / b / m);', 0],
+])("the patterns that lack unix() in %s are found", (code, count) => {
+  expect(barePatterns(code, true)).toHaveLength(count);
+});
+
+test("lines and words of other programs are matched with unix() of host/unix-text.ts", () => {
+  // These read our own manual, and what people type or paste.
+  const isOurs = (file: string) => /^(?:commands\/help|links\/forecast\/|pve\/settings\/)/.test(file);
+  const isParser = (file: string) => /^(?:pve|membership\/(?:import|leave|remove))\//.test(file);
+  const isPending = (file: string) => /^guests\/(restore|replication)\/|task-lists|monitor\/peers/.test(file);
+  const found = sources.flatMap(({ file, code }) =>
+    isOurs(file) || isPending(file) ? [] : barePatterns(code, isParser(file)).map((one) => `${file}: ${one}`),
+  );
+  expect(found).toEqual([]);
+});

@@ -2,6 +2,7 @@
 
 import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
+import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { type Absence, formatAbsence, probeMissingNodes } from "../../pve/force-quorum.ts";
 import { readPartitions } from "../../pve/partitions.ts";
@@ -52,7 +53,7 @@ export async function readLastTasks(node: Reader): Promise<Map<string, string> |
   });
   // The status is 1 without a match, and 2 if one of the files does not exist.
   if (exitCode === null || exitCode > 2) return undefined;
-  const tasks = stdout.matchAll(/^UPID:(?:[^:\n]+:){5}(\d+):/gm);
+  const tasks = stdout.matchAll(unix(/^UPID:(?:[^:\n]+:){5}(\d+):/gm));
   return new Map([...tasks].map(([task, guest = ""]) => [guest, task]));
 }
 

@@ -4,6 +4,7 @@ import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { mapPerNode } from "../../host/limit.ts";
 import { startService } from "../../host/service.ts";
+import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
@@ -81,7 +82,7 @@ async function clusterDigest(here: Reader): Promise<string> {
 /** Returns the guests whose holds stay, or undefined when there is nothing left to do. */
 export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undefined> {
   const { here } = cluster;
-  const pools = [...((await here.text(REPLICATED_FILE)) ?? "").matchAll(/^pool (.+)$/gm)].map(
+  const pools = [...((await here.text(REPLICATED_FILE)) ?? "").matchAll(unix(/^pool (.+)$/gm))].map(
     ([, one = ""]) => one,
   );
   const pinned = await readPinned(here, pools);

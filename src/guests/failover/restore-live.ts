@@ -7,6 +7,7 @@
 import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
+import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { movePveFile, type TextUpdate, updatePveFile } from "../../pve/files/write.ts";
@@ -142,7 +143,7 @@ export async function finishLive(
 }
 
 /** The comments at the top of a configuration. */
-const NOTES = /^(?:#.*\n)*/;
+const NOTES = unix(/^(?:#.*\n)*/);
 
 /**
  * Judges a restore whose unit reports no success. It is complete if it ended before a reboot, if somebody has restored the

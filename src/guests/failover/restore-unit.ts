@@ -7,6 +7,7 @@ import { stopAsked } from "../../host/interrupt.ts";
 import { plain } from "../../host/log.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
 import { runTransient } from "../../host/transient.ts";
+import { unix } from "../../host/unix-text.ts";
 import type { RestoreRecord } from "../../pve/state/restores.ts";
 import { UNDO } from "./records.ts";
 
@@ -50,7 +51,7 @@ async function tryReadUnit(
   const { stdout } = await host.run(["systemctl", "show", unitOf(record), `--property=${names}`], {
     timeoutMs: 30_000,
   });
-  const value = (name: string) => new RegExp(`^${name}=(.*)$`, "m").exec(stdout)?.[1];
+  const value = (name: string) => unix(new RegExp(`^${name}=(.*)$`, "m")).exec(stdout)?.[1];
   const active = value("ActiveState");
   if (active === undefined) return undefined;
   const tookUs =

@@ -4,6 +4,7 @@
  */
 
 import { reasonOf } from "../../errors.ts";
+import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { movePveFile, updatePveFile } from "../../pve/files/write.ts";
 import { isMeantToRun } from "../../pve/guests/guest.ts";
@@ -66,7 +67,7 @@ async function hasMissedItsStart(cluster: Cluster, guest: Instance): Promise<boo
 }
 
 /** These name the hardware of one node. */
-const NODE_BOUND = /^(?:hostpci|usb|dev|serial|parallel|virtiofs)\d+:.*\n/gm;
+const NODE_BOUND = unix(/^(?:hostpci|usb|dev|serial|parallel|virtiofs)\d+:.*\n/gm);
 
 /** The winner's configuration with the other side's changes, and whether some of them do not fit. */
 function mergeConfigs(base: Instance, winner: Instance, other: Instance | undefined) {

@@ -7,6 +7,7 @@ import { packageSteps } from "../../host/packages.ts";
 import { programSteps } from "../../host/program.ts";
 import type { Step } from "../../host/step.ts";
 import type { Progress } from "../../host/ui.ts";
+import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { filtersTailnet, parseFirewall } from "../../pve/firewall.ts";
 import { readIsolatedGuests } from "../../pve/network/isolated.ts";
@@ -151,7 +152,7 @@ export async function checkNode(
   ]);
   const isUp = tailnet.kind === "answers" && tailnet.status.state === "Running";
   const address = isUp ? tailnet.status.self.address : undefined;
-  const taken = /^\s*iface\s+(tmx\d+)\s/m.exec(interfaces)?.[1];
+  const taken = unix(/^\s*iface\s+(tmx\d+)\s/m).exec(interfaces)?.[1];
   const obstacles = [
     address === undefined && {
       what: `${name} is not connected to the tailnet`,

@@ -8,6 +8,7 @@ import { runsReplacedProgram } from "../../host/running-unit.ts";
 import type { Step } from "../../host/step.ts";
 import { runTransient } from "../../host/transient.ts";
 import { isActive, unitPath } from "../../host/unit.ts";
+import { unix } from "../../host/unix-text.ts";
 import type { Problem } from "../../pve/problem.ts";
 import type { Part, PartContext, PartPlan } from "../../pve/settings/part.ts";
 import { attempt, countAttempt, readAttempts } from "../../pve/state/attempts.ts";
@@ -70,7 +71,7 @@ const APT_UNIT = "tailmox-network-packages.service";
 async function planPackages(here: Host, node: string, missing: readonly string[]): Promise<PartPlan> {
   const { count, isDue } = await readAttempts(here, "network packages");
   const { stdout } = await here.run(["systemctl", "is-active", APT_UNIT], { timeoutMs: 10_000 });
-  const isRunning = /^(?:active|activating|deactivating)$/m.test(stdout);
+  const isRunning = unix(/^(?:active|activating|deactivating)$/m).test(stdout);
   const names = missing.join(" ");
   const install = async () => {
     await countAttempt(here, "network packages");

@@ -13,6 +13,7 @@ import type { Host, Reader } from "../../host/host.ts";
 import { mapPerNode } from "../../host/limit.ts";
 import { commandFailed, runOrThrow, waitFor } from "../../host/run.ts";
 import { usableState } from "../../host/state-file.ts";
+import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { startupOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
@@ -155,7 +156,7 @@ export async function readNeeded(here: Reader, node = here.name): Promise<string
 
 async function readBootDelayMs(here: Reader): Promise<number> {
   const config = (await here.text(`/etc/pve/nodes/${here.name}/config`)) ?? "";
-  return 1_000 * Number(/^startall-onboot-delay:\s*(\d{1,4})/m.exec(config)?.[1] ?? 0);
+  return 1_000 * Number(unix(/^startall-onboot-delay:\s*(\d{1,4})/m).exec(config)?.[1] ?? 0);
 }
 
 async function releaseProxmox(here: Host): Promise<void> {

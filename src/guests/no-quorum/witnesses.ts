@@ -4,6 +4,7 @@ import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { LAN_FALLBACK_FILE } from "../../host/lan-fallback-file.ts";
 import { usableState } from "../../host/state-file.ts";
+import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
@@ -98,7 +99,7 @@ async function addressesOf({ here, config }: Cluster): Promise<NodeAddress[]> {
   const { members } = await config();
   const all: NodeAddress[] = [...members].map(([name, address]) => ({ name, address }));
   const onLan = (await here.text(LAN_FALLBACK_FILE)) ?? "";
-  for (const [, address = "", name = ""] of onLan.matchAll(/^\S+ ([\d.]+) (\S+)$/gm)) {
+  for (const [, address = "", name = ""] of onLan.matchAll(unix(/^\S+ ([\d.]+) (\S+)$/gm))) {
     const key = members.has(name) && (await recordedHostKey(here, name));
     if (key) all.push({ name, address, key });
   }

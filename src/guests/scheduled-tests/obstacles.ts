@@ -5,6 +5,7 @@ import { messageOf } from "../../errors.ts";
 import { size } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
 import { hasRunningCommand } from "../../host/run-lock.ts";
+import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { memoryBytesOf, nextSettings } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
@@ -85,10 +86,10 @@ export async function shortage(here: Reader, guest: GuestSetup): Promise<string 
 async function readMemory(here: Reader) {
   const texts = await Promise.all([here.text("/proc/meminfo"), here.text("/proc/spl/kstat/zfs/arcstats")]);
   const figure = (pattern: RegExp) => Number(pattern.exec(texts.join("\n"))?.[1] ?? 0);
-  const cached = Math.max(0, figure(/^size +\d +(\d+)/m) - figure(/^c_min +\d +(\d+)/m));
+  const cached = Math.max(0, figure(unix(/^size +\d +(\d+)/m)) - figure(unix(/^c_min +\d +(\d+)/m)));
   return {
-    freeBytes: 1024 * figure(/^MemAvailable: +(\d+)/m) + cached,
-    totalBytes: 1024 * figure(/^MemTotal: +(\d+)/m),
+    freeBytes: 1024 * figure(unix(/^MemAvailable: +(\d+)/m)) + cached,
+    totalBytes: 1024 * figure(unix(/^MemTotal: +(\d+)/m)),
   };
 }
 

@@ -2,6 +2,7 @@ import { z } from "zod";
 import type { Gathered, Probe } from "../../host/gather.ts";
 import { line } from "../../host/json.ts";
 import { READ_GUESTS } from "../../host/programs.ts";
+import { unix } from "../../host/unix-text.ts";
 import { parseReplicationState } from "../../pve/replication/state.ts";
 import type { ClusterView } from "./view.ts";
 
@@ -29,10 +30,10 @@ interface Guests {
 }
 
 function parseGuests(text: string): Guests {
-  const own = [...text.matchAll(/^guest (\d{1,9}) (.*)$/gm)].map(
+  const own = [...text.matchAll(unix(/^guest (\d{1,9}) (.*)$/gm))].map(
     ([, id = "", name = ""]) => [id, name === "" ? null : line.parse(name)] as const,
   );
-  const backups = [...text.matchAll(/^backup (\d{1,9}) (\d{1,12}) (\S+) ([^|\n]*)\|(.*)$/gm)].flatMap(
+  const backups = [...text.matchAll(unix(/^backup (\d{1,9}) (\d{1,12}) (\S+) ([^|\n]*)\|(.*)$/gm))].flatMap(
     ([, guest = "", seconds, state, kind = "", archive = ""]): Backup[] => {
       const known = backupState.safeParse(state);
       if (!known.success) return [];

@@ -4,6 +4,7 @@ import { parseDuration } from "../../host/duration.ts";
 import type { Reader } from "../../host/host.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
 import { unitPath } from "../../host/unit.ts";
+import { unix } from "../../host/unix-text.ts";
 import { urlLines } from "../../pve/settings/urls.ts";
 
 export const MONITOR_UNIT = "tailmox-monitor.service";
@@ -39,10 +40,10 @@ export async function readInstalled(reader: Reader): Promise<InstalledMonitor> {
   const state = unit
     ? (await runOrThrow(reader, query, commandFailed(reader), { timeoutMs: 20_000 })).stdout
     : "";
-  const isRunning = /^ActiveState=active$/m.test(state);
-  const ms = parseDuration(/^Environment=TAILMOX_ALERT_AFTER=(\S+) /m.exec(unit ?? "")?.[1] ?? "", "s");
+  const isRunning = unix(/^ActiveState=active$/m).test(state);
+  const ms = parseDuration(unix(/^Environment=TAILMOX_ALERT_AFTER=(\S+) /m).exec(unit ?? "")?.[1] ?? "", "s");
   return {
-    isOn: isRunning || /^UnitFileState=enabled$/m.test(state),
+    isOn: isRunning || unix(/^UnitFileState=enabled$/m).test(state),
     isRunning,
     hasHttps: unit?.includes("TAILMOX_MONITOR_HTTPS=1") ?? false,
     afterS: ms === undefined ? DEFAULT_AFTER_S : ms / 1000,

@@ -4,6 +4,7 @@ import { clock } from "../../host/clock.ts";
 import { line } from "../../host/json.ts";
 import { tryTcp } from "../../host/network.ts";
 import { trustedFetch } from "../../host/tls.ts";
+import { unix } from "../../host/unix-text.ts";
 import { selfHosted } from "../../pve/guests/boot-needs.ts";
 import type { History } from "./history.ts";
 
@@ -70,7 +71,7 @@ function sendMail(port: number, lines: readonly string[]): Promise<void> {
     socket.once("close", () => reject(new Error("the mail server closed the connection")));
     socket.on("data", (data) => {
       received += data.toString();
-      const answer = /^(\d)\d\d(?: .*)?\r?\n/m.exec(received);
+      const answer = unix(/^(\d)\d\d(?: .*)?\r?\n/m).exec(received);
       if (!answer) return;
       received = "";
       if (answer[1] !== "2" && answer[1] !== "3")

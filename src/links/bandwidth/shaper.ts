@@ -1,6 +1,7 @@
 import type { Host } from "../../host/host.ts";
 import { fillIn } from "../../host/script.ts";
 import { unitArgument, unitFile } from "../../host/unit.ts";
+import { unix } from "../../host/unix-text.ts";
 import type { Shaping } from "../../pve/state/bandwidth.ts";
 import { readShaping, SHAPER } from "../../pve/state/bandwidth.ts";
 import type { Shape, Uplinks } from "../../pve/uplinks.ts";
@@ -64,7 +65,7 @@ WantedBy=multi-user.target
  */
 export function shaperScript({ total, members, received }: Shape, buffer: number): string {
   const rates = [...members].map(([name, kbit]) => `${unitArgument(name)} ${kbit}`);
-  return fillIn(SHAPER_TEMPLATE.replace(/^# shellcheck .*\n/gm, ""), {
+  return fillIn(SHAPER_TEMPLATE.replace(unix(/^# shellcheck .*\n/gm), ""), {
     TOTAL: total,
     MEMBERS: rates.join("\n"),
     RECEIVED: received,
@@ -86,9 +87,9 @@ export function shaperFor(shape: Shape): string {
 /** Returns the limits in an installed shaper. */
 export function parseShaper(text: string): Shape | undefined {
   const [, total, members = "", received] =
-    /^total=(\d+)\nmembers='([^']*)'\nreceived=(\d+)$/m.exec(text) ?? [];
+    unix(/^total=(\d+)\nmembers='([^']*)'\nreceived=(\d+)$/m).exec(text) ?? [];
   if (total === undefined) return undefined;
-  const rates = [...members.matchAll(/^(\S+) (\d+)$/gm)].map(
+  const rates = [...members.matchAll(unix(/^(\S+) (\d+)$/gm))].map(
     ([, name = "", kbit]) => [name, Number(kbit)] as const,
   );
   return { total: Number(total), members: new Map(rates), received: Number(received) };

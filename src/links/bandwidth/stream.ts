@@ -3,6 +3,7 @@ import { lastLines } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
 import { RECEIVE_STREAM, SEND_STREAM } from "../../host/programs.ts";
 import { isMissing, type RunResult } from "../../host/run.ts";
+import { unix } from "../../host/unix-text.ts";
 
 /**
  * This is the last of Proxmox's ports for unencrypted migrations, so a policy that allows those allows the measurement
@@ -45,7 +46,7 @@ export async function stream(
     to.host.run([...RECEIVE_STREAM, to.address, port, from.address, life], { timeoutMs }),
     from.host.run([...SEND_STREAM, to.address, port, String(CONNECT_S), ...most], { timeoutMs }),
   ]);
-  const [, count, why] = /^sent (\d+) (\w+)$/m.exec(sent.stdout) ?? [];
+  const [, count, why] = unix(/^sent (\d+) (\w+)$/m).exec(sent.stdout) ?? [];
   if (count === undefined || received.exitCode !== 0) throw notConnected(from, to, sent, received);
   // On a LAN, everything arrives before a rate can be calculated, which takes at most 0.2 s.
   const atLeast =
@@ -84,7 +85,7 @@ interface Sample {
 }
 
 function parseSamples(text: string): Sample[] {
-  return [...text.matchAll(/^(\d+) (\d+)$/gm)].map(([, ms, bytes]) => ({
+  return [...text.matchAll(unix(/^(\d+) (\d+)$/gm))].map(([, ms, bytes]) => ({
     ms: Number(ms),
     bytes: Number(bytes),
   }));

@@ -1,6 +1,7 @@
 import type { Argv, Reader } from "../../host/host.ts";
 import { unfragmented } from "../../host/ping.ts";
 import { assertPresent } from "../../host/run.ts";
+import { unix } from "../../host/unix-text.ts";
 import type { KnetStats } from "../../pve/corosync/cmap.ts";
 import { readLinkStats } from "../../pve/corosync/runtime.ts";
 import { formatPath, parseStatus } from "../../tailnet/cli/tailnet.ts";
@@ -54,7 +55,7 @@ export async function probeFrom(
       return [address, { ...seen, mtu: mtu.get(address), path: path && formatPath(path) }];
     }),
   );
-  return { byAddress, knet, libknet: /^libknet1\S*\t(\S+)$/m.exec(libknet.stdout)?.[1] };
+  return { byAddress, knet, libknet: unix(/^libknet1\S*\t(\S+)$/m).exec(libknet.stdout)?.[1] };
 }
 
 /**
@@ -117,7 +118,7 @@ async function largestPackets(reader: Reader, addresses: readonly string[]): Pro
 export function parseEchoLines(text: string): Map<string, { seq: number; ms: number }[]> {
   const found = new Map<string, { seq: number; ms: number }[]>();
   for (const [, address = "", seq, ms] of text.matchAll(
-    /^\d+ bytes from (\S+): icmp_seq=(\d+) .*time=([\d.]+) ms$/gm,
+    unix(/^\d+ bytes from (\S+): icmp_seq=(\d+) .*time=([\d.]+) ms$/gm),
   )) {
     const list = found.get(address) ?? [];
     list.push({ seq: Number(seq), ms: Number(ms) });

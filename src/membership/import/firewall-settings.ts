@@ -1,3 +1,4 @@
+import { trim, unix } from "../../host/unix-text.ts";
 import { withHostRules } from "../../pve/firewall.ts";
 import { freeId } from "./storages.ts";
 
@@ -51,7 +52,7 @@ export function mergeFirewall(own: string, cluster: string, node: string): Merge
           reserved.push(`firewall alias "${alias}", which controls access to all nodes`);
           continue;
         }
-        const written = line.trim().split(/\s+/)[0] ?? "";
+        const written = trim(line).split(unix(/\s+/))[0] ?? "";
         const name =
           taken === undefined ? written : freeId(`${written}-${node}`, (id) => aliases.has(id.toLowerCase()));
         if (name !== written) names.set(`ALIASES ${alias}`, name);
@@ -121,7 +122,7 @@ export function withFirewallNames(text: string, names: NewNames): string {
       .flatMap(({ lines }) => lines.map((line) => `ALIASES ${aliasOf(line)[0]}`)),
   ]);
   const lines = text.split("\n");
-  return lines.map((line) => (/^\s*\[/.test(line) ? line : renamed(line, names, local))).join("\n");
+  return lines.map((line) => (unix(/^\s*\[/).test(line) ? line : renamed(line, names, local))).join("\n");
 }
 
 /** Returns the host's firewall file as it will be in the cluster. */
@@ -132,28 +133,28 @@ export function importedHostFirewall(text: string, { names, rules }: MergedFirew
 /** Whether the options contain `enable: 1` (docs/facts/proxmox.md#firewall). */
 export function isFirewallOn(text: string): boolean {
   const options = partsOf(text).find(({ kind }) => kind === "OPTIONS")?.lines ?? [];
-  return options.some((line) => /^enable:\s*0*[1-9]\d*$/i.test(bare(line)));
+  return options.some((line) => unix(/^enable:\s*0*[1-9]\d*$/i).test(bare(line)));
 }
 
 function partsOf(text: string): Part[] {
   const parts: (Part & { lines: string[] })[] = [];
   for (const line of text.split("\n")) {
-    const [, kind, name = ""] = /^\s*\[\s*(\w+)(?:\s+([^\s\]]+))?\s*\]/.exec(line) ?? [];
+    const [, kind, name = ""] = unix(/^\s*\[\s*(\w+)(?:\s+([^\s\]]+))?\s*\]/).exec(line) ?? [];
     if (kind !== undefined) parts.push({ kind: kind.toUpperCase(), name, head: line, lines: [] });
-    else if (line.trim() !== "") parts.at(-1)?.lines.push(line);
+    else if (trim(line) !== "") parts.at(-1)?.lines.push(line);
   }
   return parts;
 }
 
 /** Parses "dc 10.0.0.0/8 # comment". The name is in lower case, because Proxmox ignores its case. */
 function aliasOf(line: string): [name: string, value: string] {
-  const [name = "", value = ""] = line.trim().split(/\s+/);
+  const [name = "", value = ""] = trim(line).split(unix(/\s+/));
   return [name.toLowerCase(), value];
 }
 
 /** Removes a trailing comment. */
 function bare(line: string): string {
-  return line.replace(/#.*/, "").trim();
+  return trim(line.replace(unix(/#.*/), ""));
 }
 
 function sorted(lines: readonly string[]): string {
@@ -174,29 +175,29 @@ function renamed(line: string, names: NewNames, local: ReadonlySet<string> = new
       .split(",")
       .map((one) => {
         const [, before = "", set = "", scope = "", name = ""] =
-          /^(!?\s*)(\+?)(dc\/)?([\w-]+)$/.exec(one) ?? [];
+          unix(/^(!?\s*)(\+?)(dc\/)?([\w-]+)$/).exec(one) ?? [];
         const key = `${set === "" ? "ALIASES" : "IPSET"} ${name.toLowerCase()}`;
         const now = scope === "" && local.has(key) ? undefined : names.get(key);
         return now === undefined ? one : `${before}${set}${scope}${now}`;
       })
       .join(",");
-  const moved = /^\s*\|?(IN|OUT|FORWARD|GROUP)\s/i.test(text)
+  const moved = unix(/^\s*\|?(IN|OUT|FORWARD|GROUP)\s/i).test(text)
     ? text
-        .replace(/^(\s*\|?GROUP\s+)(\S+)/i, (all, before: string, name: string) => {
+        .replace(unix(/^(\s*\|?GROUP\s+)(\S+)/i), (all, before: string, name: string) => {
           const now = names.get(`GROUP ${name.toLowerCase()}`);
           return now === undefined ? all : `${before}${now}`;
         })
         .replace(
-          /(\s-(?:source|dest)\s+)(\S+)/g,
+          unix(/(\s-(?:source|dest)\s+)(\S+)/g),
           (_, flag: string, value: string) => `${flag}${addresses(value)}`,
         )
-    : text.replace(/^(\s*)(\S+)/, (_, before: string, value: string) => `${before}${addresses(value)}`);
+    : text.replace(unix(/^(\s*)(\S+)/), (_, before: string, value: string) => `${before}${addresses(value)}`);
   return [moved, ...comment].join("#");
 }
 
 function withAliases(text: string, lines: readonly string[]): string {
   if (lines.length === 0) return text;
-  const head = /^\s*\[ALIASES\][^\n]*(?:\n|$)/im.exec(text);
+  const head = unix(/^\s*\[ALIASES\][^\n]*(?:\n|$)/im).exec(text);
   if (!head)
     return `${text}${text === "" || text.endsWith("\n") ? "" : "\n"}\n[ALIASES]\n\n${lines.join("\n")}\n`;
   const at = head.index + head[0].length;

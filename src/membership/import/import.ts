@@ -3,6 +3,7 @@ import { formatGuests } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { pollUntil } from "../../host/run.ts";
+import { unix } from "../../host/unix-text.ts";
 import { readGuestNumbers, readPve } from "../../pve/files/pve-files.ts";
 import type { PveChange } from "../../pve/files/write.ts";
 import { changePve } from "../../pve/files/write.ts";
@@ -68,7 +69,7 @@ export async function planMerge(
   const putThere = records.filter((_, index) => homes[index] === member);
   const clean = putThere.reduce((files, { changes }) => withoutChanges(files, changes.flat()), there);
   const members = cluster.members.map(({ name }) => name);
-  const accounts = new Set(passwd.split("\n").map((line) => line.replace(/:.*/, "")));
+  const accounts = new Set(passwd.split("\n").map((line) => line.replace(unix(/:.*/), "")));
   const seen = await probeServers(host, member, clean.get("storage.cfg") ?? "");
   const merge = mergePve(own, clean, { node, members, accounts, before, seen });
   const clashes = merge.guests.flatMap((guest): Clash[] => {
@@ -204,7 +205,7 @@ async function lastGuests(reader: Reader, since: number): Promise<Map<string, st
     .at(-1);
   if (dump === undefined) return new Map();
   const { stdout } = await reader.run([...GUESTS_IN_DUMP, `${DUMPS}/${dump}`], { timeoutMs: 30_000 });
-  const rows = stdout.matchAll(/^'(\d+)\.conf',X'([0-9A-Fa-f]*)'$/gm);
+  const rows = stdout.matchAll(unix(/^'(\d+)\.conf',X'([0-9A-Fa-f]*)'$/gm));
   return new Map([...rows].map(([, id = "", hex = ""]) => [id, Buffer.from(hex, "hex").toString("latin1")]));
 }
 

@@ -1,3 +1,4 @@
+import { trim } from "../../host/unix-text.ts";
 import { parseSections, putSections, type Section } from "../../pve/files/section-file.ts";
 
 interface MergedMappings {
@@ -13,7 +14,7 @@ interface MergedMappings {
  */
 export function mergeMappings(own: string, cluster: string, node: string): MergedMappings {
   const isOwn = ([key, value]: Section["settings"][number]) =>
-    key === "map" && value.split(",").some((part) => part.trim() === `node=${node}`);
+    key === "map" && value.split(",").some((part) => trim(part) === `node=${node}`);
   const there = new Map(parseSections(cluster).map((section) => [section.id, section]));
   const moved = parseSections(own).flatMap((section): Section[] => {
     const lines = section.settings.filter(isOwn);

@@ -1,5 +1,6 @@
 import { applyPatch, structuredPatch } from "diff";
 import { counted, formatGuests } from "../../format.ts";
+import { unix } from "../../host/unix-text.ts";
 import type { PveFiles } from "../../pve/files/pve-files.ts";
 import { isSameSection, parseSections, putSections } from "../../pve/files/section-file.ts";
 import type { PveChange } from "../../pve/files/write.ts";
@@ -189,8 +190,9 @@ export function mergePve(
 }
 
 /** The cluster-wide files of which a leaving host takes a full copy. */
-const FOR_ALL =
-  /^(?:(?:datacenter|domains|notifications|status)\.cfg|firewall\/cluster\.fw|sdn\/.*|virtual-guest\/cpu-models\.conf)$/;
+const FOR_ALL = unix(
+  /^(?:(?:datacenter|domains|notifications|status)\.cfg|firewall\/cluster\.fw|sdn\/.*|virtual-guest\/cpu-models\.conf)$/,
+);
 
 /**
  * For a host that rejoins, replaces each cluster-wide file that it has not changed since leaving with the cluster's

@@ -1,5 +1,6 @@
 import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
+import { unix } from "../../host/unix-text.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { runningTasks } from "../../pve/guests/qm.ts";
 import { type LocalGuest, readLocalGuests, readStorages } from "./guest-facts.ts";
@@ -77,7 +78,7 @@ export async function importObstacles(
 
 function locksOf({ changes }: Merge): { why: string; fix: string }[] {
   return changes.flat().flatMap(({ path, is = "" }) => {
-    const [, folder, id] = /^nodes\/.*\/(.*)\/(\d+)\.conf$/.exec(path) ?? [];
+    const [, folder, id] = unix(/^nodes\/.*\/(.*)\/(\d+)\.conf$/).exec(path) ?? [];
     const lock = parseGuestConfig(is).settings.get("lock");
     if (id === undefined || lock === undefined) return [];
     // Unlocking would discard a hibernated VM's memory, and leave a container's volumes mounted.

@@ -1,3 +1,4 @@
+import { trim } from "../../host/unix-text.ts";
 import { listOf } from "../../pve/files/section-file.ts";
 import { type Entry, parseUserConfig } from "../../pve/files/user-config.ts";
 import { freeId } from "./storages.ts";
@@ -190,11 +191,11 @@ function sharedSecrets(own: UserFiles, cluster: UserFiles): string[] {
 /** Maps users such as "bob@pve" to their password hashes, and tokens such as "bob@pve!backup" to their secrets. */
 function secretsOf({ passwords, tokens }: UserFiles): ReadonlyMap<string, string> {
   const hashes = passwords.split("\n").map((line) => {
-    const [user = "", hash = ""] = line.trim().split(":");
+    const [user = "", hash = ""] = trim(line).split(":");
     return [`${user}@pve`, hash] as const;
   });
   const secrets = tokens.split("\n").map((line) => {
-    const [token = "", secret = ""] = line.trim().split(" ");
+    const [token = "", secret = ""] = trim(line).split(" ");
     return [token, secret] as const;
   });
   return new Map([...hashes, ...secrets].filter(([, secret]) => secret !== ""));

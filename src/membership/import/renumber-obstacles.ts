@@ -1,3 +1,4 @@
+import { unix } from "../../host/unix-text.ts";
 import { type Section, setting } from "../../pve/files/section-file.ts";
 import { allVolumesOf, replaceVolumes, snapshotNames } from "../../pve/guests/config.ts";
 import { moveVolumeCommand } from "../../pve/guests/guest.ts";
@@ -96,7 +97,7 @@ function pathReferences({ guests, storages }: GuestFacts, { id, tail }: Volume):
       .slice(1)
       .some((rest) => !/^[\w.-]/.test(rest));
   const withoutVolumeIds = (text: string) =>
-    replaceVolumes(text.replace(/^#.*/gm, ""), (volid) => (volid.startsWith("/") ? volid : ""));
+    replaceVolumes(text.replace(unix(/^#.*/gm), ""), (volid) => (volid.startsWith("/") ? volid : ""));
   return [
     ...guests.filter(({ text }) => hasPath(withoutVolumeIds(text))).map((one) => `guest ${one.id}`),
     ...storages.filter((one) => hasPath(setting(one, "path") ?? "")).map((one) => `the storage "${one.id}"`),

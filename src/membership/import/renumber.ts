@@ -2,6 +2,7 @@ import { UserError } from "../../errors.ts";
 import type { Argv, Reader, Writer } from "../../host/host.ts";
 import { runOrThrow } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
+import { unix } from "../../host/unix-text.ts";
 import { parseSections } from "../../pve/files/section-file.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
 import { configPath, readConfigFiles } from "../../pve/guests/guest.ts";
@@ -157,7 +158,7 @@ function mark({ kind, to }: Renumbering): string {
   return `#tailmox is giving this ${NOUNS[kind]} the number ${to}, and "tailmox up" finishes it\nlock: migrate\n`;
 }
 
-const MARK = /^#tailmox is giving this (?:VM|container) the number (\d+).*\n/m;
+const MARK = unix(/^#tailmox is giving this (?:VM|container) the number (\d+).*\n/m);
 
 /** The new VMID of a guest that is being renumbered, otherwise undefined. */
 function numberToBe(config: string): number | undefined {
@@ -166,7 +167,7 @@ function numberToBe(config: string): number | undefined {
 }
 
 function withoutMark(config: string): string {
-  return MARK.test(config) ? config.replace(MARK, "").replace(/^lock: migrate\n/m, "") : config;
+  return MARK.test(config) ? config.replace(MARK, "").replace(unix(/^lock: migrate\n/m), "") : config;
 }
 
 /**

@@ -1,5 +1,6 @@
 import { z } from "zod";
 import { parseJson } from "../../host/json.ts";
+import { unix } from "../../host/unix-text.ts";
 import { listOf } from "../../pve/files/section-file.ts";
 import {
   type Entry,
@@ -58,7 +59,7 @@ export function mergeUsers(own: UserFiles, cluster: UserFiles, joiner: Joiner): 
     added: added.map(({ kind }) => kind),
     renamed: people.renamed,
     holds: there.flatMap(({ kind, name }) => {
-      const account = /^(.+)@pam$/.exec(name)?.[1];
+      const account = unix(/^(.+)@pam$/).exec(name)?.[1];
       const isStranger = kind === "user" && account !== "root" && !joiner.before?.includes(`user:${name}:`);
       return isStranger && account !== undefined && joiner.accounts.has(account)
         ? [

@@ -1,3 +1,4 @@
+import { trim, unix } from "../../host/unix-text.ts";
 import { storageOfSecret } from "../../pve/files/pve-files.ts";
 import {
   editSections,
@@ -161,11 +162,11 @@ function ownLines(text: string, here: Here): string {
   const lines = text.split("\n").flatMap((line) => {
     const { jobs } = oldJobs(line);
     if (jobs.length > 0 && ownJobs(putSections("", jobs), here) === "") return [];
-    const isOwn = (id: string) => here.guests.has(id.trim());
+    const isOwn = (id: string) => here.guests.has(trim(id));
     return [
-      line.replace(/(?<=vzdump)(?:\s+\d+)+/, (ids) =>
+      line.replace(unix(/(?<=vzdump)(?:\s+\d+)+/), (ids) =>
         ids
-          .split(/(?=\s)/)
+          .split(unix(/(?=\s)/))
           .filter(isOwn)
           .join(""),
       ),
@@ -208,7 +209,7 @@ function poolsOf(text: string): (readonly [name: string, isEmpty: boolean])[] {
 
 function ownKeys(text: string, others: ReadonlySet<string>, rootKeys: readonly string[]): string {
   const isTheirs = (line: string) =>
-    rootKeys.includes(keyIn(line) ?? "") || others.has(/ root@(\S+)$/.exec(line)?.[1] ?? "");
+    rootKeys.includes(keyIn(line) ?? "") || others.has(unix(/ root@(\S+)$/).exec(line)?.[1] ?? "");
   return text
     .split("\n")
     .filter((line) => !isTheirs(line) && !/ tailmox admit-\w+$/.test(line))

@@ -14,6 +14,7 @@ import type { Host } from "../../host/host.ts";
 import { packageSteps } from "../../host/packages.ts";
 import { concurrently } from "../../host/run.ts";
 import { ensureStep, type Step } from "../../host/step.ts";
+import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { qdeviceAddress, withoutNode, withQdevice } from "../../pve/corosync/conf.ts";
 import { copyQdeviceStore, hasQdeviceStore, qdeviceSection } from "../../pve/corosync/qdevice.ts";
@@ -97,10 +98,13 @@ function offlineIn(after: readonly Voter[], reached: readonly Host[]): string | 
 
 /** The QDevice host may have been shut down for good while it was not needed. */
 async function cannotVote({ address, section }: QdeviceRecord, nodes: readonly Host[]) {
-  if (!/^\s*tls:\s*off\b/m.test(section) && !(await Promise.all(nodes.map(hasQdeviceStore))).includes(true))
+  if (
+    !unix(/^\s*tls:\s*off\b/m).test(section) &&
+    !(await Promise.all(nodes.map(hasQdeviceStore))).includes(true)
+  )
     return "no node has its certificates (tailmox qdevice add HOST creates new ones)";
   // The test speaks only IPv4 to the default port. For anything else, the attempt itself decides.
-  if (!isIPv4(address) || /^\s*port:/m.test(section)) return undefined;
+  if (!isIPv4(address) || unix(/^\s*port:/m).test(section)) return undefined;
   return (await obstacleOf(() => assertPortOpen({ host: { name: "its host" }, address }, nodes)))?.message;
 }
 

@@ -6,6 +6,7 @@ import { readNetwork } from "../../host/network.ts";
 import { packageSteps } from "../../host/packages.ts";
 import { quote } from "../../host/ssh.ts";
 import type { Step } from "../../host/step.ts";
+import { unix } from "../../host/unix-text.ts";
 import { inProvidersNat } from "../../pve/underlay.ts";
 import { DISTRIBUTIONS } from "../../tailnet/cli/login.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
@@ -41,7 +42,7 @@ export async function planQdeviceTailscale(
 
 async function readRelease(host: Reader) {
   const text = (await host.text("/etc/os-release")) ?? "";
-  const field = (name: string) => new RegExp(`^${name}="?([a-z]+)"?$`, "m").exec(text)?.[1];
+  const field = (name: string) => unix(new RegExp(`^${name}="?([a-z]+)"?$`, "m")).exec(text)?.[1];
   const [distribution, codename] = [
     DISTRIBUTIONS.find((id) => id === field("ID")),
     field("VERSION_CODENAME"),

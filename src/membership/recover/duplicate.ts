@@ -8,6 +8,7 @@ import { type Argv, backupPath } from "../../host/host.ts";
 import { runOrThrow } from "../../host/run.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
+import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { guestTitle, networkCardsOf, parseGuestConfig, startupOf } from "../../pve/guests/config.ts";
 import { readGatewayMacs } from "../../pve/guests/read-needs.ts";
@@ -134,7 +135,7 @@ const RENUMBER: Readonly<Record<string, typeof renumberJobs>> = {
   "user.cfg": renumberUsers,
   "jobs.cfg": renumberJobs,
   "replication.cfg": (text, from, to) =>
-    text.replace(new RegExp(`(?<=^local:\\s*)${from}(?=-)`, "gm"), `${to}`),
+    text.replace(unix(new RegExp(`(?<=^local:\\s*)${from}(?=-)`, "gm")), `${to}`),
   "ha/resources.cfg": renumberResources,
   "ha/rules.cfg": renumberResources,
 };

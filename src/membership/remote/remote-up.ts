@@ -8,6 +8,7 @@ import { parseJson } from "../../host/json.ts";
 import { PROGRAM } from "../../host/programs.ts";
 import type { RunResult } from "../../host/run.ts";
 import type { ShownPlan } from "../../host/ui.ts";
+import { unix } from "../../host/unix-text.ts";
 
 export interface RemoteRun {
   /** The flags of `tailmox up`. */
@@ -92,7 +93,7 @@ function resultUnknown(name: string, { stderr, timedOut, durationMs }: RunResult
   const late = `it did not finish within ${Math.round(durationMs / 60_000)} min`;
   return new UserError("E_SEAT_LOST", `the result of tailmox up on ${name} is unknown`, {
     // tailmox indents its progress messages, so the other lines come from ssh.
-    likely: timedOut ? late : lastLines(stderr.replace(/^\s.*$/gm, "")) || "the connection was lost",
+    likely: timedOut ? late : lastLines(stderr.replace(unix(/^\s.*$/gm), "")) || "the connection was lost",
     fix: "it may still be running on that host; run the same command again to wait for it and resume",
   });
 }

@@ -10,6 +10,7 @@ import { withoutSecretPart } from "../../host/log.ts";
 import { assertPresent, type RunOptions, type RunResult, run } from "../../host/run.ts";
 import { filesByCommand, quote } from "../../host/ssh.ts";
 import type { Ui } from "../../host/ui.ts";
+import { unix } from "../../host/unix-text.ts";
 
 /** A host as the user names it for ssh. */
 export interface Target {
@@ -225,7 +226,7 @@ function notRoot(name: string): UserError {
  */
 async function isThisHost(target: Target): Promise<boolean> {
   const { stdout } = await run(["ssh", "-G", ...destinationOf(target)], { timeoutMs: 10_000 });
-  const setting = (name: string) => new RegExp(`^${name} (.+)$`, "m").exec(stdout)?.[1];
+  const setting = (name: string) => unix(new RegExp(`^${name} (.+)$`, "m")).exec(stdout)?.[1];
   const jump = setting("proxyjump") ?? setting("proxycommand") ?? "none";
   const hostname = setting("hostname");
   if (hostname === undefined || jump !== "none" || setting("port") !== "22") return false;

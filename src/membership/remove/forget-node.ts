@@ -4,6 +4,7 @@ import type { Host, Reader, Writer } from "../../host/host.ts";
 import { runOrThrow } from "../../host/run.ts";
 import { fingerprint } from "../../host/ssh.ts";
 import type { Step } from "../../host/step.ts";
+import { unix } from "../../host/unix-text.ts";
 import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { MASTER_CONF } from "../../pve/corosync/files.ts";
 import { removePveDirectory, updatePveFile, writeFailed } from "../../pve/files/write.ts";
@@ -114,7 +115,7 @@ export function keyWarnings(text: string, departing: GoingRoot): string[] {
   const { node } = departing;
   const unknown = keysOfNobody(text, departing).map(
     (line) =>
-      `${fingerprint(keyIn(line) ?? "")} (${line.replace(/.*[=A-Za-z0-9+/]{40,}\s*/, "") || "no name"})`,
+      `${fingerprint(keyIn(line) ?? "")} (${line.replace(unix(/.*[=A-Za-z0-9+/]{40,}\s*/), "") || "no name"})`,
   );
   return [
     ...(unknown.length > 0

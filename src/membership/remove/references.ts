@@ -1,3 +1,4 @@
+import { unix } from "../../host/unix-text.ts";
 import {
   changedSections,
   editSections,
@@ -110,7 +111,7 @@ function storage(section: Section, { node }: Parting): SectionEdit {
 }
 
 function withoutName(nodes: readonly string[], name: string): string[] {
-  return nodes.filter((each) => each.replace(/:.*/, "") !== name);
+  return nodes.filter((each) => each.replace(unix(/:.*/), "") !== name);
 }
 
 function changed(key: string, before: readonly string[], after: readonly string[]): Record<string, string> {

@@ -4,6 +4,7 @@ import type { Reader, Writer } from "../../host/host.ts";
 import { DATABASE } from "../../host/pve-database.ts";
 import type { Failure } from "../../host/run.ts";
 import { runOrThrow, SYNC_MS, waitFor } from "../../host/run.ts";
+import { unix } from "../../host/unix-text.ts";
 import {
   backupOf,
   digestPve,
@@ -104,7 +105,7 @@ export async function isOff(reader: Reader, unit: string): Promise<boolean> {
   const { stdout } = await reader.run(["systemctl", "show", unit, "--property=ActiveState"], {
     timeoutMs: 10_000,
   });
-  return /^ActiveState=(inactive|failed)$/m.test(stdout);
+  return unix(/^ActiveState=(inactive|failed)$/m).test(stdout);
 }
 
 /**

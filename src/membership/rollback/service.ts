@@ -3,6 +3,7 @@ import { isoNow } from "../../host/clock.ts";
 import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { poll, waitFor } from "../../host/run.ts";
 import { removeUnitFiles } from "../../host/transient.ts";
+import { trim, unix } from "../../host/unix-text.ts";
 import { digestPve, SYNC } from "../../pve/backups.ts";
 import { isQuorate } from "../../pve/corosync/runtime.ts";
 import { CLUSTER_KEYS } from "../../pve/files/root-keys.ts";
@@ -162,13 +163,13 @@ export function missingKeys(before: string, now: string): string[] {
 }
 
 function keyLines(text: string): string[] {
-  const lines = text.split("\n").map((line) => line.trim());
+  const lines = text.split("\n").map((line) => trim(line));
   return [...new Set(lines.filter((line) => line !== "" && !line.startsWith("#")))];
 }
 
 /** Extracts the key from a line of authorized_keys, without its options and its comment. */
 function keyOf(line: string): string {
-  return /\b(?:ssh-|ecdsa-|sk-)\S+\s+(AAAA\S+)/.exec(line)?.[1] ?? line;
+  return unix(/\b(?:ssh-|ecdsa-|sk-)\S+\s+(AAAA\S+)/).exec(line)?.[1] ?? line;
 }
 
 /**

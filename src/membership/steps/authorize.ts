@@ -3,6 +3,7 @@ import { UserError } from "../../errors.ts";
 import type { Host, Reader, Writer } from "../../host/host.ts";
 import { runTransient } from "../../host/transient.ts";
 import { stopUnit } from "../../host/unit.ts";
+import { unix } from "../../host/unix-text.ts";
 import { CLUSTER_KEYS, editKeys, sedCommand } from "../../pve/files/root-keys.ts";
 import { type GoingRoot, keysOfNode } from "../root-keys.ts";
 
@@ -220,7 +221,9 @@ function mark(id: string): string {
 
 /** Returns the IDs of expired grants. They remain in the file if a power failure cancelled their timers. */
 export function expiredGrants(text: string, now: Date): string[] {
-  const lines = text.matchAll(/^from="[\d.]+",expiry-time="(\d{14})Z" .* tailmox admit-([0-9a-f]{8})$/gm);
+  const lines = text.matchAll(
+    unix(/^from="[\d.]+",expiry-time="(\d{14})Z" .* tailmox admit-([0-9a-f]{8})$/gm),
+  );
   return [...lines].flatMap(([, expiry = "", id = ""]) => (expiry <= stamp(now) ? [id] : []));
 }
 

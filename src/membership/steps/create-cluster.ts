@@ -6,6 +6,7 @@ import { poll } from "../../host/run.ts";
 import { readState } from "../../host/state-file.ts";
 import type { Step, StepResult } from "../../host/step.ts";
 import { runInUnit } from "../../host/transient.ts";
+import { unix } from "../../host/unix-text.ts";
 import { FIRST_ID, FOUNDERS_SETTINGS, settingsEdit, tuneTexts } from "../../links/index.ts";
 import { AUTHKEY, MASTER_CONF } from "../../pve/corosync/files.ts";
 import { openCorosyncConfig } from "../../pve/corosync/publish.ts";
@@ -229,5 +230,5 @@ async function publishTimeouts(host: Host): Promise<void> {
 /** Proxmox may write `token_coefficient`, but never `token` (docs/facts/proxmox.md#create). */
 async function hasDefaultTimeouts(reader: Pick<Reader, "text">): Promise<boolean> {
   const text = await reader.text(MASTER_CONF);
-  return text !== undefined && !/^\s*token:/m.test(text);
+  return text !== undefined && !unix(/^\s*token:/m).test(text);
 }

@@ -2,6 +2,7 @@ import { isIP } from "node:net";
 import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
+import { unix } from "../../host/unix-text.ts";
 import { inTailnetRange } from "../../ip.ts";
 import {
   type AdminSession,
@@ -137,7 +138,7 @@ const LOGIN_PORTS = "( sport = :22 or sport = :8006 or sport = :443 )";
 
 /** Returns the remote hosts in the last column of `who`. They may be names instead of addresses. */
 export function parseWho(text: string): string[] {
-  return [...text.matchAll(/\(([^()\s]+)\)[ \t]*$/gm)].map(([, from = ""]) => from.replace(/%.*$/, ""));
+  return [...text.matchAll(unix(/\(([^()\s]+)\)[ \t]*$/gm))].map(([, from = ""]) => from.replace(/%.*$/, ""));
 }
 
 /** Returns the remote addresses in the output of `ss`, except for this host's connections to itself. */

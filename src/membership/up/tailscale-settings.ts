@@ -3,6 +3,7 @@ import type { Host, Reader } from "../../host/host.ts";
 import { readRoute, resolveName } from "../../host/network.ts";
 import type { Step } from "../../host/step.ts";
 import type { Progress } from "../../host/ui.ts";
+import { unix } from "../../host/unix-text.ts";
 import { isTailnetAddress } from "../../ip.ts";
 import { resolveIn } from "../../pve/hosts-file.ts";
 import { type RemoteServer, readRemoteServers } from "../../pve/remote-servers.ts";
@@ -115,8 +116,8 @@ export async function isTailnetSession(
   let parent = pid;
   for (let depth = 0; depth < 64 && parent > 1; depth++) {
     const status = (await reader.text(`/proc/${parent}/status`)) ?? "";
-    if (/^Name:\s+tailscaled$/m.test(status)) return true;
-    parent = Number(/^PPid:\s+(\d+)$/m.exec(status)?.[1] ?? 0);
+    if (unix(/^Name:\s+tailscaled$/m).test(status)) return true;
+    parent = Number(unix(/^PPid:\s+(\d+)$/m).exec(status)?.[1] ?? 0);
   }
   return false;
 }

@@ -3,6 +3,7 @@ import { UserError } from "../../errors.ts";
 import { readHostsManager } from "../../host/cloud-init.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { resolveName } from "../../host/network.ts";
+import { unix } from "../../host/unix-text.ts";
 import { fencingWarnings } from "../../pve/ha/fencing.ts";
 import { HA_RESOURCES, hasHaResources } from "../../pve/ha/resources.ts";
 import type { HostsEntry } from "../../pve/hosts-file.ts";
@@ -105,7 +106,7 @@ export function aloneRisk(tag: string): UserError {
 /** Proxmox always writes `PermitRootLogin yes` into sshd's configuration. A stock host already has it. */
 async function rootLogin(host: Host): Promise<string[]> {
   const text = (await host.text("/etc/ssh/sshd_config")) ?? "";
-  return /^PermitRootLogin yes$/m.test(text)
+  return unix(/^PermitRootLogin yes\r?$/m).test(text)
     ? []
     : ["Proxmox will allow root to log in over SSH with a password (PermitRootLogin yes)."];
 }
@@ -128,7 +129,8 @@ function ignoredPeer({ name, address, verdict, obstacles }: Peer): string {
 
 /** Names a key by its comment, or else by its type and its last characters. */
 function keyName(line: string): string {
-  const [, type = "", key = "", comment = ""] = /((?:ssh|ecdsa|sk)-\S+)\s+(\S+)\s*(.*)$/.exec(line) ?? [];
+  const [, type = "", key = "", comment = ""] =
+    unix(/((?:ssh|ecdsa|sk)-\S+)\s+(\S+)\s*(.*)$/).exec(line) ?? [];
   return comment || `${type} ...${key.slice(-8)}`;
 }
 

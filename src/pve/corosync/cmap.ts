@@ -1,10 +1,15 @@
+import { trim, unix } from "../../host/unix-text.ts";
+
 /** The output of `corosync-cmapctl`, as unconverted values by key. */
 export type Cmap = ReadonlyMap<string, string>;
 
 /** Parses lines of the form `KEY (TYPE) = VALUE`, and ignores all others (docs/facts/corosync.md#cmap). */
 export function parseCmap(text: string): Cmap {
   return new Map(
-    [...text.matchAll(/^(\S+) \(\w+\) = (.*)$/gm)].map(([, key = "", value = ""]) => [key, value.trim()]),
+    [...text.matchAll(unix(/^(\S+) \(\w+\) = (.*)$/gm))].map(([, key = "", value = ""]) => [
+      key,
+      trim(value),
+    ]),
   );
 }
 

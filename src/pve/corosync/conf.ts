@@ -1,4 +1,5 @@
 import { UserError } from "../../errors.ts";
+import { trim, unix } from "../../host/unix-text.ts";
 
 /** One node of the nodelist, as corosync.conf has it. */
 export interface ConfNode {
@@ -68,11 +69,11 @@ export function parseSections(text: string): Section | undefined {
   const root: Section = { name: "", keys: new Map(), sections: [] };
   const open = [root];
   for (const raw of text.split("\n")) {
-    const line = raw.replace(/#.*/, "").trim();
+    const line = trim(raw.replace(unix(/#.*/), ""));
     const current = open.at(-1);
     if (!current) return undefined;
-    const begin = /^(\w+)\s*\{$/.exec(line);
-    const pair = /^([\w.]+)\s*:\s*(.*)$/.exec(line);
+    const begin = unix(/^(\w+)\s*\{$/).exec(line);
+    const pair = unix(/^([\w.]+)\s*:\s*(.*)$/).exec(line);
     if (begin) {
       const section: Section = { name: begin[1] ?? "", keys: new Map(), sections: [] };
       current.sections.push(section);
@@ -152,7 +153,7 @@ export function corosyncLines(text: string): ConfLine[] {
       return { text: line, kind: "closes", section };
     }
     const [, head = "", key, value = ""] = PAIR.exec(line) ?? [];
-    if (key === undefined || current === root) throw notUnderstood(`line ${index + 1}: ${line.trim()}`);
+    if (key === undefined || current === root) throw notUnderstood(`line ${index + 1}: ${trim(line)}`);
     const span = { start: head.length, end: head.length + value.length, text: value };
     return { text: line, kind: "pair", section: current, key, value: span };
   });
@@ -168,10 +169,10 @@ function notUnderstood(what: string): UserError {
   });
 }
 
-const NOTHING = /^\s*(?:#.*)?\r?\n?$/;
-const OPENS = /^\s*([^\s:{}#]+)\s*\{\s*(?:#.*)?\r?\n?$/;
-const CLOSES = /^\s*\}\s*(?:#.*)?\r?\n?$/;
-const PAIR = /^(\s*([^\s:{}#]+):[ \t]+)([^\s#{}](?:[^#{}\r\n]*[^\s#{}])?)\s*(?:#.*)?\r?\n?$/;
+const NOTHING = unix(/^\s*(?:#.*)?\r?\n?$/);
+const OPENS = unix(/^\s*([^\s:{}#]+)\s*\{\s*(?:#.*)?\r?\n?$/);
+const CLOSES = unix(/^\s*\}\s*(?:#.*)?\r?\n?$/);
+const PAIR = unix(/^(\s*([^\s:{}#]+):[ \t]+)([^\s#{}](?:[^#{}\r\n]*[^\s#{}])?)\s*(?:#.*)?\r?\n?$/);
 
 /** Returns the lines of a section, including its braces, or none for no section. */
 export function linesOf(lines: readonly ConfLine[], section: ConfSection | undefined): ConfLine[] {
@@ -193,7 +194,10 @@ export function withoutNode(text: string, name: string): string {
 
 /** Adds a node with this address on its only link, and increments config_version. Throws as `corosyncLines` does. */
 export function withNode(text: string, section: string, address: string): string {
-  const moved = section.replace(/^(\s*ring[0-7]_addr:[ \t]+)\S+/m, (_, head: string) => `${head}${address}`);
+  const moved = section.replace(
+    unix(/^(\s*ring[0-7]_addr:[ \t]+)\S+/m),
+    (_, head: string) => `${head}${address}`,
+  );
   const lines = corosyncLines(text);
   return withFirst(withNextVersion(lines), onlySection(lines, "nodelist"), moved);
 }

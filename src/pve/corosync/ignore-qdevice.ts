@@ -11,6 +11,7 @@ import { TRY_CONNECT } from "../../host/programs.ts";
 import { type Failure, runOrThrow } from "../../host/run.ts";
 import { runTransient } from "../../host/transient.ts";
 import { stopUnit } from "../../host/unit.ts";
+import { unix } from "../../host/unix-text.ts";
 import { qdeviceAddress } from "./conf.ts";
 import { QNETD_PORT, qdeviceSection } from "./qdevice.ts";
 import restoreVote from "./restore-qdevice-vote.sh" with { type: "text" };
@@ -28,8 +29,8 @@ interface SingleVote {
 export function singleVoteIn(conf: string): SingleVote | undefined {
   const address = qdeviceAddress(conf);
   const section = address === undefined ? "" : qdeviceSection(conf);
-  if (address === undefined || !/^\s*votes:\s*1\s*(?:#.*)?$/m.test(section)) return undefined;
-  const port = /^\s*port:\s*(\d+)/m.exec(section)?.[1] ?? `${QNETD_PORT}`;
+  if (address === undefined || !unix(/^\s*votes:\s*1\s*(?:#.*)?$/m).test(section)) return undefined;
+  const port = unix(/^\s*port:\s*(\d+)/m).exec(section)?.[1] ?? `${QNETD_PORT}`;
   return { address, probe: [...TRY_CONNECT, address, port] };
 }
 

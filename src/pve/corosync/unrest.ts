@@ -62,7 +62,7 @@ interface Event {
 function eventsIn(line: string): Event[] {
   if (!/link: 0|Members|starting up|processor failed/.test(line)) return [];
   const atS = Number(/^\d+\.\d+/.exec(line)?.[0]);
-  if (/Engine .*starting up/.test(line)) return [{ kind: "start", host: 0, atS }];
+  if (/Engine [^\n]*starting up/.test(line)) return [{ kind: "start", host: 0, atS }];
   if (line.includes("A processor failed, forming")) return [{ kind: "timeout", host: 0, atS }];
   const each = (kind: Event["kind"], ids: RegExp) =>
     (ids.exec(line)?.[1]?.match(/\d+/g) ?? []).map((id) => ({ kind, host: Number(id), atS }));

@@ -5,6 +5,7 @@ import { parseJson } from "../../host/json.ts";
 import { readJsonEntry } from "../../host/json-entry.ts";
 import { READ_PVE } from "../../host/programs.ts";
 import { rememberLast } from "../../host/remember-last.ts";
+import { unix } from "../../host/unix-text.ts";
 
 /**
  * Texts of files by their path relative to /etc/pve, such as "storage.cfg". Each character is one byte (latin1), unlike
@@ -85,7 +86,7 @@ const NOT_OF_STORAGES = /^priv\/(?:acme|jobs|ldap|lock|metricserver|realm|zfs)\/
  * for other files. Plugins have their own directories there, and a storage ID may contain dots.
  */
 export function storageOfSecret(path: string, ids: Iterable<string>): string | undefined {
-  const name = /^priv\/[^/]+\/(.+)$/.exec(path)?.[1];
+  const name = unix(/^priv\/[^/]+\/(.+)$/).exec(path)?.[1];
   if (name === undefined || NOT_OF_STORAGES.test(path)) return undefined;
   const fitting = [...ids].filter((id) => name.startsWith(`${id}.`));
   return fitting.toSorted((one, other) => other.length - one.length)[0];

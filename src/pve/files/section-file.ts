@@ -1,3 +1,5 @@
+import { trim, trimEnd, unix } from "../../host/unix-text.ts";
+
 /**
  * One entry of Proxmox's section files (storage.cfg, jobs.cfg, domains.cfg, ...): a line such as "nfs: nas", and
  * indented lines below it. A resource mapping has no type.
@@ -74,7 +76,7 @@ export function changedSections(before: string, after: string): Section[] {
 
 /** A list such as "pve1,pve2" or "pve1:2,pve2". */
 export function listOf(value: string | undefined): string[] {
-  return (value ?? "").split(/[,;\s]+/).filter(Boolean);
+  return (value ?? "").split(unix(/[,;\s]+/)).filter(Boolean);
 }
 
 function editBlocks(text: string, edit: (section: Section) => Section | undefined): string {
@@ -116,7 +118,7 @@ function headOf({ type, id }: Section): string {
 }
 
 function lineOf([key, value]: Setting): string {
-  return `\t${`${key} ${value}`.trimEnd()}\n`;
+  return `\t${trimEnd(`${key} ${value}`)}\n`;
 }
 
 /** The text of a section, and the `rest` up to the next one. The first block has only the text before all sections. */
@@ -137,14 +139,14 @@ function blocksOf(text: string): readonly Block[] {
     const last = blocks.at(-1);
     const isOpen = last?.section !== undefined && last.rest === "" && line !== "\n";
     if (isOpen) {
-      const [, key, value = ""] = /^[ \t]+([^\s#]\S*)\s*(.*)$/.exec(line.trimEnd()) ?? [];
+      const [, key, value = ""] = unix(/^[ \t]+([^\s#]\S*)\s*(.*)$/).exec(trimEnd(line)) ?? [];
       const setting: Setting | undefined = key === undefined ? undefined : [key, value];
       last.lines.push({ text: line, ...(setting && { setting }) });
       if (setting) last.section?.settings.push(setting);
       continue;
     }
-    const [, type, id] = /^(?:([\w-]+):\s*)?([^\s#]\S*)$/.exec(line.trim()) ?? [];
-    if (id !== undefined && !/^\s/.test(line))
+    const [, type, id] = unix(/^(?:([\w-]+):\s*)?([^\s#]\S*)$/).exec(trim(line)) ?? [];
+    if (id !== undefined && !unix(/^\s/).test(line))
       blocks.push({ section: { type, id, settings: [] }, head: line, lines: [], rest: "" });
     else if (last) last.rest += line;
   }

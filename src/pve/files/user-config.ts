@@ -1,3 +1,4 @@
+import { trim } from "../../host/unix-text.ts";
 import { listOf } from "./section-file.ts";
 
 /** One line of user.cfg, such as "pool:shop:All of it:100,101:disks:". */
@@ -26,7 +27,7 @@ export function parseUserConfig(text: string): Entry[] {
 }
 
 export function rightOf({ fields }: Entry): Right {
-  const [, spreads = "", path = "", who, roles] = fields.map((field) => field.trim());
+  const [, spreads = "", path = "", who, roles] = fields.map((field) => trim(field));
   return {
     path: `/${path.split("/").filter(Boolean).join("/")}`,
     spreads: spreads !== "" && spreads !== "0",
@@ -101,6 +102,6 @@ function withoutSome(
 
 function entryOf(line: string): Entry | undefined {
   const fields = line.split(":");
-  const [kind = "", name = ""] = fields.map((field) => field.trim());
+  const [kind = "", name = ""] = fields.map((field) => trim(field));
   return /^(?:user|token|group|role|pool|acl)$/.test(kind) ? { kind, name, fields, line } : undefined;
 }

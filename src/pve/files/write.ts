@@ -10,6 +10,7 @@ import { UserError } from "../../errors.ts";
 import { bytesOf } from "../../host/bytes.ts";
 import type { Reader, Writer } from "../../host/host.ts";
 import { type Failure, poll, runOrThrow, waitFor } from "../../host/run.ts";
+import { unix } from "../../host/unix-text.ts";
 import script from "./change-pve.pl" with { type: "text" };
 import { readPveFile } from "./pve-files.ts";
 
@@ -151,7 +152,7 @@ export async function changePve(
   const hex = (text: string | undefined) =>
     text === undefined ? "-" : `x${Buffer.from(text, "latin1").toString("hex")}`;
   const line = ({ path, was, is, from }: PveChange) =>
-    `${path.replace(/[\s%]/g, encodeURIComponent)} ${lockOf(path)} ${hex(was)} ${hex(is)}${from ? ` ${hex(from)}` : ""}\n`;
+    `${path.replace(unix(/[\s%]/g), encodeURIComponent)} ${lockOf(path)} ${hex(was)} ${hex(is)}${from ? ` ${hex(from)}` : ""}\n`;
   const lines = groups.map((group) => group.map(line).join("")).join("\n");
   const { exitCode, stdout, stderr } = await writer.run(["perl", "-e", script, root, goesOn ? "1" : ""], {
     input: `${Buffer.byteLength(lines)}\n${lines}`,
@@ -169,7 +170,7 @@ function lockOf(path: string): string {
   if (path === "tailmox-upgrade.json") return "tailmox-upgrade";
   if (/^(?:ha|sdn)\//.test(path)) return `domain-${path.split("/")[0]}`;
   const isShared = /\.(cfg|conf)$|^tailmox-|^priv\/tailmox-secrets/.test(path) && !path.startsWith("nodes/");
-  return isShared ? `file-${path.replace(/[./\s]/g, "_")}` : "-";
+  return isShared ? `file-${path.replace(unix(/[./\s]/g), "_")}` : "-";
 }
 
 /** The error for any failed change of /etc/pve. It can be passed to `runOrThrow`. */

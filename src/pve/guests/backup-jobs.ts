@@ -1,6 +1,7 @@
 /** Which guests the owner's backup jobs cover on which node (docs/facts/proxmox.md#backup-jobs). */
 
 import type { Reader } from "../../host/host.ts";
+import { unix } from "../../host/unix-text.ts";
 import { readPveFile } from "../files/pve-files.ts";
 import { isOn, listOf, parseSections, type Section, setting } from "../files/section-file.ts";
 
@@ -25,7 +26,10 @@ export async function readBackupJobs(here: Reader): Promise<BackupJob[]> {
 
 export function parseBackupJobs(jobs: string, cron: string, users: string): BackupJob[] {
   const pools = new Map(
-    [...users.matchAll(/^pool:([^:\n]+):[^:\n]*:([^:\n]*)/gm)].map(([, name, ids]) => [name, listOf(ids)]),
+    [...users.matchAll(unix(/^pool:([^:\n]+):[^:\n]*:([^:\n]*)/gm))].map(([, name, ids]) => [
+      name,
+      listOf(ids),
+    ]),
   );
   return [...parseSections(jobs), ...parseCron(cron)]
     .filter((job) => job.type === "vzdump" && (setting(job, "enabled") === undefined || isOn(job, "enabled")))
@@ -48,11 +52,15 @@ const DAYS = ["sun", "mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 
 /** A disabled job has "#vzdump" as its command. */
 function parseCron(text: string): Section[] {
-  const lines = text.matchAll(/^(\d+)\s+(\d+)\s+\*\s+\*\s+(\S+)\s+root\s+(?:\/\S+\/)?vzdump[ \t]+(.*)$/gm);
+  const lines = text.matchAll(
+    unix(/^(\d+)\s+(\d+)\s+\*\s+\*\s+(\S+)\s+root\s+(?:\/\S+\/)?vzdump[ \t]+(.*)$/gm),
+  );
   return [...lines].map(([, minute = "", hour = "", days = "", args = ""]) => {
     const weekdays = days === "*" ? "" : `${days.replace(/\d/g, (day) => DAYS[Number(day)] ?? day)} `;
     const options = new Map([["schedule", `${weekdays}${hour.padStart(2, "0")}:${minute.padStart(2, "0")}`]]);
-    const words = args.matchAll(/--?([\w-]+)(?:[=\s]+('[^']*'|"[^"]*"|[^\s-]\S*))?|(?<!\S)(\d[\d,]*)(?!\S)/g);
+    const words = args.matchAll(
+      unix(/--?([\w-]+)(?:[=\s]+('[^']*'|"[^"]*"|[^\s-]\S*))?|(?<!\S)(\d[\d,]*)(?!\S)/g),
+    );
     for (const [, key, value = "1", ids] of words) {
       if (key) options.set(key, value.replace(/^['"]|['"]$/g, ""));
       else options.set("vmid", `${options.get("vmid") ?? ""} ${ids}`);

@@ -5,6 +5,7 @@
 
 import { isIPv4 } from "node:net";
 import { lansOf, type Network } from "../../host/network.ts";
+import { unix } from "../../host/unix-text.ts";
 import { networkOf } from "../../ip.ts";
 import type { Settings } from "../settings/settings.ts";
 import { siteOf } from "../sites/sites.ts";
@@ -170,5 +171,5 @@ export function selfHosted(loginServer: string): string {
 
 /** Reads the output of `getent ahosts`. */
 export function parseControlAddresses(text: string): string[] {
-  return [...new Set(text.match(/^[\da-f.:]+(?=\s)/gm))];
+  return [...new Set(text.match(unix(/^[\da-f.:]+(?=\s)/gm)))];
 }

@@ -4,6 +4,8 @@
  * (qemu-server, `PVE/QemuServer/Drive.pm`; pve-container, `PVE/LXC/Config.pm`).
  */
 
+import { unix } from "../../host/unix-text.ts";
+
 /** LXC's own keys, which begin with "lxc.", may be repeated. Their values are joined by newlines. */
 export type Settings = ReadonlyMap<string, string>;
 
@@ -17,7 +19,7 @@ export interface GuestConfig {
 }
 
 /** LXC's own keys may also have an equals sign. */
-export const SETTING = /^(lxc\.[\w.-]*(?=[ \t]*=)|[a-z][\w.-]*(?=:))[ \t]*[:=][ \t]*(?![ \t])(.*\S)/;
+export const SETTING = unix(/^(lxc\.[\w.-]*(?=\s*=)|[a-z][\w.-]*(?=:))\s*[:=]\s*(?=\S)(.*\S)/);
 
 export function parseGuestConfig(text: string): GuestConfig {
   const settings = new Map<string, string>();
@@ -87,7 +89,7 @@ export function isSet({ settings }: Pick<GuestConfig, "settings">, key: string):
 
 /** Proxmox accepts semicolons, commas and spaces between tags. */
 export function tagsOf({ settings }: Pick<GuestConfig, "settings">): string[] {
-  return settings.get("tags")?.match(/[^;,\s]+/g) ?? [];
+  return settings.get("tags")?.match(unix(/[^;,\s]+/g)) ?? [];
 }
 
 /** Reads `startup: order=2,up=30,down=60`. Guests without an order start last. */
@@ -169,7 +171,7 @@ export function volumesOf({ settings }: Pick<GuestConfig, "settings">): GuestVol
 }
 
 /** The volume is the part without a key, or has the key "file" in a VM and "volume" in a container. */
-const VOLUME_PART = /^(file=|volume=|(?=[^=]*$))(.+)$/;
+const VOLUME_PART = unix(/^(file=|volume=|(?=[^=]*$))(.+)$/);
 
 /** The volumes of all sections. One that snapshots name too is listed once for each of them. */
 export function allVolumesOf(config: GuestConfig): GuestVolume[] {
@@ -217,13 +219,16 @@ export function systemDiskOf({ settings }: Pick<GuestConfig, "settings">): Guest
 
 /** Replaces the id of each volume, in all sections of a configuration's text. Every other byte stays. */
 export function replaceVolumes(text: string, replace: (volid: string) => string): string {
-  return text.replace(/^([a-z]+\d*)(:[ \t]*)(.*)$/gm, (line, key: string, gap: string, value: string) => {
-    if (volumeRole(key) === undefined) return line;
-    const parts = value
-      .split(",")
-      .map((part) =>
-        part.replace(VOLUME_PART, (_, prefix: string, volid: string) => prefix + replace(volid)),
-      );
-    return `${key}${gap}${parts.join(",")}`;
-  });
+  return text.replace(
+    unix(/^([a-z]+\d*)(:[ \t\v\f\r]*)(?=\S)(.*\S)/gm),
+    (line, key: string, gap: string, value: string) => {
+      if (volumeRole(key) === undefined) return line;
+      const parts = value
+        .split(",")
+        .map((part) =>
+          part.replace(VOLUME_PART, (_, prefix: string, volid: string) => prefix + replace(volid)),
+        );
+      return `${key}${gap}${parts.join(",")}`;
+    },
+  );
 }

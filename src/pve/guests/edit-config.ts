@@ -4,6 +4,7 @@
  * one line for each occurrence.
  */
 
+import { trim, unix } from "../../host/unix-text.ts";
 import { SETTING } from "./config.ts";
 
 /** Returns undefined if there is no such section. */
@@ -23,7 +24,7 @@ export function settingsIn(text: string, section?: string): Record<string, strin
 /** The comment lines of a section, in which Proxmox keeps its description. They stay percent-encoded. */
 export function descriptionIn(text: string, section?: string): string {
   const body = splitSections(text).find((one) => headingOf(one) === section) ?? "";
-  return [...body.matchAll(/^#(.*)$/gm)].map(([, line]) => line).join("\n");
+  return [...body.matchAll(unix(/^#(.*)$/gm))].map(([, line]) => line).join("\n");
 }
 
 /** A value of undefined removes the setting. Every other byte stays, and a section that does not exist is not created. */
@@ -45,7 +46,7 @@ function withSetting(body: string, [key, value]: readonly [string, string | unde
     other !== undefined && !key.startsWith("lxc.") && (other.startsWith("lxc.") || other > key);
   const index =
     [keys.indexOf(key), keys.findIndex(follows)].find((one) => one >= 0) ??
-    lines.findLastIndex((line) => line.trim() !== "") + 1;
+    lines.findLastIndex((line) => trim(line) !== "") + 1;
   const added = value?.split("\n").map((one) => `${key}: ${one}\n`) ?? [];
   const before = lines.slice(0, index).join("");
   const after = lines.filter((_, at) => at >= index && keys[at] !== key);
@@ -56,7 +57,7 @@ function withSetting(body: string, [key, value]: readonly [string, string | unde
 
 /** The first part has the current settings, even if it is empty. */
 function splitSections(text: string): string[] {
-  return [...(text.startsWith("[") ? [""] : []), ...text.split(/^(?=\[)/m)];
+  return [...(text.startsWith("[") ? [""] : []), ...text.split(unix(/^(?=\[)/m))];
 }
 
 function headingOf(body: string): string | undefined {
@@ -80,6 +81,6 @@ export function withoutSnapshots(text: string, names: readonly string[]): string
 export function withOnlySettings(text: string, settings: ReadonlyMap<string, string>): string {
   const [current = "", ...sections] = splitSections(text);
   const snapshots = sections.filter((body) => /^(?!PENDING$)[\w-]+$/i.test(headingOf(body) ?? ""));
-  const main = withSettings((current.match(/^#.*\n/gm) ?? []).join(""), settings);
+  const main = withSettings((current.match(unix(/^#.*\n/gm)) ?? []).join(""), settings);
   return [main, ...snapshots].map((body) => body.replace(/\n*$/, "\n")).join("\n");
 }

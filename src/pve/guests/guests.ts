@@ -3,6 +3,7 @@ import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import type { Argv, Host, Reader } from "../../host/host.ts";
 import { type Failure, poll, runOrThrow } from "../../host/run.ts";
+import { unix } from "../../host/unix-text.ts";
 import { ask, pveshGet } from "../ask.ts";
 import { readGuestNumbers } from "../files/pve-files.ts";
 import { movePveFile } from "../files/write.ts";
@@ -115,14 +116,14 @@ async function isRunning(node: Reader, guest: GuestId): Promise<boolean> {
 
 async function readState(node: Reader, { id, tool }: GuestId): Promise<string> {
   const { stdout, stderr } = await ask(node, [tool, "status", id]);
-  const state = /^status: (\w+)/m.exec(stdout)?.[1];
+  const state = unix(/^status: (\w+)/m).exec(stdout)?.[1];
   if (state === undefined) throw failed(node, [tool, "status", id], stderr);
   return state;
 }
 
 async function wasStartedSinceBoot(node: Reader, { id, tool }: GuestId): Promise<boolean> {
   const booted = ["systemctl", "show", "--property=UserspaceTimestamp", "--timestamp=unix"] as const;
-  const since = /=@(\d+)$/m.exec((await node.run(booted, { timeoutMs: 20_000 })).stdout)?.[1];
+  const since = unix(/=@(\d+)$/m).exec((await node.run(booted, { timeoutMs: 20_000 })).stdout)?.[1];
   if (since === undefined) return false;
   const type = tool === "qm" ? "qmstart" : "vzstart";
   const starts = await listTasks(node, node.name, type, Number(since), ["--vmid", id]);
@@ -133,7 +134,7 @@ async function wasStartedSinceBoot(node: Reader, { id, tool }: GuestId): Promise
 export async function order(node: Host, argv: Argv, timeoutMs = 600_000): Promise<void> {
   // A migration prints the reason in its log, and then ends with a mere "migration aborted".
   const failure: Failure = (_command, _likely, { stdout, stderr }) =>
-    failed(node, argv, /ERROR: (.*)/.exec(stdout)?.[1] ?? (stderr.trim() || stdout));
+    failed(node, argv, unix(/ERROR: (.*)/).exec(stdout)?.[1] ?? (stderr.trim() || stdout));
   await node.change({ what: argv.join(" "), undo: "see tailmox help failover" }, (writer) =>
     runOrThrow(writer, argv, failure, { timeoutMs }),
   );
@@ -173,7 +174,7 @@ const statusJson = z.object({
 
 function failed({ name }: Reader, argv: Argv, output: string): UserError {
   // Without quorum, the options that load a module come before the command.
-  const command = /\b(?:qm|pct) \S+ \S+/.exec(argv.join(" "))?.[0] ?? argv.slice(0, 3).join(" ");
+  const command = unix(/\b(?:qm|pct) \S+ \S+/).exec(argv.join(" "))?.[0] ?? argv.slice(0, 3).join(" ");
   return new UserError("E_GUEST_FAILED", `${command} failed on ${name}`, {
     likely: lastLines(output, 3) || "it timed out",
     fix: `correct the cause, then run the same command again. The task history of ${name} has the details`,

@@ -1,5 +1,6 @@
 /** Compares the records of state/adjustments.ts with the guests as they are now: what can be restored, and where. */
 
+import { unix } from "../../host/unix-text.ts";
 import type { ClusterConfig } from "../nodes.ts";
 import { type AdjustmentRecord, isRecordOf, type SettingChange } from "../state/adjustments.ts";
 import type { Failover } from "../state/failovers.ts";
@@ -105,7 +106,7 @@ function withPendingApplied(record: AdjustmentRecord): AdjustmentRecord {
 
 /** The memory of a VM that was hibernated no longer matches its disks once it has run elsewhere. */
 function isHibernation(change: SettingChange): boolean {
-  return isCurrent(change) && /^(?:vmstate|lock|running.*)$/.test(change.key);
+  return isCurrent(change) && unix(/^(?:vmstate|lock|running.*)$/).test(change.key);
 }
 
 /**

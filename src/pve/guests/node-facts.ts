@@ -3,6 +3,7 @@
 import { type Answer, gather, type Probe } from "../../host/gather.ts";
 import type { Reader } from "../../host/host.ts";
 import { READ_GUEST_FILES, READ_HARDWARE } from "../../host/programs.ts";
+import { unix } from "../../host/unix-text.ts";
 import { NETWORK_UNIT } from "../state/network-status.ts";
 import { runTime } from "../zfs/names.ts";
 import { type PoolSpace, parseSpace, SPACE_PROBE } from "../zfs/space.ts";
@@ -97,7 +98,7 @@ export function parseNodeFacts(name: string, answers: ReadonlyMap<string, Answer
     const answer = answers.get(probe);
     return answer?.exitCode === 0 ? answer.stdout : undefined;
   };
-  const files = [...(output("nodeFiles") ?? "").matchAll(/^(\w+) (\S+) (.+)$/gm)].map(
+  const files = [...(output("nodeFiles") ?? "").matchAll(unix(/^(\w+) (\S+) (.+)$/gm))].map(
     ([, kind = "", digest, path = ""]) =>
       [path, { kind, digest: digest === "-" ? undefined : digest }] as const,
   );
@@ -182,10 +183,10 @@ function parseHardware(text: string): Hardware | undefined {
 function parseDatasets(datasets: string | undefined, snapshots: string | undefined): NodeFacts["datasets"] {
   if (datasets === undefined || snapshots === undefined) return undefined;
   const synced = new Map<string, number>();
-  for (const [, dataset = "", name = ""] of snapshots.matchAll(/^(.+)@(.+)$/gm))
+  for (const [, dataset = "", name = ""] of snapshots.matchAll(unix(/^(.+)@(.+)$/gm)))
     synced.set(dataset, Math.max(synced.get(dataset) ?? 0, runTime({ name }) * 1000));
   return new Map(
-    [...datasets.matchAll(/^(.+)\t(.+)$/gm)].map(([, name = "", key]) => [
+    [...datasets.matchAll(unix(/^(.+)\t(.+)$/gm))].map(([, name = "", key]) => [
       name,
       { syncedMs: synced.get(name) ?? 0, isLocked: key === "unavailable" },
     ]),

@@ -5,6 +5,7 @@ import { parseAddresses, parseGateways, parseNeighbours, parseResolvers } from "
 import { CONTROL_ADDRESSES } from "../../host/programs.ts";
 import { usableState } from "../../host/state-file.ts";
 import { unitPath } from "../../host/unit.ts";
+import { unix } from "../../host/unix-text.ts";
 import { parseSections } from "../files/section-file.ts";
 import { requestedState } from "../ha/resources.ts";
 import type { Settings } from "../settings/settings.ts";
@@ -50,7 +51,7 @@ export function parseBootNeeds(
   loginServer: string | undefined,
 ): ProbedNeeds {
   const stdout = (probe: ProbeName) => answer(probe)?.stdout ?? "";
-  const lines = stdout("guestCards").matchAll(/^[^:\n]*\/([\w-]+)\/(\d+)\.conf:(.*)$/gm);
+  const lines = stdout("guestCards").matchAll(unix(/^[^:\n]*\/([\w-]+)\/(\d+)\.conf:(.*)$/gm));
   const storages = parseSections(stdout("storageKinds"));
   const guests = [...Map.groupBy(lines, ([, , id = ""]) => id)].map(([id, own]) => {
     const tool = own[0]?.[1] === "lxc" ? "pct" : "qm";

@@ -1,6 +1,7 @@
 import type { Reader } from "../../host/host.ts";
 import { LIST_GUEST_PROCESSES } from "../../host/programs.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
+import { unix } from "../../host/unix-text.ts";
 import type { GuestId } from "./guest.ts";
 
 /** A VM or a container that runs on a node. */
@@ -20,11 +21,13 @@ export async function readGuestProcesses(node: Reader): Promise<GuestProcess[]> 
 
 /** Parses the output of LIST_GUEST_PROCESSES. */
 export function parseGuestProcesses(text: string): GuestProcess[] {
-  return [...text.matchAll(/^(qm|pct) (\d+) ([\w.?-]+) (\S+)$/gm)].map(([, tool, id = "", owner, lock]) => ({
-    id,
-    tool: tool === "qm" ? "qm" : "pct",
-    owner: owner === "-" ? null : owner === "?" ? undefined : owner,
-    isMigrating: lock === "migrate",
-    isLockIdle: new RegExp(`^idle ${id}$`, "m").test(text),
-  }));
+  return [...text.matchAll(unix(/^(qm|pct) (\d+) ([\w.?-]+) (\S+)$/gm))].map(
+    ([, tool, id = "", owner, lock]) => ({
+      id,
+      tool: tool === "qm" ? "qm" : "pct",
+      owner: owner === "-" ? null : owner === "?" ? undefined : owner,
+      isMigrating: lock === "migrate",
+      isLockIdle: unix(new RegExp(`^idle ${id}$`, "m")).test(text),
+    }),
+  );
 }

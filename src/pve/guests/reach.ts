@@ -1,5 +1,6 @@
 /** Whether a guest can be reached under its address on another node. checks/network.ts decides it for each card. */
 
+import { unix } from "../../host/unix-text.ts";
 import type { Card, Lan } from "../state/network.ts";
 
 /**
@@ -78,7 +79,7 @@ export function whyRouter(
     (lan) => lan.gatewayMac === mac || (lan.id === entry?.lan && lan.gateway === entry.address),
   );
   if (routed) return `it is the router of ${routed.subnet}`;
-  return /^it .*\brouter\b/.test(entry?.refusal ?? "") ? entry?.refusal : undefined;
+  return unix(/^it .*\brouter\b/).test(entry?.refusal ?? "") ? entry?.refusal : undefined;
 }
 
 /** One line for each card that a plan has to mention. Those that the user may not expect begin with "!! ". */

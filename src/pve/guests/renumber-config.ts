@@ -1,3 +1,4 @@
+import { unix } from "../../host/unix-text.ts";
 import { replaceVolumes } from "./config.ts";
 import { ownerOfVolume } from "./storage.ts";
 
@@ -43,7 +44,7 @@ export function renumberConfig(config: string, from: number, to: number): string
 /** Replaces the VMID in the lists of guests that the backup jobs in jobs.cfg include and exclude. */
 export function renumberJobs(text: string, from: number, to: number): string {
   return text.replace(
-    /^([ \t]+(?:vmid|exclude)[ \t]+)(.*)$/gm,
+    unix(/^([ \t]+(?:vmid|exclude)[ \t]+)(.*)$/gm),
     (_, key: string, list: string) => key + renumberList(list, from, to),
   );
 }
@@ -51,9 +52,11 @@ export function renumberJobs(text: string, from: number, to: number): string {
 /** Does the same for the jobs from before Proxmox VE 7.1, which are command lines in vzdump.cron. */
 export function renumberOldJobs(text: string, from: number, to: number): string {
   const renumberWord = (word: string) =>
-    /^(?:--?(?:vmid|exclude)[=\s]+)?["']?[\d,; ]+["']?$/.test(word) ? renumberList(word, from, to) : word;
-  return text.replace(/(?<=^\d.*\sroot\s+\S*vzdump[ \t]).*/gm, (args) =>
-    args.replace(/(?:--?[a-z][a-z-]*[= \t]+)?(?:"[^"]*"|'[^']*'|\S+)/g, renumberWord),
+    unix(/^(?:--?(?:vmid|exclude)[=\s]+)?["']?[\d,; ]+["']?$/).test(word)
+      ? renumberList(word, from, to)
+      : word;
+  return text.replace(unix(/(?<=^\d.*\sroot\s+\S*vzdump[ \t]).*/gm), (args) =>
+    args.replace(unix(/(?:--?[a-z][a-z-]*[= \t]+)?(?:"[^"]*"|'[^']*'|\S+)/g), renumberWord),
   );
 }
 
@@ -75,7 +78,7 @@ function renumberList(list: string, from: number, to: number): string {
 }
 
 const PREFIX = "(?:vm|subvol|base|basevol)";
-const VOLUME_ID = /^([a-zA-Z][\w.-]*):(?:((?:\d+\/)?base(?:vol)?-[^/\s]+)\/)?((?:\d+\/)?[^/\s]+)$/;
+const VOLUME_ID = unix(/^([a-zA-Z][\w.-]*):(?:((?:\d+\/)?base(?:vol)?-[^/\s]+)\/)?((?:\d+\/)?[^/\s]+)$/);
 
 /** Returns undefined for what belongs to no guest, such as an ISO image, a bind mount, a device or an empty drive. */
 export function parseVolume(id: string): Volume | undefined {

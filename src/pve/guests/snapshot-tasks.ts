@@ -6,6 +6,7 @@ import { lastLines } from "../../format.ts";
 import type { Argv, Host, Reader } from "../../host/host.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
 import { transientArgv } from "../../host/transient.ts";
+import { unix } from "../../host/unix-text.ts";
 import { pveshGet } from "../ask.ts";
 import COLLECT_OUTPUT from "./collect-output.sh" with { type: "text" };
 import type { GuestId } from "./guest.ts";
@@ -73,7 +74,7 @@ const THAW_MS = 120_000;
 
 /** Whether nothing has happened to a guest since its node booted, apart from starts that failed. */
 export async function isUntouchedSinceBoot(node: Reader, name: string, { id }: GuestId): Promise<boolean> {
-  const since = /^btime (\d+)$/m.exec((await node.text("/proc/stat")) ?? "")?.[1];
+  const since = unix(/^btime (\d+)$/m).exec((await node.text("/proc/stat")) ?? "")?.[1];
   if (since === undefined) return false;
   const params = ["--source", "all", "--since", since, "--vmid", id, "--limit", "500"];
   const tasks = await pveshGet(node, z.array(taskJson), `/nodes/${name}/tasks`, params);

@@ -4,6 +4,7 @@ import { dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
+import { unix } from "../../host/unix-text.ts";
 import { listOf, type Section, setting } from "../files/section-file.ts";
 import type { GuestConfig } from "./config.ts";
 import { storageOf } from "./storage.ts";
@@ -59,7 +60,7 @@ type SnippetFile =
 export async function readSnippet(node: Reader, path: string): Promise<SnippetFile> {
   const argv = ["stat", "--dereference", "--format=%f %s", "--", path] as const;
   const { exitCode, stdout, stderr } = await node.run(argv, { timeoutMs: 30_000 });
-  const [, rawMode = "", bytes = ""] = /^([0-9a-f]+) (\d+)$/m.exec(stdout) ?? [];
+  const [, rawMode = "", bytes = ""] = unix(/^([0-9a-f]+) (\d+)$/m).exec(stdout) ?? [];
   if (exitCode !== 0 || rawMode === "") {
     if (!stderr.includes("No such file or directory")) {
       throw new UserError("E_COMMAND_FAILED", `${path} could not be read on ${node.name}`, {

@@ -3,6 +3,7 @@
  * same storage, so only effective values can be compared (docs/facts/proxmox.md#storage-defaults).
  */
 
+import { unix } from "../../host/unix-text.ts";
 import { listOf, type Section, setting } from "../files/section-file.ts";
 import { isShared } from "./storage.ts";
 
@@ -70,7 +71,7 @@ const ZVOL_DIRECTORIES: Readonly<Record<string, string>> = { comstar: "/dev/zvol
 function canonical(key: string, value: string): string {
   if (PATHS.includes(key)) return value.replace(/\/+/g, "/").replace(/\/$/, "");
   if (key === "server") return value.toLowerCase();
-  if (key === "portal") return value.replace(/^([^:]+|\[.*\]):3260$/, "$1");
+  if (key === "portal") return value.replace(unix(/^([^:]+|\[.*\]):3260$/), "$1");
   if (key === "monhost") return listOf(value).toSorted().join();
   if (key !== "content-dirs") return value;
   const overrides = listOf(value).filter((one) => !DEFAULT_DIRECTORIES.includes(one));

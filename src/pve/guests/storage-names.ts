@@ -1,4 +1,5 @@
 import type { Host } from "../../host/host.ts";
+import { unix } from "../../host/unix-text.ts";
 import type { Section } from "../files/section-file.ts";
 import { volumeRole } from "./config.ts";
 
@@ -23,7 +24,7 @@ const SETTINGS: readonly (readonly [setting: RegExp, name: RegExp])[] = [
 /** Replaces the storage IDs in a guest's configuration or in /etc/vzdump.conf. Descriptions are left alone. */
 export function withStorageIds(text: string, ids: StorageIds): string {
   return text.replace(
-    /^([a-z][\w-]*)(:[ \t]*)(.*)$/gm,
+    unix(/^([a-z][\w-]*)(:[ \t\v\f\r]*)(?=\S)(.*\S)/gm),
     (_, key: string, gap: string, value: string) => `${key}${gap}${renamed(key, value, ids)}`,
   );
 }

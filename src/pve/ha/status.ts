@@ -1,6 +1,7 @@
 import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
+import { unix } from "../../host/unix-text.ts";
 import { ask } from "../ask.ts";
 
 /** What `ha-manager status` says. */
@@ -48,14 +49,14 @@ export async function readHaStatus(reader: Reader): Promise<HaStatus> {
 
 /** Returns undefined for any other text, because a missing answer never means that HA is not used. */
 export function parseHaStatus(text: string): HaStatus | undefined {
-  const quorum = /^quorum (.*)$/m.exec(text)?.[1];
+  const quorum = unix(/^quorum (.*)$/m).exec(text)?.[1];
   if (quorum === undefined) return undefined;
-  const fencing = /^fencing (armed|standby|disarming|disarmed)\b/m.exec(text)?.[1];
+  const fencing = unix(/^fencing (armed|standby|disarming|disarmed)\b/m).exec(text)?.[1];
   return {
     quorate: quorum === "OK",
-    master: /^master (\S+) \(active,/m.exec(text)?.[1],
+    master: unix(/^master (\S+) \(active,/m).exec(text)?.[1],
     fencing: STATES.find((state) => state === fencing),
-    nodes: [...text.matchAll(/^lrm (\S+) \((.+?)(?:, (.*))?\)$/gm)].map(
+    nodes: [...text.matchAll(unix(/^lrm (\S+) \((.+?)(?:, (.*))?\)$/gm))].map(
       // Older releases do not mention the watchdog, but every active node has one.
       ([, node = "", state = "", rest = ""]) => ({
         node,
@@ -63,7 +64,7 @@ export function parseHaStatus(text: string): HaStatus | undefined {
         isGuarded: state === "active" || rest.startsWith("watchdog active"),
       }),
     ),
-    services: [...text.matchAll(/^service (\S+) \((\S+), (.+)\)$/gm)].map(
+    services: [...text.matchAll(unix(/^service (\S+) \((\S+), (.+)\)$/gm))].map(
       ([, sid = "", node = "", state = ""]) => ({ sid, node, state }),
     ),
   };

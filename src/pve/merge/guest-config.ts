@@ -1,3 +1,4 @@
+import { unix } from "../../host/unix-text.ts";
 import { parseGuestConfig, volumeRole, volumesOf } from "../guests/config.ts";
 import { blocksOf, linesOf, mergeBlocks, mergeSettings, settingKey } from "./lines.ts";
 import { existsInAll, keepCurrent, mapVersions, type TextMerge } from "./three-way.ts";
@@ -47,13 +48,14 @@ function isConsistent(text: string): boolean {
  * remove the lock again. Other locks stay, because they mark a guest that is hibernated or only partly changed.
  */
 export function withoutTaskLock(lost: string, base: string | undefined): string {
-  return lost.replace(/^lock: (?:backup|migrate)\n/m, (line) => (base?.includes(line) ? line : ""));
+  return lost.replace(unix(/^lock: (?:backup|migrate)\n/m), (line) => (base?.includes(line) ? line : ""));
 }
 
 /** Only the settings that do not describe the data on one node: no disks, snapshots, saved memory or lock. */
 export function withoutData(text: string): string {
   const isOfData = (key: string) =>
-    volumeRole(key) !== undefined || /^(?:parent|lock|template|boot|bootdisk|vmgenid|running.*)$/.test(key);
+    volumeRole(key) !== undefined ||
+    unix(/^(?:parent|lock|template|boot|bootdisk|vmgenid|running.*)$/).test(key);
   return linesOf(blocksOf(text).get("") ?? "")
     .filter((line) => !isOfData(settingKey(line)))
     .join("");

@@ -1,5 +1,6 @@
 /** Merges the files in which each line is an entry, and those that group such lines under headings in brackets. */
 
+import { trim, unix } from "../../host/unix-text.ts";
 import { listOf } from "../files/section-file.ts";
 import { SETTING } from "../guests/config.ts";
 import {
@@ -32,14 +33,14 @@ export const mergeSecrets: TextMerge = (texts, onConflict) =>
   mergeLines(texts, ownerOfSecret, (values, name) => keepRemoval(values, name, onConflict));
 
 export function ownerOfSecret(line: string): string {
-  return /^\s*([^\s:]+@[^\s:]+)[ :]/.exec(line)?.[1] ?? "other lines";
+  return unix(/^\s*([^\s:]+@[^\s:]+)[ :]/).exec(line)?.[1] ?? "other lines";
 }
 
 /** A key is the same one whatever its options and its comment are. Commenting it out revokes it. */
 export const mergeAuthorizedKeys: TextMerge = (texts, onConflict) =>
   mergeLines(
     texts,
-    (line) => /^(?!\s*#).*?\b(?:ssh|ecdsa|sk)-\S+\s+(AAAA\S*)/.exec(line)?.[1] ?? line,
+    (line) => unix(/^(?!\s*#).*?\b(?:ssh|ecdsa|sk)-\S+\s+(AAAA\S*)/).exec(line)?.[1] ?? line,
     (values) => keepRemoval(values, "an SSH key", onConflict),
   );
 
@@ -75,9 +76,9 @@ export function mergeBlocks(texts: Versions<string>, resolve: Resolve): string {
 /** Each block includes its heading, but not the empty lines after it, which depend on whether another block follows. */
 export function blocksOf(text: string): Map<string, string> {
   const blocks = new Map([["", ""]]);
-  for (const block of text.split(/^(?=\[)/m)) {
+  for (const block of text.split(unix(/^(?=\[)/m))) {
     const heading = /^\[([^\]\n]*)/.exec(block)?.[1] ?? "";
-    if (block.trim() !== "") blocks.set(heading, (blocks.get(heading) ?? "") + block.replace(/\n*$/, "\n"));
+    if (trim(block) !== "") blocks.set(heading, (blocks.get(heading) ?? "") + block.replace(/\n*$/, "\n"));
   }
   return blocks;
 }
@@ -90,7 +91,7 @@ function joinBlocks(blocks: ReadonlyMap<string, string>): string {
 function mergeLines(texts: Versions<string>, keyOf: (line: string) => string, resolve: Resolve): string {
   const entries = mapVersions(texts, (text) => {
     const groups = Map.groupBy(
-      linesOf(text).filter((line) => line.trim() !== ""),
+      linesOf(text).filter((line) => trim(line) !== ""),
       keyOf,
     );
     return new Map([...groups].map(([key, lines]) => [key, lines.join("")]));
@@ -99,7 +100,7 @@ function mergeLines(texts: Versions<string>, keyOf: (line: string) => string, re
   const changed = new Map([...merged].filter(([key, text]) => entries.current.get(key) !== text));
   const lines = linesOf(texts.current).map((line) => {
     const key = keyOf(line);
-    if (line.trim() === "" || merged.get(key) === entries.current.get(key)) return line;
+    if (trim(line) === "" || merged.get(key) === entries.current.get(key)) return line;
     const text = changed.get(key) ?? "";
     changed.delete(key);
     return text;

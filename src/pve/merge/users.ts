@@ -1,5 +1,6 @@
 /** Merges user.cfg, so that whatever either side has revoked stays revoked (docs/facts/proxmox.md#access-control-files). */
 
+import { trim } from "../../host/unix-text.ts";
 import { listOf } from "../files/section-file.ts";
 import { type Entry, parseUserConfig, rightOf } from "../files/user-config.ts";
 import { linesOf } from "./lines.ts";
@@ -150,7 +151,7 @@ function rewrite(text: string, merged: ReadonlyMap<string, Fields>): string {
   for (const [key, fields] of merged) {
     if (present.has(key)) continue;
     const earlier = kinds.slice(0, kinds.indexOf(fields[0] ?? "") + 1);
-    const last = lines.findLastIndex((line) => earlier.includes(line.split(":", 1).join().trim()));
+    const last = lines.findLastIndex((line) => earlier.includes(trim(line.split(":", 1).join())));
     lines.splice(last + 1, 0, ...format(fields));
   }
   return lines.join("");

@@ -9,6 +9,7 @@ import { formatGuests } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { readState } from "../../host/state-file.ts";
+import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../cluster.ts";
 import { DECISIONS_STATE, type Decision } from "../state/decisions.ts";
 import { BOOT_ID } from "../state/join-guard.ts";
@@ -84,6 +85,6 @@ async function readClocks(node: Reader) {
   const paths = [BOOT_ID, "/proc/uptime", "/proc/stat"];
   const [boot = "", uptime = "", stat = ""] = await Promise.all(paths.map((path) => node.text(path)));
   const uptimeMs = Math.round(1000 * Number.parseFloat(uptime)) || 0;
-  const bootedMs = 1000 * Number(/^btime (\d+)$/m.exec(stat)?.[1]);
+  const bootedMs = 1000 * Number(unix(/^btime (\d+)$/m).exec(stat)?.[1]);
   return { boot: boot.trim(), uptimeMs, timeMs: bootedMs + uptimeMs || clock.now() };
 }

@@ -5,6 +5,7 @@ import type { Probe } from "../../host/gather.ts";
 import type { Reader } from "../../host/host.ts";
 import { isClusterWide, stateError, usableState } from "../../host/state-file.ts";
 import type { Step } from "../../host/step.ts";
+import { unix } from "../../host/unix-text.ts";
 import { DATACENTER_CFG, goesThroughTunnel } from "../datacenter.ts";
 import { updatePveFile } from "../files/write.ts";
 import { BANDWIDTH_FILE, BANDWIDTH_STATE } from "./bandwidth.ts";
@@ -28,7 +29,7 @@ type MigrationRevert =
 
 /** Takes the texts of datacenter.cfg and of the record. A setting that somebody has changed since is left alone. */
 export function planMigrationRevert(datacenter = "", record: string | undefined): MigrationRevert {
-  const [line = "", setting = ""] = /^migration:[ \t]*(\S+)[ \t]*$\n?/m.exec(datacenter) ?? [];
+  const [line = "", setting = ""] = unix(/^migration:[ \t]*(\S+)[ \t\r]*$\n?/m).exec(datacenter) ?? [];
   if (!goesThroughTunnel(setting)) return { kind: "nothing" };
   if (stateError(BANDWIDTH_STATE, record)) {
     const warning = `The setting "migration: ${setting}" stays in ${DATACENTER_CFG}, because ${BANDWIDTH_FILE} has the previous one and cannot be read. That file stays too.`;
@@ -40,7 +41,7 @@ export function planMigrationRevert(datacenter = "", record: string | undefined)
     kind: "revert",
     title: `restore Proxmox's migration setting to ${previous || "its default"}`,
     datacenter: datacenter.replace(
-      new RegExp(`^${RegExp.escape(line)}`, "m"),
+      unix(new RegExp(`^${RegExp.escape(line)}`, "m")),
       () => previous && `migration: ${previous}\n`,
     ),
   };
@@ -96,7 +97,7 @@ export function stateProbes(): Record<string, Probe> {
   return Object.fromEntries(
     FILES.filter(({ isShareable }) => isShareable).map(({ state, names }) => {
       const path = state?.path ?? names[0] ?? "";
-      const [, directory] = /^(.*)\/[A-Z]+[^/]*$/.exec(path) ?? [];
+      const [, directory] = unix(/^(.*)\/[A-Z]+[^/]*$/).exec(path) ?? [];
       const argv: Probe["argv"] = directory ? ["grep", "-E", "-r", "^", directory] : ["cat", "--", path];
       return [`state-${basename(directory ?? path, ".json")}`, { argv, seconds: 15 }];
     }),

@@ -5,6 +5,7 @@ import type { Reader } from "../../host/host.ts";
 import { line } from "../../host/json.ts";
 import { plain } from "../../host/log.ts";
 import { readState, type StateFile, usableState } from "../../host/state-file.ts";
+import { unix } from "../../host/unix-text.ts";
 import { parseSections } from "../files/section-file.ts";
 import { jobsOf } from "../replication/jobs.ts";
 import {
@@ -89,8 +90,8 @@ export function protectionOf(
   const holds = usableState(HOLDS_STATE, text("holds"));
   return {
     isNeeded: takesPart && (text("pools") ?? "").trim() !== "",
-    isRunning: /^ActiveState=active$/m.test(unit(PROTECT_UNIT)),
-    isComparisonBroken: /^Result=exit-code$/m.test(unit(COMPARE_UNIT)),
+    isRunning: unix(/^ActiveState=active$/m).test(unit(PROTECT_UNIT)),
+    isComparisonBroken: unix(/^Result=exit-code$/m).test(unit(COMPARE_UNIT)),
     holdErrors: plain(lastLines([...new Set(text("holdErrors")?.split("\n"))].join("\n"), 2)),
     copyErrors: copyErrors && plain(lastLines(copyErrors, 2)),
     notPutBack: holds?.notPutBack,

@@ -1,6 +1,7 @@
 import { z } from "zod";
 import type { Host, Reader } from "../../host/host.ts";
 import { readState, type StateFile } from "../../host/state-file.ts";
+import { unix } from "../../host/unix-text.ts";
 import { parseCorosyncConf } from "../corosync/conf.ts";
 import { MASTER_CONF } from "../corosync/files.ts";
 import { storageOfSecret } from "../files/pve-files.ts";
@@ -119,9 +120,9 @@ export function formatOwed(record: ImportRecord): string {
 function secretsIn({ path, was = "", is = "" }: PveChange, storages: readonly string[]): string[] {
   const storage = storageOfSecret(path, storages);
   if (storage !== undefined) return [`password or key of the storage "${storage}"`];
-  const [, portal] = /^priv\/zfs\/(.+)_id_rsa$/.exec(path) ?? [];
+  const [, portal] = unix(/^priv\/zfs\/(.+)_id_rsa$/).exec(path) ?? [];
   if (portal !== undefined) return [`SSH key for the storage at ${portal}`];
-  const [, realm] = /^priv\/realm\/(.+)\.pw$/.exec(path) ?? [];
+  const [, realm] = unix(/^priv\/realm\/(.+)\.pw$/).exec(path) ?? [];
   if (realm !== undefined) return [`password of the authentication realm "${realm}"`];
   const known = new Set(was.split("\n"));
   const lines = is.split("\n").filter((line) => line !== "" && !known.has(line));

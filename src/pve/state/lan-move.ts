@@ -3,6 +3,7 @@ import { z } from "zod";
 import type { Host, Reader } from "../../host/host.ts";
 import { readAddresses } from "../../host/network.ts";
 import { parseState, readState, type StateFile, stateError } from "../../host/state-file.ts";
+import { unix } from "../../host/unix-text.ts";
 import { linkAddress } from "../corosync/conf.ts";
 import { readNodeList } from "../corosync/files.ts";
 import { sameName } from "../types.ts";
@@ -82,5 +83,7 @@ export async function readLanState(host: Reader, node: string): Promise<"on lan"
 /** Resolves a link that is given as a hostname. Returns "" if the name does not resolve. */
 export async function addressOfLink(host: Reader, link: string): Promise<string> {
   if (isIP(link) !== 0) return link;
-  return (await host.run(["getent", "ahosts", link], { timeoutMs: 10_000 })).stdout.split(/\s/)[0] ?? "";
+  return (
+    (await host.run(["getent", "ahosts", link], { timeoutMs: 10_000 })).stdout.split(unix(/\s/))[0] ?? ""
+  );
 }

@@ -3,6 +3,7 @@ import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { line } from "../../host/json.ts";
 import { readState, type StateFile } from "../../host/state-file.ts";
+import { unix } from "../../host/unix-text.ts";
 import { nodeName } from "../membership.ts";
 import { writeState } from "./access.ts";
 
@@ -96,7 +97,7 @@ export const PRINT_MIGRATION_RECORDS = ["grep", "-E", "-r", "--include=*.json", 
 /** Splits what PRINT_MIGRATION_RECORDS printed into each guest's text. */
 export function splitMigrationRecords(output: string): Map<string, string> {
   const texts = new Map<string, string>();
-  for (const [, guest = "", text = ""] of output.matchAll(/^[^:\n]*\/(\d+)\.json:(.*)$/gm))
+  for (const [, guest = "", text = ""] of output.matchAll(unix(/^[^:\n]*\/(\d+)\.json:(.*)$/gm)))
     texts.set(guest, (texts.get(guest) ?? "") + text);
   return texts;
 }

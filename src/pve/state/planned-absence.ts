@@ -1,5 +1,6 @@
 import { z } from "zod";
 import { STATE_VERSION, type StateFile, usableState } from "../../host/state-file.ts";
+import { unix } from "../../host/unix-text.ts";
 
 export const PLANNED_ABSENCE_FILE = "/etc/pve/tailmox-spare-hosts";
 
@@ -25,9 +26,9 @@ export const PLANNED_ABSENCE_STATE: StateFile<{ nodes: AwayNode[] }> = {
   fix: `rm ${PLANNED_ABSENCE_FILE}, and mark the nodes again with tailmox away`,
   text: {
     parse: (text) => ({
-      schemaVersion: Number(/^# schemaVersion (\d+)$/m.exec(text)?.[1] ?? STATE_VERSION),
+      schemaVersion: Number(unix(/^# schemaVersion (\d+)$/m).exec(text)?.[1] ?? STATE_VERSION),
       nodes: text.split("\n").flatMap((line) => {
-        const [link0, name = "", flag] = line.trim().split(/\s+/);
+        const [link0, name = "", flag] = line.trim().split(unix(/\s+/));
         return link0 && link0 !== "#" ? { link0, name, catchesUp: flag === CATCHES_UP } : [];
       }),
     }),

@@ -1,5 +1,6 @@
 import { z } from "zod";
 import type { StateFile } from "../../host/state-file.ts";
+import { unix } from "../../host/unix-text.ts";
 import type { ClusterNode } from "../types.ts";
 
 /** It is in /etc/pve, so that any node can put the QDevice back. */
@@ -8,7 +9,7 @@ export const QDEVICE_RECORD = "/etc/pve/tailmox-qdevice.json";
 const recordJson = z.object({
   address: z.string().regex(/^[!-~]{1,255}$/),
   /** The `device` section of corosync.conf, byte for byte. */
-  section: z.string().regex(/^\s*device\s*\{.*\}[^\n]*\n$/s),
+  section: z.string().regex(unix(/^\s*device\s*\{.*\}[^\n]*\n$/s)),
   /** Set if it was taken out only for a moment: the number of nodes for which it was configured. */
   nodes: z.number().int().positive().exactOptional(),
   /** Whether it is gone from corosync.conf and its daemons have stopped. */
@@ -35,6 +36,6 @@ export function needsQdevice(
   nodes: readonly Pick<ClusterNode, "votes">[],
 ): boolean {
   if (nodes.length === before) return true;
-  const ownVotes = Number(/^\s*votes:\s*(\d+)/m.exec(section)?.[1] ?? nodes.length - 1);
+  const ownVotes = Number(unix(/^\s*votes:\s*(\d+)/m).exec(section)?.[1] ?? nodes.length - 1);
   return nodes.length % 2 === 0 && nodes.every(({ votes }) => votes === 1) && ownVotes < nodes.length;
 }

@@ -1,5 +1,6 @@
 import { z } from "zod";
 import type { StateFile } from "../../host/state-file.ts";
+import { unix } from "../../host/unix-text.ts";
 import { nodeName } from "../membership.ts";
 
 /** It is in /etc/pve so that any node can resume the upgrade, also after the node that began it has rebooted. */
@@ -41,7 +42,7 @@ export const UPGRADE_STATE: StateFile<UpgradeCheckpoint> = {
 
 const TRIAL_FILE = "/var/lib/tailmox/kernel-trial.json";
 
-const kernelVersion = z.string().regex(/^\w[\w.+~-]*$/);
+const kernelVersion = z.string().regex(unix(/^\w[\w.+~-]*$/));
 const trialJson = z.object({ bootId: z.string(), fallback: kernelVersion, kernel: kernelVersion });
 
 export type KernelTrial = z.output<typeof trialJson>;

@@ -4,6 +4,7 @@ import { isIP } from "node:net";
 import type { Reader } from "../../host/host.ts";
 import { line } from "../../host/json.ts";
 import { TRY_PORTS } from "../../host/programs.ts";
+import { trim, unix } from "../../host/unix-text.ts";
 import { listOf, type Section, setting } from "../files/section-file.ts";
 import type { ClusterFacts } from "../guests/cluster-facts.ts";
 import { storageOf } from "../guests/storage.ts";
@@ -54,7 +55,7 @@ export function serversOf(storage: Section): StorageServer[] {
 export function allServersOf({ storages, cephConf }: ClusterFacts, storage: Section): StorageServer[] {
   const base = baseOf(storages, storage);
   // An entry may list a monitor's two protocols, as in "[v2:10.0.0.1:3300/0,v1:10.0.0.1:6789/0]".
-  const monitors = (/^\s*mon[ _-]host\s*=([^#\n]*)/m.exec(cephConf)?.[1] ?? "")
+  const monitors = (unix(/^\s*mon[ _-]host\s*=([^#\n]*)/m).exec(cephConf)?.[1] ?? "")
     .replace(/\[?\bv[12]:|\/\d+/g, "")
     .replace(/(:(?:3300|6789))\]/g, "$1");
   const isOwnCeph = isCeph(base) && setting(base, "monhost") === undefined;
@@ -76,9 +77,12 @@ export function isCeph({ type }: Section): boolean {
 export function parseMounts(text: string, storages: readonly Section[]): Observer["mounts"] {
   const managed = storages.filter((one) => serversOf(one).length > 0).map(mountOf);
   const mounts = text.split("\n").flatMap((entry) => {
-    const [source = "", target = "", type = ""] = entry.trim().split(/\s+/);
+    const [source = "", target = "", type = ""] = trim(entry).split(unix(/\s+/));
     const kind = /^(?:fuse\.)?(nfs|cifs|smb|glusterfs|sshfs)\d?$/.exec(type)?.[1];
-    const host = /^(?:\/\/|[\w.-]+@)?(\[.*?\]|[^:/]+)[:/]/.exec(source)?.[1]?.replace(/[[\]]/g, "") ?? "";
+    const host =
+      unix(/^(?:\/\/|[\w.-]+@)?(\[.*?\]|[^:/]+)[:/]/)
+        .exec(source)?.[1]
+        ?.replace(/[[\]]/g, "") ?? "";
     const id = line.parse(target.replaceAll("\\040", " ").replace(/(?<=.)\/+$/, ""));
     if (!kind || !SERVER_NAME.test(host) || managed.includes(id)) return [];
     return [[id, { id, host, ports: PORTS[kind === "smb" ? "cifs" : kind] ?? [22] }] as const];
@@ -93,5 +97,5 @@ export async function tryServer(
 ): Promise<boolean | undefined> {
   if (ports.length === 0) return undefined;
   const { stdout } = await reader.run([...TRY_PORTS, "3", host, ...ports.map(String)], { timeoutMs: 10_000 });
-  return stdout === "" ? undefined : / open$/m.test(stdout);
+  return stdout === "" ? undefined : unix(/ open$/m).test(stdout);
 }

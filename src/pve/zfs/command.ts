@@ -3,6 +3,7 @@ import { lastLines } from "../../format.ts";
 import type { Argv, Host, Reader } from "../../host/host.ts";
 import { pollUntil, type RunResult } from "../../host/run.ts";
 import { transientArgv } from "../../host/transient.ts";
+import { unix } from "../../host/unix-text.ts";
 import { unreached } from "../ssh.ts";
 
 /** The timeout is long because a busy pool takes minutes to destroy a snapshot. */
@@ -39,7 +40,7 @@ const BUSY_MS = 10_000;
 /** ZFS may also call a snapshot with a hold busy, and waiting does not help there. */
 async function isBusyWithoutHold(host: Reader, { exitCode, stderr }: RunResult): Promise<boolean> {
   if (exitCode !== 1 || !stderr.includes("dataset is busy")) return false;
-  const named = stderr.matchAll(/^cannot destroy (?:snapshot |')(.+@[^']+?)'?: dataset is busy/gm);
+  const named = stderr.matchAll(unix(/^cannot destroy (?:snapshot |')(.+@[^']+?)'?: dataset is busy/gm));
   const snapshots = [...named].map(([, name = ""]) => name);
   if (snapshots.length === 0) return true;
   const holds = await host.run(["zfs", "holds", "-H", ...snapshots], { timeoutMs: ZFS_MS });

@@ -1,6 +1,7 @@
 import { basename, dirname } from "node:path/posix";
 import type { Reader } from "../../host/host.ts";
 import { isMissing } from "../../host/run.ts";
+import { unix } from "../../host/unix-text.ts";
 import { storageFailure, ZFS_MS } from "./command.ts";
 
 /** A ZFS file system or volume. Sizes are bytes on the disk, that is, after compression. */
@@ -129,7 +130,9 @@ async function listWithHolds(host: Reader, names: readonly string[]) {
     const withHolds = snapshots.flatMap(([name = "", , , , holds]) => (Number(holds) > 0 ? [name] : []));
     if (withHolds.length === 0) return { snapshots, held: new Set<string>() };
     const result = await host.run(["zfs", "holds", "-H", ...withHolds], { timeoutMs: ZFS_MS });
-    const held = new Set([...result.stdout.matchAll(/^(.+?)\ttailmox\t/gm)].map(([, name = ""]) => name));
+    const held = new Set(
+      [...result.stdout.matchAll(unix(/^(.+?)\ttailmox\t/gm))].map(([, name = ""]) => name),
+    );
     if (result.exitCode === 0) return { snapshots, held };
     if (attempt === MOST_LISTINGS || !/does not exist/.test(result.stderr))
       throw storageFailure(host.name, ["zfs", "holds"], result);

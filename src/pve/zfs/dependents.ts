@@ -1,6 +1,7 @@
 /** What keeps snapshots from being destroyed. Unlike `readDatasets`, this sees all holds, and clones anywhere in the pool. */
 
 import type { Reader } from "../../host/host.ts";
+import { unix } from "../../host/unix-text.ts";
 import { storageFailure, ZFS_MS } from "./command.ts";
 
 export interface SnapshotUse {
@@ -20,7 +21,7 @@ export async function readSnapshotUses(host: Reader, datasets: readonly string[]
   const result = await host.run([...argv, "--", ...new Set(datasets)], { timeoutMs: ZFS_MS });
   if (result.exitCode !== 0 && !result.stderr.includes("dataset does not exist"))
     throw storageFailure(host.name, argv, result);
-  return [...result.stdout.matchAll(/^([^@\n]+)@([^\t\n]+)\t(\S+)\t(\S+)\t?(.*)$/gm)].map(
+  return [...result.stdout.matchAll(unix(/^([^@\n]+)@([^\t\n]+)\t(\S+)\t(\S+)\t?(.*)$/gm))].map(
     ([, dataset = "", name = "", guid = "", holds, clones = ""]) => ({
       dataset,
       name,

@@ -2,6 +2,7 @@
 
 import { size } from "../../format.ts";
 import type { Probe } from "../../host/gather.ts";
+import { unix } from "../../host/unix-text.ts";
 import { SNAPSHOT_BYTES } from "./capacity.ts";
 
 /** The space of the dataset that holds a storage's volumes. */
@@ -24,12 +25,12 @@ export const SPACE_PROBE = {
 /** Parses the output of SPACE_PROBE. The keys are the datasets that hold volumes of guests. */
 export function parseSpace(text: string): Map<string, PoolSpace> {
   const all = new Map(
-    [...text.matchAll(/^([\w.:/ -]+)\t(\d+)\t(\d+)$/gm)].map(([, name = "", used, free]) => [
+    [...text.matchAll(unix(/^([\w.:/ -]+)\t(\d+)\t(\d+)$/gm))].map(([, name = "", used, free]) => [
       name,
       { name, freeBytes: Number(free), totalBytes: Number(used) + Number(free) },
     ]),
   );
-  const volumes = text.matchAll(/^(.+)\/(?:vm|subvol|base|basevol|kept)-(\d+)-[^/\t]+(?=\t)/gm);
+  const volumes = text.matchAll(unix(/^(.+)\/(?:vm|subvol|base|basevol|kept)-(\d+)-[^/\t]+(?=\t)/gm));
   const spaces = new Map<string, PoolSpace>();
   for (const [parent, own] of Map.groupBy(volumes, ([, parent = ""]) => parent)) {
     const dataset = all.get(parent);

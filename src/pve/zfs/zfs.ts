@@ -1,4 +1,5 @@
 import type { Argv, Host } from "../../host/host.ts";
+import { unix } from "../../host/unix-text.ts";
 import { changeStorage, storageFailure, ZFS_MS } from "./command.ts";
 import type { Stream } from "./compare.ts";
 import {
@@ -130,7 +131,7 @@ export function openZfs(host: Host): Zfs {
       const argv = ["zfs", "get", "-Hp", "-o", "property,value", "-s", "local,received", "all"] as const;
       const result = await host.run([...argv, dataset], { timeoutMs: ZFS_MS });
       if (result.exitCode !== 0) throw storageFailure(host.name, argv, result);
-      const rows = [...result.stdout.matchAll(/^(\S+)\t(.*)$/gm)];
+      const rows = [...result.stdout.matchAll(unix(/^(\S+)\t(.*)$/gm))];
       return Object.fromEntries(rows.map(([, name = "", value = ""]) => [name, value]));
     },
     inherit: (dataset, property) => zfs("inherit", property, dataset),
@@ -140,7 +141,10 @@ export function openZfs(host: Host): Zfs {
       const args = token === undefined ? stream.args : ["-t", token];
       const result = await host.run(["zfs", "send", "-nP", ...args], { timeoutMs: ZFS_MS });
       if (result.exitCode === 0)
-        return { args, bytes: Number(/^(?:full|incremental)\t.*\t(\d+)$/m.exec(result.stdout)?.[1] ?? 0) };
+        return {
+          args,
+          bytes: Number(unix(/^(?:full|incremental)\t.*\t(\d+)$/m).exec(result.stdout)?.[1] ?? 0),
+        };
       if (/no longer (?:exists|the same)/.test(result.stderr)) return undefined;
       throw storageFailure(host.name, ["zfs", "send"], result);
     },

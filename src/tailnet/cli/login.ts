@@ -1,5 +1,6 @@
 import { messageOf, UserError } from "../../errors.ts";
 import { trustedFetch } from "../../host/tls.ts";
+import { unix } from "../../host/unix-text.ts";
 import { isHeadscaleKey } from "../keys.ts";
 
 /** The result of `tailscale up`. */
@@ -18,7 +19,7 @@ export type WaitingFor = "login" | "approval" | "control server";
 export function readLoginAnswer(exitCode: number | null, stderr: string): LoginAnswer {
   const message = stderr.trim();
   if (exitCode === 0) return { kind: "ok" };
-  if (/requested tags \[.*\] are invalid or not permitted/.test(message))
+  if (unix(/requested tags \[.*\] are invalid or not permitted/).test(message))
     return { kind: "tags refused", message };
   if (/invalid (?:pre)?auth ?key|invalid key|authkey (?:expired|already used)/i.test(message)) {
     return { kind: "key refused", message };
@@ -32,7 +33,7 @@ export function readLoginAnswer(exitCode: number | null, stderr: string): LoginA
  */
 export function keyObjection(key: string, loginServer: string | undefined): string | undefined {
   if (key === "") return "the key is empty";
-  if (/\s/.test(key)) return "the key contains whitespace";
+  if (unix(/\s/).test(key)) return "the key contains whitespace";
   if (key.startsWith("tskey-api-")) return "it is an API access token, not an auth key";
   if (isHeadscaleKey(key) && loginServer === undefined) {
     return "it is a Headscale key, but --login-server URL is missing";
@@ -51,7 +52,7 @@ export function keyObjection(key: string, loginServer: string | undefined): stri
  */
 export function unmentionedFlags(stderr: string, given: readonly string[]): string[] {
   if (!stderr.includes("requires mentioning all")) return [];
-  const command = /^\ttailscale up (.+)$/m.exec(stderr)?.[1] ?? "";
+  const command = unix(/^\ttailscale up (.+)$/m).exec(stderr)?.[1] ?? "";
   const names = new Set(given.map(flagName));
   return splitArguments(command).filter((arg) => arg.startsWith("--") && !names.has(flagName(arg)));
 }
@@ -75,7 +76,7 @@ function flagName(flag: string): string {
 
 /** Splits a command line as a POSIX shell would. The client quotes only with single quotes and backslashes. */
 function splitArguments(line: string): string[] {
-  const args = line.match(/(?:'[^']*'|\\.|[^\s'\\])+/g) ?? [];
+  const args = line.match(unix(/(?:'[^']*'|\\.|[^\s'\\])+/g)) ?? [];
   return args.map((arg) =>
     arg.replace(
       /'([^']*)'|\\(.)/g,

@@ -1,4 +1,5 @@
 import type { Reader } from "../../host/host.ts";
+import { unix } from "../../host/unix-text.ts";
 import type { Path } from "./tailnet.ts";
 
 /** One pong of `tailscale ping`. */
@@ -30,10 +31,12 @@ export async function wakeTunnel(reader: Reader, address: string): Promise<void>
 
 /** Parses the output of `tailscale ping`. Source: docs/facts/tailscale.md#ping. */
 export function parsePongs(text: string): Pong[] {
-  return [...text.matchAll(/^pong from .* via (\S+) in (\S{1,30})$/gm)].flatMap(([, via = "", took = ""]) => {
-    const ms = parseGoDuration(took);
-    return ms === undefined ? [] : [{ path: parseVia(via), ms }];
-  });
+  return [...text.matchAll(unix(/^pong from .* via (\S+) in (\S{1,30})$/gm))].flatMap(
+    ([, via = "", took = ""]) => {
+      const ms = parseGoDuration(took);
+      return ms === undefined ? [] : [{ path: parseVia(via), ms }];
+    },
+  );
 }
 
 function parseVia(via: string): Path {

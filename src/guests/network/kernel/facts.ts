@@ -5,6 +5,7 @@ import { z } from "zod";
 import type { Reader } from "../../../host/host.ts";
 import { parseResolvers } from "../../../host/network.ts";
 import { isMissing } from "../../../host/run.ts";
+import { unix } from "../../../host/unix-text.ts";
 import { networkOf, parsePrefix } from "../../../ip.ts";
 import { failure, readJson, TIMEOUT } from "./commands.ts";
 import { TAILNET_DEVICE } from "./names.ts";
@@ -49,7 +50,7 @@ export async function readTables(host: Reader): Promise<string[]> {
   const result = await host.run(["nft", "list", "tables"], TIMEOUT);
   if (isMissing(result)) return [];
   if (result.exitCode !== 0) throw failure(host)("nft list tables", result.stderr.trim(), result);
-  return [...result.stdout.matchAll(/^table (\S+ \S+)/gm)].flatMap(([, name]) => name ?? []);
+  return [...result.stdout.matchAll(unix(/^table (\S+ \S+)/gm))].flatMap(([, name]) => name ?? []);
 }
 
 /** The host's own networks, from which the guests are kept away. */

@@ -6,6 +6,7 @@
 
 import type { Reader, Writer } from "../../../host/host.ts";
 import { isMissing, runOrThrow } from "../../../host/run.ts";
+import { unix } from "../../../host/unix-text.ts";
 import type { Layout } from "../layout.ts";
 import { failure, TIMEOUT } from "./commands.ts";
 import { guestsOn } from "./gateway-rules.ts";
@@ -95,10 +96,10 @@ export async function policyChanges(host: Reader, isNeeded: boolean) {
     if (isMissing(result)) return [];
     if (result.exitCode !== 0)
       throw failure(host)(read.join(" "), result.stderr.trim() || "it did not answer", result);
-    const filter = /^\*filter$.*?^COMMIT$/ms.exec(result.stdout)?.[0] ?? "";
+    const filter = unix(/^\*filter$.*?^COMMIT$/ms).exec(result.stdout)?.[0] ?? "";
     const rules = filter.split("\n").filter((line) => line.startsWith("-A FORWARD "));
     const own = ["-A", ...RULE].join(" ");
-    const isWanted = isNeeded && /^:FORWARD DROP /m.test(filter);
+    const isWanted = isNeeded && unix(/^:FORWARD DROP /m).test(filter);
     const isLast = isWanted && rules.at(-1) === own;
     const surplus = rules.filter((rule) => rule === own).slice(isLast ? 1 : 0);
     // Deleting takes the first match, so the rule moves to the end without ever being absent.

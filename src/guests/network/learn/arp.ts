@@ -6,6 +6,7 @@
 import type { Reader } from "../../../host/host.ts";
 import { ASK_ARP } from "../../../host/programs.ts";
 import { commandFailed, runOrThrow } from "../../../host/run.ts";
+import { unix } from "../../../host/unix-text.ts";
 import type { Way } from "./devices.ts";
 
 export interface Question {
@@ -46,7 +47,7 @@ export async function askArp<Q extends Question>(
     const { stdout } = await runOrThrow(node, [...ASK_ARP, String(ms), ...specs], commandFailed(node), {
       timeoutMs: ms + 30_000,
     });
-    for (const [, index, rest = ""] of stdout.matchAll(/^(\d+) ([\w.: ]+)$/gm))
+    for (const [, index, rest = ""] of stdout.matchAll(unix(/^(\d+) ([\w.: ]+)$/gm)))
       lines.push([String(first + Number(index)), ...rest.split(" ")]);
   }
   const byQuestion = Map.groupBy(lines, ([index]) => sockets[Number(index)]?.question);

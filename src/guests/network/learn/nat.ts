@@ -2,6 +2,7 @@
 
 import { createHash } from "node:crypto";
 import type { Reader } from "../../../host/host.ts";
+import { unix } from "../../../host/unix-text.ts";
 import { networkOf } from "../../../ip.ts";
 import { addressesOn, type Device, ownDevicesOf, type Segment, uplinksOf } from "./devices.ts";
 
@@ -14,7 +15,7 @@ export async function readNatRules(node: Reader): Promise<string[]> {
   // An entry may be a directory. Without its rule a bridge is reported as left out, so nothing is hidden.
   const read = [...RULE_FILES, ...included].map((path) => node.text(path).catch(() => undefined));
   return (await Promise.all(read)).flatMap(
-    (text) => text?.match(/^[^#\n]*\b(?:masquerade|snat)\b.*/gim) ?? [],
+    (text) => text?.match(unix(/^[^#\n]*\b(?:masquerade|snat)\b.*/gim)) ?? [],
   );
 }
 
@@ -25,11 +26,12 @@ export async function readNatRules(node: Reader): Promise<string[]> {
 export function natAddresses(devices: readonly Device[], rules: readonly string[], segment: Segment) {
   return addressesOn(devices, segment).filter(({ address }) =>
     rules.some((rule) => {
-      const [isLimited, first, bits] = /\s(?:-s|--source|saddr)\s+(?:['"]?([\d.]+)\/(\d+))?/.exec(rule) ?? [];
+      const [isLimited, first, bits] =
+        unix(/\s(?:-s|--source|saddr)\s+(?:['"]?([\d.]+)\/(\d+))?/).exec(rule) ?? [];
       // A rule for everything that leaves by a device also covers a LAN that has a router of its own.
       if (!isLimited)
         return (
-          /\s(?:-o|--out-interface|oif|oifname)\s/.test(rule) &&
+          unix(/\s(?:-o|--out-interface|oif|oifname)\s/).test(rule) &&
           uplinksOf(devices, segment.bridge).length === 0
         );
       return first !== undefined && networkOf(address, Number(bits)) === networkOf(first, Number(bits));

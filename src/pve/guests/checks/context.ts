@@ -1,3 +1,4 @@
+import { unix } from "../../../host/unix-text.ts";
 import type { Adjustment, AssessOptions, Obstacle } from "../assessment.ts";
 import type { ClusterFacts } from "../cluster-facts.ts";
 import { nextSettings, type Settings } from "../config.ts";
@@ -58,7 +59,7 @@ export class Context {
   set(...args: string[]): string {
     const { home, tool, id } = this.guest;
     const quoted = args.map((arg) =>
-      /^[\w,=:/.+-]+$/.test(arg) ? arg : `'${arg.replaceAll("'", "'\\''")}'`,
+      unix(/^[\w,=:/.+-]+$/).test(arg) ? arg : `'${arg.replaceAll("'", "'\\''")}'`,
     );
     return `on ${home}: ${tool} set ${id} ${quoted.join(" ")}`;
   }

@@ -1,5 +1,6 @@
 /** The checks of settings that name files of the node: scripts, snippets, and raw options of QEMU and LXC. */
 
+import { unix } from "../../../host/unix-text.ts";
 import { isCloudInit, volumesOf } from "../config.ts";
 import type { Snippet } from "../snippets.ts";
 import { snippetsOf } from "../snippets.ts";
@@ -83,8 +84,8 @@ export const checkArgs: Check = (context, key, value) => {
   // QEMU creates sockets and logs itself.
   const paths = value
     // These values are data, even if they look like a path, and the probes leave them out.
-    .replace(/\b(?:data|osk|password|secret|string|value)=[^\s,]*/g, "")
-    .split(/[\s,="']/)
+    .replace(unix(/\b(?:data|osk|password|secret|string|value)=[^\s,]*/g), "")
+    .split(unix(/[\s,="']/))
     .filter((word) => /^\/(?!(?:var\/)?(?:run|tmp|log)\/|dev\/shm\/)/.test(word));
   const why = paths.map((path) => whyNotPath(context, path, !path.startsWith("/dev/"))).find(Boolean);
   if (why) context.omitHardware(key, `${why}, which its args name`, `provide it on ${name}`);
@@ -92,7 +93,7 @@ export const checkArgs: Check = (context, key, value) => {
     context.omitHardware(key, `its args pass through a device of ${context.origin}`);
   else if (!context.isOrigin) {
     // Most options mean the same on every node, but a CPU model may ask for features that this one lacks.
-    const findings = /-cpu\s+["']?(?!host\b|max\b)\w/.test(value) ? context.unknowns : context.remarks;
+    const findings = unix(/-cpu\s+["']?(?!host\b|max\b)\w/).test(value) ? context.unknowns : context.remarks;
     findings.add(`tailmox cannot check whether its args work on ${name}`);
   }
 };
@@ -100,7 +101,7 @@ export const checkArgs: Check = (context, key, value) => {
 /** LXC's hooks and included files. A hook may be a whole command line, of which only the program is checked. */
 export const checkRawFile: Check = (context, key, value) => {
   const whyNot = (line: string) =>
-    line.startsWith("/") && whyNotPath(context, line.split(/\s/)[0] ?? "", true);
+    line.startsWith("/") && whyNotPath(context, line.split(unix(/\s/))[0] ?? "", true);
   omitLines(context, key, value, whyNot, () => "script", `copy that file to ${context.node.name}`);
 };
 
@@ -116,7 +117,7 @@ export const checkAppArmorProfile: Check = (context, _, profile) => {
 export const checkMountEntries: Check = (context, key, value) => {
   const unsure: string[] = [];
   const whyNot = (line: string) => {
-    const [source = "", , , options = ""] = line.split(/\s+/);
+    const [source = "", , , options = ""] = line.split(unix(/\s+/));
     if (!source.startsWith("/")) return undefined;
     const isOptional = options.split(",").includes("optional");
     const isSkipped =
@@ -155,7 +156,7 @@ function omitLines(
     kind: kindOf(omitted),
     key,
     value: lines.flatMap(({ line, why }) => (why ? [] : line)).join("\n") || undefined,
-    summary: `without ${omitted.map((line) => line.split(/\s/)[0]).join(", ")}`,
+    summary: `without ${omitted.map((line) => line.split(unix(/\s/))[0]).join(", ")}`,
     why: lines.flatMap(({ why }) => why || []).join(", and "),
     fix,
   });
@@ -166,7 +167,7 @@ export const checkIdMap: Check = (context, key, value) => {
   const { name } = context.node;
   const allowed = context.hardware()?.subIds;
   for (const line of allowed ? value.split("\n") : []) {
-    const [kind, , first = "", count = ""] = line.split(/\s+/);
+    const [kind, , first = "", count = ""] = line.split(unix(/\s+/));
     const ranges =
       allowed?.filter((range) => range.kind === kind).toSorted((a, b) => a.first - b.first) ?? [];
     const end = ranges.reduce(

@@ -1,5 +1,6 @@
 /** The checks of network cards (pve-common, `tap_plug`). */
 
+import { unix } from "../../../host/unix-text.ts";
 import { shareLan } from "../../state/network.ts";
 import { propertiesOf, withProperty } from "../config.ts";
 import { bridgeOf, isIsolated } from "../wiring.ts";
@@ -73,7 +74,7 @@ function addBridge({ cluster, node }: Context, bridge: string): string {
 
 /** A card in LXC's own keys. Its link may be a bridge, or a network card of the node that the container takes away. */
 export const checkRawNetwork: Check = (context, key, link) => {
-  const prefix = /^(.+\.)link$/.exec(key)?.[1];
+  const prefix = unix(/^(.+\.)link$/).exec(key)?.[1];
   if (prefix === undefined || context.isOrigin) return;
   const isTaken = context.settings.get(`${prefix}type`) === "phys";
   if (!isTaken && context.hardware()?.bridges.has(link) !== false) {

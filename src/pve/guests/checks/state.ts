@@ -1,5 +1,6 @@
 /** The checks of what a guest is and what is being done to it. */
 
+import { unix } from "../../../host/unix-text.ts";
 import { HA_MEMORY } from "../../ha/memory.ts";
 import { isRecoveredByHa, nodeAffinityOf, partnersOf, preferredNodes } from "../../ha/rules.ts";
 import type { Adjustment, Source } from "../assessment.ts";
@@ -124,7 +125,7 @@ function startsAnyway({ settings }: Context, { key, kind, value }: Adjustment): 
   const own = settings.get(key) ?? "";
   if (/^usb\d/.test(key)) return !own.includes("mapping=");
   const isKeptOrOptional = (line: string) =>
-    value?.split("\n").includes(line) || /[\s,]optional\b/.test(line);
+    value?.split("\n").includes(line) || unix(/[\s,]optional\b/).test(line);
   return key === "lxc.mount.entry" && kind === "device" && own.split("\n").every(isKeptOrOptional);
 }
 
