@@ -4,6 +4,7 @@ import { poll } from "../../src/host/run.ts";
 import type { Cluster } from "../../src/pve/cluster.ts";
 import type { PveNode } from "../../src/pve/nodes.ts";
 import { FAILOVERS_STATE } from "../../src/pve/state/failovers.ts";
+import { hasChangedData } from "../../src/pve/zfs/changed.ts";
 import type { Dataset } from "../../src/pve/zfs/datasets.ts";
 
 /*
@@ -94,6 +95,25 @@ export const CONTRACT: readonly (readonly [title: string, run: (subject: Subject
       expect((await read(here)).snapshots).toMatchObject([{ name: "held", isHeld: true }]);
       await here.zfs.release([`${DISK}@held`]);
       await eventually(async () => (await read(here)).snapshots.length === 0);
+    },
+  ],
+  [
+    "a rollback changes no data, and a write does",
+    async ({ pve1: { here }, write }) => {
+      const isChangedAt = async (name: string) => {
+        await here.zfs.snapshot(`${DISK}@${name}`);
+        const volume = await read(here);
+        // With this size, only the streams can tell.
+        const snapshots = volume.snapshots.map((one) => ({ ...one, written: 8_192 }));
+        return hasChangedData(here.zfs, { ...volume, snapshots }, snapshots[0]);
+      };
+      await here.zfs.snapshot(`${DISK}@base`);
+      await write("pve1", VOLUME);
+      await here.zfs.rollback(`${DISK}@base`);
+      expect(await isChangedAt("idle")).toBe(false);
+      await write("pve1", VOLUME);
+      expect(await isChangedAt("written")).toBe(true);
+      await here.zfs.destroySnapshots(DISK, ["base", "idle", "written"]);
     },
   ],
   [

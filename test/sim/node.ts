@@ -51,6 +51,7 @@ export interface Snapshot {
   readonly holds: Set<string>;
   /** It disappears with its last hold or clone. */
   isDeferred: boolean;
+  readonly header?: number;
 }
 
 /** A disk. Its content is the list of the writes that it contains. */
@@ -58,6 +59,8 @@ export interface Volume {
   data: readonly string[];
   snapshots: Snapshot[];
   origin?: Snapshot;
+  /** How often ZFS has rewritten its header alone (docs/facts/zfs.md#writes-that-change-nothing). */
+  header?: number;
   /** Its `volsize` in bytes, for the tests that care. */
   size?: number;
   /** The resume token of an unfinished `zfs recv -s`. */
@@ -327,6 +330,7 @@ export class SimNode {
   crash(): void {
     if (!this.isOn) return;
     this.isOn = false;
+    for (const disk of [...this.running.values()].flat()) disk.header = (disk.header ?? 0) + 1;
     for (const process of this.processes) process.isAlive = false;
     for (const collection of [this.processes, this.units, this.running, this.memory]) collection.clear();
     const devices = this.find("/sys/class/net").filter((path) => path.includes("tmx"));

@@ -13,6 +13,7 @@ import { type Failover, freeTime, isOpen, nameOf } from "../../pve/state/failove
 import type { HeldGuest } from "../../pve/state/holds.ts";
 import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../../pve/state/planned-absence.ts";
 import { unlessOutOfSpace } from "../../pve/zfs/capacity.ts";
+import { hasChangedData } from "../../pve/zfs/changed.ts";
 import { commonSnapshot, writtenSince } from "../../pve/zfs/compare.ts";
 import type { Dataset, Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
 import { lastSyncMs, runTime } from "../../pve/zfs/names.ts";
@@ -144,7 +145,10 @@ async function compare(
     const found = unreplicatedIn(volume, live.get(volume.name), evidence);
     if (found === "nothing") continue;
     const base = commonSnapshot(volume, live.get(volume.name));
-    if (found === "whole disk" || (await hasChangedFiles(node, volume, base))) differing.push(volume);
+    // Only a record finds out where HA took a VM from (way-back.ts). It ends by itself if there is nothing to save.
+    const isOfHa = setup?.ha !== undefined && setup.tool === "qm";
+    if (found === "whole disk" || isOfHa || (await hasChangedFiles(node, volume, base)))
+      differing.push(volume);
   }
   // An instance that runs or is starting has yet to write, so it gets a record as well.
   if (differing.length === 0 && outcome === "off") {
@@ -197,16 +201,16 @@ async function readEvidence(cluster: Cluster, config: ClusterConfig, compared: C
 
 /**
  * Mounting or reading a container's replica writes to it without changing a file. Anything but an empty `zfs diff` counts
- * as a change.
+ * as a change, and so does a VM's disk that cannot be compared.
  */
 export async function hasChangedFiles(
   node: PveNode,
   volume: Dataset,
   base: Snapshot | undefined,
 ): Promise<boolean> {
+  if (!/\/subvol-[^/]+$/.test(volume.name)) return hasChangedData(node.zfs, volume, base).catch(() => true);
   const last = volume.snapshots.at(-1);
-  if (!base || !last || !isPin(last) || volume.written > 0 || !/\/subvol-[^/]+$/.test(volume.name))
-    return true;
+  if (!base || !last || !isPin(last) || volume.written > 0) return true;
   // A snapshot in between may have files that were deleted again.
   const later = volume.snapshots.slice(volume.snapshots.indexOf(base) + 1);
   if (later.some((one) => !isPin(one) && one.written > 0)) return true;

@@ -8,6 +8,7 @@ import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import type { Failover } from "../../pve/state/failovers.ts";
 import { findShortage, freeUpAdvice, SNAPSHOT_BYTES, unlessOutOfSpace } from "../../pve/zfs/capacity.ts";
+import { hasChangedData } from "../../pve/zfs/changed.ts";
 import {
   commonSnapshot,
   extraSnapshots,
@@ -95,7 +96,8 @@ export async function saveMore(
     if (!isPinned(volume) && pinned.hasSpace) return true;
     const bytes = writtenSince(volume, base);
     // ZFS itself writes to a replica that has been rebuilt. `isAllSaved` notices if a pin has more than was saved.
-    if (bytes === 0 || (inPlace.has(name) && (isPinned(volume) || bytes < SNAPSHOT_BYTES))) continue;
+    if (inPlace.has(name) && (isPinned(volume) || bytes < SNAPSHOT_BYTES)) continue;
+    if (!(await hasChangedData(failed.zfs, volume, base))) continue;
     if (!isPinned(volume)) {
       staying.set(volume, `${failed.name} had no space for the snapshot with which to send them`);
       continue;
@@ -225,13 +227,16 @@ export async function isAllSaved(
     home && readVolumes(home, failover),
     home && readSaved(home, failover),
   ]);
-  return [...old.values()].every((volume) => {
+  for (const volume of old.values()) {
     const copies = [live?.get(volume.name), saved?.get(savedName(failover, volume.name))];
     const isRolledBack = !extraSnapshots(copies[0], volume).some(isPin);
     const isReplicated = volume.snapshots.some(isOfJob) || commonSnapshot(volume, copies[0]) !== undefined;
-    if (isRolledBack || !isReplicated) return true;
-    return copies.some((copy) => writtenSince(volume, commonSnapshot(volume, copy)) === 0);
-  });
+    if (isRolledBack || !isReplicated) continue;
+    const shared = copies.map((copy) => commonSnapshot(volume, copy));
+    const newest = volume.snapshots.findLast((one) => shared.includes(one));
+    if (await hasChangedData(failed.zfs, volume, newest)) return false;
+  }
+  return true;
 }
 
 /**

@@ -6,6 +6,7 @@ import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { readAdjustments, recordAdjustments } from "../../pve/state/adjustments.ts";
 import type { Failover } from "../../pve/state/failovers.ts";
 import { unlessOutOfSpace } from "../../pve/zfs/capacity.ts";
+import { hasChangedData } from "../../pve/zfs/changed.ts";
 import { commonSnapshot, writtenSince } from "../../pve/zfs/compare.ts";
 import type { Dataset } from "../../pve/zfs/datasets.ts";
 import { savedName } from "./in-place.ts";
@@ -53,7 +54,7 @@ async function saveUnchangedDisks(
   const live = await readVolumes(home, failover);
   for (const disk of disks.filter(({ name }) => !saved.has(savedName(failover, name)))) {
     const base = commonSnapshot(disk, live.get(disk.name));
-    if (!base || writtenSince(disk, base) > 0) continue;
+    if (!base || (await hasChangedData(failed.zfs, disk, base))) continue;
     // The returned node runs none of these disks, so its pool is the less likely one to be full. If it is, --undo
     // refuses later, which is better than a guest that is not replicated.
     await failed.zfs

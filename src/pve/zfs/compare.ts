@@ -73,6 +73,6 @@ export function writtenSince(volume: Dataset, snapshot: Snapshot | undefined): n
   return snapshotsAfter(volume, snapshot).reduce((sum, { written }) => sum + written, volume.written);
 }
 
-function snapshotsAfter({ snapshots }: Dataset, snapshot: Snapshot | undefined): readonly Snapshot[] {
+export function snapshotsAfter({ snapshots }: Dataset, snapshot: Snapshot | undefined): readonly Snapshot[] {
   return snapshots.slice(snapshots.findIndex(({ guid }) => guid === snapshot?.guid) + 1);
 }

@@ -45,6 +45,18 @@ function streamOf(node: SimNode, args: readonly string[]): Stream {
   };
 }
 
+/** Only a stream without changes has 624 bytes with its end (docs/facts/zfs.md#writes-that-change-nothing). */
+function encoded(node: SimNode, stream: Stream): string {
+  return Bun.deepEquals(stream.data, snapshotByGuid(node, stream.from)?.data)
+    ? JSON.stringify({ ...stream, data: undefined }).padEnd(620)
+    : JSON.stringify(stream).padEnd(1_000);
+}
+
+function decoded(node: SimNode, text: string): Stream {
+  const stream = JSON.parse(text);
+  return { data: snapshotByGuid(node, stream.from)?.data ?? [], ...stream };
+}
+
 function snapshotByGuid(node: SimNode, guid: string | undefined): Snapshot | undefined {
   return [...node.volumes.values()].flatMap(({ snapshots }) => snapshots).find((one) => one.guid === guid);
 }
@@ -55,7 +67,7 @@ export function sendStream(connect: () => Promise<SimNode>, args: readonly strin
   async function* output() {
     try {
       const node = await connect();
-      yield Buffer.from(`${JSON.stringify(streamOf(node, args))}\n`);
+      yield Buffer.from(`${encoded(node, streamOf(node, args))}\n`);
       await node.world.clock.sleep(TRANSFER_MS);
       await connect();
       yield Buffer.from("end");
@@ -84,7 +96,8 @@ export function receiveStream(
       try {
         const node = await connect();
         text += Buffer.from(chunk).toString();
-        if (text.includes("\n")) finish ??= beginReceive(node, args, JSON.parse(text.split("\n")[0] ?? ""));
+        if (text.includes("\n"))
+          finish ??= beginReceive(node, args, decoded(node, text.split("\n")[0] ?? ""));
         if (text.endsWith("\nend")) {
           finish?.();
           resolve({ exitCode: 0, stderr: "" });

@@ -46,7 +46,14 @@ export function addSnapshot(
   volume: Volume,
   { name, guid, data }: Pick<Snapshot, "name" | "guid" | "data">,
 ): Snapshot {
-  const snapshot = { name, guid, data, holds: new Set<string>(), isDeferred: false };
+  const snapshot = {
+    name,
+    guid,
+    data,
+    holds: new Set<string>(),
+    isDeferred: false,
+    header: volume.header ?? 0,
+  };
   volume.snapshots.push(snapshot);
   volume.data = data;
   return snapshot;
@@ -81,6 +88,7 @@ export function rollBack(node: SimNode, volume: Volume, base: Snapshot, recursiv
   if (newerThan(volume, base).length > 0)
     throw new Exit("cannot rollback: more recent snapshots or bookmarks exist");
   volume.data = base.data;
+  volume.header = base.header ?? 0;
 }
 
 export function newerThan({ snapshots }: Volume, base: Snapshot): Snapshot[] {
@@ -149,10 +157,21 @@ function list(node: SimNode, args: readonly string[]): string {
 
 const SPACE = { written: 0, refreservation: 0 };
 
-function volumeRow(node: SimNode, name: string, { data, snapshots, origin, token, size }: Volume): Row {
+function headerBytes(header: number | undefined, previous: Snapshot | undefined): number {
+  return (header ?? 0) > (previous?.header ?? 0) ? 8_192 : 0;
+}
+
+function volumeRow(
+  node: SimNode,
+  name: string,
+  { header, data, snapshots, origin, token, size }: Volume,
+): Row {
   const bytesSince = (snapshot: Snapshot | undefined) =>
     (data.length - (snapshot?.data.length ?? 0)) * WRITE_BYTES;
-  const sizes = { written: bytesSince(snapshots.at(-1) ?? origin), used: bytesSince(origin) };
+  const sizes = {
+    written: bytesSince(snapshots.at(-1) ?? origin) || headerBytes(header, snapshots.at(-1)),
+    used: bytesSince(origin),
+  };
   return {
     name,
     ...sizes,
@@ -163,10 +182,12 @@ function volumeRow(node: SimNode, name: string, { data, snapshots, origin, token
 }
 
 function snapshotRows(node: SimNode, volume: string, { snapshots, origin }: Volume): Row[] {
-  return snapshots.map(({ name, guid, data, holds }, index) => ({
+  return snapshots.map(({ name, guid, data, holds, header }, index) => ({
     name: `${volume}@${name}`,
     guid,
-    written: (data.length - ((snapshots[index - 1] ?? origin)?.data.length ?? 0)) * WRITE_BYTES,
+    written:
+      (data.length - ((snapshots[index - 1] ?? origin)?.data.length ?? 0)) * WRITE_BYTES ||
+      headerBytes(header, snapshots[index - 1]),
     referenced: data.length * WRITE_BYTES,
     userrefs: holds.size,
     creation: creations.get(node.world)?.get(guid),
