@@ -10,13 +10,14 @@ import type { Cluster } from "../../pve/cluster.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import { type TextUpdate, updatePveFile } from "../../pve/files/write.ts";
 import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
-import { allVolumesOf, isSet, parseGuestConfig } from "../../pve/guests/config.ts";
+import { allVolumesOf, parseGuestConfig } from "../../pve/guests/config.ts";
 import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { datasetIn } from "../../pve/guests/storage.ts";
 import { addressOf, type ClusterConfig, type PveNode, readClusterConfig } from "../../pve/nodes.ts";
 import type { TestFailover } from "../../pve/state/failovers.ts";
 import { TESTS_STATE, type TestResult, testResultOf } from "../../pve/state/scheduled-tests.ts";
 import { runTime } from "../../pve/zfs/names.ts";
+import { type BootSign, bootSignOf } from "./boot-sign.ts";
 import { adjustedSettings, cloneConfig, cloneVolume, isClone, ownDisks } from "./clone-config.ts";
 import type { FailoverOptions } from "./failover.ts";
 import {
@@ -204,13 +205,14 @@ export function testGuest(
     do: async (_, onProgress) => {
       const result: GuestResult = { guest: guest.id, on: target, ok: false, words: "", startMs: 0, ageMs: 0 };
       results.push(result);
+      const expected = await bootSignOf(cluster, guest);
       const beganMs = clock.now();
       const boot: Boot = async (host, clone, untried, dataMs) => {
         result.ageMs = beganMs - dataMs;
         if (await options.mustEnd?.()) throw interrupted("between");
         await cluster.guests.start(host, clone).catch(blameHookscript);
         onProgress("waiting for it to boot");
-        const sign = await waitForBoot(cluster, host, clone, options);
+        const sign = await waitForBoot(expected, host, clone, options);
         assertChecked(unknowns);
         result.words =
           untried.length === 0 ? sign : `${sign} (checked, but not tried: ${untried.join(", ")})`;
@@ -335,29 +337,18 @@ function assertChecked(unknowns: readonly string[]): void {
 
 /** Returns a description of the sign that the clone has booted. Throws E_GUEST_FAILED. */
 async function waitForBoot(
-  cluster: Cluster,
+  { words, otherCause, isSeen }: BootSign,
   host: Host,
   clone: GuestSetup,
   { waitMs, mustEnd }: CloneOptions,
 ): Promise<string> {
-  const [sign, isSeen] = bootSignOf(cluster, host, clone);
-  const look = async () => (stopAsked() || (await mustEnd?.()) ? false : (await isSeen()) || undefined);
-  if (await poll(waitMs, 2_000, look)) return sign;
+  const look = async () =>
+    stopAsked() || (await mustEnd?.()) ? false : (await isSeen(host, clone)) || undefined;
+  if (await poll(waitMs, 2_000, look)) return words;
   throw new UserError("E_GUEST_FAILED", `the clone showed no sign of booting within ${timeSpan(waitMs)}`, {
-    likely: `it does not boot, or ${isSet(clone, "agent") ? "its guest agent is not running" : "it is waiting for a network"}`,
+    likely: `it does not boot, or ${otherCause}`,
     fix: "repeat the test with --boot-timeout 10m, and watch the clone's console",
   });
-}
-
-/** Activity on the screen is no such sign, because firmware that finds nothing to boot causes it too. */
-function bootSignOf(
-  { guests }: Cluster,
-  host: Host,
-  clone: GuestSetup,
-): readonly [string, () => Promise<boolean>] {
-  if (clone.tool === "pct") return ["it ran a command", () => guests.responds(host, clone)];
-  if (isSet(clone, "agent")) return ["its guest agent answered", () => guests.responds(host, clone)];
-  return ["it wrote to its disk", () => guests.hasWritten(host, clone)];
 }
 
 function deleteLeftover(cluster: Cluster, clone: GuestSetup): Step {

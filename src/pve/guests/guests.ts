@@ -47,6 +47,8 @@ export interface Guests {
   hasArrived(id: string, node: string): Promise<boolean>;
   /** Whether a container runs a command, or a VM's guest agent answers. It never throws. */
   responds(node: Host, guest: GuestId): Promise<boolean>;
+  /** "silent" means that the VM runs and its guest agent does not. Throws if Proxmox gives no such answer. */
+  pingAgent(node: Host, guest: GuestId): Promise<"answers" | "silent" | "stopped">;
   /** Whether a running VM has written to one of its drives. Writes to its EFI variables do not count. */
   hasWritten(node: Reader, guest: GuestId): Promise<boolean>;
 }
@@ -106,6 +108,7 @@ export function openGuests(nodes: Nodes): Guests {
         () => true,
         () => false,
       ),
+    pingAgent,
     hasWritten,
   };
 }
@@ -151,6 +154,18 @@ async function reassign(node: Host, guest: GuestSetup, edit?: (text: string) => 
 async function hasArrived(here: Reader, id: string, node: string): Promise<boolean> {
   const isThere = async () => (await readGuestNumbers(here)).get(id) === node || undefined;
   return (await poll(5_000, 200, isThere)) === true;
+}
+
+async function pingAgent(node: Host, { id }: GuestId): ReturnType<Guests["pingAgent"]> {
+  try {
+    await order(node, ["qm", "guest", "cmd", id, "ping"], 30_000);
+    return "answers";
+  } catch (error) {
+    const said = error instanceof UserError ? error.likely : "";
+    if (said.includes("QEMU guest agent is not running")) return "silent";
+    if (said.includes(`VM ${id} is not running`)) return "stopped";
+    throw error;
+  }
 }
 
 async function hasWritten(node: Reader, { id }: GuestId): Promise<boolean> {

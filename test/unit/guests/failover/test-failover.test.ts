@@ -56,6 +56,28 @@ test("a clone that does not boot is reported and deleted", () =>
     expectOnlyTheGuest(sim);
   }));
 
+const SILENT = "QEMU guest agent is not running";
+
+test.each([
+  ["has no agent either", [SILENT, SILENT, SILENT], true],
+  ["is off", ["VM 100 is not running"], true],
+  ["has an agent", [], false],
+  ["has a busy agent", [SILENT, SILENT], false],
+  ["cannot be asked", ["ipcc_send_rec[1] failed: Connection refused"], false],
+])("a clone has no agent, and the original %s", (_, errors, ok) =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve2"], config: "agent: 1\n" });
+    const left: string[] = [...errors];
+    sim.interceptors.push((line) => {
+      const stderr = line.includes("qm guest cmd") && (line.startsWith("pve1") ? left.shift() : SILENT);
+      return stderr ? { exitCode: 255, stderr } : undefined;
+    });
+    const words = expect.stringContaining(ok ? "wrote to its disk (" : "guest agent is not running");
+    expect((await sim.run("pve2", rehearse()))?.guests).toMatchObject([{ ok, words }]);
+    expectOnlyTheGuest(sim);
+  }),
+);
+
 test("a guest with a shared disk is not tested, and a guest that merely has the clones' tag is not deleted", () =>
   simulate({}, async (sim) => {
     await sim.addGuest("100", { replicas: ["pve2"], disks: ["local-zfs", "shared"] });

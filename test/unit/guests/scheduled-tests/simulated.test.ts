@@ -103,6 +103,23 @@ test("missed times give one round, in which a guest without a replica is skipped
     expect(stateOf(sim)).toBeUndefined();
   }));
 
+test.each([
+  ["passes if it boots", 1, "passed"],
+  ["fails if it does not boot", 0, "failed"],
+] as const)("a VM with agent: 1 that never had an agent %s", (_, wr_bytes, outcome) =>
+  whenDue(async (sim) => {
+    sim.interceptors.push((line) => {
+      if (line.includes("qm guest cmd")) return { exitCode: 255, stderr: "QEMU guest agent is not running" };
+      const stdout = JSON.stringify({ status: "running", blockstat: { scsi0: { wr_bytes } } });
+      return /9999\d+\/status\/current/.test(line) ? { exitCode: 0, stdout } : undefined;
+    });
+    await timer(sim);
+    await sim.wait(240_000);
+    expect(outcomes(sim)).toEqual([outcome]);
+    expect((await status(sim)).findings).toHaveLength(1 - wr_bytes);
+  }),
+);
+
 test("neither the metrics nor the dashboard count a skipped guest as passed", () =>
   whenDue(async (sim) => {
     await sim.addGuest("101");
