@@ -78,11 +78,10 @@ describeLab("an initial sync completes", () => {
     await untilSent(lab, 21e6);
     await lab.sh("pve1", "systemctl stop tailmox-copy");
     const ours = (await lab.sh("pve1", "zfs list -Ho name -t snapshot | grep vm-202.*tailmox")).trim();
-    expect(await lab.holds("pve1", `zfs destroy ${ours}`)).toBe(false);
     // The one that has arrived, and then the one on its way.
     await lab.sh("pve1", "qm delsnapshot 202 old && systemctl start tailmox-copy");
     await untilSent(lab, 4e6);
-    await lab.sh("pve1", `systemctl stop tailmox-copy; zfs release tailmox ${ours} && zfs destroy ${ours}`);
+    await lab.sh("pve1", `systemctl stop tailmox-copy; zfs destroy ${ours}`);
     await lab.sh("pve1", "systemctl start tailmox-copy");
     await expectReplicated(lab, "vm-202-disk-0");
   });

@@ -281,6 +281,16 @@ function rateNotes(limitMbit: number | undefined): string[] {
   ];
 }
 
+function reservationNotes(planned: readonly PlannedSync[]): string[] {
+  return [...Map.groupBy(planned, ({ facts }) => facts.source.name)].flatMap(([node, own]) => {
+    const bytes = own
+      .flatMap(({ facts }) => snapshotNeeds(facts.disks))
+      .reduce((sum, need) => sum + need.bytes, 0);
+    if (bytes === 0) return [];
+    return `!! This also takes ${size(bytes)} on ${node}, because a disk without thin provisioning reserves its data again for a snapshot.`;
+  });
+}
+
 /** The notes that apply both to a sync over the network and to a seed disk. */
 export function syncNotes(planned: readonly PlannedSync[], toChange = "add --schedule"): string[] {
   if (planned.length === 0) return [];
@@ -300,8 +310,8 @@ export function syncNotes(planned: readonly PlannedSync[], toChange = "add --sch
         ? ` To change the schedule, ${toChange}, such as "*/5" (every 5 min) or "2:30" (daily).`
         : ""),
     ...new Set(planned.flatMap(({ sync }) => rateNotes(sync.limitMbit))),
-    "The guests keep running. Until the initial sync is complete, do not migrate, restore or delete them, " +
-      "and do not delete their snapshots.",
+    ...reservationNotes(planned),
+    "The guests keep running. Migrating or deleting one cancels its initial sync.",
     ...planned.flatMap(({ facts: { job } }) =>
       job ? [`Replication job ${job.id} is disabled until the initial sync is complete.`] : [],
     ),

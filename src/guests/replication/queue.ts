@@ -23,7 +23,8 @@ export async function readQueue(host: Reader): Promise<InitialSync[]> {
 
 /** Whether stopping this node's service would interrupt nothing. */
 export async function areSyncsWaiting(cluster: Cluster): Promise<boolean> {
-  for (const { stage, trouble, only, target } of await readQueue(cluster.here)) {
+  for (const { stage, trouble, only, target, cancelled } of await readQueue(cluster.here)) {
+    if (cancelled) continue;
     const isHeldUp = trouble !== undefined || !isWithin(only, new Date(clock.now()));
     const isDue = stage === "handing over" || (stage === "queued" && !isHeldUp);
     if (stage === "sending" || (isDue && (await cluster.isOnline(target)))) return false;

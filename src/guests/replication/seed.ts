@@ -128,6 +128,7 @@ export async function planSeedFrom(cluster: Cluster, mountPoint: string): Promis
     for (const sync of await readQueue(await cluster.node(name))) {
       if (
         sync.stage !== "by disk" ||
+        sync.cancelled ||
         sync.target !== here.name ||
         !seeded.some(([guest]) => guest === sync.guest)
       )

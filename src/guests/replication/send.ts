@@ -1,7 +1,6 @@
 import { UserError } from "../../errors.ts";
 import { longTime } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
-import type { Cluster } from "../../pve/cluster.ts";
 import { type InitialSync, isWithin } from "../../pve/state/initial-syncs.ts";
 import { assertCapacity } from "../../pve/zfs/capacity.ts";
 import type { Stream } from "../../pve/zfs/compare.ts";
@@ -17,17 +16,19 @@ const BUFFERED_BYTES = 4e6;
 /** The resume token from which the last attempt of each sync started. */
 const lastTokens = new WeakMap<InitialSync, string | undefined>();
 
+export type MustStop = () => Promise<boolean>;
+
 /**
  * Sends one stream, or the rest of it, and keeps the progress in `sync` up to date. It returns early if the time window
- * closes, the guest moves, or the target leaves the cluster. `laterBytes` is the size of the streams after this one.
+ * closes, or if `mustStop` says so. `laterBytes` is the size of the streams after this one.
  * Throws E_MEMBER_UNREACHED, E_COPY_ROOM or E_COPY_FAILED.
  */
 export async function send(
-  cluster: Cluster,
   { source, target, onSource, onTarget }: ReplicaFacts,
   sync: InitialSync,
   stream: Stream,
   laterBytes: number,
+  mustStop: MustStop,
 ): Promise<void> {
   const { dataset } = stream;
   const token = onTarget.get(dataset)?.token;
@@ -52,16 +53,20 @@ export async function send(
   };
   const stop = new AbortController();
   const check = async () => {
-    const config = await cluster.config().catch(() => undefined);
-    const isPointless =
-      config && !(config.members.has(target.name) && config.homes.get(sync.guest) === source.name);
-    if (isPointless || !isWithin(sync.only, new Date(clock.now()))) return stop.abort();
-    if (clock.monotonic() - progressMs > STALL_MS) throw stalled(dataset);
+    if ((await mustStop()) || !isWithin(sync.only, new Date(clock.now()))) return stop.abort();
     // The target's own guests use up space too. A failed read is ignored, because the stream notices a dead link itself.
     const now = await target.zfs.datasets([dataset]).catch(() => undefined);
     if (now) assertCapacity(target.name, now, [{ dataset, bytes: Math.max(0, bytes - sentBytes) }]);
   };
-  const stopChecking = clock.every(30_000, () => check().catch((error: unknown) => stop.abort(error)));
+  let checking: Promise<void> | undefined;
+  const stopChecking = clock.every(30_000, () => {
+    if (clock.monotonic() - progressMs > STALL_MS) stop.abort(stalled(dataset));
+    checking ??= check()
+      .catch((error: unknown) => stop.abort(error))
+      .finally(() => {
+        checking = undefined;
+      });
+  });
   const { signal } = stop;
   try {
     await target.zfs.receive(dataset, paced(source.zfs.send(remainder, signal), sync.limitMbit, onBytes), {
@@ -75,6 +80,8 @@ export async function send(
     if (signal.reason instanceof UserError) throw signal.reason;
   } finally {
     stopChecking();
+    // `mustStop` changes the queue, which the caller is about to continue with.
+    await checking;
   }
 }
 

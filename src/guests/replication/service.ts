@@ -9,31 +9,25 @@
  * - "handing over": it enables and runs the job, verifies the result, and deletes its own snapshots and the entry. If the
  *   job has nothing to build on after all, the entry returns to "sending".
  *
+ * In any stage, give-way.ts cancels the sync of a guest that has been deleted or moved.
+ *
  * The service may be killed at any moment, because it derives each action from ZFS and /etc/pve. Before each action it
  * checks that the target has nothing but what came from the guest, since the job would overwrite anything else.
  */
 
-import { dirname } from "node:path/posix";
 import { messageOf, reasonOf, UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { isUnderWay, REPLACING, readListedTasks } from "../../pve/guests/task-lists.ts";
-import type { ClusterConfig } from "../../pve/nodes.ts";
 import { unlessDamaged } from "../../pve/replication/remembered.ts";
 import { type InitialSync, isWithin } from "../../pve/state/initial-syncs.ts";
 import { assertCapacity } from "../../pve/zfs/capacity.ts";
-import {
-  commonSnapshot,
-  extraSnapshots,
-  isUnchangedReplica,
-  type Stream,
-  writtenSince,
-} from "../../pve/zfs/compare.ts";
+import { commonSnapshot, extraSnapshots, type Stream, writtenSince } from "../../pve/zfs/compare.ts";
 import type { Dataset } from "../../pve/zfs/datasets.ts";
 import { initialSyncPrefix } from "../../pve/zfs/names.ts";
-import { hasCurrentFiles } from "../failover/records.ts";
-import { followSettings, rememberJob, whyCancelled } from "./auto/unattended.ts";
+import { assertSourceRoom } from "./auto/room.ts";
+import { followSettings, rememberJob } from "./auto/unattended.ts";
 import { type Disk, type ReplicaFacts, readReplica } from "./facts.ts";
+import { followGuest, isInTask, readChange } from "./give-way.ts";
 import { handOver, hasBases, nameBase, pauseJob } from "./hand-over.ts";
 import { readQueue, removeQueue, union, writeQueue } from "./queue.ts";
 import {
@@ -43,8 +37,8 @@ import {
   missingTemplates,
   snapshotNeeds,
 } from "./refusals.ts";
-import { send } from "./send.ts";
-import { bytesOf, dropSnapshots, ownSnapshots, streamsOf, takeSnapshot, wasSent } from "./snapshots.ts";
+import { type MustStop, send } from "./send.ts";
+import { bytesOf, ownSnapshots, streamsOf, takeSnapshot, wasSent } from "./snapshots.ts";
 
 /** Writes the queue to its file. */
 type Save = () => Promise<void>;
@@ -52,6 +46,7 @@ type Save = () => Promise<void>;
 /** Works through this node's queue, one stream at a time, and removes its own unit when the queue is empty. */
 export async function runSyncService(cluster: Cluster): Promise<void> {
   const queue = await readQueue(cluster.here);
+  for (const sync of queue) sync.seenMs ??= clock.now();
   let saving = Promise.resolve();
   const save: Save = () => {
     const write = () => writeQueue(cluster.here, queue);
@@ -78,10 +73,13 @@ export async function runSyncService(cluster: Cluster): Promise<void> {
 /** Advances the first sync that can make progress, and returns whether there was one. */
 async function advanceFirst(cluster: Cluster, queue: InitialSync[], save: Save): Promise<boolean> {
   const unreachable = new Set<string>();
-  for (const sync of queue) {
-    if (unreachable.has(sync.target)) continue;
+  for (const sync of [...queue]) {
+    if (!queue.includes(sync)) continue;
     try {
-      const outcome = await advance(cluster, sync, save);
+      const state = await followGuest(cluster, sync);
+      if (state === "ready" && unreachable.has(sync.target)) continue;
+      const outcome =
+        state === "ready" ? await advance(cluster, sync, save, watcher(cluster, queue, sync)) : state;
       if (outcome === "ended") queue.splice(queue.indexOf(sync), 1);
       // The error is cleared outside the time window too, because nothing checks then whether it still applies.
       sync.trouble = undefined;
@@ -89,11 +87,42 @@ async function advanceFirst(cluster: Cluster, queue: InitialSync[], save: Save):
     } catch (error) {
       if (error instanceof UserError && error.code === "E_MEMBER_UNREACHED") unreachable.add(sync.target);
       recordError(sync, error);
+      // A stream that has given way to Proxmox keeps its turn, whereas one that keeps failing lets the others go first.
+      const isRepeated = clock.monotonic() - (failedMs.get(sync) ?? -Infinity) < REPEATED_MS;
+      failedMs.set(sync, clock.monotonic());
+      if (sync.stage === "sending" && !isRepeated) return false;
     } finally {
       if (sync.stage === "sending") sync.stage = "queued";
     }
   }
   return false;
+}
+
+/** When each sync last failed. */
+const failedMs = new WeakMap<InitialSync, number>();
+const REPEATED_MS = 60 * 60_000;
+/** After this long, a stream pauses so that a stalled sync before it can try again. */
+const RETRY_MS = 15 * 60_000;
+
+/** One stream can take days. The result looks after the rest of the queue meanwhile, and says whether the stream must end. */
+function watcher(cluster: Cluster, queue: InitialSync[], active: InitialSync): MustStop {
+  const startedMs = clock.monotonic();
+  return async () => {
+    for (const sync of queue.filter((one) => one !== active)) {
+      try {
+        if ((await followGuest(cluster, sync)) === "ended") queue.splice(queue.indexOf(sync), 1);
+        // It only waits for its turn now, and nothing checks before then whether its last error still applies.
+        else if (queue.indexOf(sync) > queue.indexOf(active)) sync.trouble = undefined;
+      } catch (error) {
+        recordError(sync, error);
+      }
+    }
+    const hasOvertaken = queue.slice(0, queue.indexOf(active)).some(({ trouble }) => trouble);
+    if (hasOvertaken && clock.monotonic() - startedMs > RETRY_MS) return true;
+    // A file that cannot be read at the moment is no reason to stop.
+    const change = await readChange(cluster, active).catch(() => undefined);
+    return change !== undefined && change.kind !== "ready";
+  };
 }
 
 function recordError(sync: InitialSync, error: unknown): void {
@@ -108,22 +137,12 @@ async function advance(
   cluster: Cluster,
   sync: InitialSync,
   save: Save,
+  mustStop: MustStop,
 ): Promise<"advanced" | "waiting" | "ended"> {
   const { here } = cluster;
   const config = await cluster.config();
-  if (await whyObsolete(config, sync)) {
-    // After a power failure, /etc/pve may lack the new job or node until it has been synchronised.
-    const cancelled = (await hasCurrentFiles(cluster)) && (await whyObsolete(await cluster.config(), sync));
-    if (!cancelled) return "waiting";
-    await dropSnapshots(here, sync.datasets, [initialSyncPrefix(sync.target)]);
-    console.log(`guest ${sync.guest}: initial sync cancelled, because ${cancelled}`);
-    return "ended";
-  }
-  if (config.homes.get(sync.guest) !== here.name) throw guestIsGone(here.name, sync);
   if (sync.isAutomatic) await followSettings(config, sync).catch(unlessDamaged);
   if (sync.stage === "by disk" || !isWithin(sync.only, new Date(clock.now()))) return "waiting";
-  // Proxmox cannot free a volume that is being sent. src/pve/zfs/give-way.pl ends a stream that has already begun.
-  if ((await readListedTasks(here, sync.guest, REPLACING)).some(isUnderWay)) return "waiting";
   const target = await cluster.node(sync.target);
   for (const dataset of sync.datasets) await target.zfs.endReceiver(dataset);
   const facts = await readReplica(cluster, config, sync);
@@ -143,7 +162,13 @@ async function advance(
   if (template !== undefined) throw noTemplate(template, sync);
   await assertStaysEncrypted(facts);
   await pauseJob(cluster, facts);
-  const action = (await rewindOfFreed(facts, sync)) ?? nextAction(facts, sync);
+  // Earlier releases held these snapshots, which keeps a migration from freeing the disks.
+  for (const { dataset, volume } of facts.disks)
+    await here.zfs.releaseHeld(
+      dataset,
+      volume.snapshots.filter(({ name }) => name.startsWith(initialSyncPrefix(sync.target))),
+    );
+  const action = nextAction(facts, sync);
   // Snapshots and streams are recorded before they exist, because what is not recorded is never cleaned up.
   sync.datasets = union(
     sync.datasets,
@@ -151,34 +176,18 @@ async function advance(
   );
   if (action.kind === "send") sync.sent = union(sync.sent, [action.stream.guid]);
   await save();
-  await perform(cluster, facts, sync, action);
+  // A task may have begun while the target was read.
+  if (await isInTask(here, sync)) return "waiting";
+  await perform(cluster, facts, sync, action, mustStop);
   return "advanced";
-}
-
-async function whyObsolete(config: ClusterConfig, sync: InitialSync): Promise<string | undefined> {
-  if (!config.members.has(sync.target)) return `${sync.target} is no longer in the cluster`;
-  return sync.isAutomatic ? whyCancelled(config, sync) : undefined;
 }
 
 type Action =
   /** The source has lost snapshots that were sent, so the replica has to go back to one that both still have. */
-  | { readonly kind: "rewind"; readonly volume: Dataset | undefined; readonly replica: Dataset }
+  | { readonly kind: "rewind"; readonly volume: Dataset; readonly replica: Dataset }
   | { readonly kind: "snapshot"; readonly disks: readonly Disk[] }
   | { readonly kind: "send"; readonly stream: Stream; readonly laterBytes: number }
   | { readonly kind: "prepare job" };
-
-/** A restore from a backup frees a container's disks, and gives the new ones other names. What was sent of them is useless. */
-async function rewindOfFreed(facts: ReplicaFacts, sync: InitialSync): Promise<Action | undefined> {
-  const { onSource, onTarget, target } = facts;
-  const freed = sync.datasets.filter(
-    (name) => onSource.has(dirname(name)) && !onSource.has(name) && onTarget.has(name),
-  );
-  const found = await target.zfs.selected(freed);
-  const replica = freed
-    .flatMap((name) => found.get(name) ?? [])
-    .find((one) => isUnchangedReplica(undefined, one, wasSent(facts, sync)));
-  return replica && { kind: "rewind", volume: undefined, replica };
-}
 
 /** The facts must have passed `assertOnlyReplicas`, because a rewind discards data on the target. */
 function nextAction(facts: ReplicaFacts, sync: InitialSync): Action {
@@ -211,6 +220,7 @@ async function perform(
   facts: ReplicaFacts,
   sync: InitialSync,
   action: Action,
+  mustStop: MustStop,
 ): Promise<void> {
   const { source, target, job } = facts;
   switch (action.kind) {
@@ -218,17 +228,18 @@ async function perform(
       const { volume, replica } = action;
       const common = commonSnapshot(replica, volume);
       await target.zfs.discardPartial(replica);
-      // A volume that had only a part of its first stream is gone with that.
-      if (replica.snapshots.length === 0) return;
       if (!common) return target.zfs.destroy(replica.name);
       return target.zfs.rollback(`${replica.name}@${common.name}`, { destroyNewer: true });
     }
     case "snapshot":
+      // The pool may have filled up since this was planned.
+      if (sync.isAutomatic)
+        assertSourceRoom(source.name, facts.onSource, snapshotNeeds(action.disks), [], "low");
       assertCapacity(source.name, facts.onSource, snapshotNeeds(action.disks));
       for (const disk of action.disks) await takeSnapshot(facts, disk);
       return;
     case "send":
-      return send(cluster, facts, sync, action.stream, action.laterBytes);
+      return send(facts, sync, action.stream, action.laterBytes, mustStop);
     case "prepare job":
       for (const { replica } of facts.disks) await target.zfs.discardPartial(replica);
       // The new job is disabled, so that it does not run before its base snapshot has the right name.
@@ -237,13 +248,6 @@ async function perform(
       sync.stage = "handing over";
       sync.leftBytes = 0;
   }
-}
-
-function guestIsGone(node: string, { guest, target }: InitialSync): UserError {
-  return new UserError("E_COPY_GUEST", `guest ${guest} is no longer on ${node}`, {
-    likely: "it was migrated or deleted",
-    fix: `tailmox replicate --remove ${guest} ${target}, which deletes the replica on ${target} unless you add --keep`,
-  });
 }
 
 function noTemplate(template: string, { target }: InitialSync): UserError {

@@ -38,9 +38,9 @@ export function missingBytes(...disks: readonly Disk[]): number {
   }, 0);
 }
 
-/** The snapshot gets a hold, so that nobody accidentally deletes what days of sending depend on. */
+/** It gets no hold, which would keep Proxmox from freeing the disk. The sync recovers from the loss of any snapshot. */
 export async function takeSnapshot({ source, target }: ReplicaFacts, { dataset }: Disk): Promise<void> {
-  await source.zfs.snapshotAndHold([`${dataset}@${initialSyncPrefix(target.name)}${clock.now()}__`]);
+  await source.zfs.snapshot(`${dataset}@${initialSyncPrefix(target.name)}${clock.now()}__`);
 }
 
 /** Releases and destroys those snapshots of the datasets whose names begin with one of the prefixes. */

@@ -113,7 +113,7 @@ function remainingHolds({ members }: InspectedCluster): Finding[] {
         level: "advice",
         members: [name],
         what,
-        why: "The hold protects changes that may exist only there. It blocks a rollback, but gives way when the guest is deleted or restored from a backup.",
+        why: "The hold protects changes that may exist only there. On the guest's own node, it gives way when Proxmox frees a disk or rolls it back.",
         fix: "wait until the hold is released automatically; see tailmox help failback",
       };
     });

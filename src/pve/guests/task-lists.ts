@@ -1,6 +1,7 @@
 /** A guest's tasks, from the lists that Proxmox keeps on each node (docs/facts/proxmox.md#tasks). Reading them starts no Perl. */
 
 import type { Reader } from "../../host/host.ts";
+import { unix } from "../../host/unix-text.ts";
 import { storageFailure } from "../zfs/command.ts";
 
 /** Times are in seconds since 1970, by the clock of the task's node. */
@@ -31,7 +32,9 @@ export async function readListedTasks(
 }
 
 function parseTaskLists(text: string): ListedTask[] {
-  const pattern = /^(UPID:[^:]+:\w+:\w+:([0-9A-F]{8}):(\w+):\S*)(?: [01](?= |$))?(?: ([0-9A-F]{8}) (.*))?$/s;
+  const pattern = unix(
+    /^(UPID:[^:]+:\w+:\w+:([0-9A-F]{8}):(\w+):\S*)(?: [01](?= |$))?(?: ([0-9A-F]{8}) (.*))?$/s,
+  );
   const tasks = new Map<string, ListedTask>();
   for (const line of text.split("\n")) {
     const [, upid, start = "", type = "", end, status = ""] = pattern.exec(line) ?? [];

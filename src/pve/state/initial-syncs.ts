@@ -22,6 +22,10 @@ const initialSyncJson = z.object({
   guest: z.string().regex(/^\d{1,9}$/),
   target: nodeName,
   askedMs: z.number(),
+  /** When the service first saw the latest request. Unlike `askedMs`, it is by the clock that dates the guest's tasks. */
+  seenMs: z.number().optional(),
+  /** Why it has been cancelled. The entry stays until what it has sent is deleted, for which the target has to be online. */
+  cancelled: line.optional(),
   /** The hours during which it may send. */
   only: timeWindow.optional(),
   limitMbit: rate.optional(),
@@ -30,7 +34,7 @@ const initialSyncJson = z.object({
   /** Nobody has requested it by name, so it is dropped if it is no longer wanted. */
   isAutomatic: z.boolean().optional(),
   stage: z.enum(["by disk", "queued", "sending", "handing over"]),
-  /** Every dataset that it has snapshotted. The guest may have dropped some since, or may no longer exist. */
+  /** The datasets that it sends. One that the guest has dropped stays here until it has been cleaned up. */
   datasets: z.array(line),
   /** The guids of the snapshots that it began to send. It may delete only these on the target. */
   sent: z.array(z.string()),
@@ -82,6 +86,7 @@ export function initialSyncs(text: string, nowMs: number, upMs = nowMs): SyncPro
   let aheadMs = 0;
   const stateOf = (sync: InitialSync): readonly [state: string, fix?: string | undefined] => {
     const { target, stage, trouble, only } = sync;
+    if (sync.cancelled && !trouble?.fix) return [`cancelled, and waiting to delete its data on ${target}`];
     if (stage === "by disk" && !trouble) return ["waiting for the seed disk"];
     if (Math.min(upMs, nowMs - writtenMs) > SILENT_MS) return ["its service is not running", commandOf(sync)];
     if (trouble) {

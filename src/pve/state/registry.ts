@@ -121,7 +121,7 @@ export const FILES: readonly Installed[] = [
     names: ["/var/lib/tailmox/give-way.pl", "/var/lib/tailmox/give-way"],
     part: "protection",
     purpose:
-      "The script that takes holds and clones off a guest's volumes while Proxmox restores or deletes it, and its list of what to put back",
+      "The script that takes holds and clones off a guest's volumes while Proxmox frees them or rolls them back, and its list of what to put back",
     createdBy: "With `tailmox-protect.service`",
     undo: "step",
     apt: "remove",

@@ -1,10 +1,11 @@
 # Written by tailmox. Proxmox cannot free a volume that has a hold or a clone, or that is being sent, and `pct restore`
-# then deletes the container. While a task restores or destroys a guest on this node, this script takes those things off
-# the guest's volumes. Afterwards it puts them back on the volumes that are left. See: tailmox help restore
+# then deletes the container. Nor can it roll back past a snapshot of ours. This script takes those things off a guest's
+# volumes just before Proxmox would fail at them, and afterwards protects the volumes that are left again.
+# See: tailmox help restore
 #
-# Polling would come too late. Proxmox opens a storage's lock file before it allocates or frees a volume, so the script
-# has a lease on that file (fcntl(2)): the kernel signals it, and delays the opening until the lease ends. The script
-# never reads /etc/pve, which can hang.
+# Polling would come too late. Proxmox opens a storage's lock file before it allocates or frees a volume, and a guest's
+# before a rollback, so the script has leases on those files (fcntl(2)): the kernel signals it, and delays the opening
+# until the lease ends. /etc/pve can hang, so the script reads only a configuration that Proxmox is changing right now.
 use strict;
 use Fcntl qw(O_RDONLY O_CREAT O_NOFOLLOW O_NONBLOCK F_SETLEASE F_RDLCK);
 
@@ -16,6 +17,9 @@ my $journals = "$root/var/lib/tailmox/give-way";
 # Proxmox gives up on the lock after 10 s.
 my $LONGEST_DELAY = 8;
 my $PIN = qr/^(?:tailmox-lost-|recv-)/;
+my $SYNC = qr/^__replicate_tailmox_/;
+my $REPLACING = qr/restore|destroy/;
+my $TASK = qr/(?:qm|vz)(?:restore|destroy|rollback|delsnapshot|template)|qmigrate|vzmigrate|qmmove|move_volume|imgdel/;
 # Saved data, mounted restore points, and the disks of `tailmox restore --as`.
 my $OUR_CLONE = qr{/(?:kept|mounted|restoring|vm|subvol)-\d+-[^/]+$};
 
@@ -69,24 +73,33 @@ sub tasks {
   for (processes_named(qr/^task UPID:/)) {
     my ($pid, $title) = @$_;
     my ($upid, $worker, $start, $digit, $type, $guest) =
-      $title =~ m{^task (UPID:[\w-]+:(\w+):(\w+):\w+(\w):((?:qm|vz)(?:restore|destroy)):(\d+):[^/\s]+:)} or next;
+      $title =~ m{^task (UPID:[\w-]+:(\w+):(\w+):\w+(\w):($TASK):(\d+)[^:/\s]*:[^/\s]+:)} or next;
     next unless hex $worker == $pid && hex $start == (status_of($pid))[19];
-    $types{$guest} = $type if -e "$root/var/log/pve/tasks/$digit/$upid";
+    $types{$guest} = $type if $types{$guest} !~ $REPLACING && -e "$root/var/log/pve/tasks/$digit/$upid";
   }
   return %types;
+}
+
+# The removal of a disk has no task, but its process has locked the guest's configuration.
+sub locked_guests {
+  my @pids = text_of("$root/proc/locks") =~ /^\d+: FLOCK +ADVISORY +WRITE +(\d+)/mg;
+  my @paths = map { my $open = "$root/proc/$_/fd"; map { readlink "$open/$_" } numbers_in($open) } @pids;
+  return map { m{/lock/(?:qemu-server/lock|lxc/pve-config)-(\d+)\.(?:conf|lock)$} } @paths;
 }
 
 # The fields of proc_pid_stat(5), beginning with the state.
 sub status_of { split / /, text_of("$root/proc/$_[0]/stat") =~ s/.*\) //sr }
 
-# Ends the streams of replication runs and initial syncs. Both try again by themselves.
+# Ends the streams of initial syncs, which resume. Those of replication runs have to begin again, so they end only on request.
 sub end_streams {
-  my %is_freed = map { $_ => 1 } @_;
+  my ($includes_runs, @volumes) = @_;
+  my %is_freed = map { $_ => 1 } @volumes or return;
+  my ($name, $unit) = $includes_runs ? ("__replicate_", "tailmox-") : ("__replicate_tailmox_", "tailmox-copy");
   for (processes_named(qr/^zfs$/)) {
     my ($pid, undef, $verb, @args) = @$_;
     next unless $verb eq "send";
     my $snapshot = $args[-1];
-    next unless $snapshot =~ /\@__replicate_/ || text_of("$root/proc/$pid/cgroup") =~ m{::/system\.slice/tailmox-};
+    next unless $snapshot =~ /\@$name/ || text_of("$root/proc/$pid/cgroup") =~ m{::/system\.slice/$unit};
     ($snapshot) = map { $_->[0] =~ /^(?:full|incremental)$/ ? $_->[-2] : () } query("send", "-nP", @args) if $args[0] eq "-t";
     next unless $is_freed{ $snapshot =~ s/\@.*//r };
     print "ending the transfer of $snapshot\n";
@@ -114,23 +127,58 @@ sub heir_of {
   return (grep { !/$OUR_CLONE/ } @all) ? undef : $all[-1];
 }
 
+sub config_of { join "", map { text_of("$root/etc/pve/local/$_/$_[0].conf") } qw(qemu-server lxc) }
+sub name_of { $_[0] =~ s/.*\@//r }
+
+# Returns the volumes that Proxmox may be about to free. The pins of a guest that is on another node must stay.
+sub detached {
+  my ($guest, @volumes) = @_;
+  my $config = config_of($guest);
+  return if $config !~ /\S/ || $config =~ /^lock: (?:create|clone)/m;
+  # "!" marks the pending removal of a disk that is not kept as an unused one.
+  my $keys = join "|", 'unused\d+', "vmstate", map { /!(\w+)/g } $config =~ /^delete: (.*)/mg;
+  my %pools = text_of("$root/etc/pve/storage.cfg") =~ /^zfspool: *(\S+).*\n(?:[ \t].*\n)*?[ \t]+pool[ \t]+(.*\S)/mg or return;
+  my %is_attached;
+  $is_attached{"$pools{$1}/$2"} = 1 while $config =~ m{^(?!(?:$keys):)\w+: (?:\S*?(?:file|volume)=)?([\w.-]+):(?:[^,/\s]+/)?([^,\s]+)}mg;
+  return grep { !$is_attached{$_} } @volumes;
+}
+
+# Any other hold marks the origin of saved data, which the replica holds too. The job would fail without it.
+sub has_origin { grep { name_of($_) !~ /$PIN|$SYNC/ } held_among(snapshots_of($_[0])) }
+
+# ZFS rolls back only to the newest snapshot, so the task can only succeed with the newest one of the owner.
+sub rollback_blockers {
+  my @later;
+  for (reverse snapshots_of($_[0])) {
+    return @later if name_of($_) !~ /$PIN|^__replicate_/;
+    push @later, $_ if name_of($_) =~ /$PIN|$SYNC/;
+  }
+  return;
+}
+
 sub give_way {
   my ($guest, $type) = @_;
   my %datasets = datasets();
   my @volumes = sort grep { m{/(?:vm|subvol|base|basevol)-$guest-[^/]+$} } keys %datasets or return;
-  end_streams(@volumes);
-  my @snapshots = snapshots_of(@volumes);
+  my $is_replacing = $type =~ $REPLACING;
+  my @freed = $is_replacing ? @volumes : $type =~ /rollback|migrate|template/ ? () : detached($guest, @volumes);
+  end_streams($is_replacing, $type ? @volumes : @freed);
+  @freed = grep { !has_origin($_) } @freed if !$is_replacing && grep { $_ eq $guest } known("job");
+  # Proxmox starts the task of a rollback even for a guest that is on another node.
+  my @blockers = $type =~ /rollback/ && config_of($guest) ? map { rollback_blockers($_) } @volumes : ();
+  my @snapshots = @freed ? snapshots_of(@freed) : @blockers;
   my @held = held_among(@snapshots);
   my @holds = map { my ($volume, $name) = split /\@/; ["hold", $volume, $datasets{$volume}[1], $name] } @held;
   # The restore of a VM keeps some disks, which must not lose their snapshots. One that it cannot free becomes unused.
   my @promotions = grep { $_->[3] } map { ["promote", $_, $datasets{$_}[1], heir_of($_, \%datasets, @snapshots)] }
-    grep { $type ne "qmrestore" && !m{/base[^/]+$} } @volumes;
-  return unless @holds || @promotions;
-  print "giving way to the task $type of guest $guest\n";
-  record($guest, @holds, @promotions);
+    grep { $type ne "qmrestore" && !m{/base[^/]+$} } @freed;
+  return unless @holds || @promotions || @blockers;
+  print "giving way to ", $type ? "the task $type" : "a change", " of guest $guest\n";
+  record($guest, @holds, @promotions) if @holds || @promotions;
   # The comparison may have released one of them in the meantime.
   if (@held && !change("release", "tailmox", @held)) { change("release", "tailmox", $_) for held_among(@held) }
   change("promote", $_->[3]) for @promotions;
+  change("destroy", $_) for @blockers;
 }
 
 sub hold_again {
@@ -139,7 +187,7 @@ sub hold_again {
   return 0 if $?;
   my $snapshot = "$volume\@$name";
   if (!grep { $_ eq $snapshot } @snapshots) {
-    # A pin at which a replication run has failed disappears together with its hold.
+    # A pin is destroyed for a rollback, and one at which a replication run has failed disappears together with its hold.
     return 1 unless $name =~ $PIN;
     change("snapshot", $snapshot) or return 0;
   }
@@ -165,17 +213,23 @@ sub put_back {
 
 my (%leases, %refused, %retry_at, $is_awaited);
 
-# Returns whether some lock file is open for writing, which rules a lease out.
+# Each replication run opens its guest's lock file too, so only the guests with an initial sync or a pin get a lease.
+sub obstructed_guests {
+  return map { text_of("$root/$_") =~ /"guest": *"(\d+)"/g } qw(var/lib/tailmox/copies.json run/tailmox/holds.json);
+}
+
+# Returns whether some storage's lock file is open for writing, which rules a lease out.
 sub take_leases {
   my $is_in_use;
-  for my $storage (grep { !$leases{$_} } known("storage")) {
+  for my $name ((map { "storage-$_" } known("storage")), map { "migrate-$_" } obstructed_guests()) {
+    next if $leases{$name};
     mkdir $locks;
-    my ($file, $path) = (undef, "$locks/pve-storage-$storage");
+    my ($file, $path) = (undef, "$locks/pve-$name");
     if (sysopen($file, $path, O_RDONLY | O_CREAT | O_NOFOLLOW | O_NONBLOCK) && fcntl($file, F_SETLEASE, F_RDLCK)) {
-      $leases{$storage} = $file;
+      $leases{$name} = $file;
     } elsif ($!{EAGAIN}) {
-      $is_in_use = 1;
-    } elsif (!$refused{$storage}++) {
+      $is_in_use = 1 if $name =~ /^storage/;
+    } elsif (!$refused{$name}++) {
       warn "$path: $!\n";
     }
   }
@@ -194,7 +248,7 @@ while (1) {
     # More tasks may arrive at the lock while one is dealt with.
     my %done;
     while (1) {
-      my %types = tasks();
+      my %types = ((map { $_ => "" } locked_guests()), tasks());
       my @guests = grep { !$done{$_}++ } sort keys %types or last;
       give_way($_, $types{$_}) for @guests;
     }
@@ -208,7 +262,8 @@ while (1) {
   for my $guest (grep { time >= $retry_at{$_} } numbers_in($journals)) {
     last if $is_awaited || $is_in_use;
     my %types = tasks();
-    $retry_at{$guest} = time + 10 unless $types{$guest} || put_back($guest);
+    # Moving a disk can take hours, and opens the lock file again before it frees anything.
+    $retry_at{$guest} = time + 10 unless $types{$guest} =~ /$REPLACING|rollback/ || put_back($guest);
   }
   pause($is_in_use ? 0.05 : 2) unless $is_awaited;
 }

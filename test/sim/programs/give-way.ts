@@ -1,22 +1,36 @@
+import { allVolumesOf, parseGuestConfig } from "../../../src/pve/guests/config.ts";
+import { volumeName } from "../../../src/pve/guests/storage.ts";
+import { HOLDS_STATE } from "../../../src/pve/state/holds.ts";
+import { QUEUE_FILE } from "../../../src/pve/state/initial-syncs.ts";
 import { COMPARE_UNIT, GIVE_WAY_SCRIPT, PROTECT_UNIT } from "../../../src/pve/zfs/protection.ts";
-import type { SimNode } from "../world.ts";
+import type { SimNode, Snapshot, Volume } from "../world.ts";
+import { ignoreExit, jobsOf } from "./replication.ts";
 import { isActive, startUnit } from "./systemd.ts";
-import { promote } from "./zfs.ts";
+import { destroySnapshot, POOL, promote, takeSnapshot } from "./zfs.ts";
+import { breakSlowStreams } from "./zfs-streams.ts";
 
 /*
- * What src/pve/zfs/give-way.pl does with holds and clones. A stream keeps no simulated volume busy, and a task that is
- * interrupted puts nothing back. The script itself is tested in test/unit/pve/zfs.
+ * What src/pve/zfs/give-way.pl does. A stream keeps no simulated volume busy, and a task that is interrupted puts nothing
+ * back. The script itself is tested in test/unit/pve/zfs.
  */
 
-/** Call this when a task first allocates or frees a volume, and its result when the task has ended. */
+const isPin = ({ name }: Snapshot) => /^(?:tailmox-lost-|recv-)/.test(name);
+const isPinOrOfSync = (one: Snapshot) => isPin(one) || one.name.startsWith("__replicate_tailmox_");
+
+/** Call this when Proxmox takes a storage's lock or begins a rollback, and its result at the end. `type` is "" without a task. */
 export function giveWay(node: SimNode, type: string, guest: string): () => void {
   if (!isActive(node, PROTECT_UNIT) || !node.files.has(GIVE_WAY_SCRIPT)) return () => undefined;
   const undo: (() => unknown)[] = [];
   for (const [name, volume] of node.volumes) {
     if (!new RegExp(`/(?:vm|subvol|base|basevol)-${guest}-[^/]+$`).test(name)) continue;
     const isLeft = () => node.volumes.get(name) === volume;
-    for (const { holds } of volume.snapshots)
-      if (holds.delete("tailmox")) undo.push(() => isLeft() && holds.add("tailmox"));
+    const isFreed = mayBeFreed(node, type, guest, name, volume);
+    if (isFreed || /rollback|template|move/.test(type)) breakSlowStreams(node, volume);
+    const blockers = type.endsWith("rollback") ? rollbackBlockers(node, guest, volume) : [];
+    for (const snapshot of isFreed ? volume.snapshots : blockers)
+      if (snapshot.holds.delete("tailmox")) undo.push(() => isLeft() && holdAgain(node, name, snapshot));
+    for (const snapshot of blockers) destroySnapshot(node, volume, snapshot);
+    if (!isFreed) continue;
     const clones = volume.snapshots.flatMap((snapshot) =>
       [...node.volumes]
         .flatMap(([clone, { origin }]) => (origin === snapshot ? clone : []))
@@ -32,4 +46,42 @@ export function giveWay(node: SimNode, type: string, guest: string): () => void 
     for (const step of undo.toReversed()) step();
     if (undo.length > 0) startUnit(node, COMPARE_UNIT);
   };
+}
+
+function mayBeFreed(
+  node: SimNode,
+  type: string,
+  guest: string,
+  name: string,
+  { snapshots }: Volume,
+): boolean {
+  if (/restore|destroy/.test(type)) return true;
+  const home = node.db.guests.get(guest);
+  if (/rollback|migrate|template|create|clone/.test(type) || home?.node !== node.name) return false;
+  const isAttached = allVolumesOf(parseGuestConfig(node.read(home.path) ?? "")).some(
+    ({ role, volid, storageId }) =>
+      role !== "unused" &&
+      role !== "memory" &&
+      storageId === "local-zfs" &&
+      `${POOL}/${volumeName(volid)}` === name,
+  );
+  const hasOrigin = snapshots.some((one) => one.holds.has("tailmox") && !isPinOrOfSync(one));
+  return !isAttached && !(hasOrigin && jobsOf(node.db, guest).length > 0);
+}
+
+function rollbackBlockers(node: SimNode, guest: string, { snapshots }: Volume): Snapshot[] {
+  const hasLease = [QUEUE_FILE, HOLDS_STATE.path].some((path) =>
+    node.read(path)?.includes(`"guest":"${guest}"`),
+  );
+  const newest = snapshots.findLastIndex((one) => !isPin(one) && !one.name.startsWith("__replicate_"));
+  return hasLease && newest >= 0 ? snapshots.slice(newest + 1).filter(isPinOrOfSync) : [];
+}
+
+function holdAgain(node: SimNode, dataset: string, snapshot: Snapshot): void {
+  const isLost = isPin(snapshot) && !node.volumes.get(dataset)?.snapshots.includes(snapshot);
+  try {
+    (isLost ? takeSnapshot(node, `${dataset}@${snapshot.name}`) : snapshot).holds.add("tailmox");
+  } catch (error) {
+    ignoreExit(error);
+  }
 }

@@ -71,7 +71,7 @@ export async function inTask(
   const putBacks: (() => void)[] = [];
   const change = async (volid: string, action: (volumes: Map<string, Volume>, name: string) => unknown) => {
     if (slowStorages.has(world)) await sleep(5_000);
-    if (type?.endsWith("destroy")) putBacks.unshift(giveWay(node, type, id));
+    putBacks.unshift(giveWay(node, type ?? "", id.replace(/-.*/, "")));
     action(...placeOf(node, volid));
     if (slowStorages.has(world)) await sleep(5_000);
   };

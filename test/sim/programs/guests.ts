@@ -170,9 +170,9 @@ export async function migrateGuest(
       assertConnected();
       configOn(source, id);
       const datasets = datasetsOf(source.db, id);
-      for (const name of job ? [] : datasets) copyVolume(source, target, name);
+      const copies = new Map(datasets.map((name) => [name, job ? name : copyVolume(source, target, name)]));
       // QEMU mirrors what was written after the last snapshot.
-      for (const name of datasets) volumeOn(target, name).data = volumeOn(source, name).data;
+      for (const [name, copy] of copies) volumeOn(target, copy).data = volumeOn(source, name).data;
       // It also copies the local disks that are not replicated, which the source then deletes.
       const isAttached = (name: string) => configOn(source, id).text.includes(`:${name.split("/").at(-1)},`);
       const mirrored = [...source.volumes].filter(
@@ -185,6 +185,12 @@ export async function migrateGuest(
         target.volumes.set(name, { data: disk.data, snapshots: [] });
         source.volumes.delete(name);
       }
+      const { path, text } = configOn(source, id);
+      const renamed = text.replace(
+        /(?<=local-zfs:)[\w-]+/g,
+        (name) => copies.get(`${POOL}/${name}`)?.slice(POOL.length + 1) ?? name,
+      );
+      if (renamed !== text) source.write(path, renamed);
       setOption(source, id, "lock", null);
       moveConfig(source, id, target.name);
       handOverJobs(source, target, id);
@@ -201,12 +207,17 @@ export async function migrateGuest(
   });
 }
 
-function copyVolume(source: SimNode, target: SimNode, name: string): void {
+/** Returns the name of the copy, which is the next free one if the target has such a disk already. */
+function copyVolume(source: SimNode, target: SimNode, name: string): string {
+  let copy = name;
+  for (let number = 0; target.volumes.has(copy); number++)
+    copy = name.replace(/(-\d+)-.*/, `$1-disk-${number}`);
   const volume = volumeOn(source, name);
   const snapshot = takeSnapshot(source, `${name}@__migration__`);
   try {
-    importVolume(target, name, volume.snapshots, undefined);
-    volumeOn(target, name).snapshots.pop();
+    importVolume(target, copy, volume.snapshots, undefined);
+    volumeOn(target, copy).snapshots.pop();
+    return copy;
   } finally {
     destroySnapshot(source, volume, snapshot);
   }

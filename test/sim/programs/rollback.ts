@@ -2,6 +2,7 @@ import { isReplicated, volumeRole, volumesOf } from "../../../src/pve/guests/con
 import { withOnlySettings } from "../../../src/pve/guests/edit-config.ts";
 import { type Call, Exit, type Program, type SimNode, type Volume } from "../world.ts";
 import { asUnused } from "./disks.ts";
+import { giveWay } from "./give-way.ts";
 import { editConfig, inTask, isContainer, openVolume, parsedOn, slowStorages } from "./guest-tasks.ts";
 import { assertUnlocked, configOn } from "./guests.ts";
 import { isLocked, jobsOf, withGuestLock } from "./replication.ts";
@@ -68,7 +69,8 @@ const rollbackCommand: Program = (call) => {
         throw new Exit(`can't lock file '/var/lock/pve-manager/pve-migrate-${id}' - got timeout`, 255);
       await sleep(1_000);
     }
-    await withGuestLock(node, id, () => goBack(call, id, name));
+    const putBack = giveWay(node, "rollback", id);
+    await withGuestLock(node, id, () => goBack(call, id, name)).finally(putBack);
   });
 };
 

@@ -1,6 +1,6 @@
 import type { StreamingProcess } from "../../../src/host/host.ts";
 import { assertSpace } from "../pool-space.ts";
-import { Exit, type Program, type SimNode, type Snapshot } from "../world.ts";
+import { Exit, type Program, type SimNode, type Snapshot, type Volume, type World } from "../world.ts";
 import {
   addSnapshot,
   destroyVolume,
@@ -21,6 +21,15 @@ interface Stream extends Pick<Snapshot, "name" | "guid" | "data"> {
 }
 
 const TRANSFER_MS = 2_000;
+
+/** No stream ends while its cluster is in this set. */
+export const slowLinks = new WeakSet<World>();
+/** The GUIDs of the snapshots that a node is sending over such a link. */
+const slowStreams = () => new Set<string>();
+
+export function breakSlowStreams(node: SimNode, { snapshots }: Volume): void {
+  for (const { guid } of snapshots) node.remember(slowStreams).delete(guid);
+}
 
 function streamOf(node: SimNode, args: readonly string[]): Stream {
   const {
@@ -67,9 +76,17 @@ export function sendStream(connect: () => Promise<SimNode>, args: readonly strin
   async function* output() {
     try {
       const node = await connect();
-      yield Buffer.from(`${encoded(node, streamOf(node, args))}\n`);
+      const stream = streamOf(node, args);
+      yield Buffer.from(`${encoded(node, stream)}\n`);
       await node.world.clock.sleep(TRANSFER_MS);
       await connect();
+      while (slowLinks.has(node.world)) {
+        node.remember(slowStreams).add(stream.guid);
+        yield Buffer.from("\n");
+        await node.world.clock.sleep(TRANSFER_MS);
+        await connect();
+        if (!node.remember(slowStreams).delete(stream.guid)) throw new Exit("", 137);
+      }
       yield Buffer.from("end");
       resolve({ exitCode: 0, stderr: "" });
     } catch (error) {

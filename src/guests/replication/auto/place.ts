@@ -13,14 +13,14 @@ import type { Settings } from "../../../pve/settings/settings.ts";
 import { isSameSite, siteOf } from "../../../pve/sites/sites.ts";
 import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../../../pve/state/planned-absence.ts";
 import type { ReplicaRecord } from "../../../pve/state/replicas.ts";
-import { freeUpAdvice } from "../../../pve/zfs/capacity.ts";
 import type { Datasets } from "../../../pve/zfs/datasets.ts";
-import { withDisks } from "../facts.ts";
+import { type ReplicaFacts, withDisks } from "../facts.ts";
 import { expectedMbit, type PlannedSync, planSync, type SyncSettings, withSettingsOf } from "../plan.ts";
-import { assertHasSystemDisk, assertNoLeftovers, missingTemplates } from "../refusals.ts";
+import { assertHasSystemDisk, assertNoLeftovers, missingTemplates, snapshotNeeds } from "../refusals.ts";
 import { replicatedGuest } from "../volumes.ts";
-import { type ClusterView, isRestorable, type Survey, type Surveyed } from "./survey.ts";
-import { poolOf, Target } from "./target.ts";
+import { assertSourceRoom, type FillLimit, poolOf, sourceIsFull } from "./room.ts";
+import { type ClusterView, isRestorable, type Survey, type Surveyed, usesFuse } from "./survey.ts";
+import { Target } from "./target.ts";
 
 export interface Placement {
   /** Templates come before their clones. */
@@ -81,6 +81,9 @@ class Placer implements Placement {
           options.push(await this.tryOn(one, name));
         } catch (error) {
           if (!(error instanceof UserError)) throw error;
+          // It is what an earlier sync with this VMID has sent, and is about to delete.
+          if (error.code === "E_COPY_IN_THE_WAY" && (await this.targets.get(name)?.hasSyncOf(one.guest.id)))
+            return;
           errors.push(error);
         }
       }
@@ -120,17 +123,32 @@ class Placer implements Placement {
     const syncs = [own];
     for (const id of new Set(missingTemplates(own.facts))) {
       const coming = [...this.survey.queue, ...this.planned.map(({ sync }) => sync)];
-      if (coming.some((sync) => isSameReplica(sync, { guest: id, target: name }))) continue;
+      if (coming.some((sync) => !sync.cancelled && isSameReplica(sync, { guest: id, target: name })))
+        continue;
       const template = this.survey.guests.find(({ guest }) => guest.id === id);
       if (!template || hasNoReplicaTag(template.guest) || isDeclined(template, name))
         throw noTemplate(id, name);
       syncs.unshift(await this.syncOf(template, name));
     }
     const all = syncs.map(({ facts }) => facts);
-    const freeBytes = await target.assertRoom(all, one.missed.length > 0 ? "low" : "filling");
+    const limit = one.missed.length > 0 ? "low" : "filling";
+    this.assertSourceRoom(all, own.facts.onSource, limit);
+    const freeBytes = await target.assertRoom(all, limit);
     // The owner chose the node that this one replaces, and `doctor` reports it if the guest cannot start there.
     if (!one.replacements.includes(name)) await target.assertStarts(one.guest, own.facts);
     return { target, syncs, freeBytes };
+  }
+
+  /** Counts the snapshots that the queued and planned syncs have yet to take, too. Throws E_COPY_ROOM. */
+  private assertSourceRoom(all: readonly ReplicaFacts[], onSource: Datasets, limit: FillLimit): void {
+    const { source, queue } = this.survey;
+    const coming = [...queue, ...this.planned.map(({ sync }) => sync)].filter(({ cancelled }) => !cancelled);
+    const volumes = [...new Set(coming.flatMap(({ datasets }) => datasets))].flatMap(
+      (name) => onSource.get(name) ?? [],
+    );
+    const others = snapshotNeeds(volumes.map((volume) => ({ dataset: volume.name, volume })));
+    const own = snapshotNeeds(all.flatMap(({ disks }) => disks));
+    assertSourceRoom(source.name, onSource, own, others, limit);
   }
 
   /** The checks that need no other node come first. */
@@ -139,6 +157,8 @@ class Placer implements Placement {
     const { source } = this.survey;
     const guest = replicatedGuest(one.guest, config.storages, name);
     if (!one.replacements.includes(name)) assertHasSystemDisk({ guest });
+    // A guest whose job ended with its node has been replicated before, with the owner's knowledge.
+    if (usesFuse(one.guest) && !one.record.lost.some(isRestorable)) throw mayDeadlock(name);
     if (!(await cached(this.online, name, () => this.cluster.isOnline(name)))) throw offline(name);
     const job = findJob(config, { guest: guest.id, target: name });
     if (job) throw unfinishedJob(job.id, source.name);
@@ -153,7 +173,9 @@ class Placer implements Placement {
     const facts = withDisks({ guest, source, target, job, lastSync: 0, onSource, onTarget });
     assertNoLeftovers(facts);
     const { sync } = await planSync(facts, request, mbit).catch((error: unknown) => {
-      throw error instanceof UserError && error.code === "E_COPY_ROOM" ? sourceIsFull(source.name) : error;
+      throw error instanceof UserError && error.code === "E_COPY_ROOM"
+        ? sourceIsFull(source.name, snapshotNeeds(facts.disks))
+        : error;
     });
     return { facts, sync: { ...sync, isAutomatic: true }, guest: one.guest, busy: one.busy };
   }
@@ -162,7 +184,7 @@ class Placer implements Placement {
     return cached(this.listings, name, async () => {
       const { storages } = this.view.config;
       const own = this.survey.guests
-        .filter((one) => isWanted(one) || isSet(one.guest, "template"))
+        .filter((one) => isWanted(one) || one.isQueued || isSet(one.guest, "template"))
         .flatMap(({ guest }) => allVolumesOf(guest))
         .flatMap(({ volid }) => datasetIn(storages, volid) ?? []);
       // The parent of each name is listed too, which brings the size of the whole pool.
@@ -230,12 +252,14 @@ function unfinishedJob(job: string, node: string): UserError {
   });
 }
 
-function sourceIsFull(node: string): UserError {
-  return new UserError("E_COPY_ROOM", `${node} has too little free space for the snapshots of replication`, {
-    likely: "a disk without thin provisioning reserves its data again for a snapshot",
-    fix: freeUpAdvice(node),
+function mayDeadlock(node: string): UserError {
+  return new UserError("E_COPY_GUEST", USES_FUSE, {
+    likely: "Proxmox warns that freezing a container with a FUSE mount can deadlock",
+    fix: `if it mounts nothing with FUSE, or if you accept that risk: tailmox replicate VMID ${node}`,
   });
 }
+
+export const USES_FUSE = "it has the feature FUSE, and could hang when a replication run freezes it";
 
 function noTemplate(template: string, node: string): UserError {
   return new UserError("E_COPY_GUEST", `template ${template} has no replica on ${node}`, {

@@ -6,7 +6,7 @@ import type { Problem } from "../../../pve/problem.ts";
 import { NO_REPLICA_TAG } from "../../../pve/replication/remembered.ts";
 import { isSameSite, siteOf } from "../../../pve/sites/sites.ts";
 import type { LostJob } from "../../../pve/state/replicas.ts";
-import { isWanted, type Placement } from "./place.ts";
+import { isWanted, type Placement, USES_FUSE } from "./place.ts";
 import { type ClusterView, isRestorable, type Survey, type Surveyed } from "./survey.ts";
 
 /** In `what`, GUESTS stands for "guests 100, 104", and in `fix`, VMID stands for "100 104". */
@@ -90,7 +90,8 @@ function gap(one: Surveyed, errors: readonly UserError[]): Draft[] {
   // An offline node has an alert of its own, and a guest that is not on ZFS may be protected by its backups.
   const isOnZfs = one.guest.disks.some(({ dataset }) => dataset !== undefined);
   const codes = errors.map(({ code }) => code);
-  const isUrgent = isOnZfs && !codes.includes("E_MEMBER_UNREACHED");
+  const isDeliberate = errors.some(({ message }) => message === USES_FUSE);
+  const isUrgent = isOnZfs && !isDeliberate && !codes.includes("E_MEMBER_UNREACHED");
   const fix = `${fixesOf(errors)}. To do without a replica, add the tag ${NO_REPLICA_TAG}`;
   return [
     {

@@ -1,7 +1,15 @@
 /** Finds the guests of one node that lack a replica. It reads only files, because it runs every few minutes. */
 
 import { readState } from "../../../host/state-file.ts";
-import { allVolumesOf, isReplicated, systemDiskOf } from "../../../pve/guests/config.ts";
+import { unix } from "../../../host/unix-text.ts";
+import {
+  allVolumesOf,
+  isReplicated,
+  isSet,
+  nextSettings,
+  propertiesOf,
+  systemDiskOf,
+} from "../../../pve/guests/config.ts";
 import { type GuestSetup, readConfigFiles, setupOf } from "../../../pve/guests/guest.ts";
 import { HA_RESOURCES, requestedState } from "../../../pve/ha/resources.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
@@ -90,7 +98,7 @@ export async function surveyNode(view: ClusterView, source: PveNode, home: strin
         (one) => one.vmid === id || (one.guest === id && !one.isTest),
       );
       const unfit = isRestored ? "it is being restored" : whyUnfit(guest, text);
-      const isQueued = queue.some((sync) => sync.guest === id);
+      const isQueued = queue.some((sync) => sync.guest === id && !sync.cancelled);
       return { guest, record, isQueued, busy: whyBusy(guest), ...needsOf(view, guest, record, unfit) };
     });
   return { source, queue, guests };
@@ -107,7 +115,7 @@ function whyUnfit(guest: GuestSetup, text: string): string | undefined {
 }
 
 /** The marker in the description of a VM of `tailmox testbed` (src/testbed/vms.ts). */
-const TEST_VM = /^#tailmox-testbed/m;
+const TEST_VM = unix(/^#tailmox-testbed/m);
 
 function needsOf(
   { config, settings }: ClusterView,
@@ -144,6 +152,15 @@ function whyExcluded(guest: GuestSetup, lost: readonly LostJob[]): string | unde
   return allVolumesOf(guest).some((volume) => !volume.isCdrom && isReplicated(volume))
     ? undefined
     : 'its disks have "Skip replication" set';
+}
+
+/** Each replication run freezes a running container (docs/facts/zfs.md#what-proxmox-can-build-on). A template never runs. */
+export function usesFuse(guest: GuestSetup): boolean {
+  const sections = [guest.settings, nextSettings(guest)];
+  return (
+    !isSet(guest, "template") &&
+    sections.some((one) => isSet({ settings: propertiesOf(one.get("features")) }, "fuse"))
+  );
 }
 
 export function isRestorable({ cause, isDisabled }: LostJob): boolean {

@@ -18,10 +18,10 @@ import { isSameSite } from "../../../pve/sites/sites.ts";
 import type { InitialSync } from "../../../pve/state/initial-syncs.ts";
 import { freeUpAdvice, type SpaceNeed } from "../../../pve/zfs/capacity.ts";
 import type { Datasets } from "../../../pve/zfs/datasets.ts";
-import { reserveOf } from "../../../pve/zfs/space.ts";
 import type { ReplicaFacts } from "../facts.ts";
 import { readQueue } from "../queue.ts";
 import { targetNeeds } from "../refusals.ts";
+import { type FillLimit, poolOf, roomAfter } from "./room.ts";
 import type { ClusterView } from "./survey.ts";
 
 /** Each fact is read once, and only when a guest has passed the cheaper checks. The messages name no varying figures. */
@@ -42,7 +42,7 @@ export class Target {
   }
 
   /** Returns the bytes that would stay free. Throws E_COPY_ROOM if a pool would reach the fill level `limit`. */
-  async assertRoom(all: readonly ReplicaFacts[], limit: "filling" | "low"): Promise<number> {
+  async assertRoom(all: readonly ReplicaFacts[], limit: FillLimit): Promise<number> {
     const own = all.flatMap(targetNeeds);
     const datasets = all[0]?.onTarget ?? new Map();
     const planned = [...own, ...this.added.flatMap(({ needs }) => needs), ...this.claimed(datasets)];
@@ -56,19 +56,17 @@ export class Target {
     return leftAfter([...planned, ...requested]);
   }
 
-  private leftIn(parent: string, datasets: Datasets, needs: readonly SpaceNeed[], limit: "filling" | "low") {
-    const { used = 0, available = 0 } = datasets.get(parent) ?? {};
-    const pool = datasets.get(poolOf(parent));
-    // Without a quota, the findings about space go by the size of the whole pool.
-    const total = pool && pool.available <= 1.05 * available ? pool.used + pool.available : used + available;
-    const left = needs
-      .filter(({ dataset }) => poolOf(dataset) === poolOf(parent))
-      .reduce((rest, { bytes }) => rest - bytes, available);
-    if (left >= reserveOf(total, limit)) return left;
+  private leftIn(parent: string, datasets: Datasets, needs: readonly SpaceNeed[], limit: FillLimit) {
+    const { left, isEnough } = roomAfter(parent, datasets, needs, limit);
+    if (isEnough) return left;
     throw new UserError("E_COPY_ROOM", `${parent} on ${this.name} would get too full`, {
       likely: `automatic replication leaves ${limit === "low" ? "10 % or 500 GB" : "20 % or 1 TB"} free`,
       fix: freeUpAdvice(this.name, poolOf(parent)),
     });
+  }
+
+  async hasSyncOf(id: string): Promise<boolean> {
+    return (await this.readQueued()).some(({ guest }) => guest === id);
   }
 
   private claimOf(guest: string) {
@@ -162,10 +160,6 @@ export class Target {
 }
 
 const COPIED = { kind: "executable", digest: undefined };
-
-export function poolOf(dataset: string): string {
-  return dataset.replace(/\/.*/, "");
-}
 
 function forbiddenByHa(ha: HaConfig, { id, ha: state }: GuestSetup, node: string): Obstacle | undefined {
   const rule = state === undefined ? undefined : nodeAffinityOf(ha, id);

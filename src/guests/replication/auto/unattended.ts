@@ -16,29 +16,24 @@ import { AUTO_REPLICATE } from "../../../pve/settings/keys.ts";
 import { readSettings } from "../../../pve/settings/settings.ts";
 import type { InitialSync } from "../../../pve/state/initial-syncs.ts";
 import { settingsFor } from "./place.ts";
-import { isRestorable } from "./survey.ts";
+import { isRestorable, usesFuse } from "./survey.ts";
 
-/**
- * Why an automatic sync is dropped. It may have waited for days, and nobody has told the owner to leave the guest alone
- * meanwhile. Once it has sent data, it is not dropped lightly, because a part of a replica would stay behind unnoticed.
- */
+/** Why an automatic sync of a guest on this node is no longer wanted. It may have waited for days. */
 export async function whyCancelled(config: ClusterConfig, sync: InitialSync): Promise<string | undefined> {
   const { here } = config;
   const job = findJob(config, sync);
-  if (config.homes.get(sync.guest) !== here.name) {
-    const leavesNothing = sync.sent.length === 0 || job?.isEnabled;
-    return leavesNothing ? `the guest is no longer on ${here.name}` : undefined;
-  }
   if (sync.stage === "handing over") return !job || job.isBeingRemoved ? "its job was deleted" : undefined;
-  if (sync.sent.length > 0) return undefined;
-  if (job) return `it has the job ${job.id} by now`;
-  const [guest, settings, records] = await Promise.all([
-    readSetup(config, sync.guest),
-    readSettings(here),
-    readRecords(here),
-  ]);
+  const hasBegun = sync.sent.length > 0;
+  if (job) return hasBegun ? undefined : `it has the job ${job.id} by now`;
+  if (sync.datasets.length === 0) return "the guest has other disks, and has to be checked again";
+  const guest = await readSetup(config, sync.guest);
   if (hasNoReplicaTag(guest)) return "its tag excludes the guest";
+  if (hasBegun && !usesFuse(guest)) return undefined;
+  const [settings, records] = await Promise.all([readSettings(here), readRecords(here)]);
   const { claim, lost } = recordOf(records.get(guest.id), guest);
+  // Installation scripts often enable features after they have created the container.
+  if (usesFuse(guest) && !lost.some(isRestorable)) return "the container uses FUSE";
+  if (hasBegun) return undefined;
   if (!claim || guest.settings.get("lock") === "create") return "the guest has to be checked again";
   // A template may be queued for the sake of a linked clone whose job is being restored.
   const isRestoring = lost.some(isRestorable) || isSet(guest, "template");

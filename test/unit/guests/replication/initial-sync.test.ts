@@ -65,11 +65,9 @@ describe("the initial sync", () => {
       const steps = sim.logged(/: zfs (?!send)| pvesr /).map((line) => line.replace(/ \S*rpool\S*/g, ""));
       expect(steps).toEqual([
         "pve1: zfs snapshot",
-        "pve1: zfs hold tailmox",
         "pve2: zfs recv -s -u",
         "pve1: pvesr create-local-job 100-0 pve2 --disable 1",
         "pve2: zfs rename",
-        "pve1: zfs release tailmox",
         "pve1: zfs rename",
         "pve1: pvesr update 100-0 --delete disable --schedule */5 --rate 10",
         "pve1: systemd-run --quiet --collect --scope -- pvesr run --id 100-0",
@@ -208,7 +206,7 @@ describe("the initial sync", () => {
         before(sim, /systemctl start tailmox-copy/, () => reassign(sim, "pve3"));
         await sim.run("pve1", replicate());
         await sim.wait(60_000);
-        expect(queueText(sim)).toContain("is no longer on pve1");
+        expect(queueText(sim)).toBeUndefined();
         expect(sim.logged(/zfs recv/)).toEqual([]);
       },
       { running: false },

@@ -1,7 +1,15 @@
 /* Runs give-way.pl with the kernel's real leases. `zfs` and /proc are mocks. */
 
 import { afterEach, expect, test } from "bun:test";
-import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import {
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { projectDir } from "../../../../lab/paths.ts";
@@ -91,8 +99,8 @@ async function start(files: Files) {
 }
 
 /** Opens the storage's lock file as Proxmox does, and returns the changes that were complete by then. */
-async function lockStorage(): Promise<string[]> {
-  const { stdout, exitCode } = await run(["sh", "-c", `exec cat log 9>>${LOCK}`], {
+async function lockStorage(path = LOCK): Promise<string[]> {
+  const { stdout, exitCode } = await run(["sh", "-c", `exec cat log 9>>${path}`], {
     cwd: root,
     timeoutMs: 20_000,
   });
@@ -188,9 +196,21 @@ test.each([
 
 test("the journal stays while the pool is not imported", async () => {
   const untilLeased = await start({ [JOURNAL]: `hold\t${DISK}\t7\tone\n`, datasets: "" });
-  await lockStorage().then(untilLeased).then(lockStorage);
+  await lockStorage()
+    .then(untilLeased)
+    .then(() => lockStorage());
   expect(existsSync(join(root, JOURNAL))).toBe(true);
 });
+
+function startSender(args: string, unit: string) {
+  const sender = spawn("sleep", "60");
+  write({
+    [`proc/${sender.pid}/comm`]: "zfs\n",
+    [`proc/${sender.pid}/cmdline`]: `zfs send ${args} `.replaceAll(" ", "\0"),
+    [`proc/${sender.pid}/cgroup`]: `0::/system.slice/${unit}.service\n`,
+  });
+  return sender;
+}
 
 test.each([
   ["a replication run", `-Rpv -- ${DISK}@__replicate_100-0_5__`, "pvescheduler", true],
@@ -199,12 +219,92 @@ test.each([
   ["the owner's own tool", `${DISK}@one`, "cron", false],
 ])("the stream of %s", async (_, args, unit, isEnded) => {
   await start(task("vzrestore"));
-  const sender = spawn("sleep", "60");
-  write({
-    [`proc/${sender.pid}/comm`]: "zfs\n",
-    [`proc/${sender.pid}/cmdline`]: `zfs send ${args} `.replaceAll(" ", "\0"),
-    [`proc/${sender.pid}/cgroup`]: `0::/system.slice/${unit}.service\n`,
-  });
+  const sender = startSender(args, unit);
   await lockStorage();
+  expect(sender.signalCode).toBe(isEnded ? "SIGKILL" : null);
+});
+
+const CONFIG = "etc/pve/local/lxc/100.conf";
+const VOLID = "local-zfs:subvol-100-disk-0";
+const OF_SYNC = `${DISK}@__replicate_tailmox_pve2_6__`;
+const GUEST_LOCK = "var/lock/pve-manager/pve-migrate-100";
+const STORAGES = {
+  "etc/pve/storage.cfg": "zfspool: local-zfs\n\tsparse\n\tpool rpool/data\n\nzfspool: tank\n\tpool tank\n",
+};
+
+/** A process that is no task has locked the container's configuration. */
+function lockConfig(): void {
+  write({ "proc/locks": "1: FLOCK  ADVISORY  WRITE 2 00:1a:5 0 EOF\n", "proc/2/fd/0": "" });
+  symlinkSync("/run/lock/lxc/pve-config-100.lock", join(root, "proc/2/fd/7"));
+}
+
+test.each([
+  ["is unused", `unused0: ${VOLID}\n`, [RELEASE]],
+  ["has been moved to another pool", "rootfs: tank:subvol-100-disk-0,size=1G\n", [RELEASE]],
+  ["is removed by force", `mp1: ${VOLID},mp=/a\n\n[pve:pending]\ndelete: !mp1\n`, [RELEASE]],
+  ["is attached", `rootfs: ${VOLID},size=1G\n`, []],
+  ["is attached with its key", `mp0: mp=/a,volume=${VOLID}\n`, []],
+  ["is a linked clone", "rootfs: local-zfs:basevol-9-disk-0/subvol-100-disk-0\n", []],
+  ["is in a snapshot", `unused0: ${VOLID}\n\n[one]\nmp0: ${VOLID}\n`, []],
+  ["is of an earlier guest", "lock: create\n", []],
+  ["is a replica", "", []],
+])("a change without a task, and a volume that %s", async (_, config, changes) => {
+  await start({ ...STORAGES, [CONFIG]: config });
+  lockConfig();
+  expect(await lockStorage()).toEqual(changes);
+});
+
+test.each([
+  ["job 100\n", []],
+  ["", [`release tailmox ${DISK}@two`, `promote ${KEPT}`]],
+])("a moved disk with saved data gives way only without a job: %j", async (job, changes) => {
+  await start({
+    ...{ ...STORAGES, ...task("move_volume"), [CONFIG]: "lock: disk\n" },
+    "var/lib/tailmox/replicated": `${job}pool rpool/data\nstorage local-zfs\n`,
+    datasets: datasets(`${DISK} 7 -`, `${KEPT} 8 ${DISK}@two`),
+    holds: `${DISK}@two\ttailmox\ttoday\n`,
+  });
+  expect(await lockStorage()).toEqual(changes);
+});
+
+test("an unused disk gets its hold back while another one is still being moved", async () => {
+  await start({ ...STORAGES, ...task("move_volume"), [CONFIG]: `unused0: ${VOLID}\n` });
+  await lockStorage();
+  await untilPutBack();
+  expect(log()).toEqual([RELEASE, `hold tailmox ${PIN}`]);
+});
+
+test.each([
+  [
+    "our later snapshots",
+    [`${DISK}@one`, PIN, `${DISK}@__replicate_100-0_5__`, OF_SYNC],
+    "arch: amd64",
+    [RELEASE, `destroy ${OF_SYNC}`, `destroy ${PIN}`],
+  ],
+  ["no earlier ones", [PIN, OF_SYNC, `${DISK}@one`], "arch: amd64", []],
+  ["nothing of a disk without a snapshot", [PIN, OF_SYNC], "arch: amd64", []],
+  ["nothing of another node's guest", [`${DISK}@one`, PIN], "", []],
+])("a rollback destroys %s", async (_, snapshots, config, changes) => {
+  await start({
+    ...{ ...task("vzrollback"), [CONFIG]: config, snapshots: `${snapshots.join("\n")}\n` },
+    "var/lib/tailmox/replicated": "pool rpool/data\n",
+    "run/tailmox/holds.json": '{"guests":[{"guest":"100"}]}',
+  });
+  expect(await lockStorage(GUEST_LOCK)).toEqual(changes);
+});
+
+test.each([
+  ["vzdelsnapshot", `${DISK}@one`, "tailmox-copy", true],
+  ["qmigrate", OF_SYNC, "tailmox-copy", true],
+  ["qmigrate", `${DISK}@__replicate_100-0_5__`, "pvescheduler", false],
+  ["vzdump", OF_SYNC, "tailmox-copy", false],
+])("%s and the stream of %s", async (type, args, unit, isEnded) => {
+  await start({
+    ...task(type),
+    "var/lib/tailmox/replicated": "pool rpool/data\n",
+    "var/lib/tailmox/copies.json": '{"copies":[{"guest":"100"}]}',
+  });
+  const sender = startSender(args, unit);
+  expect(await lockStorage(GUEST_LOCK)).toEqual([]);
   expect(sender.signalCode).toBe(isEnded ? "SIGKILL" : null);
 });

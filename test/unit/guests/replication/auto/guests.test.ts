@@ -275,3 +275,23 @@ test("damaged records stop what is automatic, but not what the owner asks for", 
     await untilIdle(sim);
     expect(jobs(sim)).toEqual(["100-0 pve2"]);
   }));
+
+test("a container with FUSE is left out without an alert, until the owner follows the advice", () =>
+  withAuto(async (sim) => {
+    await sim.addGuest("100", { kind: "ct", config: "features: nesting=1,fuse=1\n" });
+    await sim.addGuest("101", { kind: "ct", config: "features: fuse=0,nesting=1\n" });
+    await sim.addGuest("102", { kind: "ct", config: "\n[pve:pending]\nfeatures: fuse=1\n" });
+    await sim.run("pve1", auto({ dryRun: true }));
+    expect(sim.output.join("\n")).toMatch(/FUSE.*\n +Fix: .*tailmox replicate 100 102 pve3/);
+    expect(await settle(sim)).toMatchObject([
+      {
+        id: "not-replicated",
+        level: "advice",
+        fix: expect.stringContaining("tailmox replicate 100 102 pve3"),
+      },
+    ]);
+    expect(jobs(sim)).toEqual(["101-0 pve3"]);
+    await sim.run("pve1", replicate({ guests: ["100", "102"], target: "pve3", limitMbit: undefined }));
+    expect(await settle(sim)).toEqual([]);
+    expect(jobs(sim)).toHaveLength(3);
+  }));

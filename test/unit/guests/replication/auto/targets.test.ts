@@ -3,12 +3,13 @@ import { REPLICATE_RATE, REPLICATE_WINDOW, SITE } from "../../../../../src/pve/s
 import { forNode } from "../../../../../src/pve/settings/settings.ts";
 import { QUEUE_FILE } from "../../../../../src/pve/state/initial-syncs.ts";
 import { PLANNED_ABSENCE_FILE } from "../../../../../src/pve/state/planned-absence.ts";
-import { fillPool, freePool, POOL_BYTES, WRITE_BYTES } from "../../../../sim/pool-space.ts";
+import { fillPool, freePool, POOL_BYTES, reservations, WRITE_BYTES } from "../../../../sim/pool-space.ts";
 import { HARDWARE } from "../../../../sim/programs/node-facts.ts";
-import { POOL, takeSnapshot } from "../../../../sim/programs/zfs.ts";
+import { POOL, takeSnapshot, volumeOn } from "../../../../sim/programs/zfs.ts";
 import type { Simulator } from "../../../../sim/simulator.ts";
 import { DISK, replicate } from "../simulated.ts";
 import {
+  auto,
   editGuest,
   jobs,
   laterWindow,
@@ -153,3 +154,40 @@ test("a linked clone follows its template, unless that is excluded", () =>
     expect(await settle(sim)).toEqual([]);
     expect(jobs(sim)).toEqual(["100-0 pve2", "900-0 pve2"]);
   }, TWO_TARGETS));
+
+/** Its first snapshot takes WRITE_BYTES. */
+async function addThick(sim: Simulator, id: string): Promise<void> {
+  await sim.addGuest(id);
+  reservations.set(volumeOn(sim.node("pve1"), `${POOL}/vm-${id}-disk-0`), 1e9);
+}
+
+test("thick disks leave 20 % of their own pool free together, and follow once they are thin", () =>
+  withAuto(async (sim) => {
+    await set(sim, [REPLICATE_WINDOW, laterWindow(sim)]);
+    for (const id of ["100", "101"]) await addThick(sim, id);
+    fillPool(sim.node("pve1"), 0.2 * POOL_BYTES + 1.5 * WRITE_BYTES);
+    await sim.run("pve1", auto({ dryRun: true }));
+    expect(sim.output.join("\n")).toContain("This also takes 66 kB on pve1");
+    const refused = [{ id: "replica-no-room", what: saying("guest 101 on pve1") }];
+    // The other guest is first planned, then queued, and then replicated.
+    expect(await tick(sim)).toMatchObject(refused);
+    const [{ fix = "" } = {}] = await tick(sim);
+    await set(sim, [REPLICATE_WINDOW, undefined]);
+    expect(await settle(sim)).toHaveLength(1);
+    await shell(sim, "pve1", /zfs set [^.]+/.exec(fix)?.[0] ?? "");
+    fillPool(sim.node("pve1"), 0.05 * POOL_BYTES);
+    expect(await settle(sim)).toEqual([]);
+    expect(jobs(sim)).toHaveLength(2);
+  }));
+
+test("a queued thick disk gets no snapshot if its pool has become low meanwhile", () =>
+  withAuto(async (sim) => {
+    await set(sim, [REPLICATE_WINDOW, laterWindow(sim)]);
+    await addThick(sim, "100");
+    await tick(sim);
+    fillPool(sim.node("pve1"), 0.1 * POOL_BYTES);
+    await set(sim, [REPLICATE_WINDOW, undefined]);
+    await sim.wait(120_000);
+    expect(sim.node("pve1").read(QUEUE_FILE)).toContain("too little free space");
+    expect(volumeOn(sim.node("pve1"), DISK).snapshots).toEqual([]);
+  }));

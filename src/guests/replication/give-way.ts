@@ -1,0 +1,183 @@
+/**
+ * An initial sync can take days, and the owner may do anything to the guest meanwhile. src/pve/zfs/give-way.pl keeps the
+ * sync from obstructing Proxmox's task. This waits for that task, and then deletes whatever has become useless.
+ */
+
+import { basename, dirname } from "node:path/posix";
+import { UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
+import type { Reader } from "../../host/host.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { allVolumesOf, isReplicated } from "../../pve/guests/config.ts";
+import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { datasetIn, otherPoolsOf, volumeName } from "../../pve/guests/storage.ts";
+import { isUnderWay, type ListedTask, REPLACING, readListedTasks } from "../../pve/guests/task-lists.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
+import { findJob } from "../../pve/replication/jobs.ts";
+import { readFailedOver } from "../../pve/replication/remembered.ts";
+import type { InitialSync } from "../../pve/state/initial-syncs.ts";
+import { isUnchangedReplica } from "../../pve/zfs/compare.ts";
+import type { Dataset } from "../../pve/zfs/datasets.ts";
+import { initialSyncPrefix, parseJobSnapshot } from "../../pve/zfs/names.ts";
+import { isHeldPin, readVolumes } from "../failover/pins.ts";
+import { hasCurrentFiles } from "../failover/records.ts";
+import { datasetsIn, readInUse } from "../restore/deleted/volumes.ts";
+import { whyCancelled } from "./auto/unattended.ts";
+import { dropSnapshots } from "./snapshots.ts";
+
+/** A new snapshot or stream could make these tasks fail. */
+const TASKS = [
+  ...REPLACING,
+  ...["rollback", "delsnapshot", "template"].flatMap((verb) => [`qm${verb}`, `vz${verb}`]),
+  ...["qmigrate", "vzmigrate"],
+];
+
+export async function isInTask(here: Reader, { guest }: InitialSync): Promise<boolean> {
+  return (await readListedTasks(here, guest, TASKS)).some(isUnderWay);
+}
+
+/** Brings a sync in line with what has become of its guest. After "ended", nothing of it is left but its entry. */
+export async function followGuest(
+  cluster: Cluster,
+  sync: InitialSync,
+): Promise<"ready" | "waiting" | "ended"> {
+  let change = await readChange(cluster, sync);
+  if (change.kind === "cancelled" || change.kind === "dropped") {
+    // After a power failure, /etc/pve may lack the new guest, job or node until it has been synchronised.
+    if (!(await hasCurrentFiles(cluster))) return "waiting";
+    change = await readChange(cluster, sync);
+  }
+  if (change.kind === "cancelled") {
+    if (!sync.cancelled) console.log(`guest ${sync.guest}: initial sync cancelled, because ${change.why}`);
+    sync.cancelled = change.why;
+    return (await cleanUp(cluster, sync)) ? "ended" : "waiting";
+  }
+  if (change.kind !== "dropped") return change.kind;
+  const { datasets } = change;
+  await dropSnapshots(cluster.here, datasets, [initialSyncPrefix(sync.target)]);
+  if (!(await deleteSent(cluster, sync, datasets))) return "waiting";
+  sync.datasets = sync.datasets.filter((name) => !datasets.includes(name));
+  return followGuest(cluster, sync);
+}
+
+type Change =
+  | { readonly kind: "ready" | "waiting" }
+  | { readonly kind: "cancelled"; readonly why: string }
+  /** These disks have been removed, moved, renamed for a template, or excluded from replication. */
+  | { readonly kind: "dropped"; readonly datasets: readonly string[] };
+
+export async function readChange(cluster: Cluster, sync: InitialSync): Promise<Change> {
+  const { here } = cluster;
+  const cancelled = (why: string) => ({ kind: "cancelled", why }) as const;
+  const tasks = await readListedTasks(here, sync.guest, TASKS);
+  if (tasks.some(isUnderWay)) return { kind: "waiting" };
+  if (sync.cancelled) return cancelled(sync.cancelled);
+  const config = await cluster.config();
+  if (!config.members.has(sync.target)) return cancelled(`${sync.target} is no longer in the cluster`);
+  // The next guest with this VMID may have the same name, MAC address and disks, so only the task tells them apart.
+  if (hasHappened(tasks, "destroy", sync)) return cancelled("the guest was deleted");
+  if (config.homes.get(sync.guest) !== here.name) return cancelled(`the guest is no longer on ${here.name}`);
+  const why = sync.isAutomatic ? await whyCancelled(config, sync) : undefined;
+  if (why) return cancelled(why);
+  const guest = await readSetup(config, sync.guest);
+  // Proxmox writes such a stub before it lists the task.
+  if (guest.settings.size === 0 || guest.settings.get("lock") === "create") return { kind: "waiting" };
+  const datasets = sync.datasets.filter((name) => !mayReplicate(config, guest, name));
+  return datasets.length > 0 ? { kind: "dropped", datasets } : { kind: "ready" };
+}
+
+function hasHappened(tasks: readonly ListedTask[], verb: string, { seenMs = clock.now() }: InitialSync) {
+  return tasks.some(
+    ({ type, end = 0, hasSucceeded }) => type.endsWith(verb) && hasSucceeded && 1000 * end > seenMs,
+  );
+}
+
+/** A volume on a storage that is not defined at the moment may still be this dataset. */
+function mayReplicate({ storages }: ClusterConfig, guest: GuestSetup, dataset: string): boolean {
+  return allVolumesOf(guest)
+    .filter(isReplicated)
+    .some(({ volid, storageId }) =>
+      storages.some(({ id }) => id === storageId)
+        ? datasetIn(storages, volid) === dataset
+        : volumeName(volid) === basename(dataset),
+    );
+}
+
+/** Returns whether it is done. It can be repeated. */
+async function cleanUp(cluster: Cluster, sync: InitialSync): Promise<boolean> {
+  const { here, replication } = cluster;
+  const config = await cluster.config();
+  const prefixes = [initialSyncPrefix(sync.target)];
+  // The volumes are found by their VMID, because those of a template have other names.
+  const volumes = await readVolumes(here, {
+    guest: sync.guest,
+    pools: [],
+    otherPools: otherPoolsOf(config, []),
+  });
+  await dropSnapshots(here, [...volumes.keys()], prefixes);
+  const home = config.homes.get(sync.guest) ?? here.name;
+  const tasks = await readListedTasks(here, sync.guest, TASKS);
+  const hasMigrated =
+    home !== here.name && hasHappened(tasks, "migrate", sync) && !hasHappened(tasks, "destroy", sync);
+  if (hasMigrated && sync.sent.length > 0) {
+    if (!(await cluster.isOnline(home))) return false;
+    // An offline migration takes all snapshots along.
+    const disks = datasetsIn(config, await readSetup(config, sync.guest));
+    await dropSnapshots(await cluster.node(home), disks, prefixes);
+  }
+  if (config.members.has(sync.target) && !(await deleteSent(cluster, sync, sync.datasets))) return false;
+  // The sync has paused this job. After any other move than a migration, its run could erase unreplicated data.
+  const job = findJob(config, { guest: sync.guest, target: home === sync.target ? here.name : sync.target });
+  if (
+    hasMigrated &&
+    job?.isEnabled === false &&
+    sync.sent.length > 0 &&
+    !(await readFailedOver(here)).has(sync.guest)
+  )
+    await replication.setEnabled([job.id], true);
+  return true;
+}
+
+/** Deletes those of the datasets on the target that have nothing but what this sync has sent. Returns whether it is done. */
+async function deleteSent(
+  cluster: Cluster,
+  sync: InitialSync,
+  datasets: readonly string[],
+): Promise<boolean> {
+  if (sync.sent.length === 0 || datasets.length === 0) return true;
+  if (!(await cluster.isOnline(sync.target))) return false;
+  const target = await cluster.node(sync.target);
+  for (const dataset of datasets) await target.zfs.endReceiver(dataset);
+  const found = await target.zfs.datasets(datasets);
+  const absent = datasets.map(dirname).find((pool) => !found.has(pool));
+  if (absent !== undefined) throw noPool(absent, sync);
+  const onSource = await cluster.here.zfs.selected(datasets);
+  const inUse = await readInUse(await cluster.config(), sync.guest, target.name);
+  const hasClones = ({ name }: Dataset) =>
+    [...found.values()].some(({ origin }) => origin?.startsWith(`${name}@`));
+  for (const replica of datasets.flatMap((name) => found.get(name) ?? [])) {
+    // If the source has lost its pool, this may be all that is left of the disk.
+    if (inUse.includes(replica.name) || !onSource.has(dirname(replica.name))) continue;
+    await target.zfs.discardPartial(replica);
+    const { name, snapshots } = replica;
+    // What a job can build on is a complete replica, which is kept like any other (../restore/deleted/).
+    if (snapshots.length === 0 || snapshots.some((one) => parseJobSnapshot(one.name))) continue;
+    if (hasClones(replica) || !isUnchangedReplica(undefined, replica, ({ guid }) => sync.sent.includes(guid)))
+      continue;
+    // The target's own comparison releases the pin, or sets the volume aside.
+    if (snapshots.some(isHeldPin)) return false;
+    await target.zfs.destroy(name);
+  }
+  return true;
+}
+
+function noPool(pool: string, { guest, target }: InitialSync): UserError {
+  return new UserError(
+    "E_COPY_STORAGE",
+    `what it has sent cannot be deleted, because ${target} lacks ${pool}`,
+    {
+      likely: "the pool is not imported",
+      fix: `on ${target}: zpool import. If that pool is gone, end the sync without deleting anything: tailmox replicate --remove --keep ${guest} ${target}`,
+    },
+  );
+}
