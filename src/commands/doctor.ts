@@ -3,8 +3,10 @@ import { changeFlags, defineCommand } from "../cli/command.ts";
 import { duration } from "../cli/flags.ts";
 import { printResult } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere, type Done, openReadOnlyHost } from "../cli/run.ts";
+import { UserError } from "../errors.ts";
 import { repairCards } from "../guests/network/rewire.ts";
 import { type Diagnosis, diagnoseCluster, isSerious, repairCluster } from "../health/doctor.ts";
+import { footprintLines, readFootprint } from "../health/footprint/report.ts";
 import { openCluster } from "../pve/cluster.ts";
 
 export const doctorCommand = defineCommand({
@@ -12,6 +14,7 @@ export const doctorCommand = defineCommand({
   summary: "Check all nodes, and list problems and their fixes, worst first.",
   flags: {
     fix: ["--fix", "apply the safe fixes, after showing the plan"],
+    space: ["--space", "list what tailmox keeps or holds in this node's ZFS pools, and how to free it"],
     wait: ["--wait <TIME>", "how long to wait for the nodes to respond", duration("1s", "5m").prefault("8s")],
     ...changeFlags,
     logFile: [
@@ -33,7 +36,20 @@ Examples:
       for slow links or very busy nodes
   tailmox doctor --json`,
   async run(flags) {
+    if (flags.space && flags.fix) {
+      throw new UserError("E_USAGE", "give only one of --space and --fix", {
+        likely: "--fix never deletes data",
+        fix: "choose a command from the list of: tailmox doctor --space",
+      });
+    }
     assertRoot();
+    if (flags.space) {
+      const cluster = openCluster(openReadOnlyHost(flags));
+      const node = await cluster.ownName();
+      const items = await readFootprint(cluster, node);
+      printResult(flags.json, { node, items }, footprintLines(node, items));
+      return 0;
+    }
     if (!flags.fix) {
       const { findings, lines, result } = await diagnoseCluster(
         openCluster(openReadOnlyHost(flags)),

@@ -19,6 +19,7 @@ import { stoppedGuestFindings } from "./checks/stopped-guests.ts";
 import { CHECKS, diagnose, STANDALONE_CHECKS } from "./diagnose.ts";
 import { readGuestFindings, readLeftOutFindings } from "./doctor-guests.ts";
 import { type Finding, reportOf } from "./finding.ts";
+import { withFootprint } from "./footprint/report.ts";
 import { readRenamedStorages } from "./renamed-storages.ts";
 import { doctorLines, lateNodes, standaloneLines } from "./report.ts";
 import { withConsequencesHidden } from "./situation/consequences.ts";
@@ -73,7 +74,8 @@ export async function diagnoseCluster(
   const checks = CHECKS.map((check) => (check === recordedSettingFindings ? () => settings : check));
   const known = diagnose(facts, [...checks, () => local, () => guests, () => network]);
   const stopped = stoppedGuestFindings(facts, configs?.guests ?? [], known);
-  const findings = withConsequencesHidden(facts, [...known, ...stopped]);
+  const detailed = await Promise.all(known.map((one) => withFootprint(cluster, facts, one, withinMs)));
+  const findings = withConsequencesHidden(facts, [...detailed, ...stopped]);
   return { findings, lines: doctorLines(facts, findings), result: resultOf(facts, findings), inspection };
 }
 

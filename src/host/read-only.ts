@@ -78,6 +78,7 @@ const READING: readonly (readonly string[])[] = [
   ["nft", "list", "tables"],
   ["iptables-legacy-save"],
   ["iptables-nft-save", "-t", "filter"],
+  ["pgrep", "--exact"],
   ["pgrep", "--parent"],
   ["ping", "-n"],
   ["pve8to9"],

@@ -160,7 +160,7 @@ export function factsOf(
     },
     scheduledTests: usableState(TESTS_STATE, text("scheduledTests")),
     failovers: parseFailovers(text("takeovers") ?? ""),
-    protection: protectionOf(node.name, owners ?? new Map(), text),
+    protection: protectionOf(node.name, owners ?? new Map(), text, answer("giveWay")),
     hasFailoverService: answer("takeoverUnit") && text("takeoverUnit") !== undefined,
     network: {
       // While /etc/pve is not mounted, every file in it seems to be missing.

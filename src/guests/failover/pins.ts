@@ -12,6 +12,7 @@ import { type Failover, nameOf } from "../../pve/state/failovers.ts";
 import { changeStorage, storageFailure } from "../../pve/zfs/command.ts";
 import { writtenSince } from "../../pve/zfs/compare.ts";
 import type { Dataset, Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
+import { isPin, PIN } from "../../pve/zfs/pin-names.ts";
 import FLUSH_VOLUMES from "./flush-volumes.sh" with { type: "text" };
 import STOP_STRAY from "./stop-stray.sh" with { type: "text" };
 
@@ -74,12 +75,7 @@ async function readNamed(
   return new Map([...found].filter(([name]) => names.includes(name)));
 }
 
-export const PIN = "tailmox-lost-";
-
-/** A replication run that fails at a pin renames it (docs/facts/zfs.md#a-lost-host). */
-export function isPin({ name, isHeld }: Snapshot): boolean {
-  return name.startsWith(PIN) || (isHeld && name.startsWith("recv-"));
-}
+export { isPin, PIN };
 
 /** Like `readVolumes`, but the sizes include every write that was acknowledged. */
 export async function readFlushed(node: PveNode, scope: Scope): Promise<Datasets> {

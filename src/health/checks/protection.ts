@@ -1,12 +1,20 @@
 import { formatGuests } from "../../format.ts";
 import type { InspectedCluster } from "../../pve/inspected.ts";
 import { isStarting } from "../../pve/node-facts.ts";
-import { COMPARE_UNIT, installProtection, PROTECT_UNIT, protectionTitle } from "../../pve/zfs/protection.ts";
+import { freeUpAdvice } from "../../pve/zfs/capacity.ts";
+import {
+  COMPARE_UNIT,
+  installProtection,
+  PROTECT_UNIT,
+  protectionTitle,
+  restartProtection,
+} from "../../pve/zfs/protection.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /** Checks that each node would keep its unreplicated data, and reports what its holds are waiting for. */
 export const protectionChecks: readonly Check[] = [
   unprotected,
+  stoppedGiveWay,
   failedHolds,
   remainingHolds,
   missingCopies,
@@ -26,6 +34,25 @@ function unprotected({ members }: InspectedCluster): Finding[] {
         `the next replication run erases the changes that exist only on ${name}.`,
       fix: "tailmox doctor --fix",
       repair: reinstall(name),
+    }));
+}
+
+function stoppedGiveWay({ members }: InspectedCluster): Finding[] {
+  return members
+    .filter(({ protection }) => protection?.isRunning && protection.isGiveWayStopped)
+    .map(({ name }) => ({
+      id: "give-way-stopped",
+      level: "danger",
+      members: [name],
+      what: `the script give-way.pl is not running in ${PROTECT_UNIT} on ${name}`,
+      why: "A ZFS hold or saved data can make Proxmox fail to delete or restore a guest there, and a failed restore deletes a container.",
+      fix: `tailmox doctor --fix. If it stops again, on ${name}: journalctl -u ${PROTECT_UNIT}`,
+      repair: {
+        title: `restart ${PROTECT_UNIT} on ${name}`,
+        usually: "usually 3 s",
+        keepsHaArmed: true,
+        do: (shellOf) => restartProtection(shellOf(name)),
+      },
     }));
 }
 
@@ -84,7 +111,7 @@ function failedHolds({ members }: InspectedCluster): Finding[] {
         members: [name],
         what: `${name} could not protect its replicated volumes with a snapshot: ${protection.holdErrors}`,
         why: "If a guest has moved to another node, replication can erase the changes that exist only on this node.",
-        fix: `free up space on ${name} (zfs list -o space); the snapshot is retried every 10 s`,
+        fix: `${freeUpAdvice(name)}. The snapshot is retried every 10 s`,
       },
     ];
   });

@@ -62,7 +62,7 @@ const OFTEN = [
     "takeoverUnit",
     "scheduledTests",
   ],
-  ...["protectUnits", "holds", "holdErrors", "networkTable", "qdeviceRecord", "settings"],
+  ...["protectUnits", "giveWay", "holds", "holdErrors", "networkTable", "qdeviceRecord", "settings"],
 ];
 
 function partOf(probe: string): Part {

@@ -1,6 +1,6 @@
 import { z } from "zod";
 import { lastLines } from "../../format.ts";
-import type { Probe } from "../../host/gather.ts";
+import type { Answer, Probe } from "../../host/gather.ts";
 import type { Reader } from "../../host/host.ts";
 import { line } from "../../host/json.ts";
 import { plain } from "../../host/log.ts";
@@ -11,9 +11,11 @@ import { jobsOf } from "../replication/jobs.ts";
 import {
   COMPARE_UNIT,
   COPY_ERRORS_FILE,
+  GIVE_WAY_SCRIPT,
   HOLD_ERRORS_FILE,
   LIST_POOLS,
   PROTECT_UNIT,
+  SCRIPT_PATH,
 } from "../zfs/protection.ts";
 
 /** Why each guest's volumes on this node still have a hold. The comparison rewrites it after every pass. */
@@ -56,6 +58,8 @@ export interface Protection {
   readonly isRunning: boolean;
   /** The comparison ends with an error each time that it is started. */
   readonly isComparisonBroken: boolean;
+  /** The service is of a release with give-way.pl, but that script has no process. */
+  readonly isGiveWayStopped?: boolean;
   readonly holdErrors: string;
   /** The errors of periods.pl, or undefined if the service is of a release without that script. */
   readonly copyErrors?: string | undefined;
@@ -71,6 +75,8 @@ export const PROTECTION_PROBES = {
   },
   holdErrors: { argv: ["cat", "--", HOLD_ERRORS_FILE], seconds: 5 },
   copyErrors: { argv: ["cat", "--", COPY_ERRORS_FILE], seconds: 5 },
+  startsGiveWay: { argv: ["grep", "-E", "^give_way=", SCRIPT_PATH], seconds: 5 },
+  giveWay: { argv: ["pgrep", "--exact", "--full", `perl ${GIVE_WAY_SCRIPT}`], seconds: 5 },
   holds: { argv: ["cat", "--", HOLDS_FILE], seconds: 5 },
 } as const satisfies Readonly<Record<string, Probe>>;
 
@@ -79,6 +85,7 @@ export function protectionOf(
   node: string,
   homes: ReadonlyMap<string, string>,
   text: (probe: keyof typeof PROTECTION_PROBES | "copyJobs") => string | undefined,
+  giveWay: Answer | undefined,
 ): Protection | undefined {
   const units = text("protectUnits")?.split("\n\n");
   if (!units) return undefined;
@@ -92,6 +99,7 @@ export function protectionOf(
     isNeeded: takesPart && (text("pools") ?? "").trim() !== "",
     isRunning: unix(/^ActiveState=active$/m).test(unit(PROTECT_UNIT)),
     isComparisonBroken: unix(/^Result=exit-code$/m).test(unit(COMPARE_UNIT)),
+    isGiveWayStopped: text("startsGiveWay") !== undefined && giveWay?.exitCode === 1,
     holdErrors: plain(lastLines([...new Set(text("holdErrors")?.split("\n"))].join("\n"), 2)),
     copyErrors: copyErrors && plain(lastLines(copyErrors, 2)),
     notPutBack: holds?.notPutBack,

@@ -53,7 +53,7 @@ export function findShortage(datasets: Datasets, needs: readonly SpaceNeed[], ma
 /** `bytes` is a lower limit, because ZFS does not show by how much a pool is overfull. */
 export function freeUpAdvice(node: string, pool = "", bytes?: number): string {
   const amount = bytes === undefined ? "" : `, at least ${size(bytes)}`;
-  return `free up space on ${node}${amount}. To see what uses it, run there: zfs list -o space${pool && ` -r ${pool}`}`;
+  return `free up space on ${node}${amount}. To see what uses it, run there: tailmox doctor --space; zfs list -o space${pool && ` -r ${pool}`}`;
 }
 
 /** How ZFS reports a full pool or a quota. */

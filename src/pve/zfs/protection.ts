@@ -32,7 +32,7 @@ export const HOLD_ERRORS_FILE = "/run/tailmox/hold-errors";
 export const COPY_ERRORS_FILE = "/run/tailmox/copy-errors";
 export const LIST_POOLS: Argv = ["zfs", "list", "-H", "-d0", "-o", "name"];
 
-const SCRIPT_PATH = "/var/lib/tailmox/protect.sh";
+export const SCRIPT_PATH = "/var/lib/tailmox/protect.sh";
 export const GIVE_WAY_SCRIPT = "/var/lib/tailmox/give-way.pl";
 const VIEW_FILE = "/run/tailmox/guest-view";
 
@@ -150,6 +150,15 @@ export async function installProtection(node: Host): Promise<string> {
   return `${PROTECT_UNIT} is running on ${node.name}`;
 }
 
+/** Starts the service's scripts again, also if all its files are in place. */
+export async function restartProtection(node: Host): Promise<string> {
+  if (await hasCurrentProtection(node))
+    await node.change({ what: `restart ${PROTECT_UNIT}`, undo: "nothing to undo" }, (writer) =>
+      runOrThrow(writer, ["systemctl", "restart", PROTECT_UNIT], failure, { timeoutMs: 90_000 }),
+    );
+  return installProtection(node);
+}
+
 /**
  * The watcher of an earlier release leaves no view for its successor, so this records one. That watcher then gets another
  * round for the guests that moved before it, and the new one deals with those that move after it.
@@ -173,7 +182,7 @@ export async function removeProtection(node: Host): Promise<void> {
   if (exitCode === 0) return;
   throw new UserError("E_COPY_IN_THE_WAY", `${node.name} still has ZFS holds that only tailmox releases`, {
     likely: lastLines(stderr, 3),
-    fix: `on ${node.name}, tailmox failover without arguments shows what each hold is waiting for; run this command again when it lists none`,
+    fix: `on ${node.name}, release them as this list says, and then run the same command again: tailmox doctor --space`,
   });
 }
 

@@ -170,13 +170,23 @@ function uninstall(node: SimNode): string | undefined {
   return "";
 }
 
+/** The loop that restarts give-way.pl was killed, so only a restart of the service brings it back. */
+export const giveWayLoop = () => ({ isKilled: false });
+
 export const programs: Record<string, Program> = {
+  pgrep({ node, args }) {
+    if (args.at(-1) !== `perl ${GIVE_WAY_SCRIPT}`) return undefined;
+    if (!isActive(node, "tailmox-protect.service") || !node.files.has(GIVE_WAY_SCRIPT)) throw new Exit("");
+    if (node.remember(giveWayLoop).isKilled) throw new Exit("");
+    return "700\n";
+  },
   "protect.sh"({ node, args: [verb] }) {
     if (verb === "hold") holdRemaining(node);
     if (verb === "hold") return "";
     if (verb === "note") return note(node);
     if (verb === "remove") return uninstall(node);
     if (verb !== "watch") return undefined;
+    node.remember(giveWayLoop).isKilled = false;
     Object.assign(node.remember(watchState), { last: undefined, misses: 0 });
     if (node.read(KNOWN) !== undefined) startUnit(node, COMPARE);
     // `tick` does the watching.

@@ -35,3 +35,20 @@ test.each([
   const result = runInRoot("postrm", "upgrade", { files: TIMER, programs: { systemctl: "", timeout } });
   expect([result.status, result.files]).toEqual([0, files]);
 });
+
+test.each([
+  "var/lib/tailmox/protect.sh",
+  "var/lib/tailmox/copies.json",
+  "etc/systemd/system/tailmox-takeover.service",
+])("a removal that %s refuses lists what tailmox keeps, or says how to", (file) => {
+  const remove = (timeout: string) =>
+    runInRoot("prerm", "remove", { files: { [file]: "" }, programs: { sh: "exit 1", timeout } });
+  expect(remove('echo "output of $*"')).toMatchObject({
+    status: 1,
+    stderr: expect.stringMatching(/^Cannot remove.*\noutput of .* tailmox doctor --space\n$/),
+  });
+  expect(remove("exit 124")).toMatchObject({
+    status: 1,
+    stderr: expect.stringContaining("run: tailmox doctor --space"),
+  });
+});

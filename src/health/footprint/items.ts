@@ -1,0 +1,211 @@
+/** Says for each dataset and snapshot of ours what it is, and how the owner frees it. */
+
+import { basename } from "node:path/posix";
+import { quote } from "../../host/ssh.ts";
+import { jobsOf } from "../../pve/replication/jobs.ts";
+import {
+  type Failover,
+  formatSavedData,
+  isOpen,
+  isWholeDisk,
+  nameOf,
+  oldDisksOf,
+  waitsForSpace,
+} from "../../pve/state/failovers.ts";
+import { undoCommand } from "../../pve/state/switches.ts";
+import type { Snapshot } from "../../pve/zfs/datasets.ts";
+import { initialSyncPrefix, parseJobSnapshot } from "../../pve/zfs/names.ts";
+import { isPin } from "../../pve/zfs/pin-names.ts";
+import { COMPARE_UNIT } from "../../pve/zfs/protection.ts";
+import type { FootprintFacts, Volume } from "./facts.ts";
+
+/** The order of the list. A kind can keep those after it from being freed, as a clone does with its snapshot. */
+const KINDS = [
+  "hold",
+  "mount",
+  "clone",
+  "unfinished",
+  "saved",
+  "snapshots",
+  "initial-sync",
+  "former-replica",
+  "replica",
+] as const;
+
+interface Advice {
+  readonly kind: (typeof KINDS)[number];
+  readonly what: string;
+  /** What the command does. It completes the sentence "To ...". */
+  readonly effect: string;
+  readonly command: string;
+}
+
+/** This is part of --json. */
+export interface FootprintItem extends Advice {
+  /** Its datasets and snapshots. */
+  readonly names: readonly string[];
+  /** A lower limit, because ZFS counts the data that several snapshots share for none of them. */
+  readonly bytes: number;
+  readonly isHeld: boolean;
+}
+
+export function listFootprint(facts: FootprintFacts): FootprintItem[] {
+  const parts = facts.volumes.flatMap((volume) => {
+    const whole = adviceForVolume(facts, volume);
+    const isSaved = whole?.kind === "saved";
+    const snapshots = (isSaved ? [] : volume.snapshots).flatMap((one) => {
+      const name = `${volume.name}@${one.name}`;
+      const advice = adviceForSnapshot(facts, volume, one);
+      return advice ? { advice, name, bytes: facts.snapshotSpace.get(name) ?? 0, isHeld: one.isHeld } : [];
+    });
+    const isHeld = isSaved && volume.snapshots.some((one) => one.isHeld);
+    return whole
+      ? [{ advice: whole, name: volume.name, bytes: volume.used, isHeld }, ...snapshots]
+      : snapshots;
+  });
+  const items = new Map<string, FootprintItem>();
+  for (const { advice, name, bytes, isHeld } of parts) {
+    const key = JSON.stringify(advice);
+    const sum = items.get(key) ?? { names: [], bytes: 0, isHeld: false };
+    items.set(key, {
+      ...advice,
+      names: [...sum.names, name],
+      bytes: sum.bytes + bytes,
+      isHeld: sum.isHeld || isHeld,
+    });
+  }
+  return [...items.values()].sort(
+    (a, b) => KINDS.indexOf(a.kind) - KINDS.indexOf(b.kind) || b.bytes - a.bytes,
+  );
+}
+
+function advice(kind: Advice["kind"], what: string, effect: string, command: string): Advice {
+  return { kind, what, effect, command };
+}
+
+const COMPARE = `systemctl restart ${COMPARE_UNIT}`;
+
+function adviceForVolume(facts: FootprintFacts, volume: Volume): Advice | undefined {
+  const { name, prefix, guest, role } = volume;
+  if (prefix === "mounted")
+    return advice(
+      "mount",
+      `the mounted restore points of guest ${guest}`,
+      "unmount them",
+      `tailmox restore ${guest} --unmount`,
+    );
+  if (prefix === "kept" || prefix === "restoring") return adviceForSaved(facts, volume);
+  const restore = facts.restores.find((one) => one.vmid === guest && one.guest !== guest);
+  if (restore) {
+    const what = `the backup of guest ${restore.guest} that is being unpacked`;
+    const command = `tailmox failover ${restore.from}${restore.isTest ? " --test" : ""}`;
+    return advice("unfinished", what, "finish or delete it, if its command was interrupted", command);
+  }
+  if (role === "second guest" || /^(?:vm|subvol)-\d+-rehearsal-\d+$/.test(basename(name))) {
+    const what = `guest ${guest}, the clone from ${role ? "a restore point" : "a test failover"}`;
+    if (facts.config.homes.get(guest) !== facts.node) return destroy("clone", what, volume);
+    const tool = prefix === "vm" ? "qm" : "pct";
+    return advice("clone", what, "delete it permanently", `${tool} stop ${guest}; ${tool} destroy ${guest}`);
+  }
+  // Until it has been compared, it may have the guest's last changes.
+  const isCompared =
+    !volume.snapshots.some((one) => isPin(one) && one.isHeld) &&
+    !facts.failovers.some((one) => one.guest === guest && one.lost === facts.node && isOpen(one));
+  if (!role || !isCompared) return undefined;
+  if (role === "orphan")
+    return destroy(
+      "former-replica",
+      `an old disk of guest ${guest}, whose data may exist nowhere else`,
+      volume,
+    );
+  if (role === "partial replica") return cancelSync(guest, facts.node);
+  const kind = role === "replica" ? role : "former-replica";
+  const effect = `delete it, so that the guest cannot fail over to ${facts.node}`;
+  return advice(
+    kind,
+    `the ${role} of guest ${guest}`,
+    effect,
+    `tailmox replicate ${guest} ${facts.node} --remove`,
+  );
+}
+
+function adviceForSaved({ switches, failovers }: FootprintFacts, volume: Volume): Advice {
+  const { name, guest } = volume;
+  const change = switches.find((one) => one.guest === guest && one.stage === "switching");
+  if (change)
+    return advice("unfinished", `the unfinished restore of guest ${guest}`, "finish it", undoCommand(change));
+  const record = failovers.find((one) => basename(name).startsWith(`kept-${nameOf(one)}-`));
+  if (record) return adviceForRecord(record);
+  return /^kept-\d+-\d{8}-\d{6}-/.test(basename(name))
+    ? advice(
+        "saved",
+        `saved data of guest ${guest} whose record is lost`,
+        "record it again, after which this list says how to delete it",
+        COMPARE,
+      )
+    : destroy(
+        "former-replica",
+        `a disk of guest ${guest} that was set aside, whose data may exist nowhere else`,
+        volume,
+      );
+}
+
+function adviceForRecord(record: Failover): Advice {
+  if (isOpen(record) && !waitsForSpace(record)) {
+    const what = `the failover of guest ${record.guest}, which ends once its changes on ${record.lost} are saved`;
+    return advice("unfinished", what, "see what it is waiting for", "tailmox failover");
+  }
+  const isWhole = record.kept.some(isWholeDisk) || oldDisksOf(record).length > 0;
+  const risk = isWhole ? " --accept-risk whole-disk" : "";
+  const command = `tailmox failover --unreplicated ${nameOf(record)} --delete${risk}`;
+  return advice("saved", formatSavedData(record), "delete this data permanently", command);
+}
+
+function adviceForSnapshot(facts: FootprintFacts, volume: Volume, snapshot: Snapshot): Advice | undefined {
+  const { node, config, failovers } = facts;
+  const { guest } = volume;
+  const { name, guid, isHeld } = snapshot;
+  const path = `${volume.name}@${name}`;
+  const record = failovers.find(
+    (one) => one.kept.some(({ origin }) => origin === guid) || (isHeld && one.guest === guest && isOpen(one)),
+  );
+  if (record) return adviceForRecord(record);
+  if (isHeld && isPin(snapshot)) {
+    const reason = facts.holds.find((one) => one.guest === guest)?.reason;
+    const what = `the protection of what guest ${guest} may not have replicated${reason ? `, which stays because ${reason}` : ""}`;
+    return advice("hold", what, "release it safely, bring all nodes online, and run", COMPARE);
+  }
+  const isOwn = config.homes.get(guest) === node;
+  const target = [...config.members.keys()].find((one) => name.startsWith(initialSyncPrefix(one)));
+  if (isOwn && target && target !== node) return cancelSync(guest, target);
+  const clone = facts.volumes.find(({ origin }) => origin === path);
+  if (clone?.prefix === "kept" && isHeld) return adviceForSaved(facts, clone);
+  if (isHeld) {
+    const command = `zfs release tailmox ${quote(path)}`;
+    return advice("hold", "a hold that no record explains", "let its snapshot be deleted", command);
+  }
+  if ((isOwn || volume.role === "replica") && /^(?:auto|__replicate_tailmox-point)-\d{8}-\d{4}$/.test(name)) {
+    const what = `the scheduled restore points of guest ${guest}, as many as the setting restore-points keeps`;
+    const effect = `delete them permanently${isOwn ? "" : " with the next sync"}`;
+    return advice("snapshots", what, effect, `tailmox restore ${guest} scheduled --delete`);
+  }
+  const job = parseJobSnapshot(name)?.job;
+  if (!isOwn || clone || job === undefined || jobsOf(config).some(({ id }) => id === job)) return undefined;
+  const what = `the snapshot from which the removed replication job ${job} could resume`;
+  return advice("snapshots", what, "delete it", `zfs destroy ${quote(path)}`);
+}
+
+function cancelSync(guest: string, target: string): Advice {
+  const what = `the initial sync of guest ${guest} to ${target}`;
+  return advice(
+    "initial-sync",
+    what,
+    "cancel it and delete that replica",
+    `tailmox replicate ${guest} ${target} --remove`,
+  );
+}
+
+/** For a dataset that no command of ours deletes. */
+function destroy(kind: Advice["kind"], what: string, { name }: Volume): Advice {
+  return advice(kind, what, "delete it permanently", `zfs destroy -r ${quote(name)}`);
+}

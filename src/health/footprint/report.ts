@@ -1,0 +1,69 @@
+import { reasonOf } from "../../errors.ts";
+import { counted, size, wrap } from "../../format.ts";
+import { withDeadline } from "../../host/run.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import type { InspectedCluster } from "../../pve/inspected.ts";
+import { fillOf } from "../../pve/zfs/space.ts";
+import type { Finding } from "../finding.ts";
+import { readFootprintFacts } from "./facts.ts";
+import { type FootprintItem, listFootprint } from "./items.ts";
+
+/** Everything of tailmox that takes space in a node's pools, or holds a volume there. */
+export async function readFootprint(cluster: Cluster, name: string): Promise<FootprintItem[]> {
+  // A read-only command calls its own node "this host".
+  const node = { ...(await cluster.node(name)), name };
+  return listFootprint(await readFootprintFacts(cluster, node));
+}
+
+/** The output of `tailmox doctor --space`. */
+export function footprintLines(node: string, items: readonly FootprintItem[]): string[] {
+  if (items.length === 0) return [`tailmox keeps no data and no holds in the ZFS pools of ${node}.`];
+  return [
+    `tailmox keeps this in the ZFS pools of ${node}:`,
+    ...items.flatMap((item) => ["", ...wrap(describe(item), "- ", "  ")]),
+  ];
+}
+
+function describe({ what, names, bytes, isHeld, effect, command }: FootprintItem): string {
+  const pools = [...new Set(names.map((name) => name.split("/")[0]))].join(", ");
+  const amount =
+    bytes === 0 ? "" : `${names.some((name) => name.includes("@")) ? "at least " : ""}${size(bytes)} `;
+  const subject = `${what.charAt(0).toUpperCase()}${what.slice(1)}`;
+  return `${subject} (${amount}in ${pools}${isHeld ? ", held" : ""}).\nTo ${effect}: ${command}`;
+}
+
+/** A longer list would bury the other findings. */
+const MOST_IN_FINDING = 10;
+
+/** Adds to a finding about a pool what tailmox keeps there. `status` and the monitor do not, as it reads every snapshot. */
+export async function withFootprint(
+  cluster: Cluster,
+  { members }: InspectedCluster,
+  finding: Finding,
+  withinMs: number,
+): Promise<Finding> {
+  const node = members.find(({ name }) => name === finding.members[0]);
+  if (!node || !["pool-low", "pool-full"].includes(finding.id)) return finding;
+  const pools = (node.replicatedPools ?? []).filter(
+    (pool) => fillOf(pool) !== "ok" && (fillOf(pool) === "full") === (finding.id === "pool-full"),
+  );
+  const isInPools = (name: string) => pools.some((pool) => name.startsWith(`${pool.name}/`));
+  const late = () => new Error(`${node.name} did not answer in time`);
+  const lines = await withDeadline(readFootprint(cluster, node.name), withinMs, late).then(
+    (items) => largestOf(items.filter(({ names }) => names.some(isInPools))),
+    (error: unknown) => [`What tailmox keeps there is unknown: ${reasonOf(error)}`],
+  );
+  return { ...finding, fix: [finding.fix, ...lines].join("\n") };
+}
+
+function largestOf(items: readonly FootprintItem[]): string[] {
+  // Replicas are large, but the last thing to give up.
+  const rank = ({ kind }: FootprintItem) => Number(kind === "replica");
+  const omitted = items.toSorted((a, b) => rank(a) - rank(b) || b.bytes - a.bytes).slice(MOST_IN_FINDING);
+  return [
+    ...items.filter((one) => !omitted.includes(one)).map((one) => `- ${describe(one).replace("\n", " ")}`),
+    ...(omitted.length > 0
+      ? [`For ${counted(omitted.length, "more item")}, run there: tailmox doctor --space`]
+      : []),
+  ];
+}
