@@ -8,6 +8,7 @@ import type { Host, Reader } from "../../host/host.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { configPath } from "../../pve/guests/guest.ts";
+import { isUnderWay, readListedTasks } from "../../pve/guests/task-lists.ts";
 import { openNodes } from "../../pve/nodes.ts";
 import { type Card, isolatedBridge, type NetworkTable } from "../../pve/state/network.ts";
 import { decideCard, holderOf, objectionTo, withCard, withoutAddress } from "./learn/decide.ts";
@@ -50,12 +51,21 @@ export async function learnCards(
     (guest) => guest ?? [],
   );
   const seen = await observe(node, { name, table, guests, devices, heard: heard ?? NOTHING_HEARD }, probe);
-  const gone = table.cards.filter(
-    (card) =>
-      !owners.has(card.guest) ||
-      (guests.some(({ id }) => id === card.guest) && !seen.some((plug) => isRecordOf(card, plug))),
-  );
+  const gone = table.cards.filter((card) => !owners.has(card.guest));
+  for (const guest of guests) {
+    const missing = table.cards.filter(
+      (card) => card.guest === guest.id && !seen.some((plug) => isRecordOf(card, plug)),
+    );
+    if (missing.length > 0 && !(await mayBeStub(node, name, guest))) gone.push(...missing);
+  }
   return { node: name, seen, gone };
+}
+
+/** The restore of a VM writes a configuration that has neither cards nor a lock (docs/facts/proxmox.md#restoring-a-backup). */
+async function mayBeStub(node: Reader, name: string, guest: Guest): Promise<boolean> {
+  const isRestoring = (await readListedTasks(node, guest.id, ["qmrestore"])).some(isUnderWay);
+  // The task may have ended since the configuration was read.
+  return isRestoring || !Bun.deepEquals(await readGuest(node, name, guest.id), guest);
 }
 
 /** While a guest has one of these locks, its configuration is incomplete or describes another node. */

@@ -7,16 +7,19 @@ import { clock } from "../../host/clock.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import { whyUnreachable } from "../../pve/guests/reach.ts";
+import { readListedTasks } from "../../pve/guests/task-lists.ts";
 import { isIsolated, knownCards, misplacedCards } from "../../pve/guests/wiring.ts";
 import { hasLostChanges } from "../../pve/split/online.ts";
-import { isOnLan, readNetwork } from "../../pve/state/network.ts";
+import { isOnLan, isolatedBridge, type NetworkTable, readNetwork } from "../../pve/state/network.ts";
 import type { ClusterView } from "./derive-layout.ts";
+import { isRecordOf, type Observation } from "./learn/observe.ts";
 import { repairCards, replugStrays } from "./rewire.ts";
 
 /** The start that follows a move has usually ended by then. */
 const SETTLED_MS = 20_000;
 /** A guest is checked for this long after it was last busy or wrong, because a start may overlap with the repair. */
 const WATCHED_MS = 5 * 60_000;
+const GOING_BACK = ["qmrestore", "vzrestore", "qmrollback", "vzrollback"];
 
 export class Arrivals {
   private owners: ClusterView["owners"] | undefined;
@@ -34,6 +37,18 @@ export class Arrivals {
       else if ((this.owners?.get(guest) ?? name) !== name) this.since.set(guest, clock.monotonic());
     }
     this.owners = owners;
+  }
+
+  /** A backup or a snapshot brings back the bridge of the site at which it was taken, which is like a move from there. */
+  async noticeRestores({ cards }: NetworkTable, seen: readonly Observation[]): Promise<void> {
+    for (const card of cards.filter(({ guest }) => !this.since.has(guest))) {
+      const plug = seen.find((one) => isRecordOf(card, one));
+      if (!plug || (plug.bridge === isolatedBridge({ id: card.lan })) === (card.offsite !== undefined))
+        continue;
+      const tasks = await readListedTasks(this.cluster.here, card.guest, GOING_BACK);
+      if (tasks.some(({ end }) => end !== undefined && clock.now() - 1000 * end < WATCHED_MS))
+        this.since.set(card.guest, clock.monotonic());
+    }
   }
 
   tasks(): (() => Promise<void>)[] {

@@ -104,6 +104,7 @@ export class Upkeep {
     if (probe) this.nextProbeMs = clock.monotonic() + PROBE_MS;
     const learned = await learnCards(this.cluster.here, table, { probe });
     await this.edit("the guests' addresses", (current) => withLearned(current, learned));
+    await this.arrivals.noticeRestores(table, learned.seen);
   }
 
   private async publishAddresses(known: NetworkTable, address: string | undefined): Promise<void> {

@@ -2,7 +2,8 @@ import { portsFor } from "../cards.ts";
 import type { Simulator } from "../simulator.ts";
 import { type Call, Exit, type Process, type Program, type SimNode, type World } from "../world.ts";
 import { giveWay } from "./give-way.ts";
-import { beginTask, disksOn, TASKS, THIN_POOL } from "./guests.ts";
+import { editConfig, inTask } from "./guest-tasks.ts";
+import { assertUnlocked, beginTask, disksOn, TASKS, THIN_POOL } from "./guests.ts";
 import { assertOnline } from "./network-storages.ts";
 import { ignoreExit } from "./replication.ts";
 import { destroyVolume, POOL } from "./zfs.ts";
@@ -12,6 +13,7 @@ import { destroyVolume, POOL } from "./zfs.ts";
  * volumes of "local-lvm" are in `SimNode.volumes`, below THIN_POOL.
  */
 
+const BACKUP_MS = 30_000;
 const READ_ARCHIVE_MS = 6_000;
 export const RESTORE_MS = 120_000;
 export const RESCAN_MS = 10_000;
@@ -56,8 +58,8 @@ export async function addThinGuest(sim: Simulator, id: string, kind: "vm" | "ct"
   await sim.addGuest(id, { kind, disks: [], config: text });
 }
 
-/** vzdump. */
-export function backUp(sim: Simulator, id: string): void {
+/** What vzdump stores. */
+export function backUp(sim: World, id: string): void {
   const { node: name = "", path = "" } = sim.nodes.find(({ isOn }) => isOn)?.db.guests.get(id) ?? {};
   const node = sim.node(name);
   const config = (node.read(path) ?? "").split("\n[")[0]?.replace(/^(?:unused\d+|parent):.*\n?/gm, "") ?? "";
@@ -77,6 +79,11 @@ export function backUp(sim: Simulator, id: string): void {
     },
     ...{ config, firewall: node.read(`/etc/pve/firewall/${id}.fw`), disks: new Map(disks) },
   });
+}
+
+/** The volume IDs of a guest's backups, with the oldest first. */
+export function backupsOf(world: World, id: string): string[] {
+  return vaults.get(world)?.backups.flatMap((one) => (one.id === id ? one.volid : [])) ?? [];
 }
 
 const POOLS: Readonly<Record<string, string>> = { "local-lvm": THIN_POOL, "local-zfs": POOL };
@@ -235,6 +242,17 @@ function answer(node: SimNode, vault: Vault, path: string, args: readonly string
 }
 
 export const overrides: Record<string, Program> = {
+  vzdump(call) {
+    const { world, node, sleep } = call;
+    const [id = ""] = call.args;
+    assertUnlocked(node, id);
+    return inTask(call, "vzdump", id, async () => {
+      backUp(world, id);
+      editConfig(node, id, { lock: "backup" });
+      await sleep(BACKUP_MS);
+      editConfig(node, id, { lock: undefined });
+    });
+  },
   qmrestore: (call) => restore(call, call.args[0] ?? "", call.args[1] ?? ""),
   qm(call) {
     const archive = call.args[0] === "create" ? optionOf(call.args, "archive") : undefined;

@@ -135,6 +135,12 @@ const lifeCommand: Program = (call) => {
   if (verb === "create") return create(call, id);
   if (verb === "clone") return clone(call, id, copy);
   if (verb === "template") return template(call, id);
+  // The disks stay open, and nothing else of a guest's state is simulated.
+  if (verb === "reboot" || verb === "reset" || verb === "suspend" || verb === "resume")
+    return inTask(call, taskType(call.node, id, verb === "suspend" ? "pause" : verb), id, async () => {
+      if (call.args.length > 2) throw new Error(`the options of ${verb} are not simulated`);
+      if (!call.node.running.has(id)) throw new Exit(`VM ${id} not running`, 255);
+    });
   return verb === "destroy" ? destroy(call, id) : undefined;
 };
 

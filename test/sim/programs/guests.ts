@@ -51,7 +51,7 @@ export function disksOn(node: SimNode, id: string): Volume[] {
   return [
     ...configOn(node, id)
       .text.replace(/\n\[.*/s, "")
-      .matchAll(/^(?!unused)\w+: (local-zfs|local-lvm|shared):(?:base-[\w-]+\/)?([\w./-]+)/gm),
+      .matchAll(/^(?!unused)\w+: (local-zfs|local-lvm|shared):(?:base(?:vol)?-[\w-]+\/)?([\w./-]+)/gm),
   ]
     .sort((a, b) => rank(a) - rank(b))
     .map(([, storage, name]) => {

@@ -63,7 +63,9 @@ function editJobs(node: SimNode, edit: (job: Section) => SectionEdit): void {
 export function datasetsOf(db: Database, guest: string): string[] {
   const config = db.files.get(db.guests.get(guest)?.path ?? "") ?? "";
   const found = [
-    ...config.matchAll(/^\w+: local-zfs:(?:base-[\w-]+\/)?([\w-]+)(?![\w-]|.*(?:replicate=0|media=cdrom))/gm),
+    ...config.matchAll(
+      /^\w+: local-zfs:(?:base(?:vol)?-[\w-]+\/)?([\w-]+)(?![\w-]|.*(?:replicate=0|media=cdrom))/gm,
+    ),
   ].map(([, name]) => `${POOL}/${name}`);
   // Snapshots name the same disks again.
   return [...new Set(found)];
@@ -157,7 +159,7 @@ async function replicate(
   if (datasets.length === 0) throw new Exit("no volumes specified");
   if (target.db.guests.get(guest)?.node === target.name) throw new Exit(`guest '${guest}' is on local node`);
   for (const [name, volume] of [...target.volumes].filter(([name]) =>
-    new RegExp(`/(vm|subvol)-${guest}-[^/]*$`).test(name),
+    new RegExp(`/(vm|subvol|base|basevol)-${guest}-[^/]*$`).test(name),
   )) {
     const isStale = !datasets.includes(name) && volume.snapshots.some((one) => one.name.startsWith(prefix));
     prune(target, volume, last);

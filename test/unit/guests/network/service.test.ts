@@ -6,6 +6,7 @@ import { NETWORK_COPY, NETWORK_FILE, type NetworkTable } from "../../../../src/p
 import { NETWORK_UNIT } from "../../../../src/pve/state/network-status.ts";
 import { macOf } from "../../../sim/cards.ts";
 import { advertisersOf, plugsOf, proxiesOf, statusOf } from "../../../sim/guest-network.ts";
+import { addBackupStorage, backUp, backupsOf } from "../../../sim/programs/backups.ts";
 import { migrateGuest, moveConfig, startGuest } from "../../../sim/programs/guests.ts";
 import { stackOn } from "../../../sim/programs/kernel.ts";
 import { routesOf } from "../../../sim/programs/routes.ts";
@@ -275,3 +276,40 @@ test.each([
     expect(advertisersOf(sim, ADDRESS)).toEqual(nodes);
   }),
 );
+
+async function restoreOn(sim: Simulator, name: string): Promise<void> {
+  const node = sim.node(name);
+  node.running.delete("100");
+  await sim.exec(node, node.system, [
+    "qmrestore",
+    ...backupsOf(sim, "100"),
+    "100",
+    "--force",
+    "1",
+    "--storage",
+    "local-zfs",
+  ]);
+  await sim.wait(70_000);
+  startGuest(node, "100");
+  await sim.wait(5_000);
+}
+
+test("an offsite guest keeps its address and its bridge when a backup from home is restored over it", () =>
+  enabled(async (sim) => {
+    addBackupStorage(sim);
+    backUp(sim, "100");
+    await moveOffsite(sim);
+    await restoreOn(sim, "pve2");
+    expect([plugsOf(sim, "100"), ...served(sim)]).toEqual([["pve2:tmx1"], ["pve2"], ["pve1"]]);
+  }));
+
+test("a guest starts at home from a backup that was taken offsite", () =>
+  offsite(async (sim) => {
+    addBackupStorage(sim);
+    backUp(sim, "100");
+    sim.node("pve2").running.delete("100");
+    moveConfig(sim.node("pve1"), "100", "pve1");
+    await sim.wait(7 * 60_000);
+    await restoreOn(sim, "pve1");
+    expect(plugsOf(sim, "100")).toEqual(["pve1:vmbr0"]);
+  }));
