@@ -2,6 +2,7 @@ import backups from "../../docs/backups.md" with { type: "text" };
 import cluster from "../../docs/cluster.md" with { type: "text" };
 import commands from "../../docs/commands.md" with { type: "text" };
 import errors from "../../docs/errors.md" with { type: "text" };
+import everyday from "../../docs/everyday.md" with { type: "text" };
 import existingGuests from "../../docs/existing-guests.md" with { type: "text" };
 import failback from "../../docs/failback.md" with { type: "text" };
 import failover from "../../docs/failover.md" with { type: "text" };
@@ -66,7 +67,7 @@ const GROUPS: Readonly<Record<string, Pages>> = {
     restore,
     failures,
   },
-  Operate: { settings, monitoring, latency, migrate, upgrade, remove },
+  Operate: { everyday, settings, monitoring, latency, migrate, upgrade, remove },
   Troubleshoot: { troubleshooting, recovery },
   Reference: { commands, ports, "host-changes": hostChanges, scripting, errors, security, glossary },
   "Test VMs": { testbed, "testbed-template": testbedTemplate },

@@ -1,6 +1,7 @@
 import {
   networkPart,
   networkServicePart,
+  replacedDisksPart,
   replicationPart,
   restorePointsPart,
   servicesPart,
@@ -50,6 +51,7 @@ export const PARTS: readonly Part[] = [
 
   // Replication.
   replicationPart,
+  replacedDisksPart,
 
   // Restore points and test failovers.
   restorePointsPart,

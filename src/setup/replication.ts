@@ -13,7 +13,8 @@ export const replicationStage: Stage = {
   id: "replication",
   title: "Replication",
   purpose:
-    "Every guest on ZFS gets a replica at another site, from which it can start when its own site fails.",
+    "Every guest on ZFS gets a replica at another site, from which it can start when its own site fails. " +
+    'Proxmox has a few rules for such guests, such as deleting them only with "Purge" (tailmox help everyday).',
   async inspect(facts, { cluster }) {
     const isOn = facts.settings.get(AUTO_REPLICATE);
     const guests = await facts.guests();

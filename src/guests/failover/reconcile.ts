@@ -18,6 +18,7 @@ import { commonSnapshot, writtenSince } from "../../pve/zfs/compare.ts";
 import type { Dataset, Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
 import { lastSyncMs, runTime } from "../../pve/zfs/names.ts";
 import { protectLeftDisks, withoutLeftDisks } from "./left-disks.ts";
+import { readOwnerChanges } from "./owner-changes.ts";
 import { deletePins, isPin, pin, pinOnce, readVolumes, type Scope } from "./pins.ts";
 import { editRecords, readFailovers } from "./records.ts";
 import { stopUnlessRouter } from "./routers.ts";
@@ -140,16 +141,17 @@ async function compare(
   if (stranded) return waiting(stranded);
   const job = setup && findJob(config, { guest, target: node.name });
   const evidence = await readEvidence(cluster, config, { node, home, job, volumes, live, guest });
-  const differing: Dataset[] = [];
+  const unlike: Dataset[] = [];
   for (const volume of volumes.values()) {
     const found = unreplicatedIn(volume, live.get(volume.name), evidence);
     if (found === "nothing") continue;
     const base = commonSnapshot(volume, live.get(volume.name));
     // Only a record finds out where HA took a VM from (way-back.ts). It ends by itself if there is nothing to save.
     const isOfHa = setup?.ha !== undefined && setup.tool === "qm";
-    if (found === "whole disk" || isOfHa || (await hasChangedFiles(node, volume, base)))
-      differing.push(volume);
+    if (found === "whole disk" || isOfHa || (await hasChangedFiles(node, volume, base))) unlike.push(volume);
   }
+  const outdated = unlike.length > 0 ? await readOutdated(cluster, node, guest, volumes) : [];
+  const differing = unlike.filter((one) => !outdated.includes(one));
   // An instance that runs or is starting has yet to write, so it gets a record as well.
   if (differing.length === 0 && outcome === "off") {
     await deletePins(node, scope);
@@ -173,6 +175,21 @@ async function compare(
   if (ranTwice) await openRecords(cluster, [record]);
   const reason = `the changes on ${node.name} have not been saved yet`;
   return { state: "saving", reason, ...(!ranTwice && { record }) };
+}
+
+/** The replicas that have nothing but what the owner has discarded. The next run may overwrite or delete them. */
+async function readOutdated(
+  cluster: Cluster,
+  node: PveNode,
+  guest: string,
+  volumes: Datasets,
+): Promise<Dataset[]> {
+  const changes = await readOwnerChanges(cluster, { guest, target: node.name }, [...volumes.values()]);
+  const outdated: Dataset[] = [];
+  for (const { replica, sent } of changes.filter(({ kind }) => kind !== "replaced"))
+    if (writtenSince(replica, sent) === 0 || !(await hasChangedFiles(node, replica, sent)))
+      outdated.push(replica);
+  return outdated;
 }
 
 interface Compared {

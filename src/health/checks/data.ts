@@ -84,7 +84,7 @@ function failedReplications(facts: InspectedCluster): Finding[] {
         // Proxmox advises deleting that volume, but it may be a disk that a failover has left behind.
         fix: error.includes("No common base snapshot")
           ? `do not delete that volume on ${target}, because it may be the only copy of another disk. ` +
-            "Set it aside there instead: zfs rename POOL/VOLUME POOL/kept-VOLUME"
+            "If you have just replaced that disk, wait 10 min. Otherwise set it aside there: zfs rename POOL/VOLUME POOL/kept-VOLUME"
           : away.includes(target)
             ? `${target} is offline on purpose. Bring it online, or replicate the guest to another node`
             : runAdvice(

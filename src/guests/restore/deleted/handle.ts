@@ -27,7 +27,7 @@ import { readFailovers } from "../../failover/records.ts";
 import { whyStranded } from "../../failover/save.ts";
 import { isCloudInitName, isOfJob } from "../../failover/unreplicated.ts";
 import { dropCopy, listCopies } from "./copies.ts";
-import { hasOwnChanges, replicateSoon, wasRestored } from "./restored.ts";
+import { hasOwnChanges, hasReplacedDisk, replicateSoon, wasRestored } from "./restored.ts";
 import { findBegun, type Obsolete, setAside } from "./set-aside.ts";
 import {
   datasetsIn,
@@ -184,7 +184,10 @@ async function selectVolumes(
   const hasJob = findJob(config, { guest, target: node.name }) !== undefined;
   const hasMarks = present !== undefined && isSameGuest(old, present);
   // A deletion takes the job along. The restore of a VM may replace only some disks, or change its UUID.
-  const isRestored = !isHere && (hasJob || hasMarks) && wasRestored(tasks, replicas);
+  const isRestored =
+    !isHere &&
+    (hasJob || hasMarks) &&
+    (wasRestored(tasks, replicas) || (await hasReplacedDisk(cluster, node, guest, found)));
   if ((isSame || volumes.length === 0) && !isUnsettled && !isRestored) return NOTHING;
 
   const saving = openOn(node, records);

@@ -1,6 +1,7 @@
 /**
  * A backup that is restored over a guest gives it new disks, so its replica has nothing in common with it. The owner has
- * chosen that, so the replica becomes a saved state, which raises no alert, and not unreplicated data.
+ * chosen that, so the replica becomes a saved state, which raises no alert, and not unreplicated data. The same goes
+ * for the replica of a disk whose name a new disk has taken.
  */
 
 import type { Cluster } from "../../../pve/cluster.ts";
@@ -9,6 +10,7 @@ import type { PveNode } from "../../../pve/nodes.ts";
 import { findJob } from "../../../pve/replication/jobs.ts";
 import { writtenSince } from "../../../pve/zfs/compare.ts";
 import type { Dataset } from "../../../pve/zfs/datasets.ts";
+import { readOwnerChanges } from "../../failover/owner-changes.ts";
 import { readVolumes } from "../../failover/pins.ts";
 import { hasChangedFiles, type Pending } from "../../failover/reconcile.ts";
 import { isOfJob } from "../../failover/unreplicated.ts";
@@ -26,6 +28,20 @@ export function wasRestored(tasks: readonly ListedTask[], replicas: readonly Dat
   );
 }
 
+/** `replicas` are all the guest's volumes on `node`. */
+export async function hasReplacedDisk(
+  cluster: Cluster,
+  node: PveNode,
+  guest: string,
+  replicas: readonly Dataset[],
+): Promise<boolean> {
+  const changes = await readOwnerChanges(cluster, { guest, target: node.name }, replicas);
+  // A later run may be one that this node has made of its own changes.
+  return changes.some(
+    ({ kind, replica, sent }) => kind === "replaced" && replica.snapshots.findLast(isOfJob) === sent,
+  );
+}
+
 /** The guest may have run on this node, and the owner did not know of that data when choosing the backup. */
 export async function hasOwnChanges(node: PveNode, replicas: readonly Dataset[]): Promise<boolean> {
   for (const replica of replicas) {
@@ -36,7 +52,7 @@ export async function hasOwnChanges(node: PveNode, replicas: readonly Dataset[])
   return false;
 }
 
-/** For a replica that differs from its guest. If this node has missed a restore, it hands the guest to `handleDeleted`. */
+/** For a replica that differs from its guest. After a restore or a replaced disk, this hands the guest to `handleDeleted`. */
 export async function noticeRestore(
   cluster: Cluster,
   node: PveNode,
@@ -46,11 +62,11 @@ export async function noticeRestore(
   const home = (await cluster.config()).homes.get(guest);
   if (home === undefined) return undefined;
   const tasks = await readListedTasks(await cluster.node(home), guest, REPLACING);
-  if (!tasks.some(({ type }) => type.endsWith("restore"))) return undefined;
   const volumes = await readVolumes(node, { guest, pools: [], otherPools: [...pools] });
   const replicas = [...volumes.values()].filter(isReceived);
-  if (!wasRestored(tasks, replicas) || (await hasOwnChanges(node, replicas))) return undefined;
-  const reason = "a backup was restored over the guest, and its former replica is being set aside";
+  const isExplained = wasRestored(tasks, replicas) || (await hasReplacedDisk(cluster, node, guest, replicas));
+  if (!isExplained || (await hasOwnChanges(node, replicas))) return undefined;
+  const reason = "the guest has new disks, and its former replica is being set aside";
   return (await addFormer(node, guest)) ? { state: "waiting", reason } : undefined;
 }
 

@@ -1,5 +1,6 @@
 /** Tells the volumes of a deleted guest from those of the guests that exist. They may have the same names. */
 
+import { unix } from "../../../host/unix-text.ts";
 import { allVolumesOf, type GuestConfig, isReplicated } from "../../../pve/guests/config.ts";
 import { datasetIn, isAvailableOn, storageOf, zfsPoolOf } from "../../../pve/guests/storage.ts";
 import { guestOf } from "../../../pve/merge/paths.ts";
@@ -36,7 +37,7 @@ export async function readInUse(config: ClusterConfig, vmid: string, node: strin
   const argv = ["grep", "-E", "-ro", "--include=*.conf", pattern, "/etc/pve/nodes"] as const;
   const result = await here.run(argv, { timeoutMs: 120_000 });
   if (result.exitCode !== 0 && result.exitCode !== 1) throw storageFailure(here.name, argv, result);
-  return [...result.stdout.matchAll(/^\/etc\/pve\/([^:\n]+):(.+)$/gm)].flatMap(
+  return [...result.stdout.matchAll(unix(/^\/etc\/pve\/([^:\n]+):(.+)$/gm))].flatMap(
     ([, path = "", volid = ""]) => {
       const user = guestOf(path);
       if (user?.id === vmid && user.node !== node) return [];

@@ -1,0 +1,58 @@
+/**
+ * Proxmox gives a new disk the name of one that was just removed. If no run has deleted the old disk's replica in between,
+ * the job then fails for ever. This part notices that failure on the guest's node. It pins the replica and starts the
+ * comparison on the target, as a boot of that node would, and the comparison sets the replica aside (restored.ts).
+ */
+
+import { commandFailed, runOrThrow } from "../../../host/run.ts";
+import type { Step } from "../../../host/step.ts";
+import { isActive } from "../../../host/unit.ts";
+import { readSetup } from "../../../pve/guests/guest.ts";
+import type { PveNode } from "../../../pve/nodes.ts";
+import { findJob } from "../../../pve/replication/jobs.ts";
+import { failedCopies, REPLICATION_STATE } from "../../../pve/replication/state.ts";
+import type { Part } from "../../../pve/settings/part.ts";
+import { COMPARE_UNIT, PROTECT_UNIT } from "../../../pve/zfs/protection.ts";
+import { isHeldPin, pinOnce, readVolumes, type Scope } from "../../failover/pins.ts";
+import { hasReplacedDisk } from "./restored.ts";
+
+export const replacedDisksPart: Part = {
+  id: "replaced-disks",
+  title: "the replicas of replaced disks",
+  async plan({ cluster, node }) {
+    const failed = failedCopies((await cluster.here.text(REPLICATION_STATE)) ?? "");
+    const steps: Step[] = [];
+    for (const copy of failed.filter(({ error }) => error.includes("No common base snapshot"))) {
+      const { guest } = copy;
+      const config = await cluster.config();
+      if (config.homes.get(guest) !== node || !findJob(config, copy)?.isEnabled) continue;
+      if (!(await cluster.isOnline(copy.target))) continue;
+      const target = await cluster.node(copy.target);
+      if (!(await isActive(target, PROTECT_UNIT))) continue;
+      const scope = { guest, pools: [], otherPools: [...(await readSetup(config, guest)).pools] };
+      const replicas = [...(await readVolumes(target, scope)).values()];
+      const isComparing =
+        replicas.some(({ snapshots }) => snapshots.some(isHeldPin)) && (await isActive(target, COMPARE_UNIT));
+      if (!isComparing && (await hasReplacedDisk(cluster, target, guest, replicas)))
+        steps.push(compareOn(target, scope));
+    }
+    // The failed job is a finding already.
+    return { steps, isBookkeeping: true };
+  },
+};
+
+function compareOn(target: PveNode, scope: Scope): Step {
+  const title = `compare guest ${scope.guest} with its replica on ${target.name}`;
+  return {
+    name: "replaced disk",
+    title,
+    usually: "it continues in the background",
+    async do() {
+      await pinOnce(target, scope);
+      await target.change({ what: title, undo: "nothing" }, (writer) =>
+        runOrThrow(writer, ["systemctl", "start", "--no-block", COMPARE_UNIT], commandFailed(target)),
+      );
+      return `started ${COMPARE_UNIT} on ${target.name}`;
+    },
+  };
+}
