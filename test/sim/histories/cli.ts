@@ -8,6 +8,7 @@ npm run histories -- 17,40-45       the same for a list of seeds
 npm run histories -- 1-9000/3       the same for the multiples of 3, which play the settings
 npm run histories -- 1-9000/7       the same for the multiples of 7, which boot without quorum
 npm run histories -- 407-9000/11    the same for the multiples of 11, which play restore points
+npm run histories -- 403-9000/13    the same for the multiples of 13, which play Proxmox's slow tasks
 npm run histories -- 17             replay one seed with its log
 npm run histories -- 17 --shrink    the same, but simplify the history first
 npm run histories -- '{"nodes":...' replay a history that one of these has printed`;

@@ -86,17 +86,26 @@ export const UPKEEP = [
   "update the package",
   "reinstall",
 ] as const;
+export const EVERYDAY = [
+  "remove a disk",
+  "replace a disk",
+  "move a disk",
+  "make a template of a clone",
+  "back up",
+  "restore a backup",
+] as const;
 const GUESTS = ["vm", "ct", "two disks", "ha", "shared", "unreplicated disk", "backup only"] as const;
 
 export type Failure = (typeof FAILURES)[number];
 export type ByHand = (typeof BY_HAND)[number];
 export type Upkeep = (typeof UPKEEP)[number];
 export type BeforeBoot = (typeof BEFORE_BOOT)[number];
+export type Everyday = (typeof EVERYDAY)[number];
 export type Command = (typeof COMMANDS)[number];
 
 /** The numbers select among the nodes and guests that make sense for the event at that moment. */
 export interface Event {
-  readonly kind: Failure | ByHand | Upkeep | BeforeBoot | Command | "an hour passes";
+  readonly kind: Failure | ByHand | Upkeep | BeforeBoot | Everyday | Command | "an hour passes";
   readonly node: number;
   readonly other: number;
   readonly guest: number;
@@ -160,16 +169,21 @@ const SETTINGS_EVERY = 3;
 const BOOTS_EVERY = 7;
 /** These begin after the seeds of which `npm run check` plays every one. */
 export const POINTS = { every: 11, first: 407 };
+export const TASKS = { every: 13, first: 403 };
 
 /** A seed names the same history for as long as this file stays the same. */
 export function historyOf(seed: number): History {
   const usual = seed % SETTINGS_EVERY === 0 ? historyWithSettings : history;
   const other = seed >= POINTS.first && seed % POINTS.every === 0 ? historyWithPoints : usual;
-  const [drawn] = fc.sample(seed % BOOTS_EVERY === 0 ? withBoots(usual) : other, {
-    seed: Bun.hash.crc32(String(seed)),
-    numRuns: 1,
-    unbiased: true,
-  });
+  const hasTasks = seed >= TASKS.first && seed % TASKS.every === 0 && seed % POINTS.every !== 0;
+  const [drawn] = fc.sample(
+    hasTasks ? withTasks(usual) : seed % BOOTS_EVERY === 0 ? withBoots(usual) : other,
+    {
+      seed: Bun.hash.crc32(String(seed)),
+      numRuns: 1,
+      unbiased: true,
+    },
+  );
   if (!drawn) throw new Error("fast-check has drawn no history");
   if (seed % NETWORK_EVERY !== 0) return drawn;
   // The simulated join knows no network devices.
@@ -314,6 +328,31 @@ const POINT_EPISODES: typeof EPISODES = [
   [1, eventOf("crash"), failover, eventOf("boot"), eventOf("wait"), goBack],
   [1, eventOf("delete a guest"), goBack],
 ];
+
+const task = eventOf(...EVERYDAY, "restore a backup", "replace a disk");
+const TASK_EPISODES: typeof EPISODES = [
+  [4, task, fc.oneof(task, anyEvent)],
+  [1, eventOf("replace a disk"), eventOf("run jobs"), eventOf("remove a disk", "replace a disk"), anyEvent],
+  [2, outage, task, eventOf("boot", "heal")],
+  [2, task, outage, reaction, eventOf("boot", "heal"), ...aftermath],
+  [3, outage, reaction, task, eventOf("boot", "heal"), ...aftermath],
+  [1, eventOf("crash"), failover, eventOf("boot"), task, ...aftermath],
+];
+
+function withTasks(usual: fc.Arbitrary<History>): fc.Arbitrary<History> {
+  const guest = fc.record({
+    kind: fc.constantFrom("vm", "ct", "two disks", "unreplicated disk"),
+    replicas: fc.constantFrom(1, 2),
+  });
+  return fc
+    .tuple(usual, fc.tuple(guest), eventsFrom(TASK_EPISODES, 2), fc.boolean())
+    .map(([drawn, guests, events, points]) => ({
+      ...drawn,
+      guests,
+      events,
+      points: points && !drawn.settings,
+    }));
+}
 
 function eventsFrom(episodes: typeof EPISODES, maxLength = 4): fc.Arbitrary<Event[]> {
   const episode = fc.oneof(

@@ -6,12 +6,14 @@ import { simulate } from "../simulator.ts";
 import { COROSYNC_MASK, type SimNode } from "../world.ts";
 import { doBeforeBoot, isRouter } from "./boots.ts";
 import { doByHand, runJobs } from "./by-hand.ts";
+import { doEveryday } from "./everyday.ts";
 import { cause, endFailures } from "./failures.ts";
 import {
   BEFORE_BOOT,
   BY_HAND,
   COMMANDS,
   type Command,
+  EVERYDAY,
   type Event,
   eventsOf,
   FAILURES,
@@ -58,6 +60,7 @@ async function playEvents(setup: Setup, events: readonly Event[], { outcomes }: 
     invariants.write();
     if (isAmong(FAILURES, kind)) cause(setup, kind, event);
     if (isAmong(BY_HAND, kind)) await doByHand(setup, kind, event);
+    if (isAmong(EVERYDAY, kind)) outcomes.push({ what: kind, end: await doEveryday(setup, kind, event) });
     if (isAmong(UPKEEP, kind)) await doUpkeep(setup, kind, event);
     if (isAmong(BEFORE_BOOT, kind)) doBeforeBoot(setup, kind, event);
     if (kind === "an hour passes") await passAnHour(sim);
@@ -98,6 +101,8 @@ async function finish(setup: Setup, { outcomes }: Played, stopTimers?: () => voi
   };
   endFailures(setup);
   await sim.wait(20_000);
+  // A former replica is set aside within about a minute of the task.
+  if (outcomes.some(({ what }) => isAmong(EVERYDAY, what))) await sim.wait(60_000);
   await awaitRouters(setup);
   await repairMembership(setup, outcomes);
   if (setup.history.points) await passAnHour(sim);

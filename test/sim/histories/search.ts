@@ -1,5 +1,5 @@
 import { BOOT_CASES } from "./boot-invariants.ts";
-import { COMMANDS, eventsOf, type History, historyOf, USUAL } from "./history.ts";
+import { COMMANDS, EVERYDAY, eventsOf, type History, historyOf, USUAL } from "./history.ts";
 import { type Played, play } from "./play.ts";
 
 export interface Search {
@@ -37,6 +37,7 @@ const MIN_COMPLETED = 0.1;
 export function hardlyCompleted({ outcomes }: Search): string[] {
   return [
     ...COMMANDS,
+    ...EVERYDAY,
     ...BOOT_CASES,
     "an offsite guest",
     "a scheduled test",

@@ -1,13 +1,14 @@
 import { prepareHosts, skipForecast } from "../../unit/membership/up/simulated.ts";
 import { addCard } from "../cards.ts";
 import { addBackupStorage, addThinGuest, backUp } from "../programs/backups.ts";
+import { slowStorages } from "../programs/guest-tasks.ts";
 import { certifyQdevice } from "../programs/qdevice.ts";
 import { POOL } from "../programs/zfs.ts";
 import type { Layout, Simulator } from "../simulator.ts";
 import type { SimNode } from "../world.ts";
 import { BootInvariants } from "./boot-invariants.ts";
 import { prepareBoots } from "./boots.ts";
-import { eventsOf, type History } from "./history.ts";
+import { EVERYDAY, eventsOf, type History } from "./history.ts";
 import { Invariants } from "./invariants.ts";
 import { NetworkInvariants } from "./network-invariants.ts";
 import { preparePoints } from "./points.ts";
@@ -51,10 +52,13 @@ export async function setUp(sim: Simulator, history: History): Promise<Setup> {
     prepareHosts(sim);
   }
   if (sim.node("pve1").votes.device) certifyQdevice(sim);
-  if (guests.some(({ kind }) => kind === "backup only")) addBackupStorage(sim);
+  const hasTasks = eventsOf(history).some(({ kind }) => EVERYDAY.some((one) => one === kind));
+  if (hasTasks) slowStorages.add(sim);
+  if (hasTasks || guests.some(({ kind }) => kind === "backup only")) addBackupStorage(sim);
   const ids = guests.map((_, index) => String(100 + index));
   for (const [index, guest] of guests.entries()) await addGuest(sim, String(100 + index), guest);
   const network = history.network && (await enableNetwork(sim, ids));
+  if (hasTasks) for (const id of ids) backUp(sim, id);
   const step = history.settings && new StepInvariants(sim);
   if (history.settings) await prepareSettings(sim, history.settings);
   if (history.startMode) await prepareBoots(sim, history);
