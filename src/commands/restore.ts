@@ -46,11 +46,12 @@ type RestoreFlags = Given<typeof restoreFlags>;
 export const restoreCommand = defineCommand({
   name: "restore",
   summary: "Take a guest back to an earlier point, or bring a deleted guest back.",
-  args: "[VMID] [POINT]",
+  args: "[VMID] [POINT...]",
   flags: restoreFlags,
   help: `A restore point is a snapshot, a replica, saved data, a backup, or the replica
 of a deleted guest. POINT is its name in the list, or a time in this node's time
-zone, such as yesterday, 14:05 or "2026-12-28 03:00".
+zone, such as yesterday, 14:05, monday 2pm, 3 hours ago or 2026-12-28 03:00. A
+time means the newest point that is not later, and a day means its end.
 
 A restore deletes nothing. The present state and the later points are saved, so
 a second restore reverses it. If it is interrupted, run it again.
@@ -63,6 +64,8 @@ Examples:
   tailmox restore 100 before-update
   tailmox restore 100 yesterday --as 900
   tailmox restore 100 yesterday --mount
+  tailmox restore 100 scheduled --delete
+      deletes all of its scheduled points
   tailmox restore 104
       brings the deleted guest 104 back
   tailmox config set restore-points keep-daily=7,keep-weekly=4
@@ -75,7 +78,9 @@ Examples:
       return 0;
     }
     const reader = openCluster(await ownHost(closedGate, readOnlyJournal({ ...flags, logFile: undefined })));
-    const [word, point] = args;
+    const [word, ...rest] = args;
+    // A time may have several words, and needs no quotes.
+    const point = rest.length > 0 ? rest.join(" ") : undefined;
     const guest = word === undefined ? undefined : await findVmid(reader, word);
     const action = (["mount", "unmount", "delete"] as const).find((one) => flags[one]);
     const isBare = point === undefined && action === undefined && flags.as === undefined;
@@ -189,7 +194,8 @@ function closing({ outcome, guest, point, node, tool, saved, volumes = [] }: Res
         `Copy the files that you need. Then: tailmox restore ${guest} --unmount`,
       ];
     case "unmounted":
+      return ["Nothing is mounted any more."];
     case "deleted":
-      return [outcome === "deleted" ? `${point} is deleted.` : "Nothing is mounted any more."];
+      return [point === undefined ? "Those points are deleted." : `${point} is deleted.`];
   }
 }

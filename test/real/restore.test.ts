@@ -120,6 +120,12 @@ describeLab("a VM with two disks and a container go back to their restore points
     expect(await lab.sh("pve1", "zfs list -Ho name")).not.toMatch(/-900-|mounted-/);
   });
 
+  const runTimer = () =>
+    lab.sh(
+      "pve1",
+      "systemctl start tailmox-config.service; while systemctl is-active -q tailmox-restore-points; do sleep 1; done",
+    );
+
   test("deleting a snapshot that saved data needs does not leave the guest locked", async () => {
     expect(await lab.holds("pve1", "pct delsnapshot 120 one")).toBe(false);
     expect(await lab.sh("pve1", "pct config 120")).toContain("lock: snapshot-delete");
@@ -127,29 +133,52 @@ describeLab("a VM with two disks and a container go back to their restore points
     const isRepaired = async () =>
       !(await lab.holds("pve1", "grep -q '^lock\\|^.one' /etc/pve/lxc/120.conf")) || undefined;
     expect(await poll(120_000, 1_000, isRepaired)).toBe(true);
+  });
+
+  test("Proxmox deletes the snapshot that was restored, and nothing is left after the saved states", async () => {
+    for (const id of GUESTS) await succeeds(lab, "pve1", `restore ${id} three`);
+    await lab.sh(
+      "pve1",
+      "qm stop 100 && qm delsnapshot 100 three && pct delsnapshot 120 three && qm start 100",
+    );
     await sync();
     for (const id of GUESTS)
       for (const name of await pointsOf(id, "saved"))
         await succeeds(lab, "pve1", `restore ${id} ${name} --delete`);
+    await runTimer();
     await sync();
+    await expectAt("three");
     for (const host of BOTH)
       expect(await lab.sh(host, "zfs list -H -t all -o name,userrefs")).not.toMatch(/kept-|tailmox-|\t1/);
   });
 
-  test("a scheduled point is an ordinary snapshot, and replicates", async () => {
-    // Debian's QEMU cannot take Proxmox's snapshot of a running VM.
-    await lab.sh("pve1", "qm stop 100");
+  test("running guests get a point that Proxmox does not list, and go back to it without a full sync", async () => {
+    const configs = () => lab.sh("pve1", "cat /etc/pve/qemu-server/100.conf /etc/pve/lxc/120.conf");
+    await write("point");
+    const [replicas, original] = [await replicaIds(), await configs()];
     await succeeds(lab, "pve1", "config set restore-points keep-daily=7,keep-weekly=4");
-    const isTaken = async () =>
-      (await lab.holds(
-        "pve1",
-        "! systemctl is-active -q tailmox-restore-points && grep -q '^.auto-' /etc/pve/lxc/120.conf",
-      )) || undefined;
-    expect(await poll(400_000, 2_000, isTaken)).toBe(true);
-    await sync();
-    for (const id of GUESTS) expect(await pointsOf(id, "scheduled")).toHaveLength(1);
-    expect((await lab.sh("pve2", "zfs list -H -t snapshot -o name")).match(/@auto-/g)).toHaveLength(3);
+    const hasPoints = async (host: string) =>
+      (await lab.sh(host, "zfs list -H -t snapshot -o name")).match(/-point-/g)?.length === 3 || undefined;
+    expect(await poll(400_000, 2_000, () => hasPoints("pve1"))).toBe(true);
     await succeeds(lab, "pve1", "config unset restore-points");
+    expect(await configs()).toBe(original);
+    await write("later");
+    await lab.sh("pve1", "pct set 120 --memory 48");
+    await sync();
+    expect(await hasPoints("pve2")).toBe(true);
+    console.log(await lab.sh("pve2", "tailmox restore 100; tailmox restore 100 1 min ago --dry-run"));
+
+    for (const id of GUESTS)
+      await succeeds(lab, "pve2", `restore ${id} ${(await pointsOf(id, "scheduled"))[0]}`);
+
+    await expectAt("point");
+    expect(await replicaIds()).toBe(replicas);
+    const changed = new Set((await configs()).split("\n")).symmetricDifference(new Set(original.split("\n")));
+    expect([...changed].map((line) => line.split(":")[0])).toEqual(["vmgenid", "vmgenid"]);
+    for (const id of GUESTS)
+      await succeeds(lab, "pve1", `restore ${id} ${(await pointsOf(id, "saved"))[0]} --delete`);
+    await succeeds(lab, "pve2", "restore 120 scheduled --delete");
+    expect(await pointsOf(120, "scheduled")).toEqual([]);
   });
 
   test("they fail over to an older point, and replicate back", async () => {

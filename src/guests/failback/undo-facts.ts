@@ -14,10 +14,10 @@ import { type Failover, isOpen, nameOf } from "../../pve/state/failovers.ts";
 import type { DataSwitch } from "../../pve/state/switches.ts";
 import { assertCapacity } from "../../pve/zfs/capacity.ts";
 import type { Datasets } from "../../pve/zfs/datasets.ts";
+import { canBeBase } from "../../pve/zfs/names.ts";
 import { savedName } from "../failover/in-place.ts";
 import { findCorrections, type Replicas, readReplicas } from "../failover/outdated.ts";
 import { readFailovers } from "../failover/records.ts";
-import { isOfJob } from "../failover/unreplicated.ts";
 import { clonesFor } from "../restore/gather.ts";
 import type { Returning } from "./find.ts";
 
@@ -174,7 +174,7 @@ async function assertReplicasFollow(
         .get(volume)
         ?.snapshots.some(
           (one) =>
-            (isOfJob(one) || snapshotNames(guest).includes(one.name)) &&
+            canBeBase(one, snapshotNames(guest)) &&
             shared.get(volume)?.snapshots.some(({ name, guid }) => name === one.name && guid === one.guid),
         ) ?? true;
     if (names.every(hasBase)) continue;

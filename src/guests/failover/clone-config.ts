@@ -2,6 +2,7 @@
 
 import { isCloudInit, isImage, nextSettings, type Settings, volumesOf } from "../../pve/guests/config.ts";
 import { withSettings } from "../../pve/guests/edit-config.ts";
+import { withNewGeneration } from "../../pve/guests/generation.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { settingsAt } from "../restore/config-at.ts";
 import type { Planned } from "./place.ts";
@@ -15,7 +16,7 @@ export function isClone({ id, settings }: GuestSetup): boolean {
 
 /** The settings with which the real failover would start the guest. */
 export function adjustedSettings({ guest, adjustments, corrections, point }: Planned): Settings {
-  const settings = point ? settingsAt(point.text, point.snapshot) : new Map(nextSettings(guest));
+  const settings = point ? settingsAt(point.text, point.section) : new Map(nextSettings(guest));
   for (const { key, value } of [...(point ? [] : corrections.sizes), ...adjustments]) {
     if (value === undefined) settings.delete(key);
     else settings.set(key, value);
@@ -96,7 +97,7 @@ export function cloneConfig(
   if (bootable?.length) settings.set("boot", `order=${bootable.join(";")}`);
   else if (bootable) settings.delete("boot");
   if (guest.tool === "qm") settings.set("name", `rehearsal-of-${guest.id}`);
-  return { text: withSettings("", settings.set("tags", TAG)), untried };
+  return { text: withNewGeneration(withSettings("", settings.set("tags", TAG))), untried };
 }
 
 /** An empty drive, a serial socket, or a USB port for SPICE. */

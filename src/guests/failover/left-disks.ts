@@ -9,6 +9,7 @@ import type { AdjustmentRecord } from "../../pve/state/adjustments.ts";
 import { editAdjustments, readAdjustments } from "../../pve/state/adjustments.ts";
 import type { Failover } from "../../pve/state/failovers.ts";
 import type { Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
+import { isOfRestore } from "../../pve/zfs/names.ts";
 import { isPin } from "./pins.ts";
 import { isOfJob } from "./unreplicated.ts";
 
@@ -63,7 +64,7 @@ const RENAMED = "tailmox-left-";
 
 /** The name decides, because the configuration may get a snapshot with that name at any time. */
 function mayBeOfGuest(snapshot: Snapshot): boolean {
-  return /^[a-z][\w-]*$/i.test(snapshot.name) && !isPin(snapshot);
+  return isOfRestore(snapshot) || (/^[a-z][\w-]*$/i.test(snapshot.name) && !isPin(snapshot));
 }
 
 /** Gives the snapshots their names back on the disks that a guest on this node has again. It can be repeated. */

@@ -21,6 +21,7 @@ import {
 } from "../../pve/guests/config.ts";
 import { sizeOf } from "../../pve/guests/disk-size.ts";
 import { withoutSnapshots, withSettings } from "../../pve/guests/edit-config.ts";
+import { isOwnGeneration } from "../../pve/guests/generation.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { ClusterTask } from "../../pve/guests/guests.ts";
 import { datasetIn, isShared, storageOf } from "../../pve/guests/storage.ts";
@@ -204,7 +205,8 @@ export function formatRollback(guest: GuestSetup, syncedMs: number, tasks: reado
   const effect = "starts with the data from before that rollback";
   if (own.some((task) => task.id === id && task.type.endsWith("rollback") && isLater(task)))
     return [`it was rolled back to a snapshot after the last sync, and ${effect}`];
-  const hasNewId = settings.get("vmgenid") !== sections.get(parent)?.get("vmgenid");
+  const generation = settings.get("vmgenid");
+  const hasNewId = !isOwnGeneration(generation) && generation !== sections.get(parent)?.get("vmgenid");
   return hasNewId && own.every(isLater)
     ? [`it was rolled back to snapshot ${parent}; if that happened after the last sync, it ${effect}`]
     : [];

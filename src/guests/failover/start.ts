@@ -9,6 +9,7 @@ import type { Cluster } from "../../pve/cluster.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
 import { hasBreakableLock } from "../../pve/guests/checks/state.ts";
 import { parseGuestConfig, startupOf } from "../../pve/guests/config.ts";
+import { withNewGeneration } from "../../pve/guests/generation.ts";
 import { byBootOrder, configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
@@ -242,6 +243,10 @@ async function start(cluster: Cluster, node: PveNode, guest: GuestSetup): Promis
   // The lock of a guest that runs already belongs to a task on its new node.
   if ((await listRunning(node)).includes(guest.id) && (await cluster.guests.isRunning(node, guest))) return;
   if (hasBreakableLock(guest)) await cluster.guests.unlock(node, guest);
+  if (guest.settings.has("vmgenid"))
+    await node.change({ what: `give guest ${guest.id} a new generation ID`, undo: "nothing" }, (writer) =>
+      updatePveFile(writer, configPath(guest, node.name), (text) => text && withNewGeneration(text)),
+    );
   const failure = await cluster.guests.start(node, guest).catch((error: unknown) => error);
   // Asking Proxmox costs another start of Perl, so it only decides the doubtful cases.
   if (failure === undefined && (await listRunning(node)).includes(guest.id)) return;

@@ -16,7 +16,7 @@ import { datasetIn } from "../../pve/guests/storage.ts";
 import { addressOf, type ClusterConfig, type PveNode, readClusterConfig } from "../../pve/nodes.ts";
 import type { TestFailover } from "../../pve/state/failovers.ts";
 import { TESTS_STATE, type TestResult, testResultOf } from "../../pve/state/scheduled-tests.ts";
-import { runTime } from "../../pve/zfs/names.ts";
+import { pointSnapshot, runTime } from "../../pve/zfs/names.ts";
 import { type BootSign, bootSignOf } from "./boot-sign.ts";
 import { adjustedSettings, cloneConfig, cloneVolume, isClone, ownDisks } from "./clone-config.ts";
 import type { FailoverOptions } from "./failover.ts";
@@ -262,7 +262,8 @@ async function bootReplica(
   // The configuration is written first, so that the next test finds whatever a killed one has left behind.
   await editConfig(host, clone, `make guest ${clone.id}`, (old) => old ?? text);
   try {
-    const syncedMs = await cloneDisks(host, config, clone, volumes, point?.snapshot);
+    const snapshot = point?.snapshot && (point.section ?? pointSnapshot(point.snapshot));
+    const syncedMs = await cloneDisks(host, config, clone, volumes, snapshot);
     const written = parseGuestConfig(text);
     const replicas = await readReplicas(host, config.storages, [written]);
     for (const dataset of absentCloudInitDrives(written, replicas))

@@ -1,7 +1,7 @@
 import type { ListedTask } from "../../pve/guests/task-lists.ts";
 import { commonSnapshot, extraSnapshots, writtenSince } from "../../pve/zfs/compare.ts";
 import type { Dataset, Snapshot } from "../../pve/zfs/datasets.ts";
-import { jobPrefix, jobSnapshot, runTime } from "../../pve/zfs/names.ts";
+import { isOfRestore, jobPrefix, jobSnapshot, runTime } from "../../pve/zfs/names.ts";
 
 /** What a node's volume has that the guest's current node lacks. */
 type Unreplicated = "nothing" | "changes" | "whole disk";
@@ -88,8 +88,9 @@ export function lastMigration(tasks: readonly ListedTask[]): Evidence["migration
   return { start, end };
 }
 
+/** Whether a replication run or an initial sync has taken the snapshot. */
 export function isOfJob({ name }: Snapshot): boolean {
-  return name.startsWith("__replicate_");
+  return name.startsWith("__replicate_") && !isOfRestore({ name });
 }
 
 /** Proxmox generates a cloud-init drive at each start, and refuses to migrate a guest to a node that has an old one. */

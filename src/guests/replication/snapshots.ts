@@ -3,7 +3,7 @@ import type { PveNode } from "../../pve/nodes.ts";
 import type { InitialSync } from "../../pve/state/initial-syncs.ts";
 import { commonSnapshot, missingStreams, type Stream, writtenSince } from "../../pve/zfs/compare.ts";
 import type { Snapshot } from "../../pve/zfs/datasets.ts";
-import { initialSyncPrefix, jobSnapshot, parseJobSnapshot } from "../../pve/zfs/names.ts";
+import { initialSyncPrefix, isOfRestore, jobSnapshot, parseJobSnapshot } from "../../pve/zfs/names.ts";
 import type { Disk, ReplicaFacts } from "./facts.ts";
 
 /** The snapshots that the initial sync has taken of a disk, including one that was already renamed for the job. */
@@ -22,7 +22,7 @@ export function streamsOf(facts: ReplicaFacts, disk: Disk): Stream[] {
   return missingStreams(
     disk.volume,
     disk.replica,
-    (one) => own.includes(one) || facts.guest.snapshots.includes(one.name),
+    (one) => own.includes(one) || isOfRestore(one) || facts.guest.snapshots.includes(one.name),
   );
 }
 

@@ -88,7 +88,7 @@ export async function planBeside(
 ): Promise<BesidePlan> {
   const node = nodeFor(point, found);
   const { tool } = point;
-  const settings = settingsAt(point.text, point.snapshot);
+  const settings = settingsAt(point.text, point.section);
   const attached = point.disks.filter(({ setting }) => setting && setting.role !== "unused");
   const disks = attached.flatMap(({ setting, copies }, index) => {
     const copy = copies.find((one) => one.node === node);

@@ -22,6 +22,31 @@ export function settingsAt(text: string, snapshot: string | undefined): Map<stri
   return snapshot === undefined ? settings : settings.set("parent", snapshot);
 }
 
+/** What is stored with a scheduled point. Like a Proxmox snapshot, it has no unused disks. */
+export function settingsToStore(text: string): string {
+  const settings = settingsAt(text, undefined);
+  return withSettings("", new Map([...settings].filter(([key]) => !/^(?:parent|unused\d+)$/.test(key))));
+}
+
+/**
+ * A configuration with the settings of a scheduled point, and with the snapshots of the later configuration `text`.
+ * Without `stored`, it has the later settings. Proxmox does not update the stored settings when it moves or renames a
+ * volume, so one that the guest no longer has gives way to its successor in the same slot.
+ */
+export function withStoredSettings(text: string, stored: string | undefined): string {
+  const settings = settingsAt(stored ?? settingsToStore(text), undefined);
+  const later = parseGuestConfig(text);
+  const [then, now] = [volumesOf({ settings }), volumesOf(later)];
+  const onlyIn = (own: readonly GuestVolume[], other: readonly GuestVolume[]) =>
+    own.filter((one) => one.storageId && !one.isCdrom && !other.some(({ volid }) => volid === one.volid));
+  const replaced = onlyIn(now, then).filter(({ slot }) => onlyIn(then, now).some((one) => one.slot === slot));
+  for (const key of ["parent", ...replaced.map(({ slot }) => slot)]) {
+    const value = later.settings.get(key);
+    if (value !== undefined) settings.set(key, value);
+  }
+  return withOnlySettings(text, settings);
+}
+
 /**
  * `then` has the point's settings, in the section `snapshot` if that is given. These stay as they are in `present`:
  *

@@ -1,17 +1,18 @@
 /** Deleting a restore point is the only part of `tailmox restore` that loses data. */
 
 import { UserError } from "../../errors.ts";
-import { size } from "../../format.ts";
+import { counted, size } from "../../format.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { readSetup } from "../../pve/guests/guest.ts";
-import { deleteSnapshot } from "../../pve/guests/snapshot-tasks.ts";
+import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { type Failover, isWholeDisk } from "../../pve/state/failovers.ts";
 import { planDeletion } from "../failover/saved-data.ts";
 import { clonesOf, isSaved, removalOf } from "./lineage.ts";
 import { describePoint } from "./list.ts";
 import { refusal } from "./plan-switch.ts";
 import type { Point, Points } from "./points.ts";
+import { readAgain, type ScheduledPoint } from "./scheduled/guests.ts";
+import { deletePoint, withoutNeeded } from "./scheduled/prune.ts";
 
 /** Throws E_RESTORE_POINT for a point that has to be deleted in another way. */
 export async function planDelete(
@@ -32,7 +33,7 @@ export async function planDelete(
       "that would end the guest's replication",
       `to end it and delete the replica: tailmox replicate ${guest} ${point.on[0]} --remove`,
     );
-  if (!saved) return { title, ...planSnapshot(cluster, point, found) };
+  if (!saved) return { title, ...(await planSnapshot(cluster, point, found)) };
   const [head, ...inside] = found.points
     .filter((one) => one.saved === saved)
     .sort((a, b) => Number(a.snapshot !== undefined) - Number(b.snapshot !== undefined));
@@ -74,14 +75,13 @@ function describeSaved({ kind }: Point, { guest, lost, backup, reason }: Failove
     : `a state that guest ${guest} has left`;
 }
 
-function planSnapshot(
+async function planSnapshot(
   cluster: Cluster,
   point: Point,
   { guests, trees, points }: Points,
-): Omit<Plan, "title"> {
-  const { guest: id, tool, snapshot = "" } = point;
-  const home = guests.get(id)?.home ?? "";
-  if (!trees.has(home)) throw refusal(`${home} does not answer`, `bring ${home} back online`);
+): Promise<Omit<Plan, "title">> {
+  const { guest: id, snapshot = "", section, timeMs } = point;
+  const guest = await readOwner(cluster, id, { guests, trees });
   for (const { node, dataset, snapshot: one } of point.disks.flatMap(({ copies }) => copies)) {
     const clone =
       one && clonesOf(trees.get(node) ?? new Map(), dataset, [one]).find(({ name }) => !isSaved(name));
@@ -100,28 +100,86 @@ function planSnapshot(
       );
     }
   }
-  const step: Step = {
+  const scheduled = guest.points.filter(({ name }) => name === snapshot);
+  const deleted =
+    section === undefined
+      ? await withoutNeeded(cluster, guest, scheduled)
+      : [{ name: section, timeMs, isListed: true, parts: [] }];
+  if (deleted.length === 0) throw stillNeeded(id);
+  return {
+    steps: [deleteStep(cluster, guest, deleted, `the snapshot ${snapshot}`)],
+    losses: [`!! Guest ${id} can never go back to that time. Its present data is not affected.`],
+  };
+}
+
+/** In place of a point's name, this means all scheduled points of a guest. */
+export const ALL_SCHEDULED = "scheduled";
+
+/** Throws E_NO_POINT or E_RESTORE_POINT if there is none that can be deleted. */
+export async function planDeleteScheduled(cluster: Cluster, id: string, found: Points): Promise<Plan> {
+  const guest = found.guests.has(id) ? await readOwner(cluster, id, found) : undefined;
+  if (!guest?.points.length) {
+    throw new UserError("E_NO_POINT", `guest ${id} has no scheduled points of its own`, {
+      likely: "they were deleted already, or are a part of saved data and go together with that",
+      fix: `tailmox restore ${id} --list`,
+    });
+  }
+  const deleted = await withoutNeeded(cluster, guest, guest.points);
+  if (deleted.length === 0) throw stillNeeded(id);
+  const staying = guest.points.flatMap((one) => (deleted.includes(one) ? [] : one.name));
+  return {
+    title: `Plan: delete the scheduled points of ${guest.title}`,
+    steps: [deleteStep(cluster, guest, deleted, counted(deleted.length, "point"))],
+    losses: [
+      `!! Guest ${id} can never go back to those times. Its present data and your own snapshots are not affected.`,
+      ...(staying.length > 0 ? [`These stay, because ${DEPENDENTS} them: ${staying.join(", ")}.`] : []),
+    ],
+  };
+}
+
+const DEPENDENTS = "saved data, a clone, a hold, a failover or a replica that is not up to date depends on";
+
+function stillNeeded(id: string): UserError {
+  return refusal(
+    `${DEPENDENTS} it`,
+    `try again after the guest's next sync. tailmox restore ${id} --list shows its saved data`,
+  );
+}
+
+async function readOwner(cluster: Cluster, id: string, { guests, trees }: Pick<Points, "guests" | "trees">) {
+  const known = guests.get(id);
+  const guest = known && trees.has(known.home) ? await readAgain(cluster, known) : undefined;
+  if (!guest) throw refusal(`${known?.home} does not answer`, `bring ${known?.home} back online`);
+  return guest;
+}
+
+function deleteStep(
+  cluster: Cluster,
+  guest: GuestSetup,
+  points: readonly ScheduledPoint[],
+  what: string,
+): Step {
+  return {
     name: "delete",
-    title: `delete the snapshot ${snapshot} on ${home}`,
-    why: "it leaves the replicas with their next sync",
+    title: `delete ${what} on ${guest.home}`,
+    why: "the replicas follow with their next sync",
     usually: "usually 5 s",
     do: async () => {
-      const node = await cluster.node(home);
+      const node = await cluster.node(guest.home);
       const isLocked = async () =>
-        (await readSetup(await cluster.config(), id)).settings.get("lock") === "snapshot-delete";
+        (await readSetup(await cluster.config(), guest.id)).settings.get("lock") === "snapshot-delete";
       const wasLocked = await isLocked();
-      const outcome = await deleteSnapshot(node, { id, tool }, snapshot).catch(async (error: unknown) => {
-        // Proxmox leaves its lock if a dataset is busy.
-        if (!wasLocked && (await isLocked())) await cluster.guests.unlock(node, { id, tool });
-        throw error;
-      });
-      if (outcome === "backup")
-        throw refusal(`a backup is running on ${home}`, "run the same command again after it");
+      for (const point of points) {
+        await cluster.replication.isIdle(node, guest.id, 30);
+        const obstacle = await deletePoint(cluster, guest, point).catch(async (error: unknown) => {
+          // Proxmox leaves its lock if a dataset is busy.
+          if (!wasLocked && (await isLocked())) await cluster.guests.unlock(node, guest);
+          throw error;
+        });
+        if (obstacle !== undefined)
+          throw refusal(`${obstacle} on ${guest.home}`, "run the same command again after it");
+      }
       return "deleted";
     },
-  };
-  return {
-    steps: [step],
-    losses: [`!! Guest ${id} can never go back to that time. Its present data is not affected.`],
   };
 }

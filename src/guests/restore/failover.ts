@@ -9,7 +9,7 @@ import type { Failover } from "../../pve/state/failovers.ts";
 import { readSavedConfig, saveConfig } from "../../pve/state/saved-configs.ts";
 import { readOpenSwitches, setSwitch } from "../../pve/state/switches.ts";
 import { readFailovers } from "../failover/records.ts";
-import { choosePoint } from "./choose.ts";
+import { choosePoint, explainChoice } from "./choose.ts";
 import { prepareStart, switchDisks } from "./go-back.ts";
 import { planSwitch, planToSnapshot } from "./plan-switch.ts";
 import { type Point, readPoints } from "./points.ts";
@@ -47,7 +47,7 @@ export async function withPoints<T extends Placed>(cluster: Cluster, placed: rea
         ...planned,
         point,
         copiedMs: point.timeMs,
-        remarks: [...planned.remarks, ...ofDisks],
+        remarks: [...planned.remarks, ...explainChoice(word, point), ...ofDisks],
       });
     } catch (error) {
       if (!(error instanceof UserError)) throw error;
@@ -72,8 +72,8 @@ export async function goBackAfterFailover(
   if (!change) {
     const isItsResult = ({ guest: id, reason, takenMs, copiedMs }: Failover) =>
       id === guest.id && reason === "restore" && takenMs >= record.takenMs && copiedMs === record.copiedMs;
-    if (guest.settings.get("parent") === snapshot && (await readFailovers(cluster.here)).some(isItsResult))
-      return;
+    const mayBeThere = guest.settings.get("parent") === snapshot || !guest.sections.has(snapshot);
+    if (mayBeThere && (await readFailovers(cluster.here)).some(isItsResult)) return;
     // The failover has paused the jobs and taken the guest from HA, and it starts the guest itself.
     change = await planToSnapshot(cluster, { ...guest, ha: undefined }, snapshot);
     if (hasBreakableLock(guest)) await cluster.guests.unlock(await cluster.node(guest.home), guest);

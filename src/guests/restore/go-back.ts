@@ -7,7 +7,7 @@
  *   switched   It is started again, and its replicas are brought up to date.
  */
 
-import { reasonOf, UserError } from "../../errors.ts";
+import { obstacleOf, reasonOf, UserError } from "../../errors.ts";
 import { timeSpan } from "../../format.ts";
 import { joinResults, type Step, type StepResult } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
@@ -26,6 +26,7 @@ import { settleCards } from "../network/rewire.ts";
 import { gatherSaved } from "./gather.ts";
 import { findSnapshot, readTree } from "./lineage.ts";
 import { makeLive, pauseJobs, poolsOf, reserveSpace, updateReplica } from "./make-live.ts";
+import { swapTwins } from "./twins.ts";
 
 export function goBackSteps(cluster: Cluster, guest: GuestSetup, change: DataSwitch): Step[] {
   const { node, stage, restore, jobs } = change;
@@ -79,6 +80,8 @@ export function goBackSteps(cluster: Cluster, guest: GuestSetup, change: DataSwi
           ),
         );
       }
+      // The timer tries again, and reports what keeps failing.
+      await obstacleOf(() => swapTwins(cluster, guest.id));
       await setSwitch(here, guest.id, undefined);
       return results.length > 0 ? joinResults(...results) : "done";
     },

@@ -4,9 +4,9 @@ import { alignColumns, size, wrap } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import { plain } from "../../host/log.ts";
 import { isSet, parseGuestConfig } from "../../pve/guests/config.ts";
-import { dayOf, localTime } from "./choose.ts";
 import type { Point, PointKind, Points } from "./points.ts";
 import { whyNoPoints } from "./scheduled/eligible.ts";
+import { dayOf, localTime } from "./times.ts";
 
 const KINDS: Readonly<Record<PointKind, string>> = {
   replica: "replica",
@@ -56,9 +56,9 @@ function formatUnknown({ unknown }: Points): string[] {
 }
 
 /** The guests for which no restore point can be scheduled. */
-export function listUnsuited({ guests }: Points) {
+export function listUnsuited({ guests, blockers }: Points) {
   return [...guests.values()].flatMap((guest) => {
-    const obstacle = isSet(guest, "template") ? undefined : whyNoPoints(guest);
+    const obstacle = isSet(guest, "template") ? undefined : whyNoPoints(guest, blockers.get(guest.id));
     return obstacle ? { guest: guest.id, ...obstacle } : [];
   });
 }

@@ -34,6 +34,7 @@ import { isOfJob } from "../failover/unreplicated.ts";
 import { copyProperties, makeWritable, snapshotSaved } from "./gather.ts";
 import { findSnapshot, forkOf, isSaved, readTree, volumeOf } from "./lineage.ts";
 import { savePresentConfig, switchConfig } from "./switch-config.ts";
+import { takeTwins } from "./twins.ts";
 
 /**
  * The guest must be stopped and on `change.node`, and `gatherSaved` must have run. It stays stopped.
@@ -58,6 +59,7 @@ export async function makeLive(cluster: Cluster, change: DataSwitch): Promise<vo
   for (const volume of change.restore?.unswitched ?? []) await saveContent(node, change, volume);
   for (const disk of change.disks) await exchange(node, change, disk);
   await switchConfig(cluster, node, guest, change);
+  await takeTwins(node, change);
   await recordSaved(cluster, node, change);
   await rebaseReplicas(cluster, node, guest, change);
   await setLock(node, guest, undefined);

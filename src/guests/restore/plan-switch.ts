@@ -5,15 +5,15 @@ import { UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { parseGuestConfig, snapshotNames, systemDiskOf } from "../../pve/guests/config.ts";
+import { parseGuestConfig, snapshotNames, systemDiskOf, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { type Failover, freeTime, nameOf } from "../../pve/state/failovers.ts";
 import type { DataSwitch } from "../../pve/state/switches.ts";
 import { assertCapacity, findShortage, SNAPSHOT_BYTES } from "../../pve/zfs/capacity.ts";
 import type { Dataset, Datasets } from "../../pve/zfs/datasets.ts";
+import { canBeBase } from "../../pve/zfs/names.ts";
 import { savedName } from "../failover/in-place.ts";
 import { readFailovers } from "../failover/records.ts";
-import { isOfJob } from "../failover/unreplicated.ts";
 import { choosePoint } from "./choose.ts";
 import { settingsAt } from "./config-at.ts";
 import { clonesFor } from "./gather.ts";
@@ -48,7 +48,7 @@ export async function planSwitch(
   const lacking = point.disks.flatMap((disk) =>
     switched.some((one) => one.disk === disk) || disk.setting?.role === "unused" ? [] : (disk.setting ?? []),
   );
-  const system = systemDiskOf({ settings: settingsAt(point.text, point.snapshot) });
+  const system = systemDiskOf({ settings: settingsAt(point.text, point.section) });
   if (disks.length === 0 || lacking.some(({ slot }) => slot === system?.slot)) throw unusable(guest, point);
   const change: DataSwitch = {
     ...own,
@@ -77,6 +77,10 @@ export async function planSwitch(
   for (const { target, isEnabled } of jobs) if (isEnabled) assertHasBase(change, point, guest, target, trees);
   assertSpace(change, failovers, tree);
   const remarks = [
+    ...(point.lacksSettings ? ["!! The settings of that time are missing, so only the disks go back."] : []),
+    ...volumesOf(guest)
+      .filter(({ role, storageId }) => role === "mount" && storageId === undefined)
+      .map(({ slot, volid }) => `${slot} (${volid}) is not part of the point, and keeps its present files.`),
     ...lacking.map(({ slot, volid }) =>
       guest.disks.some((disk) => disk.volid === volid)
         ? `!! ${slot} keeps its present content, because the point does not have it.`
@@ -104,14 +108,14 @@ export async function planToSnapshot(
 }
 
 /** Proxmox's snapshots of other disks would be forgotten, and those disks would be from another time. */
-function assertOnZfs({ guest, name, tool, snapshot, saved, disks }: Point): void {
+function assertOnZfs({ guest, name, tool, section, saved, disks }: Point): void {
   const other = disks.find(({ volume }) => volume === undefined)?.setting;
-  if (!other || snapshot === undefined) return;
+  if (!other || section === undefined) return;
   throw refusal(
     `${other.volid} is not on the node's own ZFS`,
     saved
       ? `to copy files from the other disks: tailmox restore ${guest} ${name} --mount`
-      : `let Proxmox go back, which discards the present state: ${tool} rollback ${guest} ${snapshot}`,
+      : `let Proxmox go back, which discards the present state: ${tool} rollback ${guest} ${section}`,
   );
 }
 
@@ -216,7 +220,7 @@ function assertHasBase(
     return live.snapshots.some(
       (one) =>
         !later.includes(one) &&
-        (isOfJob(one) || names.includes(one.name)) &&
+        canBeBase(one, names) &&
         replica.snapshots.some(({ name, guid }) => name === one.name && guid === one.guid),
     );
   };

@@ -11,16 +11,18 @@ import { disksOf, type GuestVolume, isImage, parseGuestConfig, volumesOf } from 
 import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { isSameGuest } from "../../pve/guests/identity.ts";
 import { snapshotsIn } from "../../pve/guests/snapshots.ts";
-import { datasetIn, isShared, otherPoolsOf } from "../../pve/guests/storage.ts";
+import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { type Failover, isOpen, isWholeDisk } from "../../pve/state/failovers.ts";
-import { readSavedConfig } from "../../pve/state/saved-configs.ts";
+import { listPointConfigs, readSavedConfig } from "../../pve/state/saved-configs.ts";
 import { type Datasets, readSnapshotSpace, type Snapshot } from "../../pve/zfs/datasets.ts";
-import { runTime, timeStamp } from "../../pve/zfs/names.ts";
+import { pointName, runTime, timeStamp } from "../../pve/zfs/names.ts";
 import { savedName } from "../failover/in-place.ts";
 import { readFailovers } from "../failover/records.ts";
-import { settingsAt } from "./config-at.ts";
+import { type Archive, backupPoints } from "./backup-points.ts";
+import { settingsAt, withStoredSettings } from "./config-at.ts";
 import { findSnapshot, readTree, volumeOf } from "./lineage.ts";
+import { type Blocker, blockerOf } from "./scheduled/eligible.ts";
 
 export type PointKind =
   | "replica"
@@ -42,9 +44,14 @@ export interface Point {
   /** The space that only this point uses, on one node. */
   readonly bytes: number | undefined;
   readonly tool: GuestSetup["tool"];
-  /** The configuration that has its settings, in the section `snapshot` if there is one. It is empty if that is unknown. */
+  /** The configuration that has its settings, in `section` if there is one. It is empty if that is unknown. */
   readonly text: string;
+  /** The name of a snapshot or a scheduled point, which another point may have too. */
   readonly snapshot?: string;
+  /** The same name, if Proxmox lists the snapshot. */
+  readonly section?: string;
+  /** The stored settings of a scheduled point are missing, so it has later ones. */
+  readonly lacksSettings?: boolean;
   readonly disks: readonly PointDisk[];
   /** The saved data that it is a part of. */
   readonly saved?: Failover;
@@ -52,8 +59,6 @@ export interface Point {
   readonly isOfDeleted: boolean;
   readonly backup?: Archive & { readonly nodes: readonly string[] };
 }
-
-type Archive = Awaited<ReturnType<typeof listBackups>>["listed"][number];
 
 export interface PointDisk {
   /** It is undefined for saved data that the configuration does not name. */
@@ -75,6 +80,8 @@ export interface Points {
   readonly points: readonly Point[];
   /** The existing ones among the guests that were asked for. */
   readonly guests: ReadonlyMap<string, GuestSetup>;
+  /** The snapshots that keep those guests from getting scheduled points. */
+  readonly blockers: ReadonlyMap<string, Blocker | undefined>;
   /** The datasets of those guests on each node that has answered. */
   readonly trees: ReadonlyMap<string, Datasets>;
   /** The nodes and backup storages that could not be asked, with the reason. Their points are missing. */
@@ -86,6 +93,8 @@ interface Seen {
   readonly trees: Points["trees"];
   /** By node, then by snapshot. */
   readonly space: ReadonlyMap<string, ReadonlyMap<string, number>>;
+  /** The stored settings of scheduled points, by "VMID NAME". */
+  readonly stored: ReadonlyMap<string, string | undefined>;
 }
 
 /** Without `wanted`, it reads the points of all guests. `isQuick` leaves out the backups and the space, which are slow. */
@@ -112,7 +121,12 @@ export async function readPoints(
   for (const [storage, why] of answers.flatMap(({ unreadable }) => [...unreadable]))
     if (!answers.some(({ listed }) => listed.some((one) => one.storage.id === storage)))
       unknown.set(storage, why);
+  const stored = new Map<string, string | undefined>();
+  for (const one of await listPointConfigs(cluster.here))
+    if (ids.includes(one.guest))
+      stored.set(`${one.guest} ${one.point}`, await readSavedConfig(cluster.here, one));
   const seen: Seen = {
+    stored,
     config,
     trees: new Map(answers.map(({ name, tree }) => [name, tree])),
     space: new Map(answers.map(({ name, space }) => [name, space])),
@@ -121,18 +135,25 @@ export async function readPoints(
     ids.filter((id) => config.homes.has(id)).map((id) => readSetup(config, id)),
   );
   const guests = new Map(setups.map((guest) => [guest.id, guest]));
+  const blockers = new Map<string, Blocker | undefined>();
   const found = ids.map(async (id) => {
     const guest = guests.get(id);
     const text = (guest && (await readPveFile(cluster.here, configPath(guest, guest.home)))) ?? "";
+    blockers.set(id, guest && blockerOf(config, guest, snapshotsIn(text)));
     const saved = failovers
       .filter((one) => one.guest === id && !isOpen(one) && one.kept.length > 0)
       .map(async (one) => savedPoints(seen, one, await readSavedConfig(cluster.here, one), guest, text));
-    const own = guest ? [...replicaPoints(seen, guest, text), ...snapshotPoints(seen, guest, text)] : [];
+    const own = guest
+      ? [
+          ...replicaPoints(seen, guest, text),
+          ...snapshotPoints(seen, guest, text).filter((one) => !isLeaving(seen, guest, one)),
+        ]
+      : [];
     return withUniqueNames([...own, ...(await Promise.all(saved)).flat()]);
   });
   const backups = backupPoints(answers, guests).filter(({ guest }) => wanted?.includes(guest) ?? true);
   const points = [...(await Promise.all(found)).flat(), ...backups].sort((a, b) => b.timeMs - a.timeMs);
-  return { points, guests, trees: seen.trees, unknown };
+  return { points, guests, blockers, trees: seen.trees, unknown };
 }
 
 async function readNode(node: PveNode, config: ClusterConfig, ids: readonly string[], isQuick: boolean) {
@@ -219,37 +240,55 @@ function replicaPoints(seen: Seen, guest: GuestSetup, text: string): Point[] {
   return found.length > 1 ? found.map((one) => ({ ...one, name: `replica-${one.on[0]}` })) : found;
 }
 
+/** The snapshots in a configuration, and the scheduled points on its volumes. */
 function snapshotPoints(
   seen: Seen,
   { id, tool }: Pick<GuestSetup, "id" | "tool">,
   text: string,
   datasetsFor = (volume: string) => [volume],
 ): Point[] {
-  return snapshotsIn(text)
+  const locate = (isIt: (snapshot: Snapshot) => boolean) => (volume: string) =>
+    datasetsFor(volume).flatMap((dataset) => copiesOf(seen, dataset, isIt));
+  const common = (name: string, disks: readonly PointDisk[]) => {
+    const on = nodesWith(disks);
+    const bytes = spaceOf(seen, disks, on[0]);
+    return { guest: id, name, snapshot: name, on, bytes, tool, disks, isOfDeleted: false };
+  };
+  const listed = snapshotsIn(text)
     .filter(({ state }) => state === undefined)
-    .map(({ name, timeMs, isScheduled }) => {
+    .map(({ name, timeMs, isScheduled }): Point => {
       // An older ZFS snapshot with this name belongs to a snapshot that was deleted and taken again.
       const isIt = (one: Snapshot) => one.name === name && 1000 * (one.created ?? timeMs) >= timeMs;
-      const disks = disksAt(seen, text, name, (volume) =>
-        datasetsFor(volume).flatMap((dataset) => copiesOf(seen, dataset, isIt)),
-      );
-      const on = nodesWith(disks);
       const kind = isScheduled ? "scheduled" : "snapshot";
-      const bytes = spaceOf(seen, disks, on[0]);
-      return {
-        guest: id,
-        name,
-        kind,
-        timeMs,
-        on,
-        bytes,
-        tool,
-        text,
-        snapshot: name,
-        disks,
-        isOfDeleted: false,
-      };
+      return { ...common(name, disksAt(seen, text, name, locate(isIt))), kind, timeMs, text, section: name };
     });
+  const volumes = volumesOf(parseGuestConfig(text)).flatMap(
+    ({ volid }) => datasetIn(seen.config.storages, volid) ?? [],
+  );
+  const snapshots = volumes
+    .flatMap(datasetsFor)
+    .flatMap((dataset) => [...seen.trees.values()].flatMap((tree) => tree.get(dataset)?.snapshots ?? []));
+  const scheduled = [...Map.groupBy(snapshots, pointName)].flatMap(([name, own]): Point[] => {
+    if (name === undefined || listed.some((one) => one.name === name)) return [];
+    const stored = seen.stored.get(`${id} ${name}`);
+    const then = withStoredSettings(text, stored);
+    const disks = disksAt(
+      seen,
+      then,
+      undefined,
+      locate((one) => pointName(one) === name),
+    );
+    const timeMs = 1000 * Math.min(...own.map(({ created = 0 }) => created));
+    return [{ ...common(name, disks), kind: "scheduled", timeMs, text: then, lacksSettings: !stored }];
+  });
+  return [...listed, ...scheduled];
+}
+
+/** A replica keeps a point that the guest has lost until its next sync. That is of use only if the guest's node fails. */
+function isLeaving({ trees }: Seen, { home }: GuestSetup, { section, disks }: Point): boolean {
+  const copies = disks.flatMap((disk) => disk.copies);
+  const hasDisks = copies.some(({ dataset }) => trees.get(home)?.has(dataset));
+  return section === undefined && hasDisks && !copies.some(({ node }) => node === home);
 }
 
 /** The saved state itself, followed by the snapshots that have left the guest with it. */
@@ -297,10 +336,10 @@ function savedPoints(
     saved,
     isOfDeleted,
   };
-  if (savedText === undefined) return [head];
   // A disk that was added later stayed with the guest, and so did its snapshots.
   const datasetsFor = (volume: string) => [savedName(saved, volume), ...(isOfDeleted ? [] : [volume])];
   const inside = snapshotPoints(seen, { id: saved.guest, tool: head.tool }, text, datasetsFor)
+    .filter(({ section }) => savedText !== undefined || section === undefined)
     .filter(({ disks }) =>
       disks.some(({ copies }) => copies.some(({ dataset }) => dataset !== volumeOf(dataset))),
     )
@@ -344,32 +383,4 @@ function withUniqueNames(all: readonly Point[]): Point[] {
     // The owner may have called a snapshot "replica".
     return point.kind === "replica" && !isAlone ? { ...point, name: `replica@${point.on[0]}` } : point;
   });
-}
-
-function backupPoints(
-  answers: readonly { readonly name: string; readonly listed: readonly Archive[] }[],
-  guests: Points["guests"],
-): Point[] {
-  const all = answers.flatMap(({ name, listed }) => listed.map((archive) => ({ node: name, archive })));
-  const byFile = Map.groupBy(
-    all,
-    ({ node, archive }) => `${isShared(archive.storage) ? "" : node} ${archive.volid}`,
-  );
-  const points = [...byFile.values()].flatMap((same): Point[] => {
-    const archive = same[0]?.archive;
-    if (!archive?.vmid || !archive.tool || archive.isCorrupt) return [];
-    const { vmid: guest, tool, timeMs, bytes, storage } = archive;
-    const nodes = same.map(({ node }) => node);
-    const on = [isShared(storage) ? storage.id : `${storage.id}@${nodes[0]}`];
-    const name = `backup-${timeStamp(timeMs)}`;
-    const backup = { ...archive, nodes };
-    const isOfDeleted = guests.get(guest)?.tool !== tool;
-    return [
-      { guest, name, kind: "backup", timeMs, on, bytes, tool, text: "", disks: [], isOfDeleted, backup },
-    ];
-  });
-  const byName = Map.groupBy(points, ({ guest, name }) => `${guest} ${name}`);
-  return [...byName.values()].flatMap((same) =>
-    same.map((one, index) => (index === 0 ? one : { ...one, name: `${one.name}-${index + 1}` })),
-  );
 }

@@ -15,12 +15,13 @@ import { type DataSwitch, readOpenSwitches, undoCommand } from "../../pve/state/
 import type { MountedVolume } from "../failover/mount.ts";
 import { readFailovers } from "../failover/records.ts";
 import { planBeside, planMount, planUnmount } from "./beside.ts";
-import { choosePoint } from "./choose.ts";
-import { planDelete } from "./delete.ts";
+import { choosePoint, explainChoice } from "./choose.ts";
+import { ALL_SCHEDULED, planDelete, planDeleteScheduled } from "./delete.ts";
 import { goBackSteps } from "./go-back.ts";
 import { describePoint } from "./list.ts";
 import { type PlannedSwitch, planSwitch, refusal } from "./plan-switch.ts";
 import { type Point, type Points, readPoints } from "./points.ts";
+import { parseTime } from "./times.ts";
 import { isWhole, planUndelete, undeleteSteps } from "./undelete.ts";
 import { findUnpacked, planUnpack } from "./unpack.ts";
 
@@ -61,8 +62,10 @@ export interface RestoreResult {
 
 export async function restore(cluster: Cluster, options: RestoreOptions, ui: Ui): Promise<RestoreResult> {
   const { guest, action, as } = options;
+  const understood: string[] = [];
   const apply: Apply = async (plan, result) => {
-    if (!(await agreed({ ...plan, command: options.command }, options, ui)))
+    const losses = [...understood.map((line) => `${line}.`), ...plan.losses];
+    if (!(await agreed({ ...plan, losses, command: options.command }, options, ui)))
       return { outcome: "dry run", guest };
     await applySteps(cluster.here, plan.steps, ui.progress).catch((error: unknown) => {
       throw afterChanges(error, "E_GUEST_FAILED");
@@ -82,14 +85,21 @@ export async function restore(cluster: Cluster, options: RestoreOptions, ui: Ui)
     if (plan.steps.length === 0) return { outcome: "nothing to do", guest };
     return apply(plan, () => ({ outcome: "unmounted", guest }));
   }
+  if (
+    action === "delete" &&
+    options.point === ALL_SCHEDULED &&
+    !found.points.some(({ name }) => name === ALL_SCHEDULED)
+  )
+    return apply(await planDeleteScheduled(cluster, guest, found), () => ({ outcome: "deleted", guest }));
   let point =
     options.point === undefined
       ? newestDeleted(found, guest)
-      : choosePoint(found.points, guest, options.point);
+      : choosePoint(found.points, guest, options.point, action === "delete");
   if (action === "delete") {
     const plan = await planDelete(cluster, point, found, options.acceptRisks.includes("whole-disk"));
     return apply(plan, () => ({ outcome: "deleted", guest, point: point.name }));
   }
+  understood.push(...explainChoice(options.point ?? "", point));
   if (point.backup) {
     if (!findUnpacked(found, point)) {
       const unpacked = await apply(await planUnpack(cluster, point, found), () => ({
@@ -132,7 +142,10 @@ async function findBegun(cluster: Cluster, { guest, point, action, as = guest }:
   const own = open.find((one) => one.guest === as && one.restore);
   // The name of a time or of a backup leads to another point by now, so only another name is told apart.
   const isSame =
-    point === undefined || point === own?.restore?.point || /^(?:backup-|today|yesterday|\d)/.test(point);
+    point === undefined ||
+    point === own?.restore?.point ||
+    point.startsWith("backup-") ||
+    parseTime(point) !== undefined;
   if (own && isSame && action === undefined) return own;
   throw refusal(
     `an earlier command has not finished exchanging the disks of guest ${first.guest}`,

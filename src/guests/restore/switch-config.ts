@@ -9,16 +9,19 @@ import { readPveFile } from "../../pve/files/pve-files.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
 import { type GuestConfig, parseGuestConfig, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
 import { sizeOf } from "../../pve/guests/disk-size.ts";
+import { withNewGeneration } from "../../pve/guests/generation.ts";
 import { configPath, type GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetIn } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { isRecordOf, readAdjustments } from "../../pve/state/adjustments.ts";
 import { readSavedConfig, saveConfig } from "../../pve/state/saved-configs.ts";
 import { type DataSwitch, undoCommand } from "../../pve/state/switches.ts";
+import { pointName, pointSnapshot } from "../../pve/zfs/names.ts";
 import { savedName } from "../failover/in-place.ts";
 import { findCorrections, readReplicas, withCorrections } from "../failover/outdated.ts";
-import { configAt, withLock, withoutVolumes } from "./config-at.ts";
+import { configAt, withLock, withoutVolumes, withStoredSettings } from "./config-at.ts";
 import { isFileSystem } from "./lineage.ts";
+import { returnNames } from "./twins.ts";
 
 export async function savePresentConfig(node: PveNode, guest: GuestSetup, change: DataSwitch): Promise<void> {
   const text = await readPveFile(node, configPath(guest, node.name));
@@ -33,13 +36,14 @@ export async function switchConfig(cluster: Cluster, node: PveNode, guest: Guest
   if (present === undefined) throw gone(change);
   const wanted = await wantedConfig(node, guest, change, present);
   const parsed = parseGuestConfig(wanted);
+  await returnNames(cluster, change, parsed);
   await setQuotas(node, config, parsed, change);
   const read = () => readReplicas(node, config.storages, [parsed]);
   const corrected = withCorrections(wanted, findCorrections(parsed, await read()));
   await exchangeMemory(node, config, change, parseGuestConfig(present), parseGuestConfig(corrected));
   const { datasets } = await read();
   // Only a restore brings back settings, which may name a volume that has been deleted or left behind since.
-  const text = withoutVolumes(corrected, ({ volid, isCdrom }) => {
+  const text = withoutVolumes(withNewGeneration(corrected), ({ volid, isCdrom }) => {
     const dataset = datasetIn(config.storages, volid);
     return change.restore !== undefined && !isCdrom && dataset !== undefined && !datasets.has(dataset);
   });
@@ -60,9 +64,12 @@ async function wantedConfig(node: PveNode, guest: GuestSetup, change: DataSwitch
   const adjusted = (await readAdjustments(node))
     .filter((one) => isRecordOf(one, now) && one.node !== node.name)
     .flatMap(({ adjustments }) => adjustments.flatMap(({ key, section }) => (section ? [] : key)));
-  if (restore.snapshot !== undefined && !parseGuestConfig(saved ?? present).sections.has(restore.snapshot))
-    throw gone(change);
-  return configAt(saved ?? present, restore.snapshot, present, adjusted);
+  const [then, point] = [saved ?? present, restore.snapshot];
+  if (point === undefined || parseGuestConfig(then).sections.has(point))
+    return configAt(then, point, present, adjusted);
+  if (pointName({ name: pointSnapshot(point) }) !== point) throw gone(change);
+  const stored = await readSavedConfig(node, { guest: guest.id, point });
+  return configAt(withStoredSettings(then, stored), undefined, present, adjusted);
 }
 
 /** A clone of a container's snapshot has got the present quota. A VM's volume has the snapshot's size by itself. */

@@ -11,13 +11,14 @@ import { readPveFile } from "../../pve/files/pve-files.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
 import { isImage, parseGuestConfig, systemDiskOf, type volumesOf } from "../../pve/guests/config.ts";
 import { withOnlySettings } from "../../pve/guests/edit-config.ts";
+import { withNewGeneration } from "../../pve/guests/generation.ts";
 import { configPath, type GuestSetup, readSetup, setupOf } from "../../pve/guests/guest.ts";
 import { renumberConfig } from "../../pve/guests/renumber-config.ts";
 import { datasetIn } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { syncNode } from "../../pve/publish-address.ts";
 import { nameOf } from "../../pve/state/failovers.ts";
-import { readSavedConfig } from "../../pve/state/saved-configs.ts";
+import { listPointConfigs, readSavedConfig, saveConfig } from "../../pve/state/saved-configs.ts";
 import { type DataSwitch, setSwitch } from "../../pve/state/switches.ts";
 import { runTime } from "../../pve/zfs/names.ts";
 import { findCorrections, readReplicas, withCorrections } from "../failover/outdated.ts";
@@ -53,7 +54,7 @@ export async function planUndelete(
   const lacking = point.disks.flatMap(({ setting, copies }) =>
     setting && setting.role !== "unused" && !copies.some(({ dataset }) => isSaved(dataset)) ? setting : [],
   );
-  const system = systemDiskOf({ settings: settingsAt(point.text, point.snapshot) });
+  const system = systemDiskOf({ settings: settingsAt(point.text, point.section) });
   if (lacking.some(({ slot }) => slot === system?.slot))
     throw refusal(
       `${node} does not have its system disk`,
@@ -131,6 +132,7 @@ function recreateStep(cluster: Cluster, change: DataSwitch): Step {
         const left = await node.zfs.selected(disks.map((one) => one.saved));
         if (!disks.some((one) => left.has(one.saved))) return "already done";
       }
+      await copyPointConfigs(node, change);
       await syncNode(node);
       for (const { volume, saved: dataset } of disks) {
         if ((await node.zfs.selected([dataset])).has(dataset)) {
@@ -168,6 +170,15 @@ function recreateStep(cluster: Cluster, change: DataSwitch): Step {
   };
 }
 
+/** The scheduled points stay on the disks, and need their settings under the guest's new VMID. */
+async function copyPointConfigs(node: PveNode, { guest, restore }: DataSwitch): Promise<void> {
+  for (const one of await listPointConfigs(node)) {
+    const text = one.guest === restore?.of ? await readSavedConfig(node, one) : undefined;
+    if (text)
+      await saveConfig(node, { ...one, guest }, renumberConfig(text, Number(one.guest), Number(guest)));
+  }
+}
+
 /** Another node may still see the new file as empty, so this asks the node that has written it. */
 async function readReserved(node: PveNode, id: string, { storages }: ClusterConfig): Promise<GuestSetup> {
   for (const tool of ["qm", "pct"] as const) {
@@ -188,7 +199,7 @@ async function reserve(
 ): Promise<void> {
   const renumbered = renumberConfig(saved, Number(restore?.of), Number(id));
   const settings = settingsAt(renumbered, undefined);
-  const text = withLock(withOnlySettings(renumbered, settings), "create");
+  const text = withLock(withNewGeneration(withOnlySettings(renumbered, settings)), "create");
   const path = configPath({ id, tool: settings.has("rootfs") ? "pct" : "qm" }, node);
   const host = await cluster.node(node);
   await host.change({ what: `make guest ${id}`, undo: "see tailmox help restore" }, (writer) =>

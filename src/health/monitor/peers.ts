@@ -74,7 +74,7 @@ const PASSED_ON: Readonly<
   guestConfigs: () => undefined,
   networkGuests: () => undefined,
   networkTable: () => undefined,
-  nodeSnapshots: (text) => text.match(/^.+@__replicate_.+\n/gm)?.join("") ?? "",
+  nodeSnapshots: (text) => text.match(/^.+@__replicate_\d.+\n/gm)?.join("") ?? "",
   tailnet: membersOnly,
   // Tailscale removes the node's keys itself (docs/facts/tailscale.md#status), but this does not rely on it.
   prefs: (text) =>

@@ -50,7 +50,7 @@ export function assessSituation(
     situation: {
       phase,
       headline,
-      notes: [...notes, ...away],
+      notes: [...notes, ...away, ...describeDeletions(known)],
       nodes,
       since,
       guests: answer.guests ?? [],
@@ -59,6 +59,16 @@ export function assessSituation(
     guests: located,
     findings: withConsequencesHidden(facts, findings, told),
   };
+}
+
+/** Proxmox keeps its lock if ZFS refuses to destroy a snapshot (src/guests/restore/scheduled/repair.ts). */
+function describeDeletions(known: KnownGuests | undefined): string[] {
+  return (known?.guests ?? [])
+    .filter(({ settings }) => settings.get("lock") === "snapshot-delete")
+    .map(
+      ({ title }) =>
+        `The deletion of a snapshot has locked ${title}. If it has failed because saved data or a clone needs that snapshot, tailmox finishes it within about five minutes.`,
+    );
 }
 
 /** With one of these, a node knows that it is the one that has dropped out. */

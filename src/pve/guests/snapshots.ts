@@ -6,7 +6,10 @@ import { descriptionIn } from "./edit-config.ts";
 /** The Proxmox tag of a guest that gets no scheduled restore points. */
 export const NO_POINTS_TAG = "tailmox-no-points";
 
-/** An owner who changes this description makes the snapshot their own, and it is never pruned. */
+/**
+ * Up to format 5, scheduled points were Proxmox snapshots with this description. An owner who changes it makes the
+ * snapshot their own, and it is never pruned.
+ */
 export const SCHEDULED_DESCRIPTION = "Restore point of tailmox. Change this text to keep it.";
 
 export interface GuestSnapshot {

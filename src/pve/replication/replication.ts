@@ -1,5 +1,5 @@
 import { z } from "zod";
-import type { Host, Reader, Writer } from "../../host/host.ts";
+import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 import { readJsonEntry } from "../../host/json-entry.ts";
 import { PROXMOX_MS } from "../ask.ts";
@@ -8,7 +8,7 @@ import { editSections, type Section, type SectionEdit, setting } from "../files/
 import type { TextUpdate } from "../files/write.ts";
 import { updatePveFile } from "../files/write.ts";
 import type { Nodes } from "../nodes.ts";
-import { changeStorage } from "../zfs/command.ts";
+import { changeStorage, storageFailure, ZFS_MS } from "../zfs/command.ts";
 import { guestOfJob, isSameReplica, jobsOf, parseJob, type ReplicaId, type ReplicationJob } from "./jobs.ts";
 import { type JobState, parseReplicationState, REPLICATION_STATE } from "./state.ts";
 
@@ -46,6 +46,11 @@ export interface Replication {
   /** Whether no replication run and no migration of a guest is under way on a node, or ends within `waitSeconds`. */
   isIdle(node: Host, guest: string, waitSeconds: number): Promise<boolean>;
   /**
+   * Runs a storage command under the lock of the guest's replication runs, migrations and rollbacks, each of which can
+   * fail if snapshots come or go under it. Returns false, and does nothing, if one of those is under way.
+   */
+  whileIdle(node: Host, guest: string, argv: Argv): Promise<boolean>;
+  /**
    * Kills the receiving ends of the guests' jobs on a node. An import that still waits on a dead connection would roll
    * its volume back when it gives up, even under a running guest (docs/facts/zfs.md#a-lost-host).
    */
@@ -63,6 +68,8 @@ export interface JobSettings {
 export const MIN_LIMIT_MBIT = 8;
 
 const RUN_MS = 12 * 3_600_000;
+/** `zfs` never exits with this status. */
+const IS_TAKEN = 75;
 const LOCKS = "/var/lock/pve-manager";
 
 export function openReplication(nodes: Nodes): Replication {
@@ -117,6 +124,15 @@ export function openReplication(nodes: Nodes): Replication {
         writer.run(["sh", "-c", script, "tailmox", lock, String(waitSeconds)], { timeoutMs: 60_000 }),
       );
       return exitCode === 0;
+    },
+    async whileIdle(node, guest, argv) {
+      const script = `mkdir -p ${LOCKS} && exec flock -n -E ${IS_TAKEN} "$@"`;
+      const result = await node.change({ what: argv.join(" "), undo: "see tailmox help restore" }, (writer) =>
+        writer.run(["sh", "-c", script, "tailmox", migrationLock(guest), ...argv], { timeoutMs: ZFS_MS }),
+      );
+      if (result.exitCode !== 0 && result.exitCode !== IS_TAKEN)
+        throw storageFailure(node.name, argv, result);
+      return result.exitCode === 0;
     },
     endImports(node, guests) {
       const volume = `[:/](vm|subvol)-(${guests.join("|")})-`;

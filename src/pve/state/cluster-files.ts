@@ -174,9 +174,11 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
   },
   {
     names: ["/etc/pve/priv/tailmox-saved"],
-    purpose: "The configurations of deleted guests, and those from before a [restore](restore.md)",
-    createdBy: "`restore`, `failover --from`, `failback --undo` and `tailmox-compare.service`",
-    removedBy: "`restore --delete`",
+    purpose:
+      "The configurations of restore points and deleted guests, and those from before a [restore](restore.md)",
+    createdBy:
+      "`restore`, `failover --from`, `failback --undo`, `tailmox-compare.service` and `tailmox-restore-points.service`",
+    removedBy: "`restore --delete`, and the pruning of points",
     leave: "delete",
     unversioned: "They are in Proxmox's format.",
   },

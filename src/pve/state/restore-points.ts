@@ -10,6 +10,7 @@ const FILE = "/run/tailmox/restore-points.json";
 const troubleJson = z.object({
   /** A VMID, or the name of the saved data for the task "expire". */
   subject: z.string(),
+  /** Only earlier releases record "start". */
   task: z.enum(["take", "prune", "repair", "start", "expire"]),
   cause: z.enum(["waiting", "space", "failed"]),
   /** The first reason that was given for this cause, so that an alert does not vary. */
@@ -26,7 +27,7 @@ const runsJson = z.object({
 });
 export type PointRuns = z.output<typeof runsJson>;
 
-/** The points themselves are in the guests' configurations, so nothing depends on this file after a reboot. */
+/** The points themselves are ZFS snapshots, so nothing depends on this file after a reboot. */
 export const POINTS_STATE: StateFile<PointRuns> = {
   path: FILE,
   schema: runsJson,

@@ -1,18 +1,36 @@
-/** The configuration that a guest had when its data was saved. Saved unreplicated changes usually have none. */
+/**
+ * The configuration that a guest had when its data was saved, or at a scheduled restore point. Saved unreplicated changes
+ * usually have none.
+ */
 
 import type { Host, Reader } from "../../host/host.ts";
 import { readPveFile } from "../files/pve-files.ts";
 import { updatePveFile } from "../files/write.ts";
 import { type Failover, nameOf } from "./failovers.ts";
 
-/** A record of saved data, or its name. */
-type Saved = Pick<Failover, "guest" | "takenMs"> | string;
+/** A record of saved data, its name, or a scheduled point. */
+type Saved = Pick<Failover, "guest" | "takenMs"> | string | PointId;
+
+interface PointId {
+  readonly guest: string;
+  /** Such as "auto-20261228-2347". */
+  readonly point: string;
+}
 
 /** Only root may read it, because a configuration can contain the hash of a password. */
 const SAVED_CONFIGS = "/etc/pve/priv/tailmox-saved";
 
 function pathOf(saved: Saved): string {
-  return `${SAVED_CONFIGS}/${typeof saved === "string" ? saved : nameOf(saved)}.conf`;
+  if (typeof saved === "string") return `${SAVED_CONFIGS}/${saved}.conf`;
+  return pathOf("point" in saved ? `${saved.guest}-${saved.point}` : nameOf(saved));
+}
+
+/** The scheduled points whose configuration is stored. */
+export async function listPointConfigs(node: Reader): Promise<PointId[]> {
+  return (await node.list(SAVED_CONFIGS)).flatMap((name) => {
+    const [, guest, point] = /^(\d+)-(auto-\d{8}-\d{4})\.conf$/.exec(name) ?? [];
+    return guest && point ? { guest, point } : [];
+  });
 }
 
 export function readSavedConfig(node: Reader, saved: Saved): Promise<string | undefined> {

@@ -37,10 +37,39 @@ export function lastSyncMs(replica: Dataset | undefined): number {
 }
 
 /**
- * A snapshot with this prefix exists only because something is a clone of it, and disappears with its last clone. It is
+ * Whether a snapshot is a restore point or an origin. Proxmox replicates those, builds on them and deletes them for a
+ * rollback, as if they were its own. They are no sign that a volume has ever been replicated.
+ */
+export function isOfRestore({ name }: { readonly name: string }): boolean {
+  return name.startsWith("__replicate_tailmox-");
+}
+
+/** Whether Proxmox can send the changes since a snapshot. `listed` has the snapshots in the guest's configuration. */
+export function canBeBase({ name }: { readonly name: string }, listed: readonly string[]): boolean {
+  return name.startsWith("__replicate_") || listed.includes(name);
+}
+
+/**
+ * A snapshot with this prefix exists only because something is a clone of it, and is pruned after its last clone. It is
  * the base for replication if that clone becomes the guest's disk.
  */
 export const ORIGIN_PREFIX = "__replicate_tailmox-origin-";
+
+/** Proxmox refuses a base with more than 40 characters, which a decimal GUID would exceed. */
+export function originSnapshot(guid: string): string {
+  return `${ORIGIN_PREFIX}${BigInt(guid).toString(36)}`;
+}
+
+/** The snapshot of a scheduled restore point, given a name such as "auto-20261228-2347". */
+export function pointSnapshot(point: string): string {
+  return point.replace(/^(?:auto-)?/, "__replicate_tailmox-point-");
+}
+
+/** The inverse of `pointSnapshot`. It returns undefined for any other snapshot. */
+export function pointName({ name }: { readonly name: string }): string | undefined {
+  const stamp = /^__replicate_tailmox-point-(\d{8}-\d{4})$/.exec(name)?.[1];
+  return stamp && `auto-${stamp}`;
+}
 
 /** Such as "20261228-0300", in the node's time zone. It names restore points. */
 export function timeStamp(ms: number): string {

@@ -71,5 +71,5 @@ export function lockedBySnapshot(sim: Simulator): string | undefined {
 
 /** So that `hardlyCompleted` notices if nothing is ever pruned. */
 export function prunings(sim: Simulator): { what: string; end: string }[] {
-  return [{ what: "a pruning", end: sim.logged(/delsnapshot \d+ auto-/).length > 0 ? "completed" : "none" }];
+  return [{ what: "a pruning", end: sim.logged(/zfs destroy \S+-point-/).length > 0 ? "completed" : "none" }];
 }

@@ -250,6 +250,10 @@ export const programs: Record<string, Program> = {
   /** The scripts of one line, which have no file. */
   sh(call) {
     const [, script = "", , ...args] = call.args;
+    if (script.includes("exec flock -n -E 75")) {
+      if (isLocked(call.node, args[0]?.split("-").at(-1) ?? "")) throw new Exit("", 75);
+      return call.exec(args.slice(1));
+    }
     if (script.includes("flock -w")) return waitForLock(call, args[0] ?? "", Number(args[1]));
     // A simulated stream leaves no process behind.
     return script.includes("pidwait") ? "" : undefined;

@@ -215,6 +215,7 @@ function baseOf(
   const named = (wanted: string | undefined) => common.find(({ name }) => name === wanted);
   const base = named(last) ?? named(parent) ?? common.at(-1);
   if (!base) throw new Exit(`No common base snapshot on volume(s) ${dataset}`);
+  if (base.name.length > 40) throw new Exit("base: value may only be 40 characters long");
   return base.name;
 }
 

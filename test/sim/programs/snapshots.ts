@@ -8,13 +8,9 @@ import { destroySnapshot, POOL, takeSnapshot, volumeOn } from "./zfs.ts";
 
 /* `qm snapshot`, `qm delsnapshot` and the same of `pct` (docs/facts/proxmox.md#snapshots). */
 
-/** The running guests whose processes or file systems a snapshot has frozen. */
-export const frozenGuests = () => new Set<string>();
-/** The VMs that QEMU has paused for a snapshot. */
-export const pausedGuests = () => new Set<string>();
 /** The datasets whose snapshots something has open, so that they cannot be destroyed although they have no hold. */
 export const busyDatasets = () => new Set<string>();
-/** A test adds a guest here to make its snapshot hang while it is frozen. */
+/** A test adds a guest here to make its snapshot hang. */
 export const hangingGuests = () => new Set<string>();
 /** The processes that hold vzdump's lock. A test plays a backup by adding one. */
 export const backupLock = () => new Set<Process>();
@@ -82,9 +78,6 @@ async function create({ node, sleep, args }: Call, id: string, name: string): Pr
     name,
     args.includes("--description") ? (args[args.indexOf("--description") + 1] ?? "") : "",
   );
-  const hasAgent = /^(?:enabled=)?1/.test(settingsIn(configOn(node, id).text)?.agent ?? "");
-  if (node.running.has(id) && (hasAgent || isContainer(node, id))) node.remember(frozenGuests).add(id);
-  if (node.running.has(id) && !isContainer(node, id)) node.remember(pausedGuests).add(id);
   const taken: string[] = [];
   try {
     for (const { dataset } of disksIn(node, id, name)) {
@@ -97,9 +90,6 @@ async function create({ node, sleep, args }: Call, id: string, name: string): Pr
     for (const dataset of taken) await Promise.try(destroyOnDisk, node, dataset, name).catch(ignoreExit);
     forget(node, id, name, []);
     throw new Exit(`snapshot create failed: starting cleanup\nzfs error: ${String(error)}`, 255);
-  } finally {
-    node.remember(frozenGuests).delete(id);
-    node.remember(pausedGuests).delete(id);
   }
   if (settingsIn(configOn(node, id).text)?.lock !== "snapshot") throw new Exit("missing snapshot lock", 255);
   edit(node, id, { snapstate: undefined }, name);
@@ -193,12 +183,6 @@ const snapshotCommand: Program = (call) => {
   return asTask(call, verb, id, () => (verb === "snapshot" ? create : removeInTurn)(call, id, name));
 };
 
-function resume(node: SimNode, id: string, halted: () => Set<string>): string {
-  if (!node.running.has(id)) throw new Exit(`guest ${id} is not running`, 255);
-  node.remember(halted).delete(id);
-  return "";
-}
-
 /** The tasks of one guest since some time, including those that were killed. */
 function tasksOf(node: SimNode, { vmid, since }: Record<string, string | null>) {
   const ended = [...(node.read(TASKS) ?? "").matchAll(/^UPID:\w+:1:1:(\w+):(\w+):(\d+):/gm)]
@@ -209,14 +193,7 @@ function tasksOf(node: SimNode, { vmid, since }: Record<string, string | null>) 
 }
 
 export const overrides: Record<string, Program> = {
-  qm({ node, args: [verb, , id = "", command] }) {
-    if (verb !== "guest" || command !== "fsfreeze-thaw") return undefined;
-    if (node.remember(pausedGuests).has(id)) throw new Exit("QEMU guest agent is not running", 255);
-    return resume(node, id, frozenGuests);
-  },
-  pvesh({ world, node, args: [verb, path = "", ...options] }) {
-    const id = /^\/nodes\/[^/]+\/qemu\/(\d+)\/monitor$/.exec(path)?.[1];
-    if (id && verb === "create" && options.includes("savevm-end")) return resume(node, id, pausedGuests);
+  pvesh({ world, args: [, path = "", ...options] }) {
     const name = /^\/nodes\/([^/]+)\/tasks$/.exec(path)?.[1];
     if (name && options.includes("--vmid") && !options.includes("--typefilter"))
       return JSON.stringify(tasksOf(world.node(name), settingsOf(options)));
@@ -244,5 +221,4 @@ export const programs: Record<string, Program> = {
     exec(args).catch((error: unknown) => {
       throw error instanceof Exit ? new Exit("", error.status, error.message) : error;
     }),
-  "thaw-container.pl": ({ node, args }) => resume(node, args.at(-1) ?? "", frozenGuests),
 };

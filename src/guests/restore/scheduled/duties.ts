@@ -7,10 +7,11 @@ import type { Retention } from "../../../pve/settings/retention.ts";
 import type { Settings } from "../../../pve/settings/settings.ts";
 import { type Failover, nameOf } from "../../../pve/state/failovers.ts";
 import { POINTS_STATE, type Trouble } from "../../../pve/state/restore-points.ts";
-import { wantsPoints } from "./eligible.ts";
+import { readyTwins } from "../twins.ts";
 import { listExpired, mayExpire } from "./expiry.ts";
 import { needsPoint, type PointGuest, readGuests } from "./guests.ts";
-import { findDamage, UNFINISHED } from "./repair.ts";
+import { findPrunable } from "./prune.ts";
+import { findDamage } from "./repair.ts";
 import { isResting } from "./troubles.ts";
 
 /** Returns undefined if no points are scheduled. A value that cannot be read stops no repair; the part reports it. */
@@ -19,27 +20,27 @@ export function retentionIn(settings: Settings): Retention | undefined {
   return value === "off" ? undefined : value;
 }
 
-/** It only reads. While there is nothing to do, it starts no program. */
+/** It only reads. While there is nothing to do, it starts no program but one `zfs list`. */
 export async function readDuties(cluster: Cluster, node: string, settings: Settings) {
   const retention = retentionIn(settings);
   const runs = await cluster.state(POINTS_STATE).read();
   const recorded = runs?.troubles ?? [];
-  const only = retention || recorded.length > 0 ? undefined : UNFINISHED;
-  const guests = await readGuests(await cluster.config(), node, only);
+  const guests = await readGuests(await cluster.config(), node, cluster.here);
   const damaged: PointGuest[] = [];
   for (const guest of guests) if (await findDamage(cluster, guest)) damaged.push(guest);
+  const untidy: PointGuest[] = [];
+  for (const guest of guests) if (await isUntidy(cluster, guest, retention)) untidy.push(guest);
   const due = guests.filter((guest) => retention && needsPoint(guest, retention, clock.now()));
   const old = (await listExpired(cluster, settings)).filter(({ lost }) => lost === node);
   const expired: Failover[] = [];
   for (const one of old)
     if (!isResting(recorded, nameOf(one), "expire") && (await mayExpire(cluster, one))) expired.push(one);
-  const wanted = retention ? guests.filter(wantsPoints) : [];
   const ids = (list: readonly PointGuest[]) => list.map(({ id }) => id);
   const subjects: Record<Trouble["task"], readonly string[]> = {
     take: ids(due),
-    prune: ids(wanted),
+    prune: ids(untidy),
     repair: ids(damaged),
-    start: ids(guests),
+    start: [],
     expire: old.map(nameOf),
   };
   const troubles = recorded.filter(({ task, subject }) => subjects[task].includes(subject));
@@ -49,12 +50,20 @@ export async function readDuties(cluster: Cluster, node: string, settings: Setti
     /** The recorded troubles that still matter. */
     troubles,
     guests,
-    wanted,
     damaged,
     due: due.filter(({ id }) => !isResting(troubles, id, "take")),
-    mustStart: troubles.some(({ subject, task }) => task === "start" && !isResting(troubles, subject, task)),
+    untidy: untidy.filter(({ id }) => !isResting(troubles, id, "prune")),
     expired,
   };
+}
+
+/** A replica that cannot be read is left for the unit to report. */
+async function isUntidy(cluster: Cluster, guest: PointGuest, retention: Retention | undefined) {
+  if ((await readyTwins(cluster, guest, guest.onDisks)).length > 0) return true;
+  return findPrunable(cluster, guest, retention).then(
+    ({ length }) => length > 0,
+    () => true,
+  );
 }
 
 export type Duties = Awaited<ReturnType<typeof readDuties>>;

@@ -1,8 +1,11 @@
-/** Which guests get scheduled restore points. */
+/** Which guests and disks get scheduled restore points. */
 
-import { isImage, isSet, tagsOf, volumesOf } from "../../../pve/guests/config.ts";
+import { isImage, isReplicated, isSet, systemDiskOf, tagsOf, volumesOf } from "../../../pve/guests/config.ts";
 import { type GuestSetup, moveVolumeCommand } from "../../../pve/guests/guest.ts";
-import { NO_POINTS_TAG } from "../../../pve/guests/snapshots.ts";
+import { type GuestSnapshot, NO_POINTS_TAG } from "../../../pve/guests/snapshots.ts";
+import { datasetIn, ownerOfVolume } from "../../../pve/guests/storage.ts";
+import type { ClusterConfig } from "../../../pve/nodes.ts";
+import { jobsOf } from "../../../pve/replication/jobs.ts";
 
 /** The spare guests of restores from backups and the clones of test failovers have the VMIDs from here on. */
 const FIRST_TEMPORARY_VMID = 999_998_000;
@@ -17,29 +20,96 @@ export function wantsPoints(guest: GuestSetup): boolean {
   );
 }
 
-/** Unlike `disks`, this includes the paths that are marked as shared, which Proxmox cannot snapshot either. */
+/** Unlike `disks`, this includes the devices that are marked as shared. A bind mount has the node's files, and is left out. */
 function attachedTo(guest: GuestSetup) {
-  return volumesOf(guest).filter(({ role, isCdrom }) => role !== "unused" && role !== "memory" && !isCdrom);
+  return volumesOf(guest)
+    .filter(({ role, isCdrom }) => role !== "unused" && role !== "memory" && !isCdrom)
+    .filter(({ slot, volid }) => !(slot.startsWith("mp") && /^\/(?!dev\/)/.test(volid)));
+}
+
+/** The datasets that may have points of the guest. A disk keeps its points when it is detached. */
+export function ownDatasets({ storages }: ClusterConfig, guest: GuestSetup): string[] {
+  return volumesOf(guest)
+    .filter(({ volid, isCdrom }) => !isCdrom && ownerOfVolume(volid) === guest.id)
+    .flatMap(({ volid }) => datasetIn(storages, volid) ?? []);
+}
+
+/** The guest's datasets that its jobs send. */
+export function replicatedDatasets(guest: GuestSetup): string[] {
+  const slots = volumesOf(guest).flatMap((volume) => (isReplicated(volume) ? volume.slot : []));
+  return guest.disks.flatMap(({ slot, dataset }) => (slots.includes(slot) && dataset) || []);
+}
+
+export function systemDataset(guest: GuestSetup): string | undefined {
+  const system = systemDiskOf(guest);
+  return guest.disks.find(({ slot }) => slot === system?.slot)?.dataset;
+}
+
+/** The owner's newest snapshot, with the datasets on which a later point would block the rollback to it. */
+export interface Blocker {
+  readonly snapshot: string;
+  readonly datasets: readonly string[];
+  readonly hasJob: boolean;
+}
+
+/** Proxmox clears the way for a rollback only on volumes that it replicates (docs/facts/zfs.md#restore-points). */
+export function blockerOf(
+  config: ClusterConfig,
+  guest: GuestSetup,
+  snapshots: readonly GuestSnapshot[],
+): Blocker | undefined {
+  const owners = snapshots.filter(({ name, isScheduled }) => !isScheduled && name !== "vzdump");
+  const hasJob = owners.length > 0 && jobsOf(config, guest.id).some(({ isBeingRemoved }) => !isBeingRemoved);
+  const blocked = owners.flatMap(({ name }) =>
+    volumesOf({ settings: guest.sections.get(name) ?? new Map() })
+      .filter((volume) => !hasJob || !isReplicated(volume))
+      .flatMap(({ volid }) => guest.disks.find((disk) => disk.volid === volid)?.dataset ?? [])
+      .map((dataset) => ({ name, dataset })),
+  );
+  const snapshot = blocked.at(-1)?.name;
+  return snapshot === undefined
+    ? undefined
+    : { snapshot, hasJob, datasets: blocked.map(({ dataset }) => dataset) };
 }
 
 const BACKUP = "give the guest a backup job (Datacenter > Backup)";
 
 /** Why a guest cannot have restore points, and what its owner can do instead. Each is a clause without a full stop. */
-export function whyNoPoints(guest: GuestSetup): { why: string; instead: string } | undefined {
+export function whyNoPoints(guest: GuestSetup, blocker?: Blocker): Unfit | undefined {
+  const isBlocked = blocker?.datasets.includes(systemDataset(guest) ?? "");
+  return whyNotOnZfs(guest) ?? (blocker && isBlocked ? whyBlocked(guest, blocker) : undefined);
+}
+
+interface Unfit {
+  readonly why: string;
+  readonly instead: string;
+}
+
+export function whyBlocked({ id }: GuestSetup, { snapshot, hasJob }: Blocker): Unfit {
+  const deletion = `delete that snapshot once you no longer need it: tailmox restore ${id} ${snapshot} --delete`;
+  return {
+    why: `snapshot ${snapshot} is on a disk that is not replicated, where Proxmox cannot roll back past a restore point`,
+    instead: hasJob ? deletion : `replicate the guest (tailmox replicate ${id} NODE), or ${deletion}`,
+  };
+}
+
+/** The other guest's points and rollbacks decide about such a disk. */
+function whyNotOwn(guest: GuestSetup): Unfit | undefined {
+  const system = systemDiskOf(guest);
+  if (system && ownerOfVolume(system.volid) === guest.id) return undefined;
+  return { why: "system disk is missing, or belongs to another guest", instead: BACKUP };
+}
+
+function whyNotOnZfs(guest: GuestSetup): Unfit | undefined {
   const onZfs = guest.disks.flatMap(({ slot, dataset }) => (dataset === undefined ? [] : slot));
   const others = attachedTo(guest).filter(({ slot }) => !onZfs.includes(slot));
   // Moving a disk would not help as long as there is a path.
   const volume = others.find(({ storageId }) => storageId === undefined) ?? others[0];
-  if (!volume) return undefined;
+  if (!volume) return whyNotOwn(guest);
   const { slot, volid, storageId } = volume;
-  if (guest.tool === "pct" && storageId === undefined && !volid.startsWith("/dev/"))
-    return {
-      why: `${slot} is a bind mount of ${volid}, and Proxmox cannot snapshot a container that has one`,
-      instead: `copy those files into a mount point on ZFS and remove ${slot}, or ${BACKUP}, which leaves the bind mount out`,
-    };
   if (storageId === undefined)
     return {
-      why: `${slot} is the passed-through disk ${volid}, and Proxmox cannot snapshot a guest that has one`,
+      why: `${slot} is the passed-through disk ${volid}, which a ZFS snapshot cannot include`,
       instead: `copy its data to a disk on ZFS and remove ${slot}, or ${BACKUP}`,
     };
   if (isImage(volume))

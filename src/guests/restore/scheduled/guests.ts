@@ -1,5 +1,7 @@
-/** A node's guests together with their snapshots. */
+/** A node's guests together with their snapshots and points. */
 
+import type { Reader } from "../../../host/host.ts";
+import { readState } from "../../../host/state-file.ts";
 import type { Cluster } from "../../../pve/cluster.ts";
 import { readPveFile } from "../../../pve/files/pve-files.ts";
 import { disksOf } from "../../../pve/guests/config.ts";
@@ -14,52 +16,105 @@ import { type GuestSnapshot, snapshotsIn } from "../../../pve/guests/snapshots.t
 import { datasetIn } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../../pve/nodes.ts";
 import type { Retention } from "../../../pve/settings/retention.ts";
-import { wantsPoints, whyNoPoints } from "./eligible.ts";
+import { QUEUE_STATE } from "../../../pve/state/initial-syncs.ts";
+import { readSnapshotUses, type SnapshotUse } from "../../../pve/zfs/dependents.ts";
+import { pointName } from "../../../pve/zfs/names.ts";
+import { type Blocker, blockerOf, ownDatasets, systemDataset, wantsPoints, whyNoPoints } from "./eligible.ts";
 import { isDue } from "./retention.ts";
 
 /** `ha` is not read, and is always undefined. */
 export interface PointGuest extends GuestSetup {
   readonly text: string;
+  /** The snapshots that Proxmox lists. */
   readonly snapshots: readonly GuestSnapshot[];
+  /** The ZFS snapshots of its volumes, oldest first. */
+  readonly onDisks: readonly SnapshotUse[];
+  /** In the order in which they were taken, whatever the clock said. */
+  readonly points: readonly ScheduledPoint[];
+  readonly blocker: Blocker | undefined;
 }
 
-function guestOf({ storages }: ClusterConfig, home: string, { id, tool }: GuestId, text: string): PointGuest {
-  return {
-    ...setupOf({ id, tool, home, ha: undefined }, text, storages),
-    text,
-    snapshots: snapshotsIn(text),
-  };
+export interface ScheduledPoint {
+  readonly name: string;
+  readonly timeMs: number;
+  /** Whether it is a Proxmox snapshot, as earlier releases take them. */
+  readonly isListed: boolean;
+  readonly parts: readonly SnapshotUse[];
 }
 
-/** `only` spares a run without a schedule the parsing of every configuration. */
-export async function readGuests(config: ClusterConfig, home: string, only = /^/): Promise<PointGuest[]> {
-  const files = (await readConfigFiles(config.here, home)).filter(({ text }) => only.test(text));
-  return files.map((file) => guestOf(config, home, file, file.text));
+/** Without `node`, the guests seem to have no ZFS snapshots. */
+async function withPoints(
+  config: ClusterConfig,
+  home: string,
+  node: Reader | undefined,
+  files: readonly (GuestId & { readonly text: string })[],
+): Promise<PointGuest[]> {
+  const guests = files.map(({ id, tool, text }) => {
+    const setup = setupOf({ id, tool, home, ha: undefined }, text, config.storages);
+    const snapshots = snapshotsIn(text);
+    const datasets = [
+      ...ownDatasets(config, setup),
+      ...snapshots.flatMap(({ name }) => datasetsIn(config, setup, name)),
+    ];
+    return { setup, text, snapshots, datasets: [...new Set(datasets)] };
+  });
+  const all = node
+    ? await readSnapshotUses(
+        node,
+        guests.flatMap(({ datasets }) => datasets),
+      )
+    : [];
+  const byDataset = Map.groupBy(all, ({ dataset }) => dataset);
+  return guests.map(({ setup, text, snapshots, datasets }) => {
+    const lists = datasets.map((dataset) => byDataset.get(dataset) ?? []);
+    // A disk that was added later would put its points before the older ones.
+    const onDisks = lists.sort((a, b) => b.filter(pointName).length - a.filter(pointName).length).flat();
+    const listed = snapshots
+      .filter(({ isScheduled, state }) => isScheduled && state === undefined)
+      .map(({ name, timeMs }) => ({
+        name,
+        timeMs,
+        isListed: true,
+        parts: onDisks.filter((one) => one.name === name),
+      }));
+    const own = onDisks.filter(({ dataset }) => dataset.includes(`-${setup.id}-`));
+    const plain = [...Map.groupBy(own, pointName)].flatMap(([name, parts]) =>
+      name === undefined ? [] : { name, timeMs: parts[0]?.createdMs ?? 0, isListed: false, parts },
+    );
+    const position = ({ parts: [first] }: ScheduledPoint) => (first ? onDisks.indexOf(first) : -1);
+    const points = [...listed, ...plain].sort((a, b) => position(a) - position(b));
+    return { ...setup, text, snapshots, onDisks, points, blocker: blockerOf(config, setup, snapshots) };
+  });
+}
+
+export async function readGuests(config: ClusterConfig, home: string, node: Reader | undefined) {
+  return withPoints(config, home, node, await readConfigFiles(config.here, home));
 }
 
 /** Returns undefined if the guest has left its node, or has been deleted. */
-export async function readAgain(cluster: Cluster, guest: PointGuest): Promise<PointGuest | undefined> {
-  const text = await readPveFile(cluster.here, configPath(guest, guest.home));
-  return text === undefined ? undefined : guestOf(await cluster.config(), guest.home, guest, text);
+export async function readAgain(cluster: Cluster, guest: GuestSetup): Promise<PointGuest | undefined> {
+  const node = await cluster.node(guest.home);
+  const text = await readPveFile(node, configPath(guest, guest.home));
+  if (text === undefined) return undefined;
+  return (await withPoints(await cluster.config(), guest.home, node, [{ ...guest, text }]))[0];
 }
 
+/** A point without the system disk does not count. That disk loses its points when it is moved. */
 export function needsPoint(guest: PointGuest, retention: Retention, nowMs: number): boolean {
-  return wantsPoints(guest) && !whyNoPoints(guest) && isDue(retention, guest.snapshots, nowMs);
+  const system = systemDataset(guest);
+  const usable = guest.points.filter(({ parts }) => parts.some(({ dataset }) => dataset === system));
+  return wantsPoints(guest) && !whyNoPoints(guest, guest.blocker) && isDue(retention, usable, nowMs);
 }
 
-/** The ZFS datasets of which a snapshot consists. */
-export function datasetsIn({ storages }: ClusterConfig, { sections }: PointGuest, name: string): string[] {
+/** An initial sync that has begun may depend on any snapshot. New points do not disturb it. */
+export async function isSending(cluster: Cluster, { id, home }: GuestSetup): Promise<boolean> {
+  const syncs = (await readState(await cluster.node(home), QUEUE_STATE))?.copies ?? [];
+  return syncs.some(({ guest, stage, sent }) => guest === id && (stage !== "queued" || sent.length > 0));
+}
+
+/** The ZFS datasets of which a Proxmox snapshot consists. */
+export function datasetsIn({ storages }: ClusterConfig, { sections }: GuestSetup, name: string): string[] {
   return disksOf({ settings: sections.get(name) ?? new Map() }).flatMap(
     ({ volid }) => datasetIn(storages, volid) ?? [],
   );
-}
-
-/** The snapshots from which the guest's present state descends, beginning with the first. */
-export function lineageOf({ settings, sections }: PointGuest): string[] {
-  const names = new Set<string>();
-  for (let name = settings.get("parent"); name !== undefined && !names.has(name); ) {
-    names.add(name);
-    name = sections.get(name)?.get("parent");
-  }
-  return [...names].reverse();
 }

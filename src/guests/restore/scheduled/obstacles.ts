@@ -3,46 +3,40 @@
 import { dirname } from "node:path/posix";
 import { messageOf } from "../../../errors.ts";
 import type { Cluster } from "../../../pve/cluster.ts";
-import { isReplicated, volumesOf } from "../../../pve/guests/config.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../../pve/nodes.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
-import { QUEUE_STATE } from "../../../pve/state/initial-syncs.ts";
 import { readOpenSwitches } from "../../../pve/state/switches.ts";
 import { storageFailure } from "../../../pve/zfs/command.ts";
 import { fillOf, hasQuota, type PoolSpace, parseSpace, SPACE_PROBE } from "../../../pve/zfs/space.ts";
 import { snapshotNeeds } from "../../replication/refusals.ts";
 import { activityObstacle } from "../../scheduled-tests/obstacles.ts";
+import { replicatedDatasets } from "./eligible.ts";
 
 export const BACKUP_RUNS = "a backup is running";
+export const IS_BUSY = "it is being replicated or migrated";
 
 /** Concerns all guests. Whatever cannot be read is a reason too, but a node that is offline is none. */
 export function nodeObstacle(cluster: Cluster): Promise<string | undefined> {
   return activityObstacle(cluster).catch(messageOf);
 }
 
-/** Most replication runs end within this time, and they often begin on the hour, as the points do. */
+/** Most replication runs end within this time, and they often begin just before a point is due. */
 const REPLICATION_S = 30;
 
 export async function guestObstacle(cluster: Cluster, guest: GuestSetup): Promise<string | undefined> {
   const { id, settings } = guest;
-  if (settings.has("lock")) return `it is locked (${settings.get("lock")})`;
-  if ((await cluster.state(QUEUE_STATE).read())?.copies.some((sync) => sync.guest === id))
-    return "its initial sync is unfinished";
+  const lock = settings.get("lock");
+  // A hibernated VM keeps its lock for as long as it sleeps, and no task is at work on it.
+  if (lock !== undefined && lock !== "suspended") return `it is locked (${lock})`;
   if (await isSwitching(await cluster.config(), id)) return "a restore of it is unfinished";
   const isIdle = await cluster.replication.isIdle(cluster.here, id, REPLICATION_S);
-  return isIdle ? undefined : "it is being replicated or migrated";
+  return isIdle ? undefined : IS_BUSY;
 }
 
 /** It also counts the guest from whose point another one is being made. */
 export async function isSwitching(config: ClusterConfig, id: string): Promise<boolean> {
   return (await readOpenSwitches(config)).some(({ guest, restore }) => guest === id || restore?.of === id);
-}
-
-/** The guest's datasets that its jobs send. */
-export function replicatedDatasets(guest: GuestSetup): string[] {
-  const slots = volumesOf(guest).flatMap((volume) => (isReplicated(volume) ? volume.slot : []));
-  return guest.disks.flatMap(({ slot, dataset }) => (slots.includes(slot) && dataset) || []);
 }
 
 /** The pools of each node, which one run reads only once, because the list grows with the number of guests. */
@@ -67,7 +61,7 @@ export async function lackOfSpace(cluster: Cluster, guest: GuestSetup, known: Kn
       const bytes = needs
         .filter(({ dataset }) => own.includes(dataset) && dataset.split("/")[0] === parent.split("/")[0])
         .reduce((sum, need) => sum + need.bytes, 0);
-      if (space && !["ok", "filling"].includes(fillOf({ ...space, freeBytes: space.freeBytes - bytes })))
+      if (space && !ENOUGH.includes(fillOf({ ...space, freeBytes: space.freeBytes - bytes })))
         return `the ZFS ${hasQuota(space) ? "dataset" : "pool"} ${space.name} on ${name} has too little free space`;
     }
   }
@@ -75,6 +69,16 @@ export async function lackOfSpace(cluster: Cluster, guest: GuestSetup, known: Kn
   if (needs.some(({ bytes }) => bytes > 0)) known.clear();
   return undefined;
 }
+
+/** Whether a pool with one of these datasets is low on this node. */
+export async function isLow(cluster: Cluster, node: string, datasets: readonly string[]): Promise<boolean> {
+  const spaces = await readSpace(cluster, node);
+  return datasets
+    .flatMap((one) => spaces.get(dirname(one)) ?? [])
+    .some((one) => !ENOUGH.includes(fillOf(one)));
+}
+
+const ENOUGH = ["ok", "filling"];
 
 async function readSpace(cluster: Cluster, name: string) {
   const result = await (await cluster.node(name)).run(SPACE_PROBE.argv, { timeoutMs: 60_000 });

@@ -1,6 +1,6 @@
 /**
- * Scheduled restore points, which are ordinary Proxmox snapshots. Each node looks after its own guests, in a transient
- * unit that this part starts (service.ts). The unit repairs what an interrupted snapshot has left (repair.ts), takes the
+ * Scheduled restore points, which are ZFS snapshots that Proxmox does not list. Each node looks after its own guests, in a
+ * transient unit that this part starts (service.ts). The unit finishes failed deletions of snapshots (repair.ts), takes the
  * points that are due, deletes those that are no longer kept (prune.ts), and deletes the expired disks of deleted guests
  * (expiry.ts). It takes no run lock, and gives way to anything more important (obstacles.ts).
  */
@@ -21,10 +21,10 @@ import { POINTS_UNIT, type Trouble } from "../../../pve/state/restore-points.ts"
 import { type Duties, readDuties, retentionIn } from "./duties.ts";
 import { wantsPoints, whyNoPoints } from "./eligible.ts";
 import { listExpired } from "./expiry.ts";
-import { lineageOf, readGuests } from "./guests.ts";
+import { readGuests } from "./guests.ts";
 import { nodeObstacle } from "./obstacles.ts";
 import { LENGTHS, surplusOf } from "./retention.ts";
-import { editRuns, problemOf, unfitProblem } from "./troubles.ts";
+import { adviceOn, editRuns, problemOf } from "./troubles.ts";
 
 /** A unit that has to give way may have ended before its step is verified, and must not be started again at once. */
 const JUST_STARTED_MS = 20_000;
@@ -35,12 +35,12 @@ export const restorePointsPart: Part = {
   settings: [RESTORE_POINTS, KEEP_DELETED],
   async plan({ cluster, node, settings }) {
     const duties = await readDuties(cluster, node, settings);
-    const { retention, runs, troubles, damaged, due, mustStart, expired } = duties;
+    const { retention, runs, troubles, damaged, due, untidy, expired } = duties;
     const problems = [
       ...[...troubles, ...(await heldUp(cluster, duties))].map((one) => problemOf(node, one, retention)),
-      ...duties.wanted.map(unfitProblem),
+      ...duties.guests.flatMap((guest) => adviceOn(guest, retention)),
     ].flatMap((one) => one ?? []);
-    const hasWork = mustStart || damaged.length + due.length + expired.length > 0;
+    const hasWork = untidy.length + damaged.length + due.length + expired.length > 0;
     // This throws for a value that cannot be read, which is not the same as "off".
     if (!hasWork) for (const setting of [RESTORE_POINTS, KEEP_DELETED]) settings.get<unknown>(setting);
     const isKept = retention !== undefined || troubles.length > 0;
@@ -124,24 +124,34 @@ async function previewPoints({ cluster, settings }: PartContext): Promise<string
   const retention = retentionIn(settings);
   if (!retention) return ["No more restore points are taken. The existing ones stay until you delete them."];
   const config = await cluster.config();
-  const lists = await Promise.all([...config.members.keys()].map((node) => readGuests(config, node)));
-  const guests = lists.flat().filter(wantsPoints);
-  const surplus = guests
-    .filter((guest) => !whyNoPoints(guest))
-    .flatMap((guest) => surplusOf(retention, guest.snapshots, lineageOf(guest), clock.now()));
+  const unknown: string[] = [];
+  const lists = [...config.members.keys()].map(async (name) => {
+    const read = async () => readGuests(config, name, await cluster.node(name));
+    const found = (await cluster.isOnline(name)) ? await read().catch(() => undefined) : undefined;
+    if (!found) unknown.push(name);
+    return found ?? readGuests(config, name, undefined);
+  });
+  const guests = (await Promise.all(lists)).flat().filter(wantsPoints);
+  const surplus = guests.flatMap(({ points }) => surplusOf(retention, points, clock.now()));
   return [
-    `Each guest gets a Proxmox snapshot every ${LENGTHS[retention.period].noun}, beginning now. ` +
+    `Each guest gets a ZFS snapshot every ${LENGTHS[retention.period].noun}, beginning now. ` +
       `To leave a guest out, give it the Proxmox tag ${NO_POINTS_TAG}.`,
-    "The web interface can only roll back to a guest's newest snapshot, but tailmox restore can go to any.",
+    "tailmox restore lists these points, and the web interface does not. A rollback there deletes the later ones.",
     "The points take space on the guest's node and on the nodes with its replicas. They are not a backup, " +
       "because root on any node can delete all of them.",
     ...(surplus.length > 0
       ? [
-          `!! This no longer keeps ${counted(surplus.length, "existing point")}. Each is deleted permanently after its guest's next point.`,
+          `!! This no longer keeps ${counted(surplus.length, "existing point")}. Each is deleted permanently within minutes.`,
         ]
       : []),
+    ...unknown
+      .filter((name) => guests.some(({ home }) => home === name))
+      .map(
+        (name) =>
+          `!! ${name} does not answer. When it returns, it deletes the points that this does not keep.`,
+      ),
     ...guests.flatMap((guest) => {
-      const unfit = whyNoPoints(guest);
+      const unfit = whyNoPoints(guest, guest.blocker);
       return unfit
         ? `!! No points are taken of ${guest.title}: ${unfit.why}. Instead, ${unfit.instead}.`
         : [];

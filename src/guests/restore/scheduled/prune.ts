@@ -2,69 +2,143 @@
 
 import { clock } from "../../../host/clock.ts";
 import type { Cluster } from "../../../pve/cluster.ts";
+import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import { deleteSnapshot } from "../../../pve/guests/snapshot-tasks.ts";
+import { otherPoolsOf } from "../../../pve/guests/storage.ts";
 import { jobsOf, type ReplicationJob } from "../../../pve/replication/jobs.ts";
 import type { Retention } from "../../../pve/settings/retention.ts";
 import { isOpen } from "../../../pve/state/failovers.ts";
+import { deleteSavedConfig, listPointConfigs } from "../../../pve/state/saved-configs.ts";
 import { isInUse, readSnapshotUses, type SnapshotUse } from "../../../pve/zfs/dependents.ts";
-import { jobPrefix } from "../../../pve/zfs/names.ts";
+import { jobPrefix, ORIGIN_PREFIX, pointName } from "../../../pve/zfs/names.ts";
 import { readFailovers } from "../../failover/records.ts";
-import { datasetsIn, lineageOf, type PointGuest, readAgain } from "./guests.ts";
-import { guestObstacle, nodeObstacle, replicatedDatasets } from "./obstacles.ts";
-import { surplusOf } from "./retention.ts";
+import { readTree } from "../lineage.ts";
+import { twinOf } from "../twins.ts";
+import { replicatedDatasets, wantsPoints } from "./eligible.ts";
+import { isSending, type PointGuest, readAgain, type ScheduledPoint } from "./guests.ts";
+import { BACKUP_RUNS, guestObstacle, IS_BUSY, isLow, nodeObstacle } from "./obstacles.ts";
+import { surplusOf, totalOf } from "./retention.ts";
 
-/** What has to wait is deleted after the guest's next point. A failure may leave the guest locked (repair.ts). */
-export async function prune(cluster: Cluster, taken: PointGuest, retention: Retention): Promise<void> {
-  const surplus = (guest: PointGuest) => surplusOf(retention, guest.snapshots, lineageOf(guest), clock.now());
+/** Returns why the rest has to wait, if it does. */
+export async function prune(cluster: Cluster, known: PointGuest, retention: Retention | undefined) {
   // Everything is read again for each point, because a deletion can take minutes.
-  for (let left = surplus(taken).length; left > 0; left--) {
-    if ((await guestObstacle(cluster, taken)) ?? (await nodeObstacle(cluster))) return;
-    const guest = await readAgain(cluster, taken);
-    if (!guest || guest.settings.has("lock")) return;
-    const names = surplus(guest).map(({ name }) => name);
-    const needed = await findNeeded(cluster, guest, names);
-    const name = names.find((one) => !needed.includes(one));
-    if (name === undefined || (await deleteSnapshot(cluster.here, guest, name)) === "backup") return;
-    console.log(`Deleted the restore point ${name} of ${guest.title}.`);
+  for (let left = unwantedOf(known, retention).length; left > 0; left--) {
+    const obstacle = (await guestObstacle(cluster, known)) ?? (await nodeObstacle(cluster));
+    const guest = await readAgain(cluster, known);
+    const [point] = guest ? await findPrunable(cluster, guest, retention) : [];
+    if (!guest || !point || guest.settings.get("lock") !== known.settings.get("lock")) break;
+    const reason = obstacle ?? (await deletePoint(cluster, guest, point));
+    if (reason !== undefined) return reason;
+    console.log(`Deleted ${point.name} of ${guest.title}.`);
   }
+  return undefined;
 }
 
-/** Returns the names of the snapshots that must stay, at least those among `names`. */
-async function findNeeded(cluster: Cluster, guest: PointGuest, names: readonly string[]) {
-  const records = await readFailovers(cluster.here);
-  // Any point may be the last one that the guest shares with what the failed node has.
-  if (records.some((one) => one.guest === guest.id && isOpen(one))) return names;
-  const config = await cluster.config();
-  const datasets = [...new Set(names.flatMap((name) => datasetsIn(config, guest, name)))];
-  const own = await readSnapshotUses(cluster.here, datasets);
+/** Returns why it has to wait, if it does. If Proxmox lists the point, a failure may leave the guest locked (repair.ts). */
+export async function deletePoint(cluster: Cluster, guest: GuestSetup, point: ScheduledPoint) {
+  const node = await cluster.node(guest.home);
+  if (point.isListed)
+    return (await deleteSnapshot(node, guest, point.name)) === "backup" ? BACKUP_RUNS : undefined;
+  for (const { dataset, name } of point.parts)
+    if (!(await cluster.replication.whileIdle(node, guest.id, ["zfs", "destroy", `${dataset}@${name}`])))
+      return IS_BUSY;
+  await deleteSavedConfig(node, { guest: guest.id, point: point.name });
+  return undefined;
+}
+
+/** The surplus points, and the snapshots that a restore has left for the sake of a clone or of another snapshot. */
+function unwantedOf(guest: PointGuest, retention: Retention | undefined): ScheduledPoint[] {
+  const isStale = (twin: SnapshotUse) =>
+    !guest.snapshots.some(({ name, timeMs }) => name === twinOf(twin) && timeMs <= twin.createdMs);
+  const leftovers = guest.onDisks
+    .filter((one) => one.name.startsWith(ORIGIN_PREFIX) || (twinOf(one) !== undefined && isStale(one)))
+    .map((one) => ({ name: one.name, timeMs: one.createdMs, isListed: false, parts: [one] }));
+  const surplus = retention && wantsPoints(guest) ? surplusOf(retention, guest.points, clock.now()) : [];
+  return [...surplus.filter(({ isListed }) => !isListed || !guest.settings.has("lock")), ...leftovers];
+}
+
+/** What can be deleted now. It asks no other node while there is no candidate. */
+export async function findPrunable(cluster: Cluster, guest: PointGuest, retention: Retention | undefined) {
+  return withoutNeeded(cluster, guest, unwantedOf(guest, retention), retention && totalOf(retention));
+}
+
+/**
+ * Leaves out the points on which something depends. `count` is how many points a replica usually has, and is undefined if
+ * no retention asks for this deletion.
+ */
+export async function withoutNeeded(
+  cluster: Cluster,
+  guest: PointGuest,
+  points: readonly ScheduledPoint[],
+  count?: number,
+): Promise<ScheduledPoint[]> {
+  if (points.length === 0 || (await isSending(cluster, guest))) return [];
+  const records = (await readFailovers(cluster.here)).filter((one) => one.guest === guest.id);
   const origins = records.flatMap(({ kept }) => kept.map(({ origin }) => origin));
-  const needed = own.filter((one) => isInUse(one) || origins.includes(one.guid));
-  for (const job of jobsOf(config, guest.id)) {
-    const isOnline = await cluster.isOnline(job.target);
-    const there = isOnline ? await readSnapshotUses(await cluster.node(job.target), datasets) : undefined;
-    for (const dataset of datasets) {
-      const ofDisk = (one: SnapshotUse) => one.dataset === dataset;
-      const isReplicated = replicatedDatasets(guest).includes(dataset);
-      needed.push(...neededBy(job, isReplicated, own.filter(ofDisk), there?.filter(ofDisk)));
-    }
+  // Any point from before a failover may be the last one that the guest shares with what the failed node has.
+  const failedMs = Math.max(-1, ...records.filter(isOpen).map(({ takenMs }) => takenMs));
+  let free = points.filter(
+    ({ timeMs, parts }) =>
+      timeMs > failedMs && !parts.some((one) => isInUse(one) || origins.includes(one.guid)),
+  );
+  for (const job of jobsOf(await cluster.config(), guest.id)) {
+    if (free.length === 0) break;
+    const needed = await neededBy(cluster, guest, job, count);
+    free = free.filter(({ parts }) => !parts.some((one) => needed.includes(one)));
   }
-  return needed.map(({ name }) => name);
+  return free;
 }
 
-/** The snapshots of one disk that a replica depends on. `there` is undefined if its node is offline. */
-function neededBy(
-  job: ReplicationJob,
-  isReplicated: boolean,
-  own: readonly SnapshotUse[],
-  there: readonly SnapshotUse[] | undefined,
-): readonly SnapshotUse[] {
-  const lastRun = own.findLastIndex(({ name }) => name.startsWith(jobPrefix(job.id)));
-  // Proxmox refuses to delete any snapshot then, because the job's next run may build on it.
-  if (isReplicated && lastRun < 0) return own;
-  // Whatever has reached that node may have a clone there. The later points have not, so they do not pile up.
-  if (!there) return own.slice(0, lastRun + 1);
-  const copyOf = ({ guid }: SnapshotUse) => there.find((one) => one.guid === guid);
-  const base = own.findLast(copyOf);
-  // A run fails if it cannot destroy on the replica what is gone here.
-  return own.filter((one) => one === base || [copyOf(one) ?? []].flat().some(isInUse));
+/** The snapshots that a replica depends on. */
+async function neededBy(cluster: Cluster, guest: PointGuest, job: ReplicationJob, count: number | undefined) {
+  const byDataset = Map.groupBy(guest.onDisks, ({ dataset }) => dataset);
+  const datasets = [...byDataset.keys()];
+  const isOnline = await cluster.isOnline(job.target);
+  const there = isOnline ? await readSnapshotUses(await cluster.node(job.target), datasets) : undefined;
+  const isUrgent = !there && (count === undefined || (await isLow(cluster, guest.home, datasets)));
+  const copyOf = ({ guid }: SnapshotUse) => there?.find((one) => one.guid === guid);
+  return [...byDataset].flatMap(([dataset, own]) => {
+    const lastRun = own.findLastIndex(({ name }) => name.startsWith(jobPrefix(job.id)));
+    const lacksRun = lastRun < 0 && replicatedDatasets(guest).includes(dataset);
+    // Proxmox then refuses to delete the snapshots that it lists, because the job's next run may build on one.
+    const listed = lacksRun ? own.filter(({ name }) => guest.sections.has(name)) : [];
+    if (there) {
+      const base = own.findLast(copyOf);
+      // A run fails if it cannot destroy on the replica what is gone here.
+      return [...listed, ...own.filter((one) => one === base || [copyOf(one) ?? []].flat().some(isInUse))];
+    }
+    // The base is among the oldest points, because the later ones were taken while that node was away.
+    const later = own.filter(pointName).slice(count ?? own.length);
+    if (lacksRun) return own.filter((one) => !later.includes(one));
+    // Whatever has reached that node may have a clone there. That is rare, and matters less than a low pool or
+    // the owner's command.
+    return isUrgent ? [] : own.slice(0, lastRun + 1);
+  });
+}
+
+/**
+ * Deletes the stored settings of the points that have gone in another way, as with a rollback or with their guest. A
+ * replica or saved data may still have such a point, so this waits until every node can be asked.
+ */
+export async function deleteUnusedConfigs(cluster: Cluster, guests: readonly PointGuest[]): Promise<void> {
+  const [config, records] = await Promise.all([cluster.config(), readFailovers(cluster.here)]);
+  const unused = (await listPointConfigs(cluster.here)).filter(({ guest, point }) => {
+    // A guest without any point may only be waiting for its pool.
+    const points = guests.find(({ id }) => id === guest)?.points ?? [];
+    const isGone =
+      !config.homes.has(guest) || (points.length > 0 && !points.some(({ name }) => name === point));
+    return isGone && !records.some((one) => one.guest === guest);
+  });
+  if (unused.length === 0) return;
+  const names = config.members.size > 0 ? [...config.members.keys()] : [await cluster.ownName()];
+  const areOnline = await Promise.all(names.map((name) => names.length === 1 || cluster.isOnline(name)));
+  if (areOnline.includes(false)) return;
+  const ids = [...new Set(unused.map(({ guest }) => guest))];
+  const trees = names.map(async (name) => readTree(await cluster.node(name), otherPoolsOf(config, []), ids));
+  const datasets = (await Promise.all(trees)).flatMap((tree) => [...tree.values()]);
+  for (const one of unused) {
+    const own = datasets.filter(({ name }) => name.includes(`-${one.guest}-`));
+    if (!own.some(({ snapshots }) => snapshots.map(pointName).includes(one.point)))
+      await deleteSavedConfig(cluster.here, one);
+  }
 }

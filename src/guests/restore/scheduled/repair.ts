@@ -1,32 +1,20 @@
 /**
- * Proxmox leaves a guest locked, and perhaps frozen, when the taking or deletion of a snapshot fails or is interrupted
- * (docs/facts/proxmox.md#snapshots). This finishes what concerns tailmox: its own points, and any snapshot that the
- * owner could not delete because saved data or another clone depends on it. Each action is derived from the
+ * Proxmox leaves a guest locked when the taking or deletion of a snapshot fails or is interrupted
+ * (docs/facts/proxmox.md#snapshots). This finishes what concerns tailmox: the points of earlier releases, and any snapshot
+ * that the owner could not delete because saved data or another clone depends on it. Each action is derived from the
  * configuration and from ZFS, so a second call finishes an interrupted one.
  */
 
 import { obstacleOf, throwAll, type UserError } from "../../../errors.ts";
 import type { Cluster } from "../../../pve/cluster.ts";
-import { isSet } from "../../../pve/guests/config.ts";
-import { readSetup } from "../../../pve/guests/guest.ts";
 import { runningTasks } from "../../../pve/guests/qm.ts";
-import {
-  deleteSnapshot,
-  endSnapshotPause,
-  isUntouchedSinceBoot,
-  thaw,
-} from "../../../pve/guests/snapshot-tasks.ts";
+import { deleteSnapshot } from "../../../pve/guests/snapshot-tasks.ts";
 import type { GuestSnapshot } from "../../../pve/guests/snapshots.ts";
 import { readOpenSwitches } from "../../../pve/state/switches.ts";
 import { isInUse, readSnapshotUses } from "../../../pve/zfs/dependents.ts";
-import { ORIGIN_PREFIX } from "../../../pve/zfs/names.ts";
-import { bootObstacle } from "../../scheduled-tests/obstacles.ts";
+import { ORIGIN_PREFIX, originSnapshot } from "../../../pve/zfs/names.ts";
 import { datasetsIn, type PointGuest, readAgain } from "./guests.ts";
 import { BACKUP_RUNS } from "./obstacles.ts";
-import { recordTrouble } from "./troubles.ts";
-
-/** Matches the text of every configuration that may need a repair. */
-export const UNFINISHED = /^(?:snapstate:|lock: snapshot)/m;
 
 interface Damage {
   /** The half-taken and half-deleted snapshots that have to go. */
@@ -75,8 +63,6 @@ export async function repair(cluster: Cluster, known: PointGuest): Promise<strin
   if (obstacle !== undefined) return obstacle;
   const errors: (UserError | undefined)[] = [];
   const attempt = async (work: () => Promise<void>) => errors.push(await obstacleOf(work));
-  if (damage.leftovers.some(({ state }) => state === "prepare")) await attempt(() => resume(cluster, guest));
-  if (damage.hasLock) await attempt(() => noteMissedStart(cluster, guest));
   for (const { name } of damage.leftovers) await attempt(() => clearDisks(cluster, guest, name));
   if (damage.hasLock) await attempt(() => cluster.guests.unlock(cluster.here, guest));
   // Proxmox would forget a snapshot that a disk still has, and nothing would ever free its space.
@@ -107,14 +93,6 @@ async function whyNotNow(
   return isStale ? undefined : "Proxmox is still working on one of its snapshots";
 }
 
-async function resume({ here, guests }: Cluster, guest: PointGuest): Promise<void> {
-  if (!(await guests.isRunning(here, guest))) return;
-  if (guest.tool === "qm") await endSnapshotPause(here, guest.home, guest);
-  // An agent answers while the file systems are frozen, and one that does not answer has not frozen them.
-  if (guest.tool === "pct" || (isSet(guest, "agent") && (await guests.responds(here, guest))))
-    await thaw(here, guest);
-}
-
 /**
  * What has a clone or a hold disappears together with that, and gets a name that Proxmox does not use meanwhile. Those
  * disks come last, because they are how `findDamage` recognises an interrupted repair.
@@ -126,33 +104,6 @@ async function clearDisks(cluster: Cluster, guest: PointGuest, name: string): Pr
   for (const one of left.sort((a, b) => Number(isInUse(a)) - Number(isInUse(b)))) {
     await here.zfs.destroySnapshots(one.dataset, [name]);
     if (isInUse(one))
-      await here.zfs.rename(`${one.dataset}@${name}`, `${one.dataset}@${ORIGIN_PREFIX}${one.guid}`);
+      await here.zfs.rename(`${one.dataset}@${name}`, `${one.dataset}@${originSnapshot(one.guid)}`);
   }
-}
-
-/** A lock from before the boot has kept Proxmox from starting the guest. Once it is gone, only this record shows that. */
-async function noteMissedStart(cluster: Cluster, guest: PointGuest): Promise<void> {
-  if ((await startsAtBoot(cluster, guest)) && (await isUntouchedSinceBoot(cluster.here, guest.home, guest)))
-    await recordTrouble(cluster, guest.id, "start", { cause: "waiting", reason: "it was locked at boot" });
-}
-
-async function startsAtBoot(cluster: Cluster, { id }: PointGuest): Promise<boolean> {
-  const guest = await readSetup(await cluster.config(), id);
-  return guest.ha === undefined && isSet(guest, "onboot");
-}
-
-/** Starts a guest that `repair` has recorded, unless somebody else has by now. Returns why it has to wait, if it does. */
-export async function startMissed(cluster: Cluster, known: PointGuest): Promise<string | undefined> {
-  const { here, guests } = cluster;
-  // Proxmox may not have reached the guest yet, and knows the order.
-  const obstacle = await bootObstacle(here);
-  if (obstacle !== undefined) return obstacle;
-  const guest = await readAgain(cluster, known);
-  if (!guest || !(await startsAtBoot(cluster, guest))) return undefined;
-  if ((await guests.isRunning(here, guest)) || (await guests.wasStartedSinceBoot(here, guest)))
-    return undefined;
-  if (guest.settings.has("lock")) return `it is locked (${guest.settings.get("lock")})`;
-  await guests.start(here, guest);
-  console.log(`Started ${guest.title}, which was locked when this node booted.`);
-  return undefined;
 }

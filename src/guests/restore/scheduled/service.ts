@@ -1,23 +1,27 @@
 /** The work of the unit that part.ts starts. Its output goes to the journal. */
 
-import { reasonOf, UserError } from "../../../errors.ts";
+import { obstacleOf, reasonOf, UserError } from "../../../errors.ts";
 import { clock } from "../../../host/clock.ts";
 import { waitFor } from "../../../host/run.ts";
 import type { Cluster } from "../../../pve/cluster.ts";
-import { takeSnapshot } from "../../../pve/guests/snapshot-tasks.ts";
-import { SCHEDULED_DESCRIPTION } from "../../../pve/guests/snapshots.ts";
+import { readPveFile } from "../../../pve/files/pve-files.ts";
+import { configPath } from "../../../pve/guests/guest.ts";
 import { readSettings } from "../../../pve/settings/settings.ts";
 import { nameOf } from "../../../pve/state/failovers.ts";
-import { POINTS_STATE, type Trouble } from "../../../pve/state/restore-points.ts";
-import { timeStamp } from "../../../pve/zfs/names.ts";
+import type { Trouble } from "../../../pve/state/restore-points.ts";
+import { deleteSavedConfig, readSavedConfig, saveConfig } from "../../../pve/state/saved-configs.ts";
+import { pointSnapshot, timeStamp } from "../../../pve/zfs/names.ts";
 import { hasCurrentFiles, untilMembershipChanges } from "../../failover/records.ts";
+import { settingsToStore } from "../config-at.ts";
+import { readyTwins, swapTwins } from "../twins.ts";
 import { readDuties, retentionIn } from "./duties.ts";
+import { ownDatasets, systemDataset } from "./eligible.ts";
 import { expire, listExpired, mayExpire } from "./expiry.ts";
 import { needsPoint, type PointGuest, readAgain } from "./guests.ts";
-import { BACKUP_RUNS, guestObstacle, type KnownSpace, lackOfSpace, nodeObstacle } from "./obstacles.ts";
-import { prune } from "./prune.ts";
-import { repair, startMissed } from "./repair.ts";
-import { isResting, recordTrouble, type Setback } from "./troubles.ts";
+import { guestObstacle, IS_BUSY, type KnownSpace, lackOfSpace, nodeObstacle } from "./obstacles.ts";
+import { deleteUnusedConfigs, prune } from "./prune.ts";
+import { repair } from "./repair.ts";
+import { recordTrouble, type Setback } from "./troubles.ts";
 
 /** The command that has chosen the setting is still running when the unit starts. */
 const COMMAND_MS = 60_000;
@@ -31,58 +35,87 @@ export async function runScheduledPoints(unguarded: Cluster): Promise<void> {
   const duties = await readDuties(cluster, node, await readSettings(cluster.here));
   // A locked guest comes first, and does not wait for commands, which may be failing at that very lock.
   for (const guest of duties.damaged) await repairGuest(cluster, guest);
-  const troubles = (await cluster.state(POINTS_STATE).read())?.troubles ?? [];
-  for (const guest of duties.guests)
-    if (troubles.some(({ subject, task }) => subject === guest.id && task === "start"))
-      if (!isResting(troubles, guest.id, "start"))
-        await attempt(cluster, guest.id, "start", async () => waiting(await startMissed(cluster, guest)));
-  if (duties.due.length + duties.expired.length === 0) return;
+  if (duties.due.length + duties.untidy.length + duties.expired.length === 0) return;
   await waitFor(COMMAND_MS, 5_000, async () => (await nodeObstacle(cluster)) === undefined);
-  await takePoints(cluster, duties.due);
-  for (const name of duties.expired.map(nameOf))
-    await attempt(cluster, name, "expire", () => expireNow(cluster, name));
+  // What a shorter retention frees may be the space for the next points.
+  for (const guest of duties.untidy) await tidy(cluster, guest);
+  const [name, space]: [string, KnownSpace] = [`auto-${timeStamp(clock.now())}`, new Map()];
+  // All points are taken before their predecessors go, so that those of one run are as close together as possible.
+  for (const guest of duties.due)
+    await attempt(cluster, guest.id, "take", () => takePoint(cluster, guest, name, space));
+  const { untidy, guests } = await readDuties(cluster, node, await readSettings(cluster.here));
+  for (const guest of untidy) await tidy(cluster, guest);
+  for (const saved of duties.expired.map(nameOf))
+    await attempt(cluster, saved, "expire", () => expireNow(cluster, saved));
+  const failure = await obstacleOf(() => deleteUnusedConfigs(cluster, guests));
+  if (failure) console.log(`The settings of former points stay for now: ${reasonOf(failure)}`);
 }
 
-/** All points are taken before any is deleted, so that those of one run are as close together as possible. */
-async function takePoints(cluster: Cluster, due: readonly PointGuest[]): Promise<void> {
-  const name = `auto-${timeStamp(clock.now())}`;
-  const space: KnownSpace = new Map();
-  for (const guest of due)
-    if ((await attempt(cluster, guest.id, "take", () => takePoint(cluster, guest, name, space))) === "failed")
-      await repairGuest(cluster, guest);
-  for (const known of due) {
+async function tidy(cluster: Cluster, known: PointGuest): Promise<void> {
+  const cause = await attempt(cluster, known.id, "prune", async () => {
     const guest = await readAgain(cluster, known);
-    const retention = retentionIn(await readSettings(cluster.here));
-    const isTaken = guest?.snapshots.some((one) => one.name === name && one.isScheduled && !one.state);
-    if (!guest || !retention || !isTaken) continue;
-    const cause = await attempt(cluster, guest.id, "prune", () =>
-      prune(cluster, guest, retention).then(() => undefined),
-    );
-    if (cause !== "failed") continue;
-    // What is left of a failed deletion is the repair's to finish and to report.
-    if ((await readAgain(cluster, guest))?.settings.get("lock") === "snapshot-delete")
-      await recordTrouble(cluster, guest.id, "prune");
-    await repairGuest(cluster, guest);
-  }
+    if (!guest) return undefined;
+    if ((await readyTwins(cluster, guest, guest.onDisks)).length > 0) {
+      const obstacle = (await guestObstacle(cluster, guest)) ?? (await nodeObstacle(cluster));
+      if (obstacle !== undefined) return waiting(obstacle);
+      await swapTwins(cluster, guest.id);
+    }
+    return waiting(await prune(cluster, guest, retentionIn(await readSettings(cluster.here))));
+  });
+  if (cause !== "failed" || (await readAgain(cluster, known))?.settings.get("lock") !== "snapshot-delete")
+    return;
+  // What is left of a failed deletion is the repair's to finish and to report.
+  await recordTrouble(cluster, known.id, "prune");
+  await repairGuest(cluster, known);
 }
 
-async function takePoint(cluster: Cluster, known: PointGuest, name: string, space: KnownSpace) {
+async function takePoint(cluster: Cluster, known: PointGuest, point: string, space: KnownSpace) {
+  const { here } = cluster;
   // A run over many guests takes minutes, in which the owner may have changed anything.
   const guest = await readAgain(cluster, known);
-  const retention = retentionIn(await readSettings(cluster.here));
+  const retention = retentionIn(await readSettings(here));
   if (!guest || !retention || !needsPoint(guest, retention, clock.now())) return undefined;
-  if (guest.sections.has(name)) return waiting(`it has a snapshot named ${name} already`);
+  const id = { guest: guest.id, point };
+  if (guest.sections.has(point) || (await readSavedConfig(here, id)) !== undefined)
+    return waiting(`the name ${point} is taken`);
   const obstacle = (await guestObstacle(cluster, guest)) ?? (await nodeObstacle(cluster));
   if (obstacle !== undefined) return waiting(obstacle);
   const shortage = await lackOfSpace(cluster, guest, space);
   if (shortage !== undefined) return { cause: "space", reason: shortage } as const;
-  // A migration that has just been waited for has taken the guest away.
-  if ((await readAgain(cluster, guest))?.text !== guest.text)
-    return waiting("its configuration is being changed");
-  if ((await takeSnapshot(cluster.here, guest, name, SCHEDULED_DESCRIPTION)) === "backup")
-    return waiting(BACKUP_RUNS);
-  console.log(`Took the restore point ${name} of ${guest.title}.`);
+  await saveConfig(here, id, settingsToStore(guest.text));
+  const taken: string[] = [];
+  let isComplete = false;
+  try {
+    for (const datasets of await datasetsByPool(cluster, guest)) {
+      // A migration that has just been waited for has taken the guest away.
+      if ((await readPveFile(here, configPath(guest, guest.home))) !== guest.text)
+        return waiting("its configuration is being changed");
+      const snapshots = datasets.map((dataset) => `${dataset}@${pointSnapshot(point)}`);
+      if (!(await cluster.replication.whileIdle(here, guest.id, ["zfs", "snapshot", ...snapshots])))
+        return waiting(IS_BUSY);
+      taken.push(...datasets);
+    }
+    isComplete = true;
+  } finally {
+    // A part of a point would count towards the retention, and displace a complete one.
+    if (!isComplete) {
+      for (const dataset of taken) await here.zfs.destroySnapshots(dataset, [pointSnapshot(point)]);
+      await deleteSavedConfig(here, id);
+    }
+  }
+  console.log(`Took the restore point ${point} of ${guest.title}.`);
   return undefined;
+}
+
+/** One `zfs snapshot` cannot span pools. The system disk comes last, because the point is due until it has that. */
+async function datasetsByPool(cluster: Cluster, guest: PointGuest): Promise<string[][]> {
+  const datasets = [...new Set(ownDatasets(await cluster.config(), guest))].filter(
+    (name) => guest.disks.some(({ dataset }) => dataset === name) && !guest.blocker?.datasets.includes(name),
+  );
+  const hasSystem = (names: readonly string[]) => Number(names.includes(systemDataset(guest) ?? ""));
+  return [...Map.groupBy(datasets, (name) => name.split("/")[0]).values()].sort(
+    (a, b) => hasSystem(a) - hasSystem(b),
+  );
 }
 
 async function expireNow(cluster: Cluster, name: string): Promise<Setback | undefined> {

@@ -1,8 +1,8 @@
 /** The unit records what it could not do, and the part turns that into findings and alerts. */
 
+import { counted } from "../../../format.ts";
 import { clock } from "../../../host/clock.ts";
 import type { Cluster } from "../../../pve/cluster.ts";
-import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import { NO_POINTS_TAG } from "../../../pve/guests/snapshots.ts";
 import type { Problem } from "../../../pve/problem.ts";
 import type { Retention } from "../../../pve/settings/retention.ts";
@@ -12,7 +12,9 @@ import {
   type PointRuns,
   type Trouble,
 } from "../../../pve/state/restore-points.ts";
-import { whyNoPoints } from "./eligible.ts";
+import { pointName } from "../../../pve/zfs/names.ts";
+import { wantsPoints, whyBlocked, whyNoPoints } from "./eligible.ts";
+import type { PointGuest } from "./guests.ts";
 import { LENGTHS } from "./retention.ts";
 
 export type Setback = Pick<Trouble, "cause" | "reason">;
@@ -41,7 +43,7 @@ export function recordTrouble(cluster: Cluster, subject: string, task: Trouble["
   });
 }
 
-/** Each attempt freezes the guest and adds a failed task to Proxmox's list. */
+/** Each attempt writes to /etc/pve, or adds a failed task to Proxmox's list. */
 const RETRY_MS = 30 * 60_000;
 
 /** Whether a task has failed too recently to be tried again. A repair is always tried, because the guest may be locked. */
@@ -55,7 +57,7 @@ export function isResting(troubles: readonly Trouble[], subject: string, task: T
   );
 }
 
-/** A snapshot usually takes seconds, and the unit itself waits for 10 minutes. */
+/** A deletion usually takes seconds, and the unit itself waits for 10 minutes. */
 const STUCK_MS = 30 * 60_000;
 
 /** Returns undefined as long as waiting is normal. */
@@ -86,11 +88,6 @@ export function problemOf(
       "restore-point-leftover",
       `an unfinished snapshot of guest ${subject} could not be removed`,
     );
-  if (task === "start")
-    return problem(
-      "restore-point-start",
-      `guest ${subject} has not started, because a snapshot had locked it at boot`,
-    );
   if (task === "prune")
     return problem("restore-point-prune", `old restore points of guest ${subject} could not be deleted`);
   if (task === "expire")
@@ -102,24 +99,61 @@ export function problemOf(
       why: `They have stopped, because ${reason}. tailmox does not delete old points to make room.`,
       fix:
         `free up space there. tailmox restore ${subject} --list shows what each point takes, ` +
-        `and tailmox restore ${subject} POINT --delete deletes one permanently`,
+        `and tailmox restore ${subject} POINT --delete deletes one permanently. ` +
+        "Lower counts in tailmox config set restore-points delete the surplus of all guests",
     });
   return cause === "failed"
     ? problem("restore-point-failed", `the restore point of guest ${subject} could not be taken`)
     : problem("restore-point-late", `the restore point of guest ${subject} is more than one ${noun} late`);
 }
 
-export function unfitProblem(guest: GuestSetup): Problem | undefined {
-  const unfit = whyNoPoints(guest);
-  return (
-    unfit && {
-      id: "restore-point-unfit",
-      level: "advice",
-      members: [guest.home],
-      guest: guest.id,
-      what: `${guest.title} gets no restore points`,
-      why: `Its ${unfit.why}.`,
-      fix: `${unfit.instead}. The Proxmox tag ${NO_POINTS_TAG} hides this finding`,
-    }
+/** A guest that gets no more points may be excluded only for a while. */
+const FORGOTTEN_MS = 7 * 86_400_000;
+
+/** What the owner should know about a guest's points, although nothing has failed. */
+export function adviceOn(guest: PointGuest, retention: Retention | undefined): Problem[] {
+  const { id, home, title, points, blocker } = guest;
+  const isWanted = retention !== undefined && wantsPoints(guest);
+  const unfit = whyNoPoints(guest, blocker);
+  const gap = unfit ?? (blocker && whyBlocked(guest, blocker));
+  const lacking = guest.disks.flatMap(({ slot, dataset = "" }) =>
+    blocker?.datasets.includes(dataset) ? slot : [],
   );
+  const common = { level: "advice", members: [home], guest: id } as const;
+  const deletion = `delete them permanently: tailmox restore ${id} scheduled --delete`;
+  const problems: Problem[] = [];
+  if (isWanted && gap)
+    problems.push({
+      ...common,
+      id: "restore-point-unfit",
+      what: `${title} gets no restore points${unfit ? "" : ` of ${lacking.join(", ")}`}`,
+      why: `Its ${gap.why}.`,
+      fix: `${gap.instead}. The Proxmox tag ${NO_POINTS_TAG} hides this finding`,
+    });
+  if (blocker && isInTheWay(guest))
+    problems.push({
+      ...common,
+      id: "restore-point-rollback",
+      what: `restore points keep Proxmox from rolling ${title} back to ${blocker.snapshot}`,
+      why: "They were taken while the guest was replicated, and Proxmox clears them away only for a replicated guest.",
+      fix: `go back with tailmox restore ${id} ${blocker.snapshot}, replicate the guest again, or ${deletion}`,
+    });
+  const areOld = points.length > 0 && points.every(({ timeMs }) => clock.now() - timeMs > FORGOTTEN_MS);
+  if (areOld && (!isWanted || unfit))
+    problems.push({
+      ...common,
+      id: "restore-point-old",
+      what: `${title} still has ${counted(points.length, "old restore point")}`,
+      why: "It gets no new points, so nothing replaces these, and they take more space as its data changes.",
+      fix: `if you no longer need them, ${deletion}`,
+    });
+  return problems;
+}
+
+function isInTheWay({ onDisks, blocker }: PointGuest): boolean {
+  return (blocker?.datasets ?? []).some((dataset) => {
+    const own = onDisks.filter((one) => one.dataset === dataset);
+    const at = own.findIndex(({ name }) => name === blocker?.snapshot);
+    return at >= 0 && own.slice(at).some(pointName);
+  });
 }

@@ -98,7 +98,7 @@ it("a mounted point cannot be deleted until it is unmounted", async (sim) => {
 it("deleting says what is lost, and refuses a point that another one needs", async (sim) => {
   await addHistory(sim);
   const { saved } = await sim.run("pve1", restoring("one"));
-  for (const point of ["one", "two", "replica"])
+  for (const point of ["two", "replica"])
     await expectRefusal(sim, "E_RESTORE_POINT", "pve1", restoring(point, { action: "delete" }));
   await sim.run("pve1", restoring(saved, { action: "delete" }));
   expect(sim.output).toContain("!! These points are a part of it, and are destroyed too: three, two.");

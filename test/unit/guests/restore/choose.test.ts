@@ -1,39 +1,82 @@
-import { expect, test } from "bun:test";
-import { choosePoint } from "../../../../src/guests/restore/choose.ts";
+import { afterAll, beforeAll, expect, setSystemTime, test } from "bun:test";
+import { choosePoint, explainChoice } from "../../../../src/guests/restore/choose.ts";
 import { configAt } from "../../../../src/guests/restore/config-at.ts";
 import type { Point } from "../../../../src/guests/restore/points.ts";
+import { localTime, parseTime } from "../../../../src/guests/restore/times.ts";
 
-function point(name: string, daysAgo: number, hour: number): Point {
-  const date = new Date();
-  date.setDate(date.getDate() - daysAgo);
-  const rest = { guest: "100", on: [], bytes: 0, text: "", disks: [], isOfDeleted: false };
-  return { ...rest, name, kind: "snapshot", tool: "qm", timeMs: date.setHours(hour, 5) };
-}
-
-const old = { ...point("old", 0, 0), timeMs: new Date(2020, 11, 28, 3, 0).getTime() };
-const POINTS = [point("late", 0, 14), point("early", 0, 8), point("night", 1, 3), old];
+// It is a Wednesday.
+beforeAll(() => setSystemTime(new Date("2026-01-07T20:10")));
+afterAll(() => setSystemTime());
 
 test.each([
-  ["early", "early"],
-  ["8:05", "early"],
+  ["Yesterday", "2026-01-06 23:59"],
+  ["8:05", "2026-01-07 08:05"],
+  ["23:00", "2026-01-06 23:00"],
+  ["yesterday at 2pm", "2026-01-06 14:00"],
+  ["12:30 am yesterday", "2026-01-06 00:30"],
+  ["mon noon", "2026-01-05 12:00"],
+  ["last wednesday", "2025-12-31 23:59"],
+  ["2h", "2026-01-07 18:10"],
+  ["an hour ago", "2026-01-07 19:10"],
+  ["3 days ago", "2026-01-04 20:10"],
+  ["90 min", "2026-01-07 18:40"],
+  ["2025-12-28T03:00", "2025-12-28 03:00"],
+  ["2025-12-28 03:00:15", "2025-12-28 03:00"],
+  ["28.12.", "2025-12-28 23:59"],
+  ["Dec 28, 2024 9am", "2024-12-28 09:00"],
+  ["2nd january", "2026-01-02 23:59"],
+])('"%s" ends at %s', (words, until) => {
+  expect(localTime(parseTime(words)?.untilMs ?? 0)).toBe(until);
+});
+
+test.each(["", "3/4", "2025-02-30", "24:00", "13pm", "9:5", "5", "2 months ago", "before-monday"])(
+  '"%s" is no time',
+  (words) => {
+    expect(parseTime(words)).toBeUndefined();
+  },
+);
+
+function point(name: string, time: string, isOfDeleted = false): Point {
+  const rest = { guest: "100", on: [], bytes: 0, text: "", disks: [], isOfDeleted };
+  return { ...rest, name, kind: "snapshot", tool: "qm", timeMs: new Date(time).getTime() };
+}
+
+const POINTS = [
+  point("late", "2026-01-07T14:05:30"),
+  point("monday", "2026-01-07T08:05"),
+  point("night", "2026-01-06T23:47"),
+  point("old", "2020-12-28T03:00"),
+  point("deleted", "2018-01-01T03:00", true),
+];
+
+test.each([
+  ["monday", "monday"],
+  ["14:04", "monday"],
   ["today 14:05", "late"],
-  ["Yesterday", "night"],
-  ["2020-12-28", "old"],
-  ["2020-12-28T03:00", "old"],
+  ["today", "late"],
+  ["yesterday", "night"],
+  ["2021-01-01", "old"],
+  ["2018-01-01", "deleted"],
 ])("%s chooses %s", (word, name) => {
   expect(choosePoint(POINTS, "100", word).name).toBe(name);
 });
 
 test.each([
-  ["today", /could mean late \(.* 14:05\), early \(.* 08:05\)$/],
-  ["2021-01-01", /the last one before that time is old \(2020-12-28 03:00\)/],
-  ["2019-01-01", /none is that old/],
-  ["12/28", /neither the name of a point nor a time/],
-  ["", /neither the name of a point nor a time/],
-])('"%s" is never guessed', (word, likely) => {
-  expect(() => choosePoint(POINTS, "100", word)).toThrow(
+  ["today", true, /could mean late \(.* 14:05\), monday \(.* 08:05\)$/],
+  ["2021-01-01", true, /the last one before that time is old \(2020-12-28 03:00\)/],
+  ["2019-01-01", false, /2019-01-01 23:59, and none is that old/],
+  ["2026-12-28", false, /in the future/],
+  ["12/28", false, /neither the name of a point nor a time/],
+])('"%s" is refused (for a deletion: %p)', (word, isExact, likely) => {
+  expect(() => choosePoint(POINTS, "100", word, isExact)).toThrow(
     expect.objectContaining({ code: "E_NO_POINT", likely: expect.stringMatching(likely) }),
   );
+});
+
+test("a time is explained, and a name is not", () => {
+  expect(
+    ["yesterday", "monday"].flatMap((word) => explainChoice(word, choosePoint(POINTS, "100", word))),
+  ).toEqual(['"yesterday" means the newest point up to 2026-01-06 23:59, which is night, from 20 h ago']);
 });
 
 test("the configuration of a snapshot loses its memory and the pending changes, and keeps what fits the node", () => {

@@ -186,7 +186,7 @@ it("saved unreplicated changes can be started, also after the failback", async (
 it("it refuses, without a change, what it could not finish", async (sim) => {
   await addHistory(sim);
   await expectRefusal(sim, "E_NO_POINT", "pve1", restoring("four"));
-  await expectRefusal(sim, "E_NO_POINT", "pve1", restoring("today"));
+  await expectRefusal(sim, "E_NO_POINT", "pve1", restoring("yesterday"));
   await expectRefusal(sim, "E_NOT_AGREED", "pve1", restoring("one", { yes: false }));
   setOption(sim.node("pve1"), "100", "lock", "backup");
   await expectRefusal(sim, "E_RESTORE_POINT", "pve1", restoring("one"));

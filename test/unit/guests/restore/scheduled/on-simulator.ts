@@ -1,10 +1,11 @@
 import { expect } from "bun:test";
 import { restorePointsPart } from "../../../../../src/guests/index.ts";
-import { snapshotsIn } from "../../../../../src/pve/guests/snapshots.ts";
+import { SCHEDULED_DESCRIPTION, snapshotsIn } from "../../../../../src/pve/guests/snapshots.ts";
 import type { Problem } from "../../../../../src/pve/problem.ts";
 import { RESTORE_POINTS } from "../../../../../src/pve/settings/keys.ts";
 import { type Setting, writeSettings } from "../../../../../src/pve/settings/settings.ts";
 import { POINTS_UNIT } from "../../../../../src/pve/state/restore-points.ts";
+import { pointName, timeStamp } from "../../../../../src/pve/zfs/names.ts";
 import { applySettings } from "../../../../../src/settings/apply.ts";
 import { isActive } from "../../../../sim/programs/systemd.ts";
 import { POOL, volumeOn } from "../../../../sim/programs/zfs.ts";
@@ -61,13 +62,26 @@ export function editConfig(sim: Simulator, edit: (text: string) => string, id = 
   node.write(node.db.guests.get(id)?.path ?? "", edit(configOf(sim, id)));
 }
 
-export const pointsOf = (sim: Simulator, id = "100") =>
-  snapshotsIn(configOf(sim, id)).map(({ name }) => name);
+/** The snapshots that Proxmox lists, followed by the scheduled points on the guest's node. */
+export function pointsOf(sim: Simulator, id = "100"): string[] {
+  const home = sim.node(sim.nodes.find(({ isOn }) => isOn)?.db.guests.get(id)?.node ?? "");
+  const points = [...home.volumes]
+    .filter(([name]) => new RegExp(`/(?:vm|subvol|base)-${id}-`).test(name))
+    .flatMap(([, { snapshots }]) => snapshots.flatMap((one) => pointName(one) ?? []));
+  return [...snapshotsIn(configOf(sim, id)).map(({ name }) => name), ...new Set(points.sort())];
+}
+
+/** Takes a point as 4a6c74f8 does, and returns its name. */
+export async function takeListedPoint(sim: Simulator): Promise<string> {
+  const name = `auto-${timeStamp(sim.node("pve1").atOwnTime(() => 1000 * sim.seconds))}`;
+  await byHand(sim, "pve1", "qm", "snapshot", "100", name, "--description", SCHEDULED_DESCRIPTION);
+  return name;
+}
 
 /** The names of a disk's ZFS snapshots, without those of replication jobs. */
 export function onDisk(sim: Simulator, node = "pve1", dataset = DISK): string[] {
   return volumeOn(sim.node(node), dataset).snapshots.flatMap(({ name }) =>
-    /^__replicate_\d/.test(name) ? [] : name,
+    /^__replicate_\d/.test(name) ? [] : (pointName({ name }) ?? name),
   );
 }
 

@@ -9,18 +9,17 @@ import { QUEUE_FILE } from "../../../../../src/pve/state/initial-syncs.ts";
 import { POINTS_STATE } from "../../../../../src/pve/state/restore-points.ts";
 import { SETTINGS_STATE } from "../../../../../src/pve/state/settings.ts";
 import { RESTORING_STATE } from "../../../../../src/pve/state/switches.ts";
+import { pointSnapshot } from "../../../../../src/pve/zfs/names.ts";
 import { fillPool, freePool, reservations } from "../../../../sim/pool-space.ts";
 import { commandList } from "../../../../sim/processes.ts";
 import { setOption } from "../../../../sim/programs/guests.ts";
 import { withGuestLock } from "../../../../sim/programs/replication.ts";
-import { backupLock } from "../../../../sim/programs/snapshots.ts";
 import { POOL, snapshotOn, volumeOn, WRITE_BYTES } from "../../../../sim/programs/zfs.ts";
 import { type Simulator, simulate } from "../../../../sim/simulator.ts";
 import { before, failing, failover } from "../../failover/on-simulator.ts";
 import {
   applyPart,
   byHand,
-  configOf,
   DAY_MS,
   DISK,
   days,
@@ -31,6 +30,7 @@ import {
   pointsOf,
   set,
   skip,
+  takeListedPoint,
   timer,
   withSchedule,
 } from "./on-simulator.ts";
@@ -60,7 +60,7 @@ test("each node takes one point a period of its own guests, and it reaches the r
 test("the oldest point goes after each new one, but never the owner's, and off deletes nothing", () =>
   withSchedule("keep-daily=2", async (sim) => {
     await byHand(sim, "pve1", "qm", "snapshot", "100", "auto-20200101-0000");
-    await days(sim, 1);
+    await takeListedPoint(sim);
     editConfig(sim, (text) => text.replace(SCHEDULED_DESCRIPTION, "before the update"));
     const owned = pointsOf(sim);
     await days(sim, 2);
@@ -109,20 +109,10 @@ const OBSTACLES: Record<string, (sim: Simulator) => () => void> = {
     setOption(sim.node("pve1"), "100", "lock", "backup");
     return () => setOption(sim.node("pve1"), "100", "lock", null);
   },
-  "a backup is running"(sim) {
-    const holders = sim.node("pve1").remember(backupLock).add({ isAlive: true });
-    return () => holders.clear();
-  },
   "it is being replicated or migrated"(sim) {
     const { promise, resolve } = Promise.withResolvers<void>();
     void withGuestLock(sim.node("pve1"), "100", () => promise);
     return resolve;
-  },
-  "its initial sync is unfinished"(sim) {
-    const sync = { guest: "100", target: "pve3", askedMs: 0, stage: "queued", datasets: [], sent: [] };
-    const copies = [{ ...sync, totalBytes: 1, leftBytes: 1, mbit: 1 }];
-    sim.node("pve1").write(QUEUE_FILE, JSON.stringify({ schemaVersion: 1, writtenMs: 0, copies }));
-    return () => sim.node("pve1").write(QUEUE_FILE, undefined);
   },
   "a restore of it is unfinished"(sim) {
     const change = { guest: "100", node: "pve1", stage: "planned", source: "", writtenOn: "pve1" };
@@ -168,6 +158,42 @@ test("a command that keeps the unit from starting for a whole interval alerts to
     expect(await timer(sim)).toMatchObject([{ id: "restore-point-late" }]);
   }));
 
+test.each([
+  ["queued", 1],
+  ["sending", 3],
+])("a guest whose initial sync is %s gets its points without an alarm, and keeps %d", (stage, count) =>
+  withSchedule("keep-daily=1", async (sim) => {
+    const sync = { guest: "100", target: "pve3", askedMs: 0, stage, datasets: [], sent: [] };
+    const copies = [{ ...sync, totalBytes: 1, leftBytes: 1, mbit: 1 }];
+    sim.node("pve1").write(QUEUE_FILE, JSON.stringify({ schemaVersion: 1, writtenMs: 0, copies }));
+    await days(sim, 3);
+    expect([await timer(sim), pointsOf(sim).length]).toEqual([[], count]);
+  }),
+);
+
+test("a hibernated VM gets its points without an alarm", () =>
+  withSchedule("keep-daily=2", async (sim) => {
+    setOption(sim.node("pve1"), "100", "lock", "suspended");
+    await days(sim, 3);
+    expect([await timer(sim), pointsOf(sim).length]).toEqual([[], 2]);
+  }));
+
+test.each(["online", "offline"])(
+  "a shorter retention frees a low pool at once, with the replica %s",
+  (state) =>
+    withSchedule("keep-daily=3", async (sim) => {
+      await days(sim, 3);
+      await sim.runJob("100-0");
+      const newest = pointsOf(sim).slice(-1);
+      if (state === "offline") await sim.crash("pve2");
+      fillPool(sim.node("pve1"), 90e9);
+      await days(sim, 1);
+      await set(sim, RESTORE_POINTS, "keep-daily=1");
+      await timer(sim);
+      expect(pointsOf(sim)).toEqual(newest);
+    }),
+);
+
 test("no point is taken without quorum", () =>
   withSchedule("keep-daily=2", async (sim) => {
     await sim.partition("pve1");
@@ -177,12 +203,11 @@ test("no point is taken without quorum", () =>
   }));
 
 test.each(["pve1", "pve2"])(
-  "when %s is short of space, nothing is taken or pruned, and that alerts",
+  "when %s is short of space, nothing is taken or deleted, and that alerts",
   (name) =>
     withSchedule("keep-daily=2", async (sim) => {
       await days(sim, 2);
       const kept = pointsOf(sim);
-      await set(sim, RESTORE_POINTS, "keep-daily=1");
       fillPool(sim.node(name), 90e9);
       await days(sim, 1);
       const problems = await timer(sim);
@@ -197,7 +222,7 @@ test.each(["pve1", "pve2"])(
       expect(pointsOf(sim)).toEqual(kept);
       freePool(sim.node(name));
       expect(await timer(sim)).toEqual([]);
-      expect(pointsOf(sim).filter((one) => !kept.includes(one))).toEqual(pointsOf(sim));
+      expect(pointsOf(sim)).toEqual([kept[1] ?? "", expect.any(String)]);
     }),
 );
 
@@ -216,12 +241,12 @@ test("a point that fails alerts, prunes nothing, holds up no other guest, and is
     await sim.addGuest("101");
     await timer(sim);
     const first = pointsOf(sim);
-    const mend = failing(sim, /qm snapshot 100/, 255);
+    const mend = failing(sim, /zfs snapshot \S+-100-/);
     await days(sim, 1);
     expect(await timer(sim)).toMatchObject([
       { id: "restore-point-failed", why: expect.stringContaining("it broke") },
     ]);
-    expect(sim.logged(/qm snapshot 100/).length).toBe(2);
+    expect(sim.logged(/zfs snapshot \S+-100-/).length).toBe(2);
     expect(pointsOf(sim)).toEqual(first);
     expect(pointsOf(sim, "101")).not.toEqual(first);
     mend();
@@ -252,10 +277,10 @@ test.each(Object.entries(DEPENDENTS))("a point with %s is not pruned, and the ot
     await timer(sim);
     const [needed = ""] = pointsOf(sim);
     await sim.runJob("100-0");
-    await depend(sim, `${POOL}/vm-100-disk-1@${needed}`);
+    await depend(sim, `${POOL}/vm-100-disk-1@${pointSnapshot(needed)}`);
     await days(sim, 2);
     expect(pointsOf(sim)).toEqual([needed, expect.any(String)]);
-    expect(sim.logged(/delsnapshot/).length).toBe(1);
+    expect(sim.logged(/zfs destroy/).length).toBe(2);
     await sim.runJob("100-0");
     expect(onDisk(sim, "pve2")).toEqual(pointsOf(sim));
   }),
@@ -281,10 +306,10 @@ test.each(["pve1", "pve2"])("the replica's only base stays when %s has lost the 
     const [base = ""] = pointsOf(sim);
     await sim.runJob("100-0");
     const volume = volumeOn(sim.node(name), DISK);
-    volume.snapshots = volume.snapshots.filter((one) => one.name === base);
+    volume.snapshots = volume.snapshots.filter((one) => one.name === pointSnapshot(base));
     await days(sim, 1);
     expect(await timer(sim)).toEqual([]);
-    expect(sim.logged(/delsnapshot/)).toEqual([]);
+    expect(sim.logged(/zfs destroy/)).toEqual([]);
     await sim.runJob("100-0");
     await days(sim, 1);
     expect(pointsOf(sim).length).toBe(1);
@@ -300,26 +325,27 @@ test("a replica that cannot be read stops the pruning", () =>
     expect(await timer(sim)).toMatchObject([{ id: "restore-point-prune" }]);
   }));
 
-test("a guest that has failed over gets points on its new node, and loses none until the failover has ended", () =>
+test("a guest that has failed over gets points on its new node, where they do not pile up, and keeps the earlier ones", () =>
   withSchedule("keep-daily=1", async (sim) => {
     await timer(sim);
     await sim.runJob("100-0");
     await sim.crash("pve1");
     await sim.run("pve2", failover());
-    for (const _ of [1, 2]) {
+    const earlier = pointsOf(sim);
+    for (const _ of [1, 2, 3]) {
       skip(sim, DAY_MS);
       await timer(sim, "pve2");
     }
-    expect(pointsOf(sim).length).toBe(3);
+    expect(pointsOf(sim)).toEqual([...earlier, expect.any(String)]);
   }));
 
 test("the preview and the findings name the guests that cannot have points, and what a lower count deletes", () =>
   withSchedule("keep-daily=3", async (sim) => {
-    await sim.addGuest("101", { kind: "ct", config: "mp0: /tank,mp=/data\n" });
+    await sim.addGuest("101", { kind: "ct", config: "mp0: /dev/sdb1,mp=/data\n" });
     await expect(byHand(sim, "pve1", "pct", "snapshot", "101", "try")).rejects.toThrow("not available");
     await days(sim, 3);
     expect(await timer(sim)).toMatchObject([{ id: "restore-point-unfit", level: "advice", guest: "101" }]);
-    expect(configOf(sim, "101")).not.toContain("[auto");
+    expect(pointsOf(sim, "101")).toEqual([]);
     const lines = await sim.run("pve2", async (cluster) => {
       const present = await readSettings(cluster.here);
       const settings = present.with([[RESTORE_POINTS, "keep-daily=1"]]);
@@ -328,10 +354,10 @@ test("the preview and the findings name the guests that cannot have points, and 
     for (const words of [
       "every day",
       "tailmox-no-points",
-      "newest snapshot",
+      "the web interface does not",
       "not a backup",
       "2 existing points",
-      "guest 101: mp0 is a bind mount",
+      "guest 101: mp0 is the passed-through disk",
     ])
       expect(lines?.join("\n")).toContain(words);
   }));

@@ -1,23 +1,15 @@
 import { expect, test } from "bun:test";
 import { runScheduledPoints } from "../../../../../src/guests/restore/scheduled/service.ts";
+import { readStatus } from "../../../../../src/health/overview.ts";
 import { SCHEDULED_DESCRIPTION } from "../../../../../src/pve/guests/snapshots.ts";
 import { RESTORE_POINTS } from "../../../../../src/pve/settings/keys.ts";
-import { POINTS_UNIT } from "../../../../../src/pve/state/restore-points.ts";
-import { ORIGIN_PREFIX } from "../../../../../src/pve/zfs/names.ts";
+import { originSnapshot } from "../../../../../src/pve/zfs/names.ts";
 import { setOption } from "../../../../sim/programs/guests.ts";
-import {
-  activeTasks,
-  busyDatasets,
-  frozenGuests,
-  hangingGuests,
-  pausedGuests,
-} from "../../../../sim/programs/snapshots.ts";
-import { stopUnit } from "../../../../sim/programs/systemd.ts";
+import { activeTasks, busyDatasets, hangingGuests } from "../../../../sim/programs/snapshots.ts";
 import { POOL, snapshotOn } from "../../../../sim/programs/zfs.ts";
 import { type Simulator, simulate } from "../../../../sim/simulator.ts";
 import { failing, failover } from "../../failover/on-simulator.ts";
 import {
-  applyPart,
   byHand,
   configOf,
   DAY_MS,
@@ -28,6 +20,7 @@ import {
   pointsOf,
   set,
   skip,
+  takeListedPoint,
   timer,
   withSchedule,
 } from "./on-simulator.ts";
@@ -37,9 +30,6 @@ const CLONE = `${POOL}/mounted-100-disk-1`;
 
 function expectFree(sim: Simulator): void {
   expect(configOf(sim)).not.toMatch(/^(?:lock|snapstate|unused\d):/m);
-  expect([frozenGuests, pausedGuests].flatMap((halted) => [...sim.node("pve1").remember(halted)])).toEqual(
-    [],
-  );
 }
 
 /** Leaves `qm snapshot` hanging after the first disk. Returns its process. */
@@ -76,41 +66,16 @@ test("a run that is killed at any change leaves the guest free, and the next one
     skip(sim, DAY_MS);
   };
   const kills = await killAtEach(prepare, async (sim) => {
-    expect(sim.logged(/qm snapshot/).length).toBe(2);
     await days(sim, 1);
+    expect(sim.node("pve1").find("/etc/pve/priv/tailmox-saved")).toHaveLength(1);
     expect(pointsOf(sim).length).toBe(1);
     expect([onDisk(sim), onDisk(sim, "pve1", SECOND)]).toEqual([pointsOf(sim), pointsOf(sim)]);
   });
   expect(kills).toBeGreaterThan(3);
 });
 
-test("qm finishes its snapshot when the unit is killed", () =>
-  withSchedule("keep-daily=1", async (sim) => {
-    const hanging = sim.node("pve1").remember(hangingGuests).add("100");
-    await applyPart(sim);
-    await sim.wait(20_000);
-    expect(configOf(sim)).toContain("snapstate: prepare");
-    stopUnit(sim.node("pve1"), POINTS_UNIT);
-    hanging.clear();
-    await sim.wait(5_000);
-    expectFree(sim);
-    expect(pointsOf(sim).length).toBe(1);
-  }));
-
-test("a snapshot that hangs is reported, and is not unlocked under its task", () =>
-  withSchedule("keep-daily=1", async (sim) => {
-    const hanging = sim.node("pve1").remember(hangingGuests).add("100");
-    expect(await timer(sim)).toMatchObject([
-      { id: "restore-point-failed", why: expect.stringContaining("10 minutes") },
-    ]);
-    expect(configOf(sim)).toContain("lock: snapshot");
-    hanging.clear();
-    expect(await timer(sim)).toEqual([]);
-    expectFree(sim);
-  }));
-
 test.each(["vm", "ct"] as const)(
-  "a %s is thawed and unlocked after its snapshot was killed, without the setting",
+  "a %s is unlocked after an earlier release's point was killed, without the setting",
   (kind) =>
     simulate({}, async (sim) => {
       await sim.addGuest("100", { ...GUEST, kind });
@@ -118,7 +83,6 @@ test.each(["vm", "ct"] as const)(
       await timer(sim);
       expect(configOf(sim)).toContain("lock: snapshot");
       process.isAlive = false;
-      expect([...sim.node("pve1").remember(frozenGuests)]).toEqual(["100"]);
       // An open console must not count as work on the snapshot.
       sim
         .node("pve1")
@@ -131,52 +95,9 @@ test.each(["vm", "ct"] as const)(
     }),
 );
 
-test("a guest whose thaw fails is unlocked, and is thawed by a later run", () =>
-  withSchedule("off", async (sim) => {
-    (await beginSnapshot(sim)).isAlive = false;
-    const mend = failing(sim, /fsfreeze-thaw/);
-    expect(await timer(sim)).toMatchObject([{ id: "restore-point-leftover", level: "danger" }]);
-    expect(configOf(sim)).not.toContain("lock:");
-    mend();
-    expect(await timer(sim)).toEqual([]);
-    expectFree(sim);
-  }));
-
-test("a guest that missed its start after a power cut is started, wherever the repair is killed", async () => {
-  const prepare = async (sim: Simulator) => {
-    await beginSnapshot(sim);
-    await sim.crash("pve1");
-    await sim.boot("pve1");
-    await sim.wait(60_000);
-    expect(sim.runningOn("100")).toEqual([]);
-  };
-  const kills = await killAtEach(prepare, (sim) => {
-    expect(sim.runningOn("100")).toEqual(["pve1"]);
-    expect([pointsOf(sim), onDisk(sim)]).toEqual([[], []]);
-  });
-  expect(kills).toBeGreaterThan(4);
-});
-
-test.each(["was off when it was locked", "does not start at boot"])("a guest that %s is not started", (how) =>
-  withSchedule(
-    "off",
-    async (sim) => {
-      if (how.includes("boot")) setOption(sim.node("pve1"), "100", "onboot", null);
-      (await beginSnapshot(sim)).isAlive = false;
-      if (how.includes("boot")) await sim.crash("pve1").then(() => sim.boot("pve1"));
-      await sim.wait(60_000);
-      await timer(sim);
-      expectFree(sim);
-      expect(sim.runningOn("100")).toEqual([]);
-    },
-    { running: false },
-  ),
-);
-
 test("a busy dataset leaves no lock, alerts, stops no new point, and its snapshot goes later", () =>
   withSchedule("keep-daily=1", async (sim) => {
-    await timer(sim);
-    const [old = ""] = pointsOf(sim);
+    const old = await takeListedPoint(sim);
     const busy = sim.node("pve1").remember(busyDatasets).add(SECOND);
     sim.interceptors.push((line) =>
       busy.size > 0 && line.includes(`zfs destroy -d ${SECOND}@`)
@@ -189,7 +110,7 @@ test("a busy dataset leaves no lock, alerts, stops no new point, and its snapsho
       { id: "restore-point-leftover", why: expect.stringContaining("busy") },
     ]);
     await days(sim, 1);
-    expect(sim.logged(/qm snapshot/).length).toBe(3);
+    expect(sim.logged(/zfs snapshot/).length).toBe(2);
     expect(configOf(sim)).not.toContain("lock:");
     busy.clear();
     expect(await timer(sim)).toEqual([]);
@@ -200,7 +121,7 @@ test("a busy dataset leaves no lock, alerts, stops no new point, and its snapsho
 
 test("a deletion that ended just after it had locked the guest costs no point", () =>
   withSchedule("keep-daily=1", async (sim) => {
-    await timer(sim);
+    await takeListedPoint(sim);
     setOption(sim.node("pve1"), "100", "lock", "snapshot-delete");
     expect(await timer(sim)).toEqual([]);
     expectFree(sim);
@@ -238,7 +159,7 @@ test.each([
       guid = snapshotOn(sim.node("pve1"), `${disk}@mine`).guid;
     };
     const kills = await killAtEach(prepare, async (sim) => {
-      const origin = `${ORIGIN_PREFIX}${guid}`;
+      const origin = originSnapshot(guid);
       const left = (node: string) => [DISK, SECOND].flatMap((one) => onDisk(sim, node, one));
       await sim.runJob("100-0");
       expect([pointsOf(sim), left("pve1"), left("pve2")]).toEqual([[], [origin], [origin]]);
@@ -249,6 +170,16 @@ test.each([
     expect(kills).toBeGreaterThan(3);
   },
 );
+
+test("status says that the guest is locked until the deletion is finished", () =>
+  withSchedule("off", async (sim) => {
+    const notes = async () =>
+      (await sim.run("pve2", (cluster) => readStatus(cluster, 0))).situation?.notes.join(" ");
+    await failToDelete(sim, "clone", `${DISK}@mine`, CLONE);
+    expect(await notes()).toContain("has locked guest 100");
+    await timer(sim);
+    expect(await notes()).not.toContain("locked");
+  }));
 
 test("the guest is unlocked even if the origin cannot be renamed", () =>
   withSchedule("off", async (sim) => {
@@ -276,7 +207,6 @@ test.each([
   withSchedule("keep-daily=1", async (sim) => {
     await timer(sim);
     await set(sim, RESTORE_POINTS, "off");
-    await byHand(sim, "pve1", "qm", "delsnapshot", "100", pointsOf(sim)[0] ?? "");
     await prepare(sim);
     const config = configOf(sim);
     await timer(sim);

@@ -3,7 +3,6 @@ import { whyNoPoints } from "../../../../../src/guests/restore/scheduled/eligibl
 import { isDue, surplusOf } from "../../../../../src/guests/restore/scheduled/retention.ts";
 import { parseSections } from "../../../../../src/pve/files/section-file.ts";
 import { setupOf } from "../../../../../src/pve/guests/guest.ts";
-import type { GuestSnapshot } from "../../../../../src/pve/guests/snapshots.ts";
 import { KEEP_DELETED, RESTORE_POINTS } from "../../../../../src/pve/settings/keys.ts";
 
 function retention(text: string) {
@@ -14,16 +13,11 @@ function retention(text: string) {
 
 /** The times are local ones. */
 const at = (time: string) => new Date(time).getTime();
-const point = (name: string): GuestSnapshot => ({
-  name,
-  timeMs: at(name),
-  isScheduled: true,
-  state: undefined,
-});
+const point = (name: string) => ({ name, timeMs: at(name) });
 
 /** `times` are in the order in which the points were taken. */
 function keptOf(text: string, times: readonly string[], now = times.at(-1) ?? ""): string[] {
-  const surplus = surplusOf(retention(text), times.map(point), times, at(now));
+  const surplus = surplusOf(retention(text), times.map(point), at(now));
   return times.filter((time) => !surplus.some(({ name }) => name === time));
 }
 
@@ -58,22 +52,14 @@ test("deleted guests are kept for at least a day", () => {
 });
 
 test.each([
-  ["keep-hourly=1", "2026-01-05T10:00", "2026-01-05T10:59", "2026-01-05T11:00"],
-  ["keep-daily=1", "2026-01-05T23:00", "2026-01-05T00:01", "2026-01-06T00:00"],
-  ["keep-weekly=1", "2025-12-29T00:00", "2026-01-04T23:59", "2026-01-05T00:00"],
-  ["keep-monthly=1", "2026-01-01T00:00", "2026-01-31T23:59", "2027-01-01T00:00"],
-  ["keep-yearly=1", "2026-01-01T00:00", "2026-12-31T23:59", "2027-01-01T00:00"],
+  ["keep-hourly=1", "2026-01-05T09:45", "2026-01-05T10:44", "2026-01-05T10:45"],
+  ["keep-daily=1", "2026-01-05T23:00", "2026-01-05T00:01", "2026-01-05T23:45"],
+  ["keep-weekly=1", "2025-12-28T23:45", "2026-01-04T23:44", "2026-01-04T23:45"],
+  ["keep-monthly=1", "2026-01-01T00:00", "2026-01-31T23:44", "2027-01-01T00:00"],
+  ["keep-yearly=1", "2026-01-01T00:00", "2026-12-31T23:44", "2027-01-01T00:00"],
 ])("with %s, a point from %s counts at %s, but not at %s", (text, taken, same, next) => {
   expect(isDue(retention(text), [point(taken)], at(same))).toBe(false);
   expect(isDue(retention(text), [point(taken)], at(next))).toBe(true);
-});
-
-test("the owner's snapshots and unfinished ones are neither counted nor pruned", () => {
-  const [old, now] = [point("2026-01-01T03:00"), point("2026-01-05T03:00")];
-  for (const other of [{ isScheduled: false }, { state: "prepare" }]) {
-    expect(isDue(retention("keep-daily=1"), [{ ...now, ...other }], now.timeMs)).toBe(true);
-    expect(surplusOf(retention("keep-daily=1"), [{ ...old, ...other }, now], [], now.timeMs)).toEqual([]);
-  }
 });
 
 test("the options add up, and a week with a daily point does not count again", () => {
@@ -124,8 +110,9 @@ test.each([
     "scsi0: zfs:vm-100-disk-0\nide2: local:iso/a.iso,media=cdrom\nunused0: lvm:vm-100-disk-1",
     undefined,
   ],
-  ["pct", "rootfs: lvm:vm-100-disk-0\nmp0: /tank,mp=/data", "mp0 is a bind mount of /tank"],
-  ["pct", "rootfs: zfs:subvol-100-disk-0\nmp0: /nfs,mp=/data,shared=1", "mp0 is a bind mount of /nfs"],
+  ["pct", "rootfs: lvm:vm-100-disk-0\nmp0: /tank,mp=/data", "rootfs is on the storage lvm"],
+  ["pct", "rootfs: zfs:subvol-100-disk-0\nmp0: /nfs,mp=/data,shared=1", undefined],
+  ["qm", "scsi0: zfs:vm-101-disk-0", "belongs to another guest"],
   ["pct", "rootfs: zfs:subvol-100-disk-0\nmp0: /dev/sdb1,mp=/data", "mp0 is the passed-through disk"],
   ["qm", "scsi0: zfs:vm-100-disk-0\nscsi1: /dev/sdb,backup=0", "scsi1 is the passed-through disk /dev/sdb"],
   ["qm", "scsi0: zfs:vm-100-disk-0\nefidisk0: lvm:vm-100-disk-1", "qm disk move 100 efidisk0 STORAGE"],
