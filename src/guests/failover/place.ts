@@ -30,7 +30,7 @@ import type { SettingChange } from "../../pve/state/adjustments.ts";
 import type { Outage } from "../../pve/storages/fate.ts";
 import { leavesItsBridge, type Move, mappedBridges } from "../network/rewire.ts";
 import { withPoints } from "../restore/failover.ts";
-import type { Point } from "../restore/points.ts";
+import type { Point } from "../restore/point.ts";
 import { haObstacle } from "./frozen.ts";
 import {
   adjustSections,

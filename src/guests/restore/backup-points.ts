@@ -1,11 +1,8 @@
 /** The archives on backup storages as restore points. */
 
-import type { listBackups } from "../../pve/guests/backups.ts";
 import { isShared } from "../../pve/guests/storage.ts";
 import { timeStamp } from "../../pve/zfs/names.ts";
-import type { Point, Points } from "./points.ts";
-
-export type Archive = Awaited<ReturnType<typeof listBackups>>["listed"][number];
+import type { Archive, Point, Points } from "./point.ts";
 
 export function backupPoints(
   answers: readonly { readonly name: string; readonly listed: readonly Archive[] }[],

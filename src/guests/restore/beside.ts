@@ -22,7 +22,8 @@ import { snapshotSaved } from "./gather.ts";
 import { clonesOf, findSnapshot, isFileSystem, readTree } from "./lineage.ts";
 import { describePoint } from "./list.ts";
 import { refusal } from "./plan-switch.ts";
-import { type Copy, nodesWith, type Point, type Points } from "./points.ts";
+import type { Copy, Point, Points } from "./point.ts";
+import { nodesWith } from "./points.ts";
 
 /** On the guest's own node, a clone does not get in the way of the next replication run. */
 function nodeFor(point: Point, { guests }: Points): string {

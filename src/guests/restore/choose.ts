@@ -4,7 +4,7 @@ import { UserError } from "../../errors.ts";
 import { longTime } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import { describePoint } from "./list.ts";
-import type { Point } from "./points.ts";
+import type { Point } from "./point.ts";
 import { localTime, parseTime } from "./times.ts";
 
 const MOST_NAMED = 6;

@@ -10,7 +10,7 @@ import { planDeletion } from "../failover/saved-data.ts";
 import { clonesOf, isSaved, removalOf } from "./lineage.ts";
 import { describePoint } from "./list.ts";
 import { refusal } from "./plan-switch.ts";
-import type { Point, Points } from "./points.ts";
+import type { Point, Points } from "./point.ts";
 import { readAgain, type ScheduledPoint } from "./scheduled/guests.ts";
 import { deletePoint, withoutNeeded } from "./scheduled/prune.ts";
 

@@ -12,7 +12,8 @@ import { readFailovers } from "../failover/records.ts";
 import { choosePoint, explainChoice } from "./choose.ts";
 import { prepareStart, switchDisks } from "./go-back.ts";
 import { planSwitch, planToSnapshot } from "./plan-switch.ts";
-import { type Point, readPoints } from "./points.ts";
+import type { Point } from "./point.ts";
+import { readPoints } from "./points.ts";
 
 /** Finds the point that `word` means for each guest on its new node. A guest without one must not start from its replica. */
 export async function withPoints<T extends Placed>(cluster: Cluster, placed: readonly T[], word: string) {

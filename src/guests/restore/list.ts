@@ -4,7 +4,7 @@ import { alignColumns, size, wrap } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import { plain } from "../../host/log.ts";
 import { isSet, parseGuestConfig } from "../../pve/guests/config.ts";
-import type { Point, PointKind, Points } from "./points.ts";
+import type { Point, PointKind, Points } from "./point.ts";
 import { whyNoPoints } from "./scheduled/eligible.ts";
 import { dayOf, localTime } from "./times.ts";
 

@@ -18,7 +18,8 @@ import { choosePoint } from "./choose.ts";
 import { settingsAt } from "./config-at.ts";
 import { clonesFor } from "./gather.ts";
 import { clonesOf, forkOf, isSaved, removalOf } from "./lineage.ts";
-import { type Point, type PointDisk, type Points, readPoints } from "./points.ts";
+import type { Point, PointDisk, Points } from "./point.ts";
+import { readPoints } from "./points.ts";
 
 export interface PlannedSwitch {
   readonly change: DataSwitch;

@@ -1,7 +1,4 @@
-/**
- * Every version of a guest is a restore point: a time, a configuration, and disks on some nodes. This file finds them all,
- * and changes nothing.
- */
+/** Finds all restore points, and changes nothing. */
 
 import { reasonOf } from "../../errors.ts";
 import type { Cluster } from "../../pve/cluster.ts";
@@ -15,78 +12,15 @@ import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { type Failover, isOpen, isWholeDisk } from "../../pve/state/failovers.ts";
 import { listPointConfigs, readSavedConfig } from "../../pve/state/saved-configs.ts";
-import { type Datasets, readSnapshotSpace, type Snapshot } from "../../pve/zfs/datasets.ts";
+import { readSnapshotSpace, type Snapshot } from "../../pve/zfs/datasets.ts";
 import { pointName, runTime, timeStamp } from "../../pve/zfs/names.ts";
 import { savedName } from "../failover/in-place.ts";
 import { readFailovers } from "../failover/records.ts";
-import { type Archive, backupPoints } from "./backup-points.ts";
+import { backupPoints } from "./backup-points.ts";
 import { settingsAt, withStoredSettings } from "./config-at.ts";
 import { findSnapshot, readTree, volumeOf } from "./lineage.ts";
+import type { Copy, Point, PointDisk, Points } from "./point.ts";
 import { type Blocker, blockerOf } from "./scheduled/eligible.ts";
-
-export type PointKind =
-  | "replica"
-  | "snapshot"
-  | "scheduled"
-  | "unreplicated"
-  | "saved"
-  | "deleted"
-  | "backup";
-
-export interface Point {
-  readonly guest: string;
-  /** It is unique among the points with this VMID. */
-  readonly name: string;
-  readonly kind: PointKind;
-  readonly timeMs: number;
-  /** The nodes that have it, or the storage of a backup. */
-  readonly on: readonly string[];
-  /** The space that only this point uses, on one node. */
-  readonly bytes: number | undefined;
-  readonly tool: GuestSetup["tool"];
-  /** The configuration that has its settings, in `section` if there is one. It is empty if that is unknown. */
-  readonly text: string;
-  /** The name of a snapshot or a scheduled point, which another point may have too. */
-  readonly snapshot?: string;
-  /** The same name, if Proxmox lists the snapshot. */
-  readonly section?: string;
-  /** The stored settings of a scheduled point are missing, so it has later ones. */
-  readonly lacksSettings?: boolean;
-  readonly disks: readonly PointDisk[];
-  /** The saved data that it is a part of. */
-  readonly saved?: Failover;
-  /** It belongs to a deleted guest, whose VMID another guest may have by now. */
-  readonly isOfDeleted: boolean;
-  readonly backup?: Archive & { readonly nodes: readonly string[] };
-}
-
-export interface PointDisk {
-  /** It is undefined for saved data that the configuration does not name. */
-  readonly setting: GuestVolume | undefined;
-  /** The dataset's name as the guest's disk. It is undefined for a disk that is not on a node's own ZFS. */
-  readonly volume: string | undefined;
-  readonly copies: readonly Copy[];
-}
-
-/** Without `snapshot`, the dataset's present content is meant. */
-export interface Copy {
-  readonly node: string;
-  readonly dataset: string;
-  readonly snapshot?: Snapshot;
-}
-
-export interface Points {
-  /** Newest first. */
-  readonly points: readonly Point[];
-  /** The existing ones among the guests that were asked for. */
-  readonly guests: ReadonlyMap<string, GuestSetup>;
-  /** The snapshots that keep those guests from getting scheduled points. */
-  readonly blockers: ReadonlyMap<string, Blocker | undefined>;
-  /** The datasets of those guests on each node that has answered. */
-  readonly trees: ReadonlyMap<string, Datasets>;
-  /** The nodes and backup storages that could not be asked, with the reason. Their points are missing. */
-  readonly unknown: ReadonlyMap<string, string>;
-}
 
 interface Seen {
   readonly config: ClusterConfig;

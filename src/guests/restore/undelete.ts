@@ -30,7 +30,7 @@ import { makeWritable, unmount } from "./gather.ts";
 import { prepareStart, switchDisks } from "./go-back.ts";
 import { isSaved, volumeOf } from "./lineage.ts";
 import { type PlannedSwitch, planToSnapshot, refusal } from "./plan-switch.ts";
-import type { Point, Points } from "./points.ts";
+import type { Point, Points } from "./point.ts";
 
 /** Whether a point's disks depend on no other data, so that they can simply be renamed. */
 export function isWhole({ saved, text }: Point, { trees }: Points): boolean {

@@ -23,7 +23,7 @@ import { listSaved } from "../failover/save.ts";
 import { snapshotSaved } from "./gather.ts";
 import { describePoint } from "./list.ts";
 import { refusal } from "./plan-switch.ts";
-import type { Point, Points } from "./points.ts";
+import type { Point, Points } from "./point.ts";
 
 /** The saved data that an earlier run has made from a backup. It is complete once it lists its datasets. */
 export function findUnpacked({ points }: Points, { backup }: Point): Point | undefined {

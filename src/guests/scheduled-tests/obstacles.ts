@@ -36,7 +36,7 @@ async function findObstacle(cluster: Cluster): Promise<string | undefined> {
   return activityObstacle(cluster);
 }
 
-export async function bootObstacle(here: Reader): Promise<string | undefined> {
+async function bootObstacle(here: Reader): Promise<string | undefined> {
   const { stdout } = await here.run(["systemctl", "is-active", "pve-guests"], { timeoutMs: 10_000 });
   return stdout.includes("activating") ? `${here.name} is starting or stopping its guests` : undefined;
 }

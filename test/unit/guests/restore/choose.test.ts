@@ -1,7 +1,7 @@
 import { afterAll, beforeAll, expect, setSystemTime, test } from "bun:test";
 import { choosePoint, explainChoice } from "../../../../src/guests/restore/choose.ts";
 import { configAt } from "../../../../src/guests/restore/config-at.ts";
-import type { Point } from "../../../../src/guests/restore/points.ts";
+import type { Point } from "../../../../src/guests/restore/point.ts";
 import { localTime, parseTime } from "../../../../src/guests/restore/times.ts";
 
 // It is a Wednesday.

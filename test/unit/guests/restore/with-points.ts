@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
-import { type Point, readPoints } from "../../../../src/guests/restore/points.ts";
+import type { Point } from "../../../../src/guests/restore/point.ts";
+import { readPoints } from "../../../../src/guests/restore/points.ts";
 import { type RestoreOptions, type RestoreResult, restore } from "../../../../src/guests/restore/restore.ts";
 import { type GuestConfig, parseGuestConfig } from "../../../../src/pve/guests/config.ts";
 import { disksOn } from "../../../sim/programs/guests.ts";
