@@ -1,7 +1,9 @@
 /** Deletes the former replicas of deleted and restored guests once the period of the setting `keep-deleted` has passed. */
 
+import { size } from "../../../format.ts";
 import { clock } from "../../../host/clock.ts";
 import { readClockSync } from "../../../host/clock-skew.ts";
+import type { Reader } from "../../../host/host.ts";
 import { noJournal } from "../../../host/log.ts";
 import type { Ui } from "../../../host/ui.ts";
 import type { Cluster } from "../../../pve/cluster.ts";
@@ -29,20 +31,44 @@ export async function listExpired({ here }: Cluster, settings: Settings): Promis
 
 /** Whether the time can be trusted, the data is a replica, and nothing needs it. */
 export async function mayExpire(cluster: Cluster, record: Failover): Promise<boolean> {
-  if ((await readClockSync(cluster.here)) !== "synchronised") return false;
-  if (await isSwitching(await cluster.config(), record.guest)) return false;
+  return (await obstacleTo(cluster, record, cluster.here)) === undefined;
+}
+
+/** The line of an expired record in the setting's preview. What is only put off needs consent too. */
+export async function describeExpired(cluster: Cluster, record: Failover): Promise<string> {
+  const bytes = record.kept.reduce((sum, one) => sum + one.bytes, 0);
+  const data = `${formatSavedData(record)} on ${record.lost} (${size(bytes)})`;
+  const obstacle = await cluster
+    .node(record.lost)
+    .then((node) => obstacleTo(cluster, record, node))
+    .catch(() => ({ until: `${record.lost} answers` }));
+  return obstacle === "only copy"
+    ? `This leaves ${data} alone, because one disk was never replicated and may have no other copy.`
+    : `!! This permanently deletes ${data} ${obstacle ? `as soon as ${obstacle.until}` : "now"}.`;
+}
+
+/** `deleter` is the node whose clock decides. */
+async function obstacleTo(
+  cluster: Cluster,
+  record: Failover,
+  deleter: Reader,
+): Promise<"only copy" | { readonly until: string } | undefined> {
+  let hasClones = false;
   const own = record.kept.map(({ dataset }) => dataset);
   for (const [name, kept] of Map.groupBy(record.kept, ({ node }) => node)) {
-    if (!(await cluster.isOnline(name))) return false;
+    if (!(await cluster.isOnline(name))) return { until: `${name} is online` };
     const datasets = kept.map(({ dataset }) => dataset);
     const node = await cluster.node(name);
     const snapshots = await readSnapshotUses(node, datasets);
-    if (snapshots.some(({ clones }) => clones.some((clone) => !own.includes(clone)))) return false;
+    hasClones ||= snapshots.some(({ clones }) => clones.some((clone) => !own.includes(clone)));
     // A disk that was never replicated may be the only copy of one that Proxmox would have kept.
     const found = await node.zfs.selected(datasets);
-    if (datasets.some((dataset) => found.get(dataset)?.snapshots.some(isOfJob) === false)) return false;
+    if (datasets.some((dataset) => found.get(dataset)?.snapshots.some(isOfJob) === false)) return "only copy";
   }
-  return true;
+  if (hasClones) return { until: "nothing is a clone of that data" };
+  if (await isSwitching(await cluster.config(), record.guest)) return { until: "the restore has ended" };
+  const isOnTime = (await readClockSync(deleter)) === "synchronised";
+  return isOnTime ? undefined : { until: `the clock of ${record.lost} is synchronised` };
 }
 
 export async function expire(cluster: Cluster, record: Failover): Promise<void> {

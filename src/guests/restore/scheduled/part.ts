@@ -5,9 +5,10 @@
  * (expiry.ts). It takes no run lock, and gives way to anything more important (obstacles.ts).
  */
 
-import { counted, size } from "../../../format.ts";
+import { counted } from "../../../format.ts";
 import { clock } from "../../../host/clock.ts";
 import type { Reader } from "../../../host/host.ts";
+import { mapPerNode } from "../../../host/limit.ts";
 import { PROGRAM } from "../../../host/programs.ts";
 import { commandFailed } from "../../../host/run.ts";
 import type { Step } from "../../../host/step.ts";
@@ -16,11 +17,10 @@ import type { Cluster } from "../../../pve/cluster.ts";
 import { NO_POINTS_TAG } from "../../../pve/guests/snapshots.ts";
 import { KEEP_DELETED, RESTORE_POINTS } from "../../../pve/settings/keys.ts";
 import type { Part, PartContext } from "../../../pve/settings/part.ts";
-import { formatSavedData } from "../../../pve/state/failovers.ts";
 import { POINTS_UNIT, type Trouble } from "../../../pve/state/restore-points.ts";
 import { type Duties, readDuties, retentionIn } from "./duties.ts";
 import { wantsPoints, whyNoPoints } from "./eligible.ts";
-import { listExpired } from "./expiry.ts";
+import { describeExpired, listExpired } from "./expiry.ts";
 import { readGuests } from "./guests.ts";
 import { nodeObstacle } from "./obstacles.ts";
 import { LENGTHS, surplusOf } from "./retention.ts";
@@ -165,9 +165,6 @@ async function previewExpiry({ cluster, settings }: PartContext): Promise<string
   return [
     `The disks of a deleted guest are deleted permanently ${settings.texts.get(KEEP_DELETED.key)} after the guest, without a question.`,
     "The same goes for the replica from before Proxmox has restored a backup over a guest.",
-    ...(await listExpired(cluster, settings)).map((record) => {
-      const bytes = record.kept.reduce((sum, one) => sum + one.bytes, 0);
-      return `!! This permanently deletes ${formatSavedData(record)} on ${record.lost} (${size(bytes)}) now.`;
-    }),
+    ...(await mapPerNode(await listExpired(cluster, settings), (one) => describeExpired(cluster, one))),
   ];
 }

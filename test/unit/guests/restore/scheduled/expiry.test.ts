@@ -32,6 +32,16 @@ function withDeleted<T>(body: (sim: Simulator, dataset: string) => Promise<T>, m
   });
 }
 
+function preview(sim: Simulator, value: string) {
+  return sim.run("pve1", async (cluster) => {
+    const before = await readSettings(cluster.here);
+    return restorePointsPart.preview?.(
+      { cluster, node: "pve1", settings: before.with([[KEEP_DELETED, value]]) },
+      before,
+    );
+  });
+}
+
 const exists = (sim: Simulator, dataset: string) => sim.node("pve2").volumes.has(dataset);
 
 test("a deleted guest stays forever, or until its period has passed, and only its own node deletes it", () =>
@@ -73,9 +83,12 @@ const KEEPERS: Record<string, (sim: Simulator, dataset: string) => unknown> = {
   },
 };
 
-test.each(Object.entries(KEEPERS))("it stays while %s", (_, keep) =>
+test.each(Object.entries(KEEPERS))("it stays while %s, as the preview says", (why, keep) =>
   withDeleted(async (sim, dataset) => {
     await keep(sim, dataset);
+    expect((await preview(sim, "1d"))?.at(-1)).toMatch(
+      why.includes("never") ? /^This leaves/ : /^!! .* as soon as/,
+    );
     await set(sim, KEEP_DELETED, "1d");
     await timer(sim, "pve2");
     expect(exists(sim, dataset)).toBe(true);
@@ -135,15 +148,15 @@ test.each([
   ["forever", false],
 ])("the preview of %s says whether the guest is deleted now", (value, isDeleted) =>
   withDeleted(async (sim) => {
-    const lines = await sim.run("pve1", async (cluster) => {
-      const before = await readSettings(cluster.here);
-      return restorePointsPart.preview?.(
-        { cluster, node: "pve1", settings: before.with([[KEEP_DELETED, value]]) },
-        before,
-      );
-    });
+    const lines = await preview(sim, value);
     expect(lines?.some((line) => line.includes("deletes the disks of deleted guest 100 on pve2"))).toBe(
       isDeleted,
     );
   }),
 );
+
+test("the preview warns of the data on a node that is offline", () =>
+  withDeleted(async (sim) => {
+    await sim.crash("pve2");
+    expect((await preview(sim, "1d"))?.at(-1)).toMatch(/^!! .* as soon as pve2 answers/);
+  }));
