@@ -14,7 +14,7 @@ import {
 } from "../../pve/state/failovers.ts";
 import { undoCommand } from "../../pve/state/switches.ts";
 import type { Snapshot } from "../../pve/zfs/datasets.ts";
-import { initialSyncPrefix, parseJobSnapshot } from "../../pve/zfs/names.ts";
+import { initialSyncPrefix, parseJobSnapshot, pointName } from "../../pve/zfs/names.ts";
 import { isPin } from "../../pve/zfs/pin-names.ts";
 import { COMPARE_UNIT } from "../../pve/zfs/protection.ts";
 import type { FootprintFacts, Volume } from "./facts.ts";
@@ -184,7 +184,7 @@ function adviceForSnapshot(facts: FootprintFacts, volume: Volume, snapshot: Snap
     const command = `zfs release tailmox ${quote(path)}`;
     return advice("hold", "a hold that no record explains", "let its snapshot be deleted", command);
   }
-  if ((isOwn || volume.role === "replica") && /^(?:auto|__replicate_tailmox-point)-\d{8}-\d{4}$/.test(name)) {
+  if ((isOwn || volume.role === "replica") && /^auto-\d{8}-\d{4}$/.test(pointName(snapshot) ?? name)) {
     const what = `the scheduled restore points of guest ${guest}, as many as the setting restore-points keeps`;
     const effect = `delete them permanently${isOwn ? "" : " with the next sync"}`;
     return advice("snapshots", what, effect, `tailmox restore ${guest} scheduled --delete`);

@@ -13,6 +13,7 @@ import { before, failing, OPTIONS } from "../guests/failover/on-simulator.ts";
 import { bringBack, failOverFrom } from "../guests/migrate/failed-over.ts";
 import { DISK, remove, replicate, until, writeOnTarget } from "../guests/replication/simulated.ts";
 import { addOldGuest, destroy } from "../guests/restore/deleted-guests.ts";
+import { days, onDisk, takeListedPoint, withSchedule } from "../guests/restore/scheduled/on-simulator.ts";
 import { addHistory, dataOf, restoring } from "../guests/restore/with-points.ts";
 
 /** A read-only command has no name for its own node. */
@@ -163,6 +164,27 @@ test.each(CASES.map((one) => [one[0], one] as const))(
       expect(
         [...sim.node(node).volumes.keys()].filter((name) => !isHome || !name.includes("/vm-100-")),
       ).toEqual([]);
+    }),
+);
+
+test.each(["pve1", "pve2"])(
+  "following the list on %s frees both kinds of scheduled points, and what a restore has left",
+  (node) =>
+    withSchedule("keep-daily=7", async (sim) => {
+      const listed = await takeListedPoint(sim);
+      await days(sim, 2);
+      await sim.runJob("100-0");
+      expect((await extras(sim, node)).map(({ kind, names }) => [kind, names.length])).toEqual([
+        ["snapshots", 6],
+      ]);
+      await sim.run(
+        "pve1",
+        restoring(onDisk(sim).find((name) => name.startsWith("auto-") && name !== listed)),
+      );
+      await sim.runJob("100-0");
+      for (const { command } of await extras(sim, node)) await follow(sim, node, command);
+      await sim.runJob("100-0");
+      expect([await extras(sim, node), heldOn(sim, node), onDisk(sim, node)]).toEqual([[], [], []]);
     }),
 );
 
