@@ -122,9 +122,8 @@ test("lines and words of other programs are matched with unix() of host/unix-tex
   // These read our own manual, and what people type or paste.
   const isOurs = (file: string) => /^(?:commands\/help|links\/forecast\/|pve\/settings\/)/.test(file);
   const isParser = (file: string) => /^(?:pve|membership\/(?:import|leave|remove))\//.test(file);
-  const isPending = (file: string) => /^guests\/(restore|replication)\/|task-lists|monitor\/peers/.test(file);
   const found = sources.flatMap(({ file, code }) =>
-    isOurs(file) || isPending(file) ? [] : barePatterns(code, isParser(file)).map((one) => `${file}: ${one}`),
+    isOurs(file) ? [] : barePatterns(code, isParser(file)).map((one) => `${file}: ${one}`),
   );
   expect(found).toEqual([]);
 });

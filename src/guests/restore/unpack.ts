@@ -7,6 +7,7 @@ import { UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Plan, Step } from "../../host/step.ts";
+import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { chooseTarget, readSpace, savedDisks } from "../../pve/guests/backup-target.ts";
 import { extractConfig } from "../../pve/guests/backups.ts";
@@ -41,7 +42,7 @@ export async function planUnpack(cluster: Cluster, point: Point, found: Points):
   const [config, node] = await Promise.all([cluster.config(), cluster.node(name)]);
   const [extracted, spaces] = await Promise.all([extractConfig(node, archive.volid), readSpace(node)]);
   // vzdump adds its own comments, which are no part of the guest's description.
-  const text = extracted.replace(/^#(?:qmdump|vzdump)#.*\n/gm, "");
+  const text = extracted.replace(unix(/^#(?:qmdump|vzdump)#.*\n/gm), "");
   const then = parseGuestConfig(text);
   const onZfs = typeof spaces === "string" ? spaces : spaces.filter(({ type }) => type === "zfspool");
   const target = chooseTarget({ tool, ...then }, { config: then, bytes: archive.bytes }, name, onZfs);
