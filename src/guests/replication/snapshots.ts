@@ -14,8 +14,8 @@ export function ownSnapshots({ target, job }: ReplicaFacts, { volume }: Disk): S
 }
 
 /**
- * The streams that a replica lacks. Only the guest's snapshots and our own are sent, because those of other programs
- * are short-lived, and might be gone before they have arrived.
+ * The streams that a replica lacks. Only the guest's snapshots, its restore points and our own are sent, because those of
+ * other programs are short-lived, and might be gone before they have arrived.
  */
 export function streamsOf(facts: ReplicaFacts, disk: Disk): Stream[] {
   const own = ownSnapshots(facts, disk);

@@ -223,7 +223,7 @@ async function assertAtRest(cluster: Cluster, guest: GuestSetup, isRunning: bool
       "wait until tailmox failover lists its changes as saved",
     );
   const queue = await readState(await cluster.node(guest.home), QUEUE_STATE);
-  if (queue?.copies.some((sync) => sync.guest === guest.id))
+  if (queue?.copies.some((sync) => sync.guest === guest.id && !sync.cancelled))
     throw refusal(
       `the initial sync of ${guest.title} is unfinished`,
       `wait until tailmox replicate shows its end, or ${beside}`,

@@ -109,7 +109,10 @@ export function needsPoint(guest: PointGuest, retention: Retention, nowMs: numbe
 /** An initial sync that has begun may depend on any snapshot. New points do not disturb it. */
 export async function isSending(cluster: Cluster, { id, home }: GuestSetup): Promise<boolean> {
   const syncs = (await readState(await cluster.node(home), QUEUE_STATE))?.copies ?? [];
-  return syncs.some(({ guest, stage, sent }) => guest === id && (stage !== "queued" || sent.length > 0));
+  return syncs.some(
+    ({ guest, stage, sent, cancelled }) =>
+      guest === id && !cancelled && (stage !== "queued" || sent.length > 0),
+  );
 }
 
 /** The ZFS datasets of which a Proxmox snapshot consists. */

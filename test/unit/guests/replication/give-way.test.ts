@@ -6,6 +6,7 @@ import { slowStorages } from "../../../sim/programs/guest-tasks.ts";
 import { startUnit, stopUnit } from "../../../sim/programs/systemd.ts";
 import { slowLinks } from "../../../sim/programs/zfs-streams.ts";
 import { type GuestSpec, type Simulator, simulate } from "../../../sim/simulator.ts";
+import { restoring } from "../restore/with-points.ts";
 import { AUTO, editGuest, jobs, set, settle, TWO_SITES, tagged, tick } from "./auto/simulated.ts";
 import { DISK, diskOn, queueText, reassign, replicate, until, untilSynced } from "./simulated.ts";
 
@@ -156,6 +157,10 @@ it("a target that is off is cleaned up on its return, without an alarm meanwhile
   await owner(sim, "qm destroy 100");
   await sim.wait(120_000);
   expect(progress(sim)).toMatchObject([{ words: expect.stringContaining("cancelled"), fix: null }]);
+  // The entry does not concern the next guest with that VMID.
+  await add(sim);
+  await owner(sim, "qm snapshot 100 one");
+  await sim.run("pve1", restoring("one", { dryRun: true }));
   await sim.boot("pve3");
   await expectCancelled(sim);
 });

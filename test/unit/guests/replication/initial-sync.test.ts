@@ -1,6 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { enqueue } from "../../../../src/guests/replication/queue.ts";
 import { importSeed } from "../../../../src/guests/replication/replicate.ts";
+import { pointSnapshot } from "../../../../src/pve/zfs/names.ts";
 import { MASTER_CONF } from "../../../sim/database.ts";
 import { JOBS } from "../../../sim/programs/replication.ts";
 import { stopUnit } from "../../../sim/programs/systemd.ts";
@@ -136,6 +137,18 @@ describe("the initial sync", () => {
       },
       { config: "\n[first]\nmemory: 512\n\n[second]\nmemory: 512\n" },
     ),
+  );
+
+  test(
+    "brings the restore points along, including one that is taken meanwhile",
+    withGuest(async (sim) => {
+      const points = ["auto-20260101-0000", "auto-20260102-0000"].map(pointSnapshot);
+      for (const name of [points[0], "of-sanoid"]) takeSnapshot(sim.node("pve1"), `${DISK}@${name}`);
+      before(sim, /pve2: zfs recv/, () => takeSnapshot(sim.node("pve1"), `${DISK}@${points[1]}`));
+      await sim.run("pve1", replicate());
+      await untilSynced(sim);
+      expect(snapshotsOn(sim, "pve2")).toEqual([...points, expect.stringContaining("__replicate_100-0_")]);
+    }),
   );
 
   test(

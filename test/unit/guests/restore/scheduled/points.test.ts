@@ -159,11 +159,12 @@ test("a command that keeps the unit from starting for a whole interval alerts to
   }));
 
 test.each([
-  ["queued", 1],
-  ["sending", 3],
-])("a guest whose initial sync is %s gets its points without an alarm, and keeps %d", (stage, count) =>
+  ["queued", 1, { stage: "queued" }],
+  ["sending", 3, { stage: "sending" }],
+  ["cancelled", 1, { stage: "queued", sent: ["1"], cancelled: "the guest was deleted" }],
+])("a guest whose initial sync is %s gets its points without an alarm, and keeps %d", (_, count, state) =>
   withSchedule("keep-daily=1", async (sim) => {
-    const sync = { guest: "100", target: "pve3", askedMs: 0, stage, datasets: [], sent: [] };
+    const sync = { guest: "100", target: "pve3", askedMs: 0, datasets: [], sent: [], ...state };
     const copies = [{ ...sync, totalBytes: 1, leftBytes: 1, mbit: 1 }];
     sim.node("pve1").write(QUEUE_FILE, JSON.stringify({ schemaVersion: 1, writtenMs: 0, copies }));
     await days(sim, 3);
