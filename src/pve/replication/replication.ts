@@ -46,10 +46,15 @@ export interface Replication {
   /** Whether no replication run and no migration of a guest is under way on a node, or ends within `waitSeconds`. */
   isIdle(node: Host, guest: string, waitSeconds: number): Promise<boolean>;
   /**
-   * Runs a storage command under the lock of the guest's replication runs, migrations and rollbacks, each of which can
+   * Takes or destroys snapshots under the lock of the guest's replication runs, migrations and rollbacks, each of which can
    * fail if snapshots come or go under it. Returns false, and does nothing, if one of those is under way.
    */
-  whileIdle(node: Host, guest: string, argv: Argv): Promise<boolean>;
+  whileIdle(
+    node: Host,
+    guest: string,
+    verb: "snapshot" | "destroy",
+    snapshots: readonly string[],
+  ): Promise<boolean>;
   /**
    * Kills the receiving ends of the guests' jobs on a node. An import that still waits on a dead connection would roll
    * its volume back when it gives up, even under a running guest (docs/facts/zfs.md#a-lost-host).
@@ -125,7 +130,8 @@ export function openReplication(nodes: Nodes): Replication {
       );
       return exitCode === 0;
     },
-    async whileIdle(node, guest, argv) {
+    async whileIdle(node, guest, verb, snapshots) {
+      const argv: Argv = ["zfs", verb, ...snapshots];
       const script = `mkdir -p ${LOCKS} && exec flock -n -E ${IS_TAKEN} "$@"`;
       const result = await node.change({ what: argv.join(" "), undo: "see tailmox help restore" }, (writer) =>
         writer.run(["sh", "-c", script, "tailmox", migrationLock(guest), ...argv], { timeoutMs: ZFS_MS }),

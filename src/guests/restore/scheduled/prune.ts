@@ -40,7 +40,7 @@ export async function deletePoint(cluster: Cluster, guest: GuestSetup, point: Sc
   if (point.isListed)
     return (await deleteSnapshot(node, guest, point.name)) === "backup" ? BACKUP_RUNS : undefined;
   for (const { dataset, name } of point.parts)
-    if (!(await cluster.replication.whileIdle(node, guest.id, ["zfs", "destroy", `${dataset}@${name}`])))
+    if (!(await cluster.replication.whileIdle(node, guest.id, "destroy", [`${dataset}@${name}`])))
       return IS_BUSY;
   await deleteSavedConfig(node, { guest: guest.id, point: point.name });
   return undefined;

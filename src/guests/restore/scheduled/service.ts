@@ -91,7 +91,7 @@ async function takePoint(cluster: Cluster, known: PointGuest, point: string, spa
       if ((await readPveFile(here, configPath(guest, guest.home))) !== guest.text)
         return waiting("its configuration is being changed");
       const snapshots = datasets.map((dataset) => `${dataset}@${pointSnapshot(point)}`);
-      if (!(await cluster.replication.whileIdle(here, guest.id, ["zfs", "snapshot", ...snapshots])))
+      if (!(await cluster.replication.whileIdle(here, guest.id, "snapshot", snapshots)))
         return waiting(IS_BUSY);
       taken.push(...datasets);
     }
