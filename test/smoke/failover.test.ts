@@ -1,10 +1,12 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { basename } from "node:path/posix";
+import { basename, join } from "node:path/posix";
 import { z } from "zod";
 import { cutRole, heal } from "../../lab/fabric/relay-control.ts";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { switchOn } from "../../lab/machines/boot.ts";
+import { putFile } from "../../lab/machines/exec.ts";
 import { crashHost } from "../../lab/machines/power.ts";
+import { projectDir } from "../../lab/paths.ts";
 import scenario from "../../lab/scenarios/qdevice.ts";
 import { poll } from "../../src/host/run.ts";
 import { describeLab } from "../lab-only.ts";
@@ -133,6 +135,17 @@ describeLab("two nodes with real ZFS and a QDevice survive the loss of one node"
     expect(await checksumOf(lab, "pve1", DISK)).toBe(latest);
     await untilReplicated("pve1", "pve2");
     expect(await savedChecksums()).toEqual([unreplicated]);
+  });
+
+  test("the package's removal names the command that releases the holds of the saved data", async () => {
+    await putFile(lab.plan, lab.host("pve1"), join(projectDir, "packaging/prerm"), "/root/prerm");
+    const refusal = await lab.sh("pve1", "! sh /root/prerm remove 2>&1");
+    const command = /tailmox failover --unreplicated \S+ --delete/;
+    expect(refusal).toMatch(command);
+
+    await lab.sh("pve1", `${command.exec(refusal)?.[0]} --yes`);
+
+    await until(lab, "pve1", "tailmox doctor --space | grep 'keeps no data and no holds'");
   });
 
   test("vote remove leaves a quorate cluster with two votes", async () => {
