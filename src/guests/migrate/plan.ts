@@ -108,7 +108,7 @@ export async function findMigrations(
   for (const guest of wanted) {
     const unfinished = records.get(guest.id);
     try {
-      if (!request.switchData) await assertNotSwitching(config, guest.id);
+      if (!request.switchData) await assertNotSwitching(config, guest.id, true);
       const migration =
         guest.home !== target.name
           ? await findMigration(cluster, config, guest, destination, request, unfinished)

@@ -137,9 +137,15 @@ export function undoCommand({
 }
 
 /** Throws E_MOVE while nothing else may touch the guest or its saved data. */
-export async function assertNotSwitching(config: ClusterConfig, guest: string): Promise<void> {
+export async function assertNotSwitching(
+  config: ClusterConfig,
+  guest: string,
+  isMove = false,
+): Promise<void> {
   const found = (await readOpenSwitches(config)).find((one) => one.guest === guest);
-  if (found?.stage !== "switching") return;
+  // A restore that is overtaken after the exchange would never start its guest again.
+  if (found?.stage !== "switching" && !(found?.stage === "switched" && isMove && found.restore?.mustStart))
+    return;
   throw new UserError("E_MOVE", `the disks of guest ${guest} are being exchanged for its saved data`, {
     likely: `${found.restore ? "it is being restored" : "its failover is being undone"}, and that has not finished`,
     fix: undoCommand(found),

@@ -8,6 +8,7 @@ import { POOL } from "../../../sim/programs/zfs.ts";
 import { killAtSomeChanges } from "../../../sim/simulator.ts";
 import { failback } from "../failback/simulated.ts";
 import { before, disabledJobs, errorOf, expectRefusal, failing, failover } from "../failover/on-simulator.ts";
+import { migrate } from "../migrate/simulated.ts";
 import {
   addHistory,
   byHand,
@@ -181,6 +182,15 @@ it("saved unreplicated changes can be started, also after the failback", async (
   await expectAt(sim, states.now);
   await sim.run("pve2", restoring(saved));
   await expectAt(sim, later);
+});
+
+it("a migration waits for a restore that has yet to start its guest", async (sim) => {
+  const { one } = await addHistory(sim);
+  const isSwitched = () => sim.node("pve1").read("/etc/pve/tailmox-restoring.json")?.includes('"switched"');
+  for (let changes = 1; !isSwitched(); changes++) await sim.runUntilKilled("pve1", changes, restoring("one"));
+  expect(await errorOf(migrate(sim))).toMatchObject({ code: "E_MOVE", fix: "tailmox restore 100 one" });
+  await sim.run("pve1", restoring("one"));
+  await expectAt(sim, one);
 });
 
 it("it refuses, without a change, what it could not finish", async (sim) => {
