@@ -52,3 +52,16 @@ test.each([
     stderr: expect.stringContaining("run: tailmox doctor --space"),
   });
 });
+
+test("a removal names a command that deletes the restore points, and no other snapshot", () => {
+  const point = "my pool/vm-100-disk-0@__replicate_tailmox-point-20261228-2347";
+  const others = "rpool/vm-100-disk-0@mine rpool/vm-100-disk-0@__replicate_100-0_5__";
+  const list = `printf '%s\\n' ${others} '${point}'`;
+  const remove = (timeout: string) => runInRoot("prerm", "remove", { programs: { timeout } }).stdout;
+  expect(remove(`echo ${others}`)).toBe("");
+  const { stdout } = runScript("../packaging/prerm", ["upgrade"], {
+    prelude: remove(list).split("permanently: ")[1] ?? "",
+    programs: { zfs: `if [ "$1" = list ]; then ${list}; else echo "$1: $2"; fi` },
+  });
+  expect(stdout).toBe(`destroy: ${point}\n`);
+});
