@@ -124,9 +124,7 @@ export class StepInvariants {
       (id) => !this.unwanted.has(id) && members.some((node) => lacksReplica(node, id)),
     );
     const findings = lacking.length > 0 ? await diagnose() : [];
-    const silent = lacking.find(
-      (id) => !findings.some((one) => EXPLANATIONS.includes(one.id) && one.what.includes(id)),
-    );
+    const silent = lacking.find((id) => !findings.some((one) => isExplanation(one) && one.what.includes(id)));
     if (silent)
       throw new Error(
         `guest ${silent} has no replica offsite, and doctor does not say so: it finds ${findings.map(({ id }) => id).join(", ")}`,
@@ -218,4 +216,9 @@ function lacksReplica(node: SimNode, id: string): boolean {
     other.volumes.get(`${POOL}/${disk}`)?.snapshots.length;
   const isPaused = jobsOf(node.db, id).every((job) => isOn(job, "disable"));
   return !config.includes("scsi0: shared:") && (isPaused || !node.ring.some(hasReplica));
+}
+
+/** Only the owner may rename a disk that a failover has left out, and whose name a new disk has taken. */
+function isExplanation({ id, what }: Finding): boolean {
+  return EXPLANATIONS.includes(id) || (id === "left-out" && what.includes("another disk of that name"));
 }

@@ -301,6 +301,22 @@ function isDue(node: SimNode, job: Section): boolean {
   return tried === 0 || Math.floor(seconds / period) > Math.floor(tried / period);
 }
 
+/** The last run of a job that is being removed. Proxmox's scheduler does this up to a minute later. */
+async function cleanUpJob(source: SimNode, id: string): Promise<void> {
+  const job = ownJob(source, id);
+  if (!job) return;
+  const target = source.world.node(setting(job, "target") ?? "");
+  const ofJob = ({ snapshots }: Volume) =>
+    snapshots.filter(({ name }) => name.startsWith(`__replicate_${id}_`));
+  await withGuestLock(source, guestOf(job), async () => {
+    for (const name of datasetsOf(source.db, guestOf(job))) {
+      const [volume, replica] = [volumeOn(source, name), target.volumes.get(name)];
+      if (replica && source.reaches(target) && ofJob(replica).length > 0) destroyVolume(target, name);
+      for (const snapshot of ofJob(volume)) destroySnapshot(source, volume, snapshot);
+    }
+  });
+}
+
 /** Turns `--key value` pairs into settings. */
 export function settingsOf(args: readonly string[]): Record<string, string | null> {
   const pairs = args.flatMap((arg, index) =>
@@ -317,6 +333,7 @@ export const programs: Record<string, Program> = {
       if (!job) throw new Exit(`no such job '${wanted}' on this node`, 255);
       return job;
     };
+    if (verb === "delete" && !args.includes("--force")) await cleanUpJob(node, id);
     if (verb === "create-local-job") {
       const [target] = args;
       if (

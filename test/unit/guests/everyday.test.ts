@@ -1,0 +1,122 @@
+/* Proxmox's everyday actions end as they do without tailmox. test/real/everyday.test.ts plays the same stories. */
+
+import { beforeAll, describe, expect, test } from "bun:test";
+import { TOPICS } from "../../../src/commands/help.ts";
+import { waitFor } from "../../../src/host/run.ts";
+import { replicationStage } from "../../../src/setup/replication.ts";
+import {
+  act,
+  isProtected,
+  leftovers,
+  type Play,
+  playsFrom,
+  prepare,
+  type Subject,
+  storyOf,
+  titleOf,
+} from "../../everyday/compare.ts";
+import { acceptDefaults, alarmsOn, subjectOn, TWO_SITES } from "../../everyday/simulated.ts";
+import { REFUSALS } from "../../everyday/stories.ts";
+import { startTimers } from "../../sim/histories/timer.ts";
+import { slowLinks } from "../../sim/programs/zfs-streams.ts";
+import { type Simulator, simulate } from "../../sim/simulator.ts";
+
+const withoutTailmox = (play: Play) =>
+  simulate({ ...TWO_SITES, isProtected: false }, async (sim) => {
+    const subject = subjectOn(sim);
+    await prepare(subject, play);
+    return act(subject, play);
+  });
+
+interface Situation {
+  /** Each story begins as soon as its guest is being sent. Otherwise all guests have a replica and a restore point. */
+  readonly isSyncing?: boolean;
+  readonly hasOneNode?: boolean;
+  readonly begin?: (sim: Simulator, subject: Subject, plays: readonly Play[]) => Promise<unknown>;
+}
+
+const SITUATIONS: Record<string, Situation> = {
+  "with a replica and a restore point": {},
+  "while replication runs every minute": {
+    begin: (_, { run }, plays) =>
+      Promise.all(plays.map(({ id }) => run("pve1", ["pvesr", "update", `${id}-0`, "--schedule", "*/1"]))),
+  },
+  "during the initial sync": { isSyncing: true },
+  "while the replica's node is off": { hasOneNode: true, begin: (sim) => sim.crash("pve2") },
+  "after a boot without the replica's node": {
+    hasOneNode: true,
+    async begin(sim) {
+      for (const name of ["pve2", "pve1"]) await sim.crash(name);
+      await sim.boot("pve1");
+      await sim.wait(90_000);
+    },
+  },
+};
+
+const HOUR_MS = 3_600_000;
+
+/** The stories run side by side, because most of the cost is in the services that run meanwhile. */
+function withTailmox({ isSyncing, begin }: Situation, plays: readonly Play[]) {
+  return simulate(TWO_SITES, async (sim) => {
+    const subject = subjectOn(sim);
+    const forAll = <T>(work: (play: Play) => Promise<T>) => Promise.all(plays.map(work));
+    expect(Object.values(await acceptDefaults(sim)).join()).not.toMatch(/missing|failed|unknown/);
+    await forAll((play) => prepare(subject, play));
+    const stopFastTimers = startTimers(sim, 60);
+    if (!isSyncing) {
+      for (const play of plays)
+        expect(await waitFor(HOUR_MS, 30_000, () => isProtected(subject, play))).toBe(true);
+      await sim.wait(30_000);
+    }
+    await begin?.(sim, subject, plays);
+    const seen = await forAll(async (play) => {
+      const hasArrived = async () =>
+        [...sim.node("pve2").volumes.keys()].some((name) => name.includes(`-${play.id}-`));
+      if (!(await waitFor(HOUR_MS, 500, hasArrived))) return "it is never sent";
+      if (isSyncing) slowLinks.add(sim);
+      sim.clock.after(40_000, () => slowLinks.delete(sim));
+      return act(subject, play).catch(String);
+    });
+    stopFastTimers();
+    startTimers(sim, 300);
+    await sim.boot("pve2");
+    const left = () => forAll((play) => leftovers(subject, play));
+    // Every job runs in that time. Proxmox retries one that has met a half-written configuration up to half an hour later.
+    await sim.wait(HOUR_MS / 4);
+    await waitFor(
+      HOUR_MS / 2,
+      290_000,
+      async () => (await left()).flat().length + (await alarmsOn(sim)).length === 0,
+    );
+    return { seen, left: await left(), alarms: await alarmsOn(sim) };
+  });
+}
+
+/** On the target of an initial sync, the partial replica has the disk's name, so a migration takes the next one. */
+function withoutPartialReplica(lines: readonly string[]): string[] {
+  return lines.flatMap((line) =>
+    line.endsWith("-disk-0 contains ") ? [] : line.replace("-disk-1", "-disk-0"),
+  );
+}
+
+describe.each(Object.entries(SITUATIONS))("%s", (_, situation) => {
+  const plays = playsFrom(200).filter((play) => !(situation.hasOneNode && storyOf(play).needsBothNodes));
+  let outcome: Awaited<ReturnType<typeof withTailmox>>;
+  beforeAll(async () => {
+    outcome = await withTailmox(situation, plays);
+  });
+
+  for (const [index, play] of plays.entries())
+    test(titleOf(play), async () => {
+      const seen = outcome.seen[index];
+      const isRenumbered = situation.isSyncing && play.name.includes("migration") && Array.isArray(seen);
+      expect(isRenumbered ? seen.map(withoutPartialReplica) : seen).toEqual(await withoutTailmox(play));
+      expect(outcome.left[index]).toEqual([]);
+    });
+  test("no alarm is left", () => expect(outcome.alarms).toEqual([]));
+});
+
+test("the manual lists every refusal that the stories accept, and setup points to it", () => {
+  for (const refusal of Object.values(REFUSALS)) expect(TOPICS.everyday).toContain(`"${refusal}"`);
+  expect(replicationStage.purpose).toContain("tailmox help everyday");
+});
