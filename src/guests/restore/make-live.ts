@@ -34,7 +34,7 @@ import { isOfJob } from "../failover/unreplicated.ts";
 import { copyProperties, makeWritable, snapshotSaved } from "./gather.ts";
 import { findSnapshot, forkOf, isSaved, readTree, volumeOf } from "./lineage.ts";
 import { savePresentConfig, switchConfig } from "./switch-config.ts";
-import { takeTwins } from "./twins.ts";
+import { takeTwin } from "./twins.ts";
 
 /**
  * The guest must be stopped and on `change.node`, and `gatherSaved` must have run. It stays stopped.
@@ -59,7 +59,6 @@ export async function makeLive(cluster: Cluster, change: DataSwitch): Promise<vo
   for (const volume of change.restore?.unswitched ?? []) await saveContent(node, change, volume);
   for (const disk of change.disks) await exchange(node, change, disk);
   await switchConfig(cluster, node, guest, change);
-  await takeTwins(node, change);
   await recordSaved(cluster, node, change);
   await rebaseReplicas(cluster, node, guest, change);
   await setLock(node, guest, undefined);
@@ -116,11 +115,13 @@ async function exchange(node: PveNode, change: DataSwitch, disk: DataSwitch["dis
     for (; forkOf(tree, saved, volume); tree = await read()) await zfs.promote(saved);
     await zfs.rename(volume, aside);
   }
-  if (tree.has(saved)) await zfs.rename(saved, volume);
+  const isUnused = tree.has(saved);
+  if (isUnused) await zfs.rename(saved, volume);
   tree = await read();
   const [live, old] = [tree.get(volume), tree.get(aside)];
   if (!live || (origin !== "" && !old?.origin?.startsWith(`${volume}@`)))
     throw failure(change, `${saved} is missing on ${node.name}`);
+  if (isUnused) await takeTwin(node, live, change.restore?.snapshot);
   await makeWritable(node, volume);
   if (!old) return;
   await zfs.set(aside, { readonly: "on" });

@@ -17,7 +17,7 @@ import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import type { DataSwitch } from "../../pve/state/switches.ts";
-import type { Datasets } from "../../pve/zfs/datasets.ts";
+import type { Dataset, Datasets } from "../../pve/zfs/datasets.ts";
 import { readSnapshotUses, type SnapshotUse } from "../../pve/zfs/dependents.ts";
 import { jobPrefix, ORIGIN_PREFIX } from "../../pve/zfs/names.ts";
 import { readFailovers } from "../failover/records.ts";
@@ -41,16 +41,13 @@ function originPrefix({ sections }: GuestConfig, name: string): string {
   return `${ORIGIN_PREFIX}${digest.slice(0, 7)}`;
 }
 
-/** The guest must not have run since the exchange. A failure, as in a full pool, must not keep it locked. */
-export async function takeTwins(node: PveNode, { disks, restore }: DataSwitch): Promise<void> {
-  const name = restore?.snapshot;
-  if (name === undefined) return;
-  const found = await node.zfs.selected(disks.map(({ volume }) => volume));
-  for (const { volume } of disks) {
-    const live = found.get(volume);
-    if (live?.snapshots.at(-1)?.name === name && live.written === 0)
-      await obstacleOf(() => node.zfs.snapshot(`${volume}@${TWIN}${name}`));
-  }
+/**
+ * `live` must be a clone that no guest has used yet. Its `written` cannot show that, because ZFS may have rewritten its
+ * header. A failure, as in a full pool, must not keep the guest locked.
+ */
+export async function takeTwin(node: PveNode, live: Dataset, name: string | undefined): Promise<void> {
+  if (name !== undefined && live.snapshots.at(-1)?.name === name)
+    await obstacleOf(() => node.zfs.snapshot(`${live.name}@${TWIN}${name}`));
 }
 
 /** The twins among a guest's snapshots that can get their names now. */
@@ -129,12 +126,17 @@ export async function returnNames(cluster: Cluster, change: DataSwitch, wanted: 
   }
 }
 
+/** More than a rewritten header, and less than the smallest write (docs/facts/zfs.md#writes-that-change-nothing). */
+const HEADER_BYTES = 16_384;
+
 /** The snapshots with this name on a volume and on its saved data. `previous` is the one before, if it has equal content. */
 function namesakesIn(tree: Datasets, volume: string, name: string) {
   return [...tree.values()].flatMap(({ name: dataset, snapshots, origin }) => {
     const at = volumeOf(dataset) === volume ? snapshots.findIndex((one) => one.name === name) : -1;
     const [found, before] = [snapshots[at], snapshots[at - 1]?.name ?? origin?.split("@")[1]];
-    return found ? { dataset, guid: found.guid, previous: found.written === 0 ? before : undefined } : [];
+    return found
+      ? { dataset, guid: found.guid, previous: found.written <= HEADER_BYTES ? before : undefined }
+      : [];
   });
 }
 

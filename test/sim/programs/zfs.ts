@@ -187,7 +187,7 @@ function snapshotRows(node: SimNode, volume: string, { snapshots, origin }: Volu
     guid,
     written:
       (data.length - ((snapshots[index - 1] ?? origin)?.data.length ?? 0)) * WRITE_BYTES ||
-      headerBytes(header, snapshots[index - 1]),
+      headerBytes(header, snapshots[index - 1] ?? origin),
     referenced: data.length * WRITE_BYTES,
     userrefs: holds.size,
     creation: creations.get(node.world)?.get(guid),
@@ -276,7 +276,14 @@ const CHANGES: Readonly<Record<string, (node: SimNode, args: readonly string[]) 
     const origin = snapshotOn(node, from);
     if (node.volumes.has(to)) throw new Exit(`cannot create '${to}': dataset already exists`);
     assertSpace(node, `create '${to}'`);
-    node.volumes.set(to, { data: origin.data, snapshots: [], origin });
+    // On real ZFS, the clones that a restore makes of a VM's disks had a rewritten header.
+    const isRewritten = /\/restoring-.*-vm-/.test(to);
+    node.volumes.set(to, {
+      data: origin.data,
+      snapshots: [],
+      origin,
+      ...(isRewritten && { header: (origin.header ?? 0) + 1 }),
+    });
   },
   set(node, args) {
     const volume = volumeOn(node, args.at(-1) ?? "");
