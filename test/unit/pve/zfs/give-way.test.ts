@@ -212,6 +212,13 @@ function startSender(args: string, unit: string) {
   return sender;
 }
 
+/** The news of an exit may arrive late, but the first fatal signal decides how a process ends. */
+async function wasKilled(sender: Bun.Subprocess): Promise<boolean> {
+  sender.kill("SIGTERM");
+  await sender.exited;
+  return sender.signalCode === "SIGKILL";
+}
+
 test.each([
   ["a replication run", `-Rpv -- ${DISK}@__replicate_100-0_5__`, "pvescheduler", true],
   ["a resumed initial sync", "-t 1-abc", "tailmox-copy", true],
@@ -221,7 +228,7 @@ test.each([
   await start(task("vzrestore"));
   const sender = startSender(args, unit);
   await lockStorage();
-  expect(sender.signalCode).toBe(isEnded ? "SIGKILL" : null);
+  expect(await wasKilled(sender)).toBe(isEnded);
 });
 
 const CONFIG = "etc/pve/local/lxc/100.conf";
@@ -306,5 +313,5 @@ test.each([
   });
   const sender = startSender(args, unit);
   expect(await lockStorage(GUEST_LOCK)).toEqual([]);
-  expect(sender.signalCode).toBe(isEnded ? "SIGKILL" : null);
+  expect(await wasKilled(sender)).toBe(isEnded);
 });
