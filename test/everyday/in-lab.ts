@@ -128,9 +128,11 @@ export async function subjectIn(lab: Fixture): Promise<Subject> {
         [request[0], request[1], { ...request[2], ...Object.fromEntries(options) }],
         headers,
       );
-      // The scheduler removes the job later.
-      if (argv[1] === "delete")
+      // The scheduler removes the job later, and give-way.pl learns of that within a few seconds.
+      if (argv[1] === "delete") {
         await until(lab, node, `! grep -x 'local: ${argv[2]}' /etc/pve/replication.cfg`);
+        await Bun.sleep(10_000);
+      }
       return typeof data === "string" && data.startsWith("UPID:") ? untilEnded(node, data) : "";
     },
     async guest(id) {

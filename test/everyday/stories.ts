@@ -14,8 +14,6 @@ export const REFUSALS = {
   job: "already exists",
   deleteDuringRun: "replication running?",
   lockDuringRun: "got timeout",
-  /** This one is caused by tailmox. */
-  points: "is not most recent snapshot",
 } as const;
 
 /**
@@ -162,16 +160,7 @@ export function storiesOf(kind: Kind) {
     "removed job": {
       before: snapshotted,
       needsBothNodes: true,
-      actions: [
-        createJob,
-        "pvesr delete ID-0",
-        {
-          command: `${tool} rollback ID old`,
-          refusal: REFUSALS.points,
-          instead: ["tailmox restore ID scheduled --delete --yes", `${tool} rollback ID old`],
-        },
-        `${tool} destroy ID --purge 1`,
-      ],
+      actions: [createJob, "pvesr delete ID-0", `${tool} rollback ID old`, `${tool} destroy ID --purge 1`],
     },
   } satisfies Record<string, Story>;
 }

@@ -5,7 +5,7 @@
 #
 # Polling would come too late. Proxmox opens a storage's lock file before it allocates or frees a volume, and a guest's
 # before a rollback, so the script has leases on those files (fcntl(2)): the kernel signals it, and delays the opening
-# until the lease ends. /etc/pve can hang, so the script reads only a configuration that Proxmox is changing right now.
+# until the lease ends. /etc/pve can hang, so the script reads it only for a guest that Proxmox is changing right now.
 use strict;
 use Fcntl qw(O_RDONLY O_CREAT O_NOFOLLOW O_NONBLOCK F_SETLEASE F_RDLCK);
 
@@ -18,10 +18,14 @@ my $journals = "$root/var/lib/tailmox/give-way";
 my $LONGEST_DELAY = 8;
 my $PIN = qr/^(?:tailmox-lost-|recv-)/;
 my $SYNC = qr/^__replicate_tailmox_/;
+my $POINT = qr/^__replicate_tailmox-/;
 my $REPLACING = qr/restore|destroy/;
 my $TASK = qr/(?:qm|vz)(?:restore|destroy|rollback|delsnapshot|template)|qmigrate|vzmigrate|qmmove|move_volume|imgdel/;
 # Saved data, mounted restore points, and the disks of `tailmox restore --as`.
 my $OUR_CLONE = qr{/(?:kept|mounted|restoring|vm|subvol)-\d+-[^/]+$};
+
+# The leased files by path, and the process of each guest's rollback by VMID.
+my (%leases, %rollback_pids);
 
 sub text_of {
   open(my $file, "<", $_[0]) or return "";
@@ -36,6 +40,7 @@ sub numbers_in {
 
 sub rows_in { map { [split /\t/] } split /\n/, $_[0] }
 sub known { text_of("$root/var/lib/tailmox/replicated") =~ /^$_[0] (.+)$/mg }
+sub has_job { grep { $_ eq $_[0] } known("job") }
 sub pause { select(undef, undef, undef, $_[0]) }
 
 # Errors are not logged, because storage.cfg also names the pools that only other nodes have.
@@ -75,7 +80,9 @@ sub tasks {
     my ($upid, $worker, $start, $digit, $type, $guest) =
       $title =~ m{^task (UPID:[\w-]+:(\w+):(\w+):\w+(\w):($TASK):(\d+)[^:/\s]*:[^/\s]+:)} or next;
     next unless hex $worker == $pid && hex $start == (status_of($pid))[19];
-    $types{$guest} = $type if $types{$guest} !~ $REPLACING && -e "$root/var/log/pve/tasks/$digit/$upid";
+    next unless -e "$root/var/log/pve/tasks/$digit/$upid";
+    $types{$guest} = $type if $types{$guest} !~ $REPLACING;
+    $rollback_pids{$guest} = $pid if $type =~ /rollback/;
   }
   return %types;
 }
@@ -156,6 +163,32 @@ sub rollback_blockers {
   return;
 }
 
+sub config_lock_of { $_[1] =~ /^qm/ ? "$root/var/lock/qemu-server/lock-$_[0].conf" : "$root/run/lock/lxc/pve-config-$_[0].lock" }
+
+# The task logs its snapshot after it has taken the guest's lock, and before it locks the configuration.
+sub rollback_target {
+  my ($guest) = @_;
+  my $entry = qr/"pid": $rollback_pids{$guest}, .*"msg": "rollback snapshot (?:VM|LXC) $guest: ([\w-]+)"/;
+  return text_of("$root/etc/pve/.clusterlog") =~ $entry ? $1 : "";
+}
+
+# Proxmox deletes the restore points after the target only if the guest has a job. They stay if it would refuse anyway.
+sub points_in_the_way {
+  my ($guest, $datasets, @volumes) = @_;
+  my ($target, $config) = (rollback_target($guest), config_of($guest));
+  return if $config !~ /^\[\Q$target\E\]/m || $config =~ /^(?:lock:|snapstate:|template: 1)/m;
+  my @later;
+  for my $volume (@volumes) {
+    my @snapshots = snapshots_of($volume);
+    return if $?;
+    shift @snapshots while @snapshots && name_of($snapshots[0]) ne $target;
+    push @later, splice @snapshots, 1;
+  }
+  my %is_origin = map { $_->[2] => 1 } values %$datasets;
+  return if !@later || grep { name_of($_) !~ $POINT || $is_origin{$_} } @later;
+  return query("holds", "-H", @later) ? () : @later;
+}
+
 sub give_way {
   my ($guest, $type) = @_;
   my %datasets = datasets();
@@ -163,9 +196,10 @@ sub give_way {
   my $is_replacing = $type =~ $REPLACING;
   my @freed = $is_replacing ? @volumes : $type =~ /rollback|migrate|template/ ? () : detached($guest, @volumes);
   end_streams($is_replacing, $type ? @volumes : @freed);
-  @freed = grep { !has_origin($_) } @freed if !$is_replacing && grep { $_ eq $guest } known("job");
+  @freed = grep { !has_origin($_) } @freed if !$is_replacing && has_job($guest);
   # Proxmox starts the task of a rollback even for a guest that is on another node.
   my @blockers = $type =~ /rollback/ && config_of($guest) ? map { rollback_blockers($_) } @volumes : ();
+  push @blockers, points_in_the_way($guest, \%datasets, @volumes) if $type =~ /rollback/ && $leases{ config_lock_of($guest, $type) };
   my @snapshots = @freed ? snapshots_of(@freed) : @blockers;
   my @held = held_among(@snapshots);
   my @holds = map { my ($volume, $name) = split /\@/; ["hold", $volume, $datasets{$volume}[1], $name] } @held;
@@ -211,29 +245,46 @@ sub put_back {
   return $is_done && unlink "$journals/$guest";
 }
 
-my (%leases, %refused, %retry_at, $is_awaited);
+my (%refused, %retry_at, $is_awaited);
 
-# Each replication run opens its guest's lock file too, so only the guests with an initial sync or a pin get a lease.
+# Each replication run opens its guest's lock file too, so a guest with a job gets a lease only for an initial sync or a pin.
 sub obstructed_guests {
-  return map { text_of("$root/$_") =~ /"guest": *"(\d+)"/g } qw(var/lib/tailmox/copies.json run/tailmox/holds.json);
+  my $view = known("storage") ? text_of("$root/run/tailmox/guest-view") : "";
+  my ($self) = $view =~ /^self (\S+)/m;
+  my %has_job = map { $_ => 1 } known("job");
+  return (grep { !$has_job{$_} } $view =~ /^guest (\d+) \Q$self\E /mg),
+    map { text_of("$root/$_") =~ /"guest": *"(\d+)"/g } qw(var/lib/tailmox/copies.json run/tailmox/holds.json);
+}
+
+# Returns the leased file. Otherwise it returns 0 if the file is open for writing, and undef for any other error.
+sub lease {
+  my ($path) = @_;
+  my $file;
+  return $file if sysopen($file, $path, O_RDONLY | O_CREAT | O_NOFOLLOW | O_NONBLOCK) && fcntl($file, F_SETLEASE, F_RDLCK);
+  return 0 if $!{EAGAIN};
+  warn "$path: $!\n" unless $refused{$path}++;
+  return undef;
 }
 
 # Returns whether some storage's lock file is open for writing, which rules a lease out.
 sub take_leases {
   my $is_in_use;
+  mkdir $locks;
   for my $name ((map { "storage-$_" } known("storage")), map { "migrate-$_" } obstructed_guests()) {
-    next if $leases{$name};
-    mkdir $locks;
-    my ($file, $path) = (undef, "$locks/pve-$name");
-    if (sysopen($file, $path, O_RDONLY | O_CREAT | O_NOFOLLOW | O_NONBLOCK) && fcntl($file, F_SETLEASE, F_RDLCK)) {
-      $leases{$name} = $file;
-    } elsif ($!{EAGAIN}) {
-      $is_in_use = 1 if $name =~ /^storage/;
-    } elsif (!$refused{$name}++) {
-      warn "$path: $!\n";
-    }
+    my $file = $leases{"$locks/pve-$name"} ||= lease("$locks/pve-$name");
+    $is_in_use = 1 if defined $file && !$file && $name =~ /^storage/;
   }
   return $is_in_use;
+}
+
+# Lets Proxmox continue. The rollback of a guest without a job has to wait once more, when it has named its snapshot.
+sub release_leases {
+  my %types = @_;
+  my @unnamed = grep { $types{$_} =~ /rollback/ && !has_job($_) && !rollback_target($_) } keys %types;
+  # This comes first, because a new lease may be awaited as soon as the old ones have ended.
+  alarm 0;
+  $is_awaited = 0;
+  %leases = map { $_ => lease($_) } map { config_lock_of($_, $types{$_}) } @unnamed;
 }
 
 $| = 1;
@@ -244,24 +295,23 @@ while (1) {
   my $is_in_use = take_leases();
   # A signal that arrives later gets a round of its own.
   my $must_release = $is_awaited;
+  my %types;
   if ($must_release || $is_in_use) {
     # More tasks may arrive at the lock while one is dealt with.
     my %done;
     while (1) {
-      my %types = ((map { $_ => "" } locked_guests()), tasks());
+      %types = ((map { $_ => "" } locked_guests()), tasks());
       my @guests = grep { !$done{$_}++ } sort keys %types or last;
       give_way($_, $types{$_}) for @guests;
     }
   }
   if ($must_release) {
-    %leases = ();
-    alarm 0;
-    $is_awaited = 0;
+    release_leases(%types);
     next;
   }
   for my $guest (grep { time >= $retry_at{$_} } numbers_in($journals)) {
     last if $is_awaited || $is_in_use;
-    my %types = tasks();
+    %types = tasks();
     # Moving a disk can take hours, and opens the lock file again before it frees anything.
     $retry_at{$guest} = time + 10 unless $types{$guest} =~ /$REPLACING|rollback/ || put_back($guest);
   }

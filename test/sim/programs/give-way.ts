@@ -74,7 +74,26 @@ function rollbackBlockers(node: SimNode, guest: string, { snapshots }: Volume): 
     node.read(path)?.includes(`"guest":"${guest}"`),
   );
   const newest = snapshots.findLastIndex((one) => !isPin(one) && !one.name.startsWith("__replicate_"));
-  return hasLease && newest >= 0 ? snapshots.slice(newest + 1).filter(isPinOrOfSync) : [];
+  return (hasLease || jobsOf(node.db, guest).length === 0) && newest >= 0
+    ? snapshots.slice(newest + 1).filter(isPinOrOfSync)
+    : [];
+}
+
+/** Call this when a rollback has named its snapshot, with the volumes that have it. */
+export function clearPoints(node: SimNode, guest: string, target: string, volumes: readonly Volume[]): void {
+  if (!isActive(node, PROTECT_UNIT) || !node.files.has(GIVE_WAY_SCRIPT) || jobsOf(node.db, guest).length > 0)
+    return;
+  if (/^(?:lock:|snapstate:|template: 1)/m.test(node.read(node.db.guests.get(guest)?.path ?? "") ?? ""))
+    return;
+  const later = volumes.flatMap((volume) => {
+    const at = volume.snapshots.findIndex(({ name }) => name === target);
+    return at < 0 ? [] : volume.snapshots.slice(at + 1).map((snapshot) => ({ volume, snapshot }));
+  });
+  const origins = [...node.volumes.values()].map(({ origin }) => origin);
+  const isFreePoint = (one: Snapshot) =>
+    one.name.startsWith("__replicate_tailmox-") && one.holds.size === 0 && !origins.includes(one);
+  if (later.every(({ snapshot }) => isFreePoint(snapshot)))
+    for (const { volume, snapshot } of later) destroySnapshot(node, volume, snapshot);
 }
 
 function holdAgain(node: SimNode, dataset: string, snapshot: Snapshot): void {

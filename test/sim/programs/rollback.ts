@@ -2,7 +2,7 @@ import { isReplicated, volumeRole, volumesOf } from "../../../src/pve/guests/con
 import { withOnlySettings } from "../../../src/pve/guests/edit-config.ts";
 import { type Call, Exit, type Program, type SimNode, type Volume } from "../world.ts";
 import { asUnused } from "./disks.ts";
-import { giveWay } from "./give-way.ts";
+import { clearPoints, giveWay } from "./give-way.ts";
 import { editConfig, inTask, isContainer, openVolume, parsedOn, slowStorages } from "./guest-tasks.ts";
 import { assertUnlocked, configOn } from "./guests.ts";
 import { isLocked, jobsOf, withGuestLock } from "./replication.ts";
@@ -38,6 +38,12 @@ async function goBack({ world, node, sleep }: Call, id: string, name: string): P
   if (!settings) throw new Exit(`snapshot '${name}' does not exist`, 255);
   const disks = volumesOf({ settings }).filter(
     ({ storageId, isCdrom }) => storageId === "local-zfs" && !isCdrom,
+  );
+  clearPoints(
+    node,
+    id,
+    name,
+    disks.map(({ volid }) => openVolume(node, volid)),
   );
   removeBlockers(node, id, name, disks);
   assertUnlocked(node, id);

@@ -36,9 +36,10 @@ export const restorePointsPart: Part = {
   async plan({ cluster, node, settings }) {
     const duties = await readDuties(cluster, node, settings);
     const { retention, runs, troubles, damaged, due, untidy, expired } = duties;
+    const isClustered = (await cluster.config()).members.size > 0;
     const problems = [
       ...[...troubles, ...(await heldUp(cluster, duties))].map((one) => problemOf(node, one, retention)),
-      ...duties.guests.flatMap((guest) => adviceOn(guest, retention)),
+      ...duties.guests.flatMap((guest) => adviceOn(guest, retention, isClustered)),
     ].flatMap((one) => one ?? []);
     const hasWork = untidy.length + damaged.length + due.length + expired.length > 0;
     // This throws for a value that cannot be read, which is not the same as "off".

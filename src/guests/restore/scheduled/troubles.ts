@@ -111,7 +111,11 @@ export function problemOf(
 const FORGOTTEN_MS = 7 * 86_400_000;
 
 /** What the owner should know about a guest's points, although nothing has failed. */
-export function adviceOn(guest: PointGuest, retention: Retention | undefined): Problem[] {
+export function adviceOn(
+  guest: PointGuest,
+  retention: Retention | undefined,
+  isClustered: boolean,
+): Problem[] {
   const { id, home, title, points, blocker } = guest;
   const isWanted = retention !== undefined && wantsPoints(guest);
   const unfit = whyNoPoints(guest, blocker);
@@ -130,7 +134,8 @@ export function adviceOn(guest: PointGuest, retention: Retention | undefined): P
       why: `Its ${gap.why}.`,
       fix: `${gap.instead}. The Proxmox tag ${NO_POINTS_TAG} hides this finding`,
     });
-  if (blocker && isInTheWay(guest))
+  // For a guest without a job, give-way.pl clears the way. It runs only in a cluster.
+  if (blocker && (blocker.hasJob || !isClustered) && isInTheWay(guest))
     problems.push({
       ...common,
       id: "restore-point-rollback",

@@ -92,8 +92,9 @@ async function start(files: Files) {
     ...files,
   });
   const { pid } = spawn("perl", join(projectDir, "src/pve/zfs/give-way.pl"));
-  const untilLeased = () =>
-    until(() => new RegExp(`LEASE +ACTIVE +READ +${pid} `).test(readFileSync("/proc/locks", "utf8")));
+  const leases = () =>
+    readFileSync("/proc/locks", "utf8").match(new RegExp(`LEASE +ACTIVE +READ +${pid} `, "g")) ?? [];
+  const untilLeased = (count = 1) => until(() => leases().length >= count);
   await untilLeased();
   return untilLeased;
 }
@@ -314,4 +315,29 @@ test.each([
   const sender = startSender(args, unit);
   expect(await lockStorage(GUEST_LOCK)).toEqual([]);
   expect(await wasKilled(sender)).toBe(isEnded);
+});
+
+const POINT = `${DISK}@__replicate_tailmox-point-20270101-2345`;
+
+test.each<[string, string, Files, string[]]>([
+  ["go for a rollback past them", "two", {}, [`destroy ${POINT}`]],
+  ["stay if the owner has a later snapshot", "one", {}, []],
+  ["stay if the snapshot does not exist", "three", {}, []],
+  ["stay if the guest is locked", "two", { [CONFIG]: "lock: backup\n[two]\n" }, []],
+  ["stay if one has a clone", "two", { datasets: datasets(`${DISK} 7 -`, `${KEPT} 8 ${POINT}`) }, []],
+  ["stay if one has a hold", "two", { holds: `${POINT}\tbackup\ttoday\n` }, []],
+])("without a job, restore points %s", async (_, target, files, changes) => {
+  const entry = (pid: number, name: string) =>
+    `{"uid": 3, "pid": ${pid}, "node": "pve1", "user": "root@pam", "msg": "rollback snapshot LXC 100: ${name}"},\n`;
+  const untilLeased = await start({
+    ...{ ...task("vzrollback"), [CONFIG]: "[one]\n[two]\n", "run/lock/lxc/other": "" },
+    "run/tailmox/guest-view": "self pve1\nguest 100 pve1 lxc 1\n",
+    "etc/pve/.clusterlog": entry(11, "two"),
+    snapshots: `${DISK}@one\n${POINT.replace("2027", "2026")}\n${DISK}@two\n${POINT}\n`,
+    ...files,
+  });
+  await untilLeased(2);
+  expect(await lockStorage(GUEST_LOCK)).toEqual([]);
+  write({ "etc/pve/.clusterlog": entry(1, target) + entry(11, "two") });
+  expect(await lockStorage("run/lock/lxc/pve-config-100.lock")).toEqual(changes);
 });

@@ -100,14 +100,15 @@ test("after a snapshot of the owner, the points leave out a disk with replicate=
     await qm(sim, "rollback", "mine");
   }));
 
-test("points that block a rollback once the job is gone are reported, and the advice clears the way", () =>
+test("once the job is gone, points stay until Proxmox rolls back past them", () =>
   withSchedule("keep-daily=5", async (sim) => {
     await qm(sim, "snapshot", "mine");
     await timer(sim);
     await byHand(sim, "pve1", "pvesr", "delete", "100-0", "--force", "1");
-    expect((await timer(sim)).map(({ id }) => id)).toContain("restore-point-rollback");
-    await sim.run("pve2", deleteAll);
+    expect((await timer(sim)).map(({ id }) => id)).not.toContain("restore-point-rollback");
+    expect(pointsOf(sim)).toHaveLength(2);
     await qm(sim, "rollback", "mine");
+    expect(pointsOf(sim)).toEqual(["mine"]);
   }));
 
 test.each([
