@@ -115,13 +115,15 @@ async function exchange(node: PveNode, change: DataSwitch, disk: DataSwitch["dis
     for (; forkOf(tree, saved, volume); tree = await read()) await zfs.promote(saved);
     await zfs.rename(volume, aside);
   }
-  const isUnused = tree.has(saved);
-  if (isUnused) await zfs.rename(saved, volume);
+  const unused = tree.get(saved);
+  if (unused) {
+    await takeTwin(node, unused, change.restore?.snapshot);
+    await zfs.rename(saved, volume);
+  }
   tree = await read();
   const [live, old] = [tree.get(volume), tree.get(aside)];
   if (!live || (origin !== "" && !old?.origin?.startsWith(`${volume}@`)))
     throw failure(change, `${saved} is missing on ${node.name}`);
-  if (isUnused) await takeTwin(node, live, change.restore?.snapshot);
   await makeWritable(node, volume);
   if (!old) return;
   await zfs.set(aside, { readonly: "on" });

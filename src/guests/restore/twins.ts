@@ -2,7 +2,7 @@
  * After a restore, the saved state is a clone of the restored snapshot, so Proxmox could not delete that snapshot. A second
  * one with the same content, its twin, therefore takes over the name (docs/decisions.md#restore-points):
  *
- *     after the exchange    volume: ... NAME, twin-NAME
+ *     after the exchange    volume: ... NAME, twin-…
  *     after the next sync   volume: ... origin-…, NAME
  *
  * The names wait for that sync, because it builds on NAME. Until then, Proxmox itself refuses to delete any snapshot.
@@ -28,38 +28,47 @@ import { isSending } from "./scheduled/guests.ts";
 
 const TWIN = "__replicate_tailmox-twin-";
 
-/** The name that a twin is waiting for. It is undefined for any other snapshot. */
-export function twinOf({ name }: { readonly name: string }): string | undefined {
-  return name.startsWith(TWIN) ? name.slice(TWIN.length) : undefined;
+const digestOf = (text: string, length: number) =>
+  createHash("sha256").update(text).digest("hex").slice(0, length);
+
+/** What the twin of a snapshot is called at first. Proxmox refuses a base with more than 40 characters. */
+export function twinName(name: string): string {
+  return `${TWIN}${digestOf(name, 40 - TWIN.length)}`;
+}
+
+export function isTwin({ name }: { readonly name: string }): boolean {
+  return name.startsWith(TWIN);
+}
+
+/** The name that a twin is waiting for, if the guest still has that snapshot. */
+function twinOf(guest: GuestConfig, twin: SnapshotUse | undefined): string | undefined {
+  return snapshotNames(guest).find((name) => twinName(name) === twin?.name);
 }
 
 /** How the name begins that a snapshot gets in exchange for its own. With six more characters, it can still be a base. */
 function originPrefix({ sections }: GuestConfig, name: string): string {
-  const digest = createHash("sha256")
-    .update(`${name} ${sections.get(name)?.get("snaptime")}`)
-    .digest("hex");
-  return `${ORIGIN_PREFIX}${digest.slice(0, 7)}`;
+  return ORIGIN_PREFIX + digestOf(`${name} ${sections.get(name)?.get("snaptime")}`, 7);
 }
 
 /**
- * `live` must be a clone that no guest has used yet. Its `written` cannot show that, because ZFS may have rewritten its
+ * No guest may have used `clone` yet. Its `written` cannot show that, because ZFS may have rewritten its
  * header. A failure, as in a full pool, must not keep the guest locked.
  */
-export async function takeTwin(node: PveNode, live: Dataset, name: string | undefined): Promise<void> {
-  if (name !== undefined && live.snapshots.at(-1)?.name === name)
-    await obstacleOf(() => node.zfs.snapshot(`${live.name}@${TWIN}${name}`));
+export async function takeTwin(node: PveNode, clone: Dataset, name: string | undefined): Promise<void> {
+  if (name !== undefined && clone.snapshots.at(-1)?.name === name)
+    await obstacleOf(() => node.zfs.snapshot(`${clone.name}@${twinName(name)}`));
 }
 
 /** The twins among a guest's snapshots that can get their names now. */
 export async function readyTwins(cluster: Cluster, guest: GuestSetup, snapshots: readonly SnapshotUse[]) {
-  const twins = snapshots.filter((one) => guest.sections.has(twinOf(one) ?? ""));
+  const twins = snapshots.filter((one) => isTwin(one) && twinOf(guest, one));
   if (twins.length === 0 || (await isSending(cluster, guest))) return [];
   const jobs = jobsOf(await cluster.config(), guest.id);
   const areOnline = await Promise.all(jobs.map(({ target }) => cluster.isOnline(target)));
   return twins.filter((twin) => {
     const later = snapshots.slice(snapshots.indexOf(twin)).filter(({ dataset }) => dataset === twin.dataset);
     const isSynced = jobs.every(({ id }) => later.some(({ name }) => name.startsWith(jobPrefix(id))));
-    if (later.some(({ name }) => name === twinOf(twin))) return false;
+    if (later.some(({ name }) => name === twinOf(guest, twin))) return false;
     return !replicatedDatasets(guest).includes(twin.dataset) || (isSynced && !areOnline.includes(false));
   });
 }
@@ -82,9 +91,12 @@ export async function swapTwins(cluster: Cluster, id: string): Promise<void> {
 
 async function swapOn(node: PveNode, guest: GuestSetup, dataset: string, guid: string): Promise<void> {
   const snapshots = await readSnapshotUses(node, [dataset]);
-  const name = twinOf(snapshots.find((one) => one.guid === guid) ?? { name: "" });
+  const name = twinOf(
+    guest,
+    snapshots.find((one) => one.guid === guid),
+  );
   if (name === undefined) return;
-  const [original, twin] = [`${dataset}@${name}`, `${dataset}@${TWIN}${name}`];
+  const [original, twin] = [`${dataset}@${name}`, `${dataset}@${twinName(name)}`];
   if (snapshots.some((one) => one.name === name)) {
     // Proxmox records a container's quota on its snapshots.
     await copyProperties(node, original, twin);
@@ -118,7 +130,7 @@ export async function returnNames(cluster: Cluster, change: DataSwitch, wanted: 
     // The owner may have taken another snapshot with that name. ZFS cannot promote a clone if two have the same.
     if (!namesakes.every(({ previous }) => previous?.startsWith(prefix))) continue;
     for (const { node, dataset } of namesakes)
-      await node.zfs.rename(`${dataset}@${name}`, `${dataset}@${TWIN}${name}`);
+      await node.zfs.rename(`${dataset}@${name}`, `${dataset}@${twinName(name)}`);
     for (const { node, tree } of nodes) {
       const found = tree.get(volume)?.snapshots.find(({ guid }) => guid === original.guid);
       if (found && found.name !== name) await node.zfs.rename(`${volume}@${found.name}`, `${volume}@${name}`);

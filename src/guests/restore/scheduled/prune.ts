@@ -13,7 +13,7 @@ import { isInUse, readSnapshotUses, type SnapshotUse } from "../../../pve/zfs/de
 import { jobPrefix, ORIGIN_PREFIX, pointName } from "../../../pve/zfs/names.ts";
 import { readFailovers } from "../../failover/records.ts";
 import { readTree } from "../lineage.ts";
-import { twinOf } from "../twins.ts";
+import { isTwin, twinName } from "../twins.ts";
 import { replicatedDatasets, wantsPoints } from "./eligible.ts";
 import { isSending, type PointGuest, readAgain, type ScheduledPoint } from "./guests.ts";
 import { BACKUP_RUNS, guestObstacle, IS_BUSY, isLow, nodeObstacle } from "./obstacles.ts";
@@ -49,9 +49,9 @@ export async function deletePoint(cluster: Cluster, guest: GuestSetup, point: Sc
 /** The surplus points, and the snapshots that a restore has left for the sake of a clone or of another snapshot. */
 function unwantedOf(guest: PointGuest, retention: Retention | undefined): ScheduledPoint[] {
   const isStale = (twin: SnapshotUse) =>
-    !guest.snapshots.some(({ name, timeMs }) => name === twinOf(twin) && timeMs <= twin.createdMs);
+    !guest.snapshots.some(({ name, timeMs }) => twinName(name) === twin.name && timeMs <= twin.createdMs);
   const leftovers = guest.onDisks
-    .filter((one) => one.name.startsWith(ORIGIN_PREFIX) || (twinOf(one) !== undefined && isStale(one)))
+    .filter((one) => one.name.startsWith(ORIGIN_PREFIX) || (isTwin(one) && isStale(one)))
     .map((one) => ({ name: one.name, timeMs: one.createdMs, isListed: false, parts: [one] }));
   const surplus = retention && wantsPoints(guest) ? surplusOf(retention, guest.points, clock.now()) : [];
   return [...surplus.filter(({ isListed }) => !isListed || !guest.settings.has("lock")), ...leftovers];

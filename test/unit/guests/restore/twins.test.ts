@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { snapshotNames } from "../../../../src/pve/guests/config.ts";
 import { originSnapshot, pointSnapshot } from "../../../../src/pve/zfs/names.ts";
-import { killAtSomeChanges } from "../../../sim/simulator.ts";
+import { killAtEachChange, killAtSomeChanges } from "../../../sim/simulator.ts";
 import { onDisk, timer } from "./scheduled/on-simulator.ts";
 import { addHistory, byHand, configOf, dataOf, expectAt, it, restoring } from "./with-points.ts";
 
@@ -73,6 +73,47 @@ test("a reversal gives the original its name back, wherever it is killed", async
     expect(snapshotNames(configOf(sim))).toEqual(["one", "two", "three"]);
     await sim.run("pve1", restoring("one"));
     await expectAt(sim, one);
+  });
+  expect(kills).toBeGreaterThan(8);
+}, 300_000);
+
+test("the restored snapshot can be deleted, wherever the restore was killed", async () => {
+  const kills = await killAtEachChange({}, async (sim, interrupted) => {
+    await addHistory(sim, { disks: ["local-zfs"] });
+    await interrupted("pve1", restoring("one"));
+    if (sim.node("pve1").read("/etc/pve/tailmox-restoring.json")) await sim.run("pve1", restoring("one"));
+    await byHand(sim, "delsnapshot", "100", "one");
+  });
+  expect(kills).toBeGreaterThan(8);
+}, 300_000);
+
+it("the twin of a snapshot with a long name can be a base", async (sim) => {
+  const name = "before-the-upgrade-of-the-database";
+  await addHistory(sim);
+  await byHand(sim, "snapshot", "100", name);
+  await sim.crash("pve2");
+  await sim.run("pve1", restoring(name));
+  const { snapshots = [] } = sim.node("pve1").volumes.get("rpool/data/vm-100-disk-0") ?? {};
+  expect(snapshots.find((one) => one.name.includes("-twin-"))?.name.length).toBeLessThanOrEqual(40);
+});
+
+test("after a killed reversal that is finished without the replica, the job runs, or doctor's advice makes it run", async () => {
+  const kills = await killAtEachChange({}, async (sim, interrupted) => {
+    const { now } = await addHistory(sim, { disks: ["local-zfs"] });
+    const { saved } = await sim.run("pve1", restoring("one"));
+    await interrupted("pve1", restoring(saved));
+    await sim.crash("pve2");
+    if (sim.node("pve1").read("/etc/pve/tailmox-restoring.json")) await sim.run("pve1", restoring(saved));
+    await sim.boot("pve2");
+    await sim.wait(200_000);
+    // No rename is atomic on two nodes, so the base may have two names.
+    await sim.runJob("100-0").catch(async (error: unknown) => {
+      expect(String(error)).toContain("No common base snapshot");
+      await sim.run("pve2", async (cluster) =>
+        (await cluster.node("pve2")).zfs.rename("rpool/data/vm-100-disk-0", "rpool/data/kept-vm-100-disk-0"),
+      );
+    });
+    await expectAt(sim, now);
   });
   expect(kills).toBeGreaterThan(8);
 }, 300_000);
