@@ -198,7 +198,7 @@ test.each([
 test("the journal stays while the pool is not imported", async () => {
   const untilLeased = await start({ [JOURNAL]: `hold\t${DISK}\t7\tone\n`, datasets: "" });
   await lockStorage()
-    .then(untilLeased)
+    .then(() => untilLeased())
     .then(() => lockStorage());
   expect(existsSync(join(root, JOURNAL))).toBe(true);
 });
