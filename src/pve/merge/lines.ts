@@ -28,12 +28,23 @@ export function settingKey(line: string): string {
   return line.startsWith("#") ? "notes" : (SETTING.exec(line)?.[1] ?? "other lines");
 }
 
-/** priv/token.cfg and priv/shadow.cfg, in which each line has a name and its secret. */
-export const mergeSecrets: TextMerge = (texts, onConflict) =>
-  mergeLines(texts, ownerOfSecret, (values, name) => keepRemoval(values, name, onConflict));
+/** priv/token.cfg, and the old format of priv/tfa.cfg, in which each line has a name and its secret. */
+export const mergeSecrets = secretsMerge(ownerOfSecret);
+export const mergePasswords = secretsMerge(ownerOfPassword);
+
+function secretsMerge(ownerOf: (line: string) => string): TextMerge {
+  return (texts, onConflict) =>
+    mergeLines(texts, ownerOf, (values, name) => keepRemoval(values, name, onConflict));
+}
 
 export function ownerOfSecret(line: string): string {
   return unix(/^\s*([^\s:]+@[^\s:]+)[ :]/).exec(line)?.[1] ?? "other lines";
+}
+
+/** priv/shadow.cfg leaves out the realm. A name may still contain an "@", as an email address does. */
+export function ownerOfPassword(line: string): string {
+  const name = unix(/^\s*([^\s:]+):\S+:/).exec(line)?.[1];
+  return name === undefined ? "other lines" : `${name}@pve`;
 }
 
 /** A key is the same one whatever its options and its comment are. Commenting it out revokes it. */

@@ -1,6 +1,13 @@
 import { FILES } from "../state/registry.ts";
 import { mergeGuestConfig, withoutData, withoutTaskLock } from "./guest-config.ts";
-import { mergeAuthorizedKeys, mergeFirewall, mergeLineSets, mergeSecrets, mergeSettings } from "./lines.ts";
+import {
+  mergeAuthorizedKeys,
+  mergeFirewall,
+  mergeLineSets,
+  mergePasswords,
+  mergeSecrets,
+  mergeSettings,
+} from "./lines.ts";
 import { guestOf } from "./paths.ts";
 import { stateMerge } from "./records.ts";
 import { mergeSecondFactors } from "./second-factors.ts";
@@ -74,7 +81,8 @@ const SECTION_FILES =
 
 const FORMATS: readonly (readonly [RegExp, TextMerge])[] = [
   [/^user\.cfg$/, mergeUsers],
-  [/^priv\/(?:token|shadow)\.cfg$/, mergeSecrets],
+  [/^priv\/token\.cfg$/, mergeSecrets],
+  [/^priv\/shadow\.cfg$/, mergePasswords],
   [/^priv\/tfa\.cfg$/, mergeSecondFactors],
   [/^priv\/authorized_keys$/, mergeAuthorizedKeys],
   [/^priv\/known_hosts$/, mergeLineSets],

@@ -44,7 +44,9 @@ export function planMerges(period: LostPeriod, present: Present): FileMerge[] {
     const { text, hasConflict, entries } = mergeFile(path, before, after, current);
     return {
       text:
-        text && SECRETS.includes(path) ? withoutSecretsOf(text, (name) => isRemoved("token", name)) : text,
+        text && SECRETS.includes(path)
+          ? withoutSecretsOf(path, text, (name) => isRemoved("token", name))
+          : text,
       ...(hasConflict && { why: describe(entries, after, current) }),
     };
   };

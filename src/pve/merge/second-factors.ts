@@ -1,7 +1,7 @@
 /** Merges priv/tfa.cfg by user and by second factor (docs/facts/proxmox.md#access-control-files). */
 
 import { parseJson } from "../../host/json.ts";
-import { linesOf, mergeSecrets, ownerOfSecret } from "./lines.ts";
+import { linesOf, mergeSecrets, ownerOfPassword, ownerOfSecret } from "./lines.ts";
 import { fieldsOf, isObject, itemsOf } from "./records.ts";
 import {
   keepCurrent,
@@ -27,10 +27,11 @@ export const mergeSecondFactors: TextMerge = (texts, onConflict) => {
 };
 
 /** Removes the entries of some users or tokens from priv/tfa.cfg, priv/token.cfg or priv/shadow.cfg. */
-export function withoutSecretsOf(text: string, isGone: (name: string) => boolean): string {
+export function withoutSecretsOf(path: string, text: string, isGone: (name: string) => boolean): string {
   const file = fieldsOf(parseJson(text));
   if (file.size === 0) {
-    const staying = linesOf(text).filter((line) => !isGone(ownerOfSecret(line)));
+    const ownerOf = path === "priv/shadow.cfg" ? ownerOfPassword : ownerOfSecret;
+    const staying = linesOf(text).filter((line) => !isGone(ownerOf(line)));
     return staying.length === linesOf(text).length ? text : staying.join("");
   }
   const users = [...fieldsOf(file.get("users"))];

@@ -77,7 +77,7 @@ describe("user.cfg", () => {
 describe("credentials", () => {
   test.each([
     ["priv/token.cfg", "a@pve!t SECRET1\n", "a@pve!t SECRET2\n", "b@pve!t SECRET3\n"],
-    ["priv/shadow.cfg", "a@pve:SECRET1:\n", "a@pve:SECRET2:\n", "b@pve:SECRET3:\n"],
+    ["priv/shadow.cfg", "a:SECRET1:\n", "a:SECRET2:\n", "b:SECRET3:\n"],
     [
       "priv/authorized_keys",
       "ssh-rsa AAAA old\n",

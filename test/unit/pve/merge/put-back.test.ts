@@ -2,6 +2,7 @@ import { expect, test } from "bun:test";
 import { hasConflict, readConflicts, savedFiles } from "../../../../src/pve/merge/conflicts.ts";
 import { putBack } from "../../../../src/pve/merge/put-back.ts";
 import { killAtEachChange, type Simulator, simulate, type Work } from "../../../sim/simulator.ts";
+import { before } from "../../guests/failover/on-simulator.ts";
 
 type Files = Readonly<Record<string, string>>;
 const LAYOUT = { isProtected: false };
@@ -108,4 +109,24 @@ test("a new guest that has been put back and migrated is not taken for a second 
     write(sim, { [vm("pve1")]: "smbios1: uuid=a\n" });
     await sim.run("pve2", period({}, { [vm("pve2")]: "smbios1: uuid=a\n" }));
     expect(await sim.run("pve1", ({ here }) => hasConflict(here, "100"))).toBe(false);
+  }));
+
+test.each(["bob", "bob@example.org"])(
+  "the deleted user %s loses a password that the other side has set",
+  (name) =>
+    simulate(LAYOUT, async (sim) => {
+      const base = { "user.cfg": `user:${name}@pve:1:0::::::\n` };
+      write(sim, { ...base, "priv/shadow.cfg": `ann:$5$a$b:\n${name}:$5$c$d:\n` });
+      await sim.run("pve2", period(base, { "user.cfg": "" }));
+      expect(read(sim, "priv/shadow.cfg")).toBe("ann:$5$a$b:\n");
+    }),
+);
+
+test("an edit that the owner makes during the merge is kept", () =>
+  simulate(LAYOUT, async (sim) => {
+    const base = { "datacenter.cfg": "keyboard: de\n" };
+    write(sim, base);
+    before(sim, /change-pve/, () => write(sim, { "datacenter.cfg": "keyboard: fr\n" }));
+    await sim.run("pve2", period(base, { "datacenter.cfg": "keyboard: de\nconsole: vv\n" }));
+    expect(read(sim, "datacenter.cfg")).toBe("keyboard: fr\nconsole: vv\n");
   }));
