@@ -68,6 +68,11 @@ mkdir $run;
 open(my $lock, ">>", "$run/periods.lock") or die "$run: $!\n";
 flock($lock, 2) or die "$run/periods.lock: $!\n";
 
+# A copy that has failed or was interrupted must not make a full disk worse. The lock rules out one that is under way.
+sub discard_unfinished { unlink map { "$kept/$_" } grep { /\.new$/ } names_in($kept) }
+discard_unfinished;
+$SIG{__DIE__} = \&discard_unfinished;
+
 my $members = text_of("$pve/.members") // try_later;
 if ($members !~ /^"cluster":/m) {
   exit if -e "$root/etc/corosync/corosync.conf";

@@ -169,6 +169,15 @@ test("neither does a disk that accepts no copy", async () => {
   expect(list("/etc/pve/priv")).toHaveLength(2);
 });
 
+test("a copy that fails is deleted, and so is one that an earlier run has left", async () => {
+  write(`${PERIODS}/pve1_000001_0.base.new`, "nodes");
+  await round(ALL);
+  expect(list(PERIODS)).toEqual([]);
+  write("/bin/sync", "#!/bin/sh\ncase $1 in *.new) exit 1 ;; esac\n");
+  await round(["pve1"], { status: 1 });
+  expect(list(PERIODS)).toEqual([]);
+});
+
 test("an unmounted /etc/pve is neither copied nor taken for a lost period, and a standalone host forgets", async () => {
   setUsers("ours");
   await round(["pve1"]);
