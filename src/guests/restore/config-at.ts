@@ -52,6 +52,7 @@ export function withStoredSettings(text: string, stored: string | undefined): st
  *
  * - the cards that both have, because their bridges and addresses fit the node on which the guest is now;
  * - the tags, which hold the owner's choices for tailmox;
+ * - "Start at boot", so that a guest that is meant to be off stays off;
  * - the keys in `adjusted`, which a failover has fitted to that node.
  *
  * A disk that the point lacks becomes an unused disk, as in Proxmox's rollback.
@@ -64,7 +65,7 @@ export function configAt(
 ): string {
   const settings = settingsAt(then, snapshot);
   const now = parseGuestConfig(present);
-  for (const key of [...sharedCards(settings, now.settings), "tags", ...adjusted]) {
+  for (const key of [...sharedCards(settings, now.settings), "tags", "onboot", ...adjusted]) {
     const value = now.settings.get(key);
     if (value === undefined) settings.delete(key);
     else settings.set(key, value);

@@ -9,7 +9,7 @@ import type { Step } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
-import { isImage, parseGuestConfig, systemDiskOf, type volumesOf } from "../../pve/guests/config.ts";
+import { isImage, isSet, parseGuestConfig, systemDiskOf, type volumesOf } from "../../pve/guests/config.ts";
 import { withOnlySettings } from "../../pve/guests/edit-config.ts";
 import { withNewGeneration } from "../../pve/guests/generation.ts";
 import { configPath, type GuestSetup, readSetup, setupOf } from "../../pve/guests/guest.ts";
@@ -80,7 +80,12 @@ export async function planUndelete(
   };
   return {
     change,
-    remarks: lacking.map(({ slot, volid }) => `!! ${slot} is left out, because ${volid} was not replicated.`),
+    remarks: [
+      ...(isSet(parseGuestConfig(point.text), "onboot")
+        ? ['Its option "Start at boot" is switched off.']
+        : []),
+      ...lacking.map(({ slot, volid }) => `!! ${slot} is left out, because ${volid} was not replicated.`),
+    ],
     missing: lacking.flatMap(({ slot, role }) => (role === "firmware" ? [] : slot)),
   };
 }
@@ -199,6 +204,8 @@ async function reserve(
 ): Promise<void> {
   const renumbered = renumberConfig(saved, Number(restore?.of), Number(id));
   const settings = settingsAt(renumbered, undefined);
+  // Its successor may have the same address, and its firewall rules are gone.
+  settings.delete("onboot");
   const text = withLock(withNewGeneration(withOnlySettings(renumbered, settings)), "create");
   const path = configPath({ id, tool: settings.has("rootfs") ? "pct" : "qm" }, node);
   const host = await cluster.node(node);

@@ -29,7 +29,7 @@ function listStarts(node: SimNode): Start[] {
   const starts = own.flatMap(([id, { path }]) => {
     const text = node.read(path) ?? "";
     if (/^lock: backup/m.test(text)) setOption(node, id, "lock", null);
-    if (isManaged(node, id) || !/^onboot: 1/m.test(text)) return [];
+    if (isManaged(node, id) || !/^onboot: 1/m.test(text.split("\n[")[0] ?? "")) return [];
     const order = Number(/^startup: .*order=(\d+)/m.exec(text)?.[1] ?? Number.MAX_SAFE_INTEGER);
     return { id, order, upMs: 1_000 * Number(/^startup: .*up=(\d+)/m.exec(text)?.[1] ?? 0) };
   });

@@ -28,6 +28,17 @@ for (const kind of ["vm", "ct"] as const) {
   });
 }
 
+for (const point of [undefined, "two"]) {
+  it(`a guest that is back from ${point ?? "its last sync"} stays off after a boot`, async (sim) => {
+    await deleteGuest(sim);
+    await sim.run("pve1", restoring(point));
+    await sim.crash("pve2");
+    await sim.boot("pve2");
+    await sim.wait(60_000);
+    expect([configOf(sim).settings.get("onboot"), sim.runningOn("100")]).toEqual([undefined, []]);
+  });
+}
+
 test("with its VMID reused, it comes back under another one at an older point, wherever that is killed", async () => {
   const kills = await killAtSomeChanges({}, async (sim, interrupted) => {
     const states = await deleteGuest(sim);
