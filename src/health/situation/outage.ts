@@ -1,6 +1,8 @@
 /** The answer while a node or a site is unreachable, before and after its failover. */
 
 import { counted, longTime } from "../../format.ts";
+import { isSet } from "../../pve/guests/config.ts";
+import { whyLocked, whyNeverWithoutQuorum } from "../../pve/no-quorum/coverage.ts";
 import { isStarting } from "../../pve/node-facts.ts";
 import { formatSite } from "../../pve/sites/arguments.ts";
 import { inspectedSites } from "../../pve/sites/inspected.ts";
@@ -199,6 +201,14 @@ function adviceOf(outage: Outage): Advice {
   }
   const names = listed(nodes);
   if (!quorate) {
+    const command = ownStartCommand(outage);
+    if (command)
+      return {
+        notes: [
+          `Bring ${names} back online. To change anything else before then, you need quorum: tailmox recover`,
+        ],
+        next: { text: OWN_START, command },
+      };
     const text = `Bring ${names} back online. If that takes too long, restore quorum on this side`;
     return { notes: quorumNotes(outage), next: { text, command: "tailmox recover" } };
   }
@@ -213,6 +223,22 @@ function adviceOf(outage: Outage): Advice {
       command: `tailmox check ${nodes[0]}`,
     },
   };
+}
+
+const OWN_START = "This node's own guests need no quorum. To start them";
+
+/** Starts the guests that Proxmox would have started at boot, which is safer than forcing quorum. */
+function ownStartCommand({ facts, known, located, quorate }: Outage): string | undefined {
+  const here = facts.members.find((member) => member.here)?.name;
+  const ids = (known?.guests ?? [])
+    .filter(
+      ({ id, home }) => home === here && located.some((one) => one.guest === id && one.running === false),
+    )
+    .filter(
+      (guest) => isSet(guest, "onboot") && !whyLocked(guest) && whyNeverWithoutQuorum(guest).length === 0,
+    )
+    .map(({ id }) => id);
+  return quorate || ids.length === 0 ? undefined : `tailmox guest start ${ids.join(" ")}`;
 }
 
 function failoverAdvice(outage: Outage): Advice | undefined {
@@ -240,9 +266,11 @@ function failoverAdvice(outage: Outage): Advice | undefined {
   });
   const [first, ...later] = commands;
   if (!first) return undefined;
+  const ownStart = ownStartCommand(outage);
   return {
     isPending: true,
     notes: [
+      ...(ownStart ? [`${OWN_START}: ${ownStart}`] : []),
       ...quorumNotes(outage),
       ...tailnetNotes(outage, first.failure),
       ...later.map(({ command }) => `The other guests need a second command: ${command}`),

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { statusLines } from "../../../src/commands/status.ts";
+import { powerGuests } from "../../../src/guests/no-quorum/power.ts";
 import { diagnoseCluster, isSerious } from "../../../src/health/doctor.ts";
 import { readStatus } from "../../../src/health/overview.ts";
 import { readGuestFacts } from "../../../src/health/site-status.ts";
@@ -301,4 +302,22 @@ test("a planned absence is one line, and a further failure is not blamed on it",
     expect(failed.states).toEqual({ 100: "startable" });
     await follow(sim, "pve2");
     expect(sim.runningOn("100")).toEqual(["pve2"]);
+  }));
+
+test("without quorum, status offers to start this node's own guests before it offers to force quorum", () =>
+  simulate({ nodes: 2 }, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve2"] });
+    await sim.addGuest("101", { disks: ["shared"] });
+    await sim.wait(60_000);
+    for (const name of ["pve2", "pve1"]) await sim.crash(name);
+    await sim.boot("pve1");
+    await sim.wait(600_000);
+    expect((await statusOn(sim, "pve1")).command).toBe("tailmox guest start 100");
+    await sim.run("pve1", (cluster, ui) =>
+      powerGuests(cluster, { yes: true, dryRun: false, action: "start", guests: ["100"] }, ui),
+    );
+    expect([sim.runningOn("100"), (await statusOn(sim, "pve1")).command]).toEqual([
+      ["pve1"],
+      "tailmox recover",
+    ]);
   }));
