@@ -160,6 +160,21 @@ describe("the service", () => {
     }),
   );
 
+  test.each<[string, (sim: Simulator) => unknown]>([
+    ["still runs on pve3", (sim) => sim.node("pve3").running.set("100", [])],
+    ["may run on a node that does not answer", (sim) => failing(sim, /^pve3:/, 255)],
+  ])("does not start a guest on shared storage that %s", (reason, prepare) =>
+    simulate({}, async (sim) => {
+      await failPve1(sim, { disks: ["shared"], replicas: [] });
+      await killBefore(sim, START, IS_OFF);
+      prepare(sim);
+      await sim.boot("pve1");
+      await sim.wait(60_000);
+      expect(sim.runningOn("100")).not.toContain("pve2");
+      expect(records(sim)[0]?.notStarted).toContain(reason);
+    }),
+  );
+
   test.each<[string, string, (sim: Simulator) => Promise<unknown>]>([
     [
       "the failed node was back in the meantime",

@@ -165,6 +165,23 @@ describe("a new guest with the same VMID", () => {
       expect(sim.whereIs("new guest")).toEqual(["pve2:vm-100-disk-1"]);
     }));
 
+  test.each(["migrate", "clone"])(
+    "is waited for while it has the lock %s, which may bring disks here",
+    (lock) =>
+      simulate({}, async (sim) => {
+        const old = await addOldGuest(sim);
+        await destroy(sim);
+        createAtOnce(sim);
+        const { path, text } = configOf(sim);
+        sim.node("pve1").write(path, `lock: ${lock}\n${text}`);
+        await sim.wait(20_000);
+        expect([sim.node("pve2").volumes.has(DISK), records(sim)]).toEqual([true, []]);
+        sim.node("pve1").write(path, text);
+        await sim.wait(70_000);
+        expectSetAside(sim, old);
+      }),
+  );
+
   test("is waited for while its node is offline", () =>
     simulate({}, async (sim) => {
       const old = await addOldGuest(sim);
