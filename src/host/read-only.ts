@@ -116,6 +116,7 @@ const READING: readonly (readonly string[])[] = [
   ["zfs", "holds", "-H"],
   ["zfs", "list"],
   ["zfs", "send", "-nP"],
+  ["zpool", "list"],
   [PROGRAM, "--version"],
   [PROGRAM, "attach"],
   [PROGRAM, "config", "apply", "--compare"],

@@ -43,6 +43,7 @@ import { UPGRADE_STATE } from "./state/upgrade.ts";
 import { parseRouting } from "./subnet-routes.ts";
 import { parseRouter } from "./uplinks.ts";
 import { daysLeft } from "./web-certificate.ts";
+import { parseUnhealthyPools } from "./zfs/health.ts";
 import { parseSpace } from "./zfs/space.ts";
 
 /** Parses a node's answers to its probes. Without answers, every fact is unknown. */
@@ -141,6 +142,7 @@ export function factsOf(
     unreadableFiles: [...unreadableIn(node.name, text), ...moves.unreadable],
     certificateDays: daysLeft(text("certificate") ?? ""),
     failedCopies: failedCopies(text("copies") ?? "", jobs, text("spaceErrors")),
+    unhealthyPools: parseUnhealthyPools(text("poolHealth") ?? ""),
     replicatedPools: [...parseSpace(text("poolSpace") ?? "").values()].filter(({ guests }) =>
       jobs.some(({ guest }) => guests.includes(guest)),
     ),

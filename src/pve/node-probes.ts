@@ -31,6 +31,7 @@ import { SETTINGS_STATE } from "./state/settings.ts";
 import { TUNE_RECORD } from "./state/tune.ts";
 import { UPGRADE_RECORD } from "./state/upgrade.ts";
 import { ROUTING_PROBES } from "./subnet-routes.ts";
+import { HEALTH_PROBE } from "./zfs/health.ts";
 import { SPACE_PROBE } from "./zfs/space.ts";
 
 /**
@@ -100,6 +101,7 @@ const PROBES = {
   takeovers: file(FAILOVERS_FILE),
   takeoverUnit: { argv: ["systemctl", "is-active", FAILOVER_UNIT], seconds: 6 },
   ...PROTECTION_PROBES,
+  poolHealth: HEALTH_PROBE,
   poolSpace: SPACE_PROBE,
   spaceErrors: SPACE_ERRORS_PROBE,
   copyJobs: file("/etc/pve/replication.cfg"),

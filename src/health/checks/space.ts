@@ -4,8 +4,31 @@ import { freeUpAdvice } from "../../pve/zfs/capacity.ts";
 import { describeSpace, fillOf } from "../../pve/zfs/space.ts";
 import type { Check, Finding } from "../finding.ts";
 
-/** Checks the space in the pools that hold replicated guests or their replicas. */
-export const spaceChecks: readonly Check[] = [fillingPools, jobsOutOfSpace];
+/** Checks the health of all pools, and the space in those that hold replicated guests or their replicas. */
+export const spaceChecks: readonly Check[] = [unhealthyPools, fillingPools, jobsOutOfSpace];
+
+function unhealthyPools({ members }: InspectedCluster): Finding[] {
+  return members.flatMap(({ name, unhealthyPools = [] }) =>
+    [...Map.groupBy(unhealthyPools, ([, state]) => state === "degraded")].map(
+      ([isDegraded, pools]): Finding => {
+        const names = pools.map(([pool]) => pool);
+        const look = `on ${name}, find the failed device with: zpool status ${names.join(" ")}`;
+        return {
+          id: isDegraded ? "pool-degraded" : "pool-failed",
+          level: "danger",
+          members: [name],
+          what: pools.map(([pool, state]) => `the ZFS pool ${pool} on ${name} is ${state}`).join(", and "),
+          why: isDegraded
+            ? "It still works, but another failure may lose its data."
+            : "Guests on it hang, replication fails, and tailmox cannot see or protect its volumes.",
+          fix: isDegraded
+            ? look
+            : `${look}. Once that works again: ${names.map((pool) => `zpool clear ${pool}`).join("; ")}`,
+        };
+      },
+    ),
+  );
+}
 
 /** A full pool has an ID of its own, so that it causes a second alert. */
 function fillingPools({ members }: InspectedCluster): Finding[] {

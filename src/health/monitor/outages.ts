@@ -45,6 +45,7 @@ const URGENT = [
   "changes-unprotected",
   "hold-failed",
   "pool-full",
+  "pool-failed",
 ];
 
 /** The alert of an outage includes these, because they say how bad it is. */

@@ -49,7 +49,7 @@ const CHANGES: Probe = {
 
 const NOW = ["quorum", "stats", "units", "uptime", "init", "changes"];
 const OFTEN = [
-  ...["moves", "poolSpace", "spaceErrors"],
+  ...["moves", "poolHealth", "poolSpace", "spaceErrors"],
   ...["guestList", "guestProcesses", "applied", "startUnit"],
   ...["conf", "masterConf", "members", "group", "pmxcfs", "tailnet", "copies", "copyJobs", "upgrade"],
   ...[

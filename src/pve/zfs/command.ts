@@ -47,6 +47,12 @@ async function isBusyWithoutHold(host: Reader, { exitCode, stderr }: RunResult):
   return holds.exitCode === 0 && holds.stdout.trim() === "";
 }
 
+/** Whether `zfs` has failed only at datasets that do not exist. Those of a suspended pool exist, but cannot be opened. */
+export function lacksOnlyDatasets({ stderr }: RunResult): boolean {
+  const errors = stderr.split("\n").filter((line) => line.startsWith("cannot "));
+  return errors.length > 0 && errors.every((line) => line.endsWith("dataset does not exist"));
+}
+
 /** Returns E_MEMBER_UNREACHED if ssh failed, and E_COPY_FAILED if the command itself did. */
 export function storageFailure(
   node: string,

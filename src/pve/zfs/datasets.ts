@@ -2,7 +2,7 @@ import { basename, dirname } from "node:path/posix";
 import type { Reader } from "../../host/host.ts";
 import { isMissing } from "../../host/run.ts";
 import { unix } from "../../host/unix-text.ts";
-import { storageFailure, ZFS_MS } from "./command.ts";
+import { lacksOnlyDatasets, storageFailure, ZFS_MS } from "./command.ts";
 
 /** A ZFS file system or volume. Sizes are bytes on the disk, that is, after compression. */
 export interface Dataset {
@@ -114,7 +114,7 @@ async function list(host: Reader, types: string, fields: string, names: readonly
   if (names.length === 0) return [];
   const argv = ["zfs", "list", "-Hp", depth, "-s", "createtxg", "-t", types, "-o", fields] as const;
   const result = await host.run([...argv, "--", ...new Set(names)], { timeoutMs: ZFS_MS });
-  const isAbsent = isMissing(result) || /dataset does not exist|ZFS modules/.test(result.stderr);
+  const isAbsent = isMissing(result) || lacksOnlyDatasets(result) || result.stderr.includes("ZFS modules");
   if (result.exitCode !== 0 && !isAbsent) throw storageFailure(host.name, argv, result);
   const lines = result.stdout.split("\n").filter((line) => line.includes("\t"));
   return lines.map((line) => line.split("\t").map((cell) => (cell === "-" ? undefined : cell)));

@@ -2,7 +2,7 @@
 
 import type { Reader } from "../../host/host.ts";
 import { unix } from "../../host/unix-text.ts";
-import { storageFailure } from "./command.ts";
+import { lacksOnlyDatasets, storageFailure } from "./command.ts";
 
 export interface SnapshotUse {
   readonly dataset: string;
@@ -20,8 +20,7 @@ export async function readSnapshotUses(host: Reader, datasets: readonly string[]
   const fields = "name,guid,creation,userrefs,clones";
   const argv = ["zfs", "list", "-Hp", "-d1", "-s", "createtxg", "-t", "snapshot", "-o", fields] as const;
   const result = await host.run([...argv, "--", ...new Set(datasets)], { timeoutMs: 60_000 });
-  if (result.exitCode !== 0 && !result.stderr.includes("dataset does not exist"))
-    throw storageFailure(host.name, argv, result);
+  if (result.exitCode !== 0 && !lacksOnlyDatasets(result)) throw storageFailure(host.name, argv, result);
   return [...result.stdout.matchAll(unix(/^([^@\n]+)@([^\t\n]+)\t(\S+)\t(\S+)\t(\S+)\t?(.*)$/gm))].map(
     ([, dataset = "", name = "", guid = "", created, holds, clones = ""]) => ({
       dataset,

@@ -125,6 +125,9 @@ export function parseArgs(args: readonly string[], valued: string) {
 
 type Row = Readonly<Record<string, string | number | undefined>>;
 
+/** The health of each node's pool, if it is not ONLINE. Only the listings show it. */
+export const poolStates = new WeakMap<SimNode, "DEGRADED" | "SUSPENDED">();
+
 function list(node: SimNode, args: readonly string[]): string {
   const { options, operands } = parseArgs(args, "dsto");
   const rows: Row[] = [];
@@ -132,6 +135,10 @@ function list(node: SimNode, args: readonly string[]): string {
   const available = freeBytesOn(node);
   const isRecursive = operands.length === 0 || Number(options.get("d")?.[0] ?? 0) > 0;
   for (const operand of operands.length > 0 ? operands : ["rpool", POOL]) {
+    if (poolStates.get(node) === "SUSPENDED" && operand.split("/")[0] === "rpool") {
+      if (operands.length > 0) missing.push(`cannot open '${operand}': pool I/O is currently suspended`);
+      continue;
+    }
     const isParent = operand === POOL || operand === "rpool";
     const volumes = [...node.volumes].filter(
       ([name]) => name === operand || (isRecursive && dirname(name) === operand),
@@ -293,6 +300,8 @@ const CHANGES: Readonly<Record<string, (node: SimNode, args: readonly string[]) 
 };
 
 export const programs: Record<string, Program> = {
+  zpool: ({ node, args }) =>
+    args[0] === "list" ? `rpool\t${poolStates.get(node) ?? "ONLINE"}\n` : undefined,
   zfs({ node, args: [verb = "", ...args] }) {
     if (verb === "list") return list(node, args);
     // Properties are not simulated.

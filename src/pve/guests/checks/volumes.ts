@@ -258,8 +258,8 @@ function locateReplica(context: Context, { slot, volid }: GuestVolume, dataset: 
     };
   if (!datasets.has(pool))
     return {
-      why: `the dataset ${pool} is not imported on ${name}`,
-      fix: `on ${name}: zpool import ${pool.split("/")[0]}`,
+      why: `the dataset ${pool} is not imported on ${name}, or its pool is suspended`,
+      fix: `on ${name}, check zpool status. If that lacks the pool: zpool import ${pool.split("/")[0]}`,
       isUnknown: true,
     };
   const replica = datasets.get(dataset);
