@@ -201,7 +201,7 @@ describe("a disk on the target is kept", () => {
     return owner(sim, "qm destroy 100");
   });
   kept("if the source has lost its pool", (sim) => {
-    const missing = { exitCode: 1, stderr: "dataset does not exist" };
+    const missing = { exitCode: 1, stderr: "cannot open 'rpool/data': dataset does not exist" };
     sim.interceptors.push((line) => (line.startsWith("pve1: zfs list") ? missing : undefined));
     editGuest(sim, "100", () => undefined);
   });
