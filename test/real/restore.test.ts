@@ -163,7 +163,7 @@ describeLab("a VM with two disks and a container go back to their restore points
     await succeeds(lab, "pve1", "config unset restore-points");
     expect(await configs()).toBe(original);
     await write("later");
-    await lab.sh("pve1", "pct set 120 --memory 48");
+    await lab.sh("pve1", "pct set 120 --startup order=3");
     await sync();
     expect(await hasPoints("pve2")).toBe(true);
     console.log(await lab.sh("pve2", "tailmox restore 100; tailmox restore 100 1 min ago --dry-run"));
