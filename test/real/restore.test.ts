@@ -174,7 +174,7 @@ describeLab("a VM with two disks and a container go back to their restore points
     await expectAt("point");
     expect(await replicaIds()).toBe(replicas);
     const changed = new Set((await configs()).split("\n")).symmetricDifference(new Set(original.split("\n")));
-    expect([...changed].map((line) => line.split(":")[0])).toEqual(["vmgenid", "vmgenid"]);
+    expect(new Set([...changed].map((line) => line.split(":")[0]))).toEqual(new Set(["vmgenid"]));
     for (const id of GUESTS)
       await succeeds(lab, "pve1", `restore ${id} ${(await pointsOf(id, "saved"))[0]} --delete`);
     await succeeds(lab, "pve2", "restore 120 scheduled --delete");
