@@ -11,7 +11,7 @@ import { outliveTerminal } from "../host/interrupt.ts";
 import { ownHost } from "../host/local.ts";
 import { keepSecret, noJournal, openJournal, withoutSecretPart } from "../host/log.ts";
 import { lockSettings } from "../host/run-lock.ts";
-import { serviceJournal } from "../host/service.ts";
+import { serviceGate } from "../host/unattended.ts";
 import { openCluster } from "../pve/cluster.ts";
 import { onOrOff, SITE } from "../pve/settings/keys.ts";
 import { forNode } from "../pve/settings/settings.ts";
@@ -142,7 +142,7 @@ Examples:
   async run(flags) {
     assertRoot();
     if (flags.updated) {
-      if (!flags.dryRun) await startAfterUpdate(await ownHost(openGate(serviceJournal), noJournal));
+      if (!flags.dryRun) await startAfterUpdate(await ownHost(serviceGate(), noJournal));
       return 0;
     }
     if (flags.service || flags.compare || flags.caller !== undefined)
@@ -175,7 +175,7 @@ async function applyHere(options: ApplyOptions & { readonly service: boolean; re
   const { compare, service, logFile } = options;
   if (!compare && !service) outliveTerminal();
   if (!compare) await lockSettings();
-  const gate = compare ? closedGate : openGate(service ? serviceJournal : openJournal(logFile));
+  const gate = compare ? closedGate : service ? serviceGate() : openGate(openJournal(logFile));
   const applied = await applySettings(openCluster(await ownHost(gate, noJournal)), options);
   if (!service) console.log(JSON.stringify(applied));
   for (const { title, error } of applied.parts)

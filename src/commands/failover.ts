@@ -24,12 +24,12 @@ import { BOOT_MS, type TestOptions, testFailovers } from "../guests/failover/tes
 import { deleteLeftovers } from "../guests/scheduled-tests/leftovers.ts";
 import { runScheduledTests } from "../guests/scheduled-tests/service.ts";
 import { clock } from "../host/clock.ts";
-import { closedGate, openGate } from "../host/gate.ts";
+import { closedGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
 import { noJournal, plain } from "../host/log.ts";
-import { serviceJournal } from "../host/service.ts";
 import { usableState } from "../host/state-file.ts";
 import type { Ui } from "../host/ui.ts";
+import { serviceGate } from "../host/unattended.ts";
 import { type Cluster, openCluster } from "../pve/cluster.ts";
 import { listLeftOut } from "../pve/guests/left-out.ts";
 import { resolveGuest, resolveGuests, resolveNode } from "../pve/names.ts";
@@ -144,7 +144,7 @@ Examples:
     assertUsage(flags, args);
     assertRoot();
     if (flags.service || flags.compare || flags.scheduled) {
-      const cluster = openCluster(await ownHost(openGate(serviceJournal), noJournal));
+      const cluster = openCluster(await ownHost(serviceGate(), noJournal));
       if (flags.scheduled) await (flags.scheduled === "run" ? runScheduledTests : deleteLeftovers)(cluster);
       else await (flags.service ? serveFailovers(cluster) : compareHolds(cluster));
     } else if (args.length === 0 && flags.kept === undefined && flags.forget === undefined) await list(flags);

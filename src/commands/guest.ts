@@ -5,10 +5,10 @@ import { startAtBoot } from "../guests/no-quorum/boot.ts";
 import { checkAfterUpdate } from "../guests/no-quorum/fit.ts";
 import { guestLines, listGuests } from "../guests/no-quorum/list.ts";
 import { type PowerAction, powerGuests } from "../guests/no-quorum/power.ts";
-import { closedGate, openGate } from "../host/gate.ts";
+import { closedGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
 import { noJournal } from "../host/log.ts";
-import { serviceJournal } from "../host/service.ts";
+import { serviceGate } from "../host/unattended.ts";
 import { openCluster } from "../pve/cluster.ts";
 
 const listCommand = defineCommand({
@@ -24,7 +24,7 @@ Examples:
   async run(flags) {
     assertRoot();
     if (flags.boot || flags.check) {
-      const cluster = openCluster(await ownHost(openGate(serviceJournal), noJournal));
+      const cluster = openCluster(await ownHost(serviceGate(), noJournal));
       await (flags.boot ? startAtBoot(cluster) : checkAfterUpdate(cluster.here));
       return 0;
     }

@@ -14,10 +14,10 @@ import { networkLines } from "../guests/network/list-lines.ts";
 import { afterServiceStop, serveNetwork } from "../guests/network/service.ts";
 import { setAddress, setHome } from "../guests/network/set.ts";
 import { disabledLines, enabledLines } from "../guests/network/switch.ts";
-import { closedGate, openGate } from "../host/gate.ts";
+import { closedGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
 import { noJournal } from "../host/log.ts";
-import { serviceJournal } from "../host/service.ts";
+import { serviceGate } from "../host/unattended.ts";
 import { type Cluster, openCluster } from "../pve/cluster.ts";
 import { resolveGuest, resolveNode } from "../pve/names.ts";
 
@@ -43,7 +43,7 @@ Examples:
   async run(flags) {
     assertRoot();
     if (flags.service || flags.boot || flags.stopped || flags.uninstall) {
-      const cluster = openCluster(await ownHost(openGate(serviceJournal), noJournal));
+      const cluster = openCluster(await ownHost(serviceGate(), noJournal));
       if (flags.service) await serveNetwork(cluster);
       else if (flags.boot) await settleAtBoot(cluster);
       else await (flags.stopped ? afterServiceStop(cluster.here) : uninstallHere(cluster));

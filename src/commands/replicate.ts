@@ -18,11 +18,11 @@ import {
 } from "../guests/replication/replicate.ts";
 import { runSyncService } from "../guests/replication/service.ts";
 import { clock } from "../host/clock.ts";
-import { closedGate, openGate } from "../host/gate.ts";
+import { closedGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
 import { noJournal } from "../host/log.ts";
-import { serviceJournal } from "../host/service.ts";
 import { quote } from "../host/ssh.ts";
+import { serviceGate } from "../host/unattended.ts";
 import { openCluster } from "../pve/cluster.ts";
 import { resolveGuests, resolveNode } from "../pve/names.ts";
 import { repeatingSchedule } from "../pve/replication/schedule.ts";
@@ -102,7 +102,7 @@ Examples:
     const mode = modeOf(flags, args);
     assertRoot();
     if (mode === "service" || mode === "snippets") {
-      const cluster = openCluster(await ownHost(openGate(serviceJournal), noJournal));
+      const cluster = openCluster(await ownHost(serviceGate(), noJournal));
       await (mode === "service" ? runSyncService(cluster) : updateSnippets(cluster));
     } else if (mode === "list") await list(flags);
     else return changeHere("tailmox replicate", flags, (context) => change(flags, args, context));

@@ -11,10 +11,10 @@ import { formatGuestsWithPoints, formatPoints, listUnsuited, pointJson } from ".
 import { readPoints } from "../guests/restore/points.ts";
 import { type RestoreResult, restore } from "../guests/restore/restore.ts";
 import { runScheduledPoints } from "../guests/restore/scheduled/service.ts";
-import { closedGate, openGate } from "../host/gate.ts";
+import { closedGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
 import { noJournal, plain } from "../host/log.ts";
-import { serviceJournal } from "../host/service.ts";
+import { serviceGate } from "../host/unattended.ts";
 import { type Cluster, openCluster } from "../pve/cluster.ts";
 import { resolveGuest } from "../pve/names.ts";
 import { NO_SCHEDULE, RESTORE_POINTS } from "../pve/settings/keys.ts";
@@ -74,7 +74,7 @@ Examples:
     assertUsage(flags, args);
     assertRoot();
     if (flags.scheduled) {
-      await runScheduledPoints(openCluster(await ownHost(openGate(serviceJournal), noJournal)));
+      await runScheduledPoints(openCluster(await ownHost(serviceGate(), noJournal)));
       return 0;
     }
     const reader = openCluster(await ownHost(closedGate, readOnlyJournal({ ...flags, logFile: undefined })));

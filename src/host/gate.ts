@@ -4,16 +4,28 @@ import { uninterrupted } from "./interrupt.ts";
 import type { Journal } from "./log.ts";
 
 /** Describes a change for the journal, and for anyone who has to revert it by hand. */
-export interface Change {
+export interface Change<T = unknown> {
   readonly what: string;
   readonly undo: string;
+  readonly action?: Action | undefined;
+  /** Tells from the result whether the action took place. Without it, any change that does not throw has. */
+  readonly hadEffect?: (result: T) => boolean;
+}
+
+/** What a change does to a guest, its data or /etc/pve. A service logs it with its reason (unattended.ts). */
+export interface Action {
+  readonly verb: "start" | "stop" | "unlock" | "move" | "rename" | "delete" | "roll back" | "put back";
+  /** Such as "guest 100". The log adds the node. */
+  readonly object: string;
+  /** It is logged, but is not one of the dashboard's events. */
+  readonly isRoutine?: boolean;
 }
 
 /** Every change of any host passes through the gate. */
 export interface Gate {
   /** The number of changes that have passed. */
   readonly passed: number;
-  pass<T>(host: string, change: Change, apply: () => Promise<T>): Promise<T>;
+  pass<T>(host: string, change: Change<T>, apply: () => Promise<T>): Promise<T>;
 }
 
 /** Lets changes pass, and journals the start and the end of each. `begin` completes before the first one. */

@@ -95,7 +95,7 @@ export interface Transport extends Writer {
 
 /** A host as features see it. Every change goes through `change`. */
 export interface Host extends Reader {
-  change<T>(change: Change, apply: (writer: Writer) => Promise<T>): Promise<T>;
+  change<T>(change: Change<T>, apply: (writer: Writer) => Promise<T>): Promise<T>;
   /** Starts a program for streaming. A caller that changes something with it does so inside `change`. */
   spawn(argv: Argv, signal?: AbortSignal): StreamingProcess;
   /** Another host over SSH, behind the same gate and in the same journal. It connects with its first command. */

@@ -1,6 +1,5 @@
 import { UserError } from "../errors.ts";
 import type { Host } from "./host.ts";
-import { type Journal, noJournal } from "./log.ts";
 import { PROGRAM } from "./programs.ts";
 import { type Failure, runOrThrow } from "./run.ts";
 import { runsReplacedProgram } from "./running-unit.ts";
@@ -81,15 +80,6 @@ export async function removeService(host: Host, { unit, command }: Service): Pro
     removeUnit(writer, { disable: [unit], keepRunning: true, files: [unitPath(unit)] }),
   );
 }
-
-/** Prints each change to systemd's journal, except those that a service repeats all day. */
-export const serviceJournal: Journal = {
-  ...noJournal,
-  write({ event, host, what }) {
-    if (event === "change" && !/^write |^sh -c |if it runs$/.test(String(what)))
-      console.log(`${host}: ${what}`);
-  },
-};
 
 const failure: Failure = (command, likely) =>
   new UserError("E_COPY_FAILED", `${command} failed`, {

@@ -31,6 +31,7 @@ import { JOBS, ownJob, runJob, withGuestLock } from "./programs/replication.ts";
 import { applyInTurn, untilApplied } from "./programs/settings.ts";
 import { POOL } from "./programs/zfs.ts";
 import { execute, hostOf } from "./transport.ts";
+import { asService } from "./unattended.ts";
 import { type Module, type SimNode, siteOf, World } from "./world.ts";
 
 /*
@@ -192,17 +193,18 @@ export class Simulator extends World {
     const afterChange = () => {
       if (++made === changes) process.isAlive = false;
     };
-    const gate = openGate(noJournal);
     const { promise: killed, resolve } = Promise.withResolvers<"killed">();
     const stopWatching = this.clock.every(1_000, () => process.isAlive || resolve("killed"));
-    const start = () =>
+    const start = (gate = openGate(noJournal)) =>
       node.atOwnTime(async () => {
         const [cluster, ui] = [openCluster(hostOf({ node, process, afterChange }, gate)), this.ui(ask)];
         if (!isService && this.nodes.some(({ units }) => units.has(TEST_UNIT)))
           await untilTestsGiveWay(cluster, ui.progress);
         return work(cluster, { ...ui, gate });
       });
-    const working = isService ? applyInTurn(node, process, start) : untilApplied(node, start);
+    const working = isService
+      ? applyInTurn(node, process, () => asService(this, process, start))
+      : untilApplied(node, () => start());
     try {
       return await Promise.race([killed, working.then((result) => ({ result, changes: made }))]);
     } finally {

@@ -15,6 +15,7 @@ import { processFile } from "./processes.ts";
 import { replaceProgram } from "./programs/systemd.ts";
 import { receiveStream, sendStream } from "./programs/zfs-streams.ts";
 import { acceptsConnection, openSession, REFUSED } from "./sshd.ts";
+import { checkReason } from "./unattended.ts";
 import { type Call, Exit, type Process, type SimNode } from "./world.ts";
 
 /** One process of tailmox, and what a test wants to do to it. */
@@ -133,6 +134,7 @@ export function transportOf(
   const intercept = (line: string) => interceptors.map((interceptor) => interceptor(line)).find(Boolean);
   const record = (line: string) => {
     log.push(line);
+    checkReason(caller.node.world, caller.process, line);
     caller.node.world.onChange?.(line, caller.node, caller.process);
   };
   const isLocal = target === caller.node;

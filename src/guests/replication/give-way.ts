@@ -7,6 +7,7 @@ import { basename, dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
+import { because } from "../../host/unattended.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { allVolumesOf, isReplicated } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
@@ -50,12 +51,17 @@ export async function followGuest(
   if (change.kind === "cancelled") {
     if (!sync.cancelled) console.log(`guest ${sync.guest}: initial sync cancelled, because ${change.why}`);
     sync.cancelled = change.why;
-    return (await cleanUp(cluster, sync)) ? "ended" : "waiting";
+    const why = `the initial sync of guest ${sync.guest} was cancelled: ${change.why}`;
+    return (await because(why, () => cleanUp(cluster, sync))) ? "ended" : "waiting";
   }
   if (change.kind !== "dropped") return change.kind;
   const { datasets } = change;
-  await dropSnapshots(cluster.here, datasets, [initialSyncPrefix(sync.target)]);
-  if (!(await deleteSent(cluster, sync, datasets))) return "waiting";
+  const why = `that disk of guest ${sync.guest} was removed or excluded before its initial sync had finished`;
+  const isDone = await because(why, async () => {
+    await dropSnapshots(cluster.here, datasets, [initialSyncPrefix(sync.target)]);
+    return deleteSent(cluster, sync, datasets);
+  });
+  if (!isDone) return "waiting";
   sync.datasets = sync.datasets.filter((name) => !datasets.includes(name));
   return followGuest(cluster, sync);
 }

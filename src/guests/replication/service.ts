@@ -17,6 +17,7 @@
 
 import { messageOf, reasonOf, UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
+import { because, routinely } from "../../host/unattended.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { unlessDamaged } from "../../pve/replication/remembered.ts";
 import { type InitialSync, isWithin } from "../../pve/state/initial-syncs.ts";
@@ -151,7 +152,7 @@ async function advance(
   if (sync.isAutomatic && sync.sent.length === 0) assertNoLeftovers(facts);
   if (job) await rememberJob(config, sync);
   if (job && sync.stage === "handing over" && hasBases(facts)) {
-    await handOver(cluster, config, facts, job.id, sync);
+    await routinely(HANDED_OVER, () => handOver(cluster, config, facts, job.id, sync));
     console.log(
       `guest ${sync.guest}: initial sync to ${sync.target} complete; job ${job.id} keeps the replica up to date`,
     );
@@ -181,6 +182,8 @@ async function advance(
   await perform(cluster, facts, sync, action, mustStop);
   return "advanced";
 }
+
+const HANDED_OVER = "the replication job takes over from the initial sync";
 
 type Action =
   /** The source has lost snapshots that were sent, so the replica has to go back to one that both still have. */
@@ -228,8 +231,11 @@ async function perform(
       const { volume, replica } = action;
       const common = commonSnapshot(replica, volume);
       await target.zfs.discardPartial(replica);
-      if (!common) return target.zfs.destroy(replica.name);
-      return target.zfs.rollback(`${replica.name}@${common.name}`, { destroyNewer: true });
+      return because(`guest ${sync.guest} no longer has a snapshot that its initial sync had sent`, () =>
+        common
+          ? target.zfs.rollback(`${replica.name}@${common.name}`, { destroyNewer: true })
+          : target.zfs.destroy(replica.name),
+      );
     }
     case "snapshot":
       // The pool may have filled up since this was planned.
@@ -244,7 +250,7 @@ async function perform(
       for (const { replica } of facts.disks) await target.zfs.discardPartial(replica);
       // The new job is disabled, so that it does not run before its base snapshot has the right name.
       if (!job) return cluster.replication.create(source, sync);
-      await nameBase(facts, job.id);
+      await routinely(HANDED_OVER, () => nameBase(facts, job.id));
       sync.stage = "handing over";
       sync.leftBytes = 0;
   }

@@ -4,6 +4,7 @@ import { lastLines } from "../../format.ts";
 import type { Argv, Host, Reader } from "../../host/host.ts";
 import { type Failure, poll, runOrThrow } from "../../host/run.ts";
 import { unix } from "../../host/unix-text.ts";
+import { actionOf } from "../actions.ts";
 import { ask, pveshGet } from "../ask.ts";
 import { readGuestNumbers } from "../files/pve-files.ts";
 import { movePveFile } from "../files/write.ts";
@@ -138,15 +139,20 @@ export async function order(node: Host, argv: Argv, timeoutMs = 600_000): Promis
   // A migration prints the reason in its log, and then ends with a mere "migration aborted".
   const failure: Failure = (_command, _likely, { stdout, stderr }) =>
     failed(node, argv, unix(/ERROR: (.*)/).exec(stdout)?.[1] ?? (stderr.trim() || stdout));
-  await node.change({ what: argv.join(" "), undo: "see tailmox help failover" }, (writer) =>
-    runOrThrow(writer, argv, failure, { timeoutMs }),
+  await node.change(
+    { what: argv.join(" "), undo: "see tailmox help failover", action: actionOf(argv) },
+    (writer) => runOrThrow(writer, argv, failure, { timeoutMs }),
   );
 }
 
 async function reassign(node: Host, guest: GuestSetup, edit?: (text: string) => string): Promise<void> {
   const [from, to] = [configPath(guest, guest.home), configPath(guest, node.name)];
   await node.change(
-    { what: `mv ${from} ${to}`, undo: `tailmox migrate ${guest.id} ${guest.home}` },
+    {
+      what: `mv ${from} ${to}`,
+      undo: `tailmox migrate ${guest.id} ${guest.home}`,
+      action: { verb: "move", object: `guest ${guest.id} from ${guest.home}` },
+    },
     (writer) => movePveFile(writer, from, to, edit),
   );
 }

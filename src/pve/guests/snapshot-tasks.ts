@@ -3,7 +3,9 @@
 import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import type { Argv, Host } from "../../host/host.ts";
+import type { RunResult } from "../../host/run.ts";
 import { transientArgv } from "../../host/transient.ts";
+import { actionOf } from "../actions.ts";
 import COLLECT_OUTPUT from "./collect-output.sh" with { type: "text" };
 import type { GuestId } from "./guest.ts";
 
@@ -28,7 +30,12 @@ async function betweenBackups(node: Host, argv: Argv): Promise<Outcome> {
   const collected = ["sh", "-c", COLLECT_OUTPUT, "tailmox", ...argv];
   const locked: Argv = ["flock", "-n", "-o", "-E", String(IS_TAKEN), BACKUP_LOCK, ...collected];
   const { exitCode, stdout, stderr, timedOut } = await node.change(
-    { what: argv.join(" "), undo: "see tailmox help restore" },
+    {
+      what: argv.join(" "),
+      undo: "see tailmox help restore",
+      action: actionOf(argv),
+      hadEffect: (ended: RunResult) => ended.exitCode === 0,
+    },
     (writer) => writer.run(transientArgv(locked, { mode: "scope" }), { timeoutMs: TIMEOUT_MINUTES * 60_000 }),
   );
   if (exitCode === 0) return "done";

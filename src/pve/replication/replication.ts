@@ -2,6 +2,8 @@ import { z } from "zod";
 import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 import { readJsonEntry } from "../../host/json-entry.ts";
+import type { RunResult } from "../../host/run.ts";
+import { actionOf } from "../actions.ts";
 import { PROXMOX_MS } from "../ask.ts";
 import { readPveFile } from "../files/pve-files.ts";
 import { editSections, type Section, type SectionEdit, setting } from "../files/section-file.ts";
@@ -133,8 +135,15 @@ export function openReplication(nodes: Nodes): Replication {
     async whileIdle(node, guest, verb, snapshots) {
       const argv: Argv = ["zfs", verb, ...snapshots];
       const script = `mkdir -p ${LOCKS} && exec flock -n -E ${IS_TAKEN} "$@"`;
-      const result = await node.change({ what: argv.join(" "), undo: "see tailmox help restore" }, (writer) =>
-        writer.run(["sh", "-c", script, "tailmox", migrationLock(guest), ...argv], { timeoutMs: ZFS_MS }),
+      const result = await node.change(
+        {
+          what: argv.join(" "),
+          undo: "see tailmox help restore",
+          action: actionOf(argv),
+          hadEffect: (ended: RunResult) => ended.exitCode === 0,
+        },
+        (writer) =>
+          writer.run(["sh", "-c", script, "tailmox", migrationLock(guest), ...argv], { timeoutMs: ZFS_MS }),
       );
       if (result.exitCode !== 0 && result.exitCode !== IS_TAKEN)
         throw storageFailure(node.name, argv, result);

@@ -4,6 +4,7 @@ import type { Argv, Host, Reader } from "../../host/host.ts";
 import { pollUntil, type RunResult } from "../../host/run.ts";
 import { transientArgv } from "../../host/transient.ts";
 import { unix } from "../../host/unix-text.ts";
+import { actionOf } from "../actions.ts";
 import { unreached } from "../ssh.ts";
 
 /** The timeout is long because a busy pool takes minutes to destroy a snapshot. */
@@ -19,19 +20,19 @@ export async function changeStorage(
   argv: Argv,
   { timeoutMs = ZFS_MS, inScope }: { readonly timeoutMs?: number; readonly inScope?: true } = {},
 ): Promise<void> {
-  const { result } = await host.change(
-    { what: argv.join(" "), undo: "see tailmox help replication" },
-    (writer) => {
+  await host.change(
+    { what: argv.join(" "), undo: "see tailmox help replication", action: actionOf(argv) },
+    async (writer) => {
       const attempt = async () => {
         const result = await writer.run(inScope ? transientArgv(argv, { mode: "scope" }) : argv, {
           timeoutMs,
         });
         return { result, isFinal: argv[0] !== "zfs" || !(await isBusyWithoutHold(host, result)) };
       };
-      return pollUntil(BUSY_MS, 500, attempt, ({ isFinal }) => isFinal);
+      const { result } = await pollUntil(BUSY_MS, 500, attempt, ({ isFinal }) => isFinal);
+      if (result.exitCode !== 0) throw storageFailure(host.name, argv, result);
     },
   );
-  if (result.exitCode !== 0) throw storageFailure(host.name, argv, result);
 }
 
 /** udev opens a volume for a moment whenever it appears or was written to (docs/facts/zfs.md#busy-datasets). */

@@ -1,9 +1,10 @@
-import { closedGate } from "../../../src/host/gate.ts";
+import { closedGate, type Gate } from "../../../src/host/gate.ts";
 import { waitFor } from "../../../src/host/run.ts";
 import { openCluster } from "../../../src/pve/cluster.ts";
 import { startAfterUpdate } from "../../../src/pve/settings/timer.ts";
 import { applySettings } from "../../../src/settings/apply.ts";
 import { hostOf } from "../transport.ts";
+import { asService } from "../unattended.ts";
 import type { Process, Program, SimNode } from "../world.ts";
 
 /* `tailmox config apply` on one node, and the lock that lets only one such run change it. */
@@ -37,9 +38,13 @@ export const programs: Record<string, Program> = {
     if (args.includes("--updated")) return startAfterUpdate(hostOf({ node, process })).then(() => "");
     const flag = (name: string) => args.find((arg) => arg.startsWith(`--${name}=`))?.split("=")[1];
     const compare = args.includes("--compare");
-    const cluster = openCluster(hostOf({ node, process }, compare ? closedGate : undefined));
-    const apply = () =>
-      applySettings(cluster, { compare, caller: flag("caller"), parts: flag("parts")?.split(",") });
-    return JSON.stringify(await (compare ? apply() : applyInTurn(node, process, apply)));
+    const apply = (gate?: Gate) =>
+      applySettings(openCluster(hostOf({ node, process }, gate)), {
+        compare,
+        caller: flag("caller"),
+        parts: flag("parts")?.split(","),
+      });
+    const change = () => (args.includes("--service") ? asService(node.world, process, apply) : apply());
+    return JSON.stringify(await (compare ? apply(closedGate) : applyInTurn(node, process, change)));
   },
 };

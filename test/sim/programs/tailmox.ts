@@ -12,6 +12,7 @@ import { runScheduledTests } from "../../../src/guests/scheduled-tests/service.t
 import { openCluster } from "../../../src/pve/cluster.ts";
 import { VERSION } from "../../../src/version.ts";
 import { hostOf } from "../transport.ts";
+import { asService } from "../unattended.ts";
 import { Exit, type Program } from "../world.ts";
 
 /* The services that tailmox's units start. They are the product's own code. */
@@ -34,9 +35,12 @@ export const programs: Record<string, Program> = {
   async tailmox({ node, process, args }) {
     if (args[0] === "--version") return `tailmox ${VERSION}\n`;
     const service = SERVICES.get(args.join(" "));
-    await service?.(openCluster(hostOf({ node, process }))).catch((error: unknown) => {
+    if (!service) return undefined;
+    await asService(node.world, process, (gate) =>
+      service(openCluster(hostOf({ node, process }, gate))),
+    ).catch((error: unknown) => {
       throw error instanceof UserError ? new Exit(error.message) : error;
     });
-    return service && "";
+    return "";
   },
 };
