@@ -11,7 +11,7 @@ import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { findReturning, type Selection, type Staying, untilReady } from "./find.ts";
 import { type MigrationOptions, type Move, planFailback, withStartDelays } from "./plan.ts";
-import { planRouters } from "./routers.ts";
+import { planRunning } from "./running.ts";
 import { planUndo } from "./undo.ts";
 
 export interface FailbackOptions extends Selection, MigrationOptions, Consent {
@@ -38,19 +38,19 @@ const SAVING_MS = 15 * 60_000;
 export async function failBack(cluster: Cluster, options: FailbackOptions, ui: Ui): Promise<FailbackResult> {
   const phase = ui.progress.phase("Guests", "finding the guests that were failed over");
   const found = await findReturning(cluster, options);
-  const routers = await planRouters(cluster, found.returning, options);
-  const routerIds = [
-    ...routers.moves.map(({ guest }) => guest.id),
-    ...routers.staying.map(({ guest }) => guest),
+  const running = await planRunning(cluster, found.returning, options);
+  const runningIds = [
+    ...running.moves.map(({ guest }) => guest.id),
+    ...running.staying.map(({ guest }) => guest),
   ];
-  const returning = found.returning.filter(({ guest }) => !routerIds.includes(guest.id));
-  const staying = [...routers.staying, ...found.staying.filter(({ guest }) => !routerIds.includes(guest))];
+  const returning = found.returning.filter(({ guest }) => !runningIds.includes(guest.id));
+  const staying = [...running.staying, ...found.staying.filter(({ guest }) => !runningIds.includes(guest))];
   const unready = await untilReady(cluster, returning, options.dryRun ? 0 : SAVING_MS, phase.update);
   const ready = returning.filter(({ guest }) => !unready.some((one) => one.guest === guest.id));
   phase.update("checking the nodes");
   const plan = await (options.undo ? planUndo : planFailback)(cluster, ready, options);
-  const moves = [...routers.moves, ...plan.moves];
-  const steps = [...routers.before, ...plan.before, ...withStartDelays(moves), ...plan.after];
+  const moves = [...running.moves, ...plan.moves];
+  const steps = [...running.before, ...plan.before, ...withStartDelays(moves), ...plan.after];
   const left = [...staying, ...unready, ...plan.staying];
   phase[left.length > 0 ? "warn" : "ok"](`${moves.length} to fail back`);
   const guests = moves.map(({ guest, target, way, saved = null }) => ({
@@ -66,7 +66,7 @@ export async function failBack(cluster: Cluster, options: FailbackOptions, ui: U
     command: options.command,
     steps,
     losses: [
-      ...routers.losses,
+      ...running.losses,
       ...plan.losses,
       ...left.map(({ guest, why }) => `!! Guest ${guest} does not fail back: ${why}.`),
     ],

@@ -9,7 +9,7 @@ import { byBootOrder, type GuestSetup, readSetup } from "../../pve/guests/guest.
 import { failbackNodeOf, leftOutOn } from "../../pve/guests/left-out.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { findNodeOrSite } from "../../pve/sites/arguments.ts";
-import { isOpen, nameOf, spaceAdvice } from "../../pve/state/failovers.ts";
+import { type Failover, isOpen, nameOf, STILL_RUNS, spaceAdvice } from "../../pve/state/failovers.ts";
 import { readMigrationRecords } from "../../pve/state/migration.ts";
 import { readOpenSwitches } from "../../pve/state/switches.ts";
 import { readFailovers } from "../failover/records.ts";
@@ -123,7 +123,10 @@ async function findUnready(cluster: Cluster, returning: readonly Returning[]) {
         `bring ${offline} back online, then run the same command again`,
       );
     if (locked.some(({ guest }) => guest === id)) return [];
-    const stalled = open.find(({ trouble, keeper }) => trouble !== undefined || !online.has(keeper));
+    // running.ts has dealt with an instance that still runs on the target, so the service is about to see that it is off.
+    const hasTrouble = ({ trouble, lost }: Failover) =>
+      trouble !== undefined && !(trouble === STILL_RUNS && lost === target);
+    const stalled = open.find((one) => hasTrouble(one) || !online.has(one.keeper));
     if (stalled)
       return unready(
         `its unreplicated changes on ${stalled.lost} cannot be saved: ${stalled.trouble ?? `${stalled.keeper} is offline`}`,

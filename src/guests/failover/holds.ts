@@ -4,15 +4,13 @@ import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { mapPerNode } from "../../host/limit.ts";
 import { startService } from "../../host/service.ts";
+import { because } from "../../host/unattended.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
-import { readSetup } from "../../pve/guests/guest.ts";
-import { readGuestProcesses } from "../../pve/guests/processes.ts";
 import { parseMembers } from "../../pve/membership.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { writeState } from "../../pve/state/access.ts";
-import { DECISIONS_STATE } from "../../pve/state/decisions.ts";
 import { FAILOVERS_FILE, type Failover, isOpen, nameOf } from "../../pve/state/failovers.ts";
 import { type HeldGuest, HOLDS_STATE } from "../../pve/state/holds.ts";
 import { PUT_BACK_FILE } from "../../pve/state/put-back.ts";
@@ -23,6 +21,7 @@ import { dropEarlier, handleDeleted } from "../restore/deleted/handle.ts";
 import { noticeRestore } from "../restore/deleted/restored.ts";
 import { withdrawConfirmations } from "./confirmed.ts";
 import { SERVICE } from "./handover.ts";
+import { findStrays } from "./instances.ts";
 import { deletePins, isHeldPin, VOLUME } from "./pins.ts";
 import { NOT_MERGED, openRecords, type Pending, reconcile } from "./reconcile.ts";
 import { editRecords, hasCurrentFiles, readFailovers } from "./records.ts";
@@ -30,7 +29,6 @@ import { reinstate } from "./reinstate.ts";
 import { readOwnRouters, returnRouters } from "./return-router.ts";
 import { startRound } from "./round.ts";
 import { listSaved } from "./save.ts";
-import { mayBeMigrating } from "./stale-lock.ts";
 
 /*
  * Only ZFS knows for certain what a node has not replicated, because another partition can overwrite the records.
@@ -88,8 +86,8 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
   const pinned = await readPinned(here, pools);
   const members = parseMembers((await here.text("/etc/pve/.members").catch(() => "")) ?? "");
   if (members && !members.cluster && (await here.text(LOCAL_CONF)) === undefined) {
-    // Nothing replicates to a standalone host.
-    for (const [guest, own] of pinned) await deletePins(here, { guest, pools: own });
+    for (const [guest, own] of pinned)
+      await because("nothing replicates to a standalone host", () => deletePins(here, { guest, pools: own }));
     return undefined;
   }
   const hasFormerGuests = retiredIn(await listCopies(here)).size > 0;
@@ -97,7 +95,7 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
   let mustSearchAgain = false;
   let hasRouters = false;
   try {
-    if (members?.cluster?.quorate) await addStrays(cluster, pools, pinned);
+    if (members?.cluster?.quorate) mustSearchAgain = await addStrays(cluster, pools, pinned);
     hasRouters = members !== undefined && (await readOwnRouters(cluster)).length > 0;
   } catch (error) {
     console.error(reasonOf(error));
@@ -180,39 +178,20 @@ async function readPinned(here: PveNode, pools: readonly string[]): Promise<Map<
   );
 }
 
-/** A guest that is not replicated has no pin, but `reconcile` has to stop its second instance all the same. */
+/**
+ * A guest that is not replicated has no pin, but `reconcile` has to stop its second instance all the same. Returns whether
+ * an only instance may yet become a second one.
+ */
 async function addStrays(cluster: Cluster, pools: readonly string[], pinned: Map<string, string[]>) {
-  const strays = (await findStrays(cluster)).filter((guest) => !pinned.has(guest));
-  const names = strays.length > 0 ? await namesIn(cluster.here, pools) : [];
-  for (const guest of strays) pinned.set(guest, poolsOf(names, guest));
+  const strays = await findStrays(cluster, [...pinned.keys()]);
+  const twice = strays.filter(({ runsTwice }) => runsTwice);
+  const names = twice.length > 0 ? await namesIn(cluster.here, pools) : [];
+  for (const { id } of twice) pinned.set(id, poolsOf(names, id));
+  return twice.length < strays.length;
 }
 
 function poolsOf(datasets: readonly string[], guest: string): string[] {
   return [...new Set(datasets.filter((name) => guestOf(name) === guest).map(dirname))];
-}
-
-/**
- * Lists the guests that have been failed over, and run here as well as on their own node. The failover record may name
- * another node, because one that loses power just after a migration boots with the guest that it has given away.
- */
-async function findStrays(cluster: Cluster): Promise<string[]> {
-  const { here } = cluster;
-  const decided = (await cluster.state(DECISIONS_STATE).read())?.decisions.map(({ guest }) => guest) ?? [];
-  if (decided.length === 0) return [];
-  const own = (await readGuestProcesses(here)).filter((one) => decided.includes(one.id));
-  const twice = [...Map.groupBy(own, ({ owner }) => owner)].map(async ([owner, guests]) => {
-    if (!owner || owner === here.name || !(await cluster.isOnline(owner))) return [];
-    const there = await readGuestProcesses(await cluster.node(owner));
-    const strays: string[] = [];
-    for (const { id, isMigrating } of guests.filter((guest) => there.some((one) => one.id === guest.id))) {
-      const guest = await readSetup(await cluster.config(), id);
-      // A migration may have ended since the processes were listed.
-      const hasEnded = isMigrating && !guest.settings.has("lock");
-      if (!hasEnded && !(await mayBeMigrating(cluster, here, guest))) strays.push(id);
-    }
-    return strays;
-  });
-  return (await Promise.all(twice)).flat();
 }
 
 async function namesIn(here: PveNode, pools: readonly string[]): Promise<string[]> {

@@ -6,7 +6,9 @@
 import { basename, dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
+import type { Change } from "../../host/gate.ts";
 import type { Host } from "../../host/host.ts";
+import type { RunResult } from "../../host/run.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { type Failover, nameOf } from "../../pve/state/failovers.ts";
 import { changeStorage, storageFailure } from "../../pve/zfs/command.ts";
@@ -16,23 +18,34 @@ import { isPin, PIN } from "../../pve/zfs/pin-names.ts";
 import FLUSH_VOLUMES from "./flush-volumes.sh" with { type: "text" };
 import STOP_STRAY from "./stop-stray.sh" with { type: "text" };
 
-/** Stops a guest that Proxmox cannot stop, and returns whether it was running. For the owner's guests, see routers.ts. */
+/** Stops a guest that Proxmox cannot stop, and returns whether it was running. For the owner's guests, see instances.ts. */
 export async function stopStray(node: Host, guest: string): Promise<boolean> {
-  return (await runStopStray(node, `stop guest ${guest} if it runs`, guest)).includes("stopped");
+  const hadEffect = ({ stdout }: RunResult) => stdout.includes("stopped");
+  const action = { verb: "stop", object: `guest ${guest}` } as const;
+  return hadEffect(
+    await runStopStray(node, { what: `stop guest ${guest} if it runs`, action, hadEffect }, guest),
+  );
 }
 
 /** The state of a guest on a node that may lack its configuration. It is a change, because it takes a lock for a moment. */
 export async function readStray(node: Host, guest: string): Promise<"running" | "starting" | "off"> {
-  const state = (await runStopStray(node, `check whether guest ${guest} runs`, guest, "spare")).trim();
+  const state = (
+    await runStopStray(node, { what: `check whether guest ${guest} runs` }, guest, "spare")
+  ).stdout.trim();
   return state === "running" || state === "starting" ? state : "off";
 }
 
-async function runStopStray(node: Host, what: string, guest: string, ...mode: [] | ["spare"]) {
-  const result = await node.change({ what, undo: "nothing" }, (writer) =>
+async function runStopStray(
+  node: Host,
+  change: Omit<Change<RunResult>, "undo">,
+  guest: string,
+  ...mode: [] | ["spare"]
+) {
+  const result = await node.change({ ...change, undo: "nothing" }, (writer) =>
     writer.run(["sh", "-c", STOP_STRAY, "tailmox", guest, ...mode], { timeoutMs: 120_000 }),
   );
   if (result.exitCode !== 0) throw storageFailure(node.name, ["stopping", guest], result);
-  return result.stdout;
+  return result;
 }
 
 /**

@@ -1,5 +1,6 @@
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
+import { because } from "../../host/unattended.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readOwner } from "../../pve/files/pve-files.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
@@ -17,11 +18,11 @@ import { hasChangedData } from "../../pve/zfs/changed.ts";
 import { commonSnapshot, writtenSince } from "../../pve/zfs/compare.ts";
 import type { Dataset, Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
 import { lastSyncMs, runTime } from "../../pve/zfs/names.ts";
+import { keepsRunning, stopSecondInstance } from "./instances.ts";
 import { protectLeftDisks, withoutLeftDisks } from "./left-disks.ts";
 import { readOwnerChanges } from "./owner-changes.ts";
 import { deletePins, isPin, pin, pinOnce, readVolumes, type Scope } from "./pins.ts";
 import { editRecords, readFailovers } from "./records.ts";
-import { stopUnlessRouter } from "./routers.ts";
 import { lastSignOfLife, readAttached, whyStranded } from "./save.ts";
 import { mayBeMigrating } from "./stale-lock.ts";
 import { type Evidence, isOfJob, lastMigration, unreplicatedIn } from "./unreplicated.ts";
@@ -64,9 +65,11 @@ export async function reconcile(
     (one) => !used.includes(one),
   );
   const scope = { guest, pools: used, otherPools };
-  return setup && isOwn
-    ? releaseOwn(cluster, config, node, setup, scope)
-    : compare(cluster, config, node, setup, scope, open);
+  return because("the volumes have been compared after an outage", () =>
+    setup && isOwn
+      ? releaseOwn(cluster, config, node, setup, scope)
+      : compare(cluster, config, node, setup, scope, open),
+  );
 }
 
 /**
@@ -128,11 +131,11 @@ async function compare(
     )
   )
     return waiting("the guest is migrating");
-  const mayStop = home !== undefined && !(await mayBeMigrating(cluster, node, setup));
-  const outcome = mayStop ? await stopUnlessRouter(cluster, node, guest) : "off";
+  const mayStop = !(await mayBeMigrating(cluster, node, setup));
+  const outcome = mayStop ? await stopSecondInstance(cluster, node, guest) : "off";
   const ranTwice = outcome === "stopped";
   // On a full pool, the record that disables the job is the only protection left.
-  await (outcome === "spared" ? pinOnce : pin)(node, scope).catch(unlessOutOfSpace);
+  await (keepsRunning(outcome) ? pinOnce : pin)(node, scope).catch(unlessOutOfSpace);
   await protectLeftDisks(config, guest, node);
 
   const volumes = await withoutLeftDisks(config, guest, node.name, await readVolumes(node, scope));

@@ -20,6 +20,7 @@ import {
   isWholeDisk,
   nameOf,
   oldDisksOf,
+  STILL_RUNS,
   shortName,
   spaceAdvice,
 } from "../../pve/state/failovers.ts";
@@ -130,6 +131,8 @@ function startWarnings({ guest, mustStart, notStarted }: Failover): string[] {
 
 function stateOf(one: Failover): string {
   if (one.trouble === ROUTER_RUNS) return `still runs on ${one.lost}, as its router; see tailmox doctor`;
+  if (one.trouble === STILL_RUNS)
+    return `still runs on ${one.lost}, and waits for your decision; see tailmox doctor`;
   if (one.trouble) return `stalled: ${one.trouble}`;
   if (isOpen(one))
     return one.stage === "away"

@@ -126,7 +126,11 @@ export async function finishLive(
   await freeRestored(host, record);
   await putBackFirewall(host, record);
   await host.change(
-    { what: `put back the configuration of guest ${guest.id}`, undo: UNDO },
+    {
+      what: `put back the configuration of guest ${guest.id}`,
+      undo: UNDO,
+      action: { verb: "put back", object: `the configuration of guest ${guest.id}` },
+    },
     async (writer) => {
       await updatePveFile(writer, path, (text) => text && record.live.config);
       await movePveFile(writer, path, configPath(guest, record.from));

@@ -8,13 +8,13 @@ import type { Cluster } from "../../pve/cluster.ts";
 import type { RestoreRecord } from "../../pve/state/restores.ts";
 import type { Candidates } from "./find.ts";
 import { takeFromHa } from "./frozen.ts";
+import { stopEarlierInstance } from "./instances.ts";
 import type { Outage } from "./outage.ts";
 import type { Planned } from "./place.ts";
 import { readFailovers } from "./records.ts";
 import { discardRestore, isRecordOf, readRestores, restoreDisks } from "./restore.ts";
 import { finishLive, isLive, prepareLive } from "./restore-live.ts";
 import { formatExpectedTime, type Restore } from "./restore-plan.ts";
-import { stopUnlessRouter } from "./routers.ts";
 import { giveUpStarts } from "./start.ts";
 import { failoverSteps } from "./steps.ts";
 
@@ -94,7 +94,7 @@ export function restoreGuest(
 }
 
 async function stopOldInstance(cluster: Cluster, { guest, node }: Restore): Promise<void> {
-  const outcome = await stopUnlessRouter(cluster, await cluster.node(node), guest.id);
+  const outcome = await stopEarlierInstance(cluster, await cluster.node(node), guest.id);
   if (outcome === "off" || outcome === "stopped") return;
   throw new UserError(
     "E_GUEST_FAILED",

@@ -265,7 +265,8 @@ export async function discardRestore(cluster: Cluster, record: RestoreRecord): P
     if (record.tool === "pct") await releaseContainer(cluster, host, record);
     await freeRestored(host, record);
     // qm destroy would also release the IP addresses of the guest's MAC addresses in Proxmox's IPAM.
-    await host.change({ what: `delete guest ${record.vmid}`, undo: "nothing" }, async (writer) => {
+    const action = { verb: "delete", object: `the temporary guest ${record.vmid}` } as const;
+    await host.change({ what: `delete guest ${record.vmid}`, undo: "nothing", action }, async (writer) => {
       for (const path of [firewallPath(record.vmid), sparePath(record)])
         await updatePveFile(writer, path, () => undefined);
     });

@@ -7,11 +7,12 @@
  * 3. The configuration returns as it was. The running router is not touched.
  * 4. The router's record ends. The failover service stops the other instance and saves its data.
  *
- * Every step can be repeated.
+ * Every step can be repeated. `failback --undo` returns any other guest that still runs in the same way.
  */
 
 import { reasonOf } from "../../errors.ts";
 import { backupPath } from "../../host/host.ts";
+import { because } from "../../host/unattended.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { movePveFile, updatePveFile } from "../../pve/files/write.ts";
@@ -42,7 +43,9 @@ export async function returnRouters(cluster: Cluster): Promise<HeldGuest[]> {
   for (const router of await readOwnRouters(cluster)) {
     const about = { guest: router.guest, isOwn: false };
     try {
-      const reason = await returnRouter(cluster, router);
+      const reason = await because("it still runs there, and the owner has confirmed its return", () =>
+        returnRouter(cluster, router),
+      );
       if (reason) held.push({ ...about, state: "waiting", reason });
     } catch (error) {
       console.error(`guest ${router.guest}: ${reasonOf(error)}`);
@@ -152,8 +155,9 @@ async function takeBack(cluster: Cluster, router: RouterRecord): Promise<void> {
     await takeFromHa(cluster, [other]);
   }
   await recordDecisions(cluster, [router]);
-  const [to, text] = [configPath(own, here.name), withoutTaskLock(router.config, undefined)];
-  await here.change({ what: `keep ${own.title} on ${here.name}`, undo: UNDO }, async (writer) => {
+  const [to, text] = [configPath(own, own.home), withoutTaskLock(router.config, undefined)];
+  const action = { verb: "move", object: own.title } as const;
+  await here.change({ what: `keep ${own.title} on ${own.home}`, undo: UNDO, action }, async (writer) => {
     if (!other) return void (await updatePveFile(writer, to, (present) => present ?? text));
     const from = configPath(other, other.home);
     const replaced = await readPveFile(writer, from);
@@ -171,5 +175,5 @@ async function finish(cluster: Cluster, router: RouterRecord): Promise<void> {
   await endFailback(cluster, { guest: own, target: here, failback: { changes: [], warnings: [] } });
   const stalled = (await readOpen(cluster, own.id)).filter(({ trouble }) => trouble);
   if (stalled.length > 0) await updateFailovers(cluster, stalled, { trouble: undefined });
-  console.log(`${own.title} is the router of ${here.name}, and has returned to it`);
+  console.log(`${own.title} still runs on ${here.name}, and has returned to it`);
 }

@@ -1,9 +1,9 @@
 /**
- * A node whose router is stopped loses its connection, and nobody can start the router again from outside. A second
- * instance is therefore stopped only through `stopUnlessRouter`. return-router.ts says what becomes of one that is spared.
+ * A node whose router is stopped loses its connection, and nobody can start the router again from outside. Such an
+ * instance is therefore never stopped (instances.ts). return-router.ts says what becomes of it.
  */
 
-import type { Host, Reader } from "../../host/host.ts";
+import type { Reader } from "../../host/host.ts";
 import { type StateFile, usableState } from "../../host/state-file.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
@@ -13,32 +13,10 @@ import { macsOf } from "../../pve/guests/config.ts";
 import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { readGatewayMacs } from "../../pve/guests/read-needs.ts";
 import { isRouter } from "../../pve/guests/routers.ts";
-import { listRunning } from "../../pve/membership.ts";
 import { ADJUSTMENTS_STATE } from "../../pve/state/adjustments.ts";
 import { NEEDED_STATE } from "../../pve/state/no-quorum.ts";
 import { ROUTERS_STATE, type RouterRecord } from "../../pve/state/routers.ts";
-import { readStray, stopStray } from "./pins.ts";
 import { UNDO } from "./records.ts";
-
-/**
- * "spared" is a router that keeps running, and "running" is another guest that may not be stopped yet. "starting" is a
- * guest whose start has not produced a process yet.
- */
-export type StopOutcome = "off" | "stopped" | "starting" | "spared" | "running";
-
-/** Stops a guest on a node that no longer owns it. */
-export async function stopUnlessRouter(cluster: Cluster, node: Host, guest: string): Promise<StopOutcome> {
-  const state = await readStray(node, guest);
-  if (state !== "running") return state;
-  if (await isRouterOf(cluster, node, guest)) return "spared";
-  return (await stopStray(node, guest)) ? "stopped" : "off";
-}
-
-/** For when nothing may be stopped. The volumes of a running guest must not be turned into replicas then either. */
-export async function leaveRunning(cluster: Cluster, node: Host, guest: string): Promise<StopOutcome> {
-  if (!(await listRunning(node)).includes(guest)) return "off";
-  return (await isRouterOf(cluster, node, guest)) ? "spared" : "running";
-}
 
 /** Any one sign is enough, so a damaged file is passed over instead of leaving all guests running twice. */
 export async function isRouterOf(cluster: Cluster, node: Reader, guest: string): Promise<boolean> {
@@ -57,7 +35,7 @@ export async function isRouterOf(cluster: Cluster, node: Reader, guest: string):
   return macs.size > 0 && (await readGatewayMacs(node)).some((mac) => macs.has(mac));
 }
 
-async function readUsable<T>(here: Reader, file: StateFile<T>): Promise<T | undefined> {
+export async function readUsable<T>(here: Reader, file: StateFile<T>): Promise<T | undefined> {
   return usableState(file, await readPveFile(here, file.path));
 }
 

@@ -3,6 +3,7 @@ import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { mapPerNode } from "../../host/limit.ts";
 import { removeService } from "../../host/service.ts";
+import { because } from "../../host/unattended.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readGuestNumbers, readOwner } from "../../pve/files/pve-files.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
@@ -11,7 +12,7 @@ import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { findJob, type ReplicationJob } from "../../pve/replication/jobs.ts";
 import { knows, readDecision } from "../../pve/split/decisions.ts";
 import { listLostPeriods } from "../../pve/split/periods.ts";
-import { type Failover, isOpen, nameOf, willBeStarted } from "../../pve/state/failovers.ts";
+import { type Failover, isOpen, nameOf, STILL_RUNS, willBeStarted } from "../../pve/state/failovers.ts";
 import { ROUTER_RUNS } from "../../pve/state/routers.ts";
 import { deleteSavedConfig } from "../../pve/state/saved-configs.ts";
 import { unlessOutOfSpace } from "../../pve/zfs/capacity.ts";
@@ -20,6 +21,7 @@ import { Batch, resumableJobs } from "./batch.ts";
 import { findUnfinished, finishFailover, rememberIfOff } from "./finish.ts";
 import { restoreHa } from "./frozen.ts";
 import { readRun, SERVICE } from "./handover.ts";
+import { keepsRunning, leaveRunning, type StopOutcome, stopSecondInstance } from "./instances.ts";
 import { forgetSavedDisks, locateLeftDisks, protectLeftDisks } from "./left-disks.ts";
 import { keepOldDisks } from "./old-disks.ts";
 import {
@@ -36,7 +38,7 @@ import {
 import { openRecords, reconcile } from "./reconcile.ts";
 import { hasCurrentFiles, nodesWithVolumes, readFailovers, updateFailovers } from "./records.ts";
 import { startRound } from "./round.ts";
-import { leaveRunning, readRouters, type StopOutcome, stopUnlessRouter, updateRouter } from "./routers.ts";
+import { readRouters, updateRouter } from "./routers.ts";
 import { isAllSaved, lastSignOfLife, listSaved, saveMore, turnIntoReplicas } from "./save.ts";
 import { mayBeMigrating } from "./stale-lock.ts";
 import { keepWayBack } from "./way-back.ts";
@@ -59,10 +61,17 @@ export async function serveFailovers(cluster: Cluster): Promise<void> {
   for (;;) {
     while ((await readRun(cluster.here))?.isHolding) await clock.sleep(500);
     const failed = [...new Set((await readOwnRecords(cluster)).map((one) => one.lost))];
-    for (const lost of failed) ensure(lost, () => watchNode(cluster, lost));
+    for (const lost of failed)
+      ensure(lost, () =>
+        because(`the unreplicated changes on ${lost} are being saved, so that replication can resume`, () =>
+          watchNode(cluster, lost),
+        ),
+      );
     const idle = failed.filter((lost) => !watching.has(`finish ${lost}`));
     for (const nodes of await findUnfinished(cluster, idle)) {
-      const finishing = finishFailover(cluster, nodes);
+      const finishing = because(`the owner has confirmed the failover from ${nodes.join(" and ")}`, () =>
+        finishFailover(cluster, nodes),
+      );
       for (const lost of nodes) ensure(`finish ${lost}`, () => finishing);
     }
     if (watching.size === 0) break;
@@ -76,12 +85,14 @@ async function readOwnRecords({ here }: Cluster): Promise<Failover[]> {
 }
 
 const RETRY_MS = 60_000;
+/** An instance that was left running becomes a second one as soon as the owner starts the other. */
+const LEFT_RETRY_MS = 15_000;
 
 /** Works on the records of one failed node until all of them are closed. */
 async function watchNode(cluster: Cluster, name: string): Promise<void> {
   const triedMs = new Map<string, number>();
-  const isDue = (key: string) => {
-    if (clock.monotonic() < (triedMs.get(key) ?? -RETRY_MS) + RETRY_MS) return false;
+  const isDue = (key: string, everyMs = RETRY_MS) => {
+    if (clock.monotonic() < (triedMs.get(key) ?? -everyMs) + everyMs) return false;
     triedMs.set(key, clock.monotonic());
     return true;
   };
@@ -97,7 +108,9 @@ async function watchNode(cluster: Cluster, name: string): Promise<void> {
       for (const failover of open) if (!willBeStarted(failover)) await close(round, batch, failover);
       await batch.commit();
     } else if (failed) {
-      const due = open.filter((one) => !one.trouble || isDue(nameOf(one)));
+      const due = open.filter(
+        (one) => !one.trouble || isDue(nameOf(one), one.trouble === STILL_RUNS ? LEFT_RETRY_MS : RETRY_MS),
+      );
       await advanceAll(round, name, due);
     } else {
       const due = open.filter((one) => !one.mustStart && isDue(`jobs ${one.guest}`));
@@ -114,9 +127,11 @@ async function advanceAll(cluster: Cluster, lost: string, failovers: readonly Fa
   const secured = new Set<Failover>();
   const secure: Step = async (batch, failed, failover) => {
     const outcome = await stopAndPin(cluster, failed, failover);
-    if (outcome === "stopped") batch.update(failover, { ranTwice: true, endedMs: clock.now() });
-    if (outcome === "spared" && failover.trouble !== ROUTER_RUNS)
-      batch.update(failover, { trouble: ROUTER_RUNS });
+    if (outcome === "stopped") batch.update(failover, { ranTwice: true });
+    const hasEnded = outcome === "stopped" || (outcome === "off" && failover.trouble === STILL_RUNS);
+    if (hasEnded) return batch.update(failover, { endedMs: clock.now(), trouble: undefined });
+    const trouble = outcome === "spared" ? ROUTER_RUNS : outcome === "left" ? STILL_RUNS : failover.trouble;
+    if (trouble !== failover.trouble) batch.update(failover, { trouble });
     // The step from "away" only records that the node is back.
     if (outcome === "off" || (outcome === "running" && failover.stage === "away")) secured.add(failover);
   };
@@ -168,8 +183,8 @@ async function stopAndPin(cluster: Cluster, failed: PveNode, failover: Failover)
   if (guest?.home === failed.name || failover.stage === "saved") return "off";
   const mayStop =
     !(await mayBeMigrating(cluster, failed, guest)) && !(await claimsGuest(cluster, failed, failover.guest));
-  const outcome = await (mayStop ? stopUnlessRouter : leaveRunning)(cluster, failed, failover.guest);
-  if (outcome === "spared" || outcome === "running") {
+  const outcome = await (mayStop ? stopSecondInstance : leaveRunning)(cluster, failed, failover.guest);
+  if (keepsRunning(outcome)) {
     await pinOnce(failed, failover).catch(unlessOutOfSpace);
     return outcome;
   }
@@ -178,7 +193,9 @@ async function stopAndPin(cluster: Cluster, failed: PveNode, failover: Failover)
   await pin(
     failed,
     failover,
-    outcome === "stopped" || failover.stage === "away" ? readFlushed : readVolumes,
+    outcome === "stopped" || failover.stage === "away" || failover.trouble === STILL_RUNS
+      ? readFlushed
+      : readVolumes,
   ).catch(unlessOutOfSpace);
   return outcome;
 }

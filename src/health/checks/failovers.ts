@@ -7,6 +7,7 @@ import {
   hasSavedData,
   isOpen,
   oldDisksOf,
+  STILL_RUNS,
   shortName,
   spaceAdvice,
 } from "../../pve/state/failovers.ts";
@@ -86,9 +87,9 @@ function aboutStoppedData(failover: Failover, command: string): Pick<Finding, "w
 }
 
 function openFailovers({ members }: InspectedCluster): Finding[] {
-  // The finding "guest-stray" says what to do about a router that is left running.
+  // The finding "guest-stray" says what to do about an instance that is left running.
   const isSpared = ({ trouble, lost, guest }: Failover) =>
-    trouble === ROUTER_RUNS &&
+    (trouble === ROUTER_RUNS || trouble === STILL_RUNS) &&
     members.some(
       ({ name, guestProcesses }) =>
         name === lost && guestProcesses?.some(({ id, owner }) => id === guest && owner !== lost),
@@ -115,7 +116,7 @@ function openFailovers({ members }: InspectedCluster): Finding[] {
         what: `no node is set up to save ${writes}`,
         fix: `on a node other than ${lost}: tailmox failover ${lost}`,
       };
-    const failed = open.find(({ trouble }) => trouble !== undefined);
+    const failed = open.find(({ trouble }) => trouble !== undefined && trouble !== STILL_RUNS);
     if (failed) {
       const what = `the unreplicated changes of guest ${failed.guest} on ${lost} cannot be saved: ${failed.trouble}`;
       return {

@@ -81,12 +81,15 @@ function strayFinding(members: Nodes, node: string, process: GuestProcess, owner
     ...about,
     what: `guest ${id} runs on ${node}, but belongs to ${owner}${runs === undefined ? "" : `, where it ${runs ? "runs too" : "is off"}`}`,
     why:
-      `Proxmox does not show the instance on ${node}. What it writes to local disks does not reach ${owner}, ` +
+      `Proxmox does not show the instance on ${node}, and does not start it after a reboot. What it writes to local disks does not reach ${owner}, ` +
       "and two instances destroy a disk on shared storage." +
       (process.isMigrating
         ? ` An interrupted migration has left it locked, so the instance on ${node} may have the newer data.`
         : ""),
-    fix: `if you can log in to the instance on ${node}, ${stop}`,
+    fix:
+      `to keep the instance on ${node}: tailmox failback ${node} ${id} --undo. ` +
+      `To continue on ${owner} instead, log in to the instance on ${node}, ${stop}` +
+      (runs ? "" : `. Then, on ${owner}: ${tool} start ${id}`),
   };
 }
 

@@ -15,7 +15,8 @@ interface Outcome extends Pick<Failover, "mustStart" | "haState"> {
 
 /**
  * Pauses a guest's replication, and makes sure that exactly one failover record waits for the instance that does not
- * continue. The failover service then stops that instance and saves its data, on any storage.
+ * continue. The failover service then stops that instance and saves its data, on any storage. Call it only for a choice
+ * that the owner has made.
  */
 export async function recordStaleInstance(
   cluster: Cluster,
@@ -43,6 +44,7 @@ export async function recordStaleInstance(
     const known = takeovers.find((one) => isSameWait(one, fresh));
     const record: Failover = {
       ...(known ?? fresh),
+      isChosen: true,
       jobs: [...new Set([...paused, ...jobs])],
       ...(mustStart && { mustStart, keeper, attempts: 0, isGivenUp: false }),
       ...(haState && { haState }),

@@ -96,6 +96,8 @@ const failoverJson = z.object({
   shortage: line.optional(),
   /** A node found this data by itself, without `tailmox failover`. It may have had only a replica. */
   detected: z.boolean().optional(),
+  /** Although this is `detected`, a command of the owner has chosen the other instance. An earlier release may drop this. */
+  isChosen: z.boolean().optional(),
   /** The guest was still running on the failed node, and was stopped there. */
   ranTwice: z.boolean().optional(),
   /** HA had frozen the guest, so tailmox lets HA ignore it until it has started. This is the state to restore. */
@@ -159,6 +161,9 @@ export function isOpen({ stage }: Failover): boolean {
 export function willBeStarted(failover: Failover): boolean {
   return isOpen(failover) && failover.mustStart && !failover.isGivenUp;
 }
+
+/** This `trouble` marks the record of an instance that tailmox may not stop (src/guests/failover/instances.ts). */
+export const STILL_RUNS = "it still runs there";
 
 /** These words in `trouble` mark a record that waits for space. An earlier release would drop a field of its own. */
 export const NO_SPACE = "has no space left";

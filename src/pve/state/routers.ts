@@ -4,7 +4,7 @@ import { nodeName } from "../membership.ts";
 
 const ROUTERS_FILE = "/etc/pve/tailmox-routers.json";
 
-/** The owner has confirmed that this router returns to `node` if it is found running there. */
+/** The owner has confirmed that this guest, usually a router, returns to `node` if it is found running there. */
 const routerJson = z.object({
   guest: z.string().regex(/^\d{1,9}$/),
   tool: z.enum(["qm", "pct"]),

@@ -21,6 +21,10 @@ give_way=$root/var/lib/tailmox/give-way
 # VMID.TIME.former   that of a guest on another node that may have been deleted or replaced
 # VMID.TIME.earlier  the same for a guest on this node, or one that changed while this node was away; it causes no hold
 configs=$root/var/lib/tailmox/guests
+# What was true when this node last owned a guest. src/guests/failover/instances.ts decides by it what may be stopped.
+# VMID.conf          its configuration, only if this node had no majority
+# VMID.known         the IDs of the owner's decisions that this node knew
+owned=$run/owned
 compare=tailmox-compare.service
 
 # Names may contain blanks, so only line breaks separate them.
@@ -78,9 +82,9 @@ hold_remaining() {
   return $progress
 }
 
-# Without ZFS, it has work only once a guest has been failed over.
+# Without ZFS, it has work only once a guest has been failed over, or this node has been cut off.
 start_comparison() {
-  [ -n "$(pools)" ] || timeout 10 test -e "$root/etc/pve/tailmox-takeovers.json" ||
+  [ -n "$(pools; ls "$owned" 2>/dev/null)" ] || timeout 10 test -e "$root/etc/pve/tailmox-takeovers.json" ||
     timeout 10 test -e "$root/etc/pve/tailmox-decisions.json" || return 0
   systemctl start --no-block $compare
 }
@@ -223,6 +227,44 @@ keep_configs() {
   [ -z "$postponed" ]
 }
 
+# Whether this node has quorum only because somebody has lowered the expected votes.
+is_forced() {
+  timeout 10 corosync-quorumtool -s 2>/dev/null | awk -F : '
+    $1 ~ /^[ \t]*nodeid$/ { all += 1 }
+    $1 ~ /^[ \t]*quorum_votes$/ { all += $2 - 1 }
+    $1 == "Expected votes" { expected = $2 + 0 }
+    $1 == "Total votes" { present = $2 + 0 }
+    END { exit !(expected > 0 && expected < all && 2 * present <= all) }' "$root/etc/corosync/corosync.conf" -
+}
+
+# Brings $owned up to date with a view. Quorum returns before pmxcfs has chosen a database, so a majority counts only
+# after 15 rounds. `steady` counts them.
+note_owned() {
+  if [ "$1" != "$judged" ]; then
+    judged=$1 forced=''
+    if has_line "$1" quorate && is_forced; then forced=1; fi
+  fi
+  if [ -n "$forced" ] || [ "$misses" -ge 3 ]; then steady=0; else steady=$((steady + 1)); fi
+  if [ $steady -eq 0 ]; then side=minority; elif [ $steady -lt 15 ]; then side=unsure; else side=majority; fi
+  [ "$side$1" != "$described" ] && has_line "$1" complete || return 0
+  described=$side$1
+  (
+    umask 077
+    home=$root/etc/pve/nodes/$(echo "$1" | sed -n 's/^self //p')
+    # These are read first, so that a decision that has just taken a guest away does not count as known.
+    ids=$(timeout 10 grep -os '"id": *"[^"]*"' "$root/etc/pve/tailmox-decisions.json" | sort -u)
+    paths=$(timeout 10 find "$home/qemu-server" "$home/lxc" -name '[0-9]*.conf' 2>/dev/null)
+    [ -n "$paths" ] && mkdir -p "$owned" || exit
+    # shellcheck disable=SC2086
+    [ $side != minority ] || timeout 10 cp $paths "$owned"
+    for path in $paths; do
+      file=$owned/${path##*/}
+      [ -z "$ids" ] || echo "$ids" >"${file%.conf}.known"
+      [ $side != majority ] || [ ! -e "$file" ] || rm "$file"
+    done
+  )
+}
+
 # This has a process of its own, because a write to /etc/pve can wait for a long time, and the holds must not.
 copy() {
   while [ -e "$periods.pl" ]; do
@@ -241,7 +283,7 @@ watch() {
   copy &
   while [ -e "$give_way.pl" ]; do perl "$give_way.pl"; sleep 2; done &
   start_comparison
-  last='' kept='' current='' misses=0 round=0
+  last='' kept='' current='' misses=0 round=0 steady=0 judged='' forced='' described=''
   while :; do
     view=$(read_view)
     if has_line "$view" quorate; then
@@ -278,6 +320,7 @@ watch() {
       rm -rf "$configs"
       kept='' current=''
     fi
+    note_owned "$view"
     round=$((round + 1))
     if [ $((round % 5)) -eq 0 ] && hold_remaining; then start_comparison; fi
     sleep 2 || return
@@ -316,7 +359,7 @@ remove() {
   units=$root/etc/systemd/system
   rm -f "$units/tailmox-protect.service" "$units/$compare" "$known" "$run/held-pools" "$run/hold-errors" "$run/holds.json"
   rm -rf "$periods" "$periods.pl" "$run/pve-view" "$run/lost-period" "$run/copy-errors" "$run/periods.lock" "$run/guest-view"
-  rm -rf "$configs" "$give_way" "$give_way.pl"
+  rm -rf "$configs" "$owned" "$give_way" "$give_way.pl"
   # In a cluster, the marks of the other nodes have to stay.
   is_clustered || timeout 10 find "$root/etc/pve/priv" -maxdepth 1 -name 'tailmox-period-*' -delete 2>/dev/null
   systemctl daemon-reload

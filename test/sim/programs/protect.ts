@@ -1,7 +1,9 @@
+import { OWNED } from "../../../src/guests/failover/instances.ts";
 import { GUEST_COPIES } from "../../../src/guests/restore/deleted/copies.ts";
 import { parseGuestConfig } from "../../../src/pve/guests/config.ts";
 import { marksOf } from "../../../src/pve/guests/identity.ts";
 import { PERIODS, PERIODS_SCRIPT } from "../../../src/pve/split/periods.ts";
+import { DECISIONS_STATE } from "../../../src/pve/state/decisions.ts";
 import { GIVE_WAY_SCRIPT } from "../../../src/pve/zfs/protection.ts";
 import { Exit, type Program, type SimNode } from "../world.ts";
 import { migrations } from "./guests.ts";
@@ -20,6 +22,8 @@ const COMPARE = "tailmox-compare.service";
 const watchState = () => ({
   hasHeld: false,
   misses: 0,
+  steady: 0,
+  described: undefined as { side: string; guests: SimNode["db"]["guests"] } | undefined,
   noted: undefined as SimNode["db"]["guests"] | undefined,
   last: undefined as { guests: SimNode["db"]["guests"]; online: readonly SimNode[] } | undefined,
 });
@@ -104,9 +108,36 @@ function keepConfigs(node: SimNode, wasAway: boolean): void {
   else if (hasRetired) startUnit(node, COMPARE);
 }
 
+function isForced(node: SimNode): boolean {
+  if (node.expectedVotes === undefined || !node.isQuorate) return false;
+  const [{ present, expected }, all] = [node.votes, node.db.nodeNames.length];
+  return expected < all && 2 * present <= all;
+}
+
+function noteOwned(node: SimNode): void {
+  const { db, files } = node;
+  const state = node.remember(watchState);
+  state.steady = isForced(node) || state.misses >= 3 ? 0 : state.steady + 1;
+  const side = state.steady === 0 ? "minority" : state.steady < 15 ? "unsure" : "majority";
+  if (!node.isMounted || (state.described?.side === side && state.described.guests === db.guests)) return;
+  state.described = { side, guests: db.guests };
+  const ids = db.files.get(DECISIONS_STATE.path)?.match(/"id": *"[^"]*"/g);
+  for (const [id, { node: owner, path }] of db.guests) {
+    if (owner !== node.name) continue;
+    if (ids) files.set(`${OWNED}/${id}.known`, ids.join("\n"));
+    if (side === "minority") files.set(`${OWNED}/${id}.conf`, db.files.get(path) ?? "");
+    if (side === "majority") files.delete(`${OWNED}/${id}.conf`);
+  }
+}
+
 export function tick(node: SimNode): void {
   if (!isActive(node, "tailmox-protect.service")) return;
   keepPeriods(node);
+  watch(node);
+  noteOwned(node);
+}
+
+function watch(node: SimNode): void {
   const state = node.remember(watchState);
   if (node.files.has(HOLD_ERRORS) && node.world.isTickOf(10_000) && holdRemaining(node))
     startUnit(node, COMPARE);
@@ -163,6 +194,7 @@ function uninstall(node: SimNode): string | undefined {
     GIVE_WAY_SCRIPT,
     "/var/lib/tailmox/give-way",
     ...node.find(PERIODS),
+    ...node.find(OWNED),
     GUEST_COPIES,
     ...node.find(GUEST_COPIES),
   ])
@@ -187,7 +219,7 @@ export const programs: Record<string, Program> = {
     if (verb === "remove") return uninstall(node);
     if (verb !== "watch") return undefined;
     node.remember(giveWayLoop).isKilled = false;
-    Object.assign(node.remember(watchState), { last: undefined, misses: 0 });
+    Object.assign(node.remember(watchState), { last: undefined, misses: 0, steady: 0, described: undefined });
     if (node.read(KNOWN) !== undefined) startUnit(node, COMPARE);
     // `tick` does the watching.
     return new Promise(() => undefined);

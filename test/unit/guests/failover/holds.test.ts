@@ -1,5 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { compareHolds, comparePass } from "../../../../src/guests/failover/holds.ts";
+import { OWNED } from "../../../../src/guests/failover/instances.ts";
 import { readDatasets } from "../../../../src/pve/zfs/datasets.ts";
 import { TASKS } from "../../../sim/programs/guests.ts";
 import { POOL } from "../../../sim/programs/zfs.ts";
@@ -66,9 +67,10 @@ describe("a node that does not own the guest", () => {
 
   test("stops a second instance of the guest, and records that it ran twice", () =>
     booted(UNCHANGED, {}, async (sim) => {
-      sim.node("pve1").running.set("100", []);
+      for (const name of ["pve1", "pve2"]) sim.node(name).running.set("100", []);
+      sim.node("pve1").files.set(`${OWNED}/100.conf`, "memory: 512\n");
       expect(await outcome(sim)).toStartWith("saving");
-      expect([sim.runningOn("100"), records(sim)]).toMatchObject([[], [{ ranTwice: true }]]);
+      expect([sim.runningOn("100"), records(sim)]).toMatchObject([["pve2"], [{ ranTwice: true }]]);
     }));
 
   test("does not stop the other end of a migration", () =>

@@ -80,14 +80,17 @@ test.each(["failed over", "moved by hand"])("a guest that was %s is stopped afte
   }),
 );
 
-it("a replicated guest that was deleted meanwhile is stopped, and its disk is saved", async (sim) => {
+it("a replicated guest that was deleted meanwhile keeps running, and its disk is saved once it is off", async (sim) => {
   await sim.addGuest("100", { replicas: ["pve2"] });
   await setStartMode(sim, "all");
   await bootIsolated(sim, "pve1");
   const [home] = sim.write("100");
   sim.node("pve2").write(CONFIG, undefined);
   await meet(sim);
-  expect([sim.runningOn("100"), sim.whereIs(home)]).toEqual([[], [expect.stringContaining(":kept-100-")]]);
+  expect([sim.runningOn("100"), (await findings(sim, "guest-stray")).length]).toEqual([["pve1"], 1]);
+  sim.node("pve1").running.delete("100");
+  await sim.wait(45_000);
+  expect(sim.whereIs(home)).toEqual([expect.stringContaining(":kept-100-")]);
 });
 
 test.each(["deleted", "moved"])("a guest outside ZFS that was %s by hand is reported", (how) =>

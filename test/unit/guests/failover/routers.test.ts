@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { comparePass } from "../../../../src/guests/failover/holds.ts";
+import { OWNED } from "../../../../src/guests/failover/instances.ts";
 import { ADJUSTMENTS_FILE } from "../../../../src/pve/state/adjustments.ts";
 import { NEEDED_STATE } from "../../../../src/pve/state/no-quorum.ts";
 import { ROUTER_RUNS, ROUTERS_STATE } from "../../../../src/pve/state/routers.ts";
@@ -220,6 +221,8 @@ it("a router that was moved by hand is spared, and fails back unless a disk is m
   startGuest(sim.node("pve2"), "100");
   const writes = sim.write("100");
   await meet(sim, 20_000);
+  // An earlier release keeps no copy of the configuration.
+  sim.node("pve1").files.delete(`${OWNED}/100.conf`);
   sim.node("pve2").write(AWAY, `${config}scsi1: local-zfs:vm-100-disk-1\n`);
   expect((await sim.run("pve2", FAIL_BACK)).left).toMatchObject([{ fix: expect.stringContaining("scsi1") }]);
   sim.node("pve2").write(AWAY, config);

@@ -24,6 +24,7 @@ const PROGRAMS = {
   esac`,
   systemctl: 'echo "systemctl $*" >>log',
   sync: "",
+  "corosync-quorumtool": "cat votes",
   sleep:
     '[ -s rounds ] || exit 1; next=$(head -n 1 rounds); sed -i 1d rounds; echo "-- $next" >>log; eval "$next"',
 };
@@ -161,6 +162,42 @@ test("a pool that is imported late gets its holds then, and new storages and job
   });
   expect(log.indexOf(HOLD)).toBeGreaterThan(log.indexOf("-- rm unimported"));
   expect(read("var/lib/tailmox/replicated")).toBe("job 100\npool rpool/data\nstorage local-zfs\n");
+});
+
+describe("what it notes about its own guests", () => {
+  const CONF = "etc/pve/nodes/pve1/qemu-server/101.conf";
+  const FILES = {
+    [CONF]: "name: web\n",
+    "etc/corosync/corosync.conf": readFileSync(join(RECORDED, "corosync.conf"), "utf8"),
+  };
+  const [CUT_OFF, LATER] = [`${LOSE_QUORUM}\n:\n:\n`, ":\n".repeat(15)];
+  const votes = (expected: number, total: number) =>
+    `Expected votes:   ${expected}\nTotal votes:      ${total}\n`;
+
+  test.each([
+    ["without quorum", { rounds: CUT_OFF }, true],
+    ["with a forced quorum", { votes: votes(1, 1) }, true],
+    ["with a majority", { votes: votes(3, 2) }, false],
+    ["with a majority that expects fewer votes", { votes: votes(2, 2) }, false],
+    ["with unknown votes", {}, false],
+    ["after a restart of corosync", { rounds: `${LOSE_QUORUM}\n${REGAIN_QUORUM}\n` }, false],
+    [
+      "after a return that takes the guest away",
+      { rounds: `${CUT_OFF}${REGAIN_QUORUM}\n:\nrm ${CONF}\n${LATER}` },
+      true,
+    ],
+    ["after a return with the guest", { rounds: `${CUT_OFF}${REGAIN_QUORUM}\n${LATER}` }, false],
+  ])("the configuration is there or not %s", async (_, files, isKept) => {
+    await protect("watch", { ...FILES, ...files });
+    expect(existsSync(join(root, "run/tailmox/owned/101.conf"))).toBe(isKept);
+  });
+
+  test("a decision is known only if the guest was still here with it", async () => {
+    const path = "etc/pve/tailmox-decisions.json";
+    const rounds = `rm ${CONF}; sed -i s/old/new/ ${path}; ${move("pve3", "pve2")}\n`;
+    await protect("watch", { ...FILES, [path]: '{"decisions":[{"guest":"101","id":"old"}]}', rounds });
+    expect(read("run/tailmox/owned/101.known")).toBe('"id":"old"\n');
+  });
 });
 
 describe("the copies of the configurations", () => {

@@ -1,6 +1,6 @@
 /**
- * A router that still runs on its original node cannot migrate there. That instance continues instead, and the node does
- * the work as if the failover had announced it (src/guests/failover/return-router.ts).
+ * A guest that still runs on its original node cannot migrate there. With --undo, and always for a router, that instance
+ * continues instead, and its node does the work (src/guests/failover/return-router.ts).
  */
 
 import { UserError } from "../../errors.ts";
@@ -17,6 +17,7 @@ import { findNodeOrSite } from "../../pve/sites/arguments.ts";
 import { readAdjustments } from "../../pve/state/adjustments.ts";
 import type { RouterRecord } from "../../pve/state/routers.ts";
 import { COMPARE_UNIT, protectionSteps } from "../../pve/zfs/protection.ts";
+import { isLeftRunning, readMinorityConfig } from "../failover/instances.ts";
 import { findCorrections, readReplicas, withCorrections } from "../failover/outdated.ts";
 import { findObstacle } from "../failover/return-router.ts";
 import { isRouterOf, isSameRouter, putRouter, readRouters } from "../failover/routers.ts";
@@ -24,7 +25,7 @@ import { hasVolume } from "../migrate/failback.ts";
 import type { Returning, Selection, Staying } from "./find.ts";
 import { type FailbackPlan, formatRoute, type Move } from "./plan.ts";
 
-export async function planRouters(
+export async function planRunning(
   cluster: Cluster,
   returning: readonly Returning[],
   selection: Selection,
@@ -32,27 +33,44 @@ export async function planRouters(
   const moves: Move[] = [];
   const staying: Staying[] = [];
   const nodes: PveNode[] = [];
-  for (const { guest, node } of await findRunningRouters(cluster, returning, selection)) {
+  const losses: string[] = [];
+  for (const { guest, node } of await findRunning(cluster, returning, selection)) {
+    const isRouter = await isRouterOf(cluster, node, guest.id);
+    if (!isRouter && !selection.undo) {
+      if (await isLeftRunning(cluster, node, guest.id)) staying.push(undecided(guest, node));
+      continue;
+    }
     const id = { guest: guest.id, node: node.name };
     const known = (await readRouters(cluster.here)).find((one) => isSameRouter(one, id));
-    const router = known ?? { ...id, tool: guest.tool, config: await rebuildConfig(cluster, guest, node) };
+    const router = known ?? {
+      ...id,
+      tool: guest.tool,
+      config: (await readMinorityConfig(node, guest.id)) ?? (await rebuildConfig(cluster, guest, node)),
+    };
     const obstacle = (await findObstacle(cluster, router)) ?? (await findMissingDisk(cluster, node, router));
     if (obstacle) staying.push({ guest: guest.id, ...obstacle });
     else {
       nodes.push(node);
       moves.push({ guest, target: node.name, way: "live", step: returnStep(cluster, guest, node, router) });
+      losses.push(
+        `!! ${guest.title} ${isRouter ? "is the router of" : "still runs on"} ${node.name}, and continues with the data and settings that it has there. ` +
+          `Its instance on ${guest.home} is stopped, and the changes made there are saved, but not merged.`,
+      );
     }
   }
-  const losses = moves.map(
-    ({ guest: { title, home }, target }) =>
-      `!! ${title} is the router of ${target}, and continues with the data and settings that it has there. ` +
-      `Its instance on ${home} is stopped, and the changes made there are saved, but not merged.`,
-  );
   return { before: await protectionSteps(nodes, nodes), moves, staying, losses };
 }
 
-/** Nothing records the origin of a router that was moved by hand, so the user names both it and its node. */
-async function findRunningRouters(cluster: Cluster, returning: readonly Returning[], selection: Selection) {
+function undecided({ id, home }: GuestSetup, { name }: PveNode): Staying {
+  return {
+    guest: id,
+    why: `an instance of it still runs on ${name}`,
+    fix: `to keep that instance: tailmox failback ${name} ${id} --undo. To continue with the data on ${home}, stop that instance as tailmox doctor describes`,
+  };
+}
+
+/** Nothing records the origin of a guest that was moved by hand, so the user names both it and its node. */
+async function findRunning(cluster: Cluster, returning: readonly Returning[], selection: Selection) {
   const config = await cluster.config();
   const named = selection.node === undefined ? [] : (await findNodeOrSite(config, selection.node)).nodes;
   const found: { guest: GuestSetup; node: PveNode }[] = [];
@@ -66,10 +84,7 @@ async function findRunningRouters(cluster: Cluster, returning: readonly Returnin
     for (const id of (await listRunning(node)).filter(
       (one) => isWanted(one) && config.homes.get(one) !== name,
     ))
-      if (
-        (await isRouterOf(cluster, node, id)) &&
-        (await readGuestProcesses(node)).some((one) => one.id === id)
-      )
+      if ((await readGuestProcesses(node)).some((one) => one.id === id))
         found.push({ guest: await readSetup(config, id), node });
   }
   return found;
@@ -119,7 +134,7 @@ function returnStep(cluster: Cluster, guest: GuestSetup, node: PveNode, router: 
       const hasEnded = async () => !(await readRouters(here)).some((one) => isSameRouter(one, router));
       if ((await waitFor(300_000, 1_000, hasEnded)) && (await readOwner(here, guest.id)) === node.name)
         return `running on ${node.name}`;
-      throw notReturned(guest, node, `${COMPARE_UNIT} has not finished, or the router has stopped there`);
+      throw notReturned(guest, node, `${COMPARE_UNIT} has not finished, or the guest has stopped there`);
     },
   };
 }
