@@ -1,6 +1,6 @@
 /** Shows a change of the tailnet policy on the screen, and asks for consent. */
 
-import { structuredPatch } from "diff";
+import { diffLines } from "../diff.ts";
 import { wrap } from "../format.ts";
 import { agreed, type Consent, type Ui } from "../host/ui.ts";
 import type { PolicyDialog } from "../tailnet/api/change-policy.ts";
@@ -32,13 +32,4 @@ export function policyDialog(
 /** `added` is part of --json, where the nodes are called "members". */
 function additionLabel(added: string): string {
   return added.replace(/^members(?= -> )|(?<= -> )members(?=:)/g, "nodes");
-}
-
-/** Formats the difference like diff -u, without the two header lines. */
-function diffLines(before: string, after: string): string[] {
-  const { hunks } = structuredPatch("", "", before, after, "", "", { context: 2 });
-  return hunks.flatMap(({ oldStart, oldLines, newStart, newLines, lines }) => [
-    `@@ -${oldStart},${oldLines} +${newStart},${newLines} @@`,
-    ...lines,
-  ]);
 }

@@ -4,9 +4,11 @@ import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { counted } from "../format.ts";
+import { dismissSetAside, putBackSetAside } from "../guests/failover/set-aside-changes.ts";
 import { dismissConflicts } from "../membership/recover/dismiss.ts";
 import { renumberDuplicate } from "../membership/recover/duplicate.ts";
 import { type RecoverResult, recoverCluster } from "../membership/recover/recover.ts";
+import { backupStep } from "../membership/shared-steps.ts";
 import { openCluster } from "../pve/cluster.ts";
 import { resolveGuest } from "../pve/names.ts";
 
@@ -24,9 +26,14 @@ export const recoverCommand = defineCommand({
       "if both sides of a split brain created a guest with this VMID, give the one that is no longer listed a free VMID",
       z.string().optional(),
     ],
+    putBack: [
+      "--put-back",
+      "show the changes that /etc/pve has lost and that tailmox has set aside, and apply them after confirmation",
+      z.boolean().optional(),
+    ],
     dismiss: [
       "--dismiss <CONFLICT...>",
-      "keep the present configuration, and stop reporting these conflicts, which tailmox doctor names",
+      'keep the present configuration, and stop reporting these conflicts, which tailmox doctor names; "changes" stands for those that were set aside',
       z.array(z.string()).optional(),
     ],
     acceptRisk: riskFlag({
@@ -51,6 +58,10 @@ with more writes overwrites the other. This command shows both sides and lets
 you choose which to keep. The other side's changes are merged where they do not
 conflict, and are always kept in a backup. tailmox doctor lists the conflicts.
 
+If the sides have already reconnected, tailmox merges their changes by itself
+only if you ran failover or recover during that split. Otherwise it sets the
+lost changes aside, and you choose between --put-back and --dismiss changes.
+
 It does not start the guests of a failed node, and it removes no node:
 
   tailmox failover NODE  starts its guests from their replicas, and restores
@@ -64,10 +75,15 @@ Examples:
   tailmox recover --accept-risk node-is-off
       one of two nodes has failed, and you have confirmed that it is powered off
   tailmox recover --keep pve1
-      after a split brain, keep the side that pve1 is on`,
+      after a split brain, keep the side that pve1 is on
+  tailmox recover --put-back --dry-run
+      show the changes that were set aside`,
   async run(flags) {
-    if ([flags.keep, flags.renumber, flags.dismiss].filter((flag) => flag !== undefined).length > 1) {
-      throw new UserError("E_USAGE", "--keep, --renumber and --dismiss cannot be combined", {
+    if (
+      [flags.keep, flags.renumber, flags.putBack, flags.dismiss].filter((flag) => flag !== undefined).length >
+      1
+    ) {
+      throw new UserError("E_USAGE", "--keep, --renumber, --put-back and --dismiss cannot be combined", {
         likely: "each of them is a step of its own",
         fix: "run tailmox recover once for each",
       });
@@ -85,8 +101,15 @@ Examples:
         );
         return reported(result, `The guest on ${result.node} now has the VMID ${result.to}.`);
       }
+      if (flags.putBack) {
+        const result = await putBackSetAside(cluster, options, ui, (directory) => [backupStep(directory)]);
+        return reported(result, `The changes have been put back. Configuration backup: ${result.copies}`);
+      }
       if (flags.dismiss) {
-        const result = await dismissConflicts(cluster, flags.dismiss, options, ui);
+        const result =
+          flags.dismiss.join() === "changes"
+            ? await dismissSetAside(cluster, options, ui)
+            : await dismissConflicts(cluster, flags.dismiss, options, ui);
         return reported(result, `The saved versions are now in ${result.copies}.`);
       }
       const result = await recoverCluster(cluster, options, ui);

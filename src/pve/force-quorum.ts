@@ -4,7 +4,7 @@
  * applies `forceQuorum`.
  */
 
-import { UserError } from "../errors.ts";
+import { reasonOf, UserError } from "../errors.ts";
 import { timeSpan } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import type { Reader } from "../host/host.ts";
@@ -19,6 +19,7 @@ import { readQuorum } from "./corosync/runtime.ts";
 import type { InspectedCluster, InspectedNode } from "./inspected.ts";
 import type { Partition } from "./partitions.ts";
 import { expectVotes } from "./pvecm.ts";
+import { noteRecovery } from "./split/receipts.ts";
 
 /** What is known about a node that corosync does not see. */
 export interface Absence {
@@ -171,7 +172,11 @@ export function forceQuorum(partition: Partition): Step {
         if (isBoundByQdevice && !qdevice) throw qdeviceStillExpected(shell.name);
         throw noQuorum(shell.name, "/etc/pve is still read-only after 60 s");
       });
-      return "/etc/pve is writable";
+      // Without the note, the owner is asked before the sides are merged. That must not keep any guest off now.
+      return noteRecovery(shell).then(
+        () => "/etc/pve is writable",
+        (error: unknown) => ({ warning: `quorum is restored, but ${reasonOf(error)}` }),
+      );
     },
   };
 }

@@ -10,6 +10,7 @@ import { migrationState, splitMigrationRecords } from "./state/migration.ts";
 import { NETWORK_STATE } from "./state/network.ts";
 import { QDEVICE_STATE } from "./state/qdevice.ts";
 import { TESTS_STATE } from "./state/scheduled-tests.ts";
+import { SET_ASIDE_STATE } from "./state/set-aside.ts";
 import { SETTINGS_STATE } from "./state/settings.ts";
 import { TUNE_STATE } from "./state/tune.ts";
 import { UPGRADE_STATE } from "./state/upgrade.ts";
@@ -26,6 +27,7 @@ const PROBED = {
   takeovers: FAILOVERS_STATE,
   conflicts: CONFLICTS_STATE,
   holds: HOLDS_STATE,
+  setAside: SET_ASIDE_STATE,
   networkTable: NETWORK_STATE,
   settings: SETTINGS_STATE,
 };

@@ -4,12 +4,14 @@ import { parseState } from "../../host/state-file.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { configPath, type GuestSetup, readSetup, setupOf } from "../../pve/guests/guest.ts";
+import { listRunning } from "../../pve/membership.ts";
 import { hasConflict } from "../../pve/merge/conflicts.ts";
 import { guestOf, guestPaths } from "../../pve/merge/paths.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { isLater, knows, readDecision, replacing } from "../../pve/split/decisions.ts";
 import type { Period } from "../../pve/split/periods.ts";
 import { DECISIONS_STATE, type Decision } from "../../pve/state/decisions.ts";
+import { FAILOVERS_FILE, failoversIn, isOpen } from "../../pve/state/failovers.ts";
 import { readFailovers } from "./records.ts";
 
 /** A guest as one state of /etc/pve has it. */
@@ -30,9 +32,14 @@ export interface Dispute {
 
 /**
  * `done` are the paths that another node has put back. The result's `decisions` are to be stored once the disputes are
- * settled.
+ * settled, and its `paths` are left to them. A preview of several periods passes one `planned` map to all of them.
  */
-export async function findDisputes(cluster: Cluster, period: Period, done: ReadonlySet<string>) {
+export async function findDisputes(
+  cluster: Cluster,
+  period: Period,
+  done: ReadonlySet<string>,
+  planned = new Map<string, Instance>(),
+) {
   const config = await cluster.config();
   const stored = (await cluster.state(DECISIONS_STATE).read())?.decisions ?? [];
   const before = instancesIn(config, period.base);
@@ -44,19 +51,21 @@ export async function findDisputes(cluster: Cluster, period: Period, done: Reado
     const isUntouched = base?.home === home && base.text === lost.text && knows(base.decision, decision);
     if (isUntouched || done.has(lost.path) || (await hasConflict(cluster.here, id))) continue;
     const present = stored.find(({ guest }) => guest === id);
-    const current = await readInstance(config, id, present);
+    const current = planned.get(id) ?? (await readInstance(config, id, present));
     const hasMoved = base !== undefined && (base.home !== home || (current?.home ?? home) !== home);
     const lostWins =
       !hasMoved || (config.members.has(home) && (await wins(cluster, period, { base, lost, current })));
+    if (hasMoved ? lostWins : !base && !current) planned.set(id, lost);
     if (hasMoved) disputes.push({ base, lost, current, lostWins });
     if (decision && !knows(present, decision))
       decisions.push(lostWins || !present ? decision : replacing(present, decision));
   }
-  return { disputes, decisions };
+  return { disputes, decisions, paths: disputes.flatMap((one) => [one.base.path, one.lost.path]) };
 }
 
 /** Whether the guest continues on the node that it had in the lost period. */
-async function wins(cluster: Cluster, { nodes }: Period, { base, lost, current }: Omit<Dispute, "lostWins">) {
+async function wins(cluster: Cluster, period: Period, { base, lost, current }: Omit<Dispute, "lostWins">) {
+  const { nodes } = period;
   // A failover that was cut short before the guest moved has not produced a history that could continue.
   const hasActed = lost.home !== base.home || nodes.includes(lost.home);
   const own = hasActed && !knows(base.decision, lost.decision) ? lost.decision : undefined;
@@ -71,16 +80,31 @@ async function wins(cluster: Cluster, { nodes }: Period, { base, lost, current }
   );
   const other = isPending && !knows(current.decision, own) ? undefined : current.decision;
   if (own) return isLater(cluster, own, other);
-  // A migration or a recovery by HA holds only against a side that has left the guest where it was.
-  return knows(lost.decision, other) && current.home === base.home && (await mayHaveDisks(cluster, lost));
+  // Any other move holds only against a side that has left the guest where it was.
+  if (!knows(lost.decision, other) || current.home !== base.home) return false;
+  if (nodes.includes(base.home)) return true;
+  // `tailmox failover` leaves the guests of HA to HA, and only records them.
+  const { takeovers } = failoversIn(period.lost.get(relative(FAILOVERS_FILE)));
+  if (
+    takeovers.some((one) => one.guest === lost.id && one.lost === base.home && isOpen(one) && !one.detected)
+  )
+    return mayHaveDisks(cluster, lost);
+  // This was no migration: HA or the owner has taken the guest from the other side, perhaps without its disks. The
+  // configuration follows only if that leaves every instance as it is.
+  return (await runs(cluster, lost)) && !(await runs(cluster, current));
 }
 
 /** HA also recovers a guest on a node that has no replica of it. */
 async function mayHaveDisks(cluster: Cluster, { home, disks }: Instance): Promise<boolean> {
   const names = disks.flatMap(({ dataset }) => dataset ?? []);
-  if (names.length === 0 || !(await cluster.isOnline(home))) return true;
+  if (names.length === 0) return disks.every(({ isShared }) => isShared);
+  if (!(await cluster.isOnline(home))) return true;
   const found = await (await cluster.node(home)).zfs.datasets(names);
   return names.some((name) => found.has(name) || !found.has(name.slice(0, name.lastIndexOf("/"))));
+}
+
+export async function runs(cluster: Cluster, { id, home }: Instance): Promise<boolean> {
+  return (await cluster.isOnline(home)) && (await listRunning(await cluster.node(home))).includes(id);
 }
 
 const relative = (path: string) => path.slice("/etc/pve/".length);

@@ -10,6 +10,7 @@ import { hasConflict } from "../../pve/merge/conflicts.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { findJob, jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
 import { listLostPeriods } from "../../pve/split/periods.ts";
+import { AWAITS_OWNER, isSetAside } from "../../pve/split/set-aside.ts";
 import { type Failover, freeTime, isOpen, nameOf } from "../../pve/state/failovers.ts";
 import type { HeldGuest } from "../../pve/state/holds.ts";
 import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../../pve/state/planned-absence.ts";
@@ -59,6 +60,7 @@ export async function reconcile(
   if (await hasConflict(cluster.here, guest)) return waiting("two guests have this VMID");
   // `hasCurrentFiles` passes over a node that accepts no login at that moment.
   if ((await listLostPeriods(node)).length > 0) return waiting(NOT_MERGED);
+  if (!isOwn && (await isSetAside(node, guest))) return waiting(AWAITS_OWNER);
   // A pool that the guest uses must be there on both nodes: one that is not imported would look like lost disks.
   const used = pools.filter((pool) => setup?.pools.includes(pool));
   const otherPools = [...new Set([...pools, ...otherPoolsOf(config, used)])].filter(

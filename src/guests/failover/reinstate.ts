@@ -3,18 +3,30 @@
  * that is done, /etc/pve may name the wrong node for a guest, so the services wait (`hasCurrentFiles`). Nothing is stopped
  * here, because a later period may move a guest again: the records leave that to the failover service.
  *
+ * This carries out the owner's `failover` or `recover`. The periods of any other split are only set aside.
+ *
  * Every step can be repeated, and a period counts as lost until the last one.
  */
 
 import { counted } from "../../format.ts";
+import { because } from "../../host/unattended.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { putBack } from "../../pve/merge/put-back.ts";
-import { skipRepeated } from "../../pve/merge/repeated.ts";
-import type { PveNode } from "../../pve/nodes.ts";
+import { guestPaths } from "../../pve/merge/paths.ts";
+import { changedPaths } from "../../pve/merge/plan.ts";
+import { putBack, saveDuplicates } from "../../pve/merge/put-back.ts";
+import { readRepeated, skipRepeated } from "../../pve/merge/repeated.ts";
 import { storeDecisions } from "../../pve/split/decisions.ts";
 import { onlineNodes } from "../../pve/split/online.ts";
-import { listLostPeriods, type Period, readLostPeriods } from "../../pve/split/periods.ts";
+import {
+  inOrder,
+  keepCopy,
+  listLostPeriods,
+  markPeriod,
+  type Period,
+  readLostPeriods,
+} from "../../pve/split/periods.ts";
 import { closePeriod } from "../../pve/split/receipts.ts";
+import { hasOwnerDecided, setPeriodAside } from "../../pve/split/set-aside.ts";
 import { findDisputes } from "./disputes.ts";
 import { isSynchronised, untilMembershipChanges } from "./records.ts";
 import { settleDisputes } from "./settle.ts";
@@ -26,36 +38,48 @@ import { settleDisputes } from "./settle.ts";
 export async function reinstate(cluster: Cluster, startService: () => Promise<void>): Promise<undefined> {
   while ((await listLostPeriods(cluster.here)).length > 0 && (await isSynchronised(cluster))) {
     const steady = untilMembershipChanges(cluster);
-    const next = await nextPeriod(await onlineNodes(cluster));
-    if (next?.node !== cluster.here) return;
-    await putBackPeriod(steady, next.period);
+    // The script has to have judged how the marks were lost.
+    await keepCopy(steady.here);
+    const nodes = await onlineNodes(cluster);
+    const queues = await Promise.all(nodes.map((node) => readLostPeriods(node)));
+    // Every node finds the same one, so only one of them works at a time.
+    const [period] = inOrder(queues);
+    if (!period || !queues[nodes.indexOf(cluster.here)]?.includes(period)) return;
+    const ofSplit = queues.flat().filter(({ mustAsk }) => !mustAsk);
+    if (period.mustAsk || !(await hasOwnerDecided(cluster.here, ofSplit))) {
+      await leaveToOwner(steady, period);
+      continue;
+    }
+    const { merged, conflicts } = await because(
+      "that change was lost in a split in which the owner ran failover or recover",
+      () => putBackPeriod(steady, period),
+    );
+    console.log(
+      `put back the changes of ${period.nodes.join(" and ")}: ${counted(merged.length, "file")}, ${counted(conflicts.length, "conflict")}`,
+    );
     await startService();
-    await closePeriod(steady.here, next.period);
+    await closePeriod(steady.here, period);
   }
 }
 
-/** Every node finds the same one, so only one of them works at a time. */
-async function nextPeriod(nodes: readonly PveNode[]) {
-  const found = nodes.map(async (node) =>
-    (await readLostPeriods(node)).slice(0, 1).map((period) => ({ node, period })),
-  );
-  const oldest = (await Promise.all(found)).flat();
-  return (
-    oldest.find(({ period }) => !oldest.some((other) => period.earlier.includes(other.period.id))) ??
-    oldest[0]
-  );
+async function leaveToOwner({ here }: Cluster, period: Period): Promise<void> {
+  const { id, base } = period;
+  const { done } = await readRepeated(here, period);
+  const rest = { ...period, skip: (path: string) => done.has(path) };
+  const changed = changedPaths(rest);
+  if (changed.length === 0) return markPeriod(here, id);
+  await saveDuplicates(here, rest);
+  await setPeriodAside(here, id, [...guestPaths(changed.filter((path) => !base.has(path))).keys()]);
 }
 
-async function putBackPeriod(cluster: Cluster, period: Period): Promise<void> {
-  const { id, nodes, base, lost } = period;
+export async function putBackPeriod(cluster: Cluster, period: Period) {
   const { done, skipped } = await skipRepeated(cluster.here, period);
-  const { disputes, decisions } = await findDisputes(cluster, period, done);
-  const disputed = disputes.flatMap((one) => [one.base.path, one.lost.path]);
-  const skip = (path: string) => skipped.has(path) || disputed.includes(path);
-  const { merged, conflicts } = await putBack(cluster, { id, nodes, base, lost, skip });
+  const { disputes, decisions, paths } = await findDisputes(cluster, period, done);
+  const result = await putBack(cluster, {
+    ...period,
+    skip: (path) => skipped.has(path) || paths.includes(path),
+  });
   await settleDisputes(cluster, period, disputes);
   await storeDecisions(cluster, decisions);
-  console.log(
-    `put back the changes of ${nodes.join(" and ")}: ${counted(merged.length, "file")}, ${counted(conflicts.length, "conflict")}`,
-  );
+  return result;
 }

@@ -8,14 +8,13 @@ import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { movePveFile, updatePveFile } from "../../pve/files/write.ts";
 import { isMeantToRun } from "../../pve/guests/guest.ts";
-import { listRunning } from "../../pve/membership.ts";
 import { saveConflict } from "../../pve/merge/conflicts.ts";
 import { withoutTaskLock } from "../../pve/merge/guest-config.ts";
 import { mergeFile, mergeMovedGuest } from "../../pve/merge/merge-file.ts";
 import { knows } from "../../pve/split/decisions.ts";
 import type { Period } from "../../pve/split/periods.ts";
 import { recordStaleInstance } from "../../pve/split/stale-instance.ts";
-import type { Dispute, Instance } from "./disputes.ts";
+import { type Dispute, type Instance, runs } from "./disputes.ts";
 import { takeFromHa } from "./frozen.ts";
 import { UNDO } from "./records.ts";
 import { updateRouter } from "./routers.ts";
@@ -43,21 +42,19 @@ async function recordLoser(cluster: Cluster, { nodes }: Period, { base, lost, cu
   await updateRouter(cluster, { guest: loser.id, node: loser.home }, { config: loser.text });
   const config = await cluster.config();
   const isLoserRunning = await runs(cluster, loser);
+  // A guest may have been migrated while it was off.
+  const isMigration = lostWins && nodes.includes(loser.home);
   const mustStart =
     lostWins &&
-    (isLoserRunning || isMeantToRun({ ...winner, ha: current.ha })) &&
+    (isLoserRunning || (!isMigration && isMeantToRun({ ...winner, ha: current.ha }))) &&
     (await hasMissedItsStart(cluster, winner));
   const haState = lostWins ? current.ha : undefined;
-  const isDecided = !knows(base.decision, winner.decision) && !(lostWins && nodes.includes(loser.home));
+  const isDecided = !knows(base.decision, winner.decision) && !isMigration;
   // Otherwise this was an ordinary migration or a recovery by HA, and the holds find whatever it has left behind.
   if (!config.members.has(loser.home) || !(isDecided || mustStart || haState || (lostWins && isLoserRunning)))
     return;
   const sinceMs = (loser.decision ?? winner.decision)?.madeOn.timeMs;
   await recordStaleInstance(cluster, { winner, loser, sinceMs, mustStart, haState });
-}
-
-async function runs(cluster: Cluster, { id, home }: Instance): Promise<boolean> {
-  return (await cluster.isOnline(home)) && (await listRunning(await cluster.node(home))).includes(id);
 }
 
 /** A node that booted into the other side's /etc/pve did not know that the guest was its own. */
@@ -103,7 +100,7 @@ async function writeConfig(cluster: Cluster, { id }: Period, { base, lost, curre
   };
   const to = `/etc/pve/${winner.path}`;
   await cluster.here.change(
-    { what: `keep ${winner.title} on ${winner.home}`, undo: UNDO },
+    { what: `keep ${winner.title} on ${winner.home}`, undo: UNDO, action: { verb: "put back", object: to } },
     async (writer) => {
       if (current && current !== winner) await movePveFile(writer, `/etc/pve/${current.path}`, to, replace);
       else await updatePveFile(writer, to, replace);

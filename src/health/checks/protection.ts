@@ -1,6 +1,7 @@
 import { formatGuests } from "../../format.ts";
 import type { InspectedCluster } from "../../pve/inspected.ts";
 import { isStarting } from "../../pve/node-facts.ts";
+import { AWAITS_OWNER } from "../../pve/split/set-aside.ts";
 import { freeUpAdvice } from "../../pve/zfs/capacity.ts";
 import {
   COMPARE_UNIT,
@@ -19,6 +20,7 @@ export const protectionChecks: readonly Check[] = [
   remainingHolds,
   missingCopies,
   discardedChanges,
+  setAsideChanges,
 ];
 
 function unprotected({ members }: InspectedCluster): Finding[] {
@@ -101,6 +103,26 @@ function discardedChanges({ members }: InspectedCluster): Finding[] {
     }));
 }
 
+function setAsideChanges({ members }: InspectedCluster): Finding[] {
+  const names = members.flatMap(({ name, protection }) => (protection?.setAside ? name : []));
+  if (names.length === 0) return [];
+  const guests = [...new Set(members.flatMap(({ protection }) => protection?.setAside?.guests ?? []))];
+  return [
+    {
+      id: "changes-set-aside",
+      level: "danger",
+      members: names,
+      what: `/etc/pve has lost changes that were made on ${names.join(" and ")} while other nodes were missing`,
+      why:
+        "Another database has replaced it, after a split brain or a restore. tailmox has a copy, and applies it only if you confirm that." +
+        (guests.length > 0
+          ? ` The changes created or moved ${formatGuests(guests)}. Until you decide, such a guest may be unlisted or run twice, and its replication may fail.`
+          : ""),
+      fix: "see the changes, and confirm them if you want them: tailmox recover --put-back. Or keep /etc/pve as it is: tailmox recover --dismiss changes",
+    },
+  ];
+}
+
 function failedHolds({ members }: InspectedCluster): Finding[] {
   return members.flatMap(({ name, protection }): Finding[] => {
     if (!protection?.holdErrors) return [];
@@ -131,7 +153,7 @@ function remainingHolds({ members }: InspectedCluster): Finding[] {
     if (protection.isComparisonBroken)
       return [{ ...stalled, what: `${COMPARE_UNIT} fails on ${name}, so its ZFS holds are not released` }];
     if (isStarting(member)) return [];
-    const open = protection.held.filter(({ state }) => state !== "saving");
+    const open = protection.held.filter(({ state, reason }) => state !== "saving" && reason !== AWAITS_OWNER);
     return [...Map.groupBy(open, ({ reason }) => reason)].map(([reason, held]): Finding => {
       const what = `${name} has a ZFS hold on the volumes of ${formatGuests(held.map(({ guest }) => guest))}: ${reason}`;
       if (held.some(({ state }) => state === "failed")) return { ...stalled, what };

@@ -42,6 +42,7 @@ const URGENT = [
   "ran-twice",
   "guest-stray",
   "changes-discarded",
+  "changes-set-aside",
   "changes-unprotected",
   "hold-failed",
   "pool-full",

@@ -12,6 +12,7 @@ import { readConflicts, savedFiles } from "../../pve/merge/conflicts.ts";
 import { withoutTaskLock } from "../../pve/merge/guest-config.ts";
 import { guestOf, type PveFiles } from "../../pve/merge/paths.ts";
 import type { PveNode } from "../../pve/nodes.ts";
+import { isSetAside } from "../../pve/split/set-aside.ts";
 import type { Conflict } from "../../pve/state/conflicts.ts";
 import { readStorages } from "../import/guest-facts.ts";
 
@@ -84,6 +85,13 @@ async function readUnlisted(cluster: Cluster, vmid: string): Promise<Unlisted> {
     throw new UserError("E_NOTHING_TO_RECOVER", `no second guest has the VMID ${vmid}`, {
       likely: "it has already been renumbered, or this is not its VMID",
       fix: "tailmox doctor shows each conflict with its command",
+    });
+  }
+  // Putting those changes back later would bring the guest back under its old VMID.
+  if (await isSetAside(await cluster.node(home), vmid)) {
+    throw new UserError("E_RECOVER", `the second guest ${vmid} is among the changes that were set aside`, {
+      likely: "it may need a storage or a user that only those changes have",
+      fix: "first run tailmox recover --put-back or tailmox recover --dismiss changes, then this command again",
     });
   }
   const files = savedFiles(conflict);

@@ -8,9 +8,9 @@ import { readPveFile } from "../../pve/files/pve-files.ts";
 import { formatNames } from "../../pve/force-quorum.ts";
 import { saveConflict } from "../../pve/merge/conflicts.ts";
 import { changedPaths } from "../../pve/merge/plan.ts";
-import { putBack, readMerges } from "../../pve/merge/put-back.ts";
+import { previewPutBack, putBack } from "../../pve/merge/put-back.ts";
 import { skipRepeated } from "../../pve/merge/repeated.ts";
-import { type Period, readLostPeriods } from "../../pve/split/periods.ts";
+import { inOrder, type Period, readLostPeriods } from "../../pve/split/periods.ts";
 import { closePeriod } from "../../pve/split/receipts.ts";
 import { openState } from "../../pve/state/access.ts";
 import { PUT_BACK_STATE } from "../../pve/state/put-back.ts";
@@ -31,14 +31,7 @@ export async function previewMerge(discarded: readonly Side[], kept: Side): Prom
   const texts = new Map<string, string | undefined>();
   const conflicts = new Map<string, string>();
   const warnings: string[] = [];
-  for (const period of periods) {
-    for (const { path, apply } of await readMerges(here, period, texts)) {
-      const current = texts.has(path) ? texts.get(path) : await readPveFile(here, `/etc/pve/${path}`);
-      const { text, why } = apply(current);
-      if (text !== current) texts.set(path, text);
-      if (why) conflicts.set(path, why);
-    }
-  }
+  for (const period of periods) await previewPutBack(here, period, { texts, conflicts });
   const merged = new Set(texts.keys());
   for (const side of discarded) {
     const rest = await planWithoutCopies(side, kept, periods);
@@ -73,14 +66,7 @@ export async function mergeSides(discarded: readonly Side[], kept: Side): Promis
 /** The periods of all discarded nodes that the kept side lacks, each after those that began before it. */
 async function readPeriods(discarded: readonly Side[], { members: [kept] }: Side): Promise<Period[]> {
   const nodes = discarded.flatMap(({ members }) => members);
-  const queues = await Promise.all(nodes.map(({ shell }) => readLostPeriods(shell, kept.shell)));
-  const ordered: Period[] = [];
-  for (;;) {
-    const oldest = queues.flatMap((queue) => queue.find((one) => !ordered.includes(one)) ?? []);
-    const next = oldest.find(({ earlier }) => !oldest.some(({ id }) => earlier.includes(id))) ?? oldest[0];
-    if (!next) return ordered;
-    ordered.push(next);
-  }
+  return inOrder(await Promise.all(nodes.map(({ shell }) => readLostPeriods(shell, kept.shell))));
 }
 
 async function planWithoutCopies(side: Side, kept: Side, periods: readonly Period[]): Promise<MergePlan> {

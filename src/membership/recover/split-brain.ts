@@ -27,6 +27,7 @@ import { readQuorum, resumeQdevice } from "../../pve/corosync/runtime.ts";
 import { forceQuorum, formatNames } from "../../pve/force-quorum.ts";
 import type { PartitionNode } from "../../pve/partitions.ts";
 import { keepCopy } from "../../pve/split/periods.ts";
+import { noteRecovery } from "../../pve/split/receipts.ts";
 import { HA_UNITS, stopHa } from "../leave/standalone.ts";
 import { endUnits } from "../rollback/restore.ts";
 import { tryReadMembers } from "../steps/own-cluster.ts";
@@ -193,6 +194,7 @@ function replaceDatabases(members: readonly PartitionNode[], kept: Side, backupD
       }
       // Both sides now have the marks of the open periods, so later changes need new ones in case the split goes on.
       await Promise.all([...kept.members, ...members].map(({ shell }) => keepCopy(shell, "anew")));
+      await noteRecovery(source);
       return `version ${version}`;
     },
   };

@@ -33,11 +33,33 @@ export async function putBack(
   return { merged, conflicts };
 }
 
+/** Saves only the guests whose VMID another guest has, because that one's replication would overwrite their disks. */
+export async function saveDuplicates(here: Host, period: LostPeriod): Promise<void> {
+  for (const merge of await readMerges(here, period))
+    if (merge.references) await applyMerge(here, period, merge);
+}
+
+/** The texts that would be written, and the reasons for the conflicts, by path. */
+export interface Preview {
+  readonly texts: Map<string, string | undefined>;
+  readonly conflicts: Map<string, string>;
+}
+
+/** Adds what `putBack` would do to the preview of the periods before this one, and changes nothing. */
+export async function previewPutBack(reader: Reader, period: LostPeriod, { texts, conflicts }: Preview) {
+  for (const { path, apply } of await readMerges(reader, period, texts)) {
+    const current = texts.has(path) ? texts.get(path) : await readPveFile(reader, `/etc/pve/${path}`);
+    const { text, why } = apply(current);
+    if (text !== current) texts.set(path, text);
+    if (why) conflicts.set(path, why);
+  }
+}
+
 /** Texts that count instead of those in /etc/pve, because an earlier merge is going to write them. */
 type Pending = ReadonlyMap<string, string | undefined>;
 
 /** Plans the merge against the present /etc/pve, and changes nothing. */
-export async function readMerges(
+async function readMerges(
   reader: Reader,
   period: LostPeriod,
   pending: Pending = new Map(),
@@ -89,7 +111,16 @@ async function applyMerge(here: Host, period: LostPeriod, { path, lost, referenc
     if (duplicate) await setJobsDisabled(here, duplicate.jobs, true);
     const outcome = { isWritten: text !== current, hasConflict: why !== undefined };
     if (text === current) return outcome;
-    const change = { what: `merge the changes of ${nodes.join(", ")} into ${file}`, undo: `edit ${file}` };
+    const change = {
+      what: `merge the changes of ${nodes.join(", ")} into ${file}`,
+      undo: `edit ${file}`,
+      action: {
+        verb: text === undefined ? "delete" : "put back",
+        object: file,
+        isRoutine: path.startsWith("tailmox-"),
+      },
+      hadEffect: (isWritten: boolean) => isWritten,
+    } as const;
     // If the file has changed again, there may be a new conflict to save first.
     const update = (now: string | undefined) => (now === current ? text : now);
     if (await here.change(change, (writer) => updatePveFile(writer, file, update))) return outcome;

@@ -6,6 +6,11 @@
 #   /etc/pve/priv/tailmox-period-ID    an empty mark. A database without it lacks the changes of the period too.
 #   /var/lib/tailmox/periods/ID.base   /etc/pve at its start
 #   /var/lib/tailmox/periods/ID.last   the last /etc/pve that had the mark, if anything has changed
+#   /var/lib/tailmox/periods/ID.met    the mark was lost when this side met another one
+#   /var/lib/tailmox/periods/ID.ask    only the owner may put it back, for example because config.db was replaced by hand
+#
+# The marks of the periods that are over become lines of /etc/pve/priv/tailmox-period-NODE_ended. A node whose root file
+# system is rolled back finds their copies again, and must not take them for lost.
 #
 # A copy is the line "nodes NAME...", and a line "HEX PATH" for each file. The argument "anew" ends the open period.
 use strict;
@@ -60,7 +65,7 @@ sub marks { map { "priv/$_" =~ /^\Q$MARK\E(.+)$/ } names_in("$pve/priv") }
 sub forget {
   my ($id) = @_;
   flush($kept) if unlink("$kept/$id.last");
-  unlink("$kept/$id.base");
+  unlink map { "$kept/$id.$_" } qw(met ask base);
 }
 
 umask 077;
@@ -78,6 +83,8 @@ if ($members !~ /^"cluster":/m) {
   exit if -e "$root/etc/corosync/corosync.conf";
   # What happened in one cluster must never be put back into another.
   forget($_) for periods;
+  unlink map { "$kept/set-aside/$_" } names_in("$kept/set-aside");
+  rmdir "$kept/set-aside";
   unlink("$run/pve-view", "$run/lost-period", map { "$pve/$MARK$_" } marks);
   exit;
 }
@@ -87,9 +94,11 @@ my @online = sort grep { $is_online{$_} } keys %is_online;
 my $is_quorate = $members =~ /^"cluster":.*"quorate": *1/m;
 my $is_complete = $is_quorate && @online == keys %is_online;
 
-# The previous round's open period or "-", its nodes, and its files.
+my ($started) = (text_of("$pve/.version") // "") =~ /"starttime": *(\d+)/;
+
+# The previous round's open period or "-", the start time of its pmxcfs, its nodes, and its files.
 my $previous = text_of("$run/pve-view") // "";
-my ($open, $nodes, $before) = $previous =~ /\A(\S+) (.*)\n((?s).*)/;
+my ($open, $was_started, $nodes, $before) = $previous =~ m{\A([^\s/]+)/?(\d*) (.*)\n((?s).*)};
 my %was_online = map { $_ => 1 } split " ", $nodes;
 my $has_grown = grep { !$was_online{$_} } @online;
 my $has_shrunk = grep { !$is_online{$_} } keys %was_online;
@@ -118,14 +127,32 @@ $open = "-" if $ARGV[0] eq "anew" || $has_shrunk || $is_complete || !$is_marked{
 
 # This comes first, so that nothing piles up while a full disk ends each round early.
 my $is_settled = $is_complete && !$has_grown;
+my $ENDED = "$MARK${self}_ended";
+my @ended = split " ", pack("H*", $files =~ /^(\w+) \Q$ENDED\E$/m);
 for my $id (grep { $_ ne $open } periods) {
-  # With all nodes present, a mark that can be written is in the only database that there is.
-  forget($id) if !-e "$kept/$id.last" || $is_settled && $is_marked{$id} && utime(undef, undef, "$pve/$MARK$id");
+  if (-e "$kept/$id.last" && !grep { $_ eq $id } @ended) {
+    # With all nodes present, a mark that can be written is in the only database that there is.
+    next unless $is_settled && $is_marked{$id} && utime(undef, undef, "$pve/$MARK$id");
+    push @ended, $id;
+    shift @ended while @ended > 1000;
+    save("$pve/$ENDED", join "", map { "$_\n" } @ended);
+  }
+  forget($id);
 }
+unlink map { "$pve/$MARK$_" } grep { /^(.+)_ended$/ && !exists $is_online{$1} } marks if $is_settled;
 for my $id ($is_quorate ? keys %is_marked : ()) {
   my ($node) = split /_/, $id;
   next unless $node eq $self ? !-e "$kept/$id.base" : $is_settled && !exists $is_online{$node};
   $files =~ s/^ \Q$MARK$id\E\n//m if unlink("$pve/$MARK$id");
+}
+
+# Only the owner can have replaced a database that lacks a mark after a restart of pmxcfs, with no other side in sight.
+unlink map { "$kept/$_.met" } keys %is_marked;
+if (my @lost = grep { !$is_marked{$_} && !-e "$kept/$_.met" && !-e "$kept/$_.ask" } periods) {
+  my ($side) = text_of("$kept/$lost[-1].last") =~ /\Anodes(.*)/;
+  my $is_restarted = $previous eq "" || $started ne $was_started;
+  my $has_met = !$is_restarted || grep { index("$side ", " $_ ") < 0 } @online;
+  save("$kept/$_." . ($has_met ? "met" : "ask"), "") for @lost;
 }
 
 if ($open eq "-" && $is_quorate && !$is_complete) {
@@ -141,7 +168,7 @@ if ($open eq "-" && $is_quorate && !$is_complete) {
 }
 update_last if $open ne "-";
 
-my $view = "$open @online\n$files";
+my $view = "$open/$started @online\n$files";
 save("$run/pve-view", $view) if $view ne $previous;
 if (grep { !$is_marked{$_} } periods) { save("$run/lost-period", "") } else { unlink("$run/lost-period") }
 

@@ -10,6 +10,7 @@ import type { Host, Reader } from "../../host/host.ts";
 import { waitFor } from "../../host/run.ts";
 import { readGuestNumbers } from "../files/pve-files.ts";
 import { updatePveFile } from "../files/write.ts";
+import { SET_ASIDE } from "../state/set-aside.ts";
 
 export const PERIODS_SCRIPT = "/var/lib/tailmox/periods.pl";
 export const PERIODS = "/var/lib/tailmox/periods";
@@ -29,6 +30,8 @@ export interface Period {
   readonly earlier: readonly string[];
   /** Those that had begun before it ended. */
   readonly known: readonly string[];
+  /** Only the owner may put it back: the database was replaced by hand, or the period has been set aside before. */
+  readonly mustAsk: boolean;
 }
 
 /** The IDs of a node's periods that the /etc/pve of `judge` lacks, oldest first. Throws if that is not mounted. */
@@ -41,35 +44,54 @@ export async function listLostPeriods(node: Reader, judge = node): Promise<strin
   const marks = marksAmong((await judge.list("/etc/pve/priv")).map((name) => `priv/${name}`));
   const unmarked = ids.filter((id) => !marks.includes(id));
   if (unmarked.length === 0) return [];
+  const ended = (await judge.text(`/etc/pve/${MARK}${unmarked[0]?.split("_")[0]}_ended`))?.split("\n") ?? [];
   // Meanwhile pve-cluster may have stopped, or the script may have deleted a period together with its mark.
   await readGuestNumbers(judge);
-  return (await list()).filter((id) => unmarked.includes(id));
+  return (await list()).filter((id) => unmarked.includes(id) && !ended.includes(id));
 }
 
 /** Reads the periods that `listLostPeriods` names. Throws E_STATE_FILE for a damaged copy. */
 export async function readLostPeriods(node: Reader, judge = node): Promise<Period[]> {
-  const periods = (await listLostPeriods(node, judge)).map(async (id) => {
-    const [base, last] = await Promise.all([readCopy(node, id, "base"), readCopy(node, id, "last")]);
-    return {
-      id,
-      nodes: last.nodes,
-      base: base.files,
-      lost: last.files,
-      earlier: base.marks,
-      known: last.marks,
-    };
-  });
-  return Promise.all(periods);
+  return Promise.all((await listLostPeriods(node, judge)).map((id) => readPeriod(node, PERIODS, id)));
 }
 
-async function readCopy(node: Reader, id: string, end: "base" | "last") {
-  const path = `${PERIODS}/${id}.${end}`;
+export async function readPeriod(node: Reader, directory: string, id: string): Promise<Period> {
+  const stem = `${directory}/${id}`;
+  const [base, last, ask] = await Promise.all([
+    readCopy(node, stem, "base"),
+    readCopy(node, stem, "last"),
+    node.text(`${stem}.ask`),
+  ]);
+  return {
+    id,
+    nodes: last.nodes,
+    base: base.files,
+    lost: last.files,
+    earlier: base.marks,
+    known: last.marks,
+    mustAsk: ask !== undefined,
+  };
+}
+
+/** Merges the lists of several nodes, so that each period comes after those that began before it. */
+export function inOrder(queues: readonly (readonly Period[])[]): Period[] {
+  const ordered: Period[] = [];
+  for (;;) {
+    const oldest = queues.flatMap((queue) => queue.find((one) => !ordered.includes(one)) ?? []);
+    const next = oldest.find(({ earlier }) => !oldest.some(({ id }) => earlier.includes(id))) ?? oldest[0];
+    if (!next) return ordered;
+    ordered.push(next);
+  }
+}
+
+async function readCopy(node: Reader, stem: string, end: "base" | "last") {
+  const path = `${stem}.${end}`;
   const [header = "", ...lines] = ((await node.text(path)) ?? "").split("\n");
   const isComplete = lines.pop() === "" && lines.every((line) => /^[0-9a-f]* ./.test(line));
   if (!/^nodes [\w. -]+$/.test(header) || !isComplete) {
     throw new UserError("E_STATE_FILE", `${path} on ${node.name} is damaged`, {
       likely: "it is a copy of /etc/pve, with changes that were discarded when the nodes reconnected",
-      fix: `to give up those changes, including any failover among them, run on ${node.name}: mv ${PERIODS}/${id}.* /root/`,
+      fix: `to give up those changes, including any failover among them, run on ${node.name}: ${stem.startsWith(SET_ASIDE) ? "tailmox recover --dismiss changes" : `mv ${stem}.* /root/`}`,
     });
   }
   const all = lines.map((line) => {
@@ -87,9 +109,9 @@ function marksAmong(paths: readonly string[]): string[] {
   return paths.filter((path) => path.startsWith(MARK)).map((path) => path.slice(MARK.length));
 }
 
-/** Notes in the /etc/pve of `node` that it has the changes of this period, so that they are not put back again. */
+/** Notes in the /etc/pve of `node` that this period has been dealt with, so that it no longer counts as lost. */
 export async function markPeriod(node: Host, id: string): Promise<void> {
-  await node.change({ what: `mark the changes of period ${id} as merged`, undo: "nothing" }, (writer) =>
+  await node.change({ what: `mark period ${id} as dealt with`, undo: "nothing" }, (writer) =>
     updatePveFile(writer, `/etc/pve/${MARK}${id}`, () => ""),
   );
 }

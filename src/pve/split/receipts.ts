@@ -3,6 +3,7 @@
  * the owner may have reverted a change, so each is put back only once.
  */
 
+import { randomUUID } from "node:crypto";
 import { bytesOf } from "../../host/bytes.ts";
 import type { Host } from "../../host/host.ts";
 import { parseState } from "../../host/state-file.ts";
@@ -16,7 +17,7 @@ function checksum(text: string | undefined): string {
   return text === undefined ? "none" : Bun.SHA256.hash(bytesOf(text), "hex").slice(0, 10);
 }
 
-function receiptOf({ id, earlier, known, base, lost }: Period): Receipt {
+export function receiptOf({ id, earlier, known, base, lost }: Period): Receipt {
   const changes = [...new Set([...base.keys(), ...lost.keys()])]
     .filter((path) => base.get(path) !== lost.get(path))
     .map((path) => [path, [checksum(base.get(path)), checksum(lost.get(path))]]);
@@ -54,15 +55,28 @@ const MOST_BYTES = 256_000;
 /** Notes in the /etc/pve of `node` that a period has been dealt with, so that no node puts its changes back again. */
 export async function closePeriod(node: Host, period: Period): Promise<void> {
   // The period may itself have put others back.
-  const carried = receiptsIn(period.lost);
-  const change = { what: `note the changes of period ${period.id}`, undo: "nothing" };
-  await openState(node, PUT_BACK_STATE).update(change, (current) => {
-    const all = [...carried, ...(current?.receipts ?? []), receiptOf(period)];
+  await addReceipt(
+    node,
+    `note the changes of period ${period.id}`,
+    receiptOf(period),
+    receiptsIn(period.lost),
+  );
+  // With the mark, the script deletes its copies.
+  await node.change({ what: "sync", undo: "nothing" }, syncDisk);
+  await markPeriod(node, period.id);
+}
+
+/** Records, as a receipt without changes, that the owner has let tailmox handle this split: see `hasOwnerDecided`. */
+export function noteRecovery(node: Host): Promise<void> {
+  const receipt = { id: `recover-${randomUUID().slice(0, 13)}`, earlier: [], known: [], changes: {} };
+  return addReceipt(node, "note that the changes of this split are to be merged", receipt, []);
+}
+
+async function addReceipt(node: Host, what: string, receipt: Receipt, carried: readonly Receipt[]) {
+  await openState(node, PUT_BACK_STATE).update({ what, undo: "nothing" }, (current) => {
+    const all = [...carried, ...(current?.receipts ?? []), receipt];
     const receipts = [...new Map(all.map((one) => [one.id, one])).values()];
     while (receipts.length > 1 && JSON.stringify(receipts).length > MOST_BYTES) receipts.shift();
     return { receipts };
   });
-  // With the mark, the script deletes its copies.
-  await node.change({ what: "sync", undo: "nothing" }, syncDisk);
-  await markPeriod(node, period.id);
 }

@@ -17,6 +17,7 @@ import {
   PROTECT_UNIT,
   SCRIPT_PATH,
 } from "../zfs/protection.ts";
+import { SET_ASIDE_STATE, type SetAside } from "./set-aside.ts";
 
 /** Why each guest's volumes on this node still have a hold. The comparison rewrites it after every pass. */
 const HOLDS_FILE = "/run/tailmox/holds.json";
@@ -64,6 +65,7 @@ export interface Protection {
   /** The errors of periods.pl, or undefined if the service is of a release without that script. */
   readonly copyErrors?: string | undefined;
   readonly notPutBack?: string | undefined;
+  readonly setAside?: SetAside | undefined;
   readonly held: readonly HeldGuest[];
 }
 
@@ -78,6 +80,7 @@ export const PROTECTION_PROBES = {
   startsGiveWay: { argv: ["grep", "-E", "^give_way=", SCRIPT_PATH], seconds: 5 },
   giveWay: { argv: ["pgrep", "--exact", "--full", `perl ${GIVE_WAY_SCRIPT}`], seconds: 5 },
   holds: { argv: ["cat", "--", HOLDS_FILE], seconds: 5 },
+  setAside: { argv: ["cat", "--", SET_ASIDE_STATE.path], seconds: 5 },
 } as const satisfies Readonly<Record<string, Probe>>;
 
 /** Returns undefined where the node did not answer. */
@@ -103,6 +106,7 @@ export function protectionOf(
     holdErrors: plain(lastLines([...new Set(text("holdErrors")?.split("\n"))].join("\n"), 2)),
     copyErrors: copyErrors && plain(lastLines(copyErrors, 2)),
     notPutBack: holds?.notPutBack,
+    setAside: usableState(SET_ASIDE_STATE, text("setAside")),
     held: holds?.guests ?? [],
   };
 }

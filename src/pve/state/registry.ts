@@ -19,6 +19,7 @@ import { LOGIN_STATE } from "./login.ts";
 import { KERNEL_STATE } from "./network-kernel.ts";
 import { NETWORK_STATUS, ROUTES_STATE } from "./network-status.ts";
 import { POINTS_STATE } from "./restore-points.ts";
+import { SET_ASIDE_STATE } from "./set-aside.ts";
 import { SITE_DETECTION_STATE } from "./settings.ts";
 import { APT_KEYRING, APT_SOURCES, SENT_PACKAGE, TRIAL_STATE } from "./upgrade.ts";
 import { WEB_STATE } from "./web.ts";
@@ -143,10 +144,21 @@ export const FILES: readonly Installed[] = [
     purpose:
       "A script, the root-only copies of `/etc/pve` that it keeps while nodes are missing, and the marks that show whether those changes have survived",
     createdBy: "With `tailmox-protect.service`",
-    removedBy: "The script deletes the copies and marks once all nodes are back",
+    removedBy:
+      "The script deletes the copies and marks once all nodes are back. A list of the ended periods stays",
     undo: "step",
     apt: "remove",
     unversioned: READ_BY_SCRIPT,
+  },
+  {
+    names: ["/var/lib/tailmox/periods/set-aside"],
+    part: "protection",
+    purpose: "The copies of [changes that wait for your decision](recovery.md#changes-that-were-set-aside)",
+    createdBy: "`tailmox-compare.service`",
+    removedBy: "`recover --put-back` or `recover --dismiss changes`",
+    undo: "step",
+    apt: "remove",
+    state: SET_ASIDE_STATE,
   },
   {
     names: ["/var/lib/tailmox/bandwidth.sh"],

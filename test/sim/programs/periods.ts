@@ -14,6 +14,7 @@ const lastRound = () => ({
   online: [] as readonly SimNode[],
   files: [] as Files,
   hasLost: false,
+  isRestarted: true,
   /** Another round would change nothing, unless the files, the nodes or the quorum do. */
   idleWithQuorum: undefined as boolean | undefined,
 });
@@ -29,7 +30,7 @@ function format(online: readonly SimNode[], files: Files): string {
 
 const withoutMarks = (copy = "") => copy.replace(/^(?:nodes | priv\/tailmox-period-).*\n/gm, "");
 const marksIn = (files: Files) =>
-  files.flatMap(([path]) => (path.startsWith(MARK) ? path.slice(MARK.length) : []));
+  files.flatMap(([path, text]) => (text === "" && path.startsWith(MARK) ? path.slice(MARK.length) : []));
 const guestsIn = (files: Files) => files.flatMap(([path]) => (/\/\d+\.conf$/.test(path) ? path : [])).join();
 const filesOf = ({ db }: SimNode): Files =>
   db.derive("period files", () => [...db.files].filter(([path]) => !VOLATILE.test(path)));
@@ -40,18 +41,23 @@ export function hasLostPeriod(node: SimNode): boolean {
 
 /** One run of the script. Returns false where that exits with 75. */
 export function keepPeriods(node: SimNode): boolean {
-  if (!node.isMounted || !node.files.has(PERIODS_SCRIPT)) return false;
   const last = node.remember(lastRound);
+  if (!node.isMounted) Object.assign(last, { isRestarted: true, idleWithQuorum: undefined });
+  if (!node.isMounted || !node.files.has(PERIODS_SCRIPT)) return false;
   const { ring: online, isQuorate, name } = node;
   const files = filesOf(node);
   if (last.files === files && last.online === online && last.idleWithQuorum === isQuorate) return true;
   const copy = (id: string, end: string) => node.files.get(`${PERIODS}/${id}.${end}`);
   const periods = () => node.list(PERIODS).flatMap((one) => /^(.+)\.base$/.exec(one)?.[1] ?? []);
-  const forget = (id: string) => ["last", "base"].map((end) => node.files.delete(`${PERIODS}/${id}.${end}`));
+  const forget = (id: string) =>
+    ["last", "met", "ask", "base"].map((end) => node.files.delete(`${PERIODS}/${id}.${end}`));
   const marks = marksIn(files);
+  const lists = files.flatMap(([path, text]) =>
+    text !== "" && path.startsWith(MARK) ? path.slice(MARK.length) : [],
+  );
   if (node.isStandalone) {
-    for (const id of periods()) forget(id);
-    for (const id of node.canWrite ? marks : []) node.write(MARK + id, undefined);
+    for (const path of node.find(PERIODS)) node.files.delete(path);
+    for (const id of node.canWrite ? [...marks, ...lists] : []) node.write(MARK + id, undefined);
     Object.assign(last, lastRound());
     return true;
   }
@@ -61,6 +67,17 @@ export function keepPeriods(node: SimNode): boolean {
   const hasShrunk = last.online.some((one) => !online.includes(one));
   const isReplaced =
     hasGrown || marksIn(last.files).some((id) => id.startsWith(`${name}_`) && !marks.includes(id));
+  const ended = () => node.read(`${MARK}${name}_ended`) ?? "";
+  for (const id of periods()) if (ended().includes(`${id}\n`)) forget(id);
+  for (const id of marks) node.files.delete(`${PERIODS}/${id}.met`);
+  const lost = periods().filter(
+    (id) => !marks.includes(id) && copy(id, "last") && (copy(id, "met") ?? copy(id, "ask")) === undefined,
+  );
+  const side = copy(lost.at(-1) ?? "", "last")
+    ?.split("\n", 1)[0]
+    ?.split(" ");
+  const hasMet = !last.isRestarted || online.some((one) => !side?.includes(one.name));
+  for (const id of lost) node.files.set(`${PERIODS}/${id}.${hasMet ? "met" : "ask"}`, "");
   let open = hasShrunk || isComplete || !marks.includes(last.open ?? "") ? undefined : last.open;
   if (open === undefined && isQuorate && !isComplete) {
     if (!node.canWrite) return false;
@@ -80,8 +97,13 @@ export function keepPeriods(node: SimNode): boolean {
   }
 
   const isSettled = isComplete && !hasGrown && node.canWrite;
-  for (const id of periods())
-    if (id !== open && (!copy(id, "last") || (isSettled && marks.includes(id)))) forget(id);
+  for (const id of periods().filter((one) => one !== open)) {
+    if (copy(id, "last") && !(isSettled && marks.includes(id))) continue;
+    if (copy(id, "last")) node.write(`${MARK}${name}_ended`, `${ended()}${id}\n`);
+    forget(id);
+  }
+  for (const id of isSettled ? lists : [])
+    if (!node.db.nodeNames.some((one) => id === `${one}_ended`)) node.write(MARK + id, undefined);
   for (const id of node.canWrite ? marks : []) {
     const [owner = ""] = id.split("_");
     if (owner === name ? !copy(id, "base") : isSettled && !node.db.nodeNames.includes(owner))
@@ -90,6 +112,7 @@ export function keepPeriods(node: SimNode): boolean {
   if (guestsIn(files) !== guestsIn(last.files)) node.sync();
   const isIdle = !hasGrown && node.isSettled && files === filesOf(node);
   Object.assign(last, { open, online, files: filesOf(node), idleWithQuorum: isIdle ? isQuorate : undefined });
+  last.isRestarted = false;
   last.hasLost = periods().some((id) => !marks.includes(id));
   return true;
 }

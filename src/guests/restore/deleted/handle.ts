@@ -7,6 +7,7 @@
  */
 
 import { clock } from "../../../host/clock.ts";
+import { because } from "../../../host/unattended.ts";
 import type { Cluster } from "../../../pve/cluster.ts";
 import { readOwner } from "../../../pve/files/pve-files.ts";
 import { type GuestConfig, parseGuestConfig } from "../../../pve/guests/config.ts";
@@ -16,6 +17,7 @@ import { isUnderWay, type ListedTask, REPLACING, readListedTasks } from "../../.
 import { hasConflict } from "../../../pve/merge/conflicts.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { findJob } from "../../../pve/replication/jobs.ts";
+import { AWAITS_OWNER, isSetAside } from "../../../pve/split/set-aside.ts";
 import { type Failover, isOpen, isWholeDisk } from "../../../pve/state/failovers.ts";
 import { saveConfig } from "../../../pve/state/saved-configs.ts";
 import type { Dataset } from "../../../pve/zfs/datasets.ts";
@@ -114,8 +116,10 @@ async function handleFormer(
   if (typeof obsolete === "string" || "state" in obsolete) return obsolete;
   const begun = findBegun(records, guest, node.name);
   if (obsolete.volumes.length > 0 || begun) {
-    await setAside(cluster, node, former, obsolete);
-    if ((begun ?? obsolete).reason === "restore") await replicateSoon(cluster, guest, node.name);
+    const isRestored = (begun ?? obsolete).reason === "restore";
+    const why = `guest ${guest} was ${isRestored ? "restored from a backup" : "deleted"}, and replication would destroy its old replica`;
+    await because(why, () => setAside(cluster, node, former, obsolete));
+    if (isRestored) await replicateSoon(cluster, guest, node.name);
   } else if (found.length === 0)
     return (await addToFailover(cluster, node, former.text, named, records)) ?? "done";
   return "done";
@@ -161,6 +165,7 @@ async function selectVolumes(
 ): Promise<Obsolete | Outcome> {
   const present = await readPresent(config, guest);
   if (await hasConflict(cluster.here, guest)) return waiting("two guests have this VMID");
+  if (await isSetAside(node, guest)) return waiting(AWAITS_OWNER);
   if (present?.settings.size === 0) return waiting(UNREADABLE);
   const isHere = present?.home === node.name;
   const live = present && !isHere ? await readLive(cluster, config, present) : undefined;

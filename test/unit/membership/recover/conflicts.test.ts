@@ -1,4 +1,5 @@
 import { describe, expect, test } from "bun:test";
+import { putBackSetAside } from "../../../../src/guests/failover/set-aside-changes.ts";
 import { diagnose } from "../../../../src/health/diagnose.ts";
 import { dismissConflicts } from "../../../../src/membership/recover/dismiss.ts";
 import { renumberDuplicate } from "../../../../src/membership/recover/duplicate.ts";
@@ -166,6 +167,13 @@ describe("a VMID that both sides have given away", () => {
     (isUnattended) =>
       simulate({}, async (sim) => {
         await createTwice(sim, isUnattended);
+        if (isUnattended) {
+          expect(disabledJobs(sim)).toEqual(["105-0"]);
+          expect(await errorOf(sim.run("pve1", renumber))).toMatchObject({
+            fix: expect.stringContaining("--put-back"),
+          });
+          await sim.run("pve1", (cluster, ui) => putBackSetAside(cluster, YES, ui));
+        }
         expect(sim.runningOn("105")).toContain("pve2");
         expect(settings(sim, 105)).toEqual([users("bob"), "", ""]);
         expect(disabledJobs(sim)).toEqual(["105-0"]);

@@ -149,10 +149,58 @@ test("after recover has given the database to the other side, later changes get 
   expect(await lostUsers()).toEqual([["shared", "ours"]]);
 });
 
-test("nothing is left when this side's database wins", async () => {
+test("only the period's name is left when this side's database wins, so a rolled back node forgets its copies", async () => {
   setUsers("ours");
-  for (const online of [["pve1"], ["pve1", "pve2"], ALL, ALL]) await round(online);
-  expect(leftovers()).toEqual([]);
+  await round(["pve1"]);
+  cpSync(root + PERIODS, `${root}/snapshot`, { recursive: true });
+  write("/etc/pve/priv/tailmox-period-removed_ended", "removed_000001_0\n");
+  for (const online of [["pve1", "pve2"], ALL, ALL]) await round(online);
+  expect(leftovers()).toEqual(["tailmox-period-pve1_ended"]);
+  cpSync(`${root}/snapshot`, root + PERIODS, { recursive: true });
+  rmSync(`${root}/run/tailmox`, { recursive: true });
+  expect(await lostUsers()).toEqual([]);
+  await round(ALL);
+  expect([list(PERIODS), list("/run/tailmox").includes("lost-period")]).toEqual([[], false]);
+});
+
+const restart = () => write("/etc/pve/.version", `{\n"starttime": ${process.hrtime.bigint()},\n}`);
+const reboot = () => rmSync(`${root}/run/tailmox`, { recursive: true });
+const mustAsk = async () => (await readLostPeriods(node)).map((period) => period.mustAsk);
+
+test.each([
+  ["a restart of pmxcfs", restart, ["pve1"], true],
+  ["a reboot", reboot, ["pve1"], true],
+  ["a reboot into the other side", reboot, ["pve1", "pve2"], false],
+  ["a meeting between two rounds", () => {}, ["pve1"], false],
+])(
+  "whether the owner has replaced the database is judged once, after %s",
+  async (_, event, online, isByHand) => {
+    restart();
+    setUsers("ours");
+    await round(["pve1"]);
+    cpSync(`${root}/etc/pve/.version`, `${root}/other/.version`);
+    otherSideWins();
+    event();
+    await round(online, { quorate: 0 });
+    await round(ALL);
+    reboot();
+    await round(["pve1"], { quorate: 0 });
+    expect(await mustAsk()).toEqual([isByHand]);
+  },
+);
+
+test("a period that has been put back is judged again if the owner then replaces the database", async () => {
+  setUsers("ours");
+  await round(["pve1"]);
+  const mark = list("/etc/pve/priv").at(-1);
+  otherSideWins();
+  await round(["pve1", "pve2"]);
+  write(`/etc/pve/priv/${mark}`, "");
+  await round(["pve1", "pve2"]);
+  otherSideWins();
+  restart();
+  await round(["pve1"], { quorate: 0 });
+  expect(await mustAsk()).toEqual([true]);
 });
 
 test("a flapping node and Proxmox's status files pile nothing up", async () => {
@@ -190,6 +238,7 @@ test("an unmounted /etc/pve is neither copied nor taken for a lost period, and a
   await runScript();
   expect(await lostUsers()).toEqual([["before", "ours"]]);
   rmSync(`${root}/etc/corosync/corosync.conf`);
+  write(`${PERIODS}/set-aside/index.json`, "{}");
   await runScript();
   expect(leftovers()).toEqual([]);
 });

@@ -1,0 +1,198 @@
+/** The owner's two answers to changes that have been set aside (src/pve/split/set-aside.ts). */
+
+import { diffLines } from "../../diff.ts";
+import { UserError } from "../../errors.ts";
+import { counted, formatGuests } from "../../format.ts";
+import { backupPath } from "../../host/host.ts";
+import { plain } from "../../host/log.ts";
+import { readState } from "../../host/state-file.ts";
+import { applySteps, type Step } from "../../host/step.ts";
+import { agreed, type Consent, type Ui } from "../../host/ui.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { readPveFile } from "../../pve/files/pve-files.ts";
+import { lacksQuorum } from "../../pve/membership.ts";
+import { hasConflict } from "../../pve/merge/conflicts.ts";
+import { type Preview, previewPutBack } from "../../pve/merge/put-back.ts";
+import { readRepeated } from "../../pve/merge/repeated.ts";
+import type { PveNode } from "../../pve/nodes.ts";
+import { onlineNodes } from "../../pve/split/online.ts";
+import { inOrder, type Period } from "../../pve/split/periods.ts";
+import { closePeriod } from "../../pve/split/receipts.ts";
+import { closeSetAside, readSetAside } from "../../pve/split/set-aside.ts";
+import { PUT_BACK_STATE } from "../../pve/state/put-back.ts";
+import { SET_ASIDE_STATE, type SetAside } from "../../pve/state/set-aside.ts";
+import { COMPARE_UNIT } from "../../pve/zfs/protection.ts";
+import { type Dispute, findDisputes, type Instance } from "./disputes.ts";
+import { hasCurrentFiles, untilMembershipChanges } from "./records.ts";
+import { putBackPeriod } from "./reinstate.ts";
+
+/** `tailmox recover --put-back`. `first` are the steps that precede the first change. A second run resumes the first. */
+export async function putBackSetAside(
+  cluster: Cluster,
+  options: Consent,
+  ui: Ui,
+  first: (backupDir: string) => Step[] = () => [],
+) {
+  const holders = await findHolders(cluster);
+  const closed = (await cluster.state(PUT_BACK_STATE).read())?.receipts.map(({ id }) => id) ?? [];
+  const periods = inOrder(await Promise.all(holders.map(({ node }) => readSetAside(node)))).filter(
+    ({ id }) => !closed.includes(id),
+  );
+  const { lines, losses, ...found } = await preview(cluster, periods);
+  ui.progress.note(...lines, "");
+  const copies = backupPath("recover");
+  const merge: Step = {
+    name: "merge",
+    title: `apply the changes above to ${counted(found.putBack.length, "file")} in /etc/pve`,
+    usually: "usually 5 s",
+    do: async () => {
+      if (
+        !(await hasCurrentFiles(cluster)) ||
+        !Bun.deepEquals((await preview(cluster, periods)).losses, losses)
+      )
+        throw outdated();
+      const steady = untilMembershipChanges(cluster);
+      for (const period of periods) {
+        await putBackPeriod(steady, period);
+        await closePeriod(steady.here, period);
+      }
+      return "merged";
+    },
+  };
+  const steps = [...first(copies), merge, closeStep(cluster, holders, copies)];
+  const title = `Plan: put back the changes that were made on ${namesOf(holders)}`;
+  if (!(await agreed({ command: "recover --put-back", title, steps, losses }, options, ui)))
+    return { outcome: "dry run", ...found, copies };
+  await applySteps(cluster.here, steps, ui.progress);
+  return { outcome: "put back", ...found, copies };
+}
+
+/** `tailmox recover --dismiss changes`. It does not read the copies, so it also works if they are damaged. */
+export async function dismissSetAside(cluster: Cluster, options: Consent, ui: Ui) {
+  const holders = await findHolders(cluster);
+  const { homes } = await cluster.config();
+  const guests: string[] = [];
+  // A second guest with one VMID has a conflict of its own, which stays.
+  for (const id of new Set(holders.flatMap((one) => one.guests)))
+    if (!(await hasConflict(cluster.here, id))) guests.push(id);
+  const losses = [...Map.groupBy(guests, (id) => homes.get(id))].map(([home, ids]) =>
+    home === undefined
+      ? `!! This gives up the configuration of ${formatGuests(ids)}. No disk is deleted now.`
+      : `${home} keeps ${formatGuests(ids)}. If a second instance runs elsewhere, tailmox doctor says what becomes of it.`,
+  );
+  const copies = backupPath("conflicts");
+  const steps = [closeStep(cluster, holders, copies)];
+  const title = `Plan: leave /etc/pve as it is, without the changes that were made on ${namesOf(holders)}`;
+  const result = { dismissed: ["changes"], copies };
+  if (!(await agreed({ command: "recover --dismiss changes", title, steps, losses }, options, ui)))
+    return { outcome: "dry run", ...result };
+  await applySteps(cluster.here, steps, ui.progress);
+  return { outcome: "dismissed", ...result };
+}
+
+type Holder = SetAside & { readonly node: PveNode };
+
+const namesOf = (holders: readonly Holder[]) => holders.map(({ node }) => node.name).join(" and ");
+
+async function findHolders(cluster: Cluster): Promise<Holder[]> {
+  if (await lacksQuorum(cluster.here)) {
+    throw new UserError("E_RECOVER", `${cluster.here.name} has no quorum, so its /etc/pve may be outdated`, {
+      likely: "other nodes are off or unreachable",
+      fix: "run the same command again when they are back. The changes are kept until then",
+    });
+  }
+  const found = (await onlineNodes(cluster)).map(async (node) => {
+    const index = await readState(node, SET_ASIDE_STATE);
+    return index ? [{ ...index, node }] : [];
+  });
+  const holders = (await Promise.all(found)).flat();
+  if (holders.length > 0) return holders;
+  throw new UserError("E_NOTHING_TO_RECOVER", "none of the reachable nodes has changes that were set aside", {
+    likely: "they have been put back or dismissed, or their node is offline",
+    fix: "tailmox doctor shows what is left to do",
+  });
+}
+
+function closeStep({ here }: Cluster, holders: readonly Holder[], backupDir: string): Step {
+  return {
+    name: "copies",
+    title: `move the copies on ${namesOf(holders)} to ${backupDir}`,
+    usually: "usually 2 s",
+    do: async () => {
+      await Promise.all(holders.map(({ node, periods }) => closeSetAside(node, periods, backupDir)));
+      // The comparison takes up the guests that have waited, and starts the failover service. It may be masked.
+      for (const node of new Set([here, ...holders.map((one) => one.node)]))
+        await node.change({ what: `start ${COMPARE_UNIT}`, undo: "nothing" }, (writer) =>
+          writer.run(["systemctl", "start", "--no-block", COMPARE_UNIT], { timeoutMs: 10_000 }),
+        );
+      return "moved";
+    },
+  };
+}
+
+function outdated(): UserError {
+  return new UserError("E_CLUSTER_CHANGED", "the cluster has changed since the plan was made", {
+    likely: "a node has connected or disconnected, or one of these guests or files has changed",
+    fix: "run the same command again",
+  });
+}
+
+/** Works out what `putBackPeriod` would do to each period in turn, and changes nothing. */
+async function preview(cluster: Cluster, periods: readonly Period[]) {
+  const { here } = cluster;
+  const files: Preview = { texts: new Map(), conflicts: new Map() };
+  const planned = new Map<string, Instance>();
+  const disputes: Dispute[] = [];
+  for (const [index, period] of periods.entries()) {
+    const { done, unsafe } = await readRepeated(here, period, periods.slice(0, index));
+    const found = await findDisputes(cluster, period, done, planned);
+    disputes.push(...found.disputes);
+    const skip = (path: string) => done.has(path) || unsafe.has(path) || found.paths.includes(path);
+    await previewPutBack(here, { ...period, skip }, files);
+    for (const [path, why] of unsafe) files.conflicts.set(path, why);
+  }
+  const changes = disputes.map(({ base, lost }): Change => [lost.path, base.text, lost.text]);
+  for (const [path, text] of files.texts)
+    changes.push([path, await readPveFile(here, `/etc/pve/${path}`), text]);
+  const shown = changes.filter(([, before, after]) => before !== after);
+  const moved = disputes.filter(isMove).map(({ lost }) => lost.path);
+  const aside = [...files.conflicts].map(([path, why]) => ({ path, why }));
+  return {
+    putBack: [...new Set([...shown.map(([path]) => path), ...moved])],
+    aside,
+    lines: shown.flatMap(formatChange).map(plain),
+    losses: [
+      ...new Set(disputes.flatMap(formatDispute)),
+      ...aside.map(({ path, why }) => `Conflict in ${path}: ${why}. Both versions are saved.`),
+    ].map(plain),
+  };
+}
+
+type Change = readonly [path: string, before: string | undefined, after: string | undefined];
+
+function formatChange([path, before, after]: Change): string[] {
+  const heading = `/etc/pve/${path} is ${before === undefined ? "created" : after === undefined ? "deleted" : "changed"}`;
+  if (path.startsWith("tailmox-") && !path.startsWith("tailmox-settings"))
+    return ["", `${heading} (tailmox's own records)`];
+  // The output is logged, and a file that Proxmox does not know may contain anything.
+  if (path.startsWith("priv/") || !/(?:\.(?:cfg|conf|fw)|\/config|settings\.json)$/.test(path))
+    return ["", `${heading} (not shown, because it may contain secrets)`];
+  const lines = diffLines(before ?? "", after ?? "").map((line) =>
+    line.replace(/((?:password|secret|key)\w*["':= ]|\b(?:token |env:)).*/i, "$1 (hidden)"),
+  );
+  return ["", `${heading}:`, ...lines.map((line) => `  ${line.replaceAll("\t", "    ")}`)];
+}
+
+function isMove({ lost, current, lostWins }: Dispute): boolean {
+  return lostWins && current?.home !== lost.home;
+}
+
+function formatDispute({ base, lost, current, lostWins }: Dispute): string[] {
+  if (current?.home === lost.home || (!lostWins && base.home === lost.home)) return [];
+  if (!current) return [`${lost.title} ${lostWins ? `is listed on ${lost.home} again` : "stays deleted"}.`];
+  return [
+    lostWins
+      ? `!! ${lost.title} moves from ${current.home} to ${lost.home}, and continues with the data there. An instance on ${current.home} is stopped once the guest runs on ${lost.home}, and its data is saved.`
+      : `${lost.title} stays on ${current.home}, although these changes had moved it to ${lost.home}. Its data on ${lost.home} is kept.`,
+  ];
+}
