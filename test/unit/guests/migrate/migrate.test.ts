@@ -61,6 +61,16 @@ describe.each([
     expect(stateOf(sim)).toBe("running on pve1");
   });
 
+  scenario("stays off if its owner stops it after the migration was given up", { kind }, async (sim) => {
+    shutsDownSlowly(sim, 900_000);
+    await failureOf(sim);
+    await sim.run("pve1", ({ guests, here }) =>
+      guests.stop(here, { id: "100", tool: kind === "vm" ? "qm" : "pct" }),
+    );
+    await sim.wait(400_000);
+    expect(sim.runningOn("100")).toEqual([]);
+  });
+
   scenario("is not started by that watcher during a second run", { kind }, async (sim) => {
     shutsDownSlowly(sim, 900_000);
     await failureOf(sim);

@@ -1,8 +1,7 @@
 import { describe, expect, test } from "bun:test";
-import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
+import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import RESTART_WATCHER from "../../../../src/guests/migrate/restart-watcher.sh" with { type: "text" };
 import { diagnose } from "../../../../src/health/diagnose.ts";
 import { run } from "../../../../src/host/run.ts";
 import { migrationsIn } from "../../../../src/pve/probed-state.ts";
@@ -11,6 +10,7 @@ import { PRINT_MIGRATION_RECORDS } from "../../../../src/pve/state/migration.ts"
 import { POOL } from "../../../sim/programs/zfs.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { clusterOf } from "../../health/cluster-of.ts";
+import { runScript } from "../../scripts/sandbox.ts";
 import {
   cannotStartOn,
   editConfig,
@@ -141,22 +141,42 @@ describe("a second run", () => {
   });
 });
 
-test("the unit that watches a late shutdown starts the guest once, and deletes the record", async () => {
-  const folder = await mkdtemp(join(tmpdir(), "tailmox-move-"));
-  // The guest is off from the third question on.
-  const qm = `echo "$1" >>calls; [ $(wc -l <calls) -lt 3 ] && echo "status: running" || echo "status: stopped"`;
-  for (const [name, text] of Object.entries({ qm, sleep: "", record: "" }))
-    await writeFile(join(folder, name), `#!/bin/sh\n${text}\n`, { mode: 0o755 });
-  const watch = () =>
-    run(["sh", "-c", RESTART_WATCHER, "tailmox", "qm", "100", "record", "9"], {
-      cwd: folder,
-      env: { PATH: `${folder}:${process.env.PATH}` },
+describe("the unit that watches a late shutdown", () => {
+  const upid = (pid: number, task: string) => `UPID:pve1:0000000${pid}:00000020:6B36EC8A:${task}:root@pam:`;
+  /** The guest is off from the second question on, at which `task` has just begun. */
+  const watch = (task: string, files: Record<string, string>) =>
+    runScript("guests/migrate/restart-watcher.sh", ["qm", "100", "record", "3"], {
+      files: { "var/log/pve/tasks/active": "", ...files },
+      programs: {
+        qm: `[ -e asked ] || { : >asked; exit; }; echo '${upid(2, task)} 0' >/var/log/pve/tasks/active; echo status: stopped`,
+        ...{ seq: "echo 1 2 3", sleep: "", logger: "", uname: "echo pve1.example.org" },
+      },
     });
-  await watch();
-  // Without the record it does nothing.
-  await watch();
-  expect(await readFile(join(folder, "calls"), "utf8")).toBe("status\nstatus\nstatus\nstart\n");
-  await rm(folder, { recursive: true });
+  const EARLIER = {
+    record: "",
+    "var/log/pve/tasks/index": `${upid(1, "qmshutdown:100")} 6B36ED00 timeout\n`,
+  };
+
+  test.each(["vncproxy:100", "qmstop:1000"])("starts the guest once despite the task %s", (task) => {
+    const { calls, files } = watch(task, EARLIER);
+    expect(calls.filter((call) => /^(?:qm start|logger)/.test(call))).toEqual([
+      "qm start 100",
+      expect.stringContaining("-t tailmox -p warning Started guest 100 on pve1, because"),
+    ]);
+    expect(files.record).toBeUndefined();
+  });
+
+  test.each(["qmstop", "qmshutdown", "qmsuspend", "qmrollback"])(
+    "leaves the guest off after the owner's %s",
+    (type) => {
+      for (const files of [EARLIER, { record: "" }])
+        expect(watch(`${type}:100`, files).calls).not.toContain("qm start 100");
+    },
+  );
+
+  test("does nothing without the record", () => {
+    expect(watch("vncproxy:100", {}).calls).toEqual(["seq 3", "sleep 10"]);
+  });
 });
 
 test.each([
