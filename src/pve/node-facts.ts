@@ -72,6 +72,11 @@ export function factsOf(
   const shaping = isLate("shaper") ? undefined : text("shaping");
   const prefs = parsePrefs(text("prefs") ?? "");
   const addresses = parseAddresses(text("addresses") ?? "");
+  // `zpool` also fails on a node whose owner has no use for the ZFS module.
+  const usesZfs =
+    Boolean(text("poolSpace")) ||
+    jobs.some(({ guest, target }) => [target, owners?.get(guest)].includes(node.name));
+  const poolFailure = usesZfs && answer("poolHealth")?.exitCode ? "failed" : undefined;
   return {
     ...node,
     ageMs: 0,
@@ -142,6 +147,7 @@ export function factsOf(
     unreadableFiles: [...unreadableIn(node.name, text), ...moves.unreadable],
     certificateDays: daysLeft(text("certificate") ?? ""),
     failedCopies: failedCopies(text("copies") ?? "", jobs, text("spaceErrors")),
+    poolsUnknown: answer("conf") && gathered?.late.has("poolHealth") ? "late" : poolFailure,
     unhealthyPools: parseUnhealthyPools(text("poolHealth") ?? ""),
     replicatedPools: [...parseSpace(text("poolSpace") ?? "").values()].filter(({ guests }) =>
       jobs.some(({ guest }) => guests.includes(guest)),

@@ -5,7 +5,7 @@ import { describeSpace, fillOf } from "../../pve/zfs/space.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /** Checks the health of all pools, and the space in those that hold replicated guests or their replicas. */
-export const spaceChecks: readonly Check[] = [unhealthyPools, fillingPools, jobsOutOfSpace];
+export const spaceChecks: readonly Check[] = [unhealthyPools, unknownPools, fillingPools, jobsOutOfSpace];
 
 function unhealthyPools({ members }: InspectedCluster): Finding[] {
   return members.flatMap(({ name, unhealthyPools = [] }) =>
@@ -28,6 +28,20 @@ function unhealthyPools({ members }: InspectedCluster): Finding[] {
       },
     ),
   );
+}
+
+/** A pool that is merely busy can be late too, so that causes no alert. */
+function unknownPools({ members }: InspectedCluster): Finding[] {
+  return members
+    .filter(({ poolsUnknown }) => poolsUnknown)
+    .map(({ name, poolsUnknown }) => ({
+      id: "pool-unknown",
+      level: poolsUnknown === "late" ? "advice" : "danger",
+      members: [name],
+      what: `the health of the ZFS pools on ${name} is unknown`,
+      why: `zpool list ${poolsUnknown === "late" ? "does not answer in time" : "fails"} there, so a failed pool would go unnoticed.`,
+      fix: `on ${name}, look for the cause with: zpool status; dmesg`,
+    }));
 }
 
 /** A full pool has an ID of its own, so that it causes a second alert. */

@@ -151,7 +151,10 @@ sub detached {
 }
 
 # Any other hold marks the origin of saved data, which the replica holds too. The job would fail without it.
-sub has_origin { grep { name_of($_) !~ /$PIN|$SYNC/ } held_among(snapshots_of($_[0])) }
+sub has_origin {
+  my @held = held_among(snapshots_of($_[0]));
+  return $? || grep { name_of($_) !~ /$PIN|$SYNC/ } @held;
+}
 
 # ZFS rolls back only to the newest snapshot, so the task can only succeed with the newest one of the owner.
 sub rollback_blockers {
@@ -186,7 +189,8 @@ sub points_in_the_way {
   }
   my %is_origin = map { $_->[2] => 1 } values %$datasets;
   return if !@later || grep { name_of($_) !~ $POINT || $is_origin{$_} } @later;
-  return query("holds", "-H", @later) ? () : @later;
+  my @holds = query("holds", "-H", @later);
+  return $? || @holds ? () : @later;
 }
 
 sub give_way {
@@ -212,7 +216,10 @@ sub give_way {
   # The comparison may have released one of them in the meantime.
   if (@held && !change("release", "tailmox", @held)) { change("release", "tailmox", $_) for held_among(@held) }
   change("promote", $_->[3]) for @promotions;
-  change("destroy", $_) for @blockers;
+  my @points = grep { change("destroy", $_) && name_of($_) =~ $POINT } @blockers;
+  # This is one of the dashboard's events (src/host/unattended.ts).
+  system(qw(timeout 2 logger -t tailmox -p warning),
+    "Deleted the later restore points of guest $guest, because Proxmox was asked to roll it back to a snapshot") if @points;
 }
 
 sub hold_again {

@@ -1,10 +1,13 @@
 import { expect, test } from "bun:test";
+import { spaceChecks } from "../../../src/health/checks/space.ts";
 import { diagnoseCluster } from "../../../src/health/doctor.ts";
+import { factsOf } from "../../../src/pve/node-facts.ts";
 import { readNames } from "../../../src/pve/zfs/datasets.ts";
 import { readSnapshotUses } from "../../../src/pve/zfs/dependents.ts";
 import { POOL, poolStates } from "../../sim/programs/zfs.ts";
 import { simulate } from "../../sim/simulator.ts";
 import { errorOf } from "../guests/failover/on-simulator.ts";
+import { clusterOf } from "./cluster-of.ts";
 
 test.each([
   ["DEGRADED", "pool-degraded", "zpool status rpool"],
@@ -28,3 +31,20 @@ test("a suspended pool is not taken for an empty one, even beside a pool that th
         likely: expect.stringContaining("suspended"),
       });
   }));
+
+test.each<[string, Record<string, string>, string[], string[]]>([
+  ["fails on a node with datasets", { poolSpace: "rpool\t1\t9\n" }, [], ["danger"]],
+  ["fails on the target of a job", { copyJobs: "local: 100-0\n\ttarget pve1\n" }, [], ["danger"]],
+  ["fails on a node without ZFS", {}, [], []],
+  ["hangs", { conf: "" }, ["poolHealth"], ["advice"]],
+  ["is late like everything else", {}, ["poolHealth", "conf"], []],
+])("the finding for a zpool list that %s", (_, texts, late, levels) => {
+  const answers = new Map(Object.entries(texts).map(([name, stdout]) => [name, { exitCode: 0, stdout }]));
+  if (late.length === 0) answers.set("poolHealth", { exitCode: 1, stdout: "" });
+  const gathered = { answers, late: new Set(late), clockMs: 0, clock: { aheadMs: 0, accuracyMs: 0 } };
+  const cluster = clusterOf();
+  const members = cluster.members.slice(0, 1).map((one) => ({ ...one, ...factsOf(one, gathered) }));
+  expect(spaceChecks.flatMap((check) => check({ ...cluster, members }))).toMatchObject(
+    levels.map((level) => ({ id: "pool-unknown", level })),
+  );
+});

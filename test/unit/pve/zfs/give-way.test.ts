@@ -24,10 +24,11 @@ const RELEASE = `release tailmox ${PIN}`;
 
 /** Changes take a moment, so that a task that does not wait would overtake them. */
 const ZFS = `#!/bin/sh
+if [ -e failing ] && echo "$*" | grep -qf failing; then exit 1; fi
 case "$*" in
   list*snapshot*) for one; do grep -F -- "$one@" snapshots; done; true ;;
   list*) while [ -e hanging ]; do sleep 0.1; done; cat datasets ;;
-  holds*) for one; do grep -F -- "$one\t" holds; done ;;
+  holds*) for one; do grep -F -- "$one\t" holds; done; true ;;
   send*) printf 'full\\t${DISK}@one\\t9\\n' ;;
   *) sleep 0.2; echo "$*" >>log
      case $1 in release) : >holds ;; promote) sed -i 's/[^\t]*@.*/-/' datasets ;; esac ;;
@@ -85,6 +86,7 @@ async function start(files: Files) {
       "var/lib/tailmox/replicated": "pool rpool/data\nstorage local-zfs\n",
       "var/lock/other": "",
       log: "",
+      "bin/logger": '#!/bin/sh\necho "$*" >events\n',
     },
     datasets: datasets(`${DISK} 7 -`),
     snapshots: `${DISK}@one\n${DISK}@two\n${PIN}\n`,
@@ -275,6 +277,15 @@ test.each([
   expect(await lockStorage()).toEqual(changes);
 });
 
+test("a moved disk with a job does not give way while its holds cannot be read", async () => {
+  await start({
+    ...{ ...STORAGES, ...task("move_volume"), [CONFIG]: "lock: disk\n", failing: "^holds" },
+    "var/lib/tailmox/replicated": "job 100\npool rpool/data\nstorage local-zfs\n",
+    datasets: datasets(`${DISK} 7 -`, `${KEPT} 8 ${DISK}@two`),
+  });
+  expect(await lockStorage()).toEqual([]);
+});
+
 test("an unused disk gets its hold back while another one is still being moved", async () => {
   await start({ ...STORAGES, ...task("move_volume"), [CONFIG]: `unused0: ${VOLID}\n` });
   await lockStorage();
@@ -326,6 +337,16 @@ test.each<[string, string, Files, string[]]>([
   ["stay if the guest is locked", "two", { [CONFIG]: "lock: backup\n[two]\n" }, []],
   ["stay if one has a clone", "two", { datasets: datasets(`${DISK} 7 -`, `${KEPT} 8 ${POINT}`) }, []],
   ["stay if one has a hold", "two", { holds: `${POINT}\tbackup\ttoday\n` }, []],
+  ["stay if their holds cannot be read", "two", { failing: "^holds" }, []],
+  [
+    "stay if another disk cannot be listed",
+    "two",
+    { datasets: datasets(`${DISK} 7 -`, `${DISK}1 8 -`), failing: `snapshot.*${DISK}1` },
+    [],
+  ],
+  ["stay if the snapshot is unfinished", "two", { [CONFIG]: "[two]\nsnapstate: delete\n" }, []],
+  ["stay if the guest is a template", "two", { [CONFIG]: "template: 1\n[two]\n" }, []],
+  ["stay if only ZFS has the snapshot", "two", { [CONFIG]: "[one]\n" }, []],
 ])("without a job, restore points %s", async (_, target, files, changes) => {
   const entry = (pid: number, name: string) =>
     `{"uid": 3, "pid": ${pid}, "node": "pve1", "user": "root@pam", "msg": "rollback snapshot LXC 100: ${name}"},\n`;
@@ -340,4 +361,5 @@ test.each<[string, string, Files, string[]]>([
   expect(await lockStorage(GUEST_LOCK)).toEqual([]);
   write({ "etc/pve/.clusterlog": entry(1, target) + entry(11, "two") });
   expect(await lockStorage("run/lock/lxc/pve-config-100.lock")).toEqual(changes);
+  expect(existsSync(join(root, "events"))).toBe(changes.length > 0);
 });
