@@ -4,6 +4,7 @@ import { duration } from "../cli/flags.ts";
 import { printResult } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere, type Done, openReadOnlyHost } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
+import { readLeftPoints } from "../guests/index.ts";
 import { repairCards } from "../guests/network/rewire.ts";
 import { type Diagnosis, diagnoseCluster, isSerious, repairCluster } from "../health/doctor.ts";
 import { footprintLines, readFootprint } from "../health/footprint/report.ts";
@@ -56,6 +57,7 @@ Examples:
         flags.wait,
         undefined,
         true,
+        readLeftPoints,
       );
       printResult(flags.json, result, lines);
       return findings.some(isSerious) ? 1 : 0;
@@ -80,6 +82,7 @@ async function fix(
       dryRun,
       yes,
       onDiagnosis,
+      readLeftovers: readLeftPoints,
       comparesSettings: true,
       repairCards: (guest) => repairCards(cluster, guest),
     },

@@ -16,6 +16,6 @@ export { replicationPart } from "./replication/auto/part.ts";
 export { type GuestRow, listReplicas } from "./replication/list.ts";
 export { replicateAutomatically } from "./replication/replicate.ts";
 export { replacedDisksPart } from "./restore/deleted/part.ts";
-export { restorePointsPart } from "./restore/scheduled/part.ts";
+export { readLeftPoints, restorePointsPart } from "./restore/scheduled/part.ts";
 export { testFailoverPart } from "./scheduled-tests/part.ts";
 export { servicesPart } from "./services-part.ts";

@@ -1,7 +1,7 @@
 import { UserError } from "../errors.ts";
 import { gather } from "../host/gather.ts";
 import type { Host } from "../host/host.ts";
-import { pollUntil } from "../host/run.ts";
+import { pollUntil, withDeadline } from "../host/run.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Consent, type Ui } from "../host/ui.ts";
 import type { Cluster } from "../pve/cluster.ts";
@@ -42,6 +42,7 @@ export async function diagnoseCluster(
   withinMs: number,
   repairCards?: RepairCards,
   comparesSettings = false,
+  readLeftovers?: RepairOptions["readLeftovers"],
 ): Promise<Diagnosis> {
   const [inspection, local, gathered] = await Promise.all([
     cluster.inspect({ withinMs, isThorough: true }),
@@ -49,7 +50,14 @@ export async function diagnoseCluster(
     gather(cluster.here, CONFIG_PROBES, withinMs),
   ]);
   if (!inspection) {
-    const findings = diagnose(await inspectHost(cluster.here, withinMs), [...STANDALONE_CHECKS, () => local]);
+    // This is only advice, which must not hold up the findings of a host whose /etc/pve or pool hangs.
+    const reading =
+      readLeftovers && withDeadline(readLeftovers(cluster), withinMs, () => new Error("it is late"));
+    const [host, left = []] = await Promise.all([
+      inspectHost(cluster.here, withinMs),
+      reading?.catch(() => []),
+    ]);
+    const findings = diagnose(host, [...STANDALONE_CHECKS, () => local, () => left]);
     const result = { cluster: null, findings: findings.map(reportOf) };
     return { findings, lines: standaloneLines(findings), result, inspection };
   }
@@ -85,6 +93,8 @@ interface RepairOptions extends Consent {
   readonly repairCards?: RepairCards;
   /** Each node is compared with the settings now, instead of being judged by its last run. */
   readonly comparesSettings?: boolean;
+  /** Finds what a former cluster has left on a standalone host. */
+  readonly readLeftovers?: (cluster: Cluster) => Promise<Finding[]>;
   /** Receives the first diagnosis, before the plan is shown. */
   readonly onDiagnosis?: (diagnosis: Diagnosis) => void;
 }
@@ -109,12 +119,15 @@ export function isSerious({ level }: Finding): boolean {
 
 /** `tailmox doctor --fix`: diagnoses, asks for consent, applies the safe repairs, and diagnoses again. */
 export async function repairCluster(cluster: Cluster, options: RepairOptions, ui: Ui): Promise<Repaired> {
-  const before = await diagnoseCluster(
-    cluster,
-    options.withinMs,
-    options.repairCards,
-    options.comparesSettings,
-  );
+  const read = () =>
+    diagnoseCluster(
+      cluster,
+      options.withinMs,
+      options.repairCards,
+      options.comparesSettings,
+      options.readLeftovers,
+    );
+  const before = await read();
   options.onDiagnosis?.(before);
   const repairs = before.findings.flatMap(({ repair }) => repair ?? []);
   const unrepaired = before.findings.filter(({ repair }) => !repair);
@@ -141,7 +154,7 @@ export async function repairCluster(cluster: Cluster, options: RepairOptions, ui
   const diagnosis = await pollUntil(
     SETTLE_MS,
     2_000,
-    () => diagnoseCluster(cluster, options.withinMs, options.repairCards, options.comparesSettings),
+    read,
     (now) =>
       isChecked(now) &&
       now.findings.filter(isSerious).every(({ id }) => unrepaired.some((old) => old.id === id)),

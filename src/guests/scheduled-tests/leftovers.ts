@@ -1,5 +1,6 @@
 /** What a scheduled test leaves on its node if it is killed, or loses quorum or power. */
 
+import { routinely } from "../../host/unattended.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
@@ -16,7 +17,11 @@ export async function findLeftovers(cluster: Cluster, node: string): Promise<Gue
 }
 
 /** It cannot wait for the next round, because a clone of an outdated snapshot makes replication fail. */
-export async function deleteLeftovers(cluster: Cluster): Promise<void> {
+export function deleteLeftovers(cluster: Cluster): Promise<void> {
+  return routinely("an interrupted test failover has left it behind", () => deleteClones(cluster));
+}
+
+async function deleteClones(cluster: Cluster): Promise<void> {
   const { here } = cluster;
   for (const clone of await findLeftovers(cluster, here.name)) await deleteClone(cluster, here, clone);
   // A power failure or a merge of /etc/pve may have discarded a clone's configuration.

@@ -3,6 +3,7 @@
 import { messageOf, UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import { withDeadline } from "../../host/run.ts";
+import { routinely } from "../../host/unattended.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { listRunning } from "../../pve/membership.ts";
@@ -48,7 +49,9 @@ export async function runScheduledTests(cluster: Cluster): Promise<void> {
       );
     else if (next) {
       const last = tests?.testResults.find(({ guest }) => guest === next.guest);
-      const result = await testQueued(cluster, guarded, next, last);
+      const result = await routinely(`the setting test-failover asks for a test of guest ${next.guest}`, () =>
+        testQueued(cluster, guarded, next, last),
+      );
       if (!result) return;
       console.log(`guest ${result.guest} ${result.outcome}: ${result.message}`);
       await recordResults(guarded, [result]);

@@ -6,6 +6,7 @@ import { readClockSync } from "../../../host/clock-skew.ts";
 import type { Reader } from "../../../host/host.ts";
 import { noJournal } from "../../../host/log.ts";
 import type { Ui } from "../../../host/ui.ts";
+import { because } from "../../../host/unattended.ts";
 import type { Cluster } from "../../../pve/cluster.ts";
 import { KEEP_DELETED } from "../../../pve/settings/keys.ts";
 import type { Settings } from "../../../pve/settings/settings.ts";
@@ -74,8 +75,9 @@ async function obstacleTo(
 export async function expire(cluster: Cluster, record: Failover): Promise<void> {
   const id = nameOf(record);
   const options = { id, command: "restore", yes: true, dryRun: false, acceptRisks: ["whole-disk"] } as const;
-  await deleteSavedData(cluster, options, UNATTENDED);
-  console.log(`Deleted ${formatSavedData(record)} (${id}), as the setting ${KEEP_DELETED.key} asks.`);
+  await because(`the period of the setting ${KEEP_DELETED.key} has passed`, () =>
+    deleteSavedData(cluster, options, UNATTENDED),
+  );
 }
 
 const ignore = () => undefined;

@@ -15,6 +15,7 @@ import type { Step } from "../../../host/step.ts";
 import { runTransient } from "../../../host/transient.ts";
 import type { Cluster } from "../../../pve/cluster.ts";
 import { NO_POINTS_TAG } from "../../../pve/guests/snapshots.ts";
+import type { Problem } from "../../../pve/problem.ts";
 import { KEEP_DELETED, RESTORE_POINTS } from "../../../pve/settings/keys.ts";
 import type { Part, PartContext } from "../../../pve/settings/part.ts";
 import { POINTS_UNIT, type Trouble } from "../../../pve/state/restore-points.ts";
@@ -36,10 +37,9 @@ export const restorePointsPart: Part = {
   async plan({ cluster, node, settings }) {
     const duties = await readDuties(cluster, node, settings);
     const { retention, runs, troubles, damaged, due, untidy, expired } = duties;
-    const isClustered = (await cluster.config()).members.size > 0;
     const problems = [
       ...[...troubles, ...(await heldUp(cluster, duties))].map((one) => problemOf(node, one, retention)),
-      ...duties.guests.flatMap((guest) => adviceOn(guest, retention, isClustered)),
+      ...duties.guests.flatMap((guest) => adviceOn(guest, retention, true)),
     ].flatMap((one) => one ?? []);
     const hasWork = untidy.length + damaged.length + due.length + expired.length > 0;
     // This throws for a value that cannot be read, which is not the same as "off".
@@ -63,6 +63,12 @@ export const restorePointsPart: Part = {
     ];
   },
 };
+
+/** A host that has left its cluster keeps its points, but does not run this part, so `doctor` asks for its findings. */
+export async function readLeftPoints(cluster: Cluster): Promise<Problem[]> {
+  const guests = await readGuests(await cluster.config(), await cluster.ownName(), cluster.here);
+  return guests.flatMap((guest) => adviceOn(guest, undefined, false));
+}
 
 /** No step runs during a command, so the unit cannot record that it has to wait for a very long one. */
 async function heldUp(cluster: Cluster, { retention, runs, troubles, due }: Duties): Promise<Trouble[]> {

@@ -1,6 +1,7 @@
 /** Deletes the scheduled points that the retention no longer keeps, unless something depends on them. */
 
 import { clock } from "../../../host/clock.ts";
+import { routinely } from "../../../host/unattended.ts";
 import type { Cluster } from "../../../pve/cluster.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import { deleteSnapshot } from "../../../pve/guests/snapshot-tasks.ts";
@@ -27,9 +28,11 @@ export async function prune(cluster: Cluster, known: PointGuest, retention: Rete
     const guest = await readAgain(cluster, known);
     const [point] = guest ? await findPrunable(cluster, guest, retention) : [];
     if (!guest || !point || guest.settings.get("lock") !== known.settings.get("lock")) break;
-    const reason = obstacle ?? (await deletePoint(cluster, guest, point));
+    const why = guest.points.includes(point)
+      ? "the setting restore-points no longer keeps it"
+      : "nothing depends on it any more";
+    const reason = obstacle ?? (await routinely(why, () => deletePoint(cluster, guest, point)));
     if (reason !== undefined) return reason;
-    console.log(`Deleted ${point.name} of ${guest.title}.`);
   }
   return undefined;
 }

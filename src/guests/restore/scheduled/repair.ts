@@ -1,7 +1,7 @@
 /**
  * Proxmox leaves a guest locked when the taking or deletion of a snapshot fails or is interrupted
  * (docs/facts/proxmox.md#snapshots). This finishes what concerns tailmox: the points of earlier releases, and any snapshot
- * that the owner could not delete because saved data or another clone depends on it. Each action is derived from the
+ * that the owner could not delete because a clone or a hold of tailmox depends on it. Each action is derived from the
  * configuration and from ZFS, so a second call finishes an interrupted one.
  */
 
@@ -43,13 +43,16 @@ export async function findDamage(cluster: Cluster, guest: PointGuest): Promise<D
   return hasLock || leftovers.length > 0 ? { leftovers, hasLock } : undefined;
 }
 
+/** Saved data, mounted restore points, and the disks of `tailmox restore --as`, as in give-way.pl. */
+const OUR_CLONE = /\/(?:kept|mounted|restoring|vm|subvol)-\d+-[^/]+$/;
+
 /** It is also true if only origins are left of the snapshot, as after an interrupted repair. */
 async function isKeptByUs(cluster: Cluster, guest: PointGuest, name: string): Promise<boolean> {
   const datasets = datasetsIn(await cluster.config(), guest, name);
   const all = await readSnapshotUses(cluster.here, datasets);
   const left = all.filter((one) => one.name === name);
   if (left.length === 0) return all.some((one) => one.name.startsWith(ORIGIN_PREFIX));
-  if (left.some(({ clones }) => clones.length > 0)) return true;
+  if (left.some(({ clones }) => clones.some((clone) => OUR_CLONE.test(clone)))) return true;
   const volumes = [...(await cluster.here.zfs.selected(datasets)).values()];
   return volumes.some(({ snapshots }) => snapshots.some((one) => one.name === name && one.isHeld));
 }

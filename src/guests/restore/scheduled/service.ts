@@ -3,6 +3,7 @@
 import { obstacleOf, reasonOf, UserError } from "../../../errors.ts";
 import { clock } from "../../../host/clock.ts";
 import { waitFor } from "../../../host/run.ts";
+import { because, routinely } from "../../../host/unattended.ts";
 import type { Cluster } from "../../../pve/cluster.ts";
 import { readPveFile } from "../../../pve/files/pve-files.ts";
 import { configPath } from "../../../pve/guests/guest.ts";
@@ -58,7 +59,7 @@ async function tidy(cluster: Cluster, known: PointGuest): Promise<void> {
     if ((await readyTwins(cluster, guest, guest.onDisks)).length > 0) {
       const obstacle = (await guestObstacle(cluster, guest)) ?? (await nodeObstacle(cluster));
       if (obstacle !== undefined) return waiting(obstacle);
-      await swapTwins(cluster, guest.id);
+      await routinely("the replicas have caught up with a restore", () => swapTwins(cluster, guest.id));
     }
     return waiting(await prune(cluster, guest, retentionIn(await readSettings(cluster.here))));
   });
@@ -99,7 +100,10 @@ async function takePoint(cluster: Cluster, known: PointGuest, point: string, spa
   } finally {
     // A part of a point would count towards the retention, and displace a complete one.
     if (!isComplete) {
-      for (const dataset of taken) await here.zfs.destroySnapshots(dataset, [pointSnapshot(point)]);
+      for (const dataset of taken)
+        await routinely("the restore point is incomplete", () =>
+          here.zfs.destroySnapshots(dataset, [pointSnapshot(point)]),
+        );
       await deleteSavedConfig(here, id);
     }
   }
@@ -128,7 +132,10 @@ async function expireNow(cluster: Cluster, name: string): Promise<Setback | unde
 }
 
 function repairGuest(cluster: Cluster, guest: PointGuest) {
-  return attempt(cluster, guest.id, "repair", async () => waiting(await repair(cluster, guest)));
+  const why = "a snapshot task had failed at a restore point, a hold or a clone of tailmox";
+  return attempt(cluster, guest.id, "repair", async () =>
+    waiting(await because(why, () => repair(cluster, guest))),
+  );
 }
 
 function waiting(reason: string | undefined): Setback | undefined {

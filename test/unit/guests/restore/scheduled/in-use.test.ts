@@ -1,10 +1,12 @@
 import { expect, test } from "bun:test";
 import { testFailover } from "../../../../../src/guests/failover/test-failover.ts";
+import { readLeftPoints } from "../../../../../src/guests/index.ts";
+import { diagnoseCluster } from "../../../../../src/health/doctor.ts";
 import { RESTORE_POINTS } from "../../../../../src/pve/settings/keys.ts";
 import { pointSnapshot } from "../../../../../src/pve/zfs/names.ts";
 import { withGuestLock } from "../../../../sim/programs/replication.ts";
 import { POOL } from "../../../../sim/programs/zfs.ts";
-import { killAtSomeChanges, type Simulator } from "../../../../sim/simulator.ts";
+import { killAtSomeChanges, type Simulator, simulate } from "../../../../sim/simulator.ts";
 import { failback } from "../../failback/simulated.ts";
 import { before, expectRefusal, failover, OPTIONS } from "../../failover/on-simulator.ts";
 import { dataOf, expectAt, namesOf, configOf as parsed, restoring } from "../with-points.ts";
@@ -250,4 +252,27 @@ test("a deleted guest comes back from a point under another VMID, although its r
         .find(STORED)
         .filter((path) => path.includes("100-auto")),
     ).toEqual([]);
+  }));
+
+test("on a standalone host, doctor reports the points that block a rollback, and its advice frees it", () =>
+  simulate({ nodes: 0, standalone: 1 }, async (sim) => {
+    await sim.addGuest("100");
+    await qm(sim, "snapshot", "mine");
+    await byHand(
+      sim,
+      "pve1",
+      "zfs",
+      "snapshot",
+      `${POOL}/vm-100-disk-0@${pointSnapshot("auto-20260105-1200")}`,
+    );
+    const doctor = () =>
+      sim.run("pve1", (cluster) => diagnoseCluster(cluster, 8_000, undefined, true, readLeftPoints));
+    const { findings, lines } = await doctor();
+    expect(findings).toMatchObject([
+      { id: "restore-point-rollback", fix: expect.stringContaining("restore 100 scheduled --delete") },
+    ]);
+    expect(lines.join(" ")).toContain("keep Proxmox from rolling");
+    await sim.run("pve1", restoring("scheduled", { action: "delete" }));
+    expect((await doctor()).findings).toEqual([]);
+    await qm(sim, "rollback", "mine");
   }));

@@ -203,6 +203,10 @@ test.each([
     "deletion that fails at another tool's hold",
     (sim: Simulator) => failToDelete(sim, "hold", "backup", `${DISK}@mine`),
   ],
+  [
+    "deletion that fails at a clone of the owner",
+    (sim: Simulator) => failToDelete(sim, "clone", `${DISK}@mine`, `${POOL}/experiment`),
+  ],
 ])("the owner's own %s is left alone", (_, prepare) =>
   withSchedule("keep-daily=1", async (sim) => {
     await timer(sim);
