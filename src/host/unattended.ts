@@ -76,7 +76,7 @@ const REPEATED = /^write |^sh -c |if it runs$/;
 /** systemd takes this prefix for the priority of a line (sd-daemon(3)). All lines of tailmox-config.service are notices. */
 const WARNING = "<4>";
 
-const ATTEMPTED = "Tried to";
+export const ATTEMPTED = "Tried to";
 
 const DONE: Readonly<Record<Action["verb"], string>> = {
   start: "Started",

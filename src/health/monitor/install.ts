@@ -275,7 +275,9 @@ async function hasAny(reader: Reader, paths: readonly string[]): Promise<boolean
 }
 
 export async function isInstalled(reader: Reader): Promise<boolean> {
-  return (await reader.text(unitPath(MONITOR_UNIT))) !== undefined;
+  // The owner's mask is an empty file, which outlasts the monitor.
+  const unit = await reader.text(unitPath(MONITOR_UNIT));
+  return unit === "" ? (await reader.text(READER)) !== undefined : unit !== undefined;
 }
 
 async function isAsWanted(reader: Reader, settings: MonitorSettings): Promise<boolean> {

@@ -14,6 +14,7 @@ import { ageOfVerdict, openAges } from "../age.ts";
 import { CHECKS, diagnose } from "../diagnose.ts";
 import { leads } from "../situation/lines.ts";
 import { assessSituation } from "../situation/situation.ts";
+import { watchActions } from "./actions.ts";
 import { openAlerter } from "./alerter.ts";
 import { alertMessage, distinct, isAboutOutage, type Watched } from "./alerts.ts";
 import { watchEvents } from "./events.ts";
@@ -123,6 +124,7 @@ export function startMonitor(options: MonitorOptions): Monitor {
   const ages = openAges();
   const verdicts = watchProtection();
   const changes = watchEvents(history);
+  const actions = watchActions(history);
   const names = new Set([options.node]);
   let changed = { state: "", ms: 0 };
   let served: Served | undefined;
@@ -176,7 +178,8 @@ export function startMonitor(options: MonitorOptions): Monitor {
     } = assessSituation(facts, findings, guests.assessed, nowMs);
     const view = viewOf(facts, marked, answers);
     const nowS = Math.floor(nowMs / 1000);
-    for (const { level, text, time } of changes(facts, located, nowS)) note(level, text, time);
+    for (const { level, text, time } of [...actions(answers, nowS), ...changes(facts, located, nowS)])
+      note(level, text, time);
     const quorate = facts.members.find((member) => member.here)?.quorum?.quorate;
     history.add({ links: view.links, quorate }, nowS);
 

@@ -12,6 +12,7 @@ import { probesFor } from "../../pve/node-probes.ts";
 import { ADJUSTMENTS_FILE } from "../../pve/state/adjustments.ts";
 import { FAILOVERS_FILE } from "../../pve/state/failovers.ts";
 import { NETWORK_UNIT } from "../../pve/state/network-status.ts";
+import { ACTIONS_PROBE } from "./actions.ts";
 import { guestsProbe } from "./guests.ts";
 import READER_SCRIPT from "./monitor-reader.sh" with { type: "text" };
 
@@ -49,7 +50,7 @@ const CHANGES: Probe = {
 
 const NOW = ["quorum", "stats", "units", "uptime", "init", "changes"];
 const OFTEN = [
-  ...["moves", "poolHealth", "poolSpace", "spaceErrors"],
+  ...["actions", "moves", "poolHealth", "poolSpace", "spaceErrors"],
   ...["guestList", "guestProcesses", "applied", "startUnit"],
   ...["conf", "masterConf", "members", "group", "pmxcfs", "tailnet", "copies", "copyJobs", "upgrade"],
   ...[
@@ -87,6 +88,7 @@ export function readerProgram({
     ...probesFor(node, [], false),
     guests: guestsProbe(node),
     changes: CHANGES,
+    actions: ACTIONS_PROBE,
     ...CONFIG_PROBES,
     ...NODE_PROBES,
   });

@@ -47,7 +47,8 @@ publish() {
     return 0
   fi
   echo "not confirmed: the old settings go to all members"
-  timeout -k 1 30 mv -f -T "$pve.tailmox-$rank" "$pve"
+  timeout -k 1 30 mv -f -T "$pve.tailmox-$rank" "$pve" &&
+    timeout 2 logger -t tailmox -p warning "Put back $pve, because the new timeouts of tailmox tune were not confirmed"
   # Up to corosync 3.1.10 timers that follow from the token lag one reload.
   sleep 4
   timeout 10 corosync-cfgtool -R

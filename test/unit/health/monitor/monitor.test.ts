@@ -86,6 +86,21 @@ function start(channel: { send(message: Message): Promise<void> } = { send: asyn
 }
 
 describe("the monitor", () => {
+  test("shows an unattended action once across a restart, and passes it on to the other nodes", async () => {
+    const text = "Stopped guest 100 on pve1, because it runs on pve2";
+    await write("now", {
+      conf: "nodelist {\n node {\n name: pve1\n nodeid: 1\n ring0_addr: 127.0.0.1\n }\n}\ntotem {\n cluster_name: test\n config_version: 1\n}\n",
+      actions: `1000.000000 pve1 tailmox[7]: ${text}\n`,
+    });
+    for (let starts = 0; starts < 2; starts++) {
+      const monitor = start();
+      await monitor.round().finally(() => monitor.close());
+      const { events } = clusterView.parse(JSON.parse(monitor.served?.view.text ?? ""));
+      expect(events.filter((one) => one.text === text)).toEqual([{ time: 1000, level: "advice", text }]);
+      expect(monitor.served?.facts.text).toContain(text);
+    }
+  });
+
   test("alerts about a guest on another site's LAN without waiting for the seldom round", async () => {
     const sent: Message[] = [];
     const monitor = start({ send: async (message) => void sent.push(message) });

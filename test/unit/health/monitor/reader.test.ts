@@ -40,6 +40,7 @@ test("the reader runs all probes, and runs them again as soon as corosync logs a
     for (const address of ["127.0.0.2", "127.0.0.3"])
       expect(first?.answers.get(`echo-${address}`)?.stdout).toContain("6 packets transmitted, 6 received");
     expect(first?.answers.has("echo-127.0.0.1")).toBe(false);
+    expect(first?.answers.has("actions")).toBe(true);
     expect(first?.answers.has("networkGuests")).toBe(false);
     await writeFile(join(folder, "unit"), "");
     await Bun.sleep(1_000);

@@ -42,6 +42,7 @@ describe("the rollback service of a tuning", () => {
     await program("corosync-cfgtool", `echo "$@" >>${at("reloads")}`);
     await program("systemctl", `echo "$*" >>${at("systemctl")}`);
     await program("sync", "exit 0");
+    await program("logger", "exit 0");
   });
 
   afterEach(async () => {
