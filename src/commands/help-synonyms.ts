@@ -14,6 +14,7 @@ export const SYNONYMS: Readonly<Record<string, string>> = {
   cluster: "create, join, add, add node, ansible",
   "existing-guests": "existing, import, renumber, vmid, lan, lan cluster",
   "start-without-quorum": "without quorum, onboot, start at boot, autostart, router guest, opnsense, pfsense",
+  unattended: "automatic, background, events",
   sites: "site, multi site, location, failure domain, rename site",
   qdevice: "witness, tiebreaker, tie breaker, two nodes, third vote, qnetd, arbiter, raspberry, raspberry pi",
   web: "gui, ui, web interface, certificate, certificates, https, tls, ssl",

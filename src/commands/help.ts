@@ -32,6 +32,7 @@ import tailnet from "../../docs/tailnet.md" with { type: "text" };
 import testbed from "../../docs/testbed.md" with { type: "text" };
 import testbedTemplate from "../../docs/testbed-template.md" with { type: "text" };
 import troubleshooting from "../../docs/troubleshooting.md" with { type: "text" };
+import unattended from "../../docs/unattended.md" with { type: "text" };
 import upgrade from "../../docs/upgrade.md" with { type: "text" };
 import web from "../../docs/web.md" with { type: "text" };
 import security from "../../SECURITY.md" with { type: "text" };
@@ -67,7 +68,7 @@ const GROUPS: Readonly<Record<string, Pages>> = {
     restore,
     failures,
   },
-  Operate: { everyday, settings, monitoring, latency, migrate, upgrade, remove },
+  Operate: { everyday, settings, unattended, monitoring, latency, migrate, upgrade, remove },
   Troubleshoot: { troubleshooting, recovery },
   Reference: { commands, ports, "host-changes": hostChanges, scripting, errors, security, glossary },
   "Test VMs": { testbed, "testbed-template": testbedTemplate },

@@ -164,3 +164,11 @@ function tableRows(page: string, heading: string): string[][] {
   const lines = section.split("\n").filter((line) => line.startsWith("|"));
   return lines.slice(2).map((line) => line.slice(2, -2).split(" | "));
 }
+
+test("the table of unattended actions has exactly the units of the registry", async () => {
+  const page = await Bun.file(join(projectDir, "docs/unattended.md")).text();
+  const listed = page.split("\n").flatMap((row) => row.split(" | ")[2]?.match(/tailmox-[\w.-]+/g) ?? []);
+  expect(new Set(listed)).toEqual(
+    new Set([...PERMANENT_UNITS, ...TEMPORARY_UNITS].flatMap(({ names }) => names)),
+  );
+});

@@ -24,7 +24,7 @@ export const PERMANENT_UNITS: readonly Installed[] = [
     names: ["tailmox-compare.service"],
     part: "protection",
     purpose:
-      "Puts back the changes to `/etc/pve` that a split has discarded, compares held volumes with each guest's current node, and releases the holds. It runs only while it has such work, and it stops a guest that also runs on its current node.",
+      "Compares held volumes with each guest's current node, and [deals with what an outage has left](unattended.md). It runs only while it has such work.",
     createdBy: "The same commands",
     undo: "step",
     apt: "remove",
