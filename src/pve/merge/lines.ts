@@ -4,7 +4,6 @@ import { trim, unix } from "../../host/unix-text.ts";
 import { listOf } from "../files/section-file.ts";
 import { SETTING } from "../guests/config.ts";
 import {
-  existsInAll,
   keepCurrent,
   keepRemoval,
   mapVersions,
@@ -71,7 +70,12 @@ export const mergeFirewall: TextMerge = (texts, onConflict) => {
   const conflicts: string[] = [];
   const note = (entry: string) => conflicts.push(entry);
   const merged = mergeBlocks(texts, (blocks, heading) => {
-    if (existsInAll(blocks) && /^options$/i.test(heading)) return mergeSettings(blocks, note);
+    // Proxmox writes this heading only while an option is set.
+    if (/^options$/i.test(heading))
+      return mergeSettings(
+        mapVersions(blocks, (block) => block ?? `[${heading}]\n`),
+        note,
+      );
     return keepCurrent(blocks, `[${heading}]`, note);
   });
   return conflicts.length === 0 ? merged : keepCurrent(texts, conflicts.join(", "), onConflict);

@@ -1,5 +1,8 @@
 import { describe, expect, test } from "bun:test";
 import { mergeFile, mergeMovedGuest } from "../../../../src/pve/merge/merge-file.ts";
+import recorded from "../../../data/merged-files.json" with { type: "json" };
+import { recordedHost } from "../../../recordings/recorded.ts";
+import { expectMergedLikeProxmox } from "./like-proxmox.ts";
 
 type Text = string | undefined;
 
@@ -14,6 +17,20 @@ function merge(path: string, base: Text, lost: Text, current: Text) {
 function expectEitherWay(path: string, base: Text, one: Text, other: Text, text: Text): void {
   expect([merge(path, base, one, other).text, merge(path, base, other, one).text]).toEqual([text, text]);
 }
+
+// test/real/merged-files.test.ts has recorded these.
+test.each(recorded)(
+  "$path is merged as the real Proxmox applies both sides' commands",
+  expectMergedLikeProxmox,
+);
+
+test.each(["priv/authorized_keys", "priv/known_hosts"])("the recorded %s is merged by key", async (path) => {
+  const base = (await recordedHost("pve9/three-members").text(`/etc/pve/${path}`)) ?? "";
+  const [first = "", second = ""] = base.match(/.*AAAA.*\n/g) ?? [];
+  expect(second).not.toBe("");
+  const without = (...keys: string[]) => keys.reduce((text, key) => text.replace(key, ""), base);
+  expectEitherWay(path, base, without(first), without(second), without(first, second));
+});
 
 describe("user.cfg", () => {
   const [ANN, BOB] = ["user:ann@pve:1:0::::::\n", "user:bob@pve:1:0::::::\n"];
