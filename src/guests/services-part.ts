@@ -4,6 +4,7 @@
  */
 
 import type { Host } from "../host/host.ts";
+import { isMasked } from "../host/mask.ts";
 import { isInstalledProgram } from "../host/program.ts";
 import { commandFailed, runOrThrow } from "../host/run.ts";
 import { mayHaveChild, runsReplacedProgram } from "../host/running-unit.ts";
@@ -63,7 +64,7 @@ function workerOf(service: Service, isWaiting: Worker["isWaiting"]): Worker {
 }
 
 async function isDue(cluster: Cluster, worker: Worker): Promise<boolean> {
-  if (!(await worker.isOutdated(cluster.here))) return false;
+  if (!(await worker.isOutdated(cluster.here)) || (await isMasked(cluster.here, worker.unit))) return false;
   // Without /etc/pve, every node would seem to be offline and every record closed.
   return (await readMembers(cluster.here)) !== undefined && worker.isWaiting(cluster);
 }

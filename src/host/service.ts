@@ -1,5 +1,6 @@
 import { UserError } from "../errors.ts";
 import type { Host } from "./host.ts";
+import { isMasked } from "./mask.ts";
 import { PROGRAM } from "./programs.ts";
 import { type Failure, runOrThrow } from "./run.ts";
 import { runsReplacedProgram } from "./running-unit.ts";
@@ -36,6 +37,7 @@ WantedBy=multi-user.target
 `;
 }
 
+/** Throws if the owner has masked it. */
 export function startService(host: Host, service: Service): Promise<void> {
   return install(host, "start", service);
 }
@@ -69,8 +71,9 @@ export function restartService(host: Host, service: Service): Promise<void> {
 
 async function controlIfInstalled(host: Host, verb: "stop" | "restart", { unit }: Service): Promise<void> {
   await host.change({ what: `${verb} ${unit}`, undo: `systemctl start ${unit}` }, async (writer) => {
-    if ((await writer.text(unitPath(unit))) !== undefined)
-      await runOrThrow(writer, ["systemctl", verb, unit], failure);
+    if ((await writer.text(unitPath(unit))) === undefined) return;
+    // A unit that was masked while it ran must drop its work too.
+    await runOrThrow(writer, ["systemctl", (await isMasked(writer, unit)) ? "stop" : verb, unit], failure);
   });
 }
 

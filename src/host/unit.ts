@@ -1,5 +1,6 @@
 import { UserError } from "../errors.ts";
 import type { Argv, Reader, Writer } from "./host.ts";
+import { assertUnmasked, isMasked, maskedAmong } from "./mask.ts";
 import { commandFailed, type Failure, runOrThrow } from "./run.ts";
 import { unix } from "./unix-text.ts";
 
@@ -7,6 +8,8 @@ const UNIT_DIR = "/etc/systemd/system";
 
 /** A file that tailmox installs on a host. */
 export interface InstalledFile {
+  /** It is set if the file is a unit. */
+  readonly name?: string;
   readonly path: string;
   readonly text: string;
   /** The default is 0644. */
@@ -35,6 +38,8 @@ interface Installation {
   /** The units to start. One that is already running is left alone. */
   readonly start?: readonly string[];
   readonly restart?: readonly string[];
+  /** These units are left out if the owner has masked them. A mask on any other is an error, before any change. */
+  readonly unlessMasked?: readonly string[];
   readonly failure?: Failure;
   /** The timeout of each command. The default is 2 minutes. */
   readonly timeoutMs?: number;
@@ -45,8 +50,8 @@ interface Installation {
  * failure, and callers can take `isActive` as proof that an interrupted installation was complete.
  */
 export async function installUnit(writer: Writer, installation: Installation): Promise<void> {
-  const { files = [], enable = [], flush = [], start = [], restart = [], timeoutMs = 120_000 } = installation;
-  const { failure = commandFailed(writer) } = installation;
+  const { files, enable, start, restart } = await withoutMasked(writer, installation);
+  const { flush = [], timeoutMs = 120_000, failure = commandFailed(writer) } = installation;
   const run = (argv: Argv) => runOrThrow(writer, argv, failure, { timeoutMs });
   for (const { path, text, mode = 0o644 } of files) await writer.write(path, text, mode);
   // `enable` reloads systemd by itself (systemctl(1)).
@@ -57,6 +62,23 @@ export async function installUnit(writer: Writer, installation: Installation): P
   else if (enable.length > 0) await run(["sync", UNIT_DIR, ...new Set(enable.flatMap(linkDirectories))]);
   if (start.length > 0) await run(["systemctl", "start", ...start]);
   if (restart.length > 0) await run(["systemctl", "restart", ...restart]);
+}
+
+async function withoutMasked(reader: Reader, installation: Installation) {
+  const { files = [], enable = [], start = [], restart = [], unlessMasked = [] } = installation;
+  const units = [...[...files, ...enable].flatMap(({ name }) => name ?? []), ...start, ...restart];
+  await assertUnmasked(
+    reader,
+    units.filter((unit) => !unlessMasked.includes(unit)),
+  );
+  const masked = await maskedAmong(reader, unlessMasked);
+  const isKept = (unit = "") => !masked.includes(unit);
+  return {
+    files: files.filter(({ name }) => isKept(name)),
+    enable: enable.filter(({ name }) => isKept(name)),
+    start: start.filter(isKept),
+    restart: restart.filter(isKept),
+  };
 }
 
 /** The directories in which `systemctl enable` creates links to the unit. */
@@ -79,7 +101,7 @@ interface Removal {
   readonly timeoutMs?: number;
 }
 
-/** Stops, disables and deletes units. Failures of systemctl are ignored, because an earlier run may have done a part. */
+/** Stops, disables and deletes units, but no masks. It ignores failures of systemctl, as an earlier run may have done a part. */
 export async function removeUnit(writer: Writer, removal: Removal): Promise<void> {
   const { stop = [], disable = [], keepRunning, cleanUp, files, timeoutMs = 60_000 } = removal;
   const systemctl = (...args: string[]) => writer.run(["systemctl", ...args], { timeoutMs });
@@ -88,7 +110,10 @@ export async function removeUnit(writer: Writer, removal: Removal): Promise<void
   for (const unit of disable)
     await systemctl("disable", "--quiet", keepRunning ? "--no-reload" : "--now", unit);
   await cleanUp?.();
-  for (const path of files) await writer.remove(path);
+  for (const path of files) {
+    const isMask = path.startsWith(UNIT_DIR) && (await writer.text(path)) === "";
+    if (!isMask) await writer.remove(path);
+  }
   await systemctl("daemon-reload");
 }
 
@@ -106,13 +131,20 @@ export async function isActive(
   return (await reader.run(["systemctl", "is-active", unit], { timeoutMs })).exitCode === 0;
 }
 
-/** Whether all these files exist with exactly these texts. */
+/** Whether there is nothing to start. */
+export async function isActiveOrMasked(reader: Reader, unit: string, timeoutMs?: number): Promise<boolean> {
+  return (await isActive(reader, unit, timeoutMs)) || isMasked(reader, unit);
+}
+
+/** Whether all these files exist with exactly these texts. A masked unit counts, because it is never written. */
 export async function hasFiles(
   reader: Pick<Reader, "text">,
   files: readonly InstalledFile[],
 ): Promise<boolean> {
   const texts = await Promise.all(files.map(({ path }) => reader.text(path)));
-  return files.every(({ text }, index) => texts[index] === text);
+  for (const [index, { name, text }] of files.entries())
+    if (texts[index] !== text && !(name && (await isMasked(reader, name)))) return false;
+  return true;
 }
 
 /**

@@ -7,8 +7,8 @@ import { PROGRAM } from "../host/programs.ts";
 import { runOrThrow } from "../host/run.ts";
 import { usableState } from "../host/state-file.ts";
 import type { Step } from "../host/step.ts";
-import { unitPath } from "../host/unit.ts";
 import { readGuestNumbers } from "../pve/files/pve-files.ts";
+import { hasNetworkService } from "../pve/network/installed.ts";
 import { homewardAdvice, readIsolatedGuests, snapshotWarnings } from "../pve/network/isolated.ts";
 import { openState } from "../pve/state/access.ts";
 import {
@@ -35,7 +35,7 @@ export async function planServiceRemoval(
   node: string,
   isCutOff: boolean,
 ): Promise<NetworkPlan> {
-  if ((await here.text(unitPath(NETWORK_UNIT))) === undefined) return { steps: [], warnings: [] };
+  if (!(await hasNetworkService(here))) return { steps: [], warnings: [] };
   const guests = await readIsolatedGuests(here, [node]);
   const offsite = guests.filter(({ isCurrent }) => isCurrent);
   if (offsite.length > 0 && !isCutOff) {

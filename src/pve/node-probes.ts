@@ -32,6 +32,7 @@ import { TUNE_RECORD } from "./state/tune.ts";
 import { UPGRADE_RECORD } from "./state/upgrade.ts";
 import { ROUTING_PROBES } from "./subnet-routes.ts";
 import { HEALTH_PROBE } from "./zfs/health.ts";
+import { PROTECT_UNIT } from "./zfs/protection.ts";
 import { SPACE_PROBE } from "./zfs/space.ts";
 
 /**
@@ -124,6 +125,7 @@ const PROBES = {
       NETWORK_UNIT,
       CONFIG_TIMER,
       CONFIG_UNIT,
+      PROTECT_UNIT,
     ],
     seconds: 6,
   },

@@ -1,10 +1,18 @@
 import { UserError } from "../errors.ts";
 import type { Argv, Host, Reader, Writer } from "../host/host.ts";
+import { maskedAmong } from "../host/mask.ts";
 import { poll, type RunResult } from "../host/run.ts";
 import type { Step } from "../host/step.ts";
 import { tryTls } from "../host/tls.ts";
-import type { UnitFile } from "../host/unit.ts";
-import { hasFiles, installUnit, isActive, removeUnit, unitArgument, unitFile } from "../host/unit.ts";
+import {
+  hasFiles,
+  installUnit,
+  isActive,
+  removeUnit,
+  type UnitFile,
+  unitArgument,
+  unitFile,
+} from "../host/unit.ts";
 import { unix } from "../host/unix-text.ts";
 import { type Port443, readPort443, WEB_TARGET } from "../tailnet/cli/serve.ts";
 import { PROXMOX_MS } from "./ask.ts";
@@ -252,9 +260,18 @@ export function scheduleRenewal(spec: { node: string; dnsName: string }): Step {
   };
 }
 
-/** Whether the timer is active, and its units have the current texts. */
+/** Whether the timer is active and its units have the current texts, or the owner has masked one of them. */
 export async function renews(reader: Reader, spec: { node: string; dnsName: string }): Promise<boolean> {
-  return (await hasFiles(reader, renewalUnits(spec))) && isActive(reader, TIMER, 60_000);
+  const files = renewalUnits(spec);
+  if ((await hasFiles(reader, files)) && (await isActive(reader, TIMER, 60_000))) return true;
+  return (
+    (
+      await maskedAmong(
+        reader,
+        files.map(({ name }) => name),
+      )
+    ).length > 0
+  );
 }
 
 /** Brings installed units up to this release. It keeps their hostname, because a certificate would publish another one. */
@@ -262,10 +279,8 @@ export async function planRenewalUpdate(reader: Reader, node: string): Promise<S
   const texts = await Promise.all(renewalPaths().map((path) => reader.text(path)));
   const dnsName = unix(/^ExecStart=tailscale cert .* (\S+)$/m).exec(texts.join("\n"))?.[1];
   if (dnsName === undefined) return [];
-  // The file of a masked unit is empty.
-  const files = renewalUnits({ node, dnsName }).filter(
-    ({ text }, index) => texts[index] !== "" && texts[index] !== text,
-  );
+  const files: UnitFile[] = [];
+  for (const file of renewalUnits({ node, dnsName })) if (!(await hasFiles(reader, [file]))) files.push(file);
   if (files.length === 0) return [];
   const title = `update ${TIMER} and its services to this release`;
   const update = async (host: Host) => {
@@ -278,7 +293,7 @@ export async function planRenewalUpdate(reader: Reader, node: string): Promise<S
 /** Whether any of the renewal units is installed. */
 export async function hasRenewal(reader: Reader): Promise<boolean> {
   const texts = await Promise.all(renewalPaths().map((path) => reader.text(path)));
-  return texts.some((text) => text !== undefined);
+  return texts.some(Boolean);
 }
 
 export async function stopRenewing(host: Host): Promise<void> {

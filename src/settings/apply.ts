@@ -13,6 +13,7 @@ import { hasCurrentFiles, untilMembershipChanges } from "../guests/index.ts";
 import { clock } from "../host/clock.ts";
 import type { Host } from "../host/host.ts";
 import { redact } from "../host/log.ts";
+import { maskedAmong } from "../host/mask.ts";
 import { formatState, usableState } from "../host/state-file.ts";
 import { resultText, type Step } from "../host/step.ts";
 import type { Cluster } from "../pve/cluster.ts";
@@ -125,6 +126,8 @@ async function planOf(part: Part, cluster: Cluster, run: Run): Promise<PartPlan>
     ? parseSettings(undefined)
     : (run.settings ?? (await readSettings(cluster.here)));
   const plan = await part.plan({ cluster, unguarded, node, settings });
+  const units = plan.steps.length > 0 && !run.options.parts ? (part.units ?? []) : [];
+  if ((await maskedAmong(cluster.here, units)).length > 0) return { ...plan, steps: [] };
   const isDone = await Promise.all(plan.steps.map((step) => step.check?.(cluster.here)));
   return { ...plan, steps: plan.steps.filter((_, index) => !isDone[index]) };
 }

@@ -13,7 +13,7 @@ import { readNeeds } from "../pve/guests/read-needs.ts";
 import type { InspectedCluster } from "../pve/inspected.ts";
 import { isCovered, joinObstacles, whyNotCovered } from "../pve/no-quorum/coverage.ts";
 import { whyModuleUnfit } from "../pve/no-quorum/module.ts";
-import { isStartUnitEnabled } from "../pve/no-quorum/unit.ts";
+import { isStartUnitEnabled, readUnitObstacles } from "../pve/no-quorum/unit.ts";
 import { START_WITHOUT_QUORUM } from "../pve/settings/keys.ts";
 import { readSettings } from "../pve/settings/settings.ts";
 import { applyOn, shortfallsOf } from "../pve/settings/steps.ts";
@@ -112,7 +112,7 @@ async function strandingRisk(host: Host, needed: readonly NeededGuest[]): Promis
 
 async function readObstacles(host: Reader, needed: readonly NeededGuest[]) {
   const mode = (await readSettings(host)).get(START_WITHOUT_QUORUM);
-  return needed.flatMap(({ guest }) => whyNotCovered(mode, guest));
+  return [...needed.flatMap(({ guest }) => whyNotCovered(mode, guest)), ...(await readUnitObstacles(host))];
 }
 
 /** This is no risk to accept, because `tailmox guest start` at the console would fail for the same reason. */

@@ -25,6 +25,7 @@ import { afterChanges, reasonOf, UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
+import { assertUnmasked } from "../../host/mask.ts";
 import { restartService } from "../../host/service.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Progress, type Ui } from "../../host/ui.ts";
@@ -160,6 +161,7 @@ async function failOverOnce(cluster: Cluster, options: FailoverOptions, ui: Ui):
     left: left.map(({ guest, why, waitsFor }) => ({ guest: guest.id, why, ...(waitsFor && { waitsFor }) })),
   };
   if (!hasWork) return { outcome: "nothing to do", ...result };
+  await assertUnmasked(here, [SERVICE.unit]);
 
   const shared = await sharedGuests(cluster, outage, candidates);
   if (placed.length + shared.length > 0 || !partition.quorate)

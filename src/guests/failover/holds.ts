@@ -3,6 +3,7 @@ import { reasonOf, UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { mapPerNode } from "../../host/limit.ts";
+import { isMasked } from "../../host/mask.ts";
 import { startService } from "../../host/service.ts";
 import { because } from "../../host/unattended.ts";
 import { unix } from "../../host/unix-text.ts";
@@ -255,7 +256,7 @@ async function adoptSaved(
 /** The service removes itself when it finds no work, which may have been just before a record was opened. */
 async function ensureServiceRuns(here: Host): Promise<void> {
   const hasWork = (await readFailovers(here)).some((one) => one.keeper === here.name && isOpen(one));
-  if (!hasWork) return;
+  if (!hasWork || (await isMasked(here, SERVICE.unit))) return;
   const { exitCode, stdout } = await here.run(["systemctl", "is-active", SERVICE.unit], {
     timeoutMs: 10_000,
   });

@@ -5,12 +5,12 @@
 
 import { afterChanges, UserError } from "../../errors.ts";
 import { counted, formatGuests } from "../../format.ts";
-import type { Host, Reader } from "../../host/host.ts";
+import type { Host } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
-import { unitPath } from "../../host/unit.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { assertSameNodes } from "../../pve/membership.ts";
+import { hasNetworkService } from "../../pve/network/installed.ts";
 import { homewardAdvice, readIsolatedGuests, snapshotWarnings } from "../../pve/network/isolated.ts";
 import { withShownLock } from "../../pve/shown-lock.ts";
 import { NETWORK_FILE, NETWORK_STATE, type NetworkTable, withoutService } from "../../pve/state/network.ts";
@@ -94,9 +94,8 @@ async function servingNodes(
   hosts: ReadonlyMap<string, Host>,
   table: NetworkTable | undefined,
 ): Promise<Map<string, Host>> {
-  const hasUnit = async (host: Reader) => (await host.text(unitPath(NETWORK_UNIT))) !== undefined;
   const found = [...hosts].map(async ([name, host]) =>
-    Object.hasOwn(table?.nodes ?? {}, name) || (await hasUnit(host)) ? [[name, host] as const] : [],
+    Object.hasOwn(table?.nodes ?? {}, name) || (await hasNetworkService(host)) ? [[name, host] as const] : [],
   );
   return new Map((await Promise.all(found)).flat());
 }

@@ -55,14 +55,19 @@ export function hasCurrentUnits(node: Reader): Promise<boolean> {
 export async function refreshService(node: Host): Promise<void> {
   if (await isActive(node, NETWORK_UNIT)) return installService(node);
   await node.change({ what: `update ${NETWORK_UNIT}`, undo: "tailmox network disable" }, (writer) =>
-    installUnit(writer, { files: [UNIT, BOOT_UNIT] }),
+    installUnit(writer, { files: [UNIT, BOOT_UNIT], unlessMasked: [BOOT_UNIT.name] }),
   );
 }
 
 /** The node must be in the table already, and have tailmox and the packages. A running service is restarted. */
 export async function installService(node: Host): Promise<void> {
   await node.change({ what: `install ${NETWORK_UNIT}`, undo: "tailmox network disable" }, (writer) =>
-    installUnit(writer, { files: [UNIT, BOOT_UNIT], enable: [UNIT, BOOT_UNIT], restart: [NETWORK_UNIT] }),
+    installUnit(writer, {
+      files: [UNIT, BOOT_UNIT],
+      enable: [UNIT, BOOT_UNIT],
+      restart: [NETWORK_UNIT],
+      unlessMasked: [BOOT_UNIT.name],
+    }),
   );
 }
 

@@ -2,125 +2,258 @@
  * Starts the covered guests of a node that boots without quorum, in their start order.
  *
  * 1. The guests that the node needs for its connection start at once, after those that their order puts first.
+ *    If such a start fails, it is repeated.
  * 2. The others wait briefly, because only a start with quorum applies pending changes and is sure of the guest's node.
  * 3. As soon as there is quorum, Proxmox's `pve-guests` takes over. It leaves running guests alone.
- * 4. `pve-guests` gives up if quorum is lost again, so this watches until the boot is over, and then begins again.
+ * 4. `pve-guests` gives up if quorum is lost again, so this watches until it has ended, and starts what it has left.
+ *
+ * Whatever the owner has put before `pve-guests`, or has done to keep it from running, also holds here (boot-order.ts).
  */
 
 import { reasonOf } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
-import type { Host, Reader } from "../../host/host.ts";
+import type { Reader } from "../../host/host.ts";
 import { mapPerNode } from "../../host/limit.ts";
 import { commandFailed, runOrThrow, waitFor } from "../../host/run.ts";
 import { usableState } from "../../host/state-file.ts";
+import { because } from "../../host/unattended.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { startupOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { order } from "../../pve/guests/guests.ts";
+import { readGuestProcesses } from "../../pve/guests/processes.ts";
 import { lacksQuorum, listRunning, readMembers } from "../../pve/membership.ts";
 import { isCovered } from "../../pve/no-quorum/coverage.ts";
 import { allowGuests, whyModuleUnfit, withModule } from "../../pve/no-quorum/module.ts";
 import { START_WITHOUT_QUORUM } from "../../pve/settings/keys.ts";
 import { readSettings } from "../../pve/settings/settings.ts";
-import { NEEDED_STATE } from "../../pve/state/no-quorum.ts";
+import { GUESTS_UNIT, NEEDED_STATE } from "../../pve/state/no-quorum.ts";
+import { hasCurrentFiles } from "../failover/records.ts";
+import { readPreparations, readProxmoxStart } from "./boot-order.ts";
 import { unfitError } from "./fit.ts";
-import { type Witnesses, watchNodes, whyNotNow } from "./witnesses.ts";
+import { askNodes, type NodeView, type Witnesses, watchNodes, whyNotNow } from "./witnesses.ts";
 
 export const QUORUM_WAIT_MS = 45_000;
 /** Time enough for a node on the same LAN to answer. */
 const ASK_MS = 5_000;
+/** Nothing shows whether a unit is waiting for the router, so the router waits no longer than this for it. */
+const ROUTER_PATIENCE_MS = 90_000;
+/** The same for the other guests, and a unit that may be waiting for quorum. */
+const CLUSTER_PATIENCE_MS = 300_000;
+/** Without quorum, the attempts go on, because nobody else may be able to reach the node. */
+const ATTEMPTS_WITH_QUORUM = 5;
+/** systemd ends a unit that has not become ready within two hours. */
+const RELEASE_MS = 3_600_000;
+/** Proxmox may be updated during a long wait, so the module's check expires. */
+const CHECKED_MS = 300_000;
+
+interface Turn {
+  readonly guest: GuestSetup;
+  readonly isUrgent: boolean;
+  isStarting?: boolean;
+  failures: number;
+  notBeforeMs: number;
+}
 
 interface Boot {
   readonly cluster: Cluster;
-  /** The guests that have had their turn. One that the owner has shut down since stays off. */
-  readonly handled: Set<string>;
-  /** When the node's "Start on boot delay" ends. */
-  readonly earliestMs: number;
+  readonly beganMs: number;
+  /** In start order. A guest leaves it once it has run, so one that the owner has shut down since stays off. */
+  readonly turns: Set<Turn>;
+  /** The lines that the journal has already. */
+  readonly said: Set<string>;
+  isListed?: true;
+  isReleased?: true;
+  hadQuorum?: true;
+  hasLostQuorum?: true;
+  /** Since when the guests that are not urgent have been waiting for quorum. */
+  waitingSinceMs: number;
+  checkedUntilMs: number;
+  witnesses?: Witnesses;
 }
 
-/** If it throws, the guests wait for quorum as usual. */
 export async function startAtBoot(cluster: Cluster): Promise<void> {
   const { here } = cluster;
   // systemd restarts a pve-cluster that failed at first.
   await waitFor(60_000, 500, async () => (await readMembers(here)) !== undefined);
-  const boot = {
+  const beganMs = clock.monotonic();
+  const boot: Boot = {
     cluster,
-    handled: new Set<string>(),
-    earliestMs: clock.monotonic() + (await readBootDelayMs(here)),
+    beganMs,
+    turns: new Set(),
+    said: new Set(),
+    waitingSinceMs: beganMs,
+    checkedUntilMs: 0,
   };
-  let isDone = await startUntilQuorum(boot);
-  await releaseProxmox(here);
-  while (!isDone) {
-    const isOver = await isBootOver(here);
-    for (const id of await listRunning(here)) boot.handled.add(id);
-    if (await lacksQuorum(here)) isDone = await startUntilQuorum(boot);
-    else if (isOver) return;
-    else await clock.sleep(2_000);
-  }
-}
-
-/** Returns false if quorum came before every guest had its turn. */
-async function startUntilQuorum(boot: Boot): Promise<boolean> {
-  const { cluster, handled } = boot;
-  const { here } = cluster;
-  const guests = (await readCovered(cluster)).filter(({ id }) => !handled.has(id));
-  if (guests.length === 0) return true;
-  const urgent = urgentGuests(guests, await readNeeded(here));
-  const others = guests.filter((guest) => !urgent.includes(guest));
-  const witnesses = await watchNodes(cluster);
+  let failures = 0;
   try {
-    if (!(await startAfter(0, boot, urgent, witnesses))) return false;
-    return await startAfter(QUORUM_WAIT_MS, boot, others, witnesses);
+    while (!boot.isListed || boot.turns.size > 0) {
+      await advance(boot).catch(async (error: unknown) => {
+        await releaseProxmox(boot);
+        if (++failures >= ATTEMPTS_WITH_QUORUM && (await hasQuorum(here))) throw error;
+        sayOnce(boot, reasonOf(error));
+        await pause(boot, pauseAfter(failures));
+      });
+    }
+    await releaseProxmox(boot);
   } finally {
-    witnesses.close();
+    boot.witnesses?.close();
   }
 }
 
-async function startAfter(
-  waitMs: number,
-  boot: Boot,
-  guests: readonly GuestSetup[],
-  witnesses: Witnesses,
-): Promise<boolean> {
-  const { here } = boot.cluster;
-  const hasQuorum = async () => !(await lacksQuorum(here));
-  if (guests.length === 0) return true;
-  if (await waitFor(Math.max(waitMs, boot.earliestMs - clock.monotonic()), 500, hasQuorum)) return false;
-  const [unfit] = await Promise.all([
-    whyModuleUnfit(here),
-    waitFor(ASK_MS, 200, async () => witnesses.hasAskedAll()),
-  ]);
-  if (unfit) throw unfitError(here.name, unfit);
-  await allowGuests(here, guests);
-  for (const batch of batchesOf(guests)) {
-    await mapPerNode(batch, async (guest) => {
-      if (await hasQuorum()) return;
-      await startOne(boot, guest, witnesses).catch((error: unknown) =>
-        console.error(`${guest.title} did not start: ${reasonOf(error)}`),
-      );
-    });
-  }
-  return guests.every(({ id }) => boot.handled.has(id));
-}
-
-async function startOne(
-  { cluster, handled }: Boot,
-  { id, title }: GuestSetup,
-  { views }: Witnesses,
-): Promise<void> {
+/** Starts the next batch of guests, or waits a moment. */
+async function advance(boot: Boot): Promise<void> {
+  const { cluster, turns } = boot;
   const { here } = cluster;
-  handled.add(id);
-  if ((await listRunning(here)).includes(id)) return;
+  if (!boot.isListed) return listTurns(boot);
+  await dropRunning(boot);
+  if (await hasQuorum(here)) return followProxmox(boot);
+  if (boot.hadQuorum) boot.hasLostQuorum = true;
+  if (clock.monotonic() - boot.beganMs > RELEASE_MS) await releaseProxmox(boot);
+  boot.witnesses ??= await watchNodes(cluster);
+  const { views, hasAskedAll } = boot.witnesses;
+  const hasWaited = clock.monotonic() - boot.waitingSinceMs >= QUORUM_WAIT_MS;
+  const batch = nextBatch([...turns].filter(({ isUrgent }) => isUrgent || hasWaited));
+  if (batch.length === 0) return clock.sleep(500);
+  if (await awaitsUnits(boot, batch)) return clock.sleep(2_000);
+  // This comes second, because a required unit may just have failed.
+  if ((await readProxmoxStart(here)) === "off") return startNone(boot);
+  await Promise.all([prepareModule(boot), waitFor(ASK_MS, 200, async () => hasAskedAll())]);
+  // A router needs time to connect, but one that keeps failing must not hold back the others.
+  const restartsWait = batch.some(({ isUrgent, failures }) => isUrgent && failures === 0);
+  await mapPerNode(batch, async (turn) => {
+    if (!(await hasQuorum(here))) await takeTurn(boot, turn, views.values());
+  });
+  if (restartsWait) boot.waitingSinceMs = clock.monotonic();
+}
+
+async function listTurns(boot: Boot): Promise<void> {
+  const { here } = boot.cluster;
+  const guests = await readCovered(boot.cluster);
+  const urgent = urgentGuests(guests, await readNeeded(here));
+  const notBeforeMs = boot.beganMs + (await readBootDelayMs(here));
+  for (const guest of new Set([...urgent, ...guests]))
+    boot.turns.add({ guest, isUrgent: urgent.includes(guest), failures: 0, notBeforeMs });
+  boot.isListed = true;
+}
+
+/** With quorum, it starts only what `pve-guests` has left off after a loss of quorum, or what it was retrying. */
+async function followProxmox(boot: Boot): Promise<void> {
+  const { cluster, turns } = boot;
+  boot.hadQuorum = true;
+  boot.waitingSinceMs = clock.monotonic();
+  boot.witnesses?.close();
+  delete boot.witnesses;
+  await releaseProxmox(boot);
+  const proxmox = await readProxmoxStart(cluster.here);
+  if (proxmox === "off") return startNone(boot);
+  if (proxmox === "pending" || !(await hasQuorum(cluster.here))) return clock.sleep(1_000);
+  for (const turn of turns)
+    if (turn.failures === 0 ? !boot.hasLostQuorum : turn.failures >= ATTEMPTS_WITH_QUORUM) turns.delete(turn);
+  const batch = nextBatch([...turns]);
+  if (batch.length === 0 || !(await hasCurrentFiles(cluster))) return clock.sleep(2_000);
+  await prepareModule(boot);
+  const views = await askNodes(cluster);
+  await mapPerNode(batch, (turn) => takeTurn(boot, turn, views));
+}
+
+function startNone(boot: Boot): void {
+  sayOnce(boot, `no guest is started, because ${GUESTS_UNIT} is masked, is disabled or lacks a requirement`);
+  boot.turns.clear();
+}
+
+/** Any other unit may take as long as Proxmox would give it, because it may be asking for a disk's passphrase. */
+async function awaitsUnits(boot: Boot, batch: readonly Turn[]): Promise<boolean> {
+  const waitedMs = clock.monotonic() - boot.beganMs;
+  const awaited = (await readPreparations(boot.cluster.here)).filter(({ awaitsConnection, usesCluster }) =>
+    batch.some(({ isUrgent }) => isUrgent)
+      ? !awaitsConnection && waitedMs < ROUTER_PATIENCE_MS
+      : !usesCluster || waitedMs < CLUSTER_PATIENCE_MS,
+  );
+  for (const { name } of awaited)
+    sayOnce(boot, `waiting for ${name}, which is ordered before ${GUESTS_UNIT}`);
+  return awaited.length > 0;
+}
+
+async function prepareModule(boot: Boot): Promise<void> {
+  const { here } = boot.cluster;
+  if (clock.monotonic() < boot.checkedUntilMs) return;
+  const unfit = await whyModuleUnfit(here);
+  if (unfit) throw unfitError(here.name, unfit);
+  await allowGuests(
+    here,
+    [...boot.turns].map(({ guest }) => guest),
+  );
+  boot.checkedUntilMs = clock.monotonic() + CHECKED_MS;
+}
+
+async function takeTurn(boot: Boot, turn: Turn, views: Iterable<NodeView>): Promise<void> {
+  const { here } = boot.cluster;
+  const hadQuorum = await hasQuorum(here);
+  try {
+    await startOne(boot, turn, views);
+    boot.turns.delete(turn);
+  } catch (error) {
+    turn.isStarting = false;
+    console.error(`${turn.guest.title} did not start: ${reasonOf(error)}`);
+    // The module does nothing for a start that began with quorum.
+    if (turn.isUrgent || (hadQuorum && !(await hasQuorum(here))))
+      turn.notBeforeMs = clock.monotonic() + pauseAfter(++turn.failures);
+    else boot.turns.delete(turn);
+  }
+}
+
+async function startOne(boot: Boot, turn: Turn, views: Iterable<NodeView>): Promise<void> {
+  const { cluster, turns } = boot;
+  const { here } = cluster;
+  const { id, title } = turn.guest;
+  await dropRunning(boot);
+  if (!turns.has(turn)) return;
+  turn.isStarting = true;
   // /etc/pve also catches up with nodes that are too few for quorum.
   const [guest] = await readCovered(cluster, [id]);
-  const why = guest ? await whyNotNow(here, guest, views.values()) : "its configuration has changed or moved";
+  const why = guest ? await whyNotNow(here, guest, views) : "its configuration has changed or moved";
   if (!guest || why) return console.error(`${title} is not started without quorum, because ${why}`);
-  await order(here, withModule(guest, "start"));
+  await because(
+    `${here.name} lacked quorum during its boot, and the setting start-without-quorum covers it`,
+    () => order(here, withModule(guest, "start")),
+  );
   if (!(await waitFor(10_000, 500, async () => (await listRunning(here)).includes(id))))
-    return console.error(`${title} did not start, although ${guest.tool} reported success`);
+    throw new Error(`${guest.tool} reported success, but it is not running`);
   // `pve-guests` would skip the delay of a guest that runs already.
-  await clock.sleep(startupOf(guest).upMs);
+  await pause(boot, startupOf(guest).upMs);
+}
+
+/** Meanwhile the owner may start a guest, and shut it down again. */
+async function pause(boot: Boot, ms: number): Promise<void> {
+  const untilMs = clock.monotonic() + ms;
+  while (clock.monotonic() < untilMs) {
+    await clock.sleep(Math.min(1_000, untilMs - clock.monotonic()));
+    await dropRunning(boot).catch(() => undefined);
+  }
+}
+
+/** The cheap list is confirmed, because a failed start can leave its PID file. A start of its own may still fail. */
+async function dropRunning({ cluster: { here }, turns }: Boot): Promise<void> {
+  const listed = await listRunning(here);
+  if (![...turns].some(({ guest, isStarting }) => !isStarting && listed.includes(guest.id))) return;
+  const running = (await readGuestProcesses(here)).map(({ id }) => id);
+  for (const turn of turns) if (!turn.isStarting && running.includes(turn.guest.id)) turns.delete(turn);
+}
+
+function pauseAfter(failures: number): number {
+  return Math.min(5_000 * 2 ** failures, 300_000);
+}
+
+function sayOnce({ said }: Boot, line: string): void {
+  if (!said.has(line)) console.error(line);
+  said.add(line);
+}
+
+/** A standalone host has it too. */
+async function hasQuorum(here: Reader): Promise<boolean> {
+  return (await readMembers(here)) !== undefined && !(await lacksQuorum(here));
 }
 
 /** The guests that start without waiting for quorum. `guests` are in start order. */
@@ -132,18 +265,17 @@ export function urgentGuests(guests: readonly GuestSetup[], needed: readonly str
 }
 
 /** Guests of the same order start together, up to one that has a delay. */
-function batchesOf(guests: readonly GuestSetup[]): GuestSetup[][] {
-  const batches: GuestSetup[][] = [];
-  for (const [index, guest] of guests.entries()) {
-    const before = guests[index - 1];
-    if (!before || startupOf(before).upMs > 0 || startupOf(before).order !== startupOf(guest).order)
-      batches.push([]);
-    batches.at(-1)?.push(guest);
-  }
-  return batches;
+function nextBatch(turns: readonly Turn[]): Turn[] {
+  const due = turns.filter(({ notBeforeMs }) => notBeforeMs <= clock.monotonic());
+  const last = due.findIndex(({ guest, isUrgent }, index) => {
+    const [next, { upMs, order }] = [due[index + 1], startupOf(guest)];
+    return upMs > 0 || next?.isUrgent !== isUrgent || startupOf(next.guest).order !== order;
+  });
+  return due.slice(0, last + 1);
 }
 
 async function readCovered({ here, guests }: Cluster, ids?: readonly string[]): Promise<GuestSetup[]> {
+  if (!(await readMembers(here))) throw new Error("/etc/pve is not mounted");
   const mode = (await readSettings(here)).get(START_WITHOUT_QUORUM);
   return (await guests.list(here.name, ids)).filter((guest) => isCovered(mode, guest));
 }
@@ -159,14 +291,11 @@ async function readBootDelayMs(here: Reader): Promise<number> {
   return 1_000 * Number(unix(/^startall-onboot-delay:\s*(\d{1,4})/m).exec(config)?.[1] ?? 0);
 }
 
-async function releaseProxmox(here: Host): Promise<void> {
+async function releaseProxmox(boot: Boot): Promise<void> {
+  const { here } = boot.cluster;
+  if (boot.isReleased) return;
   await here.change({ what: "leave the remaining guests to pve-guests.service", undo: "nothing" }, (writer) =>
     runOrThrow(writer, ["systemd-notify", "--ready"], commandFailed(here)),
   );
-}
-
-async function isBootOver(here: Reader): Promise<boolean> {
-  return (
-    (await here.run(["systemctl", "is-system-running"], { timeoutMs: 20_000 })).stdout.trim() !== "starting"
-  );
+  boot.isReleased = true;
 }

@@ -5,7 +5,7 @@ import { readGuestProcesses } from "../../pve/guests/processes.ts";
 import { lacksQuorum } from "../../pve/membership.ts";
 import { isCovered, whyLocked, whyNotCovered } from "../../pve/no-quorum/coverage.ts";
 import { whyModuleUnfit } from "../../pve/no-quorum/module.ts";
-import { isStartUnitEnabled } from "../../pve/no-quorum/unit.ts";
+import { isStartUnitEnabled, readUnitObstacles } from "../../pve/no-quorum/unit.ts";
 import { START_WITHOUT_QUORUM, type StartMode } from "../../pve/settings/keys.ts";
 import { readSettings } from "../../pve/settings/settings.ts";
 import { START_UNIT } from "../../pve/state/no-quorum.ts";
@@ -29,11 +29,12 @@ interface GuestList {
 
 /** It asks no other node, so it answers at once during an outage. */
 export async function listGuests({ here, guests }: Cluster): Promise<GuestList> {
-  const [all, processes, settings, needed] = await Promise.all([
+  const [all, processes, settings, needed, [switchedOff]] = await Promise.all([
     guests.list(here.name),
     readGuestProcesses(here),
     readSettings(here),
     readNeeded(here),
+    readUnitObstacles(here),
   ]);
   const mode = settings.get(START_WITHOUT_QUORUM) ?? "off";
   const covered = all.filter((guest) => isCovered(mode, guest));
@@ -49,6 +50,7 @@ export async function listGuests({ here, guests }: Cluster): Promise<GuestList> 
         const reason =
           whyNotCovered(mode, guest)[0]?.why ??
           whyLocked(guest) ??
+          switchedOff?.why ??
           (isReady ? null : "the node is not ready; see tailmox doctor");
         return {
           id: guest.id,

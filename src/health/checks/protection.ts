@@ -23,9 +23,11 @@ export const protectionChecks: readonly Check[] = [
   setAsideChanges,
 ];
 
+/** A mask is a finding of its own, which has no repair. */
 function unprotected({ members }: InspectedCluster): Finding[] {
   return members
     .filter(({ protection }) => protection?.isNeeded && !protection.isRunning)
+    .filter(({ units }) => units.get("tailmox-protect") !== "masked")
     .map(({ name }) => ({
       id: "unprotected",
       level: "danger",

@@ -7,8 +7,9 @@ import type { InspectedCluster, InspectedNode } from "../../pve/inspected.ts";
 import { joinObstacles, type StartObstacle, whyNotCovered } from "../../pve/no-quorum/coverage.ts";
 import { isStarting } from "../../pve/node-facts.ts";
 import { START_WITHOUT_QUORUM, type StartMode } from "../../pve/settings/keys.ts";
+import { reportsMask } from "../../pve/settings/masks.ts";
 import { parseSettings } from "../../pve/settings/settings.ts";
-import { START_UNIT, UNFIT_PROBLEM } from "../../pve/state/no-quorum.ts";
+import { GUESTS_UNIT, START_UNIT, UNFIT_PROBLEM } from "../../pve/state/no-quorum.ts";
 import { votesOf } from "../../pve/votes.ts";
 import type { Check, Finding } from "../finding.ts";
 import { instanceOf } from "./instances.ts";
@@ -78,6 +79,9 @@ function routerGuests(facts: InspectedCluster): Finding[] {
 /** The setting alone is not enough: the node must have applied it, and found that its Proxmox fits. */
 function whyWaiting(node: InspectedNode, mode: StartMode | undefined, guest: GuestSetup): StartObstacle[] {
   const { name, bootNeeds, applied, isPartial } = node;
+  const masked = [GUESTS_UNIT, START_UNIT].find((unit) => reportsMask(name, applied?.parts ?? [], unit));
+  if (masked)
+    return [{ why: `${masked} is masked`, fix: `systemctl unmask ${masked}; tailmox config apply` }];
   const fix = "update tailmox";
   if (applied?.parts.some(({ problems }) => problems.some(({ id }) => id === UNFIT_PROBLEM)))
     return [{ why: `the tailmox on ${name} does not fit its Proxmox`, fix }];

@@ -2,8 +2,10 @@
 
 import type { Inspection } from "../../pve/inspect.ts";
 import type { InspectedCluster } from "../../pve/inspected.ts";
+import { maskProblem } from "../../pve/settings/masks.ts";
 import { applyOn, compareOn, type NodeReport, resultOfReports } from "../../pve/settings/steps.ts";
 import { CONFIG_TIMER, CONFIG_UNIT, type PartReport } from "../../pve/state/applied.ts";
+import { PROTECT_UNIT } from "../../pve/zfs/protection.ts";
 import type { Finding } from "../finding.ts";
 
 /** A single failure is usually an outage that has just begun. After this time the timer has tried at least twice. */
@@ -18,9 +20,9 @@ export function recordedSettingFindings({ members }: InspectedCluster): Finding[
       (applied?.nowMs ?? 0) - stuckSinceMs >= (error ? FAILING_MS : WAITING_MS);
     const parts = applied?.parts ?? [];
     return [
+      ...unitFindings(name, units),
       ...parts.flatMap(({ problems }) => problems),
       ...parts.filter(isLasting).map((part) => stuck(name, part)),
-      ...(isTimerDown(units) ? [timerDown(name)] : []),
     ];
   });
   return distinct(findings);
@@ -45,9 +47,9 @@ export async function readSettingFindings(
       return part.error ? part : last && part.pending.length > 0 ? last : [];
     });
     return [
+      ...unitFindings(name, units),
       ...report.parts.flatMap(({ problems }) => problems),
       ...failing.map((part) => stuck(name, part)),
-      ...(isTimerDown(units) ? [timerDown(name)] : []),
       ...(pending.length > 0 ? [differs(name, pending, own?.name)] : []),
     ];
   });
@@ -59,9 +61,15 @@ function distinct(findings: readonly Finding[]): Finding[] {
   return [...new Map(findings.map((one) => [`${one.id} ${one.what}`, one])).values()];
 }
 
-function isTimerDown(units: ReadonlyMap<string, string>): boolean {
-  const isStopped = ["inactive", "failed", "masked"].includes(units.get(CONFIG_TIMER) ?? "");
-  return isStopped || units.get(CONFIG_UNIT.replace(/\.service$/, "")) === "failed";
+/** These masks cannot wait for the timer's next run, which reports all of them. */
+function unitFindings(name: string, units: ReadonlyMap<string, string>): Finding[] {
+  const stateOf = (unit: string) => units.get(unit.replace(/\.service$/, "")) ?? "";
+  const masked = [CONFIG_TIMER, CONFIG_UNIT, PROTECT_UNIT].filter((unit) => stateOf(unit) === "masked");
+  const isDown = ["inactive", "failed"].includes(stateOf(CONFIG_TIMER)) || stateOf(CONFIG_UNIT) === "failed";
+  return [
+    ...masked.map((unit) => maskProblem(name, unit)),
+    ...(isDown && !masked.includes(CONFIG_UNIT) ? [timerDown(name)] : []),
+  ];
 }
 
 function timerDown(name: string): Finding {

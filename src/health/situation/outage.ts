@@ -1,8 +1,7 @@
 /** The answer while a node or a site is unreachable, before and after its failover. */
 
 import { counted, longTime } from "../../format.ts";
-import { isSet } from "../../pve/guests/config.ts";
-import { whyLocked, whyNeverWithoutQuorum } from "../../pve/no-quorum/coverage.ts";
+import { isCovered, whyLocked } from "../../pve/no-quorum/coverage.ts";
 import { isStarting } from "../../pve/node-facts.ts";
 import { formatSite } from "../../pve/sites/arguments.ts";
 import { inspectedSites } from "../../pve/sites/inspected.ts";
@@ -227,16 +226,14 @@ function adviceOf(outage: Outage): Advice {
 
 const OWN_START = "This node's own guests need no quorum. To start them";
 
-/** Starts the guests that Proxmox would have started at boot, which is safer than forcing quorum. */
+/** Starts the guests that Proxmox would have started at boot, unless their tag says to wait. That is safer than forcing quorum. */
 function ownStartCommand({ facts, known, located, quorate }: Outage): string | undefined {
   const here = facts.members.find((member) => member.here)?.name;
   const ids = (known?.guests ?? [])
     .filter(
       ({ id, home }) => home === here && located.some((one) => one.guest === id && one.running === false),
     )
-    .filter(
-      (guest) => isSet(guest, "onboot") && !whyLocked(guest) && whyNeverWithoutQuorum(guest).length === 0,
-    )
+    .filter((guest) => isCovered("all", guest) && !whyLocked(guest))
     .map(({ id }) => id);
   return quorate || ids.length === 0 ? undefined : `tailmox guest start ${ids.join(" ")}`;
 }

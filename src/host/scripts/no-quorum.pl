@@ -34,6 +34,8 @@ sub patch {
         # Applying a pending change can delete a disk, and nothing could record that.
         delete @$config{qw(pending cloudinit)};
         delete $config->{'special-sections'}{cloudinit} if $config->{'special-sections'};
+        # A start would remove these remains of a snapshot after QEMU has begun, and fail before its post-start hook.
+        delete @$config{qw(runningmachine runningcpu running-nets-host-mtu)} if !$config->{vmstate};
         delete $config->{lock} if $lock eq 'backup' && !is_backing_up();
         return $config;
     };

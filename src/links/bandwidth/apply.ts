@@ -2,6 +2,7 @@ import { reasonOf, UserError } from "../../errors.ts";
 import { counted } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, Writer } from "../../host/host.ts";
+import { assertUnmasked } from "../../host/mask.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
 import { runTransient } from "../../host/transient.ts";
 import type { StepDisplay } from "../../host/ui.ts";
@@ -35,6 +36,8 @@ export async function shapeNodes(
     `shaping traffic on ${counted(hosts.length, "node")}`,
     "usually 3 s",
   );
+  // A failure further down would take the shaping off all nodes.
+  for (const host of hosts) await assertUnmasked(host, [SHAPER_SERVICE.name, SHAPER_WATCH.name]);
   try {
     const warnings = await Promise.all(wanted.map(({ node, shaper }) => start(node.host, shaper)));
     shaping.ok("corosync has priority; other traffic shares the rest");

@@ -1,6 +1,7 @@
 import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import { type Argv, BACKUPS, type Writer } from "../../host/host.ts";
+import { assertUnmasked } from "../../host/mask.ts";
 import { PROGRAM } from "../../host/programs.ts";
 import type { Failure } from "../../host/run.ts";
 import { runOrThrow, SYNC_MS } from "../../host/run.ts";
@@ -57,6 +58,7 @@ async function arm(
   copies: Pick<Armed, "copies" | "saved" | "absent">,
   now: Date,
 ): Promise<Armed> {
+  await assertUnmasked(writer, [GUARD_SERVICE, GUARD_TIMER, BOOT_TIMER]);
   const joinTimeoutS = Math.ceil(spec.joinTimeoutMs / 1000);
   await writeState(writer, REPORT_STATE, undefined);
   await readyDatabase(writer, copies.copies);

@@ -6,11 +6,20 @@ import {
   type LanFallback,
   ON_LAN_MARK,
 } from "../../host/lan-fallback-file.ts";
+import { isMasked } from "../../host/mask.ts";
 import { readHomeLan } from "../../host/network.ts";
 import type { Failure } from "../../host/run.ts";
 import { runsReplacedScript } from "../../host/running-unit.ts";
 import type { Step } from "../../host/step.ts";
-import { hasFiles, installUnit, isActive, removeUnit, unitFile, unitPath } from "../../host/unit.ts";
+import {
+  hasFiles,
+  installUnit,
+  isActive,
+  isActiveOrMasked,
+  removeUnit,
+  unitFile,
+  unitPath,
+} from "../../host/unit.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
 import { isQuorate, STATS_QUERY } from "../../pve/corosync/runtime.ts";
 import lanFallback from "./lan-fallback.sh" with { type: "text" };
@@ -66,7 +75,7 @@ export async function planLanFallbacks(members: readonly SiteNode[]): Promise<St
 }
 
 async function isInstalled(host: Reader): Promise<boolean> {
-  const checks = await Promise.all([hasFiles(host, FILES), isActive(host, UNIT)]);
+  const checks = await Promise.all([hasFiles(host, FILES), isActiveOrMasked(host, UNIT)]);
   return checks.every(Boolean);
 }
 
@@ -79,6 +88,7 @@ function install(host: Host, text: string): Promise<void> {
       enable: [SERVICE],
       flush: [LAN_FALLBACK_FILE],
       restart: [UNIT],
+      unlessMasked: [UNIT],
       failure: commandFailed,
     }),
   );
@@ -88,6 +98,7 @@ function install(host: Host, text: string): Promise<void> {
 export async function lanFallbackUpdate(here: Reader): Promise<Step[]> {
   const isDue =
     (await here.text(UNIT_PATH)) !== undefined &&
+    !(await isMasked(here, UNIT)) &&
     (!(await hasFiles(here, FILES)) || (await runsReplacedScript(here, UNIT, SCRIPT_PATH))) &&
     (await isAtRest(here));
   const step: Step = {
@@ -119,7 +130,7 @@ async function isAtRest(here: Reader): Promise<boolean> {
 /** The unit is checked too, because purging an earlier package deleted the configuration and left the unit behind. */
 export async function hasLanFallback(host: Pick<Reader, "text">): Promise<boolean> {
   const texts = await Promise.all([LAN_FALLBACK_FILE, UNIT_PATH, SCRIPT_PATH].map((path) => host.text(path)));
-  return texts.some((text) => text !== undefined);
+  return texts.some(Boolean);
 }
 
 export function removeLanFallback(host: Host): Promise<void> {

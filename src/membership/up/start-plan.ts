@@ -6,6 +6,7 @@
  */
 
 import type { Host } from "../../host/host.ts";
+import { isMasked } from "../../host/mask.ts";
 import { programSteps } from "../../host/program.ts";
 import { ensureStep, type Step } from "../../host/step.ts";
 import { type NeededGuest, neededAmong } from "../../pve/guests/boot-needs.ts";
@@ -17,7 +18,7 @@ import {
   whyNotCovered,
 } from "../../pve/no-quorum/coverage.ts";
 import { whyModuleUnfit } from "../../pve/no-quorum/module.ts";
-import { installStartUnit, isStartUnitEnabled } from "../../pve/no-quorum/unit.ts";
+import { installStartUnit, isStartUnitEnabled, readUnitObstacles } from "../../pve/no-quorum/unit.ts";
 import { syncNode } from "../../pve/publish-address.ts";
 import { START_WITHOUT_QUORUM, type StartMode } from "../../pve/settings/keys.ts";
 import { describeChange, writeSettings } from "../../pve/settings/settings.ts";
@@ -68,7 +69,11 @@ async function planSetting(
   if (chosen && settings.error) throw settings.error;
   const stored = settings.peek(START_WITHOUT_QUORUM);
   const isOn = (chosen ?? stored ?? "off") !== "off";
-  const lacks = await Promise.all(hosts.map(async ({ host }) => isOn && !(await isStartUnitEnabled(host))));
+  const lacks = await Promise.all(
+    hosts.map(
+      async ({ host }) => isOn && !(await isStartUnitEnabled(host)) && !(await isMasked(host, START_UNIT)),
+    ),
+  );
   const lacking = hosts.filter((_, index) => lacks[index]);
   const install = lacking.length > 0 ? [installStep(lacking)] : [];
   if (chosen === undefined || chosen === stored) {
@@ -144,7 +149,8 @@ export async function routerRisks(
       found.flatMap(({ needs }) => needs),
       settings,
     );
-    const risk = routerDanger(needed, mode, needed.length > 0 ? await whyModuleUnfit(host) : undefined);
+    if (needed.length === 0) return [];
+    const risk = routerDanger(needed, mode, await whyModuleUnfit(host), await readUnitObstacles(host));
     return risk ? namedRisk(risk.name, hosts.length > 1 ? `${name}: ${risk.seen}` : risk.seen, risk) : [];
   });
   return (await Promise.all(risks)).flat();
@@ -156,13 +162,19 @@ const CHOOSE: StartObstacle = {
 };
 
 /** Returns undefined if all these guests would start without quorum. */
-export function routerDanger(needed: readonly NeededGuest[], mode: StartMode = "off", unfit?: string) {
+export function routerDanger(
+  needed: readonly NeededGuest[],
+  mode: StartMode = "off",
+  unfit?: string,
+  ofUnits: readonly StartObstacle[] = [],
+) {
   const obstacles = needed.flatMap(({ guest }) => [
     ...whyNotCovered(mode === "off" ? "all" : mode, guest),
     ...(unfit
       ? [{ why: `this tailmox does not fit the installed Proxmox (${unfit})`, fix: "update tailmox" }]
       : []),
     ...(mode === "off" ? [CHOOSE] : []),
+    ...ofUnits,
   ]);
   if (obstacles.length === 0) return undefined;
   const { why, fix } = joinObstacles(obstacles);

@@ -1,6 +1,7 @@
 import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, Reader, Writer } from "../../host/host.ts";
+import { assertUnmasked } from "../../host/mask.ts";
 import { poll } from "../../host/run.ts";
 import { installUnit, removeUnit, unitFile, unitPath } from "../../host/unit.ts";
 import { PROXMOX_MS } from "../ask.ts";
@@ -69,6 +70,7 @@ async function fencingState(host: Host): Promise<"unused" | "armed" | "disarmed"
  * older release do not know the command, HA stays armed, as it would in a cluster of that release. Throws E_HA_ARMED.
  */
 async function disarm(host: Host, onProgress: (message: string) => void): Promise<void> {
+  await assertUnmasked(host, [UNIT]);
   const behind = await host.change(DISARMING, async (writer) => {
     // A master with a stuck service would never process the request.
     await freeHa(writer, onProgress);

@@ -78,7 +78,7 @@ function checkService(node: NetworkNode): NetworkProblem[] {
   if (current || mayBeStarting) return [];
   const silence = status ? `has not reported for ${longTime(nowMs - status.atMs)}` : "has not reported";
   const trouble = { active: silence, "not-found": "is not installed" }[state] ?? `is not running (${state})`;
-  const unmask = state === "masked" ? `systemctl unmask ${NETWORK_UNIT} && ` : "";
+  const unmask = state === "masked" ? `systemctl unmask ${NETWORK_UNIT} && tailmox config apply && ` : "";
   const restart = `on ${name}: ${unmask}systemctl restart ${NETWORK_UNIT}; if that does not help: ${log}`;
   const fix = state === "not-found" ? "tailmox network enable" : restart;
   return [

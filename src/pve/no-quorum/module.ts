@@ -72,6 +72,7 @@ export async function allowGuests(
       await installUnit(writer, {
         files: [MODULE, STOP_FILE, events, ...guests.flatMap(filesOf)],
         start: [STOP_UNIT],
+        unlessMasked: [STOP_UNIT],
       });
       if (isFirst) await writer.run(["systemctl", "try-restart", "qmeventd.service"], { timeoutMs: 30_000 });
     }
@@ -93,6 +94,7 @@ function dropIn(unit: string): InstalledFile {
 
 /** `pve-guests` shuts nothing down while it still waits for quorum. Stopping this unit by hand stops no guest. */
 const STOP_FILE = {
+  name: STOP_UNIT,
   path: `${RUNTIME_UNITS}/${STOP_UNIT}`,
   text: `# Written by tailmox. See: tailmox help start-without-quorum
 [Unit]

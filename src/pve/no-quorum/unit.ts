@@ -1,9 +1,11 @@
 /** Installs and removes the unit that runs src/guests/no-quorum/boot.ts. */
 
 import type { Host, Reader } from "../../host/host.ts";
+import { isMasked, maskedAmong, unmaskAdvice } from "../../host/mask.ts";
 import { PROGRAM } from "../../host/programs.ts";
 import { hasFiles, installUnit, removeUnit, unitFile, unitPath } from "../../host/unit.ts";
-import { START_UNIT } from "../state/no-quorum.ts";
+import { GUESTS_UNIT, START_UNIT } from "../state/no-quorum.ts";
+import type { StartObstacle } from "./coverage.ts";
 import { allowGuests, GUESTS_FOLLOW, readAllowed } from "./module.ts";
 
 /**
@@ -36,18 +38,33 @@ WantedBy=multi-user.target
 );
 
 export async function hasStartUnit(node: Reader): Promise<boolean> {
-  return (await node.text(UNIT.path)) !== undefined;
+  return Boolean(await node.text(UNIT.path));
 }
 
 /** Whether the unit of any release runs at the next boot. */
 export async function isStartUnitEnabled(node: Reader): Promise<boolean> {
   return (
-    (await hasStartUnit(node)) && (await node.list(unitPath("multi-user.target.wants"))).includes(START_UNIT)
+    (await hasStartUnit(node)) &&
+    !(await isMasked(node, START_UNIT)) &&
+    (await node.list(unitPath("multi-user.target.wants"))).includes(START_UNIT)
   );
 }
 
 export async function hasCurrentStartUnit(node: Reader): Promise<boolean> {
-  return (await hasFiles(node, [UNIT])) && isStartUnitEnabled(node);
+  return (await hasFiles(node, [UNIT])) && ((await isStartUnitEnabled(node)) || isMasked(node, START_UNIT));
+}
+
+/** How the owner has kept all guests of a node from starting at a boot without quorum. */
+export async function readUnitObstacles(node: Reader): Promise<StartObstacle[]> {
+  const found: StartObstacle[] = [];
+  for (const unit of await maskedAmong(node, [GUESTS_UNIT, START_UNIT]))
+    found.push({ why: `${unit} is masked`, fix: await unmaskAdvice(node, [unit]) });
+  const { stdout } = await node.run(["systemctl", "show", GUESTS_UNIT, "--property=UnitFileState"], {
+    timeoutMs: 20_000,
+  });
+  if (stdout.includes("=disabled"))
+    found.push({ why: `${GUESTS_UNIT} is disabled`, fix: `systemctl enable ${GUESTS_UNIT}` });
+  return found;
 }
 
 export function installStartUnit(node: Host): Promise<void> {

@@ -206,7 +206,8 @@ function digestOf(text: string): string {
 const [SERVICE, TIMER] = ["tailmox-snippets.service", "tailmox-snippets.timer"];
 
 export async function hasSnippetTimer(node: Reader): Promise<boolean> {
-  return (await node.text(unitPath(SERVICE))) !== undefined;
+  // A mask is empty, and stays.
+  return Boolean((await node.text(unitPath(SERVICE))) || (await node.text(unitPath(TIMER))));
 }
 
 /** The copies stay, because guests may use them by now. */

@@ -13,10 +13,10 @@ import { sameName } from "../types.ts";
 
 export const DROP_IN_PATH = unitPath("corosync.service.d/tailmox.conf");
 
-/** Whether tailmox has installed something on this host, or should. */
+/** Whether tailmox has installed something on this host, or should. A mask, which is empty, is the owner's. */
 export async function isManaged(here: Reader, node: string): Promise<boolean> {
   for (const path of [DROP_IN_PATH, ...PERMANENT_UNITS.flatMap(({ names }) => names.map(unitPath))])
-    if ((await here.text(path)) !== undefined) return true;
+    if (await here.text(path)) return true;
   return isManagedTailnetNode(here, node);
 }
 

@@ -21,6 +21,8 @@ export interface Part {
   readonly isLocal?: true;
   /** The settings whose change makes `tailmox config` run this part at once. */
   readonly settings?: readonly Setting[];
+  /** While the owner has masked one of these units, its steps run only if a command asks for this part. */
+  readonly units?: readonly string[];
   /**
    * Compares this node with what it should have. It only reads. It runs every few minutes, so when everything matches
    * it must be cheap and return no step. If it throws, that becomes a finding, and the other parts still run.

@@ -1,6 +1,7 @@
 /** The units that apply the cluster's settings on a node after a boot, and then every few minutes. */
 
 import type { Host, Reader } from "../../host/host.ts";
+import { maskedAmong } from "../../host/mask.ts";
 import { PROGRAM } from "../../host/programs.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
 import { hasFiles, installUnit, isActive, removeUnit, stopUnit, unitFile } from "../../host/unit.ts";
@@ -48,21 +49,28 @@ WantedBy=timers.target
 );
 
 const FILES = [CONFIG_SERVICE_FILE, CONFIG_TIMER_FILE];
+const UNITS = [CONFIG_UNIT, CONFIG_TIMER];
 
 export async function hasTimer(host: Reader): Promise<boolean> {
-  return (await host.text(CONFIG_SERVICE_FILE.path)) !== undefined;
+  return (await Promise.all(FILES.map(({ path }) => host.text(path)))).some(Boolean);
 }
 
 export async function hasCurrentTimer(host: Reader): Promise<boolean> {
-  return (await hasFiles(host, FILES)) && isActive(host, CONFIG_TIMER);
+  return (await hasFiles(host, FILES)) && ((await isActive(host, CONFIG_TIMER)) || isSwitchedOff(host));
+}
+
+/** systemd refuses to start a timer whose service is masked. */
+async function isSwitchedOff(host: Reader): Promise<boolean> {
+  return (await maskedAmong(host, UNITS)).length > 0;
 }
 
 /** Changes nothing if the timer is current. */
 export async function installTimer(host: Host): Promise<void> {
   if (await hasCurrentTimer(host)) return;
   const change = { what: `start ${CONFIG_TIMER}`, undo: `systemctl disable --now ${CONFIG_TIMER}` };
+  const start = (await isSwitchedOff(host)) ? [] : [CONFIG_TIMER];
   await host.change(change, (writer) =>
-    installUnit(writer, { files: FILES, enable: [CONFIG_TIMER_FILE], start: [CONFIG_TIMER] }),
+    installUnit(writer, { files: FILES, enable: [CONFIG_TIMER_FILE], start, unlessMasked: UNITS }),
   );
 }
 
@@ -83,6 +91,7 @@ export function removeTimer(host: Host): Promise<void> {
 export async function startAfterUpdate(here: Host): Promise<void> {
   if (!(await isManaged(here, here.name))) return;
   await installTimer(here);
+  if (await isSwitchedOff(here)) return;
   await here.change({ what: `start ${CONFIG_UNIT}`, undo: "nothing" }, (writer) =>
     runOrThrow(writer, ["systemctl", "start", "--no-block", CONFIG_UNIT], commandFailed(here)),
   );

@@ -9,6 +9,8 @@ export const START_TAG = "tailmox-start-without-quorum";
 export const WAIT_TAG = "tailmox-wait-for-quorum";
 
 export const START_UNIT = "tailmox-start-guests.service";
+/** Proxmox's own start of the guests at boot. */
+export const GUESTS_UNIT = "pve-guests.service";
 /** The parts that make a node follow the setting. */
 export const START_PARTS = ["start-without-quorum", "needed-guests"];
 export const UNFIT_PROBLEM = "start-without-quorum-unfit";

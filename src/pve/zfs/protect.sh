@@ -357,7 +357,9 @@ remove() {
   done
   systemctl disable --quiet tailmox-protect.service
   units=$root/etc/systemd/system
-  rm -f "$units/tailmox-protect.service" "$units/$compare" "$known" "$run/held-pools" "$run/hold-errors" "$run/holds.json"
+  # A unit that the owner has masked is a link to /dev/null, and stays.
+  for unit in tailmox-protect.service $compare; do [ -c "$units/$unit" ] || rm -f "$units/$unit"; done
+  rm -f "$known" "$run/held-pools" "$run/hold-errors" "$run/holds.json"
   rm -rf "$periods" "$periods.pl" "$run/pve-view" "$run/lost-period" "$run/copy-errors" "$run/periods.lock" "$run/guest-view"
   rm -rf "$configs" "$owned" "$give_way" "$give_way.pl"
   # In a cluster, the marks of the other nodes have to stay.

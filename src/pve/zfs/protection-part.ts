@@ -35,6 +35,6 @@ const TIMER_STEP: Step = {
   usually: "usually 1 s",
   do: async (host) => {
     await installTimer(host);
-    return `${CONFIG_TIMER} is running`;
+    return `${CONFIG_TIMER} is up to date`;
   },
 };

@@ -2,12 +2,13 @@ import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
+import { assertUnmasked, isMasked } from "../../host/mask.ts";
 import { copyProgram, hasCurrentProgram, programFor, versionThere } from "../../host/program.ts";
 import { PROGRAM } from "../../host/programs.ts";
 import { type Failure, runOrThrow } from "../../host/run.ts";
 import { runsReplacedScript } from "../../host/running-unit.ts";
 import type { Step } from "../../host/step.ts";
-import { hasFiles, installUnit, isActive, unitFile } from "../../host/unit.ts";
+import { hasFiles, installUnit, isActive, isActiveOrMasked, unitFile } from "../../host/unit.ts";
 import { VERSION } from "../../version.ts";
 import { hasCurrentTimer, installTimer } from "../settings/timer.ts";
 import PERIODS_TEXT from "../split/periods.pl" with { type: "text" };
@@ -117,7 +118,7 @@ async function isProtected(node: Reader): Promise<boolean> {
     hasCurrentTimer(node),
   ]);
   // The files of a newer tailmox are left alone.
-  if (Bun.semver.order(version, VERSION) > 0) return isActive(node, PROTECT_UNIT);
+  if (Bun.semver.order(version, VERSION) > 0) return isActiveOrMasked(node, PROTECT_UNIT);
   return version === VERSION && isCurrent && hasTimer;
 }
 
@@ -127,7 +128,11 @@ export async function hasCurrentProtection(node: Reader): Promise<boolean> {
     isActive(node, PROTECT_UNIT),
     hasFiles(node, FILES),
   ]);
-  return isRunning && hasCurrentFiles && !(await runsReplacedScript(node, PROTECT_UNIT, SCRIPT_PATH));
+  if (!hasCurrentFiles) return false;
+  return (
+    (isRunning && !(await runsReplacedScript(node, PROTECT_UNIT, SCRIPT_PATH))) ||
+    isMasked(node, PROTECT_UNIT)
+  );
 }
 
 /** Installs what every node has: tailmox, the protection, and the timer that keeps the node up to date. */
@@ -142,16 +147,18 @@ export async function installProtection(node: Host): Promise<string> {
         enable: [PROTECT_FILE],
         flush: [SCRIPT_PATH, PERIODS_SCRIPT, GIVE_WAY_SCRIPT],
         restart: [PROTECT_UNIT],
+        unlessMasked: [PROTECT_UNIT, COMPARE_UNIT],
         failure,
       });
     });
   }
   await installTimer(node);
-  return `${PROTECT_UNIT} is running on ${node.name}`;
+  return `${PROTECT_UNIT} ${(await isMasked(node, PROTECT_UNIT)) ? "stays masked" : "is running"} on ${node.name}`;
 }
 
 /** Starts the service's scripts again, also if all its files are in place. */
 export async function restartProtection(node: Host): Promise<string> {
+  await assertUnmasked(node, [PROTECT_UNIT]);
   if (await hasCurrentProtection(node))
     await node.change({ what: `restart ${PROTECT_UNIT}`, undo: "nothing to undo" }, (writer) =>
       runOrThrow(writer, ["systemctl", "restart", PROTECT_UNIT], failure, { timeoutMs: 90_000 }),

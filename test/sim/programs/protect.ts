@@ -9,7 +9,7 @@ import { Exit, type Program, type SimNode } from "../world.ts";
 import { migrations } from "./guests.ts";
 import { hasLostPeriod, keepPeriods } from "./periods.ts";
 import { jobsOf } from "./replication.ts";
-import { isActive, startUnit, stopUnit } from "./systemd.ts";
+import { isActive, isMasked, startUnit, stopUnit } from "./systemd.ts";
 import { POOL, takeSnapshot } from "./zfs.ts";
 
 /* What src/pve/zfs/protect.sh does, step for step. The script itself is tested in test/unit. */
@@ -63,11 +63,15 @@ function holdRemaining(node: SimNode): boolean {
   return state.hasHeld;
 }
 
+function startComparison(node: SimNode): void {
+  if (!isMasked(node, COMPARE)) startUnit(node, COMPARE);
+}
+
 function holdAgain(node: SimNode, guests?: readonly string[]): void {
   stopUnit(node, COMPARE);
   if (node.read(KNOWN) === undefined) return;
   holdVolumes(node, guests);
-  startUnit(node, COMPARE);
+  startComparison(node);
 }
 
 function identityOf(text: string): string {
@@ -105,7 +109,7 @@ function keepConfigs(node: SimNode, wasAway: boolean): void {
       files.set(`${base}.${isOwn ? "own" : "conf"}`, text);
   }
   if (former.length > 0) holdAgain(node, former);
-  else if (hasRetired) startUnit(node, COMPARE);
+  else if (hasRetired) startComparison(node);
 }
 
 function isForced(node: SimNode): boolean {
@@ -140,14 +144,14 @@ export function tick(node: SimNode): void {
 function watch(node: SimNode): void {
   const state = node.remember(watchState);
   if (node.files.has(HOLD_ERRORS) && node.world.isTickOf(10_000) && holdRemaining(node))
-    startUnit(node, COMPARE);
+    startComparison(node);
   if (!node.isQuorate) {
     if (++state.misses === 3) holdAgain(node);
     return;
   }
   const wasAway = state.misses > 0 || !state.last;
   state.misses = 0;
-  if (hasLostPeriod(node)) startUnit(node, COMPARE);
+  if (hasLostPeriod(node)) startComparison(node);
   const { last } = state;
   const { db, ring, world } = node;
   if (last?.guests === db.guests && last.online === ring) return;
@@ -164,7 +168,7 @@ function watch(node: SimNode): void {
     return hasLeft && world.seconds - (node.remember(migrations).get(id) ?? 0) >= 60 ? [id] : [];
   });
   if (taken.length > 0) holdAgain(node, taken);
-  else if (holdRemaining(node) || ring.length > (last?.online.length ?? 0)) startUnit(node, COMPARE);
+  else if (holdRemaining(node) || ring.length > (last?.online.length ?? 0)) startComparison(node);
   note(node);
   keepConfigs(node, wasAway);
 }
@@ -181,7 +185,7 @@ function uninstall(node: SimNode): string | undefined {
     return undefined;
   for (const unit of ["tailmox-protect.service", COMPARE]) {
     stopUnit(node, unit);
-    node.write(`/etc/systemd/system/${unit}`, undefined);
+    if (node.read(`/etc/systemd/system/${unit}`)) node.write(`/etc/systemd/system/${unit}`, undefined);
   }
   const marks = node.find("/etc/pve/priv").filter((path) => node.isStandalone && path.includes("-period-"));
   for (const path of [
@@ -220,7 +224,7 @@ export const programs: Record<string, Program> = {
     if (verb !== "watch") return undefined;
     node.remember(giveWayLoop).isKilled = false;
     Object.assign(node.remember(watchState), { last: undefined, misses: 0, steady: 0, described: undefined });
-    if (node.read(KNOWN) !== undefined) startUnit(node, COMPARE);
+    if (node.read(KNOWN) !== undefined) startComparison(node);
     // `tick` does the watching.
     return new Promise(() => undefined);
   },

@@ -1,9 +1,11 @@
 import { Exit, type Program, type SimNode } from "../world.ts";
 import { isManaged, setOption, startGuest } from "./guests.ts";
 import { ignoreExit } from "./replication.ts";
-import { isHeldBack } from "./systemd.ts";
+import { isHeldBack, isMasked, show, unitsWith } from "./systemd.ts";
 
 /* pve-guests.service waits for quorum, and then starts the guests that have "Start at boot" and are not managed by HA. */
+
+const UNIT = "pve-guests.service";
 
 interface Start {
   readonly id: string;
@@ -36,10 +38,33 @@ function listStarts(node: SimNode): Start[] {
   return starts.sort((a, b) => a.order - b.order);
 }
 
+function isPrevented(node: SimNode): boolean {
+  return (
+    isMasked(node, UNIT) ||
+    unitsWith(node, `RequiredBy=${UNIT}`).some((name) => node.units.get(name)?.hasFailed)
+  );
+}
+
+function showUnit(node: SimNode): string {
+  const { mustStartGuests, hasGivenUp } = node.remember(bootState);
+  const state = isPrevented(node)
+    ? "inactive"
+    : mustStartGuests
+      ? "activating"
+      : hasGivenUp
+        ? "failed"
+        : "active";
+  return `${show(node, UNIT, ["Id", "LoadState", "After"])}ActiveState=${state}\nJob=${state === "activating" ? 1 : ""}\n`;
+}
+
 export function tick(node: SimNode): void {
   const state = node.remember(bootState);
   if (!state.mustStartGuests) return;
-  if (!state.left && (!node.canWrite || isHeldBack(node, "pve-guests.service"))) return;
+  if (!state.left && isPrevented(node)) {
+    state.mustStartGuests = false;
+    return;
+  }
+  if (!state.left && (!node.canWrite || isHeldBack(node, UNIT))) return;
   const { clock, log } = node.world;
   state.left ??= listStarts(node);
   while (clock.monotonic() >= state.nextMs && node.isSettled) {
@@ -62,6 +87,7 @@ export function tick(node: SimNode): void {
 
 export const overrides: Record<string, Program> = {
   systemctl({ node, args }) {
+    if (args[0] === "show" && args.at(-1) === UNIT) return showUnit(node);
     if (args[0] !== "is-system-running") return undefined;
     if (node.remember(bootState).mustStartGuests) throw new Exit("", 1, "starting\n");
     return "running\n";

@@ -5,6 +5,8 @@ import { COROSYNC_MASK, Exit, type Program, type SimNode, type Unit } from "../w
 
 const UNITS = "/etc/systemd/system";
 export const RUNTIME_UNITS = "/run/systemd/system";
+/** Where `systemd.mask=` on the kernel's command line puts its masks. */
+export const EARLY_UNITS = "/run/systemd/generator.early";
 const WANTS = `${UNITS}/multi-user.target.wants`;
 /** Proxmox's own services run unless they are in `SimNode.stopped`. */
 const BUILT_IN = /^(?:corosync|pve|tailscaled|ssh)/;
@@ -19,14 +21,35 @@ export function isActive(node: SimNode, name: string): boolean {
 }
 
 const unitText = (node: SimNode, name: string) =>
-  node.read(`${UNITS}/${name}`) ?? node.read(`${RUNTIME_UNITS}/${name}`);
+  node.read(`${EARLY_UNITS}/${name}`) ??
+  node.read(`${UNITS}/${name}`) ??
+  node.read(`${RUNTIME_UNITS}/${name}`);
+
+export const isMasked = (node: SimNode, name: string) => unitText(node, name) === "";
+
+/** Masks a unit and stops it, as its owner would. */
+export function maskUnit(node: SimNode, name: string, directory = UNITS): void {
+  node.write(`${directory}/${name}`, "");
+  stopUnit(node, name);
+}
+
+/** The started units whose file has this line. */
+export function unitsWith(node: SimNode, line: string): string[] {
+  return [...node.units.keys()].filter((name) => unitText(node, name)?.includes(`\n${line}\n`));
+}
+
+function orderedBefore(node: SimNode, name: string): string[] {
+  const own = [...(unitText(node, name) ?? "").matchAll(/^After=(.*)/gm)].flatMap(([, list = ""]) =>
+    list.split(" "),
+  );
+  return [...own, ...unitsWith(node, `Before=${name}`)];
+}
+
+const hasJob = (node: SimNode, name: string) => node.units.get(name)?.isStarting && isActive(node, name);
 
 /** Whether a unit has to wait for one that is ordered before it, and has not finished starting. */
 export function isHeldBack(node: SimNode, name: string): boolean {
-  return [...node.units].some(
-    ([other, { isStarting }]) =>
-      isStarting && isActive(node, other) && unitText(node, other)?.includes(`\nBefore=${name}\n`),
-  );
+  return orderedBefore(node, name).some((other) => hasJob(node, other));
 }
 
 /** The start of the network service ends with its first status, or after 45 s. */
@@ -40,6 +63,8 @@ function awaitsNetwork(node: SimNode, text = ""): boolean {
 }
 
 export function startUnit(node: SimNode, name: string, transient?: Unit["transient"]): void {
+  if (isMasked(node, name) || isMasked(node, name.replace(/\.timer$/, ".service")))
+    throw new Exit(`Failed to start ${name}: Unit ${name} is masked.`);
   if (isActive(node, name)) return;
   const text = unitText(node, name);
   if (text === undefined && !transient) throw new Exit(`Failed to start ${name}: Unit ${name} not found.`, 5);
@@ -88,21 +113,23 @@ export function replaceProgram(node: SimNode, path = "/usr/bin/tailmox"): void {
 const pidOf = (name: string) => String(Bun.hash.crc32(name));
 
 export function boot(node: SimNode): void {
-  for (const name of node.list(WANTS)) if (node.read(`${UNITS}/${name}`) !== undefined) startUnit(node, name);
+  for (const name of node.list(WANTS))
+    if (unitText(node, name) && !isMasked(node, name.replace(/\.timer$/, ".service"))) startUnit(node, name);
 }
 
-function show(node: SimNode, name: string, wanted: readonly string[]): string {
+export function show(node: SimNode, name: string, wanted: readonly string[]): string {
   const unit = node.units.get(name);
   const hasFile = BUILT_IN.test(name) || unitText(node, name) !== undefined;
   const properties: Record<string, string> = {
     Id: name,
-    LoadState:
-      name === "corosync.service" && node.files.has(COROSYNC_MASK)
-        ? "masked"
-        : hasFile || unit
-          ? "loaded"
-          : "not-found",
+    LoadState: isMasked(node, name) ? "masked" : hasFile || unit ? "loaded" : "not-found",
     ActiveState: isActive(node, name) ? "active" : unit?.hasFailed ? "failed" : "inactive",
+    Job: hasJob(node, name) ? "1" : "",
+    After: wanted.includes("After")
+      ? orderedBefore(node, name)
+          .map((one) => (one.includes("\\") ? JSON.stringify(one) : one))
+          .join(" ")
+      : "",
     MainPID: isActive(node, name) ? pidOf(name) : "0",
     Result: unit?.hasFailed ? "exit-code" : "success",
     Description: unit?.transient?.properties.get("description") ?? name,
@@ -166,6 +193,8 @@ export const programs: Record<string, Program> = {
         stopUnit(node, name);
         startUnit(node, name, transient);
       }
+      if (verb === "enable" && isMasked(node, name))
+        throw new Exit(`Failed to enable unit: Unit ${name} is masked`);
       if (verb === "enable" || verb === "disable")
         node.write(`${WANTS}/${name}`, verb === "enable" ? "" : undefined);
       if (["stop", "kill", "restart"].includes(verb) || (verb === "disable" && isNow)) stopUnit(node, name);

@@ -308,6 +308,7 @@ test("without quorum, status offers to start this node's own guests before it of
   simulate({ nodes: 2 }, async (sim) => {
     await sim.addGuest("100", { replicas: ["pve2"] });
     await sim.addGuest("101", { disks: ["shared"] });
+    await sim.addGuest("102", { config: "tags: tailmox-wait-for-quorum\n" });
     await sim.wait(60_000);
     for (const name of ["pve2", "pve1"]) await sim.crash(name);
     await sim.boot("pve1");

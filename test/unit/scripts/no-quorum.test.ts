@@ -115,6 +115,14 @@ describe("the configuration of a listed guest", () => {
     expect(host.read(VM)).toBe(CONFIG);
   });
 
+  test.each(["runningmachine", "runningcpu", "running-nets-host-mtu"])(
+    "lacks a leftover %s, which a start would remove",
+    (key) => {
+      using host = new PerlHost({ ...FILES, [VM]: `name: current\n${key}: leftover\n` });
+      expect(inQm(host, "start 100", printValues())).toBe("current");
+    },
+  );
+
   test.each(["migrate", "rollback"])("keeps the lock %s", (lock) => {
     using host = new PerlHost({ ...FILES, [VM]: `lock: ${lock}\n` });
     expect(inQm(host, "start 100", printValues())).toBe(lock);

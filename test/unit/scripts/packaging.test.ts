@@ -65,3 +65,19 @@ test("a removal names a command that deletes the restore points, and no other sn
   });
   expect(stdout).toBe(`destroy: ${point}\n`);
 });
+
+test.each([
+  ["prerm", "remove"],
+  ["postrm", "upgrade"],
+])("%s keeps the owner's masks", (script, action) => {
+  const masks = ["config.timer", "start-guests.service", "takeover.service"].map(
+    (name) => `etc/systemd/system/tailmox-${name}`,
+  );
+  const links = masks.map((path) => `ln -sf /dev/null ${path}\n`).join("");
+  const { status, stdout } = runScript(`../packaging/${script}`, [action], {
+    files: TIMER,
+    programs: { systemctl: "", timeout: "echo E_USAGE" },
+    prelude: `DPKG_ROOT=$PWD\n${links}trap 'echo left: etc/systemd/system/*' EXIT\n`,
+  });
+  expect([status, stdout.split("left: ")[1]]).toEqual([0, `${masks.join(" ")}\n`]);
+});

@@ -3,6 +3,7 @@ import { WAIT_TAG } from "../../../src/pve/state/no-quorum.ts";
 import { setStartMode, storeSettings } from "../../sim/isolated-boot.ts";
 import { UNFIT_AFTER_UPDATE } from "../../sim/programs/no-quorum.ts";
 import { addRouter } from "../../sim/programs/routers.ts";
+import { maskUnit } from "../../sim/programs/systemd.ts";
 import { type Layout, type Simulator, simulate } from "../../sim/simulator.ts";
 import {
   addGuest,
@@ -112,3 +113,17 @@ scenario(
   },
   { nodes: 2, qdevice: true, namedSites: { a: ["pve1"], home: ["pve2", "qdevice"] } },
 );
+
+for (const unit of ["pve-guests.service", "tailmox-start-guests.service"])
+  scenario(`a mask of ${unit} makes the reboot a risk`, async (sim) => {
+    maskUnit(sim.node("pve2"), unit);
+    expect(await failure(sim)).toMatchObject({
+      code: "E_RISK",
+      fix: expect.stringContaining(`unmask ${unit}`),
+    });
+  });
+
+scenario("so does a disabled pve-guests", async (sim) => {
+  on(sim, /pve-guests.*UnitFileState/, { stdout: "UnitFileState=disabled\n" });
+  expect((await failure(sim)).fix).toContain("systemctl enable pve-guests");
+});

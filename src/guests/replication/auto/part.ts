@@ -11,9 +11,10 @@
  */
 
 import { formatGuests } from "../../../format.ts";
+import { isMasked } from "../../../host/mask.ts";
 import { startService } from "../../../host/service.ts";
 import type { Step } from "../../../host/step.ts";
-import { isActive } from "../../../host/unit.ts";
+import { isActiveOrMasked } from "../../../host/unit.ts";
 import type { Cluster } from "../../../pve/cluster.ts";
 import {
   changeRecords,
@@ -58,7 +59,10 @@ export const replicationPart: Part = {
     };
     const placement = await placeReplicas(cluster, updated, survey);
     // Editing the queue stops its service. New syncs would have to wait for the running one in the queue too.
-    const canQueue = placement.planned.length > 0 && (await areSyncsWaiting(cluster));
+    const canQueue =
+      placement.planned.length > 0 &&
+      !(await isMasked(cluster.here, SERVICE.unit)) &&
+      (await areSyncsWaiting(cluster));
     return {
       steps: [
         ...(updates.length > 0 ? [recordStep(records, updates)] : []),
@@ -76,7 +80,7 @@ const RESUME: Step = {
   name: "initial sync",
   title: `start ${SERVICE.unit}`,
   usually: "usually 1 s",
-  check: async (host) => (await isActive(host, SERVICE.unit)) || (await readQueue(host)).length === 0,
+  check: async (host) => (await isActiveOrMasked(host, SERVICE.unit)) || (await readQueue(host)).length === 0,
   do: (host) => startService(host, SERVICE).then(() => `started ${SERVICE.unit}`),
 };
 
