@@ -6,6 +6,7 @@ import { slowStorages } from "../../../sim/programs/guest-tasks.ts";
 import { startUnit, stopUnit } from "../../../sim/programs/systemd.ts";
 import { slowLinks } from "../../../sim/programs/zfs-streams.ts";
 import { type GuestSpec, type Simulator, simulate } from "../../../sim/simulator.ts";
+import { failing } from "../failover/on-simulator.ts";
 import { restoring } from "../restore/with-points.ts";
 import { AUTO, editGuest, jobs, set, settle, TWO_SITES, tagged, tick } from "./auto/simulated.ts";
 import { DISK, diskOn, queueText, reassign, replicate, until, untilSynced } from "./simulated.ts";
@@ -15,6 +16,8 @@ const it = (title: string, body: (sim: Simulator) => Promise<void>) =>
   test(title, () => simulate(TWO_SITES, body));
 const owner = (sim: Simulator, line: string) =>
   sim.exec(sim.node("pve1"), sim.node("pve1").system, line.split(" "));
+const onTarget = (sim: Simulator, ...args: string[]) =>
+  sim.exec(sim.node("pve3"), sim.node("pve3").system, ["zfs", ...args]);
 const disksOn = (sim: Simulator, node: string) =>
   [...sim.node(node).volumes]
     .flatMap(([name, { data }]) => (name.startsWith("rpool") ? `${name} ${data}` : []))
@@ -200,6 +203,30 @@ describe("a disk on the target is kept", () => {
     diskOn(sim, "pve3").data = ["empty", "only here"];
     return owner(sim, "qm destroy 100");
   });
+  kept("if a job can build on it", (sim) => {
+    Object.assign(diskOn(sim, "pve3").snapshots[0] ?? {}, { name: "__replicate_100-0_0__" });
+    reassign(sim, "pve2");
+    stopUnit(sim.node("pve3"), "tailmox-protect.service");
+  });
+  kept("if it has a clone", async (sim) => {
+    await onTarget(sim, "clone", `${DISK}@${diskOn(sim, "pve3").snapshots[0]?.name}`, "rpool/data/look");
+    await owner(sim, "qm destroy 100");
+  });
+  const waits = (title: string, act: (sim: Simulator) => Promise<unknown>) =>
+    it(title, async (sim) => {
+      await add(sim);
+      await begin(sim);
+      stopUnit(sim.node("pve3"), "tailmox-protect.service");
+      await act(sim);
+      editGuest(sim, "100", () => undefined);
+      await sim.wait(120_000);
+      expect(sim.logged(/^pve3: zfs destroy -r .*disk-0/)).toEqual([]);
+    });
+  waits("while it is pinned", async (sim) => {
+    await onTarget(sim, "snapshot", `${DISK}@tailmox-lost-5`);
+    await onTarget(sim, "hold", "tailmox", `${DISK}@tailmox-lost-5`);
+  });
+  waits("while /etc/pve may be out of date", async (sim) => failing(sim, /^pve1: touch /));
   kept("if the source has lost its pool", (sim) => {
     const missing = { exitCode: 1, stderr: "cannot open 'rpool/data': dataset does not exist" };
     sim.interceptors.push((line) => (line.startsWith("pve1: zfs list") ? missing : undefined));

@@ -2,6 +2,7 @@ import { expect, test } from "bun:test";
 import { failOver } from "../../../../src/guests/failover/failover.ts";
 import { testFailover } from "../../../../src/guests/failover/test-failover.ts";
 import { testFailoverPart } from "../../../../src/guests/index.ts";
+import { deleteLeftovers } from "../../../../src/guests/scheduled-tests/leftovers.ts";
 import { metricsOf } from "../../../../src/health/monitor/metrics.ts";
 import { viewOf } from "../../../../src/health/monitor/sampler.ts";
 import { readStatus } from "../../../../src/health/overview.ts";
@@ -17,6 +18,7 @@ import { fillPool } from "../../../sim/pool-space.ts";
 import { startGuest } from "../../../sim/programs/guests.ts";
 import { stopUnit } from "../../../sim/programs/systemd.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
+import { eventsOf, journalOf } from "../../../sim/unattended.ts";
 import { before, failing, OPTIONS } from "../failover/on-simulator.ts";
 
 const DAY_MS = 86_400_000;
@@ -295,3 +297,17 @@ test.each([
 test.each(["", "on", "0 3 * * 0", "2020-01-01"])("%p is no schedule for tests", (text) => {
   expect(TEST_FAILOVER.schema.safeParse(text).error?.message).toMatch(/does not repeat"|sun 03:00/);
 });
+
+test("the owner's guest with the VMID of a clone is no leftover", () =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("999999500");
+    await sim.run("pve1", deleteLeftovers, { isService: true });
+    expect(sim.runningOn("999999500")).toEqual(["pve1"]);
+  }));
+
+test("a test is logged with its reason, but is no event", () =>
+  whenDue(async (sim) => {
+    await timer(sim);
+    expect(journalOf(sim).join("\n")).toMatch(/Started guest \d+ on pve2, because the setting test-failover/);
+    expect(eventsOf(sim)).toEqual([]);
+  }));

@@ -7,6 +7,7 @@ import { FAILOVERS_FILE, type Failover, nameOf } from "../../../../../src/pve/st
 import { RESTORING_STATE } from "../../../../../src/pve/state/switches.ts";
 import { POOL, takeSnapshot } from "../../../../sim/programs/zfs.ts";
 import { type Simulator, simulate } from "../../../../sim/simulator.ts";
+import { eventsOf } from "../../../../sim/unattended.ts";
 import { failing, records } from "../../failover/on-simulator.ts";
 import { byHand, DAY_MS, HOUR_MS, set, skip, timer } from "./on-simulator.ts";
 
@@ -54,6 +55,9 @@ test("a deleted guest stays forever, or until its period has passed, and only it
     expect(exists(sim, dataset)).toBe(true);
     expect(await timer(sim, "pve2")).toEqual([]);
     expect([exists(sim, dataset), records(sim)]).toEqual([false, []]);
+    expect(eventsOf(sim)).toEqual([
+      `Deleted ${dataset} on pve2, because the period of the setting keep-deleted has passed`,
+    ]);
   }));
 
 const KEEPERS: Record<string, (sim: Simulator, dataset: string) => unknown> = {
@@ -98,6 +102,7 @@ test.each(Object.entries(KEEPERS))("it stays while %s, as the preview says", (wh
 
 test.each([
   ["the state from before a restore", { reason: "restore" }],
+  ["a replica that is still being set aside", { stage: "saving" }],
   ["unreplicated data", { reason: undefined }],
   ["a guest whose deletion was dated by a clock that was behind", { copiedMs: Date.UTC(2026, 0, 5, 11) }],
 ] as const)("%s does not expire", (_, more) =>
@@ -105,6 +110,7 @@ test.each([
     await set(sim, KEEP_DELETED, "1d");
     await timer(sim, "pve2");
     expect(exists(sim, dataset)).toBe(true);
+    expect(sim.logged(/--scheduled/)).toEqual([]);
   }, more),
 );
 
