@@ -28,20 +28,21 @@ export const ACTIONS_PROBE: Probe = {
   seconds: 6,
 };
 
-/** The timestamps of each node's known entries. The newest alone would hide all that follow a clock that was ahead. */
-const knownStamps = z.record(z.string(), z.array(z.string())).catch({});
+/** Digests of each node's known entries. Times would not do: clocks jump, and lines that arrive together share one. */
+const knownEntries = z.record(z.string(), z.array(z.string())).catch({});
+const digestOf = ([entry]: RegExpExecArray) => Bun.SHA256.hash(entry, "hex").slice(0, 16);
 
 /** Returns the function to call in each round, with the reports by node name. It returns the new events, oldest first. */
 export function watchActions(
   history: Pick<History, "note" | "noted" | "events">,
 ): (reports: ReadonlyMap<string, Pick<Gathered, "answers">>, nowS: number) => Event[] {
-  const known = new Map(Object.entries(knownStamps.parse(history.noted("actions"))));
+  const known = new Map(Object.entries(knownEntries.parse(history.noted("actions"))));
   return (reports, nowS) => {
     const events = [...reports].flatMap(([node, { answers }]) => {
       const entries = [...(answers.get("actions")?.stdout ?? "").matchAll(ENTRY)].slice(0, MOST_ENTRIES);
       const before = known.get(node) ?? [];
-      const added = entries.filter(([, stamp = ""]) => !before.includes(stamp));
-      known.set(node, [...added.map(([, stamp = ""]) => stamp), ...before].slice(0, MOST_ENTRIES));
+      const added = entries.filter((entry) => !before.includes(digestOf(entry)));
+      known.set(node, [...added.map(digestOf), ...before].slice(0, MOST_ENTRIES));
       return added.reverse().map(
         ([, stamp, text]): Event => ({
           time: Math.min(nowS, Number(stamp)),

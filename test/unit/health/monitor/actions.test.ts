@@ -27,6 +27,7 @@ test("each node's actions appear once, also if it was silent in between", () => 
   expect(round(journals)).toEqual(["3 Moved b", "7 Stopped a", "7 Started b"]);
   expect(round({ pve1: "" })).toEqual([]);
   expect(round({ ...journals, pve1: entry(9, "Stopped a") + journals.pve1 })).toEqual(["9 Stopped a"]);
+  expect(round({ pve1: entry(9, "Stopped c") + entry(9, "Stopped a") })).toEqual(["9 Stopped c"]);
 });
 
 test("a clock that was ahead neither pins an event to the top nor hides later ones", () => {
