@@ -37,8 +37,9 @@ to date, and migrates the guests. They keep everything that they have written
 since the failover, and get back the settings and disks that it left out.
 
 Use --undo if the failover was a mistake, for example because the guests kept
-working on a node that was only unreachable. They restart with the data that
-they had there. In both cases the other history stays saved until you delete it.
+working on a node that was only unreachable. They continue with the data that
+they have there. This also works while that node is still offline, and for a
+guest that still runs on it. The other history stays saved until you delete it.
 
 After an interruption, run the same command again. More: tailmox help failback
 

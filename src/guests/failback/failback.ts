@@ -1,7 +1,8 @@
 /**
  * `tailmox failback` returns guests to the nodes from which they failed over. The records of their original settings say
  * which nodes those are, and stay until then, however long ago the failover was (find.ts). The guests move by ordinary
- * migrations (plan.ts), on which --undo builds (undo.ts).
+ * migrations (plan.ts), on which --undo builds (undo.ts). Nothing migrates if the original instance still runs
+ * (running.ts), or for --undo while its node is offline (offline.ts).
  * A guest that cannot return is reported, and does not hold the others back.
  */
 
@@ -10,6 +11,7 @@ import { applySteps } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { findReturning, type Selection, type Staying, untilReady } from "./find.ts";
+import { planOffline } from "./offline.ts";
 import { type MigrationOptions, type Move, planFailback, withStartDelays } from "./plan.ts";
 import { planRunning } from "./running.ts";
 import { planUndo } from "./undo.ts";
@@ -38,19 +40,30 @@ const SAVING_MS = 15 * 60_000;
 export async function failBack(cluster: Cluster, options: FailbackOptions, ui: Ui): Promise<FailbackResult> {
   const phase = ui.progress.phase("Guests", "finding the guests that were failed over");
   const found = await findReturning(cluster, options);
-  const running = await planRunning(cluster, found.returning, options);
-  const runningIds = [
-    ...running.moves.map(({ guest }) => guest.id),
-    ...running.staying.map(({ guest }) => guest),
+  const direct = [
+    await planRunning(cluster, found.returning, options),
+    await planOffline(cluster, options.undo ? found.returning : []),
   ];
-  const returning = found.returning.filter(({ guest }) => !runningIds.includes(guest.id));
-  const staying = [...running.staying, ...found.staying.filter(({ guest }) => !runningIds.includes(guest))];
+  const directIds = direct.flatMap(({ moves, staying }) => [
+    ...moves.map(({ guest }) => guest.id),
+    ...staying.map(({ guest }) => guest),
+  ]);
+  const returning = found.returning.filter(({ guest }) => !directIds.includes(guest.id));
+  const staying = [
+    ...direct.flatMap(({ staying }) => staying),
+    ...found.staying.filter(({ guest }) => !directIds.includes(guest)),
+  ];
   const unready = await untilReady(cluster, returning, options.dryRun ? 0 : SAVING_MS, phase.update);
   const ready = returning.filter(({ guest }) => !unready.some((one) => one.guest === guest.id));
   phase.update("checking the nodes");
   const plan = await (options.undo ? planUndo : planFailback)(cluster, ready, options);
-  const moves = [...running.moves, ...plan.moves];
-  const steps = [...running.before, ...plan.before, ...withStartDelays(moves), ...plan.after];
+  const moves = [...direct.flatMap(({ moves }) => moves), ...plan.moves];
+  const steps = [
+    ...direct.flatMap(({ before }) => before),
+    ...plan.before,
+    ...withStartDelays(moves),
+    ...plan.after,
+  ];
   const left = [...staying, ...unready, ...plan.staying];
   phase[left.length > 0 ? "warn" : "ok"](`${moves.length} to fail back`);
   const guests = moves.map(({ guest, target, way, saved = null }) => ({
@@ -66,7 +79,7 @@ export async function failBack(cluster: Cluster, options: FailbackOptions, ui: U
     command: options.command,
     steps,
     losses: [
-      ...running.losses,
+      ...direct.flatMap(({ losses }) => losses),
       ...plan.losses,
       ...left.map(({ guest, why }) => `!! Guest ${guest} does not fail back: ${why}.`),
     ],

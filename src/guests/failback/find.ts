@@ -62,6 +62,8 @@ export async function findReturning(cluster: Cluster, { node, guests: named, und
       mayStopOver && wanted?.nodes.find((name) => leftOutOn(overview.adjustments, guest, name));
     const target = stopover || origin;
     const saved = overview.failovers.findLast((one) => one.guest === id);
+    // After an undo that has kept the original instance, the last record is the copy's.
+    const isUndone = saved?.isUndone || (saved?.isChosen && saved.lost !== home);
     if (target !== undefined && isWanted(target)) returning.push({ guest, target });
     else if (isNamed && wanted && !isWanted(home))
       staying.push({
@@ -73,7 +75,7 @@ export async function findReturning(cluster: Cluster, { node, guests: named, und
           ? `tailmox failback ${origin} ${id}`
           : `to move it there anyway: tailmox migrate ${id} ${wanted.nodes[0]}`,
       });
-    else if (isNamed && undo && saved?.failedBack && !saved.isUndone)
+    else if (isNamed && undo && saved?.failedBack && !isUndone)
       staying.push({
         guest: id,
         why: "it has failed back already, so its failover can no longer be undone",

@@ -7,29 +7,31 @@ import { UserError } from "../../errors.ts";
 import { commandFailed, runOrThrow, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { readOwner, readPveFile } from "../../pve/files/pve-files.ts";
-import { settingsIn, withSettings } from "../../pve/guests/edit-config.ts";
-import { configPath, type GuestSetup, readSetup, setupOf } from "../../pve/guests/guest.ts";
+import { readOwner } from "../../pve/files/pve-files.ts";
+import { type GuestSetup, readSetup, setupOf } from "../../pve/guests/guest.ts";
 import { readGuestProcesses } from "../../pve/guests/processes.ts";
 import { listRunning } from "../../pve/membership.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { findNodeOrSite } from "../../pve/sites/arguments.ts";
 import { readAdjustments } from "../../pve/state/adjustments.ts";
+import { isOpen } from "../../pve/state/failovers.ts";
 import type { RouterRecord } from "../../pve/state/routers.ts";
 import { COMPARE_UNIT, protectionSteps } from "../../pve/zfs/protection.ts";
 import { isLeftRunning, readMinorityConfig } from "../failover/instances.ts";
 import { findCorrections, readReplicas, withCorrections } from "../failover/outdated.ts";
+import { readFailovers } from "../failover/records.ts";
 import { findObstacle } from "../failover/return-router.ts";
 import { isRouterOf, isSameRouter, putRouter, readRouters } from "../failover/routers.ts";
 import { hasVolume } from "../migrate/failback.ts";
 import type { Returning, Selection, Staying } from "./find.ts";
+import { readOriginalConfig } from "./original-config.ts";
 import { type FailbackPlan, formatRoute, type Move } from "./plan.ts";
 
 export async function planRunning(
   cluster: Cluster,
   returning: readonly Returning[],
   selection: Selection,
-): Promise<Omit<FailbackPlan, "after">> {
+): Promise<FailbackPlan> {
   const moves: Move[] = [];
   const staying: Staying[] = [];
   const nodes: PveNode[] = [];
@@ -58,7 +60,7 @@ export async function planRunning(
       );
     }
   }
-  return { before: await protectionSteps(nodes, nodes), moves, staying, losses };
+  return { before: await protectionSteps(nodes, nodes), after: [], moves, staying, losses };
 }
 
 function undecided({ id, home }: GuestSetup, { name }: PveNode): Staying {
@@ -90,20 +92,15 @@ async function findRunning(cluster: Cluster, returning: readonly Returning[], se
   return found;
 }
 
-/** The record of a failover lacks the first two, and the others describe a past state. */
-const NOT_RESTORED = ["cipassword", "sshkeys", "parent", "lock"];
-
-/** The present configuration with the settings from before the failover, and only the snapshots that the node has. */
+/** The configuration from before the failover, with only the snapshots that the node has. */
 async function rebuildConfig(cluster: Cluster, guest: GuestSetup, node: PveNode): Promise<string> {
   const { here, storages } = await cluster.config();
-  const present = await readPveFile(here, configPath(guest, guest.home));
-  if (present === undefined) throw notReturned(guest, node, "its configuration has just moved");
-  const { original = settingsIn(present) ?? {} } =
-    (await readAdjustments(here)).findLast((one) => one.guest === guest.id && one.node === node.name) ?? {};
-  const keys = Object.keys({ ...settingsIn(present), ...original }).filter(
-    (key) => !NOT_RESTORED.includes(key),
+  // The original settings stay on record if HA or the owner migrates a guest back, so they may be of an earlier outage.
+  const isFailedOver = (await readFailovers(here)).some(
+    (one) => one.guest === guest.id && one.lost === node.name && isOpen(one) && !one.detected,
   );
-  const text = withSettings(present, new Map(keys.map((key) => [key, original[key]])));
+  const isCurrent = isFailedOver || (await isRouterOf(cluster, node, guest.id));
+  const text = await readOriginalConfig(here, isCurrent ? await readAdjustments(here) : [], guest, node.name);
   const setup = setupOf(guest, text, storages);
   return withCorrections(text, findCorrections(setup, await readReplicas(node, storages, [setup])));
 }

@@ -115,7 +115,7 @@ export async function findObstacle(cluster: Cluster, router: RouterRecord) {
       fix: `clone that guest to a free VMID, and then delete guest ${id} on ${home}`,
     };
   if (!(await cluster.isOnline(home))) return undefined;
-  if (await mayBeMigrating(cluster, await cluster.node(node), other))
+  if ((await cluster.isOnline(node)) && (await mayBeMigrating(cluster, await cluster.node(node), other)))
     return { why: "it is migrating", fix: wait };
   const there = await cluster.node(home);
   const runsThere = (await readGuestProcesses(there)).some((one) => one.id === id);
@@ -135,7 +135,8 @@ async function isBeingStarted(cluster: Cluster, { id, home }: GuestSetup): Promi
   return (await readRestores(cluster)).some((one) => one.guest === id && one.node === home && one.live);
 }
 
-async function takeBack(cluster: Cluster, router: RouterRecord): Promise<void> {
+/** Steps 2 and 3. Any node can take them, but the failover service must not close the new record in between. */
+export async function takeBack(cluster: Cluster, router: RouterRecord): Promise<void> {
   const { here } = cluster;
   const { own, other } = await readInstances(cluster, router);
   const open = await readOpen(cluster, own.id);

@@ -108,9 +108,13 @@ async function watchNode(cluster: Cluster, name: string): Promise<void> {
       for (const failover of open) if (!willBeStarted(failover)) await close(round, batch, failover);
       await batch.commit();
     } else if (failed) {
-      const due = open.filter(
-        (one) => !one.trouble || isDue(nameOf(one), one.trouble === STILL_RUNS ? LEFT_RETRY_MS : RETRY_MS),
-      );
+      const due: Failover[] = [];
+      for (const one of open) {
+        // Nothing can be saved while the guest's node is offline, which may last for weeks.
+        const isWaiting = one.trouble || !(await cluster.isOnline(config.homes.get(one.guest) ?? name));
+        if (!isWaiting || isDue(nameOf(one), one.trouble === STILL_RUNS ? LEFT_RETRY_MS : RETRY_MS))
+          due.push(one);
+      }
       await advanceAll(round, name, due);
     } else {
       const due = open.filter((one) => !one.mustStart && isDue(`jobs ${one.guest}`));
@@ -226,6 +230,7 @@ async function advance(cluster: Cluster, batch: Batch, failed: PveNode, failover
     return update({ stage: "saving", endedMs: failover.endedMs ?? (await lastSignOfLife(failed, failover)) });
   // Until the failed node knows that the guest has moved, it may start the guest again.
   if (!(await cluster.isOnline(failed.name)) || (await readOwner(failed, guest)) !== owner) return;
+  if (owner !== undefined && config.members.has(owner) && !(await cluster.isOnline(owner))) return;
   // If the guest has been deleted in the meantime, its volumes are set aside where they are.
   const home = owner === undefined ? undefined : await cluster.node(owner);
   // Only the record knows that the guest has yet to be started.

@@ -326,7 +326,7 @@ function endImports(
  * Without this, a power failure could give a guest back to the failed node, whose job would then roll this side back.
  * Returns a warning for each node that could not keep a copy of /etc/pve, which must not keep the guests off.
  */
-async function syncAll(nodes: readonly Host[]): Promise<StepResult[]> {
+export async function syncAll(nodes: readonly Host[]): Promise<StepResult[]> {
   await Promise.all(nodes.map((node) => node.change({ what: "sync", undo: "nothing" }, syncDisk)));
   const copies = await Promise.allSettled(nodes.map((node) => keepCopy(node)));
   return copies.flatMap((copy) => (copy.status === "rejected" ? { warning: reasonOf(copy.reason) } : []));

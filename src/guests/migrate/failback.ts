@@ -134,8 +134,13 @@ export async function endFailback(
   const guest = await readSetup(viewFrom(target, config, id), id);
   // Until now the guest might have gone back without its disks, which would then have been unprotected.
   if (failback) await restoreSnapshotNames(config, guest, target);
+  await (failback ? endRecords : markFailedBack)(cluster, guest);
+}
+
+/** The part of `endFailback` that needs only /etc/pve. */
+export async function endRecords(cluster: Cluster, guest: GuestSetup): Promise<void> {
   await markFailedBack(cluster, guest);
-  if (failback) await endAdjustments(cluster, guest);
+  await endAdjustments(cluster, guest);
 }
 
 /**

@@ -94,8 +94,11 @@ function openFailovers({ members }: InspectedCluster): Finding[] {
       ({ name, guestProcesses }) =>
         name === lost && guestProcesses?.some(({ id, owner }) => id === guest && owner !== lost),
     );
+  // The guest continues from that node's data, so there is nothing to save.
+  const isUndone = ({ guest, lost, failedBack }: Failover) =>
+    failedBack && instanceOf(members, guest).home === lost && isOfflineNode(members, lost);
   const byHost = Map.groupBy(
-    failoversOf(members).filter((one) => isOpen(one) && !isSpared(one)),
+    failoversOf(members).filter((one) => isOpen(one) && !isSpared(one) && !isUndone(one)),
     ({ lost }) => lost,
   );
   return [...byHost].map(([lost, open]) => {
@@ -126,6 +129,15 @@ function openFailovers({ members }: InspectedCluster): Finding[] {
       };
     }
     const waits = { ...about, id: "takeover", level: "advice" } as const;
+    const awaited = open
+      .map(({ guest }) => instanceOf(members, guest).home)
+      .find((home) => home && isOfflineNode(members, home));
+    if (awaited && !isOfflineNode(members, lost))
+      return {
+        ...waits,
+        what: `${writes} will be saved when ${awaited} returns`,
+        fix: `bring ${awaited} back online when you can. To start its guests elsewhere instead: tailmox failover ${awaited}`,
+      };
     return isOfflineNode(members, lost)
       ? {
           ...waits,

@@ -369,6 +369,7 @@ describe("a guest that HA cannot start", () => {
       await sim.crash("pve1");
       await sim.run("pve2", failover());
       const node = sim.node("pve2");
+      node.running.delete("100");
       moveConfig(node, "100", "pve3");
       await sim.boot("pve1");
       await sim.wait(120_000);

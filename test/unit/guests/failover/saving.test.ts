@@ -61,13 +61,13 @@ describe("the failover service", () => {
   test("neither stops nor saves the other instance while its node claims the guest with a quorum of its own", () =>
     booted(CHANGED, {}, async (sim) => {
       setRecord(sim, { stage: "away" });
-      sim.node("pve1").running.set("100", []);
+      for (const name of ["pve1", "pve2"]) sim.node(name).running.set("100", []);
       const agree = claimGuest(sim, "pve1");
       await serve(sim);
-      expect([sim.runningOn("100"), records(sim)]).toMatchObject([["pve1"], [{ stage: "saving" }]]);
+      expect([sim.runningOn("100"), records(sim)]).toMatchObject([["pve1", "pve2"], [{ stage: "saving" }]]);
       agree();
       await sim.wait(15_000);
-      expect([sim.runningOn("100"), records(sim)]).toMatchObject([[], [{ ranTwice: true }]]);
+      expect([sim.runningOn("100"), records(sim)]).toMatchObject([["pve2"], [{ ranTwice: true }]]);
     }));
 
   test("does not trust an old record that says that everything is saved", () =>

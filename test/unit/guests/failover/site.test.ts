@@ -48,14 +48,15 @@ it("a site fails over and back with one consent, one forced quorum and one start
   expect(placesOf(sim)).toEqual(AT_HOME);
 });
 
-it("the failover of a site is undone for each node that is back", async (sim) => {
+it("the failover of a site is undone whether or not each node is back", async (sim) => {
   const [, write] = await addGuests(sim);
   await crashHome(sim);
   await sim.run("pve3", failHome({ guests: ["100", "101"] }));
   await sim.boot("pve2");
   const { left } = await sim.run("pve3", failback({ node: "home", undo: true }));
-  expect(left).toMatchObject([{ guest: "100", why: "pve1 is offline" }]);
-  expect(placesOf(sim)).toEqual(["pve3", "pve2", ""]);
+  expect([left, placesOf(sim)]).toEqual([[], ["", "pve2", ""]]);
+  await sim.boot("pve1");
+  expect(placesOf(sim)).toEqual(AT_HOME);
   expect(sim.whereIs(write)).toContain("pve2:vm-101-disk-0");
 });
 
