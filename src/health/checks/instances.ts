@@ -29,7 +29,7 @@ function strays({ members }: InspectedCluster): Finding[] {
   const duplicates = (members.find(({ here }) => here)?.conflicts ?? []).flatMap(
     ({ path, duplicate }) => (duplicate && guestOf(path)) || [],
   );
-  return members.flatMap(({ name, quorum, guestProcesses = [] }) =>
+  return members.flatMap(({ name, quorum, protection, guestProcesses = [] }) =>
     guestProcesses.flatMap((process) => {
       // A node without quorum does not learn that its guests have been failed over.
       const owner =
@@ -42,12 +42,16 @@ function strays({ members }: InspectedCluster): Finding[] {
       return [
         {
           ...strayFinding(members, name, process, owner),
+          ...(protection?.setAside?.guests.includes(process.id) && { fix: SET_ASIDE_FIX }),
           ...strayRouterAdvice(members, name, process, owner),
         },
       ];
     }),
   );
 }
+
+const SET_ASIDE_FIX =
+  "its configuration is among the changes that were set aside. To review and apply them: tailmox recover --put-back. To give them up: tailmox recover --dismiss changes";
 
 /** The nodes do not answer at the same moment, so the owner must not look as it does just before or after a migration. */
 function hasStaleLock(members: Nodes, process: GuestProcess, owner: string | null): boolean {

@@ -340,7 +340,7 @@ holds() {
 }
 
 remove() {
-  if is_clustered && [ -e "$run/lost-period" ]; then
+  if is_clustered && { [ -e "$run/lost-period" ] || [ -e "$periods/set-aside/index.json" ]; }; then
     echo "$periods has changes to /etc/pve that exist only there. See: tailmox doctor" >&2
     return 1
   fi

@@ -4,6 +4,7 @@ import { parseGuestConfig } from "../../../src/pve/guests/config.ts";
 import { marksOf } from "../../../src/pve/guests/identity.ts";
 import { PERIODS, PERIODS_SCRIPT } from "../../../src/pve/split/periods.ts";
 import { DECISIONS_STATE } from "../../../src/pve/state/decisions.ts";
+import { SET_ASIDE_STATE } from "../../../src/pve/state/set-aside.ts";
 import { GIVE_WAY_SCRIPT } from "../../../src/pve/zfs/protection.ts";
 import { Exit, type Program, type SimNode } from "../world.ts";
 import { migrations } from "./guests.ts";
@@ -181,6 +182,8 @@ function note(node: SimNode): string {
 
 /** Only the removal on a host without holds is simulated. */
 function uninstall(node: SimNode): string | undefined {
+  if (!node.isStandalone && node.files.has(SET_ASIDE_STATE.path))
+    throw new Exit(`${PERIODS} has changes to /etc/pve that exist only there. See: tailmox doctor`);
   if ([...node.volumes.values()].some(({ snapshots }) => snapshots.some(({ holds }) => holds.size > 0)))
     return undefined;
   for (const unit of ["tailmox-protect.service", COMPARE]) {

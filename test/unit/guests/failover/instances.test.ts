@@ -3,6 +3,7 @@ import { bootIsolated, setStartMode } from "../../../sim/isolated-boot.ts";
 import { addBackupStorage, addThinGuest } from "../../../sim/programs/backups.ts";
 import { migrateGuest, moveConfig, startGuest } from "../../../sim/programs/guests.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
+import { eventsOf } from "../../../sim/unattended.ts";
 import { failback, it } from "../failback/simulated.ts";
 import { disabledJobs, failing, failover, killBefore } from "./on-simulator.ts";
 import { CONFIG, findings, meet } from "./with-router.ts";
@@ -94,11 +95,24 @@ describe.each([
   });
 });
 
+it("a forced minority's instance that /etc/pve has forgotten waits for the decision about those changes", async (sim) => {
+  await sim.addGuest("100", { replicas: ["pve2"] });
+  await startInMinority(sim);
+  sim.node("pve1").db.version += 100_000;
+  await meet(sim);
+  expect(await findings(sim, "guest-stray")).toMatchObject([
+    { fix: expect.stringContaining("recover --put-back") },
+  ]);
+});
+
 it("the original instance is stopped once the owner starts the copy again", async (sim) => {
   const [home, copy] = await shutCopyDown(sim);
   startGuest(sim.node("pve2"), "100");
   await sim.wait(20_000);
   expect(sim.runningOn("100")).toEqual(["pve2"]);
+  expect(eventsOf(sim)).toContain(
+    "Stopped guest 100 on pve1, because it belongs to pve2, and was seen running there",
+  );
   await expectContinues(sim, "pve2", copy, home);
 });
 

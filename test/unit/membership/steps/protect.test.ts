@@ -372,6 +372,11 @@ test("removal refuses while changes to /etc/pve have yet to be put back", async 
   expect([exitCode, log]).toEqual([1, []]);
 });
 
+test("remove refuses while changes to /etc/pve are set aside", async () => {
+  const { exitCode, log } = await protect("remove", { "var/lib/tailmox/periods/set-aside/index.json": "" });
+  expect([exitCode, log]).toEqual([1, []]);
+});
+
 test("lost changes to /etc/pve start the comparison, also on a node without ZFS", async () => {
   const { log } = await protect("watch", {
     "var/lib/tailmox/replicated": undefined,
