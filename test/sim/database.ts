@@ -7,13 +7,16 @@ export class Database {
   version = 1;
   /** The version at the last write of each path, and the ID of the node that made it. */
   writes = new Map<string, { readonly version: number; readonly writer: number }>();
+  /** A test's own notes, which go wherever this content goes (histories/splits.ts). */
+  labels: readonly number[] = [];
   /** Values that were derived from the files, until the next write. */
   readonly derived = new Map<string, unknown>();
 
   clone(): Database {
-    const { version, files, directories } = this;
+    const { version, files, directories, labels } = this;
     return Object.assign(new Database(), {
       version,
+      labels,
       files: new Map(files),
       directories: new Map(directories),
       writes: new Map(this.writes),
@@ -22,12 +25,13 @@ export class Database {
 
   /** The content of the database file, or of a copy of it. */
   get image(): string {
-    return JSON.stringify({ version: this.version, files: [...this.files], writes: [...this.writes] });
+    const { version, labels } = this;
+    return JSON.stringify({ version, labels, files: [...this.files], writes: [...this.writes] });
   }
 
   static fromImage(image: string): Database {
-    const { version, files, writes } = JSON.parse(image);
-    return Object.assign(new Database(), { version, files: new Map(files), writes: new Map(writes) });
+    const { version, labels = [], files, writes } = JSON.parse(image);
+    return Object.assign(new Database(), { version, labels, files: new Map(files), writes: new Map(writes) });
   }
 
   derive<T>(key: string, compute: () => T): T {

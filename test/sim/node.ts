@@ -275,7 +275,10 @@ export class SimNode {
       [this.db, this.durable] = [Database.fromImage(text), Database.fromImage(text)];
       return;
     }
-    if (isInPve(path)) this.touchDatabase(path);
+    if (isInPve(path)) {
+      this.touchDatabase(path);
+      for (const listener of this.world.onWrite) listener(this, path, text);
+    }
     const { files } = isInPve(path) ? this.db : this;
     if (text === undefined) files.delete(path);
     else files.set(path, text);
@@ -298,8 +301,9 @@ export class SimNode {
   /** All files below a directory. */
   find(directory: string): string[] {
     if (!this.isMounted && isInPve(directory)) return [];
+    const prefix = `${directory}/`;
     return [...(isInPve(directory) ? this.db.files : this.files).keys()].filter((path) =>
-      path.startsWith(`${directory}/`),
+      path.startsWith(prefix),
     );
   }
 

@@ -135,7 +135,7 @@ export function transportOf(
   const record = (line: string) => {
     log.push(line);
     checkReason(caller.node.world, caller.process, line);
-    caller.node.world.onChange?.(line, caller.node, caller.process);
+    for (const listener of caller.node.world.onChange) listener(line, caller.node, caller.process);
   };
   const isLocal = target === caller.node;
   const isDenied = (node: SimNode) => !isLocal && !hasPassword && !logIn(caller, node);

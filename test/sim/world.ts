@@ -1,6 +1,6 @@
 import type { RunResult } from "../../src/host/run.ts";
 import type { VirtualClock } from "./clock.ts";
-import { MASTER_CONF } from "./database.ts";
+import { type Database, MASTER_CONF } from "./database.ts";
 import {
   AUTHKEY,
   Exit,
@@ -47,8 +47,12 @@ export class World {
   readonly log: string[] = [];
   /** Each sees every command of tailmox as "NODE: ARGV" before it runs. The first result replaces the command. */
   readonly interceptors: ((line: string) => Partial<RunResult> | undefined)[] = [];
-  /** Sees each line of `log` that a process of tailmox causes. */
-  onChange: ((line: string, node: SimNode, process: Process) => void) | undefined;
+  /** Each sees every line of `log` that a process of tailmox causes. */
+  readonly onChange: ((line: string, node: SimNode, process: Process) => void)[] = [];
+  /** Each sees every write to /etc/pve just before it takes effect. */
+  readonly onWrite: ((node: SimNode, path: string, text: string | undefined) => void)[] = [];
+  /** Sees the database of each new membership, and those that its nodes had before. */
+  onMerge: ((kept: Database, before: readonly Database[]) => void) | undefined;
   /** Errors in the simulator itself, such as a command that it does not know. They fail the test. */
   readonly defects: unknown[] = [];
   private readonly programs = new Map<string, readonly Program[]>();
@@ -183,6 +187,10 @@ export class World {
         const db = members
           .reduce((best, node) => (node.db.version > best.db.version ? node : best))
           .db.clone();
+        this.onMerge?.(
+          db,
+          members.map((node) => node.db),
+        );
         // The highest number of expected votes wins, so a lowered one ends when another node returns.
         const lowered = members.map(({ expectedVotes }) => expectedVotes ?? Number.POSITIVE_INFINITY);
         const expectedVotes = lowered.every(Number.isFinite) ? Math.max(...lowered) : undefined;

@@ -1,11 +1,10 @@
 import { START_TAG, START_UNIT, WAIT_TAG } from "../../../src/pve/state/no-quorum.ts";
-import { disksOn, isManaged } from "../programs/guests.ts";
+import { isManaged } from "../programs/guests.ts";
 import { fitsModule } from "../programs/no-quorum.ts";
 import { bootState } from "../programs/pve-guests.ts";
-import { ignoreExit } from "../programs/replication.ts";
 import type { Simulator } from "../simulator.ts";
 import type { SimNode } from "../world.ts";
-import type { Invariants } from "./invariants.ts";
+import { hasDisks, type Invariants } from "./invariants.ts";
 import { settingOn } from "./step-invariants.ts";
 
 const START_WITHIN_MS = 60_000;
@@ -184,14 +183,4 @@ function isKnownElsewhere(node: SimNode, id: string, counts = (other: SimNode) =
       node.reaches(other) &&
       (other.running.has(id) || (counts(other) && other.db.guests.get(id)?.node !== node.name)),
   );
-}
-
-/** It is false also if the guest belongs to another node. */
-function hasDisks(node: SimNode, id: string): boolean {
-  try {
-    return disksOn(node, id).length > 0;
-  } catch (error) {
-    ignoreExit(error);
-    return false;
-  }
 }

@@ -60,6 +60,8 @@ async function relocate(
   );
   const source = sim.nodes.find(({ name }) => name === target?.db.guests.get(id)?.node);
   if (!target || !source || target.read(HA_RESOURCES)?.includes(id)) return;
+  // Proxmox would take a stray instance on the target for the guest, whatever disks that has open.
+  if (kind === "migrate by hand" && target.running.has(id)) return;
   const hasReplica =
     jobsOf(target.db, id).length > 0 &&
     disksIn(target.read(target.db.guests.get(id)?.path ?? "") ?? "").every(
@@ -72,6 +74,7 @@ async function relocate(
   if (kind === "migrate by hand")
     return void source.atOwnTime(() => migrateGuest(source, id, target, true)).catch(ignoreExit);
   invariants.instances.allowTwice(id);
+  invariants.noteTakeover(id, target);
   boots?.noteFailover(id);
   invariants.choices.announce(id, kind, [target]);
   moveConfig(target, id, target.name);

@@ -1,5 +1,8 @@
+import { basename } from "node:path";
+import type { Database } from "../database.ts";
 import type { Simulator } from "../simulator.ts";
 import type { SimNode, Volume } from "../world.ts";
+import type { Splits } from "./splits.ts";
 
 interface Choice {
   readonly what: string;
@@ -34,6 +37,7 @@ export class Choices {
   constructor(
     private readonly sim: Simulator,
     private readonly ids: readonly string[],
+    private readonly splits: Splits,
   ) {
     for (const id of ids) this.add(id, sim.nodes);
   }
@@ -64,6 +68,11 @@ export class Choices {
     );
   }
 
+  /** The guest is to continue with the instance or the disk that another node has. */
+  announceSwitch(id: string, command: string, node: SimNode): void {
+    this.announce(id, `${command} to its other instance`, [node]);
+  }
+
   isUndoPending(id: string): boolean {
     return this.announced.get(id)?.[0]?.what === UNDO;
   }
@@ -80,7 +89,37 @@ export class Choices {
     const rivals = mayLose ? this.validOf(id) : [];
     const tip = node.running.get(id)?.[0]?.data.at(-1) ?? "";
     this.valid.set(id, [...rivals, { what: `${what} on ${node.name}`, tip, informed: new Set(node.ring) }]);
+    if (DECISIONS.test(what)) this.splits.noteForGood(node, { kind: "decision", guest: id });
     this.sim.log.push(`-- (the history of ${id} is now that of the ${what} on ${node.name})`);
+  }
+
+  /** Chooses the disk that a database names for the guest, as plain Proxmox does when that database survives. */
+  chooseAsIn(db: Database, id: string, mayLose: boolean, by = "surviving configuration"): void {
+    const { node, path = "" } = db.guests.get(id) ?? {};
+    const name = /^(?:scsi0|rootfs): local-\w+:([\w-]+)/m.exec(db.files.get(path) ?? "")?.[1];
+    const volumes = node === undefined ? [] : [...this.sim.node(node).volumes];
+    const tip = volumes.find(([one]) => basename(one) === name)?.[1].data.at(-1);
+    if (tip === undefined) return;
+    const what = `${by} on ${node}`;
+    this.valid.set(id, [
+      ...(mayLose ? this.validOf(id) : []),
+      { what, tip, informed: new Set(this.sim.nodes) },
+    ]);
+    this.sim.log.push(`-- (the history of ${id} ${mayLose ? "may be" : "is now"} that of the ${what})`);
+  }
+
+  /** The failover stays valid too, until `confirmUndo` says that the command is complete. */
+  beginOfflineUndo(id: string, origin: SimNode): void {
+    this.chooseAsIn(origin.db, id, true, UNDO);
+  }
+
+  confirmUndo(id: string): void {
+    if (this.validOf(id).at(-1)?.what.startsWith(UNDO)) this.confirm(id);
+  }
+
+  /** Whether the owner has confirmed a command that has yet to start the guest. */
+  isAwaited(id: string): boolean {
+    return this.announced.get(id)?.some(({ what }) => DECISIONS.test(what) || what === "restore") === true;
   }
 
   /** Ends the validity of all choices but the last one, of which every node has learnt. */
@@ -113,7 +152,7 @@ export class Choices {
       this.lastWrites.set(write, node);
       if (choice) {
         this.announced.set(id, announced.slice(0, announced.indexOf(choice)));
-        this.choose(id, choice.what, node, choice.what === BY_HA);
+        this.choose(id, choice.what, node);
       } else for (const one of this.validOf(id)) if (one.tip === before) one.tip = write;
     }
   }
@@ -147,4 +186,5 @@ function owns({ db, name }: SimNode, id: string): boolean {
 }
 
 const UNDO = "failback --undo";
+const DECISIONS = /^(?:failover|failback|recover)\b/;
 const BY_HA = "recovery by HA";

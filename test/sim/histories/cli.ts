@@ -1,5 +1,5 @@
 import { parseArgs } from "node:util";
-import { type History, historyOf, POINTS } from "./history.ts";
+import { type History, historyOf, REPAIRED } from "./history.ts";
 import { play } from "./play.ts";
 import { hardlyCompleted, search, seedsFrom, shrink } from "./search.ts";
 
@@ -9,6 +9,7 @@ npm run histories -- 1-9000/3       the same for the multiples of 3, which play 
 npm run histories -- 1-9000/7       the same for the multiples of 7, which boot without quorum
 npm run histories -- 407-9000/11    the same for the multiples of 11, which play restore points
 npm run histories -- 403-9000/13    the same for the multiples of 13, which play Proxmox's slow tasks
+npm run histories -- 1044-9000/4    the same for the multiples of 4, most of which play repairs by hand
 npm run histories -- 17             replay one seed with its log
 npm run histories -- 17 --shrink    the same, but simplify the history first
 npm run histories -- '{"nodes":...' replay a history that one of these has printed`;
@@ -48,7 +49,7 @@ async function playAll(seeds: readonly number[]): Promise<number> {
     console.log(`  ${what.padEnd(28)}${ends.map(([end, { length }]) => `${length} ${end}`).join(", ")}`);
   }
   // A few histories say nothing about how often a command completes.
-  const rare = seeds.length >= 300 && Math.max(...seeds) >= 2 * POINTS.first ? hardlyCompleted(found) : [];
+  const rare = seeds.length >= 300 && Math.max(...seeds) >= 2 * REPAIRED.first ? hardlyCompleted(found) : [];
   for (const line of rare) console.log(line);
   for (const [kind, failed] of found.failures)
     console.log(`${failed.length} times: ${kind}: ${failed.join(",")}`);

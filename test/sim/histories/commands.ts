@@ -2,6 +2,7 @@ import { UserError } from "../../../src/errors.ts";
 import { failBack } from "../../../src/guests/failback/failback.ts";
 import { failOver } from "../../../src/guests/failover/failover.ts";
 import { deleteSavedData, showSavedData } from "../../../src/guests/failover/saved-data.ts";
+import { dismissSetAside, putBackSetAside } from "../../../src/guests/failover/set-aside-changes.ts";
 import { testFailovers } from "../../../src/guests/failover/test-failover.ts";
 import { planMigrations } from "../../../src/guests/migrate/migrate.ts";
 import { findMigrations } from "../../../src/guests/migrate/plan.ts";
@@ -37,6 +38,8 @@ export interface Invocation {
   readonly guest: string;
   /** It replaces the node for the commands that take a site. */
   readonly site?: string | undefined;
+  /** `failback --undo` gets the node as an argument too. */
+  readonly namesNode?: boolean;
   /** Selects the setting that `config set` changes, or a restore point. */
   readonly variant?: number;
 }
@@ -111,7 +114,7 @@ export function workOf(setup: Setup, invocation: Invocation): Work<unknown> {
       case "failback --undo": {
         const { guests } = await failBack(
           cluster,
-          { ...consent, guests: [guest], limitMbit, undo: true },
+          { ...consent, guests: [guest], limitMbit, undo: true, ...(invocation.namesNode && { node }) },
           ui,
         );
         if (guests.length > 0) setup.invariants.assertUndone(guest);
@@ -148,6 +151,10 @@ export function workOf(setup: Setup, invocation: Invocation): Work<unknown> {
         return recoverCluster(cluster, { ...consent, keep: undefined, acceptRisks }, ui);
       case "recover --keep":
         return keepSide(setup, invocation.node)(cluster, ui);
+      case "recover --put-back":
+        return putBackSetAside(cluster, consent, ui);
+      case "recover --dismiss":
+        return dismissSetAside(cluster, consent, ui);
       case "remove":
         if (invocation.node.isOn) return undefined;
         setup.removed.add(invocation.node);
@@ -169,7 +176,7 @@ export function workOf(setup: Setup, invocation: Invocation): Work<unknown> {
         ).fixed[0];
       case "follow doctor":
         for (const { fix } of (await diagnoseCluster(cluster, 8_000)).findings) {
-          const advice = parseAdvice(fix, invocation);
+          const advice = parseAdvice(setup, fix, invocation);
           if (!advice) continue;
           sim.log.push(`-- doctor advises: ${fix}`);
           return workOf(setup, advice)(cluster, given);
@@ -220,7 +227,13 @@ function migrate(guest: string, target: string): Work<unknown> {
 }
 
 /** Finds the first command in a finding's advice that changes something. */
-function parseAdvice(fix: string, { here, node, guest }: Invocation): Invocation | undefined {
+export function parseAdvice(
+  { history }: Setup,
+  fix: string,
+  { here, node, guest }: Invocation,
+): Invocation | undefined {
+  if (fix.includes("tailmox recover --put-back"))
+    return { command: history.dismisses ? "recover --dismiss" : "recover --put-back", here, node, guest };
   const [, name, args = ""] =
     /tailmox (failover(?= pve| site| --)|failback|restore(?= \d+ [a-z])|migrate|recover|remove|upgrade|replicate|doctor --fix)((?: (?:pve\d|site\d|\d[\d-]*|--[a-z]+))*)/.exec(
       fix,
@@ -236,6 +249,7 @@ function parseAdvice(fix: string, { here, node, guest }: Invocation): Invocation
       here,
       site: /site\d/.exec(args)?.[0],
       node: named ?? node,
+      namesNode: named !== undefined,
       guest: / (\d[\d-]*)/.exec(args)?.[1] ?? guest,
     }
   );

@@ -17,6 +17,13 @@ function accept(setup: Setup, invocation: Invocation, plan: string): void {
   const { ids, invariants } = setup;
   const { command, here, node } = invocation;
   const isOnNode = (id: string) => [here, node].some(({ db }) => db.guests.get(id)?.node === node.name);
+  if (/^(?:failover(?: VMID| --from)?|recover(?: --keep| --put-back)?|failback --undo)$/.test(command))
+    invariants.noteConsent(here);
+  if (command === "recover --keep" || command === "recover --put-back") invariants.edits.allowRepeats();
+  for (const [, id = "", name = ""] of plan.matchAll(
+    /(\d{3})\b.* (?:moves from \w+ to|still runs on) (\w+), and continues with the data/g,
+  ))
+    invariants.choices.announceSwitch(id, command, setup.sim.node(name));
   // Quorum is forced only with --accept-risk node-is-off. Any guest may then be moved on one side only.
   if (plan.includes("lower the expected votes")) for (const id of ids) invariants.instances.allowTwice(id);
   if (/This permanently destroys (?:unreplicated data|a state|what guest|the disks)/.test(plan))
@@ -37,6 +44,8 @@ function accept(setup: Setup, invocation: Invocation, plan: string): void {
   if (command === "recover --keep") keepSide(setup, invocation);
   const origin = /goes back to the data that it had on (\w+)/.exec(plan)?.[1];
   if (origin) invariants.choices.announceUndo(invocation.guest, setup.sim.node(origin));
+  const offline = /(\w+) is offline, so tailmox cannot see whether/.exec(plan)?.[1];
+  if (offline) invariants.choices.beginOfflineUndo(invocation.guest, setup.sim.node(offline));
   if (command === "guest start" || command === "guest reboot")
     setup.boots?.allowStart(here, invocation.guest);
   if (command === "guest shutdown" || command === "guest reboot") invariants.shutDown.add(invocation.guest);

@@ -65,11 +65,14 @@ const BOOT_COMMANDS = [
 ] as const;
 /** These and "an hour passes" occur only in histories with `points`. */
 const POINT_COMMANDS = ["restore", "restore --delete", "failover --from"] as const;
+/** The owner runs these only on the advice of `doctor`. */
+const ANSWERS = ["recover --put-back", "recover --dismiss"] as const;
 export const COMMANDS = [
   ...BASIC_COMMANDS,
   ...SETTINGS_COMMANDS,
   ...BOOT_COMMANDS,
   ...POINT_COMMANDS,
+  ...ANSWERS,
 ] as const;
 export const BEFORE_BOOT = [
   "tag a guest",
@@ -94,6 +97,16 @@ export const EVERYDAY = [
   "back up",
   "restore a backup",
 ] as const;
+export const REPAIRS = [
+  "force quorum",
+  "move all by hand",
+  "shut down the copy",
+  "add a user",
+  "delete a user",
+  "back up the roots",
+  "roll back a root",
+  "restore config.db",
+] as const;
 const GUESTS = ["vm", "ct", "two disks", "ha", "shared", "unreplicated disk", "backup only"] as const;
 
 export type Failure = (typeof FAILURES)[number];
@@ -101,11 +114,12 @@ export type ByHand = (typeof BY_HAND)[number];
 export type Upkeep = (typeof UPKEEP)[number];
 export type BeforeBoot = (typeof BEFORE_BOOT)[number];
 export type Everyday = (typeof EVERYDAY)[number];
+export type Repair = (typeof REPAIRS)[number];
 export type Command = (typeof COMMANDS)[number];
 
 /** The numbers select among the nodes and guests that make sense for the event at that moment. */
 export interface Event {
-  readonly kind: Failure | ByHand | Upkeep | BeforeBoot | Everyday | Command | "an hour passes";
+  readonly kind: Failure | ByHand | Upkeep | BeforeBoot | Everyday | Repair | Command | "an hour passes";
   readonly node: number;
   readonly other: number;
   readonly guest: number;
@@ -145,6 +159,8 @@ export interface History {
   readonly startMode?: StartMode | undefined;
   /** Restore points are scheduled (points.ts). */
   readonly points?: boolean | undefined;
+  /** Where `doctor` offers a choice, the owner takes what /etc/pve says, and not discarded changes or a stray instance. */
+  readonly dismisses?: boolean | undefined;
   readonly slowStartS?: number | undefined;
   readonly guests: readonly {
     readonly kind: (typeof GUESTS)[number];
@@ -170,11 +186,14 @@ const BOOTS_EVERY = 7;
 /** These begin after the seeds of which `npm run check` plays every one. */
 export const POINTS = { every: 11, first: 407 };
 export const TASKS = { every: 13, first: 403 };
+/** These begin after the last of the above that `npm run check` plays. */
+export const REPAIRED = { every: 4, first: 1044 };
 
 /** A seed names the same history for as long as this file stays the same. */
 export function historyOf(seed: number): History {
   const usual = seed % SETTINGS_EVERY === 0 ? historyWithSettings : history;
-  const other = seed >= POINTS.first && seed % POINTS.every === 0 ? historyWithPoints : usual;
+  const plain = seed >= REPAIRED.first && seed % REPAIRED.every === 0 ? withRepairs(usual) : usual;
+  const other = seed >= POINTS.first && seed % POINTS.every === 0 ? historyWithPoints : plain;
   const hasTasks = seed >= TASKS.first && seed % TASKS.every === 0 && seed % POINTS.every !== 0;
   const [drawn] = fc.sample(
     hasTasks ? withTasks(usual) : seed % BOOTS_EVERY === 0 ? withBoots(usual) : other,
@@ -352,6 +371,38 @@ function withTasks(usual: fc.Arbitrary<History>): fc.Arbitrary<History> {
       events,
       points: points && !drawn.settings,
     }));
+}
+
+const force = eventOf("force quorum");
+const edit = eventOf("add a user", "add a user", "delete a user", "migrate by hand");
+const backUp = eventOf("back up the roots");
+const revert = eventOf("roll back a root", "restore config.db");
+const settled = (...kinds: readonly Event["kind"][]) =>
+  aimed(...kinds).map((one) => ({ ...one, seconds: 12 }));
+const cutOff = settled("site loses internet", "partition");
+const anywhere = (...kinds: readonly Event["kind"][]) =>
+  settled(...kinds).map((one) => ({ ...one, node: ANY }));
+const regret = aimed("shut down the copy", "failback --undo");
+const later = fc.oneof(eventOf("wait", "follow doctor", "delete a user"), anyEvent);
+/** HA recovers a guest within this time. */
+const forceForLong = force.map((one) => ({ ...one, seconds: 150 }));
+const REPAIR_EPISODES: typeof EPISODES = [
+  [2, eventOf(...REPAIRS), anyEvent],
+  [3, anywhere("partition"), forceForLong, edit, ahead, heal, later],
+  [3, cutOff, force, force, eventOf("move all by hand"), edit, ahead, heal, later],
+  [1, powerFailure, force, eventOf("move all by hand"), eventOf("boot", "site gets power"), ahead, later],
+  [3, anywhere("crash"), force, edit, backUp, eventOf("boot"), eventOf("delete a user"), edit, revert],
+  [2, edit, backUp, anywhere("crash"), force, edit, revert, eventOf("boot"), later],
+  [2, cutOff, failover, edit, backUp, force, ahead, heal, eventOf("delete a user", "failback"), revert],
+  [1, edit, cutOff, eventOf("recover"), force, edit, edit, ahead, heal, later],
+  [4, cutOff, aimed("failover"), regret, fc.oneof(regret, force), ahead, heal, later],
+  [1, powerFailure, aimed("failover"), regret, eventOf("boot", "site gets power"), ahead, later],
+];
+
+function withRepairs(usual: fc.Arbitrary<History>): fc.Arbitrary<History> {
+  return fc
+    .tuple(usual, eventsFrom(REPAIR_EPISODES, 2), fc.boolean())
+    .map(([drawn, events, dismisses]) => ({ ...drawn, events, dismisses }));
 }
 
 function eventsFrom(episodes: typeof EPISODES, maxLength = 4): fc.Arbitrary<Event[]> {

@@ -7,6 +7,8 @@ const GRACE_MS = 180_000;
 export class Instances {
   private readonly allowed = new Set<string>();
   private readonly togetherSinceMs = new Map<string, number>();
+  /** Plain Proxmox has caused their second instance, and no command says which one is right. */
+  readonly undecided = new Set<string>();
   private lastOutageMs = 0;
 
   constructor(private readonly sim: Simulator) {}
@@ -27,7 +29,8 @@ export class Instances {
     if (nodes.some(({ canWrite, ring, db }) => !canWrite || ring.length < db.nodeNames.length))
       this.lastOutageMs = nowMs;
     const hosts = nodes.filter(({ running }) => running.has(id));
-    if (hosts.length < 2 && nowMs - this.lastOutageMs > GRACE_MS) this.allowed.delete(id);
+    if (hosts.length < 2 && nowMs - this.lastOutageMs > GRACE_MS)
+      for (const set of [this.allowed, this.undecided]) set.delete(id);
     const isTogether = hosts.some(
       (one) => one.canWrite && hosts.some((other) => other !== one && other.ring === one.ring),
     );
@@ -35,7 +38,7 @@ export class Instances {
     if (hosts.length < 2) return undefined;
     const names = hosts.map(({ name }) => name).join(" and ");
     if (!this.allowed.has(id)) return `guest ${id} runs twice: on ${names}`;
-    const isOverdue = nowMs - (this.togetherSinceMs.get(id) ?? nowMs) > GRACE_MS;
+    const isOverdue = !this.undecided.has(id) && nowMs - (this.togetherSinceMs.get(id) ?? nowMs) > GRACE_MS;
     return isOverdue ? `guest ${id} keeps running twice in one membership: on ${names}` : undefined;
   }
 }

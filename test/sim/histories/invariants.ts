@@ -1,19 +1,25 @@
 import type { Finding } from "../../../src/health/finding.ts";
+import { disksOn } from "../programs/guests.ts";
+import { hasHaError } from "../programs/ha.ts";
 import { HOLD_ERRORS } from "../programs/protect.ts";
+import { ignoreExit } from "../programs/replication.ts";
 import type { Simulator } from "../simulator.ts";
+import type { SimNode } from "../world.ts";
 import { Choices } from "./choices.ts";
+import { Edits } from "./edits.ts";
 import type { Command } from "./history.ts";
 import { Instances } from "./instances.ts";
+import { hasConsent, type Loss, Splits } from "./splits.ts";
+import { Stops } from "./stops.ts";
 import { Writes } from "./writes.ts";
 
-/** The findings that say that a guest does not run as it should. Others, such as "kept", merely mention its VMID. */
-const NOT_RUNNING = [
-  "guest-left-off",
-  "guest-stray",
+/** The findings about a command of the owner that has not got a guest running. */
+export const UNFINISHED = [
   "undo-unfinished",
   "restore-unfinished",
-  "move-unfinished",
   "upgrade-unfinished",
+  "move-unfinished",
+  "guest-left-off",
 ];
 
 /**
@@ -23,23 +29,33 @@ const NOT_RUNNING = [
  *    as left behind, or on a node that was removed (writes.ts).
  * 2. No guest runs twice, except during an outage for which the owner has accepted that risk (instances.ts).
  * 3. No command costs the quorum.
- * 4. Once the failures have ended, each guest runs exactly once, or `doctor` says that it does not.
- * 5. It then runs the history that the owner chose last (choices.ts).
+ * 4. tailmox leaves nothing worse than plain Proxmox would. No service stops the only instance of a guest (stops.ts) or
+ *    reverses an edit (edits.ts). Once the failures have ended, a guest is off only because of the owner, of Proxmox, or
+ *    of a command that was cut short, and `doctor` says so.
+ * 5. After the owner has followed `doctor` (advice.ts), each guest runs exactly once, with the history that the owner
+ *    chose last (choices.ts).
  */
 export class Invariants {
   readonly writes: Writes;
   readonly instances: Instances;
   readonly choices: Choices;
+  readonly splits: Splits;
+  readonly edits: Edits;
+  private readonly stops: Stops;
   /** The guests that the owner has deleted, or removed with their node. */
   readonly givenUp = new Set<string>();
   /** The guests of which the owner has shut down an instance, with `tailmox guest` or for a `recover --keep` that did not complete. */
   readonly shutDown = new Set<string>();
-  /** The guests that HA or the owner has moved without tailmox. For them it is enough that `doctor` sees that they are off. */
+  /** The guests that HA or the owner has moved without tailmox. Plain Proxmox may leave them off. */
   readonly movedByProxmox = new Set<string>();
   /** The same holds for these, because a node that boots may get their configuration back only after it has started its guests. */
   readonly createdInOutage = new Set<string>();
   /** And for those that `pve-guests` has skipped, because of a lock or because it has lost quorum. */
   readonly skippedAtBoot = new Set<string>();
+  /** The commands that have begun their work, and have not completed it. */
+  readonly unfinished = new Set<object>();
+  /** The nodes on which the owner has run `pvecm expected` since the last decision with tailmox. */
+  readonly forcedByHand = new Set<SimNode>();
   private violation: string | undefined;
   private linesRead = 0;
 
@@ -49,8 +65,13 @@ export class Invariants {
   ) {
     this.writes = new Writes(sim);
     this.instances = new Instances(sim);
-    this.choices = new Choices(sim, ids);
+    this.splits = new Splits(sim);
+    this.choices = new Choices(sim, ids, this.splits);
+    this.edits = new Edits(sim, this.splits);
+    this.stops = new Stops(sim, ids, (id) => this.choices.isAwaited(id) || this.givenUp.has(id));
+    this.splits.onLoss.push((loss) => this.followLoss(loss));
     sim.clock.every(2_000, () => {
+      this.stops.follow();
       this.choices.spreadNews();
       this.followHa();
       this.excuseFullPools();
@@ -72,12 +93,43 @@ export class Invariants {
         if (node.db.guests.get(id)?.node !== node.name) this.writes.giveUpUnreplicated(node, `-${id}-disk`);
   }
 
+  /** A move that is discarded with its database no longer counts, unless the owner has decided on that guest. */
+  private followLoss(loss: Loss): void {
+    const { kept, lost, inSplit } = loss;
+    for (const guest of this.ids) {
+      if (!lost.some((one) => one.kind === "move" && one.guest === guest)) continue;
+      if (inSplit.some((one) => one.kind === "decision" && one.guest === guest)) continue;
+      this.write();
+      this.choices.chooseAsIn(kept, guest, hasConsent(loss));
+      this.splits.note([kept], { kind: "move", guest });
+      this.instances.undecided.add(guest);
+      if (hasConsent(loss)) continue;
+      this.movedByProxmox.add(guest);
+      this.instances.allowTwice(guest);
+    }
+  }
+
+  /** HA or `mv` has given a guest to this node. If its quorum is forced, that says nothing against the other instance. */
+  noteTakeover(id: string, node: SimNode): void {
+    if (node.expectedVotes === undefined) return;
+    this.instances.undecided.add(id);
+    if (this.forcedByHand.has(node)) this.stops.protectMajority(id);
+  }
+
+  /** The owner has accepted a plan that decides between the sides. */
+  noteConsent(here: SimNode): void {
+    this.splits.noteForGood(here, { kind: "consent" });
+    this.forcedByHand.clear();
+    this.stops.ofMajority.clear();
+  }
+
   private followHa(): void {
     const { sim } = this;
     for (; this.linesRead < sim.log.length; this.linesRead++) {
       const [, id, name] = /^\w+: \(HA recovers \w+:(\d+) to (\w+)/.exec(sim.log[this.linesRead] ?? "") ?? [];
       if (!id || !name) continue;
       this.movedByProxmox.add(id);
+      this.noteTakeover(id, sim.node(name));
       this.choices.announceByHa(id, sim.node(name));
       // The QDevice can give quorum to a node that has missed the recovery. tailmox has no part in that.
       if (sim.node(name).votes.device) this.instances.allowTwice(id);
@@ -87,6 +139,7 @@ export class Invariants {
   /** Call this when `failback --undo` has reported success. */
   assertUndone(id: string): void {
     this.write();
+    this.choices.confirmUndo(id);
     if (this.choices.isUndoPending(id) && this.sim.runningOn(id).length > 0)
       this.violation ??= `guest ${id} runs without its original node's data after --undo`;
   }
@@ -111,32 +164,82 @@ export class Invariants {
 
   /** Throws if something has been violated that must hold at all times. */
   check(): void {
+    this.violation ??= this.stops.violation ?? this.edits.violation;
     const lost = this.writes.destroyed();
     if (this.violation ?? lost) throw new Error(this.violation ?? `${lost} has been destroyed`);
   }
 
-  /** Describes the first thing that is not as it must be in the end, given what `doctor` finds. */
-  unsettled(findings: readonly Finding[] = []): string | undefined {
+  /** Describes the first thing that is not as it must be in the end. */
+  unsettled(): string | undefined {
     const write = this.writes.unsaved();
     const unsaved =
       write && `${write} is neither in the guest nor saved: it is in ${this.sim.whereIs(write).join(", ")}`;
-    return this.ids.map((id) => this.unsettledGuest(id, findings)).find(Boolean) ?? unsaved;
+    return this.ids.map((id) => this.unsettledGuest(id)).find(Boolean) ?? unsaved;
   }
 
-  private unsettledGuest(id: string, findings: readonly Finding[]): string | undefined {
+  /** Throws if a guest needs the owner's help without a reason, or without `doctor` saying so. */
+  assertExplained(findings: readonly Finding[]): void {
+    for (const id of this.ids) {
+      const state = this.wrongState(id);
+      const reasons = [
+        ...(state === OFF ? [] : ["guest-stray"]),
+        ...(this.unfinished.size > 0 ? UNFINISHED : []),
+        ...(this.isLeftByProxmox(id) ? ["guest-off", "changes-set-aside"] : []),
+      ];
+      if (state && !findings.some((one) => reasons.includes(one.id) && `${one.what} ${one.why}`.includes(id)))
+        throw new Error(
+          `guest ${id} ${state} without a reason: doctor finds ${findings.map((one) => one.id).join(", ")}`,
+        );
+    }
+  }
+
+  /** Whether a guest runs in the wrong place, or is off although the owner has not stopped it. */
+  get hasWrongState(): boolean {
+    return this.ids.some((id) => this.wrongState(id));
+  }
+
+  shouldStart(id: string): boolean {
+    return this.wrongState(id) === OFF && this.hasDisks(id);
+  }
+
+  /** Whether the node that owns a guest has all its disks. */
+  hasDisks(id: string): boolean {
+    return this.sim.nodes.some((node) => node.isOn && hasDisks(node, id));
+  }
+
+  private isLeftByProxmox(id: string): boolean {
+    const sets = [this.movedByProxmox, this.createdInOutage, this.skippedAtBoot];
+    return sets.some((set) => set.has(id)) && !this.stops.isStoppedByTailmox(id);
+  }
+
+  private wrongState(id: string): string | undefined {
     const [host, second] = this.sim.nodes.filter(({ running }) => running.has(id));
-    const isGivenUp = this.givenUp.has(id);
+    if (!host) return this.givenUp.has(id) || this.shutDown.has(id) ? undefined : OFF;
+    if (second) return "runs twice";
+    return host.db.guests.get(id)?.node === host.name ? undefined : "runs on a node that does not own it";
+  }
+
+  private unsettledGuest(id: string): string | undefined {
+    const state = this.wrongState(id);
+    // HA and `mv` also take a guest to a node where it cannot start, and HA does not try twice.
+    const isStuck = () => !this.hasDisks(id) || this.sim.nodes.some((node) => hasHaError(node, id));
+    if (state === OFF && this.isLeftByProxmox(id) && isStuck()) return undefined;
+    if (state) return `guest ${id} ${state} after the owner has followed doctor`;
+    const host = this.sim.nodes.find(({ running }) => running.has(id));
     // A router that its site needs continues there, whatever the owner has chosen.
-    const isNeeded = host && this.sim.routers.get(host.site.id)?.guest === id;
-    if (host && !second && host.db.guests.get(id)?.node === host.name)
-      return isGivenUp || isNeeded ? undefined : this.choices.violation(id, host);
-    const expected =
-      this.movedByProxmox.has(id) || this.createdInOutage.has(id) || this.skippedAtBoot.has(id)
-        ? [...NOT_RUNNING, "guest-off"]
-        : NOT_RUNNING;
-    const isNamed = findings.some((one) => one.what.includes(id) && expected.includes(one.id));
-    if (isNamed || (!host && (isGivenUp || this.shutDown.has(id)))) return undefined;
-    const state = second ? "runs twice" : host ? "runs on a node that does not own it" : "is off";
-    return `guest ${id} ${state}, and doctor does not say so: it finds ${findings.map((one) => one.id).join(", ")}`;
+    if (!host || this.givenUp.has(id) || this.sim.routers.get(host.site.id)?.guest === id) return undefined;
+    return this.choices.violation(id, host);
+  }
+}
+
+const OFF = "is off";
+
+/** It is false also if the guest belongs to another node. */
+export function hasDisks(node: SimNode, id: string): boolean {
+  try {
+    return disksOn(node, id).length > 0;
+  } catch (error) {
+    ignoreExit(error);
+    return false;
   }
 }

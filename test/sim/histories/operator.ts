@@ -21,9 +21,12 @@ export async function operate(setup: Setup, invocation: Invocation, run: Event["
     Promise.race([workOf(setup, invocation)(cluster, ui), sim.wait(PATIENCE_MS)]);
   const removedBefore = new Set(removed);
   const noteRemoval = command === "replicate --remove" ? setup.step?.watchRemoval(here, guest) : undefined;
+  setup.invariants.unfinished.add(invocation);
+  const linesBefore = sim.log.length;
   try {
     const outcome = await sim.runUntilKilled(here.name, typeof run === "number" ? run : Infinity, work);
     const end = outcome === "killed" ? outcome : outcome.result === undefined ? "nothing to do" : "completed";
+    if (end === "completed") setup.invariants.unfinished.delete(invocation);
     sim.log.push(`-- ${end}`);
     return end;
   } catch (error) {
@@ -33,6 +36,9 @@ export async function operate(setup: Setup, invocation: Invocation, run: Event["
     return code;
   } finally {
     noteRemoval?.();
+    // A refusal changes nothing. The histories show no plan for a migration.
+    if (command !== "migrate" && !sim.log.slice(linesBefore).some((line) => line.startsWith("(plan)")))
+      setup.invariants.unfinished.delete(invocation);
     // A node that the command has failed to remove may boot again.
     for (const one of removed.difference(removedBefore))
       if (here.db.nodeNames.includes(one.name)) removed.delete(one);

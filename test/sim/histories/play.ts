@@ -2,8 +2,10 @@ import { diagnoseCluster } from "../../../src/health/doctor.ts";
 import type { Finding } from "../../../src/health/finding.ts";
 import { HA_NOTE } from "../../../src/pve/ha/disarm.ts";
 import { LEAVE_STATE } from "../../../src/pve/state/leave.ts";
+import { SET_ASIDE_STATE } from "../../../src/pve/state/set-aside.ts";
 import { simulate } from "../simulator.ts";
 import { COROSYNC_MASK, type SimNode } from "../world.ts";
+import { followAdvice } from "./advice.ts";
 import { doBeforeBoot, isRouter } from "./boots.ts";
 import { doByHand, runJobs } from "./by-hand.ts";
 import { doEveryday } from "./everyday.ts";
@@ -18,10 +20,12 @@ import {
   eventsOf,
   FAILURES,
   type History,
+  REPAIRS,
   UPKEEP,
 } from "./history.ts";
 import { invocationOf, operate } from "./operator.ts";
 import { lockedBySnapshot, passAnHour, prunings } from "./points.ts";
+import { doRepair } from "./repairs.ts";
 import { postponeTests } from "./settings.ts";
 import { layoutOf, type Setup, setUp } from "./setup.ts";
 import { startTimers } from "./timer.ts";
@@ -61,6 +65,7 @@ async function playEvents(setup: Setup, events: readonly Event[], { outcomes }: 
     if (isAmong(FAILURES, kind)) cause(setup, kind, event);
     if (isAmong(BY_HAND, kind)) await doByHand(setup, kind, event);
     if (isAmong(EVERYDAY, kind)) outcomes.push({ what: kind, end: await doEveryday(setup, kind, event) });
+    if (isAmong(REPAIRS, kind)) outcomes.push({ what: kind, end: await doRepair(setup, kind, event) });
     if (isAmong(UPKEEP, kind)) await doUpkeep(setup, kind, event);
     if (isAmong(BEFORE_BOOT, kind)) doBeforeBoot(setup, kind, event);
     if (kind === "an hour passes") await passAnHour(sim);
@@ -108,22 +113,22 @@ async function finish(setup: Setup, { outcomes }: Played, stopTimers?: () => voi
   if (setup.history.points) await passAnHour(sim);
   await runJobs(sim);
   await settle();
-  const findings = invariants.unsettled() ? await diagnose(setup) : undefined;
+  const findings = needsOwner(setup) ? await diagnose(setup) : undefined;
   if (findings) await rescanAsAdvised(setup, findings);
-  if (findings && powerOffAsAdvised(setup, findings)) await sim.wait(120_000);
   if (findings && setup.removed.size > 0) await replaceKeeper(setup, findings);
+  if (findings) await decide(setup, findings, outcomes);
   await runJobs(sim);
   stopTimers?.();
   postponeTests(sim);
   await step?.settle();
   // What is right now must also stay right.
   await sim.wait(30_000);
-  if (!findings) await settle();
+  await settle();
   boots?.check();
   invariants.check();
-  const problem =
-    boots?.lockedOut() ?? (invariants.unsettled() && invariants.unsettled(await diagnose(setup)));
+  const problem = boots?.lockedOut() ?? invariants.unsettled();
   if (problem) throw new Error(problem);
+  if (invariants.hasWrongState) invariants.assertExplained(await diagnose(setup));
   await step?.settle();
   await step?.check(
     setup.ids.filter((id) => !invariants.givenUp.has(id)),
@@ -136,6 +141,25 @@ async function finish(setup: Setup, { outcomes }: Played, stopTimers?: () => voi
   network?.check();
   if (network)
     outcomes.push({ what: "an offsite guest", end: network.assertReachable() ? "completed" : "none" });
+}
+
+function needsOwner({ sim, invariants }: Setup): boolean {
+  return (
+    invariants.unsettled() !== undefined ||
+    sim.nodes.some(({ isOn, files }) => isOn && files.has(SET_ASIDE_STATE.path))
+  );
+}
+
+async function decide(setup: Setup, first: readonly Finding[], outcomes: Played["outcomes"]): Promise<void> {
+  const { sim, ids, invariants } = setup;
+  invariants.check();
+  invariants.assertExplained(first);
+  for (let round = 0; round <= 2 * ids.length && needsOwner(setup); round++) {
+    const outcome = await followAdvice(setup, round === 0 ? first : await diagnose(setup));
+    if (!outcome) return;
+    outcomes.push(outcome);
+    await sim.wait(60_000);
+  }
 }
 
 /** An owner who has shut a router down starts it at the console. One who has also failed it over, or has removed its node, replaces it. */
@@ -198,17 +222,6 @@ async function rescanAsAdvised({ sim }: Setup, findings: readonly Finding[]): Pr
     sim.log.push(`-- doctor advises: ${fix}`);
     await sim.exec(sim.node(name), sim.node(name).system, command.split(" "));
   }
-}
-
-/** tailmox only reports a second instance that may be the target of an interrupted migration. */
-function powerOffAsAdvised({ sim, invariants }: Setup, findings: readonly Finding[]): boolean {
-  const stopped = findings.filter(({ why, fix }) => {
-    const [, name = "", id = ""] = /power it off on (\w+): \D+(\d+)/.exec(fix) ?? [];
-    const isLocked = invariants.skippedAtBoot.has(id) && why.includes("interrupted migration");
-    return isLocked && sim.node(name).running.delete(id);
-  });
-  sim.log.push(...stopped.map(({ fix }) => `-- doctor advises: ${fix}`));
-  return stopped.length > 0;
 }
 
 /** No service works on the records of a node that has been removed, until the owner runs the failover again. */

@@ -1,5 +1,5 @@
 import { BOOT_CASES } from "./boot-invariants.ts";
-import { COMMANDS, EVERYDAY, eventsOf, type History, historyOf, USUAL } from "./history.ts";
+import { COMMANDS, EVERYDAY, eventsOf, type History, historyOf, REPAIRS, USUAL } from "./history.ts";
 import { type Played, play } from "./play.ts";
 
 export interface Search {
@@ -38,6 +38,7 @@ export function hardlyCompleted({ outcomes }: Search): string[] {
   return [
     ...COMMANDS,
     ...EVERYDAY,
+    ...REPAIRS,
     ...BOOT_CASES,
     "an offsite guest",
     "a scheduled test",

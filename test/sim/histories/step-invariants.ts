@@ -42,12 +42,12 @@ export class StepInvariants {
   private readonly values = new Map<string, Set<string | undefined>>();
 
   constructor(private readonly sim: Simulator) {
-    sim.onChange = (line, node, process) => {
+    sim.onChange.push((line, node, process) => {
       const isTest = node.units.get(TEST_UNIT)?.process === process;
       if (!isApplying(node, process) && (!isTest || CLONE.test(line))) return;
       this.changes.push(line);
       if (FORBIDDEN.test(line)) sim.defects.push(new Error(`the step has made a forbidden change: ${line}`));
-    };
+    });
   }
 
   /** Somebody else's volume, which has the name that a replica would get. */

@@ -60,20 +60,23 @@ export class Writes {
       const isCurrent = [...db.guests.values()].some(
         (guest) => guest.node === node.name && db.files.get(guest.path)?.includes(volid),
       );
-      return isCurrent || this.isLeftByHa(node, name, volume) || isRecorded(db, node.name, volid)
+      return isCurrent || this.isLeftBehind(node, name, volume) || isRecorded(db, node.name, volid)
         ? volume.data
         : [];
     });
   }
 
   /**
-   * HA may move a guest to a node without a replica. It cannot start there, and its disk stays behind, either as the only
+   * HA or `mv` may take a guest to a node without a replica. It cannot start there, and its disk stays behind, either as the only
    * one or under a hold.
    */
-  private isLeftByHa(node: SimNode, name: string, { snapshots }: Volume): boolean {
+  private isLeftBehind(node: SimNode, name: string, { snapshots }: Volume): boolean {
     const { sim } = this;
     const id = /-(\d+)-disk/.exec(name)?.[1] ?? "";
-    if (sim.runningOn(id).length > 0 || sim.logged(new RegExp(`HA recovers \\w+:${id}`)).length === 0)
+    if (
+      sim.runningOn(id).length > 0 ||
+      sim.logged(new RegExp(`HA recovers \\w+:${id}|^-- mv ${id}`)).length === 0
+    )
       return false;
     const owner = sim.nodes.find((one) => one.name === node.db.guests.get(id)?.node);
     const isHeld = !owner?.volumes.has(name) && snapshots.some(({ holds }) => holds.size > 0);

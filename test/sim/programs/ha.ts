@@ -42,6 +42,11 @@ function readStatus(node: SimNode): Status {
   return JSON.parse(node.read(STATUS) ?? '{"node_status":{},"service_status":{}}');
 }
 
+export function hasHaError(node: SimNode, id: string): boolean {
+  const services = readStatus(node).service_status;
+  return (services[`vm:${id}`] ?? services[`ct:${id}`])?.state === "error";
+}
+
 function editStatus(node: SimNode, edit: (status: Status) => void): void {
   const status = readStatus(node);
   edit(status);

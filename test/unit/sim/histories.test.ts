@@ -1,12 +1,14 @@
 import { expect, test } from "bun:test";
-import { POINTS, TASKS } from "../../sim/histories/history.ts";
+import { POINTS, REPAIRED, TASKS } from "../../sim/histories/history.ts";
 import { hardlyCompleted, search, seedsFrom } from "../../sim/histories/search.ts";
 import { isShortRun, shortened } from "../../slice.ts";
 
 /** The seeds are fixed, so that a change fails only for its own faults. `npm run histories` plays others. */
 const ALL = [
   ...seedsFrom(1, 400),
-  ...[POINTS, TASKS].flatMap(({ first, every }) => seedsFrom(0, 49).map((index) => first + index * every)),
+  ...[POINTS, TASKS, REPAIRED].flatMap(({ first, every }) =>
+    seedsFrom(0, 49).map((index) => first + index * every),
+  ),
 ];
 const SEEDS = shortened(ALL, 31);
 

@@ -63,12 +63,12 @@ test("with its VMID reused, it comes back under another one at an older point, w
 
 it("it gets its disks although its new configuration is read without the lock", async (sim) => {
   const states = await deleteGuest(sim);
-  sim.onChange = () => {
+  sim.onChange.push(() => {
     const node = sim.node("pve2");
     const path = "/etc/pve/nodes/pve2/qemu-server/100.conf";
     if (node.read(path)?.includes("lock: create"))
       node.write(path, node.read(path)?.replace("lock: create\n", ""));
-  };
+  });
   await sim.run("pve1", restoring(undefined));
   expect([dataOf(sim), records(sim)]).toEqual([states.replica, []]);
 });

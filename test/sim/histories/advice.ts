@@ -1,0 +1,48 @@
+import type { Finding } from "../../../src/health/finding.ts";
+import { ignoreExit } from "../programs/replication.ts";
+import { parseAdvice } from "./commands.ts";
+import { UNFINISHED } from "./invariants.ts";
+import { operate } from "./operator.ts";
+import type { Setup } from "./setup.ts";
+
+/* In the end, the owner decides what tailmox has left open, in the way that `doctor` describes. */
+
+/** Follows the first advice that concerns discarded changes or an instance. Returns undefined if there is none. */
+export async function followAdvice(
+  setup: Setup,
+  findings: readonly Finding[],
+): Promise<{ what: string; end: string } | undefined> {
+  const { sim, invariants, history } = setup;
+  const here = sim.nodes.find(({ canWrite, isStandalone }) => canWrite && !isStandalone);
+  const ordered = ["changes-set-aside", ...UNFINISHED, "guest-stray", "guest-off"].flatMap((id) =>
+    findings.filter((one) => one.id === id),
+  );
+  for (const finding of ordered) {
+    const { id, fix, guest = "" } = finding;
+    if (!here || (id === "guest-off" && !invariants.shouldStart(guest))) continue;
+    sim.log.push(`-- doctor advises: ${fix}`);
+    const invocation = parseAdvice(setup, fix, { command: "follow doctor", here, node: here, guest });
+    const takesListed = id === "guest-stray" && history.dismisses && invariants.hasDisks(guest);
+    if (invocation && !takesListed) {
+      const end = await operate(setup, invocation, "wait");
+      if (end === "completed" || id !== "guest-stray") return { what: invocation.command, end };
+    }
+    if (await useProxmox(setup, finding)) return { what: `the advice for ${id}`, end: "completed" };
+  }
+  return undefined;
+}
+
+/** Returns whether the advice has named anything to do. */
+async function useProxmox({ sim, invariants }: Setup, { fix, guest = "" }: Finding): Promise<boolean> {
+  const stray = /power it off on (\w+)/.exec(fix)?.[1];
+  if (stray) {
+    sim.node(stray).running.delete(guest);
+    if (fix.includes("instead")) invariants.choices.chooseAsIn(sim.node(stray).db, guest, false);
+  }
+  const [, name = "", commands] = /on (\w+): ((?:qm|pct) (?:unlock|start) .*)/.exec(fix) ?? [];
+  for (const command of commands?.split("; ") ?? []) {
+    const node = sim.node(name);
+    await sim.exec(node, node.system, command.split(" ")).catch(ignoreExit);
+  }
+  return Boolean(stray ?? commands);
+}
