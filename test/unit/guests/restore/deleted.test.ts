@@ -182,6 +182,48 @@ describe("a new guest with the same VMID", () => {
       }),
   );
 
+  const conflicts = [
+    {
+      id: "a",
+      period: "a",
+      nodes: [],
+      path: "nodes/pve3/qemu-server/100.conf",
+      why: "a",
+      duplicate: { jobs: [] },
+    },
+  ];
+  const takeovers = [
+    {
+      guest: "100",
+      lost: "pve2",
+      keeper: "gone",
+      takenMs: 1,
+      copiedMs: 1,
+      pools: [],
+      jobs: [],
+      mustStart: false,
+      stage: "saving",
+      kept: [],
+    },
+  ];
+  const write = (sim: Simulator, name: string, content: object) =>
+    sim.node("pve1").write(`/etc/pve/tailmox-${name}.json`, JSON.stringify({ schemaVersion: 1, ...content }));
+
+  test.each<[string, (sim: Simulator) => unknown]>([
+    ["a second guest has the VMID", (sim) => write(sim, "conflicts", { conflicts })],
+    ["a failover is saving it", (sim) => write(sim, "takeovers", { takeovers, rehearsals: [] })],
+    ["the guest has no other disk", (sim) => sim.node("pve1").volumes.delete(DISK)],
+  ])("leaves the replica in place while %s", (_, arrange) =>
+    simulate({}, async (sim) => {
+      await addOldGuest(sim);
+      await destroy(sim);
+      createAtOnce(sim);
+      arrange(sim);
+      await sim.wait(20_000);
+      expect([...sim.node("pve2").volumes.keys()]).toEqual([DISK]);
+    }),
+  );
+
   test("is waited for while its node is offline", () =>
     simulate({}, async (sim) => {
       const old = await addOldGuest(sim);

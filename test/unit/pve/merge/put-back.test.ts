@@ -61,6 +61,14 @@ test.each<[string, Files, Files, Files, string[]]>([
     [],
   ],
   ["a guest of a removed node", {}, { [vm("pve9")]: "cores: 1\n", ...JOB }, {}, [vm("pve9")]],
+  ["a file of a removed node", {}, { "nodes/pve9/config": "x" }, {}, ["nodes/pve9/config"]],
+  [
+    "the migration of an edited guest",
+    { [vm("pve2")]: "a: 1" },
+    { [vm("pve3")]: "a: 1" },
+    { [vm("pve2")]: "a: 2" },
+    [vm("pve3")],
+  ],
   ["the job of a deleted guest", { [vm("pve2")]: "a: 1" }, { [vm("pve2")]: "a: 1", ...JOB }, {}, []],
   [
     "the deletion of another side's guest",
@@ -90,6 +98,13 @@ test.each<[string, Files, Files, Files, string[]]>([
     expect(await sim.run("pve2", period(base, lost))).toEqual({ merged: [], conflicts });
   }),
 );
+
+test("corosync.conf stays, even if only the discarded side has changed it", () =>
+  simulate(LAYOUT, async (sim) => {
+    const text = read(sim, "corosync.conf") ?? "";
+    await sim.run("pve2", period({ "corosync.conf": text }, { "corosync.conf": `${text}\n` }));
+    expect(read(sim, "corosync.conf")).toBe(text);
+  }));
 
 test("a later period updates a guest that waits for a VMID, and gives nothing to the other guest", () =>
   simulate(LAYOUT, async (sim) => {
