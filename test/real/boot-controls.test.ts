@@ -1,5 +1,6 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { switchOn } from "../../lab/machines/boot.ts";
+import { waitFor } from "../../src/host/run.ts";
 import { describeLab } from "../lab-only.ts";
 import { runningOn, succeeds } from "../scenarios/failovers.ts";
 import { allFindingsOn } from "../scenarios/findings.ts";
@@ -94,5 +95,8 @@ describeLab("tailmox respects what the owner has told systemd", () => {
     await sh("sync");
     await cutPower(lab, ["pve1"]);
     await switchOn(lab.plan, lab.host("pve1"), () => undefined);
+    // Without quorum the boot never ends, so this waits only for systemd.
+    const isUp = () => lab.holds("pve1", "systemctl is-active basic.target").catch(() => false);
+    expect(await waitFor(120_000, 500, isUp)).toBe(true);
   }
 });

@@ -15,6 +15,7 @@ test.each([true, false])("an isolated boot starts guests only if the module fits
     const { image } = node.durable;
     await bootIsolated(sim, "pve1");
     expect([node.running.size, node.db.image]).toEqual([fits ? 2 : 0, image]);
+    expect(sim.logged(/NoQuorum \S+ start/)).toHaveLength(fits ? 2 : 0);
     expect(node.read("/etc/pve/.members")).not.toContain("quorate");
     reboot(node);
     expect(sim.logged(/uncleanly/)).toEqual([]);

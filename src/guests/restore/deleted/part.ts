@@ -4,6 +4,7 @@
  * comparison on the target, as a boot of that node would, and the comparison sets the replica aside (restored.ts).
  */
 
+import { isMasked } from "../../../host/mask.ts";
 import { commandFailed, runOrThrow } from "../../../host/run.ts";
 import type { Step } from "../../../host/step.ts";
 import { isActive } from "../../../host/unit.ts";
@@ -28,7 +29,7 @@ export const replacedDisksPart: Part = {
       if (config.homes.get(guest) !== node || !findJob(config, copy)?.isEnabled) continue;
       if (!(await cluster.isOnline(copy.target))) continue;
       const target = await cluster.node(copy.target);
-      if (!(await isActive(target, PROTECT_UNIT))) continue;
+      if (!(await isActive(target, PROTECT_UNIT)) || (await isMasked(target, COMPARE_UNIT))) continue;
       const scope = { guest, pools: [], otherPools: [...(await readSetup(config, guest)).pools] };
       const replicas = [...(await readVolumes(target, scope)).values()];
       const isComparing =

@@ -145,6 +145,30 @@ test("a node that answers over SSH prevents the start of a guest that has moved"
     expect(running(sim)).toEqual(["101"]);
   }));
 
+test("a router's start waits briefly for the answers of the other nodes", () =>
+  simulate(SITES, async (sim) => {
+    await addRouter(sim, "100");
+    await setStartMode(sim, "all");
+    await bootIsolated(sim, "pve1", 4_500);
+    expect(sim.logged(/NoQuorum qm start/)).toEqual([]);
+  }));
+
+test("quorum that comes during the last checks leaves the start to Proxmox", () =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("100");
+    await setStartMode(sim, "all");
+    await bootIsolated(sim, "pve1", 30_000);
+    sim.interceptors.push((line) => {
+      if (!line.includes("no-quorum.pl")) return undefined;
+      sim.node("pve1").island = 0;
+      sim.node("pve1").startService("corosync");
+      sim.formRings();
+      return undefined;
+    });
+    await sim.wait(60_000);
+    expect([running(sim), sim.logged(/NoQuorum qm start/)]).toEqual([["100"], []]);
+  }));
+
 const madeOn = { node: "pve2", boot: "", uptimeMs: 0, timeMs: 0 };
 const away: Decision = { guest: "100", node: "pve3", id: "a", replaces: [], madeOn };
 const back: Decision = { ...away, node: "pve1", id: "b", replaces: ["a"] };

@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import { listGuests } from "../../../../src/guests/no-quorum/list.ts";
 import { bootIsolated, setStartMode } from "../../../sim/isolated-boot.ts";
+import { setOption } from "../../../sim/programs/guests.ts";
 import { addRouter } from "../../../sim/programs/routers.ts";
 import { EARLY_UNITS, maskUnit } from "../../../sim/programs/systemd.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
@@ -101,4 +102,15 @@ test("neither a router that the owner has shut down nor an ordinary guest is tri
     sim.node("pve1").running.delete("100");
     await sim.wait(200_000);
     expect(running(sim)).toEqual([]);
+  }));
+
+test("with quorum, it gives up on a guest that keeps failing", () =>
+  withGuests(async (sim) => {
+    setOption(sim.node("pve1"), "101", "startup", "order=1");
+    setOption(sim.node("pve1"), "101", "hookscript", "local:snippets/missing");
+    sim.node("pve1").sync();
+    await bootIsolated(sim, "pve1", 15_000);
+    await sim.partition();
+    await sim.wait(600_000);
+    expect(sim.logged(/NoQuorum qm start 101/)).toHaveLength(5);
   }));

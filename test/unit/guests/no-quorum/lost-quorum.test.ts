@@ -58,3 +58,13 @@ test("without a loss of quorum, a start that has failed in Proxmox is not repeat
     await sim.wait(90_000);
     expect([running(sim), sim.logged(/NoQuorum qm/)]).toEqual([["100", "102"], []]);
   }));
+
+test("nothing starts until /etc/pve is proven to be current", () =>
+  duringBoot(async (sim) => {
+    sim.interceptors.push((line) => (/^pve1: .*touch -c/.test(line) ? { exitCode: 1 } : undefined));
+    await loseQuorum(sim);
+    expect(running(sim)).toEqual(["100"]);
+    sim.interceptors.pop();
+    await sim.wait(30_000);
+    expect(running(sim)).toEqual(["100", "101"]);
+  }));
