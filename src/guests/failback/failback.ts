@@ -12,7 +12,13 @@ import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { findReturning, type Selection, type Staying, untilReady } from "./find.ts";
 import { planOffline } from "./offline.ts";
-import { type MigrationOptions, type Move, planFailback, withStartDelays } from "./plan.ts";
+import {
+  type FailbackPlan,
+  type MigrationOptions,
+  type Move,
+  planFailback,
+  withStartDelays,
+} from "./plan.ts";
 import { planRunning } from "./running.ts";
 import { planUndo } from "./undo.ts";
 
@@ -40,14 +46,10 @@ const SAVING_MS = 15 * 60_000;
 export async function failBack(cluster: Cluster, options: FailbackOptions, ui: Ui): Promise<FailbackResult> {
   const phase = ui.progress.phase("Guests", "finding the guests that were failed over");
   const found = await findReturning(cluster, options);
-  const direct = [
-    await planRunning(cluster, found.returning, options),
-    await planOffline(cluster, options.undo ? found.returning : []),
-  ];
-  const directIds = direct.flatMap(({ moves, staying }) => [
-    ...moves.map(({ guest }) => guest.id),
-    ...staying.map(({ guest }) => guest),
-  ]);
+  const running = await planRunning(cluster, found.returning, options);
+  const others = found.returning.filter(({ guest }) => !guestsIn(running).includes(guest.id));
+  const direct = [running, await planOffline(cluster, options.undo ? others : [])];
+  const directIds = direct.flatMap(guestsIn);
   const returning = found.returning.filter(({ guest }) => !directIds.includes(guest.id));
   const staying = [
     ...direct.flatMap(({ staying }) => staying),
@@ -90,4 +92,8 @@ export async function failBack(cluster: Cluster, options: FailbackOptions, ui: U
   });
   const done = options.undo ? "undone" : "failed back";
   return { outcome: guests.length > 0 ? done : "nothing to do", guests, left };
+}
+
+function guestsIn({ moves, staying }: FailbackPlan): string[] {
+  return [...moves.map(({ guest }) => guest.id), ...staying.map(({ guest }) => guest)];
 }

@@ -9,6 +9,7 @@
  */
 
 import { UserError } from "../../errors.ts";
+import { assertUnmasked } from "../../host/mask.ts";
 import { programSteps } from "../../host/program.ts";
 import { startService } from "../../host/service.ts";
 import { joinResults, type Step } from "../../host/step.ts";
@@ -53,6 +54,7 @@ export async function planOffline(cluster: Cluster, returning: readonly Returnin
       losses.push(...formatLosses(one, record));
     }
   }
+  if (moves.length > 0) await assertUnmasked(cluster.here, [SERVICE.unit]);
   const before = moves.length > 0 ? await programSteps(cluster.here) : [];
   // The copies are shut down in the reverse of their start order.
   return { before, after: [], moves: moves.reverse(), staying, losses };

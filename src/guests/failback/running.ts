@@ -4,6 +4,7 @@
  */
 
 import { UserError } from "../../errors.ts";
+import { assertUnmasked } from "../../host/mask.ts";
 import { commandFailed, runOrThrow, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
@@ -14,7 +15,7 @@ import { listRunning } from "../../pve/membership.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { findNodeOrSite } from "../../pve/sites/arguments.ts";
 import { readAdjustments } from "../../pve/state/adjustments.ts";
-import { isOpen } from "../../pve/state/failovers.ts";
+import { FAILOVER_UNIT, isOpen } from "../../pve/state/failovers.ts";
 import type { RouterRecord } from "../../pve/state/routers.ts";
 import { COMPARE_UNIT, protectionSteps } from "../../pve/zfs/protection.ts";
 import { isLeftRunning, readMinorityConfig } from "../failover/instances.ts";
@@ -52,6 +53,7 @@ export async function planRunning(
     const obstacle = (await findObstacle(cluster, router)) ?? (await findMissingDisk(cluster, node, router));
     if (obstacle) staying.push({ guest: guest.id, ...obstacle });
     else {
+      await assertUnmasked(node, [COMPARE_UNIT, FAILOVER_UNIT]);
       nodes.push(node);
       moves.push({ guest, target: node.name, way: "live", step: returnStep(cluster, guest, node, router) });
       losses.push(

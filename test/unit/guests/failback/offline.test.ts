@@ -1,7 +1,9 @@
 import { describe, expect, test } from "bun:test";
 import { ADJUSTMENTS_FILE } from "../../../../src/pve/state/adjustments.ts";
+import { FAILOVER_UNIT } from "../../../../src/pve/state/failovers.ts";
 import { NETWORK_FILE } from "../../../../src/pve/state/network.ts";
 import { HA_RESOURCES } from "../../../sim/programs/ha.ts";
+import { maskUnit } from "../../../sim/programs/systemd.ts";
 import { type GuestSpec, killAtSomeChanges, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { backedUp } from "../failover/backed-up.ts";
 import { before, disabledJobs, errorOf, failing, failover, failPve1 } from "../failover/on-simulator.ts";
@@ -152,6 +154,13 @@ test.each<[string, (sim: Simulator) => unknown]>([
     expect(sim.runningOn("100")).toContain("pve2");
   }),
 );
+
+it("a masked failover service is refused before the copy is shut down", async (sim) => {
+  await mistake(sim);
+  maskUnit(sim.node("pve3"), FAILOVER_UNIT);
+  expect(await errorOf(sim.run("pve3", UNDO))).toMatchObject({ message: expect.stringContaining("masked") });
+  expect(sim.runningOn("100")).toContain("pve2");
+});
 
 it("if the node returns during the shutdown, a second run keeps its instance", async (sim) => {
   const state = await mistake(sim);
