@@ -78,7 +78,11 @@ async function wins(cluster: Cluster, period: Period, { base, lost, current }: O
       one.lost === current.home &&
       one.keeper === current.decision?.madeOn.node,
   );
-  const other = isPending && !knows(current.decision, own) ? undefined : current.decision;
+  // An undo that could not reach this side has asked for the guest as this side has it.
+  const isWithdrawn =
+    current.decision?.isWithdrawal &&
+    (!own || (nodes.includes(current.home) && !knows(current.decision, own)));
+  const other = isWithdrawn || (isPending && !knows(current.decision, own)) ? undefined : current.decision;
   if (own) return isLater(cluster, own, other);
   // Any other move holds only against a side that has left the guest where it was.
   if (!knows(lost.decision, other) || current.home !== base.home) return false;

@@ -155,7 +155,7 @@ export async function takeBack(cluster: Cluster, router: RouterRecord): Promise<
     });
     await takeFromHa(cluster, [other]);
   }
-  await recordDecisions(cluster, [router]);
+  await recordDecisions(cluster, [{ ...router, isWithdrawal: !(await cluster.isOnline(router.node)) }]);
   const [to, text] = [configPath(own, own.home), withoutTaskLock(router.config, undefined)];
   const action = { verb: "move", object: own.title } as const;
   await here.change({ what: `keep ${own.title} on ${own.home}`, undo: UNDO, action }, async (writer) => {

@@ -104,6 +104,8 @@ export async function saveMore(
     }
     const clone = saved?.get(name);
     const hasBegun = clone !== undefined && clone.snapshots.length > 0;
+    // An older /etc/pve has brought back the record of an earlier save. `isAllSaved` gets these changes a new one.
+    if (hasBegun && !commonSnapshot(volume, clone)) continue;
     const stream = nextStream(volume, hasBegun ? clone : running);
     if (!stream) continue;
     const origin = hasBegun ? undefined : `${volume.name}@${base.name}`;

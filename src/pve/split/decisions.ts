@@ -17,14 +17,22 @@ import { BOOT_ID } from "../state/join-guard.ts";
 /** Records that these guests continue from the data on these nodes. Call it before their configurations move. */
 export async function recordDecisions(
   cluster: Cluster,
-  chosen: readonly (Pick<Decision, "guest" | "node"> & Partial<Pick<Decision, "replaces">>)[],
+  chosen: readonly (Pick<Decision, "guest" | "node"> &
+    Partial<Pick<Decision, "replaces" | "isWithdrawal">>)[],
 ): Promise<void> {
   if (chosen.length === 0) return;
   const madeOn = { node: await cluster.ownName(), ...(await readClocks(cluster.here)) };
   const id = randomUUID().slice(0, 13);
   await storeDecisions(
     cluster,
-    chosen.map(({ guest, node, replaces = [] }) => ({ guest, node, id, replaces, madeOn })),
+    chosen.map(({ guest, node, replaces = [], isWithdrawal }) => ({
+      guest,
+      node,
+      id,
+      replaces,
+      madeOn,
+      ...(isWithdrawal && { isWithdrawal }),
+    })),
   );
 }
 

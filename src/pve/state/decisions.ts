@@ -12,6 +12,8 @@ const decisionJson = z.object({
   node: nodeName,
   /** The IDs of the decisions that this one replaces, newest first. */
   replaces: z.array(line),
+  /** It undoes a failover while `node` is offline, so it yields to whatever that node's side has done with the guest. */
+  isWithdrawal: z.boolean().optional(),
   /** The node on which the command ran, and its clocks at that moment. */
   madeOn: z.object({ node: nodeName, boot: line, uptimeMs: z.number(), timeMs: z.number() }),
 });

@@ -2,6 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { ADJUSTMENTS_FILE } from "../../../../src/pve/state/adjustments.ts";
 import { FAILOVER_UNIT } from "../../../../src/pve/state/failovers.ts";
 import { NETWORK_FILE } from "../../../../src/pve/state/network.ts";
+import { migrateGuest } from "../../../sim/programs/guests.ts";
 import { HA_RESOURCES } from "../../../sim/programs/ha.ts";
 import { maskUnit } from "../../../sim/programs/systemd.ts";
 import { type GuestSpec, killAtSomeChanges, type Simulator, simulate } from "../../../sim/simulator.ts";
@@ -51,6 +52,24 @@ describe.each(["pve1", "pve2"])("when the database of %s survives", (winner) => 
     }),
   );
 });
+
+test.each(["pve1", "pve2"])("a migration at home stands when the database of %s survives", (winner) =>
+  simulate({}, async (sim) => {
+    const { home, copy } = await mistake(sim, "pve2", { replicas: ["pve2", "pve3"], config: "" });
+    await sim.run("pve2", UNDO);
+    await migrateGuest(sim.node("pve1"), "100", sim.node("pve3"), true);
+    await sim.wait(4_000);
+    sim.node(winner).db.version += 100_000;
+    await meet(sim, 120_000);
+    expect([sim.runningOn("100"), sim.node("pve1").db.guests.get("100")?.node, disabledJobs(sim)]).toEqual([
+      ["pve3"],
+      "pve3",
+      [],
+    ]);
+    expect(sim.whereIs(home)).toContain("pve3:vm-100-disk-0");
+    expect(sim.whereIs(copy).join()).toContain(":kept-100-");
+  }),
+);
 
 test("of two nodes, the copy's node may reboot before they meet", () =>
   simulate({ nodes: 2 }, async (sim) => {

@@ -70,6 +70,17 @@ describe("the failover service", () => {
       expect([sim.runningOn("100"), records(sim)]).toMatchObject([["pve2"], [{ ranTwice: true }]]);
     }));
 
+  test("saves under a new name if an old record names the data of an earlier save", () =>
+    booted(CHANGED, {}, async (sim) => {
+      addVolume(sim, "pve2", { earlier: 1 }, SAVED);
+      setRecord(sim, {});
+      await serve(sim);
+      await sim.wait(15_000);
+      expect(records(sim)).toMatchObject([{ stage: "kept" }, { stage: "kept" }]);
+      expect(sim.whereIs("earlier")).toEqual([`pve2:${SAVED}`]);
+      expect(sim.whereIs(PIN)).toEqual([expect.stringContaining("pve2:kept-100-")]);
+    }));
+
   test("does not trust an old record that says that everything is saved", () =>
     booted(CHANGED, {}, async (sim) => {
       setRecord(sim, { stage: "saved" });
