@@ -29,7 +29,7 @@ const ACTIONS = [
 ];
 
 export function checkReason({ defects }: World, caller: Process, command: string): void {
-  if (!services.has(caller) || !process.env.TAILMOX_REASONS) return;
+  if (!services.has(caller)) return;
   const action = changes.getStore()?.action;
   if (action ? currentReason() !== undefined : !ACTIONS.some((pattern) => pattern.test(command))) return;
   const lack = action ? "outside because() and routinely()" : "in a change without an action";

@@ -25,6 +25,15 @@ test("an action is an event with its innermost reason, unless it is part of rout
   expect(journalOf(sim)).toContain("Started guest 100 on pve1, because e");
 });
 
+test("the simulator fails if a service gives no reason, or declares no action", async () => {
+  await expect(inService(({ guests, here }) => guests.stop(here, GUEST))).rejects.toThrow(
+    "outside because()",
+  );
+  const undeclared: Work<unknown> = ({ here }) =>
+    because("a", () => here.change({ what: "b", undo: "c" }, (writer) => writer.run(["qm", "stop", "100"])));
+  await expect(inService(undeclared)).rejects.toThrow("without an action");
+});
+
 test("a change without an effect is no event, and a repeated failure is one", async () => {
   const lines: string[] = [];
   const gate = serviceGate((line) => lines.push(line));
