@@ -25,6 +25,7 @@ const ACTIONS = [
   /\b(?:qm|pct) (?:start|stop|shutdown|reboot|reset|suspend|resume|migrate|unlock|destroy|rollback|delsnapshot) /,
   /\bzfs (?:destroy|rename|rollback) /,
   /\b(?:pvesm free|pvesr delete|ha-manager (?:set|migrate|relocate)|lvremove|lvrename) /,
+  /\bmv .*\/(?:qemu-server|lxc)\/\d+\.conf$/,
   /\bstop-stray\.sh \d+$/,
 ];
 
