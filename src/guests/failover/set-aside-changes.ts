@@ -39,7 +39,7 @@ export async function putBackSetAside(
     ({ id }) => !closed.includes(id),
   );
   const { lines, losses, ...found } = await preview(cluster, periods);
-  ui.progress.note(...lines, "");
+  ui.progress.note(...lines.slice(1));
   const copies = backupPath("recover");
   const merge: Step = {
     name: "merge",
