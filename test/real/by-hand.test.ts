@@ -132,6 +132,8 @@ describeLab("the owner repairs the cluster by hand", () => {
     expect(await readUsers()).toContain("far@pve");
     expect([await readPid(), await checksumOf(lab, "pve1", DISK)]).toEqual([pid, healthy]);
     expect(await runningOn(lab, "pve3")).toEqual([]);
-    console.log(await lab.sh("pve3", "journalctl -p warning -u 'tailmox-*'"));
+    expect(await lab.sh("pve3", "journalctl -t tailmox -p warning")).toContain(
+      "Stopped guest 100 on pve3, because",
+    );
   });
 });

@@ -60,7 +60,14 @@ export async function findDisputes(
     if (decision && !knows(present, decision))
       decisions.push(lostWins || !present ? decision : replacing(present, decision));
   }
-  return { disputes, decisions, paths: disputes.flatMap((one) => [one.base.path, one.lost.path]) };
+  // A failover that loses has paused its jobs, which protects its data until that has been saved.
+  const unmoved = disputes
+    .filter(
+      ({ base, lost, lostWins }) =>
+        !lostWins && base.home !== lost.home && knows(base.decision, lost.decision),
+    )
+    .map(({ lost }) => lost.id);
+  return { disputes, decisions, unmoved, paths: disputes.flatMap((one) => [one.base.path, one.lost.path]) };
 }
 
 /** Whether the guest continues on the node that it had in the lost period. */

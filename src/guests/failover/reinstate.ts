@@ -74,9 +74,10 @@ async function leaveToOwner({ here }: Cluster, period: Period): Promise<void> {
 
 export async function putBackPeriod(cluster: Cluster, period: Period) {
   const { done, skipped } = await skipRepeated(cluster.here, period);
-  const { disputes, decisions, paths } = await findDisputes(cluster, period, done);
+  const { disputes, decisions, unmoved, paths } = await findDisputes(cluster, period, done);
   const result = await putBack(cluster, {
     ...period,
+    unmoved,
     skip: (path) => skipped.has(path) || paths.includes(path),
   });
   await settleDisputes(cluster, period, disputes);

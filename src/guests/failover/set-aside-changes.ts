@@ -148,7 +148,7 @@ async function preview(cluster: Cluster, periods: readonly Period[]) {
     const found = await findDisputes(cluster, period, done, planned);
     disputes.push(...found.disputes);
     const skip = (path: string) => done.has(path) || unsafe.has(path) || found.paths.includes(path);
-    await previewPutBack(here, { ...period, skip }, files);
+    await previewPutBack(here, { ...period, skip, unmoved: found.unmoved }, files);
     for (const [path, why] of unsafe) files.conflicts.set(path, why);
   }
   const changes = disputes.map(({ base, lost }): Change => [lost.path, base.text, lost.text]);

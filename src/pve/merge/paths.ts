@@ -12,6 +12,8 @@ export interface LostPeriod {
   readonly lost: PveFiles;
   /** The paths that the caller deals with. */
   readonly skip?: (path: string) => boolean;
+  /** The guests whose move the caller does not repeat, so that their replication jobs keep their direction. */
+  readonly unmoved?: readonly string[];
 }
 
 /** What the rules need to know about the present /etc/pve. */

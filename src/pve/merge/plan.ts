@@ -40,6 +40,7 @@ export function planMerges(period: LostPeriod, present: Present): FileMerge[] {
     if (why) return current === lost.get(path) ? { text: current } : { text: current, why };
     // What that side says about these guests is taken out of both of its versions, so that it is no change.
     const withheld = new Set(guests.filter((one) => isWithheld(one, path)).map(({ id }) => id));
+    if (path === "replication.cfg") for (const id of period.unmoved ?? []) withheld.add(id);
     const [before, after] = [base, lost].map((files) => withoutGuests(path, files.get(path), withheld));
     const { text, hasConflict, entries } = mergeFile(path, before, after, current);
     return {

@@ -7,6 +7,7 @@ import { PERIODS } from "../../../../src/pve/split/periods.ts";
 import { SET_ASIDE } from "../../../../src/pve/state/set-aside.ts";
 import { addThinGuest } from "../../../sim/programs/backups.ts";
 import { migrateGuest } from "../../../sim/programs/guests.ts";
+import { JOBS } from "../../../sim/programs/replication.ts";
 import { type Simulator, simulate, type Work } from "../../../sim/simulator.ts";
 import { eventsOf } from "../../../sim/unattended.ts";
 import { errorOf, failover } from "./on-simulator.ts";
@@ -133,11 +134,23 @@ describe.each(["pvecm", "recover"])("after %s has forced quorum on a side that l
       await forcePve3(sim, how);
       await sim.wait(300_000);
       const [healthy, stale] = sim.write("100");
+      // Proxmox reverses the jobs of a guest that has moved.
+      sim
+        .node("pve3")
+        .write(
+          JOBS,
+          sim
+            .node("pve3")
+            .read(JOBS)
+            ?.replace("target pve3", "target pve1")
+            .replaceAll("source pve1", "source pve3"),
+        );
       await meet(sim, "pve1");
       if (how === "pvecm") await sim.run("pve1", putBack);
       await sim.wait(180_000);
       expect([homeOf(sim), sim.runningOn("100")]).toEqual(["pve1", ["pve1"]]);
       expect(sim.node("pve1").running.get("100")).toBe(instance);
+      expect([...sim.output, ...eventsOf(sim)].join()).not.toContain(JOBS);
       expect(sim.whereIs(healthy)).toContain("pve1:vm-100-disk-0");
       expect(sim.whereIs(stale).join()).toContain("kept-100");
     }));
