@@ -24,12 +24,22 @@ export function deleteLeftovers(cluster: Cluster): Promise<void> {
 async function deleteClones(cluster: Cluster): Promise<void> {
   const { here } = cluster;
   for (const clone of await findLeftovers(cluster, here.name)) await deleteClone(cluster, here, clone);
-  // A power failure or a merge of /etc/pve may have discarded a clone's configuration.
+  const { running, datasets } = await findOrphans(cluster);
+  for (const id of running) await stopStray(here, id);
+  for (const name of datasets) await here.zfs.destroy(name);
+}
+
+/** A power failure, a merge or a restore of /etc/pve may have discarded a clone's configuration. */
+export async function findOrphans(cluster: Cluster) {
+  const { here } = cluster;
   const { homes, storages } = await cluster.config();
   const isOrphan = (id = "") => isScheduledVmid(id) && !homes.has(id);
-  for (const id of (await listRunning(here)).filter(isOrphan)) await stopStray(here, id);
   const pools = storages.flatMap((one) => (isAvailableOn(one, here.name) && zfsPoolOf(one)) || []);
-  for (const name of pools.length > 0 ? await here.zfs.names(pools) : [])
-    if (isOrphan(/\/(?:vm|subvol)-(\d+)-(?:rehearsal-\d+|cloudinit)$/.exec(name)?.[1]))
-      await here.zfs.destroy(name);
+  const names = pools.length > 0 ? await here.zfs.names(pools) : [];
+  return {
+    running: (await listRunning(here)).filter(isOrphan),
+    datasets: names.filter((name) =>
+      isOrphan(/\/(?:vm|subvol)-(\d+)-(?:rehearsal-\d+|cloudinit)$/.exec(name)?.[1]),
+    ),
+  };
 }

@@ -15,7 +15,7 @@ import { NO_SCHEDULE, TEST_FAILOVER, TEST_HOOKSCRIPTS } from "../../pve/settings
 import type { Part } from "../../pve/settings/part.ts";
 import { NO_TEST_TAG, TEST_UNIT, TESTS_STATE } from "../../pve/state/scheduled-tests.ts";
 import { isTesting } from "../../pve/test-failovers.ts";
-import { findLeftovers } from "./leftovers.ts";
+import { findLeftovers, findOrphans } from "./leftovers.ts";
 import { clusterObstacle } from "./obstacles.ts";
 import { dutiesOf, editTests, isWanted } from "./round.ts";
 
@@ -37,7 +37,10 @@ export const testFailoverPart: Part = {
       return { steps: unwanted.map(({ id }) => forgetFailure(cluster, id)), isBookkeeping: true };
     const isDue = duties.isRoundDue || duties.own.length + duties.orphaned.length > 0;
     const mayTest = isDue && (await clusterObstacle(cluster)) === undefined;
-    if (!mayTest && (await findLeftovers(cluster, node)).length === 0) return { steps: [] };
+    const hasLeftovers = async () =>
+      (await findLeftovers(cluster, node)).length > 0 ||
+      (tests !== undefined && (await findOrphans(cluster)).datasets.length > 0);
+    if (!mayTest && !(await hasLeftovers())) return { steps: [] };
     // A test that waits for the timer's next run is nothing for `doctor` to report.
     return { steps: (await isTesting(cluster.here)) ? [] : [startUnit(mayTest)], isBookkeeping: mayTest };
   },

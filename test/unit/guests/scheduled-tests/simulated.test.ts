@@ -311,3 +311,14 @@ test("a test is logged with its reason, but is no event", () =>
     expect(journalOf(sim).join("\n")).toMatch(/Started guest \d+ on pve2, because the setting test-failover/);
     expect(eventsOf(sim)).toEqual([]);
   }));
+
+test("a clone is deleted although a restored /etc/pve knows nothing of its test", () =>
+  whileBooting(async (sim) => {
+    const node = sim.node("pve2");
+    stopUnit(node, TEST_UNIT);
+    for (const [id, { path }] of node.db.guests) if (id.length === 9) node.write(path, undefined);
+    const tests = stateOf(sim);
+    node.write(TESTS_STATE.path, tests && formatState(TESTS_STATE, { ...tests, testQueue: [] }));
+    await timer(sim);
+    expect(tracesOfClones(sim)).toEqual([]);
+  }));
