@@ -48,8 +48,9 @@ export class Choices {
 
   /** The next instance that starts on one of these nodes is the chosen one. */
   announce(id: string, what: string, nodes: readonly SimNode[], tips?: readonly string[]): void {
+    // HA's recovery is noticed only when the configuration has moved.
     const strays = this.instances()
-      .filter((one) => one.id === id && !owns(one.node, id))
+      .filter((one) => one.id === id && (what === BY_HA || !owns(one.node, id)))
       .map(({ disks }) => disks);
     this.announced.set(id, [
       { what, nodes, strays, ...(tips && { tips }) },
@@ -99,8 +100,11 @@ export class Choices {
     const name = /^(?:scsi0|rootfs): local-\w+:([\w-]+)/m.exec(db.files.get(path) ?? "")?.[1];
     const volumes = node === undefined ? [] : [...this.sim.node(node).volumes];
     const tip = volumes.find(([one]) => basename(one) === name)?.[1].data.at(-1);
+    this.chooseTip(id, `${by} on ${node}`, tip, mayLose);
+  }
+
+  private chooseTip(id: string, what: string, tip: string | undefined, mayLose: boolean): void {
     if (tip === undefined) return;
-    const what = `${by} on ${node}`;
     this.valid.set(id, [
       ...(mayLose ? this.validOf(id) : []),
       { what, tip, informed: new Set(this.sim.nodes) },
@@ -110,7 +114,14 @@ export class Choices {
 
   /** The failover stays valid too, until `confirmUndo` says that the command is complete. */
   beginOfflineUndo(id: string, origin: SimNode): void {
-    this.chooseAsIn(origin.db, id, true, UNDO);
+    // Its own side may have migrated the guest. Otherwise it has learnt of the failover in an earlier contact.
+    if (origin.ring.some((node) => owns(node, id))) this.chooseAsIn(origin.db, id, true, UNDO);
+    else {
+      const tip = [...this.lastWrites.keys()].findLast((write) =>
+        write.endsWith(`of ${id} on ${origin.name}`),
+      );
+      this.chooseTip(id, `${UNDO} on ${origin.name}`, tip, true);
+    }
   }
 
   confirmUndo(id: string): void {

@@ -1,7 +1,8 @@
 import { parseArgs } from "node:util";
-import { type History, historyOf, REPAIRED } from "./history.ts";
+import type { History } from "./history.ts";
 import { play } from "./play.ts";
 import { hardlyCompleted, search, seedsFrom, shrink } from "./search.ts";
+import { historyOf, REPAIRED } from "./seeds.ts";
 
 const USAGE = `npm run histories -- 1-10000        play these seeds, and list the failures by kind
 npm run histories -- 17,40-45       the same for a list of seeds

@@ -45,7 +45,12 @@ function accept(setup: Setup, invocation: Invocation, plan: string): void {
   const origin = /goes back to the data that it had on (\w+)/.exec(plan)?.[1];
   if (origin) invariants.choices.announceUndo(invocation.guest, setup.sim.node(origin));
   const offline = /(\w+) is offline, so tailmox cannot see whether/.exec(plan)?.[1];
-  if (offline) invariants.choices.beginOfflineUndo(invocation.guest, setup.sim.node(offline));
+  if (offline) {
+    // The copy may have started only just now.
+    invariants.write();
+    invariants.choices.beginOfflineUndo(invocation.guest, setup.sim.node(offline));
+    invariants.retired.add(invocation.guest);
+  }
   if (command === "guest start" || command === "guest reboot")
     setup.boots?.allowStart(here, invocation.guest);
   if (command === "guest shutdown" || command === "guest reboot") invariants.shutDown.add(invocation.guest);

@@ -56,6 +56,8 @@ export class Invariants {
   readonly unfinished = new Set<object>();
   /** The nodes on which the owner has run `pvecm expected` since the last decision with tailmox. */
   readonly forcedByHand = new Set<SimNode>();
+  /** The guests whose copy the owner has agreed to shut down, in a `failback --undo` that has not completed. */
+  readonly retired = new Set<string>();
   private violation: string | undefined;
   private linesRead = 0;
 
@@ -97,6 +99,10 @@ export class Invariants {
   private followLoss(loss: Loss): void {
     const { kept, lost, inSplit } = loss;
     for (const guest of this.ids) {
+      // With a QDevice, each side may have had a real majority in its turn.
+      const hasMoved = inSplit.some((one) => one.kind === "move" && one.guest === guest);
+      if (hasMoved && !hasConsent(loss) && this.sim.nodes.some(({ votes }) => votes.device))
+        this.instances.undecided.add(guest);
       if (!lost.some((one) => one.kind === "move" && one.guest === guest)) continue;
       if (inSplit.some((one) => one.kind === "decision" && one.guest === guest)) continue;
       this.write();
@@ -139,6 +145,7 @@ export class Invariants {
   /** Call this when `failback --undo` has reported success. */
   assertUndone(id: string): void {
     this.write();
+    this.retired.delete(id);
     this.choices.confirmUndo(id);
     if (this.choices.isUndoPending(id) && this.sim.runningOn(id).length > 0)
       this.violation ??= `guest ${id} runs without its original node's data after --undo`;
@@ -184,6 +191,7 @@ export class Invariants {
       const reasons = [
         ...(state === OFF ? [] : ["guest-stray"]),
         ...(this.unfinished.size > 0 ? UNFINISHED : []),
+        ...(this.retired.has(id) ? ["guest-off"] : []),
         ...(this.isLeftByProxmox(id) ? ["guest-off", "changes-set-aside"] : []),
       ];
       if (state && !findings.some((one) => reasons.includes(one.id) && `${one.what} ${one.why}`.includes(id)))

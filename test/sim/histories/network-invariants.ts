@@ -53,7 +53,7 @@ export class NetworkInvariants {
     );
     const isByOthers = () =>
       sim.log.some((line) =>
-        /HA recovers|^-- (?:move|migrate) by hand|would start on another site's LAN/.test(line),
+        /HA recovers|^-- (?:move|migrate) by hand|^-- mv |would start on another site's LAN/.test(line),
       );
     return [
       ...strays.filter(() => !isByOthers()).map(({ name }) => `guest ${id} is on the LAN of ${name}`),

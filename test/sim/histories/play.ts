@@ -115,7 +115,10 @@ async function finish(setup: Setup, { outcomes }: Played, stopTimers?: () => voi
   await settle();
   const findings = needsOwner(setup) ? await diagnose(setup) : undefined;
   if (findings) await rescanAsAdvised(setup, findings);
-  if (findings && setup.removed.size > 0) await replaceKeeper(setup, findings);
+  const hasGoneBack = outcomes.some(
+    ({ what }) => what === "restore config.db" || what === "roll back a root",
+  );
+  if (findings && (setup.removed.size > 0 || hasGoneBack)) await replaceKeeper(setup, findings);
   if (findings) await decide(setup, findings, outcomes);
   await runJobs(sim);
   stopTimers?.();
@@ -128,7 +131,11 @@ async function finish(setup: Setup, { outcomes }: Played, stopTimers?: () => voi
   invariants.check();
   const problem = boots?.lockedOut() ?? invariants.unsettled();
   if (problem) throw new Error(problem);
-  if (invariants.hasWrongState) invariants.assertExplained(await diagnose(setup));
+  if (invariants.hasWrongState) {
+    // `doctor` gives a node that has just booted time to start its guests.
+    await sim.wait(SETTLE_MS);
+    invariants.assertExplained(await diagnose(setup));
+  }
   await step?.settle();
   await step?.check(
     setup.ids.filter((id) => !invariants.givenUp.has(id)),
@@ -224,7 +231,10 @@ async function rescanAsAdvised({ sim }: Setup, findings: readonly Finding[]): Pr
   }
 }
 
-/** No service works on the records of a node that has been removed, until the owner runs the failover again. */
+/**
+ * No service works on the records of a node that has been removed, or that has gone back in time, until the owner runs the
+ * failover again.
+ */
 async function replaceKeeper(setup: Setup, findings: readonly Finding[]): Promise<void> {
   const { sim } = setup;
   for (const { what } of findings) {

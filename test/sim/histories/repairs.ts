@@ -94,9 +94,12 @@ function newestUser(node: SimNode): string | undefined {
     ?.at(-1);
 }
 
+/** A node that has left the cluster has taken its guests along. */
 function strandedGuests(node: SimNode): string[] {
   return [...node.db.guests].flatMap(([id, { node: home }]) =>
-    node.ring.some(({ name }) => name === home) || isManaged(node, id) ? [] : id,
+    node.ring.some(({ name }) => name === home) || node.world.node(home).isStandalone || isManaged(node, id)
+      ? []
+      : id,
   );
 }
 
@@ -137,13 +140,16 @@ async function rollBackRoot({ sim }: Setup, node: SimNode): Promise<void> {
 }
 
 /** docs/recovery.md#restore-all-of-etcpve */
-async function restoreDatabase({ sim, invariants }: Setup, node: SimNode): Promise<void> {
+async function restoreDatabase({ sim, ids, invariants }: Setup, node: SimNode): Promise<void> {
   const { ring } = node;
   const restored = roots.get(node)?.db.clone();
   if (!restored) return;
+  const managed = ids.filter((id) => isManaged(node, id));
   const services = ["pve-ha-lrm", "pve-cluster", "corosync"];
   for (const one of ring) for (const name of services) one.stopService(name);
   await sim.wait(10_000);
+  // No watchdog fences a node until HA has taken up its guests again.
+  for (const id of managed) invariants.instances.allowTwice(id);
   invariants.splits.replace(node.db, restored, true);
   for (const one of ring) {
     Object.assign(one, { db: restored.clone(), durable: restored.clone() });

@@ -1,6 +1,7 @@
 import { BOOT_CASES } from "./boot-invariants.ts";
-import { COMMANDS, EVERYDAY, eventsOf, type History, historyOf, REPAIRS, USUAL } from "./history.ts";
+import { COMMANDS, EVERYDAY, eventsOf, type History, REPAIRS, USUAL } from "./history.ts";
 import { type Played, play } from "./play.ts";
+import { historyOf } from "./seeds.ts";
 
 export interface Search {
   /** The seeds that failed, by the kind of their failure. */

@@ -124,7 +124,14 @@ export class StepInvariants {
       (id) => !this.unwanted.has(id) && members.some((node) => lacksReplica(node, id)),
     );
     const findings = lacking.length > 0 ? await diagnose() : [];
-    const silent = lacking.find((id) => !findings.some((one) => isExplanation(one) && one.what.includes(id)));
+    const silent = lacking.find(
+      (id) =>
+        !findings.some(
+          (one) =>
+            isExplanation(one, this.sim.logged(new RegExp(`^-- mv ${id} `)).length > 0) &&
+            one.what.includes(id),
+        ),
+    );
     if (silent)
       throw new Error(
         `guest ${silent} has no replica offsite, and doctor does not say so: it finds ${findings.map(({ id }) => id).join(", ")}`,
@@ -219,6 +226,7 @@ function lacksReplica(node: SimNode, id: string): boolean {
 }
 
 /** Only the owner may rename a disk that a failover has left out, and whose name a new disk has taken. */
-function isExplanation({ id, what }: Finding): boolean {
+function isExplanation({ id, what }: Finding, isMovedByHand: boolean): boolean {
+  if (id === "guest-cannot-start" && what.includes("has not been replicated")) return isMovedByHand;
   return EXPLANATIONS.includes(id) || (id === "left-out" && what.includes("another disk of that name"));
 }

@@ -128,6 +128,12 @@ const FOUND: Record<string, History> = {
     guests: VM,
     events: ["partition", "failover", "crash in a migration", "boot", "heal"],
   },
+  "a record that a restored config.db brings back does not block the saving of newer data": {
+    nodes: 3,
+    guests: VM,
+    dismisses: true,
+    events: ["partition", "failover", "back up the roots", "heal", "failback", "restore config.db"],
+  },
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { POINTS, REPAIRED, TASKS } from "../../sim/histories/history.ts";
 import { hardlyCompleted, search, seedsFrom } from "../../sim/histories/search.ts";
+import { POINTS, REPAIRED, TASKS } from "../../sim/histories/seeds.ts";
 import { isShortRun, shortened } from "../../slice.ts";
 
 /** The seeds are fixed, so that a change fails only for its own faults. `npm run histories` plays others. */
