@@ -88,11 +88,12 @@ describe("the rollback service of a tuning", () => {
     throw new Error(`never came: ${what}`);
   }
   const hasLeft = async () => (await Promise.race([guard?.exited, Bun.sleep(0)])) === 0;
-  /** Waits until the guard has begun two more rounds, so that one was whole. */
+  /** Waits until the guard has begun two more rounds, so that one was whole. It must not leave meanwhile. */
   async function looksTwice(): Promise<void> {
     const looks = async () => (await read("looks").catch(() => "")).length;
     const before = await looks();
-    await until(async () => (await looks()) >= before + 3);
+    await until(async () => (await looks()) >= before + 3 || hasLeft());
+    expect(await hasLeft()).toBe(false);
   }
 
   test("stops when the new settings are confirmed, and changes nothing", async () => {
@@ -121,7 +122,7 @@ describe("the rollback service of a tuning", () => {
     await until(async () => (await read("etc/pve/corosync.conf")) === "back\n");
     await until(async () => (await read("reloads")) === "-R\n");
     // The local file is the work of pmxcfs; only when it is there the guard may go.
-    expect(await hasLeft()).toBe(false);
+    await looksTwice();
     await local("back\n");
     await until(hasLeft);
     expect(await read("systemctl")).not.toContain("restart");
@@ -241,6 +242,65 @@ describe("the rollback service of a tuning", () => {
       "theirs\n",
       "theirs\n",
     ]);
+  });
+
+  /** Starts it after a reboot, so that the deadline has passed. */
+  async function startLate(patience = 2): Promise<void> {
+    await writeFile(at(`var/lib/tailmox/tune/${id}/armed`), "boot-0 1\n");
+    await start({ patience });
+  }
+
+  test.each([
+    ["a confirmation arrives", `echo '"id": "${id}"' >tailmox-tune.json`, "new\n"],
+    ["somebody edits the file", "echo theirs >corosync.conf", "theirs\n"],
+  ])("nothing is published if %s at the last moment", async (_, meanwhile, text) => {
+    await Promise.all([isQuorate(true), master("new\n"), local("new\n")]);
+    await program("cp", `cd ${at("etc/pve")} && ${meanwhile} && exec ${Bun.which("cp")} "$@"`);
+    await startLate();
+    await until(async () => (await hasLeft()) || (await read("etc/pve/corosync.conf")) === "back\n");
+    expect(await read("etc/pve/corosync.conf")).toBe(text);
+  });
+
+  test.each(["pve", "corosync"])(
+    "a copy that breaks off does not replace the file in /etc/%s",
+    async (folder) => {
+      await Promise.all([isQuorate(folder === "pve"), master("new\n"), local("new\n")]);
+      await program("cp", 'printf ba >"$2"; exit 1');
+      await startLate(0);
+      await looksTwice();
+      expect(await read(`etc/${folder}/corosync.conf`)).toBe("new\n");
+    },
+  );
+
+  test.each(["theirs", "back"])(
+    "without quorum, a corosync that runs with %s.conf is not restarted",
+    async (own) => {
+      await Promise.all([master("new\n"), local(`${own}\n`), writeFile(at("systemctl"), "")]);
+      await startLate(0);
+      await looksTwice();
+      expect(await read("systemctl")).not.toContain("restart");
+    },
+  );
+
+  test("a confirmation restarts nothing once all nodes have the old settings", async () => {
+    await Promise.all([isQuorate(true), master("back\n"), local("back\n"), confirm()]);
+    await start();
+    await until(hasLeft);
+    expect(await read("systemctl")).not.toContain("restart");
+  });
+
+  test("the uptime of an earlier boot does not restart a corosync that has quorum", async () => {
+    await Promise.all([isQuorate(true), master("back\n"), local("new\n")]);
+    await startLate();
+    await looksTwice();
+    expect(await read("etc/corosync/corosync.conf")).toBe("new\n");
+  });
+
+  test("it stays while it cannot prove that a foreign file is current", async () => {
+    await Promise.all([isQuorate(true), master("theirs\n"), local("new\n"), program("cp", "exit 1")]);
+    await startLate();
+    await looksTwice();
+    expect(await hasLeft()).toBe(false);
   });
 
   test("while /etc/pve is not there it decides nothing", async () => {

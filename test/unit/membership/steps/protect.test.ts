@@ -1,66 +1,9 @@
 import { afterEach, describe, expect, test } from "bun:test";
-import {
-  existsSync,
-  mkdirSync,
-  mkdtempSync,
-  readdirSync,
-  readFileSync,
-  rmSync,
-  statSync,
-  writeFileSync,
-} from "node:fs";
-import { tmpdir } from "node:os";
-import { dirname, join } from "node:path";
-import { projectDir } from "../../../../lab/paths.ts";
-import { run } from "../../../../src/host/run.ts";
+import { existsSync, readdirSync, readFileSync, statSync } from "node:fs";
+import { join } from "node:path";
+import { HOLD, protect, RECORDED, read, removeRoot, root, SYNCED } from "./protect-script.ts";
 
-/** Lists the file "snapshots", and logs every other command. `sleep` runs the next line of the file "rounds". */
-const PROGRAMS = {
-  zfs: `case $1 in
-    list) [ ! -e unimported ] || { echo 'dataset does not exist' >&2; exit 1; }; cat snapshots ;;
-    holds) cat holds ;;
-    *) echo "zfs $*" | sed 's/lost-[0-9]\\{13\\}/lost-NOW/g' >>log
-       [ ! -e full ] || case "$*" in snapshot*"$(cat full)"*) echo 'out of space' >&2; exit 1 ;; esac ;;
-  esac`,
-  systemctl: 'echo "systemctl $*" >>log',
-  sync: "",
-  "corosync-quorumtool": "cat votes",
-  sleep:
-    '[ -s rounds ] || exit 1; next=$(head -n 1 rounds); sed -i 1d rounds; echo "-- $next" >>log; eval "$next"',
-};
-
-const SYNCED = "rpool/data/vm-100-disk-0@__replicate_100-0_1000__\t0\n";
-const HOLD = "zfs hold tailmox rpool/data/vm-100-disk-0@tailmox-lost-NOW";
-const RECORDED = join(projectDir, "test/recordings/pve9/three-members/files/etc/pve");
-
-let root = "";
-afterEach(() => rmSync(root, { recursive: true, force: true }));
-
-/** Runs the script on pve1 of three nodes, with the .members and .vmlist of the real pmxcfs: pve3 has VM 100. */
-async function protect(verb: string, files: Readonly<Record<string, string | undefined>> = {}) {
-  root = mkdtempSync(join(tmpdir(), "protect-"));
-  const all: Record<string, string | undefined> = {
-    "etc/corosync/corosync.conf": "",
-    "etc/pve/.members": readFileSync(join(RECORDED, ".members"), "utf8"),
-    "etc/pve/.vmlist": readFileSync(join(RECORDED, ".vmlist"), "utf8"),
-    "etc/pve/storage.cfg": "rbd: ceph\n\tpool rbd\n\nzfspool: local-zfs\n\tpool rpool/data\n",
-    "var/lib/tailmox/replicated": "pool rpool/data\n",
-    ...(verb === "watch" && { "run/tailmox/held-pools": "rpool/data\n" }),
-    ...Object.fromEntries(
-      Object.entries(PROGRAMS).map(([name, text]) => [`bin/${name}`, `#!/bin/sh\n${text}\n`]),
-    ),
-    ...{ snapshots: SYNCED, log: "", ...files },
-  };
-  for (const [path, text] of Object.entries(all)) {
-    mkdirSync(dirname(join(root, path)), { recursive: true });
-    if (text !== undefined) writeFileSync(join(root, path), text, { mode: 0o755 });
-  }
-  const env = { TAILMOX_ROOT: root, PATH: `${root}/bin:${process.env.PATH}` };
-  const result = await run(["sh", join(projectDir, "src/pve/zfs/protect.sh"), verb], { cwd: root, env });
-  return { ...result, log: read("log").split("\n").filter(Boolean) };
-}
-
-const read = (path: string) => readFileSync(join(root, path), "utf8");
+afterEach(removeRoot);
 
 test("at boot it holds the replicated volumes that have no hold since their last sync, without /etc/pve", async () => {
   const { exitCode, log } = await protect("hold", {
@@ -179,6 +122,7 @@ describe("what it notes about its own guests", () => {
     ["with a forced quorum", { votes: votes(1, 1) }, true],
     ["with a majority", { votes: votes(3, 2) }, false],
     ["with a majority that expects fewer votes", { votes: votes(2, 2) }, false],
+    ["with a quorum that was lost but never forced", { votes: votes(3, 1) }, false],
     ["with unknown votes", {}, false],
     ["after a restart of corosync", { rounds: `${LOSE_QUORUM}\n${REGAIN_QUORUM}\n` }, false],
     [
@@ -318,6 +262,20 @@ describe("the copies of the configurations", () => {
     expect([copies, isHeld]).toEqual([{ "100.conf": OLD }, false]);
   });
 
+  test.each([
+    ["conf", "mv", "*.former"],
+    ["own", "mv", "*.earlier"],
+    ["conf", "cat", "*/guests/100.conf"],
+    ["conf", "sync", "*/guests/new"],
+  ])("100.%s is not overwritten if %s fails", async (kind, program, path) => {
+    const { copies } = await watch([":"], {
+      [`${COPIES}/100.${kind}`]: OLD,
+      [CONF]: program === "sync" ? `cores: 2\n${OLD}` : NEW,
+      [`bin/${program}`]: `#!/bin/sh\ncase "$*" in ${path}) exit 1 ;; esac\nexec ${Bun.which(program)} "$@"\n`,
+    });
+    expect(copies[`100.${kind}`]).toBe(OLD);
+  });
+
   test("a failed read is repeated although the version stays the same", async () => {
     const { copies } = await watch([`rm ${CONF}; ${NEXT_VERSION}`, `cp next ${CONF}`], { next: NEW });
     expect(copies).toEqual({ "100.conf": NEW, "100.former": OLD });
@@ -345,38 +303,6 @@ describe("the copies of the configurations", () => {
   });
 });
 
-const HELD = {
-  snapshots: `${SYNCED}rpool/data/vm-100-disk-0@recv-7-1\t1\nrpool/data/vm-101-disk-0@daily\t1\n`,
-  holds: "rpool/data/vm-100-disk-0@recv-7-1\ttailmox\ttoday\nrpool/data/vm-101-disk-0@daily\tbackup\ttoday\n",
-  "etc/systemd/system/tailmox-protect.service": "",
-};
-const hasUnit = () => existsSync(join(root, "etc/systemd/system/tailmox-protect.service"));
-
-test("removal refuses on a cluster node that has holds, and keeps the protection running", async () => {
-  const { exitCode, stderr, log } = await protect("remove", HELD);
-  expect([exitCode, hasUnit(), log.at(-1)]).toEqual([1, true, "systemctl start tailmox-protect.service"]);
-  expect(stderr).toEndWith(": rpool/data/vm-100-disk-0@recv-7-1\n");
-});
-
-test("removal releases the holds of a standalone host, and only those of tailmox", async () => {
-  const { exitCode, log } = await protect("remove", { ...HELD, "etc/corosync/corosync.conf": undefined });
-  expect([exitCode, hasUnit()]).toEqual([0, false]);
-  expect(log.filter((line) => line.startsWith("zfs"))).toEqual([
-    "zfs destroy -d rpool/data/vm-100-disk-0@recv-7-1",
-    "zfs release tailmox rpool/data/vm-100-disk-0@recv-7-1",
-  ]);
-});
-
-test("removal refuses while changes to /etc/pve have yet to be put back", async () => {
-  const { exitCode, log } = await protect("remove", { "run/tailmox/lost-period": "" });
-  expect([exitCode, log]).toEqual([1, []]);
-});
-
-test("remove refuses while changes to /etc/pve are set aside", async () => {
-  const { exitCode, log } = await protect("remove", { "var/lib/tailmox/periods/set-aside/index.json": "" });
-  expect([exitCode, log]).toEqual([1, []]);
-});
-
 test("lost changes to /etc/pve start the comparison, also on a node without ZFS", async () => {
   const { log } = await protect("watch", {
     "var/lib/tailmox/replicated": undefined,
@@ -384,4 +310,24 @@ test("lost changes to /etc/pve start the comparison, also on a node without ZFS"
     rounds: "touch run/tailmox/lost-period\n",
   });
   expect(log.slice(1)).toEqual(["systemctl start --no-block tailmox-compare.service"]);
+});
+
+test("a pin that has lost its hold does not count as protection", async () => {
+  const snapshots = `${SYNCED}rpool/data/vm-100-disk-0@tailmox-lost-5\t0\n`;
+  expect((await protect("hold", { snapshots })).log).toContain(HOLD);
+});
+
+test("a pool that cannot be listed is reported, and does not count as held", async () => {
+  const { exitCode } = await protect("hold", { snapshots: undefined });
+  expect([exitCode, read("run/tailmox/held-pools")]).toEqual([1, ""]);
+});
+
+test("a hold that has failed for a guest that was taken away is tried again", async () => {
+  const files = { "run/tailmox/guest-view": "self pve1\nguest 100 pve1\n", full: "vm-100" };
+  expect((await protect("watch", { ...files, rounds: "rm full\n:\n:\n:\n" })).log).toContain(HOLD);
+});
+
+test("a pool stays on record when its storage is removed", async () => {
+  await protect("watch", { "etc/pve/storage.cfg": "" });
+  expect(read("var/lib/tailmox/replicated")).toBe("pool rpool/data\n");
 });

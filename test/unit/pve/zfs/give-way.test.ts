@@ -1,115 +1,28 @@
-/* Runs give-way.pl with the kernel's real leases. `zfs` and /proc are mocks. */
-
 import { afterEach, expect, test } from "bun:test";
+import { existsSync, readFileSync, symlinkSync } from "node:fs";
+import { join } from "node:path";
 import {
-  existsSync,
-  mkdirSync,
-  mkdtempSync,
-  readFileSync,
-  rmSync,
-  symlinkSync,
-  writeFileSync,
-} from "node:fs";
-import { tmpdir } from "node:os";
-import { dirname, join } from "node:path";
-import { projectDir } from "../../../../lab/paths.ts";
-import { poll, run } from "../../../../src/host/run.ts";
+  cleanUp,
+  DISK,
+  datasets,
+  type Files,
+  JOURNAL,
+  KEPT,
+  LOCK,
+  lockStorage,
+  log,
+  PIN,
+  RELEASE,
+  root,
+  spawn,
+  start,
+  task,
+  until,
+  untilPutBack,
+  write,
+} from "./give-way-script.ts";
 
-const DISK = "rpool/data/subvol-100-disk-0";
-const PIN = `${DISK}@tailmox-lost-5`;
-const KEPT = "rpool/data/kept-100-20270101-000000-subvol-100-disk-0";
-const LOCK = "var/lock/pve-manager/pve-storage-local-zfs";
-const JOURNAL = "var/lib/tailmox/give-way/100";
-const RELEASE = `release tailmox ${PIN}`;
-
-/** Changes take a moment, so that a task that does not wait would overtake them. */
-const ZFS = `#!/bin/sh
-if [ -e failing ] && echo "$*" | grep -qf failing; then exit 1; fi
-case "$*" in
-  list*snapshot*) for one; do grep -F -- "$one@" snapshots; done; true ;;
-  list*) while [ -e hanging ]; do sleep 0.1; done; cat datasets ;;
-  holds*) for one; do grep -F -- "$one\t" holds; done; true ;;
-  send*) printf 'full\\t${DISK}@one\\t9\\n' ;;
-  *) sleep 0.2; echo "$*" >>log
-     case $1 in release) : >holds ;; promote) sed -i 's/[^\t]*@.*/-/' datasets ;; esac ;;
-esac
-`;
-
-type Files = Readonly<Record<string, string>>;
-let root = "";
-const processes: Bun.Subprocess[] = [];
-
-afterEach(async () => {
-  for (const one of processes.splice(0)) {
-    one.kill();
-    await one.exited;
-  }
-  rmSync(root, { recursive: true, force: true });
-});
-
-function write(files: Files): void {
-  for (const [path, text] of Object.entries(files)) {
-    mkdirSync(dirname(join(root, path)), { recursive: true });
-    writeFileSync(join(root, path), text, { mode: 0o755 });
-  }
-}
-
-function spawn(...argv: string[]) {
-  const env = { TAILMOX_ROOT: root, PATH: `${root}/bin:${process.env.PATH}` };
-  const child = Bun.spawn(argv, { cwd: root, env, stdout: "ignore", stderr: "ignore" });
-  processes.push(child);
-  return child;
-}
-
-const datasets = (...rows: string[]) => ["rpool/data 1 -", ...rows, ""].join("\n").replaceAll(" ", "\t");
-const log = () => readFileSync(join(root, "log"), "utf8").split("\n").filter(Boolean);
-const until = async (isMet: () => boolean) =>
-  expect(await poll(20_000, 20, async () => isMet() || undefined)).toBe(true);
-const untilPutBack = () => until(() => !existsSync(join(root, JOURNAL)));
-
-function task(type: string, guest = "100"): Files {
-  const upid = `UPID:pve1:00000001:00000020:6B36EC8A:${type}:${guest}:root@pam:`;
-  return {
-    "proc/1/comm": "task UPID:pve1:\n",
-    "proc/1/cmdline": `task ${upid}\0`,
-    "proc/1/stat": `1 (task UPID:pve1:) S ${"0 ".repeat(18)}32 0\n`,
-    [`var/log/pve/tasks/A/${upid}`]: "",
-  };
-}
-
-/** Container 100 has a pin, and a hold of the owner's. */
-async function start(files: Files) {
-  root = mkdtempSync(join(tmpdir(), "give-way-"));
-  write({
-    ...{ "bin/zfs": ZFS, "bin/sync": "#!/bin/sh\n", "bin/systemctl": '#!/bin/sh\necho "$*" >started\n' },
-    ...{
-      "var/lib/tailmox/replicated": "pool rpool/data\nstorage local-zfs\n",
-      "var/lock/other": "",
-      log: "",
-      "bin/logger": '#!/bin/sh\necho "$*" >events\n',
-    },
-    datasets: datasets(`${DISK} 7 -`),
-    snapshots: `${DISK}@one\n${DISK}@two\n${PIN}\n`,
-    holds: `${DISK}@one\tbackup\ttoday\n${PIN}\ttailmox\ttoday\n`,
-    ...files,
-  });
-  const { pid } = spawn("perl", join(projectDir, "src/pve/zfs/give-way.pl"));
-  const leases = () =>
-    readFileSync("/proc/locks", "utf8").match(new RegExp(`LEASE +ACTIVE +READ +${pid} `, "g")) ?? [];
-  const untilLeased = (count = 1) => until(() => leases().length >= count);
-  await untilLeased();
-  return untilLeased;
-}
-
-/** Opens the storage's lock file as Proxmox does, and returns the changes that were complete by then. */
-async function lockStorage(path = LOCK): Promise<string[]> {
-  const { stdout, exitCode } = await run(["sh", "-c", `exec cat log 9>>${path}`], {
-    cwd: root,
-    timeoutMs: 20_000,
-  });
-  expect(exitCode).toBe(0);
-  return stdout.split("\n").filter(Boolean);
-}
+afterEach(cleanUp);
 
 test.each(["vzrestore", "vzdestroy", "qmrestore", "qmdestroy"])(
   "%s waits until our holds are released",
@@ -132,6 +45,12 @@ test.each([
   [
     "the title of an earlier process",
     { ...task("vzrestore"), "proc/1/stat": `1 (x) S ${"0 ".repeat(18)}33 0\n` },
+  ],
+  [
+    "the title of another process",
+    Object.fromEntries(
+      Object.entries(task("vzrestore")).map(([path, text]) => [path.replace("proc/1", "proc/2"), text]),
+    ),
   ],
 ])("the holds stay for %s", async (_, files) => {
   await start(files);
@@ -205,11 +124,35 @@ test("the journal stays while the pool is not imported", async () => {
   expect(existsSync(join(root, JOURNAL))).toBe(true);
 });
 
-function startSender(args: string, unit: string) {
+test.each([
+  ["^list.*snapshot", "hold", "two"],
+  ["^hold ", "hold", "two"],
+  ["^promote", "promote", KEPT],
+])("the journal stays if %s fails", async (failing, action, name) => {
+  await start({
+    [JOURNAL]: `${action}\t${DISK}\t7\t${name}\n`,
+    datasets: datasets(`${DISK} 7 ${KEPT}@two`),
+    failing,
+  });
+  await until(() => existsSync(join(root, "started")));
+  await lockStorage();
+  expect(existsSync(join(root, JOURNAL))).toBe(true);
+});
+
+test("a volume that is a clone of something else is not promoted", async () => {
+  await start({
+    [JOURNAL]: `promote\t${DISK}\t7\t${KEPT}\n`,
+    datasets: datasets(`${DISK} 7 rpool/data/basevol-9-disk-0@__base__`),
+  });
+  await untilPutBack();
+  expect(log()).toEqual([]);
+});
+
+function startSender(args: string, unit: string, verb = "send") {
   const sender = spawn("sleep", "60");
   write({
     [`proc/${sender.pid}/comm`]: "zfs\n",
-    [`proc/${sender.pid}/cmdline`]: `zfs send ${args} `.replaceAll(" ", "\0"),
+    [`proc/${sender.pid}/cmdline`]: `zfs ${verb} ${args} `.replaceAll(" ", "\0"),
     [`proc/${sender.pid}/cgroup`]: `0::/system.slice/${unit}.service\n`,
   });
   return sender;
@@ -257,6 +200,8 @@ test.each([
   ["is a linked clone", "rootfs: local-zfs:basevol-9-disk-0/subvol-100-disk-0\n", []],
   ["is in a snapshot", `unused0: ${VOLID}\n\n[one]\nmp0: ${VOLID}\n`, []],
   ["is of an earlier guest", "lock: create\n", []],
+  ["is being cloned", "lock: clone\n", []],
+  ["is only being detached", `mp1: ${VOLID},mp=/a\n\n[pve:pending]\ndelete: mp1\n`, []],
   ["is a replica", "", []],
 ])("a change without a task, and a volume that %s", async (_, config, changes) => {
   await start({ ...STORAGES, [CONFIG]: config });
@@ -326,6 +271,38 @@ test.each([
   const sender = startSender(args, unit);
   expect(await lockStorage(GUEST_LOCK)).toEqual([]);
   expect(await wasKilled(sender)).toBe(isEnded);
+});
+
+test.each<[string, Files]>([
+  ["storage.cfg cannot be read", { ...task("move_volume"), [CONFIG]: `rootfs: ${VOLID}\n` }],
+  [
+    "a migration takes an unused disk along",
+    { ...STORAGES, ...task("vzmigrate"), [CONFIG]: `unused0: ${VOLID}\n` },
+  ],
+])("nothing gives way if %s", async (_, files) => {
+  await start(files);
+  expect(await lockStorage()).toEqual([]);
+});
+
+test("a linked clone does not inherit from its template", async () => {
+  const base = "rpool/data/basevol-100-disk-0";
+  await start({
+    ...task("vzdestroy"),
+    datasets: datasets(`${base} 7 -`, `rpool/data/subvol-101-disk-0 8 ${base}@__base__`),
+    snapshots: `${base}@__base__\n`,
+  });
+  expect(await lockStorage()).toEqual([]);
+});
+
+test.each([
+  ["is no stream", "destroy", task("vzrestore")],
+  ["sends a disk that stays attached", "send", {}],
+])("a process of zfs that %s continues", async (_, verb, files) => {
+  await start({ ...STORAGES, ...files, [CONFIG]: `rootfs: ${VOLID}\n` });
+  lockConfig();
+  const sender = startSender(OF_SYNC, "tailmox-copy", verb);
+  await lockStorage();
+  expect(await wasKilled(sender)).toBe(false);
 });
 
 const POINT = `${DISK}@__replicate_tailmox-point-20270101-2345`;
