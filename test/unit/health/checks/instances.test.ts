@@ -121,7 +121,9 @@ describe("a guest process on the wrong node", () => {
       pve1: { guestProcesses: parseGuestProcesses(stdout) },
       pve2: { guestProcesses: [] },
     });
-    return diagnose(facts).map(({ what, fix }) => `${what}: ${fix.split(": ").at(-1)}`);
+    return diagnose(facts).map(
+      ({ what, fix }) => `${what}: ${/(?:lxc-stop --kill -n \d+|pkill -F \S+\.pid)/.exec(fix)?.[0]}`,
+    );
   }
 
   test("is found, but a migration, a test clone and an old PID file are not", async () => {
