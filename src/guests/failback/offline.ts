@@ -47,7 +47,7 @@ export async function planOffline(cluster: Cluster, returning: readonly Returnin
     const record = await findAwaited(cluster, one);
     if (!record || !(await canContinue(cluster, one, record))) continue;
     const original = await readOriginal(cluster, one, record);
-    const obstacle = (await findRefusal(cluster, one)) ?? (await findObstacle(cluster, original));
+    const obstacle = (await findRefusal(cluster, one, record)) ?? (await findObstacle(cluster, original));
     if (obstacle) staying.push({ guest: one.guest.id, ...obstacle });
     else {
       moves.push({ ...one, way: "off", step: giveBackStep(cluster, one, original) });
@@ -74,11 +74,18 @@ async function canContinue(cluster: Cluster, { guest, target }: Returning, recor
   return !record.mustStart && (await readDecision(cluster.here, guest.id))?.node === target;
 }
 
-async function findRefusal({ here }: Cluster, { guest, target }: Returning) {
+async function findRefusal(cluster: Cluster, { guest, target }: Returning, { keeper }: Failover) {
+  const { here } = cluster;
   const { id, tool, home, disks, settings } = guest;
   const again = "then run the same command again";
   if (await lacksQuorum(here))
     return { why: `${here.name} has no quorum`, fix: `run tailmox recover, ${again}` };
+  // The record says only what this side knows.
+  if (home !== target && !(await cluster.isOnline(keeper)))
+    return {
+      why: `${keeper}, which ran its failover, is offline too, and may have turned the disks on ${target} into replicas`,
+      fix: `wait until ${keeper} or ${target} is back, ${again}`,
+    };
   const shared = disks.find(({ isShared }) => isShared);
   if (shared)
     return {

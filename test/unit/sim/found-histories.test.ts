@@ -134,6 +134,19 @@ const FOUND: Record<string, History> = {
     dismisses: true,
     events: ["partition", "failover", "back up the roots", "heal", "failback", "restore config.db"],
   },
+  "an undo does not rely on disks that the other side may have turned into replicas": {
+    nodes: 3,
+    homeNodes: 2,
+    guests: [{ kind: "vm", replicas: 2 }],
+    events: [
+      "crash",
+      "failover",
+      { kind: "site gets power", seconds: 40 },
+      "failover",
+      "failback --undo",
+      "heal",
+    ],
+  },
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
