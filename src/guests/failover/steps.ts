@@ -16,7 +16,7 @@ import { jobsOf } from "../../pve/replication/jobs.ts";
 import { recordDecisions } from "../../pve/split/decisions.ts";
 import { keepCopy } from "../../pve/split/periods.ts";
 import { recordAdjustments, withChanges } from "../../pve/state/adjustments.ts";
-import { type Failover, isOpen } from "../../pve/state/failovers.ts";
+import { type Failover, isOpen, withDisksOf } from "../../pve/state/failovers.ts";
 import { readNetwork } from "../../pve/state/network.ts";
 import { readPausedJobs } from "../../pve/state/switches.ts";
 import { protectionSteps } from "../../pve/zfs/protection.ts";
@@ -220,7 +220,11 @@ export function withNewRecords(
     keeper,
     ...(config.homes.get(one.guest) !== lost && { attempts: undefined, isGivenUp: undefined }),
   });
-  return [...others.map((one) => (isOurs(one) ? takeOver(one) : one)), ...fresh];
+  const replacedBy = ({ guest }: Failover) => known.filter((one) => isOurs(one) && one.guest === guest);
+  return [
+    ...others.map((one) => (isOurs(one) ? takeOver(one) : one)),
+    ...fresh.map((one) => withDisksOf(one, replacedBy(one))),
+  ];
 }
 
 /** A restored guest shares nothing with its old volumes, so all of them count as whole disks. */

@@ -3,7 +3,14 @@ import type { Cluster } from "../cluster.ts";
 import type { GuestSetup } from "../guests/guest.ts";
 import { otherPoolsOf } from "../guests/storage.ts";
 import { jobsOf } from "../replication/jobs.ts";
-import { FAILOVERS_STATE, type Failover, failoversIn, isOpen, nameOf } from "../state/failovers.ts";
+import {
+  FAILOVERS_STATE,
+  type Failover,
+  failoversIn,
+  isOpen,
+  nameOf,
+  withDisksOf,
+} from "../state/failovers.ts";
 
 /** One guest as the two sides of a split have it. */
 interface Outcome extends Pick<Failover, "mustStart" | "haState"> {
@@ -52,7 +59,8 @@ export async function recordStaleInstance(
     const all = known ? takeovers.map((one) => (one === known ? record : one)) : [...takeovers, record];
     // If both sides have failed the guest over from one node, two services would save the same data.
     const single = all.filter((one, index) => !all.slice(0, index).some((other) => isSameWait(one, other)));
-    return { ...records, takeovers: single };
+    const twinsOf = (one: Failover) => [...all, fresh].filter((other) => isSameWait(one, other));
+    return { ...records, takeovers: single.map((one) => withDisksOf(one, twinsOf(one))) };
   });
   await cluster.replication.setEnabled(jobs, false);
 }

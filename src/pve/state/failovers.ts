@@ -231,6 +231,12 @@ export function oldDisksOf({ stage, disks = [] }: Failover): readonly string[] {
   return stage === "away" || stage === "saving" ? [] : disks;
 }
 
+/** A record that replaces others takes over their `disks`, because nothing else says that those are saved data. */
+export function withDisksOf(failover: Failover, replaced: readonly Failover[]): Failover {
+  const disks = [...new Set([failover, ...replaced].flatMap((one) => one.disks ?? []))];
+  return disks.length > 0 ? { ...failover, disks } : failover;
+}
+
 export function hasSavedData(failover: Failover): boolean {
   return failover.kept.length + oldDisksOf(failover).length > 0;
 }

@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import type { History } from "../../sim/histories/history.ts";
 import { play } from "../../sim/histories/play.ts";
+import { historyOf } from "../../sim/histories/seeds.ts";
 
 /* The shortest forms of random histories that have found a fault. */
 
@@ -147,6 +148,9 @@ const FOUND: Record<string, History> = {
       "heal",
     ],
   },
+  // These depend on the exact timing of their seeds.
+  "a second failover from a node keeps the record of the disks that the first one left there":
+    historyOf(9618),
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
