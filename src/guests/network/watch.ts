@@ -13,7 +13,7 @@ import type { ClusterView } from "./derive-layout.ts";
 const MEMBERS = "/etc/pve/.members";
 
 /** How long the last known quorum counts while /etc/pve is absent, so that restarting pve-cluster interrupts nobody. */
-const GRACE_MS = 20_000;
+export const GRACE_MS = 20_000;
 
 export interface Observation {
   /** It is missing if nothing is known, in which case the kernel stays as it is. */

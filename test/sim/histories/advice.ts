@@ -17,6 +17,8 @@ export async function followAdvice(
   const ordered = ["changes-set-aside", ...UNFINISHED, "guest-stray", "guest-off"].flatMap((id) =>
     findings.filter((one) => one.id === id),
   );
+  // An upgrade may be refused because of a later finding.
+  let refused: { what: string; end: string } | undefined;
   for (const finding of ordered) {
     const { id, fix, guest = "" } = finding;
     if (!here || (id === "guest-off" && !invariants.shouldStart(guest))) continue;
@@ -25,11 +27,12 @@ export async function followAdvice(
     const takesListed = id === "guest-stray" && history.dismisses && invariants.hasDisks(guest);
     if (invocation && !takesListed) {
       const end = await operate(setup, invocation, "wait");
-      if (end === "completed" || id !== "guest-stray") return { what: invocation.command, end };
+      if (end.startsWith("E_UPGRADE")) refused = { what: invocation.command, end };
+      else if (end === "completed" || id !== "guest-stray") return { what: invocation.command, end };
     }
     if (await useProxmox(setup, finding)) return { what: `the advice for ${id}`, end: "completed" };
   }
-  return undefined;
+  return refused;
 }
 
 /** Returns whether the advice has named anything to do. */

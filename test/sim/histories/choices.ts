@@ -74,6 +74,18 @@ export class Choices {
     this.announce(id, `${command} to its other instance`, [node]);
   }
 
+  /** Returns a function that takes back what this command announces from now on. */
+  checkpoint(command: string): () => void {
+    const earlier = new Set([...this.announced.values()].flat());
+    return () => {
+      for (const [id, all] of this.announced)
+        this.announced.set(
+          id,
+          all.filter((one) => one.what !== command || earlier.has(one)),
+        );
+    };
+  }
+
   isUndoPending(id: string): boolean {
     return this.announced.get(id)?.[0]?.what === UNDO;
   }

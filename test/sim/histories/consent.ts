@@ -16,6 +16,8 @@ export function watchPlans<T extends Ui>(setup: Setup, invocation: Invocation, u
 function accept(setup: Setup, invocation: Invocation, plan: string): void {
   const { ids, invariants } = setup;
   const { command, here, node } = invocation;
+  // An instance that has started just now belongs to the previous command.
+  if (invariants.choices.hasNewInstance()) invariants.write();
   const isOnNode = (id: string) => [here, node].some(({ db }) => db.guests.get(id)?.node === node.name);
   if (/^(?:failover(?: VMID| --from)?|recover(?: --keep| --put-back)?|failback --undo)$/.test(command))
     invariants.noteConsent(here);

@@ -137,6 +137,12 @@ export class Invariants {
       this.movedByProxmox.add(id);
       this.noteTakeover(id, sim.node(name));
       this.choices.announceByHa(id, sim.node(name));
+      // HA completes a fencing that it finds in the surviving database, although that node has had quorum and runs the guest.
+      if (
+        sim.node(name).ring.some((one) => one.name !== name && one.running.has(id)) &&
+        this.forcedByHand.size > 0
+      )
+        this.instances.undecided.add(id);
       // The QDevice can give quorum to a node that has missed the recovery. tailmox has no part in that.
       if (sim.node(name).votes.device) this.instances.allowTwice(id);
     }

@@ -1,3 +1,4 @@
+import { GRACE_MS } from "../../../src/guests/network/watch.ts";
 import { macOf } from "../cards.ts";
 import { advertisersOf, proxiesOf } from "../guest-network.ts";
 import { routesOf } from "../programs/routes.ts";
@@ -7,6 +8,10 @@ const OWNERS_ROUTES = ["10.1.0.0/16", "0.0.0.0/0", "::/0"];
 
 /** The services need a moment to follow the cluster, so a rule counts as broken only after this time. */
 const LAG_MS = 6_000;
+const UNMOUNTED = "without /etc/pve";
+
+/** A route is meant to outlast a restart of pve-cluster. */
+const lagOf = (rule: string) => LAG_MS + (rule.endsWith(UNMOUNTED) ? GRACE_MS : 0);
 
 /**
  * What must hold in every history with `tailmox network enable`, for guests whose home is the site of pve1:
@@ -30,7 +35,7 @@ export class NetworkInvariants {
       const nowMs = sim.clock.monotonic();
       const broken = [...this.lostRoutes(), ...guests.flatMap((id) => this.brokenBy(id))];
       this.sinceMs = new Map(broken.map((rule) => [rule, this.sinceMs.get(rule) ?? nowMs]));
-      this.violation ??= broken.find((rule) => nowMs - (this.sinceMs.get(rule) ?? nowMs) >= LAG_MS);
+      this.violation ??= broken.find((rule) => nowMs - (this.sinceMs.get(rule) ?? nowMs) >= lagOf(rule));
     });
   }
 
@@ -59,7 +64,10 @@ export class NetworkInvariants {
       ...strays.filter(() => !isByOthers()).map(({ name }) => `guest ${id} is on the LAN of ${name}`),
       ...advertisers
         .filter(({ isQuorate }) => !isQuorate)
-        .map(({ name }) => `${name} advertises ${address} without quorum`),
+        .map(
+          ({ name, isMounted }) =>
+            `${name} advertises ${address} ${isMounted ? "without quorum" : UNMOUNTED}`,
+        ),
       // After a forced quorum, each side of a split brain may own the guest.
       ...(new Set(advertisers.map(({ ring }) => ring)).size < advertisers.length
         ? [`${address} is advertised twice`]

@@ -9,6 +9,7 @@ import { settingOn } from "./step-invariants.ts";
 
 /** The operator gives up on a command after this long. */
 const PATIENCE_MS = 6 * 60_000;
+const CHANGES_CLUSTER = /^\w+: (?:(?:write|move|remove|mv -T --) \/etc\/pve\/|pvecm|qm|pct|ha-manager)/;
 
 /** Runs a command, and returns "completed", "killed", "nothing to do" or the code of its error. */
 export async function operate(setup: Setup, invocation: Invocation, run: Event["run"]): Promise<string> {
@@ -23,10 +24,18 @@ export async function operate(setup: Setup, invocation: Invocation, run: Event["
   const noteRemoval = command === "replicate --remove" ? setup.step?.watchRemoval(here, guest) : undefined;
   setup.invariants.unfinished.add(invocation);
   const linesBefore = sim.log.length;
+  const withdrawals = [setup.invariants.splits.checkpoint(), setup.invariants.choices.checkpoint(command)];
   try {
     const outcome = await sim.runUntilKilled(here.name, typeof run === "number" ? run : Infinity, work);
     const end = outcome === "killed" ? outcome : outcome.result === undefined ? "nothing to do" : "completed";
     if (end === "completed") setup.invariants.unfinished.delete(invocation);
+    // A failover that dies before its first change to the cluster has decided nothing.
+    if (
+      end === "killed" &&
+      command.startsWith("failover") &&
+      !sim.log.slice(linesBefore).some((line) => CHANGES_CLUSTER.test(line))
+    )
+      for (const withdraw of withdrawals) withdraw();
     sim.log.push(`-- ${end}`);
     return end;
   } catch (error) {

@@ -162,7 +162,9 @@ async function decide(setup: Setup, first: readonly Finding[], outcomes: Played[
   invariants.check();
   invariants.assertExplained(first);
   for (let round = 0; round <= 2 * ids.length && needsOwner(setup); round++) {
-    const outcome = await followAdvice(setup, round === 0 ? first : await diagnose(setup));
+    const findings = round === 0 ? first : await diagnose(setup);
+    if (round > 0) await rescanAsAdvised(setup, findings);
+    const outcome = await followAdvice(setup, findings);
     if (!outcome) return;
     outcomes.push(outcome);
     await sim.wait(60_000);

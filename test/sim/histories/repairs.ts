@@ -150,6 +150,7 @@ async function restoreDatabase({ sim, ids, invariants }: Setup, node: SimNode): 
   await sim.wait(10_000);
   // No watchdog fences a node until HA has taken up its guests again.
   for (const id of managed) invariants.instances.allowTwice(id);
+  invariants.writes.followRestore(node.db, restored);
   invariants.splits.replace(node.db, restored, true);
   for (const one of ring) {
     Object.assign(one, { db: restored.clone(), durable: restored.clone() });

@@ -23,7 +23,7 @@ export interface Loss {
 /** Knows what plain Proxmox keeps and discards. It follows the databases themselves, and never reads tailmox's copies. */
 export class Splits {
   readonly onLoss: ((loss: Loss) => void)[] = [];
-  private readonly changes: Change[] = [];
+  private readonly changes: (Change | undefined)[] = [];
 
   constructor(sim: Simulator) {
     sim.onMerge = (kept, others) => {
@@ -43,6 +43,15 @@ export class Splits {
   /** What the owner has decided stays decided after a power failure. */
   noteForGood({ db, ring }: SimNode, change: Change): void {
     this.note([db, ...ring.map(({ durable }) => durable)], change);
+  }
+
+  /** Returns a function that takes back each consent that is noted from now on. */
+  checkpoint(): () => void {
+    const { length } = this.changes;
+    return () => {
+      for (const [label, change] of this.changes.entries())
+        if (label >= length && change?.kind === "consent") this.changes[label] = undefined;
+    };
   }
 
   replace(discarded: Database, kept: Database, isRestore: boolean): void {

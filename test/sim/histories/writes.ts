@@ -10,6 +10,7 @@ import type { SimNode, Volume } from "../world.ts";
 /** The writes that guests have had acknowledged, and where they are now. */
 export class Writes {
   private readonly acknowledged = new Set<string>();
+  private readonly unlisted = new Set<Volume>();
 
   constructor(private readonly sim: Simulator) {}
 
@@ -46,6 +47,17 @@ export class Writes {
     this.giveUp(erased.filter((write) => !inUse.has(write)));
   }
 
+  /**
+   * The owner restores a config.db that does not know of some disks on LVM. As in plain Proxmox, they then only have to stay
+   * intact. One on ZFS still has to be saved, because replication would overwrite it.
+   */
+  followRestore(before: Database, restored: Database): void {
+    for (const node of this.sim.nodes)
+      for (const [name, volume] of node.volumes)
+        if (name.startsWith(THIN_POOL) && isListed(before, node, name) && !isListed(restored, node, name))
+          this.unlisted.add(volume);
+  }
+
   /** Returns a write that exists nowhere. */
   destroyed(): string | undefined {
     return this.missingFrom((_node, _name, volume) => contentOf(volume));
@@ -55,12 +67,9 @@ export class Writes {
   unsaved(): string | undefined {
     return this.missingFrom((node, name, volume) => {
       if (!node.isOn || name.includes("/kept-")) return contentOf(volume);
-      const { db } = node;
-      const volid = `${name.startsWith(THIN_POOL) ? "local-lvm" : "local-zfs"}:${basename(name)}`;
-      const isCurrent = [...db.guests.values()].some(
-        (guest) => guest.node === node.name && db.files.get(guest.path)?.includes(volid),
-      );
-      return isCurrent || this.isLeftBehind(node, name, volume) || isRecorded(db, node.name, volid)
+      return isListed(node.db, node, name) ||
+        this.isLeftBehind(node, name, volume) ||
+        this.unlisted.has(volume)
         ? volume.data
         : [];
     });
@@ -93,6 +102,14 @@ export class Writes {
     const found = new Set([...local, ...[...shared.values()].flatMap(({ data }) => data)]);
     return [...this.acknowledged].find((write) => !found.has(write));
   }
+}
+
+function isListed(db: Database, node: SimNode, name: string): boolean {
+  const volid = `${name.startsWith(THIN_POOL) ? "local-lvm" : "local-zfs"}:${basename(name)}`;
+  const isCurrent = [...db.guests.values()].some(
+    (guest) => guest.node === node.name && db.files.get(guest.path)?.includes(volid),
+  );
+  return isCurrent || isRecorded(db, node.name, volid);
 }
 
 /** Whether tailmox lists a volume as a disk that a failover left out, or as the old disk of a restored guest. */
