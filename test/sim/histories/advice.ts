@@ -26,7 +26,12 @@ export async function followAdvice(
     const invocation = parseAdvice(setup, fix, { command: "follow doctor", here, node: here, guest });
     const takesListed = id === "guest-stray" && history.dismisses && invariants.hasDisks(guest);
     if (invocation && !takesListed) {
+      const linesBefore = sim.log.length;
       const end = await operate(setup, invocation, "wait");
+      // The command names the next step for a guest that it leaves out.
+      const left = sim.log.slice(linesBefore).find((line) => line.startsWith("(left)"));
+      if (left && (await useProxmox(setup, { ...finding, fix: left })))
+        return { what: invocation.command, end };
       if (end.startsWith("E_UPGRADE")) refused = { what: invocation.command, end };
       else if (end === "completed" || id !== "guest-stray") return { what: invocation.command, end };
     }

@@ -112,11 +112,12 @@ export function workOf(setup: Setup, invocation: Invocation): Work<unknown> {
           await failBack(cluster, { ...consent, guests: [], limitMbit, ...(site && { node: site }) }, ui)
         ).guests[0];
       case "failback --undo": {
-        const { guests } = await failBack(
+        const { guests, left } = await failBack(
           cluster,
           { ...consent, guests: [guest], limitMbit, undo: true, ...(invocation.namesNode && { node }) },
           ui,
         );
+        sim.log.push(...left.map(({ why, fix }) => `(left) ${why}; fix: ${fix}`));
         if (guests.length > 0) setup.invariants.assertUndone(guest);
         return guests[0];
       }

@@ -29,7 +29,9 @@ export class Instances {
     if (nodes.some(({ canWrite, ring, db }) => !canWrite || ring.length < db.nodeNames.length))
       this.lastOutageMs = nowMs;
     const hosts = nodes.filter(({ running }) => running.has(id));
-    if (hosts.length < 2 && nowMs - this.lastOutageMs > GRACE_MS)
+    // An instance that was left running as the only one becomes a second one when Proxmox starts the other.
+    const hasStray = hosts.some(({ db, name }) => db.guests.get(id)?.node !== name);
+    if (hosts.length < 2 && !hasStray && nowMs - this.lastOutageMs > GRACE_MS)
       for (const set of [this.allowed, this.undecided]) set.delete(id);
     const isTogether = hosts.some(
       (one) => one.canWrite && hosts.some((other) => other !== one && other.ring === one.ring),

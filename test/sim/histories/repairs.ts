@@ -1,6 +1,7 @@
 import { type Database, MASTER_CONF } from "../database.ts";
 import { isManaged, moveConfig, startGuest } from "../programs/guests.ts";
 import { ignoreExit } from "../programs/replication.ts";
+import { routesOf } from "../programs/routes.ts";
 import type { SimNode } from "../world.ts";
 import { PASSWORDS, USERS } from "./edits.ts";
 import { type Event, pick, type Repair } from "./history.ts";
@@ -71,11 +72,12 @@ const REPAIRS: Record<Repair, Action> = {
   },
   "back up the roots": {
     isFit: ({ canWrite }) => canWrite,
-    act(_, { ring }) {
+    act({ sim }, { ring }) {
       for (const node of ring)
         roots.set(node, {
           db: node.db.clone(),
           files: [...node.files].filter(([path]) => ON_ROOT.test(path)),
+          routes: routesOf(sim).advertised.get(node) ?? [],
         });
     },
   },
@@ -118,8 +120,11 @@ async function moveAll({ sim, ids, invariants }: Setup, node: SimNode): Promise<
   for (const id of moved) await node.atOwnTime(() => Promise.try(startGuest, node, id)).catch(ignoreExit);
 }
 
-/** A snapshot of each node's root dataset, which contains its config.db but no guest's disks. */
-const roots = new WeakMap<SimNode, { readonly db: Database; readonly files: readonly [string, string][] }>();
+/** A snapshot of each node's root dataset, which contains its config.db and tailscaled's routes, but no guest's disks. */
+const roots = new WeakMap<
+  SimNode,
+  { readonly db: Database; readonly files: readonly [string, string][]; readonly routes: readonly string[] }
+>();
 const ON_ROOT = /^\/(?:etc|root|usr|var)\//;
 
 /** The owner does not go back to a time when the cluster had other members. */
@@ -134,6 +139,7 @@ async function rollBackRoot({ sim }: Setup, node: SimNode): Promise<void> {
   node.crash();
   for (const path of node.files.keys()) if (ON_ROOT.test(path)) node.files.delete(path);
   for (const [path, text] of root.files) node.files.set(path, text);
+  routesOf(sim).advertised.set(node, [...root.routes]);
   Object.assign(node, { db: root.db.clone(), durable: root.db.clone() });
   await sim.wait(10_000);
   node.boot();

@@ -120,9 +120,11 @@ export class StepInvariants {
     const members = this.sim.nodes.filter(({ canWrite, isStandalone }) => canWrite && !isStandalone);
     const problem = this.overwritten() ?? members.map((node) => this.problemOn(node)).find(Boolean);
     if (problem) throw new Error(problem);
-    const lacking = ids.filter(
-      (id) => !this.unwanted.has(id) && members.some((node) => lacksReplica(node, id)),
-    );
+    const isLacking = (id: string) =>
+      !this.unwanted.has(id) && members.some((node) => lacksReplica(node, id));
+    // A job that the step has just repaired runs with the next minute.
+    if (ids.some(isLacking)) await this.sim.wait(70_000);
+    const lacking = ids.filter(isLacking);
     const findings = lacking.length > 0 ? await diagnose() : [];
     const silent = lacking.find(
       (id) =>
