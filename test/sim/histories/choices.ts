@@ -145,6 +145,11 @@ export class Choices {
     return this.announced.get(id)?.some(({ what }) => DECISIONS.test(what) || what === "restore") === true;
   }
 
+  isFailedOverTo(id: string, node: SimNode): boolean {
+    const { what = "" } = this.validOf(id).at(-1) ?? {};
+    return what.startsWith("failover") && what.endsWith(` on ${node.name}`) && owns(node, id);
+  }
+
   /** Ends the validity of all choices but the last one, of which every node has learnt. */
   confirm(id: string): void {
     this.valid.set(

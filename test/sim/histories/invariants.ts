@@ -70,7 +70,11 @@ export class Invariants {
     this.splits = new Splits(sim);
     this.choices = new Choices(sim, ids, this.splits);
     this.edits = new Edits(sim, this.splits);
-    this.stops = new Stops(sim, ids, (id) => this.choices.isAwaited(id) || this.givenUp.has(id));
+    this.stops = new Stops(
+      sim,
+      ids,
+      (id) => this.choices.isAwaited(id) || this.givenUp.has(id) || this.awaitsSharedDisk(id),
+    );
     this.splits.onLoss.push((loss) => this.followLoss(loss));
     sim.clock.every(2_000, () => {
       this.stops.follow();
@@ -86,6 +90,16 @@ export class Invariants {
     this.followHa();
     for (const id of this.ids) this.writes.write(id);
     this.choices.follow();
+  }
+
+  /** A failover stands even if its node has rebooted since, and cannot start its guest while another instance has the disk. */
+  private awaitsSharedDisk(id: string): boolean {
+    const { shared, nodes } = this.sim;
+    return (
+      shared.has(`shared:vm-${id}-disk-0`) &&
+      !this.shutDown.has(id) &&
+      nodes.some((node) => node.canWrite && !node.running.has(id) && this.choices.isFailedOverTo(id, node))
+    );
   }
 
   /** docs/failback.md names this limit: without a failover, only a snapshot keeps the next run from rolling a volume back. */
@@ -140,7 +154,7 @@ export class Invariants {
       // HA completes a fencing that it finds in the surviving database, although that node has had quorum and runs the guest.
       if (
         sim.node(name).ring.some((one) => one.name !== name && one.running.has(id)) &&
-        this.forcedByHand.size > 0
+        sim.logged(/^-- (?:force quorum|restore config\.db)/).length > 0
       )
         this.instances.undecided.add(id);
       // The QDevice can give quorum to a node that has missed the recovery. tailmox has no part in that.

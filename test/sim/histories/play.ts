@@ -3,6 +3,7 @@ import type { Finding } from "../../../src/health/finding.ts";
 import { HA_NOTE } from "../../../src/pve/ha/disarm.ts";
 import { LEAVE_STATE } from "../../../src/pve/state/leave.ts";
 import { SET_ASIDE_STATE } from "../../../src/pve/state/set-aside.ts";
+import { isFencing } from "../programs/ha.ts";
 import { simulate } from "../simulator.ts";
 import { COROSYNC_MASK, type SimNode } from "../world.ts";
 import { followAdvice } from "./advice.ts";
@@ -111,6 +112,8 @@ async function finish(setup: Setup, { outcomes }: Played, stopTimers?: () => voi
   await awaitRouters(setup);
   await repairMembership(setup, outcomes);
   if (setup.history.points) await passAnHour(sim);
+  // HA completes a fencing even if the node is back, and the owner has to see the result.
+  if (sim.nodes.some((node) => node.canWrite && isFencing(node))) await sim.wait(80_000);
   await runJobs(sim);
   await settle();
   const findings = needsOwner(setup) ? await diagnose(setup) : undefined;

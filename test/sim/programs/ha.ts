@@ -47,6 +47,10 @@ export function hasHaError(node: SimNode, id: string): boolean {
   return (services[`vm:${id}`] ?? services[`ct:${id}`])?.state === "error";
 }
 
+export function isFencing(node: SimNode): boolean {
+  return Object.values(readStatus(node).service_status).some(({ state }) => state === "fence");
+}
+
 function editStatus(node: SimNode, edit: (status: Status) => void): void {
   const status = readStatus(node);
   edit(status);
