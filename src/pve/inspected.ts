@@ -128,8 +128,8 @@ export interface InspectedNode {
   readonly lateCopies: readonly LateCopy[] | undefined;
   /** The space of the storages in which the node has a replicated guest or a replica. */
   readonly replicatedPools?: readonly PoolSpace[];
-  /** Why the state of the ZFS pools is not known. */
-  readonly poolsUnknown?: "failed" | "late" | undefined;
+  /** The node uses ZFS, but cannot list its pools. */
+  readonly poolsUnknown?: true | undefined;
   /** The state of each ZFS pool that is not online. */
   readonly unhealthyPools?: ReadonlyMap<string, string>;
   readonly initialSyncs?: readonly SyncProgress[];

@@ -76,7 +76,6 @@ export function factsOf(
   const usesZfs =
     Boolean(text("poolSpace")) ||
     jobs.some(({ guest, target }) => [target, owners?.get(guest)].includes(node.name));
-  const poolFailure = usesZfs && answer("poolHealth")?.exitCode ? "failed" : undefined;
   return {
     ...node,
     ageMs: 0,
@@ -147,7 +146,7 @@ export function factsOf(
     unreadableFiles: [...unreadableIn(node.name, text), ...moves.unreadable],
     certificateDays: daysLeft(text("certificate") ?? ""),
     failedCopies: failedCopies(text("copies") ?? "", jobs, text("spaceErrors")),
-    poolsUnknown: answer("conf") && gathered?.late.has("poolHealth") ? "late" : poolFailure,
+    poolsUnknown: usesZfs && answer("poolHealth")?.exitCode ? true : undefined,
     unhealthyPools: parseUnhealthyPools(text("poolHealth") ?? ""),
     replicatedPools: [...parseSpace(text("poolSpace") ?? "").values()].filter(({ guests }) =>
       jobs.some(({ guest }) => guests.includes(guest)),

@@ -30,16 +30,16 @@ function unhealthyPools({ members }: InspectedCluster): Finding[] {
   );
 }
 
-/** A pool that is merely busy can be late too, so that causes no alert. */
+/** A listing that is merely late is reported like any other late answer. */
 function unknownPools({ members }: InspectedCluster): Finding[] {
   return members
     .filter(({ poolsUnknown }) => poolsUnknown)
-    .map(({ name, poolsUnknown }) => ({
+    .map(({ name }) => ({
       id: "pool-unknown",
-      level: poolsUnknown === "late" ? "advice" : "danger",
+      level: "danger",
       members: [name],
       what: `the health of the ZFS pools on ${name} is unknown`,
-      why: `zpool list ${poolsUnknown === "late" ? "does not answer in time" : "fails"} there, so a failed pool would go unnoticed.`,
+      why: "zpool list fails there, so a failed pool would go unnoticed.",
       fix: `on ${name}, look for the cause with: zpool status; dmesg`,
     }));
 }

@@ -89,7 +89,7 @@ test.each([
 ])("the failed node's disk is not rolled back before %s", (_, command) =>
   booted(CHANGED, {}, async (sim, volume) => {
     setRecords(sim, OPEN);
-    sim.node("pve1").running.set("100", []);
+    for (const name of ["pve1", "pve2"]) sim.node(name).running.set("100", []);
     await expectToWaitFor(sim, command, () => !volume.data.includes(PIN));
   }),
 );

@@ -36,7 +36,6 @@ test.each<[string, Record<string, string>, string[], string[]]>([
   ["fails on a node with datasets", { poolSpace: "rpool\t1\t9\n" }, [], ["danger"]],
   ["fails on the target of a job", { copyJobs: "local: 100-0\n\ttarget pve1\n" }, [], ["danger"]],
   ["fails on a node without ZFS", {}, [], []],
-  ["hangs", { conf: "" }, ["poolHealth"], ["advice"]],
   ["is late like everything else", {}, ["poolHealth", "conf"], []],
 ])("the finding for a zpool list that %s", (_, texts, late, levels) => {
   const answers = new Map(Object.entries(texts).map(([name, stdout]) => [name, { exitCode: 0, stdout }]));

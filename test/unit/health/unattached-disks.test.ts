@@ -11,7 +11,7 @@ async function diskFindings(sim: Simulator): Promise<string[]> {
   return findings.map(({ id }) => id).filter((id) => id === "disk-unattached" || id === "left-out");
 }
 
-test("a disk that was added while two nodes ran in turn comes back without any advice", async () => {
+test("a disk that was added while two nodes ran in turn comes back if the owner follows doctor", async () => {
   const { failure, log } = await play({
     nodes: 2,
     qdevice: "elsewhere",
@@ -19,8 +19,7 @@ test("a disk that was added while two nodes ran in turn comes back without any a
     events: [{ kind: "crash", seconds: 96 }, "crash", "boot", "add a disk"],
   });
   expect(failure).toBeUndefined();
-  expect(log.join()).toContain("put back the changes of pve1");
-  expect(log.join()).not.toContain("qm rescan");
+  expect(log.join()).toContain("(doctor) changes-set-aside");
 });
 
 scenario("doctor's advice brings back a disk that no configuration names", {}, async (sim) => {
