@@ -32,7 +32,7 @@ export async function areSyncsWaiting(cluster: Cluster): Promise<boolean> {
   return true;
 }
 
-/** Only the service writes the queue directly. Everything else uses `editQueue`. */
+/** Only the service writes the queue directly. Everything else does so within `editQueue`. */
 export async function writeQueue(host: Host, queue: InitialSync[]): Promise<void> {
   await host.change({ what: `write ${QUEUE_FILE}`, undo: UNDO_SYNC }, (writer) =>
     writeState(writer, QUEUE_STATE, { schemaVersion: 1, writtenMs: clock.now(), copies: queue }),

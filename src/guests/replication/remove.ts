@@ -12,7 +12,7 @@ import type { Dataset, Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
 import { initialSyncPrefix, jobPrefix, parseJobSnapshot } from "../../pve/zfs/names.ts";
 import { acceptLoss, acceptSteps } from "./auto/accept.ts";
 import { readReplicatedGuest } from "./facts.ts";
-import { editQueue, readQueue, union } from "./queue.ts";
+import { editQueue, readQueue, union, writeQueue } from "./queue.ts";
 import { dropSnapshots } from "./snapshots.ts";
 
 export interface RemoveRequest {
@@ -27,6 +27,7 @@ interface Removal extends ReplicaId {
   readonly source: PveNode;
   readonly queued: InitialSync | undefined;
   readonly job: string | undefined;
+  readonly keep: boolean;
   readonly datasets: readonly string[];
 }
 
@@ -119,7 +120,7 @@ async function findRemovals(
       queued?.datasets ?? [],
       volumes.map(({ dataset }) => dataset),
     );
-    removals.push({ ...id, source, queued, job, datasets });
+    removals.push({ ...id, source, queued, job, keep, datasets });
   }
   return removals;
 }
@@ -202,7 +203,7 @@ function stopStep(
   titleSuffix: string,
   cleanUp: () => Promise<string>,
 ): Step {
-  const { guest, target, source, queued, job } = removal;
+  const { guest, target, source, queued, job, keep } = removal;
   const end = async () => {
     // The job is looked up again, because the service on the source may have created it since the plan was made.
     const config = await readClusterConfig(source);
@@ -210,6 +211,7 @@ function stopStep(
     // Cleaning up after a guest that has moved on says nothing about whether it should have a replica.
     if (current || (queued && config.homes.get(guest) === source.name))
       await acceptLoss(config, [guest], target);
+    if (queued && !keep) await markCancelled(removal);
     if (current) await cluster.replication.deleteEntry(source, current);
     return cleanUp();
   };
@@ -227,6 +229,16 @@ function stopStep(
       return result;
     },
   };
+}
+
+/** If the removal is interrupted, the service then deletes what it has sent, instead of creating the job again. */
+async function markCancelled(removal: Removal): Promise<void> {
+  const cancelled = "its replication was removed";
+  const queue = await readQueue(removal.source);
+  await writeQueue(
+    removal.source,
+    queue.map((one) => (isSameReplica(one, removal) ? { ...one, cancelled } : one)),
+  );
 }
 
 async function releaseAll({ source, target, datasets }: Removal): Promise<string> {

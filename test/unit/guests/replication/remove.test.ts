@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { SERVICE } from "../../../../src/guests/replication/queue.ts";
 import { takeSnapshot } from "../../../sim/programs/zfs.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 import {
@@ -183,4 +184,20 @@ test("a second run completes a removal that was killed, and the guest can be rep
     expect(diskOn(sim, "pve2").data).toEqual(diskOn(sim, "pve1").data);
   });
   expect(kills).toBeGreaterThan(4);
+});
+
+test("an initial sync does not create its job again after a removal that was killed", async () => {
+  await killAtEachChange({}, async (sim, interrupted) => {
+    await sim.addGuest("100", { replicas: [] });
+    await sim.run("pve1", replicate());
+    await until(() => jobsText(sim) !== "");
+    const source = sim.node("pve1");
+    const service = (verb: string) => sim.exec(source, source.system, ["systemctl", verb, SERVICE.unit]);
+    await service("stop");
+    await interrupted("pve3", remove());
+    if (jobsText(sim) !== "" || queueText(sim) === undefined) return;
+    await service("start");
+    await untilSynced(sim);
+    expect(jobsText(sim)).toBe("");
+  });
 });
