@@ -29,13 +29,6 @@ export async function operate(setup: Setup, invocation: Invocation, run: Event["
     const outcome = await sim.runUntilKilled(here.name, typeof run === "number" ? run : Infinity, work);
     const end = outcome === "killed" ? outcome : outcome.result === undefined ? "nothing to do" : "completed";
     if (end === "completed") setup.invariants.unfinished.delete(invocation);
-    // A failover that dies before its first change to the cluster has decided nothing.
-    if (
-      end === "killed" &&
-      command.startsWith("failover") &&
-      !sim.log.slice(linesBefore).some((line) => CHANGES_CLUSTER.test(line))
-    )
-      for (const withdraw of withdrawals) withdraw();
     sim.log.push(`-- ${end}`);
     return end;
   } catch (error) {
@@ -45,6 +38,10 @@ export async function operate(setup: Setup, invocation: Invocation, run: Event["
     return code;
   } finally {
     noteRemoval?.();
+    // A command that fails before its first change to the cluster has decided nothing.
+    const hasChanged = sim.log.slice(linesBefore).some((line) => CHANGES_CLUSTER.test(line));
+    if (setup.invariants.unfinished.has(invocation) && /^(?:failover|restore)/.test(command) && !hasChanged)
+      for (const withdraw of withdrawals) withdraw();
     // A refusal changes nothing. The histories show no plan for a migration.
     if (command !== "migrate" && !sim.log.slice(linesBefore).some((line) => line.startsWith("(plan)")))
       setup.invariants.unfinished.delete(invocation);
