@@ -93,8 +93,7 @@ export class Choices {
   /** HA acts for the owner, unless it recovers an instance that the owner has already replaced. */
   announceByHa(id: string, node: SimNode): void {
     const isAnnounced = this.announced.get(id)?.some(({ nodes, tips }) => nodes.includes(node) && !tips);
-    if (!isAnnounced && this.validOf(id).some(({ informed }) => informed.has(node)))
-      this.announce(id, BY_HA, [node]);
+    if (!isAnnounced && this.isKnownTo(id, node)) this.announce(id, BY_HA, [node]);
   }
 
   /** Chooses the instance that runs on a node. With `mayLose`, the earlier choices stay valid too. */
@@ -148,6 +147,10 @@ export class Choices {
   isFailedOverTo(id: string, node: SimNode): boolean {
     const { what = "" } = this.validOf(id).at(-1) ?? {};
     return what.startsWith("failover") && what.endsWith(` on ${node.name}`) && owns(node, id);
+  }
+
+  isKnownTo(id: string, node: SimNode): boolean {
+    return this.validOf(id).some(({ informed }) => informed.has(node));
   }
 
   /** Ends the validity of all choices but the last one, of which every node has learnt. */

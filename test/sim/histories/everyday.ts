@@ -115,7 +115,8 @@ const ACTIONS: Record<Everyday, (owner: Owner) => Promise<unknown>> = {
       );
       // docs/guest-network.md asks for this.
       if (setup.network) await setup.sim.wait(70_000);
-      if (isChosen) choices.announce(id, "backup", [node]);
+      // The other side may have failed the guest over meanwhile.
+      if (isChosen && choices.isKnownTo(id, node)) choices.announce(id, "backup", [node]);
     });
   },
 };

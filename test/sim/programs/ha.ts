@@ -25,6 +25,8 @@ interface Status {
 }
 
 const WATCHDOG_S = 60;
+/** A local resource manager without services keeps its watchdog for this long. */
+const IDLE_S = 600;
 const FENCE_S = 60;
 const RECOVER_S = 120;
 
@@ -65,7 +67,7 @@ export function freezeServices(node: SimNode): void {
   });
 }
 
-const watchdog = () => ({ renewed: Number.POSITIVE_INFINITY });
+const watchdog = () => ({ renewed: Number.POSITIVE_INFINITY, needed: Number.NEGATIVE_INFINITY });
 
 export function tick(node: SimNode): void {
   const { world } = node;
@@ -74,10 +76,15 @@ export function tick(node: SimNode): void {
   const dog = node.remember(watchdog);
   // A stopped local resource manager acts on no service, and has closed its watchdog.
   if (node.stopped.has("pve-ha-lrm")) {
-    dog.renewed = Number.POSITIVE_INFINITY;
+    Object.assign(dog, watchdog());
     return;
   }
   if (!node.canWrite) {
+    // The idle time is modelled only for a guest that has just been handed back to HA.
+    const hasGuest = [...requestedStates(node.db).keys()].some(
+      (sid) => node.db.guests.get(sid.slice(3))?.node === node.name,
+    );
+    if (hasGuest && world.seconds - dog.needed < IDLE_S) dog.renewed = Math.min(dog.renewed, world.seconds);
     // HA reports that it is disarmed only once every node has closed its watchdog.
     if (readStatus(node).disarm) dog.renewed = Number.POSITIVE_INFINITY;
     if (world.seconds - dog.renewed < WATCHDOG_S) return;
@@ -91,6 +98,7 @@ export function tick(node: SimNode): void {
     const own = Object.entries(status.service_status).filter(([, service]) => service.node === node.name);
     const isActing = !status.disarm;
     dog.renewed = own.length > 0 && isActing ? world.seconds : Number.POSITIVE_INFINITY;
+    if (own.length > 0) dog.needed = isActing ? world.seconds : Number.NEGATIVE_INFINITY;
     if (isActing) for (const [sid, service] of own) act(node, sid, service);
   });
 }
