@@ -35,6 +35,8 @@ export async function operate(setup: Setup, invocation: Invocation, run: Event["
     const code = error instanceof UserError ? error.code : "E_INTERNAL";
     if (code === "E_INTERNAL") sim.defects.push(error);
     sim.log.push(`-- ${error}`);
+    if (error instanceof UserError && code === "E_MOVE")
+      sim.log.push(`(left) ${error.likely}; fix: ${error.fix}`);
     return code;
   } finally {
     noteRemoval?.();
