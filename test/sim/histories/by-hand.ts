@@ -71,6 +71,9 @@ async function relocate(
   if (kind === "move by hand" ? source.isOn || !hasReplica : !source.isOn) return;
   sim.log.push(`-- ${kind} ${id} from ${source.name} to ${target.name}`);
   invariants.movedByProxmox.add(id);
+  // The migration's lock makes Proxmox refuse the start by a command that has just shut the guest down.
+  if (kind === "migrate by hand" && invariants.choices.isAwaited(id) && !source.running.has(id))
+    invariants.stops.excuse(id);
   if (kind === "migrate by hand")
     return void source.atOwnTime(() => migrateGuest(source, id, target, true)).catch(ignoreExit);
   invariants.instances.allowTwice(id);

@@ -41,7 +41,7 @@ export class Invariants {
   readonly choices: Choices;
   readonly splits: Splits;
   readonly edits: Edits;
-  private readonly stops: Stops;
+  readonly stops: Stops;
   /** The guests that the owner has deleted, or removed with their node. */
   readonly givenUp = new Set<string>();
   /** The guests of which the owner has shut down an instance, with `tailmox guest` or for a `recover --keep` that did not complete. */

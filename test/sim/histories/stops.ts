@@ -48,6 +48,10 @@ export class Stops {
       if (running.has(id) && db.guests.get(id)?.node === name) this.ofMajority.add(running.get(id));
   }
 
+  excuse(id: string): void {
+    this.stopped.delete(id);
+  }
+
   isStoppedByTailmox(id: string): boolean {
     return this.stopped.has(id);
   }
