@@ -211,6 +211,10 @@ export class Invariants {
       const reasons = [
         ...(state === OFF ? [] : ["guest-stray"]),
         ...(this.unfinished.size > 0 ? UNFINISHED : []),
+        // An upgrade ends when it reboots its own node, and its plan says so.
+        ...(this.sim.logged(/Run the command again afterwards to start/).length > 0
+          ? ["upgrade-unfinished"]
+          : []),
         ...(this.retired.has(id) ? ["guest-off"] : []),
         ...(this.isLeftByProxmox(id) ? ["guest-off", "changes-set-aside"] : []),
       ];
