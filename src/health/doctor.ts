@@ -74,7 +74,16 @@ export async function diagnoseCluster(
   // The failback attaches a disk that was left out.
   const isLeftOut = ({ id, guest, members }: Finding) =>
     id === "disk-unattached" && leftOut.some((one) => one.guest === guest && one.members[0] === members[0]);
-  const guests = [...found.filter((one) => !isLeftOut(one)), ...leftOut, ...renamed, ...undos];
+  // So may the changes that were set aside, with which a rescan would conflict.
+  const isSetAside = ({ id, members }: Finding) =>
+    id === "disk-unattached" &&
+    facts.members.some(({ name, protection }) => name === members[0] && protection?.setAside);
+  const guests = [
+    ...found.filter((one) => !isLeftOut(one) && !isSetAside(one)),
+    ...leftOut,
+    ...renamed,
+    ...undos,
+  ];
   const network = networkFindings(networkFactsOf(facts, configs), repairCards);
   const settings = comparesSettings
     ? await readSettingFindings(inspection, withinMs)

@@ -20,6 +20,7 @@ test("a disk that was added while two nodes ran in turn comes back if the owner 
   });
   expect(failure).toBeUndefined();
   expect(log.join()).toContain("(doctor) changes-set-aside");
+  expect(log.join()).not.toContain("qm rescan");
 });
 
 scenario("doctor's advice brings back a disk that no configuration names", {}, async (sim) => {
