@@ -14,8 +14,8 @@ import {
 } from "../src/cli/command.ts";
 import { TOPICS, titleOf } from "../src/commands/help.ts";
 import { EXIT_STATUS, EXPLAINED_ERRORS } from "../src/commands/help-errors.ts";
+import { SETTINGS } from "../src/model/settings/keys.ts";
 import { COMMANDS, makeProgram } from "../src/program.ts";
-import { SETTINGS } from "../src/pve/settings/keys.ts";
 import { SWITCHES } from "../src/settings/switches.ts";
 import { hostChanges } from "./host-changes.ts";
 

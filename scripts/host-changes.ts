@@ -1,9 +1,9 @@
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { isClusterWide } from "../src/host/state-file.ts";
-import type { Installed } from "../src/pve/state/installed.ts";
-import { FILES } from "../src/pve/state/registry.ts";
-import { PERMANENT_UNITS, TEMPORARY_UNITS } from "../src/pve/state/units.ts";
+import type { Installed } from "../src/model/registry/installed.ts";
+import { FILES } from "../src/model/registry/registry.ts";
+import { PERMANENT_UNITS, TEMPORARY_UNITS } from "../src/model/registry/units.ts";
 
 /** docs/host-changes.md, with its tables of units and files written again from the registry. */
 export function hostChanges(): string {

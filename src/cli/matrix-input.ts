@@ -9,7 +9,7 @@ import { fullMesh, type Mesh, without } from "../links/forecast/mesh.ts";
 import type { MeasuredMesh } from "../links/latency/measure-mesh.ts";
 import { measureMesh } from "../links/latency/measure-mesh.ts";
 import { readRoster } from "../links/latency/roster.ts";
-import { openCluster } from "../pve/cluster.ts";
+import { openCluster } from "../model/cluster.ts";
 import { resolveNode } from "../pve/names.ts";
 import type { Flags, Given } from "./command.ts";
 import { openReadOnlyHost, type ReadOnlyFlags } from "./run.ts";

@@ -3,7 +3,7 @@
 import { z } from "zod";
 import { siteFlag } from "../membership/up/site.ts";
 import type { Risk } from "../membership/up/types.ts";
-import { START_WITHOUT_QUORUM } from "../pve/settings/keys.ts";
+import { START_WITHOUT_QUORUM } from "../model/settings/keys.ts";
 import { changeFlags, type Flags, type Given } from "./command.ts";
 import { clusterName, duration, loginFlags, riskFlag } from "./flags.ts";
 import { serviceName, tagFlag } from "./tailnet-flags.ts";

@@ -1,7 +1,7 @@
 import { changeFlags, defineCommand, type Given } from "../cli/command.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
 import { type PlannedAbsenceResult, setPlannedAbsence } from "../membership/planned-absence.ts";
-import { openCluster } from "../pve/cluster.ts";
+import { openCluster } from "../model/cluster.ts";
 
 export const awayCommand = defineCommand({
   name: "away",

@@ -14,10 +14,10 @@ import { readBandwidthFacts, readOverview, readUndoFacts } from "../links/bandwi
 import { applyShaping, undoShaping } from "../links/bandwidth/plan.ts";
 import { enterRates, measureRates } from "../links/bandwidth/rates.ts";
 import { appliedLines, undoneLines } from "../links/bandwidth/switch.ts";
-import type { Cluster } from "../pve/cluster.ts";
-import { openCluster } from "../pve/cluster.ts";
+import type { Cluster } from "../model/cluster.ts";
+import { openCluster } from "../model/cluster.ts";
+import { formatRate, rateFlag } from "../model/uplinks.ts";
 import { resolveNode } from "../pve/names.ts";
-import { formatRate, rateFlag } from "../pve/uplinks.ts";
 
 const showCommand = defineCommand({
   name: "show",

@@ -12,11 +12,11 @@ import { ownHost } from "../host/local.ts";
 import { keepSecret, noJournal, openJournal, withoutSecretPart } from "../host/log.ts";
 import { lockSettings } from "../host/run-lock.ts";
 import { serviceGate } from "../host/unattended.ts";
-import { openCluster } from "../pve/cluster.ts";
-import { onOrOff, SITE } from "../pve/settings/keys.ts";
-import { forNode } from "../pve/settings/settings.ts";
-import { shortfallsOf } from "../pve/settings/steps.ts";
-import { startAfterUpdate } from "../pve/settings/timer.ts";
+import { openCluster } from "../model/cluster.ts";
+import { shortfallsOf } from "../model/parts/steps.ts";
+import { startAfterUpdate } from "../model/parts/timer.ts";
+import { onOrOff, SITE } from "../model/settings/keys.ts";
+import { forNode } from "../model/settings/settings.ts";
 import { type ApplyOptions, applySettings } from "../settings/apply.ts";
 import { applyNow, changeSetting, parseValue } from "../settings/change.ts";
 import { listSettings, readKnownSettings, settingLines } from "../settings/list.ts";
@@ -127,7 +127,7 @@ const applyCommand = defineCommand({
     ...changeFlags,
     // The package and `copyProgram` use this one.
     updated: ["--updated", ""],
-    // These act on this node only. The timer uses the first, and src/pve/settings/steps.ts the others.
+    // These act on this node only. The timer uses the first, and src/model/parts/steps.ts the others.
     service: ["--service", ""],
     compare: ["--compare", ""],
     caller: ["--caller <NAME>", "", z.string().optional()],

@@ -8,7 +8,7 @@ import { readLeftPoints } from "../guests/index.ts";
 import { repairCards } from "../guests/network/rewire.ts";
 import { type Diagnosis, diagnoseCluster, isSerious, repairCluster } from "../health/doctor.ts";
 import { footprintLines, readFootprint } from "../health/footprint/report.ts";
-import { openCluster } from "../pve/cluster.ts";
+import { openCluster } from "../model/cluster.ts";
 
 export const doctorCommand = defineCommand({
   name: "doctor",

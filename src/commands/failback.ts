@@ -8,10 +8,10 @@ import { type FailbackResult, failBack } from "../guests/failback/failback.ts";
 import type { Selection } from "../guests/failback/find.ts";
 import { readFailovers } from "../guests/failover/records.ts";
 import { ownHost } from "../host/local.ts";
-import { type Cluster, openCluster } from "../pve/cluster.ts";
+import { type Cluster, openCluster } from "../model/cluster.ts";
+import { type Failover, formatSavedData, isOpen, shortName } from "../model/records/failovers.ts";
+import { rateFlag } from "../model/uplinks.ts";
 import { resolveGuests, resolveNode } from "../pve/names.ts";
-import { type Failover, formatSavedData, isOpen, shortName } from "../pve/state/failovers.ts";
-import { rateFlag } from "../pve/uplinks.ts";
 
 export const failbackCommand = defineCommand({
   name: "failback",

@@ -30,13 +30,13 @@ import { noJournal, plain } from "../host/log.ts";
 import { usableState } from "../host/state-file.ts";
 import type { Ui } from "../host/ui.ts";
 import { serviceGate } from "../host/unattended.ts";
-import { type Cluster, openCluster } from "../pve/cluster.ts";
-import { listLeftOut } from "../pve/guests/left-out.ts";
+import { type Cluster, openCluster } from "../model/cluster.ts";
+import { listLeftOut } from "../model/guests/left-out.ts";
+import { formatTestFailover, nameOf } from "../model/records/failovers.ts";
+import { readHolds } from "../model/records/holds.ts";
+import { TESTS_STATE } from "../model/records/scheduled-tests.ts";
+import { findNodeOrSite } from "../model/sites/arguments.ts";
 import { resolveGuest, resolveGuests, resolveNode } from "../pve/names.ts";
-import { findNodeOrSite } from "../pve/sites/arguments.ts";
-import { formatTestFailover, nameOf } from "../pve/state/failovers.ts";
-import { readHolds } from "../pve/state/holds.ts";
-import { TESTS_STATE } from "../pve/state/scheduled-tests.ts";
 
 const failoverFlags = {
   all: ["--all", "include guests that do not start at boot"],

@@ -7,7 +7,7 @@ import { openHost } from "../host/host.ts";
 import { localTransport } from "../host/local.ts";
 import { noJournal, openJournal } from "../host/log.ts";
 import { runGuard } from "../membership/rollback/service.ts";
-import { notAsBefore } from "../pve/state/join-guard.ts";
+import { notAsBefore } from "../model/records/join-guard.ts";
 
 /**
  * Runs `tailmox guard restore`, which only the rollback's service calls. Prints one line, and returns the exit status.

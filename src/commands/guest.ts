@@ -9,7 +9,7 @@ import { closedGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
 import { noJournal } from "../host/log.ts";
 import { serviceGate } from "../host/unattended.ts";
-import { openCluster } from "../pve/cluster.ts";
+import { openCluster } from "../model/cluster.ts";
 
 const listCommand = defineCommand({
   name: "list",

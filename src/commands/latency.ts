@@ -13,7 +13,7 @@ import { oneWayLoss } from "../host/ping.ts";
 import { linkFinder, matrixCsv, matrixFile, pairLoss } from "../links/latency/matrix-file.ts";
 import { type MeasuredLink, type Measurement, measure } from "../links/latency/measure.ts";
 import { type Roster, readRoster } from "../links/latency/roster.ts";
-import { openCluster } from "../pve/cluster.ts";
+import { openCluster } from "../model/cluster.ts";
 
 export const latencyCommand = defineCommand({
   name: "latency",

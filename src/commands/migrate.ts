@@ -10,10 +10,10 @@ import { findMigrations, type MigrationRequest } from "../guests/migrate/plan.ts
 import { ownHost } from "../host/local.ts";
 import { applySteps } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
-import { openCluster } from "../pve/cluster.ts";
-import { cardReport } from "../pve/guests/reach.ts";
+import { openCluster } from "../model/cluster.ts";
+import { cardReport } from "../model/guests/reach.ts";
+import { rateFlag } from "../model/uplinks.ts";
 import { resolveGuests, resolveNode } from "../pve/names.ts";
-import { rateFlag } from "../pve/uplinks.ts";
 
 export const migrateCommand = defineCommand({
   name: "migrate",

@@ -16,8 +16,8 @@ import { keepSecret, plain } from "../host/log.ts";
 import { waitFor } from "../host/run.ts";
 import { applySteps } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
-import { openCluster } from "../pve/cluster.ts";
-import { whyNoUrl } from "../pve/settings/urls.ts";
+import { openCluster } from "../model/cluster.ts";
+import { whyNoUrl } from "../model/settings/urls.ts";
 
 const onCommand = defineCommand({
   name: "on",

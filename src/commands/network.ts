@@ -18,7 +18,7 @@ import { closedGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
 import { noJournal } from "../host/log.ts";
 import { serviceGate } from "../host/unattended.ts";
-import { type Cluster, openCluster } from "../pve/cluster.ts";
+import { type Cluster, openCluster } from "../model/cluster.ts";
 import { resolveGuest, resolveNode } from "../pve/names.ts";
 
 const DRY_RUN = "Dry run: nothing was changed.";

@@ -6,7 +6,7 @@ import { assertRoot, changeHere, type Done } from "../cli/run.ts";
 import { counted, wrap } from "../format.ts";
 import { addQdevice, type QdeviceResult, removeQdeviceHere } from "../membership/qdevice/qdevice.ts";
 import { logInOverSsh, parseTargets } from "../membership/remote/ssh.ts";
-import { openCluster } from "../pve/cluster.ts";
+import { openCluster } from "../model/cluster.ts";
 
 const addCommand = defineCommand({
   name: "add",

@@ -9,7 +9,7 @@ import { dismissConflicts } from "../membership/recover/dismiss.ts";
 import { renumberDuplicate } from "../membership/recover/duplicate.ts";
 import { type RecoverResult, recoverCluster } from "../membership/recover/recover.ts";
 import { backupStep } from "../membership/shared-steps.ts";
-import { openCluster } from "../pve/cluster.ts";
+import { openCluster } from "../model/cluster.ts";
 import { resolveGuest } from "../pve/names.ts";
 
 export const recoverCommand = defineCommand({

@@ -23,12 +23,12 @@ import { ownHost } from "../host/local.ts";
 import { noJournal } from "../host/log.ts";
 import { quote } from "../host/ssh.ts";
 import { serviceGate } from "../host/unattended.ts";
-import { openCluster } from "../pve/cluster.ts";
+import { openCluster } from "../model/cluster.ts";
+import { timeWindow } from "../model/records/initial-syncs.ts";
+import { updateSnippets } from "../model/replicas/snippets.ts";
+import { rateFlag } from "../model/uplinks.ts";
 import { resolveGuests, resolveNode } from "../pve/names.ts";
 import { repeatingSchedule } from "../pve/replication/schedule.ts";
-import { updateSnippets } from "../pve/replication/snippets.ts";
-import { timeWindow } from "../pve/state/initial-syncs.ts";
-import { rateFlag } from "../pve/uplinks.ts";
 
 const folder = z
   .string()

@@ -15,11 +15,11 @@ import { closedGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
 import { noJournal, plain } from "../host/log.ts";
 import { serviceGate } from "../host/unattended.ts";
-import { type Cluster, openCluster } from "../pve/cluster.ts";
+import { type Cluster, openCluster } from "../model/cluster.ts";
+import { readOpenSwitches } from "../model/records/switches.ts";
+import { NO_SCHEDULE, RESTORE_POINTS } from "../model/settings/keys.ts";
+import { readSettings } from "../model/settings/settings.ts";
 import { resolveGuest } from "../pve/names.ts";
-import { NO_SCHEDULE, RESTORE_POINTS } from "../pve/settings/keys.ts";
-import { readSettings } from "../pve/settings/settings.ts";
-import { readOpenSwitches } from "../pve/state/switches.ts";
 
 const restoreFlags = {
   list: ["--list", "list the guest's restore points"],

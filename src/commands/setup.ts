@@ -15,7 +15,7 @@ import type { Passwords } from "../links/index.ts";
 import { logInOverSsh, parseTargets } from "../membership/index.ts";
 import { assertSiteHosts } from "../membership/up/site.ts";
 import { RISKS } from "../membership/up/types.ts";
-import { openCluster } from "../pve/cluster.ts";
+import { openCluster } from "../model/cluster.ts";
 import { readLocalNode } from "../pve/node.ts";
 import type { ClusterStatus } from "../pve/types.ts";
 import {

@@ -7,7 +7,7 @@ import { messageOf, UserError } from "../errors.ts";
 import { counted } from "../format.ts";
 import { collectSupportFiles } from "../health/support.ts";
 import { isoNow } from "../host/clock.ts";
-import { openCluster } from "../pve/cluster.ts";
+import { openCluster } from "../model/cluster.ts";
 
 export const supportCommand = defineCommand({
   name: "support",

@@ -13,7 +13,7 @@ import { chooseSettings, hasFastDataUp } from "../links/forecast/settings.ts";
 import { OUTAGE_LIMIT_MS, OUTAGE_LIMIT_WITHOUT_HA_MS } from "../links/forecast/timers.ts";
 import { applyTune, contradiction, planTune, readNodeRoster } from "../links/tune/plan.ts";
 import { fittingSettings, previewTune, tuneLines, tuneResult } from "../links/tune/preview.ts";
-import { openCluster } from "../pve/cluster.ts";
+import { openCluster } from "../model/cluster.ts";
 
 const tuneFlags = {
   ...matrixFlags,

@@ -6,7 +6,7 @@ import { assertRoot, changeHere } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import { ownHost } from "../host/local.ts";
-import { openCluster } from "../pve/cluster.ts";
+import { openCluster } from "../model/cluster.ts";
 import { resolveGuests } from "../pve/names.ts";
 import { upgradeTailmox } from "../upgrade/tailmox-only.ts";
 import { type UpgradeResult, upgradeCluster } from "../upgrade/upgrade.ts";

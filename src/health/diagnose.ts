@@ -1,4 +1,4 @@
-import type { InspectedCluster } from "../pve/inspected.ts";
+import type { InspectedCluster } from "../model/inspection/inspected.ts";
 import type { IsSure } from "./age.ts";
 import { bandwidthChecks } from "./checks/bandwidth.ts";
 import { configurationChecks, givenUp, hangs } from "./checks/configuration.ts";

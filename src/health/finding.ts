@@ -1,7 +1,7 @@
 import type { Host } from "../host/host.ts";
 import type { StepResult } from "../host/step.ts";
-import type { InspectedCluster } from "../pve/inspected.ts";
-import type { Problem } from "../pve/problem.ts";
+import type { InspectedCluster } from "../model/inspection/inspected.ts";
+import type { Problem } from "../model/problem.ts";
 
 export interface Finding extends Problem {
   /** This is set if `tailmox doctor --fix` can correct the problem without any loss. */

@@ -1,7 +1,9 @@
 /** What becomes of each guest if its node fails, as `replicate`, `doctor`, the dashboard and the metrics report it. */
 
 import { longTime } from "../format.ts";
-import { placeGuests } from "../pve/guests/assess.ts";
+import type { ClusterFacts } from "../model/guests/cluster-facts.ts";
+import { type CardReport, cardReport, isReachable } from "../model/guests/reach.ts";
+import { placeGuests } from "../model/placement/assess.ts";
 import {
   type Assessment,
   type AssessOptions,
@@ -10,14 +12,12 @@ import {
   type Obstacle,
   type Verdict,
   verdictOf,
-} from "../pve/guests/assessment.ts";
-import type { ClusterFacts } from "../pve/guests/cluster-facts.ts";
+} from "../model/placement/assessment.ts";
+import type { NodeFacts } from "../model/placement/node-facts.ts";
+import { failsOverOnlyByName } from "../model/placement/routers.ts";
+import { isScheduledVmid } from "../model/test-failovers.ts";
 import { isSet } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
-import type { NodeFacts } from "../pve/guests/node-facts.ts";
-import { type CardReport, cardReport, isReachable } from "../pve/guests/reach.ts";
-import { failsOverOnlyByName } from "../pve/guests/routers.ts";
-import { isScheduledVmid } from "../pve/test-failovers.ts";
 
 export interface GuestProtection {
   readonly guest: GuestSetup;

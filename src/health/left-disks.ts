@@ -1,12 +1,12 @@
 /** Compares the disks that failovers have left behind with what their nodes really have. */
 
 import { basename, dirname } from "node:path/posix";
-import type { Cluster } from "../pve/cluster.ts";
+import type { Cluster } from "../model/cluster.ts";
+import { diskOf, type LeftOut, shadowedDisks } from "../model/guests/left-out.ts";
+import { lookForVolume } from "../model/placement/look-for-volume.ts";
+import type { AdjustmentRecord } from "../model/records/adjustments.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
-import { diskOf, type LeftOut, shadowedDisks } from "../pve/guests/left-out.ts";
-import { lookForVolume } from "../pve/guests/look-for-volume.ts";
 import { datasetOf, isShared, storageOf } from "../pve/guests/storage.ts";
-import type { AdjustmentRecord } from "../pve/state/adjustments.ts";
 import type { Finding } from "./finding.ts";
 
 /** Replaces the advice to fail back if that would only restore disks, and the node has none of them. */

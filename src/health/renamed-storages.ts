@@ -5,20 +5,20 @@
  */
 
 import { reasonOf, UserError } from "../errors.ts";
-import type { Cluster } from "../pve/cluster.ts";
+import type { Cluster } from "../model/cluster.ts";
+import { CLUSTER_FILES } from "../model/guests/cluster-facts.ts";
+import type { InspectedCluster } from "../model/inspection/inspected.ts";
+import { findRenamedStorages, type RenamedStorage } from "../model/placement/renamed-storage.ts";
+import { ADJUSTMENTS_FILE } from "../model/records/adjustments.ts";
+import { FAILOVERS_FILE } from "../model/records/failovers.ts";
 import { readPveFile } from "../pve/files/pve-files.ts";
 import { editSections, parseSections, putSections, type Section } from "../pve/files/section-file.ts";
 import { updatePveFile } from "../pve/files/write.ts";
-import { CLUSTER_FILES } from "../pve/guests/cluster-facts.ts";
 import { parseGuestConfig } from "../pve/guests/config.ts";
 import { configPath, readConfigFiles } from "../pve/guests/guest.ts";
 import { runningTasks } from "../pve/guests/qm.ts";
-import { findRenamedStorages, type RenamedStorage } from "../pve/guests/renamed-storage.ts";
 import { extendedTo } from "../pve/guests/storage.ts";
 import { renameInBackupDefaults, withStorageIds, withStorageIdsIn } from "../pve/guests/storage-names.ts";
-import type { InspectedCluster } from "../pve/inspected.ts";
-import { ADJUSTMENTS_FILE } from "../pve/state/adjustments.ts";
-import { FAILOVERS_FILE } from "../pve/state/failovers.ts";
 import type { Finding } from "./finding.ts";
 
 /** Call this only if /etc/pve responds. */

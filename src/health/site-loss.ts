@@ -1,11 +1,11 @@
 /** What the loss of each site means for quorum and for its guests, as `status` and `replicate` report it. */
 
 import { alignColumns, counted, wrap } from "../format.ts";
-import type { AssessOptions } from "../pve/guests/assessment.ts";
-import type { GuestConfigs } from "../pve/guests/guest-configs.ts";
-import type { NodeFacts } from "../pve/guests/node-facts.ts";
-import { type Absent, type QuorumVerdict, quorumWithout, unknownSiteAdvice } from "../pve/sites/layout.ts";
-import { type Site, type Sites, siteWith } from "../pve/sites/sites.ts";
+import type { GuestConfigs } from "../model/guests/guest-configs.ts";
+import type { AssessOptions } from "../model/placement/assessment.ts";
+import type { NodeFacts } from "../model/placement/node-facts.ts";
+import { type Absent, type QuorumVerdict, quorumWithout, unknownSiteAdvice } from "../model/sites/layout.ts";
+import { type Site, type Sites, siteWith } from "../model/sites/sites.ts";
 import {
   assessProtection,
   type GuestProtection,

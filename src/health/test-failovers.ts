@@ -2,9 +2,8 @@
 
 import { counted, longTime } from "../format.ts";
 import { clock } from "../host/clock.ts";
-import type { InspectedCluster } from "../pve/inspected.ts";
-import { nextRunMs } from "../pve/replication/schedule.ts";
-import { formatTestFailover } from "../pve/state/failovers.ts";
+import type { InspectedCluster } from "../model/inspection/inspected.ts";
+import { formatTestFailover } from "../model/records/failovers.ts";
 import {
   NO_TEST_TAG,
   newestResults,
@@ -12,7 +11,8 @@ import {
   TEST_UNIT,
   type TestResult,
   testResultOf,
-} from "../pve/state/scheduled-tests.ts";
+} from "../model/records/scheduled-tests.ts";
+import { nextRunMs } from "../pve/replication/schedule.ts";
 import type { Finding } from "./finding.ts";
 
 /** `cluster.testFailover` of `tailmox status --json`. Times are in seconds since 1970. */

@@ -4,11 +4,11 @@
  */
 
 import { dirname } from "node:path/posix";
-import type { Cluster } from "../pve/cluster.ts";
+import type { Cluster } from "../model/cluster.ts";
+import type { GuestConfigs } from "../model/guests/guest-configs.ts";
+import type { NodeFacts } from "../model/placement/node-facts.ts";
 import { setting } from "../pve/files/section-file.ts";
 import { readAttachedDatasets } from "../pve/guests/attached.ts";
-import type { GuestConfigs } from "../pve/guests/guest-configs.ts";
-import type { NodeFacts } from "../pve/guests/node-facts.ts";
 import type { Finding } from "./finding.ts";
 
 /** Finds such disks on the guest's own node. On any other node, the failover service saves them. */

@@ -1,6 +1,6 @@
-import type { Cluster } from "../pve/cluster.ts";
-import { unreadable } from "../pve/probed-state.ts";
-import { type DataSwitch, readOpenSwitches, SWITCH_FILES, undoCommand } from "../pve/state/switches.ts";
+import type { Cluster } from "../model/cluster.ts";
+import { unreadable } from "../model/inspection/probed-state.ts";
+import { type DataSwitch, readOpenSwitches, SWITCH_FILES, undoCommand } from "../model/records/switches.ts";
 import { findingOf } from "./checks/state.ts";
 import type { Finding } from "./finding.ts";
 

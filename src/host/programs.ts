@@ -101,7 +101,7 @@ export const TRY_PORTS = ["perl", "-e", tryPorts] as const;
  */
 export const UDP_ECHO = ["perl", "-e", udpEcho] as const;
 
-/** Prints what a node offers to guests: CPUs, memory, bridges, devices and QEMU. See src/pve/guests/node-facts.ts. */
+/** Prints what a node offers to guests: CPUs, memory, bridges, devices and QEMU. See src/model/placement/node-facts.ts. */
 export const READ_HARDWARE = ["perl", "-e", readHardware] as const;
 
 /**

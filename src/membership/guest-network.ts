@@ -7,18 +7,18 @@ import { PROGRAM } from "../host/programs.ts";
 import { runOrThrow } from "../host/run.ts";
 import { usableState } from "../host/state-file.ts";
 import type { Step } from "../host/step.ts";
-import { readGuestNumbers } from "../pve/files/pve-files.ts";
-import { hasNetworkService } from "../pve/network/installed.ts";
-import { homewardAdvice, readIsolatedGuests, snapshotWarnings } from "../pve/network/isolated.ts";
-import { openState } from "../pve/state/access.ts";
+import { hasNetworkService } from "../model/network/installed.ts";
+import { homewardAdvice, readIsolatedGuests, snapshotWarnings } from "../model/network/isolated.ts";
+import { openState } from "../model/records/access.ts";
 import {
   isOnLan,
   NETWORK_FILE,
   NETWORK_STATE,
   type NetworkTable,
   withoutService,
-} from "../pve/state/network.ts";
-import { NETWORK_UNIT } from "../pve/state/network-status.ts";
+} from "../model/records/network.ts";
+import { NETWORK_UNIT } from "../model/records/network-status.ts";
+import { readGuestNumbers } from "../pve/files/pve-files.ts";
 import type { Parting } from "./remove/references.ts";
 
 export interface NetworkPlan {

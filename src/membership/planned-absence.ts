@@ -1,13 +1,13 @@
 import type { Consent } from "../host/ui.ts";
 import { agreed, type Ui } from "../host/ui.ts";
-import type { Cluster } from "../pve/cluster.ts";
+import type { Cluster } from "../model/cluster.ts";
+import { catchUpFix, STAYS_BEHIND } from "../model/planned-absence.ts";
+import { PLANNED_ABSENCE_FILE, PLANNED_ABSENCE_STATE } from "../model/records/planned-absence.ts";
+import { findNodeOrSite } from "../model/sites/arguments.ts";
 import { fencingWarnings } from "../pve/ha/fencing.ts";
 import { HA_RESOURCES, hasHaResources } from "../pve/ha/resources.ts";
 import { findNode } from "../pve/membership.ts";
 import { resolveNode } from "../pve/names.ts";
-import { catchUpFix, STAYS_BEHIND } from "../pve/planned-absence.ts";
-import { findNodeOrSite } from "../pve/sites/arguments.ts";
-import { PLANNED_ABSENCE_FILE, PLANNED_ABSENCE_STATE } from "../pve/state/planned-absence.ts";
 import type { ClusterNode } from "../pve/types.ts";
 import { fetchesAtBoot } from "./steps/corosync-drop-in.ts";
 import { currentVoters, formatVoters, votesOfVoters } from "./votes.ts";

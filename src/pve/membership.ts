@@ -5,13 +5,13 @@ import type { Reader } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
 import { TRY_PORTS } from "../host/programs.ts";
 import { unix } from "../host/unix-text.ts";
+import { isYoung } from "../model/records/created.ts";
+import { LAN_RECORD, movingTo } from "../model/records/lan-move.ts";
+import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../model/records/planned-absence.ts";
 import { firstLink, linkAddress, parseCorosyncConf, sharedIds } from "./corosync/conf.ts";
 import { MASTER_CONF } from "./corosync/files.ts";
 import { readPvecmStatus } from "./pvecm.ts";
 import type { PvecmStatus } from "./quorum.ts";
-import { isYoung } from "./state/created.ts";
-import { LAN_RECORD, movingTo } from "./state/lan-move.ts";
-import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "./state/planned-absence.ts";
 import type { ClusterNode, ClusterStatus, Membership } from "./types.ts";
 
 /**

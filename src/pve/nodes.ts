@@ -1,6 +1,7 @@
 import { UserError } from "../errors.ts";
 import type { Host, Reader, SshLogin } from "../host/host.ts";
 import { rememberLast } from "../host/remember-last.ts";
+import { openZfs, type Zfs } from "../storage/zfs/zfs.ts";
 import { linkAddress } from "./corosync/conf.ts";
 import { readNodeList } from "./corosync/files.ts";
 import { readGuestNumbers } from "./files/pve-files.ts";
@@ -8,7 +9,6 @@ import { parseSections, type Section } from "./files/section-file.ts";
 import { isNodeName, readNodeName } from "./node.ts";
 import { allReached, loginError, type NodeAddress, type Reached, reachHost } from "./ssh.ts";
 import { sameName } from "./types.ts";
-import { openZfs, type Zfs } from "./zfs/zfs.ts";
 
 /** The part of a cluster on which its other modules are built: its configuration, and the way into each node. */
 export interface Nodes {

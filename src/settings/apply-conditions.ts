@@ -2,14 +2,14 @@
 
 import type { Reader } from "../host/host.ts";
 import { hasRunningCommand } from "../host/run-lock.ts";
-import type { Cluster } from "../pve/cluster.ts";
+import type { Cluster } from "../model/cluster.ts";
+import { lockHolder } from "../model/lock.ts";
+import { hasProtection } from "../model/protection/protection.ts";
+import { isJoining } from "../model/records/join-guard.ts";
+import { LEAVE_STATE } from "../model/records/leave.ts";
+import { onlineNodes } from "../model/splits/online.ts";
 import { LOCAL_CONF } from "../pve/corosync/files.ts";
-import { lockHolder } from "../pve/lock.ts";
 import { readMembers } from "../pve/membership.ts";
-import { onlineNodes } from "../pve/split/online.ts";
-import { isJoining } from "../pve/state/join-guard.ts";
-import { LEAVE_STATE } from "../pve/state/leave.ts";
-import { hasProtection } from "../pve/zfs/protection.ts";
 
 /** The package may also be installed on a standalone host, or only to run `doctor`. Nothing is set up there. */
 export async function followsSettings(here: Reader): Promise<boolean> {

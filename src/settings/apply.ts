@@ -16,11 +16,11 @@ import { redact } from "../host/log.ts";
 import { maskedAmong } from "../host/mask.ts";
 import { formatState, usableState } from "../host/state-file.ts";
 import { resultText, type Step } from "../host/step.ts";
-import type { Cluster } from "../pve/cluster.ts";
-import type { Part, PartPlan } from "../pve/settings/part.ts";
-import { parseSettings, readSettings, type Settings } from "../pve/settings/settings.ts";
-import { writeState } from "../pve/state/access.ts";
-import { APPLIED_STATE, type Applied, type PartReport } from "../pve/state/applied.ts";
+import type { Cluster } from "../model/cluster.ts";
+import type { Part, PartPlan } from "../model/parts/part.ts";
+import { writeState } from "../model/records/access.ts";
+import { APPLIED_STATE, type Applied, type PartReport } from "../model/records/applied.ts";
+import { parseSettings, readSettings, type Settings } from "../model/settings/settings.ts";
 import { followsSettings, whyBusy, whyNoQuorum } from "./apply-conditions.ts";
 import { PARTS } from "./parts.ts";
 

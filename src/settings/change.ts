@@ -3,9 +3,7 @@
 import { UserError } from "../errors.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Consent, type Ui } from "../host/ui.ts";
-import type { Cluster } from "../pve/cluster.ts";
-import { SITE } from "../pve/settings/keys.ts";
-import { readSettings, type Setting, type SettingChange } from "../pve/settings/settings.ts";
+import type { Cluster } from "../model/cluster.ts";
 import {
   applyOnAll,
   askAllNodes,
@@ -13,8 +11,10 @@ import {
   type NodeReport,
   resultOfReports,
   settingSteps,
-} from "../pve/settings/steps.ts";
-import { siteChanges } from "../pve/sites/names.ts";
+} from "../model/parts/steps.ts";
+import { SITE } from "../model/settings/keys.ts";
+import { readSettings, type Setting, type SettingChange } from "../model/settings/settings.ts";
+import { siteChanges } from "../model/sites/names.ts";
 import { whyNoQuorum } from "./apply-conditions.ts";
 import type { KnownSetting } from "./list.ts";
 import { PARTS } from "./parts.ts";

@@ -3,10 +3,10 @@
 import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import { plain } from "../host/log.ts";
-import type { Cluster } from "../pve/cluster.ts";
+import type { Cluster } from "../model/cluster.ts";
+import { SETTINGS } from "../model/settings/keys.ts";
+import { readSettings, type Setting, type Settings } from "../model/settings/settings.ts";
 import { noCluster } from "../pve/membership.ts";
-import { SETTINGS } from "../pve/settings/keys.ts";
-import { readSettings, type Setting, type Settings } from "../pve/settings/settings.ts";
 import { SWITCHES } from "./switches.ts";
 
 interface ListedSetting {

@@ -11,15 +11,15 @@ import {
 import { monitorFilesPart, monitorPart } from "../health/index.ts";
 import { shapingPart } from "../links/index.ts";
 import { corosyncPart, renewalPart, webPart } from "../membership/index.ts";
-import { backupJobsPart } from "../pve/guests/backup-part.ts";
-import { needsPart } from "../pve/guests/needs-part.ts";
-import { snippetsPart } from "../pve/replication/snippets-part.ts";
-import { masksPart } from "../pve/settings/masks.ts";
-import type { Part } from "../pve/settings/part.ts";
-import { sitesPart } from "../pve/sites/part.ts";
-import { NETWORK_UNIT } from "../pve/state/network-status.ts";
-import { storagesPart } from "../pve/storages/part.ts";
-import { protectionPart } from "../pve/zfs/protection-part.ts";
+import { masksPart } from "../model/parts/masks.ts";
+import type { Part } from "../model/parts/part.ts";
+import { NETWORK_UNIT } from "../model/records/network-status.ts";
+import { backupJobsPart } from "./parts/backups.ts";
+import { needsPart } from "./parts/boot-needs.ts";
+import { protectionPart } from "./parts/protection.ts";
+import { sitesPart } from "./parts/sites.ts";
+import { snippetsPart } from "./parts/snippets.ts";
+import { storagesPart } from "./parts/storages.ts";
 
 const MONITOR_UNITS = ["tailmox-monitor.service", "tailmox-monitor-reader.service"];
 

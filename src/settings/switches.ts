@@ -6,8 +6,8 @@
 import { switchNetwork } from "../guests/index.ts";
 import type { Consent, Ui } from "../host/ui.ts";
 import { isShapingOn, switchShaping } from "../links/index.ts";
-import type { Cluster } from "../pve/cluster.ts";
-import { readNetwork } from "../pve/state/network.ts";
+import type { Cluster } from "../model/cluster.ts";
+import { readNetwork } from "../model/records/network.ts";
 
 interface Switch {
   readonly key: string;

@@ -15,7 +15,7 @@ import {
 } from "../health/index.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
-import { MONITOR, WEBHOOKS } from "../pve/settings/keys.ts";
+import { MONITOR, WEBHOOKS } from "../model/settings/keys.ts";
 import type { Setup, Stage } from "./stage.ts";
 
 export const alertsStage: Stage = {

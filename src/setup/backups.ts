@@ -2,10 +2,10 @@
 
 import { formatGuests, wrap } from "../format.ts";
 import { quote } from "../host/ssh.ts";
+import { type ClusterFacts, readClusterFacts } from "../model/guests/cluster-facts.ts";
+import { backingOf, isAtSiteOf } from "../model/storages/locate.ts";
 import { holdsBackups } from "../pve/guests/backups.ts";
-import { type ClusterFacts, readClusterFacts } from "../pve/guests/cluster-facts.ts";
 import { isAvailableOn } from "../pve/guests/storage.ts";
-import { backingOf, isAtSiteOf } from "../pve/storages/locate.ts";
 import { nodesWithZfs } from "./replication.ts";
 import type { Facts, Protected, Setup, Stage } from "./stage.ts";
 

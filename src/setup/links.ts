@@ -3,7 +3,7 @@
 import { counted } from "../format.ts";
 import { enableNetwork } from "../guests/index.ts";
 import { applyShaping, isShapingOn, measureRates, readBandwidthFacts } from "../links/index.ts";
-import { readNetwork } from "../pve/state/network.ts";
+import { readNetwork } from "../model/records/network.ts";
 import { checkGuestPolicy } from "../tailnet/policy/on-nodes.ts";
 import { atOneSite, type Setup, type Stage } from "./stage.ts";
 

@@ -2,11 +2,11 @@
 
 import { counted } from "../format.ts";
 import { replicateAutomatically } from "../guests/index.ts";
-import type { Cluster } from "../pve/cluster.ts";
+import type { Cluster } from "../model/cluster.ts";
+import { readShaping, readUplinks } from "../model/records/bandwidth.ts";
+import { AUTO_REPLICATE, REPLICATE_RATE } from "../model/settings/keys.ts";
+import { expectedRate, rateFlag } from "../model/uplinks.ts";
 import { isAvailableOn, zfsPoolOf } from "../pve/guests/storage.ts";
-import { AUTO_REPLICATE, REPLICATE_RATE } from "../pve/settings/keys.ts";
-import { readShaping, readUplinks } from "../pve/state/bandwidth.ts";
-import { expectedRate, rateFlag } from "../pve/uplinks.ts";
 import { atOneSite, type Facts, type Setup, type Stage } from "./stage.ts";
 
 export const replicationStage: Stage = {

@@ -6,10 +6,10 @@ import {
   SITE,
   START_WITHOUT_QUORUM,
   TEST_FAILOVER,
-} from "../pve/settings/keys.ts";
-import type { Setting, SettingChange } from "../pve/settings/settings.ts";
-import { formatLayout } from "../pve/sites/layout.ts";
-import { defaultName, isDefaultName, siteChanges } from "../pve/sites/names.ts";
+} from "../model/settings/keys.ts";
+import type { Setting, SettingChange } from "../model/settings/settings.ts";
+import { formatLayout } from "../model/sites/layout.ts";
+import { defaultName, isDefaultName, siteChanges } from "../model/sites/names.ts";
 import { sameName } from "../pve/types.ts";
 import { changeSettings } from "../settings/index.ts";
 import { nodesWithZfs } from "./replication.ts";

@@ -4,10 +4,10 @@ import type { UserError } from "../errors.ts";
 import { type GuestRow, listReplicas } from "../guests/index.ts";
 import type { Host } from "../host/host.ts";
 import type { Consent, Guide, Ui } from "../host/ui.ts";
-import type { Cluster } from "../pve/cluster.ts";
+import type { Cluster } from "../model/cluster.ts";
+import { readSettings, type Settings } from "../model/settings/settings.ts";
+import type { Sites } from "../model/sites/sites.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
-import { readSettings, type Settings } from "../pve/settings/settings.ts";
-import type { Sites } from "../pve/sites/sites.ts";
 import type { Features } from "../tailnet/policy/needs.ts";
 
 export interface Stage {

@@ -4,13 +4,13 @@ import { UserError } from "../errors.ts";
 import { counted, formatGuests } from "../format.ts";
 import { BOOT_MS, readFailoverRecords, testFailovers } from "../guests/index.ts";
 import { pollUntil } from "../host/run.ts";
-import type { Cluster } from "../pve/cluster.ts";
+import type { Cluster } from "../model/cluster.ts";
+import { sendingMs } from "../model/records/initial-syncs.ts";
+import { NO_TEST_TAG, newestResults, TESTS_STATE } from "../model/records/scheduled-tests.ts";
+import { REPLICATE_RATE, REPLICATE_WINDOW } from "../model/settings/keys.ts";
+import { siteWith } from "../model/sites/sites.ts";
 import { tagsOf } from "../pve/guests/config.ts";
 import { isMeantToRun } from "../pve/guests/guest.ts";
-import { REPLICATE_RATE, REPLICATE_WINDOW } from "../pve/settings/keys.ts";
-import { siteWith } from "../pve/sites/sites.ts";
-import { sendingMs } from "../pve/state/initial-syncs.ts";
-import { NO_TEST_TAG, newestResults, TESTS_STATE } from "../pve/state/scheduled-tests.ts";
 import { slowestRate } from "./replication.ts";
 import { type Facts, type Protected, readFacts, type Setup, type Stage } from "./stage.ts";
 

@@ -4,12 +4,12 @@ import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { mapPerNode } from "../host/limit.ts";
 import { poll, waitFor } from "../host/run.ts";
-import type { Cluster } from "../pve/cluster.ts";
-import { assessGuest } from "../pve/guests/assess.ts";
-import { readClusterFacts } from "../pve/guests/cluster-facts.ts";
+import type { Cluster } from "../model/cluster.ts";
+import { readClusterFacts } from "../model/guests/cluster-facts.ts";
+import { assessGuest } from "../model/placement/assess.ts";
+import { readNodeFacts } from "../model/placement/node-facts.ts";
 import { startupOf } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
-import { readNodeFacts } from "../pve/guests/node-facts.ts";
 import type { Work } from "./context.ts";
 import { haFailed } from "./ha.ts";
 

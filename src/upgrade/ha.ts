@@ -7,7 +7,7 @@
 import { UserError } from "../errors.ts";
 import type { Host, Reader } from "../host/host.ts";
 import { type Failure, poll } from "../host/run.ts";
-import type { Cluster } from "../pve/cluster.ts";
+import type { Cluster } from "../model/cluster.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { leftToHa } from "../pve/ha/status.ts";
 

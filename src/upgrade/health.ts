@@ -3,10 +3,10 @@ import type { Finding } from "../health/index.ts";
 import { diagnose } from "../health/index.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
-import type { Cluster } from "../pve/cluster.ts";
-import type { InspectedCluster } from "../pve/inspected.ts";
-import { UNFIT_PROBLEM } from "../pve/state/no-quorum.ts";
-import { plannedOffline, votesOf } from "../pve/votes.ts";
+import type { Cluster } from "../model/cluster.ts";
+import type { InspectedCluster } from "../model/inspection/inspected.ts";
+import { plannedOffline, votesOf } from "../model/inspection/votes.ts";
+import { UNFIT_PROBLEM } from "../model/records/no-quorum.ts";
 import type { Work } from "./context.ts";
 
 /** The findings that a restart does not make worse. Some of them are caused by a restart, or fixed by an update. */

@@ -8,8 +8,8 @@ import type { Host, Reader, Writer } from "../host/host.ts";
 import { type Failure, runOrThrow } from "../host/run.ts";
 import { readState } from "../host/state-file.ts";
 import { unix } from "../host/unix-text.ts";
-import { writeState } from "../pve/state/access.ts";
-import { type KernelTrial, TRIAL_STATE } from "../pve/state/upgrade.ts";
+import { writeState } from "../model/records/access.ts";
+import { type KernelTrial, TRIAL_STATE } from "../model/records/upgrade.ts";
 
 const TOOL = "/usr/sbin/proxmox-boot-tool";
 const PIN = "/etc/kernel/proxmox-boot-pin";

@@ -1,9 +1,9 @@
 import { reasonOf, UserError } from "../errors.ts";
 import { findMigrations, type Migration, type MigrationRequest, planMigrations } from "../guests/index.ts";
 import type { Host } from "../host/host.ts";
-import type { Cluster } from "../pve/cluster.ts";
-import type { InspectedCluster } from "../pve/inspected.ts";
-import { plannedOffline } from "../pve/votes.ts";
+import type { Cluster } from "../model/cluster.ts";
+import type { InspectedCluster } from "../model/inspection/inspected.ts";
+import { plannedOffline } from "../model/inspection/votes.ts";
 import type { Work } from "./context.ts";
 import { nodesOnSameLan } from "./network.ts";
 import { findNeededGuests } from "./routers.ts";

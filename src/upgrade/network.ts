@@ -6,8 +6,8 @@ import { needsTailnetForQuorum } from "../health/index.ts";
 import type { Reader } from "../host/host.ts";
 import { TRY_CONNECT } from "../host/programs.ts";
 import { isSameLan } from "../host/same-lan.ts";
-import type { InspectedCluster } from "../pve/inspected.ts";
-import { inspectedSiteOf } from "../pve/sites/inspected.ts";
+import type { InspectedCluster } from "../model/inspection/inspected.ts";
+import { inspectedSiteOf } from "../model/inspection/sites.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
 
 const INTERFACES = "/etc/network/interfaces";

@@ -1,8 +1,8 @@
 import type { UserError } from "../errors.ts";
 import { counted, formatGuests } from "../format.ts";
-import type { Cluster } from "../pve/cluster.ts";
-import type { InspectedCluster } from "../pve/inspected.ts";
-import type { UpgradeCheckpoint } from "../pve/state/upgrade.ts";
+import type { Cluster } from "../model/cluster.ts";
+import type { InspectedCluster } from "../model/inspection/inspected.ts";
+import type { UpgradeCheckpoint } from "../model/records/upgrade.ts";
 import { VERSION } from "../version.ts";
 import { planCephWait } from "./ceph.ts";
 import type { RiskName } from "./context.ts";

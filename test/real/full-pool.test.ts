@@ -4,7 +4,7 @@ import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { poll } from "../../src/host/run.ts";
-import { waitsForSpace } from "../../src/pve/state/failovers.ts";
+import { waitsForSpace } from "../../src/model/records/failovers.ts";
 import { describeLab } from "../lab-only.ts";
 import {
   containerRoot,

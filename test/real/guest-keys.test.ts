@@ -1,5 +1,5 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { checkOf } from "../../src/pve/guests/checks/keys.ts";
+import { checkOf } from "../../src/model/placement/checks/keys.ts";
 import { describeLab } from "../lab-only.ts";
 import { type Fixture, startFixture } from "../scenarios/fixture.ts";
 

@@ -7,7 +7,7 @@ import { crashHost } from "../../lab/machines/power.ts";
 import { ensureExecutable, readSources } from "../../scripts/build.ts";
 import { makePackage } from "../../scripts/package.ts";
 import { waitFor } from "../../src/host/run.ts";
-import SCRIPT from "../../src/pve/zfs/protect.sh" with { type: "text" };
+import SCRIPT from "../../src/model/protection/protect.sh" with { type: "text" };
 import { describeLab } from "../lab-only.ts";
 import { newJob, runningOn, SMALL_DISK, succeeds, untilSaved } from "../scenarios/failovers.ts";
 import { type Fixture, STARTABLE, startFixture } from "../scenarios/fixture.ts";

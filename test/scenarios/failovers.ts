@@ -1,7 +1,7 @@
 import { expect } from "bun:test";
 import { hostLines } from "../../lab/machines/lines.ts";
 import { poll } from "../../src/host/run.ts";
-import { FAILOVERS_FILE, type Failover, isOpen, parseFailovers } from "../../src/pve/state/failovers.ts";
+import { FAILOVERS_FILE, type Failover, isOpen, parseFailovers } from "../../src/model/records/failovers.ts";
 import { type Fixture, STARTABLE } from "./fixture.ts";
 import { DATA } from "./replicas.ts";
 

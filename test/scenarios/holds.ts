@@ -1,7 +1,7 @@
 import { basename } from "node:path/posix";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { poll } from "../../src/host/run.ts";
-import { isOpen } from "../../src/pve/state/failovers.ts";
+import { isOpen } from "../../src/model/records/failovers.ts";
 import { failoversOn, succeeds, untilSaved } from "./failovers.ts";
 import type { Fixture } from "./fixture.ts";
 import { until } from "./lan-site.ts";

@@ -6,7 +6,7 @@ import { type Argv, openHost, type Transport } from "../../src/host/host.ts";
 import { noJournal } from "../../src/host/log.ts";
 import { spawn } from "../../src/host/spawn.ts";
 import { filesByCommand } from "../../src/host/ssh.ts";
-import { openCluster } from "../../src/pve/cluster.ts";
+import { openCluster } from "../../src/model/cluster.ts";
 import { describeLab } from "../lab-only.ts";
 import { CONTRACT, type Subject } from "../sim/contract.ts";
 import { SMALL_DISK } from "./failovers.ts";

@@ -1,11 +1,11 @@
 import { expect } from "bun:test";
 import { clock } from "../../src/host/clock.ts";
 import { poll } from "../../src/host/run.ts";
-import type { Cluster } from "../../src/pve/cluster.ts";
+import type { Cluster } from "../../src/model/cluster.ts";
+import { FAILOVERS_STATE } from "../../src/model/records/failovers.ts";
 import type { PveNode } from "../../src/pve/nodes.ts";
-import { FAILOVERS_STATE } from "../../src/pve/state/failovers.ts";
-import { hasChangedData } from "../../src/pve/zfs/changed.ts";
-import type { Dataset } from "../../src/pve/zfs/datasets.ts";
+import { hasChangedData } from "../../src/storage/zfs/changed.ts";
+import type { Dataset } from "../../src/storage/zfs/datasets.ts";
 
 /*
  * What the simulator claims about Proxmox, corosync and ZFS, observed through `Cluster`. The same cases run on the

@@ -1,7 +1,7 @@
 import { formatState } from "../../src/host/state-file.ts";
-import { START_WITHOUT_QUORUM, type StartMode } from "../../src/pve/settings/keys.ts";
-import { parseSettings } from "../../src/pve/settings/settings.ts";
-import { SETTINGS_STATE } from "../../src/pve/state/settings.ts";
+import { SETTINGS_STATE } from "../../src/model/records/settings.ts";
+import { START_WITHOUT_QUORUM, type StartMode } from "../../src/model/settings/keys.ts";
+import { parseSettings } from "../../src/model/settings/settings.ts";
 import type { Simulator } from "./simulator.ts";
 import type { SimNode } from "./world.ts";
 

@@ -1,7 +1,7 @@
 import { failOver } from "../../src/guests/failover/failover.ts";
 import { waitFor } from "../../src/host/run.ts";
+import { FAILOVERS_FILE, failoversIn, isOpen } from "../../src/model/records/failovers.ts";
 import { isOn } from "../../src/pve/files/section-file.ts";
-import { FAILOVERS_FILE, failoversIn, isOpen } from "../../src/pve/state/failovers.ts";
 import { meters } from "./meter.ts";
 import { jobsOf } from "./programs/replication.ts";
 import { type Simulator, simulate } from "./simulator.ts";

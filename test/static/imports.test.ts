@@ -15,7 +15,7 @@ const FEATURES = [
   "health/",
   "links/",
 ];
-const GROUND = ["pve/", "tailnet/", "host/"];
+const GROUND = ["model/", "pve/", "storage/", "tailnet/", "host/"];
 const BASICS = ["errors.ts", "format.ts", "diff.ts", "command-spans.ts", "ip.ts", "version.ts"];
 /** A part of src/ imports only itself and the parts after it (docs/contributing.md#architecture). */
 const ORDER = [...COMMANDS, ...FEATURES, ...GROUND, ...BASICS].map((part) => `src/${part}`);

@@ -19,7 +19,7 @@ const RULES: readonly Rule[] = [
     what: "commands for Proxmox's programs, ZFS and corosync",
     pattern:
       /\[\s*"(zfs|zpool|qm|pct|pvesr|ha-manager|pvecm|pvesh|corosync-(cmapctl|cfgtool|quorumtool|cpgtool|keygen))"(?!, "(qm|pct)")\s*[,\]]|\bpveshGet\(/,
-    home: ["pve/"],
+    home: ["pve/", "storage/"],
     except: {
       "host/read-only.ts": "It lists which of these commands a dry run may execute.",
       "testbed/": "It creates and controls VMs of its own, which no other feature does.",
@@ -120,8 +120,8 @@ test.each([
 
 test("lines and words of other programs are matched with unix() of host/unix-text.ts", () => {
   // These read our own manual, and what people type or paste.
-  const isOurs = (file: string) => /^(?:commands\/help|links\/forecast\/|pve\/settings\/)/.test(file);
-  const isParser = (file: string) => /^(?:pve|membership\/(?:import|leave|remove))\//.test(file);
+  const isOurs = (file: string) => /^(?:commands\/help|links\/forecast\/|model\/settings\/)/.test(file);
+  const isParser = (file: string) => /^(?:model|pve|storage|membership\/(?:import|leave|remove))\//.test(file);
   const found = sources.flatMap(({ file, code }) =>
     isOurs(file) ? [] : barePatterns(code, isParser(file)).map((one) => `${file}: ${one}`),
   );

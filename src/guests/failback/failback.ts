@@ -9,7 +9,7 @@
 import { afterChanges } from "../../errors.ts";
 import { applySteps } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
 import { findReturning, type Selection, type Staying, untilReady } from "./find.ts";
 import { planOffline } from "./offline.ts";
 import {

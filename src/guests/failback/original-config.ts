@@ -1,10 +1,10 @@
 import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
+import { leftOutOn } from "../../model/guests/left-out.ts";
+import { type AdjustmentRecord, withChanges } from "../../model/records/adjustments.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { settingsIn, withSettings } from "../../pve/guests/edit-config.ts";
 import { configPath, type GuestSetup } from "../../pve/guests/guest.ts";
-import { leftOutOn } from "../../pve/guests/left-out.ts";
-import { type AdjustmentRecord, withChanges } from "../../pve/state/adjustments.ts";
 
 /** The record of a failover lacks the first two, and the others describe a past state. */
 const NOT_RESTORED = ["cipassword", "sshkeys", "parent", "lock"];

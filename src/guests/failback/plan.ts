@@ -2,7 +2,7 @@
 
 import { clock } from "../../host/clock.ts";
 import type { Step } from "../../host/step.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
 import { startupOf } from "../../pve/guests/config.ts";
 import { byBootOrder } from "../../pve/guests/guest.ts";
 import { planMigrations } from "../migrate/migrate.ts";

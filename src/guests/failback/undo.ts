@@ -11,11 +11,11 @@
 
 import { reasonOf, UserError } from "../../errors.ts";
 import { joinResults, type Step } from "../../host/step.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import { recordDecisions } from "../../pve/split/decisions.ts";
-import { keepCopy } from "../../pve/split/periods.ts";
-import { nameOf } from "../../pve/state/failovers.ts";
-import { type DataSwitch, readOpenSwitches, setSwitch, undoCommand } from "../../pve/state/switches.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { nameOf } from "../../model/records/failovers.ts";
+import { type DataSwitch, readOpenSwitches, setSwitch, undoCommand } from "../../model/records/switches.ts";
+import { recordDecisions } from "../../model/splits/decisions.ts";
+import { keepCopy } from "../../model/splits/periods.ts";
 import { gatherSaved } from "../restore/gather.ts";
 import { makeLive, reserveSpace, updateReplica } from "../restore/make-live.ts";
 import { type Returning, type Staying, stayingFor } from "./find.ts";

@@ -1,11 +1,11 @@
 import { formatGuests } from "../../format.ts";
 import { commandFailed, runOrThrow, SYNC_MS } from "../../host/run.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { type Failover, hasSavedData, isOpen, nameOf } from "../../model/records/failovers.ts";
+import { endOvertakenSwitches, readPausedJobs } from "../../model/records/switches.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
-import { type Failover, hasSavedData, isOpen, nameOf } from "../../pve/state/failovers.ts";
-import { endOvertakenSwitches, readPausedJobs } from "../../pve/state/switches.ts";
-import { Transfers } from "../../pve/zfs/pipe.ts";
+import { Transfers } from "../../storage/zfs/pipe.ts";
 import { editRecords, readFailovers } from "./records.ts";
 
 /**

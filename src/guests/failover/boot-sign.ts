@@ -1,6 +1,6 @@
 import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 

@@ -3,10 +3,10 @@
 import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
 import { unix } from "../../host/unix-text.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import { type Absence, formatAbsence, probeMissingNodes } from "../../pve/force-quorum.ts";
-import { readPartitions } from "../../pve/partitions.ts";
-import type { Failover } from "../../pve/state/failovers.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { readPartitions } from "../../model/inspection/partitions.ts";
+import type { Failover } from "../../model/records/failovers.ts";
+import { type Absence, formatAbsence, probeMissingNodes } from "../../model/splits/force-quorum.ts";
 import { findGuests } from "./find.ts";
 import type { Allowances, Planned } from "./place.ts";
 import { readFailovers, updateFailovers } from "./records.ts";

@@ -1,17 +1,17 @@
 /** Finds the guests about whose node two sides of a split disagree, and decides which instance continues. */
 
 import { parseState } from "../../host/state-file.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { hasConflict } from "../../model/merge/conflicts.ts";
+import { guestOf, guestPaths } from "../../model/merge/paths.ts";
+import { DECISIONS_STATE, type Decision } from "../../model/records/decisions.ts";
+import { FAILOVERS_FILE, failoversIn, isOpen } from "../../model/records/failovers.ts";
+import { isLater, knows, readDecision, replacing } from "../../model/splits/decisions.ts";
+import type { Period } from "../../model/splits/periods.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { configPath, type GuestSetup, readSetup, setupOf } from "../../pve/guests/guest.ts";
 import { listRunning } from "../../pve/membership.ts";
-import { hasConflict } from "../../pve/merge/conflicts.ts";
-import { guestOf, guestPaths } from "../../pve/merge/paths.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { isLater, knows, readDecision, replacing } from "../../pve/split/decisions.ts";
-import type { Period } from "../../pve/split/periods.ts";
-import { DECISIONS_STATE, type Decision } from "../../pve/state/decisions.ts";
-import { FAILOVERS_FILE, failoversIn, isOpen } from "../../pve/state/failovers.ts";
 import { readFailovers } from "./records.ts";
 
 /** A guest as one state of /etc/pve has it. */

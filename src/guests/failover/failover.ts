@@ -29,9 +29,15 @@ import { assertUnmasked } from "../../host/mask.ts";
 import { restartService } from "../../host/service.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Progress, type Ui } from "../../host/ui.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
-import { readDatabase } from "../../pve/database.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
+import { type CardReport, cardReport, NOT_ENABLED } from "../../model/guests/reach.ts";
+import type { Inspection } from "../../model/inspection/inspect.ts";
+import { type Partition, readPartitions } from "../../model/inspection/partitions.ts";
+import { assertNotShutOut } from "../../model/inspection/votes.ts";
+import { protectionSteps } from "../../model/protection/protection.ts";
+import { willBeStarted } from "../../model/records/failovers.ts";
+import { findNodeOrSite } from "../../model/sites/arguments.ts";
 import {
   assertOff,
   assertSilent,
@@ -41,16 +47,10 @@ import {
   lanFallbackWarnings,
   probeMissingNodes,
   silentQdeviceWarnings,
-} from "../../pve/force-quorum.ts";
-import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
+} from "../../model/splits/force-quorum.ts";
+import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
+import { readDatabase } from "../../pve/database.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { type CardReport, cardReport, NOT_ENABLED } from "../../pve/guests/reach.ts";
-import type { Inspection } from "../../pve/inspect.ts";
-import { type Partition, readPartitions } from "../../pve/partitions.ts";
-import { findNodeOrSite } from "../../pve/sites/arguments.ts";
-import { willBeStarted } from "../../pve/state/failovers.ts";
-import { assertNotShutOut } from "../../pve/votes.ts";
-import { protectionSteps } from "../../pve/zfs/protection.ts";
 import { closingSteps } from "./cards.ts";
 import { type Candidates, findGuests, formatCandidates, type Selection, unfinishedOf } from "./find.ts";
 import { holdService, SERVICE } from "./handover.ts";

@@ -1,10 +1,10 @@
 import { UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
 import { waitFor } from "../../host/run.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import type { Failover } from "../../model/records/failovers.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { HA_MEMORY, type HaMemory } from "../../pve/ha/memory.ts";
-import type { Failover } from "../../pve/state/failovers.ts";
 
 /*
  * HA freezes the guests of a node that reboots, and never recovers them if the node does not return. The others it starts

@@ -6,7 +6,7 @@
 import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { restartService, type Service } from "../../host/service.ts";
-import { FAILOVER_UNIT } from "../../pve/state/failovers.ts";
+import { FAILOVER_UNIT } from "../../model/records/failovers.ts";
 
 export const SERVICE: Service = {
   unit: FAILOVER_UNIT,

@@ -7,16 +7,16 @@ import { isMasked } from "../../host/mask.ts";
 import { startService } from "../../host/service.ts";
 import { because } from "../../host/unattended.ts";
 import { unix } from "../../host/unix-text.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { REPLICATED_FILE } from "../../model/protection/protection.ts";
+import { writeState } from "../../model/records/access.ts";
+import { FAILOVERS_FILE, type Failover, isOpen, nameOf } from "../../model/records/failovers.ts";
+import { type HeldGuest, HOLDS_STATE } from "../../model/records/holds.ts";
+import { PUT_BACK_FILE } from "../../model/records/put-back.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
 import { parseMembers } from "../../pve/membership.ts";
 import type { PveNode } from "../../pve/nodes.ts";
-import { writeState } from "../../pve/state/access.ts";
-import { FAILOVERS_FILE, type Failover, isOpen, nameOf } from "../../pve/state/failovers.ts";
-import { type HeldGuest, HOLDS_STATE } from "../../pve/state/holds.ts";
-import { PUT_BACK_FILE } from "../../pve/state/put-back.ts";
-import { runTime } from "../../pve/zfs/names.ts";
-import { REPLICATED_FILE } from "../../pve/zfs/protection.ts";
+import { runTime } from "../../storage/zfs/names.ts";
 import { listCopies, retiredIn } from "../restore/deleted/copies.ts";
 import { dropEarlier, handleDeleted } from "../restore/deleted/handle.ts";
 import { noticeRestore } from "../restore/deleted/restored.ts";
@@ -34,7 +34,7 @@ import { listSaved } from "./save.ts";
 /*
  * Only ZFS knows for certain what a node has not replicated, because another partition can overwrite the records.
  *
- * 1. src/pve/zfs/protect.sh takes a snapshot with a hold (a "pin") of the replicated volumes at boot, on loss of quorum,
+ * 1. src/model/protection/protect.sh takes a snapshot with a hold (a "pin") of the replicated volumes at boot, on loss of quorum,
  *    when a guest changes its node without a migration, and when another node's guest is deleted or restored. No
  *    replication run can roll a volume back past a pin.
  * 2. It then starts this loop, which first puts back what /etc/pve has lost in a split (reinstate.ts), sets the volumes

@@ -12,11 +12,11 @@
 import { basename, dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
+import { type Failover, NO_SPACE, nameOf } from "../../model/records/failovers.ts";
 import type { PveNode } from "../../pve/nodes.ts";
-import { type Failover, NO_SPACE, nameOf } from "../../pve/state/failovers.ts";
-import { freeUpAdvice, SNAPSHOT_BYTES, unlessOutOfSpace } from "../../pve/zfs/capacity.ts";
-import { commonSnapshot, extraSnapshots } from "../../pve/zfs/compare.ts";
-import type { Dataset, Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
+import { freeUpAdvice, SNAPSHOT_BYTES, unlessOutOfSpace } from "../../storage/zfs/capacity.ts";
+import { commonSnapshot, extraSnapshots } from "../../storage/zfs/compare.ts";
+import type { Dataset, Datasets, Snapshot } from "../../storage/zfs/datasets.ts";
 import { isFileSystem } from "../restore/lineage.ts";
 import { readSaved } from "./pins.ts";
 

@@ -11,21 +11,21 @@
 
 import type { Host, Reader } from "../../host/host.ts";
 import { because } from "../../host/unattended.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { ADJUSTMENTS_STATE, isRecordOf } from "../../model/records/adjustments.ts";
+import { isOpen, willBeStarted } from "../../model/records/failovers.ts";
+import { readDecision } from "../../model/splits/decisions.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { isSameGuest } from "../../pve/guests/identity.ts";
 import { readGuestProcesses } from "../../pve/guests/processes.ts";
 import { listRunning } from "../../pve/membership.ts";
-import { readDecision } from "../../pve/split/decisions.ts";
-import { ADJUSTMENTS_STATE, isRecordOf } from "../../pve/state/adjustments.ts";
-import { isOpen, willBeStarted } from "../../pve/state/failovers.ts";
 import { readStray, stopStray } from "./pins.ts";
 import { readFailovers } from "./records.ts";
 import { isRouterOf, readUsable } from "./routers.ts";
 import { mayBeMigrating } from "./stale-lock.ts";
 
-/** What src/pve/zfs/protect.sh has noted about each guest while this node owned it. That script describes the files. */
+/** What src/model/protection/protect.sh has noted about each guest while this node owned it. That script describes the files. */
 export const OWNED = "/run/tailmox/owned";
 
 /**

@@ -1,15 +1,15 @@
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { diskOf, disksOf, leftOutOn, listLeftOut, readRecordedGuests } from "../../model/guests/left-out.ts";
+import { lookForVolume } from "../../model/placement/look-for-volume.ts";
+import type { AdjustmentRecord } from "../../model/records/adjustments.ts";
+import { editAdjustments, readAdjustments } from "../../model/records/adjustments.ts";
+import type { Failover } from "../../model/records/failovers.ts";
 import { allVolumesOf, type GuestConfig } from "../../pve/guests/config.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
-import { diskOf, disksOf, leftOutOn, listLeftOut, readRecordedGuests } from "../../pve/guests/left-out.ts";
-import { lookForVolume } from "../../pve/guests/look-for-volume.ts";
 import { datasetIn } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import type { AdjustmentRecord } from "../../pve/state/adjustments.ts";
-import { editAdjustments, readAdjustments } from "../../pve/state/adjustments.ts";
-import type { Failover } from "../../pve/state/failovers.ts";
-import type { Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
-import { isOfRestore } from "../../pve/zfs/names.ts";
+import type { Datasets, Snapshot } from "../../storage/zfs/datasets.ts";
+import { isOfRestore } from "../../storage/zfs/names.ts";
 import { isPin } from "./pins.ts";
 import { isOfJob } from "./unreplicated.ts";
 

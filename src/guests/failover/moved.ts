@@ -2,16 +2,16 @@
 
 import { dirname } from "node:path/posix";
 import type { Reader } from "../../host/host.ts";
+import { readAdjustments } from "../../model/records/adjustments.ts";
+import type { Failover } from "../../model/records/failovers.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import type { HaMemory } from "../../pve/ha/memory.ts";
 import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { findJob, jobsOf } from "../../pve/replication/jobs.ts";
 import { REPLICATION_STATE, untriedJobs } from "../../pve/replication/state.ts";
-import { readAdjustments } from "../../pve/state/adjustments.ts";
-import type { Failover } from "../../pve/state/failovers.ts";
-import { readDatasets } from "../../pve/zfs/datasets.ts";
-import { jobPrefix, lastSyncMs, runTime } from "../../pve/zfs/names.ts";
+import { readDatasets } from "../../storage/zfs/datasets.ts";
+import { jobPrefix, lastSyncMs, runTime } from "../../storage/zfs/names.ts";
 
 interface Moved {
   readonly guest: GuestSetup;

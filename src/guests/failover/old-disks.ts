@@ -5,12 +5,12 @@
 
 import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
+import type { Failover } from "../../model/records/failovers.ts";
 import { allVolumesOf, parseGuestConfig } from "../../pve/guests/config.ts";
 import { readConfigFiles } from "../../pve/guests/guest.ts";
 import { isConfiguredFor, isShared, listVolumes, storageOf, zfsPoolOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import type { Failover } from "../../pve/state/failovers.ts";
-import { changeStorage, storageFailure } from "../../pve/zfs/command.ts";
+import { changeStorage, storageFailure } from "../../storage/zfs/command.ts";
 import { readLeftVolumes } from "./left-disks.ts";
 import { isCloudInitName } from "./unreplicated.ts";
 

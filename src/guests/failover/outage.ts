@@ -5,10 +5,10 @@
  */
 
 import { UserError } from "../../errors.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import { formatNames } from "../../pve/force-quorum.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { failedSite, formatSite, type NodeOrSite, siteArgument } from "../../model/sites/arguments.ts";
+import { formatNames } from "../../model/splits/force-quorum.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { failedSite, formatSite, type NodeOrSite, siteArgument } from "../../pve/sites/arguments.ts";
 
 export interface Outage {
   readonly nodes: readonly string[];

@@ -5,8 +5,9 @@
  */
 
 import type { Reader } from "../../host/host.ts";
+import type { Adjustment } from "../../model/placement/assessment.ts";
+import type { SettingChange } from "../../model/records/adjustments.ts";
 import type { Section } from "../../pve/files/section-file.ts";
-import type { Adjustment } from "../../pve/guests/assessment.ts";
 import {
   allVolumesOf,
   type GuestConfig,
@@ -25,8 +26,7 @@ import { isOwnGeneration } from "../../pve/guests/generation.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { ClusterTask } from "../../pve/guests/guests.ts";
 import { datasetIn, isShared, storageOf } from "../../pve/guests/storage.ts";
-import type { SettingChange } from "../../pve/state/adjustments.ts";
-import { type Dataset, type Datasets, readDatasets } from "../../pve/zfs/datasets.ts";
+import { type Dataset, type Datasets, readDatasets } from "../../storage/zfs/datasets.ts";
 
 /** The ZFS volumes that a node has of some guests. */
 export interface Replicas {

@@ -4,15 +4,15 @@
  */
 
 import { dirname } from "node:path/posix";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
 import { allVolumesOf } from "../../pve/guests/config.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import { datasetIn } from "../../pve/guests/storage.ts";
 import { REPLACING, readListedTasks } from "../../pve/guests/task-lists.ts";
 import { findJob, type ReplicaId } from "../../pve/replication/jobs.ts";
-import { commonSnapshot } from "../../pve/zfs/compare.ts";
-import type { Dataset, Snapshot } from "../../pve/zfs/datasets.ts";
-import { jobSnapshot } from "../../pve/zfs/names.ts";
+import { commonSnapshot } from "../../storage/zfs/compare.ts";
+import type { Dataset, Snapshot } from "../../storage/zfs/datasets.ts";
+import { jobSnapshot } from "../../storage/zfs/names.ts";
 import { readVolumes } from "./pins.ts";
 
 interface OwnerChange {

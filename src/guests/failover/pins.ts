@@ -9,12 +9,12 @@ import { clock } from "../../host/clock.ts";
 import type { Change } from "../../host/gate.ts";
 import type { Host } from "../../host/host.ts";
 import type { RunResult } from "../../host/run.ts";
+import { type Failover, nameOf } from "../../model/records/failovers.ts";
 import type { PveNode } from "../../pve/nodes.ts";
-import { type Failover, nameOf } from "../../pve/state/failovers.ts";
-import { changeStorage, storageFailure } from "../../pve/zfs/command.ts";
-import { writtenSince } from "../../pve/zfs/compare.ts";
-import type { Dataset, Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
-import { isPin, PIN } from "../../pve/zfs/pin-names.ts";
+import { changeStorage, storageFailure } from "../../storage/zfs/command.ts";
+import { writtenSince } from "../../storage/zfs/compare.ts";
+import type { Dataset, Datasets, Snapshot } from "../../storage/zfs/datasets.ts";
+import { isPin, PIN } from "../../storage/zfs/pin-names.ts";
 import FLUSH_VOLUMES from "./flush-volumes.sh" with { type: "text" };
 import STOP_STRAY from "./stop-stray.sh" with { type: "text" };
 

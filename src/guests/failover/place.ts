@@ -3,7 +3,9 @@
 import { UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { type ClusterFacts, readClusterFacts } from "../../model/guests/cluster-facts.ts";
+import { withChangedSettings } from "../../model/guests/left-out.ts";
 import {
   assessGuest,
   assessOnNodes,
@@ -11,23 +13,21 @@ import {
   type Placed,
   placeGuests,
   withGuest,
-} from "../../pve/guests/assess.ts";
+} from "../../model/placement/assess.ts";
 import {
   type Assessment,
   type AssessOptions,
   formatAdjustments,
   isRisky,
   type Obstacle,
-} from "../../pve/guests/assessment.ts";
+} from "../../model/placement/assessment.ts";
+import { type NodeFacts, readNodeFacts } from "../../model/placement/node-facts.ts";
+import type { Outage } from "../../model/placement/storage-fate.ts";
+import type { SettingChange } from "../../model/records/adjustments.ts";
 import type { BackupOptions, NodeBackups } from "../../pve/guests/backups.ts";
-import { type ClusterFacts, readClusterFacts } from "../../pve/guests/cluster-facts.ts";
 import { nextSettings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
 import { byBootOrder, type GuestSetup } from "../../pve/guests/guest.ts";
 import type { ClusterTask } from "../../pve/guests/guests.ts";
-import { withChangedSettings } from "../../pve/guests/left-out.ts";
-import { type NodeFacts, readNodeFacts } from "../../pve/guests/node-facts.ts";
-import type { SettingChange } from "../../pve/state/adjustments.ts";
-import type { Outage } from "../../pve/storages/fate.ts";
 import { leavesItsBridge, type Move, mappedBridges } from "../network/rewire.ts";
 import { withPoints } from "../restore/failover.ts";
 import type { Point } from "../restore/point.ts";

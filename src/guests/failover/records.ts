@@ -2,12 +2,7 @@ import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { rememberLast } from "../../host/remember-last.ts";
-import { type Cluster, openCluster } from "../../pve/cluster.ts";
-import { tryWrite } from "../../pve/files/probes.ts";
-import { readPveFile } from "../../pve/files/pve-files.ts";
-import type { ClusterConfig } from "../../pve/nodes.ts";
-import { jobsOf } from "../../pve/replication/jobs.ts";
-import { hasLostChanges } from "../../pve/split/online.ts";
+import { type Cluster, openCluster } from "../../model/cluster.ts";
 import {
   FAILOVERS_FILE,
   FAILOVERS_STATE,
@@ -15,7 +10,12 @@ import {
   type FailoverRecords,
   failoversIn,
   nameOf,
-} from "../../pve/state/failovers.ts";
+} from "../../model/records/failovers.ts";
+import { hasLostChanges } from "../../model/splits/online.ts";
+import { tryWrite } from "../../pve/files/probes.ts";
+import { readPveFile } from "../../pve/files/pve-files.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
+import { jobsOf } from "../../pve/replication/jobs.ts";
 
 /** Reads the records as one node sees them. Throws E_TAKEOVER if the file is damaged, and E_COMMAND_FAILED without /etc/pve. */
 export async function readRecords(node: Reader): Promise<FailoverRecords> {

@@ -1,5 +1,5 @@
 /**
- * Puts back what pmxcfs has discarded when two sides met, one period after the other (src/pve/split/periods.ts). Until
+ * Puts back what pmxcfs has discarded when two sides met, one period after the other (src/model/splits/periods.ts). Until
  * that is done, /etc/pve may name the wrong node for a guest, so the services wait (`hasCurrentFiles`). Nothing is stopped
  * here, because a later period may move a guest again: the records leave that to the failover service.
  *
@@ -10,13 +10,12 @@
 
 import { counted } from "../../format.ts";
 import { because } from "../../host/unattended.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import { guestPaths } from "../../pve/merge/paths.ts";
-import { changedPaths } from "../../pve/merge/plan.ts";
-import { putBack, saveDuplicates } from "../../pve/merge/put-back.ts";
-import { readRepeated, skipRepeated } from "../../pve/merge/repeated.ts";
-import { storeDecisions } from "../../pve/split/decisions.ts";
-import { onlineNodes } from "../../pve/split/online.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { guestPaths } from "../../model/merge/paths.ts";
+import { changedPaths } from "../../model/merge/plan.ts";
+import { putBack, saveDuplicates } from "../../model/merge/put-back.ts";
+import { storeDecisions } from "../../model/splits/decisions.ts";
+import { onlineNodes } from "../../model/splits/online.ts";
 import {
   inOrder,
   keepCopy,
@@ -24,9 +23,10 @@ import {
   markPeriod,
   type Period,
   readLostPeriods,
-} from "../../pve/split/periods.ts";
-import { closePeriod } from "../../pve/split/receipts.ts";
-import { hasOwnerDecided, setPeriodAside } from "../../pve/split/set-aside.ts";
+} from "../../model/splits/periods.ts";
+import { closePeriod } from "../../model/splits/receipts.ts";
+import { readRepeated, skipRepeated } from "../../model/splits/repeated.ts";
+import { hasOwnerDecided, setPeriodAside } from "../../model/splits/set-aside.ts";
 import { findDisputes } from "./disputes.ts";
 import { isSynchronised, untilMembershipChanges } from "./records.ts";
 import { settleDisputes } from "./settle.ts";

@@ -1,17 +1,14 @@
 import { dirname } from "node:path/posix";
 import { size, wrap } from "../../format.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import { copyCommand, type GuestSetup, mustBeCopied } from "../../pve/guests/guest.ts";
+import type { Cluster } from "../../model/cluster.ts";
 import {
   describeLeftOut,
   failbackNodeOf,
   listLeftOut,
   readRecordedGuests,
-} from "../../pve/guests/left-out.ts";
-import type { ClusterConfig } from "../../pve/nodes.ts";
-import { siteArgument } from "../../pve/sites/arguments.ts";
-import type { AdjustmentRecord } from "../../pve/state/adjustments.ts";
-import { readAdjustments } from "../../pve/state/adjustments.ts";
+} from "../../model/guests/left-out.ts";
+import type { AdjustmentRecord } from "../../model/records/adjustments.ts";
+import { readAdjustments } from "../../model/records/adjustments.ts";
 import {
   type Failover,
   formatSavedData,
@@ -23,9 +20,12 @@ import {
   STILL_RUNS,
   shortName,
   spaceAdvice,
-} from "../../pve/state/failovers.ts";
-import type { HeldGuest } from "../../pve/state/holds.ts";
-import { ROUTER_RUNS } from "../../pve/state/routers.ts";
+} from "../../model/records/failovers.ts";
+import type { HeldGuest } from "../../model/records/holds.ts";
+import { ROUTER_RUNS } from "../../model/records/routers.ts";
+import { siteArgument } from "../../model/sites/arguments.ts";
+import { copyCommand, type GuestSetup, mustBeCopied } from "../../pve/guests/guest.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
 import type { MountedVolume } from "./mount.ts";
 import { readFailovers } from "./records.ts";
 

@@ -1,6 +1,6 @@
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import type { RestoreRecord } from "../../model/records/restores.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import type { RestoreRecord } from "../../pve/state/restores.ts";
 import { readFailovers } from "./records.ts";
 import { attachDisks, discardRestore, readRestores } from "./restore.ts";
 import { isLive, startLive } from "./restore-live.ts";

@@ -3,9 +3,11 @@
 import { longTime, size } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import type { Left, Placed } from "../../pve/guests/assess.ts";
-import type { Adjustment } from "../../pve/guests/assessment.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import type { CardReach } from "../../model/guests/reach.ts";
+import type { Left, Placed } from "../../model/placement/assess.ts";
+import type { Adjustment } from "../../model/placement/assessment.ts";
+import { RESTORES_STATE, type RestoreTiming } from "../../model/records/restores.ts";
 import { savedDisks, type TargetOptions, tooLittleSpace } from "../../pve/guests/backup-target.ts";
 import {
   type Backup,
@@ -16,9 +18,7 @@ import {
 } from "../../pve/guests/backups.ts";
 import { disksOf, isCloudInit, type Settings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import type { CardReach } from "../../pve/guests/reach.ts";
 import { listVolumes } from "../../pve/guests/storage.ts";
-import { RESTORES_STATE, type RestoreTiming } from "../../pve/state/restores.ts";
 
 /** A guest that starts on `node` from a backup. */
 interface Wanted {

@@ -8,7 +8,7 @@ import { plain } from "../../host/log.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
 import { runTransient } from "../../host/transient.ts";
 import { unix } from "../../host/unix-text.ts";
-import type { RestoreRecord } from "../../pve/state/restores.ts";
+import type { RestoreRecord } from "../../model/records/restores.ts";
 import { UNDO } from "./records.ts";
 
 function unitOf({ vmid }: Pick<RestoreRecord, "vmid">): string {

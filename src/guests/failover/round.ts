@@ -1,6 +1,6 @@
 import { dirname } from "node:path/posix";
 import { clock } from "../../host/clock.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { untilMembershipChanges } from "./records.ts";
 

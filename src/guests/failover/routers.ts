@@ -5,17 +5,17 @@
 
 import type { Reader } from "../../host/host.ts";
 import { type StateFile, usableState } from "../../host/state-file.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { looksLikeRouter } from "../../model/guests/boot-needs.ts";
+import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
+import { readGatewayMacs } from "../../model/guests/read-needs.ts";
+import { isRouter } from "../../model/placement/routers.ts";
+import { ADJUSTMENTS_STATE } from "../../model/records/adjustments.ts";
+import { NEEDED_STATE } from "../../model/records/no-quorum.ts";
+import { ROUTERS_STATE, type RouterRecord } from "../../model/records/routers.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
-import { looksLikeRouter } from "../../pve/guests/boot-needs.ts";
-import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
 import { macsOf } from "../../pve/guests/config.ts";
 import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { readGatewayMacs } from "../../pve/guests/read-needs.ts";
-import { isRouter } from "../../pve/guests/routers.ts";
-import { ADJUSTMENTS_STATE } from "../../pve/state/adjustments.ts";
-import { NEEDED_STATE } from "../../pve/state/no-quorum.ts";
-import { ROUTERS_STATE, type RouterRecord } from "../../pve/state/routers.ts";
 import { UNDO } from "./records.ts";
 
 /** Any one sign is enough, so a damaged file is passed over instead of leaving all guests running twice. */

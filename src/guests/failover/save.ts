@@ -2,23 +2,23 @@ import { UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
+import type { Failover } from "../../model/records/failovers.ts";
 import { readAttachedDatasets } from "../../pve/guests/attached.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
-import type { Failover } from "../../pve/state/failovers.ts";
-import { findShortage, freeUpAdvice, SNAPSHOT_BYTES, unlessOutOfSpace } from "../../pve/zfs/capacity.ts";
-import { hasChangedData } from "../../pve/zfs/changed.ts";
+import { findShortage, freeUpAdvice, SNAPSHOT_BYTES, unlessOutOfSpace } from "../../storage/zfs/capacity.ts";
+import { hasChangedData } from "../../storage/zfs/changed.ts";
 import {
   commonSnapshot,
   extraSnapshots,
   missingStreams,
   type Stream,
   writtenSince,
-} from "../../pve/zfs/compare.ts";
-import type { Dataset, Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
-import { jobPrefix, runTime } from "../../pve/zfs/names.ts";
-import { paced, type Transfers } from "../../pve/zfs/pipe.ts";
+} from "../../storage/zfs/compare.ts";
+import type { Dataset, Datasets, Snapshot } from "../../storage/zfs/datasets.ts";
+import { jobPrefix, runTime } from "../../storage/zfs/names.ts";
+import { paced, type Transfers } from "../../storage/zfs/pipe.ts";
 import type { Batch } from "./batch.ts";
 import { readSetAside, rebuildReplicas, savedName, setAside } from "./in-place.ts";
 import { withoutLeftDisks } from "./left-disks.ts";

@@ -2,8 +2,7 @@ import { UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import type { PveNode } from "../../pve/nodes.ts";
+import type { Cluster } from "../../model/cluster.ts";
 import {
   type Failover,
   formatSavedData,
@@ -13,9 +12,10 @@ import {
   nameOf,
   oldDisksOf,
   waitsForSpace,
-} from "../../pve/state/failovers.ts";
-import { deleteSavedConfig } from "../../pve/state/saved-configs.ts";
-import { assertNotSwitching } from "../../pve/state/switches.ts";
+} from "../../model/records/failovers.ts";
+import { deleteSavedConfig } from "../../model/records/saved-configs.ts";
+import { assertNotSwitching } from "../../model/records/switches.ts";
+import type { PveNode } from "../../pve/nodes.ts";
 import { clonesOf, isSaved, removalOf } from "../restore/lineage.ts";
 import { applyFailover, type FailoverOptions } from "./failover.ts";
 import { type MountedVolume, mountSaved, unmountSaved } from "./mount.ts";

@@ -1,4 +1,4 @@
-/** The owner's two answers to changes that have been set aside (src/pve/split/set-aside.ts). */
+/** The owner's two answers to changes that have been set aside (src/model/splits/set-aside.ts). */
 
 import { diffLines } from "../../diff.ts";
 import { UserError } from "../../errors.ts";
@@ -8,20 +8,20 @@ import { plain } from "../../host/log.ts";
 import { readState } from "../../host/state-file.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { hasConflict } from "../../model/merge/conflicts.ts";
+import { type Preview, previewPutBack } from "../../model/merge/put-back.ts";
+import { COMPARE_UNIT } from "../../model/protection/protection.ts";
+import { PUT_BACK_STATE } from "../../model/records/put-back.ts";
+import { SET_ASIDE_STATE, type SetAside } from "../../model/records/set-aside.ts";
+import { onlineNodes } from "../../model/splits/online.ts";
+import { inOrder, type Period } from "../../model/splits/periods.ts";
+import { closePeriod } from "../../model/splits/receipts.ts";
+import { readRepeated } from "../../model/splits/repeated.ts";
+import { closeSetAside, readSetAside } from "../../model/splits/set-aside.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { lacksQuorum } from "../../pve/membership.ts";
-import { hasConflict } from "../../pve/merge/conflicts.ts";
-import { type Preview, previewPutBack } from "../../pve/merge/put-back.ts";
-import { readRepeated } from "../../pve/merge/repeated.ts";
 import type { PveNode } from "../../pve/nodes.ts";
-import { onlineNodes } from "../../pve/split/online.ts";
-import { inOrder, type Period } from "../../pve/split/periods.ts";
-import { closePeriod } from "../../pve/split/receipts.ts";
-import { closeSetAside, readSetAside } from "../../pve/split/set-aside.ts";
-import { PUT_BACK_STATE } from "../../pve/state/put-back.ts";
-import { SET_ASIDE_STATE, type SetAside } from "../../pve/state/set-aside.ts";
-import { COMPARE_UNIT } from "../../pve/zfs/protection.ts";
 import { type Dispute, findDisputes, type Instance } from "./disputes.ts";
 import { hasCurrentFiles, untilMembershipChanges } from "./records.ts";
 import { putBackPeriod } from "./reinstate.ts";

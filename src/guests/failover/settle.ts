@@ -5,15 +5,15 @@
 
 import { reasonOf } from "../../errors.ts";
 import { unix } from "../../host/unix-text.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { saveConflict } from "../../model/merge/conflicts.ts";
+import { withoutTaskLock } from "../../model/merge/guest-config.ts";
+import { mergeFile, mergeMovedGuest } from "../../model/merge/merge-file.ts";
+import { knows } from "../../model/splits/decisions.ts";
+import type { Period } from "../../model/splits/periods.ts";
+import { recordStaleInstance } from "../../model/splits/stale-instance.ts";
 import { movePveFile, updatePveFile } from "../../pve/files/write.ts";
 import { isMeantToRun } from "../../pve/guests/guest.ts";
-import { saveConflict } from "../../pve/merge/conflicts.ts";
-import { withoutTaskLock } from "../../pve/merge/guest-config.ts";
-import { mergeFile, mergeMovedGuest } from "../../pve/merge/merge-file.ts";
-import { knows } from "../../pve/split/decisions.ts";
-import type { Period } from "../../pve/split/periods.ts";
-import { recordStaleInstance } from "../../pve/split/stale-instance.ts";
 import { type Dispute, type Instance, runs } from "./disputes.ts";
 import { takeFromHa } from "./frozen.ts";
 import { UNDO } from "./records.ts";

@@ -4,7 +4,7 @@
  */
 
 import type { Host } from "../../host/host.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 
 /** Whether a process of the guest on `node`, which does not own it, may belong to a migration. In doubt, it may. */

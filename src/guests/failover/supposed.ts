@@ -1,13 +1,13 @@
 /** A test runs while everything answers, so it has to work out which storages the real outage would take along. */
 
 import type { Reader } from "../../host/host.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import { placeGuests } from "../../pve/guests/assess.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { placeGuests } from "../../model/placement/assess.ts";
+import { siteOf } from "../../model/sites/sites.ts";
+import { onlineNodes } from "../../model/splits/online.ts";
+import { backingOf, servingGuests } from "../../model/storages/locate.ts";
+import { withNewSightings } from "../../model/storages/observe.ts";
 import { type GuestSetup, isMeantToRun, readSetup } from "../../pve/guests/guest.ts";
-import { siteOf } from "../../pve/sites/sites.ts";
-import { onlineNodes } from "../../pve/split/online.ts";
-import { backingOf, servingGuests } from "../../pve/storages/locate.ts";
-import { withNewSightings } from "../../pve/storages/observe.ts";
 import { readSurvey, type Survey } from "./place.ts";
 
 /** Like `readSurvey`, for a test of `nodes`. `name` is what the user has named: one of them, or their site. */

@@ -1,14 +1,14 @@
 /** Keeps what a later failback needs, at the last moment at which the returned node's volumes are as the guest left them. */
 
+import { leftOutOn } from "../../model/guests/left-out.ts";
+import { readAdjustments, recordAdjustments } from "../../model/records/adjustments.ts";
+import type { Failover } from "../../model/records/failovers.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
-import { leftOutOn } from "../../pve/guests/left-out.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { readAdjustments, recordAdjustments } from "../../pve/state/adjustments.ts";
-import type { Failover } from "../../pve/state/failovers.ts";
-import { unlessOutOfSpace } from "../../pve/zfs/capacity.ts";
-import { hasChangedData } from "../../pve/zfs/changed.ts";
-import { commonSnapshot, writtenSince } from "../../pve/zfs/compare.ts";
-import type { Dataset } from "../../pve/zfs/datasets.ts";
+import { unlessOutOfSpace } from "../../storage/zfs/capacity.ts";
+import { hasChangedData } from "../../storage/zfs/changed.ts";
+import { commonSnapshot, writtenSince } from "../../storage/zfs/compare.ts";
+import type { Dataset } from "../../storage/zfs/datasets.ts";
 import { savedName } from "./in-place.ts";
 import { readSaved, readVolumes } from "./pins.ts";
 import { isOfJob } from "./unreplicated.ts";

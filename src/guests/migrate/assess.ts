@@ -1,22 +1,22 @@
-import type { Cluster } from "../../pve/cluster.ts";
-import { assessGuest, withGuest } from "../../pve/guests/assess.ts";
-import type { Obstacle } from "../../pve/guests/assessment.ts";
-import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
+import { isCurrent, leftOutOn, withChangedSettings } from "../../model/guests/left-out.ts";
+import { type CardReach, formatCards } from "../../model/guests/reach.ts";
+import { bridgeOf, wiringOn } from "../../model/guests/wiring.ts";
+import { assessGuest, withGuest } from "../../model/placement/assess.ts";
+import type { Obstacle } from "../../model/placement/assessment.ts";
+import { type NodeFacts, readNodeFacts } from "../../model/placement/node-facts.ts";
+import type { AdjustmentRecord } from "../../model/records/adjustments.ts";
+import type { NetworkTable } from "../../model/records/network.ts";
+import { planSnippets } from "../../model/replicas/snippets.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { isCurrent, leftOutOn, withChangedSettings } from "../../pve/guests/left-out.ts";
-import { type NodeFacts, readNodeFacts } from "../../pve/guests/node-facts.ts";
-import { type CardReach, formatCards } from "../../pve/guests/reach.ts";
-import { bridgeOf, wiringOn } from "../../pve/guests/wiring.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { planSnippets } from "../../pve/replication/snippets.ts";
-import type { AdjustmentRecord } from "../../pve/state/adjustments.ts";
-import type { NetworkTable } from "../../pve/state/network.ts";
 import { type Failback, findFailback } from "./failback.ts";
 import { findWiring, returningCards, type Wiring } from "./plan-cards.ts";
 import { refusal } from "./refusals.ts";
 import { spaceCheck } from "./space.ts";
 
-/** The node to which guests migrate, as the assessment of src/pve/guests/assess.ts sees it. */
+/** The node to which guests migrate, as the assessment of src/model/placement/assess.ts sees it. */
 export interface Destination {
   readonly node: PveNode;
   /** It is undefined unless `tailmox network` is enabled. */

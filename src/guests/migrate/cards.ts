@@ -4,11 +4,11 @@
  * only when it has arrived, so that no start after an interruption can plug it into the LAN of the wrong site.
  */
 
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { isIsolated } from "../../model/guests/wiring.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { configPath } from "../../pve/guests/guest.ts";
-import { isIsolated } from "../../pve/guests/wiring.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import {
   changesOf,

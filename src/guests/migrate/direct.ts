@@ -1,7 +1,7 @@
 import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import { poll } from "../../host/run.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { findJob } from "../../pve/replication/jobs.ts";

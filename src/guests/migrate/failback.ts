@@ -1,15 +1,13 @@
 /**
  * A migration to a node from which the guest has failed over also restores the settings that the failovers changed
- * (src/pve/state/adjustments.ts). They are restored on the target, after the migration and before the start, because
+ * (src/model/records/adjustments.ts). They are restored on the target, after the migration and before the start, because
  * Proxmox cannot migrate a guest with a local device, or with a disk that only the target has. The records end last, so
  * that an interrupted run finds the guest on the target with settings still to restore, and continues there.
  */
 
 import { UserError } from "../../errors.ts";
 import { plain } from "../../host/log.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import { volumeRole } from "../../pve/guests/config.ts";
-import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import type { Cluster } from "../../model/cluster.ts";
 import {
   afterFailback,
   diskOf,
@@ -18,16 +16,18 @@ import {
   isCurrent,
   leftOutOn,
   presentValue,
-} from "../../pve/guests/left-out.ts";
-import { datasetOf, isAvailableOn, listVolumes, storageOf } from "../../pve/guests/storage.ts";
-import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+} from "../../model/guests/left-out.ts";
 import {
   type AdjustmentRecord,
   changeSettings,
   editAdjustments,
   readAdjustments,
   type SettingChange,
-} from "../../pve/state/adjustments.ts";
+} from "../../model/records/adjustments.ts";
+import { volumeRole } from "../../pve/guests/config.ts";
+import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { datasetOf, isAvailableOn, listVolumes, storageOf } from "../../pve/guests/storage.ts";
+import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { protectLeftDisks, restoreSnapshotNames } from "../failover/left-disks.ts";
 import { editRecords, readFailovers } from "../failover/records.ts";
 

@@ -1,8 +1,8 @@
 import { longTime } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
+import { sendingMs } from "../../model/records/initial-syncs.ts";
+import { formatRate } from "../../model/uplinks.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { sendingMs } from "../../pve/state/initial-syncs.ts";
-import { formatRate } from "../../pve/uplinks.ts";
 
 /** Whether a disk on ZFS is a clone of a template. Proxmox cannot migrate such a guest itself. */
 export function isLinkedClone({ disks }: GuestSetup): boolean {

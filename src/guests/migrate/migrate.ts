@@ -24,16 +24,20 @@ import { clock } from "../../host/clock.ts";
 import { assertNotStopped } from "../../host/interrupt.ts";
 import { poll } from "../../host/run.ts";
 import type { Plan, Step } from "../../host/step.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { NOT_ENABLED } from "../../model/guests/reach.ts";
+import { sendingMs } from "../../model/records/initial-syncs.ts";
+import {
+  migrationState,
+  removeMigrationRecord,
+  writeMigrationRecord,
+} from "../../model/records/migration.ts";
+import { setSwitch } from "../../model/records/switches.ts";
+import { planSnippets } from "../../model/replicas/snippets.ts";
 import { isCloudInit, volumesOf } from "../../pve/guests/config.ts";
-import { NOT_ENABLED } from "../../pve/guests/reach.ts";
 import { datasetOf, isShared, storageOf, volumeName } from "../../pve/guests/storage.ts";
 import { syncNode } from "../../pve/publish-address.ts";
 import { isSameReplica } from "../../pve/replication/jobs.ts";
-import { planSnippets } from "../../pve/replication/snippets.ts";
-import { sendingMs } from "../../pve/state/initial-syncs.ts";
-import { migrationState, removeMigrationRecord, writeMigrationRecord } from "../../pve/state/migration.ts";
-import { setSwitch } from "../../pve/state/switches.ts";
 import { restoreHa, takeFromHa } from "../failover/frozen.ts";
 import { freeVolume } from "../failover/old-disks.ts";
 import { holdOrigins } from "../failover/pins.ts";

@@ -1,9 +1,7 @@
 /** What a migration has to know about the guest's network cards beforehand. cards.ts carries it out. */
 
-import { nextSettings } from "../../pve/guests/config.ts";
-import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { leftOutOn } from "../../pve/guests/left-out.ts";
-import type { CardReach } from "../../pve/guests/reach.ts";
+import { leftOutOn } from "../../model/guests/left-out.ts";
+import type { CardReach } from "../../model/guests/reach.ts";
 import {
   bridgeOf,
   findCard,
@@ -11,9 +9,11 @@ import {
   knownCards,
   misplacedCards,
   returnsToLeftOut,
-} from "../../pve/guests/wiring.ts";
-import type { AdjustmentRecord } from "../../pve/state/adjustments.ts";
-import { isOnLan, type NetworkTable } from "../../pve/state/network.ts";
+} from "../../model/guests/wiring.ts";
+import type { AdjustmentRecord } from "../../model/records/adjustments.ts";
+import { isOnLan, type NetworkTable } from "../../model/records/network.ts";
+import { nextSettings } from "../../pve/guests/config.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { leavesItsBridge, type Mapped, mappedBridges } from "../network/rewire.ts";
 
 export interface Wiring {

@@ -1,8 +1,16 @@
 import { obstacleOf, summaryOf, throwAll, UserError } from "../../errors.ts";
 import { longTime, size } from "../../format.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import type { Left } from "../../pve/guests/assess.ts";
-import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
+import { leftOutOn } from "../../model/guests/left-out.ts";
+import type { CardReach } from "../../model/guests/reach.ts";
+import type { Left } from "../../model/placement/assess.ts";
+import { readAdjustments } from "../../model/records/adjustments.ts";
+import { readUplinks } from "../../model/records/bandwidth.ts";
+import { sendingMs } from "../../model/records/initial-syncs.ts";
+import { type MigrationRecord, readMigrationRecords } from "../../model/records/migration.ts";
+import { assertNotSwitching } from "../../model/records/switches.ts";
+import { expectedRate } from "../../model/uplinks.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import {
   byBootOrder,
@@ -11,16 +19,8 @@ import {
   mustBeCopied,
   readSetup,
 } from "../../pve/guests/guest.ts";
-import { leftOutOn } from "../../pve/guests/left-out.ts";
-import type { CardReach } from "../../pve/guests/reach.ts";
 import { addressOf, type ClusterConfig, type PveNode } from "../../pve/nodes.ts";
-import { readAdjustments } from "../../pve/state/adjustments.ts";
-import { readUplinks } from "../../pve/state/bandwidth.ts";
-import { sendingMs } from "../../pve/state/initial-syncs.ts";
-import { type MigrationRecord, readMigrationRecords } from "../../pve/state/migration.ts";
-import { assertNotSwitching } from "../../pve/state/switches.ts";
-import { expectedRate } from "../../pve/uplinks.ts";
-import { commonSnapshot, writtenSince } from "../../pve/zfs/compare.ts";
+import { commonSnapshot, writtenSince } from "../../storage/zfs/compare.ts";
 import { findSyncs, type PlannedSync } from "../replication/plan.ts";
 import type { Choices, Destination } from "./assess.ts";
 import { readDestination } from "./assess.ts";

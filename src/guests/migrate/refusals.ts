@@ -1,12 +1,18 @@
 import { dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import {
+  FAILOVERS_STATE,
+  type Failover,
+  isOpen,
+  nameOf,
+  spaceAdvice,
+} from "../../model/records/failovers.ts";
 import { volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
-import { FAILOVERS_STATE, type Failover, isOpen, nameOf, spaceAdvice } from "../../pve/state/failovers.ts";
 import { readVolumes } from "../failover/pins.ts";
 import { forkOf, readTree, volumeOf } from "../restore/lineage.ts";
 import { isLinkedClone } from "./live.ts";

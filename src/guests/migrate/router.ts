@@ -1,6 +1,6 @@
+import type { RecordedNeed } from "../../model/records/no-quorum.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import type { RecordedNeed } from "../../pve/state/no-quorum.ts";
 import { refusal } from "./refusals.ts";
 
 interface PlannedMigration {

@@ -11,9 +11,9 @@ import { assertNotStopped, stopAsked } from "../../host/interrupt.ts";
 import { poll } from "../../host/run.ts";
 import { runTransient } from "../../host/transient.ts";
 import { stopUnit } from "../../host/unit.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { migrationState, removeMigrationRecord } from "../../model/records/migration.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { migrationState, removeMigrationRecord } from "../../pve/state/migration.ts";
 import type { Migration } from "./plan.ts";
 import RESTART_WATCHER from "./restart-watcher.sh" with { type: "text" };
 

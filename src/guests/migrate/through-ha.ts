@@ -1,6 +1,6 @@
 import { clock } from "../../host/clock.ts";
 import { poll } from "../../host/run.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
 import { MIGRATION_MS } from "../../pve/guests/guests.ts";
 import { rewireToLeave, settleAnywhere } from "./cards.ts";
 import type { Outcome } from "./direct.ts";

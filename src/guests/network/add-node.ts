@@ -2,7 +2,7 @@
 
 import { UserError } from "../../errors.ts";
 import { ensureStep, type StepResult } from "../../host/step.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
 import {
   isOnLan,
   type Lan,
@@ -10,7 +10,7 @@ import {
   NETWORK_STATE,
   type NetworkTable,
   readNetwork,
-} from "../../pve/state/network.ts";
+} from "../../model/records/network.ts";
 import { checkNode, refusal } from "./enable-facts.ts";
 import { describeSkipped } from "./enable-report.ts";
 import { type Discovery, discoverLans, withLeftOut } from "./lans.ts";

@@ -5,12 +5,12 @@
 
 import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
+import { type Card, isolatedBridge, type NetworkTable } from "../../model/records/network.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { configPath } from "../../pve/guests/guest.ts";
 import { isUnderWay, readListedTasks } from "../../pve/guests/task-lists.ts";
 import { openNodes } from "../../pve/nodes.ts";
-import { type Card, isolatedBridge, type NetworkTable } from "../../pve/state/network.ts";
 import { decideCard, holderOf, objectionTo, withCard, withoutAddress } from "./learn/decide.ts";
 import { readDevices } from "./learn/devices.ts";
 import { NOTHING_HEARD, readHeard, startListening } from "./learn/listener.ts";

@@ -4,7 +4,7 @@
  */
 
 import type { Reader } from "../../host/host.ts";
-import { gatewayNodeOf, type Lan } from "../../pve/state/network.ts";
+import { gatewayNodeOf, type Lan } from "../../model/records/network.ts";
 import type { ClusterView } from "./derive-layout.ts";
 import { askArp } from "./learn/arp.ts";
 import { readDevices } from "./learn/devices.ts";

@@ -4,13 +4,13 @@
  */
 
 import { clock } from "../../host/clock.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { whyUnreachable } from "../../model/guests/reach.ts";
+import { isIsolated, knownCards, misplacedCards } from "../../model/guests/wiring.ts";
+import { isOnLan, isolatedBridge, type NetworkTable, readNetwork } from "../../model/records/network.ts";
+import { hasLostChanges } from "../../model/splits/online.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
-import { whyUnreachable } from "../../pve/guests/reach.ts";
 import { readListedTasks } from "../../pve/guests/task-lists.ts";
-import { isIsolated, knownCards, misplacedCards } from "../../pve/guests/wiring.ts";
-import { hasLostChanges } from "../../pve/split/online.ts";
-import { isOnLan, isolatedBridge, type NetworkTable, readNetwork } from "../../pve/state/network.ts";
 import type { ClusterView } from "./derive-layout.ts";
 import { isRecordOf, type Observation } from "./learn/observe.ts";
 import { repairCards, replugStrays } from "./rewire.ts";

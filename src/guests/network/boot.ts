@@ -7,10 +7,10 @@ import { reasonOf } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import { PROGRAM } from "../../host/programs.ts";
 import { unitFile } from "../../host/unit.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { readNetwork } from "../../model/records/network.ts";
 import { readConfigFiles } from "../../pve/guests/guest.ts";
 import { lacksQuorum, listRunning } from "../../pve/membership.ts";
-import { readNetwork } from "../../pve/state/network.ts";
 import { settleCards } from "./rewire.ts";
 
 /** It has no timeout, because `pve-guests` waits for quorum too. If it fails, the guests start anyway. */

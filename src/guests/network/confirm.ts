@@ -1,9 +1,9 @@
 import { UserError } from "../../errors.ts";
 import type { Step } from "../../host/step.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import { whyUnreachable } from "../../pve/guests/reach.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { whyUnreachable } from "../../model/guests/reach.ts";
+import { readNetwork } from "../../model/records/network.ts";
 import { listRunning } from "../../pve/membership.ts";
-import { readNetwork } from "../../pve/state/network.ts";
 import { ALONE_MS, advertisesAlone, untilRouted } from "./wait.ts";
 
 /**

@@ -1,7 +1,7 @@
 /** Decides what a node has to do for the guests' addresses. Nodes that see the same cluster reach matching results. */
 
 import { covers, parsePrefix } from "../../ip.ts";
-import { type Card, isOnLan, type Lan, type NetworkTable } from "../../pve/state/network.ts";
+import { type Card, isOnLan, type Lan, type NetworkTable } from "../../model/records/network.ts";
 import type { Layout, OffsiteGuest } from "./layout.ts";
 
 /** The cluster as one node sees it. */

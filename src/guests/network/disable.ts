@@ -8,13 +8,18 @@ import { counted, formatGuests } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { hasNetworkService } from "../../model/network/installed.ts";
+import { homewardAdvice, readIsolatedGuests, snapshotWarnings } from "../../model/network/isolated.ts";
+import {
+  NETWORK_FILE,
+  NETWORK_STATE,
+  type NetworkTable,
+  withoutService,
+} from "../../model/records/network.ts";
+import { NETWORK_UNIT } from "../../model/records/network-status.ts";
+import { withShownLock } from "../../model/shown-lock.ts";
 import { assertSameNodes } from "../../pve/membership.ts";
-import { hasNetworkService } from "../../pve/network/installed.ts";
-import { homewardAdvice, readIsolatedGuests, snapshotWarnings } from "../../pve/network/isolated.ts";
-import { withShownLock } from "../../pve/shown-lock.ts";
-import { NETWORK_FILE, NETWORK_STATE, type NetworkTable, withoutService } from "../../pve/state/network.ts";
-import { NETWORK_UNIT } from "../../pve/state/network-status.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 import { uninstallNetwork } from "./unit.ts";
 

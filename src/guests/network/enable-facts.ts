@@ -8,17 +8,17 @@ import { programSteps } from "../../host/program.ts";
 import type { Step } from "../../host/step.ts";
 import type { Progress } from "../../host/ui.ts";
 import { unix } from "../../host/unix-text.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import { filtersTailnet, parseFirewall } from "../../pve/firewall.ts";
-import { readIsolatedGuests } from "../../pve/network/isolated.ts";
-import type { Reached } from "../../pve/ssh.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { readIsolatedGuests } from "../../model/network/isolated.ts";
 import {
   NETWORK_COPY,
   NETWORK_FILE,
   type NetworkTable,
   readNetwork,
   TUNNEL_PORT,
-} from "../../pve/state/network.ts";
+} from "../../model/records/network.ts";
+import { filtersTailnet, parseFirewall } from "../../pve/firewall.ts";
+import type { Reached } from "../../pve/ssh.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { checkGuestPolicy } from "../../tailnet/policy/on-nodes.ts";

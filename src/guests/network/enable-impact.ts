@@ -3,14 +3,19 @@
 import { formatGuests } from "../../format.ts";
 import { gather } from "../../host/gather.ts";
 import type { Reader } from "../../host/host.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import { Context } from "../../pve/guests/checks/context.ts";
-import { mappingFor, overrideFlag, whyNotKept, whySiteBound } from "../../pve/guests/checks/site-bound.ts";
-import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
+import { bridgeOf, findCard } from "../../model/guests/wiring.ts";
+import { Context } from "../../model/placement/checks/context.ts";
+import {
+  mappingFor,
+  overrideFlag,
+  whyNotKept,
+  whySiteBound,
+} from "../../model/placement/checks/site-bound.ts";
+import { NODE_PROBES, parseNodeFacts } from "../../model/placement/node-facts.ts";
+import { isOnLan, type NetworkTable } from "../../model/records/network.ts";
 import { isSet } from "../../pve/guests/config.ts";
-import { NODE_PROBES, parseNodeFacts } from "../../pve/guests/node-facts.ts";
-import { bridgeOf, findCard } from "../../pve/guests/wiring.ts";
-import { isOnLan, type NetworkTable } from "../../pve/state/network.ts";
 
 /** The warnings for the plan. `members` are the names of all nodes, and `online` are the possible targets. */
 export async function readImpact(

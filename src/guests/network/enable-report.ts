@@ -1,16 +1,16 @@
 /** The paragraphs below the plan of `tailmox network enable`. */
 
 import { formatGuests } from "../../format.ts";
-import { SPLIT_TRUNKS } from "../../pve/guests/checks/site-bound.ts";
-import { whyRouter, whyUnreachable } from "../../pve/guests/reach.ts";
-import { OPEN_TUNNEL } from "../../pve/network/services.ts";
+import { whyRouter, whyUnreachable } from "../../model/guests/reach.ts";
+import { OPEN_TUNNEL } from "../../model/network/services.ts";
+import { SPLIT_TRUNKS } from "../../model/placement/checks/site-bound.ts";
 import {
   type Card,
   gatewayNodeOf,
   type Lan,
   type NetworkTable,
   TUNNEL_PORT,
-} from "../../pve/state/network.ts";
+} from "../../model/records/network.ts";
 import type { EnableFacts } from "./enable-facts.ts";
 import type { Discovery } from "./lans.ts";
 

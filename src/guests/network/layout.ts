@@ -1,6 +1,6 @@
 /** What one node's kernel should look like. The service derives it from the network table, and kernel/ applies it. */
 
-import type { Card, Lan } from "../../pve/state/network.ts";
+import type { Card, Lan } from "../../model/records/network.ts";
 
 export interface Layout {
   /** This node's tailnet address. */

@@ -1,16 +1,16 @@
 /** What `tailmox network` reports. It relies on what the nodes' services see, and sends nothing to the guests. */
 
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { whyUnreachable } from "../../model/guests/reach.ts";
+import { findCard, isIsolated, type KnownCard } from "../../model/guests/wiring.ts";
+import { currentStatus } from "../../model/network/context.ts";
+import { readNetworkFacts } from "../../model/network/facts.ts";
+import { findNetworkProblems, type NetworkProblem } from "../../model/network/problems.ts";
+import { type Card, isOnLan, type NetworkTable, readNetwork } from "../../model/records/network.ts";
+import type { NetworkStatus } from "../../model/records/network-status.ts";
 import { isSet, networkCardsOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { whyUnreachable } from "../../pve/guests/reach.ts";
-import { findCard, isIsolated, type KnownCard } from "../../pve/guests/wiring.ts";
 import { listRunning } from "../../pve/membership.ts";
-import { currentStatus } from "../../pve/network/context.ts";
-import { readNetworkFacts } from "../../pve/network/facts.ts";
-import { findNetworkProblems, type NetworkProblem } from "../../pve/network/problems.ts";
-import { type Card, isOnLan, type NetworkTable, readNetwork } from "../../pve/state/network.ts";
-import type { NetworkStatus } from "../../pve/state/network-status.ts";
 
 /** The `result` of `tailmox network --json`. */
 export interface NetworkList {

@@ -13,11 +13,8 @@ import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import { readPveFile } from "../../pve/files/pve-files.ts";
-import { parseGuestConfig, propertiesOf } from "../../pve/guests/config.ts";
-import { configPath, type GuestId, readSetup } from "../../pve/guests/guest.ts";
-import { type CardReach, whyUnreachable } from "../../pve/guests/reach.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { type CardReach, whyUnreachable } from "../../model/guests/reach.ts";
 import {
   bridgeOf,
   isIsolated,
@@ -27,16 +24,19 @@ import {
   valueOn,
   type WiredGuest,
   wiringOn,
-} from "../../pve/guests/wiring.ts";
-import { listRunning } from "../../pve/membership.ts";
-import { changeSettings, type SettingChange } from "../../pve/state/adjustments.ts";
+} from "../../model/guests/wiring.ts";
+import { changeSettings, type SettingChange } from "../../model/records/adjustments.ts";
 import {
   type Card,
   isOnLan,
   NETWORK_STATE,
   type NetworkTable,
   readNetwork,
-} from "../../pve/state/network.ts";
+} from "../../model/records/network.ts";
+import { readPveFile } from "../../pve/files/pve-files.ts";
+import { parseGuestConfig, propertiesOf } from "../../pve/guests/config.ts";
+import { configPath, type GuestId, readSetup } from "../../pve/guests/guest.ts";
+import { listRunning } from "../../pve/membership.ts";
 import { readDevices } from "./learn/devices.ts";
 
 /** The bridges that cards get instead of those that follow from the table, by the card's key. */

@@ -4,10 +4,10 @@ import { reasonOf } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { publicAmong } from "../../ip.ts";
+import { writeState } from "../../model/records/access.ts";
+import { NETWORK_STATUS, type NetworkStatus } from "../../model/records/network-status.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { configPath } from "../../pve/guests/guest.ts";
-import { writeState } from "../../pve/state/access.ts";
-import { NETWORK_STATUS, type NetworkStatus } from "../../pve/state/network-status.ts";
 import {
   type ClusterView,
   departedAddresses,

@@ -4,8 +4,8 @@ import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
 import { readState } from "../../host/state-file.ts";
-import { writeState } from "../../pve/state/access.ts";
-import { type NetworkStatus, ROUTES_STATE } from "../../pve/state/network-status.ts";
+import { writeState } from "../../model/records/access.ts";
+import { type NetworkStatus, ROUTES_STATE } from "../../model/records/network-status.ts";
 import {
   readTailnet,
   type TailnetFacts,

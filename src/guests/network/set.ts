@@ -3,11 +3,8 @@
 import { UserError } from "../../errors.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import { withProperty } from "../../pve/guests/config.ts";
-import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { isIsolated, type KnownCard, knownCards, misplacedCards } from "../../pve/guests/wiring.ts";
-import { listRunning } from "../../pve/membership.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { isIsolated, type KnownCard, knownCards, misplacedCards } from "../../model/guests/wiring.ts";
 import {
   type Card,
   isOnLan,
@@ -16,7 +13,10 @@ import {
   NETWORK_STATE,
   type NetworkTable,
   readNetwork,
-} from "../../pve/state/network.ts";
+} from "../../model/records/network.ts";
+import { withProperty } from "../../pve/guests/config.ts";
+import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { listRunning } from "../../pve/membership.ts";
 import { learnCards, withLearned, withNewHome, withUserAddress } from "./addresses.ts";
 import { objectionTo } from "./learn/decide.ts";
 import { segmentName } from "./learn/devices.ts";

@@ -2,7 +2,7 @@
 
 import { wrap } from "../../format.ts";
 import type { Consent, Ui } from "../../host/ui.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
 import { type DisableResult, disableNetwork } from "./disable.ts";
 import { type EnableResult, enableNetwork } from "./enable.ts";
 

@@ -3,15 +3,15 @@
 import { reasonOf } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import { publicAmong } from "../../ip.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import { hasLostChanges } from "../../pve/split/online.ts";
+import type { Cluster } from "../../model/cluster.ts";
 import {
   type Card,
   isOnLan,
   NETWORK_FILE,
   NETWORK_STATE,
   type NetworkTable,
-} from "../../pve/state/network.ts";
+} from "../../model/records/network.ts";
+import { hasLostChanges } from "../../model/splits/online.ts";
 import { learnCards, withLearned } from "./addresses.ts";
 import { announceGateway, lansReturnedTo } from "./announce.ts";
 import { Arrivals } from "./arrivals.ts";

@@ -4,9 +4,9 @@ import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
 import { pollUntil } from "../../host/run.ts";
 import { usableState } from "../../host/state-file.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import { type Card, isOnLan, type NetworkTable, readNetwork } from "../../pve/state/network.ts";
-import { NETWORK_STATUS, NETWORK_UNIT, type NetworkStatus } from "../../pve/state/network-status.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { type Card, isOnLan, type NetworkTable, readNetwork } from "../../model/records/network.ts";
+import { NETWORK_STATUS, NETWORK_UNIT, type NetworkStatus } from "../../model/records/network-status.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { isRoutedTo } from "./routes.ts";
 

@@ -4,10 +4,10 @@ import { reasonOf } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import { stateError, usableState } from "../../host/state-file.ts";
+import { NETWORK_COPY, NETWORK_FILE, NETWORK_STATE, type NetworkTable } from "../../model/records/network.ts";
 import { parseGuestNumbers } from "../../pve/files/pve-files.ts";
 import { GUEST_LIST } from "../../pve/ha/stuck.ts";
 import { parseMembers } from "../../pve/membership.ts";
-import { NETWORK_COPY, NETWORK_FILE, NETWORK_STATE, type NetworkTable } from "../../pve/state/network.ts";
 import type { ClusterView } from "./derive-layout.ts";
 
 const MEMBERS = "/etc/pve/.members";

@@ -6,7 +6,7 @@
 import type { Reader } from "../../host/host.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
 import { unix } from "../../host/unix-text.ts";
-import { GUESTS_UNIT, START_UNIT } from "../../pve/state/no-quorum.ts";
+import { GUESTS_UNIT, START_UNIT } from "../../model/records/no-quorum.ts";
 import { BOOT_UNIT } from "../network/boot.ts";
 
 const COROSYNC = "corosync.service";

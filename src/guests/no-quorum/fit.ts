@@ -4,8 +4,8 @@ import { createHash } from "node:crypto";
 import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { CHECK_NO_QUORUM } from "../../host/programs.ts";
-import { allowGuests, MODULE_DIR, readAllowed, whyModuleUnfit } from "../../pve/no-quorum/module.ts";
-import { hasStartUnit } from "../../pve/no-quorum/unit.ts";
+import { allowGuests, MODULE_DIR, readAllowed, whyModuleUnfit } from "../../model/no-quorum/module.ts";
+import { hasStartUnit } from "../../model/no-quorum/unit.ts";
 
 /** It holds the fingerprint for which the check last passed. */
 export const CHECKED_FILE = `${MODULE_DIR}/checked`;

@@ -1,19 +1,19 @@
 import { counted } from "../../format.ts";
 import type { Step } from "../../host/step.ts";
-import { tagsOf } from "../../pve/guests/config.ts";
-import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { isCovered, MAY_RUN_TWICE, whyNotChosen, whyNotCovered } from "../../pve/no-quorum/coverage.ts";
-import { allowGuests, allowsExactly, whyModuleUnfit } from "../../pve/no-quorum/module.ts";
+import { isCovered, MAY_RUN_TWICE, whyNotChosen, whyNotCovered } from "../../model/no-quorum/coverage.ts";
+import { allowGuests, allowsExactly, whyModuleUnfit } from "../../model/no-quorum/module.ts";
 import {
   hasCurrentStartUnit,
   hasStartUnit,
   installStartUnit,
   removeStartUnit,
-} from "../../pve/no-quorum/unit.ts";
-import type { Problem } from "../../pve/problem.ts";
-import { START_WITHOUT_QUORUM, type StartMode } from "../../pve/settings/keys.ts";
-import type { Part } from "../../pve/settings/part.ts";
-import { START_TAG, START_UNIT, UNFIT_PROBLEM, WAIT_TAG } from "../../pve/state/no-quorum.ts";
+} from "../../model/no-quorum/unit.ts";
+import type { Part } from "../../model/parts/part.ts";
+import type { Problem } from "../../model/problem.ts";
+import { START_TAG, START_UNIT, UNFIT_PROBLEM, WAIT_TAG } from "../../model/records/no-quorum.ts";
+import { START_WITHOUT_QUORUM, type StartMode } from "../../model/settings/keys.ts";
+import { tagsOf } from "../../pve/guests/config.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { QUORUM_WAIT_MS, readNeeded } from "./boot.ts";
 import { CHECKED_FILE, readFingerprint, unfitError } from "./fit.ts";
 

@@ -5,16 +5,16 @@ import type { Reader } from "../../host/host.ts";
 import { LAN_FALLBACK_FILE } from "../../host/lan-fallback-file.ts";
 import { usableState } from "../../host/state-file.ts";
 import { unix } from "../../host/unix-text.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { whyLocked, whyNeverWithoutQuorum } from "../../model/no-quorum/coverage.ts";
+import { DECISIONS_STATE, type Decision } from "../../model/records/decisions.ts";
+import { readNetwork } from "../../model/records/network.ts";
+import { knows, readDecision } from "../../model/splits/decisions.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { readGuestProcesses } from "../../pve/guests/processes.ts";
 import { readMembers } from "../../pve/membership.ts";
-import { whyLocked, whyNeverWithoutQuorum } from "../../pve/no-quorum/coverage.ts";
-import { knows, readDecision } from "../../pve/split/decisions.ts";
 import { type NodeAddress, recordedHostKey } from "../../pve/ssh.ts";
-import { DECISIONS_STATE, type Decision } from "../../pve/state/decisions.ts";
-import { readNetwork } from "../../pve/state/network.ts";
 
 /** What another node knows about the guests. */
 export interface NodeView {

@@ -1,11 +1,11 @@
 import { dirname } from "node:path/posix";
 import { throwAll, UserError } from "../../errors.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import { type ClusterConfig, ownerOf, type PveNode } from "../../pve/nodes.ts";
 import { findJob, type ReplicaId, type ReplicationJob } from "../../pve/replication/jobs.ts";
-import type { Dataset, Datasets } from "../../pve/zfs/datasets.ts";
-import { jobSnapshot } from "../../pve/zfs/names.ts";
+import type { Dataset, Datasets } from "../../storage/zfs/datasets.ts";
+import { jobSnapshot } from "../../storage/zfs/names.ts";
 import { noStorage, type ReplicatedGuest, replicatedGuest, type Volume } from "./volumes.ts";
 
 /** A guest, and what another node has of it. */

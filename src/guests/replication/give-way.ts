@@ -1,5 +1,5 @@
 /**
- * An initial sync can take days, and the owner may do anything to the guest meanwhile. src/pve/zfs/give-way.pl keeps the
+ * An initial sync can take days, and the owner may do anything to the guest meanwhile. src/model/protection/give-way.pl keeps the
  * sync from obstructing Proxmox's task. This waits for that task, and then deletes whatever has become useless.
  */
 
@@ -8,18 +8,18 @@ import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { because } from "../../host/unattended.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import type { InitialSync } from "../../model/records/initial-syncs.ts";
+import { readFailedOver } from "../../model/replicas/remembered.ts";
 import { allVolumesOf, isReplicated } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { datasetIn, otherPoolsOf, volumeName } from "../../pve/guests/storage.ts";
 import { isUnderWay, type ListedTask, REPLACING, readListedTasks } from "../../pve/guests/task-lists.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { findJob } from "../../pve/replication/jobs.ts";
-import { readFailedOver } from "../../pve/replication/remembered.ts";
-import type { InitialSync } from "../../pve/state/initial-syncs.ts";
-import { isUnchangedReplica } from "../../pve/zfs/compare.ts";
-import type { Dataset } from "../../pve/zfs/datasets.ts";
-import { initialSyncPrefix, parseJobSnapshot } from "../../pve/zfs/names.ts";
+import { isUnchangedReplica } from "../../storage/zfs/compare.ts";
+import type { Dataset } from "../../storage/zfs/datasets.ts";
+import { initialSyncPrefix, parseJobSnapshot } from "../../storage/zfs/names.ts";
 import { isHeldPin, readVolumes } from "../failover/pins.ts";
 import { hasCurrentFiles } from "../failover/records.ts";
 import { datasetsIn, readInUse } from "../restore/deleted/volumes.ts";

@@ -1,10 +1,10 @@
 import { UserError } from "../../errors.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import type { InitialSync } from "../../model/records/initial-syncs.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import type { InitialSync } from "../../pve/state/initial-syncs.ts";
-import { commonSnapshot } from "../../pve/zfs/compare.ts";
-import { isChangedByMount } from "../../pve/zfs/datasets.ts";
-import { initialSyncPrefix, jobSnapshot } from "../../pve/zfs/names.ts";
+import { commonSnapshot } from "../../storage/zfs/compare.ts";
+import { isChangedByMount } from "../../storage/zfs/datasets.ts";
+import { initialSyncPrefix, jobSnapshot } from "../../storage/zfs/names.ts";
 import { type ReplicaFacts, readReplica } from "./facts.ts";
 import { dropSnapshots, ownSnapshots } from "./snapshots.ts";
 

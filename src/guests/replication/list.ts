@@ -15,23 +15,23 @@ import {
 import { clock } from "../../host/clock.ts";
 import { gather } from "../../host/gather.ts";
 import type { Reader } from "../../host/host.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
+import { file } from "../../model/inspection/node-probes.ts";
+import { type NodeFacts, parseNodeFacts, readNodeFacts } from "../../model/placement/node-facts.ts";
+import { FAILOVERS_FILE, isOpen, parseFailovers } from "../../model/records/failovers.ts";
+import { initialSyncs, QUEUE_FILE, type SyncProgress } from "../../model/records/initial-syncs.ts";
+import { failoverTarget } from "../../model/sites/arguments.ts";
+import type { Absent } from "../../model/sites/layout.ts";
+import type { Sites } from "../../model/sites/sites.ts";
+import { withNewSightings } from "../../model/storages/observe.ts";
 import { readBackups } from "../../pve/guests/backups.ts";
-import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
 import { isReplicated, volumesOf } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { type NodeFacts, parseNodeFacts, readNodeFacts } from "../../pve/guests/node-facts.ts";
 import { isShared } from "../../pve/guests/storage.ts";
-import { file } from "../../pve/node-probes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { nodeOutOfSpace, SPACE_ERRORS_PROBE } from "../../pve/replication/out-of-space.ts";
 import { REPLICATION_STATE } from "../../pve/replication/state.ts";
-import { failoverTarget } from "../../pve/sites/arguments.ts";
-import type { Absent } from "../../pve/sites/layout.ts";
-import type { Sites } from "../../pve/sites/sites.ts";
-import { FAILOVERS_FILE, isOpen, parseFailovers } from "../../pve/state/failovers.ts";
-import { initialSyncs, QUEUE_FILE, type SyncProgress } from "../../pve/state/initial-syncs.ts";
-import { withNewSightings } from "../../pve/storages/observe.ts";
 
 /** A guest in the output of `tailmox replicate --json`. */
 export interface GuestRow {

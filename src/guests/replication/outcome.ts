@@ -3,15 +3,15 @@
 import { assessProtection, type GuestProtection } from "../../health/index.ts";
 import { clock } from "../../host/clock.ts";
 import type { Plan } from "../../host/step.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
+import { replicaNodes } from "../../model/placement/checks/volumes.ts";
+import { type NodeFacts, readNodeFacts } from "../../model/placement/node-facts.ts";
+import { planSnippets } from "../../model/replicas/snippets.ts";
+import { sameSiteWarnings } from "../../model/sites/layout.ts";
 import { parseSections } from "../../pve/files/section-file.ts";
-import { replicaNodes } from "../../pve/guests/checks/volumes.ts";
-import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
-import { type NodeFacts, readNodeFacts } from "../../pve/guests/node-facts.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { planSnippets } from "../../pve/replication/snippets.ts";
-import { sameSiteWarnings } from "../../pve/sites/layout.ts";
 import type { ReplicaFacts } from "./facts.ts";
 
 interface Outcome extends Pick<Plan, "steps" | "losses"> {

@@ -4,29 +4,29 @@ import { longTime, size } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import type { Plan, Step } from "../../host/step.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import { readSetup } from "../../pve/guests/guest.ts";
-import type { ClusterConfig } from "../../pve/nodes.ts";
-import { addressOf } from "../../pve/nodes.ts";
-import { DEFAULT_SCHEDULE, isSameReplica } from "../../pve/replication/jobs.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { protectionSteps } from "../../model/protection/protection.ts";
+import { readShaping, readUplinks } from "../../model/records/bandwidth.ts";
+import { formatDuration, type InitialSync, sendingMs } from "../../model/records/initial-syncs.ts";
+import type { ReplicaRecord } from "../../model/records/replicas.ts";
 import {
   predecessorOf,
   type ReplicaRecords,
   readRecords,
   recordOf,
   unlessDamaged,
-} from "../../pve/replication/remembered.ts";
+} from "../../model/replicas/remembered.ts";
+import { REPLICATE_RATE } from "../../model/settings/keys.ts";
+import { readSettings } from "../../model/settings/settings.ts";
+import { formatRate, reliableRate } from "../../model/uplinks.ts";
+import { readSetup } from "../../pve/guests/guest.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
+import { addressOf } from "../../pve/nodes.ts";
+import { DEFAULT_SCHEDULE, isSameReplica } from "../../pve/replication/jobs.ts";
 import type { JobSettings } from "../../pve/replication/replication.ts";
 import { MIN_LIMIT_MBIT, updateArgs } from "../../pve/replication/replication.ts";
 import { longestPauseMs } from "../../pve/replication/schedule.ts";
-import { REPLICATE_RATE } from "../../pve/settings/keys.ts";
-import { readSettings } from "../../pve/settings/settings.ts";
-import { readShaping, readUplinks } from "../../pve/state/bandwidth.ts";
-import { formatDuration, type InitialSync, sendingMs } from "../../pve/state/initial-syncs.ts";
-import type { ReplicaRecord } from "../../pve/state/replicas.ts";
-import { formatRate, reliableRate } from "../../pve/uplinks.ts";
-import { assertCapacity } from "../../pve/zfs/capacity.ts";
-import { protectionSteps } from "../../pve/zfs/protection.ts";
+import { assertCapacity } from "../../storage/zfs/capacity.ts";
 import { type ReplicaFacts, readReplica } from "./facts.ts";
 import { enqueue, readQueue } from "./queue.ts";
 import {

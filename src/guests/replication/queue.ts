@@ -3,10 +3,10 @@ import type { Host, Reader } from "../../host/host.ts";
 import { uninterrupted } from "../../host/interrupt.ts";
 import { removeService, type Service, startService, stopService } from "../../host/service.ts";
 import { readState } from "../../host/state-file.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { writeState } from "../../model/records/access.ts";
+import { type InitialSync, isWithin, QUEUE_FILE, QUEUE_STATE } from "../../model/records/initial-syncs.ts";
 import { isSameReplica } from "../../pve/replication/jobs.ts";
-import { writeState } from "../../pve/state/access.ts";
-import { type InitialSync, isWithin, QUEUE_FILE, QUEUE_STATE } from "../../pve/state/initial-syncs.ts";
 
 export const SERVICE: Service = {
   unit: "tailmox-copy.service",

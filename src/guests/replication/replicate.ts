@@ -5,17 +5,17 @@ import { fixesOf, formatVerdict, protectionReport } from "../../health/index.ts"
 import { clock } from "../../host/clock.ts";
 import { applySteps, type Plan } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import { verdictOf } from "../../pve/guests/assessment.ts";
-import { REPLICATION_PART } from "../../pve/replication/remembered.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { settingSteps } from "../../model/parts/steps.ts";
+import { verdictOf } from "../../model/placement/assessment.ts";
+import { REPLICATION_PART } from "../../model/replicas/remembered.ts";
 import {
   AUTO_REPLICATE,
   REPLICATE_RATE,
   REPLICATE_SCHEDULE,
   REPLICATE_WINDOW,
-} from "../../pve/settings/keys.ts";
-import { readSettings, type SettingChange } from "../../pve/settings/settings.ts";
-import { settingSteps } from "../../pve/settings/steps.ts";
+} from "../../model/settings/keys.ts";
+import { readSettings, type SettingChange } from "../../model/settings/settings.ts";
 import { refreshFindings } from "./auto/accept.ts";
 import { previewAuto } from "./auto/preview.ts";
 import { planOutcome } from "./outcome.ts";

@@ -1,11 +1,11 @@
 import { UserError } from "../../errors.ts";
 import { longTime } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
-import { type InitialSync, isWithin } from "../../pve/state/initial-syncs.ts";
-import { assertCapacity } from "../../pve/zfs/capacity.ts";
-import type { Stream } from "../../pve/zfs/compare.ts";
-import { isChangedByMount } from "../../pve/zfs/datasets.ts";
-import { paced } from "../../pve/zfs/pipe.ts";
+import { type InitialSync, isWithin } from "../../model/records/initial-syncs.ts";
+import { assertCapacity } from "../../storage/zfs/capacity.ts";
+import type { Stream } from "../../storage/zfs/compare.ts";
+import { isChangedByMount } from "../../storage/zfs/datasets.ts";
+import { paced } from "../../storage/zfs/pipe.ts";
 import type { ReplicaFacts } from "./facts.ts";
 import { UNDO_SYNC } from "./queue.ts";
 

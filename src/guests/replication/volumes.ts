@@ -1,9 +1,9 @@
 import { throwAll, UserError } from "../../errors.ts";
+import { isSplitByRename, MERGE_ADVICE } from "../../model/placement/renamed-storage.ts";
 import { isOn, type Section } from "../../pve/files/section-file.ts";
 import type { GuestVolume } from "../../pve/guests/config.ts";
 import { allVolumesOf, disksOf, isSet, snapshotNames, systemDiskOf } from "../../pve/guests/config.ts";
 import { type GuestSetup, moveVolumeCommand } from "../../pve/guests/guest.ts";
-import { isSplitByRename, MERGE_ADVICE } from "../../pve/guests/renamed-storage.ts";
 import {
   datasetIn,
   datasetOf,

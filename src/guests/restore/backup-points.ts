@@ -1,7 +1,7 @@
 /** The archives on backup storages as restore points. */
 
 import { isShared } from "../../pve/guests/storage.ts";
-import { timeStamp } from "../../pve/zfs/names.ts";
+import { timeStamp } from "../../storage/zfs/names.ts";
 import type { Archive, Point, Points } from "./point.ts";
 
 export function backupPoints(

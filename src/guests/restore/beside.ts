@@ -3,7 +3,8 @@
 import { basename, dirname } from "node:path/posix";
 import { reasonOf, UserError } from "../../errors.ts";
 import type { Plan, Step } from "../../host/step.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { NO_REPLICA_TAG } from "../../model/replicas/remembered.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
 import { parseGuestConfig, systemDiskOf } from "../../pve/guests/config.ts";
@@ -12,8 +13,7 @@ import { configPath } from "../../pve/guests/guest.ts";
 import { NO_POINTS_TAG } from "../../pve/guests/snapshots.ts";
 import { otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { PveNode } from "../../pve/nodes.ts";
-import { NO_REPLICA_TAG } from "../../pve/replication/remembered.ts";
-import { assertCapacity, SNAPSHOT_BYTES } from "../../pve/zfs/capacity.ts";
+import { assertCapacity, SNAPSHOT_BYTES } from "../../storage/zfs/capacity.ts";
 import { cloneConfig } from "../failover/clone-config.ts";
 import { type MountedVolume, mountSaved, unmountSaved } from "../failover/mount.ts";
 import { absentCloudInitDrives, CLOUD_INIT_BYTES, readReplicas } from "../failover/outdated.ts";
@@ -245,7 +245,7 @@ export function planUnmount(cluster: Cluster, guest: string, { trees }: Points):
             isMounted,
           )) {
             await unmountSaved(node, dataset);
-            // It has taken over the snapshots of a volume that Proxmox has freed meanwhile (src/pve/zfs/give-way.pl).
+            // It has taken over the snapshots of a volume that Proxmox has freed meanwhile (src/model/protection/give-way.pl).
             const heir = clonesOf(await node.zfs.datasets([dataset]), dataset).at(-1);
             if (heir) await node.zfs.promote(heir.name);
             await node.zfs.destroy(dataset);

@@ -3,9 +3,9 @@
 import { UserError } from "../../errors.ts";
 import { counted, size } from "../../format.ts";
 import type { Plan, Step } from "../../host/step.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { type Failover, isWholeDisk } from "../../model/records/failovers.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { type Failover, isWholeDisk } from "../../pve/state/failovers.ts";
 import { planDeletion } from "../failover/saved-data.ts";
 import { clonesOf, isSaved, removalOf } from "./lineage.ts";
 import { describePoint } from "./list.ts";

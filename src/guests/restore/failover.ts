@@ -1,13 +1,13 @@
 /** Lets a failover and its test start guests from an older point than their replica's last sync. */
 
 import { reasonOf, UserError } from "../../errors.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import type { Left, Placed } from "../../pve/guests/assess.ts";
-import { hasBreakableLock } from "../../pve/guests/checks/state.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import type { Left, Placed } from "../../model/placement/assess.ts";
+import { hasBreakableLock } from "../../model/placement/checks/state.ts";
+import type { Failover } from "../../model/records/failovers.ts";
+import { readSavedConfig, saveConfig } from "../../model/records/saved-configs.ts";
+import { readOpenSwitches, setSwitch } from "../../model/records/switches.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
-import type { Failover } from "../../pve/state/failovers.ts";
-import { readSavedConfig, saveConfig } from "../../pve/state/saved-configs.ts";
-import { readOpenSwitches, setSwitch } from "../../pve/state/switches.ts";
 import { readFailovers } from "../failover/records.ts";
 import { choosePoint, explainChoice } from "./choose.ts";
 import { prepareStart, switchDisks } from "./go-back.ts";

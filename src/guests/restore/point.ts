@@ -1,10 +1,10 @@
 /** Every version of a guest is a restore point: a time, a configuration, and disks on some nodes. */
 
+import type { Failover } from "../../model/records/failovers.ts";
 import type { listBackups } from "../../pve/guests/backups.ts";
 import type { GuestVolume } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import type { Failover } from "../../pve/state/failovers.ts";
-import type { Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
+import type { Datasets, Snapshot } from "../../storage/zfs/datasets.ts";
 import type { Blocker } from "./scheduled/eligible.ts";
 
 export type PointKind =

@@ -1,7 +1,9 @@
 /** Finds all restore points, and changes nothing. */
 
 import { reasonOf } from "../../errors.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { type Failover, isOpen, isWholeDisk } from "../../model/records/failovers.ts";
+import { listPointConfigs, readSavedConfig } from "../../model/records/saved-configs.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { listBackups } from "../../pve/guests/backups.ts";
 import { disksOf, type GuestVolume, isImage, parseGuestConfig, volumesOf } from "../../pve/guests/config.ts";
@@ -10,10 +12,8 @@ import { isSameGuest } from "../../pve/guests/identity.ts";
 import { snapshotsIn } from "../../pve/guests/snapshots.ts";
 import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { type Failover, isOpen, isWholeDisk } from "../../pve/state/failovers.ts";
-import { listPointConfigs, readSavedConfig } from "../../pve/state/saved-configs.ts";
-import { readSnapshotSpace, type Snapshot } from "../../pve/zfs/datasets.ts";
-import { pointName, runTime, timeStamp } from "../../pve/zfs/names.ts";
+import { readSnapshotSpace, type Snapshot } from "../../storage/zfs/datasets.ts";
+import { pointName, runTime, timeStamp } from "../../storage/zfs/names.ts";
 import { savedName } from "../failover/in-place.ts";
 import { readFailovers } from "../failover/records.ts";
 import { backupPoints } from "./backup-points.ts";

@@ -4,7 +4,10 @@
  */
 
 import { UserError } from "../../errors.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { isRecordOf, readAdjustments } from "../../model/records/adjustments.ts";
+import { readSavedConfig, saveConfig } from "../../model/records/saved-configs.ts";
+import { type DataSwitch, undoCommand } from "../../model/records/switches.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
 import { type GuestConfig, parseGuestConfig, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
@@ -13,10 +16,7 @@ import { withNewGeneration } from "../../pve/guests/generation.ts";
 import { configPath, type GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetIn } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { isRecordOf, readAdjustments } from "../../pve/state/adjustments.ts";
-import { readSavedConfig, saveConfig } from "../../pve/state/saved-configs.ts";
-import { type DataSwitch, undoCommand } from "../../pve/state/switches.ts";
-import { pointName, pointSnapshot } from "../../pve/zfs/names.ts";
+import { pointName, pointSnapshot } from "../../storage/zfs/names.ts";
 import { savedName } from "../failover/in-place.ts";
 import { findCorrections, readReplicas, withCorrections } from "../failover/outdated.ts";
 import { configAt, withLock, withoutVolumes, withStoredSettings } from "./config-at.ts";

@@ -1,12 +1,12 @@
 /** What a scheduled test leaves on its node if it is killed, or loses quorum or power. */
 
 import { routinely } from "../../host/unattended.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { isScheduledVmid } from "../../model/test-failovers.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { isAvailableOn, zfsPoolOf } from "../../pve/guests/storage.ts";
 import { listRunning } from "../../pve/membership.ts";
-import { isScheduledVmid } from "../../pve/test-failovers.ts";
 import { isClone } from "../failover/clone-config.ts";
 import { stopStray } from "../failover/pins.ts";
 import { deleteClone } from "../failover/test-failover.ts";

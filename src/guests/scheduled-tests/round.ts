@@ -1,17 +1,17 @@
 /** Decides when a round of scheduled test failovers is due, and keeps its queue and its results. */
 
 import { clock } from "../../host/clock.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import { type GuestSetup, isMeantToRun } from "../../pve/guests/guest.ts";
-import { readMembers } from "../../pve/membership.ts";
-import type { PveNode } from "../../pve/nodes.ts";
-import { nextRunMs } from "../../pve/replication/schedule.ts";
+import type { Cluster } from "../../model/cluster.ts";
 import {
   NO_TEST_TAG,
   type ScheduledTests,
   TESTS_STATE,
   type TestResult,
-} from "../../pve/state/scheduled-tests.ts";
+} from "../../model/records/scheduled-tests.ts";
+import { type GuestSetup, isMeantToRun } from "../../pve/guests/guest.ts";
+import { readMembers } from "../../pve/membership.ts";
+import type { PveNode } from "../../pve/nodes.ts";
+import { nextRunMs } from "../../pve/replication/schedule.ts";
 import { guestsOn } from "../failover/find.ts";
 import type { Planned } from "../failover/place.ts";
 import { planTests } from "../failover/test-failover.ts";

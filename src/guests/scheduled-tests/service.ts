@@ -4,20 +4,20 @@ import { messageOf, UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import { withDeadline } from "../../host/run.ts";
 import { routinely } from "../../host/unattended.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { listRunning } from "../../pve/membership.ts";
-import { syncNode } from "../../pve/publish-address.ts";
-import { TEST_HOOKSCRIPTS } from "../../pve/settings/keys.ts";
-import { readSettings } from "../../pve/settings/settings.ts";
+import type { Cluster } from "../../model/cluster.ts";
 import {
   FIRST_SCHEDULED_VMID,
   type QueuedTest,
   TESTS_STATE,
   type TestResult,
   testResultOf,
-} from "../../pve/state/scheduled-tests.ts";
-import { isScheduledVmid } from "../../pve/test-failovers.ts";
+} from "../../model/records/scheduled-tests.ts";
+import { TEST_HOOKSCRIPTS } from "../../model/settings/keys.ts";
+import { readSettings } from "../../model/settings/settings.ts";
+import { isScheduledVmid } from "../../model/test-failovers.ts";
+import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { listRunning } from "../../pve/membership.ts";
+import { syncNode } from "../../pve/publish-address.ts";
 import type { Planned } from "../failover/place.ts";
 import { hasCurrentFiles, untilMembershipChanges } from "../failover/records.ts";
 import { BOOT_MS, type GuestResult, testGuest } from "../failover/test-failover.ts";

@@ -1,12 +1,12 @@
 import { backupPath, type Host, readBytes } from "../../host/host.ts";
 import { waitFor } from "../../host/run.ts";
 import { parseSettingsFile, type TotemSettings } from "../../links/index.ts";
+import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
+import { configVersionOf, newestConf } from "../../model/inspection/votes.ts";
 import { parseCorosyncConf, sharedIds } from "../../pve/corosync/conf.ts";
 import { AUTHKEY, LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
 import { isQuorate, requestReload, restartCorosync } from "../../pve/corosync/runtime.ts";
-import type { InspectedCluster, InspectedNode } from "../../pve/inspected.ts";
 import { describeGivenUp } from "../../pve/pmxcfs.ts";
-import { configVersionOf, newestConf } from "../../pve/votes.ts";
 import type { Check, Finding, Repair } from "../finding.ts";
 import { removed } from "./names.ts";
 

@@ -1,7 +1,7 @@
-import type { InspectedCluster } from "../../pve/inspected.ts";
-import { savedFiles } from "../../pve/merge/conflicts.ts";
-import { guestOf } from "../../pve/merge/paths.ts";
-import type { Conflict } from "../../pve/state/conflicts.ts";
+import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { savedFiles } from "../../model/merge/conflicts.ts";
+import { guestOf } from "../../model/merge/paths.ts";
+import type { Conflict } from "../../model/records/conflicts.ts";
 import type { Finding } from "../finding.ts";
 
 /** Reports the changes that could not be merged after a split brain, until the owner has dealt with them. */

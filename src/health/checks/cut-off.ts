@@ -1,9 +1,9 @@
 import type { Host } from "../../host/host.ts";
 import { inTailnetRange } from "../../ip.ts";
-import { selfHosted } from "../../pve/guests/boot-needs.ts";
-import type { InspectedCluster, InspectedNode } from "../../pve/inspected.ts";
-import { isStarting } from "../../pve/node-facts.ts";
-import { inspectedSiteOf, inspectedSites } from "../../pve/sites/inspected.ts";
+import { selfHosted } from "../../model/guests/boot-needs.ts";
+import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
+import { isStarting } from "../../model/inspection/node-facts.ts";
+import { inspectedSiteOf, inspectedSites } from "../../model/inspection/sites.ts";
 import { AFTER_HEADSCALE_LOGOUT } from "../../tailnet/cli/login.ts";
 import { DEFAULT_TAG } from "../../tailnet/cli/tailnet.ts";
 import type { Check, Finding } from "../finding.ts";

@@ -2,11 +2,11 @@ import { seconds, utcTime } from "../../format.ts";
 import { backupPath } from "../../host/host.ts";
 import { rttFigures } from "../../host/ping.ts";
 import { OUTAGE_LIMIT_MS, totemTimers, WATCHDOG_MS } from "../../links/index.ts";
+import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { plannedOffline } from "../../model/inspection/votes.ts";
 import { archivePve } from "../../pve/backups.ts";
 import { armHaAgain } from "../../pve/ha/disarm.ts";
 import { freeHa } from "../../pve/ha/stuck.ts";
-import type { InspectedCluster } from "../../pve/inspected.ts";
-import { plannedOffline } from "../../pve/votes.ts";
 import type { Check, Finding } from "../finding.ts";
 import { restartPmxcfs, settingsOf } from "./configuration.ts";
 

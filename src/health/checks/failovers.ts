@@ -1,6 +1,6 @@
 import { formatGuests, size } from "../../format.ts";
-import type { InspectedCluster, InspectedNode } from "../../pve/inspected.ts";
-import { isStarting } from "../../pve/node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
+import { isStarting } from "../../model/inspection/node-facts.ts";
 import {
   describeSavedData,
   type Failover,
@@ -10,8 +10,8 @@ import {
   STILL_RUNS,
   shortName,
   spaceAdvice,
-} from "../../pve/state/failovers.ts";
-import { ROUTER_RUNS } from "../../pve/state/routers.ts";
+} from "../../model/records/failovers.ts";
+import { ROUTER_RUNS } from "../../model/records/routers.ts";
 import type { Check, Finding } from "../finding.ts";
 import { instanceOf } from "./instances.ts";
 

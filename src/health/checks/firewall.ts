@@ -1,18 +1,18 @@
 import { ensureStep } from "../../host/step.ts";
 import { inTailnetRange } from "../../ip.ts";
-import { type Firewall, lockedOut } from "../../pve/firewall.ts";
-import type { InspectedCluster, InspectedNode } from "../../pve/inspected.ts";
-import { admitCommand, planLanRule } from "../../pve/lan-rule.ts";
+import { admitCommand, planLanRule } from "../../model/access/lan-rule.ts";
 import {
   admitPeersAdvice,
   formatOpenings,
   readFirewall,
   tailnetAccessOf,
   tailnetRuleSteps,
-} from "../../pve/tailnet-rules.ts";
+} from "../../model/access/tailnet-rules.ts";
+import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
+import { type Firewall, lockedOut } from "../../pve/firewall.ts";
 import type { Finding, Repair } from "../finding.ts";
 
-/** Finds the nodes that the Proxmox firewall closes to their LAN, now or as soon as it is enabled (src/pve/lan-rule.ts). */
+/** Finds the nodes that the Proxmox firewall closes to their LAN, now or as soon as it is enabled (src/model/access/lan-rule.ts). */
 export function lanLockedOut({ members }: InspectedCluster): Finding[] {
   const nodes = members.filter(({ address }) => inTailnetRange(address));
   const outdated = (isWanted: boolean) =>
@@ -105,7 +105,7 @@ function firewallOf({ firewall, prefs }: InspectedNode): Firewall {
   return { ...firewall, tailscaleFirst: prefs?.filtersPackets ?? true };
 }
 
-/** Finds the nodes whose firewall drops the other nodes' traffic (src/pve/tailnet-rules.ts). */
+/** Finds the nodes whose firewall drops the other nodes' traffic (src/model/access/tailnet-rules.ts). */
 export function tailnetFiltered({ members }: InspectedCluster): Finding[] {
   const nodes = members.filter(({ address }) => inTailnetRange(address));
   // `lanAccess` is set only if both firewall files were read.

@@ -1,12 +1,12 @@
 import { utcTime } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
-import { verdictOf } from "../../pve/guests/assessment.ts";
-import type { ClusterFacts } from "../../pve/guests/cluster-facts.ts";
-import type { NodeFacts } from "../../pve/guests/node-facts.ts";
-import type { InspectedCluster } from "../../pve/inspected.ts";
+import type { ClusterFacts } from "../../model/guests/cluster-facts.ts";
+import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { verdictOf } from "../../model/placement/assessment.ts";
+import type { NodeFacts } from "../../model/placement/node-facts.ts";
+import { isOpen } from "../../model/records/failovers.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
-import { isOpen } from "../../pve/state/failovers.ts";
-import { describeSpace } from "../../pve/zfs/space.ts";
+import { describeSpace } from "../../storage/zfs/space.ts";
 import type { Finding } from "../finding.ts";
 import { fixesOf, type GuestProtection, problemsOf } from "../guest-protection.ts";
 import { runAdvice } from "./data.ts";

@@ -1,11 +1,11 @@
 /** Compares where guests run with where they should run. */
 
+import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
+import { guestOf } from "../../model/merge/paths.ts";
+import { type Failover, isOpen, willBeStarted } from "../../model/records/failovers.ts";
+import { migrationState } from "../../model/records/migration.ts";
 import { configPath } from "../../pve/guests/guest.ts";
 import type { GuestProcess } from "../../pve/guests/processes.ts";
-import type { InspectedCluster, InspectedNode } from "../../pve/inspected.ts";
-import { guestOf } from "../../pve/merge/paths.ts";
-import { type Failover, isOpen, willBeStarted } from "../../pve/state/failovers.ts";
-import { migrationState } from "../../pve/state/migration.ts";
 import type { Check, Finding } from "../finding.ts";
 import { neededGuestsAway, strayRouterAdvice } from "./needed-away.ts";
 

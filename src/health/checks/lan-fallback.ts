@@ -1,7 +1,7 @@
 import { formatLanFallback, type LanFallback, ON_LAN_MARK } from "../../host/lan-fallback-file.ts";
 import { inTailnetRange } from "../../ip.ts";
-import type { InspectedCluster } from "../../pve/inspected.ts";
-import { inspectedSiteOf } from "../../pve/sites/inspected.ts";
+import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { inspectedSiteOf } from "../../model/inspection/sites.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /**

@@ -1,7 +1,7 @@
 import { inTailnetRange } from "../../ip.ts";
+import { ownNameBack } from "../../model/access/own-name.ts";
+import type { InspectedCluster } from "../../model/inspection/inspected.ts";
 import { linkAddress, parseCorosyncConf } from "../../pve/corosync/conf.ts";
-import type { InspectedCluster } from "../../pve/inspected.ts";
-import { ownNameBack } from "../../pve/own-name.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /** Checks that each node's name resolves to the address at which the others reach it. */

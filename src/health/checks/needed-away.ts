@@ -1,12 +1,12 @@
 /** Checks for nodes that depend on a guest which belongs to another node now, usually after a failover. */
 
-import { mayShareSite } from "../../pve/guests/boot-needs.ts";
+import { mayShareSite } from "../../model/guests/boot-needs.ts";
+import { inspectedNeeds } from "../../model/guests/probed-needs.ts";
+import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
+import { ROUTER_RUNS } from "../../model/records/routers.ts";
+import { parseSettings } from "../../model/settings/settings.ts";
 import { configPath } from "../../pve/guests/guest.ts";
-import { inspectedNeeds } from "../../pve/guests/probed-needs.ts";
 import type { GuestProcess } from "../../pve/guests/processes.ts";
-import type { InspectedCluster, InspectedNode } from "../../pve/inspected.ts";
-import { parseSettings } from "../../pve/settings/settings.ts";
-import { ROUTER_RUNS } from "../../pve/state/routers.ts";
 import type { Finding } from "../finding.ts";
 
 type Nodes = readonly InspectedNode[];

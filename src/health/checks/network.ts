@@ -1,6 +1,6 @@
 import { UserError } from "../../errors.ts";
-import type { NetworkFacts } from "../../pve/network/facts.ts";
-import { findNetworkProblems } from "../../pve/network/problems.ts";
+import type { NetworkFacts } from "../../model/network/facts.ts";
+import { findNetworkProblems } from "../../model/network/problems.ts";
 import type { Finding, Repair } from "../finding.ts";
 
 /** Plugs a guest's cards into the right bridges, and returns false if Proxmox or HA is working on the guest. */

@@ -1,15 +1,15 @@
 import { formatGuests } from "../../format.ts";
-import type { InspectedCluster } from "../../pve/inspected.ts";
-import { isStarting } from "../../pve/node-facts.ts";
-import { AWAITS_OWNER } from "../../pve/split/set-aside.ts";
-import { freeUpAdvice } from "../../pve/zfs/capacity.ts";
+import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { isStarting } from "../../model/inspection/node-facts.ts";
 import {
   COMPARE_UNIT,
   installProtection,
   PROTECT_UNIT,
   protectionTitle,
   restartProtection,
-} from "../../pve/zfs/protection.ts";
+} from "../../model/protection/protection.ts";
+import { AWAITS_OWNER } from "../../model/splits/set-aside.ts";
+import { freeUpAdvice } from "../../storage/zfs/capacity.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /** Checks that each node would keep its unreplicated data, and reports what its holds are waiting for. */

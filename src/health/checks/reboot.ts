@@ -1,16 +1,16 @@
 import { formatGuests } from "../../format.ts";
 import { inTailnetRange } from "../../ip.ts";
-import { neededAmong } from "../../pve/guests/boot-needs.ts";
+import { neededAmong } from "../../model/guests/boot-needs.ts";
+import { inspectedNeeds } from "../../model/guests/probed-needs.ts";
+import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
+import { isStarting } from "../../model/inspection/node-facts.ts";
+import { votesOf } from "../../model/inspection/votes.ts";
+import { joinObstacles, type StartObstacle, whyNotCovered } from "../../model/no-quorum/coverage.ts";
+import { reportsMask } from "../../model/parts/masks.ts";
+import { GUESTS_UNIT, START_UNIT, UNFIT_PROBLEM } from "../../model/records/no-quorum.ts";
+import { START_WITHOUT_QUORUM, type StartMode } from "../../model/settings/keys.ts";
+import { parseSettings } from "../../model/settings/settings.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { inspectedNeeds } from "../../pve/guests/probed-needs.ts";
-import type { InspectedCluster, InspectedNode } from "../../pve/inspected.ts";
-import { joinObstacles, type StartObstacle, whyNotCovered } from "../../pve/no-quorum/coverage.ts";
-import { isStarting } from "../../pve/node-facts.ts";
-import { START_WITHOUT_QUORUM, type StartMode } from "../../pve/settings/keys.ts";
-import { reportsMask } from "../../pve/settings/masks.ts";
-import { parseSettings } from "../../pve/settings/settings.ts";
-import { GUESTS_UNIT, START_UNIT, UNFIT_PROBLEM } from "../../pve/state/no-quorum.ts";
-import { votesOf } from "../../pve/votes.ts";
 import type { Check, Finding } from "../finding.ts";
 import { instanceOf } from "./instances.ts";
 

@@ -1,11 +1,11 @@
 /** Reports where a node does not match the cluster's settings or its release (src/settings/apply.ts). */
 
-import type { Inspection } from "../../pve/inspect.ts";
-import type { InspectedCluster } from "../../pve/inspected.ts";
-import { maskProblem } from "../../pve/settings/masks.ts";
-import { applyOn, compareOn, type NodeReport, resultOfReports } from "../../pve/settings/steps.ts";
-import { CONFIG_TIMER, CONFIG_UNIT, type PartReport } from "../../pve/state/applied.ts";
-import { PROTECT_UNIT } from "../../pve/zfs/protection.ts";
+import type { Inspection } from "../../model/inspection/inspect.ts";
+import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { maskProblem } from "../../model/parts/masks.ts";
+import { applyOn, compareOn, type NodeReport, resultOfReports } from "../../model/parts/steps.ts";
+import { PROTECT_UNIT } from "../../model/protection/protection.ts";
+import { CONFIG_TIMER, CONFIG_UNIT, type PartReport } from "../../model/records/applied.ts";
 import type { Finding } from "../finding.ts";
 
 /** A single failure is usually an outage that has just begun. After this time the timer has tried at least twice. */

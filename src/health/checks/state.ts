@@ -1,12 +1,12 @@
 import type { Reader } from "../../host/host.ts";
 import { isClusterWide } from "../../host/state-file.ts";
-import type { InspectedCluster } from "../../pve/inspected.ts";
-import { type UnreadableFile, unreadable } from "../../pve/probed-state.ts";
-import { CREATED_STATE } from "../../pve/state/created.ts";
-import { importStates } from "../../pve/state/imports.ts";
-import { ARMED_STATE } from "../../pve/state/join-guard.ts";
-import { LEAVE_STATE } from "../../pve/state/leave.ts";
-import { LEFT_CLUSTER_STATE } from "../../pve/state/left-cluster.ts";
+import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { type UnreadableFile, unreadable } from "../../model/inspection/probed-state.ts";
+import { CREATED_STATE } from "../../model/records/created.ts";
+import { importStates } from "../../model/records/imports.ts";
+import { ARMED_STATE } from "../../model/records/join-guard.ts";
+import { LEAVE_STATE } from "../../model/records/leave.ts";
+import { LEFT_CLUSTER_STATE } from "../../model/records/left-cluster.ts";
 import type { Finding } from "../finding.ts";
 
 /** A file in /etc/pve is the same on all nodes, and is reported once. */

@@ -1,7 +1,7 @@
+import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { isStarting } from "../../model/inspection/node-facts.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import { type GuestSetup, isMeantToRun } from "../../pve/guests/guest.ts";
-import type { InspectedCluster } from "../../pve/inspected.ts";
-import { isStarting } from "../../pve/node-facts.ts";
 import type { Finding } from "../finding.ts";
 import { instanceOf } from "./instances.ts";
 

@@ -1,8 +1,8 @@
 import { inTailnetRange } from "../../ip.ts";
-import type { InspectedCluster, InspectedNode } from "../../pve/inspected.ts";
-import { isOnLan } from "../../pve/state/network.ts";
-import { coveredLanFix, coveredLans } from "../../pve/subnet-routes.ts";
-import { votesOf } from "../../pve/votes.ts";
+import { coveredLanFix, coveredLans } from "../../model/access/subnet-routes.ts";
+import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
+import { votesOf } from "../../model/inspection/votes.ts";
+import { isOnLan } from "../../model/records/network.ts";
 import { formerDevices, hurtfulSettings, pruneCommand } from "../../tailnet/cli/tailnet.ts";
 import type { Check, Finding } from "../finding.ts";
 

@@ -1,6 +1,6 @@
 import { counted } from "../../format.ts";
 import { CHECK_TIME_SERVICE } from "../../host/clock-skew.ts";
-import type { InspectedCluster } from "../../pve/inspected.ts";
+import type { InspectedCluster } from "../../model/inspection/inspected.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /** Checks the nodes' versions, clocks and certificates. */

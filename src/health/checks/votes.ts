@@ -1,11 +1,7 @@
 import { inTailnetRange } from "../../ip.ts";
-import { firstLink, linkPort, parseCorosyncConf } from "../../pve/corosync/conf.ts";
-import type { InspectedCluster, InspectedNode } from "../../pve/inspected.ts";
-import { isStarting } from "../../pve/node-facts.ts";
-import { spareSentence } from "../../pve/quorum.ts";
-import { failoverTarget } from "../../pve/sites/arguments.ts";
-import { inspectedSites } from "../../pve/sites/inspected.ts";
-import { needsQdevice } from "../../pve/state/qdevice.ts";
+import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
+import { isStarting } from "../../model/inspection/node-facts.ts";
+import { inspectedSites } from "../../model/inspection/sites.ts";
 import {
   assertNotShutOut,
   describeShutOut,
@@ -15,7 +11,11 @@ import {
   spareVotes,
   votesOf,
   whoMayFail,
-} from "../../pve/votes.ts";
+} from "../../model/inspection/votes.ts";
+import { needsQdevice } from "../../model/records/qdevice.ts";
+import { failoverTarget } from "../../model/sites/arguments.ts";
+import { firstLink, linkPort, parseCorosyncConf } from "../../pve/corosync/conf.ts";
+import { spareSentence } from "../../pve/quorum.ts";
 import type { Check, Finding } from "../finding.ts";
 import { corosyncRepair } from "./configuration.ts";
 

@@ -1,7 +1,7 @@
+import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { newestConf } from "../../model/inspection/votes.ts";
 import { parseCorosyncConf, parseSections, type Section, sharedIds } from "../../pve/corosync/conf.ts";
-import type { InspectedCluster } from "../../pve/inspected.ts";
 import { majorityOf } from "../../pve/quorum.ts";
-import { newestConf } from "../../pve/votes.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /** Checks for common mistakes in a corosync.conf that was edited by hand. */

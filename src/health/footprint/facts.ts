@@ -2,21 +2,21 @@
 
 import { basename, dirname } from "node:path/posix";
 import { unix } from "../../host/unix-text.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { REPLICATED_FILE } from "../../model/protection/protection.ts";
+import { FAILOVERS_STATE, type Failover } from "../../model/records/failovers.ts";
+import { type HeldGuest, readHolds } from "../../model/records/holds.ts";
+import { RESTORES_STATE, type RestoreRecord } from "../../model/records/restores.ts";
+import { type DataSwitch, readOpenSwitches } from "../../model/records/switches.ts";
 import { readAttachedDatasets } from "../../pve/guests/attached.ts";
 import { allVolumesOf } from "../../pve/guests/config.ts";
 import { configPath, readSetup } from "../../pve/guests/guest.ts";
 import { datasetIn, zfsPoolOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { findJob } from "../../pve/replication/jobs.ts";
-import { FAILOVERS_STATE, type Failover } from "../../pve/state/failovers.ts";
-import { type HeldGuest, readHolds } from "../../pve/state/holds.ts";
-import { RESTORES_STATE, type RestoreRecord } from "../../pve/state/restores.ts";
-import { type DataSwitch, readOpenSwitches } from "../../pve/state/switches.ts";
-import { isUnchangedReplica } from "../../pve/zfs/compare.ts";
-import { type Dataset, readSnapshotSpace, type Snapshot } from "../../pve/zfs/datasets.ts";
-import { initialSyncPrefix, runTime } from "../../pve/zfs/names.ts";
-import { REPLICATED_FILE } from "../../pve/zfs/protection.ts";
+import { isUnchangedReplica } from "../../storage/zfs/compare.ts";
+import { type Dataset, readSnapshotSpace, type Snapshot } from "../../storage/zfs/datasets.ts";
+import { initialSyncPrefix, runTime } from "../../storage/zfs/names.ts";
 
 export interface Volume extends Dataset {
   /** The first word of its name, such as "vm" or "kept", and the VMID in its name. */

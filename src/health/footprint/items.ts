@@ -2,7 +2,7 @@
 
 import { basename } from "node:path/posix";
 import { quote } from "../../host/ssh.ts";
-import { jobsOf } from "../../pve/replication/jobs.ts";
+import { COMPARE_UNIT } from "../../model/protection/protection.ts";
 import {
   type Failover,
   formatSavedData,
@@ -11,12 +11,12 @@ import {
   nameOf,
   oldDisksOf,
   waitsForSpace,
-} from "../../pve/state/failovers.ts";
-import { undoCommand } from "../../pve/state/switches.ts";
-import type { Snapshot } from "../../pve/zfs/datasets.ts";
-import { initialSyncPrefix, parseJobSnapshot, pointName } from "../../pve/zfs/names.ts";
-import { isPin } from "../../pve/zfs/pin-names.ts";
-import { COMPARE_UNIT } from "../../pve/zfs/protection.ts";
+} from "../../model/records/failovers.ts";
+import { undoCommand } from "../../model/records/switches.ts";
+import { jobsOf } from "../../pve/replication/jobs.ts";
+import type { Snapshot } from "../../storage/zfs/datasets.ts";
+import { initialSyncPrefix, parseJobSnapshot, pointName } from "../../storage/zfs/names.ts";
+import { isPin } from "../../storage/zfs/pin-names.ts";
 import type { FootprintFacts, Volume } from "./facts.ts";
 
 /** The order of the list. A kind can keep those after it from being freed, as a clone does with its snapshot. */

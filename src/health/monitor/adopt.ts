@@ -9,8 +9,9 @@
 
 import type { Host } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
-import { readNodeList } from "../../pve/corosync/files.ts";
-import { ALERT_AFTER, HEARTBEAT, MONITOR, NODE_MONITOR, WEBHOOKS } from "../../pve/settings/keys.ts";
+import { openState } from "../../model/records/access.ts";
+import { SECRETS_STATE } from "../../model/records/settings.ts";
+import { ALERT_AFTER, HEARTBEAT, MONITOR, NODE_MONITOR, WEBHOOKS } from "../../model/settings/keys.ts";
 import {
   describeChange,
   forNode,
@@ -19,9 +20,8 @@ import {
   type SettingChange,
   type Settings,
   writeSettings,
-} from "../../pve/settings/settings.ts";
-import { openState } from "../../pve/state/access.ts";
-import { SECRETS_STATE } from "../../pve/state/settings.ts";
+} from "../../model/settings/settings.ts";
+import { readNodeList } from "../../pve/corosync/files.ts";
 import { type AlertOptions, DEFAULT_AFTER_S, type InstalledMonitor } from "./installed.ts";
 
 /** Returns undefined if the owner has not decided. */

@@ -12,7 +12,7 @@
  */
 
 import { z } from "zod";
-import type { InspectedCluster } from "../../pve/inspected.ts";
+import type { InspectedCluster } from "../../model/inspection/inspected.ts";
 import { canSeeEnd } from "../age.ts";
 import type { Finding } from "../finding.ts";
 import {

@@ -1,9 +1,9 @@
 /** The dashboard's events about nodes and guests. Unlike alerts, they are recorded at once. */
 
 import { z } from "zod";
-import type { InspectedCluster } from "../../pve/inspected.ts";
-import { isStarting } from "../../pve/node-facts.ts";
-import { votesOf } from "../../pve/votes.ts";
+import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { isStarting } from "../../model/inspection/node-facts.ts";
+import { votesOf } from "../../model/inspection/votes.ts";
 import { isOrAre, listed } from "../situation/answer.ts";
 import { failoverRecords } from "../situation/guests.ts";
 import { missingNodes, namesOf } from "../situation/missing.ts";

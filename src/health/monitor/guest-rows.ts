@@ -1,6 +1,6 @@
 /** What the dashboard says about each guest, besides what becomes of it if its node fails. */
 
-import type { InspectedCluster } from "../../pve/inspected.ts";
+import type { InspectedCluster } from "../../model/inspection/inspected.ts";
 import type { GuestProtection } from "../guest-protection.ts";
 import { missingNodes, namesOf } from "../situation/missing.ts";
 import type { LocatedGuest, Situation } from "../situation/schema.ts";

@@ -5,7 +5,7 @@ import type { Reader } from "../../host/host.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
 import { unitPath } from "../../host/unit.ts";
 import { unix } from "../../host/unix-text.ts";
-import { urlLines } from "../../pve/settings/urls.ts";
+import { urlLines } from "../../model/settings/urls.ts";
 
 export const MONITOR_UNIT = "tailmox-monitor.service";
 /** The node's copies of the secret settings. systemd hands them to the monitor, which must work without /etc/pve. */

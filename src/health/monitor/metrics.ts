@@ -1,4 +1,4 @@
-import type { InspectedCluster } from "../../pve/inspected.ts";
+import type { InspectedCluster } from "../../model/inspection/inspected.ts";
 import { spareVotes, votesOf } from "../checks/votes.ts";
 import { survives } from "../guest-protection.ts";
 import { testFailoverStatus } from "../test-failovers.ts";

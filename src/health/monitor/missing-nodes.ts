@@ -1,6 +1,6 @@
-import type { InspectedCluster } from "../../pve/inspected.ts";
-import { isStarting } from "../../pve/node-facts.ts";
-import { plannedOffline, votesOf } from "../../pve/votes.ts";
+import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { isStarting } from "../../model/inspection/node-facts.ts";
+import { plannedOffline, votesOf } from "../../model/inspection/votes.ts";
 import type { Watched } from "./alerts.ts";
 import { type Affected, OUTAGE, SLOW_RECOVERY_S } from "./outages.ts";
 

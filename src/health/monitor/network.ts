@@ -1,11 +1,11 @@
 /** The monitor's part of `tailmox network`. */
 
 import type { Answer } from "../../host/gather.ts";
-import { type Assessment, verdictOf } from "../../pve/guests/assessment.ts";
-import { parseGuestConfigs } from "../../pve/guests/guest-configs.ts";
-import { isReachable } from "../../pve/guests/reach.ts";
-import type { InspectedCluster } from "../../pve/inspected.ts";
-import { hasService, networkFactsOf } from "../../pve/network/facts.ts";
+import { parseGuestConfigs } from "../../model/guests/guest-configs.ts";
+import { isReachable } from "../../model/guests/reach.ts";
+import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { hasService, networkFactsOf } from "../../model/network/facts.ts";
+import { type Assessment, verdictOf } from "../../model/placement/assessment.ts";
 import { networkFindings } from "../checks/network.ts";
 import type { Finding } from "../finding.ts";
 import { survives } from "../guest-protection.ts";

@@ -5,7 +5,7 @@ import { line } from "../../host/json.ts";
 import { tryTcp } from "../../host/network.ts";
 import { trustedFetch } from "../../host/tls.ts";
 import { unix } from "../../host/unix-text.ts";
-import { selfHosted } from "../../pve/guests/boot-needs.ts";
+import { selfHosted } from "../../model/guests/boot-needs.ts";
 import type { History } from "./history.ts";
 
 /** The title has a single line. */

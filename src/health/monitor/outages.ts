@@ -4,7 +4,7 @@
  * this is a problem of its own, and gets its alert then.
  */
 
-import type { InspectedCluster } from "../../pve/inspected.ts";
+import type { InspectedCluster } from "../../model/inspection/inspected.ts";
 import { causeOf, follows } from "../diagnose.ts";
 import { type Finding, mentions } from "../finding.ts";
 import { findingOf, type Watched } from "./alerts.ts";

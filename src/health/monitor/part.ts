@@ -3,10 +3,10 @@
 import type { Reader } from "../../host/host.ts";
 import { runsReplacedProgram } from "../../host/running-unit.ts";
 import { inTailnetRange } from "../../ip.ts";
+import type { Part } from "../../model/parts/part.ts";
+import { ALERT_AFTER, HEARTBEAT, MONITOR, NODE_MONITOR, WEBHOOKS } from "../../model/settings/keys.ts";
 import { linkAddress } from "../../pve/corosync/conf.ts";
 import { readNodeList } from "../../pve/corosync/files.ts";
-import { ALERT_AFTER, HEARTBEAT, MONITOR, NODE_MONITOR, WEBHOOKS } from "../../pve/settings/keys.ts";
-import type { Part } from "../../pve/settings/part.ts";
 import { sameName } from "../../pve/types.ts";
 import { adoptionSteps, isWantedOn, optionsOf } from "./adopt.ts";
 import {

@@ -1,16 +1,16 @@
 /** The monitor's verdict on each guest. Its facts are read seldom, so it is computed only when they have been read again. */
 
+import { parseGuestConfigs } from "../../model/guests/guest-configs.ts";
+import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { verdictOf } from "../../model/placement/assessment.ts";
+import { parseNodeFacts } from "../../model/placement/node-facts.ts";
+import { fateOf } from "../../model/placement/storage-fate.ts";
+import { isOpen } from "../../model/records/failovers.ts";
+import { backingOf } from "../../model/storages/locate.ts";
 import { type Section, setting } from "../../pve/files/section-file.ts";
-import { verdictOf } from "../../pve/guests/assessment.ts";
 import { type Backup, holdsBackups, type NodeBackups } from "../../pve/guests/backups.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { parseGuestConfigs } from "../../pve/guests/guest-configs.ts";
-import { parseNodeFacts } from "../../pve/guests/node-facts.ts";
 import { isAvailableOn, isShared } from "../../pve/guests/storage.ts";
-import type { InspectedCluster } from "../../pve/inspected.ts";
-import { isOpen } from "../../pve/state/failovers.ts";
-import { fateOf } from "../../pve/storages/fate.ts";
-import { backingOf } from "../../pve/storages/locate.ts";
 import { guestFindings } from "../checks/guests.ts";
 import type { Finding } from "../finding.ts";
 import { assessProtection, fixesOf, formatVerdict, type GuestProtection } from "../guest-protection.ts";

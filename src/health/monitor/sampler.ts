@@ -1,11 +1,11 @@
 import { rttFigures } from "../../host/ping.ts";
 import { workedRotationMs } from "../../links/index.ts";
+import type { InspectedCluster, InspectedNode, PingCount } from "../../model/inspection/inspected.ts";
+import { factsOf } from "../../model/inspection/node-facts.ts";
+import { inspectedSites } from "../../model/inspection/sites.ts";
 import { linksWithStats, parseCmap } from "../../pve/corosync/cmap.ts";
 import { type ConfNode, linkAddress, parseCorosyncConf } from "../../pve/corosync/conf.ts";
-import type { InspectedCluster, InspectedNode, PingCount } from "../../pve/inspected.ts";
-import { factsOf } from "../../pve/node-facts.ts";
 import { spareSentence } from "../../pve/quorum.ts";
-import { inspectedSites } from "../../pve/sites/inspected.ts";
 import { sameName } from "../../pve/types.ts";
 import { formatPlannedAbsence, plannedOffline, votesOf, whoMayFail } from "../checks/votes.ts";
 import type { Finding, FindingReport } from "../finding.ts";

@@ -3,12 +3,12 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { ensureStep, type Step } from "../../host/step.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { settingSteps } from "../../model/parts/steps.ts";
+import { ALERT_AFTER, HEARTBEAT, MONITOR, NODE_MONITOR, WEBHOOKS } from "../../model/settings/keys.ts";
+import { forNode, readSettings, type SettingChange, type Settings } from "../../model/settings/settings.ts";
 import { readNodeList } from "../../pve/corosync/files.ts";
 import { readMembers } from "../../pve/membership.ts";
-import { ALERT_AFTER, HEARTBEAT, MONITOR, NODE_MONITOR, WEBHOOKS } from "../../pve/settings/keys.ts";
-import { forNode, readSettings, type SettingChange, type Settings } from "../../pve/settings/settings.ts";
-import { settingSteps } from "../../pve/settings/steps.ts";
 import { adoptedDelay, collectionSteps, formatDelay, isWantedOn, optionsOf } from "./adopt.ts";
 import { type Dashboard, switchOff, switchOn } from "./install.ts";
 import { type AlertOptions, type InstalledMonitor, readInstalled } from "./installed.ts";

@@ -1,5 +1,5 @@
 import { messageOf, UserError } from "../../errors.ts";
-import { urlLines, whyNoUrl } from "../../pve/settings/urls.ts";
+import { urlLines, whyNoUrl } from "../../model/settings/urls.ts";
 import { type Message, webhook } from "./notify.ts";
 
 /** Parses a webhook file. Throws E_SECRET for a line that is not one URL, without quoting it, because it is a secret. */

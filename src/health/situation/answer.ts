@@ -1,6 +1,6 @@
 /** What the phases of situation.ts share. */
 
-import type { InspectedCluster } from "../../pve/inspected.ts";
+import type { InspectedCluster } from "../../model/inspection/inspected.ts";
 import type { Finding } from "../finding.ts";
 import type { KnownGuests } from "./guests.ts";
 import type { Missing } from "./missing.ts";

@@ -4,8 +4,8 @@
  * findings that diagnose.ts drops are different: they would be wrong.
  */
 
-import type { InspectedCluster } from "../../pve/inspected.ts";
-import { votesOf } from "../../pve/votes.ts";
+import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { votesOf } from "../../model/inspection/votes.ts";
 import { type Finding, mentions } from "../finding.ts";
 import { missingNodes, namesOf } from "./missing.ts";
 

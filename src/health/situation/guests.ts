@@ -1,15 +1,15 @@
 /** Where each guest is, and what an outage means for it. */
 
 import { counted, longTime } from "../../format.ts";
-import { formatAdjustments, verdictOf } from "../../pve/guests/assessment.ts";
+import type { GuestConfigs } from "../../model/guests/guest-configs.ts";
+import { failbackNodeOf } from "../../model/guests/left-out.ts";
+import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { formatAdjustments, verdictOf } from "../../model/placement/assessment.ts";
+import type { Failover } from "../../model/records/failovers.ts";
+import { isScheduledVmid } from "../../model/test-failovers.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import { isMeantToRun } from "../../pve/guests/guest.ts";
-import type { GuestConfigs } from "../../pve/guests/guest-configs.ts";
-import { failbackNodeOf } from "../../pve/guests/left-out.ts";
 import { isRecoveredByHa } from "../../pve/ha/rules.ts";
-import type { InspectedCluster } from "../../pve/inspected.ts";
-import type { Failover } from "../../pve/state/failovers.ts";
-import { isScheduledVmid } from "../../pve/test-failovers.ts";
 import { assessProtection, type GuestProtection } from "../guest-protection.ts";
 import type { GuestFacts } from "../site-loss.ts";
 import type { AffectedGuest, LocatedGuest } from "./schema.ts";

@@ -1,13 +1,13 @@
 /** The answer while a node or a site is unreachable, before and after its failover. */
 
 import { counted, longTime } from "../../format.ts";
-import { isCovered, whyLocked } from "../../pve/no-quorum/coverage.ts";
-import { isStarting } from "../../pve/node-facts.ts";
-import { formatSite } from "../../pve/sites/arguments.ts";
-import { inspectedSites } from "../../pve/sites/inspected.ts";
-import { siteWith } from "../../pve/sites/sites.ts";
-import { isOpen, willBeStarted } from "../../pve/state/failovers.ts";
-import { votesOf } from "../../pve/votes.ts";
+import { isStarting } from "../../model/inspection/node-facts.ts";
+import { inspectedSites } from "../../model/inspection/sites.ts";
+import { votesOf } from "../../model/inspection/votes.ts";
+import { isCovered, whyLocked } from "../../model/no-quorum/coverage.ts";
+import { isOpen, willBeStarted } from "../../model/records/failovers.ts";
+import { formatSite } from "../../model/sites/arguments.ts";
+import { siteWith } from "../../model/sites/sites.ts";
 import { sentenceOf } from "../finding.ts";
 import { type Answer, fixOf, isOrAre, listed, type Scene } from "./answer.ts";
 import { countRunning, describeRunning, failoverRecords, movedGuest, strandedGuests } from "./guests.ts";
@@ -290,7 +290,7 @@ function quorumNotes({ facts, quorate, nodes }: Outage): string[] {
   ];
 }
 
-/** The failover takes this for a sign of life (src/pve/force-quorum.ts). */
+/** The failover takes this for a sign of life (src/model/splits/force-quorum.ts). */
 function tailnetNotes({ facts, quorate, missing }: Outage, { nodes }: Failure): string[] {
   const peers = facts.members.find(({ here }) => here)?.tailnet?.peers ?? [];
   const online = missing.unreachable.filter(

@@ -4,10 +4,10 @@
  */
 
 import { counted, formatGuests } from "../../format.ts";
+import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { votesOf } from "../../model/inspection/votes.ts";
+import { describeSavedData, hasSavedData, isOpen, shortName } from "../../model/records/failovers.ts";
 import { copyCommand, mustBeCopied } from "../../pve/guests/guest.ts";
-import type { InspectedCluster } from "../../pve/inspected.ts";
-import { describeSavedData, hasSavedData, isOpen, shortName } from "../../pve/state/failovers.ts";
-import { votesOf } from "../../pve/votes.ts";
 import { causeOf } from "../diagnose.ts";
 import { type Finding, sentenceOf } from "../finding.ts";
 import { type Answer, fixOf, isOrAre, listed, type Scene } from "./answer.ts";

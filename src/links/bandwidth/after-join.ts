@@ -1,9 +1,9 @@
 import { UserError } from "../../errors.ts";
 import type { Ui } from "../../host/ui.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import { readUplinks, updateUplinks } from "../../pve/state/bandwidth.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { readUplinks, updateUplinks } from "../../model/records/bandwidth.ts";
+import { formatRate, SLOW_MBIT, type Way, withoutSamples, withSamples } from "../../model/uplinks.ts";
 import type { ClusterNode, ClusterStatus } from "../../pve/types.ts";
-import { formatRate, SLOW_MBIT, type Way, withoutSamples, withSamples } from "../../pve/uplinks.ts";
 import { measureLink } from "./measure.ts";
 import { isPortAllowed } from "./migration.ts";
 

@@ -7,8 +7,8 @@ import { commandFailed, runOrThrow } from "../../host/run.ts";
 import { runTransient } from "../../host/transient.ts";
 import type { StepDisplay } from "../../host/ui.ts";
 import { installUnit, removeUnit, stopUnit } from "../../host/unit.ts";
+import { readShaping, SHAPER } from "../../model/records/bandwidth.ts";
 import { readCorosyncState } from "../../pve/corosync/runtime.ts";
-import { readShaping, SHAPER } from "../../pve/state/bandwidth.ts";
 import type { NodeUplink } from "./shaper.ts";
 import { SHAPER_SERVICE, SHAPER_WATCH } from "./shaper.ts";
 

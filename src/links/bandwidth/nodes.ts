@@ -1,9 +1,9 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { readUplinks } from "../../model/records/bandwidth.ts";
+import { onlyOf, type Uplinks } from "../../model/uplinks.ts";
 import { timeWrite } from "../../pve/files/probes.ts";
-import { readUplinks } from "../../pve/state/bandwidth.ts";
-import { onlyOf, type Uplinks } from "../../pve/uplinks.ts";
 import { type Roster, readRoster } from "../latency/roster.ts";
 import type { NodeUplink } from "./shaper.ts";
 import { isShaped, readNodeUplink } from "./shaper.ts";

@@ -9,12 +9,17 @@ import { obstacleOf, reasonOf, throwAll, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import type { Step, StepResult } from "../../host/step.ts";
 import { hasFiles } from "../../host/unit.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import { readNodeList } from "../../pve/corosync/files.ts";
-import type { Problem } from "../../pve/problem.ts";
-import type { Part, PartContext, PartPlan } from "../../pve/settings/part.ts";
-import { attempt, forgetAttempts, readAttempts } from "../../pve/state/attempts.ts";
-import { readShaping, readUplinks, SHAPER, type Shaping, updateUplinks } from "../../pve/state/bandwidth.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import type { Part, PartContext, PartPlan } from "../../model/parts/part.ts";
+import type { Problem } from "../../model/problem.ts";
+import { attempt, forgetAttempts, readAttempts } from "../../model/records/attempts.ts";
+import {
+  readShaping,
+  readUplinks,
+  SHAPER,
+  type Shaping,
+  updateUplinks,
+} from "../../model/records/bandwidth.ts";
 import {
   onlyOf,
   readRouter,
@@ -24,7 +29,8 @@ import {
   type Uplinks,
   withShaping,
   withUnshaped,
-} from "../../pve/uplinks.ts";
+} from "../../model/uplinks.ts";
+import { readNodeList } from "../../pve/corosync/files.ts";
 import { isPersistent, shapeNodes, unshape } from "./apply.ts";
 import { enterRatesAdvice, sampleLink } from "./sample.ts";
 import { parseShaper, SHAPER_SERVICE, SHAPER_WATCH, shaperFor } from "./shaper.ts";

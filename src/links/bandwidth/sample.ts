@@ -4,10 +4,10 @@ import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { updateUplinks } from "../../model/records/bandwidth.ts";
+import { SLOW_MBIT, withSamples } from "../../model/uplinks.ts";
 import { addressOf } from "../../pve/nodes.ts";
-import { updateUplinks } from "../../pve/state/bandwidth.ts";
-import { SLOW_MBIT, withSamples } from "../../pve/uplinks.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { LIMITS, measureLink } from "./measure.ts";
 

@@ -2,10 +2,10 @@ import type { Host } from "../../host/host.ts";
 import { fillIn } from "../../host/script.ts";
 import { unitArgument, unitFile } from "../../host/unit.ts";
 import { unix } from "../../host/unix-text.ts";
-import type { Shaping } from "../../pve/state/bandwidth.ts";
-import { readShaping, SHAPER } from "../../pve/state/bandwidth.ts";
-import type { Shape, Uplinks } from "../../pve/uplinks.ts";
-import { shapeOf } from "../../pve/uplinks.ts";
+import type { Shaping } from "../../model/records/bandwidth.ts";
+import { readShaping, SHAPER } from "../../model/records/bandwidth.ts";
+import type { Shape, Uplinks } from "../../model/uplinks.ts";
+import { shapeOf } from "../../model/uplinks.ts";
 import SHAPER_TEMPLATE from "./shaper.sh" with { type: "text" };
 import { PROBE_PORT } from "./stream.ts";
 

@@ -2,8 +2,8 @@
 
 import { wrap } from "../../format.ts";
 import type { Consent, Ui } from "../../host/ui.ts";
-import type { Cluster } from "../../pve/cluster.ts";
-import { readUplinks, SHAPER } from "../../pve/state/bandwidth.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { readUplinks, SHAPER } from "../../model/records/bandwidth.ts";
 import { isPersistent } from "./apply.ts";
 import { type BandwidthFacts, readBandwidthFacts, readUndoFacts } from "./nodes.ts";
 import { applyShaping, offlineNodes, undoShaping } from "./plan.ts";

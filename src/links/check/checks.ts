@@ -3,7 +3,7 @@ import { CHECK_TIME_SERVICE } from "../../host/clock-skew.ts";
 import type { TcpAnswer } from "../../host/host.ts";
 import type { Lan } from "../../host/network.ts";
 import type { Echoes, PacketSizes } from "../../host/ping.ts";
-import { coveredLanFix, coveredLans, type Routing } from "../../pve/subnet-routes.ts";
+import { coveredLanFix, coveredLans, type Routing } from "../../model/access/subnet-routes.ts";
 import type { Finding, Obstacle } from "../../pve/types.ts";
 import type { Path, Prefs, TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 

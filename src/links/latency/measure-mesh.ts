@@ -1,5 +1,5 @@
 import type { Progress } from "../../host/ui.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
 import type { LatencyMatrix } from "../forecast/matrix.ts";
 import { checkedMatrix } from "../forecast/matrix.ts";
 import type { Mesh } from "../forecast/mesh.ts";

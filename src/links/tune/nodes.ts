@@ -1,7 +1,7 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { pollUntil } from "../../host/run.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
 import { type ConfNode, firstLink, linkPort, parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import type { CorosyncState } from "../../pve/corosync/runtime.ts";
 import { readCorosyncState } from "../../pve/corosync/runtime.ts";

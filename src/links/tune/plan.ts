@@ -5,11 +5,11 @@ import type { Host, Reader } from "../../host/host.ts";
 import { uninterrupted } from "../../host/interrupt.ts";
 import type { Consent, Progress, Ui } from "../../host/ui.ts";
 import { agreed } from "../../host/ui.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { cannotDoWithout, formatAway } from "../../model/planned-absence.ts";
+import { TUNE_STATE } from "../../model/records/tune.ts";
 import { type ConfEdit, presentValues } from "../../pve/corosync/conf.ts";
 import { MASTER_CONF } from "../../pve/corosync/files.ts";
-import { cannotDoWithout, formatAway } from "../../pve/planned-absence.ts";
-import { TUNE_STATE } from "../../pve/state/tune.ts";
 import { FORECAST_DEFAULTS } from "../forecast/forecast.ts";
 import { chooseSettings } from "../forecast/settings.ts";
 import {

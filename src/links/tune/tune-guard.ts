@@ -3,7 +3,7 @@ import type { Host, Reader } from "../../host/host.ts";
 import type { Failure } from "../../host/run.ts";
 import { fillIn } from "../../host/script.ts";
 import { installUnit, isActive, removeUnit, unitFile, unitPath } from "../../host/unit.ts";
-import { GUARD_UNIT } from "../../pve/lock.ts";
+import { GUARD_UNIT } from "../../model/lock.ts";
 import type { TuneTexts } from "../forecast/timers.ts";
 import GUARD_TEMPLATE from "./tune-guard.sh" with { type: "text" };
 

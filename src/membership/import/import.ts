@@ -4,12 +4,6 @@ import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { pollUntil } from "../../host/run.ts";
 import { unix } from "../../host/unix-text.ts";
-import { readGuestNumbers, readPve } from "../../pve/files/pve-files.ts";
-import type { PveChange } from "../../pve/files/write.ts";
-import { changePve } from "../../pve/files/write.ts";
-import { parseGuestConfig } from "../../pve/guests/config.ts";
-import { configFolders } from "../../pve/guests/guest.ts";
-import { renameInBackupDefaults, withStorageIds } from "../../pve/guests/storage-names.ts";
 import {
   forgetRecord,
   formatOwed,
@@ -20,8 +14,14 @@ import {
   readRecords,
   setAside,
   writeRecord,
-} from "../../pve/state/imports.ts";
-import { AUTHORITY, readLeftCluster } from "../../pve/state/left-cluster.ts";
+} from "../../model/records/imports.ts";
+import { AUTHORITY, readLeftCluster } from "../../model/records/left-cluster.ts";
+import { readGuestNumbers, readPve } from "../../pve/files/pve-files.ts";
+import type { PveChange } from "../../pve/files/write.ts";
+import { changePve } from "../../pve/files/write.ts";
+import { parseGuestConfig } from "../../pve/guests/config.ts";
+import { configFolders } from "../../pve/guests/guest.ts";
+import { renameInBackupDefaults, withStorageIds } from "../../pve/guests/storage-names.ts";
 import { FOLDERS, type Guest, guestList, type Merge, mergePve, withoutChanges } from "./merge.ts";
 import { type Clash, clashError, importObstacles } from "./obstacles.ts";
 import { probeServers } from "./storage-servers.ts";

@@ -1,8 +1,8 @@
 import { isIP, isIPv4 } from "node:net";
 import { inTailnetRange, isPrivate } from "../../ip.ts";
+import { LOCAL_TYPES, serversOf } from "../../model/storages/servers.ts";
 import { isOn, listOf, type Section, setting } from "../../pve/files/section-file.ts";
 import { isSameLocation } from "../../pve/guests/storage-location.ts";
-import { LOCAL_TYPES, serversOf } from "../../pve/storages/servers.ts";
 
 /** The result of probing the storage servers. */
 export interface SeenServers {

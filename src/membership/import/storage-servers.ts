@@ -3,8 +3,8 @@ import { z } from "zod";
 import type { Reader } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 import { parseNeighbours, resolveName } from "../../host/network.ts";
+import { serversOf, tryServer } from "../../model/storages/servers.ts";
 import { parseSections, setting } from "../../pve/files/section-file.ts";
-import { serversOf, tryServer } from "../../pve/storages/servers.ts";
 import { isGlobalAddress, NOTHING_SEEN, type SeenServers } from "./same-storage.ts";
 
 /**

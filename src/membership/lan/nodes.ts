@@ -4,10 +4,15 @@ import type { Gate } from "../../host/gate.ts";
 import type { Host } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import type { Progress, Ui } from "../../host/ui.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import {
+  addressOfLink,
+  type LanRecord,
+  readLanRecord,
+  writeLanRecord,
+} from "../../model/records/lan-move.ts";
 import { readNodeList } from "../../pve/corosync/files.ts";
 import { loginError } from "../../pve/ssh.ts";
-import { addressOfLink, type LanRecord, readLanRecord, writeLanRecord } from "../../pve/state/lan-move.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 import type { LocalFacts, UpOptions } from "../up/types.ts";
 import { type Link, linksIn } from "./link-edits.ts";

@@ -1,6 +1,6 @@
 import { obstacleOf, problemsOf, UserError } from "../../errors.ts";
 import { programFor } from "../../host/program.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
 import { parseSections, sectionAt } from "../../pve/corosync/conf.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 import { assertFit } from "../../tailnet/cli/fit.ts";

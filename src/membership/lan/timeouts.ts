@@ -11,7 +11,7 @@ import { seconds } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
 import { pollUntil } from "../../host/run.ts";
 import { FOUNDERS_SETTINGS, settingsEdit, totemSettings, totemTimers } from "../../links/index.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
 import { type ConfEdit, editCorosyncConf, editTotem, presentValues } from "../../pve/corosync/conf.ts";
 import { readCorosyncState, reloadAll } from "../../pve/corosync/runtime.ts";
 import { syncNode } from "../../pve/publish-address.ts";

@@ -1,13 +1,13 @@
 import { reasonOf, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { presentedHostKey } from "../../host/ssh.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { LEAVE_STATE, type Leaving } from "../../model/records/leave.ts";
 import { readConfigFiles } from "../../pve/guests/guest.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { majorityOf } from "../../pve/quorum.ts";
 import { recordedHostKey } from "../../pve/ssh.ts";
-import { LEAVE_STATE, type Leaving } from "../../pve/state/leave.ts";
 import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
 import type { RemainingNode } from "../remove/forget-node.ts";
 import { readRootKeys } from "../remove/forget-node.ts";

@@ -1,8 +1,8 @@
 import type { Reader } from "../../host/host.ts";
 import { usableState } from "../../host/state-file.ts";
-import { disksOf } from "../../pve/guests/left-out.ts";
-import { ADJUSTMENTS_STATE } from "../../pve/state/adjustments.ts";
-import type { Leaving } from "../../pve/state/leave.ts";
+import { disksOf } from "../../model/guests/left-out.ts";
+import { ADJUSTMENTS_STATE } from "../../model/records/adjustments.ts";
+import type { Leaving } from "../../model/records/leave.ts";
 
 /** Names the disks that a failover has left on the leaving node, because no failback can attach them afterwards. */
 export async function leftDiskWarnings(contact: Reader, { node }: Leaving): Promise<string[]> {

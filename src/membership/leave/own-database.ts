@@ -5,8 +5,8 @@ import { parseJson } from "../../host/json.ts";
 import { COPY_DATABASE, DATABASE } from "../../host/pve-database.ts";
 import type { Failure } from "../../host/run.ts";
 import { runOrThrow } from "../../host/run.ts";
+import type { Leaving } from "../../model/records/leave.ts";
 import { FILE, WITH_PATHS } from "../../pve/database.ts";
-import type { Leaving } from "../../pve/state/leave.ts";
 import { readRootKey } from "../steps/authorize.ts";
 import { isClusterRecord, ownPart, READ_FILES } from "./own-part.ts";
 

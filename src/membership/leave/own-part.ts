@@ -1,4 +1,5 @@
 import { trim, unix } from "../../host/unix-text.ts";
+import { pathsDeletedBy, planMigrationRevert } from "../../model/registry/clean-up.ts";
 import { storageOfSecret } from "../../pve/files/pve-files.ts";
 import {
   editSections,
@@ -17,7 +18,6 @@ import {
 } from "../../pve/files/user-config.ts";
 import { isConfiguredFor } from "../../pve/guests/storage.ts";
 import { storagesNamedIn } from "../../pve/guests/storage-names.ts";
-import { pathsDeletedBy, planMigrationRevert } from "../../pve/state/clean-up.ts";
 import { oldJobs } from "../import/old-jobs.ts";
 import { keyIn } from "../root-keys.ts";
 

@@ -1,7 +1,7 @@
 import type { Step } from "../../host/step.ts";
-import { type Cluster, openCluster } from "../../pve/cluster.ts";
-import { isWhole } from "../../pve/planned-absence.ts";
-import type { Leaving } from "../../pve/state/leave.ts";
+import { type Cluster, openCluster } from "../../model/cluster.ts";
+import { isWhole } from "../../model/planned-absence.ts";
+import type { Leaving } from "../../model/records/leave.ts";
 import type { ClusterNode } from "../../pve/types.ts";
 import {
   planQdevice,

@@ -15,11 +15,11 @@ import { packageSteps } from "../../host/packages.ts";
 import { concurrently } from "../../host/run.ts";
 import { ensureStep, type Step } from "../../host/step.ts";
 import { unix } from "../../host/unix-text.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { needsQdevice, QDEVICE_STATE, type QdeviceRecord } from "../../model/records/qdevice.ts";
 import { qdeviceAddress, withoutNode, withQdevice } from "../../pve/corosync/conf.ts";
 import { copyQdeviceStore, hasQdeviceStore, qdeviceSection } from "../../pve/corosync/qdevice.ts";
 import { HA_NOTE } from "../../pve/ha/disarm.ts";
-import { needsQdevice, QDEVICE_STATE, type QdeviceRecord } from "../../pve/state/qdevice.ts";
 import type { Voter } from "../votes.ts";
 import { doWithoutQdevice } from "./lost-vote.ts";
 import {

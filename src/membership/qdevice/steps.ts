@@ -5,7 +5,9 @@ import { SEND_STREAM } from "../../host/programs.ts";
 import type { Failure } from "../../host/run.ts";
 import { concurrently, pollUntil, runOrThrow, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { writeState } from "../../model/records/access.ts";
+import { QDEVICE_RECORD, QDEVICE_STATE } from "../../model/records/qdevice.ts";
 import { qdeviceAddress, withQdevice } from "../../pve/corosync/conf.ts";
 import {
   installQdeviceCertificates,
@@ -15,8 +17,6 @@ import {
 } from "../../pve/corosync/qdevice.ts";
 import { readLoadedQdevice, readQuorum } from "../../pve/corosync/runtime.ts";
 import { syncDisk, syncNode } from "../../pve/publish-address.ts";
-import { writeState } from "../../pve/state/access.ts";
-import { QDEVICE_RECORD, QDEVICE_STATE } from "../../pve/state/qdevice.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 
 /** A root connection to the QDevice host, and the address at which the nodes reach it. */

@@ -7,7 +7,7 @@ import { packageSteps } from "../../host/packages.ts";
 import { quote } from "../../host/ssh.ts";
 import type { Step } from "../../host/step.ts";
 import { unix } from "../../host/unix-text.ts";
-import { inProvidersNat } from "../../pve/underlay.ts";
+import { inProvidersNat } from "../../model/underlay.ts";
 import { DISTRIBUTIONS } from "../../tailnet/cli/login.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { type LoginSpec, logInOtherHost, loginFlags } from "../steps/log-in.ts";

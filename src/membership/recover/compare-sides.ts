@@ -1,5 +1,5 @@
+import { guestOf, isWrittenByServices } from "../../model/merge/paths.ts";
 import { FILE, type PveDatabase, type PveEntry } from "../../pve/database.ts";
-import { guestOf, isWrittenByServices } from "../../pve/merge/paths.ts";
 
 /** What one side of a split brain has in /etc/pve. */
 export interface SideFiles extends PveDatabase {

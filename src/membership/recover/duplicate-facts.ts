@@ -1,19 +1,19 @@
 import { z } from "zod";
 import { UserError } from "../../errors.ts";
 import { parseJson } from "../../host/json.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { readConflicts, savedFiles } from "../../model/merge/conflicts.ts";
+import { withoutTaskLock } from "../../model/merge/guest-config.ts";
+import { guestOf, type PveFiles } from "../../model/merge/paths.ts";
+import type { Conflict } from "../../model/records/conflicts.ts";
+import { isSetAside } from "../../model/splits/set-aside.ts";
 import { readGuestNumbers, readPveFile } from "../../pve/files/pve-files.ts";
 import { parseSections, type Section, setting } from "../../pve/files/section-file.ts";
 import { configPath, type GuestId, readConfigFiles } from "../../pve/guests/guest.ts";
 import { parseVolume, renumberVolume, volumesOf } from "../../pve/guests/renumber-config.ts";
 import { isShared, listVolumes, storageOf } from "../../pve/guests/storage.ts";
 import { listRunning } from "../../pve/membership.ts";
-import { readConflicts, savedFiles } from "../../pve/merge/conflicts.ts";
-import { withoutTaskLock } from "../../pve/merge/guest-config.ts";
-import { guestOf, type PveFiles } from "../../pve/merge/paths.ts";
 import type { PveNode } from "../../pve/nodes.ts";
-import { isSetAside } from "../../pve/split/set-aside.ts";
-import type { Conflict } from "../../pve/state/conflicts.ts";
 import { readStorages } from "../import/guest-facts.ts";
 
 /** A guest that is not in /etc/pve, because another guest has its VMID. */

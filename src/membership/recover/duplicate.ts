@@ -9,9 +9,13 @@ import { runOrThrow } from "../../host/run.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import { unix } from "../../host/unix-text.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { readGatewayMacs } from "../../model/guests/read-needs.ts";
+import { closeConflict } from "../../model/merge/conflicts.ts";
+import { putBack, setJobsDisabled } from "../../model/merge/put-back.ts";
+import { withoutGuests } from "../../model/merge/references.ts";
+import { CONFLICTS_STATE } from "../../model/records/conflicts.ts";
 import { guestTitle, networkCardsOf, parseGuestConfig, startupOf } from "../../pve/guests/config.ts";
-import { readGatewayMacs } from "../../pve/guests/read-needs.ts";
 import {
   renumberConfig,
   renumberJobs,
@@ -19,13 +23,9 @@ import {
   renumberVolume,
 } from "../../pve/guests/renumber-config.ts";
 import { datasetIn } from "../../pve/guests/storage.ts";
-import { closeConflict } from "../../pve/merge/conflicts.ts";
-import { putBack, setJobsDisabled } from "../../pve/merge/put-back.ts";
-import { withoutGuests } from "../../pve/merge/references.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
-import { CONFLICTS_STATE } from "../../pve/state/conflicts.ts";
-import { jobSnapshot, parseJobSnapshot } from "../../pve/zfs/names.ts";
+import { jobSnapshot, parseJobSnapshot } from "../../storage/zfs/names.ts";
 import MOVE_DISKS from "../import/move-disks.pl" with { type: "text" };
 import { cannotRenumber, type Duplicate, placeholderFor, readDuplicate } from "./duplicate-facts.ts";
 import SHUT_DOWN from "./shut-down-unlisted.pl" with { type: "text" };

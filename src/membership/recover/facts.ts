@@ -1,11 +1,11 @@
 import { dirname } from "node:path/posix";
 import { clock } from "../../host/clock.ts";
 import { BACKUPS } from "../../host/host.ts";
+import type { Inspection } from "../../model/inspection/inspect.ts";
+import { type Partition, type PartitionNode, readPartitions } from "../../model/inspection/partitions.ts";
+import { guestOf } from "../../model/merge/paths.ts";
 import { readNodeList } from "../../pve/corosync/files.ts";
 import { readDatabase } from "../../pve/database.ts";
-import type { Inspection } from "../../pve/inspect.ts";
-import { guestOf } from "../../pve/merge/paths.ts";
-import { type Partition, type PartitionNode, readPartitions } from "../../pve/partitions.ts";
 import { sameName } from "../../pve/types.ts";
 import type { SideFiles } from "./compare-sides.ts";
 

@@ -1,19 +1,19 @@
 /**
  * Merges the changes of the discarded sides into the kept one. It is the merge that follows an unattended reconnection
- * (src/pve/merge), except that a guest that both sides claim stays where the kept side has it. For a file of which the
+ * (src/model/merge), except that a guest that both sides claim stays where the kept side has it. For a file of which the
  * discarded nodes have no copies, the versions in the databases only tell which side has changed it.
  */
 
+import { saveConflict } from "../../model/merge/conflicts.ts";
+import { changedPaths } from "../../model/merge/plan.ts";
+import { previewPutBack, putBack } from "../../model/merge/put-back.ts";
+import { openState } from "../../model/records/access.ts";
+import { PUT_BACK_STATE } from "../../model/records/put-back.ts";
+import { formatNames } from "../../model/splits/force-quorum.ts";
+import { inOrder, type Period, readLostPeriods } from "../../model/splits/periods.ts";
+import { closePeriod } from "../../model/splits/receipts.ts";
+import { skipRepeated } from "../../model/splits/repeated.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
-import { formatNames } from "../../pve/force-quorum.ts";
-import { saveConflict } from "../../pve/merge/conflicts.ts";
-import { changedPaths } from "../../pve/merge/plan.ts";
-import { previewPutBack, putBack } from "../../pve/merge/put-back.ts";
-import { skipRepeated } from "../../pve/merge/repeated.ts";
-import { inOrder, type Period, readLostPeriods } from "../../pve/split/periods.ts";
-import { closePeriod } from "../../pve/split/receipts.ts";
-import { openState } from "../../pve/state/access.ts";
-import { PUT_BACK_STATE } from "../../pve/state/put-back.ts";
 import { type MergePlan, planMerge } from "./compare-sides.ts";
 import { readSideFiles, type Side } from "./facts.ts";
 

@@ -2,7 +2,7 @@
  * `tailmox recover` handles two situations, which it tells apart by the partitions that it can log in to:
  *
  * - One partition without quorum. Once the user has confirmed that the other nodes are off, it gets quorum
- *   (src/pve/force-quorum.ts).
+ *   (src/model/splits/force-quorum.ts).
  * - Several partitions that have changed /etc/pve separately, which is a split brain. The user chooses the side to keep,
  *   and split-brain.ts makes the others adopt its files.
  *
@@ -16,7 +16,11 @@ import type { Plan } from "../../host/step.ts";
 import { applySteps } from "../../host/step.ts";
 import type { Consent } from "../../host/ui.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import type { Inspection } from "../../model/inspection/inspect.ts";
+import type { Partition } from "../../model/inspection/partitions.ts";
+import { assertNotShutOut } from "../../model/inspection/votes.ts";
+import { protectionSteps } from "../../model/protection/protection.ts";
 import {
   type Absence,
   assertOff,
@@ -26,14 +30,10 @@ import {
   lanFallbackWarnings,
   probeMissingNodes,
   silentQdeviceWarnings,
-} from "../../pve/force-quorum.ts";
+} from "../../model/splits/force-quorum.ts";
 import { fencingDanger } from "../../pve/ha/fencing.ts";
-import type { Inspection } from "../../pve/inspect.ts";
 import { findNode, noCluster } from "../../pve/membership.ts";
 import { resolveNode } from "../../pve/names.ts";
-import type { Partition } from "../../pve/partitions.ts";
-import { assertNotShutOut } from "../../pve/votes.ts";
-import { protectionSteps } from "../../pve/zfs/protection.ts";
 import { backupStep } from "../shared-steps.ts";
 import { changesOf, type SideChange, wins } from "./compare-sides.ts";
 import { countOwnGuests, firstName, hasRemoved, readSides, runningTwice, type Side } from "./facts.ts";

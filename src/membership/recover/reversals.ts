@@ -3,16 +3,16 @@
 import { UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
 import { usableState } from "../../host/state-file.ts";
-import { openCluster } from "../../pve/cluster.ts";
-import { formatNames } from "../../pve/force-quorum.ts";
+import { openCluster } from "../../model/cluster.ts";
+import { guestOf, guestPaths } from "../../model/merge/paths.ts";
+import { DECISIONS_STATE } from "../../model/records/decisions.ts";
+import { nameOf } from "../../model/records/failovers.ts";
+import { readDecision, recordDecisions } from "../../model/splits/decisions.ts";
+import { formatNames } from "../../model/splits/force-quorum.ts";
+import { recordStaleInstance } from "../../model/splits/stale-instance.ts";
 import { isMeantToRun, readSetup } from "../../pve/guests/guest.ts";
 import { listRunning } from "../../pve/membership.ts";
-import { guestOf, guestPaths } from "../../pve/merge/paths.ts";
 import { readClusterConfig } from "../../pve/nodes.ts";
-import { readDecision, recordDecisions } from "../../pve/split/decisions.ts";
-import { recordStaleInstance } from "../../pve/split/stale-instance.ts";
-import { DECISIONS_STATE } from "../../pve/state/decisions.ts";
-import { nameOf } from "../../pve/state/failovers.ts";
 import { changesOf } from "./compare-sides.ts";
 import type { Side } from "./facts.ts";
 

@@ -1,8 +1,8 @@
 import type { Reader } from "../../host/host.ts";
 import { pollUntil, waitFor } from "../../host/run.ts";
 import { joinResults, type Step } from "../../host/step.ts";
+import { absentDisks } from "../../model/placement/stranded.ts";
 import { configPath } from "../../pve/guests/guest.ts";
-import { absentDisks } from "../../pve/guests/stranded.ts";
 import { vmidOf } from "../../pve/ha/memory.ts";
 import { usesHa } from "../../pve/ha/resources.ts";
 import { leftToHa, readHaStatus, untilHaIsLed } from "../../pve/ha/status.ts";

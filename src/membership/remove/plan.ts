@@ -1,9 +1,9 @@
 import { counted, utcTime } from "../../format.ts";
 import type { Plan, Step } from "../../host/step.ts";
-import type { Cluster } from "../../pve/cluster.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import type { StrandedGuest } from "../../model/placement/stranded.ts";
 import { readQuorum } from "../../pve/corosync/runtime.ts";
 import { movePveFile } from "../../pve/files/write.ts";
-import type { StrandedGuest } from "../../pve/guests/stranded.ts";
 import { withHaDisarmed } from "../../pve/ha/disarm.ts";
 import { removeNode } from "../../pve/pvecm.ts";
 import type { ClusterNode, ClusterStatus } from "../../pve/types.ts";

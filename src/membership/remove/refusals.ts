@@ -2,7 +2,7 @@ import { throwAll, UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
 import { pingHost } from "../../host/ping.ts";
 import { presentedHostKey } from "../../host/ssh.ts";
-import { STAYS_BEHIND } from "../../pve/planned-absence.ts";
+import { STAYS_BEHIND } from "../../model/planned-absence.ts";
 import type { ClusterNode, ClusterStatus } from "../../pve/types.ts";
 
 /** The risks that --yes does not cover. */

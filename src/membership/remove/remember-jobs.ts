@@ -1,8 +1,7 @@
 import type { Host } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
-import { readSetup } from "../../pve/guests/guest.ts";
-import { readClusterConfig } from "../../pve/nodes.ts";
-import { guestOfJob, jobsOf } from "../../pve/replication/jobs.ts";
+import { applyOn } from "../../model/parts/steps.ts";
+import { REPLICAS_STATE } from "../../model/records/replicas.ts";
 import {
   changeRecords,
   observeJobs,
@@ -10,10 +9,11 @@ import {
   readFailedOver,
   readRecords,
   unlessDamaged,
-} from "../../pve/replication/remembered.ts";
-import { readSettings } from "../../pve/settings/settings.ts";
-import { applyOn } from "../../pve/settings/steps.ts";
-import { REPLICAS_STATE } from "../../pve/state/replicas.ts";
+} from "../../model/replicas/remembered.ts";
+import { readSettings } from "../../model/settings/settings.ts";
+import { readSetup } from "../../pve/guests/guest.ts";
+import { readClusterConfig } from "../../pve/nodes.ts";
+import { guestOfJob, jobsOf } from "../../pve/replication/jobs.ts";
 import type { RemainingNode } from "./forget-node.ts";
 import { type Parting, replicationJob } from "./references.ts";
 

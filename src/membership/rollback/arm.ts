@@ -7,8 +7,7 @@ import type { Failure } from "../../host/run.ts";
 import { runOrThrow, SYNC_MS } from "../../host/run.ts";
 import { APPLY_UNIT } from "../../host/session.ts";
 import { installUnit, removeUnit, unitFile, unitPath } from "../../host/unit.ts";
-import { makeBackups, READY_DATABASE, readyDatabase } from "../../pve/backups.ts";
-import { writeState } from "../../pve/state/access.ts";
+import { writeState } from "../../model/records/access.ts";
 import {
   AFTER_BOOT_S,
   AFTER_TIMEOUT_S,
@@ -24,7 +23,8 @@ import {
   REPORT_STATE,
   RUN_FILE,
   UNIT_DIR,
-} from "../../pve/state/join-guard.ts";
+} from "../../model/records/join-guard.ts";
+import { makeBackups, READY_DATABASE, readyDatabase } from "../../pve/backups.ts";
 
 export interface GuardSpec {
   readonly node: string;

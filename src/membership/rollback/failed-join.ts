@@ -2,8 +2,7 @@ import { messageOf } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { pollUntil, withDeadline } from "../../host/run.ts";
 import { votesOf } from "../../links/index.ts";
-import { readMembership } from "../../pve/membership.ts";
-import { writeState } from "../../pve/state/access.ts";
+import { writeState } from "../../model/records/access.ts";
 import {
   GUARD_SERVICE,
   type GuardReport,
@@ -12,7 +11,8 @@ import {
   RUN_FILE,
   readArmed,
   readReport,
-} from "../../pve/state/join-guard.ts";
+} from "../../model/records/join-guard.ts";
+import { readMembership } from "../../pve/membership.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import { disarmGuard } from "./arm.ts";
 import { endUnits, restoreOutside } from "./restore.ts";

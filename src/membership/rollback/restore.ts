@@ -5,6 +5,7 @@ import { DATABASE } from "../../host/pve-database.ts";
 import type { Failure } from "../../host/run.ts";
 import { runOrThrow, SYNC_MS, waitFor } from "../../host/run.ts";
 import { unix } from "../../host/unix-text.ts";
+import { type Armed, BOOT_ID } from "../../model/records/join-guard.ts";
 import {
   backupOf,
   digestPve,
@@ -15,7 +16,6 @@ import {
   SYNC,
 } from "../../pve/backups.ts";
 import { startBootGuests } from "../../pve/guests/start-all.ts";
-import { type Armed, BOOT_ID } from "../../pve/state/join-guard.ts";
 import { tryReadMembers } from "../steps/own-cluster.ts";
 
 export type Backup = Pick<Armed, "copies" | "saved" | "absent">;

@@ -4,12 +4,7 @@ import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { poll, waitFor } from "../../host/run.ts";
 import { removeUnitFiles } from "../../host/transient.ts";
 import { trim, unix } from "../../host/unix-text.ts";
-import { digestPve, SYNC } from "../../pve/backups.ts";
-import { isQuorate } from "../../pve/corosync/runtime.ts";
-import { CLUSTER_KEYS } from "../../pve/files/root-keys.ts";
-import { updatePveFile } from "../../pve/files/write.ts";
-import { renewCertificate } from "../../pve/pvecm.ts";
-import { writeState } from "../../pve/state/access.ts";
+import { writeState } from "../../model/records/access.ts";
 import {
   type Armed,
   GUARD_DIR,
@@ -19,7 +14,12 @@ import {
   REPORT_STATE,
   RUN_FILE,
   readArmed,
-} from "../../pve/state/join-guard.ts";
+} from "../../model/records/join-guard.ts";
+import { digestPve, SYNC } from "../../pve/backups.ts";
+import { isQuorate } from "../../pve/corosync/runtime.ts";
+import { CLUSTER_KEYS } from "../../pve/files/root-keys.ts";
+import { updatePveFile } from "../../pve/files/write.ts";
+import { renewCertificate } from "../../pve/pvecm.ts";
 import { tryReadMembers } from "../steps/own-cluster.ts";
 import { disarmGuard } from "./arm.ts";
 import { differingOutside, endUnits, isOff, parseDigests, restoreHost } from "./restore.ts";

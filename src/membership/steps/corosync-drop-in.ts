@@ -1,7 +1,7 @@
 import type { Host, Reader } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import { hasFiles, installUnit, removeUnit } from "../../host/unit.ts";
-import { DROP_IN_PATH } from "../../pve/settings/managed.ts";
+import { DROP_IN_PATH } from "../../model/parts/managed.ts";
 import newestConf from "./newest-conf.sh" with { type: "text" };
 
 /** The script can be in the same directory, because systemd reads only the files that end in .conf. */

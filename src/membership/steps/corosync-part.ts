@@ -1,8 +1,8 @@
 import type { Reader } from "../../host/host.ts";
 import { isInstalledProgram } from "../../host/program.ts";
 import type { Step } from "../../host/step.ts";
-import { DROP_IN_PATH, isManagedTailnetNode } from "../../pve/settings/managed.ts";
-import type { Part } from "../../pve/settings/part.ts";
+import { DROP_IN_PATH, isManagedTailnetNode } from "../../model/parts/managed.ts";
+import type { Part } from "../../model/parts/part.ts";
 import { corosyncOrder, hasCurrentDropIn, hasDropIn } from "./corosync-drop-in.ts";
 import { lanFallbackUpdate } from "./lan-fallback.ts";
 

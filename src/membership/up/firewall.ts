@@ -1,8 +1,17 @@
-/** When `up` adds the rules of src/pve/tailnet-rules.ts, and when `undo` removes them. */
+/** When `up` adds the rules of src/model/access/tailnet-rules.ts, and when `undo` removes them. */
 
 import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
+import { editRules } from "../../model/access/lan-rule.ts";
+import {
+  admitPeersAdvice,
+  formatOpenings,
+  readFirewall,
+  tailnetAccessOf,
+  tailnetRuleSteps,
+  withoutTailnetRules,
+} from "../../model/access/tailnet-rules.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import {
   CLUSTER_FIREWALL,
@@ -11,15 +20,6 @@ import {
   lockedOut,
   parseFirewall,
 } from "../../pve/firewall.ts";
-import { editRules } from "../../pve/lan-rule.ts";
-import {
-  admitPeersAdvice,
-  formatOpenings,
-  readFirewall,
-  tailnetAccessOf,
-  tailnetRuleSteps,
-  withoutTailnetRules,
-} from "../../pve/tailnet-rules.ts";
 import { type TailnetFacts, withTag } from "../../tailnet/cli/tailnet.ts";
 import { importedHostFirewall, mergeFirewall } from "../import/firewall-settings.ts";
 import { readAdministrators } from "./lockout.ts";

@@ -17,9 +17,9 @@ import {
   probeFrom,
   ringPosition,
 } from "../../links/index.ts";
+import { awayIn, withoutAway } from "../../model/planned-absence.ts";
 import { MASTER_CONF } from "../../pve/corosync/files.ts";
 import { usesHa } from "../../pve/ha/resources.ts";
-import { awayIn, withoutAway } from "../../pve/planned-absence.ts";
 import { formatMayFail, majorityOf, type Spare, spareOf } from "../../pve/quorum.ts";
 import type { ClusterStatus, RingPosition } from "../../pve/types.ts";
 import { type KnownPeer, selfIn, type UpContext, type UpOptions, type UpUi } from "./types.ts";

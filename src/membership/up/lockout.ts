@@ -4,6 +4,8 @@ import type { Host, Reader } from "../../host/host.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
 import { unix } from "../../host/unix-text.ts";
 import { inTailnetRange } from "../../ip.ts";
+import { admitCommand, admittedLans, isOwnNetwork, lanAccessOf } from "../../model/access/lan-rule.ts";
+import { admitPeersAdvice, tailnetAccessOf, withTailnetRules } from "../../model/access/tailnet-rules.ts";
 import {
   type AdminSession,
   CLUSTER_FIREWALL,
@@ -12,9 +14,7 @@ import {
   parseFirewall,
   replacesLocalNetwork,
 } from "../../pve/firewall.ts";
-import { admitCommand, admittedLans, isOwnNetwork, lanAccessOf } from "../../pve/lan-rule.ts";
 import { readOwnLan } from "../../pve/own-lan.ts";
-import { admitPeersAdvice, tailnetAccessOf, withTailnetRules } from "../../pve/tailnet-rules.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { importedHostFirewall, mergeFirewall } from "../import/firewall-settings.ts";
 import type { Decision } from "./rules.ts";

@@ -32,8 +32,8 @@ import {
   type VisiblePeer,
   visiblePeers,
 } from "../../links/index.ts";
-import { awayIn } from "../../pve/planned-absence.ts";
-import { readRouting } from "../../pve/subnet-routes.ts";
+import { readRouting } from "../../model/access/subnet-routes.ts";
+import { awayIn } from "../../model/planned-absence.ts";
 import { calledOf, findPeer, type Peer } from "../../pve/types.ts";
 import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
 import type { ReachNode } from "../steps/node-names.ts";

@@ -1,16 +1,17 @@
 import type { Host } from "../../host/host.ts";
 import { ownProgram } from "../../host/run.ts";
 import type { Plan, Step } from "../../host/step.ts";
+import { type HostsFileSpec, hostsFile, hostsTemplate } from "../../model/access/hosts-steps.ts";
+import { planLanRule } from "../../model/access/lan-rule.ts";
+import { awayIn, formatAway } from "../../model/planned-absence.ts";
+import { protectionSteps } from "../../model/protection/protection.ts";
+import { formatOwed, readRecords } from "../../model/records/imports.ts";
+import { SETTINGS_STATE } from "../../model/records/settings.ts";
+import type { StartMode } from "../../model/settings/keys.ts";
+import { parseSettings } from "../../model/settings/settings.ts";
+import { siteOf } from "../../model/sites/sites.ts";
 import { editHosts, type HostsEntry, namesOfAll, readBlock, resolveIn } from "../../pve/hosts-file.ts";
-import { type HostsFileSpec, hostsFile, hostsTemplate } from "../../pve/hosts-steps.ts";
-import { planLanRule } from "../../pve/lan-rule.ts";
-import { awayIn, formatAway } from "../../pve/planned-absence.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
-import type { StartMode } from "../../pve/settings/keys.ts";
-import { parseSettings } from "../../pve/settings/settings.ts";
-import { siteOf } from "../../pve/sites/sites.ts";
-import { formatOwed, readRecords } from "../../pve/state/imports.ts";
-import { SETTINGS_STATE } from "../../pve/state/settings.ts";
 import {
   type ClusterNode,
   type ClusterStatus,
@@ -18,7 +19,6 @@ import {
   type RingPosition,
   sameName,
 } from "../../pve/types.ts";
-import { protectionSteps } from "../../pve/zfs/protection.ts";
 import { formerDevices, pruneCommand, type TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 import { guestList, type Merge } from "../import/merge.ts";
 import { type Renumbering, renumberGuests } from "../import/renumber.ts";

@@ -6,13 +6,13 @@
 import type { Host } from "../../host/host.ts";
 import { runOrThrow } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
+import { type Cluster, openCluster } from "../../model/cluster.ts";
+import { needsQdevice, QDEVICE_STATE } from "../../model/records/qdevice.ts";
 import { isThere } from "../../pve/backups.ts";
-import { type Cluster, openCluster } from "../../pve/cluster.ts";
 import { hasQdeviceStore, QDEVICE_DIR } from "../../pve/corosync/qdevice.ts";
 import { HA_NOTE, tooOldToDisarm } from "../../pve/ha/disarm.ts";
 import { HA_RESOURCES, hasHaResources } from "../../pve/ha/resources.ts";
 import { majorityOf } from "../../pve/quorum.ts";
-import { needsQdevice, QDEVICE_STATE } from "../../pve/state/qdevice.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import { planQdevice, type QdevicePlan, settleQdevice } from "../qdevice/set-aside.ts";
 import { failure, untilVoting } from "../qdevice/steps.ts";

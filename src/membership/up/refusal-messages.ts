@@ -1,6 +1,6 @@
 import { combined, UserError } from "../../errors.ts";
 import { votesOf } from "../../links/index.ts";
-import { awayIn } from "../../pve/planned-absence.ts";
+import { awayIn } from "../../model/planned-absence.ts";
 import { type ClusterNode, type ClusterStatus, commonCode, type Peer } from "../../pve/types.ts";
 import type { Decision, Refusal } from "./rules.ts";
 

@@ -2,9 +2,8 @@ import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { applySteps, type Plan } from "../../host/step.ts";
 import { agreed, type Progress } from "../../host/ui.ts";
-import { readLocalNode } from "../../pve/node.ts";
-import { ownNameBack, readLostName } from "../../pve/own-name.ts";
-import { writeState } from "../../pve/state/access.ts";
+import { ownNameBack, readLostName } from "../../model/access/own-name.ts";
+import { writeState } from "../../model/records/access.ts";
 import {
   type Armed,
   GUARD_DIR,
@@ -15,7 +14,8 @@ import {
   readArmed,
   readReport,
   whenItFires,
-} from "../../pve/state/join-guard.ts";
+} from "../../model/records/join-guard.ts";
+import { readLocalNode } from "../../pve/node.ts";
 import { finishRenumbering, unfinishedRenumbering } from "../import/renumber.ts";
 import { disarmGuard } from "../rollback/arm.ts";
 import { isOff } from "../rollback/restore.ts";

@@ -1,7 +1,7 @@
 import type { UserError } from "../../errors.ts";
 import { compareAddresses, inTailnetRange } from "../../ip.ts";
 import { isConfirmed } from "../../links/index.ts";
-import { awayIn, cannotDoWithout, isWhole, withoutAway } from "../../pve/planned-absence.ts";
+import { awayIn, cannotDoWithout, isWhole, withoutAway } from "../../model/planned-absence.ts";
 import { majorityOf } from "../../pve/quorum.ts";
 import {
   type ClusterNode,

@@ -4,15 +4,15 @@ import { z } from "zod";
 import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
-import { openCluster } from "../../pve/cluster.ts";
-import { SITE } from "../../pve/settings/keys.ts";
-import { forNode, parseSettings, writeSettings } from "../../pve/settings/settings.ts";
-import { detectSites } from "../../pve/sites/detect.ts";
-import { formatLayout, majorityWarnings, unknownSiteAdvice } from "../../pve/sites/layout.ts";
-import { assertNoNodeName, siteChanges } from "../../pve/sites/names.ts";
-import { regroupingNotes } from "../../pve/sites/part.ts";
-import { readSites, siteOf, siteWith } from "../../pve/sites/sites.ts";
-import { SETTINGS_STATE } from "../../pve/state/settings.ts";
+import { openCluster } from "../../model/cluster.ts";
+import { detectSites } from "../../model/detect-sites.ts";
+import { SETTINGS_STATE } from "../../model/records/settings.ts";
+import { SITE } from "../../model/settings/keys.ts";
+import { forNode, parseSettings, writeSettings } from "../../model/settings/settings.ts";
+import { formatLayout, majorityWarnings, unknownSiteAdvice } from "../../model/sites/layout.ts";
+import { assertNoNodeName, siteChanges } from "../../model/sites/names.ts";
+import { readSites, siteOf, siteWith } from "../../model/sites/sites.ts";
+import { regroupingNotes } from "../../settings/parts/sites.ts";
 import type { UpContext } from "./types.ts";
 
 /** `member` is a node of the cluster that this host joins. Throws E_USAGE. */

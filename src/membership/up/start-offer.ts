@@ -2,12 +2,12 @@
 
 import type { Reader } from "../../host/host.ts";
 import type { Consent, Ui } from "../../host/ui.ts";
-import { isNamedLikeService } from "../../pve/guests/boot-needs.ts";
-import { type NodeNeeds, readNeeds } from "../../pve/guests/read-needs.ts";
-import { MAY_RUN_TWICE } from "../../pve/no-quorum/coverage.ts";
-import { START_WITHOUT_QUORUM, type StartMode } from "../../pve/settings/keys.ts";
-import { parseSettings, type Settings } from "../../pve/settings/settings.ts";
-import { SETTINGS_STATE } from "../../pve/state/settings.ts";
+import { isNamedLikeService } from "../../model/guests/boot-needs.ts";
+import { type NodeNeeds, readNeeds } from "../../model/guests/read-needs.ts";
+import { MAY_RUN_TWICE } from "../../model/no-quorum/coverage.ts";
+import { SETTINGS_STATE } from "../../model/records/settings.ts";
+import { START_WITHOUT_QUORUM, type StartMode } from "../../model/settings/keys.ts";
+import { parseSettings, type Settings } from "../../model/settings/settings.ts";
 
 export interface StartHost {
   readonly name: string;

@@ -9,22 +9,22 @@ import type { Host } from "../../host/host.ts";
 import { isMasked } from "../../host/mask.ts";
 import { programSteps } from "../../host/program.ts";
 import { ensureStep, type Step } from "../../host/step.ts";
-import { type NeededGuest, neededAmong } from "../../pve/guests/boot-needs.ts";
-import { readNeeds } from "../../pve/guests/read-needs.ts";
+import { type NeededGuest, neededAmong } from "../../model/guests/boot-needs.ts";
+import { readNeeds } from "../../model/guests/read-needs.ts";
 import {
   joinObstacles,
   MAY_RUN_TWICE,
   type StartObstacle,
   whyNotCovered,
-} from "../../pve/no-quorum/coverage.ts";
-import { whyModuleUnfit } from "../../pve/no-quorum/module.ts";
-import { installStartUnit, isStartUnitEnabled, readUnitObstacles } from "../../pve/no-quorum/unit.ts";
+} from "../../model/no-quorum/coverage.ts";
+import { whyModuleUnfit } from "../../model/no-quorum/module.ts";
+import { installStartUnit, isStartUnitEnabled, readUnitObstacles } from "../../model/no-quorum/unit.ts";
+import { applyOn, resultOfReports } from "../../model/parts/steps.ts";
+import { openState } from "../../model/records/access.ts";
+import { NEEDED_STATE, START_PARTS, START_UNIT } from "../../model/records/no-quorum.ts";
+import { START_WITHOUT_QUORUM, type StartMode } from "../../model/settings/keys.ts";
+import { describeChange, writeSettings } from "../../model/settings/settings.ts";
 import { syncNode } from "../../pve/publish-address.ts";
-import { START_WITHOUT_QUORUM, type StartMode } from "../../pve/settings/keys.ts";
-import { describeChange, writeSettings } from "../../pve/settings/settings.ts";
-import { applyOn, resultOfReports } from "../../pve/settings/steps.ts";
-import { openState } from "../../pve/state/access.ts";
-import { NEEDED_STATE, START_PARTS, START_UNIT } from "../../pve/state/no-quorum.ts";
 import { contactOf } from "./peers.ts";
 import type { Decision } from "./rules.ts";
 import { readPublicSettings, type StartHost } from "./start-offer.ts";

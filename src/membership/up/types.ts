@@ -3,10 +3,10 @@ import type { Host, Reader } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import type { Ui } from "../../host/ui.ts";
 import type { Beacon, Contact, HostProbe, Mesh, Passwords, Reach, startBeacon } from "../../links/index.ts";
-import type { NeededGuest } from "../../pve/guests/boot-needs.ts";
+import type { NeededGuest } from "../../model/guests/boot-needs.ts";
+import type { StartMode } from "../../model/settings/keys.ts";
 import type { HostsEntry } from "../../pve/hosts-file.ts";
 import type { LocalNode } from "../../pve/node.ts";
-import type { StartMode } from "../../pve/settings/keys.ts";
 import type { Membership, Peer } from "../../pve/types.ts";
 import type { Prefs, TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 

@@ -6,25 +6,13 @@ import { uninstallCommand } from "../../host/program.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed } from "../../host/ui.ts";
 import { unshape } from "../../links/index.ts";
-import { resolveIn } from "../../pve/hosts-file.ts";
 import {
   cleanTemplate,
   hasTemplateLines,
   planRestoredHosts,
   restoreHostsFile,
-} from "../../pve/hosts-steps.ts";
-import { planLanRuleRemoval } from "../../pve/lan-rule.ts";
-import { readMembership } from "../../pve/membership.ts";
-import { type LocalNode, readLocalNode } from "../../pve/node.ts";
-import { publishAddress } from "../../pve/publish-address.ts";
-import { hasSnippetTimer, removeSnippetTimer } from "../../pve/replication/snippets.ts";
-import { hasTimer, installTimer, removeTimer } from "../../pve/settings/timer.ts";
-import { SHAPER } from "../../pve/state/bandwidth.ts";
-import { planStateUndo } from "../../pve/state/clean-up.ts";
-import { readLanRecord, readLanState } from "../../pve/state/lan-move.ts";
-import { LOGIN_STATE } from "../../pve/state/login.ts";
-import { WEB_STATE } from "../../pve/state/web.ts";
-import { CERTIFICATE, readProxyCertificate } from "../../pve/web-certificate.ts";
+} from "../../model/access/hosts-steps.ts";
+import { planLanRuleRemoval } from "../../model/access/lan-rule.ts";
 import {
   askPort443,
   hasRenewal,
@@ -32,8 +20,20 @@ import {
   stopRenewing,
   stopServing,
   unsetCertificate,
-} from "../../pve/web-interface.ts";
-import { hasProtection, removeProtection } from "../../pve/zfs/protection.ts";
+} from "../../model/access/web-interface.ts";
+import { hasTimer, installTimer, removeTimer } from "../../model/parts/timer.ts";
+import { hasProtection, removeProtection } from "../../model/protection/protection.ts";
+import { SHAPER } from "../../model/records/bandwidth.ts";
+import { readLanRecord, readLanState } from "../../model/records/lan-move.ts";
+import { LOGIN_STATE } from "../../model/records/login.ts";
+import { WEB_STATE } from "../../model/records/web.ts";
+import { planStateUndo } from "../../model/registry/clean-up.ts";
+import { hasSnippetTimer, removeSnippetTimer } from "../../model/replicas/snippets.ts";
+import { resolveIn } from "../../pve/hosts-file.ts";
+import { readMembership } from "../../pve/membership.ts";
+import { type LocalNode, readLocalNode } from "../../pve/node.ts";
+import { publishAddress } from "../../pve/publish-address.ts";
+import { CERTIFICATE, readProxyCertificate } from "../../pve/web-certificate.ts";
 import { LIST_PATH, sourcesList } from "../../tailnet/cli/login.ts";
 import { readTailnet, type TailnetFacts } from "../../tailnet/cli/tailnet.ts";
 import { planServiceRemoval } from "../guest-network.ts";
@@ -99,7 +99,7 @@ export async function undo(host: Host, options: UndoOptions, ui: UpUi): Promise<
 
 /**
  * `recordSteps` remove the network service, and the files that the registry marks with `undo: "delete"`
- * (src/pve/state/registry.ts). Every other entry with `undo: "step"` needs a step here, which simulated-undo.test.ts checks.
+ * (src/model/registry/registry.ts). Every other entry with `undo: "step"` needs a step here, which simulated-undo.test.ts checks.
  */
 async function planUndo(
   host: Host,

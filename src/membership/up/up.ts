@@ -3,7 +3,7 @@ import type { Host } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed } from "../../host/ui.ts";
 import type { Beacon, Mesh } from "../../links/index.ts";
-import type { StartMode } from "../../pve/settings/keys.ts";
+import type { StartMode } from "../../model/settings/keys.ts";
 import type { ClusterStatus, Finding, Membership } from "../../pve/types.ts";
 import { type CheckedHost, checkHost, openLocalRisks } from "./check-host.ts";
 import { checkForOtherCluster, clearOwnEntry, decideWhatToDo } from "./create-or-join.ts";

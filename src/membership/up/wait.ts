@@ -3,7 +3,7 @@ import { clock } from "../../host/clock.ts";
 import { stopAsked } from "../../host/interrupt.ts";
 import { fingerprint } from "../../host/ssh.ts";
 import type { Beacon } from "../../links/index.ts";
-import { lockHolder } from "../../pve/lock.ts";
+import { lockHolder } from "../../model/lock.ts";
 import { readRootKey } from "../steps/authorize.ts";
 import { type Awaited, awaitedBy } from "./awaited.ts";
 import { refreshPeers } from "./peers.ts";

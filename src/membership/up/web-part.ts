@@ -5,12 +5,12 @@
 
 import type { Host } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
-import { NODE_WEB, WEB } from "../../pve/settings/keys.ts";
-import type { Part, PartContext } from "../../pve/settings/part.ts";
-import { forNode, proposeSettings, writeSettings } from "../../pve/settings/settings.ts";
-import { WEB_STATE, type WebMode } from "../../pve/state/web.ts";
-import { PUBLISHES_HOSTNAME, planRenewalUpdate } from "../../pve/web-interface.ts";
-import { recordWebMode } from "../../pve/web-mode.ts";
+import { PUBLISHES_HOSTNAME, planRenewalUpdate } from "../../model/access/web-interface.ts";
+import { recordWebMode } from "../../model/access/web-mode.ts";
+import type { Part, PartContext } from "../../model/parts/part.ts";
+import { WEB_STATE, type WebMode } from "../../model/records/web.ts";
+import { NODE_WEB, WEB } from "../../model/settings/keys.ts";
+import { forNode, proposeSettings, writeSettings } from "../../model/settings/settings.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { assertWebPossible, chooseWeb, readWeb, refused, stepsFor, type WebFacts } from "./web.ts";
 

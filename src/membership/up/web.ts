@@ -3,13 +3,6 @@ import type { Host } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import { tryTls, untilSteady } from "../../host/tls.ts";
 import type { Phase } from "../../host/ui.ts";
-import type { HostsEntry } from "../../pve/hosts-file.ts";
-import {
-  daysUntil,
-  hasAcme,
-  type ProxyCertificate,
-  readProxyCertificate,
-} from "../../pve/web-certificate.ts";
 import {
   askPort443,
   fetchCertificate,
@@ -17,8 +10,15 @@ import {
   scheduleRenewal,
   serveWeb,
   setCertificate,
-} from "../../pve/web-interface.ts";
-import { readWebModes, recordWebMode } from "../../pve/web-mode.ts";
+} from "../../model/access/web-interface.ts";
+import { readWebModes, recordWebMode } from "../../model/access/web-mode.ts";
+import type { HostsEntry } from "../../pve/hosts-file.ts";
+import {
+  daysUntil,
+  hasAcme,
+  type ProxyCertificate,
+  readProxyCertificate,
+} from "../../pve/web-certificate.ts";
 import type { Port443, ServiceName } from "../../tailnet/cli/serve.ts";
 import type { TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 import { assertServiceCan, type OfferedService, showService } from "./service.ts";

@@ -1,6 +1,6 @@
+import { storageFailure } from "../../storage/zfs/command.ts";
 import { setting } from "../files/section-file.ts";
 import type { ClusterConfig } from "../nodes.ts";
-import { storageFailure } from "../zfs/command.ts";
 import { storageOf, volumeName } from "./storage.ts";
 
 /**

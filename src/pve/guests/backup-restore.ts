@@ -2,8 +2,8 @@
 
 import { z } from "zod";
 import type { Argv, Reader } from "../../host/host.ts";
+import type { RestoreRecord } from "../../model/records/restores.ts";
 import { pveshGet } from "../ask.ts";
-import type { RestoreRecord } from "../state/restores.ts";
 import { volumeName } from "./storage.ts";
 
 /**

@@ -3,6 +3,7 @@ import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 import { readJsonEntry } from "../../host/json-entry.ts";
 import type { RunResult } from "../../host/run.ts";
+import { changeStorage, storageFailure, ZFS_MS } from "../../storage/zfs/command.ts";
 import { actionOf } from "../actions.ts";
 import { PROXMOX_MS } from "../ask.ts";
 import { readPveFile } from "../files/pve-files.ts";
@@ -10,7 +11,6 @@ import { editSections, type Section, type SectionEdit, setting } from "../files/
 import type { TextUpdate } from "../files/write.ts";
 import { updatePveFile } from "../files/write.ts";
 import type { Nodes } from "../nodes.ts";
-import { changeStorage, storageFailure, ZFS_MS } from "../zfs/command.ts";
 import { guestOfJob, isSameReplica, jobsOf, parseJob, type ReplicaId, type ReplicationJob } from "./jobs.ts";
 import { type JobState, parseReplicationState, REPLICATION_STATE } from "./state.ts";
 

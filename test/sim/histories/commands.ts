@@ -18,7 +18,7 @@ import { leaveCluster } from "../../../src/membership/leave/leave.ts";
 import { setPlannedAbsence } from "../../../src/membership/planned-absence.ts";
 import { recoverCluster } from "../../../src/membership/recover/recover.ts";
 import { removeFromCluster } from "../../../src/membership/remove/remove.ts";
-import { findNodeOrSite } from "../../../src/pve/sites/arguments.ts";
+import { findNodeOrSite } from "../../../src/model/sites/arguments.ts";
 import { upgradeCluster } from "../../../src/upgrade/upgrade.ts";
 import { upWork } from "../../unit/membership/up/simulated.ts";
 import { offerKernel } from "../programs/upgrade.ts";

@@ -1,4 +1,4 @@
-import type { Applied } from "../../../src/pve/state/applied.ts";
+import type { Applied } from "../../../src/model/records/applied.ts";
 import { applySettings } from "../../../src/settings/apply.ts";
 import type { Simulator } from "../simulator.ts";
 import type { SimNode } from "../world.ts";

@@ -1,7 +1,7 @@
 import { basename } from "node:path";
 import { parseState } from "../../../src/host/state-file.ts";
-import { ADJUSTMENTS_STATE } from "../../../src/pve/state/adjustments.ts";
-import { FAILOVERS_FILE, failoversIn } from "../../../src/pve/state/failovers.ts";
+import { ADJUSTMENTS_STATE } from "../../../src/model/records/adjustments.ts";
+import { FAILOVERS_FILE, failoversIn } from "../../../src/model/records/failovers.ts";
 import type { Database } from "../database.ts";
 import { THIN_POOL } from "../programs/guests.ts";
 import type { Simulator } from "../simulator.ts";

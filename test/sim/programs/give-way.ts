@@ -1,8 +1,8 @@
+import { COMPARE_UNIT, GIVE_WAY_SCRIPT, PROTECT_UNIT } from "../../../src/model/protection/protection.ts";
+import { HOLDS_STATE } from "../../../src/model/records/holds.ts";
+import { QUEUE_FILE } from "../../../src/model/records/initial-syncs.ts";
 import { allVolumesOf, parseGuestConfig } from "../../../src/pve/guests/config.ts";
 import { volumeName } from "../../../src/pve/guests/storage.ts";
-import { HOLDS_STATE } from "../../../src/pve/state/holds.ts";
-import { QUEUE_FILE } from "../../../src/pve/state/initial-syncs.ts";
-import { COMPARE_UNIT, GIVE_WAY_SCRIPT, PROTECT_UNIT } from "../../../src/pve/zfs/protection.ts";
 import type { SimNode, Snapshot, Volume } from "../world.ts";
 import { ignoreExit, jobsOf } from "./replication.ts";
 import { isActive, startUnit } from "./systemd.ts";
@@ -10,7 +10,7 @@ import { destroySnapshot, POOL, promote, takeSnapshot } from "./zfs.ts";
 import { breakSlowStreams } from "./zfs-streams.ts";
 
 /*
- * What src/pve/zfs/give-way.pl does. A stream keeps no simulated volume busy, and a task that is interrupted puts nothing
+ * What src/model/protection/give-way.pl does. A stream keeps no simulated volume busy, and a task that is interrupted puts nothing
  * back. The script itself is tested in test/unit/pve/zfs.
  */
 

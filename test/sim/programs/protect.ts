@@ -1,11 +1,11 @@
 import { OWNED } from "../../../src/guests/failover/instances.ts";
 import { GUEST_COPIES } from "../../../src/guests/restore/deleted/copies.ts";
+import { GIVE_WAY_SCRIPT } from "../../../src/model/protection/protection.ts";
+import { DECISIONS_STATE } from "../../../src/model/records/decisions.ts";
+import { SET_ASIDE_STATE } from "../../../src/model/records/set-aside.ts";
+import { PERIODS, PERIODS_SCRIPT } from "../../../src/model/splits/periods.ts";
 import { parseGuestConfig } from "../../../src/pve/guests/config.ts";
 import { marksOf } from "../../../src/pve/guests/identity.ts";
-import { PERIODS, PERIODS_SCRIPT } from "../../../src/pve/split/periods.ts";
-import { DECISIONS_STATE } from "../../../src/pve/state/decisions.ts";
-import { SET_ASIDE_STATE } from "../../../src/pve/state/set-aside.ts";
-import { GIVE_WAY_SCRIPT } from "../../../src/pve/zfs/protection.ts";
 import { Exit, type Program, type SimNode } from "../world.ts";
 import { migrations } from "./guests.ts";
 import { hasLostPeriod, keepPeriods } from "./periods.ts";
@@ -13,7 +13,7 @@ import { jobsOf } from "./replication.ts";
 import { isActive, isMasked, startUnit, stopUnit } from "./systemd.ts";
 import { POOL, takeSnapshot } from "./zfs.ts";
 
-/* What src/pve/zfs/protect.sh does, step for step. The script itself is tested in test/unit. */
+/* What src/model/protection/protect.sh does, step for step. The script itself is tested in test/unit. */
 
 const KNOWN = "/var/lib/tailmox/replicated";
 export const HOLD_ERRORS = "/run/tailmox/hold-errors";

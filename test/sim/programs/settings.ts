@@ -1,7 +1,7 @@
 import { closedGate, type Gate } from "../../../src/host/gate.ts";
 import { waitFor } from "../../../src/host/run.ts";
-import { openCluster } from "../../../src/pve/cluster.ts";
-import { startAfterUpdate } from "../../../src/pve/settings/timer.ts";
+import { openCluster } from "../../../src/model/cluster.ts";
+import { startAfterUpdate } from "../../../src/model/parts/timer.ts";
 import { applySettings } from "../../../src/settings/apply.ts";
 import { hostOf } from "../transport.ts";
 import { asService } from "../unattended.ts";

@@ -9,7 +9,7 @@ import { runSyncService } from "../../../src/guests/replication/service.ts";
 import { runScheduledPoints } from "../../../src/guests/restore/scheduled/service.ts";
 import { deleteLeftovers } from "../../../src/guests/scheduled-tests/leftovers.ts";
 import { runScheduledTests } from "../../../src/guests/scheduled-tests/service.ts";
-import { openCluster } from "../../../src/pve/cluster.ts";
+import { openCluster } from "../../../src/model/cluster.ts";
 import { VERSION } from "../../../src/version.ts";
 import { hostOf } from "../transport.ts";
 import { asService } from "../unattended.ts";

@@ -16,6 +16,9 @@ import { isFirewallOn } from "../../../src/membership/import/firewall-settings.t
 import { listen } from "../../../src/membership/remote/remote-up.ts";
 import { expiredGrants, hasOwnLine, ownersOf } from "../../../src/membership/steps/authorize.ts";
 import { parseSs, parseWho } from "../../../src/membership/up/lockout.ts";
+import { parseUnits } from "../../../src/model/inspection/node-facts.ts";
+import { parseShaping, parseUplinks } from "../../../src/model/records/bandwidth.ts";
+import { parseRouter } from "../../../src/model/uplinks.ts";
 import { knetStats, parseCmap } from "../../../src/pve/corosync/cmap.ts";
 import { editCorosyncConf, parseCorosyncConf } from "../../../src/pve/corosync/conf.ts";
 import { countUnrest } from "../../../src/pve/corosync/unrest.ts";
@@ -25,7 +28,6 @@ import { allVolumesOf, parseGuestConfig } from "../../../src/pve/guests/config.t
 import { editHosts, editTemplate, readBlock, resolveIn } from "../../../src/pve/hosts-file.ts";
 import { parseMembers } from "../../../src/pve/membership.ts";
 import { parsePublishedAddress, parsePveVersion } from "../../../src/pve/node.ts";
-import { parseUnits } from "../../../src/pve/node-facts.ts";
 import { parseGroup, waitingMs } from "../../../src/pve/pmxcfs.ts";
 import { readJoinOutput } from "../../../src/pve/pvecm.ts";
 import { parsePvecmStatus } from "../../../src/pve/quorum.ts";
@@ -33,8 +35,6 @@ import { inFstab, inStorages } from "../../../src/pve/remote-servers.ts";
 import { longestPauseMs, scheduleError } from "../../../src/pve/replication/schedule.ts";
 import { failedCopies, lateCopies } from "../../../src/pve/replication/state.ts";
 import { parseKnownHost } from "../../../src/pve/ssh.ts";
-import { parseShaping, parseUplinks } from "../../../src/pve/state/bandwidth.ts";
-import { parseRouter } from "../../../src/pve/uplinks.ts";
 import { formatRefusal } from "../../../src/tailnet/api/http.ts";
 import { saysManagedElsewhere } from "../../../src/tailnet/api/tailscale.ts";
 import { readLoginAnswer, unmentionedFlags } from "../../../src/tailnet/cli/login.ts";

@@ -1,5 +1,5 @@
+import type { InspectedCluster, InspectedNode } from "../../../src/model/inspection/inspected.ts";
 import { parseFirewall } from "../../../src/pve/firewall.ts";
-import type { InspectedCluster, InspectedNode } from "../../../src/pve/inspected.ts";
 import { parseStatus, type TailnetStatus } from "../../../src/tailnet/cli/tailnet.ts";
 
 /** The corosync.conf of three members. */

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { diagnose } from "../../../src/health/diagnose.ts";
 import { doctorLines } from "../../../src/health/report.ts";
-import { parseUnits } from "../../../src/pve/node-facts.ts";
+import { parseUnits } from "../../../src/model/inspection/node-facts.ts";
+import { assertNotShutOut } from "../../../src/model/inspection/votes.ts";
 import { waitingMs } from "../../../src/pve/pmxcfs.ts";
-import { assertNotShutOut } from "../../../src/pve/votes.ts";
 import { parseStatus } from "../../../src/tailnet/cli/tailnet.ts";
 import { clusterOf, confOf, OFF, votes } from "./cluster-of.ts";
 

@@ -4,8 +4,8 @@ import { readStatus, withVersions } from "../../../src/health/overview.ts";
 import { openGate } from "../../../src/host/gate.ts";
 import { openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
-import { openCluster } from "../../../src/pve/cluster.ts";
-import { ARMED_FILE, JOINING_FILE, REPORT_FILE } from "../../../src/pve/state/join-guard.ts";
+import { openCluster } from "../../../src/model/cluster.ts";
+import { ARMED_FILE, JOINING_FILE, REPORT_FILE } from "../../../src/model/records/join-guard.ts";
 import { healthy } from "../../contract/monitor-page/views.ts";
 import { fakeHost } from "../fake-host.ts";
 

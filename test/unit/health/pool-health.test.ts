@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { spaceChecks } from "../../../src/health/checks/space.ts";
 import { diagnoseCluster } from "../../../src/health/doctor.ts";
-import { factsOf } from "../../../src/pve/node-facts.ts";
-import { readNames } from "../../../src/pve/zfs/datasets.ts";
-import { readSnapshotUses } from "../../../src/pve/zfs/dependents.ts";
+import { factsOf } from "../../../src/model/inspection/node-facts.ts";
+import { readNames } from "../../../src/storage/zfs/datasets.ts";
+import { readSnapshotUses } from "../../../src/storage/zfs/dependents.ts";
 import { POOL, poolStates } from "../../sim/programs/zfs.ts";
 import { simulate } from "../../sim/simulator.ts";
 import { errorOf } from "../guests/failover/on-simulator.ts";

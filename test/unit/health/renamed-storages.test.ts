@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { readReplicatedGuest } from "../../../src/guests/replication/facts.ts";
 import { repairCluster } from "../../../src/health/doctor.ts";
+import { findRenamedStorages } from "../../../src/model/placement/renamed-storage.ts";
 import { parseSections } from "../../../src/pve/files/section-file.ts";
-import { findRenamedStorages } from "../../../src/pve/guests/renamed-storage.ts";
 import { killAtEachChange, type Simulator, simulate, type Work } from "../../sim/simulator.ts";
 import { editConfig, migrate } from "../guests/migrate/simulated.ts";
 

@@ -5,7 +5,7 @@ import { listLines } from "../../../src/guests/replication/list-lines.ts";
 import { readStatus } from "../../../src/health/overview.ts";
 import { siteLines } from "../../../src/health/site-loss.ts";
 import { isSameLan } from "../../../src/host/same-lan.ts";
-import { SETTINGS_STATE } from "../../../src/pve/state/settings.ts";
+import { SETTINGS_STATE } from "../../../src/model/records/settings.ts";
 import { type Layout, type Simulator, simulate } from "../../sim/simulator.ts";
 import { replicate, untilSynced } from "../guests/replication/simulated.ts";
 

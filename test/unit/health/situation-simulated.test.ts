@@ -5,7 +5,7 @@ import { diagnoseCluster, isSerious } from "../../../src/health/doctor.ts";
 import { readStatus } from "../../../src/health/overview.ts";
 import { readGuestFacts } from "../../../src/health/site-status.ts";
 import { assessSituation } from "../../../src/health/situation/situation.ts";
-import { PLANNED_ABSENCE_FILE } from "../../../src/pve/state/planned-absence.ts";
+import { PLANNED_ABSENCE_FILE } from "../../../src/model/records/planned-absence.ts";
 import { addBackupStorage, addThinGuest, backUp } from "../../sim/programs/backups.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 import { failback } from "../guests/failback/simulated.ts";

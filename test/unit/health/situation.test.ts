@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { diagnose } from "../../../src/health/diagnose.ts";
 import { assessSituation } from "../../../src/health/situation/situation.ts";
+import type { InspectedNode } from "../../../src/model/inspection/inspected.ts";
 import { lossTimes } from "../../../src/pve/corosync/unrest.ts";
-import type { InspectedNode } from "../../../src/pve/inspected.ts";
 import { clusterOf, OFF, tailnet, votes } from "./cluster-of.ts";
 
 const NOW = Date.parse("2027-01-05T12:00:00Z");

@@ -5,7 +5,7 @@ import { readStatus } from "../../../src/health/overview.ts";
 import { clock } from "../../../src/host/clock.ts";
 import type { Argv, Host } from "../../../src/host/host.ts";
 import type { RunResult } from "../../../src/host/run.ts";
-import { type Cluster, openCluster } from "../../../src/pve/cluster.ts";
+import { type Cluster, openCluster } from "../../../src/model/cluster.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 
 /** Changes how a node answers its probes. */

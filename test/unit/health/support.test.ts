@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { clean, collectSupportFiles } from "../../../src/health/support.ts";
-import { LEAVE_STATE } from "../../../src/pve/state/leave.ts";
+import { LEAVE_STATE } from "../../../src/model/records/leave.ts";
 import { simulate } from "../../sim/simulator.ts";
 
 /** `tailscale status --json` of a tailnet that belongs to a person, as far as it names her. */

@@ -3,7 +3,7 @@ import { openGate } from "../../../src/host/gate.ts";
 import { openHost, type Writer } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { removeFromCluster } from "../../../src/membership/remove/remove.ts";
-import { openCluster } from "../../../src/pve/cluster.ts";
+import { openCluster } from "../../../src/model/cluster.ts";
 import { fakeHost } from "../fake-host.ts";
 import { endedAfter } from "./ended-after.ts";
 import { silentProgress } from "./up/options.ts";

@@ -1,4 +1,5 @@
 import { describe, expect, test } from "bun:test";
+import { blocksOf } from "../../../src/model/merge/lines.ts";
 import { parseSections } from "../../../src/pve/files/section-file.ts";
 import { parseGuestConfig, replaceVolumes } from "../../../src/pve/guests/config.ts";
 import {
@@ -8,7 +9,6 @@ import {
   withSettings,
 } from "../../../src/pve/guests/edit-config.ts";
 import { withStorageIds } from "../../../src/pve/guests/storage-names.ts";
-import { blocksOf } from "../../../src/pve/merge/lines.ts";
 
 describe.each([
   ["U+2028", "\u2028"],

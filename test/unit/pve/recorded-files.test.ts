@@ -7,9 +7,9 @@ import {
   JOB_FILES,
   withoutNode,
 } from "../../../src/membership/remove/references.ts";
+import { strandedGuests } from "../../../src/model/placement/stranded.ts";
 import { readGuestNumbers, readPve } from "../../../src/pve/files/pve-files.ts";
 import { parseSections, putSections, setting } from "../../../src/pve/files/section-file.ts";
-import { strandedGuests } from "../../../src/pve/guests/stranded.ts";
 import { isCertifiedFor } from "../../../src/pve/web-certificate.ts";
 import { RELEASES, recordedHost } from "../../recordings/recorded.ts";
 

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { diagnoseCluster, repairCluster } from "../../../src/health/doctor.ts";
-import { SETTINGS } from "../../../src/pve/settings/keys.ts";
-import { writeSettings } from "../../../src/pve/settings/settings.ts";
-import { SECRETS_STATE, SETTINGS_STATE } from "../../../src/pve/state/settings.ts";
+import { SECRETS_STATE, SETTINGS_STATE } from "../../../src/model/records/settings.ts";
+import { SETTINGS } from "../../../src/model/settings/keys.ts";
+import { writeSettings } from "../../../src/model/settings/settings.ts";
 import { applyNow, changeSetting } from "../../../src/settings/change.ts";
 import { listSettings, readKnownSettings, settingLines } from "../../../src/settings/list.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";

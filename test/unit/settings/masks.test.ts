@@ -4,10 +4,10 @@ import { SERVICE } from "../../../src/guests/replication/queue.ts";
 import { diagnose } from "../../../src/health/diagnose.ts";
 import { startService } from "../../../src/host/service.ts";
 import { unitPath } from "../../../src/host/unit.ts";
-import { maskProblem } from "../../../src/pve/settings/masks.ts";
-import { startAfterUpdate } from "../../../src/pve/settings/timer.ts";
-import { PERMANENT_UNITS } from "../../../src/pve/state/units.ts";
-import { protectionSteps, SCRIPT_PATH } from "../../../src/pve/zfs/protection.ts";
+import { maskProblem } from "../../../src/model/parts/masks.ts";
+import { startAfterUpdate } from "../../../src/model/parts/timer.ts";
+import { protectionSteps, SCRIPT_PATH } from "../../../src/model/protection/protection.ts";
+import { PERMANENT_UNITS } from "../../../src/model/registry/units.ts";
 import { setStartMode, storeSettings } from "../../sim/isolated-boot.ts";
 import { addRouter } from "../../sim/programs/routers.ts";
 import {

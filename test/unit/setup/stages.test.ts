@@ -2,15 +2,15 @@ import { afterAll, beforeEach, expect, spyOn, test } from "bun:test";
 import { UserError } from "../../../src/errors.ts";
 import * as testFailover from "../../../src/guests/failover/test-failover.ts";
 import * as notify from "../../../src/health/monitor/notify.ts";
+import { SETTINGS_STATE } from "../../../src/model/records/settings.ts";
 import {
   AUTO_REPLICATE,
   MONITOR,
   REPLICATE_RATE,
   REPLICATE_WINDOW,
   RESTORE_POINTS,
-} from "../../../src/pve/settings/keys.ts";
-import { readSettings, writeSettings } from "../../../src/pve/settings/settings.ts";
-import { SETTINGS_STATE } from "../../../src/pve/state/settings.ts";
+} from "../../../src/model/settings/keys.ts";
+import { readSettings, writeSettings } from "../../../src/model/settings/settings.ts";
 import { forSetup, STAGES } from "../../../src/setup/setup.ts";
 import { simulateLinks } from "../../sim/programs/links.ts";
 import { serveDashboards } from "../../sim/programs/monitor.ts";

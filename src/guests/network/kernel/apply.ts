@@ -7,7 +7,7 @@ import { reasonOf } from "../../../errors.ts";
 import type { Host, Reader, Writer } from "../../../host/host.ts";
 import { concurrently } from "../../../host/run.ts";
 import { formatState, readState } from "../../../host/state-file.ts";
-import { KERNEL_STATE, type KernelRecord } from "../../../pve/state/network-kernel.ts";
+import { KERNEL_STATE, type KernelRecord } from "../../../model/records/network-kernel.ts";
 import type { Applied, Layout } from "../layout.ts";
 import { stackOf } from "./commands.ts";
 import { isDhcpRunning, lansWithDhcp, serveDhcp } from "./dhcp.ts";

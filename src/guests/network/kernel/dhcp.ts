@@ -3,7 +3,7 @@
 import type { Reader, Writer } from "../../../host/host.ts";
 import { runTransient } from "../../../host/transient.ts";
 import { networkOf, parsePrefix } from "../../../ip.ts";
-import type { Lan } from "../../../pve/state/network.ts";
+import type { Lan } from "../../../model/records/network.ts";
 import type { OffsiteGuest } from "../layout.ts";
 import { failure, TIMEOUT } from "./commands.ts";
 import { SPARE_RESOLVER } from "./gateway-rules.ts";

@@ -3,7 +3,7 @@
 import { z } from "zod";
 import type { Reader, Writer } from "../../../host/host.ts";
 import { runOrThrow } from "../../../host/run.ts";
-import type { KernelRecord } from "../../../pve/state/network-kernel.ts";
+import type { KernelRecord } from "../../../model/records/network-kernel.ts";
 import { parsePrefs } from "../../../tailnet/cli/tailnet.ts";
 import { failure, readJson, stackOf, TIMEOUT } from "./commands.ts";
 import type { Devices } from "./facts.ts";

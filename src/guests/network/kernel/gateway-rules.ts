@@ -4,7 +4,7 @@
  */
 
 import { covers, parsePrefix } from "../../../ip.ts";
-import type { Lan } from "../../../pve/state/network.ts";
+import type { Lan } from "../../../model/records/network.ts";
 import type { Layout, OffsiteGuest, RemoteLan } from "../layout.ts";
 import type { Site } from "./facts.ts";
 import { deviceMac, gatewayNames, INNER_RESOLVER, innerAddress, innerSubnet } from "./names.ts";

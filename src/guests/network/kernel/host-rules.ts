@@ -1,6 +1,6 @@
 /** The host's own rules. They cannot open anything that a rule of its firewall closes. */
 
-import { TUNNEL_PORT } from "../../../pve/state/network.ts";
+import { TUNNEL_PORT } from "../../../model/records/network.ts";
 import type { Layout } from "../layout.ts";
 import { isLoopback, type Site } from "./facts.ts";
 import { markingChains } from "./forward-policy.ts";

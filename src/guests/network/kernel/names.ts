@@ -1,7 +1,7 @@
 /** The names and addresses of everything that the network service creates in the kernel. */
 
 import { createHash } from "node:crypto";
-import { isolatedBridge } from "../../../pve/state/network.ts";
+import { isolatedBridge } from "../../../model/records/network.ts";
 
 export const TAILNET_DEVICE = "tailscale0";
 

@@ -1,7 +1,7 @@
 /** What gateways and proxies have in common: a network namespace with `far`, its routed tunnel to the other nodes. */
 
 import type { Writer } from "../../../host/host.ts";
-import { TUNNEL_PORT } from "../../../pve/state/network.ts";
+import { TUNNEL_PORT } from "../../../model/records/network.ts";
 import { type Stack, stackOf } from "./commands.ts";
 import type { Devices } from "./facts.ts";
 import { nodeMac } from "./names.ts";

@@ -3,7 +3,7 @@
  * guest, so that the kernel answers ARP. Everything else is passed on through the tunnel.
  */
 
-import type { Lan } from "../../../pve/state/network.ts";
+import type { Lan } from "../../../model/records/network.ts";
 import type { OffsiteGuest } from "../layout.ts";
 import { nodeMac, proxyNames, proxyPortMac } from "./names.ts";
 import { type Blueprint, CLAMP_MSS, CLEAR_MARK, MARK, PASS_ON, through, withTunnel } from "./namespace.ts";

@@ -3,7 +3,7 @@
  * changes nothing, so that /etc/pve is written only when something has happened.
  */
 
-import type { Card, Lan, NetworkTable } from "../../../pve/state/network.ts";
+import type { Card, Lan, NetworkTable } from "../../../model/records/network.ts";
 import { expectedAddress, isRecordOf, type Observation } from "./observe.ts";
 import { isHostOf } from "./subnet.ts";
 

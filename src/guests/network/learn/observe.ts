@@ -5,8 +5,8 @@
 
 import type { Reader } from "../../../host/host.ts";
 import { compareAddresses } from "../../../ip.ts";
-import { looksLikeRouter } from "../../../pve/guests/boot-needs.ts";
-import { type Card, isOnLan, type Lan, type NetworkTable } from "../../../pve/state/network.ts";
+import { looksLikeRouter } from "../../../model/guests/boot-needs.ts";
+import { type Card, isOnLan, type Lan, type NetworkTable } from "../../../model/records/network.ts";
 import { askArp } from "./arp.ts";
 import { addressesOn, type Device, waysInto } from "./devices.ts";
 import type { Heard } from "./listener.ts";

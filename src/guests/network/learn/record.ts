@@ -1,6 +1,6 @@
 /** Turns the surveyed LANs into entries of the table. A LAN keeps its ID, because bridges and cards are named after it. */
 
-import type { Lan, NetworkTable } from "../../../pve/state/network.ts";
+import type { Lan, NetworkTable } from "../../../model/records/network.ts";
 import { addressesOn, type Segment } from "./devices.ts";
 import { type Candidate, isRecordedIn, type Obstacle } from "./segments.ts";
 import { isHostOf } from "./subnet.ts";

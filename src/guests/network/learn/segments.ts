@@ -1,8 +1,8 @@
 /** Decides for each bridge and VLAN of a node which subnets and gateways it may have, or why it cannot be a LAN. */
 
 import { inTailnetRange, isPrivate, networkOf } from "../../../ip.ts";
-import type { Vnet } from "../../../pve/network/vnets.ts";
-import type { Lan } from "../../../pve/state/network.ts";
+import type { Lan } from "../../../model/records/network.ts";
+import type { Vnet } from "../../../pve/vnets.ts";
 import {
   addressesOn,
   type Device,

@@ -3,10 +3,10 @@
 import { formatGuests } from "../../../format.ts";
 import { usableState } from "../../../host/state-file.ts";
 import type { Step } from "../../../host/step.ts";
-import type { Cluster } from "../../../pve/cluster.ts";
-import { readSetup } from "../../../pve/guests/guest.ts";
-import type { ClusterConfig } from "../../../pve/nodes.ts";
-import { DEFAULT_SCHEDULE, findJob } from "../../../pve/replication/jobs.ts";
+import type { Cluster } from "../../../model/cluster.ts";
+import { applyOn, askAllNodes } from "../../../model/parts/steps.ts";
+import { APPLIED_STATE } from "../../../model/records/applied.ts";
+import type { ReplicaRecord } from "../../../model/records/replicas.ts";
 import {
   changeRecords,
   REPLICATION_PART,
@@ -14,10 +14,10 @@ import {
   recordOf,
   unlessDamaged,
   withLost,
-} from "../../../pve/replication/remembered.ts";
-import { applyOn, askAllNodes } from "../../../pve/settings/steps.ts";
-import { APPLIED_STATE } from "../../../pve/state/applied.ts";
-import type { ReplicaRecord } from "../../../pve/state/replicas.ts";
+} from "../../../model/replicas/remembered.ts";
+import { readSetup } from "../../../pve/guests/guest.ts";
+import type { ClusterConfig } from "../../../pve/nodes.ts";
+import { DEFAULT_SCHEDULE, findJob } from "../../../pve/replication/jobs.ts";
 
 /** The step of `replicate --remove` for those of the guests whose job to `target` has ended already. */
 export async function acceptSteps(

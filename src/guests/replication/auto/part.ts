@@ -15,22 +15,22 @@ import { isMasked } from "../../../host/mask.ts";
 import { startService } from "../../../host/service.ts";
 import type { Step } from "../../../host/step.ts";
 import { isActiveOrMasked } from "../../../host/unit.ts";
-import type { Cluster } from "../../../pve/cluster.ts";
+import type { Cluster } from "../../../model/cluster.ts";
+import type { Part } from "../../../model/parts/part.ts";
+import type { ReplicaRecord } from "../../../model/records/replicas.ts";
 import {
   changeRecords,
   hasContent,
   REPLICATION_PART,
   type ReplicaRecords,
   readRecords,
-} from "../../../pve/replication/remembered.ts";
+} from "../../../model/replicas/remembered.ts";
 import {
   AUTO_REPLICATE,
   REPLICATE_RATE,
   REPLICATE_SCHEDULE,
   REPLICATE_WINDOW,
-} from "../../../pve/settings/keys.ts";
-import type { Part } from "../../../pve/settings/part.ts";
-import type { ReplicaRecord } from "../../../pve/state/replicas.ts";
+} from "../../../model/settings/keys.ts";
 import type { PlannedSync } from "../plan.ts";
 import { areSyncsWaiting, enqueue, readQueue, SERVICE } from "../queue.ts";
 import { targetNeeds } from "../refusals.ts";

@@ -1,19 +1,19 @@
 /** Chooses a target for each guest that needs one. It lists each node's datasets once, however many guests there are. */
 
 import { UserError } from "../../../errors.ts";
-import type { Cluster } from "../../../pve/cluster.ts";
+import type { Cluster } from "../../../model/cluster.ts";
+import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../../../model/records/planned-absence.ts";
+import type { ReplicaRecord } from "../../../model/records/replicas.ts";
+import { hasNoReplicaTag, predecessorOf } from "../../../model/replicas/remembered.ts";
+import { REPLICATE_RATE, REPLICATE_SCHEDULE, REPLICATE_WINDOW } from "../../../model/settings/keys.ts";
+import type { Settings } from "../../../model/settings/settings.ts";
+import { isSameSite, siteOf } from "../../../model/sites/sites.ts";
 import { allVolumesOf, isSet } from "../../../pve/guests/config.ts";
 import { byBootOrder, isMeantToRun } from "../../../pve/guests/guest.ts";
 import { datasetIn } from "../../../pve/guests/storage.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import { findJob, isSameReplica } from "../../../pve/replication/jobs.ts";
-import { hasNoReplicaTag, predecessorOf } from "../../../pve/replication/remembered.ts";
-import { REPLICATE_RATE, REPLICATE_SCHEDULE, REPLICATE_WINDOW } from "../../../pve/settings/keys.ts";
-import type { Settings } from "../../../pve/settings/settings.ts";
-import { isSameSite, siteOf } from "../../../pve/sites/sites.ts";
-import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../../../pve/state/planned-absence.ts";
-import type { ReplicaRecord } from "../../../pve/state/replicas.ts";
-import type { Datasets } from "../../../pve/zfs/datasets.ts";
+import type { Datasets } from "../../../storage/zfs/datasets.ts";
 import { type ReplicaFacts, withDisks } from "../facts.ts";
 import { expectedMbit, type PlannedSync, planSync, type SyncSettings, withSettingsOf } from "../plan.ts";
 import { assertHasSystemDisk, assertNoLeftovers, missingTemplates, snapshotNeeds } from "../refusals.ts";

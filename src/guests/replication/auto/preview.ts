@@ -2,11 +2,11 @@
 
 import { UserError } from "../../../errors.ts";
 import { formatGuests, size } from "../../../format.ts";
-import type { Cluster } from "../../../pve/cluster.ts";
-import { NO_REPLICA_TAG, readRecords } from "../../../pve/replication/remembered.ts";
-import { AUTO_REPLICATE, REPLICATE_RATE, REPLICATE_SCHEDULE } from "../../../pve/settings/keys.ts";
-import type { Settings } from "../../../pve/settings/settings.ts";
-import { readShaping } from "../../../pve/state/bandwidth.ts";
+import type { Cluster } from "../../../model/cluster.ts";
+import { readShaping } from "../../../model/records/bandwidth.ts";
+import { NO_REPLICA_TAG, readRecords } from "../../../model/replicas/remembered.ts";
+import { AUTO_REPLICATE, REPLICATE_RATE, REPLICATE_SCHEDULE } from "../../../model/settings/keys.ts";
+import type { Settings } from "../../../model/settings/settings.ts";
 import { describeTransfer, type PlannedSync, syncNotes } from "../plan.ts";
 import { isWanted, placeReplicas, RATE_ADVICE } from "./place.ts";
 import { fixesOf, forAll, reasonsOf } from "./problems.ts";

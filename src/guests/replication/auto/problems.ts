@@ -2,10 +2,10 @@
 
 import { summaryOf, type UserError } from "../../../errors.ts";
 import { formatGuests } from "../../../format.ts";
-import type { Problem } from "../../../pve/problem.ts";
-import { NO_REPLICA_TAG } from "../../../pve/replication/remembered.ts";
-import { isSameSite, siteOf } from "../../../pve/sites/sites.ts";
-import type { LostJob } from "../../../pve/state/replicas.ts";
+import type { Problem } from "../../../model/problem.ts";
+import type { LostJob } from "../../../model/records/replicas.ts";
+import { NO_REPLICA_TAG } from "../../../model/replicas/remembered.ts";
+import { isSameSite, siteOf } from "../../../model/sites/sites.ts";
 import { isWanted, type Placement, USES_FUSE } from "./place.ts";
 import { type ClusterView, isRestorable, type Survey, type Surveyed } from "./survey.ts";
 

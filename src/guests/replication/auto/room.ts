@@ -2,9 +2,9 @@
 
 import { dirname } from "node:path/posix";
 import { UserError } from "../../../errors.ts";
-import { freeUpAdvice, type SpaceNeed } from "../../../pve/zfs/capacity.ts";
-import type { Datasets } from "../../../pve/zfs/datasets.ts";
-import { reserveOf } from "../../../pve/zfs/space.ts";
+import { freeUpAdvice, type SpaceNeed } from "../../../storage/zfs/capacity.ts";
+import type { Datasets } from "../../../storage/zfs/datasets.ts";
+import { reserveOf } from "../../../storage/zfs/space.ts";
 
 /** The fill level that a pool must not reach. */
 export type FillLimit = "filling" | "low";

@@ -2,6 +2,22 @@
 
 import { readState } from "../../../host/state-file.ts";
 import { unix } from "../../../host/unix-text.ts";
+import { readHolds } from "../../../model/records/holds.ts";
+import type { InitialSync } from "../../../model/records/initial-syncs.ts";
+import { MIGRATIONS_DIR } from "../../../model/records/migration.ts";
+import type { LostJob, ReplicaRecord } from "../../../model/records/replicas.ts";
+import { RESTORES_STATE } from "../../../model/records/restores.ts";
+import { UPGRADE_RECORD } from "../../../model/records/upgrade.ts";
+import {
+  hasNoReplicaTag,
+  NO_REPLICA_TAG,
+  observeJobs,
+  type ReplicaRecords,
+  readFailedOver,
+} from "../../../model/replicas/remembered.ts";
+import { AUTO_REPLICATE } from "../../../model/settings/keys.ts";
+import type { Settings } from "../../../model/settings/settings.ts";
+import { isSameSite, siteOf } from "../../../model/sites/sites.ts";
 import {
   allVolumesOf,
   isReplicated,
@@ -14,22 +30,6 @@ import { type GuestSetup, readConfigFiles, setupOf } from "../../../pve/guests/g
 import { HA_RESOURCES, requestedState } from "../../../pve/ha/resources.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
-import {
-  hasNoReplicaTag,
-  NO_REPLICA_TAG,
-  observeJobs,
-  type ReplicaRecords,
-  readFailedOver,
-} from "../../../pve/replication/remembered.ts";
-import { AUTO_REPLICATE } from "../../../pve/settings/keys.ts";
-import type { Settings } from "../../../pve/settings/settings.ts";
-import { isSameSite, siteOf } from "../../../pve/sites/sites.ts";
-import { readHolds } from "../../../pve/state/holds.ts";
-import type { InitialSync } from "../../../pve/state/initial-syncs.ts";
-import { MIGRATIONS_DIR } from "../../../pve/state/migration.ts";
-import type { LostJob, ReplicaRecord } from "../../../pve/state/replicas.ts";
-import { RESTORES_STATE } from "../../../pve/state/restores.ts";
-import { UPGRADE_RECORD } from "../../../pve/state/upgrade.ts";
 import { isClone } from "../../failover/clone-config.ts";
 import { readQueue } from "../queue.ts";
 

@@ -1,9 +1,6 @@
 /** What the service of the initial syncs does on behalf of automatic replication. */
 
-import { isSet } from "../../../pve/guests/config.ts";
-import { readSetup } from "../../../pve/guests/guest.ts";
-import type { ClusterConfig } from "../../../pve/nodes.ts";
-import { findJob, jobsOf } from "../../../pve/replication/jobs.ts";
+import type { InitialSync } from "../../../model/records/initial-syncs.ts";
 import {
   changeRecords,
   hasNoReplicaTag,
@@ -11,10 +8,13 @@ import {
   readRecords,
   recordOf,
   unlessDamaged,
-} from "../../../pve/replication/remembered.ts";
-import { AUTO_REPLICATE } from "../../../pve/settings/keys.ts";
-import { readSettings } from "../../../pve/settings/settings.ts";
-import type { InitialSync } from "../../../pve/state/initial-syncs.ts";
+} from "../../../model/replicas/remembered.ts";
+import { AUTO_REPLICATE } from "../../../model/settings/keys.ts";
+import { readSettings } from "../../../model/settings/settings.ts";
+import { isSet } from "../../../pve/guests/config.ts";
+import { readSetup } from "../../../pve/guests/guest.ts";
+import type { ClusterConfig } from "../../../pve/nodes.ts";
+import { findJob, jobsOf } from "../../../pve/replication/jobs.ts";
 import { settingsFor } from "./place.ts";
 import { isRestorable, usesFuse } from "./survey.ts";
 

@@ -1,4 +1,4 @@
-/** The guests' configurations that src/pve/zfs/protect.sh keeps on each node. That script describes their names. */
+/** The guests' configurations that src/model/protection/protect.sh keeps on each node. That script describes their names. */
 
 import { clock } from "../../../host/clock.ts";
 import type { Host, Reader } from "../../../host/host.ts";

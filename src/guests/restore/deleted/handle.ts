@@ -1,6 +1,6 @@
 /**
  * `qm destroy --purge` leaves a guest's replicas behind, and the first run of a new job with that VMID destroys them
- * (docs/facts/zfs.md#deleting-a-guest). src/pve/zfs/protect.sh therefore pins the replica of any guest that may have been
+ * (docs/facts/zfs.md#deleting-a-guest). src/model/protection/protect.sh therefore pins the replica of any guest that may have been
  * deleted or replaced, and keeps its last configuration as a "former" file. This waits for Proxmox's tasks to end, decides
  * whether the guest's disks are really gone, and then puts the replica out of reach. The file is removed last, so the work
  * can be interrupted anywhere. The node that had the guest keeps no former file, so its volumes are left alone.
@@ -8,19 +8,19 @@
 
 import { clock } from "../../../host/clock.ts";
 import { because } from "../../../host/unattended.ts";
-import type { Cluster } from "../../../pve/cluster.ts";
+import type { Cluster } from "../../../model/cluster.ts";
+import { hasConflict } from "../../../model/merge/conflicts.ts";
+import { type Failover, isOpen, isWholeDisk } from "../../../model/records/failovers.ts";
+import { saveConfig } from "../../../model/records/saved-configs.ts";
+import { AWAITS_OWNER, isSetAside } from "../../../model/splits/set-aside.ts";
 import { readOwner } from "../../../pve/files/pve-files.ts";
 import { type GuestConfig, parseGuestConfig } from "../../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../../pve/guests/guest.ts";
 import { isSameGuest } from "../../../pve/guests/identity.ts";
 import { isUnderWay, type ListedTask, REPLACING, readListedTasks } from "../../../pve/guests/task-lists.ts";
-import { hasConflict } from "../../../pve/merge/conflicts.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { findJob } from "../../../pve/replication/jobs.ts";
-import { AWAITS_OWNER, isSetAside } from "../../../pve/split/set-aside.ts";
-import { type Failover, isOpen, isWholeDisk } from "../../../pve/state/failovers.ts";
-import { saveConfig } from "../../../pve/state/saved-configs.ts";
-import type { Dataset } from "../../../pve/zfs/datasets.ts";
+import type { Dataset } from "../../../storage/zfs/datasets.ts";
 import { savedName } from "../../failover/in-place.ts";
 import { withoutLeftDisks } from "../../failover/left-disks.ts";
 import { readStray, readVolumes } from "../../failover/pins.ts";

@@ -4,12 +4,12 @@
  * for the replica of a disk whose name a new disk has taken.
  */
 
-import type { Cluster } from "../../../pve/cluster.ts";
+import type { Cluster } from "../../../model/cluster.ts";
 import { type ListedTask, REPLACING, readListedTasks } from "../../../pve/guests/task-lists.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import { findJob } from "../../../pve/replication/jobs.ts";
-import { writtenSince } from "../../../pve/zfs/compare.ts";
-import type { Dataset } from "../../../pve/zfs/datasets.ts";
+import { writtenSince } from "../../../storage/zfs/compare.ts";
+import type { Dataset } from "../../../storage/zfs/datasets.ts";
 import { readOwnerChanges } from "../../failover/owner-changes.ts";
 import { readVolumes } from "../../failover/pins.ts";
 import { hasChangedFiles, type Pending } from "../../failover/reconcile.ts";

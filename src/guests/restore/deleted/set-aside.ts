@@ -10,12 +10,12 @@
 
 import { dirname } from "node:path/posix";
 import { clock } from "../../../host/clock.ts";
-import type { Cluster } from "../../../pve/cluster.ts";
+import type { Cluster } from "../../../model/cluster.ts";
+import { type Failover, freeTime, isOpen } from "../../../model/records/failovers.ts";
+import { deleteSavedConfig, saveConfig } from "../../../model/records/saved-configs.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
-import { type Failover, freeTime, isOpen } from "../../../pve/state/failovers.ts";
-import { deleteSavedConfig, saveConfig } from "../../../pve/state/saved-configs.ts";
-import type { Dataset } from "../../../pve/zfs/datasets.ts";
-import { lastSyncMs } from "../../../pve/zfs/names.ts";
+import type { Dataset } from "../../../storage/zfs/datasets.ts";
+import { lastSyncMs } from "../../../storage/zfs/names.ts";
 import { Batch } from "../../failover/batch.ts";
 import { savedName } from "../../failover/in-place.ts";
 import { isPin, readSaved } from "../../failover/pins.ts";

@@ -1,13 +1,13 @@
 /** Tells the volumes of a deleted guest from those of the guests that exist. They may have the same names. */
 
 import { unix } from "../../../host/unix-text.ts";
+import { guestOf } from "../../../model/merge/paths.ts";
 import { allVolumesOf, type GuestConfig, isReplicated } from "../../../pve/guests/config.ts";
 import { datasetIn, isAvailableOn, storageOf, zfsPoolOf } from "../../../pve/guests/storage.ts";
-import { guestOf } from "../../../pve/merge/paths.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
-import { storageFailure } from "../../../pve/zfs/command.ts";
-import { commonSnapshot, missingStreams } from "../../../pve/zfs/compare.ts";
-import type { Dataset, Datasets } from "../../../pve/zfs/datasets.ts";
+import { storageFailure } from "../../../storage/zfs/command.ts";
+import { commonSnapshot, missingStreams } from "../../../storage/zfs/compare.ts";
+import type { Dataset, Datasets } from "../../../storage/zfs/datasets.ts";
 import { VOLUME } from "../../failover/pins.ts";
 import { isOfJob } from "../../failover/unreplicated.ts";
 

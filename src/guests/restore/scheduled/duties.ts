@@ -1,12 +1,12 @@
 /** What a node has to do now. The part and its unit both ask this, so that they cannot disagree. */
 
 import { clock } from "../../../host/clock.ts";
-import type { Cluster } from "../../../pve/cluster.ts";
-import { RESTORE_POINTS } from "../../../pve/settings/keys.ts";
-import type { Retention } from "../../../pve/settings/retention.ts";
-import type { Settings } from "../../../pve/settings/settings.ts";
-import { type Failover, nameOf } from "../../../pve/state/failovers.ts";
-import { POINTS_STATE, type Trouble } from "../../../pve/state/restore-points.ts";
+import type { Cluster } from "../../../model/cluster.ts";
+import { type Failover, nameOf } from "../../../model/records/failovers.ts";
+import { POINTS_STATE, type Trouble } from "../../../model/records/restore-points.ts";
+import { RESTORE_POINTS } from "../../../model/settings/keys.ts";
+import type { Retention } from "../../../model/settings/retention.ts";
+import type { Settings } from "../../../model/settings/settings.ts";
 import { readyTwins } from "../twins.ts";
 import { listExpired, mayExpire } from "./expiry.ts";
 import { needsPoint, type PointGuest, readGuests } from "./guests.ts";

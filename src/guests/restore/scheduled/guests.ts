@@ -2,7 +2,9 @@
 
 import type { Reader } from "../../../host/host.ts";
 import { readState } from "../../../host/state-file.ts";
-import type { Cluster } from "../../../pve/cluster.ts";
+import type { Cluster } from "../../../model/cluster.ts";
+import { QUEUE_STATE } from "../../../model/records/initial-syncs.ts";
+import type { Retention } from "../../../model/settings/retention.ts";
 import { readPveFile } from "../../../pve/files/pve-files.ts";
 import { disksOf } from "../../../pve/guests/config.ts";
 import {
@@ -15,10 +17,8 @@ import {
 import { type GuestSnapshot, snapshotsIn } from "../../../pve/guests/snapshots.ts";
 import { datasetIn } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../../pve/nodes.ts";
-import type { Retention } from "../../../pve/settings/retention.ts";
-import { QUEUE_STATE } from "../../../pve/state/initial-syncs.ts";
-import { readSnapshotUses, type SnapshotUse } from "../../../pve/zfs/dependents.ts";
-import { pointName } from "../../../pve/zfs/names.ts";
+import { readSnapshotUses, type SnapshotUse } from "../../../storage/zfs/dependents.ts";
+import { pointName } from "../../../storage/zfs/names.ts";
 import { type Blocker, blockerOf, ownDatasets, systemDataset, wantsPoints, whyNoPoints } from "./eligible.ts";
 import { isDue } from "./retention.ts";
 

@@ -2,16 +2,16 @@
 
 import { clock } from "../../../host/clock.ts";
 import { routinely } from "../../../host/unattended.ts";
-import type { Cluster } from "../../../pve/cluster.ts";
+import type { Cluster } from "../../../model/cluster.ts";
+import { isOpen } from "../../../model/records/failovers.ts";
+import { deleteSavedConfig, listPointConfigs } from "../../../model/records/saved-configs.ts";
+import type { Retention } from "../../../model/settings/retention.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import { deleteSnapshot } from "../../../pve/guests/snapshot-tasks.ts";
 import { otherPoolsOf } from "../../../pve/guests/storage.ts";
 import { jobsOf, type ReplicationJob } from "../../../pve/replication/jobs.ts";
-import type { Retention } from "../../../pve/settings/retention.ts";
-import { isOpen } from "../../../pve/state/failovers.ts";
-import { deleteSavedConfig, listPointConfigs } from "../../../pve/state/saved-configs.ts";
-import { isInUse, readSnapshotUses, type SnapshotUse } from "../../../pve/zfs/dependents.ts";
-import { jobPrefix, ORIGIN_PREFIX, pointName } from "../../../pve/zfs/names.ts";
+import { isInUse, readSnapshotUses, type SnapshotUse } from "../../../storage/zfs/dependents.ts";
+import { jobPrefix, ORIGIN_PREFIX, pointName } from "../../../storage/zfs/names.ts";
 import { readFailovers } from "../../failover/records.ts";
 import { readTree } from "../lineage.ts";
 import { isTwin, twinName } from "../twins.ts";

@@ -6,13 +6,13 @@
  */
 
 import { obstacleOf, throwAll, type UserError } from "../../../errors.ts";
-import type { Cluster } from "../../../pve/cluster.ts";
+import type { Cluster } from "../../../model/cluster.ts";
+import { readOpenSwitches } from "../../../model/records/switches.ts";
 import { runningTasks } from "../../../pve/guests/qm.ts";
 import { deleteSnapshot } from "../../../pve/guests/snapshot-tasks.ts";
 import type { GuestSnapshot } from "../../../pve/guests/snapshots.ts";
-import { readOpenSwitches } from "../../../pve/state/switches.ts";
-import { isInUse, readSnapshotUses } from "../../../pve/zfs/dependents.ts";
-import { ORIGIN_PREFIX, originSnapshot } from "../../../pve/zfs/names.ts";
+import { isInUse, readSnapshotUses } from "../../../storage/zfs/dependents.ts";
+import { ORIGIN_PREFIX, originSnapshot } from "../../../storage/zfs/names.ts";
 import { datasetsIn, type PointGuest, readAgain } from "./guests.ts";
 import { BACKUP_RUNS } from "./obstacles.ts";
 

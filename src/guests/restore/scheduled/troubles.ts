@@ -2,17 +2,17 @@
 
 import { counted } from "../../../format.ts";
 import { clock } from "../../../host/clock.ts";
-import type { Cluster } from "../../../pve/cluster.ts";
-import { NO_POINTS_TAG } from "../../../pve/guests/snapshots.ts";
-import type { Problem } from "../../../pve/problem.ts";
-import type { Retention } from "../../../pve/settings/retention.ts";
+import type { Cluster } from "../../../model/cluster.ts";
+import type { Problem } from "../../../model/problem.ts";
 import {
   POINTS_STATE,
   POINTS_UNIT,
   type PointRuns,
   type Trouble,
-} from "../../../pve/state/restore-points.ts";
-import { pointName } from "../../../pve/zfs/names.ts";
+} from "../../../model/records/restore-points.ts";
+import type { Retention } from "../../../model/settings/retention.ts";
+import { NO_POINTS_TAG } from "../../../pve/guests/snapshots.ts";
+import { pointName } from "../../../storage/zfs/names.ts";
 import { wantsPoints, whyBlocked, whyNoPoints } from "./eligible.ts";
 import type { PointGuest } from "./guests.ts";
 import { LENGTHS } from "./retention.ts";

@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
-import { ADJUSTMENTS_FILE } from "../../../../src/pve/state/adjustments.ts";
-import { FAILOVER_UNIT } from "../../../../src/pve/state/failovers.ts";
-import { NETWORK_FILE } from "../../../../src/pve/state/network.ts";
+import { ADJUSTMENTS_FILE } from "../../../../src/model/records/adjustments.ts";
+import { FAILOVER_UNIT } from "../../../../src/model/records/failovers.ts";
+import { NETWORK_FILE } from "../../../../src/model/records/network.ts";
 import { migrateGuest } from "../../../sim/programs/guests.ts";
 import { HA_RESOURCES } from "../../../sim/programs/ha.ts";
 import { maskUnit } from "../../../sim/programs/systemd.ts";

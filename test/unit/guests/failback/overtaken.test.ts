@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { SWITCHES_STATE } from "../../../../src/pve/state/switches.ts";
+import { SWITCHES_STATE } from "../../../../src/model/records/switches.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import { before, disabledJobs, errorOf, failover, killBefore } from "../failover/on-simulator.ts";
 import { bringBack, failOverFrom } from "../migrate/failed-over.ts";

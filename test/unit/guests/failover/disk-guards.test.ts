@@ -12,8 +12,8 @@ import {
   type AdjustmentRecord,
   editAdjustments,
   readAdjustments,
-} from "../../../../src/pve/state/adjustments.ts";
-import type { Failover } from "../../../../src/pve/state/failovers.ts";
+} from "../../../../src/model/records/adjustments.ts";
+import type { Failover } from "../../../../src/model/records/failovers.ts";
 import { POOL, takeSnapshot, volumeOn } from "../../../sim/programs/zfs.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import { LEFT_DISK } from "../migrate/failed-over.ts";

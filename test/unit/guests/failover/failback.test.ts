@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { deleteSavedData, showSavedData } from "../../../../src/guests/failover/saved-data.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
-import type { Cluster } from "../../../../src/pve/cluster.ts";
+import type { Cluster } from "../../../../src/model/cluster.ts";
 import { moveConfig, startGuest } from "../../../sim/programs/guests.ts";
 import { type GuestSpec, type Simulator, simulate } from "../../../sim/simulator.ts";
 import {

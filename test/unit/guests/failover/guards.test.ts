@@ -1,8 +1,8 @@
 import { describe, expect, test } from "bun:test";
 import { stopSecondInstance } from "../../../../src/guests/failover/instances.ts";
 import { serveFailovers } from "../../../../src/guests/failover/service.ts";
-import { recordDecisions } from "../../../../src/pve/split/decisions.ts";
-import { FAILOVERS_FILE, type Failover } from "../../../../src/pve/state/failovers.ts";
+import { FAILOVERS_FILE, type Failover } from "../../../../src/model/records/failovers.ts";
+import { recordDecisions } from "../../../../src/model/splits/decisions.ts";
 import { JOBS } from "../../../sim/programs/replication.ts";
 import { POOL } from "../../../sim/programs/zfs.ts";
 import type { Simulator } from "../../../sim/simulator.ts";

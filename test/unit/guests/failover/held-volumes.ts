@@ -1,8 +1,8 @@
 import { expect } from "bun:test";
 import { comparePass } from "../../../../src/guests/failover/holds.ts";
 import type { RunResult } from "../../../../src/host/run.ts";
+import { REPLICATED_FILE } from "../../../../src/model/protection/protection.ts";
 import { REPLICATION_STATE } from "../../../../src/pve/replication/state.ts";
-import { REPLICATED_FILE } from "../../../../src/pve/zfs/protection.ts";
 import { moveConfig } from "../../../sim/programs/guests.ts";
 import { JOBS } from "../../../sim/programs/replication.ts";
 import { addSnapshot, POOL } from "../../../sim/programs/zfs.ts";

@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { compareHolds, comparePass } from "../../../../src/guests/failover/holds.ts";
 import { OWNED } from "../../../../src/guests/failover/instances.ts";
-import { readDatasets } from "../../../../src/pve/zfs/datasets.ts";
+import { readDatasets } from "../../../../src/storage/zfs/datasets.ts";
 import { TASKS } from "../../../sim/programs/guests.ts";
 import { POOL } from "../../../sim/programs/zfs.ts";
 import type { Simulator } from "../../../sim/simulator.ts";

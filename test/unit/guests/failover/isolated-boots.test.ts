@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { powerGuests } from "../../../../src/guests/no-quorum/power.ts";
-import { WAIT_TAG } from "../../../../src/pve/state/no-quorum.ts";
+import { WAIT_TAG } from "../../../../src/model/records/no-quorum.ts";
 import { bootIsolated, setStartMode } from "../../../sim/isolated-boot.ts";
 import { disksOn, moveConfig, startGuest } from "../../../sim/programs/guests.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";

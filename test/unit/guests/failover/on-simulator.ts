@@ -1,8 +1,8 @@
 import { expect } from "bun:test";
 import { type FailoverOptions, failOver } from "../../../../src/guests/failover/failover.ts";
 import type { Ask, Ui } from "../../../../src/host/ui.ts";
-import type { Cluster } from "../../../../src/pve/cluster.ts";
-import { FAILOVERS_FILE, failoversIn } from "../../../../src/pve/state/failovers.ts";
+import type { Cluster } from "../../../../src/model/cluster.ts";
+import { FAILOVERS_FILE, failoversIn } from "../../../../src/model/records/failovers.ts";
 import { splitCorosync } from "../../../sim/programs/cluster-split.ts";
 import { freezeServices } from "../../../sim/programs/ha.ts";
 import type { GuestSpec, Simulator } from "../../../sim/simulator.ts";

@@ -5,9 +5,9 @@ import { attachDisks, discardRestore, putRecord } from "../../../../src/guests/f
 import { finishRestore } from "../../../../src/guests/failover/restore-finish.ts";
 import { finishLive, readLiveState, startLive } from "../../../../src/guests/failover/restore-live.ts";
 import { leftoverSteps } from "../../../../src/guests/failover/restore-steps.ts";
+import { FAILOVERS_FILE } from "../../../../src/model/records/failovers.ts";
+import type { RestoreRecord } from "../../../../src/model/records/restores.ts";
 import { readSetup } from "../../../../src/pve/guests/guest.ts";
-import { FAILOVERS_FILE } from "../../../../src/pve/state/failovers.ts";
-import type { RestoreRecord } from "../../../../src/pve/state/restores.ts";
 import { addBackupStorage, addThinGuest } from "../../../sim/programs/backups.ts";
 import { recordTask, startGuest, TASKS } from "../../../sim/programs/guests.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { readSurvey } from "../../../../src/guests/failover/place.ts";
 import { assessProtection, formatVerdict } from "../../../../src/health/guest-protection.ts";
 import { siteLines, sitesReport } from "../../../../src/health/site-loss.ts";
-import { ROUTERS_STATE } from "../../../../src/pve/state/routers.ts";
+import { ROUTERS_STATE } from "../../../../src/model/records/routers.ts";
 import { blockingFindings } from "../../../../src/upgrade/health.ts";
 import { bootIsolated } from "../../../sim/isolated-boot.ts";
 import { simulate } from "../../../sim/simulator.ts";

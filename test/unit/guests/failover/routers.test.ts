@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
 import { comparePass } from "../../../../src/guests/failover/holds.ts";
 import { OWNED } from "../../../../src/guests/failover/instances.ts";
-import { ADJUSTMENTS_FILE } from "../../../../src/pve/state/adjustments.ts";
-import { NEEDED_STATE } from "../../../../src/pve/state/no-quorum.ts";
-import { ROUTER_RUNS, ROUTERS_STATE } from "../../../../src/pve/state/routers.ts";
-import { COMPARE_UNIT } from "../../../../src/pve/zfs/protection.ts";
+import { COMPARE_UNIT } from "../../../../src/model/protection/protection.ts";
+import { ADJUSTMENTS_FILE } from "../../../../src/model/records/adjustments.ts";
+import { NEEDED_STATE } from "../../../../src/model/records/no-quorum.ts";
+import { ROUTER_RUNS, ROUTERS_STATE } from "../../../../src/model/records/routers.ts";
 import { bootIsolated, setStartMode } from "../../../sim/isolated-boot.ts";
 import { moveConfig, startGuest } from "../../../sim/programs/guests.ts";
 import { withGuestLock } from "../../../sim/programs/replication.ts";

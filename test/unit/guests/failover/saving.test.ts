@@ -9,7 +9,7 @@ import {
   failoversWith,
   formatSavedData,
   nameOf,
-} from "../../../../src/pve/state/failovers.ts";
+} from "../../../../src/model/records/failovers.ts";
 import { JOBS } from "../../../sim/programs/replication.ts";
 import { POOL } from "../../../sim/programs/zfs.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";

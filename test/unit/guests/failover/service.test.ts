@@ -3,11 +3,11 @@ import { resumableJobs } from "../../../../src/guests/failover/batch.ts";
 import { nextStream } from "../../../../src/guests/failover/save.ts";
 import { findSaved } from "../../../../src/guests/failover/saved-data.ts";
 import { withNewRecords } from "../../../../src/guests/failover/steps.ts";
+import { type Failover, nameOf, parseFailovers } from "../../../../src/model/records/failovers.ts";
 import { parseSections } from "../../../../src/pve/files/section-file.ts";
 import { isFencing } from "../../../../src/pve/ha/memory.ts";
 import { untriedJobs } from "../../../../src/pve/replication/state.ts";
-import { type Failover, nameOf, parseFailovers } from "../../../../src/pve/state/failovers.ts";
-import type { Dataset } from "../../../../src/pve/zfs/datasets.ts";
+import type { Dataset } from "../../../../src/storage/zfs/datasets.ts";
 
 const FAILOVER: Failover = {
   ...{ guest: "100", lost: "a", keeper: "b", takenMs: 1_798_000_000_000, copiedMs: 0, pools: ["p"] },

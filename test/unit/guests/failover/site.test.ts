@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { runTest } from "../../../../src/commands/failover.ts";
 import { failbackCommands, readFailoverOverview } from "../../../../src/guests/failover/report.ts";
-import { STORAGE_SERVER } from "../../../../src/pve/settings/keys.ts";
-import { writeSettings } from "../../../../src/pve/settings/settings.ts";
+import { STORAGE_SERVER } from "../../../../src/model/settings/keys.ts";
+import { writeSettings } from "../../../../src/model/settings/settings.ts";
 import { addBackupStorage, backUp } from "../../../sim/programs/backups.ts";
 import { moveConfig } from "../../../sim/programs/guests.ts";
 import { killAtEachChange } from "../../../sim/simulator.ts";

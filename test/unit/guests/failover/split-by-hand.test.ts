@@ -3,8 +3,8 @@ import { dismissSetAside, putBackSetAside } from "../../../../src/guests/failove
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { DATABASE } from "../../../../src/host/pve-database.ts";
 import { recoverCluster } from "../../../../src/membership/recover/recover.ts";
-import { PERIODS } from "../../../../src/pve/split/periods.ts";
-import { SET_ASIDE } from "../../../../src/pve/state/set-aside.ts";
+import { SET_ASIDE } from "../../../../src/model/records/set-aside.ts";
+import { PERIODS } from "../../../../src/model/splits/periods.ts";
 import { addThinGuest } from "../../../sim/programs/backups.ts";
 import { migrateGuest } from "../../../sim/programs/guests.ts";
 import { JOBS } from "../../../sim/programs/replication.ts";

@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
-import { PERIODS } from "../../../../src/pve/split/periods.ts";
-import { COMPARE_UNIT } from "../../../../src/pve/zfs/protection.ts";
+import { COMPARE_UNIT } from "../../../../src/model/protection/protection.ts";
+import { PERIODS } from "../../../../src/model/splits/periods.ts";
 import { addBackupStorage, addThinGuest, backUp } from "../../../sim/programs/backups.ts";
 import { migrateGuest } from "../../../sim/programs/guests.ts";
 import { stopUnit } from "../../../sim/programs/systemd.ts";

@@ -1,8 +1,8 @@
 import { expect } from "bun:test";
 import { diagnose } from "../../../../src/health/diagnose.ts";
 import { formatState } from "../../../../src/host/state-file.ts";
-import { NEEDED_STATE } from "../../../../src/pve/state/no-quorum.ts";
-import { ROUTERS_STATE } from "../../../../src/pve/state/routers.ts";
+import { NEEDED_STATE } from "../../../../src/model/records/no-quorum.ts";
+import { ROUTERS_STATE } from "../../../../src/model/records/routers.ts";
 import { bootIsolated, setStartMode } from "../../../sim/isolated-boot.ts";
 import { addRouter } from "../../../sim/programs/routers.ts";
 import type { GuestSpec, Layout, Simulator } from "../../../sim/simulator.ts";

@@ -1,7 +1,7 @@
 import { formatFailovers, readFailoverOverview } from "../../../../src/guests/failover/report.ts";
 import { planMigrations } from "../../../../src/guests/migrate/migrate.ts";
 import { findMigrations } from "../../../../src/guests/migrate/plan.ts";
-import { ADJUSTMENTS_FILE } from "../../../../src/pve/state/adjustments.ts";
+import { ADJUSTMENTS_FILE } from "../../../../src/model/records/adjustments.ts";
 import { POOL } from "../../../sim/programs/zfs.ts";
 import type { GuestSpec, Simulator } from "../../../sim/simulator.ts";
 import { failover } from "../failover/on-simulator.ts";

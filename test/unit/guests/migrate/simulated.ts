@@ -2,8 +2,8 @@ import { test } from "bun:test";
 import { planMigrations } from "../../../../src/guests/migrate/migrate.ts";
 import { findMigrations, type MigrationRequest } from "../../../../src/guests/migrate/plan.ts";
 import { resultText } from "../../../../src/host/step.ts";
-import type { Cluster } from "../../../../src/pve/cluster.ts";
-import { MIGRATIONS_DIR } from "../../../../src/pve/state/migration.ts";
+import type { Cluster } from "../../../../src/model/cluster.ts";
+import { MIGRATIONS_DIR } from "../../../../src/model/records/migration.ts";
 import { type GuestSpec, type Simulator, simulate } from "../../../sim/simulator.ts";
 
 export const RECORD = `${MIGRATIONS_DIR}/100.json`;

@@ -8,8 +8,8 @@ import {
 import { closedGate } from "../../../../src/host/gate.ts";
 import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
+import type { Card, NetworkTable } from "../../../../src/model/records/network.ts";
 import { parseGuestConfig } from "../../../../src/pve/guests/config.ts";
-import type { Card, NetworkTable } from "../../../../src/pve/state/network.ts";
 import { fakeHost } from "../../fake-host.ts";
 
 const MAC = "bc:24:11:00:01:00";

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { NETWORK_FILE } from "../../../../src/pve/state/network.ts";
+import { NETWORK_FILE } from "../../../../src/model/records/network.ts";
 import { startGuest } from "../../../sim/programs/guests.ts";
 import type { Simulator } from "../../../sim/simulator.ts";
 import { editConfig, migrate, migration } from "../migrate/simulated.ts";

@@ -4,10 +4,10 @@ import type { Device } from "../../../../src/guests/network/learn/devices.ts";
 import { plugsOf } from "../../../../src/guests/network/learn/plugs.ts";
 import { recordLans } from "../../../../src/guests/network/learn/record.ts";
 import { candidatesOf } from "../../../../src/guests/network/learn/segments.ts";
+import type { Card, Lan } from "../../../../src/model/records/network.ts";
 import { parseSections } from "../../../../src/pve/files/section-file.ts";
 import { parseGuestConfig } from "../../../../src/pve/guests/config.ts";
-import { type Vnet, vnetsOf } from "../../../../src/pve/network/vnets.ts";
-import type { Card, Lan } from "../../../../src/pve/state/network.ts";
+import { type Vnet, vnetsOf } from "../../../../src/pve/vnets.ts";
 
 function candidate(
   name: string,

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { confirmRoutes } from "../../../../src/guests/network/confirm.ts";
 import { repairCards } from "../../../../src/guests/network/rewire.ts";
-import { NETWORK_COPY, NETWORK_FILE } from "../../../../src/pve/state/network.ts";
-import { NETWORK_STATUS, NETWORK_UNIT } from "../../../../src/pve/state/network-status.ts";
+import { NETWORK_COPY, NETWORK_FILE } from "../../../../src/model/records/network.ts";
+import { NETWORK_STATUS, NETWORK_UNIT } from "../../../../src/model/records/network-status.ts";
 import { migrateBack, planEvacuation } from "../../../../src/upgrade/migrations.ts";
 import { advertisersOf, plugsOf } from "../../../sim/guest-network.ts";
 import { migrateGuest } from "../../../sim/programs/guests.ts";

@@ -5,8 +5,8 @@ import {
   NETWORK_FILE,
   NETWORK_STATE,
   type NetworkTable,
-} from "../../../../src/pve/state/network.ts";
-import { NETWORK_UNIT } from "../../../../src/pve/state/network-status.ts";
+} from "../../../../src/model/records/network.ts";
+import { NETWORK_UNIT } from "../../../../src/model/records/network-status.ts";
 import { advertisersOf, plugsOf } from "../../../sim/guest-network.ts";
 import {
   type GuestSpec,

@@ -3,7 +3,7 @@ import { deriveLayout, deriveRouting } from "../../../../src/guests/network/deri
 import { markingChains } from "../../../../src/guests/network/kernel/forward-policy.ts";
 import { gatewayRoutes } from "../../../../src/guests/network/kernel/gateway-rules.ts";
 import { crossingsOf } from "../../../../src/guests/network/kernel/other-cards.ts";
-import type { Card, Lan } from "../../../../src/pve/state/network.ts";
+import type { Card, Lan } from "../../../../src/model/records/network.ts";
 
 function lanOf(id: number, prefix: string, bridges: Lan["bridges"], vlan?: number): Lan {
   return {

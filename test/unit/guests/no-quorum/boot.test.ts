@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { type NodeView, whyElsewhere } from "../../../../src/guests/no-quorum/witnesses.ts";
-import type { Decision } from "../../../../src/pve/state/decisions.ts";
-import { NETWORK_STATE } from "../../../../src/pve/state/network.ts";
-import { NEEDED_STATE } from "../../../../src/pve/state/no-quorum.ts";
-import { SETTINGS_STATE } from "../../../../src/pve/state/settings.ts";
+import type { Decision } from "../../../../src/model/records/decisions.ts";
+import { NETWORK_STATE } from "../../../../src/model/records/network.ts";
+import { NEEDED_STATE } from "../../../../src/model/records/no-quorum.ts";
+import { SETTINGS_STATE } from "../../../../src/model/records/settings.ts";
 import { bootIsolated, setStartMode } from "../../../sim/isolated-boot.ts";
 import { addRouter } from "../../../sim/programs/routers.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";

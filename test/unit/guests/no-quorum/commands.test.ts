@@ -4,7 +4,7 @@ import { checkAfterUpdate } from "../../../../src/guests/no-quorum/fit.ts";
 import { guestLines, listGuests } from "../../../../src/guests/no-quorum/list.ts";
 import { type PowerAction, powerGuests } from "../../../../src/guests/no-quorum/power.ts";
 import { removeFromCluster } from "../../../../src/membership/remove/remove.ts";
-import { START_WITHOUT_QUORUM } from "../../../../src/pve/settings/keys.ts";
+import { START_WITHOUT_QUORUM } from "../../../../src/model/settings/keys.ts";
 import { changeSetting } from "../../../../src/settings/change.ts";
 import { bootIsolated, setStartMode } from "../../../sim/isolated-boot.ts";
 import { setModuleFit } from "../../../sim/programs/no-quorum.ts";

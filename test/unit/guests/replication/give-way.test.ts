@@ -1,7 +1,7 @@
 /* The owner uses Proxmox's own tools on guest 100 while its initial sync sends it from pve1 to pve3. */
 
 import { describe, expect, test } from "bun:test";
-import { initialSyncs } from "../../../../src/pve/state/initial-syncs.ts";
+import { initialSyncs } from "../../../../src/model/records/initial-syncs.ts";
 import { slowStorages } from "../../../sim/programs/guest-tasks.ts";
 import { startUnit, stopUnit } from "../../../sim/programs/systemd.ts";
 import { slowLinks } from "../../../sim/programs/zfs-streams.ts";

@@ -4,7 +4,7 @@ import {
   initialSyncs,
   isWithin,
   timeWindow,
-} from "../../../../src/pve/state/initial-syncs.ts";
+} from "../../../../src/model/records/initial-syncs.ts";
 
 const NOW = 1_800_000_000_000;
 const HOUR = 3_600_000;

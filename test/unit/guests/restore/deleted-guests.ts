@@ -1,6 +1,6 @@
 import { expect } from "bun:test";
 import { GUEST_COPIES } from "../../../../src/guests/restore/deleted/copies.ts";
-import { nameOf } from "../../../../src/pve/state/failovers.ts";
+import { nameOf } from "../../../../src/model/records/failovers.ts";
 import { JOBS } from "../../../sim/programs/replication.ts";
 import { POOL } from "../../../sim/programs/zfs.ts";
 import type { GuestSpec, Simulator } from "../../../sim/simulator.ts";

@@ -1,8 +1,8 @@
 import { describe, expect, test } from "bun:test";
 import { GUEST_COPIES } from "../../../../src/guests/restore/deleted/copies.ts";
-import { nameOf } from "../../../../src/pve/state/failovers.ts";
-import { readHolds } from "../../../../src/pve/state/holds.ts";
-import { runTime } from "../../../../src/pve/zfs/names.ts";
+import { nameOf } from "../../../../src/model/records/failovers.ts";
+import { readHolds } from "../../../../src/model/records/holds.ts";
+import { runTime } from "../../../../src/storage/zfs/names.ts";
 import { ignoreExit, JOBS } from "../../../sim/programs/replication.ts";
 import { isActive } from "../../../sim/programs/systemd.ts";
 import { POOL, takeSnapshot, volumeOn } from "../../../sim/programs/zfs.ts";

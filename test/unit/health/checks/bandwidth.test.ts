@@ -2,8 +2,8 @@ import { describe, expect, test } from "bun:test";
 import { bandwidthChecks } from "../../../../src/health/checks/bandwidth.ts";
 import { diagnose } from "../../../../src/health/diagnose.ts";
 import { wantedShaper } from "../../../../src/links/bandwidth/shaper.ts";
-import type { InspectedNode } from "../../../../src/pve/inspected.ts";
-import { NO_UPLINKS, parseRouter, withMeasured } from "../../../../src/pve/uplinks.ts";
+import type { InspectedNode } from "../../../../src/model/inspection/inspected.ts";
+import { NO_UPLINKS, parseRouter, withMeasured } from "../../../../src/model/uplinks.ts";
 import { parseStatus } from "../../../../src/tailnet/cli/tailnet.ts";
 import { clusterOf } from "../cluster-of.ts";
 

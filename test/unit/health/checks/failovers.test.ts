@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { diagnose } from "../../../../src/health/diagnose.ts";
-import type { InspectedNode } from "../../../../src/pve/inspected.ts";
-import type { Failover } from "../../../../src/pve/state/failovers.ts";
+import type { InspectedNode } from "../../../../src/model/inspection/inspected.ts";
+import type { Failover } from "../../../../src/model/records/failovers.ts";
 import { clusterOf, OFF, votes } from "../cluster-of.ts";
 
 const FAILOVER: Failover = {

@@ -10,16 +10,21 @@ import { readState } from "../../../../src/host/state-file.ts";
 import { readLeaveFacts } from "../../../../src/membership/leave/facts.ts";
 import { runGuard } from "../../../../src/membership/rollback/service.ts";
 import { unfinishedDissolving } from "../../../../src/membership/steps/dissolve-cluster.ts";
-import { openCluster } from "../../../../src/pve/cluster.ts";
+import { openCluster } from "../../../../src/model/cluster.ts";
+import { factsOf } from "../../../../src/model/inspection/node-facts.ts";
+import { probesFor } from "../../../../src/model/inspection/node-probes.ts";
+import { readUplinks } from "../../../../src/model/records/bandwidth.ts";
+import { readRecords } from "../../../../src/model/records/imports.ts";
+import {
+  LAN_RECORD,
+  LAN_STATE,
+  readLanRecord,
+  readLanState,
+} from "../../../../src/model/records/lan-move.ts";
+import { readLeftCluster } from "../../../../src/model/records/left-cluster.ts";
+import { TUNE_STATE } from "../../../../src/model/records/tune.ts";
+import { UPGRADE_STATE } from "../../../../src/model/records/upgrade.ts";
 import { readMembership } from "../../../../src/pve/membership.ts";
-import { factsOf } from "../../../../src/pve/node-facts.ts";
-import { probesFor } from "../../../../src/pve/node-probes.ts";
-import { readUplinks } from "../../../../src/pve/state/bandwidth.ts";
-import { readRecords } from "../../../../src/pve/state/imports.ts";
-import { LAN_RECORD, LAN_STATE, readLanRecord, readLanState } from "../../../../src/pve/state/lan-move.ts";
-import { readLeftCluster } from "../../../../src/pve/state/left-cluster.ts";
-import { TUNE_STATE } from "../../../../src/pve/state/tune.ts";
-import { UPGRADE_STATE } from "../../../../src/pve/state/upgrade.ts";
 import { undoPolicy } from "../../../../src/tailnet/api/change-policy.ts";
 import type { ControlPlane } from "../../../../src/tailnet/api/server.ts";
 import { recordedHost } from "../../../recordings/recorded.ts";

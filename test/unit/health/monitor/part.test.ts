@@ -11,11 +11,11 @@ import { type GivenOptions, planMonitorOff, planMonitorOn } from "../../../../sr
 import { applySteps } from "../../../../src/host/step.ts";
 import { unitPath } from "../../../../src/host/unit.ts";
 import { leaveCluster } from "../../../../src/membership/leave/leave.ts";
-import { mergeFile } from "../../../../src/pve/merge/merge-file.ts";
-import { ALERT_AFTER, MONITOR, NODE_MONITOR, WEBHOOKS } from "../../../../src/pve/settings/keys.ts";
-import { forNode, parseSettings, writeSettings } from "../../../../src/pve/settings/settings.ts";
-import { planStateUndo, stateProbes } from "../../../../src/pve/state/clean-up.ts";
-import { SECRETS_STATE, SETTINGS_STATE } from "../../../../src/pve/state/settings.ts";
+import { mergeFile } from "../../../../src/model/merge/merge-file.ts";
+import { SECRETS_STATE, SETTINGS_STATE } from "../../../../src/model/records/settings.ts";
+import { planStateUndo, stateProbes } from "../../../../src/model/registry/clean-up.ts";
+import { ALERT_AFTER, MONITOR, NODE_MONITOR, WEBHOOKS } from "../../../../src/model/settings/keys.ts";
+import { forNode, parseSettings, writeSettings } from "../../../../src/model/settings/settings.ts";
 import { applySettings } from "../../../../src/settings/apply.ts";
 import { changeSetting } from "../../../../src/settings/change.ts";
 import { serveDashboards } from "../../../sim/programs/monitor.ts";

@@ -4,7 +4,7 @@ import { metricsOf } from "../../../../src/health/monitor/metrics.ts";
 import { readReport, reportText } from "../../../../src/health/monitor/peers.ts";
 import { watchProtection } from "../../../../src/health/monitor/protection.ts";
 import { viewOf } from "../../../../src/health/monitor/sampler.ts";
-import { factsOf } from "../../../../src/pve/node-facts.ts";
+import { factsOf } from "../../../../src/model/inspection/node-facts.ts";
 
 const NOW = 1_800_000_000_000;
 const SYNCED = `__replicate_100-0_${NOW / 1000 - 600}__`;

@@ -6,10 +6,10 @@ import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { planMigration } from "../../../../src/links/bandwidth/migration.ts";
 import { applyShaping } from "../../../../src/links/bandwidth/plan.ts";
-import { openCluster } from "../../../../src/pve/cluster.ts";
+import { openCluster } from "../../../../src/model/cluster.ts";
+import { BANDWIDTH_FILE } from "../../../../src/model/records/bandwidth.ts";
+import { NO_UPLINKS } from "../../../../src/model/uplinks.ts";
 import { goesThroughTunnel } from "../../../../src/pve/datacenter.ts";
-import { BANDWIDTH_FILE } from "../../../../src/pve/state/bandwidth.ts";
-import { NO_UPLINKS } from "../../../../src/pve/uplinks.ts";
 import { fakeHost } from "../../fake-host.ts";
 
 test.each([

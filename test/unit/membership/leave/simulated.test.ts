@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import type { Ui } from "../../../../src/host/ui.ts";
 import { leaveCluster } from "../../../../src/membership/leave/leave.ts";
-import type { Cluster } from "../../../../src/pve/cluster.ts";
+import type { Cluster } from "../../../../src/model/cluster.ts";
 import { MASTER_CONF } from "../../../sim/database.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import { failoverFrom } from "../../guests/migrate/simulated.ts";

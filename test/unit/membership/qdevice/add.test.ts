@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import type { Ui } from "../../../../src/host/ui.ts";
 import { addQdevice } from "../../../../src/membership/qdevice/qdevice.ts";
-import type { Cluster } from "../../../../src/pve/cluster.ts";
+import type { Cluster } from "../../../../src/model/cluster.ts";
 import { HA_NOTE } from "../../../../src/pve/ha/disarm.ts";
 import { MASTER_CONF } from "../../../sim/database.ts";
 import { failEachCommand } from "../../../sim/fail-each.ts";

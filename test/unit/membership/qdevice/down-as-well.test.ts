@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import type { Ui } from "../../../../src/host/ui.ts";
 import { recoverCluster } from "../../../../src/membership/recover/recover.ts";
 import { removeFromCluster } from "../../../../src/membership/remove/remove.ts";
-import type { Cluster } from "../../../../src/pve/cluster.ts";
+import type { Cluster } from "../../../../src/model/cluster.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { failover } from "../../guests/failover/on-simulator.ts";
 

@@ -4,11 +4,11 @@ import type { Ui } from "../../../../src/host/ui.ts";
 import { leaveCluster } from "../../../../src/membership/leave/leave.ts";
 import { removeQdeviceHere } from "../../../../src/membership/qdevice/qdevice.ts";
 import { removeFromCluster } from "../../../../src/membership/remove/remove.ts";
-import type { Cluster } from "../../../../src/pve/cluster.ts";
+import type { Cluster } from "../../../../src/model/cluster.ts";
+import { LEAVE_STATE } from "../../../../src/model/records/leave.ts";
+import { needsQdevice, QDEVICE_RECORD } from "../../../../src/model/records/qdevice.ts";
 import { qdeviceSection } from "../../../../src/pve/corosync/qdevice.ts";
 import { HA_NOTE } from "../../../../src/pve/ha/disarm.ts";
-import { LEAVE_STATE } from "../../../../src/pve/state/leave.ts";
-import { needsQdevice, QDEVICE_RECORD } from "../../../../src/pve/state/qdevice.ts";
 import { MASTER_CONF } from "../../../sim/database.ts";
 import { certifyQdevice } from "../../../sim/programs/qdevice.ts";
 import {

@@ -4,7 +4,7 @@ import { diagnose } from "../../../../src/health/diagnose.ts";
 import { dismissConflicts } from "../../../../src/membership/recover/dismiss.ts";
 import { renumberDuplicate } from "../../../../src/membership/recover/duplicate.ts";
 import { recoverCluster } from "../../../../src/membership/recover/recover.ts";
-import { listLostPeriods } from "../../../../src/pve/split/periods.ts";
+import { listLostPeriods } from "../../../../src/model/splits/periods.ts";
 import { macOf } from "../../../sim/cards.ts";
 import { splitCorosync } from "../../../sim/programs/cluster-split.ts";
 import { killAtEachChange, type Simulator, simulate, type Work } from "../../../sim/simulator.ts";

@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import type { Ui } from "../../../../src/host/ui.ts";
 import { YIELDS_TO } from "../../../../src/membership/recover/facts.ts";
 import { recoverCluster } from "../../../../src/membership/recover/recover.ts";
-import type { Cluster } from "../../../../src/pve/cluster.ts";
+import type { Cluster } from "../../../../src/model/cluster.ts";
 import { failEachCommand } from "../../../sim/fail-each.ts";
 import { splitCorosync } from "../../../sim/programs/cluster-split.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";

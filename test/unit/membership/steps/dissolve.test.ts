@@ -8,7 +8,7 @@ import {
   finishDissolving,
   unfinishedDissolving,
 } from "../../../../src/membership/steps/dissolve-cluster.ts";
-import { CREATED_STATE, isYoung } from "../../../../src/pve/state/created.ts";
+import { CREATED_STATE, isYoung } from "../../../../src/model/records/created.ts";
 import type { ClusterStatus } from "../../../../src/pve/types.ts";
 import { type FakeHost, fakeHost } from "../../fake-host.ts";
 

@@ -46,7 +46,10 @@ export async function protect(verb: string, files: Readonly<Record<string, strin
     if (text !== undefined) writeFileSync(join(root, path), text, { mode: 0o755 });
   }
   const env = { TAILMOX_ROOT: root, PATH: `${root}/bin:${process.env.PATH}` };
-  const result = await run(["sh", join(projectDir, "src/pve/zfs/protect.sh"), verb], { cwd: root, env });
+  const result = await run(["sh", join(projectDir, "src/model/protection/protect.sh"), verb], {
+    cwd: root,
+    env,
+  });
   return { ...result, log: read("log").split("\n").filter(Boolean) };
 }
 

@@ -11,9 +11,9 @@ import type { Step } from "../../../../src/host/step.ts";
 import { corosyncOrder, removeDropIn } from "../../../../src/membership/steps/corosync-drop-in.ts";
 import { type JoinSpec, joinCluster } from "../../../../src/membership/steps/join-cluster.ts";
 import { logIn } from "../../../../src/membership/steps/log-in.ts";
-import { hostsFile, planRestoredHosts, restoreHostsFile } from "../../../../src/pve/hosts-steps.ts";
-import { ARMED_FILE, JOINING_FILE, REPORT_FILE } from "../../../../src/pve/state/join-guard.ts";
-import { scheduleRenewal } from "../../../../src/pve/web-interface.ts";
+import { hostsFile, planRestoredHosts, restoreHostsFile } from "../../../../src/model/access/hosts-steps.ts";
+import { scheduleRenewal } from "../../../../src/model/access/web-interface.ts";
+import { ARMED_FILE, JOINING_FILE, REPORT_FILE } from "../../../../src/model/records/join-guard.ts";
 import { type FakeHost, fakeHost } from "../../fake-host.ts";
 import { memberWithKeys } from "../member-with-keys.ts";
 

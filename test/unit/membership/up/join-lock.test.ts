@@ -3,7 +3,7 @@ import { openGate } from "../../../../src/host/gate.ts";
 import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { joinLockOn } from "../../../../src/membership/up/join-lock.ts";
-import { lockHolder } from "../../../../src/pve/lock.ts";
+import { lockHolder } from "../../../../src/model/lock.ts";
 import type { ClusterStatus } from "../../../../src/pve/types.ts";
 import { fakeSystemd } from "../../pve/fake-systemd.ts";
 

@@ -4,7 +4,7 @@ import { closedGate } from "../../../../src/host/gate.ts";
 import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { logInAll } from "../../../../src/membership/lan/onto-tailnet.ts";
-import { fetchCertificate } from "../../../../src/pve/web-interface.ts";
+import { fetchCertificate } from "../../../../src/model/access/web-interface.ts";
 import { fakeHost } from "../../fake-host.ts";
 import { OPTIONS, silentProgress } from "./options.ts";
 

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
-import { AUTO_REPLICATE, REPLICATE_WINDOW } from "../../../../../src/pve/settings/keys.ts";
-import { QUEUE_FILE } from "../../../../../src/pve/state/initial-syncs.ts";
-import { REPLICAS_STATE } from "../../../../../src/pve/state/replicas.ts";
-import { RESTORES_STATE } from "../../../../../src/pve/state/restores.ts";
-import { UPGRADE_RECORD } from "../../../../../src/pve/state/upgrade.ts";
+import { QUEUE_FILE } from "../../../../../src/model/records/initial-syncs.ts";
+import { REPLICAS_STATE } from "../../../../../src/model/records/replicas.ts";
+import { RESTORES_STATE } from "../../../../../src/model/records/restores.ts";
+import { UPGRADE_RECORD } from "../../../../../src/model/records/upgrade.ts";
+import { AUTO_REPLICATE, REPLICATE_WINDOW } from "../../../../../src/model/settings/keys.ts";
 import { applySettings } from "../../../../../src/settings/apply.ts";
 import { withMark } from "../../../../../src/testbed/vms.ts";
 import { JOBS } from "../../../../sim/programs/replication.ts";

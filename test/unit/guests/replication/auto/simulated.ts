@@ -1,10 +1,10 @@
 import { expect } from "bun:test";
 import { replicationPart } from "../../../../../src/guests/index.ts";
 import { replicateAutomatically } from "../../../../../src/guests/replication/replicate.ts";
+import { QUEUE_FILE } from "../../../../../src/model/records/initial-syncs.ts";
+import { AUTO_REPLICATE, REPLICATE_RATE } from "../../../../../src/model/settings/keys.ts";
+import { type SettingChange, writeSettings } from "../../../../../src/model/settings/settings.ts";
 import { setting } from "../../../../../src/pve/files/section-file.ts";
-import { AUTO_REPLICATE, REPLICATE_RATE } from "../../../../../src/pve/settings/keys.ts";
-import { type SettingChange, writeSettings } from "../../../../../src/pve/settings/settings.ts";
-import { QUEUE_FILE } from "../../../../../src/pve/state/initial-syncs.ts";
 import { applySettings } from "../../../../../src/settings/apply.ts";
 import { jobsOf } from "../../../../sim/programs/replication.ts";
 import { type Layout, type Simulator, simulate, type Work } from "../../../../sim/simulator.ts";

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
-import { REPLICATE_RATE, REPLICATE_WINDOW, SITE } from "../../../../../src/pve/settings/keys.ts";
-import { forNode } from "../../../../../src/pve/settings/settings.ts";
-import { QUEUE_FILE } from "../../../../../src/pve/state/initial-syncs.ts";
-import { PLANNED_ABSENCE_FILE } from "../../../../../src/pve/state/planned-absence.ts";
+import { QUEUE_FILE } from "../../../../../src/model/records/initial-syncs.ts";
+import { PLANNED_ABSENCE_FILE } from "../../../../../src/model/records/planned-absence.ts";
+import { REPLICATE_RATE, REPLICATE_WINDOW, SITE } from "../../../../../src/model/settings/keys.ts";
+import { forNode } from "../../../../../src/model/settings/settings.ts";
 import { fillPool, freePool, POOL_BYTES, reservations, WRITE_BYTES } from "../../../../sim/pool-space.ts";
 import { HARDWARE } from "../../../../sim/programs/node-facts.ts";
 import { POOL, takeSnapshot, volumeOn } from "../../../../sim/programs/zfs.ts";

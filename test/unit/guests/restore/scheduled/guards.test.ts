@@ -5,12 +5,12 @@ import { retentionIn } from "../../../../../src/guests/restore/scheduled/duties.
 import { readGuests } from "../../../../../src/guests/restore/scheduled/guests.ts";
 import { findPrunable } from "../../../../../src/guests/restore/scheduled/prune.ts";
 import { repair } from "../../../../../src/guests/restore/scheduled/repair.ts";
-import type { Cluster } from "../../../../../src/pve/cluster.ts";
-import { RESTORE_POINTS } from "../../../../../src/pve/settings/keys.ts";
-import { readSettings } from "../../../../../src/pve/settings/settings.ts";
-import { FAILOVERS_FILE, type Failover } from "../../../../../src/pve/state/failovers.ts";
-import { RESTORING_STATE } from "../../../../../src/pve/state/switches.ts";
-import { pointSnapshot } from "../../../../../src/pve/zfs/names.ts";
+import type { Cluster } from "../../../../../src/model/cluster.ts";
+import { FAILOVERS_FILE, type Failover } from "../../../../../src/model/records/failovers.ts";
+import { RESTORING_STATE } from "../../../../../src/model/records/switches.ts";
+import { RESTORE_POINTS } from "../../../../../src/model/settings/keys.ts";
+import { readSettings } from "../../../../../src/model/settings/settings.ts";
+import { pointSnapshot } from "../../../../../src/storage/zfs/names.ts";
 import { POOL, snapshotOn } from "../../../../sim/programs/zfs.ts";
 import { slowLinks } from "../../../../sim/programs/zfs-streams.ts";
 import type { Simulator } from "../../../../sim/simulator.ts";

@@ -1,0 +1,68 @@
+import type { Host } from "../host/host.ts";
+import type { StateFile } from "../host/state-file.ts";
+import { type CorosyncConfig, openCorosyncConfig } from "../pve/corosync/publish.ts";
+import type { Guests } from "../pve/guests/guests.ts";
+import { openGuests } from "../pve/guests/guests.ts";
+import type { Ha } from "../pve/ha/ha.ts";
+import { openHa } from "../pve/ha/ha.ts";
+import { isOnline, noCluster, readMembership } from "../pve/membership.ts";
+import type { Nodes } from "../pve/nodes.ts";
+import { openNodes } from "../pve/nodes.ts";
+import type { Replication } from "../pve/replication/replication.ts";
+import { openReplication } from "../pve/replication/replication.ts";
+import type { ClusterStatus, Membership } from "../pve/types.ts";
+import { type Inspection, type InspectOptions, inspectCluster } from "./inspection/inspect.ts";
+import { type LockOptions, withLock } from "./lock.ts";
+import type { State } from "./records/access.ts";
+import { openState } from "./records/access.ts";
+import { readSitesWithStorages, type SitesWithStorages } from "./storages/by-site.ts";
+
+/** A Proxmox VE cluster, as seen from one of its nodes. A command opens one and hands it to its feature. */
+export interface Cluster extends Nodes {
+  /** The cheap view: the node list with votes and quorum, as this node sees it. Throws E_PVE_DOWN. */
+  membership(): Promise<Membership>;
+  /** Like `membership`, but throws E_NO_CLUSTER on a standalone host. */
+  status(): Promise<ClusterStatus>;
+  /** The stored sites with their nodes, votes and storages. It only reads files. */
+  sites(): Promise<SitesWithStorages>;
+  /** Whether this node is in contact with another one. It only reads a file, so it is cheap enough to poll. */
+  isOnline(node: string): Promise<boolean>;
+  /**
+   * The thorough view: what every node reports about itself. It costs one round trip per node, and works while /etc/pve
+   * hangs. Returns undefined on a standalone host.
+   */
+  inspect(options: InspectOptions): Promise<Inspection | undefined>;
+  /**
+   * Runs `work` under the cluster-wide lock. `purpose` follows this node's name in what waiting hosts show, such as
+   * "is leaving". Throws E_JOIN_LOCKED or E_MEMBER_UNREACHED.
+   */
+  withLock<T>(purpose: string, work: (lockNode: Host) => Promise<T>, options?: LockOptions): Promise<T>;
+  readonly corosync: CorosyncConfig;
+  readonly guests: Guests;
+  readonly replication: Replication;
+  readonly ha: Ha;
+  state<T>(file: StateFile<T>): State<T>;
+}
+
+/** Opening reads nothing, and the object caches nothing. */
+export function openCluster(here: Host): Cluster {
+  const nodes = openNodes(here);
+  return {
+    ...nodes,
+    membership: () => readMembership(here),
+    status: async () => {
+      const membership = await readMembership(here);
+      if (membership.kind === "member") return membership.cluster;
+      throw noCluster(await nodes.ownName());
+    },
+    sites: () => readSitesWithStorages(here),
+    isOnline: (node) => isOnline(here, node),
+    inspect: (options) => inspectCluster(here, options),
+    withLock: (purpose, work, options) => withLock(nodes, purpose, work, options),
+    corosync: openCorosyncConfig(here),
+    guests: openGuests(nodes),
+    replication: openReplication(nodes),
+    ha: openHa(nodes),
+    state: (file) => openState(here, file),
+  };
+}

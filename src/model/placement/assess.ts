@@ -1,0 +1,238 @@
+/**
+ * Decides whether a guest can start on another node, from which data, and without what. Every command that starts, moves
+ * or vouches for a guest asks here. It is pure: the facts come from cluster-facts.ts and node-facts.ts.
+ */
+
+import { dirname } from "node:path/posix";
+import { byBootOrder, type GuestSetup, isMeantToRun } from "../../pve/guests/guest.ts";
+import { isAvailableOn } from "../../pve/guests/storage.ts";
+import { isRecoveredByHa, nodeAffinityOf, preferredNodes } from "../../pve/ha/rules.ts";
+import type { ClusterFacts } from "../guests/cluster-facts.ts";
+import { backingOf, servingGuests } from "../storages/locate.ts";
+import { type Assessment, type AssessOptions, isRisky } from "./assessment.ts";
+import { Context } from "./checks/context.ts";
+import { checkCpuCount, checkDefaultArch, checkKvm, checkMachine, checkMemory } from "./checks/cpu.ts";
+import { checkBootDevice } from "./checks/devices.ts";
+import { checkOf } from "./checks/keys.ts";
+import { checkSpace } from "./checks/space.ts";
+import { checkAvoided, checkHa, checkProperties } from "./checks/state.ts";
+import { checkVolumes, replicaNodes } from "./checks/volumes.ts";
+import type { NodeFacts } from "./node-facts.ts";
+import { failsOverOnlyByName } from "./routers.ts";
+
+export function assessGuest(
+  cluster: ClusterFacts,
+  guest: GuestSetup,
+  node: NodeFacts,
+  options: AssessOptions = {},
+): Assessment {
+  const context = new Context(cluster, guest, node, options);
+  const source = checkVolumes(context);
+  // Without its data, nothing else about the guest matters on this node.
+  if (source.kind === "none")
+    return {
+      node: node.name,
+      source,
+      obstacles: context.obstacles,
+      adjustments: [],
+      cards: [],
+      unknowns: [...context.unknowns],
+      remarks: [],
+    };
+  if (guest.tool === "qm")
+    for (const check of [checkDefaultArch, checkCpuCount, checkMachine]) check(context);
+  for (const [key, value] of context.settings) {
+    const check = checkOf(guest.tool, key);
+    if (check) check(context, key, value);
+    else context.unknowns.add(`tailmox does not know the setting ${key}, and cannot check it`);
+  }
+  if (guest.tool === "qm") for (const check of [checkKvm, checkBootDevice]) check(context);
+  checkMemory(context);
+  checkSpace(context, source);
+  checkProperties(context);
+  checkHa(context, source);
+  checkAvoided(context);
+  return {
+    node: node.name,
+    source,
+    obstacles: context.obstacles,
+    adjustments: [...context.adjustments.values()],
+    cards: context.cards,
+    unknowns: [...context.unknowns],
+    remarks: [...context.remarks],
+  };
+}
+
+/**
+ * Assesses the guest on each of these nodes that remains, and returns the best first: one where it starts, with
+ * all of its data, and from the newest replica, because replication continues from the guest's new node and overwrites
+ * all other replicas. Equal nodes keep their order.
+ */
+export function assessOnNodes(
+  cluster: ClusterFacts,
+  guest: GuestSetup,
+  nodes: readonly NodeFacts[],
+  options: AssessOptions = {},
+): Assessment[] {
+  const home = nodes.find(({ name }) => name === guest.home);
+  const assessments = nodes
+    .filter((node) => node !== home && !options.lost?.has(node.name))
+    .map((node) => assessGuest(cluster, guest, node, { ...(home && { home }), ...options }));
+  const rank = (one: Assessment) => [
+    Number(one.obstacles.length > 0),
+    ["shared", "replica", "backup", "none"].indexOf(one.source.kind),
+    one.source.kind === "none" ? -one.unknowns.length : 0,
+    // The node to which the guest is meant to be replicated explains best what is missing.
+    Number(one.source.kind === "none" && !replicaNodes(cluster, guest).includes(one.node)),
+    Number(
+      one.source.kind === "none" &&
+        !couldHoldReplica(
+          guest,
+          nodes.find(({ name }) => name === one.node),
+        ),
+    ),
+    one.adjustments.filter(isRisky).length,
+    -dataTime(one),
+    one.obstacles.length,
+    one.unknowns.length,
+    one.adjustments.length,
+    one.cards.filter(({ kind }) => kind !== "home").length,
+  ];
+  const byRank = (a: Assessment, b: Assessment) => {
+    const other = rank(b);
+    return (
+      rank(a)
+        .map((value, index) => value - (other[index] ?? 0))
+        .find(Boolean) ?? 0
+    );
+  };
+  const isLeftToHa = (options.purpose ?? "failover") === "failover" && isRecoveredByHa(cluster.ha, guest.id);
+  const ranked = assessments.sort(byRank);
+  return isLeftToHa ? withChoiceOfHa(cluster, guest, ranked) : ranked;
+}
+
+/** Whether the node has the storage and the pool of each of the guest's ZFS disks. */
+function couldHoldReplica({ disks }: GuestSetup, node: NodeFacts | undefined): boolean {
+  return disks.every(
+    ({ storage, dataset }) =>
+      !storage ||
+      !dataset ||
+      (node && isAvailableOn(storage, node.name) && node.datasets?.has(dirname(dataset))),
+  );
+}
+
+/** HA chooses a node by its rules alone. If the guest cannot start there, it ends in HA's error state. */
+function withChoiceOfHa(
+  { ha }: ClusterFacts,
+  { id, home, tool }: GuestSetup,
+  ranked: Assessment[],
+): Assessment[] {
+  const affinity = nodeAffinityOf(ha, id);
+  const choices = preferredNodes(
+    affinity,
+    ranked.map(({ node }) => node),
+  );
+  // HA does not look at free memory, and it avoids a node that a rule forbids.
+  const failure = ranked
+    .filter(
+      ({ node, obstacles, source, unknowns }) =>
+        choices.includes(node) &&
+        !obstacles.some(({ key }) => key === "ha") &&
+        !(source.kind === "none" && unknowns.length > 0),
+    )
+    .flatMap(({ node, obstacles }) =>
+      obstacles.filter(({ key }) => key !== "memory").map(({ why, fix }) => ({ node, why, fix })),
+    )[0];
+  const able = ranked.filter(({ obstacles }) => obstacles.length === 0);
+  if (!failure) return [...new Set([...able.filter(({ node }) => choices.includes(node)), ...ranked])];
+  const names = [home, ...able.map(({ node }) => node)];
+  const ownRule = `ha-manager rules add node-affinity guest-${id} --resources ${tool === "qm" ? "vm" : "ct"}:${id} --nodes ${names.join()} --strict 1 (in Proxmox VE 8, use a restricted HA group)`;
+  // Taking a node out of a rule that other guests share could take away the only node that can start them.
+  const restrict = affinity?.isShared
+    ? `take it out of ${affinity.title}, then: ${ownRule}`
+    : (affinity?.setNodes(new Map(names.map((name) => [name, affinity.priorities.get(name) ?? 0]))) ??
+      ownRule);
+  const fix = `${failure.fix}; or keep it off ${failure.node}: ${restrict}`;
+  const obstacle = {
+    key: "ha",
+    why: `HA may recover it on ${failure.node}, where it cannot start: ${failure.why}`,
+    fix,
+  };
+  return ranked.map((one) => (able.includes(one) ? { ...one, obstacles: [obstacle] } : one));
+}
+
+/** The time of the data from which the guest starts, or 0 if it is current or there is none. */
+function dataTime({ source }: Assessment): number {
+  return source.kind === "replica" ? source.syncedMs : source.kind === "backup" ? source.backup.timeMs : 0;
+}
+
+export interface Placed extends Assessment {
+  readonly guest: GuestSetup;
+}
+
+/** A guest that stays where it is. */
+export interface Left {
+  readonly guest: GuestSetup;
+  readonly why: string;
+  /** The storage that it needs, and whose server the same failover starts. */
+  readonly waitsFor?: string;
+  /** That of the node that comes closest. */
+  readonly assessment?: Assessment | undefined;
+}
+
+/**
+ * Gives each guest the best node that can start it; among equals, the one with the most free memory. The guests that
+ * are meant to run choose first: the servers of storages, and then the others in their boot order.
+ */
+export function placeGuests(
+  cluster: ClusterFacts,
+  guests: readonly GuestSetup[],
+  facts: readonly NodeFacts[],
+  options: AssessOptions = {},
+): { readonly placed: Placed[]; readonly left: Left[] } {
+  let nodes = facts;
+  const placed: Placed[] = [];
+  const left: Left[] = [];
+  const servers = cluster.storages.flatMap((storage) => servingGuests(backingOf(cluster, storage)));
+  const restarted = new Map(options.restarted);
+  const startsUnnamed = (guest: GuestSetup) => isMeantToRun(guest) && !failsOverOnlyByName(cluster, guest);
+  const first = (guest: GuestSetup) => (startsUnnamed(guest) ? 1 + Number(servers.includes(guest.id)) : 0);
+  const free = ({ hardware }: NodeFacts) => hardware?.freeBytes ?? 0;
+  for (const guest of guests.toSorted((a, b) => first(b) - first(a) || byBootOrder(a, b))) {
+    const [best, ...others] = assessOnNodes(
+      cluster,
+      guest,
+      nodes.toSorted((a, b) => free(b) - free(a)),
+      { ...options, restarted },
+    );
+    if (!best || best.obstacles.length > 0) {
+      const why = best?.obstacles.map((one) => one.why).join("; ") ?? "no other node is reachable";
+      left.push({ guest, why, assessment: best });
+      continue;
+    }
+    const newer = others.filter((one) => one.source.kind === "replica" && dataTime(one) > dataTime(best));
+    const unread = replicaNodes(cluster, guest).filter(
+      (name) => !options.lost?.has(name) && !nodes.some((one) => one.name === name && one.datasets),
+    );
+    const remarks = [
+      ...newer.map(
+        ({ node, obstacles, adjustments }) =>
+          `${node} has a newer replica, which is not used: ${[...obstacles, ...adjustments.filter(isRisky)][0]?.why ?? "HA does not choose it"}`,
+      ),
+      ...(best.source.kind === "shared" ? [] : unread).map(
+        (name) => `${name} may have a newer replica, but is unreachable`,
+      ),
+      ...best.remarks,
+    ];
+    nodes = nodes.map((node) => (node.name === best.node ? withGuest(node, guest) : node));
+    if (isMeantToRun(guest)) restarted.set(guest.id, best);
+    placed.push({ ...best, guest, remarks });
+  }
+  return { placed: placed.sort((a, b) => byBootOrder(a.guest, b.guest)), left };
+}
+
+/** The facts of a node after this guest has started there. */
+export function withGuest(node: NodeFacts, { memoryBytes }: GuestSetup): NodeFacts {
+  const { hardware } = node;
+  return { ...node, hardware: hardware && { ...hardware, freeBytes: hardware.freeBytes - memoryBytes } };
+}

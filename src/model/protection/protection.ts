@@ -1,0 +1,200 @@
+import { UserError } from "../../errors.ts";
+import { lastLines } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
+import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
+import { assertUnmasked, isMasked } from "../../host/mask.ts";
+import { copyProgram, hasCurrentProgram, programFor, versionThere } from "../../host/program.ts";
+import { PROGRAM } from "../../host/programs.ts";
+import { type Failure, runOrThrow } from "../../host/run.ts";
+import { runsReplacedScript } from "../../host/running-unit.ts";
+import type { Step } from "../../host/step.ts";
+import { hasFiles, installUnit, isActive, isActiveOrMasked, unitFile } from "../../host/unit.ts";
+import { VERSION } from "../../version.ts";
+import { hasCurrentTimer, installTimer } from "../parts/timer.ts";
+import PERIODS_TEXT from "../splits/periods.pl" with { type: "text" };
+import { PERIODS_SCRIPT } from "../splits/periods.ts";
+import GIVE_WAY_TEXT from "./give-way.pl" with { type: "text" };
+import SCRIPT from "./protect.sh" with { type: "text" };
+
+/*
+ * Installs the protection of unreplicated data on a node. It has two halves. protect.sh always runs and only ever adds
+ * holds and copies of /etc/pve; it is a shell script so that it can run early in the boot and costs little memory.
+ * tailmox itself runs only while there are holds, and decides what becomes of them (src/guests/failover/holds.ts).
+ * give-way.pl runs beside protect.sh, and keeps the holds from making a restore, a deletion or a rollback in Proxmox fail.
+ */
+
+export const PROTECT_UNIT = "tailmox-protect.service";
+export const COMPARE_UNIT = "tailmox-compare.service";
+/** Here protect.sh records the datasets of the ZFS storages, and the guests that have replication jobs. */
+export const REPLICATED_FILE = "/var/lib/tailmox/replicated";
+/** Here protect.sh records ZFS's error messages when it cannot take a hold. */
+export const HOLD_ERRORS_FILE = "/run/tailmox/hold-errors";
+/** The same for the copies of /etc/pve. */
+export const COPY_ERRORS_FILE = "/run/tailmox/copy-errors";
+export const LIST_POOLS: Argv = ["zfs", "list", "-H", "-d0", "-o", "name"];
+
+export const SCRIPT_PATH = "/var/lib/tailmox/protect.sh";
+export const GIVE_WAY_SCRIPT = "/var/lib/tailmox/give-way.pl";
+const VIEW_FILE = "/run/tailmox/guest-view";
+
+/** sshd waits for the holds, but for a minute at most and also if they fail, so that nobody is locked out. */
+const PROTECT = `# Written by tailmox. See: tailmox help takeover
+[Unit]
+Description=tailmox: protects data that has not been replicated
+After=zfs-import.target zfs-mount.service
+Before=ssh.service
+ConditionPathExists=${PROGRAM}
+StartLimitIntervalSec=0
+
+[Service]
+Environment=LC_ALL=C
+ExecStartPre=-/bin/sh ${SCRIPT_PATH} hold
+ExecStart=/bin/sh ${SCRIPT_PATH} watch
+TimeoutStartSec=60
+TimeoutStopSec=5
+Restart=always
+RestartSec=10
+
+[Install]
+WantedBy=multi-user.target
+`;
+
+const COMPARE = `# Written by tailmox. ${PROTECT_UNIT} starts it, and it ends when no holds are left.
+[Unit]
+Description=tailmox: compares held volumes with each guest's current node
+After=pve-cluster.service
+StartLimitIntervalSec=0
+
+[Service]
+Type=exec
+ExecStart=${PROGRAM} takeover --compare
+Environment=HOME=/root
+TimeoutStopSec=5
+Restart=on-failure
+RestartSec=10
+`;
+
+const PROTECT_FILE = unitFile(PROTECT_UNIT, PROTECT);
+const FILES = [
+  { path: PERIODS_SCRIPT, text: PERIODS_TEXT },
+  { path: GIVE_WAY_SCRIPT, text: GIVE_WAY_TEXT },
+  { path: SCRIPT_PATH, text: SCRIPT },
+  unitFile(COMPARE_UNIT, COMPARE),
+  PROTECT_FILE,
+];
+
+/**
+ * Returns a step for each of these nodes that lacks the protection or has an outdated one. If a step fails,
+ * the command warns and goes on, unless the node is `required`: there it needs tailmox itself.
+ */
+export async function protectionSteps(
+  nodes: readonly Host[],
+  required: readonly Host[] = [],
+): Promise<Step[]> {
+  const steps = [...new Map(nodes.map((node) => [node.name, node])).values()].map(async (node) => {
+    if (await isProtected(node)) return [];
+    const step: Step = {
+      name: "data protection",
+      title: protectionTitle(node.name),
+      why: "after an outage, nothing may overwrite what exists only on that node; a timer keeps the node up to date",
+      usually: "usually 3 s",
+      optional: required.some(({ name }) => name === node.name) ? undefined : protectionTitle(node.name),
+      check: async () => false,
+      do: () => installProtection(node),
+    };
+    return [step];
+  });
+  return (await Promise.all(steps)).flat();
+}
+
+export function protectionTitle(node: string): string {
+  return `install ${PROTECT_UNIT} and ${PROGRAM} on ${node}`;
+}
+
+async function isProtected(node: Reader): Promise<boolean> {
+  const [version = "0.0.0", isCurrent, hasTimer] = await Promise.all([
+    versionThere(node),
+    hasCurrentProtection(node),
+    hasCurrentTimer(node),
+  ]);
+  // The files of a newer tailmox are left alone.
+  if (Bun.semver.order(version, VERSION) > 0) return isActiveOrMasked(node, PROTECT_UNIT);
+  return version === VERSION && isCurrent && hasTimer;
+}
+
+/** The files alone prove nothing, because an update may have been interrupted before the restart. */
+export async function hasCurrentProtection(node: Reader): Promise<boolean> {
+  const [isRunning, hasCurrentFiles] = await Promise.all([
+    isActive(node, PROTECT_UNIT),
+    hasFiles(node, FILES),
+  ]);
+  if (!hasCurrentFiles) return false;
+  return (
+    (isRunning && !(await runsReplacedScript(node, PROTECT_UNIT, SCRIPT_PATH))) ||
+    isMasked(node, PROTECT_UNIT)
+  );
+}
+
+/** Installs what every node has: tailmox, the protection, and the timer that keeps the node up to date. */
+export async function installProtection(node: Host): Promise<string> {
+  if (!(await hasCurrentProgram(node))) await copyProgram(node, await programFor(node), VERSION);
+  if (!(await hasCurrentProtection(node))) {
+    await node.change({ what: `start ${PROTECT_UNIT}`, undo: `sh ${SCRIPT_PATH} remove` }, async (writer) => {
+      await noteView(writer);
+      // The files are flushed because the protection is needed most at the boot after a power failure.
+      await installUnit(writer, {
+        files: FILES,
+        enable: [PROTECT_FILE],
+        flush: [SCRIPT_PATH, PERIODS_SCRIPT, GIVE_WAY_SCRIPT],
+        restart: [PROTECT_UNIT],
+        unlessMasked: [PROTECT_UNIT, COMPARE_UNIT],
+        failure,
+      });
+    });
+  }
+  await installTimer(node);
+  return `${PROTECT_UNIT} ${(await isMasked(node, PROTECT_UNIT)) ? "stays masked" : "is running"} on ${node.name}`;
+}
+
+/** Starts the service's scripts again, also if all its files are in place. */
+export async function restartProtection(node: Host): Promise<string> {
+  await assertUnmasked(node, [PROTECT_UNIT]);
+  if (await hasCurrentProtection(node))
+    await node.change({ what: `restart ${PROTECT_UNIT}`, undo: "nothing to undo" }, (writer) =>
+      runOrThrow(writer, ["systemctl", "restart", PROTECT_UNIT], failure, { timeoutMs: 90_000 }),
+    );
+  return installProtection(node);
+}
+
+/**
+ * The watcher of an earlier release leaves no view for its successor, so this records one. That watcher then gets another
+ * round for the guests that moved before it, and the new one deals with those that move after it.
+ */
+async function noteView(writer: Writer): Promise<void> {
+  if (!(await isActive(writer, PROTECT_UNIT)) || (await writer.text(VIEW_FILE)) !== undefined) return;
+  await runOrThrow(writer, ["sh", "-c", SCRIPT, "tailmox", "note"], failure);
+  await clock.sleep(3_000);
+}
+
+export async function hasProtection(node: Reader): Promise<boolean> {
+  return (await node.text(SCRIPT_PATH)) !== undefined;
+}
+
+/** Releases the holds of a standalone host. Throws E_COPY_IN_THE_WAY on a cluster node that still has some. */
+export async function removeProtection(node: Host): Promise<void> {
+  const { exitCode, stderr } = await node.change(
+    { what: `remove ${PROTECT_UNIT}`, undo: "tailmox up" },
+    (writer) => writer.run(["sh", SCRIPT_PATH, "remove"], { timeoutMs: 600_000 }),
+  );
+  if (exitCode === 0) return;
+  throw new UserError("E_COPY_IN_THE_WAY", `${node.name} still has ZFS holds that only tailmox releases`, {
+    likely: lastLines(stderr, 3),
+    fix: `on ${node.name}, release them as this list says, and then run the same command again: tailmox doctor --space`,
+  });
+}
+
+const failure: Failure = (command, likely) =>
+  new UserError("E_COMMAND_FAILED", `${command} failed`, {
+    likely,
+    fix: `check systemctl status ${PROTECT_UNIT}, then run the same command again`,
+  });

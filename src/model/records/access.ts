@@ -1,0 +1,65 @@
+import type { Host, Reader, Writer } from "../../host/host.ts";
+import { formatState, isClusterWide, parseState, type StateFile } from "../../host/state-file.ts";
+import { readPveFile } from "../../pve/files/pve-files.ts";
+import { type TextUpdate, updatePveFile } from "../../pve/files/write.ts";
+
+/** Computes the new content from the present one. Undefined stands for no file. It may be called several times. */
+type Update<T> = (current: T | undefined) => T | undefined;
+
+/** One of tailmox's own files, as seen from a node. */
+export interface State<T> {
+  /** Returns undefined only if there is no such file. Throws if it is damaged or from a newer release. */
+  read(): Promise<T | undefined>;
+  /** `updateState` as one change of the host. It makes no change if the content would stay the same. */
+  update(change: Parameters<Host["change"]>[0], update: Update<T>): Promise<void>;
+}
+
+export function openState<T>(host: Host, file: StateFile<T>): State<T> {
+  return {
+    read: async () => parseState(file, await readText(host, file), host.name),
+    async update(change, update) {
+      const text = await readText(host, file);
+      if (onText(host, file, update)(text) === text) return;
+      await host.change(change, (writer) => updateState(writer, file, update));
+    },
+  };
+}
+
+/**
+ * Changes a state file, and throws instead if it is damaged or from a newer release. A file in /etc/pve is updated by
+ * compare-and-swap. A node's own file has one writer at a time, which the run lock or its service ensures.
+ */
+export async function updateState<T>(writer: Writer, file: StateFile<T>, update: Update<T>): Promise<void> {
+  const edit = onText(writer, file, update);
+  if (isClusterWide(file)) await updatePveFile(writer, file.path, edit);
+  else await writeOwn(writer, file, edit(await writer.text(file.path)));
+}
+
+/** Replaces a state file whatever it contains, or deletes it for undefined. `waitMs` is as for `updatePveFile`. */
+export async function writeState<T>(
+  writer: Writer,
+  file: StateFile<T>,
+  value: T | undefined,
+  waitMs?: number,
+): Promise<void> {
+  const text = value === undefined ? undefined : formatState(file, value);
+  if (isClusterWide(file)) await updatePveFile(writer, file.path, () => text, waitMs);
+  else await writeOwn(writer, file, text);
+}
+
+function onText<T>({ name }: Reader, file: StateFile<T>, update: Update<T>): TextUpdate {
+  return (text) => {
+    const next = update(parseState(file, text, name));
+    if (next === undefined) return undefined;
+    // Parsed again, because `update` may have modified its argument.
+    return Bun.deepEquals(next, parseState(file, text, name)) ? text : formatState(file, next);
+  };
+}
+
+function readText<T>(reader: Reader, file: StateFile<T>): Promise<string | undefined> {
+  return isClusterWide(file) ? readPveFile(reader, file.path) : reader.text(file.path);
+}
+
+function writeOwn<T>(writer: Writer, { path, mode = 0o600 }: StateFile<T>, text: string | undefined) {
+  return text === undefined ? writer.remove(path) : writer.write(path, text, mode);
+}

@@ -1,0 +1,56 @@
+/**
+ * The configuration that a guest had when its data was saved, or at a scheduled restore point. Saved unreplicated changes
+ * usually have none.
+ */
+
+import type { Host, Reader } from "../../host/host.ts";
+import { readPveFile } from "../../pve/files/pve-files.ts";
+import { updatePveFile } from "../../pve/files/write.ts";
+import { type Failover, nameOf } from "./failovers.ts";
+
+/** A record of saved data, its name, or a scheduled point. */
+type Saved = Pick<Failover, "guest" | "takenMs"> | string | PointId;
+
+interface PointId {
+  readonly guest: string;
+  /** Such as "auto-20261228-2347". */
+  readonly point: string;
+}
+
+/** Only root may read it, because a configuration can contain the hash of a password. */
+const SAVED_CONFIGS = "/etc/pve/priv/tailmox-saved";
+
+function pathOf(saved: Saved): string {
+  if (typeof saved === "string") return `${SAVED_CONFIGS}/${saved}.conf`;
+  return pathOf("point" in saved ? `${saved.guest}-${saved.point}` : nameOf(saved));
+}
+
+/** The scheduled points whose configuration is stored. */
+export async function listPointConfigs(node: Reader): Promise<PointId[]> {
+  return (await node.list(SAVED_CONFIGS)).flatMap((name) => {
+    const [, guest, point] = /^(\d+)-(auto-\d{8}-\d{4})\.conf$/.exec(name) ?? [];
+    return guest && point ? { guest, point } : [];
+  });
+}
+
+export function readSavedConfig(node: Reader, saved: Saved): Promise<string | undefined> {
+  return readPveFile(node, pathOf(saved));
+}
+
+/** Keeps a configuration that is there already, so that a repeated step cannot replace it. Throws E_PVE_WRITE. */
+export async function saveConfig(host: Host, saved: Saved, text: string): Promise<void> {
+  if ((await readSavedConfig(host, saved)) !== undefined) return;
+  const what = `write ${pathOf(saved)}`;
+  await host.change({ what, undo: "see tailmox help restore" }, (writer) =>
+    updatePveFile(writer, pathOf(saved), (old) => old ?? text),
+  );
+}
+
+/** Throws E_PVE_WRITE. */
+export async function deleteSavedConfig(host: Host, saved: Saved): Promise<void> {
+  if ((await readSavedConfig(host, saved)) === undefined) return;
+  const what = `delete ${pathOf(saved)}`;
+  await host.change({ what, undo: "nothing" }, (writer) =>
+    updatePveFile(writer, pathOf(saved), () => undefined),
+  );
+}

@@ -1,0 +1,74 @@
+import { z } from "zod";
+import { line } from "../../host/json.ts";
+import type { StateFile } from "../../host/state-file.ts";
+import { nodeName } from "../../pve/membership.ts";
+import type { TestFailover } from "./failovers.ts";
+
+export const TEST_UNIT = "tailmox-test-failover.service";
+
+/** A guest with this Proxmox tag is left out of scheduled test failovers. */
+export const NO_TEST_TAG = "tailmox-no-test";
+
+/** The clones of scheduled tests have VMIDs from here on, above those of `failover --test`. */
+export const FIRST_SCHEDULED_VMID = 999_999_500;
+
+const guest = z.string().regex(/^\d{1,9}$/);
+
+const queuedJson = z.object({
+  guest,
+  /** The node on which a failover would start the guest, and which therefore tests it. */
+  on: nodeName,
+  queuedMs: z.number(),
+  /** How often its test has begun without coming to a result. */
+  attempts: z.number(),
+});
+export type QueuedTest = z.output<typeof queuedJson>;
+
+const resultJson = z.object({
+  guest,
+  outcome: z.enum(["passed", "failed", "skipped"]),
+  /** The sign of life that the clone gave, or the reason why it failed or was skipped. */
+  message: line,
+  atMs: z.number(),
+  /** How long a clone that passed took to boot. */
+  startMs: z.number().optional(),
+});
+export type TestResult = z.output<typeof resultJson>;
+
+export function testResultOf(
+  { guest, ok, words, startMs }: TestFailover["guests"][number],
+  atMs: number,
+): TestResult {
+  return { guest, outcome: ok ? "passed" : "failed", message: words, atMs, ...(ok && { startMs }) };
+}
+
+/** The newest result of each guest, by VMID. */
+export function newestResults(
+  byHand: readonly TestFailover[],
+  scheduled: readonly TestResult[],
+): Map<string, TestResult> {
+  const all = [
+    ...byHand.flatMap(({ guests, atMs }) => guests.map((one) => testResultOf(one, atMs))),
+    ...scheduled,
+  ];
+  return new Map(all.sort((a, b) => a.atMs - b.atMs).map((one) => [one.guest, one]));
+}
+
+const testsJson = z.object({
+  /** The next round is due at the first time of `schedule` after `afterMs`. */
+  nextTests: z.object({ schedule: line, afterMs: z.number() }),
+  testQueue: z.array(queuedJson),
+  /** The last result of each guest. */
+  testResults: z.array(resultJson),
+});
+export type ScheduledTests = z.output<typeof testsJson>;
+
+const TESTS_FILE = "/etc/pve/tailmox-test-failovers.json";
+
+/** It exists while test failovers are scheduled. */
+export const TESTS_STATE: StateFile<ScheduledTests> = {
+  path: TESTS_FILE,
+  schema: testsJson,
+  records: "when the next scheduled test failover is due, and the last results",
+  fix: `rm ${TESTS_FILE}, which loses only those results`,
+};

@@ -1,0 +1,153 @@
+/** The guests whose disks are being exchanged for saved data (src/guests/restore/make-live.ts). */
+
+import { z } from "zod";
+import { UserError } from "../../errors.ts";
+import type { Host, Reader } from "../../host/host.ts";
+import { line } from "../../host/json.ts";
+import { parseState, type StateFile } from "../../host/state-file.ts";
+import { readPveFile } from "../../pve/files/pve-files.ts";
+import { nodeName } from "../../pve/membership.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
+import { openState } from "./access.ts";
+
+const SWITCHES_FILE = "/etc/pve/tailmox-switches.json";
+const RESTORING_FILE = "/etc/pve/tailmox-restoring.json";
+
+const dataset = z.string().regex(/^\w[\w.:/ -]*$/);
+
+const switchJson = z.object({
+  guest: z.string().regex(/^\d{1,9}$/),
+  /** The node on which the disks are exchanged. */
+  node: nodeName,
+  /** Only during "switching" may the disks be from different histories. */
+  stage: z.enum(["planned", "switching", "switched"]),
+  /** The name of the saved data that becomes live. It is empty for one of the guest's own snapshots. */
+  source: z.string().regex(/^[\d-]*$/),
+  /** The node and the period in which the present state was written. `takenMs` gives it its name once it is saved. */
+  writtenOn: nodeName,
+  sinceMs: z.number(),
+  takenMs: z.number(),
+  disks: z.array(
+    z.object({
+      volume: dataset,
+      /** The dataset that takes the name `volume`. */
+      saved: dataset,
+      /** The guid of the last snapshot of `volume` that `saved` shares. It is empty if there is no such volume yet. */
+      origin: line,
+      isThick: z.boolean(),
+      /** The guid of the snapshot of which `saved` has yet to be made a clone. */
+      from: line.optional(),
+    }),
+  ),
+  /** What `tailmox restore` adds. */
+  restore: z
+    .object({
+      /** The VMID and the name of the restore point, as the owner gave them. */
+      of: z.string().regex(/^\d{1,9}$/),
+      point: line,
+      /** The guest's snapshot whose settings it gets. */
+      snapshot: line.optional(),
+      /** The attached volumes that the point does not have. They stay, and their content is saved with the others. */
+      unswitched: z.array(dataset),
+      /** The guest was deleted, so it has no present state. */
+      isDeleted: z.boolean().optional(),
+      mustStart: z.boolean(),
+      /** HA ignores the guest meanwhile. This is the state to give back. */
+      haState: z.string().regex(/^\w+$/).optional(),
+    })
+    .optional(),
+  /** The replication jobs that are paused meanwhile. */
+  jobs: z.array(line),
+});
+export type DataSwitch = z.output<typeof switchJson>;
+
+const switchesJson = z.object({ schemaVersion: z.literal(1), switches: z.array(switchJson) });
+
+export const SWITCHES_STATE: StateFile<z.output<typeof switchesJson>> = {
+  path: SWITCHES_FILE,
+  schema: switchesJson,
+  records: "the guests whose failover is being undone",
+  fix: `run mv ${SWITCHES_FILE} /root/. Do not unlock a guest that it lists before you have checked its disks with zfs list`,
+};
+
+/** The switches with `restore` have a file of their own, because an earlier release would finish them as an undo. */
+export const RESTORING_STATE: typeof SWITCHES_STATE = {
+  path: RESTORING_FILE,
+  schema: switchesJson,
+  records: "the guests that are going back to a restore point",
+  fix: `run mv ${RESTORING_FILE} /root/. Do not unlock a guest that it lists before you have checked its disks with zfs list`,
+};
+
+export const SWITCH_FILES = [SWITCHES_STATE, RESTORING_STATE];
+
+/** Throws E_STATE_FILE for a damaged or newer file. */
+async function readSwitches(node: Reader): Promise<DataSwitch[]> {
+  const found = SWITCH_FILES.map(
+    async (file) => parseState(file, await readPveFile(node, file.path))?.switches ?? [],
+  );
+  return (await Promise.all(found)).flat();
+}
+
+/** Leaves out the switches that a deletion or another failover of the guest has overtaken. */
+export async function readOpenSwitches({ here, homes }: ClusterConfig): Promise<DataSwitch[]> {
+  return (await readSwitches(here)).filter(({ guest, node, writtenOn, stage }) =>
+    [node, ...(stage === "planned" ? [writtenOn] : [])].includes(homes.get(guest) ?? ""),
+  );
+}
+
+/** The replication jobs that are disabled only because their guests' disks are being exchanged. */
+export async function readPausedJobs(config: ClusterConfig): Promise<string[]> {
+  return (await readOpenSwitches(config)).flatMap(({ stage, jobs }) => (stage === "switching" ? jobs : []));
+}
+
+/** Ends the switches of these guests that a failover has overtaken, which would count again once the guest is back. */
+export async function endOvertakenSwitches(
+  here: Host,
+  { homes }: ClusterConfig,
+  guests: readonly string[],
+): Promise<void> {
+  // `doctor` reports a damaged file, which must not keep a failover from ending.
+  for (const { guest, node, stage } of await readSwitches(here).catch(() => []))
+    if (guests.includes(guest) && stage !== "planned" && homes.get(guest) !== node)
+      await setSwitch(here, guest, undefined);
+}
+
+/** Replaces the record of a guest, or deletes it if `next` is undefined. Throws E_PVE_WRITE. */
+export async function setSwitch(here: Host, guest: string, next: DataSwitch | undefined): Promise<void> {
+  const what = `record the switch of guest ${guest} to its saved data: ${next?.stage ?? "ended"}`;
+  const own = next?.restore ? RESTORING_STATE : SWITCHES_STATE;
+  for (const file of SWITCH_FILES) {
+    const added = file === own && next ? [next] : [];
+    if (added.length === 0 && (await readPveFile(here, file.path)) === undefined) continue;
+    await openState(here, file).update({ what, undo: "see tailmox help restore" }, (current) => {
+      const switches = (current?.switches ?? []).filter((one) => one.guest !== guest).concat(added);
+      return switches.length === 0 ? undefined : { schemaVersion: 1, switches };
+    });
+  }
+}
+
+/** The command that finishes a switch. */
+export function undoCommand({
+  guest,
+  node,
+  restore,
+}: Pick<DataSwitch, "guest" | "node" | "restore">): string {
+  if (!restore) return `tailmox failback ${node} ${guest} --undo`;
+  return `tailmox restore ${restore.of} ${restore.point}${restore.of === guest ? "" : ` --as ${guest}`}`;
+}
+
+/** Throws E_MOVE while nothing else may touch the guest or its saved data. */
+export async function assertNotSwitching(
+  config: ClusterConfig,
+  guest: string,
+  isMove = false,
+): Promise<void> {
+  const found = (await readOpenSwitches(config)).find((one) => one.guest === guest);
+  // A restore that is overtaken after the exchange would never start its guest again.
+  if (found?.stage !== "switching" && !(found?.stage === "switched" && isMove && found.restore?.mustStart))
+    return;
+  throw new UserError("E_MOVE", `the disks of guest ${guest} are being exchanged for its saved data`, {
+    likely: `${found.restore ? "it is being restored" : "its failover is being undone"}, and that has not finished`,
+    fix: undoCommand(found),
+  });
+}

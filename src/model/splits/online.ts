@@ -1,0 +1,18 @@
+import type { PveNode } from "../../pve/nodes.ts";
+import type { Cluster } from "../cluster.ts";
+import { listLostPeriods } from "./periods.ts";
+
+/** The nodes that share this node's /etc/pve and accept a login, in the order of the node list. */
+export async function onlineNodes(cluster: Cluster): Promise<PveNode[]> {
+  const nodes = [...(await cluster.config()).members.keys()].map(async (name) => {
+    const reached = (await cluster.isOnline(name)) ? await cluster.tryNode(name) : undefined;
+    return reached?.kind === "host" ? [reached.host] : [];
+  });
+  return (await Promise.all(nodes)).flat();
+}
+
+/** Whether one of those nodes has changes that /etc/pve has lost, and that have yet to be put back. */
+export async function hasLostChanges(cluster: Cluster): Promise<boolean> {
+  const lost = await Promise.all((await onlineNodes(cluster)).map((node) => listLostPeriods(node)));
+  return lost.flat().length > 0;
+}

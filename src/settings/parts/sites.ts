@@ -1,0 +1,135 @@
+/** Keeps the stored sites complete: it detects those that are missing, and forgets those of hosts that are gone. */
+
+import { clock } from "../../host/clock.ts";
+import type { Reader } from "../../host/host.ts";
+import { usableState } from "../../host/state-file.ts";
+import type { Step } from "../../host/step.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { detectSites, QDEVICE } from "../../model/detect-sites.ts";
+import type { Part, PartContext } from "../../model/parts/part.ts";
+import { writeState } from "../../model/records/access.ts";
+import { QDEVICE_RECORD } from "../../model/records/qdevice.ts";
+import { SITE_DETECTION_STATE } from "../../model/records/settings.ts";
+import { QDEVICE_SITE, SITE } from "../../model/settings/keys.ts";
+import { forNode, type Setting, type Settings, writeSettings } from "../../model/settings/settings.ts";
+import { formatLayout, majorityWarnings } from "../../model/sites/layout.ts";
+import { assertNoNodeName } from "../../model/sites/names.ts";
+import { type Sites, sitesOf, siteWith } from "../../model/sites/sites.ts";
+import { MASTER_CONF } from "../../pve/corosync/files.ts";
+import { readPveFile } from "../../pve/files/pve-files.ts";
+import { readMembers } from "../../pve/membership.ts";
+
+export const sitesPart: Part = {
+  id: "sites",
+  title: "the sites",
+  settings: [SITE, QDEVICE_SITE],
+  async plan({ cluster, settings }) {
+    const { here } = cluster;
+    const sites = sitesOf(settings, (await readPveFile(here, MASTER_CONF)) ?? "");
+    if (sites.votes.size === 0) return { steps: [] };
+    // This throws for a value that cannot be used, which detection would not replace.
+    for (const setting of [QDEVICE_SITE, ...sites.unknown.map((node) => forNode(SITE, node))])
+      settings.get(setting);
+    const stale = await staleSettings(here, settings, sites);
+    const { open, isDue } = await readOpen(here, sites);
+    return {
+      isBookkeeping: true,
+      steps: [
+        ...(stale.length > 0 ? [forgetStep(stale)] : []),
+        ...(isDue ? [detectStep(cluster, open)] : []),
+      ],
+    };
+  },
+  preview,
+};
+
+/** Proxmox's own tools and older releases remove a host without its site, and its successor may be somewhere else. */
+async function staleSettings(here: Reader, { texts }: Settings, sites: Sites): Promise<Setting[]> {
+  const nodes = [...texts.keys()].flatMap((key) => /^site\.([^.]+)$/.exec(key)?.[1] ?? []);
+  const isQdeviceGone =
+    texts.has(QDEVICE_SITE.key) && !sites.qdevice && (await readPveFile(here, QDEVICE_RECORD)) === undefined;
+  return [
+    ...nodes.filter((node) => !sites.votes.has(node)).map((node) => forNode(SITE, node)),
+    ...(isQdeviceGone ? [QDEVICE_SITE] : []),
+  ];
+}
+
+function forgetStep(stale: readonly Setting[]): Step {
+  return {
+    name: "sites",
+    title: `forget the sites of hosts that have left the cluster (${stale.map(({ key }) => key).join(", ")})`,
+    usually: "usually under 1 s",
+    async do(here) {
+      await writeSettings(
+        here,
+        stale.map((setting) => [setting, undefined]),
+      );
+      return "forgotten";
+    },
+  };
+}
+
+/** The pause after a detection that left a site unknown. It doubles with each further one. */
+const [FIRST_PAUSE_MS, LONGEST_PAUSE_MS] = [4 * 60_000, 24 * 3_600_000];
+
+/** Finds the hosts whose site could be detected now, and whether it is time to try. */
+async function readOpen(here: Reader, sites: Sites) {
+  const members = await readMembers(here);
+  const online = [...sites.votes.keys()].filter((node) => members?.nodes.get(node)?.online);
+  const open = [
+    ...sites.unknown.filter((node) => online.includes(node)),
+    ...(sites.qdevice && sites.qdevice.site === undefined ? [QDEVICE] : []),
+  ];
+  const situation = `${formatLayout(sites)}; online: ${online.join(", ")}`;
+  const last = usableState(SITE_DETECTION_STATE, await here.text(SITE_DETECTION_STATE.path));
+  const { count = 0, atMs = 0 } = last?.situation === situation ? last : {};
+  const pauseMs = Math.min(FIRST_PAUSE_MS * 2 ** (count - 1), LONGEST_PAUSE_MS);
+  return { open, situation, count, isDue: open.length > 0 && Math.abs(clock.now() - atMs) >= pauseMs };
+}
+
+function detectStep(cluster: Cluster, hosts: readonly string[]): Step {
+  return {
+    name: "sites",
+    title: `detect the site of ${hosts.join(", ")}`,
+    usually: "usually 3 s",
+    async do(here) {
+      const sites = await detectSites(cluster);
+      const { open, situation, count } = await readOpen(here, sites);
+      if (open.length > 0) {
+        await here.change({ what: "note that a site could not be detected", undo: "nothing" }, (writer) =>
+          writeState(writer, SITE_DETECTION_STATE, { situation, atMs: clock.now(), count: count + 1 }),
+        );
+      }
+      return formatLayout(sites);
+    },
+  };
+}
+
+async function preview({ cluster, settings }: PartContext, previous: Settings): Promise<string[]> {
+  const conf = (await readPveFile(cluster.here, MASTER_CONF)) ?? "";
+  const [before, after] = [sitesOf(previous, conf), sitesOf(settings, conf)];
+  const namesOf = ({ all, qdevice }: Sites) => [...all.map(({ name }) => name), qdevice?.site ?? ""];
+  for (const name of namesOf(after))
+    if (!namesOf(before).includes(name)) assertNoNodeName(name, after.votes.keys());
+  const isUnset =
+    after.unknown.length > before.unknown.length || (before.qdevice?.site && !after.qdevice?.site);
+  return [
+    `Sites afterwards: ${formatLayout(after)}.`,
+    ...(isUnset ? ["tailmox then detects the missing site again."] : []),
+    ...regroupingNotes(before, after),
+    ...(majorityWarnings(before).length === 0 ? majorityWarnings(after) : []),
+  ];
+}
+
+/** Says what happens to nodes that were at one site, and how to get the other outcome. */
+export function regroupingNotes(before: Sites, after: Sites): string[] {
+  return before.all.flatMap(({ name, nodes }) => {
+    const moved = nodes.filter((node) => (siteWith(after, node)?.name ?? name) !== name);
+    const staying = nodes.filter((node) => !moved.includes(node));
+    const target = siteWith(after, moved[0] ?? "")?.name;
+    if (target === undefined || nodes.length === 1) return [];
+    return staying.length === 0
+      ? `${nodes.join(", ")} stay at one site. To separate a node afterwards: tailmox config set site.NODE NAME`
+      : `!! ${moved.join(", ")} no longer shares a site with ${staying.join(", ")}, so a replica between them counts as offsite. To rename the whole site instead: tailmox config set site.${name} ${target}`;
+  });
+}
