@@ -205,3 +205,8 @@ export function fingerprint(key: string): string {
   const digest = createHash("sha256").update(Buffer.from(blob, "base64")).digest("base64");
   return `SHA256:${digest.replace(/=+$/, "")}`;
 }
+
+/** The error for a node that does not answer, including one whose connection breaks in the middle of an operation. */
+export function unreached(node: string, likely: string): UserError {
+  return new UserError("E_MEMBER_UNREACHED", `${node} is unreachable`, { likely, fix: "tailmox status" });
+}

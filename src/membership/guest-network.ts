@@ -19,7 +19,7 @@ import {
 } from "../model/records/network.ts";
 import { NETWORK_UNIT } from "../model/records/network-status.ts";
 import { readGuestNumbers } from "../pve/files/pve-files.ts";
-import type { Parting } from "./remove/references.ts";
+import type { Parting } from "./shared-steps.ts";
 
 export interface NetworkPlan {
   readonly steps: readonly Step[];

@@ -28,3 +28,14 @@ export async function planStartUnitRemoval(here: Reader): Promise<Step[]> {
   };
   return (await hasStartUnit(here)) ? [step] : [];
 }
+
+/** A node that leaves or is removed, and what becomes of the guests. */
+export interface Parting {
+  readonly node: string;
+  /** The guests that the cluster no longer has. */
+  readonly gone: ReadonlySet<string>;
+  /** The node of every other guest, by VMID. */
+  readonly homes: ReadonlyMap<string, string>;
+  /** The guests that HA must stop managing. */
+  readonly outOfHa: ReadonlySet<string>;
+}

@@ -1,150 +1,16 @@
-import { basename } from "node:path";
 import { z } from "zod";
 import { UserError } from "../errors.ts";
 import type { Reader } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
-import { TRY_PORTS } from "../host/programs.ts";
-import { unix } from "../host/unix-text.ts";
-import { isYoung } from "../model/records/created.ts";
-import { LAN_RECORD, movingTo } from "../model/records/lan-move.ts";
-import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../model/records/planned-absence.ts";
 import { firstLink, linkAddress, parseCorosyncConf, sharedIds } from "./corosync/conf.ts";
 import { MASTER_CONF } from "./corosync/files.ts";
-import { readPvecmStatus } from "./pvecm.ts";
 import type { PvecmStatus } from "./quorum.ts";
-import type { ClusterNode, ClusterStatus, Membership } from "./types.ts";
-
-/**
- * The cheap view of the cluster: the node list with votes and quorum as one host sees it, or that it is standalone.
- * With `isMember`, corosync is asked while the files are read.
- *
- * Throws E_PVE_DOWN while /etc/pve is not mounted, because a missing corosync.conf proves nothing then. Throws
- * E_COMMAND_TIMEOUT if pvecm is late, because that does not mean that the quorum is lost.
- */
-export async function readMembership(reader: Reader, { isMember = false } = {}): Promise<Membership> {
-  const [members, conf, names, early] = await Promise.all([
-    readMembers(reader),
-    reader.text(MASTER_CONF),
-    reader.list("/etc/pve"),
-    isMember && readPvecmStatus(reader),
-  ]);
-  if (!members) throw pveDown(reader.name);
-  if (conf === undefined) {
-    // A single listing must show both that /etc/pve is mounted and that the file is absent.
-    const isMissing = names.includes(".members") && !names.includes("corosync.conf");
-    if (members.cluster || !isMissing) throw pveDown(reader.name);
-    const [guests, running] = await Promise.all([countGuests(reader), countRunning(reader)]);
-    return { kind: "standalone", guests, running };
-  }
-  const status = early === false ? await readPvecmStatus(reader) : early;
-  const cluster = await withPlannedAbsence(reader, describeCluster(conf, members, status));
-  const provisional = await isProvisional(reader, cluster);
-  // An unreadable record counts as an unfinished move, which blocks joins. An error would also block `recover`.
-  const moving = names.includes(basename(LAN_RECORD)) && movingTo(await reader.text(LAN_RECORD));
-  return validated(reader.name, {
-    kind: "member",
-    cluster: { ...cluster, provisional, ...(moving && { halfMoved: true }) },
-  });
-}
-
-/**
- * Throws E_CLUSTER_CHANGED unless the cluster still has the nodes that a plan was made for. Call it under the lock and
- * before any change, because a host may have joined meanwhile, even under the name of a removed node.
- */
-export async function assertSameNodes(reader: Reader, planned: readonly ClusterNode[]): Promise<void> {
-  const membership = await readMembership(reader);
-  const listOf = (members: readonly ClusterNode[]) =>
-    members.map(({ name, link0 }) => `${name} (${link0})`).sort();
-  const [before, now] = [planned, membership.kind === "member" ? membership.cluster.members : []].map(listOf);
-  if (before?.join() === now?.join()) return;
-  throw new UserError("E_CLUSTER_CHANGED", "the cluster's nodes have changed since the plan was made", {
-    likely: `a node has joined or left in the meantime; the nodes are now: ${now?.join(", ") || "none"}`,
-    fix: "nothing was changed; run the same command again",
-  });
-}
-
-/** Validates what another host has reported, because its names end up in /etc/hosts and on the terminal. */
-function validated(host: string, answer: unknown): Membership {
-  const read = membershipJson.safeParse(answer);
-  if (read.success) return read.data;
-  const [issue] = read.error.issues;
-  throw new UserError("E_COROSYNC_CONF", `the cluster configuration of ${host} is not valid`, {
-    likely: `its ${issue?.path.join(" ") ?? "node list"}: ${issue?.message ?? "unknown"}`,
-    fix: `check /etc/pve/corosync.conf on ${host}`,
-  });
-}
+import type { ClusterStatus } from "./types.ts";
 
 /** Text that is safe to show on a terminal: it is short, and has no control characters. */
 export const printable = z.string().regex(/^[\x20-\x7e]{0,64}$/);
 /** Source: docs/facts/proxmox.md#name-and-address. */
 export const nodeName = z.string().regex(/^[a-zA-Z0-9](?:[a-zA-Z0-9-]{0,61}[a-zA-Z0-9])?$/);
-const count = z
-  .int()
-  .min(0)
-  .max(2 ** 32);
-/** An address, a hostname or "". It may become an argument, so it must not start with a hyphen. */
-const address = z.string().regex(/^(?:[a-zA-Z0-9:][a-zA-Z0-9:.%_-]{0,252})?$/);
-
-const member = z
-  .object({
-    name: nodeName,
-    id: count,
-    link0: address,
-    votes: count,
-    published: address.optional(),
-    online: z.boolean(),
-    away: z.object({ catchesUp: z.boolean() }).exactOptional(),
-  })
-  .transform((read) => ({ ...read, published: read.published }));
-
-export const membershipJson = z.discriminatedUnion("kind", [
-  z.object({ kind: z.literal("standalone"), guests: count, running: count.exactOptional() }),
-  z.object({
-    kind: z.literal("member"),
-    cluster: z.object({
-      name: printable,
-      quorate: z.boolean(),
-      expectedVotes: count,
-      presentVotes: count,
-      // A corosync.conf that is read while it is being replaced lists no nodes, which is not a valid answer.
-      members: z
-        .array(member)
-        .min(1)
-        .max(64)
-        .superRefine((members, context) => {
-          const message = sharedIds(members);
-          if (message !== undefined) context.addIssue({ code: "custom", message });
-        }),
-      qdevice: z.boolean(),
-      links: count.exactOptional(),
-      firstLink: count.max(7).exactOptional(),
-      provisional: z.boolean().exactOptional(),
-      halfMoved: z.boolean().exactOptional(),
-    }),
-  }),
-]);
-
-/**
- * Marks the nodes that are offline on purpose. None is while the others lack quorum. Neither is a node whose SSH server
- * answers, because it will not boot and therefore not fetch the newest corosync.conf.
- */
-async function withPlannedAbsence(reader: Reader, cluster: ClusterStatus): Promise<ClusterStatus> {
-  if (!cluster.quorate || cluster.members.every(({ online }) => online)) return cluster;
-  const marks = parsePlannedAbsence((await reader.text(PLANNED_ABSENCE_FILE)) ?? "");
-  const members = cluster.members.map(async (member) => {
-    const mark = marks.find(({ link0 }) => link0 === member.link0);
-    if (!mark || member.online) return member;
-    const { stdout } = await reader.run([...TRY_PORTS, "3", member.link0, "22"], { timeoutMs: 15_000 });
-    return unix(/^22 (silent|refused)$/m).test(stdout)
-      ? { ...member, away: { catchesUp: mark.catchesUp } }
-      : member;
-  });
-  return { ...cluster, members: await Promise.all(members) };
-}
-
-async function isProvisional(reader: Reader, { name, members }: ClusterStatus): Promise<boolean> {
-  return members.length === 1 && (await isYoung(reader, name)) && (await countGuests(reader)) === 0;
-}
 
 /** Combines corosync.conf with what pmxcfs and corosync report. */
 export function describeCluster(
@@ -179,7 +45,7 @@ export function describeCluster(
  * Counts the guests and templates in all node directories. Any of them makes pvecm refuse a join
  * (docs/facts/proxmox.md#join-refusals).
  */
-async function countGuests(reader: Reader): Promise<number> {
+export async function countGuests(reader: Reader): Promise<number> {
   const nodes = await reader.list("/etc/pve/nodes");
   const directories = nodes.flatMap((node) =>
     ["qemu-server", "lxc"].map((kind) => `/etc/pve/nodes/${node}/${kind}`),
@@ -219,13 +85,6 @@ export function findNode<Node extends { readonly name: string }>(
   throw new UserError("E_NO_SUCH_NODE", `"${cluster.name}" has no node named ${wanted}`, {
     likely: `its nodes are ${cluster.members.map(({ name }) => name).join(", ")}`,
     fix: "use one of these names",
-  });
-}
-
-function pveDown(host: string): UserError {
-  return new UserError("E_PVE_DOWN", `/etc/pve is not available on ${host}`, {
-    likely: "pve-cluster is restarting or stopped, or this is not a Proxmox VE host",
-    fix: `try again in a few seconds; if it still fails, run tailmox doctor on ${host}`,
   });
 }
 
@@ -280,3 +139,50 @@ const membersJson = z.object({
     .record(z.string(), z.object({ id: z.number(), online: z.number(), ip: z.string().exactOptional() }))
     .optional(),
 });
+
+const count = z
+  .int()
+  .min(0)
+  .max(2 ** 32);
+
+/** An address, a hostname or "". It may become an argument, so it must not start with a hyphen. */
+const address = z.string().regex(/^(?:[a-zA-Z0-9:][a-zA-Z0-9:.%_-]{0,252})?$/);
+
+const member = z
+  .object({
+    name: nodeName,
+    id: count,
+    link0: address,
+    votes: count,
+    published: address.optional(),
+    online: z.boolean(),
+    away: z.object({ catchesUp: z.boolean() }).exactOptional(),
+  })
+  .transform((read) => ({ ...read, published: read.published }));
+
+export const membershipJson = z.discriminatedUnion("kind", [
+  z.object({ kind: z.literal("standalone"), guests: count, running: count.exactOptional() }),
+  z.object({
+    kind: z.literal("member"),
+    cluster: z.object({
+      name: printable,
+      quorate: z.boolean(),
+      expectedVotes: count,
+      presentVotes: count,
+      // A corosync.conf that is read while it is being replaced lists no nodes, which is not a valid answer.
+      members: z
+        .array(member)
+        .min(1)
+        .max(64)
+        .superRefine((members, context) => {
+          const message = sharedIds(members);
+          if (message !== undefined) context.addIssue({ code: "custom", message });
+        }),
+      qdevice: z.boolean(),
+      links: count.exactOptional(),
+      firstLink: count.max(7).exactOptional(),
+      provisional: z.boolean().exactOptional(),
+      halfMoved: z.boolean().exactOptional(),
+    }),
+  }),
+]);

@@ -1,7 +1,7 @@
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import type { Host, HostKey, Reader } from "../host/host.ts";
-import { presentedHostKey } from "../host/ssh.ts";
+import { presentedHostKey, unreached } from "../host/ssh.ts";
 import { trim, unix } from "../host/unix-text.ts";
 
 /** How to reach a node. */
@@ -91,9 +91,4 @@ export function loginError(failures: ReadonlyMap<string, NotReached>): UserError
     likely: "the node is offline, or root SSH between the nodes does not work",
     fix: "run pvecm updatecerts on this node and on each unreachable node, then try again",
   });
-}
-
-/** The error for a node that does not answer, including one whose connection breaks in the middle of an operation. */
-export function unreached(node: string, likely: string): UserError {
-  return new UserError("E_MEMBER_UNREACHED", `${node} is unreachable`, { likely, fix: "tailmox status" });
 }

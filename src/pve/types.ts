@@ -164,3 +164,11 @@ export function findPeer<One extends Called>(peers: readonly One[], wanted: stri
 export function isCalled({ name, dnsName, address, ipv6 }: Called, wanted: string): boolean {
   return answersTo([name, dnsName, address, ipv6], wanted);
 }
+
+/** Two clusters can have the same name, so they must also share a node. */
+export function isSameCluster(a: ClusterStatus, b: ClusterStatus): boolean {
+  return (
+    a.name === b.name &&
+    a.members.some((one) => b.members.some((two) => one.name === two.name && one.link0 === two.link0))
+  );
+}

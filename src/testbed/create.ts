@@ -5,7 +5,7 @@ import { concurrently, poll } from "../host/run.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import type { Consent } from "../host/ui.ts";
 import { agreed, type Ui } from "../host/ui.ts";
-import { readMembership } from "../pve/membership.ts";
+import { readMembership } from "../model/membership.ts";
 import { readLocalNode } from "../pve/node.ts";
 import { awaitGuest, publicRootKey, rootKey } from "./guest.ts";
 import { authorizeKey, giveIdentity, type Identity, readIdentity, sharedIdentities } from "./identity.ts";

@@ -11,7 +11,7 @@ import { concurrently } from "../host/run.ts";
 import type { Step } from "../host/step.ts";
 import type { Consent } from "../host/ui.ts";
 import { PUBLISHES_HOSTNAME } from "../model/access/web-interface.ts";
-import { readMembership } from "../pve/membership.ts";
+import { readMembership } from "../model/membership.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
 import { trustEachOther } from "./create.ts";
 import { assertNoForeignDevices, recordDevice, taggedPeers } from "./devices.ts";

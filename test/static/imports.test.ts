@@ -45,17 +45,18 @@ test("no command imports another command", () => {
 });
 
 test("there are no import cycles", async () => {
-  const imports = await importsOfAll("{src,scripts,lab,research,bench}/**/*.{ts,tsx}");
-  const done = new Set<string>();
-  const cycles: string[] = [];
-  const visit = (file: string, way: readonly string[]) => {
-    if (way.includes(file)) cycles.push([...way.slice(way.indexOf(file)), file].join(" -> "));
-    if (way.includes(file) || done.has(file)) return;
-    for (const target of imports.get(file) ?? []) visit(target, [...way, file]);
-    done.add(file);
-  };
-  for (const file of imports.keys()) visit(file, []);
-  expect(cycles).toEqual([]);
+  expect(cyclesIn(await importsOfAll("{src,scripts,lab,research,bench}/**/*.{ts,tsx}"))).toEqual([]);
+});
+
+test("the subfolders of a folder have an order too: none imports one that depends on it", () => {
+  expect(cyclesIn(betweenSiblings(sources))).toEqual([]);
+});
+
+test("a cycle of subfolders is found although no files form one, and also through a file beside them", () => {
+  const imports = { "x/a/1.ts": ["x/b/deep/1.ts"], "x/b/2.ts": ["x/c.ts"], "x/c.ts": ["x/a/2.ts"] };
+  expect(cyclesIn(betweenSiblings(new Map(Object.entries(imports))))).toEqual([
+    "x/a -> x/b -> x/c.ts -> x/a",
+  ]);
 });
 
 test("the walk through up in the contributing guide has all its phases, in order", async () => {
@@ -95,6 +96,32 @@ function edges(isWrong: (file: string, target: string) => boolean): string[] {
       .filter((target) => target.startsWith("src/") && isWrong(file, target))
       .map((target) => `${file} -> ${target}`),
   );
+}
+
+/** Turns each import into one between the two entries of the folder in which the two paths part. */
+function betweenSiblings(imports: ReadonlyMap<string, string[]>): Map<string, string[]> {
+  const siblings = new Map<string, string[]>();
+  for (const [file, targets] of imports) {
+    for (const target of targets) {
+      const depth = file.split("/").findIndex((name, index) => name !== target.split("/")[index]) + 1;
+      const entryOf = (path: string) => path.split("/", depth).join("/");
+      siblings.set(entryOf(file), [...new Set(siblings.get(entryOf(file))).add(entryOf(target))]);
+    }
+  }
+  return siblings;
+}
+
+function cyclesIn(imports: ReadonlyMap<string, string[]>): string[] {
+  const done = new Set<string>();
+  const cycles: string[] = [];
+  const visit = (file: string, way: readonly string[]) => {
+    if (way.includes(file)) cycles.push([...way.slice(way.indexOf(file)), file].join(" -> "));
+    if (way.includes(file) || done.has(file)) return;
+    for (const target of imports.get(file) ?? []) visit(target, [...way, file]);
+    done.add(file);
+  };
+  for (const file of imports.keys()) visit(file, []);
+  return cycles;
 }
 
 function partOf(path: string): string {

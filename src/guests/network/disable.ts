@@ -9,6 +9,7 @@ import type { Host } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { assertSameNodes } from "../../model/membership.ts";
 import { hasNetworkService } from "../../model/network/installed.ts";
 import { homewardAdvice, readIsolatedGuests, snapshotWarnings } from "../../model/network/isolated.ts";
 import {
@@ -19,7 +20,6 @@ import {
 } from "../../model/records/network.ts";
 import { NETWORK_UNIT } from "../../model/records/network-status.ts";
 import { withShownLock } from "../../model/shown-lock.ts";
-import { assertSameNodes } from "../../pve/membership.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 import { uninstallNetwork } from "./unit.ts";
 

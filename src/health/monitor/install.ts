@@ -14,8 +14,8 @@ import {
   unitPath,
 } from "../../host/unit.ts";
 import { inTailnetRange } from "../../ip.ts";
+import { readMembership } from "../../model/membership.ts";
 import { isThere } from "../../pve/backups.ts";
-import { readMembership } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { type AlertOptions, HEARTBEAT_FILE, MONITOR_UNIT, WEBHOOKS_FILE } from "./installed.ts";

@@ -4,7 +4,7 @@ import type { Host } from "../../host/host.ts";
 import { readLans } from "../../host/network.ts";
 import type { Progress } from "../../host/ui.ts";
 import { readRouting } from "../../model/access/subnet-routes.ts";
-import { readMembership } from "../../pve/membership.ts";
+import { readMembership } from "../../model/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { findPeer } from "../../pve/types.ts";
 import { assertFit } from "../../tailnet/cli/fit.ts";

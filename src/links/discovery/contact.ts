@@ -5,7 +5,7 @@ import { offerPassword } from "../../host/askpass.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, HostKey } from "../../host/host.ts";
 import { presentedHostKey, sshFromMember } from "../../host/ssh.ts";
-import { readMembership } from "../../pve/membership.ts";
+import { readMembership } from "../../model/membership.ts";
 import { type Called, type ClusterStatus, isCalled, type PeerMembership } from "../../pve/types.ts";
 import { wakePath } from "../../tailnet/cli/ping.ts";
 import type { BeaconAnswer } from "./beacon-client.ts";

@@ -16,8 +16,8 @@ import { publishAddress } from "../../pve/publish-address.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 import { hasDropIn, removeDropIn } from "../steps/corosync-drop-in.ts";
 import { hasLanFallback, removeLanFallback } from "../steps/lan-fallback.ts";
+import { linkEdits } from "../steps/link-edits.ts";
 import { withPresentAddresses } from "./changed-addresses.ts";
-import { linkEdits } from "./link-edits.ts";
 import {
   applyMove,
   type LanLayout,

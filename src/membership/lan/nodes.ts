@@ -14,9 +14,9 @@ import {
 import { readNodeList } from "../../pve/corosync/files.ts";
 import { loginError } from "../../pve/ssh.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
+import { type Link, linksIn } from "../steps/link-edits.ts";
+import { LINK_MS, restoreLinks } from "../steps/move-links.ts";
 import type { LocalFacts, UpOptions } from "../up/types.ts";
-import { type Link, linksIn } from "./link-edits.ts";
-import { LINK_MS, restoreLinks } from "./links.ts";
 import { setTimeouts } from "./timeouts.ts";
 
 // A LAN move takes a running cluster from its LAN onto the tailnet (onto-tailnet.ts), or back (back-to-lan.ts). Both

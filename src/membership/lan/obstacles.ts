@@ -5,6 +5,8 @@ import { parseSections, sectionAt } from "../../pve/corosync/conf.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 import { assertFit } from "../../tailnet/cli/fit.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
+import { linkEdits } from "../steps/link-edits.ts";
+import { readLinksDown } from "../steps/move-links.ts";
 import { localRisks } from "../up/check-host.ts";
 import { assertNotLockedOut } from "../up/lockout.ts";
 import { assertServiceCan } from "../up/service.ts";
@@ -12,8 +14,6 @@ import { usableKey } from "../up/tailscale.ts";
 import type { UpOptions } from "../up/types.ts";
 import { hasHostsTemplate, storageRisks } from "../up/warnings.ts";
 import { assertWebPossible } from "../up/web.ts";
-import { linkEdits } from "./link-edits.ts";
-import { readLinksDown } from "./links.ts";
 import { cannotMove, type LanNode, type MovingNode, notWhole } from "./nodes.ts";
 
 // Whatever prevents a LAN move. These checks only read, and return their findings instead of throwing them, so that

@@ -21,13 +21,13 @@ import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { upThere } from "../remote/remote-up.ts";
 import { corosyncOrder } from "../steps/corosync-drop-in.ts";
 import { planLanFallbacks } from "../steps/lan-fallback.ts";
+import { linkEdits, linksIn } from "../steps/link-edits.ts";
 import { readLocalHost } from "../up/check-host.ts";
 import { planTailnetRules } from "../up/firewall.ts";
 import { chooseStartMode } from "../up/start-offer.ts";
 import { planStart } from "../up/start-plan.ts";
 import type { LocalFacts, UpOptions } from "../up/types.ts";
 import { up } from "../up/up.ts";
-import { linkEdits, linksIn } from "./link-edits.ts";
 import {
   applyMove,
   type LanLayout,

@@ -15,7 +15,7 @@ import type { Cluster } from "../../model/cluster.ts";
 import { type ConfEdit, editCorosyncConf, editTotem, presentValues } from "../../pve/corosync/conf.ts";
 import { readCorosyncState, reloadAll } from "../../pve/corosync/runtime.ts";
 import { syncNode } from "../../pve/publish-address.ts";
-import { linksIn } from "./link-edits.ts";
+import { linksIn } from "../steps/link-edits.ts";
 
 type Totem = ConfEdit["totem"];
 

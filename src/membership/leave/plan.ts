@@ -37,8 +37,9 @@ import {
   whoKnows,
 } from "../remove/forget-node.ts";
 import { forgetRights } from "../remove/forget-rights.ts";
-import { HA_FILES, JOB_FILES, type Parting } from "../remove/references.ts";
+import { HA_FILES, JOB_FILES } from "../remove/references.ts";
 import { rememberJobs, reviewProtection } from "../remove/remember-jobs.ts";
+import type { Parting } from "../shared-steps.ts";
 import { planStartUnitRemoval } from "../shared-steps.ts";
 import { readRootKey } from "../steps/authorize.ts";
 import { type Contact, connectAll } from "./facts.ts";

@@ -4,12 +4,12 @@ import { copyProgram, hasProgram, newerThere, otherCopies, programFor } from "..
 import { PROGRAM } from "../../host/programs.ts";
 import { agreed, type Phase, type ShownPlan } from "../../host/ui.ts";
 import { formatMembership } from "../../links/index.ts";
-import { readMembership } from "../../pve/membership.ts";
+import { readMembership } from "../../model/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
+import { isSameCluster } from "../../pve/types.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
-import { tryReadCluster } from "../steps/own-cluster.ts";
+import { tryReadCluster } from "../own-cluster.ts";
 import { planTailnetRules } from "../up/firewall.ts";
-import { isSameCluster } from "../up/rules.ts";
 import { siteAdvice } from "../up/site.ts";
 import { formCluster } from "./form-cluster.ts";
 import {

@@ -6,8 +6,9 @@ import { configPath } from "../../pve/guests/guest.ts";
 import { vmidOf } from "../../pve/ha/memory.ts";
 import { usesHa } from "../../pve/ha/resources.ts";
 import { leftToHa, readHaStatus, untilHaIsLed } from "../../pve/ha/status.ts";
+import type { Parting } from "../shared-steps.ts";
 import { forgetEntries } from "./forget-node.ts";
-import { HA_FILES, type Parting } from "./references.ts";
+import { HA_FILES } from "./references.ts";
 
 /**
  * Takes a node and its guests out of HA while HA has a master. Without one, HA does not read its files and remembers

@@ -14,9 +14,10 @@ import { readBlock } from "../../pve/hosts-file.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { type ClusterNode, sameName } from "../../pve/types.ts";
 import { type GoingRoot, keyIn, keysOfNobody, keysOfNode, sharesKey } from "../root-keys.ts";
+import type { Parting } from "../shared-steps.ts";
 import { forgetRootKey, readClusterKeys, readRootKey } from "../steps/authorize.ts";
 import { distributeNodeNames } from "../steps/node-names.ts";
-import { type ConfigFile, changedEntries, type Parting, withoutNode } from "./references.ts";
+import { type ConfigFile, changedEntries, withoutNode } from "./references.ts";
 
 /** Also returns true if the node list cannot be read. */
 export async function isListed(reader: Reader, node: string): Promise<boolean> {

@@ -4,7 +4,7 @@ import { storageOfSecret } from "../../pve/files/pve-files.ts";
 import { listOf, parseSections, setting } from "../../pve/files/section-file.ts";
 import { parseUserConfig, rightOf, withoutGone } from "../../pve/files/user-config.ts";
 import { removePveFiles, updatePveFile } from "../../pve/files/write.ts";
-import type { Parting } from "./references.ts";
+import type { Parting } from "../shared-steps.ts";
 
 const USERS = "/etc/pve/user.cfg";
 

@@ -11,6 +11,7 @@ import type { ControlPlane, Device } from "../../tailnet/api/server.ts";
 import type { NetworkPlan } from "../guest-network.ts";
 import { dropWithQdevice, type QdevicePlan, settleQdevice } from "../qdevice/set-aside.ts";
 import type { GoingRoot } from "../root-keys.ts";
+import type { Parting } from "../shared-steps.ts";
 import { backupStep } from "../shared-steps.ts";
 import { formatVoters, formatVotes, type Voter, votesNow } from "../votes.ts";
 import { forgetHa } from "./forget-ha.ts";
@@ -24,7 +25,7 @@ import {
   keyWarnings,
   syncNodes,
 } from "./forget-node.ts";
-import { JOB_FILES, type Parting } from "./references.ts";
+import { JOB_FILES } from "./references.ts";
 import { hasReturned } from "./refusals.ts";
 import { reviewProtection } from "./remember-jobs.ts";
 

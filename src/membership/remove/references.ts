@@ -7,17 +7,7 @@ import {
   type SectionEdit,
   setting,
 } from "../../pve/files/section-file.ts";
-
-/** A node that leaves or is removed, and what becomes of the guests. */
-export interface Parting {
-  readonly node: string;
-  /** The guests that the cluster no longer has. */
-  readonly gone: ReadonlySet<string>;
-  /** The node of every other guest, by VMID. */
-  readonly homes: ReadonlyMap<string, string>;
-  /** The guests that HA must stop managing. */
-  readonly outOfHa: ReadonlySet<string>;
-}
+import type { Parting } from "../shared-steps.ts";
 
 /** A file of /etc/pve whose entries can name a node or its guests. */
 export interface ConfigFile {

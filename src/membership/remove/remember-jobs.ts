@@ -14,8 +14,9 @@ import { readSettings } from "../../model/settings/settings.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import { readClusterConfig } from "../../pve/nodes.ts";
 import { guestOfJob, jobsOf } from "../../pve/replication/jobs.ts";
+import type { Parting } from "../shared-steps.ts";
 import type { RemainingNode } from "./forget-node.ts";
-import { type Parting, replicationJob } from "./references.ts";
+import { replicationJob } from "./references.ts";
 
 /**
  * Plans to record which replication jobs end with a node, so that they can return when it is replaced. It also records

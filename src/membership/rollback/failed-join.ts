@@ -2,6 +2,7 @@ import { messageOf } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { pollUntil, withDeadline } from "../../host/run.ts";
 import { votesOf } from "../../links/index.ts";
+import { readMembership } from "../../model/membership.ts";
 import { writeState } from "../../model/records/access.ts";
 import {
   GUARD_SERVICE,
@@ -12,7 +13,6 @@ import {
   readArmed,
   readReport,
 } from "../../model/records/join-guard.ts";
-import { readMembership } from "../../pve/membership.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import { disarmGuard } from "./arm.ts";
 import { endUnits, restoreOutside } from "./restore.ts";

@@ -16,7 +16,7 @@ import {
   SYNC,
 } from "../../pve/backups.ts";
 import { startBootGuests } from "../../pve/guests/start-all.ts";
-import { tryReadMembers } from "../steps/own-cluster.ts";
+import { tryReadMembers } from "../own-cluster.ts";
 
 export type Backup = Pick<Armed, "copies" | "saved" | "absent">;
 

@@ -20,7 +20,7 @@ import { isQuorate } from "../../pve/corosync/runtime.ts";
 import { CLUSTER_KEYS } from "../../pve/files/root-keys.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
 import { renewCertificate } from "../../pve/pvecm.ts";
-import { tryReadMembers } from "../steps/own-cluster.ts";
+import { tryReadMembers } from "../own-cluster.ts";
 import { disarmGuard } from "./arm.ts";
 import { differingOutside, endUnits, isOff, parseDigests, restoreHost } from "./restore.ts";
 

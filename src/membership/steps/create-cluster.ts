@@ -9,17 +9,17 @@ import { runInUnit } from "../../host/transient.ts";
 import { unix } from "../../host/unix-text.ts";
 import { FIRST_ID, FOUNDERS_SETTINGS, settingsEdit, tuneTexts } from "../../links/index.ts";
 import { withClusterLock } from "../../model/lock.ts";
+import { readMembership } from "../../model/membership.ts";
 import { writeState } from "../../model/records/access.ts";
 import { CREATED_STATE } from "../../model/records/created.ts";
 import { AUTHKEY, MASTER_CONF } from "../../pve/corosync/files.ts";
 import { openCorosyncConfig } from "../../pve/corosync/publish.ts";
 import { generateAuthKey, restartCorosync } from "../../pve/corosync/runtime.ts";
-import { readMembership } from "../../pve/membership.ts";
 import { gaveUp, readGivenUp } from "../../pve/pmxcfs.ts";
 import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
 import { createCommand } from "../../pve/pvecm.ts";
 import type { ClusterStatus, Membership } from "../../pve/types.ts";
-import { untilQuorate } from "./own-cluster.ts";
+import { untilQuorate } from "../own-cluster.ts";
 
 const WHY_TIMEOUTS =
   "the default timeouts assume a LAN; over the internet, even slight packet loss makes nodes drop out";

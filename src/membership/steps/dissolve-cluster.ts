@@ -6,17 +6,17 @@ import { readState } from "../../host/state-file.ts";
 import type { Step } from "../../host/step.ts";
 import { runTransient } from "../../host/transient.ts";
 import { withClusterLock } from "../../model/lock.ts";
+import { readMembership } from "../../model/membership.ts";
 import { writeState } from "../../model/records/access.ts";
 import { CREATED_STATE } from "../../model/records/created.ts";
 import { digestPve, makeBackups } from "../../pve/backups.ts";
 import { MASTER_CONF, readNodeList } from "../../pve/corosync/files.ts";
 import { removePveFiles } from "../../pve/files/write.ts";
-import { readMembership } from "../../pve/membership.ts";
 import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
 import { renewCertificate } from "../../pve/pvecm.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
+import { tryReadCluster, untilQuorate } from "../own-cluster.ts";
 import { type Backup, compareDigests, endUnits, putBack } from "../rollback/restore.ts";
-import { tryReadCluster, untilQuorate } from "./own-cluster.ts";
 
 interface DissolveSpec {
   readonly node: string;

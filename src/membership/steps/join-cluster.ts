@@ -19,17 +19,17 @@ import type { Host, HostKey, Writer } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import { runInUnit, type UnitResult } from "../../host/transient.ts";
 import { idAtTheEnd, votesOf } from "../../links/index.ts";
+import { readMembership } from "../../model/membership.ts";
 import { AFTER_BOOT_S, AFTER_TIMEOUT_S, readArmed } from "../../model/records/join-guard.ts";
 import { linkPort } from "../../pve/corosync/conf.ts";
-import { readMembership } from "../../pve/membership.ts";
 import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
 import { type JoinOutput, joinCommand, readJoinOutput } from "../../pve/pvecm.ts";
 import type { ClusterNode, ClusterStatus, RingPosition } from "../../pve/types.ts";
+import { isSameCluster } from "../../pve/types.ts";
 import { importIntoCluster, revertImport } from "../import/import.ts";
 import { armGuard, freezeServices, type GuardSpec, THAW, thawServices } from "../rollback/arm.ts";
 import { isListed, type UndoSpec, undoJoin, untilRemoved } from "../rollback/failed-join.ts";
 import { AFTER_QUORUM_MS, commitIfJoined, finishJoin, isQuorateNode } from "../rollback/service.ts";
-import { isSameCluster } from "../up/rules.ts";
 import { acceptKey, prepareKeyRevocation, readRootKey, withdrawKey } from "./authorize.ts";
 
 export interface JoinSpec extends Omit<UndoSpec, "revokeKey"> {

@@ -7,8 +7,8 @@ import { distributeNames, readHosts } from "../../model/access/hosts-steps.ts";
 import { editHosts, namesForNode, namesOfAll } from "../../pve/hosts-file.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { type ClusterNode, sameName } from "../../pve/types.ts";
+import { tryReadCluster } from "../own-cluster.ts";
 import type { JoinLock } from "./join-cluster.ts";
-import { tryReadCluster } from "./own-cluster.ts";
 
 interface NodeNamesSpec {
   readonly node: string;

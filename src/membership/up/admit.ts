@@ -7,15 +7,15 @@ import { fingerprint } from "../../host/ssh.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { BeaconAnswer } from "../../links/index.ts";
 import { type Beacon, formatGuestCount, formatMembership, startBeacon } from "../../links/index.ts";
+import { readMembership } from "../../model/membership.ts";
 import { isWhole } from "../../model/planned-absence.ts";
-import { readMembership } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 import { type Called, calledOf, isCalled } from "../../pve/types.ts";
 import { assertFit } from "../../tailnet/cli/fit.ts";
 import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
+import { tryReadCluster } from "../own-cluster.ts";
 import { acceptKey, isKeyPermanent, withdrawKey } from "../steps/authorize.ts";
-import { tryReadCluster } from "../steps/own-cluster.ts";
 
 export interface AdmitOptions {
   readonly tag: string;

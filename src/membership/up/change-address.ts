@@ -4,6 +4,7 @@ import type { Failure } from "../../host/run.ts";
 import { runOrThrow, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import { withClusterLock } from "../../model/lock.ts";
+import { readMembership } from "../../model/membership.ts";
 import {
   firstLink,
   linkAddress,
@@ -18,7 +19,6 @@ import { openCorosyncConfig } from "../../pve/corosync/publish.ts";
 import { readLoadedVersion, resumeQdevice } from "../../pve/corosync/runtime.ts";
 import { untilWritable } from "../../pve/files/probes.ts";
 import { withHaDisarmed } from "../../pve/ha/disarm.ts";
-import { readMembership } from "../../pve/membership.ts";
 import { expectVotes, readPvecmStatus } from "../../pve/pvecm.ts";
 import { type ClusterNode, sameName } from "../../pve/types.ts";
 import type { ReachNode } from "../steps/node-names.ts";

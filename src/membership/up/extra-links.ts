@@ -4,9 +4,9 @@ import type { Step } from "../../host/step.ts";
 import { openCluster } from "../../model/cluster.ts";
 import { HA_NOTE } from "../../pve/ha/disarm.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
-import { linksIn } from "../lan/link-edits.ts";
-import { LINK_MS, moveLinks } from "../lan/links.ts";
 import type { JoinLock } from "../steps/join-cluster.ts";
+import { linksIn } from "../steps/link-edits.ts";
+import { LINK_MS, moveLinks } from "../steps/move-links.ts";
 import type { ReachNode } from "../steps/node-names.ts";
 
 /**

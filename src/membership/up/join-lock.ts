@@ -5,10 +5,9 @@ import { votesOf } from "../../links/index.ts";
 import { type HeldLock, type LockHolder, lockNodeOf, takeClusterLock } from "../../model/lock.ts";
 import { cannotDoWithout, isWhole } from "../../model/planned-absence.ts";
 import { armHaAgain, withHaDisarmed } from "../../pve/ha/disarm.ts";
-import { type ClusterStatus, sameName } from "../../pve/types.ts";
+import { type ClusterStatus, isSameCluster, sameName } from "../../pve/types.ts";
 import type { JoinLock } from "../steps/join-cluster.ts";
 import { nameTaken, noShell } from "./refusal-messages.ts";
-import { isSameCluster } from "./rules.ts";
 
 type Self = Pick<LockHolder, "name" | "address">;
 

@@ -7,6 +7,7 @@ import {
   type ClusterNode,
   type ClusterStatus,
   findPeer,
+  isSameCluster,
   type LocalHost,
   type Membership,
   type Peer,
@@ -363,14 +364,6 @@ export function clustersOf(peers: readonly Peer[]): ClusterStatus[] {
     if (!clusters.some((other) => isSameCluster(cluster, other))) clusters.push(cluster);
   }
   return clusters;
-}
-
-/** Two clusters can have the same name, so they must also share a node. */
-export function isSameCluster(a: ClusterStatus, b: ClusterStatus): boolean {
-  return (
-    a.name === b.name &&
-    a.members.some((one) => b.members.some((two) => one.name === two.name && one.link0 === two.link0))
-  );
 }
 
 /**

@@ -9,10 +9,14 @@ import { detectSites } from "../../model/detect-sites.ts";
 import { SETTINGS_STATE } from "../../model/records/settings.ts";
 import { SITE } from "../../model/settings/keys.ts";
 import { forNode, parseSettings, writeSettings } from "../../model/settings/settings.ts";
-import { formatLayout, majorityWarnings, unknownSiteAdvice } from "../../model/sites/layout.ts";
+import {
+  formatLayout,
+  majorityWarnings,
+  regroupingNotes,
+  unknownSiteAdvice,
+} from "../../model/sites/layout.ts";
 import { assertNoNodeName, siteChanges } from "../../model/sites/names.ts";
 import { readSites, siteOf, siteWith } from "../../model/sites/sites.ts";
-import { regroupingNotes } from "../../settings/parts/sites.ts";
 import type { UpContext } from "./types.ts";
 
 /** `member` is a node of the cluster that this host joins. Throws E_USAGE. */

@@ -21,6 +21,7 @@ import {
   stopServing,
   unsetCertificate,
 } from "../../model/access/web-interface.ts";
+import { readMembership } from "../../model/membership.ts";
 import { hasTimer, installTimer, removeTimer } from "../../model/parts/timer.ts";
 import { hasProtection, removeProtection } from "../../model/protection/protection.ts";
 import { SHAPER } from "../../model/records/bandwidth.ts";
@@ -30,7 +31,6 @@ import { WEB_STATE } from "../../model/records/web.ts";
 import { planStateUndo } from "../../model/registry/clean-up.ts";
 import { hasSnippetTimer, removeSnippetTimer } from "../../model/replicas/snippets.ts";
 import { resolveIn } from "../../pve/hosts-file.ts";
-import { readMembership } from "../../pve/membership.ts";
 import { type LocalNode, readLocalNode } from "../../pve/node.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
 import { CERTIFICATE, readProxyCertificate } from "../../pve/web-certificate.ts";

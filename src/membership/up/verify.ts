@@ -8,7 +8,7 @@ import { withTestFile } from "../../pve/files/probes.ts";
 import { countRunning } from "../../pve/membership.ts";
 import type { ClusterStatus, Membership } from "../../pve/types.ts";
 import { finishImport } from "../import/import.ts";
-import { tryReadCluster } from "../steps/own-cluster.ts";
+import { tryReadCluster } from "../own-cluster.ts";
 import { releaseGuard } from "./resume.ts";
 import { type KnownPeer, selfIn, type UpContext } from "./types.ts";
 

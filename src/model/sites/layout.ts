@@ -82,3 +82,16 @@ export function sameSiteWarnings(
     `!! ${target} is at the same site as ${formatGuests(ids)}, so a replica there is lost if the whole site ${site.name} fails. For an offsite replica: tailmox replicate ${ids.join(" ")} ${offsite[0]}`,
   ];
 }
+
+/** Says what happens to nodes that were at one site, and how to get the other outcome. */
+export function regroupingNotes(before: Sites, after: Sites): string[] {
+  return before.all.flatMap(({ name, nodes }) => {
+    const moved = nodes.filter((node) => (siteWith(after, node)?.name ?? name) !== name);
+    const staying = nodes.filter((node) => !moved.includes(node));
+    const target = siteWith(after, moved[0] ?? "")?.name;
+    if (target === undefined || nodes.length === 1) return [];
+    return staying.length === 0
+      ? `${nodes.join(", ")} stay at one site. To separate a node afterwards: tailmox config set site.NODE NAME`
+      : `!! ${moved.join(", ")} no longer shares a site with ${staying.join(", ")}, so a replica between them counts as offsite. To rename the whole site instead: tailmox config set site.${name} ${target}`;
+  });
+}

@@ -2,19 +2,23 @@
 
 import { z } from "zod";
 import type { Argv, Reader } from "../../host/host.ts";
-import type { RestoreRecord } from "../../model/records/restores.ts";
 import { pveshGet } from "../ask.ts";
 import { volumeName } from "./storage.ts";
+
+interface Restore {
+  readonly tool: "qm" | "pct";
+  readonly node: string;
+  readonly vmid: string;
+  readonly backup: string;
+  readonly storage: string;
+}
 
 /**
  * The command that restores under a spare VMID. The spare guest has the real one's addresses, so its configuration must
  * never say that it starts at boot. `qm create --archive` is qmrestore with settings that override the backup's.
  * `isUnprivileged` decides who owns a container's files, and so has to match the configuration that will run them.
  */
-export function spareRestoreCommand(
-  { tool, vmid, backup, storage }: RestoreRecord,
-  isUnprivileged: boolean,
-): Argv {
+export function spareRestoreCommand({ tool, vmid, backup, storage }: Restore, isUnprivileged: boolean): Argv {
   const options = ["--storage", storage, "--onboot", "0", "--protection", "0"];
   return tool === "qm"
     ? ["qm", "create", vmid, "--archive", backup, ...options]
@@ -22,7 +26,7 @@ export function spareRestoreCommand(
 }
 
 /** It deletes the disks that the VM's configuration names. */
-export function liveRestoreCommand({ vmid, backup, storage }: RestoreRecord): Argv {
+export function liveRestoreCommand({ vmid, backup, storage }: Restore): Argv {
   return ["qmrestore", backup, vmid, "--storage", storage, "--force", "1", "--live-restore", "1"];
 }
 
@@ -31,7 +35,7 @@ const volumesJson = z.array(z.object({ volid: z.string(), content: z.string().de
 /** The disks on a storage that belong to a VMID. Throws if the storage cannot be listed. */
 export async function listOwned(
   host: Reader,
-  { node, storage, vmid }: Pick<RestoreRecord, "node" | "storage" | "vmid">,
+  { node, storage, vmid }: Pick<Restore, "node" | "storage" | "vmid">,
 ): Promise<string[]> {
   const path = `/nodes/${node}/storage/${storage}/content`;
   return (

@@ -1,10 +1,10 @@
 import { z } from "zod";
 import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
+import { actionOf } from "../../host/actions.ts";
 import type { Argv, Host, Reader } from "../../host/host.ts";
 import { type Failure, poll, runOrThrow } from "../../host/run.ts";
 import { unix } from "../../host/unix-text.ts";
-import { actionOf } from "../actions.ts";
 import { ask, pveshGet } from "../ask.ts";
 import { readGuestNumbers } from "../files/pve-files.ts";
 import { movePveFile } from "../files/write.ts";

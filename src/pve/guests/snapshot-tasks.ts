@@ -2,10 +2,10 @@
 
 import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
+import { actionOf } from "../../host/actions.ts";
 import type { Argv, Host } from "../../host/host.ts";
 import type { RunResult } from "../../host/run.ts";
 import { transientArgv } from "../../host/transient.ts";
-import { actionOf } from "../actions.ts";
 import COLLECT_OUTPUT from "./collect-output.sh" with { type: "text" };
 import type { GuestId } from "./guest.ts";
 

@@ -1,10 +1,10 @@
 import { z } from "zod";
+import { actionOf } from "../../host/actions.ts";
 import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 import { readJsonEntry } from "../../host/json-entry.ts";
 import type { RunResult } from "../../host/run.ts";
 import { changeStorage, storageFailure, ZFS_MS } from "../../storage/zfs/command.ts";
-import { actionOf } from "../actions.ts";
 import { PROXMOX_MS } from "../ask.ts";
 import { readPveFile } from "../files/pve-files.ts";
 import { editSections, type Section, type SectionEdit, setting } from "../files/section-file.ts";

@@ -12,9 +12,9 @@ import { QDEVICE_RECORD } from "../../model/records/qdevice.ts";
 import { SITE_DETECTION_STATE } from "../../model/records/settings.ts";
 import { QDEVICE_SITE, SITE } from "../../model/settings/keys.ts";
 import { forNode, type Setting, type Settings, writeSettings } from "../../model/settings/settings.ts";
-import { formatLayout, majorityWarnings } from "../../model/sites/layout.ts";
+import { formatLayout, majorityWarnings, regroupingNotes } from "../../model/sites/layout.ts";
 import { assertNoNodeName } from "../../model/sites/names.ts";
-import { type Sites, sitesOf, siteWith } from "../../model/sites/sites.ts";
+import { type Sites, sitesOf } from "../../model/sites/sites.ts";
 import { MASTER_CONF } from "../../pve/corosync/files.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { readMembers } from "../../pve/membership.ts";
@@ -119,17 +119,4 @@ async function preview({ cluster, settings }: PartContext, previous: Settings): 
     ...regroupingNotes(before, after),
     ...(majorityWarnings(before).length === 0 ? majorityWarnings(after) : []),
   ];
-}
-
-/** Says what happens to nodes that were at one site, and how to get the other outcome. */
-export function regroupingNotes(before: Sites, after: Sites): string[] {
-  return before.all.flatMap(({ name, nodes }) => {
-    const moved = nodes.filter((node) => (siteWith(after, node)?.name ?? name) !== name);
-    const staying = nodes.filter((node) => !moved.includes(node));
-    const target = siteWith(after, moved[0] ?? "")?.name;
-    if (target === undefined || nodes.length === 1) return [];
-    return staying.length === 0
-      ? `${nodes.join(", ")} stay at one site. To separate a node afterwards: tailmox config set site.NODE NAME`
-      : `!! ${moved.join(", ")} no longer shares a site with ${staying.join(", ")}, so a replica between them counts as offsite. To rename the whole site instead: tailmox config set site.${name} ${target}`;
-  });
 }

@@ -5,8 +5,8 @@ import { Glob } from "bun";
 import { z } from "zod";
 import { projectDir } from "../../../lab/paths.ts";
 import { reasonOf } from "../../../src/errors.ts";
+import { readMembership } from "../../../src/model/membership.ts";
 import { pveshGet } from "../../../src/pve/ask.ts";
-import { readMembership } from "../../../src/pve/membership.ts";
 import { readLocalNode } from "../../../src/pve/node.ts";
 import { fakeHost } from "../fake-host.ts";
 

@@ -1,8 +1,9 @@
 import { describe, expect, test } from "bun:test";
+import { readMembership } from "../../../src/model/membership.ts";
 import { awayIn } from "../../../src/model/planned-absence.ts";
 import { PLANNED_ABSENCE_FILE } from "../../../src/model/records/planned-absence.ts";
 import { parseCorosyncConf } from "../../../src/pve/corosync/conf.ts";
-import { describeCluster, parseMembers, readMembership } from "../../../src/pve/membership.ts";
+import { describeCluster, parseMembers } from "../../../src/pve/membership.ts";
 import { parsePvecmStatus } from "../../../src/pve/quorum.ts";
 import { RELEASES, recorded, recordedHost } from "../../recordings/recorded.ts";
 

@@ -13,6 +13,7 @@ import { unfinishedDissolving } from "../../../../src/membership/steps/dissolve-
 import { openCluster } from "../../../../src/model/cluster.ts";
 import { factsOf } from "../../../../src/model/inspection/node-facts.ts";
 import { probesFor } from "../../../../src/model/inspection/node-probes.ts";
+import { readMembership } from "../../../../src/model/membership.ts";
 import { readUplinks } from "../../../../src/model/records/bandwidth.ts";
 import { readRecords } from "../../../../src/model/records/imports.ts";
 import {
@@ -24,7 +25,6 @@ import {
 import { readLeftCluster } from "../../../../src/model/records/left-cluster.ts";
 import { TUNE_STATE } from "../../../../src/model/records/tune.ts";
 import { UPGRADE_STATE } from "../../../../src/model/records/upgrade.ts";
-import { readMembership } from "../../../../src/pve/membership.ts";
 import { undoPolicy } from "../../../../src/tailnet/api/change-policy.ts";
 import type { ControlPlane } from "../../../../src/tailnet/api/server.ts";
 import { recordedHost } from "../../../recordings/recorded.ts";

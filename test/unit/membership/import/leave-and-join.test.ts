@@ -1,7 +1,8 @@
 import { describe, expect, test } from "bun:test";
 import { guestsOf, mergePve } from "../../../../src/membership/import/merge.ts";
 import { ownPart } from "../../../../src/membership/leave/own-part.ts";
-import { JOB_FILES, type Parting, withoutNode } from "../../../../src/membership/remove/references.ts";
+import { JOB_FILES, withoutNode } from "../../../../src/membership/remove/references.ts";
+import type { Parting } from "../../../../src/membership/shared-steps.ts";
 import type { PveFiles } from "../../../../src/pve/files/pve-files.ts";
 import { withoutGone } from "../../../../src/pve/files/user-config.ts";
 import { ownConfig } from "./samples.ts";

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { type Addresses, linkEdits, linksIn } from "../../../../src/membership/lan/link-edits.ts";
+import { type Addresses, linkEdits, linksIn } from "../../../../src/membership/steps/link-edits.ts";
 import { parseCorosyncConf } from "../../../../src/pve/corosync/conf.ts";
 import { RELEASES, recordedHost } from "../../../recordings/recorded.ts";
 

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { openGate } from "../../../../src/host/gate.ts";
 import { openHost, type Writer } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import { linkFaults, moveLinks } from "../../../../src/membership/lan/links.ts";
+import { linkFaults, moveLinks } from "../../../../src/membership/steps/move-links.ts";
 import { openCluster } from "../../../../src/model/cluster.ts";
 import { readLanState } from "../../../../src/model/records/lan-move.ts";
 import { parseCmap } from "../../../../src/pve/corosync/cmap.ts";

@@ -3,7 +3,7 @@ import { openGate } from "../../../../src/host/gate.ts";
 import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { forgetRights } from "../../../../src/membership/remove/forget-rights.ts";
-import type { Parting } from "../../../../src/membership/remove/references.ts";
+import type { Parting } from "../../../../src/membership/shared-steps.ts";
 import { fakeHost } from "../../fake-host.ts";
 
 /** pve3 goes with 300; 301, which was there, lives on pve1 now. */

@@ -3,9 +3,9 @@ import {
   changedEntries,
   HA_FILES,
   JOB_FILES,
-  type Parting,
   withoutNode,
 } from "../../../../src/membership/remove/references.ts";
+import type { Parting } from "../../../../src/membership/shared-steps.ts";
 
 /** pve3 is gone: 300 lives on pve1 now, where its copies were, 301 went with it, 302 was always on pve2. */
 const PARTING: Parting = {

@@ -3,8 +3,8 @@ import { openGate } from "../../../../src/host/gate.ts";
 import { type Host, openHost, type Writer } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { planAddressChange } from "../../../../src/membership/up/change-address.ts";
+import { readMembership } from "../../../../src/model/membership.ts";
 import { parseCorosyncConf } from "../../../../src/pve/corosync/conf.ts";
-import { readMembership } from "../../../../src/pve/membership.ts";
 import { type FakeHost, fakeHost } from "../../fake-host.ts";
 import { endedAfter } from "../ended-after.ts";
 

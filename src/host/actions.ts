@@ -1,4 +1,4 @@
-import type { Action } from "../host/gate.ts";
+import type { Action } from "./gate.ts";
 
 /** What a command of Proxmox or ZFS does, if it belongs in the log of unattended actions. */
 export function actionOf(argv: readonly string[]): Action | undefined {

@@ -1,12 +1,12 @@
-import type { Host, Reader } from "../../host/host.ts";
-import { type Failure, runOrThrow } from "../../host/run.ts";
-import type { GuestId } from "../guests/guest.ts";
-import { order } from "../guests/guests.ts";
-import type { Nodes } from "../nodes.ts";
-import { armHaAgain, withHaDisarmed } from "./disarm.ts";
-import { HA_MEMORY, type HaMemory, isFencing, parseHaMemory } from "./memory.ts";
-import { setHaStates, usesHa } from "./resources.ts";
-import { type HaService, type HaStatus, readHaStatus } from "./status.ts";
+import type { Host, Reader } from "../host/host.ts";
+import { type Failure, runOrThrow } from "../host/run.ts";
+import type { GuestId } from "./guests/guest.ts";
+import { order } from "./guests/guests.ts";
+import { armHaAgain, withHaDisarmed } from "./ha/disarm.ts";
+import { HA_MEMORY, type HaMemory, isFencing, parseHaMemory } from "./ha/memory.ts";
+import { setHaStates, usesHa } from "./ha/resources.ts";
+import { type HaService, type HaStatus, readHaStatus } from "./ha/status.ts";
+import type { Nodes } from "./nodes.ts";
 
 type OnProgress = (message: string) => void;
 

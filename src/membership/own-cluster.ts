@@ -1,7 +1,8 @@
-import type { Reader } from "../../host/host.ts";
-import { waitFor } from "../../host/run.ts";
-import { readMembers, readMembership } from "../../pve/membership.ts";
-import type { ClusterStatus } from "../../pve/types.ts";
+import type { Reader } from "../host/host.ts";
+import { waitFor } from "../host/run.ts";
+import { readMembership } from "../model/membership.ts";
+import { readMembers } from "../pve/membership.ts";
+import type { ClusterStatus } from "../pve/types.ts";
 
 /* These read a host whose pmxcfs may be restarting. They never throw, and undefined does not prove anything. */
 
