@@ -17,19 +17,27 @@ import { checksumOf, fillVolume } from "../scenarios/volumes.ts";
 import { WEBHOOK_SERVER } from "../scenarios/webhook-server.ts";
 import { buildEarlierPackage } from "./earlier-release.ts";
 
-const EARLIER = "e4c9c5b4";
+const EARLIER = "4a6c74f8";
 const NODES = ["pve1", "pve2", "pve3"];
 const DISK = "vm-100-disk-0";
 const UNITS = "/etc/systemd/system";
 const IS_SETTLED = `systemctl is-active tailmox-config.timer && test -e /run/tailmox/guest-view &&
   [ "$(systemctl show -P ActiveState tailmox-config)" = inactive ] &&
   ! ls -l /proc/[0-9]*/exe /proc/[0-9]*/fd/10 2>/dev/null | grep -E '/(bin|lib)/tailmox.* .deleted'`;
+const ZFS_WRAPPER = "/usr/local/sbin/zfs";
+/** It ends a restore of guest 101 when the first disk has been exchanged, and the second has not. */
+const KILL_BETWEEN_DISKS = `#!/bin/sh
+case "$*" in promote*vm-101-disk-1) pkill -KILL -f '^[^ ]*tailmox restore 101'; exit 1 ;; esac
+exec /usr/sbin/zfs "$@"`;
 
 /** pve2 has the replica and the monitor, and shares its site with pve3, which has no ZFS. Each test continues the last. */
-describeLab("a cluster of an earlier release is updated one node at a time, during a failover", () => {
+describeLab("an earlier release is updated one node at a time, during a failover and a restore", () => {
   let lab: Fixture;
   let into: string;
   let unreplicated: string;
+  /** The checksums of the two disks of guest 101, which is on pve2. */
+  let atSnapshot: string[];
+  let beforeRestore: string[];
 
   beforeAll(async () => {
     into = await mkdtemp("/tmp/tailmox-update-");
@@ -57,7 +65,7 @@ describeLab("a cluster of an earlier release is updated one node at a time, duri
     expect(await lab.sh("pve3", `find ${UNITS} -name 'tailmox*'`)).toBe("");
   });
 
-  test("the earlier release makes the cluster, alerts and fails a guest over", async () => {
+  test("the earlier release makes the cluster, begins a restore, alerts and fails a guest over", async () => {
     await Promise.all(NODES.map((node) => install(node, "old")));
     for (const node of NODES) expect((await lab.up(node)).exitCode).toBe(0);
     await lab.sh("pve2", `${WEBHOOK_SERVER}; echo http://127.0.0.1:9000/topic >/root/webhook`);
@@ -67,13 +75,25 @@ describeLab("a cluster of an earlier release is updated one node at a time, duri
       `pvesm add zfspool local-zfs --pool ${DATA} --content images --sparse 1 --nodes pve1,pve2 &&
        qm create 100 ${STARTABLE} --onboot 1 --scsi0 ${SMALL_DISK} && ${newJob("100-0", "pve2")} && qm start 100`,
     );
+    // The VM has no system that would obey a shutdown.
+    await lab.sh(
+      "pve2",
+      `qm create 101 ${STARTABLE} --startup down=2 --scsi0 ${SMALL_DISK} --scsi1 ${SMALL_DISK}`,
+    );
+    atSnapshot = await onBothDisks(fillVolume, "pve2");
+    await lab.sh("pve2", `qm snapshot 101 one && ${newJob("101-0", "pve1")} && qm start 101`);
+    beforeRestore = await onBothDisks(fillVolume, "pve2");
+    await interruptRestore("one");
+    expect(await onBothDisks(checksumOf, "pve2")).toEqual([
+      ...atSnapshot.slice(0, 1),
+      ...beforeRestore.slice(1),
+    ]);
     unreplicated = await fillVolume(lab, "pve1", DISK);
     await lab.sh("pve1", "sync --file-system /usr/bin");
     await crashHost(lab.plan, lab.host("pve1"));
     await untilWritable(lab, ["pve2", "pve3"], 2);
     await succeeds(lab, "pve2", "takeover pve1 --accept-risk alive");
     await until(lab, "pve2", "grep -q pve1 /root/told");
-    expect(await lab.holds("pve3", "test -e /var/lib/tailmox/protect.sh")).toBe(false);
   });
 
   test("the node that waits for the failed one gets the new release", async () => {
@@ -87,7 +107,17 @@ describeLab("a cluster of an earlier release is updated one node at a time, duri
     }
   });
 
-  test("the node without ZFS gets the protection, and its LAN fallback is refreshed", async () => {
+  test("it reports the restore without advising an unlock, and finishes it", async () => {
+    const { text } = await lab.tailmox("pve2", "doctor");
+    console.log(text);
+    expect(text).toContain("tailmox restore 101 one");
+    expect(text).not.toMatch(/qm (unlock|start) 101/);
+    await succeeds(lab, "pve2", "restore 101 one");
+    expect(await onBothDisks(checksumOf, "pve2")).toEqual(atSnapshot);
+    expect(await runningOn(lab, "pve2")).toEqual([100, 101]);
+  });
+
+  test("the node without ZFS is updated, and its LAN fallback is refreshed", async () => {
     await lab.sh("pve3", `echo '# outdated' >>${UNITS}/tailmox-house.service`);
     await update("pve3");
     await lab.sh(
@@ -99,11 +129,32 @@ describeLab("a cluster of an earlier release is updated one node at a time, duri
   test("the failed node returns with the earlier release, and its data is saved", async () => {
     await bootHost(lab.plan, lab.host("pve1"));
     await untilWritable(lab, NODES, 3);
-    const kept = (await untilSaved(lab)).flatMap((record) => record.kept);
+    const kept = (await untilSaved(lab))
+      .filter(({ guest }) => guest === "100")
+      .flatMap((record) => record.kept);
     const sums = kept.map(({ node, dataset }) => checksumOf(lab, node, basename(dataset)));
     expect(await Promise.all(sums)).toEqual([unreplicated]);
     expect(await runningOn(lab, "pve1")).toEqual([]);
     expect((await lab.tailmox("pve1", "takeover")).exitCode).toBe(0);
+  });
+
+  test("it finishes a restore that the new release has begun, and gives back the job and HA", async () => {
+    await lab.sh("pve2", "pvesr run --id 101-0 && ha-manager add vm:101 --state started");
+    await until(lab, "pve2", "ha-manager status | grep -q 'vm:101 (pve2, started)'");
+    const { result } = JSON.parse(await lab.sh("pve1", "tailmox restore 101 --list --json"));
+    const saved = result.points.find(({ kind }: { kind: string }) => kind === "saved").name;
+    await interruptRestore(saved);
+    expect(await lab.sh("pve1", "ha-manager config")).toContain("state ignored");
+    const refused = await lab.tailmox("pve2", "replicate", "101", "pve1", "--yes");
+    expect([refused.exitCode === 0, refused.text]).toEqual([false, expect.stringContaining(saved)]);
+
+    await succeeds(lab, "pve1", `restore 101 ${saved}`);
+    for (const node of ["pve1", "pve2"]) expect(await onBothDisks(checksumOf, node)).toEqual(beforeRestore);
+    expect(await runningOn(lab, "pve2")).toEqual([100, 101]);
+    expect(await lab.sh("pve1", "ha-manager config; cat /etc/pve/replication.cfg")).not.toMatch(
+      /ignored|disable/,
+    );
+    await lab.sh("pve2", "ha-manager remove vm:101");
   });
 
   test("after its update nothing is left to do, and replication and alerts work", async () => {
@@ -129,9 +180,9 @@ describeLab("a cluster of an earlier release is updated one node at a time, duri
     await update("pve3");
   });
 
-  test("going back removes the timer, and keeps the protection and the monitor running", async () => {
+  test("going back keeps the protection and the monitor running", async () => {
     await install("pve2", "old");
-    expect(await lab.sh("pve2", `find ${UNITS} -name 'tailmox-config*'`)).toBe("");
+    await until(lab, "pve2", IS_SETTLED);
     await lab.tailmox("pve2", "doctor");
     await lab.sh("pve2", "systemctl is-active tailmox-protect && systemctl is-active tailmox-monitor");
     await update("pve2");
@@ -143,6 +194,16 @@ describeLab("a cluster of an earlier release is updated one node at a time, duri
     await lab.sh("pve3", "dpkg -r tailmox");
     expect(await lab.sh("pve3", `ls ${UNITS} | grep tailmox`)).toBe("tailmox-house.service\n");
   });
+
+  function onBothDisks(action: typeof checksumOf, node: string): Promise<string[]> {
+    return Promise.all([0, 1].map((disk) => action(lab, node, `vm-101-disk-${disk}`)));
+  }
+
+  async function interruptRestore(point: string): Promise<void> {
+    await lab.sh("pve2", `install /dev/stdin ${ZFS_WRAPPER} <<'END'\n${KILL_BETWEEN_DISKS}\nEND`);
+    console.log(await lab.sh("pve2", `! tailmox restore 101 ${point} --yes 2>&1`));
+    await lab.sh("pve2", `rm ${ZFS_WRAPPER}; grep 'lock: rollback' /etc/pve/qemu-server/101.conf`);
+  }
 
   async function buildPackages() {
     const old = await buildEarlierPackage(EARLIER, into);
