@@ -14,8 +14,10 @@ root=${TAILMOX_ROOT:-}
 # "pool DATASET", "storage ID" and "job VMID" lines. /etc/pve is not mounted yet when the holds are taken at boot.
 known=$root/var/lib/tailmox/replicated
 run=$root/run/tailmox
+pve=$root/etc/pve
 periods=$root/var/lib/tailmox/periods
 give_way=$root/var/lib/tailmox/give-way
+await_change=$root/var/lib/tailmox/await-change.pl
 # VMID.conf          the latest configuration of a guest on another node
 # VMID.own           the same for a guest on this node
 # VMID.TIME.former   that of a guest on another node that may have been deleted or replaced
@@ -26,6 +28,8 @@ configs=$root/var/lib/tailmox/guests
 # VMID.known         the IDs of the owner's decisions that this node knew
 owned=$run/owned
 compare=tailmox-compare.service
+# Even without any change, each loop does its work once in five minutes.
+IDLE_ROUNDS=150
 
 # Names may contain blanks, so only line breaks separate them.
 set -f
@@ -106,7 +110,6 @@ hold_again() {
 
 # Prints what this node's /etc/pve says, one fact per line. "complete" means that .vmlist was read to its end.
 read_view() {
-  pve=$root/etc/pve
   timeout 10 grep -hs '' "$pve/.members" "$pve/.vmlist" "$pve/storage.cfg" "$pve/replication.cfg" | awk '
     { split($0, quoted, "\"") }
     /^"nodename":/ { print "self " quoted[4] }
@@ -265,15 +268,44 @@ note_owned() {
   )
 }
 
+# Waits for the next round. Arguments: the most rounds of 2 s to wait, and the paths whose change ends the wait.
+pause() {
+  most=$1 is_hanging=''
+  shift
+  if [ "$most" -gt 1 ] && [ -s "$await_change" ]; then
+    seen=$(perl "$await_change" "$most" "$seen" "$root/etc/corosync/corosync.conf" "$pve/.members" "$@") && return
+    [ $? -ne 142 ] || { is_hanging=1; return 0; }
+  fi
+  seen=''
+  sleep 2
+}
+
+# The watcher waits for a change only when it has nothing to count or to try again.
+pause_watcher() {
+  most=$IDLE_ROUNDS
+  set -- "$pve/.vmlist" "$pve/storage.cfg" "$pve/replication.cfg" "$run/lost-period" "$run/held-pools"
+  # storage.cfg also names the pools that only other nodes have. The kernel shows when one is imported.
+  imported=$root/proc/spl/kstat/zfs
+  for pool in $(pools | grep -svxFf "$run/held-pools"); do
+    if [ -d "$imported" ] && [ ! -d "$imported/${pool%%/*}" ]; then set -- "$@" "$imported/${pool%%/*}/state"; else most=5; fi
+  done
+  has_line "$view" complete && [ "$side" != unsure ] || most=1
+  case $misses in 1 | 2) most=1 ;; esac
+  if has_line "$view" quorate && { [ "$view" != "$kept" ] || [ -e "$run/lost-period" ]; }; then most=1; fi
+  pause $most "$@"
+}
+
 # This has a process of its own, because a write to /etc/pve can wait for a long time, and the holds must not.
 copy() {
+  [ ! -e "$periods.pl" ] || report_copy ''
   while [ -e "$periods.pl" ]; do
-    [ "$said" = "${reported-none}" ] || { (umask 077; mkdir -p "$run"); printf %s "$said" >"$run/copy-errors"; }
-    reported=$said
-    said=$(perl "$periods.pl" 2>&1)
-    sleep 2 || return
+    if said=$(perl "$periods.pl" 2>&1); then most=$IDLE_ROUNDS; else most=1; fi
+    [ "$said" = "$reported" ] || report_copy "$said"
+    pause $most "$pve/.version" "$pve" "$periods" || return
   done
 }
+
+report_copy() { (umask 077; mkdir -p "$run"); printf %s "$1" >"$run/copy-errors"; reported=$1; }
 
 # A guest may change its node while the service restarts, so the next watcher begins with the last view that was handled.
 note() { (umask 077; mkdir -p "$run") && echo "$1" >"$run/guest-view.new" && mv "$run/guest-view.new" "$run/guest-view"; }
@@ -285,7 +317,8 @@ watch() {
   start_comparison
   last='' kept='' current='' misses=0 round=0 steady=0 judged='' forced='' described=''
   while :; do
-    view=$(read_view)
+    view=''
+    [ -n "$is_hanging" ] || view=$(read_view)
     if has_line "$view" quorate; then
       misses=0
       if [ "$view" != "$last" ]; then
@@ -322,8 +355,8 @@ watch() {
     fi
     note_owned "$view"
     round=$((round + 1))
-    if [ $((round % 5)) -eq 0 ] && hold_remaining; then start_comparison; fi
-    sleep 2 || return
+    if { [ -n "$seen" ] || [ $((round % 5)) -eq 0 ]; } && hold_remaining; then start_comparison; fi
+    pause_watcher || return
   done
 }
 
@@ -361,7 +394,7 @@ remove() {
   for unit in tailmox-protect.service $compare; do [ -c "$units/$unit" ] || rm -f "$units/$unit"; done
   rm -f "$known" "$run/held-pools" "$run/hold-errors" "$run/holds.json"
   rm -rf "$periods" "$periods.pl" "$run/pve-view" "$run/lost-period" "$run/copy-errors" "$run/periods.lock" "$run/guest-view"
-  rm -rf "$configs" "$owned" "$give_way" "$give_way.pl"
+  rm -rf "$configs" "$owned" "$give_way" "$give_way.pl" "$await_change"
   # In a cluster, the marks of the other nodes have to stay.
   is_clustered || timeout 10 find "$root/etc/pve/priv" -maxdepth 1 -name 'tailmox-period-*' -delete 2>/dev/null
   systemctl daemon-reload

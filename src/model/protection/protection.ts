@@ -13,6 +13,7 @@ import { VERSION } from "../../version.ts";
 import { hasCurrentTimer, installTimer } from "../parts/timer.ts";
 import PERIODS_TEXT from "../splits/periods.pl" with { type: "text" };
 import { PERIODS_SCRIPT } from "../splits/periods.ts";
+import AWAIT_CHANGE_TEXT from "./await-change.pl" with { type: "text" };
 import GIVE_WAY_TEXT from "./give-way.pl" with { type: "text" };
 import SCRIPT from "./protect.sh" with { type: "text" };
 
@@ -76,6 +77,7 @@ RestartSec=10
 
 const PROTECT_FILE = unitFile(PROTECT_UNIT, PROTECT);
 const FILES = [
+  { path: "/var/lib/tailmox/await-change.pl", text: AWAIT_CHANGE_TEXT },
   { path: PERIODS_SCRIPT, text: PERIODS_TEXT },
   { path: GIVE_WAY_SCRIPT, text: GIVE_WAY_TEXT },
   { path: SCRIPT_PATH, text: SCRIPT },

@@ -110,9 +110,10 @@ export const FILES: readonly Installed[] = [
     apt: "remove",
   },
   {
-    names: ["/var/lib/tailmox/protect.sh", "/var/lib/tailmox/replicated"],
+    names: ["/var/lib/tailmox/protect.sh", "/var/lib/tailmox/await-change.pl", "/var/lib/tailmox/replicated"],
     part: "protection",
-    purpose: "The script that takes ZFS holds, and its list of pools and guests",
+    purpose:
+      "The script that takes ZFS holds, the one with which it waits for changes, and its list of pools and guests",
     createdBy: "With `tailmox-protect.service`",
     undo: "step",
     apt: "remove",

@@ -1,5 +1,5 @@
 # Written by tailmox. While nodes are missing, this keeps copies of /etc/pve where pmxcfs cannot replace them. protect.sh
-# runs it every 2 s. It changes nothing in /etc/pve but its own marks. See: tailmox help recovery
+# runs it within 2 s of any change. It changes nothing in /etc/pve but its own marks. See: tailmox help recovery
 #
 # A period begins when this node has quorum without some node, and ends when another one goes missing. It consists of:
 #
@@ -19,6 +19,7 @@ use strict;
 my $root = $ENV{TAILMOX_ROOT} // "";
 my ($pve, $kept, $run) = map { "$root/$_" } qw(etc/pve var/lib/tailmox/periods run/tailmox);
 my $MARK = "priv/tailmox-period-";
+# await-change.pl must ignore no file that is copied.
 my $VOLATILE = qr{^\.|^priv/lock$|lrm_status|^ha/(?:manager_status|crm_commands)|\.tmp\.\d+$|\n};
 
 sub text_of {

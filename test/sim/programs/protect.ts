@@ -197,6 +197,7 @@ function uninstall(node: SimNode): string | undefined {
     KNOWN,
     VIEW,
     "/var/lib/tailmox/protect.sh",
+    "/var/lib/tailmox/await-change.pl",
     PERIODS_SCRIPT,
     GIVE_WAY_SCRIPT,
     "/var/lib/tailmox/give-way",

@@ -19,6 +19,10 @@ const PROGRAMS = {
     '[ -s rounds ] || exit 1; next=$(head -n 1 rounds); sed -i 1d rounds; echo "-- $next" >>log; eval "$next"',
 };
 
+/** With this module, each round of await-change.pl runs the mock of `sleep` too. */
+const ROUNDS_MODULE = '*CORE::GLOBAL::sleep = sub { system("sleep") == 0 or exit 1 }; 1';
+const source = (path: string) => readFileSync(join(projectDir, "src/model", path), "utf8");
+
 export const SYNCED = "rpool/data/vm-100-disk-0@__replicate_100-0_1000__\t0\n";
 export const HOLD = "zfs hold tailmox rpool/data/vm-100-disk-0@tailmox-lost-NOW";
 export const RECORDED = join(projectDir, "test/recordings/pve9/three-members/files/etc/pve");
@@ -35,6 +39,8 @@ export async function protect(verb: string, files: Readonly<Record<string, strin
     "etc/pve/.vmlist": readFileSync(join(RECORDED, ".vmlist"), "utf8"),
     "etc/pve/storage.cfg": "rbd: ceph\n\tpool rbd\n\nzfspool: local-zfs\n\tpool rpool/data\n",
     "var/lib/tailmox/replicated": "pool rpool/data\n",
+    "var/lib/tailmox/await-change.pl": source("protection/await-change.pl"),
+    "bin/Rounds.pm": ROUNDS_MODULE,
     ...(verb === "watch" && { "run/tailmox/held-pools": "rpool/data\n" }),
     ...Object.fromEntries(
       Object.entries(PROGRAMS).map(([name, text]) => [`bin/${name}`, `#!/bin/sh\n${text}\n`]),
@@ -45,7 +51,11 @@ export async function protect(verb: string, files: Readonly<Record<string, strin
     mkdirSync(dirname(join(root, path)), { recursive: true });
     if (text !== undefined) writeFileSync(join(root, path), text, { mode: 0o755 });
   }
-  const env = { TAILMOX_ROOT: root, PATH: `${root}/bin:${process.env.PATH}` };
+  const env = {
+    TAILMOX_ROOT: root,
+    PATH: `${root}/bin:${process.env.PATH}`,
+    PERL5OPT: `-I${root}/bin -MRounds`,
+  };
   const result = await run(["sh", join(projectDir, "src/model/protection/protect.sh"), verb], {
     cwd: root,
     env,

@@ -55,6 +55,7 @@ test.each([
 const LOSE_QUORUM = `sed -i 's/"quorate": 1/"quorate": 0/' etc/pve/.members`;
 const REGAIN_QUORUM = `sed -i 's/"quorate": 0/"quorate": 1/' etc/pve/.members`;
 const move = (from: string, to: string) => `sed -i '/"100"/s/${from}/${to}/' etc/pve/.vmlist`;
+const UNTIL_IDLE = ":\n".repeat(18);
 const MIGRATE =
   "mkdir -p var/log/pve/tasks/A; touch var/log/pve/tasks/A/UPID:pve1:1:2:3:qmigrate:100:root@pam:";
 
@@ -74,11 +75,61 @@ test.each([
   ],
   ["a guest moves between two other nodes", [move("pve3", "pve2")], false],
 ])("when %s", async (_, rounds, holds) => {
-  const { log } = await protect("watch", { rounds: `${rounds.join("\n")}\n` });
-  const expected = ["systemctl stop tailmox-compare.service", expect.stringContaining("zfs snapshot"), HOLD];
-  if (holds)
-    expect(log.slice(-4)).toEqual([...expected, "systemctl start --no-block tailmox-compare.service"]);
-  else expect(log.join()).not.toContain("zfs");
+  for (const before of ["", UNTIL_IDLE]) {
+    removeRoot();
+    const { log } = await protect("watch", { rounds: `${before}${rounds.join("\n")}\n` });
+    const expected = [
+      "systemctl stop tailmox-compare.service",
+      expect.stringContaining("zfs snapshot"),
+      HOLD,
+    ];
+    if (holds)
+      expect(log.slice(-4)).toEqual([...expected, "systemctl start --no-block tailmox-compare.service"]);
+    else expect(log.join()).not.toContain("zfs");
+  }
+});
+
+describe("an idle watcher", () => {
+  const LOGGED = { "bin/timeout": '#!/bin/sh\nshift; echo "$1" >>log; exec "$@"\n' };
+  const NOT_IMPORTED = { "run/tailmox/held-pools": "", unimported: "", "proc/spl/kstat/zfs/arcstats": "" };
+  const afterIdle = async (first: string, rounds: string, files = {}) => {
+    const all = `${first}\n${UNTIL_IDLE}: idle\n${rounds}\n`;
+    const { log } = await protect("watch", { ...LOGGED, ...files, rounds: all });
+    return log.slice(log.indexOf("-- : idle")).filter((line) => !line.startsWith("--"));
+  };
+
+  test.each([
+    ["in a complete cluster", ":", {}],
+    ["while a node is off", `sed -i '/pve3/s/"online": 1/"online": 0/' etc/pve/.members`, {}],
+    ["without quorum", LOSE_QUORUM, {}],
+    ["with a pool that only other nodes have", ":", NOT_IMPORTED],
+  ])("starts no program %s", async (_, first, files) => {
+    expect(await afterIdle(first, ":\n".repeat(8), files)).toEqual([]);
+  });
+
+  test("holds the volumes of a pool as soon as it is imported", async () => {
+    const imported = "rm unimported; mkdir proc/spl/kstat/zfs/rpool; : >proc/spl/kstat/zfs/rpool/state";
+    expect(await afterIdle(":", imported, NOT_IMPORTED)).toContain(HOLD);
+  });
+
+  test("tries a failed hold again within five rounds", async () => {
+    const files = { "run/tailmox/held-pools": "", full: "vm-100", "proc/spl/kstat/zfs/rpool/state": "" };
+    expect(await afterIdle(":", "rm full\n:\n:\n:\n:", files)).toContain(HOLD);
+  });
+
+  test("starts the comparison for lost changes to /etc/pve", async () => {
+    expect((await afterIdle(":", "touch run/tailmox/lost-period")).join()).toContain("systemctl start");
+  });
+
+  test("counts the wait that ran into a hanging /etc/pve as the first of three failed reads", async () => {
+    const log = await afterIdle(":", "rm etc/pve/.[mv]*; kill -ALRM $PPID\n:\n:");
+    expect(log.filter((line) => line === "grep" || line === HOLD)).toEqual(["grep", "grep", HOLD]);
+  });
+
+  test.each([undefined, "", "die"])("polls if await-change.pl is %p", async (text) => {
+    const files = { "var/lib/tailmox/await-change.pl": text };
+    expect(await afterIdle(":", `${LOSE_QUORUM}\n:\n:`, files)).toContain(HOLD);
+  });
 });
 
 test.each([

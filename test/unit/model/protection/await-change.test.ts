@@ -1,0 +1,72 @@
+import { expect, test } from "bun:test";
+import { mkdirSync, mkdtempSync, rmSync, utimesSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { dirname, join } from "node:path";
+import { run } from "../../../../src/host/run.ts";
+import SCRIPT from "../../../../src/model/protection/await-change.pl" with { type: "text" };
+
+const VERSION =
+  '{\n"starttime": 5,\n"vmlist": 5,\n"ha/manager_status": 5,\n"user.cfg": 5,\n"kvstore": {\n"tasklist": 5}\n}\n';
+const FILES = {
+  "etc/pve/.version": VERSION,
+  "etc/pve/firewall/100.fw": "old",
+  "etc/pve/ha/manager_status": "",
+  "etc/pve/nodes/pve1/lxc/100.conf": "",
+  "etc/pve/priv/lock/old": "",
+};
+
+/** Counts the rounds on standard error, and makes the change in round 5. */
+const SLEEP =
+  'BEGIN { *CORE::GLOBAL::sleep = sub { print STDERR "."; system $ENV{CHANGE} if ++$ENV{ROUND} == 5 } }';
+
+/** Calls the script as protect.sh does, and returns the rounds in which a call has returned. */
+async function returnsIn(change: string): Promise<string> {
+  const root = mkdtempSync(join(tmpdir(), "await-change-"));
+  const cwd = join(root, "etc/pve");
+  try {
+    for (const [path, text] of Object.entries(FILES)) {
+      mkdirSync(dirname(join(root, path)), { recursive: true });
+      writeFileSync(join(root, path), text);
+      utimesSync(join(root, path), 1, 1);
+    }
+    const returns: number[] = [];
+    for (let round = 0, seen = ""; round < 10; returns.push(round)) {
+      const argv = ["perl", "-e", SLEEP + SCRIPT, `${10 - round}`, seen, `${cwd}/.version`, cwd] as const;
+      const { stdout, stderr } = await run(argv, {
+        cwd,
+        env: { CHANGE: change, ROUND: `${round}`, LC_ALL: "C" },
+      });
+      expect(stderr).toMatch(/^\.+$/);
+      round += stderr.length;
+      seen = stdout;
+    }
+    return returns.join(" ");
+  } finally {
+    rmSync(root, { recursive: true });
+  }
+}
+
+test.each([
+  "sed -i /vmlist/s/5/6/ .version",
+  "sed -i /user.cfg/s/5/6/ .version",
+  "sed -i /starttime/s/5/6/ .version",
+  "rm .version",
+  "printf new >firewall/100.fw",
+  "mv firewall/100.fw firewall/101.fw",
+  "rm firewall/100.fw",
+  "mkdir sdn; : >sdn/.running-config",
+  ": >nodes/pve1/lxc/100.conf.bak",
+  ": >priv/tailmox-period-pve2_1",
+])("it returns in the same round and in the next after: %s", async (change) => {
+  expect(await returnsIn(change)).toBe("1 2 5 6 10");
+});
+
+test.each([
+  "sed -i /tasklist/s/5/6/ .version",
+  "sed -i /manager_status/s/5/6/ .version; echo new >ha/manager_status",
+  ": >nodes/pve1/lrm_status",
+  ": >user.cfg.tmp.123",
+  "rm priv/lock/old",
+])("it waits for the last round after: %s", async (change) => {
+  expect(await returnsIn(change)).toBe("1 2 10");
+});
