@@ -18,7 +18,7 @@ const BENCHES: Readonly<Record<string, () => Promise<() => Promise<unknown>>>> =
   copy: async () => (await import("./copy.ts")).benchCopy,
   failover: async () => (await import("./failover.ts")).benchFailover,
   restore: async () => (await import("./restore.ts")).benchRestore,
-  settings: async () => (await import("./settings.ts")).benchSettings,
+  idle: async () => (await import("./idle/idle.ts")).benchIdle,
   "many-guests": async () => (await import("./many-guests.ts")).benchManyGuests,
   "guest-network": async () => (await import("./guest-network.ts")).benchGuestNetwork,
 };
@@ -29,8 +29,8 @@ if (unknown.length > 0) {
   console.error(`No bench called ${unknown.join(", ")}.  Names: ${Object.keys(BENCHES).join(", ")}`);
   process.exit(2);
 }
-// The simulator needs no lab.
-if (asked.join() !== "many-guests")
+// The simulator needs no lab, and a running lab has been set up.
+if (asked.join() !== "many-guests" && !process.env.TAILMOX_BENCH_LAB)
   await ensureSetup(progressOnStderr(), [{ release: "pve8" }, { release: "pve9" }]);
 for (const [name, load] of Object.entries(BENCHES)) {
   if (asked.length > 0 && !asked.includes(name)) continue;
