@@ -79,6 +79,18 @@ export type TcpAnswer =
   | { readonly kind: "silent"; readonly afterMs: number }
   | { readonly kind: "failed"; readonly reason: string };
 
+/** A wait for a change of files, which may be in /etc/pve. */
+export interface Watch {
+  /** A path that ends with a slash stands for the names in that directory. */
+  readonly paths: readonly string[];
+  /** What the previous wait has returned. Without it, the wait ends at once. */
+  readonly version: string | undefined;
+  /** The longest wait. */
+  readonly ms: number;
+  /** A write to /etc/pve is noticed within 0.4 s, and any other change within this time. */
+  readonly everyMs: number;
+}
+
 /** The connections that start on the machine where tailmox runs. */
 interface Connections {
   ssh(login: SshLogin): Transport;
@@ -91,6 +103,7 @@ export interface Transport extends Writer {
   spawn?(argv: Argv, signal?: AbortSignal): StreamingProcess;
   /** Only the machine where tailmox runs has these. */
   readonly connections?: Connections;
+  watch?(watch: Watch): Promise<string>;
 }
 
 /** A host as features see it. Every change goes through `change`. */
@@ -98,6 +111,8 @@ export interface Host extends Reader {
   change<T>(change: Change<T>, apply: (writer: Writer) => Promise<T>): Promise<T>;
   /** Starts a program for streaming. A caller that changes something with it does so inside `change`. */
   spawn(argv: Argv, signal?: AbortSignal): StreamingProcess;
+  /** Waits for a change on this machine, and returns the version of the files. Throws E_PVE_DOWN if /etc/pve hangs. */
+  watch(watch: Watch): Promise<string>;
   /** Another host over SSH, behind the same gate and in the same journal. It connects with its first command. */
   ssh(login: SshLogin): Host;
   /** Connects from the machine where tailmox runs, and hangs up at once. It never throws. */
@@ -151,6 +166,7 @@ export function openHost(
     ...reader,
     change: (change, apply) => gate.pass(transport.name, change, () => apply(writer)),
     spawn: (argv, signal) => transport.spawn?.(argv, signal) ?? unsupported(transport.name, "stream"),
+    watch: (watch) => transport.watch?.(watch) ?? unsupported(transport.name, "watch files"),
     ssh: (login) => other(connections?.ssh(login) ?? unsupported(transport.name, "open SSH connections")),
     tryTcp: (address, port, timeoutMs) =>
       connections?.tryTcp(address, port, timeoutMs) ?? unsupported(transport.name, "open TCP connections"),

@@ -7,7 +7,15 @@ import type { Host, Transport } from "./host.ts";
 import { openHost } from "./host.ts";
 import type { Journal } from "./log.ts";
 import { tryTcp } from "./network.ts";
-import { leadsIntoPve, listInPve, READ_S, readInPve, removeInPve, writeInPve } from "./pve-mount.ts";
+import {
+  leadsIntoPve,
+  listInPve,
+  READ_S,
+  readInPve,
+  removeInPve,
+  watchFiles,
+  writeInPve,
+} from "./pve-mount.ts";
 import { run, withDeadline } from "./run.ts";
 import { spawn } from "./spawn.ts";
 import { sshTransport } from "./ssh.ts";
@@ -17,6 +25,7 @@ export function localTransport(name: string, root = "/"): Transport {
   return {
     name,
     spawn,
+    watch: (watch) => watchFiles(watch, root),
     connections: { ssh: sshTransport, tryTcp },
     // The parsers expect the C locale. A German ping prints "21,0 ms".
     run: (argv, options) => run(argv, { ...options, env: { LC_ALL: "C", ...options?.env } }),

@@ -8,7 +8,8 @@ import { join, resolve } from "node:path";
 import { getSystemErrorName } from "node:util";
 import { UserError } from "../errors.ts";
 import { clock } from "./clock.ts";
-import type { Argv } from "./host.ts";
+import type { Argv, Watch } from "./host.ts";
+import { DATABASE } from "./pve-database.ts";
 import { isInPve, type RunOptions, run, waitFor, withDeadline, workingDirectory } from "./run.ts";
 import SERVE_READS from "./scripts/serve-reads.pl" with { type: "text" };
 import WRITE_PVE_FILE from "./scripts/write-pve-file.sh" with { type: "text" };
@@ -48,6 +49,23 @@ export function readInPve(path: string): Promise<Buffer> {
 /** Like `readdir`, and it throws errors with the same codes. Throws E_PVE_DOWN if /etc/pve hangs. */
 export async function listInPve(path: string): Promise<string[]> {
   return (await ask("list", resolve(path))).toString().split("/").filter(Boolean);
+}
+
+/** Implements `Host.watch`. A child does the waiting, because each wake-up of this process costs much more. */
+export async function watchFiles({ paths, version = "", ms, everyMs }: Watch, root = "/"): Promise<string> {
+  const late = () => hanging(`${paths.join(", ")} could not be read within ${READ_S} s`);
+  if (isStuck(WATCH)) throw late();
+  const timing = [join(root, `${DATABASE}-wal`), `${ms / 1000}`, `${everyMs / 1000}`].map(hexOf);
+  const request = [WATCH, ...timing, version, ...paths.map((path) => hexOf(join(root, path)))].join(" ");
+  const line = await exchange(`${request}\n`, ms + READ_S * 1000, late, WATCH);
+  if (line === undefined) throw new Error("perl exited while it was watching files");
+  return line.slice("0 ".length, -1);
+}
+
+const WATCH = "watch";
+
+function hexOf(text: string): string {
+  return Buffer.from(text).toString("hex");
 }
 
 export function writeInPve(path: string, bytes: Uint8Array, mode: number): Promise<void> {
@@ -91,8 +109,9 @@ function hanging(what: string): UserError {
   });
 }
 
+/** The children that have no request. There is a second one only in a process that reads while it watches. */
+const readers: ReadingChild[] = [];
 /** All reads go through one child, one after the other, because some services read several files a second. */
-let reader: ReadingChild | undefined;
 let queue: Promise<unknown> = Promise.resolve();
 /** When the last read was answered, so that the reads behind one that hangs do not each wait for the full time. */
 let answeredMs = 0;
@@ -100,7 +119,7 @@ let answeredMs = 0;
 function ask(verb: "read" | "list", path: string): Promise<Buffer> {
   const askedMs = clock.monotonic();
   const answer = queue.then(async () => {
-    const request = `${verb} ${Buffer.from(path).toString("hex")}\n`;
+    const request = `${verb} ${hexOf(path)}\n`;
     const dueMs = Math.max(askedMs, Math.min(answeredMs, clock.monotonic())) + READ_S * 1000;
     const leftMs = () => dueMs - clock.monotonic();
     const late = () => hanging(`${path} could not be read within ${READ_S} s`);
@@ -118,17 +137,16 @@ function ask(verb: "read" | "list", path: string): Promise<Buffer> {
   return answer;
 }
 
-/** Returns the child's answer, or undefined if it has exited. */
-async function exchange(request: string, ms: number, late: () => Error): Promise<string | undefined> {
-  const child = reader ?? startReader();
-  reader = undefined;
+/** Returns the child's answer, or undefined if it has exited. `work` names the request in stuck.ts. */
+async function exchange(request: string, ms: number, late: () => Error, work = request) {
+  const child = readers.pop() ?? startReader();
   try {
     const line = await withDeadline(child.ask(request), ms, late);
-    if (line !== undefined) reader = child;
+    if (line !== undefined) readers.push(child);
     return line;
   } catch (error) {
     child.process.kill("SIGKILL");
-    noteKilled(request, child.process.pid);
+    noteKilled(work, child.process.pid);
     throw error;
   }
 }

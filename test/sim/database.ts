@@ -71,10 +71,10 @@ export function isInPve(path: string): boolean {
   return path.startsWith("/etc/pve/") || path === "/etc/pve";
 }
 
-export function guestList({ guests }: Database): string {
+export function guestList({ guests, writes }: Database): string {
   const ids = [...guests].map(([id, { node, path }]) => [
     id,
-    { node, type: path.includes("/lxc/") ? "lxc" : "qemu" },
+    { node, type: path.includes("/lxc/") ? "lxc" : "qemu", version: writes.get(path)?.version },
   ]);
   return JSON.stringify({ version: 1, ids: Object.fromEntries(ids) });
 }

@@ -3,7 +3,7 @@ import { basename, join } from "node:path";
 import { Glob } from "bun";
 import { UserError } from "../../src/errors.ts";
 import { openGate } from "../../src/host/gate.ts";
-import type { Argv, Host, StreamingProcess, Transport } from "../../src/host/host.ts";
+import type { Argv, Host, StreamingProcess, Transport, Watch } from "../../src/host/host.ts";
 import { openHost } from "../../src/host/host.ts";
 import { noJournal } from "../../src/host/log.ts";
 import type { RunOptions, RunResult } from "../../src/host/run.ts";
@@ -101,6 +101,7 @@ export async function execute(
 }
 
 const LOCAL_MS = 10;
+const WATCH_TICK_MS = 400;
 const ROUND_TRIP_MS = 50;
 const SSH_TIMEOUT_MS = 5_000;
 
@@ -253,10 +254,29 @@ export function transportOf(
       : receiveStream(assertConnected, argv.slice(2), () => caller.afterChange?.());
   }
 
+  /** Follows serve-reads.pl, which reads the files only after a write to the database, or every `everyMs`. */
+  async function watch({ paths, version, ms, everyMs }: Watch): Promise<string> {
+    const { node } = caller;
+    const read = (path: string) => {
+      if (path.endsWith("/brif/")) return node.ports.filter(({ bridge }) => path.includes(`/${bridge}/`));
+      return path.endsWith("/") ? node.list(path.slice(0, -1)) : node.read(path);
+    };
+    let last = { written: -1, atMs: 0, version: "" };
+    for (let atMs = 0; ; atMs += WATCH_TICK_MS) {
+      await ifAlive(undefined);
+      // pmxcfs deletes its log when it exits.
+      if (!node.isMounted || node.db.version !== last.written || atMs - last.atMs >= everyMs)
+        last = { written: node.db.version, atMs, version: JSON.stringify(paths.map(read)) };
+      if (last.version !== version || atMs >= ms) return last.version;
+      await clock.sleep(WATCH_TICK_MS);
+    }
+  }
+
   return {
     name,
     run,
     spawn,
+    watch,
     text: (path) => onFiles(path, (node) => processFile(node, caller.process, path) ?? node.read(path)),
     list: (path) => onFiles(path, (node) => node.list(path)),
     write: (path, content) => changeFile("write", path, Buffer.from(content).toString()),

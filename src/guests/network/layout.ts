@@ -49,4 +49,6 @@ export interface Applied {
   readonly conflicts: readonly { readonly address: string; readonly lan: number; readonly mac: string }[];
   /** Why a proxy, a DHCP server or the rule in iptables could not be set up. Everything else was applied. */
   readonly error?: string;
+  /** The kernel needs nothing but empty bridges. */
+  readonly isUnused?: true;
 }

@@ -18,7 +18,7 @@ import {
 } from "./derive-layout.ts";
 import { applyLayout, isIntact } from "./kernel/apply.ts";
 import { forgetConnections } from "./kernel/connections.ts";
-import type { Layout } from "./layout.ts";
+import type { Applied, Layout } from "./layout.ts";
 import { advertiseRoutes, findStaleRoutes, isRoutedTo, seenRoutes, withdrawRoutes } from "./routes.ts";
 import type { ClusterWatcher, Observation } from "./watch.ts";
 
@@ -26,6 +26,10 @@ import type { ClusterWatcher, Observation } from "./watch.ts";
 const CHECK_MS = 5_000;
 /** After a change, the pause between rounds doubles from the first value to the second, as the tailnet catches up. */
 const [FIRST_PAUSE_MS, LAST_PAUSE_MS] = [1_000, 25_000];
+/** On an idle node it doubles up to this value. Rounds then only guard against what no watched file shows. */
+const IDLE_PAUSE_MS = 10 * 60_000;
+/** An idle node still writes its status this often, which shows that the service is alive. */
+const REPORT_MS = 30_000;
 /** Without its firewall rules, a node would pass the tailnet to whatever has the guest's address on its own LAN. */
 const BROKEN_KERNEL_MS = 10_000;
 
@@ -46,13 +50,13 @@ export class Rounds {
   private goal: Goal | undefined;
   /** The result of `findStaleRoutes`. */
   private stale: ReadonlyMap<string, string>;
-  private applied:
-    | { readonly layout: Layout; readonly atMs: number; readonly error: string | undefined }
-    | undefined;
+  private applied: (Applied & { readonly layout: Layout; readonly atMs: number }) | undefined;
   private brokenSinceMs: number | undefined;
   private pauseMs = FIRST_PAUSE_MS;
   private nextRoundMs = 0;
   private nextCheckMs = 0;
+  /** The watcher's count of changes when the kernel was last checked. */
+  private checked = 0;
 
   /** `before` is the status that an earlier run of the service has left since the boot. */
   constructor(
@@ -68,10 +72,28 @@ export class Rounds {
     );
   }
 
+  /** No guest is offsite or moving, no route is left over, and nothing has failed. */
+  get isIdle(): boolean {
+    const { error, routes, seenRoutes } = this.status;
+    const areAllHome = this.goal?.view.table.cards.every(({ offsite }) => !offsite) === true;
+    const hasRoutes = routes.length + seenRoutes.length > 0;
+    return areAllHome && !hasRoutes && this.applied?.isUnused === true && error === undefined;
+  }
+
+  /** The monotonic time at which `follow` has work even if nothing changes. */
+  get dueMs(): number {
+    return Math.min(this.nextRoundMs, this.mayBeDamaged ? this.nextCheckMs : clock.monotonic() + REPORT_MS);
+  }
+
+  /** An idle node has only bridges, and the watcher sees whatever happens to those. */
+  private get mayBeDamaged(): boolean {
+    return !this.isIdle || this.checked !== this.watcher.changes;
+  }
+
   /** Runs a round if the goal has changed, the kernel is damaged, or one is due. */
   async follow(observation: Observation): Promise<void> {
     const isNew = observation !== this.observation;
-    if (!isNew && clock.monotonic() < Math.min(this.nextCheckMs, this.nextRoundMs)) return;
+    if (!isNew && clock.monotonic() < this.dueMs) return this.mayBeDamaged ? undefined : this.report();
     this.observation = observation;
     const goal = observation.view && (await this.goalOf(observation.view));
     const isChanged = !Bun.deepEquals([goal?.layout, goal?.routing], [this.goal?.layout, this.goal?.routing]);
@@ -82,13 +104,20 @@ export class Rounds {
       if (!(await isIntact(this.here, this.applied.layout).catch(() => false))) this.applied = undefined;
       if (!this.applied) this.nextRoundMs = 0;
     }
-    if (clock.monotonic() >= this.nextCheckMs) this.nextCheckMs = clock.monotonic() + CHECK_MS;
+    if (clock.monotonic() >= this.nextCheckMs) {
+      this.nextCheckMs = clock.monotonic() + CHECK_MS;
+      this.checked = this.watcher.changes;
+    }
     if (isChanged) this.pauseMs = FIRST_PAUSE_MS;
-    if (!isNew && !isChanged && clock.monotonic() < this.nextRoundMs) return;
+    else if (isNew) this.pauseMs = Math.min(this.pauseMs, LAST_PAUSE_MS);
+    if (!isNew && !isChanged && clock.monotonic() < this.nextRoundMs)
+      return this.isIdle ? this.report() : undefined;
     await this.run(observation, goal);
     await forgetConnections(this.here, departed).catch((error: unknown) => console.error(reasonOf(error)));
+    const busyMs = this.status.error === undefined ? LAST_PAUSE_MS : CHECK_MS;
+    this.pauseMs = Math.min(this.pauseMs, this.isIdle ? IDLE_PAUSE_MS : busyMs);
     this.nextRoundMs = clock.monotonic() + this.pauseMs;
-    this.pauseMs = Math.min(2 * this.pauseMs, this.status.error === undefined ? LAST_PAUSE_MS : CHECK_MS);
+    this.pauseMs *= 2;
   }
 
   private async goalOf(view: ClusterView): Promise<Goal | undefined> {
@@ -135,7 +164,12 @@ export class Rounds {
     await attempt(this.watcher.saveCopy());
     const error = [...new Set(errors)].join("; ") || undefined;
     if (error !== undefined && error !== this.status.error) console.error(error);
-    this.status = { ...this.status, atMs: clock.now(), duplicates: goal?.routing.duplicates ?? [], error };
+    this.status = { ...this.status, duplicates: goal?.routing.duplicates ?? [], error };
+    await this.report();
+  }
+
+  private async report(): Promise<void> {
+    this.status.atMs = clock.now();
     await this.here.change({ what: `write ${NETWORK_STATUS.path}`, undo: "nothing" }, (writer) =>
       writeState(writer, NETWORK_STATUS, this.status),
     );
@@ -155,11 +189,10 @@ export class Rounds {
       this.applied = undefined;
       this.brokenSinceMs ??= clock.monotonic();
       status.prepared = [];
-      const { proxied, conflicts, error } = await applyLayout(this.here, layout);
-      this.applied = { layout, atMs: clock.monotonic(), error };
+      this.applied = { ...(await applyLayout(this.here, layout)), layout, atMs: clock.monotonic() };
       this.brokenSinceMs = undefined;
-      status.proxied = [...proxied];
-      status.conflicts = [...conflicts];
+      status.proxied = [...this.applied.proxied];
+      status.conflicts = [...this.applied.conflicts];
     }
     status.bridges = layout.remote.map(({ lan }) => lan.id);
     status.prepared = view.table.cards

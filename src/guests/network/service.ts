@@ -16,8 +16,6 @@ import { removeOwnUnit, removeRoutesAndLayout } from "./unit.ts";
 import { Upkeep } from "./upkeep.ts";
 import { ClusterWatcher, type Observation } from "./watch.ts";
 
-/** This delay is part of the pause that a guest's clients see in a live migration. */
-const WATCH_MS = 400;
 /** A node that returns has quorum a moment before its /etc/pve is current, so one look is not enough to uninstall. */
 const DISMISSAL_MS = 10_000;
 
@@ -30,17 +28,17 @@ export async function serveNetwork(cluster: Cluster): Promise<void> {
   if (isBoot) await withdrawRoutes(here).catch(() => undefined);
   const watcher = new ClusterWatcher(here, isBoot);
   const rounds = new Rounds(here, watcher, usableState(NETWORK_STATUS, before));
-  const upkeep = new Upkeep(cluster, isBoot);
-  let neededMs = clock.monotonic();
+  const upkeep = new Upkeep(cluster, watcher, rounds, isBoot);
+  let leavesMs = Infinity;
   for (;;) {
     const observation = await watcher.observe();
-    if (!isDismissed(observation, here.name)) neededMs = clock.monotonic();
-    else if (clock.monotonic() - neededMs >= DISMISSAL_MS) break;
+    const isNeeded = !isDismissed(observation, here.name);
+    leavesMs = isNeeded ? Infinity : Math.min(leavesMs, clock.monotonic() + DISMISSAL_MS);
+    if (clock.monotonic() >= leavesMs) break;
     await rounds.follow(observation);
     const { view, problem } = observation;
-    if (view?.isQuorate && problem === undefined && !isDismissed(observation, here.name))
-      upkeep.startIfDue(view, rounds.address);
-    await clock.sleep(WATCH_MS);
+    const upkeepMs = view?.isQuorate && problem === undefined && isNeeded ? upkeep.follow(view) : Infinity;
+    await watcher.untilChange(Math.min(rounds.dueMs, upkeepMs, leavesMs), rounds.isIdle);
   }
   await upkeep.running;
   await removeRoutesAndLayout(here);

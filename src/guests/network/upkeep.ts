@@ -17,9 +17,14 @@ import { announceGateway, lansReturnedTo } from "./announce.ts";
 import { Arrivals } from "./arrivals.ts";
 import type { ClusterView } from "./derive-layout.ts";
 import { readDevices } from "./learn/devices.ts";
+import { readHeard } from "./learn/listener.ts";
 import { repairCards } from "./rewire.ts";
+import type { Rounds } from "./rounds.ts";
+import type { ClusterWatcher } from "./watch.ts";
 
 const LEARN_MS = 30_000;
+/** Learning continues for this long after any news, because a guest may still be booting or a task still ending. */
+const AFTER_NEWS_MS = 2 * 60_000;
 /** A probe sends packets on the LAN, so it is rare. */
 const PROBE_MS = 10 * 60_000;
 /** A move that has neither ended nor locked its guest after this time was killed. */
@@ -31,6 +36,8 @@ export class Upkeep {
   private view: ClusterView | undefined;
   private nextLearnMs = 0;
   private nextProbeMs = 0;
+  /** What learning depends on, and since when it has been the same. It is unset while something is unresolved. */
+  private news: { readonly state: unknown; readonly atMs: number } | undefined;
   /** When this node first saw each move. The time in the table comes from another node's clock. */
   private moves = new Map<number, number>();
   private errors: readonly string[] = [];
@@ -39,13 +46,20 @@ export class Upkeep {
   /** A move that is already recorded when the node has booted cannot be running any more. */
   constructor(
     private readonly cluster: Cluster,
+    private readonly watcher: ClusterWatcher,
+    private readonly rounds: Rounds,
     private hasBooted: boolean,
   ) {
     this.arrivals = new Arrivals(cluster);
   }
 
-  /** `address` is this node's present tailnet address, if it is known. */
-  startIfDue(view: ClusterView, address: string | undefined): void {
+  /** Returns the monotonic time at which it has to be called again. */
+  follow(view: ClusterView): number {
+    this.startIfDue(view);
+    return view === this.view ? this.nextLearnMs : 0;
+  }
+
+  private startIfDue(view: ClusterView): void {
     this.arrivals.notice(view);
     const isDue = clock.monotonic() >= this.nextLearnMs;
     if (this.running || (!isDue && view === this.view)) return;
@@ -57,13 +71,7 @@ export class Upkeep {
       ...returned.map((lan) => () => announceGateway(here, lan)),
       ...this.guestsToRepair(view).map((guest) => () => this.repair(guest)),
     ];
-    const regular = isDue
-      ? [
-          ...this.arrivals.tasks(),
-          () => this.publishAddresses(view.table, address),
-          () => this.learn(view.table),
-        ]
-      : [];
+    const regular = isDue ? [...this.arrivals.tasks(), () => this.learn(view.table)] : [];
     if (repairs.length + regular.length === 0) return;
     this.running = this.run([...repairs, ...regular]).finally(() => {
       this.running = undefined;
@@ -75,6 +83,7 @@ export class Upkeep {
     for (const task of tasks) await task().catch((error: unknown) => errors.push(reasonOf(error)));
     for (const error of errors) if (!this.errors.includes(error)) console.error(error);
     this.errors = errors;
+    if (errors.length > 0) this.news = undefined;
   }
 
   /** After a split, the table is put back before the guest's configuration, so the guest only seems to have come home. */
@@ -101,10 +110,27 @@ export class Upkeep {
 
   private async learn(table: NetworkTable): Promise<void> {
     const probe = clock.monotonic() >= this.nextProbeMs;
+    if (!probe && this.rounds.isIdle && !(await this.hasNews())) return;
     if (probe) this.nextProbeMs = clock.monotonic() + PROBE_MS;
+    await this.publishAddresses(table, this.rounds.address);
     const learned = await learnCards(this.cluster.here, table, { probe });
+    // Nothing tells this node when the other device gives up an address.
+    if (learned.seen.some(({ answered }) => answered.some(({ rival }) => rival))) this.news = undefined;
     await this.edit("the guests' addresses", (current) => withLearned(current, learned));
     await this.arrivals.noticeRestores(table, learned.seen);
+  }
+
+  /** The kernel sends no event when the listener notes an address, so this is the one program that an idle node runs. */
+  private async hasNews(): Promise<boolean> {
+    const heard = await readHeard(this.cluster.here);
+    // A guest may return to an address that is still noted, which changes only their order.
+    const addresses = heard?.addresses
+      .toSorted((one, other) => one.ageS - other.ageS)
+      .map(({ ageS: _, ...note }) => note);
+    const byPort = addresses && Map.groupBy(addresses, ({ port }) => port);
+    const state = [this.watcher.changes, this.rounds.address, byPort, new Set(heard?.dhcpPorts)];
+    if (!this.news || !Bun.deepEquals(state, this.news.state)) this.news = { state, atMs: clock.monotonic() };
+    return clock.monotonic() - this.news.atMs < AFTER_NEWS_MS;
   }
 
   private async publishAddresses(known: NetworkTable, address: string | undefined): Promise<void> {

@@ -1,16 +1,29 @@
-/** Follows the three files of /etc/pve that decide a node's layout. It starts no program, so it can be asked often. */
+/** Follows the three files of /etc/pve that decide a node's layout. It also notices when network devices change. */
 
 import { reasonOf } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import { stateError, usableState } from "../../host/state-file.ts";
-import { NETWORK_COPY, NETWORK_FILE, NETWORK_STATE, type NetworkTable } from "../../model/records/network.ts";
+import {
+  isOnLan,
+  isolatedBridge,
+  NETWORK_COPY,
+  NETWORK_FILE,
+  NETWORK_STATE,
+  type NetworkTable,
+} from "../../model/records/network.ts";
 import { parseGuestNumbers } from "../../pve/files/pve-files.ts";
 import { GUEST_LIST } from "../../pve/ha/stuck.ts";
 import { parseMembers } from "../../pve/membership.ts";
 import type { ClusterView } from "./derive-layout.ts";
 
 const MEMBERS = "/etc/pve/.members";
+const DEVICES = "/sys/class/net/";
+
+/** This delay is part of the pause that a guest's clients see in a live migration. */
+const WATCH_MS = 400;
+/** Membership and devices are less urgent while no guest is offsite. A move begins with a write, which is seen at once. */
+const IDLE_WATCH_MS = 4_000;
 
 /** How long the last known quorum counts while /etc/pve is absent, so that restarting pve-cluster interrupts nobody. */
 export const GRACE_MS = 20_000;
@@ -32,6 +45,9 @@ interface Texts {
 }
 
 export class ClusterWatcher {
+  /** Counts the changes of the three files and of the devices. Every edit of a guest changes the guest list. */
+  changes = 0;
+  private version: string | undefined;
   private texts: Texts | undefined;
   private observation: Observation | undefined;
   /** The last valid table, from the cluster or from this node's copy. */
@@ -62,6 +78,29 @@ export class ClusterWatcher {
     const next = this.interpret(texts);
     if (!this.observation || !Bun.deepEquals(next, this.observation)) this.observation = next;
     return this.observation;
+  }
+
+  /** Returns when something has changed, and at the latest at this monotonic time. */
+  async untilChange(dueMs: number, isIdle: boolean): Promise<void> {
+    const { here, version } = this;
+    // The grace period ends without any change, and a file that cannot be read cannot be watched.
+    if (this.observation?.problem !== undefined) return clock.sleep(WATCH_MS);
+    const bridges = (this.table?.lans ?? []).filter((lan) => !isOnLan(lan, here.name)).map(isolatedBridge);
+    const devices = bridges.flatMap((name) => [`${DEVICES}${name}/flags`, `${DEVICES}${name}/brif/`]);
+    try {
+      this.version = await here.watch({
+        paths: [GUEST_LIST, MEMBERS, NETWORK_FILE, DEVICES, ...devices],
+        version,
+        ms: Math.max(WATCH_MS, dueMs - clock.monotonic()),
+        everyMs: isIdle ? IDLE_WATCH_MS : WATCH_MS,
+      });
+      this.graceEndsMs = clock.monotonic() + GRACE_MS;
+      if (this.version === version) return;
+    } catch {
+      // The next observation reports the reason, if it lasts.
+      await clock.sleep(WATCH_MS);
+    }
+    this.changes += 1;
   }
 
   /** Saves the cluster's table on this node if it is valid and has changed. */

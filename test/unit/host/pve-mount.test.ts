@@ -2,7 +2,7 @@ import { afterAll, describe, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, readdirSync, rmSync, statSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { localTransport } from "../../../src/host/local.ts";
-import { leadsIntoPve } from "../../../src/host/pve-mount.ts";
+import { leadsIntoPve, watchFiles } from "../../../src/host/pve-mount.ts";
 import { run } from "../../../src/host/run.ts";
 
 const root = mkdtempSync(`${tmpdir()}/tailmox-pve-mount-`);
@@ -74,4 +74,31 @@ describe.if(process.platform === "linux")("the child that reads", () => {
     expect(await host.text("/etc/pve/priv/authorized_keys")).toBe("key\n");
     expect(await readers()).toHaveLength(1);
   }, 60_000);
+});
+
+describe("a watch", () => {
+  const paths = ["/etc/pve/watched", "/etc/ssh/"];
+  const log = "/var/lib/pve-cluster/config.db-wal";
+  const edit = (path: string) => host.write(path, crypto.randomUUID(), 0o600);
+  async function notices(edited: string[], everyMs: number, ms = 60_000): Promise<boolean> {
+    const version = await watchFiles({ paths, version: undefined, ms, everyMs }, root);
+    const next = watchFiles({ paths, version, ms, everyMs }, root);
+    await Bun.sleep(200);
+    for (const path of edited) await edit(path);
+    return (await next) !== version;
+  }
+
+  test("notices a new file although pmxcfs has no log", async () => {
+    expect(await notices(["/etc/pve/watched"], 600_000)).toBe(true);
+  });
+
+  test("notices a write of pmxcfs at once, and any other change in its time", async () => {
+    await edit(log);
+    expect(await notices(["/etc/pve/watched", log], 600_000)).toBe(true);
+    expect(await notices(["/etc/ssh/new"], 800)).toBe(true);
+  });
+
+  test("ends with the same version if only other files change", async () => {
+    expect(await notices(["/etc/pve/other", log], 400, 800)).toBe(false);
+  });
 });

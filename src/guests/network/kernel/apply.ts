@@ -150,7 +150,7 @@ async function converge(writer: Writer, layout: Layout): Promise<Applied> {
   const failed = results.find((result) => result.status === "rejected");
   if (failed) return { ...applied, error: reasonOf(failed.reason) };
   await save({ ...record, applied: stampOf([layout, rules]) });
-  return applied;
+  return needsRules ? applied : { ...applied, isUnused: true };
 }
 
 async function removeUnwanted(writer: Writer, devices: Devices, layout: Layout): Promise<void> {

@@ -81,6 +81,55 @@ test("route and proxy follow within a second of the configuration's move, and no
     expect(await confirm(sim)).toEqual([]);
   }));
 
+const idle = (body: (sim: Simulator) => Promise<void>) =>
+  enabled(async (sim) => {
+    await sim.wait(21 * 60_000);
+    await body(sim);
+  });
+
+test("an idle service starts few programs, and keeps reporting", () =>
+  idle(async (sim) => {
+    const started: string[] = [];
+    sim.interceptors.push((line) => void started.push(line));
+    for (let step = 0; step < 60; step++) {
+      await sim.wait(10_000);
+      expect(sim.clock.now() - (statusOf(sim.node("pve1"))?.atMs ?? 0)).toBeLessThan(32_000);
+    }
+    expect(started.filter((line) => /^pve1: (?:ip|nft|tailscale|sysctl)/.test(line)).length).toBeLessThan(40);
+  }));
+
+test("an idle service prepares a move within a second", () =>
+  idle(async (sim) => {
+    const startedMs = sim.clock.now();
+    await markOffsite(sim, "100", "pve2");
+    expect(sim.clock.now() - startedMs).toBeLessThan(1_100);
+  }));
+
+test("an idle service restores a deleted bridge, and closes the host to a guest that is plugged into one", () =>
+  idle(async (sim) => {
+    const node = sim.node("pve1");
+    stackOn(node).links.delete("tmx2");
+    node.write("/sys/class/net/tmx2/mtu", undefined);
+    await sim.wait(5_000);
+    expect(stackOn(node).links.has("tmx2")).toBe(true);
+    await sim.wait(60_000);
+    await sim.exec(node, node.system, ["ip", "link", "set", "dev", "tap100i0", "master", "tmx2"]);
+    await sim.wait(5_000);
+    expect(stackOn(node).rules).toContain('iifname "tmx2" drop');
+  }));
+
+test("an idle service learns a new address, and forgets a card that was removed", () =>
+  idle(async (sim) => {
+    const [node, path] = [sim.node("pve1"), "/etc/pve/nodes/pve1/qemu-server/100.conf"];
+    sim.addresses.set(macOf("100"), "192.168.1.77");
+    await sim.wait(35_000);
+    expect(node.read(NETWORK_FILE)).toContain("192.168.1.77");
+    await sim.wait(4 * 60_000);
+    node.write(path, node.read(path)?.replace(/^net0.*\n/m, ""));
+    await sim.wait(35_000);
+    expect(node.read(NETWORK_FILE)).not.toContain(macOf("100"));
+  }));
+
 test("only a node that no longer carries a guest's packets forgets its connections", () =>
   offsite(async (sim) => {
     expect(sim.logged(/conntrack/)).toEqual([]);
