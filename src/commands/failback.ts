@@ -6,10 +6,10 @@ import { UserError } from "../errors.ts";
 import { formatGuests, wrap } from "../format.ts";
 import { type FailbackResult, failBack } from "../guests/failback/failback.ts";
 import type { Selection } from "../guests/failback/find.ts";
-import { readFailovers } from "../guests/failover/records.ts";
 import { ownHost } from "../host/local.ts";
 import { type Cluster, openCluster } from "../model/cluster.ts";
-import { type Failover, formatSavedData, isOpen, shortName } from "../model/records/failovers.ts";
+import { readFailovers } from "../model/records/failover-file.ts";
+import { type FailoverRecord, formatSavedData, isOpen, shortName } from "../model/records/failovers.ts";
 import { rateFlag } from "../model/uplinks.ts";
 import { resolveGuests, resolveNode } from "../pve/names.ts";
 
@@ -83,7 +83,7 @@ export async function readSelection(cluster: Cluster, args: readonly string[]): 
     : { node, guests: await resolveGuests(here, rest) };
 }
 
-function closing({ outcome, guests, left }: FailbackResult, failovers: readonly Failover[]): string[] {
+function closing({ outcome, guests, left }: FailbackResult, failovers: readonly FailoverRecord[]): string[] {
   if (outcome === "dry run") return ["Dry run: nothing was changed."];
   if (outcome === "nothing to do")
     return left.length > 0

@@ -9,9 +9,8 @@ import { formatGuests, longTime, wrap } from "../format.ts";
 import { type FailoverResult, failOver } from "../guests/failover/failover.ts";
 import { forgetAdjustments } from "../guests/failover/forget.ts";
 import { compareHolds } from "../guests/failover/holds.ts";
-import { readFailovers, readRecords } from "../guests/failover/records.ts";
-import type { FailoverOverview } from "../guests/failover/report.ts";
 import {
+  type FailoverOverview,
   failbackCommands,
   formatFailovers,
   formatMounted,
@@ -32,9 +31,11 @@ import type { Ui } from "../host/ui.ts";
 import { serviceGate } from "../host/unattended.ts";
 import { type Cluster, openCluster } from "../model/cluster.ts";
 import { listLeftOut } from "../model/guests/left-out.ts";
-import { formatTestFailover, nameOf } from "../model/records/failovers.ts";
+import { readFailovers, readTestFailovers } from "../model/records/failover-file.ts";
+import { encodeFailover } from "../model/records/failover-format.ts";
+import { nameOf } from "../model/records/failovers.ts";
 import { readHolds } from "../model/records/holds.ts";
-import { TESTS_STATE } from "../model/records/scheduled-tests.ts";
+import { formatTestFailover, TESTS_STATE } from "../model/records/scheduled-tests.ts";
 import { findNodeOrSite } from "../model/sites/arguments.ts";
 import { resolveGuest, resolveGuests, resolveNode } from "../pve/names.ts";
 
@@ -190,9 +191,9 @@ function assertUsage(flags: FailoverFlags, args: readonly string[]): void {
 
 async function list(flags: FailoverFlags): Promise<void> {
   const here = await ownHost(closedGate, readOnlyJournal({ ...flags, logFile: undefined }));
-  const [overview, { takeovers, rehearsals }] = await Promise.all([
+  const [overview, rehearsals] = await Promise.all([
     readFailoverOverview(openCluster(here)),
-    readRecords(here),
+    readTestFailovers(here),
   ]);
   const holds = await readHolds(here);
   const tests = rehearsals.flatMap((one) =>
@@ -213,7 +214,7 @@ async function list(flags: FailoverFlags): Promise<void> {
     );
   const leftOut = listLeftOut(overview.adjustments, overview.guests);
   const result = {
-    takeovers: takeovers.map((one) => ({ name: nameOf(one), ...one })),
+    takeovers: overview.failovers.map((one) => ({ name: nameOf(one), ...encodeFailover(one) })),
     rehearsals,
     scheduledTests,
     holds,

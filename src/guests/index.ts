@@ -1,10 +1,5 @@
 /* This feature replicates guests, fails them over and migrates them. Other features may use only what is listed here. */
 
-export {
-  hasCurrentFiles,
-  readRecords as readFailoverRecords,
-  untilMembershipChanges,
-} from "./failover/records.ts";
 export { BOOT_MS, testFailovers } from "./failover/test-failover.ts";
 export { planMigrations } from "./migrate/migrate.ts";
 export { findMigrations, type Migration, type MigrationRequest } from "./migrate/plan.ts";

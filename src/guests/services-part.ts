@@ -13,12 +13,12 @@ import type { Step } from "../host/step.ts";
 import type { Cluster } from "../model/cluster.ts";
 import type { Part } from "../model/parts/part.ts";
 import { COMPARE_UNIT } from "../model/protection/protection.ts";
-import { type Failover, isOpen, willBeStarted } from "../model/records/failovers.ts";
+import { readOpenFailovers } from "../model/records/failover-file.ts";
+import { dueStart, type Failover, willBeStarted } from "../model/records/failovers.ts";
 import { HOLDS_STATE } from "../model/records/holds.ts";
 import { listLostPeriods } from "../model/splits/periods.ts";
 import { readMembers } from "../pve/membership.ts";
 import { SERVICE as FAILOVER_SERVICE, readRun } from "./failover/handover.ts";
-import { readFailovers } from "./failover/records.ts";
 import { areSyncsWaiting, SERVICE as SYNC_SERVICE } from "./replication/queue.ts";
 
 export const servicesPart: Part = {
@@ -94,14 +94,14 @@ async function areFailoversWaiting(cluster: Cluster): Promise<boolean> {
   const { here } = cluster;
   if (await readRun(here)) return false;
   const node = await cluster.ownName();
-  const own = (await readFailovers(here)).filter((one) => one.keeper === node && isOpen(one));
+  const own = (await readOpenFailovers(here)).filter((one) => one.serviceNode === node);
   if (own.some(mayBeStarting)) return false;
-  for (const { lost, trouble } of own) if (!trouble && (await cluster.isOnline(lost))) return false;
+  for (const { fromNode, obstacle } of own) if (!obstacle && (await cluster.isOnline(fromNode))) return false;
   // A record keeps its last error during the next attempt, whose transfer may take hours.
   return !(await mayHaveChild(here, FAILOVER_SERVICE.unit, "zfs.*(send|recv|receive)"));
 }
 
 /** The service counts an attempt before it begins, but a node of an earlier release may drop that count. */
 function mayBeStarting(failover: Failover): boolean {
-  return willBeStarted(failover) && (failover.attempts ?? failover.backup) !== undefined;
+  return willBeStarted(failover) && (dueStart(failover)?.attempts ?? failover.backup) !== undefined;
 }

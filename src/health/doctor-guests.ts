@@ -9,7 +9,7 @@ import type { Cluster } from "../model/cluster.ts";
 import type { GuestConfigs } from "../model/guests/guest-configs.ts";
 import { describeLeftOut, listLeftOut, readRecordedGuests } from "../model/guests/left-out.ts";
 import type { Inspection } from "../model/inspection/inspect.ts";
-import type { InspectedCluster } from "../model/inspection/inspected.ts";
+import { failoversOf, type InspectedCluster } from "../model/inspection/inspected.ts";
 import { unreadable } from "../model/inspection/probed-state.ts";
 import { NODE_PROBES, parseNodeFacts } from "../model/placement/node-facts.ts";
 import { ADJUSTMENTS_STATE } from "../model/records/adjustments.ts";
@@ -67,9 +67,9 @@ export async function readLeftOutFindings(
   if (text === undefined || damaged.length > 0) return damaged.map((file) => findingOf(file, []));
   const records = parseState(ADJUSTMENTS_STATE, text)?.records ?? [];
   const guests = await readRecordedGuests(await cluster.config(), records);
-  const failovers = members.find(({ here }) => here)?.failovers?.takeovers.filter(isOpen) ?? [];
+  const failovers = failoversOf(members).filter(isOpen);
   const ready = members
-    .filter(({ name, isRead }) => isRead && !failovers.some(({ lost }) => lost === name))
+    .filter(({ name, isRead }) => isRead && !failovers.some(({ fromNode }) => fromNode === name))
     .map(({ name }) => name);
   const found = await mapPerNode(listLeftOut(records, guests), async (one): Promise<Finding[]> => {
     const { guest, node, home, changes } = one;

@@ -10,7 +10,7 @@ import { CLUSTER_FILES } from "../model/guests/cluster-facts.ts";
 import type { InspectedCluster } from "../model/inspection/inspected.ts";
 import { findRenamedStorages, type RenamedStorage } from "../model/placement/renamed-storage.ts";
 import { ADJUSTMENTS_FILE } from "../model/records/adjustments.ts";
-import { FAILOVERS_FILE } from "../model/records/failovers.ts";
+import { FAILOVERS_FILE } from "../model/records/failover-format.ts";
 import { readPveFile } from "../pve/files/pve-files.ts";
 import { editSections, parseSections, putSections, type Section } from "../pve/files/section-file.ts";
 import { updatePveFile } from "../pve/files/write.ts";

@@ -3,8 +3,8 @@
 import { counted, longTime } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import type { InspectedCluster } from "../model/inspection/inspected.ts";
-import { formatTestFailover } from "../model/records/failovers.ts";
 import {
+  formatTestFailover,
   NO_TEST_TAG,
   newestResults,
   type ScheduledTests,
@@ -30,7 +30,7 @@ export interface TestFailoverStatus {
 /** Returns null if no test has run and none is scheduled. */
 export function testFailoverStatus({ members }: InspectedCluster): TestFailoverStatus | null {
   const { scheduledTests: tests, failovers } = members.find(({ here }) => here) ?? {};
-  const reports = failovers?.rehearsals ?? [];
+  const reports = failovers?.tests ?? [];
   const byHand = reports
     .filter(({ atMs }) => atMs === reports.at(-1)?.atMs)
     .flatMap(({ guests, atMs }) => guests.map((one) => testResultOf(one, atMs)));
@@ -74,7 +74,7 @@ function countOutcomes(guests: readonly Pick<TestResult, "outcome">[]): string {
 export function testsByNode({ members }: InspectedCluster) {
   const { scheduledTests, failovers, owners } = members.find(({ here }) => here) ?? {};
   const scheduled = Map.groupBy(scheduledTests?.testResults ?? [], ({ guest }) => owners?.get(guest));
-  const byHand = (failovers?.rehearsals ?? []).filter(({ node }) => !scheduled.has(node));
+  const byHand = (failovers?.tests ?? []).filter(({ node }) => !scheduled.has(node));
   return [
     ...byHand.map((one) => ({
       node: one.node,
@@ -98,7 +98,7 @@ export function testsByNode({ members }: InspectedCluster) {
 /** The newest result of each guest, by VMID. */
 export function lastTests({ members }: InspectedCluster): Map<string, TestResult> {
   const { scheduledTests, failovers } = members.find(({ here }) => here) ?? {};
-  return newestResults(failovers?.rehearsals ?? [], scheduledTests?.testResults ?? []);
+  return newestResults(failovers?.tests ?? [], scheduledTests?.testResults ?? []);
 }
 
 export function testFailoverFindings({ members }: InspectedCluster): Finding[] {

@@ -11,6 +11,8 @@ import { plain } from "./log.ts";
 export interface StateFile<T> {
   readonly path: string;
   readonly schema: z.ZodType<T>;
+  /** The reverse of a `schema` that translates the stored fields. */
+  encode?(value: T): object;
   /** Completes the sentence "It records ...". */
   readonly records: string;
   /** What to do if it is damaged. It must say what is lost if the advice is to delete the file. */
@@ -59,7 +61,7 @@ export function usableState<T>(file: StateFile<T>, text: string | undefined): T 
 /** Earlier releases ignore the version of a file that had none, because their schemas drop unknown fields. */
 export function formatState<T>(file: StateFile<T>, value: T): string {
   if (file.text) return file.text.format(value);
-  return `${JSON.stringify({ schemaVersion: STATE_VERSION, ...value }, null, file.indent)}\n`;
+  return `${JSON.stringify({ schemaVersion: STATE_VERSION, ...(file.encode?.(value) ?? value) }, null, file.indent)}\n`;
 }
 
 /** Why this text cannot be used, or undefined if it can. `node` is where the file was read. */

@@ -9,7 +9,6 @@
  */
 
 import { messageOf, UserError } from "../errors.ts";
-import { hasCurrentFiles, untilMembershipChanges } from "../guests/index.ts";
 import { clock } from "../host/clock.ts";
 import type { Host } from "../host/host.ts";
 import { redact } from "../host/log.ts";
@@ -21,6 +20,7 @@ import type { Part, PartPlan } from "../model/parts/part.ts";
 import { writeState } from "../model/records/access.ts";
 import { APPLIED_STATE, type Applied, type PartReport } from "../model/records/applied.ts";
 import { parseSettings, readSettings, type Settings } from "../model/settings/settings.ts";
+import { hasCurrentFiles, untilMembershipChanges } from "../model/splits/current-files.ts";
 import { followsSettings, whyBusy, whyNoQuorum } from "./apply-conditions.ts";
 import { PARTS } from "./parts.ts";
 

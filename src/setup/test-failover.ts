@@ -2,9 +2,10 @@
 
 import { UserError } from "../errors.ts";
 import { counted, formatGuests } from "../format.ts";
-import { BOOT_MS, readFailoverRecords, testFailovers } from "../guests/index.ts";
+import { BOOT_MS, testFailovers } from "../guests/index.ts";
 import { pollUntil } from "../host/run.ts";
 import type { Cluster } from "../model/cluster.ts";
+import { readTestFailovers } from "../model/records/failover-file.ts";
 import { sendingMs } from "../model/records/initial-syncs.ts";
 import { NO_TEST_TAG, newestResults, TESTS_STATE } from "../model/records/scheduled-tests.ts";
 import { REPLICATE_RATE, REPLICATE_WINDOW } from "../model/settings/keys.ts";
@@ -85,12 +86,12 @@ function sortOut(all: readonly Protected[]): Record<"ready" | "syncing", Protect
 
 /** The guests whose newest test, by hand or scheduled, has not passed. */
 async function untestedAmong(cluster: Cluster, guests: readonly Protected[]): Promise<Protected[]> {
-  const [{ rehearsals }, scheduled] = await Promise.all([
-    readFailoverRecords(cluster.here),
+  const [byHand, scheduled] = await Promise.all([
+    readTestFailovers(cluster.here),
     cluster.state(TESTS_STATE).read(),
   ]);
   const attempted = (scheduled?.testResults ?? []).filter(({ outcome }) => outcome !== "skipped");
-  const newest = newestResults(rehearsals, attempted);
+  const newest = newestResults(byHand, attempted);
   return guests.filter(({ guest }) => newest.get(guest)?.outcome !== "passed");
 }
 

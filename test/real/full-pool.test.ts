@@ -4,6 +4,7 @@ import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { poll } from "../../src/host/run.ts";
+import { decodeFailover } from "../../src/model/records/failover-format.ts";
 import { waitsForSpace } from "../../src/model/records/failovers.ts";
 import { describeLab } from "../lab-only.ts";
 import {
@@ -78,7 +79,8 @@ describeLab("the pools of two nodes run full", () => {
   test("changes on a node that returns without any space can be inspected and discarded", async () => {
     await bootHost(lab.plan, lab.host("pve1"));
     await untilQuorate(lab);
-    const areWaiting = async () => (await failoversOn(lab, "pve2")).every(waitsForSpace) || undefined;
+    const areWaiting = async () =>
+      (await failoversOn(lab, "pve2")).map(decodeFailover).every(waitsForSpace) || undefined;
     await poll(120_000, 2_000, areWaiting);
     expect(await says("pve2", "failover")).toContain("rpool on pve1 has no space left");
     expect(await says("pve2", "doctor --wait 30s", 1)).toMatch(/rpool on pve1 is full.*--unreplicated/);

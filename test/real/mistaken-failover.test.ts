@@ -1,7 +1,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { cutRole, heal } from "../../lab/fabric/relay-control.ts";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
-import { FAILOVERS_FILE, STILL_RUNS } from "../../src/model/records/failovers.ts";
+import { FAILOVERS_FILE } from "../../src/model/records/failover-format.ts";
 import { describeLab } from "../lab-only.ts";
 import { obeyShutdown, replicatedVm, runningOn, succeeds } from "../scenarios/failovers.ts";
 import { findingsOn } from "../scenarios/findings.ts";
@@ -59,7 +59,7 @@ describeLab("the owner fails over from a node that has only lost its connection"
     for (const name of BOTH) await until(lab, name, `test -s /run/tailmox/owned/${SHUT_DOWN}.conf`);
     await heal(lab.plan);
     await untilQuorate(lab);
-    await until(lab, "pve2", `grep -q '${STILL_RUNS}' ${FAILOVERS_FILE}`);
+    await until(lab, "pve2", `grep -q 'it still runs there' ${FAILOVERS_FILE}`);
     expect(await findingsOn(lab, "pve2")).toContain("guest-stray pve1");
     expect(await readPids()).toBe(pids);
   });

@@ -3,7 +3,7 @@ import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
 import { writeHostFile } from "../../lab/machines/files.ts";
 import { crashHost } from "../../lab/machines/power.ts";
-import { FAILOVERS_FILE } from "../../src/model/records/failovers.ts";
+import { FAILOVERS_FILE } from "../../src/model/records/failover-format.ts";
 import { describeLab } from "../lab-only.ts";
 import {
   deleteKept,

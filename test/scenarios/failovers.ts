@@ -1,7 +1,13 @@
 import { expect } from "bun:test";
 import { hostLines } from "../../lab/machines/lines.ts";
 import { poll } from "../../src/host/run.ts";
-import { FAILOVERS_FILE, type Failover, isOpen, parseFailovers } from "../../src/model/records/failovers.ts";
+import {
+  decodeFailover,
+  FAILOVERS_FILE,
+  type StoredFailover,
+} from "../../src/model/records/failover-format.ts";
+import { isOpen } from "../../src/model/records/failovers.ts";
+import { storedFailovers } from "../sim/stored-failovers.ts";
 import { type Fixture, STARTABLE } from "./fixture.ts";
 import { DATA } from "./replicas.ts";
 
@@ -64,16 +70,16 @@ export async function succeeds(lab: Fixture, host: string, words: string): Promi
   return text.replace(/ +/g, " ");
 }
 
-export async function failoversOn({ sh }: Fixture, host: string): Promise<Failover[]> {
+export async function failoversOn({ sh }: Fixture, host: string): Promise<StoredFailover[]> {
   const script = `test -e /etc/pve/.vmlist && { cat ${FAILOVERS_FILE} 2>/dev/null || true; }`;
-  return parseFailovers(await sh(host, script))?.takeovers ?? [];
+  return storedFailovers(await sh(host, script));
 }
 
 /**
  * Waits until the service on `host` has saved everything and is gone, and returns what is kept. Many guests take longer
  * than one, so the time limit starts again whenever fewer are left than ever before.
  */
-export async function untilSaved(lab: Fixture, host = "pve2"): Promise<Failover[]> {
+export async function untilSaved(lab: Fixture, host = "pve2"): Promise<StoredFailover[]> {
   let fewest = Number.POSITIVE_INFINITY;
   for (;;) {
     const progress = await poll(600_000, 1_000, async () => {
@@ -81,7 +87,7 @@ export async function untilSaved(lab: Fixture, host = "pve2"): Promise<Failover[
       // /etc/pve is missing for a moment whenever pve-cluster restarts.
       const records = await failoversOn(lab, host).catch(() => undefined);
       if (!records) return undefined;
-      const left = records.filter(isOpen).length + Number(isWorking);
+      const left = records.map(decodeFailover).filter(isOpen).length + Number(isWorking);
       return left < fewest ? { left, records } : undefined;
     });
     if (!progress) break;

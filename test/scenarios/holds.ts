@@ -1,6 +1,7 @@
 import { basename } from "node:path/posix";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { poll } from "../../src/host/run.ts";
+import { decodeFailover } from "../../src/model/records/failover-format.ts";
 import { isOpen } from "../../src/model/records/failovers.ts";
 import { failoversOn, succeeds, untilSaved } from "./failovers.ts";
 import type { Fixture } from "./fixture.ts";
@@ -28,7 +29,7 @@ export async function untilReleased(lab: Fixture, ...nodes: string[]): Promise<v
 export async function untilKept(lab: Fixture, node: string, guest: number): Promise<string[]> {
   const record = await poll(300_000, 1_000, async () =>
     (await failoversOn(lab, node).catch(() => [])).find(
-      (one) => one.guest === String(guest) && one.lost === node && !isOpen(one),
+      (one) => one.guest === String(guest) && one.lost === node && !isOpen(decodeFailover(one)),
     ),
   );
   if (!record) throw new Error(await lab.sh(node, "tailmox takeover; journalctl -u 'tailmox-*' -n 60"));

@@ -2,7 +2,7 @@ import { expect } from "bun:test";
 import { clock } from "../../src/host/clock.ts";
 import { poll } from "../../src/host/run.ts";
 import type { Cluster } from "../../src/model/cluster.ts";
-import { FAILOVERS_STATE } from "../../src/model/records/failovers.ts";
+import { FAILOVERS_STATE } from "../../src/model/records/failover-format.ts";
 import type { PveNode } from "../../src/pve/nodes.ts";
 import { hasChangedData } from "../../src/storage/zfs/changed.ts";
 import type { Dataset } from "../../src/storage/zfs/datasets.ts";
@@ -28,9 +28,8 @@ const COPY = "rpool/data/copy";
 const VM = { id: "100", tool: "qm" } as const;
 const CHANGE = { what: "a step of the contract", undo: "nothing" };
 const NO_RECORDS = {
-  schemaVersion: 1 as const,
-  takeovers: [],
-  rehearsals: [{ node: "pve1", atMs: 1, guests: [] }],
+  records: [],
+  tests: [{ node: "pve1", atMs: 1, guests: [] }],
 };
 
 async function read({ zfs, name }: PveNode, dataset = DISK): Promise<Dataset> {
@@ -71,7 +70,7 @@ export const CONTRACT: readonly (readonly [title: string, run: (subject: Subject
     "a state file that one node writes or deletes is the same on the other",
     async ({ pve1, pve2 }) => {
       await pve1.state(FAILOVERS_STATE).update(CHANGE, () => NO_RECORDS);
-      await eventually(async () => (await pve2.state(FAILOVERS_STATE).read())?.rehearsals.length === 1);
+      await eventually(async () => (await pve2.state(FAILOVERS_STATE).read())?.tests.length === 1);
       await pve2.state(FAILOVERS_STATE).update(CHANGE, () => undefined);
       await eventually(async () => (await pve1.state(FAILOVERS_STATE).read()) === undefined);
     },

@@ -1,6 +1,8 @@
 import { failOver } from "../../src/guests/failover/failover.ts";
 import { waitFor } from "../../src/host/run.ts";
-import { FAILOVERS_FILE, failoversIn, isOpen } from "../../src/model/records/failovers.ts";
+import { failoversIn } from "../../src/model/records/failover-file.ts";
+import { FAILOVERS_FILE } from "../../src/model/records/failover-format.ts";
+import { isOpen } from "../../src/model/records/failovers.ts";
 import { isOn } from "../../src/pve/files/section-file.ts";
 import { meters } from "./meter.ts";
 import { jobsOf } from "./programs/replication.ts";
@@ -68,6 +70,6 @@ function isReplicating(sim: Simulator): boolean {
   const { db } = sim.node("pve2");
   return (
     !jobsOf(db).some((job) => isOn(job, "disable")) &&
-    !failoversIn(db.files.get(FAILOVERS_FILE)).takeovers.some(isOpen)
+    !failoversIn(db.files.get(FAILOVERS_FILE)).records.some(isOpen)
   );
 }

@@ -6,13 +6,19 @@ import { assertNotStopped } from "../../host/interrupt.ts";
 import { pollUntil } from "../../host/run.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { failbackNodeOf, leftOutOn } from "../../model/guests/left-out.ts";
-import { type Failover, isOpen, nameOf, STILL_RUNS, spaceAdvice } from "../../model/records/failovers.ts";
+import { readOpenFailovers } from "../../model/records/failover-file.ts";
+import {
+  describeObstacle,
+  type Failover,
+  isOfOutage,
+  nameOf,
+  spaceAdvice,
+} from "../../model/records/failovers.ts";
 import { readMigrationRecords } from "../../model/records/migration.ts";
 import { readOpenSwitches } from "../../model/records/switches.ts";
 import { findNodeOrSite } from "../../model/sites/arguments.ts";
 import { byBootOrder, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
-import { readFailovers } from "../failover/records.ts";
 import { readFailoverOverview } from "../failover/report.ts";
 
 export interface Selection {
@@ -63,7 +69,8 @@ export async function findReturning(cluster: Cluster, { node, guests: named, und
     const target = stopover || origin;
     const saved = overview.failovers.findLast((one) => one.guest === id);
     // After an undo that has kept the original instance, the last record is the copy's.
-    const isUndone = saved?.isUndone || (saved?.isChosen && saved.lost !== home);
+    const hasFailedBack =
+      saved && isOfOutage(saved) && saved.failedBack && !(saved.isChosen && saved.fromNode !== home);
     if (target !== undefined && isWanted(target)) returning.push({ guest, target });
     else if (isNamed && wanted && !isWanted(home))
       staying.push({
@@ -75,7 +82,7 @@ export async function findReturning(cluster: Cluster, { node, guests: named, und
           ? `tailmox failback ${origin} ${id}`
           : `to move it there anyway: tailmox migrate ${id} ${wanted.nodes[0]}`,
       });
-    else if (isNamed && undo && saved?.failedBack && !isUndone)
+    else if (isNamed && undo && hasFailedBack)
       staying.push({
         guest: id,
         why: "it has failed back already, so its failover can no longer be undone",
@@ -105,7 +112,7 @@ export async function untilReady(
 }
 
 async function findUnready(cluster: Cluster, returning: readonly Returning[]) {
-  const [config, failovers] = await Promise.all([cluster.config(), readFailovers(cluster.here)]);
+  const [config, failovers] = await Promise.all([cluster.config(), readOpenFailovers(cluster.here)]);
   // Nothing may delay a guest that is locked in the middle of --undo.
   const locked = (await readOpenSwitches(config)).filter(({ stage }) => stage === "switching");
   const online = new Set<string>();
@@ -117,7 +124,7 @@ async function findUnready(cluster: Cluster, returning: readonly Returning[]) {
         `${target} has left the cluster`,
         `to keep it on ${home}: tailmox failover --keep-settings ${id}`,
       );
-    const open = failovers.filter((one) => one.guest === id && isOpen(one) && online.has(one.lost));
+    const open = failovers.filter((one) => one.guest === id && online.has(one.fromNode));
     const offline = [target, home].find((name) => !online.has(name));
     if (offline)
       return unready(
@@ -126,17 +133,17 @@ async function findUnready(cluster: Cluster, returning: readonly Returning[]) {
       );
     if (locked.some(({ guest }) => guest === id)) return [];
     // running.ts has dealt with an instance that still runs on the target, so the service is about to see that it is off.
-    const hasTrouble = ({ trouble, lost }: Failover) =>
-      trouble !== undefined && !(trouble === STILL_RUNS && lost === target);
-    const stalled = open.find((one) => hasTrouble(one) || !online.has(one.keeper));
+    const isStalled = ({ obstacle, fromNode }: Failover) =>
+      obstacle !== undefined && !(obstacle.kind === "instance runs" && fromNode === target);
+    const stalled = open.find((one) => isStalled(one) || !online.has(one.serviceNode));
     if (stalled)
       return unready(
-        `its unreplicated changes on ${stalled.lost} cannot be saved: ${stalled.trouble ?? `${stalled.keeper} is offline`}`,
+        `its unreplicated changes on ${stalled.fromNode} cannot be saved: ${stalled.obstacle ? describeObstacle(stalled.obstacle) : `${stalled.serviceNode} is offline`}`,
         spaceAdvice(stalled) ?? "tailmox doctor",
       );
     const again = "run the same command again. Except in a dry run, it waits for this";
     if (open[0])
-      return unready(`its unreplicated changes on ${open[0].lost} are still being saved`, again, true);
+      return unready(`its unreplicated changes on ${open[0].fromNode} are still being saved`, again, true);
     return jobsOf(config, id).some(({ awaitsReversal }) => awaitsReversal)
       ? unready("its replication job has not been reversed yet", again, true)
       : [];

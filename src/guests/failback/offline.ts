@@ -15,7 +15,8 @@ import { startService } from "../../host/service.ts";
 import { joinResults, type Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { readAdjustments } from "../../model/records/adjustments.ts";
-import type { Failover } from "../../model/records/failovers.ts";
+import { readFailovers, readOpenFailovers, updateFailovers } from "../../model/records/failover-file.ts";
+import { dueStart, type Failover } from "../../model/records/failovers.ts";
 import type { RouterRecord } from "../../model/records/routers.ts";
 import { readDecision } from "../../model/splits/decisions.ts";
 import { onlineNodes } from "../../model/splits/online.ts";
@@ -27,7 +28,6 @@ import { unlessOutOfSpace } from "../../storage/zfs/capacity.ts";
 import { takeFromHa } from "../failover/frozen.ts";
 import { holdService, releaseService, SERVICE } from "../failover/handover.ts";
 import { pin } from "../failover/pins.ts";
-import { readFailovers, updateFailovers } from "../failover/records.ts";
 import { findObstacle, takeBack } from "../failover/return-router.ts";
 import { isSameRouter, readRouters, updateRouter } from "../failover/routers.ts";
 import { endStarts } from "../failover/start.ts";
@@ -63,28 +63,28 @@ export async function planOffline(cluster: Cluster, returning: readonly Returnin
 /** After the stage "away", the volumes on the original node may no longer have its data. */
 async function findAwaited(cluster: Cluster, { guest, target }: Returning): Promise<Failover | undefined> {
   if (!(await cluster.config()).members.has(target) || (await cluster.isOnline(target))) return undefined;
-  return (await readFailovers(cluster.here)).find(
-    (one) => one.guest === guest.id && one.lost === target && one.stage === "away",
+  return (await readOpenFailovers(cluster.here, guest.id)).find(
+    (one) => one.fromNode === target && one.stage === "away",
   );
 }
 
 /** A guest is on the target after an interrupted undo, but also after an interrupted failover. */
 async function canContinue(cluster: Cluster, { guest, target }: Returning, record: Failover) {
   if (guest.home !== target) return cluster.isOnline(guest.home);
-  return !record.mustStart && (await readDecision(cluster.here, guest.id))?.node === target;
+  return !dueStart(record) && (await readDecision(cluster.here, guest.id))?.node === target;
 }
 
-async function findRefusal(cluster: Cluster, { guest, target }: Returning, { keeper }: Failover) {
+async function findRefusal(cluster: Cluster, { guest, target }: Returning, { serviceNode }: Failover) {
   const { here } = cluster;
   const { id, tool, home, disks, settings } = guest;
   const again = "then run the same command again";
   if (await lacksQuorum(here))
     return { why: `${here.name} has no quorum`, fix: `run tailmox recover, ${again}` };
   // The record says only what this side knows.
-  if (home !== target && !(await cluster.isOnline(keeper)))
+  if (home !== target && !(await cluster.isOnline(serviceNode)))
     return {
-      why: `${keeper}, which ran its failover, is offline too, and may have turned the disks on ${target} into replicas`,
-      fix: `wait until ${keeper} or ${target} is back, ${again}`,
+      why: `${serviceNode}, which ran its failover, is offline too, and may have turned the disks on ${target} into replicas`,
+      fix: `wait until ${serviceNode} or ${target} is back, ${again}`,
     };
   const shared = disks.find(({ isShared }) => isShared);
   if (shared)
@@ -164,14 +164,11 @@ function giveBackStep(cluster: Cluster, returning: Returning, original: RouterRe
 async function retireCopy(cluster: Cluster, returning: Returning): Promise<void> {
   const record = await assertStillAway(cluster, returning);
   const { id, home } = returning.guest;
-  await endStarts(
-    cluster,
-    (await readFailovers(cluster.here)).filter((one) => one.guest === id && one.mustStart),
-  );
+  await endStarts(cluster, (await readFailovers(cluster.here, id)).filter(dueStart));
   const [guest, node] = [await readSetup(await cluster.config(), id), await cluster.node(home)];
   // HA would recover the guest from its offline node. It gets the guest back when that node's record closes.
   const ha = guest.ha ?? record.haState;
-  if (ha !== undefined) await updateFailovers(cluster, [record], { haState: ha });
+  if (ha !== undefined) await updateFailovers(cluster.here, [record], { haState: ha });
   await takeFromHa(cluster, [{ id, ha }]);
   if (await cluster.guests.isRunning(node, guest))
     await cluster.guests.shutdown(node, guest, { timeoutS: startupOf(guest).downS, force: true });

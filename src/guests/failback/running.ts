@@ -10,7 +10,8 @@ import type { Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { COMPARE_UNIT, protectionSteps } from "../../model/protection/protection.ts";
 import { readAdjustments } from "../../model/records/adjustments.ts";
-import { FAILOVER_UNIT, isOpen } from "../../model/records/failovers.ts";
+import { readOpenFailovers } from "../../model/records/failover-file.ts";
+import { FAILOVER_UNIT } from "../../model/records/failovers.ts";
 import type { RouterRecord } from "../../model/records/routers.ts";
 import { findNodeOrSite } from "../../model/sites/arguments.ts";
 import { readOwner } from "../../pve/files/pve-files.ts";
@@ -20,7 +21,6 @@ import { listRunning } from "../../pve/membership.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { isLeftRunning, readMinorityConfig } from "../failover/instances.ts";
 import { findCorrections, readReplicas, withCorrections } from "../failover/outdated.ts";
-import { readFailovers } from "../failover/records.ts";
 import { findObstacle } from "../failover/return-router.ts";
 import { isRouterOf, isSameRouter, putRouter, readRouters } from "../failover/routers.ts";
 import { hasVolume } from "../migrate/failback.ts";
@@ -98,8 +98,8 @@ async function findRunning(cluster: Cluster, returning: readonly Returning[], se
 async function rebuildConfig(cluster: Cluster, guest: GuestSetup, node: PveNode): Promise<string> {
   const { here, storages } = await cluster.config();
   // The original settings stay on record if HA or the owner migrates a guest back, so they may be of an earlier outage.
-  const isFailedOver = (await readFailovers(here)).some(
-    (one) => one.guest === guest.id && one.lost === node.name && isOpen(one) && !one.detected,
+  const isFailedOver = (await readOpenFailovers(here, guest.id)).some(
+    (one) => one.fromNode === node.name && one.cause === "failover",
   );
   const isCurrent = isFailedOver || (await isRouterOf(cluster, node, guest.id));
   const text = await readOriginalConfig(here, isCurrent ? await readAdjustments(here) : [], guest, node.name);

@@ -6,7 +6,8 @@ import { clock } from "../../host/clock.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { diskOf } from "../../model/guests/left-out.ts";
 import { type AdjustmentRecord, isRecordOf, readAdjustments } from "../../model/records/adjustments.ts";
-import { type Failover, isOpen, nameOf } from "../../model/records/failovers.ts";
+import { readFailovers } from "../../model/records/failover-file.ts";
+import { type FailoverRecord, isDisplaced, isOpen, nameOf } from "../../model/records/failovers.ts";
 import type { DataSwitch } from "../../model/records/switches.ts";
 import { snapshotNames, volumeRole, volumesOf } from "../../pve/guests/config.ts";
 import { type GuestSetup, readConfigFiles } from "../../pve/guests/guest.ts";
@@ -17,7 +18,6 @@ import type { Datasets } from "../../storage/zfs/datasets.ts";
 import { canBeBase } from "../../storage/zfs/names.ts";
 import { savedName } from "../failover/in-place.ts";
 import { findCorrections, type Replicas, readReplicas } from "../failover/outdated.ts";
-import { readFailovers } from "../failover/records.ts";
 import { clonesFor } from "../restore/gather.ts";
 import type { Returning } from "./find.ts";
 
@@ -37,18 +37,19 @@ export async function findUndo(
   if (begun && begun.stage !== "planned")
     return { change: begun, remarks: [`This finishes the interrupted --undo of ${guest.title}.`] };
   const { here } = cluster;
-  const [config, all, adjustments] = await Promise.all([
+  const [config, failovers, adjustments] = await Promise.all([
     cluster.config(),
-    readFailovers(here),
+    readFailovers(here, guest.id),
     readAdjustments(here),
   ]);
-  const failovers = all.filter((one) => one.guest === guest.id);
   const departure = adjustments.findLast((one) => one.node === target && isRecordOf(one, guest));
   const source = findSource(returning, failovers, departure, begun);
   const replicas = await readReplicas(await cluster.node(target), config.storages, [guest]);
   const disks = volumesOf(guest).flatMap(({ volid }) => {
     const volume = replicas.datasets.get(datasetIn(config.storages, volid) ?? "");
-    const saved = source.kept.find(({ dataset }) => volume && dataset === savedName(source, volume.name));
+    const saved = source.savedDisks.find(
+      ({ dataset }) => volume && dataset === savedName(source, volume.name),
+    );
     const origin = volume?.snapshots.find(({ guid }) => guid === saved?.origin)?.guid;
     return volume && saved && origin
       ? { volume: volume.name, saved: saved.dataset, origin, isThick: volume.reserved > 0 }
@@ -83,16 +84,16 @@ const RECORDING_MS = 10 * 60_000;
 
 function findSource(
   returning: Returning,
-  failovers: readonly Failover[],
+  failovers: readonly FailoverRecord[],
   departure: AdjustmentRecord | undefined,
   begun: DataSwitch | undefined,
-): Failover {
+): FailoverRecord {
   const { guest, target } = returning;
   const open = failovers.find(isOpen);
   if (open)
     throw refusal(
-      `its unreplicated changes on ${open.lost} have not been saved yet`,
-      `bring ${open.lost} back online, or if it is gone for good: tailmox remove ${open.lost}`,
+      `its unreplicated changes on ${open.fromNode} have not been saved yet`,
+      `bring ${open.fromNode} back online, or if it is gone for good: tailmox remove ${open.fromNode}`,
     );
   const shared = guest.disks.find(({ isShared }) => isShared);
   if (shared)
@@ -100,16 +101,18 @@ function findSource(
       `${shared.volid} is on shared storage, which has no state from before the failover`,
       keepPresent(returning),
     );
-  const own = failovers.filter(
-    ({ lost, failedBack, takenMs, backup }) =>
-      lost === target && !failedBack && (backup || takenMs > (departure?.atMs ?? 0) - RECORDING_MS),
-  );
+  const own = failovers
+    .filter(isDisplaced)
+    .filter(
+      ({ fromNode, takenMs, backup }) =>
+        fromNode === target && (backup || takenMs > (departure?.atMs ?? 0) - RECORDING_MS),
+    );
   const source =
     failovers.find((one) => nameOf(one) === begun?.source) ??
-    own.findLast(({ detected }) => !detected) ??
+    own.findLast(({ cause }) => cause === "failover") ??
     own[0];
   // A record may only say that the guest ran twice.
-  if (source && (source.kept.length > 0 || source.backup)) return source;
+  if (source && (source.savedDisks.length > 0 || source.backup)) return source;
   throw refusal(
     `its state from before the failover is not saved: it wrote nothing on ${target} after its last sync, or the saved changes were deleted`,
     `${keepPresent(returning)}. To go back in time, use a snapshot or a backup`,
@@ -191,7 +194,7 @@ async function assertReplicasFollow(
 async function assertUsable(
   cluster: Cluster,
   change: DataSwitch,
-  failovers: readonly Failover[],
+  failovers: readonly FailoverRecord[],
   volumes: Datasets,
 ) {
   const clones = clonesFor(change, failovers, volumes);

@@ -1,12 +1,19 @@
 import { formatGuests } from "../../format.ts";
 import { commandFailed, runOrThrow, SYNC_MS } from "../../host/run.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { type Failover, hasSavedData, isOpen, nameOf } from "../../model/records/failovers.ts";
+import { editFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
+import {
+  closeFailover,
+  type Failover,
+  type FailoverRecord,
+  hasSavedData,
+  isOpen,
+  nameOf,
+} from "../../model/records/failovers.ts";
 import { endOvertakenSwitches, readPausedJobs } from "../../model/records/switches.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
 import { Transfers } from "../../storage/zfs/pipe.ts";
-import { editRecords, readFailovers } from "./records.ts";
 
 /**
  * Collects the results of one step of many records, and writes them to /etc/pve together, because each write sends a
@@ -15,7 +22,7 @@ import { editRecords, readFailovers } from "./records.ts";
 export class Batch {
   readonly transfers = new Transfers();
   private readonly changes = new Map<string, Partial<Failover>>();
-  private readonly closed = new Set<string>();
+  private readonly closing = new Set<string>();
   private synced: Promise<void> | undefined;
 
   constructor(private readonly cluster: Cluster) {}
@@ -26,7 +33,7 @@ export class Batch {
 
   /** Enables the jobs that the record has paused, and ends it. */
   close(failover: Failover): void {
-    this.closed.add(keyOf(failover));
+    this.closing.add(keyOf(failover));
   }
 
   /** Makes the records, as they were read before this batch began, survive a power failure. */
@@ -41,15 +48,15 @@ export class Batch {
   }
 
   async commit(): Promise<void> {
-    const { cluster, changes, closed } = this;
-    if (changes.size + closed.size === 0) return;
-    const records = await readFailovers(cluster.here);
-    const ending = records.filter((one) => closed.has(keyOf(one)));
+    const { cluster, changes, closing } = this;
+    if (changes.size + closing.size === 0) return;
+    const records = await readOpenFailovers(cluster.here);
+    const ending = records.filter((one) => closing.has(keyOf(one)));
     const others = records.filter((one) => !ending.includes(one));
     const config = await cluster.config();
     const jobs = ending.flatMap((one) => resumableJobs(config, one, others)).map(({ id }) => id);
     // A guest that has stayed on the failed node may still be in the middle of `failback --undo`.
-    const hasStayed = ending.some(({ guest, lost }) => config.homes.get(guest) === lost);
+    const hasStayed = ending.some(({ guest, fromNode }) => config.homes.get(guest) === fromNode);
     const paused = hasStayed ? await readPausedJobs(config) : [];
     await cluster.replication.setEnabled(
       jobs.filter((id) => !paused.includes(id)),
@@ -64,14 +71,15 @@ export class Batch {
       ...[...changes].map(([key, change]) => `${key}: ${JSON.stringify(change)}`),
       ...(ending.length > 0 ? [`ended for ${formatGuests(ending.map(({ guest }) => guest))}`] : []),
     ];
-    await editRecords(cluster, `record the state of failover ${what.join(", ")}`, ({ takeovers }) => ({
-      takeovers: takeovers.flatMap((one): Failover[] => {
+    await editFailovers(cluster.here, `record the state of failover ${what.join(", ")}`, (all) =>
+      all.flatMap((one): FailoverRecord[] => {
+        if (!isOpen(one)) return [one];
         const next = { ...one, ...changes.get(keyOf(one)) };
-        if (!closed.has(keyOf(one))) return [next];
+        if (!closing.has(keyOf(one))) return [next];
         // The owner has to learn that an instance was stopped, even if nothing was saved.
-        return hasSavedData(next) || next.ranTwice ? [{ ...next, stage: "kept" }] : [];
+        return hasSavedData(next) || next.ranTwice ? [closeFailover(next)] : [];
       }),
-    }));
+    );
   }
 }
 
@@ -84,9 +92,9 @@ function keyOf(failover: Failover): string {
 export function resumableJobs(
   config: Pick<ClusterConfig, "jobs" | "homes">,
   { guest, jobs }: Failover,
-  records: readonly Failover[],
+  records: readonly FailoverRecord[],
 ): ReplicationJob[] {
-  const awaited = records.filter((one) => one.guest === guest && isOpen(one)).map(({ lost }) => lost);
+  const awaited = records.filter((one) => one.guest === guest && isOpen(one)).map(({ fromNode }) => fromNode);
   return jobsOf(config, guest)
     .filter(({ id, isEnabled }) => jobs.includes(id) && !isEnabled)
     .filter(({ source = "", target }) => !awaited.includes(target) && !awaited.includes(source));

@@ -5,13 +5,13 @@ import type { Reader } from "../../host/host.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { readPartitions } from "../../model/inspection/partitions.ts";
-import type { Failover } from "../../model/records/failovers.ts";
+import { readFailovers, updateStarts } from "../../model/records/failover-file.ts";
+import { dueStart, type Failover, type StartPlan } from "../../model/records/failovers.ts";
 import { type Absence, formatAbsence, probeMissingNodes } from "../../model/splits/force-quorum.ts";
 import { findGuests } from "./find.ts";
 import type { Allowances, Planned } from "./place.ts";
-import { readFailovers, updateFailovers } from "./records.ts";
 
-export type Confirmations = ReadonlyMap<string, Pick<Failover, "confirmed" | "lastTask" | "fromPoint">>;
+export type Confirmations = ReadonlyMap<string, StartPlan>;
 
 /** What the record of each of these guests gets, by VMID. */
 export async function confirmationsOf(
@@ -59,8 +59,10 @@ export async function readLastTasks(node: Reader): Promise<Map<string, string> |
 
 /** A node that has returned keeps its guests. If it fails again, that is another outage, and needs another decision. */
 export async function withdrawConfirmations(cluster: Cluster, returned: string): Promise<void> {
-  const own = (await readFailovers(cluster.here)).filter((one) => one.lost === returned && one.confirmed);
-  if (own.length > 0) await updateFailovers(cluster, own, { confirmed: undefined });
+  const own = (await readFailovers(cluster.here)).filter(
+    (one) => one.fromNode === returned && dueStart(one)?.confirmed,
+  );
+  await updateStarts(cluster.here, own, "no longer confirmed", () => ({ confirmed: undefined }));
 }
 
 /**
@@ -74,18 +76,19 @@ export async function planAgain(
 ) {
   const placed: Planned[] = [];
   const refused = new Map<string, string>();
-  const byOptions = Map.groupBy(records, ({ confirmed }) =>
-    JSON.stringify({ ...confirmed, on: "", changes: [] }),
+  const byOptions = Map.groupBy(records, (one) =>
+    JSON.stringify({ ...dueStart(one)?.confirmed, on: "", changes: [] }),
   );
   let absences: Absence[] | undefined;
   for (const own of byOptions.values()) {
-    if (!own[0]?.confirmed) continue;
-    const { risks, changeHardware, bridges, restoreTo } = own[0].confirmed;
-    const nodes = [...new Set(own.map(({ lost }) => lost))];
+    const confirmed = own[0] && dueStart(own[0])?.confirmed;
+    if (!own[0] || !confirmed) continue;
+    const { risks, changeHardware, bridges, restoreTo } = confirmed;
+    const nodes = [...new Set(own.map(({ fromNode }) => fromNode))];
     const selection = {
-      ...{ node: own[0].lost, guests: own.map(({ guest }) => guest), all: false, yes: false },
+      ...{ node: own[0].fromNode, guests: own.map(({ guest }) => guest), all: false, yes: false },
       ...{ acceptRisks: risks, changeHardware, bridgeMap: new Map(bridges), restoreTo },
-      targets: new Map(own.map(({ guest, confirmed }) => [guest, confirmed?.on ?? ""])),
+      targets: new Map(own.map((one) => [one.guest, dueStart(one)?.confirmed?.on ?? ""])),
     };
     const found = await findGuests(cluster, remaining, selection, { nodes, down: nodes });
     for (const { guest, why } of found.left) refused.set(guest.id, why);
@@ -93,7 +96,7 @@ export async function planAgain(
       const planned = found.placed.find(({ guest }) => guest.id === record.guest);
       if (!planned) continue;
       absences ??= await probeOthers(cluster);
-      const absence = absences.find(({ name, signs }) => name === record.lost && signs.length > 0);
+      const absence = absences.find(({ name, signs }) => name === record.fromNode && signs.length > 0);
       const alive = absence && formatAbsence(absence);
       const why = differenceOf(record, planned) ?? (risks.includes("alive") ? undefined : alive);
       if (why === undefined) placed.push(planned);
@@ -103,7 +106,8 @@ export async function planAgain(
   return { placed, refused };
 }
 
-function differenceOf({ confirmed, backup, copiedMs }: Failover, planned: Planned): string | undefined {
+function differenceOf(record: Failover, planned: Planned): string | undefined {
+  const [{ backup, copiedMs }, confirmed] = [record, dueStart(record)?.confirmed];
   if (planned.restore?.backup.volid !== backup || (planned.copiedMs ?? copiedMs) < copiedMs)
     return "it would start from other data than the confirmed plan said";
   const more = planned.changes.map(nameOfChange).filter((name) => !confirmed?.changes.includes(name));

@@ -5,14 +5,15 @@ import type { Cluster } from "../../model/cluster.ts";
 import { hasConflict } from "../../model/merge/conflicts.ts";
 import { guestOf, guestPaths } from "../../model/merge/paths.ts";
 import { DECISIONS_STATE, type Decision } from "../../model/records/decisions.ts";
-import { FAILOVERS_FILE, failoversIn, isOpen } from "../../model/records/failovers.ts";
+import { failoversIn, readFailovers } from "../../model/records/failover-file.ts";
+import { FAILOVERS_FILE } from "../../model/records/failover-format.ts";
+import { dueStart, isOpen } from "../../model/records/failovers.ts";
 import { isLater, knows, readDecision, replacing } from "../../model/splits/decisions.ts";
 import type { Period } from "../../model/splits/periods.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { configPath, type GuestSetup, readSetup, setupOf } from "../../pve/guests/guest.ts";
 import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { readFailovers } from "./records.ts";
 
 /** A guest as one state of /etc/pve has it. */
 export interface Instance extends GuestSetup {
@@ -78,12 +79,9 @@ async function wins(cluster: Cluster, period: Period, { base, lost, current }: O
   const own = hasActed && !knows(base.decision, lost.decision) ? lost.decision : undefined;
   // A guest that the owner deleted in knowledge of this failover stays deleted.
   if (!current) return own === undefined || !knows(await readDecision(cluster.here, lost.id), own);
-  const isPending = (await readFailovers(cluster.here)).some(
+  const isPending = (await readFailovers(cluster.here, lost.id)).some(
     (one) =>
-      one.guest === lost.id &&
-      one.mustStart &&
-      one.lost === current.home &&
-      one.keeper === current.decision?.madeOn.node,
+      dueStart(one) && one.fromNode === current.home && one.serviceNode === current.decision?.madeOn.node,
   );
   // An undo that could not reach this side has asked for the guest as this side has it.
   const isWithdrawn =
@@ -95,9 +93,11 @@ async function wins(cluster: Cluster, period: Period, { base, lost, current }: O
   if (!knows(lost.decision, other) || current.home !== base.home) return false;
   if (nodes.includes(base.home)) return true;
   // `tailmox failover` leaves the guests of HA to HA, and only records them.
-  const { takeovers } = failoversIn(period.lost.get(relative(FAILOVERS_FILE)));
+  const { records } = failoversIn(period.lost.get(relative(FAILOVERS_FILE)));
   if (
-    takeovers.some((one) => one.guest === lost.id && one.lost === base.home && isOpen(one) && !one.detected)
+    records.some(
+      (one) => one.guest === lost.id && one.fromNode === base.home && isOpen(one) && one.cause === "failover",
+    )
   )
     return mayHaveDisks(cluster, lost);
   // This was no migration: HA or the owner has taken the guest from the other side, perhaps without its disks. The

@@ -9,16 +9,13 @@
  *           now sends their unreplicated changes to a read-only clone on the guest's new node (save.ts).
  *   saved   Everything has been sent. The service checks that in ZFS, rolls the old volumes back so that they are
  *           replicas, and reverses and enables the jobs. If there was nothing to save, it deletes the record.
- *   kept    The service is done, and the saved data waits for the user (saved-data.ts).
- *   shown   The user has mounted the data. Deleting the data deletes the record.
+ *   closed  The service is done, and the saved data waits for the user (saved-data.ts). Mounting the data marks
+ *           it as "inspected", and deleting it deletes the record.
  *
  * A guest without a replica is first restored from its backup (restore.ts), and its old disks count as whole disks.
  *
  * `tailmox failback` then migrates the guests back. A node can also find unreplicated data by itself, for example after
  * HA has moved a guest. It then opens a record in the stage "saving" (holds.ts).
- *
- * In a record, `lost` is the failed node, `keeper` is the node whose service works on the record, `kept` lists the saved
- * datasets, and `trouble` is the service's last error.
  */
 
 import { afterChanges, reasonOf, UserError } from "../../errors.ts";
@@ -36,7 +33,8 @@ import type { Inspection } from "../../model/inspection/inspect.ts";
 import { type Partition, readPartitions } from "../../model/inspection/partitions.ts";
 import { assertNotShutOut } from "../../model/inspection/votes.ts";
 import { protectionSteps } from "../../model/protection/protection.ts";
-import { willBeStarted } from "../../model/records/failovers.ts";
+import { readFailovers } from "../../model/records/failover-file.ts";
+import { dueStart, willBeStarted } from "../../model/records/failovers.ts";
 import { findNodeOrSite } from "../../model/sites/arguments.ts";
 import {
   assertOff,
@@ -63,7 +61,6 @@ import {
   withVerb,
 } from "./outage.ts";
 import { dataRisks } from "./place.ts";
-import { readFailovers } from "./records.ts";
 import { leftoverSteps, restoreSteps } from "./restore-steps.ts";
 import { neededGuestWarnings, withoutQuorumWarnings } from "./second-start.ts";
 import { failoverSteps, unstartedGuests } from "./steps.ts";
@@ -196,7 +193,7 @@ async function failOverOnce(cluster: Cluster, options: FailoverOptions, ui: Ui):
         ];
   const moved = [
     ...byHa.map(({ guest }) => guest.id),
-    ...earlier.flatMap((one) => (one.fromPoint ? [] : one.guest)),
+    ...earlier.flatMap((one) => (dueStart(one)?.fromPoint ? [] : one.guest)),
   ]
     .filter((id, index, all) => all.indexOf(id) === index && !placed.some(({ guest }) => guest.id === id))
     .filter((id) => options.guests.length === 0 || options.guests.includes(id));
@@ -270,14 +267,14 @@ async function takeFromService(
   await holdService(here, nodes);
   // After a restart, another node's service waits for long enough to see that this node has taken its records.
   for (const host of remaining)
-    if (host.name !== here.name && unfinished.some(({ keeper }) => keeper === host.name))
+    if (host.name !== here.name && unfinished.some(({ serviceNode }) => serviceNode === host.name))
       await restartService(host, SERVICE);
   // The list of guests lags by up to a second.
   await clock.sleep(1_500);
   const [{ homes }, records] = await Promise.all([cluster.config(), readFailovers(here)]);
   const hasArrived = (id: string) =>
     homes.get(id) !== candidates.owners.get(id) &&
-    unfinished.some(({ guest, confirmed }) => guest === id && confirmed?.on === homes.get(id));
+    unfinished.some((one) => one.guest === id && dueStart(one)?.confirmed?.on === homes.get(id));
   return {
     ...candidates,
     placed: candidates.placed.filter(({ guest }) => !hasArrived(guest.id)),

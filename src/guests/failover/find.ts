@@ -8,7 +8,14 @@ import { formatCards } from "../../model/guests/reach.ts";
 import { assessOnNodes, type Left, placeGuests } from "../../model/placement/assess.ts";
 import { formatAdjustments } from "../../model/placement/assessment.ts";
 import { failsOverOnlyByName } from "../../model/placement/routers.ts";
-import { type Failover, isOpen } from "../../model/records/failovers.ts";
+import { readFailovers } from "../../model/records/failover-file.ts";
+import {
+  dueStart,
+  type FailoverRecord,
+  isOfOutage,
+  isOpen,
+  type OutageRecord,
+} from "../../model/records/failovers.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import { type GuestSetup, isMeantToRun, readSetup } from "../../pve/guests/guest.ts";
 import { type ClusterConfig, ownerOf } from "../../pve/nodes.ts";
@@ -25,7 +32,6 @@ import {
   hasCorrections,
 } from "./outdated.ts";
 import { type Allowances, complete, type Planned, planStarts, readSurvey, type Survey } from "./place.ts";
-import { readFailovers } from "./records.ts";
 import { formatBackup } from "./restore-plan.ts";
 import { formatSkippedRouter } from "./second-start.ts";
 
@@ -54,7 +60,7 @@ export interface Candidates {
   /** The node that has the configuration of each guest. For one that HA has moved in vain, it is not the failed node. */
   readonly owners: ReadonlyMap<string, string>;
   /** The unfinished records of earlier runs. */
-  readonly earlier: readonly Failover[];
+  readonly earlier: readonly OutageRecord[];
 }
 
 /** Returns a node's guests, except its templates, which never run, and the clones of test failovers. */
@@ -200,8 +206,10 @@ export async function findGuests(
   };
 }
 
-export function unfinishedOf(records: readonly Failover[], nodes: readonly string[]): Failover[] {
-  return records.filter((one) => nodes.includes(one.lost) && (isOpen(one) || one.mustStart));
+export function unfinishedOf(records: readonly FailoverRecord[], nodes: readonly string[]): OutageRecord[] {
+  return records
+    .filter(isOfOutage)
+    .filter((one) => nodes.includes(one.fromNode) && (isOpen(one) || dueStart(one)));
 }
 
 /** After a guess, tailmox would look for the guest's disks on the wrong node, and fail it back there. */

@@ -1,5 +1,5 @@
 /**
- * Finishes the failovers whose command has ended early, with the command's own steps. A record with `mustStart` stays open
+ * Finishes the failovers whose command has ended early, with the command's own steps. A record with a `start` stays open
  * until one of these has happened:
  *
  * - The guest runs, or the owner has stopped or deleted it.
@@ -16,10 +16,12 @@ import { line } from "../../host/json.ts";
 import { mapPerNode } from "../../host/limit.ts";
 import { ensureStep, type Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { type Failover, isOpen, nameOf, willBeStarted } from "../../model/records/failovers.ts";
+import { readOpenFailovers, updateStarts } from "../../model/records/failover-file.ts";
+import { dueStart, type Failover, givenUp, willBeStarted } from "../../model/records/failovers.ts";
 import { recordLeftOff } from "../../model/records/migration.ts";
 import type { RestoreRecord } from "../../model/records/restores.ts";
 import { siteWith } from "../../model/sites/sites.ts";
+import { hasCurrentFiles } from "../../model/splits/current-files.ts";
 import { byBootOrder, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { listRunning, parseMembers } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
@@ -27,7 +29,6 @@ import { closingSteps } from "./cards.ts";
 import { planAgain, readLastTasks, withdrawConfirmations } from "./confirmed.ts";
 import { readRun } from "./handover.ts";
 import { type Outage, remainingNodes } from "./outage.ts";
-import { editRecords, hasCurrentFiles, readFailovers } from "./records.ts";
 import { readRestores } from "./restore.ts";
 import { finishLive, isLive, readLiveState } from "./restore-live.ts";
 import { leftoverSteps, restoreGuest } from "./restore-steps.ts";
@@ -47,13 +48,13 @@ export async function findUnfinished(cluster: Cluster, failed: readonly string[]
 }
 
 async function unfinishedAmong(cluster: Cluster, failed: readonly string[]): Promise<string[]> {
-  const found = await Promise.all(failed.map((lost) => isUnfinished(cluster, lost)));
+  const found = await Promise.all(failed.map((fromNode) => isUnfinished(cluster, fromNode)));
   return failed.filter((_, index) => found[index]);
 }
 
-async function isUnfinished(cluster: Cluster, lost: string): Promise<boolean> {
-  const records = await readOwn(cluster, lost);
-  if (records.some(({ mustStart }) => mustStart)) return true;
+async function isUnfinished(cluster: Cluster, fromNode: string): Promise<boolean> {
+  const records = await readOwn(cluster, fromNode);
+  if (records.some(dueStart)) return true;
   if (!records.some(({ backup }) => backup)) return false;
   // The command reports a damaged file, which must not keep the service from saving data.
   const restores = await readRestores(cluster).catch(() => []);
@@ -65,9 +66,10 @@ export async function finishFailover(cluster: Cluster, failed: readonly string[]
   const { here } = cluster;
   const withoutCommand = async () => {
     const run = await readRun(here);
-    return failed.filter((lost) => !run?.lost.includes(lost));
+    return failed.filter((fromNode) => !run?.lost.includes(fromNode));
   };
-  const surveyAll = async () => Promise.all((await withoutCommand()).map((lost) => survey(cluster, lost)));
+  const surveyAll = async () =>
+    Promise.all((await withoutCommand()).map((fromNode) => survey(cluster, fromNode)));
   while ((await unfinishedAmong(cluster, failed)).length > 0) {
     if ((await withoutCommand()).length === 0) {
       await clock.sleep(2_000);
@@ -86,20 +88,20 @@ export async function finishFailover(cluster: Cluster, failed: readonly string[]
   }
 }
 
-async function readOwn({ here }: Cluster, lost: string): Promise<Failover[]> {
-  const open = (await readFailovers(here)).filter(isOpen);
+async function readOwn({ here }: Cluster, fromNode: string): Promise<Failover[]> {
+  const open = await readOpenFailovers(here);
   // If a guest was failed over again before it had started, the later failover starts it.
   const isSuperseded = ({ guest }: Failover, index: number) =>
     open.slice(index + 1).some((later) => later.guest === guest && willBeStarted(later));
   return open.filter(
-    (one, index) => one.keeper === here.name && one.lost === lost && !isSuperseded(one, index),
+    (one, index) => one.serviceNode === here.name && one.fromNode === fromNode && !isSuperseded(one, index),
   );
 }
 
-function liveRestoreOf(restores: readonly RestoreRecord[], { guest, lost, backup }: Failover) {
+function liveRestoreOf(restores: readonly RestoreRecord[], { guest, fromNode, backup }: Failover) {
   return restores
     .filter(isLive)
-    .find((one) => one.guest === guest && one.from === lost && one.backup === backup);
+    .find((one) => one.guest === guest && one.from === fromNode && one.backup === backup);
 }
 
 type Action =
@@ -107,7 +109,7 @@ type Action =
   | { readonly kind: "wait" | "give up"; readonly why: string };
 
 interface Situation {
-  readonly lost: string;
+  readonly fromNode: string;
   readonly isBack: boolean;
   readonly config: ClusterConfig;
   readonly restores: readonly RestoreRecord[];
@@ -122,11 +124,11 @@ interface NodeState {
   readonly tasks: ReadonlyMap<string, string>;
 }
 
-async function survey(cluster: Cluster, lost: string) {
+async function survey(cluster: Cluster, fromNode: string) {
   const [config, records, isBack] = await Promise.all([
     cluster.config(),
-    readOwn(cluster, lost),
-    cluster.isOnline(lost),
+    readOwn(cluster, fromNode),
+    cluster.isOnline(fromNode),
   ]);
   const states = await Promise.all(
     [...config.members.keys()].map(async (name) =>
@@ -134,16 +136,17 @@ async function survey(cluster: Cluster, lost: string) {
     ),
   );
   const situation: Situation = {
-    ...{ lost, isBack, config, nodes: states.flatMap((state) => state ?? []) },
+    ...{ fromNode, isBack, config, nodes: states.flatMap((state) => state ?? []) },
     haveAllAnswered: !states.includes(undefined),
     restores: records.some(({ backup }) => backup) ? await readRestores(cluster) : [],
   };
   const due = await mapPerNode(records, async (record) => {
     const action = await decide(cluster, situation, record).catch((error: unknown) => wait(reasonOf(error)));
+    const isGivenUp = record.start !== undefined && !willBeStarted(record);
     const isKnown =
       action?.kind === "wait"
-        ? record.isGivenUp || action.why === record.notStarted
-        : action?.kind === "give up" && record.isGivenUp;
+        ? isGivenUp || action.why === record.start?.error
+        : action?.kind === "give up" && isGivenUp;
     return !action || isKnown ? [] : [{ record, ...action }];
   });
   return { ...situation, due: due.flat() };
@@ -156,27 +159,27 @@ async function readNode(cluster: Cluster, name: string): Promise<NodeState | und
 }
 
 async function decide(cluster: Cluster, situation: Situation, record: Failover): Promise<Action | undefined> {
-  const { config, lost, isBack, nodes } = situation;
-  const { guest: id, confirmed, mustStart } = record;
+  const { config, fromNode, isBack, nodes } = situation;
+  const [id, start] = [record.guest, dueStart(record)];
+  const confirmed = start?.confirmed;
   const home = config.homes.get(id);
   const live = liveRestoreOf(situation.restores, record);
-  const there = nodes.find(({ node }) => node.name === (home === lost ? confirmed?.on : home));
+  const there = nodes.find(({ node }) => node.name === (home === fromNode ? confirmed?.on : home));
   if (live && there && live.node === home) {
     const state = await readLiveState(there.node, live);
-    if (state === "done" && !mustStart) return { kind: "restored" };
+    if (state === "done" && !start) return { kind: "restored" };
     // Beginning again would delete disks to which the VM has written.
     if (state === "broken") return giveUp("its live restore has failed or was interrupted");
   }
-  if (!mustStart) return undefined;
-  if (home === undefined || (home === lost && (isBack || !config.members.has(lost))))
+  if (!start) return undefined;
+  if (home === undefined || (home === fromNode && (isBack || !config.members.has(fromNode))))
     return { kind: "stays" };
   const guest = await readSetup(config, id);
-  const seen = there && home !== lost ? await whatBecameOf(cluster, there, guest, record) : undefined;
+  const seen = there && home !== fromNode ? await whatBecameOf(cluster, there, guest, record) : undefined;
   if (seen || !willBeStarted(record)) return seen;
-  if ((record.attempts ?? 0) >= START_ATTEMPTS)
-    return giveUp(record.notStarted ?? "each attempt was interrupted");
-  if (home === lost && !confirmed) return giveUp("the failover has to be confirmed again");
-  if (!there) return wait(`${home === lost ? confirmed?.on : home} cannot be reached`);
+  if ((start.attempts ?? 0) >= START_ATTEMPTS) return giveUp(start.error ?? "each attempt was interrupted");
+  if (home === fromNode && !confirmed) return giveUp("the failover has to be confirmed again");
+  if (!there) return wait(`${home === fromNode ? confirmed?.on : home} cannot be reached`);
   return sharedDiskObstacle(situation, guest) ?? { kind: "start" };
 }
 
@@ -187,11 +190,11 @@ async function whatBecameOf(
   guest: GuestSetup,
   record: Failover,
 ): Promise<Action | undefined> {
-  const { lastTask, backup, attempts = 0 } = record;
+  const { lastTask, attempts = 0 } = dueStart(record) ?? {};
   if (running.includes(guest.id) && (await cluster.guests.isRunning(node, guest))) {
     // A boot may have started it before the command had matched its configuration to its disks.
     const hasStepsLeft =
-      (lastTask ?? backup) !== undefined && attempts < START_ATTEMPTS && willBeStarted(record);
+      (lastTask ?? record.backup) !== undefined && attempts < START_ATTEMPTS && willBeStarted(record);
     return { kind: hasStepsLeft ? "start" : "runs" };
   }
   const task = tasks.get(guest.id);
@@ -203,13 +206,14 @@ async function whatBecameOf(
 }
 
 function sharedDiskObstacle(
-  { lost, isBack, config, nodes, haveAllAnswered }: Situation,
+  { fromNode, isBack, config, nodes, haveAllAnswered }: Situation,
   guest: GuestSetup,
 ): Action | undefined {
   if (!guest.disks.some(({ isShared }) => isShared)) return undefined;
   const because = (reason: string) => wait(`it uses shared storage, and ${reason}`);
-  if (!config.members.has(lost)) return giveUp(`it uses shared storage, and may still run on ${lost}`);
-  if (!isBack) return because(`somebody has to confirm that ${lost} is still powered off`);
+  if (!config.members.has(fromNode))
+    return giveUp(`it uses shared storage, and may still run on ${fromNode}`);
+  if (!isBack) return because(`somebody has to confirm that ${fromNode} is still powered off`);
   const other = nodes.find(({ node, running }) => node.name !== guest.home && running.includes(guest.id));
   if (other) return because(`still runs on ${other.node.name}`);
   return haveAllAnswered ? undefined : because("may run on a node that does not answer");
@@ -233,28 +237,28 @@ async function act(cluster: Cluster, surveys: readonly Surveyed[]): Promise<bool
   const starting = surveys.filter((one) => startsOf(one).length > 0);
   if (!starting[0]) return true;
   const outage = {
-    nodes: starting.map(({ lost }) => lost),
-    down: starting.flatMap(({ lost, isBack }) => (isBack ? [] : lost)),
+    nodes: starting.map(({ fromNode }) => fromNode),
+    down: starting.flatMap(({ fromNode, isBack }) => (isBack ? [] : fromNode)),
   };
   await attempt(cluster, starting[0], outage, starting.flatMap(startsOf));
-  const records = await Promise.all(outage.nodes.map((lost) => readOwn(cluster, lost)));
+  const records = await Promise.all(outage.nodes.map((fromNode) => readOwn(cluster, fromNode)));
   return !records.flat().some(willBeStarted);
 }
 
 /** Takes every action other than a start. */
 async function recordOutcomes(cluster: Cluster, { due, ...situation }: Surveyed): Promise<void> {
-  const { lost, isBack, nodes, restores } = situation;
-  const remaining = nodes.map(({ node }) => node).filter(({ name }) => name !== lost);
+  const { fromNode, isBack, nodes, restores } = situation;
+  const remaining = nodes.map(({ node }) => node).filter(({ name }) => name !== fromNode);
   const recordsOf = (kind: Action["kind"]) => due.flatMap((one) => (one.kind === kind ? one.record : []));
   const reasonsOf = (kind: Action["kind"]) =>
     new Map(due.flatMap((one) => (one.kind === kind && "why" in one ? [[one.record.guest, one.why]] : [])));
-  if (isBack) await withdrawConfirmations(cluster, lost);
+  if (isBack) await withdrawConfirmations(cluster, fromNode);
   await recordFailures(cluster, reasonsOf("wait"));
-  await giveUpStarts(cluster, lost, reasonsOf("give up"));
+  await giveUpStarts(cluster, fromNode, reasonsOf("give up"));
   await endStarts(cluster, recordsOf("runs"), "started");
   await endStarts(cluster, recordsOf("stopped"), "stopped");
   if (recordsOf("stays").some(({ backup }) => backup))
-    await perform(cluster, await leftoverSteps(cluster, remaining, [lost], []));
+    await perform(cluster, await leftoverSteps(cluster, remaining, [fromNode], []));
   await endStarts(cluster, recordsOf("stays"));
   for (const live of recordsOf("restored").flatMap((one) => liveRestoreOf(restores, one) ?? []))
     await finishLive(cluster, live, () => undefined);
@@ -270,22 +274,15 @@ async function attempt(
     nodes.map(({ node }) => node),
     outage.nodes,
   );
-  const names = records.map(nameOf);
   // It is counted first, because a start may crash this node.
-  await editRecords(
-    cluster,
-    `try to finish the failover from ${outage.nodes.join(", ")}`,
-    ({ takeovers }) => ({
-      takeovers: takeovers.map((one) =>
-        names.includes(nameOf(one)) ? { ...one, attempts: (one.attempts ?? 0) + 1 } : one,
-      ),
-    }),
-  );
+  await updateStarts(cluster.here, records, "trying to finish it", ({ attempts = 0 }) => ({
+    attempts: attempts + 1,
+  }));
   try {
     // HA may have moved a guest to a node on which it cannot start as it is.
     const unsettled = records.filter(
-      ({ guest, lost, haState }) =>
-        outage.down.includes(lost) && (config.homes.get(guest) === lost || haState),
+      ({ guest, fromNode, haState }) =>
+        outage.down.includes(fromNode) && (config.homes.get(guest) === fromNode || haState),
     );
     const { placed, refused } = await planAgain(cluster, remaining, unsettled);
     await recordFailures(cluster, refused);
@@ -323,10 +320,10 @@ export async function rememberIfOff(
   { homes }: ClusterConfig,
   record: Failover,
 ): Promise<void> {
-  const { guest, lost: from, notStarted = "the failover was interrupted" } = record;
+  const [{ guest, fromNode: from }, start] = [record, dueStart(record)];
   const to = homes.get(guest);
-  if (!record.mustStart || to === undefined || to === from) return;
-  await recordLeftOff(cluster.here, guest, { from, to, notStarted });
-  // The command needs `mustStart` to find the disks that were restored for the guest.
+  if (!start || to === undefined || to === from) return;
+  await recordLeftOff(cluster.here, guest, { from, to, notStarted: givenUp(start).error });
+  // The command needs `start` to find the disks that were restored for the guest.
   if (!record.backup) await endStarts(cluster, [record]);
 }

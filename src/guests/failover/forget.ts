@@ -6,9 +6,9 @@ import type { Cluster } from "../../model/cluster.ts";
 import { isCurrent, listLeftOut, readRecordedGuests } from "../../model/guests/left-out.ts";
 import { isIsolated } from "../../model/guests/wiring.ts";
 import { editAdjustments, readAdjustments } from "../../model/records/adjustments.ts";
-import { isOpen } from "../../model/records/failovers.ts";
+import { readOpenFailovers } from "../../model/records/failover-file.ts";
+import { dueStart } from "../../model/records/failovers.ts";
 import { applyFailover } from "./failover.ts";
-import { readFailovers } from "./records.ts";
 import type { SavedDataOptions } from "./saved-data.ts";
 
 /** Gives up the settings that a failback would restore. It changes no guest and no disk. Returns false for a dry run. */
@@ -27,13 +27,11 @@ export async function forgetAdjustments(
     });
   }
   // Without the record, the guest would be started with the settings that its new node cannot provide.
-  const unstarted = (await readFailovers(here)).find(
-    (one) => one.guest === id && one.mustStart && isOpen(one),
-  );
+  const unstarted = (await readOpenFailovers(here, id)).find((one) => dueStart(one));
   if (unstarted) {
     throw new UserError("E_TAKEOVER", `the failover of guest ${id} is not finished`, {
       likely: "it was interrupted, or the guest did not start",
-      fix: `tailmox failover ${unstarted.lost}`,
+      fix: `tailmox failover ${unstarted.fromNode}`,
     });
   }
   const guests = await readRecordedGuests(await cluster.config(), records);

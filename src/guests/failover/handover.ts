@@ -1,5 +1,5 @@
 /**
- * Decides whether the command or the service works on a failover. The command names its process in a file on the keeper,
+ * Decides whether the command or the service works on a failover. The command names its process in a file on its node,
  * and the service continues when that process is gone. No clock is involved, and a reboot deletes the file.
  */
 

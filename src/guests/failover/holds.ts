@@ -10,9 +10,12 @@ import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { REPLICATED_FILE } from "../../model/protection/protection.ts";
 import { writeState } from "../../model/records/access.ts";
-import { FAILOVERS_FILE, type Failover, isOpen, nameOf } from "../../model/records/failovers.ts";
+import { editFailovers, readFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
+import { FAILOVERS_FILE } from "../../model/records/failover-format.ts";
+import { type Failover, type FailoverRecord, isOpen, nameOf } from "../../model/records/failovers.ts";
 import { type HeldGuest, HOLDS_STATE } from "../../model/records/holds.ts";
 import { PUT_BACK_FILE } from "../../model/records/put-back.ts";
+import { hasCurrentFiles } from "../../model/splits/current-files.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
 import { parseMembers } from "../../pve/membership.ts";
 import type { PveNode } from "../../pve/nodes.ts";
@@ -25,7 +28,6 @@ import { SERVICE } from "./handover.ts";
 import { findStrays } from "./instances.ts";
 import { deletePins, isHeldPin, VOLUME } from "./pins.ts";
 import { NOT_MERGED, openRecords, type Pending, reconcile } from "./reconcile.ts";
-import { editRecords, hasCurrentFiles, readFailovers } from "./records.ts";
 import { reinstate } from "./reinstate.ts";
 import { readOwnRouters, returnRouters } from "./return-router.ts";
 import { startRound } from "./round.ts";
@@ -117,7 +119,7 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
   const round = startRound(cluster);
   const held = await returnRouters(round);
   for (const { guest } of held) pinned.delete(guest);
-  // The keeper may be offline, and must not take these guests in a later outage.
+  // The node that ran the failover may be offline, and must not take these guests in a later outage.
   await withdrawConfirmations(cluster, here.name).catch((error: unknown) => console.error(reasonOf(error)));
   const copies = await listCopies(here);
   const deleted = [...copies].flatMap(([guest, { former }]) => (former.length > 0 ? [guest] : []));
@@ -219,11 +221,11 @@ async function adoptSaved(
   unfinished: ReadonlySet<string>,
 ): Promise<void> {
   const { here } = cluster;
-  const isListed = (takeovers: readonly Failover[], name: string, dataset: string) =>
-    takeovers.some(
+  const isListed = (records: readonly FailoverRecord[], name: string, dataset: string) =>
+    records.some(
       (one) =>
         nameOf(one) === name &&
-        (isOpen(one) || one.kept.some((kept) => kept.node === here.name && kept.dataset === dataset)),
+        (isOpen(one) || one.savedDisks.some((disk) => disk.node === here.name && disk.dataset === dataset)),
     );
   // The records are read before the datasets, because a deletion removes the dataset before its record.
   const before = await readFailovers(here);
@@ -234,28 +236,24 @@ async function adoptSaved(
     const name = nameOf({ guest, takenMs });
     if (isListed(before, name, dataset)) continue;
     const scope = { guest, takenMs, pools: [], otherPools: [...pools] };
-    const kept = (await listSaved([here], scope)).filter((one) => one.dataset === dataset);
+    const found = (await listSaved([here], scope)).filter((one) => one.dataset === dataset);
     const origin = (await here.zfs.selected([dataset])).get(dataset)?.origin?.split("@")[1] ?? "";
     const copiedMs = 1000 * runTime({ name: origin }) || takenMs;
-    await editRecords(cluster, `list ${dataset} again`, ({ takeovers }) => {
-      if (isListed(takeovers, name, dataset)) return {};
-      const record: Failover = takeovers.find((one) => nameOf(one) === name) ?? {
-        ...{ ...scope, copiedMs, lost: here.name, keeper: here.name, jobs: [] },
-        ...{ mustStart: false, stage: "kept", kept: [], detected: true },
+    await editFailovers(here, `list ${dataset} again`, (records) => {
+      if (isListed(records, name, dataset)) return records;
+      const record: FailoverRecord = records.find((one) => nameOf(one) === name) ?? {
+        ...{ ...scope, copiedMs, fromNode: here.name, serviceNode: here.name },
+        ...{ cause: "detected", stage: "closed", jobs: [], savedDisks: [] },
       };
-      return {
-        takeovers: [
-          ...takeovers.filter((one) => one !== record),
-          { ...record, kept: [...record.kept, ...kept] },
-        ],
-      };
+      const savedDisks = [...record.savedDisks, ...found];
+      return [...records.filter((one) => one !== record), { ...record, savedDisks }];
     });
   }
 }
 
 /** The service removes itself when it finds no work, which may have been just before a record was opened. */
 async function ensureServiceRuns(here: Host): Promise<void> {
-  const hasWork = (await readFailovers(here)).some((one) => one.keeper === here.name && isOpen(one));
+  const hasWork = (await readOpenFailovers(here)).some((one) => one.serviceNode === here.name);
   if (!hasWork || (await isMasked(here, SERVICE.unit))) return;
   const { exitCode, stdout } = await here.run(["systemctl", "is-active", SERVICE.unit], {
     timeoutMs: 10_000,

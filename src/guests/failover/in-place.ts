@@ -12,7 +12,7 @@
 import { basename, dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
-import { type Failover, NO_SPACE, nameOf } from "../../model/records/failovers.ts";
+import { type FailoverRecord, nameOf } from "../../model/records/failovers.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { freeUpAdvice, SNAPSHOT_BYTES, unlessOutOfSpace } from "../../storage/zfs/capacity.ts";
 import { commonSnapshot, extraSnapshots } from "../../storage/zfs/compare.ts";
@@ -23,7 +23,7 @@ import { readSaved } from "./pins.ts";
 /**
  * A saved dataset is a sibling of its volume, so that it has the same encryption. Proxmox ignores a name of this form.
  */
-export function savedName(failover: Pick<Failover, "guest" | "takenMs">, dataset: string): string {
+export function savedName(failover: Pick<FailoverRecord, "guest" | "takenMs">, dataset: string): string {
   return `${dirname(dataset)}/kept-${nameOf(failover)}-${basename(dataset)}`;
 }
 
@@ -49,7 +49,11 @@ interface SetAside {
 }
 
 /** `live` are the guest's volumes on its current node. */
-export async function readSetAside(failed: PveNode, failover: Failover, live: Datasets): Promise<SetAside[]> {
+export async function readSetAside(
+  failed: PveNode,
+  failover: FailoverRecord,
+  live: Datasets,
+): Promise<SetAside[]> {
   const all = await readSaved(failed, failover);
   const found: SetAside[] = [];
   for (const running of live.values()) {
@@ -78,7 +82,7 @@ export async function rebuildReplicas(failed: PveNode, volumes: readonly SetAsid
     } catch (error) {
       unlessOutOfSpace(error);
       const pool = saved.name.split("/")[0];
-      throw new UserError("E_COPY_ROOM", `${pool} on ${failed.name} ${NO_SPACE}`, {
+      throw new UserError("E_COPY_ROOM", `${pool} on ${failed.name} has no space left`, {
         likely: `it needs ${size(SNAPSHOT_BYTES)} free to separate the changes from the replica. Both are safe in ${saved.name}`,
         fix: freeUpAdvice(failed.name, pool, SNAPSHOT_BYTES),
       });

@@ -13,7 +13,8 @@ import type { Host, Reader } from "../../host/host.ts";
 import { because } from "../../host/unattended.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { ADJUSTMENTS_STATE, isRecordOf } from "../../model/records/adjustments.ts";
-import { isOpen, willBeStarted } from "../../model/records/failovers.ts";
+import { readFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
+import { willBeStarted } from "../../model/records/failovers.ts";
 import { readDecision } from "../../model/splits/decisions.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
@@ -21,7 +22,6 @@ import { isSameGuest } from "../../pve/guests/identity.ts";
 import { readGuestProcesses } from "../../pve/guests/processes.ts";
 import { listRunning } from "../../pve/membership.ts";
 import { readStray, stopStray } from "./pins.ts";
-import { readFailovers } from "./records.ts";
 import { isRouterOf, readUsable } from "./routers.ts";
 import { mayBeMigrating } from "./stale-lock.ts";
 
@@ -84,8 +84,8 @@ async function judge(cluster: Cluster, node: Reader, id: string): Promise<Verdic
   if (!guest || !(await mustGiveWay(cluster, node, guest))) return "left";
   if (await runsOnItsNode(cluster, guest))
     return { stopBecause: `it belongs to ${guest.home}, and was seen running there` };
-  const start = (await readFailovers(cluster.here)).find((one) => one.guest === id && willBeStarted(one));
-  if (!start || !(await cluster.isOnline(guest.home)) || !(await cluster.isOnline(start.keeper)))
+  const start = (await readFailovers(cluster.here, id)).find(willBeStarted);
+  if (!start || !(await cluster.isOnline(guest.home)) || !(await cluster.isOnline(start.serviceNode)))
     return "left";
   // This finishes the owner's command, whose start has to wait until no other instance uses a shared disk (finish.ts).
   return guest.disks.some(({ isShared }) => isShared)
@@ -105,12 +105,10 @@ async function mustGiveWay({ here }: Cluster, node: Reader, guest: GuestSetup): 
   // A failover may leave out the card by which a container is recognised, and only its record knows that.
   const departure = (await readUsable(here, ADJUSTMENTS_STATE))?.records.findLast((one) => one.guest === id);
   const isOtherGuest = departure ? !isRecordOf(departure, guest) : own !== undefined;
-  const records = (await readFailovers(here)).filter(
-    (one) => one.guest === id && one.lost === node.name && isOpen(one),
-  );
+  const records = (await readOpenFailovers(here, id)).filter((one) => one.fromNode === node.name);
   if (records.some(({ isChosen }) => isChosen)) return true;
   if (isOtherGuest) return false;
-  if (records.some(({ detected }) => !detected)) return true;
+  if (records.some(({ cause }) => cause === "failover")) return true;
   // The record may name another node, because one that loses power just after a migration boots with the guest that it
   // has given away. A decision in spite of which this node has owned the guest belongs to an earlier outage.
   const decision = await readDecision(here, id);

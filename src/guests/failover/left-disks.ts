@@ -1,9 +1,8 @@
 import type { Cluster } from "../../model/cluster.ts";
 import { diskOf, disksOf, leftOutOn, listLeftOut, readRecordedGuests } from "../../model/guests/left-out.ts";
 import { lookForVolume } from "../../model/placement/look-for-volume.ts";
-import type { AdjustmentRecord } from "../../model/records/adjustments.ts";
-import { editAdjustments, readAdjustments } from "../../model/records/adjustments.ts";
-import type { Failover } from "../../model/records/failovers.ts";
+import { type AdjustmentRecord, editAdjustments, readAdjustments } from "../../model/records/adjustments.ts";
+import { dueStart, type Failover } from "../../model/records/failovers.ts";
 import { allVolumesOf, type GuestConfig } from "../../pve/guests/config.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import { datasetIn } from "../../pve/guests/storage.ts";
@@ -129,22 +128,24 @@ export async function forgetSavedDisks(
 export async function locateLeftDisks(
   cluster: Cluster,
   { members }: ClusterConfig,
-  { guest, lost, mustStart }: Failover,
+  failover: Failover,
 ): Promise<void> {
+  const { guest, fromNode } = failover;
   // The start applies the adjustments of the newest record.
-  if (mustStart) return;
+  if (dueStart(failover)) return;
   const records = (await readAdjustments(cluster.here)).filter((one) => one.guest === guest);
-  const from = records.findLast(({ node }) => node === lost);
+  const from = records.findLast(({ node }) => node === fromNode);
   if (!from) return;
   for (const volid of disksOf([from])) {
     const earlier = records
       .slice(0, records.indexOf(from))
       .filter(
         ({ node, original }) =>
-          node !== lost && Object.entries(original).some(([key, value]) => diskOf({ key, value }) === volid),
+          node !== fromNode &&
+          Object.entries(original).some(([key, value]) => diskOf({ key, value }) === volid),
       );
     if (earlier.length === 0) continue;
-    if (members.has(lost) && (await lookForVolume(cluster, lost, volid)) !== "absent") continue;
+    if (members.has(fromNode) && (await lookForVolume(cluster, fromNode, volid)) !== "absent") continue;
     const found = await Promise.all(earlier.map(({ node }) => lookForVolume(cluster, node, volid)));
     const to = earlier[found.lastIndexOf("present")] ?? earlier[found.indexOf("unknown")];
     if (!to || disksOf([to]).includes(volid)) continue;

@@ -3,7 +3,7 @@
 import { dirname } from "node:path/posix";
 import type { Reader } from "../../host/host.ts";
 import { readAdjustments } from "../../model/records/adjustments.ts";
-import type { Failover } from "../../model/records/failovers.ts";
+import { dueStart, type OutageRecord } from "../../model/records/failovers.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import type { HaMemory } from "../../pve/ha/memory.ts";
 import { listRunning } from "../../pve/membership.ts";
@@ -59,7 +59,8 @@ export function possibleOrigins(
   { moved, earlier }: Known,
 ): readonly string[] {
   const known =
-    earlier.findLast(({ guest }) => guest === id)?.lost ?? moved.find(({ guest }) => guest.id === id)?.from;
+    earlier.findLast(({ guest }) => guest === id)?.fromNode ??
+    moved.find(({ guest }) => guest.id === id)?.from;
   if (known !== undefined) return [known];
   const untargeted = down.filter((target) => !findJob(config, { guest: id, target }));
   return untargeted.length > 0 ? untargeted : down;
@@ -68,7 +69,7 @@ export function possibleOrigins(
 interface Known {
   readonly moved: readonly Moved[];
   /** The unfinished records about the failed node. */
-  readonly earlier: readonly Failover[];
+  readonly earlier: readonly OutageRecord[];
   readonly ha: HaMemory | undefined;
 }
 
@@ -88,7 +89,7 @@ export async function findStuckGuests(
   const cameFromNode = (id: string) => {
     const record = recordOf(id);
     // Once its adjustments are recorded, the interrupted run only has to be resumed.
-    if (record?.mustStart)
+    if (record && dueStart(record))
       return !adjustments.some(({ guest, atMs }) => guest === id && atMs >= record.takenMs);
     const isNamed = named.includes(id) && ha?.states.get(id) === "error";
     return record !== undefined || isNamed || moved.some(({ guest }) => guest.id === id);

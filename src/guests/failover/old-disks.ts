@@ -1,11 +1,11 @@
 /**
  * The disks that a guest had on the failed node before it was restored from a backup elsewhere. Those on ZFS are renamed
- * like any whole disk. The others keep their names, and only `Failover.disks` says that they are saved data.
+ * like any whole disk. The others keep their names, and only the record's `oldDisks` says that they are saved data.
  */
 
 import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
-import type { Failover } from "../../model/records/failovers.ts";
+import type { FailoverRecord } from "../../model/records/failovers.ts";
 import { allVolumesOf, parseGuestConfig } from "../../pve/guests/config.ts";
 import { readConfigFiles } from "../../pve/guests/guest.ts";
 import { isConfiguredFor, isShared, listVolumes, storageOf, zfsPoolOf } from "../../pve/guests/storage.ts";
@@ -21,7 +21,7 @@ import { isCloudInitName } from "./unreplicated.ts";
 export async function readOldDisks(
   config: ClusterConfig,
   node: Reader,
-  { guest, disks = [] }: Failover,
+  { guest, oldDisks: disks = [] }: FailoverRecord,
 ): Promise<string[]> {
   if (disks.length === 0) return [];
   const [files, left] = await Promise.all([
@@ -49,7 +49,7 @@ export async function readOldDisks(
 export async function keepOldDisks(
   config: ClusterConfig,
   node: PveNode,
-  failover: Failover,
+  failover: FailoverRecord,
 ): Promise<string[]> {
   const disks = await readOldDisks(config, node, failover);
   for (const volid of disks.filter(isCloudInitName)) await freeVolume(node, volid);

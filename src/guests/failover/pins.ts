@@ -9,7 +9,7 @@ import { clock } from "../../host/clock.ts";
 import type { Change } from "../../host/gate.ts";
 import type { Host } from "../../host/host.ts";
 import type { RunResult } from "../../host/run.ts";
-import { type Failover, nameOf } from "../../model/records/failovers.ts";
+import { type FailoverRecord, nameOf } from "../../model/records/failovers.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { changeStorage, storageFailure } from "../../storage/zfs/command.ts";
 import { writtenSince } from "../../storage/zfs/compare.ts";
@@ -51,7 +51,7 @@ async function runStopStray(
 /**
  * Where to look for one guest's volumes. `pools` must be imported, and `otherPools` are searched if the node has them.
  */
-export type Scope = Pick<Failover, "guest" | "pools" | "otherPools">;
+export type Scope = Pick<FailoverRecord, "guest" | "pools" | "otherPools">;
 
 /** How the name of a guest's volume begins. A guest may be converted to a template while it has a pin. */
 export const VOLUME = "(?:vm|subvol|base|basevol)";
@@ -64,7 +64,10 @@ export function readVolumes(node: PveNode, scope: Scope): Promise<Datasets> {
   return readNamed(node, scope, new RegExp(`^${VOLUME}-${scope.guest}-`));
 }
 
-export function readSaved(node: PveNode, failover: Scope & Pick<Failover, "takenMs">): Promise<Datasets> {
+export function readSaved(
+  node: PveNode,
+  failover: Scope & Pick<FailoverRecord, "takenMs">,
+): Promise<Datasets> {
   return readNamed(node, failover, new RegExp(`^kept-${nameOf(failover)}-`));
 }
 
@@ -135,7 +138,7 @@ export function isPinned(volume: Dataset): boolean {
 }
 
 /** Releases the holds of the pins, but keeps the snapshots. */
-export async function unpin(node: PveNode, failover: Failover): Promise<void> {
+export async function unpin(node: PveNode, failover: FailoverRecord): Promise<void> {
   for (const read of [readVolumes, readSaved]) {
     for (const { name, snapshots } of (await read(node, failover)).values())
       await node.zfs.releaseHeld(name, snapshots.filter(isPin));
@@ -159,12 +162,12 @@ export async function deletePins(node: PveNode, scope: Scope): Promise<void> {
  */
 export async function setOriginHolds(
   node: PveNode,
-  failover: Failover,
+  failover: FailoverRecord,
   to: "hold" | "release",
 ): Promise<void> {
   for (const { name, snapshots } of (await readVolumes(node, failover)).values()) {
     for (const { name: snapshot, guid, isHeld } of snapshots) {
-      if (failover.kept.some(({ origin }) => origin === guid) && isHeld === (to === "release"))
+      if (failover.savedDisks.some(({ origin }) => origin === guid) && isHeld === (to === "release"))
         await node.zfs[to]([`${name}@${snapshot}`]);
     }
   }
@@ -176,11 +179,11 @@ export async function setOriginHolds(
  */
 export async function holdOrigins(
   node: PveNode,
-  failovers: readonly Failover[],
+  failovers: readonly FailoverRecord[],
   guest: string,
 ): Promise<void> {
   for (const failover of failovers.filter(
-    (one) => one.guest === guest && one.kept.some(({ origin }) => origin),
+    (one) => one.guest === guest && one.savedDisks.some(({ origin }) => origin),
   ))
     await setOriginHolds(node, failover, "hold");
 }

@@ -3,7 +3,14 @@ import type { Reader } from "../../host/host.ts";
 import { because } from "../../host/unattended.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { hasConflict } from "../../model/merge/conflicts.ts";
-import { type Failover, freeTime, isOpen, nameOf } from "../../model/records/failovers.ts";
+import { editFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
+import {
+  type Failover,
+  type FailoverRecord,
+  freeTime,
+  isOpen,
+  nameOf,
+} from "../../model/records/failovers.ts";
 import type { HeldGuest } from "../../model/records/holds.ts";
 import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../../model/records/planned-absence.ts";
 import { listLostPeriods } from "../../model/splits/periods.ts";
@@ -23,7 +30,6 @@ import { keepsRunning, stopSecondInstance } from "./instances.ts";
 import { protectLeftDisks, withoutLeftDisks } from "./left-disks.ts";
 import { readOwnerChanges } from "./owner-changes.ts";
 import { deletePins, isPin, pin, pinOnce, readVolumes, type Scope } from "./pins.ts";
-import { editRecords, readFailovers } from "./records.ts";
 import { lastSignOfLife, readAttached, whyStranded } from "./save.ts";
 import { mayBeMigrating } from "./stale-lock.ts";
 import { type Evidence, isOfJob, lastMigration, unreplicatedIn } from "./unreplicated.ts";
@@ -50,13 +56,13 @@ export async function reconcile(
   pools: readonly string[],
   ending?: Failover,
 ): Promise<Pending | undefined> {
-  const open = (await readFailovers(cluster.here)).filter((one) => one.guest === guest && isOpen(one));
+  const open = await readOpenFailovers(cluster.here, guest);
   const setup = config.homes.has(guest) ? await readSetup(config, guest) : undefined;
   const isOwn = setup?.home === node.name;
   const record = open.find(
-    (one) => (isOwn || one.lost === node.name) && !(ending && nameOf(one) === nameOf(ending)),
+    (one) => (isOwn || one.fromNode === node.name) && !(ending && nameOf(one) === nameOf(ending)),
   );
-  if (record) return { state: "saving", reason: `the changes on ${record.lost} have not been saved yet` };
+  if (record) return { state: "saving", reason: `the changes on ${record.fromNode} have not been saved yet` };
   if (await hasConflict(cluster.here, guest)) return waiting("two guests have this VMID");
   // `hasCurrentFiles` passes over a node that accepts no login at that moment.
   if ((await listLostPeriods(node)).length > 0) return waiting(NOT_MERGED);
@@ -167,13 +173,12 @@ async function compare(
   const record: Failover = {
     ...scope,
     ...(await timesOf(node, differing, live, ranTwice)),
-    lost: node.name,
-    keeper: cluster.here.name,
+    fromNode: node.name,
+    serviceNode: cluster.here.name,
     jobs: job && wasEnabled(job) ? [job.id] : [],
-    mustStart: false,
     stage: "saving",
-    kept: [],
-    detected: true,
+    savedDisks: [],
+    cause: "detected",
     ...(ranTwice && { ranTwice }),
   };
   // The next pass would find the data again, but not that the guest was running.
@@ -258,21 +263,21 @@ async function timesOf(node: Reader, differing: readonly Dataset[], live: Datase
 /** Opens the records that `reconcile` has returned, and pauses their jobs. */
 export async function openRecords(cluster: Cluster, records: readonly Failover[]): Promise<void> {
   if (records.length === 0) return;
-  const list = records.map(({ guest, lost }) => `guest ${guest} on ${lost}`).join(", ");
-  await editRecords(cluster, `note unreplicated data of ${list}`, ({ takeovers }) => ({
-    takeovers: records.reduce(withRecord, takeovers),
-  }));
+  const list = records.map(({ guest, fromNode }) => `guest ${guest} on ${fromNode}`).join(", ");
+  await editFailovers(cluster.here, `note unreplicated data of ${list}`, (all) =>
+    records.reduce(withRecord, all),
+  );
   await cluster.replication.setEnabled(
     records.flatMap(({ jobs }) => jobs),
     false,
   );
 }
 
-function withRecord(takeovers: Failover[], record: Failover): Failover[] {
-  const own = takeovers.filter(({ guest }) => guest === record.guest);
+function withRecord(all: readonly FailoverRecord[], record: Failover): readonly FailoverRecord[] {
+  const own = all.filter(({ guest }) => guest === record.guest);
   const takenMs = freeTime(own, record.guest, record.takenMs);
-  const isKnown = own.some((one) => one.lost === record.lost && isOpen(one) && one.stage !== "saved");
-  return isKnown ? takeovers : [...takeovers, { ...record, takenMs }];
+  const isKnown = own.some((one) => one.fromNode === record.fromNode && isOpen(one) && one.stage !== "saved");
+  return isKnown ? all : [...all, { ...record, takenMs }];
 }
 
 /** A run that failed at the hold, or while the node was off, would otherwise be retried only after up to 30 minutes. */

@@ -14,6 +14,7 @@ import type { Cluster } from "../../model/cluster.ts";
 import { guestPaths } from "../../model/merge/paths.ts";
 import { changedPaths } from "../../model/merge/plan.ts";
 import { putBack, saveDuplicates } from "../../model/merge/put-back.ts";
+import { isSynchronised, untilMembershipChanges } from "../../model/splits/current-files.ts";
 import { storeDecisions } from "../../model/splits/decisions.ts";
 import { onlineNodes } from "../../model/splits/online.ts";
 import {
@@ -28,7 +29,6 @@ import { closePeriod } from "../../model/splits/receipts.ts";
 import { readRepeated, skipRepeated } from "../../model/splits/repeated.ts";
 import { hasOwnerDecided, setPeriodAside } from "../../model/splits/set-aside.ts";
 import { findDisputes } from "./disputes.ts";
-import { isSynchronised, untilMembershipChanges } from "./records.ts";
 import { settleDisputes } from "./settle.ts";
 
 /**

@@ -7,31 +7,32 @@ import {
   listLeftOut,
   readRecordedGuests,
 } from "../../model/guests/left-out.ts";
-import type { AdjustmentRecord } from "../../model/records/adjustments.ts";
-import { readAdjustments } from "../../model/records/adjustments.ts";
+import { type AdjustmentRecord, readAdjustments } from "../../model/records/adjustments.ts";
+import { readFailovers } from "../../model/records/failover-file.ts";
 import {
-  type Failover,
+  describeObstacle,
+  dueStart,
+  type FailoverRecord,
   formatSavedData,
   hasSavedData,
+  isOfOutage,
   isOpen,
+  isRestorePoint,
   isWholeDisk,
   nameOf,
   oldDisksOf,
-  STILL_RUNS,
   shortName,
   spaceAdvice,
 } from "../../model/records/failovers.ts";
 import type { HeldGuest } from "../../model/records/holds.ts";
-import { ROUTER_RUNS } from "../../model/records/routers.ts";
 import { siteArgument } from "../../model/sites/arguments.ts";
 import { copyCommand, type GuestSetup, mustBeCopied } from "../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import type { MountedVolume } from "./mount.ts";
-import { readFailovers } from "./records.ts";
 
 /** What the cluster has recorded about failovers. `guests` are the existing ones that any of the records names. */
 export interface FailoverOverview {
-  readonly failovers: readonly Failover[];
+  readonly failovers: readonly FailoverRecord[];
   readonly adjustments: readonly AdjustmentRecord[];
   readonly guests: readonly GuestSetup[];
   readonly members: ClusterConfig["members"];
@@ -46,7 +47,10 @@ export async function readFailoverOverview(cluster: Cluster): Promise<FailoverOv
     readFailovers(here),
     readAdjustments(here),
   ]);
-  const origins = new Set([...failovers.map(({ lost }) => lost), ...adjustments.map(({ node }) => node)]);
+  const origins = new Set([
+    ...failovers.map(({ fromNode }) => fromNode),
+    ...adjustments.map(({ node }) => node),
+  ]);
   const sites = (origins.size > 1 ? (await cluster.sites()).all : [])
     .filter(({ nodes }) => nodes.filter((name) => origins.has(name)).length > 1)
     .map(async ({ name, nodes }) => ({ word: await siteArgument(here, name), nodes }));
@@ -63,7 +67,7 @@ export async function readFailoverOverview(cluster: Cluster): Promise<FailoverOv
 export function formatFailovers(overview: FailoverOverview, held: readonly HeldGuest[]): string[] {
   const { adjustments, guests } = overview;
   // `tailmox restore` lists the others.
-  const failovers = overview.failovers.filter(({ reason }) => !reason);
+  const failovers = overview.failovers.filter((one) => !isRestorePoint(one));
   const holds = held
     .filter(({ state }) => state !== "saving")
     .flatMap(({ guest, reason }) =>
@@ -78,7 +82,7 @@ export function formatFailovers(overview: FailoverOverview, held: readonly HeldG
         "    ",
       );
     const isAway = failovers.some(
-      (other) => other.guest === one.guest && other.lost === one.node && isOpen(other),
+      (other) => other.guest === one.guest && other.fromNode === one.node && isOpen(other),
     );
     const advice = isAway ? `Once the changes on ${one.node} are saved` : "Fix";
     return [...wrap(message, "  ", "    "), ...wrap(`${advice}: ${fix}`, "    ", "      ")];
@@ -88,7 +92,7 @@ export function formatFailovers(overview: FailoverOverview, held: readonly HeldG
   const done = failovers.filter((one) => !isOpen(one));
   return [
     ...failovers.flatMap((one) => [
-      ...(one.trouble
+      ...(isOpen(one) && one.obstacle
         ? wrap(stateOf(one), `  ${nameOf(one)}  `, "    ")
         : [`  ${nameOf(one)}  ${stateOf(one)}`]),
       ...spaceNotes(one),
@@ -112,37 +116,42 @@ export function formatFailovers(overview: FailoverOverview, held: readonly HeldG
   ];
 }
 
-function spaceNotes(failover: Failover): string[] {
-  const { lost, shortage, kept } = failover;
+function spaceNotes(failover: FailoverRecord): string[] {
+  if (!isOfOutage(failover)) return [];
+  const { fromNode, shortage, savedDisks } = failover;
   const advice = spaceAdvice(failover);
   if (advice !== undefined) return wrap(`Fix: ${advice}`, "    ", "      ");
-  if (shortage === undefined || !kept.some(({ node, origin }) => node === lost && origin)) return [];
-  return wrap(`They are kept on ${lost}, because ${shortage}.`, "    ", "    ");
+  if (shortage === undefined || !savedDisks.some(({ node, origin }) => node === fromNode && origin))
+    return [];
+  return wrap(`They are kept on ${fromNode}, because ${shortage}.`, "    ", "    ");
 }
 
-function startWarnings({ guest, mustStart, notStarted }: Failover): string[] {
-  if (!mustStart) return [];
+function startWarnings(record: FailoverRecord): string[] {
+  const start = dueStart(record);
+  if (!start) return [];
   return wrap(
-    `!! tailmox has not started guest ${guest}${notStarted ? `: ${notStarted}` : " yet"}`,
+    `!! tailmox has not started guest ${record.guest}${start.error ? `: ${start.error}` : " yet"}`,
     "    ",
     "       ",
   );
 }
 
-function stateOf(one: Failover): string {
-  if (one.trouble === ROUTER_RUNS) return `still runs on ${one.lost}, as its router; see tailmox doctor`;
-  if (one.trouble === STILL_RUNS)
-    return `still runs on ${one.lost}, and waits for your decision; see tailmox doctor`;
-  if (one.trouble) return `stalled: ${one.trouble}`;
+function stateOf(one: FailoverRecord): string {
+  const obstacle = isOpen(one) ? one.obstacle : undefined;
+  if (obstacle?.kind === "router runs")
+    return `still runs on ${one.fromNode}, as its router; see tailmox doctor`;
+  if (obstacle?.kind === "instance runs")
+    return `still runs on ${one.fromNode}, and waits for your decision; see tailmox doctor`;
+  if (obstacle) return `stalled: ${describeObstacle(obstacle)}`;
   if (isOpen(one))
     return one.stage === "away"
-      ? `waiting for ${one.lost} to return`
-      : `saving unreplicated changes from ${one.lost}`;
-  if (one.ranTwice && !hasSavedData(one))
-    return `a second instance was stopped on ${one.lost}; nothing was saved`;
+      ? `waiting for ${one.fromNode} to return`
+      : `saving unreplicated changes from ${one.fromNode}`;
+  if (isOfOutage(one) && one.ranTwice && !hasSavedData(one))
+    return `a second instance was stopped on ${one.fromNode}; nothing was saved`;
   // The size of a disk that is not on ZFS is not recorded.
-  const bytes = one.kept.reduce((sum, kept) => sum + kept.bytes, 0);
-  return `saved: ${formatSavedData(one)}${oldDisksOf(one).length > 0 ? ` on ${one.lost}` : ` (${size(bytes)})`}`;
+  const bytes = one.savedDisks.reduce((sum, disk) => sum + disk.bytes, 0);
+  return `saved: ${formatSavedData(one)}${oldDisksOf(one).length > 0 ? ` on ${one.fromNode}` : ` (${size(bytes)})`}`;
 }
 
 /** The commands that return these guests to the nodes from which they first failed over. */
@@ -195,19 +204,19 @@ export function formatMounted(volumes: readonly MountedVolume[], hasChanges = tr
 /**
  * Explains how to attach the whole disks to a guest again, which includes reverting what mount-saved.sh did to them.
  */
-export function formatWholeDisks(failover: Failover, volumes: readonly MountedVolume[]): string[] {
-  const { guest, kept, lost } = failover;
+export function formatWholeDisks(failover: FailoverRecord, volumes: readonly MountedVolume[]): string[] {
+  const { guest, savedDisks, fromNode } = failover;
   const old = oldDisksOf(failover).flatMap((volid) => [
     "",
     ...wrap(
-      `${volid} on ${lost} is a whole disk from before the restore. It is not mounted. This prints its path there:`,
+      `${volid} on ${fromNode} is a whole disk from before the restore. It is not mounted. This prints its path there:`,
       "",
       "",
     ),
     `  pvesm path ${volid}`,
-    ...wrap(`With guest ${guest} on ${lost}, qm rescan or pct rescan adds it as an unused disk.`, "", ""),
+    ...wrap(`With guest ${guest} on ${fromNode}, qm rescan or pct rescan adds it as an unused disk.`, "", ""),
   ]);
-  const renamed = kept.filter(isWholeDisk).flatMap(({ node, dataset }) => {
+  const renamed = savedDisks.filter(isWholeDisk).flatMap(({ node, dataset }) => {
     const isContainer = dataset.includes("-subvol-");
     const name = `${dirname(dataset)}/${isContainer ? "subvol" : "vm"}-${guest}-disk-N`;
     const folders = volumes.find((one) => one.node === node && one.dataset === dataset)?.folders ?? [];

@@ -1,7 +1,8 @@
 import type { Cluster } from "../../model/cluster.ts";
+import { readFailovers } from "../../model/records/failover-file.ts";
+import { dueStart } from "../../model/records/failovers.ts";
 import type { RestoreRecord } from "../../model/records/restores.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { readFailovers } from "./records.ts";
 import { attachDisks, discardRestore, readRestores } from "./restore.ts";
 import { isLive, startLive } from "./restore-live.ts";
 
@@ -14,9 +15,9 @@ export async function readOwnRestore(
     (one) => one.guest === id && one.node === home && !one.isTest,
   );
   if (own.length === 0) return undefined;
-  const waiting = (await readFailovers(cluster.here)).filter((one) => one.guest === id && one.mustStart);
+  const waiting = (await readFailovers(cluster.here, id)).filter(dueStart);
   return own.findLast(({ from, backup }) =>
-    waiting.some((one) => one.lost === from && one.backup === backup),
+    waiting.some((one) => one.fromNode === from && one.backup === backup),
   );
 }
 

@@ -8,8 +8,8 @@ import { plain } from "../../host/log.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
 import { runTransient } from "../../host/transient.ts";
 import { unix } from "../../host/unix-text.ts";
+import { UNDO } from "../../model/records/failover-file.ts";
 import type { RestoreRecord } from "../../model/records/restores.ts";
-import { UNDO } from "./records.ts";
 
 function unitOf({ vmid }: Pick<RestoreRecord, "vmid">): string {
   return `tailmox-restore-${vmid}`;

@@ -17,7 +17,8 @@ import type { Cluster } from "../../model/cluster.ts";
 import { hasConflict } from "../../model/merge/conflicts.ts";
 import { withoutTaskLock } from "../../model/merge/guest-config.ts";
 import { isRecordOf, readAdjustments } from "../../model/records/adjustments.ts";
-import { type Failover, isOpen, willBeStarted } from "../../model/records/failovers.ts";
+import { readOpenFailovers, UNDO, updateFailovers } from "../../model/records/failover-file.ts";
+import { dueStart, willBeStarted } from "../../model/records/failovers.ts";
 import type { HeldGuest } from "../../model/records/holds.ts";
 import type { RouterRecord } from "../../model/records/routers.ts";
 import { recordDecisions } from "../../model/splits/decisions.ts";
@@ -31,7 +32,6 @@ import { syncDisk } from "../../pve/publish-address.ts";
 import { endFailback } from "../migrate/failback.ts";
 import { settleCards } from "../network/rewire.ts";
 import { takeFromHa } from "./frozen.ts";
-import { readFailovers, UNDO, updateFailovers } from "./records.ts";
 import { readRestores } from "./restore.ts";
 import { isRouterOf, readRouters, updateRouter } from "./routers.ts";
 import { mayBeMigrating } from "./stale-lock.ts";
@@ -66,7 +66,9 @@ async function returnRouter(cluster: Cluster, router: RouterRecord): Promise<str
   const runs = (await readGuestProcesses(here)).some((one) => one.id === id);
   const isBack = (await cluster.config()).homes.get(id) === here.name;
   // The owner's consent ends with the failover, and until then a slow start may still produce a process.
-  const isFailedOver = (await readOpen(cluster, id)).some(({ lost }) => lost === here.name);
+  const isFailedOver = (await readOpenFailovers(cluster.here, id)).some(
+    ({ fromNode }) => fromNode === here.name,
+  );
   if (isFailedOver && !isReturning && (isBack || !runs)) return "its failover has not ended yet";
   if (isBack && isReturning) await finish(cluster, router);
   else if (!isBack && runs && (isFailedOver || isReturning)) {
@@ -78,10 +80,6 @@ async function returnRouter(cluster: Cluster, router: RouterRecord): Promise<str
   }
   await updateRouter(cluster, router);
   return undefined;
-}
-
-async function readOpen({ here }: Cluster, guest: string): Promise<Failover[]> {
-  return (await readFailovers(here)).filter((one) => one.guest === guest && isOpen(one));
 }
 
 /** The guest as it runs on the router's node, and as the cluster has it, unless it has been deleted. */
@@ -130,8 +128,9 @@ export async function findObstacle(cluster: Cluster, router: RouterRecord) {
 /** A failover goes on changing the configuration until it has started the guest, or until its live restore has ended. */
 async function isBeingStarted(cluster: Cluster, { id, home }: GuestSetup): Promise<boolean> {
   if (!(await cluster.isOnline(home))) return false;
-  for (const record of await readOpen(cluster, id))
-    if (willBeStarted(record) && !record.notStarted && (await cluster.isOnline(record.keeper))) return true;
+  for (const record of await readOpenFailovers(cluster.here, id))
+    if (willBeStarted(record) && !record.start?.error && (await cluster.isOnline(record.serviceNode)))
+      return true;
   return (await readRestores(cluster)).some((one) => one.guest === id && one.node === home && one.live);
 }
 
@@ -139,11 +138,8 @@ async function isBeingStarted(cluster: Cluster, { id, home }: GuestSetup): Promi
 export async function takeBack(cluster: Cluster, router: RouterRecord): Promise<void> {
   const { here } = cluster;
   const { own, other } = await readInstances(cluster, router);
-  const open = await readOpen(cluster, own.id);
-  await endStarts(
-    cluster,
-    open.filter(({ mustStart }) => mustStart),
-  );
+  const open = await readOpenFailovers(cluster.here, own.id);
+  await endStarts(cluster, open.filter(dueStart));
   if (other) {
     const sinceMs = open[0]?.takenMs;
     await recordStaleInstance(cluster, {
@@ -174,7 +170,7 @@ async function finish(cluster: Cluster, router: RouterRecord): Promise<void> {
   await cluster.guests.hasArrived(own.id, here.name);
   await settleCards(cluster, here, own);
   await endFailback(cluster, { guest: own, target: here, failback: { changes: [], warnings: [] } });
-  const stalled = (await readOpen(cluster, own.id)).filter(({ trouble }) => trouble);
-  if (stalled.length > 0) await updateFailovers(cluster, stalled, { trouble: undefined });
+  const stalled = (await readOpenFailovers(cluster.here, own.id)).filter(({ obstacle }) => obstacle);
+  await updateFailovers(cluster.here, stalled, { obstacle: undefined });
   console.log(`${own.title} still runs on ${here.name}, and has returned to it`);
 }

@@ -1,8 +1,8 @@
 import { dirname } from "node:path/posix";
 import { clock } from "../../host/clock.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { untilMembershipChanges } from "../../model/splits/current-files.ts";
 import type { PveNode } from "../../pve/nodes.ts";
-import { untilMembershipChanges } from "./records.ts";
 
 /**
  * Returns the cluster for one round of a service over many guests. Call it right after `hasCurrentFiles`. Its `node` logs

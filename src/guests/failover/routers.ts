@@ -11,12 +11,12 @@ import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { readGatewayMacs } from "../../model/guests/read-needs.ts";
 import { isRouter } from "../../model/placement/routers.ts";
 import { ADJUSTMENTS_STATE } from "../../model/records/adjustments.ts";
+import { UNDO } from "../../model/records/failover-file.ts";
 import { NEEDED_STATE } from "../../model/records/no-quorum.ts";
 import { ROUTERS_STATE, type RouterRecord } from "../../model/records/routers.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { macsOf } from "../../pve/guests/config.ts";
 import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { UNDO } from "./records.ts";
 
 /** Any one sign is enough, so a damaged file is passed over instead of leaving all guests running twice. */
 export async function isRouterOf(cluster: Cluster, node: Reader, guest: string): Promise<boolean> {

@@ -2,7 +2,7 @@ import { UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
-import type { Failover } from "../../model/records/failovers.ts";
+import type { Failover, SavedDisk } from "../../model/records/failovers.ts";
 import { readAttachedDatasets } from "../../pve/guests/attached.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
@@ -201,7 +201,7 @@ async function sendIfItFits(
 export async function listSaved(
   nodes: readonly PveNode[],
   failover: Scope & Pick<Failover, "takenMs">,
-): Promise<Failover["kept"]> {
+): Promise<SavedDisk[]> {
   const found = nodes.map(async (node) => {
     const [saved, volumes] = await Promise.all([readSaved(node, failover), readVolumes(node, failover)]);
     return [...saved.values()].map(({ name, used, origin = "" }) => {
@@ -275,7 +275,7 @@ export async function turnIntoReplicas(
       await failed.zfs.release(later.map(pathOf));
     }
     // The service may have been killed between the release and the rollback.
-    const isUnfinished = later.length === 0 && failover.kept.some(({ origin }) => origin === base.guid);
+    const isUnfinished = later.length === 0 && failover.savedDisks.some(({ origin }) => origin === base.guid);
     if (hasPin || (isUnfinished && volume.written > 0))
       await failed.zfs.rollback(`${volume.name}@${base.name}`);
     const shared = volume.snapshots.filter(({ guid }) => running?.snapshots.some((one) => one.guid === guid));

@@ -4,12 +4,20 @@ import type { Plan, Step } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import {
-  type Failover,
+  changeFailovers,
+  deleteFailover,
+  readFailovers,
+  setSavedDisks,
+} from "../../model/records/failover-file.ts";
+import {
+  type FailoverRecord,
   formatSavedData,
   hasSavedData,
   isOpen,
+  isRestorePoint,
   isWholeDisk,
   nameOf,
+  nodesWithVolumes,
   oldDisksOf,
   waitsForSpace,
 } from "../../model/records/failovers.ts";
@@ -21,7 +29,6 @@ import { applyFailover, type FailoverOptions } from "./failover.ts";
 import { type MountedVolume, mountSaved, unmountSaved } from "./mount.ts";
 import { freeVolume, readOldDisks } from "./old-disks.ts";
 import { setOriginHolds } from "./pins.ts";
-import { nodesWithVolumes, readFailovers, updateFailovers } from "./records.ts";
 import { planDiscard, withWaitingData } from "./stalled-data.ts";
 
 export interface SavedDataOptions
@@ -50,7 +57,7 @@ export async function deleteSavedData(cluster: Cluster, options: SavedDataOption
 }
 
 /** The plan that destroys all of a record's saved data, including whole disks. The caller asks for consent. */
-export async function planDeletion(cluster: Cluster, failover: Failover): Promise<Plan> {
+export async function planDeletion(cluster: Cluster, failover: FailoverRecord): Promise<Plan> {
   return planDelete(cluster, failover, await withExistingData(cluster, failover), true);
 }
 
@@ -66,9 +73,9 @@ async function applyIfAgreed(
 }
 
 /** Finds a record that is closed or waits for space, by its name or by a VMID that has only one. Throws E_NOT_KEPT. */
-export function findSaved(failovers: readonly Failover[], id: string): Failover {
+export function findSaved(failovers: readonly FailoverRecord[], id: string): FailoverRecord {
   // What `tailmox restore` has saved must not make the VMID ambiguous, or be deleted in place of unreplicated changes.
-  const named = failovers.filter((one) => (one.guest === id && !one.reason) || nameOf(one) === id);
+  const named = failovers.filter((one) => (one.guest === id && !isRestorePoint(one)) || nameOf(one) === id);
   const [first, ...more] = named.filter((one) => !isOpen(one) || waitsForSpace(one));
   if (first && more.length === 0) return first;
   if (first) {
@@ -86,7 +93,7 @@ export function findSaved(failovers: readonly Failover[], id: string): Failover 
     `no unreplicated changes have been saved for "${id}"${named.length > 0 ? " yet" : ""}`,
     {
       likely: named[0]
-        ? `they are still on ${named[0].lost}`
+        ? `they are still on ${named[0].fromNode}`
         : "the guest wrote nothing after its last sync, or it was never failed over",
       fix: "tailmox failover lists all saved changes",
     },
@@ -94,18 +101,20 @@ export function findSaved(failovers: readonly Failover[], id: string): Failover 
 }
 
 /** The plan's step appends its results to `mounted`. */
-function planShow(cluster: Cluster, failover: Failover, mounted: MountedVolume[]): Plan {
+function planShow(cluster: Cluster, failover: FailoverRecord, mounted: MountedVolume[]): Plan {
   const step: Step = {
     name: "mount",
     title:
-      failover.kept.length === 0 && oldDisksOf(failover).length > 0
+      failover.savedDisks.length === 0 && oldDisksOf(failover).length > 0
         ? `show how to read ${formatDatasets(failover)}`
-        : `mount read-only and list the changed files: ${formatDatasets({ ...failover, disks: [] })}`,
+        : `mount read-only and list the changed files: ${formatDatasets({ ...failover, oldDisks: [] })}`,
     usually: "usually under 1 min",
     do: async () => {
-      for (const { node, dataset } of failover.kept)
+      for (const { node, dataset } of failover.savedDisks)
         mounted.push(await mountSaved(await cluster.node(node), node, dataset, failover.copiedMs));
-      if (!isOpen(failover)) await updateFailovers(cluster, [failover], { stage: "shown" });
+      await changeFailovers(cluster.here, [failover], "inspected", (one) =>
+        isOpen(one) ? one : { ...one, stage: "inspected" },
+      );
       return `${mounted.flatMap(({ folders }) => folders).length} mounted`;
     },
   };
@@ -115,37 +124,46 @@ function planShow(cluster: Cluster, failover: Failover, mounted: MountedVolume[]
   return {
     title: `Plan: show ${formatSavedData(failover)}`,
     steps: [step],
-    losses: failover.kept.length > 0 ? losses : [],
+    losses: failover.savedDisks.length > 0 ? losses : [],
   };
 }
 
 /** Leaves out the data that has been renamed, attached to a guest or destroyed, and the data on removed nodes. */
-async function withExistingData(cluster: Cluster, failover: Failover): Promise<Failover> {
+async function withExistingData(cluster: Cluster, failover: FailoverRecord): Promise<FailoverRecord> {
   const config = await cluster.config();
   await assertNotSwitching(config, failover.guest);
   const { members } = config;
-  const found = failover.kept.map(async (one) => {
+  const found = failover.savedDisks.map(async (one) => {
     if (!members.has(one.node)) return [];
     return (await (await cluster.node(one.node)).zfs.datasets([one.dataset])).has(one.dataset) ? [one] : [];
   });
-  const kept = (await Promise.all(found)).flat();
-  if (oldDisksOf(failover).length === 0) return { ...failover, kept };
-  const failed = members.has(failover.lost) ? await cluster.node(failover.lost) : undefined;
-  return { ...failover, kept, disks: failed ? await readOldDisks(config, failed, failover) : [] };
+  const savedDisks = (await Promise.all(found)).flat();
+  if (oldDisksOf(failover).length === 0) return { ...failover, savedDisks };
+  const failed = members.has(failover.fromNode) ? await cluster.node(failover.fromNode) : undefined;
+  return { ...failover, savedDisks, oldDisks: failed ? await readOldDisks(config, failed, failover) : [] };
 }
 
 /**
  * A whole disk may be the only copy of its data, so it is deleted only if `withDisks` is set. Throws E_RISK if nothing
  * else is left to delete.
  */
-function planDelete(cluster: Cluster, failover: Failover, existing: Failover, withDisks: boolean): Plan {
-  const disks = { ...existing, kept: existing.kept.filter(isWholeDisk) };
-  const changes = { ...existing, kept: existing.kept.filter((one) => !isWholeDisk(one)), disks: [] };
+function planDelete(
+  cluster: Cluster,
+  failover: FailoverRecord,
+  existing: FailoverRecord,
+  withDisks: boolean,
+): Plan {
+  const disks = { ...existing, savedDisks: existing.savedDisks.filter(isWholeDisk) };
+  const changes = {
+    ...existing,
+    savedDisks: existing.savedDisks.filter((one) => !isWholeDisk(one)),
+    oldDisks: [],
+  };
   const deleted = withDisks ? existing : changes;
   const diskList = formatDatasets(disks);
   const isKeepingDisks = diskList !== "" && !withDisks;
   const riskHint = `To destroy that disk permanently: tailmox failover --unreplicated ${nameOf(failover)} --delete --accept-risk whole-disk`;
-  if (isKeepingDisks && deleted.kept.length === 0) {
+  if (isKeepingDisks && deleted.savedDisks.length === 0) {
     throw new UserError("E_RISK", `this would destroy a whole disk, not only recent changes: ${diskList}`, {
       likely: `guest ${failover.guest} does not have that disk, so this may be its only copy`,
       fix: `tailmox failover --unreplicated ${nameOf(failover)} shows how to reattach it. ${riskHint}`,
@@ -163,8 +181,9 @@ function planDelete(cluster: Cluster, failover: Failover, existing: Failover, wi
         nodesWithVolumes(await cluster.config(), failover).map((name) => cluster.node(name)),
       );
       // A clone of any one disk must refuse the deletion before the others are destroyed.
-      for (const { node, dataset } of deleted.kept) await findHeir(await cluster.node(node), node, dataset);
-      for (const { node, dataset } of deleted.kept) {
+      for (const { node, dataset } of deleted.savedDisks)
+        await findHeir(await cluster.node(node), node, dataset);
+      for (const { node, dataset } of deleted.savedDisks) {
         const host = await cluster.node(node);
         await unmountSaved(host, dataset);
         const heir = await findHeir(host, node, dataset);
@@ -177,23 +196,28 @@ function planDelete(cluster: Cluster, failover: Failover, existing: Failover, wi
         await host.zfs.destroy(dataset);
       }
       // The question may have been open for long, and a guest may have got one of these names in the meantime.
-      for (const volid of oldDisksOf(await withExistingData(cluster, { ...deleted, kept: [] })))
-        await freeVolume(await cluster.node(failover.lost), volid);
+      for (const volid of oldDisksOf(await withExistingData(cluster, { ...deleted, savedDisks: [] })))
+        await freeVolume(await cluster.node(failover.fromNode), volid);
       // Two sets of saved data may have the same origin snapshot.
       const others = (await readFailovers(here)).filter((one) => nameOf(one) !== nameOf(failover));
       const isNeeded = (guid: string | undefined) =>
-        others.some(({ kept }) => kept.some(({ origin }) => origin === guid));
-      const freed = { ...failover, kept: failover.kept.filter(({ origin }) => !isNeeded(origin)) };
+        others.some(({ savedDisks }) => savedDisks.some(({ origin }) => origin === guid));
+      const freed = {
+        ...failover,
+        savedDisks: failover.savedDisks.filter(({ origin }) => !isNeeded(origin)),
+      };
       for (const host of nodes) await setOriginHolds(host, freed, "release");
       if (!isKeepingDisks) await deleteSavedConfig(here, failover);
-      await updateFailovers(cluster, [failover], isKeepingDisks ? { kept: disks.kept } : undefined);
+      await (isKeepingDisks
+        ? setSavedDisks(here, failover, disks.savedDisks)
+        : deleteFailover(here, nameOf(failover)));
       return "deleted";
     },
   };
   const losses = [
-    ...(changes.kept.length > 0
+    ...(changes.savedDisks.length > 0
       ? [
-          `!! This permanently destroys ${failover.reason ? "" : "unreplicated data: "}${formatSavedData(changes)}. The guest itself is not affected.`,
+          `!! This permanently destroys ${isRestorePoint(failover) ? "" : "unreplicated data: "}${formatSavedData(changes)}. The guest itself is not affected.`,
         ]
       : []),
     ...(diskList === ""
@@ -219,9 +243,9 @@ async function findHeir(host: PveNode, node: string, dataset: string): Promise<s
   });
 }
 
-function formatDatasets(failover: Failover): string {
+function formatDatasets(failover: FailoverRecord): string {
   return [
-    ...failover.kept.map(({ node, dataset, bytes }) => `${dataset} on ${node} (${size(bytes)})`),
-    ...oldDisksOf(failover).map((volid) => `${volid} on ${failover.lost}`),
+    ...failover.savedDisks.map(({ node, dataset, bytes }) => `${dataset} on ${node} (${size(bytes)})`),
+    ...oldDisksOf(failover).map((volid) => `${volid} on ${failover.fromNode}`),
   ].join(", ");
 }

@@ -5,9 +5,17 @@ import { mapPerNode } from "../../host/limit.ts";
 import { removeService } from "../../host/service.ts";
 import { because } from "../../host/unattended.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { type Failover, isOpen, nameOf, STILL_RUNS, willBeStarted } from "../../model/records/failovers.ts";
-import { ROUTER_RUNS } from "../../model/records/routers.ts";
+import { readFailovers, readOpenFailovers, updateFailovers } from "../../model/records/failover-file.ts";
+import {
+  dueStart,
+  type Failover,
+  isOpen,
+  nameOf,
+  nodesWithVolumes,
+  willBeStarted,
+} from "../../model/records/failovers.ts";
 import { deleteSavedConfig } from "../../model/records/saved-configs.ts";
+import { hasCurrentFiles } from "../../model/splits/current-files.ts";
 import { knows, readDecision } from "../../model/splits/decisions.ts";
 import { listLostPeriods } from "../../model/splits/periods.ts";
 import { readGuestNumbers, readOwner } from "../../pve/files/pve-files.ts";
@@ -36,7 +44,6 @@ import {
   unpin,
 } from "./pins.ts";
 import { openRecords, reconcile } from "./reconcile.ts";
-import { hasCurrentFiles, nodesWithVolumes, readFailovers, updateFailovers } from "./records.ts";
 import { startRound } from "./round.ts";
 import { readRouters, updateRouter } from "./routers.ts";
 import { isAllSaved, lastSignOfLife, listSaved, saveMore, turnIntoReplicas } from "./save.ts";
@@ -60,7 +67,7 @@ export async function serveFailovers(cluster: Cluster): Promise<void> {
   };
   for (;;) {
     while ((await readRun(cluster.here))?.isHolding) await clock.sleep(500);
-    const failed = [...new Set((await readOwnRecords(cluster)).map((one) => one.lost))];
+    const failed = [...new Set((await readOwnRecords(cluster)).map((one) => one.fromNode))];
     for (const lost of failed)
       ensure(lost, () =>
         because(`the unreplicated changes on ${lost} are being saved, so that replication can resume`, () =>
@@ -81,7 +88,7 @@ export async function serveFailovers(cluster: Cluster): Promise<void> {
 }
 
 async function readOwnRecords({ here }: Cluster): Promise<Failover[]> {
-  return (await readFailovers(here)).filter((one) => one.keeper === here.name && isOpen(one));
+  return (await readOpenFailovers(here)).filter((one) => one.serviceNode === here.name);
 }
 
 const RETRY_MS = 60_000;
@@ -99,7 +106,7 @@ async function watchNode(cluster: Cluster, name: string): Promise<void> {
   for (;;) {
     if (!(await hasCurrentFiles(cluster))) continue;
     const round = startRound(cluster);
-    const open = (await readOwnRecords(cluster)).filter(({ lost }) => lost === name);
+    const open = (await readOwnRecords(cluster)).filter(({ fromNode }) => fromNode === name);
     if (open.length === 0) return;
     const config = await cluster.config();
     const failed = await cluster.node(name).catch(() => undefined);
@@ -111,13 +118,16 @@ async function watchNode(cluster: Cluster, name: string): Promise<void> {
       const due: Failover[] = [];
       for (const one of open) {
         // Nothing can be saved while the guest's node is offline, which may last for weeks.
-        const isWaiting = one.trouble || !(await cluster.isOnline(config.homes.get(one.guest) ?? name));
-        if (!isWaiting || isDue(nameOf(one), one.trouble === STILL_RUNS ? LEFT_RETRY_MS : RETRY_MS))
+        const isWaiting = one.obstacle || !(await cluster.isOnline(config.homes.get(one.guest) ?? name));
+        if (
+          !isWaiting ||
+          isDue(nameOf(one), one.obstacle?.kind === "instance runs" ? LEFT_RETRY_MS : RETRY_MS)
+        )
           due.push(one);
       }
       await advanceAll(round, name, due);
     } else {
-      const due = open.filter((one) => !one.mustStart && isDue(`jobs ${one.guest}`));
+      const due = open.filter((one) => !dueStart(one) && isDue(`jobs ${one.guest}`));
       if (due.length > 0) await resumeOtherJobs(round, due);
     }
   }
@@ -132,16 +142,17 @@ async function advanceAll(cluster: Cluster, lost: string, failovers: readonly Fa
   const secure: Step = async (batch, failed, failover) => {
     const outcome = await stopAndPin(cluster, failed, failover);
     if (outcome === "stopped") batch.update(failover, { ranTwice: true });
-    const hasEnded = outcome === "stopped" || (outcome === "off" && failover.trouble === STILL_RUNS);
-    if (hasEnded) return batch.update(failover, { endedMs: clock.now(), trouble: undefined });
-    const trouble = outcome === "spared" ? ROUTER_RUNS : outcome === "left" ? STILL_RUNS : failover.trouble;
-    if (trouble !== failover.trouble) batch.update(failover, { trouble });
+    const hasEnded =
+      outcome === "stopped" || (outcome === "off" && failover.obstacle?.kind === "instance runs");
+    if (hasEnded) return batch.update(failover, { endedMs: clock.now(), obstacle: undefined });
+    const kind = outcome === "spared" ? "router runs" : outcome === "left" && "instance runs";
+    if (kind && kind !== failover.obstacle?.kind) batch.update(failover, { obstacle: { kind } });
     // The step from "away" only records that the node is back.
     if (outcome === "off" || (outcome === "running" && failover.stage === "away")) secured.add(failover);
   };
   const step: Step = async (batch, failed, failover) => {
     await advance(cluster, batch, failed, failover);
-    if (failover.trouble) batch.update(failover, { trouble: undefined });
+    if (failover.obstacle) batch.update(failover, { obstacle: undefined });
   };
   await stepAll(cluster, lost, failovers, secure);
   // The transfers come last, because they may take hours.
@@ -170,11 +181,12 @@ async function stepAll(
         await step(batch, await cluster.node(lost), failover);
       } catch (error) {
         console.error(`guest ${failover.guest}: ${reasonOf(error)}`);
-        const isTransient =
-          error instanceof UserError && ["E_MEMBER_UNREACHED", "E_PVE_WRITE"].includes(error.code);
+        const code = error instanceof UserError ? error.code : undefined;
+        const isTransient = code === "E_MEMBER_UNREACHED" || code === "E_PVE_WRITE";
+        const kind = code === "E_COPY_ROOM" ? "no space" : "error";
         // A node that is still booting has not imported its pools yet.
         if (!isTransient && (await cluster.isOnline(lost)))
-          batch.update(failover, { trouble: reasonOf(error) });
+          batch.update(failover, { obstacle: { kind, message: reasonOf(error) } });
       }
     }
   });
@@ -197,7 +209,7 @@ async function stopAndPin(cluster: Cluster, failed: PveNode, failover: Failover)
   await pin(
     failed,
     failover,
-    outcome === "stopped" || failover.stage === "away" || failover.trouble === STILL_RUNS
+    outcome === "stopped" || failover.stage === "away" || failover.obstacle?.kind === "instance runs"
       ? readFlushed
       : readVolumes,
   ).catch(unlessOutOfSpace);
@@ -237,15 +249,12 @@ async function advance(cluster: Cluster, batch: Batch, failed: PveNode, failover
   if (stage === "saved" && willBeStarted(failover)) return;
   if (stage === "saved") return restoreReplication(cluster, batch, config, failover, failed, home);
   // This comes first, because it also proves that the pools of a restored guest's disks have been imported.
-  const disks = failover.disks && { disks: await keepOldDisks(config, failed, failover) };
+  const oldDisks = failover.oldDisks && (await keepOldDisks(config, failed, failover));
   if (await saveMore(config, failed, home, failover, batch)) return;
   if (home) await keepWayBack(config, failed, home, failover);
   await forgetSavedDisks(cluster, config, guest, failed);
-  update({
-    stage: "saved",
-    kept: await listSaved(home ? [home, failed] : [failed], failover),
-    ...disks,
-  });
+  const savedDisks = await listSaved(home ? [home, failed] : [failed], failover);
+  update({ stage: "saved", savedDisks, ...(oldDisks && { oldDisks }) });
 }
 
 /** Closes the record of a guest that is on the failed node, once nothing is about to move it. */
@@ -255,21 +264,21 @@ async function closeIfGuestStays(
   failed: PveNode,
   failover: Failover,
 ): Promise<void> {
-  const { guest, lost } = failover;
-  if (failover.mustStart || !(await cluster.isOnline(lost))) return;
+  const { guest, fromNode } = failover;
+  if (dueStart(failover) || !(await cluster.isOnline(fromNode))) return;
   // Once HA has begun to fence a node, it recovers the guests even if that node returns.
-  if (await cluster.ha.isFencing(lost)) return;
+  if (await cluster.ha.isFencing(fromNode)) return;
   // The list of guests lags up to a second behind HA's own file.
   await clock.sleep(1_500);
   // The record for a returning router's other instance is opened before the guest leaves that node.
   const { members } = await cluster.config();
   const routers = await readRouters(cluster.here);
   if (routers.some((one) => one.guest === guest && one.isReturning && members.has(one.node))) return;
-  if ((await readGuestNumbers(cluster.here)).get(guest) !== lost) return;
-  if (!failover.disks) return close(cluster, batch, failover);
+  if ((await readGuestNumbers(cluster.here)).get(guest) !== fromNode) return;
+  if (!failover.oldDisks) return close(cluster, batch, failover);
   // A second failover may have restored the guest onto this node, beside the disks that it had there before.
-  const disks = await keepOldDisks(await cluster.config(), failed, failover);
-  await updateFailovers(cluster, [failover], { disks });
+  const oldDisks = await keepOldDisks(await cluster.config(), failed, failover);
+  await updateFailovers(cluster.here, [failover], { oldDisks });
   await close(cluster, batch, failover, { stage: "saved" });
 }
 
@@ -285,7 +294,7 @@ async function restoreReplication(
   const job = findJob(config, { guest: failover.guest, target: failed.name });
   // The record that says "saved" has to survive a power failure, because the rollback will.
   await batch.sync();
-  if (failover.kept.length > 0)
+  if (failover.savedDisks.length > 0)
     for (const node of await onlineNodesOf(cluster, config, failover))
       await setOriginHolds(node, failover, "hold");
   // The pins then stay, and `close` opens a new record for what has not been saved.
@@ -313,11 +322,11 @@ async function close(
   for (const node of nodes.filter((one) => one !== home)) {
     // A third node's replica may be newer than the one that the guest started from, and its job would overwrite it.
     const mustCompare =
-      node.name === failover.lost ? await hasHeldPin(node, failover) : resuming.includes(node.name);
+      node.name === failover.fromNode ? await hasHeldPin(node, failover) : resuming.includes(node.name);
     const pending = mustCompare ? await reconcile(cluster, config, node, guest, pools, failover) : undefined;
     if (pending?.state === "waiting") return;
     if (pending?.record) await openRecords(cluster, [pending.record]);
-    if (!mustCompare && node.name === failover.lost) await deletePins(node, failover);
+    if (!mustCompare && node.name === failover.fromNode) await deletePins(node, failover);
   }
   const others = await readOthers();
   const isLast = !others.some((one) => one.guest === guest && isOpen(one));
@@ -326,8 +335,8 @@ async function close(
   await locateLeftDisks(cluster, config, failover);
   await restoreHa(cluster, [failover]);
   await rememberIfOff(cluster, config, failover);
-  if (failover.kept.length === 0) await deleteSavedConfig(cluster.here, failover);
-  if (!config.members.has(failover.lost)) await updateRouter(cluster, { guest, node: failover.lost });
+  if (failover.savedDisks.length === 0) await deleteSavedConfig(cluster.here, failover);
+  if (!config.members.has(failover.fromNode)) await updateRouter(cluster, { guest, node: failover.fromNode });
   // Two records of a guest that both waited for their batches would each leave the pins and the jobs to the other.
   const closing = isLast ? batch : new Batch(cluster);
   if (changes) closing.update(failover, changes);
@@ -366,7 +375,7 @@ async function resumeOtherJobs(cluster: Cluster, failovers: readonly Failover[])
   await mapPerNode(await readJobs(), async ({ failover, records, ...job }) => {
     const { id, source = "", target } = job;
     // The failed node's return is more urgent, but each round makes some progress.
-    if ((await cluster.isOnline(failover.lost)) && ready.length > 0) return;
+    if ((await cluster.isOnline(failover.fromNode)) && ready.length > 0) return;
     if (!(await cluster.isOnline(target))) return;
     const read = async (name: string) => readVolumes(await cluster.node(name), failover);
     try {

@@ -14,6 +14,7 @@ import { type Preview, previewPutBack } from "../../model/merge/put-back.ts";
 import { COMPARE_UNIT } from "../../model/protection/protection.ts";
 import { PUT_BACK_STATE } from "../../model/records/put-back.ts";
 import { SET_ASIDE_STATE, type SetAside } from "../../model/records/set-aside.ts";
+import { hasCurrentFiles, untilMembershipChanges } from "../../model/splits/current-files.ts";
 import { onlineNodes } from "../../model/splits/online.ts";
 import { inOrder, type Period } from "../../model/splits/periods.ts";
 import { closePeriod } from "../../model/splits/receipts.ts";
@@ -23,7 +24,6 @@ import { readPveFile } from "../../pve/files/pve-files.ts";
 import { lacksQuorum } from "../../pve/membership.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { type Dispute, findDisputes, type Instance } from "./disputes.ts";
-import { hasCurrentFiles, untilMembershipChanges } from "./records.ts";
 import { putBackPeriod } from "./reinstate.ts";
 
 /** `tailmox recover --put-back`. `first` are the steps that precede the first change. A second run resumes the first. */

@@ -9,6 +9,7 @@ import type { Cluster } from "../../model/cluster.ts";
 import { saveConflict } from "../../model/merge/conflicts.ts";
 import { withoutTaskLock } from "../../model/merge/guest-config.ts";
 import { mergeFile, mergeMovedGuest } from "../../model/merge/merge-file.ts";
+import { UNDO } from "../../model/records/failover-file.ts";
 import { knows } from "../../model/splits/decisions.ts";
 import type { Period } from "../../model/splits/periods.ts";
 import { recordStaleInstance } from "../../model/splits/stale-instance.ts";
@@ -16,7 +17,6 @@ import { movePveFile, updatePveFile } from "../../pve/files/write.ts";
 import { isMeantToRun } from "../../pve/guests/guest.ts";
 import { type Dispute, type Instance, runs } from "./disputes.ts";
 import { takeFromHa } from "./frozen.ts";
-import { UNDO } from "./records.ts";
 import { updateRouter } from "./routers.ts";
 
 export async function settleDisputes(

@@ -5,29 +5,34 @@ import { size } from "../../format.ts";
 import { startService, stopService } from "../../host/service.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { type Failover, formatSavedData, nameOf, waitsForSpace } from "../../model/records/failovers.ts";
+import { readFailovers, updateFailovers } from "../../model/records/failover-file.ts";
+import {
+  type FailoverRecord,
+  formatSavedData,
+  nameOf,
+  waitsForSpace,
+} from "../../model/records/failovers.ts";
 import { ownerOf, type PveNode } from "../../pve/nodes.ts";
 import { writtenSince } from "../../storage/zfs/compare.ts";
 import { SERVICE } from "./handover.ts";
 import { discardChanges, readSetAside } from "./in-place.ts";
 import { readVolumes } from "./pins.ts";
-import { readFailovers, updateFailovers } from "./records.ts";
 import { listSaved } from "./save.ts";
 
-/** Returns the record with all of its changes in `kept`, also those that wait. */
-export async function withWaitingData(cluster: Cluster, failover: Failover): Promise<Failover> {
+/** Returns the record with all of its changes in `savedDisks`, also those that wait. */
+export async function withWaitingData(cluster: Cluster, failover: FailoverRecord): Promise<FailoverRecord> {
   const { home, failed, waiting } = await readWaiting(cluster, failover);
-  const kept = (await listSaved([home, failed], failover)).map((one) => {
+  const savedDisks = (await listSaved([home, failed], failover)).map((one) => {
     const found = waiting.find(({ saved }) => one.node === failed.name && saved.name === one.dataset);
     return found ? { ...one, origin: found.base.guid, bytes: writtenSince(found.saved, found.base) } : one;
   });
-  return { ...failover, kept };
+  return { ...failover, savedDisks };
 }
 
 /** The plan discards only the changes that wait. Those of other disks, which did fit, stay saved. */
 export async function planDiscard(
   cluster: Cluster,
-  failover: Failover,
+  failover: FailoverRecord,
   unmount: (node: PveNode, dataset: string) => Promise<void>,
 ): Promise<Plan> {
   const planned = await readWaiting(cluster, failover);
@@ -37,11 +42,11 @@ export async function planDiscard(
   );
   const step: Step = {
     name: "delete",
-    title: `on ${failover.lost}, discard the changes to ${list.join(", ")}, and keep the replica`,
+    title: `on ${failover.fromNode}, discard the changes to ${list.join(", ")}, and keep the replica`,
     usually: "usually 10 s",
     do: async (here) => {
-      const keeper = await cluster.node(failover.keeper);
-      await stopService(keeper, SERVICE);
+      const serviceNode = await cluster.node(failover.serviceNode);
+      await stopService(serviceNode, SERVICE);
       try {
         const { home, failed, waiting } = await readWaiting(cluster, failover);
         const current = (await readFailovers(here)).find((one) => nameOf(one) === nameOf(failover));
@@ -51,11 +56,13 @@ export async function planDiscard(
           await discardChanges(failed, volume);
         }
         // The service would take what ZFS itself writes in a rollback for more changes.
-        const kept = await listSaved([home, failed], failover);
-        await updateFailovers(cluster, [failover], { stage: "saved", kept, trouble: undefined });
-        return kept.length > 0 ? "deleted; tailmox failover lists the guest's other saved data" : "deleted";
+        const savedDisks = await listSaved([home, failed], failover);
+        await updateFailovers(cluster.here, [failover], { stage: "saved", savedDisks, obstacle: undefined });
+        return savedDisks.length > 0
+          ? "deleted; tailmox failover lists the guest's other saved data"
+          : "deleted";
       } finally {
-        await startService(keeper, SERVICE);
+        await startService(serviceNode, SERVICE);
       }
     },
   };
@@ -65,16 +72,16 @@ export async function planDiscard(
   return { title: `Plan: delete ${nameOf(failover)}`, steps: [step], losses };
 }
 
-async function readWaiting(cluster: Cluster, failover: Failover) {
+async function readWaiting(cluster: Cluster, failover: FailoverRecord) {
   const home = await cluster.node(ownerOf(await cluster.config(), failover.guest));
-  const failed = await cluster.node(failover.lost);
+  const failed = await cluster.node(failover.fromNode);
   const all = await readSetAside(failed, failover, await readVolumes(home, failover));
   return { home, failed, waiting: all.filter(({ clone }) => !clone) };
 }
 
-function hasMovedOn({ guest, lost }: Failover): UserError {
+function hasMovedOn({ guest, fromNode }: FailoverRecord): UserError {
   return new UserError("E_NOT_KEPT", `the changes of guest ${guest} no longer wait for space`, {
-    likely: `${lost} has space again, or an earlier run of this command was interrupted`,
+    likely: `${fromNode} has space again, or an earlier run of this command was interrupted`,
     fix: "run tailmox doctor, which shows what is left to do",
   });
 }

@@ -8,7 +8,14 @@ import type { Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { hasBreakableLock } from "../../model/placement/checks/state.ts";
 import { applyAdjustments } from "../../model/records/adjustments.ts";
-import { type Failover, isOpen } from "../../model/records/failovers.ts";
+import {
+  changeFailovers,
+  editFailovers,
+  readFailovers,
+  UNDO,
+  updateStarts,
+} from "../../model/records/failover-file.ts";
+import { dueStart, type FailoverRecord, givenUp, isOfOutage, isOpen } from "../../model/records/failovers.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
 import { parseGuestConfig, startupOf } from "../../pve/guests/config.ts";
 import { withNewGeneration } from "../../pve/guests/generation.ts";
@@ -27,7 +34,6 @@ import {
   withCorrections,
 } from "./outdated.ts";
 import { pin, pinGuests } from "./pins.ts";
-import { editRecords, readFailovers, UNDO, updateFailovers } from "./records.ts";
 import { finishRestore, readOwnRestore } from "./restore-finish.ts";
 
 /** Why each guest has failed so far, by VMID. */
@@ -100,7 +106,7 @@ function goBack(cluster: Cluster, points: ReadonlyMap<string, string>, failures:
     why: "the later state of each replica is saved, and tailmox restore lists it",
     usually: "usually under 1 min",
     do: async (here, onProgress) => {
-      const records = (await readFailovers(here)).filter(({ mustStart }) => mustStart);
+      const records = (await readFailovers(here)).filter(dueStart);
       const waiting = [...points].filter(([id]) => !failures.has(id));
       await mapPerNode(waiting, async ([id, name]) => {
         try {
@@ -144,9 +150,9 @@ function startGuests(cluster: Cluster, ids: readonly string[], failures: Failure
           for (const next of waiting) await work(next);
         else await mapPerNode(waiting, work, ({ node }) => node.name);
       }
-      const started = (await readFailovers(here)).filter(
-        ({ guest, mustStart }) => mustStart && ids.includes(guest) && !failures.has(guest),
-      );
+      const started = (await readFailovers(here))
+        .filter(dueStart)
+        .filter(({ guest }) => ids.includes(guest) && !failures.has(guest));
       // HA would shut a guest down again whose state was "stopped".
       await endStarts(cluster, started, "started");
       await recordFailures(cluster, failures);
@@ -159,42 +165,36 @@ function startGuests(cluster: Cluster, ids: readonly string[], failures: Failure
 /** Records that these guests no longer have to be started, and returns them to HA as `restoreHa` does. */
 export async function endStarts(
   cluster: Cluster,
-  records: readonly Failover[],
+  records: readonly FailoverRecord[],
   haState?: string,
 ): Promise<void> {
-  if (records.length === 0) return;
-  await restoreHa(cluster, records, haState);
-  await updateFailovers(cluster, records, {
-    ...{ mustStart: false, haState: undefined, confirmed: undefined, fromPoint: undefined },
-    ...{ lastTask: undefined, notStarted: undefined, attempts: undefined, isGivenUp: undefined },
-  });
+  await restoreHa(cluster, records.filter(isOfOutage), haState);
+  await changeFailovers(cluster.here, records, "no start is due", (one) =>
+    isOfOutage(one) ? { ...one, start: undefined, haState: undefined } : one,
+  );
 }
 
 /** Records why these guests have not started so far. */
-export function recordFailures(cluster: Cluster, failures: Failures): Promise<void> {
-  return noteReasons(cluster, failures, ({ mustStart }) => mustStart, {});
+export async function recordFailures({ here }: Cluster, failures: Failures): Promise<void> {
+  if (failures.size === 0) return;
+  const records = (await readFailovers(here)).filter(({ guest }) => failures.has(guest));
+  await updateStarts(here, records, formatFailures(failures), (_, id) => ({ error: failures.get(id) ?? "" }));
 }
 
 /** Like `recordFailures`, but the service does not try again. */
-export function giveUpStarts(cluster: Cluster, lost: string, failures: Failures): Promise<void> {
-  return noteReasons(cluster, failures, (one) => one.lost === lost && isOpen(one), { isGivenUp: true });
+export async function giveUpStarts({ here }: Cluster, failed: string, failures: Failures): Promise<void> {
+  if (failures.size === 0) return;
+  await editFailovers(here, `record that ${formatFailures(failures)}`, (all) =>
+    all.map((one) => {
+      const [error, due] = [failures.get(one.guest), dueStart(one)];
+      if (error === undefined || one.fromNode !== failed || !isOpen(one)) return one;
+      return { ...one, start: due ? givenUp({ ...due, error }) : { state: "restore failed", error } };
+    }),
+  );
 }
 
-async function noteReasons(
-  cluster: Cluster,
-  failures: Failures,
-  isMeant: (one: Failover) => boolean,
-  more: Partial<Failover>,
-) {
-  if (failures.size === 0) return;
-  const reasons = [...failures].map(([id, why]) => `guest ${id} has not started: ${why}`);
-  await editRecords(cluster, `record that ${reasons.join("; ")}`, ({ takeovers }) => ({
-    takeovers: takeovers.map((one) =>
-      failures.has(one.guest) && isMeant(one)
-        ? { ...one, ...more, notStarted: failures.get(one.guest) }
-        : one,
-    ),
-  }));
+function formatFailures(failures: Failures): string {
+  return [...failures].map(([id, why]) => `guest ${id} has not started: ${why}`).join("; ");
 }
 
 function assertNoFailures(failures: Failures, what: string): void {

@@ -8,7 +8,14 @@ import { joinResults, type Step, type StepResult } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { protectionSteps } from "../../model/protection/protection.ts";
 import { recordAdjustments, withChanges } from "../../model/records/adjustments.ts";
-import { type Failover, isOpen, withDisksOf } from "../../model/records/failovers.ts";
+import { editFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
+import {
+  dueStart,
+  type Failover,
+  type FailoverRecord,
+  isOpen,
+  withDisksOf,
+} from "../../model/records/failovers.ts";
 import { readNetwork } from "../../model/records/network.ts";
 import { readPausedJobs } from "../../model/records/switches.ts";
 import { recordDecisions } from "../../model/splits/decisions.ts";
@@ -29,7 +36,6 @@ import { holdService, releaseService, SERVICE } from "./handover.ts";
 import { type Outage, withVerb } from "./outage.ts";
 import { hasCorrections } from "./outdated.ts";
 import type { Allowances, Planned } from "./place.ts";
-import { editRecords, readFailovers } from "./records.ts";
 import { recordRouters } from "./routers.ts";
 import { startSteps } from "./start.ts";
 
@@ -69,6 +75,7 @@ export async function failoverSteps(
   const points = new Map([
     ...earlier
       .filter(({ guest }) => toStart.includes(guest) && !(allowances && decided.includes(guest)))
+      .map((one) => ({ guest: one.guest, fromPoint: dueStart(one)?.fromPoint }))
       .flatMap(({ guest, fromPoint }) => (fromPoint === undefined ? [] : [[guest, fromPoint] as const])),
     ...placed.flatMap(({ guest, point }) => (point?.snapshot ? [[guest.id, point.snapshot] as const] : [])),
   ]);
@@ -90,13 +97,13 @@ export async function failoverSteps(
 
 /** The guests that an earlier run has reassigned but not started, unless their new node is `down` as well. */
 export function unstartedGuests(
-  earlier: readonly Failover[],
+  earlier: readonly FailoverRecord[],
   homes: ClusterConfig["homes"],
   down: readonly string[],
 ): string[] {
-  const waiting = earlier.filter(
-    ({ guest, lost, mustStart }) => mustStart && ![lost, ...down].includes(homes.get(guest) ?? lost),
-  );
+  const waiting = earlier
+    .filter(dueStart)
+    .filter(({ guest, fromNode }) => ![fromNode, ...down].includes(homes.get(guest) ?? fromNode));
   return [...new Set(waiting.map(({ guest }) => guest))];
 }
 
@@ -114,7 +121,7 @@ function pauseReplication(
     usually: "usually 5 s",
     do: async (here) => {
       if (allowances) await recordFailover(cluster, remaining, nodes, candidates, allowances);
-      const open = (await readFailovers(here)).filter((one) => nodes.includes(one.lost) && isOpen(one));
+      const open = (await readOpenFailovers(here)).filter((one) => nodes.includes(one.fromNode));
       assertRecorded(here, open, candidates);
       const ids = open.flatMap(({ jobs }) => jobs);
       await cluster.replication.setEnabled(ids, false);
@@ -143,22 +150,18 @@ async function recordFailover(
   const config = await cluster.config();
   // With a damaged file those jobs stay disabled, which is no reason to leave the guests off.
   const pausedByUndo = await readPausedJobs(config).catch(() => []);
-  await editRecords(
-    cluster,
-    `record the failover from ${formatNames({ names: nodes })}`,
-    ({ takeovers }) => ({
-      takeovers: nodes.reduce(
-        (known, node) => withNewRecords(known, config, node, candidates, confirmations, pausedByUndo),
-        takeovers,
-      ),
-    }),
+  await editFailovers(cluster.here, `record the failover from ${formatNames({ names: nodes })}`, (records) =>
+    nodes.reduce(
+      (known, node) => withNewRecords(known, config, node, candidates, confirmations, pausedByUndo),
+      records,
+    ),
   );
 }
 
-function assertRecorded(here: Host, open: readonly Failover[], { placed }: Candidates): void {
+function assertRecorded(here: Host, open: readonly FailoverRecord[], { placed }: Candidates): void {
   const ids = placed
     .map(({ guest }) => guest.id)
-    .filter((id) => !open.some(({ guest, keeper }) => guest === id && keeper === here.name));
+    .filter((id) => !open.some(({ guest, serviceNode }) => guest === id && serviceNode === here.name));
   if (ids.length === 0) return;
   throw new UserError(
     "E_TAKEOVER",
@@ -171,30 +174,32 @@ function assertRecorded(here: Host, open: readonly Failover[], { placed }: Candi
 }
 
 /**
- * Adds a record for each guest of `lost`. This node also takes over the open records that another node has for that node.
+ * Adds a record for each guest of `fromNode`. This node also takes over the open records that another node has for that node.
  */
 export function withNewRecords(
-  known: readonly Failover[],
+  known: readonly FailoverRecord[],
   config: Pick<ClusterConfig, "jobs" | "homes" | "storages"> & { readonly here: { readonly name: string } },
-  lost: string,
+  fromNode: string,
   { placed, byHa }: Pick<Candidates, "placed" | "byHa">,
   confirmations: Confirmations = new Map(),
   pausedByUndo: readonly string[] = [],
-): Failover[] {
-  const keeper = config.here.name;
+): FailoverRecord[] {
+  const serviceNode = config.here.name;
   const takenMs = clock.now();
-  const isOurs = (one: Failover) => one.lost === lost && isOpen(one);
+  const isOurs = (one: FailoverRecord) => one.fromNode === fromNode && isOpen(one);
   const paused = [...known.filter(isOpen).flatMap(({ jobs }) => jobs), ...pausedByUndo];
   const fresh = [
-    ...placed.filter(({ guest }) => guest.home === lost),
-    ...byHa.filter(({ from }) => from === lost),
+    ...placed.filter(({ guest }) => guest.home === fromNode),
+    ...byHa.filter(({ from }) => from === fromNode),
   ]
-    .filter(({ guest }) => guest.home === lost || !known.some((one) => isOurs(one) && one.guest === guest.id))
+    .filter(
+      ({ guest }) => guest.home === fromNode || !known.some((one) => isOurs(one) && one.guest === guest.id),
+    )
     .map(
       ({ guest, copiedMs = takenMs }): Failover => ({
         guest: guest.id,
-        lost,
-        keeper,
+        fromNode,
+        serviceNode,
         takenMs,
         copiedMs,
         pools: [...guest.pools],
@@ -203,10 +208,12 @@ export function withNewRecords(
         jobs: jobsOf(config, guest.id)
           .filter((job) => job.isEnabled || paused.includes(job.id))
           .map(({ id }) => id),
-        mustStart: placed.some((one) => one.guest === guest),
-        ...confirmations.get(guest.id),
+        ...(placed.some((one) => one.guest === guest) && {
+          start: { state: "pending", ...confirmations.get(guest.id) },
+        }),
+        cause: "failover",
         stage: "away",
-        kept: [],
+        savedDisks: [],
         ...backupFields(
           config,
           placed.find((one) => one.guest === guest),
@@ -215,14 +222,13 @@ export function withNewRecords(
     );
   const others = known.filter((one) => !(isOurs(one) && fresh.some(({ guest }) => guest === one.guest)));
   // This run starts the guests that have been reassigned, also those on which the service has given up.
-  const takeOver = (one: Failover) => ({
-    ...one,
-    keeper,
-    ...(config.homes.get(one.guest) !== lost && { attempts: undefined, isGivenUp: undefined }),
-  });
-  const replacedBy = ({ guest }: Failover) => known.filter((one) => isOurs(one) && one.guest === guest);
+  const takeOver = (one: Failover): Failover => {
+    const due = config.homes.get(one.guest) !== fromNode && dueStart(one);
+    return { ...one, serviceNode, ...(due && { start: { ...due, state: "pending", attempts: undefined } }) };
+  };
+  const replacedBy = ({ guest }: FailoverRecord) => known.filter((one) => isOurs(one) && one.guest === guest);
   return [
-    ...others.map((one) => (isOurs(one) ? takeOver(one) : one)),
+    ...others.map((one) => (isOpen(one) && isOurs(one) ? takeOver(one) : one)),
     ...fresh.map((one) => withDisksOf(one, replacedBy(one))),
   ];
 }
@@ -238,7 +244,7 @@ function backupFields(
     return storage && !isShared(storage) && !isImage(volume) ? volume.volid : [];
   });
   const { volid: backup } = planned.source.backup;
-  return { backup, disks: [...new Set(disks)], pools: [], otherPools: otherPoolsOf(config, []) };
+  return { backup, oldDisks: [...new Set(disks)], pools: [], otherPools: otherPoolsOf(config, []) };
 }
 
 function reassignGuests(cluster: Cluster, { placed, owners }: Candidates): Step {

@@ -8,8 +8,13 @@ import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
-import type { TestFailover } from "../../model/records/failovers.ts";
-import { TESTS_STATE, type TestResult, testResultOf } from "../../model/records/scheduled-tests.ts";
+import { recordTestFailovers, UNDO } from "../../model/records/failover-file.ts";
+import {
+  TESTS_STATE,
+  type TestFailover,
+  type TestResult,
+  testResultOf,
+} from "../../model/records/scheduled-tests.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import { type TextUpdate, updatePveFile } from "../../pve/files/write.ts";
 import { allVolumesOf, parseGuestConfig } from "../../pve/guests/config.ts";
@@ -31,7 +36,6 @@ import {
 import { absentCloudInitDrives, CLOUD_INIT_BYTES, readReplicas } from "./outdated.ts";
 import { stopStray } from "./pins.ts";
 import { type Allowances, dataRisks, type Planned, planStarts } from "./place.ts";
-import { editRecords, UNDO } from "./records.ts";
 import { discardRestore, restoreDisks, stopSpare, withRestoredDisks } from "./restore.ts";
 import { formatExpectedTime, type Restore } from "./restore-plan.ts";
 import { leftoverSteps } from "./restore-steps.ts";
@@ -133,9 +137,7 @@ export async function testFailovers(
   if (!(await agreed(plan, options, ui))) return undefined;
   await applySteps(cluster.here, steps, ui.progress);
   assertNotStopped();
-  await editRecords(cluster, "record the test failover", ({ rehearsals }) => ({
-    rehearsals: [...rehearsals.filter((one) => !lost.includes(one.node)), ...reports()],
-  }));
+  await recordTestFailovers(cluster.here, lost, reports());
   await updateScheduled(cluster, guests);
   return reports();
 }

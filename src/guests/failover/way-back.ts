@@ -27,7 +27,8 @@ export async function keepWayBack(
   if (disks.length > 1) await saveUnchangedDisks(failed, home, failover, disks);
   // HA does not record where a guest came from, and the failover record ends with the saved data.
   const ranThere = disks.some((one) => writtenSince(one, one.snapshots.findLast(isOfJob)) > 0);
-  const isRecovered = guest.ha !== undefined && (!failover.detected || (ranThere && !failover.ranTwice));
+  const isRecovered =
+    guest.ha !== undefined && (failover.cause === "failover" || (ranThere && !failover.ranTwice));
   if (
     !isRecovered ||
     failover.failedBack ||

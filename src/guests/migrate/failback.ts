@@ -24,12 +24,13 @@ import {
   readAdjustments,
   type SettingChange,
 } from "../../model/records/adjustments.ts";
+import { editFailovers, readFailovers } from "../../model/records/failover-file.ts";
+import { isOfOutage } from "../../model/records/failovers.ts";
 import { volumeRole } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { datasetOf, isAvailableOn, listVolumes, storageOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { protectLeftDisks, restoreSnapshotNames } from "../failover/left-disks.ts";
-import { editRecords, readFailovers } from "../failover/records.ts";
 
 export interface Failback {
   /** The changes that restore the guest's settings. */
@@ -160,9 +161,9 @@ async function markFailedBack(cluster: Cluster, guest: GuestSetup): Promise<bool
     readFailovers(cluster.here),
   ]);
   if (failbackNodeOf({ adjustments, failovers }, guest) !== guest.home) return false;
-  await editRecords(cluster, `record the failback of guest ${guest.id}`, ({ takeovers }) => ({
-    takeovers: takeovers.map((one) => (one.guest === guest.id ? { ...one, failedBack: true } : one)),
-  }));
+  await editFailovers(cluster.here, `record the failback of guest ${guest.id}`, (all) =>
+    all.map((one) => (one.guest === guest.id && isOfOutage(one) ? { ...one, failedBack: true } : one)),
+  );
   return true;
 }
 

@@ -26,6 +26,7 @@ import { poll } from "../../host/run.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { NOT_ENABLED } from "../../model/guests/reach.ts";
+import { readFailovers } from "../../model/records/failover-file.ts";
 import { sendingMs } from "../../model/records/initial-syncs.ts";
 import {
   migrationState,
@@ -41,7 +42,6 @@ import { isSameReplica } from "../../pve/replication/jobs.ts";
 import { restoreHa, takeFromHa } from "../failover/frozen.ts";
 import { freeVolume } from "../failover/old-disks.ts";
 import { holdOrigins } from "../failover/pins.ts";
-import { readFailovers } from "../failover/records.ts";
 import { confirmRoutes } from "../network/confirm.ts";
 import { type PlannedSync, planSyncs } from "../replication/plan.ts";
 import { readQueue } from "../replication/queue.ts";

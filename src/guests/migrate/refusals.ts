@@ -1,13 +1,8 @@
 import { dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import {
-  FAILOVERS_STATE,
-  type Failover,
-  isOpen,
-  nameOf,
-  spaceAdvice,
-} from "../../model/records/failovers.ts";
+import { readFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
+import { isRestorePoint, nameOf, type SavedDisk, spaceAdvice } from "../../model/records/failovers.ts";
 import { volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
@@ -25,11 +20,11 @@ export async function assertMayMigrate(
   target: string,
 ): Promise<void> {
   const { id, home, ha } = guest;
-  const open = (await readFailovers(cluster, id)).find(isOpen);
-  if (open && (open.lost === target || open.stage !== "away"))
+  const [open] = await readOpenFailovers(cluster.here, id);
+  if (open && (open.fromNode === target || open.stage !== "away"))
     throw refusal(
       guest,
-      `its unreplicated changes on ${open.lost} have not been saved yet`,
+      `its unreplicated changes on ${open.fromNode} have not been saved yet`,
       spaceAdvice(open) ?? "wait until tailmox failover no longer lists them as waiting or saving",
     );
   if (jobsOf(config, id).some((job) => job.awaitsReversal))
@@ -77,15 +72,15 @@ export async function assertHasUnusedDisks(
  * with the clones would fail. Throws E_MOVE.
  */
 export async function assertHasOrigins(cluster: Cluster, guest: GuestSetup, target: PveNode): Promise<void> {
-  const failovers = (await readFailovers(cluster, guest.id)).filter(({ kept }) =>
-    kept.some(({ origin }) => origin),
+  const failovers = (await readFailovers(cluster.here, guest.id)).filter(({ savedDisks }) =>
+    savedDisks.some(({ origin }) => origin),
   );
   if (failovers.length === 0) return;
   // Unused disks and those of snapshots are replicated too.
   const otherPools = otherPoolsOf(await cluster.config(), []);
   const volumes = await readVolumes(target, { guest: guest.id, pools: [], otherPools });
   const guids = [...volumes.values()].flatMap(({ snapshots }) => snapshots.map(({ guid }) => guid));
-  const isInTheWay = async ({ node, dataset, origin }: Failover["kept"][number]) => {
+  const isInTheWay = async ({ node, dataset, origin }: SavedDisk) => {
     if (!origin || guids.includes(origin)) return false;
     const tree = await cluster
       .node(node)
@@ -95,8 +90,8 @@ export async function assertHasOrigins(cluster: Cluster, guest: GuestSetup, targ
     return !tree?.has(dataset) || forkOf(tree, dataset, volumeOf(dataset)) !== undefined;
   };
   const found = failovers.map(async (one) => {
-    if (!(await Promise.all(one.kept.map(isInTheWay))).includes(true)) return undefined;
-    return one.reason
+    if (!(await Promise.all(one.savedDisks.map(isInTheWay))).includes(true)) return undefined;
+    return isRestorePoint(one)
       ? refusal(
           guest,
           `its saved state from before a restore depends on a snapshot that ${target.name} does not have`,
@@ -109,11 +104,6 @@ export async function assertHasOrigins(cluster: Cluster, guest: GuestSetup, targ
         );
   });
   refuseAll(guest, await Promise.all(found));
-}
-
-async function readFailovers(cluster: Cluster, guest: string): Promise<Failover[]> {
-  const records = await cluster.state(FAILOVERS_STATE).read();
-  return records?.takeovers.filter((one) => one.guest === guest) ?? [];
 }
 
 /** Throws one E_MOVE with all the reasons. `throwAll` would keep only the first, because they have the same message. */

@@ -24,12 +24,12 @@ import { allowGuests, whyModuleUnfit, withModule } from "../../model/no-quorum/m
 import { GUESTS_UNIT, NEEDED_STATE } from "../../model/records/no-quorum.ts";
 import { START_WITHOUT_QUORUM } from "../../model/settings/keys.ts";
 import { readSettings } from "../../model/settings/settings.ts";
+import { hasCurrentFiles } from "../../model/splits/current-files.ts";
 import { startupOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { order } from "../../pve/guests/guests.ts";
 import { readGuestProcesses } from "../../pve/guests/processes.ts";
 import { lacksQuorum, listRunning, readMembers } from "../../pve/membership.ts";
-import { hasCurrentFiles } from "../failover/records.ts";
 import { readPreparations, readProxmoxStart } from "./boot-order.ts";
 import { unfitError } from "./fit.ts";
 import { askNodes, type NodeView, type Witnesses, watchNodes, whyNotNow } from "./witnesses.ts";

@@ -15,11 +15,13 @@ import {
 import { clock } from "../../host/clock.ts";
 import { gather } from "../../host/gather.ts";
 import type { Reader } from "../../host/host.ts";
+import { usableState } from "../../host/state-file.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { file } from "../../model/inspection/node-probes.ts";
 import { type NodeFacts, parseNodeFacts, readNodeFacts } from "../../model/placement/node-facts.ts";
-import { FAILOVERS_FILE, isOpen, parseFailovers } from "../../model/records/failovers.ts";
+import { FAILOVERS_FILE, FAILOVERS_STATE } from "../../model/records/failover-format.ts";
+import { isOpen } from "../../model/records/failovers.ts";
 import { initialSyncs, QUEUE_FILE, type SyncProgress } from "../../model/records/initial-syncs.ts";
 import { failoverTarget } from "../../model/sites/arguments.ts";
 import type { Absent } from "../../model/sites/layout.ts";
@@ -88,7 +90,7 @@ export async function readReplicaList(cluster: Cluster): Promise<ReplicaList> {
     Promise.all([...config.homes.keys()].map((id) => readSetup(config, id))),
     cluster.here
       .text(FAILOVERS_FILE)
-      .then((text) => parseFailovers(text ?? "")?.takeovers.filter(isOpen) ?? []),
+      .then((text) => usableState(FAILOVERS_STATE, text)?.records.filter(isOpen) ?? []),
     cluster.tryNodes([...new Set([cluster.here.name, ...config.members.keys()])]),
   ]);
   const hosts = new Map<string, Reader>(
@@ -133,7 +135,7 @@ export async function readReplicaList(cluster: Cluster): Promise<ReplicaList> {
       const outOfSpace = nodeOutOfSpace(spaceErrors, entry);
       const { time = null, ok = true } =
         own.find((one) => one.kind === "replica" && one.place === target) ?? {};
-      const isPaused = failovers.some((one) => one.guest === id && one.lost === target);
+      const isPaused = failovers.some((one) => one.guest === id && one.fromNode === target);
       const replica = {
         place: target,
         time,

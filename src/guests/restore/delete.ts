@@ -4,7 +4,7 @@ import { UserError } from "../../errors.ts";
 import { counted, size } from "../../format.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { type Failover, isWholeDisk } from "../../model/records/failovers.ts";
+import { type FailoverRecord, isWholeDisk } from "../../model/records/failovers.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { planDeletion } from "../failover/saved-data.ts";
 import { clonesOf, isSaved, removalOf } from "./lineage.ts";
@@ -43,7 +43,7 @@ export async function planDelete(
       `tailmox restore ${guest} ${head?.name} --delete`,
     );
   }
-  const isWhole = saved.kept.some(isWholeDisk) && saved.backup === undefined;
+  const isWhole = saved.savedDisks.some(isWholeDisk) && saved.backup === undefined;
   return {
     title,
     steps: (await planDeletion(cluster, saved)).steps,
@@ -67,10 +67,10 @@ export async function planDelete(
   };
 }
 
-function describeSaved({ kind }: Point, { guest, lost, backup, reason }: Failover): string {
-  if (kind === "deleted") return `the disks of the deleted guest ${guest} on ${lost}`;
-  if (kind === "unreplicated") return `what guest ${guest} wrote on ${lost} after its last sync`;
-  return backup !== undefined && reason
+function describeSaved({ kind }: Point, { guest, fromNode, backup, cause }: FailoverRecord): string {
+  if (kind === "deleted") return `the disks of the deleted guest ${guest} on ${fromNode}`;
+  if (kind === "unreplicated") return `what guest ${guest} wrote on ${fromNode} after its last sync`;
+  return backup !== undefined && cause === "restore"
     ? `the unpacked copy of ${backup}`
     : `a state that guest ${guest} has left`;
 }
@@ -91,7 +91,7 @@ async function planSnapshot(
         `delete that clone first, on ${node}: ${removalOf(clone.name)}`,
       );
     const dependent = points.find(
-      ({ saved, snapshot }) => !snapshot && saved?.kept.some(({ origin }) => origin === one?.guid),
+      ({ saved, snapshot }) => !snapshot && saved?.savedDisks.some(({ origin }) => origin === one?.guid),
     );
     if (dependent) {
       throw refusal(

@@ -4,11 +4,11 @@ import { reasonOf, UserError } from "../../errors.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import type { Left, Placed } from "../../model/placement/assess.ts";
 import { hasBreakableLock } from "../../model/placement/checks/state.ts";
-import type { Failover } from "../../model/records/failovers.ts";
+import { readFailovers } from "../../model/records/failover-file.ts";
+import type { FailoverRecord } from "../../model/records/failovers.ts";
 import { readSavedConfig, saveConfig } from "../../model/records/saved-configs.ts";
 import { readOpenSwitches, setSwitch } from "../../model/records/switches.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
-import { readFailovers } from "../failover/records.ts";
 import { choosePoint, explainChoice } from "./choose.ts";
 import { prepareStart, switchDisks } from "./go-back.ts";
 import { planSwitch, planToSnapshot } from "./plan-switch.ts";
@@ -61,7 +61,7 @@ export async function withPoints<T extends Placed>(cluster: Cluster, placed: rea
 /** Takes a guest that has been reassigned back to a snapshot. It can be repeated. */
 export async function goBackAfterFailover(
   cluster: Cluster,
-  record: Failover,
+  record: FailoverRecord,
   snapshot: string,
   onProgress: (message: string) => void,
 ): Promise<void> {
@@ -71,8 +71,8 @@ export async function goBackAfterFailover(
     (one) => one.guest === guest.id && one.restore?.snapshot === snapshot,
   );
   if (!change) {
-    const isItsResult = ({ guest: id, reason, takenMs, copiedMs }: Failover) =>
-      id === guest.id && reason === "restore" && takenMs >= record.takenMs && copiedMs === record.copiedMs;
+    const isItsResult = ({ guest: id, cause, takenMs, copiedMs }: FailoverRecord) =>
+      id === guest.id && cause === "restore" && takenMs >= record.takenMs && copiedMs === record.copiedMs;
     const mayBeThere = guest.settings.get("parent") === snapshot || !guest.sections.has(snapshot);
     if (mayBeThere && (await readFailovers(cluster.here)).some(isItsResult)) return;
     // The failover has paused the jobs and taken the guest from HA, and it starts the guest itself.

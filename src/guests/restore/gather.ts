@@ -6,14 +6,14 @@ import { size } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import { assertNotStopped } from "../../host/interrupt.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import type { Failover } from "../../model/records/failovers.ts";
+import { editFailovers, readFailovers } from "../../model/records/failover-file.ts";
+import type { FailoverRecord, SavedDisk } from "../../model/records/failovers.ts";
 import type { DataSwitch } from "../../model/records/switches.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { missingStreams } from "../../storage/zfs/compare.ts";
 import type { Dataset, Datasets } from "../../storage/zfs/datasets.ts";
 import { unmountSaved } from "../failover/mount.ts";
 import { PIN } from "../failover/pins.ts";
-import { editRecords, readFailovers } from "../failover/records.ts";
 import { send } from "../failover/save.ts";
 import { isFileSystem } from "./lineage.ts";
 
@@ -23,7 +23,7 @@ const READ_ONLY = ["readonly", "setuid", "devices"];
 const NOT_COPIED = [...READ_ONLY, "volsize", "refreservation", "mountpoint", "keylocation"];
 
 /** A saved dataset, with the snapshot on the guest's future node of which it is or becomes a clone. */
-type Clone = Failover["kept"][number] & { readonly base: string };
+type Clone = SavedDisk & { readonly base: string };
 
 /**
  * The saved data that has to be on the node of the switch, which has `volumes`. That includes the clones of later
@@ -31,7 +31,7 @@ type Clone = Failover["kept"][number] & { readonly base: string };
  */
 export function clonesFor(
   { disks, source }: DataSwitch,
-  failovers: readonly Failover[],
+  failovers: readonly FailoverRecord[],
   volumes: Datasets,
 ): Clone[] {
   return disks.flatMap(({ volume, saved, origin, from }) => {
@@ -40,7 +40,7 @@ export function clonesFor(
       dataset === saved || (from !== undefined && basename(dataset) === `kept-${source}-${basename(volume)}`);
     const indexOf = (wanted: string | undefined) => snapshots.findIndex(({ guid }) => guid === wanted);
     return failovers
-      .flatMap(({ kept }) => kept)
+      .flatMap(({ savedDisks }) => savedDisks)
       .filter((one) => isSource(one.dataset) || indexOf(one.origin) > indexOf(origin))
       .map((one) => ({ ...one, base: `${volume}@${snapshots[indexOf(one.origin)]?.name}` }));
   });
@@ -118,13 +118,13 @@ async function moveClone(
   }
   const arrived = await read(to);
   if (!arrived || arrived.token !== undefined) throw incomplete;
-  await editRecords(cluster, `list ${dataset} on ${to.name}`, ({ takeovers }) => ({
-    takeovers: takeovers.map((record) => {
-      const moved = record.kept.find((one) => one.dataset === dataset);
-      const others = record.kept.filter((one) => one.dataset !== dataset);
-      return moved ? { ...record, kept: [...others, { ...moved, node: to.name }] } : record;
+  await editFailovers(cluster.here, `list ${dataset} on ${to.name}`, (all) =>
+    all.map((record) => {
+      const moved = record.savedDisks.find((one) => one.dataset === dataset);
+      const others = record.savedDisks.filter((one) => one.dataset !== dataset);
+      return moved ? { ...record, savedDisks: [...others, { ...moved, node: to.name }] } : record;
     }),
-  }));
+  );
 }
 
 /** Only what is in a snapshot can be sent, and stays as it is when the data is mounted. */

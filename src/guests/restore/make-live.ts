@@ -19,7 +19,14 @@ import { waitFor } from "../../host/run.ts";
 import type { StepResult } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { changeSettings } from "../../model/records/adjustments.ts";
-import { type Failover, isOpen, nameOf, oldDisksOf } from "../../model/records/failovers.ts";
+import { editFailovers, readFailovers } from "../../model/records/failover-file.ts";
+import {
+  type FormerState,
+  hasSavedData,
+  isOpen,
+  nameOf,
+  type SavedDisk,
+} from "../../model/records/failovers.ts";
 import { type DataSwitch, setSwitch, undoCommand } from "../../model/records/switches.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { otherPoolsOf } from "../../pve/guests/storage.ts";
@@ -28,7 +35,6 @@ import { syncNode } from "../../pve/publish-address.ts";
 import { jobPrefix, ORIGIN_PREFIX, runTime } from "../../storage/zfs/names.ts";
 import { savedName } from "../failover/in-place.ts";
 import { holdOrigins, isPin, readVolumes } from "../failover/pins.ts";
-import { editRecords, readFailovers } from "../failover/records.ts";
 import { listSaved } from "../failover/save.ts";
 import { isOfJob } from "../failover/unreplicated.ts";
 import { copyProperties, makeWritable, snapshotSaved } from "./gather.ts";
@@ -145,41 +151,37 @@ async function recordSaved(cluster: Cluster, node: PveNode, change: DataSwitch):
   const { guest, takenMs, disks, restore } = change;
   const pools = poolsOf(change);
   const scope = { guest, takenMs, pools, otherPools: otherPoolsOf(await cluster.config(), pools) };
-  const [kept, tree] = await Promise.all([
+  const [savedDisks, tree] = await Promise.all([
     listSaved([node], scope),
     readTree(node, [...pools, ...scope.otherPools], [guest]),
   ]);
-  const record: Failover = {
+  const record: FormerState = {
     ...scope,
-    lost: change.writtenOn,
-    keeper: node.name,
+    fromNode: change.writtenOn,
+    serviceNode: node.name,
     copiedMs: change.sinceMs,
     endedMs: clock.now(),
-    jobs: [],
-    mustStart: false,
     // The owner has just chosen to leave this state, so it is no finding that needs attention.
-    ...(restore ? { stage: "shown", reason: "restore" } : { stage: "kept" }),
-    kept,
-    failedBack: true,
-    isUndone: true,
+    ...(restore ? { stage: "inspected", cause: "restore" } : { stage: "closed", cause: "undo" }),
+    savedDisks,
   };
   // The promotions have changed where the other saved data branches off the guest's volumes.
-  const updated = (one: Failover["kept"][number]) => {
+  const updated = (one: SavedDisk) => {
     if (disks.some(({ saved }) => saved === one.dataset)) return [];
     if (one.node !== node.name || !pools.includes(dirname(one.dataset))) return one;
     const dataset = tree.get(one.dataset);
     const fork = forkOf(tree, one.dataset, volumeOf(one.dataset));
     return dataset ? { ...one, bytes: dataset.used, ...(fork && { origin: fork.guid }) } : [];
   };
-  await editRecords(cluster, `list the former state of guest ${guest} as saved`, ({ takeovers }) => ({
-    takeovers: takeovers
+  await editFailovers(cluster.here, `list the former state of guest ${guest} as saved`, (all) =>
+    all
       .filter((one) => nameOf(one) !== nameOf(record))
-      .map((one) => (one.guest === guest && !isOpen(one) ? { ...one, kept: one.kept.flatMap(updated) } : one))
-      .filter(
-        (one) => nameOf(one) !== change.source || isOpen(one) || one.kept.length + oldDisksOf(one).length > 0,
+      .map((one) =>
+        one.guest === guest && !isOpen(one) ? { ...one, savedDisks: one.savedDisks.flatMap(updated) } : one,
       )
+      .filter((one) => nameOf(one) !== change.source || isOpen(one) || hasSavedData(one))
       .concat(record),
-  }));
+  );
   await holdOrigins(node, await readFailovers(cluster.here), guest);
 }
 

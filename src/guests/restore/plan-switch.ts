@@ -5,7 +5,8 @@ import { UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { type Failover, freeTime, nameOf } from "../../model/records/failovers.ts";
+import { readFailovers } from "../../model/records/failover-file.ts";
+import { type FailoverRecord, freeTime, nameOf } from "../../model/records/failovers.ts";
 import type { DataSwitch } from "../../model/records/switches.ts";
 import { parseGuestConfig, snapshotNames, systemDiskOf, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
@@ -13,7 +14,6 @@ import { assertCapacity, findShortage, SNAPSHOT_BYTES } from "../../storage/zfs/
 import type { Dataset, Datasets } from "../../storage/zfs/datasets.ts";
 import { canBeBase } from "../../storage/zfs/names.ts";
 import { savedName } from "../failover/in-place.ts";
-import { readFailovers } from "../failover/records.ts";
 import { choosePoint } from "./choose.ts";
 import { settingsAt } from "./config-at.ts";
 import { clonesFor } from "./gather.ts";
@@ -158,7 +158,7 @@ function unusable(guest: GuestSetup, { name, on }: Point): UserError {
 function assertClonesFollow(
   change: DataSwitch,
   { name }: Point,
-  failovers: readonly Failover[],
+  failovers: readonly FailoverRecord[],
   trees: Points["trees"],
 ): void {
   const tree = trees.get(change.node) ?? new Map();
@@ -233,7 +233,7 @@ function assertHasBase(
 }
 
 /** Nothing is copied, so the usual margin would only refuse an owner whose damaged guest has filled the pool. */
-function assertSpace(change: DataSwitch, failovers: readonly Failover[], tree: Datasets): void {
+function assertSpace(change: DataSwitch, failovers: readonly FailoverRecord[], tree: Datasets): void {
   const arriving = clonesFor(change, failovers, tree).filter(({ dataset }) => !tree.has(dataset));
   // A thick volume reserves its whole size again, while what it wrote since its last snapshot stays.
   const own = change.disks.map(({ volume, isThick }) => ({

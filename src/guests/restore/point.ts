@@ -1,6 +1,6 @@
 /** Every version of a guest is a restore point: a time, a configuration, and disks on some nodes. */
 
-import type { Failover } from "../../model/records/failovers.ts";
+import type { FailoverRecord } from "../../model/records/failovers.ts";
 import type { listBackups } from "../../pve/guests/backups.ts";
 import type { GuestVolume } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
@@ -37,7 +37,7 @@ export interface Point {
   readonly lacksSettings?: boolean;
   readonly disks: readonly PointDisk[];
   /** The saved data that it is a part of. */
-  readonly saved?: Failover;
+  readonly saved?: FailoverRecord;
   /** It belongs to a deleted guest, whose VMID another guest may have by now. */
   readonly isOfDeleted: boolean;
   readonly backup?: Archive & { readonly nodes: readonly string[] };

@@ -2,7 +2,15 @@
 
 import { reasonOf } from "../../errors.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { type Failover, isOpen, isWholeDisk } from "../../model/records/failovers.ts";
+import { readFailovers } from "../../model/records/failover-file.ts";
+import {
+  type FailoverRecord,
+  isOfOutage,
+  isOpen,
+  isRestorePoint,
+  isWholeDisk,
+  type SavedDisk,
+} from "../../model/records/failovers.ts";
 import { listPointConfigs, readSavedConfig } from "../../model/records/saved-configs.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { listBackups } from "../../pve/guests/backups.ts";
@@ -15,7 +23,6 @@ import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { readSnapshotSpace, type Snapshot } from "../../storage/zfs/datasets.ts";
 import { pointName, runTime, timeStamp } from "../../storage/zfs/names.ts";
 import { savedName } from "../failover/in-place.ts";
-import { readFailovers } from "../failover/records.ts";
 import { backupPoints } from "./backup-points.ts";
 import { settingsAt, withStoredSettings } from "./config-at.ts";
 import { findSnapshot, readTree, volumeOf } from "./lineage.ts";
@@ -75,7 +82,7 @@ export async function readPoints(
     const text = (guest && (await readPveFile(cluster.here, configPath(guest, guest.home)))) ?? "";
     blockers.set(id, guest && blockerOf(config, guest, snapshotsIn(text)));
     const saved = failovers
-      .filter((one) => one.guest === id && !isOpen(one) && one.kept.length > 0)
+      .filter((one) => one.guest === id && !isOpen(one) && one.savedDisks.length > 0)
       .map(async (one) => savedPoints(seen, one, await readSavedConfig(cluster.here, one), guest, text));
     const own = guest
       ? [
@@ -228,39 +235,40 @@ function isLeaving({ trees }: Seen, { home }: GuestSetup, { section, disks }: Po
 /** The saved state itself, followed by the snapshots that have left the guest with it. */
 function savedPoints(
   seen: Seen,
-  saved: Failover,
+  saved: FailoverRecord,
   savedText: string | undefined,
   guest: GuestSetup | undefined,
   presentText: string,
 ): Point[] {
   const text = savedText ?? presentText;
   const then = parseGuestConfig(text);
-  const isClone = saved.kept.some((one) => !isWholeDisk(one) && branchesOff(seen, one, guest));
-  const isOfDeleted = !guest || (!isClone && (saved.reason === "deleted" || !isSameGuest(guest, then)));
+  const isClone = saved.savedDisks.some((one) => !isWholeDisk(one) && branchesOff(seen, one, guest));
+  const isOfDeleted = !guest || (!isClone && (saved.cause === "deleted" || !isSameGuest(guest, then)));
   const locate: Locate = (volume) =>
-    saved.kept.flatMap(({ node, dataset }) => {
+    saved.savedDisks.flatMap(({ node, dataset }) => {
       const found = volumeOf(dataset) === volume ? seen.trees.get(node)?.get(dataset) : undefined;
       return found ? [{ node, dataset }, ...originsOf(seen, node, dataset, volume)] : [];
     });
   const attached = disksAt(seen, text, undefined, locate);
-  const others = [...new Set(saved.kept.map(({ dataset }) => volumeOf(dataset)))]
+  const others = [...new Set(saved.savedDisks.map(({ dataset }) => volumeOf(dataset)))]
     .filter((volume) => !attached.some((disk) => disk.volume === volume))
     .map((volume) => {
       const isIt = ({ volid }: GuestVolume) => datasetIn(seen.config.storages, volid) === volume;
       return { setting: volumesOf(then).find(isIt), volume, copies: locate(volume) };
     });
   // If the guest was deleted during a failover, that has set its disks aside.
-  const isRemains = isOfDeleted && savedText !== undefined && !saved.reason && saved.kept.every(isWholeDisk);
+  const isRemains =
+    isOfDeleted && savedText !== undefined && !isRestorePoint(saved) && saved.savedDisks.every(isWholeDisk);
   const kind =
-    saved.reason === "deleted" || isRemains ? "deleted" : saved.isUndone ? "saved" : "unreplicated";
+    saved.cause === "deleted" || isRemains ? "deleted" : isOfOutage(saved) ? "unreplicated" : "saved";
   const second = String(new Date(saved.takenMs).getSeconds()).padStart(2, "0");
   const head: Point = {
     guest: saved.guest,
     name: `${kind === "deleted" ? kind : "saved"}-${timeStamp(saved.takenMs).slice(4)}${second}`,
     kind,
-    timeMs: saved.reason === "deleted" ? saved.copiedMs : (saved.endedMs ?? saved.takenMs),
-    on: [...new Set(saved.kept.map(({ node }) => node))],
-    bytes: saved.kept.reduce(
+    timeMs: saved.cause === "deleted" ? saved.copiedMs : (saved.endedMs ?? saved.takenMs),
+    on: [...new Set(saved.savedDisks.map(({ node }) => node))],
+    bytes: saved.savedDisks.reduce(
       (sum, { node, dataset, bytes }) => sum + (seen.trees.get(node)?.get(dataset)?.used ?? bytes),
       0,
     ),
@@ -282,11 +290,7 @@ function savedPoints(
 }
 
 /** Whether saved data is a clone of a disk that the guest has, which proves that it is of this guest. */
-function branchesOff(
-  { trees }: Seen,
-  { origin = "" }: Failover["kept"][number],
-  guest: GuestSetup | undefined,
-) {
+function branchesOff({ trees }: Seen, { origin = "" }: SavedDisk, guest: GuestSetup | undefined) {
   const tree = trees.get(guest?.home ?? "");
   const name = tree && findSnapshot(tree, origin)?.dataset.name;
   return guest?.disks.some(({ dataset }) => dataset !== undefined && dataset === name) ?? false;
@@ -306,8 +310,11 @@ function withUniqueNames(all: readonly Point[]): Point[] {
   // After a failover to an older point, the failed node and the replica have both saved the later snapshots.
   const isDuplicate = ({ snapshot, saved, timeMs }: Point) =>
     snapshot !== undefined &&
-    saved?.isUndone === undefined &&
-    all.some((one) => saved && one.saved?.isUndone && one.snapshot === snapshot && one.timeMs === timeMs);
+    saved &&
+    isOfOutage(saved) &&
+    all.some(
+      (one) => one.saved && !isOfOutage(one.saved) && one.snapshot === snapshot && one.timeMs === timeMs,
+    );
   const points = all.filter((one) => !isDuplicate(one));
   const shortName = ({ name, snapshot }: Point) => snapshot ?? name;
   const byName = Map.groupBy(points, shortName);

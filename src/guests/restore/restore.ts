@@ -7,13 +7,13 @@ import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { isRouter } from "../../model/placement/routers.ts";
-import { isOpen, nameOf } from "../../model/records/failovers.ts";
+import { readOpenFailovers } from "../../model/records/failover-file.ts";
+import { dueStart, nameOf } from "../../model/records/failovers.ts";
 import { QUEUE_STATE } from "../../model/records/initial-syncs.ts";
 import { type DataSwitch, readOpenSwitches, undoCommand } from "../../model/records/switches.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import type { MountedVolume } from "../failover/mount.ts";
-import { readFailovers } from "../failover/records.ts";
 import { planBeside, planMount, planUnmount } from "./beside.ts";
 import { choosePoint, explainChoice } from "./choose.ts";
 import { ALL_SCHEDULED, planDelete, planDeleteScheduled } from "./delete.ts";
@@ -216,8 +216,8 @@ async function assertAtRest(cluster: Cluster, guest: GuestSetup, isRunning: bool
       `${guest.title} is locked (${lock})`,
       `wait for that task, or if none is running, on ${guest.home}: ${guest.tool} unlock ${guest.id}`,
     );
-  const open = (await readFailovers(cluster.here)).filter((one) => one.guest === guest.id && isOpen(one));
-  if (open.some(({ stage, mustStart }) => stage !== "away" || mustStart))
+  const open = await readOpenFailovers(cluster.here, guest.id);
+  if (open.some((one) => one.stage !== "away" || dueStart(one)))
     throw refusal(
       `the failover of ${guest.title} is still being worked on`,
       "wait until tailmox failover lists its changes as saved",

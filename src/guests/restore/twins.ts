@@ -12,6 +12,7 @@ import { createHash } from "node:crypto";
 import { dirname } from "node:path/posix";
 import { obstacleOf } from "../../errors.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { readFailovers } from "../../model/records/failover-file.ts";
 import type { DataSwitch } from "../../model/records/switches.ts";
 import { type GuestConfig, snapshotNames } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
@@ -20,7 +21,6 @@ import { jobsOf } from "../../pve/replication/jobs.ts";
 import type { Dataset, Datasets } from "../../storage/zfs/datasets.ts";
 import { readSnapshotUses, type SnapshotUse } from "../../storage/zfs/dependents.ts";
 import { jobPrefix, ORIGIN_PREFIX } from "../../storage/zfs/names.ts";
-import { readFailovers } from "../failover/records.ts";
 import { copyProperties } from "./gather.ts";
 import { readTree, volumeOf } from "./lineage.ts";
 import { ownDatasets, replicatedDatasets } from "./scheduled/eligible.ts";
@@ -155,7 +155,7 @@ function namesakesIn(tree: Datasets, volume: string, name: string) {
 /** The nodes with a replica or saved data, and last the guest's own. There are none unless all of them answer. */
 async function readHolders(cluster: Cluster, { guest, node: home }: DataSwitch, volumes: readonly string[]) {
   const [jobs, records] = await Promise.all([cluster.replication.jobs(guest), readFailovers(cluster.here)]);
-  const saved = records.flatMap((one) => (one.guest === guest ? one.kept.map(({ node }) => node) : []));
+  const saved = records.flatMap((one) => (one.guest === guest ? one.savedDisks.map(({ node }) => node) : []));
   const others = [...new Set([...jobs.map(({ target }) => target), ...saved])].filter(
     (name) => name !== home,
   );

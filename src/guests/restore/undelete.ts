@@ -7,6 +7,7 @@ import { basename, dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import type { Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { deleteFailover } from "../../model/records/failover-file.ts";
 import { nameOf } from "../../model/records/failovers.ts";
 import { listPointConfigs, readSavedConfig, saveConfig } from "../../model/records/saved-configs.ts";
 import { type DataSwitch, setSwitch } from "../../model/records/switches.ts";
@@ -23,7 +24,6 @@ import { syncNode } from "../../pve/publish-address.ts";
 import { runTime } from "../../storage/zfs/names.ts";
 import { findCorrections, readReplicas, withCorrections } from "../failover/outdated.ts";
 import { isPin } from "../failover/pins.ts";
-import { editRecords } from "../failover/records.ts";
 import { assertFreeVmid, taken } from "./beside.ts";
 import { settingsAt, withLock, withoutVolumes } from "./config-at.ts";
 import { makeWritable, unmount } from "./gather.ts";
@@ -34,7 +34,7 @@ import type { Point, Points } from "./point.ts";
 
 /** Whether a point's disks depend on no other data, so that they can simply be renamed. */
 export function isWhole({ saved, text }: Point, { trees }: Points): boolean {
-  const origins = saved?.kept.map(({ node, dataset }) => trees.get(node)?.get(dataset)?.origin);
+  const origins = saved?.savedDisks.map(({ node, dataset }) => trees.get(node)?.get(dataset)?.origin);
   return text !== "" && origins?.every((one) => one === undefined || one.endsWith("@__base__")) === true;
 }
 
@@ -46,7 +46,7 @@ export async function planUndelete(
   id: string,
 ): Promise<PlannedSwitch> {
   const { saved, guest } = point;
-  const node = saved?.kept[0]?.node ?? "";
+  const node = saved?.savedDisks[0]?.node ?? "";
   const tree = found.trees.get(node);
   if (!saved || !tree)
     throw refusal(`its disks are on ${node}, which does not answer`, `bring ${node} back online`);
@@ -60,7 +60,7 @@ export async function planUndelete(
       `${node} does not have its system disk`,
       `to see its files: tailmox restore ${guest} ${point.name} --mount`,
     );
-  const disks = saved.kept
+  const disks = saved.savedDisks
     .filter((one) => one.node === node && tree.has(one.dataset))
     .map(({ dataset }) => {
       const name = basename(volumeOf(dataset)).replace(`-${guest}-`, `-${id}-`);
@@ -154,9 +154,7 @@ function recreateStep(cluster: Cluster, change: DataSwitch): Step {
         );
         await node.zfs.releaseHeld(volume, stale.filter(isPin));
       }
-      await editRecords(cluster, `end the record ${source}`, ({ takeovers }) => ({
-        takeovers: takeovers.filter((one) => nameOf(one) !== source),
-      }));
+      await deleteFailover(cluster.here, source);
       const replicas = await readReplicas(node, config.storages, [guest]);
       // Proxmox has deleted every volume that the guest owned, and a new guest may have got its name since.
       const isLost = (volume: ReturnType<typeof volumesOf>[number]) =>

@@ -9,7 +9,8 @@ import { clock } from "../../host/clock.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { type Failover, freeTime, nameOf } from "../../model/records/failovers.ts";
+import { editFailovers, readFailovers } from "../../model/records/failover-file.ts";
+import { type FailoverRecord, type FormerState, freeTime, nameOf } from "../../model/records/failovers.ts";
 import { saveConfig } from "../../model/records/saved-configs.ts";
 import { chooseTarget, readSpace, savedDisks } from "../../pve/guests/backup-target.ts";
 import { extractConfig } from "../../pve/guests/backups.ts";
@@ -18,7 +19,6 @@ import { withSettings } from "../../pve/guests/edit-config.ts";
 import { setupOf } from "../../pve/guests/guest.ts";
 import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
 import { savedName } from "../failover/in-place.ts";
-import { editRecords, readFailovers } from "../failover/records.ts";
 import { discardRestore, readRestores, restoreDisks, withRestoredDisks } from "../failover/restore.ts";
 import { listSaved } from "../failover/save.ts";
 import { snapshotSaved } from "./gather.ts";
@@ -29,7 +29,7 @@ import type { Point, Points } from "./point.ts";
 /** The saved data that an earlier run has made from a backup. It is complete once it lists its datasets. */
 export function findUnpacked({ points }: Points, { backup }: Point): Point | undefined {
   return points.find(
-    ({ saved, snapshot }) => !snapshot && saved?.reason === "restore" && saved.backup === backup?.volid,
+    ({ saved, snapshot }) => !snapshot && saved?.cause === "restore" && saved.backup === backup?.volid,
   );
 }
 
@@ -60,7 +60,7 @@ export async function planUnpack(cluster: Cluster, point: Point, found: Points):
     ["now", present?.settings ?? new Map<string, string>()],
   ]);
   const guest = { ...setupOf({ id, tool, home: name, ha: undefined }, text, config.storages), sections };
-  const isOurs = (one: Pick<Failover, "guest"> & { backup?: string | undefined }) =>
+  const isOurs = (one: Pick<FailoverRecord, "guest"> & { backup?: string | undefined }) =>
     one.guest === id && one.backup === archive.volid;
   const step: Step = {
     name: "unpack",
@@ -70,7 +70,8 @@ export async function planUnpack(cluster: Cluster, point: Point, found: Points):
       for (const leftover of (await readRestores(cluster)).filter((one) => isOurs(one) && one.isTest))
         await discardRestore(cluster, leftover);
       const scope = { pools: [], otherPools: otherPoolsOf(config, []) };
-      const isPartial = (one: Failover) => isOurs(one) && one.reason === "restore" && one.kept.length === 0;
+      const isPartial = (one: FailoverRecord) =>
+        isOurs(one) && one.cause === "restore" && one.savedDisks.length === 0;
       for (const partial of (await readFailovers(here)).filter(isPartial))
         for (const { dataset } of await listSaved([node], partial)) await node.zfs.destroy(dataset);
       const backup = { ...archive, config: then, target };
@@ -85,28 +86,22 @@ export async function planUnpack(cluster: Cluster, point: Point, found: Points):
         timing: undefined,
       };
       const spare = await restoreDisks(cluster, restore, true, onProgress);
-      const record: Failover = {
+      const record: FormerState = {
+        ...{ ...scope, guest: id, fromNode: name, serviceNode: name, backup: archive.volid },
         ...{
-          ...scope,
-          guest: id,
-          lost: name,
-          keeper: name,
-          jobs: [],
-          mustStart: false,
-          stage: "shown",
-          kept: [],
-        },
-        ...{
-          takenMs: freeTime(await readFailovers(here), id, clock.now()),
+          cause: "restore",
+          stage: "inspected",
+          savedDisks: [],
           copiedMs: point.timeMs,
           endedMs: point.timeMs,
         },
-        ...{ reason: "restore", backup: archive.volid, failedBack: true, isUndone: true },
+        takenMs: freeTime(await readFailovers(here), id, clock.now()),
       };
-      const put = (next: Failover) =>
-        editRecords(cluster, `list ${archive.volid} as saved data`, ({ takeovers }) => ({
-          takeovers: [...takeovers.filter((one) => !isPartial(one) && nameOf(one) !== nameOf(next)), next],
-        }));
+      const put = (next: FormerState) =>
+        editFailovers(here, `list ${archive.volid} as saved data`, (all) => [
+          ...all.filter((one) => !isPartial(one) && nameOf(one) !== nameOf(next)),
+          next,
+        ]);
       await put(record);
       const restored = Object.entries(spare.disks ?? {}).filter(([slot]) => slots.includes(slot));
       const volumes = new Map(restored.map(([slot, { to, size }]) => [slot, { volid: to, size }]));
@@ -124,7 +119,7 @@ export async function planUnpack(cluster: Cluster, point: Point, found: Points):
         await snapshotSaved(node, (await node.zfs.selected([saved])).get(saved));
       }
       await discardRestore(cluster, spare);
-      await put({ ...record, kept: await listSaved([node], record) });
+      await put({ ...record, savedDisks: await listSaved([node], record) });
       return "unpacked";
     },
   };

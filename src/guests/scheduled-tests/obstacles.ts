@@ -8,6 +8,7 @@ import { hasRunningCommand } from "../../host/run-lock.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { lockHolder } from "../../model/lock.ts";
+import { readFailovers } from "../../model/records/failover-file.ts";
 import { isOpen } from "../../model/records/failovers.ts";
 import { PLANNED_ABSENCE_STATE } from "../../model/records/planned-absence.ts";
 import { UPGRADE_RECORD } from "../../model/records/upgrade.ts";
@@ -15,7 +16,6 @@ import { memoryBytesOf, nextSettings } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { listRunning, readMembers } from "../../pve/membership.ts";
 import { describeSpace, fillOf, parseSpace, SPACE_PROBE } from "../../storage/zfs/space.ts";
-import { readFailovers } from "../failover/records.ts";
 import { onlineNodes } from "./round.ts";
 
 /** Says why all tests have to wait. Whatever cannot be read is a reason too. */

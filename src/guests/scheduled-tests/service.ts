@@ -14,12 +14,12 @@ import {
 } from "../../model/records/scheduled-tests.ts";
 import { TEST_HOOKSCRIPTS } from "../../model/settings/keys.ts";
 import { readSettings } from "../../model/settings/settings.ts";
+import { hasCurrentFiles, untilMembershipChanges } from "../../model/splits/current-files.ts";
 import { isScheduledVmid } from "../../model/test-failovers.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { listRunning } from "../../pve/membership.ts";
 import { syncNode } from "../../pve/publish-address.ts";
 import type { Planned } from "../failover/place.ts";
-import { hasCurrentFiles, untilMembershipChanges } from "../failover/records.ts";
 import { BOOT_MS, type GuestResult, testGuest } from "../failover/test-failover.ts";
 import { deleteLeftovers } from "./leftovers.ts";
 import { clusterObstacle, lackOfRoom, lockObstacle, shortage } from "./obstacles.ts";

@@ -1,17 +1,19 @@
 import { formatGuests, size } from "../../format.ts";
-import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
+import { failoversOf, type InspectedCluster, type InspectedNode } from "../../model/inspection/inspected.ts";
 import { isStarting } from "../../model/inspection/node-facts.ts";
 import {
+  describeObstacle,
   describeSavedData,
   type Failover,
+  type FailoverRecord,
   hasSavedData,
+  isOfOutage,
   isOpen,
+  isRestorePoint,
   oldDisksOf,
-  STILL_RUNS,
   shortName,
   spaceAdvice,
 } from "../../model/records/failovers.ts";
-import { ROUTER_RUNS } from "../../model/records/routers.ts";
 import type { Check, Finding } from "../finding.ts";
 import { instanceOf } from "./instances.ts";
 
@@ -49,38 +51,40 @@ function rollbackAhead({ members }: InspectedCluster): Finding[] {
 }
 
 function ranTwice({ members }: InspectedCluster): Finding[] {
-  const twice = failoversOf(members).filter((one) => one.ranTwice && one.stage !== "shown");
+  const twice = failoversOf(members)
+    .filter(isOfOutage)
+    .filter((one) => one.ranTwice && one.stage !== "inspected");
   return twice.map((one) => {
-    const { guest, lost } = one;
+    const { guest, fromNode } = one;
     const { home, runs } = instanceOf(members, guest);
     const state = runs === undefined ? "is the one that counts" : runs ? "keeps running" : "is off as well";
-    const other = home === undefined || home === lost ? "" : `; the one on ${home} ${state}`;
+    const other = home === undefined || home === fromNode ? "" : `; the one on ${home} ${state}`;
     return {
-      ...{ id: "ran-twice", level: "danger", guest, members: [lost] },
-      what: `guest ${guest} ran on two nodes at once, and tailmox stopped the instance on ${lost}${other}`,
+      ...{ id: "ran-twice", level: "danger", guest, members: [fromNode] },
+      what: `guest ${guest} ran on two nodes at once, and tailmox stopped the instance on ${fromNode}${other}`,
       ...aboutStoppedData(one, `tailmox failover --unreplicated ${firstName([one], members)}`),
     };
   });
 }
 
-function aboutStoppedData(failover: Failover, command: string): Pick<Finding, "why" | "fix"> {
-  const { lost, kept } = failover;
+function aboutStoppedData(failover: FailoverRecord, command: string): Pick<Finding, "why" | "fix"> {
+  const { fromNode, savedDisks } = failover;
   const lacks = "The guest does not have what the stopped instance wrote.";
   if (isOpen(failover)) {
     return {
-      why: `${lacks} That data is still on ${lost}, and has yet to be saved.`,
+      why: `${lacks} That data is still on ${fromNode}, and has yet to be saved.`,
       fix: `when tailmox failover lists the changes as saved, inspect them: ${command}`,
     };
   }
   const places = [
-    ...kept.map(({ dataset, node }) => `${dataset} on ${node}`),
-    ...oldDisksOf(failover).map((volid) => `${volid} on ${lost}`),
+    ...savedDisks.map(({ dataset, node }) => `${dataset} on ${node}`),
+    ...oldDisksOf(failover).map((volid) => `${volid} on ${fromNode}`),
   ];
   if (places.length > 0)
     return { why: `${lacks} That data is in ${places.join(", ")}.`, fix: `inspect it: ${command}` };
   return {
     why:
-      `tailmox has saved no changes from ZFS. Any other local disk of the stopped instance is still on ${lost}. ` +
+      `tailmox has saved no changes from ZFS. Any other local disk of the stopped instance is still on ${fromNode}. ` +
       "A disk on shared storage may be damaged, because both instances could write to it.",
     fix: `check the guest's file systems if it uses shared storage. Then dismiss this: ${command} --delete`,
   };
@@ -88,26 +92,28 @@ function aboutStoppedData(failover: Failover, command: string): Pick<Finding, "w
 
 function openFailovers({ members }: InspectedCluster): Finding[] {
   // The finding "guest-stray" says what to do about an instance that is left running.
-  const isSpared = ({ trouble, lost, guest }: Failover) =>
-    (trouble === ROUTER_RUNS || trouble === STILL_RUNS) &&
+  const isSpared = ({ obstacle, fromNode, guest }: Failover) =>
+    (obstacle?.kind === "router runs" || obstacle?.kind === "instance runs") &&
     members.some(
       ({ name, guestProcesses }) =>
-        name === lost && guestProcesses?.some(({ id, owner }) => id === guest && owner !== lost),
+        name === fromNode && guestProcesses?.some(({ id, owner }) => id === guest && owner !== fromNode),
     );
   // The guest continues from that node's data, so there is nothing to save.
-  const isUndone = ({ guest, lost, failedBack }: Failover) =>
-    failedBack && instanceOf(members, guest).home === lost && isOfflineNode(members, lost);
+  const isUndone = ({ guest, fromNode, failedBack }: Failover) =>
+    failedBack && instanceOf(members, guest).home === fromNode && isOfflineNode(members, fromNode);
   const byHost = Map.groupBy(
-    failoversOf(members).filter((one) => isOpen(one) && !isSpared(one) && !isUndone(one)),
-    ({ lost }) => lost,
+    failoversOf(members)
+      .filter(isOpen)
+      .filter((one) => !isSpared(one) && !isUndone(one)),
+    ({ fromNode }) => fromNode,
   );
-  return [...byHost].map(([lost, open]) => {
+  return [...byHost].map(([fromNode, open]) => {
     const about = {
       members: [],
-      why: `Replication to ${lost} is disabled until the changes are saved. Do not enable it yourself: it would overwrite them.`,
+      why: `Replication to ${fromNode} is disabled until the changes are saved. Do not enable it yourself: it would overwrite them.`,
     };
-    const writes = `the unreplicated changes of ${formatVmids(open)} on ${lost}`;
-    const owner = members.find(({ name }) => name === open[0]?.keeper);
+    const writes = `the unreplicated changes of ${formatVmids(open)} on ${fromNode}`;
+    const owner = members.find(({ name }) => name === open[0]?.serviceNode);
     const stalled = { ...about, id: "takeover-stalled", level: "danger" } as const;
     if (
       !owner ||
@@ -117,11 +123,11 @@ function openFailovers({ members }: InspectedCluster): Finding[] {
       return {
         ...stalled,
         what: `no node is set up to save ${writes}`,
-        fix: `on a node other than ${lost}: tailmox failover ${lost}`,
+        fix: `on a node other than ${fromNode}: tailmox failover ${fromNode}`,
       };
-    const failed = open.find(({ trouble }) => trouble !== undefined && trouble !== STILL_RUNS);
-    if (failed) {
-      const what = `the unreplicated changes of guest ${failed.guest} on ${lost} cannot be saved: ${failed.trouble}`;
+    const failed = open.find(({ obstacle }) => obstacle && obstacle.kind !== "instance runs");
+    if (failed?.obstacle) {
+      const what = `the unreplicated changes of guest ${failed.guest} on ${fromNode} cannot be saved: ${describeObstacle(failed.obstacle)}`;
       return {
         ...stalled,
         what,
@@ -132,19 +138,19 @@ function openFailovers({ members }: InspectedCluster): Finding[] {
     const awaited = open
       .map(({ guest }) => instanceOf(members, guest).home)
       .find((home) => home && isOfflineNode(members, home));
-    if (awaited && !isOfflineNode(members, lost))
+    if (awaited && !isOfflineNode(members, fromNode))
       return {
         ...waits,
         what: `${writes} will be saved when ${awaited} returns`,
         fix: `bring ${awaited} back online when you can. To start its guests elsewhere instead: tailmox failover ${awaited}`,
       };
-    return isOfflineNode(members, lost)
+    return isOfflineNode(members, fromNode)
       ? {
           ...waits,
           what: `${writes} will be saved when that node returns`,
           fix:
-            `bring ${lost} back online when you can; see tailmox help failback. ` +
-            `Only if it will never return, remove it permanently, which gives up these changes: tailmox remove ${lost}`,
+            `bring ${fromNode} back online when you can; see tailmox help failback. ` +
+            `Only if it will never return, remove it permanently, which gives up these changes: tailmox remove ${fromNode}`,
         }
       : {
           ...waits,
@@ -156,57 +162,57 @@ function openFailovers({ members }: InspectedCluster): Finding[] {
 
 function savedData({ members }: InspectedCluster): Finding[] {
   const byStage = Map.groupBy(
-    failoversOf(members).filter((one) => !isOpen(one) && !one.reason && (hasSavedData(one) || !one.ranTwice)),
+    failoversOf(members).filter(
+      (one) =>
+        !isOpen(one) && !isRestorePoint(one) && (hasSavedData(one) || !isOfOutage(one) || !one.ranTwice),
+    ),
     ({ stage }) => stage,
   );
-  return [...byStage].map(([stage, kept]) => ({
-    id: stage === "kept" ? "kept" : "kept-shown",
+  return [...byStage].map(([stage, saved]) => ({
+    id: stage === "closed" ? "kept" : "kept-shown",
     // Saved data counts as a danger until somebody has inspected it.
-    level: stage === "kept" ? "danger" : "advice",
+    level: stage === "closed" ? "danger" : "advice",
     members: [],
-    what: describeSavedData(kept),
-    why: kept.some(({ isUndone }) => isUndone)
+    what: describeSavedData(saved),
+    why: saved.some(({ cause }) => cause === "undo")
       ? "The guest continues from other data, so it does not have this."
       : "This data was never replicated to the guest's current node, so the guest does not have it.",
     fix:
-      `${stage === "kept" ? "inspect it" : "when you have copied what you need, delete it permanently"}: ` +
-      `tailmox failover --unreplicated ${firstName(kept, members)}${stage === "kept" ? "" : " --delete"}`,
+      `${stage === "closed" ? "inspect it" : "when you have copied what you need, delete it permanently"}: ` +
+      `tailmox failover --unreplicated ${firstName(saved, members)}${stage === "closed" ? "" : " --delete"}`,
   }));
 }
 
 /** The owner has caused these, so they raise no alert. They only take space. */
 function restorePoints({ members }: InspectedCluster): Finding[] {
-  const saved = failoversOf(members).filter((one) => !isOpen(one) && hasSavedData(one));
-  return [...Map.groupBy(saved, ({ reason }) => reason)].flatMap(([reason, own]): Finding[] => {
-    if (reason === undefined) return [];
-    const kept = own.flatMap((one) => one.kept);
-    const guests = [...new Set(own.map(({ guest }) => guest))];
-    const nodes = [...new Set(kept.map(({ node }) => node))].sort();
-    const space = `${size(kept.reduce((sum, { bytes }) => sum + bytes, 0))} on ${nodes.join(", ")}`;
-    const fix = `tailmox restore ${guests.length === 1 ? guests[0] : "VMID"} --list`;
-    const about = { level: "advice", members: [], fix } as const;
-    return [
-      reason === "deleted"
-        ? {
-            ...{ ...about, id: "kept-deleted" },
-            what: `the disks of the deleted ${formatGuests(guests)} take ${space}`,
-            why: "tailmox keeps the replicas of a deleted guest, so that you can bring it back.",
-          }
-        : {
-            ...{ ...about, id: "kept-before-restore" },
-            what: `the state of ${formatGuests(guests)} from before a restore takes ${space}`,
-            why: "tailmox keeps that state, in case you need its data again.",
-          },
-    ];
-  });
+  const saved = failoversOf(members).filter((one) => isRestorePoint(one) && hasSavedData(one));
+  return [...Map.groupBy(saved, ({ cause }) => cause === "deleted")].flatMap(
+    ([isDeleted, own]): Finding[] => {
+      const savedDisks = own.flatMap((one) => one.savedDisks);
+      const guests = [...new Set(own.map(({ guest }) => guest))];
+      const nodes = [...new Set(savedDisks.map(({ node }) => node))].sort();
+      const space = `${size(savedDisks.reduce((sum, { bytes }) => sum + bytes, 0))} on ${nodes.join(", ")}`;
+      const fix = `tailmox restore ${guests.length === 1 ? guests[0] : "VMID"} --list`;
+      const about = { level: "advice", members: [], fix } as const;
+      return [
+        isDeleted
+          ? {
+              ...{ ...about, id: "kept-deleted" },
+              what: `the disks of the deleted ${formatGuests(guests)} take ${space}`,
+              why: "tailmox keeps the replicas of a deleted guest, so that you can bring it back.",
+            }
+          : {
+              ...{ ...about, id: "kept-before-restore" },
+              what: `the state of ${formatGuests(guests)} from before a restore takes ${space}`,
+              why: "tailmox keeps that state, in case you need its data again.",
+            },
+      ];
+    },
+  );
 }
 
-function firstName([first]: readonly Failover[], members: readonly InspectedNode[]): string {
+function firstName([first]: readonly FailoverRecord[], members: readonly InspectedNode[]): string {
   return first ? shortName(first, failoversOf(members)) : "";
-}
-
-function failoversOf(members: readonly InspectedNode[]): Failover[] {
-  return members.find(({ here }) => here)?.failovers?.takeovers ?? [];
 }
 
 function isOfflineNode(members: readonly InspectedNode[], name: string): boolean {

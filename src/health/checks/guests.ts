@@ -1,7 +1,7 @@
 import { utcTime } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { ClusterFacts } from "../../model/guests/cluster-facts.ts";
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { failoversOf, type InspectedCluster } from "../../model/inspection/inspected.ts";
 import { verdictOf } from "../../model/placement/assessment.ts";
 import type { NodeFacts } from "../../model/placement/node-facts.ts";
 import { isOpen } from "../../model/records/failovers.ts";
@@ -24,7 +24,7 @@ export function guestFindings(
   nodes: readonly NodeFacts[],
   protections: readonly GuestProtection[],
 ): Finding[] {
-  const failovers = members.find(({ here }) => here)?.failovers?.takeovers.filter(isOpen) ?? [];
+  const failovers = failoversOf(members).filter(isOpen);
   return protections.flatMap(({ guest, assessment }): Finding[] => {
     const { id, home, title } = guest;
     const { node, source, obstacles, adjustments, unknowns } = assessment;
@@ -40,7 +40,7 @@ export function guestFindings(
     // A guest whose first replica is still on its way has not lost anything.
     if (source.kind === "none" && (isSyncing || isUntried)) return [];
     // Its job must stay paused until the unreplicated changes on that node are saved, which is a finding of its own.
-    if (failovers.some((one) => one.guest === id && one.lost === node)) return [];
+    if (failovers.some((one) => one.guest === id && one.fromNode === node)) return [];
 
     const about = { guest: id, members: [home, ...targets], fix: fixesOf(assessment).join(". Also: ") };
     const problems = source.kind === "none" && !there.datasets ? [] : problemsOf(assessment);

@@ -1,8 +1,8 @@
 /** Compares where guests run with where they should run. */
 
-import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
+import { failoversOf, type InspectedCluster, type InspectedNode } from "../../model/inspection/inspected.ts";
 import { guestOf } from "../../model/merge/paths.ts";
-import { type Failover, isOpen, willBeStarted } from "../../model/records/failovers.ts";
+import { dueStart, isOfOutage, type OutageRecord, willBeStarted } from "../../model/records/failovers.ts";
 import { migrationState } from "../../model/records/migration.ts";
 import { configPath } from "../../pve/guests/guest.ts";
 import type { GuestProcess } from "../../pve/guests/processes.ts";
@@ -102,35 +102,36 @@ function unstarted({ members }: InspectedCluster): Finding[] {
   const own = members.find(({ here }) => here);
   const isOnline = (node: string) =>
     members.some(({ name, id }) => name === node && own?.quorum?.presentIds.includes(id));
-  const waiting = (own?.failovers?.takeovers ?? []).filter(
-    (one) => one.mustStart || (isOpen(one) && one.notStarted),
-  );
+  const waiting = failoversOf(members)
+    .filter(isOfOutage)
+    .filter(({ start }) => start);
   return [...new Map(waiting.map((one) => [one.guest, one])).values()].flatMap((record): Finding[] => {
-    const { guest, lost, keeper, notStarted } = record;
+    const [{ guest, fromNode, serviceNode }, notStarted] = [record, record.start?.error];
     const { home, runs } = instanceOf(members, guest);
     const isDeleted = own?.owners !== undefined && home === undefined;
-    if (isDeleted || runs || (home === lost && isOnline(lost))) return [];
-    const hasService = isOnline(keeper) && members.find(({ name }) => name === keeper)?.hasFailoverService;
+    if (isDeleted || runs || (home === fromNode && isOnline(fromNode))) return [];
+    const hasService =
+      isOnline(serviceNode) && members.find(({ name }) => name === serviceNode)?.hasFailoverService;
     const isUnderWay = willBeStarted(record) && hasService && own?.quorum?.quorate && !notStarted;
-    const state = runs === false || home === lost ? "has not been started" : "may not have been started";
+    const state = runs === false || home === fromNode ? "has not been started" : "may not have been started";
     return [
       {
         ...{ id: "guest-left-off", level: "danger", guest, members: [] },
-        what: `guest ${guest} ${state} after its failover from ${lost}${notStarted ? `: ${notStarted}` : ""}`,
+        what: `guest ${guest} ${state} after its failover from ${fromNode}${notStarted ? `: ${notStarted}` : ""}`,
         why: isUnderWay
-          ? `The failover is still in progress on ${keeper}.`
+          ? `The failover is still in progress on ${serviceNode}.`
           : "The failover was confirmed, but is not complete.",
         fix: isUnderWay
-          ? `wait; on ${keeper}, journalctl -u tailmox-takeover shows what happens in the background`
-          : resumeAdvice(record, home === undefined || isOnline(home) ? lost : home),
+          ? `wait; on ${serviceNode}, journalctl -u tailmox-takeover shows what happens in the background`
+          : resumeAdvice(record, home === undefined || isOnline(home) ? fromNode : home),
       },
     ];
   });
 }
 
 /** `failed` is the guest's new node if that has failed as well. */
-function resumeAdvice({ guest, notStarted }: Failover, failed: string): string {
-  return `${notStarted ? "correct the cause, then run" : "run"} on a node other than ${failed}: tailmox failover ${failed} ${guest}`;
+function resumeAdvice({ guest, start }: OutageRecord, failed: string): string {
+  return `${start?.error ? "correct the cause, then run" : "run"} on a node other than ${failed}: tailmox failover ${failed} ${guest}`;
 }
 
 /** A migration that is still running looks the same, so during the first hour this is only advice unless the guest is off. */
@@ -159,7 +160,7 @@ function unfinishedMigrations({ members }: InspectedCluster): Finding[] {
         const why = "If you stop it, tailmox reports that as a fault, and its next migration starts it.";
         return [{ id: "guest-started", level: "advice", guest, members: [], what, why, fix: remove }];
       }
-      if (own?.failovers?.takeovers.some((one) => one.guest === guest && one.mustStart)) return [];
+      if (own?.failovers?.records.some((one) => one.guest === guest && dueStart(one))) return [];
       return [
         {
           ...{ id: "guest-left-off", level: "danger", guest, members: [] },

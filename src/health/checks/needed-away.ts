@@ -3,7 +3,7 @@
 import { mayShareSite } from "../../model/guests/boot-needs.ts";
 import { inspectedNeeds } from "../../model/guests/probed-needs.ts";
 import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
-import { ROUTER_RUNS } from "../../model/records/routers.ts";
+import { isOpen } from "../../model/records/failovers.ts";
 import { parseSettings } from "../../model/settings/settings.ts";
 import { configPath } from "../../pve/guests/guest.ts";
 import type { GuestProcess } from "../../pve/guests/processes.ts";
@@ -43,10 +43,10 @@ export function strayRouterAdvice(
     ...inspectedNeeds(members, settingsOf(members)),
     ...members.flatMap(({ bootNeeds }) => bootNeeds?.recorded ?? []),
   ];
-  const records = members.flatMap(({ failovers }) => failovers?.takeovers ?? []);
+  const records = members.flatMap(({ failovers }) => failovers?.records.filter(isOpen) ?? []);
   const isRouter =
     needs.some((one) => one.isRouter && one.guest === id && one.node === node) ||
-    records.some((one) => one.trouble === ROUTER_RUNS && one.guest === id && one.lost === node);
+    records.some((one) => one.obstacle?.kind === "router runs" && one.guest === id && one.fromNode === node);
   if (!isRouter) return undefined;
   const way =
     owner === null

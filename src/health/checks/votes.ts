@@ -1,5 +1,5 @@
 import { inTailnetRange } from "../../ip.ts";
-import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
+import { failoversOf, type InspectedCluster, type InspectedNode } from "../../model/inspection/inspected.ts";
 import { isStarting } from "../../model/inspection/node-facts.ts";
 import { inspectedSites } from "../../model/inspection/sites.ts";
 import {
@@ -85,8 +85,8 @@ function noQuorum(facts: InspectedCluster): Finding[] {
 
 /** Whether the node's failover is on record, and waits for its return. */
 function isFailedOver({ members }: InspectedCluster, node: string): boolean {
-  const records = members.find(({ here }) => here)?.failovers?.takeovers ?? [];
-  return records.some((one) => one.lost === node && one.stage === "away");
+  const records = failoversOf(members);
+  return records.some((one) => one.fromNode === node && one.stage === "away");
 }
 
 /** The first failed site that has not been failed over. */

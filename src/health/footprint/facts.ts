@@ -4,7 +4,8 @@ import { basename, dirname } from "node:path/posix";
 import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { REPLICATED_FILE } from "../../model/protection/protection.ts";
-import { FAILOVERS_STATE, type Failover } from "../../model/records/failovers.ts";
+import { readFailovers } from "../../model/records/failover-file.ts";
+import type { FailoverRecord } from "../../model/records/failovers.ts";
 import { type HeldGuest, readHolds } from "../../model/records/holds.ts";
 import { RESTORES_STATE, type RestoreRecord } from "../../model/records/restores.ts";
 import { type DataSwitch, readOpenSwitches } from "../../model/records/switches.ts";
@@ -35,7 +36,7 @@ export interface FootprintFacts {
   readonly volumes: readonly Volume[];
   /** The space that only this snapshot takes, by its full name. */
   readonly snapshotSpace: ReadonlyMap<string, number>;
-  readonly failovers: readonly Failover[];
+  readonly failovers: readonly FailoverRecord[];
   readonly switches: readonly DataSwitch[];
   readonly restores: readonly RestoreRecord[];
   readonly holds: readonly HeldGuest[];
@@ -54,7 +55,7 @@ export async function readFootprintFacts(cluster: Cluster, node: PveNode): Promi
   const [datasets, snapshotSpace, failovers, switches, restores, holds] = await Promise.all([
     node.zfs.selected(names),
     readSnapshotSpace(node, names),
-    cluster.state(FAILOVERS_STATE).read(),
+    readFailovers(cluster.here),
     readOpenSwitches(config),
     cluster.state(RESTORES_STATE).read(),
     readHolds(node),
@@ -67,8 +68,7 @@ export async function readFootprintFacts(cluster: Cluster, node: PveNode): Promi
     volumes.push({ ...dataset, prefix, guest, role });
   }
   return {
-    ...{ node: node.name, config, volumes, snapshotSpace, switches, holds },
-    failovers: failovers?.takeovers ?? [],
+    ...{ node: node.name, config, volumes, snapshotSpace, switches, holds, failovers },
     restores: restores?.restores ?? [],
   };
 }

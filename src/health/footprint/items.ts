@@ -4,7 +4,7 @@ import { basename } from "node:path/posix";
 import { quote } from "../../host/ssh.ts";
 import { COMPARE_UNIT } from "../../model/protection/protection.ts";
 import {
-  type Failover,
+  type FailoverRecord,
   formatSavedData,
   isOpen,
   isWholeDisk,
@@ -110,7 +110,7 @@ function adviceForVolume(facts: FootprintFacts, volume: Volume): Advice | undefi
   // Until it has been compared, it may have the guest's last changes.
   const isCompared =
     !volume.snapshots.some((one) => isPin(one) && one.isHeld) &&
-    !facts.failovers.some((one) => one.guest === guest && one.lost === facts.node && isOpen(one));
+    !facts.failovers.some((one) => one.guest === guest && one.fromNode === facts.node && isOpen(one));
   if (!role || !isCompared) return undefined;
   if (role === "orphan")
     return destroy(
@@ -150,12 +150,12 @@ function adviceForSaved({ switches, failovers }: FootprintFacts, volume: Volume)
       );
 }
 
-function adviceForRecord(record: Failover): Advice {
+function adviceForRecord(record: FailoverRecord): Advice {
   if (isOpen(record) && !waitsForSpace(record)) {
-    const what = `the failover of guest ${record.guest}, which ends once its changes on ${record.lost} are saved`;
+    const what = `the failover of guest ${record.guest}, which ends once its changes on ${record.fromNode} are saved`;
     return advice("unfinished", what, "see what it is waiting for", "tailmox failover");
   }
-  const isWhole = record.kept.some(isWholeDisk) || oldDisksOf(record).length > 0;
+  const isWhole = record.savedDisks.some(isWholeDisk) || oldDisksOf(record).length > 0;
   const risk = isWhole ? " --accept-risk whole-disk" : "";
   const command = `tailmox failover --unreplicated ${nameOf(record)} --delete${risk}`;
   return advice("saved", formatSavedData(record), "delete this data permanently", command);
@@ -167,7 +167,8 @@ function adviceForSnapshot(facts: FootprintFacts, volume: Volume, snapshot: Snap
   const { name, guid, isHeld } = snapshot;
   const path = `${volume.name}@${name}`;
   const record = failovers.find(
-    (one) => one.kept.some(({ origin }) => origin === guid) || (isHeld && one.guest === guest && isOpen(one)),
+    (one) =>
+      one.savedDisks.some(({ origin }) => origin === guid) || (isHeld && one.guest === guest && isOpen(one)),
   );
   if (record) return adviceForRecord(record);
   if (isHeld && isPin(snapshot)) {

@@ -95,7 +95,7 @@ function guestEvent(
   if (failedOverFrom !== last.node && !wasLost)
     return [{ time: nowS, level: "good", text: `${title} migrated ${way}` }];
   // The failed node's own monitor learns of the failover only when that node returns.
-  const record = failoverRecords(facts).findLast((one) => one.guest === guest && one.lost === last.node);
+  const record = failoverRecords(facts).findLast((one) => one.guest === guest && one.fromNode === last.node);
   const time = record ? Math.min(nowS, Math.floor(record.takenMs / 1000)) : nowS;
   return [{ time, level: "advice", text: `${title} failed over ${way}` }];
 }

@@ -1,7 +1,7 @@
 /** The monitor's verdict on each guest. Its facts are read seldom, so it is computed only when they have been read again. */
 
 import { parseGuestConfigs } from "../../model/guests/guest-configs.ts";
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { failoversOf, type InspectedCluster } from "../../model/inspection/inspected.ts";
 import { verdictOf } from "../../model/placement/assessment.ts";
 import { parseNodeFacts } from "../../model/placement/node-facts.ts";
 import { fateOf } from "../../model/placement/storage-fate.ts";
@@ -73,7 +73,7 @@ export function watchProtection(): (facts: InspectedCluster, reports: Reports, n
         .filter(({ name, here }) => times.has(name) && (here || one.members.includes(name)))
         .every(({ name }) => seen.get(keyOf(one))?.get(name) !== times.get(name)),
     );
-    const failovers = facts.members.find(({ here }) => here)?.failovers?.takeovers ?? [];
+    const failovers = failoversOf(facts.members);
     // The fixes need the guest's node and its target, and would be chosen without the node that is missing.
     const { unreachable, disconnected } = missingNodes(facts);
     const canFix = unreachable.length + disconnected.length === 0;

@@ -10,7 +10,7 @@ import { CONFIG_PROBES } from "../../model/guests/guest-configs.ts";
 import { probesFor } from "../../model/inspection/node-probes.ts";
 import { NODE_PROBES } from "../../model/placement/node-facts.ts";
 import { ADJUSTMENTS_FILE } from "../../model/records/adjustments.ts";
-import { FAILOVERS_FILE } from "../../model/records/failovers.ts";
+import { FAILOVERS_FILE } from "../../model/records/failover-format.ts";
 import { NETWORK_UNIT } from "../../model/records/network-status.ts";
 import { ACTIONS_PROBE } from "./actions.ts";
 import { guestsProbe } from "./guests.ts";

@@ -3,9 +3,9 @@
 import { counted, longTime } from "../../format.ts";
 import type { GuestConfigs } from "../../model/guests/guest-configs.ts";
 import { failbackNodeOf } from "../../model/guests/left-out.ts";
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { failoversOf, type InspectedCluster } from "../../model/inspection/inspected.ts";
 import { formatAdjustments, verdictOf } from "../../model/placement/assessment.ts";
-import type { Failover } from "../../model/records/failovers.ts";
+import { type FailoverRecord, isDisplaced } from "../../model/records/failovers.ts";
 import { isScheduledVmid } from "../../model/test-failovers.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import { isMeantToRun } from "../../pve/guests/guest.ts";
@@ -20,9 +20,8 @@ export interface KnownGuests extends GuestFacts, GuestConfigs {
 }
 
 /** The records of real failovers, without those of restores and of data that a node has found by itself. */
-export function failoverRecords({ members }: InspectedCluster): Failover[] {
-  const all = members.find(({ here }) => here)?.failovers?.takeovers ?? [];
-  return all.filter(({ detected, failedBack }) => !detected && !failedBack);
+export function failoverRecords({ members }: InspectedCluster): FailoverRecord[] {
+  return failoversOf(members).filter((one) => one.cause === "failover" && isDisplaced(one));
 }
 
 /** The monitor reads the configurations less often than the list of guests, so that list says who owns them. */
@@ -167,11 +166,11 @@ function formatPoint(pointMs: number, isBackup: boolean, node: string, { failedA
 /** `times` is given while the outage lasts. Afterwards it no longer matters from which data the guest has started. */
 export function movedGuest(
   located: LocatedGuest,
-  records: readonly Failover[],
+  records: readonly FailoverRecord[],
   times?: Times,
 ): AffectedGuest {
   const { guest, running, failedOverFrom } = located;
-  const record = records.findLast((one) => one.guest === guest && one.lost === failedOverFrom);
+  const record = records.findLast((one) => one.guest === guest && one.fromNode === failedOverFrom);
   // A guest on shared storage has no recovery point.
   const pointMs = record?.copiedMs || undefined;
   return {

@@ -5,7 +5,7 @@ import { isStarting } from "../../model/inspection/node-facts.ts";
 import { inspectedSites } from "../../model/inspection/sites.ts";
 import { votesOf } from "../../model/inspection/votes.ts";
 import { isCovered, whyLocked } from "../../model/no-quorum/coverage.ts";
-import { isOpen, willBeStarted } from "../../model/records/failovers.ts";
+import { dueStart, isOpen, willBeStarted } from "../../model/records/failovers.ts";
 import { formatSite } from "../../model/sites/arguments.ts";
 import { siteWith } from "../../model/sites/sites.ts";
 import { sentenceOf } from "../finding.ts";
@@ -44,7 +44,7 @@ export function duringOutage(scene: Scene): Answer | undefined {
     .map((one) => movedGuest(one, records, loss));
   const handled = [
     ...moved.flatMap(({ failedOverFrom }) => failedOverFrom ?? []),
-    ...records.filter(isOpen).map((one) => one.lost),
+    ...records.filter(isOpen).map((one) => one.fromNode),
   ];
   const outage = { ...scene, failures, nodes, quorate, stranded, handled, failedAtMs };
   const common = { nodes, since: sinceMs === undefined ? null : Math.floor(sinceMs / 1000) };
@@ -189,7 +189,7 @@ function adviceOf(outage: Outage): Advice {
       told: [urgent],
     };
   // The monitor has no finding about this until it has read all nodes again.
-  if (failoverRecords(facts).some((one) => willBeStarted(one) && nodes.includes(one.lost)))
+  if (failoverRecords(facts).some((one) => willBeStarted(one) && nodes.includes(one.fromNode)))
     return {
       isPending: true,
       next: { text: "A failover has begun. To see its state", command: "tailmox failover" },
@@ -241,7 +241,7 @@ function ownStartCommand({ facts, known, located, quorate }: Outage): string | u
 function failoverAdvice(outage: Outage): Advice | undefined {
   const { facts, known, failures, stranded, handled } = outage;
   // The failover that is on record is going to start these.
-  const underWay = failoverRecords(facts).flatMap((one) => (isOpen(one) && one.mustStart ? one.guest : []));
+  const underWay = failoverRecords(facts).flatMap((one) => (isOpen(one) && dueStart(one) ? one.guest : []));
   const commands = failures.flatMap((failure) => {
     const own = stranded.filter(
       ({ guest, node }) => failure.nodes.includes(node) && !underWay.includes(guest),

@@ -4,9 +4,15 @@
  */
 
 import { counted, formatGuests } from "../../format.ts";
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { failoversOf, type InspectedCluster } from "../../model/inspection/inspected.ts";
 import { votesOf } from "../../model/inspection/votes.ts";
-import { describeSavedData, hasSavedData, isOpen, shortName } from "../../model/records/failovers.ts";
+import {
+  describeSavedData,
+  hasSavedData,
+  isOpen,
+  isRestorePoint,
+  shortName,
+} from "../../model/records/failovers.ts";
 import { copyCommand, mustBeCopied } from "../../pve/guests/guest.ts";
 import { causeOf } from "../diagnose.ts";
 import { type Finding, sentenceOf } from "../finding.ts";
@@ -81,7 +87,7 @@ function cutOff({ facts, findings, located, missing }: Scene): Answer | undefine
   if (!cause || missing.unreachable.length + missing.disconnected.length === 0) return undefined;
   const unseen = namesOf(missing.unreachable);
   // A self-hosted control server fails with its site. After a failover, the owner has said that this is what happened.
-  const hasFailedOver = failoverRecords(facts).some((one) => isOpen(one) && unseen.includes(one.lost));
+  const hasFailedOver = failoverRecords(facts).some((one) => isOpen(one) && unseen.includes(one.fromNode));
   if (cause.id === "no-internet" && hasFailedOver) return undefined;
   return {
     phase: "cut-off",
@@ -139,7 +145,7 @@ function returned(scene: Scene): Answer | undefined {
   const nodes = [...new Set(waiting.flatMap(({ failedOverFrom }) => failedOverFrom ?? []))];
   const ids = waiting.map(({ guest }) => guest);
   const records = failoverRecords(facts).filter(
-    ({ guest, lost }) => ids.includes(guest) && nodes.includes(lost),
+    ({ guest, fromNode }) => ids.includes(guest) && nodes.includes(fromNode),
   );
   const saving = records.filter(isOpen).map(({ guest }) => guest);
   const back = wayBack(scene, waiting);
@@ -167,8 +173,8 @@ function returned(scene: Scene): Answer | undefined {
   }
   // A failback ends the choice between the two histories, so the owner should see the other one first.
   // The records decide this, because the monitor has the finding only once it has read all nodes again.
-  const all = facts.members.find(({ here }) => here)?.failovers?.takeovers ?? [];
-  const kept = all.filter((one) => one.stage === "kept" && !one.reason && hasSavedData(one));
+  const all = failoversOf(facts.members);
+  const kept = all.filter((one) => one.stage === "closed" && !isRestorePoint(one) && hasSavedData(one));
   const unseen = kept.find((one) => records.includes(one));
   if (!unseen) return { ...answer, notes: back.notes, next: back.next };
   const afterwards = back.next.command === null ? [] : [`To fail back afterwards: ${back.next.command}`];

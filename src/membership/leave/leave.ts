@@ -1,12 +1,11 @@
 import { throwAll, UserError } from "../../errors.ts";
-import type { Host } from "../../host/host.ts";
-import { backupPath } from "../../host/host.ts";
+import { backupPath, type Host } from "../../host/host.ts";
 import { applySteps } from "../../host/step.ts";
-import type { Consent } from "../../host/ui.ts";
-import { agreed, type Ui } from "../../host/ui.ts";
+import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { assertSameNodes } from "../../model/membership.ts";
-import { type Failover, failoversWith, isOpen, nameOf } from "../../model/records/failovers.ts";
+import { failoversWith } from "../../model/records/failover-file.ts";
+import { type FailoverRecord, isOpen, isRestorePoint, nameOf } from "../../model/records/failovers.ts";
 import { readHolds } from "../../model/records/holds.ts";
 import { LEAVE_STATE, type Leaving } from "../../model/records/leave.ts";
 import { withShownLock } from "../../model/shown-lock.ts";
@@ -152,11 +151,11 @@ async function verify(here: Host, node: string, contact: Contact | undefined): P
   });
 }
 
-function hasFailover(failover: Failover): UserError {
-  if (failover.reason) {
-    const { guest, reason } = failover;
+function hasFailover(failover: FailoverRecord): UserError {
+  if (isRestorePoint(failover)) {
+    const { guest, cause } = failover;
     const data =
-      reason === "deleted"
+      cause === "deleted"
         ? `the disks of the deleted guest ${guest}`
         : `the state of guest ${guest} from before a restore`;
     return new UserError("E_COPY_IN_THE_WAY", `the cluster still keeps ${data}`, {
@@ -165,7 +164,7 @@ function hasFailover(failover: Failover): UserError {
     });
   }
   return new UserError("E_COPY_IN_THE_WAY", `the failover of guest ${failover.guest} is not finished`, {
-    likely: `leaving deletes replicas, and with them the guest's unreplicated changes on ${failover.lost}`,
+    likely: `leaving deletes replicas, and with them the guest's unreplicated changes on ${failover.fromNode}`,
     fix: isOpen(failover)
       ? "wait until tailmox failover (without arguments) shows that the unreplicated changes are saved"
       : `copy what you need from the unreplicated changes, then delete them permanently: tailmox failover --unreplicated ${nameOf(failover)} --delete`,

@@ -52,8 +52,8 @@ export async function readReversals(sides: readonly Side[]): Promise<Map<Side, R
 async function readFailovers({ members: [{ shell, facts }] }: Side) {
   const { decisions = [] } = usableState(DECISIONS_STATE, await shell.text(DECISIONS_STATE.path)) ?? {};
   // Earlier releases record no decisions.
-  const older = (facts.failovers?.takeovers ?? []).filter(
-    (one) => !one.detected && !one.reason && !decisions.some(({ guest }) => guest === one.guest),
+  const older = (facts.failovers?.records ?? []).filter(
+    (one) => one.cause === "failover" && !decisions.some(({ guest }) => guest === one.guest),
   );
   return [
     ...decisions.map(({ guest, id, replaces }) => ({ guest, ids: [id, ...replaces] })),

@@ -1,13 +1,13 @@
 import { UserError } from "../../errors.ts";
-import type { Reader } from "../../host/host.ts";
-import { backupPath } from "../../host/host.ts";
+import { backupPath, type Reader } from "../../host/host.ts";
 import { applySteps } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { assertSameNodes } from "../../model/membership.ts";
 import { type StrandedGuest, strandedGuests } from "../../model/placement/stranded.ts";
 import { formatAway } from "../../model/planned-absence.ts";
-import { failoversWith, isOpen } from "../../model/records/failovers.ts";
+import { failoversWith } from "../../model/records/failover-file.ts";
+import { isOpen } from "../../model/records/failovers.ts";
 import { SETTINGS_STATE } from "../../model/records/settings.ts";
 import { START_WITHOUT_QUORUM } from "../../model/settings/keys.ts";
 import { parseSettings } from "../../model/settings/settings.ts";
@@ -82,10 +82,10 @@ export async function removeFromCluster(
         ]
       : []),
     ...failovers
-      .filter((failover) => isOpen(failover) && failover.lost === node)
+      .filter((failover) => isOpen(failover) && failover.fromNode === node)
       .map(({ guest }) => `The unreplicated changes of guest ${guest} on ${node} will not be saved.`),
     ...failovers
-      .filter(({ reason, kept }) => reason === "deleted" && kept.some((one) => one.node === node))
+      .filter(({ cause, savedDisks }) => cause === "deleted" && savedDisks.some((one) => one.node === node))
       .map(({ guest }) => `The deleted guest ${guest} can no longer be restored from its disks on ${node}.`),
     ...formatAway(listed ? staying.filter(({ away }) => away?.catchesUp) : []),
     ...fencingWarnings(hasHaResources(await here.text(HA_RESOURCES), facts.parting.outOfHa), voters),

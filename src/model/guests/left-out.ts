@@ -5,7 +5,7 @@ import { isPendingSection, volumesOf } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { type AdjustmentRecord, isRecordOf, type SettingChange } from "../records/adjustments.ts";
-import type { Failover } from "../records/failovers.ts";
+import { type FailoverRecord, isDisplaced } from "../records/failovers.ts";
 import { isIsolated } from "./wiring.ts";
 
 type Guest = Pick<GuestSetup, "id" | "tool" | "home" | "settings" | "sections">;
@@ -40,11 +40,15 @@ export function failbackNodeOf(
   {
     adjustments,
     failovers,
-  }: { readonly adjustments: readonly AdjustmentRecord[]; readonly failovers: readonly Failover[] },
+  }: { readonly adjustments: readonly AdjustmentRecord[]; readonly failovers: readonly FailoverRecord[] },
   guest: Guest,
 ): string | undefined {
-  const own = failovers.filter((one) => one.guest === guest.id && !one.detected && !one.failedBack);
-  return originOf(adjustments, guest) ?? own.toSorted((one, other) => one.takenMs - other.takenMs)[0]?.lost;
+  const own = failovers.filter(
+    (one) => one.guest === guest.id && one.cause === "failover" && isDisplaced(one),
+  );
+  return (
+    originOf(adjustments, guest) ?? own.toSorted((one, other) => one.takenMs - other.takenMs)[0]?.fromNode
+  );
 }
 
 /** Returns undefined if the guest has not failed over from that node, or has failed back since. */

@@ -17,7 +17,8 @@ import type { ProbedNeeds } from "../guests/probed-needs.ts";
 import type { Applied } from "../records/applied.ts";
 import type { Shaping } from "../records/bandwidth.ts";
 import type { Conflict } from "../records/conflicts.ts";
-import type { FailoverRecords } from "../records/failovers.ts";
+import type { FailoverFile } from "../records/failover-format.ts";
+import type { FailoverRecord } from "../records/failovers.ts";
 import type { Protection } from "../records/holds.ts";
 import type { SyncProgress } from "../records/initial-syncs.ts";
 import type { movingTo } from "../records/lan-move.ts";
@@ -134,7 +135,7 @@ export interface InspectedNode {
   readonly unhealthyPools?: ReadonlyMap<string, string>;
   readonly initialSyncs?: readonly SyncProgress[];
   readonly untriedJobs?: readonly ReplicaId[];
-  readonly failovers?: FailoverRecords | undefined;
+  readonly failovers?: FailoverFile | undefined;
   readonly scheduledTests?: ScheduledTests | undefined;
   readonly conflicts?: readonly Conflict[] | undefined;
   /** What the node could not apply of the settings, and the time by its clock. */
@@ -201,4 +202,9 @@ export interface OtherHost {
   readonly address: string;
   /** The host's corosync.conf, or undefined if it is standalone. */
   readonly conf: string | undefined;
+}
+
+/** The records as this node sees them. A damaged file has none, and is a finding of its own. */
+export function failoversOf(members: readonly InspectedNode[]): readonly FailoverRecord[] {
+  return members.find(({ here }) => here)?.failovers?.records ?? [];
 }

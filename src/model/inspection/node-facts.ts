@@ -29,7 +29,7 @@ import { parseBootNeeds } from "../guests/probed-needs.ts";
 import { APPLIED_STATE } from "../records/applied.ts";
 import { parseShaping } from "../records/bandwidth.ts";
 import { parseConflicts } from "../records/conflicts.ts";
-import { parseFailovers } from "../records/failovers.ts";
+import { FAILOVERS_STATE } from "../records/failover-format.ts";
 import { protectionOf } from "../records/holds.ts";
 import { initialSyncs } from "../records/initial-syncs.ts";
 import { movingTo } from "../records/lan-move.ts";
@@ -166,7 +166,7 @@ export function factsOf(
       nowMs: gathered.clockMs,
     },
     scheduledTests: usableState(TESTS_STATE, text("scheduledTests")),
-    failovers: parseFailovers(text("takeovers") ?? ""),
+    failovers: usableState(FAILOVERS_STATE, text("takeovers")),
     protection: protectionOf(node.name, owners ?? new Map(), text, answer("giveWay")),
     hasFailoverService: answer("takeoverUnit") && text("takeoverUnit") !== undefined,
     network: {

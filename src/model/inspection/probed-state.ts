@@ -2,7 +2,7 @@ import type { UserError } from "../../errors.ts";
 import { type StateFile, stateError, usableState } from "../../host/state-file.ts";
 import { BANDWIDTH_STATE } from "../records/bandwidth.ts";
 import { CONFLICTS_STATE } from "../records/conflicts.ts";
-import { FAILOVERS_STATE } from "../records/failovers.ts";
+import { FAILOVERS_STATE } from "../records/failover-format.ts";
 import { HOLDS_STATE } from "../records/holds.ts";
 import { QUEUE_STATE } from "../records/initial-syncs.ts";
 import { LAN_STATE } from "../records/lan-move.ts";

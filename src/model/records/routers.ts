@@ -22,6 +22,3 @@ export const ROUTERS_STATE: StateFile<{ routers: RouterRecord[] }> = {
   records: "the routers that were failed over, and that return to their node if they run there",
   fix: `run mv ${ROUTERS_FILE} /root/. A router then returns only with tailmox failback`,
 };
-
-/** This `trouble` marks the failover record of a router that is left running. An earlier release would drop a field. */
-export const ROUTER_RUNS = "it is that node's router, and still runs there";

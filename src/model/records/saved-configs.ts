@@ -6,10 +6,10 @@
 import type { Host, Reader } from "../../host/host.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
-import { type Failover, nameOf } from "./failovers.ts";
+import { type FailoverRecord, nameOf } from "./failovers.ts";
 
 /** A record of saved data, its name, or a scheduled point. */
-type Saved = Pick<Failover, "guest" | "takenMs"> | string | PointId;
+type Saved = Pick<FailoverRecord, "guest" | "takenMs"> | string | PointId;
 
 interface PointId {
   readonly guest: string;

@@ -1,8 +1,8 @@
 import { z } from "zod";
+import { longTime } from "../../format.ts";
 import { line } from "../../host/json.ts";
 import type { StateFile } from "../../host/state-file.ts";
 import { nodeName } from "../../pve/membership.ts";
-import type { TestFailover } from "./failovers.ts";
 
 export const TEST_UNIT = "tailmox-test-failover.service";
 
@@ -13,6 +13,32 @@ export const NO_TEST_TAG = "tailmox-no-test";
 export const FIRST_SCHEDULED_VMID = 999_999_500;
 
 const guest = z.string().regex(/^\d{1,9}$/);
+
+/** The result of `failover --test` for one node. It is stored with the failovers. */
+export const testFailoverJson = z.object({
+  node: nodeName,
+  atMs: z.number(),
+  guests: z.array(
+    z.object({
+      guest,
+      on: nodeName.nullable(),
+      ok: z.boolean(),
+      /** The result as a message. */
+      words: line,
+      startMs: z.number(),
+      ageMs: z.number(),
+    }),
+  ),
+});
+export type TestFailover = z.output<typeof testFailoverJson>;
+
+export function formatTestFailover({ guests }: TestFailover): string {
+  const good = guests.filter(({ ok }) => ok);
+  const count = `${good.length} of ${guests.length} ${guests.length === 1 ? "guest" : "guests"} started`;
+  if (good.length === 0) return count;
+  const slowest = Math.ceil(Math.max(...good.map(({ startMs }) => startMs)) / 1000);
+  return `${count}${good.length === 1 ? "" : ", each"} within ${slowest} s, with data up to ${longTime(Math.max(...good.map(({ ageMs }) => ageMs)))} old`;
+}
 
 const queuedJson = z.object({
   guest,

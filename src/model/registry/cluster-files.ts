@@ -3,7 +3,7 @@ import { BACKUP_JOBS_STATE } from "../records/backup-jobs.ts";
 import { BANDWIDTH_STATE } from "../records/bandwidth.ts";
 import { CONFLICTS_STATE } from "../records/conflicts.ts";
 import { DECISIONS_STATE } from "../records/decisions.ts";
-import { FAILOVERS_STATE } from "../records/failovers.ts";
+import { FAILOVERS_STATE } from "../records/failover-format.ts";
 import { LAN_STATE } from "../records/lan-move.ts";
 import { migrationState } from "../records/migration.ts";
 import { NETWORK_STATE } from "../records/network.ts";

@@ -15,7 +15,9 @@ import { haveSameMarks, marksOf } from "../../pve/guests/identity.ts";
 import type { ReplicationJob } from "../../pve/replication/jobs.ts";
 import { MIN_LIMIT_MBIT } from "../../pve/replication/replication.ts";
 import { openState } from "../records/access.ts";
-import { FAILOVERS_FILE, failoversIn, isOpen } from "../records/failovers.ts";
+import { failoversIn } from "../records/failover-file.ts";
+import { FAILOVERS_FILE } from "../records/failover-format.ts";
+import { isOpen } from "../records/failovers.ts";
 import type { InitialSync } from "../records/initial-syncs.ts";
 import { type KnownJob, type LostJob, REPLICAS_STATE, type ReplicaRecord } from "../records/replicas.ts";
 import type { Settings } from "../settings/settings.ts";
@@ -139,8 +141,8 @@ export function hasNoReplicaTag(guest: Pick<GuestSetup, "settings">): boolean {
 
 /** Throws E_TAKEOVER if the records of failovers cannot be used. */
 export async function readFailedOver(reader: Reader): Promise<Set<string>> {
-  const { takeovers } = failoversIn(await reader.text(FAILOVERS_FILE));
-  return new Set(takeovers.filter(isOpen).map(({ guest }) => guest));
+  const { records } = failoversIn(await reader.text(FAILOVERS_FILE));
+  return new Set(records.filter(isOpen).map(({ guest }) => guest));
 }
 
 /** Throws E_STATE_FILE. */

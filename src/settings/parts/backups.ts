@@ -7,7 +7,8 @@ import type { Part } from "../../model/parts/part.ts";
 import { type BackupGap, covers, findBackupGaps } from "../../model/placement/backup-gaps.ts";
 import type { Problem } from "../../model/problem.ts";
 import { BACKUP_JOBS_STATE } from "../../model/records/backup-jobs.ts";
-import { FAILOVERS_STATE } from "../../model/records/failovers.ts";
+import { readFailovers } from "../../model/records/failover-file.ts";
+import { isDisplaced } from "../../model/records/failovers.ts";
 import { type BackupJob, readBackupJobs } from "../../pve/guests/backup-jobs.ts";
 
 export const backupJobsPart: Part = {
@@ -49,10 +50,10 @@ export const backupJobsPart: Part = {
 
 /** Where guests were before anything was recorded, as far as a job that names them or a failover tells. */
 async function unrecordedOrigins(cluster: Cluster, jobs: readonly BackupJob[], guests: readonly string[]) {
-  const { takeovers = [] } = (await cluster.state(FAILOVERS_STATE).read()) ?? {};
+  const records = await readFailovers(cluster.here);
   return guests.flatMap((guest) => {
     const from =
-      takeovers.find((one) => one.guest === guest && !one.failedBack)?.lost ??
+      records.find((one) => one.guest === guest && isDisplaced(one))?.fromNode ??
       jobs.find((job) => job.options.has("vmid") && job.selects(guest))?.options.get("node");
     return from === undefined ? [] : [[guest, from] as const];
   });

@@ -1,7 +1,8 @@
 import { basename } from "node:path";
 import { parseState } from "../../../src/host/state-file.ts";
 import { ADJUSTMENTS_STATE } from "../../../src/model/records/adjustments.ts";
-import { FAILOVERS_FILE, failoversIn } from "../../../src/model/records/failovers.ts";
+import { failoversIn } from "../../../src/model/records/failover-file.ts";
+import { FAILOVERS_FILE } from "../../../src/model/records/failover-format.ts";
 import type { Database } from "../database.ts";
 import { THIN_POOL } from "../programs/guests.ts";
 import type { Simulator } from "../simulator.ts";
@@ -117,8 +118,8 @@ function isRecorded({ files }: Database, node: string, volid: string): boolean {
   const { records = [] } = parseState(ADJUSTMENTS_STATE, files.get(ADJUSTMENTS_STATE.path)) ?? {};
   return (
     records.some((one) => one.node === node && one.adjustments.some(({ was }) => was?.includes(volid))) ||
-    failoversIn(files.get(FAILOVERS_FILE)).takeovers.some(
-      (one) => one.lost === node && one.disks?.includes(volid),
+    failoversIn(files.get(FAILOVERS_FILE)).records.some(
+      (one) => one.fromNode === node && one.oldDisks?.includes(volid),
     )
   );
 }

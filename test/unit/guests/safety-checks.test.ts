@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { comparePass } from "../../../src/guests/failover/holds.ts";
 import { freeVolume } from "../../../src/guests/failover/old-disks.ts";
 import { serveFailovers } from "../../../src/guests/failover/service.ts";
-import { FAILOVERS_FILE, type Failover } from "../../../src/model/records/failovers.ts";
+import { FAILOVERS_FILE, type StoredFailover } from "../../../src/model/records/failover-format.ts";
 import { faults } from "../../sim/faults.ts";
 import { THIN_POOL } from "../../sim/programs/guests.ts";
 import { JOBS } from "../../sim/programs/replication.ts";
@@ -29,18 +29,18 @@ import { diskOn } from "./replication/simulated.ts";
  * its check is removed, or if the check's error is swallowed.
  */
 
-const OPEN: Failover = {
+const OPEN: StoredFailover = {
   ...{ guest: "100", lost: "pve1", keeper: "pve2", takenMs: 2e6, copiedMs: 1e6, endedMs: 1.6e6 },
   ...{ pools: [POOL], jobs: ["100-0"], mustStart: false, stage: "away", kept: [] },
 };
 
 /** An earlier failover, whose saved data is a clone of the snapshot with this guid. */
-function savedFrom(origin: string | undefined): Failover {
+function savedFrom(origin: string | undefined): StoredFailover {
   const kept = [{ node: "pve1", dataset: `${POOL}/kept-100-old`, bytes: 1, origin }];
   return { ...OPEN, takenMs: 1.8e6, stage: "kept", kept };
 }
 
-function setRecords(sim: Simulator, ...takeovers: readonly Failover[]): void {
+function setRecords(sim: Simulator, ...takeovers: readonly StoredFailover[]): void {
   sim.node("pve2").write(FAILOVERS_FILE, JSON.stringify({ schemaVersion: 1, takeovers, rehearsals: [] }));
 }
 

@@ -4,6 +4,7 @@ import { listLines } from "../../../src/guests/replication/list-lines.ts";
 import { diagnoseCluster, repairCluster } from "../../../src/health/doctor.ts";
 import { openCluster } from "../../../src/model/cluster.ts";
 import { ADJUSTMENTS_STATE } from "../../../src/model/records/adjustments.ts";
+import { decodeFailover } from "../../../src/model/records/failover-format.ts";
 import { isOpen } from "../../../src/model/records/failovers.ts";
 import { JOBS } from "../../sim/programs/replication.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
@@ -126,7 +127,7 @@ test("nobody is told to enable the job that a failover has paused", () =>
     await sim.run("pve2", failover());
     failing(sim, /zfs (?:snapshot|hold|clone|send)/);
     await sim.boot("pve1");
-    expect(records(sim).filter(isOpen)).toHaveLength(1);
+    expect(records(sim).map(decodeFailover).filter(isOpen)).toHaveLength(1);
     expect(await findings(sim, /^guest|disabled/)).toEqual([]);
     sim.node("pve1").volumes.clear();
     expect(await findings(sim, /^guest|disabled/)).toEqual([]);

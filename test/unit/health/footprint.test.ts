@@ -4,7 +4,7 @@ import { testFailover } from "../../../src/guests/failover/test-failover.ts";
 import { diagnoseCluster } from "../../../src/health/doctor.ts";
 import { footprintLines, readFootprint } from "../../../src/health/footprint/report.ts";
 import { openCluster } from "../../../src/model/cluster.ts";
-import { FAILOVERS_FILE } from "../../../src/model/records/failovers.ts";
+import { FAILOVERS_FILE } from "../../../src/model/records/failover-format.ts";
 import { fillPool } from "../../sim/pool-space.ts";
 import { POOL, takeSnapshot } from "../../sim/programs/zfs.ts";
 import { type Simulator, simulate, type Work } from "../../sim/simulator.ts";

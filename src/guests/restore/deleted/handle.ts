@@ -10,7 +10,8 @@ import { clock } from "../../../host/clock.ts";
 import { because } from "../../../host/unattended.ts";
 import type { Cluster } from "../../../model/cluster.ts";
 import { hasConflict } from "../../../model/merge/conflicts.ts";
-import { type Failover, isOpen, isWholeDisk } from "../../../model/records/failovers.ts";
+import { readFailovers } from "../../../model/records/failover-file.ts";
+import { type FailoverRecord, isOfOutage, isOpen, isWholeDisk } from "../../../model/records/failovers.ts";
 import { saveConfig } from "../../../model/records/saved-configs.ts";
 import { AWAITS_OWNER, isSetAside } from "../../../model/splits/set-aside.ts";
 import { readOwner } from "../../../pve/files/pve-files.ts";
@@ -25,7 +26,6 @@ import { savedName } from "../../failover/in-place.ts";
 import { withoutLeftDisks } from "../../failover/left-disks.ts";
 import { readStray, readVolumes } from "../../failover/pins.ts";
 import type { Pending } from "../../failover/reconcile.ts";
-import { readFailovers } from "../../failover/records.ts";
 import { whyStranded } from "../../failover/save.ts";
 import { isCloudInitName, isOfJob } from "../../failover/unreplicated.ts";
 import { dropCopy, listCopies } from "./copies.ts";
@@ -109,14 +109,14 @@ async function handleFormer(
   // Such a volume may be the new disk of a guest that is being created here, which .vmlist shows up to a second later.
   if (found.some(({ snapshots }) => snapshots.length === 0)) await clock.sleep(1_500);
 
-  const records = (await readFailovers(cluster.here)).filter((one) => one.guest === guest);
+  const records = await readFailovers(cluster.here, guest);
   // A job may still bring the old disks here while a restore reads its archive.
   const mayHaveReplica = found.length > 0 || findJob(before, { guest, target: node.name }) !== undefined;
   const obsolete = mayHaveReplica ? await selectBetweenTasks(cluster, node, former, found, records) : NOTHING;
   if (typeof obsolete === "string" || "state" in obsolete) return obsolete;
   const begun = findBegun(records, guest, node.name);
   if (obsolete.volumes.length > 0 || begun) {
-    const isRestored = (begun ?? obsolete).reason === "restore";
+    const isRestored = (begun ?? obsolete).cause === "replaced";
     const why = `guest ${guest} was ${isRestored ? "restored from a backup" : "deleted"}, and replication would destroy its old replica`;
     await because(why, () => setAside(cluster, node, former, obsolete));
     if (isRestored) await replicateSoon(cluster, guest, node.name);
@@ -125,7 +125,7 @@ async function handleFormer(
   return "done";
 }
 
-const NOTHING: Obsolete = { volumes: [], reason: "deleted" };
+const NOTHING: Obsolete = { volumes: [], cause: "deleted" };
 
 /** A configuration that is read during a task may be a stub, even without a lock (docs/facts/proxmox.md#restoring-a-backup). */
 async function selectBetweenTasks(
@@ -133,7 +133,7 @@ async function selectBetweenTasks(
   node: PveNode,
   former: Former,
   found: readonly Dataset[],
-  records: readonly Failover[],
+  records: readonly FailoverRecord[],
 ): Promise<Obsolete | Outcome> {
   const config = await cluster.config();
   const home = config.homes.get(former.guest);
@@ -151,7 +151,7 @@ interface Facts {
   readonly config: ClusterConfig;
   /** The volumes on this node that may be of the former guest. */
   readonly found: readonly Dataset[];
-  readonly records: readonly Failover[];
+  readonly records: readonly FailoverRecord[];
   /** The tasks with this VMID on the node that has it now. */
   readonly tasks: readonly ListedTask[];
 }
@@ -203,10 +203,10 @@ async function selectVolumes(
   const stranded = present && live && whyStranded(present, own, live.volumes);
   if (stranded) return waiting(stranded);
   if (isRestored)
-    return (await hasOwnChanges(node, replicas)) ? "compare" : { volumes: replicas, reason: "restore" };
+    return (await hasOwnChanges(node, replicas)) ? "compare" : { volumes: replicas, cause: "replaced" };
   // Nothing explains why this guest has other disks, so the owner has to learn that the replica may be newer.
   const isUnexplained = hasMarks && hasJob && volumes.some(({ snapshots }) => snapshots.some(isOfJob));
-  return isUnexplained && !findBegun(records, guest, node.name) ? "compare" : { volumes, reason: "deleted" };
+  return isUnexplained && !findBegun(records, guest, node.name) ? "compare" : { volumes, cause: "deleted" };
 }
 
 async function readPresent(config: ClusterConfig, guest: string): Promise<GuestSetup | undefined> {
@@ -235,7 +235,7 @@ export async function dropEarlier(
   guest: string,
   pools: readonly string[],
 ): Promise<Pending | undefined> {
-  const records = (await readFailovers(cluster.here)).filter((one) => one.guest === guest);
+  const records = await readFailovers(cluster.here, guest);
   const saving = openOn(node, records);
   if (saving) return saving;
   const volumes = await readVolumes(node, { guest, pools: [], otherPools: [...pools] });
@@ -256,16 +256,16 @@ async function addToFailover(
   node: PveNode,
   text: string,
   named: readonly string[],
-  records: readonly Failover[],
+  records: readonly FailoverRecord[],
 ): Promise<Pending | undefined> {
   const record = records.findLast(
     (one) =>
-      !one.isUndone &&
-      one.kept.some(
-        (kept) =>
-          kept.node === node.name &&
-          isWholeDisk(kept) &&
-          named.some((name) => savedName(one, name) === kept.dataset),
+      isOfOutage(one) &&
+      one.savedDisks.some(
+        (disk) =>
+          disk.node === node.name &&
+          isWholeDisk(disk) &&
+          named.some((name) => savedName(one, name) === disk.dataset),
       ),
   );
   const saving = openOn(node, records);
@@ -273,8 +273,8 @@ async function addToFailover(
   return saving;
 }
 
-function openOn({ name }: PveNode, records: readonly Failover[]): Pending | undefined {
-  if (!records.some((one) => one.lost === name && isOpen(one))) return undefined;
+function openOn({ name }: PveNode, records: readonly FailoverRecord[]): Pending | undefined {
+  if (!records.some((one) => one.fromNode === name && isOpen(one))) return undefined;
   return { state: "saving", reason: `the changes on ${name} have not been saved yet` };
 }
 

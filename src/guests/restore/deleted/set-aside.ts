@@ -11,7 +11,13 @@
 import { dirname } from "node:path/posix";
 import { clock } from "../../../host/clock.ts";
 import type { Cluster } from "../../../model/cluster.ts";
-import { type Failover, freeTime, isOpen } from "../../../model/records/failovers.ts";
+import {
+  deleteFailover,
+  editFailovers,
+  readFailovers,
+  setSavedDisks,
+} from "../../../model/records/failover-file.ts";
+import { type FailoverRecord, freeTime, nameOf } from "../../../model/records/failovers.ts";
 import { deleteSavedConfig, saveConfig } from "../../../model/records/saved-configs.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import type { Dataset } from "../../../storage/zfs/datasets.ts";
@@ -19,25 +25,26 @@ import { lastSyncMs } from "../../../storage/zfs/names.ts";
 import { Batch } from "../../failover/batch.ts";
 import { savedName } from "../../failover/in-place.ts";
 import { isPin, readSaved } from "../../failover/pins.ts";
-import { editRecords, readFailovers, updateFailovers } from "../../failover/records.ts";
 import { listSaved } from "../../failover/save.ts";
 
-/** Finds the record between steps 1 and 3. It cannot rely on `reason`, which an earlier release drops. */
-export function findBegun(records: readonly Failover[], guest: string, node: string): Failover | undefined {
+/** Finds the record between steps 1 and 3. */
+export function findBegun(
+  records: readonly FailoverRecord[],
+  guest: string,
+  node: string,
+): FailoverRecord | undefined {
   return records.find(
     (one) =>
       one.guest === guest &&
-      one.lost === node &&
-      one.isUndone &&
-      one.detected &&
-      !isOpen(one) &&
-      one.kept.length === 0,
+      one.fromNode === node &&
+      (one.cause === "deleted" || one.cause === "replaced") &&
+      one.savedDisks.length === 0,
   );
 }
 
 export interface Obsolete {
   readonly volumes: readonly Dataset[];
-  readonly reason: NonNullable<Failover["reason"]>;
+  readonly cause: "deleted" | "replaced";
 }
 
 /** `text` is the guest's last configuration. Without `volumes`, this only finishes a record that was begun. */
@@ -45,10 +52,10 @@ export async function setAside(
   cluster: Cluster,
   node: PveNode,
   { guest, text }: { readonly guest: string; readonly text: string },
-  { volumes, reason }: Obsolete,
+  { volumes, cause }: Obsolete,
 ): Promise<void> {
   const remaining = await endTransfers(cluster, node, guest, volumes);
-  if (remaining.length > 0) await begin(cluster, node.name, guest, { volumes: remaining, reason });
+  if (remaining.length > 0) await begin(cluster, node.name, guest, { volumes: remaining, cause });
   const record = findBegun(await readFailovers(cluster.here), guest, node.name);
   if (!record) return;
   await saveConfig(cluster.here, record, text);
@@ -61,13 +68,10 @@ export async function setAside(
     await node.zfs.destroySnapshots(name, empty);
     await node.zfs.releaseHeld(name, pins);
   }
-  const kept = await listSaved([node], record);
-  if (kept.length === 0) await deleteSavedConfig(cluster.here, record);
-  await updateFailovers(
-    cluster,
-    [record],
-    kept.length > 0 ? { kept, reason: record.reason ?? reason } : undefined,
-  );
+  const savedDisks = await listSaved([node], record);
+  if (savedDisks.length > 0) return setSavedDisks(cluster.here, record, savedDisks);
+  await deleteSavedConfig(cluster.here, record);
+  await deleteFailover(cluster.here, nameOf(record));
 }
 
 /** Returns the volumes that still exist afterwards. One that was receiving its first stream does not. */
@@ -87,19 +91,18 @@ async function endTransfers(
   return read();
 }
 
-async function begin(cluster: Cluster, node: string, guest: string, { volumes, reason }: Obsolete) {
+async function begin(cluster: Cluster, node: string, guest: string, { volumes, cause }: Obsolete) {
   const nowMs = clock.now();
   const copiedMs = timeOfData(volumes) ?? nowMs;
   const pools = volumes.map(({ name }) => dirname(name));
-  await editRecords(cluster, `note the former replica of guest ${guest} on ${node}`, ({ takeovers }) => {
-    const begun = findBegun(takeovers, guest, node);
-    const record: Failover = begun ?? {
-      ...{ guest, lost: node, keeper: node, takenMs: freeTime(takeovers, guest, nowMs) },
-      ...{ copiedMs, endedMs: copiedMs, pools: [], jobs: [], mustStart: false, kept: [] },
-      ...{ stage: "shown", reason, failedBack: true, isUndone: true, detected: true },
+  await editFailovers(cluster.here, `note the former replica of guest ${guest} on ${node}`, (all) => {
+    const begun = findBegun(all, guest, node);
+    const record: FailoverRecord = begun ?? {
+      ...{ guest, fromNode: node, serviceNode: node, takenMs: freeTime(all, guest, nowMs) },
+      ...{ copiedMs, endedMs: copiedMs, pools: [], savedDisks: [], stage: "inspected", cause },
     };
-    const others = takeovers.filter((one) => one !== begun);
-    return { takeovers: [...others, { ...record, pools: [...new Set([...record.pools, ...pools])] }] };
+    const others = all.filter((one) => one !== begun);
+    return [...others, { ...record, pools: [...new Set([...record.pools, ...pools])] }];
   });
 }
 

@@ -2,7 +2,7 @@
 
 import { clock } from "../../../host/clock.ts";
 import type { Cluster } from "../../../model/cluster.ts";
-import { type Failover, nameOf } from "../../../model/records/failovers.ts";
+import { type FailoverRecord, nameOf } from "../../../model/records/failovers.ts";
 import { POINTS_STATE, type Trouble } from "../../../model/records/restore-points.ts";
 import { RESTORE_POINTS } from "../../../model/settings/keys.ts";
 import type { Retention } from "../../../model/settings/retention.ts";
@@ -31,8 +31,8 @@ export async function readDuties(cluster: Cluster, node: string, settings: Setti
   const untidy: PointGuest[] = [];
   for (const guest of guests) if (await isUntidy(cluster, guest, retention)) untidy.push(guest);
   const due = guests.filter((guest) => retention && needsPoint(guest, retention, clock.now()));
-  const old = (await listExpired(cluster, settings)).filter(({ lost }) => lost === node);
-  const expired: Failover[] = [];
+  const old = (await listExpired(cluster, settings)).filter(({ fromNode }) => fromNode === node);
+  const expired: FailoverRecord[] = [];
   for (const one of old)
     if (!isResting(recorded, nameOf(one), "expire") && (await mayExpire(cluster, one))) expired.push(one);
   const ids = (list: readonly PointGuest[]) => list.map(({ id }) => id);

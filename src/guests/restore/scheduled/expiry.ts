@@ -8,41 +8,40 @@ import { noJournal } from "../../../host/log.ts";
 import type { Ui } from "../../../host/ui.ts";
 import { because } from "../../../host/unattended.ts";
 import type { Cluster } from "../../../model/cluster.ts";
-import { type Failover, formatSavedData, isOpen, nameOf } from "../../../model/records/failovers.ts";
+import { readFailovers } from "../../../model/records/failover-file.ts";
+import { type FailoverRecord, formatSavedData, nameOf } from "../../../model/records/failovers.ts";
 import { KEEP_DELETED } from "../../../model/settings/keys.ts";
 import type { Settings } from "../../../model/settings/settings.ts";
 import { readSnapshotUses } from "../../../storage/zfs/dependents.ts";
-import { readFailovers } from "../../failover/records.ts";
 import { deleteSavedData } from "../../failover/saved-data.ts";
 import { isOfJob } from "../../failover/unreplicated.ts";
 import { isSwitching } from "./obstacles.ts";
 
 /** The records of all nodes whose period has passed. */
-export async function listExpired({ here }: Cluster, settings: Settings): Promise<Failover[]> {
+export async function listExpired({ here }: Cluster, settings: Settings): Promise<FailoverRecord[]> {
   const periodMs = settings.peek(KEEP_DELETED) ?? Number.POSITIVE_INFINITY;
   if (periodMs === Number.POSITIVE_INFINITY) return [];
   // The last sync has its time from another node, in case this node's clock was behind at the deletion.
   return (await readFailovers(here)).filter(
     (one) =>
-      (one.reason === "deleted" || (one.reason === "restore" && one.detected)) &&
-      !isOpen(one) &&
+      (one.cause === "deleted" || one.cause === "replaced") &&
       Math.max(one.takenMs, one.copiedMs) + periodMs <= clock.now(),
   );
 }
 
 /** Whether the time can be trusted, the data is a replica, and nothing needs it. */
-export async function mayExpire(cluster: Cluster, record: Failover): Promise<boolean> {
+export async function mayExpire(cluster: Cluster, record: FailoverRecord): Promise<boolean> {
   return (await obstacleTo(cluster, record, cluster.here)) === undefined;
 }
 
 /** The line of an expired record in the setting's preview. What is only put off needs consent too. */
-export async function describeExpired(cluster: Cluster, record: Failover): Promise<string> {
-  const bytes = record.kept.reduce((sum, one) => sum + one.bytes, 0);
-  const data = `${formatSavedData(record)} on ${record.lost} (${size(bytes)})`;
+export async function describeExpired(cluster: Cluster, record: FailoverRecord): Promise<string> {
+  const bytes = record.savedDisks.reduce((sum, one) => sum + one.bytes, 0);
+  const data = `${formatSavedData(record)} on ${record.fromNode} (${size(bytes)})`;
   const obstacle = await cluster
-    .node(record.lost)
+    .node(record.fromNode)
     .then((node) => obstacleTo(cluster, record, node))
-    .catch(() => ({ until: `${record.lost} answers` }));
+    .catch(() => ({ until: `${record.fromNode} answers` }));
   return obstacle === "only copy"
     ? `This leaves ${data} alone, because one disk was never replicated and may have no other copy.`
     : `!! This permanently deletes ${data} ${obstacle ? `as soon as ${obstacle.until}` : "now"}.`;
@@ -51,14 +50,14 @@ export async function describeExpired(cluster: Cluster, record: Failover): Promi
 /** `deleter` is the node whose clock decides. */
 async function obstacleTo(
   cluster: Cluster,
-  record: Failover,
+  record: FailoverRecord,
   deleter: Reader,
 ): Promise<"only copy" | { readonly until: string } | undefined> {
   let hasClones = false;
-  const own = record.kept.map(({ dataset }) => dataset);
-  for (const [name, kept] of Map.groupBy(record.kept, ({ node }) => node)) {
+  const own = record.savedDisks.map(({ dataset }) => dataset);
+  for (const [name, savedDisks] of Map.groupBy(record.savedDisks, ({ node }) => node)) {
     if (!(await cluster.isOnline(name))) return { until: `${name} is online` };
-    const datasets = kept.map(({ dataset }) => dataset);
+    const datasets = savedDisks.map(({ dataset }) => dataset);
     const node = await cluster.node(name);
     const snapshots = await readSnapshotUses(node, datasets);
     hasClones ||= snapshots.some(({ clones }) => clones.some((clone) => !own.includes(clone)));
@@ -69,10 +68,10 @@ async function obstacleTo(
   if (hasClones) return { until: "nothing is a clone of that data" };
   if (await isSwitching(await cluster.config(), record.guest)) return { until: "the restore has ended" };
   const isOnTime = (await readClockSync(deleter)) === "synchronised";
-  return isOnTime ? undefined : { until: `the clock of ${record.lost} is synchronised` };
+  return isOnTime ? undefined : { until: `the clock of ${record.fromNode} is synchronised` };
 }
 
-export async function expire(cluster: Cluster, record: Failover): Promise<void> {
+export async function expire(cluster: Cluster, record: FailoverRecord): Promise<void> {
   const id = nameOf(record);
   const options = { id, command: "restore", yes: true, dryRun: false, acceptRisks: ["whole-disk"] } as const;
   await because(`the period of the setting ${KEEP_DELETED.key} has passed`, () =>

@@ -3,6 +3,7 @@
 import { clock } from "../../../host/clock.ts";
 import { routinely } from "../../../host/unattended.ts";
 import type { Cluster } from "../../../model/cluster.ts";
+import { readFailovers } from "../../../model/records/failover-file.ts";
 import { isOpen } from "../../../model/records/failovers.ts";
 import { deleteSavedConfig, listPointConfigs } from "../../../model/records/saved-configs.ts";
 import type { Retention } from "../../../model/settings/retention.ts";
@@ -12,7 +13,6 @@ import { otherPoolsOf } from "../../../pve/guests/storage.ts";
 import { jobsOf, type ReplicationJob } from "../../../pve/replication/jobs.ts";
 import { isInUse, readSnapshotUses, type SnapshotUse } from "../../../storage/zfs/dependents.ts";
 import { jobPrefix, ORIGIN_PREFIX, pointName } from "../../../storage/zfs/names.ts";
-import { readFailovers } from "../../failover/records.ts";
 import { readTree } from "../lineage.ts";
 import { isTwin, twinName } from "../twins.ts";
 import { replicatedDatasets, wantsPoints } from "./eligible.ts";
@@ -76,8 +76,8 @@ export async function withoutNeeded(
   count?: number,
 ): Promise<ScheduledPoint[]> {
   if (points.length === 0 || (await isSending(cluster, guest))) return [];
-  const records = (await readFailovers(cluster.here)).filter((one) => one.guest === guest.id);
-  const origins = records.flatMap(({ kept }) => kept.map(({ origin }) => origin));
+  const records = await readFailovers(cluster.here, guest.id);
+  const origins = records.flatMap(({ savedDisks }) => savedDisks.map(({ origin }) => origin));
   // Any point from before a failover may be the last one that the guest shares with what the failed node has.
   const failedMs = Math.max(-1, ...records.filter(isOpen).map(({ takenMs }) => takenMs));
   let free = points.filter(

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { UserError } from "../../../../src/errors.ts";
 import { deleteSavedData } from "../../../../src/guests/failover/saved-data.ts";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
-import { FAILOVERS_FILE } from "../../../../src/model/records/failovers.ts";
+import { FAILOVERS_FILE } from "../../../../src/model/records/failover-format.ts";
 import { SWITCHES_STATE } from "../../../../src/model/records/switches.ts";
 import { failEachCommand } from "../../../sim/fail-each.ts";
 import { reservations } from "../../../sim/pool-space.ts";

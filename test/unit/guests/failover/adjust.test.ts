@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import type { FailoverOptions } from "../../../../src/guests/failover/failover.ts";
 import { testFailover } from "../../../../src/guests/failover/test-failover.ts";
 import { ADJUSTMENTS_FILE } from "../../../../src/model/records/adjustments.ts";
-import { FAILOVERS_FILE } from "../../../../src/model/records/failovers.ts";
+import { FAILOVERS_FILE } from "../../../../src/model/records/failover-format.ts";
 import { parseGuestConfig } from "../../../../src/pve/guests/config.ts";
 import { moveConfig, recordTask } from "../../../sim/programs/guests.ts";
 import { freezeServices, HA_RESOURCES } from "../../../sim/programs/ha.ts";

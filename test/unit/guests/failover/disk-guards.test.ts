@@ -21,8 +21,16 @@ import { errorOf } from "./on-simulator.ts";
 
 const LAYOUT = { isProtected: false };
 const FAILOVER: Failover = {
-  ...{ guest: "100", lost: "pve1", keeper: "pve2", takenMs: 1e12, copiedMs: 0, pools: [POOL], jobs: [] },
-  ...{ mustStart: false, stage: "kept", kept: [] },
+  ...{
+    guest: "100",
+    fromNode: "pve1",
+    serviceNode: "pve2",
+    takenMs: 1e12,
+    copiedMs: 0,
+    pools: [POOL],
+    jobs: [],
+  },
+  ...{ cause: "failover", stage: "saved", savedDisks: [] },
 };
 
 function addVolume(sim: Simulator, node: string, name: string, ...snapshots: readonly string[]) {
@@ -144,7 +152,10 @@ describe("a left disk", () => {
       addVolume(sim, "pve3", LEFT_DISK);
       await change(sim);
       await sim.run("pve2", async (cluster) =>
-        locateLeftDisks(cluster, await cluster.config(), { ...FAILOVER, mustStart }),
+        locateLeftDisks(cluster, await cluster.config(), {
+          ...FAILOVER,
+          start: mustStart ? { state: "pending" } : undefined,
+        }),
       );
       expect(await recordedOn(sim)).toEqual([when === "as a rule" ? "pve3" : "pve1"]);
     }),

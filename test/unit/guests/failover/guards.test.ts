@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { stopSecondInstance } from "../../../../src/guests/failover/instances.ts";
 import { serveFailovers } from "../../../../src/guests/failover/service.ts";
-import { FAILOVERS_FILE, type Failover } from "../../../../src/model/records/failovers.ts";
+import { FAILOVERS_FILE, type StoredFailover } from "../../../../src/model/records/failover-format.ts";
 import { recordDecisions } from "../../../../src/model/splits/decisions.ts";
 import { JOBS } from "../../../sim/programs/replication.ts";
 import { POOL } from "../../../sim/programs/zfs.ts";
@@ -11,8 +11,8 @@ import { disabledJobs, failing, records } from "./on-simulator.ts";
 
 /* In each of these states, a single check keeps a service from stopping a guest or from giving up its data. */
 
-function setRecord(sim: Simulator, changes: Partial<Failover> = {}): void {
-  const record: Failover = {
+function setRecord(sim: Simulator, changes: Partial<StoredFailover> = {}): void {
+  const record: StoredFailover = {
     ...{ guest: "100", lost: "pve1", keeper: "pve2", takenMs: 2e6, copiedMs: 1e6 },
     ...{ pools: [POOL], jobs: [], mustStart: false, stage: "saving", kept: [], ...changes },
   };

@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { readVolumes } from "../../../../src/guests/failover/pins.ts";
-import { hasCurrentFiles } from "../../../../src/guests/failover/records.ts";
 import { startRound } from "../../../../src/guests/failover/round.ts";
+import { hasCurrentFiles } from "../../../../src/model/splits/current-files.ts";
 import { paced, Transfers } from "../../../../src/storage/zfs/pipe.ts";
 import { countWrites, failOverMany, measureReturn } from "../../../sim/many-guests.ts";
 import { splitCorosync } from "../../../sim/programs/cluster-split.ts";

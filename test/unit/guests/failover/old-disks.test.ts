@@ -6,7 +6,7 @@ import { startService } from "../../../../src/host/service.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
 import type { Cluster } from "../../../../src/model/cluster.ts";
 import { recordAdjustments } from "../../../../src/model/records/adjustments.ts";
-import { FAILOVERS_FILE } from "../../../../src/model/records/failovers.ts";
+import { FAILOVERS_FILE } from "../../../../src/model/records/failover-format.ts";
 import { addBackupStorage, addThinGuest } from "../../../sim/programs/backups.ts";
 import { moveConfig, startGuest, THIN_POOL } from "../../../sim/programs/guests.ts";
 import { POOL } from "../../../sim/programs/zfs.ts";

@@ -2,10 +2,11 @@ import { expect } from "bun:test";
 import { type FailoverOptions, failOver } from "../../../../src/guests/failover/failover.ts";
 import type { Ask, Ui } from "../../../../src/host/ui.ts";
 import type { Cluster } from "../../../../src/model/cluster.ts";
-import { FAILOVERS_FILE, failoversIn } from "../../../../src/model/records/failovers.ts";
+import { FAILOVERS_FILE } from "../../../../src/model/records/failover-format.ts";
 import { splitCorosync } from "../../../sim/programs/cluster-split.ts";
 import { freezeServices } from "../../../sim/programs/ha.ts";
 import type { GuestSpec, Simulator } from "../../../sim/simulator.ts";
+import { storedFailovers } from "../../../sim/stored-failovers.ts";
 
 export const OPTIONS: FailoverOptions = {
   ...{ node: "pve1", guests: [], all: false, acceptRisks: [] },
@@ -24,7 +25,7 @@ export function user(typesYes: boolean): Ask {
 }
 
 export function records(sim: Simulator, node = "pve2") {
-  return failoversIn(sim.node(node).read(FAILOVERS_FILE)).takeovers;
+  return storedFailovers(sim.node(node).read(FAILOVERS_FILE));
 }
 
 export function disabledJobs(sim: Simulator, node = "pve2"): string[] {

@@ -5,7 +5,7 @@ import { attachDisks, discardRestore, putRecord } from "../../../../src/guests/f
 import { finishRestore } from "../../../../src/guests/failover/restore-finish.ts";
 import { finishLive, readLiveState, startLive } from "../../../../src/guests/failover/restore-live.ts";
 import { leftoverSteps } from "../../../../src/guests/failover/restore-steps.ts";
-import { FAILOVERS_FILE } from "../../../../src/model/records/failovers.ts";
+import { FAILOVERS_FILE } from "../../../../src/model/records/failover-format.ts";
 import type { RestoreRecord } from "../../../../src/model/records/restores.ts";
 import { readSetup } from "../../../../src/pve/guests/guest.ts";
 import { addBackupStorage, addThinGuest } from "../../../sim/programs/backups.ts";

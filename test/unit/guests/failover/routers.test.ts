@@ -4,7 +4,7 @@ import { OWNED } from "../../../../src/guests/failover/instances.ts";
 import { COMPARE_UNIT } from "../../../../src/model/protection/protection.ts";
 import { ADJUSTMENTS_FILE } from "../../../../src/model/records/adjustments.ts";
 import { NEEDED_STATE } from "../../../../src/model/records/no-quorum.ts";
-import { ROUTER_RUNS, ROUTERS_STATE } from "../../../../src/model/records/routers.ts";
+import { ROUTERS_STATE } from "../../../../src/model/records/routers.ts";
 import { bootIsolated, setStartMode } from "../../../sim/isolated-boot.ts";
 import { moveConfig, startGuest } from "../../../sim/programs/guests.ts";
 import { withGuestLock } from "../../../sim/programs/replication.ts";
@@ -205,7 +205,10 @@ test.each(["its MAC address", "its name and device", "the record of needed guest
       await meet(sim, 20_000);
       sim.write("100");
       await sim.wait(61_000);
-      expect(records(sim)).toMatchObject([{ trouble: ROUTER_RUNS }, { guest: "101", stage: "kept" }]);
+      expect(records(sim)).toMatchObject([
+        { trouble: "it is that node's router, and still runs there" },
+        { guest: "101", stage: "kept" },
+      ]);
       expect(sim.logged(/^pve1: zfs snapshot.*vm-100/)).toEqual([]);
       expect(await sim.run("pve3", FAIL_BACK)).toMatchObject({ outcome: "failed back", left: [] });
       await sim.wait(30_000);

@@ -3,13 +3,13 @@ import { comparePass } from "../../../../src/guests/failover/holds.ts";
 import { deleteSavedData } from "../../../../src/guests/failover/saved-data.ts";
 import { serveFailovers } from "../../../../src/guests/failover/service.ts";
 import { listReplicas } from "../../../../src/guests/replication/list.ts";
+import { failoversWith } from "../../../../src/model/records/failover-file.ts";
 import {
+  decodeFailover,
   FAILOVERS_FILE,
-  type Failover,
-  failoversWith,
-  formatSavedData,
-  nameOf,
-} from "../../../../src/model/records/failovers.ts";
+  type StoredFailover,
+} from "../../../../src/model/records/failover-format.ts";
+import { formatSavedData, nameOf } from "../../../../src/model/records/failovers.ts";
 import { JOBS } from "../../../sim/programs/replication.ts";
 import { POOL } from "../../../sim/programs/zfs.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
@@ -30,13 +30,13 @@ import {
 } from "./held-volumes.ts";
 import { disabledJobs, errorOf, failing, OPTIONS, records } from "./on-simulator.ts";
 
-const RECORD: Failover = {
+const RECORD: StoredFailover = {
   ...{ guest: "100", lost: "pve1", keeper: "pve2", takenMs: 2e6, copiedMs: 1e6, endedMs: 1.6e6 },
   ...{ pools: [POOL], jobs: [], mustStart: false, stage: "saving", kept: [] },
 };
 const SAVED = `kept-${nameOf(RECORD)}-${DISK}`;
 
-function setRecord(sim: Simulator, changes: Partial<Failover>): void {
+function setRecord(sim: Simulator, changes: Partial<StoredFailover>): void {
   const takeovers = [{ ...RECORD, ...changes }];
   sim.node("pve2").write(FAILOVERS_FILE, JSON.stringify({ schemaVersion: 1, takeovers, rehearsals: [] }));
 }
@@ -136,7 +136,7 @@ describe("the failover service", () => {
       expect(sim.node("pve2").read("/etc/pve/ha/resources.cfg")).toContain("state stopped");
     }));
 
-  test.each<[string, Partial<Failover>]>([
+  test.each<[string, Partial<StoredFailover>]>([
     ["the guest has not been started", { mustStart: true }],
     ["its replica cannot be compared", { lost: "removed" }],
   ])("does not enable the job to a third node while %s", (_, changes) =>
@@ -173,7 +173,7 @@ describe("the failover service", () => {
       if (hasNewDisk) addVolume(sim, "pve2", {}, "vm-100-disk-1");
       setRecord(sim, {});
       await serve(sim);
-      expect(records(sim).map(formatSavedData)).toEqual(
+      expect(records(sim).map(decodeFailover).map(formatSavedData)).toEqual(
         Array(wholeDisks).fill("1 whole disk from guest 100"),
       );
       expect(sim.node("pve1").volumes.has(`${POOL}/vm-100-disk-1`)).toBe(wholeDisks === 0);
@@ -229,7 +229,7 @@ describe("saved data whose record has been lost", () => {
 
   test("is listed again", () =>
     adopted([SAVED, WHOLE_DISK], async (sim) => {
-      expect(records(sim).map(formatSavedData)).toEqual([
+      expect(records(sim).map(decodeFailover).map(formatSavedData)).toEqual([
         "1 whole disk from guest 100 and its changes since 1970-01-01 00:23 UTC",
       ]);
     }));

@@ -3,15 +3,22 @@ import { resumableJobs } from "../../../../src/guests/failover/batch.ts";
 import { nextStream } from "../../../../src/guests/failover/save.ts";
 import { findSaved } from "../../../../src/guests/failover/saved-data.ts";
 import { withNewRecords } from "../../../../src/guests/failover/steps.ts";
-import { type Failover, nameOf, parseFailovers } from "../../../../src/model/records/failovers.ts";
+import { usableState } from "../../../../src/host/state-file.ts";
+import { encodeFailover, FAILOVERS_STATE } from "../../../../src/model/records/failover-format.ts";
+import {
+  closeFailover,
+  type Failover,
+  type FailoverRecord,
+  nameOf,
+} from "../../../../src/model/records/failovers.ts";
 import { parseSections } from "../../../../src/pve/files/section-file.ts";
 import { isFencing } from "../../../../src/pve/ha/memory.ts";
 import { untriedJobs } from "../../../../src/pve/replication/state.ts";
 import type { Dataset } from "../../../../src/storage/zfs/datasets.ts";
 
 const FAILOVER: Failover = {
-  ...{ guest: "100", lost: "a", keeper: "b", takenMs: 1_798_000_000_000, copiedMs: 0, pools: ["p"] },
-  ...{ jobs: ["100-0", "100-1"], mustStart: false, stage: "away", kept: [] },
+  ...{ guest: "100", fromNode: "a", serviceNode: "b", takenMs: 1_798_000_000_000, copiedMs: 0, pools: ["p"] },
+  ...{ jobs: ["100-0", "100-1"], cause: "failover", stage: "away", savedDisks: [] },
 };
 
 /** Proxmox has not reversed these jobs yet. The user has disabled the last one. */
@@ -21,21 +28,18 @@ const JOBS = ["b", "c", "d"]
 
 test("a job is enabled only if tailmox disabled it, and no record is waiting for its target", () => {
   const cluster = { jobs: parseSections(JOBS), homes: new Map([["100", "b"]]) };
-  const free = (...open: Failover[]) =>
+  const free = (...open: FailoverRecord[]) =>
     resumableJobs(cluster, FAILOVER, open).map(({ id, target }) => `${id} to ${target}`);
   expect(free(FAILOVER)).toEqual(["100-1 to c"]);
   expect(free()).toEqual(["100-0 to a", "100-1 to c"]);
-  expect(free({ ...FAILOVER, lost: "b" })).toEqual([]);
+  expect(free({ ...FAILOVER, fromNode: "b" })).toEqual([]);
 });
 
 test("a node takes over the open records of this failed node, and leaves all others unchanged", () => {
-  const others: Failover[] = [
-    { ...FAILOVER, stage: "kept" },
-    { ...FAILOVER, guest: "200", lost: "d" },
-  ];
+  const others: FailoverRecord[] = [closeFailover(FAILOVER), { ...FAILOVER, guest: "200", fromNode: "d" }];
   const cluster = { here: { name: "c" }, jobs: [], homes: new Map(), storages: [] };
   const after = withNewRecords([...others, FAILOVER], cluster, "a", { placed: [], byHa: [] });
-  expect(after).toEqual([...others, { ...FAILOVER, keeper: "c" }]);
+  expect(after).toEqual([...others, { ...FAILOVER, serviceNode: "c" }]);
 });
 
 test("a job that has not run from the guest's new node is going to roll the old node back", () => {
@@ -82,7 +86,7 @@ test("the guest's own snapshots since the last sync are saved, but not those of 
 });
 
 test("the saved data of a guest that was failed over twice is found only by its full name", () => {
-  const first: Failover = { ...FAILOVER, stage: "kept" };
+  const first: FailoverRecord = closeFailover(FAILOVER);
   const second = { ...first, takenMs: first.takenMs + 1_000 };
   expect(findSaved([first], "100")).toBe(first);
   expect(() => findSaved([first, second], "100")).toThrow("has 2 saved sets of unreplicated changes");
@@ -92,8 +96,8 @@ test("the saved data of a guest that was failed over twice is found only by its 
 
 test("a record cannot make --delete destroy a guest's disk", () => {
   const parse = (dataset: string) => {
-    const takeovers = [{ ...FAILOVER, kept: [{ node: "b", dataset, bytes: 1 }] }];
-    return parseFailovers(JSON.stringify({ schemaVersion: 1, takeovers, rehearsals: [] }));
+    const takeovers = [{ ...encodeFailover(FAILOVER), kept: [{ node: "b", dataset, bytes: 1 }] }];
+    return usableState(FAILOVERS_STATE, JSON.stringify({ schemaVersion: 1, takeovers, rehearsals: [] }));
   };
   expect(parse("p/kept-100-vm-100-disk-0")).toBeDefined();
   expect(parse("p/vm-100-disk-0")).toBeUndefined();

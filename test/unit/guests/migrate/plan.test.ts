@@ -1,5 +1,5 @@
 import { expect } from "bun:test";
-import { FAILOVERS_FILE } from "../../../../src/model/records/failovers.ts";
+import { FAILOVERS_FILE } from "../../../../src/model/records/failover-format.ts";
 import { moveConfig } from "../../../sim/programs/guests.ts";
 import { JOBS } from "../../../sim/programs/replication.ts";
 import type { GuestSpec, Simulator } from "../../../sim/simulator.ts";

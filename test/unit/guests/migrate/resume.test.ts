@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { diagnose } from "../../../../src/health/diagnose.ts";
 import { run } from "../../../../src/host/run.ts";
 import { migrationsIn } from "../../../../src/model/inspection/probed-state.ts";
-import { FAILOVERS_FILE } from "../../../../src/model/records/failovers.ts";
+import { FAILOVERS_FILE } from "../../../../src/model/records/failover-format.ts";
 import { PRINT_MIGRATION_RECORDS } from "../../../../src/model/records/migration.ts";
 import { POOL } from "../../../sim/programs/zfs.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { comparePass } from "../../../../src/guests/failover/holds.ts";
-import { FAILOVERS_FILE } from "../../../../src/model/records/failovers.ts";
+import { FAILOVERS_FILE } from "../../../../src/model/records/failover-format.ts";
 import { failEachCommand } from "../../../sim/fail-each.ts";
 import { startUnit, stopUnit } from "../../../sim/programs/systemd.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";

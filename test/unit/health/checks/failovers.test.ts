@@ -1,25 +1,19 @@
 import { expect, test } from "bun:test";
 import { diagnose } from "../../../../src/health/diagnose.ts";
 import type { InspectedNode } from "../../../../src/model/inspection/inspected.ts";
-import type { Failover } from "../../../../src/model/records/failovers.ts";
+import { decodeFailover, type StoredFailover } from "../../../../src/model/records/failover-format.ts";
 import { clusterOf, OFF, votes } from "../cluster-of.ts";
 
-const FAILOVER: Failover = {
+const FAILOVER: StoredFailover = {
   ...{ guest: "104", lost: "pve3", keeper: "pve2", takenMs: 9e6, copiedMs: 0, endedMs: 720_000, pools: [] },
   ...{ jobs: [], mustStart: false, stage: "away", kept: [] },
 };
 
 /** On pve1, while pve3 is off. */
-function said(more: Partial<Failover> | undefined, keeper: Partial<InspectedNode> = {}): string[] {
+function said(more: Partial<StoredFailover> | undefined, keeper: Partial<InspectedNode> = {}): string[] {
   const rest = { quorum: votes([1, 2]), group: [1, 2] };
-  const takeovers = {
-    schemaVersion: 1 as const,
-    takeovers: more ? [{ ...FAILOVER, ...more }] : [],
-    rehearsals: [],
-  };
-  return diagnose(
-    clusterOf({ pve1: { ...rest, failovers: takeovers }, pve2: { ...rest, ...keeper }, pve3: OFF }),
-  )
+  const failovers = { records: more ? [decodeFailover({ ...FAILOVER, ...more })] : [], tests: [] };
+  return diagnose(clusterOf({ pve1: { ...rest, failovers }, pve2: { ...rest, ...keeper }, pve3: OFF }))
     .filter(({ id }) => id !== "member-away")
     .map(({ level, what, fix }) => `${level}: ${what}. ${fix}`);
 }

@@ -1,7 +1,8 @@
 import { expect, test } from "bun:test";
 import { restorePointsPart } from "../../../../../src/guests/index.ts";
 import { runScheduledPoints } from "../../../../../src/guests/restore/scheduled/service.ts";
-import { FAILOVERS_FILE, type Failover, nameOf } from "../../../../../src/model/records/failovers.ts";
+import { FAILOVERS_FILE, type StoredFailover } from "../../../../../src/model/records/failover-format.ts";
+import { nameOf } from "../../../../../src/model/records/failovers.ts";
 import { RESTORING_STATE } from "../../../../../src/model/records/switches.ts";
 import { KEEP_DELETED } from "../../../../../src/model/settings/keys.ts";
 import { readSettings } from "../../../../../src/model/settings/settings.ts";
@@ -12,7 +13,10 @@ import { failing, records } from "../../failover/on-simulator.ts";
 import { byHand, DAY_MS, HOUR_MS, set, skip, timer } from "./on-simulator.ts";
 
 /** pve2 has kept the replica of guest 100, which was deleted 10 days ago. */
-function withDeleted<T>(body: (sim: Simulator, dataset: string) => Promise<T>, more: Partial<Failover> = {}) {
+function withDeleted<T>(
+  body: (sim: Simulator, dataset: string) => Promise<T>,
+  more: Partial<StoredFailover> = {},
+) {
   return simulate({}, async (sim) => {
     const takenMs = sim.clock.now() - 10 * DAY_MS;
     const dataset = `${POOL}/kept-${nameOf({ guest: "100", takenMs })}-vm-100-disk-0`;
@@ -20,7 +24,7 @@ function withDeleted<T>(body: (sim: Simulator, dataset: string) => Promise<T>, m
     node.volumes.set(dataset, { data: ["empty"], snapshots: [] });
     takeSnapshot(node, `${dataset}@last`);
     takeSnapshot(node, `${dataset}@__replicate_100-0_5__`);
-    const record: Failover = {
+    const record: StoredFailover = {
       ...{ guest: "100", lost: "pve2", keeper: "pve2", takenMs, copiedMs: takenMs, pools: [POOL], jobs: [] },
       ...{ mustStart: false, stage: "shown", reason: "deleted", failedBack: true, isUndone: true },
       ...{ kept: [{ node: "pve2", dataset, bytes: 1e9 }], ...more },

@@ -6,7 +6,7 @@ import { readGuests } from "../../../../../src/guests/restore/scheduled/guests.t
 import { findPrunable } from "../../../../../src/guests/restore/scheduled/prune.ts";
 import { repair } from "../../../../../src/guests/restore/scheduled/repair.ts";
 import type { Cluster } from "../../../../../src/model/cluster.ts";
-import { FAILOVERS_FILE, type Failover } from "../../../../../src/model/records/failovers.ts";
+import { FAILOVERS_FILE, type StoredFailover } from "../../../../../src/model/records/failover-format.ts";
 import { RESTORING_STATE } from "../../../../../src/model/records/switches.ts";
 import { RESTORE_POINTS } from "../../../../../src/model/settings/keys.ts";
 import { readSettings } from "../../../../../src/model/settings/settings.ts";
@@ -34,9 +34,9 @@ async function readGuest(cluster: Cluster) {
   return guest;
 }
 
-function recordFailover(sim: Simulator, more: Pick<Failover, "stage" | "kept">): void {
+function recordFailover(sim: Simulator, more: Pick<StoredFailover, "stage" | "kept">): void {
   const takenMs = sim.clock.now() + 9 * DAY_MS;
-  const record: Failover = {
+  const record: StoredFailover = {
     guest: "100",
     lost: "pve3",
     keeper: "pve1",

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { restorePointsPart } from "../../../../../src/guests/index.ts";
 import { readStatus } from "../../../../../src/health/overview.ts";
-import { FAILOVERS_FILE } from "../../../../../src/model/records/failovers.ts";
+import { FAILOVERS_FILE } from "../../../../../src/model/records/failover-format.ts";
 import { QUEUE_FILE } from "../../../../../src/model/records/initial-syncs.ts";
 import { POINTS_STATE } from "../../../../../src/model/records/restore-points.ts";
 import { SETTINGS_STATE } from "../../../../../src/model/records/settings.ts";
