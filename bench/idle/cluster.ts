@@ -14,8 +14,9 @@ export async function startIdleCluster(name: string): Promise<Fixture> {
   await lab.sh("pve1", `pvesm add zfspool local-zfs --pool ${DATA} --content images,rootdir --sparse 1`);
   const address = "--ipconfig0 ip=192.168.1.50/24,gw=192.168.1.1";
   await startGuest(lab, 100, { options: `--onboot 1 --scsi0 ${SMALL_DISK} --boot order=scsi0 ${address}` });
-  // The VM has no operating system that a test failover could boot.
-  await succeeds(lab, "pve1", `setup ${server} --start-without-quorum all --skip test-failover`);
+  // The VM has no operating system that a test failover could boot, and the lab has no mail server for a test alert.
+  await succeeds(lab, "pve1", `setup ${server} --start-without-quorum all --skip test-failover alerts`);
+  await succeeds(lab, "pve1", "monitor on");
   await applyPolicy(lab);
   return lab;
 }
