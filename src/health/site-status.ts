@@ -61,10 +61,10 @@ export async function readGuestFacts({ facts, shells }: Inspection): Promise<Kno
 /** A storage that is not listed in time leaves its guests' backups unknown. */
 export async function withBackups({ facts, shells }: Inspection, known: KnownGuests): Promise<KnownGuests> {
   const lost = new Set(namesOf(missingNodes(facts).unreachable));
-  const needy = assessProtection(known.cluster, known.guests, known.nodes, { lost }).flatMap(
+  const needingBackup = assessProtection(known.cluster, known.guests, known.nodes, { lost }).flatMap(
     ({ guest, assessment }) => (assessment.source.kind === "none" ? guest : []),
   );
-  if (needy.length === 0) return known;
+  if (needingBackup.length === 0) return known;
   const endMs = clock.monotonic() + BACKUPS_MS;
   const readers = facts.members.flatMap(({ name, pveHangs }): Reader[] => {
     const shell = pveHangs ? undefined : shells.get(name);
@@ -73,7 +73,11 @@ export async function withBackups({ facts, shells }: Inspection, known: KnownGue
       ? [{ ...shell, run: (argv, options) => shell.run(argv, { ...options, timeoutMs: timeoutMs() }) }]
       : [];
   });
-  const backups = await readBackups(readers, known.cluster.storages, needy, { onEveryStorage: true });
+  const backups = await readBackups(readers, known.cluster.storages, needingBackup, { onEveryStorage: true });
   const isCutShort = clock.monotonic() >= endMs;
-  return { ...known, backups, ...(isCutShort && { mayHaveBackup: new Set(needy.map(({ id }) => id)) }) };
+  return {
+    ...known,
+    backups,
+    ...(isCutShort && { mayHaveBackup: new Set(needingBackup.map(({ id }) => id)) }),
+  };
 }

@@ -16,11 +16,12 @@ export const backupsStage: Stage = {
     "Proxmox replicates only between nodes with ZFS. A failover restores any other guest from its newest backup, " +
     "which therefore has to be at another site.",
   async inspect(facts, setup) {
-    const needy = await withoutZfs(facts, setup);
-    if (needy.length === 0) return { state: "not needed", detail: "no guest depends on one for a failover" };
-    const lacking = needy.filter(isUnprotected);
+    const needingBackup = await withoutZfs(facts, setup);
+    if (needingBackup.length === 0)
+      return { state: "not needed", detail: "no guest depends on one for a failover" };
+    const lacking = needingBackup.filter(isUnprotected);
     return lacking.length === 0
-      ? { state: "done", detail: `a failover restores ${formatGuests(idsOf(needy))}` }
+      ? { state: "done", detail: `a failover restores ${formatGuests(idsOf(needingBackup))}` }
       : {
           state: "missing",
           detail: `${formatGuests(idsOf(lacking))} would be lost with ${homesOf(lacking)}`,

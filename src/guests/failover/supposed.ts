@@ -6,7 +6,7 @@ import { placeGuests } from "../../model/placement/assess.ts";
 import { siteOf } from "../../model/sites/sites.ts";
 import { onlineNodes } from "../../model/splits/online.ts";
 import { backingOf, servingGuests } from "../../model/storages/locate.ts";
-import { withNewSightings } from "../../model/storages/observe.ts";
+import { withNewServers } from "../../model/storages/observe.ts";
 import { type GuestSetup, isMeantToRun, readSetup } from "../../pve/guests/guest.ts";
 import { readSurvey, type Survey } from "./place.ts";
 
@@ -19,7 +19,7 @@ export async function readTestSurvey(
   name: string,
 ): Promise<Survey> {
   const [survey, config] = await Promise.all([readSurvey(cluster, remaining, tested), cluster.config()]);
-  const facts = await withNewSightings(survey.facts, await onlineNodes(cluster));
+  const facts = await withNewServers(survey.facts, await onlineNodes(cluster));
   const servers = new Set(facts.storages.flatMap((storage) => servingGuests(backingOf(facts, storage))));
   const guests = await Promise.all([...servers].map((id) => readSetup(config, id)));
   const outage = {

@@ -26,7 +26,7 @@ import { initialSyncs, QUEUE_FILE, type SyncProgress } from "../../model/records
 import { failoverTarget } from "../../model/sites/arguments.ts";
 import type { Absent } from "../../model/sites/layout.ts";
 import type { Sites } from "../../model/sites/sites.ts";
-import { withNewSightings } from "../../model/storages/observe.ts";
+import { withNewServers } from "../../model/storages/observe.ts";
 import { readBackups } from "../../pve/guests/backups.ts";
 import { isReplicated, volumesOf } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
@@ -113,7 +113,7 @@ export async function readReplicaList(cluster: Cluster): Promise<ReplicaList> {
   };
   const [absent, facts, logs, nodes] = await Promise.all([
     sites.all.length > 1 ? readAbsent(cluster) : {},
-    withNewSightings(stored, [...hosts.values()]),
+    withNewServers(stored, [...hosts.values()]),
     Promise.all([...hosts].map(readLogs)).then((all) => new Map(all.flat())),
     Promise.all([...reached.keys()].map(readFacts)),
   ]);
@@ -198,10 +198,10 @@ async function withBackups(
   const ofSites = (sites.all.length > 1 ? sites.all : []).flatMap(
     (site) => ifLost(site, { sites, guests: facts }).guests ?? [],
   );
-  const needy = [...assessProtection(cluster, guests, nodes), ...ofSites].flatMap(({ guest, assessment }) =>
-    assessment.source.kind === "none" ? guest : [],
+  const needingBackup = [...assessProtection(cluster, guests, nodes), ...ofSites].flatMap(
+    ({ guest, assessment }) => (assessment.source.kind === "none" ? guest : []),
   );
-  const backups = await readBackups([...hosts.values()], cluster.storages, [...new Set(needy)], {
+  const backups = await readBackups([...hosts.values()], cluster.storages, [...new Set(needingBackup)], {
     onEveryStorage: true,
   });
   return { ...facts, backups };

@@ -41,7 +41,7 @@ needs_lan() {
   case "$stats" in '' | *".link$first.connected (u8) = 0"*) ;; *) return 1 ;; esac
   [ "$next" -le 7 ] && ! plain | has_second || return 1
   nodes | {
-    all=0 here=0 needy='' at_home=''
+    all=0 here=0 lan_only='' at_home=''
     while read -r id name votes tailnet lan; do
       all=$((all + votes))
       if [ "$lan" = - ]; then
@@ -52,10 +52,10 @@ needs_lan() {
       if [ "$name" = "$me" ]; then
         ip -o address show | grep -qF " $lan/" && at_home=yes
       elif ! hears "$id" "$first"; then
-        if hears "$id" "$next" || { ! answers "$tailnet" && is_there "$lan"; }; then needy=yes; fi
+        if hears "$id" "$next" || { ! answers "$tailnet" && is_there "$lan"; }; then lan_only=yes; fi
       fi
     done
-    [ -n "$at_home" ] && [ -n "$needy" ] && [ $((2 * here)) -gt "$all" ]
+    [ -n "$at_home" ] && [ -n "$lan_only" ] && [ $((2 * here)) -gt "$all" ]
   }
 }
 

@@ -11,7 +11,7 @@ const STORAGES_FILE = "/etc/pve/tailmox-storages.json";
 export const SERVER_NAME = /^[\w:][\w.:-]{0,252}$/;
 const host = z.string().regex(SERVER_NAME);
 
-const sightingJson = z.object({
+const probeResultJson = z.object({
   /** The server's name or address, as it is configured. */
   id: host,
   /** "node" is the observer itself. "near" is another machine at its site, and "far" one elsewhere. */
@@ -21,13 +21,14 @@ const sightingJson = z.object({
   isConfirmed: z.boolean().optional(),
   isOnTailnet: z.boolean().optional(),
 });
-export type Sighting = z.output<typeof sightingJson>;
+export type ProbeResult = z.output<typeof probeResultJson>;
 
 const observerJson = z.object({
   id: nodeName,
   /** The network file systems that the owner has mounted, by their mount points. */
   mounts: z.array(z.object({ id: line, host, ports: z.array(z.int()).readonly() })),
-  sightings: z.array(sightingJson),
+  /** The stored name for the result of the last probe of each server. */
+  sightings: z.array(probeResultJson),
 });
 export type Observer = z.output<typeof observerJson>;
 

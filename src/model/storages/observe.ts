@@ -14,16 +14,16 @@ import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { wakePath } from "../../tailnet/cli/ping.ts";
 import type { ClusterFacts } from "../guests/cluster-facts.ts";
 import { CONFIG_PROBES, parseGuestConfigs } from "../guests/guest-configs.ts";
-import type { Observer, Sighting } from "../records/storages.ts";
+import type { Observer, ProbeResult } from "../records/storages.ts";
 import { INTERNET_MS, LAN_MS } from "../sites/evidence.ts";
 import { allServersOf, parseMounts, type StorageServer, tryServer } from "./servers.ts";
 
-/** Returns the node's record. It probes only the servers that `isDue` selects by their last sighting, and new ones. */
+/** Returns the node's record. It probes only the servers that `isDue` selects by their last result, and new ones. */
 export async function observe(
   host: Reader,
   node: string,
   cluster: ClusterFacts,
-  isDue: (last: Sighting) => boolean,
+  isDue: (last: ProbeResult) => boolean,
 ): Promise<Observer> {
   const tables = await Promise.all(["/etc/fstab", "/proc/mounts"].map((path) => host.text(path)));
   const mounts = parseMounts(tables.join("\n"), cluster.storages);
@@ -37,7 +37,7 @@ export async function observe(
     .find(({ id }) => id === node)
     ?.sightings.filter(({ guest }) => guest === undefined || cluster.homes.has(guest));
   let guests: ReturnType<typeof readGuests> | undefined;
-  const sightings = [...Map.groupBy(servers, (one) => one.host)].map(async ([name, same]) => {
+  const results = [...Map.groupBy(servers, (one) => one.host)].map(async ([name, same]) => {
     const last = known?.find(({ id }) => id === name);
     if (last && !isDue(last)) return last;
     guests ??= readGuests(host);
@@ -48,22 +48,19 @@ export async function observe(
   return {
     id: node,
     mounts,
-    sightings: (await Promise.all(sightings)).sort((a, b) => (a.id < b.id ? -1 : 1)),
+    sightings: (await Promise.all(results)).sort((a, b) => (a.id < b.id ? -1 : 1)),
   };
 }
 
 /** Adds what the nodes have not recorded yet, for example because a storage is new. It never throws. */
-export async function withNewSightings(
-  cluster: ClusterFacts,
-  hosts: readonly Reader[],
-): Promise<ClusterFacts> {
+export async function withNewServers(cluster: ClusterFacts, hosts: readonly Reader[]): Promise<ClusterFacts> {
   const looks = hosts.map((host) => observe(host, host.name, cluster, () => false).catch(() => []));
   const all = [...cluster.observers, ...(await Promise.all(looks)).flat()];
   return { ...cluster, observers: [...new Map(all.map((one) => [one.id, one])).values()] };
 }
 
 /** A server that is switched off has not moved, and one that is busy answers as late as a distant one. */
-function replaces(seen: Sighting, last: Sighting): boolean {
+function replaces(seen: ProbeResult, last: ProbeResult): boolean {
   if (seen.kind === "unknown" || (last.isConfirmed && !seen.isConfirmed)) return false;
   return !(seen.kind === "far" && last.kind === "guest");
 }
@@ -84,7 +81,7 @@ interface Viewpoint {
   readonly guests: readonly GuestSetup[];
 }
 
-async function identify(from: Viewpoint, server: StorageServer): Promise<Sighting> {
+async function identify(from: Viewpoint, server: StorageServer): Promise<ProbeResult> {
   const { host, guests } = from;
   const unknown = { id: server.host, kind: "unknown" } as const;
   const [address] = isIP(server.host) ? [server.host] : await resolveName(host, server.host);
