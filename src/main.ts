@@ -11,20 +11,13 @@ if (process.argv.length === 3 && process.argv[2] === "--version") {
   const { readSecret } = await import("./host/askpass.ts");
   console.log(await readSecret(process.env.TAILMOX_ASKPASS_SOCKET));
   process.exit();
-} else if (process.argv[2] === "guard") {
-  // systemd starts this hidden command (src/membership/rollback/arm.ts).
-  const { runGuardCommand } = await import("./commands/guard.ts");
-  process.exitCode = await runGuardCommand(process.argv.slice(3));
-  process.exit();
-} else if (process.argv[2] === "monitor" && process.argv[3] === "run") {
-  // systemd starts the monitor too (src/health/monitor/install.ts). The other commands are not loaded, to save memory.
-  const { runMonitor } = await import("./health/monitor/monitor.ts");
-  await runMonitor(process.env);
 } else {
-  const { runProgram } = await import("./program.ts");
-  const { trackOutput } = await import("./cli/flush.ts");
-  const flushed = trackOutput();
-  process.exitCode = await runProgram(process.argv.slice(2));
+  const argv = process.argv.slice(2);
+  const service = (await import("./services/table.ts")).findService(argv);
+  const flushed = (await import("./cli/flush.ts")).trackOutput();
+  process.exitCode = await (service
+    ? (await import("./services/run.ts")).runService(service)
+    : (await import("./program.ts")).runProgram(argv));
   await flushed();
   // Sockets that remain after a timeout must not keep the process alive.
   process.exit();

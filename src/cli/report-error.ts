@@ -106,3 +106,12 @@ function withMend(_key: string, value: unknown): unknown {
   const isFinding = typeof value === "object" && value !== null && "likely" in value && "fix" in value;
   return isFinding ? { ...value, mend: value.fix } : value;
 }
+
+/** Throws E_NOT_ROOT early, because each of Proxmox's tools would otherwise fail on its own. */
+export function assertRoot(): void {
+  if (process.getuid?.() === 0) return;
+  throw new UserError("E_NOT_ROOT", "this command must run as root", {
+    likely: "it was started as an ordinary user",
+    fix: "log in as root, or use sudo",
+  });
+}

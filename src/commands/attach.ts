@@ -1,8 +1,7 @@
 import { readFile } from "node:fs/promises";
 import { displayedCommand } from "../cli/aliases.ts";
 import { defineCommand, readOnlyFlags } from "../cli/command.ts";
-import { envelope } from "../cli/report-error.ts";
-import { assertRoot } from "../cli/run.ts";
+import { assertRoot, envelope } from "../cli/report-error.ts";
 import { APPLY_LOG, type ApplyRecord, isRunning, readApply } from "../cli/run-record.ts";
 import { UserError } from "../errors.ts";
 import { redact } from "../host/log.ts";

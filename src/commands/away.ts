@@ -1,5 +1,6 @@
 import { changeFlags, defineCommand, type Given } from "../cli/command.ts";
-import { assertRoot, changeHere } from "../cli/run.ts";
+import { assertRoot } from "../cli/report-error.ts";
+import { changeHere } from "../cli/run.ts";
 import { type PlannedAbsenceResult, setPlannedAbsence } from "../membership/planned-absence.ts";
 import { openCluster } from "../model/cluster.ts";
 

@@ -1,8 +1,8 @@
 import type { Given } from "../cli/command.ts";
 import { type CommandGroup, changeFlags, defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
-import { printResult } from "../cli/report-error.ts";
-import { assertRoot, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
+import { assertRoot, printResult } from "../cli/report-error.ts";
+import { changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns, seconds } from "../format.ts";
 import { openGate } from "../host/gate.ts";

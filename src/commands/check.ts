@@ -1,8 +1,8 @@
 import { z } from "zod";
 import { defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { readSecretFile } from "../cli/flags.ts";
-import { envelope } from "../cli/report-error.ts";
-import { assertRoot, openReadOnlyHost } from "../cli/run.ts";
+import { assertRoot, envelope } from "../cli/report-error.ts";
+import { openReadOnlyHost } from "../cli/run.ts";
 import { makeScreen, silentScreen } from "../cli/screen.ts";
 import { tagFlag } from "../cli/tailnet-flags.ts";
 import { ERROR_CODES } from "../errors.ts";

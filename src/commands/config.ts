@@ -1,8 +1,8 @@
 import { z } from "zod";
 import { type CommandGroup, changeFlags, defineCommand, type Given, readOnlyFlags } from "../cli/command.ts";
 import { readSecretFile } from "../cli/flags.ts";
-import { printResult } from "../cli/report-error.ts";
-import { assertRoot, changeHere, readOnlyJournal } from "../cli/run.ts";
+import { assertRoot, printResult } from "../cli/report-error.ts";
+import { changeHere, readOnlyJournal } from "../cli/run.ts";
 import { closest } from "../cli/spelling.ts";
 import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
@@ -11,10 +11,8 @@ import { outliveTerminal } from "../host/interrupt.ts";
 import { ownHost } from "../host/local.ts";
 import { keepSecret, noJournal, openJournal, withoutSecretPart } from "../host/log.ts";
 import { lockSettings } from "../host/run-lock.ts";
-import { serviceGate } from "../host/unattended.ts";
 import { openCluster } from "../model/cluster.ts";
 import { shortfallsOf } from "../model/parts/steps.ts";
-import { startAfterUpdate } from "../model/parts/timer.ts";
 import { onOrOff, SITE } from "../model/settings/keys.ts";
 import { forNode } from "../model/settings/settings.ts";
 import { type ApplyOptions, applySettings } from "../settings/apply.ts";
@@ -125,10 +123,7 @@ const applyCommand = defineCommand({
   summary: "Make all nodes match the settings now.",
   flags: {
     ...changeFlags,
-    // The package and `copyProgram` use this one.
-    updated: ["--updated", ""],
-    // These act on this node only. The timer uses the first, and src/model/parts/steps.ts the others.
-    service: ["--service", ""],
+    // With these, a command asks one node (src/model/parts/steps.ts).
     compare: ["--compare", ""],
     caller: ["--caller <NAME>", "", z.string().optional()],
     parts: ["--parts <PART...>", "", z.array(z.string()).optional()],
@@ -141,11 +136,7 @@ Examples:
   tailmox config apply`,
   async run(flags) {
     assertRoot();
-    if (flags.updated) {
-      if (!flags.dryRun) await startAfterUpdate(await ownHost(serviceGate(), noJournal));
-      return 0;
-    }
-    if (flags.service || flags.compare || flags.caller !== undefined)
+    if (flags.compare || flags.caller !== undefined)
       return applyHere({ ...flags, compare: flags.compare || flags.dryRun });
     return changeHere("tailmox config apply", flags, async (context) => {
       const cluster = openCluster(await ownHost(context.gate, context.journal));
@@ -171,15 +162,13 @@ Examples:
 });
 
 /** A part that fails is in the report, so the exit status is 0 whenever there is one. */
-async function applyHere(options: ApplyOptions & { readonly service: boolean; readonly logFile: string }) {
-  const { compare, service, logFile } = options;
-  if (!compare && !service) outliveTerminal();
-  if (!compare) await lockSettings();
-  const gate = compare ? closedGate : service ? serviceGate() : openGate(openJournal(logFile));
-  const applied = await applySettings(openCluster(await ownHost(gate, noJournal)), options);
-  if (!service) console.log(JSON.stringify(applied));
-  for (const { title, error } of applied.parts)
-    if (error) console.error(`${title}: ${error.what}: ${error.likely}`);
+async function applyHere(options: ApplyOptions & { readonly logFile: string }) {
+  if (!options.compare) {
+    outliveTerminal();
+    await lockSettings();
+  }
+  const gate = options.compare ? closedGate : openGate(openJournal(options.logFile));
+  console.log(JSON.stringify(await applySettings(openCluster(await ownHost(gate, noJournal)), options)));
   return 0;
 }
 

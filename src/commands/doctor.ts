@@ -1,8 +1,8 @@
 import { z } from "zod";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { duration } from "../cli/flags.ts";
-import { printResult } from "../cli/report-error.ts";
-import { assertRoot, type CommandContext, changeHere, type Done, openReadOnlyHost } from "../cli/run.ts";
+import { assertRoot, printResult } from "../cli/report-error.ts";
+import { type CommandContext, changeHere, type Done, openReadOnlyHost } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { readLeftPoints } from "../guests/index.ts";
 import { repairCards } from "../guests/network/rewire.ts";

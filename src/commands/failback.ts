@@ -1,7 +1,8 @@
 import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
-import { assertRoot, changeHere } from "../cli/run.ts";
+import { assertRoot } from "../cli/report-error.ts";
+import { changeHere } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { formatGuests, wrap } from "../format.ts";
 import { type FailbackResult, failBack } from "../guests/failback/failback.ts";

@@ -2,13 +2,12 @@ import { z } from "zod";
 import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
 import { bridgePairs, duration, riskFlag } from "../cli/flags.ts";
-import { envelope } from "../cli/report-error.ts";
-import { assertRoot, type CommandContext, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
+import { assertRoot, envelope } from "../cli/report-error.ts";
+import { type CommandContext, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { formatGuests, longTime, wrap } from "../format.ts";
 import { type FailoverResult, failOver } from "../guests/failover/failover.ts";
 import { forgetAdjustments } from "../guests/failover/forget.ts";
-import { compareHolds } from "../guests/failover/holds.ts";
 import {
   type FailoverOverview,
   failbackCommands,
@@ -18,17 +17,13 @@ import {
   readFailoverOverview,
 } from "../guests/failover/report.ts";
 import { deleteSavedData, type SavedDataOptions, showSavedData } from "../guests/failover/saved-data.ts";
-import { serveFailovers } from "../guests/failover/service.ts";
 import { BOOT_MS, type TestOptions, testFailovers } from "../guests/failover/test-failover.ts";
-import { deleteLeftovers } from "../guests/scheduled-tests/leftovers.ts";
-import { runScheduledTests } from "../guests/scheduled-tests/service.ts";
 import { clock } from "../host/clock.ts";
 import { closedGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
-import { noJournal, plain } from "../host/log.ts";
+import { plain } from "../host/log.ts";
 import { usableState } from "../host/state-file.ts";
 import type { Ui } from "../host/ui.ts";
-import { serviceGate } from "../host/unattended.ts";
 import { type Cluster, openCluster } from "../model/cluster.ts";
 import { listLeftOut } from "../model/guests/left-out.ts";
 import { readFailovers, readTestFailovers } from "../model/records/failover-file.ts";
@@ -96,9 +91,6 @@ const failoverFlags = {
     "keep a guest as it is now, instead of restoring what its failover left out",
     z.string().min(1).optional(),
   ],
-  service: ["--service", ""],
-  compare: ["--compare", ""],
-  scheduled: ["--scheduled <WORK>", "", z.enum(["run", "clean-up"]).optional()],
   ...changeFlags,
 } as const satisfies Flags;
 type FailoverFlags = Given<typeof failoverFlags>;
@@ -144,11 +136,7 @@ Examples:
   async run(flags, args) {
     assertUsage(flags, args);
     assertRoot();
-    if (flags.service || flags.compare || flags.scheduled) {
-      const cluster = openCluster(await ownHost(serviceGate(), noJournal));
-      if (flags.scheduled) await (flags.scheduled === "run" ? runScheduledTests : deleteLeftovers)(cluster);
-      else await (flags.service ? serveFailovers(cluster) : compareHolds(cluster));
-    } else if (args.length === 0 && flags.kept === undefined && flags.forget === undefined) await list(flags);
+    if (args.length === 0 && flags.kept === undefined && flags.forget === undefined) await list(flags);
     else return changeHere("tailmox failover", flags, (context) => act(flags, args, context));
     return 0;
   },

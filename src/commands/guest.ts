@@ -1,21 +1,16 @@
 import { type CommandGroup, changeFlags, defineCommand, readOnlyFlags } from "../cli/command.ts";
-import { printResult } from "../cli/report-error.ts";
-import { assertRoot, changeHere, readOnlyJournal } from "../cli/run.ts";
-import { startAtBoot } from "../guests/no-quorum/boot.ts";
-import { checkAfterUpdate } from "../guests/no-quorum/fit.ts";
+import { assertRoot, printResult } from "../cli/report-error.ts";
+import { changeHere, readOnlyJournal } from "../cli/run.ts";
 import { guestLines, listGuests } from "../guests/no-quorum/list.ts";
 import { type PowerAction, powerGuests } from "../guests/no-quorum/power.ts";
 import { closedGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
-import { noJournal } from "../host/log.ts";
-import { serviceGate } from "../host/unattended.ts";
 import { openCluster } from "../model/cluster.ts";
 
 const listCommand = defineCommand({
   name: "list",
   summary: "Show this node's guests, and which of them start without quorum.",
-  // The unit runs the first hidden flag, and the package the second.
-  flags: { ...readOnlyFlags, boot: ["--boot", ""], check: ["--check", ""] },
+  flags: readOnlyFlags,
   help: `It asks no other node, so it also works during an outage.
 
 Examples:
@@ -23,11 +18,6 @@ Examples:
   tailmox guest --json`,
   async run(flags) {
     assertRoot();
-    if (flags.boot || flags.check) {
-      const cluster = openCluster(await ownHost(serviceGate(), noJournal));
-      await (flags.boot ? startAtBoot(cluster) : checkAfterUpdate(cluster.here));
-      return 0;
-    }
     const list = await listGuests(openCluster(await ownHost(closedGate, readOnlyJournal(flags))));
     printResult(flags.json, list, guestLines(list));
     return 0;

@@ -1,6 +1,7 @@
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
-import { assertRoot, changeHere } from "../cli/run.ts";
+import { assertRoot } from "../cli/report-error.ts";
+import { changeHere } from "../cli/run.ts";
 import { type LeaveResult, leaveCluster } from "../membership/leave/leave.ts";
 import { openCluster } from "../model/cluster.ts";
 

@@ -1,8 +1,8 @@
 import { z } from "zod";
 import { type CommandGroup, changeFlags, defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { duration, readSecretFile } from "../cli/flags.ts";
-import { printResult } from "../cli/report-error.ts";
-import { assertRoot, changeHere, openReadOnlyHost } from "../cli/run.ts";
+import { assertRoot, printResult } from "../cli/report-error.ts";
+import { changeHere, openReadOnlyHost } from "../cli/run.ts";
 import type { Screen } from "../cli/screen.ts";
 import { UserError } from "../errors.ts";
 import { counted, utcTime, wrap } from "../format.ts";

@@ -2,22 +2,18 @@ import { isIPv4 } from "node:net";
 import { z } from "zod";
 import { typedCommand } from "../cli/argv.ts";
 import { type CommandGroup, changeFlags, defineCommand, readOnlyFlags } from "../cli/command.ts";
-import { printResult } from "../cli/report-error.ts";
-import { assertRoot, type CommandContext, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
+import { assertRoot, printResult } from "../cli/report-error.ts";
+import { type CommandContext, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
-import { settleAtBoot } from "../guests/network/boot.ts";
-import { disableNetwork, uninstallHere } from "../guests/network/disable.ts";
+import { disableNetwork } from "../guests/network/disable.ts";
 import { enableNetwork } from "../guests/network/enable.ts";
 import { parseGivenLan } from "../guests/network/lans.ts";
 import { listNetwork } from "../guests/network/list.ts";
 import { networkLines } from "../guests/network/list-lines.ts";
-import { afterServiceStop, serveNetwork } from "../guests/network/service.ts";
 import { setAddress, setHome } from "../guests/network/set.ts";
 import { disabledLines, enabledLines } from "../guests/network/switch.ts";
 import { closedGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
-import { noJournal } from "../host/log.ts";
-import { serviceGate } from "../host/unattended.ts";
 import { type Cluster, openCluster } from "../model/cluster.ts";
 import { resolveGuest, resolveNode } from "../pve/names.ts";
 
@@ -26,14 +22,7 @@ const DRY_RUN = "Dry run: nothing was changed.";
 const listCommand = defineCommand({
   name: "list",
   summary: "List each guest's address, its home, and from where it is reachable.",
-  flags: {
-    ...readOnlyFlags,
-    // The units run the first three. `leave`, `undo` and the package run the last, while they hold the run lock or none.
-    service: ["--service", ""],
-    boot: ["--boot", ""],
-    stopped: ["--stopped", ""],
-    uninstall: ["--uninstall", ""],
-  },
+  flags: readOnlyFlags,
   help: `Run this on any node. It reports what the nodes' services see, and does not
 connect to the guests.
 
@@ -42,13 +31,6 @@ Examples:
   tailmox network --json`,
   async run(flags) {
     assertRoot();
-    if (flags.service || flags.boot || flags.stopped || flags.uninstall) {
-      const cluster = openCluster(await ownHost(serviceGate(), noJournal));
-      if (flags.service) await serveNetwork(cluster);
-      else if (flags.boot) await settleAtBoot(cluster);
-      else await (flags.stopped ? afterServiceStop(cluster.here) : uninstallHere(cluster));
-      return 0;
-    }
     const list = await listNetwork(openCluster(await ownHost(closedGate, readOnlyJournal(flags))));
     printResult(flags.json, list, networkLines(list));
     return 0;

@@ -1,7 +1,8 @@
 import { z } from "zod";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
-import { assertRoot, changeHere } from "../cli/run.ts";
+import { assertRoot } from "../cli/report-error.ts";
+import { changeHere } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { counted } from "../format.ts";
 import { dismissSetAside, putBackSetAside } from "../guests/failover/set-aside-changes.ts";

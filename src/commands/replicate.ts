@@ -3,8 +3,8 @@ import { z } from "zod";
 import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
-import { printResult } from "../cli/report-error.ts";
-import { assertRoot, type CommandContext, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
+import { assertRoot, printResult } from "../cli/report-error.ts";
+import { type CommandContext, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { formatGuests, wrap } from "../format.ts";
 import { readReplicaList } from "../guests/replication/list.ts";
@@ -16,16 +16,12 @@ import {
   replicateAutomatically,
   replicateGuests,
 } from "../guests/replication/replicate.ts";
-import { runSyncService } from "../guests/replication/service.ts";
 import { clock } from "../host/clock.ts";
 import { closedGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
-import { noJournal } from "../host/log.ts";
 import { quote } from "../host/ssh.ts";
-import { serviceGate } from "../host/unattended.ts";
 import { openCluster } from "../model/cluster.ts";
 import { timeWindow } from "../model/records/initial-syncs.ts";
-import { updateSnippets } from "../model/replicas/snippets.ts";
 import { rateFlag } from "../model/uplinks.ts";
 import { resolveGuests, resolveNode } from "../pve/names.ts";
 import { repeatingSchedule } from "../pve/replication/schedule.ts";
@@ -65,8 +61,6 @@ const replicateFlags = {
     "no-system-disk":
       "Replicate the other disks of a guest whose system disk is not replicated. It cannot start from them.",
   }),
-  service: ["--service", ""],
-  snippets: ["--snippets", ""],
   ...changeFlags,
 } as const satisfies Flags;
 type ReplicateFlags = Given<typeof replicateFlags>;
@@ -101,10 +95,7 @@ Examples:
   async run(flags, args) {
     const mode = modeOf(flags, args);
     assertRoot();
-    if (mode === "service" || mode === "snippets") {
-      const cluster = openCluster(await ownHost(serviceGate(), noJournal));
-      await (mode === "service" ? runSyncService(cluster) : updateSnippets(cluster));
-    } else if (mode === "list") await list(flags);
+    if (mode === "list") await list(flags);
     else return changeHere("tailmox replicate", flags, (context) => change(flags, args, context));
     return 0;
   },
@@ -112,8 +103,6 @@ Examples:
 
 /** The flags that each use of the command takes. */
 const MODES = {
-  service: ["service"],
-  snippets: ["snippets"],
   fromDisk: ["fromDisk"],
   stop: ["stop", "keep", "all"],
   auto: ["auto", "only", "limitMbit", "schedule"],
@@ -126,8 +115,7 @@ function modeOf(flags: ReplicateFlags, args: readonly string[]): keyof typeof MO
     .flat()
     .filter((name) => flags[name]);
   if (given.length + args.length === 0) return "list";
-  const mode =
-    (["service", "snippets", "fromDisk", "auto", "stop"] as const).find((name) => flags[name]) ?? "start";
+  const mode = (["fromDisk", "auto", "stop"] as const).find((name) => flags[name]) ?? "start";
   const word = (name: (typeof given)[number]) => replicateFlags[name][0].split(" ")[0];
   const stray = given.find((name) => !MODES[mode].some((one) => one === name));
   if (stray)

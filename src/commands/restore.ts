@@ -2,19 +2,17 @@ import { z } from "zod";
 import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
-import { envelope } from "../cli/report-error.ts";
-import { assertRoot, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
+import { assertRoot, envelope } from "../cli/report-error.ts";
+import { changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import { formatMounted } from "../guests/failover/report.ts";
 import { formatGuestsWithPoints, formatPoints, listUnsuited, pointJson } from "../guests/restore/list.ts";
 import { readPoints } from "../guests/restore/points.ts";
 import { type RestoreResult, restore } from "../guests/restore/restore.ts";
-import { runScheduledPoints } from "../guests/restore/scheduled/service.ts";
 import { closedGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
-import { noJournal, plain } from "../host/log.ts";
-import { serviceGate } from "../host/unattended.ts";
+import { plain } from "../host/log.ts";
 import { type Cluster, openCluster } from "../model/cluster.ts";
 import { readOpenSwitches } from "../model/records/switches.ts";
 import { NO_SCHEDULE, RESTORE_POINTS } from "../model/settings/keys.ts";
@@ -38,7 +36,6 @@ const restoreFlags = {
     "missing-data": "restore although the point lacks one of the guest's disks",
     "whole-disk": "let --delete destroy whole disks, such as those of a deleted guest",
   }),
-  scheduled: ["--scheduled", ""],
   ...changeFlags,
 } as const satisfies Flags;
 type RestoreFlags = Given<typeof restoreFlags>;
@@ -73,10 +70,6 @@ Examples:
   async run(flags, args) {
     assertUsage(flags, args);
     assertRoot();
-    if (flags.scheduled) {
-      await runScheduledPoints(openCluster(await ownHost(serviceGate(), noJournal)));
-      return 0;
-    }
     const reader = openCluster(await ownHost(closedGate, readOnlyJournal({ ...flags, logFile: undefined })));
     const [word, ...rest] = args;
     // A time may have several words, and needs no quotes.

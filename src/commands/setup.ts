@@ -1,8 +1,8 @@
 import { z } from "zod";
 import { defineCommand, type Flags, type Given, readFlags } from "../cli/command.ts";
 import { duration, readAuthKey, readSecretFile, riskFlag } from "../cli/flags.ts";
-import { errorLines } from "../cli/report-error.ts";
-import { assertRoot, type CommandContext, changeHere, type Done } from "../cli/run.ts";
+import { assertRoot, errorLines } from "../cli/report-error.ts";
+import { type CommandContext, changeHere, type Done } from "../cli/run.ts";
 import { apiFlags, hasCredentials } from "../cli/tailnet-flags.ts";
 import { UP_RISKS, upFlags } from "../cli/up-flags.ts";
 import { readPasswords, upHere } from "../cli/up-here.ts";

@@ -1,6 +1,6 @@
 import { defineCommand, readOnlyFlags } from "../cli/command.ts";
-import { envelope, errorEnvelope, errorLines, printResult } from "../cli/report-error.ts";
-import { assertRoot, openReadOnlyHost } from "../cli/run.ts";
+import { assertRoot, envelope, errorEnvelope, errorLines, printResult } from "../cli/report-error.ts";
+import { openReadOnlyHost } from "../cli/run.ts";
 import { alignColumns, milliseconds, timeSpan, wrap } from "../format.ts";
 import type { FindingReport } from "../health/finding.ts";
 import { type NodeStatus, readStatus, type StatusReport } from "../health/overview.ts";

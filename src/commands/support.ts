@@ -1,8 +1,8 @@
 import { open } from "node:fs/promises";
 import { z } from "zod";
 import { defineCommand, readOnlyFlags } from "../cli/command.ts";
-import { envelope } from "../cli/report-error.ts";
-import { assertRoot, openReadOnlyHost } from "../cli/run.ts";
+import { assertRoot, envelope } from "../cli/report-error.ts";
+import { openReadOnlyHost } from "../cli/run.ts";
 import { messageOf, UserError } from "../errors.ts";
 import { counted } from "../format.ts";
 import { collectSupportFiles } from "../health/support.ts";

@@ -1,6 +1,7 @@
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
-import { assertRoot, changeHere } from "../cli/run.ts";
+import { assertRoot } from "../cli/report-error.ts";
+import { changeHere } from "../cli/run.ts";
 import { RISKS } from "../membership/up/types.ts";
 import { type UndoResult, undo } from "../membership/up/undo.ts";
 

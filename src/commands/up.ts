@@ -1,6 +1,7 @@
 import { defineCommand, type Given, type OtherWords } from "../cli/command.ts";
 import { readAuthKey } from "../cli/flags.ts";
-import { assertRoot, changeHere, type Done, openReadOnlyHost } from "../cli/run.ts";
+import { assertRoot } from "../cli/report-error.ts";
+import { changeHere, type Done, openReadOnlyHost } from "../cli/run.ts";
 import { formatFlags, upFlags } from "../cli/up-flags.ts";
 import { readPasswords, upHere, upOptions } from "../cli/up-here.ts";
 import { detailsOf, problemsOf, UserError } from "../errors.ts";

@@ -11,7 +11,7 @@ import { formatState } from "../../src/host/state-file.ts";
 import type { Ask, Ui } from "../../src/host/ui.ts";
 import { DROP_IN_FILES } from "../../src/membership/steps/corosync-drop-in.ts";
 import { type Cluster, openCluster } from "../../src/model/cluster.ts";
-import { installProtection } from "../../src/model/protection/protection.ts";
+import { installProtection } from "../../src/model/parts/protection.ts";
 import type { Applied } from "../../src/model/records/applied.ts";
 import { NETWORK_FILE, NETWORK_STATE } from "../../src/model/records/network.ts";
 import { TEST_UNIT } from "../../src/model/records/scheduled-tests.ts";

@@ -29,8 +29,12 @@ function exportsIn(text: string): string[] {
 
 /** Names alone: which file each comes from would change little. */
 function importsIn(text: string): string[] {
-  // Also "await import(FILE)", whose names are taken apart in front of it.
-  const taken = [...text.matchAll(IMPORT), ...text.matchAll(/\{([^{}]*)\} = await import\(/g)];
+  // Also "await import(FILE)", whose names are taken apart in front of it, or follow it.
+  const taken = [
+    ...text.matchAll(IMPORT),
+    ...text.matchAll(/\{([^{}]*)\} = await import\(/g),
+    ...text.matchAll(/await import\("[^"]+"\)\)\.(\w+)/g),
+  ];
   return taken
     .flatMap(([, names = ""]) => names.split(","))
     .map(

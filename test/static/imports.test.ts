@@ -4,7 +4,7 @@ import { basename, dirname, join, normalize } from "node:path";
 import { Glob } from "bun";
 import { projectDir } from "../../lab/paths.ts";
 
-const COMMANDS = ["main.ts", "program.ts", "commands/", "cli/"];
+const COMMANDS = ["main.ts", "program.ts", "commands/", "services/", "cli/"];
 const FEATURES = [
   "setup/",
   "settings/",

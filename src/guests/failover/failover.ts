@@ -32,7 +32,7 @@ import { type CardReport, cardReport, NOT_ENABLED } from "../../model/guests/rea
 import type { Inspection } from "../../model/inspection/inspect.ts";
 import { type Partition, readPartitions } from "../../model/inspection/partitions.ts";
 import { assertNotShutOut } from "../../model/inspection/votes.ts";
-import { protectionSteps } from "../../model/protection/protection.ts";
+import { protectionSteps } from "../../model/parts/protection.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import { dueStart, willBeStarted } from "../../model/records/failovers.ts";
 import { findNodeOrSite } from "../../model/sites/arguments.ts";

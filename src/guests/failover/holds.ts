@@ -1,20 +1,16 @@
 import { basename, dirname } from "node:path/posix";
-import { reasonOf, UserError } from "../../errors.ts";
-import { clock } from "../../host/clock.ts";
-import type { Host, Reader } from "../../host/host.ts";
+import { reasonOf } from "../../errors.ts";
+import type { Host } from "../../host/host.ts";
 import { mapPerNode } from "../../host/limit.ts";
 import { isMasked } from "../../host/mask.ts";
 import { startService } from "../../host/service.ts";
 import { because } from "../../host/unattended.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { REPLICATED_FILE } from "../../model/protection/protection.ts";
-import { writeState } from "../../model/records/access.ts";
 import { editFailovers, readFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
-import { FAILOVERS_FILE } from "../../model/records/failover-format.ts";
 import { type Failover, type FailoverRecord, isOpen, nameOf } from "../../model/records/failovers.ts";
-import { type HeldGuest, HOLDS_STATE } from "../../model/records/holds.ts";
-import { PUT_BACK_FILE } from "../../model/records/put-back.ts";
+import type { HeldGuest } from "../../model/records/holds.ts";
+import { REPLICATED_FILE } from "../../model/records/protection.ts";
 import { hasCurrentFiles } from "../../model/splits/current-files.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
 import { parseMembers } from "../../pve/membership.ts";
@@ -28,7 +24,6 @@ import { SERVICE } from "./handover.ts";
 import { findStrays } from "./instances.ts";
 import { deletePins, isHeldPin, VOLUME } from "./pins.ts";
 import { NOT_MERGED, openRecords, type Pending, reconcile } from "./reconcile.ts";
-import { reinstate } from "./reinstate.ts";
 import { readOwnRouters, returnRouters } from "./return-router.ts";
 import { startRound } from "./round.ts";
 import { listSaved } from "./save.ts";
@@ -39,46 +34,14 @@ import { listSaved } from "./save.ts";
  * 1. src/model/protection/protect.sh takes a snapshot with a hold (a "pin") of the replicated volumes at boot, on loss of quorum,
  *    when a guest changes its node without a migration, and when another node's guest is deleted or restored. No
  *    replication run can roll a volume back past a pin.
- * 2. It then starts this loop, which first puts back what /etc/pve has lost in a split (reinstate.ts), sets the volumes
- *    of deleted guests aside (../restore/deleted/), and then hands each pinned guest to `reconcile` until no pin is left.
+ * 2. It then starts src/services/compare.ts, which first puts back what /etc/pve has lost in a split (reinstate.ts). Its
+ *    passes set the volumes of deleted guests aside (../restore/deleted/), and hand each pinned guest to `reconcile`.
  * 3. `reconcile` releases the pins, or opens a record.
  * 4. service.ts works through the record (see failover.ts). It releases the pins only in the stage "saved".
  *
  * If a record is lost at any stage, the pins are still there, and step 2 opens a new one. If it is lost after the data
  * has been saved, `adoptSaved` finds the saved datasets by their names.
  */
-
-/** This is the loop of tailmox-compare.service. It may be killed at any moment. */
-export async function compareHolds(cluster: Cluster): Promise<void> {
-  const { here } = cluster;
-  for (let pauseMs = FIRST_PAUSE_MS; ; pauseMs = Math.min(2 * pauseMs, LONGEST_PAUSE_MS)) {
-    const before = await clusterDigest(here);
-    const notPutBack = await reinstate(cluster, () => ensureServiceRuns(here)).catch(withFix);
-    if (notPutBack) console.error(notPutBack);
-    const held = await comparePass(cluster);
-    await report(here, held ?? [], notPutBack);
-    if (held === undefined && !notPutBack) return;
-    const until = clock.monotonic() + pauseMs;
-    do await clock.sleep(1_500);
-    while (clock.monotonic() < until && (await clusterDigest(here)) === before);
-    if ((await clusterDigest(here)) !== before) pauseMs = FIRST_PAUSE_MS / 2;
-  }
-}
-
-/** Only the owner can decide what becomes of a damaged file, so its advice has to reach `doctor`. */
-function withFix(error: unknown): string {
-  const isDamaged = error instanceof UserError && ["E_STATE_FILE", "E_TAKEOVER"].includes(error.code);
-  return isDamaged ? `${error.message} (${error.fix})` : reasonOf(error);
-}
-
-const FIRST_PAUSE_MS = 4_000;
-const LONGEST_PAUSE_MS = 60_000;
-
-/** Returns a text that changes whenever something happens that a hold may be waiting for. */
-async function clusterDigest(here: Reader): Promise<string> {
-  const paths = ["/etc/pve/.members", "/etc/pve/.vmlist", FAILOVERS_FILE, PUT_BACK_FILE];
-  return (await Promise.all(paths.map((path) => here.text(path).catch(() => "")))).join("\n");
-}
 
 /** Returns the guests whose holds stay, or undefined when there is nothing left to do. */
 export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undefined> {
@@ -252,7 +215,7 @@ async function adoptSaved(
 }
 
 /** The service removes itself when it finds no work, which may have been just before a record was opened. */
-async function ensureServiceRuns(here: Host): Promise<void> {
+export async function ensureServiceRuns(here: Host): Promise<void> {
   const hasWork = (await readOpenFailovers(here)).some((one) => one.serviceNode === here.name);
   if (!hasWork || (await isMasked(here, SERVICE.unit))) return;
   const { exitCode, stdout } = await here.run(["systemctl", "is-active", SERVICE.unit], {
@@ -260,10 +223,4 @@ async function ensureServiceRuns(here: Host): Promise<void> {
   });
   // `tailmox failover` restarts the service. A start in between would make that fail.
   if (exitCode !== 0 && stdout.trim() !== "deactivating") await startService(here, SERVICE);
-}
-
-async function report(here: Host, guests: readonly HeldGuest[], notPutBack?: string): Promise<void> {
-  await here.change({ what: `write ${HOLDS_STATE.path}`, undo: "nothing" }, (writer) =>
-    writeState(writer, HOLDS_STATE, { schemaVersion: 1, guests: [...guests], notPutBack }),
-  );
 }

@@ -2,8 +2,6 @@ import { reasonOf, UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { mapPerNode } from "../../host/limit.ts";
-import { removeService } from "../../host/service.ts";
-import { because } from "../../host/unattended.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { readFailovers, readOpenFailovers, updateFailovers } from "../../model/records/failover-file.ts";
 import {
@@ -26,9 +24,8 @@ import { findJob, type ReplicationJob } from "../../pve/replication/jobs.ts";
 import { unlessOutOfSpace } from "../../storage/zfs/capacity.ts";
 import { isUnchangedReplica } from "../../storage/zfs/compare.ts";
 import { Batch, resumableJobs } from "./batch.ts";
-import { findUnfinished, finishFailover, rememberIfOff } from "./finish.ts";
+import { rememberIfOff } from "./finish.ts";
 import { restoreHa } from "./frozen.ts";
-import { readRun, SERVICE } from "./handover.ts";
 import { keepsRunning, leaveRunning, type StopOutcome, stopSecondInstance } from "./instances.ts";
 import { forgetSavedDisks, locateLeftDisks, protectLeftDisks } from "./left-disks.ts";
 import { keepOldDisks } from "./old-disks.ts";
@@ -50,44 +47,7 @@ import { isAllSaved, lastSignOfLife, listSaved, saveMore, turnIntoReplicas } fro
 import { mayBeMigrating } from "./stale-lock.ts";
 import { keepWayBack } from "./way-back.ts";
 
-/**
- * This is the loop of the failover service. It takes each record that this node owns through the stages that failover.ts
- * describes, and removes its own unit when none is open. It may be killed at any moment, because it reads its next
- * action from ZFS and /etc/pve.
- */
-export async function serveFailovers(cluster: Cluster): Promise<void> {
-  // A record about another failed node may be opened at any time.
-  const watching = new Map<string, Promise<unknown>>();
-  const ensure = (key: string, work: () => Promise<void>) => {
-    if (!watching.has(key))
-      watching.set(
-        key,
-        work().then(() => watching.delete(key)),
-      );
-  };
-  for (;;) {
-    while ((await readRun(cluster.here))?.isHolding) await clock.sleep(500);
-    const failed = [...new Set((await readOwnRecords(cluster)).map((one) => one.fromNode))];
-    for (const lost of failed)
-      ensure(lost, () =>
-        because(`the unreplicated changes on ${lost} are being saved, so that replication can resume`, () =>
-          watchNode(cluster, lost),
-        ),
-      );
-    const idle = failed.filter((lost) => !watching.has(`finish ${lost}`));
-    for (const nodes of await findUnfinished(cluster, idle)) {
-      const finishing = because(`the owner has confirmed the failover from ${nodes.join(" and ")}`, () =>
-        finishFailover(cluster, nodes),
-      );
-      for (const lost of nodes) ensure(`finish ${lost}`, () => finishing);
-    }
-    if (watching.size === 0) break;
-    await Promise.race([clock.sleep(3_000), ...watching.values()]);
-  }
-  await removeService(cluster.here, SERVICE);
-}
-
-async function readOwnRecords({ here }: Cluster): Promise<Failover[]> {
+export async function readOwnRecords({ here }: Cluster): Promise<Failover[]> {
   return (await readOpenFailovers(here)).filter((one) => one.serviceNode === here.name);
 }
 
@@ -96,7 +56,7 @@ const RETRY_MS = 60_000;
 const LEFT_RETRY_MS = 15_000;
 
 /** Works on the records of one failed node until all of them are closed. */
-async function watchNode(cluster: Cluster, name: string): Promise<void> {
+export async function watchNode(cluster: Cluster, name: string): Promise<void> {
   const triedMs = new Map<string, number>();
   const isDue = (key: string, everyMs = RETRY_MS) => {
     if (clock.monotonic() < (triedMs.get(key) ?? -everyMs) + everyMs) return false;

@@ -11,7 +11,7 @@ import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { hasConflict } from "../../model/merge/conflicts.ts";
 import { type Preview, previewPutBack } from "../../model/merge/put-back.ts";
-import { COMPARE_UNIT } from "../../model/protection/protection.ts";
+import { COMPARE_UNIT } from "../../model/records/protection.ts";
 import { PUT_BACK_STATE } from "../../model/records/put-back.ts";
 import { SET_ASIDE_STATE, type SetAside } from "../../model/records/set-aside.ts";
 import { hasCurrentFiles, untilMembershipChanges } from "../../model/splits/current-files.ts";

@@ -6,7 +6,7 @@ import { programSteps } from "../../host/program.ts";
 import { startService } from "../../host/service.ts";
 import { joinResults, type Step, type StepResult } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { protectionSteps } from "../../model/protection/protection.ts";
+import { protectionSteps } from "../../model/parts/protection.ts";
 import { recordAdjustments, withChanges } from "../../model/records/adjustments.ts";
 import { editFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
 import {

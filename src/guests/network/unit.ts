@@ -7,7 +7,6 @@ import { hasFiles, installUnit, isActive, removeUnit, stopUnit, unitFile } from 
 import { NETWORK_COPY } from "../../model/records/network.ts";
 import { NETWORK_STATUS, NETWORK_UNIT } from "../../model/records/network-status.ts";
 import { stopListening } from "./addresses.ts";
-import { BOOT_UNIT } from "./boot.ts";
 import { removeLayout } from "./kernel/apply.ts";
 import { withdrawRoutes } from "./routes.ts";
 
@@ -36,6 +35,26 @@ TimeoutStopSec=10
 Restart=always
 RestartPreventExitStatus=0
 RestartSec=2
+
+[Install]
+WantedBy=multi-user.target
+`,
+);
+
+/** It has no timeout, because `pve-guests` waits for quorum too. If it fails, the guests start anyway. */
+export const BOOT_UNIT = unitFile(
+  "tailmox-network-boot.service",
+  `# Written by tailmox. See: tailmox help guest-network
+[Unit]
+Description=tailmox: corrects the bridges of guests whose move was interrupted
+After=pve-cluster.service
+Before=pve-guests.service
+ConditionPathExists=${PROGRAM}
+
+[Service]
+Type=oneshot
+ExecStart=${PROGRAM} network --boot
+Environment=HOME=/root
 
 [Install]
 WantedBy=multi-user.target

@@ -5,9 +5,12 @@
 
 import type { Reader } from "../../host/host.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
+import { usableState } from "../../host/state-file.ts";
 import { unix } from "../../host/unix-text.ts";
-import { GUESTS_UNIT, START_UNIT } from "../../model/records/no-quorum.ts";
-import { BOOT_UNIT } from "../network/boot.ts";
+import { GUESTS_UNIT, NEEDED_STATE, START_UNIT } from "../../model/records/no-quorum.ts";
+import { startupOf } from "../../pve/guests/config.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { BOOT_UNIT } from "../network/unit.ts";
 
 const COROSYNC = "corosync.service";
 /** No guest needs these, and most of them wait for corosync, which waits for the other nodes. */
@@ -86,4 +89,20 @@ async function readUnits(here: Reader, names: readonly string[]): Promise<Unit[]
       after: (value("After").match(/[^ "]+/g) ?? []).map((name) => name.replaceAll("\\\\", "\\")),
     };
   });
+}
+
+export const QUORUM_WAIT_MS = 45_000;
+
+/** The guests that start without waiting for quorum. `guests` are in start order. */
+export function urgentGuests(guests: readonly GuestSetup[], needed: readonly string[]): GuestSetup[] {
+  const last = guests.findLast(({ id }) => needed.includes(id));
+  return guests.filter(
+    (guest) => needed.includes(guest.id) || (last && startupOf(guest).order < startupOf(last).order),
+  );
+}
+
+/** Without the record, a router merely waits like any other guest. */
+export async function readNeeded(here: Reader, node = here.name): Promise<string[]> {
+  const needs = usableState(NEEDED_STATE, await here.text(NEEDED_STATE.path))?.neededGuests ?? [];
+  return needs.filter((need) => need.node === node).map(({ guest }) => guest);
 }

@@ -2,8 +2,9 @@
 
 import { createHash } from "node:crypto";
 import { UserError } from "../../errors.ts";
-import type { Host, Reader } from "../../host/host.ts";
+import type { Reader } from "../../host/host.ts";
 import { CHECK_NO_QUORUM } from "../../host/programs.ts";
+import type { Cluster } from "../../model/cluster.ts";
 import { allowGuests, MODULE_DIR, readAllowed, whyModuleUnfit } from "../../model/no-quorum/module.ts";
 import { hasStartUnit } from "../../model/no-quorum/unit.ts";
 
@@ -27,7 +28,7 @@ export function unfitError(node: string, reason: string): UserError {
 }
 
 /** dpkg runs this after an update of Proxmox, because the owner may reboot before the timer's next run. */
-export async function checkAfterUpdate(here: Host): Promise<void> {
+export async function checkAfterUpdate({ here }: Cluster): Promise<void> {
   const reason = (await hasStartUnit(here)) ? await whyModuleUnfit(here) : undefined;
   if (reason === undefined) return;
   if ((await readAllowed(here)).length > 0) await allowGuests(here, [], { keepsOthers: false });

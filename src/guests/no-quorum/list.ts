@@ -9,7 +9,7 @@ import { readSettings } from "../../model/settings/settings.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import { readGuestProcesses } from "../../pve/guests/processes.ts";
 import { lacksQuorum } from "../../pve/membership.ts";
-import { QUORUM_WAIT_MS, readNeeded, urgentGuests } from "./boot.ts";
+import { QUORUM_WAIT_MS, readNeeded, urgentGuests } from "./boot-order.ts";
 
 /** The result of `tailmox guest --json`. */
 interface GuestList {

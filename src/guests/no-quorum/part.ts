@@ -14,7 +14,7 @@ import { START_TAG, START_UNIT, UNFIT_PROBLEM, WAIT_TAG } from "../../model/reco
 import { START_WITHOUT_QUORUM, type StartMode } from "../../model/settings/keys.ts";
 import { tagsOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { QUORUM_WAIT_MS, readNeeded } from "./boot.ts";
+import { QUORUM_WAIT_MS, readNeeded } from "./boot-order.ts";
 import { CHECKED_FILE, readFingerprint, unfitError } from "./fit.ts";
 
 /** Installs the unit, and keeps the module ready, so that a covered guest can also reboot itself during an outage. */

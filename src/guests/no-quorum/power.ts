@@ -11,7 +11,7 @@ import { byBootOrder, type GuestSetup, readSetup } from "../../pve/guests/guest.
 import { order } from "../../pve/guests/guests.ts";
 import { lacksQuorum } from "../../pve/membership.ts";
 import { resolveGuests } from "../../pve/names.ts";
-import { readNeeded } from "./boot.ts";
+import { readNeeded } from "./boot-order.ts";
 import { unfitError } from "./fit.ts";
 import { askNodes, whyNotNow } from "./witnesses.ts";
 

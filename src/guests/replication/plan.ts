@@ -5,7 +5,7 @@ import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { protectionSteps } from "../../model/protection/protection.ts";
+import { protectionSteps } from "../../model/parts/protection.ts";
 import { readShaping, readUplinks } from "../../model/records/bandwidth.ts";
 import { formatDuration, type InitialSync, sendingMs } from "../../model/records/initial-syncs.ts";
 import type { ReplicaRecord } from "../../model/records/replicas.ts";

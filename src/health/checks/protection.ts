@@ -1,13 +1,8 @@
 import { formatGuests } from "../../format.ts";
 import type { InspectedCluster } from "../../model/inspection/inspected.ts";
 import { isStarting } from "../../model/inspection/node-facts.ts";
-import {
-  COMPARE_UNIT,
-  installProtection,
-  PROTECT_UNIT,
-  protectionTitle,
-  restartProtection,
-} from "../../model/protection/protection.ts";
+import { installProtection, protectionTitle, restartProtection } from "../../model/parts/protection.ts";
+import { COMPARE_UNIT, PROTECT_UNIT } from "../../model/records/protection.ts";
 import { AWAITS_OWNER } from "../../model/splits/set-aside.ts";
 import { freeUpAdvice } from "../../storage/zfs/capacity.ts";
 import type { Check, Finding } from "../finding.ts";

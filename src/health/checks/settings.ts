@@ -4,8 +4,8 @@ import type { Inspection } from "../../model/inspection/inspect.ts";
 import type { InspectedCluster } from "../../model/inspection/inspected.ts";
 import { maskProblem } from "../../model/parts/masks.ts";
 import { applyOn, compareOn, type NodeReport, resultOfReports } from "../../model/parts/steps.ts";
-import { PROTECT_UNIT } from "../../model/protection/protection.ts";
 import { CONFIG_TIMER, CONFIG_UNIT, type PartReport } from "../../model/records/applied.ts";
+import { PROTECT_UNIT } from "../../model/records/protection.ts";
 import type { Finding } from "../finding.ts";
 
 /** A single failure is usually an outage that has just begun. After this time the timer has tried at least twice. */

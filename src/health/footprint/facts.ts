@@ -3,10 +3,10 @@
 import { basename, dirname } from "node:path/posix";
 import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { REPLICATED_FILE } from "../../model/protection/protection.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import type { FailoverRecord } from "../../model/records/failovers.ts";
 import { type HeldGuest, readHolds } from "../../model/records/holds.ts";
+import { REPLICATED_FILE } from "../../model/records/protection.ts";
 import { RESTORES_STATE, type RestoreRecord } from "../../model/records/restores.ts";
 import { type DataSwitch, readOpenSwitches } from "../../model/records/switches.ts";
 import { readAttachedDatasets } from "../../pve/guests/attached.ts";

@@ -2,7 +2,6 @@
 
 import { basename } from "node:path/posix";
 import { quote } from "../../host/ssh.ts";
-import { COMPARE_UNIT } from "../../model/protection/protection.ts";
 import {
   type FailoverRecord,
   formatSavedData,
@@ -12,6 +11,7 @@ import {
   oldDisksOf,
   waitsForSpace,
 } from "../../model/records/failovers.ts";
+import { COMPARE_UNIT } from "../../model/records/protection.ts";
 import { undoCommand } from "../../model/records/switches.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import type { Snapshot } from "../../storage/zfs/datasets.ts";

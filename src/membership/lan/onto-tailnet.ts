@@ -11,7 +11,7 @@ import { distributeNames } from "../../model/access/hosts-steps.ts";
 import { planLanRules } from "../../model/access/lan-rule.ts";
 import { PUBLISHES_HOSTNAME } from "../../model/access/web-interface.ts";
 import { type Cluster, openCluster } from "../../model/cluster.ts";
-import { protectionSteps } from "../../model/protection/protection.ts";
+import { protectionSteps } from "../../model/parts/protection.ts";
 import { readLanRecord, writeLanRecord } from "../../model/records/lan-move.ts";
 import { boundNetworks, DATACENTER_CFG } from "../../pve/datacenter.ts";
 import { namesOfAll } from "../../pve/hosts-file.ts";

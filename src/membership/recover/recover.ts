@@ -20,7 +20,7 @@ import type { Cluster } from "../../model/cluster.ts";
 import type { Inspection } from "../../model/inspection/inspect.ts";
 import type { Partition } from "../../model/inspection/partitions.ts";
 import { assertNotShutOut } from "../../model/inspection/votes.ts";
-import { protectionSteps } from "../../model/protection/protection.ts";
+import { protectionSteps } from "../../model/parts/protection.ts";
 import {
   type Absence,
   assertOff,

@@ -1,4 +1,4 @@
-/** Installs and removes the unit that runs src/guests/no-quorum/boot.ts. */
+/** Installs and removes the unit that runs src/services/start-guests.ts. */
 
 import type { Host, Reader } from "../../host/host.ts";
 import { isMasked, maskedAmong, unmaskAdvice } from "../../host/mask.ts";

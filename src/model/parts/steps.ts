@@ -9,9 +9,9 @@ import { isMissing, type RunResult } from "../../host/run.ts";
 import { joinResults, type Step, type StepResult } from "../../host/step.ts";
 import { syncNode } from "../../pve/publish-address.ts";
 import type { Cluster } from "../cluster.ts";
-import { protectionSteps } from "../protection/protection.ts";
 import { appliedJson, type PartReport } from "../records/applied.ts";
 import { describeChange, readSettings, type SettingChange, writeSettings } from "../settings/settings.ts";
+import { protectionSteps } from "./protection.ts";
 
 export type NodeReport =
   | { readonly kind: "answered"; readonly parts: readonly PartReport[] }

@@ -5,6 +5,7 @@ import { maskedAmong } from "../../host/mask.ts";
 import { PROGRAM } from "../../host/programs.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
 import { hasFiles, installUnit, isActive, removeUnit, stopUnit, unitFile } from "../../host/unit.ts";
+import type { Cluster } from "../cluster.ts";
 import { APPLIED_STATE, CONFIG_TIMER, CONFIG_UNIT } from "../records/applied.ts";
 import { isManaged } from "./managed.ts";
 
@@ -88,7 +89,7 @@ export function removeTimer(host: Host): Promise<void> {
  * Starts the step in the background after the executable has been replaced. The timer is installed even while a command
  * is running, because the step then gives way, and nothing else would start it again.
  */
-export async function startAfterUpdate(here: Host): Promise<void> {
+export async function startAfterUpdate({ here }: Cluster): Promise<void> {
   if (!(await isManaged(here, here.name))) return;
   await installTimer(here);
   if (await isSwitchedOff(here)) return;

@@ -1,16 +1,13 @@
 import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
-import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
-import { assertUnmasked, isMasked } from "../../host/mask.ts";
-import { copyProgram, hasCurrentProgram, programFor, versionThere } from "../../host/program.ts";
+import type { Host, Reader, Writer } from "../../host/host.ts";
+import { isMasked } from "../../host/mask.ts";
 import { PROGRAM } from "../../host/programs.ts";
 import { type Failure, runOrThrow } from "../../host/run.ts";
 import { runsReplacedScript } from "../../host/running-unit.ts";
-import type { Step } from "../../host/step.ts";
-import { hasFiles, installUnit, isActive, isActiveOrMasked, unitFile } from "../../host/unit.ts";
-import { VERSION } from "../../version.ts";
-import { hasCurrentTimer, installTimer } from "../parts/timer.ts";
+import { hasFiles, installUnit, isActive, unitFile } from "../../host/unit.ts";
+import { COMPARE_UNIT, GIVE_WAY_SCRIPT, PROTECT_UNIT, SCRIPT_PATH } from "../records/protection.ts";
 import PERIODS_TEXT from "../splits/periods.pl" with { type: "text" };
 import { PERIODS_SCRIPT } from "../splits/periods.ts";
 import AWAIT_CHANGE_TEXT from "./await-change.pl" with { type: "text" };
@@ -24,18 +21,6 @@ import SCRIPT from "./protect.sh" with { type: "text" };
  * give-way.pl runs beside protect.sh, and keeps the holds from making a restore, a deletion or a rollback in Proxmox fail.
  */
 
-export const PROTECT_UNIT = "tailmox-protect.service";
-export const COMPARE_UNIT = "tailmox-compare.service";
-/** Here protect.sh records the datasets of the ZFS storages, and the guests that have replication jobs. */
-export const REPLICATED_FILE = "/var/lib/tailmox/replicated";
-/** Here protect.sh records ZFS's error messages when it cannot take a hold. */
-export const HOLD_ERRORS_FILE = "/run/tailmox/hold-errors";
-/** The same for the copies of /etc/pve. */
-export const COPY_ERRORS_FILE = "/run/tailmox/copy-errors";
-export const LIST_POOLS: Argv = ["zfs", "list", "-H", "-d0", "-o", "name"];
-
-export const SCRIPT_PATH = "/var/lib/tailmox/protect.sh";
-export const GIVE_WAY_SCRIPT = "/var/lib/tailmox/give-way.pl";
 const VIEW_FILE = "/run/tailmox/guest-view";
 
 /** sshd waits for the holds, but for a minute at most and also if they fail, so that nobody is locked out. */
@@ -85,45 +70,6 @@ const FILES = [
   PROTECT_FILE,
 ];
 
-/**
- * Returns a step for each of these nodes that lacks the protection or has an outdated one. If a step fails,
- * the command warns and goes on, unless the node is `required`: there it needs tailmox itself.
- */
-export async function protectionSteps(
-  nodes: readonly Host[],
-  required: readonly Host[] = [],
-): Promise<Step[]> {
-  const steps = [...new Map(nodes.map((node) => [node.name, node])).values()].map(async (node) => {
-    if (await isProtected(node)) return [];
-    const step: Step = {
-      name: "data protection",
-      title: protectionTitle(node.name),
-      why: "after an outage, nothing may overwrite what exists only on that node; a timer keeps the node up to date",
-      usually: "usually 3 s",
-      optional: required.some(({ name }) => name === node.name) ? undefined : protectionTitle(node.name),
-      check: async () => false,
-      do: () => installProtection(node),
-    };
-    return [step];
-  });
-  return (await Promise.all(steps)).flat();
-}
-
-export function protectionTitle(node: string): string {
-  return `install ${PROTECT_UNIT} and ${PROGRAM} on ${node}`;
-}
-
-async function isProtected(node: Reader): Promise<boolean> {
-  const [version = "0.0.0", isCurrent, hasTimer] = await Promise.all([
-    versionThere(node),
-    hasCurrentProtection(node),
-    hasCurrentTimer(node),
-  ]);
-  // The files of a newer tailmox are left alone.
-  if (Bun.semver.order(version, VERSION) > 0) return isActiveOrMasked(node, PROTECT_UNIT);
-  return version === VERSION && isCurrent && hasTimer;
-}
-
 /** The files alone prove nothing, because an update may have been interrupted before the restart. */
 export async function hasCurrentProtection(node: Reader): Promise<boolean> {
   const [isRunning, hasCurrentFiles] = await Promise.all([
@@ -137,35 +83,19 @@ export async function hasCurrentProtection(node: Reader): Promise<boolean> {
   );
 }
 
-/** Installs what every node has: tailmox, the protection, and the timer that keeps the node up to date. */
-export async function installProtection(node: Host): Promise<string> {
-  if (!(await hasCurrentProgram(node))) await copyProgram(node, await programFor(node), VERSION);
-  if (!(await hasCurrentProtection(node))) {
-    await node.change({ what: `start ${PROTECT_UNIT}`, undo: `sh ${SCRIPT_PATH} remove` }, async (writer) => {
-      await noteView(writer);
-      // The files are flushed because the protection is needed most at the boot after a power failure.
-      await installUnit(writer, {
-        files: FILES,
-        enable: [PROTECT_FILE],
-        flush: [SCRIPT_PATH, PERIODS_SCRIPT, GIVE_WAY_SCRIPT],
-        restart: [PROTECT_UNIT],
-        unlessMasked: [PROTECT_UNIT, COMPARE_UNIT],
-        failure,
-      });
+export async function startProtection(node: Host): Promise<void> {
+  await node.change({ what: `start ${PROTECT_UNIT}`, undo: `sh ${SCRIPT_PATH} remove` }, async (writer) => {
+    await noteView(writer);
+    // The files are flushed because the protection is needed most at the boot after a power failure.
+    await installUnit(writer, {
+      files: FILES,
+      enable: [PROTECT_FILE],
+      flush: [SCRIPT_PATH, PERIODS_SCRIPT, GIVE_WAY_SCRIPT],
+      restart: [PROTECT_UNIT],
+      unlessMasked: [PROTECT_UNIT, COMPARE_UNIT],
+      failure,
     });
-  }
-  await installTimer(node);
-  return `${PROTECT_UNIT} ${(await isMasked(node, PROTECT_UNIT)) ? "stays masked" : "is running"} on ${node.name}`;
-}
-
-/** Starts the service's scripts again, also if all its files are in place. */
-export async function restartProtection(node: Host): Promise<string> {
-  await assertUnmasked(node, [PROTECT_UNIT]);
-  if (await hasCurrentProtection(node))
-    await node.change({ what: `restart ${PROTECT_UNIT}`, undo: "nothing to undo" }, (writer) =>
-      runOrThrow(writer, ["systemctl", "restart", PROTECT_UNIT], failure, { timeoutMs: 90_000 }),
-    );
-  return installProtection(node);
+  });
 }
 
 /**

@@ -8,15 +8,15 @@ import { readState, type StateFile, usableState } from "../../host/state-file.ts
 import { unix } from "../../host/unix-text.ts";
 import { parseSections } from "../../pve/files/section-file.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
+import { LIST_POOLS } from "../../storage/zfs/command.ts";
 import {
   COMPARE_UNIT,
   COPY_ERRORS_FILE,
   GIVE_WAY_SCRIPT,
   HOLD_ERRORS_FILE,
-  LIST_POOLS,
   PROTECT_UNIT,
   SCRIPT_PATH,
-} from "../protection/protection.ts";
+} from "./protection.ts";
 import { SET_ASIDE_STATE, type SetAside } from "./set-aside.ts";
 
 /** Why each guest's volumes on this node still have a hold. The comparison rewrites it after every pass. */

@@ -1,9 +1,15 @@
 import type { Installed } from "./installed.ts";
 
+interface Units extends Installed {
+  /** Where to start reading: the service's entry file, its script, or else the file that gives it its command. */
+  readonly sources: readonly string[];
+}
+
 /** The part of the registry with the units that stay in /etc/systemd/system. */
-export const PERMANENT_UNITS: readonly Installed[] = [
+export const PERMANENT_UNITS: readonly Units[] = [
   {
     names: ["tailmox-config.timer", "tailmox-config.service"],
+    sources: ["src/services/config.ts"],
     part: "protection",
     purpose:
       "Make the node match the cluster's [settings](settings.md) and the installed release, after a boot and every 5 minutes.",
@@ -13,6 +19,7 @@ export const PERMANENT_UNITS: readonly Installed[] = [
   },
   {
     names: ["tailmox-protect.service"],
+    sources: ["src/model/protection/protect.sh"],
     part: "protection",
     purpose:
       "Puts ZFS holds on replicated volumes at boot, after a loss of quorum and after a failover. It starts before sshd. It also keeps copies of `/etc/pve` while nodes are missing.",
@@ -22,6 +29,7 @@ export const PERMANENT_UNITS: readonly Installed[] = [
   },
   {
     names: ["tailmox-compare.service"],
+    sources: ["src/services/compare.ts"],
     part: "protection",
     purpose:
       "Compares held volumes with each guest's current node, and [deals with what an outage has left](unattended.md). It runs only while it has such work.",
@@ -31,6 +39,7 @@ export const PERMANENT_UNITS: readonly Installed[] = [
   },
   {
     names: ["tailmox-start-guests.service"],
+    sources: ["src/services/start-guests.ts"],
     part: "start-without-quorum",
     purpose:
       "[Starts the chosen guests](start-without-quorum.md) if the node boots without quorum. The tags `tailmox-start-without-quorum` and `tailmox-wait-for-quorum` include and exclude a guest.",
@@ -42,6 +51,7 @@ export const PERMANENT_UNITS: readonly Installed[] = [
   },
   {
     names: ["tailmox-snippets.timer", "tailmox-snippets.service"],
+    sources: ["src/model/replicas/snippets.ts"],
     part: "snippets",
     purpose: "Copy changed hookscripts and cloud-init snippets to the nodes with replicas, every 15 minutes.",
     createdBy: "Earlier releases",
@@ -50,6 +60,7 @@ export const PERMANENT_UNITS: readonly Installed[] = [
   },
   {
     names: ["tailmox-house.service"],
+    sources: ["src/membership/steps/lan-fallback.sh"],
     part: "corosync",
     purpose:
       "Provides the [LAN fallback](how-it-works.md#when-a-site-loses-its-internet-connection) by temporarily adding the LAN as link 1 to the local `corosync.conf`.",
@@ -59,6 +70,7 @@ export const PERMANENT_UNITS: readonly Installed[] = [
   },
   {
     names: ["tailmox-bandwidth.service", "tailmox-bandwidth.path"],
+    sources: ["src/links/bandwidth/shaper.sh"],
     part: "traffic-shaping",
     purpose: "Apply traffic shaping whenever tailscaled starts or `corosync.conf` changes.",
     createdBy: "`bandwidth apply`, on all nodes",
@@ -67,6 +79,7 @@ export const PERMANENT_UNITS: readonly Installed[] = [
   },
   {
     names: ["tailmox-network.service", "tailmox-network-boot.service"],
+    sources: ["src/services/network.ts", "src/services/network-boot.ts"],
     part: "network-service",
     purpose:
       "Keeps the isolated bridges, gateways, proxies and routes with which guests keep their addresses at other sites. Both start before the guests. The second waits for quorum, and corrects the bridges of guests whose move was interrupted.",
@@ -78,6 +91,7 @@ export const PERMANENT_UNITS: readonly Installed[] = [
   },
   {
     names: ["tailmox-monitor.service"],
+    sources: ["src/services/monitor.ts"],
     part: "monitor-files",
     purpose: "Serves the dashboard and sends alerts, as an unprivileged user.",
     createdBy: "`monitor on`",
@@ -88,6 +102,7 @@ export const PERMANENT_UNITS: readonly Installed[] = [
   },
   {
     names: ["tailmox-monitor-reader.service"],
+    sources: ["src/health/monitor/monitor-reader.sh"],
     part: "monitor-files",
     purpose: "Collects the node's status for the monitor, as root.",
     createdBy: "`monitor on`",
@@ -98,6 +113,7 @@ export const PERMANENT_UNITS: readonly Installed[] = [
   },
   {
     names: ["tailmox-certificate.timer", "tailmox-certificate.service", "tailmox-certificate-set.service"],
+    sources: ["src/model/access/web-interface.ts"],
     part: "certificate",
     purpose: "Renew the web interface's certificate and restart pveproxy with it.",
     createdBy: "`up --web cert`",
@@ -106,123 +122,146 @@ export const PERMANENT_UNITS: readonly Installed[] = [
 ];
 
 /** The part of the registry with the units that exist only while an operation is unfinished. The first five survive a reboot. */
-export const TEMPORARY_UNITS: readonly Installed[] = [
+export const TEMPORARY_UNITS: readonly Units[] = [
   {
     names: ["tailmox-stop-guests.service"],
+    sources: ["src/model/no-quorum/module.ts"],
     purpose: "Shuts the guests down with the node while `pve-guests` still waits for quorum.",
     createdBy: "The setting `start-without-quorum`, and `guest` without quorum",
     removedBy: "A reboot",
   },
   {
     names: ["tailmox-guard.service", "tailmox-guard.timer", "tailmox-guard-boot.timer"],
+    sources: ["src/services/guard.ts"],
     purpose: "Roll back a join that does not succeed.",
     createdBy: "`up`",
   },
   {
     names: ["tailmox-tune.service"],
+    sources: ["src/links/tune/tune-guard.sh"],
     purpose: "Restores the old corosync timeouts unless the new ones are confirmed.",
     createdBy: "`tune`, or a join that changes the timeouts",
   },
   {
     names: ["tailmox-arm-ha.service"],
+    sources: ["src/pve/ha/disarm.ts"],
     purpose: "Arms HA again after 10 minutes if tailmox disarmed it and was interrupted.",
     createdBy: "Commands that change corosync while HA is in use",
   },
   {
     names: ["tailmox-copy.service"],
+    sources: ["src/services/copy.ts"],
     part: "services",
     purpose: "Sends initial syncs.",
     createdBy: "`replicate`, `migrate`",
   },
   {
     names: ["tailmox-takeover.service"],
+    sources: ["src/services/takeover.ts"],
     part: "services",
     purpose: "Finishes a failover, waits for the failed node, and saves its unreplicated changes.",
     createdBy: "`failover`, `tailmox-compare.service`",
   },
   {
     names: ["tailmox-apply-PID.scope"],
+    sources: ["src/host/session.ts"],
     purpose: "Keeps a command running when its terminal closes.",
     createdBy: "Commands that change a host",
   },
   {
     names: ["tailmox-create-PID.service", "tailmox-join-PID.service"],
+    sources: ["src/membership/steps/create-cluster.ts", "src/membership/steps/join-cluster.ts"],
     purpose: "Run `pvecm create` and `pvecm add`.",
     createdBy: "`up`",
   },
   {
     names: ["tailmox-join-lock.service"],
+    sources: ["src/model/lock.ts"],
     purpose: "Lets only one join or similar change run at a time.",
     createdBy: "`up` and other commands that change the cluster",
   },
   {
     names: ["tailmox-qdevice-vote.service"],
+    sources: ["src/pve/corosync/restore-qdevice-vote.sh"],
     purpose: "Counts the QDevice's vote again once it or another node is back.",
     createdBy: "`failover` and `recover`, if the QDevice is down as well",
   },
   {
     names: ["tailmox-start-ha.service"],
+    sources: ["src/membership/recover/start-ha.sh"],
     purpose: "Starts HA on a discarded side once it has reconnected to the kept side.",
     createdBy: "`recover --keep`, if HA is in use",
   },
   {
     names: ["tailmox-admit-ID.timer"],
+    sources: ["src/membership/steps/authorize.ts"],
     purpose: "Revokes the temporary SSH key of a joining host.",
     createdBy: "`admit`, `up`",
   },
   {
     names: ["tailmox-pmxcfs.service"],
+    sources: ["src/membership/steps/dissolve-cluster.ts"],
     purpose: "Runs `/etc/pve` in local mode while a cluster of one node is dissolved.",
     createdBy: "`up`",
   },
   {
     names: ["tailmox-replace-config.service"],
+    sources: ["src/membership/recover/swap-database.sh"],
     purpose: "Replaces the configuration on the discarded side of a split brain.",
     createdBy: "`recover --keep`",
   },
   {
     names: ["tailmox-bandwidth-guard.timer"],
+    sources: ["src/links/bandwidth/apply.ts"],
     purpose: "Removes new traffic shaping after 90 s unless it is confirmed.",
     createdBy: "`bandwidth apply`",
   },
   {
     names: ["tailmox-network-packages.service"],
+    sources: ["src/guests/network/part.ts"],
     purpose: "Installs the packages that the guest network needs.",
     createdBy: "`tailmox-config.service`, on a node that joins the guest network",
   },
   {
     names: ["tailmox-dhcp-LAN.service"],
+    sources: ["src/guests/network/kernel/dhcp.ts"],
     purpose: "Gives offsite guests their addresses by DHCP, on the isolated bridge only.",
     createdBy: "The network service, while this node has offsite guests",
   },
   {
     names: ["tailmox-restart-VMID.service"],
+    sources: ["src/guests/migrate/restart-watcher.sh"],
     purpose: "Starts a guest again that powers off within 6 hours after its migration was given up.",
     createdBy: "`migrate`",
   },
   {
     names: ["tailmox-upgrade.service", "tailmox-reboot.timer"],
+    sources: ["src/upgrade/install.ts", "src/upgrade/reboot.ts"],
     purpose: "Run apt, and reboot the node.",
     createdBy: "`upgrade`",
   },
   {
     names: ["tailmox-test-failover.service"],
+    sources: ["src/services/test-failover.ts"],
     purpose: "Runs this node's scheduled test failovers, and deletes their clones.",
     createdBy: "`tailmox-config.service`, when a test is due",
   },
   {
     names: ["tailmox-restore-points.service"],
+    sources: ["src/services/restore-points.ts"],
     purpose:
       "Takes and prunes the scheduled restore points of this node's guests without the tag `tailmox-no-points`. It also unlocks a guest after a failed snapshot, and deletes the expired disks of deleted guests.",
     createdBy: "`tailmox-config.service`, when any of that is due",
   },
   {
     names: ["tailmox-restore-VMID.service"],
+    sources: ["src/guests/failover/restore-unit.ts"],
     purpose: "Runs the restore of a backup, and keeps its result until tailmox has read it.",
     createdBy: "`failover`, for a guest that is restored from a backup",
   },
   {
     names: ["tailmox-qm-VMID-COMMAND-PID.service"],
+    sources: ["src/pve/guests/qm.ts"],
     purpose: "Runs a long `qm` command.",
     createdBy: "`testbed`",
   },

@@ -2,14 +2,11 @@ import { isInstalledProgram } from "../../host/program.ts";
 import type { Step } from "../../host/step.ts";
 import { isManaged, isManagedTailnetNode } from "../../model/parts/managed.ts";
 import type { Part } from "../../model/parts/part.ts";
+import { installProtection } from "../../model/parts/protection.ts";
 import { hasCurrentTimer, installTimer } from "../../model/parts/timer.ts";
-import {
-  hasCurrentProtection,
-  hasProtection,
-  installProtection,
-  PROTECT_UNIT,
-} from "../../model/protection/protection.ts";
+import { hasCurrentProtection, hasProtection } from "../../model/protection/protection.ts";
 import { CONFIG_TIMER } from "../../model/records/applied.ts";
+import { PROTECT_UNIT } from "../../model/records/protection.ts";
 
 /** Keeps the protection and the timer running with the installed release, and installs them on a node that lacks them. */
 export const protectionPart: Part = {

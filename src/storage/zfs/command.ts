@@ -68,3 +68,5 @@ export function storageFailure(
     fix: `on ${node}: ${argv[0].startsWith("pve") ? `${argv[0]} status` : "zpool status; zfs list -t all"}`,
   });
 }
+
+export const LIST_POOLS: Argv = ["zfs", "list", "-H", "-d0", "-o", "name"];

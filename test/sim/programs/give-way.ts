@@ -1,6 +1,6 @@
-import { COMPARE_UNIT, GIVE_WAY_SCRIPT, PROTECT_UNIT } from "../../../src/model/protection/protection.ts";
 import { HOLDS_STATE } from "../../../src/model/records/holds.ts";
 import { QUEUE_FILE } from "../../../src/model/records/initial-syncs.ts";
+import { COMPARE_UNIT, GIVE_WAY_SCRIPT, PROTECT_UNIT } from "../../../src/model/records/protection.ts";
 import { allVolumesOf, parseGuestConfig } from "../../../src/pve/guests/config.ts";
 import { volumeName } from "../../../src/pve/guests/storage.ts";
 import type { SimNode, Snapshot, Volume } from "../world.ts";

@@ -1,8 +1,5 @@
-import { runGuard } from "../../../src/membership/rollback/service.ts";
 import { resolveIn } from "../../../src/pve/hosts-file.ts";
-import { VERSION } from "../../../src/version.ts";
 import { Database, MASTER_CONF } from "../database.ts";
-import { hostOf } from "../transport.ts";
 import type { Call, Program, SimNode, World } from "../world.ts";
 import { bootState } from "./pve-guests.ts";
 import { isActive, startUnit, stopUnit } from "./systemd.ts";
@@ -199,12 +196,6 @@ const PROGRAMS: Record<string, Program> = {
     node.stopped.delete("pve-cluster");
     node.isLocalMode = true;
     return new Promise(() => undefined);
-  },
-  async tailmox({ node, process, args }) {
-    if (args.at(-1) === "--version") return `tailmox ${VERSION}\n`;
-    if (args.at(-2) !== "guard") return undefined;
-    await runGuard(hostOf({ node, process }));
-    return "";
   },
   tailscale: ({ args }) => (args[0] === "debug" ? "{}" : undefined),
   journalctl({ node, args }) {

@@ -1,7 +1,7 @@
 import { OWNED } from "../../../src/guests/failover/instances.ts";
 import { GUEST_COPIES } from "../../../src/guests/restore/deleted/copies.ts";
-import { GIVE_WAY_SCRIPT } from "../../../src/model/protection/protection.ts";
 import { DECISIONS_STATE } from "../../../src/model/records/decisions.ts";
+import { GIVE_WAY_SCRIPT } from "../../../src/model/records/protection.ts";
 import { SET_ASIDE_STATE } from "../../../src/model/records/set-aside.ts";
 import { PERIODS, PERIODS_SCRIPT } from "../../../src/model/splits/periods.ts";
 import { parseGuestConfig } from "../../../src/pve/guests/config.ts";

@@ -1,10 +1,9 @@
 import { closedGate, type Gate } from "../../../src/host/gate.ts";
 import { waitFor } from "../../../src/host/run.ts";
 import { openCluster } from "../../../src/model/cluster.ts";
-import { startAfterUpdate } from "../../../src/model/parts/timer.ts";
+import { findService } from "../../../src/services/table.ts";
 import { applySettings } from "../../../src/settings/apply.ts";
 import { hostOf } from "../transport.ts";
-import { asService } from "../unattended.ts";
 import type { Process, Program, SimNode } from "../world.ts";
 
 /* `tailmox config apply` on one node, and the lock that lets only one such run change it. */
@@ -34,8 +33,7 @@ export function untilApplied<T>(node: SimNode, work: () => Promise<T>): Promise<
 
 export const programs: Record<string, Program> = {
   async tailmox({ node, process, args }) {
-    if (args[0] !== "config" || args[1] !== "apply") return undefined;
-    if (args.includes("--updated")) return startAfterUpdate(hostOf({ node, process })).then(() => "");
+    if (args[0] !== "config" || args[1] !== "apply" || findService(args)) return undefined;
     const flag = (name: string) => args.find((arg) => arg.startsWith(`--${name}=`))?.split("=")[1];
     const compare = args.includes("--compare");
     const apply = (gate?: Gate) =>
@@ -44,7 +42,6 @@ export const programs: Record<string, Program> = {
         caller: flag("caller"),
         parts: flag("parts")?.split(","),
       });
-    const change = () => (args.includes("--service") ? asService(node.world, process, apply) : apply());
-    return JSON.stringify(await (compare ? apply(closedGate) : applyInTurn(node, process, change)));
+    return JSON.stringify(await (compare ? apply(closedGate) : applyInTurn(node, process, apply)));
   },
 };

@@ -1,44 +1,29 @@
 import { UserError } from "../../../src/errors.ts";
-import { compareHolds } from "../../../src/guests/failover/holds.ts";
-import { serveFailovers } from "../../../src/guests/failover/service.ts";
-import { settleAtBoot } from "../../../src/guests/network/boot.ts";
-import { uninstallHere } from "../../../src/guests/network/disable.ts";
-import { serveNetwork } from "../../../src/guests/network/service.ts";
-import { startAtBoot } from "../../../src/guests/no-quorum/boot.ts";
-import { runSyncService } from "../../../src/guests/replication/service.ts";
-import { runScheduledPoints } from "../../../src/guests/restore/scheduled/service.ts";
-import { deleteLeftovers } from "../../../src/guests/scheduled-tests/leftovers.ts";
-import { runScheduledTests } from "../../../src/guests/scheduled-tests/service.ts";
-import { openCluster } from "../../../src/model/cluster.ts";
+import type { Gate } from "../../../src/host/gate.ts";
+import { type Cluster, openCluster } from "../../../src/model/cluster.ts";
+import { type Entry, findService, SERVICES } from "../../../src/services/table.ts";
 import { VERSION } from "../../../src/version.ts";
 import { hostOf } from "../transport.ts";
 import { asService } from "../unattended.ts";
 import { Exit, type Program } from "../world.ts";
+import { applyInTurn } from "./settings.ts";
 
-/* The services that tailmox's units start. They are the product's own code. */
+/* The services that tailmox's units start. They are the product's own code, found through its own table. */
 
-const SERVICES = new Map([
-  ["takeover --service", serveFailovers],
-  ["takeover --compare", compareHolds],
-  ["failover --scheduled run", runScheduledTests],
-  ["failover --scheduled clean-up", deleteLeftovers],
-  ["restore --scheduled", runScheduledPoints],
-  ["copy --service", runSyncService],
-  ["network --service", serveNetwork],
-  ["network --boot", settleAtBoot],
-  ["guest --boot", startAtBoot],
-  ["network --uninstall", uninstallHere],
-]);
+// They are loaded in advance, because the virtual clock would run on while a module is read from disk.
+const loaded = new Map<Entry, (cluster: Cluster) => Promise<unknown>>();
+for (const entry of Object.values(SERVICES)) if ("load" in entry) loaded.set(entry, await entry.load());
 
 export const programs: Record<string, Program> = {
   tc: () => "[]",
   async tailmox({ node, process, args }) {
-    if (args[0] === "--version") return `tailmox ${VERSION}\n`;
-    const service = SERVICES.get(args.join(" "));
-    if (!service) return undefined;
-    await asService(node.world, process, (gate) =>
-      service(openCluster(hostOf({ node, process }, gate))),
-    ).catch((error: unknown) => {
+    if (args.at(-1) === "--version") return `tailmox ${VERSION}\n`;
+    // From its sources, tailmox is started with the path of a script.
+    const entry = findService(args[0]?.startsWith("/") ? args.slice(1) : args);
+    if (!entry || !("load" in entry)) return undefined;
+    const serve = async (gate?: Gate) => loaded.get(entry)?.(openCluster(hostOf({ node, process }, gate)));
+    const start = () => (entry.logsToFile ? serve() : asService(node.world, process, serve));
+    await (entry.locksSettings ? applyInTurn(node, process, start) : start()).catch((error: unknown) => {
       throw error instanceof UserError ? new Exit(error.message) : error;
     });
     return "";

@@ -7,6 +7,7 @@ import { envelope, errorEnvelope } from "../../../src/cli/report-error.ts";
 import { pageOf } from "../../../src/commands/help.ts";
 import { ERROR_CODES, UserError } from "../../../src/errors.ts";
 import { run } from "../../../src/host/run.ts";
+import { findService, SERVICES } from "../../../src/services/table.ts";
 import { parse } from "./parse.ts";
 import released from "./released.json" with { type: "json" };
 import latest from "./released-e4c9c5b4.json" with { type: "json" };
@@ -42,6 +43,18 @@ const NOW: Readonly<Record<string, string>> = {
   "monitor off --forget": "--purge",
 };
 
+/** The flags that start a service, each with its line in the table of services. */
+const SERVICE_LINES: Readonly<Record<string, string>> = {
+  "replicate --service": "copy --service",
+  "replicate --snippets": "copy --snippets",
+  "failover --service": "takeover --service",
+  "failover --compare": "takeover --compare",
+  "network list --service": "network --service",
+  "network list --boot": "network --boot",
+  "network list --stopped": "network --stopped",
+  "network list --uninstall": "network --uninstall",
+};
+
 /** Where the command now receives the same meaning in another form. */
 function expected(line: string, typed: string, old: unknown): unknown {
   if (line === "takeover" && typed.startsWith("--wait ")) return Number(old) * 1000;
@@ -73,6 +86,12 @@ describe.each(OLD_LINES)("tailmox %s", (line, flags) => {
       ...(values.length > 1 && args.length > 0 ? [] : [[flag, ...values, ...words]]),
     ];
     for (const argv of lines) {
+      const service = SERVICE_LINES[`${name} ${typed}`];
+      expect(findService(argv)).toBe(SERVICES[service ?? ""]);
+      if (service !== undefined) {
+        expect(findService(argv)).toBeDefined();
+        continue;
+      }
       const parsed = await parse([...argv, ...settles]);
       const given = parsed.flags[NOW[`${line} ${flag}`] ?? flag];
       const value = given instanceof Map ? [...given] : given;

@@ -1,8 +1,8 @@
 import { describe, expect, test } from "bun:test";
 import { comparePass } from "../../../src/guests/failover/holds.ts";
 import { freeVolume } from "../../../src/guests/failover/old-disks.ts";
-import { serveFailovers } from "../../../src/guests/failover/service.ts";
 import { FAILOVERS_FILE, type StoredFailover } from "../../../src/model/records/failover-format.ts";
+import { serveFailovers } from "../../../src/services/takeover.ts";
 import { faults } from "../../sim/faults.ts";
 import { THIN_POOL } from "../../sim/programs/guests.ts";
 import { JOBS } from "../../sim/programs/replication.ts";

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { repairCluster } from "../../../src/health/doctor.ts";
 import type { Ui } from "../../../src/host/ui.ts";
 import type { Cluster } from "../../../src/model/cluster.ts";
-import { PROTECT_UNIT } from "../../../src/model/protection/protection.ts";
+import { PROTECT_UNIT } from "../../../src/model/records/protection.ts";
 import { HA_NOTE } from "../../../src/pve/ha/disarm.ts";
 import { readHaStatus } from "../../../src/pve/ha/status.ts";
 import { isActive } from "../../sim/programs/systemd.ts";

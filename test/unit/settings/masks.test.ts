@@ -5,8 +5,9 @@ import { diagnose } from "../../../src/health/diagnose.ts";
 import { startService } from "../../../src/host/service.ts";
 import { unitPath } from "../../../src/host/unit.ts";
 import { maskProblem } from "../../../src/model/parts/masks.ts";
+import { protectionSteps } from "../../../src/model/parts/protection.ts";
 import { startAfterUpdate } from "../../../src/model/parts/timer.ts";
-import { protectionSteps, SCRIPT_PATH } from "../../../src/model/protection/protection.ts";
+import { SCRIPT_PATH } from "../../../src/model/records/protection.ts";
 import { PERMANENT_UNITS } from "../../../src/model/registry/units.ts";
 import { setStartMode, storeSettings } from "../../sim/isolated-boot.ts";
 import { addRouter } from "../../sim/programs/routers.ts";
@@ -58,7 +59,7 @@ test.each([
     node.write(SCRIPT_PATH, "of an earlier release");
 
     await expectApplied(sim);
-    await sim.run("pve1", ({ here }) => startAfterUpdate(here));
+    await sim.run("pve1", startAfterUpdate);
     await sim.wait(10_000);
 
     expect([isMasked(node, unit), isActive(node, unit)]).toEqual([true, false]);

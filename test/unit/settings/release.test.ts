@@ -4,9 +4,9 @@ import { unitPath } from "../../../src/host/unit.ts";
 import { LAN_FALLBACK_SCRIPT } from "../../../src/membership/steps/lan-fallback.ts";
 import { DROP_IN_PATH } from "../../../src/model/parts/managed.ts";
 import { startAfterUpdate } from "../../../src/model/parts/timer.ts";
-import { PROTECT_UNIT } from "../../../src/model/protection/protection.ts";
 import { CONFIG_TIMER } from "../../../src/model/records/applied.ts";
 import { FAILOVER_UNIT } from "../../../src/model/records/failovers.ts";
+import { PROTECT_UNIT } from "../../../src/model/records/protection.ts";
 import { SETTINGS_STATE } from "../../../src/model/records/settings.ts";
 import { LOCAL_CONF } from "../../../src/pve/corosync/files.ts";
 import { editHosts } from "../../../src/pve/hosts-file.ts";
@@ -30,7 +30,7 @@ const step: Work<string[]> = async (cluster) => {
 const apply = (sim: Simulator, node = "pve1") => sim.run(node, step, { isService: true });
 
 async function postinst(sim: Simulator): Promise<void> {
-  await sim.run("pve1", ({ here }) => startAfterUpdate(here), { isService: true });
+  await sim.run("pve1", startAfterUpdate, { isService: true });
   await sim.wait(30_000);
 }
 

@@ -9,7 +9,7 @@ import { commandFailed, runOrThrow } from "../../../host/run.ts";
 import type { Step } from "../../../host/step.ts";
 import { isActive } from "../../../host/unit.ts";
 import type { Part } from "../../../model/parts/part.ts";
-import { COMPARE_UNIT, PROTECT_UNIT } from "../../../model/protection/protection.ts";
+import { COMPARE_UNIT, PROTECT_UNIT } from "../../../model/records/protection.ts";
 import { readSetup } from "../../../pve/guests/guest.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import { findJob } from "../../../pve/replication/jobs.ts";

@@ -1,8 +1,8 @@
 import { describe, expect, test } from "bun:test";
 import { stopSecondInstance } from "../../../../src/guests/failover/instances.ts";
-import { serveFailovers } from "../../../../src/guests/failover/service.ts";
 import { FAILOVERS_FILE, type StoredFailover } from "../../../../src/model/records/failover-format.ts";
 import { recordDecisions } from "../../../../src/model/splits/decisions.ts";
+import { serveFailovers } from "../../../../src/services/takeover.ts";
 import { JOBS } from "../../../sim/programs/replication.ts";
 import { POOL } from "../../../sim/programs/zfs.ts";
 import type { Simulator } from "../../../sim/simulator.ts";

@@ -1,7 +1,7 @@
 import { expect } from "bun:test";
 import { comparePass } from "../../../../src/guests/failover/holds.ts";
 import type { RunResult } from "../../../../src/host/run.ts";
-import { REPLICATED_FILE } from "../../../../src/model/protection/protection.ts";
+import { REPLICATED_FILE } from "../../../../src/model/records/protection.ts";
 import { REPLICATION_STATE } from "../../../../src/pve/replication/state.ts";
 import { moveConfig } from "../../../sim/programs/guests.ts";
 import { JOBS } from "../../../sim/programs/replication.ts";

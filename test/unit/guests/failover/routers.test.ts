@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { comparePass } from "../../../../src/guests/failover/holds.ts";
 import { OWNED } from "../../../../src/guests/failover/instances.ts";
-import { COMPARE_UNIT } from "../../../../src/model/protection/protection.ts";
 import { ADJUSTMENTS_FILE } from "../../../../src/model/records/adjustments.ts";
 import { NEEDED_STATE } from "../../../../src/model/records/no-quorum.ts";
+import { COMPARE_UNIT } from "../../../../src/model/records/protection.ts";
 import { ROUTERS_STATE } from "../../../../src/model/records/routers.ts";
 import { bootIsolated, setStartMode } from "../../../sim/isolated-boot.ts";
 import { moveConfig, startGuest } from "../../../sim/programs/guests.ts";

@@ -1,7 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { comparePass } from "../../../../src/guests/failover/holds.ts";
 import { deleteSavedData } from "../../../../src/guests/failover/saved-data.ts";
-import { serveFailovers } from "../../../../src/guests/failover/service.ts";
 import { listReplicas } from "../../../../src/guests/replication/list.ts";
 import { failoversWith } from "../../../../src/model/records/failover-file.ts";
 import {
@@ -10,6 +9,7 @@ import {
   type StoredFailover,
 } from "../../../../src/model/records/failover-format.ts";
 import { formatSavedData, nameOf } from "../../../../src/model/records/failovers.ts";
+import { serveFailovers } from "../../../../src/services/takeover.ts";
 import { JOBS } from "../../../sim/programs/replication.ts";
 import { POOL } from "../../../sim/programs/zfs.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { findDisputes } from "../../../../src/guests/failover/disputes.ts";
 import { reinstate } from "../../../../src/guests/failover/reinstate.ts";
 import { settleDisputes } from "../../../../src/guests/failover/settle.ts";
-import { PROTECT_UNIT } from "../../../../src/model/protection/protection.ts";
+import { PROTECT_UNIT } from "../../../../src/model/records/protection.ts";
 import { SET_ASIDE_STATE } from "../../../../src/model/records/set-aside.ts";
 import { PERIODS, type Period } from "../../../../src/model/splits/periods.ts";
 import { keepPeriods } from "../../../sim/programs/periods.ts";

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
-import { COMPARE_UNIT } from "../../../../src/model/protection/protection.ts";
+import { COMPARE_UNIT } from "../../../../src/model/records/protection.ts";
 import { PERIODS } from "../../../../src/model/splits/periods.ts";
 import { addBackupStorage, addThinGuest, backUp } from "../../../sim/programs/backups.ts";
 import { migrateGuest } from "../../../sim/programs/guests.ts";

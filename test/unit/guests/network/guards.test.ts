@@ -1,12 +1,12 @@
 /* Each case has one reason alone against a change, so that no other guard can stand in for a missing one. */
 
 import { expect, test } from "bun:test";
-import { settleAtBoot } from "../../../../src/guests/network/boot.ts";
 import { repairCards } from "../../../../src/guests/network/rewire.ts";
 import { type Card, NETWORK_FILE } from "../../../../src/model/records/network.ts";
 import { NETWORK_UNIT } from "../../../../src/model/records/network-status.ts";
 import { PERIODS } from "../../../../src/model/splits/periods.ts";
 import { HA_MEMORY } from "../../../../src/pve/ha/memory.ts";
+import { settleAtBoot } from "../../../../src/services/network-boot.ts";
 import { moveConfig, recordTask, startGuest } from "../../../sim/programs/guests.ts";
 import { HA_RESOURCES } from "../../../sim/programs/ha.ts";
 import { startUnit, stopUnit } from "../../../sim/programs/systemd.ts";

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
-import { afterServiceStop } from "../../../../src/guests/network/service.ts";
 import { uninstallNetwork } from "../../../../src/guests/network/unit.ts";
 import { untilPrepared, untilRouted } from "../../../../src/guests/network/wait.ts";
 import { NETWORK_COPY, NETWORK_FILE, type NetworkTable } from "../../../../src/model/records/network.ts";
 import { NETWORK_UNIT } from "../../../../src/model/records/network-status.ts";
+import { afterServiceStop } from "../../../../src/services/network.ts";
 import { macOf } from "../../../sim/cards.ts";
 import { advertisersOf, plugsOf, proxiesOf, statusOf } from "../../../sim/guest-network.ts";
 import { addBackupStorage, backUp, backupsOf } from "../../../sim/programs/backups.ts";
@@ -321,7 +321,7 @@ test.each([
   offsite(async (sim) => {
     sim.interceptors.push((line) => (line.endsWith("is-system-running") ? { stdout } : undefined));
     stopUnit(sim.node("pve2"), NETWORK_UNIT);
-    await sim.run("pve2", ({ here }) => afterServiceStop(here));
+    await sim.run("pve2", afterServiceStop);
     expect(advertisersOf(sim, ADDRESS)).toEqual(nodes);
   }),
 );

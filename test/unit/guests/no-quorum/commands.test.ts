@@ -145,8 +145,6 @@ test("the functions are checked only after an update, and a change ends the modu
     setModuleFit(sim.node("pve1"), true);
     expect([await problemsOf(sim), allowed()]).toEqual([[], "100\n"]);
     setModuleFit(sim.node("pve1"), false);
-    expect(await sim.run("pve1", ({ here }) => checkAfterUpdate(here)).catch(reasonOf)).toContain(
-      "does not fit",
-    );
+    expect(await sim.run("pve1", checkAfterUpdate).catch(reasonOf)).toContain("does not fit");
     expect(allowed()).toBe("");
   }));

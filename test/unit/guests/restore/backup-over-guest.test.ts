@@ -4,7 +4,7 @@ import { describe, expect, test } from "bun:test";
 import { comparePass } from "../../../../src/guests/failover/holds.ts";
 import { GUEST_COPIES } from "../../../../src/guests/restore/deleted/copies.ts";
 import { diagnose } from "../../../../src/health/diagnose.ts";
-import { PROTECT_UNIT } from "../../../../src/model/protection/protection.ts";
+import { PROTECT_UNIT } from "../../../../src/model/records/protection.ts";
 import { addBackupStorage, backUp } from "../../../sim/programs/backups.ts";
 import { moveConfig } from "../../../sim/programs/guests.ts";
 import { startUnit, stopUnit } from "../../../sim/programs/systemd.ts";

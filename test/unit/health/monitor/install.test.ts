@@ -1,10 +1,10 @@
 import { afterEach, expect, spyOn, test } from "bun:test";
 import { switchOff, switchOn } from "../../../../src/health/monitor/install.ts";
 import { readInstalled } from "../../../../src/health/monitor/installed.ts";
-import { alertAfterS } from "../../../../src/health/monitor/monitor.ts";
 import { openGate } from "../../../../src/host/gate.ts";
 import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
+import { alertAfterS } from "../../../../src/services/monitor.ts";
 import { type Answers, fakeHost } from "../../fake-host.ts";
 
 const SETTINGS = {

@@ -1,11 +1,11 @@
 import { expect, test } from "bun:test";
 import { restorePointsPart } from "../../../../../src/guests/index.ts";
-import { runScheduledPoints } from "../../../../../src/guests/restore/scheduled/service.ts";
 import { FAILOVERS_FILE, type StoredFailover } from "../../../../../src/model/records/failover-format.ts";
 import { nameOf } from "../../../../../src/model/records/failovers.ts";
 import { RESTORING_STATE } from "../../../../../src/model/records/switches.ts";
 import { KEEP_DELETED } from "../../../../../src/model/settings/keys.ts";
 import { readSettings } from "../../../../../src/model/settings/settings.ts";
+import { runScheduledPoints } from "../../../../../src/services/restore-points.ts";
 import { POOL, takeSnapshot } from "../../../../sim/programs/zfs.ts";
 import { type Simulator, simulate } from "../../../../sim/simulator.ts";
 import { eventsOf } from "../../../../sim/unattended.ts";

@@ -1,5 +1,5 @@
 /**
- * Starts the covered guests of a node that boots without quorum, in their start order.
+ * tailmox-start-guests.service starts the covered guests of a node that boots without quorum, in their start order.
  *
  * 1. The guests that the node needs for its connection start at once, after those that their order puts first.
  *    If such a start fails, it is repeated.
@@ -7,34 +7,45 @@
  * 3. As soon as there is quorum, Proxmox's `pve-guests` takes over. It leaves running guests alone.
  * 4. `pve-guests` gives up if quorum is lost again, so this watches until it has ended, and starts what it has left.
  *
- * Whatever the owner has put before `pve-guests`, or has done to keep it from running, also holds here (boot-order.ts).
+ * Whatever the owner has put before `pve-guests`, or has done to keep it from running, also holds here
+ * (src/guests/no-quorum/boot-order.ts).
  */
 
-import { reasonOf } from "../../errors.ts";
-import { clock } from "../../host/clock.ts";
-import type { Reader } from "../../host/host.ts";
-import { mapPerNode } from "../../host/limit.ts";
-import { commandFailed, runOrThrow, waitFor } from "../../host/run.ts";
-import { usableState } from "../../host/state-file.ts";
-import { because } from "../../host/unattended.ts";
-import { unix } from "../../host/unix-text.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { isCovered } from "../../model/no-quorum/coverage.ts";
-import { allowGuests, whyModuleUnfit, withModule } from "../../model/no-quorum/module.ts";
-import { GUESTS_UNIT, NEEDED_STATE } from "../../model/records/no-quorum.ts";
-import { START_WITHOUT_QUORUM } from "../../model/settings/keys.ts";
-import { readSettings } from "../../model/settings/settings.ts";
-import { hasCurrentFiles } from "../../model/splits/current-files.ts";
-import { startupOf } from "../../pve/guests/config.ts";
-import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { order } from "../../pve/guests/guests.ts";
-import { readGuestProcesses } from "../../pve/guests/processes.ts";
-import { lacksQuorum, listRunning, readMembers } from "../../pve/membership.ts";
-import { readPreparations, readProxmoxStart } from "./boot-order.ts";
-import { unfitError } from "./fit.ts";
-import { askNodes, type NodeView, type Witnesses, watchNodes, whyNotNow } from "./witnesses.ts";
+import { reasonOf } from "../errors.ts";
+import {
+  QUORUM_WAIT_MS,
+  readNeeded,
+  readPreparations,
+  readProxmoxStart,
+  urgentGuests,
+} from "../guests/no-quorum/boot-order.ts";
+import { unfitError } from "../guests/no-quorum/fit.ts";
+import {
+  askNodes,
+  type NodeView,
+  type Witnesses,
+  watchNodes,
+  whyNotNow,
+} from "../guests/no-quorum/witnesses.ts";
+import { clock } from "../host/clock.ts";
+import type { Reader } from "../host/host.ts";
+import { mapPerNode } from "../host/limit.ts";
+import { commandFailed, runOrThrow, waitFor } from "../host/run.ts";
+import { because } from "../host/unattended.ts";
+import { unix } from "../host/unix-text.ts";
+import type { Cluster } from "../model/cluster.ts";
+import { isCovered } from "../model/no-quorum/coverage.ts";
+import { allowGuests, whyModuleUnfit, withModule } from "../model/no-quorum/module.ts";
+import { GUESTS_UNIT } from "../model/records/no-quorum.ts";
+import { START_WITHOUT_QUORUM } from "../model/settings/keys.ts";
+import { readSettings } from "../model/settings/settings.ts";
+import { hasCurrentFiles } from "../model/splits/current-files.ts";
+import { startupOf } from "../pve/guests/config.ts";
+import type { GuestSetup } from "../pve/guests/guest.ts";
+import { order } from "../pve/guests/guests.ts";
+import { readGuestProcesses } from "../pve/guests/processes.ts";
+import { lacksQuorum, listRunning, readMembers } from "../pve/membership.ts";
 
-export const QUORUM_WAIT_MS = 45_000;
 /** Time enough for a node on the same LAN to answer. */
 const ASK_MS = 5_000;
 /** Nothing shows whether a unit is waiting for the router, so the router waits no longer than this for it. */
@@ -256,14 +267,6 @@ async function hasQuorum(here: Reader): Promise<boolean> {
   return (await readMembers(here)) !== undefined && !(await lacksQuorum(here));
 }
 
-/** The guests that start without waiting for quorum. `guests` are in start order. */
-export function urgentGuests(guests: readonly GuestSetup[], needed: readonly string[]): GuestSetup[] {
-  const last = guests.findLast(({ id }) => needed.includes(id));
-  return guests.filter(
-    (guest) => needed.includes(guest.id) || (last && startupOf(guest).order < startupOf(last).order),
-  );
-}
-
 /** Guests of the same order start together, up to one that has a delay. */
 function nextBatch(turns: readonly Turn[]): Turn[] {
   const due = turns.filter(({ notBeforeMs }) => notBeforeMs <= clock.monotonic());
@@ -278,12 +281,6 @@ async function readCovered({ here, guests }: Cluster, ids?: readonly string[]): 
   if (!(await readMembers(here))) throw new Error("/etc/pve is not mounted");
   const mode = (await readSettings(here)).get(START_WITHOUT_QUORUM);
   return (await guests.list(here.name, ids)).filter((guest) => isCovered(mode, guest));
-}
-
-/** Without the record, a router merely waits like any other guest. */
-export async function readNeeded(here: Reader, node = here.name): Promise<string[]> {
-  const needs = usableState(NEEDED_STATE, await here.text(NEEDED_STATE.path))?.neededGuests ?? [];
-  return needs.filter((need) => need.node === node).map(({ guest }) => guest);
 }
 
 async function readBootDelayMs(here: Reader): Promise<number> {

@@ -1,28 +1,34 @@
-/** The work of the unit that part.ts starts. Its output goes to the journal. */
+/** tailmox-restore-points.service, which src/guests/restore/scheduled/part.ts describes and starts. */
 
-import { obstacleOf, reasonOf, UserError } from "../../../errors.ts";
-import { clock } from "../../../host/clock.ts";
-import { waitFor } from "../../../host/run.ts";
-import { because, routinely } from "../../../host/unattended.ts";
-import type { Cluster } from "../../../model/cluster.ts";
-import { nameOf } from "../../../model/records/failovers.ts";
-import type { Trouble } from "../../../model/records/restore-points.ts";
-import { deleteSavedConfig, readSavedConfig, saveConfig } from "../../../model/records/saved-configs.ts";
-import { readSettings } from "../../../model/settings/settings.ts";
-import { hasCurrentFiles, untilMembershipChanges } from "../../../model/splits/current-files.ts";
-import { readPveFile } from "../../../pve/files/pve-files.ts";
-import { configPath } from "../../../pve/guests/guest.ts";
-import { pointSnapshot, timeStamp } from "../../../storage/zfs/names.ts";
-import { settingsToStore } from "../config-at.ts";
-import { readyTwins, swapTwins } from "../twins.ts";
-import { readDuties, retentionIn } from "./duties.ts";
-import { ownDatasets, systemDataset } from "./eligible.ts";
-import { expire, listExpired, mayExpire } from "./expiry.ts";
-import { needsPoint, type PointGuest, readAgain } from "./guests.ts";
-import { guestObstacle, IS_BUSY, type KnownSpace, lackOfSpace, nodeObstacle } from "./obstacles.ts";
-import { deleteUnusedConfigs, prune } from "./prune.ts";
-import { repair } from "./repair.ts";
-import { recordTrouble, type Setback } from "./troubles.ts";
+import { obstacleOf, reasonOf, UserError } from "../errors.ts";
+import { settingsToStore } from "../guests/restore/config-at.ts";
+import { readDuties, retentionIn } from "../guests/restore/scheduled/duties.ts";
+import { ownDatasets, systemDataset } from "../guests/restore/scheduled/eligible.ts";
+import { expire, listExpired, mayExpire } from "../guests/restore/scheduled/expiry.ts";
+import { needsPoint, type PointGuest, readAgain } from "../guests/restore/scheduled/guests.ts";
+import {
+  guestObstacle,
+  IS_BUSY,
+  type KnownSpace,
+  lackOfSpace,
+  nodeObstacle,
+} from "../guests/restore/scheduled/obstacles.ts";
+import { deleteUnusedConfigs, prune } from "../guests/restore/scheduled/prune.ts";
+import { repair } from "../guests/restore/scheduled/repair.ts";
+import { recordTrouble, type Setback } from "../guests/restore/scheduled/troubles.ts";
+import { readyTwins, swapTwins } from "../guests/restore/twins.ts";
+import { clock } from "../host/clock.ts";
+import { waitFor } from "../host/run.ts";
+import { because, routinely } from "../host/unattended.ts";
+import type { Cluster } from "../model/cluster.ts";
+import { nameOf } from "../model/records/failovers.ts";
+import type { Trouble } from "../model/records/restore-points.ts";
+import { deleteSavedConfig, readSavedConfig, saveConfig } from "../model/records/saved-configs.ts";
+import { readSettings } from "../model/settings/settings.ts";
+import { hasCurrentFiles, untilMembershipChanges } from "../model/splits/current-files.ts";
+import { readPveFile } from "../pve/files/pve-files.ts";
+import { configPath } from "../pve/guests/guest.ts";
+import { pointSnapshot, timeStamp } from "../storage/zfs/names.ts";
 
 /** The command that has chosen the setting is still running when the unit starts. */
 const COMMAND_MS = 60_000;

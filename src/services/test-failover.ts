@@ -1,29 +1,37 @@
-/** The work of the unit that part.ts starts. Its output goes to the journal. */
+/** tailmox-test-failover.service, which src/guests/scheduled-tests/part.ts describes and starts. */
 
-import { messageOf, UserError } from "../../errors.ts";
-import { clock } from "../../host/clock.ts";
-import { withDeadline } from "../../host/run.ts";
-import { routinely } from "../../host/unattended.ts";
-import type { Cluster } from "../../model/cluster.ts";
+import { messageOf, UserError } from "../errors.ts";
+import type { Planned } from "../guests/failover/place.ts";
+import { BOOT_MS, type GuestResult, testGuest } from "../guests/failover/test-failover.ts";
+import { deleteLeftovers } from "../guests/scheduled-tests/leftovers.ts";
+import { clusterObstacle, lackOfRoom, lockObstacle, shortage } from "../guests/scheduled-tests/obstacles.ts";
+import {
+  beginRound,
+  dutiesOf,
+  editTests,
+  isWanted,
+  recordResults,
+  resultOf,
+  sortOut,
+} from "../guests/scheduled-tests/round.ts";
+import { clock } from "../host/clock.ts";
+import { withDeadline } from "../host/run.ts";
+import { routinely } from "../host/unattended.ts";
+import type { Cluster } from "../model/cluster.ts";
 import {
   FIRST_SCHEDULED_VMID,
   type QueuedTest,
   TESTS_STATE,
   type TestResult,
   testResultOf,
-} from "../../model/records/scheduled-tests.ts";
-import { TEST_HOOKSCRIPTS } from "../../model/settings/keys.ts";
-import { readSettings } from "../../model/settings/settings.ts";
-import { hasCurrentFiles, untilMembershipChanges } from "../../model/splits/current-files.ts";
-import { isScheduledVmid } from "../../model/test-failovers.ts";
-import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { listRunning } from "../../pve/membership.ts";
-import { syncNode } from "../../pve/publish-address.ts";
-import type { Planned } from "../failover/place.ts";
-import { BOOT_MS, type GuestResult, testGuest } from "../failover/test-failover.ts";
-import { deleteLeftovers } from "./leftovers.ts";
-import { clusterObstacle, lackOfRoom, lockObstacle, shortage } from "./obstacles.ts";
-import { beginRound, dutiesOf, editTests, isWanted, recordResults, resultOf, sortOut } from "./round.ts";
+} from "../model/records/scheduled-tests.ts";
+import { TEST_HOOKSCRIPTS } from "../model/settings/keys.ts";
+import { readSettings } from "../model/settings/settings.ts";
+import { hasCurrentFiles, untilMembershipChanges } from "../model/splits/current-files.ts";
+import { isScheduledVmid } from "../model/test-failovers.ts";
+import { type GuestSetup, readSetup } from "../pve/guests/guest.ts";
+import { listRunning } from "../pve/membership.ts";
+import { syncNode } from "../pve/publish-address.ts";
 
 /** Returns when this node has nothing left to test, or has to wait. */
 export async function runScheduledTests(cluster: Cluster): Promise<void> {

@@ -9,37 +9,37 @@
  * - "handing over": it enables and runs the job, verifies the result, and deletes its own snapshots and the entry. If the
  *   job has nothing to build on after all, the entry returns to "sending".
  *
- * In any stage, give-way.ts cancels the sync of a guest that has been deleted or moved.
+ * In any stage, src/guests/replication/give-way.ts cancels the sync of a guest that has been deleted or moved.
  *
  * The service may be killed at any moment, because it derives each action from ZFS and /etc/pve. Before each action it
  * checks that the target has nothing but what came from the guest, since the job would overwrite anything else.
  */
 
-import { messageOf, reasonOf, UserError } from "../../errors.ts";
-import { clock } from "../../host/clock.ts";
-import { because, routinely } from "../../host/unattended.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { type InitialSync, isWithin } from "../../model/records/initial-syncs.ts";
-import { unlessDamaged } from "../../model/replicas/remembered.ts";
-import { assertCapacity } from "../../storage/zfs/capacity.ts";
-import { commonSnapshot, extraSnapshots, type Stream, writtenSince } from "../../storage/zfs/compare.ts";
-import type { Dataset } from "../../storage/zfs/datasets.ts";
-import { initialSyncPrefix } from "../../storage/zfs/names.ts";
-import { assertSourceRoom } from "./auto/room.ts";
-import { followSettings, rememberJob } from "./auto/unattended.ts";
-import { type Disk, type ReplicaFacts, readReplica } from "./facts.ts";
-import { followGuest, isInTask, readChange } from "./give-way.ts";
-import { handOver, hasBases, nameBase, pauseJob } from "./hand-over.ts";
-import { readQueue, removeQueue, union, writeQueue } from "./queue.ts";
+import { messageOf, reasonOf, UserError } from "../errors.ts";
+import { assertSourceRoom } from "../guests/replication/auto/room.ts";
+import { followSettings, rememberJob } from "../guests/replication/auto/unattended.ts";
+import { type Disk, type ReplicaFacts, readReplica } from "../guests/replication/facts.ts";
+import { followGuest, isInTask, readChange } from "../guests/replication/give-way.ts";
+import { handOver, hasBases, nameBase, pauseJob } from "../guests/replication/hand-over.ts";
+import { readQueue, removeQueue, union, writeQueue } from "../guests/replication/queue.ts";
 import {
   assertNoLeftovers,
   assertOnlyReplicas,
   assertStaysEncrypted,
   missingTemplates,
   snapshotNeeds,
-} from "./refusals.ts";
-import { type MustStop, send } from "./send.ts";
-import { bytesOf, ownSnapshots, streamsOf, takeSnapshot, wasSent } from "./snapshots.ts";
+} from "../guests/replication/refusals.ts";
+import { type MustStop, send } from "../guests/replication/send.ts";
+import { bytesOf, ownSnapshots, streamsOf, takeSnapshot, wasSent } from "../guests/replication/snapshots.ts";
+import { clock } from "../host/clock.ts";
+import { because, routinely } from "../host/unattended.ts";
+import type { Cluster } from "../model/cluster.ts";
+import { type InitialSync, isWithin } from "../model/records/initial-syncs.ts";
+import { unlessDamaged } from "../model/replicas/remembered.ts";
+import { assertCapacity } from "../storage/zfs/capacity.ts";
+import { commonSnapshot, extraSnapshots, type Stream, writtenSince } from "../storage/zfs/compare.ts";
+import type { Dataset } from "../storage/zfs/datasets.ts";
+import { initialSyncPrefix } from "../storage/zfs/names.ts";
 
 /** Writes the queue to its file. */
 type Save = () => Promise<void>;

@@ -1,20 +1,20 @@
 /**
- * The network service of a node. watch.ts follows the cluster, derive-layout.ts decides what this node has to do, and
- * rounds.ts does it. It may be killed at any moment: bridges, gateways and routes outlive it, so guests do not notice.
+ * tailmox-network.service. In src/guests/network/, watch.ts follows the cluster, derive-layout.ts decides what this node
+ * has to do, and rounds.ts does it. The service may be killed at any moment: bridges, gateways and routes outlive it, so
+ * guests do not notice.
  */
 
-import { reasonOf } from "../../errors.ts";
-import { clock } from "../../host/clock.ts";
-import type { Host } from "../../host/host.ts";
-import { usableState } from "../../host/state-file.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { NETWORK_STATE, withoutService } from "../../model/records/network.ts";
-import { NETWORK_STATUS } from "../../model/records/network-status.ts";
-import { Rounds } from "./rounds.ts";
-import { withdrawRoutes } from "./routes.ts";
-import { removeOwnUnit, removeRoutesAndLayout } from "./unit.ts";
-import { Upkeep } from "./upkeep.ts";
-import { ClusterWatcher, type Observation } from "./watch.ts";
+import { reasonOf } from "../errors.ts";
+import { Rounds } from "../guests/network/rounds.ts";
+import { withdrawRoutes } from "../guests/network/routes.ts";
+import { removeOwnUnit, removeRoutesAndLayout } from "../guests/network/unit.ts";
+import { Upkeep } from "../guests/network/upkeep.ts";
+import { ClusterWatcher, type Observation } from "../guests/network/watch.ts";
+import { clock } from "../host/clock.ts";
+import { usableState } from "../host/state-file.ts";
+import type { Cluster } from "../model/cluster.ts";
+import { NETWORK_STATE, withoutService } from "../model/records/network.ts";
+import { NETWORK_STATUS } from "../model/records/network-status.ts";
 
 /** A node that returns has quorum a moment before its /etc/pve is current, so one look is not enough to uninstall. */
 const DISMISSAL_MS = 10_000;
@@ -53,7 +53,7 @@ function isDismissed({ view, problem }: Observation, node: string): boolean {
 }
 
 /** A node that shuts down withdraws its routes, which it could not do once it is off. A mere restart keeps them. */
-export async function afterServiceStop(here: Host): Promise<void> {
+export async function afterServiceStop({ here }: Cluster): Promise<void> {
   const { stdout } = await here.run(["systemctl", "is-system-running"], { timeoutMs: 5_000 });
   if (stdout.trim() !== "stopping") return;
   await withdrawRoutes(here).catch((error: unknown) => console.error(reasonOf(error)));

@@ -1,0 +1,50 @@
+/** tailmox-compare.service. src/guests/failover/holds.ts describes its place in the protection of unreplicated data. */
+
+import { reasonOf, UserError } from "../errors.ts";
+import { comparePass, ensureServiceRuns } from "../guests/failover/holds.ts";
+import { reinstate } from "../guests/failover/reinstate.ts";
+import { clock } from "../host/clock.ts";
+import type { Host, Reader } from "../host/host.ts";
+import type { Cluster } from "../model/cluster.ts";
+import { writeState } from "../model/records/access.ts";
+import { FAILOVERS_FILE } from "../model/records/failover-format.ts";
+import { type HeldGuest, HOLDS_STATE } from "../model/records/holds.ts";
+import { PUT_BACK_FILE } from "../model/records/put-back.ts";
+
+/** Returns when no hold is left. It may be killed at any moment. */
+export async function compareHolds(cluster: Cluster): Promise<void> {
+  const { here } = cluster;
+  for (let pauseMs = FIRST_PAUSE_MS; ; pauseMs = Math.min(2 * pauseMs, LONGEST_PAUSE_MS)) {
+    const before = await clusterDigest(here);
+    const notPutBack = await reinstate(cluster, () => ensureServiceRuns(here)).catch(withFix);
+    if (notPutBack) console.error(notPutBack);
+    const held = await comparePass(cluster);
+    await report(here, held ?? [], notPutBack);
+    if (held === undefined && !notPutBack) return;
+    const until = clock.monotonic() + pauseMs;
+    do await clock.sleep(1_500);
+    while (clock.monotonic() < until && (await clusterDigest(here)) === before);
+    if ((await clusterDigest(here)) !== before) pauseMs = FIRST_PAUSE_MS / 2;
+  }
+}
+
+/** Only the owner can decide what becomes of a damaged file, so its advice has to reach `doctor`. */
+function withFix(error: unknown): string {
+  const isDamaged = error instanceof UserError && ["E_STATE_FILE", "E_TAKEOVER"].includes(error.code);
+  return isDamaged ? `${error.message} (${error.fix})` : reasonOf(error);
+}
+
+const FIRST_PAUSE_MS = 4_000;
+const LONGEST_PAUSE_MS = 60_000;
+
+/** Returns a text that changes whenever something happens that a hold may be waiting for. */
+async function clusterDigest(here: Reader): Promise<string> {
+  const paths = ["/etc/pve/.members", "/etc/pve/.vmlist", FAILOVERS_FILE, PUT_BACK_FILE];
+  return (await Promise.all(paths.map((path) => here.text(path).catch(() => "")))).join("\n");
+}
+
+async function report(here: Host, guests: readonly HeldGuest[], notPutBack?: string): Promise<void> {
+  await here.change({ what: `write ${HOLDS_STATE.path}`, undo: "nothing" }, (writer) =>
+    writeState(writer, HOLDS_STATE, { schemaVersion: 1, guests: [...guests], notPutBack }),
+  );
+}

@@ -1,0 +1,34 @@
+import { assertRoot, reportError } from "../cli/report-error.ts";
+import { openGate } from "../host/gate.ts";
+import { ownHost } from "../host/local.ts";
+import { type Journal, noJournal, openJournal } from "../host/log.ts";
+import { closeConnections } from "../host/ssh.ts";
+import { serviceGate } from "../host/unattended.ts";
+import type { Entry } from "./table.ts";
+
+/** Runs a service on this host, and returns the exit status. It never throws. */
+export async function runService(entry: Entry): Promise<number> {
+  try {
+    if ("loadUnprivileged" in entry) return await (await entry.loadUnprivileged())();
+    assertRoot();
+    if (entry.locksSettings) await (await import("../host/run-lock.ts")).lockSettings();
+    const { openCluster } = await import("../model/cluster.ts");
+    const serve = await entry.load();
+    const journal = entry.logsToFile ? openLog() : noJournal;
+    await serve(openCluster(await ownHost(entry.logsToFile ? openGate(journal) : serviceGate(), journal)));
+    return 0;
+  } catch (error) {
+    return reportError(error, false);
+  } finally {
+    await closeConnections();
+  }
+}
+
+/** A full disk must not prevent a rollback. */
+function openLog(): Journal {
+  try {
+    return openJournal("/var/log/tailmox.log");
+  } catch {
+    return noJournal;
+  }
+}

@@ -1,0 +1,64 @@
+/**
+ * The command lines with which systemd and the package start tailmox. tailmox-NAME.service begins in NAME.ts, and
+ * src/model/registry/units.ts names the source of every other unit. A line never changes, because nodes of different
+ * releases write and start units on each other. Each service loads only its own modules, to save CPU time and memory.
+ */
+
+import { OLD_COMMANDS } from "../cli/aliases.ts";
+import type { Cluster } from "../model/cluster.ts";
+
+export type Entry =
+  | {
+      load(): Promise<(cluster: Cluster) => Promise<unknown>>;
+      /** It waits until no other process applies the settings on this node. */
+      readonly locksSettings?: true;
+      /** It finishes a command, so its changes go to the commands' log instead of systemd's journal. */
+      readonly logsToFile?: true;
+    }
+  | { loadUnprivileged(): Promise<() => Promise<never>> };
+
+export const SERVICES: Readonly<Record<string, Entry>> = {
+  "takeover --compare": { load: async () => (await import("./compare.ts")).compareHolds },
+  "config apply --service": {
+    load: async () => (await import("./config.ts")).applyOnTimer,
+    locksSettings: true,
+  },
+  "copy --service": { load: async () => (await import("./copy.ts")).runSyncService },
+  "guard restore": { load: async () => (await import("./guard.ts")).rollBackJoin, logsToFile: true },
+  "monitor run": { loadUnprivileged: async () => (await import("./monitor.ts")).runMonitor },
+  "network --service": { load: async () => (await import("./network.ts")).serveNetwork },
+  "network --stopped": { load: async () => (await import("./network.ts")).afterServiceStop },
+  "network --boot": { load: async () => (await import("./network-boot.ts")).settleAtBoot },
+  "restore --scheduled": { load: async () => (await import("./restore-points.ts")).runScheduledPoints },
+  "guest --boot": { load: async () => (await import("./start-guests.ts")).startAtBoot },
+  "takeover --service": { load: async () => (await import("./takeover.ts")).serveFailovers },
+  "failover --scheduled run": { load: async () => (await import("./test-failover.ts")).runScheduledTests },
+  "failover --scheduled clean-up": {
+    load: async () => (await import("../guests/scheduled-tests/leftovers.ts")).deleteLeftovers,
+  },
+  // The timer of earlier releases runs this until tailmox-config.service has removed it.
+  "copy --snippets": { load: async () => (await import("../model/replicas/snippets.ts")).updateSnippets },
+
+  // The package's scripts run these. `copyProgram`, `leave` and `undo` do so too, while they hold the run lock.
+  "config apply --updated": { load: async () => (await import("../model/parts/timer.ts")).startAfterUpdate },
+  "guest --check": { load: async () => (await import("../guests/no-quorum/fit.ts")).checkAfterUpdate },
+  "network --uninstall": { load: async () => (await import("../guests/network/disable.ts")).uninstallHere },
+  // postrm asks with this whether the installed release knows the timer.
+  "config apply --updated --dry-run": { load: async () => async () => undefined },
+};
+
+/** As for a command, the order of the flags does not matter, and old and new names mean the same. */
+export function findService(argv: readonly string[]): Entry | undefined {
+  const wanted = normalForm(argv);
+  return Object.entries(SERVICES).find(([line]) => normalForm(line.split(" ")) === wanted)?.[1];
+}
+
+/** The default subcommand, and the flags of all commands that mean nothing to a service. */
+const IGNORED = /(?<=^guest|^network) list\b| --(?:yes|json|verbose)(?= |$)/g;
+
+function normalForm(argv: readonly string[]): string {
+  const words = argv.flatMap((word) => word.split("="));
+  const [command = "", ...args] = words.filter((word) => !word.startsWith("-"));
+  const flags = words.filter((word) => word.startsWith("-")).sort();
+  return [OLD_COMMANDS.get(command) ?? command, ...args, ...flags].join(" ").replace(IGNORED, "");
+}
