@@ -1,7 +1,5 @@
 import { join } from "node:path";
-import type { Readable } from "node:stream";
-import { execa } from "execa";
-import { UserError } from "../errors.ts";
+import { messageOf, UserError } from "../errors.ts";
 import { lastLines, timeSpan } from "../format.ts";
 import { bytesOf, textOf } from "./bytes.ts";
 import { clock } from "./clock.ts";
@@ -43,7 +41,7 @@ export async function run(
   argv: readonly [string, ...string[]],
   options: RunOptions = {},
 ): Promise<RunResult> {
-  const [file, ...args] = argv;
+  const [file] = argv;
   const timeoutMs = options.timeoutMs ?? 60_000;
   const work = argv.join("\0");
   const isFree = async () => options.signal?.aborted === true || !isStuck(work);
@@ -51,66 +49,66 @@ export async function run(
     const stderr = withTimeoutNote(`an earlier ${file} is still blocked, and cannot be killed`, timeoutMs);
     return { argv, exitCode: null, stdout: "", stderr, timedOut: true, durationMs: timeoutMs };
   }
+  const startedMs = performance.now();
+  const { exitCode, stdout, stderr, timedOut } = await Promise.try(start, argv, options).then(
+    (child) => supervise(child, argv, { ...options, timeoutMs }),
+    (error: unknown) => ({ exitCode: null, stdout: "", stderr: messageOf(error), timedOut: false }),
+  );
+  const said = timedOut ? withTimeoutNote(plain(stderr), timeoutMs) : plain(stderr);
+  return { argv, exitCode, stdout, stderr: said, timedOut, durationMs: performance.now() - startedMs };
+}
+
+type Child = Bun.Subprocess<"pipe", "pipe", "pipe">;
+
+/** Throws if the program cannot be started. It uses no library, to keep services small (docs/decisions.md#libraries). */
+function start(argv: readonly string[], options: RunOptions): Child {
   const detached = options.ownSession === true || outlivesTerminal();
-  const child = execa(file, args, {
-    reject: false,
-    stripFinalNewline: false,
-    // The output is collected here, because execa would copy all of it into its error messages, which is slow.
-    buffer: false,
-    // execa would listen for signals only while a command runs, and lose one that arrives as the command ends
-    // (docs/facts/hosts.md#signals).
-    cleanup: false,
-    timeout: timeoutMs,
-    forceKillAfterDelay: FORCE_MS,
-    input: options.inputBytes ?? bytesOf(options.input ?? ""),
-    ...(options.env && { env: options.env }),
+  const child = Bun.spawn([...argv], {
+    stdio: ["pipe", "pipe", "pipe"],
+    env: { ...process.env, ...options.env },
     ...(options.cwd ? { cwd: options.cwd } : workingDirectory()),
     detached,
-    ...(options.signal && { cancelSignal: options.signal }),
   });
   if (!detached) attached.add(child);
-  const { onStderr } = options;
-  if (onStderr) child.stderr.on("data", (chunk: Buffer) => onStderr(chunk.toString()));
-  let isTooLong = false;
-  const tooLong = () => {
-    isTooLong = true;
+  // A program may exit without reading its input.
+  const input = options.inputBytes ?? bytesOf(options.input ?? "");
+  Promise.try(() => child.stdin.write(input))
+    .finally(() => child.stdin.end())
+    .catch(() => undefined);
+  return child;
+}
+
+/** Collects the output until the program has ended, and stops it if it is late, aborted or prints too much. */
+async function supervise(child: Child, argv: readonly string[], options: RunOptions & { timeoutMs: number }) {
+  const timers: Timer[] = [];
+  const { promise: givenUp, resolve: giveUp } = Promise.withResolvers<void>();
+  const stop = () => {
     child.kill();
-    closePipes();
+    timers.push(setTimeout(() => child.kill("SIGKILL"), FORCE_MS));
+    // A process that the program left behind may hold the pipes open, and must not keep this waiting.
+    timers.push(setTimeout(giveUp, FORCE_MS + 1_000));
   };
-  const [stdout, stderr] = [gather(child.stdout, tooLong), gather(child.stderr, tooLong)];
-  // A process that the program left behind may hold the pipes open, and must not keep this waiting.
-  const closePipes = () => {
-    child.stdout.destroy();
-    child.stderr.destroy();
+  let timedOut = false;
+  const onTimeout = () => {
+    timedOut = true;
+    stop();
   };
-  const lastMs = timeoutMs + FORCE_MS + 500;
-  const late = setTimeout(closePipes, lastMs);
-  const onAbort = () => setTimeout(closePipes, FORCE_MS + 500).unref();
-  options.signal?.addEventListener("abort", onAbort, { once: true });
-  // No signal ends a program that is blocked on /etc/pve (docs/facts/proxmox.md#a-hanging-etcpve).
-  const unkilled = { exitCode: undefined, originalMessage: "", timedOut: true, durationMs: lastMs };
-  const result = await withDeadline(child, lastMs + 500, () => new Error("it lives on")).catch(
-    () => unkilled,
-  );
-  if (result === unkilled && child.pid !== undefined) noteKilled(work, child.pid);
+  timers.push(setTimeout(onTimeout, options.timeoutMs));
+  if (options.signal?.aborted) stop();
+  options.signal?.addEventListener("abort", stop);
+  const [out, errors] = [collect(child.stdout, stop), collect(child.stderr, stop, options.onStderr)];
+  await Promise.race([Promise.all([child.exited, out.ended, errors.ended]), givenUp]);
+  const [stdout, stderr] = await Promise.all([out.close(), errors.close()]);
+  for (const timer of timers) clearTimeout(timer);
+  options.signal?.removeEventListener("abort", stop);
   attached.delete(child);
-  clearTimeout(late);
-  options.signal?.removeEventListener("abort", onAbort);
-  const { timedOut, durationMs } = result;
-  if (isTooLong) {
-    // Truncated output must not be mistaken for complete output.
-    const message = `${file} printed more than ${MOST_BYTES / 1e6} MB and was terminated`;
-    return { argv, exitCode: null, stdout: "", stderr: message, timedOut, durationMs };
-  }
-  const notStarted = result.exitCode === undefined && !timedOut ? (result.originalMessage ?? "") : "";
-  return {
-    argv,
-    exitCode: result.exitCode ?? null,
-    stdout: stdout(),
-    stderr: timedOut ? withTimeoutNote(plain(stderr()), timeoutMs) : plain(stderr() || notStarted),
-    timedOut,
-    durationMs,
-  };
+  // No signal ends a program that is blocked on /etc/pve (docs/facts/proxmox.md#a-hanging-etcpve).
+  if (child.exitCode === null && child.signalCode === null) noteKilled(argv.join("\0"), child.pid);
+  if (stdout !== undefined && stderr !== undefined)
+    return { exitCode: child.exitCode, stdout, stderr, timedOut };
+  // Truncated output must not be mistaken for complete output.
+  const message = `${argv[0]} printed more than ${MOST_BYTES / 1e6} MB and was terminated`;
+  return { exitCode: null, stdout: "", stderr: message, timedOut };
 }
 
 /** The commands that end when this process exits. Ctrl-C and systemd send their signals to these directly. */
@@ -135,16 +133,26 @@ function withTimeoutNote(output: string, timeoutMs: number): string {
   return `${before}it timed out after ${timeSpan(timeoutMs)}`;
 }
 
-/** Collects a stream, and returns a function that yields its text so far. */
-function gather(stream: Readable, tooLong: () => void): () => string {
-  const chunks: Buffer[] = [];
+/** Reads a pipe. `close` returns its text so far, or undefined if it was too long. */
+function collect(pipe: ReadableStream<Uint8Array>, onTooLong: () => void, onText?: (text: string) => void) {
+  const reader = pipe.getReader();
+  const chunks: Uint8Array[] = [];
   let bytes = 0;
-  stream.on("data", (chunk: Buffer) => {
-    chunks.push(chunk);
-    bytes += chunk.length;
-    if (bytes > MOST_BYTES) tooLong();
-  });
-  return () => textOf(Buffer.concat(chunks));
+  const read = async () => {
+    while (bytes <= MOST_BYTES) {
+      const { value } = await reader.read();
+      if (value === undefined) return;
+      chunks.push(value);
+      bytes += value.length;
+      onText?.(Buffer.from(value).toString());
+    }
+    onTooLong();
+  };
+  const close = async () => {
+    await reader.cancel();
+    return bytes > MOST_BYTES ? undefined : textOf(Buffer.concat(chunks));
+  };
+  return { ended: read(), close };
 }
 
 /** This is enough for the status of a tailnet with 10,000 hosts, and stops a peer whose output never ends. */

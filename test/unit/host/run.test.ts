@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
-import { run } from "../../../src/host/run.ts";
+import { readdirSync } from "node:fs";
+import { isMissing, run } from "../../../src/host/run.ts";
 
 test("a child that holds the pipes open does not extend the timeout", async () => {
   const started = performance.now();
@@ -26,4 +27,38 @@ test("a program with endless output is terminated, and its output is discarded",
 test("error output is reduced to plain text, and standard output is unchanged", async () => {
   const { stdout, stderr } = await run(["sh", "-c", "say() { printf 'a\\033[2Jb\\r\\n'; }; say; say >&2"]);
   expect({ stdout, stderr }).toEqual({ stdout: "a\x1b[2Jb\r\n", stderr: "a[2Jb\n" });
+});
+
+test("a large input arrives completely, and a program need not read it", async () => {
+  const input = Array.from({ length: 500_000 }, (_, line) => line).join("\n");
+  expect((await run(["cat"], { input })).stdout === input).toBe(true);
+  expect(await run(["sh", "-c", "exit 3"], { input })).toMatchObject({ exitCode: 3, stderr: "" });
+  expect(await run(["cat"])).toMatchObject({ exitCode: 0, stdout: "" });
+});
+
+test("output that arrives after the program has exited is complete", async () => {
+  expect((await run(["sh", "-c", "echo 1; (sleep 0.3; echo 2) &"])).stdout).toBe("1\n2\n");
+});
+
+test("a program that ignores SIGTERM is killed", async () => {
+  const { stdout, ...result } = await run(["sh", "-c", "trap '' TERM; echo $$; exec sleep 60"], {
+    timeoutMs: 1_000,
+  });
+  expect(result).toMatchObject({ exitCode: null, timedOut: true });
+  expect(() => process.kill(Number(stdout), 0)).toThrow();
+}, 30_000);
+
+test.each([
+  ["no-such-program", true],
+  ["/no/such/program", true],
+  ["/etc/passwd", false],
+])("%s cannot be started, and is missing: %p", async (program, expected) => {
+  const result = await run([program]);
+  expect([result.exitCode, isMissing(result)]).toEqual([null, expected]);
+});
+
+test("no file descriptor stays open", async () => {
+  const before = readdirSync("/dev/fd").length;
+  for (let round = 0; round < 50; round++) await run(["true"], { input: "x".repeat(round * 10_000) });
+  expect(readdirSync("/dev/fd").length).toBeLessThan(before + 10);
 });
