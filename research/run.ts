@@ -17,6 +17,7 @@ const STUDIES: Readonly<Record<string, () => Promise<Study>>> = {
   "stability-outages": async () => (await import("./stability/outages-study.ts")).default,
   "stability-bursts": async () => (await import("./stability/bursts-study.ts")).default,
   "stability-endings": async () => (await import("./stability/endings-study.ts")).default,
+  "token-hold": async () => (await import("./stability/token-hold.ts")).default,
   silence: async () => (await import("./silence.ts")).default,
   "join-guard": async () => (await import("./join-guard.ts")).default,
   tailscaled: async () => (await import("./tailscaled.ts")).default,

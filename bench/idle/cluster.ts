@@ -1,3 +1,4 @@
+import { putTailmox } from "../../lab/machines/exec.ts";
 import { loginServer } from "../../lab/tailnet/login-server.ts";
 import { TWO_HOMES } from "../../test/real/linux-guests.ts";
 import { lateSchedule, SMALL_DISK, succeeds } from "../../test/scenarios/failovers.ts";
@@ -8,6 +9,8 @@ import { DATA } from "../../test/scenarios/replicas.ts";
 /** Two nodes with ZFS at two sites, with the defaults of `setup` and one running VM on pve1. */
 export async function startIdleCluster(name: string): Promise<Fixture> {
   const lab = await startFixture(name, TWO_HOMES);
+  // Hosts that shared one executable would each be charged for only half of its pages.
+  for (const host of lab.plan.hosts) await putTailmox(lab.plan, host);
   const server = `--login-server ${loginServer(lab.plan)}`;
   await succeeds(lab, "pve1", `up ${server} --password-file /root/passwords --create --site home`);
   await succeeds(lab, "pve2", `up ${server} --password-file /root/passwords --site parents`);

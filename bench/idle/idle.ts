@@ -53,7 +53,8 @@ async function measure(lab: Fixture, title: string): Promise<void> {
 
 async function measureNode(plan: LabPlan, host: HostPlan): Promise<string[]> {
   const [starts, samples] = await Promise.all([recordStarts(plan, host, SECONDS), sampleUsage(host)]);
-  const names = new Set(samples.flat().map(({ unit }) => unit));
+  const running = samples.flat().filter(({ pssMb }) => pssMb > 0);
+  const names = new Set([...running, ...starts].map(({ unit }) => unit));
   const ours = [...names].filter((name) => name.startsWith("tailmox")).sort();
   const row = (title: string, units = [title]) => {
     const series = (key: Exclude<keyof Usage, "unit">) =>

@@ -56,10 +56,17 @@ async function oneCell(
   cell: EvenCell & PlacedCell & { outageMs: number },
   seconds: number,
 ): Promise<OutageCell> {
-  const silences: OutageCell["silences"] = [];
   // As in the other cells: without any message the representative holds the token back
   // (docs/facts/corosync.md#the-token).
   const writing = writeOn(plan, cell, 0, { seconds, pauseMs: 1000 });
+  const silences = await playSilences(plan, cell, seconds);
+  await writing;
+  return { ...shapeOf(cell), outageMs: cell.outageMs, silences };
+}
+
+/** Cuts off one host after the other for `outageMs`. */
+export async function playSilences(plan: LabPlan, cell: PlacedCell & { outageMs: number }, seconds: number) {
+  const silences: OutageCell["silences"] = [];
   for (const end = Date.now() + seconds * 1000; Date.now() < end; ) {
     const place = silences.length % cell.hosts;
     const began = Date.now();
@@ -82,6 +89,5 @@ async function oneCell(
     // Not in step with knet's own intervals.
     await Bun.sleep(Math.random() * 2000);
   }
-  await writing;
-  return { ...shapeOf(cell), outageMs: cell.outageMs, silences };
+  return silences;
 }
