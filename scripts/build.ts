@@ -151,6 +151,8 @@ async function compile(
         // Bytecode halves the start-up time (docs/decisions.md#executable).
         "--bytecode",
         "--format=esm",
+        // Each service then loads only its own part of the bytecode.
+        "--splitting",
         ...NOTHING_FROM_HERE,
         ...flags,
         `--define=BUILT_VERSION=${JSON.stringify(version)}`,

@@ -3,6 +3,7 @@
 import { dirname } from "node:path";
 import type { Host, Reader } from "../../host/host.ts";
 import { PROGRAM } from "../../host/programs.ts";
+import { FRUGAL_RUNTIME } from "../../host/runtime.ts";
 import { hasFiles, installUnit, isActive, removeUnit, stopUnit, unitFile } from "../../host/unit.ts";
 import { NETWORK_COPY } from "../../model/records/network.ts";
 import { NETWORK_STATUS, NETWORK_UNIT } from "../../model/records/network-status.ts";
@@ -30,6 +31,7 @@ ExecStart=${PROGRAM} network --service
 ExecStartPost=-/usr/bin/timeout 45 /bin/sh -c 'until [ -e ${NETWORK_STATUS.path} ]; do sleep 0.2; done'
 ExecStopPost=-${PROGRAM} network --stopped
 Environment=HOME=/root
+${FRUGAL_RUNTIME}
 TimeoutStartSec=60
 TimeoutStopSec=10
 Restart=always
