@@ -3,14 +3,13 @@
 import { UserError } from "../errors.ts";
 import { gather } from "../host/gather.ts";
 import { mapPerNode } from "../host/limit.ts";
-import { parseState } from "../host/state-file.ts";
+import { usableState } from "../host/state-file.ts";
 import { joinResults, type StepResult } from "../host/step.ts";
 import type { Cluster } from "../model/cluster.ts";
 import type { GuestConfigs } from "../model/guests/guest-configs.ts";
 import { describeLeftOut, listLeftOut, readRecordedGuests } from "../model/guests/left-out.ts";
 import type { Inspection } from "../model/inspection/inspect.ts";
 import { failoversOf, type InspectedCluster } from "../model/inspection/inspected.ts";
-import { unreadable } from "../model/inspection/probed-state.ts";
 import { NODE_PROBES, parseNodeFacts } from "../model/placement/node-facts.ts";
 import { ADJUSTMENTS_STATE } from "../model/records/adjustments.ts";
 import { isOpen } from "../model/records/failovers.ts";
@@ -18,7 +17,6 @@ import { planSnippets } from "../model/replicas/snippets.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { snippetsOf } from "../pve/guests/snippets.ts";
 import { guestFindings } from "./checks/guests.ts";
-import { findingOf } from "./checks/state.ts";
 import type { Finding } from "./finding.ts";
 import { assessProtection } from "./guest-protection.ts";
 import { checkedAdvice, shadowedDiskFindings } from "./left-disks.ts";
@@ -62,10 +60,8 @@ export async function readLeftOutFindings(
   cluster: Cluster,
   { members }: InspectedCluster,
 ): Promise<Finding[]> {
-  const text = await cluster.here.text(ADJUSTMENTS_STATE.path);
-  const damaged = unreadable(ADJUSTMENTS_STATE, text);
-  if (text === undefined || damaged.length > 0) return damaged.map((file) => findingOf(file, []));
-  const records = parseState(ADJUSTMENTS_STATE, text)?.records ?? [];
+  const { records } = usableState(ADJUSTMENTS_STATE, await cluster.here.text(ADJUSTMENTS_STATE.path)) ?? {};
+  if (!records) return [];
   const guests = await readRecordedGuests(await cluster.config(), records);
   const failovers = failoversOf(members).filter(isOpen);
   const ready = members

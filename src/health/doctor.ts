@@ -14,7 +14,7 @@ import { withHaDisarmed } from "../pve/ha/disarm.ts";
 import { withControlServerTried } from "./checks/cut-off.ts";
 import { networkFindings, type RepairCards } from "./checks/network.ts";
 import { readSettingFindings, recordedSettingFindings } from "./checks/settings.ts";
-import { readLocalStateFindings } from "./checks/state.ts";
+import { readStateFindings } from "./checks/state.ts";
 import { stoppedGuestFindings } from "./checks/stopped-guests.ts";
 import { CHECKS, diagnose, STANDALONE_CHECKS } from "./diagnose.ts";
 import { readGuestFindings, readLeftOutFindings } from "./doctor-guests.ts";
@@ -44,11 +44,11 @@ export async function diagnoseCluster(
   comparesSettings = false,
   readLeftovers?: RepairOptions["readLeftovers"],
 ): Promise<Diagnosis> {
-  const [inspection, local, gathered] = await Promise.all([
+  const [inspection, gathered] = await Promise.all([
     cluster.inspect({ withinMs, isThorough: true }),
-    readLocalStateFindings(cluster.here),
     gather(cluster.here, CONFIG_PROBES, withinMs),
   ]);
+  const configs = parseGuestConfigs(gathered?.answers);
   if (!inspection) {
     // This is only advice, which must not hold up the findings of a host whose /etc/pve or pool hangs.
     const reading =
@@ -57,12 +57,14 @@ export async function diagnoseCluster(
       inspectHost(cluster.here, withinMs),
       reading?.catch(() => []),
     ]);
-    const findings = diagnose(host, [...STANDALONE_CHECKS, () => local, () => left]);
+    const shells = new Map(host.members.map(({ name }) => [name, cluster.here]));
+    const damaged = await readStateFindings({ facts: host, shells }, configs !== undefined, withinMs);
+    const findings = diagnose(host, [...STANDALONE_CHECKS, () => damaged, () => left]);
     const result = { cluster: null, findings: findings.map(reportOf) };
     return { findings, lines: standaloneLines(findings), result, inspection };
   }
   const facts = await withControlServerTried(cluster.here, inspection.facts);
-  const configs = parseGuestConfigs(gathered?.answers);
+  const state = readStateFindings(inspection, configs !== undefined, withinMs);
   const [found = [], leftOut = [], renamed = [], undos = []] = configs
     ? await Promise.all([
         readGuestFindings(cluster, inspection, configs, withinMs),
@@ -89,7 +91,8 @@ export async function diagnoseCluster(
     ? await readSettingFindings(inspection, withinMs)
     : recordedSettingFindings(facts);
   const checks = CHECKS.map((check) => (check === recordedSettingFindings ? () => settings : check));
-  const known = diagnose(facts, [...checks, () => local, () => guests, () => network]);
+  const damaged = await state;
+  const known = diagnose(facts, [...checks, () => damaged, () => guests, () => network]);
   const stopped = stoppedGuestFindings(facts, configs?.guests ?? [], known);
   const detailed = await Promise.all(known.map((one) => withFootprint(cluster, facts, one, withinMs)));
   const findings = withConsequencesHidden(facts, [...detailed, ...stopped]);

@@ -4,6 +4,7 @@ import { rttFigures } from "../host/ping.ts";
 import { inTailnetRange } from "../ip.ts";
 import type { Cluster } from "../model/cluster.ts";
 import type { InspectedCluster, InspectedNode } from "../model/inspection/inspected.ts";
+import { readUnreadable } from "../model/inspection/probed-state.ts";
 import { plannedOffline, qdeviceHost, spareVotes, votesOf, whoMayFail } from "../model/inspection/votes.ts";
 import { readMembership } from "../model/membership.ts";
 import { completeNetworkFacts } from "../model/network/facts.ts";
@@ -12,7 +13,7 @@ import { readLocalNode } from "../pve/node.ts";
 import { type NewerVersion, type Path, readTailnet, type TailnetStatus } from "../tailnet/cli/tailnet.ts";
 import { withControlServerTried } from "./checks/cut-off.ts";
 import { networkFindings } from "./checks/network.ts";
-import { readLocalStateFindings } from "./checks/state.ts";
+import { findingOf, readStateFindings } from "./checks/state.ts";
 import { CHECKS, diagnose } from "./diagnose.ts";
 import { type Finding, type FindingReport, reportOf } from "./finding.ts";
 import { askView } from "./monitor/peers.ts";
@@ -124,17 +125,18 @@ export function withVersions(report: StatusReport, view: Pick<ClusterView, "memb
 
 async function inspectStatus(cluster: Cluster, offlineMs: number): Promise<StatusReport> {
   const { here } = cluster;
-  const [guard = null, local, inspection] = await Promise.all([
+  const [guard = null, inspection] = await Promise.all([
     formatGuard(here),
-    readLocalStateFindings(here),
     cluster.inspect({ withinMs: RUNNING_MS, offlineMs }),
   ]);
   const own = inspection?.facts.members.find((member) => member.here);
   if (!inspection || !own) {
+    const local = (await readUnreadable(here, false)).map((file) => findingOf(file));
     const standalone = await readStandalone(here, guard !== null || local.length > 0);
     return { ...standalone, guard, findings: local.map(reportOf), cluster: null };
   }
-  const [network, known, facts] = await Promise.all([
+  const [local, network, known, facts] = await Promise.all([
+    readStateFindings({ ...inspection, shells: new Map([[own.name, here]]) }, false, RUNNING_MS),
     completeNetworkFacts(here, inspection.facts, RUNNING_MS).then(networkFindings),
     readGuestFacts(inspection),
     withControlServerTried(here, inspection.facts),

@@ -1,7 +1,6 @@
+import { stateError } from "../host/state-file.ts";
 import type { Cluster } from "../model/cluster.ts";
-import { unreadable } from "../model/inspection/probed-state.ts";
 import { type DataSwitch, readOpenSwitches, SWITCH_FILES, undoCommand } from "../model/records/switches.ts";
-import { findingOf } from "./checks/state.ts";
 import type { Finding } from "./finding.ts";
 
 const CONSEQUENCES: Readonly<Record<DataSwitch["stage"], string>> = {
@@ -21,9 +20,8 @@ const RESTORE_CONSEQUENCES: typeof CONSEQUENCES = {
 /** Call this only if /etc/pve responds. */
 export async function readUndoFindings(cluster: Cluster): Promise<Finding[]> {
   const texts = await Promise.all(SWITCH_FILES.map(({ path }) => cluster.here.text(path)));
-  const damaged = SWITCH_FILES.flatMap((file, index) => unreadable(file, texts[index]));
-  if (texts.every((text) => text === undefined) || damaged.length > 0)
-    return damaged.map((file) => findingOf(file, []));
+  const isDamaged = SWITCH_FILES.some((file, index) => stateError(file, texts[index]));
+  if (texts.every((text) => text === undefined) || isDamaged) return [];
   return (await readOpenSwitches(await cluster.config())).map((one) => ({
     id: one.restore ? "restore-unfinished" : "undo-unfinished",
     level: "danger",

@@ -6,13 +6,16 @@ import { plain } from "./log.ts";
 
 /**
  * A file in which tailmox records something that a later run depends on. Only a missing file means that nothing is
- * recorded: one that is empty, damaged or written by a newer release is an error. All definitions are in src/model/records.
+ * recorded: one that is empty, damaged or written by a newer release is an error. All definitions are in src/model/records,
+ * and each needs an entry in the registry.
  */
 export interface StateFile<T> {
   readonly path: string;
   readonly schema: z.ZodType<T>;
   /** The reverse of a `schema` that translates the stored fields. */
   encode?(value: T): object;
+  /** If its directory may have more files of this kind: returns the one with this name, if that is one of them. */
+  sibling?(name: string): StateFile<T> | undefined;
   /** Completes the sentence "It records ...". */
   readonly records: string;
   /** What to do if it is damaged. It must say what is lost if the advice is to delete the file. */
@@ -58,7 +61,6 @@ export function usableState<T>(file: StateFile<T>, text: string | undefined): T 
   return versionOf(content) > STATE_VERSION ? undefined : file.schema.safeParse(content).data;
 }
 
-/** Earlier releases ignore the version of a file that had none, because their schemas drop unknown fields. */
 export function formatState<T>(file: StateFile<T>, value: T): string {
   if (file.text) return file.text.format(value);
   return `${JSON.stringify({ schemaVersion: STATE_VERSION, ...(file.encode?.(value) ?? value) }, null, file.indent)}\n`;

@@ -13,12 +13,13 @@ import { clock } from "../host/clock.ts";
 import type { Host } from "../host/host.ts";
 import { redact } from "../host/log.ts";
 import { maskedAmong } from "../host/mask.ts";
-import { formatState, usableState } from "../host/state-file.ts";
+import { usableState } from "../host/state-file.ts";
 import { resultText, type Step } from "../host/step.ts";
 import type { Cluster } from "../model/cluster.ts";
 import type { Part, PartPlan } from "../model/parts/part.ts";
 import { writeState } from "../model/records/access.ts";
 import { APPLIED_STATE, type Applied, type PartReport } from "../model/records/applied.ts";
+import { nextText } from "../model/records/unknown-fields.ts";
 import { parseSettings, readSettings, type Settings } from "../model/settings/settings.ts";
 import { hasCurrentFiles, untilMembershipChanges } from "../model/splits/current-files.ts";
 import { followsSettings, whyBusy, whyNoQuorum } from "./apply-conditions.ts";
@@ -171,7 +172,7 @@ async function record(
     .filter(({ stuckSinceMs, problems }) => stuckSinceMs !== undefined || problems.length > 0)
     .sort((a, b) => a.id.localeCompare(b.id));
   const next = parts.length > 0 ? APPLIED_STATE.schema.parse({ parts }) : undefined;
-  if ((next && formatState(APPLIED_STATE, next)) === text) return;
+  if ((next && nextText(APPLIED_STATE, next, text)) === text) return;
   await here.change({ what: `write ${APPLIED_STATE.path}`, undo: "nothing" }, (writer) =>
     writeState(writer, APPLIED_STATE, next),
   );

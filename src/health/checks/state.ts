@@ -1,33 +1,44 @@
-import type { Reader } from "../../host/host.ts";
+import { reasonOf } from "../../errors.ts";
+import { withDeadline } from "../../host/run.ts";
 import { isClusterWide } from "../../host/state-file.ts";
+import type { Inspection } from "../../model/inspection/inspect.ts";
 import type { InspectedCluster } from "../../model/inspection/inspected.ts";
-import { type UnreadableFile, unreadable } from "../../model/inspection/probed-state.ts";
-import { CREATED_STATE } from "../../model/records/created.ts";
-import { importStates } from "../../model/records/imports.ts";
-import { ARMED_STATE } from "../../model/records/join-guard.ts";
-import { LEAVE_STATE } from "../../model/records/leave.ts";
-import { LEFT_CLUSTER_STATE } from "../../model/records/left-cluster.ts";
+import { readUnreadable, type UnreadableFile } from "../../model/inspection/probed-state.ts";
 import type { Finding } from "../finding.ts";
 
 /** A file in /etc/pve is the same on all nodes, and is reported once. */
 export function unreadableFiles({ members }: InspectedCluster): Finding[] {
   const findings = members.flatMap(({ name, unreadableFiles = [] }) =>
-    unreadableFiles.map((file) => findingOf(file, isClusterWide(file) ? [] : [name])),
+    unreadableFiles.map((file) => findingOf(file, name)),
   );
   return [...new Map(findings.map((finding) => [finding.what, finding])).values()];
 }
 
-/**
- * Checks the files that only commands on this node use. They are not among the probes because some contain secrets, and
- * the monitor passes the answers to probes on to other nodes.
- */
-export async function readLocalStateFindings(here: Reader): Promise<Finding[]> {
-  const files = [ARMED_STATE, CREATED_STATE, LEAVE_STATE, LEFT_CLUSTER_STATE, ...(await importStates(here))];
-  const found = await Promise.all(files.map(async (file) => unreadable(file, await here.text(file.path))));
-  return found.flat().map((file) => findingOf(file, []));
+/** Checks the files that no probe has printed, on the nodes in `shells`. Set `withCluster` only if /etc/pve responds. */
+export async function readStateFindings(
+  { facts, shells }: Inspection,
+  withCluster: boolean,
+  withinMs: number,
+): Promise<Finding[]> {
+  const known = unreadableFiles(facts).map(({ what }) => what);
+  const found = facts.members.map(async ({ name, here }): Promise<Finding[]> => {
+    const shell = shells.get(name);
+    if (!shell) return [];
+    try {
+      const reading = readUnreadable(shell, here && withCluster, name);
+      const files = await withDeadline(reading, withinMs, () => new Error("it took too long"));
+      return files.filter(({ message }) => !known.includes(message)).map((file) => findingOf(file, name));
+    } catch (error) {
+      const what = `the state files of ${name} could not be read: ${reasonOf(error)}`;
+      const [why, fix] = ["It is not known whether one is damaged.", "tailmox doctor --wait 30s"];
+      return [{ id: "state-unchecked", level: "advice", members: [name], what, why, fix }];
+    }
+  });
+  return (await Promise.all(found)).flat();
 }
 
-export function findingOf({ message, likely, fix }: UnreadableFile, members: readonly string[]): Finding {
+export function findingOf({ path, message, likely, fix }: UnreadableFile, node?: string): Finding {
+  const members = node === undefined || isClusterWide({ path }) ? [] : [node];
   const why = `${likely.charAt(0).toUpperCase()}${likely.slice(1)}. Commands that need it will fail.`;
   return { id: "state-file", level: "danger", members, what: message, why, fix };
 }

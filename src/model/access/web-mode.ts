@@ -1,7 +1,7 @@
 /** Remembers the mode of `tailmox up --web`, so that a later run does not publish a hostname against the owner's will. */
 
 import type { Host, Reader } from "../../host/host.ts";
-import { formatState, parseState } from "../../host/state-file.ts";
+import { parseState, usableState } from "../../host/state-file.ts";
 import { writeState } from "../records/access.ts";
 import { WEB_STATE, type WebMode } from "../records/web.ts";
 import { NODE_WEB, WEB } from "../settings/keys.ts";
@@ -32,7 +32,7 @@ function chosen(mode: WebMode | undefined): Chosen | undefined {
 
 /** It also replaces a damaged file. */
 export async function recordWebMode(host: Host, mode: WebMode, { isNew }: { isNew: boolean }): Promise<void> {
-  if ((await host.text(WEB_STATE.path)) === formatState(WEB_STATE, { mode, isNew })) return;
+  if (Bun.deepEquals(usableState(WEB_STATE, await host.text(WEB_STATE.path)), { mode, isNew })) return;
   await host.change({ what: `write ${WEB_STATE.path}`, undo: "tailmox up --web MODE" }, (writer) =>
     writeState(writer, WEB_STATE, { mode, isNew }),
   );

@@ -143,7 +143,10 @@ export function factsOf(
     owners,
     guestProcesses: processes === undefined ? undefined : parseGuestProcesses(processes),
     unfinishedMigrations: moves.unfinished,
-    unreadableFiles: [...unreadableIn(node.name, text), ...moves.unreadable],
+    unreadableFiles: [
+      ...unreadableIn(node.name, (name) => okText(gathered?.answers.get(name))),
+      ...moves.unreadable,
+    ],
     certificateDays: daysLeft(text("certificate") ?? ""),
     failedCopies: failedCopies(text("copies") ?? "", jobs, text("spaceErrors")),
     poolsUnknown: usesZfs && answer("poolHealth")?.exitCode ? true : undefined,

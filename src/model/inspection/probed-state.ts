@@ -1,59 +1,48 @@
+import { basename, dirname } from "node:path";
 import type { UserError } from "../../errors.ts";
-import { type StateFile, stateError, usableState } from "../../host/state-file.ts";
-import { BANDWIDTH_STATE } from "../records/bandwidth.ts";
-import { CONFLICTS_STATE } from "../records/conflicts.ts";
-import { FAILOVERS_STATE } from "../records/failover-format.ts";
-import { HOLDS_STATE } from "../records/holds.ts";
-import { QUEUE_STATE } from "../records/initial-syncs.ts";
-import { LAN_STATE } from "../records/lan-move.ts";
+import type { Reader } from "../../host/host.ts";
+import { rememberLast } from "../../host/remember-last.ts";
+import { isClusterWide, type StateFile, stateError, usableState } from "../../host/state-file.ts";
 import { migrationState, splitMigrationRecords } from "../records/migration.ts";
-import { NETWORK_STATE } from "../records/network.ts";
-import { QDEVICE_STATE } from "../records/qdevice.ts";
-import { TESTS_STATE } from "../records/scheduled-tests.ts";
-import { SET_ASIDE_STATE } from "../records/set-aside.ts";
-import { SETTINGS_STATE } from "../records/settings.ts";
-import { TUNE_STATE } from "../records/tune.ts";
-import { UPGRADE_STATE } from "../records/upgrade.ts";
-
-/** The state files that every node is asked for, by the name of their probe in node-probes.ts. */
-const PROBED = {
-  lanRecord: LAN_STATE,
-  lines: BANDWIDTH_STATE,
-  qdeviceRecord: QDEVICE_STATE,
-  tuneRecord: TUNE_STATE,
-  firstCopies: QUEUE_STATE,
-  upgrade: UPGRADE_STATE,
-  scheduledTests: TESTS_STATE,
-  takeovers: FAILOVERS_STATE,
-  conflicts: CONFLICTS_STATE,
-  holds: HOLDS_STATE,
-  setAside: SET_ASIDE_STATE,
-  networkTable: NETWORK_STATE,
-  settings: SETTINGS_STATE,
-};
+import { STATE_FILES } from "../registry/registry.ts";
+import { probesFor } from "./node-probes.ts";
 
 /** One file that tailmox cannot use. */
 export interface UnreadableFile extends Pick<UserError, "message" | "likely" | "fix"> {
   readonly path: string;
 }
 
-/** `textOf` returns a probe's answer, or undefined if the file is missing. */
-export function unreadableIn(
-  node: string,
-  textOf: (probe: keyof typeof PROBED) => string | undefined,
-): UnreadableFile[] {
-  const probes = Object.keys(PROBED) as (keyof typeof PROBED)[];
-  // See `failoversIn` for the empty file.
-  return probes
-    .filter((probe) => probe !== "takeovers" || textOf(probe) !== "")
-    .flatMap((probe) => unreadable(PROBED[probe], textOf(probe), node));
+/** The state files that a probe prints anyway, by the name of that probe. */
+const PROBED = Object.entries(probesFor("", [], false)).flatMap(([probe, { argv }]) =>
+  STATE_FILES.filter(({ path }) => argv[0] === "cat" && path === argv.at(-1)).map((file) => {
+    const isDamaged = rememberLast((text: string | undefined) => stateError(file, text) !== undefined);
+    return { probe, file, isDamaged };
+  }),
+);
+
+export function unreadableIn(node: string, textOf: (probe: string) => string | undefined): UnreadableFile[] {
+  return PROBED.flatMap(({ probe, file, isDamaged }) => {
+    const text = textOf(probe);
+    return isDamaged(text) ? unreadable(file, text, node) : [];
+  });
 }
 
-export function unreadable(
-  file: StateFile<unknown>,
-  text: string | undefined,
-  node?: string,
-): UnreadableFile[] {
+/**
+ * Checks every state file of a node, and with `withCluster` those in /etc/pve too. It uses no probes, because some files
+ * contain secrets, and the output of probes reaches the log and other monitors.
+ */
+export async function readUnreadable(reader: Reader, withCluster: boolean, node?: string) {
+  const kinds = STATE_FILES.filter((file) => withCluster || !isClusterWide(file));
+  const found = [...Map.groupBy(kinds, ({ path }) => dirname(path))].map(async ([directory, own]) => {
+    const files = (await reader.list(directory)).flatMap((name) =>
+      own.flatMap((file) => (basename(file.path) === name ? file : (file.sibling?.(name) ?? []))),
+    );
+    return Promise.all(files.map(async (file) => unreadable(file, await reader.text(file.path), node)));
+  });
+  return (await Promise.all(found)).flat(2);
+}
+
+function unreadable(file: StateFile<unknown>, text: string | undefined, node?: string): UnreadableFile[] {
   const error = stateError(file, text, node);
   return error ? [{ path: file.path, message: error.message, likely: error.likely, fix: error.fix }] : [];
 }

@@ -68,13 +68,10 @@ export function mergeMovedGuest(path: string, base: string, other: string, winne
 }
 
 function formatOf(path: string): TextMerge | undefined {
-  const state = FILES.find((one) => one.state?.path === `/etc/pve/${path}`)?.state;
-  if (state) return SINGLE_RECORDS.test(path) ? undefined : stateMerge(state);
+  const entry = FILES.find(({ state }) => state?.path === `/etc/pve/${path}`);
+  if (entry?.state) return entry.isOneOperation ? undefined : stateMerge(entry.state);
   return SECTION_FILES.test(path) ? sectionMerge(path) : FORMATS.find(([pattern]) => pattern.test(path))?.[1];
 }
-
-/** Each of these describes one operation, so the fields of two versions do not fit together. */
-const SINGLE_RECORDS = /^tailmox-(?:upgrade|lan|qdevice|tune)\.json$/;
 
 const SECTION_FILES =
   /^(?:storage|jobs|replication|domains|status|(?:priv\/)?notifications|priv\/acme\/plugins|ha\/(?:resources|groups|rules)|(?:mapping|sdn|virtual-guest)\/[\w-]+)\.cfg$|^virtual-guest\/cpu-models\.conf$/;

@@ -1,8 +1,8 @@
 /** Merges tailmox's own state files by record. It works on the raw JSON, so that the fields of a later release survive. */
 
-import { z } from "zod";
-import { parseJson } from "../../host/json.ts";
+import { fieldsOf, isObject, itemsOf, parseJson } from "../../host/json.ts";
 import { type StateFile, stateError } from "../../host/state-file.ts";
+import { identityOf } from "../records/unknown-fields.ts";
 import {
   keepCurrent,
   mapVersions,
@@ -29,20 +29,6 @@ export function stateMerge(file: StateFile<unknown>): TextMerge {
     return Bun.deepEquals(merged, files.current) ? texts.current : text;
   };
 }
-
-/** The fields that identify a record, by the name of its list. */
-const IDENTITIES: Readonly<Record<string, readonly string[]>> = {
-  takeovers: ["guest", "lost", "takenMs"],
-  kept: ["node", "dataset"],
-  records: ["guest", "node", "atMs"],
-  adjustments: ["key", "section"],
-  rehearsals: ["node"],
-  restores: ["guest", "node", "vmid"],
-  routers: ["guest", "node"],
-  copies: ["node", "path"],
-  nodes: ["link0"],
-};
-const DEFAULT_IDENTITY = ["id", "guest", "key"];
 
 /** Measurements and progress notes. Either side's will do, so a difference is not worth an alert. */
 const INCIDENTAL = new Set([
@@ -77,9 +63,7 @@ function mergeObjects(objects: Versions<unknown>, onConflict: OnConflict): Recor
 
 function mergeLists(lists: Versions<unknown[]>, name: string, onConflict: OnConflict): unknown[] {
   if (![...lists.lost, ...lists.current].some(isObject)) return mergeSets(lists);
-  const idOf = (record: unknown) =>
-    (IDENTITIES[name] ?? DEFAULT_IDENTITY).flatMap((field) => fieldsOf(record).get(field) ?? []).join(" ");
-  const records = mapVersions(lists, (list) => new Map(list.map((record) => [idOf(record), record])));
+  const records = mapVersions(lists, (list) => new Map(list.map((one) => [identityOf(name, one), one])));
   if (records.lost.size < lists.lost.length || records.current.size < lists.current.length)
     return keepCurrent(lists, name, onConflict);
   const merged = mergeMaps(records, (values, id) => {
@@ -99,18 +83,4 @@ function withoutRecords(content: unknown): unknown {
     return Array.isArray(value) ? [[name, []]] : [];
   });
   return Object.fromEntries(fields);
-}
-
-const objectJson = z.record(z.string(), z.unknown());
-
-export function isObject(value: unknown): boolean {
-  return objectJson.safeParse(value).success;
-}
-
-export function fieldsOf(value: unknown): Map<string, unknown> {
-  return new Map(Object.entries(objectJson.safeParse(value).data ?? {}));
-}
-
-export function itemsOf(value: unknown): unknown[] {
-  return Array.isArray(value) ? value : [];
 }

@@ -1,6 +1,6 @@
 /** Other files refer to a guest only by its VMID, so their entries would apply to any guest that has it. */
 
-import { parseJson } from "../../host/json.ts";
+import { fieldsOf, parseJson } from "../../host/json.ts";
 import {
   editSections,
   listOf,
@@ -9,7 +9,6 @@ import {
   setting,
 } from "../../pve/files/section-file.ts";
 import { withoutGone } from "../../pve/files/user-config.ts";
-import { fieldsOf } from "./records.ts";
 
 /** A file's text without what refers to these guests, or undefined if the whole file belongs to one of them. */
 export function withoutGuests(

@@ -1,8 +1,7 @@
 /** Merges priv/tfa.cfg by user and by second factor (docs/facts/proxmox.md#access-control-files). */
 
-import { parseJson } from "../../host/json.ts";
+import { fieldsOf, isObject, itemsOf, parseJson } from "../../host/json.ts";
 import { linesOf, mergeSecrets, ownerOfPassword, ownerOfSecret } from "./lines.ts";
-import { fieldsOf, isObject, itemsOf } from "./records.ts";
 import {
   keepCurrent,
   keepRemoval,

@@ -1,7 +1,8 @@
 import type { Host, Reader, Writer } from "../../host/host.ts";
-import { formatState, isClusterWide, parseState, type StateFile } from "../../host/state-file.ts";
+import { isClusterWide, parseState, type StateFile } from "../../host/state-file.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { type TextUpdate, updatePveFile } from "../../pve/files/write.ts";
+import { nextText } from "./unknown-fields.ts";
 
 /** Computes the new content from the present one. Undefined stands for no file. It may be called several times. */
 type Update<T> = (current: T | undefined) => T | undefined;
@@ -35,16 +36,16 @@ export async function updateState<T>(writer: Writer, file: StateFile<T>, update:
   else await writeOwn(writer, file, edit(await writer.text(file.path)));
 }
 
-/** Replaces a state file whatever it contains, or deletes it for undefined. `waitMs` is as for `updatePveFile`. */
+/** Replaces a state file even if it is damaged, or deletes it for undefined. `waitMs` is as for `updatePveFile`. */
 export async function writeState<T>(
   writer: Writer,
   file: StateFile<T>,
   value: T | undefined,
   waitMs?: number,
 ): Promise<void> {
-  const text = value === undefined ? undefined : formatState(file, value);
-  if (isClusterWide(file)) await updatePveFile(writer, file.path, () => text, waitMs);
-  else await writeOwn(writer, file, text);
+  const edit: TextUpdate = (text) => (value === undefined ? undefined : nextText(file, value, text));
+  if (isClusterWide(file)) await updatePveFile(writer, file.path, edit, waitMs);
+  else await writeOwn(writer, file, value === undefined ? undefined : edit(await writer.text(file.path)));
 }
 
 function onText<T>({ name }: Reader, file: StateFile<T>, update: Update<T>): TextUpdate {
@@ -52,7 +53,7 @@ function onText<T>({ name }: Reader, file: StateFile<T>, update: Update<T>): Tex
     const next = update(parseState(file, text, name));
     if (next === undefined) return undefined;
     // Parsed again, because `update` may have modified its argument.
-    return Bun.deepEquals(next, parseState(file, text, name)) ? text : formatState(file, next);
+    return Bun.deepEquals(next, parseState(file, text, name)) ? text : nextText(file, next, text);
   };
 }
 

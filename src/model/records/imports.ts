@@ -47,19 +47,17 @@ export async function readRecord(reader: Reader, file = IMPORT_RECORD): Promise<
 
 /** The records of the present join, and of earlier joins to clusters that have been unreachable since. */
 export async function readRecords(reader: Reader): Promise<ImportRecord[]> {
-  const records = await Promise.all((await importStates(reader)).map(({ path }) => readRecord(reader, path)));
+  const files = (await reader.list(DIRECTORY)).flatMap((name) => IMPORT_STATE.sibling?.(name) ?? []);
+  const records = await Promise.all(files.map(({ path }) => readRecord(reader, path)));
   return records.flatMap((record) => record ?? []);
-}
-
-export async function importStates(reader: Reader): Promise<StateFile<Imported>[]> {
-  const files = (await reader.list(DIRECTORY)).filter((name) => /^brought-along(-\d+)?\.json$/.test(name));
-  return files.map((name) => importState(`${DIRECTORY}/${name}`));
 }
 
 function importState(path: string): StateFile<Imported> {
   return {
     path,
     schema: recordJson,
+    sibling: (name) =>
+      /^brought-along(-\d+)?\.json$/.test(name) ? importState(`${DIRECTORY}/${name}`) : undefined,
     records: "the guests, settings and secrets that an unfinished join copied from this host into a cluster",
     fix:
       "if this host is not in that cluster, run tailmox remove with this host's name on one of its nodes, and delete the " +

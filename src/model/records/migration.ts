@@ -35,6 +35,7 @@ export function migrationState(guest: string): StateFile<MigrationRecord> {
   return {
     path,
     schema: recordJson,
+    sibling: (name) => (/^\d+\.json$/.test(name) ? migrationState(name.replace(".json", "")) : undefined),
     records: `that guest ${guest} was running before an unfinished migration`,
     fix: `start guest ${guest} if it should run, then delete the record: rm ${path}`,
   };

@@ -10,15 +10,14 @@ const awayNode = z.object({
   name: z.string(),
   /** It was seen to have the script that fetches the newest corosync.conf at boot. */
   catchesUp: z.boolean(),
+  /** What a later release has added to the line. */
+  rest: z.string().optional(),
 });
 type AwayNode = z.output<typeof awayNode>;
 
 const CATCHES_UP = "catches-up";
 
-/**
- * The file has one line "ADDRESS NAME [catches-up]" for each node. Earlier releases read the version line as a node with
- * the address "#", which matches no node of the cluster.
- */
+/** The file has one line "ADDRESS NAME [catches-up]" for each node. */
 export const PLANNED_ABSENCE_STATE: StateFile<{ nodes: AwayNode[] }> = {
   path: PLANNED_ABSENCE_FILE,
   schema: z.object({ nodes: z.array(awayNode) }),
@@ -28,13 +27,15 @@ export const PLANNED_ABSENCE_STATE: StateFile<{ nodes: AwayNode[] }> = {
     parse: (text) => ({
       schemaVersion: Number(unix(/^# schemaVersion (\d+)$/m).exec(text)?.[1] ?? STATE_VERSION),
       nodes: text.split("\n").flatMap((line) => {
-        const [link0, name = "", flag] = line.trim().split(unix(/\s+/));
-        return link0 && link0 !== "#" ? { link0, name, catchesUp: flag === CATCHES_UP } : [];
+        const [link0, name = "", ...words] = line.trim().split(unix(/\s+/));
+        const rest = words.filter((word) => word !== CATCHES_UP).join(" ") || undefined;
+        return link0 && link0 !== "#" ? { link0, name, catchesUp: words[0] === CATCHES_UP, rest } : [];
       }),
     }),
     format: ({ nodes }) =>
       `# schemaVersion ${STATE_VERSION}\n${nodes
-        .map(({ link0, name, catchesUp }) => `${link0} ${name}${catchesUp ? ` ${CATCHES_UP}` : ""}\n`)
+        .map(({ link0, name, catchesUp, rest }) => [link0, name, catchesUp && CATCHES_UP, rest])
+        .map((words) => `${words.filter(Boolean).join(" ")}\n`)
         .join("")}`,
   },
 };

@@ -2,7 +2,7 @@ import { z } from "zod";
 import type { StateFile } from "../../host/state-file.ts";
 
 /** Values are stored as they were typed, and checked when they are used, so that those of a later release survive. */
-const settingsJson = z.looseObject({ settings: z.record(z.string(), z.string()).default({}) });
+const settingsJson = z.object({ settings: z.record(z.string(), z.string()).default({}) });
 export type StoredSettings = z.infer<typeof settingsJson>;
 
 const SETTINGS_FILE = "/etc/pve/tailmox-settings.json";

@@ -51,6 +51,7 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
     leave: "delete",
     undo: "delete",
     state: LAN_STATE,
+    isOneOperation: true,
     isShareable: true,
   },
   {
@@ -87,6 +88,7 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
     leave: "delete",
     undo: "delete",
     state: QDEVICE_STATE,
+    isOneOperation: true,
     isShareable: true,
   },
   {
@@ -96,6 +98,7 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
     leave: "delete",
     undo: "delete",
     state: TUNE_STATE,
+    isOneOperation: true,
     isShareable: true,
   },
   {
@@ -257,6 +260,7 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
     removedBy: "`upgrade`, when it has finished",
     leave: "delete",
     state: UPGRADE_STATE,
+    isOneOperation: true,
     isShareable: true,
   },
   {

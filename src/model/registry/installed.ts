@@ -20,8 +20,10 @@ export interface Installed {
   readonly undo?: "delete" | "step";
   /** Whether `apt remove` or only `apt purge` deletes it. */
   readonly apt?: "remove" | "purge";
-  /** The state file among these paths, with its schema. It has the version STATE_VERSION. */
+  /** The state file among these paths, with its schema. It has the version STATE_VERSION, and `doctor` checks it. */
   readonly state?: StateFile<unknown>;
+  /** The state file describes one operation, so the fields of two versions of it cannot be merged. */
+  readonly isOneOperation?: true;
   /** Why recorded data in these files cannot carry a version. */
   readonly unversioned?: string;
   /** `tailmox support` includes the state file, or else the first path. It must contain no secrets and no settings of users. */

@@ -1,7 +1,7 @@
 /**
  * The registry declares every file and unit that tailmox leaves on a host, and what removes it. `leave`, `undo`,
- * `support` and the tables of docs/host-changes.md are derived from it. test/static/reference-pages.test.ts fails if the
- * code names a path or a unit that is missing here, or if packaging/postrm disagrees.
+ * `support`, the checks of `doctor` for damaged files, and the tables of docs/host-changes.md are derived from it. The tests
+ * fail if the code has a path, a unit or a state file that is missing here, or if packaging/postrm disagrees.
  */
 
 import { APPLIED_STATE } from "../records/applied.ts";
@@ -346,3 +346,5 @@ export const FILES: readonly Installed[] = [
     createdBy: "Commands that replace configuration",
   },
 ];
+
+export const STATE_FILES = FILES.flatMap(({ state }) => state ?? []);

@@ -6,7 +6,8 @@
 import { reasonOf } from "../../../errors.ts";
 import type { Host, Reader, Writer } from "../../../host/host.ts";
 import { concurrently } from "../../../host/run.ts";
-import { formatState, readState } from "../../../host/state-file.ts";
+import { readState } from "../../../host/state-file.ts";
+import { writeState } from "../../../model/records/access.ts";
 import { KERNEL_STATE, type KernelRecord } from "../../../model/records/network-kernel.ts";
 import type { Applied, Layout } from "../layout.ts";
 import { stackOf } from "./commands.ts";
@@ -107,8 +108,7 @@ async function converge(writer: Writer, layout: Layout): Promise<Applied> {
     readForwarding(writer),
   ]);
   const { gateways, proxies, routed, needsRules } = partsOf(layout, devices);
-  const save = (record: KernelRecord) =>
-    writer.write(KERNEL_STATE.path, formatState(KERNEL_STATE, record), 0o600);
+  const save = (record: KernelRecord) => writeState(writer, KERNEL_STATE, record);
 
   const borrowed = await borrowForwarding(writer, devices, forwarding, previous?.forwarding, routed);
   if (borrowed && routed.length === 0) await returnForwarding(writer, borrowed);
