@@ -7,20 +7,27 @@
 use strict;
 use Digest::MD5 qw(md5_hex);
 
-my ($rounds, $previous, @paths) = @ARGV;
+my ($rounds, $previous, @watched) = @ARGV;
+my ($pve) = grep { m{/etc/pve\z} } @watched;
+# Proxmox depends on this module.
+my $can_count = $pve && eval { require Filesys::Df };
+# These change all the time, and periods.pl does not copy them.
+my $VOLATILE = qr{/pve/(?:priv/lock/|ha/(?:manager_status|crm_commands))|lrm_status|\.tmp\.\d+$};
+my $GENERATED = qr{/pve/\.\w+\z};
+# The counter "vmlist" covers these.
+my $GUEST = qr{/nodes/[^/]+/(?:qemu-server|lxc)/[1-9]\d*\.conf\z};
+
+sub paths_below {
+  my ($path) = @_;
+  lstat($path) && -d _ && opendir(my $directory, $path) or return $path;
+  return $path, map { paths_below($_) } grep { !m{/\.\.?\z|$GENERATED|$GUEST} } map { "$path/$_" } sort readdir $directory;
+}
 
 sub state_of {
   my ($path) = @_;
-  return counters_in($path) if $path =~ m{/pve/\.\w+\z};
+  return counters_in($path) if $path =~ $GENERATED;
   my ($size, $time) = (lstat $path)[7, 9] or return "$path $!\n";
-  return "$path $size $time\n" unless -d _;
-  opendir(my $directory, $path) or return "$path $!\n";
-  my @names = grep { !/^\.\.?\z/ } readdir $directory;
-  # The counter "vmlist" covers the guests' configurations.
-  @names = grep { !/^[1-9]\d*\.conf\z/ } @names if $path =~ m{/nodes/[^/]+/(?:qemu-server|lxc)\z};
-  # These change all the time, and periods.pl does not copy them.
-  return map { state_of($_) } grep { !m{/pve/(?:\.|priv/lock$|ha/(?:manager_status|crm_commands))|lrm_status|\.tmp\.\d+$} }
-    map { "$path/$_" } sort @names;
+  return $path =~ $VOLATILE || -d _ && $path =~ m{/etc/pve\b} ? "$path\n" : "$path $size $time\n";
 }
 
 sub counters_in {
@@ -30,13 +37,20 @@ sub counters_in {
   return $text =~ s/"kvstore": \{.*//sr =~ s/"ha\/(?:manager_status|crm_commands)".*//gr;
 }
 
-my $now;
+sub count_files { $can_count && (Filesys::Df::df($pve) // {})->{fused} }
+
+my ($digest, $count, %states);
 for (1 .. $rounds) {
+  alarm 0;
   sleep 2;
   alarm 10;
-  $now = md5_hex(map { state_of($_) } @paths);
-  alarm 0;
-  last if $now ne $previous;
+  # Listing the directories costs the most. No file is new if their number is the same, and all known ones are there.
+  next if $count && $count == count_files() && !grep { state_of($_) ne $states{$_} } keys %states;
+  $count = count_files;
+  %states = map { $_ => state_of($_) } map { paths_below($_) } @watched;
+  $count = 0 if $count != count_files;
+  $digest = md5_hex(@states{ grep { !/$VOLATILE/ } sort keys %states });
+  last if $digest ne $previous;
 }
 # Each change gets a second round. A file's time is in whole seconds, and periods.pl acts on a node's return only then.
-print $previous =~ /^(?:new-)?$now\z/ ? $now : "new-$now";
+print $previous =~ /^(?:new-)?$digest\z/ ? $digest : "new-$digest";
