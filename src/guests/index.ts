@@ -1,5 +1,6 @@
 /* This feature replicates guests, fails them over and migrates them. Other features may use only what is listed here. */
 
+export { replacedDisksPart } from "./failover/deleted/part.ts";
 export { BOOT_MS, testFailovers } from "./failover/test-failover.ts";
 export { planMigrations } from "./migrate/migrate.ts";
 export { findMigrations, type Migration, type MigrationRequest } from "./migrate/plan.ts";
@@ -10,7 +11,6 @@ export { startPart } from "./no-quorum/part.ts";
 export { replicationPart } from "./replication/auto/part.ts";
 export { type GuestRow, listReplicas } from "./replication/list.ts";
 export { replicateAutomatically } from "./replication/replicate.ts";
-export { replacedDisksPart } from "./restore/deleted/part.ts";
 export { readLeftPoints, restorePointsPart } from "./restore/scheduled/part.ts";
 export { testFailoverPart } from "./scheduled-tests/part.ts";
 export { servicesPart } from "./services-part.ts";

@@ -2,8 +2,8 @@
 
 import { basename, dirname } from "node:path/posix";
 import type { Cluster } from "../model/cluster.ts";
+import { lookForVolume } from "../model/disks/look-for-volume.ts";
 import { diskOf, type LeftOut, shadowedDisks } from "../model/guests/left-out.ts";
-import { lookForVolume } from "../model/placement/look-for-volume.ts";
 import type { AdjustmentRecord } from "../model/records/adjustments.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { datasetOf, isShared, storageOf } from "../pve/guests/storage.ts";

@@ -18,22 +18,28 @@
 import { messageOf, reasonOf, UserError } from "../errors.ts";
 import { assertSourceRoom } from "../guests/replication/auto/room.ts";
 import { followSettings, rememberJob } from "../guests/replication/auto/unattended.ts";
-import { type Disk, type ReplicaFacts, readReplica } from "../guests/replication/facts.ts";
 import { followGuest, isInTask, readChange } from "../guests/replication/give-way.ts";
-import { handOver, hasBases, nameBase, pauseJob } from "../guests/replication/hand-over.ts";
 import { readQueue, removeQueue, union, writeQueue } from "../guests/replication/queue.ts";
+import { type MustStop, send } from "../guests/replication/send.ts";
+import { clock } from "../host/clock.ts";
+import { because, routinely } from "../host/unattended.ts";
+import type { Cluster } from "../model/cluster.ts";
+import { type Disk, type ReplicaFacts, readReplica } from "../model/disks/zfs/sync/facts.ts";
+import { handOver, hasBases, nameBase, pauseJob } from "../model/disks/zfs/sync/hand-over.ts";
 import {
   assertNoLeftovers,
   assertOnlyReplicas,
   assertStaysEncrypted,
   missingTemplates,
   snapshotNeeds,
-} from "../guests/replication/refusals.ts";
-import { type MustStop, send } from "../guests/replication/send.ts";
-import { bytesOf, ownSnapshots, streamsOf, takeSnapshot, wasSent } from "../guests/replication/snapshots.ts";
-import { clock } from "../host/clock.ts";
-import { because, routinely } from "../host/unattended.ts";
-import type { Cluster } from "../model/cluster.ts";
+} from "../model/disks/zfs/sync/refusals.ts";
+import {
+  bytesOf,
+  ownSnapshots,
+  streamsOf,
+  takeSnapshot,
+  wasSent,
+} from "../model/disks/zfs/sync/snapshots.ts";
 import { type InitialSync, isWithin } from "../model/records/initial-syncs.ts";
 import { unlessDamaged } from "../model/replicas/remembered.ts";
 import { assertCapacity } from "../storage/zfs/capacity.ts";

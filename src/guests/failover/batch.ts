@@ -13,7 +13,7 @@ import {
 import { endOvertakenSwitches, readPausedJobs } from "../../model/records/switches.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
-import { Transfers } from "../../storage/zfs/pipe.ts";
+import { Transfers } from "../../storage/pipe.ts";
 
 /**
  * Collects the results of one step of many records, and writes them to /etc/pve together, because each write sends a

@@ -16,6 +16,13 @@ import {
   isOpen,
   type OutageRecord,
 } from "../../model/records/failovers.ts";
+import {
+  absentCloudInitDrives,
+  type Corrections,
+  findCorrections,
+  formatCorrections,
+  hasCorrections,
+} from "../../model/versions/outdated.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import { type GuestSetup, isMeantToRun, readSetup } from "../../pve/guests/guest.ts";
 import { type ClusterConfig, ownerOf } from "../../pve/nodes.ts";
@@ -24,13 +31,6 @@ import { isClone } from "./clone-config.ts";
 import { formatTakeover, haObstacle, isGivenUp } from "./frozen.ts";
 import { findMovedGuests, findStuckGuests, possibleOrigins } from "./moved.ts";
 import type { Outage } from "./outage.ts";
-import {
-  absentCloudInitDrives,
-  type Corrections,
-  findCorrections,
-  formatCorrections,
-  hasCorrections,
-} from "./outdated.ts";
 import { type Allowances, complete, type Planned, planStarts, readSurvey, type Survey } from "./place.ts";
 import { formatBackup } from "./restore-plan.ts";
 import { formatSkippedRouter } from "./second-start.ts";

@@ -7,6 +7,8 @@ import { startService } from "../../host/service.ts";
 import { because } from "../../host/unattended.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { deletePins, isHeldPin, VOLUME } from "../../model/disks/zfs/barriers.ts";
+import { listSaved } from "../../model/disks/zfs/save.ts";
 import { editFailovers, readFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
 import { type Failover, type FailoverRecord, isOpen, nameOf } from "../../model/records/failovers.ts";
 import type { HeldGuest } from "../../model/records/holds.ts";
@@ -16,17 +18,15 @@ import { LOCAL_CONF } from "../../pve/corosync/files.ts";
 import { parseMembers } from "../../pve/membership.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { runTime } from "../../storage/zfs/names.ts";
-import { listCopies, retiredIn } from "../restore/deleted/copies.ts";
-import { dropEarlier, handleDeleted } from "../restore/deleted/handle.ts";
-import { noticeRestore } from "../restore/deleted/restored.ts";
 import { withdrawConfirmations } from "./confirmed.ts";
+import { listCopies, retiredIn } from "./deleted/copies.ts";
+import { dropEarlier, handleDeleted } from "./deleted/handle.ts";
+import { noticeRestore } from "./deleted/restored.ts";
 import { SERVICE } from "./handover.ts";
 import { findStrays } from "./instances.ts";
-import { deletePins, isHeldPin, VOLUME } from "./pins.ts";
 import { NOT_MERGED, openRecords, type Pending, reconcile } from "./reconcile.ts";
 import { readOwnRouters, returnRouters } from "./return-router.ts";
 import { startRound } from "./round.ts";
-import { listSaved } from "./save.ts";
 
 /*
  * Only ZFS knows for certain what a node has not replicated, because another partition can overwrite the records.

@@ -12,6 +12,7 @@
 import type { Host, Reader } from "../../host/host.ts";
 import { because } from "../../host/unattended.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { readStray, stopStray } from "../../model/disks/zfs/barriers.ts";
 import { ADJUSTMENTS_STATE, isRecordOf } from "../../model/records/adjustments.ts";
 import { readFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
 import { willBeStarted } from "../../model/records/failovers.ts";
@@ -21,7 +22,6 @@ import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { isSameGuest } from "../../pve/guests/identity.ts";
 import { readGuestProcesses } from "../../pve/guests/processes.ts";
 import { listRunning } from "../../pve/membership.ts";
-import { readStray, stopStray } from "./pins.ts";
 import { isRouterOf, readUsable } from "./routers.ts";
 import { mayBeMigrating } from "./stale-lock.ts";
 

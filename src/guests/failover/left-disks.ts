@@ -1,6 +1,8 @@
 import type { Cluster } from "../../model/cluster.ts";
+import { lookForVolume } from "../../model/disks/look-for-volume.ts";
+import { isPin } from "../../model/disks/zfs/barriers.ts";
+import { isOfJob } from "../../model/disks/zfs/compare.ts";
 import { diskOf, disksOf, leftOutOn, listLeftOut, readRecordedGuests } from "../../model/guests/left-out.ts";
-import { lookForVolume } from "../../model/placement/look-for-volume.ts";
 import { type AdjustmentRecord, editAdjustments, readAdjustments } from "../../model/records/adjustments.ts";
 import { dueStart, type Failover } from "../../model/records/failovers.ts";
 import { allVolumesOf, type GuestConfig } from "../../pve/guests/config.ts";
@@ -9,8 +11,6 @@ import { datasetIn } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import type { Datasets, Snapshot } from "../../storage/zfs/datasets.ts";
 import { isOfRestore } from "../../storage/zfs/names.ts";
-import { isPin } from "./pins.ts";
-import { isOfJob } from "./unreplicated.ts";
 
 /*
  * A left disk is one without which a guest was failed over. It waits on the returning node under its own name until the

@@ -2,7 +2,7 @@
 
 import { basename } from "node:path/posix";
 import type { Host } from "../../host/host.ts";
-import { changeStorage, storageFailure } from "../../storage/zfs/command.ts";
+import { changeStorage, storageFailure } from "../../storage/command.ts";
 import MOUNT_SAVED from "./mount-saved.sh" with { type: "text" };
 import UNMOUNT_SAVED from "./unmount-saved.sh" with { type: "text" };
 

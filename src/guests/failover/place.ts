@@ -24,14 +24,6 @@ import {
 import { type NodeFacts, readNodeFacts } from "../../model/placement/node-facts.ts";
 import type { Outage } from "../../model/placement/storage-fate.ts";
 import type { SettingChange } from "../../model/records/adjustments.ts";
-import type { BackupOptions, NodeBackups } from "../../pve/guests/backups.ts";
-import { nextSettings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
-import { byBootOrder, type GuestSetup } from "../../pve/guests/guest.ts";
-import type { ClusterTask } from "../../pve/guests/guests.ts";
-import { leavesItsBridge, type Move, mappedBridges } from "../network/rewire.ts";
-import { withPoints } from "../restore/failover.ts";
-import type { Point } from "../restore/point.ts";
-import { haObstacle } from "./frozen.ts";
 import {
   adjustSections,
   type Corrections,
@@ -41,7 +33,15 @@ import {
   formatRollback,
   type Replicas,
   readReplicas,
-} from "./outdated.ts";
+} from "../../model/versions/outdated.ts";
+import type { BackupOptions, NodeBackups } from "../../pve/guests/backups.ts";
+import { nextSettings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
+import { byBootOrder, type GuestSetup } from "../../pve/guests/guest.ts";
+import type { ClusterTask } from "../../pve/guests/guests.ts";
+import { leavesItsBridge, type Move, mappedBridges } from "../network/rewire.ts";
+import { withPoints } from "../restore/failover.ts";
+import type { Point } from "../restore/point.ts";
+import { haObstacle } from "./frozen.ts";
 import { planRestores, type Restore, readRestorable, restoreRemarks } from "./restore-plan.ts";
 import { holdForServers, withBackupGaps } from "./storages.ts";
 

@@ -2,6 +2,10 @@ import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { because } from "../../host/unattended.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { deletePins, isPin, pin, pinOnce, readVolumes, type Scope } from "../../model/disks/zfs/barriers.ts";
+import { type Evidence, isOfJob, lastMigration, unreplicatedIn } from "../../model/disks/zfs/compare.ts";
+import { readOwnerChanges } from "../../model/disks/zfs/owner-changes.ts";
+import { lastSignOfLife, readAttached, whyStranded } from "../../model/disks/zfs/save.ts";
 import { hasConflict } from "../../model/merge/conflicts.ts";
 import { editFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
 import {
@@ -28,11 +32,7 @@ import type { Dataset, Datasets, Snapshot } from "../../storage/zfs/datasets.ts"
 import { lastSyncMs, runTime } from "../../storage/zfs/names.ts";
 import { keepsRunning, stopSecondInstance } from "./instances.ts";
 import { protectLeftDisks, withoutLeftDisks } from "./left-disks.ts";
-import { readOwnerChanges } from "./owner-changes.ts";
-import { deletePins, isPin, pin, pinOnce, readVolumes, type Scope } from "./pins.ts";
-import { lastSignOfLife, readAttached, whyStranded } from "./save.ts";
 import { mayBeMigrating } from "./stale-lock.ts";
-import { type Evidence, isOfJob, lastMigration, unreplicatedIn } from "./unreplicated.ts";
 
 export const NOT_MERGED = "the changes to /etc/pve from both sides of a split are being merged";
 

@@ -3,6 +3,8 @@ import { size } from "../../format.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { setOriginHolds } from "../../model/disks/zfs/barriers.ts";
+import { clonesOf, isSaved, removalOf } from "../../model/disks/zfs/lineage.ts";
 import {
   changeFailovers,
   deleteFailover,
@@ -24,11 +26,9 @@ import {
 import { deleteSavedConfig } from "../../model/records/saved-configs.ts";
 import { assertNotSwitching } from "../../model/records/switches.ts";
 import type { PveNode } from "../../pve/nodes.ts";
-import { clonesOf, isSaved, removalOf } from "../restore/lineage.ts";
 import { applyFailover, type FailoverOptions } from "./failover.ts";
 import { type MountedVolume, mountSaved, unmountSaved } from "./mount.ts";
 import { freeVolume, readOldDisks } from "./old-disks.ts";
-import { setOriginHolds } from "./pins.ts";
 import { planDiscard, withWaitingData } from "./stalled-data.ts";
 
 export interface SavedDataOptions

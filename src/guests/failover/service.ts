@@ -3,6 +3,24 @@ import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { mapPerNode } from "../../host/limit.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import {
+  deletePins,
+  holdOrigins,
+  isHeldPin,
+  pin,
+  pinOnce,
+  readFlushed,
+  readVolumes,
+  setOriginHolds,
+  unpin,
+} from "../../model/disks/zfs/barriers.ts";
+import {
+  isAllSaved,
+  lastSignOfLife,
+  listSaved,
+  saveMore,
+  turnIntoReplicas,
+} from "../../model/disks/zfs/save.ts";
 import { readFailovers, readOpenFailovers, updateFailovers } from "../../model/records/failover-file.ts";
 import {
   dueStart,
@@ -29,21 +47,9 @@ import { restoreHa } from "./frozen.ts";
 import { keepsRunning, leaveRunning, type StopOutcome, stopSecondInstance } from "./instances.ts";
 import { forgetSavedDisks, locateLeftDisks, protectLeftDisks } from "./left-disks.ts";
 import { keepOldDisks } from "./old-disks.ts";
-import {
-  deletePins,
-  holdOrigins,
-  isHeldPin,
-  pin,
-  pinOnce,
-  readFlushed,
-  readVolumes,
-  setOriginHolds,
-  unpin,
-} from "./pins.ts";
 import { openRecords, reconcile } from "./reconcile.ts";
 import { startRound } from "./round.ts";
 import { readRouters, updateRouter } from "./routers.ts";
-import { isAllSaved, lastSignOfLife, listSaved, saveMore, turnIntoReplicas } from "./save.ts";
 import { mayBeMigrating } from "./stale-lock.ts";
 import { keepWayBack } from "./way-back.ts";
 

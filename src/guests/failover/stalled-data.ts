@@ -5,6 +5,9 @@ import { size } from "../../format.ts";
 import { startService, stopService } from "../../host/service.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { readVolumes } from "../../model/disks/zfs/barriers.ts";
+import { discardChanges, readSetAside } from "../../model/disks/zfs/in-place.ts";
+import { listSaved } from "../../model/disks/zfs/save.ts";
 import { readFailovers, updateFailovers } from "../../model/records/failover-file.ts";
 import {
   type FailoverRecord,
@@ -15,9 +18,6 @@ import {
 import { ownerOf, type PveNode } from "../../pve/nodes.ts";
 import { writtenSince } from "../../storage/zfs/compare.ts";
 import { SERVICE } from "./handover.ts";
-import { discardChanges, readSetAside } from "./in-place.ts";
-import { readVolumes } from "./pins.ts";
-import { listSaved } from "./save.ts";
 
 /** Returns the record with all of its changes in `savedDisks`, also those that wait. */
 export async function withWaitingData(cluster: Cluster, failover: FailoverRecord): Promise<FailoverRecord> {

@@ -6,6 +6,7 @@ import { clock } from "../../host/clock.ts";
 import { mapPerNode } from "../../host/limit.ts";
 import type { Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { pin, pinGuests } from "../../model/disks/zfs/barriers.ts";
 import { hasBreakableLock } from "../../model/placement/checks/state.ts";
 import { applyAdjustments } from "../../model/records/adjustments.ts";
 import {
@@ -16,6 +17,14 @@ import {
   updateStarts,
 } from "../../model/records/failover-file.ts";
 import { dueStart, type FailoverRecord, givenUp, isOfOutage, isOpen } from "../../model/records/failovers.ts";
+import {
+  absentCloudInitDrives,
+  CLOUD_INIT_BYTES,
+  findCorrections,
+  hasCorrections,
+  readReplicas,
+  withCorrections,
+} from "../../model/versions/outdated.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
 import { parseGuestConfig, startupOf } from "../../pve/guests/config.ts";
 import { withNewGeneration } from "../../pve/guests/generation.ts";
@@ -25,15 +34,6 @@ import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { goBackAfterFailover } from "../restore/failover.ts";
 import { settleBeforeStart } from "./cards.ts";
 import { restoreHa } from "./frozen.ts";
-import {
-  absentCloudInitDrives,
-  CLOUD_INIT_BYTES,
-  findCorrections,
-  hasCorrections,
-  readReplicas,
-  withCorrections,
-} from "./outdated.ts";
-import { pin, pinGuests } from "./pins.ts";
 import { finishRestore, readOwnRestore } from "./restore-finish.ts";
 
 /** Why each guest has failed so far, by VMID. */

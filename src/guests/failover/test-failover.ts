@@ -7,6 +7,7 @@ import { poll, waitFor } from "../../host/run.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { stopStray } from "../../model/disks/zfs/barriers.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { recordTestFailovers, UNDO } from "../../model/records/failover-file.ts";
 import {
@@ -15,6 +16,7 @@ import {
   type TestResult,
   testResultOf,
 } from "../../model/records/scheduled-tests.ts";
+import { absentCloudInitDrives, CLOUD_INIT_BYTES, readReplicas } from "../../model/versions/outdated.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import { type TextUpdate, updatePveFile } from "../../pve/files/write.ts";
 import { allVolumesOf, parseGuestConfig } from "../../pve/guests/config.ts";
@@ -33,8 +35,6 @@ import {
   skippedGuests,
   skippedRouters,
 } from "./find.ts";
-import { absentCloudInitDrives, CLOUD_INIT_BYTES, readReplicas } from "./outdated.ts";
-import { stopStray } from "./pins.ts";
 import { type Allowances, dataRisks, type Planned, planStarts } from "./place.ts";
 import { discardRestore, restoreDisks, stopSpare, withRestoredDisks } from "./restore.ts";
 import { formatExpectedTime, type Restore } from "./restore-plan.ts";

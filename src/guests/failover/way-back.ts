@@ -1,5 +1,8 @@
 /** Keeps what a later failback needs, at the last moment at which the returned node's volumes are as the guest left them. */
 
+import { readSaved, readVolumes } from "../../model/disks/zfs/barriers.ts";
+import { isOfJob } from "../../model/disks/zfs/compare.ts";
+import { savedName } from "../../model/disks/zfs/in-place.ts";
 import { leftOutOn } from "../../model/guests/left-out.ts";
 import { readAdjustments, recordAdjustments } from "../../model/records/adjustments.ts";
 import type { Failover } from "../../model/records/failovers.ts";
@@ -9,9 +12,6 @@ import { unlessOutOfSpace } from "../../storage/zfs/capacity.ts";
 import { hasChangedData } from "../../storage/zfs/changed.ts";
 import { commonSnapshot, writtenSince } from "../../storage/zfs/compare.ts";
 import type { Dataset } from "../../storage/zfs/datasets.ts";
-import { savedName } from "./in-place.ts";
-import { readSaved, readVolumes } from "./pins.ts";
-import { isOfJob } from "./unreplicated.ts";
 
 /** Call it once the guest's changes on `failed` are saved. It can be repeated. */
 export async function keepWayBack(

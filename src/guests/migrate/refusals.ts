@@ -1,6 +1,8 @@
 import { dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { readVolumes } from "../../model/disks/zfs/barriers.ts";
+import { forkOf, readTree, volumeOf } from "../../model/disks/zfs/lineage.ts";
 import { readFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
 import { isRestorePoint, nameOf, type SavedDisk, spaceAdvice } from "../../model/records/failovers.ts";
 import { volumesOf } from "../../pve/guests/config.ts";
@@ -8,8 +10,6 @@ import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
-import { readVolumes } from "../failover/pins.ts";
-import { forkOf, readTree, volumeOf } from "../restore/lineage.ts";
 import { isLinkedClone } from "./live.ts";
 
 /** Throws E_MOVE for a migration that would overwrite data, or would fail only after the guest has been shut down. */

@@ -1,10 +1,10 @@
 import { dirname } from "node:path/posix";
 import { size } from "../../format.ts";
+import type { ReplicaFacts } from "../../model/disks/zfs/sync/facts.ts";
+import { snapshotNeeds } from "../../model/disks/zfs/sync/refusals.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { findShortage, freeUpAdvice, SNAPSHOT_BYTES, type SpaceNeed } from "../../storage/zfs/capacity.ts";
 import { commonSnapshot, writtenSince } from "../../storage/zfs/compare.ts";
-import type { ReplicaFacts } from "../replication/facts.ts";
-import { snapshotNeeds } from "../replication/refusals.ts";
 import { refusal } from "./refusals.ts";
 
 /**

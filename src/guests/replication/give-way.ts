@@ -9,6 +9,8 @@ import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { because } from "../../host/unattended.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { isHeldPin, readVolumes } from "../../model/disks/zfs/barriers.ts";
+import { dropSnapshots } from "../../model/disks/zfs/sync/snapshots.ts";
 import type { InitialSync } from "../../model/records/initial-syncs.ts";
 import { readFailedOver } from "../../model/replicas/remembered.ts";
 import { hasCurrentFiles } from "../../model/splits/current-files.ts";
@@ -21,10 +23,8 @@ import { findJob } from "../../pve/replication/jobs.ts";
 import { isUnchangedReplica } from "../../storage/zfs/compare.ts";
 import type { Dataset } from "../../storage/zfs/datasets.ts";
 import { initialSyncPrefix, parseJobSnapshot } from "../../storage/zfs/names.ts";
-import { isHeldPin, readVolumes } from "../failover/pins.ts";
-import { datasetsIn, readInUse } from "../restore/deleted/volumes.ts";
+import { datasetsIn, readInUse } from "../failover/deleted/volumes.ts";
 import { whyCancelled } from "./auto/unattended.ts";
-import { dropSnapshots } from "./snapshots.ts";
 
 /** A new snapshot or stream could make these tasks fail. */
 const TASKS = [

@@ -4,6 +4,7 @@ import { assessProtection, type GuestProtection } from "../../health/index.ts";
 import { clock } from "../../host/clock.ts";
 import type { Plan } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import type { ReplicaFacts } from "../../model/disks/zfs/sync/facts.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { replicaNodes } from "../../model/placement/checks/volumes.ts";
 import { type NodeFacts, readNodeFacts } from "../../model/placement/node-facts.ts";
@@ -12,7 +13,6 @@ import { sameSiteWarnings } from "../../model/sites/layout.ts";
 import { parseSections } from "../../pve/files/section-file.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import type { ReplicaFacts } from "./facts.ts";
 
 interface Outcome extends Pick<Plan, "steps" | "losses"> {
   /** What a failover to the target will do once the whole plan has been carried out. */

@@ -5,6 +5,16 @@ import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { type ReplicaFacts, readReplica } from "../../model/disks/zfs/sync/facts.ts";
+import {
+  assertHasSystemDisk,
+  assertOnlyReplicas,
+  assertStaysEncrypted,
+  assertTargetCapacity,
+  missingTemplates,
+  snapshotNeeds,
+} from "../../model/disks/zfs/sync/refusals.ts";
+import { missingBytes } from "../../model/disks/zfs/sync/snapshots.ts";
 import { protectionSteps } from "../../model/parts/protection.ts";
 import { readShaping, readUplinks } from "../../model/records/bandwidth.ts";
 import { formatDuration, type InitialSync, sendingMs } from "../../model/records/initial-syncs.ts";
@@ -27,17 +37,7 @@ import type { JobSettings } from "../../pve/replication/replication.ts";
 import { MIN_LIMIT_MBIT, updateArgs } from "../../pve/replication/replication.ts";
 import { longestPauseMs } from "../../pve/replication/schedule.ts";
 import { assertCapacity } from "../../storage/zfs/capacity.ts";
-import { type ReplicaFacts, readReplica } from "./facts.ts";
 import { enqueue, readQueue } from "./queue.ts";
-import {
-  assertHasSystemDisk,
-  assertOnlyReplicas,
-  assertStaysEncrypted,
-  assertTargetCapacity,
-  missingTemplates,
-  snapshotNeeds,
-} from "./refusals.ts";
-import { missingBytes } from "./snapshots.ts";
 
 export interface SyncSettings extends Pick<InitialSync, "target" | "limitMbit" | "schedule"> {
   /** The hours during which data may be sent, such as "23:00-07:00". */

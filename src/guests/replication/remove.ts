@@ -2,6 +2,8 @@ import { UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { readReplicatedGuest } from "../../model/disks/zfs/sync/facts.ts";
+import { dropSnapshots } from "../../model/disks/zfs/sync/snapshots.ts";
 import type { InitialSync } from "../../model/records/initial-syncs.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { addressOf, ownerOf, readClusterConfig } from "../../pve/nodes.ts";
@@ -11,9 +13,7 @@ import { commonSnapshot, isUnchangedReplica } from "../../storage/zfs/compare.ts
 import type { Dataset, Datasets, Snapshot } from "../../storage/zfs/datasets.ts";
 import { initialSyncPrefix, jobPrefix, parseJobSnapshot } from "../../storage/zfs/names.ts";
 import { acceptLoss, acceptSteps } from "./auto/accept.ts";
-import { readReplicatedGuest } from "./facts.ts";
 import { editQueue, readQueue, union, writeQueue } from "./queue.ts";
-import { dropSnapshots } from "./snapshots.ts";
 
 export interface RemoveRequest {
   readonly guests: readonly string[] | "all";

@@ -6,19 +6,25 @@ import type { Host } from "../../host/host.ts";
 import { assertNotStopped } from "../../host/interrupt.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { type ReplicaFacts, readReplica } from "../../model/disks/zfs/sync/facts.ts";
+import { pauseJob } from "../../model/disks/zfs/sync/hand-over.ts";
+import { assertOnlyReplicas, assertTargetCapacity } from "../../model/disks/zfs/sync/refusals.ts";
+import {
+  bytesOf,
+  missingBytes,
+  ownSnapshots,
+  streamsOf,
+  takeSnapshot,
+} from "../../model/disks/zfs/sync/snapshots.ts";
 import { protectionSteps } from "../../model/parts/protection.ts";
 import { commandOf } from "../../model/records/initial-syncs.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import type { ReplicaId } from "../../pve/replication/jobs.ts";
+import { paced } from "../../storage/pipe.ts";
 import type { Stream } from "../../storage/zfs/compare.ts";
-import { paced } from "../../storage/zfs/pipe.ts";
-import { type ReplicaFacts, readReplica } from "./facts.ts";
-import { pauseJob } from "./hand-over.ts";
 import { isComplete, readParts, writeParts } from "./parts.ts";
 import { type PlannedSync, sourcesOf, syncNotes } from "./plan.ts";
 import { enqueue, readQueue, UNDO_SYNC } from "./queue.ts";
-import { assertOnlyReplicas, assertTargetCapacity } from "./refusals.ts";
-import { bytesOf, missingBytes, ownSnapshots, streamsOf, takeSnapshot } from "./snapshots.ts";
 
 /** Plans to write the initial syncs to a removable disk on the guests' own node. Throws E_COPY_DISK. */
 export async function planSeedTo(

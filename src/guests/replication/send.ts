@@ -1,12 +1,12 @@
 import { UserError } from "../../errors.ts";
 import { longTime } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
+import type { ReplicaFacts } from "../../model/disks/zfs/sync/facts.ts";
 import { type InitialSync, isWithin } from "../../model/records/initial-syncs.ts";
+import { paced } from "../../storage/pipe.ts";
 import { assertCapacity } from "../../storage/zfs/capacity.ts";
 import type { Stream } from "../../storage/zfs/compare.ts";
 import { isChangedByMount } from "../../storage/zfs/datasets.ts";
-import { paced } from "../../storage/zfs/pipe.ts";
-import type { ReplicaFacts } from "./facts.ts";
 import { UNDO_SYNC } from "./queue.ts";
 
 /** This is long because `zfs send` prints nothing while it walks over blocks that have not changed. */

@@ -6,6 +6,9 @@ import { size } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import { assertNotStopped } from "../../host/interrupt.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { PIN } from "../../model/disks/zfs/barriers.ts";
+import { isFileSystem } from "../../model/disks/zfs/lineage.ts";
+import { send } from "../../model/disks/zfs/save.ts";
 import { editFailovers, readFailovers } from "../../model/records/failover-file.ts";
 import type { FailoverRecord, SavedDisk } from "../../model/records/failovers.ts";
 import type { DataSwitch } from "../../model/records/switches.ts";
@@ -13,9 +16,6 @@ import type { PveNode } from "../../pve/nodes.ts";
 import { missingStreams } from "../../storage/zfs/compare.ts";
 import type { Dataset, Datasets } from "../../storage/zfs/datasets.ts";
 import { unmountSaved } from "../failover/mount.ts";
-import { PIN } from "../failover/pins.ts";
-import { send } from "../failover/save.ts";
-import { isFileSystem } from "./lineage.ts";
 
 /** The properties that make saved data safe to look at. */
 const READ_ONLY = ["readonly", "setuid", "devices"];

@@ -18,6 +18,11 @@ import { clock } from "../../host/clock.ts";
 import { waitFor } from "../../host/run.ts";
 import type { StepResult } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { holdOrigins, isPin, readVolumes } from "../../model/disks/zfs/barriers.ts";
+import { isOfJob } from "../../model/disks/zfs/compare.ts";
+import { savedName } from "../../model/disks/zfs/in-place.ts";
+import { findSnapshot, forkOf, isSaved, readTree, volumeOf } from "../../model/disks/zfs/lineage.ts";
+import { listSaved } from "../../model/disks/zfs/save.ts";
 import { changeSettings } from "../../model/records/adjustments.ts";
 import { editFailovers, readFailovers } from "../../model/records/failover-file.ts";
 import {
@@ -33,12 +38,7 @@ import { otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { syncNode } from "../../pve/publish-address.ts";
 import { jobPrefix, ORIGIN_PREFIX, runTime } from "../../storage/zfs/names.ts";
-import { savedName } from "../failover/in-place.ts";
-import { holdOrigins, isPin, readVolumes } from "../failover/pins.ts";
-import { listSaved } from "../failover/save.ts";
-import { isOfJob } from "../failover/unreplicated.ts";
 import { copyProperties, makeWritable, snapshotSaved } from "./gather.ts";
-import { findSnapshot, forkOf, isSaved, readTree, volumeOf } from "./lineage.ts";
 import { savePresentConfig, switchConfig } from "./switch-config.ts";
 import { takeTwin } from "./twins.ts";
 

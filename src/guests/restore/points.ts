@@ -2,6 +2,8 @@
 
 import { reasonOf } from "../../errors.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { savedName } from "../../model/disks/zfs/in-place.ts";
+import { findSnapshot, readTree, volumeOf } from "../../model/disks/zfs/lineage.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import {
   type FailoverRecord,
@@ -22,10 +24,8 @@ import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { readSnapshotSpace, type Snapshot } from "../../storage/zfs/datasets.ts";
 import { pointName, runTime, timeStamp } from "../../storage/zfs/names.ts";
-import { savedName } from "../failover/in-place.ts";
 import { backupPoints } from "./backup-points.ts";
 import { settingsAt, withStoredSettings } from "./config-at.ts";
-import { findSnapshot, readTree, volumeOf } from "./lineage.ts";
 import type { Copy, Point, PointDisk, Points } from "./point.ts";
 import { type Blocker, blockerOf } from "./scheduled/eligible.ts";
 

@@ -5,9 +5,12 @@
 
 import { UserError } from "../../errors.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { savedName } from "../../model/disks/zfs/in-place.ts";
+import { isFileSystem } from "../../model/disks/zfs/lineage.ts";
 import { isRecordOf, readAdjustments } from "../../model/records/adjustments.ts";
 import { readSavedConfig, saveConfig } from "../../model/records/saved-configs.ts";
 import { type DataSwitch, undoCommand } from "../../model/records/switches.ts";
+import { findCorrections, readReplicas, withCorrections } from "../../model/versions/outdated.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
 import { type GuestConfig, parseGuestConfig, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
@@ -17,10 +20,7 @@ import { configPath, type GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetIn } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { pointName, pointSnapshot } from "../../storage/zfs/names.ts";
-import { savedName } from "../failover/in-place.ts";
-import { findCorrections, readReplicas, withCorrections } from "../failover/outdated.ts";
 import { configAt, withLock, withoutVolumes, withStoredSettings } from "./config-at.ts";
-import { isFileSystem } from "./lineage.ts";
 import { returnNames } from "./twins.ts";
 
 export async function savePresentConfig(node: PveNode, guest: GuestSetup, change: DataSwitch): Promise<void> {

@@ -12,6 +12,7 @@ import { createHash } from "node:crypto";
 import { dirname } from "node:path/posix";
 import { obstacleOf } from "../../errors.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { readTree, volumeOf } from "../../model/disks/zfs/lineage.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import type { DataSwitch } from "../../model/records/switches.ts";
 import { type GuestConfig, snapshotNames } from "../../pve/guests/config.ts";
@@ -22,7 +23,6 @@ import type { Dataset, Datasets } from "../../storage/zfs/datasets.ts";
 import { readSnapshotUses, type SnapshotUse } from "../../storage/zfs/dependents.ts";
 import { jobPrefix, ORIGIN_PREFIX } from "../../storage/zfs/names.ts";
 import { copyProperties } from "./gather.ts";
-import { readTree, volumeOf } from "./lineage.ts";
 import { ownDatasets, replicatedDatasets } from "./scheduled/eligible.ts";
 import { isSending } from "./scheduled/guests.ts";
 

@@ -2,13 +2,13 @@
 
 import { routinely } from "../../host/unattended.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { stopStray } from "../../model/disks/zfs/barriers.ts";
 import { isScheduledVmid } from "../../model/test-failovers.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { isAvailableOn, zfsPoolOf } from "../../pve/guests/storage.ts";
 import { listRunning } from "../../pve/membership.ts";
 import { isClone } from "../failover/clone-config.ts";
-import { stopStray } from "../failover/pins.ts";
 import { deleteClone } from "../failover/test-failover.ts";
 
 export async function findLeftovers(cluster: Cluster, node: string): Promise<GuestSetup[]> {

@@ -1,4 +1,4 @@
-import { storageFailure } from "../../storage/zfs/command.ts";
+import { storageFailure } from "../../storage/command.ts";
 import { setting } from "../files/section-file.ts";
 import type { ClusterConfig } from "../nodes.ts";
 import { storageOf, volumeName } from "./storage.ts";

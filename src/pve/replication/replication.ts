@@ -4,7 +4,7 @@ import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 import { readJsonEntry } from "../../host/json-entry.ts";
 import type { RunResult } from "../../host/run.ts";
-import { changeStorage, storageFailure, ZFS_MS } from "../../storage/zfs/command.ts";
+import { changeStorage, storageFailure, ZFS_MS } from "../../storage/command.ts";
 import { PROXMOX_MS } from "../ask.ts";
 import { readPveFile } from "../files/pve-files.ts";
 import { editSections, type Section, type SectionEdit, setting } from "../files/section-file.ts";

@@ -1,5 +1,5 @@
 import { clock } from "../../host/clock.ts";
-import { ZFS_MS } from "./command.ts";
+import { ZFS_MS } from "../command.ts";
 import { snapshotsAfter, writtenSince } from "./compare.ts";
 import type { Dataset, Snapshot } from "./datasets.ts";
 import type { Zfs } from "./zfs.ts";

@@ -2,7 +2,7 @@ import { basename, dirname } from "node:path/posix";
 import type { Reader } from "../../host/host.ts";
 import { isMissing } from "../../host/run.ts";
 import { unix } from "../../host/unix-text.ts";
-import { lacksOnlyDatasets, storageFailure, ZFS_MS } from "./command.ts";
+import { lacksOnlyDatasets, storageFailure, ZFS_MS } from "../command.ts";
 
 /** A ZFS file system or volume. Sizes are bytes on the disk, that is, after compression. */
 export interface Dataset {

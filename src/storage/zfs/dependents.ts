@@ -2,7 +2,7 @@
 
 import type { Reader } from "../../host/host.ts";
 import { unix } from "../../host/unix-text.ts";
-import { lacksOnlyDatasets, storageFailure } from "./command.ts";
+import { lacksOnlyDatasets, storageFailure } from "../command.ts";
 
 export interface SnapshotUse {
   readonly dataset: string;

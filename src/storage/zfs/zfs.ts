@@ -1,6 +1,7 @@
 import type { Argv, Host } from "../../host/host.ts";
 import { unix } from "../../host/unix-text.ts";
-import { changeStorage, storageFailure, ZFS_MS } from "./command.ts";
+import { changeStorage, storageFailure, ZFS_MS } from "../command.ts";
+import { feed, outputOf } from "../pipe.ts";
 import type { Stream } from "./compare.ts";
 import {
   type Dataset,
@@ -10,7 +11,6 @@ import {
   readSelected,
   type Snapshot,
 } from "./datasets.ts";
-import { feed, outputOf } from "./pipe.ts";
 
 /**
  * The ZFS operations of one node. Each command that changes something is one change, and a failure throws E_COPY_FAILED

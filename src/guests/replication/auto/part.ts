@@ -16,6 +16,7 @@ import { startService } from "../../../host/service.ts";
 import type { Step } from "../../../host/step.ts";
 import { isActiveOrMasked } from "../../../host/unit.ts";
 import type { Cluster } from "../../../model/cluster.ts";
+import { targetNeeds } from "../../../model/disks/zfs/sync/refusals.ts";
 import type { Part } from "../../../model/parts/part.ts";
 import type { ReplicaRecord } from "../../../model/records/replicas.ts";
 import {
@@ -33,7 +34,6 @@ import {
 } from "../../../model/settings/keys.ts";
 import type { PlannedSync } from "../plan.ts";
 import { areSyncsWaiting, enqueue, readQueue, SERVICE } from "../queue.ts";
-import { targetNeeds } from "../refusals.ts";
 import { placeReplicas } from "./place.ts";
 import { previewAuto } from "./preview.ts";
 import { problemsOf } from "./problems.ts";

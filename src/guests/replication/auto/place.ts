@@ -2,6 +2,14 @@
 
 import { UserError } from "../../../errors.ts";
 import type { Cluster } from "../../../model/cluster.ts";
+import { replicatedGuest } from "../../../model/disks/replicated-guest.ts";
+import { type ReplicaFacts, withDisks } from "../../../model/disks/zfs/sync/facts.ts";
+import {
+  assertHasSystemDisk,
+  assertNoLeftovers,
+  missingTemplates,
+  snapshotNeeds,
+} from "../../../model/disks/zfs/sync/refusals.ts";
 import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../../../model/records/planned-absence.ts";
 import type { ReplicaRecord } from "../../../model/records/replicas.ts";
 import { hasNoReplicaTag, predecessorOf } from "../../../model/replicas/remembered.ts";
@@ -14,10 +22,7 @@ import { datasetIn } from "../../../pve/guests/storage.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import { findJob, isSameReplica } from "../../../pve/replication/jobs.ts";
 import type { Datasets } from "../../../storage/zfs/datasets.ts";
-import { type ReplicaFacts, withDisks } from "../facts.ts";
 import { expectedMbit, type PlannedSync, planSync, type SyncSettings, withSettingsOf } from "../plan.ts";
-import { assertHasSystemDisk, assertNoLeftovers, missingTemplates, snapshotNeeds } from "../refusals.ts";
-import { replicatedGuest } from "../volumes.ts";
 import { assertSourceRoom, type FillLimit, poolOf, sourceIsFull } from "./room.ts";
 import { type ClusterView, isRestorable, type Survey, type Surveyed, usesFuse } from "./survey.ts";
 import { Target } from "./target.ts";

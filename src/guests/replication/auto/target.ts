@@ -4,6 +4,8 @@ import { dirname } from "node:path/posix";
 import { UserError } from "../../../errors.ts";
 import { clock } from "../../../host/clock.ts";
 import type { Cluster } from "../../../model/cluster.ts";
+import type { ReplicaFacts } from "../../../model/disks/zfs/sync/facts.ts";
+import { targetNeeds } from "../../../model/disks/zfs/sync/refusals.ts";
 import { readClusterFacts } from "../../../model/guests/cluster-facts.ts";
 import { assessGuest, withGuest } from "../../../model/placement/assess.ts";
 import type { Obstacle } from "../../../model/placement/assessment.ts";
@@ -18,9 +20,7 @@ import { type HaConfig, nodeAffinityOf } from "../../../pve/ha/rules.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
 import { freeUpAdvice, type SpaceNeed } from "../../../storage/zfs/capacity.ts";
 import type { Datasets } from "../../../storage/zfs/datasets.ts";
-import type { ReplicaFacts } from "../facts.ts";
 import { readQueue } from "../queue.ts";
-import { targetNeeds } from "../refusals.ts";
 import { type FillLimit, poolOf, roomAfter } from "./room.ts";
 import type { ClusterView } from "./survey.ts";
 

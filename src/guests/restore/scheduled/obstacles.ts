@@ -3,13 +3,13 @@
 import { dirname } from "node:path/posix";
 import { messageOf } from "../../../errors.ts";
 import type { Cluster } from "../../../model/cluster.ts";
+import { snapshotNeeds } from "../../../model/disks/zfs/sync/refusals.ts";
 import { readOpenSwitches } from "../../../model/records/switches.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../../pve/nodes.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
-import { storageFailure } from "../../../storage/zfs/command.ts";
+import { storageFailure } from "../../../storage/command.ts";
 import { fillOf, hasQuota, type PoolSpace, parseSpace, SPACE_PROBE } from "../../../storage/zfs/space.ts";
-import { snapshotNeeds } from "../../replication/refusals.ts";
 import { activityObstacle } from "../../scheduled-tests/obstacles.ts";
 import { replicatedDatasets } from "./eligible.ts";
 

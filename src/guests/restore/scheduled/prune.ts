@@ -3,6 +3,7 @@
 import { clock } from "../../../host/clock.ts";
 import { routinely } from "../../../host/unattended.ts";
 import type { Cluster } from "../../../model/cluster.ts";
+import { readTree } from "../../../model/disks/zfs/lineage.ts";
 import { readFailovers } from "../../../model/records/failover-file.ts";
 import { isOpen } from "../../../model/records/failovers.ts";
 import { deleteSavedConfig, listPointConfigs } from "../../../model/records/saved-configs.ts";
@@ -13,7 +14,6 @@ import { otherPoolsOf } from "../../../pve/guests/storage.ts";
 import { jobsOf, type ReplicationJob } from "../../../pve/replication/jobs.ts";
 import { isInUse, readSnapshotUses, type SnapshotUse } from "../../../storage/zfs/dependents.ts";
 import { jobPrefix, ORIGIN_PREFIX, pointName } from "../../../storage/zfs/names.ts";
-import { readTree } from "../lineage.ts";
 import { isTwin, twinName } from "../twins.ts";
 import { replicatedDatasets, wantsPoints } from "./eligible.ts";
 import { isSending, type PointGuest, readAgain, type ScheduledPoint } from "./guests.ts";

@@ -1,13 +1,13 @@
 /* Each case has one reason alone against a change, so that no other guard can stand in for a missing one. */
 
 import { describe, expect, test } from "bun:test";
-import { readSetAside, savedName, setAside } from "../../../../src/guests/failover/in-place.ts";
 import {
   forgetSavedDisks,
   locateLeftDisks,
   protectLeftDisks,
   withoutLeftDisks,
 } from "../../../../src/guests/failover/left-disks.ts";
+import { readSetAside, savedName, setAside } from "../../../../src/model/disks/zfs/in-place.ts";
 import {
   type AdjustmentRecord,
   editAdjustments,

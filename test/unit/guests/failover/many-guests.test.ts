@@ -1,8 +1,8 @@
 import { describe, expect, test } from "bun:test";
-import { readVolumes } from "../../../../src/guests/failover/pins.ts";
 import { startRound } from "../../../../src/guests/failover/round.ts";
+import { readVolumes } from "../../../../src/model/disks/zfs/barriers.ts";
 import { hasCurrentFiles } from "../../../../src/model/splits/current-files.ts";
-import { paced, Transfers } from "../../../../src/storage/zfs/pipe.ts";
+import { paced, Transfers } from "../../../../src/storage/pipe.ts";
 import { countWrites, failOverMany, measureReturn } from "../../../sim/many-guests.ts";
 import { splitCorosync } from "../../../sim/programs/cluster-split.ts";
 import { moveConfig } from "../../../sim/programs/guests.ts";

@@ -4,7 +4,7 @@ import {
   findCorrections,
   formatRollback,
   withCorrections,
-} from "../../../../src/guests/failover/outdated.ts";
+} from "../../../../src/model/versions/outdated.ts";
 import { parseSections } from "../../../../src/pve/files/section-file.ts";
 import { setupOf } from "../../../../src/pve/guests/guest.ts";
 import type { Dataset } from "../../../../src/storage/zfs/datasets.ts";

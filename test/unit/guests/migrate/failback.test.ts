@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
+import { GUEST_COPIES } from "../../../../src/guests/failover/deleted/copies.ts";
 import { forgetAdjustments } from "../../../../src/guests/failover/forget.ts";
-import { GUEST_COPIES } from "../../../../src/guests/restore/deleted/copies.ts";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { migrateGuest, startGuest } from "../../../sim/programs/guests.ts";
 import { freezeServices, HA_RESOURCES } from "../../../sim/programs/ha.ts";

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { replicatedGuest } from "../../../../src/guests/replication/volumes.ts";
+import { replicatedGuest } from "../../../../src/model/disks/replicated-guest.ts";
 import { parseSections } from "../../../../src/pve/files/section-file.ts";
 import { setupOf } from "../../../../src/pve/guests/guest.ts";
 

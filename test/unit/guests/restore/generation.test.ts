@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { formatRollback } from "../../../../src/guests/failover/outdated.ts";
+import { formatRollback } from "../../../../src/model/versions/outdated.ts";
 import { withNewGeneration } from "../../../../src/pve/guests/generation.ts";
 import { readSetup } from "../../../../src/pve/guests/guest.ts";
 import { failover } from "../failover/on-simulator.ts";

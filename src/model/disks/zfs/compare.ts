@@ -1,7 +1,7 @@
-import type { ListedTask } from "../../pve/guests/task-lists.ts";
-import { commonSnapshot, extraSnapshots, writtenSince } from "../../storage/zfs/compare.ts";
-import type { Dataset, Snapshot } from "../../storage/zfs/datasets.ts";
-import { isOfRestore, jobPrefix, jobSnapshot, runTime } from "../../storage/zfs/names.ts";
+import type { ListedTask } from "../../../pve/guests/task-lists.ts";
+import { commonSnapshot, extraSnapshots, writtenSince } from "../../../storage/zfs/compare.ts";
+import type { Dataset, Snapshot } from "../../../storage/zfs/datasets.ts";
+import { isOfRestore, jobPrefix, jobSnapshot, runTime } from "../../../storage/zfs/names.ts";
 
 /** What a node's volume has that the guest's current node lacks. */
 type Unreplicated = "nothing" | "changes" | "whole disk";

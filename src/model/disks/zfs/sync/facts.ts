@@ -1,12 +1,12 @@
 import { dirname } from "node:path/posix";
-import { throwAll, UserError } from "../../errors.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { readSetup } from "../../pve/guests/guest.ts";
-import { type ClusterConfig, ownerOf, type PveNode } from "../../pve/nodes.ts";
-import { findJob, type ReplicaId, type ReplicationJob } from "../../pve/replication/jobs.ts";
-import type { Dataset, Datasets } from "../../storage/zfs/datasets.ts";
-import { jobSnapshot } from "../../storage/zfs/names.ts";
-import { noStorage, type ReplicatedGuest, replicatedGuest, type Volume } from "./volumes.ts";
+import { throwAll, UserError } from "../../../../errors.ts";
+import { readSetup } from "../../../../pve/guests/guest.ts";
+import { type ClusterConfig, ownerOf, type PveNode } from "../../../../pve/nodes.ts";
+import { findJob, type ReplicaId, type ReplicationJob } from "../../../../pve/replication/jobs.ts";
+import type { Dataset, Datasets } from "../../../../storage/zfs/datasets.ts";
+import { jobSnapshot } from "../../../../storage/zfs/names.ts";
+import type { Cluster } from "../../../cluster.ts";
+import { noStorage, type ReplicatedGuest, replicatedGuest, type Volume } from "../../replicated-guest.ts";
 
 /** A guest, and what another node has of it. */
 export interface ReplicaFacts {

@@ -1,10 +1,10 @@
-import { UserError } from "../../errors.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import type { InitialSync } from "../../model/records/initial-syncs.ts";
-import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { commonSnapshot } from "../../storage/zfs/compare.ts";
-import { isChangedByMount } from "../../storage/zfs/datasets.ts";
-import { initialSyncPrefix, jobSnapshot } from "../../storage/zfs/names.ts";
+import { UserError } from "../../../../errors.ts";
+import type { ClusterConfig, PveNode } from "../../../../pve/nodes.ts";
+import { commonSnapshot } from "../../../../storage/zfs/compare.ts";
+import { isChangedByMount } from "../../../../storage/zfs/datasets.ts";
+import { initialSyncPrefix, jobSnapshot } from "../../../../storage/zfs/names.ts";
+import type { Cluster } from "../../../cluster.ts";
+import type { InitialSync } from "../../../records/initial-syncs.ts";
 import { type ReplicaFacts, readReplica } from "./facts.ts";
 import { dropSnapshots, ownSnapshots } from "./snapshots.ts";
 

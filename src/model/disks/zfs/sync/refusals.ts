@@ -1,12 +1,12 @@
 import { basename, dirname } from "node:path/posix";
-import { throwAll, UserError } from "../../errors.ts";
-import { size } from "../../format.ts";
-import type { InitialSync } from "../../model/records/initial-syncs.ts";
-import type { SpaceNeed } from "../../storage/zfs/capacity.ts";
-import { assertCapacity } from "../../storage/zfs/capacity.ts";
-import { commonSnapshot, isUnchangedReplica } from "../../storage/zfs/compare.ts";
-import type { Dataset } from "../../storage/zfs/datasets.ts";
-import { isHeldPin } from "../failover/pins.ts";
+import { throwAll, UserError } from "../../../../errors.ts";
+import { size } from "../../../../format.ts";
+import type { SpaceNeed } from "../../../../storage/zfs/capacity.ts";
+import { assertCapacity } from "../../../../storage/zfs/capacity.ts";
+import { commonSnapshot, isUnchangedReplica } from "../../../../storage/zfs/compare.ts";
+import type { Dataset } from "../../../../storage/zfs/datasets.ts";
+import type { InitialSync } from "../../../records/initial-syncs.ts";
+import { isHeldPin } from "../barriers.ts";
 import { type Disk, isOnBoth, type ReplicaFacts } from "./facts.ts";
 import { missingBytes, wasSent } from "./snapshots.ts";
 

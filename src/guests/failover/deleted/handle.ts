@@ -9,6 +9,10 @@
 import { clock } from "../../../host/clock.ts";
 import { because } from "../../../host/unattended.ts";
 import type { Cluster } from "../../../model/cluster.ts";
+import { readStray, readVolumes } from "../../../model/disks/zfs/barriers.ts";
+import { isCloudInitName, isOfJob } from "../../../model/disks/zfs/compare.ts";
+import { savedName } from "../../../model/disks/zfs/in-place.ts";
+import { whyStranded } from "../../../model/disks/zfs/save.ts";
 import { hasConflict } from "../../../model/merge/conflicts.ts";
 import { readFailovers } from "../../../model/records/failover-file.ts";
 import { type FailoverRecord, isOfOutage, isOpen, isWholeDisk } from "../../../model/records/failovers.ts";
@@ -22,12 +26,8 @@ import { isUnderWay, type ListedTask, REPLACING, readListedTasks } from "../../.
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { findJob } from "../../../pve/replication/jobs.ts";
 import type { Dataset } from "../../../storage/zfs/datasets.ts";
-import { savedName } from "../../failover/in-place.ts";
-import { withoutLeftDisks } from "../../failover/left-disks.ts";
-import { readStray, readVolumes } from "../../failover/pins.ts";
-import type { Pending } from "../../failover/reconcile.ts";
-import { whyStranded } from "../../failover/save.ts";
-import { isCloudInitName, isOfJob } from "../../failover/unreplicated.ts";
+import { withoutLeftDisks } from "../left-disks.ts";
+import type { Pending } from "../reconcile.ts";
 import { dropCopy, listCopies } from "./copies.ts";
 import { hasOwnChanges, hasReplacedDisk, replicateSoon, wasRestored } from "./restored.ts";
 import { findBegun, type Obsolete, setAside } from "./set-aside.ts";

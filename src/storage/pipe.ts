@@ -1,5 +1,5 @@
-import { clock } from "../../host/clock.ts";
-import type { Argv, Host, StreamingProcess } from "../../host/host.ts";
+import { clock } from "../host/clock.ts";
+import type { Argv, Host, StreamingProcess } from "../host/host.ts";
 import { storageFailure } from "./command.ts";
 
 /** A program at one end of a stream. */

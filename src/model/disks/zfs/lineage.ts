@@ -4,8 +4,8 @@
  */
 
 import { basename, dirname } from "node:path/posix";
-import type { PveNode } from "../../pve/nodes.ts";
-import type { Dataset, Datasets, Snapshot } from "../../storage/zfs/datasets.ts";
+import type { PveNode } from "../../../pve/nodes.ts";
+import type { Dataset, Datasets, Snapshot } from "../../../storage/zfs/datasets.ts";
 
 /** Reads the datasets that have one of these VMIDs in their name, and their parents. */
 export async function readTree(node: PveNode, pools: readonly string[], guests: readonly string[]) {

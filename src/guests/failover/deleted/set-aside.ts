@@ -11,6 +11,9 @@
 import { dirname } from "node:path/posix";
 import { clock } from "../../../host/clock.ts";
 import type { Cluster } from "../../../model/cluster.ts";
+import { isPin, readSaved } from "../../../model/disks/zfs/barriers.ts";
+import { savedName } from "../../../model/disks/zfs/in-place.ts";
+import { listSaved } from "../../../model/disks/zfs/save.ts";
 import {
   deleteFailover,
   editFailovers,
@@ -22,10 +25,7 @@ import { deleteSavedConfig, saveConfig } from "../../../model/records/saved-conf
 import type { PveNode } from "../../../pve/nodes.ts";
 import type { Dataset } from "../../../storage/zfs/datasets.ts";
 import { lastSyncMs } from "../../../storage/zfs/names.ts";
-import { Batch } from "../../failover/batch.ts";
-import { savedName } from "../../failover/in-place.ts";
-import { isPin, readSaved } from "../../failover/pins.ts";
-import { listSaved } from "../../failover/save.ts";
+import { Batch } from "../batch.ts";
 
 /** Finds the record between steps 1 and 3. */
 export function findBegun(

@@ -1,29 +1,34 @@
-import { UserError } from "../../errors.ts";
-import { size } from "../../format.ts";
-import { clock } from "../../host/clock.ts";
-import type { Reader } from "../../host/host.ts";
-import type { Failover, SavedDisk } from "../../model/records/failovers.ts";
-import { readAttachedDatasets } from "../../pve/guests/attached.ts";
-import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { jobsOf } from "../../pve/replication/jobs.ts";
-import { findShortage, freeUpAdvice, SNAPSHOT_BYTES, unlessOutOfSpace } from "../../storage/zfs/capacity.ts";
-import { hasChangedData } from "../../storage/zfs/changed.ts";
+import { UserError } from "../../../errors.ts";
+import { size } from "../../../format.ts";
+import type { Batch } from "../../../guests/failover/batch.ts";
+import { withoutLeftDisks } from "../../../guests/failover/left-disks.ts";
+import { clock } from "../../../host/clock.ts";
+import type { Reader } from "../../../host/host.ts";
+import { readAttachedDatasets } from "../../../pve/guests/attached.ts";
+import { type GuestSetup, readSetup } from "../../../pve/guests/guest.ts";
+import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
+import { jobsOf } from "../../../pve/replication/jobs.ts";
+import { paced, type Transfers } from "../../../storage/pipe.ts";
+import {
+  findShortage,
+  freeUpAdvice,
+  SNAPSHOT_BYTES,
+  unlessOutOfSpace,
+} from "../../../storage/zfs/capacity.ts";
+import { hasChangedData } from "../../../storage/zfs/changed.ts";
 import {
   commonSnapshot,
   extraSnapshots,
   missingStreams,
   type Stream,
   writtenSince,
-} from "../../storage/zfs/compare.ts";
-import type { Dataset, Datasets, Snapshot } from "../../storage/zfs/datasets.ts";
-import { jobPrefix, runTime } from "../../storage/zfs/names.ts";
-import { paced, type Transfers } from "../../storage/zfs/pipe.ts";
-import type { Batch } from "./batch.ts";
+} from "../../../storage/zfs/compare.ts";
+import type { Dataset, Datasets, Snapshot } from "../../../storage/zfs/datasets.ts";
+import { jobPrefix, runTime } from "../../../storage/zfs/names.ts";
+import type { Failover, SavedDisk } from "../../records/failovers.ts";
+import { isPin, isPinned, pin, readFlushed, readSaved, readVolumes, type Scope } from "./barriers.ts";
+import { isCloudInitName, isOfJob, mustSetAside } from "./compare.ts";
 import { readSetAside, rebuildReplicas, savedName, setAside } from "./in-place.ts";
-import { withoutLeftDisks } from "./left-disks.ts";
-import { isPin, isPinned, pin, readFlushed, readSaved, readVolumes, type Scope } from "./pins.ts";
-import { isCloudInitName, isOfJob, mustSetAside } from "./unreplicated.ts";
 
 /**
  * Estimates when a node failed from the last entry in the journal of its previous boot. The fallback is the time of the

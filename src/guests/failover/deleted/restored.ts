@@ -5,15 +5,15 @@
  */
 
 import type { Cluster } from "../../../model/cluster.ts";
+import { readVolumes } from "../../../model/disks/zfs/barriers.ts";
+import { isOfJob } from "../../../model/disks/zfs/compare.ts";
+import { readOwnerChanges } from "../../../model/disks/zfs/owner-changes.ts";
 import { type ListedTask, REPLACING, readListedTasks } from "../../../pve/guests/task-lists.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import { findJob } from "../../../pve/replication/jobs.ts";
 import { writtenSince } from "../../../storage/zfs/compare.ts";
 import type { Dataset } from "../../../storage/zfs/datasets.ts";
-import { readOwnerChanges } from "../../failover/owner-changes.ts";
-import { readVolumes } from "../../failover/pins.ts";
-import { hasChangedFiles, type Pending } from "../../failover/reconcile.ts";
-import { isOfJob } from "../../failover/unreplicated.ts";
+import { hasChangedFiles, type Pending } from "../reconcile.ts";
 import { addFormer } from "./copies.ts";
 import { timeOfData } from "./set-aside.ts";
 import { isReceived } from "./volumes.ts";

@@ -8,13 +8,13 @@ import { isMasked } from "../../../host/mask.ts";
 import { commandFailed, runOrThrow } from "../../../host/run.ts";
 import type { Step } from "../../../host/step.ts";
 import { isActive } from "../../../host/unit.ts";
+import { isHeldPin, pinOnce, readVolumes, type Scope } from "../../../model/disks/zfs/barriers.ts";
 import type { Part } from "../../../model/parts/part.ts";
 import { COMPARE_UNIT, PROTECT_UNIT } from "../../../model/records/protection.ts";
 import { readSetup } from "../../../pve/guests/guest.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import { findJob } from "../../../pve/replication/jobs.ts";
 import { failedCopies, REPLICATION_STATE } from "../../../pve/replication/state.ts";
-import { isHeldPin, pinOnce, readVolumes, type Scope } from "../../failover/pins.ts";
 import { hasReplacedDisk } from "./restored.ts";
 
 export const replacedDisksPart: Part = {

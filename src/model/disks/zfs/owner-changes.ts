@@ -4,16 +4,16 @@
  */
 
 import { dirname } from "node:path/posix";
-import type { Cluster } from "../../model/cluster.ts";
-import { allVolumesOf } from "../../pve/guests/config.ts";
-import { readSetup } from "../../pve/guests/guest.ts";
-import { datasetIn } from "../../pve/guests/storage.ts";
-import { REPLACING, readListedTasks } from "../../pve/guests/task-lists.ts";
-import { findJob, type ReplicaId } from "../../pve/replication/jobs.ts";
-import { commonSnapshot } from "../../storage/zfs/compare.ts";
-import type { Dataset, Snapshot } from "../../storage/zfs/datasets.ts";
-import { jobSnapshot } from "../../storage/zfs/names.ts";
-import { readVolumes } from "./pins.ts";
+import { allVolumesOf } from "../../../pve/guests/config.ts";
+import { readSetup } from "../../../pve/guests/guest.ts";
+import { datasetIn } from "../../../pve/guests/storage.ts";
+import { REPLACING, readListedTasks } from "../../../pve/guests/task-lists.ts";
+import { findJob, type ReplicaId } from "../../../pve/replication/jobs.ts";
+import { commonSnapshot } from "../../../storage/zfs/compare.ts";
+import type { Dataset, Snapshot } from "../../../storage/zfs/datasets.ts";
+import { jobSnapshot } from "../../../storage/zfs/names.ts";
+import type { Cluster } from "../../cluster.ts";
+import { readVolumes } from "./barriers.ts";
 
 interface OwnerChange {
   readonly replica: Dataset;

@@ -4,19 +4,19 @@
  */
 
 import { basename, dirname } from "node:path/posix";
-import { UserError } from "../../errors.ts";
-import { clock } from "../../host/clock.ts";
-import type { Change } from "../../host/gate.ts";
-import type { Host } from "../../host/host.ts";
-import type { RunResult } from "../../host/run.ts";
-import { type FailoverRecord, nameOf } from "../../model/records/failovers.ts";
-import type { PveNode } from "../../pve/nodes.ts";
-import { changeStorage, storageFailure } from "../../storage/zfs/command.ts";
-import { writtenSince } from "../../storage/zfs/compare.ts";
-import type { Dataset, Datasets, Snapshot } from "../../storage/zfs/datasets.ts";
-import { isPin, PIN } from "../../storage/zfs/pin-names.ts";
+import { UserError } from "../../../errors.ts";
+import { clock } from "../../../host/clock.ts";
+import type { Change } from "../../../host/gate.ts";
+import type { Host } from "../../../host/host.ts";
+import type { RunResult } from "../../../host/run.ts";
+import STOP_STRAY from "../../../pve/guests/stop-instance.sh" with { type: "text" };
+import type { PveNode } from "../../../pve/nodes.ts";
+import { changeStorage, storageFailure } from "../../../storage/command.ts";
+import { writtenSince } from "../../../storage/zfs/compare.ts";
+import type { Dataset, Datasets, Snapshot } from "../../../storage/zfs/datasets.ts";
+import { isPin, PIN } from "../../../storage/zfs/pin-names.ts";
+import { type FailoverRecord, nameOf } from "../../records/failovers.ts";
 import FLUSH_VOLUMES from "./flush-volumes.sh" with { type: "text" };
-import STOP_STRAY from "./stop-stray.sh" with { type: "text" };
 
 /** Stops a guest that Proxmox cannot stop, and returns whether it was running. For the owner's guests, see instances.ts. */
 export async function stopStray(node: Host, guest: string): Promise<boolean> {

@@ -1,11 +1,11 @@
-import { UserError } from "../../errors.ts";
-import { lastLines } from "../../format.ts";
-import { actionOf } from "../../host/actions.ts";
-import type { Argv, Host, Reader } from "../../host/host.ts";
-import { pollUntil, type RunResult } from "../../host/run.ts";
-import { unreached } from "../../host/ssh.ts";
-import { transientArgv } from "../../host/transient.ts";
-import { unix } from "../../host/unix-text.ts";
+import { UserError } from "../errors.ts";
+import { lastLines } from "../format.ts";
+import { actionOf } from "../host/actions.ts";
+import type { Argv, Host, Reader } from "../host/host.ts";
+import { pollUntil, type RunResult } from "../host/run.ts";
+import { unreached } from "../host/ssh.ts";
+import { transientArgv } from "../host/transient.ts";
+import { unix } from "../host/unix-text.ts";
 
 /** The timeout is long because a busy pool takes minutes to destroy a snapshot. */
 export const ZFS_MS = 600_000;

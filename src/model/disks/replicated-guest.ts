@@ -1,5 +1,4 @@
 import { throwAll, UserError } from "../../errors.ts";
-import { isSplitByRename, MERGE_ADVICE } from "../../model/placement/renamed-storage.ts";
 import { isOn, type Section } from "../../pve/files/section-file.ts";
 import type { GuestVolume } from "../../pve/guests/config.ts";
 import { allVolumesOf, disksOf, isSet, snapshotNames, systemDiskOf } from "../../pve/guests/config.ts";
@@ -13,6 +12,7 @@ import {
   storageOf,
   zfsPoolOf,
 } from "../../pve/guests/storage.ts";
+import { isSplitByRename, MERGE_ADVICE } from "../placement/renamed-storage.ts";
 
 /** What Proxmox replicates of a guest. */
 export interface ReplicatedGuest {

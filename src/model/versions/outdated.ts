@@ -5,8 +5,6 @@
  */
 
 import type { Reader } from "../../host/host.ts";
-import type { Adjustment } from "../../model/placement/assessment.ts";
-import type { SettingChange } from "../../model/records/adjustments.ts";
 import type { Section } from "../../pve/files/section-file.ts";
 import {
   allVolumesOf,
@@ -27,6 +25,8 @@ import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { ClusterTask } from "../../pve/guests/guests.ts";
 import { datasetIn, isShared, storageOf } from "../../pve/guests/storage.ts";
 import { type Dataset, type Datasets, readDatasets } from "../../storage/zfs/datasets.ts";
+import type { Adjustment } from "../placement/assessment.ts";
+import type { SettingChange } from "../records/adjustments.ts";
 
 /** The ZFS volumes that a node has of some guests. */
 export interface Replicas {

@@ -1,9 +1,19 @@
-import { clock } from "../../host/clock.ts";
-import type { InitialSync } from "../../model/records/initial-syncs.ts";
-import type { PveNode } from "../../pve/nodes.ts";
-import { commonSnapshot, missingStreams, type Stream, writtenSince } from "../../storage/zfs/compare.ts";
-import type { Snapshot } from "../../storage/zfs/datasets.ts";
-import { initialSyncPrefix, isOfRestore, jobSnapshot, parseJobSnapshot } from "../../storage/zfs/names.ts";
+import { clock } from "../../../../host/clock.ts";
+import type { PveNode } from "../../../../pve/nodes.ts";
+import {
+  commonSnapshot,
+  missingStreams,
+  type Stream,
+  writtenSince,
+} from "../../../../storage/zfs/compare.ts";
+import type { Snapshot } from "../../../../storage/zfs/datasets.ts";
+import {
+  initialSyncPrefix,
+  isOfRestore,
+  jobSnapshot,
+  parseJobSnapshot,
+} from "../../../../storage/zfs/names.ts";
+import type { InitialSync } from "../../../records/initial-syncs.ts";
 import type { Disk, ReplicaFacts } from "./facts.ts";
 
 /** The snapshots that the initial sync has taken of a disk, including one that was already renamed for the job. */

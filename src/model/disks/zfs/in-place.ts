@@ -10,15 +10,15 @@
  */
 
 import { basename, dirname } from "node:path/posix";
-import { UserError } from "../../errors.ts";
-import { size } from "../../format.ts";
-import { type FailoverRecord, nameOf } from "../../model/records/failovers.ts";
-import type { PveNode } from "../../pve/nodes.ts";
-import { freeUpAdvice, SNAPSHOT_BYTES, unlessOutOfSpace } from "../../storage/zfs/capacity.ts";
-import { commonSnapshot, extraSnapshots } from "../../storage/zfs/compare.ts";
-import type { Dataset, Datasets, Snapshot } from "../../storage/zfs/datasets.ts";
-import { isFileSystem } from "../restore/lineage.ts";
-import { readSaved } from "./pins.ts";
+import { UserError } from "../../../errors.ts";
+import { size } from "../../../format.ts";
+import type { PveNode } from "../../../pve/nodes.ts";
+import { freeUpAdvice, SNAPSHOT_BYTES, unlessOutOfSpace } from "../../../storage/zfs/capacity.ts";
+import { commonSnapshot, extraSnapshots } from "../../../storage/zfs/compare.ts";
+import type { Dataset, Datasets, Snapshot } from "../../../storage/zfs/datasets.ts";
+import { type FailoverRecord, nameOf } from "../../records/failovers.ts";
+import { readSaved } from "./barriers.ts";
+import { isFileSystem } from "./lineage.ts";
 
 /**
  * A saved dataset is a sibling of its volume, so that it has the same encryption. Proxmox ignores a name of this form.

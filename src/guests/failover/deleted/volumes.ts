@@ -1,15 +1,15 @@
 /** Tells the volumes of a deleted guest from those of the guests that exist. They may have the same names. */
 
 import { unix } from "../../../host/unix-text.ts";
+import { VOLUME } from "../../../model/disks/zfs/barriers.ts";
+import { isOfJob } from "../../../model/disks/zfs/compare.ts";
 import { guestOf } from "../../../model/merge/paths.ts";
 import { allVolumesOf, type GuestConfig, isReplicated } from "../../../pve/guests/config.ts";
 import { datasetIn, isAvailableOn, storageOf, zfsPoolOf } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
-import { storageFailure } from "../../../storage/zfs/command.ts";
+import { storageFailure } from "../../../storage/command.ts";
 import { commonSnapshot, missingStreams } from "../../../storage/zfs/compare.ts";
 import type { Dataset, Datasets } from "../../../storage/zfs/datasets.ts";
-import { VOLUME } from "../../failover/pins.ts";
-import { isOfJob } from "../../failover/unreplicated.ts";
 
 /** The datasets that any section of a configuration names. */
 export function datasetsIn({ storages }: ClusterConfig, guest: GuestConfig): string[] {
