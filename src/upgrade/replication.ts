@@ -1,6 +1,7 @@
 import { reasonOf, UserError } from "../errors.ts";
 import { clock } from "../host/clock.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
+import { driver } from "../model/disks/disks.ts";
 import type { ClusterConfig } from "../pve/nodes.ts";
 import { jobsOf } from "../pve/replication/jobs.ts";
 import type { Work } from "./context.ts";
@@ -35,7 +36,7 @@ export async function replicate({ cluster, waitMs, onProgress }: Work, id: strin
     const job = enabledJobs(await cluster.config()).find((one) => one.id === id);
     if (!job) return;
     try {
-      return await cluster.replication.run(await cluster.node(job.source), id);
+      return await driver.sync(cluster, await cluster.node(job.source), id);
     } catch (error) {
       if (!(error instanceof UserError)) throw error;
       const isLocked = /can't lock file/.test(error.likely);

@@ -14,7 +14,7 @@ import { programSteps } from "../../host/program.ts";
 import { startService } from "../../host/service.ts";
 import { joinResults, type Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { pin } from "../../model/disks/zfs/barriers.ts";
+import { driver } from "../../model/disks/disks.ts";
 import { readAdjustments } from "../../model/records/adjustments.ts";
 import { readFailovers, readOpenFailovers, updateFailovers } from "../../model/records/failover-file.ts";
 import { dueStart, type Failover } from "../../model/records/failovers.ts";
@@ -25,7 +25,7 @@ import { snapshotNames, startupOf } from "../../pve/guests/config.ts";
 import { withoutSnapshots } from "../../pve/guests/edit-config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { lacksQuorum } from "../../pve/membership.ts";
-import { unlessOutOfSpace } from "../../storage/zfs/capacity.ts";
+import { unlessOutOfSpace } from "../../storage/pool.ts";
 import { takeFromHa } from "../failover/frozen.ts";
 import { holdService, releaseService, SERVICE } from "../failover/handover.ts";
 import { findObstacle, takeBack } from "../failover/return-router.ts";
@@ -173,7 +173,7 @@ async function retireCopy(cluster: Cluster, returning: Returning): Promise<void>
   if (await cluster.guests.isRunning(node, guest))
     await cluster.guests.shutdown(node, guest, { timeoutS: startupOf(guest).downS, force: true });
   if (await cluster.guests.isRunning(node, guest)) throw outdated(returning, `it still runs on ${home}`);
-  await pin(node, { guest: id, pools: [...guest.pools] }).catch(unlessOutOfSpace);
+  await driver.protect(node, [{ guest: id, pools: [...guest.pools] }]).catch(unlessOutOfSpace);
 }
 
 async function assertStillAway(cluster: Cluster, returning: Returning): Promise<Failover> {

@@ -4,18 +4,18 @@ import { UserError } from "../../errors.ts";
 import { utcTime } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { savedName } from "../../model/disks/zfs/in-place.ts";
+import { savedName } from "../../model/disks/names.ts";
 import { diskOf } from "../../model/guests/left-out.ts";
 import { type AdjustmentRecord, isRecordOf, readAdjustments } from "../../model/records/adjustments.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import { type FailoverRecord, isDisplaced, isOpen, nameOf } from "../../model/records/failovers.ts";
 import type { DataSwitch } from "../../model/records/switches.ts";
-import { findCorrections, type Replicas, readReplicas } from "../../model/versions/outdated.ts";
+import { assertCapacity } from "../../model/storages/space.ts";
+import { findCorrections, type Replicas } from "../../model/versions/outdated.ts";
 import { snapshotNames, volumeRole, volumesOf } from "../../pve/guests/config.ts";
 import { type GuestSetup, readConfigFiles } from "../../pve/guests/guest.ts";
-import { datasetIn } from "../../pve/guests/storage.ts";
+import { datasetIn, datasetsIn } from "../../pve/guests/storage.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
-import { assertCapacity } from "../../storage/zfs/capacity.ts";
 import type { Datasets } from "../../storage/zfs/datasets.ts";
 import { canBeBase } from "../../storage/zfs/names.ts";
 import { clonesFor } from "../restore/gather.ts";
@@ -44,7 +44,10 @@ export async function findUndo(
   ]);
   const departure = adjustments.findLast((one) => one.node === target && isRecordOf(one, guest));
   const source = findSource(returning, failovers, departure, begun);
-  const replicas = await readReplicas(await cluster.node(target), config.storages, [guest]);
+  const replicas = {
+    storages: config.storages,
+    datasets: await (await cluster.node(target)).zfs.datasets(datasetsIn(config, guest)),
+  };
   const disks = volumesOf(guest).flatMap(({ volid }) => {
     const volume = replicas.datasets.get(datasetIn(config.storages, volid) ?? "");
     const saved = source.savedDisks.find(

@@ -1,4 +1,4 @@
-import { basename, dirname } from "node:path/posix";
+import { dirname } from "node:path/posix";
 import { reasonOf } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { mapPerNode } from "../../host/limit.ts";
@@ -7,8 +7,7 @@ import { startService } from "../../host/service.ts";
 import { because } from "../../host/unattended.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { deletePins, isHeldPin, VOLUME } from "../../model/disks/zfs/barriers.ts";
-import { listSaved } from "../../model/disks/zfs/save.ts";
+import { driver } from "../../model/disks/disks.ts";
 import { editFailovers, readFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
 import { type Failover, type FailoverRecord, isOpen, nameOf } from "../../model/records/failovers.ts";
 import type { HeldGuest } from "../../model/records/holds.ts";
@@ -17,7 +16,7 @@ import { hasCurrentFiles } from "../../model/splits/current-files.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
 import { parseMembers } from "../../pve/membership.ts";
 import type { PveNode } from "../../pve/nodes.ts";
-import { runTime } from "../../storage/zfs/names.ts";
+import { guestOfDisk, parseVolume } from "../../storage/volume-names.ts";
 import { withdrawConfirmations } from "./confirmed.ts";
 import { listCopies, retiredIn } from "./deleted/copies.ts";
 import { dropEarlier, handleDeleted } from "./deleted/handle.ts";
@@ -31,15 +30,15 @@ import { startRound } from "./round.ts";
 /*
  * Only ZFS knows for certain what a node has not replicated, because another partition can overwrite the records.
  *
- * 1. src/model/protection/protect.sh takes a snapshot with a hold (a "pin") of the replicated volumes at boot, on loss of quorum,
+ * 1. src/model/protection/protect.sh takes a snapshot with a hold of the replicated volumes at boot, on loss of quorum,
  *    when a guest changes its node without a migration, and when another node's guest is deleted or restored. No
- *    replication run can roll a volume back past a pin.
+ *    replication run can roll a volume back past a hold.
  * 2. It then starts src/services/compare.ts, which first puts back what /etc/pve has lost in a split (reinstate.ts). Its
- *    passes set the volumes of deleted guests aside (../restore/deleted/), and hand each pinned guest to `reconcile`.
- * 3. `reconcile` releases the pins, or opens a record.
- * 4. service.ts works through the record (see failover.ts). It releases the pins only in the stage "saved".
+ *    passes set the volumes of deleted guests aside (deleted/), and hand each such guest to `reconcile`.
+ * 3. `reconcile` releases the holds, or opens a record.
+ * 4. service.ts works through the record (see failover.ts). It releases the holds only in the stage "saved".
  *
- * If a record is lost at any stage, the pins are still there, and step 2 opens a new one. If it is lost after the data
+ * If a record is lost at any stage, the holds are still there, and step 2 opens a new one. If it is lost after the data
  * has been saved, `adoptSaved` finds the saved datasets by their names.
  */
 
@@ -49,29 +48,31 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
   const pools = [...((await here.text(REPLICATED_FILE)) ?? "").matchAll(unix(/^pool (.+)$/gm))].map(
     ([, one = ""]) => one,
   );
-  const pinned = await readPinned(here, pools);
+  const toCompare = await readProtected(here, pools);
   const members = parseMembers((await here.text("/etc/pve/.members").catch(() => "")) ?? "");
   if (members && !members.cluster && (await here.text(LOCAL_CONF)) === undefined) {
-    for (const [guest, own] of pinned)
-      await because("nothing replicates to a standalone host", () => deletePins(here, { guest, pools: own }));
+    for (const [guest, own] of toCompare)
+      await because("nothing replicates to a standalone host", () =>
+        driver.release(here, { guest, pools: own }),
+      );
     return undefined;
   }
   const hasFormerGuests = retiredIn(await listCopies(here)).size > 0;
-  // A failed search must neither delay the pinned guests nor end the loop.
+  // A failed search must neither delay the protected guests nor end the loop.
   let mustSearchAgain = false;
   let hasRouters = false;
   try {
-    if (members?.cluster?.quorate) mustSearchAgain = await addStrays(cluster, pools, pinned);
+    if (members?.cluster?.quorate) mustSearchAgain = await addSecondInstances(cluster, pools, toCompare);
     hasRouters = members !== undefined && (await readOwnRouters(cluster)).length > 0;
   } catch (error) {
     console.error(reasonOf(error));
     mustSearchAgain = true;
   }
   const all = (state: HeldGuest["state"], reason: string) =>
-    [...pinned.keys()].map((guest) => ({ guest, isOwn: false, state, reason }));
-  if (members?.cluster?.quorate && pinned.size === 0) await ensureServiceRuns(here);
+    [...toCompare.keys()].map((guest) => ({ guest, isOwn: false, state, reason }));
+  if (members?.cluster?.quorate && toCompare.size === 0) await ensureServiceRuns(here);
   if (!members?.cluster?.quorate || !(await hasCurrentFiles(cluster)))
-    return pinned.size === 0 &&
+    return toCompare.size === 0 &&
       !mustSearchAgain &&
       !hasRouters &&
       !hasFormerGuests &&
@@ -81,14 +82,14 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
   const records: Failover[] = [];
   const round = startRound(cluster);
   const held = await returnRouters(round);
-  for (const { guest } of held) pinned.delete(guest);
+  for (const { guest } of held) toCompare.delete(guest);
   // The node that ran the failover may be offline, and must not take these guests in a later outage.
   await withdrawConfirmations(cluster, here.name).catch((error: unknown) => console.error(reasonOf(error)));
   const copies = await listCopies(here);
   const deleted = [...copies].flatMap(([guest, { former }]) => (former.length > 0 ? [guest] : []));
   const changed = [...copies].flatMap(([guest, { earlier }]) => (earlier.length > 0 ? [guest] : []));
   const guests = new Set([
-    ...pinned.keys(),
+    ...toCompare.keys(),
     ...[...deleted, ...changed].filter((id) => !held.some(({ guest }) => guest === id)),
   ]);
   const unfinished = new Set(deleted);
@@ -99,7 +100,8 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
       if (outcome === "done") unfinished.delete(guest);
       if (outcome === "compare") mustSearchAgain = true;
       const own =
-        pinned.get(guest) ?? (outcome === "compare" ? poolsOf(await namesIn(node, pools), guest) : undefined);
+        toCompare.get(guest) ??
+        (outcome === "compare" ? poolsOf(await namesIn(node, pools), guest) : undefined);
       const config = await round.config();
       let pending: Pending | undefined =
         typeof outcome === "object" ? outcome : own && (await reconcile(round, config, node, guest, own));
@@ -124,54 +126,46 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
   });
   await adoptSaved(cluster, pools, unfinished);
   await ensureServiceRuns(here);
-  // Nothing would start the loop again for a pin that was taken during this pass, or renamed while it was listed.
-  if (held.length > 0 || mustSearchAgain || (await readPinned(here, pools)).size > 0) return held;
-  // Nor for a configuration that the script has retired without taking a pin.
+  // Nothing would start the loop again for a hold that was taken during this pass, or renamed while it was listed.
+  if (held.length > 0 || mustSearchAgain || (await readProtected(here, pools)).size > 0) return held;
+  // Nor for a configuration that the script has retired without taking a hold.
   return retiredIn(await listCopies(here)).isSubsetOf(retiredIn(copies)) ? undefined : held;
 }
 
-/** Returns the pools in which each guest has a pin. */
-async function readPinned(here: PveNode, pools: readonly string[]): Promise<Map<string, string[]>> {
-  const names = (await namesIn(here, pools)).filter((name) => guestOf(name) !== undefined);
-  const pinned = [...(await here.zfs.selected(names)).values()].filter(
-    ({ name, snapshots }) => names.includes(name) && snapshots.some(isHeldPin),
-  );
-  return new Map(
-    [...Map.groupBy(pinned, ({ name }) => guestOf(name) ?? "")].map(([guest, volumes]) => [
-      guest,
-      [...new Set(volumes.map(({ name }) => dirname(name)))],
-    ]),
-  );
+/** Returns the pools in which each guest has a hold. */
+async function readProtected(here: PveNode, pools: readonly string[]): Promise<Map<string, string[]>> {
+  const volumes = await driver.read(here, (await namesIn(here, pools)).filter(guestOfDisk));
+  const names = [...volumes.values()].flatMap(({ name, isProtected }) => (isProtected ? name : []));
+  const byGuest = Map.groupBy(names, (name) => guestOfDisk(name) ?? "");
+  return new Map([...byGuest].map(([guest, own]) => [guest, poolsOf(own, guest)]));
 }
 
 /**
- * A guest that is not replicated has no pin, but `reconcile` has to stop its second instance all the same. Returns whether
+ * A guest that is not replicated has no hold, but `reconcile` has to stop its second instance all the same. Returns whether
  * an only instance may yet become a second one.
  */
-async function addStrays(cluster: Cluster, pools: readonly string[], pinned: Map<string, string[]>) {
-  const strays = await findStrays(cluster, [...pinned.keys()]);
-  const twice = strays.filter(({ runsTwice }) => runsTwice);
+async function addSecondInstances(
+  cluster: Cluster,
+  pools: readonly string[],
+  toCompare: Map<string, string[]>,
+) {
+  const instances = await findStrays(cluster, [...toCompare.keys()]);
+  const twice = instances.filter(({ runsTwice }) => runsTwice);
   const names = twice.length > 0 ? await namesIn(cluster.here, pools) : [];
-  for (const { id } of twice) pinned.set(id, poolsOf(names, id));
-  return twice.length < strays.length;
+  for (const { id } of twice) toCompare.set(id, poolsOf(names, id));
+  return twice.length < instances.length;
 }
 
 function poolsOf(datasets: readonly string[], guest: string): string[] {
-  return [...new Set(datasets.filter((name) => guestOf(name) === guest).map(dirname))];
+  return [...new Set(datasets.filter((name) => guestOfDisk(name) === guest).map(dirname))];
 }
 
 async function namesIn(here: PveNode, pools: readonly string[]): Promise<string[]> {
-  return (await here.zfs.names(pools)).filter((name) => pools.includes(dirname(name)));
+  return (await driver.names(here, pools)).filter((name) => pools.includes(dirname(name)));
 }
-
-function guestOf(dataset: string): string | undefined {
-  return new RegExp(`^${VOLUME}-(\\d+)-`).exec(basename(dataset))?.[1];
-}
-
-const SAVED_DATASET = /\/kept-(\d{1,9})-(\d{4})(\d\d)(\d\d)-(\d\d)(\d\d)(\d\d)-[\w.-]+$/;
 
 async function hasSavedData(here: PveNode, pools: readonly string[]): Promise<boolean> {
-  return (await namesIn(here, pools)).some((name) => SAVED_DATASET.test(name));
+  return (await namesIn(here, pools)).some((name) => parseVolume(name)?.savedMs);
 }
 
 /**
@@ -193,15 +187,13 @@ async function adoptSaved(
   // The records are read before the datasets, because a deletion removes the dataset before its record.
   const before = await readFailovers(here);
   for (const dataset of await namesIn(here, pools)) {
-    const [, guest, year, month, day, hour, minute, second] = SAVED_DATASET.exec(dataset) ?? [];
-    const takenMs = Date.parse(`${year}-${month}-${day}T${hour}:${minute}:${second}Z`);
-    if (guest === undefined || Number.isNaN(takenMs) || unfinished.has(guest)) continue;
+    const { guest, savedMs: takenMs } = parseVolume(dataset) ?? {};
+    if (guest === undefined || takenMs === undefined || unfinished.has(guest)) continue;
     const name = nameOf({ guest, takenMs });
     if (isListed(before, name, dataset)) continue;
     const scope = { guest, takenMs, pools: [], otherPools: [...pools] };
-    const found = (await listSaved([here], scope)).filter((one) => one.dataset === dataset);
-    const origin = (await here.zfs.selected([dataset])).get(dataset)?.origin?.split("@")[1] ?? "";
-    const copiedMs = 1000 * runTime({ name: origin }) || takenMs;
+    const found = (await driver.listSaved([here], scope)).filter((one) => one.dataset === dataset);
+    const copiedMs = (await driver.read(here, [dataset])).get(dataset)?.originMs || takenMs;
     await editFailovers(here, `list ${dataset} again`, (records) => {
       if (isListed(records, name, dataset)) return records;
       const record: FailoverRecord = records.find((one) => nameOf(one) === name) ?? {

@@ -12,7 +12,6 @@
 import type { Host, Reader } from "../../host/host.ts";
 import { because } from "../../host/unattended.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { readStray, stopStray } from "../../model/disks/zfs/barriers.ts";
 import { ADJUSTMENTS_STATE, isRecordOf } from "../../model/records/adjustments.ts";
 import { readFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
 import { willBeStarted } from "../../model/records/failovers.ts";
@@ -20,6 +19,7 @@ import { readDecision } from "../../model/splits/decisions.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { isSameGuest } from "../../pve/guests/identity.ts";
+import { readInstance, stopInstance } from "../../pve/guests/instance.ts";
 import { readGuestProcesses } from "../../pve/guests/processes.ts";
 import { listRunning } from "../../pve/membership.ts";
 import { isRouterOf, readUsable } from "./routers.ts";
@@ -58,12 +58,12 @@ async function stopUnlessRouter(
   guest: string,
   decide: () => Promise<Verdict>,
 ): Promise<StopOutcome> {
-  const state = await readStray(node, guest);
+  const state = await readInstance(node, guest);
   if (state !== "running") return state;
   if (await isRouterOf(cluster, node, guest)) return "spared";
   const verdict = await decide();
   if (typeof verdict === "string") return verdict;
-  return (await because(verdict.stopBecause, () => stopStray(node, guest))) ? "stopped" : "off";
+  return (await because(verdict.stopBecause, () => stopInstance(node, guest))) ? "stopped" : "off";
 }
 
 /** For when nothing may be stopped. The volumes of a running guest must not be turned into replicas then either. */

@@ -1,104 +1,20 @@
 import type { Cluster } from "../../model/cluster.ts";
+import { driver } from "../../model/disks/disks.ts";
 import { lookForVolume } from "../../model/disks/look-for-volume.ts";
-import { isPin } from "../../model/disks/zfs/barriers.ts";
-import { isOfJob } from "../../model/disks/zfs/compare.ts";
-import { diskOf, disksOf, leftOutOn, listLeftOut, readRecordedGuests } from "../../model/guests/left-out.ts";
+import { readLeftDatasets } from "../../model/disks/unreplicated.ts";
+import { diskOf, disksOf, listLeftOut, readRecordedGuests } from "../../model/guests/left-out.ts";
 import { type AdjustmentRecord, editAdjustments, readAdjustments } from "../../model/records/adjustments.ts";
 import { dueStart, type Failover } from "../../model/records/failovers.ts";
-import { allVolumesOf, type GuestConfig } from "../../pve/guests/config.ts";
-import { readSetup } from "../../pve/guests/guest.ts";
 import { datasetIn } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import type { Datasets, Snapshot } from "../../storage/zfs/datasets.ts";
-import { isOfRestore } from "../../storage/zfs/names.ts";
 
 /*
  * A left disk is one without which a guest was failed over. It waits on the returning node under its own name until the
  * failback attaches it again, so it is not saved like other data that the guest's current node lacks.
  */
 
-/** The volumes that a guest left on a node. A deleted guest has none, so its disks are saved like any others. */
-export async function readLeftVolumes(
-  config: ClusterConfig,
-  guest: string,
-  node: string,
-): Promise<readonly string[]> {
-  const records = await readAdjustments(config.here);
-  if (!config.homes.has(guest) || !records.some((one) => one.guest === guest)) return [];
-  return leftOutOn(records, await readSetup(config, guest), node)?.volumes ?? [];
-}
-
-async function readLeftDatasets(config: ClusterConfig, guest: string, node: string): Promise<string[]> {
-  return datasetsOf(config, await readLeftVolumes(config, guest, node));
-}
-
-function datasetsOf({ storages }: ClusterConfig, volids: readonly string[]): string[] {
-  return volids.flatMap((volid) => datasetIn(storages, volid) ?? []);
-}
-
-/**
- * Leaves no snapshot on the left disks that a job would recognise (docs/facts/zfs.md#a-lost-host). Their content stays as
- * it is. Unlike a hold, this needs no record and no release, so it outlasts `--keep-settings` and tailmox itself.
- *
- * - A job deletes a volume that has one of its snapshots and is not in the guest's configuration, so those are deleted.
- * - Once an old replica of the disk is attached on another node, a job would roll the disk back to a snapshot of the
- *   guest that both have. Those are renamed until the failback.
- */
 export async function protectLeftDisks(config: ClusterConfig, guest: string, node: PveNode): Promise<void> {
-  const names = await readLeftDatasets(config, guest, node.name);
-  for (const { name, snapshots } of (await node.zfs.selected(names)).values()) {
-    if (!names.includes(name)) continue;
-    const ofJobs = snapshots.filter((one) => isOfJob(one) && !one.isHeld);
-    await node.zfs.destroySnapshots(
-      name,
-      ofJobs.map((one) => one.name),
-    );
-    // No snapshot of a guest can have a colon in its name. The GUID tells apart two that had the same name.
-    for (const one of snapshots.filter(mayBeOfGuest))
-      await node.zfs.rename(`${name}@${one.name}`, `${name}@${RENAMED}${one.guid}:${one.name}`);
-  }
-}
-
-const RENAMED = "tailmox-left-";
-
-/** The name decides, because the configuration may get a snapshot with that name at any time. */
-function mayBeOfGuest(snapshot: Snapshot): boolean {
-  return isOfRestore(snapshot) || (/^[a-z][\w-]*$/i.test(snapshot.name) && !isPin(snapshot));
-}
-
-/** Gives the snapshots their names back on the disks that a guest on this node has again. It can be repeated. */
-export async function restoreSnapshotNames(
-  config: ClusterConfig,
-  guest: GuestConfig,
-  node: PveNode,
-): Promise<void> {
-  const names = datasetsOf(
-    config,
-    allVolumesOf(guest).map(({ volid }) => volid),
-  );
-  for (const { name, snapshots } of (await node.zfs.datasets(names)).values()) {
-    if (!names.includes(name)) continue;
-    const taken = new Set(snapshots.map((one) => one.name));
-    for (const one of snapshots.toReversed()) {
-      const original = one.name.startsWith(RENAMED) ? one.name.split(":")[1] : undefined;
-      if (original === undefined || taken.has(original)) continue;
-      await node.zfs.rename(`${name}@${one.name}`, `${name}@${original}`);
-      taken.add(original);
-    }
-  }
-}
-
-/** A left disk that still has a job's snapshot stays among the volumes, because saving it is then its only protection. */
-export async function withoutLeftDisks(
-  config: ClusterConfig,
-  guest: string,
-  node: string,
-  volumes: Datasets,
-): Promise<Datasets> {
-  const names = await readLeftDatasets(config, guest, node);
-  return new Map(
-    [...volumes].filter(([name, { snapshots }]) => !names.includes(name) || snapshots.some(isOfJob)),
-  );
+  await driver.leave(node, await readLeftDatasets(config, guest, node.name));
 }
 
 /** Ends the records of a deleted guest once none of its left disks is on the node under its own name any more. */
@@ -114,7 +30,10 @@ export async function forgetSavedDisks(
   if (left.length === 0 || left.some(({ home }) => home !== undefined)) return;
   // A disk that is not on ZFS has not been renamed, and only its record says that it is there.
   const names = left.flatMap(({ volumes }) => volumes).map((volid) => datasetIn(config.storages, volid));
-  const found = await node.zfs.datasets(names.filter((name) => name !== undefined));
+  const found = await driver.read(
+    node,
+    names.filter((name) => name !== undefined),
+  );
   if (names.some((name) => name === undefined || found.has(name))) return;
   await editAdjustments(here, `end the adjustments of guest ${guest}`, (all) =>
     all.filter((one) => !isOurs(one)),

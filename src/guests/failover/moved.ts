@@ -2,6 +2,7 @@
 
 import { dirname } from "node:path/posix";
 import type { Reader } from "../../host/host.ts";
+import { driver } from "../../model/disks/disks.ts";
 import { readAdjustments } from "../../model/records/adjustments.ts";
 import { dueStart, type OutageRecord } from "../../model/records/failovers.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
@@ -10,8 +11,6 @@ import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { findJob, jobsOf } from "../../pve/replication/jobs.ts";
 import { REPLICATION_STATE, untriedJobs } from "../../pve/replication/state.ts";
-import { readDatasets } from "../../storage/zfs/datasets.ts";
-import { jobPrefix, lastSyncMs, runTime } from "../../storage/zfs/names.ts";
 
 interface Moved {
   readonly guest: GuestSetup;
@@ -36,16 +35,15 @@ export async function findMovedGuests(
   const guests = await Promise.all(
     [...new Set(untried.map(({ guest }) => guest))].map((id) => readSetup(config, id)),
   );
-  const datasets = await readDatasets(host, guests.flatMap(datasetsOf));
+  const datasets = await driver.read(host, guests.flatMap(datasetsOf));
   return guests.flatMap((guest) => {
     const own = datasetsOf(guest).map((name) => datasets.get(name));
-    const copiedMs = Math.max(0, ...own.map(lastSyncMs));
+    const copiedMs = Math.max(0, ...own.map((one) => one?.syncedMs ?? 0));
     const jobs = untried.flatMap((one) => (one.guest === guest.id && findJob(config, one)) || []);
     // The job that brought the replica here has been reversed, and so leads to the node on which the guest ran.
-    const newest = own[0]?.snapshots.findLast(runTime)?.name;
     const job =
       jobs.find(({ awaitsReversal }) => awaitsReversal) ??
-      jobs.find(({ id }) => newest?.startsWith(jobPrefix(id))) ??
+      jobs.find(({ id }) => id === own[0]?.lastJob) ??
       jobs[0];
     return job && copiedMs > 0 ? { guest, from: job.target, copiedMs } : [];
   });
@@ -103,7 +101,7 @@ export async function findStuckGuests(
     const guests = await Promise.all(
       ids.filter((id) => !running.includes(id)).map((id) => readSetup(config, id)),
     );
-    const datasets = await readDatasets(host, guests.flatMap(datasetsOf));
+    const datasets = await driver.read(host, guests.flatMap(datasetsOf));
     return guests.flatMap((guest) => {
       const names = datasetsOf(guest);
       // The disks in a pool that is not imported are invisible, but not gone.

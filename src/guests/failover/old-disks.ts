@@ -5,14 +5,14 @@
 
 import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
-import { isCloudInitName } from "../../model/disks/zfs/compare.ts";
+import { readLeftVolumes } from "../../model/disks/unreplicated.ts";
 import type { FailoverRecord } from "../../model/records/failovers.ts";
 import { allVolumesOf, parseGuestConfig } from "../../pve/guests/config.ts";
 import { readConfigFiles } from "../../pve/guests/guest.ts";
 import { isConfiguredFor, isShared, listVolumes, storageOf, zfsPoolOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { changeStorage, storageFailure } from "../../storage/command.ts";
-import { readLeftVolumes } from "./left-disks.ts";
+import { isCloudInitName } from "../../storage/volume-names.ts";
 
 /**
  * Returns the record's disks that are not on ZFS, still exist, and that no guest uses or waits for. Throws E_TAKEOVER if

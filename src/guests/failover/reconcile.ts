@@ -2,10 +2,8 @@ import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { because } from "../../host/unattended.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { deletePins, isPin, pin, pinOnce, readVolumes, type Scope } from "../../model/disks/zfs/barriers.ts";
-import { type Evidence, isOfJob, lastMigration, unreplicatedIn } from "../../model/disks/zfs/compare.ts";
-import { readOwnerChanges } from "../../model/disks/zfs/owner-changes.ts";
-import { lastSignOfLife, readAttached, whyStranded } from "../../model/disks/zfs/save.ts";
+import { driver } from "../../model/disks/disks.ts";
+import type { Scope } from "../../model/disks/volume.ts";
 import { hasConflict } from "../../model/merge/conflicts.ts";
 import { editFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
 import {
@@ -22,16 +20,11 @@ import { AWAITS_OWNER, isSetAside } from "../../model/splits/set-aside.ts";
 import { readOwner } from "../../pve/files/pve-files.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { otherPoolsOf } from "../../pve/guests/storage.ts";
-import { readListedTasks } from "../../pve/guests/task-lists.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { findJob, jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
-import { unlessOutOfSpace } from "../../storage/zfs/capacity.ts";
-import { hasChangedData } from "../../storage/zfs/changed.ts";
-import { commonSnapshot, writtenSince } from "../../storage/zfs/compare.ts";
-import type { Dataset, Datasets, Snapshot } from "../../storage/zfs/datasets.ts";
-import { lastSyncMs, runTime } from "../../storage/zfs/names.ts";
+import { unlessOutOfSpace } from "../../storage/pool.ts";
 import { keepsRunning, stopSecondInstance } from "./instances.ts";
-import { protectLeftDisks, withoutLeftDisks } from "./left-disks.ts";
+import { protectLeftDisks } from "./left-disks.ts";
 import { mayBeMigrating } from "./stale-lock.ts";
 
 export const NOT_MERGED = "the changes to /etc/pve from both sides of a split are being merged";
@@ -108,8 +101,8 @@ async function releaseOwn(
     if ((await readOwner(peer, id)) !== node.name || !(await cluster.replication.isIdle(peer, id, 0)))
       return waiting(`${name} still treats the guest as its own`);
   }
-  await cluster.replication.endImports(node, [id]);
-  await deletePins(node, scope);
+  await driver.endTransfers(cluster, node, [id]);
+  await driver.release(node, scope);
   return undefined;
 }
 
@@ -122,7 +115,7 @@ async function compare(
   config: ClusterConfig,
   node: PveNode,
   setup: GuestSetup | undefined,
-  scope: Scope,
+  scope: Pick<Failover, "guest" | "pools" | "otherPools">,
   open: readonly Failover[],
 ): Promise<Pending | undefined> {
   const { guest } = scope;
@@ -143,36 +136,25 @@ async function compare(
   const outcome = mayStop ? await stopSecondInstance(cluster, node, guest) : "off";
   const ranTwice = outcome === "stopped";
   // On a full pool, the record that disables the job is the only protection left.
-  await (keepsRunning(outcome) ? pinOnce : pin)(node, scope).catch(unlessOutOfSpace);
+  await driver.protect(node, [scope], keepsRunning(outcome) ? "once" : undefined).catch(unlessOutOfSpace);
   await protectLeftDisks(config, guest, node);
 
-  const volumes = await withoutLeftDisks(config, guest, node.name, await readVolumes(node, scope));
-  const live: Datasets = home ? await readVolumes(home, scope) : new Map();
-  const stranded = setup && whyStranded(setup, volumes, live);
-  if (stranded) return waiting(stranded);
+  const difference = await driver.compare({ cluster, config, failed: node, home }, scope, setup);
+  if (typeof difference === "string") return waiting(difference);
   const job = setup && findJob(config, { guest, target: node.name });
-  const evidence = await readEvidence(cluster, config, { node, home, job, volumes, live, guest });
-  const unlike: Dataset[] = [];
-  for (const volume of volumes.values()) {
-    const found = unreplicatedIn(volume, live.get(volume.name), evidence);
-    if (found === "nothing") continue;
-    const base = commonSnapshot(volume, live.get(volume.name));
-    // Only a record finds out where HA took a VM from (way-back.ts). It ends by itself if there is nothing to save.
-    const isOfHa = setup?.ha !== undefined && setup.tool === "qm";
-    if (found === "whole disk" || isOfHa || (await hasChangedFiles(node, volume, base))) unlike.push(volume);
-  }
-  const outdated = unlike.length > 0 ? await readOutdated(cluster, node, guest, volumes) : [];
-  const differing = unlike.filter((one) => !outdated.includes(one));
   // An instance that runs or is starting has yet to write, so it gets a record as well.
-  if (differing.length === 0 && outcome === "off") {
-    await deletePins(node, scope);
-    if (home && job) await retryFailedJob(cluster, home, job);
+  if (!difference.hasData && outcome === "off") {
+    await driver.release(node, scope);
+    // A run that failed at the hold, or while the node was off, would otherwise be retried only after up to 30 minutes.
+    if (job) await driver.syncSoon(cluster, job, "if it has failed");
     return undefined;
   }
   const wasEnabled = (one: ReplicationJob) => one.isEnabled || open.some(({ jobs }) => jobs.includes(one.id));
+  const times = { takenMs: clock.now(), copiedMs: difference.copiedMs };
   const record: Failover = {
     ...scope,
-    ...(await timesOf(node, differing, live, ranTwice)),
+    ...times,
+    endedMs: ranTwice ? times.takenMs : (difference.receivedMs ?? (await lastSignOfLife(node, times))),
     fromNode: node.name,
     serviceNode: cluster.here.name,
     jobs: job && wasEnabled(job) ? [job.id] : [],
@@ -185,79 +167,6 @@ async function compare(
   if (ranTwice) await openRecords(cluster, [record]);
   const reason = `the changes on ${node.name} have not been saved yet`;
   return { state: "saving", reason, ...(!ranTwice && { record }) };
-}
-
-/** The replicas that have nothing but what the owner has discarded. The next run may overwrite or delete them. */
-async function readOutdated(
-  cluster: Cluster,
-  node: PveNode,
-  guest: string,
-  volumes: Datasets,
-): Promise<Dataset[]> {
-  const changes = await readOwnerChanges(cluster, { guest, target: node.name }, [...volumes.values()]);
-  const outdated: Dataset[] = [];
-  for (const { replica, sent } of changes.filter(({ kind }) => kind !== "replaced"))
-    if (writtenSince(replica, sent) === 0 || !(await hasChangedFiles(node, replica, sent)))
-      outdated.push(replica);
-  return outdated;
-}
-
-interface Compared {
-  readonly guest: string;
-  readonly node: Reader;
-  readonly home: Reader | undefined;
-  readonly job: ReplicationJob | undefined;
-  readonly volumes: Datasets;
-  readonly live: Datasets;
-}
-
-async function readEvidence(cluster: Cluster, config: ClusterConfig, compared: Compared): Promise<Evidence> {
-  const { guest, node, home, job, volumes, live } = compared;
-  const [state, tasks, attached] = await Promise.all([
-    home && job && cluster.replication.state(home, job),
-    // Without these lists there is no evidence of a migration, so the data is saved.
-    readListedTasks(node, guest, ["qmigrate", "qmstart"]).catch(() => []),
-    readAttached(config, guest, volumes, live),
-  ]);
-  return {
-    job: job && { id: job.id, lastSync: state?.last_sync ?? 0 },
-    migration: lastMigration(tasks),
-    attached,
-  };
-}
-
-/**
- * Mounting or reading a container's replica writes to it without changing a file. Anything but an empty `zfs diff` counts
- * as a change, and so does a VM's disk that cannot be compared.
- */
-export async function hasChangedFiles(
-  node: PveNode,
-  volume: Dataset,
-  base: Snapshot | undefined,
-): Promise<boolean> {
-  if (!/\/subvol-[^/]+$/.test(volume.name)) return hasChangedData(node.zfs, volume, base).catch(() => true);
-  const last = volume.snapshots.at(-1);
-  if (!base || !last || !isPin(last) || volume.written > 0) return true;
-  // A snapshot in between may have files that were deleted again.
-  const later = volume.snapshots.slice(volume.snapshots.indexOf(base) + 1);
-  if (later.some((one) => !isPin(one) && one.written > 0)) return true;
-  return node.zfs.hasChangedFiles(`${volume.name}@${base.name}`, `${volume.name}@${last.name}`);
-}
-
-/** Estimates the period in which the data was written. */
-async function timesOf(node: Reader, differing: readonly Dataset[], live: Datasets, ranTwice: boolean) {
-  const takenMs = clock.now();
-  const shared = differing.map((volume) => {
-    const guids = live.get(volume.name)?.snapshots.map(({ guid }) => guid) ?? [];
-    return 1000 * Math.max(0, ...volume.snapshots.filter(({ guid }) => guids.includes(guid)).map(runTime));
-  });
-  const times = { takenMs, copiedMs: Math.min(takenMs, ...shared.filter((ms) => ms > 0)) };
-  if (ranTwice) return { ...times, endedMs: takenMs };
-  const isReplica = differing.every((one) => writtenSince(one, one.snapshots.findLast(isOfJob)) === 0);
-  const endedMs = isReplica
-    ? Math.max(times.copiedMs, ...differing.map(lastSyncMs))
-    : await lastSignOfLife(node, times);
-  return { ...times, endedMs };
 }
 
 /** Opens the records that `reconcile` has returned, and pauses their jobs. */
@@ -280,14 +189,20 @@ function withRecord(all: readonly FailoverRecord[], record: Failover): readonly 
   return isKnown ? all : [...all, { ...record, takenMs }];
 }
 
-/** A run that failed at the hold, or while the node was off, would otherwise be retried only after up to 30 minutes. */
-async function retryFailedJob(cluster: Cluster, home: PveNode, job: ReplicationJob): Promise<void> {
-  const { replication } = cluster;
-  if (!job.isEnabled || !(await replication.isIdle(home, job.guest, 10))) return;
-  if (((await replication.state(home, job))?.fail_count ?? 0) > 0)
-    await replication.scheduleNow(home, job.id);
+export function waiting(reason: string): Pending {
+  return { state: "waiting", reason };
 }
 
-function waiting(reason: string): Pending {
-  return { state: "waiting", reason };
+/**
+ * Estimates when a node failed from the last entry in the journal of its previous boot. The fallback is the time of the
+ * failover.
+ */
+export async function lastSignOfLife(
+  failed: Reader,
+  { copiedMs, takenMs }: Pick<Failover, "copiedMs" | "takenMs">,
+): Promise<number> {
+  const lastEntry = ["-b", "-1", "-n", "1", "-o", "short-unix"];
+  const { stdout } = await failed.run(["journalctl", "--no-pager", "-q", ...lastEntry]);
+  const ms = Number.parseInt(stdout, 10) * 1000;
+  return ms >= copiedMs ? ms : takenMs;
 }

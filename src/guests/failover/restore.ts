@@ -14,7 +14,6 @@ import { timeSpan } from "../../format.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { stopStray } from "../../model/disks/zfs/barriers.ts";
 import { UNDO } from "../../model/records/failover-file.ts";
 import { RESTORES_STATE, type RestoreRecord, type Restores } from "../../model/records/restores.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
@@ -32,6 +31,7 @@ import {
 } from "../../pve/guests/config.ts";
 import { withoutSnapshots, withSettings } from "../../pve/guests/edit-config.ts";
 import { configPath, type GuestId } from "../../pve/guests/guest.ts";
+import { stopInstance } from "../../pve/guests/instance.ts";
 import { volumeName } from "../../pve/guests/storage.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
@@ -284,7 +284,7 @@ export async function stopSpare({ guests }: Cluster, host: Host, spare: GuestId)
   } catch (error) {
     if (isRunning) throw error;
     // pct stop also fails for a container that is not running.
-    return stopStray(host, spare.id);
+    return stopInstance(host, spare.id);
   }
 }
 

@@ -1,6 +1,6 @@
-import { dirname } from "node:path/posix";
 import { clock } from "../../host/clock.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { driver } from "../../model/disks/disks.ts";
 import { untilMembershipChanges } from "../../model/splits/current-files.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 
@@ -16,7 +16,7 @@ import type { PveNode } from "../../pve/nodes.ts";
 export function startRound(checked: Cluster): Cluster {
   const cluster = untilMembershipChanges(checked);
   const nodes = new Map<string, Promise<PveNode>>();
-  const created = new Set<string>();
+  const listingOnce = driver.listingOnce();
   let homes: ReadonlyMap<string, string> | undefined;
   let sinceMs = clock.monotonic();
   const forget = () => {
@@ -35,7 +35,7 @@ export function startRound(checked: Cluster): Cluster {
     node(name) {
       if (typeof name !== "string") return cluster.node(name);
       if (clock.monotonic() - sinceMs > OLDEST_MS) forget();
-      const node = nodes.get(name) ?? cluster.node(name).then((one) => withOneListing(one, created));
+      const node = nodes.get(name) ?? cluster.node(name).then(listingOnce);
       nodes.set(name, node);
       return node;
     },
@@ -44,33 +44,3 @@ export function startRound(checked: Cluster): Cluster {
 
 /** A round that transfers much data takes hours. */
 const OLDEST_MS = 60_000;
-
-/** `created` has the names that this round has given to datasets. A name too many is harmless, on any node. */
-function withOneListing(node: PveNode, created: Set<string>): PveNode {
-  const { zfs } = node;
-  const listings = new Map<string, Promise<string[]>>();
-  const list = (pool: string) => {
-    const listing = listings.get(pool) ?? zfs.names([pool]);
-    listings.set(pool, listing);
-    return listing;
-  };
-  const noted = (name: string) => {
-    if (!name.includes("@")) created.add(name);
-    return name;
-  };
-  return {
-    ...node,
-    zfs: {
-      ...zfs,
-      async names(pools) {
-        const listed = (await Promise.all(pools.map(list))).flat();
-        const added = [...created].filter((name) => listed.includes(dirname(name)));
-        return [...new Set([...listed, ...added])];
-      },
-      createVolume: (dataset, bytes) => zfs.createVolume(noted(dataset), bytes),
-      rename: (from, to) => zfs.rename(from, noted(to)),
-      clone: (snapshot, dataset, properties) => zfs.clone(snapshot, noted(dataset), properties),
-      receive: (dataset, input, options) => zfs.receive(noted(dataset), input, options),
-    },
-  };
-}

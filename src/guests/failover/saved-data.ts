@@ -3,8 +3,8 @@ import { size } from "../../format.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { setOriginHolds } from "../../model/disks/zfs/barriers.ts";
-import { clonesOf, isSaved, removalOf } from "../../model/disks/zfs/lineage.ts";
+import { driver } from "../../model/disks/disks.ts";
+import { clonesOf, removalOf } from "../../model/disks/zfs/lineage.ts";
 import {
   changeFailovers,
   deleteFailover,
@@ -26,6 +26,7 @@ import {
 import { deleteSavedConfig } from "../../model/records/saved-configs.ts";
 import { assertNotSwitching } from "../../model/records/switches.ts";
 import type { PveNode } from "../../pve/nodes.ts";
+import { isSaved } from "../../storage/volume-names.ts";
 import { applyFailover, type FailoverOptions } from "./failover.ts";
 import { type MountedVolume, mountSaved, unmountSaved } from "./mount.ts";
 import { freeVolume, readOldDisks } from "./old-disks.ts";
@@ -206,7 +207,7 @@ function planDelete(
         ...failover,
         savedDisks: failover.savedDisks.filter(({ origin }) => !isNeeded(origin)),
       };
-      for (const host of nodes) await setOriginHolds(host, freed, "release");
+      for (const host of nodes) await driver.keepBases(host, [freed], "release");
       if (!isKeepingDisks) await deleteSavedConfig(here, failover);
       await (isKeepingDisks
         ? setSavedDisks(here, failover, disks.savedDisks)

@@ -3,24 +3,8 @@ import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { mapPerNode } from "../../host/limit.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import {
-  deletePins,
-  holdOrigins,
-  isHeldPin,
-  pin,
-  pinOnce,
-  readFlushed,
-  readVolumes,
-  setOriginHolds,
-  unpin,
-} from "../../model/disks/zfs/barriers.ts";
-import {
-  isAllSaved,
-  lastSignOfLife,
-  listSaved,
-  saveMore,
-  turnIntoReplicas,
-} from "../../model/disks/zfs/save.ts";
+import { driver } from "../../model/disks/disks.ts";
+import type { Sides } from "../../model/disks/unreplicated.ts";
 import { readFailovers, readOpenFailovers, updateFailovers } from "../../model/records/failover-file.ts";
 import {
   dueStart,
@@ -38,16 +22,15 @@ import { readGuestNumbers, readOwner } from "../../pve/files/pve-files.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import { parseMembers } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { findJob, type ReplicationJob } from "../../pve/replication/jobs.ts";
-import { unlessOutOfSpace } from "../../storage/zfs/capacity.ts";
-import { isUnchangedReplica } from "../../storage/zfs/compare.ts";
+import type { ReplicationJob } from "../../pve/replication/jobs.ts";
+import { unlessOutOfSpace } from "../../storage/pool.ts";
 import { Batch, resumableJobs } from "./batch.ts";
 import { rememberIfOff } from "./finish.ts";
 import { restoreHa } from "./frozen.ts";
 import { keepsRunning, leaveRunning, type StopOutcome, stopSecondInstance } from "./instances.ts";
 import { forgetSavedDisks, locateLeftDisks, protectLeftDisks } from "./left-disks.ts";
 import { keepOldDisks } from "./old-disks.ts";
-import { openRecords, reconcile } from "./reconcile.ts";
+import { lastSignOfLife, openRecords, reconcile } from "./reconcile.ts";
 import { startRound } from "./round.ts";
 import { readRouters, updateRouter } from "./routers.ts";
 import { mayBeMigrating } from "./stale-lock.ts";
@@ -100,13 +83,13 @@ export async function watchNode(cluster: Cluster, name: string): Promise<void> {
 }
 
 /**
- * Takes each record of a node that has returned one step further. All guests are pinned first, and concurrently, because
+ * Takes each record of a node that has returned one step further. All guests are protected first, and concurrently, because
  * HA will soon migrate its guests back, and a migration runs even a disabled job.
  */
 async function advanceAll(cluster: Cluster, lost: string, failovers: readonly Failover[]): Promise<void> {
   const secured = new Set<Failover>();
   const secure: Step = async (batch, failed, failover) => {
-    const outcome = await stopAndPin(cluster, failed, failover);
+    const outcome = await stopAndProtect(cluster, failed, failover);
     if (outcome === "stopped") batch.update(failover, { ranTwice: true });
     const hasEnded =
       outcome === "stopped" || (outcome === "off" && failover.obstacle?.kind === "instance runs");
@@ -159,26 +142,19 @@ async function stepAll(
   await batch.commit().catch((error: unknown) => console.error(reasonOf(error)));
 }
 
-async function stopAndPin(cluster: Cluster, failed: PveNode, failover: Failover): Promise<StopOutcome> {
+async function stopAndProtect(cluster: Cluster, failed: PveNode, failover: Failover): Promise<StopOutcome> {
   const config = await cluster.config();
   const guest = config.homes.has(failover.guest) ? await readSetup(config, failover.guest) : undefined;
   if (guest?.home === failed.name || failover.stage === "saved") return "off";
   const mayStop =
     !(await mayBeMigrating(cluster, failed, guest)) && !(await claimsGuest(cluster, failed, failover.guest));
   const outcome = await (mayStop ? stopSecondInstance : leaveRunning)(cluster, failed, failover.guest);
-  if (keepsRunning(outcome)) {
-    await pinOnce(failed, failover).catch(unlessOutOfSpace);
-    return outcome;
-  }
-  // Flushing in every round would be slow. `isAllSaved` flushes again before anything is rolled back.
-  // `saveMore` deals with a pool that has no space for the pins.
-  await pin(
-    failed,
-    failover,
-    outcome === "stopped" || failover.stage === "away" || failover.obstacle?.kind === "instance runs"
-      ? readFlushed
-      : readVolumes,
-  ).catch(unlessOutOfSpace);
+  // Flushing in every round would be slow, and the driver flushes again before anything is rolled back.
+  const mayHaveWritten =
+    outcome === "stopped" || failover.stage === "away" || failover.obstacle?.kind === "instance runs";
+  const how = keepsRunning(outcome) ? "once" : mayHaveWritten ? undefined : "quick";
+  // `saveChanges` deals with a pool that has no space for this.
+  await driver.protect(failed, [failover], how).catch(unlessOutOfSpace);
   return outcome;
 }
 
@@ -213,13 +189,15 @@ async function advance(cluster: Cluster, batch: Batch, failed: PveNode, failover
   const home = owner === undefined ? undefined : await cluster.node(owner);
   // Only the record knows that the guest has yet to be started.
   if (stage === "saved" && willBeStarted(failover)) return;
-  if (stage === "saved") return restoreReplication(cluster, batch, config, failover, failed, home);
+  const sides = { cluster, config, failed, home };
+  if (stage === "saved") return restoreReplication(sides, batch, failover);
   // This comes first, because it also proves that the pools of a restored guest's disks have been imported.
   const oldDisks = failover.oldDisks && (await keepOldDisks(config, failed, failover));
-  if (await saveMore(config, failed, home, failover, batch)) return;
+  const onShortage = (shortage: string) => update({ shortage });
+  if (await driver.saveChanges(sides, failover, { transfers: batch.transfers, onShortage })) return;
   if (home) await keepWayBack(config, failed, home, failover);
   await forgetSavedDisks(cluster, config, guest, failed);
-  const savedDisks = await listSaved(home ? [home, failed] : [failed], failover);
+  const savedDisks = await driver.listSaved(home ? [home, failed] : [failed], failover);
   update({ stage: "saved", savedDisks, ...(oldDisks && { oldDisks }) });
 }
 
@@ -248,26 +226,16 @@ async function closeIfGuestStays(
   await close(cluster, batch, failover, { stage: "saved" });
 }
 
-/** Handles the stage "saved". `home` is undefined if the guest has been deleted. */
-async function restoreReplication(
-  cluster: Cluster,
-  batch: Batch,
-  config: ClusterConfig,
-  failover: Failover,
-  failed: PveNode,
-  home: PveNode | undefined,
-): Promise<void> {
-  const job = findJob(config, { guest: failover.guest, target: failed.name });
+/** Handles the stage "saved". */
+async function restoreReplication(sides: Sides, batch: Batch, failover: Failover): Promise<void> {
+  const { cluster, config } = sides;
   // The record that says "saved" has to survive a power failure, because the rollback will.
   await batch.sync();
   if (failover.savedDisks.length > 0)
     for (const node of await onlineNodesOf(cluster, config, failover))
-      await setOriginHolds(node, failover, "hold");
-  // The pins then stay, and `close` opens a new record for what has not been saved.
-  if (!(await isAllSaved(config, failed, home, failover))) return close(cluster, batch, failover);
-  const lastSync = home ? await turnIntoReplicas(config, failed, home, failover, job?.id) : 0;
-  await unpin(failed, failover);
-  if (home && job && !job.isEnabled) await cluster.replication.reverse(home, job, lastSync);
+      await driver.keepBases(node, [failover]);
+  await driver.turnIntoReplica(sides, failover);
+  // If the volumes have stayed protected, this opens a new record for what has not been saved.
   await close(cluster, batch, failover);
 }
 
@@ -280,7 +248,7 @@ async function close(
 ): Promise<void> {
   const { guest, pools } = failover;
   const readOthers = async () =>
-    (await readFailovers(cluster.here)).filter((one) => nameOf(one) !== nameOf(failover));
+    (await readFailovers(cluster.here, guest)).filter((one) => nameOf(one) !== nameOf(failover));
   const config = await cluster.config();
   const resuming = resumableJobs(config, failover, await readOthers()).map(({ target }) => target);
   const nodes = await onlineNodesOf(cluster, config, failover);
@@ -288,30 +256,30 @@ async function close(
   for (const node of nodes.filter((one) => one !== home)) {
     // A third node's replica may be newer than the one that the guest started from, and its job would overwrite it.
     const mustCompare =
-      node.name === failover.fromNode ? await hasHeldPin(node, failover) : resuming.includes(node.name);
+      node.name === failover.fromNode ? await isProtected(node, failover) : resuming.includes(node.name);
     const pending = mustCompare ? await reconcile(cluster, config, node, guest, pools, failover) : undefined;
     if (pending?.state === "waiting") return;
     if (pending?.record) await openRecords(cluster, [pending.record]);
-    if (!mustCompare && node.name === failover.fromNode) await deletePins(node, failover);
+    if (!mustCompare && node.name === failover.fromNode) await driver.release(node, failover);
   }
   const others = await readOthers();
-  const isLast = !others.some((one) => one.guest === guest && isOpen(one));
-  if (home && isLast) await deletePins(home, failover);
-  if (home) await holdOrigins(home, others, guest);
+  const isLast = !others.some(isOpen);
+  if (home && isLast) await driver.release(home, failover);
+  if (home) await driver.keepBases(home, others);
   await locateLeftDisks(cluster, config, failover);
   await restoreHa(cluster, [failover]);
   await rememberIfOff(cluster, config, failover);
   if (failover.savedDisks.length === 0) await deleteSavedConfig(cluster.here, failover);
   if (!config.members.has(failover.fromNode)) await updateRouter(cluster, { guest, node: failover.fromNode });
-  // Two records of a guest that both waited for their batches would each leave the pins and the jobs to the other.
+  // Two records of a guest that both waited for their batches would each leave the holds and the jobs to the other.
   const closing = isLast ? batch : new Batch(cluster);
   if (changes) closing.update(failover, changes);
   closing.close(failover);
   if (!isLast) await closing.commit();
 }
 
-async function hasHeldPin(node: PveNode, failover: Failover): Promise<boolean> {
-  return [...(await readVolumes(node, failover)).values()].some(({ snapshots }) => snapshots.some(isHeldPin));
+async function isProtected(node: PveNode, failover: Failover): Promise<boolean> {
+  return [...(await driver.volumesOf(node, failover)).values()].some((one) => one.isProtected);
 }
 
 /** Logs in to the nodes that have the guest or a replica of it, except those that are offline. */
@@ -343,15 +311,12 @@ async function resumeOtherJobs(cluster: Cluster, failovers: readonly Failover[])
     // The failed node's return is more urgent, but each round makes some progress.
     if ((await cluster.isOnline(failover.fromNode)) && ready.length > 0) return;
     if (!(await cluster.isOnline(target))) return;
-    const read = async (name: string) => readVolumes(await cluster.node(name), failover);
+    const read = async (name: string) => driver.volumesOf(await cluster.node(name), failover);
     try {
       const [live, volumes] = await Promise.all([read(source), read(target)]);
-      const replicas = [...volumes.values()].filter(
-        ({ name, snapshots }) => live.has(name) && snapshots.length > 0,
-      );
-      if (!replicas.every((replica) => isUnchangedReplica(live.get(replica.name), replica, () => false)))
-        return;
-      await holdOrigins(await cluster.node(source), records, failover.guest);
+      if ([...live.values()].some((original) => volumes.get(original.name)?.isAheadOf(original))) return;
+      const own = records.filter(({ guest }) => guest === failover.guest);
+      await driver.keepBases(await cluster.node(source), own);
       ready.push(job);
     } catch (error) {
       console.error(`job ${id}: ${reasonOf(error)}`);

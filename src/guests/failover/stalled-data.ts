@@ -1,13 +1,11 @@
-/** `--unreplicated` for changes that wait on a pool without any space (in-place.ts). */
+/** `--unreplicated` for changes that wait on a pool without any space. */
 
 import { UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
 import { startService, stopService } from "../../host/service.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { readVolumes } from "../../model/disks/zfs/barriers.ts";
-import { discardChanges, readSetAside } from "../../model/disks/zfs/in-place.ts";
-import { listSaved } from "../../model/disks/zfs/save.ts";
+import { driver } from "../../model/disks/disks.ts";
 import { readFailovers, updateFailovers } from "../../model/records/failover-file.ts";
 import {
   type FailoverRecord,
@@ -16,16 +14,15 @@ import {
   waitsForSpace,
 } from "../../model/records/failovers.ts";
 import { ownerOf, type PveNode } from "../../pve/nodes.ts";
-import { writtenSince } from "../../storage/zfs/compare.ts";
 import { SERVICE } from "./handover.ts";
 
 /** Returns the record with all of its changes in `savedDisks`, also those that wait. */
 export async function withWaitingData(cluster: Cluster, failover: FailoverRecord): Promise<FailoverRecord> {
   const { home, failed, waiting } = await readWaiting(cluster, failover);
-  const savedDisks = (await listSaved([home, failed], failover)).map((one) => {
-    const found = waiting.find(({ saved }) => one.node === failed.name && saved.name === one.dataset);
-    return found ? { ...one, origin: found.base.guid, bytes: writtenSince(found.saved, found.base) } : one;
-  });
+  const savedDisks = (await driver.listSaved([home, failed], failover)).map((one) => ({
+    ...one,
+    ...waiting.find(({ disk }) => disk.node === one.node && disk.dataset === one.dataset)?.disk,
+  }));
   return { ...failover, savedDisks };
 }
 
@@ -37,9 +34,7 @@ export async function planDiscard(
 ): Promise<Plan> {
   const planned = await readWaiting(cluster, failover);
   if (planned.waiting.length === 0) throw hasMovedOn(failover);
-  const list = planned.waiting.map(
-    ({ saved, running, base }) => `${running.name} (${size(writtenSince(saved, base))})`,
-  );
+  const list = planned.waiting.map(({ volume, disk }) => `${volume} (${size(disk.bytes)})`);
   const step: Step = {
     name: "delete",
     title: `on ${failover.fromNode}, discard the changes to ${list.join(", ")}, and keep the replica`,
@@ -52,11 +47,11 @@ export async function planDiscard(
         const current = (await readFailovers(here)).find((one) => nameOf(one) === nameOf(failover));
         if (!current || !waitsForSpace(current) || waiting.length !== list.length) throw hasMovedOn(failover);
         for (const volume of waiting) {
-          await unmount(failed, volume.saved.name);
-          await discardChanges(failed, volume);
+          await unmount(failed, volume.disk.dataset);
+          await volume.discard();
         }
         // The service would take what ZFS itself writes in a rollback for more changes.
-        const savedDisks = await listSaved([home, failed], failover);
+        const savedDisks = await driver.listSaved([home, failed], failover);
         await updateFailovers(cluster.here, [failover], { stage: "saved", savedDisks, obstacle: undefined });
         return savedDisks.length > 0
           ? "deleted; tailmox failover lists the guest's other saved data"
@@ -75,8 +70,7 @@ export async function planDiscard(
 async function readWaiting(cluster: Cluster, failover: FailoverRecord) {
   const home = await cluster.node(ownerOf(await cluster.config(), failover.guest));
   const failed = await cluster.node(failover.fromNode);
-  const all = await readSetAside(failed, failover, await readVolumes(home, failover));
-  return { home, failed, waiting: all.filter(({ clone }) => !clone) };
+  return { home, failed, waiting: await driver.readWaiting(failed, home, failover) };
 }
 
 function hasMovedOn({ guest, fromNode }: FailoverRecord): UserError {

@@ -6,7 +6,7 @@ import { clock } from "../../host/clock.ts";
 import { mapPerNode } from "../../host/limit.ts";
 import type { Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { pin, pinGuests } from "../../model/disks/zfs/barriers.ts";
+import { driver } from "../../model/disks/disks.ts";
 import { hasBreakableLock } from "../../model/placement/checks/state.ts";
 import { applyAdjustments } from "../../model/records/adjustments.ts";
 import {
@@ -227,8 +227,8 @@ async function prepare(
     const away = records.filter(
       ({ guest, stage }) => stage === "away" && guests.some(({ id }) => id === guest),
     );
-    await pinGuests(node, away).catch(async () => {
-      for (const record of away) await pin(node, record).catch(failFor(record.guest));
+    await driver.protect(node, away).catch(async () => {
+      for (const record of away) await driver.protect(node, [record]).catch(failFor(record.guest));
     });
     return guests.filter(({ id }) => !failures.has(id)).map((guest) => ({ guest, node }));
   } catch (error) {

@@ -6,6 +6,7 @@ import { programSteps } from "../../host/program.ts";
 import { startService } from "../../host/service.ts";
 import { joinResults, type Step, type StepResult } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { driver } from "../../model/disks/disks.ts";
 import { protectionSteps } from "../../model/parts/protection.ts";
 import { recordAdjustments, withChanges } from "../../model/records/adjustments.ts";
 import { editFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
@@ -326,7 +327,7 @@ function endImports(
     title: `stop any unfinished replication runs from ${formatNames({ names: nodes })}`,
     usually: "usually 2 s",
     do: async () => {
-      await Promise.all(remaining.map((one) => cluster.replication.endImports(one, guests)));
+      await Promise.all(remaining.map((one) => driver.endTransfers(cluster, one, guests)));
       return joinResults("no unfinished runs remain", ...(await syncAll(remaining)));
     },
   };

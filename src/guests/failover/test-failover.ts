@@ -7,7 +7,6 @@ import { poll, waitFor } from "../../host/run.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { stopStray } from "../../model/disks/zfs/barriers.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { recordTestFailovers, UNDO } from "../../model/records/failover-file.ts";
 import {
@@ -21,6 +20,7 @@ import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import { type TextUpdate, updatePveFile } from "../../pve/files/write.ts";
 import { allVolumesOf, parseGuestConfig } from "../../pve/guests/config.ts";
 import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { stopInstance } from "../../pve/guests/instance.ts";
 import { datasetIn } from "../../pve/guests/storage.ts";
 import { addressOf, type ClusterConfig, type PveNode, readClusterConfig } from "../../pve/nodes.ts";
 import { pointSnapshot, runTime } from "../../storage/zfs/names.ts";
@@ -382,7 +382,7 @@ async function stopClone(cluster: Cluster, host: Host, clone: GuestSetup): Promi
 
 export async function deleteClone(cluster: Cluster, host: PveNode, clone: GuestSetup): Promise<void> {
   // Proxmox may refuse the stop, and without quorum the clone's memory may be needed for a real failover.
-  await stopClone(cluster, host, clone).catch(() => stopStray(host, clone.id));
+  await stopClone(cluster, host, clone).catch(() => stopInstance(host, clone.id));
   // A hookscript may have attached a disk that is not the clone's own, or replaced the tag.
   if (!isClone(clone)) {
     throw new UserError("E_GUEST_FAILED", "the clone was changed during the test, and was only stopped", {

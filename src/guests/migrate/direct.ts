@@ -2,7 +2,7 @@ import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import { poll } from "../../host/run.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { readReplica } from "../../model/disks/zfs/sync/facts.ts";
+import { driver } from "../../model/disks/disks.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { findJob } from "../../pve/replication/jobs.ts";
@@ -151,7 +151,7 @@ async function migrateLinkedClone(cluster: Cluster, migration: Migration): Promi
   const { guest, source, target } = migration;
   await catchUp(cluster, migration);
   const replica = { guest: guest.id, target: target.name };
-  const { disks, onSource, lastSync } = await readReplica(cluster, await cluster.config(), replica);
+  const { disks, onSource, reverse } = await driver.readReplica(cluster, await cluster.config(), replica);
   const hasMore = guest.disks.some(({ dataset = "" }) => (onSource.get(dataset)?.written ?? 0) > 0);
   if (disks.length > 0 || hasMore || (await cluster.guests.isRunning(source, guest))) {
     throw new UserError(
@@ -164,7 +164,7 @@ async function migrateLinkedClone(cluster: Cluster, migration: Migration): Promi
     );
   }
   await cluster.guests.reassign(target, guest);
-  await cluster.replication.reverse(target, { guest: guest.id, target: source.name }, lastSync);
+  await reverse();
 }
 
 /** Replicates the latest changes. A long run is repeated, because the guest has written more in the meantime. */
@@ -172,7 +172,7 @@ export async function catchUp(cluster: Cluster, { guest, source, target }: Migra
   const job = findJob(await cluster.config(), { guest: guest.id, target: target.name });
   for (let round = 0; job && round < 3; round++) {
     const beganMs = clock.monotonic();
-    await cluster.replication.run(source, job.id);
+    await driver.sync(cluster, source, job.id);
     if (clock.monotonic() - beganMs < 60_000) return;
   }
 }

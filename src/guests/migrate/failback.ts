@@ -8,6 +8,7 @@
 import { UserError } from "../../errors.ts";
 import { plain } from "../../host/log.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { driver } from "../../model/disks/disks.ts";
 import {
   afterFailback,
   diskOf,
@@ -28,9 +29,9 @@ import { editFailovers, readFailovers } from "../../model/records/failover-file.
 import { isOfOutage } from "../../model/records/failovers.ts";
 import { volumeRole } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { datasetOf, isAvailableOn, listVolumes, storageOf } from "../../pve/guests/storage.ts";
+import { datasetOf, datasetsIn, isAvailableOn, listVolumes, storageOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { protectLeftDisks, restoreSnapshotNames } from "../failover/left-disks.ts";
+import { protectLeftDisks } from "../failover/left-disks.ts";
 
 export interface Failback {
   /** The changes that restore the guest's settings. */
@@ -134,7 +135,7 @@ export async function endFailback(
   const config = await cluster.config();
   const guest = await readSetup(viewFrom(target, config, id), id);
   // Until now the guest might have gone back without its disks, which would then have been unprotected.
-  if (failback) await restoreSnapshotNames(config, guest, target);
+  if (failback) await driver.reattach(target, datasetsIn(config, guest));
   await (failback ? endRecords : markFailedBack)(cluster, guest);
 }
 
@@ -193,7 +194,7 @@ export async function hasVolume({ storages }: ClusterConfig, node: PveNode, voli
   const storage = storageOf(storages, volid);
   if (!storage || !isAvailableOn(storage, node.name)) return false;
   const dataset = datasetOf(storage, volid);
-  if (dataset !== undefined) return (await node.zfs.datasets([dataset])).has(dataset);
+  if (dataset !== undefined) return (await driver.read(node, [dataset])).has(dataset);
   const listed = await listVolumes(node, node.name, storage.id);
   if (typeof listed !== "string") return listed.has(volid);
   throw new UserError("E_MOVE", `the storage "${storage.id}" on ${node.name} cannot be read`, {

@@ -25,7 +25,7 @@ import { assertNotStopped } from "../../host/interrupt.ts";
 import { poll } from "../../host/run.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { holdOrigins } from "../../model/disks/zfs/barriers.ts";
+import { driver } from "../../model/disks/disks.ts";
 import { NOT_ENABLED } from "../../model/guests/reach.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import { sendingMs } from "../../model/records/initial-syncs.ts";
@@ -175,7 +175,7 @@ async function migrateGuest(
   const repaired =
     migration.wiring && !failback ? "its cards are on the right bridges" : "nothing to restore";
   if (!isOnTarget) {
-    await holdOrigins(target, await readFailovers(cluster.here), guest.id);
+    await driver.keepBases(target, await readFailovers(cluster.here, guest.id));
     await removeOldCloudInit(cluster, migration);
     await forgetOrigin(cluster, guest);
   }

@@ -1,6 +1,7 @@
 import { obstacleOf, summaryOf, throwAll, UserError } from "../../errors.ts";
 import { longTime, size } from "../../format.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { bytesOf } from "../../model/disks/replicas.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { leftOutOn } from "../../model/guests/left-out.ts";
 import type { CardReach } from "../../model/guests/reach.ts";
@@ -20,12 +21,9 @@ import {
   readSetup,
 } from "../../pve/guests/guest.ts";
 import { addressOf, type ClusterConfig, type PveNode } from "../../pve/nodes.ts";
-import { commonSnapshot, writtenSince } from "../../storage/zfs/compare.ts";
 import { findSyncs, type PlannedSync } from "../replication/plan.ts";
-import type { Choices, Destination } from "./assess.ts";
-import { readDestination } from "./assess.ts";
-import type { Failback } from "./failback.ts";
-import { formatFailback, needsRestart } from "./failback.ts";
+import { type Choices, type Destination, readDestination } from "./assess.ts";
+import { type Failback, formatFailback, needsRestart } from "./failback.ts";
 import { readMachine, whyNotLive } from "./live.ts";
 import { findWiring, hasPendingLan, needsRepair, type Wiring } from "./plan-cards.ts";
 import { assertHasOrigins, assertHasUnusedDisks, assertMayMigrate, refusal, refuseAll } from "./refusals.ts";
@@ -269,10 +267,7 @@ async function findMigration(
 
   const rates = [limitMbit ?? [], expectedRate(source.name, target.name, uplinks) ?? []].flat();
   const mbit = rates.length > 0 ? Math.min(...rates) : undefined;
-  const bytes = (facts?.guest.volumes ?? []).reduce((sum, { dataset }) => {
-    const volume = facts?.onSource.get(dataset);
-    return sum + (volume ? writtenSince(volume, commonSnapshot(volume, facts?.onTarget.get(dataset))) : 0);
-  }, 0);
+  const bytes = bytesOf(facts?.unsent ?? []);
   const first =
     bytes > 0 ? `send ${size(bytes)}${mbit ? ` (${longTime(sendingMs(bytes, mbit))})` : ""}, then ` : "";
   const migration = { guest, source, target, initialSyncs: found?.planned, unfinished, failback, ...checked };

@@ -1,7 +1,7 @@
 import { dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { readVolumes } from "../../model/disks/zfs/barriers.ts";
+import { driver } from "../../model/disks/disks.ts";
 import { forkOf, readTree, volumeOf } from "../../model/disks/zfs/lineage.ts";
 import { readFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
 import { isRestorePoint, nameOf, type SavedDisk, spaceAdvice } from "../../model/records/failovers.ts";
@@ -54,7 +54,7 @@ export async function assertHasUnusedDisks(
   for (const { slot, volid } of volumesOf(guest).filter(({ role }) => role === "unused")) {
     const dataset = datasetIn(config.storages, volid);
     if (dataset === undefined) continue;
-    const found = await source.zfs.datasets([dataset]);
+    const found = await driver.read(source, [dataset]);
     if (found.has(dirname(dataset)) && !found.has(dataset))
       errors.push(
         refusal(
@@ -78,7 +78,7 @@ export async function assertHasOrigins(cluster: Cluster, guest: GuestSetup, targ
   if (failovers.length === 0) return;
   // Unused disks and those of snapshots are replicated too.
   const otherPools = otherPoolsOf(await cluster.config(), []);
-  const volumes = await readVolumes(target, { guest: guest.id, pools: [], otherPools });
+  const volumes = await driver.volumesOf(target, { guest: guest.id, otherPools });
   const guids = [...volumes.values()].flatMap(({ snapshots }) => snapshots.map(({ guid }) => guid));
   const isInTheWay = async ({ node, dataset, origin }: SavedDisk) => {
     if (!origin || guids.includes(origin)) return false;

@@ -1,10 +1,10 @@
 import { dirname } from "node:path/posix";
 import { size } from "../../format.ts";
-import type { ReplicaFacts } from "../../model/disks/zfs/sync/facts.ts";
-import { snapshotNeeds } from "../../model/disks/zfs/sync/refusals.ts";
+import type { Replica } from "../../model/disks/replicas.ts";
+import { findShortage, freeUpAdvice, type SpaceNeed, snapshotNeeds } from "../../model/storages/space.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { findShortage, freeUpAdvice, SNAPSHOT_BYTES, type SpaceNeed } from "../../storage/zfs/capacity.ts";
-import { commonSnapshot, writtenSince } from "../../storage/zfs/compare.ts";
+import { SNAPSHOT_BYTES } from "../../storage/pool.ts";
+import { poolOf } from "../../storage/volume-names.ts";
 import { refusal } from "./refusals.ts";
 
 /**
@@ -12,21 +12,13 @@ import { refusal } from "./refusals.ts";
  * replication run of a migration would fail. It asks for no safety margin, because a migration may be the way off a
  * node that is worse.
  */
-export function spaceCheck(): (guest: GuestSetup, facts: ReplicaFacts) => void {
+export function spaceCheck(): (guest: GuestSetup, facts: Replica) => void {
   const accepted: SpaceNeed[] = [];
-  return (guest, { guest: { volumes }, source, target, onSource, onTarget }) => {
-    const disks = volumes.flatMap(({ dataset }) => {
-      const volume = onSource.get(dataset);
-      return volume ? { dataset, volume } : [];
-    });
-    const sent = disks.map(({ dataset, volume }) => ({
-      dataset,
-      bytes: writtenSince(volume, commonSnapshot(volume, onTarget.get(dataset))),
-    }));
+  return (guest, { guest: { volumes }, source, target, onSource, onTarget, unsent }) => {
     const before = accepted.filter(({ dataset }) => onTarget.has(dirname(dataset)));
     const ends = [
-      [source.name, onSource, snapshotNeeds(disks), "the snapshot that a migration takes"],
-      [target.name, onTarget, [...before, ...sent], "the data that has yet to be sent"],
+      [source.name, onSource, snapshotNeeds(onSource, volumes), "the snapshot that a migration takes"],
+      [target.name, onTarget, [...before, ...unsent], "the data that has yet to be sent"],
     ] as const;
     for (const [node, datasets, needs, purpose] of ends) {
       const shortage = findShortage(datasets, needs, SNAPSHOT_BYTES);
@@ -35,9 +27,9 @@ export function spaceCheck(): (guest: GuestSetup, facts: ReplicaFacts) => void {
       throw refusal(
         guest,
         `${parent} on ${node} lacks ${size(missing)} for ${purpose}`,
-        freeUpAdvice(node, parent.split("/")[0], missing),
+        freeUpAdvice(node, poolOf(parent), missing),
       );
     }
-    accepted.push(...sent);
+    accepted.push(...unsent);
   };
 }

@@ -3,27 +3,21 @@
  * sync from obstructing Proxmox's task. This waits for that task, and then deletes whatever has become useless.
  */
 
-import { basename, dirname } from "node:path/posix";
-import { UserError } from "../../errors.ts";
+import { basename } from "node:path/posix";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { because } from "../../host/unattended.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { isHeldPin, readVolumes } from "../../model/disks/zfs/barriers.ts";
-import { dropSnapshots } from "../../model/disks/zfs/sync/snapshots.ts";
+import { driver } from "../../model/disks/disks.ts";
 import type { InitialSync } from "../../model/records/initial-syncs.ts";
 import { readFailedOver } from "../../model/replicas/remembered.ts";
 import { hasCurrentFiles } from "../../model/splits/current-files.ts";
 import { allVolumesOf, isReplicated } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { datasetIn, otherPoolsOf, volumeName } from "../../pve/guests/storage.ts";
+import { datasetIn, volumeName } from "../../pve/guests/storage.ts";
 import { isUnderWay, type ListedTask, REPLACING, readListedTasks } from "../../pve/guests/task-lists.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { findJob } from "../../pve/replication/jobs.ts";
-import { isUnchangedReplica } from "../../storage/zfs/compare.ts";
-import type { Dataset } from "../../storage/zfs/datasets.ts";
-import { initialSyncPrefix, parseJobSnapshot } from "../../storage/zfs/names.ts";
-import { datasetsIn, readInUse } from "../failover/deleted/volumes.ts";
 import { whyCancelled } from "./auto/unattended.ts";
 
 /** A new snapshot or stream could make these tasks fail. */
@@ -57,10 +51,7 @@ export async function followGuest(
   if (change.kind !== "dropped") return change.kind;
   const { datasets } = change;
   const why = `that disk of guest ${sync.guest} was removed or excluded before its initial sync had finished`;
-  const isDone = await because(why, async () => {
-    await dropSnapshots(cluster.here, datasets, [initialSyncPrefix(sync.target)]);
-    return deleteSent(cluster, sync, datasets);
-  });
+  const isDone = await because(why, () => driver.discardSync(cluster, sync, { only: datasets }));
   if (!isDone) return "waiting";
   sync.datasets = sync.datasets.filter((name) => !datasets.includes(name));
   return followGuest(cluster, sync);
@@ -113,25 +104,11 @@ function mayReplicate({ storages }: ClusterConfig, guest: GuestSetup, dataset: s
 async function cleanUp(cluster: Cluster, sync: InitialSync): Promise<boolean> {
   const { here, replication } = cluster;
   const config = await cluster.config();
-  const prefixes = [initialSyncPrefix(sync.target)];
-  // The volumes are found by their VMID, because those of a template have other names.
-  const volumes = await readVolumes(here, {
-    guest: sync.guest,
-    pools: [],
-    otherPools: otherPoolsOf(config, []),
-  });
-  await dropSnapshots(here, [...volumes.keys()], prefixes);
   const home = config.homes.get(sync.guest) ?? here.name;
   const tasks = await readListedTasks(here, sync.guest, TASKS);
   const hasMigrated =
     home !== here.name && hasHappened(tasks, "migrate", sync) && !hasHappened(tasks, "destroy", sync);
-  if (hasMigrated && sync.sent.length > 0) {
-    if (!(await cluster.isOnline(home))) return false;
-    // An offline migration takes all snapshots along.
-    const disks = datasetsIn(config, await readSetup(config, sync.guest));
-    await dropSnapshots(await cluster.node(home), disks, prefixes);
-  }
-  if (config.members.has(sync.target) && !(await deleteSent(cluster, sync, sync.datasets))) return false;
+  if (!(await driver.discardSync(cluster, sync, { movedTo: hasMigrated ? home : undefined }))) return false;
   // The sync has paused this job. After any other move than a migration, its run could erase unreplicated data.
   const job = findJob(config, { guest: sync.guest, target: home === sync.target ? here.name : sync.target });
   if (
@@ -142,48 +119,4 @@ async function cleanUp(cluster: Cluster, sync: InitialSync): Promise<boolean> {
   )
     await replication.setEnabled([job.id], true);
   return true;
-}
-
-/** Deletes those of the datasets on the target that have nothing but what this sync has sent. Returns whether it is done. */
-async function deleteSent(
-  cluster: Cluster,
-  sync: InitialSync,
-  datasets: readonly string[],
-): Promise<boolean> {
-  if (sync.sent.length === 0 || datasets.length === 0) return true;
-  if (!(await cluster.isOnline(sync.target))) return false;
-  const target = await cluster.node(sync.target);
-  for (const dataset of datasets) await target.zfs.endReceiver(dataset);
-  const found = await target.zfs.datasets(datasets);
-  const absent = datasets.map(dirname).find((pool) => !found.has(pool));
-  if (absent !== undefined) throw noPool(absent, sync);
-  const onSource = await cluster.here.zfs.selected(datasets);
-  const inUse = await readInUse(await cluster.config(), sync.guest, target.name);
-  const hasClones = ({ name }: Dataset) =>
-    [...found.values()].some(({ origin }) => origin?.startsWith(`${name}@`));
-  for (const replica of datasets.flatMap((name) => found.get(name) ?? [])) {
-    // If the source has lost its pool, this may be all that is left of the disk.
-    if (inUse.includes(replica.name) || !onSource.has(dirname(replica.name))) continue;
-    await target.zfs.discardPartial(replica);
-    const { name, snapshots } = replica;
-    // What a job can build on is a complete replica, which is kept like any other (../restore/deleted/).
-    if (snapshots.length === 0 || snapshots.some((one) => parseJobSnapshot(one.name))) continue;
-    if (hasClones(replica) || !isUnchangedReplica(undefined, replica, ({ guid }) => sync.sent.includes(guid)))
-      continue;
-    // The target's own comparison releases the pin, or sets the volume aside.
-    if (snapshots.some(isHeldPin)) return false;
-    await target.zfs.destroy(name);
-  }
-  return true;
-}
-
-function noPool(pool: string, { guest, target }: InitialSync): UserError {
-  return new UserError(
-    "E_COPY_STORAGE",
-    `what it has sent cannot be deleted, because ${target} lacks ${pool}`,
-    {
-      likely: "the pool is not imported",
-      fix: `on ${target}: zpool import. If that pool is gone, end the sync without deleting anything: tailmox replicate --remove --keep ${guest} ${target}`,
-    },
-  );
 }

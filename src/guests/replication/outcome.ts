@@ -4,7 +4,7 @@ import { assessProtection, type GuestProtection } from "../../health/index.ts";
 import { clock } from "../../host/clock.ts";
 import type { Plan } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import type { ReplicaFacts } from "../../model/disks/zfs/sync/facts.ts";
+import type { ReplicaFacts } from "../../model/disks/replicas.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { replicaNodes } from "../../model/placement/checks/volumes.ts";
 import { type NodeFacts, readNodeFacts } from "../../model/placement/node-facts.ts";

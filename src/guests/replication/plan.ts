@@ -5,16 +5,9 @@ import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { type ReplicaFacts, readReplica } from "../../model/disks/zfs/sync/facts.ts";
-import {
-  assertHasSystemDisk,
-  assertOnlyReplicas,
-  assertStaysEncrypted,
-  assertTargetCapacity,
-  missingTemplates,
-  snapshotNeeds,
-} from "../../model/disks/zfs/sync/refusals.ts";
-import { missingBytes } from "../../model/disks/zfs/sync/snapshots.ts";
+import { driver } from "../../model/disks/disks.ts";
+import type { Replica, ReplicaFacts } from "../../model/disks/replicas.ts";
+import { assertHasSystemDisk } from "../../model/disks/replicated-guest.ts";
 import { protectionSteps } from "../../model/parts/protection.ts";
 import { readShaping, readUplinks } from "../../model/records/bandwidth.ts";
 import { formatDuration, type InitialSync, sendingMs } from "../../model/records/initial-syncs.ts";
@@ -28,15 +21,13 @@ import {
 } from "../../model/replicas/remembered.ts";
 import { REPLICATE_RATE } from "../../model/settings/keys.ts";
 import { readSettings } from "../../model/settings/settings.ts";
+import { assertCapacity, type SpaceNeed, snapshotNeeds } from "../../model/storages/space.ts";
 import { formatRate, reliableRate } from "../../model/uplinks.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
-import type { ClusterConfig } from "../../pve/nodes.ts";
-import { addressOf } from "../../pve/nodes.ts";
+import { addressOf, type ClusterConfig } from "../../pve/nodes.ts";
 import { DEFAULT_SCHEDULE, isSameReplica } from "../../pve/replication/jobs.ts";
-import type { JobSettings } from "../../pve/replication/replication.ts";
-import { MIN_LIMIT_MBIT, updateArgs } from "../../pve/replication/replication.ts";
+import { MIN_LIMIT_MBIT } from "../../pve/replication/replication.ts";
 import { longestPauseMs } from "../../pve/replication/schedule.ts";
-import { assertCapacity } from "../../storage/zfs/capacity.ts";
 import { enqueue, readQueue } from "./queue.ts";
 
 export interface SyncSettings extends Pick<InitialSync, "target" | "limitMbit" | "schedule"> {
@@ -51,7 +42,7 @@ export interface SyncRequest extends SyncSettings {
 }
 
 export interface PlannedSync {
-  readonly facts: ReplicaFacts;
+  readonly facts: Replica;
   readonly sync: InitialSync;
 }
 
@@ -59,7 +50,7 @@ export interface Findings {
   /** The guests that need an initial sync. Templates come before their clones. */
   readonly planned: readonly PlannedSync[];
   /** The guests whose replicas Proxmox already keeps up to date. */
-  readonly replicated: readonly ReplicaFacts[];
+  readonly replicated: readonly Replica[];
   /** The guests that cannot be replicated. They are skipped only if all guests were requested. */
   readonly skipped: readonly { readonly guest: string; readonly why: string }[];
 }
@@ -77,13 +68,13 @@ export async function findSyncs(
   addressOf(config, target);
   await cluster.node(target);
   const planned: PlannedSync[] = [];
-  const replicated: ReplicaFacts[] = [];
+  const replicated: Replica[] = [];
   const skipped: Findings["skipped"][number][] = [];
   let records: Promise<ReplicaRecords | undefined> | undefined;
   const add = async (guest: string): Promise<void> => {
     if ([...planned.map(({ facts }) => facts), ...replicated].some((one) => one.guest.id === guest)) return;
-    const facts = await readReplica(cluster, config, { guest, target });
-    if (!request.mayLackSystemDisk) assertHasSystemDisk(facts);
+    const facts = await driver.readReplica(cluster, config, { guest, target });
+    if (!request.mayLackSystemDisk) assertHasSystemDisk(facts.guest);
     const queued = (await readQueue(facts.source)).find((one) => isSameReplica(one, { guest, target }));
     if (facts.disks.length === 0 && !queued) {
       replicated.push(facts);
@@ -94,7 +85,7 @@ export async function findSyncs(
       facts.job || queued ? undefined : await lostJobOf(config, (await records)?.get(guest), target);
     const { own, mbit } = await withSafeRate(facts.source, withSettingsOf(request, { ...lost, target }));
     const one = await planSync(facts, own, mbit, queued);
-    for (const template of missingTemplates(facts)) await add(template);
+    for (const template of facts.missingTemplates()) await add(template);
     planned.push(one);
   };
   const errors: UserError[] = [];
@@ -144,19 +135,20 @@ export function withSettingsOf(
 
 /** The entry takes its settings from this request alone, even if it is already queued with others. Throws E_COPY_*. */
 export async function planSync(
-  facts: ReplicaFacts,
-  request: SyncSettings,
+  facts: Replica,
+  request: SyncSettings & Pick<InitialSync, "isAutomatic">,
   mbit: number,
   queued?: InitialSync,
 ): Promise<PlannedSync> {
-  const { target, window, limitMbit, schedule } = request;
-  const leftBytes = missingBytes(...facts.disks);
+  const { target, window, limitMbit, schedule, isAutomatic } = request;
+  const leftBytes = missingBytes(facts);
   const sync: InitialSync = {
     guest: facts.guest.id,
     target,
     only: window,
     limitMbit,
     schedule,
+    isAutomatic,
     askedMs: queued?.askedMs ?? clock.now(),
     stage: "queued",
     datasets: facts.disks.map(({ dataset }) => dataset),
@@ -165,11 +157,8 @@ export async function planSync(
     leftBytes,
     mbit,
   };
-  throwAll([
-    await obstacleOf(() => assertOnlyReplicas(facts, sync)),
-    await obstacleOf(() => assertStaysEncrypted(facts)),
-  ]);
-  assertCapacity(facts.source.name, facts.onSource, snapshotNeeds(facts.disks));
+  await facts.assertSafe(sync);
+  assertCapacity(facts.source.name, facts.onSource, snapshotNeeds(facts.onSource, facts.disks));
   return { facts, sync };
 }
 
@@ -206,9 +195,7 @@ export async function planSyncs(
     steps.push(queueStep(source, own));
   }
   const settings = { schedule: request.schedule, limitMbit: request.limitMbit };
-  for (const { source, job } of updateArgs(settings).length > 0 ? replicated : []) {
-    if (job) steps.push(settingsStep(cluster, source, job.id, settings));
-  }
+  steps.push(...replicated.flatMap((one) => driver.settingsSteps(cluster, one, settings)));
   const isOnlySettings = planned.length === 0 && replicated.length > 0;
   const losses = isOnlySettings ? rateNotes(request.limitMbit) : syncNotes(planned);
   return { title: "Plan", steps, losses };
@@ -240,22 +227,10 @@ function queueStep(source: Host, own: readonly PlannedSync[]): Step {
   };
 }
 
-function settingsStep(cluster: Cluster, source: Host, job: string, settings: JobSettings): Step {
-  return {
-    name: `job ${job}`,
-    title: `pvesr update ${job} ${updateArgs(settings).join(" ")}`,
-    usually: "usually 3 s",
-    do: async () => {
-      await cluster.replication.update(source, job, settings);
-      return "updated";
-    },
-  };
-}
-
 /** Returns one line for each guest and each storage. */
 export function describeFindings({ planned, replicated, skipped }: Findings): string[] {
   const formatDisks = ({ disks }: ReplicaFacts) =>
-    disks.map((disk) => `${disk.storage}:${basename(disk.dataset)} ${size(missingBytes(disk))}`).join(", ");
+    disks.map((disk) => `${disk.storage}:${basename(disk.dataset)} ${size(disk.missingBytes)}`).join(", ");
   const freeSpace = planned.flatMap(({ facts: { disks, onTarget, target } }) =>
     disks.map(({ storage, dataset }) => {
       const free = size(onTarget.get(dirname(dataset))?.available ?? 0);
@@ -284,7 +259,7 @@ function rateNotes(limitMbit: number | undefined): string[] {
 function reservationNotes(planned: readonly PlannedSync[]): string[] {
   return [...Map.groupBy(planned, ({ facts }) => facts.source.name)].flatMap(([node, own]) => {
     const bytes = own
-      .flatMap(({ facts }) => snapshotNeeds(facts.disks))
+      .flatMap(({ facts }) => snapshotNeeds(facts.onSource, facts.disks))
       .reduce((sum, need) => sum + need.bytes, 0);
     if (bytes === 0) return [];
     return `!! This also takes ${size(bytes)} on ${node}, because a disk without thin provisioning reserves its data again for a snapshot.`;
@@ -319,4 +294,22 @@ export function syncNotes(planned: readonly PlannedSync[], toChange = "add --sch
       guest.leftOut.map((disk) => `!! A disk of ${guest.title} is not replicated: ${disk}.`),
     ),
   ];
+}
+
+/** Throws E_COPY_ROOM unless the common target of these guests has space for all of them together. */
+export function assertTargetCapacity(target: string, guests: readonly ReplicaFacts[]): void {
+  const needs = guests.flatMap(targetNeeds);
+  assertCapacity(target, new Map(guests.flatMap(({ onTarget }) => [...onTarget])), needs);
+}
+
+/** A volume without thin provisioning reserves its whole size, in addition to its snapshots. */
+export function targetNeeds({ disks, onSource, onTarget }: ReplicaFacts): SpaceNeed[] {
+  return disks.map(({ dataset, missingBytes }) => {
+    const [wanted = 0, reserved = 0] = [onSource, onTarget].map((side) => side.get(dataset)?.reserved);
+    return { dataset, bytes: missingBytes + Math.max(0, wanted - reserved) };
+  });
+}
+
+export function missingBytes({ disks }: ReplicaFacts): number {
+  return disks.reduce((sum, disk) => sum + disk.missingBytes, 0);
 }

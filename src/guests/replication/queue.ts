@@ -4,6 +4,7 @@ import { uninterrupted } from "../../host/interrupt.ts";
 import { removeService, type Service, startService, stopService } from "../../host/service.ts";
 import { readState } from "../../host/state-file.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { UNDO_SYNC, union } from "../../model/disks/replicas.ts";
 import { writeState } from "../../model/records/access.ts";
 import { type InitialSync, isWithin, QUEUE_FILE, QUEUE_STATE } from "../../model/records/initial-syncs.ts";
 import { isSameReplica } from "../../pve/replication/jobs.ts";
@@ -13,8 +14,6 @@ export const SERVICE: Service = {
   command: "copy",
   description: "sends the initial syncs of guests to other nodes",
 };
-
-export const UNDO_SYNC = "tailmox replicate --remove (deletes the replica)";
 
 /** Reads the initial syncs that a node still has to send. Throws E_COPY_FAILED if the file is damaged. */
 export async function readQueue(host: Reader): Promise<InitialSync[]> {
@@ -66,10 +65,6 @@ export async function enqueue(host: Host, requested: readonly InitialSync[]): Pr
     }),
     ...requested.filter((one) => !queue.some((old) => isSameReplica(one, old))),
   ]);
-}
-
-export function union(some: readonly string[], more: readonly string[]): string[] {
-  return [...new Set([...some, ...more])];
 }
 
 export async function removeQueue(host: Host): Promise<void> {

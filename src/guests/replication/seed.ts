@@ -6,25 +6,16 @@ import type { Host } from "../../host/host.ts";
 import { assertNotStopped } from "../../host/interrupt.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { type ReplicaFacts, readReplica } from "../../model/disks/zfs/sync/facts.ts";
-import { pauseJob } from "../../model/disks/zfs/sync/hand-over.ts";
-import { assertOnlyReplicas, assertTargetCapacity } from "../../model/disks/zfs/sync/refusals.ts";
-import {
-  bytesOf,
-  missingBytes,
-  ownSnapshots,
-  streamsOf,
-  takeSnapshot,
-} from "../../model/disks/zfs/sync/snapshots.ts";
+import { driver } from "../../model/disks/disks.ts";
+import { bytesOf, type ReplicaFacts, type SeedStream } from "../../model/disks/replicas.ts";
 import { protectionSteps } from "../../model/parts/protection.ts";
 import { commandOf } from "../../model/records/initial-syncs.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import type { ReplicaId } from "../../pve/replication/jobs.ts";
 import { paced } from "../../storage/pipe.ts";
-import type { Stream } from "../../storage/zfs/compare.ts";
 import { isComplete, readParts, writeParts } from "./parts.ts";
-import { type PlannedSync, sourcesOf, syncNotes } from "./plan.ts";
-import { enqueue, readQueue, UNDO_SYNC } from "./queue.ts";
+import { assertTargetCapacity, missingBytes, type PlannedSync, sourcesOf, syncNotes } from "./plan.ts";
+import { enqueue, readQueue } from "./queue.ts";
 
 /** Plans to write the initial syncs to a removable disk on the guests' own node. Throws E_COPY_DISK. */
 export async function planSeedTo(
@@ -72,7 +63,7 @@ function assertCanBeSeeded(here: Host, { guest, source, disks }: ReplicaFacts): 
       `attach the disk to ${source.name}, and run this command there`,
     );
   }
-  if (disks.some((one) => one.volume.key !== undefined)) {
+  if (disks.some((one) => one.isEncrypted)) {
     throw refusal(
       `${guest.title} is encrypted`,
       "its data would be written to the seed disk unencrypted",
@@ -94,11 +85,9 @@ function writeStep(
     usually: "depends on the disk",
     do: async (_, onProgress) => {
       await enqueue(here, [{ ...sync, stage: "by disk" }]);
-      await pauseJob(cluster, before);
-      for (const one of before.disks)
-        if (ownSnapshots(before, one).length === 0) await takeSnapshot(before, one);
-      const facts = await readReplica(cluster, config, sync);
-      const streams = facts.disks.flatMap((one) => streamsOf(facts, one));
+      await before.beginSeed();
+      const facts = await driver.readReplica(cluster, config, sync);
+      const streams = facts.seedStreams().flat();
       await enqueue(here, [{ ...sync, stage: "by disk", sent: streams.map(({ guid }) => guid) }]);
       const [written, checked] = [
         counter("written", streams, onProgress),
@@ -107,7 +96,7 @@ function writeStep(
       for (const stream of streams) {
         const folder = folderOf(mountPoint, sync, stream);
         await here.change({ what: `write ${folder}`, undo: `rm -r ${folder}` }, async (writer) => {
-          await writeParts(writer, folder, paced(here.zfs.send(stream), undefined, written));
+          await writeParts(writer, folder, paced(stream.read(), undefined, written));
           const damaged = async (path: string) => {
             await writer.remove(path);
             return damage(path, "run the same command again, or use another disk");
@@ -139,8 +128,8 @@ export async function planSeedFrom(cluster: Cluster, mountPoint: string): Promis
         !seeded.some(([guest]) => guest === sync.guest)
       )
         continue;
-      const facts = await readReplica(cluster, config, sync);
-      assertOnlyReplicas(facts, sync);
+      const facts = await driver.readReplica(cluster, config, sync);
+      await facts.assertSafe(sync);
       planned.push({ facts, sync });
     }
   }
@@ -171,15 +160,15 @@ export async function planSeedFrom(cluster: Cluster, mountPoint: string): Promis
 }
 
 async function importStep(here: PveNode, { facts, sync }: PlannedSync, mountPoint: string): Promise<Step> {
-  const streams: Stream[] = [];
-  for (const one of facts.disks) {
-    for (const stream of streamsOf(facts, one)) {
+  const streams: SeedStream[] = [];
+  for (const ofDisk of facts.seedStreams()) {
+    for (const stream of ofDisk) {
       if (!(await isComplete(here, folderOf(mountPoint, sync, stream)))) break;
       streams.push(stream);
     }
   }
   const bytes = bytesOf(streams);
-  const rest = Math.max(0, missingBytes(...facts.disks) - bytes);
+  const rest = Math.max(0, missingBytes(facts) - bytes);
   const damaged = async (path: string) =>
     damage(path, `the data imported so far is kept. To send the rest over the network: ${commandOf(sync)}`);
   return {
@@ -187,19 +176,9 @@ async function importStep(here: PveNode, { facts, sync }: PlannedSync, mountPoin
     title: `import ${size(bytes)} of ${facts.guest.title}, which leaves ${size(rest)} to send over the network`,
     usually: "depends on the disk",
     do: async (_, onProgress) => {
-      // A partly received stream is discarded, because only `zfs send` can start in the middle of one.
-      for (const dataset of new Set(streams.map((one) => one.dataset))) {
-        await here.zfs.endReceiver(dataset);
-        await here.zfs.discardPartial(facts.onTarget.get(dataset));
-      }
       const read = counter("imported", streams, onProgress);
-      for (const stream of streams) {
-        const parts = paced(readParts(folderOf(mountPoint, sync, stream), damaged), undefined, read);
-        await here.zfs.receive(stream.dataset, parts, {
-          what: `receive ${stream.snapshot}`,
-          undo: UNDO_SYNC,
-        });
-      }
+      for (const stream of streams)
+        await stream.write(paced(readParts(folderOf(mountPoint, sync, stream), damaged), undefined, read));
       await enqueue(facts.source, [{ ...sync, stage: "queued", leftBytes: Math.min(rest, sync.totalBytes) }]);
       return "imported";
     },
@@ -208,7 +187,7 @@ async function importStep(here: PveNode, { facts, sync }: PlannedSync, mountPoin
 
 const FOLDER = "tailmox-copy";
 
-function folderOf(mountPoint: string, { guest, target }: ReplicaId, stream?: Stream): string {
+function folderOf(mountPoint: string, { guest, target }: ReplicaId, stream?: SeedStream): string {
   return join(mountPoint, FOLDER, `${guest}-to-${target}`, stream?.guid ?? "");
 }
 
@@ -222,7 +201,7 @@ async function bytesIn(folder: string): Promise<number> {
 /** Returns a callback that reports progress, and that lets Ctrl-C end a step which may take hours. */
 function counter(
   what: string,
-  streams: readonly Stream[],
+  streams: readonly SeedStream[],
   onProgress: (message: string) => void,
 ): (bytes: number) => void {
   let [done, shown] = [0, -1];

@@ -6,15 +6,15 @@ import { size } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import { assertNotStopped } from "../../host/interrupt.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { PIN } from "../../model/disks/zfs/barriers.ts";
-import { isFileSystem } from "../../model/disks/zfs/lineage.ts";
-import { send } from "../../model/disks/zfs/save.ts";
+import { sendSaved } from "../../model/disks/zfs/send.ts";
 import { editFailovers, readFailovers } from "../../model/records/failover-file.ts";
 import type { FailoverRecord, SavedDisk } from "../../model/records/failovers.ts";
 import type { DataSwitch } from "../../model/records/switches.ts";
 import type { PveNode } from "../../pve/nodes.ts";
+import { isFileSystem } from "../../storage/volume-names.ts";
 import { missingStreams } from "../../storage/zfs/compare.ts";
 import type { Dataset, Datasets } from "../../storage/zfs/datasets.ts";
+import { BARRIER_PREFIX } from "../../storage/zfs/names.ts";
 import { unmountSaved } from "../failover/mount.ts";
 
 /** The properties that make saved data safe to look at. */
@@ -109,7 +109,7 @@ async function moveClone(
       const [stream] = missingStreams(original, arrived, () => true);
       if (!stream) break;
       const origin = arrived?.snapshots.length ? undefined : base;
-      await send({ failed: from, home: to, name: dataset, origin, stream, limitMbit });
+      await sendSaved({ from, to, name: dataset, origin, stream, limitMbit });
     }
     // The clone of a disk without changes has nothing to send.
     if (!(await read(to))) await to.zfs.clone(base, dataset, { readonly: "on" });
@@ -129,7 +129,7 @@ async function moveClone(
 
 /** Only what is in a snapshot can be sent, and stays as it is when the data is mounted. */
 export async function snapshotSaved(node: PveNode, saved: Dataset | undefined): Promise<void> {
-  if (saved?.written) await node.zfs.snapshot(`${saved.name}@${PIN}${clock.now()}`);
+  if (saved?.written) await node.zfs.snapshot(`${saved.name}@${BARRIER_PREFIX}${clock.now()}`);
 }
 
 /** The owner may have inspected the data, and a shell that is still in its directory would block the exchange. */

@@ -11,7 +11,7 @@ import { obstacleOf, reasonOf, UserError } from "../../errors.ts";
 import { timeSpan } from "../../format.ts";
 import { joinResults, type Step, type StepResult } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { pinOnce } from "../../model/disks/zfs/barriers.ts";
+import { driver } from "../../model/disks/disks.ts";
 import { findSnapshot, readTree } from "../../model/disks/zfs/lineage.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import { nameOf } from "../../model/records/failovers.ts";
@@ -147,7 +147,7 @@ export async function prepareStart(cluster: Cluster, change: DataSwitch): Promis
     await node.zfs.createVolume(dataset, CLOUD_INIT_BYTES);
   // The pin against a run from a failed node has left with the former state.
   for (const record of failovers.filter((one) => one.guest === guest.id && one.stage === "away"))
-    await pinOnce(node, record);
+    await driver.protect(node, [record], "once");
   const copy = await keepCopy(node).then(
     () => [],
     (error: unknown) => [{ warning: reasonOf(error) }],

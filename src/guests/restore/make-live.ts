@@ -18,11 +18,10 @@ import { clock } from "../../host/clock.ts";
 import { waitFor } from "../../host/run.ts";
 import type { StepResult } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { holdOrigins, isPin, readVolumes } from "../../model/disks/zfs/barriers.ts";
-import { isOfJob } from "../../model/disks/zfs/compare.ts";
-import { savedName } from "../../model/disks/zfs/in-place.ts";
-import { findSnapshot, forkOf, isSaved, readTree, volumeOf } from "../../model/disks/zfs/lineage.ts";
-import { listSaved } from "../../model/disks/zfs/save.ts";
+import { savedName } from "../../model/disks/names.ts";
+import { holdOrigins } from "../../model/disks/zfs/barriers.ts";
+import { findSnapshot, forkOf, readTree, volumeOf } from "../../model/disks/zfs/lineage.ts";
+import { listSaved, readVolumes } from "../../model/disks/zfs/volumes.ts";
 import { changeSettings } from "../../model/records/adjustments.ts";
 import { editFailovers, readFailovers } from "../../model/records/failover-file.ts";
 import {
@@ -37,7 +36,8 @@ import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { syncNode } from "../../pve/publish-address.ts";
-import { jobPrefix, ORIGIN_PREFIX, runTime } from "../../storage/zfs/names.ts";
+import { isSaved } from "../../storage/volume-names.ts";
+import { isBarrier, isOfJob, jobPrefix, ORIGIN_PREFIX, runTime } from "../../storage/zfs/names.ts";
 import { copyProperties, makeWritable, snapshotSaved } from "./gather.ts";
 import { savePresentConfig, switchConfig } from "./switch-config.ts";
 import { takeTwin } from "./twins.ts";
@@ -138,7 +138,7 @@ async function exchange(node: PveNode, change: DataSwitch, disk: DataSwitch["dis
   await zfs.releaseHeld(aside, old.snapshots);
   // Proxmox cannot roll back past a snapshot that it does not know. One that has a clone stays until that is gone.
   const pins = live.snapshots.filter(
-    (one) => isPin(one) && !one.isHeld && !old.origin?.endsWith(`@${one.name}`),
+    (one) => isBarrier(one) && !one.isHeld && !old.origin?.endsWith(`@${one.name}`),
   );
   await zfs.destroySnapshots(
     volume,
@@ -182,7 +182,7 @@ async function recordSaved(cluster: Cluster, node: PveNode, change: DataSwitch):
       .filter((one) => nameOf(one) !== change.source || isOpen(one) || hasSavedData(one))
       .concat(record),
   );
-  await holdOrigins(node, await readFailovers(cluster.here), guest);
+  await holdOrigins(node, await readFailovers(cluster.here, guest));
 }
 
 /**
@@ -244,10 +244,10 @@ export async function updateReplica(
       snapshots.filter(({ guid }) => guids.includes(guid)),
     );
   // The first call keeps a base that the run would delete, and the second holds those that the run has brought.
-  const failovers = await readFailovers(cluster.here);
-  await holdOrigins(target, failovers, change.guest);
+  const failovers = await readFailovers(cluster.here, change.guest);
+  await holdOrigins(target, failovers);
   await cluster.replication.run(node, job.id);
-  await holdOrigins(target, failovers, change.guest);
+  await holdOrigins(target, failovers);
 }
 
 export function poolsOf({ disks, restore }: DataSwitch): string[] {

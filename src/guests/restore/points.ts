@@ -2,7 +2,7 @@
 
 import { reasonOf } from "../../errors.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { savedName } from "../../model/disks/zfs/in-place.ts";
+import { savedName } from "../../model/disks/names.ts";
 import { findSnapshot, readTree, volumeOf } from "../../model/disks/zfs/lineage.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import {

@@ -5,8 +5,7 @@
 
 import { UserError } from "../../errors.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { savedName } from "../../model/disks/zfs/in-place.ts";
-import { isFileSystem } from "../../model/disks/zfs/lineage.ts";
+import { savedName } from "../../model/disks/names.ts";
 import { isRecordOf, readAdjustments } from "../../model/records/adjustments.ts";
 import { readSavedConfig, saveConfig } from "../../model/records/saved-configs.ts";
 import { type DataSwitch, undoCommand } from "../../model/records/switches.ts";
@@ -19,6 +18,7 @@ import { withNewGeneration } from "../../pve/guests/generation.ts";
 import { configPath, type GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetIn } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import { isFileSystem } from "../../storage/volume-names.ts";
 import { pointName, pointSnapshot } from "../../storage/zfs/names.ts";
 import { configAt, withLock, withoutVolumes, withStoredSettings } from "./config-at.ts";
 import { returnNames } from "./twins.ts";

@@ -7,8 +7,7 @@ import { basename, dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import type { Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { isPin } from "../../model/disks/zfs/barriers.ts";
-import { isSaved, volumeOf } from "../../model/disks/zfs/lineage.ts";
+import { volumeOf } from "../../model/disks/zfs/lineage.ts";
 import { deleteFailover } from "../../model/records/failover-file.ts";
 import { nameOf } from "../../model/records/failovers.ts";
 import { listPointConfigs, readSavedConfig, saveConfig } from "../../model/records/saved-configs.ts";
@@ -24,7 +23,8 @@ import { renumberConfig } from "../../pve/guests/renumber-config.ts";
 import { datasetIn } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { syncNode } from "../../pve/publish-address.ts";
-import { runTime } from "../../storage/zfs/names.ts";
+import { isSaved } from "../../storage/volume-names.ts";
+import { isBarrier, runTime } from "../../storage/zfs/names.ts";
 import { assertFreeVmid, taken } from "./beside.ts";
 import { settingsAt, withLock, withoutVolumes } from "./config-at.ts";
 import { makeWritable, unmount } from "./gather.ts";
@@ -147,12 +147,12 @@ function recreateStep(cluster: Cluster, change: DataSwitch): Step {
         await makeWritable(node, volume);
         // Proxmox cannot roll back past a snapshot that it does not know, and the jobs that took these are gone.
         const snapshots = (await node.zfs.selected([volume])).get(volume)?.snapshots ?? [];
-        const stale = snapshots.filter((one) => isPin(one) || runTime(one) > 0);
+        const stale = snapshots.filter((one) => isBarrier(one) || runTime(one) > 0);
         await node.zfs.destroySnapshots(
           volume,
           stale.map((one) => one.name),
         );
-        await node.zfs.releaseHeld(volume, stale.filter(isPin));
+        await node.zfs.releaseHeld(volume, stale.filter(isBarrier));
       }
       await deleteFailover(cluster.here, source);
       const replicas = await readReplicas(node, config.storages, [guest]);

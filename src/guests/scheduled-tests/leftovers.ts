@@ -2,10 +2,10 @@
 
 import { routinely } from "../../host/unattended.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { stopStray } from "../../model/disks/zfs/barriers.ts";
 import { isScheduledVmid } from "../../model/test-failovers.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { stopInstance } from "../../pve/guests/instance.ts";
 import { isAvailableOn, zfsPoolOf } from "../../pve/guests/storage.ts";
 import { listRunning } from "../../pve/membership.ts";
 import { isClone } from "../failover/clone-config.ts";
@@ -25,7 +25,7 @@ async function deleteClones(cluster: Cluster): Promise<void> {
   const { here } = cluster;
   for (const clone of await findLeftovers(cluster, here.name)) await deleteClone(cluster, here, clone);
   const { running, datasets } = await findOrphans(cluster);
-  for (const id of running) await stopStray(here, id);
+  for (const id of running) await stopInstance(here, id);
   for (const name of datasets) await here.zfs.destroy(name);
 }
 

@@ -12,10 +12,11 @@ import { readFailovers } from "../../model/records/failover-file.ts";
 import { isOpen } from "../../model/records/failovers.ts";
 import { PLANNED_ABSENCE_STATE } from "../../model/records/planned-absence.ts";
 import { UPGRADE_RECORD } from "../../model/records/upgrade.ts";
+import { describeSpace, fillOf } from "../../model/storages/space.ts";
 import { memoryBytesOf, nextSettings } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { listRunning, readMembers } from "../../pve/membership.ts";
-import { describeSpace, fillOf, parseSpace, SPACE_PROBE } from "../../storage/zfs/space.ts";
+import { parseSpace, SPACE_PROBE } from "../../storage/zfs/space.ts";
 import { onlineNodes } from "./round.ts";
 
 /** Says why all tests have to wait. Whatever cannot be read is a reason too. */

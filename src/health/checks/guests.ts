@@ -5,8 +5,8 @@ import { failoversOf, type InspectedCluster } from "../../model/inspection/inspe
 import { verdictOf } from "../../model/placement/assessment.ts";
 import type { NodeFacts } from "../../model/placement/node-facts.ts";
 import { isOpen } from "../../model/records/failovers.ts";
+import { describeSpace } from "../../model/storages/space.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
-import { describeSpace } from "../../storage/zfs/space.ts";
 import type { Finding } from "../finding.ts";
 import { fixesOf, type GuestProtection, problemsOf } from "../guest-protection.ts";
 import { runAdvice } from "./data.ts";

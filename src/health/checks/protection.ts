@@ -4,7 +4,7 @@ import { isStarting } from "../../model/inspection/node-facts.ts";
 import { installProtection, protectionTitle, restartProtection } from "../../model/parts/protection.ts";
 import { COMPARE_UNIT, PROTECT_UNIT } from "../../model/records/protection.ts";
 import { AWAITS_OWNER } from "../../model/splits/set-aside.ts";
-import { freeUpAdvice } from "../../storage/zfs/capacity.ts";
+import { freeUpAdvice } from "../../model/storages/space.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /** Checks that each node would keep its unreplicated data, and reports what its holds are waiting for. */

@@ -1,7 +1,6 @@
 import { formatGuests, utcTime } from "../../format.ts";
 import type { InspectedCluster } from "../../model/inspection/inspected.ts";
-import { freeUpAdvice } from "../../storage/zfs/capacity.ts";
-import { describeSpace, fillOf } from "../../storage/zfs/space.ts";
+import { describeSpace, fillOf, freeUpAdvice } from "../../model/storages/space.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /** Checks the health of all pools, and the space in those that hold replicated guests or their replicas. */

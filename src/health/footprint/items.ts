@@ -15,8 +15,7 @@ import { COMPARE_UNIT } from "../../model/records/protection.ts";
 import { undoCommand } from "../../model/records/switches.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import type { Snapshot } from "../../storage/zfs/datasets.ts";
-import { initialSyncPrefix, parseJobSnapshot, pointName } from "../../storage/zfs/names.ts";
-import { isPin } from "../../storage/zfs/pin-names.ts";
+import { initialSyncPrefix, isBarrier, parseJobSnapshot, pointName } from "../../storage/zfs/names.ts";
 import type { FootprintFacts, Volume } from "./facts.ts";
 
 /** The order of the list. A kind can keep those after it from being freed, as a clone does with its snapshot. */
@@ -109,7 +108,7 @@ function adviceForVolume(facts: FootprintFacts, volume: Volume): Advice | undefi
   }
   // Until it has been compared, it may have the guest's last changes.
   const isCompared =
-    !volume.snapshots.some((one) => isPin(one) && one.isHeld) &&
+    !volume.snapshots.some((one) => isBarrier(one) && one.isHeld) &&
     !facts.failovers.some((one) => one.guest === guest && one.fromNode === facts.node && isOpen(one));
   if (!role || !isCompared) return undefined;
   if (role === "orphan")
@@ -171,7 +170,7 @@ function adviceForSnapshot(facts: FootprintFacts, volume: Volume, snapshot: Snap
       one.savedDisks.some(({ origin }) => origin === guid) || (isHeld && one.guest === guest && isOpen(one)),
   );
   if (record) return adviceForRecord(record);
-  if (isHeld && isPin(snapshot)) {
+  if (isHeld && isBarrier(snapshot)) {
     const reason = facts.holds.find((one) => one.guest === guest)?.reason;
     const what = `the protection of what guest ${guest} may not have replicated${reason ? `, which stays because ${reason}` : ""}`;
     return advice("hold", what, "release it safely, bring all nodes online, and run", COMPARE);

@@ -3,7 +3,7 @@ import { counted, size, wrap } from "../../format.ts";
 import { withDeadline } from "../../host/run.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import type { InspectedCluster } from "../../model/inspection/inspected.ts";
-import { fillOf } from "../../storage/zfs/space.ts";
+import { fillOf } from "../../model/storages/space.ts";
 import type { Finding } from "../finding.ts";
 import { readFootprintFacts } from "./facts.ts";
 import { type FootprintItem, listFootprint } from "./items.ts";

@@ -10,6 +10,7 @@ import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { driver } from "../../model/disks/disks.ts";
 import { readGatewayMacs } from "../../model/guests/read-needs.ts";
 import { closeConflict } from "../../model/merge/conflicts.ts";
 import { putBack, setJobsDisabled } from "../../model/merge/put-back.ts";
@@ -23,9 +24,7 @@ import {
   renumberVolume,
 } from "../../pve/guests/renumber-config.ts";
 import { datasetIn } from "../../pve/guests/storage.ts";
-import type { PveNode } from "../../pve/nodes.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
-import { jobSnapshot, parseJobSnapshot } from "../../storage/zfs/names.ts";
 import MOVE_DISKS from "../import/move-disks.pl" with { type: "text" };
 import { cannotRenumber, type Duplicate, placeholderFor, readDuplicate } from "./duplicate-facts.ts";
 import SHUT_DOWN from "./shut-down-unlisted.pl" with { type: "text" };
@@ -108,7 +107,12 @@ function restoreSettings(cluster: Cluster, guest: Duplicate): Step {
     title: "restore its replicas, jobs, HA entry, firewall rules and permissions",
     usually: "usually 3 s",
     do: async () => {
-      for (const target of [...targets.values(), node]) await renameReplicas(guest, target);
+      for (const volid of guest.volumes) {
+        const [old, renamed] = [volid, renumberVolume(volid, from, to)].map((id) =>
+          datasetIn(guest.storages, id),
+        );
+        if (old && renamed) await driver.renumber(node, [...targets.values()], old, renamed);
+      }
       const [base, lost] = [new Map<string, string>(), new Map<string, string>()];
       for (const [path, text] of references) {
         const renumbered = RENUMBER[path]?.(text, from, to);
@@ -142,33 +146,6 @@ const RENUMBER: Readonly<Record<string, typeof renumberJobs>> = {
 
 function renumberResources(text: string, from: number, to: number): string {
   return text.replace(new RegExp(`(?<=\\b(?:vm|ct): *)${from}\\b`, "g"), `${to}`);
-}
-
-/**
- * A replica is this guest's only if it shares a snapshot with its disk. The snapshots are renamed too, because a job
- * deletes only those with its own ID (docs/facts/zfs.md#what-proxmox-can-build-on).
- */
-async function renameReplicas(
-  { node, volumes, storages, from, to }: Duplicate,
-  { zfs }: PveNode,
-): Promise<void> {
-  for (const volid of volumes) {
-    const [old, renamed] = [volid, renumberVolume(volid, from, to)].map((id) => datasetIn(storages, id));
-    if (!old || !renamed) continue;
-    const own = (await node.zfs.datasets([renamed])).get(renamed)?.snapshots ?? [];
-    const there = await zfs.datasets([old, renamed]);
-    const replica = there.get(renamed) ?? there.get(old);
-    if (!replica?.snapshots.some(({ guid }) => own.some((one) => one.guid === guid))) continue;
-    if (replica.name === old) await zfs.rename(old, renamed);
-    for (const { name } of replica.snapshots) {
-      const run = parseJobSnapshot(name);
-      if (run?.job.startsWith(`${from}-`))
-        await zfs.rename(
-          `${renamed}@${name}`,
-          `${renamed}@${jobSnapshot(run.job.replace(/^\d+/, `${to}`), run.time)}`,
-        );
-    }
-  }
 }
 
 function finish(cluster: Cluster, { conflict, node, tool, to, mustStart }: Duplicate): Step {

@@ -1,7 +1,7 @@
 import { dirname } from "node:path/posix";
 import { datasetOf, listVolumes, storageOf } from "../../pve/guests/storage.ts";
-import { lastSyncMs } from "../../storage/zfs/names.ts";
 import type { Cluster } from "../cluster.ts";
+import { driver } from "./disks.ts";
 
 /** A "replica" is present, and has a snapshot of a replication job. */
 type Presence = "present" | "replica" | "absent" | "unknown";
@@ -17,8 +17,8 @@ export async function lookForVolume(cluster: Cluster, name: string, volid: strin
       const listed = await listVolumes(node, name, storage.id);
       return typeof listed === "string" ? "unknown" : listed.has(volid) ? "present" : "absent";
     }
-    const found = await node.zfs.selected([dataset]);
-    if (found.has(dataset)) return lastSyncMs(found.get(dataset)) > 0 ? "replica" : "present";
+    const found = await driver.read(node, [dataset]);
+    if (found.has(dataset)) return found.get(dataset)?.syncedMs ? "replica" : "present";
     return found.has(dirname(dataset)) ? "absent" : "unknown";
   } catch {
     return "unknown";

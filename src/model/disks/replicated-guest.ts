@@ -1,8 +1,14 @@
 import { throwAll, UserError } from "../../errors.ts";
 import { isOn, type Section } from "../../pve/files/section-file.ts";
-import type { GuestVolume } from "../../pve/guests/config.ts";
-import { allVolumesOf, disksOf, isSet, snapshotNames, systemDiskOf } from "../../pve/guests/config.ts";
-import { type GuestSetup, moveVolumeCommand } from "../../pve/guests/guest.ts";
+import {
+  allVolumesOf,
+  disksOf,
+  type GuestVolume,
+  isSet,
+  snapshotNames,
+  systemDiskOf,
+} from "../../pve/guests/config.ts";
+import { type GuestSetup, moveVolumeCommand, readSetup } from "../../pve/guests/guest.ts";
 import {
   datasetIn,
   datasetOf,
@@ -12,6 +18,8 @@ import {
   storageOf,
   zfsPoolOf,
 } from "../../pve/guests/storage.ts";
+import { type ClusterConfig, ownerOf } from "../../pve/nodes.ts";
+import type { ReplicaId } from "../../pve/replication/jobs.ts";
 import { isSplitByRename, MERGE_ADVICE } from "../placement/renamed-storage.ts";
 
 /** What Proxmox replicates of a guest. */
@@ -19,7 +27,7 @@ export interface ReplicatedGuest {
   readonly id: string;
   /** Such as "guest 104 (photos)". */
   readonly title: string;
-  readonly volumes: readonly Volume[];
+  readonly volumes: readonly ReplicatedVolume[];
   /** The disks that are not replicated, each with the reason. */
   readonly leftOut: readonly string[];
   /** The key of the system disk, if the target would not have that disk. */
@@ -28,7 +36,7 @@ export interface ReplicatedGuest {
   readonly snapshots: readonly string[];
 }
 
-export interface Volume {
+export interface ReplicatedVolume {
   readonly storage: string;
   /** The name is the same on every node, because all nodes share storage.cfg. */
   readonly dataset: string;
@@ -44,7 +52,7 @@ export function replicatedGuest(
   target: string,
 ): ReplicatedGuest {
   const { id, title } = setup;
-  const volumes = new Map<string, Volume>();
+  const volumes = new Map<string, ReplicatedVolume>();
   const reasons = new Map<string, string>();
   const errors: UserError[] = [];
   const stranded = new Map<Section, GuestVolume[]>();
@@ -156,4 +164,33 @@ export function noStorage(node: string, storage: string, pool: string): UserErro
       `create ${pool} on a spare disk of ${node}, and add ${node} to the storage's nodes (Datacenter > Storage). ` +
       "Or use a Proxmox Backup Server at that site",
   });
+}
+
+/** Throws E_COPY_GUEST or E_COPY_STORAGE if the guest cannot be replicated to that target. */
+export async function readReplicatedGuest(
+  config: ClusterConfig,
+  { guest, target }: ReplicaId,
+): Promise<ReplicatedGuest> {
+  if (ownerOf(config, guest) === target) {
+    throw new UserError("E_COPY_GUEST", `guest ${guest} is already on ${target}`, {
+      likely: "NODE must be the node for the replica, not the node that has the guest",
+      fix: "name another node",
+    });
+  }
+  return replicatedGuest(await readSetup(config, guest), config.storages, target);
+}
+
+/** Throws E_COPY_STORAGE if the replica would have only data disks, or only the tiny disk of the firmware. */
+export function assertHasSystemDisk({ title, missingSystemDisk: slot, leftOut }: ReplicatedGuest): void {
+  if (slot === undefined) return;
+  throw new UserError(
+    "E_COPY_STORAGE",
+    `${title} could not start from its replica, because its system disk ${slot} is not replicated`,
+    {
+      likely: `Proxmox does not replicate ${leftOut.join(", ")}`,
+      fix:
+        `put ${slot} on ZFS, and clear "Skip replication" (replicate=0) in its options. ` +
+        "To replicate only the other disks, add --accept-risk no-system-disk",
+    },
+  );
 }

@@ -9,7 +9,7 @@ import type { GuestProcess } from "../../pve/guests/processes.ts";
 import type { PvecmStatus } from "../../pve/quorum.ts";
 import type { ReplicaId } from "../../pve/replication/jobs.ts";
 import type { FailedCopy, LateCopy } from "../../pve/replication/state.ts";
-import type { PoolSpace } from "../../storage/zfs/space.ts";
+import type { PoolSpace } from "../../storage/pool.ts";
 import type { Prefs, TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 import type { LanAccess } from "../access/lan-rule.ts";
 import type { Routing } from "../access/subnet-routes.ts";

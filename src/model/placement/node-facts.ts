@@ -6,8 +6,9 @@ import { READ_GUEST_FILES, READ_HARDWARE } from "../../host/programs.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { isAvailableOn, listVolumes } from "../../pve/guests/storage.ts";
+import type { PoolSpace } from "../../storage/pool.ts";
 import { runTime } from "../../storage/zfs/names.ts";
-import { type PoolSpace, parseSpace, SPACE_PROBE } from "../../storage/zfs/space.ts";
+import { parseSpace, SPACE_PROBE } from "../../storage/zfs/space.ts";
 import { NETWORK_UNIT } from "../records/network-status.ts";
 
 export interface NodeFacts {

@@ -24,14 +24,15 @@ import { isOwnGeneration } from "../../pve/guests/generation.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { ClusterTask } from "../../pve/guests/guests.ts";
 import { datasetIn, isShared, storageOf } from "../../pve/guests/storage.ts";
-import { type Dataset, type Datasets, readDatasets } from "../../storage/zfs/datasets.ts";
+import { driver } from "../disks/disks.ts";
+import type { Volume } from "../disks/volume.ts";
 import type { Adjustment } from "../placement/assessment.ts";
 import type { SettingChange } from "../records/adjustments.ts";
 
-/** The ZFS volumes that a node has of some guests. */
+/** The volumes that a node has of some guests. */
 export interface Replicas {
   readonly storages: readonly Section[];
-  readonly datasets: Datasets;
+  readonly datasets: ReadonlyMap<string, Pick<Volume, "size" | "snapshots">>;
 }
 
 export async function readReplicas(
@@ -40,14 +41,14 @@ export async function readReplicas(
   guests: readonly GuestConfig[],
 ): Promise<Replicas> {
   const names = guests.flatMap(allVolumesOf).flatMap((volume) => nameOf(storages, volume) ?? []);
-  return { storages, datasets: await readDatasets(node, names) };
+  return { storages, datasets: await driver.read(node, names) };
 }
 
 function nameOf(storages: readonly Section[], { volid }: GuestVolume): string | undefined {
   return datasetIn(storages, volid);
 }
 
-function replicaOf({ storages, datasets }: Replicas, volume: GuestVolume): Dataset | undefined {
+function replicaOf({ storages, datasets }: Replicas, volume: GuestVolume) {
   return datasets.get(nameOf(storages, volume) ?? "");
 }
 

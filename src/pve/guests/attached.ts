@@ -1,22 +1,30 @@
+import { basename } from "node:path/posix";
+import { unix } from "../../host/unix-text.ts";
 import { storageFailure } from "../../storage/command.ts";
+import { DISK_PREFIX } from "../../storage/volume-names.ts";
 import { setting } from "../files/section-file.ts";
 import type { ClusterConfig } from "../nodes.ts";
 import { storageOf, volumeName } from "./storage.ts";
 
 /**
  * Returns the datasets with this VMID in their name that the configuration of any guest refers to. It searches all
- * configurations, because a guest can use a volume that is named after another one.
+ * configurations, because a guest can use a volume that is named after another one. Given a `node`, it passes over a guest
+ * with that VMID on any other node, whose disks may merely have the names of a deleted guest's.
  */
 export async function readAttachedDatasets(
   { here, storages }: ClusterConfig,
   vmid: string,
+  node?: string,
 ): Promise<Set<string>> {
-  const pattern = `[[:alnum:]_.-]+:([^ ,/]+/)?(vm|subvol)-${vmid}-[[:alnum:]_.-]+`;
-  const argv = ["grep", "-E", "-rho", "--include=*.conf", pattern, "/etc/pve/nodes"] as const;
+  // This also finds the template in the volume ID of a linked clone.
+  const pattern = `[[:alnum:]_.-]+:([^ ,/]+/)?${DISK_PREFIX}${vmid}-[[:alnum:]_.-]+`;
+  const argv = ["grep", "-E", "-ro", "--include=*.conf", pattern, "/etc/pve/nodes"] as const;
   const result = await here.run(argv, { timeoutMs: 120_000 });
   if (result.exitCode !== 0 && result.exitCode !== 1) throw storageFailure(here.name, argv, result);
+  const found = result.stdout.matchAll(unix(/^\/etc\/pve\/nodes\/([^/\n]+)\/([^:\n]+):(.+)$/gm));
   return new Set(
-    result.stdout.split("\n").flatMap((volid) => {
+    [...found].flatMap(([, home, path = "", volid = ""]) => {
+      if (node !== undefined && home !== node && basename(path) === `${vmid}.conf`) return [];
       const storage = storageOf(storages, volid);
       return storage ? [`${setting(storage, "pool")}/${volumeName(volid)}`] : [];
     }),

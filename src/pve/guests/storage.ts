@@ -3,8 +3,10 @@
 import { z } from "zod";
 import { reasonOf } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
+import { guestOfDisk } from "../../storage/volume-names.ts";
 import { pveshGet } from "../ask.ts";
 import { isOn, listOf, type Section, setting, withSetting } from "../files/section-file.ts";
+import { allVolumesOf, type GuestConfig } from "./config.ts";
 
 /** Proxmox treats these types as shared whatever the entry says. "glusterfs" exists up to Proxmox VE 8. */
 const SHARED_TYPES = "cephfs cifs drbd glusterfs iscsi iscsidirect nfs pbs rbd zfs".split(" ");
@@ -77,7 +79,7 @@ export function volumeName(volid: string): string {
 
 /** The VMID in the name of a volume. Only that guest's jobs replicate it. */
 export function ownerOfVolume(volid: string): string | undefined {
-  return /^(?:vm|base|subvol|basevol)-(\d+)-/.exec(volumeName(volid))?.[1];
+  return guestOfDisk(volumeName(volid));
 }
 
 /** The ids of all volumes that a node sees on a storage, or the reason why it could not list them. */
@@ -98,4 +100,12 @@ export function otherPoolsOf(
 ): string[] {
   const all = storages.flatMap((storage) => zfsPoolOf(storage) || []);
   return [...new Set(all)].filter((pool) => !pools.includes(pool));
+}
+
+/** The datasets that any section of a configuration names. */
+export function datasetsIn(
+  { storages }: { readonly storages: readonly Section[] },
+  guest: GuestConfig,
+): string[] {
+  return allVolumesOf(guest).flatMap(({ volid }) => datasetIn(storages, volid) ?? []);
 }

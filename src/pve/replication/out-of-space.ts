@@ -1,5 +1,5 @@
 import type { Probe } from "../../host/gather.ts";
-import { OUT_OF_SPACE } from "../../storage/zfs/capacity.ts";
+import { OUT_OF_SPACE } from "../../storage/pool.ts";
 import type { ReplicationJob } from "./jobs.ts";
 
 /**

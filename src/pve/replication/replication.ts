@@ -8,8 +8,7 @@ import { changeStorage, storageFailure, ZFS_MS } from "../../storage/command.ts"
 import { PROXMOX_MS } from "../ask.ts";
 import { readPveFile } from "../files/pve-files.ts";
 import { editSections, type Section, type SectionEdit, setting } from "../files/section-file.ts";
-import type { TextUpdate } from "../files/write.ts";
-import { updatePveFile } from "../files/write.ts";
+import { type TextUpdate, updatePveFile } from "../files/write.ts";
 import type { Nodes } from "../nodes.ts";
 import { guestOfJob, isSameReplica, jobsOf, parseJob, type ReplicaId, type ReplicationJob } from "./jobs.ts";
 import { type JobState, parseReplicationState, REPLICATION_STATE } from "./state.ts";

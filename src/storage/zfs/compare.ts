@@ -12,14 +12,20 @@ export interface Stream {
   readonly bytes: number;
 }
 
+type History = { readonly snapshots: readonly Pick<Snapshot, "guid">[] };
+
 /** The newest snapshot of `volume` that `other` also has, under the name that it has in `volume`. */
-export function commonSnapshot(volume: Dataset, other: Dataset | undefined): Snapshot | undefined {
+export function commonSnapshot(volume: Dataset, other: History | undefined): Snapshot | undefined {
   return volume.snapshots.findLast(({ guid }) => other?.snapshots.some((one) => one.guid === guid));
 }
 
+export function sharedSnapshots(volume: Dataset, other: History | undefined): Snapshot[] {
+  return volume.snapshots.filter(({ guid }) => other?.snapshots.some((one) => one.guid === guid));
+}
+
 /** The snapshots of a replica that are newer than the last one that it shares with the volume. */
-export function extraSnapshots(volume: Dataset | undefined, replica: Dataset): readonly Snapshot[] {
-  return snapshotsAfter(replica, volume && commonSnapshot(volume, replica));
+export function extraSnapshots(volume: History | undefined, replica: Dataset): readonly Snapshot[] {
+  return snapshotsAfter(replica, commonSnapshot(replica, volume));
 }
 
 /**
@@ -27,7 +33,7 @@ export function extraSnapshots(volume: Dataset | undefined, replica: Dataset): r
  * it, and Proxmox's job would roll them back without warning. `wasSent` recognises snapshots that the volume has lost.
  */
 export function isUnchangedReplica(
-  volume: Dataset | undefined,
+  volume: History | undefined,
   replica: Dataset,
   wasSent: (snapshot: Snapshot) => boolean,
 ): boolean {
@@ -75,4 +81,9 @@ export function writtenSince(volume: Dataset, snapshot: Snapshot | undefined): n
 
 export function snapshotsAfter({ snapshots }: Dataset, snapshot: Snapshot | undefined): readonly Snapshot[] {
   return snapshots.slice(snapshots.findIndex(({ guid }) => guid === snapshot?.guid) + 1);
+}
+
+/** The bytes that were written to a volume since the last snapshot that it shares with `other`. */
+export function unsentBytes(volume: Dataset | undefined, other: Dataset | undefined): number {
+  return volume ? writtenSince(volume, commonSnapshot(volume, other)) : 0;
 }

@@ -1,18 +1,15 @@
-import { basename, dirname } from "node:path/posix";
+import { dirname } from "node:path/posix";
 import type { Reader } from "../../host/host.ts";
 import { isMissing } from "../../host/run.ts";
 import { unix } from "../../host/unix-text.ts";
 import { lacksOnlyDatasets, storageFailure, ZFS_MS } from "../command.ts";
+import type { Usage } from "../pool.ts";
+import { isFileSystem } from "../volume-names.ts";
+import { HOLD_TAG } from "./names.ts";
 
 /** A ZFS file system or volume. Sizes are bytes on the disk, that is, after compression. */
-export interface Dataset {
+export interface Dataset extends Usage {
   readonly name: string;
-  /** How much was written since its newest snapshot. */
-  readonly written: number;
-  readonly used: number;
-  readonly available: number;
-  /** The space that a volume without thin provisioning reserves for itself. */
-  readonly reserved: number;
   /** The snapshot of which it is a clone. */
   readonly origin: string | undefined;
   /** Its encryption key is "available" or "unavailable". This is undefined if it is not encrypted. */
@@ -131,7 +128,9 @@ async function listWithHolds(host: Reader, names: readonly string[]) {
     if (withHolds.length === 0) return { snapshots, held: new Set<string>() };
     const result = await host.run(["zfs", "holds", "-H", ...withHolds], { timeoutMs: ZFS_MS });
     const held = new Set(
-      [...result.stdout.matchAll(unix(/^(.+?)\ttailmox\t/gm))].map(([, name = ""]) => name),
+      [...result.stdout.matchAll(unix(new RegExp(`^(.+?)\\t${HOLD_TAG}\\t`, "gm")))].map(
+        ([, name = ""]) => name,
+      ),
     );
     if (result.exitCode === 0) return { snapshots, held };
     if (attempt === MOST_LISTINGS || !/does not exist/.test(result.stderr))
@@ -146,7 +145,7 @@ const MOST_LISTINGS = 10;
  * `zfs mount -a` would do (docs/facts/zfs.md#resuming).
  */
 export function isChangedByMount(volume: Dataset | undefined): boolean {
-  return volume?.key !== undefined && /^(?:sub|base)vol-/.test(basename(volume.name));
+  return volume?.key !== undefined && isFileSystem(volume.name);
 }
 
 /** The space that destroying each snapshot of these datasets would free, by the snapshot's full name. */

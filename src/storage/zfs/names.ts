@@ -1,9 +1,31 @@
-import type { Dataset } from "./datasets.ts";
-
-/*
- * The names of replication snapshots. Proxmox builds on any snapshot whose name begins with `__replicate_`, but a job
- * deletes only those with its own ID (docs/facts/zfs.md#what-proxmox-can-build-on).
+/**
+ * The names of snapshots. src/model/registry/zfs.ts says what each of ours is for. Proxmox builds on any snapshot whose
+ * name begins with `__replicate_`, but a job deletes only those with its own ID (docs/facts/zfs.md#what-proxmox-can-build-on).
  */
+
+export const HOLD_TAG = "tailmox";
+export const BARRIER_PREFIX = "tailmox-lost-";
+export const LEFT_PREFIX = "tailmox-left-";
+export const SYNC_PREFIX = "__replicate_tailmox_";
+export const POINT_PREFIX = "__replicate_tailmox-point-";
+export const TWIN_PREFIX = "__replicate_tailmox-twin-";
+
+interface Named {
+  readonly name: string;
+}
+
+/**
+ * A barrier is a snapshot with our hold. No replication run can roll a volume back past it, so it protects whatever was
+ * written before it. A run that fails at a barrier renames it (docs/facts/zfs.md#a-lost-host).
+ */
+export function isBarrier({ name, isHeld }: Named & { readonly isHeld: boolean }): boolean {
+  return name.startsWith(BARRIER_PREFIX) || (isHeld && name.startsWith("recv-"));
+}
+
+/** Whether a replication run or an initial sync has taken the snapshot. */
+export function isOfJob({ name }: Named): boolean {
+  return name.startsWith("__replicate_") && !isOfRestore({ name });
+}
 
 /** The beginning of the name of every snapshot that a job takes. */
 export function jobPrefix(job: string): string {
@@ -23,16 +45,16 @@ export function parseJobSnapshot(name: string): { readonly job: string; readonly
 
 /** The beginning of the name of every snapshot that tailmox takes for an initial sync to `target`. */
 export function initialSyncPrefix(target: string): string {
-  return `__replicate_tailmox_${target}_`;
+  return `${SYNC_PREFIX}${target}_`;
 }
 
 /** When the run that took a snapshot began, in seconds since 1970. It is 0 if no job took the snapshot. */
-export function runTime({ name }: { readonly name: string }): number {
+export function runTime({ name }: Named): number {
   return parseJobSnapshot(name)?.time ?? 0;
 }
 
 /** When the newest run that has reached a replica began. It is 0 if there was none, as during an initial sync. */
-export function lastSyncMs(replica: Dataset | undefined): number {
+export function lastSyncMs(replica: { readonly snapshots: readonly Named[] } | undefined): number {
   return 1000 * Math.max(0, ...(replica?.snapshots.map(runTime) ?? []));
 }
 
@@ -40,12 +62,12 @@ export function lastSyncMs(replica: Dataset | undefined): number {
  * Whether a snapshot is a restore point or an origin. Proxmox replicates those, builds on them and deletes them for a
  * rollback, as if they were its own. They are no sign that a volume has ever been replicated.
  */
-export function isOfRestore({ name }: { readonly name: string }): boolean {
+export function isOfRestore({ name }: Named): boolean {
   return name.startsWith("__replicate_tailmox-");
 }
 
 /** Whether Proxmox can send the changes since a snapshot. `listed` has the snapshots in the guest's configuration. */
-export function canBeBase({ name }: { readonly name: string }, listed: readonly string[]): boolean {
+export function canBeBase({ name }: Named, listed: readonly string[]): boolean {
   return name.startsWith("__replicate_") || listed.includes(name);
 }
 
@@ -62,12 +84,12 @@ export function originSnapshot(guid: string): string {
 
 /** The snapshot of a scheduled restore point, given a name such as "auto-20261228-2347". */
 export function pointSnapshot(point: string): string {
-  return point.replace(/^(?:auto-)?/, "__replicate_tailmox-point-");
+  return point.replace(/^(?:auto-)?/, POINT_PREFIX);
 }
 
 /** The inverse of `pointSnapshot`. It returns undefined for any other snapshot. */
-export function pointName({ name }: { readonly name: string }): string | undefined {
-  const stamp = /^__replicate_tailmox-point-(\d{8}-\d{4})$/.exec(name)?.[1];
+export function pointName({ name }: Named): string | undefined {
+  const stamp = new RegExp(`^${POINT_PREFIX}(\\d{8}-\\d{4})$`).exec(name)?.[1];
   return stamp && `auto-${stamp}`;
 }
 

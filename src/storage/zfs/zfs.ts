@@ -2,6 +2,7 @@ import type { Argv, Host } from "../../host/host.ts";
 import { unix } from "../../host/unix-text.ts";
 import { changeStorage, storageFailure, ZFS_MS } from "../command.ts";
 import { feed, outputOf } from "../pipe.ts";
+import { poolOf } from "../volume-names.ts";
 import type { Stream } from "./compare.ts";
 import {
   type Dataset,
@@ -11,6 +12,7 @@ import {
   readSelected,
   type Snapshot,
 } from "./datasets.ts";
+import { HOLD_TAG } from "./names.ts";
 
 /**
  * The ZFS operations of one node. Each command that changes something is one change, and a failure throws E_COPY_FAILED
@@ -61,7 +63,10 @@ export interface Zfs {
    * Measures what is left to send of a stream, given the receiving dataset's resume token. It returns undefined if a
    * snapshot that the transfer needs is gone, in which case the receiver has to call `discardPartial`.
    */
-  remainder(stream: Stream, token: string | undefined): Promise<Pick<Stream, "args" | "bytes"> | undefined>;
+  remainder(
+    stream: Pick<Stream, "args">,
+    token: string | undefined,
+  ): Promise<Pick<Stream, "args" | "bytes"> | undefined>;
   /** Produces a stream, no faster than it is consumed. `paced` in pipe.ts limits its rate. */
   send(stream: Pick<Stream, "args">, signal?: AbortSignal): AsyncIterable<Uint8Array>;
   /** Receives a stream resumably, without mounting the dataset and without overwriting anything in it. */
@@ -85,7 +90,7 @@ interface ReceiveOptions {
 export function openZfs(host: Host): Zfs {
   const zfs = (...args: string[]) => changeStorage(host, ["zfs", ...args]);
   const setHolds = (action: "hold" | "release") => async (snapshots: readonly string[]) => {
-    if (snapshots.length > 0) await zfs(action, "tailmox", ...snapshots);
+    if (snapshots.length > 0) await zfs(action, HOLD_TAG, ...snapshots);
   };
   const [hold, release] = [setHolds("hold"), setHolds("release")];
   return {
@@ -107,7 +112,7 @@ export function openZfs(host: Host): Zfs {
     snapshot: (snapshot) => zfs("snapshot", snapshot),
     async snapshotAndHold(snapshots) {
       // One `zfs snapshot` cannot span pools.
-      for (const inPool of Map.groupBy(snapshots, (name) => name.split("/")[0]).values()) {
+      for (const inPool of Map.groupBy(snapshots, poolOf).values()) {
         await zfs("snapshot", ...inPool);
         await hold(inPool);
       }

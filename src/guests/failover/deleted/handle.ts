@@ -1,6 +1,6 @@
 /**
  * `qm destroy --purge` leaves a guest's replicas behind, and the first run of a new job with that VMID destroys them
- * (docs/facts/zfs.md#deleting-a-guest). src/model/protection/protect.sh therefore pins the replica of any guest that may have been
+ * (docs/facts/zfs.md#deleting-a-guest). src/model/protection/protect.sh therefore protects the replica of any guest that may have been
  * deleted or replaced, and keeps its last configuration as a "former" file. This waits for Proxmox's tasks to end, decides
  * whether the guest's disks are really gone, and then puts the replica out of reach. The file is removed last, so the work
  * can be interrupted anywhere. The node that had the guest keeps no former file, so its volumes are left alone.
@@ -9,41 +9,39 @@
 import { clock } from "../../../host/clock.ts";
 import { because } from "../../../host/unattended.ts";
 import type { Cluster } from "../../../model/cluster.ts";
-import { readStray, readVolumes } from "../../../model/disks/zfs/barriers.ts";
-import { isCloudInitName, isOfJob } from "../../../model/disks/zfs/compare.ts";
-import { savedName } from "../../../model/disks/zfs/in-place.ts";
-import { whyStranded } from "../../../model/disks/zfs/save.ts";
+import { driver } from "../../../model/disks/disks.ts";
+import { savedName } from "../../../model/disks/names.ts";
+import { whyStranded, withoutLeftDisks } from "../../../model/disks/unreplicated.ts";
+import type { ComparableVolume, Volume } from "../../../model/disks/volume.ts";
 import { hasConflict } from "../../../model/merge/conflicts.ts";
 import { readFailovers } from "../../../model/records/failover-file.ts";
 import { type FailoverRecord, isOfOutage, isOpen, isWholeDisk } from "../../../model/records/failovers.ts";
 import { saveConfig } from "../../../model/records/saved-configs.ts";
 import { AWAITS_OWNER, isSetAside } from "../../../model/splits/set-aside.ts";
 import { readOwner } from "../../../pve/files/pve-files.ts";
-import { type GuestConfig, parseGuestConfig } from "../../../pve/guests/config.ts";
+import { readAttachedDatasets } from "../../../pve/guests/attached.ts";
+import {
+  allVolumesOf,
+  type GuestConfig,
+  isReplicated,
+  parseGuestConfig,
+} from "../../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../../pve/guests/guest.ts";
 import { isSameGuest } from "../../../pve/guests/identity.ts";
+import { readInstance } from "../../../pve/guests/instance.ts";
+import { datasetsIn, isAvailableOn, storageOf, zfsPoolOf } from "../../../pve/guests/storage.ts";
 import { isUnderWay, type ListedTask, REPLACING, readListedTasks } from "../../../pve/guests/task-lists.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { findJob } from "../../../pve/replication/jobs.ts";
-import type { Dataset } from "../../../storage/zfs/datasets.ts";
-import { withoutLeftDisks } from "../left-disks.ts";
-import type { Pending } from "../reconcile.ts";
+import { isCloudInitName } from "../../../storage/volume-names.ts";
+import { type Pending, waiting } from "../reconcile.ts";
 import { dropCopy, listCopies } from "./copies.ts";
-import { hasOwnChanges, hasReplacedDisk, replicateSoon, wasRestored } from "./restored.ts";
+import { hasOwnChanges, wasRestored } from "./restored.ts";
 import { findBegun, type Obsolete, setAside } from "./set-aside.ts";
-import {
-  datasetsIn,
-  isReceived,
-  isReplicaOf,
-  type Live,
-  readInUse,
-  replicaPools,
-  stillUses,
-} from "./volumes.ts";
 
 /**
- * After "done", `reconcile` may release the VMID's remaining pins. "compare" means that saving these volumes is its task,
- * and that another pass has to follow. Otherwise the pins must stay.
+ * After "done", `reconcile` may release the VMID's remaining holds. "compare" means that saving these volumes is its task,
+ * and that another pass has to follow. Otherwise the holds must stay.
  */
 type Outcome = "done" | "compare" | Pending;
 
@@ -55,7 +53,7 @@ export async function handleDeleted(
   pools: readonly string[],
 ): Promise<Outcome> {
   const { latest, former = [] } = (await listCopies(node)).get(guest) ?? {};
-  // The oldest comes first, because its pins have kept the replicas of later guests away.
+  // The oldest comes first, because its holds have kept the replicas of later guests away.
   for (const path of former) {
     const text = await node.text(path);
     if (text === undefined) continue;
@@ -98,11 +96,11 @@ async function handleFormer(
   const { guest, old } = former;
   const before = await cluster.config();
   const named = datasetsIn(before, old);
-  const all = await readVolumes(node, { guest, pools: [], otherPools: [...pools] });
+  const all = await driver.volumesOf(node, { guest, otherPools: pools });
   const found = [...all.values()].filter(
-    ({ name, snapshots }) => !isCloudInitName(name) && (named.includes(name) || snapshots.some(isOfJob)),
+    ({ name, syncs }) => !isCloudInitName(name) && (named.includes(name) || syncs.length > 0),
   );
-  const listed = await node.zfs.names(pools);
+  const listed = await driver.names(node, pools);
   const absent = replicaPools(before, old, node.name).find((pool) => !listed.includes(pool));
   if (absent !== undefined)
     return found.length === 0 ? "no pool" : waiting(`the pool of ${absent} is not imported`);
@@ -119,7 +117,9 @@ async function handleFormer(
     const isRestored = (begun ?? obsolete).cause === "replaced";
     const why = `guest ${guest} was ${isRestored ? "restored from a backup" : "deleted"}, and replication would destroy its old replica`;
     await because(why, () => setAside(cluster, node, former, obsolete));
-    if (isRestored) await replicateSoon(cluster, guest, node.name);
+    // The guest has no replica on this node until its job runs, which may otherwise be a day later.
+    const job = isRestored && findJob(await cluster.config(), { guest, target: node.name });
+    if (job) await driver.syncSoon(cluster, job);
   } else if (found.length === 0)
     return (await addToFailover(cluster, node, former.text, named, records)) ?? "done";
   return "done";
@@ -132,7 +132,7 @@ async function selectBetweenTasks(
   cluster: Cluster,
   node: PveNode,
   former: Former,
-  found: readonly Dataset[],
+  found: readonly ComparableVolume[],
   records: readonly FailoverRecord[],
 ): Promise<Obsolete | Outcome> {
   const config = await cluster.config();
@@ -150,7 +150,7 @@ async function selectBetweenTasks(
 interface Facts {
   readonly config: ClusterConfig;
   /** The volumes on this node that may be of the former guest. */
-  readonly found: readonly Dataset[];
+  readonly found: readonly ComparableVolume[];
   readonly records: readonly FailoverRecord[];
   /** The tasks with this VMID on the node that has it now. */
   readonly tasks: readonly ListedTask[];
@@ -171,41 +171,43 @@ async function selectVolumes(
   const live = present && !isHere ? await readLive(cluster, config, present) : undefined;
   if (typeof live === "string") return waiting(live);
 
-  const inUse = await readInUse(config, guest, node.name);
+  const inUse = await readAttachedDatasets(config, guest, node.name);
   const own = await withoutLeftDisks(config, guest, node.name, new Map(found.map((one) => [one.name, one])));
   const named = datasetsIn(config, old);
-  const volumes: Dataset[] = [];
+  const volumes: ComparableVolume[] = [];
   const former = named.flatMap((name) => own.get(name) ?? []);
   let isSame = isHere && stillUses(former, inUse);
   for (const volume of own.values()) {
-    if (await isReplicaOf(volume, live)) isSame ||= named.includes(volume.name);
+    const original = live?.volumes.get(volume.name);
+    if (live && original && (await volume.isReplicaOf(original, live.home)))
+      isSame ||= named.includes(volume.name);
     // On the node that has the VMID, anything but a replica may be a disk that the configuration does not name yet.
-    else if (!inUse.includes(volume.name) && (!isHere || isReceived(volume))) volumes.push(volume);
+    else if (!inUse.has(volume.name) && (!isHere || volume.isReceived)) volumes.push(volume);
   }
   // Proxmox sets these locks before it lists the task, and the task of a clone has the VMID of its source.
   const lock = present?.settings.get("lock") ?? "";
   const isUnsettled = ["create", "destroyed", "clone", "migrate"].includes(lock);
-  const replicas = volumes.filter(isReceived);
+  const replicas = volumes.filter(({ isReceived }) => isReceived);
   const hasJob = findJob(config, { guest, target: node.name }) !== undefined;
   const hasMarks = present !== undefined && isSameGuest(old, present);
   // A deletion takes the job along. The restore of a VM may replace only some disks, or change its UUID.
   const isRestored =
     !isHere &&
     (hasJob || hasMarks) &&
-    (wasRestored(tasks, replicas) || (await hasReplacedDisk(cluster, node, guest, found)));
+    (wasRestored(tasks, replicas) || (await driver.hasReplacedDisk(cluster, node, guest, found)));
   if ((isSame || volumes.length === 0) && !isUnsettled && !isRestored) return NOTHING;
 
   const saving = openOn(node, records);
   if (saving) return saving;
   // Only the failover service knows when an instance may be stopped, and it then sets the volumes aside itself.
-  if (!isHere && (await readStray(node, guest)) !== "off") return "compare";
+  if (!isHere && (await readInstance(node, guest)) !== "off") return "compare";
   if (isUnsettled) return waiting(`the guest with this VMID is locked (${lock})`);
   const stranded = present && live && whyStranded(present, own, live.volumes);
   if (stranded) return waiting(stranded);
   if (isRestored)
-    return (await hasOwnChanges(node, replicas)) ? "compare" : { volumes: replicas, cause: "replaced" };
+    return (await hasOwnChanges(replicas)) ? "compare" : { volumes: replicas, cause: "replaced" };
   // Nothing explains why this guest has other disks, so the owner has to learn that the replica may be newer.
-  const isUnexplained = hasMarks && hasJob && volumes.some(({ snapshots }) => snapshots.some(isOfJob));
+  const isUnexplained = hasMarks && hasJob && volumes.some(({ syncs }) => syncs.length > 0);
   return isUnexplained && !findBegun(records, guest, node.name) ? "compare" : { volumes, cause: "deleted" };
 }
 
@@ -222,13 +224,13 @@ async function readLive(
   const { id, pools } = present;
   const home = await cluster.node(present.home);
   if ((await readOwner(home, id)) !== home.name) return "the guest is changing nodes";
-  const all = await readVolumes(home, { guest: id, pools: [...pools] });
+  const all = await driver.volumesOf(home, { guest: id, pools });
   // `qm destroy` may have left disks of the old guest there, which share their snapshots with the replica.
   const named = datasetsIn(config, present);
   return { home, volumes: new Map([...all].filter(([name]) => named.includes(name))) };
 }
 
-/** Call this when the guest has no pins left. A failover may have saved the volumes that such a configuration describes. */
+/** Call this when the guest has no holds left. A failover may have saved the volumes that such a configuration describes. */
 export async function dropEarlier(
   cluster: Cluster,
   node: PveNode,
@@ -238,7 +240,7 @@ export async function dropEarlier(
   const records = await readFailovers(cluster.here, guest);
   const saving = openOn(node, records);
   if (saving) return saving;
-  const volumes = await readVolumes(node, { guest, pools: [], otherPools: [...pools] });
+  const volumes = await driver.volumesOf(node, { guest, otherPools: pools });
   for (const path of (await listCopies(node)).get(guest)?.earlier ?? []) {
     const text = (await node.text(path)) ?? "";
     const named = datasetsIn(await cluster.config(), parseGuestConfig(text)).filter(
@@ -278,6 +280,29 @@ function openOn({ name }: PveNode, records: readonly FailoverRecord[]): Pending 
   return { state: "saving", reason: `the changes on ${name} have not been saved yet` };
 }
 
-function waiting(reason: string): Pending {
-  return { state: "waiting", reason };
+/** The pools in which a node may have a replica of this guest. */
+function replicaPools({ storages }: ClusterConfig, guest: GuestConfig, node: string): string[] {
+  return allVolumesOf(guest)
+    .filter((volume) => isReplicated(volume) && !volume.isCdrom)
+    .flatMap(({ volid }) => {
+      const storage = storageOf(storages, volid);
+      return (storage && isAvailableOn(storage, node) && zfsPoolOf(storage)) || [];
+    });
+}
+
+/**
+ * Whether the guest on this node runs on a former configuration's volumes. A new guest gets the names that `qm destroy`
+ * has freed, so a disk that is not in use has to come from the same replication run as one that is.
+ */
+function stillUses(former: readonly Volume[], inUse: ReadonlySet<string>): boolean {
+  const used = former.filter(({ name }) => inUse.has(name));
+  const runs = (volumes: readonly Volume[]) => new Set(volumes.flatMap(({ syncs }) => syncs));
+  const others = former.filter((one) => !used.includes(one));
+  return used.length > 0 && (others.length === 0 || !runs(used).isDisjointFrom(runs(others)));
+}
+
+/** The volumes of the guest that has the VMID now, on another node. */
+interface Live {
+  readonly home: PveNode;
+  readonly volumes: ReadonlyMap<string, Volume>;
 }

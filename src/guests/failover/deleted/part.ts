@@ -1,6 +1,6 @@
 /**
  * Proxmox gives a new disk the name of one that was just removed. If no run has deleted the old disk's replica in between,
- * the job then fails for ever. This part notices that failure on the guest's node. It pins the replica and starts the
+ * the job then fails for ever. This part notices that failure on the guest's node. It protects the replica and starts the
  * comparison on the target, as a boot of that node would, and the comparison sets the replica aside (restored.ts).
  */
 
@@ -8,14 +8,14 @@ import { isMasked } from "../../../host/mask.ts";
 import { commandFailed, runOrThrow } from "../../../host/run.ts";
 import type { Step } from "../../../host/step.ts";
 import { isActive } from "../../../host/unit.ts";
-import { isHeldPin, pinOnce, readVolumes, type Scope } from "../../../model/disks/zfs/barriers.ts";
+import { driver } from "../../../model/disks/disks.ts";
+import type { Scope } from "../../../model/disks/volume.ts";
 import type { Part } from "../../../model/parts/part.ts";
 import { COMPARE_UNIT, PROTECT_UNIT } from "../../../model/records/protection.ts";
 import { readSetup } from "../../../pve/guests/guest.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import { findJob } from "../../../pve/replication/jobs.ts";
 import { failedCopies, REPLICATION_STATE } from "../../../pve/replication/state.ts";
-import { hasReplacedDisk } from "./restored.ts";
 
 export const replacedDisksPart: Part = {
   id: "replaced-disks",
@@ -30,11 +30,11 @@ export const replacedDisksPart: Part = {
       if (!(await cluster.isOnline(copy.target))) continue;
       const target = await cluster.node(copy.target);
       if (!(await isActive(target, PROTECT_UNIT)) || (await isMasked(target, COMPARE_UNIT))) continue;
-      const scope = { guest, pools: [], otherPools: [...(await readSetup(config, guest)).pools] };
-      const replicas = [...(await readVolumes(target, scope)).values()];
+      const scope = { guest, otherPools: (await readSetup(config, guest)).pools };
+      const replicas = [...(await driver.volumesOf(target, scope)).values()];
       const isComparing =
-        replicas.some(({ snapshots }) => snapshots.some(isHeldPin)) && (await isActive(target, COMPARE_UNIT));
-      if (!isComparing && (await hasReplacedDisk(cluster, target, guest, replicas)))
+        replicas.some(({ isProtected }) => isProtected) && (await isActive(target, COMPARE_UNIT));
+      if (!isComparing && (await driver.hasReplacedDisk(cluster, target, guest, replicas)))
         steps.push(compareOn(target, scope));
     }
     // The failed job is a finding already.
@@ -49,7 +49,7 @@ function compareOn(target: PveNode, scope: Scope): Step {
     title,
     usually: "it continues in the background",
     async do() {
-      await pinOnce(target, scope);
+      await driver.protect(target, [scope], "once");
       await target.change({ what: title, undo: "nothing" }, (writer) =>
         runOrThrow(writer, ["systemctl", "start", "--no-block", COMPARE_UNIT], commandFailed(target)),
       );

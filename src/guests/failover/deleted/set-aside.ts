@@ -2,7 +2,7 @@
  * Turns the replica of a guest that was deleted, or restored from a backup, into saved data. This needs no space:
  *
  * 1. A record that lists no dataset reserves the name, and the configuration is saved under it.
- * 2. The volumes are renamed, so that no job can touch them, and their pins are released.
+ * 2. The volumes are renamed, so that no job can touch them, and their holds are released.
  * 3. The record lists them.
  *
  * After an interruption, the record without datasets tells the next pass which name to continue with.
@@ -11,9 +11,8 @@
 import { dirname } from "node:path/posix";
 import { clock } from "../../../host/clock.ts";
 import type { Cluster } from "../../../model/cluster.ts";
-import { isPin, readSaved } from "../../../model/disks/zfs/barriers.ts";
-import { savedName } from "../../../model/disks/zfs/in-place.ts";
-import { listSaved } from "../../../model/disks/zfs/save.ts";
+import { driver } from "../../../model/disks/disks.ts";
+import type { Volume } from "../../../model/disks/volume.ts";
 import {
   deleteFailover,
   editFailovers,
@@ -23,8 +22,6 @@ import {
 import { type FailoverRecord, freeTime, nameOf } from "../../../model/records/failovers.ts";
 import { deleteSavedConfig, saveConfig } from "../../../model/records/saved-configs.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
-import type { Dataset } from "../../../storage/zfs/datasets.ts";
-import { lastSyncMs } from "../../../storage/zfs/names.ts";
 import { Batch } from "../batch.ts";
 
 /** Finds the record between steps 1 and 3. */
@@ -43,7 +40,7 @@ export function findBegun(
 }
 
 export interface Obsolete {
-  readonly volumes: readonly Dataset[];
+  readonly volumes: readonly Volume[];
   readonly cause: "deleted" | "replaced";
 }
 
@@ -54,41 +51,25 @@ export async function setAside(
   { guest, text }: { readonly guest: string; readonly text: string },
   { volumes, cause }: Obsolete,
 ): Promise<void> {
-  const remaining = await endTransfers(cluster, node, guest, volumes);
+  const names = volumes.map(({ name }) => name);
+  if (names.length > 0) await driver.endTransfers(cluster, node, [guest], names);
+  // A volume that was receiving its first stream no longer exists.
+  const remaining = [...(await driver.read(node, names)).values()].filter(({ name }) => names.includes(name));
   if (remaining.length > 0) await begin(cluster, node.name, guest, { volumes: remaining, cause });
   const record = findBegun(await readFailovers(cluster.here), guest, node.name);
   if (!record) return;
   await saveConfig(cluster.here, record, text);
   // The new names will survive a power failure, so what explains them has to as well.
   await new Batch(cluster).sync();
-  for (const { name } of remaining) await node.zfs.rename(name, savedName(record, name));
-  for (const { name, snapshots } of (await readSaved(node, record)).values()) {
-    const pins = snapshots.filter(isPin);
-    const empty = pins.filter(({ written }) => written === 0).map((one) => one.name);
-    await node.zfs.destroySnapshots(name, empty);
-    await node.zfs.releaseHeld(name, pins);
-  }
-  const savedDisks = await listSaved([node], record);
+  await driver.setAside(
+    node,
+    record,
+    remaining.map(({ name }) => name),
+  );
+  const savedDisks = await driver.listSaved([node], record);
   if (savedDisks.length > 0) return setSavedDisks(cluster.here, record, savedDisks);
   await deleteSavedConfig(cluster.here, record);
   await deleteFailover(cluster.here, nameOf(record));
-}
-
-/** Returns the volumes that still exist afterwards. One that was receiving its first stream does not. */
-async function endTransfers(
-  cluster: Cluster,
-  node: PveNode,
-  guest: string,
-  volumes: readonly Dataset[],
-): Promise<Dataset[]> {
-  if (volumes.length === 0) return [];
-  const names = volumes.map(({ name }) => name);
-  const read = async () =>
-    [...(await node.zfs.selected(names)).values()].filter(({ name }) => names.includes(name));
-  await cluster.replication.endImports(node, [guest]);
-  for (const name of names) await node.zfs.endReceiver(name);
-  for (const volume of await read()) await node.zfs.discardPartial(volume);
-  return read();
 }
 
 async function begin(cluster: Cluster, node: string, guest: string, { volumes, cause }: Obsolete) {
@@ -106,10 +87,8 @@ async function begin(cluster: Cluster, node: string, guest: string, { volumes, c
   });
 }
 
-/** The last sync that reached every disk. The snapshots of an initial sync have no time in their name. */
-export function timeOfData(volumes: readonly Dataset[]): number | undefined {
-  const times = volumes
-    .map((one) => lastSyncMs(one) || 1000 * (one.snapshots.findLast((own) => !isPin(own))?.created ?? 0))
-    .filter((ms) => ms > 0);
+/** The last sync that reached every disk. */
+export function timeOfData(volumes: readonly Volume[]): number | undefined {
+  const times = volumes.map(({ dataMs }) => dataMs).filter((ms) => ms > 0);
   return times.length > 0 ? Math.min(...times) : undefined;
 }

@@ -16,7 +16,6 @@ import { startService } from "../../../host/service.ts";
 import type { Step } from "../../../host/step.ts";
 import { isActiveOrMasked } from "../../../host/unit.ts";
 import type { Cluster } from "../../../model/cluster.ts";
-import { targetNeeds } from "../../../model/disks/zfs/sync/refusals.ts";
 import type { Part } from "../../../model/parts/part.ts";
 import type { ReplicaRecord } from "../../../model/records/replicas.ts";
 import {
@@ -32,7 +31,7 @@ import {
   REPLICATE_SCHEDULE,
   REPLICATE_WINDOW,
 } from "../../../model/settings/keys.ts";
-import type { PlannedSync } from "../plan.ts";
+import { type PlannedSync, targetNeeds } from "../plan.ts";
 import { areSyncsWaiting, enqueue, readQueue, SERVICE } from "../queue.ts";
 import { placeReplicas } from "./place.ts";
 import { previewAuto } from "./preview.ts";

@@ -2,28 +2,28 @@
 
 import { UserError } from "../../../errors.ts";
 import type { Cluster } from "../../../model/cluster.ts";
-import { replicatedGuest } from "../../../model/disks/replicated-guest.ts";
-import { type ReplicaFacts, withDisks } from "../../../model/disks/zfs/sync/facts.ts";
-import {
-  assertHasSystemDisk,
-  assertNoLeftovers,
-  missingTemplates,
-  snapshotNeeds,
-} from "../../../model/disks/zfs/sync/refusals.ts";
+import { driver } from "../../../model/disks/disks.ts";
+import type { ReplicaFacts, ReplicaReader } from "../../../model/disks/replicas.ts";
+import { assertHasSystemDisk, replicatedGuest } from "../../../model/disks/replicated-guest.ts";
 import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../../../model/records/planned-absence.ts";
 import type { ReplicaRecord } from "../../../model/records/replicas.ts";
 import { hasNoReplicaTag, predecessorOf } from "../../../model/replicas/remembered.ts";
 import { REPLICATE_RATE, REPLICATE_SCHEDULE, REPLICATE_WINDOW } from "../../../model/settings/keys.ts";
 import type { Settings } from "../../../model/settings/settings.ts";
 import { isSameSite, siteOf } from "../../../model/sites/sites.ts";
-import { allVolumesOf, isSet } from "../../../pve/guests/config.ts";
+import {
+  assertSourceRoom,
+  type FillLimit,
+  snapshotNeeds,
+  sourceIsFull,
+} from "../../../model/storages/space.ts";
+import { isSet } from "../../../pve/guests/config.ts";
 import { byBootOrder, isMeantToRun } from "../../../pve/guests/guest.ts";
-import { datasetIn } from "../../../pve/guests/storage.ts";
+import { datasetsIn } from "../../../pve/guests/storage.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import { findJob, isSameReplica } from "../../../pve/replication/jobs.ts";
-import type { Datasets } from "../../../storage/zfs/datasets.ts";
+import type { Usages } from "../../../storage/pool.ts";
 import { expectedMbit, type PlannedSync, planSync, type SyncSettings, withSettingsOf } from "../plan.ts";
-import { assertSourceRoom, type FillLimit, poolOf, sourceIsFull } from "./room.ts";
 import { type ClusterView, isRestorable, type Survey, type Surveyed, usesFuse } from "./survey.ts";
 import { Target } from "./target.ts";
 
@@ -64,7 +64,7 @@ interface Option {
 class Placer implements Placement {
   readonly planned: PlannedSync[] = [];
   readonly refused = new Map<string, readonly UserError[]>();
-  private readonly listings = new Map<string, Promise<{ node: PveNode; datasets: Datasets }>>();
+  private readonly readReplica: ReplicaReader;
   private readonly rates = new Map<string, Promise<number>>();
   private readonly online = new Map<string, Promise<boolean>>();
   private away: Promise<string | undefined> | undefined;
@@ -74,7 +74,12 @@ class Placer implements Placement {
     private readonly view: ClusterView,
     private readonly survey: Survey,
     private readonly targets: Map<string, Target>,
-  ) {}
+  ) {
+    const volumes = survey.guests
+      .filter((one) => isWanted(one) || one.isQueued || isSet(one.guest, "template"))
+      .flatMap(({ guest }) => datasetsIn(view.config, guest));
+    this.readReplica = driver.replicaReader(cluster, survey.source, volumes);
+  }
 
   async place(one: Surveyed): Promise<void> {
     if (this.isPlanned(one.guest.id)) return;
@@ -126,7 +131,7 @@ class Placer implements Placement {
     const target = cached(this.targets, name, () => new Target(this.cluster, this.view, name));
     const own = await this.syncOf(one, name);
     const syncs = [own];
-    for (const id of new Set(missingTemplates(own.facts))) {
+    for (const id of new Set(own.facts.missingTemplates())) {
       const coming = [...this.survey.queue, ...this.planned.map(({ sync }) => sync)];
       if (coming.some((sync) => !sync.cancelled && isSameReplica(sync, { guest: id, target: name })))
         continue;
@@ -145,14 +150,18 @@ class Placer implements Placement {
   }
 
   /** Counts the snapshots that the queued and planned syncs have yet to take, too. Throws E_COPY_ROOM. */
-  private assertSourceRoom(all: readonly ReplicaFacts[], onSource: Datasets, limit: FillLimit): void {
+  private assertSourceRoom(all: readonly ReplicaFacts[], onSource: Usages, limit: FillLimit): void {
     const { source, queue } = this.survey;
     const coming = [...queue, ...this.planned.map(({ sync }) => sync)].filter(({ cancelled }) => !cancelled);
-    const volumes = [...new Set(coming.flatMap(({ datasets }) => datasets))].flatMap(
-      (name) => onSource.get(name) ?? [],
+    const names = [...new Set(coming.flatMap(({ datasets }) => datasets))];
+    const others = snapshotNeeds(
+      onSource,
+      names.map((dataset) => ({ dataset })),
     );
-    const others = snapshotNeeds(volumes.map((volume) => ({ dataset: volume.name, volume })));
-    const own = snapshotNeeds(all.flatMap(({ disks }) => disks));
+    const own = snapshotNeeds(
+      onSource,
+      all.flatMap(({ disks }) => disks),
+    );
     assertSourceRoom(source.name, onSource, own, others, limit);
   }
 
@@ -161,42 +170,23 @@ class Placer implements Placement {
     const { config } = this.view;
     const { source } = this.survey;
     const guest = replicatedGuest(one.guest, config.storages, name);
-    if (!one.replacements.includes(name)) assertHasSystemDisk({ guest });
+    if (!one.replacements.includes(name)) assertHasSystemDisk(guest);
     // A guest whose job ended with its node has been replicated before, with the owner's knowledge.
     if (usesFuse(one.guest) && !one.record.lost.some(isRestorable)) throw mayDeadlock(name);
     if (!(await cached(this.online, name, () => this.cluster.isOnline(name)))) throw offline(name);
     const job = findJob(config, { guest: guest.id, target: name });
     if (job) throw unfinishedJob(job.id, source.name);
-    const request = settingsFor(this.view.settings, one.record, name);
+    const request = { ...settingsFor(this.view.settings, one.record, name), isAutomatic: true };
     const mbit = await cached(this.rates, `${name} ${request.limitMbit}`, () =>
       unattendedMbit(source, request),
     );
-    const [{ datasets: onSource }, { node: target, datasets: onTarget }] = await Promise.all([
-      this.list(one.guest.home),
-      this.list(name),
-    ]);
-    const facts = withDisks({ guest, source, target, job, lastSync: 0, onSource, onTarget });
-    assertNoLeftovers(facts);
+    const facts = await this.readReplica(guest, name);
     const { sync } = await planSync(facts, request, mbit).catch((error: unknown) => {
       throw error instanceof UserError && error.code === "E_COPY_ROOM"
-        ? sourceIsFull(source.name, snapshotNeeds(facts.disks))
+        ? sourceIsFull(source.name, snapshotNeeds(facts.onSource, facts.disks))
         : error;
     });
-    return { facts, sync: { ...sync, isAutomatic: true }, guest: one.guest, busy: one.busy };
-  }
-
-  private list(name: string) {
-    return cached(this.listings, name, async () => {
-      const { storages } = this.view.config;
-      const own = this.survey.guests
-        .filter((one) => isWanted(one) || one.isQueued || isSet(one.guest, "template"))
-        .flatMap(({ guest }) => allVolumesOf(guest))
-        .flatMap(({ volid }) => datasetIn(storages, volid) ?? []);
-      // The parent of each name is listed too, which brings the size of the whole pool.
-      const names = [...new Set([...own, ...own.map((dataset) => `${poolOf(dataset)}/-`)])];
-      const node = await this.cluster.node(name);
-      return { node, datasets: await node.zfs.datasets(names) };
-    });
+    return { facts, sync, guest: one.guest, busy: one.busy };
   }
 }
 

@@ -4,24 +4,24 @@ import { dirname } from "node:path/posix";
 import { UserError } from "../../../errors.ts";
 import { clock } from "../../../host/clock.ts";
 import type { Cluster } from "../../../model/cluster.ts";
-import type { ReplicaFacts } from "../../../model/disks/zfs/sync/facts.ts";
-import { targetNeeds } from "../../../model/disks/zfs/sync/refusals.ts";
+import type { ReplicaFacts } from "../../../model/disks/replicas.ts";
 import { readClusterFacts } from "../../../model/guests/cluster-facts.ts";
 import { assessGuest, withGuest } from "../../../model/placement/assess.ts";
 import type { Obstacle } from "../../../model/placement/assessment.ts";
 import { type NodeFacts, readNodeFacts } from "../../../model/placement/node-facts.ts";
 import type { InitialSync } from "../../../model/records/initial-syncs.ts";
 import { isSameSite } from "../../../model/sites/sites.ts";
+import { type FillLimit, freeUpAdvice, roomAfter, type SpaceNeed } from "../../../model/storages/space.ts";
 import { parseSections } from "../../../pve/files/section-file.ts";
 import { isSet } from "../../../pve/guests/config.ts";
 import { type GuestSetup, isMeantToRun, readSetup } from "../../../pve/guests/guest.ts";
 import { snippetsOf } from "../../../pve/guests/snippets.ts";
 import { type HaConfig, nodeAffinityOf } from "../../../pve/ha/rules.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
-import { freeUpAdvice, type SpaceNeed } from "../../../storage/zfs/capacity.ts";
-import type { Datasets } from "../../../storage/zfs/datasets.ts";
+import type { Usages } from "../../../storage/pool.ts";
+import { poolOf } from "../../../storage/volume-names.ts";
+import { targetNeeds } from "../plan.ts";
 import { readQueue } from "../queue.ts";
-import { type FillLimit, poolOf, roomAfter } from "./room.ts";
 import type { ClusterView } from "./survey.ts";
 
 /** Each fact is read once, and only when a guest has passed the cheaper checks. The messages name no varying figures. */
@@ -56,7 +56,7 @@ export class Target {
     return leftAfter([...planned, ...requested]);
   }
 
-  private leftIn(parent: string, datasets: Datasets, needs: readonly SpaceNeed[], limit: FillLimit) {
+  private leftIn(parent: string, datasets: Usages, needs: readonly SpaceNeed[], limit: FillLimit) {
     const { left, isEnough } = roomAfter(parent, datasets, needs, limit);
     if (isEnough) return left;
     throw new UserError("E_COPY_ROOM", `${parent} on ${this.name} would get too full`, {
@@ -74,7 +74,7 @@ export class Target {
     return claim?.target === this.name ? claim : undefined;
   }
 
-  private claimed(datasets: Datasets): SpaceNeed[] {
+  private claimed(datasets: Usages): SpaceNeed[] {
     return [...this.view.records.keys()]
       .flatMap((guest) => this.claimOf(guest)?.volumes ?? [])
       .map(({ dataset, bytes }) => ({

@@ -8,12 +8,12 @@ import { noJournal } from "../../../host/log.ts";
 import type { Ui } from "../../../host/ui.ts";
 import { because } from "../../../host/unattended.ts";
 import type { Cluster } from "../../../model/cluster.ts";
-import { isOfJob } from "../../../model/disks/zfs/compare.ts";
 import { readFailovers } from "../../../model/records/failover-file.ts";
 import { type FailoverRecord, formatSavedData, nameOf } from "../../../model/records/failovers.ts";
 import { KEEP_DELETED } from "../../../model/settings/keys.ts";
 import type { Settings } from "../../../model/settings/settings.ts";
 import { readSnapshotUses } from "../../../storage/zfs/dependents.ts";
+import { isOfJob } from "../../../storage/zfs/names.ts";
 import { deleteSavedData } from "../../failover/saved-data.ts";
 import { isSwitching } from "./obstacles.ts";
 

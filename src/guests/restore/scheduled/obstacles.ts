@@ -3,13 +3,14 @@
 import { dirname } from "node:path/posix";
 import { messageOf } from "../../../errors.ts";
 import type { Cluster } from "../../../model/cluster.ts";
-import { snapshotNeeds } from "../../../model/disks/zfs/sync/refusals.ts";
 import { readOpenSwitches } from "../../../model/records/switches.ts";
+import { fillOf, hasQuota, snapshotNeeds } from "../../../model/storages/space.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../../pve/nodes.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
 import { storageFailure } from "../../../storage/command.ts";
-import { fillOf, hasQuota, type PoolSpace, parseSpace, SPACE_PROBE } from "../../../storage/zfs/space.ts";
+import type { PoolSpace } from "../../../storage/pool.ts";
+import { parseSpace, SPACE_PROBE } from "../../../storage/zfs/space.ts";
 import { activityObstacle } from "../../scheduled-tests/obstacles.ts";
 import { replicatedDatasets } from "./eligible.ts";
 
@@ -45,9 +46,9 @@ export type KnownSpace = Map<string, ReadonlyMap<string, PoolSpace>>;
 /** Names a pool that would be low with another point of this guest. The text has no figure, because it becomes an alert. */
 export async function lackOfSpace(cluster: Cluster, guest: GuestSetup, known: KnownSpace) {
   const datasets = guest.disks.flatMap(({ dataset }) => dataset ?? []);
-  const volumes = [...(await cluster.here.zfs.selected(datasets)).values()];
   const needs = snapshotNeeds(
-    volumes.filter(({ name }) => datasets.includes(name)).map((volume) => ({ dataset: volume.name, volume })),
+    await cluster.here.zfs.selected(datasets),
+    datasets.map((dataset) => ({ dataset })),
   );
   const targets = jobsOf(await cluster.config(), guest.id).map(({ target }) => target);
   for (const name of [guest.home, ...targets]) {

@@ -5,27 +5,22 @@
  * 2. A clone of its last replicated snapshot gets the volume's name. This needs a little space.
  * 3. That clone is promoted. It is now the replica, and the saved data is a clone of it, as if it had been sent.
  *
- * ZFS itself shows which step is next. If step 2 has to wait for space, saved-data.ts can show or discard the changes.
+ * ZFS itself shows which step is next. If step 2 has to wait for space, the owner can inspect or discard the changes.
  * See docs/facts/zfs.md#full-pools.
  */
 
-import { basename, dirname } from "node:path/posix";
 import { UserError } from "../../../errors.ts";
 import { size } from "../../../format.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
-import { freeUpAdvice, SNAPSHOT_BYTES, unlessOutOfSpace } from "../../../storage/zfs/capacity.ts";
-import { commonSnapshot, extraSnapshots } from "../../../storage/zfs/compare.ts";
+import { SNAPSHOT_BYTES, unlessOutOfSpace } from "../../../storage/pool.ts";
+import { isFileSystem, poolOf } from "../../../storage/volume-names.ts";
+import { commonSnapshot, extraSnapshots, writtenSince } from "../../../storage/zfs/compare.ts";
 import type { Dataset, Datasets, Snapshot } from "../../../storage/zfs/datasets.ts";
-import { type FailoverRecord, nameOf } from "../../records/failovers.ts";
-import { readSaved } from "./barriers.ts";
-import { isFileSystem } from "./lineage.ts";
-
-/**
- * A saved dataset is a sibling of its volume, so that it has the same encryption. Proxmox ignores a name of this form.
- */
-export function savedName(failover: Pick<FailoverRecord, "guest" | "takenMs">, dataset: string): string {
-  return `${dirname(dataset)}/kept-${nameOf(failover)}-${basename(dataset)}`;
-}
+import { freeUpAdvice } from "../../storages/space.ts";
+import { savedName } from "../names.ts";
+import type { WaitingChanges } from "../unreplicated.ts";
+import type { SavedScope } from "../volume.ts";
+import { readSaved, readVolumes } from "./volumes.ts";
 
 /** Step 1. It also frees the part that was sent to `home`, provided that the volume has all of that. */
 export async function setAside(failed: PveNode, home: PveNode, volume: Dataset, name: string): Promise<void> {
@@ -34,7 +29,7 @@ export async function setAside(failed: PveNode, home: PveNode, volume: Dataset, 
   const part = await readPart();
   if (part && part.snapshots.length > 0 && extraSnapshots(volume, part).length === 0)
     await home.zfs.destroy(name);
-  await rename(failed, volume.name, name);
+  await renameVolume(failed, volume.name, name);
 }
 
 /** A volume between steps 1 and 3. */
@@ -51,7 +46,7 @@ interface SetAside {
 /** `live` are the guest's volumes on its current node. */
 export async function readSetAside(
   failed: PveNode,
-  failover: FailoverRecord,
+  failover: SavedScope,
   live: Datasets,
 ): Promise<SetAside[]> {
   const all = await readSaved(failed, failover);
@@ -81,7 +76,7 @@ export async function rebuildReplicas(failed: PveNode, volumes: readonly SetAsid
       if (!clone) await failed.zfs.clone(`${saved.name}@${base.name}`, running.name, properties);
     } catch (error) {
       unlessOutOfSpace(error);
-      const pool = saved.name.split("/")[0];
+      const pool = poolOf(saved.name);
       throw new UserError("E_COPY_ROOM", `${pool} on ${failed.name} has no space left`, {
         likely: `it needs ${size(SNAPSHOT_BYTES)} free to separate the changes from the replica. Both are safe in ${saved.name}`,
         fix: freeUpAdvice(failed.name, pool, SNAPSHOT_BYTES),
@@ -91,8 +86,22 @@ export async function rebuildReplicas(failed: PveNode, volumes: readonly SetAsid
   }
 }
 
-/** Destroys the changes of a volume that waits for step 2, and makes it the replica. This needs no space. */
-export async function discardChanges(failed: PveNode, { saved, running, base }: SetAside): Promise<void> {
+/** The volumes that wait for step 2. */
+export async function readWaiting(failed: PveNode, home: PveNode, record: SavedScope) {
+  const all = await readSetAside(failed, record, await readVolumes(home, record));
+  return all.flatMap((one): WaitingChanges[] => {
+    const { saved, running, base, clone } = one;
+    const disk = {
+      node: failed.name,
+      dataset: saved.name,
+      origin: base.guid,
+      bytes: writtenSince(saved, base),
+    };
+    return clone ? [] : [{ volume: running.name, disk, discard: () => discardChanges(failed, one) }];
+  });
+}
+
+async function discardChanges(failed: PveNode, { saved, running, base }: SetAside): Promise<void> {
   await failed.zfs.releaseHeld(saved.name, extraSnapshots(running, saved));
   await failed.zfs.rollback(`${saved.name}@${base.name}`, { destroyNewer: true });
   // `rebuildReplicas` and mount-saved.sh have set these.
@@ -102,11 +111,11 @@ export async function discardChanges(failed: PveNode, { saved, running, base }: 
   // The mount point changes even if the mount then fails, and the job's next run brings the reservation.
   for (const property of ["refreservation", ...(isFileSystem(running.name) ? ["mountpoint"] : [])])
     await failed.zfs.revertToReceived(saved.name, property).catch(unlessOutOfSpace);
-  await rename(failed, saved.name, running.name);
+  await renameVolume(failed, saved.name, running.name);
 }
 
 /** A full pool may rename a file system, and then fail to mount it under its new name. */
-async function rename({ zfs }: PveNode, from: string, to: string): Promise<void> {
+export async function renameVolume({ zfs }: PveNode, from: string, to: string): Promise<void> {
   await zfs.rename(from, to).catch(async (error: unknown) => {
     unlessOutOfSpace(error);
     const found = await zfs.selected([from, to]);

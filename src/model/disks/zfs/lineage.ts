@@ -15,14 +15,6 @@ export async function readTree(node: PveNode, pools: readonly string[], guests: 
   return node.zfs.datasets(names);
 }
 
-export function isSaved(dataset: string): boolean {
-  return basename(dataset).startsWith("kept-");
-}
-
-export function isFileSystem(dataset: string): boolean {
-  return /(?:^|-)(?:sub|base)vol-\d/.test(basename(dataset));
-}
-
 /** The name that a saved dataset had as a volume. It is the inverse of `savedName`. */
 export function volumeOf(saved: string): string {
   return `${dirname(saved)}/${basename(saved).replace(/^kept-\d+-\d{8}-\d{6}-/, "")}`;

@@ -4,16 +4,17 @@
  */
 
 import { dirname } from "node:path/posix";
-import { allVolumesOf } from "../../../pve/guests/config.ts";
 import { readSetup } from "../../../pve/guests/guest.ts";
-import { datasetIn } from "../../../pve/guests/storage.ts";
+import { datasetsIn } from "../../../pve/guests/storage.ts";
 import { REPLACING, readListedTasks } from "../../../pve/guests/task-lists.ts";
+import type { PveNode } from "../../../pve/nodes.ts";
 import { findJob, type ReplicaId } from "../../../pve/replication/jobs.ts";
 import { commonSnapshot } from "../../../storage/zfs/compare.ts";
 import type { Dataset, Snapshot } from "../../../storage/zfs/datasets.ts";
-import { jobSnapshot } from "../../../storage/zfs/names.ts";
+import { isOfJob, jobSnapshot } from "../../../storage/zfs/names.ts";
 import type { Cluster } from "../../cluster.ts";
-import { readVolumes } from "./barriers.ts";
+import type { Volume } from "../volume.ts";
+import { readVolumes } from "./volumes.ts";
 
 interface OwnerChange {
   readonly replica: Dataset;
@@ -50,19 +51,19 @@ export async function readOwnerChanges(
 
   const pools = [...new Set(received.map(({ replica }) => dirname(replica.name)))];
   const imported = await home.zfs.names(pools);
-  const live = await readVolumes(home, { guest, pools: [], otherPools: pools });
+  const live = await readVolumes(home, { guest, otherPools: pools });
   const tasks = await readListedTasks(home, guest, [...REPLACING, ...ROLLBACKS, ...MOVES]);
   const since = (types: readonly string[]) =>
     tasks.filter(({ type, end = Infinity }) => types.includes(type) && end >= lastSync);
   const hasDone = (types: readonly string[]) =>
     since(types).some(({ end, hasSucceeded }) => hasSucceeded || end === undefined);
-  // ../restore/deleted/ keeps the replica of a guest that was restored or deleted.
+  // src/guests/failover/deleted/ keeps the replica of a guest that was restored or deleted.
   if (since(REPLACING).length > 0) return [];
   // Removing a disk is no task. A guest that has none of its former disks may instead have lost its pool.
   const isDeliberate =
     hasDone(MOVES) ||
     replicas.some((replica) => [...live.values()].some((one) => commonSnapshot(one, replica)));
-  const named = allVolumesOf(setup).map(({ volid }) => datasetIn(config.storages, volid));
+  const named = datasetsIn(config, setup);
 
   const kindOf = (replica: Dataset): OwnerChange["kind"] | undefined => {
     const disk = live.get(replica.name);
@@ -75,4 +76,19 @@ export async function readOwnerChanges(
     const kind = kindOf(one.replica);
     return kind ? { ...one, kind } : [];
   });
+}
+
+export async function hasReplacedDisk(
+  cluster: Cluster,
+  node: PveNode,
+  guest: string,
+  replicas: readonly Volume[],
+): Promise<boolean> {
+  const names = replicas.map(({ name }) => name);
+  const datasets = [...(await node.zfs.selected(names)).values()];
+  const changes = await readOwnerChanges(cluster, { guest, target: node.name }, datasets);
+  // A later run may be one that this node has made of its own changes.
+  return changes.some(
+    ({ kind, replica, sent }) => kind === "replaced" && replica.snapshots.findLast(isOfJob) === sent,
+  );
 }

@@ -1,6 +1,5 @@
 import { dirname } from "node:path/posix";
-import { freeUpAdvice } from "../../../storage/zfs/capacity.ts";
-import { describeSpace, fillOf, hasQuota } from "../../../storage/zfs/space.ts";
+import { describeSpace, fillOf, freeUpAdvice, hasQuota } from "../../storages/space.ts";
 import type { Source } from "../assessment.ts";
 import type { Context } from "./context.ts";
 

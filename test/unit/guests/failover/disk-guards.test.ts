@@ -5,9 +5,11 @@ import {
   forgetSavedDisks,
   locateLeftDisks,
   protectLeftDisks,
-  withoutLeftDisks,
 } from "../../../../src/guests/failover/left-disks.ts";
-import { readSetAside, savedName, setAside } from "../../../../src/model/disks/zfs/in-place.ts";
+import { driver } from "../../../../src/model/disks/disks.ts";
+import { savedName } from "../../../../src/model/disks/names.ts";
+import { withoutLeftDisks } from "../../../../src/model/disks/unreplicated.ts";
+import { readSetAside, setAside } from "../../../../src/model/disks/zfs/in-place.ts";
 import {
   type AdjustmentRecord,
   editAdjustments,
@@ -119,7 +121,7 @@ describe("a left disk", () => {
       await record(sim, leftOn("pve1"));
       addVolume(sim, "pve1", LEFT_DISK, snapshot);
       const toSave = await sim.run("pve1", async (cluster) =>
-        withoutLeftDisks(await cluster.config(), "100", "pve1", await cluster.here.zfs.datasets([LEFT_DISK])),
+        withoutLeftDisks(await cluster.config(), "100", "pve1", await driver.read(cluster.here, [LEFT_DISK])),
       );
       expect(toSave.has(LEFT_DISK)).toBe(snapshot === OF_JOB);
     }),

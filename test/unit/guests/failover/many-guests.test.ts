@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { startRound } from "../../../../src/guests/failover/round.ts";
-import { readVolumes } from "../../../../src/model/disks/zfs/barriers.ts";
+import { readVolumes } from "../../../../src/model/disks/zfs/volumes.ts";
 import { hasCurrentFiles } from "../../../../src/model/splits/current-files.ts";
 import { paced, Transfers } from "../../../../src/storage/pipe.ts";
 import { countWrites, failOverMany, measureReturn } from "../../../sim/many-guests.ts";

@@ -1,7 +1,8 @@
 import { expect, test } from "bun:test";
 import { assessGuest } from "../../../../src/model/placement/assess.ts";
 import { parseNodeFacts } from "../../../../src/model/placement/node-facts.ts";
-import { describeSpace, fillOf, parseSpace } from "../../../../src/storage/zfs/space.ts";
+import { describeSpace, fillOf } from "../../../../src/model/storages/space.ts";
+import { parseSpace } from "../../../../src/storage/zfs/space.ts";
 import { clusterOf, guestOf, nodeOf, outcome } from "./assessed.ts";
 
 /** Each pair is a dataset's `used` and `available`. */

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { assertCapacity } from "../../../../src/storage/zfs/capacity.ts";
+import { assertCapacity } from "../../../../src/model/storages/space.ts";
 import { isUnchangedReplica, missingStreams } from "../../../../src/storage/zfs/compare.ts";
 import { type Dataset, readDatasets } from "../../../../src/storage/zfs/datasets.ts";
 import { fakeHost } from "../../fake-host.ts";

@@ -1,40 +1,32 @@
 import { dirname } from "node:path/posix";
 import { throwAll, UserError } from "../../../../errors.ts";
-import { readSetup } from "../../../../pve/guests/guest.ts";
-import { type ClusterConfig, ownerOf, type PveNode } from "../../../../pve/nodes.ts";
-import { findJob, type ReplicaId, type ReplicationJob } from "../../../../pve/replication/jobs.ts";
+import { type ClusterConfig, ownerOf } from "../../../../pve/nodes.ts";
+import { findJob, type ReplicaId } from "../../../../pve/replication/jobs.ts";
+import { unsentBytes } from "../../../../storage/zfs/compare.ts";
 import type { Dataset, Datasets } from "../../../../storage/zfs/datasets.ts";
 import { jobSnapshot } from "../../../../storage/zfs/names.ts";
 import type { Cluster } from "../../../cluster.ts";
-import { noStorage, type ReplicatedGuest, replicatedGuest, type Volume } from "../../replicated-guest.ts";
+import type { ReplicaFacts, UnsyncedDisk } from "../../replicas.ts";
+import { noStorage, type ReplicatedGuest, readReplicatedGuest } from "../../replicated-guest.ts";
 
-/** A guest, and what another node has of it. */
-export interface ReplicaFacts {
-  readonly guest: ReplicatedGuest;
-  readonly source: PveNode;
-  readonly target: PveNode;
-  readonly job: ReplicationJob | undefined;
-  /** When the job's last good run began, in seconds since 1970. It is 0 if there was none. */
-  readonly lastSync: number;
-  /** The disks that need an initial sync, because the two nodes do not share the snapshot of that run. */
+export interface ZfsReplica extends ReplicaFacts {
   readonly disks: readonly Disk[];
   readonly onSource: Datasets;
   readonly onTarget: Datasets;
 }
 
-export interface Disk extends Volume {
+export interface Disk extends UnsyncedDisk {
   /** The dataset on the guest's node. */
   readonly volume: Dataset;
   /** The dataset of the same name on the target, which has yet to be shown to be a replica. */
   readonly replica: Dataset | undefined;
 }
 
-/** Throws what `readReplicatedGuest` and `cluster.node` throw. */
-export async function readReplica(
+export async function readZfsReplica(
   cluster: Cluster,
   config: ClusterConfig,
   id: ReplicaId,
-): Promise<ReplicaFacts> {
+): Promise<ZfsReplica> {
   const guest = await readReplicatedGuest(config, id);
   const [source, target] = await Promise.all([
     cluster.node(ownerOf(config, guest.id)),
@@ -52,7 +44,7 @@ export async function readReplica(
 }
 
 /** Finds the disks that need an initial sync. Throws E_COPY_STORAGE if a disk or the target's storage is missing. */
-export function withDisks(facts: Omit<ReplicaFacts, "disks">): ReplicaFacts {
+export function withDisks(facts: Omit<ZfsReplica, "disks">): ZfsReplica {
   const { guest, source, target, job, lastSync, onSource, onTarget } = facts;
   const errors: UserError[] = [];
   const disks = guest.volumes.flatMap(({ storage, dataset }): Disk[] => {
@@ -61,29 +53,18 @@ export function withDisks(facts: Omit<ReplicaFacts, "disks">): ReplicaFacts {
     if (!volume) errors.push(noVolume(guest, source.name, dataset));
     const isSynced =
       job && lastSync > 0 && isOnBoth({ onSource, onTarget }, `${dataset}@${jobSnapshot(job.id, lastSync)}`);
-    return isSynced || !volume ? [] : [{ storage, dataset, volume, replica }];
+    if (isSynced || !volume) return [];
+    const arrived = replica?.snapshots.length === 0 ? replica.written : 0;
+    const missingBytes = Math.max(0, unsentBytes(volume, replica) - arrived);
+    return [{ storage, dataset, volume, replica, missingBytes, isEncrypted: volume.key !== undefined }];
   });
   throwAll(errors);
   return { ...facts, disks };
 }
 
-/** Throws E_COPY_GUEST or E_COPY_STORAGE if the guest cannot be replicated to that target. */
-export async function readReplicatedGuest(
-  config: ClusterConfig,
-  { guest, target }: ReplicaId,
-): Promise<ReplicatedGuest> {
-  if (ownerOf(config, guest) === target) {
-    throw new UserError("E_COPY_GUEST", `guest ${guest} is already on ${target}`, {
-      likely: "NODE must be the node for the replica, not the node that has the guest",
-      fix: "name another node",
-    });
-  }
-  return replicatedGuest(await readSetup(config, guest), config.storages, target);
-}
-
 /** Whether both nodes have the snapshot "DATASET@NAME", with the same GUID. */
 export function isOnBoth(
-  { onSource, onTarget }: Pick<ReplicaFacts, "onSource" | "onTarget">,
+  { onSource, onTarget }: Pick<ZfsReplica, "onSource" | "onTarget">,
   snapshot: string,
 ): boolean {
   const [dataset = "", name] = snapshot.split("@");

@@ -5,11 +5,11 @@ import { isChangedByMount } from "../../../../storage/zfs/datasets.ts";
 import { initialSyncPrefix, jobSnapshot } from "../../../../storage/zfs/names.ts";
 import type { Cluster } from "../../../cluster.ts";
 import type { InitialSync } from "../../../records/initial-syncs.ts";
-import { type ReplicaFacts, readReplica } from "./facts.ts";
+import { readZfsReplica, type ZfsReplica } from "./facts.ts";
 import { dropSnapshots, ownSnapshots } from "./snapshots.ts";
 
 /** Disables the guest's job. A run during an initial sync would fail, and might roll back what has been received. */
-export async function pauseJob(cluster: Cluster, { source, job }: ReplicaFacts): Promise<void> {
+export async function pauseJob(cluster: Cluster, { source, job }: ZfsReplica): Promise<void> {
   if (job?.isEnabled) await cluster.replication.disable(source, job.id);
 }
 
@@ -17,7 +17,7 @@ export async function pauseJob(cluster: Cluster, { source, job }: ReplicaFacts):
  * Gives the initial sync's newest snapshot the name that the job looks for first. Otherwise the job would prefer the
  * guest's last own snapshot, and send everything since then again (docs/facts/zfs.md#what-proxmox-can-build-on).
  */
-export async function nameBase(facts: ReplicaFacts, job: string): Promise<void> {
+export async function nameBase(facts: ZfsReplica, job: string): Promise<void> {
   const { source, target, disks, lastSync } = facts;
   const base = jobSnapshot(job, 0);
   const lastRun = jobSnapshot(job, lastSync);
@@ -49,7 +49,7 @@ async function retire({ zfs }: PveNode, dataset: string, name: string, otherName
 }
 
 /** Whether the job can continue from what the target has. */
-export function hasBases({ disks }: ReplicaFacts): boolean {
+export function hasBases({ disks }: ZfsReplica): boolean {
   return disks.every(
     ({ volume, replica }) => commonSnapshot(volume, replica) && replica?.token === undefined,
   );
@@ -59,14 +59,14 @@ export function hasBases({ disks }: ReplicaFacts): boolean {
 export async function handOver(
   cluster: Cluster,
   config: ClusterConfig,
-  { source, target, onSource, onTarget }: ReplicaFacts,
+  { source, target, onSource, onTarget }: ZfsReplica,
   job: string,
   sync: InitialSync,
 ): Promise<void> {
   const { schedule, limitMbit, datasets } = sync;
   await cluster.replication.update(source, job, { enable: true, schedule, limitMbit });
   await cluster.replication.run(source, job);
-  const [unsynced] = (await readReplica(cluster, config, sync)).disks;
+  const [unsynced] = (await readZfsReplica(cluster, config, sync)).disks;
   if (unsynced) {
     throw new UserError(
       "E_COPY_FAILED",

@@ -1,17 +1,16 @@
 import { basename, dirname } from "node:path/posix";
 import { throwAll, UserError } from "../../../../errors.ts";
 import { size } from "../../../../format.ts";
-import type { SpaceNeed } from "../../../../storage/zfs/capacity.ts";
-import { assertCapacity } from "../../../../storage/zfs/capacity.ts";
+import { asideName, guestOfDisk, isCloudInitName } from "../../../../storage/volume-names.ts";
 import { commonSnapshot, isUnchangedReplica } from "../../../../storage/zfs/compare.ts";
 import type { Dataset } from "../../../../storage/zfs/datasets.ts";
 import type { InitialSync } from "../../../records/initial-syncs.ts";
-import { isHeldPin } from "../barriers.ts";
-import { type Disk, isOnBoth, type ReplicaFacts } from "./facts.ts";
-import { missingBytes, wasSent } from "./snapshots.ts";
+import { isHeldBarrier } from "../volumes.ts";
+import { type Disk, isOnBoth, type ZfsReplica } from "./facts.ts";
+import { wasSent } from "./snapshots.ts";
 
 /** Throws E_COPY_IN_THE_WAY if the target has data that Proxmox's job would overwrite or delete. */
-export function assertOnlyReplicas(facts: ReplicaFacts, sync: InitialSync): void {
+export function assertOnlyReplicas(facts: ZfsReplica, sync: InitialSync): void {
   const { guest, target, job, disks } = facts;
   if (job?.isBeingRemoved) {
     throw new UserError("E_COPY_IN_THE_WAY", `Proxmox is removing replication job ${job.id}`, {
@@ -43,7 +42,7 @@ export function assertOnlyReplicas(facts: ReplicaFacts, sync: InitialSync): void
           `if the guest left ${target.name} because that node failed, save the changes: tailmox failover ${target.name}. ` +
             (common ? "" : `If ${JUST_DELETED}. `) +
             `Otherwise, unless pvesr status shows a running job, set the volume aside on ${target.name}: ` +
-            `zfs rename ${dataset} ${dirname(dataset)}/kept-${basename(dataset)}${orRollBack}`,
+            `zfs rename ${dataset} ${asideName(dataset)}${orRollBack}`,
       },
     );
   });
@@ -55,17 +54,17 @@ export function assertOnlyReplicas(facts: ReplicaFacts, sync: InitialSync): void
  * that is not provably its replica, because a job also deletes the volumes that an earlier job with its ID has left
  * (docs/facts/zfs.md#what-proxmox-can-build-on).
  */
-export function assertNoLeftovers({ guest, target, disks, onTarget }: ReplicaFacts): void {
+export function assertNoLeftovers({ guest, target, disks, onTarget }: ZfsReplica): void {
   // Proxmox generates a cloud-init drive at every start.
-  const ofGuest = new RegExp(`/(?:vm|subvol|base|basevol)-${guest.id}-(?!cloudinit$)[^/]+$`);
+  const ofGuest = (name: string) => guestOfDisk(name) === guest.id && !isCloudInitName(name);
   const isReplica = ({ volume, replica }: Disk) =>
     replica && commonSnapshot(volume, replica) && isUnchangedReplica(volume, replica, () => false);
   const names = [...onTarget.keys()].filter(
-    (name) => ofGuest.test(name) && !disks.some((disk) => disk.dataset === name && isReplica(disk)),
+    (name) => ofGuest(name) && !disks.some((disk) => disk.dataset === name && isReplica(disk)),
   );
   if (names.length === 0) return;
   const renames = names.map((name) => {
-    let aside = `${dirname(name)}/kept-${basename(name)}`;
+    let aside = asideName(name);
     while (onTarget.has(aside)) aside += "-2";
     return `zfs rename ${name} ${aside}`;
   });
@@ -86,31 +85,13 @@ export function assertNoLeftovers({ guest, target, disks, onTarget }: ReplicaFac
 const JUST_DELETED =
   "a guest with this VMID has just been deleted, wait a minute while tailmox saves its replica";
 
-/** tailmox has yet to deal with a volume that has a pin. One that is renamed by hand could not be restored. */
+/** tailmox has yet to deal with a volume that has a barrier. One that is renamed by hand could not be restored. */
 function waitAdvice(target: string, volumes: readonly Dataset[]): string | undefined {
-  if (!volumes.some(({ snapshots }) => snapshots.some(isHeldPin))) return undefined;
+  if (!volumes.some(({ snapshots }) => snapshots.some(isHeldBarrier))) return undefined;
   return `wait while tailmox saves that data, and do not rename it. If that takes more than a minute, tailmox doctor shows what the hold on ${target} is waiting for`;
 }
 
-/** Throws E_COPY_STORAGE if the replica would have only data disks, or only the tiny disk of the firmware. */
-export function assertHasSystemDisk({
-  guest: { title, missingSystemDisk: slot, leftOut },
-}: Pick<ReplicaFacts, "guest">): void {
-  if (slot === undefined) return;
-  throw new UserError(
-    "E_COPY_STORAGE",
-    `${title} could not start from its replica, because its system disk ${slot} is not replicated`,
-    {
-      likely: `Proxmox does not replicate ${leftOut.join(", ")}`,
-      fix:
-        `put ${slot} on ZFS, and clear "Skip replication" (replicate=0) in its options. ` +
-        "To replicate only the other disks, add --accept-risk no-system-disk",
-    },
-  );
-}
-
-/** The templates of a linked clone that the target lacks. Throws E_COPY_STORAGE for a clone of anything else. */
-export function missingTemplates(facts: ReplicaFacts): string[] {
+export function missingTemplates(facts: ZfsReplica): string[] {
   const errors: UserError[] = [];
   const templates = facts.disks.flatMap(({ dataset, volume: { origin } }) => {
     if (origin === undefined || isOnBoth(facts, origin)) return [];
@@ -132,8 +113,8 @@ export function missingTemplates(facts: ReplicaFacts): string[] {
  * Throws E_COPY_STORAGE unless encrypted disks stay encrypted. A replica takes its encryption from the target's
  * storage.
  */
-export async function assertStaysEncrypted({ source, target, disks, onTarget }: ReplicaFacts): Promise<void> {
-  const encrypted = disks.filter(({ volume }) => volume.key !== undefined);
+export async function assertStaysEncrypted({ source, target, disks, onTarget }: ZfsReplica): Promise<void> {
+  const encrypted = disks.filter(({ isEncrypted }) => isEncrypted);
   const errors: UserError[] = [];
   for (const { dataset } of encrypted) {
     const pool = dirname(dataset);
@@ -156,23 +137,4 @@ export async function assertStaysEncrypted({ source, target, disks, onTarget }: 
     );
   }
   throwAll(errors);
-}
-
-/** What a new snapshot needs on the source. A volume without thin provisioning reserves its written data again. */
-export function snapshotNeeds(disks: readonly Pick<Disk, "dataset" | "volume">[]): SpaceNeed[] {
-  return disks.map(({ dataset, volume }) => ({ dataset, bytes: Math.min(volume.reserved, volume.written) }));
-}
-
-/** Throws E_COPY_ROOM unless the common target of these guests has space for all of them together. */
-export function assertTargetCapacity(target: string, guests: readonly ReplicaFacts[]): void {
-  const needs = guests.flatMap(targetNeeds);
-  assertCapacity(target, new Map(guests.flatMap(({ onTarget }) => [...onTarget])), needs);
-}
-
-/** A volume without thin provisioning reserves its whole size, in addition to its snapshots. */
-export function targetNeeds({ disks }: ReplicaFacts): SpaceNeed[] {
-  return disks.map((disk) => ({
-    dataset: disk.dataset,
-    bytes: missingBytes(disk) + Math.max(0, disk.volume.reserved - (disk.replica?.reserved ?? 0)),
-  }));
 }

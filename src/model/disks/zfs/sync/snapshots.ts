@@ -1,12 +1,7 @@
 import { clock } from "../../../../host/clock.ts";
 import type { PveNode } from "../../../../pve/nodes.ts";
-import {
-  commonSnapshot,
-  missingStreams,
-  type Stream,
-  writtenSince,
-} from "../../../../storage/zfs/compare.ts";
-import type { Snapshot } from "../../../../storage/zfs/datasets.ts";
+import { missingStreams, type Stream } from "../../../../storage/zfs/compare.ts";
+import type { Dataset, Snapshot } from "../../../../storage/zfs/datasets.ts";
 import {
   initialSyncPrefix,
   isOfRestore,
@@ -14,10 +9,10 @@ import {
   parseJobSnapshot,
 } from "../../../../storage/zfs/names.ts";
 import type { InitialSync } from "../../../records/initial-syncs.ts";
-import type { Disk, ReplicaFacts } from "./facts.ts";
+import type { Disk, ZfsReplica } from "./facts.ts";
 
 /** The snapshots that the initial sync has taken of a disk, including one that was already renamed for the job. */
-export function ownSnapshots({ target, job }: ReplicaFacts, { volume }: Disk): Snapshot[] {
+export function ownSnapshots({ target, job }: ZfsReplica, { volume }: Disk): Snapshot[] {
   return volume.snapshots.filter(
     ({ name }) => name.startsWith(initialSyncPrefix(target.name)) || (job && name === jobSnapshot(job.id, 0)),
   );
@@ -27,7 +22,7 @@ export function ownSnapshots({ target, job }: ReplicaFacts, { volume }: Disk): S
  * The streams that a replica lacks. Only the guest's snapshots, its restore points and our own are sent, because those of
  * other programs are short-lived, and might be gone before they have arrived.
  */
-export function streamsOf(facts: ReplicaFacts, disk: Disk): Stream[] {
+export function streamsOf(facts: ZfsReplica, disk: Disk): Stream[] {
   const own = ownSnapshots(facts, disk);
   return missingStreams(
     disk.volume,
@@ -36,20 +31,8 @@ export function streamsOf(facts: ReplicaFacts, disk: Disk): Stream[] {
   );
 }
 
-export function bytesOf(streams: readonly Stream[]): number {
-  return streams.reduce((sum, { bytes }) => sum + bytes, 0);
-}
-
-/** Estimates how much the replicas of these disks lack, including what is not yet in a snapshot. */
-export function missingBytes(...disks: readonly Disk[]): number {
-  return disks.reduce((sum, { volume, replica }) => {
-    const arrived = replica?.snapshots.length === 0 ? replica.written : 0;
-    return sum + Math.max(0, writtenSince(volume, commonSnapshot(volume, replica)) - arrived);
-  }, 0);
-}
-
 /** It gets no hold, which would keep Proxmox from freeing the disk. The sync recovers from the loss of any snapshot. */
-export async function takeSnapshot({ source, target }: ReplicaFacts, { dataset }: Disk): Promise<void> {
+export async function takeSnapshot({ source, target }: ZfsReplica, { dataset }: Disk): Promise<void> {
   await source.zfs.snapshot(`${dataset}@${initialSyncPrefix(target.name)}${clock.now()}__`);
 }
 
@@ -73,10 +56,20 @@ export async function dropSnapshots(
  * Recognises the snapshots on the target that this initial sync has sent, and those that a run of its job has sent since
  * it was requested. A failed run leaves its snapshot on the target only.
  */
-export function wasSent({ job }: ReplicaFacts, sync: InitialSync): (snapshot: Snapshot) => boolean {
+export function wasSent({ job }: ZfsReplica, sync: InitialSync): (snapshot: Snapshot) => boolean {
   return ({ guid, name }) => {
     const run = parseJobSnapshot(name);
     const isOfLaterRun = run !== undefined && run.job === job?.id && run.time * 1000 >= sync.askedMs;
     return sync.sent.includes(guid) || isOfLaterRun;
   };
+}
+
+/** Earlier releases held the snapshots of an initial sync, which keeps a migration from freeing the disks. */
+export function releaseSyncHolds(
+  { zfs }: PveNode,
+  { name, snapshots }: Dataset,
+  target: string,
+): Promise<void> {
+  const own = snapshots.filter((one) => one.name.startsWith(initialSyncPrefix(target)));
+  return zfs.releaseHeld(name, own);
 }

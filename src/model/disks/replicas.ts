@@ -1,0 +1,130 @@
+/** The part of a driver that creates, updates and removes replicas. The queue, the plans and the consent are the feature's. */
+
+import type { Host } from "../../host/host.ts";
+import type { Step } from "../../host/step.ts";
+import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import type { ReplicaId, ReplicationJob } from "../../pve/replication/jobs.ts";
+import type { JobSettings } from "../../pve/replication/replication.ts";
+import type { Usages } from "../../storage/pool.ts";
+import type { Cluster } from "../cluster.ts";
+import type { InitialSync } from "../records/initial-syncs.ts";
+import type { SpaceNeed } from "../storages/space.ts";
+import type { ReplicatedGuest, ReplicatedVolume } from "./replicated-guest.ts";
+import type { Volume } from "./volume.ts";
+
+export interface ReplicaDriver {
+  /** Throws E_COPY_GUEST or E_COPY_STORAGE if the guest cannot be replicated there, and what `cluster.node` throws. */
+  readReplica(cluster: Cluster, config: ClusterConfig, id: ReplicaId): Promise<Replica>;
+  /** The same for many guests that have no job yet. It reads `volumes` once on each node. */
+  replicaReader(cluster: Cluster, source: PveNode, volumes: readonly string[]): ReplicaReader;
+  /** Takes one step of an initial sync, and records its progress in `sync`. After "ended", a job has taken over. */
+  advanceSync(
+    cluster: Cluster,
+    sync: InitialSync,
+    control: SyncControl,
+  ): Promise<"advanced" | "waiting" | "ended">;
+  /** Deletes what an initial sync has left on any node. Returns false if it has to be called again later. */
+  discardSync(cluster: Cluster, sync: InitialSync, extent: Discarded): Promise<boolean>;
+  /** Runs a job to its end. Throws E_COPY_FAILED. */
+  sync(cluster: Cluster, source: Host, job: string): Promise<void>;
+  /** Makes an enabled job due, without waiting for its run. */
+  syncSoon(cluster: Cluster, job: ReplicationJob, when?: "if it has failed"): Promise<void>;
+  /** The steps that change a job's schedule or rate. */
+  settingsSteps(cluster: Cluster, replica: ReplicaFacts, settings: JobSettings): Step[];
+  /** Deletes the job, and waits for a run that is under way. The replica stays. */
+  stopSyncing(cluster: Cluster, removal: Removal, job: ReplicationJob | undefined): Promise<void>;
+  /** `all` has the volumes of all removals. Throws E_COPY_IN_THE_WAY if anything else depends on the replica. */
+  planRemoval(
+    cluster: Cluster,
+    removal: Removal,
+    target: PveNode,
+    all: readonly string[],
+  ): Promise<RemovalPlan>;
+  /** Lets the replicas on `nodes` follow a volume that `home` has renamed for another VMID. */
+  renumber(home: PveNode, nodes: readonly PveNode[], old: string, renamed: string): Promise<void>;
+}
+
+export type ReplicaReader = (guest: ReplicatedGuest, target: string) => Promise<Replica>;
+
+/** A guest, and what another node has of it. */
+export interface ReplicaFacts {
+  readonly guest: ReplicatedGuest;
+  readonly source: PveNode;
+  readonly target: PveNode;
+  readonly job: ReplicationJob | undefined;
+  /** When the job's last good run began, in seconds since 1970. It is 0 if there was none. */
+  readonly lastSync: number;
+  /** The disks that need an initial sync, because the two nodes do not share the snapshot of that run. */
+  readonly disks: readonly UnsyncedDisk[];
+  readonly onSource: Usages;
+  readonly onTarget: Usages;
+}
+
+export interface UnsyncedDisk extends ReplicatedVolume {
+  /** An estimate of how much the target lacks. */
+  readonly missingBytes: number;
+  readonly isEncrypted: boolean;
+}
+
+export interface Replica extends ReplicaFacts {
+  /** What the next sync has to send of each of the guest's volumes. */
+  readonly unsent: readonly SpaceNeed[];
+  /** The templates of a linked clone that the target lacks. Throws E_COPY_STORAGE for a clone of anything else. */
+  missingTemplates(): string[];
+  /** Throws E_COPY_IN_THE_WAY if the sync could overwrite data, and E_COPY_STORAGE if it would decrypt a disk. */
+  assertSafe(sync: InitialSync): Promise<void>;
+  /** Takes the snapshots for a seed disk. The replica has to be read again afterwards. */
+  beginSeed(): Promise<void>;
+  /** The streams that the target lacks, in order for each disk. */
+  seedStreams(): SeedStream[][];
+  /** Makes the source's disks the replica, after the guest has been reassigned to the target. */
+  reverse(): Promise<void>;
+}
+
+export interface SeedStream {
+  readonly guid: string;
+  readonly bytes: number;
+  read(): AsyncIterable<Uint8Array>;
+  write(input: AsyncIterable<Uint8Array>): Promise<void>;
+}
+
+export interface SyncControl {
+  /** This is called in each step once the guest has a job. */
+  onJob(): Promise<void>;
+  /** Stores the sync's entry, and says whether the step may go ahead. */
+  commit(): Promise<boolean>;
+  /** This is asked regularly during a transfer. */
+  mustStop(): Promise<boolean>;
+}
+
+/** Only some of a sync's volumes, or all of it, including what a migration has taken along to another node. */
+export type Discarded = { readonly only: readonly string[] } | { readonly movedTo: string | undefined };
+
+/** Everything that exists for the replication of one guest to one node. */
+export interface Removal extends ReplicaId {
+  readonly source: PveNode;
+  readonly queued: InitialSync | undefined;
+  readonly job: string | undefined;
+  readonly keep: boolean;
+  readonly datasets: readonly string[];
+}
+
+export interface RemovalPlan {
+  /** The volumes on the target that are provably replicas. */
+  readonly replicas: readonly Pick<Volume, "name" | "used" | "origin">[];
+  /** Those that stay, because they may have data of their own. */
+  readonly others: readonly string[];
+  readonly isEmpty: boolean;
+  /** Checks the replicas again and deletes them. Returns the volumes that stay. */
+  apply(): Promise<string[]>;
+}
+
+export const UNDO_SYNC = "tailmox replicate --remove (deletes the replica)";
+
+export function union(some: readonly string[], more: readonly string[]): string[] {
+  return [...new Set([...some, ...more])];
+}
+
+export function bytesOf(streams: readonly Pick<SeedStream, "bytes">[]): number {
+  return streams.reduce((sum, { bytes }) => sum + bytes, 0);
+}

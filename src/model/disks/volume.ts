@@ -1,0 +1,61 @@
+import type { Reader } from "../../host/host.ts";
+import type { PveNode } from "../../pve/nodes.ts";
+import type { SavedDisk } from "../records/failovers.ts";
+
+/** What the features see of a volume on one node. */
+export interface Volume {
+  readonly name: string;
+  readonly used: number;
+  /** The size that the guest sees. It is 0 if there is no limit. */
+  readonly size?: number;
+  /** The snapshot of which it is a clone, and the time of the sync that took that snapshot, or 0. */
+  readonly origin: string | undefined;
+  readonly originMs: number;
+  /** They begin with the oldest. A snapshot keeps its GUID and its time, in seconds since 1970, when it is sent. */
+  readonly snapshots: readonly { readonly name: string; readonly guid: string; readonly created?: number }[];
+  /** The names of the syncs whose state it still has, including those of an initial sync. */
+  readonly syncs: readonly string[];
+  /** The start of the newest run of a job that has reached it, or 0, and that job's ID. */
+  readonly syncedMs: number;
+  readonly lastJob: string | undefined;
+  /** Like `syncedMs`, but without such a run it is the time of its newest snapshot. */
+  readonly dataMs: number;
+  /** Whether replication may have brought it to this node. */
+  readonly isReceived: boolean;
+  /** Whether anything was written to it since its last sync. */
+  readonly wasWritten: boolean;
+  /** See `protect`. */
+  readonly isProtected: boolean;
+}
+
+/** A guest's volume that can be compared with the `original` of the same name on the guest's present node. */
+export interface ComparableVolume extends Volume {
+  /** Whether it is a replica of that volume, or the beginning of one. */
+  isReplicaOf(original: Volume, home: PveNode): Promise<boolean>;
+  /** Whether a sync could overwrite anything. This is quick, and errs towards yes. */
+  isAheadOf(original: Volume): boolean;
+  /** Whether its content has really changed since its last sync. */
+  hasOwnChanges(): Promise<boolean>;
+}
+
+/** Where to look for one guest's volumes. `pools` must be available, and `otherPools` are searched if the node has them. */
+export interface Scope {
+  readonly guest: string;
+  readonly pools?: readonly string[];
+  readonly otherPools?: readonly string[] | undefined;
+}
+
+/** Where to look for the data that one record has saved. */
+export type SavedScope = Scope & { readonly takenMs: number };
+
+export interface VolumeReader {
+  /** The names of those of the pools that the node has, and of all volumes in them. This is cheap. */
+  names(node: PveNode, pools: readonly string[]): Promise<string[]>;
+  /** Those of the volumes that exist, and an entry for each of their pools that does. */
+  read(node: Reader, names: readonly string[]): Promise<ReadonlyMap<string, Volume>>;
+  /** Finds the volumes by name, because the configuration may no longer list them all. Throws E_TAKEOVER without a pool. */
+  volumesOf(node: PveNode, scope: Scope): Promise<ReadonlyMap<string, ComparableVolume>>;
+  listSaved(nodes: readonly PveNode[], record: SavedScope): Promise<SavedDisk[]>;
+  /** Returns a wrapper for nodes, with which each of them lists a pool's names only once. */
+  listingOnce(): (node: PveNode) => PveNode;
+}

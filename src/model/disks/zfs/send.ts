@@ -1,0 +1,135 @@
+/** The one way in which a snapshot travels between two nodes, apart from Proxmox's own jobs. */
+
+import { UserError } from "../../../errors.ts";
+import { longTime, size } from "../../../format.ts";
+import { clock } from "../../../host/clock.ts";
+import type { PveNode } from "../../../pve/nodes.ts";
+import { paced, type Transfers } from "../../../storage/pipe.ts";
+import { unlessOutOfSpace } from "../../../storage/pool.ts";
+import { poolOf } from "../../../storage/volume-names.ts";
+import type { Stream } from "../../../storage/zfs/compare.ts";
+import type { Dataset } from "../../../storage/zfs/datasets.ts";
+import type { Zfs } from "../../../storage/zfs/zfs.ts";
+import { findShortage, freeUpAdvice } from "../../storages/space.ts";
+
+interface Transfer {
+  readonly from: PveNode;
+  readonly to: PveNode;
+  /** The dataset that receives the stream. */
+  readonly name: string;
+  readonly stream: Stream;
+  readonly limitMbit: number | undefined;
+  readonly pace?: Transfers["pace"];
+}
+
+interface Options {
+  /** The receiving dataset, as it was read after its last receiver had ended. */
+  readonly partial: Dataset | undefined;
+  readonly undo: string;
+  readonly properties: Readonly<Record<string, string>>;
+  mayBegin(bytes: number): boolean;
+  onProgress?(sentBytes: number, leftBytes: number, elapsedMs: number): void;
+  /** This is asked every 30 s. A stream that is stopped resumes with the next call. */
+  mustStop(elapsedMs: number): Promise<boolean>;
+}
+
+/** This is long because `zfs send` prints nothing while it walks over blocks that have not changed. */
+const STALL_MS = 30 * 60_000;
+
+/** Sends one stream, or the rest of it. Throws E_MEMBER_UNREACHED, E_COPY_FAILED, and what the callbacks throw. */
+export async function sendStream(
+  { from, to, name, stream, limitMbit, pace }: Transfer,
+  { partial, undo, properties, mayBegin, onProgress, mustStop }: Options,
+): Promise<void> {
+  const rest = await from.zfs.remainder(stream, partial?.token);
+  if (!rest) return to.zfs.discardPartial(partial);
+  if (!mayBegin(rest.bytes)) return;
+  const startedMs = clock.monotonic();
+  let [sentBytes, progressMs] = [0, startedMs];
+  const onBytes = (count: number) => {
+    sentBytes += count;
+    progressMs = clock.monotonic();
+    onProgress?.(sentBytes, Math.max(0, rest.bytes - sentBytes), progressMs - startedMs);
+  };
+  const stop = new AbortController();
+  let checking: Promise<unknown> | undefined;
+  const stopChecking = clock.every(30_000, () => {
+    if (clock.monotonic() - progressMs > STALL_MS) stop.abort(stalled(name));
+    checking ??= mustStop(clock.monotonic() - startedMs)
+      .then((isDue) => isDue && stop.abort())
+      .catch((error: unknown) => stop.abort(error))
+      .finally(() => {
+        checking = undefined;
+      });
+  });
+  const { signal } = stop;
+  const what = `${partial?.token === undefined ? "receive" : "resume"} ${name === stream.dataset ? stream.snapshot : name}`;
+  try {
+    const input = paced(from.zfs.send(rest, signal), limitMbit, onBytes, pace);
+    await to.zfs.receive(name, input, { what, undo, properties, signal });
+  } catch (error) {
+    if (!signal.aborted) throw error;
+    if (signal.reason instanceof UserError) throw signal.reason;
+  } finally {
+    stopChecking();
+    // `mustStop` may change what the caller is about to continue with.
+    await checking;
+  }
+}
+
+function stalled(dataset: string): UserError {
+  return new UserError("E_COPY_FAILED", `no data of ${dataset} has been sent for ${longTime(STALL_MS)}`, {
+    likely: "a ZFS pool is not responding",
+    fix: "on both nodes: zpool status",
+  });
+}
+
+interface SavedTransfer extends Transfer {
+  /** For the first stream, the snapshot of which the receiving dataset becomes a clone. */
+  readonly origin: string | undefined;
+}
+
+/** A stream of saved data pauses after this time, so that its caller can look at the rest of its work. */
+const STREAM_MS = 30 * 60_000;
+
+/** Sends saved data. Throws E_COPY_ROOM if it does not fit. */
+export async function sendSaved(transfer: SavedTransfer): Promise<void> {
+  const { to, name } = transfer;
+  const likely = await sendIfItFits(transfer);
+  if (likely === undefined) return;
+  const fix = freeUpAdvice(to.name, poolOf(name));
+  throw new UserError("E_COPY_ROOM", `${name} does not fit on ${to.name}`, { likely, fix });
+}
+
+/** Like `sendSaved`, but returns what was lacking. */
+export async function sendIfItFits(transfer: SavedTransfer): Promise<string | undefined> {
+  const { to, name, origin } = transfer;
+  await to.zfs.endReceiver(name);
+  const datasets = await to.zfs.selected([name]);
+  const partial = datasets.get(name);
+  let amount = size(transfer.stream.bytes);
+  let lack: string | undefined;
+  await sendStream(transfer, {
+    partial,
+    undo: "tailmox failover --unreplicated",
+    properties: { ...(partial?.token === undefined && origin !== undefined && { origin }), readonly: "on" },
+    mayBegin(bytes) {
+      const shortage = findShortage(datasets, [{ dataset: name, bytes }]);
+      amount = size(bytes);
+      if (shortage)
+        lack = `${shortage.parent} on ${to.name} lacked ${size(shortage.missing)} for ${amount} of changes and a safety margin`;
+      return !shortage;
+    },
+    mustStop: async (elapsedMs) => elapsedMs >= STREAM_MS,
+  }).catch((error: unknown) => {
+    unlessOutOfSpace(error);
+    lack = `${to.name} ran out of space while it received ${amount}`;
+  });
+  return lack;
+}
+
+/** Ends the receiver of a dataset, and discards the stream that it has partly received. */
+export async function abortReceive(zfs: Zfs, name: string): Promise<void> {
+  await zfs.endReceiver(name);
+  await zfs.discardPartial((await zfs.selected([name])).get(name));
+}

@@ -1,0 +1,141 @@
+/** How much space has to stay free in a pool, and what the owner is told when it does not. */
+
+import { dirname } from "node:path/posix";
+import { UserError } from "../../errors.ts";
+import { size } from "../../format.ts";
+import { type PoolSpace, SNAPSHOT_BYTES, type Usages } from "../../storage/pool.ts";
+import { poolOf } from "../../storage/volume-names.ts";
+
+/** The additional space that a dataset is going to take. */
+export interface SpaceNeed {
+  readonly dataset: string;
+  readonly bytes: number;
+}
+
+/** What a new snapshot of these volumes needs. One without thin provisioning reserves its written data again. */
+export function snapshotNeeds(usages: Usages, volumes: readonly { readonly dataset: string }[]): SpaceNeed[] {
+  return volumes.map(({ dataset }) => {
+    const { reserved = 0, written = 0 } = usages.get(dataset) ?? {};
+    return { dataset, bytes: Math.min(reserved, written) };
+  });
+}
+
+/** Throws E_COPY_ROOM if `findShortage` finds one. */
+export function assertCapacity(
+  node: string,
+  usages: Usages,
+  needs: readonly SpaceNeed[],
+  marginBytes?: number,
+): void {
+  const shortage = findShortage(usages, needs, marginBytes);
+  if (!shortage) return;
+  const { parent, available, missing } = shortage;
+  throw new UserError(
+    "E_COPY_ROOM",
+    `${parent} on ${node} has ${size(available)} free, but ${size(available + missing)} is needed`,
+    {
+      likely:
+        "that figure includes a safety margin, and the space reserved by disks without thin provisioning",
+      fix: freeUpAdvice(node, poolOf(parent), missing),
+    },
+  );
+}
+
+/**
+ * Finds a storage's dataset that lacks space for these needs and a margin. By default, 5 % or 10 GB must stay free,
+ * because a full pool stops its guests.
+ */
+export function findShortage(usages: Usages, needs: readonly SpaceNeed[], marginBytes?: number) {
+  for (const parent of new Set(needs.map(({ dataset }) => dirname(dataset)))) {
+    const { used = 0, available = 0 } = usages.get(parent) ?? {};
+    const margin = marginBytes ?? Math.min(10e9, 0.05 * (used + available));
+    const missing = neededIn(parent, needs) + margin - available;
+    if (missing > 0) return { parent, available, missing };
+  }
+  return undefined;
+}
+
+/** All storages in one pool share its free space. */
+function neededIn(parent: string, needs: readonly SpaceNeed[]): number {
+  return needs.reduce((sum, { dataset, bytes }) => sum + (poolOf(dataset) === poolOf(parent) ? bytes : 0), 0);
+}
+
+/** `bytes` is a lower limit, because ZFS does not show by how much a pool is overfull. */
+export function freeUpAdvice(node: string, pool = "", bytes?: number): string {
+  const amount = bytes === undefined ? "" : `, at least ${size(bytes)}`;
+  return `free up space on ${node}${amount}. To see what uses it, run there: tailmox doctor --space; zfs list -o space${pool && ` -r ${pool}`}`;
+}
+
+/**
+ * - "full": ZFS may refuse even a snapshot.
+ * - "exhausted": a guest would start, but might use up the rest at once.
+ * - "low": less than 10 % is free.
+ * - "filling": less than 20 % is free.
+ *
+ * The absolute limits keep a large pool from being reported while it has space for months.
+ */
+export function fillOf({
+  freeBytes,
+  totalBytes,
+}: PoolSpace): "full" | "exhausted" | "low" | "filling" | "ok" {
+  if (freeBytes < SNAPSHOT_BYTES) return "full";
+  if (freeBytes < Math.min(1e9, 0.01 * totalBytes)) return "exhausted";
+  if (freeBytes < reserveOf(totalBytes, "low")) return "low";
+  return freeBytes < reserveOf(totalBytes, "filling") ? "filling" : "ok";
+}
+
+/** The free space below which a pool has that fill level. */
+function reserveOf(totalBytes: number, level: FillLimit): number {
+  return level === "low" ? Math.min(500e9, 0.1 * totalBytes) : Math.min(1e12, 0.2 * totalBytes);
+}
+
+export function hasQuota({ name }: PoolSpace): boolean {
+  return name.includes("/");
+}
+
+/** Such as "the ZFS pool rpool on pve2 has only 30 GB free (3 %)". */
+export function describeSpace(node: string, space: PoolSpace): string {
+  const { name, freeBytes, totalBytes } = space;
+  const isQuota = hasQuota(space);
+  const subject = `the ZFS ${isQuota ? "dataset" : "pool"} ${name} on ${node}`;
+  if (fillOf(space) === "full") return `${subject} ${isQuota ? "has reached its quota" : "is full"}`;
+  const percent = Math.floor((100 * freeBytes) / totalBytes) || "under 1";
+  return `${subject} has only ${size(freeBytes)} ${isQuota ? "of its quota " : ""}free (${percent} %)`;
+}
+
+/** The fill level that automatic replication must not reach. It leaves more free than a command, because nobody sees its plan. */
+export type FillLimit = "filling" | "low";
+
+/** What would stay free in a storage's dataset. */
+export function roomAfter(parent: string, usages: Usages, needs: readonly SpaceNeed[], limit: FillLimit) {
+  const { used = 0, available = 0 } = usages.get(parent) ?? {};
+  const pool = usages.get(poolOf(parent));
+  // Without a quota, the findings about space go by the size of the whole pool.
+  const total = pool && pool.available <= 1.05 * available ? pool.used + pool.available : used + available;
+  const left = available - neededIn(parent, needs);
+  return { left, isEnough: left >= reserveOf(total, limit) };
+}
+
+/** Throws E_COPY_ROOM if a guest's `own` snapshots would take too much. Those of thin disks take nothing, and always pass. */
+export function assertSourceRoom(
+  node: string,
+  usages: Usages,
+  own: readonly SpaceNeed[],
+  others: readonly SpaceNeed[],
+  limit: FillLimit,
+): void {
+  const lacking = own.filter(
+    ({ dataset, bytes }) =>
+      bytes > 0 && !roomAfter(dirname(dataset), usages, [...own, ...others], limit).isEnough,
+  );
+  if (lacking.length > 0) throw sourceIsFull(node, lacking);
+}
+
+export function sourceIsFull(node: string, needs: readonly SpaceNeed[]): UserError {
+  const thick = needs.flatMap(({ dataset, bytes }) => (bytes > 0 ? dataset : [])).join(" ");
+  const makeThin = `make the disks thin, after which a full pool can stop the guest. On ${node}: zfs set refreservation=none ${thick}. Or `;
+  return new UserError("E_COPY_ROOM", `${node} has too little free space for the snapshots of replication`, {
+    likely: "a disk without thin provisioning reserves its data again for a snapshot",
+    fix: (thick && makeThin) + freeUpAdvice(node),
+  });
+}
