@@ -101,7 +101,7 @@ async function areFailoversWaiting(cluster: Cluster): Promise<boolean> {
   return !(await mayHaveChild(here, FAILOVER_SERVICE.unit, "zfs.*(send|recv|receive)"));
 }
 
-/** The service counts an attempt before it begins, but a node of an earlier release may drop that count. */
+/** The service counts an attempt before it begins. */
 function mayBeStarting(failover: Failover): boolean {
-  return willBeStarted(failover) && (dueStart(failover)?.attempts ?? failover.backup) !== undefined;
+  return willBeStarted(failover) && dueStart(failover)?.attempts !== undefined;
 }

@@ -152,7 +152,7 @@ function overdue({ nextTests, testQueue }: ScheduledTests): Finding[] {
       ...DANGER,
       id: "test-failover-overdue",
       what: "the scheduled test failover is more than a day overdue",
-      why: "Tests wait during an outage, a failover, an upgrade or a command, and do not run on a node with an older tailmox.",
+      why: "Tests wait during an outage, a failover, an upgrade or a command.",
       fix: `resolve the other findings of tailmox doctor, and update tailmox on all nodes. Otherwise, on ${nodes.join(" and ") || "each node"}: journalctl -u ${TEST_UNIT} -n 30`,
     },
   ];

@@ -131,8 +131,8 @@ export async function programSteps(host: Host): Promise<Step[]> {
 }
 
 /** The version of tailmox on a host, or undefined if it has none that runs. */
-export async function versionThere(host: Reader): Promise<string | undefined> {
-  const { stdout } = await host.run([PROGRAM, "--version"], { timeoutMs: 20_000 });
+export async function versionThere(host: Reader, timeoutMs = 20_000): Promise<string | undefined> {
+  const { stdout } = await host.run([PROGRAM, "--version"], { timeoutMs });
   return /^tailmox (\d+\.\d+\.\d+(?:-[\w.]{1,40})?)$/.exec(stdout.trim())?.[1];
 }
 

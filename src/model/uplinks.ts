@@ -30,7 +30,6 @@ export const uplinksJson = z.object({
   ways: z.array(way).max(4096),
   /** Proxmox's `migration` setting before `apply` changed it, or "" for none. It is absent if it was not changed. */
   migration: z.string().max(200).optional(),
-  // Older releases drop the following fields when they rewrite the file.
   /**
    * What tailmox has measured by itself. It is apart from `ways`, which every release turns into limits. A join's brief
    * measurement is only a lower bound, whereas a reliable one was taken at full length on an idle, direct path.

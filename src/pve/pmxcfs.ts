@@ -29,7 +29,7 @@ export async function readGivenUp(
 ): Promise<boolean> {
   if (hasFailedToWrite(await readPmxcfsJournal(reader))) return true;
   if (id === undefined) return false;
-  const read = () => reader.run(["corosync-cpgtool"], { timeoutMs: 6_000 });
+  const read = () => reader.run(GROUP_QUERY, { timeoutMs: 6_000 });
   return !(await waitFor(waitMs, 1_000, async () => !hasLeftGroup((await read()).stdout, id)));
 }
 
@@ -46,6 +46,8 @@ export function describeGivenUp(name: string) {
     fix: `on ${name}, free up disk space (df -h /var/lib) and run systemctl restart pve-cluster`,
   };
 }
+
+export const GROUP_QUERY = ["corosync-cpgtool"] as const;
 
 /** Returns the node IDs in a process group of pmxcfs, from the output of `corosync-cpgtool`. */
 export function parseGroup(text: string, name = "pve_dcdb_v1"): number[] {

@@ -64,27 +64,16 @@ function reinstall(name: string): NonNullable<Finding["repair"]> {
 }
 
 function missingCopies({ members }: InspectedCluster): Finding[] {
-  return members.flatMap(({ name, protection }): Finding[] => {
-    if (!protection?.isRunning || protection.copyErrors === "") return [];
-    const about = {
+  return members
+    .filter(({ protection }) => protection?.isRunning && protection.copyErrors !== "")
+    .map(({ name, protection }) => ({
       id: "changes-unprotected",
+      level: "danger",
       members: [name],
+      what: `${name} cannot keep a copy of /etc/pve: ${protection?.copyErrors}`,
       why: `If the other side's /etc/pve wins after a split, the changes that were made on ${name} meanwhile are lost.`,
-    } as const;
-    if (protection.copyErrors === undefined) {
-      const what = `${PROTECT_UNIT} on ${name} is from an earlier release, and keeps no copies of /etc/pve`;
-      return [{ ...about, level: "advice", what, fix: "tailmox doctor --fix", repair: reinstall(name) }];
-    }
-    const what = `${name} cannot keep a copy of /etc/pve: ${protection.copyErrors}`;
-    return [
-      {
-        ...about,
-        level: "danger",
-        what,
-        fix: `on ${name}, check df /var/lib/tailmox /run; the copy is retried every 2 s`,
-      },
-    ];
-  });
+      fix: `on ${name}, check df /var/lib/tailmox /run; the copy is retried every 2 s`,
+    }));
 }
 
 function discardedChanges({ members }: InspectedCluster): Finding[] {

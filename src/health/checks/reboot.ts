@@ -78,15 +78,12 @@ function routerGuests(facts: InspectedCluster): Finding[] {
 
 /** The setting alone is not enough: the node must have applied it, and found that its Proxmox fits. */
 function whyWaiting(node: InspectedNode, mode: StartMode | undefined, guest: GuestSetup): StartObstacle[] {
-  const { name, bootNeeds, applied, isPartial } = node;
+  const { name, bootNeeds, applied } = node;
   const masked = [GUESTS_UNIT, START_UNIT].find((unit) => reportsMask(name, applied?.parts ?? [], unit));
   if (masked)
     return [{ why: `${masked} is masked`, fix: `systemctl unmask ${masked}; tailmox config apply` }];
-  const fix = "update tailmox";
   if (applied?.parts.some(({ problems }) => problems.some(({ id }) => id === UNFIT_PROBLEM)))
-    return [{ why: `the tailmox on ${name} does not fit its Proxmox`, fix }];
-  if (bootNeeds?.hasStartUnit === undefined && !isPartial)
-    return [{ why: `${name} has an earlier release of tailmox`, fix }];
+    return [{ why: `the tailmox on ${name} does not fit its Proxmox`, fix: "update tailmox" }];
   const obstacles = whyNotCovered(mode, guest);
   if (obstacles.length > 0 || bootNeeds?.hasStartUnit !== false) return obstacles;
   return [{ why: `${START_UNIT} is not enabled on ${name}`, fix: "tailmox config apply" }];

@@ -1,11 +1,13 @@
 /** Reports where a node does not match the cluster's settings or its release (src/settings/apply.ts). */
 
+import { versionThere } from "../../host/program.ts";
 import type { Inspection } from "../../model/inspection/inspect.ts";
 import type { InspectedCluster } from "../../model/inspection/inspected.ts";
 import { maskProblem } from "../../model/parts/masks.ts";
-import { applyOn, compareOn, type NodeReport, resultOfReports } from "../../model/parts/steps.ts";
+import { applyOn, compareOn, resultOfReports } from "../../model/parts/steps.ts";
 import { CONFIG_TIMER, CONFIG_UNIT, type PartReport } from "../../model/records/applied.ts";
 import { PROTECT_UNIT } from "../../model/records/protection.ts";
+import { OLDEST_PEER, VERSION } from "../../version.ts";
 import type { Finding } from "../finding.ts";
 
 /** A single failure is usually an outage that has just begun. After this time the timer has tried at least twice. */
@@ -37,9 +39,13 @@ export async function readSettingFindings(
   const found = facts.members.map(async (member) => {
     const { name, units, pveHangs, quorum } = member;
     const shell = pveHangs || !quorum?.quorate ? undefined : shells.get(name);
-    const report: NodeReport = shell ? await compareOn(shell, withinMs) : { kind: "offline" };
-    if (report.kind === "outdated") return own?.units.get(CONFIG_TIMER) === "active" ? [outdated(name)] : [];
-    if (report.kind !== "answered") return recordedSettingFindings({ ...facts, members: [member] });
+    const [report, version] = shell
+      ? await Promise.all([compareOn(shell, withinMs), versionThere(shell, withinMs)])
+      : [];
+    if (version && version !== VERSION && Bun.semver.order(version, OLDEST_PEER) < 0)
+      return [tooOld(name, version)];
+    if (report?.kind === "outdated") return own?.units.get(CONFIG_TIMER) === "active" ? [outdated(name)] : [];
+    if (report?.kind !== "answered") return recordedSettingFindings({ ...facts, members: [member] });
     const pending = report.parts.flatMap((part) => part.pending);
     // A comparison runs no step, so only the last run knows that one fails.
     const failing = report.parts.flatMap((part) => {
@@ -110,6 +116,17 @@ function differs(name: string, pending: readonly string[], caller: string | unde
       keepsHaArmed: true,
       do: async (shellOf) => resultOfReports(new Map([[name, await applyOn(shellOf(name), [], caller)]])),
     },
+  };
+}
+
+function tooOld(name: string, version: string): Finding {
+  return {
+    id: "tailmox-too-old",
+    level: "danger",
+    members: [name],
+    what: `${name} has tailmox ${version}, which is too old to run beside this release`,
+    why: `A version before ${OLDEST_PEER} can drop parts of the cluster's records, such as those of a failover.`,
+    fix: "tailmox upgrade --tailmox-only",
   };
 }
 

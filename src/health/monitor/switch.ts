@@ -131,7 +131,7 @@ export async function planMonitorOff(
   // A cluster that never had a monitor needs no setting, unless a node that cannot be asked may have one.
   const needed = changes.filter(([{ key }]) => unreached.length > 0 || before.texts.has(key));
   if (hosts.length === 0 && !differs(before, needed)) return { steps: [], losses: [], warnings };
-  // The step that applies the settings never deletes data, and a node with an earlier release does not run it.
+  // The step that applies the settings never deletes data.
   const everywhere: Step = {
     ...remove,
     check: async () => hosts.length === 0,

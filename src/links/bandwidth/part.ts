@@ -1,15 +1,9 @@
-/**
- * Keeps this node's traffic shaping in line with the bandwidth file and with this release.
- *
- * Older releases do not know `isShaping`. Their `measure` drops it, so a node that is shaped puts it back. Their `undo`
- * may leave it, so a node starts to shape only if another one still does.
- */
+/** Keeps this node's traffic shaping in line with the bandwidth file and with this release. */
 
 import { obstacleOf, reasonOf, throwAll, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import type { Step, StepResult } from "../../host/step.ts";
 import { hasFiles } from "../../host/unit.ts";
-import type { Cluster } from "../../model/cluster.ts";
 import type { Part, PartContext, PartPlan } from "../../model/parts/part.ts";
 import type { Problem } from "../../model/problem.ts";
 import { attempt, forgetAttempts, readAttempts } from "../../model/records/attempts.ts";
@@ -61,28 +55,14 @@ async function plan(context: PartContext): Promise<PartPlan> {
   const peers = names.filter((name) => name !== node);
   const facts = { ...context, uplinks: onlyOf(names, recorded), peers, installed };
   if (!recorded.isShaping) {
-    // Without rates, the shaper is left over from another cluster.
+    // Early releases shaped without recording it. Without rates, the shaper is left over from another cluster.
     const isInUse = installed !== undefined && recorded.lines[node] && (await isPersistent(here));
-    return isInUse ? { steps: [recordStep(here, recorded, true)], isBookkeeping: true } : NOTHING;
-  }
-  if (installed === undefined) {
-    const shaped = await Promise.all(peers.map((peer) => hasShaper(cluster, peer)));
-    // After a rollback, the shaper is missing although nobody has turned it off.
-    if (!shaped.includes(true) && (await readAttempts(here, "shaping")).count === 0)
-      return shaped.includes(undefined)
-        ? NOTHING
-        : { steps: [recordStep(here, recorded, false)], isBookkeeping: true };
+    return isInUse ? { steps: [recordStep(here, recorded)], isBookkeeping: true } : NOTHING;
   }
   const measuring = await planMeasuring(facts);
   if (measuring.steps.length > 0) return measuring;
   const { steps, problems = [] } = await planShaper(facts);
   return { steps, problems: [...(measuring.problems ?? []), ...problems] };
-}
-
-/** Returns undefined if the node cannot be asked. */
-async function hasShaper(cluster: Cluster, node: string): Promise<boolean | undefined> {
-  const reached = (await cluster.isOnline(node)) ? await cluster.tryNode(node) : undefined;
-  return reached?.kind === "host" ? (await reached.host.text(SHAPER)) !== undefined : undefined;
 }
 
 async function planMeasuring(facts: Facts): Promise<PartPlan> {
@@ -221,9 +201,9 @@ function removeStep(here: Host, node: string): Step {
 }
 
 /** A command that has changed the file since the plan knows better. */
-function recordStep(here: Host, seen: Uplinks, isOn: boolean): Step {
-  return quickStep(`record that traffic shaping is ${isOn ? "on" : "off"}`, () =>
-    updateUplinks(here, (known) => (Bun.deepEquals(known, seen) ? withShaping(known, isOn) : known)),
+function recordStep(here: Host, seen: Uplinks): Step {
+  return quickStep("record that traffic shaping is on", () =>
+    updateUplinks(here, (known) => (Bun.deepEquals(known, seen) ? withShaping(known, true) : known)),
   );
 }
 

@@ -10,7 +10,7 @@ import { applyShaping, offlineNodes, undoShaping } from "./plan.ts";
 
 const DRY_RUN = "Dry run: nothing was changed.";
 
-/** An older release shapes the nodes without recording that. */
+/** Early releases shaped the nodes without recording that. */
 export async function isShapingOn({ here }: Cluster): Promise<boolean> {
   const { isShaping, toUnshape } = await readUplinks(here);
   return isShaping ?? (!toUnshape && (await here.text(SHAPER)) !== undefined && isPersistent(here));
@@ -49,7 +49,7 @@ export function undoneLines(
     "nothing to do": [`Nothing to do: tailmox is not shaping traffic on any ${node}.`],
     undone: [
       ...wrap(`Traffic shaping has been removed from all ${node}s. The recorded rates are kept.`, "", ""),
-      ...offline.map((name) => `${name} removes it when it is back and has this release of tailmox.`),
+      ...offline.map((name) => `${name} removes it when it is back.`),
     ],
   }[outcome];
 }

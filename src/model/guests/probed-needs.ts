@@ -22,7 +22,7 @@ import {
 
 /** Its `guests` are the node's own, with only the lines that decide whether they are needed and covered. */
 export interface ProbedNeeds extends BootNeeds, Omit<KnownGuests, "settings"> {
-  /** It is undefined if the answer is late, or comes from the monitor of an earlier release. */
+  /** It is undefined if the answer is late. */
   readonly hasStartUnit: boolean | undefined;
 }
 

@@ -10,6 +10,7 @@ import { HA_NOTE } from "../../pve/ha/disarm.ts";
 import { HA_MEMORY } from "../../pve/ha/memory.ts";
 import { HA_RESOURCES } from "../../pve/ha/resources.ts";
 import { GUEST_LIST } from "../../pve/ha/stuck.ts";
+import { GROUP_QUERY } from "../../pve/pmxcfs.ts";
 import { SPACE_ERRORS_PROBE } from "../../pve/replication/out-of-space.ts";
 import { REPLICATION_STATE } from "../../pve/replication/state.ts";
 import { HEALTH_PROBE } from "../../storage/zfs/health.ts";
@@ -68,7 +69,7 @@ const PROBES = {
     seconds: 6,
   },
   stats: { argv: STATS_QUERY, seconds: 6 },
-  group: { argv: ["corosync-cpgtool"], seconds: 6 },
+  group: { argv: GROUP_QUERY, seconds: 6 },
   pmxcfs: {
     argv: ["journalctl", "--no-pager", "-b", "-o", "short-unix", "-u", "pve-cluster", "-n", "100"],
     seconds: 6,

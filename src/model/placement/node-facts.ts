@@ -22,7 +22,7 @@ export interface NodeFacts {
   readonly files: ReadonlyMap<string, FileFacts>;
   /** Every dataset of the imported pools. */
   readonly datasets: ReadonlyMap<string, DatasetFacts> | undefined;
-  /** By a storage's dataset. It is empty for the monitor of an earlier release, which does not report it. */
+  /** By a storage's dataset. */
   readonly space: ReadonlyMap<string, PoolSpace> | undefined;
   /** The volumes on each shared storage that was listed, or the reason why the listing failed. */
   readonly volumes: ReadonlyMap<string, ReadonlySet<string> | string>;

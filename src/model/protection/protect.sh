@@ -6,7 +6,6 @@
 #   hold     takes the holds that this boot still lacks
 #   watch    takes them again when quorum is lost, when a guest changes its node without a migration, or when another
 #            node's guest is deleted; keeps the configurations of replicated guests; runs periods.pl and give-way.pl
-#   note     records where the guests are, for the next "watch"
 #   remove   uninstalls the protection; on a cluster node it refuses while there are holds
 
 # The tests run this script against a directory of their own.
@@ -403,7 +402,6 @@ remove() {
 
 case $1 in
   hold) hold_remaining; [ ! -s "$run/hold-errors" ] || { cat "$run/hold-errors" >&2; exit 1; } ;;
-  note) note "$(read_view)" ;;
   watch | remove) "$1" ;;
-  *) echo "usage: $0 hold|watch|note|remove" >&2; exit 2 ;;
+  *) echo "usage: $0 hold|watch|remove" >&2; exit 2 ;;
 esac

@@ -1,10 +1,9 @@
 import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
-import { clock } from "../../host/clock.ts";
-import type { Host, Reader, Writer } from "../../host/host.ts";
+import type { Host, Reader } from "../../host/host.ts";
 import { isMasked } from "../../host/mask.ts";
 import { PROGRAM } from "../../host/programs.ts";
-import { type Failure, runOrThrow } from "../../host/run.ts";
+import type { Failure } from "../../host/run.ts";
 import { runsReplacedScript } from "../../host/running-unit.ts";
 import { hasFiles, installUnit, isActive, unitFile } from "../../host/unit.ts";
 import { COMPARE_UNIT, GIVE_WAY_SCRIPT, PROTECT_UNIT, SCRIPT_PATH } from "../records/protection.ts";
@@ -20,8 +19,6 @@ import SCRIPT from "./protect.sh" with { type: "text" };
  * tailmox itself runs only while there are holds, and decides what becomes of them (src/guests/failover/holds.ts).
  * give-way.pl runs beside protect.sh, and keeps the holds from making a restore, a deletion or a rollback in Proxmox fail.
  */
-
-const VIEW_FILE = "/run/tailmox/guest-view";
 
 /** sshd waits for the holds, but for a minute at most and also if they fail, so that nobody is locked out. */
 const PROTECT = `# Written by tailmox. See: tailmox help takeover
@@ -85,7 +82,6 @@ export async function hasCurrentProtection(node: Reader): Promise<boolean> {
 
 export async function startProtection(node: Host): Promise<void> {
   await node.change({ what: `start ${PROTECT_UNIT}`, undo: `sh ${SCRIPT_PATH} remove` }, async (writer) => {
-    await noteView(writer);
     // The files are flushed because the protection is needed most at the boot after a power failure.
     await installUnit(writer, {
       files: FILES,
@@ -96,16 +92,6 @@ export async function startProtection(node: Host): Promise<void> {
       failure,
     });
   });
-}
-
-/**
- * The watcher of an earlier release leaves no view for its successor, so this records one. That watcher then gets another
- * round for the guests that moved before it, and the new one deals with those that move after it.
- */
-async function noteView(writer: Writer): Promise<void> {
-  if (!(await isActive(writer, PROTECT_UNIT)) || (await writer.text(VIEW_FILE)) !== undefined) return;
-  await runOrThrow(writer, ["sh", "-c", SCRIPT, "tailmox", "note"], failure);
-  await clock.sleep(3_000);
 }
 
 export async function hasProtection(node: Reader): Promise<boolean> {

@@ -1,7 +1,7 @@
 /**
  * What a failover changed in a guest's configuration so that it could start on another node. Each failover of a guest
  * adds one record, which stays until the guest is back on the node that it left. The failover records cannot hold this,
- * because they end before the failback, and earlier releases drop the fields that they do not know.
+ * because they end before the failback.
  */
 
 import { z } from "zod";
@@ -11,8 +11,7 @@ import { line } from "../../host/json.ts";
 import { parseState, type StateFile } from "../../host/state-file.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
-import type { GuestConfig } from "../../pve/guests/config.ts";
-import { parseGuestConfig } from "../../pve/guests/config.ts";
+import { type GuestConfig, parseGuestConfig } from "../../pve/guests/config.ts";
 import { settingsIn, withSettings } from "../../pve/guests/edit-config.ts";
 import { configPath, type GuestId } from "../../pve/guests/guest.ts";
 import { isSameGuest } from "../../pve/guests/identity.ts";

@@ -62,8 +62,8 @@ export interface Protection {
   /** The service is of a release with give-way.pl, but that script has no process. */
   readonly isGiveWayStopped?: boolean;
   readonly holdErrors: string;
-  /** The errors of periods.pl, or undefined if the service is of a release without that script. */
-  readonly copyErrors?: string | undefined;
+  /** The errors of periods.pl. */
+  readonly copyErrors: string;
   readonly notPutBack?: string | undefined;
   readonly setAside?: SetAside | undefined;
   readonly held: readonly HeldGuest[];
@@ -95,8 +95,6 @@ export function protectionOf(
   const unit = (name: string) => units.find((one) => one.includes(`Id=${name}`)) ?? "";
   const jobs = jobsOf({ jobs: parseSections(text("copyJobs") ?? ""), homes });
   const takesPart = jobs.some(({ source, target }) => source === node || target === node);
-  // Every release writes the first file, so without it nothing is known about the second.
-  const copyErrors = text("holdErrors") === undefined ? "" : text("copyErrors");
   const holds = usableState(HOLDS_STATE, text("holds"));
   return {
     isNeeded: takesPart && (text("pools") ?? "").trim() !== "",
@@ -104,7 +102,7 @@ export function protectionOf(
     isComparisonBroken: unix(/^Result=exit-code$/m).test(unit(COMPARE_UNIT)),
     isGiveWayStopped: text("startsGiveWay") !== undefined && giveWay?.exitCode === 1,
     holdErrors: plain(lastLines([...new Set(text("holdErrors")?.split("\n"))].join("\n"), 2)),
-    copyErrors: copyErrors && plain(lastLines(copyErrors, 2)),
+    copyErrors: plain(lastLines(text("copyErrors") ?? "", 2)),
     notPutBack: holds?.notPutBack,
     setAside: usableState(SET_ASIDE_STATE, text("setAside")),
     held: holds?.guests ?? [],

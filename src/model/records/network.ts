@@ -104,7 +104,6 @@ const networkJson = z.object({
   publicAddresses: z.record(nodeName, z.array(address)).optional(),
   /** The subnets that nodes have added by themselves since the last `enable`. The tailnet policy may lack them. */
   newSubnets: z.array(subnet).optional(),
-  /** An earlier release drops it, so no safety check may depend on it. */
   leftOut: z.array(leftOutJson).optional(),
   lans: z.array(lanJson),
   cards: z.array(cardJson),

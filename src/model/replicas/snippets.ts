@@ -202,7 +202,7 @@ function digestOf(text: string): string {
   return Bun.SHA256.hash(bytesOf(text), "hex");
 }
 
-/** Earlier releases installed these units, and a node that still runs one may do so again. */
+/** Earlier releases installed these units. */
 const [SERVICE, TIMER] = ["tailmox-snippets.service", "tailmox-snippets.timer"];
 
 export async function hasSnippetTimer(node: Reader): Promise<boolean> {

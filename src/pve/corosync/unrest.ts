@@ -12,10 +12,10 @@ const EDGE_S = 120;
 
 /**
  * Counts the link failures and token timeouts in corosync's log (docs/facts/corosync.md#tools-and-log-lines), except those
- * around the beginning and the end of an outage. The lines of an older monitor have no times, and all count.
+ * around the beginning and the end of an outage.
  *
- * knet does not always log that a link is up, so `rings` has the lines about membership changes. An older monitor does
- * not send them.
+ * knet does not always log that a link is up, so `rings` has the lines about membership changes. It is undefined if they
+ * were not read in time.
  */
 export function countUnrest(log: string, nowMs = 0, rings?: string): Unrest {
   const events = eventsOf(log, rings);

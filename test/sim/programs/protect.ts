@@ -223,7 +223,6 @@ export const programs: Record<string, Program> = {
   "protect.sh"({ node, args: [verb] }) {
     if (verb === "hold") holdRemaining(node);
     if (verb === "hold") return "";
-    if (verb === "note") return note(node);
     if (verb === "remove") return uninstall(node);
     if (verb !== "watch") return undefined;
     node.remember(giveWayLoop).isKilled = false;

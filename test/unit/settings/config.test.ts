@@ -5,6 +5,7 @@ import { SETTINGS } from "../../../src/model/settings/keys.ts";
 import { writeSettings } from "../../../src/model/settings/settings.ts";
 import { applyNow, changeSetting } from "../../../src/settings/change.ts";
 import { listSettings, readKnownSettings, settingLines } from "../../../src/settings/list.ts";
+import { OLDEST_PEER } from "../../../src/version.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 
 const YES = { yes: true, dryRun: false };
@@ -88,6 +89,21 @@ test("nodes that are offline or have an older release are named", () =>
       expect.objectContaining({ id: "settings-unsupported", members: ["pve2"] }),
     );
   }));
+
+test.each([
+  ["0.1.0", 1],
+  ["0.2.0-dev.20261231220659", 1],
+  [OLDEST_PEER, 0],
+  ["0.2.0", 0],
+])("doctor says whether tailmox %s on another node is too old", (version, count) =>
+  simulate(LAYOUT, async (sim) => {
+    sim.interceptors.push((line) =>
+      line === "pve2: tailmox --version" ? { exitCode: 0, stdout: `tailmox ${version}\n` } : undefined,
+    );
+    const { findings } = await sim.run("pve1", (cluster) => diagnoseCluster(cluster, 8_000, undefined, true));
+    expect(findings.filter(({ id }) => id === "tailmox-too-old")).toHaveLength(count);
+  }),
+);
 
 test.each(["config apply", "doctor --fix"])(
   "%s shows the difference on another node, and removes it",

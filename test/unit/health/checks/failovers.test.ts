@@ -81,7 +81,6 @@ test.each([
     { held: [{ guest: "104", isOwn: false, state: "failed", reason: "it is locked" }] },
     "danger hold-stalled",
   ],
-  [{ copyErrors: undefined }, "advice changes-unprotected"],
   [{ copyErrors: "No space left on device" }, "danger changes-unprotected"],
   [{ isComparisonBroken: true }, "danger hold-stalled"],
   [{ holdErrors: "out of space" }, "danger hold-failed"],

@@ -120,13 +120,10 @@ it("a node that was offline during undo removes its shaping, and does not turn i
   await expectIdle(sim, [shapingPart]);
 });
 
-it("the measure and the undo of an older release are understood", async (sim) => {
+it("the shaping that an early release did not record is recorded", async (sim) => {
   edit(sim, ({ schemaVersion, lines, ways }) => ({ schemaVersion, lines, ways }));
   await apply(sim);
   expect(recorded(sim).isShaping).toBe(true);
-  for (const { name } of sim.nodes) await sim.run(name, ({ here }) => unshape(here));
-  await apply(sim);
-  expect([shaped(sim), recorded(sim).isShaping]).toEqual([0, undefined]);
 });
 
 it("an update replaces the script, but lower rates wait for apply", async (sim, links) => {

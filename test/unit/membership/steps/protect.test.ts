@@ -141,11 +141,6 @@ test.each([
   expect(read("run/tailmox/guest-view")).toContain("guest 100 pve3 qemu 2\n");
 });
 
-test("note records the view for a watcher that does not", async () => {
-  expect(await protect("note")).toMatchObject({ exitCode: 0, log: [] });
-  expect(read("run/tailmox/guest-view")).toContain("guest 100 pve3 qemu 2\n");
-});
-
 test("a pool that is imported late gets its holds then, and new storages and jobs are noted for the next boot", async () => {
   const { log } = await protect("watch", {
     "run/tailmox/held-pools": "",
