@@ -101,9 +101,10 @@ export function readGathered(stdout: string, mark: string): Omit<Gathered, "cloc
   for (const part of parts) {
     const silent = /^(\S+) late\n$/.exec(part)?.[1];
     if (silent !== undefined) late.add(silent);
-    const [, name, exitCode, text] = /^(\S+) (\d+)\n(.*)\n$/s.exec(part) ?? [];
-    if (name !== undefined && text !== undefined)
-      answers.set(name, { exitCode: Number(exitCode), stdout: text });
+    const [heading = "", name, exitCode] = /^(\S+) (\d+)\n/.exec(part) ?? [];
+    const text = part.slice(heading.length);
+    if (name !== undefined && text.endsWith("\n"))
+      answers.set(name, { exitCode: Number(exitCode), stdout: text.slice(0, -1) });
   }
   return { answers, late, clockMs };
 }

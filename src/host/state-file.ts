@@ -57,7 +57,8 @@ export function parseState<T>(file: StateFile<T>, text: string | undefined, node
 
 /** For health checks, which report `stateError` separately: returns undefined for a text that cannot be used. */
 export function usableState<T>(file: StateFile<T>, text: string | undefined): T | undefined {
-  const content = text === undefined ? undefined : decode(file, text);
+  if (text === undefined) return undefined;
+  const content = decode(file, text);
   return versionOf(content) > STATE_VERSION ? undefined : file.schema.safeParse(content).data;
 }
 

@@ -42,6 +42,7 @@ export function trim(text: string): string {
 }
 
 export function trimEnd(text: string): string {
-  // Without the lookbehind, a long run of spaces inside the text would take quadratic time.
-  return text.replace(/(?<![\t-\r ])[\t-\r ]+$/, "");
+  let end = text.length;
+  while (end > 0 && " \t\n\v\f\r".includes(text.charAt(end - 1))) end--;
+  return text.slice(0, end);
 }

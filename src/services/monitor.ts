@@ -4,8 +4,7 @@ import { join } from "node:path";
 import { messageOf } from "../errors.ts";
 import { startMonitor } from "../health/monitor/monitor.ts";
 import { mailToRoot, webhook } from "../health/monitor/notify.ts";
-import { ROUND_S, writtenMs } from "../health/monitor/reader.ts";
-import { clock } from "../host/clock.ts";
+import { ROUND_S, watchReader } from "../health/monitor/reader.ts";
 import { parseDuration } from "../host/duration.ts";
 import { undefinedIfMissing } from "../host/local.ts";
 
@@ -42,18 +41,16 @@ export async function runMonitor(environment = process.env): Promise<never> {
     monitor.close();
     process.exit(0);
   });
+  const untilWritten = watchReader(factsDir);
   for (let round = 0; ; round++) {
     // In an almost idle process Bun lets the heap grow for hours, to three times the size in use.
     if (round % 10 === 0) Bun.gc(true);
-    const seenMs = writtenMs(factsDir);
     await monitor
       .round()
       .catch((error: unknown) => console.error(`a monitoring cycle failed: ${messageOf(error)}`));
     // The next round starts when the reader has written. After a change it starts sooner, to fetch the other nodes'
     // view.
-    const dueMs = clock.monotonic() + 1_000 * (monitor.isChanging ? CHANGING_S : ROUND_S + 5);
-    do await clock.sleep(2_000);
-    while (clock.monotonic() < dueMs && writtenMs(factsDir) === seenMs);
+    await untilWritten(1_000 * (monitor.isChanging ? CHANGING_S : ROUND_S + 5));
   }
 }
 

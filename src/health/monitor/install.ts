@@ -2,6 +2,7 @@ import { UserError } from "../../errors.ts";
 import type { Host, Reader, Writer } from "../../host/host.ts";
 import { PROGRAM } from "../../host/programs.ts";
 import { commandFailed, type Failure, ownProgram, runOrThrow, waitFor } from "../../host/run.ts";
+import { FRUGAL_RUNTIME } from "../../host/runtime.ts";
 import type { Step } from "../../host/step.ts";
 import {
   hasFiles,
@@ -115,8 +116,7 @@ TimeoutStopSec=10
 Restart=always
 RestartSec=5
 Environment=TAILMOX_ALERT_AFTER=${afterS} TAILMOX_MONITOR_HTTPS=${hasHttps ? 1 : 0}
-# Without compiled JavaScript it needs 14 MB less, and no more CPU.
-Environment=BUN_JSC_useJIT=0
+${FRUGAL_RUNTIME}
 MemoryDenyWriteExecute=yes
 LoadCredential=webhooks:${WEBHOOKS_FILE}
 LoadCredential=heartbeat:${HEARTBEAT_FILE}

@@ -1,8 +1,8 @@
 # Written by tailmox monitor on: it reads figures of this host for tailmox-monitor.service, and changes nothing.
 cd @FACTS_DIR@ || exit 1
 # The files of an earlier start must go, because the rounds are counted from 0 again.
-rm -f now often seldom
-round=0
+rm -f now often seldom units
+round=0 units_due=0
 probe() {
   part=$1
   case $part in
@@ -12,8 +12,17 @@ probe() {
   esac
   # With tailmox network, a guest on the wrong LAN must not wait for the seldom round.
   [ ! -e @NETWORK_UNIT@ ] || set -- "$@" @NETWORK_PROBES@
+  # systemctl costs the most, and systemd changes this directory whenever a service starts or ends
+  # (docs/facts/hosts.md#the-state-of-units). Every fifth round catches the rest, such as a stopped timer.
+  # shellcheck disable=SC3013
+  if [ $round -ge $units_due ] || [ ! -d /run/systemd/units ] || ! [ units.asked -nt /run/systemd/units ]; then
+    units_due=$round
+    echo >units.asked
+    set -- "$@" @UNIT_PROBES@
+  fi
   # Ping the nodes that corosync.conf lists now, on its first link.
-  ring=$(awk '$1 ~ /^ring[0-7]_addr:$/ && (k == "" || $1 < k) { k = $1 } END { print k }' /etc/corosync/corosync.conf)
+  [ "$part" = now ] ||
+    ring=$(awk '$1 ~ /^ring[0-7]_addr:$/ && (k == "" || $1 < k) { k = $1 } END { print k }' /etc/corosync/corosync.conf)
   [ "$part" = now ] || while read -r key address; do
     case "$key $address" in
       "$ring @ADDRESS@") ;;
@@ -21,7 +30,10 @@ probe() {
     esac
   done < /etc/corosync/corosync.conf
   read -r id < /proc/sys/kernel/random/uuid
-  @GATHER@ "$round-$id" "$@" > "$part.new" && mv "$part.new" "$part"
+  if @GATHER@ "$round-$id" "$@" > "$part.new" && mv "$part.new" "$part" && [ $units_due -eq $round ]; then
+    ln -f "$part" units && ! grep -Eq "^(ActiveState=)?(activating|deactivating|reloading)$|^$round-$id .* late$" units &&
+      units_due=$((round + 5))
+  fi
   round=$((round + 1))
 }
 news=

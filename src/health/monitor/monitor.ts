@@ -87,9 +87,10 @@ export function startMonitor(options: MonitorOptions): Monitor {
     const here = nodes.find(({ name }) => sameName(name, options.node))?.name ?? options.node;
     const addresses = nodes.map(linkAddress).filter(Boolean);
     const ownAddress = linkAddress(nodes.find(({ name }) => name === here));
-    const ownReport = () => ({
-      text: reportText(own, { ...alerter.shared, isBeating: heartbeat.isBeating }, addresses),
-    });
+    const ownReport = () => {
+      const notified = { ...alerter.shared, isBeating: heartbeat.isBeating };
+      return onRequest(() => reportText(own, notified, addresses));
+    };
     // The other monitors get the new report at once, before this one waits for theirs.
     if (served) served = { ...served, facts: ownReport() };
     await listeners.open(ownAddress);
@@ -180,8 +181,8 @@ export function startMonitor(options: MonitorOptions): Monitor {
     // If the host's name was already taken, its name in the tailnet differs.
     if (dnsName !== undefined) names.add(dnsName).add(dnsName.split(".")[0] ?? "");
     served = {
-      view: { text: JSON.stringify(full) },
-      metrics: { text: metricsOf(facts, full) },
+      view: onRequest(() => JSON.stringify(full)),
+      metrics: onRequest(() => metricsOf(facts, full)),
       facts: ownReport(),
       history: cached((span) => JSON.stringify(history.read(span, Math.floor(clock.now() / 1000)))),
       members: addresses,
@@ -225,6 +226,17 @@ async function askAll(nodes: readonly ConfNode[], own: OwnAnswers): Promise<Map<
 function stateOf({ members }: InspectedCluster): string {
   const heard = members.map(({ links }) => [...(links ?? [])].map(([id, { connected }]) => [id, connected]));
   return JSON.stringify([heard, members.map(({ quorum, silent }) => [quorum?.ringId, silent])]);
+}
+
+/** In most rounds, nobody asks for the dashboard or the metrics. */
+function onRequest(format: () => string): Body {
+  let text: string | undefined;
+  return {
+    get text() {
+      text ??= format();
+      return text;
+    },
+  };
 }
 
 /** Reads each span of the history at most once per round, and only on request. */

@@ -1,6 +1,7 @@
 /** The monitor's part of `tailmox network`. */
 
 import type { Answer } from "../../host/gather.ts";
+import { rememberLast } from "../../host/remember-last.ts";
 import { parseGuestConfigs } from "../../model/guests/guest-configs.ts";
 import { isReachable } from "../../model/guests/reach.ts";
 import type { InspectedCluster } from "../../model/inspection/inspected.ts";
@@ -17,8 +18,12 @@ export function networkFindingsOf(facts: InspectedCluster, own: ReadonlyMap<stri
   const answer = own.get("networkGuests");
   if (!answer || !plain?.nodes.some((node) => node.name === here && hasService(node)))
     return networkFindings(plain);
-  return networkFindings(networkFactsOf(facts, parseGuestConfigs(new Map([["guestConfigs", answer]]))));
+  return networkFindings(networkFactsOf(facts, answer.exitCode === 0 ? configsIn(answer.stdout) : undefined));
 }
+
+const configsIn = rememberLast((stdout: string) =>
+  parseGuestConfigs(new Map([["guestConfigs", { exitCode: 0, stdout }]])),
+);
 
 /** Continues the verdict on the dashboard. It is undefined for a guest that would not start, or whose reach is unknown. */
 export function reachView(assessment: Assessment) {

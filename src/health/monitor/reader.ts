@@ -1,6 +1,7 @@
-import { statSync } from "node:fs";
+import { watch, watchFile } from "node:fs";
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
+import { clock } from "../../host/clock.ts";
 import { type Answer, type Gathered, gatherArgv, type Probe, readGathered } from "../../host/gather.ts";
 import { undefinedIfMissing } from "../../host/local.ts";
 import { fillIn } from "../../host/script.ts";
@@ -12,8 +13,10 @@ import { NODE_PROBES } from "../../model/placement/node-facts.ts";
 import { ADJUSTMENTS_FILE } from "../../model/records/adjustments.ts";
 import { FAILOVERS_FILE } from "../../model/records/failover-format.ts";
 import { NETWORK_UNIT } from "../../model/records/network-status.ts";
+import { STATS_QUERY } from "../../pve/corosync/runtime.ts";
 import { ACTIONS_PROBE } from "./actions.ts";
 import { guestsProbe } from "./guests.ts";
+import LIST_STORAGES from "./list-storages.pl" with { type: "text" };
 import READER_SCRIPT from "./monitor-reader.sh" with { type: "text" };
 
 /**
@@ -48,22 +51,15 @@ const CHANGES: Probe = {
   seconds: 5,
 };
 
-const NOW = ["quorum", "stats", "units", "uptime", "init", "changes"];
+/** These join a round only if a unit may have changed, and the file "units" keeps that round. */
+const UNITS = ["units", "networkUnit", "protectUnits", "takeoverUnit"];
+const NOW = ["quorum", "stats", "uptime", "init", "changes"];
 const OFTEN = [
   ...["actions", "moves", "poolHealth", "poolSpace", "spaceErrors"],
   ...["guestList", "guestProcesses", "applied", "startUnit"],
   ...["conf", "masterConf", "members", "group", "pmxcfs", "tailnet", "copies", "copyJobs", "upgrade"],
-  ...[
-    "ha",
-    "haNote",
-    "spareHosts",
-    "lanRecord",
-    "firstCopies",
-    "takeovers",
-    "takeoverUnit",
-    "scheduledTests",
-  ],
-  ...["protectUnits", "giveWay", "holds", "holdErrors", "networkTable", "qdeviceRecord", "settings"],
+  ...["ha", "haNote", "spareHosts", "lanRecord", "firstCopies", "takeovers", "scheduledTests"],
+  ...["giveWay", "holds", "holdErrors", "networkTable", "qdeviceRecord", "settings"],
 ];
 
 function partOf(probe: string): Part {
@@ -84,17 +80,10 @@ export function readerProgram({
   readonly node: string;
   readonly address: string;
 }): string {
-  const probes = Object.entries({
-    ...probesFor(node, [], false),
-    guests: guestsProbe(node),
-    changes: CHANGES,
-    actions: ACTIONS_PROBE,
-    ...CONFIG_PROBES,
-    ...NODE_PROBES,
-  });
+  const probes = readerProbes(node);
   const gather = gatherArgv({}, "").slice(0, -1);
   const probesOf = (part: Part) =>
-    probes.filter(([name]) => PARTS.indexOf(partOf(name)) <= PARTS.indexOf(part));
+    probes.filter(([name]) => !UNITS.includes(name) && PARTS.indexOf(partOf(name)) <= PARTS.indexOf(part));
   const argsOf = (chosen: readonly (readonly [string, Probe])[]) => {
     const limited = chosen.map(([name, { argv, seconds }]) => [
       name,
@@ -114,11 +103,31 @@ export function readerProgram({
     NOW_PROBES: argsOf(probesOf("now")),
     OFTEN_PROBES: argsOf(probesOf("often")),
     SELDOM_PROBES: argsOf(probesOf("seldom")),
+    UNIT_PROBES: argsOf(probes.filter(([name]) => UNITS.includes(name))),
     NETWORK_UNIT: quote(unitPath(NETWORK_UNIT)),
     NETWORK_PROBES: argsOf([
-      ...probes.filter(([name]) => ["networkTable", "networkStatus", "networkUnit"].includes(name)),
+      ...probes.filter(([name]) => ["networkTable", "networkStatus"].includes(name)),
       ["networkGuests", CONFIG_PROBES.guestConfigs],
     ]),
+  });
+}
+
+/** Every probe of the reader, with its name. */
+export function readerProbes(node: string): (readonly [string, Probe])[] {
+  const probes: Record<string, Probe> = {
+    ...probesFor(node, [], false),
+    // Each key is a request of its own to corosync, and travels to the other monitors.
+    stats: { argv: [...STATS_QUERY, "stats.knet.node", "stats.srp.mcast_"], seconds: 6 },
+    guests: guestsProbe(node),
+    changes: CHANGES,
+    actions: ACTIONS_PROBE,
+    ...CONFIG_PROBES,
+    ...NODE_PROBES,
+  };
+  return Object.entries(probes).map(([name, probe]) => {
+    const [program, verb, ...options] = probe.argv;
+    const isListing = program === "zfs" && verb === "list";
+    return [name, isListing ? { ...probe, argv: ["perl", "-e", LIST_STORAGES, "--", ...options] } : probe];
   });
 }
 
@@ -128,7 +137,7 @@ export function readerProgram({
  */
 export async function readAnswers(folder = FACTS_DIR): Promise<OwnAnswers | undefined> {
   const read = await Promise.all(
-    PARTS.map(async (name) => {
+    [...PARTS, "units"].map(async (name) => {
       const text = await readFile(join(folder, name), "utf8").catch(undefinedIfMissing);
       const mark = text?.slice(0, text.indexOf(" ")) ?? "";
       const part = text === undefined ? undefined : readGathered(text, mark);
@@ -158,10 +167,24 @@ export async function readAnswers(folder = FACTS_DIR): Promise<OwnAnswers | unde
   return { clockMs: newest.clockMs, oldestMs, seldomMs: readMs.get("guestConfigs"), answers, late };
 }
 
-/** The time of the reader's last write in ms since 1970, or 0. It is cheap enough to be called every 2 s. */
-export function writtenMs(folder = FACTS_DIR): number {
-  const files = PARTS.map((part) => statSync(join(folder, part), { throwIfNoEntry: false }));
-  return Math.max(0, ...files.map((file) => file?.mtimeMs ?? 0));
+/** Returns a function that waits until the reader has finished a round since its previous call, but no longer than `ms`. */
+export function watchReader(folder: string): (ms: number) => Promise<void> {
+  let written = Promise.withResolvers<void>();
+  // Many containers can use up the kernel's inotify instances.
+  const poll = () => watchFile(folder, { interval: 2_000, persistent: false }, () => written.resolve());
+  try {
+    const onChange = (_: string, name: string | null) =>
+      PARTS.some((part) => part === name) && written.resolve();
+    watch(folder, { persistent: false }, onChange).on("error", poll);
+  } catch {
+    poll();
+  }
+  return async (ms) => {
+    const cancel = clock.after(ms, written.resolve);
+    await written.promise;
+    cancel();
+    written = Promise.withResolvers();
+  };
 }
 
 export interface OwnAnswers extends Omit<Gathered, "clock"> {

@@ -4,7 +4,7 @@ import { clock } from "../../host/clock.ts";
 import { CLOCK_HEADER, MONITOR_PORT } from "./peers.ts";
 import { SPANS, type Span } from "./view.ts";
 
-/** The responses, which are prepared once per round so that requests cost almost nothing. */
+/** The responses, which are prepared at most once per round so that requests cost almost nothing. */
 export interface Served {
   /** Only the other monitors may fetch this. */
   readonly facts: Body;
@@ -40,7 +40,16 @@ export function listen(
   port: number,
   served: () => Served | undefined,
 ): Promise<{ stop(): void }> {
+  const deadlines = new WeakMap<Socket, () => void>();
+  const closeAfter = (socket: Socket, ms: number) => {
+    deadlines.get(socket)?.();
+    deadlines.set(
+      socket,
+      clock.after(ms, () => socket.destroy()),
+    );
+  };
   const server = createServer(TIMES, (request, response) => {
+    closeAfter(request.socket, TIMES.keepAliveTimeout + REQUEST_MS);
     answer(request, response, { address, served: served() }).catch(() =>
       sendText(response, 500, "The monitor could not process this request."),
     );
@@ -49,6 +58,10 @@ export function listen(
     "connection",
     connectionLimit(() => served()?.members ?? []),
   );
+  server.on("connection", (socket) => {
+    closeAfter(socket, REQUEST_MS);
+    socket.once("close", () => deadlines.get(socket)?.());
+  });
   return new Promise((resolve, reject) => {
     server.once("error", reject);
     server.listen(port, address, () => {
@@ -62,13 +75,10 @@ export function listen(
   });
 }
 
-/** The milliseconds that a connection may take to send its request, and may stay idle. */
-const TIMES = {
-  headersTimeout: 5_000,
-  requestTimeout: 5_000,
-  keepAliveTimeout: 20_000,
-  connectionsCheckingInterval: 2_000,
-};
+/** The time that a connection may take to send its request. */
+const REQUEST_MS = 5_000;
+/** The server's own check for slow requests would wake the process all day, so each connection has a deadline instead. */
+const TIMES = { keepAliveTimeout: 20_000, connectionsCheckingInterval: 3_600_000 };
 
 /** A browser opens up to six connections. */
 const MAX_PER_ADDRESS = 20;

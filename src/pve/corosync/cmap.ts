@@ -1,17 +1,18 @@
+import { rememberLast } from "../../host/remember-last.ts";
 import { trim, unix } from "../../host/unix-text.ts";
 
 /** The output of `corosync-cmapctl`, as unconverted values by key. */
 export type Cmap = ReadonlyMap<string, string>;
 
 /** Parses lines of the form `KEY (TYPE) = VALUE`, and ignores all others (docs/facts/corosync.md#cmap). */
-export function parseCmap(text: string): Cmap {
+export const parseCmap = rememberLast((text: string): Cmap => {
   return new Map(
     [...text.matchAll(unix(/^(\S+) \(\w+\) = (.*)$/gm))].map(([, key = "", value = ""]) => [
       key,
       trim(value),
     ]),
   );
-}
+}, 8);
 
 /** The statistics of one link since corosync started. */
 export interface KnetStats {
@@ -33,7 +34,9 @@ export function linksWithStats(stats: Cmap): ReadonlyMap<number, readonly number
   const found = new Map<number, number[]>();
   for (const key of stats.keys()) {
     const [, id, link] = /^stats\.knet\.node(\d+)\.link([0-7])\./.exec(key) ?? [];
-    if (id !== undefined) found.set(Number(id), [...new Set(found.get(Number(id))).add(Number(link))].sort());
+    const links = found.get(Number(id)) ?? [];
+    if (id !== undefined && !links.includes(Number(link)))
+      found.set(Number(id), [...links, Number(link)].sort());
   }
   return found;
 }

@@ -1,4 +1,5 @@
 import { UserError } from "../../errors.ts";
+import { rememberLast } from "../../host/remember-last.ts";
 import { trim, unix } from "../../host/unix-text.ts";
 
 /** One node of the nodelist, as corosync.conf has it. */
@@ -18,7 +19,7 @@ interface CorosyncConf {
 }
 
 /** Parses a corosync.conf. Returns undefined unless it has a totem section with a cluster name. */
-export function parseCorosyncConf(text: string): CorosyncConf | undefined {
+export const parseCorosyncConf = rememberLast((text: string): CorosyncConf | undefined => {
   const root = parseSections(text);
   const totem = sectionAt(root, "totem");
   const clusterName = totem?.keys.get("cluster_name");
@@ -29,7 +30,7 @@ export function parseCorosyncConf(text: string): CorosyncConf | undefined {
     nodes: (sectionAt(root, "nodelist")?.sections ?? []).filter(({ name }) => name === "node").map(confNode),
     qdevice: sectionAt(root, "quorum", "device") !== undefined,
   };
-}
+}, 4);
 
 /**
  * The lowest link number. It need not be 0: a cluster that has changed its network while running may have only link 1.

@@ -1,5 +1,4 @@
 import type { Reader } from "../../host/host.ts";
-import { rememberLast } from "../../host/remember-last.ts";
 import { type ConfNode, parseCorosyncConf } from "./conf.ts";
 
 /** The cluster's corosync.conf. When it changes, pmxcfs copies it to LOCAL_CONF on every node. */
@@ -11,7 +10,5 @@ export const AUTHKEY = "/etc/corosync/authkey";
 
 /** Returns the nodes of LOCAL_CONF in the order of the file, or none on a standalone host. */
 export async function readNodeList(reader: Pick<Reader, "text">): Promise<readonly ConfNode[]> {
-  return nodesIn((await reader.text(LOCAL_CONF)) ?? "");
+  return parseCorosyncConf((await reader.text(LOCAL_CONF)) ?? "")?.nodes ?? [];
 }
-
-const nodesIn = rememberLast((text: string) => parseCorosyncConf(text)?.nodes ?? []);

@@ -53,7 +53,7 @@ export async function readPveFile(reader: Reader, path: string): Promise<string 
 
 /** The node of each guest in the cluster, by VMID. Throws E_COMMAND_FAILED if /etc/pve is absent. */
 export async function readGuestNumbers(reader: Reader): Promise<ReadonlyMap<string, string>> {
-  const owners = ownersIn((await reader.text("/etc/pve/.vmlist")) ?? "");
+  const owners = parseGuestNumbers((await reader.text("/etc/pve/.vmlist")) ?? "");
   if (!owners) throw unreadable(reader.name, "/etc/pve/.vmlist is missing");
   return owners;
 }
@@ -65,12 +65,10 @@ export async function readOwner(reader: Reader, guest: string): Promise<string |
   return owner ?? (await readGuestNumbers(reader)).get(guest);
 }
 
-const ownersIn = rememberLast(parseGuestNumbers);
-
-export function parseGuestNumbers(text: string): ReadonlyMap<string, string> | undefined {
+export const parseGuestNumbers = rememberLast((text: string): ReadonlyMap<string, string> | undefined => {
   const list = vmlistJson.safeParse(parseJson(text)).data;
   return list && new Map(Object.entries(list.ids).map(([id, { node }]) => [id, node]));
-}
+}, 8);
 
 /** pmxcfs omits `ids` if there are no guests (docs/facts/proxmox.md#cluster-file-system). */
 const vmlistJson = z.object({

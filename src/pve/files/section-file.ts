@@ -1,3 +1,4 @@
+import { rememberLast } from "../../host/remember-last.ts";
 import { trim, trimEnd, unix } from "../../host/unix-text.ts";
 
 /**
@@ -14,8 +15,10 @@ export interface Section {
 type Setting = readonly [key: string, value: string];
 
 export function parseSections(text: string): Section[] {
-  return blocksOf(text).flatMap(({ section }) => section ?? []);
+  return [...sectionsIn(text)];
 }
+
+const sectionsIn = rememberLast((text: string) => blocksOf(text).flatMap(({ section }) => section ?? []), 16);
 
 export function setting({ settings }: Section, key: string): string | undefined {
   return settings.find(([name]) => name === key)?.[1];

@@ -5,6 +5,7 @@
 
 import { z } from "zod";
 import { clock } from "../../host/clock.ts";
+import { rememberLast } from "../../host/remember-last.ts";
 
 const DAY_MS = 86_400_000;
 const WEEKDAYS = ["sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"];
@@ -44,7 +45,7 @@ type CalendarEvent = Record<
 };
 
 /** Returns undefined exactly if Proxmox rejects the schedule. */
-function parseEvent(schedule: string): CalendarEvent | undefined {
+const parseEvent = rememberLast((schedule: string): CalendarEvent | undefined => {
   if (schedule.length > MAX_LENGTH) return undefined;
   const text = schedule.trim().replace(/ *UTC$/, "");
   const match = text === "" ? null : EVENT.exec(KEYWORDS.get(text) ?? text);
@@ -59,7 +60,7 @@ function parseEvent(schedule: string): CalendarEvent | undefined {
   const [hours, minutes, seconds] = [expand(hour, 0, 23), expand(minute, 0, 59), expand(second, 0, 59)];
   if (!weekdays || !years || !months || !days || !hours || !minutes || !seconds) return undefined;
   return { weekdays, years, months, days, hours, minutes, seconds, hasInvalidHour };
-}
+}, 8);
 
 /**
  * Expands a list such as "8..17/2,22", or a star with an optional step. A step must not exceed `max` either. One without

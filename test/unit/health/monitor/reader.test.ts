@@ -2,8 +2,8 @@ import { expect, test } from "bun:test";
 import { mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { FACTS_DIR, readAnswers, readerProgram, writtenMs } from "../../../../src/health/monitor/reader.ts";
-import { poll, waitFor } from "../../../../src/host/run.ts";
+import { FACTS_DIR, readAnswers, readerProgram, watchReader } from "../../../../src/health/monitor/reader.ts";
+import { poll, run, waitFor } from "../../../../src/host/run.ts";
 
 /** Programs that the machine of a developer need not have: ping, a checksum that changes with the news, and a journal in which corosync writes when asked. */
 const PROGRAMS = {
@@ -44,14 +44,15 @@ test("the reader runs all probes, and runs them again as soon as corosync logs a
     expect(first?.answers.has("networkGuests")).toBe(false);
     await writeFile(join(folder, "unit"), "");
     await Bun.sleep(1_000);
-    const before = writtenMs(folder);
+    const untilWritten = watchReader(folder);
     await writeFile(news, "");
     const later = await poll(20_000, 50, async () => {
       const next = await readAnswers(folder);
       return next && next.oldestMs > (first?.oldestMs ?? 0) ? next : undefined;
     });
     expect(later?.answers.get("masterConf")?.exitCode).toBe(1);
-    expect(writtenMs(folder)).toBeGreaterThan(before);
+    // Without the event, this would outlast the test.
+    await untilWritten(100_000);
     // The membership has changed, so the facts about guests are read again.
     const isReread = async () => ((await readAnswers(folder))?.seldomMs ?? 0) > (first?.seldomMs ?? Infinity);
     expect(await waitFor(20_000, 50, isReread)).toBe(true);
@@ -63,6 +64,31 @@ test("the reader runs all probes, and runs them again as soon as corosync logs a
     await rm(folder, { recursive: true });
   }
 }, 70_000);
+
+test("systemd is asked after a change, while a unit is starting, and in every fifth round", async () => {
+  const folder = await mkdtemp(join(tmpdir(), "tailmox-reader-"));
+  // The mock of gather.pl is followed by the change for the next round.
+  const mocks = `perl() {
+      echo "$4 1000"
+      case "$*" in *protectUnits*) printf '%s ' $round >&3; printf '%s units 0\\nActiveState=%s\\n\\n' "$4" $state ;; esac
+      case $round in 1) touch started; state=activating ;; 2) touch -d @1 started ;; 3) state=active ;; 11) exit ;; esac
+    }
+    sleep() { exit 0; }; journalctl() { :; }
+    state=active; exec 3>&1; mkdir started; touch -d @1 started\n`;
+  const program = readerProgram({ node: "pve1", address: "127.0.0.1" })
+    .replaceAll(FACTS_DIR, folder)
+    .replaceAll("/run/systemd/units", "started")
+    .replaceAll("/etc/corosync/corosync.conf", "/dev/null");
+  try {
+    const { stdout } = await run(["sh", "-c", mocks + program], { cwd: folder, timeoutMs: 20_000 });
+    expect(stdout).toBe("0 2 3 4 9 ");
+    await rm(join(folder, "now"));
+    await rm(join(folder, "seldom"));
+    expect((await readAnswers(folder))?.answers.get("units")?.stdout).toBe("ActiveState=active\n");
+  } finally {
+    await rm(folder, { recursive: true });
+  }
+}, 30_000);
 
 test("the latest round counts regardless of the clock, also if its probe timed out", async () => {
   const folder = await mkdtemp(join(tmpdir(), "tailmox-reader-"));

@@ -1,0 +1,58 @@
+/*
+ * What an idle node may execute. A program belongs here only if it cannot wake a sleeping disk
+ * (docs/facts/zfs.md#sleeping-disks), which rules out pvesm, lvs, df and a listing of all pools.
+ */
+
+import { expect, test } from "bun:test";
+import { basename, join } from "node:path";
+import { Glob } from "bun";
+import { projectDir } from "../../../lab/paths.ts";
+import { readerProbes } from "../../../src/health/monitor/reader.ts";
+import { CONTROL_ADDRESSES } from "../../../src/host/programs.ts";
+import { acceptDefaults, TWO_SITES } from "../../everyday/simulated.ts";
+import { meters } from "../../sim/meter.ts";
+import { simulate } from "../../sim/simulator.ts";
+
+const ASKS_NO_DISK = /^(?:corosync-\w+|ip|pgrep|ping|systemctl (?:show|is-active)|tailscale|tc)(?: |$)/;
+const READS_SYSTEM_DISK =
+  /^(?:dpkg-query|journalctl) |^(?:cat|grep|readlink|sha256sum|stat) .*\/(?:etc|proc|root|run|var\/lib(?!\/vz)|var\/log)\/\S+$/;
+const isHarmless = (line: string) =>
+  ASKS_NO_DISK.test(line) || READS_SYSTEM_DISK.test(line) || line === CONTROL_ADDRESSES.join(" ");
+
+test(
+  "with the defaults of setup, an idle run of the timer changes nothing, and lists only its own guests' storage",
+  () =>
+    simulate(TWO_SITES, async (sim) => {
+      for (const id of ["100", "101"])
+        await sim.addGuest(id, { replicas: ["pve2"], address: `192.168.1.${id}` });
+      await acceptDefaults(sim);
+      await sim.applySettings();
+      await sim.wait(60_000);
+      const lines: string[] = [];
+      meters.set(sim, (line) => void lines.push(line.replace("pve1: ", "")));
+      const [applied] = await sim.applySettings("pve1");
+      expect(applied?.parts.flatMap(({ done }) => done)).toEqual([]);
+      const isOwnStorage = (line: string) => /^zfs list .*-d1 .* --(?: rpool\/data\S*)+$/.test(line);
+      expect(lines.filter((line) => !isHarmless(line) && !isOwnStorage(line))).toEqual([]);
+      expect(lines.length).toBeLessThanOrEqual(30);
+    }),
+  60_000,
+);
+
+test("the monitor's reader runs only these scripts and storage commands", async () => {
+  const scripts = new Map<string | undefined, string>();
+  for (const path of new Glob("src/**/*.{pl,sh}").scanSync(projectDir))
+    scripts.set(await Bun.file(join(projectDir, path)).text(), basename(path));
+  const lines = readerProbes("pve1").map(([, { argv }]) => scripts.get(argv[2]) ?? argv.join(" "));
+  expect([...new Set(lines.filter((line) => !isHarmless(line)))].sort()).toEqual([
+    "control-addresses.sh",
+    "list-guest-processes.pl",
+    "list-storages.pl",
+    "pve-database.sh",
+    "read-guest-configs.pl",
+    "read-guest-files.pl",
+    "read-guests.pl",
+    "read-hardware.pl",
+    "zpool list -H -o name,health",
+  ]);
+});
