@@ -4,7 +4,7 @@ import { reasonOf, UserError } from "../errors.ts";
 import { comparePass, ensureServiceRuns } from "../guests/failover/holds.ts";
 import { reinstate } from "../guests/failover/reinstate.ts";
 import { clock } from "../host/clock.ts";
-import type { Host, Reader } from "../host/host.ts";
+import type { Host } from "../host/host.ts";
 import type { Cluster } from "../model/cluster.ts";
 import { writeState } from "../model/records/access.ts";
 import { FAILOVERS_FILE } from "../model/records/failover-format.ts";
@@ -15,16 +15,15 @@ import { PUT_BACK_FILE } from "../model/records/put-back.ts";
 export async function compareHolds(cluster: Cluster): Promise<void> {
   const { here } = cluster;
   for (let pauseMs = FIRST_PAUSE_MS; ; pauseMs = Math.min(2 * pauseMs, LONGEST_PAUSE_MS)) {
-    const before = await clusterDigest(here);
+    const before = await untilChanged(here, undefined, 0);
     const notPutBack = await reinstate(cluster, () => ensureServiceRuns(here)).catch(withFix);
     if (notPutBack) console.error(notPutBack);
     const held = await comparePass(cluster);
     await report(here, held ?? [], notPutBack);
     if (held === undefined && !notPutBack) return;
-    const until = clock.monotonic() + pauseMs;
-    do await clock.sleep(1_500);
-    while (clock.monotonic() < until && (await clusterDigest(here)) === before);
-    if ((await clusterDigest(here)) !== before) pauseMs = FIRST_PAUSE_MS / 2;
+    await clock.sleep(SHORTEST_PAUSE_MS);
+    if ((await untilChanged(here, before, pauseMs - SHORTEST_PAUSE_MS)) !== before)
+      pauseMs = FIRST_PAUSE_MS / 2;
   }
 }
 
@@ -34,13 +33,14 @@ function withFix(error: unknown): string {
   return isDamaged ? `${error.message} (${error.fix})` : reasonOf(error);
 }
 
+const SHORTEST_PAUSE_MS = 1_500;
 const FIRST_PAUSE_MS = 4_000;
 const LONGEST_PAUSE_MS = 60_000;
 
-/** Returns a text that changes whenever something happens that a hold may be waiting for. */
-async function clusterDigest(here: Reader): Promise<string> {
+/** Waits until something happens that a hold may be waiting for. The version is empty while /etc/pve hangs. */
+function untilChanged(here: Host, version: string | undefined, ms: number): Promise<string> {
   const paths = ["/etc/pve/.members", "/etc/pve/.vmlist", FAILOVERS_FILE, PUT_BACK_FILE];
-  return (await Promise.all(paths.map((path) => here.text(path).catch(() => "")))).join("\n");
+  return here.watch({ paths, version, ms, everyMs: 1_200 }).catch(() => "");
 }
 
 async function report(here: Host, guests: readonly HeldGuest[], notPutBack?: string): Promise<void> {

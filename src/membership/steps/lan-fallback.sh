@@ -2,7 +2,7 @@
 own=/etc/corosync/corosync.conf
 house=/etc/tailmox/house
 me=$(uname -n | cut -d. -f1)
-seconds() { cut -d. -f1 /proc/uptime; }
+seconds() { IFS=. read -r whole _ </proc/uptime; echo "$whole"; }
 # The tailnet is the first link, which is usually link 0, and the LAN gets the next number.
 numbers() {
   first=$(awk '$1 ~ /^ring[0-7]_addr:$/ && (k == "" || $1 < k) { k = $1 } END { print substr(k, 5, 1) + 0 }' "$own" 2>/dev/null)
@@ -37,7 +37,6 @@ answers() { ping -n -q -c 1 -W 1 "$1" >/dev/null 2>&1; }
 # Proxmox's firewall drops echoes, but not the question who has that address.
 is_there() { answers "$1" || ip neigh show "$1" | grep -q lladdr; }
 needs_lan() {
-  # As nearly always, all are heard.
   case "$stats" in '' | *".link$first.connected (u8) = 0"*) ;; *) return 1 ;; esac
   [ "$next" -le 7 ] && ! plain | has_second || return 1
   nodes | {
@@ -64,8 +63,10 @@ numbers
 if marked; then on=yes; fi
 while sleep 5; do
   [ -s "$own" ] || { on='' since=$(seconds); continue; }
+  stats=$(timeout 5 corosync-cmapctl -m stats stats.knet.node 2>/dev/null)
+  # As nearly always, every link is up.
+  case "$on$stats" in yes* | '' | *".connected (u8) = 0"*) ;; *) since=$(seconds); continue ;; esac
   numbers
-  stats=$(timeout 5 corosync-cmapctl -m stats stats.knet. 2>/dev/null)
   wanted=''
   if needs_lan; then wanted=yes; fi
   if [ "$wanted" = "$on" ]; then

@@ -52,6 +52,8 @@ StartLimitIntervalSec=0
 Type=exec
 ExecStart=${PROGRAM} takeover --compare
 Environment=HOME=/root
+# It may wait for a node for weeks.
+Environment=BUN_GC_TIMER_DISABLE=1
 TimeoutStopSec=5
 Restart=on-failure
 RestartSec=10

@@ -475,6 +475,18 @@ describe("its server", () => {
   });
 });
 
+test("a connection that never ends its request is closed after a few seconds", async () => {
+  const server = await listen("127.0.0.1", 28_027, () => undefined);
+  const [socket] = await hold(1, 28_027);
+  for (let second = 0; second < 15 && !socket?.destroyed; second++) {
+    socket?.write("x");
+    await Bun.sleep(1_000);
+  }
+  const isClosed = socket?.destroyed;
+  server.stop();
+  expect(isClosed).toBe(true);
+}, 30_000);
+
 function openFiles(): number {
   return readdirSync("/proc/self/fd").length;
 }
