@@ -64,8 +64,6 @@ export const CHECKS: readonly Check[] = [
  * For each finding, the findings that can cause it. It is hidden if such a cause concerns the same node or all nodes.
  */
 const FOLLOWS: Readonly<Record<string, readonly string[]>> = {
-  "replication-disabled": ["undo-unfinished"],
-  "move-unfinished": ["undo-unfinished"],
   // No node loads a file with duplicate IDs, so it has not removed anybody.
   removed: ["same-nodeid"],
   "migration-address": ["tailscale-down", "moved-address"],

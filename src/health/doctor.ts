@@ -11,6 +11,7 @@ import type { InspectedCluster } from "../model/inspection/inspected.ts";
 import { votesOf } from "../model/inspection/votes.ts";
 import { networkFactsOf } from "../model/network/facts.ts";
 import { withHaDisarmed } from "../pve/ha/disarm.ts";
+import { activityFindings, withoutExplained } from "./activities.ts";
 import { withControlServerTried } from "./checks/cut-off.ts";
 import { networkFindings, type RepairCards } from "./checks/network.ts";
 import { readSettingFindings, recordedSettingFindings } from "./checks/settings.ts";
@@ -23,7 +24,6 @@ import { withFootprint } from "./footprint/report.ts";
 import { readRenamedStorages } from "./renamed-storages.ts";
 import { doctorLines, lateNodes, standaloneLines } from "./report.ts";
 import { withConsequencesHidden } from "./situation/consequences.ts";
-import { readUndoFindings } from "./unfinished-undo.ts";
 
 export interface Diagnosis {
   /** The worst finding comes first. */
@@ -65,12 +65,11 @@ export async function diagnoseCluster(
   }
   const facts = await withControlServerTried(cluster.here, inspection.facts);
   const state = readStateFindings(inspection, configs !== undefined, withinMs);
-  const [found = [], leftOut = [], renamed = [], undos = []] = configs
+  const [found = [], leftOut = [], renamed = []] = configs
     ? await Promise.all([
         readGuestFindings(cluster, inspection, configs, withinMs),
         readLeftOutFindings(cluster, facts),
         readRenamedStorages(cluster, facts, configs.cluster.storages),
-        readUndoFindings(cluster),
       ])
     : [];
   // The failback attaches a disk that was left out.
@@ -84,7 +83,7 @@ export async function diagnoseCluster(
     ...found.filter((one) => !isLeftOut(one) && !isSetAside(one)),
     ...leftOut,
     ...renamed,
-    ...undos,
+    ...(configs ? activityFindings(facts, configs) : []),
   ];
   const network = networkFindings(networkFactsOf(facts, configs), repairCards);
   const settings = comparesSettings
@@ -95,7 +94,7 @@ export async function diagnoseCluster(
   const known = diagnose(facts, [...checks, () => damaged, () => guests, () => network]);
   const stopped = stoppedGuestFindings(facts, configs?.guests ?? [], known);
   const detailed = await Promise.all(known.map((one) => withFootprint(cluster, facts, one, withinMs)));
-  const findings = withConsequencesHidden(facts, [...detailed, ...stopped]);
+  const findings = withConsequencesHidden(facts, withoutExplained([...detailed, ...stopped], configs));
   return { findings, lines: doctorLines(facts, findings), result: resultOf(facts, findings), inspection };
 }
 

@@ -13,9 +13,10 @@
 
 import { messageOf, reasonOf, UserError } from "../errors.ts";
 import { followSettings, rememberJob } from "../guests/replication/auto/unattended.ts";
-import { followGuest, isInTask, readChange } from "../guests/replication/give-way.ts";
+import { followGuest, readChange } from "../guests/replication/give-way.ts";
 import { readQueue, removeQueue, writeQueue } from "../guests/replication/queue.ts";
 import { clock } from "../host/clock.ts";
+import { findHindrance } from "../model/activity/read.ts";
 import type { Cluster } from "../model/cluster.ts";
 import { driver } from "../model/disks/disks.ts";
 import type { SyncControl } from "../model/disks/replicas.ts";
@@ -122,7 +123,6 @@ async function advance(
   save: Save,
   mustStop: MustStop,
 ): Promise<"advanced" | "waiting" | "ended"> {
-  const { here } = cluster;
   const config = await cluster.config();
   if (sync.isAutomatic) await followSettings(config, sync).catch(unlessDamaged);
   if (sync.stage === "by disk" || !isWithin(sync.only, new Date(clock.now()))) return "waiting";
@@ -131,7 +131,7 @@ async function advance(
     async commit() {
       await save();
       // A task may have begun while the target was read.
-      return !(await isInTask(here, sync));
+      return !(await findHindrance(config, "sync", { id: sync.guest }, { target: sync.target }));
     },
     mustStop: async () => (await mustStop()) || !isWithin(sync.only, new Date(clock.now())),
   });

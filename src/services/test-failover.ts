@@ -4,7 +4,7 @@ import { messageOf, UserError } from "../errors.ts";
 import type { Planned } from "../guests/failover/place.ts";
 import { BOOT_MS, type GuestResult, testGuest } from "../guests/failover/test-failover.ts";
 import { deleteLeftovers } from "../guests/scheduled-tests/leftovers.ts";
-import { clusterObstacle, lackOfRoom, lockObstacle, shortage } from "../guests/scheduled-tests/obstacles.ts";
+import { clusterObstacle, lackOfRoom, shortage } from "../guests/scheduled-tests/obstacles.ts";
 import {
   beginRound,
   dutiesOf,
@@ -17,6 +17,7 @@ import {
 import { clock } from "../host/clock.ts";
 import { withDeadline } from "../host/run.ts";
 import { routinely } from "../host/unattended.ts";
+import { findHindrance } from "../model/activity/read.ts";
 import type { Cluster } from "../model/cluster.ts";
 import {
   FIRST_SCHEDULED_VMID,
@@ -84,7 +85,7 @@ async function testQueued(
   const guest = config.homes.has(id) ? await readSetup(config, id) : undefined;
   if (!guest || !isWanted(guest) || guest.home === here.name)
     return skip("it was moved, changed or deleted before its turn");
-  const obstacle = lockObstacle(guest) ?? (await lackOfRoom(cluster, guest));
+  const obstacle = (await findHindrance(config, "test", guest))?.why ?? (await lackOfRoom(cluster, guest));
   if (obstacle !== undefined) return skip(obstacle);
   const disturbance = await watchFor(cluster, guest);
   const {
@@ -112,8 +113,10 @@ async function watchFor(cluster: Cluster, { id, home }: GuestSetup): Promise<Dis
       (one) => !before.includes(one) && !isScheduledVmid(one),
     );
     if (started !== undefined) return `guest ${started} has started on this node`;
-    const guest = await readSetup(await cluster.config(), id);
-    return guest.home === home ? (lockObstacle(guest) ?? clusterObstacle(cluster)) : "it has moved";
+    const config = await cluster.config();
+    const guest = await readSetup(config, id);
+    if (guest.home !== home) return "it has moved";
+    return (await findHindrance(config, "test", guest))?.why ?? clusterObstacle(cluster);
   };
   // A connection to a node that has just failed hangs for longer than corosync needs to notice.
   return () => withDeadline(find(), 10_000, () => new Error("a node does not answer")).catch(messageOf);

@@ -11,6 +11,7 @@ import {
 import { monitorFilesPart, monitorPart } from "../health/index.ts";
 import { shapingPart } from "../links/index.ts";
 import { corosyncPart, renewalPart, webPart } from "../membership/index.ts";
+import { releaseSteps } from "../model/activity/pauses.ts";
 import { masksPart } from "../model/parts/masks.ts";
 import type { Part } from "../model/parts/part.ts";
 import { NETWORK_UNIT } from "../model/records/network-status.ts";
@@ -22,6 +23,12 @@ import { snippetsPart } from "./parts/snippets.ts";
 import { storagesPart } from "./parts/storages.ts";
 
 const MONITOR_UNITS = ["tailmox-monitor.service", "tailmox-monitor-reader.service"];
+
+const pausesPart: Part = {
+  id: "pauses",
+  title: "what interrupted restores have paused",
+  plan: async ({ cluster, node }) => ({ steps: await releaseSteps(cluster, node) }),
+};
 
 /** The parts of the step that applies the settings, in the order in which they run. */
 export const PARTS: readonly Part[] = [
@@ -51,6 +58,7 @@ export const PARTS: readonly Part[] = [
   { ...networkPart, units: [NETWORK_UNIT] },
 
   // Guests that have moved.
+  pausesPart,
   snippetsPart,
   backupJobsPart,
 

@@ -10,6 +10,10 @@ import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
 import { runTransient } from "../host/transient.ts";
+import { activitiesOf } from "../model/activity/activity.ts";
+import { readActivityFacts } from "../model/activity/read.ts";
+import { hindranceTo, refuseFor } from "../model/activity/rules.ts";
+import type { Cluster } from "../model/cluster.ts";
 import type { NeededGuest } from "../model/guests/boot-needs.ts";
 import type { InspectedCluster } from "../model/inspection/inspected.ts";
 import { plannedOffline } from "../model/inspection/votes.ts";
@@ -54,7 +58,7 @@ export async function rebootNode(
     const running = await guests.listRunning(host);
     const needed = await findNeededGuests(host, facts, running);
     await assertRoutersReturn(work, host, facts, needed);
-    assertUnlocked(host, running);
+    await assertAtRest(cluster, host, running);
     assertNotStopped();
     const ids = [...new Set([...(checkpoint.reboot?.running ?? []), ...running.map(({ id }) => id)])];
     const recorded = { ...checkpoint, reboot: { bootId, running: ids } };
@@ -74,7 +78,7 @@ export async function rebootNode(
     const left = await guests.listRunning(host);
     assertAllStopped(host, without(left, needed));
     // A tag, a lock or the setting may have changed while the other guests shut down.
-    assertUnlocked(host, left);
+    await assertAtRest(cluster, host, left);
     await assertRoutersReturn(work, host, last, await findNeededGuests(host, last, left));
     await assertCheckpoint(work, checkpoint);
     assertNotStopped();
@@ -119,13 +123,17 @@ function without(guests: readonly GuestSetup[], needed: readonly NeededGuest[]):
   return guests.filter(({ id }) => !needed.some(({ guest }) => id === guest.id));
 }
 
-function assertUnlocked({ name }: Host, running: readonly GuestSetup[]): void {
-  const busy = running.find(({ settings }) => settings.has("lock"));
-  if (!busy) return;
-  throw new UserError("E_UPGRADE", `${name} was updated but not rebooted, because ${busy.title} is locked`, {
-    likely: `a task is running on that guest (${busy.settings.get("lock")})`,
-    fix: "when the task has finished, run tailmox upgrade again",
-  });
+async function assertAtRest(cluster: Cluster, { name }: Host, running: readonly GuestSetup[]): Promise<void> {
+  const facts = await readActivityFacts(
+    await cluster.config(),
+    "reboot",
+    running.map(({ id }) => id),
+  );
+  for (const guest of running) {
+    const busy = hindranceTo("reboot", guest, activitiesOf(facts, guest));
+    const what = `${name} was updated but not rebooted, because ${guest.title} is locked or busy`;
+    refuseFor(busy && { ...busy, fix: `${busy.fix}. Then run tailmox upgrade again` }, "E_UPGRADE", what);
+  }
 }
 
 function assertAllStopped({ name }: Host, running: readonly GuestSetup[]): void {

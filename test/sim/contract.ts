@@ -149,7 +149,8 @@ export const CONTRACT: readonly (readonly [title: string, run: (subject: Subject
         { id: "100-0", target: "pve2", isEnabled: false },
       ]);
       expect(await errorOf(pve1.replication.run(pve1.here, "100-0"))).toBe("E_COPY_FAILED");
-      await pve1.replication.update(pve1.here, "100-0", { enable: true, schedule });
+      await pve1.replication.update(pve1.here, "100-0", { schedule });
+      await pve1.replication.setEnabled(["100-0"], true);
       await pve1.replication.run(pve1.here, "100-0");
       const first = guids(await read(pve2.here));
       await write("pve2", VOLUME);
@@ -205,7 +206,7 @@ export const CONTRACT: readonly (readonly [title: string, run: (subject: Subject
     "a migration runs a disabled job, and reverses it",
     async ({ pve1, pve2, write }) => {
       await write("pve1", VOLUME);
-      await pve1.replication.disable(pve1.here, "100-0");
+      await pve1.replication.setEnabled(["100-0"], false);
       await pve1.guests.migrate(pve1.here, VM, "pve2");
       expect(await pve2.guests.hasArrived("100", "pve2")).toBe(true);
       expect(await pve2.replication.jobs("100")).toMatchObject([

@@ -31,6 +31,24 @@ const RULES: readonly Rule[] = [
     home: ["pve/files/"],
     except: { "testbed/identity.ts": "It cleans up inside a cloned VM, through the guest agent." },
   },
+  {
+    what: "pausing and resuming replication jobs, and making HA ignore a guest",
+    pattern: /\.set(?:Enabled|States)\(|\bsetHaStates\(|"--disable"|\bdisable: (?!\[|readonly)/,
+    home: [
+      "model/activity/pauses.ts",
+      "pve/replication/replication.ts",
+      "pve/ha/ha.ts",
+      "pve/ha/resources.ts",
+    ],
+    except: {
+      "pve/ha/stuck.ts": "It resets the memory of HA within one change, for guests that HA no longer runs.",
+    },
+  },
+  {
+    what: "ending or replacing a record that may hold such a pause",
+    pattern: /\b(?:setSwitch|removeMigrationRecord)\(/,
+    home: ["model/activity/pauses.ts", "model/records/"],
+  },
   { what: "systemd-run", pattern: /"systemd-run"/, home: ["host/transient.ts"] },
   { what: "daemon-reload", pattern: /"daemon-reload"/, home: ["host/unit.ts"] },
   {
@@ -121,7 +139,8 @@ test.each([
 test("lines and words of other programs are matched with unix() of host/unix-text.ts", () => {
   // These read our own manual, and what people type or paste.
   const isOurs = (file: string) => /^(?:commands\/help|links\/forecast\/|model\/settings\/)/.test(file);
-  const isParser = (file: string) => /^(?:model|pve|storage|membership\/(?:import|leave|remove))\//.test(file);
+  const isParser = (file: string) =>
+    /^(?:model|pve|storage|membership\/(?:import|leave|remove))\//.test(file);
   const found = sources.flatMap(({ file, code }) =>
     isOurs(file) ? [] : barePatterns(code, isParser(file)).map((one) => `${file}: ${one}`),
   );

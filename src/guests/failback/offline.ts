@@ -13,6 +13,8 @@ import { assertUnmasked } from "../../host/mask.ts";
 import { programSteps } from "../../host/program.ts";
 import { startService } from "../../host/service.ts";
 import { joinResults, type Step } from "../../host/step.ts";
+import { readPauses, takeFromHa, wantedHaState } from "../../model/activity/pauses.ts";
+import { findHindrance } from "../../model/activity/read.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import { readAdjustments } from "../../model/records/adjustments.ts";
@@ -26,7 +28,6 @@ import { withoutSnapshots } from "../../pve/guests/edit-config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { lacksQuorum } from "../../pve/membership.ts";
 import { unlessOutOfSpace } from "../../storage/pool.ts";
-import { takeFromHa } from "../failover/frozen.ts";
 import { holdService, releaseService, SERVICE } from "../failover/handover.ts";
 import { findObstacle, takeBack } from "../failover/return-router.ts";
 import { isSameRouter, readRouters, updateRouter } from "../failover/routers.ts";
@@ -76,7 +77,7 @@ async function canContinue(cluster: Cluster, { guest, target }: Returning, recor
 
 async function findRefusal(cluster: Cluster, { guest, target }: Returning, { serviceNode }: Failover) {
   const { here } = cluster;
-  const { id, tool, home, disks, settings } = guest;
+  const { id, home, disks } = guest;
   const again = "then run the same command again";
   if (await lacksQuorum(here))
     return { why: `${here.name} has no quorum`, fix: `run tailmox recover, ${again}` };
@@ -92,11 +93,10 @@ async function findRefusal(cluster: Cluster, { guest, target }: Returning, { ser
       why: `${shared.volid} is on shared storage, which has no state from before the failover`,
       fix: `once ${target} is online, to fail back with its present data: tailmox failback ${target} ${id}`,
     };
-  if (!settings.has("lock")) return undefined;
-  return {
-    why: `it has the lock "${settings.get("lock")}"`,
-    fix: `wait for that task, or if it has ended, run ${tool} unlock ${id} on ${home}; ${again}`,
-  };
+  const busy = await findHindrance(await cluster.config(), "undo", guest, {
+    except: (one) => "failover" in one,
+  });
+  return busy && { why: busy.why, fix: busy.fix };
 }
 
 async function readOriginal(
@@ -167,8 +167,8 @@ async function retireCopy(cluster: Cluster, returning: Returning): Promise<void>
   await endStarts(cluster, (await readFailovers(cluster.here, id)).filter(dueStart));
   const [guest, node] = [await readSetup(await cluster.config(), id), await cluster.node(home)];
   // HA would recover the guest from its offline node. It gets the guest back when that node's record closes.
-  const ha = guest.ha ?? record.haState;
-  if (ha !== undefined) await updateFailovers(cluster.here, [record], { haState: ha });
+  const ha = wantedHaState(guest, (await readPauses(await cluster.config())).all) ?? record.haState;
+  await updateFailovers(cluster.here, [record], { haState: ha, isBeingUndone: true });
   await takeFromHa(cluster, [{ id, ha }]);
   if (await cluster.guests.isRunning(node, guest))
     await cluster.guests.shutdown(node, guest, { timeoutS: startupOf(guest).downS, force: true });

@@ -3,12 +3,14 @@
 import { UserError } from "../../errors.ts";
 import { utcTime } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
+import { findHindrance } from "../../model/activity/read.ts";
+import { refuseFor } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { savedName } from "../../model/disks/names.ts";
 import { diskOf } from "../../model/guests/left-out.ts";
 import { type AdjustmentRecord, isRecordOf, readAdjustments } from "../../model/records/adjustments.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
-import { type FailoverRecord, isDisplaced, isOpen, nameOf } from "../../model/records/failovers.ts";
+import { type FailoverRecord, isDisplaced, nameOf } from "../../model/records/failovers.ts";
 import type { DataSwitch } from "../../model/records/switches.ts";
 import { assertCapacity } from "../../model/storages/space.ts";
 import { findCorrections, type Replicas } from "../../model/versions/outdated.ts";
@@ -42,6 +44,7 @@ export async function findUndo(
     readFailovers(here, guest.id),
     readAdjustments(here),
   ]);
+  refuseFor(await findHindrance(config, "undo", guest), "E_MOVE", "the failover cannot be undone");
   const departure = adjustments.findLast((one) => one.node === target && isRecordOf(one, guest));
   const source = findSource(returning, failovers, departure, begun);
   const replicas = {
@@ -92,12 +95,6 @@ function findSource(
   begun: DataSwitch | undefined,
 ): FailoverRecord {
   const { guest, target } = returning;
-  const open = failovers.find(isOpen);
-  if (open)
-    throw refusal(
-      `its unreplicated changes on ${open.fromNode} have not been saved yet`,
-      `bring ${open.fromNode} back online, or if it is gone for good: tailmox remove ${open.fromNode}`,
-    );
   const shared = guest.disks.find(({ isShared }) => isShared);
   if (shared)
     throw refusal(

@@ -11,9 +11,10 @@
 
 import { reasonOf, UserError } from "../../errors.ts";
 import { joinResults, type Step } from "../../host/step.ts";
+import { beginSwitch, endSwitch } from "../../model/activity/pauses.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { nameOf } from "../../model/records/failovers.ts";
-import { type DataSwitch, readOpenSwitches, setSwitch, undoCommand } from "../../model/records/switches.ts";
+import { type DataSwitch, readOpenSwitches, undoCommand } from "../../model/records/switches.ts";
 import { recordDecisions } from "../../model/splits/decisions.ts";
 import { keepCopy } from "../../model/splits/periods.ts";
 import { gatherSaved } from "../restore/gather.ts";
@@ -88,7 +89,7 @@ function undoStep(
     usually: "usually 2 min",
     async do(here, onProgress) {
       if (change.stage === "planned") {
-        await setSwitch(here, change.guest, change);
+        await beginSwitch(cluster, change);
         const limits = (await cluster.replication.jobs(change.guest)).flatMap((job) => job.limitMbit ?? []);
         await gatherSaved(
           cluster,
@@ -102,7 +103,7 @@ function undoStep(
       await keepCopy(node);
       const warnings = await reserveSpace(node, change);
       await updateReplicas(cluster, change, onProgress);
-      await setSwitch(here, change.guest, undefined);
+      await endSwitch(cluster, change.guest);
       return joinResults(...moved, "replicated", ...warnings);
     },
   };

@@ -1,5 +1,6 @@
 import { formatGuests } from "../../format.ts";
 import { commandFailed, runOrThrow, SYNC_MS } from "../../host/run.ts";
+import { releaseFailovers } from "../../model/activity/pauses.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { editFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
 import {
@@ -10,9 +11,6 @@ import {
   isOpen,
   nameOf,
 } from "../../model/records/failovers.ts";
-import { endOvertakenSwitches, readPausedJobs } from "../../model/records/switches.ts";
-import type { ClusterConfig } from "../../pve/nodes.ts";
-import { jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
 import { Transfers } from "../../storage/pipe.ts";
 
 /**
@@ -52,21 +50,7 @@ export class Batch {
     if (changes.size + closing.size === 0) return;
     const records = await readOpenFailovers(cluster.here);
     const ending = records.filter((one) => closing.has(keyOf(one)));
-    const others = records.filter((one) => !ending.includes(one));
-    const config = await cluster.config();
-    const jobs = ending.flatMap((one) => resumableJobs(config, one, others)).map(({ id }) => id);
-    // A guest that has stayed on the failed node may still be in the middle of `failback --undo`.
-    const hasStayed = ending.some(({ guest, fromNode }) => config.homes.get(guest) === fromNode);
-    const paused = hasStayed ? await readPausedJobs(config) : [];
-    await cluster.replication.setEnabled(
-      jobs.filter((id) => !paused.includes(id)),
-      true,
-    );
-    await endOvertakenSwitches(
-      cluster.here,
-      config,
-      ending.map(({ guest }) => guest),
-    );
+    await releaseFailovers(cluster, ending);
     const what = [
       ...[...changes].map(([key, change]) => `${key}: ${JSON.stringify(change)}`),
       ...(ending.length > 0 ? [`ended for ${formatGuests(ending.map(({ guest }) => guest))}`] : []),
@@ -86,16 +70,4 @@ export class Batch {
 /** A result does not apply to a record whose stage another process, or another /etc/pve, has changed meanwhile. */
 function keyOf(failover: Failover): string {
   return `${nameOf(failover)} (${failover.stage})`;
-}
-
-/** Returns the jobs that a failover has paused, except those that involve a node for which one of `records` waits. */
-export function resumableJobs(
-  config: Pick<ClusterConfig, "jobs" | "homes">,
-  { guest, jobs }: Failover,
-  records: readonly FailoverRecord[],
-): ReplicationJob[] {
-  const awaited = records.filter((one) => one.guest === guest && isOpen(one)).map(({ fromNode }) => fromNode);
-  return jobsOf(config, guest)
-    .filter(({ id, isEnabled }) => jobs.includes(id) && !isEnabled)
-    .filter(({ source = "", target }) => !awaited.includes(target) && !awaited.includes(source));
 }

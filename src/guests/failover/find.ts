@@ -2,6 +2,7 @@ import { UserError } from "../../errors.ts";
 import { formatGuests, longTime } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
+import { readPauses, wantedHaState } from "../../model/activity/pauses.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import type { ClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { formatCards } from "../../model/guests/reach.ts";
@@ -118,11 +119,12 @@ export async function findGuests(
   { nodes, down }: Outage,
 ): Promise<Candidates> {
   const config = await cluster.config();
-  const [own, moved, failovers, ha] = await Promise.all([
+  const [own, moved, failovers, ha, pauses] = await Promise.all([
     Promise.all(nodes.map((node) => guestsOn(config, node))).then((found) => found.flat()),
     Promise.all(remaining.map((host) => findMovedGuests(config, host, nodes))).then((found) => found.flat()),
     readFailovers(cluster.here),
     cluster.ha.memory(),
+    readPauses(config),
   ]);
   const earlier = unfinishedOf(failovers, nodes);
   const known = {
@@ -139,12 +141,12 @@ export async function findGuests(
     ...earlier.map(({ guest }) => guest),
   ];
   assertSelectable(config, selection, selectable, nodes);
-  // An interrupted run may have left a guest in HA's state "ignored".
-  const takenFromHa = (id: string) => earlier.find((one) => one.guest === id && one.haState)?.haState;
+  // An interrupted failover, restore or migration may have left a guest in HA's state "ignored".
+  const taken = [...earlier, ...pauses.all];
   const stranded = [
     ...own.filter(({ home }) => down.includes(home)),
     ...stuck.flatMap(({ guest, origins: [home, other] }) => (home && !other ? { ...guest, home } : [])),
-  ].map((guest) => ({ ...guest, ha: guest.ha ?? takenFromHa(guest.id) }));
+  ].map((guest) => ({ ...guest, ha: wantedHaState(guest, taken) }));
   const survey = await readSurvey(cluster, remaining, [...stranded, ...moved.map(({ guest }) => guest)]);
   const fixed = new Map(stuck.flatMap(({ guest, hasDisks }) => (hasDisks ? [[guest.id, guest.home]] : [])));
   for (const [id, target] of selection.targets ?? []) if (!fixed.has(id)) fixed.set(id, target);
@@ -153,7 +155,7 @@ export async function findGuests(
       guest.ha !== undefined &&
       !isGivenUp(guest, ha) &&
       haObstacle(guest, ha) === undefined &&
-      takenFromHa(guest.id) === undefined,
+      !taken.some((one) => one.guest === guest.id && one.haState),
   );
   // HA would start the guest from its last sync.
   const isLeftToHa = (guest: GuestSetup) =>

@@ -11,6 +11,7 @@
 
 import type { Host, Reader } from "../../host/host.ts";
 import { because } from "../../host/unattended.ts";
+import { mayBeMigrating } from "../../model/activity/read.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { ADJUSTMENTS_STATE, isRecordOf } from "../../model/records/adjustments.ts";
 import { readFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
@@ -23,7 +24,6 @@ import { readInstance, stopInstance } from "../../pve/guests/instance.ts";
 import { readGuestProcesses } from "../../pve/guests/processes.ts";
 import { listRunning } from "../../pve/membership.ts";
 import { isRouterOf, readUsable } from "./routers.ts";
-import { mayBeMigrating } from "./stale-lock.ts";
 
 /** What src/model/protection/protect.sh has noted about each guest while this node owned it. That script describes the files. */
 export const OWNED = "/run/tailmox/owned";

@@ -1,6 +1,8 @@
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { because } from "../../host/unattended.ts";
+import { abandonedJobs, pauseJobs, readPauses, wantedJobs } from "../../model/activity/pauses.ts";
+import { isMigratingWith, mayBeMigrating } from "../../model/activity/read.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import type { Scope } from "../../model/disks/volume.ts";
@@ -21,11 +23,10 @@ import { readOwner } from "../../pve/files/pve-files.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { findJob, jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
+import { findJob, jobsOf } from "../../pve/replication/jobs.ts";
 import { unlessOutOfSpace } from "../../storage/pool.ts";
 import { keepsRunning, stopSecondInstance } from "./instances.ts";
 import { protectLeftDisks } from "./left-disks.ts";
-import { mayBeMigrating } from "./stale-lock.ts";
 
 export const NOT_MERGED = "the changes to /etc/pve from both sides of a split are being merged";
 
@@ -69,7 +70,7 @@ export async function reconcile(
   return because("the volumes have been compared after an outage", () =>
     setup && isOwn
       ? releaseOwn(cluster, config, node, setup, scope)
-      : compare(cluster, config, node, setup, scope, open),
+      : compare(cluster, config, node, setup, scope),
   );
 }
 
@@ -116,22 +117,13 @@ async function compare(
   node: PveNode,
   setup: GuestSetup | undefined,
   scope: Pick<Failover, "guest" | "pools" | "otherPools">,
-  open: readonly Failover[],
 ): Promise<Pending | undefined> {
   const { guest } = scope;
   if (setup && !(await cluster.isOnline(setup.home))) return waiting(`its node ${setup.home} is offline`);
   const home = setup && (await cluster.node(setup.home));
   if (home && (await readOwner(home, guest)) !== home.name) return waiting("the guest is changing nodes");
-  const isMigrating = setup?.settings.get("lock") === "migrate";
   // During a migration the process on this node is its other end. A lock that a crash left behind is no reason to wait.
-  if (
-    home &&
-    isMigrating &&
-    !(
-      (await cluster.replication.isIdle(home, guest, 0)) && (await cluster.replication.isIdle(node, guest, 0))
-    )
-  )
-    return waiting("the guest is migrating");
+  if (setup && (await isMigratingWith(cluster, node, setup))) return waiting("the guest is migrating");
   const mayStop = !(await mayBeMigrating(cluster, node, setup));
   const outcome = mayStop ? await stopSecondInstance(cluster, node, guest) : "off";
   const ranTwice = outcome === "stopped";
@@ -142,14 +134,15 @@ async function compare(
   const difference = await driver.compare({ cluster, config, failed: node, home }, scope, setup);
   if (typeof difference === "string") return waiting(difference);
   const job = setup && findJob(config, { guest, target: node.name });
+  const pauses = await readPauses(config);
+  const abandoned = abandonedJobs(pauses, guest, node.name);
   // An instance that runs or is starting has yet to write, so it gets a record as well.
-  if (!difference.hasData && outcome === "off") {
+  if (!difference.hasData && outcome === "off" && abandoned.length === 0) {
     await driver.release(node, scope);
     // A run that failed at the hold, or while the node was off, would otherwise be retried only after up to 30 minutes.
     if (job) await driver.syncSoon(cluster, job, "if it has failed");
     return undefined;
   }
-  const wasEnabled = (one: ReplicationJob) => one.isEnabled || open.some(({ jobs }) => jobs.includes(one.id));
   const times = { takenMs: clock.now(), copiedMs: difference.copiedMs };
   const record: Failover = {
     ...scope,
@@ -157,7 +150,7 @@ async function compare(
     endedMs: ranTwice ? times.takenMs : (difference.receivedMs ?? (await lastSignOfLife(node, times))),
     fromNode: node.name,
     serviceNode: cluster.here.name,
-    jobs: job && wasEnabled(job) ? [job.id] : [],
+    jobs: wantedJobs(config, guest, pauses.all).filter((id) => id === job?.id || abandoned.includes(id)),
     stage: "saving",
     savedDisks: [],
     cause: "detected",
@@ -176,10 +169,7 @@ export async function openRecords(cluster: Cluster, records: readonly Failover[]
   await editFailovers(cluster.here, `note unreplicated data of ${list}`, (all) =>
     records.reduce(withRecord, all),
   );
-  await cluster.replication.setEnabled(
-    records.flatMap(({ jobs }) => jobs),
-    false,
-  );
+  await pauseJobs(cluster, records);
 }
 
 function withRecord(all: readonly FailoverRecord[], record: Failover): readonly FailoverRecord[] {

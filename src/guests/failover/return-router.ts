@@ -13,6 +13,9 @@
 import { reasonOf } from "../../errors.ts";
 import { backupPath } from "../../host/host.ts";
 import { because } from "../../host/unattended.ts";
+import { explain } from "../../model/activity/activity.ts";
+import { takeFromHa } from "../../model/activity/pauses.ts";
+import { isMigratingWith } from "../../model/activity/read.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { hasConflict } from "../../model/merge/conflicts.ts";
 import { withoutTaskLock } from "../../model/merge/guest-config.ts";
@@ -31,10 +34,8 @@ import { readGuestProcesses } from "../../pve/guests/processes.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { endFailback } from "../migrate/failback.ts";
 import { settleCards } from "../network/rewire.ts";
-import { takeFromHa } from "./frozen.ts";
 import { readRestores } from "./restore.ts";
 import { isRouterOf, readRouters, updateRouter } from "./routers.ts";
-import { mayBeMigrating } from "./stale-lock.ts";
 import { endStarts } from "./start.ts";
 
 /** Returns this node's routers that need another pass. /etc/pve must be current. */
@@ -97,7 +98,6 @@ export async function findObstacle(cluster: Cluster, router: RouterRecord) {
   const { own, other } = await readInstances(cluster, router);
   if (!other || other.home === node) return undefined;
   const { home, tool } = other;
-  const wait = "wait for that to end, then run the same command again";
   if (await hasConflict(cluster.here, id)) return { why: "two guests have this VMID", fix: "tailmox doctor" };
   const isSame =
     (tool === own.tool && isSameGuest(own, other)) ||
@@ -113,8 +113,12 @@ export async function findObstacle(cluster: Cluster, router: RouterRecord) {
       fix: `clone that guest to a free VMID, and then delete guest ${id} on ${home}`,
     };
   if (!(await cluster.isOnline(home))) return undefined;
-  if ((await cluster.isOnline(node)) && (await mayBeMigrating(cluster, await cluster.node(node), other)))
-    return { why: "it is migrating", fix: wait };
+  // The owner has chosen this instance, so the lock of a migration that has died does not count.
+  if (
+    (await cluster.isOnline(node)) &&
+    (await isMigratingWith(cluster, await cluster.node(node), other).catch(() => true))
+  )
+    return explain({ kind: "rewriting", lock: "migrate" }, other);
   const there = await cluster.node(home);
   const runsThere = (await readGuestProcesses(there)).some((one) => one.id === id);
   // On one LAN, either instance may be the one that has the uplink.

@@ -2,6 +2,8 @@ import { UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
+import { findHindrance } from "../../model/activity/read.ts";
+import { refuseFor } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import { clonesOf, removalOf } from "../../model/disks/zfs/lineage.ts";
@@ -24,7 +26,6 @@ import {
   waitsForSpace,
 } from "../../model/records/failovers.ts";
 import { deleteSavedConfig } from "../../model/records/saved-configs.ts";
-import { assertNotSwitching } from "../../model/records/switches.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { isSaved } from "../../storage/volume-names.ts";
 import { applyFailover, type FailoverOptions } from "./failover.ts";
@@ -132,7 +133,8 @@ function planShow(cluster: Cluster, failover: FailoverRecord, mounted: MountedVo
 /** Leaves out the data that has been renamed, attached to a guest or destroyed, and the data on removed nodes. */
 async function withExistingData(cluster: Cluster, failover: FailoverRecord): Promise<FailoverRecord> {
   const config = await cluster.config();
-  await assertNotSwitching(config, failover.guest);
+  const busy = await findHindrance(config, "inspect", { id: failover.guest });
+  refuseFor(busy, "E_MOVE", `the disks of guest ${failover.guest} are being exchanged for its saved data`);
   const { members } = config;
   const found = failover.savedDisks.map(async (one) => {
     if (!members.has(one.node)) return [];

@@ -2,6 +2,9 @@ import { reasonOf, UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { mapPerNode } from "../../host/limit.ts";
+import { resumableJobs, resumeJobs, returnAfterFailover } from "../../model/activity/pauses.ts";
+import { findHindrance, mayBeMigrating } from "../../model/activity/read.ts";
+import { refuseFor } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import type { Sides } from "../../model/disks/unreplicated.ts";
@@ -24,16 +27,14 @@ import { parseMembers } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import type { ReplicationJob } from "../../pve/replication/jobs.ts";
 import { unlessOutOfSpace } from "../../storage/pool.ts";
-import { Batch, resumableJobs } from "./batch.ts";
+import { Batch } from "./batch.ts";
 import { rememberIfOff } from "./finish.ts";
-import { restoreHa } from "./frozen.ts";
 import { keepsRunning, leaveRunning, type StopOutcome, stopSecondInstance } from "./instances.ts";
 import { forgetSavedDisks, locateLeftDisks, protectLeftDisks } from "./left-disks.ts";
 import { keepOldDisks } from "./old-disks.ts";
 import { lastSignOfLife, openRecords, reconcile } from "./reconcile.ts";
 import { startRound } from "./round.ts";
 import { readRouters, updateRouter } from "./routers.ts";
-import { mayBeMigrating } from "./stale-lock.ts";
 import { keepWayBack } from "./way-back.ts";
 
 export async function readOwnRecords({ here }: Cluster): Promise<Failover[]> {
@@ -61,7 +62,9 @@ export async function watchNode(cluster: Cluster, name: string): Promise<void> {
     const failed = await cluster.node(name).catch(() => undefined);
     if (!config.members.has(name)) {
       const batch = new Batch(round);
-      for (const failover of open) if (!willBeStarted(failover)) await close(round, batch, failover);
+      for (const failover of open)
+        if (!willBeStarted(failover) && !(await findHindrance(config, "save", { id: failover.guest })))
+          await close(round, batch, failover);
       await batch.commit();
     } else if (failed) {
       const due: Failover[] = [];
@@ -185,6 +188,7 @@ async function advance(cluster: Cluster, batch: Batch, failed: PveNode, failover
   // Until the failed node knows that the guest has moved, it may start the guest again.
   if (!(await cluster.isOnline(failed.name)) || (await readOwner(failed, guest)) !== owner) return;
   if (owner !== undefined && config.members.has(owner) && !(await cluster.isOnline(owner))) return;
+  refuseFor(await findHindrance(config, "save", { id: guest }), "E_TAKEOVER", `guest ${guest} is busy`);
   // If the guest has been deleted in the meantime, its volumes are set aside where they are.
   const home = owner === undefined ? undefined : await cluster.node(owner);
   // Only the record knows that the guest has yet to be started.
@@ -267,7 +271,7 @@ async function close(
   if (home && isLast) await driver.release(home, failover);
   if (home) await driver.keepBases(home, others);
   await locateLeftDisks(cluster, config, failover);
-  await restoreHa(cluster, [failover]);
+  await returnAfterFailover(cluster, [failover]);
   await rememberIfOff(cluster, config, failover);
   if (failover.savedDisks.length === 0) await deleteSavedConfig(cluster.here, failover);
   if (!config.members.has(failover.fromNode)) await updateRouter(cluster, { guest, node: failover.fromNode });
@@ -326,5 +330,5 @@ async function resumeOtherJobs(cluster: Cluster, failovers: readonly Failover[])
   const ids = (await readJobs())
     .filter(({ id, source }) => ready.some((job) => job.id === id && job.source === source))
     .map(({ id }) => id);
-  await cluster.replication.setEnabled(ids, true).catch((error: unknown) => console.error(reasonOf(error)));
+  await resumeJobs(cluster, ids).catch((error: unknown) => console.error(reasonOf(error)));
 }

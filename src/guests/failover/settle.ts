@@ -5,6 +5,7 @@
 
 import { reasonOf } from "../../errors.ts";
 import { unix } from "../../host/unix-text.ts";
+import { takeFromHa } from "../../model/activity/pauses.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { saveConflict } from "../../model/merge/conflicts.ts";
 import { withoutTaskLock } from "../../model/merge/guest-config.ts";
@@ -16,7 +17,6 @@ import { recordStaleInstance } from "../../model/splits/stale-instance.ts";
 import { movePveFile, updatePveFile } from "../../pve/files/write.ts";
 import { isMeantToRun } from "../../pve/guests/guest.ts";
 import { type Dispute, type Instance, runs } from "./disputes.ts";
-import { takeFromHa } from "./frozen.ts";
 import { updateRouter } from "./routers.ts";
 
 export async function settleDisputes(

@@ -5,9 +5,10 @@ import { formatGuests } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import { mapPerNode } from "../../host/limit.ts";
 import type { Step } from "../../host/step.ts";
+import { returnAfterFailover } from "../../model/activity/pauses.ts";
+import { hasBreakableLock } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
-import { hasBreakableLock } from "../../model/placement/checks/state.ts";
 import { applyAdjustments } from "../../model/records/adjustments.ts";
 import {
   changeFailovers,
@@ -33,7 +34,6 @@ import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { goBackAfterFailover } from "../restore/failover.ts";
 import { settleBeforeStart } from "./cards.ts";
-import { restoreHa } from "./frozen.ts";
 import { finishRestore, readOwnRestore } from "./restore-finish.ts";
 
 /** Why each guest has failed so far, by VMID. */
@@ -162,13 +162,13 @@ function startGuests(cluster: Cluster, ids: readonly string[], failures: Failure
   };
 }
 
-/** Records that these guests no longer have to be started, and returns them to HA as `restoreHa` does. */
+/** Records that these guests no longer have to be started, and returns them to HA as `returnAfterFailover` does. */
 export async function endStarts(
   cluster: Cluster,
   records: readonly FailoverRecord[],
   haState?: string,
 ): Promise<void> {
-  await restoreHa(cluster, records.filter(isOfOutage), haState);
+  await returnAfterFailover(cluster, records.filter(isOfOutage), haState);
   await changeFailovers(cluster.here, records, "no start is due", (one) =>
     isOfOutage(one) ? { ...one, start: undefined, haState: undefined } : one,
   );

@@ -5,6 +5,7 @@ import type { Host } from "../../host/host.ts";
 import { programSteps } from "../../host/program.ts";
 import { startService } from "../../host/service.ts";
 import { joinResults, type Step, type StepResult } from "../../host/step.ts";
+import { type Pause, pauseJobs, readPauses, takeFromHa, wantedJobs } from "../../model/activity/pauses.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import { protectionSteps } from "../../model/parts/protection.ts";
@@ -18,7 +19,6 @@ import {
   withDisksOf,
 } from "../../model/records/failovers.ts";
 import { readNetwork } from "../../model/records/network.ts";
-import { readPausedJobs } from "../../model/records/switches.ts";
 import { recordDecisions } from "../../model/splits/decisions.ts";
 import { formatNames } from "../../model/splits/force-quorum.ts";
 import { keepCopy } from "../../model/splits/periods.ts";
@@ -28,12 +28,10 @@ import { allVolumesOf, isImage } from "../../pve/guests/config.ts";
 import { isShared, otherPoolsOf, storageOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
-import { jobsOf } from "../../pve/replication/jobs.ts";
 import { changesOf } from "../network/rewire.ts";
 import { prepareNetwork } from "./cards.ts";
 import { type Confirmations, confirmationsOf } from "./confirmed.ts";
 import type { Candidates } from "./find.ts";
-import { takeFromHa } from "./frozen.ts";
 import { holdService, releaseService, SERVICE } from "./handover.ts";
 import { type Outage, withVerb } from "./outage.ts";
 import type { Allowances, Planned } from "./place.ts";
@@ -125,7 +123,7 @@ function pauseReplication(
       const open = (await readOpenFailovers(here)).filter((one) => nodes.includes(one.fromNode));
       assertRecorded(here, open, candidates);
       const ids = open.flatMap(({ jobs }) => jobs);
-      await cluster.replication.setEnabled(ids, false);
+      await pauseJobs(cluster, open);
       const warnings = await syncAll(remaining);
       if (allowances) await releaseService(here, nodes);
       const result =
@@ -149,11 +147,10 @@ async function recordFailover(
   await holdService(cluster.here, nodes);
   await startService(cluster.here, SERVICE);
   const config = await cluster.config();
-  // With a damaged file those jobs stay disabled, which is no reason to leave the guests off.
-  const pausedByUndo = await readPausedJobs(config).catch(() => []);
+  const { all: pauses } = await readPauses(config);
   await editFailovers(cluster.here, `record the failover from ${formatNames({ names: nodes })}`, (records) =>
     nodes.reduce(
-      (known, node) => withNewRecords(known, config, node, candidates, confirmations, pausedByUndo),
+      (known, node) => withNewRecords(known, config, node, candidates, confirmations, pauses),
       records,
     ),
   );
@@ -183,12 +180,11 @@ export function withNewRecords(
   fromNode: string,
   { placed, byHa }: Pick<Candidates, "placed" | "byHa">,
   confirmations: Confirmations = new Map(),
-  pausedByUndo: readonly string[] = [],
+  pauses: readonly Pause[] = [],
 ): FailoverRecord[] {
   const serviceNode = config.here.name;
   const takenMs = clock.now();
   const isOurs = (one: FailoverRecord) => one.fromNode === fromNode && isOpen(one);
-  const paused = [...known.filter(isOpen).flatMap(({ jobs }) => jobs), ...pausedByUndo];
   const fresh = [
     ...placed.filter(({ guest }) => guest.home === fromNode),
     ...byHa.filter(({ from }) => from === fromNode),
@@ -206,9 +202,7 @@ export function withNewRecords(
         pools: [...guest.pools],
         otherPools: otherPoolsOf(config, guest.pools),
         ...(guest.ha !== undefined && placed.some((one) => one.guest === guest) && { haState: guest.ha }),
-        jobs: jobsOf(config, guest.id)
-          .filter((job) => job.isEnabled || paused.includes(job.id))
-          .map(({ id }) => id),
+        jobs: wantedJobs(config, guest.id, [...known.filter(isOpen), ...pauses]),
         ...(placed.some((one) => one.guest === guest) && {
           start: { state: "pending", ...confirmations.get(guest.id) },
         }),

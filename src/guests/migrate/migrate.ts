@@ -24,23 +24,18 @@ import { clock } from "../../host/clock.ts";
 import { assertNotStopped } from "../../host/interrupt.ts";
 import { poll } from "../../host/run.ts";
 import type { Plan, Step } from "../../host/step.ts";
+import { endMigration, endSwitch, returnAfterMigration, takeFromHa } from "../../model/activity/pauses.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import { NOT_ENABLED } from "../../model/guests/reach.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import { sendingMs } from "../../model/records/initial-syncs.ts";
-import {
-  migrationState,
-  removeMigrationRecord,
-  writeMigrationRecord,
-} from "../../model/records/migration.ts";
-import { setSwitch } from "../../model/records/switches.ts";
+import { migrationState, writeMigrationRecord } from "../../model/records/migration.ts";
 import { planSnippets } from "../../model/replicas/snippets.ts";
 import { isCloudInit, volumesOf } from "../../pve/guests/config.ts";
 import { datasetOf, isShared, storageOf, volumeName } from "../../pve/guests/storage.ts";
 import { syncNode } from "../../pve/publish-address.ts";
 import { isSameReplica } from "../../pve/replication/jobs.ts";
-import { restoreHa, takeFromHa } from "../failover/frozen.ts";
 import { freeVolume } from "../failover/old-disks.ts";
 import { confirmRoutes } from "../network/confirm.ts";
 import { type PlannedSync, planSyncs } from "../replication/plan.ts";
@@ -169,7 +164,7 @@ async function migrateGuest(
 ): Promise<string> {
   const { guest, source, target, way, initialSyncs, unfinished, failback } = migration;
   // This migration is the owner's later choice, so it replaces an --undo that was interrupted.
-  if (!switchData) await setSwitch(cluster.here, guest.id, undefined);
+  if (!switchData) await endSwitch(cluster, guest.id);
   for (const one of initialSyncs ?? []) await untilSynced(one, onProgress);
   const isOnTarget = guest.home === target.name;
   const repaired =
@@ -207,7 +202,7 @@ async function migrateGuest(
     await Promise.all([source, target].map(syncNode));
   if (outcome.state === "running" && outcome.node === target.name)
     await arrive(cluster, migration, !needsRestart(failback));
-  if (outcome.state === "running") await removeMigrationRecord(cluster.here, guest.id);
+  if (outcome.state === "running") await endMigration(cluster, guest.id);
   if (outcome.state !== "running" || outcome.node !== target.name || outcome.failures.length > 0)
     throw notMigrated(migration, outcome);
   return `running on ${target.name}${way === "restart" && !unfinished ? `, after ${timeSpan(tookMs)} of downtime` : ""}`;
@@ -238,7 +233,7 @@ async function migrateRunning(
     await takeFromHa(cluster, [{ id: guest.id, ha: haState }]);
     return await migrateDirectly(cluster, migration, limitMbit, onProgress);
   } finally {
-    await restoreHa(cluster, [{ guest: guest.id, haState }]);
+    await returnAfterMigration(cluster, guest.id);
   }
 }
 

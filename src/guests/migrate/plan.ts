@@ -1,5 +1,8 @@
 import { obstacleOf, summaryOf, throwAll, UserError } from "../../errors.ts";
 import { longTime, size } from "../../format.ts";
+import { type Activity, activitiesOf } from "../../model/activity/activity.ts";
+import { findHindrance, readActivityFacts } from "../../model/activity/read.ts";
+import { hindranceTo, refuseFor } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { bytesOf } from "../../model/disks/replicas.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
@@ -10,7 +13,6 @@ import { readAdjustments } from "../../model/records/adjustments.ts";
 import { readUplinks } from "../../model/records/bandwidth.ts";
 import { sendingMs } from "../../model/records/initial-syncs.ts";
 import { type MigrationRecord, readMigrationRecords } from "../../model/records/migration.ts";
-import { assertNotSwitching } from "../../model/records/switches.ts";
 import { expectedRate } from "../../model/uplinks.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import {
@@ -101,12 +103,24 @@ export async function findMigrations(
     .sort(byBootOrder);
   const target = await cluster.node(request.target);
   const destination = await readDestination(cluster, config, target, wanted, adjustments, request);
+  const facts = await readActivityFacts(
+    config,
+    "migrate",
+    wanted.map(({ id }) => id),
+  );
   const migrations: Migration[] = [];
   const left: Refused[] = [];
   for (const guest of wanted) {
     const unfinished = records.get(guest.id);
     try {
-      if (!request.switchData) await assertNotSwitching(config, guest.id, true);
+      const activities = activitiesOf(facts, guest).filter((one) =>
+        concerns(one, guest, request, unfinished),
+      );
+      refuseFor(
+        hindranceTo("migrate", guest, activities, target.name),
+        "E_MOVE",
+        `${guest.title} cannot be migrated`,
+      );
       const migration =
         guest.home !== target.name
           ? await findMigration(cluster, config, guest, destination, request, unfinished)
@@ -131,6 +145,20 @@ export async function findMigrations(
   return { migrations, left };
 }
 
+/** A guest that is on the target already sends nothing there, and is only started if its migration is unfinished. */
+function concerns(
+  activity: Activity,
+  guest: GuestSetup,
+  request: MigrationRequest,
+  unfinished?: MigrationRecord,
+) {
+  const isMoving = guest.home !== request.target;
+  // The assessment reports the lock of a guest that moves, together with all other obstacles.
+  if ("lock" in activity) return !isMoving && !unfinished;
+  // --undo has checked the switches, and the one that is left is its own.
+  return "change" in activity ? !request.switchData : isMoving || !("failover" in activity);
+}
+
 function mayBeOff({ id, home }: GuestSetup, { code, message, likely, fix, others }: UserError): UserError {
   const off = `An unfinished migration may have left the guest stopped. To start it where it is: tailmox migrate ${id} ${home}`;
   return new UserError(code, message, { likely: `${likely}. ${off}`, fix, others });
@@ -153,14 +181,6 @@ async function findRestoration(
     ? "plug its cards into the right bridges"
     : undefined;
   if (isUnnamed && (mustRestart || !(formatFailback(failback) ?? repair))) return undefined;
-  const lock = guest.settings.get("lock");
-  // An interrupted exchange of its disks has left its own lock.
-  if (lock !== undefined && !(lock === "rollback" && failback?.switchData))
-    throw refusal(
-      guest,
-      `it is locked (${lock})`,
-      "wait for the task that holds the lock, or resume the guest if it is hibernated",
-    );
   const restore =
     [formatFailback(failback) ?? [], repair ?? []].flat().join(" and ") ||
     "end its failover; there is no setting to restore";
@@ -182,6 +202,7 @@ async function findRestart(
 ): Promise<Migration> {
   const target = destination.node;
   const findWayBack = async () => {
+    if (await findHindrance(config, "migrate", guest, { target: unfinished.from })) return target;
     const old = await cluster.node(unfinished.from);
     const options = { limitMbit: undefined, restart: true, overcommit: true };
     const there = await readDestination(cluster, config, old, [guest], []);
@@ -217,7 +238,7 @@ async function findMigration(
   unfinished: MigrationRecord | undefined,
 ): Promise<Migration> {
   const target = destination.node;
-  await assertMayMigrate(cluster, config, guest, target.name);
+  assertMayMigrate(config, guest, target.name);
   const source = await cluster.node(guest.home);
   const [runs, uplinks, from, to] = await Promise.all([
     cluster.guests.isRunning(source, guest),

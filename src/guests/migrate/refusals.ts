@@ -3,8 +3,8 @@ import { UserError } from "../../errors.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import { forkOf, readTree, volumeOf } from "../../model/disks/zfs/lineage.ts";
-import { readFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
-import { isRestorePoint, nameOf, type SavedDisk, spaceAdvice } from "../../model/records/failovers.ts";
+import { readFailovers } from "../../model/records/failover-file.ts";
+import { isRestorePoint, nameOf, type SavedDisk } from "../../model/records/failovers.ts";
 import { volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
@@ -13,20 +13,8 @@ import { jobsOf } from "../../pve/replication/jobs.ts";
 import { isLinkedClone } from "./live.ts";
 
 /** Throws E_MOVE for a migration that would overwrite data, or would fail only after the guest has been shut down. */
-export async function assertMayMigrate(
-  cluster: Cluster,
-  config: ClusterConfig,
-  guest: GuestSetup,
-  target: string,
-): Promise<void> {
+export function assertMayMigrate(config: ClusterConfig, guest: GuestSetup, target: string): void {
   const { id, home, ha } = guest;
-  const [open] = await readOpenFailovers(cluster.here, id);
-  if (open && (open.fromNode === target || open.stage !== "away"))
-    throw refusal(
-      guest,
-      `its unreplicated changes on ${open.fromNode} have not been saved yet`,
-      spaceAdvice(open) ?? "wait until tailmox failover no longer lists them as waiting or saving",
-    );
   if (jobsOf(config, id).some((job) => job.awaitsReversal))
     throw refusal(
       guest,

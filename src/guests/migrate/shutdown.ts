@@ -11,8 +11,9 @@ import { assertNotStopped, stopAsked } from "../../host/interrupt.ts";
 import { poll } from "../../host/run.ts";
 import { runTransient } from "../../host/transient.ts";
 import { stopUnit } from "../../host/unit.ts";
+import { endMigration } from "../../model/activity/pauses.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { migrationState, removeMigrationRecord } from "../../model/records/migration.ts";
+import { migrationState } from "../../model/records/migration.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { Migration } from "./plan.ts";
 import RESTART_WATCHER from "./restart-watcher.sh" with { type: "text" };
@@ -49,7 +50,7 @@ export async function shutDown(
   );
   // Proxmox refuses in these cases before it sends anything to the guest.
   if (!unfinished && /\bis (?:paused|locked)\b/.test(reasonOf(failure))) {
-    await removeMigrationRecord(cluster.here, id);
+    await endMigration(cluster, id);
     throw failure;
   }
   if (await untilOff(cluster, source, guest, SHUTDOWN_MS - (clock.monotonic() - beganMs), onProgress)) return;

@@ -13,6 +13,7 @@ import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
+import { findHindrance } from "../../model/activity/read.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { type CardReach, whyUnreachable } from "../../model/guests/reach.ts";
 import {
@@ -171,9 +172,7 @@ export async function repairCards(cluster: Cluster, id: string): Promise<boolean
   const [table, config] = await Promise.all([readNetwork(cluster.here), cluster.config()]);
   if (!table || !config.homes.has(id)) return false;
   const guest = await readSetup(config, id);
-  const haState = guest.ha === undefined ? undefined : (await cluster.ha.memory())?.states.get(id);
-  const isBusy = /^(?:migrate|rollback|snapshot|create)$/.test(guest.settings.get("lock") ?? "");
-  if (isBusy || haState === "migrate" || haState === "relocate") return false;
+  if (await findHindrance(config, "rewire", guest)) return false;
   const owner = await cluster.node(guest.home);
   const wrong = knownCards(table, { ...guest, sections: new Map() }).flatMap((card) => {
     const wanted = valueOn(card, owner.name);

@@ -5,8 +5,9 @@
 
 import { basename } from "node:path/posix";
 import { clock } from "../../host/clock.ts";
-import type { Reader } from "../../host/host.ts";
 import { because } from "../../host/unattended.ts";
+import { resumeJobs } from "../../model/activity/pauses.ts";
+import { DISK_TASKS, findHindrance } from "../../model/activity/read.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import type { InitialSync } from "../../model/records/initial-syncs.ts";
@@ -15,21 +16,10 @@ import { hasCurrentFiles } from "../../model/splits/current-files.ts";
 import { allVolumesOf, isReplicated } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { datasetIn, volumeName } from "../../pve/guests/storage.ts";
-import { isUnderWay, type ListedTask, REPLACING, readListedTasks } from "../../pve/guests/task-lists.ts";
+import { isUnderWay, type ListedTask, readListedTasks } from "../../pve/guests/task-lists.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { findJob } from "../../pve/replication/jobs.ts";
 import { whyCancelled } from "./auto/unattended.ts";
-
-/** A new snapshot or stream could make these tasks fail. */
-const TASKS = [
-  ...REPLACING,
-  ...["rollback", "delsnapshot", "template"].flatMap((verb) => [`qm${verb}`, `vz${verb}`]),
-  ...["qmigrate", "vzmigrate"],
-];
-
-export async function isInTask(here: Reader, { guest }: InitialSync): Promise<boolean> {
-  return (await readListedTasks(here, guest, TASKS)).some(isUnderWay);
-}
 
 /** Brings a sync in line with what has become of its guest. After "ended", nothing of it is left but its entry. */
 export async function followGuest(
@@ -66,7 +56,7 @@ type Change =
 export async function readChange(cluster: Cluster, sync: InitialSync): Promise<Change> {
   const { here } = cluster;
   const cancelled = (why: string) => ({ kind: "cancelled", why }) as const;
-  const tasks = await readListedTasks(here, sync.guest, TASKS);
+  const tasks = await readListedTasks(here, sync.guest, DISK_TASKS);
   if (tasks.some(isUnderWay)) return { kind: "waiting" };
   if (sync.cancelled) return cancelled(sync.cancelled);
   const config = await cluster.config();
@@ -78,7 +68,10 @@ export async function readChange(cluster: Cluster, sync: InitialSync): Promise<C
   if (why) return cancelled(why);
   const guest = await readSetup(config, sync.guest);
   // Proxmox writes such a stub before it lists the task.
-  if (guest.settings.size === 0 || guest.settings.get("lock") === "create") return { kind: "waiting" };
+  if (guest.settings.size === 0) return { kind: "waiting" };
+  const busy = await findHindrance(config, "sync", guest, { target: sync.target });
+  if (busy?.activity.kind === "unknown") throw busy.activity.error;
+  if (busy) return { kind: "waiting" };
   const datasets = sync.datasets.filter((name) => !mayReplicate(config, guest, name));
   return datasets.length > 0 ? { kind: "dropped", datasets } : { kind: "ready" };
 }
@@ -102,10 +95,10 @@ function mayReplicate({ storages }: ClusterConfig, guest: GuestSetup, dataset: s
 
 /** Returns whether it is done. It can be repeated. */
 async function cleanUp(cluster: Cluster, sync: InitialSync): Promise<boolean> {
-  const { here, replication } = cluster;
+  const { here } = cluster;
   const config = await cluster.config();
   const home = config.homes.get(sync.guest) ?? here.name;
-  const tasks = await readListedTasks(here, sync.guest, TASKS);
+  const tasks = await readListedTasks(here, sync.guest, DISK_TASKS);
   const hasMigrated =
     home !== here.name && hasHappened(tasks, "migrate", sync) && !hasHappened(tasks, "destroy", sync);
   if (!(await driver.discardSync(cluster, sync, { movedTo: hasMigrated ? home : undefined }))) return false;
@@ -117,6 +110,6 @@ async function cleanUp(cluster: Cluster, sync: InitialSync): Promise<boolean> {
     sync.sent.length > 0 &&
     !(await readFailedOver(here)).has(sync.guest)
   )
-    await replication.setEnabled([job.id], true);
+    await resumeJobs(cluster, [job.id]);
   return true;
 }

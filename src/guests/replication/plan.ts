@@ -4,6 +4,9 @@ import { longTime, size } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import type { Plan, Step } from "../../host/step.ts";
+import { activitiesOf } from "../../model/activity/activity.ts";
+import { readActivityFacts } from "../../model/activity/read.ts";
+import { hindranceTo, refuseFor } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import type { Replica, ReplicaFacts } from "../../model/disks/replicas.ts";
@@ -71,8 +74,11 @@ export async function findSyncs(
   const replicated: Replica[] = [];
   const skipped: Findings["skipped"][number][] = [];
   let records: Promise<ReplicaRecords | undefined> | undefined;
+  const activity = await readActivityFacts(config, "replicate", [...config.homes.keys()]);
   const add = async (guest: string): Promise<void> => {
     if ([...planned.map(({ facts }) => facts), ...replicated].some((one) => one.guest.id === guest)) return;
+    const busy = hindranceTo("replicate", { id: guest }, activitiesOf(activity, { id: guest }));
+    refuseFor(busy, "E_COPY_GUEST", `guest ${guest} cannot be replicated now`);
     const facts = await driver.readReplica(cluster, config, { guest, target });
     if (!request.mayLackSystemDisk) assertHasSystemDisk(facts.guest);
     const queued = (await readQueue(facts.source)).find((one) => isSameReplica(one, { guest, target }));

@@ -117,7 +117,7 @@ function stopStep(
   titleSuffix: string,
   cleanUp: () => Promise<string>,
 ): Step {
-  const { guest, target, source, queued, job, keep } = removal;
+  const { guest, target, source, queued, job } = removal;
   const end = async () => {
     // The job is looked up again, because the service on the source may have created it since the plan was made.
     const config = await readClusterConfig(source);
@@ -125,7 +125,7 @@ function stopStep(
     // Cleaning up after a guest that has moved on says nothing about whether it should have a replica.
     if (current || (queued && config.homes.get(guest) === source.name))
       await acceptLoss(config, [guest], target);
-    if (queued && !keep) await markCancelled(removal);
+    if (queued) await cancelSync(removal);
     await driver.stopSyncing(cluster, removal, current);
     return cleanUp();
   };
@@ -145,12 +145,18 @@ function stopStep(
   };
 }
 
-/** If the removal is interrupted, the service then deletes what it has sent, instead of creating the job again. */
-async function markCancelled(removal: Removal): Promise<void> {
+/**
+ * If the removal is interrupted, the service must not create the job again. It deletes what a cancelled sync has sent, so
+ * with --keep the entry leaves the queue at once.
+ */
+async function cancelSync(removal: Removal): Promise<void> {
   const cancelled = "its replication was removed";
   const queue = await readQueue(removal.source);
   await writeQueue(
     removal.source,
-    queue.map((one) => (isSameReplica(one, removal) ? { ...one, cancelled } : one)),
+    queue.flatMap((one) => {
+      if (!isSameReplica(one, removal)) return one;
+      return removal.keep ? [] : { ...one, cancelled };
+    }),
   );
 }

@@ -1,13 +1,14 @@
 /** Lets a failover and its test start guests from an older point than their replica's last sync. */
 
 import { reasonOf, UserError } from "../../errors.ts";
+import { endSwitch } from "../../model/activity/pauses.ts";
+import { hasBreakableLock } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import type { Left, Placed } from "../../model/placement/assess.ts";
-import { hasBreakableLock } from "../../model/placement/checks/state.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import type { FailoverRecord } from "../../model/records/failovers.ts";
 import { readSavedConfig, saveConfig } from "../../model/records/saved-configs.ts";
-import { readOpenSwitches, setSwitch } from "../../model/records/switches.ts";
+import { readOpenSwitches } from "../../model/records/switches.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import { choosePoint, explainChoice } from "./choose.ts";
 import { prepareStart, switchDisks } from "./go-back.ts";
@@ -84,5 +85,5 @@ export async function goBackAfterFailover(
   const later = await readSavedConfig(cluster.here, change);
   if (later !== undefined) await saveConfig(cluster.here, record, later);
   await prepareStart(cluster, change);
-  await setSwitch(cluster.here, guest.id, undefined);
+  await endSwitch(cluster, guest.id);
 }

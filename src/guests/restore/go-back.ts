@@ -10,22 +10,22 @@
 import { obstacleOf, reasonOf, UserError } from "../../errors.ts";
 import { timeSpan } from "../../format.ts";
 import { joinResults, type Step, type StepResult } from "../../host/step.ts";
+import { beginSwitch, endExchange, endSwitch, returnAfterSwitch } from "../../model/activity/pauses.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import { findSnapshot, readTree } from "../../model/disks/zfs/lineage.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import { nameOf } from "../../model/records/failovers.ts";
 import { deleteSavedConfig } from "../../model/records/saved-configs.ts";
-import { type DataSwitch, setSwitch } from "../../model/records/switches.ts";
+import type { DataSwitch } from "../../model/records/switches.ts";
 import { recordDecisions } from "../../model/splits/decisions.ts";
 import { keepCopy } from "../../model/splits/periods.ts";
 import { absentCloudInitDrives, CLOUD_INIT_BYTES, readReplicas } from "../../model/versions/outdated.ts";
 import { startupOf } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { restoreHa, takeFromHa } from "../failover/frozen.ts";
 import { settleCards } from "../network/rewire.ts";
 import { gatherSaved } from "./gather.ts";
-import { makeLive, pauseJobs, poolsOf, reserveSpace, updateReplica } from "./make-live.ts";
+import { makeLive, pauseGuest, poolsOf, reserveSpace, updateReplica } from "./make-live.ts";
 import { swapTwins } from "./twins.ts";
 
 export function goBackSteps(cluster: Cluster, guest: GuestSetup, change: DataSwitch): Step[] {
@@ -54,7 +54,7 @@ export function goBackSteps(cluster: Cluster, guest: GuestSetup, change: DataSwi
         restore?.mustStart && !(await cluster.guests.isRunning(host, restored))
           ? await cluster.guests.start(host, restored).then(() => undefined, reasonOf)
           : undefined;
-      await restoreHa(cluster, [{ guest: guest.id, haState: restore?.haState }]);
+      await returnAfterSwitch(cluster, guest.id);
       const result = restore?.mustStart ? "running" : "ready";
       return joinResults(failure === undefined ? result : { warning: failure }, ...warnings);
     },
@@ -64,7 +64,7 @@ export function goBackSteps(cluster: Cluster, guest: GuestSetup, change: DataSwi
     title: jobs.length > 0 ? "bring its replicas up to date" : "end the record of this restore",
     ...(jobs.length > 0 && { why: "only what differs is sent" }),
     usually: "usually under 1 min",
-    do: async (here, onProgress) => {
+    do: async (_, onProgress) => {
       const results: StepResult[] = [];
       for (const job of (await cluster.replication.jobs(guest.id)).filter(({ isEnabled }) => isEnabled)) {
         onProgress(`replicating to ${job.target}`);
@@ -82,7 +82,7 @@ export function goBackSteps(cluster: Cluster, guest: GuestSetup, change: DataSwi
       }
       // The timer tries again, and reports what keeps failing.
       await obstacleOf(() => swapTwins(cluster, guest.id));
-      await setSwitch(here, guest.id, undefined);
+      await endSwitch(cluster, guest.id);
       return results.length > 0 ? joinResults(...results) : "done";
     },
   };
@@ -95,17 +95,15 @@ export async function switchDisks(
   change: DataSwitch,
   onProgress: (message: string) => void,
 ): Promise<void> {
-  const { here } = cluster;
   const node = await cluster.node(change.node);
   const read = async () => readSetup(await cluster.config(), change.guest);
   if (change.stage === "planned") {
-    await setSwitch(here, change.guest, change);
+    await beginSwitch(cluster, change);
     const limits = (await cluster.replication.jobs(change.guest)).flatMap((job) => job.limitMbit ?? []);
     await gatherSaved(cluster, change, limits.length > 0 ? Math.min(...limits) : undefined, onProgress);
   }
-  await pauseJobs(cluster, change);
+  await pauseGuest(cluster, change);
   await assertStillPossible(cluster, await read(), change);
-  await takeFromHa(cluster, [{ id: change.guest, ha: change.restore?.haState }]);
   const guest = await read();
   if (await cluster.guests.isRunning(node, guest)) {
     onProgress("shutting it down");
@@ -122,9 +120,7 @@ async function assertStillPossible(cluster: Cluster, guest: GuestSetup, change: 
   const isGone = ({ from }: DataSwitch["disks"][number]) => from !== undefined && !findSnapshot(tree, from);
   const hasBegun = guest.settings.get("lock") === "rollback";
   if (hasBegun || (guest.home === change.node && !change.disks.some(isGone))) return;
-  await cluster.replication.setEnabled(change.jobs, true);
-  await restoreHa(cluster, [{ guest: guest.id, haState: change.restore?.haState }]);
-  await setSwitch(cluster.here, change.guest, undefined);
+  await endExchange(cluster, guest.id, "cancelled");
   throw new UserError("E_NO_POINT", `${change.restore?.point} is no longer on the node of ${guest.title}`, {
     likely:
       "it was deleted, a replication run has replaced it, or the guest has moved. The guest keeps its data",

@@ -17,6 +17,7 @@ import { reasonOf, UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import { waitFor } from "../../host/run.ts";
 import type { StepResult } from "../../host/step.ts";
+import { beginExchange, endExchange } from "../../model/activity/pauses.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { savedName } from "../../model/disks/names.ts";
 import { holdOrigins } from "../../model/disks/zfs/barriers.ts";
@@ -31,7 +32,7 @@ import {
   nameOf,
   type SavedDisk,
 } from "../../model/records/failovers.ts";
-import { type DataSwitch, setSwitch, undoCommand } from "../../model/records/switches.ts";
+import { type DataSwitch, undoCommand } from "../../model/records/switches.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { PveNode } from "../../pve/nodes.ts";
@@ -47,13 +48,12 @@ import { takeTwin } from "./twins.ts";
  * `reserveSpace` and `updateReplica` follow, and may wait until it runs.
  */
 export async function makeLive(cluster: Cluster, change: DataSwitch): Promise<void> {
-  const { here, replication } = cluster;
   const node = await cluster.node(change.node);
   const guest = await readSetup(await cluster.config(), change.guest);
   const lock = guest.settings.get("lock");
   if (lock !== undefined && (change.stage === "planned" || lock !== "rollback"))
     throw failure(change, "another task has locked it");
-  await pauseJobs(cluster, change);
+  await pauseGuest(cluster, change);
   await setLock(node, guest, "rollback");
   if (await cluster.guests.isRunning(node, guest)) {
     await setLock(node, guest, undefined);
@@ -68,17 +68,15 @@ export async function makeLive(cluster: Cluster, change: DataSwitch): Promise<vo
   await recordSaved(cluster, node, change);
   await rebaseReplicas(cluster, node, guest, change);
   await setLock(node, guest, undefined);
-  await replication.setEnabled(change.jobs, true);
-  await setSwitch(here, guest.id, { ...change, stage: "switched" });
+  await endExchange(cluster, guest.id, "switched");
   await syncNode(node);
 }
 
 /** Records that the switch has begun, and waits until no replication run can change the guest's snapshots. */
-export async function pauseJobs(cluster: Cluster, change: DataSwitch): Promise<void> {
-  const { here, replication } = cluster;
+export async function pauseGuest(cluster: Cluster, change: DataSwitch): Promise<void> {
+  const { replication } = cluster;
   const node = await cluster.node(change.node);
-  await setSwitch(here, change.guest, { ...change, stage: "switching" });
-  await replication.setEnabled(change.jobs, false);
+  await beginExchange(cluster, change);
   if (!(await waitFor(RUN_MS, 1_000, () => replication.isIdle(node, change.guest, 30))))
     throw failure(change, "a replication run has not ended");
 }

@@ -1,16 +1,16 @@
 /** Decides what a request to `tailmox restore` means, asks for consent, and applies it. */
 
 import { afterChanges, UserError } from "../../errors.ts";
-import { readState } from "../../host/state-file.ts";
 import { applySteps, type Plan } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
+import { activitiesOf } from "../../model/activity/activity.ts";
+import { findHindrance } from "../../model/activity/read.ts";
+import { hindranceTo, refuseFor } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { isRouter } from "../../model/placement/routers.ts";
-import { readOpenFailovers } from "../../model/records/failover-file.ts";
-import { dueStart, nameOf } from "../../model/records/failovers.ts";
-import { QUEUE_STATE } from "../../model/records/initial-syncs.ts";
-import { type DataSwitch, readOpenSwitches, undoCommand } from "../../model/records/switches.ts";
+import { nameOf } from "../../model/records/failovers.ts";
+import { type DataSwitch, readOpenSwitches } from "../../model/records/switches.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import type { MountedVolume } from "../failover/mount.ts";
@@ -135,12 +135,13 @@ type Apply = (plan: Plan, result: () => RestoreResult | Promise<RestoreResult>) 
 /** The interrupted restore that this request continues. Throws if the guest's disks are in another exchange. */
 async function findBegun(cluster: Cluster, { guest, point, action, as = guest }: RestoreOptions) {
   if (action === "unmount") return undefined;
-  const open = (await readOpenSwitches(await cluster.config())).filter(
-    (one) => (one.guest === guest || one.restore?.of === guest) && !(one.restore && one.stage === "planned"),
+  const activities = activitiesOf(
+    { switches: await readOpenSwitches(await cluster.config()) },
+    { id: guest },
   );
-  const [first] = open;
-  if (!first) return undefined;
-  const own = open.find((one) => one.guest === as && one.restore);
+  const own = activities
+    .flatMap((one) => ("change" in one ? one.change : []))
+    .find((one) => one.guest === as && one.restore && one.stage !== "planned");
   // The name of a time or of a backup leads to another point by now, so only another name is told apart.
   const isSame =
     point === undefined ||
@@ -148,10 +149,12 @@ async function findBegun(cluster: Cluster, { guest, point, action, as = guest }:
     point.startsWith("backup-") ||
     parseTime(point) !== undefined;
   if (own && isSame && action === undefined) return own;
-  throw refusal(
-    `an earlier command has not finished exchanging the disks of guest ${first.guest}`,
-    `finish it first: ${undoCommand(first)}`,
+  refuseFor(
+    hindranceTo("restore", { id: guest }, activities),
+    "E_RESTORE_POINT",
+    `guest ${guest} cannot be restored now`,
   );
+  return undefined;
 }
 
 async function resume(cluster: Cluster, change: DataSwitch, apply: Apply): Promise<RestoreResult> {
@@ -209,25 +212,14 @@ async function goBack(cluster: Cluster, point: Point, found: Points, options: Re
 }
 
 async function assertAtRest(cluster: Cluster, guest: GuestSetup, isRunning: boolean, beside: string) {
-  const lock = guest.settings.get("lock");
   if (isSet(guest, "template")) throw refusal(`${guest.title} is a template`, beside);
-  if (lock !== undefined)
-    throw refusal(
-      `${guest.title} is locked (${lock})`,
-      `wait for that task, or if none is running, on ${guest.home}: ${guest.tool} unlock ${guest.id}`,
-    );
-  const open = await readOpenFailovers(cluster.here, guest.id);
-  if (open.some((one) => one.stage !== "away" || dueStart(one)))
-    throw refusal(
-      `the failover of ${guest.title} is still being worked on`,
-      "wait until tailmox failover lists its changes as saved",
-    );
-  const queue = await readState(await cluster.node(guest.home), QUEUE_STATE);
-  if (queue?.copies.some((sync) => sync.guest === guest.id && !sync.cancelled))
-    throw refusal(
-      `the initial sync of ${guest.title} is unfinished`,
-      `wait until tailmox replicate shows its end, or ${beside}`,
-    );
+  const [config, home] = await Promise.all([cluster.config(), cluster.node(guest.home)]);
+  const busy = await findHindrance(config, "restore", guest, { home });
+  refuseFor(
+    busy && { ...busy, fix: `${busy.fix}. Or ${beside}` },
+    "E_RESTORE_POINT",
+    `${guest.title} cannot be restored now`,
+  );
   if (isRunning && isRouter(await readClusterFacts(cluster.here), guest)) {
     throw refusal(
       `${guest.title} is the router of ${guest.home}. While it is off, that node would lose quorum, and could not finish the restore`,

@@ -6,12 +6,13 @@
 import { basename, dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import type { Step } from "../../host/step.ts";
+import { beginSwitch, endSwitch } from "../../model/activity/pauses.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { volumeOf } from "../../model/disks/zfs/lineage.ts";
 import { deleteFailover } from "../../model/records/failover-file.ts";
 import { nameOf } from "../../model/records/failovers.ts";
 import { listPointConfigs, readSavedConfig, saveConfig } from "../../model/records/saved-configs.ts";
-import { type DataSwitch, setSwitch } from "../../model/records/switches.ts";
+import type { DataSwitch } from "../../model/records/switches.ts";
 import { findCorrections, readReplicas, withCorrections } from "../../model/versions/outdated.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
@@ -98,7 +99,7 @@ export function undeleteSteps(cluster: Cluster, change: DataSwitch): Step[] {
     title:
       snapshot === undefined ? "prepare its start" : `take it back to ${snapshot}, saving its later state`,
     usually: "usually 5 s",
-    do: async (here, onProgress) => {
+    do: async (_, onProgress) => {
       await prepareStart(cluster, change);
       if (change.restore && snapshot !== undefined) {
         const { of, point } = change.restore;
@@ -112,7 +113,7 @@ export function undeleteSteps(cluster: Cluster, change: DataSwitch): Step[] {
         await switchDisks(cluster, { ...next, stage: "switching", restore }, onProgress);
         await prepareStart(cluster, next);
       }
-      await setSwitch(here, change.guest, undefined);
+      await endSwitch(cluster, change.guest);
       return "ready";
     },
   };
@@ -125,9 +126,9 @@ function recreateStep(cluster: Cluster, change: DataSwitch): Step {
     name: "restore",
     title: `create guest ${id} on ${name}, and give it the disks that were kept`,
     usually: "usually 5 s",
-    do: async (here) => {
+    do: async () => {
       const node = await cluster.node(name);
-      await setSwitch(here, id, change);
+      await beginSwitch(cluster, change);
       const saved = await readSavedConfig(node, source);
       if (saved !== undefined) await reserve(cluster, change, saved);
       await cluster.guests.hasArrived(id, name);
@@ -212,6 +213,6 @@ async function reserve(
   );
   const written = parseGuestConfig((await readPveFile(host, path)) ?? "");
   if (systemDiskOf(written)?.volid === systemDiskOf({ settings })?.volid) return;
-  await setSwitch(cluster.here, id, undefined);
+  await endSwitch(cluster, id);
   throw taken(id, "somebody has just created a guest with it");
 }

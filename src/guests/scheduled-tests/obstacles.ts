@@ -53,12 +53,6 @@ export async function activityObstacle(cluster: Cluster): Promise<string | undef
   return (await Promise.all(reasons)).find((reason) => reason !== undefined);
 }
 
-/** A migration and a rollback delete snapshots of the replica, which a clone prevents. */
-export function lockObstacle({ settings }: GuestSetup): string | undefined {
-  const lock = settings.get("lock");
-  return lock === "migrate" || lock === "rollback" ? `it is locked (${lock})` : undefined;
-}
-
 /** What must be left for the node beside a clone. A running test ends at half of it. */
 const RESERVE_BYTES = 2 ** 30;
 

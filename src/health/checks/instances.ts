@@ -138,9 +138,11 @@ function resumeAdvice({ guest, start }: OutageRecord, failed: string): string {
 function unfinishedMigrations({ members }: InspectedCluster): Finding[] {
   const own = members.find(({ here }) => here);
   return (own?.unfinishedMigrations ?? []).flatMap(
-    ({ guest, node, target, ageMs, notStarted }): Finding[] => {
+    ({ guest, node, target, ageMs, notStarted, haState }): Finding[] => {
       const runs = runsOn(members, node, guest);
-      const remove = `rm ${migrationState(guest).path}`;
+      // Only the record knows that HA has to get the guest back.
+      const toHa = haState ? `ha-manager set ${guest} --state ${runs === false ? "stopped" : haState}; ` : "";
+      const remove = `${toHa}rm ${migrationState(guest).path}`;
       const off = runs === false ? "is off" : "may be off";
       if (notStarted === undefined) {
         // The nodes do not answer at the same moment, so a guest that has just moved may show on the other one.

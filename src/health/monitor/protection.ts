@@ -11,6 +11,7 @@ import { type Section, setting } from "../../pve/files/section-file.ts";
 import { type Backup, holdsBackups, type NodeBackups } from "../../pve/guests/backups.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { isAvailableOn, isShared } from "../../pve/guests/storage.ts";
+import { activityFindings, withoutExplained } from "../activities.ts";
 import { guestFindings } from "../checks/guests.ts";
 import type { Finding } from "../finding.ts";
 import { assessProtection, fixesOf, formatVerdict, type GuestProtection } from "../guest-protection.ts";
@@ -58,7 +59,13 @@ export function watchProtection(): (facts: InspectedCluster, reports: Reports, n
 
     // The nodes are read up to 20 minutes apart, so a guest's new disk can seem to be missing from its replica. A
     // finding counts once its nodes have all been read again. At the start, those of the last run must not seem resolved.
-    const found = guestFindings(facts, assessed.cluster, assessed.nodes, assessed.replicated);
+    const found = [
+      ...activityFindings(facts, assessed),
+      ...withoutExplained(
+        guestFindings(facts, assessed.cluster, assessed.nodes, assessed.replicated),
+        assessed,
+      ),
+    ];
     const before = firstSeen;
     const keyOf = ({ id, guest }: Finding) => `${id} ${guest}`;
     const seen = new Map(

@@ -9,11 +9,12 @@ import { runOrThrow } from "../../host/run.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import { unix } from "../../host/unix-text.ts";
+import { resumeJobs } from "../../model/activity/pauses.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import { readGatewayMacs } from "../../model/guests/read-needs.ts";
 import { closeConflict } from "../../model/merge/conflicts.ts";
-import { putBack, setJobsDisabled } from "../../model/merge/put-back.ts";
+import { putBack } from "../../model/merge/put-back.ts";
 import { withoutGuests } from "../../model/merge/references.ts";
 import { CONFLICTS_STATE } from "../../model/records/conflicts.ts";
 import { guestTitle, networkCardsOf, parseGuestConfig, startupOf } from "../../pve/guests/config.ts";
@@ -160,7 +161,7 @@ function finish(cluster: Cluster, { conflict, node, tool, to, mustStart }: Dupli
     ].join(", "),
     usually: "usually 5 s",
     do: async (here) => {
-      await setJobsDisabled(here, jobs, false);
+      await resumeJobs(cluster, jobs);
       const guest = { id: `${to}`, tool };
       if (mustStart && !(await cluster.guests.isRunning(node, guest)))
         await cluster.guests.start(node, guest);

@@ -9,11 +9,17 @@ import { usableState } from "../../host/state-file.ts";
 import { type GuestSetup, setupOf } from "../../pve/guests/guest.ts";
 import { HA_RESOURCES, requestedState } from "../../pve/ha/resources.ts";
 import { ADJUSTMENTS_FILE, ADJUSTMENTS_STATE, type AdjustmentRecord } from "../records/adjustments.ts";
+import { type DataSwitch, isOpenSwitch, SWITCH_FILES } from "../records/switches.ts";
 import { CLUSTER_FILES, type ClusterFacts, parseClusterFacts } from "./cluster-facts.ts";
 
 export const CONFIG_PROBES = {
   guestConfigs: {
-    argv: [...READ_GUEST_CONFIGS, ...Object.values(CLUSTER_FILES), ADJUSTMENTS_FILE],
+    argv: [
+      ...READ_GUEST_CONFIGS,
+      ...Object.values(CLUSTER_FILES),
+      ADJUSTMENTS_FILE,
+      ...SWITCH_FILES.map(({ path }) => path),
+    ],
     seconds: 10,
   },
 } as const satisfies Record<string, Probe>;
@@ -24,6 +30,8 @@ export interface GuestConfigs {
   readonly guests: readonly GuestSetup[];
   /** The records of failovers. They say only where a guest came from, because all other values are hidden. */
   readonly adjustments?: readonly AdjustmentRecord[];
+  /** The unfinished restores and undos, unless their file is damaged. */
+  readonly switches?: readonly DataSwitch[];
 }
 
 /** Returns undefined if /etc/pve could not be read. */
@@ -47,5 +55,9 @@ export function parseGuestConfigs(
     return [setupOf({ id, home, ha, tool: folder === "lxc" ? "pct" : "qm" }, text, cluster.storages)];
   });
   const adjustments = usableState(ADJUSTMENTS_STATE, files.get(ADJUSTMENTS_FILE))?.records;
-  return { cluster, guests, ...(adjustments && { adjustments }) };
+  const homes = new Map(guests.map(({ id, home }) => [id, home]));
+  const switches = SWITCH_FILES.flatMap(
+    (file) => usableState(file, files.get(file.path))?.switches ?? [],
+  ).filter((one) => isOpenSwitch(one, homes));
+  return { cluster, guests, switches, ...(adjustments && { adjustments }) };
 }

@@ -56,6 +56,7 @@ export interface UnfinishedMigration {
   readonly ageMs: number;
   /** It was a failover or an upgrade that left the guest off, for this reason. */
   readonly notStarted?: string | undefined;
+  readonly haState?: string | undefined;
 }
 
 /** Parses the output of PRINT_MIGRATION_RECORDS. Records of guests that no longer exist are ignored. */
@@ -70,7 +71,16 @@ export function migrationsIn(
       const [file, node] = [migrationState(guest), homes.get(guest)];
       const record = usableState(file, text);
       return record && node
-        ? [{ guest, node, target: record.to, ageMs: nowMs - record.startedMs, notStarted: record.notStarted }]
+        ? [
+            {
+              guest,
+              node,
+              target: record.to,
+              ageMs: nowMs - record.startedMs,
+              notStarted: record.notStarted,
+              haState: record.haState,
+            },
+          ]
         : [];
     }),
     unreadable: texts.flatMap(([guest, text]) => unreadable(migrationState(guest), text)),

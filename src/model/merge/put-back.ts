@@ -9,8 +9,10 @@
 import type { Host, Reader } from "../../host/host.ts";
 import { readNodeList } from "../../pve/corosync/files.ts";
 import { readGuestNumbers, readPveFile } from "../../pve/files/pve-files.ts";
-import { editSections, isOn, parseSections, setting } from "../../pve/files/section-file.ts";
+import { isOn, parseSections, setting } from "../../pve/files/section-file.ts";
 import { updatePveFile, writeFailed } from "../../pve/files/write.ts";
+import { pauseJobs } from "../activity/pauses.ts";
+import { openCluster } from "../cluster.ts";
 import { readConflicts, saveConflict } from "./conflicts.ts";
 import { guestOf, guestPaths, type LostPeriod, type Present, type PveFiles } from "./paths.ts";
 import { changedPaths, type FileMerge, planMerges } from "./plan.ts";
@@ -108,7 +110,7 @@ async function applyMerge(here: Host, period: LostPeriod, { path, lost, referenc
       jobs: await jobsOnto(here, path, references),
     };
     if (why) await saveConflict({ here }, { id, nodes, path, text: lost, why, duplicate });
-    if (duplicate) await setJobsDisabled(here, duplicate.jobs, true);
+    if (duplicate) await pauseJobs(openCluster(here), [duplicate]);
     const outcome = { isWritten: text !== current, hasConflict: why !== undefined };
     if (text === current) return outcome;
     const change = {
@@ -141,23 +143,4 @@ async function jobsOnto(reader: Reader, path: string, references: PveFiles): Pro
   return jobsIn(await readPveFile(reader, JOBS_FILE))
     .filter((job) => nodes.includes(setting(job, "target")) && !isOn(job, "disable"))
     .map(({ id }) => id);
-}
-
-export async function setJobsDisabled(
-  here: Host,
-  jobs: readonly string[],
-  isDisabled: boolean,
-): Promise<void> {
-  if (jobs.length === 0) return;
-  const [verb, inverse] = isDisabled ? ["disable", "enable"] : ["enable", "disable"];
-  const change = { what: `${verb} the replication job ${jobs.join(", ")}`, undo: `pvesr ${inverse} JOB` };
-  await here.change(change, (writer) =>
-    updatePveFile(
-      writer,
-      JOBS_FILE,
-      (text) =>
-        text &&
-        editSections(text, ({ id }) => (jobs.includes(id) ? { disable: isDisabled ? "" : null } : {})),
-    ),
-  );
 }

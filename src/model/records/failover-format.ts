@@ -71,6 +71,7 @@ const failoverJson = z.object({
   shortage: line.optional(),
   detected: z.boolean().optional(),
   isChosen: z.boolean().optional(),
+  isBeingUndone: z.boolean().optional(),
   ranTwice: z.boolean().optional(),
   haState: z.string().regex(/^\w+$/).optional(),
 });
@@ -108,7 +109,8 @@ export function decodeFailover(stored: StoredFailover): FailoverRecord {
     ...{ ...data, jobs, haState, isChosen, ranTwice, failedBack, shortage, start: decodeStart(stored) },
     cause: stored.detected ? "detected" : "failover",
   } as const;
-  if (stage !== "kept" && stage !== "shown") return { ...failover, stage, obstacle: decodeObstacle(stored) };
+  if (stage !== "kept" && stage !== "shown")
+    return { ...failover, stage, isBeingUndone: stored.isBeingUndone, obstacle: decodeObstacle(stored) };
   const cause = formerCause(stored);
   const saved = cause ? { ...data, cause } : closeFailover({ ...failover, stage: "saved" });
   return { ...saved, stage: stage === "kept" ? "closed" : "inspected" };
@@ -127,6 +129,7 @@ export function encodeFailover(record: FailoverRecord): StoredFailover {
   const { confirmed, fromPoint, lastTask, attempts } = dueStart(record) ?? {};
   return {
     ...{ ...data, jobs, haState, isChosen, ranTwice, failedBack, shortage },
+    isBeingUndone: isOpen(record) ? record.isBeingUndone : undefined,
     ...{ mustStart: dueStart(record) !== undefined, confirmed, fromPoint, lastTask, attempts },
     ...(start && { notStarted: start.error, isGivenUp: start.state !== "pending" || undefined }),
     trouble: isOpen(record) && record.obstacle ? encodeObstacle(record.obstacle) : undefined,

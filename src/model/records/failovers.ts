@@ -71,6 +71,8 @@ export interface Failover extends AfterOutage {
   /** It is absent once the guest has started (src/guests/failover/finish.ts). */
   readonly start?: PendingStart | GivenUpStart | FailedLiveRestore | undefined;
   readonly obstacle?: Obstacle | undefined;
+  /** `failback --undo` has begun to shut the guest down while the failed node was away. */
+  readonly isBeingUndone?: boolean | undefined;
 }
 
 /** What remains of a `Failover`. It is "inspected" once somebody has looked at the data. */

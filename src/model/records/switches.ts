@@ -1,7 +1,6 @@
 /** The guests whose disks are being exchanged for saved data (src/guests/restore/make-live.ts). */
 
 import { z } from "zod";
-import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { line } from "../../host/json.ts";
 import { parseState, type StateFile } from "../../host/state-file.ts";
@@ -81,35 +80,23 @@ export const RESTORING_STATE: typeof SWITCHES_STATE = {
 export const SWITCH_FILES = [SWITCHES_STATE, RESTORING_STATE];
 
 /** Throws E_STATE_FILE for a damaged or newer file. */
-async function readSwitches(node: Reader): Promise<DataSwitch[]> {
+export async function readSwitches(node: Reader): Promise<DataSwitch[]> {
   const found = SWITCH_FILES.map(
     async (file) => parseState(file, await readPveFile(node, file.path))?.switches ?? [],
   );
   return (await Promise.all(found)).flat();
 }
 
-/** Leaves out the switches that a deletion or another failover of the guest has overtaken. */
 export async function readOpenSwitches({ here, homes }: ClusterConfig): Promise<DataSwitch[]> {
-  return (await readSwitches(here)).filter(({ guest, node, writtenOn, stage }) =>
-    [node, ...(stage === "planned" ? [writtenOn] : [])].includes(homes.get(guest) ?? ""),
-  );
+  return (await readSwitches(here)).filter((one) => isOpenSwitch(one, homes));
 }
 
-/** The replication jobs that are disabled only because their guests' disks are being exchanged. */
-export async function readPausedJobs(config: ClusterConfig): Promise<string[]> {
-  return (await readOpenSwitches(config)).flatMap(({ stage, jobs }) => (stage === "switching" ? jobs : []));
-}
-
-/** Ends the switches of these guests that a failover has overtaken, which would count again once the guest is back. */
-export async function endOvertakenSwitches(
-  here: Host,
-  { homes }: ClusterConfig,
-  guests: readonly string[],
-): Promise<void> {
-  // `doctor` reports a damaged file, which must not keep a failover from ending.
-  for (const { guest, node, stage } of await readSwitches(here).catch(() => []))
-    if (guests.includes(guest) && stage !== "planned" && homes.get(guest) !== node)
-      await setSwitch(here, guest, undefined);
+/** It is false once a deletion or another failover of the guest has overtaken the switch. */
+export function isOpenSwitch(
+  { guest, node, writtenOn, stage }: DataSwitch,
+  homes: ClusterConfig["homes"],
+): boolean {
+  return [node, ...(stage === "planned" ? [writtenOn] : [])].includes(homes.get(guest) ?? "");
 }
 
 /** Replaces the record of a guest, or deletes it if `next` is undefined. Throws E_PVE_WRITE. */
@@ -134,20 +121,4 @@ export function undoCommand({
 }: Pick<DataSwitch, "guest" | "node" | "restore">): string {
   if (!restore) return `tailmox failback ${node} ${guest} --undo`;
   return `tailmox restore ${restore.of} ${restore.point}${restore.of === guest ? "" : ` --as ${guest}`}`;
-}
-
-/** Throws E_MOVE while nothing else may touch the guest or its saved data. */
-export async function assertNotSwitching(
-  config: ClusterConfig,
-  guest: string,
-  isMove = false,
-): Promise<void> {
-  const found = (await readOpenSwitches(config)).find((one) => one.guest === guest);
-  // A restore that is overtaken after the exchange would never start its guest again.
-  if (found?.stage !== "switching" && !(found?.stage === "switched" && isMove && found.restore?.mustStart))
-    return;
-  throw new UserError("E_MOVE", `the disks of guest ${guest} are being exchanged for its saved data`, {
-    likely: `${found.restore ? "it is being restored" : "its failover is being undone"}, and that has not finished`,
-    fix: undoCommand(found),
-  });
 }

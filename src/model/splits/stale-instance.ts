@@ -1,7 +1,7 @@
 import { clock } from "../../host/clock.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { otherPoolsOf } from "../../pve/guests/storage.ts";
-import { jobsOf } from "../../pve/replication/jobs.ts";
+import { pauseJobs, readPauses, wantedJobs } from "../activity/pauses.ts";
 import type { Cluster } from "../cluster.ts";
 import { editFailovers } from "../records/failover-file.ts";
 import { type Failover, type FailoverRecord, freeTime, isOpen, withDisksOf } from "../records/failovers.ts";
@@ -25,7 +25,8 @@ export async function recordStaleInstance(
   { winner, loser, sinceMs, mustStart, haState }: Outcome,
 ): Promise<void> {
   const [config, serviceNode, guest] = [await cluster.config(), await cluster.ownName(), winner.id];
-  const jobs = jobsOf(config, guest).flatMap(({ id, isEnabled }) => (isEnabled ? id : []));
+  // The record that closes last enables the jobs.
+  const jobs = wantedJobs(config, guest, (await readPauses(config)).all);
   const pools = loser.pools.filter((pool) => winner.pools.includes(pool));
   const disks = loser.disks.flatMap(({ volid, isShared, dataset }) => (isShared || dataset ? [] : volid));
   await editFailovers(cluster.here, `record that ${winner.title} continues on ${winner.home}`, (records) => {
@@ -41,13 +42,11 @@ export async function recordStaleInstance(
       ...{ pools, otherPools: otherPoolsOf(config, pools), ...(disks.length > 0 && { oldDisks: disks }) },
       ...{ jobs: [], cause: "detected", stage: "away", savedDisks: [] },
     };
-    // The record that closes last enables the jobs.
-    const paused = records.flatMap((one) => (one.guest === guest && isOpen(one) ? one.jobs : []));
     const known = records.filter(isOpen).find((one) => isSameWait(one, fresh));
     const record: Failover = {
       ...(known ?? fresh),
       isChosen: true,
-      jobs: [...new Set([...paused, ...jobs])],
+      jobs: [...new Set([...(known?.jobs ?? []), ...jobs])],
       ...(mustStart && { serviceNode, start: { ...known?.start, state: "pending", attempts: 0 } }),
       ...(haState && { haState }),
     };
@@ -57,7 +56,7 @@ export async function recordStaleInstance(
     const duplicatesOf = (one: FailoverRecord) => [...all, fresh].filter((other) => isSameWait(one, other));
     return single.map((one) => withDisksOf(one, duplicatesOf(one)));
   });
-  await cluster.replication.setEnabled(jobs, false);
+  await pauseJobs(cluster, [{ jobs }]);
 }
 
 function isSameWait(one: FailoverRecord, other: FailoverRecord): boolean {

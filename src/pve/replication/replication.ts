@@ -26,7 +26,6 @@ export interface Replication {
   /** Creates a disabled job with the guest's first free job number. */
   create(source: Host, replica: ReplicaId): Promise<void>;
   update(source: Host, job: string, settings: JobSettings): Promise<void>;
-  disable(source: Host, job: string): Promise<void>;
   /** Enables or disables many jobs in one write to replication.cfg, where `pvesr` would take seconds for each. */
   setEnabled(jobs: readonly string[], isEnabled: boolean): Promise<void>;
   /**
@@ -65,7 +64,6 @@ export interface Replication {
 
 /** A setting that is left out stays as it is. */
 export interface JobSettings {
-  readonly enable?: true;
   readonly schedule?: string | undefined;
   readonly limitMbit?: number | undefined;
 }
@@ -94,8 +92,10 @@ export function openReplication(nodes: Nodes): Replication {
       while (taken.includes(`${guest}-${number}`)) number += 1;
       await pvesr(source, "create-local-job", `${guest}-${number}`, target, "--disable", "1");
     },
-    update: (source, job, settings) => pvesr(source, "update", job, ...updateArgs(settings)),
-    disable: (source, job) => pvesr(source, "disable", job),
+    async update(source, job, settings) {
+      const args = updateArgs(settings);
+      if (args.length > 0) await pvesr(source, "update", job, ...args);
+    },
     setEnabled: (ids, isEnabled) =>
       editJobs(nodes.here, isEnabled ? "enable" : "disable", ids, () => ({
         disable: isEnabled ? null : "1",
@@ -159,9 +159,8 @@ export function openReplication(nodes: Nodes): Replication {
 }
 
 /** The options of `pvesr update` for these settings. Proxmox counts the rate in MB/s. */
-export function updateArgs({ enable, schedule, limitMbit }: JobSettings): string[] {
+export function updateArgs({ schedule, limitMbit }: JobSettings): string[] {
   return [
-    ...(enable ? ["--delete", "disable"] : []),
     ...(schedule === undefined ? [] : ["--schedule", schedule]),
     ...(limitMbit === undefined ? [] : ["--rate", String(Math.max(MIN_LIMIT_MBIT, limitMbit) / 8)]),
   ];

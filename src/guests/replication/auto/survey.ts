@@ -2,12 +2,12 @@
 
 import { readState } from "../../../host/state-file.ts";
 import { unix } from "../../../host/unix-text.ts";
-import { readHolds } from "../../../model/records/holds.ts";
+import { activitiesOf } from "../../../model/activity/activity.ts";
+import { readActivityFacts } from "../../../model/activity/read.ts";
+import { hindranceTo } from "../../../model/activity/rules.ts";
 import type { InitialSync } from "../../../model/records/initial-syncs.ts";
-import { MIGRATIONS_DIR } from "../../../model/records/migration.ts";
 import type { LostJob, ReplicaRecord } from "../../../model/records/replicas.ts";
 import { RESTORES_STATE } from "../../../model/records/restores.ts";
-import { UPGRADE_RECORD } from "../../../model/records/upgrade.ts";
 import {
   hasNoReplicaTag,
   NO_REPLICA_TAG,
@@ -66,26 +66,19 @@ export interface Surveyed {
 export async function surveyNode(view: ClusterView, source: PveNode, home: string): Promise<Survey> {
   const { config, settings, records } = view;
   const { here } = config;
-  const [files, queue, holds, failedOver, restores, migrations, upgrade, resources = ""] = await Promise.all([
+  const [files, queue, facts, failedOver, restores, resources = ""] = await Promise.all([
     readConfigFiles(here, home),
     readQueue(source),
-    readHolds(source),
+    readActivityFacts(config, "auto", [...config.homes.keys()], source),
     readFailedOver(here),
     readState(here, RESTORES_STATE),
-    here.list(MIGRATIONS_DIR),
-    here.text(UPGRADE_RECORD),
+
     here.text(HA_RESOURCES),
   ]);
   const stalled = queue.find(({ stage, trouble }) => stage === "handing over" && trouble?.fix);
-  const whyBusy = ({ id, settings: own }: GuestSetup) => {
-    if (failedOver.has(id) || holds.some(({ guest }) => guest === id))
-      return "its unreplicated changes have not been compared or saved yet";
-    if (migrations.includes(`${id}.json`)) return "its migration has not finished";
-    if (upgrade !== undefined) return "an upgrade has not finished";
-    if (stalled) return `the initial sync of guest ${stalled.guest} has stalled`;
-    // A hibernated VM keeps its lock for as long as it is off, and Proxmox replicates it all the same.
-    return (own.get("lock") ?? "suspended") === "suspended" ? undefined : `it is locked (${own.get("lock")})`;
-  };
+  const whyBusy = (guest: GuestSetup) =>
+    hindranceTo("auto", guest, activitiesOf(facts, guest))?.why ??
+    (stalled && `the initial sync of guest ${stalled.guest} has stalled`);
   const seen = { members: [...config.members.keys()], settings, failedOver, queue };
   const jobs = Map.groupBy(jobsOf(config), ({ guest }) => guest);
   // A guest may have arrived or left since the list of guests was read.

@@ -7,6 +7,7 @@ import type { Reader } from "../../../host/host.ts";
 import { noJournal } from "../../../host/log.ts";
 import type { Ui } from "../../../host/ui.ts";
 import { because } from "../../../host/unattended.ts";
+import { findHindrance } from "../../../model/activity/read.ts";
 import type { Cluster } from "../../../model/cluster.ts";
 import { readFailovers } from "../../../model/records/failover-file.ts";
 import { type FailoverRecord, formatSavedData, nameOf } from "../../../model/records/failovers.ts";
@@ -15,7 +16,6 @@ import type { Settings } from "../../../model/settings/settings.ts";
 import { readSnapshotUses } from "../../../storage/zfs/dependents.ts";
 import { isOfJob } from "../../../storage/zfs/names.ts";
 import { deleteSavedData } from "../../failover/saved-data.ts";
-import { isSwitching } from "./obstacles.ts";
 
 /** The records of all nodes whose period has passed. */
 export async function listExpired({ here }: Cluster, settings: Settings): Promise<FailoverRecord[]> {
@@ -66,7 +66,8 @@ async function obstacleTo(
     if (datasets.some((dataset) => found.get(dataset)?.snapshots.some(isOfJob) === false)) return "only copy";
   }
   if (hasClones) return { until: "nothing is a clone of that data" };
-  if (await isSwitching(await cluster.config(), record.guest)) return { until: "the restore has ended" };
+  if (await findHindrance(await cluster.config(), "points", { id: record.guest }))
+    return { until: "the restore has ended" };
   const isOnTime = (await readClockSync(deleter)) === "synchronised";
   return isOnTime ? undefined : { until: `the clock of ${record.fromNode} is synchronised` };
 }

@@ -2,11 +2,10 @@
 
 import { dirname } from "node:path/posix";
 import { messageOf } from "../../../errors.ts";
+import { findHindrance } from "../../../model/activity/read.ts";
 import type { Cluster } from "../../../model/cluster.ts";
-import { readOpenSwitches } from "../../../model/records/switches.ts";
 import { fillOf, hasQuota, snapshotNeeds } from "../../../model/storages/space.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
-import type { ClusterConfig } from "../../../pve/nodes.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
 import { storageFailure } from "../../../storage/command.ts";
 import type { PoolSpace } from "../../../storage/pool.ts";
@@ -26,18 +25,10 @@ export function nodeObstacle(cluster: Cluster): Promise<string | undefined> {
 const REPLICATION_S = 30;
 
 export async function guestObstacle(cluster: Cluster, guest: GuestSetup): Promise<string | undefined> {
-  const { id, settings } = guest;
-  const lock = settings.get("lock");
-  // A hibernated VM keeps its lock for as long as it sleeps, and no task is at work on it.
-  if (lock !== undefined && lock !== "suspended") return `it is locked (${lock})`;
-  if (await isSwitching(await cluster.config(), id)) return "a restore of it is unfinished";
-  const isIdle = await cluster.replication.isIdle(cluster.here, id, REPLICATION_S);
+  const busy = await findHindrance(await cluster.config(), "points", guest);
+  if (busy) return busy.why;
+  const isIdle = await cluster.replication.isIdle(cluster.here, guest.id, REPLICATION_S);
   return isIdle ? undefined : IS_BUSY;
-}
-
-/** It also counts the guest from whose point another one is being made. */
-export async function isSwitching(config: ClusterConfig, id: string): Promise<boolean> {
-  return (await readOpenSwitches(config)).some(({ guest, restore }) => guest === id || restore?.of === id);
 }
 
 /** The pools of each node, which one run reads only once, because the list grows with the number of guests. */

@@ -6,8 +6,10 @@
  */
 
 import { obstacleOf, throwAll, type UserError } from "../../../errors.ts";
+import { activitiesOf, explain } from "../../../model/activity/activity.ts";
+import { readActivityFacts } from "../../../model/activity/read.ts";
+import { mayHinder } from "../../../model/activity/rules.ts";
 import type { Cluster } from "../../../model/cluster.ts";
-import { readOpenSwitches } from "../../../model/records/switches.ts";
 import { runningTasks } from "../../../pve/guests/qm.ts";
 import { deleteSnapshot } from "../../../pve/guests/snapshot-tasks.ts";
 import type { GuestSnapshot } from "../../../pve/guests/snapshots.ts";
@@ -82,11 +84,12 @@ async function whyNotNow(
   guest: PointGuest,
   { hasLock }: Damage,
 ): Promise<string | undefined> {
-  const lock = guest.settings.get("lock");
-  if (lock !== undefined && !hasLock) return `it is locked (${lock})`;
-  const switches = await readOpenSwitches(await cluster.config());
-  if (switches.some((one) => one.guest === guest.id && one.stage === "switching"))
-    return "a restore of it is unfinished";
+  // Proxmox deletes no snapshot under any lock, and a restore that has yet to begin may be waiting for this repair.
+  const busy = activitiesOf(
+    await readActivityFacts(await cluster.config(), "inspect", [guest.id]),
+    guest,
+  ).find((one) => ("lock" in one ? !hasLock : mayHinder("inspect", one.kind)));
+  if (busy) return explain(busy, guest).why;
   // An open console is a task too. The backup of a container takes and deletes a snapshot without a task of its own.
   const isBusy = (await runningTasks(cluster.here, guest.home)).some(({ type, vmid }) =>
     type === "vzdump" ? guest.sections.has("vzdump") : vmid === Number(guest.id) && type.endsWith("snapshot"),

@@ -1,31 +1,21 @@
 /** The checks of what a guest is and what is being done to it. */
 
 import { unix } from "../../../host/unix-text.ts";
-import { type GuestConfig, isSet, propertiesOf, withProperty } from "../../../pve/guests/config.ts";
+import { isSet, propertiesOf, withProperty } from "../../../pve/guests/config.ts";
 import { HA_MEMORY } from "../../../pve/ha/memory.ts";
 import { isRecoveredByHa, nodeAffinityOf, partnersOf, preferredNodes } from "../../../pve/ha/rules.ts";
+import { activitiesOf } from "../../activity/activity.ts";
+import { hindranceTo } from "../../activity/rules.ts";
 import type { Adjustment, Source } from "../assessment.ts";
 import type { Check, Context } from "./context.ts";
 
-/** The task that holds one of these locks dies with its node, and leaves whole disks. HA breaks the same locks. */
-const BREAKABLE_LOCKS = "backup mounted migrate clone rollback snapshot snapshot-delete suspending".split(
-  " ",
-);
-
-/** Whether a failover has to unlock the guest before it starts it. */
-export function hasBreakableLock({ settings }: Pick<GuestConfig, "settings">): boolean {
-  return BREAKABLE_LOCKS.includes(settings.get("lock") ?? "");
-}
-
-export const checkLock: Check = (context, key, lock) => {
-  const { home, tool, id } = context.guest;
-  const fix = `wait for the task that holds the lock. If there is none, on ${home}: ${tool} unlock ${id}`;
-  const obstacle = { key, why: `it is locked (${lock})`, fix };
-  if (context.isPlanned)
-    context.blockMigration(
-      lock === "suspended" ? { ...obstacle, fix: `resume it, on ${home}: qm start ${id}` } : obstacle,
-    );
-  else if (lock !== "suspended" && !hasBreakableLock(context)) context.block(obstacle);
+export const checkLock: Check = (context, key) => {
+  const guest = { ...context.guest, settings: context.settings };
+  const found = hindranceTo(context.isPlanned ? "migrate" : "failover", guest, activitiesOf({}, guest));
+  if (!found) return;
+  const obstacle = { key, why: found.why, fix: found.fix };
+  if (context.isPlanned) context.blockMigration(obstacle);
+  else context.block(obstacle);
 };
 
 export const checkTemplate: Check = (context, key) => {

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
-import { resumableJobs } from "../../../../src/guests/failover/batch.ts";
 import { findSaved } from "../../../../src/guests/failover/saved-data.ts";
 import { withNewRecords } from "../../../../src/guests/failover/steps.ts";
 import { usableState } from "../../../../src/host/state-file.ts";
+import { resumableJobs } from "../../../../src/model/activity/pauses.ts";
 import { nextStream } from "../../../../src/model/disks/zfs/save.ts";
 import { encodeFailover, FAILOVERS_STATE } from "../../../../src/model/records/failover-format.ts";
 import {

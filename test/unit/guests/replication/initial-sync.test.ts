@@ -70,7 +70,7 @@ describe("the initial sync", () => {
         "pve1: pvesr create-local-job 100-0 pve2 --disable 1",
         "pve2: zfs rename",
         "pve1: zfs rename",
-        "pve1: pvesr update 100-0 --delete disable --schedule */5 --rate 10",
+        "pve1: pvesr update 100-0 --schedule */5 --rate 10",
         "pve1: systemd-run --quiet --collect --scope -- pvesr run --id 100-0",
       ]);
       expect(await sim.run("pve3", replicate({ limitMbit: undefined }))).toMatchObject({
@@ -169,7 +169,7 @@ describe("the initial sync", () => {
         sim.node("pve2").volumes.delete(DISK);
         await sim.run("pve1", replicate());
         await untilSynced(sim);
-        expect(sim.logged(/^pve1: (?:pvesr|zfs)/)[0]).toBe("pve1: pvesr disable 100-0");
+        expect(sim.logged(/^pve1: (?:pvesr|zfs|.*replication\.cfg)/)[0]).toContain("replication.cfg");
         expectReplicated(sim);
         expect(sim.logged(/^pve2: zfs recv/)).toHaveLength(1);
       },
@@ -181,8 +181,8 @@ describe("the initial sync", () => {
     "keeps its snapshot and its entry if the job exits with 0 but has synced nothing",
     withGuest(async (sim) => {
       sim.interceptors.push((line) => (line.includes("pvesr run") ? { exitCode: 0 } : undefined));
-      sim.interceptors.push((line) => (line.includes("pvesr update") ? { exitCode: 0 } : undefined));
-      await sim.run("pve1", replicate());
+      // Proxmox's scheduler must not run the job either.
+      await sim.run("pve1", replicate({ schedule: "2099-01-01" }));
       await sim.wait(120_000);
       expect(queueText(sim)).toContain("is missing on pve2");
       expect(snapshotsOn(sim, "pve1")).toEqual(["__replicate_100-0_0__"]);

@@ -3,14 +3,15 @@ import type { ClusterConfig, PveNode } from "../../../../pve/nodes.ts";
 import { commonSnapshot } from "../../../../storage/zfs/compare.ts";
 import { isChangedByMount } from "../../../../storage/zfs/datasets.ts";
 import { initialSyncPrefix, jobSnapshot } from "../../../../storage/zfs/names.ts";
+import { pauseJobs, resumeJobs } from "../../../activity/pauses.ts";
 import type { Cluster } from "../../../cluster.ts";
 import type { InitialSync } from "../../../records/initial-syncs.ts";
 import { readZfsReplica, type ZfsReplica } from "./facts.ts";
 import { dropSnapshots, ownSnapshots } from "./snapshots.ts";
 
 /** Disables the guest's job. A run during an initial sync would fail, and might roll back what has been received. */
-export async function pauseJob(cluster: Cluster, { source, job }: ZfsReplica): Promise<void> {
-  if (job?.isEnabled) await cluster.replication.disable(source, job.id);
+export async function pauseJob(cluster: Cluster, { job }: ZfsReplica): Promise<void> {
+  if (job?.isEnabled) await pauseJobs(cluster, [{ jobs: [job.id] }]);
 }
 
 /**
@@ -64,7 +65,8 @@ export async function handOver(
   sync: InitialSync,
 ): Promise<void> {
   const { schedule, limitMbit, datasets } = sync;
-  await cluster.replication.update(source, job, { enable: true, schedule, limitMbit });
+  await cluster.replication.update(source, job, { schedule, limitMbit });
+  await resumeJobs(cluster, [job]);
   await cluster.replication.run(source, job);
   const [unsynced] = (await readZfsReplica(cluster, config, sync)).disks;
   if (unsynced) {

@@ -1,0 +1,298 @@
+/**
+ * Only this file disables and enables replication jobs, and makes HA ignore a guest. What an operation owes is written into
+ * its own record first, so that whichever node or release finishes it can give that back. Nothing is forgotten, because:
+ *
+ * - The record of a restore, an undo or a migration ends here, after what it has paused has been given back.
+ * - A failover inherits what every other record has paused, and gives it back when it starts the guest and when it closes.
+ * - If two records hold the same pause, the one that needs it longer gives it back.
+ * - The timer looks after a restore whose guest has left in any other way (`releaseSteps`).
+ */
+
+import { UserError } from "../../errors.ts";
+import { formatGuests } from "../../format.ts";
+import { waitFor } from "../../host/run.ts";
+import type { Step } from "../../host/step.ts";
+import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { listRunning } from "../../pve/membership.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
+import { guestOfJob, jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
+import type { Cluster } from "../cluster.ts";
+import { readOpenFailovers } from "../records/failover-file.ts";
+import { dueStart, type Failover, type FailoverRecord, isOpen, nameOf } from "../records/failovers.ts";
+import { migrationState, readMigrationRecords, removeMigrationRecord } from "../records/migration.ts";
+import { type DataSwitch, isOpenSwitch, readSwitches, setSwitch } from "../records/switches.ts";
+
+/** What one record has to give back. */
+export interface Pause {
+  readonly guest: string;
+  readonly jobs: readonly string[];
+  readonly haState?: string | undefined;
+}
+
+export interface Pauses {
+  readonly failovers: readonly Failover[];
+  readonly exchanges: readonly Pause[];
+  /** The switches whose guest has left their node. */
+  readonly overtaken: readonly DataSwitch[];
+  readonly all: readonly Pause[];
+}
+
+/** What an unreadable record of a switch or a migration has paused stays so, which is no reason to hold up a failover. */
+export async function readPauses(config: ClusterConfig): Promise<Pauses> {
+  const { here, homes } = config;
+  const [failovers, switches, migrations] = await Promise.all([
+    readOpenFailovers(here),
+    readSwitches(here).catch(() => []),
+    readMigrationRecords(here, [...homes.keys()]).catch(() => []),
+  ]);
+  const begun = switches.filter(({ stage }) => stage !== "planned");
+  const ofMigrations = [...migrations].map(([guest, { haState }]) => ({ guest, haState, jobs: [] }));
+  return {
+    failovers,
+    exchanges: begun.filter((one) => one.stage === "switching" && isOpenSwitch(one, homes)).map(pauseOf),
+    overtaken: begun.filter((one) => !isOpenSwitch(one, homes)),
+    all: [...failovers, ...begun.map(pauseOf), ...ofMigrations],
+  };
+}
+
+function pauseOf({ guest, stage, jobs, restore }: DataSwitch): Pause {
+  return {
+    guest,
+    jobs: stage === "switching" ? jobs : [],
+    haState: stage === "planned" ? undefined : restore?.haState,
+  };
+}
+
+/** The jobs that would run without these pauses. One that the owner has disabled is not among them. */
+export function wantedJobs(
+  config: Pick<ClusterConfig, "jobs" | "homes">,
+  guest: string,
+  pauses: readonly Pause[],
+): string[] {
+  return jobsOf(config, guest)
+    .filter(({ id, isEnabled }) => isEnabled || pauses.some(({ jobs }) => jobs.includes(id)))
+    .map(({ id }) => id);
+}
+
+/** The jobs of an overtaken switch that no failover has inherited. They resume only once the data on its node is compared. */
+export function abandonedJobs({ overtaken, failovers }: Pauses, guest: string, node: string): string[] {
+  return overtaken
+    .flatMap((one) => (one.guest === guest && one.node === node ? pauseOf(one).jobs : []))
+    .filter((id) => !failovers.some(({ jobs }) => jobs.includes(id)));
+}
+
+/** The state that HA would have without these pauses. "disabled" is not inherited, because it would prevent a failover. */
+export function wantedHaState({ id, ha }: HaGuest, pauses: readonly Pause[]): string | undefined {
+  return (
+    ha ?? pauses.find(({ guest, haState }) => guest === id && haState && haState !== "disabled")?.haState
+  );
+}
+
+/** The caller has stored these records. */
+export function pauseJobs({ replication }: Cluster, records: readonly Pick<Pause, "jobs">[]): Promise<void> {
+  return replication.setEnabled(
+    records.flatMap(({ jobs }) => jobs),
+    false,
+  );
+}
+
+/** Enables those of the jobs that no record needs paused, apart from the failovers that are `ending`. */
+export async function resumeJobs(
+  cluster: Cluster,
+  jobs: readonly string[],
+  ending: readonly Failover[] = [],
+): Promise<void> {
+  if (jobs.length === 0) return;
+  const config = await cluster.config();
+  const { failovers, exchanges } = await readPauses(config);
+  const names = ending.map(nameOf);
+  const free = jobs.filter((id) => !exchanges.some(({ guest }) => guest === guestOfJob(id)));
+  await enableJobs(
+    cluster,
+    free,
+    failovers.filter((one) => !names.includes(nameOf(one))),
+  );
+}
+
+async function enableJobs(
+  cluster: Cluster,
+  jobs: readonly string[],
+  open: readonly Failover[],
+): Promise<void> {
+  const ids = resumableJobs(await cluster.config(), { jobs }, open).map(({ id }) => id);
+  await cluster.replication.setEnabled(ids, true);
+}
+
+/** Those of the paused jobs that involve no node whose unreplicated data has yet to be saved. */
+export function resumableJobs(
+  config: Pick<ClusterConfig, "jobs" | "homes">,
+  { jobs }: Pick<Pause, "jobs">,
+  records: readonly FailoverRecord[],
+): ReplicationJob[] {
+  const isAwaited = ({ guest, source, target }: ReplicationJob) =>
+    records.some((one) => one.guest === guest && isOpen(one) && [source, target].includes(one.fromNode));
+  return jobsOf(config).filter((job) => jobs.includes(job.id) && !job.isEnabled && !isAwaited(job));
+}
+
+type HaGuest = Pick<GuestSetup, "id" | "ha">;
+
+/** HA's master checks its resources every 10 s, and is replaced within 2 minutes if it has failed. */
+const FORGET_MS = 180_000;
+
+/** Sets the guests that HA manages to "ignored", and waits until HA has forgotten them. Throws E_GUEST_FAILED. */
+export async function takeFromHa(cluster: Cluster, guests: readonly HaGuest[]): Promise<void> {
+  const ids = guests.filter(({ ha }) => ha !== undefined).map(({ id }) => id);
+  if (ids.length === 0) return;
+  await cluster.ha.setStates(
+    { what: `let HA ignore ${formatGuests(ids)}`, undo: "ha-manager set --state started" },
+    new Map(ids.map((id) => [id, "ignored"])),
+  );
+  const isForgotten = await waitFor(FORGET_MS, 1_000, async () => {
+    const memory = await cluster.ha.memory();
+    return memory !== undefined && !ids.some((id) => memory.states.has(id));
+  });
+  if (isForgotten) return;
+  throw new UserError("E_GUEST_FAILED", `HA still manages ${formatGuests(ids)}`, {
+    likely: "HA has no active master, so the request to ignore these guests was not processed",
+    fix: `on ${cluster.here.name}: systemctl restart pve-ha-crm; then run the same command again`,
+  });
+}
+
+/** Returns the guests of these failovers to HA, in `state` or else in the state that they had before. */
+export function returnAfterFailover(
+  cluster: Cluster,
+  failovers: readonly Pause[],
+  state?: string,
+): Promise<void> {
+  const owed = failovers.map(({ guest, haState }) => ({ guest, haState: haState && (state ?? haState) }));
+  // A guest that has stayed on the failed node may still be in the middle of its restore.
+  return returnToHa(cluster, owed, "exchanges");
+}
+
+/** Leaves out a guest that one of the `others` has taken too, and one whose state the owner has changed meanwhile. */
+async function returnToHa(
+  cluster: Cluster,
+  owed: readonly Omit<Pause, "jobs">[],
+  others: "failovers" | "exchanges",
+) {
+  const states = new Map(owed.flatMap(({ guest, haState }) => (haState ? [[guest, haState] as const] : [])));
+  if (states.size === 0) return;
+  for (const { guest, haState } of (await readPauses(await cluster.config()))[others])
+    if (haState) states.delete(guest);
+  const what = `give ${formatGuests([...states.keys()])} back to HA`;
+  if (states.size > 0)
+    await cluster.ha.setStates({ what, undo: "ha-manager set --state ignored" }, states, "ignored");
+}
+
+/** A migration gives its guest back whatever has happened, although its record stays until the guest runs. */
+export async function returnAfterMigration(cluster: Cluster, guest: string): Promise<void> {
+  const record = await cluster.state(migrationState(guest)).read();
+  await returnToHa(cluster, [{ guest, haState: record?.haState }], "failovers");
+}
+
+export async function endMigration(cluster: Cluster, guest: string): Promise<void> {
+  await returnAfterMigration(cluster, guest);
+  await removeMigrationRecord(cluster.here, guest);
+}
+
+/** Stores the record of a switch that has paused nothing yet, in place of the guest's earlier one. */
+export async function beginSwitch(cluster: Cluster, change: DataSwitch): Promise<void> {
+  await returnAfterSwitch(cluster, change.guest);
+  await setSwitch(cluster.here, change.guest, change);
+}
+
+/**
+ * Takes a switch to the stage "switching", and pauses its guest's jobs and HA. It reads both anew, because the plan may be
+ * hours old. It inherits nothing from a failover, whose jobs an earlier release would enable at the end of the switch.
+ */
+export async function beginExchange(cluster: Cluster, change: DataSwitch): Promise<void> {
+  const { guest: id, restore } = change;
+  const [config, stored] = await Promise.all([cluster.config(), readSwitch(cluster, id)]);
+  const own = stored && pauseOf(stored);
+  const jobs = wantedJobs(config, id, own ? [own] : []);
+  // In an undo, the migration deals with HA.
+  const ha = restore && ((await readSetup(config, id)).ha ?? own?.haState);
+  await setSwitch(cluster.here, id, withPause({ ...change, stage: "switching" }, jobs, ha));
+  await pauseJobs(cluster, [{ jobs }]);
+  await takeFromHa(cluster, [{ id, ha }]);
+}
+
+/** Resumes replication once all disks are from the same time. With "cancelled", none of them has been touched. */
+export async function endExchange(
+  cluster: Cluster,
+  guest: string,
+  outcome: "switched" | "cancelled",
+): Promise<void> {
+  const stored = await readSwitch(cluster, guest);
+  if (!stored) return;
+  await enableJobs(cluster, pauseOf(stored).jobs, await readOpenFailovers(cluster.here));
+  await (outcome === "switched"
+    ? setSwitch(cluster.here, guest, { ...stored, stage: outcome })
+    : endSwitch(cluster, guest));
+}
+
+/** Returns the guest of a switch to HA. */
+export async function returnAfterSwitch(cluster: Cluster, guest: string): Promise<void> {
+  const stored = await readSwitch(cluster, guest);
+  const haState = stored && pauseOf(stored).haState;
+  if (!haState) return;
+  const home = (await cluster.config()).homes.get(guest) ?? stored.node;
+  // HA would shut down a guest that has been started on another node since.
+  const runs =
+    home !== stored.node &&
+    haState !== "started" &&
+    (await listRunning(await cluster.node(home))).includes(guest);
+  await returnToHa(cluster, [{ guest, haState: runs ? "started" : haState }], "failovers");
+}
+
+export async function endSwitch(cluster: Cluster, guest: string): Promise<void> {
+  await returnAfterSwitch(cluster, guest);
+  await setSwitch(cluster.here, guest, undefined);
+}
+
+/** Resumes the jobs of closing failovers, and ends the switches that they have overtaken, which a failback would revive. */
+export async function releaseFailovers(cluster: Cluster, ending: readonly Failover[]): Promise<void> {
+  if (ending.length === 0) return;
+  const config = await cluster.config();
+  // A guest that has stayed on the failed node may be in an exchange, so this throws if that is unknown.
+  if (ending.some(({ guest, fromNode }) => config.homes.get(guest) === fromNode))
+    await readSwitches(cluster.here);
+  await resumeJobs(
+    cluster,
+    ending.flatMap(({ jobs }) => jobs),
+    ending,
+  );
+  for (const { guest } of (await readPauses(config)).overtaken)
+    if (ending.some((one) => one.guest === guest)) await endSwitch(cluster, guest);
+}
+
+async function readSwitch({ here }: Cluster, guest: string): Promise<DataSwitch | undefined> {
+  return (await readSwitches(here)).find((one) => one.guest === guest);
+}
+
+function withPause(change: DataSwitch, jobs: string[], haState: string | undefined): DataSwitch {
+  return { ...change, jobs, restore: change.restore && { ...change.restore, haState } };
+}
+
+/** No command can finish a restore whose guest has been moved by hand, or failed over by an earlier release. */
+export async function releaseSteps(cluster: Cluster, node: string): Promise<Step[]> {
+  // `doctor` reports a damaged file.
+  if ((await readSwitches(cluster.here).catch(() => [])).length === 0) return [];
+  const config = await cluster.config();
+  const { overtaken, failovers } = await readPauses(config);
+  return overtaken.flatMap((change): Step[] => {
+    const { guest, jobs, haState } = pauseOf(change);
+    if (config.homes.get(guest) !== node || failovers.some((one) => one.guest === guest && dueStart(one)))
+      return [];
+    // The record forgets what is no longer paused, because the owner may pause it on purpose later.
+    const paused = jobs.filter((id) => !wantedJobs(config, guest, []).includes(id));
+    if (haState === undefined && paused.length === jobs.length) return [];
+    const release = async () => {
+      await returnAfterSwitch(cluster, guest);
+      await setSwitch(cluster.here, guest, withPause(change, paused, undefined));
+      return "done";
+    };
+    const title = `release guest ${guest} from its interrupted restore on ${change.node}`;
+    return [{ name: `guest ${guest}`, title, usually: "usually 1 s", do: release }];
+  });
+}
