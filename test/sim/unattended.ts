@@ -26,7 +26,7 @@ const ACTIONS = [
   /\bzfs (?:destroy|rename|rollback) /,
   /\b(?:pvesm free|pvesr delete|ha-manager (?:set|migrate|relocate)|lvremove|lvrename) /,
   /\bmv .*\/(?:qemu-server|lxc)\/\d+\.conf$/,
-  /\bstop-stray\.sh \d+$/,
+  /\bstop-instance\.sh \d+$/,
 ];
 
 export function checkReason({ defects }: World, caller: Process, command: string): void {

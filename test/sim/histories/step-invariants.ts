@@ -18,7 +18,7 @@ import { runStep } from "./timer.ts";
 import { OUTDATED } from "./upkeep.ts";
 
 const FORBIDDEN =
-  /corosync\.conf|: (?:pvecm|corosync-|stop-stray|pvesm free|pvesr delete|ha-manager (?:set|migrate|relocate))|systemctl (?:stop|restart|kill) .*(?:corosync|pve-cluster)|(?:qm|pct) (?:stop|shutdown|reboot|destroy|migrate)|zfs (?:destroy|rollback|rec|rename|release)/;
+  /corosync\.conf|: (?:pvecm|corosync-|stop-instance|pvesm free|pvesr delete|ha-manager (?:set|migrate|relocate))|systemctl (?:stop|restart|kill) .*(?:corosync|pve-cluster)|(?:qm|pct) (?:stop|shutdown|reboot|destroy|migrate)|zfs (?:destroy|rollback|rec|rename|release)/;
 const CLONE = /\b9999995\d\d\b/;
 
 /**

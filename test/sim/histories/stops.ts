@@ -2,7 +2,7 @@ import { commandList } from "../processes.ts";
 import type { Simulator } from "../simulator.ts";
 import type { SimNode } from "../world.ts";
 
-const STOP = /^(\w+): (?:.*\b(?:qm|pct) (?:stop|shutdown)|stop-stray\.sh) (\d+)\b(?! spare)/;
+const STOP = /^(\w+): (?:.*\b(?:qm|pct) (?:stop|shutdown)|stop-instance\.sh) (\d+)\b(?! spare)/;
 /** The other instance may end between a service's look at it and the stop. */
 const SEEN_MS = 10_000;
 

@@ -279,7 +279,7 @@ const guestCommand: Program = async ({ world, node, sleep, exec, args: [verb, id
 export const programs: Record<string, Program> = {
   qm: guestCommand,
   pct: guestCommand,
-  "stop-stray.sh"({ node, args: [id = "", mode] }) {
+  "stop-instance.sh"({ node, args: [id = "", mode] }) {
     if (mode === "spare" && node.remember(startingGuests).has(id)) return "starting\n";
     if (mode === "spare") return node.running.has(id) ? "running\n" : "\n";
     return node.running.delete(id) ? "stopped\n" : "";

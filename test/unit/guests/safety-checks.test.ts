@@ -83,7 +83,7 @@ describe("until the origin of saved data has its hold,", () => {
 });
 
 test.each([
-  ["the old instance has stopped", /stop-stray/],
+  ["the old instance has stopped", /stop-instance/],
   ["the record is on the disk", /^pve2: sync --file-system/],
   ["the origin of the saved data has its hold", /^pve2: zfs hold .*__replicate/],
 ])("the failed node's disk is not rolled back before %s", (_, command) =>

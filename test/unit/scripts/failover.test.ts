@@ -37,9 +37,9 @@ describe("flush-volumes.sh", () => {
   });
 });
 
-describe("stop-stray.sh", () => {
+describe("stop-instance.sh", () => {
   const stop = (programs: Setup["programs"]) =>
-    runScript("guests/failover/stop-stray.sh", ["100"], {
+    runScript("guests/failover/stop-instance.sh", ["100"], {
       programs: { pkill: "exit 1", pidwait: "", "lxc-info": "exit 1", "lxc-stop": "", ...programs },
     });
 
@@ -66,7 +66,7 @@ describe("stop-stray.sh", () => {
     ["", { flock: "" }, "lxc/pve-config-100.lock"],
     ["", {}, "other"],
   ])('with "spare", it only reports "%s" (%j, %s)', (state, programs, lock) => {
-    const { stdout, calls } = runScript("guests/failover/stop-stray.sh", ["100", "spare"], {
+    const { stdout, calls } = runScript("guests/failover/stop-instance.sh", ["100", "spare"], {
       files: { [`run/lock/${lock}`]: "" },
       programs: {
         flock: "exit 1",

@@ -28,7 +28,7 @@ async function mistake(sim: Simulator, cutOff = "pve1", spec: GuestSpec = {}) {
 
 async function expectUndone(sim: Simulator, { config, home, copy }: Awaited<ReturnType<typeof mistake>>) {
   expect([sim.runningOn("100"), disabledJobs(sim)]).toEqual([["pve1"], []]);
-  expect(sim.logged(/^pve1: stop-stray.sh 100$/)).toEqual([]);
+  expect(sim.logged(/^pve1: stop-instance.sh 100$/)).toEqual([]);
   expect(sim.node("pve2").read(CONFIG)?.split("\n").sort()).toEqual(config?.split("\n").sort());
   expect(sim.node("pve2").read(ADJUSTMENTS_FILE)).toBeUndefined();
   await sim.runJob("100-0");

@@ -78,7 +78,7 @@ describe("a node that does not own the guest", () => {
     booted(UNCHANGED, { config: "lock: migrate\n" }, async (sim) => {
       failing(sim, /^pve2: .*flock/);
       expect(await outcome(sim)).toBe("waiting: the guest is migrating");
-      expect(sim.logged(/stop-stray/)).toEqual([]);
+      expect(sim.logged(/stop-instance/)).toEqual([]);
     }));
 
   test.each<[string, (sim: Simulator) => unknown, string]>([
@@ -116,7 +116,7 @@ describe("a node that does not own the guest", () => {
     booted(UNCHANGED, {}, async (sim) => {
       claimGuest(sim, "pve2", "pve1");
       expect(await outcome(sim)).toBe("waiting: the guest is changing nodes");
-      expect(sim.logged(/stop-stray/)).toEqual([]);
+      expect(sim.logged(/stop-instance/)).toEqual([]);
     }));
 
   const task = (type: string, start: number, status = "OK") => {

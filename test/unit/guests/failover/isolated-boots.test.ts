@@ -69,7 +69,7 @@ test.each(["failed over", "moved by hand"])("a guest that was %s is stopped afte
     if (how === "failed over") await sim.run("pve2", failover());
     else moveByHand(sim);
     sim.interceptors.push((line) =>
-      line === "pve1: stop-stray.sh 100 spare" ? { exitCode: 0, stdout: "starting\n" } : undefined,
+      line === "pve1: stop-instance.sh 100 spare" ? { exitCode: 0, stdout: "starting\n" } : undefined,
     );
     await meet(sim, 20_000);
     sim.interceptors.pop();

@@ -172,7 +172,7 @@ it(
     const { left } = await sim.run("pve1", failover({ node: "pve2" }));
     expect(left).toMatchObject([{ why: expect.stringContaining("tailmox failback pve1 100") }]);
     await sim.run("pve1", FAIL_BACK);
-    expect([sim.runningOn("100"), sim.logged(/stop-stray.sh 100$/)]).toEqual([["pve1"], []]);
+    expect([sim.runningOn("100"), sim.logged(/stop-instance.sh 100$/)]).toEqual([["pve1"], []]);
     expect(sim.node("pve1").read(CONFIG)).toContain("local-lvm:vm-100-disk-0");
   },
   { nodes: 2, qdevice: true },

@@ -97,7 +97,7 @@ describe("the failover service", () => {
       setRecord(sim, { stage: "away" });
       if (broken) failing(sim, broken);
       await serve(sim);
-      expect(sim.logged(/stop-stray/)).toEqual([]);
+      expect(sim.logged(/stop-instance/)).toEqual([]);
     }),
   );
 
@@ -108,7 +108,7 @@ describe("the failover service", () => {
       // SSH works again before corosync has reconnected.
       sim.node("pve1").island = 0;
       await serve(sim);
-      expect(sim.logged(/stop-stray|zfs snapshot/)).toEqual([]);
+      expect(sim.logged(/stop-instance|zfs snapshot/)).toEqual([]);
     }));
 
   const FENCING = '{"disarm":{},"node_status":{"pve1":"fence"},"service_status":{}}';

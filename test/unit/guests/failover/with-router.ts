@@ -47,7 +47,7 @@ export async function meet(sim: Simulator, waitMs = 45_000): Promise<void> {
 /** The router has never stopped, both histories exist, and it replicates from pve1 again. */
 export async function expectReturned(sim: Simulator, config: string | undefined, [home, away]: string[]) {
   expect(sim.runningOn("100")).toEqual(["pve1"]);
-  expect(sim.logged(/^pve1: stop-stray.sh 100$/)).toEqual([]);
+  expect(sim.logged(/^pve1: stop-instance.sh 100$/)).toEqual([]);
   expect(sim.node("pve1").read(CONFIG)).toBe(config);
   expect(sim.node("pve1").read(ROUTERS_STATE.path)).toBeUndefined();
   expect(disabledJobs(sim)).toEqual([]);

@@ -230,7 +230,7 @@ it("nothing is decided if a task begins while the replica is compared", async (s
   await restore();
   stopUnit(sim.node("pve2"), COMPARE);
   const running = "UPID:pve1:00000002:00000002:6B36EC8A:qmrestore:100:root@pam: 0\n";
-  before(sim, /^pve2: stop-stray/, () => sim.node("pve1").write("/var/log/pve/tasks/active", running));
+  before(sim, /^pve2: stop-instance/, () => sim.node("pve1").write("/var/log/pve/tasks/active", running));
   expect(await sim.run("pve2", comparePass)).toMatchObject([{ state: "waiting" }]);
   expect(records(sim)).toEqual([]);
 });
