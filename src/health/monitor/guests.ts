@@ -68,11 +68,11 @@ export function replicasOf(
   const guests = members.flatMap(({ node, guests: { own } }) =>
     [...own].map(([guest, name]) => ({ guest, name, node })),
   );
-  const nameOf = (guest: string) => guests.find((one) => one.guest === guest)?.name ?? null;
+  const names = new Map(guests.map(({ guest, name }) => [guest, name]));
   const replicas = members.flatMap(({ node, replicas }) =>
     replicas.map(({ guest, target: place, last_sync: last, fail_count: failed }): Row => {
       const time = last === 0 ? null : last;
-      return { guest, name: nameOf(guest), node, kind: "replica", place, time, ok: failed === 0 };
+      return { guest, name: names.get(guest) ?? null, node, kind: "replica", place, time, ok: failed === 0 };
     }),
   );
   const saved = guests.flatMap((guest): Row[] => {

@@ -98,7 +98,8 @@ export function returnsToLeftOut(table: NetworkTable, node: string, value: strin
 
 /** The cards with which the guest starts next, and those that it has until then. */
 export function knownCards(table: NetworkTable, guest: WiredGuest): KnownCard[] {
-  const cards = [...guest.settings, ...nextSettings({ ...guest, name: undefined })].flatMap(
+  const pending = guest.sections.size > 0 ? nextSettings({ ...guest, name: undefined }) : [];
+  const cards = [...guest.settings, ...pending].flatMap(
     ([key, value]) => (isCardKey(key) && findCard(table, guest, key, value)) || [],
   );
   // Of a card that is both current and pending, the current setting is the one to restore, unless its LAN changes.

@@ -1,6 +1,7 @@
 import type { Answer, Gathered } from "../../host/gather.ts";
 import { homeLanOf, lansOf, parseAddresses, parseGateways } from "../../host/network.ts";
 import { parseEchoes } from "../../host/ping.ts";
+import { rememberLast } from "../../host/remember-last.ts";
 import { usableState } from "../../host/state-file.ts";
 import { unix } from "../../host/unix-text.ts";
 import { inTailnetRange } from "../../ip.ts";
@@ -67,6 +68,7 @@ export function factsOf(
   const upMs = parseUpMs(text("uptime"), text("init"));
   const owners = answer("copies") && parseGuestNumbers(text("guestList") ?? "");
   const jobs = jobsOf({ jobs: parseSections(text("copyJobs") ?? ""), homes: owners ?? new Map() });
+  const replicated = new Set(jobs.map(({ guest }) => guest));
   const processes = text("guestProcesses");
   const moves = migrationsIn(text("moves") ?? "", owners ?? new Map(), gathered?.clockMs ?? 0);
   const shaping = isLate("shaper") ? undefined : text("shaping");
@@ -152,7 +154,7 @@ export function factsOf(
     poolsUnknown: usesZfs && answer("poolHealth")?.exitCode ? true : undefined,
     unhealthyPools: parseUnhealthyPools(text("poolHealth") ?? ""),
     replicatedPools: [...parseSpace(text("poolSpace") ?? "").values()].filter(({ guests }) =>
-      jobs.some(({ guest }) => guests.includes(guest)),
+      guests.some((guest) => replicated.has(guest)),
     ),
     initialSyncs: initialSyncs(text("firstCopies") ?? "", gathered?.clockMs ?? 0, upMs),
     lateCopies: gathered && lateCopies(text("copies") ?? "", text("copyJobs") ?? "", gathered.clockMs),
@@ -175,9 +177,7 @@ export function factsOf(
     network: {
       // While /etc/pve is not mounted, every file in it seems to be missing.
       table:
-        members && answer("networkTable")?.exitCode === 1
-          ? "missing"
-          : usableState(NETWORK_STATE, text("networkTable")),
+        members && answer("networkTable")?.exitCode === 1 ? "missing" : networkTableIn(text("networkTable")),
       service: gathered &&
         answer("networkStatus") && {
           status: usableState(NETWORK_STATUS, text("networkStatus")),
@@ -214,6 +214,8 @@ export function factsOf(
         : undefined,
   };
 }
+
+const networkTableIn = rememberLast((text: string | undefined) => usableState(NETWORK_STATE, text));
 
 /** Whether the node has only just booted, so that a service that is not running yet is no fault. */
 export function isStarting({ upMs }: Pick<InspectedNode, "upMs">): boolean {

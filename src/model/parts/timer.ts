@@ -23,8 +23,8 @@ StartLimitIntervalSec=0
 Type=oneshot
 ExecStart=${PROGRAM} config apply --service
 Environment=HOME=/root
-# Compiling JavaScript costs such a short run more than it saves.
-Environment=BUN_JSC_useBaselineJIT=0
+# Compiling JavaScript, and collecting garbage on a timer or in several threads, costs such a short run more than it saves.
+Environment=BUN_JSC_useBaselineJIT=0 BUN_JSC_numberOfGCMarkers=1 BUN_JSC_useConcurrentGC=0 BUN_GC_TIMER_DISABLE=1
 TimeoutStartSec=30min
 TimeoutStopSec=10
 SyslogLevel=notice

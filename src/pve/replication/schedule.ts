@@ -161,7 +161,7 @@ function runDays(event: CalendarEvent, fromMs: number): number[] {
       weekdays.includes(date.getUTCDay()) &&
       days.includes(date.getUTCDate()) &&
       months.includes(date.getUTCMonth() + 1) &&
-      years.includes(date.getUTCFullYear())
+      (!hasDate || years.includes(date.getUTCFullYear()))
     );
   });
 }

@@ -1,5 +1,6 @@
 import { z } from "zod";
 import { line, parseJson } from "../../host/json.ts";
+import { rememberLast } from "../../host/remember-last.ts";
 import { parseSections, type Section } from "../files/section-file.ts";
 import { isSameReplica, jobsOf, parseJob, type ReplicaId, type ReplicationJob } from "./jobs.ts";
 import { nodeOutOfSpace } from "./out-of-space.ts";
@@ -21,7 +22,7 @@ const stateFile = z.record(z.string().regex(/^\d+$/), z.record(line, jobState));
 export type JobState = z.infer<typeof jobState> & ReplicaId;
 
 /** Parses the text of REPLICATION_STATE. */
-export function parseReplicationState(text: string): JobState[] {
+export const parseReplicationState = rememberLast((text: string): readonly JobState[] => {
   const guests = stateFile.safeParse(parseJson(text)).data ?? {};
   return Object.entries(guests).flatMap(([guest, targets]) =>
     Object.entries(targets).map(([target, state]) => ({
@@ -30,7 +31,7 @@ export function parseReplicationState(text: string): JobState[] {
       target: target.replace(/^local\//, ""),
     })),
   );
-}
+}, 8);
 
 /** A job whose last run failed. */
 export interface FailedCopy extends ReplicaId {
@@ -83,10 +84,11 @@ export function lateCopies(state: string, config: string, nowMs: number): LateCo
   const jobs = parseSections(config).map((section) => parseJob(section, undefined));
   return parseReplicationState(state).flatMap(
     ({ guest, target, fail_count: times, last_sync: last, duration }) => {
+      const lastMs = last * 1000;
+      if (nowMs - lastMs < GRACE_MS) return [];
       const job = jobs.find((one) => isSameReplica(one, { guest, target }));
       // A job that has never run may be new, and one that fails is reported by `failedCopies`.
       if (!job?.isEnabled || times > 0 || last === 0) return [];
-      const lastMs = last * 1000;
       const pauseMs = longestPauseMs(job.schedule, lastMs);
       // A later release of Proxmox may know more forms of schedules.
       if (pauseMs === undefined) return [];
@@ -105,7 +107,13 @@ export function untriedJobs(
   state: string,
 ): ReplicaId[] {
   const synced = parseReplicationState(state).filter(({ last_sync: last }) => last > 0);
+  const byGuest = Map.groupBy(synced, ({ guest }) => guest);
   return jobsOf({ jobs, homes })
-    .filter((job) => job.isEnabled && job.source === source && !synced.some((one) => isSameReplica(one, job)))
+    .filter(
+      (job) =>
+        job.isEnabled &&
+        job.source === source &&
+        !byGuest.get(job.guest)?.some((one) => isSameReplica(one, job)),
+    )
     .map(({ guest, target }) => ({ guest, target }));
 }
