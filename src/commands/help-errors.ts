@@ -205,7 +205,7 @@ const MEANINGS: Readonly<Record<UserCode, readonly [topic: string, meaning: stri
   E_SERVICE_WAIT: ["web", "No node started to serve the Tailscale Service in time."],
   E_COPY_GUEST: [
     "replication",
-    "The guest does not exist, is not on the expected node, or needs its template to be replicated first.",
+    "The guest does not exist, is not on the expected node, is being restored, or needs its template to be replicated first.",
   ],
   E_COPY_STORAGE: [
     "replication",

@@ -34,6 +34,7 @@ export const UNFINISHED = [
  *    of a command that was cut short, and `doctor` says so.
  * 5. After the owner has followed `doctor` (advice.ts), each guest runs exactly once, with the history that the owner
  *    chose last (choices.ts).
+ * 6. In the end, no job is disabled and HA ignores no guest, unless a record still owes that back (pauses.ts).
  */
 export class Invariants {
   readonly writes: Writes;

@@ -25,6 +25,7 @@ import {
   UPKEEP,
 } from "./history.ts";
 import { invocationOf, operate } from "./operator.ts";
+import { assertNoLostPause } from "./pauses.ts";
 import { lockedBySnapshot, passAnHour, prunings } from "./points.ts";
 import { doRepair } from "./repairs.ts";
 import { postponeTests } from "./settings.ts";
@@ -144,6 +145,7 @@ async function finish(setup: Setup, { outcomes }: Played, stopTimers?: () => voi
     setup.ids.filter((id) => !invariants.givenUp.has(id)),
     () => diagnose(setup),
   );
+  await assertNoLostPause(sim);
   const locked = setup.history.points && lockedBySnapshot(sim);
   if (locked) throw new Error(locked);
   outcomes.push(...(step?.outcomes() ?? []), ...(setup.history.points ? prunings(sim) : []));

@@ -1,4 +1,5 @@
 import { describe, expect, test } from "bun:test";
+import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { ADJUSTMENTS_FILE } from "../../../../src/model/records/adjustments.ts";
 import { FAILOVER_UNIT } from "../../../../src/model/records/failovers.ts";
 import { NETWORK_FILE } from "../../../../src/model/records/network.ts";
@@ -6,6 +7,7 @@ import { migrateGuest } from "../../../sim/programs/guests.ts";
 import { HA_RESOURCES } from "../../../sim/programs/ha.ts";
 import { maskUnit } from "../../../sim/programs/systemd.ts";
 import { type GuestSpec, killAtSomeChanges, type Simulator, simulate } from "../../../sim/simulator.ts";
+import { killAt } from "../../model/activity/simulated.ts";
 import { backedUp } from "../failover/backed-up.ts";
 import { before, disabledJobs, errorOf, failing, failover, failPve1 } from "../failover/on-simulator.ts";
 import { CONFIG, findings, LAYOUT, meet } from "../failover/with-router.ts";
@@ -192,6 +194,31 @@ it("if the node returns during the shutdown, a second run keeps its instance", a
   await sim.run("pve2", UNDO);
   await sim.wait(90_000);
   await expectUndone(sim, state);
+});
+
+it("doctor names the command that was killed after the shutdown", async (sim) => {
+  await mistake(sim);
+  const ofGuest = async () =>
+    (await sim.run("pve2", (cluster) => diagnoseCluster(cluster, 8_000))).findings.filter(({ id }) =>
+      /^(?:undo-unfinished|guest-off)$/.test(id),
+    );
+  await killAt(sim, /^pve2: zfs snapshot|^pve2: systemctl (?:enable|restart) .*takeover/, UNDO);
+  expect(await ofGuest()).toMatchObject([
+    { id: "undo-unfinished", fix: expect.stringContaining("failback pve1 100 --undo") },
+  ]);
+  await sim.run("pve2", UNDO);
+  expect(await ofGuest()).toEqual([]);
+});
+
+it("the lock of a migration that has died does not keep the running instance from being chosen", async (sim) => {
+  await mistake(sim);
+  const pve2 = sim.node("pve2");
+  pve2.running.delete("100");
+  pve2.write(MOVED, `lock: migrate\n${pve2.read(MOVED)}`);
+  await meet(sim);
+  expect(await sim.run("pve2", UNDO)).toMatchObject({ outcome: "undone", left: [] });
+  expect(sim.runningOn("100")).toEqual(["pve1"]);
+  expect(pve2.read(CONFIG)).not.toContain("lock:");
 });
 
 test("a run that is killed is finished by the next one", async () => {

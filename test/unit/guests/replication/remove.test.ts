@@ -186,18 +186,22 @@ test("a second run completes a removal that was killed, and the guest can be rep
   expect(kills).toBeGreaterThan(4);
 });
 
-test("an initial sync does not create its job again after a removal that was killed", async () => {
-  await killAtEachChange({}, async (sim, interrupted) => {
-    await sim.addGuest("100", { replicas: [] });
-    await sim.run("pve1", replicate());
-    await until(() => jobsText(sim) !== "");
-    const source = sim.node("pve1");
-    const service = (verb: string) => sim.exec(source, source.system, ["systemctl", verb, SERVICE.unit]);
-    await service("stop");
-    await interrupted("pve3", remove());
-    if (jobsText(sim) !== "" || queueText(sim) === undefined) return;
-    await service("start");
-    await untilSynced(sim);
-    expect(jobsText(sim)).toBe("");
-  });
-});
+test.each([false, true])(
+  "an initial sync does not create its job again after a killed removal (keep: %p)",
+  async (keep) => {
+    await killAtEachChange({}, async (sim, interrupted) => {
+      await sim.addGuest("100", { replicas: [] });
+      await sim.run("pve1", replicate());
+      await until(() => jobsText(sim) !== "");
+      const source = sim.node("pve1");
+      const service = (verb: string) => sim.exec(source, source.system, ["systemctl", verb, SERVICE.unit]);
+      await service("stop");
+      await interrupted("pve3", remove({ keep }));
+      if (jobsText(sim) !== "" || queueText(sim) === undefined) return;
+      await service("start");
+      await untilSynced(sim);
+      expect(jobsText(sim)).toBe("");
+      if (keep) expect(hasDisk(sim, "pve2")).toBe(true);
+    });
+  },
+);

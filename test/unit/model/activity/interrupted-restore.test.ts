@@ -1,10 +1,15 @@
 import { expect, test } from "bun:test";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
+import { RESTORING_STATE } from "../../../../src/model/records/switches.ts";
+import { editConfig } from "../../../sim/programs/guest-tasks.ts";
+import { moveConfig } from "../../../sim/programs/guests.ts";
 import { HA_RESOURCES } from "../../../sim/programs/ha.ts";
 import { killAtSomeChanges } from "../../../sim/simulator.ts";
-import { disabledJobs, expectRefusal, failover } from "../../guests/failover/on-simulator.ts";
+import { disabledJobs, expectRefusal, failover, user } from "../../guests/failover/on-simulator.ts";
+import { bringBack } from "../../guests/migrate/failed-over.ts";
+import { shell } from "../../guests/replication/auto/simulated.ts";
 import { replicate } from "../../guests/replication/simulated.ts";
-import { addHistory, it, restoring } from "../../guests/restore/with-points.ts";
+import { addHistory, expectKept, it, restoring } from "../../guests/restore/with-points.ts";
 import { BETWEEN_DISKS, killAt } from "./simulated.ts";
 
 it("doctor reports only the restore that was killed between two disks", async (sim) => {
@@ -36,3 +41,29 @@ test("a failover gives back what the restore has paused, wherever that was kille
     expect(disabledJobs(sim)).toEqual([]);
   });
 }, 240_000);
+
+it("a job that the owner has disabled since the plan stays disabled", async (sim) => {
+  await addHistory(sim, { replicas: ["pve2", "pve3"] });
+  const goOn = () => shell(sim, "pve1", "pvesr disable 100-1").then(() => true);
+  await sim.run("pve2", restoring("two", { yes: false }), { ask: { ...user(true), goOn } });
+  expect(disabledJobs(sim)).toEqual(["100-1"]);
+});
+
+it("a guest that is moved by hand gets HA back at once, and its jobs after its old node's data is saved", async (sim) => {
+  const { now } = await addHistory(sim, { ha: true, replicas: ["pve2", "pve3"] });
+  await killAt(sim, BETWEEN_DISKS, restoring("two"));
+  await sim.crash("pve1");
+  moveConfig(sim.node("pve2"), "100", "pve2");
+  editConfig(sim.node("pve2"), "100", { lock: undefined });
+  await sim.wait(2_000);
+  await sim.applySettings("pve2");
+  await sim.wait(240_000);
+  expect([sim.runningOn("100"), disabledJobs(sim)]).toEqual([["pve2"], ["100-0", "100-1"]]);
+  await shell(sim, "pve2", "ha-manager set vm:100 --state ignored");
+  await sim.applySettings("pve2");
+  await bringBack(sim);
+  expect([disabledJobs(sim), sim.node("pve2").read(RESTORING_STATE.path)]).toEqual([[], undefined]);
+  expect(sim.node("pve2").read(HA_RESOURCES)).toContain("state ignored");
+  await sim.runJob("100-0");
+  expectKept(sim, now);
+});

@@ -1,0 +1,32 @@
+import { readPauses } from "../../../src/model/activity/pauses.ts";
+import { CONFLICTS_STATE } from "../../../src/model/records/conflicts.ts";
+import { QUEUE_FILE } from "../../../src/model/records/initial-syncs.ts";
+import { isOn, parseSections, setting } from "../../../src/pve/files/section-file.ts";
+import { HA_RESOURCES } from "../programs/ha.ts";
+import { jobsOf } from "../programs/replication.ts";
+import type { Simulator } from "../simulator.ts";
+
+/** The owner pauses nothing in these histories. Throws if tailmox has paused something that no record will give back. */
+export async function assertNoLostPause(sim: Simulator): Promise<void> {
+  const node = sim.nodes.find(({ canWrite, isStandalone }) => canWrite && !isStandalone);
+  if (!node) return;
+  const isSyncing = (job: string) =>
+    sim.nodes.some(({ files }) => files.get(QUEUE_FILE)?.includes(`"${job.split("-")[0]}"`));
+  const disabled = jobsOf(node.db).filter(
+    (job) =>
+      isOn(job, "disable") && !isSyncing(job.id) && !node.read(CONFLICTS_STATE.path)?.includes(`"${job.id}"`),
+  );
+  const ignored = parseSections(node.read(HA_RESOURCES) ?? "").filter(
+    (one) => setting(one, "state") === "ignored",
+  );
+  if (disabled.length + ignored.length === 0) return;
+  const { all } = await sim.run(node.name, async (cluster) => readPauses(await cluster.config()));
+  const job = disabled.find(
+    ({ id }) => node.db.guests.has(id.split("-")[0] ?? "") && !all.some(({ jobs }) => jobs.includes(id)),
+  );
+  if (job) throw new Error(`job ${job.id} stays disabled for good`);
+  const guest = ignored.find(
+    ({ id }) => node.db.guests.has(id) && !all.some((one) => one.guest === id && one.haState),
+  );
+  if (guest) throw new Error(`HA ignores guest ${guest.id} for good`);
+}

@@ -1,0 +1,90 @@
+/* Puts guest 100 into each activity. HA manages it, and it is on pve2, with replicas on pve1 and pve3. */
+
+import type { Activity } from "../../../../src/model/activity/activity.ts";
+import { HOLDS_STATE } from "../../../../src/model/records/holds.ts";
+import { RESTORING_STATE } from "../../../../src/model/records/switches.ts";
+import { UPGRADE_RECORD } from "../../../../src/model/records/upgrade.ts";
+import { editConfig } from "../../../sim/programs/guest-tasks.ts";
+import { ACTIVE_TASKS } from "../../../sim/programs/guests.ts";
+import type { Simulator } from "../../../sim/simulator.ts";
+import { failback } from "../../guests/failback/simulated.ts";
+import { failing } from "../../guests/failover/on-simulator.ts";
+import { migration } from "../../guests/migrate/simulated.ts";
+import { laterWindow, shell } from "../../guests/replication/auto/simulated.ts";
+import { replicate } from "../../guests/replication/simulated.ts";
+import { restoring } from "../../guests/restore/with-points.ts";
+import { homeOf, killAt } from "./simulated.ts";
+
+/** How far an earlier failover from pve1 has come. */
+export type Past = "unstarted" | "away" | "saved";
+
+interface Scene {
+  readonly past?: Past;
+  /** It may return a function that ends what the owner cannot finish with a command. */
+  begin?(sim: Simulator): unknown;
+}
+
+export const SCENES: Record<Activity["kind"], Scene> = {
+  unknown: withFile(RESTORING_STATE.path, "damaged"),
+  "preparing restore": { begin: (sim) => sim.runUntilKilled("pve3", 1, restoring("one")) },
+  "preparing undo": { past: "saved", begin: (sim) => killAt(sim, /pvesr run/, failback({ undo: true })) },
+  // The guest still runs and has no lock, so nothing but the record shows this activity.
+  exchanging: { begin: (sim) => killAt(sim, /pve-migrate-100/, restoring("one")) },
+  restarting: { begin: (sim) => killAt(sim, /qm start/, restoring("one")) },
+  finishing: { past: "saved", begin: (sim) => killAt(sim, /^pve1: .*pvesr run/, failback({ undo: true })) },
+  "failing over": { past: "unstarted" },
+  "awaiting node": { past: "away" },
+  saving: {
+    past: "away",
+    async begin(sim) {
+      const repair = failing(sim, /^pve1: zfs rollback/);
+      await sim.boot("pve1");
+      await sim.wait(30_000);
+      return repair;
+    },
+  },
+  comparing: withFile(HOLDS_STATE.path, {
+    schemaVersion: 1,
+    guests: [{ guest: "100", isOwn: true, state: "waiting", reason: "pve1 is offline" }],
+  }),
+  migrating: {
+    async begin(sim) {
+      const migrating = killAt(sim, /ha-manager relocate/, (cluster) =>
+        migration(cluster, { target: "pve3", restart: true }),
+      );
+      await sim.wait(1);
+      await migrating.then(failing(sim, /ha-manager relocate/));
+    },
+  },
+  syncing: { begin: (sim) => sim.run("pve3", replicate({ target: "pve4", window: laterWindow(sim) })) },
+  upgrading: withFile(UPGRADE_RECORD, { node: "pve4", moving: [], mayCostQuorum: false }),
+  "moving in HA": { begin: (sim) => shell(sim, "pve2", "ha-manager migrate vm:100 pve1") },
+  "in a task": withFile(ACTIVE_TASKS, "UPID:pve2:00000001:00000001:6B000000:qmtemplate:100:root@pam: 0\n"),
+  hibernated: withLock("suspended"),
+  rewriting: withLock("rollback"),
+  snapshotting: withLock("snapshot"),
+  locked: withLock("backup"),
+  incomplete: withLock("create"),
+};
+
+function withFile(path: string, content: string | object): Scene {
+  return {
+    begin(sim) {
+      sim.node("pve2").write(path, typeof content === "string" ? content : JSON.stringify(content));
+      return () => sim.node("pve2").write(path, undefined);
+    },
+  };
+}
+
+function withLock(lock: string): Scene {
+  return {
+    async begin(sim) {
+      if (lock === "suspended") {
+        await shell(sim, "pve2", "ha-manager set vm:100 --state stopped");
+        await sim.wait(20_000);
+      }
+      editConfig(homeOf(sim), "100", { lock });
+      return () => editConfig(homeOf(sim), "100", { lock: undefined });
+    },
+  };
+}
