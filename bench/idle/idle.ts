@@ -17,7 +17,7 @@ import { KEEP_COUNTERS, readUsage, recordStarts, type Start, type Usage } from "
 
 const SECONDS = Number(process.env.TAILMOX_BENCH_SECONDS ?? 600);
 /** The services check more often for a while after a change. */
-const SETTLE_MS = 180_000;
+const SETTLE_MS = 300_000;
 const MEMORY_SAMPLES = 7;
 
 /** Beside pvestatd, these units do work on behalf of our probes. SSH sessions are in "ssh" or "user". */
@@ -28,14 +28,23 @@ export async function benchIdle(): Promise<void> {
   if (running) return measure(fixtureOf(await loadLab(running)), `the lab ${running}`);
   const lab = await startIdleCluster("bench-idle");
   try {
-    await Bun.sleep(SETTLE_MS);
+    await settle(lab);
     await measure(lab, "1 guest");
     await addGuests(lab);
-    await Bun.sleep(SETTLE_MS);
+    await settle(lab);
     await measure(lab, "100 guests");
   } finally {
     await lab.close();
   }
+}
+
+/** New guests get their initial sync and their first restore point at once. */
+async function settle(lab: Fixture): Promise<void> {
+  const list =
+    "systemctl list-units --no-legend --state=active,activating tailmox-copy.service tailmox-restore-points.service";
+  const script = `for round in 1 2; do systemctl start tailmox-config; while ${list} | grep -q .; do sleep 5; done; done`;
+  await lab.sh("pve1", script, 3_600_000);
+  await Bun.sleep(SETTLE_MS);
 }
 
 async function measure(lab: Fixture, title: string): Promise<void> {
