@@ -48,6 +48,8 @@ export class ClusterWatcher {
   /** Counts the changes of the three files and of the devices. Every edit of a guest changes the guest list. */
   changes = 0;
   private version: string | undefined;
+  /** How many waits in a row have ended without a change. */
+  private quietWaits = 0;
   private texts: Texts | undefined;
   private observation: Observation | undefined;
   /** The last valid table, from the cluster or from this node's copy. */
@@ -66,6 +68,8 @@ export class ClusterWatcher {
 
   /** Returns the same object for as long as nothing changes. */
   async observe(): Promise<Observation> {
+    // The read after a change may have seen a passing state that the watch has missed, so one more follows.
+    if (this.observation && this.quietWaits > 1) return this.observation;
     if (!this.observation) {
       this.copy = await this.here.text(NETWORK_COPY).catch(() => undefined);
       this.table = usableState(NETWORK_STATE, this.copy);
@@ -95,12 +99,14 @@ export class ClusterWatcher {
         everyMs: isIdle ? IDLE_WATCH_MS : WATCH_MS,
       });
       this.graceEndsMs = clock.monotonic() + GRACE_MS;
+      this.quietWaits += 1;
       if (this.version === version) return;
     } catch {
       // The next observation reports the reason, if it lasts.
       await clock.sleep(WATCH_MS);
     }
     this.changes += 1;
+    this.quietWaits = 0;
   }
 
   /** Saves the cluster's table on this node if it is valid and has changed. */
