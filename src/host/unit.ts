@@ -131,6 +131,12 @@ export async function isActive(
   return (await reader.run(["systemctl", "is-active", unit], { timeoutMs })).exitCode === 0;
 }
 
+/** Unlike `isActive`, this includes a oneshot unit at work, and a unit that cleans up. */
+export async function isUnitBusy(reader: Reader, unit: string): Promise<boolean> {
+  const { stdout } = await reader.run(["systemctl", "is-active", unit], { timeoutMs: 10_000 });
+  return /^(?:de)?activ/.test(stdout);
+}
+
 /** Whether there is nothing to start. */
 export async function isActiveOrMasked(reader: Reader, unit: string, timeoutMs?: number): Promise<boolean> {
   return (await isActive(reader, unit, timeoutMs)) || isMasked(reader, unit);

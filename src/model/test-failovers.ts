@@ -1,8 +1,8 @@
 /** What commands need to know about a scheduled test failover that is in progress (src/guests/scheduled-tests). */
 
-import type { Reader } from "../host/host.ts";
 import { waitFor, withDeadline } from "../host/run.ts";
 import type { Progress } from "../host/ui.ts";
+import { isUnitBusy } from "../host/unit.ts";
 import { parseGuestNumbers } from "../pve/files/pve-files.ts";
 import { GUEST_LIST } from "../pve/ha/stuck.ts";
 import { listRunning, readMembers } from "../pve/membership.ts";
@@ -11,12 +11,6 @@ import { FIRST_SCHEDULED_VMID, TEST_UNIT } from "./records/scheduled-tests.ts";
 
 export function isScheduledVmid(id: string): boolean {
   return Number(id) >= FIRST_SCHEDULED_VMID && Number(id) < FIRST_SCHEDULED_VMID + 400;
-}
-
-/** The unit is "deactivating" while it cleans up. */
-export async function isTesting(node: Reader): Promise<boolean> {
-  const { stdout } = await node.run(["systemctl", "is-active", TEST_UNIT], { timeoutMs: 10_000 });
-  return /^(?:de)?activ/.test(stdout);
 }
 
 const GIVE_WAY_MS = 60_000;
@@ -46,7 +40,7 @@ async function hasClone(cluster: Cluster): Promise<boolean> {
     const node = await cluster.node(name);
     // Without quorum the configuration cannot be deleted.
     const remains = members.cluster?.quorate || (await listRunning(node)).includes(id);
-    if (remains && (await isTesting(node))) return true;
+    if (remains && (await isUnitBusy(node, TEST_UNIT))) return true;
   }
   return false;
 }

@@ -186,3 +186,9 @@ export const membershipJson = z.discriminatedUnion("kind", [
     }),
   }),
 ]);
+
+/** The nodes that are online, by name. */
+export async function onlineNames(here: Reader): Promise<string[]> {
+  const nodes = [...((await readMembers(here))?.nodes ?? [])];
+  return nodes.flatMap(([name, { online }]) => (online ? name : [])).sort();
+}

@@ -1,6 +1,6 @@
 /** tailmox-restore-points.service, which src/guests/restore/scheduled/part.ts describes and starts. */
 
-import { obstacleOf, reasonOf, UserError } from "../errors.ts";
+import { obstacleOf, reasonOf } from "../errors.ts";
 import { settingsToStore } from "../guests/restore/config-at.ts";
 import { readDuties, retentionIn } from "../guests/restore/scheduled/duties.ts";
 import { ownDatasets, systemDataset } from "../guests/restore/scheduled/eligible.ts";
@@ -11,18 +11,18 @@ import {
   IS_BUSY,
   type KnownSpace,
   lackOfSpace,
-  nodeObstacle,
 } from "../guests/restore/scheduled/obstacles.ts";
 import { deleteUnusedConfigs, prune } from "../guests/restore/scheduled/prune.ts";
 import { repair } from "../guests/restore/scheduled/repair.ts";
-import { recordTrouble, type Setback } from "../guests/restore/scheduled/troubles.ts";
+import { POINT_RETRIES } from "../guests/restore/scheduled/troubles.ts";
 import { readyTwins, swapTwins } from "../guests/restore/twins.ts";
 import { clock } from "../host/clock.ts";
 import { waitFor } from "../host/run.ts";
 import { because, routinely } from "../host/unattended.ts";
 import type { Cluster } from "../model/cluster.ts";
+import { attempt, forgetAttempts, nodeObstacle, type Setback } from "../model/parts/runner.ts";
 import { nameOf } from "../model/records/failovers.ts";
-import type { Trouble } from "../model/records/restore-points.ts";
+import { type Trouble, taskName } from "../model/records/restore-points.ts";
 import { deleteSavedConfig, readSavedConfig, saveConfig } from "../model/records/saved-configs.ts";
 import { readSettings } from "../model/settings/settings.ts";
 import { hasCurrentFiles, untilMembershipChanges } from "../model/splits/current-files.ts";
@@ -49,17 +49,17 @@ export async function runScheduledPoints(unguarded: Cluster): Promise<void> {
   const [name, space]: [string, KnownSpace] = [`auto-${timeStamp(clock.now())}`, new Map()];
   // All points are taken before their predecessors go, so that those of one run are as close together as possible.
   for (const guest of duties.due)
-    await attempt(cluster, guest.id, "take", () => takePoint(cluster, guest, name, space));
+    await runTask(cluster, guest.id, "take", () => takePoint(cluster, guest, name, space));
   const { untidy, guests } = await readDuties(cluster, node, await readSettings(cluster.here));
   for (const guest of untidy) await tidy(cluster, guest);
   for (const saved of duties.expired.map(nameOf))
-    await attempt(cluster, saved, "expire", () => expireNow(cluster, saved));
+    await runTask(cluster, saved, "expire", () => expireNow(cluster, saved));
   const failure = await obstacleOf(() => deleteUnusedConfigs(cluster, guests));
   if (failure) console.log(`The settings of former points stay for now: ${reasonOf(failure)}`);
 }
 
 async function tidy(cluster: Cluster, known: PointGuest): Promise<void> {
-  const cause = await attempt(cluster, known.id, "prune", async () => {
+  const cause = await runTask(cluster, known.id, "prune", async () => {
     const guest = await readAgain(cluster, known);
     if (!guest) return undefined;
     if ((await readyTwins(cluster, guest, guest.onDisks)).length > 0) {
@@ -72,7 +72,7 @@ async function tidy(cluster: Cluster, known: PointGuest): Promise<void> {
   if (cause !== "failed" || (await readAgain(cluster, known))?.settings.get("lock") !== "snapshot-delete")
     return;
   // What is left of a failed deletion is the repair's to finish and to report.
-  await recordTrouble(cluster, known.id, "prune");
+  await forgetAttempts(cluster.here, taskName({ task: "prune", subject: known.id }), POINT_RETRIES);
   await repairGuest(cluster, known);
 }
 
@@ -88,7 +88,7 @@ async function takePoint(cluster: Cluster, known: PointGuest, point: string, spa
   const obstacle = (await guestObstacle(cluster, guest)) ?? (await nodeObstacle(cluster));
   if (obstacle !== undefined) return waiting(obstacle);
   const shortage = await lackOfSpace(cluster, guest, space);
-  if (shortage !== undefined) return { cause: "space", reason: shortage } as const;
+  if (shortage !== undefined) return { cause: "space", warning: shortage } as const;
   await saveConfig(here, id, settingsToStore(guest.text));
   const taken: string[] = [];
   let isComplete = false;
@@ -139,30 +139,22 @@ async function expireNow(cluster: Cluster, name: string): Promise<Setback | unde
 
 function repairGuest(cluster: Cluster, guest: PointGuest) {
   const why = "a snapshot task had failed at a restore point, a hold or a clone of tailmox";
-  return attempt(cluster, guest.id, "repair", async () =>
+  return runTask(cluster, guest.id, "repair", async () =>
     waiting(await because(why, () => repair(cluster, guest))),
   );
 }
 
 function waiting(reason: string | undefined): Setback | undefined {
-  return reason === undefined ? undefined : { cause: "waiting", reason };
+  return reason === undefined ? undefined : { cause: "waiting", warning: reason };
 }
 
-/**
- * Records how one task went, so that one guest does not hold up the others. After a change of the membership the record
- * is refused like any other change, which ends the run without blaming the guest.
- */
-async function attempt(
+async function runTask(
   cluster: Cluster,
   subject: string,
   task: Trouble["task"],
   work: () => Promise<Setback | undefined>,
-): Promise<Trouble["cause"] | undefined> {
-  const setback = await work().catch((error: unknown): Setback => {
-    if (!(error instanceof UserError)) throw error;
-    return { cause: "failed", reason: reasonOf(error) };
-  });
-  if (setback) console.log(`The task "${task}" of ${subject} is not done: ${setback.reason}`);
-  await recordTrouble(cluster, subject, task, setback);
+) {
+  const setback = await attempt(cluster.here, taskName({ task, subject }), work, POINT_RETRIES);
+  if (setback) console.log(`The task "${task}" of ${subject} is not done: ${setback.warning}`);
   return setback?.cause;
 }

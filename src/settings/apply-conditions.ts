@@ -1,9 +1,8 @@
 /** Decides whether a node may apply the settings now. Each reason completes the sentence "It waits, because ...". */
 
 import type { Reader } from "../host/host.ts";
-import { hasRunningCommand } from "../host/run-lock.ts";
 import type { Cluster } from "../model/cluster.ts";
-import { lockHolder } from "../model/lock.ts";
+import { commandAmong } from "../model/parts/runner.ts";
 import { hasProtection } from "../model/protection/protection.ts";
 import { isJoining } from "../model/records/join-guard.ts";
 import { LEAVE_STATE } from "../model/records/leave.ts";
@@ -29,12 +28,5 @@ export async function whyBusy(cluster: Cluster, caller: string | undefined): Pro
   if ((await here.text(LEAVE_STATE.path)) !== undefined) return `${here.name} is leaving the cluster`;
   // Without /etc/pve, root's authorized keys are missing, so no other node can log in here.
   const others = (await onlineNodes(cluster).catch(() => [])).filter((node) => node !== here);
-  const reasons = [here, ...others].map(async (node) => {
-    const [hasCommand, holder] = await Promise.all([
-      node.name !== caller && hasRunningCommand(node),
-      lockHolder(node),
-    ]);
-    return holder ?? (hasCommand ? `a tailmox command is running on ${node.name}` : undefined);
-  });
-  return (await Promise.all(reasons)).find((reason) => reason !== undefined);
+  return commandAmong([here, ...others], caller);
 }

@@ -1,17 +1,15 @@
 /** Makes a node catch up with the network table, and its service with the installed release. */
 
-import { reasonOf } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { missingOn } from "../../host/packages.ts";
 import { commandFailed } from "../../host/run.ts";
 import { runsReplacedProgram } from "../../host/running-unit.ts";
 import type { Step } from "../../host/step.ts";
 import { runTransient } from "../../host/transient.ts";
-import { isActive, unitPath } from "../../host/unit.ts";
-import { unix } from "../../host/unix-text.ts";
+import { isActive, isUnitBusy, unitPath } from "../../host/unit.ts";
 import type { Part, PartContext, PartPlan } from "../../model/parts/part.ts";
+import { attempt, countAttempt, readAttempts } from "../../model/parts/runner.ts";
 import type { Problem } from "../../model/problem.ts";
-import { attempt, countAttempt, readAttempts } from "../../model/records/attempts.ts";
 import { isOnLan, NETWORK_STATE, type NetworkTable } from "../../model/records/network.ts";
 import { NETWORK_UNIT } from "../../model/records/network-status.ts";
 import { addNode } from "./add-node.ts";
@@ -55,11 +53,7 @@ async function plan({ cluster, node }: PartContext): Promise<PartPlan> {
     return { steps: [], problems: unapprovedSubnets(table, node) };
   const missing = await missingOn(here, PACKAGES);
   if (missing.length > 0) return planPackages(here, node, missing);
-  // The next plan reports a failure, in the same words each time.
-  const add = () =>
-    attempt(here, "joining the network", () => addNode(cluster, node)).catch((cause: unknown) => ({
-      warning: reasonOf(cause),
-    }));
+  const add = () => attempt(here, "joining the network", () => addNode(cluster, node));
   if (isDue) return { steps: [step(`record the LANs of ${node}, and start ${NETWORK_UNIT}`, add)] };
   const fix = "remove the cause, and tailmox tries again later. To add the node now: tailmox network enable";
   return { steps: [], problems: error === undefined ? [] : [blocked(node, error, fix)] };
@@ -70,8 +64,7 @@ const APT_UNIT = "tailmox-network-packages.service";
 /** apt can take minutes, and may have to wait for the dpkg that is installing tailmox, so it gets a unit of its own. */
 async function planPackages(here: Host, node: string, missing: readonly string[]): Promise<PartPlan> {
   const { count, isDue } = await readAttempts(here, "network packages");
-  const { stdout } = await here.run(["systemctl", "is-active", APT_UNIT], { timeoutMs: 10_000 });
-  const isRunning = unix(/^(?:active|activating|deactivating)$/m).test(stdout);
+  const isRunning = await isUnitBusy(here, APT_UNIT);
   const names = missing.join(" ");
   const install = async () => {
     await countAttempt(here, "network packages");

@@ -4,10 +4,9 @@ import { dirname } from "node:path/posix";
 import { messageOf } from "../../errors.ts";
 import { size } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
-import { hasRunningCommand } from "../../host/run-lock.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { lockHolder } from "../../model/lock.ts";
+import { nodeObstacle } from "../../model/parts/runner.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import { isOpen } from "../../model/records/failovers.ts";
 import { PLANNED_ABSENCE_STATE } from "../../model/records/planned-absence.ts";
@@ -17,7 +16,6 @@ import { memoryBytesOf, nextSettings } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { listRunning, readMembers } from "../../pve/membership.ts";
 import { parseSpace, SPACE_PROBE } from "../../storage/zfs/space.ts";
-import { onlineNodes } from "./round.ts";
 
 /** Says why all tests have to wait. Whatever cannot be read is a reason too. */
 export function clusterObstacle(cluster: Cluster): Promise<string | undefined> {
@@ -34,23 +32,7 @@ async function findObstacle(cluster: Cluster): Promise<string | undefined> {
     if (!online && !away.some((one) => one.name === name)) return `${name} is offline`;
   if ((await readFailovers(here)).some(isOpen)) return "a failover is unfinished";
   if ((await here.text(UPGRADE_RECORD)) !== undefined) return "an upgrade is unfinished";
-  return activityObstacle(cluster);
-}
-
-async function bootObstacle(here: Reader): Promise<string | undefined> {
-  const { stdout } = await here.run(["systemctl", "is-active", "pve-guests"], { timeoutMs: 10_000 });
-  return stdout.includes("activating") ? `${here.name} is starting or stopping its guests` : undefined;
-}
-
-/** What is going on right now, and comes before any scheduled work. Throws if an online node does not answer. */
-export async function activityObstacle(cluster: Cluster): Promise<string | undefined> {
-  const booting = await bootObstacle(cluster.here);
-  if (booting !== undefined) return booting;
-  const nodes = [...(await cluster.nodes(await onlineNodes(cluster))).values()];
-  const reasons = nodes.map(async (node) =>
-    (await hasRunningCommand(node)) ? `a tailmox command is running on ${node.name}` : lockHolder(node),
-  );
-  return (await Promise.all(reasons)).find((reason) => reason !== undefined);
+  return nodeObstacle(cluster);
 }
 
 /** What must be left for the node beside a clone. A running test ends at half of it. */

@@ -1,23 +1,29 @@
 /**
  * Scheduled test failovers. When a round is due, the first node queues each guest for the node on which a failover
- * would start it (round.ts). Each node works through its own entries (service.ts), so a clone never depends on another
- * node to be stopped. Both happen in a transient unit, which this part starts. The unit takes no lock. It watches for
- * anything more important (obstacles.ts), and then deletes its clone and leaves the entry for the timer's next run.
+ * would start it (round.ts). Each node works through its own entries, so a clone never depends on another node to be
+ * stopped. Both happen in src/services/test-failover.ts, which this part starts. It watches for anything more important
+ * (obstacles.ts), and then deletes its clone and leaves the entry for the timer's next run.
  */
 
 import { clock } from "../../host/clock.ts";
 import { PROGRAM } from "../../host/programs.ts";
-import { commandFailed } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
-import { runTransient } from "../../host/transient.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import type { Part } from "../../model/parts/part.ts";
+import { type Part, quickStep } from "../../model/parts/part.ts";
+import { backgroundStep, type ScheduledUnit } from "../../model/parts/runner.ts";
 import { NO_TEST_TAG, TEST_UNIT, TESTS_STATE } from "../../model/records/scheduled-tests.ts";
 import { NO_SCHEDULE, TEST_FAILOVER, TEST_HOOKSCRIPTS } from "../../model/settings/keys.ts";
-import { isTesting } from "../../model/test-failovers.ts";
 import { findLeftovers, findOrphans } from "./leftovers.ts";
 import { clusterObstacle } from "./obstacles.ts";
 import { dutiesOf, editTests, isWanted } from "./round.ts";
+
+const UNIT: ScheduledUnit = {
+  unit: TEST_UNIT,
+  name: "test failover",
+  args: ["failover", "--scheduled", "run"],
+  // A clone runs outside the unit, so it would outlive a kill.
+  properties: ["RuntimeMaxSec=12h", `ExecStopPost=${PROGRAM} failover --scheduled clean-up`],
+};
 
 export const testFailoverPart: Part = {
   id: "test-failover",
@@ -41,8 +47,11 @@ export const testFailoverPart: Part = {
       (await findLeftovers(cluster, node)).length > 0 ||
       (tests !== undefined && (await findOrphans(cluster)).datasets.length > 0);
     if (!mayTest && !(await hasLeftovers())) return { steps: [] };
+    const title = mayTest
+      ? "start the test failover that is due"
+      : "clean up after an interrupted test failover";
     // A test that waits for the timer's next run is nothing for `doctor` to report.
-    return { steps: (await isTesting(cluster.here)) ? [] : [startUnit(mayTest)], isBookkeeping: mayTest };
+    return { steps: [backgroundStep(UNIT, title)], isBookkeeping: mayTest };
   },
   async preview({ settings }) {
     if ((settings.peek(TEST_FAILOVER) ?? NO_SCHEDULE) === NO_SCHEDULE) return [];
@@ -60,63 +69,21 @@ export const testFailoverPart: Part = {
 function reschedule(cluster: Cluster, schedule: string): Step {
   const isOff = schedule === NO_SCHEDULE;
   const title = isOff ? "end the scheduled test failovers" : `schedule test failovers for "${schedule}"`;
-  return {
-    name: "test failovers",
-    title,
-    usually: "usually 1 s",
-    async do() {
-      const nextTests = { schedule, afterMs: clock.now() };
-      await editTests(cluster, title, (tests) =>
-        isOff ? undefined : { testQueue: [], testResults: [], ...tests, nextTests },
-      );
-      return `test failovers are ${isOff ? "no longer " : ""}scheduled`;
-    },
-  };
+  const nextTests = { schedule, afterMs: clock.now() };
+  return quickStep(title, () =>
+    editTests(cluster, title, (tests) =>
+      isOff ? undefined : { testQueue: [], testResults: [], ...tests, nextTests },
+    ),
+  );
 }
 
 function forgetFailure(cluster: Cluster, id: string): Step {
   const title = `forget the failed test failover of guest ${id}, which is no longer tested`;
-  return {
-    name: `guest ${id}`,
-    title,
-    usually: "usually 1 s",
-    async do() {
-      await editTests(
-        cluster,
-        title,
-        (tests) => tests && { ...tests, testResults: tests.testResults.filter(({ guest }) => guest !== id) },
-      );
-      return `guest ${id} is no longer tested`;
-    },
-  };
-}
-
-function startUnit(mayTest: boolean): Step {
-  const title = mayTest
-    ? "start the test failover that is due"
-    : "clean up after an interrupted test failover";
-  return {
-    name: "test failover",
-    title,
-    usually: "it continues in the background",
-    async do(here) {
-      await here.change({ what: title, undo: `systemctl stop ${TEST_UNIT}` }, (writer) =>
-        runTransient(writer, [PROGRAM, "failover", "--scheduled", "run"], {
-          unit: TEST_UNIT,
-          description: "Scheduled test failover (tailmox)",
-          type: "exec",
-          properties: [
-            "Environment=HOME=/root",
-            // At a shutdown it then ends before /etc/pve does.
-            "After=pve-cluster.service corosync.service",
-            "RuntimeMaxSec=12h",
-            // A clone runs outside the unit, so it would outlive a kill.
-            `ExecStopPost=${PROGRAM} failover --scheduled clean-up`,
-          ],
-          failure: commandFailed(here),
-        }),
-      );
-      return `started ${TEST_UNIT}`;
-    },
-  };
+  return quickStep(title, () =>
+    editTests(
+      cluster,
+      title,
+      (tests) => tests && { ...tests, testResults: tests.testResults.filter(({ guest }) => guest !== id) },
+    ),
+  );
 }

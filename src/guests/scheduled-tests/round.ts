@@ -9,7 +9,7 @@ import {
   type TestResult,
 } from "../../model/records/scheduled-tests.ts";
 import { type GuestSetup, isMeantToRun } from "../../pve/guests/guest.ts";
-import { readMembers } from "../../pve/membership.ts";
+import { onlineNames } from "../../pve/membership.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { nextRunMs } from "../../pve/replication/schedule.ts";
 import { guestsOn } from "../failover/find.ts";
@@ -18,15 +18,9 @@ import { planTests } from "../failover/test-failover.ts";
 
 const DAY_MS = 86_400_000;
 
-/** The nodes that are online, by name. */
-export async function onlineNodes({ here }: Cluster): Promise<string[]> {
-  const nodes = [...((await readMembers(here))?.nodes ?? [])];
-  return nodes.flatMap(([name, { online }]) => (online ? name : [])).sort();
-}
-
 /** Only the first node reads the calendar, because nodes with different clocks or time zones would each start a round. */
 export async function dutiesOf(cluster: Cluster, node: string, tests: ScheduledTests | undefined) {
-  const online = tests ? await onlineNodes(cluster) : [];
+  const online = tests ? await onlineNames(cluster.here) : [];
   const queue = tests?.testQueue ?? [];
   const next = online[0] === node ? tests?.nextTests : undefined;
   return {
@@ -56,7 +50,7 @@ export function isWanted(guest: GuestSetup): boolean {
 /** The next round counts from now, so any number of missed times gives one round. */
 export async function beginRound(cluster: Cluster): Promise<void> {
   const config = await cluster.config();
-  const hosts = [...(await cluster.nodes(await onlineNodes(cluster))).values()];
+  const hosts = [...(await cluster.nodes(await onlineNames(cluster.here))).values()];
   const placed: Planned[] = [];
   const results: TestResult[] = [];
   for (const node of config.members.keys()) {

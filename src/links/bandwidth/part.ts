@@ -4,9 +4,9 @@ import { obstacleOf, reasonOf, throwAll, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import type { Step, StepResult } from "../../host/step.ts";
 import { hasFiles } from "../../host/unit.ts";
-import type { Part, PartContext, PartPlan } from "../../model/parts/part.ts";
+import { type Part, type PartContext, type PartPlan, quickStep } from "../../model/parts/part.ts";
+import { attempt, forgetAttempts, readAttempts } from "../../model/parts/runner.ts";
 import type { Problem } from "../../model/problem.ts";
-import { attempt, forgetAttempts, readAttempts } from "../../model/records/attempts.ts";
 import {
   readShaping,
   readUplinks,
@@ -209,10 +209,6 @@ function recordStep(here: Host, seen: Uplinks): Step {
 
 function forgetStep(here: Host): Step {
   return quickStep("record that traffic shaping works again", () => forgetAttempts(here, "shaping"));
-}
-
-function quickStep(title: string, work: () => Promise<void>): Step {
-  return { name: "traffic shaping", title, usually: "usually 1 s", do: () => work().then(() => "done") };
 }
 
 function problem(node: string, kind: string, reason: string, fix: string): Problem {

@@ -50,3 +50,8 @@ export interface PartPlan {
   /** What the part cannot put right. These become findings and alerts, so their wording must not vary between runs. */
   readonly problems?: readonly Problem[];
 }
+
+/** A step that takes a moment, and whose title says all about its result. */
+export function quickStep(title: string, work: () => Promise<unknown>): Step {
+  return { name: title, title, usually: "usually 1 s", do: () => work().then(() => `done: ${title}`) };
+}

@@ -2,6 +2,7 @@
 
 import { z } from "zod";
 import type { StateFile } from "../../host/state-file.ts";
+import { type AttemptLog, causeJson } from "./attempts.ts";
 
 export const POINTS_UNIT = "tailmox-restore-points.service";
 
@@ -12,25 +13,39 @@ const troubleJson = z.object({
   subject: z.string(),
   /** Only earlier releases record "start". */
   task: z.enum(["take", "prune", "repair", "start", "expire"]),
-  cause: z.enum(["waiting", "space", "failed"]),
-  /** The first reason that was given for this cause, so that an alert does not vary. */
+  cause: causeJson,
   reason: z.string(),
   sinceMs: z.number(),
   triedMs: z.number(),
 });
 export type Trouble = z.output<typeof troubleJson>;
 
-const runsJson = z.object({
-  /** When the unit was last started. */
-  startedMs: z.number(),
-  troubles: z.array(troubleJson),
-});
-export type PointRuns = z.output<typeof runsJson>;
+export function taskName({ task, subject }: Pick<Trouble, "task" | "subject">): string {
+  return `${task} ${subject}`;
+}
+
+export function troublesIn(log: AttemptLog | undefined): Trouble[] {
+  return Object.entries(log?.attempts ?? {}).map(([name, { atMs, error, ...rest }]) => {
+    const [task, subject] = name.split(" ");
+    return troubleJson.parse({ ...rest, task, subject, reason: error, triedMs: atMs });
+  });
+}
+
+export function logOf(startedMs: number, troubles: readonly Trouble[]): AttemptLog {
+  const attempts = troubles.map(({ cause, reason, sinceMs, triedMs, ...task }) => [
+    taskName(task),
+    { count: 1, atMs: triedMs, cause, error: reason, sinceMs },
+  ]);
+  return { startedMs, attempts: Object.fromEntries(attempts) };
+}
 
 /** The points themselves are ZFS snapshots, so nothing depends on this file after a reboot. */
-export const POINTS_STATE: StateFile<PointRuns> = {
+export const POINTS_STATE: StateFile<AttemptLog> = {
   path: FILE,
-  schema: runsJson,
+  schema: z
+    .object({ startedMs: z.number(), troubles: z.array(troubleJson) })
+    .transform(({ startedMs, troubles }) => logOf(startedMs, troubles)),
+  encode: (log) => ({ startedMs: log.startedMs ?? 0, troubles: troublesIn(log) }),
   records: "why scheduled restore points were not taken or deleted",
   fix: `delete it: rm ${FILE}`,
 };

@@ -2,8 +2,9 @@
 
 import { clock } from "../../../host/clock.ts";
 import type { Cluster } from "../../../model/cluster.ts";
+import { mayRetry } from "../../../model/parts/runner.ts";
 import { type FailoverRecord, nameOf } from "../../../model/records/failovers.ts";
-import { POINTS_STATE, type Trouble } from "../../../model/records/restore-points.ts";
+import { POINTS_STATE, type Trouble, taskName, troublesIn } from "../../../model/records/restore-points.ts";
 import { RESTORE_POINTS } from "../../../model/settings/keys.ts";
 import type { Retention } from "../../../model/settings/retention.ts";
 import type { Settings } from "../../../model/settings/settings.ts";
@@ -12,7 +13,7 @@ import { listExpired, mayExpire } from "./expiry.ts";
 import { needsPoint, type PointGuest, readGuests } from "./guests.ts";
 import { findPrunable } from "./prune.ts";
 import { findDamage } from "./repair.ts";
-import { isResting } from "./troubles.ts";
+import { POINT_RETRIES } from "./troubles.ts";
 
 /** Returns undefined if no points are scheduled. A value that cannot be read stops no repair; the part reports it. */
 export function retentionIn(settings: Settings): Retention | undefined {
@@ -24,7 +25,9 @@ export function retentionIn(settings: Settings): Retention | undefined {
 export async function readDuties(cluster: Cluster, node: string, settings: Settings) {
   const retention = retentionIn(settings);
   const runs = await cluster.state(POINTS_STATE).read();
-  const recorded = runs?.troubles ?? [];
+  // A repair is always tried, because the guest may be locked.
+  const mayTry = (subject: string, task: Trouble["task"]) =>
+    mayRetry(runs?.attempts[taskName({ task, subject })], POINT_RETRIES);
   const guests = await readGuests(await cluster.config(), node, cluster.here);
   const damaged: PointGuest[] = [];
   for (const guest of guests) if (await findDamage(cluster, guest)) damaged.push(guest);
@@ -34,7 +37,7 @@ export async function readDuties(cluster: Cluster, node: string, settings: Setti
   const old = (await listExpired(cluster, settings)).filter(({ fromNode }) => fromNode === node);
   const expired: FailoverRecord[] = [];
   for (const one of old)
-    if (!isResting(recorded, nameOf(one), "expire") && (await mayExpire(cluster, one))) expired.push(one);
+    if (mayTry(nameOf(one), "expire") && (await mayExpire(cluster, one))) expired.push(one);
   const ids = (list: readonly PointGuest[]) => list.map(({ id }) => id);
   const subjects: Record<Trouble["task"], readonly string[]> = {
     take: ids(due),
@@ -43,7 +46,7 @@ export async function readDuties(cluster: Cluster, node: string, settings: Setti
     start: [],
     expire: old.map(nameOf),
   };
-  const troubles = recorded.filter(({ task, subject }) => subjects[task].includes(subject));
+  const troubles = troublesIn(runs).filter(({ task, subject }) => subjects[task].includes(subject));
   return {
     retention,
     runs,
@@ -51,8 +54,8 @@ export async function readDuties(cluster: Cluster, node: string, settings: Setti
     troubles,
     guests,
     damaged,
-    due: due.filter(({ id }) => !isResting(troubles, id, "take")),
-    untidy: untidy.filter(({ id }) => !isResting(troubles, id, "prune")),
+    due: due.filter(({ id }) => mayTry(id, "take")),
+    untidy: untidy.filter(({ id }) => mayTry(id, "prune")),
     expired,
   };
 }

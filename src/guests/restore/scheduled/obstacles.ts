@@ -1,7 +1,6 @@
 /** The reasons for which a guest's snapshots are left alone for now. Each completes "It waits, because ...". */
 
 import { dirname } from "node:path/posix";
-import { messageOf } from "../../../errors.ts";
 import { findHindrance } from "../../../model/activity/read.ts";
 import type { Cluster } from "../../../model/cluster.ts";
 import { fillOf, hasQuota, snapshotNeeds } from "../../../model/storages/space.ts";
@@ -10,16 +9,10 @@ import { jobsOf } from "../../../pve/replication/jobs.ts";
 import { storageFailure } from "../../../storage/command.ts";
 import type { PoolSpace } from "../../../storage/pool.ts";
 import { parseSpace, SPACE_PROBE } from "../../../storage/zfs/space.ts";
-import { activityObstacle } from "../../scheduled-tests/obstacles.ts";
 import { replicatedDatasets } from "./eligible.ts";
 
 export const BACKUP_RUNS = "a backup is running";
 export const IS_BUSY = "it is being replicated or migrated";
-
-/** Concerns all guests. Whatever cannot be read is a reason too, but a node that is offline is none. */
-export function nodeObstacle(cluster: Cluster): Promise<string | undefined> {
-  return activityObstacle(cluster).catch(messageOf);
-}
 
 /** Most replication runs end within this time, and they often begin just before a point is due. */
 const REPLICATION_S = 30;

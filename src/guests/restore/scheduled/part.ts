@@ -1,31 +1,41 @@
 /**
- * Scheduled restore points, which are ZFS snapshots that Proxmox does not list. Each node looks after its own guests, in a
- * transient unit that this part starts (service.ts). The unit finishes failed deletions of snapshots (repair.ts), takes the
- * points that are due, deletes those that are no longer kept (prune.ts), and deletes the expired disks of deleted guests
- * (expiry.ts). It takes no run lock, and gives way to anything more important (obstacles.ts).
+ * Scheduled restore points, which are ZFS snapshots that Proxmox does not list. Each node looks after its own guests in
+ * src/services/restore-points.ts, which this part starts. That finishes failed deletions of snapshots (repair.ts), takes
+ * the points that are due, deletes those that are no longer kept (prune.ts), and deletes the expired disks of deleted
+ * guests (expiry.ts).
  */
 
 import { counted } from "../../../format.ts";
 import { clock } from "../../../host/clock.ts";
-import type { Reader } from "../../../host/host.ts";
 import { mapPerNode } from "../../../host/limit.ts";
-import { PROGRAM } from "../../../host/programs.ts";
-import { commandFailed } from "../../../host/run.ts";
-import type { Step } from "../../../host/step.ts";
-import { runTransient } from "../../../host/transient.ts";
+import { isUnitBusy } from "../../../host/unit.ts";
 import type { Cluster } from "../../../model/cluster.ts";
-import type { Part, PartContext } from "../../../model/parts/part.ts";
+import { type Part, type PartContext, quickStep } from "../../../model/parts/part.ts";
+import { backgroundStep, nodeObstacle, type ScheduledUnit } from "../../../model/parts/runner.ts";
 import type { Problem } from "../../../model/problem.ts";
-import { POINTS_UNIT, type Trouble } from "../../../model/records/restore-points.ts";
+import type { AttemptLog } from "../../../model/records/attempts.ts";
+import {
+  logOf,
+  POINTS_STATE,
+  POINTS_UNIT,
+  type Trouble,
+  troublesIn,
+} from "../../../model/records/restore-points.ts";
 import { KEEP_DELETED, RESTORE_POINTS } from "../../../model/settings/keys.ts";
 import { NO_POINTS_TAG } from "../../../pve/guests/snapshots.ts";
 import { type Duties, readDuties, retentionIn } from "./duties.ts";
 import { wantsPoints, whyNoPoints } from "./eligible.ts";
 import { describeExpired, listExpired } from "./expiry.ts";
 import { readGuests } from "./guests.ts";
-import { nodeObstacle } from "./obstacles.ts";
 import { LENGTHS, surplusOf } from "./retention.ts";
-import { adviceOn, editRuns, problemOf } from "./troubles.ts";
+import { adviceOn, problemOf } from "./troubles.ts";
+
+const UNIT: ScheduledUnit = {
+  unit: POINTS_UNIT,
+  name: "restore points",
+  args: ["restore", "--scheduled"],
+  properties: ["RuntimeMaxSec=6h"],
+};
 
 /** A unit that has to give way may have ended before its step is verified, and must not be started again at once. */
 const JUST_STARTED_MS = 20_000;
@@ -45,14 +55,20 @@ export const restorePointsPart: Part = {
     // This throws for a value that cannot be read, which is not the same as "off".
     if (!hasWork) for (const setting of [RESTORE_POINTS, KEEP_DELETED]) settings.get<unknown>(setting);
     const isKept = retention !== undefined || troubles.length > 0;
-    const isOutdated = runs !== undefined && (!isKept || troubles.length < runs.troubles.length);
+    const isOutdated = runs !== undefined && (!isKept || troubles.length < troublesIn(runs).length);
     const isJustStarted = Math.abs(clock.now() - (runs?.startedMs ?? -Infinity)) < JUST_STARTED_MS;
-    if ((hasWork ? isJustStarted : !isOutdated) || (await isRunning(cluster.here)))
+    if ((hasWork ? isJustStarted : !isOutdated) || (await isUnitBusy(cluster.here, POINTS_UNIT)))
       return { steps: [], problems };
-    // A point that waits for the timer's next run is nothing for `doctor` to report.
+    const store = (log: AttemptLog | undefined) =>
+      cluster.state(POINTS_STATE).update({ what: `write ${POINTS_STATE.path}`, undo: "nothing" }, () => log);
     const step = hasWork
-      ? startUnit(cluster, troubles)
-      : forgetTroubles(cluster, isKept ? troubles : undefined);
+      ? backgroundStep(UNIT, "take and delete the restore points that are due", () =>
+          store(logOf(clock.now(), troubles)),
+        )
+      : quickStep("update the record of the scheduled restore points", () =>
+          store(isKept ? logOf(runs?.startedMs ?? 0, troubles) : undefined),
+        );
+    // A point that waits for the timer's next run is nothing for `doctor` to report.
     return { steps: [step], problems, isBookkeeping: true };
   },
   async preview(context, before) {
@@ -72,7 +88,7 @@ export async function readLeftPoints(cluster: Cluster): Promise<Problem[]> {
 
 /** No step runs during a command, so the unit cannot record that it has to wait for a very long one. */
 async function heldUp(cluster: Cluster, { retention, runs, troubles, due }: Duties): Promise<Trouble[]> {
-  if (!retention || !runs || due.length === 0) return [];
+  if (!retention || runs?.startedMs === undefined || due.length === 0) return [];
   const { ms } = LENGTHS[retention.period];
   const sinceMs = runs.startedMs + ms;
   const reason = clock.now() - sinceMs > ms ? await nodeObstacle(cluster) : undefined;
@@ -80,51 +96,6 @@ async function heldUp(cluster: Cluster, { retention, runs, troubles, due }: Duti
   return due
     .filter(({ id }) => !troubles.some(({ subject, task }) => subject === id && task === "take"))
     .map(({ id }) => ({ subject: id, task: "take", cause: "waiting", reason, sinceMs, triedMs: sinceMs }));
-}
-
-async function isRunning(node: Reader): Promise<boolean> {
-  const { stdout } = await node.run(["systemctl", "is-active", POINTS_UNIT], { timeoutMs: 10_000 });
-  return /^(?:de)?activ/.test(stdout);
-}
-
-function startUnit(cluster: Cluster, troubles: Trouble[]): Step {
-  const title = "take and delete the restore points that are due";
-  return {
-    name: "restore points",
-    title,
-    usually: "it continues in the background",
-    async do(here) {
-      await editRuns(cluster, () => ({ startedMs: clock.now(), troubles }));
-      await here.change({ what: title, undo: `systemctl stop ${POINTS_UNIT}` }, (writer) =>
-        runTransient(writer, [PROGRAM, "restore", "--scheduled"], {
-          unit: POINTS_UNIT,
-          description: "Scheduled restore points (tailmox)",
-          type: "exec",
-          properties: [
-            "Environment=HOME=/root",
-            // At a shutdown it then ends before /etc/pve does.
-            "After=pve-cluster.service corosync.service",
-            "RuntimeMaxSec=6h",
-          ],
-          failure: commandFailed(here),
-        }),
-      );
-      return `started ${POINTS_UNIT}`;
-    },
-  };
-}
-
-/** Without `troubles`, the whole record goes. */
-function forgetTroubles(cluster: Cluster, troubles: Trouble[] | undefined): Step {
-  return {
-    name: "restore points",
-    title: "update the record of the scheduled restore points",
-    usually: "usually 1 s",
-    async do() {
-      await editRuns(cluster, (runs) => troubles && { ...runs, troubles });
-      return "updated the record of the scheduled restore points";
-    },
-  };
 }
 
 async function previewPoints({ cluster, settings }: PartContext): Promise<string[]> {

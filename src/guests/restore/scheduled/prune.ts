@@ -4,6 +4,7 @@ import { clock } from "../../../host/clock.ts";
 import { routinely } from "../../../host/unattended.ts";
 import type { Cluster } from "../../../model/cluster.ts";
 import { readTree } from "../../../model/disks/zfs/lineage.ts";
+import { nodeObstacle } from "../../../model/parts/runner.ts";
 import { readFailovers } from "../../../model/records/failover-file.ts";
 import { isOpen } from "../../../model/records/failovers.ts";
 import { deleteSavedConfig, listPointConfigs } from "../../../model/records/saved-configs.ts";
@@ -17,7 +18,7 @@ import { jobPrefix, ORIGIN_PREFIX, pointName } from "../../../storage/zfs/names.
 import { isTwin, twinName } from "../twins.ts";
 import { replicatedDatasets, wantsPoints } from "./eligible.ts";
 import { isSending, type PointGuest, readAgain, type ScheduledPoint } from "./guests.ts";
-import { BACKUP_RUNS, guestObstacle, IS_BUSY, isLow, nodeObstacle } from "./obstacles.ts";
+import { BACKUP_RUNS, guestObstacle, IS_BUSY, isLow } from "./obstacles.ts";
 import { surplusOf, totalOf } from "./retention.ts";
 
 /** Returns why the rest has to wait, if it does. */

@@ -2,14 +2,9 @@
 
 import { counted } from "../../../format.ts";
 import { clock } from "../../../host/clock.ts";
-import type { Cluster } from "../../../model/cluster.ts";
+import type { Retries } from "../../../model/parts/runner.ts";
 import type { Problem } from "../../../model/problem.ts";
-import {
-  POINTS_STATE,
-  POINTS_UNIT,
-  type PointRuns,
-  type Trouble,
-} from "../../../model/records/restore-points.ts";
+import { POINTS_STATE, POINTS_UNIT, type Trouble } from "../../../model/records/restore-points.ts";
 import type { Retention } from "../../../model/settings/retention.ts";
 import { NO_POINTS_TAG } from "../../../pve/guests/snapshots.ts";
 import { pointName } from "../../../storage/zfs/names.ts";
@@ -17,45 +12,8 @@ import { wantsPoints, whyBlocked, whyNoPoints } from "./eligible.ts";
 import type { PointGuest } from "./guests.ts";
 import { LENGTHS } from "./retention.ts";
 
-export type Setback = Pick<Trouble, "cause" | "reason">;
-
-export function editRuns(cluster: Cluster, edit: (runs: PointRuns) => PointRuns | undefined): Promise<void> {
-  const { path } = POINTS_STATE;
-  return cluster
-    .state(POINTS_STATE)
-    .update({ what: `write ${path}`, undo: `rm ${path}` }, (runs) =>
-      edit(runs ?? { startedMs: 0, troubles: [] }),
-    );
-}
-
-/** Without a setback, the task has succeeded. */
-export function recordTrouble(cluster: Cluster, subject: string, task: Trouble["task"], setback?: Setback) {
-  const triedMs = clock.now();
-  return editRuns(cluster, (runs) => {
-    const old = runs.troubles.find((one) => one.subject === subject && one.task === task);
-    const others = runs.troubles.filter((one) => one !== old);
-    if (!setback) return { ...runs, troubles: others };
-    // An alert does not end because the next attempt has to wait.
-    const isSame = old && (old.cause === setback.cause || setback.cause === "waiting");
-    const { cause, reason } = isSame ? old : setback;
-    const sinceMs = Math.min(old?.sinceMs ?? triedMs, triedMs);
-    return { ...runs, troubles: [...others, { subject, task, cause, reason, sinceMs, triedMs }] };
-  });
-}
-
 /** Each attempt writes to /etc/pve, or adds a failed task to Proxmox's list. */
-const RETRY_MS = 30 * 60_000;
-
-/** Whether a task has failed too recently to be tried again. A repair is always tried, because the guest may be locked. */
-export function isResting(troubles: readonly Trouble[], subject: string, task: Trouble["task"]): boolean {
-  return troubles.some(
-    (one) =>
-      one.subject === subject &&
-      one.task === task &&
-      one.cause === "failed" &&
-      Math.abs(clock.now() - one.triedMs) < RETRY_MS,
-  );
-}
+export const POINT_RETRIES: Retries = { file: POINTS_STATE, pauseMs: () => 30 * 60_000 };
 
 /** A deletion usually takes seconds, and the unit itself waits for 10 minutes. */
 const STUCK_MS = 30 * 60_000;
