@@ -12,10 +12,9 @@ import { counted } from "../../format.ts";
 import { because } from "../../host/unattended.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { guestPaths } from "../../model/merge/paths.ts";
-import { changedPaths } from "../../model/merge/plan.ts";
-import { putBack, saveDuplicates } from "../../model/merge/put-back.ts";
+import { planMerge } from "../../model/merge/plan.ts";
+import { putBack } from "../../model/merge/put-back.ts";
 import { isSynchronised, untilMembershipChanges } from "../../model/splits/current-files.ts";
-import { storeDecisions } from "../../model/splits/decisions.ts";
 import { onlineNodes } from "../../model/splits/online.ts";
 import {
   inOrder,
@@ -26,10 +25,8 @@ import {
   readLostPeriods,
 } from "../../model/splits/periods.ts";
 import { closePeriod } from "../../model/splits/receipts.ts";
-import { readRepeated, skipRepeated } from "../../model/splits/repeated.ts";
 import { hasOwnerDecided, setPeriodAside } from "../../model/splits/set-aside.ts";
-import { findDisputes } from "./disputes.ts";
-import { settleDisputes } from "./settle.ts";
+import { applyMergePlan } from "./settle.ts";
 
 /**
  * Puts back this node's lost periods for as long as it is its turn. `startService` starts the failover service, which has
@@ -52,7 +49,7 @@ export async function reinstate(cluster: Cluster, startService: () => Promise<vo
     }
     const { merged, conflicts } = await because(
       "that change was lost in a split in which the owner ran failover or recover",
-      () => putBackPeriod(steady, period),
+      async () => applyMergePlan(steady, await planMerge(steady, period, "last decision")),
     );
     console.log(
       `put back the changes of ${period.nodes.join(" and ")}: ${counted(merged.length, "file")}, ${counted(conflicts.length, "conflict")}`,
@@ -62,25 +59,12 @@ export async function reinstate(cluster: Cluster, startService: () => Promise<vo
   }
 }
 
-async function leaveToOwner({ here }: Cluster, period: Period): Promise<void> {
-  const { id, base } = period;
-  const { done } = await readRepeated(here, period);
-  const rest = { ...period, skip: (path: string) => done.has(path) };
-  const changed = changedPaths(rest);
-  if (changed.length === 0) return markPeriod(here, id);
-  await saveDuplicates(here, rest);
-  await setPeriodAside(here, id, [...guestPaths(changed.filter((path) => !base.has(path))).keys()]);
-}
-
-export async function putBackPeriod(cluster: Cluster, period: Period) {
-  const { done, skipped } = await skipRepeated(cluster.here, period);
-  const { disputes, decisions, unmoved, paths } = await findDisputes(cluster, period, done);
-  const result = await putBack(cluster, {
-    ...period,
-    unmoved,
-    skip: (path) => skipped.has(path) || paths.includes(path),
-  });
-  await settleDisputes(cluster, period, disputes);
-  await storeDecisions(cluster, decisions);
-  return result;
+async function leaveToOwner(cluster: Cluster, period: Period): Promise<void> {
+  const { here } = cluster;
+  const plan = await planMerge(cluster, period, "present node");
+  if (plan.outstanding.length === 0) return markPeriod(here, period.id);
+  // A guest whose VMID another one has cannot wait, because that one's replication would overwrite its disks.
+  await putBack(here, { ...plan, files: plan.files.filter(({ references }) => references) });
+  const added = plan.outstanding.filter((path) => !period.base.has(path));
+  await setPeriodAside(here, period.id, [...guestPaths(added).keys()]);
 }

@@ -10,7 +10,8 @@ import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { hasConflict } from "../../model/merge/conflicts.ts";
-import { type Preview, previewPutBack } from "../../model/merge/put-back.ts";
+import type { Dispute } from "../../model/merge/disputes.ts";
+import { planMerge, previewMerges } from "../../model/merge/plan.ts";
 import { COMPARE_UNIT } from "../../model/records/protection.ts";
 import { PUT_BACK_STATE } from "../../model/records/put-back.ts";
 import { SET_ASIDE_STATE, type SetAside } from "../../model/records/set-aside.ts";
@@ -18,13 +19,11 @@ import { hasCurrentFiles, untilMembershipChanges } from "../../model/splits/curr
 import { onlineNodes } from "../../model/splits/online.ts";
 import { inOrder, type Period } from "../../model/splits/periods.ts";
 import { closePeriod } from "../../model/splits/receipts.ts";
-import { readRepeated } from "../../model/splits/repeated.ts";
 import { closeSetAside, readSetAside } from "../../model/splits/set-aside.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { lacksQuorum } from "../../pve/membership.ts";
 import type { PveNode } from "../../pve/nodes.ts";
-import { type Dispute, findDisputes, type Instance } from "./disputes.ts";
-import { putBackPeriod } from "./reinstate.ts";
+import { applyMergePlan } from "./settle.ts";
 
 /** `tailmox recover --put-back`. `first` are the steps that precede the first change. A second run resumes the first. */
 export async function putBackSetAside(
@@ -53,7 +52,7 @@ export async function putBackSetAside(
         throw outdated();
       const steady = untilMembershipChanges(cluster);
       for (const period of periods) {
-        await putBackPeriod(steady, period);
+        await applyMergePlan(steady, await planMerge(steady, period, "last decision"));
         await closePeriod(steady.here, period);
       }
       return "merged";
@@ -137,26 +136,13 @@ function outdated(): UserError {
   });
 }
 
-/** Works out what `putBackPeriod` would do to each period in turn, and changes nothing. */
 async function preview(cluster: Cluster, periods: readonly Period[]) {
-  const { here } = cluster;
-  const files: Preview = { texts: new Map(), conflicts: new Map() };
-  const planned = new Map<string, Instance>();
-  const disputes: Dispute[] = [];
-  for (const [index, period] of periods.entries()) {
-    const { done, unsafe } = await readRepeated(here, period, periods.slice(0, index));
-    const found = await findDisputes(cluster, period, done, planned);
-    disputes.push(...found.disputes);
-    const skip = (path: string) => done.has(path) || unsafe.has(path) || found.paths.includes(path);
-    await previewPutBack(here, { ...period, skip, unmoved: found.unmoved }, files);
-    for (const [path, why] of unsafe) files.conflicts.set(path, why);
-  }
+  const { texts, disputes, conflicts: aside } = await previewMerges(cluster, periods, "last decision");
   const changes = disputes.map(({ base, lost }): Change => [lost.path, base.text, lost.text]);
-  for (const [path, text] of files.texts)
-    changes.push([path, await readPveFile(here, `/etc/pve/${path}`), text]);
+  for (const [path, text] of texts)
+    changes.push([path, await readPveFile(cluster.here, `/etc/pve/${path}`), text]);
   const shown = changes.filter(([, before, after]) => before !== after);
   const moved = disputes.filter(isMove).map(({ lost }) => lost.path);
-  const aside = [...files.conflicts].map(([path, why]) => ({ path, why }));
   return {
     putBack: [...new Set([...shown.map(([path]) => path), ...moved])],
     aside,

@@ -1,4 +1,4 @@
-import { guestOf, isWrittenByServices } from "../../model/merge/paths.ts";
+import { guestOf, guestPaths, isWrittenByServices } from "../../model/merge/paths.ts";
 import { FILE, type PveDatabase, type PveEntry } from "../../pve/database.ts";
 
 /** What one side of a split brain has in /etc/pve. */
@@ -15,11 +15,11 @@ export interface SideChange {
   readonly mtime: number;
 }
 
-/** What happens to the changes of the discarded side. */
-export interface MergePlan {
-  /** The files that are copied into the kept side's /etc/pve. */
+/** What the versions in the databases tell about the changes of the discarded side. */
+interface SortedChanges {
+  /** The files that the kept side still has as they were at the split, so that they can be merged. */
   readonly merged: readonly SideChange[];
-  /** The files that remain only in the backup, each with the reason. */
+  /** The files that cannot be merged without a copy from before the split, each with the reason. */
   readonly aside: readonly (SideChange & { readonly why: string })[];
   /** The files that the discarded side has deleted, and that will reappear. */
   readonly undeleted: readonly SideChange[];
@@ -38,7 +38,7 @@ export function wins(one: SideFiles, other: SideFiles): boolean {
  */
 export function changesOf(own: SideFiles, other: SideFiles, nodes: readonly string[]): SideChange[] {
   const common = lastCommonVersion(own, other);
-  const theirGuests = new Set([...other.entries.keys()].flatMap((path) => guestOf(path)?.id ?? []));
+  const theirGuests = guestPaths(other.entries.keys());
   /** Only the node that owns a guest can delete it, so the other side has lost this guest and not deleted it. */
   const isLostThere = (path: string) => {
     const guest = guestOf(path);
@@ -58,35 +58,30 @@ export function changesOf(own: SideFiles, other: SideFiles, nodes: readonly stri
 }
 
 /**
- * Decides by the versions alone which whole files of the discarded side are merged, for changes of which it has no
- * copies. `nodes` are the names of that side's nodes. A guest's
- * configuration must never exist twice, so it is merged only if it belongs to one of those nodes and no other node has
- * its VMID.
+ * For changes of which the discarded side has no copies. `nodes` are the names of its nodes. Without copies a moved guest
+ * cannot be told from a second one, so a configuration counts only if it belongs to one of those nodes and no other node
+ * has its VMID.
  */
-export function planMerge(discarded: SideFiles, kept: SideFiles, nodes: readonly string[]): MergePlan {
+export function sortChanges(discarded: SideFiles, kept: SideFiles, nodes: readonly string[]): SortedChanges {
   const common = lastCommonVersion(discarded, kept);
-  const owners = new Map(
-    [...kept.entries.keys()].flatMap((path) => {
-      const guest = guestOf(path);
-      return guest ? [[guest.id, guest.node] as const] : [];
-    }),
-  );
+  const keptGuests = guestPaths(kept.entries.keys());
   const changes = changesOf(discarded, kept, nodes);
   const why = ({ path }: SideChange): string | undefined => {
     const theirs = kept.entries.get(path);
     const own = discarded.entries.get(path)?.version ?? 0;
     if (theirs && (theirs.version > common || theirs.version > own)) return "both sides changed it";
     const guest = guestOf(path);
-    const owner = guest && owners.get(guest.id);
+    const owner = guestOf(keptGuests.get(guest?.id ?? "") ?? "")?.node;
     if (guest && owner !== undefined && owner !== guest.node)
       return `the kept side has guest ${guest.id} on ${owner}`;
     const node = /^nodes\/([^/]+)\//.exec(path)?.[1];
     if (node !== undefined && !nodes.includes(node)) return `it belongs to ${node}`;
-    if (CLUSTER_WIDE.test(path)) return "it holds cluster-wide HA, replication, corosync or SSH settings";
-    return SAFE_PATH.test(path) ? undefined : "its name contains unusual characters";
+    return CLUSTER_WIDE.test(path)
+      ? "it holds cluster-wide HA, replication, corosync or SSH settings"
+      : undefined;
   };
   const written = changes.filter(({ how }) => how !== "deleted");
-  const guests = new Set([...discarded.entries.keys()].flatMap((path) => guestOf(path)?.id ?? []));
+  const guests = guestPaths(discarded.entries.keys());
   return {
     merged: written.filter((change) => why(change) === undefined),
     aside: written.flatMap((change) => {
@@ -100,9 +95,6 @@ export function planMerge(discarded: SideFiles, kept: SideFiles, nodes: readonly
 
 /** These files describe a state of the cluster that the kept side does not share. */
 const CLUSTER_WIDE = /^(?:ha\/|replication\.cfg$|corosync\.conf|priv\/(?:authorized_keys|known_hosts)$)/;
-
-/** These paths are used on another node, so they must not contain "..". */
-const SAFE_PATH = /^(?!.*\.\.)[\w.+@:/-]+$/;
 
 /**
  * Returns the highest version that both sides have certainly seen. Versions count changes, so they agree up to the

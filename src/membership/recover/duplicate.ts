@@ -122,12 +122,8 @@ function restoreSettings(cluster: Cluster, guest: Duplicate): Step {
         base.set(path, withoutGuests(path, text, new Set([`${from}`])) ?? "");
         lost.set(path, renumbered);
       }
-      const { conflicts } = await putBack(cluster, {
-        id: conflict.period,
-        nodes: conflict.nodes,
-        base,
-        lost,
-      });
+      const changes = { id: conflict.period, nodes: conflict.nodes, base, lost };
+      const { conflicts } = await putBack(cluster.here, await planMerge(cluster, changes, "present node"));
       return conflicts.length === 0
         ? "restored"
         : { warning: `tailmox doctor shows a conflict in ${conflicts.join(", ")}` };

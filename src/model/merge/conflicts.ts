@@ -4,11 +4,11 @@ import { createHash } from "node:crypto";
 import { basename } from "node:path/posix";
 import type { Host, Reader } from "../../host/host.ts";
 import { parseState } from "../../host/state-file.ts";
-import { readPveFile } from "../../pve/files/pve-files.ts";
+import { type PveFiles, readPveFile } from "../../pve/files/pve-files.ts";
 import { removePveFiles, updatePveFile } from "../../pve/files/write.ts";
 import { updateState } from "../records/access.ts";
 import { CONFLICTS_STATE, type Conflict, SAVED_VERSIONS } from "../records/conflicts.ts";
-import { guestOf, type PveFiles } from "./paths.ts";
+import { guestOf } from "./paths.ts";
 
 interface NewConflict {
   /** The name of the period. */

@@ -2,7 +2,7 @@
 
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { isSameGuest } from "../../pve/guests/identity.ts";
-import { guestOf, guestPaths, type LostPeriod, type Present } from "./paths.ts";
+import { type DiscardedChanges, guestOf, guestPaths, type Present } from "./paths.ts";
 import { mapVersions, type Versions } from "./three-way.ts";
 
 export interface GuestObstacle {
@@ -17,15 +17,15 @@ export interface GuestObstacle {
   readonly why: string;
 }
 
-export function guestObstacles(period: LostPeriod, present: Present): GuestObstacle[] {
+export function guestObstacles(changes: DiscardedChanges, present: Present): GuestObstacle[] {
   const all = {
-    base: guestPaths(period.base.keys()),
-    lost: guestPaths(period.lost.keys()),
+    base: guestPaths(changes.base.keys()),
+    lost: guestPaths(changes.lost.keys()),
     current: present.guests,
   };
   return [...new Set([...all.base.keys(), ...all.lost.keys()])].flatMap((id) => {
     const paths = mapVersions(all, (guests) => guests.get(id));
-    const obstacle = obstacleTo(id, paths, period, present);
+    const obstacle = obstacleTo(id, paths, changes, present);
     return obstacle ? { id, paths, ...obstacle } : [];
   });
 }
@@ -33,14 +33,14 @@ export function guestObstacles(period: LostPeriod, present: Present): GuestObsta
 function obstacleTo(
   id: string,
   paths: GuestObstacle["paths"],
-  period: LostPeriod,
+  changes: DiscardedChanges,
   present: Present,
 ): Pick<GuestObstacle, "kind" | "why"> | undefined {
   const { base, lost, current } = paths;
   if (lost === current) return undefined;
   const nodes = mapVersions(paths, (path) => guestOf(path ?? "")?.node ?? "");
   // Only a guest's own node can stop it, and delete or migrate its disks.
-  const wasOnSide = period.nodes.includes(nodes.base);
+  const wasOnSide = changes.nodes.includes(nodes.base);
   const isMember = present.nodes.includes(nodes.lost);
   const noMember = { kind: "absent", why: `${nodes.lost} is not a node of the cluster` } as const;
   if (current === undefined) {
@@ -50,7 +50,7 @@ function obstacleTo(
     return { kind: "absent", why: "one side deleted it, and the other changed it" };
   }
   const text = present.files.get(current) ?? "";
-  const isUntouched = wasOnSide && text === period.base.get(current);
+  const isUntouched = wasOnSide && text === changes.base.get(current);
   if (lost === undefined)
     return isUntouched
       ? undefined
@@ -60,12 +60,12 @@ function obstacleTo(
         };
   if (
     present.duplicates.includes(lost) ||
-    (base === undefined && !haveOneOrigin(period.lost.get(lost) ?? "", text))
+    (base === undefined && !haveOneOrigin(changes.lost.get(lost) ?? "", text))
   )
     return isMember
       ? { kind: "duplicate", why: `VMID ${id} was also given to a guest on ${nodes.current}` }
       : noMember;
-  if (isUntouched && isMember && period.nodes.includes(nodes.lost)) return undefined;
+  if (isUntouched && isMember && changes.nodes.includes(nodes.lost)) return undefined;
   return { kind: "moved", why: `guest ${id} stays on ${nodes.current}` };
 }
 

@@ -1,19 +1,20 @@
-/** Texts of files by their path relative to /etc/pve, as `Reader.text` returns them. */
-export type PveFiles = ReadonlyMap<string, string>;
+import type { PveFiles } from "../../pve/files/pve-files.ts";
 
-/** A period in which some nodes changed an /etc/pve that has been discarded since. */
-export interface LostPeriod {
+/** What some nodes have changed in an /etc/pve that has been discarded since. */
+export interface DiscardedChanges {
   /** A name that is safe in a file name. */
   readonly id: string;
   /** The nodes of that side. */
   readonly nodes: readonly string[];
-  /** /etc/pve at the start and at the end of the period. */
+  /** /etc/pve before and after the changes. */
   readonly base: PveFiles;
   readonly lost: PveFiles;
-  /** The paths that the caller deals with. */
-  readonly skip?: (path: string) => boolean;
-  /** The guests whose move the caller does not repeat, so that their replication jobs keep their direction. */
-  readonly unmoved?: readonly string[];
+  /** Further files of that side, which are known to be conflicts. */
+  readonly conflicts?: readonly {
+    readonly path: string;
+    readonly lost: string | undefined;
+    readonly why: string;
+  }[];
 }
 
 /** What the rules need to know about the present /etc/pve. */
@@ -40,6 +41,10 @@ export function guestPaths(paths: Iterable<string>): Map<string, string> {
       return guest ? [[guest.id, path] as const] : [];
     }),
   );
+}
+
+export function grantsAccess(path: string): boolean {
+  return path === "user.cfg" || path.startsWith("priv/");
 }
 
 /** Whether a file is a lock, a status, a rotated key or a temporary file. Such a file is never merged. */

@@ -1,144 +1,150 @@
-/** Decides what happens to each file that a discarded side has changed. These are the rules that involve several files. */
+/**
+ * When two sides that could both write meet, one side's /etc/pve replaces the other's. This plans how the discarded changes
+ * are put back, for the service and for every form of `tailmox recover`, and changes nothing:
+ *
+ * 1. What another node of that side has put back already is left out (src/model/splits/receipts.ts).
+ * 2. disputes.ts decides where each moved guest continues, and with which configuration.
+ * 3. file-rules.ts decides for every other file, and merge-file.ts merges its entries.
+ *
+ * put-back.ts then writes the files, and conflicts.ts saves what does not fit.
+ */
 
-import { storageOfSecret } from "../../pve/files/pve-files.ts";
-import { parseSections } from "../../pve/files/section-file.ts";
-import { parseGuestConfig } from "../../pve/guests/config.ts";
-import { isSameGuest } from "../../pve/guests/identity.ts";
-import { type GuestObstacle, guestObstacles, isWithheld } from "./guests.ts";
-import { mergeFile, mergeMovedGuest } from "./merge-file.ts";
-import { guestOf, isWrittenByServices, type LostPeriod, type Present, type PveFiles } from "./paths.ts";
-import { withoutGuests } from "./references.ts";
-import { withoutSecretsOf } from "./second-factors.ts";
-import { removedIn } from "./users.ts";
+import type { Reader } from "../../host/host.ts";
+import { readNodeList } from "../../pve/corosync/files.ts";
+import { readGuestNumbers, readPveFile } from "../../pve/files/pve-files.ts";
+import { writeFailed } from "../../pve/files/write.ts";
+import type { Cluster } from "../cluster.ts";
+import type { Decision } from "../records/decisions.ts";
+import { PUT_BACK_STATE, type Receipt } from "../records/put-back.ts";
+import type { Period } from "../splits/periods.ts";
+import { compareWithReceipts, receiptOf } from "../splits/receipts.ts";
+import { readConflicts } from "./conflicts.ts";
+import { type Dispute, findDisputes, type Instance, resolveDispute } from "./disputes.ts";
+import { changedPaths, type FileMerge, planFiles } from "./file-rules.ts";
+import { type DiscardedChanges, grantsAccess, guestPaths, type Present } from "./paths.ts";
 
-export interface FileMerge {
-  readonly path: string;
-  /** The discarded version, which is saved if there is a conflict. */
-  readonly lost: string | undefined;
-  /** For a guest whose VMID belongs to another guest: the discarded side's files that refer to it. */
-  readonly references?: PveFiles;
-  /** Computes the new text from the present one. `why` is set if there is a conflict. */
-  apply(current: string | undefined): { readonly text: string | undefined; readonly why?: string };
+/** Where a guest that both sides claim continues: where the owner has last wanted it, or where /etc/pve has it now. */
+type GuestRule = "last decision" | "present node";
+
+export interface MergePlan {
+  readonly changes: DiscardedChanges;
+  /** The changed paths that no other node has put back. */
+  readonly outstanding: readonly string[];
+  readonly files: readonly FileMerge[];
+  readonly disputes: readonly Dispute[];
+  /** They are to be stored once the disputes are settled. */
+  readonly decisions: readonly Decision[];
 }
 
-/** The merges are in the order in which they have to be applied. */
-export function planMerges(period: LostPeriod, present: Present): FileMerge[] {
-  const { base, lost, skip } = period;
-  const changed = changedPaths(period);
-  const isSkipped = ({ paths }: GuestObstacle) => Object.values(paths).some((path) => path && skip?.(path));
-  // Whoever deals with a duplicate, its entries must never reach the other guest.
-  const guests = guestObstacles(period, present).filter((one) => one.kind === "duplicate" || !isSkipped(one));
-  const isRemoved = removedIn({
-    base: base.get("user.cfg") ?? "",
-    lost: lost.get("user.cfg") ?? "",
-    current: present.files.get("user.cfg") ?? "",
-  });
-  const secrets = changed.includes("user.cfg") ? SECRETS.filter((path) => !skip?.(path)) : [];
-
-  const apply = (path: string, current: string | undefined) => {
-    const why = obstacleTo(path, period, present);
-    if (why) return current === lost.get(path) ? { text: current } : { text: current, why };
-    // What that side says about these guests is taken out of both of its versions, so that it is no change.
-    const withheld = new Set(guests.filter((one) => isWithheld(one, path)).map(({ id }) => id));
-    if (path === "replication.cfg") for (const id of period.unmoved ?? []) withheld.add(id);
-    const [before, after] = [base, lost].map((files) => withoutGuests(path, files.get(path), withheld));
-    const { text, hasConflict, entries } = mergeFile(path, before, after, current);
-    return {
-      text:
-        text && SECRETS.includes(path)
-          ? withoutSecretsOf(path, text, (name) => isRemoved("token", name))
-          : text,
-      ...(hasConflict && { why: describe(entries, after, current) }),
-    };
-  };
-  const rank = (path: string) => {
-    // A user must not be able to log in before the second factor is there, and a guest needs its storage and its rules.
-    if (/^(?:priv\/|firewall\/|storage\.cfg$)/.test(path)) return 0;
-    // A VMID has to be free before it is used again, and a guest has to exist before its jobs do.
-    return guestOf(path) ? (lost.has(path) ? 2 : 1) : 3;
-  };
-  const files = [...new Set([...changed, ...secrets])]
-    .filter((path) => !guests.some(({ id }) => id === guestOf(path)?.id))
-    .sort((one, other) => rank(one) - rank(other))
-    .map((path): FileMerge => ({ path, lost: lost.get(path), apply: (current) => apply(path, current) }));
-  return [...guests.flatMap((one) => (isSkipped(one) ? [] : planGuest(one, period, present))), ...files];
-}
-
-function planGuest(
-  { id, paths, kind, why }: GuestObstacle,
-  period: LostPeriod,
-  present: Present,
-): FileMerge[] {
-  const path = paths.lost ?? paths.base ?? "";
-  const [base, lost] = [period.base.get(path), period.lost.get(path)];
-  const conflict: FileMerge = { path, lost, apply: (text) => ({ text, why }) };
-  if (kind === "duplicate") return [{ ...conflict, references: referencesTo(id, period.lost) }];
-  if (base === lost) return [];
-  const now = paths.current;
-  if (
-    !base ||
-    !lost ||
-    !now ||
-    !isSameGuest(parseGuestConfig(base), parseGuestConfig(present.files.get(now) ?? ""))
-  )
-    return [conflict];
-  // That side has edited the guest where it was, so the settings can follow it.
-  const apply = (current: string | undefined) => {
-    if (current === undefined) return { text: current, why };
-    const { text, hasConflict } = mergeMovedGuest(now, base, lost, current);
-    return { text, ...(hasConflict && { why }) };
-  };
-  return [{ path: now, lost, apply }];
-}
-
-const SECRETS = ["priv/token.cfg", "priv/shadow.cfg", "priv/tfa.cfg"];
-
-export function changedPaths({ base, lost, skip }: LostPeriod): string[] {
-  return [...new Set([...base.keys(), ...lost.keys()])]
-    .filter((path) => base.get(path) !== lost.get(path) && !isWrittenByServices(path) && !skip?.(path))
-    .sort();
-}
-
-/** Why a file must stay as it is, even if only the discarded side has changed it. */
-function obstacleTo(path: string, period: LostPeriod, present: Present): string | undefined {
-  const { base, lost, nodes } = period;
-  if (/(?:^|\/)\.\.\/|\p{C}/u.test(path)) return "its name contains unusual characters";
-  if (path === "corosync.conf") return "changes to the nodes, votes and links are never merged";
-  if (
-    /^tailmox-(?:lan|qdevice|tune)\.json$/.test(path) &&
-    base.get("corosync.conf") !== lost.get("corosync.conf")
-  )
-    return "it belongs to a change of corosync.conf";
-  const node = /^nodes\/([^/]+)\//.exec(path)?.[1];
-  if (node === undefined) return obstacleToSecret(path, period, present);
-  if (!present.nodes.includes(node))
-    return lost.has(path) ? `${node} is not a node of the cluster` : undefined;
-  return lost.has(path) || nodes.includes(node)
-    ? undefined
-    : `it was deleted without contact to ${node}, which still uses it`;
-}
-
-/** If both sides have added a storage with one ID, the password or the encryption key of one does not fit the other. */
-function obstacleToSecret(path: string, { base, lost }: LostPeriod, { files }: Present): string | undefined {
-  const storages = files.get("storage.cfg") ?? "";
-  const id = storageOfSecret(
-    path,
-    parseSections(storages).map((one) => one.id),
+/** What the merges in `before` would write counts instead of what /etc/pve has. */
+export async function planMerge(
+  cluster: Cluster,
+  changes: DiscardedChanges | Period,
+  rule: GuestRule,
+  before = emptyPreview(),
+): Promise<MergePlan> {
+  const { done, conflicts } =
+    "known" in changes
+      ? await findRepeated(cluster, changes, before)
+      : { done: new Set<string>(), conflicts: changes.conflicts ?? [] };
+  const {
+    disputes = [],
+    decisions = [],
+    unmoved = [],
+  } = rule === "last decision" ? await findDisputes(cluster, changes, done, before.guests) : {};
+  const skipped = new Set([
+    ...done,
+    ...conflicts.map(({ path }) => path),
+    ...disputes.flatMap(({ base, lost }) => [base.path, lost.path]),
+  ]);
+  const outstanding = changedPaths(changes).filter((path) => !done.has(path));
+  const files = conflicts.map(
+    ({ path, lost, why }): FileMerge => ({ path, lost, apply: (text) => ({ text, why }) }),
   );
-  if (id === undefined) return undefined;
-  const { entries } = mergeFile("storage.cfg", base.get("storage.cfg"), lost.get("storage.cfg"), storages);
-  return entries.includes(id) ? `the sides disagree about the storage ${id}` : undefined;
+  if (outstanding.some((path) => !skipped.has(path)))
+    files.push(
+      ...planFiles(changes, await readPresent(cluster.here, changes, before.texts), skipped, unmoved),
+    );
+  return { changes, outstanding, files, disputes, decisions };
 }
 
-function referencesTo(id: string, files: PveFiles): PveFiles {
-  const ids = new Set([id]);
-  return new Map([...files].filter(([path, text]) => withoutGuests(path, text, ids) !== text));
+/** What some merges would do, one after the other. */
+interface Preview {
+  /** The texts that would be written, and the reasons for the conflicts, by path. */
+  readonly texts: Map<string, string | undefined>;
+  readonly conflicts: Map<string, string>;
+  /** The guests that would be moved or created, by VMID. */
+  readonly guests: Map<string, Instance>;
+  readonly disputes: Dispute[];
+  readonly receipts: Receipt[];
 }
 
-function describe(entries: readonly string[], lost: string | undefined, current: string | undefined): string {
-  const more = entries.length > 5 ? ` and ${entries.length - 5} more` : "";
-  if (entries.length > 0) return `the sides disagree about ${entries.slice(0, 5).join(", ")}${more}`;
-  return lost === undefined || current === undefined
-    ? "one side deleted it, and the other changed it"
-    : "both sides changed it";
+function emptyPreview(): Preview {
+  return { texts: new Map(), conflicts: new Map(), guests: new Map(), disputes: [], receipts: [] };
+}
+
+export async function previewMerges(
+  cluster: Cluster,
+  all: readonly (DiscardedChanges | Period)[],
+  rule: GuestRule,
+) {
+  const preview = emptyPreview();
+  const { texts, conflicts, disputes, receipts } = preview;
+  for (const changes of all) {
+    const plan = await planMerge(cluster, changes, rule, preview);
+    for (const { path, apply } of plan.files) {
+      const current = texts.has(path) ? texts.get(path) : await readPveFile(cluster.here, `/etc/pve/${path}`);
+      const { text, why } = apply(current);
+      if (text !== current) texts.set(path, text);
+      if (why) conflicts.set(path, why);
+    }
+    for (const { conflict } of plan.disputes.map(resolveDispute))
+      if (conflict) conflicts.set(conflict.path, conflict.why);
+    disputes.push(...plan.disputes);
+    if ("known" in changes) receipts.push(receiptOf(changes));
+  }
+  return { texts, disputes, conflicts: [...conflicts].map(([path, why]) => ({ path, why })) };
+}
+
+async function findRepeated(cluster: Cluster, period: Period, before: Preview) {
+  const { receipts = [] } = (await cluster.state(PUT_BACK_STATE).read()) ?? {};
+  const { done, overtaken } = compareWithReceipts(period, [...receipts, ...before.receipts]);
+  const why = "it was changed again later, so this version may grant access that has been revoked";
+  return {
+    done,
+    conflicts: [...overtaken]
+      .filter(grantsAccess)
+      .map((path) => ({ path, lost: period.lost.get(path), why })),
+  };
+}
+
+async function readPresent(
+  reader: Reader,
+  { base, lost }: DiscardedChanges,
+  pending: Preview["texts"],
+): Promise<Present> {
+  const nodes = (await readNodeList(reader)).map(({ name }) => name);
+  if (nodes.length === 0)
+    throw writeFailed("merging the changes of a split", "corosync.conf could not be read");
+  const owners = [...(await readGuestNumbers(reader))];
+  const containers = new Set<string>();
+  for (const node of new Set(owners.map(([, node]) => node)))
+    for (const name of await reader.list(`/etc/pve/nodes/${node}/lxc`)) containers.add(name);
+  const listed = owners.map(
+    ([id, node]) => `nodes/${node}/${containers.has(`${id}.conf`) ? "lxc" : "qemu-server"}/${id}.conf`,
+  );
+  const guests = guestPaths(
+    [...listed, ...pending.keys()].filter((path) => !pending.has(path) || pending.get(path) !== undefined),
+  );
+  const known = guestPaths([...base.keys(), ...lost.keys()]);
+  const elsewhere = [...guests].flatMap(([id, path]) => (known.has(id) && !lost.has(path) ? path : []));
+  const files = new Map<string, string>();
+  for (const path of ["user.cfg", "storage.cfg", ...elsewhere])
+    files.set(path, pending.get(path) ?? (await readPveFile(reader, `/etc/pve/${path}`)) ?? "");
+  return {
+    nodes,
+    guests,
+    files,
+    duplicates: (await readConflicts(reader)).flatMap(({ path, duplicate }) => (duplicate ? path : [])),
+  };
 }

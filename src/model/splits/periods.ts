@@ -16,7 +16,10 @@ export const PERIODS_SCRIPT = "/var/lib/tailmox/periods.pl";
 export const PERIODS = "/var/lib/tailmox/periods";
 const MARK = "priv/tailmox-period-";
 
-/** A time in which a node had quorum while others were missing, and in which /etc/pve changed. */
+/**
+ * A period is a time in which a node had quorum while others were missing, and in which /etc/pve changed. It is "lost" once
+ * the database with those changes has been discarded. The word is part of the stored file names.
+ */
 export interface Period {
   /** "NODE_NUMBER_RANDOM". The IDs of one node sort by age. */
   readonly id: string;

@@ -1,7 +1,8 @@
 import { expect, test } from "bun:test";
-import { findDisputes } from "../../../../src/guests/failover/disputes.ts";
 import { reinstate } from "../../../../src/guests/failover/reinstate.ts";
-import { settleDisputes } from "../../../../src/guests/failover/settle.ts";
+import { applyMergePlan } from "../../../../src/guests/failover/settle.ts";
+import { findDisputes } from "../../../../src/model/merge/disputes.ts";
+import { planMerge } from "../../../../src/model/merge/plan.ts";
 import { PROTECT_UNIT } from "../../../../src/model/records/protection.ts";
 import { SET_ASIDE_STATE } from "../../../../src/model/records/set-aside.ts";
 import { PERIODS, type Period } from "../../../../src/model/splits/periods.ts";
@@ -119,9 +120,9 @@ function settle(sim: Simulator, meanwhile = () => {}): Promise<void> {
   const period = periodOf(FAILED_OVER);
   writeAll(sim, on("pve1"));
   return sim.run("pve3", async (cluster) => {
-    const { disputes } = await findDisputes(cluster, period, new Set());
+    const plan = await planMerge(cluster, period, "last decision");
     meanwhile();
-    await settleDisputes(cluster, period, disputes);
+    await applyMergePlan(cluster, plan);
   });
 }
 

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import {
   changesOf,
-  planMerge,
   type SideFiles,
+  sortChanges,
   wins,
 } from "../../../../src/membership/recover/compare-sides.ts";
 
@@ -63,7 +63,7 @@ test("files that Proxmox's services write automatically do not count as changes"
 test("a file that only the discarded side changed is merged, and one that both changed stays in the backup", () => {
   const rows =
     "storage.cfg 21 2 c\nuser.cfg 22 2 c\nnodes/pve2/qemu-server/333.conf 23 2 c\nha/resources.cfg 24 2 c";
-  const { merged, aside, undeleted } = planMerge(side([2], changed(COMMON, rows)), living, ["pve2"]);
+  const { merged, aside, undeleted } = sortChanges(side([2], changed(COMMON, rows)), living, ["pve2"]);
   expect(merged.map(({ path }) => path)).toEqual(["nodes/pve2/qemu-server/333.conf", "storage.cfg"]);
   expect(aside.map(({ path, why }) => [path, why])).toEqual([
     ["ha/resources.cfg", "it holds cluster-wide HA, replication, corosync or SSH settings"],
@@ -79,7 +79,7 @@ test("a merge never duplicates a guest, whether its VMID is taken or it was move
     .split("\n")
     .filter((row) => !row.includes("pve1/qemu-server/100"))
     .join("\n");
-  const { merged, aside, undeleted } = planMerge(side([2], moved), living, ["pve2"]);
+  const { merged, aside, undeleted } = sortChanges(side([2], moved), living, ["pve2"]);
   expect(merged).toEqual([]);
   expect(aside.map(({ why }) => why)).toEqual([
     "it belongs to pve1",
@@ -91,7 +91,7 @@ test("a merge never duplicates a guest, whether its VMID is taken or it was move
 
 test("a file that the discarded side deleted is reported as reappearing", () => {
   const rows = COMMON.split("\n").filter((row) => !row.includes("201.conf"));
-  const { undeleted } = planMerge(side([2], rows.join("\n"), 21), living, ["pve2"]);
+  const { undeleted } = sortChanges(side([2], rows.join("\n"), 21), living, ["pve2"]);
   expect(undeleted.map(({ path }) => path)).toEqual(["nodes/pve2/qemu-server/201.conf"]);
 });
 
@@ -112,7 +112,7 @@ test("a guest that a node lost when it changed sides counts as a change of the s
     "new nodes/pve1/qemu-server/120.conf",
     "changed user.cfg",
   ]);
-  const { merged } = planMerge(alone, others, ["pve1"]);
+  const { merged } = sortChanges(alone, others, ["pve1"]);
   expect(merged.map(({ path }) => path)).toEqual(["nodes/pve1/qemu-server/120.conf", "user.cfg"]);
 });
 

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { hasConflict, readConflicts, savedFiles } from "../../../../src/model/merge/conflicts.ts";
+import { planMerge } from "../../../../src/model/merge/plan.ts";
 import { putBack } from "../../../../src/model/merge/put-back.ts";
 import { killAtEachChange, type Simulator, simulate, type Work } from "../../../sim/simulator.ts";
 import { before } from "../../guests/failover/on-simulator.ts";
@@ -17,13 +18,13 @@ const conflictsOf = (sim: Simulator) => sim.run("pve1", ({ here }) => readConfli
 
 /** Puts back a period of pve2 and pve3. */
 function period(base: Files, lost: Files, id = "one"): Work<{ merged: string[]; conflicts: string[] }> {
-  return (cluster) =>
-    putBack(cluster, {
-      id,
-      nodes: ["pve2", "pve3"],
-      base: new Map(Object.entries(base)),
-      lost: new Map(Object.entries(lost)),
-    });
+  const changes = {
+    id,
+    nodes: ["pve2", "pve3"],
+    base: new Map(Object.entries(base)),
+    lost: new Map(Object.entries(lost)),
+  };
+  return async (cluster) => putBack(cluster.here, await planMerge(cluster, changes, "present node"));
 }
 
 test("after a kill at any change, two nodes finish at once, and save both versions of a conflict once", async () => {

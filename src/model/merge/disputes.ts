@@ -1,19 +1,21 @@
 /** Finds the guests about whose node two sides of a split disagree, and decides which instance continues. */
 
 import { parseState } from "../../host/state-file.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { hasConflict } from "../../model/merge/conflicts.ts";
-import { guestOf, guestPaths } from "../../model/merge/paths.ts";
-import { DECISIONS_STATE, type Decision } from "../../model/records/decisions.ts";
-import { failoversIn, readFailovers } from "../../model/records/failover-file.ts";
-import { FAILOVERS_FILE } from "../../model/records/failover-format.ts";
-import { dueStart, isOpen } from "../../model/records/failovers.ts";
-import { isLater, knows, readDecision, replacing } from "../../model/splits/decisions.ts";
-import type { Period } from "../../model/splits/periods.ts";
-import { readPveFile } from "../../pve/files/pve-files.ts";
+import { unix } from "../../host/unix-text.ts";
+import { type PveFiles, readPveFile } from "../../pve/files/pve-files.ts";
 import { configPath, type GuestSetup, readSetup, setupOf } from "../../pve/guests/guest.ts";
 import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
+import type { Cluster } from "../cluster.ts";
+import { DECISIONS_STATE, type Decision } from "../records/decisions.ts";
+import { failoversIn, readFailovers } from "../records/failover-file.ts";
+import { FAILOVERS_FILE } from "../records/failover-format.ts";
+import { dueStart, isOpen } from "../records/failovers.ts";
+import { isLater, knows, readDecision, replacing } from "../splits/decisions.ts";
+import { hasConflict } from "./conflicts.ts";
+import { withoutTaskLock } from "./guest-config.ts";
+import { mergeFile, mergeMovedGuest } from "./merge-file.ts";
+import { type DiscardedChanges, guestOf, guestPaths } from "./paths.ts";
 
 /** A guest as one state of /etc/pve has it. */
 export interface Instance extends GuestSetup {
@@ -24,29 +26,26 @@ export interface Instance extends GuestSetup {
 }
 
 export interface Dispute {
-  /** The guest at the start and at the end of the lost period, and now, unless it has been deleted. */
+  /** The guest before and after the discarded changes, and now, unless it has been deleted. */
   readonly base: Instance;
   readonly lost: Instance;
   readonly current: Instance | undefined;
   readonly lostWins: boolean;
 }
 
-/**
- * `done` are the paths that another node has put back. The result's `decisions` are to be stored once the disputes are
- * settled, and its `paths` are left to them. A preview of several periods passes one `planned` map to all of them.
- */
+/** `done` are the paths that another node has put back. `planned` collects the guests of several merges in a preview. */
 export async function findDisputes(
   cluster: Cluster,
-  period: Period,
+  changes: DiscardedChanges,
   done: ReadonlySet<string>,
   planned = new Map<string, Instance>(),
 ) {
   const config = await cluster.config();
   const stored = (await cluster.state(DECISIONS_STATE).read())?.decisions ?? [];
-  const before = instancesIn(config, period.base);
+  const before = instancesIn(config, changes.base);
   const disputes: Dispute[] = [];
   const decisions: Decision[] = [];
-  for (const lost of instancesIn(config, period.lost).values()) {
+  for (const lost of instancesIn(config, changes.lost).values()) {
     const { id, home, decision } = lost;
     const base = before.get(id);
     const isUntouched = base?.home === home && base.text === lost.text && knows(base.decision, decision);
@@ -55,7 +54,7 @@ export async function findDisputes(
     const current = planned.get(id) ?? (await readInstance(config, id, present));
     const hasMoved = base !== undefined && (base.home !== home || (current?.home ?? home) !== home);
     const lostWins =
-      !hasMoved || (config.members.has(home) && (await wins(cluster, period, { base, lost, current })));
+      !hasMoved || (config.members.has(home) && (await wins(cluster, changes, { base, lost, current })));
     if (hasMoved ? lostWins : !base && !current) planned.set(id, lost);
     if (hasMoved) disputes.push({ base, lost, current, lostWins });
     if (decision && !knows(present, decision))
@@ -68,12 +67,16 @@ export async function findDisputes(
         !lostWins && base.home !== lost.home && knows(base.decision, lost.decision),
     )
     .map(({ lost }) => lost.id);
-  return { disputes, decisions, unmoved, paths: disputes.flatMap((one) => [one.base.path, one.lost.path]) };
+  return { disputes, decisions, unmoved };
 }
 
-/** Whether the guest continues on the node that it had in the lost period. */
-async function wins(cluster: Cluster, period: Period, { base, lost, current }: Omit<Dispute, "lostWins">) {
-  const { nodes } = period;
+/** Whether the guest continues on the node that it had on the discarded side. */
+async function wins(
+  cluster: Cluster,
+  changes: DiscardedChanges,
+  { base, lost, current }: Omit<Dispute, "lostWins">,
+) {
+  const { nodes } = changes;
   // A failover that was cut short before the guest moved has not produced a history that could continue.
   const hasActed = lost.home !== base.home || nodes.includes(lost.home);
   const own = hasActed && !knows(base.decision, lost.decision) ? lost.decision : undefined;
@@ -93,7 +96,7 @@ async function wins(cluster: Cluster, period: Period, { base, lost, current }: O
   if (!knows(lost.decision, other) || current.home !== base.home) return false;
   if (nodes.includes(base.home)) return true;
   // `tailmox failover` leaves the guests of HA to HA, and only records them.
-  const { records } = failoversIn(period.lost.get(relative(FAILOVERS_FILE)));
+  const { records } = failoversIn(changes.lost.get(relative(FAILOVERS_FILE)));
   if (
     records.some(
       (one) => one.guest === lost.id && one.fromNode === base.home && isOpen(one) && one.cause === "failover",
@@ -120,7 +123,7 @@ export async function runs(cluster: Cluster, { id, home }: Instance): Promise<bo
 
 const relative = (path: string) => path.slice("/etc/pve/".length);
 
-function instancesIn({ storages }: ClusterConfig, files: Period["base"]): Map<string, Instance> {
+function instancesIn({ storages }: ClusterConfig, files: PveFiles): Map<string, Instance> {
   const { decisions = [] } = parseState(DECISIONS_STATE, files.get(relative(DECISIONS_STATE.path))) ?? {};
   const all = [...guestPaths(files.keys())].map(([id, path]) => {
     const text = files.get(path) ?? "";
@@ -138,4 +141,36 @@ async function readInstance(config: ClusterConfig, id: string, decision: Decisio
   const text = await readPveFile(config.here, path);
   if (text === undefined) throw new Error(`${setup.title} is changing nodes`);
   return { ...setup, path: relative(path), text, decision };
+}
+
+/** The instance that continues, its configuration unless that stays as it is, and the version to save as a conflict. */
+export function resolveDispute({ base, lost, current, lostWins }: Dispute) {
+  const [winner, other] = lostWins && current?.home !== lost.home ? [lost, current] : [current, lost];
+  const { text = winner?.text, hasConflict = true } = winner ? mergeConfigs(base, winner, other) : {};
+  const why = winner
+    ? `the guest continues on ${winner.home}, where some of these changes do not apply`
+    : "the guest has been deleted";
+  const isUnchanged = current && winner === current && text === withoutTaskLock(current.text, base.text);
+  return {
+    winner,
+    text: isUnchanged ? undefined : text,
+    conflict:
+      hasConflict && other ? { nodes: [other.home], path: other.path, text: other.text, why } : undefined,
+  };
+}
+
+/** These name the hardware of one node. */
+const NODE_BOUND = unix(/^(?:hostpci|usb|dev|serial|parallel|virtiofs)\d+:.*\n/gm);
+
+/** The winner's configuration with the other side's changes, and whether some of them do not fit. */
+function mergeConfigs(base: Instance, winner: Instance, other: Instance | undefined) {
+  const text = withoutTaskLock(winner.text, base.text);
+  if (!other || withoutTaskLock(other.text, base.text) === base.text) return { text, hasConflict: false };
+  if (other.home === winner.home) return mergeFile(winner.path, base.text, other.text, text);
+  // A failover adjusts the configuration to its own target.
+  if (!knows(base.decision, other.decision)) return { text, hasConflict: other.text !== text };
+  const portable = (one: Instance) => one.text.replace(NODE_BOUND, "");
+  const merged = mergeMovedGuest(winner.path, portable(base), portable(other), text);
+  const hasOtherHardware = !Bun.deepEquals(base.text.match(NODE_BOUND), other.text.match(NODE_BOUND));
+  return { text: merged.text, hasConflict: merged.hasConflict || hasOtherHardware };
 }
