@@ -126,8 +126,9 @@ async function planOf(part: Part, cluster: Cluster, run: Run): Promise<PartPlan>
   const settings = part.isLocal
     ? parseSettings(undefined)
     : (run.settings ?? (await readSettings(cluster.here)));
-  const plan = await part.plan({ cluster, unguarded, node, settings });
-  const units = plan.steps.length > 0 && !run.options.parts ? (part.units ?? []) : [];
+  const isRequested = run.options.parts !== undefined;
+  const plan = await part.plan({ cluster, unguarded, node, settings, isRequested });
+  const units = plan.steps.length > 0 && !isRequested ? (part.units ?? []) : [];
   if ((await maskedAmong(cluster.here, units)).length > 0) return { ...plan, steps: [] };
   const isDone = await Promise.all(plan.steps.map((step) => step.check?.(cluster.here)));
   return { ...plan, steps: plan.steps.filter((_, index) => !isDone[index]) };

@@ -11,7 +11,8 @@ import { formatState } from "../../src/host/state-file.ts";
 import type { Ask, Ui } from "../../src/host/ui.ts";
 import { DROP_IN_FILES } from "../../src/membership/steps/corosync-drop-in.ts";
 import { type Cluster, openCluster } from "../../src/model/cluster.ts";
-import { installProtection } from "../../src/model/parts/protection.ts";
+import { protectionPart } from "../../src/model/parts/protection.ts";
+import { requestPart } from "../../src/model/parts/steps.ts";
 import type { Applied } from "../../src/model/records/applied.ts";
 import { NETWORK_FILE, NETWORK_STATE } from "../../src/model/records/network.ts";
 import { TEST_UNIT } from "../../src/model/records/scheduled-tests.ts";
@@ -106,7 +107,7 @@ export async function simulate<T>(layout: Layout, body: (sim: Simulator) => Prom
       Promise.all(
         sim.nodes
           .filter((node) => !node.isStandalone)
-          .map(({ name }) => sim.run(name, ({ here }) => installProtection(here))),
+          .map(({ name }) => sim.run(name, ({ here }) => requestPart(protectionPart, here))),
       );
     const prepare = async () => {
       if (layout.isProtected !== false) await protect();

@@ -49,6 +49,11 @@ const RULES: readonly Rule[] = [
     pattern: /\b(?:setSwitch|removeMigrationRecord)\(/,
     home: ["model/activity/pauses.ts", "model/records/"],
   },
+  {
+    what: "installing the protection",
+    pattern: /(?<!function )\bstartProtection\(/,
+    home: ["model/parts/protection.ts"],
+  },
   { what: "systemd-run", pattern: /"systemd-run"/, home: ["host/transient.ts"] },
   { what: "daemon-reload", pattern: /"daemon-reload"/, home: ["host/unit.ts"] },
   {

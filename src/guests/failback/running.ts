@@ -8,7 +8,8 @@ import { assertUnmasked } from "../../host/mask.ts";
 import { commandFailed, runOrThrow, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { protectionSteps } from "../../model/parts/protection.ts";
+import { protectionPart } from "../../model/parts/protection.ts";
+import { partSteps } from "../../model/parts/steps.ts";
 import { readAdjustments } from "../../model/records/adjustments.ts";
 import { readOpenFailovers } from "../../model/records/failover-file.ts";
 import { FAILOVER_UNIT } from "../../model/records/failovers.ts";
@@ -63,7 +64,7 @@ export async function planRunning(
       );
     }
   }
-  return { before: await protectionSteps(nodes, nodes), after: [], moves, staying, losses };
+  return { before: await partSteps(protectionPart, nodes, nodes), after: [], moves, staying, losses };
 }
 
 function undecided({ id, home }: GuestSetup, { name }: PveNode): Staying {

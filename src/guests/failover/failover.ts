@@ -32,7 +32,8 @@ import { type CardReport, cardReport, NOT_ENABLED } from "../../model/guests/rea
 import type { Inspection } from "../../model/inspection/inspect.ts";
 import { type Partition, readPartitions } from "../../model/inspection/partitions.ts";
 import { assertNotShutOut } from "../../model/inspection/votes.ts";
-import { protectionSteps } from "../../model/parts/protection.ts";
+import { protectionPart } from "../../model/parts/protection.ts";
+import { partSteps } from "../../model/parts/steps.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import { dueStart, willBeStarted } from "../../model/records/failovers.ts";
 import { findNodeOrSite } from "../../model/sites/arguments.ts";
@@ -166,7 +167,7 @@ async function failOverOnce(cluster: Cluster, options: FailoverOptions, ui: Ui):
   const stepsFor = async (chosen: Candidates) => {
     const steps = [
       // It keeps a copy of /etc/pve as it is before the first change.
-      ...(await protectionSteps([here])),
+      ...(await partSteps(protectionPart, [here])),
       ...(partition.quorate ? [] : [forceQuorum(partition)]),
       ...(await leftoverSteps(cluster, remaining, nodes, chosen.placed)),
       ...(await failoverSteps(cluster, remaining, outage, chosen, options)),

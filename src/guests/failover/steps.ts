@@ -8,7 +8,8 @@ import { joinResults, type Step, type StepResult } from "../../host/step.ts";
 import { type Pause, pauseJobs, readPauses, takeFromHa, wantedJobs } from "../../model/activity/pauses.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
-import { protectionSteps } from "../../model/parts/protection.ts";
+import { protectionPart } from "../../model/parts/protection.ts";
+import { partSteps } from "../../model/parts/steps.ts";
 import { recordAdjustments, withChanges } from "../../model/records/adjustments.ts";
 import { editFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
 import {
@@ -90,7 +91,10 @@ export async function failoverSteps(
       : []),
     ...startSteps(cluster, [...new Set(toAdjust)], toStart, points),
     // This comes last, because copying tailmox over a slow link must not delay the guests.
-    ...(await protectionSteps(remaining.filter(({ name }) => name !== cluster.here.name))),
+    ...(await partSteps(
+      protectionPart,
+      remaining.filter(({ name }) => name !== cluster.here.name),
+    )),
   ];
 }
 

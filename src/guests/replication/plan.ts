@@ -11,7 +11,8 @@ import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import type { Replica, ReplicaFacts } from "../../model/disks/replicas.ts";
 import { assertHasSystemDisk } from "../../model/disks/replicated-guest.ts";
-import { protectionSteps } from "../../model/parts/protection.ts";
+import { protectionPart } from "../../model/parts/protection.ts";
+import { partSteps } from "../../model/parts/steps.ts";
 import { readShaping, readUplinks } from "../../model/records/bandwidth.ts";
 import { formatDuration, type InitialSync, sendingMs } from "../../model/records/initial-syncs.ts";
 import type { ReplicaRecord } from "../../model/records/replicas.ts";
@@ -195,7 +196,7 @@ export async function planSyncs(
     source,
     target,
   ]);
-  const steps = await protectionSteps(nodes, sourcesOf(planned));
+  const steps = await partSteps(protectionPart, nodes, sourcesOf(planned));
   for (const source of sourcesOf(planned)) {
     const own = planned.filter(({ facts }) => facts.source.name === source.name);
     steps.push(queueStep(source, own));

@@ -8,7 +8,8 @@ import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import { bytesOf, type ReplicaFacts, type SeedStream } from "../../model/disks/replicas.ts";
-import { protectionSteps } from "../../model/parts/protection.ts";
+import { protectionPart } from "../../model/parts/protection.ts";
+import { partSteps } from "../../model/parts/steps.ts";
 import { commandOf } from "../../model/records/initial-syncs.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import type { ReplicaId } from "../../pve/replication/jobs.ts";
@@ -47,7 +48,7 @@ export async function planSeedTo(
   }
   if (planned.length === 0) return { title: "Plan", steps: [], losses: [] };
   const steps = [
-    ...(await protectionSteps([here], [here])),
+    ...(await partSteps(protectionPart, [here], [here])),
     ...planned.map((one) => writeStep(cluster, config, one, mountPoint)),
   ];
   const readable =
@@ -152,7 +153,7 @@ export async function planSeedFrom(cluster: Cluster, mountPoint: string): Promis
   const steps = await Promise.all(planned.map((one) => importStep(here, one, mountPoint)));
   return {
     title: "Plan",
-    steps: [...(await protectionSteps([here])), ...steps],
+    steps: [...(await partSteps(protectionPart, [here])), ...steps],
     losses: [
       `Afterwards, the changes since the disk was written are sent from ${sources}. The disk is not modified.`,
     ],

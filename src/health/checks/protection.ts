@@ -1,7 +1,9 @@
 import { formatGuests } from "../../format.ts";
 import type { InspectedCluster } from "../../model/inspection/inspected.ts";
 import { isStarting } from "../../model/inspection/node-facts.ts";
-import { installProtection, protectionTitle, restartProtection } from "../../model/parts/protection.ts";
+import { protectionPart } from "../../model/parts/protection.ts";
+import { partTitle, requestPart } from "../../model/parts/steps.ts";
+import { restartProtection } from "../../model/protection/protection.ts";
 import { COMPARE_UNIT, PROTECT_UNIT } from "../../model/records/protection.ts";
 import { AWAITS_OWNER } from "../../model/splits/set-aside.ts";
 import { freeUpAdvice } from "../../model/storages/space.ts";
@@ -50,16 +52,17 @@ function stoppedGiveWay({ members }: InspectedCluster): Finding[] {
         title: `restart ${PROTECT_UNIT} on ${name}`,
         usually: "usually 3 s",
         keepsHaArmed: true,
-        do: (shellOf) => restartProtection(shellOf(name)),
+        do: (shellOf) =>
+          restartProtection(shellOf(name)).then(() => requestPart(protectionPart, shellOf(name))),
       },
     }));
 }
 
 function reinstall(name: string): NonNullable<Finding["repair"]> {
   return {
-    title: protectionTitle(name),
+    title: partTitle(protectionPart, name),
     usually: "usually 3 s",
-    do: (shellOf) => installProtection(shellOf(name)),
+    do: (shellOf) => requestPart(protectionPart, shellOf(name)),
   };
 }
 

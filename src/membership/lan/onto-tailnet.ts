@@ -11,7 +11,8 @@ import { distributeNames } from "../../model/access/hosts-steps.ts";
 import { planLanRules } from "../../model/access/lan-rule.ts";
 import { PUBLISHES_HOSTNAME } from "../../model/access/web-interface.ts";
 import { type Cluster, openCluster } from "../../model/cluster.ts";
-import { protectionSteps } from "../../model/parts/protection.ts";
+import { protectionPart } from "../../model/parts/protection.ts";
+import { partSteps } from "../../model/parts/steps.ts";
 import { readLanRecord, writeLanRecord } from "../../model/records/lan-move.ts";
 import { boundNetworks, DATACENTER_CFG } from "../../pve/datacenter.ts";
 import { namesOfAll } from "../../pve/hosts-file.ts";
@@ -90,7 +91,10 @@ export async function moveOntoTailnet(
     moveLinksStep(cluster, nodes, { to: "tailnet", layout, wanted, edits: edits.length }, ui),
     namesToTailnet(nodes),
     ...votes.steps,
-    ...(await protectionSteps(nodes.map(({ host }) => host))),
+    ...(await partSteps(
+      protectionPart,
+      nodes.map(({ host }) => host),
+    )),
     ...webOnAll(nodes, options, ui),
     finish(layout),
   ];

@@ -20,7 +20,8 @@ import type { Cluster } from "../../model/cluster.ts";
 import type { Inspection } from "../../model/inspection/inspect.ts";
 import type { Partition } from "../../model/inspection/partitions.ts";
 import { assertNotShutOut } from "../../model/inspection/votes.ts";
-import { protectionSteps } from "../../model/parts/protection.ts";
+import { protectionPart } from "../../model/parts/protection.ts";
+import { partSteps } from "../../model/parts/steps.ts";
 import {
   type Absence,
   assertOff,
@@ -112,7 +113,13 @@ async function restoreQuorum(
   const backupDir = backupPath("recover");
   const forced = planForcedQuorum(own, missing, backupDir);
   // The missing nodes may return with a database that replaces this one, so the copies must be kept from the start.
-  const protection = missing.length > 0 ? await protectionSteps(own.members.map(({ shell }) => shell)) : [];
+  const protection =
+    missing.length > 0
+      ? await partSteps(
+          protectionPart,
+          own.members.map(({ shell }) => shell),
+        )
+      : [];
   const plan = { ...forced, steps: [...protection, ...forced.steps] };
   const result = {
     cluster: facts.name,

@@ -3,7 +3,8 @@ import { ownProgram } from "../../host/run.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { type HostsFileSpec, hostsFile, hostsTemplate } from "../../model/access/hosts-steps.ts";
 import { planLanRule } from "../../model/access/lan-rule.ts";
-import { protectionSteps } from "../../model/parts/protection.ts";
+import { protectionPart } from "../../model/parts/protection.ts";
+import { partSteps } from "../../model/parts/steps.ts";
 import { awayIn, formatAway } from "../../model/planned-absence.ts";
 import { formatOwed, readRecords } from "../../model/records/imports.ts";
 import { SETTINGS_STATE } from "../../model/records/settings.ts";
@@ -112,7 +113,7 @@ export async function planAll(
     ...web.steps,
     web.service && offerService(web.service),
     decision.kind === "create" ? undefined : await planSiteFallback(context, decision.cluster, known),
-    ...(await protectionSteps([host])),
+    ...(await partSteps(protectionPart, [host])),
     join?.mesh && member && (await ui.fitTimers?.(member, join.mesh)),
   ]);
   return {

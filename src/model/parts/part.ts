@@ -32,7 +32,17 @@ export interface Part {
   preview?(context: PartContext, before: Settings): Promise<readonly string[]>;
 }
 
+/** A part that commands put into their plans (`partSteps`), because they cannot wait for the timer. */
+export interface RequestedPart extends Part {
+  readonly isLocal: true;
+  /** The unit that it installs, and the reason for that. */
+  readonly unit: string;
+  readonly why: string;
+}
+
 export interface PartContext {
+  /** A command has asked for this part. */
+  readonly isRequested?: boolean;
   readonly cluster: Cluster;
   /** `cluster` refuses changes once the membership has changed. This one is for a step that must roll back then. */
   readonly unguarded?: Cluster;

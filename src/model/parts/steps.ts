@@ -4,14 +4,25 @@ import { reasonOf, UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
+import { isMasked } from "../../host/mask.ts";
+import { newerThere, programSteps, versionThere } from "../../host/program.ts";
 import { PROGRAM } from "../../host/programs.ts";
 import { isMissing, type RunResult } from "../../host/run.ts";
-import { joinResults, type Step, type StepResult } from "../../host/step.ts";
+import { ensureStep, joinResults, type Step, type StepResult } from "../../host/step.ts";
+import { isActiveOrMasked } from "../../host/unit.ts";
 import { syncNode } from "../../pve/publish-address.ts";
-import type { Cluster } from "../cluster.ts";
+import { VERSION } from "../../version.ts";
+import { type Cluster, openCluster } from "../cluster.ts";
 import { appliedJson, type PartReport } from "../records/applied.ts";
-import { describeChange, readSettings, type SettingChange, writeSettings } from "../settings/settings.ts";
-import { protectionSteps } from "./protection.ts";
+import {
+  describeChange,
+  parseSettings,
+  readSettings,
+  type SettingChange,
+  writeSettings,
+} from "../settings/settings.ts";
+import type { Part, RequestedPart } from "./part.ts";
+import { protectionPart } from "./protection.ts";
 
 export type NodeReport =
   | { readonly kind: "answered"; readonly parts: readonly PartReport[] }
@@ -138,5 +149,55 @@ export async function settingSteps(
     do: async () => resultOfReports(await applyOnAll(cluster, parts)),
   };
   const stored = differing.length > 0 ? [store] : [];
-  return parts.length === 0 ? stored : [...(await protectionSteps([here], [here])), ...stored, apply];
+  return parts.length === 0
+    ? stored
+    : [...(await partSteps(protectionPart, [here], [here])), ...stored, apply];
+}
+
+/**
+ * Returns a step for each of these nodes that lacks this release of tailmox or of the part. If a step fails, the command
+ * warns and goes on, unless the node is `required`: there it needs tailmox itself.
+ */
+export async function partSteps(
+  part: RequestedPart,
+  nodes: readonly Host[],
+  required: readonly Host[] = [],
+): Promise<Step[]> {
+  const steps = [...new Map(nodes.map((node) => [node.name, node])).values()].map(async (node) => {
+    const [version = "0.0.0", pending] = await Promise.all([versionThere(node), stepsOn(part, node)]);
+    const isNewer = Bun.semver.order(version, VERSION) > 0;
+    if (isNewer ? await isActiveOrMasked(node, part.unit) : version === VERSION && pending.length === 0)
+      return [];
+    const title = partTitle(part, node.name);
+    return {
+      name: part.title.replace(/^the /, ""),
+      title,
+      why: part.why,
+      usually: "usually 3 s",
+      optional: required.some(({ name }) => name === node.name) ? undefined : title,
+      do: () => requestPart(part, node),
+    };
+  });
+  return (await Promise.all(steps)).flat();
+}
+
+export function partTitle({ unit }: RequestedPart, node: string): string {
+  return `install ${unit} and ${PROGRAM} on ${node}`;
+}
+
+/**
+ * A newer node runs its own part. Any other gets this release, so this process can run the part for it. That takes no lock,
+ * because a run of the timer that hangs must not leave a failover unprotected.
+ */
+export async function requestPart(part: RequestedPart, node: Host): Promise<StepResult> {
+  if (await newerThere(node, VERSION))
+    return resultOfReports(new Map([[node.name, await applyOn(node, [part.id])]]));
+  for (const step of await programSteps(node)) await ensureStep(step, node);
+  for (const step of await stepsOn(part, node)) await ensureStep(step, node);
+  return `${part.unit} ${(await isMasked(node, part.unit)) ? "stays masked" : "is running"} on ${node.name}`;
+}
+
+async function stepsOn(part: Part, host: Host): Promise<readonly Step[]> {
+  const context = { cluster: openCluster(host), node: host.name, settings: parseSettings(undefined) };
+  return (await part.plan({ ...context, isRequested: true })).steps;
 }

@@ -1,9 +1,9 @@
 import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import type { Host, Reader } from "../../host/host.ts";
-import { isMasked } from "../../host/mask.ts";
+import { assertUnmasked, isMasked } from "../../host/mask.ts";
 import { PROGRAM } from "../../host/programs.ts";
-import type { Failure } from "../../host/run.ts";
+import { type Failure, runOrThrow } from "../../host/run.ts";
 import { runsReplacedScript } from "../../host/running-unit.ts";
 import { hasFiles, installUnit, isActive, unitFile } from "../../host/unit.ts";
 import { COMPARE_UNIT, GIVE_WAY_SCRIPT, PROTECT_UNIT, SCRIPT_PATH } from "../records/protection.ts";
@@ -94,6 +94,14 @@ export async function startProtection(node: Host): Promise<void> {
       failure,
     });
   });
+}
+
+/** Starts the service's scripts again, also if all its files are in place. */
+export async function restartProtection(node: Host): Promise<void> {
+  await assertUnmasked(node, [PROTECT_UNIT]);
+  await node.change({ what: `restart ${PROTECT_UNIT}`, undo: "nothing to undo" }, (writer) =>
+    runOrThrow(writer, ["systemctl", "restart", PROTECT_UNIT], failure, { timeoutMs: 90_000 }),
+  );
 }
 
 export async function hasProtection(node: Reader): Promise<boolean> {

@@ -5,7 +5,8 @@ import { diagnose } from "../../../src/health/diagnose.ts";
 import { startService } from "../../../src/host/service.ts";
 import { unitPath } from "../../../src/host/unit.ts";
 import { maskProblem } from "../../../src/model/parts/masks.ts";
-import { protectionSteps } from "../../../src/model/parts/protection.ts";
+import { protectionPart } from "../../../src/model/parts/protection.ts";
+import { partSteps } from "../../../src/model/parts/steps.ts";
 import { startAfterUpdate } from "../../../src/model/parts/timer.ts";
 import { SCRIPT_PATH } from "../../../src/model/records/protection.ts";
 import { PERMANENT_UNITS } from "../../../src/model/registry/units.ts";
@@ -63,7 +64,7 @@ test.each([
     await sim.wait(10_000);
 
     expect([isMasked(node, unit), isActive(node, unit)]).toEqual([true, false]);
-    expect(await sim.run("pve1", ({ here }) => protectionSteps([here]))).toEqual([]);
+    expect(await sim.run("pve1", ({ here }) => partSteps(protectionPart, [here]))).toEqual([]);
     const found = (await findings(sim)).filter(({ id }) => /^(?:unit|settings|unprotected)/.test(id));
     expect(found.map(({ what }) => what)).toEqual([`pve1 has masked ${unit}`]);
     expect(found[0]?.fix).toContain(directory === EARLY_UNITS ? "boot without" : "systemctl unmask");

@@ -1,8 +1,11 @@
 import { describe, expect, test } from "bun:test";
 import { LAN_FALLBACK_FILE } from "../../../src/host/lan-fallback-file.ts";
+import { applySteps } from "../../../src/host/step.ts";
 import { unitPath } from "../../../src/host/unit.ts";
 import { LAN_FALLBACK_SCRIPT } from "../../../src/membership/steps/lan-fallback.ts";
 import { DROP_IN_PATH } from "../../../src/model/parts/managed.ts";
+import { protectionPart } from "../../../src/model/parts/protection.ts";
+import { partSteps } from "../../../src/model/parts/steps.ts";
 import { startAfterUpdate } from "../../../src/model/parts/timer.ts";
 import { CONFIG_TIMER } from "../../../src/model/records/applied.ts";
 import { FAILOVER_UNIT } from "../../../src/model/records/failovers.ts";
@@ -12,6 +15,7 @@ import { LOCAL_CONF } from "../../../src/pve/corosync/files.ts";
 import { editHosts } from "../../../src/pve/hosts-file.ts";
 import { applySettings } from "../../../src/settings/apply.ts";
 import { PARTS } from "../../../src/settings/parts.ts";
+import { applyInTurn } from "../../sim/programs/settings.ts";
 import { isActive, replaceProgram, startUnit } from "../../sim/programs/systemd.ts";
 import { killAtEachChange, type Simulator, simulate, type Work } from "../../sim/simulator.ts";
 import { before, failing, failover, failPve1, records } from "../guests/failover/on-simulator.ts";
@@ -174,5 +178,28 @@ describe("a service with a replaced executable", () => {
       expect(await apply(sim)).toContain("restarted tailmox-copy.service");
       await sim.boot("pve2");
       await untilSynced(sim);
+    }));
+});
+
+describe("a command that needs the protection", () => {
+  const request: Work<unknown> = async ({ here }, { progress }) =>
+    applySteps(here, await partSteps(protectionPart, [here], [here]), progress);
+
+  test("leaves it to a node with a newer release, whose scripts fit its executable", () =>
+    simulate({ isProtected: false }, async (sim) => {
+      sim.interceptors.push((line) =>
+        /tailmox --version$/.test(line) ? { stdout: "tailmox 99.0.0\n" } : undefined,
+      );
+      await sim.run("pve1", request);
+      expect(sim.logged(/config apply .*--parts=protection/)).toHaveLength(1);
+      expect(isActive(sim.node("pve1"), PROTECT_UNIT)).toBe(true);
+    }));
+
+  test("gets it without quorum, while a run of the timer hangs", () =>
+    simulate({ isProtected: false, onLan: true }, async (sim) => {
+      const node = sim.node("pve1");
+      await sim.partition("pve1");
+      await applyInTurn(node, node.startProcess(), () => sim.run("pve1", request));
+      expect([PROTECT_UNIT, CONFIG_TIMER].filter((unit) => !isActive(node, unit))).toEqual([]);
     }));
 });
