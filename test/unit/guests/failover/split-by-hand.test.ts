@@ -3,6 +3,7 @@ import { dismissSetAside, putBackSetAside } from "../../../../src/guests/failove
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { DATABASE } from "../../../../src/host/pve-database.ts";
 import { recoverCluster } from "../../../../src/membership/recover/recover.ts";
+import { readConflicts } from "../../../../src/model/merge/conflicts.ts";
 import { SET_ASIDE } from "../../../../src/model/records/set-aside.ts";
 import { PERIODS } from "../../../../src/model/splits/periods.ts";
 import { addThinGuest } from "../../../sim/programs/backups.ts";
@@ -278,4 +279,37 @@ test("changes that were dismissed do not come back with the failover of a later 
     await sim.run("pve2", failover({ acceptRisks: ["alone", "alive"] }));
     await meet(sim, "pve2");
     expect([sim.node("pve1").read(USERS) ?? "", homeOf(sim)]).toEqual(["", "pve2"]);
+  }));
+
+test("a failover that needs no forced quorum and leaves all guests to HA also lets tailmox merge the split", () =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve2", "pve3"], ha: true });
+    await sim.wait(4_000);
+    await sim.partition("pve1");
+    await sim.wait(10_000);
+    expect(await sim.run("pve2", failover({ acceptRisks: ["alone", "alive"] }))).toMatchObject({
+      byHa: ["100"],
+      alone: false,
+    });
+    sim.node("pve2").write(USERS, users("new"));
+    await sim.wait(300_000);
+    const [home] = sim.runningOn("100");
+    await meet(sim, "pve1");
+    await sim.wait(240_000);
+    expect([sim.node("pve1").read(USERS), await isAsked(sim)]).toEqual([users("new"), false]);
+    expect([homeOf(sim), ...sim.runningOn("100")]).toEqual([home, home]);
+  }));
+
+test("the plan of recover --put-back names the conflict of a guest that has moved", () =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve3"] });
+    await forcePve3(sim);
+    moveByHand(sim, "100");
+    const path = "nodes/pve3/qemu-server/100.conf";
+    sim
+      .node("pve3")
+      .write(`/etc/pve/${path}`, `usb0: host=1-1\n${sim.node("pve3").read(`/etc/pve/${path}`)}`);
+    await meet(sim, "pve1");
+    expect(await sim.run("pve1", putBack)).toMatchObject({ aside: [{ path }] });
+    expect(await sim.run("pve1", ({ here }) => readConflicts(here))).toMatchObject([{ path }]);
   }));
