@@ -4,7 +4,6 @@
  */
 
 import { reasonOf } from "../../errors.ts";
-import { unix } from "../../host/unix-text.ts";
 import { takeFromHa } from "../../model/activity/pauses.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { saveConflict } from "../../model/merge/conflicts.ts";
@@ -17,7 +16,6 @@ import { knows, storeDecisions } from "../../model/splits/decisions.ts";
 import { recordStaleInstance } from "../../model/splits/stale-instance.ts";
 import { movePveFile, updatePveFile } from "../../pve/files/write.ts";
 import { isMeantToRun } from "../../pve/guests/guest.ts";
-import { type Dispute, type Instance, runs } from "./disputes.ts";
 import { updateRouter } from "./routers.ts";
 
 export async function applyMergePlan(cluster: Cluster, plan: MergePlan) {

@@ -23,6 +23,7 @@ import { readNetwork } from "../../model/records/network.ts";
 import { recordDecisions } from "../../model/splits/decisions.ts";
 import { formatNames } from "../../model/splits/force-quorum.ts";
 import { keepCopy } from "../../model/splits/periods.ts";
+import { tryNoteRecovery } from "../../model/splits/receipts.ts";
 import { hasCorrections } from "../../model/versions/outdated.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import { allVolumesOf, isImage } from "../../pve/guests/config.ts";
@@ -128,7 +129,9 @@ function pauseReplication(
       assertRecorded(here, open, candidates);
       const ids = open.flatMap(({ jobs }) => jobs);
       await pauseJobs(cluster, open);
-      const warnings = await syncAll(remaining);
+      // The decision about each guest that tailmox moves shows the owner's consent too, but HA records none.
+      const notes = allowances && candidates.byHa.length > 0 ? await tryNoteRecovery(here) : [];
+      const warnings = [...notes, ...(await syncAll(remaining))];
       if (allowances) await releaseService(here, nodes);
       const result =
         ids.length === 0

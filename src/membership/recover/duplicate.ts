@@ -14,6 +14,7 @@ import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import { readGatewayMacs } from "../../model/guests/read-needs.ts";
 import { closeConflict } from "../../model/merge/conflicts.ts";
+import { planMerge } from "../../model/merge/plan.ts";
 import { putBack } from "../../model/merge/put-back.ts";
 import { withoutGuests } from "../../model/merge/references.ts";
 import { CONFLICTS_STATE } from "../../model/records/conflicts.ts";

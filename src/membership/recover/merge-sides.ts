@@ -74,7 +74,8 @@ async function readWithoutCopies(side: Side, kept: Side, periods: readonly Perio
   ]);
   const isLeft = ({ path }: { readonly path: string }) => !covered.has(path);
   const { merged, aside, undeleted } = sortChanges(theirs, ours, side.names);
-  const [base, lost] = [new Map<string, string>(), new Map<string, string>()];
+  const base = new Map<string, string>();
+  const lost = new Map<string, string>();
   for (const { path } of merged.filter(isLeft)) {
     const [before, after] = await Promise.all(
       [here, from].map((node) => readPveFile(node, `/etc/pve/${path}`)),

@@ -5,13 +5,14 @@
 
 import type { Host, Reader } from "../../host/host.ts";
 import { type PveFiles, readPveFile } from "../../pve/files/pve-files.ts";
-import { editSections, isOn, parseSections, setting } from "../../pve/files/section-file.ts";
+import { isOn, parseSections, setting } from "../../pve/files/section-file.ts";
 import { updatePveFile, writeFailed } from "../../pve/files/write.ts";
+import { pauseJobs } from "../activity/pauses.ts";
+import { openCluster } from "../cluster.ts";
 import { saveConflict } from "./conflicts.ts";
 import type { FileMerge } from "./file-rules.ts";
 import { type DiscardedChanges, guestOf } from "./paths.ts";
 import type { MergePlan } from "./plan.ts";
-
 
 /** Returns the paths that it has written, and those with a conflict. Throws E_PVE_WRITE, and can then be run again. */
 export async function putBack(

@@ -4,14 +4,14 @@
  * applies `forceQuorum`.
  */
 
-import { reasonOf, UserError } from "../../errors.ts";
+import { UserError } from "../../errors.ts";
 import { timeSpan } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { pingHost } from "../../host/ping.ts";
 import { type Failure, waitFor } from "../../host/run.ts";
 import { presentedHostKey } from "../../host/ssh.ts";
-import type { Step } from "../../host/step.ts";
+import { joinResults, type Step } from "../../host/step.ts";
 import type { Ui } from "../../host/ui.ts";
 import { parseCorosyncConf, qdeviceAddress } from "../../pve/corosync/conf.ts";
 import {
@@ -24,7 +24,7 @@ import { readQuorum } from "../../pve/corosync/runtime.ts";
 import { expectVotes } from "../../pve/pvecm.ts";
 import type { InspectedCluster, InspectedNode } from "../inspection/inspected.ts";
 import type { Partition } from "../inspection/partitions.ts";
-import { noteRecovery } from "./receipts.ts";
+import { tryNoteRecovery } from "./receipts.ts";
 
 /** What is known about a node that corosync does not see. */
 export interface Absence {
@@ -177,11 +177,7 @@ export function forceQuorum(partition: Partition): Step {
         if (isBoundByQdevice && !qdevice) throw qdeviceStillExpected(shell.name);
         throw noQuorum(shell.name, "/etc/pve is still read-only after 60 s");
       });
-      // Without the note, the owner is asked before the sides are merged. That must not keep any guest off now.
-      return noteRecovery(shell).then(
-        () => "/etc/pve is writable",
-        (error: unknown) => ({ warning: `quorum is restored, but ${reasonOf(error)}` }),
-      );
+      return joinResults("/etc/pve is writable", ...(await tryNoteRecovery(shell)));
     },
   };
 }

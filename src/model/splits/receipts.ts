@@ -4,9 +4,11 @@
  */
 
 import { randomUUID } from "node:crypto";
+import { reasonOf } from "../../errors.ts";
 import { bytesOf } from "../../host/bytes.ts";
 import type { Host } from "../../host/host.ts";
 import { parseState } from "../../host/state-file.ts";
+import type { StepResult } from "../../host/step.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { openState } from "../records/access.ts";
 import { PUT_BACK_FILE, PUT_BACK_STATE, type Receipt } from "../records/put-back.ts";
@@ -70,6 +72,14 @@ export async function closePeriod(node: Host, period: Period): Promise<void> {
 export function noteRecovery(node: Host): Promise<void> {
   const receipt = { id: `recover-${randomUUID().slice(0, 13)}`, earlier: [], known: [], changes: {} };
   return addReceipt(node, "note that the changes of this split are to be merged", receipt, []);
+}
+
+/** Returns a failure as a warning. Without the note the owner is asked before a merge, which must not keep a guest off now. */
+export function tryNoteRecovery(node: Host): Promise<StepResult[]> {
+  return noteRecovery(node).then(
+    () => [],
+    (error: unknown) => [{ warning: reasonOf(error) }],
+  );
 }
 
 async function addReceipt(node: Host, what: string, receipt: Receipt, carried: readonly Receipt[]) {
