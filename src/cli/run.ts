@@ -2,13 +2,13 @@ import { UserError } from "../errors.ts";
 import { closedGate, type Gate, openGate } from "../host/gate.ts";
 import { type Host, openHost } from "../host/host.ts";
 import { interrupted, outliveTerminal, type StopPoint, stopBetweenChanges } from "../host/interrupt.ts";
-import { localTransport } from "../host/local.ts";
+import { localTransport, ownHost } from "../host/local.ts";
 import { type Journal, noJournal, openJournal, redact } from "../host/log.ts";
 import { pollUntil } from "../host/run.ts";
 import { lockRun, lockSettings } from "../host/run-lock.ts";
 import { APPLY_UNIT, leaveSession, leftoversOf } from "../host/session.ts";
 import type { Guide, ShownPlan, Ui } from "../host/ui.ts";
-import { openCluster } from "../model/cluster.ts";
+import { type Cluster, openCluster } from "../model/cluster.ts";
 import { untilTestsGiveWay } from "../model/test-failovers.ts";
 import { VERSION } from "../version.ts";
 import type { changeFlags, Given, readOnlyFlags } from "./command.ts";
@@ -256,3 +256,17 @@ function verboseJournal(journal: Journal, screen: Screen): Journal {
     },
   };
 }
+
+/** Opens the cluster with this host under its node name, whereas `context.host` is called "this host". */
+export async function openOwnCluster({
+  gate,
+  journal,
+}: Pick<CommandContext, "gate" | "journal">): Promise<Cluster> {
+  return openCluster(await ownHost(gate, journal));
+}
+
+export function openOwnClusterReadOnly(flags: ReadOnlyFlags): Promise<Cluster> {
+  return openOwnCluster({ gate: closedGate, journal: readOnlyJournal(flags) });
+}
+
+export const DRY_RUN = "Dry run: nothing was changed.";

@@ -66,10 +66,9 @@ interface Joined {
 export async function upHere(context: CommandContext, flags: UpFlags, secrets: Secrets): Promise<Joined> {
   const { host, progress, gate, journal, ask } = context;
   const here = await ownHost(gate, journal);
-  const ui = { progress, gate, journal, ask };
   const options = upOptions(flags, secrets);
   const isOnLan = !flags.staging && flags.join === undefined && (await readLanState(here, here.name));
-  const moved = isOnLan && (await moveOntoTailnet(here, { ...options, flags: formatFlags(flags) }, ui));
+  const moved = isOnLan && (await moveOntoTailnet(here, { ...options, flags: formatFlags(flags) }, context));
   if (moved && !moved.isDone) {
     const { node, facts } = moved.own;
     const about = { node: node.name, pve: node.pve.version, host: facts };
@@ -83,13 +82,13 @@ export async function upHere(context: CommandContext, flags: UpFlags, secrets: S
   const result: UpResult = moved ? { ...end, outcome: "changed", changed: true } : end;
   const cluster = tunableCluster(result);
   const timers =
-    cluster && (await checkTimeouts(ownCluster, { mesh, node: result.node, status: cluster }, ui));
+    cluster && (await checkTimeouts(ownCluster, { mesh, node: result.node, status: cluster }, context));
   const bandwidth =
     cluster && result.outcome === "joined"
-      ? await measureAfterJoin(ownCluster, { node: result.node, status: cluster }, ui)
+      ? await measureAfterJoin(ownCluster, { node: result.node, status: cluster }, context)
       : [];
   if (result.cluster && (result.changed || flags.web) && !flags.dryRun && !flags.staging)
-    await applyAfterJoin(ownCluster, ui);
+    await applyAfterJoin(ownCluster, context);
   const sites = result.cluster && result.changed ? await siteAdvice(here) : [];
   return {
     result: { ...result, ...(timers && { timers: { outcome: timers.outcome, changes: timers.changes } }) },

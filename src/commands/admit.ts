@@ -3,7 +3,7 @@ import { z } from "zod";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { duration } from "../cli/flags.ts";
 import { assertRoot } from "../cli/report-error.ts";
-import { changeHere } from "../cli/run.ts";
+import { changeHere, DRY_RUN } from "../cli/run.ts";
 import { tagFlag } from "../cli/tailnet-flags.ts";
 import { UserError } from "../errors.ts";
 import { type AdmitResult, admit } from "../membership/up/admit.ts";
@@ -56,16 +56,16 @@ Examples:
     // A tagged host can claim any name, but the tunnel proves its address, and a login proves its key.
     if (yes && fingerprint === undefined && !isIPv4(peer ?? "")) throw unproven(peer);
     assertRoot();
-    return changeHere("tailmox admit", flags, async ({ host, screen, journal, ask }) => {
+    return changeHere("tailmox admit", flags, async (context) => {
       const options = { tag, peer, fingerprint, waitMs, yes, dryRun, version: VERSION };
-      const result = await admit(host, options, { progress: screen, ask, journal });
+      const result = await admit(context.host, options, context);
       return { outcome: result.outcome, result, lines: closing(result) };
     });
   },
 });
 
 function closing({ outcome, admitted, cluster }: AdmitResult): string[] {
-  if (outcome === "dry run") return ["", "Dry run: nothing was changed."];
+  if (outcome === "dry run") return ["", DRY_RUN];
   return ["", `${admitted.node} has joined "${cluster.name}".`, "Next: tailmox status"];
 }
 

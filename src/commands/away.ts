@@ -1,6 +1,6 @@
 import { changeFlags, defineCommand, type Given } from "../cli/command.ts";
 import { assertRoot } from "../cli/report-error.ts";
-import { changeHere } from "../cli/run.ts";
+import { changeHere, DRY_RUN } from "../cli/run.ts";
 import { type PlannedAbsenceResult, setPlannedAbsence } from "../membership/planned-absence.ts";
 import { openCluster } from "../model/cluster.ts";
 
@@ -52,7 +52,7 @@ function mark(
 }
 
 function closing({ outcome, cluster, spare }: PlannedAbsenceResult): string[] {
-  if (outcome === "dry run") return ["", "Dry run: nothing was changed."];
+  if (outcome === "dry run") return ["", DRY_RUN];
   const which = spare.length === 0 ? "none" : spare.join(", ");
   return ["", `Nodes marked as away in "${cluster}": ${which}`, "Next: tailmox status"];
 }

@@ -1,21 +1,23 @@
-import type { Given } from "../cli/command.ts";
-import { type CommandGroup, changeFlags, defineCommand, readOnlyFlags } from "../cli/command.ts";
+import { type CommandGroup, changeFlags, defineCommand, type Given, readOnlyFlags } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, printResult } from "../cli/report-error.ts";
-import { changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
+import { changeHere, type Done, DRY_RUN, openOwnCluster, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns, seconds } from "../format.ts";
 import { openGate } from "../host/gate.ts";
-import { ownHost } from "../host/local.ts";
 import type { Ui } from "../host/ui.ts";
 import { LIMITS } from "../links/bandwidth/measure.ts";
-import type { BandwidthFacts, NodeRow } from "../links/bandwidth/nodes.ts";
-import { readBandwidthFacts, readOverview, readUndoFacts } from "../links/bandwidth/nodes.ts";
+import {
+  type BandwidthFacts,
+  type NodeRow,
+  readBandwidthFacts,
+  readOverview,
+  readUndoFacts,
+} from "../links/bandwidth/nodes.ts";
 import { applyShaping, undoShaping } from "../links/bandwidth/plan.ts";
 import { enterRates, measureRates } from "../links/bandwidth/rates.ts";
 import { appliedLines, undoneLines } from "../links/bandwidth/switch.ts";
 import type { Cluster } from "../model/cluster.ts";
-import { openCluster } from "../model/cluster.ts";
 import { formatRate, rateFlag } from "../model/uplinks.ts";
 import { resolveNode } from "../pve/names.ts";
 
@@ -30,7 +32,7 @@ const showCommand = defineCommand({
     assertRoot();
     const journal = readOnlyJournal(flags);
     // The gate is open, because one small file in /etc/pve is written, timed and removed.
-    const result = await readOverview(openCluster(await ownHost(openGate(journal), journal)));
+    const result = await readOverview(await openOwnCluster({ gate: openGate(journal), journal }));
     printResult(flags.json, result, showLines(result));
     return 0;
   },
@@ -156,7 +158,7 @@ function changeBandwidth(
   work: (cluster: Cluster, facts: BandwidthFacts, ui: Ui, node: string | undefined) => Promise<Done>,
 ): Promise<number> {
   return changeHere(`tailmox bandwidth ${command}`, flags, async (context) => {
-    const cluster = openCluster(await ownHost(context.gate, context.journal));
+    const cluster = await openOwnCluster(context);
     const name = node && (await resolveNode(cluster.here, node));
     const facts = await (command === "undo" ? readUndoFacts(cluster) : readBandwidthFacts(cluster, name));
     return work(cluster, facts, context, name);
@@ -165,7 +167,7 @@ function changeBandwidth(
 
 function dryRun(): Done {
   const result = { outcome: "dry run", notes: [] };
-  return { outcome: "dry run", result, lines: ["", "Dry run: nothing was changed."] };
+  return { outcome: "dry run", result, lines: ["", DRY_RUN] };
 }
 
 function showLines({ members, writeMs }: { members: readonly NodeRow[]; writeMs: number | null }): string[] {

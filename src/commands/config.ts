@@ -2,16 +2,14 @@ import { z } from "zod";
 import { type CommandGroup, changeFlags, defineCommand, type Given, readOnlyFlags } from "../cli/command.ts";
 import { readSecretFile } from "../cli/flags.ts";
 import { assertRoot, printResult } from "../cli/report-error.ts";
-import { changeHere, readOnlyJournal } from "../cli/run.ts";
+import { changeHere, DRY_RUN, openOwnCluster, openOwnClusterReadOnly } from "../cli/run.ts";
 import { closest } from "../cli/spelling.ts";
 import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import { closedGate, openGate } from "../host/gate.ts";
 import { outliveTerminal } from "../host/interrupt.ts";
-import { ownHost } from "../host/local.ts";
 import { keepSecret, noJournal, openJournal, withoutSecretPart } from "../host/log.ts";
 import { lockSettings } from "../host/run-lock.ts";
-import { openCluster } from "../model/cluster.ts";
 import { shortfallsOf } from "../model/parts/steps.ts";
 import { onOrOff, SITE } from "../model/settings/keys.ts";
 import { forNode } from "../model/settings/settings.ts";
@@ -19,8 +17,6 @@ import { type ApplyOptions, applySettings } from "../settings/apply.ts";
 import { applyNow, changeSetting, parseValue } from "../settings/change.ts";
 import { listSettings, readKnownSettings, settingLines } from "../settings/list.ts";
 import { SWITCHES } from "../settings/switches.ts";
-
-const DRY_RUN = "Dry run: nothing was changed.";
 
 const listCommand = defineCommand({
   name: "list",
@@ -33,7 +29,7 @@ Examples:
   tailmox config --json`,
   async run(flags) {
     assertRoot();
-    const settings = await listSettings(openCluster(await ownHost(closedGate, readOnlyJournal(flags))));
+    const settings = await listSettings(await openOwnClusterReadOnly(flags));
     printResult(flags.json, { settings }, settingLines(settings));
     return 0;
   },
@@ -67,7 +63,7 @@ Examples:
 function change(flags: Given<typeof changeFlags>, typed: string, given: string | undefined): Promise<number> {
   assertRoot();
   return changeHere(`tailmox config ${given === undefined ? "unset" : "set"}`, flags, async (context) => {
-    const cluster = openCluster(await ownHost(context.gate, context.journal));
+    const cluster = await openOwnCluster(context);
     // `site.SITE` renames a whole site.
     const sites = given === undefined ? [] : (await cluster.sites()).all;
     const known = [
@@ -139,7 +135,7 @@ Examples:
     if (flags.compare || flags.caller !== undefined)
       return applyHere({ ...flags, compare: flags.compare || flags.dryRun });
     return changeHere("tailmox config apply", flags, async (context) => {
-      const cluster = openCluster(await ownHost(context.gate, context.journal));
+      const cluster = await openOwnCluster(context);
       const { outcome, reports } = await applyNow(cluster, flags, context);
       const nodes = [...reports].map(([name, report]) => ({ name, ...report }));
       const shortfalls = nodes.flatMap((node) => shortfallsOf(node.name, node));
@@ -168,7 +164,8 @@ async function applyHere(options: ApplyOptions & { readonly logFile: string }) {
     await lockSettings();
   }
   const gate = options.compare ? closedGate : openGate(openJournal(options.logFile));
-  console.log(JSON.stringify(await applySettings(openCluster(await ownHost(gate, noJournal)), options)));
+  const cluster = await openOwnCluster({ gate, journal: noJournal });
+  console.log(JSON.stringify(await applySettings(cluster, options)));
   return 0;
 }
 

@@ -8,7 +8,7 @@ import { alignColumns, counted, wrap } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import type { Reader } from "../host/host.ts";
 import { agreed } from "../host/ui.ts";
-import { parseCorosyncConf } from "../pve/corosync/conf.ts";
+import { readNodeList } from "../pve/corosync/files.ts";
 import { chooseDevices, duplicates, staleDevices, taggedDevices } from "../tailnet/api/devices.ts";
 import type { Device } from "../tailnet/api/server.ts";
 
@@ -122,8 +122,7 @@ function closing(count: number, dryRun: boolean): string {
  * Returns the addresses of this host's cluster, if it has one. The local corosync.conf is readable even without pmxcfs.
  */
 async function readNodeAddresses(reader: Reader): Promise<string[]> {
-  const conf = parseCorosyncConf((await reader.text("/etc/corosync/corosync.conf")) ?? "");
-  return (conf?.nodes ?? []).flatMap(({ links }) => [...links.values()]);
+  return (await readNodeList(reader)).flatMap(({ links }) => [...links.values()]);
 }
 
 /** Formats a summary, a table of the devices, and the warnings. */

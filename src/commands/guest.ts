@@ -1,11 +1,8 @@
 import { type CommandGroup, changeFlags, defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { assertRoot, printResult } from "../cli/report-error.ts";
-import { changeHere, readOnlyJournal } from "../cli/run.ts";
+import { changeHere, DRY_RUN, openOwnCluster, openOwnClusterReadOnly } from "../cli/run.ts";
 import { guestLines, listGuests } from "../guests/no-quorum/list.ts";
 import { type PowerAction, powerGuests } from "../guests/no-quorum/power.ts";
-import { closedGate } from "../host/gate.ts";
-import { ownHost } from "../host/local.ts";
-import { openCluster } from "../model/cluster.ts";
 
 const listCommand = defineCommand({
   name: "list",
@@ -18,7 +15,7 @@ Examples:
   tailmox guest --json`,
   async run(flags) {
     assertRoot();
-    const list = await listGuests(openCluster(await ownHost(closedGate, readOnlyJournal(flags))));
+    const list = await listGuests(await openOwnClusterReadOnly(flags));
     printResult(flags.json, list, guestLines(list));
     return 0;
   },
@@ -38,11 +35,11 @@ Examples:
     run(flags, guests) {
       assertRoot();
       return changeHere(`tailmox guest ${action}`, flags, async (context) => {
-        const cluster = openCluster(await ownHost(context.gate, context.journal));
+        const cluster = await openOwnCluster(context);
         const result = await powerGuests(cluster, { ...flags, action, guests }, context);
         const closing = {
           changed: "Next: tailmox guest",
-          "dry run": "Dry run: nothing was changed.",
+          "dry run": DRY_RUN,
           "nothing to do": `Nothing to do: already ${action === "start" ? "running" : "stopped"}.`,
         };
         return { outcome: result.outcome, result, lines: ["", closing[result.outcome]] };

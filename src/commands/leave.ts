@@ -1,7 +1,7 @@
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { assertRoot } from "../cli/report-error.ts";
-import { changeHere } from "../cli/run.ts";
+import { changeHere, DRY_RUN } from "../cli/run.ts";
 import { type LeaveResult, leaveCluster } from "../membership/leave/leave.ts";
 import { openCluster } from "../model/cluster.ts";
 
@@ -36,16 +36,16 @@ Examples:
       on a node that was removed while it was off, and is now running again`,
   async run(flags) {
     assertRoot();
-    return changeHere("tailmox leave", flags, async ({ host, screen, journal, ask }) => {
+    return changeHere("tailmox leave", flags, async (context) => {
       const options = { ...flags, acceptRisks: flags.acceptRisk };
-      const result = await leaveCluster(openCluster(host), options, { progress: screen, ask, journal });
+      const result = await leaveCluster(openCluster(context.host), options, context);
       return { outcome: result.outcome, result, lines: closing(result) };
     });
   },
 });
 
 function closing({ outcome, node, cluster, copies }: LeaveResult): string[] {
-  if (outcome === "dry run") return ["", "Dry run: nothing was changed."];
+  if (outcome === "dry run") return ["", DRY_RUN];
   return [
     "",
     `${node} has left "${cluster}" and is now standalone.`,

@@ -3,15 +3,13 @@ import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { bridgePairs, riskFlag } from "../cli/flags.ts";
 import { assertRoot } from "../cli/report-error.ts";
-import { type CommandContext, changeHere, type Done } from "../cli/run.ts";
+import { type CommandContext, changeHere, type Done, DRY_RUN, openOwnCluster } from "../cli/run.ts";
 import { afterChanges, UserError } from "../errors.ts";
 import { formatGuests } from "../format.ts";
 import { planMigrations } from "../guests/migrate/migrate.ts";
 import { findMigrations, type MigrationRequest } from "../guests/migrate/plan.ts";
-import { ownHost } from "../host/local.ts";
 import { applySteps } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
-import { openCluster } from "../model/cluster.ts";
 import { cardReport } from "../model/guests/reach.ts";
 import { rateFlag } from "../model/uplinks.ts";
 import { resolveGuests, resolveNode } from "../pve/names.ts";
@@ -86,10 +84,11 @@ Examples:
 
 async function migrate(
   request: MigrationRequest & { yes: boolean; dryRun: boolean },
-  { gate, journal, screen, ask }: CommandContext,
+  context: CommandContext,
 ): Promise<Done> {
   const { target } = request;
-  const cluster = openCluster(await ownHost(gate, journal));
+  const { gate, screen } = context;
+  const cluster = await openOwnCluster(context);
   const phase = screen.phase("Guests", "checking both nodes");
   const { migrations, left } = await findMigrations(cluster, request);
   phase[left.length > 0 ? "warn" : "ok"](`${migrations.length} to migrate`);
@@ -115,11 +114,8 @@ async function migrate(
     result: { outcome, target, guests, left: staying, unrouted: plan.unrouted },
     lines: ["", line],
   });
-  if (
-    migrations.length > 0 &&
-    !(await agreed({ ...plan, command: typedCommand() }, request, { progress: screen, journal, ask }))
-  )
-    return done("dry run", "Dry run: nothing was changed.");
+  if (migrations.length > 0 && !(await agreed({ ...plan, command: typedCommand() }, request, context)))
+    return done("dry run", DRY_RUN);
   await applySteps(cluster.here, plan.steps, screen).catch((error: unknown) => {
     throw gate.passed === 0 ? error : afterChanges(error, "E_GUEST_FAILED");
   });

@@ -2,7 +2,7 @@ import { z } from "zod";
 import { type CommandGroup, changeFlags, defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { duration, readSecretFile } from "../cli/flags.ts";
 import { assertRoot, printResult } from "../cli/report-error.ts";
-import { changeHere, openReadOnlyHost } from "../cli/run.ts";
+import { changeHere, DRY_RUN, openReadOnlyHost } from "../cli/run.ts";
 import type { Screen } from "../cli/screen.ts";
 import { UserError } from "../errors.ts";
 import { counted, utcTime, wrap } from "../format.ts";
@@ -81,7 +81,7 @@ Examples:
           losses: [...losses, ...warnings],
         };
         if (!(await agreed(plan, flags, { progress: screen, journal, ask })))
-          return { outcome: "dry run", result: { page }, lines: ["", "Dry run: nothing was changed."] };
+          return { outcome: "dry run", result: { page }, lines: ["", DRY_RUN] };
         if (heartbeat) await assertHeartbeatWorks(heartbeat, screen);
         await provideProgram(host);
         await applySteps(host, steps, screen);
@@ -183,7 +183,7 @@ Examples:
         };
       const plan = { command: "monitor off", title: "Plan", steps, losses: warnings };
       if (!(await agreed(plan, flags, { progress: screen, journal, ask }))) {
-        return { outcome: "dry run", result: {}, lines: ["", "Dry run: nothing was changed."] };
+        return { outcome: "dry run", result: {}, lines: ["", DRY_RUN] };
       }
       await applySteps(host, steps, screen);
       return { outcome: "off", result: { warnings }, lines };

@@ -3,7 +3,7 @@ import { z } from "zod";
 import { typedCommand } from "../cli/argv.ts";
 import { type CommandGroup, changeFlags, defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { assertRoot, printResult } from "../cli/report-error.ts";
-import { type CommandContext, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
+import { changeHere, type Done, DRY_RUN, openOwnCluster, openOwnClusterReadOnly } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { disableNetwork } from "../guests/network/disable.ts";
 import { enableNetwork } from "../guests/network/enable.ts";
@@ -12,12 +12,7 @@ import { listNetwork } from "../guests/network/list.ts";
 import { networkLines } from "../guests/network/list-lines.ts";
 import { setAddress, setHome } from "../guests/network/set.ts";
 import { disabledLines, enabledLines } from "../guests/network/switch.ts";
-import { closedGate } from "../host/gate.ts";
-import { ownHost } from "../host/local.ts";
-import { type Cluster, openCluster } from "../model/cluster.ts";
 import { resolveGuest, resolveNode } from "../pve/names.ts";
-
-const DRY_RUN = "Dry run: nothing was changed.";
 
 const listCommand = defineCommand({
   name: "list",
@@ -31,7 +26,7 @@ Examples:
   tailmox network --json`,
   async run(flags) {
     assertRoot();
-    const list = await listNetwork(openCluster(await ownHost(closedGate, readOnlyJournal(flags))));
+    const list = await listNetwork(await openOwnClusterReadOnly(flags));
     printResult(flags.json, list, networkLines(list));
     return 0;
   },
@@ -65,7 +60,8 @@ Examples:
       const lans = await Promise.all(
         given.map(async (lan) => ({ ...lan, node: await resolveNode(context.host, lan.node) })),
       );
-      return done(await enableNetwork(await clusterOf(context), { ...flags, lans }, context), enabledLines);
+      const cluster = await openOwnCluster(context);
+      return done(await enableNetwork(cluster, { ...flags, lans }, context), enabledLines);
     });
   },
 });
@@ -115,7 +111,7 @@ Examples:
     if (!home && bridge !== undefined) throw usage("--bridge needs --home");
     assertRoot();
     return changeHere("tailmox network set", flags, async (context) => {
-      const cluster = await clusterOf(context);
+      const cluster = await openOwnCluster(context);
       const options = { ...flags, guest: await resolveGuest(cluster.here, guest), command: typedCommand() };
       const result = await (home
         ? setHome(cluster, options, context)
@@ -139,7 +135,7 @@ Examples:
   async run(flags) {
     assertRoot();
     return changeHere("tailmox network disable", flags, async (context) =>
-      done(await disableNetwork(await clusterOf(context), flags, context), disabledLines),
+      done(await disableNetwork(await openOwnCluster(context), flags, context), disabledLines),
     );
   },
 });
@@ -159,10 +155,6 @@ Examples:
   tailmox tailnet policy apply --credentials token
   tailmox network`,
 };
-
-async function clusterOf({ gate, journal }: CommandContext): Promise<Cluster> {
-  return openCluster(await ownHost(gate, journal));
-}
 
 function done<T extends { readonly outcome: string }>(result: T, linesOf: (result: T) => string[]): Done {
   return { outcome: result.outcome, result, lines: ["", ...linesOf(result)] };

@@ -3,10 +3,10 @@ import { z } from "zod";
 import { type CommandGroup, changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { assertRoot } from "../cli/report-error.ts";
-import { changeHere, type Done } from "../cli/run.ts";
+import { changeHere, type Done, DRY_RUN } from "../cli/run.ts";
 import { counted, wrap } from "../format.ts";
 import { addQdevice, type QdeviceResult, removeQdeviceHere } from "../membership/qdevice/qdevice.ts";
-import { logInOverSsh, parseTargets } from "../membership/remote/ssh.ts";
+import { logInOverSsh, parseTarget } from "../membership/remote/ssh.ts";
 import { openCluster } from "../model/cluster.ts";
 
 const addCommand = defineCommand({
@@ -35,14 +35,11 @@ Examples:
   tailmox qdevice add admin@vps.example.com --address 203.0.113.7`,
   async run(flags, [host = ""]) {
     assertRoot();
-    const [target] = parseTargets([host]);
+    const target = parseTarget(host);
     return changeHere("tailmox qdevice add", flags, async (context) => {
-      const there = target && (await logInOverSsh(context.host, target, context));
-      if (!there) throw new Error("a host was named, and none was parsed");
+      const there = await logInOverSsh(context.host, target, context);
       const options = { ...flags, acceptRisks: flags.acceptRisk };
-      return closing(
-        await addQdevice(openCluster(context.host), there, options, { ...context, progress: context.screen }),
-      );
+      return closing(await addQdevice(openCluster(context.host), there, options, context));
     });
   },
 });
@@ -62,9 +59,7 @@ Examples:
   async run(flags) {
     assertRoot();
     return changeHere("tailmox qdevice remove", flags, async (context) =>
-      closing(
-        await removeQdeviceHere(openCluster(context.host), flags, { ...context, progress: context.screen }),
-      ),
+      closing(await removeQdeviceHere(openCluster(context.host), flags, context)),
     );
   },
 });
@@ -91,7 +86,7 @@ function closing(result: QdeviceResult): Done {
   const { quorum, expected } = votes.after;
   const votesLine = `"${cluster}" now has ${counted(expected, "vote")} and needs ${quorum} for quorum.`;
   const lines = {
-    "dry run": ["Dry run: nothing was changed."],
+    "dry run": [DRY_RUN],
     "nothing to do":
       address === null
         ? [`"${cluster}" has no QDevice.`]

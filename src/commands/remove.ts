@@ -1,7 +1,7 @@
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { assertRoot } from "../cli/report-error.ts";
-import { changeHere } from "../cli/run.ts";
+import { changeHere, DRY_RUN } from "../cli/run.ts";
 import { apiFlags, planeIfGiven } from "../cli/tailnet-flags.ts";
 import { type RemoveResult, removeFromCluster } from "../membership/remove/remove.ts";
 import { openCluster } from "../model/cluster.ts";
@@ -50,17 +50,16 @@ Examples:
   async run(flags, [node = ""]) {
     assertRoot();
     return changeHere("tailmox remove", flags, async (context) => {
-      const { host, screen, journal, ask } = context;
-      const plane = await planeIfGiven(flags, (message) => screen.say(message), journal);
+      const plane = await planeIfGiven(flags, context.screen.say, context.journal);
       const options = { ...flags, node, acceptRisks: flags.acceptRisk, plane };
-      const result = await removeFromCluster(openCluster(host), options, { progress: screen, ask, journal });
+      const result = await removeFromCluster(openCluster(context.host), options, context);
       return { outcome: result.outcome, result, lines: closing(result) };
     });
   },
 });
 
 function closing({ outcome, node, cluster, copies, device }: RemoveResult): string[] {
-  if (outcome === "dry run") return ["", "Dry run: nothing was changed."];
+  if (outcome === "dry run") return ["", DRY_RUN];
   const tailnet =
     device !== null
       ? []

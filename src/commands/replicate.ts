@@ -4,7 +4,14 @@ import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, printResult } from "../cli/report-error.ts";
-import { type CommandContext, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
+import {
+  type CommandContext,
+  changeHere,
+  type Done,
+  DRY_RUN,
+  openOwnCluster,
+  openOwnClusterReadOnly,
+} from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { formatGuests, wrap } from "../format.ts";
 import { readReplicaList } from "../guests/replication/list.ts";
@@ -17,10 +24,7 @@ import {
   replicateGuests,
 } from "../guests/replication/replicate.ts";
 import { clock } from "../host/clock.ts";
-import { closedGate } from "../host/gate.ts";
-import { ownHost } from "../host/local.ts";
 import { quote } from "../host/ssh.ts";
-import { openCluster } from "../model/cluster.ts";
 import { timeWindow } from "../model/records/initial-syncs.ts";
 import { rateFlag } from "../model/uplinks.ts";
 import { resolveGuests, resolveNode } from "../pve/names.ts";
@@ -138,8 +142,8 @@ function usage(what: string): UserError {
 }
 
 async function list(flags: ReplicateFlags): Promise<void> {
-  const here = await ownHost(closedGate, readOnlyJournal({ ...flags, logFile: undefined }));
-  const { guests, sites } = await readReplicaList(openCluster(here));
+  const cluster = await openOwnClusterReadOnly({ ...flags, logFile: undefined });
+  const { guests, sites } = await readReplicaList(cluster);
   printResult(flags.json, { guests, sites }, listLines(guests, clock.now(), sites));
 }
 
@@ -148,7 +152,7 @@ async function change(
   args: readonly string[],
   context: CommandContext,
 ): Promise<Done> {
-  const cluster = openCluster(await ownHost(context.gate, context.journal));
+  const cluster = await openOwnCluster(context);
   const { fromDisk: seedFrom, byDisk: seedTo } = flags;
   const target = await resolveNode(cluster.here, args.at(-1) ?? "");
   const guests = flags.all ? "all" : await resolveGuests(cluster.here, args.slice(0, -1));
@@ -181,7 +185,7 @@ function closingLines({ outcome, warnings, unprotected }: Applied, target: strin
         unprotected?.length ? "There is nothing more to replicate." : "Nothing to do.",
       ];
     case "dry run":
-      return ["Dry run: nothing was changed."];
+      return [DRY_RUN];
     case "queued":
       return [
         "The initial sync continues in the background, so you can log out.",

@@ -1,7 +1,7 @@
 import { type CommandGroup, changeFlags, defineCommand, type Flags, readOnlyFlags } from "../cli/command.ts";
 import { duration } from "../cli/flags.ts";
 import { printResult } from "../cli/report-error.ts";
-import { type Done, readOnlyJournal } from "../cli/run.ts";
+import { type Done, DRY_RUN, readOnlyJournal } from "../cli/run.ts";
 import {
   apiFlags,
   changeTailnet,
@@ -67,8 +67,6 @@ const defineServiceCommand = defineCommand({
       return done("defined", `${name} is defined.`);
     }),
 });
-
-const DRY_RUN = "Dry run: nothing was changed.";
 
 const statusCommand = defineCommand({
   name: "status",

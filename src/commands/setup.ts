@@ -2,20 +2,18 @@ import { z } from "zod";
 import { defineCommand, type Flags, type Given, readFlags } from "../cli/command.ts";
 import { duration, readAuthKey, readSecretFile, riskFlag } from "../cli/flags.ts";
 import { assertRoot, errorLines } from "../cli/report-error.ts";
-import { type CommandContext, changeHere, type Done } from "../cli/run.ts";
+import { type CommandContext, changeHere, type Done, DRY_RUN, openOwnCluster } from "../cli/run.ts";
 import { apiFlags, hasCredentials } from "../cli/tailnet-flags.ts";
 import { UP_RISKS, upFlags } from "../cli/up-flags.ts";
 import { readPasswords, upHere } from "../cli/up-here.ts";
 import { UserError } from "../errors.ts";
 import { counted, wrap } from "../format.ts";
 import { parseWebhooks } from "../health/index.ts";
-import { ownHost } from "../host/local.ts";
 import { quote } from "../host/ssh.ts";
 import type { Passwords } from "../links/index.ts";
-import { logInOverSsh, parseTargets } from "../membership/index.ts";
+import { logInOverSsh, parseTarget } from "../membership/index.ts";
 import { assertSiteHosts } from "../membership/up/site.ts";
 import { RISKS } from "../membership/up/types.ts";
-import { openCluster } from "../model/cluster.ts";
 import { readLocalNode } from "../pve/node.ts";
 import type { ClusterStatus } from "../pve/types.ts";
 import {
@@ -100,7 +98,7 @@ Examples:
       --qdevice root@vps.example.com --webhook-file webhook --skip guest-network`,
   async run(flags) {
     assertSiteHosts(flags.site, []);
-    if (flags.qdevice !== undefined) parseTargets([flags.qdevice]);
+    if (flags.qdevice !== undefined) parseTarget(flags.qdevice);
     assertRoot();
     const authKey = await readAuthKey(flags);
     const passwords = await readPasswords(flags);
@@ -125,10 +123,10 @@ interface Secrets {
 async function setUp(flags: SetupFlags, secrets: Secrets, given: CommandContext): Promise<Done> {
   const guide = flags.yes || flags.dryRun ? undefined : given.guide;
   const context = { ...given, guide, ask: given.guide };
-  const { host, screen, gate, journal } = context;
+  const { host, screen } = context;
   // This refuses a machine that is no Proxmox host before the tailnet is changed.
   const { name: node } = await readLocalNode(host);
-  const cluster = openCluster(await ownHost(gate, journal));
+  const cluster = await openOwnCluster(context);
   const [own, before] = await Promise.all([readTailnet(host), cluster.membership()]);
   const login =
     own.kind === "answers" && !["NeedsLogin", "NoState"].includes(own.status.state) ? own : undefined;
@@ -170,11 +168,7 @@ async function setUp(flags: SetupFlags, secrets: Secrets, given: CommandContext)
       screen.fail();
       screen.say(errorLines(error).slice(0, -1).join("\n"));
     },
-    async reach(destination) {
-      const [target] = parseTargets([destination]);
-      if (!target) throw new Error("a host was named, and none was parsed");
-      return logInOverSsh(host, target, context);
-    },
+    reach: (destination) => logInOverSsh(host, parseTarget(destination), context),
   };
   const joined = await upHere(context, forUp, { authKey, passwords: secrets.passwords }).catch(
     async (error: unknown) => {
@@ -202,8 +196,6 @@ async function setUp(flags: SetupFlags, secrets: Secrets, given: CommandContext)
   if (status.members.length === 1) return firstNode(about, nextCommand(node, flags, tailnet), lines);
   return closing(status, about, await completeCluster(setup), lines, flags.dryRun);
 }
-
-const DRY_RUN = "Dry run: nothing was changed.";
 
 const TAILNET_PURPOSE =
   "The hosts reach each other through your tailnet. Its policy needs a tag and rules for them, once for the cluster.";

@@ -4,23 +4,20 @@ import { z } from "zod";
 import { type CommandGroup, changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
 import { clusterName, duration, loginFlags, readAuthKey, riskFlag } from "../cli/flags.ts";
 import { assertRoot, envelope } from "../cli/report-error.ts";
-import type { Done } from "../cli/run.ts";
-import { type CommandContext, changeHere } from "../cli/run.ts";
+import { type CommandContext, changeHere, type Done, DRY_RUN } from "../cli/run.ts";
 import { apiFlags, planeIfGiven, tagName } from "../cli/tailnet-flags.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns, counted } from "../format.ts";
 import type { Reader } from "../host/host.ts";
 import { localTransport } from "../host/local.ts";
-import type { Program } from "../host/program.ts";
-import { programAt } from "../host/program.ts";
+import { type Program, programAt } from "../host/program.ts";
 import { ownProgram } from "../host/run.ts";
 import { resolveGuest } from "../pve/names.ts";
 import { type CreateResult, createTestbed } from "../testbed/create.ts";
 import { type DestroyResult, destroyTestbed } from "../testbed/destroy.ts";
 import { assertSnapshotName } from "../testbed/plan.ts";
 import { type SwitchResult, switchTestbed } from "../testbed/power.ts";
-import type { TrialReport } from "../testbed/report.ts";
-import { reportMarkdown } from "../testbed/report.ts";
+import { reportMarkdown, type TrialReport } from "../testbed/report.ts";
 import { type RevertResult, revertTestbed } from "../testbed/revert.ts";
 import { tryTestbed } from "../testbed/try.ts";
 import { openTestbedHost, READY_SNAPSHOT, type TestbedHost } from "../testbed/vms.ts";
@@ -145,7 +142,7 @@ function assertSource({ template, image }: { readonly template: unknown; readonl
 }
 
 function closing({ outcome, nodes, snapshot }: CreateResult): string[] {
-  if (outcome === "dry run") return ["", "Dry run: nothing was changed."];
+  if (outcome === "dry run") return ["", DRY_RUN];
   const rows = nodes.map(({ name, vmid, address }) => [`  ${name}`, `VM ${vmid}`, address ?? ""]);
   return [
     "",
@@ -198,7 +195,7 @@ Examples:
 });
 
 function revertLines({ outcome, vms, removedDevices }: RevertResult, asked: boolean): string[] {
-  if (outcome === "dry run") return ["", "Dry run: nothing was changed."];
+  if (outcome === "dry run") return ["", DRY_RUN];
   const devices = asked
     ? `Removed from the tailnet: ${removedDevices.join(", ") || "nothing"}.`
     : "Without --credentials, the VMs' old devices may remain in the tailnet.";
@@ -230,7 +227,7 @@ const destroyCommand = defineCommand({
 });
 
 function destroyLines({ outcome, vms, removedDevices }: DestroyResult): string[] {
-  if (outcome === "dry run") return ["", "Dry run: nothing was changed."];
+  if (outcome === "dry run") return ["", DRY_RUN];
   const devices =
     removedDevices.length === 0 ? [] : [`Removed from the tailnet: ${removedDevices.join(", ")}.`];
   return [
@@ -240,46 +237,29 @@ function destroyLines({ outcome, vms, removedDevices }: DestroyResult): string[]
   ];
 }
 
-const startCommand = defineCommand({
-  name: "start",
-  summary: "Start test VMs, and wait until they respond.",
-  args: "[NODE...]",
-  flags: testbedFlags,
-  help: `Examples:
+function powerCommand(name: "start" | "stop", summary: string) {
+  const to = name === "start" ? "running" : "stopped";
+  return defineCommand({
+    name,
+    summary,
+    args: "[NODE...]",
+    flags: testbedFlags,
+    help: `Examples:
   tailmox testbed start
   tailmox testbed stop tailmox-test3 --yes`,
-  run: (flags, wanted) => runSwitch("running", wanted, flags),
-});
-
-const stopCommand = defineCommand({
-  name: "stop",
-  summary: "Shut down test VMs, and power off those that still run after 90 s.",
-  args: "[NODE...]",
-  flags: testbedFlags,
-  help: `Examples:
-  tailmox testbed start
-  tailmox testbed stop tailmox-test3 --yes`,
-  run: (flags, wanted) => runSwitch("stopped", wanted, flags),
-});
-
-async function runSwitch(
-  to: "running" | "stopped",
-  wanted: readonly string[],
-  flags: Given<typeof testbedFlags>,
-): Promise<number> {
-  assertRoot();
-  return changeTestbed(to === "running" ? "start" : "stop", flags, async (hypervisor, context) => {
-    const result = await switchTestbed(
-      hypervisor,
-      { ...flags, to, wanted, bootMs: flags.bootTimeout },
-      context,
-    );
-    return { outcome: result.outcome, result, lines: switchLines(result, to) };
+    async run(flags, wanted) {
+      assertRoot();
+      return changeTestbed(name, flags, async (hypervisor, context) => {
+        const options = { ...flags, to, wanted, bootMs: flags.bootTimeout } as const;
+        const result = await switchTestbed(hypervisor, options, context);
+        return { outcome: result.outcome, result, lines: switchLines(result, to) };
+      });
+    },
   });
 }
 
 function switchLines({ outcome, vms }: SwitchResult, to: "running" | "stopped"): string[] {
-  if (outcome === "dry run") return ["", "Dry run: nothing was changed."];
+  if (outcome === "dry run") return ["", DRY_RUN];
   if (outcome === "nothing to do") return ["", `Nothing to do: the VMs are already ${to}.`];
   return ["", `${to === "running" ? "Started" : "Shut down"} ${counted(vms.length, "VM")}.`];
 }
@@ -336,7 +316,7 @@ Examples:
         version: VERSION,
       };
       const { report, failure } = await tryTestbed(hypervisor, options, context);
-      if (!report) return { outcome: "dry run", result: null, lines: ["", "Dry run: nothing was changed."] };
+      if (!report) return { outcome: "dry run", result: null, lines: ["", DRY_RUN] };
       const text = reportMarkdown(report);
       if (flags.report !== undefined) await writeReport(flags.report, report, text);
       if (failure === undefined) return { outcome: "succeeded", result: report, lines: ["", text, ...NEXT] };
@@ -386,8 +366,8 @@ export const testbedCommands: CommandGroup = {
     createCommand,
     revertCommand,
     ...testbedUseCommands,
-    startCommand,
-    stopCommand,
+    powerCommand("start", "Start test VMs, and wait until they respond."),
+    powerCommand("stop", "Shut down test VMs, and power off those that still run after 90 s."),
     tryCommand,
     destroyCommand,
   ],

@@ -3,17 +3,15 @@ import { changeFlags, defineCommand, type Flags, type Given, readFlags } from ".
 import { duration, riskFlag } from "../cli/flags.ts";
 import { collectIgnored, matrixFlags, readMesh } from "../cli/matrix-input.ts";
 import { printResult } from "../cli/report-error.ts";
-import { changeHere, openReadOnlyHost } from "../cli/run.ts";
+import { changeHere, DRY_RUN, openOwnCluster, openReadOnlyHost } from "../cli/run.ts";
 import { makeScreen } from "../cli/screen.ts";
 import { UserError } from "../errors.ts";
-import { ownHost } from "../host/local.ts";
 import { FORECAST_DEFAULTS } from "../links/forecast/forecast.ts";
 import { ringOrder } from "../links/forecast/ring.ts";
 import { chooseSettings, hasFastDataUp } from "../links/forecast/settings.ts";
 import { OUTAGE_LIMIT_MS, OUTAGE_LIMIT_WITHOUT_HA_MS } from "../links/forecast/timers.ts";
 import { applyTune, contradiction, planTune, readNodeRoster } from "../links/tune/plan.ts";
 import { fittingSettings, previewTune, tuneLines, tuneResult } from "../links/tune/preview.ts";
-import { openCluster } from "../model/cluster.ts";
 
 const tuneFlags = {
   ...matrixFlags,
@@ -133,7 +131,7 @@ function onlyDry(): UserError {
 async function tuneCluster(flags: TuneFlags): Promise<number> {
   const roster = await readNodeRoster(openReadOnlyHost({ json: false, verbose: false, logFile: undefined }));
   return changeHere("tailmox tune", flags, async (context) => {
-    const cluster = openCluster(await ownHost(context.gate, context.journal));
+    const cluster = await openOwnCluster(context);
     const plan = await planTune(cluster, roster, flags, makeScreen(process.stderr));
     for (const line of ["", ...tuneLines(plan.preview, "current")]) context.screen.say(line);
     const outcome = await applyTune(cluster, plan, flags, context);
@@ -144,7 +142,7 @@ async function tuneCluster(flags: TuneFlags): Promise<number> {
 
 const CLOSING = {
   "nothing to do": "Nothing to do.  Next: tailmox forecast",
-  "dry run": "Dry run: nothing was changed.",
+  "dry run": DRY_RUN,
   tuned: "All nodes have the new settings. To undo: tailmox tune --undo",
   undone: "All nodes have their previous settings again.  Next: tailmox forecast",
 };

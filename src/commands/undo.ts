@@ -1,7 +1,7 @@
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { assertRoot } from "../cli/report-error.ts";
-import { changeHere } from "../cli/run.ts";
+import { changeHere, DRY_RUN } from "../cli/run.ts";
 import { RISKS } from "../membership/up/types.ts";
 import { type UndoResult, undo } from "../membership/up/undo.ts";
 
@@ -31,16 +31,16 @@ Examples:
   tailmox undo --tailscale`,
   async run(flags) {
     assertRoot();
-    return changeHere("tailmox undo", flags, async ({ host, screen, journal, ask }) => {
+    return changeHere("tailmox undo", flags, async (context) => {
       const options = { ...flags, acceptRisks: flags.acceptRisk };
-      const result = await undo(host, options, { progress: screen, ask, journal });
+      const result = await undo(context.host, options, context);
       return { outcome: result.outcome, result, lines: closing(result, flags.tailscale) };
     });
   },
 });
 
 function closing({ node, outcome, uninstall }: UndoResult, tailscale: boolean): string[] {
-  if (outcome === "dry run") return ["", "Dry run: nothing was changed."];
+  if (outcome === "dry run") return ["", DRY_RUN];
   const summary =
     outcome === "undone"
       ? `tailmox's changes to ${node} have been reverted.`

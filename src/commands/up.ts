@@ -1,7 +1,7 @@
 import { defineCommand, type Given, type OtherWords } from "../cli/command.ts";
 import { readAuthKey } from "../cli/flags.ts";
 import { assertRoot } from "../cli/report-error.ts";
-import { changeHere, type Done, openReadOnlyHost } from "../cli/run.ts";
+import { changeHere, type Done, DRY_RUN, openReadOnlyHost } from "../cli/run.ts";
 import { formatFlags, upFlags } from "../cli/up-flags.ts";
 import { readPasswords, upHere, upOptions } from "../cli/up-here.ts";
 import { detailsOf, problemsOf, UserError } from "../errors.ts";
@@ -114,7 +114,7 @@ function toLanResult(result: ToLanResult): Done {
     changed:
       "The cluster runs on its LAN again. To revert the remaining changes, run on each node: tailmox undo",
     "nothing to do": "Nothing to do: the cluster already runs on its LAN.",
-    "dry run": "Dry run: nothing was changed.",
+    "dry run": DRY_RUN,
   };
   return { outcome: result.outcome, result, lines: ["", ...wrap(messages[result.outcome], "", "")] };
 }
@@ -183,11 +183,7 @@ function controllerResult({ hosts, cluster, sites = [] }: ControllerResult, dryR
         }),
       })),
     },
-    lines: [
-      "",
-      ...(dryRun ? ["Dry run: nothing was changed."] : summarize(hosts, cluster, sites, isUnchanged)),
-      ...reasons,
-    ],
+    lines: ["", ...(dryRun ? [DRY_RUN] : summarize(hosts, cluster, sites, isUnchanged)), ...reasons],
     failure:
       failed.length === 0
         ? undefined
@@ -230,7 +226,7 @@ function closing(result: UpResult, timers: readonly string[], { path }: Journal,
     const where = cluster ? `and in the cluster "${cluster.name}"` : "but not in a cluster yet";
     return ["", `${node} is in the tailnet, ${where}.`, `Next: tailmox up${log}`];
   }
-  if (outcome === "dry run" || !cluster) return ["", "Dry run: nothing was changed."];
+  if (outcome === "dry run" || !cluster) return ["", DRY_RUN];
   const messages: Record<Exclude<UpResult["outcome"], "dry run" | "staged">, string> = {
     "nothing to do": `Nothing to do: ${node} is already in the cluster "${cluster.name}".`,
     changed: isMoved

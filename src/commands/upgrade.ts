@@ -3,11 +3,9 @@ import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { duration, riskFlag } from "../cli/flags.ts";
 import { assertRoot } from "../cli/report-error.ts";
-import { changeHere } from "../cli/run.ts";
+import { changeHere, DRY_RUN, openOwnCluster } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
-import { ownHost } from "../host/local.ts";
-import { openCluster } from "../model/cluster.ts";
 import { resolveGuests } from "../pve/names.ts";
 import { upgradeTailmox } from "../upgrade/tailmox-only.ts";
 import { type UpgradeResult, upgradeCluster } from "../upgrade/upgrade.ts";
@@ -72,13 +70,12 @@ Examples:
       });
     }
     assertRoot();
-    return changeHere("tailmox upgrade", flags, async ({ gate, journal, screen, ask }) => {
-      const ui = { progress: screen, gate, journal, ask };
-      const cluster = openCluster(await ownHost(gate, journal));
+    return changeHere("tailmox upgrade", flags, async (context) => {
+      const cluster = await openOwnCluster(context);
       const move = await resolveGuests(cluster.here, flags.move);
       const result = flags.tailmoxOnly
-        ? await upgradeTailmox(cluster, options, ui)
-        : await upgradeCluster(cluster, { ...options, move }, ui);
+        ? await upgradeTailmox(cluster, options, context)
+        : await upgradeCluster(cluster, { ...options, move }, context);
       return {
         outcome: result.outcome,
         result,
@@ -96,7 +93,7 @@ export function closing(
   const but = away.length === 0 ? "" : `, except for ${away.join(" and ")}`;
   const isComplete = notUpToDate.length === 0;
   const verdicts = {
-    "dry run": "Dry run: nothing was changed.",
+    "dry run": DRY_RUN,
     "nothing to do": isComplete
       ? `Nothing to do: all nodes ${upToDate}${but}.`
       : `No update can be installed${but}.`,

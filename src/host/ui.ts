@@ -31,6 +31,15 @@ export interface Phase {
   pause(): void;
 }
 
+const ignore = () => undefined;
+export const SILENT_PHASE: Phase = {
+  update: ignore,
+  ok: ignore,
+  absent: ignore,
+  warn: ignore,
+  pause: ignore,
+};
+
 /** Shows several hosts that are busy at the same time. */
 export interface Together {
   /** Starts one line for each name, in this order. */

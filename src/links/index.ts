@@ -7,8 +7,8 @@ export { applyShaping } from "./bandwidth/plan.ts";
 export { measureRates } from "./bandwidth/rates.ts";
 export { isShaped } from "./bandwidth/shaper.ts";
 export { isShapingOn, switchShaping } from "./bandwidth/switch.ts";
-export { routeWarnings } from "./check/checks.ts";
-export { preflight, probeBySsh, type Reach } from "./check/probe.ts";
+export { readRouteWarnings } from "./check/checks.ts";
+export { preflight, type Reach } from "./check/probe.ts";
 export { formatFinding, outcomeOf, preflightError, showOutcome } from "./check/report.ts";
 export { type AskedPeer, askingFrom, askPeers, claimOf } from "./discovery/ask.ts";
 export { type Beacon, startBeacon } from "./discovery/beacon.ts";
@@ -42,5 +42,5 @@ export {
 } from "./forecast/timers.ts";
 export { GREEN_BELOW, perTime, roughChanges } from "./forecast/verdict.ts";
 export { matrixFile } from "./latency/matrix-file.ts";
-export type { MeasuredLink } from "./latency/measure.ts";
-export { gentlePace, type HostProbe, type PathProbe, probeFrom } from "./latency/probe-host.ts";
+export { type MeasuredLink, measuredLink } from "./latency/measure.ts";
+export { gentlePace, type HostProbe, probeFrom } from "./latency/probe-host.ts";

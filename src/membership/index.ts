@@ -2,6 +2,6 @@
 
 export { addQdevice } from "./qdevice/qdevice.ts";
 export { planQdeviceTailscale, QDEVICE_TAG } from "./qdevice/tailscale.ts";
-export { logInOverSsh, parseTargets } from "./remote/ssh.ts";
+export { logInOverSsh, parseTarget } from "./remote/ssh.ts";
 export { corosyncPart } from "./steps/corosync-part.ts";
 export { renewalPart, webPart } from "./up/web-part.ts";

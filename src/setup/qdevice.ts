@@ -5,7 +5,7 @@ import { counted } from "../format.ts";
 import type { Host } from "../host/host.ts";
 import { applySteps } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
-import { addQdevice, parseTargets, planQdeviceTailscale, QDEVICE_TAG } from "../membership/index.ts";
+import { addQdevice, parseTarget, planQdeviceTailscale, QDEVICE_TAG } from "../membership/index.ts";
 import { ownLoginServer } from "../tailnet/cli/login.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
 import type { Setup, Stage } from "./stage.ts";
@@ -44,7 +44,7 @@ export const qdeviceStage: Stage = {
 
 function whyNot(destination: string): string | undefined {
   try {
-    if (destination !== "") parseTargets([destination]);
+    if (destination !== "") parseTarget(destination);
     return undefined;
   } catch (error) {
     return messageOf(error);

@@ -3,7 +3,7 @@
  * other, and looks again. A stage that is declined or fails does not stop the later ones.
  */
 
-import { detailsOf, problemsOf, reasonOf, UserError } from "../errors.ts";
+import { detailsOf, obstacleOf, problemsOf, reasonOf, UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import type { Ask } from "../host/ui.ts";
 import { alertsStage } from "./alerts.ts";
@@ -90,22 +90,20 @@ async function inspect(
 /** Returns the error with which the stage has failed. */
 async function runStage(stage: Stage, setup: Setup, facts: Facts): Promise<UserError | undefined> {
   const { ui } = setup;
-  try {
-    await stage.run({ ...setup, ui: { ...ui, ask: ui.ask && skipping(ui.ask) } }, facts);
+  const error = await obstacleOf(() =>
+    stage.run({ ...setup, ui: { ...ui, ask: ui.ask && skipping(ui.ask) } }, facts),
+  );
+  if (!error) return undefined;
+  if (error.code === "E_NOT_AGREED") {
+    // Without a terminal, nobody has declined anything.
+    if (!ui.ask) throw error;
+    ui.progress.note("Skipped.");
     return undefined;
-  } catch (error) {
-    if (!(error instanceof UserError) || error.code === "E_INTERRUPTED") throw error;
-    if (error.code === "E_NOT_AGREED") {
-      // Without a terminal, nobody has declined anything.
-      if (!ui.ask) throw error;
-      ui.progress.note("Skipped.");
-      return undefined;
-    }
-    const own = forSetup(error);
-    ui.journal.write({ event: "line", stage: stage.id, code: own.code, error: reasonOf(own) });
-    setup.fail(own);
-    return own;
   }
+  const own = forSetup(error);
+  ui.journal.write({ event: "line", stage: stage.id, code: own.code, error: reasonOf(own) });
+  setup.fail(own);
+  return own;
 }
 
 function skipping(ask: Ask): Ask {

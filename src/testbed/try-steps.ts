@@ -4,8 +4,7 @@ import { afterChanges, UserError } from "../errors.ts";
 import type { Host } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
 import { redact } from "../host/log.ts";
-import type { Program } from "../host/program.ts";
-import { assertCpu, copyProgram, hasProgram } from "../host/program.ts";
+import { assertCpu, copyProgram, hasProgram, type Program } from "../host/program.ts";
 import { PROGRAM } from "../host/programs.ts";
 import { concurrently } from "../host/run.ts";
 import type { Step } from "../host/step.ts";
@@ -61,7 +60,7 @@ export function trialSteps(
       do: async () => {
         const args = ["up", "--staging", ...upFlags(options)] as const;
         await concurrently(hosts(), async (host) => {
-          await tailmoxIn(host, outcomeJson, args, options.authKey);
+          await tailmoxIn(host, args, options.authKey);
           await recordDevice(hypervisor, { ...host.guest, inside: host.shell });
         });
         const now = (await readTestbed(hypervisor.host, hypervisor.node)).vms;
@@ -97,12 +96,12 @@ export function trialSteps(
         if (!first) return "no VMs";
         onProgress(first.guest.vm.name);
         const flags = upFlags({ ...options, authKey: undefined });
-        const founder = await tailmoxIn(first, outcomeJson, ["up", "--create", ...flags]);
+        const founder = await tailmoxIn(first, ["up", "--create", ...flags]);
         outcomes.set(first.guest.vm.name, founder.outcome);
         for (const host of others) {
           onProgress(host.guest.vm.name);
           const args = ["up", "--join", founder.tailnet?.address ?? "", ...flags] as const;
-          outcomes.set(host.guest.vm.name, (await tailmoxIn(host, outcomeJson, args)).outcome);
+          outcomes.set(host.guest.vm.name, (await tailmoxIn(host, args)).outcome);
         }
         return [...outcomes].map(([name, outcome]) => `${name} ${outcome}`).join(", ");
       },
@@ -141,7 +140,7 @@ async function verifyHost(host: TrialHost, vms: readonly TestVm[], options: TryO
     });
   }
   const flags = upFlags({ ...options, authKey: undefined });
-  const { outcome } = await tailmoxIn(host, outcomeJson, ["up", ...flags]);
+  const { outcome } = await tailmoxIn(host, ["up", ...flags]);
   if (outcome === "nothing to do") return `${cluster.presentVotes} of ${cluster.expectedVotes} votes`;
   throw new UserError("E_TESTBED_TRY", `a second tailmox up on ${name} found something to do: ${outcome}`, {
     likely: "the first run was incomplete, or something reverted its changes",
@@ -201,12 +200,11 @@ async function copyTailmox({ guest, shell }: TrialHost, { executable, version }:
 }
 
 /** Runs tailmox in a VM with --json, and returns its result. Throws E_TESTBED_TRY with its error code and message. */
-async function tailmoxIn<T extends z.ZodType>(
+async function tailmoxIn(
   { guest, shell }: TrialHost,
-  schema: T,
   args: readonly [string, ...string[]],
   input?: string,
-): Promise<z.output<T>> {
+): Promise<z.output<typeof outcomeJson>> {
   const change = {
     what: `tailmox ${args.join(" ")}, on ${guest.vm.name}`,
     undo: "tailmox testbed revert (discards all changes in the test VMs)",
@@ -218,7 +216,7 @@ async function tailmoxIn<T extends z.ZodType>(
     }),
   );
   const parsed = envelopeJson.safeParse(parseJson(answer.stdout)).data;
-  const result = parsed?.ok ? schema.safeParse(parsed.result) : undefined;
+  const result = parsed?.ok ? outcomeJson.safeParse(parsed.result) : undefined;
   if (result?.success) return result.data;
   const error = parsed?.error;
   const reason = error ? `${error.what} (${error.code}); ${error.likely}` : answer.stderr.trim().slice(-500);

@@ -1,8 +1,8 @@
-import { reasonOf, UserError } from "../errors.ts";
+import { obstacleOf, reasonOf, UserError } from "../errors.ts";
 import { timeSpan } from "../format.ts";
 import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
-import { poll } from "../host/run.ts";
+import { pollUntil } from "../host/run.ts";
 import { isActive } from "../host/unit.ts";
 import { unix } from "../host/unix-text.ts";
 import type { Cluster } from "../model/cluster.ts";
@@ -87,26 +87,22 @@ async function finish(work: Work, { host, bootId }: Booted, checkpoint: UpgradeC
   const { node } = checkpoint;
   const failures: UserError[] = [];
   const attempt = async (action: () => Promise<unknown>, fix?: string) => {
-    try {
-      await action();
-    } catch (error) {
-      if (!(error instanceof UserError) || error.code === "E_INTERRUPTED") throw error;
+    const error = await obstacleOf(action);
+    if (error)
       failures.push(
         new UserError("E_UPGRADE", error.message, { likely: error.likely, fix: fix ?? error.fix }),
       );
-    }
+    return error;
   };
   const leftOff = new Map<string, string>();
   // Guests that HA or somebody else has moved to another node are left out.
   for (const guest of await cluster.guests.list(node, checkpoint.reboot?.running ?? [])) {
     const fix = guest.ha === undefined ? `on ${node}: ${guest.tool} start ${guest.id}` : undefined;
-    const earlier = failures.length;
     // If a guest was started in this boot and is off again, somebody has stopped it on purpose.
-    await attempt(
+    const failure = await attempt(
       async () => (await cluster.guests.wasStartedSinceBoot(host, guest)) || start(work, host, guest),
       fix,
     );
-    const failure = failures[earlier];
     if (failure) leftOff.set(guest.id, reasonOf(failure));
   }
   await attempt(async () => {
@@ -149,16 +145,14 @@ export async function untilBack(
   node: string,
   ended?: string,
 ): Promise<Booted> {
-  let missing = "";
-  const back = await poll(waitMs, 3_000, async () => {
+  const read = async () => {
     const found = await probeBoot(cluster, node, ended).catch(() => "it is unreachable");
-    if (typeof found !== "string") return found;
-    missing = found;
-    onProgress(`waiting for ${node}: ${found}`);
-    return undefined;
-  });
-  if (back) return back;
-  throw new UserError("E_UPGRADE", `${node} is not back after ${timeSpan(waitMs)}: ${missing}`, {
+    if (typeof found === "string") onProgress(`waiting for ${node}: ${found}`);
+    return found;
+  };
+  const last = await pollUntil(waitMs, 3_000, read, (found) => typeof found !== "string");
+  if (typeof last !== "string") return last;
+  throw new UserError("E_UPGRADE", `${node} is not back after ${timeSpan(waitMs)}: ${last}`, {
     likely: "it boots slowly, or its new kernel does not work. No other node has been changed since",
     fix:
       "have it power-cycled, or choose the previous kernel at its console (see tailmox help upgrade). " +

@@ -8,7 +8,7 @@ import { reasonOf, UserError } from "../errors.ts";
 import { formatGuests, lastLines } from "../format.ts";
 import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
-import { poll } from "../host/run.ts";
+import { pollUntil } from "../host/run.ts";
 import { runTransient } from "../host/transient.ts";
 import { activitiesOf } from "../model/activity/activity.ts";
 import { readActivityFacts } from "../model/activity/read.ts";
@@ -103,11 +103,8 @@ async function assertWillReturn(
 /** Throws E_RISK. It asks several times, because tailscaled may just have been restarted by its own update. */
 export async function assertControlServer(work: Work, host: Host, facts: InspectedCluster): Promise<void> {
   if (work.accepted.includes("no-control-server")) return;
-  let risk: UserError | undefined;
-  await poll(30_000, 5_000, async () => {
-    risk = await controlServerRisk(host, facts);
-    return risk ? undefined : true;
-  });
+  const read = () => controlServerRisk(host, facts);
+  const risk = await pollUntil(30_000, 5_000, read, (found) => !found);
   if (risk) throw risk;
 }
 

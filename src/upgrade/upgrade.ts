@@ -17,7 +17,7 @@
 import { randomUUID } from "node:crypto";
 import { afterChanges } from "../errors.ts";
 import { applySteps, type Step } from "../host/step.ts";
-import { agreed } from "../host/ui.ts";
+import { agreed, type Consent } from "../host/ui.ts";
 import type { Cluster } from "../model/cluster.ts";
 import { plannedOffline } from "../model/inspection/votes.ts";
 import type { UpgradeCheckpoint } from "../model/records/upgrade.ts";
@@ -29,15 +29,13 @@ import { formatResume, formatUpdates, type NodePlan, planNode, remainingUpdates 
 import { advance, equals, readCheckpoint } from "./record.ts";
 import type { Update } from "./updates.ts";
 
-export interface UpgradeOptions {
+export interface UpgradeOptions extends Consent {
   /** The command as it was typed, without "tailmox". */
   readonly command: string;
   /** The guests that migrate to another node instead of being shut down for a reboot. */
   readonly move: readonly string[];
   readonly acceptRisks: readonly RiskName[];
   readonly waitMs: number;
-  readonly yes: boolean;
-  readonly dryRun: boolean;
 }
 
 /** The `result` of `tailmox upgrade --json`. */

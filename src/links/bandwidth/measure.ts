@@ -32,14 +32,14 @@ export function limitsFor(from: string, to: string, uplinks: Uplinks): StreamLim
 export async function measureWays(
   here: Reader,
   ways: readonly (readonly [StreamEnd, StreamEnd])[],
-  onProgress: (message: string) => void,
   limitsOf: (from: string, to: string) => StreamLimits,
+  onProgress?: (message: string) => void,
 ): Promise<{ ways: Way[]; sentMegabytes: number }> {
   const found: Way[] = [];
   let sentMegabytes = 0;
   const before = await readCorosyncState(here);
   for (const [from, to] of ways) {
-    onProgress(`${from.host.name} to ${to.host.name}`);
+    onProgress?.(`${from.host.name} to ${to.host.name}`);
     const { mbit, ...sent } = await stream(from, to, limitsOf(from.host.name, to.host.name));
     sentMegabytes += sent.sentMegabytes;
     assertRing(before, await readCorosyncState(here), from, to);
@@ -53,14 +53,7 @@ export async function measureWays(
 /** Measures from this node to another one, and then back. */
 export async function measureLink(here: StreamEnd, there: StreamEnd, limits: StreamLimits): Promise<Way[]> {
   const both = waysAmong([here, there], [here.host.name]);
-  return (
-    await measureWays(
-      here.host,
-      both,
-      () => undefined,
-      () => limits,
-    )
-  ).ways;
+  return (await measureWays(here.host, both, () => limits)).ways;
 }
 
 function assertRing(before: CorosyncState, now: CorosyncState, from: StreamEnd, to: StreamEnd): void {

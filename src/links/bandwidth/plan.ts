@@ -1,7 +1,6 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
-import type { Consent, Ui } from "../../host/ui.ts";
-import { agreed } from "../../host/ui.ts";
+import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { updateUplinks } from "../../model/records/bandwidth.ts";
 import { formatRate, type Uplinks, withShaping, withUnshaped } from "../../model/uplinks.ts";
@@ -9,8 +8,7 @@ import { goesThroughTunnel, readMigration, setMigration } from "../../pve/datace
 import { isPersistent, shapeNodes, unshapeNodes } from "./apply.ts";
 import { type MigrationPlan, planMigration } from "./migration.ts";
 import type { BandwidthFacts } from "./nodes.ts";
-import type { NodeUplink } from "./shaper.ts";
-import { isShaped, wantedShaper } from "./shaper.ts";
+import { isShaped, type NodeUplink, wantedShaper } from "./shaper.ts";
 
 /**
  * Shapes the traffic of every node that is not up to date, and routes migrations through the tailnet where that works.
@@ -28,12 +26,10 @@ export async function applyShaping(
   const known = wanted.flatMap(({ node, shaper }) => (shaper === undefined ? [] : [{ node, shaper }]));
   assertKnown(wanted.flatMap(({ node, shaper }) => (shaper === undefined ? [node.host.name] : [])));
   const foreign = foreignQdiscs(nodes, flags.acceptRisk[0]);
-  const persistent = await Promise.all(
-    nodes.map(async ({ host }) => ((await isPersistent(host)) ? host.name : "")),
+  const persistent = await Promise.all(known.map(({ node }) => isPersistent(node.host)));
+  const todo = known.filter(
+    ({ node }, index) => !isShaped(node.host.name, node, uplinks) || !persistent[index],
   );
-  const isDone = (node: NodeUplink) =>
-    isShaped(node.host.name, node, uplinks) && persistent.includes(node.host.name);
-  const todo = known.filter(({ node }) => !isDone(node));
   const migration = await planMigration(here, nodes);
   const notes =
     migration.kind === "left" ? [`Proxmox's migration setting is left unchanged: ${migration.why}.`] : [];

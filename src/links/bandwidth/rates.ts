@@ -1,14 +1,18 @@
 import { isoNow } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
-import type { Consent, Ui } from "../../host/ui.ts";
-import { agreed } from "../../host/ui.ts";
+import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { readUplinks, updateUplinks } from "../../model/records/bandwidth.ts";
-import type { Uplinks } from "../../model/uplinks.ts";
-import { formatRate, onlyOf, readRouter, withGiven, withMeasured } from "../../model/uplinks.ts";
+import {
+  formatRate,
+  onlyOf,
+  readRouter,
+  type Uplinks,
+  withGiven,
+  withMeasured,
+} from "../../model/uplinks.ts";
 import { LIMITS, limitsFor, measureWays, waysAmong } from "./measure.ts";
-import type { BandwidthFacts } from "./nodes.ts";
-import { nodeRows } from "./nodes.ts";
+import { type BandwidthFacts, nodeRows } from "./nodes.ts";
 
 /** Records the rates that the operator entered for a node. Returns undefined for a dry run. */
 export async function enterRates(
@@ -49,7 +53,7 @@ export async function measureRates(
     "they run one at a time, use 4 MB each on a 10 Mbit/s link, and stop early if they delay corosync";
   if (!(await agreed({ ...PLAN, steps: [{ title, why }] }, consent, ui))) return undefined;
   const phase = ui.progress.phase("Bandwidth", "measuring");
-  const measured = await measureWays(here, ways, phase.update, limitsOf);
+  const measured = await measureWays(here, ways, limitsOf, phase.update);
   phase.ok(`${ways.length} directions measured, ${Math.ceil(measured.sentMegabytes)} MB sent`);
   const routers = await Promise.all(
     nodes.map(async ({ host }) => [host.name, await readRouter(host)] as const),

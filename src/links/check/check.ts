@@ -1,9 +1,7 @@
 import { UserError } from "../../errors.ts";
 import { counted } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
-import { readLans } from "../../host/network.ts";
 import type { Progress } from "../../host/ui.ts";
-import { readRouting } from "../../model/access/subnet-routes.ts";
 import { readMembership } from "../../model/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { findPeer } from "../../pve/types.ts";
@@ -14,8 +12,8 @@ import { startBeacon } from "../discovery/beacon.ts";
 import { awaitPeers, PEER_WAIT_MS, type VisiblePeer, visiblePeers } from "../discovery/find.ts";
 import { formatOutsider, outsidersAmong } from "../discovery/outsiders.ts";
 import type { Passwords } from "../discovery/passwords.ts";
-import { routeWarnings } from "./checks.ts";
-import { type LocalEnd, preflight, probeBySsh } from "./probe.ts";
+import { readRouteWarnings } from "./checks.ts";
+import { type LocalEnd, preflight } from "./probe.ts";
 import {
   type CheckReport,
   describeCheck,
@@ -62,13 +60,9 @@ export async function checkPeers(
       "Network",
       `testing the connection to ${counted(peers.length, "host")} (usually 2-4 s)`,
     );
-    const reached = await preflight(host, own, peers, beacon, async (peer) => {
-      const contact = asked.find((one) => one.address === peer)?.contact;
-      return contact && probeBySsh(contact, { own: address, peer }, beacon.answering);
-    });
+    const reached = await preflight(host, own, peers, beacon, asked);
     showOutcome(phase, outcomeOf(reached));
-    const routing = prefs.acceptRoutes ? await readRouting(host) : undefined;
-    const routes = routeWarnings(prefs, status, await readLans(host), routing);
+    const routes = await readRouteWarnings(host, { status, prefs });
     progress.note(
       ...preflightTable(reached),
       ...routes.flatMap((finding) => formatFinding("this host", finding)),

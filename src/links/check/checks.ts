@@ -1,9 +1,8 @@
-import type { ClockSkew } from "../../host/clock-skew.ts";
-import { CHECK_TIME_SERVICE } from "../../host/clock-skew.ts";
-import type { TcpAnswer } from "../../host/host.ts";
-import type { Lan } from "../../host/network.ts";
+import { CHECK_TIME_SERVICE, type ClockSkew } from "../../host/clock-skew.ts";
+import type { Reader, TcpAnswer } from "../../host/host.ts";
+import { type Lan, readLans } from "../../host/network.ts";
 import type { Echoes, PacketSizes } from "../../host/ping.ts";
-import { coveredLanFix, coveredLans, type Routing } from "../../model/access/subnet-routes.ts";
+import { coveredLanFix, coveredLans, type Routing, readRouting } from "../../model/access/subnet-routes.ts";
 import type { Finding, Obstacle } from "../../pve/types.ts";
 import type { Path, Prefs, TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 
@@ -294,4 +293,13 @@ export function routeWarnings(
       fix: coveredLanFix("this host", [covered], peers, routing),
     })),
   );
+}
+
+/** Problems with this host's own routes concern no particular peer, and are only warnings. */
+export async function readRouteWarnings(
+  host: Reader,
+  { status, prefs }: { status: TailnetStatus; prefs: Prefs },
+): Promise<Finding[]> {
+  const routing = prefs.acceptRoutes ? await readRouting(host) : undefined;
+  return routeWarnings(prefs, status, await readLans(host), routing);
 }

@@ -7,6 +7,7 @@ import { parsePveVersion, readNodeVersion } from "../../pve/node.ts";
 import type { Finding, Membership, Obstacle } from "../../pve/types.ts";
 import { wakePath, wakeTunnel } from "../../tailnet/cli/ping.ts";
 import { type Path, parseStatus } from "../../tailnet/cli/tailnet.ts";
+import type { AskedPeer } from "../discovery/ask.ts";
 import type { Beacon } from "../discovery/beacon.ts";
 import {
   askBeacon,
@@ -65,10 +66,14 @@ export async function preflight(
   host: Host,
   own: LocalEnd,
   peers: readonly VisiblePeer[],
-  beacon: Pick<Beacon, "ask"> | undefined,
-  probeByShell: Prober["probeByShell"],
+  beacon: Beacon | undefined,
+  asked: readonly AskedPeer[],
 ): Promise<ReachedPeer[]> {
   const ask = beacon?.ask ?? ((address: string) => askBeacon(own.address, address));
+  const probeByShell = async (peer: string) => {
+    const contact = asked.find(({ address }) => address === peer)?.contact;
+    return contact && probeBySsh(contact, { own: own.address, peer }, beacon?.answering);
+  };
   const prober: Prober = { host, ask, members: await otherNodes(host, own), probeByShell };
   const tried = await Promise.all(peers.map(async (node) => ({ node, probe: await tryPeer(prober, node) })));
   return judged(own, tried);
@@ -258,7 +263,7 @@ interface ShellProbe {
 }
 
 /** Probes a peer over SSH, for at most 10 s, without changing anything. Returns undefined if root cannot log in. */
-export async function probeBySsh(
+async function probeBySsh(
   { shell, verdict }: Pick<Contact, "shell" | "verdict">,
   ends: Ends,
   answering: Responder | undefined,

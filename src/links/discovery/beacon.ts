@@ -10,8 +10,6 @@ import { type Responder, startResponder } from "./beacon-responder.ts";
 
 /** Lets this host and its peers query each other while `up`, `check` or `admit` runs here. */
 export interface Beacon {
-  /** The version of this tailmox, which peers compare with their own. */
-  readonly version: string;
   readonly answering: Responder;
   /** Tests all ports and reads the facts. */
   ask(address: string): Promise<BeaconAnswer>;
@@ -58,7 +56,6 @@ export async function startBeacon(host: Host, spec: BeaconSpec): Promise<Beacon>
   const { place } = await facts();
   if (place?.kind !== "standalone") answering.release(linkPort(place?.cluster.firstLink));
   return {
-    version,
     answering,
     ask: (peer) => askBeacon(address, peer, { from: answering }),
     askFacts: (peer) => askBeacon(address, peer, { factsOnly: true }),

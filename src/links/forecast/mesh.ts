@@ -72,10 +72,9 @@ export function without(matrix: LatencyMatrix, names: readonly string[]): Latenc
     }
   }
   const kept = matrix.hosts.map(({ name }) => !names.some(same(name)));
-  const stays = (index: number) => kept[index];
   return {
-    hosts: matrix.hosts.filter((_, index) => stays(index)),
-    links: matrix.links.filter((_, from) => stays(from)).map((row) => row.filter((_, to) => stays(to))),
+    hosts: matrix.hosts.filter((_, index) => kept[index]),
+    links: matrix.links.filter((_, from) => kept[from]).map((row) => row.filter((_, to) => kept[to])),
   };
 }
 

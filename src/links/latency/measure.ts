@@ -1,7 +1,7 @@
 import { type RttFigures, rttFigures } from "../../host/ping.ts";
 import type { KnetStats } from "../../pve/corosync/cmap.ts";
 import type { Nodes } from "../../pve/nodes.ts";
-import { gentlePace, type HostProbe, probeFrom, wakePaths } from "./probe-host.ts";
+import { gentlePace, type HostProbe, type PathProbe, probeFrom, wakePaths } from "./probe-host.ts";
 import type { Roster, RosterHost } from "./roster.ts";
 
 /** One direction of a link, measured from its `from` end. */
@@ -72,17 +72,16 @@ export async function measure(
 }
 
 function linkOf(from: RosterHost, to: RosterHost, { byAddress, knet }: HostProbe): MeasuredLink {
-  const pings = byAddress.get(to.address);
-  const rttMs = pings?.rttMs ?? [];
-  const sent = pings?.sent ?? 0;
-  return {
-    from: from.name,
-    to: to.name,
-    sent,
-    lost: Math.max(0, sent - rttMs.length),
-    rttMs: rttFigures(rttMs),
-    mtu: pings?.mtu,
-    path: pings?.path,
-    knet: to.nodeid === undefined ? undefined : knet.get(to.nodeid),
-  };
+  const stats = to.nodeid === undefined ? undefined : knet.get(to.nodeid);
+  return measuredLink(from.name, to.name, byAddress.get(to.address) ?? {}, stats);
+}
+
+export function measuredLink(
+  from: string,
+  to: string,
+  { sent = 0, rttMs = [], mtu, path }: Partial<PathProbe>,
+  knet?: KnetStats,
+): MeasuredLink {
+  const lost = Math.max(0, sent - rttMs.length);
+  return { from, to, sent, lost, rttMs: rttFigures(rttMs), mtu, path, knet };
 }

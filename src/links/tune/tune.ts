@@ -5,8 +5,7 @@ import { pollUntil, waitFor } from "../../host/run.ts";
 import type { ShownStep, StepDisplay } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { writeState } from "../../model/records/access.ts";
-import type { TuneRecord } from "../../model/records/tune.ts";
-import { TUNE_STATE } from "../../model/records/tune.ts";
+import { TUNE_STATE, type TuneRecord } from "../../model/records/tune.ts";
 import type { ConfEdit } from "../../pve/corosync/conf.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
 import { readCorosyncState, reloadAll } from "../../pve/corosync/runtime.ts";
@@ -94,16 +93,12 @@ async function tuneUnderLock(
     const watching = display.step("3 of 4", "checking that the cluster is stable", "usually 25 s");
     const spec = { conf: texts.new, settings: settings.new, before, deadline, back: texts.back };
     const onTimersLag = () => reloadAll(here);
-    const watched = await watchRing(all, spec, { onProgress: watching.update, onTimersLag });
-    if (watched.kind === "bad") throw new Error(watched.why);
+    await watchRing(all, spec, { onProgress: watching.update, onTimersLag });
     watching.ok("stable for 20 s");
     if (!(await keep(deadline - clock.monotonic()))) throw new Error("you did not confirm them");
 
     const confirming = display.step("4 of 4", "confirming", "usually 5 s");
-    const last = faults(await Promise.all(all.map(readCorosyncState)), {
-      conf: texts.new,
-      settings: settings.new,
-    });
+    const last = faults(await Promise.all(all.map(readCorosyncState)), spec);
     if (last[0] !== undefined) throw new Error(last[0]);
     if ((await corosync.read()) !== texts.new) throw new Error(`${MASTER_CONF} no longer contains them`);
     if (clock.monotonic() > deadline + MARGIN_MS / 2) throw new Error("they were not confirmed in time");

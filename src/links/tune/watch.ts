@@ -1,15 +1,12 @@
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { stopAsked } from "../../host/interrupt.ts";
-import type { CorosyncState } from "../../pve/corosync/runtime.ts";
-import { readCorosyncState } from "../../pve/corosync/runtime.ts";
+import { type CorosyncState, readCorosyncState } from "../../pve/corosync/runtime.ts";
 import type { TotemSettings } from "../forecast/timers.ts";
 import { faults } from "./nodes.ts";
 
 /** The settings count as good once nothing has happened for this long. */
 const QUIET_MS = 20_000;
-
-type Watched = { readonly kind: "quiet" } | { readonly kind: "bad"; readonly why: string };
 
 interface WatchSpec {
   readonly conf: string;
@@ -30,13 +27,13 @@ interface Counts {
 /**
  * Checks all nodes every 2 s until, for 20 s, each has had the new file, its timeouts, quorum and all links, and no
  * membership change or link failure was counted. `onTimersLag` is called once if only the timeouts have been wrong for
- * 5 s, because they may need a second reload.
+ * 5 s, because they may need a second reload. If the ring does not settle, it throws the reason.
  */
 export async function watchRing(
   readers: readonly Reader[],
   spec: WatchSpec,
   { onProgress, onTimersLag }: { onProgress: (message: string) => void; onTimersLag: () => Promise<void> },
-): Promise<Watched> {
+): Promise<void> {
   let [quietSince, counted] = [clock.monotonic(), spec.before];
   let onlyTimersSince: number | undefined;
   let reloaded = false;
@@ -53,20 +50,17 @@ export async function watchRing(
       quietSince = now;
     }
     counted = counts;
-    if (now - quietSince >= QUIET_MS) return { kind: "quiet" };
+    if (now - quietSince >= QUIET_MS) return;
     const backOn = states.find(({ conf }) => conf === spec.back);
-    if (backOn) return { kind: "bad", why: `${backOn.name} had no quorum for 20 s, or a node was rebooted` };
-    if (stopAsked()) return { kind: "bad", why: "you interrupted the command" };
+    if (backOn) throw new Error(`${backOn.name} had no quorum for 20 s, or a node was rebooted`);
+    if (stopAsked()) throw new Error("you interrupted the command");
     if (now > spec.deadline) {
-      return {
-        kind: "bad",
-        why: wrong[0] ?? "the membership kept changing, or links kept going down",
-      };
+      throw new Error(wrong[0] ?? "the membership kept changing, or links kept going down");
     }
     const onlyTimers = wrong.length > 0 && wrong.every((fault) => fault.includes("runtime."));
     onlyTimersSince = onlyTimers ? (onlyTimersSince ?? now) : undefined;
     const lagMs = now - (onlyTimersSince ?? now);
-    if (lagMs > 15_000) return { kind: "bad", why: `corosync did not apply them: ${wrong[0]}` };
+    if (lagMs > 15_000) throw new Error(`corosync did not apply them: ${wrong[0]}`);
     if (lagMs > 5_000 && !reloaded) {
       reloaded = true;
       await onTimersLag();

@@ -3,7 +3,7 @@ import { throwAll, UserError } from "../../errors.ts";
 import type { Gate } from "../../host/gate.ts";
 import type { Host } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
-import type { Progress, Ui } from "../../host/ui.ts";
+import { type Progress, SILENT_PHASE, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import {
   addressOfLink,
@@ -252,6 +252,6 @@ const ignore = () => undefined;
 
 /** Shows a nested command within one line of this one. Only its current activity is passed on. */
 export function within(progress: Progress, onProgress: (message: string) => void = ignore): Progress {
-  const line = { update: onProgress, ok: ignore, absent: ignore, warn: ignore, pause: ignore };
+  const line = { ...SILENT_PHASE, update: onProgress };
   return { ...progress, phase: () => line, step: () => line, plan: ignore, note: ignore };
 }

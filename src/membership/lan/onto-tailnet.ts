@@ -3,8 +3,7 @@ import type { Host } from "../../host/host.ts";
 import { copyProgram, hasProgram, newerThere, programFor } from "../../host/program.ts";
 import { PROGRAM, TRY_PORTS } from "../../host/programs.ts";
 import { concurrently, pollUntil } from "../../host/run.ts";
-import type { Step } from "../../host/step.ts";
-import { ensureStep } from "../../host/step.ts";
+import { ensureStep, type Step } from "../../host/step.ts";
 import { agreed, type Progress } from "../../host/ui.ts";
 import { inTailnetRange } from "../../ip.ts";
 import { distributeNames } from "../../model/access/hosts-steps.ts";
@@ -18,7 +17,7 @@ import { boundNetworks, DATACENTER_CFG } from "../../pve/datacenter.ts";
 import { namesOfAll } from "../../pve/hosts-file.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
-import { readTailnet } from "../../tailnet/cli/tailnet.ts";
+import { readConnection, readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { upThere } from "../remote/remote-up.ts";
 import { corosyncOrder } from "../steps/corosync-drop-in.ts";
 import { planLanFallbacks } from "../steps/lan-fallback.ts";
@@ -337,10 +336,8 @@ function finish(layout: LanLayout): Step {
 /** Returns the nodes that are in the tailnet, with their addresses there. */
 async function readTailnetNodes(nodes: readonly MovingNode[]) {
   const found = nodes.map(async (node) => {
-    const facts = await readTailnet(node.host);
-    if (facts.kind !== "answers" || facts.status.state !== "Running") return [];
-    const { address, dnsName } = facts.status.self;
-    return address === undefined ? [] : [{ ...node, address, dnsName }];
+    const tailnet = await readConnection(node.host);
+    return tailnet ? [{ ...node, address: tailnet.address, dnsName: tailnet.status.self.dnsName }] : [];
   });
   return (await Promise.all(found)).flat();
 }

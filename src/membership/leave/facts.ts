@@ -9,8 +9,7 @@ import { readLocalNode } from "../../pve/node.ts";
 import { majorityOf } from "../../pve/quorum.ts";
 import { recordedHostKey } from "../../pve/ssh.ts";
 import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
-import type { RemainingNode } from "../remove/forget-node.ts";
-import { readRootKeys } from "../remove/forget-node.ts";
+import { type RemainingNode, readRootKeys } from "../remove/forget-node.ts";
 import { currentVoters, votesOfVoters } from "../votes.ts";
 import { isStandalone } from "./standalone.ts";
 
@@ -127,6 +126,6 @@ function isContact(status: ClusterStatus, node: string, hasLeft: boolean): boole
 /** Whether the other nodes can remove this one, either with their own majority or as the remaining node of two. */
 export function canGoOn({ members, expectedVotes }: ClusterStatus, node: string): boolean {
   const staying = members.filter(({ name }) => !sameName(name, node));
-  const present = staying.reduce((sum, { online, votes }) => sum + (online ? votes : 0), 0);
+  const { present } = votesOfVoters(staying);
   return present >= majorityOf(expectedVotes) || (members.length === 2 && expectedVotes === 2);
 }

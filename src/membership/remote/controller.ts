@@ -7,7 +7,7 @@ import { formatMembership } from "../../links/index.ts";
 import { readMembership } from "../../model/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { isSameCluster } from "../../pve/types.ts";
-import { readTailnet } from "../../tailnet/cli/tailnet.ts";
+import { readConnection, readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { tryReadCluster } from "../own-cluster.ts";
 import { planTailnetRules } from "../up/firewall.ts";
 import { siteAdvice } from "../up/site.ts";
@@ -104,9 +104,8 @@ async function reachAll(controller: Controller, here: Host, connections: Connect
 
 /** Returns the tailnet address if the host is logged in with the tag. */
 async function tailnetAddress(host: Host, tag: string): Promise<string | undefined> {
-  const facts = await readTailnet(host);
-  if (facts.kind !== "answers" || facts.status.state !== "Running") return undefined;
-  return facts.status.self.tags.includes(tag) ? facts.status.self.address : undefined;
+  const tailnet = await readConnection(host);
+  return tailnet?.status.self.tags.includes(tag) ? tailnet.address : undefined;
 }
 
 /** Refuses hosts from two clusters, because it is unclear which is meant. A provisional cluster does not count. */

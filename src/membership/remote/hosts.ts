@@ -2,7 +2,14 @@ import { messageOf, throwAll, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { assertNotStopped } from "../../host/interrupt.ts";
 import type { Program } from "../../host/program.ts";
-import type { Phase, ShownPlan, Together, Ui } from "../../host/ui.ts";
+import {
+  type Consent,
+  type Phase,
+  type ShownPlan,
+  SILENT_PHASE,
+  type Together,
+  type Ui,
+} from "../../host/ui.ts";
 import type { LocalNode } from "../../pve/node.ts";
 import type { ClusterStatus, Membership } from "../../pve/types.ts";
 import { siteFlagFor } from "../up/site.ts";
@@ -10,7 +17,7 @@ import type { StartChoice } from "../up/start-offer.ts";
 import { planThere, type RemoteResult, type RemoteRun } from "./remote-up.ts";
 import type { Target } from "./ssh.ts";
 
-export interface ControllerOptions extends StartChoice {
+export interface ControllerOptions extends StartChoice, Consent {
   readonly targets: readonly Target[];
   /** The flags of `tailmox up` that are passed on to each host. */
   readonly flags: readonly string[];
@@ -18,8 +25,6 @@ export interface ControllerOptions extends StartChoice {
   readonly tag: string;
   readonly site?: string | undefined;
   readonly staging: boolean;
-  readonly yes: boolean;
-  readonly dryRun: boolean;
   /** How long `tailmox up` may take on one host. */
   readonly upMs: number;
   readonly version: string;
@@ -110,7 +115,7 @@ export function createController(options: ControllerOptions, ui: ControllerUi): 
       );
       const results = await Promise.all(
         hosts.map(async (host, index) => {
-          const phase = lines[index] ?? NO_LINE;
+          const phase = lines[index] ?? SILENT_PHASE;
           try {
             const [result, message] = await work(host, phase);
             phase.ok(message);
@@ -127,9 +132,6 @@ export function createController(options: ControllerOptions, ui: ControllerUi): 
     },
   };
 }
-
-const ignore = () => undefined;
-const NO_LINE: Phase = { update: ignore, ok: ignore, absent: ignore, warn: ignore, pause: ignore };
 
 /** Returns the plan of `tailmox up` on a host, without the warnings that have already been shown. */
 export async function planOf(

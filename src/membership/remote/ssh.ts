@@ -31,7 +31,7 @@ export function parseTargets(args: readonly string[]): Target[] {
 }
 
 /** Splits the argument and reassembles it, so that every spelling results in one that ssh accepts. */
-function parseTarget(word: string): Target {
+export function parseTarget(word: string): Target {
   // ssh would send these as a user name or in a DNS query.
   if (/^(?:ssh:\/\/)?root:.*@|^[th]skey-/s.test(word)) {
     throw new UserError("E_USAGE", "a HOST argument contains a password or a key", {

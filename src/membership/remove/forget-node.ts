@@ -11,7 +11,7 @@ import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { MASTER_CONF } from "../../pve/corosync/files.ts";
 import { removePveDirectory, updatePveFile, writeFailed } from "../../pve/files/write.ts";
 import { readBlock } from "../../pve/hosts-file.ts";
-import { syncDisk } from "../../pve/publish-address.ts";
+import { syncNode } from "../../pve/publish-address.ts";
 import { type ClusterNode, sameName } from "../../pve/types.ts";
 import { type GoingRoot, keyIn, keysOfNobody, keysOfNode, sharesKey } from "../root-keys.ts";
 import type { Parting } from "../shared-steps.ts";
@@ -81,9 +81,7 @@ export interface RemainingNode {
  * (docs/facts/proxmox.md#after-a-split).
  */
 export async function syncNodes(remaining: readonly RemainingNode[]): Promise<void> {
-  await Promise.allSettled(
-    remaining.map(({ host }) => host.change({ what: "sync", undo: "nothing" }, syncDisk)),
-  );
+  await Promise.allSettled(remaining.map(({ host }) => syncNode(host)));
 }
 
 /** Revokes the key with which the departing node's root can log in to every node. */

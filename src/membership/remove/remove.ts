@@ -1,7 +1,7 @@
 import { UserError } from "../../errors.ts";
 import { backupPath, type Reader } from "../../host/host.ts";
 import { applySteps } from "../../host/step.ts";
-import { agreed, type Ui } from "../../host/ui.ts";
+import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { assertSameNodes } from "../../model/membership.ts";
 import { type StrandedGuest, strandedGuests } from "../../model/placement/stranded.ts";
@@ -33,11 +33,9 @@ import { HA_FILES, JOB_FILES } from "./references.ts";
 import { assertRemovable, hasReturned, noSuchNode, ownNode, type RemoveRisk } from "./refusals.ts";
 import { rememberJobs } from "./remember-jobs.ts";
 
-export interface RemoveOptions {
+export interface RemoveOptions extends Consent {
   readonly node: string;
   readonly acceptRisks: readonly RemoveRisk[];
-  readonly yes: boolean;
-  readonly dryRun: boolean;
   /** It is undefined without a credential for the control server's API. */
   readonly plane: ControlPlane | undefined;
 }

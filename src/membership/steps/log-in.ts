@@ -17,7 +17,7 @@ import {
   unmentionedFlags,
   type WaitingFor,
 } from "../../tailnet/cli/login.ts";
-import { parseStatus, readTailnet, type TailnetStatus } from "../../tailnet/cli/tailnet.ts";
+import { parseStatus, readConnection, readTailnet, type TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 import { isRunning } from "./tailscale.ts";
 
 export interface LoginSpec {
@@ -182,12 +182,8 @@ function notOpened({ personMs }: LoginTimeouts): UserError {
 }
 
 async function untilRunning(host: Host): Promise<TailnetStatus> {
-  const status = await poll(30_000, 500, async () => {
-    const facts = await readTailnet(host);
-    const isUp = facts.kind === "answers" && facts.status.state === "Running" && facts.status.self.address;
-    return facts.kind === "answers" && isUp ? facts.status : undefined;
-  });
-  if (status) return status;
+  const tailnet = await poll(30_000, 500, () => readConnection(host));
+  if (tailnet) return tailnet.status;
   throw new UserError(
     "E_LOGIN_FAILED",
     "the login succeeded, but no tailnet address was assigned within 30 s",

@@ -5,7 +5,7 @@ import { poll } from "../../host/run.ts";
 import type { Step, StepResult } from "../../host/step.ts";
 import { distributeNames, readHosts } from "../../model/access/hosts-steps.ts";
 import { editHosts, namesForNode, namesOfAll } from "../../pve/hosts-file.ts";
-import { syncDisk } from "../../pve/publish-address.ts";
+import { syncNode } from "../../pve/publish-address.ts";
 import { type ClusterNode, sameName } from "../../pve/types.ts";
 import { tryReadCluster } from "../own-cluster.ts";
 import type { JoinLock } from "./join-cluster.ts";
@@ -76,7 +76,7 @@ async function updateNode(
     await distributeNodeNames(shell, member, members);
     // This also flushes the new host's SSH key, which the node's boot script needs after a power failure
     // (src/membership/steps/corosync-drop-in.ts).
-    await shell.change({ what: "sync", undo: "nothing" }, syncDisk);
+    await syncNode(shell);
     return undefined;
   } catch (error) {
     return messageOf(error);

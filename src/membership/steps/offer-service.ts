@@ -3,6 +3,7 @@ import type { Argv, Host, Reader } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import {
   type Port443,
+  readServeStatus,
   readServicePort,
   type ServiceName,
   servicesWithWebPage,
@@ -46,16 +47,12 @@ export function withdrawService(host: Host, service: string): Promise<void> {
 
 /** Returns undefined if tailscale fails or its output cannot be parsed. */
 export async function askServicePort(reader: Reader, name: ServiceName): Promise<Port443 | undefined> {
-  const argv = ["tailscale", "serve", "status", "--json"] as const;
-  const { exitCode, stdout } = await reader.run(argv, { timeoutMs: 15_000 });
-  return exitCode === 0 ? readServicePort(stdout, name) : undefined;
+  return readServicePort(await readServeStatus(reader), name);
 }
 
 /** Returns the Services under which this host serves the web interface. */
 export async function askOwnServices(reader: Reader, hostDnsName: string): Promise<string[]> {
-  const argv = ["tailscale", "serve", "status", "--json"] as const;
-  const { exitCode, stdout } = await reader.run(argv, { timeoutMs: 15_000 });
-  return exitCode === 0 ? servicesWithWebPage(stdout, hostDnsName) : [];
+  return servicesWithWebPage(await readServeStatus(reader), hostDnsName);
 }
 
 /** A host serves a Service only if it has the handler and also advertises it (docs/facts/tailscale.md#services). */

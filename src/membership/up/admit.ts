@@ -4,20 +4,24 @@ import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import { interrupted, stopAsked } from "../../host/interrupt.ts";
 import { fingerprint } from "../../host/ssh.ts";
-import { agreed, type Ui } from "../../host/ui.ts";
-import type { BeaconAnswer } from "../../links/index.ts";
-import { type Beacon, formatGuestCount, formatMembership, startBeacon } from "../../links/index.ts";
+import { agreed, type Consent, type Ui } from "../../host/ui.ts";
+import {
+  type Beacon,
+  type BeaconAnswer,
+  formatGuestCount,
+  formatMembership,
+  startBeacon,
+} from "../../links/index.ts";
 import { readMembership } from "../../model/membership.ts";
 import { isWhole } from "../../model/planned-absence.ts";
 import { readLocalNode } from "../../pve/node.ts";
-import type { ClusterStatus } from "../../pve/types.ts";
-import { type Called, calledOf, isCalled } from "../../pve/types.ts";
+import { type Called, type ClusterStatus, calledOf, isCalled } from "../../pve/types.ts";
 import { assertFit } from "../../tailnet/cli/fit.ts";
 import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
 import { tryReadCluster } from "../own-cluster.ts";
 import { acceptKey, isKeyPermanent, withdrawKey } from "../steps/authorize.ts";
 
-export interface AdmitOptions {
+export interface AdmitOptions extends Consent {
   readonly tag: string;
   /** Restricts the request to the host with this tailnet name or address. */
   readonly peer: string | undefined;
@@ -25,8 +29,6 @@ export interface AdmitOptions {
   readonly fingerprint: string | undefined;
   /** How long to wait for a request, and then again for the join. */
   readonly waitMs: number;
-  readonly yes: boolean;
-  readonly dryRun: boolean;
   /** The version of this tailmox, which peers compare with their own. */
   readonly version: string;
 }

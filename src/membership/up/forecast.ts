@@ -1,7 +1,5 @@
 import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
-import { rttFigures } from "../../host/ping.ts";
-import type { MeasuredLink } from "../../links/index.ts";
 import {
   fullMesh,
   gentlePace,
@@ -9,9 +7,10 @@ import {
   type JoinForecast,
   joinForecast,
   type LatencyMatrix,
+  type MeasuredLink,
   type Mesh,
   matrixFile,
-  type PathProbe,
+  measuredLink,
   parseLatencyMatrix,
   parseSettingsFile,
   probeFrom,
@@ -191,7 +190,7 @@ function ownLinks({ members }: ClusterStatus, self: Joiner, known: readonly Know
     const { sent, rttMs } = reach.echoes;
     // Without a reply nothing is known. The network test decides whether that prevents the join.
     if (rttMs.length === 0) return [];
-    return [linkFrom(self.name, name, { sent, rttMs, mtu: reach.packets.largest })];
+    return [measuredLink(self.name, name, { sent, rttMs, mtu: reach.packets.largest })];
   });
 }
 
@@ -245,17 +244,7 @@ function linkIn(
   const pings = byAddress.get(to.link0);
   const link = knet.get(to.id);
   if (!pings || (pings.rttMs.length === 0 && !link)) return [];
-  return [linkFrom(from, to.name, pings, link)];
-}
-
-function linkFrom(
-  from: string,
-  to: string,
-  { sent, rttMs, mtu }: Pick<PathProbe, "sent" | "rttMs" | "mtu">,
-  knet?: MeasuredLink["knet"],
-): MeasuredLink {
-  const lost = Math.max(0, sent - rttMs.length);
-  return { from, to, sent, lost, rttMs: rttFigures(rttMs), mtu, path: undefined, knet };
+  return [measuredLink(from, to.name, { ...pings, path: undefined }, link)];
 }
 
 /** Formats the forecast that is shown below the plan. It gives detailed figures only if there is a problem. */

@@ -1,10 +1,9 @@
 import { UserError } from "../../errors.ts";
 import { counted } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
-import { readLans } from "../../host/network.ts";
 import { rttFigures } from "../../host/ping.ts";
 import { fingerprint } from "../../host/ssh.ts";
-import type { Progress } from "../../host/ui.ts";
+import { SILENT_PHASE } from "../../host/ui.ts";
 import {
   type AskedPeer,
   type Asking,
@@ -24,15 +23,13 @@ import {
   outsidersAmong,
   preflight,
   preflightError,
-  probeBySsh,
   type Reach,
-  routeWarnings,
+  readRouteWarnings,
   showOutcome,
   startBeacon,
   type VisiblePeer,
   visiblePeers,
 } from "../../links/index.ts";
-import { readRouting } from "../../model/access/subnet-routes.ts";
 import { awayIn } from "../../model/planned-absence.ts";
 import { calledOf, findPeer, type Peer } from "../../pve/types.ts";
 import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
@@ -88,12 +85,10 @@ async function surveyPeers(
     "Network",
     `testing ports and MTU to ${counted(there.length, "peer")} (usually 2-4 s)`,
   );
-  const reached = await preflight(host, own, there, beacon, async (peer) => {
-    const contact = asked.find((one) => one.address === peer)?.contact;
-    return contact && probeBySsh(contact, { own: address, peer }, beacon?.answering);
-  });
+  const reached = await preflight(host, own, there, beacon, asked);
   showOutcome(phase, outcomeOf(reached));
-  progress.note(...preflightError(reached), ...(await ownRouteLines(host, tailnet)));
+  const routes = await readRouteWarnings(host, tailnet);
+  progress.note(...preflightError(reached), ...routes.flatMap((one) => formatFinding("this host", one)));
   const known = describePeers(
     asked.map((one, index) => ({ ...one, reach: reached[index]?.reach })),
     options,
@@ -108,13 +103,6 @@ function isOffOnPurpose(peer: AskedPeer, all: readonly AskedPeer[]): boolean {
     .map(claimOf)
     .flatMap(({ verdict }) => (verdict.kind === "member" ? awayIn(verdict.cluster) : []));
   return claimOf(peer).verdict.kind === "unknown" && away.some(({ link0 }) => link0 === peer.address);
-}
-
-/** Problems with this host's own routes concern no particular peer, and are only warnings. */
-async function ownRouteLines(host: Host, { status, prefs }: LocalTailnet): Promise<string[]> {
-  const routing = prefs.acceptRoutes ? await readRouting(host) : undefined;
-  const found = routeWarnings(prefs, status, await readLans(host), routing);
-  return found.flatMap((finding) => formatFinding("this host", finding));
 }
 
 async function findPeers(
@@ -224,14 +212,9 @@ export async function refreshPeers(
     if (isComplete(again)) return again;
   }
   const now: LocalTailnet = { ...tailnet, status: facts.status, prefs: facts.prefs };
-  const silent: UpUi = { ...ui, ask: undefined, progress: quiet(ui.progress) };
+  const progress = { ...ui.progress, phase: () => SILENT_PHASE, note: () => undefined };
+  const silent: UpUi = { ...ui, ask: undefined, progress };
   return surveyPeers({ host, own, tailnet: now, options: { ...options, peerWaitMs: 0 }, ui: silent }, known);
-}
-
-function quiet(progress: Progress): Progress {
-  const ignore = () => undefined;
-  const phase = { update: ignore, ok: ignore, absent: ignore, warn: ignore, pause: ignore };
-  return { ...progress, phase: () => phase, note: ignore };
 }
 
 /** Returns the connection and test results for a peer that a decision names. */

@@ -7,9 +7,7 @@ import { protectionPart } from "../../model/parts/protection.ts";
 import { partSteps } from "../../model/parts/steps.ts";
 import { awayIn, formatAway } from "../../model/planned-absence.ts";
 import { formatOwed, readRecords } from "../../model/records/imports.ts";
-import { SETTINGS_STATE } from "../../model/records/settings.ts";
 import type { StartMode } from "../../model/settings/keys.ts";
-import { parseSettings } from "../../model/settings/settings.ts";
 import { siteOf } from "../../model/sites/sites.ts";
 import { editHosts, type HostsEntry, namesOfAll, readBlock, resolveIn } from "../../pve/hosts-file.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
@@ -42,7 +40,7 @@ import { planQdeviceOfUp } from "./qdevice.ts";
 import { noShell } from "./refusal-messages.ts";
 import type { Decision } from "./rules.ts";
 import { planOwnSite } from "./site.ts";
-import { chooseStartMode } from "./start-offer.ts";
+import { chooseStartMode, readPublicSettings } from "./start-offer.ts";
 import { planStart, startScope } from "./start-plan.ts";
 import { type KnownPeer, selfIn, type UpContext, type UpOptions } from "./types.ts";
 import {
@@ -214,7 +212,7 @@ async function planSiteFallback(
     });
   const all = [{ ...self, shell: host }, ...(await Promise.all(others))];
   const reader = all.find(({ name, shell }) => shell && members.some((one) => one.name === name))?.shell;
-  const settings = parseSettings(await reader?.text(SETTINGS_STATE.path));
+  const settings = await readPublicSettings(reader);
   return planLanFallbacks(all.map((node) => ({ ...node, site: siteOf(settings, node.name) })));
 }
 

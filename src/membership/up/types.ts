@@ -1,7 +1,7 @@
 import type { ClockSync } from "../../host/clock-skew.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
-import type { Ui } from "../../host/ui.ts";
+import type { Consent, Ui } from "../../host/ui.ts";
 import type { Beacon, Contact, HostProbe, Mesh, Passwords, Reach, startBeacon } from "../../links/index.ts";
 import type { NeededGuest } from "../../model/guests/boot-needs.ts";
 import type { StartMode } from "../../model/settings/keys.ts";
@@ -11,7 +11,7 @@ import type { Membership, Peer } from "../../pve/types.ts";
 import type { Prefs, TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 
 /** The options of `tailmox up`, from its arguments, its environment and the files that they name. */
-export interface UpOptions {
+export interface UpOptions extends Consent {
   /** The version of this tailmox, which peers compare with their own. */
   readonly version: string;
   readonly authKey: string | undefined;
@@ -36,8 +36,6 @@ export interface UpOptions {
   /** Stops after logging in to Tailscale and fetching the certificate. */
   readonly staging: boolean;
   readonly acceptRisks: readonly Risk[];
-  readonly yes: boolean;
-  readonly dryRun: boolean;
   /** How long a person may take to open the login link or to approve this host. */
   readonly loginTimeoutMs: number;
   /** How long to wait for peers if none is visible at first. */

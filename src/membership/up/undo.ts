@@ -4,7 +4,7 @@ import { switchOff } from "../../health/index.ts";
 import type { Host } from "../../host/host.ts";
 import { uninstallCommand } from "../../host/program.ts";
 import { applySteps, type Step } from "../../host/step.ts";
-import { agreed } from "../../host/ui.ts";
+import { agreed, type Consent } from "../../host/ui.ts";
 import { unshape } from "../../links/index.ts";
 import {
   cleanTemplate,
@@ -46,12 +46,10 @@ import { planTailnetRuleRemoval } from "./firewall.ts";
 import { isTailnetSession, sessionsThroughTunnel } from "./tailscale-settings.ts";
 import type { Risk, UpUi } from "./types.ts";
 
-interface UndoOptions {
+interface UndoOptions extends Consent {
   /** Also logs out of Tailscale and removes it. */
   readonly tailscale: boolean;
   readonly acceptRisks: readonly Risk[];
-  readonly yes: boolean;
-  readonly dryRun: boolean;
 }
 
 /** The `result` of `tailmox undo --json`. */

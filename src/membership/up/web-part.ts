@@ -3,7 +3,6 @@
  * once for each change: certificate authorities limit failed requests, and the owner may turn `serve` off by hand.
  */
 
-import type { Host } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import { PUBLISHES_HOSTNAME, planRenewalUpdate } from "../../model/access/web-interface.ts";
 import { recordWebMode } from "../../model/access/web-mode.ts";
@@ -11,7 +10,7 @@ import type { Part, PartContext } from "../../model/parts/part.ts";
 import { WEB_STATE, type WebMode } from "../../model/records/web.ts";
 import { NODE_WEB, WEB } from "../../model/settings/keys.ts";
 import { forNode, proposeSettings, writeSettings } from "../../model/settings/settings.ts";
-import { readTailnet } from "../../tailnet/cli/tailnet.ts";
+import { readConnection } from "../../tailnet/cli/tailnet.ts";
 import { assertWebPossible, chooseWeb, readWeb, refused, stepsFor, type WebFacts } from "./web.ts";
 
 export const renewalPart: Part = {
@@ -43,7 +42,7 @@ export const webPart: Part = {
       lines.push(`!! ${node} fetches a certificate; ${PUBLISHES_HOSTNAME}.`);
       if (!(await cluster.isOnline(node))) continue;
       const host = await cluster.node(node);
-      await assertWebPossible(host, node, (await connection(host))?.status, mode);
+      await assertWebPossible(host, node, (await readConnection(host))?.status, mode);
     }
     return lines;
   },
@@ -64,7 +63,7 @@ async function planMode({ cluster, node, settings }: PartContext): Promise<Step[
   if (wanted === "none" || wanted === "auto") return [remember(wanted)];
   // A host that comes from another cluster brings its choice along.
   if (wanted === undefined && local?.mode === "none") return [remember("none", proposeSettings)];
-  const tailnet = await connection(here);
+  const tailnet = await readConnection(here);
   if (!tailnet) return [];
   const facts = await readWeb(here, node, tailnet);
   if (wanted === undefined) return [remember(installedMode(facts), proposeSettings)];
@@ -80,13 +79,6 @@ function installedMode({ proxyCertificate, port443, certifiable }: WebFacts): We
   if (proxyCertificate === "tailmox") return "cert";
   if (port443.kind === "web page") return "serve";
   return certifiable ? "none" : "auto";
-}
-
-async function connection(host: Host) {
-  const tailnet = await readTailnet(host);
-  if (tailnet.kind !== "answers" || tailnet.status.state !== "Running") return undefined;
-  const { address } = tailnet.status.self;
-  return address === undefined ? undefined : { status: tailnet.status, address };
 }
 
 function step(title: string, work: Step["do"]): Step {

@@ -22,7 +22,7 @@ import {
   proxyCertificatePath,
   readProxyCertificate,
 } from "../../pve/web-certificate.ts";
-import { type Port443, readPort443, WEB_TARGET } from "../../tailnet/cli/serve.ts";
+import { type Port443, readPort443, readServeStatus, WEB_TARGET } from "../../tailnet/cli/serve.ts";
 
 interface ServeSpec {
   readonly dnsName: string;
@@ -72,10 +72,7 @@ export function stopServing(host: Host): Promise<void> {
 
 /** Returns undefined if tailscale fails, or answers in a format that tailmox does not know. */
 export async function askPort443(reader: Reader, dnsName: string): Promise<Port443 | undefined> {
-  const { exitCode, stdout } = await reader.run(["tailscale", "serve", "status", "--json"], {
-    timeoutMs: 15_000,
-  });
-  return exitCode === 0 ? readPort443(stdout, dnsName) : undefined;
+  return readPort443(await readServeStatus(reader), dnsName);
 }
 
 /**

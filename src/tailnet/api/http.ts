@@ -35,8 +35,6 @@ export interface Api {
 }
 
 export interface ApiOptions {
-  /** The longest Retry-After that is honoured. The default is 30 s. */
-  readonly maxWaitMs?: number;
   /** The timeout of each request. The default is 20 s. */
   readonly timeoutMs?: number;
   readonly onRetry?: (message: string) => void;
@@ -46,14 +44,14 @@ export interface ApiOptions {
 
 /**
  * Opens the API of a control server. After a 429, it waits for as long as Retry-After says, at most twice and no longer
- * than `maxWaitMs`. After a 5xx or a broken connection, it repeats only requests that cannot take effect twice
+ * than MAX_WAIT_MS. After a 5xx or a broken connection, it repeats only requests that cannot take effect twice
  * (docs/facts/tailscale.md#control-api). Throws E_API_PLAIN if the credential would be sent unencrypted.
  */
 export function openApi(url: string, credential: Credential, options: ApiOptions = {}): Api {
   // Tailscale's documentation gives the URL with the API version at its end.
   const base = url.replace(/(?:\/api\/v\d+)?\/*$/, "");
   assertSafe(base);
-  const { maxWaitMs = 30_000, timeoutMs = 20_000, onRetry = () => undefined, journal = noJournal } = options;
+  const { timeoutMs = 20_000, onRetry = () => undefined, journal = noJournal } = options;
   let token = credential.kind === "token" ? credential.token : undefined;
 
   const send = async ({ method, path, headers, body }: Omit<ApiRequest, "scope">): Promise<ApiAnswer> => {
@@ -88,7 +86,7 @@ export function openApi(url: string, credential: Credential, options: ApiOptions
       if (answer?.status !== 429 && answer && (answer.status < 500 || !mayRepeat || attempt >= 2))
         return answer;
       const waitMs = retryDelayMs(answer, attempt);
-      if (answer?.status === 429 && (attempt >= 2 || waitMs > maxWaitMs)) throw busy(base, waitMs, maxWaitMs);
+      if (answer?.status === 429 && (attempt >= 2 || waitMs > MAX_WAIT_MS)) throw busy(base, waitMs);
       onRetry(`Retrying the request to ${new URL(base).host} in ${(waitMs / 1000).toFixed(1)} s`);
       await clock.sleep(waitMs);
     }
@@ -198,12 +196,15 @@ export function unreachable(base: string, cause: unknown): UserError {
   });
 }
 
-function busy(base: string, waitMs: number, maxWaitMs: number): UserError {
+/** The longest Retry-After that is honoured. */
+const MAX_WAIT_MS = 30_000;
+
+function busy(base: string, waitMs: number): UserError {
   return new UserError(
     "E_API_BUSY",
     `${base} is rate limiting requests, and accepts the next one in ${Math.ceil(waitMs / 1000)} s`,
     {
-      likely: `this tailnet has sent too many requests (429), and tailmox waits at most ${maxWaitMs / 1000} s`,
+      likely: `this tailnet has sent too many requests (429), and tailmox waits at most ${MAX_WAIT_MS / 1000} s`,
       fix: "nothing was changed; try again later",
     },
   );

@@ -1,4 +1,5 @@
 import { z } from "zod";
+import type { Reader } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 
 /** What uses port 443 of this host's tailnet name, as far as tailscaled knows. */
@@ -112,3 +113,10 @@ export function approvedAddresses(
 const servicesJson = z.object({ Services: z.record(z.string(), z.unknown()).nullish() });
 
 const serviceHostCapability = z.array(z.record(z.string(), z.array(z.string())));
+
+/** The text that this file parses. It is empty, and therefore not understood, if the command fails. */
+export async function readServeStatus(reader: Reader): Promise<string> {
+  const argv = ["tailscale", "serve", "status", "--json"] as const;
+  const { exitCode, stdout } = await reader.run(argv, { timeoutMs: 15_000 });
+  return exitCode === 0 ? stdout : "";
+}

@@ -307,3 +307,11 @@ export function hurtfulSettings(prefs: Prefs): HurtfulSetting[] {
   ] as const;
   return settings.flatMap(([isOn, name, why]) => (isOn ? [{ name, why }] : []));
 }
+
+/** The status of a host on which Tailscale is running with an IPv4 address, and otherwise undefined. */
+export async function readConnection(reader: Reader) {
+  const facts = await readTailnet(reader);
+  if (facts.kind !== "answers" || facts.status.state !== "Running") return undefined;
+  const { address } = facts.status.self;
+  return address === undefined ? undefined : { status: facts.status, address };
+}

@@ -108,7 +108,6 @@ function beaconOn(node: SimNode): Beacon {
   };
   const ignore = () => undefined;
   return {
-    version: OPTIONS.version,
     answering: { ports: [], channel: ignore, release: ignore, close: ignore },
     ask,
     askFacts: ask,

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { problemsOf } from "../../../../src/errors.ts";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { readLans } from "../../../../src/host/network.ts";
-import { routeWarnings } from "../../../../src/links/index.ts";
+import { routeWarnings } from "../../../../src/links/check/checks.ts";
 import {
   coveredLanFix,
   coveredLans,
