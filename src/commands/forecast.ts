@@ -4,8 +4,7 @@ import { collectIgnored, matrixFlags, readMesh } from "../cli/matrix-input.ts";
 import { printResult } from "../cli/report-error.ts";
 import { FORECAST_DEFAULTS, type Forecast, forecast } from "../links/forecast/forecast.ts";
 import { forecastLines, forecastResult } from "../links/forecast/report.ts";
-import type { NodeIds } from "../links/forecast/ring.ts";
-import { nodeIds } from "../links/forecast/ring.ts";
+import { type NodeIds, nodeIds } from "../links/forecast/ring.ts";
 import { alternativeTo, chooseSettings, hasFastDataUp } from "../links/forecast/settings.ts";
 
 /** `tailmox forecast` exits with 0 whatever the verdict is. */

@@ -10,8 +10,7 @@ import { leads, nextLines, situationLines } from "../health/situation/lines.ts";
 import { describeTestFailover } from "../health/test-failovers.ts";
 import { clock } from "../host/clock.ts";
 import { plain } from "../host/log.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { openCluster } from "../model/cluster.ts";
+import { type Cluster, openCluster } from "../model/cluster.ts";
 import { formatMayFail } from "../pve/quorum.ts";
 import { formatPath } from "../tailnet/cli/tailnet.ts";
 

@@ -3,8 +3,7 @@ import { basename, dirname, join } from "node:path";
 import { UserError } from "../errors.ts";
 import { bytesOf, textOf } from "./bytes.ts";
 import type { Gate } from "./gate.ts";
-import type { Host, Transport } from "./host.ts";
-import { openHost } from "./host.ts";
+import { type Host, openHost, type Transport } from "./host.ts";
 import type { Journal } from "./log.ts";
 import { tryTcp } from "./network.ts";
 import {

@@ -3,8 +3,7 @@ import { mkdir, readdir } from "node:fs/promises";
 import { UserError } from "../errors.ts";
 import { bytesOf } from "./bytes.ts";
 import type { Argv, HostKey, Reader, SshLogin, Transport, Writer } from "./host.ts";
-import type { Failure, RunOptions } from "./run.ts";
-import { type RunResult, run, runOrThrow } from "./run.ts";
+import { type Failure, type RunOptions, type RunResult, run, runOrThrow } from "./run.ts";
 import WRITE_FILE from "./scripts/write-file.sh" with { type: "text" };
 import { spawn } from "./spawn.ts";
 

@@ -1,5 +1,4 @@
-import type { Consent } from "../host/ui.ts";
-import { agreed, type Ui } from "../host/ui.ts";
+import { agreed, type Consent, type Ui } from "../host/ui.ts";
 import type { Cluster } from "../model/cluster.ts";
 import { catchUpFix, STAYS_BEHIND } from "../model/planned-absence.ts";
 import { PLANNED_ABSENCE_FILE, PLANNED_ABSENCE_STATE } from "../model/records/planned-absence.ts";

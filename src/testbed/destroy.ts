@@ -1,8 +1,7 @@
 import { counted } from "../format.ts";
 import { concurrently } from "../host/run.ts";
 import { applySteps, type Step } from "../host/step.ts";
-import type { Consent } from "../host/ui.ts";
-import { agreed, type Ui } from "../host/ui.ts";
+import { agreed, type Consent, type Ui } from "../host/ui.ts";
 import { qm } from "../pve/guests/qm.ts";
 import { listVms } from "../pve/guests/vms.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";

@@ -1,8 +1,7 @@
 import { UserError } from "../errors.ts";
 import { concurrently, waitFor } from "../host/run.ts";
 import { applySteps, type Step } from "../host/step.ts";
-import type { Consent } from "../host/ui.ts";
-import { agreed, type Ui } from "../host/ui.ts";
+import { agreed, type Consent, type Ui } from "../host/ui.ts";
 import { qm, runningTasks } from "../pve/guests/qm.ts";
 import { readPower, readVm } from "../pve/guests/vms.ts";
 import { recordDevice } from "./devices.ts";

@@ -1,6 +1,5 @@
 import { combined, UserError } from "../errors.ts";
-import type { Finding } from "../health/index.ts";
-import { diagnose } from "../health/index.ts";
+import { diagnose, type Finding } from "../health/index.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
 import type { Cluster } from "../model/cluster.ts";

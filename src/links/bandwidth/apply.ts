@@ -9,8 +9,7 @@ import type { StepDisplay } from "../../host/ui.ts";
 import { installUnit, removeUnit, stopUnit } from "../../host/unit.ts";
 import { readShaping, SHAPER } from "../../model/records/bandwidth.ts";
 import { readCorosyncState } from "../../pve/corosync/runtime.ts";
-import type { NodeUplink } from "./shaper.ts";
-import { SHAPER_SERVICE, SHAPER_WATCH } from "./shaper.ts";
+import { type NodeUplink, SHAPER_SERVICE, SHAPER_WATCH } from "./shaper.ts";
 
 // Traffic shaping is switched on in two stages, because a mistake would also cut the SSH connection that could repair it.
 // 1. `start` installs the shaper on a node, sets a timer that stops it again after 90 s, and then starts it.

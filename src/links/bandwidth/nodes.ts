@@ -5,8 +5,7 @@ import { readUplinks } from "../../model/records/bandwidth.ts";
 import { onlyOf, type Uplinks } from "../../model/uplinks.ts";
 import { timeWrite } from "../../pve/files/probes.ts";
 import { type Roster, readRoster } from "../latency/roster.ts";
-import type { NodeUplink } from "./shaper.ts";
-import { isShaped, readNodeUplink } from "./shaper.ts";
+import { isShaped, type NodeUplink, readNodeUplink } from "./shaper.ts";
 
 /** What is known before anything is changed. */
 export interface BandwidthFacts {

@@ -3,14 +3,12 @@ import { readGiven } from "../../host/given-file.ts";
 import { readLocalFile } from "../../host/local.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
 import type { SettingsFor } from "./advice.ts";
-import type { ForecastOptions } from "./forecast.ts";
-import { outlookOf } from "./forecast.ts";
+import { type ForecastOptions, outlookOf } from "./forecast.ts";
 import type { OnIgnored } from "./given-json.ts";
 import { parseGivenSettings } from "./given-settings.ts";
 import type { Mesh } from "./mesh.ts";
 import { ringOrder } from "./ring.ts";
-import type { TotemSettings } from "./timers.ts";
-import { PROXMOX_DEFAULTS, parseSettingsFile, tunedSettings } from "./timers.ts";
+import { PROXMOX_DEFAULTS, parseSettingsFile, type TotemSettings, tunedSettings } from "./timers.ts";
 
 /** Resolves the value of `--settings` or `--to`. The `tuned` settings are derived from the mesh. */
 export async function chooseSettings(which: string, onIgnored: OnIgnored): Promise<SettingsFor> {

@@ -1,12 +1,9 @@
 import type { Progress } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import type { LatencyMatrix } from "../forecast/matrix.ts";
-import { checkedMatrix } from "../forecast/matrix.ts";
-import type { Mesh } from "../forecast/mesh.ts";
-import { fullMesh, without, withUnmeasured } from "../forecast/mesh.ts";
+import { checkedMatrix, type LatencyMatrix } from "../forecast/matrix.ts";
+import { fullMesh, type Mesh, without, withUnmeasured } from "../forecast/mesh.ts";
 import { matrixFile } from "./matrix-file.ts";
-import type { Measurement } from "./measure.ts";
-import { measure } from "./measure.ts";
+import { type Measurement, measure } from "./measure.ts";
 import type { Roster } from "./roster.ts";
 
 /** The links as they were just measured, with the other facts on which a forecast depends. */

@@ -3,8 +3,7 @@ import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { uninterrupted } from "../../host/interrupt.ts";
-import type { Consent, Progress, Ui } from "../../host/ui.ts";
-import { agreed } from "../../host/ui.ts";
+import { agreed, type Consent, type Progress, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { cannotDoWithout, formatAway } from "../../model/planned-absence.ts";
 import { TUNE_STATE } from "../../model/records/tune.ts";
@@ -24,10 +23,8 @@ import {
 import { measureMesh } from "../latency/measure-mesh.ts";
 import { type Roster, type RosterHost, readRoster } from "../latency/roster.ts";
 import { commonConf } from "./nodes.ts";
-import type { Reasoned, TunePreview } from "./preview.ts";
-import { fittingSettings, previewTune } from "./preview.ts";
-import type { Tuning } from "./tune.ts";
-import { tuneNodes } from "./tune.ts";
+import { fittingSettings, previewTune, type Reasoned, type TunePreview } from "./preview.ts";
+import { type Tuning, tuneNodes } from "./tune.ts";
 
 interface TuneRequest {
   readonly undo: boolean;

@@ -17,8 +17,7 @@ import {
 } from "../../model/records/imports.ts";
 import { AUTHORITY, readLeftCluster } from "../../model/records/left-cluster.ts";
 import { readGuestNumbers, readPve } from "../../pve/files/pve-files.ts";
-import type { PveChange } from "../../pve/files/write.ts";
-import { changePve } from "../../pve/files/write.ts";
+import { changePve, type PveChange } from "../../pve/files/write.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { configFolders } from "../../pve/guests/guest.ts";
 import { renameInBackupDefaults, withStorageIds } from "../../pve/guests/storage-names.ts";

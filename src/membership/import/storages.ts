@@ -1,5 +1,4 @@
-import type { PveFiles } from "../../pve/files/pve-files.ts";
-import { storageOfSecret } from "../../pve/files/pve-files.ts";
+import { type PveFiles, storageOfSecret } from "../../pve/files/pve-files.ts";
 import {
   isOn,
   parseSections,

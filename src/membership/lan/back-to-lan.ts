@@ -1,15 +1,12 @@
 import { throwAll, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { lansOf, readAddresses, readLans } from "../../host/network.ts";
-import type { Step } from "../../host/step.ts";
-import { ensureStep } from "../../host/step.ts";
-import type { Consent } from "../../host/ui.ts";
-import { agreed } from "../../host/ui.ts";
+import { ensureStep, type Step } from "../../host/step.ts";
+import { agreed, type Consent } from "../../host/ui.ts";
 import { inTailnetRange } from "../../ip.ts";
 import { cleanTemplate, planRestoredHosts, restoreHostsFile } from "../../model/access/hosts-steps.ts";
 import { planLanRuleRemoval } from "../../model/access/lan-rule.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { openCluster } from "../../model/cluster.ts";
+import { type Cluster, openCluster } from "../../model/cluster.ts";
 import { type LanRecord, readLanRecord, readLanState, writeLanRecord } from "../../model/records/lan-move.ts";
 import { withNewAddress } from "../../pve/hosts-file.ts";
 import { publishAddress } from "../../pve/publish-address.ts";

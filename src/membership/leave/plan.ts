@@ -24,7 +24,6 @@ import { planServiceRemoval, planTableRemoval } from "../guest-network.ts";
 import { stopDevice } from "../qdevice/steps.ts";
 import { removeStoppedNode } from "../qdevice/stopped-node.ts";
 import { forgetHa } from "../remove/forget-ha.ts";
-import type { RemainingNode } from "../remove/forget-node.ts";
 import {
   editEntries,
   forgetDirectory,
@@ -33,14 +32,14 @@ import {
   forgetName,
   isListed,
   namedEntries,
+  type RemainingNode,
   syncNodes,
   whoKnows,
 } from "../remove/forget-node.ts";
 import { forgetRights } from "../remove/forget-rights.ts";
 import { HA_FILES, JOB_FILES } from "../remove/references.ts";
 import { rememberJobs, reviewProtection } from "../remove/remember-jobs.ts";
-import type { Parting } from "../shared-steps.ts";
-import { planStartUnitRemoval } from "../shared-steps.ts";
+import { type Parting, planStartUnitRemoval } from "../shared-steps.ts";
 import { readRootKey } from "../steps/authorize.ts";
 import { type Contact, connectAll } from "./facts.ts";
 import { leftDiskWarnings } from "./left-disks.ts";

@@ -1,8 +1,7 @@
 import { messageOf, reasonOf, UserError } from "../../errors.ts";
 import type { Host, Writer } from "../../host/host.ts";
 import { DATABASE } from "../../host/pve-database.ts";
-import type { Failure } from "../../host/run.ts";
-import { runOrThrow, waitFor } from "../../host/run.ts";
+import { type Failure, runOrThrow, waitFor } from "../../host/run.ts";
 import { isClusterWide } from "../../host/state-file.ts";
 import { readMembership } from "../../model/membership.ts";
 import type { Leaving } from "../../model/records/leave.ts";

@@ -1,13 +1,11 @@
 import { isIPv4 } from "node:net";
 import { UserError } from "../../errors.ts";
 import { counted } from "../../format.ts";
-import type { Host } from "../../host/host.ts";
-import { backupPath } from "../../host/host.ts";
+import { backupPath, type Host } from "../../host/host.ts";
 import { packageSteps } from "../../host/packages.ts";
 import { RECEIVE_STREAM } from "../../host/programs.ts";
 import { applySteps, type Step } from "../../host/step.ts";
-import type { Consent } from "../../host/ui.ts";
-import { agreed, type Ui } from "../../host/ui.ts";
+import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { assertSameNodes } from "../../model/membership.ts";
 import { QDEVICE_RECORD } from "../../model/records/qdevice.ts";

@@ -11,11 +11,9 @@ import type { ControlPlane, Device } from "../../tailnet/api/server.ts";
 import type { NetworkPlan } from "../guest-network.ts";
 import { dropWithQdevice, type QdevicePlan, settleQdevice } from "../qdevice/set-aside.ts";
 import type { GoingRoot } from "../root-keys.ts";
-import type { Parting } from "../shared-steps.ts";
-import { backupStep } from "../shared-steps.ts";
+import { backupStep, type Parting } from "../shared-steps.ts";
 import { formatVoters, formatVotes, type Voter, votesNow } from "../votes.ts";
 import { forgetHa } from "./forget-ha.ts";
-import type { RemainingNode } from "./forget-node.ts";
 import {
   forgetDirectory,
   forgetEntries,
@@ -23,6 +21,7 @@ import {
   forgetName,
   isListed,
   keyWarnings,
+  type RemainingNode,
   syncNodes,
 } from "./forget-node.ts";
 import { JOB_FILES } from "./references.ts";

@@ -2,8 +2,7 @@ import { dirname } from "node:path";
 import { UserError } from "../../errors.ts";
 import type { Reader, Writer } from "../../host/host.ts";
 import { DATABASE } from "../../host/pve-database.ts";
-import type { Failure } from "../../host/run.ts";
-import { runOrThrow, SYNC_MS, waitFor } from "../../host/run.ts";
+import { type Failure, runOrThrow, SYNC_MS, waitFor } from "../../host/run.ts";
 import { unix } from "../../host/unix-text.ts";
 import { type Armed, BOOT_ID } from "../../model/records/join-guard.ts";
 import {

@@ -1,7 +1,6 @@
 import { reasonOf, UserError } from "../../errors.ts";
 import { backupPath, type Host, type Writer } from "../../host/host.ts";
-import type { Failure } from "../../host/run.ts";
-import { runOrThrow, waitFor } from "../../host/run.ts";
+import { type Failure, runOrThrow, waitFor } from "../../host/run.ts";
 import { readState } from "../../host/state-file.ts";
 import type { Step } from "../../host/step.ts";
 import { runTransient } from "../../host/transient.ts";

@@ -24,8 +24,7 @@ import { AFTER_BOOT_S, AFTER_TIMEOUT_S, readArmed } from "../../model/records/jo
 import { linkPort } from "../../pve/corosync/conf.ts";
 import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
 import { type JoinOutput, joinCommand, readJoinOutput } from "../../pve/pvecm.ts";
-import type { ClusterNode, ClusterStatus, RingPosition } from "../../pve/types.ts";
-import { isSameCluster } from "../../pve/types.ts";
+import { type ClusterNode, type ClusterStatus, isSameCluster, type RingPosition } from "../../pve/types.ts";
 import { importIntoCluster, revertImport } from "../import/import.ts";
 import { armGuard, freezeServices, type GuardSpec, THAW, thawServices } from "../rollback/arm.ts";
 import { isListed, type UndoSpec, undoJoin, untilRemoved } from "../rollback/failed-join.ts";

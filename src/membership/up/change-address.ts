@@ -1,7 +1,6 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
-import type { Failure } from "../../host/run.ts";
-import { runOrThrow, waitFor } from "../../host/run.ts";
+import { type Failure, runOrThrow, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import { withClusterLock } from "../../model/lock.ts";
 import { readMembership } from "../../model/membership.ts";

@@ -1,6 +1,5 @@
 import { type Prefix, parsePrefix } from "../../ip.ts";
-import type { Note } from "./text.ts";
-import { type Dialect, itemsOf, type Node, propertiesOf, propertyOf, stringsOf } from "./text.ts";
+import { type Dialect, itemsOf, type Node, type Note, propertiesOf, propertyOf, stringsOf } from "./text.ts";
 
 /** One entry of `acls` or `grants`. Rules can only allow. */
 export interface Rule {
