@@ -58,8 +58,14 @@ function unfinished(one: Pick<DataSwitch, "guest" | "node" | "writtenOn" | "stag
 const EXPLAINED: Partial<Record<Activity["kind"], readonly string[]>> = {
   "preparing undo": ["move-unfinished"],
   exchanging: [
-    ...["guest-off", "move-unfinished", "replication-disabled", "disk-unattached", "left-out"],
-    ...["guest-cannot-start", "guest-incomplete", "guest-unconfirmed"],
+    "guest-off",
+    "move-unfinished",
+    "replication-disabled",
+    "disk-unattached",
+    "left-out",
+    "guest-cannot-start",
+    "guest-incomplete",
+    "guest-unconfirmed",
   ],
   restarting: ["guest-off"],
   finishing: ["move-unfinished"],

@@ -6,8 +6,10 @@
 import { basename } from "node:path/posix";
 import { clock } from "../../host/clock.ts";
 import { because } from "../../host/unattended.ts";
+import { activitiesOf } from "../../model/activity/activity.ts";
 import { resumeJobs } from "../../model/activity/pauses.ts";
-import { DISK_TASKS, findHindrance } from "../../model/activity/read.ts";
+import { DISK_TASKS, readActivityFacts } from "../../model/activity/read.ts";
+import { hindranceTo } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import type { InitialSync } from "../../model/records/initial-syncs.ts";
@@ -69,7 +71,9 @@ export async function readChange(cluster: Cluster, sync: InitialSync): Promise<C
   const guest = await readSetup(config, sync.guest);
   // Proxmox writes such a stub before it lists the task.
   if (guest.settings.size === 0) return { kind: "waiting" };
-  const busy = await findHindrance(config, "sync", guest, { target: sync.target });
+  // Without a VMID, this does not read the tasks a second time.
+  const facts = await readActivityFacts(config, "sync", []);
+  const busy = hindranceTo("sync", guest, activitiesOf(facts, guest), sync.target);
   if (busy?.activity.kind === "unknown") throw busy.activity.error;
   if (busy) return { kind: "waiting" };
   const datasets = sync.datasets.filter((name) => !mayReplicate(config, guest, name));

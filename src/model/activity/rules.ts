@@ -1,4 +1,4 @@
-/** What may begin during what. docs/activities.md and a test for each pair are generated from this table. */
+/** What may begin during what. A part of docs/everyday.md and a test for each pair are generated from this table. */
 
 import { type ErrorCode, UserError } from "../../errors.ts";
 import { type Activity, activitiesOf, explain, type Subject } from "./activity.ts";
@@ -48,7 +48,7 @@ export const RULES: Readonly<Record<Activity["kind"], Row>> = {
   migrating:           [OVER,    OVER,   OVER, _,      _,      _,        _,     _,    _,    WAIT, _,     _,    _   ],
   syncing:             [_,       _,      _,    NO,     _,      _,        _,     _,    _,    _,    _,     _,    _   ],
   upgrading:           [_,       _,      _,    _,      _,      _,        _,     _,    _,    WAIT, _,     WAIT, _   ],
-  "moving in HA":      [_,       _,      _,    _,      _,      _,        _,     _,    _,    _,    _,     _,    WAIT],
+  "moving in HA":      [_,       _,      NO,   NO,     _,      _,        _,     _,    _,    _,    _,     _,    WAIT],
   // A new snapshot or stream could make the task fail.
   "in a task":         [_,       _,      _,    _,      _,      _,        _,     _,    WAIT, _,    _,     _,    _   ],
   // A hibernated VM keeps its lock for as long as it sleeps, and no task is at work on it.

@@ -49,11 +49,11 @@ export const SCENES: Record<Activity["kind"], Scene> = {
   }),
   migrating: {
     async begin(sim) {
-      const migrating = killAt(sim, /ha-manager relocate/, (cluster) =>
-        migration(cluster, { target: "pve3", restart: true }),
+      const repair = failing(sim, /ha-manager relocate/);
+      await killAt(sim, /ha-manager relocate/, (cluster) =>
+        migration(cluster, { target: "pve3", restart: true, limitMbit: 80 }),
       );
-      await sim.wait(1);
-      await migrating.then(failing(sim, /ha-manager relocate/));
+      repair();
     },
   },
   syncing: { begin: (sim) => sim.run("pve3", replicate({ target: "pve4", window: laterWindow(sim) })) },

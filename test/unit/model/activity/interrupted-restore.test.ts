@@ -5,7 +5,8 @@ import { editConfig } from "../../../sim/programs/guest-tasks.ts";
 import { moveConfig } from "../../../sim/programs/guests.ts";
 import { HA_RESOURCES } from "../../../sim/programs/ha.ts";
 import { killAtSomeChanges } from "../../../sim/simulator.ts";
-import { disabledJobs, expectRefusal, failover, user } from "../../guests/failover/on-simulator.ts";
+import { failback } from "../../guests/failback/simulated.ts";
+import { disabledJobs, expectRefusal, failover, failPve1, user } from "../../guests/failover/on-simulator.ts";
 import { bringBack } from "../../guests/migrate/failed-over.ts";
 import { shell } from "../../guests/replication/auto/simulated.ts";
 import { replicate } from "../../guests/replication/simulated.ts";
@@ -66,4 +67,15 @@ it("a guest that is moved by hand gets HA back at once, and its jobs after its o
   expect(sim.node("pve2").read(HA_RESOURCES)).toContain("state ignored");
   await sim.runJob("100-0");
   expectKept(sim, now);
+});
+
+it("a failover also gives back the HA state that an interrupted failback has taken", async (sim) => {
+  await failPve1(sim, { ha: true, replicas: ["pve2"], config: "usb0: host=1234:5678\n" });
+  await sim.run("pve2", failover());
+  await bringBack(sim);
+  await killAt(sim, /qm shutdown/, failback());
+  expect(sim.node("pve3").read(HA_RESOURCES)).toContain("state ignored");
+  await sim.crash("pve2");
+  await sim.run("pve3", failover({ node: "pve2" }));
+  expect(sim.node("pve3").read(HA_RESOURCES)).toContain("state started");
 });

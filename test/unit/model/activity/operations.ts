@@ -35,7 +35,7 @@ export const PLAYS: Record<Operation, (sim: Simulator, home: string) => Promise<
     await sim.run("pve3", failover({ node, guests: ["100"] }));
     return homeOf(sim).name !== node;
   },
-  migrate: async (sim) => (await migrate(sim, { target: "pve3" })).length > 0,
+  migrate: async (sim) => (await migrate(sim, { target: "pve3", limitMbit: 80 })).length > 0,
   undo: async (sim) =>
     (await sim.run("pve3", failback({ guests: ["100"], undo: true }))).outcome === "undone",
   restore: async (sim) => (await sim.run("pve3", restoring("zero"))).outcome === "restored",

@@ -22,7 +22,22 @@ const PAIRS = KINDS.flatMap((kind) => OPERATIONS.map((operation) => [operation, 
 
 /** The pairs that end differently from what the table says, because something else decides them. */
 const DECIDED_ELSEWHERE: Record<string, readonly string[]> = {
-  "An upgrade needs a healthy cluster.": ["reboot during failing over", "reboot during awaiting node"],
+  "An upgrade needs a healthy cluster.": [
+    "reboot during failing over",
+    "reboot during awaiting node",
+    "reboot during saving",
+    "reboot during preparing undo",
+    "reboot during finishing",
+  ],
+  "The undo finishes this very failover.": ["undo during failing over", "undo during awaiting node"],
+  "No data is saved yet.": [
+    "inspect during failing over",
+    "inspect during awaiting node",
+    "inspect during saving",
+  ],
+  "The saved data has become the guest's.": ["save during finishing"],
+  "A guest that HA keeps stopped gets no test.": ["test during hibernated"],
+  "The simulator cannot resume a VM.": ["failover during hibernated"],
 };
 
 // Every seventh pair covers each row and each column.

@@ -1,6 +1,5 @@
 import { expect } from "bun:test";
 import type { Simulator, Work } from "../../../sim/simulator.ts";
-import { before } from "../../guests/failover/on-simulator.ts";
 
 /** A restore has exchanged the first disk when it reaches this command. */
 export const BETWEEN_DISKS = /zfs clone \S+disk-1/;
@@ -9,7 +8,10 @@ export const BETWEEN_DISKS = /zfs clone \S+disk-1/;
 export async function killAt(sim: Simulator, program: RegExp, work: Work<unknown>, node = "pve2") {
   const outcome = await sim.runUntilKilled(node, Number.POSITIVE_INFINITY, (cluster, ui) => {
     const process = [...sim.node(node).processes].at(-1) ?? {};
-    before(sim, program, () => Object.assign(process, { isAlive: false }));
+    sim.interceptors.unshift((line) => {
+      if (program.test(line)) Object.assign(process, { isAlive: false });
+      return undefined;
+    });
     return work(cluster, ui);
   });
   expect(outcome).toBe("killed");
