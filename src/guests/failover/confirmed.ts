@@ -107,7 +107,8 @@ export async function planAgain(
 }
 
 function differenceOf(record: Failover, planned: Planned): string | undefined {
-  const [{ backup, copiedMs }, confirmed] = [record, dueStart(record)?.confirmed];
+  const { backup, copiedMs } = record;
+  const confirmed = dueStart(record)?.confirmed;
   if (planned.restore?.backup.volid !== backup || (planned.copiedMs ?? copiedMs) < copiedMs)
     return "it would start from other data than the confirmed plan said";
   const more = planned.changes.map(nameOfChange).filter((name) => !confirmed?.changes.includes(name));

@@ -160,7 +160,8 @@ async function readNode(cluster: Cluster, name: string): Promise<NodeState | und
 
 async function decide(cluster: Cluster, situation: Situation, record: Failover): Promise<Action | undefined> {
   const { config, fromNode, isBack, nodes } = situation;
-  const [id, start] = [record.guest, dueStart(record)];
+  const id = record.guest;
+  const start = dueStart(record);
   const confirmed = start?.confirmed;
   const home = config.homes.get(id);
   const live = liveRestoreOf(situation.restores, record);
@@ -320,7 +321,8 @@ export async function rememberIfOff(
   { homes }: ClusterConfig,
   record: Failover,
 ): Promise<void> {
-  const [{ guest, fromNode: from }, start] = [record, dueStart(record)];
+  const { guest, fromNode: from } = record;
+  const start = dueStart(record);
   const to = homes.get(guest);
   if (!start || to === undefined || to === from) return;
   await recordLeftOff(cluster.here, guest, { from, to, notStarted: givenUp(start).error });

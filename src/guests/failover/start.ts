@@ -186,7 +186,8 @@ export async function giveUpStarts({ here }: Cluster, failed: string, failures: 
   if (failures.size === 0) return;
   await editFailovers(here, `record that ${formatFailures(failures)}`, (all) =>
     all.map((one) => {
-      const [error, due] = [failures.get(one.guest), dueStart(one)];
+      const error = failures.get(one.guest);
+      const due = dueStart(one);
       if (error === undefined || one.fromNode !== failed || !isOpen(one)) return one;
       return { ...one, start: due ? givenUp({ ...due, error }) : { state: "restore failed", error } };
     }),

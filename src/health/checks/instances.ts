@@ -106,7 +106,8 @@ function unstarted({ members }: InspectedCluster): Finding[] {
     .filter(isOfOutage)
     .filter(({ start }) => start);
   return [...new Map(waiting.map((one) => [one.guest, one])).values()].flatMap((record): Finding[] => {
-    const [{ guest, fromNode, serviceNode }, notStarted] = [record, record.start?.error];
+    const { guest, fromNode, serviceNode } = record;
+    const notStarted = record.start?.error;
     const { home, runs } = instanceOf(members, guest);
     const isDeleted = own?.owners !== undefined && home === undefined;
     if (isDeleted || runs || (home === fromNode && isOnline(fromNode))) return [];

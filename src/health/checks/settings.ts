@@ -121,7 +121,7 @@ function differs(name: string, pending: readonly string[], caller: string | unde
 
 function tooOld(name: string, version: string): Finding {
   return {
-    id: "tailmox-too-old",
+    id: "release-too-old",
     level: "danger",
     members: [name],
     what: `${name} has tailmox ${version}, which is too old to run beside this release`,

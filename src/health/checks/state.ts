@@ -30,7 +30,8 @@ export async function readStateFindings(
       return files.filter(({ message }) => !known.includes(message)).map((file) => findingOf(file, name));
     } catch (error) {
       const what = `the state files of ${name} could not be read: ${reasonOf(error)}`;
-      const [why, fix] = ["It is not known whether one is damaged.", "tailmox doctor --wait 30s"];
+      const why = "It is not known whether one is damaged.";
+      const fix = "tailmox doctor --wait 30s";
       return [{ id: "state-unchecked", level: "advice", members: [name], what, why, fix }];
     }
   });

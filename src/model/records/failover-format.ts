@@ -14,6 +14,8 @@ import {
   isOfOutage,
   isOpen,
   type Obstacle,
+  type OutageRecord,
+  type StartPlan,
 } from "./failovers.ts";
 import { type TestFailover, testFailoverJson } from "./scheduled-tests.ts";
 
@@ -100,13 +102,18 @@ export const FAILOVERS_STATE: StateFile<FailoverFile> = {
 };
 
 export function decodeFailover(stored: StoredFailover): FailoverRecord {
-  const { stage, jobs, haState, isChosen, ranTwice, failedBack, shortage } = stored;
+  const { stage } = stored;
   const data = {
     ...commonFields(stored),
-    ...{ fromNode: stored.lost, serviceNode: stored.keeper, savedDisks: stored.kept, oldDisks: stored.disks },
+    fromNode: stored.lost,
+    serviceNode: stored.keeper,
+    savedDisks: stored.kept,
+    oldDisks: stored.disks,
   };
   const failover = {
-    ...{ ...data, jobs, haState, isChosen, ranTwice, failedBack, shortage, start: decodeStart(stored) },
+    ...data,
+    ...outageFields(stored),
+    start: decodeStart(stored),
     cause: stored.detected ? "detected" : "failover",
   } as const;
   if (stage !== "kept" && stage !== "shown")
@@ -120,17 +127,21 @@ export function encodeFailover(record: FailoverRecord): StoredFailover {
   const { stage } = record;
   const data = {
     ...commonFields(record),
-    ...{ lost: record.fromNode, keeper: record.serviceNode, kept: record.savedDisks, disks: record.oldDisks },
+    lost: record.fromNode,
+    keeper: record.serviceNode,
+    kept: record.savedDisks,
+    disks: record.oldDisks,
     stage: stage === "closed" ? "kept" : stage === "inspected" ? "shown" : stage,
     ...CAUSES[record.cause],
   } as const;
   if (!isOfOutage(record)) return { ...data, jobs: [], mustStart: false, failedBack: true, isUndone: true };
-  const { jobs, haState, isChosen, ranTwice, failedBack, shortage, start } = record;
-  const { confirmed, fromPoint, lastTask, attempts } = dueStart(record) ?? {};
+  const { start } = record;
+  const due = dueStart(record);
   return {
-    ...{ ...data, jobs, haState, isChosen, ranTwice, failedBack, shortage },
-    isBeingUndone: isOpen(record) ? record.isBeingUndone : undefined,
-    ...{ mustStart: dueStart(record) !== undefined, confirmed, fromPoint, lastTask, attempts },
+    ...data,
+    ...outageFields(record),
+    ...(due && planFields(due)),
+    mustStart: due !== undefined,
     ...(start && { notStarted: start.error, isGivenUp: start.state !== "pending" || undefined }),
     trouble: isOpen(record) && record.obstacle ? encodeObstacle(record.obstacle) : undefined,
   };
@@ -139,6 +150,15 @@ export function encodeFailover(record: FailoverRecord): StoredFailover {
 function commonFields(record: StoredFailover | FailoverRecord) {
   const { guest, takenMs, copiedMs, endedMs, pools, otherPools, backup } = record;
   return { guest, takenMs, copiedMs, endedMs, pools, otherPools, backup };
+}
+
+function outageFields(record: StoredFailover | OutageRecord) {
+  const { jobs, haState, isChosen, ranTwice, failedBack, shortage } = record;
+  return { jobs, haState, isChosen, ranTwice, failedBack, shortage };
+}
+
+function planFields({ confirmed, fromPoint, lastTask, attempts }: StartPlan): StartPlan {
+  return { confirmed, fromPoint, lastTask, attempts };
 }
 
 const CAUSES = {
@@ -158,9 +178,9 @@ function formerCause({ reason, detected, isUndone, kept }: StoredFailover): Form
 }
 
 function decodeStart(stored: StoredFailover): Failover["start"] {
-  const { confirmed, fromPoint, lastTask, attempts, notStarted: error } = stored;
+  const error = stored.notStarted;
   if (!stored.mustStart) return error === undefined ? undefined : { state: "restore failed", error };
-  const start = { state: "pending", confirmed, fromPoint, lastTask, attempts, error } as const;
+  const start = { state: "pending", ...planFields(stored), error } as const;
   return stored.isGivenUp ? givenUp(start) : start;
 }
 

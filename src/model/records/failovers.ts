@@ -76,7 +76,7 @@ export interface Failover extends AfterOutage {
 }
 
 /** What remains of a `Failover`. It is "inspected" once somebody has looked at the data. */
-export interface UnreplicatedData extends AfterOutage {
+interface UnreplicatedData extends AfterOutage {
   readonly stage: "closed" | "inspected";
   readonly start?: GivenUpStart | undefined;
 }
@@ -161,7 +161,8 @@ export function givenUp(start: PendingStart | GivenUpStart): GivenUpStart {
 }
 
 export function closeFailover(failover: Failover): UnreplicatedData {
-  const [{ obstacle: _, ...rest }, start] = [failover, dueStart(failover)];
+  const { obstacle: _, ...rest } = failover;
+  const start = dueStart(failover);
   return { ...rest, stage: "closed", start: start && givenUp(start) };
 }
 

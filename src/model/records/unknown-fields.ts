@@ -21,20 +21,21 @@ function withUnknown(schema: unknown, next: unknown, old: unknown, name: string)
     return withUnknown(shared, next, old, name);
   }
   if (stored instanceof z.ZodArray && Array.isArray(next)) {
-    const [now, before] = [next, itemsOf(old)].map((list) =>
-      Map.groupBy(list, (one) => identityOf(name, one)),
-    );
+    const idOf = (entry: unknown) => identityOf(name, entry);
+    const now = Map.groupBy(next, idOf);
+    const before = Map.groupBy(itemsOf(old), idOf);
     return next.map((entry) => {
       // Entries with the same identity can be told apart only by their order.
-      const [own = [], former = []] = [now, before].map((groups) => groups?.get(identityOf(name, entry)));
+      const own = now.get(idOf(entry)) ?? [];
+      const former = before.get(idOf(entry)) ?? [];
       const match = own.length === former.length ? former[own.indexOf(entry)] : undefined;
       return withUnknown(stored.element, entry, match, name);
     });
   }
   if (!isObject(next) || !(stored instanceof z.ZodObject || stored instanceof z.ZodRecord)) return next;
   const schemaOf = (key: string) => (stored instanceof z.ZodRecord ? stored.valueType : stored.shape[key]);
-  const [fields, former] = [fieldsOf(next), fieldsOf(old)];
-  for (const [key, value] of former) {
+  const fields = fieldsOf(next);
+  for (const [key, value] of fieldsOf(old)) {
     if (fields.has(key)) fields.set(key, withUnknown(schemaOf(key), fields.get(key), value, key));
     else if (!schemaOf(key)) fields.set(key, value);
   }

@@ -101,7 +101,7 @@ test.each([
       line === "pve2: tailmox --version" ? { exitCode: 0, stdout: `tailmox ${version}\n` } : undefined,
     );
     const { findings } = await sim.run("pve1", (cluster) => diagnoseCluster(cluster, 8_000, undefined, true));
-    expect(findings.filter(({ id }) => id === "tailmox-too-old")).toHaveLength(count);
+    expect(findings.filter(({ id }) => id === "release-too-old")).toHaveLength(count);
   }),
 );
 
