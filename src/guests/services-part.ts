@@ -9,9 +9,8 @@ import { isInstalledProgram } from "../host/program.ts";
 import { commandFailed, runOrThrow } from "../host/run.ts";
 import { mayHaveChild, runsReplacedProgram } from "../host/running-unit.ts";
 import { isOutdated, type Service, updateService } from "../host/service.ts";
-import type { Step } from "../host/step.ts";
 import type { Cluster } from "../model/cluster.ts";
-import type { Part } from "../model/parts/part.ts";
+import type { Part, PartStep } from "../model/parts/part.ts";
 import { readOpenFailovers } from "../model/records/failover-file.ts";
 import { dueStart, type Failover, willBeStarted } from "../model/records/failovers.ts";
 import { HOLDS_STATE } from "../model/records/holds.ts";
@@ -26,7 +25,7 @@ export const servicesPart: Part = {
   title: "the services of unfinished work",
   isLocal: true,
   async plan({ cluster }) {
-    const steps: Step[] = [];
+    const steps: PartStep[] = [];
     for (const worker of WORKERS) if (await isDue(cluster, worker)) steps.push(restartStep(cluster, worker));
     return { steps: steps.length > 0 && (await isInstalledProgram(cluster.here)) ? steps : [] };
   },
@@ -69,12 +68,9 @@ async function isDue(cluster: Cluster, worker: Worker): Promise<boolean> {
   return (await readMembers(cluster.here)) !== undefined && worker.isWaiting(cluster);
 }
 
-function restartStep(cluster: Cluster, worker: Worker): Step {
+function restartStep(cluster: Cluster, worker: Worker): PartStep {
   return {
-    name: "service",
     title: `restart ${worker.unit} with the installed release of tailmox`,
-    why: "it is only waiting, so nothing is interrupted",
-    usually: "usually 2 s",
     do: async () => {
       if (!(await isDue(cluster, worker)))
         return `left ${worker.unit} alone, because it is no longer waiting`;

@@ -14,9 +14,9 @@ import type { Host } from "../host/host.ts";
 import { redact } from "../host/log.ts";
 import { maskedAmong } from "../host/mask.ts";
 import { usableState } from "../host/state-file.ts";
-import { resultText, type Step } from "../host/step.ts";
+import { resultText } from "../host/step.ts";
 import type { Cluster } from "../model/cluster.ts";
-import type { Part, PartPlan } from "../model/parts/part.ts";
+import type { Part, PartPlan, PartStep } from "../model/parts/part.ts";
 import { writeState } from "../model/records/access.ts";
 import { APPLIED_STATE, type Applied, type PartReport } from "../model/records/applied.ts";
 import { nextText } from "../model/records/unknown-fields.ts";
@@ -102,7 +102,7 @@ async function runPart(run: Run, part: Part): Promise<PartReport> {
         const waiting = await busy();
         if (waiting !== undefined) return report({ waiting });
         try {
-          done.push(resultText(await step.do(cluster.here, () => undefined)));
+          done.push(resultText((await step.do(cluster.here, () => undefined)) ?? `done: ${step.title}`));
         } catch (error) {
           if (step.optional === undefined) throw error;
           errors.set(step.optional, error);
@@ -134,7 +134,7 @@ async function planOf(part: Part, cluster: Cluster, run: Run): Promise<PartPlan>
   return { ...plan, steps: plan.steps.filter((_, index) => !isDone[index]) };
 }
 
-function hasNoEffect({ title }: Step, node: string): UserError {
+function hasNoEffect({ title }: PartStep, node: string): UserError {
   return new UserError("E_COMMAND_FAILED", `this step is still needed after it ran: ${title}`, {
     likely: "a service stops again at once, or another program reverts the change",
     fix: `on ${node}: journalctl -u 'tailmox-*' -n 50`,

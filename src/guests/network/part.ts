@@ -4,7 +4,6 @@ import type { Host } from "../../host/host.ts";
 import { missingOn } from "../../host/packages.ts";
 import { commandFailed } from "../../host/run.ts";
 import { runsReplacedProgram } from "../../host/running-unit.ts";
-import type { Step } from "../../host/step.ts";
 import { runTransient } from "../../host/transient.ts";
 import { isActive, isUnitBusy, unitPath } from "../../host/unit.ts";
 import type { Part, PartContext, PartPlan } from "../../model/parts/part.ts";
@@ -29,7 +28,7 @@ export const networkServicePart: Part = {
     if (!(await here.text(unitPath(NETWORK_UNIT)))) return NOTHING;
     if ((await hasCurrentUnits(here)) && !(await runsReplacedProgram(here, NETWORK_UNIT))) return NOTHING;
     const title = `update ${NETWORK_UNIT} to this release`;
-    return { steps: [step(title, () => refreshService(here).then(() => "updated"))] };
+    return { steps: [{ title, do: () => refreshService(here) }] };
   },
 };
 
@@ -46,7 +45,7 @@ async function plan({ cluster, node }: PartContext): Promise<PartPlan> {
     // A service that is running removes itself.
     if (!(isListed || isInstalled) || (await isActive(here, NETWORK_UNIT))) return NOTHING;
     const title = `remove the guest network from ${node}, because it has been disabled`;
-    return { steps: [step(title, () => uninstallHere(cluster).then(() => "removed"))] };
+    return { steps: [{ title, do: () => uninstallHere(cluster) }] };
   }
   const { count, isDue, error } = await readAttempts(here, "joining the network");
   if (isListed && isInstalled && (count === 0 || (await isActive(here, NETWORK_UNIT))))
@@ -54,7 +53,7 @@ async function plan({ cluster, node }: PartContext): Promise<PartPlan> {
   const missing = await missingOn(here, PACKAGES);
   if (missing.length > 0) return planPackages(here, node, missing);
   const add = () => attempt(here, "joining the network", () => addNode(cluster, node));
-  if (isDue) return { steps: [step(`record the LANs of ${node}, and start ${NETWORK_UNIT}`, add)] };
+  if (isDue) return { steps: [{ title: `record the LANs of ${node}, and start ${NETWORK_UNIT}`, do: add }] };
   const fix = "remove the cause, and tailmox tries again later. To add the node now: tailmox network enable";
   return { steps: [], problems: error === undefined ? [] : [blocked(node, error, fix)] };
 }
@@ -88,7 +87,8 @@ async function planPackages(here: Host, node: string, missing: readonly string[]
   };
   const fix = `on ${node}: apt-get update; apt-get install ${names}`;
   return {
-    steps: isDue && !isRunning ? [step(`install with apt, in the background: ${names}`, install)] : [],
+    steps:
+      isDue && !isRunning ? [{ title: `install with apt, in the background: ${names}`, do: install }] : [],
     problems: count > Number(isRunning) ? [blocked(node, `apt could not install ${names}`, fix)] : [],
   };
 }
@@ -113,8 +113,4 @@ function blocked(node: string, reason: string, fix: string): Problem {
   const what = `${node} cannot set up the guest network: ${reason}`;
   const why = "No guest keeps its address when it moves to or from that node.";
   return { id: "network-setup-failed", level: "danger", members: [node], what, why, fix };
-}
-
-function step(title: string, work: Step["do"]): Step {
-  return { name: "guest network", title, usually: "usually 5 s", do: work };
 }

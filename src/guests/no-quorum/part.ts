@@ -1,5 +1,3 @@
-import { counted } from "../../format.ts";
-import type { Step } from "../../host/step.ts";
 import { isCovered, MAY_RUN_TWICE, whyNotChosen, whyNotCovered } from "../../model/no-quorum/coverage.ts";
 import { allowGuests, allowsExactly, whyModuleUnfit } from "../../model/no-quorum/module.ts";
 import {
@@ -8,7 +6,7 @@ import {
   installStartUnit,
   removeStartUnit,
 } from "../../model/no-quorum/unit.ts";
-import type { Part } from "../../model/parts/part.ts";
+import type { Part, PartStep } from "../../model/parts/part.ts";
 import type { Problem } from "../../model/problem.ts";
 import { START_TAG, START_UNIT, UNFIT_PROBLEM, WAIT_TAG } from "../../model/records/no-quorum.ts";
 import { START_WITHOUT_QUORUM, type StartMode } from "../../model/settings/keys.ts";
@@ -103,47 +101,23 @@ function taggedInVain(mode: StartMode, guest: GuestSetup): Problem[] {
   ];
 }
 
-const STEP = { name: "start without quorum", usually: "usually 1 s" };
+const INSTALL: PartStep = { title: `install ${START_UNIT}`, do: installStartUnit };
+const REMOVE: PartStep = { title: `remove ${START_UNIT}`, do: removeStartUnit };
 
-const INSTALL: Step = {
-  ...STEP,
-  title: `install ${START_UNIT}`,
-  async do(here) {
-    await installStartUnit(here);
-    return `installed ${START_UNIT}`;
-  },
-};
-
-const REMOVE: Step = {
-  ...STEP,
-  title: `remove ${START_UNIT}`,
-  async do(here) {
-    await removeStartUnit(here);
-    return `removed ${START_UNIT}`;
-  },
-};
-
-function allow(guests: readonly GuestSetup[]): Step {
+function allow(guests: readonly GuestSetup[]): PartStep {
   return {
-    ...STEP,
     title: "update the list of guests that start without quorum",
-    async do(here) {
-      await allowGuests(here, guests, { keepsOthers: false });
-      return `${counted(guests.length, "guest")} can start without quorum`;
-    },
+    do: (here) => allowGuests(here, guests, { keepsOthers: false }),
   };
 }
 
-function noteCheck(fingerprint: string): Step {
+function noteCheck(fingerprint: string): PartStep {
   const title = "record that the installed Proxmox can start guests without quorum";
   return {
-    ...STEP,
     title,
-    async do(here) {
-      await here.change({ what: title, undo: "nothing" }, (writer) =>
+    do: (here) =>
+      here.change({ what: title, undo: "nothing" }, (writer) =>
         writer.write(CHECKED_FILE, fingerprint, 0o644),
-      );
-      return "checked the installed Proxmox";
-    },
+      ),
   };
 }

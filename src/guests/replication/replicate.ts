@@ -39,7 +39,7 @@ export interface Applied {
 }
 
 /**
- * Queues the initial syncs of guests, which the service in service.ts then performs, or writes them to a seed disk that
+ * Queues the initial syncs of guests, which src/services/copy.ts then performs, or writes them to a seed disk that
  * is mounted at `seedTo`. For guests that are already replicated, it changes the job's settings.
  */
 export async function replicateGuests(

@@ -7,9 +7,8 @@
 
 import { clock } from "../../host/clock.ts";
 import { PROGRAM } from "../../host/programs.ts";
-import type { Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { type Part, quickStep } from "../../model/parts/part.ts";
+import type { Part, PartStep } from "../../model/parts/part.ts";
 import { backgroundStep, type ScheduledUnit } from "../../model/parts/runner.ts";
 import { NO_TEST_TAG, TEST_UNIT, TESTS_STATE } from "../../model/records/scheduled-tests.ts";
 import { NO_SCHEDULE, TEST_FAILOVER, TEST_HOOKSCRIPTS } from "../../model/settings/keys.ts";
@@ -66,24 +65,28 @@ export const testFailoverPart: Part = {
   },
 };
 
-function reschedule(cluster: Cluster, schedule: string): Step {
+function reschedule(cluster: Cluster, schedule: string): PartStep {
   const isOff = schedule === NO_SCHEDULE;
   const title = isOff ? "end the scheduled test failovers" : `schedule test failovers for "${schedule}"`;
   const nextTests = { schedule, afterMs: clock.now() };
-  return quickStep(title, () =>
-    editTests(cluster, title, (tests) =>
-      isOff ? undefined : { testQueue: [], testResults: [], ...tests, nextTests },
-    ),
-  );
+  return {
+    title,
+    do: () =>
+      editTests(cluster, title, (tests) =>
+        isOff ? undefined : { testQueue: [], testResults: [], ...tests, nextTests },
+      ),
+  };
 }
 
-function forgetFailure(cluster: Cluster, id: string): Step {
+function forgetFailure(cluster: Cluster, id: string): PartStep {
   const title = `forget the failed test failover of guest ${id}, which is no longer tested`;
-  return quickStep(title, () =>
-    editTests(
-      cluster,
-      title,
-      (tests) => tests && { ...tests, testResults: tests.testResults.filter(({ guest }) => guest !== id) },
-    ),
-  );
+  return {
+    title,
+    do: () =>
+      editTests(
+        cluster,
+        title,
+        (tests) => tests && { ...tests, testResults: tests.testResults.filter(({ guest }) => guest !== id) },
+      ),
+  };
 }

@@ -2,9 +2,9 @@
 
 import { obstacleOf, reasonOf, throwAll, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
-import type { Step, StepResult } from "../../host/step.ts";
+import type { StepResult } from "../../host/step.ts";
 import { hasFiles } from "../../host/unit.ts";
-import { type Part, type PartContext, type PartPlan, quickStep } from "../../model/parts/part.ts";
+import type { Part, PartContext, PartPlan, PartStep } from "../../model/parts/part.ts";
 import { attempt, forgetAttempts, readAttempts } from "../../model/parts/runner.ts";
 import type { Problem } from "../../model/problem.ts";
 import {
@@ -83,10 +83,8 @@ async function planMeasuring(facts: Facts): Promise<PartPlan> {
     throwAll(errors);
     return "measured";
   };
-  const step: Step = {
-    name: "bandwidth",
+  const step: PartStep = {
     title: `measure the links between ${node} and ${unknown.join(", ")}, for traffic shaping`,
-    usually: "usually 10 s for each",
     do: () => underLock(facts, "measuring", measure),
   };
   return {
@@ -157,12 +155,10 @@ async function obstacleTo(
 }
 
 /** `previous` is the shaper to return to if the new one is rolled back. */
-function shapeStep(facts: Facts, shaper: string, previous: string | undefined): Step {
+function shapeStep(facts: Facts, shaper: string, previous: string | undefined): PartStep {
   const node = { host: (facts.unguarded ?? facts.cluster).here };
   return {
-    name: "traffic shaping",
     title: `${previous === undefined ? "start" : "update"} traffic shaping`,
-    usually: "usually 15 s",
     do: (_, update) =>
       underLock(facts, "shaping", async () => {
         const display = { step: () => ({ update, ok: update, warn: update }) };
@@ -193,22 +189,27 @@ async function underLock(
   }
 }
 
-function removeStep(here: Host, node: string): Step {
-  return quickStep(`remove traffic shaping from ${node}, because it has been turned off`, async () => {
-    await unshape(here);
-    await updateUplinks(here, (known) => withUnshaped(known, [node]));
-  });
+function removeStep(here: Host, node: string): PartStep {
+  return {
+    title: `remove traffic shaping from ${node}, because it has been turned off`,
+    do: async () => {
+      await unshape(here);
+      await updateUplinks(here, (known) => withUnshaped(known, [node]));
+    },
+  };
 }
 
 /** A command that has changed the file since the plan knows better. */
-function recordStep(here: Host, seen: Uplinks): Step {
-  return quickStep("record that traffic shaping is on", () =>
-    updateUplinks(here, (known) => (Bun.deepEquals(known, seen) ? withShaping(known, true) : known)),
-  );
+function recordStep(here: Host, seen: Uplinks): PartStep {
+  return {
+    title: "record that traffic shaping is on",
+    do: () =>
+      updateUplinks(here, (known) => (Bun.deepEquals(known, seen) ? withShaping(known, true) : known)),
+  };
 }
 
-function forgetStep(here: Host): Step {
-  return quickStep("record that traffic shaping works again", () => forgetAttempts(here, "shaping"));
+function forgetStep(here: Host): PartStep {
+  return { title: "record that traffic shaping works again", do: () => forgetAttempts(here, "shaping") };
 }
 
 function problem(node: string, kind: string, reason: string, fix: string): Problem {

@@ -3,10 +3,9 @@
  * once for each change: certificate authorities limit failed requests, and the owner may turn `serve` off by hand.
  */
 
-import type { Step } from "../../host/step.ts";
 import { PUBLISHES_HOSTNAME, planRenewalUpdate } from "../../model/access/web-interface.ts";
 import { recordWebMode } from "../../model/access/web-mode.ts";
-import type { Part, PartContext } from "../../model/parts/part.ts";
+import type { Part, PartContext, PartStep } from "../../model/parts/part.ts";
 import { WEB_STATE, type WebMode } from "../../model/records/web.ts";
 import { NODE_WEB, WEB } from "../../model/settings/keys.ts";
 import { forNode, proposeSettings, writeSettings } from "../../model/settings/settings.ts";
@@ -48,16 +47,17 @@ export const webPart: Part = {
   },
 };
 
-async function planMode({ cluster, node, settings }: PartContext): Promise<Step[]> {
+async function planMode({ cluster, node, settings }: PartContext): Promise<PartStep[]> {
   const { here } = cluster;
   const setting = forNode(NODE_WEB, node);
   const [wanted, local] = [settings.get(setting), await cluster.state(WEB_STATE).read()];
-  const remember = (mode: WebMode, store?: typeof writeSettings) =>
-    step(`remember that ${setting.key} is ${mode}`, async () => {
+  const remember = (mode: WebMode, store?: typeof writeSettings) => ({
+    title: `remember that ${setting.key} is ${mode}`,
+    do: async () => {
       await store?.(here, [[setting, mode]]);
       await recordWebMode(here, mode, { isNew: false });
-      return "remembered";
-    });
+    },
+  });
   if (local?.isNew) return [remember(local.mode, writeSettings)];
   if (wanted !== undefined && wanted === local?.mode) return [];
   if (wanted === "none" || wanted === "auto") return [remember(wanted)];
@@ -79,8 +79,4 @@ function installedMode({ proxyCertificate, port443, certifiable }: WebFacts): We
   if (proxyCertificate === "tailmox") return "cert";
   if (port443.kind === "web page") return "serve";
   return certifiable ? "none" : "auto";
-}
-
-function step(title: string, work: Step["do"]): Step {
-  return { name: "web interface", title, usually: "usually 1 s", do: work };
 }

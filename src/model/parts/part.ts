@@ -4,7 +4,8 @@
  * changes votes, stops a guest or deletes data.
  */
 
-import type { Step } from "../../host/step.ts";
+import type { Host } from "../../host/host.ts";
+import type { Step, StepResult } from "../../host/step.ts";
 import type { Cluster } from "../cluster.ts";
 import type { Problem } from "../problem.ts";
 import type { Setting, Settings } from "../settings/settings.ts";
@@ -54,14 +55,14 @@ export interface PartContext {
 
 export interface PartPlan {
   /** Each takes seconds, because a user's command waits for it. Longer work belongs in a unit of its own. */
-  readonly steps: readonly Step[];
+  readonly steps: readonly PartStep[];
   /** The steps only update tailmox's own records, so `doctor` does not show them as a difference. */
   readonly isBookkeeping?: boolean;
   /** What the part cannot put right. These become findings and alerts, so their wording must not vary between runs. */
   readonly problems?: readonly Problem[];
 }
 
-/** A step that takes a moment, and whose title says all about its result. */
-export function quickStep(title: string, work: () => Promise<unknown>): Step {
-  return { name: title, title, usually: "usually 1 s", do: () => work().then(() => `done: ${title}`) };
+/** Nobody watches it run, so it needs no name, no duration and no message for its result. */
+export interface PartStep extends Pick<Step, "title" | "optional" | "check"> {
+  do(here: Host, onProgress: (message: string) => void): Promise<StepResult> | Promise<void>;
 }

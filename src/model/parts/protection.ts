@@ -1,10 +1,9 @@
 import { isInstalledProgram } from "../../host/program.ts";
-import type { Step } from "../../host/step.ts";
 import { hasCurrentProtection, hasProtection, startProtection } from "../protection/protection.ts";
 import { CONFIG_TIMER } from "../records/applied.ts";
 import { PROTECT_UNIT } from "../records/protection.ts";
 import { isManaged, isManagedTailnetNode } from "./managed.ts";
-import { quickStep, type RequestedPart } from "./part.ts";
+import type { PartStep, RequestedPart } from "./part.ts";
 import { hasCurrentTimer, installTimer } from "./timer.ts";
 
 /**
@@ -22,15 +21,14 @@ export const protectionPart: RequestedPart = {
     const isDue = isInstalled
       ? !(await hasCurrentProtection(here))
       : isRequested || (await isManagedTailnetNode(here, node));
-    const steps: Step[] = [];
+    const steps: PartStep[] = [];
     if (isDue)
-      steps.push(
-        quickStep(`${isInstalled ? "update and start" : "install"} ${PROTECT_UNIT}`, () =>
-          startProtection(here),
-        ),
-      );
+      steps.push({
+        title: `${isInstalled ? "update and start" : "install"} ${PROTECT_UNIT}`,
+        do: () => startProtection(here),
+      });
     if (!(await hasCurrentTimer(here)) && (isDue || isRequested || (await isManaged(here, node))))
-      steps.push(quickStep(`install and start ${CONFIG_TIMER}`, () => installTimer(here)));
+      steps.push({ title: `install and start ${CONFIG_TIMER}`, do: () => installTimer(here) });
     return { steps: steps.length > 0 && (isRequested || (await isInstalledProgram(here))) ? steps : [] };
   },
 };

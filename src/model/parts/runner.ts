@@ -11,7 +11,7 @@ import { PROGRAM } from "../../host/programs.ts";
 import { commandFailed } from "../../host/run.ts";
 import { hasRunningCommand } from "../../host/run-lock.ts";
 import { readState, type StateFile } from "../../host/state-file.ts";
-import type { Step, StepResult } from "../../host/step.ts";
+import type { StepResult } from "../../host/step.ts";
 import { runTransient } from "../../host/transient.ts";
 import { isUnitBusy } from "../../host/unit.ts";
 import { onlineNames } from "../../pve/membership.ts";
@@ -19,6 +19,7 @@ import type { Cluster } from "../cluster.ts";
 import { lockHolder } from "../lock.ts";
 import { openState } from "../records/access.ts";
 import { ATTEMPTS_STATE, type AttemptLog, type Attempts } from "../records/attempts.ts";
+import type { PartStep } from "./part.ts";
 
 export interface ScheduledUnit {
   readonly unit: string;
@@ -35,11 +36,9 @@ export function backgroundStep(
   { unit, name, args, properties }: ScheduledUnit,
   title: string,
   prepare?: () => Promise<void>,
-): Step {
+): PartStep {
   return {
-    name,
     title,
-    usually: "it continues in the background",
     check: (here) => isUnitBusy(here, unit),
     async do(here) {
       await prepare?.();
@@ -83,7 +82,7 @@ export async function commandAmong(nodes: readonly Host[], caller?: string): Pro
 }
 
 export interface Retries {
-  /** Each unit has its own, because a node's file may have only one writer at a time. */
+  /** Two units never share one, because a node's file may have only one writer at a time. */
   readonly file: StateFile<AttemptLog>;
   /** The pause after this many attempts, if the last one has failed. */
   pauseMs(count: number): number;
@@ -102,9 +101,9 @@ export function mayRetry(last: Attempts | undefined, retries: Retries): boolean 
   return last?.cause !== "failed" || Math.abs(clock.now() - last.atMs) >= retries.pauseMs(last.count);
 }
 
-export async function readAttempts(here: Reader, task: string) {
-  const last = (await readState(here, BACK_OFF.file))?.attempts[task];
-  return { count: last?.count ?? 0, error: last?.error, isDue: mayRetry(last, BACK_OFF) };
+export async function readAttempts(here: Reader, task: string, retries = BACK_OFF) {
+  const last = (await readState(here, retries.file))?.attempts[task];
+  return { count: last?.count ?? 0, error: last?.error, isDue: mayRetry(last, retries) };
 }
 
 /** Why a task is not done. As the result of a step it is only a warning, because the next plan reports it. */

@@ -21,7 +21,7 @@ import {
   type SettingChange,
   writeSettings,
 } from "../settings/settings.ts";
-import type { Part, RequestedPart } from "./part.ts";
+import type { Part, PartStep, RequestedPart } from "./part.ts";
 import { protectionPart } from "./protection.ts";
 
 export type NodeReport =
@@ -193,11 +193,12 @@ export async function requestPart(part: RequestedPart, node: Host): Promise<Step
   if (await newerThere(node, VERSION))
     return resultOfReports(new Map([[node.name, await applyOn(node, [part.id])]]));
   for (const step of await programSteps(node)) await ensureStep(step, node);
-  for (const step of await stepsOn(part, node)) await ensureStep(step, node);
+  for (const step of await stepsOn(part, node))
+    if (!(await step.check?.(node))) await step.do(node, () => undefined);
   return `${part.unit} ${(await isMasked(node, part.unit)) ? "stays masked" : "is running"} on ${node.name}`;
 }
 
-async function stepsOn(part: Part, host: Host): Promise<readonly Step[]> {
+async function stepsOn(part: Part, host: Host): Promise<readonly PartStep[]> {
   const context = { cluster: openCluster(host), node: host.name, settings: parseSettings(undefined) };
   return (await part.plan({ ...context, isRequested: true })).steps;
 }

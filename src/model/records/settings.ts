@@ -1,5 +1,6 @@
 import { z } from "zod";
 import type { StateFile } from "../../host/state-file.ts";
+import type { AttemptLog } from "./attempts.ts";
 
 /** Values are stored as they were typed, and checked when they are used, so that those of a later release survive. */
 const settingsJson = z.object({ settings: z.record(z.string(), z.string()).default({}) });
@@ -37,9 +38,16 @@ const attemptJson = z.object({
 const DETECTION_FILE = "/run/tailmox-sites.json";
 
 /** It keeps the timer from probing all nodes every few minutes for a site that cannot be detected. */
-export const SITE_DETECTION_STATE: StateFile<z.infer<typeof attemptJson>> = {
+export const SITE_DETECTION_STATE: StateFile<AttemptLog> = {
   path: DETECTION_FILE,
-  schema: attemptJson,
+  schema: attemptJson.transform(
+    ({ situation, ...last }): AttemptLog => ({ attempts: { [situation]: { ...last, cause: "failed" } } }),
+  ),
+  // Only the latest situation is stored.
+  encode({ attempts }) {
+    const [situation, last] = Object.entries(attempts).at(-1) ?? [];
+    return { situation, atMs: last?.atMs, count: last?.count };
+  },
   records: "the last detection that left a site unknown",
   fix: `rm ${DETECTION_FILE}`,
 };

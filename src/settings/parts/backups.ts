@@ -37,13 +37,11 @@ export const backupJobsPart: Part = {
     );
     if (outdated.length === 0) return { steps: [], problems };
     const title = `record which guests of ${node} have a backup job`;
-    const record = async () => {
-      await state.update({ what: title, undo: "nothing" }, (current) => ({
+    const record = () =>
+      state.update({ what: title, undo: "nothing" }, (current) => ({
         covered: [...(current?.covered ?? []).filter(({ guest }) => !outdated.includes(guest)), ...changed],
       }));
-      return "the guests with a backup job are recorded";
-    };
-    const steps = [{ name: "backup jobs", title, usually: "usually 1 s", do: record }];
+    const steps = [{ title, do: record }];
     return { steps, problems, isBookkeeping: true };
   },
 };

@@ -1,7 +1,5 @@
-import { counted } from "../../format.ts";
-import type { Step } from "../../host/step.ts";
 import { readNeeds } from "../../model/guests/read-needs.ts";
-import type { Part } from "../../model/parts/part.ts";
+import type { Part, PartStep } from "../../model/parts/part.ts";
 import { NEEDED_STATE, type RecordedNeed } from "../../model/records/no-quorum.ts";
 import { START_WITHOUT_QUORUM } from "../../model/settings/keys.ts";
 import { listRunning } from "../../pve/membership.ts";
@@ -27,15 +25,12 @@ export const needsPart: Part = {
       return neededGuests.length > 0 ? { neededGuests } : undefined;
     };
     const title = `record which guests ${node} needs to reach the other nodes`;
-    const step: Step = {
-      name: "needed guests",
+    const step: PartStep = {
       title,
-      usually: "usually 1 s",
       async do(here) {
         await state.update({ what: title, undo: "nothing" }, (now) => updated(now?.neededGuests));
         // pmxcfs does not flush its database, and the record is for the boot after a power failure.
         await syncNode(here);
-        return `${node} needs ${counted(own.length, "guest")}`;
       },
     };
     return {

@@ -1,13 +1,10 @@
 /** Keeps the stored sites complete: it detects those that are missing, and forgets those of hosts that are gone. */
 
-import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
-import { usableState } from "../../host/state-file.ts";
-import type { Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { detectSites, QDEVICE } from "../../model/detect-sites.ts";
-import type { Part, PartContext } from "../../model/parts/part.ts";
-import { writeState } from "../../model/records/access.ts";
+import type { Part, PartContext, PartStep } from "../../model/parts/part.ts";
+import { countAttempt, type Retries, readAttempts } from "../../model/parts/runner.ts";
 import { QDEVICE_RECORD } from "../../model/records/qdevice.ts";
 import { SITE_DETECTION_STATE } from "../../model/records/settings.ts";
 import { QDEVICE_SITE, SITE } from "../../model/settings/keys.ts";
@@ -54,23 +51,22 @@ async function staleSettings(here: Reader, { texts }: Settings, sites: Sites): P
   ];
 }
 
-function forgetStep(stale: readonly Setting[]): Step {
+function forgetStep(stale: readonly Setting[]): PartStep {
   return {
-    name: "sites",
     title: `forget the sites of hosts that have left the cluster (${stale.map(({ key }) => key).join(", ")})`,
-    usually: "usually under 1 s",
-    async do(here) {
-      await writeSettings(
+    do: (here) =>
+      writeSettings(
         here,
         stale.map((setting) => [setting, undefined]),
-      );
-      return "forgotten";
-    },
+      ),
   };
 }
 
 /** The pause after a detection that left a site unknown. It doubles with each further one. */
-const [FIRST_PAUSE_MS, LONGEST_PAUSE_MS] = [4 * 60_000, 24 * 3_600_000];
+const RETRIES: Retries = {
+  file: SITE_DETECTION_STATE,
+  pauseMs: (count) => Math.min(4 * 60_000 * 2 ** (count - 1), 24 * 3_600_000),
+};
 
 /** Finds the hosts whose site could be detected now, and whether it is time to try. */
 async function readOpen(here: Reader, sites: Sites) {
@@ -81,25 +77,16 @@ async function readOpen(here: Reader, sites: Sites) {
     ...(sites.qdevice && sites.qdevice.site === undefined ? [QDEVICE] : []),
   ];
   const situation = `${formatLayout(sites)}; online: ${online.join(", ")}`;
-  const last = usableState(SITE_DETECTION_STATE, await here.text(SITE_DETECTION_STATE.path));
-  const { count = 0, atMs = 0 } = last?.situation === situation ? last : {};
-  const pauseMs = Math.min(FIRST_PAUSE_MS * 2 ** (count - 1), LONGEST_PAUSE_MS);
-  return { open, situation, count, isDue: open.length > 0 && Math.abs(clock.now() - atMs) >= pauseMs };
+  return { open, situation, isDue: open.length > 0 && (await readAttempts(here, situation, RETRIES)).isDue };
 }
 
-function detectStep(cluster: Cluster, hosts: readonly string[]): Step {
+function detectStep(cluster: Cluster, hosts: readonly string[]): PartStep {
   return {
-    name: "sites",
     title: `detect the site of ${hosts.join(", ")}`,
-    usually: "usually 3 s",
     async do(here) {
       const sites = await detectSites(cluster);
-      const { open, situation, count } = await readOpen(here, sites);
-      if (open.length > 0) {
-        await here.change({ what: "note that a site could not be detected", undo: "nothing" }, (writer) =>
-          writeState(writer, SITE_DETECTION_STATE, { situation, atMs: clock.now(), count: count + 1 }),
-        );
-      }
+      const { open, situation } = await readOpen(here, sites);
+      if (open.length > 0) await countAttempt(here, situation, RETRIES);
       return formatLayout(sites);
     },
   };

@@ -2,8 +2,7 @@
 
 import { gather } from "../../host/gather.ts";
 import type { Reader } from "../../host/host.ts";
-import type { Step } from "../../host/step.ts";
-import type { Part } from "../../model/parts/part.ts";
+import type { Part, PartStep } from "../../model/parts/part.ts";
 import {
   hasSnippetTimer,
   planSnippets,
@@ -53,13 +52,5 @@ async function fingerprints(node: Reader, paths: readonly string[]): Promise<(pa
   };
 }
 
-const REMOVE_TIMER: Step = {
-  name: "snippet timer",
-  title: "remove tailmox-snippets.timer",
-  why: "tailmox-config.timer does its work",
-  usually: "usually 2 s",
-  do: async (host) => {
-    await removeSnippetTimer(host);
-    return "tailmox-snippets.timer is removed";
-  },
-};
+/** tailmox-config.timer does its work. */
+const REMOVE_TIMER: PartStep = { title: "remove tailmox-snippets.timer", do: removeSnippetTimer };

@@ -25,13 +25,11 @@ export const storagesPart: Part = {
     if (Bun.deepEquals(own, stored) && facts.observers.every(({ id }) => members.has(id)))
       return { steps: [] };
     const title = `record which machines serve the storages, as seen from ${node}`;
-    const record = async () => {
-      await cluster.state(STORAGES_STATE).update({ what: title, undo: "nothing" }, (current) => ({
+    const record = () =>
+      cluster.state(STORAGES_STATE).update({ what: title, undo: "nothing" }, (current) => ({
         observers: [...(current?.observers ?? []).filter(({ id }) => id !== node && members.has(id)), own],
       }));
-      return "the storages' servers are recorded";
-    };
-    return { steps: [{ name: "storages", title, usually: "usually 1 s", do: record }], isBookkeeping: true };
+    return { steps: [{ title, do: record }], isBookkeeping: true };
   },
   async preview({ cluster, settings }, before) {
     const [{ storages, homes, members }, sites] = await Promise.all([cluster.config(), cluster.sites()]);

@@ -6,11 +6,10 @@
 
 import { isMasked } from "../../../host/mask.ts";
 import { commandFailed, runOrThrow } from "../../../host/run.ts";
-import type { Step } from "../../../host/step.ts";
 import { isActive } from "../../../host/unit.ts";
 import { driver } from "../../../model/disks/disks.ts";
 import type { Scope } from "../../../model/disks/volume.ts";
-import type { Part } from "../../../model/parts/part.ts";
+import type { Part, PartStep } from "../../../model/parts/part.ts";
 import { COMPARE_UNIT, PROTECT_UNIT } from "../../../model/records/protection.ts";
 import { readSetup } from "../../../pve/guests/guest.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
@@ -22,7 +21,7 @@ export const replacedDisksPart: Part = {
   title: "the replicas of replaced disks",
   async plan({ cluster, node }) {
     const failed = failedCopies((await cluster.here.text(REPLICATION_STATE)) ?? "");
-    const steps: Step[] = [];
+    const steps: PartStep[] = [];
     for (const copy of failed.filter(({ error }) => error.includes("No common base snapshot"))) {
       const { guest } = copy;
       const config = await cluster.config();
@@ -42,12 +41,10 @@ export const replacedDisksPart: Part = {
   },
 };
 
-function compareOn(target: PveNode, scope: Scope): Step {
+function compareOn(target: PveNode, scope: Scope): PartStep {
   const title = `compare guest ${scope.guest} with its replica on ${target.name}`;
   return {
-    name: "replaced disk",
     title,
-    usually: "it continues in the background",
     async do() {
       await driver.protect(target, [scope], "once");
       await target.change({ what: title, undo: "nothing" }, (writer) =>

@@ -4,7 +4,7 @@
  * 1. survey.ts compares their jobs with the remembered ones, and finds the guests that need a replica: those whose
  *    target has been replaced, and with `replicate --auto` all that have none at another site.
  * 2. place.ts chooses the targets, with the checks of `tailmox replicate` and stricter ones.
- * 3. The node claims the space in /etc/pve, and adds the syncs to its own queue. From there on, ../service.ts works.
+ * 3. The node claims the space in /etc/pve, and adds the syncs to its own queue. src/services/copy.ts does the rest.
  * 4. problems.ts reports what is left.
  *
  * Nothing here changes a job or a volume, or anything on another node.
@@ -13,10 +13,9 @@
 import { formatGuests } from "../../../format.ts";
 import { isMasked } from "../../../host/mask.ts";
 import { startService } from "../../../host/service.ts";
-import type { Step } from "../../../host/step.ts";
 import { isActiveOrMasked } from "../../../host/unit.ts";
 import type { Cluster } from "../../../model/cluster.ts";
-import type { Part } from "../../../model/parts/part.ts";
+import type { Part, PartStep } from "../../../model/parts/part.ts";
 import type { ReplicaRecord } from "../../../model/records/replicas.ts";
 import {
   changeRecords,
@@ -75,12 +74,10 @@ export const replicationPart: Part = {
 };
 
 /** A run may have been killed between writing the queue and starting its service. */
-const RESUME: Step = {
-  name: "initial sync",
+const RESUME: PartStep = {
   title: `start ${SERVICE.unit}`,
-  usually: "usually 1 s",
   check: async (host) => (await isActiveOrMasked(host, SERVICE.unit)) || (await readQueue(host)).length === 0,
-  do: (host) => startService(host, SERVICE).then(() => `started ${SERVICE.unit}`),
+  do: (host) => startService(host, SERVICE),
 };
 
 /** The records that differ from the stored ones. Those of deleted guests become empty. */
@@ -96,16 +93,13 @@ function isStored(record: ReplicaRecord, stored: ReplicaRecords): boolean {
   return Bun.deepEquals(hasContent(record) ? record : undefined, stored.get(record.guest));
 }
 
-function recordStep(seen: ReplicaRecords, updates: readonly ReplicaRecord[]): Step {
+function recordStep(seen: ReplicaRecords, updates: readonly ReplicaRecord[]): PartStep {
   return {
-    name: "replicas",
     title: `remember the replication jobs of ${formatGuests(updates.map(({ guest }) => guest))}`,
-    usually: "usually under 1 s",
     async do(host) {
       await changeRecords(host, (stored) =>
         updates.filter(({ guest }) => Bun.deepEquals(stored.get(guest), seen.get(guest))),
       );
-      return "recorded the replication jobs";
     },
   };
 }
@@ -115,7 +109,7 @@ function queueStep(
   seen: ReplicaRecords,
   { guests }: Survey,
   planned: readonly PlannedSync[],
-): Step {
+): PartStep {
   const syncs = planned.map(({ sync }) => sync);
   const byTarget = Map.groupBy(syncs, ({ target }) => target);
   const list = [...byTarget].map(
@@ -132,9 +126,7 @@ function queueStep(
   const isRival = ({ guest, claim }: ReplicaRecord) =>
     claim && byTarget.has(claim.target) && !Bun.deepEquals(claim, seen.get(guest)?.claim);
   return {
-    name: "initial sync",
     title: `start replicating ${list.join(" and ")}`,
-    usually: "usually 2 s",
     async do(host) {
       let isClaimed = false;
       await changeRecords(host, (stored) => {

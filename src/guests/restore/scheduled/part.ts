@@ -10,7 +10,7 @@ import { clock } from "../../../host/clock.ts";
 import { mapPerNode } from "../../../host/limit.ts";
 import { isUnitBusy } from "../../../host/unit.ts";
 import type { Cluster } from "../../../model/cluster.ts";
-import { type Part, type PartContext, quickStep } from "../../../model/parts/part.ts";
+import type { Part, PartContext } from "../../../model/parts/part.ts";
 import { backgroundStep, nodeObstacle, type ScheduledUnit } from "../../../model/parts/runner.ts";
 import type { Problem } from "../../../model/problem.ts";
 import type { AttemptLog } from "../../../model/records/attempts.ts";
@@ -65,9 +65,10 @@ export const restorePointsPart: Part = {
       ? backgroundStep(UNIT, "take and delete the restore points that are due", () =>
           store(logOf(clock.now(), troubles)),
         )
-      : quickStep("update the record of the scheduled restore points", () =>
-          store(isKept ? logOf(runs?.startedMs ?? 0, troubles) : undefined),
-        );
+      : {
+          title: "update the record of the scheduled restore points",
+          do: () => store(isKept ? logOf(runs?.startedMs ?? 0, troubles) : undefined),
+        };
     // A point that waits for the timer's next run is nothing for `doctor` to report.
     return { steps: [step], problems, isBookkeeping: true };
   },
