@@ -8,7 +8,6 @@ import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import { formatMounted } from "../guests/failover/report.ts";
 import { formatGuestsWithPoints, formatPoints, listUnsuited, pointJson } from "../guests/restore/list.ts";
-import { readPoints } from "../guests/restore/points.ts";
 import { type RestoreResult, restore } from "../guests/restore/restore.ts";
 import { closedGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
@@ -17,6 +16,7 @@ import { type Cluster, openCluster } from "../model/cluster.ts";
 import { readOpenSwitches } from "../model/records/switches.ts";
 import { NO_SCHEDULE, RESTORE_POINTS } from "../model/settings/keys.ts";
 import { readSettings } from "../model/settings/settings.ts";
+import { readPoints } from "../model/versions/list.ts";
 import { resolveGuest } from "../pve/names.ts";
 
 const restoreFlags = {

@@ -1,7 +1,6 @@
 /** tailmox-restore-points.service, which src/guests/restore/scheduled/part.ts describes and starts. */
 
 import { obstacleOf, reasonOf } from "../errors.ts";
-import { settingsToStore } from "../guests/restore/config-at.ts";
 import { readDuties, retentionIn } from "../guests/restore/scheduled/duties.ts";
 import { ownDatasets, systemDataset } from "../guests/restore/scheduled/eligible.ts";
 import { expire, listExpired, mayExpire } from "../guests/restore/scheduled/expiry.ts";
@@ -15,17 +14,18 @@ import {
 import { deleteUnusedConfigs, prune } from "../guests/restore/scheduled/prune.ts";
 import { repair } from "../guests/restore/scheduled/repair.ts";
 import { POINT_RETRIES } from "../guests/restore/scheduled/troubles.ts";
-import { readyTwins, swapTwins } from "../guests/restore/twins.ts";
 import { clock } from "../host/clock.ts";
 import { waitFor } from "../host/run.ts";
 import { because, routinely } from "../host/unattended.ts";
 import type { Cluster } from "../model/cluster.ts";
+import { readyTwins, swapTwins } from "../model/disks/zfs/twins.ts";
 import { attempt, forgetAttempts, nodeObstacle, type Setback } from "../model/parts/runner.ts";
 import { nameOf } from "../model/records/failovers.ts";
 import { type Trouble, taskName } from "../model/records/restore-points.ts";
 import { deleteSavedConfig, readSavedConfig, saveConfig } from "../model/records/saved-configs.ts";
 import { readSettings } from "../model/settings/settings.ts";
 import { hasCurrentFiles, untilMembershipChanges } from "../model/splits/current-files.ts";
+import { settingsToStore } from "../model/versions/config-at.ts";
 import { readPveFile } from "../pve/files/pve-files.ts";
 import { configPath } from "../pve/guests/guest.ts";
 import { pointSnapshot, timeStamp } from "../storage/zfs/names.ts";

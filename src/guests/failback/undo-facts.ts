@@ -7,6 +7,7 @@ import { findHindrance } from "../../model/activity/read.ts";
 import { refuseFor } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { savedName } from "../../model/disks/names.ts";
+import { clonesFor } from "../../model/disks/zfs/gather.ts";
 import { diskOf } from "../../model/guests/left-out.ts";
 import { type AdjustmentRecord, isRecordOf, readAdjustments } from "../../model/records/adjustments.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
@@ -20,7 +21,6 @@ import { datasetIn, datasetsIn } from "../../pve/guests/storage.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import type { Datasets } from "../../storage/zfs/datasets.ts";
 import { canBeBase } from "../../storage/zfs/names.ts";
-import { clonesFor } from "../restore/gather.ts";
 import type { Returning } from "./find.ts";
 
 export interface Undo {

@@ -17,6 +17,7 @@ import {
   isOpen,
   type OutageRecord,
 } from "../../model/records/failovers.ts";
+import { isClone } from "../../model/versions/clone-config.ts";
 import {
   absentCloudInitDrives,
   type Corrections,
@@ -28,7 +29,6 @@ import { isSet } from "../../pve/guests/config.ts";
 import { type GuestSetup, isMeantToRun, readSetup } from "../../pve/guests/guest.ts";
 import { type ClusterConfig, ownerOf } from "../../pve/nodes.ts";
 import { describePoint } from "../restore/list.ts";
-import { isClone } from "./clone-config.ts";
 import { formatTakeover, haObstacle, isGivenUp } from "./frozen.ts";
 import { findMovedGuests, findStuckGuests, possibleOrigins } from "./moved.ts";
 import type { Outage } from "./outage.ts";

@@ -34,13 +34,13 @@ import {
   type Replicas,
   readReplicas,
 } from "../../model/versions/outdated.ts";
+import type { Point } from "../../model/versions/version.ts";
 import type { BackupOptions, NodeBackups } from "../../pve/guests/backups.ts";
 import { nextSettings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
 import { byBootOrder, type GuestSetup } from "../../pve/guests/guest.ts";
 import type { ClusterTask } from "../../pve/guests/guests.ts";
 import { leavesItsBridge, type Move, mappedBridges } from "../network/rewire.ts";
-import { withPoints } from "../restore/failover.ts";
-import type { Point } from "../restore/point.ts";
+import { withPoints } from "./from-point.ts";
 import { haObstacle } from "./frozen.ts";
 import { planRestores, type Restore, readRestorable, restoreRemarks } from "./restore-plan.ts";
 import { holdForServers, withBackupGaps } from "./storages.ts";

@@ -1,6 +1,7 @@
 import { dirname } from "node:path/posix";
 import { size, wrap } from "../../format.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import type { MountedVolume } from "../../model/disks/zfs/clones.ts";
 import {
   describeLeftOut,
   failbackNodeOf,
@@ -28,7 +29,6 @@ import type { HeldGuest } from "../../model/records/holds.ts";
 import { siteArgument } from "../../model/sites/arguments.ts";
 import { copyCommand, type GuestSetup, mustBeCopied } from "../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import type { MountedVolume } from "./mount.ts";
 
 /** What the cluster has recorded about failovers. `guests` are the existing ones that any of the records names. */
 export interface FailoverOverview {

@@ -6,6 +6,7 @@ import { findHindrance } from "../../model/activity/read.ts";
 import { refuseFor } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
+import { type MountedVolume, mountSaved, unmountSaved } from "../../model/disks/zfs/clones.ts";
 import { clonesOf, removalOf } from "../../model/disks/zfs/lineage.ts";
 import {
   changeFailovers,
@@ -29,7 +30,6 @@ import { deleteSavedConfig } from "../../model/records/saved-configs.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { isSaved } from "../../storage/volume-names.ts";
 import { applyFailover, type FailoverOptions } from "./failover.ts";
-import { type MountedVolume, mountSaved, unmountSaved } from "./mount.ts";
 import { freeVolume, readOldDisks } from "./old-disks.ts";
 import { planDiscard, withWaitingData } from "./stalled-data.ts";
 

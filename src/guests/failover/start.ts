@@ -32,8 +32,8 @@ import { withNewGeneration } from "../../pve/guests/generation.ts";
 import { byBootOrder, configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { goBackAfterFailover } from "../restore/failover.ts";
 import { settleBeforeStart } from "./cards.ts";
+import { goBackAfterFailover } from "./from-point.ts";
 import { finishRestore, readOwnRestore } from "./restore-finish.ts";
 
 /** Why each guest has failed so far, by VMID. */

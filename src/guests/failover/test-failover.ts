@@ -15,6 +15,13 @@ import {
   type TestResult,
   testResultOf,
 } from "../../model/records/scheduled-tests.ts";
+import {
+  adjustedSettings,
+  cloneConfig,
+  cloneVolume,
+  isClone,
+  ownDisks,
+} from "../../model/versions/clone-config.ts";
 import { absentCloudInitDrives, CLOUD_INIT_BYTES, readReplicas } from "../../model/versions/outdated.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import { type TextUpdate, updatePveFile } from "../../pve/files/write.ts";
@@ -25,7 +32,6 @@ import { datasetIn } from "../../pve/guests/storage.ts";
 import { addressOf, type ClusterConfig, type PveNode, readClusterConfig } from "../../pve/nodes.ts";
 import { pointSnapshot, runTime } from "../../storage/zfs/names.ts";
 import { type BootSign, bootSignOf } from "./boot-sign.ts";
-import { adjustedSettings, cloneConfig, cloneVolume, isClone, ownDisks } from "./clone-config.ts";
 import type { FailoverOptions } from "./failover.ts";
 import {
   assertSelectable,

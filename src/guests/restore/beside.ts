@@ -4,10 +4,17 @@ import { basename, dirname } from "node:path/posix";
 import { reasonOf, UserError } from "../../errors.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { type MountedVolume, mountSaved, unmountSaved } from "../../model/disks/zfs/clones.ts";
+import { snapshotSaved } from "../../model/disks/zfs/gather.ts";
 import { clonesOf, findSnapshot, readTree } from "../../model/disks/zfs/lineage.ts";
 import { NO_REPLICA_TAG } from "../../model/replicas/remembered.ts";
 import { assertCapacity } from "../../model/storages/space.ts";
+import { cloneConfig } from "../../model/versions/clone-config.ts";
+import { settingsAt, withLock } from "../../model/versions/config-at.ts";
+import { nodesWith } from "../../model/versions/list.ts";
 import { absentCloudInitDrives, CLOUD_INIT_BYTES, readReplicas } from "../../model/versions/outdated.ts";
+import { refusal } from "../../model/versions/plan-switch.ts";
+import type { Copy, Point, Points } from "../../model/versions/version.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
 import { parseGuestConfig, systemDiskOf } from "../../pve/guests/config.ts";
@@ -18,14 +25,7 @@ import { otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { SNAPSHOT_BYTES } from "../../storage/pool.ts";
 import { isFileSystem } from "../../storage/volume-names.ts";
-import { cloneConfig } from "../failover/clone-config.ts";
-import { type MountedVolume, mountSaved, unmountSaved } from "../failover/mount.ts";
-import { settingsAt, withLock } from "./config-at.ts";
-import { snapshotSaved } from "./gather.ts";
 import { describePoint } from "./list.ts";
-import { refusal } from "./plan-switch.ts";
-import type { Copy, Point, Points } from "./point.ts";
-import { nodesWith } from "./points.ts";
 
 /** On the guest's own node, a clone does not get in the way of the next replication run. */
 function nodeFor(point: Point, { guests }: Points): string {

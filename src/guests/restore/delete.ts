@@ -6,12 +6,12 @@ import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { clonesOf, removalOf } from "../../model/disks/zfs/lineage.ts";
 import { type FailoverRecord, isWholeDisk } from "../../model/records/failovers.ts";
+import { refusal } from "../../model/versions/plan-switch.ts";
+import type { Point, Points } from "../../model/versions/version.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { isSaved } from "../../storage/volume-names.ts";
 import { planDeletion } from "../failover/saved-data.ts";
 import { describePoint } from "./list.ts";
-import { refusal } from "./plan-switch.ts";
-import type { Point, Points } from "./point.ts";
 import { readAgain, type ScheduledPoint } from "./scheduled/guests.ts";
 import { deletePoint, withoutNeeded } from "./scheduled/prune.ts";
 

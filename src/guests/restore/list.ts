@@ -3,10 +3,10 @@
 import { alignColumns, size, wrap } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import { plain } from "../../host/log.ts";
+import { dayOf, localTime } from "../../model/versions/times.ts";
+import type { Point, PointKind, Points } from "../../model/versions/version.ts";
 import { isSet, parseGuestConfig } from "../../pve/guests/config.ts";
-import type { Point, PointKind, Points } from "./point.ts";
 import { whyNoPoints } from "./scheduled/eligible.ts";
-import { dayOf, localTime } from "./times.ts";
 
 const KINDS: Readonly<Record<PointKind, string>> = {
   replica: "replica",

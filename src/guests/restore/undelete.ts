@@ -8,12 +8,16 @@ import { UserError } from "../../errors.ts";
 import type { Step } from "../../host/step.ts";
 import { beginSwitch, endSwitch } from "../../model/activity/pauses.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { makeWritable, unmount } from "../../model/disks/zfs/gather.ts";
 import { volumeOf } from "../../model/disks/zfs/lineage.ts";
 import { deleteFailover } from "../../model/records/failover-file.ts";
 import { nameOf } from "../../model/records/failovers.ts";
 import { listPointConfigs, readSavedConfig, saveConfig } from "../../model/records/saved-configs.ts";
 import type { DataSwitch } from "../../model/records/switches.ts";
+import { settingsAt, withLock, withoutVolumes } from "../../model/versions/config-at.ts";
 import { findCorrections, readReplicas, withCorrections } from "../../model/versions/outdated.ts";
+import { type PlannedSwitch, planToSnapshot, refusal } from "../../model/versions/plan-switch.ts";
+import type { Point, Points } from "../../model/versions/version.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
 import { isImage, isSet, parseGuestConfig, systemDiskOf, type volumesOf } from "../../pve/guests/config.ts";
@@ -26,12 +30,8 @@ import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { syncNode } from "../../pve/publish-address.ts";
 import { isSaved } from "../../storage/volume-names.ts";
 import { isBarrier, runTime } from "../../storage/zfs/names.ts";
+import { prepareStart, switchDisks } from "../make-live.ts";
 import { assertFreeVmid, taken } from "./beside.ts";
-import { settingsAt, withLock, withoutVolumes } from "./config-at.ts";
-import { makeWritable, unmount } from "./gather.ts";
-import { prepareStart, switchDisks } from "./go-back.ts";
-import { type PlannedSwitch, planToSnapshot, refusal } from "./plan-switch.ts";
-import type { Point, Points } from "./point.ts";
 
 /** Whether a point's disks depend on no other data, so that they can simply be renamed. */
 export function isWhole({ saved, text }: Point, { trees }: Points): boolean {

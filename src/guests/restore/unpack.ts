@@ -10,10 +10,13 @@ import type { Plan, Step } from "../../host/step.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { savedName } from "../../model/disks/names.ts";
+import { snapshotSaved } from "../../model/disks/zfs/gather.ts";
 import { listSaved } from "../../model/disks/zfs/volumes.ts";
 import { editFailovers, readFailovers } from "../../model/records/failover-file.ts";
 import { type FailoverRecord, type FormerState, freeTime, nameOf } from "../../model/records/failovers.ts";
 import { saveConfig } from "../../model/records/saved-configs.ts";
+import { refusal } from "../../model/versions/plan-switch.ts";
+import type { Point, Points } from "../../model/versions/version.ts";
 import { chooseTarget, readSpace, savedDisks } from "../../pve/guests/backup-target.ts";
 import { extractConfig } from "../../pve/guests/backups.ts";
 import { disksOf, isImage, parseGuestConfig } from "../../pve/guests/config.ts";
@@ -21,10 +24,7 @@ import { withSettings } from "../../pve/guests/edit-config.ts";
 import { setupOf } from "../../pve/guests/guest.ts";
 import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
 import { discardRestore, readRestores, restoreDisks, withRestoredDisks } from "../failover/restore.ts";
-import { snapshotSaved } from "./gather.ts";
 import { describePoint } from "./list.ts";
-import { refusal } from "./plan-switch.ts";
-import type { Point, Points } from "./point.ts";
 
 /** The saved data that an earlier run has made from a backup. It is complete once it lists its datasets. */
 export function findUnpacked({ points }: Points, { backup }: Point): Point | undefined {

@@ -3,12 +3,12 @@
 import { routinely } from "../../host/unattended.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { isScheduledVmid } from "../../model/test-failovers.ts";
+import { isClone } from "../../model/versions/clone-config.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { stopInstance } from "../../pve/guests/instance.ts";
 import { isAvailableOn, zfsPoolOf } from "../../pve/guests/storage.ts";
 import { listRunning } from "../../pve/membership.ts";
-import { isClone } from "../failover/clone-config.ts";
 import { deleteClone } from "../failover/test-failover.ts";
 
 export async function findLeftovers(cluster: Cluster, node: string): Promise<GuestSetup[]> {

@@ -1,4 +1,4 @@
-/** The guests whose disks are being exchanged for saved data (src/guests/restore/make-live.ts). */
+/** The guests whose disks are being exchanged for saved data (src/model/disks/zfs/exchange.ts). */
 
 import { z } from "zod";
 import type { Host, Reader } from "../../host/host.ts";

@@ -1,8 +1,8 @@
-import { readPoints } from "../../../src/guests/restore/points.ts";
 import { restore } from "../../../src/guests/restore/restore.ts";
 import { formatState } from "../../../src/host/state-file.ts";
 import { SETTINGS_STATE } from "../../../src/model/records/settings.ts";
 import { readOpenSwitches } from "../../../src/model/records/switches.ts";
+import { readPoints } from "../../../src/model/versions/list.ts";
 import type { Simulator, Work } from "../simulator.ts";
 import type { Invocation } from "./commands.ts";
 import { pick } from "./history.ts";

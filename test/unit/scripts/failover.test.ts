@@ -94,7 +94,7 @@ describe("stop-instance.sh", () => {
 
 describe("mount-saved.sh", () => {
   const mount = (programs: Setup["programs"], since = "0") =>
-    runScript("guests/failover/mount-saved.sh", ["a/kept", "/run/saved/kept", since], {
+    runScript("model/disks/zfs/mount-saved.sh", ["a/kept", "/run/saved/kept", since], {
       files: {
         "dev/zvol/a/kept": "",
         "dev/zvol/a/kept-part1": "ntfs",
@@ -146,7 +146,7 @@ describe("mount-saved.sh", () => {
 describe("unmount-saved.sh", () => {
   const files = { "run/kept-part1/letter": "", "run/kept2/letter": "" };
   const unmount = (umount: string) =>
-    runScript("guests/failover/unmount-saved.sh", ["/run/kept"], {
+    runScript("model/disks/zfs/unmount-saved.sh", ["/run/kept"], {
       files,
       programs: { mountpoint: '[ -e "$2/letter" ]', umount },
     });

@@ -18,6 +18,7 @@ import {
 import { AUTO_REPLICATE } from "../../../model/settings/keys.ts";
 import type { Settings } from "../../../model/settings/settings.ts";
 import { isSameSite, siteOf } from "../../../model/sites/sites.ts";
+import { isClone } from "../../../model/versions/clone-config.ts";
 import {
   allVolumesOf,
   isReplicated,
@@ -30,7 +31,6 @@ import { type GuestSetup, readConfigFiles, setupOf } from "../../../pve/guests/g
 import { HA_RESOURCES, requestedState } from "../../../pve/ha/resources.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
-import { isClone } from "../../failover/clone-config.ts";
 import { readQueue } from "../queue.ts";
 
 export interface ClusterView {

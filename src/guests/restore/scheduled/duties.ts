@@ -2,13 +2,13 @@
 
 import { clock } from "../../../host/clock.ts";
 import type { Cluster } from "../../../model/cluster.ts";
+import { readyTwins } from "../../../model/disks/zfs/twins.ts";
 import { mayRetry } from "../../../model/parts/runner.ts";
 import { type FailoverRecord, nameOf } from "../../../model/records/failovers.ts";
 import { POINTS_STATE, type Trouble, taskName, troublesIn } from "../../../model/records/restore-points.ts";
 import { RESTORE_POINTS } from "../../../model/settings/keys.ts";
 import type { Retention } from "../../../model/settings/retention.ts";
 import type { Settings } from "../../../model/settings/settings.ts";
-import { readyTwins } from "../twins.ts";
 import { listExpired, mayExpire } from "./expiry.ts";
 import { needsPoint, type PointGuest, readGuests } from "./guests.ts";
 import { findPrunable } from "./prune.ts";

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { formatGuestsWithPoints, formatPoints } from "../../../../src/guests/restore/list.ts";
-import { readPoints } from "../../../../src/guests/restore/points.ts";
+import { readPoints } from "../../../../src/model/versions/list.ts";
 import { addBackupStorage, backUp } from "../../../sim/programs/backups.ts";
 import { killAtEachChange, killAtSomeChanges } from "../../../sim/simulator.ts";
 import { errorOf, expectRefusal } from "../failover/on-simulator.ts";

@@ -1,8 +1,8 @@
 import { afterAll, beforeAll, expect, setSystemTime, test } from "bun:test";
-import { choosePoint, explainChoice } from "../../../../src/guests/restore/choose.ts";
-import { configAt } from "../../../../src/guests/restore/config-at.ts";
-import type { Point } from "../../../../src/guests/restore/point.ts";
-import { localTime, parseTime } from "../../../../src/guests/restore/times.ts";
+import { choosePoint, explainChoice } from "../../../../src/model/versions/choose.ts";
+import { configAt } from "../../../../src/model/versions/config-at.ts";
+import { localTime, parseTime } from "../../../../src/model/versions/times.ts";
+import type { Point } from "../../../../src/model/versions/version.ts";
 
 // It is a Wednesday.
 beforeAll(() => setSystemTime(new Date("2026-01-07T20:10")));

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { swapTwins, takeTwin, twinName } from "../../../../src/guests/restore/twins.ts";
+import { swapTwins, takeTwin, twinName } from "../../../../src/model/disks/zfs/twins.ts";
 import { withGuestLock } from "../../../sim/programs/replication.ts";
 import { takeSnapshot, volumeOn } from "../../../sim/programs/zfs.ts";
 import { slowLinks } from "../../../sim/programs/zfs-streams.ts";

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
-import type { Point } from "../../../../src/guests/restore/point.ts";
-import { readPoints } from "../../../../src/guests/restore/points.ts";
 import { type RestoreOptions, type RestoreResult, restore } from "../../../../src/guests/restore/restore.ts";
+import { readPoints } from "../../../../src/model/versions/list.ts";
+import type { Point } from "../../../../src/model/versions/version.ts";
 import { type GuestConfig, parseGuestConfig } from "../../../../src/pve/guests/config.ts";
 import { disksOn } from "../../../sim/programs/guests.ts";
 import { type GuestSpec, type Simulator, simulate, type Work } from "../../../sim/simulator.ts";

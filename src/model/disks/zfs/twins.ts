@@ -10,21 +10,21 @@
 
 import { createHash } from "node:crypto";
 import { dirname } from "node:path/posix";
-import { obstacleOf } from "../../errors.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { readTree, volumeOf } from "../../model/disks/zfs/lineage.ts";
-import { readFailovers } from "../../model/records/failover-file.ts";
-import type { DataSwitch } from "../../model/records/switches.ts";
-import { type GuestConfig, snapshotNames } from "../../pve/guests/config.ts";
-import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import type { PveNode } from "../../pve/nodes.ts";
-import { jobsOf } from "../../pve/replication/jobs.ts";
-import type { Dataset, Datasets } from "../../storage/zfs/datasets.ts";
-import { readSnapshotUses, type SnapshotUse } from "../../storage/zfs/dependents.ts";
-import { jobPrefix, ORIGIN_PREFIX } from "../../storage/zfs/names.ts";
+import { obstacleOf } from "../../../errors.ts";
+import { ownDatasets, replicatedDatasets } from "../../../guests/restore/scheduled/eligible.ts";
+import { isSending } from "../../../guests/restore/scheduled/guests.ts";
+import { type GuestConfig, snapshotNames } from "../../../pve/guests/config.ts";
+import { type GuestSetup, readSetup } from "../../../pve/guests/guest.ts";
+import type { PveNode } from "../../../pve/nodes.ts";
+import { jobsOf } from "../../../pve/replication/jobs.ts";
+import type { Dataset, Datasets } from "../../../storage/zfs/datasets.ts";
+import { readSnapshotUses, type SnapshotUse } from "../../../storage/zfs/dependents.ts";
+import { jobPrefix, ORIGIN_PREFIX } from "../../../storage/zfs/names.ts";
+import type { Cluster } from "../../cluster.ts";
+import { readFailovers } from "../../records/failover-file.ts";
+import type { DataSwitch } from "../../records/switches.ts";
 import { copyProperties } from "./gather.ts";
-import { ownDatasets, replicatedDatasets } from "./scheduled/eligible.ts";
-import { isSending } from "./scheduled/guests.ts";
+import { readTree, volumeOf } from "./lineage.ts";
 
 const TWIN = "__replicate_tailmox-twin-";
 

@@ -9,12 +9,12 @@ import { readFailovers } from "../../model/records/failover-file.ts";
 import type { FailoverRecord } from "../../model/records/failovers.ts";
 import { readSavedConfig, saveConfig } from "../../model/records/saved-configs.ts";
 import { readOpenSwitches } from "../../model/records/switches.ts";
+import { choosePoint, explainChoice } from "../../model/versions/choose.ts";
+import { readPoints } from "../../model/versions/list.ts";
+import { planSwitch, planToSnapshot } from "../../model/versions/plan-switch.ts";
+import type { Point } from "../../model/versions/version.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
-import { choosePoint, explainChoice } from "./choose.ts";
-import { prepareStart, switchDisks } from "./go-back.ts";
-import { planSwitch, planToSnapshot } from "./plan-switch.ts";
-import type { Point } from "./point.ts";
-import { readPoints } from "./points.ts";
+import { prepareStart, switchDisks } from "../make-live.ts";
 
 /** Finds the point that `word` means for each guest on its new node. A guest without one must not start from its replica. */
 export async function withPoints<T extends Placed>(cluster: Cluster, placed: readonly T[], word: string) {

@@ -13,35 +13,29 @@
  */
 
 import { dirname } from "node:path/posix";
-import { reasonOf, UserError } from "../../errors.ts";
-import { clock } from "../../host/clock.ts";
-import { waitFor } from "../../host/run.ts";
-import type { StepResult } from "../../host/step.ts";
-import { beginExchange, endExchange } from "../../model/activity/pauses.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { savedName } from "../../model/disks/names.ts";
-import { holdOrigins } from "../../model/disks/zfs/barriers.ts";
-import { findSnapshot, forkOf, readTree, volumeOf } from "../../model/disks/zfs/lineage.ts";
-import { listSaved, readVolumes } from "../../model/disks/zfs/volumes.ts";
-import { changeSettings } from "../../model/records/adjustments.ts";
-import { editFailovers, readFailovers } from "../../model/records/failover-file.ts";
-import {
-  type FormerState,
-  hasSavedData,
-  isOpen,
-  nameOf,
-  type SavedDisk,
-} from "../../model/records/failovers.ts";
-import { type DataSwitch, undoCommand } from "../../model/records/switches.ts";
-import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { otherPoolsOf } from "../../pve/guests/storage.ts";
-import type { PveNode } from "../../pve/nodes.ts";
-import { syncNode } from "../../pve/publish-address.ts";
-import { isSaved } from "../../storage/volume-names.ts";
-import { isBarrier, isOfJob, jobPrefix, ORIGIN_PREFIX, runTime } from "../../storage/zfs/names.ts";
+import { reasonOf, UserError } from "../../../errors.ts";
+import { clock } from "../../../host/clock.ts";
+import { waitFor } from "../../../host/run.ts";
+import type { StepResult } from "../../../host/step.ts";
+import { type GuestSetup, readSetup } from "../../../pve/guests/guest.ts";
+import { otherPoolsOf } from "../../../pve/guests/storage.ts";
+import type { PveNode } from "../../../pve/nodes.ts";
+import { syncNode } from "../../../pve/publish-address.ts";
+import { isSaved } from "../../../storage/volume-names.ts";
+import { isBarrier, isOfJob, jobPrefix, ORIGIN_PREFIX, runTime } from "../../../storage/zfs/names.ts";
+import { beginExchange, endExchange } from "../../activity/pauses.ts";
+import type { Cluster } from "../../cluster.ts";
+import { changeSettings } from "../../records/adjustments.ts";
+import { editFailovers, readFailovers } from "../../records/failover-file.ts";
+import { type FormerState, hasSavedData, isOpen, nameOf, type SavedDisk } from "../../records/failovers.ts";
+import { type DataSwitch, undoCommand } from "../../records/switches.ts";
+import { savePresentConfig, switchConfig } from "../../versions/switch-config.ts";
+import { savedName } from "../names.ts";
+import { holdOrigins } from "./barriers.ts";
 import { copyProperties, makeWritable, snapshotSaved } from "./gather.ts";
-import { savePresentConfig, switchConfig } from "./switch-config.ts";
+import { findSnapshot, forkOf, readTree, volumeOf } from "./lineage.ts";
 import { takeTwin } from "./twins.ts";
+import { listSaved, readVolumes } from "./volumes.ts";
 
 /**
  * The guest must be stopped and on `change.node`, and `gatherSaved` must have run. It stays stopped.

@@ -2,7 +2,7 @@
 
 import { isShared } from "../../pve/guests/storage.ts";
 import { timeStamp } from "../../storage/zfs/names.ts";
-import type { Archive, Point, Points } from "./point.ts";
+import type { Archive, Point, Points } from "./version.ts";
 
 export function backupPoints(
   answers: readonly { readonly name: string; readonly listed: readonly Archive[] }[],

@@ -1,11 +1,11 @@
 /** Every version of a guest is a restore point: a time, a configuration, and disks on some nodes. */
 
-import type { FailoverRecord } from "../../model/records/failovers.ts";
+import type { Blocker } from "../../guests/restore/scheduled/eligible.ts";
 import type { listBackups } from "../../pve/guests/backups.ts";
 import type { GuestVolume } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { Datasets, Snapshot } from "../../storage/zfs/datasets.ts";
-import type { Blocker } from "./scheduled/eligible.ts";
+import type { FailoverRecord } from "../records/failovers.ts";
 
 export type PointKind =
   | "replica"

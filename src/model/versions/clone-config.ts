@@ -1,11 +1,11 @@
 /** The configuration of the clone that a test failover starts. */
 
+import type { Planned } from "../../guests/failover/place.ts";
 import { isCloudInit, isImage, nextSettings, type Settings, volumesOf } from "../../pve/guests/config.ts";
 import { withSettings } from "../../pve/guests/edit-config.ts";
 import { withNewGeneration } from "../../pve/guests/generation.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { settingsAt } from "../restore/config-at.ts";
-import type { Planned } from "./place.ts";
+import { settingsAt } from "./config-at.ts";
 
 const TAG = "tailmox-rehearsal";
 

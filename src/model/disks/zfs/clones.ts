@@ -1,8 +1,8 @@
 /** Shows the files in saved data, or in a clone of a restore point. */
 
 import { basename } from "node:path/posix";
-import type { Host } from "../../host/host.ts";
-import { changeStorage, storageFailure } from "../../storage/command.ts";
+import type { Host } from "../../../host/host.ts";
+import { changeStorage, storageFailure } from "../../../storage/command.ts";
 import MOUNT_SAVED from "./mount-saved.sh" with { type: "text" };
 import UNMOUNT_SAVED from "./unmount-saved.sh" with { type: "text" };
 

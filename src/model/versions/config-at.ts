@@ -1,6 +1,5 @@
 /** The configuration with which a guest continues from a restore point. */
 
-import { withChanges } from "../../model/records/adjustments.ts";
 import {
   allVolumesOf,
   type GuestVolume,
@@ -10,6 +9,7 @@ import {
   volumesOf,
 } from "../../pve/guests/config.ts";
 import { withOnlySettings, withSettings } from "../../pve/guests/edit-config.ts";
+import { withChanges } from "../records/adjustments.ts";
 
 /** A restore starts the guest from its disks, so it has no use for saved memory. */
 const MEMORY_KEYS = ["vmstate", "runningcpu", "runningmachine", "running-nets-host-mtu"];

@@ -1,19 +1,7 @@
 /** Finds all restore points, and changes nothing. */
 
 import { reasonOf } from "../../errors.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { savedName } from "../../model/disks/names.ts";
-import { findSnapshot, readTree, volumeOf } from "../../model/disks/zfs/lineage.ts";
-import { readFailovers } from "../../model/records/failover-file.ts";
-import {
-  type FailoverRecord,
-  isOfOutage,
-  isOpen,
-  isRestorePoint,
-  isWholeDisk,
-  type SavedDisk,
-} from "../../model/records/failovers.ts";
-import { listPointConfigs, readSavedConfig } from "../../model/records/saved-configs.ts";
+import { type Blocker, blockerOf } from "../../guests/restore/scheduled/eligible.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { listBackups } from "../../pve/guests/backups.ts";
 import { disksOf, type GuestVolume, isImage, parseGuestConfig, volumesOf } from "../../pve/guests/config.ts";
@@ -24,10 +12,22 @@ import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { readSnapshotSpace, type Snapshot } from "../../storage/zfs/datasets.ts";
 import { pointName, runTime, timeStamp } from "../../storage/zfs/names.ts";
-import { backupPoints } from "./backup-points.ts";
+import type { Cluster } from "../cluster.ts";
+import { savedName } from "../disks/names.ts";
+import { findSnapshot, readTree, volumeOf } from "../disks/zfs/lineage.ts";
+import { readFailovers } from "../records/failover-file.ts";
+import {
+  type FailoverRecord,
+  isOfOutage,
+  isOpen,
+  isRestorePoint,
+  isWholeDisk,
+  type SavedDisk,
+} from "../records/failovers.ts";
+import { listPointConfigs, readSavedConfig } from "../records/saved-configs.ts";
+import { backupPoints } from "./backups.ts";
 import { settingsAt, withStoredSettings } from "./config-at.ts";
-import type { Copy, Point, PointDisk, Points } from "./point.ts";
-import { type Blocker, blockerOf } from "./scheduled/eligible.ts";
+import type { Copy, Point, PointDisk, Points } from "./version.ts";
 
 interface Seen {
   readonly config: ClusterConfig;

@@ -4,12 +4,6 @@
  */
 
 import { UserError } from "../../errors.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { savedName } from "../../model/disks/names.ts";
-import { isRecordOf, readAdjustments } from "../../model/records/adjustments.ts";
-import { readSavedConfig, saveConfig } from "../../model/records/saved-configs.ts";
-import { type DataSwitch, undoCommand } from "../../model/records/switches.ts";
-import { findCorrections, readReplicas, withCorrections } from "../../model/versions/outdated.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
 import { type GuestConfig, parseGuestConfig, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
@@ -20,8 +14,14 @@ import { datasetIn } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { isFileSystem } from "../../storage/volume-names.ts";
 import { pointName, pointSnapshot } from "../../storage/zfs/names.ts";
+import type { Cluster } from "../cluster.ts";
+import { savedName } from "../disks/names.ts";
+import { returnNames } from "../disks/zfs/twins.ts";
+import { isRecordOf, readAdjustments } from "../records/adjustments.ts";
+import { readSavedConfig, saveConfig } from "../records/saved-configs.ts";
+import { type DataSwitch, undoCommand } from "../records/switches.ts";
 import { configAt, withLock, withoutVolumes, withStoredSettings } from "./config-at.ts";
-import { returnNames } from "./twins.ts";
+import { findCorrections, readReplicas, withCorrections } from "./outdated.ts";
 
 export async function savePresentConfig(node: PveNode, guest: GuestSetup, change: DataSwitch): Promise<void> {
   const text = await readPveFile(node, configPath(guest, node.name));

@@ -7,26 +7,26 @@
  *   switched   It is started again, and its replicas are brought up to date.
  */
 
-import { obstacleOf, reasonOf, UserError } from "../../errors.ts";
-import { timeSpan } from "../../format.ts";
-import { joinResults, type Step, type StepResult } from "../../host/step.ts";
-import { beginSwitch, endExchange, endSwitch, returnAfterSwitch } from "../../model/activity/pauses.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { driver } from "../../model/disks/disks.ts";
-import { findSnapshot, readTree } from "../../model/disks/zfs/lineage.ts";
-import { readFailovers } from "../../model/records/failover-file.ts";
-import { nameOf } from "../../model/records/failovers.ts";
-import { deleteSavedConfig } from "../../model/records/saved-configs.ts";
-import type { DataSwitch } from "../../model/records/switches.ts";
-import { recordDecisions } from "../../model/splits/decisions.ts";
-import { keepCopy } from "../../model/splits/periods.ts";
-import { absentCloudInitDrives, CLOUD_INIT_BYTES, readReplicas } from "../../model/versions/outdated.ts";
-import { startupOf } from "../../pve/guests/config.ts";
-import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { settleCards } from "../network/rewire.ts";
-import { gatherSaved } from "./gather.ts";
-import { makeLive, pauseGuest, poolsOf, reserveSpace, updateReplica } from "./make-live.ts";
-import { swapTwins } from "./twins.ts";
+import { obstacleOf, reasonOf, UserError } from "../errors.ts";
+import { timeSpan } from "../format.ts";
+import { joinResults, type Step, type StepResult } from "../host/step.ts";
+import { beginSwitch, endExchange, endSwitch, returnAfterSwitch } from "../model/activity/pauses.ts";
+import type { Cluster } from "../model/cluster.ts";
+import { driver } from "../model/disks/disks.ts";
+import { makeLive, pauseGuest, poolsOf, reserveSpace, updateReplica } from "../model/disks/zfs/exchange.ts";
+import { gatherSaved } from "../model/disks/zfs/gather.ts";
+import { findSnapshot, readTree } from "../model/disks/zfs/lineage.ts";
+import { swapTwins } from "../model/disks/zfs/twins.ts";
+import { readFailovers } from "../model/records/failover-file.ts";
+import { nameOf } from "../model/records/failovers.ts";
+import { deleteSavedConfig } from "../model/records/saved-configs.ts";
+import type { DataSwitch } from "../model/records/switches.ts";
+import { recordDecisions } from "../model/splits/decisions.ts";
+import { keepCopy } from "../model/splits/periods.ts";
+import { absentCloudInitDrives, CLOUD_INIT_BYTES, readReplicas } from "../model/versions/outdated.ts";
+import { startupOf } from "../pve/guests/config.ts";
+import { type GuestSetup, readSetup } from "../pve/guests/guest.ts";
+import { settleCards } from "./network/rewire.ts";
 
 export function goBackSteps(cluster: Cluster, guest: GuestSetup, change: DataSwitch): Step[] {
   const { node, stage, restore, jobs } = change;

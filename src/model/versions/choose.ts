@@ -2,10 +2,10 @@
 
 import { UserError } from "../../errors.ts";
 import { longTime } from "../../format.ts";
+import { describePoint } from "../../guests/restore/list.ts";
 import { clock } from "../../host/clock.ts";
-import { describePoint } from "./list.ts";
-import type { Point } from "./point.ts";
 import { localTime, parseTime } from "./times.ts";
+import type { Point } from "./version.ts";
 
 const MOST_NAMED = 6;
 

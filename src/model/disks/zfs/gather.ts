@@ -1,21 +1,21 @@
 /** What precedes make-live.ts while the guest still runs: everything that is slow, or likely to fail. */
 
 import { basename } from "node:path/posix";
-import { UserError } from "../../errors.ts";
-import { size } from "../../format.ts";
-import { clock } from "../../host/clock.ts";
-import { assertNotStopped } from "../../host/interrupt.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { sendSaved } from "../../model/disks/zfs/send.ts";
-import { editFailovers, readFailovers } from "../../model/records/failover-file.ts";
-import type { FailoverRecord, SavedDisk } from "../../model/records/failovers.ts";
-import type { DataSwitch } from "../../model/records/switches.ts";
-import type { PveNode } from "../../pve/nodes.ts";
-import { isFileSystem } from "../../storage/volume-names.ts";
-import { missingStreams } from "../../storage/zfs/compare.ts";
-import type { Dataset, Datasets } from "../../storage/zfs/datasets.ts";
-import { BARRIER_PREFIX } from "../../storage/zfs/names.ts";
-import { unmountSaved } from "../failover/mount.ts";
+import { UserError } from "../../../errors.ts";
+import { size } from "../../../format.ts";
+import { clock } from "../../../host/clock.ts";
+import { assertNotStopped } from "../../../host/interrupt.ts";
+import type { PveNode } from "../../../pve/nodes.ts";
+import { isFileSystem } from "../../../storage/volume-names.ts";
+import { missingStreams } from "../../../storage/zfs/compare.ts";
+import type { Dataset, Datasets } from "../../../storage/zfs/datasets.ts";
+import { BARRIER_PREFIX } from "../../../storage/zfs/names.ts";
+import type { Cluster } from "../../cluster.ts";
+import { editFailovers, readFailovers } from "../../records/failover-file.ts";
+import type { FailoverRecord, SavedDisk } from "../../records/failovers.ts";
+import type { DataSwitch } from "../../records/switches.ts";
+import { unmountSaved } from "./clones.ts";
+import { sendSaved } from "./send.ts";
 
 /** The properties that make saved data safe to look at. */
 const READ_ONLY = ["readonly", "setuid", "devices"];
