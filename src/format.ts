@@ -99,3 +99,9 @@ export function formatGuests(ids: readonly string[]): string {
 export function counted(count: number, noun: string): string {
   return `${count} ${noun}${count === 1 ? "" : "s"}`;
 }
+
+/** Such as "20261228-0300", in the node's time zone. It names restore points. */
+export function timeStamp(ms: number): string {
+  const local = new Date(ms - 60_000 * new Date(ms).getTimezoneOffset());
+  return local.toISOString().slice(0, 16).replace(/[-:]/g, "").replace("T", "-");
+}

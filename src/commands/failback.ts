@@ -84,7 +84,10 @@ export async function readSelection(cluster: Cluster, args: readonly string[]): 
     : { node, guests: await resolveGuests(here, rest) };
 }
 
-function closing({ outcome, guests, left }: FailbackResult, failovers: readonly FailoverRecord[]): string[] {
+export function closing(
+  { outcome, guests, left }: FailbackResult,
+  failovers: readonly FailoverRecord[],
+): string[] {
   if (outcome === "dry run") return ["Dry run: nothing was changed."];
   if (outcome === "nothing to do")
     return left.length > 0
@@ -95,10 +98,12 @@ function closing({ outcome, guests, left }: FailbackResult, failovers: readonly 
         ];
   const saved = failovers.filter((one) => !isOpen(one) && guests.some(({ guest }) => guest === one.guest));
   return [
-    ...[...Map.groupBy(guests, ({ to }) => to)].map(
-      ([node, own]) =>
-        `Back on ${node}${outcome === "undone" ? " with the original data" : ""}: ${formatGuests(own.map(({ guest }) => guest))}.`,
-    ),
+    ...[...Map.groupBy(guests, ({ to }) => to)].map(([node, own]) => {
+      const list = formatGuests(own.map(({ guest }) => guest));
+      return own.some(({ isOffline }) => isOffline)
+        ? `Reassigned to ${node}, which is offline: ${list}. Once ${node} is back, tailmox status shows what runs there.`
+        : `Back on ${node}${outcome === "undone" ? " with the original data" : ""}: ${list}.`;
+    }),
     ...saved
       .slice(0, 1)
       .flatMap((first) => [

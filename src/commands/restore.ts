@@ -16,7 +16,7 @@ import { type Cluster, openCluster } from "../model/cluster.ts";
 import { readOpenSwitches } from "../model/records/switches.ts";
 import { NO_SCHEDULE, RESTORE_POINTS } from "../model/settings/keys.ts";
 import { readSettings } from "../model/settings/settings.ts";
-import { readPoints } from "../model/versions/list.ts";
+import { readAllVersions } from "../model/versions/list.ts";
 import { resolveGuest } from "../pve/names.ts";
 
 const restoreFlags = {
@@ -117,14 +117,14 @@ async function findVmid({ here }: Cluster, word: string): Promise<string> {
 async function hasNothingToResume(cluster: Cluster, guest: string): Promise<boolean> {
   const config = await cluster.config();
   const isResumed = (await readOpenSwitches(config)).some(
-    ({ restore, stage }) => restore?.of === guest && stage !== "planned",
+    (one) => one.kind !== "undo" && one.of === guest && one.stage !== "planned",
   );
   return config.homes.has(guest) && !isResumed;
 }
 
 async function list(cluster: Cluster, guest: string | undefined, json: boolean): Promise<number> {
   const [found, settings] = await Promise.all([
-    readPoints(cluster, guest === undefined ? undefined : [guest]),
+    readAllVersions(cluster, guest === undefined ? undefined : [guest]),
     readSettings(cluster.here),
   ]);
   const stored = settings.texts.get(RESTORE_POINTS.key);

@@ -4,6 +4,7 @@ import { type Activity, type ActivityFacts, activitiesOf } from "../model/activi
 import type { GuestConfigs } from "../model/guests/guest-configs.ts";
 import { failoversOf, type InspectedCluster } from "../model/inspection/inspected.ts";
 import { isOpen } from "../model/records/failovers.ts";
+import type { SwitchSummary } from "../model/records/switches.ts";
 import { type DataSwitch, undoCommand } from "../model/records/switches.ts";
 import { instanceOf } from "./checks/instances.ts";
 import type { Finding } from "./finding.ts";
@@ -35,21 +36,24 @@ export function activityFindings(
       const { fromNode: node } = activity.failover;
       // An owner who has started the guest again has given the undo up.
       const isLeftOff = home !== node && instanceOf(members, id).runs === false;
-      return isLeftOff ? unfinished({ guest: id, node, writtenOn: home, stage: "planned" }) : [];
+      return isLeftOff
+        ? unfinished({ guest: id, node, writtenOn: home, stage: "planned", kind: "undo" })
+        : [];
     }),
   );
 }
 
-function unfinished(one: Pick<DataSwitch, "guest" | "node" | "writtenOn" | "stage" | "restore">): Finding {
+function unfinished(one: SwitchSummary): Finding {
   return {
-    id: one.restore ? "restore-unfinished" : "undo-unfinished",
+    id: one.kind !== "undo" ? "restore-unfinished" : "undo-unfinished",
     level: "danger",
     guest: one.guest,
     members: [...new Set([one.node, one.writtenOn])],
-    what: one.restore
-      ? `the restore of guest ${one.guest} to ${one.restore.point} has not finished`
-      : `the failover of guest ${one.guest} has not been undone completely`,
-    why: (one.restore ? RESTORE_CONSEQUENCES : CONSEQUENCES)[one.stage],
+    what:
+      one.kind !== "undo"
+        ? `the restore of guest ${one.guest} to ${one.point} has not finished`
+        : `the failover of guest ${one.guest} has not been undone completely`,
+    why: (one.kind !== "undo" ? RESTORE_CONSEQUENCES : CONSEQUENCES)[one.stage],
     fix: `unless that command is still running: ${undoCommand(one)}`,
   };
 }

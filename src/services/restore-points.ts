@@ -1,8 +1,9 @@
 /** tailmox-restore-points.service, which src/guests/restore/scheduled/part.ts describes and starts. */
 
 import { obstacleOf, reasonOf } from "../errors.ts";
+import { timeStamp } from "../format.ts";
 import { readDuties, retentionIn } from "../guests/restore/scheduled/duties.ts";
-import { ownDatasets, systemDataset } from "../guests/restore/scheduled/eligible.ts";
+import { systemDataset } from "../guests/restore/scheduled/eligible.ts";
 import { expire, listExpired, mayExpire } from "../guests/restore/scheduled/expiry.ts";
 import { needsPoint, type PointGuest, readAgain } from "../guests/restore/scheduled/guests.ts";
 import {
@@ -18,7 +19,8 @@ import { clock } from "../host/clock.ts";
 import { waitFor } from "../host/run.ts";
 import { because, routinely } from "../host/unattended.ts";
 import type { Cluster } from "../model/cluster.ts";
-import { readyTwins, swapTwins } from "../model/disks/zfs/twins.ts";
+import { driver } from "../model/disks/disks.ts";
+import { ownDatasets } from "../model/disks/names.ts";
 import { attempt, forgetAttempts, nodeObstacle, type Setback } from "../model/parts/runner.ts";
 import { nameOf } from "../model/records/failovers.ts";
 import { type Trouble, taskName } from "../model/records/restore-points.ts";
@@ -26,9 +28,6 @@ import { deleteSavedConfig, readSavedConfig, saveConfig } from "../model/records
 import { readSettings } from "../model/settings/settings.ts";
 import { hasCurrentFiles, untilMembershipChanges } from "../model/splits/current-files.ts";
 import { settingsToStore } from "../model/versions/config-at.ts";
-import { readPveFile } from "../pve/files/pve-files.ts";
-import { configPath } from "../pve/guests/guest.ts";
-import { pointSnapshot, timeStamp } from "../storage/zfs/names.ts";
 
 /** The command that has chosen the setting is still running when the unit starts. */
 const COMMAND_MS = 60_000;
@@ -62,10 +61,12 @@ async function tidy(cluster: Cluster, known: PointGuest): Promise<void> {
   const cause = await runTask(cluster, known.id, "prune", async () => {
     const guest = await readAgain(cluster, known);
     if (!guest) return undefined;
-    if ((await readyTwins(cluster, guest, guest.onDisks)).length > 0) {
+    if (await driver.live.isUntidy(cluster, guest, guest.onDisks)) {
       const obstacle = (await guestObstacle(cluster, guest)) ?? (await nodeObstacle(cluster));
       if (obstacle !== undefined) return waiting(obstacle);
-      await routinely("the replicas have caught up with a restore", () => swapTwins(cluster, guest.id));
+      await routinely("the replicas have caught up with a restore", () =>
+        driver.live.tidy(cluster, guest.id),
+      );
     }
     return waiting(await prune(cluster, guest, retentionIn(await readSettings(cluster.here))));
   });
@@ -90,41 +91,24 @@ async function takePoint(cluster: Cluster, known: PointGuest, point: string, spa
   const shortage = await lackOfSpace(cluster, guest, space);
   if (shortage !== undefined) return { cause: "space", warning: shortage } as const;
   await saveConfig(here, id, settingsToStore(guest.text));
-  const taken: string[] = [];
-  let isComplete = false;
-  try {
-    for (const datasets of await datasetsByPool(cluster, guest)) {
-      // A migration that has just been waited for has taken the guest away.
-      if ((await readPveFile(here, configPath(guest, guest.home))) !== guest.text)
-        return waiting("its configuration is being changed");
-      const snapshots = datasets.map((dataset) => `${dataset}@${pointSnapshot(point)}`);
-      if (!(await cluster.replication.whileIdle(here, guest.id, "snapshot", snapshots)))
-        return waiting(IS_BUSY);
-      taken.push(...datasets);
-    }
-    isComplete = true;
-  } finally {
-    // A part of a point would count towards the retention, and displace a complete one.
-    if (!isComplete) {
-      for (const dataset of taken)
-        await routinely("the restore point is incomplete", () =>
-          here.zfs.destroySnapshots(dataset, [pointSnapshot(point)]),
-        );
+  const outcome = await driver.points
+    .take(cluster, guest, await volumesToTake(cluster, guest), point)
+    .catch(async (error: unknown) => {
       await deleteSavedConfig(here, id);
-    }
+      throw error;
+    });
+  if (outcome !== "taken") {
+    await deleteSavedConfig(here, id);
+    return waiting(outcome === "busy" ? IS_BUSY : "its configuration is being changed");
   }
   console.log(`Took the restore point ${point} of ${guest.title}.`);
   return undefined;
 }
 
-/** One `zfs snapshot` cannot span pools. The system disk comes last, because the point is due until it has that. */
-async function datasetsByPool(cluster: Cluster, guest: PointGuest): Promise<string[][]> {
-  const datasets = [...new Set(ownDatasets(await cluster.config(), guest))].filter(
-    (name) => guest.disks.some(({ dataset }) => dataset === name) && !guest.blocker?.datasets.includes(name),
-  );
-  const hasSystem = (names: readonly string[]) => Number(names.includes(systemDataset(guest) ?? ""));
-  return [...Map.groupBy(datasets, (name) => name.split("/")[0]).values()].sort(
-    (a, b) => hasSystem(a) - hasSystem(b),
+/** The system disk comes first, because the point is due until it has that. */
+async function volumesToTake(cluster: Cluster, guest: PointGuest): Promise<string[]> {
+  return [...new Set([systemDataset(guest) ?? "", ...ownDatasets(await cluster.config(), guest)])].filter(
+    (name) => guest.disks.some(({ dataset }) => dataset === name) && !guest.blocker?.volumes.includes(name),
   );
 }
 

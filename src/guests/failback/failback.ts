@@ -36,6 +36,7 @@ export interface FailbackResult {
     readonly to: string;
     readonly way: Move["way"];
     readonly saved: string | null;
+    readonly isOffline?: true;
   }[];
   readonly left: readonly Staying[];
 }
@@ -68,12 +69,13 @@ export async function failBack(cluster: Cluster, options: FailbackOptions, ui: U
   ];
   const left = [...staying, ...unready, ...plan.staying];
   phase[left.length > 0 ? "warn" : "ok"](`${moves.length} to fail back`);
-  const guests = moves.map(({ guest, target, way, saved = null }) => ({
+  const guests = moves.map(({ guest, target, way, saved = null, isOffline }) => ({
     guest: guest.id,
     from: guest.home,
     to: target,
     way,
     saved,
+    ...(isOffline && { isOffline }),
   }));
   if (steps.length === 0) return { outcome: "nothing to do", guests, left };
   const shown = {

@@ -49,7 +49,7 @@ export async function findReturning(cluster: Cluster, { node, guests: named, und
   const wanted = node === undefined ? undefined : await findNodeOrSite(config, node);
   const isWanted = (name: string) => wanted?.nodes.includes(name) ?? true;
   const moves = await readMigrationRecords(cluster.here, [...config.homes.keys()]);
-  const undos = (undo ? await readOpenSwitches(config) : []).filter(({ restore }) => !restore);
+  const undos = (undo ? await readOpenSwitches(config) : []).filter(({ kind }) => kind === "undo");
   const switches = new Map(undos.map((one) => [one.guest, one]));
   const isNamed = named.length > 0;
   const ids = new Set(
@@ -154,5 +154,5 @@ async function findUnready(cluster: Cluster, returning: readonly Returning[]) {
 export function stayingFor({ id }: GuestSetup, error: unknown): Staying {
   if (!(error instanceof UserError)) throw error;
   const { message, fix } = summaryOf(error);
-  return { guest: id, why: error.code === "E_MOVE" ? error.likely : message, fix };
+  return { guest: id, why: ["E_MOVE", "E_RESTORE_POINT"].includes(error.code) ? error.likely : message, fix };
 }

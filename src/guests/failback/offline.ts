@@ -51,7 +51,7 @@ export async function planOffline(cluster: Cluster, returning: readonly Returnin
     const obstacle = (await findRefusal(cluster, one, record)) ?? (await findObstacle(cluster, original));
     if (obstacle) staying.push({ guest: one.guest.id, ...obstacle });
     else {
-      moves.push({ ...one, way: "off", step: giveBackStep(cluster, one, original) });
+      moves.push({ ...one, way: "off", isOffline: true, step: giveBackStep(cluster, one, original) });
       losses.push(...formatLosses(one, record));
     }
   }

@@ -19,6 +19,8 @@ export interface Move extends Returning {
   readonly step: Step;
   /** With --undo, the name under which what it wrote since the failover is saved. */
   readonly saved?: string;
+  /** The target is offline, so the guest is only reassigned. */
+  readonly isOffline?: true;
 }
 
 export interface FailbackPlan {

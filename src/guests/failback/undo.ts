@@ -1,24 +1,20 @@
 /**
  * `tailmox failback --undo` is a failback in which the guest changes its history on the way:
  *
- * 1. The original node's saved changes return to that node, while the guest still runs (gather.ts).
+ * 1. The original node's saved changes return to that node, while the guest still runs.
  * 2. The guest is shut down and migrated, so that this node has both histories.
- * 3. Before it starts, the saved changes become its disks, and its disks become saved changes (make-live.ts).
+ * 3. Before it starts, the saved changes become its disks, and its disks become saved changes (../make-live.ts).
  * 4. Its replicas are brought up to date.
  *
  * A record lasts from step 1 to step 4. Except during step 3, an ordinary migration or failback may replace the rest.
  */
 
-import { reasonOf, UserError } from "../../errors.ts";
 import { joinResults, type Step } from "../../host/step.ts";
-import { beginSwitch, endSwitch } from "../../model/activity/pauses.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { makeLive, reserveSpace, updateReplica } from "../../model/disks/zfs/exchange.ts";
-import { gatherSaved } from "../../model/disks/zfs/gather.ts";
 import { nameOf } from "../../model/records/failovers.ts";
-import { type DataSwitch, readOpenSwitches, undoCommand } from "../../model/records/switches.ts";
-import { recordDecisions } from "../../model/splits/decisions.ts";
-import { keepCopy } from "../../model/splits/periods.ts";
+import { readOpenSwitches } from "../../model/records/switches.ts";
+import { readVersions } from "../../model/versions/list.ts";
+import { finishSwitch, gather, makeLive, prepareStart } from "../make-live.ts";
 import { type Returning, type Staying, stayingFor } from "./find.ts";
 import { type FailbackPlan, formatRoute, type MigrationOptions, type Move, planFailback } from "./plan.ts";
 import { findUndo, type Undo } from "./undo-facts.ts";
@@ -28,7 +24,11 @@ export async function planUndo(
   returning: readonly Returning[],
   options: MigrationOptions,
 ): Promise<FailbackPlan> {
-  const begun = (await readOpenSwitches(await cluster.config())).filter(({ restore }) => !restore);
+  const begun = (await readOpenSwitches(await cluster.config())).filter(({ kind }) => kind === "undo");
+  const found = await readVersions(
+    cluster,
+    returning.map(({ guest }) => guest.id),
+  );
   const undos: (Returning & Undo)[] = [];
   const staying: Staying[] = [];
   for (const one of returning) {
@@ -37,6 +37,7 @@ export async function planUndo(
         ...one,
         ...(await findUndo(
           cluster,
+          found,
           one,
           begun.find(({ guest }) => guest === one.guest.id),
         )),
@@ -48,7 +49,7 @@ export async function planUndo(
   const switchData = new Map(
     undos.map(({ change }) => [
       change.guest,
-      change.stage === "switched" ? undefined : () => chooseHistory(cluster, change),
+      change.stage === "switched" ? undefined : () => makeLive(cluster, change),
     ]),
   );
   const plan = await planFailback(cluster, undos, { ...options, switchData });
@@ -70,11 +71,6 @@ export async function planUndo(
   };
 }
 
-async function chooseHistory(cluster: Cluster, change: DataSwitch): Promise<void> {
-  await recordDecisions(cluster, [change]);
-  await makeLive(cluster, change);
-}
-
 /** `migration` is undefined if an interrupted run has left only the replicas to do. */
 function undoStep(
   cluster: Cluster,
@@ -88,36 +84,11 @@ function undoStep(
     title: migration?.title ?? `${formatRoute(undo)}: bring its replicas up to date`,
     usually: "usually 2 min",
     async do(here, onProgress) {
-      if (change.stage === "planned") {
-        await beginSwitch(cluster, change);
-        const limits = (await cluster.replication.jobs(change.guest)).flatMap((job) => job.limitMbit ?? []);
-        await gatherSaved(
-          cluster,
-          change,
-          limitMbit ?? (limits.length > 0 ? Math.min(...limits) : undefined),
-          onProgress,
-        );
-      }
+      await gather(cluster, change, onProgress, limitMbit);
       const moved = migration ? [await migration.do(here, onProgress)] : [];
-      const node = await cluster.node(change.node);
-      await keepCopy(node);
-      const warnings = await reserveSpace(node, change);
-      await updateReplicas(cluster, change, onProgress);
-      await endSwitch(cluster, change.guest);
+      const warnings = await prepareStart(cluster, change);
+      await finishSwitch(cluster, change, onProgress);
       return joinResults(...moved, "replicated", ...warnings);
     },
   };
-}
-
-async function updateReplicas(cluster: Cluster, change: DataSwitch, onProgress: (message: string) => void) {
-  for (const job of (await cluster.replication.jobs(change.guest)).filter(({ isEnabled }) => isEnabled)) {
-    onProgress(`replicating to ${job.target}`);
-    await updateReplica(cluster, change, job).catch((error: unknown) => {
-      throw new UserError(
-        "E_COPY_FAILED",
-        `guest ${change.guest} is back on ${change.node} with its original data, but its replica on ${job.target} does not have that data yet`,
-        { likely: reasonOf(error), fix: `correct the cause, then run: ${undoCommand(change)}` },
-      );
-    });
-  }
 }

@@ -30,10 +30,7 @@ export async function confirmationsOf(
         ...{ risks: [...acceptRisks], changeHardware, bridges: [...bridgeMap] },
       };
       const own = tasks.get(node);
-      return [
-        guest.id,
-        { confirmed, fromPoint: point?.snapshot, lastTask: own && (own.get(guest.id) ?? "") },
-      ];
+      return [guest.id, { confirmed, fromPoint: point?.name, lastTask: own && (own.get(guest.id) ?? "") }];
     }),
   );
 }

@@ -147,7 +147,7 @@ async function failOverOnce(cluster: Cluster, options: FailoverOptions, ui: Ui):
         on,
         copied: copiedMs ? copiedMs / 1000 : null,
         backup: restore?.backup.volid ?? null,
-        ...(point && { point: point.name }),
+        ...(point?.snapshot && { point: point.name }),
         adjustments: adjustments.map(({ key, why }) => ({ key, why })),
         network: cards.map(cardReport),
         remarks: [...remarks, ...unknowns],

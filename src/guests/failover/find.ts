@@ -17,6 +17,7 @@ import {
   isOpen,
   type OutageRecord,
 } from "../../model/records/failovers.ts";
+import { describePoint } from "../../model/versions/choose.ts";
 import { isClone } from "../../model/versions/clone-config.ts";
 import {
   absentCloudInitDrives,
@@ -28,7 +29,6 @@ import {
 import { isSet } from "../../pve/guests/config.ts";
 import { type GuestSetup, isMeantToRun, readSetup } from "../../pve/guests/guest.ts";
 import { type ClusterConfig, ownerOf } from "../../pve/nodes.ts";
-import { describePoint } from "../restore/list.ts";
 import { formatTakeover, haObstacle, isGivenUp } from "./frozen.ts";
 import { findMovedGuests, findStuckGuests, possibleOrigins } from "./moved.ts";
 import type { Outage } from "./outage.ts";
@@ -261,7 +261,7 @@ export function formatCandidates({
   return [
     ...placed.flatMap(
       ({ guest, node: target, copiedMs: ms, restore, point, adjustments, cards, remarks, unknowns }) => [
-        `${guest.title}: starts on ${target} ${restore ? formatBackup(restore) : point ? `from ${describePoint(point)}` : from(ms)}` +
+        `${guest.title}: starts on ${target} ${restore ? formatBackup(restore) : point?.snapshot ? `from ${describePoint(point)}` : from(ms)}` +
           (adjustments.length > 0 ? `, ${formatAdjustments(adjustments)}` : ""),
         ...warn(guest, [...new Set(adjustments.map(({ summary, why }) => `${summary}, because ${why}`))]),
         ...formatCards(guest.title, target, cards),

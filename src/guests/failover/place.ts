@@ -34,7 +34,7 @@ import {
   type Replicas,
   readReplicas,
 } from "../../model/versions/outdated.ts";
-import type { Point } from "../../model/versions/version.ts";
+import type { DiskVersion } from "../../model/versions/version.ts";
 import type { BackupOptions, NodeBackups } from "../../pve/guests/backups.ts";
 import { nextSettings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
 import { byBootOrder, type GuestSetup } from "../../pve/guests/guest.ts";
@@ -71,8 +71,8 @@ export interface Planned extends Placed {
   readonly move?: Move | undefined;
   /** The restore that has to precede its start. */
   readonly restore?: Restore | undefined;
-  /** The snapshot on its replica to which it goes back before it starts. `copiedMs` is then the time of that. */
-  readonly point?: Point;
+  /** The version to which it goes back before it starts. `copiedMs` is then the time of that. */
+  readonly point?: DiskVersion;
 }
 
 /** What is known about the remaining nodes. */
@@ -146,9 +146,7 @@ export async function planStarts(
       const restore = restores.find(({ guest }) => guest === one.guest);
       return restore ? { ...one, restore, remarks: [...restoreRemarks(restore), ...one.remarks] } : one;
     });
-  const { from } = allowances;
-  const chosen =
-    from === undefined ? { placed: planned, left: [] } : await withPoints(cluster, planned, from);
+  const chosen = await withPoints(cluster, planned, allowances.from);
   return { placed: chosen.placed, left: [...left, ...tooLarge, ...chosen.left, ...blocked] };
 }
 

@@ -1,7 +1,7 @@
 import { dirname } from "node:path/posix";
 import { size, wrap } from "../../format.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import type { MountedVolume } from "../../model/disks/zfs/clones.ts";
+import type { MountedVolume } from "../../model/disks/driver.ts";
 import {
   describeLeftOut,
   failbackNodeOf,

@@ -10,7 +10,7 @@ import type { Host } from "../../host/host.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { UNDO } from "../../model/records/failover-file.ts";
-import type { RestoreRecord } from "../../model/records/restores.ts";
+import type { LiveRestore, RestoreRecord } from "../../model/records/restores.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { movePveFile, type TextUpdate, updatePveFile } from "../../pve/files/write.ts";
 import { liveRestoreCommand } from "../../pve/guests/backup-restore.ts";
@@ -22,9 +22,7 @@ import { firewallPath, freeRestored, newRecord, putRecord } from "./restore.ts";
 import type { Restore } from "./restore-plan.ts";
 import { followUnit, readOutput, readUnit, removeUnit, startUnit } from "./restore-unit.ts";
 
-type LiveRecord = RestoreRecord & { readonly live: NonNullable<RestoreRecord["live"]> };
-
-export function isLive(record: RestoreRecord): record is LiveRecord {
+export function isLive(record: RestoreRecord): record is LiveRestore {
   return record.live !== undefined;
 }
 
@@ -41,7 +39,11 @@ export async function prepareLive(cluster: Cluster, restore: Restore): Promise<v
       fix: "run the same command again",
     });
   }
-  const record = { ...(await newRecord(host, restore, guest.id, false)), live: { config, firewall } };
+  const record: LiveRestore = {
+    ...(await newRecord(host, restore, guest.id)),
+    isTest: false,
+    live: { config, firewall },
+  };
   await removeUnit(host, record);
   await putRecord(cluster, record, record);
 }
@@ -51,7 +53,7 @@ const EMPTY = "#tailmox is restoring this VM from a backup.\nmemory: 128\n";
 /** Starts the restore unless that has happened, and returns once the VM runs. Throws E_RESTORE. */
 export async function startLive(
   cluster: Cluster,
-  prepared: LiveRecord,
+  prepared: LiveRestore,
   onProgress: (message: string) => void,
 ): Promise<void> {
   const host = await cluster.node(prepared.node);
@@ -79,7 +81,7 @@ export async function startLive(
 /** A restore is "broken" if it has begun, and has then failed or was forgotten in a reboot. */
 export async function readLiveState(
   host: Host,
-  record: LiveRecord,
+  record: LiveRestore,
 ): Promise<"unfinished" | "done" | "broken"> {
   const { guest: id, tool, live } = record;
   if (live.emptiedS === undefined) return "unfinished";
@@ -93,7 +95,7 @@ export async function readLiveState(
 /** Waits for the end of the restore. If it has failed, the guest returns to its own node. Throws E_RESTORE. */
 export async function finishLive(
   cluster: Cluster,
-  record: LiveRecord,
+  record: LiveRestore,
   onProgress: (message: string) => void,
 ): Promise<void> {
   const host = await cluster.node(record.node);
@@ -154,7 +156,7 @@ const NOTES = unix(/^(?:#.*\n)*/);
  * guest by hand, or if there is no trace of a failure. The disks of one that "failed" may be deleted. They are "used" if
  * they may hold new data. Throws E_RESTORE during a restore by hand.
  */
-async function readOutcome(cluster: Cluster, host: Host, record: LiveRecord, state: string) {
+async function readOutcome(cluster: Cluster, host: Host, record: LiveRestore, state: string) {
   const guest = { id: record.guest, tool: record.tool };
   const { emptiedS = 0 } = record.live;
   // The margin allows for the clocks of two nodes.
@@ -179,7 +181,7 @@ async function readOutcome(cluster: Cluster, host: Host, record: LiveRecord, sta
 }
 
 /** qmrestore replaces the guest's firewall rules by those in the backup. */
-async function putBackFirewall(host: Host, { guest, live }: LiveRecord): Promise<void> {
+async function putBackFirewall(host: Host, { guest, live }: LiveRestore): Promise<void> {
   if (live.isFirewallBack) return;
   await edit(host, firewallPath(guest), `put back the firewall rules of guest ${guest}`, () => live.firewall);
 }

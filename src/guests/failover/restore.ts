@@ -15,6 +15,7 @@ import type { Host, Reader } from "../../host/host.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { UNDO } from "../../model/records/failover-file.ts";
+import type { SpareRestore } from "../../model/records/restores.ts";
 import { RESTORES_STATE, type RestoreRecord, type Restores } from "../../model/records/restores.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
@@ -69,11 +70,10 @@ export async function newRecord(
   host: Reader,
   { guest, node, backup, storageId: storage }: Restore,
   vmid: string,
-  isTest: boolean,
-): Promise<RestoreRecord> {
+) {
   const foreign = await listOwned(host, { node, storage, vmid });
   const { id, tool, home } = guest;
-  return { guest: id, tool, from: home, node, vmid, isTest, backup: backup.volid, storage, foreign };
+  return { guest: id, tool, from: home, node, vmid, backup: backup.volid, storage, foreign };
 }
 
 export function isRecordOf(
@@ -94,10 +94,11 @@ export async function restoreDisks(
   restore: Restore,
   isTest: boolean,
   onProgress: (message: string) => void,
-): Promise<RestoreRecord> {
+): Promise<SpareRestore> {
   const { guest, node, backup } = restore;
   const host = await cluster.node(node);
-  let record = isTest ? undefined : (await readRestores(cluster)).find((one) => isRecordOf(restore, one));
+  const spares = isTest ? [] : (await readRestores(cluster)).filter((one) => one.live === undefined);
+  let record = spares.find((one) => isRecordOf(restore, one));
   if (record && !(await canResume(host, record))) {
     await discardRestore(cluster, record);
     record = undefined;
@@ -146,16 +147,11 @@ async function canResume(host: Reader, record: RestoreRecord): Promise<boolean> 
   return state === "running" || state === "done";
 }
 
-async function begin(
-  cluster: Cluster,
-  host: Host,
-  restore: Restore,
-  isTest: boolean,
-): Promise<RestoreRecord> {
+async function begin(cluster: Cluster, host: Host, restore: Restore, isTest: boolean): Promise<SpareRestore> {
   const [{ homes }, records] = await Promise.all([cluster.config(), readRestores(cluster)]);
   let number = FIRST_SPARE_VMID;
   while (homes.has(String(number)) || records.some(({ vmid }) => vmid === String(number))) number += 1;
-  const record = await newRecord(host, restore, String(number), isTest);
+  const record = { ...(await newRecord(host, restore, String(number))), isTest };
   await removeUnit(host, record);
   await putRecord(cluster, record, record);
   await startUnit(host, record, spareRestoreCommand(record, isSet(restore.guest, "unprivileged")));

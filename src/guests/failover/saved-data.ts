@@ -6,8 +6,7 @@ import { findHindrance } from "../../model/activity/read.ts";
 import { refuseFor } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
-import { type MountedVolume, mountSaved, unmountSaved } from "../../model/disks/zfs/clones.ts";
-import { clonesOf, removalOf } from "../../model/disks/zfs/lineage.ts";
+import type { Copy, MountedVolume } from "../../model/disks/driver.ts";
 import {
   changeFailovers,
   deleteFailover,
@@ -27,8 +26,7 @@ import {
   waitsForSpace,
 } from "../../model/records/failovers.ts";
 import { deleteSavedConfig } from "../../model/records/saved-configs.ts";
-import type { PveNode } from "../../pve/nodes.ts";
-import { isSaved } from "../../storage/volume-names.ts";
+import { MOUNT_WARNING, mountStep } from "../../model/versions/clone.ts";
 import { applyFailover, type FailoverOptions } from "./failover.ts";
 import { freeVolume, readOldDisks } from "./old-disks.ts";
 import { planDiscard, withWaitingData } from "./stalled-data.ts";
@@ -53,7 +51,7 @@ export async function deleteSavedData(cluster: Cluster, options: SavedDataOption
   const failover = findSaved(await readFailovers(cluster.here), options.id);
   const existing = await withExistingData(cluster, failover);
   const plan = waitsForSpace(failover)
-    ? await planDiscard(cluster, failover, unmountSaved)
+    ? await planDiscard(cluster, failover)
     : planDelete(cluster, failover, existing, options.acceptRisks.includes("whole-disk"));
   return (await applyIfAgreed(cluster, plan, options, ui)) ? failover : undefined;
 }
@@ -104,29 +102,25 @@ export function findSaved(failovers: readonly FailoverRecord[], id: string): Fai
 
 /** The plan's step appends its results to `mounted`. */
 function planShow(cluster: Cluster, failover: FailoverRecord, mounted: MountedVolume[]): Plan {
+  const mount = mountStep(cluster, failover.guest, copiesOf(failover), mounted, failover.copiedMs);
   const step: Step = {
-    name: "mount",
+    ...mount,
     title:
       failover.savedDisks.length === 0 && oldDisksOf(failover).length > 0
-        ? `show how to read ${formatDatasets(failover)}`
-        : `mount read-only and list the changed files: ${formatDatasets({ ...failover, oldDisks: [] })}`,
-    usually: "usually under 1 min",
-    do: async () => {
-      for (const { node, dataset } of failover.savedDisks)
-        mounted.push(await mountSaved(await cluster.node(node), node, dataset, failover.copiedMs));
+        ? `show how to read ${formatDisks(failover)}`
+        : `mount read-only and list the changed files: ${formatDisks({ ...failover, oldDisks: [] })}`,
+    do: async (here, onProgress) => {
+      const result = await mount.do(here, onProgress);
       await changeFailovers(cluster.here, [failover], "inspected", (one) =>
         isOpen(one) ? one : { ...one, stage: "inspected" },
       );
-      return `${mounted.flatMap(({ folders }) => folders).length} mounted`;
+      return result;
     },
   };
-  const losses = [
-    "The node's kernel will read the guest's file systems, so do this only for a guest that you trust.",
-  ];
   return {
     title: `Plan: show ${formatSavedData(failover)}`,
     steps: [step],
-    losses: failover.savedDisks.length > 0 ? losses : [],
+    losses: failover.savedDisks.length > 0 ? [MOUNT_WARNING] : [],
   };
 }
 
@@ -138,7 +132,7 @@ async function withExistingData(cluster: Cluster, failover: FailoverRecord): Pro
   const { members } = config;
   const found = failover.savedDisks.map(async (one) => {
     if (!members.has(one.node)) return [];
-    return (await (await cluster.node(one.node)).zfs.datasets([one.dataset])).has(one.dataset) ? [one] : [];
+    return (await driver.read(await cluster.node(one.node), [one.dataset])).has(one.dataset) ? [one] : [];
   });
   const savedDisks = (await Promise.all(found)).flat();
   if (oldDisksOf(failover).length === 0) return { ...failover, savedDisks };
@@ -163,7 +157,7 @@ function planDelete(
     oldDisks: [],
   };
   const deleted = withDisks ? existing : changes;
-  const diskList = formatDatasets(disks);
+  const diskList = formatDisks(disks);
   const isKeepingDisks = diskList !== "" && !withDisks;
   const riskHint = `To destroy that disk permanently: tailmox failover --unreplicated ${nameOf(failover)} --delete --accept-risk whole-disk`;
   if (isKeepingDisks && deleted.savedDisks.length === 0) {
@@ -175,29 +169,15 @@ function planDelete(
   const step: Step = {
     name: "delete",
     title:
-      formatDatasets(deleted) !== ""
-        ? `delete ${formatDatasets(deleted)}`
+      formatDisks(deleted) !== ""
+        ? `delete ${formatDisks(deleted)}`
         : `remove the entry; ${hasSavedData(failover) ? "its datasets no longer exist" : "it has no saved data"}`,
     usually: "usually 3 s",
     do: async (here) => {
       const nodes = await Promise.all(
         nodesWithVolumes(await cluster.config(), failover).map((name) => cluster.node(name)),
       );
-      // A clone of any one disk must refuse the deletion before the others are destroyed.
-      for (const { node, dataset } of deleted.savedDisks)
-        await findHeir(await cluster.node(node), node, dataset);
-      for (const { node, dataset } of deleted.savedDisks) {
-        const host = await cluster.node(node);
-        await unmountSaved(host, dataset);
-        const heir = await findHeir(host, node, dataset);
-        if (heir !== undefined) await host.zfs.promote(heir);
-        // A disk whose record was lost may still have its pin.
-        await host.zfs.releaseHeld(
-          dataset,
-          (await host.zfs.datasets([dataset])).get(dataset)?.snapshots ?? [],
-        );
-        await host.zfs.destroy(dataset);
-      }
+      await driver.delete(cluster, copiesOf(deleted));
       // The question may have been open for long, and a guest may have got one of these names in the meantime.
       for (const volid of oldDisksOf(await withExistingData(cluster, { ...deleted, savedDisks: [] })))
         await freeVolume(await cluster.node(failover.fromNode), volid);
@@ -232,23 +212,13 @@ function planDelete(
   return { title: `Plan: delete ${nameOf(failover)}`, steps: [step], losses };
 }
 
-/**
- * After several restores, other saved data may be a clone of this dataset. The one that branches off last has to take over
- * the snapshots that they need. Throws E_RESTORE_POINT if something else is a clone of it.
- */
-async function findHeir(host: PveNode, node: string, dataset: string): Promise<string | undefined> {
-  const clones = clonesOf(await host.zfs.datasets([dataset]), dataset).map(({ name }) => name);
-  const other = clones.find((name) => !isSaved(name));
-  if (other === undefined) return clones.at(-1);
-  throw new UserError("E_RESTORE_POINT", `${dataset} on ${node} is in use`, {
-    likely: `${other} is a clone of it`,
-    fix: `delete that clone first, on ${node}: ${removalOf(other)}`,
-  });
-}
-
-function formatDatasets(failover: FailoverRecord): string {
+function formatDisks(failover: FailoverRecord): string {
   return [
     ...failover.savedDisks.map(({ node, dataset, bytes }) => `${dataset} on ${node} (${size(bytes)})`),
     ...oldDisksOf(failover).map((volid) => `${volid} on ${failover.fromNode}`),
   ].join(", ");
+}
+
+function copiesOf({ savedDisks }: FailoverRecord): Copy[] {
+  return savedDisks.map(({ node, dataset }) => ({ node, volume: dataset }));
 }

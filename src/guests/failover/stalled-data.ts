@@ -13,7 +13,7 @@ import {
   nameOf,
   waitsForSpace,
 } from "../../model/records/failovers.ts";
-import { ownerOf, type PveNode } from "../../pve/nodes.ts";
+import { ownerOf } from "../../pve/nodes.ts";
 import { SERVICE } from "./handover.ts";
 
 /** Returns the record with all of its changes in `savedDisks`, also those that wait. */
@@ -27,11 +27,7 @@ export async function withWaitingData(cluster: Cluster, failover: FailoverRecord
 }
 
 /** The plan discards only the changes that wait. Those of other disks, which did fit, stay saved. */
-export async function planDiscard(
-  cluster: Cluster,
-  failover: FailoverRecord,
-  unmount: (node: PveNode, dataset: string) => Promise<void>,
-): Promise<Plan> {
+export async function planDiscard(cluster: Cluster, failover: FailoverRecord): Promise<Plan> {
   const planned = await readWaiting(cluster, failover);
   if (planned.waiting.length === 0) throw hasMovedOn(failover);
   const list = planned.waiting.map(({ volume, disk }) => `${volume} (${size(disk.bytes)})`);
@@ -46,10 +42,7 @@ export async function planDiscard(
         const { home, failed, waiting } = await readWaiting(cluster, failover);
         const current = (await readFailovers(here)).find((one) => nameOf(one) === nameOf(failover));
         if (!current || !waitsForSpace(current) || waiting.length !== list.length) throw hasMovedOn(failover);
-        for (const volume of waiting) {
-          await unmount(failed, volume.disk.dataset);
-          await volume.discard();
-        }
+        for (const volume of waiting) await volume.discard();
         // The service would take what ZFS itself writes in a rollback for more changes.
         const savedDisks = await driver.listSaved([home, failed], failover);
         await updateFailovers(cluster.here, [failover], { stage: "saved", savedDisks, obstacle: undefined });

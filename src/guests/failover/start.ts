@@ -19,8 +19,7 @@ import {
 } from "../../model/records/failover-file.ts";
 import { dueStart, type FailoverRecord, givenUp, isOfOutage, isOpen } from "../../model/records/failovers.ts";
 import {
-  absentCloudInitDrives,
-  CLOUD_INIT_BYTES,
+  createCloudInitDrives,
   findCorrections,
   hasCorrections,
   readReplicas,
@@ -39,7 +38,7 @@ import { finishRestore, readOwnRestore } from "./restore-finish.ts";
 /** Why each guest has failed so far, by VMID. */
 type Failures = Map<string, string>;
 
-/** `points` has the snapshot to which a guest goes back first, by VMID. */
+/** `points` has the name of the version to which a guest goes back first, by VMID. */
 export function startSteps(
   cluster: Cluster,
   toAdjust: readonly string[],
@@ -221,9 +220,7 @@ async function prepare(
       readFailovers(node),
       readReplicas(node, storages, guests),
     ]);
-    for (const guest of guests)
-      for (const dataset of absentCloudInitDrives(guest, replicas))
-        await node.zfs.createVolume(dataset, CLOUD_INIT_BYTES).catch(failFor(guest.id));
+    for (const guest of guests) await createCloudInitDrives(node, guest, replicas).catch(failFor(guest.id));
     // A node that is only unreachable may still send a replication run, which would roll the running guest back.
     const away = records.filter(
       ({ guest, stage }) => stage === "away" && guests.some(({ id }) => id === guest),

@@ -78,7 +78,7 @@ export async function failoverSteps(
       .filter(({ guest }) => toStart.includes(guest) && !(allowances && decided.includes(guest)))
       .map((one) => ({ guest: one.guest, fromPoint: dueStart(one)?.fromPoint }))
       .flatMap(({ guest, fromPoint }) => (fromPoint === undefined ? [] : [[guest, fromPoint] as const])),
-    ...placed.flatMap(({ guest, point }) => (point?.snapshot ? [[guest.id, point.snapshot] as const] : [])),
+    ...placed.flatMap(({ guest, point }) => (point ? [[guest.id, point.name] as const] : [])),
   ]);
   return [
     ...(await programSteps(cluster.here)),

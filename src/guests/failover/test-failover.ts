@@ -7,6 +7,7 @@ import { poll, waitFor } from "../../host/run.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { driver } from "../../model/disks/disks.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { recordTestFailovers, UNDO } from "../../model/records/failover-file.ts";
 import {
@@ -15,22 +16,19 @@ import {
   type TestResult,
   testResultOf,
 } from "../../model/records/scheduled-tests.ts";
-import {
-  adjustedSettings,
-  cloneConfig,
-  cloneVolume,
-  isClone,
-  ownDisks,
-} from "../../model/versions/clone-config.ts";
-import { absentCloudInitDrives, CLOUD_INIT_BYTES, readReplicas } from "../../model/versions/outdated.ts";
+import { findVersion } from "../../model/versions/choose.ts";
+import { cloneVersion, cloneVolumes } from "../../model/versions/clone.ts";
+import { cloneConfig, isClone, ownDisks, testGuestOf } from "../../model/versions/clone-config.ts";
+import { settingsAt } from "../../model/versions/config-at.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import { type TextUpdate, updatePveFile } from "../../pve/files/write.ts";
-import { allVolumesOf, parseGuestConfig } from "../../pve/guests/config.ts";
+import type { Settings } from "../../pve/guests/config.ts";
+import { nextSettings, parseGuestConfig } from "../../pve/guests/config.ts";
 import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { stopInstance } from "../../pve/guests/instance.ts";
-import { datasetIn } from "../../pve/guests/storage.ts";
-import { addressOf, type ClusterConfig, type PveNode, readClusterConfig } from "../../pve/nodes.ts";
-import { pointSnapshot, runTime } from "../../storage/zfs/names.ts";
+import { datasetIn, datasetsIn } from "../../pve/guests/storage.ts";
+import { addressOf, type PveNode, readClusterConfig } from "../../pve/nodes.ts";
+import { TEST_INFIX } from "../../storage/volume-names.ts";
 import { type BootSign, bootSignOf } from "./boot-sign.ts";
 import type { FailoverOptions } from "./failover.ts";
 import {
@@ -167,6 +165,16 @@ export async function planTests(
   return { placed, left, testable };
 }
 
+/** The settings with which the real failover would start the guest. */
+function adjustedSettings({ guest, adjustments, corrections, point }: Planned): Settings {
+  const settings = point?.snapshot ? settingsAt(point.text, point.section) : new Map(nextSettings(guest));
+  for (const { key, value } of [...(point?.snapshot ? [] : corrections.sizes), ...adjustments]) {
+    if (value === undefined) settings.delete(key);
+    else settings.set(key, value);
+  }
+  return settings;
+}
+
 /** A test by hand ends the failure of a scheduled one. It adds no guest, because the schedule may not cover it. */
 function updateScheduled(cluster: Cluster, guests: readonly GuestResult[]): Promise<void> {
   const updated = (last: TestResult) => {
@@ -259,24 +267,17 @@ async function bootReplica(
   let number = firstVmid;
   while (config.homes.has(String(number))) number += 1;
   const clone = { ...guest, id: String(number) };
-  const volumes = new Map(
-    ownDisks(guest.settings).map(({ slot, storageId }, index) => [
-      slot,
-      cloneVolume(guest, clone.id, storageId, index),
-    ]),
-  );
+  const disks = ownDisks(guest.settings);
+  const volumes = cloneVolumes(clone, TEST_INFIX, disks);
   const { text, untried } = cloneConfig(guest, clone.id, volumes, skipHookscripts);
   const host = await cluster.node(target);
   // The configuration is written first, so that the next test finds whatever a killed one has left behind.
   await editConfig(host, clone, `make guest ${clone.id}`, (old) => old ?? text);
   try {
-    const snapshot = point?.snapshot && (point.section ?? pointSnapshot(point.snapshot));
-    const syncedMs = await cloneDisks(host, config, clone, volumes, snapshot);
-    const written = parseGuestConfig(text);
-    const replicas = await readReplicas(host, config.storages, [written]);
-    for (const dataset of absentCloudInitDrives(written, replicas))
-      await host.zfs.createVolume(dataset, CLOUD_INIT_BYTES);
-    await boot(host, clone, untried, point?.timeMs ?? syncedMs);
+    // It is read again, because replication continues.
+    const version = (await findVersion(cluster, guest.id, target, point?.snapshot)).point;
+    await cloneVersion(cluster, host, version, disks, text);
+    await boot(host, clone, untried, version.timeMs);
   } finally {
     await deleteClone(cluster, host, await readSetup(await readClusterConfig(host), clone.id));
   }
@@ -307,32 +308,6 @@ async function bootRestored(
   } finally {
     await discardRestore(cluster, record);
   }
-}
-
-/**
- * Clones `snapshot`, or else the last sync, whose time it returns. The datasets are read again because replication continues.
- */
-async function cloneDisks(
-  host: PveNode,
-  config: ClusterConfig,
-  guest: GuestSetup,
-  volumes: ReadonlyMap<string, string>,
-  snapshot: string | undefined,
-): Promise<number> {
-  const times: number[] = [];
-  for (const { slot, volid } of ownDisks(guest.settings)) {
-    const [dataset = "", name = ""] = [volid, volumes.get(slot) ?? ""].map((one) =>
-      datasetIn(config.storages, one),
-    );
-    const newest = (await host.zfs.datasets([dataset])).get(dataset)?.snapshots.findLast(runTime) ?? {
-      name: "",
-    };
-    // A clone does not inherit what Proxmox sets on a container's volume.
-    const properties = guest.tool === "pct" ? { acltype: "posixacl", xattr: "sa" } : {};
-    await host.zfs.clone(`${dataset}@${snapshot ?? newest.name}`, name, properties);
-    times.push(runTime(newest) * 1000);
-  }
-  return Math.min(...times);
 }
 
 /** The clone has none of the settings that could not be checked, so its start says nothing about them. */
@@ -397,12 +372,11 @@ export async function deleteClone(cluster: Cluster, host: PveNode, clone: GuestS
     });
   }
   const config = await cluster.config();
-  const own = allVolumesOf(clone).filter(({ volid }) =>
-    new RegExp(`-${clone.id}-(?:rehearsal-|cloudinit$)`).test(volid),
+  const own = datasetsIn(config, clone).filter((name) => testGuestOf(name) === clone.id);
+  await driver.delete(
+    cluster,
+    own.map((volume) => ({ node: host.name, volume })),
   );
-  for (const dataset of own.flatMap(({ volid }) => datasetIn(config.storages, volid) ?? [])) {
-    if ((await host.zfs.datasets([dataset])).has(dataset)) await host.zfs.destroy(dataset);
-  }
   await editConfig(host, clone, `delete guest ${clone.id}`, () => undefined);
   // The list of guests lags by up to a second, and the next clone would get another VMID by chance.
   await waitFor(5_000, 200, async () => !(await readGuestNumbers(cluster.here)).has(clone.id));

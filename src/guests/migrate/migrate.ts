@@ -249,7 +249,9 @@ async function removeOldCloudInit(cluster: Cluster, { guest, target }: Migration
   if (!storage || isShared(storage) || config.homes.get(guest.id) === target.name) return;
   if (!volumeName(volid).startsWith(`vm-${guest.id}-`) || !(await hasVolume(config, target, volid))) return;
   const dataset = datasetOf(storage, volid);
-  await (dataset === undefined ? freeVolume(target, volid) : target.zfs.destroy(dataset));
+  await (dataset === undefined
+    ? freeVolume(target, volid)
+    : driver.delete(cluster, [{ node: target.name, volume: dataset }]));
 }
 
 async function untilSynced(

@@ -2,7 +2,6 @@ import { dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
-import { forkOf, readTree, volumeOf } from "../../model/disks/zfs/lineage.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import { isRestorePoint, nameOf, type SavedDisk } from "../../model/records/failovers.ts";
 import { volumesOf } from "../../pve/guests/config.ts";
@@ -70,12 +69,9 @@ export async function assertHasOrigins(cluster: Cluster, guest: GuestSetup, targ
   const guids = [...volumes.values()].flatMap(({ snapshots }) => snapshots.map(({ guid }) => guid));
   const isInTheWay = async ({ node, dataset, origin }: SavedDisk) => {
     if (!origin || guids.includes(origin)) return false;
-    const tree = await cluster
-      .node(node)
-      .then((one) => readTree(one, otherPools, [guest.id]))
-      .catch(() => undefined);
+    const saved = (await driver.list(cluster, [node], [guest.id])).nodes.get(node)?.get(dataset);
     // Data of a deleted guest with this VMID is no clone of this guest's volumes.
-    return !tree?.has(dataset) || forkOf(tree, dataset, volumeOf(dataset)) !== undefined;
+    return !saved || saved.fork !== undefined;
   };
   const found = failovers.map(async (one) => {
     if (!(await Promise.all(one.savedDisks.map(isInTheWay))).includes(true)) return undefined;

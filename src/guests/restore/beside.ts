@@ -1,34 +1,33 @@
-/** Uses a restore point without touching its guest: as a second guest, or as mounted files. Both are ZFS clones. */
+/** Uses a restore point without touching its guest: as a second guest, or as mounted files.  */
 
 import { basename, dirname } from "node:path/posix";
 import { reasonOf, UserError } from "../../errors.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { type MountedVolume, mountSaved, unmountSaved } from "../../model/disks/zfs/clones.ts";
-import { snapshotSaved } from "../../model/disks/zfs/gather.ts";
-import { clonesOf, findSnapshot, readTree } from "../../model/disks/zfs/lineage.ts";
+import { driver } from "../../model/disks/disks.ts";
+import type { MountedVolume } from "../../model/disks/driver.ts";
+import { refusal } from "../../model/disks/driver.ts";
+import { isMemory } from "../../model/disks/names.ts";
 import { NO_REPLICA_TAG } from "../../model/replicas/remembered.ts";
 import { assertCapacity } from "../../model/storages/space.ts";
+import { describePoint } from "../../model/versions/choose.ts";
+import { cloneVersion, cloneVolumes, MOUNT_WARNING, mountStep } from "../../model/versions/clone.ts";
 import { cloneConfig } from "../../model/versions/clone-config.ts";
 import { settingsAt, withLock } from "../../model/versions/config-at.ts";
 import { nodesWith } from "../../model/versions/list.ts";
-import { absentCloudInitDrives, CLOUD_INIT_BYTES, readReplicas } from "../../model/versions/outdated.ts";
-import { refusal } from "../../model/versions/plan-switch.ts";
-import type { Copy, Point, Points } from "../../model/versions/version.ts";
+import { lackingDisks } from "../../model/versions/plan-switch.ts";
+import type { DiskVersion, VersionDisk, Versions } from "../../model/versions/version.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
-import { parseGuestConfig, systemDiskOf } from "../../pve/guests/config.ts";
+import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { withSettings } from "../../pve/guests/edit-config.ts";
 import { configPath } from "../../pve/guests/guest.ts";
 import { NO_POINTS_TAG } from "../../pve/guests/snapshots.ts";
-import { otherPoolsOf } from "../../pve/guests/storage.ts";
-import type { PveNode } from "../../pve/nodes.ts";
 import { SNAPSHOT_BYTES } from "../../storage/pool.ts";
-import { isFileSystem } from "../../storage/volume-names.ts";
-import { describePoint } from "./list.ts";
+import { guestOfDisk, isCloudInitName, MOUNTED_PREFIX } from "../../storage/volume-names.ts";
 
 /** On the guest's own node, a clone does not get in the way of the next replication run. */
-function nodeFor(point: Point, { guests }: Points): string {
+function nodeFor(point: DiskVersion, { guests }: Versions): string {
   const nodes = nodesWith(point.disks);
   const node = nodes.find((name) => name === guests.get(point.guest)?.home) ?? nodes[0];
   if (node !== undefined) return node;
@@ -38,41 +37,8 @@ function nodeFor(point: Point, { guests }: Points): string {
   );
 }
 
-/** It can be repeated. The snapshot is found again, because it may have been deleted or moved since the plan. */
-async function makeClone(
-  node: PveNode,
-  guest: string,
-  copy: Copy,
-  name: string,
-  more: Record<string, string>,
-) {
-  const read = () => readTree(node, [dirname(name)], [guest]);
-  if ((await node.zfs.selected([name])).has(name)) return;
-  if (!copy.snapshot) await snapshotSaved(node, (await read()).get(copy.dataset));
-  const tree = await read();
-  const found = copy.snapshot && findSnapshot(tree, copy.snapshot.guid);
-  const saved = copy.snapshot ? undefined : tree.get(copy.dataset);
-  const last = saved?.snapshots.at(-1);
-  const source = found
-    ? `${found.dataset.name}@${found.snapshot.name}`
-    : last
-      ? `${copy.dataset}@${last.name}`
-      : saved?.origin;
-  if (source === undefined) {
-    throw new UserError("E_NO_POINT", `that point of ${copy.dataset} is no longer on ${node.name}`, {
-      likely: "it was deleted, or a replication run has replaced it",
-      fix: `choose again: tailmox restore ${guest} --list`,
-    });
-  }
-  // A clone does not inherit what Proxmox sets on a container's volume.
-  await node.zfs.clone(source, name, {
-    ...(isFileSystem(name) && { acltype: "posixacl", xattr: "sa" }),
-    ...more,
-  });
-}
-
 /** The first line of the second guest's description. It also tells a repeated command that the VMID is its own. */
-function heading({ guest, name }: Point): string {
+function heading({ guest, name }: DiskVersion): string {
   return `#Restore point ${name} of guest ${guest}, without a network\n`;
 }
 
@@ -85,43 +51,40 @@ interface BesidePlan extends Plan {
 /** Throws E_RESTORE_POINT or E_COPY_ROOM. */
 export async function planBeside(
   cluster: Cluster,
-  point: Point,
-  found: Points,
+  point: DiskVersion,
+  found: Versions,
   id: string,
 ): Promise<BesidePlan> {
   const node = nodeFor(point, found);
   const { tool } = point;
   const settings = settingsAt(point.text, point.section);
-  const attached = point.disks.filter(({ setting }) => setting && setting.role !== "unused");
-  const disks = attached.flatMap(({ setting, copies }, index) => {
-    const copy = copies.find((one) => one.node === node);
-    const name = `${isFileSystem(copy?.dataset ?? "") ? "subvol" : "vm"}-${id}-disk-${index}`;
-    return setting && copy ? { setting, copy, name, dataset: `${dirname(copy.dataset)}/${name}` } : [];
-  });
-  if (!disks.some(({ setting }) => setting.slot === systemDiskOf({ settings })?.slot))
+  const isHere = ({ copies }: VersionDisk) => copies.some((one) => one.node === node);
+  const disks = point.disks
+    .filter(isHere)
+    .flatMap(({ setting }) => (setting && setting.role !== "unused" ? setting : []));
+  const gaps = lackingDisks(point, isHere);
+  if (!gaps || disks.length === 0)
     throw refusal(
       "its system disk or its configuration is missing",
       `to see its files: tailmox restore ${point.guest} ${point.name} --mount`,
     );
-  const volumes = new Map(disks.map(({ setting, name }) => [setting.slot, `${setting.storageId}:${name}`]));
+  const volumes = cloneVolumes({ id, tool }, "-disk-", disks);
   const { text, untried } = cloneConfig({ id: point.guest, tool, settings }, id, volumes, true);
   const own = new Map([["tags", `${NO_POINTS_TAG};${NO_REPLICA_TAG}`]]);
   if (tool === "qm") own.set("name", `restored-${point.guest}`);
   const wanted = heading(point) + withSettings(text, own);
   const guest = { id, tool };
   const path = configPath(guest, node);
-  const tree = found.trees.get(node) ?? new Map();
   if (!(await readPveFile(cluster.here, path))?.startsWith(heading(point)))
     await assertFreeVmid(cluster, id, found, node);
-  assertCapacity(
-    node,
-    tree,
-    disks.map(({ dataset }) => ({ dataset, bytes: SNAPSHOT_BYTES })),
-  );
+  const needs = point.disks
+    .filter(isHere)
+    .map(({ volume = "" }) => ({ dataset: volume, bytes: SNAPSHOT_BYTES }));
+  assertCapacity(node, found.nodes.get(node) ?? new Map(), needs);
   const create: Step = {
     name: "create",
     title: `create guest ${id} on ${node} from ${point.name}`,
-    why: "its disks are ZFS clones, so nothing is copied",
+    why: "its disks are clones, so nothing is copied",
     usually: "usually 5 s",
     do: async () => {
       const host = await cluster.node(node);
@@ -134,11 +97,8 @@ export async function planBeside(
       const current = (await readPveFile(host, path)) ?? "";
       if (!current.startsWith(heading(point))) throw taken(id, "somebody has just created a guest with it");
       if (parseGuestConfig(current).settings.get("lock") !== "create") return "already done";
-      for (const { copy, dataset } of disks) await makeClone(host, point.guest, copy, dataset, {});
-      const config = parseGuestConfig(wanted);
-      const { storages } = await cluster.config();
-      for (const dataset of absentCloudInitDrives(config, await readReplicas(host, storages, [config])))
-        await host.zfs.createVolume(dataset, CLOUD_INIT_BYTES);
+      // An interrupted run of another release may have chosen other names.
+      await cloneVersion(cluster, host, point, disks, current);
       await write((old) => old && withLock(old, undefined));
       await cluster.guests.hasArrived(id, node);
       return "created";
@@ -159,9 +119,6 @@ export async function planBeside(
       return "running";
     },
   };
-  const missing = attached.flatMap(({ setting }) =>
-    setting && !volumes.has(setting.slot) ? setting.slot : [],
-  );
   return {
     title: `Plan: start ${describePoint(point)} of guest ${point.guest} as guest ${id}`,
     steps: [create, start],
@@ -170,7 +127,7 @@ export async function planBeside(
       ...(untried.length > 0 ? [`Guest ${id} does not get ${untried.join(", ")}.`] : []),
     ],
     node,
-    missing,
+    missing: gaps.lacking.map(({ slot }) => slot),
   };
 }
 
@@ -178,14 +135,13 @@ export async function planBeside(
 export async function assertFreeVmid(
   cluster: Cluster,
   id: string,
-  { trees }: Points,
+  { nodes }: Versions,
   node: string,
 ): Promise<void> {
   const owner = (await cluster.config()).homes.get(id);
   if (owner !== undefined) throw taken(id, `a guest on ${owner} has it`);
-  const isItsOwn = (name: string) =>
-    new RegExp(`^(?:vm|subvol|base|basevol)-${id}-(?!cloudinit)`).test(basename(name));
-  const leftover = [...(trees.get(node)?.keys() ?? [])].find(isItsOwn);
+  const isItsOwn = (name: string) => guestOfDisk(name) === id && !isCloudInitName(name);
+  const leftover = [...(nodes.get(node)?.keys() ?? [])].find(isItsOwn);
   if (leftover !== undefined) throw taken(id, `${leftover} on ${node} has it in its name`);
 }
 
@@ -197,65 +153,43 @@ export function taken(id: string, likely: string): UserError {
 }
 
 /** The plan's step appends its results to `mounted`. */
-export function planMount(cluster: Cluster, point: Point, found: Points, mounted: MountedVolume[]): Plan {
+export function planMount(
+  cluster: Cluster,
+  point: DiskVersion,
+  found: Versions,
+  mounted: MountedVolume[],
+): Plan {
   const home = found.guests.get(point.guest)?.home;
   const copies = point.disks.flatMap(({ setting, volume = "", copies }) => {
     const copy = copies.find(({ node }) => node === home) ?? copies[0];
-    if (!copy || setting?.role === "firmware" || /-state-[^/]+$/.test(volume)) return [];
+    if (!copy || setting?.role === "firmware" || isMemory(volume)) return [];
     // The name "replica" stands for another snapshot after each run.
     const label =
       point.kind === "replica" ? `replica-${point.timeMs / 1000}` : point.name.replace(/[^\w-]/g, ".");
-    return { copy, dataset: `${dirname(volume)}/mounted-${point.guest}-${label}-${basename(volume)}` };
+    return {
+      ...copy,
+      clone: `${dirname(volume)}/${MOUNTED_PREFIX}${point.guest}-${label}-${basename(volume)}`,
+    };
   });
   if (copies.length === 0) nodeFor(point, found);
-  const step: Step = {
-    name: "mount",
-    title: `mount its disks read-only on ${[...new Set(copies.map(({ copy }) => copy.node))].join(" and ")}`,
-    usually: "usually 5 s",
-    do: async () => {
-      for (const { copy, dataset } of copies) {
-        const node = await cluster.node(copy.node);
-        const safe = isFileSystem(dataset) ? { setuid: "off", devices: "off" } : {};
-        await makeClone(node, point.guest, copy, dataset, { readonly: "on", ...safe });
-        mounted.push(await mountSaved(node, copy.node, dataset, undefined));
-      }
-      return `${mounted.flatMap(({ folders }) => folders).length} mounted`;
-    },
-  };
-  return {
-    title: `Plan: mount ${describePoint(point)} of guest ${point.guest}`,
-    steps: [step],
-    losses: [
-      "The node's kernel will read the guest's file systems, so do this only for a guest that you trust.",
-    ],
-  };
+  const title = `Plan: mount ${describePoint(point)} of guest ${point.guest}`;
+  return { title, steps: [mountStep(cluster, point.guest, copies, mounted)], losses: [MOUNT_WARNING] };
 }
 
 /** It has no steps if nothing is mounted. */
-export function planUnmount(cluster: Cluster, guest: string, { trees }: Points): Plan {
-  const isMounted = (name: string) => basename(name).startsWith(`mounted-${guest}-`);
-  const steps = [...trees]
-    .filter(([, tree]) => [...tree.keys()].some(isMounted))
-    .map(
-      ([name]): Step => ({
-        name,
-        title: `unmount the restore points of guest ${guest} on ${name}`,
-        usually: "usually 3 s",
-        do: async () => {
-          const node = await cluster.node(name);
-          for (const dataset of (await node.zfs.names(otherPoolsOf(await cluster.config(), []))).filter(
-            isMounted,
-          )) {
-            await unmountSaved(node, dataset);
-            // It has taken over the snapshots of a volume that Proxmox has freed meanwhile (src/model/protection/give-way.pl).
-            const heir = clonesOf(await node.zfs.datasets([dataset]), dataset).at(-1);
-            if (heir) await node.zfs.promote(heir.name);
-            await node.zfs.destroy(dataset);
-          }
-          return "unmounted";
-        },
-      }),
+export function planUnmount(cluster: Cluster, guest: string, { nodes }: Versions): Plan {
+  const steps = [...nodes].flatMap(([node, volumes]): Step | [] => {
+    const mounted = [...volumes.keys()].flatMap((volume) =>
+      basename(volume).startsWith(`${MOUNTED_PREFIX}${guest}-`) ? { node, volume } : [],
     );
+    if (mounted.length === 0) return [];
+    return {
+      name: node,
+      title: `unmount the restore points of guest ${guest} on ${node}`,
+      usually: "usually 3 s",
+      do: () => driver.delete(cluster, mounted).then(() => "unmounted"),
+    };
+  });
   return {
     title: `Plan: unmount the restore points of guest ${guest}`,
     steps,

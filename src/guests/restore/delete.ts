@@ -4,30 +4,30 @@ import { UserError } from "../../errors.ts";
 import { counted, size } from "../../format.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { clonesOf, removalOf } from "../../model/disks/zfs/lineage.ts";
+import { refusal } from "../../model/disks/driver.ts";
+import { removalOf } from "../../model/disks/names.ts";
 import { type FailoverRecord, isWholeDisk } from "../../model/records/failovers.ts";
-import { refusal } from "../../model/versions/plan-switch.ts";
-import type { Point, Points } from "../../model/versions/version.ts";
+import { describePoint } from "../../model/versions/choose.ts";
+import type { DiskVersion, Version, Versions } from "../../model/versions/version.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { isSaved } from "../../storage/volume-names.ts";
 import { planDeletion } from "../failover/saved-data.ts";
-import { describePoint } from "./list.ts";
 import { readAgain, type ScheduledPoint } from "./scheduled/guests.ts";
 import { deletePoint, withoutNeeded } from "./scheduled/prune.ts";
 
 /** Throws E_RESTORE_POINT for a point that has to be deleted in another way. */
 export async function planDelete(
   cluster: Cluster,
-  point: Point,
-  found: Points,
+  point: Version,
+  found: Versions,
   mayDeleteDisks: boolean,
 ): Promise<Plan> {
-  const { guest, saved, snapshot, backup } = point;
+  const { guest, saved, snapshot } = point;
   const title = `Plan: delete ${describePoint(point)} of guest ${guest}`;
-  if (backup)
+  if (point.kind === "backup")
     throw refusal(
       "tailmox does not delete backups",
-      `to delete it permanently, on ${backup.nodes[0]}: pvesm free ${backup.volid}`,
+      `to delete it permanently, on ${point.backup.nodes[0]}: pvesm free ${point.backup.volid}`,
     );
   if (point.kind === "replica")
     throw refusal(
@@ -68,7 +68,7 @@ export async function planDelete(
   };
 }
 
-function describeSaved({ kind }: Point, { guest, fromNode, backup, cause }: FailoverRecord): string {
+function describeSaved({ kind }: Version, { guest, fromNode, backup, cause }: FailoverRecord): string {
   if (kind === "deleted") return `the disks of the deleted guest ${guest} on ${fromNode}`;
   if (kind === "unreplicated") return `what guest ${guest} wrote on ${fromNode} after its last sync`;
   return backup !== undefined && cause === "restore"
@@ -78,14 +78,15 @@ function describeSaved({ kind }: Point, { guest, fromNode, backup, cause }: Fail
 
 async function planSnapshot(
   cluster: Cluster,
-  point: Point,
-  { guests, trees, points }: Points,
+  point: DiskVersion,
+  { guests, nodes, points }: Versions,
 ): Promise<Omit<Plan, "title">> {
   const { guest: id, snapshot = "", section, timeMs } = point;
-  const guest = await readOwner(cluster, id, { guests, trees });
-  for (const { node, dataset, snapshot: one } of point.disks.flatMap(({ copies }) => copies)) {
-    const clone =
-      one && clonesOf(trees.get(node) ?? new Map(), dataset, [one]).find(({ name }) => !isSaved(name));
+  const guest = await readOwner(cluster, id, { guests, nodes });
+  for (const { node, snapshot: one } of point.disks.flatMap(({ copies }) => copies)) {
+    const clone = [...(nodes.get(node)?.values() ?? [])].find(
+      ({ name, base }) => one && base === one.guid && !isSaved(name),
+    );
     if (clone)
       throw refusal(
         `${clone.name} on ${node} is a clone of it`,
@@ -117,7 +118,7 @@ async function planSnapshot(
 export const ALL_SCHEDULED = "scheduled";
 
 /** Throws E_NO_POINT or E_RESTORE_POINT if there is none that can be deleted. */
-export async function planDeleteScheduled(cluster: Cluster, id: string, found: Points): Promise<Plan> {
+export async function planDeleteScheduled(cluster: Cluster, id: string, found: Versions): Promise<Plan> {
   const guest = found.guests.has(id) ? await readOwner(cluster, id, found) : undefined;
   if (!guest?.points.length) {
     throw new UserError("E_NO_POINT", `guest ${id} has no scheduled points of its own`, {
@@ -147,9 +148,13 @@ function stillNeeded(id: string): UserError {
   );
 }
 
-async function readOwner(cluster: Cluster, id: string, { guests, trees }: Pick<Points, "guests" | "trees">) {
+async function readOwner(
+  cluster: Cluster,
+  id: string,
+  { guests, nodes }: Pick<Versions, "guests" | "nodes">,
+) {
   const known = guests.get(id);
-  const guest = known && trees.has(known.home) ? await readAgain(cluster, known) : undefined;
+  const guest = known && nodes.has(known.home) ? await readAgain(cluster, known) : undefined;
   if (!guest) throw refusal(`${known?.home} does not answer`, `bring ${known?.home} back online`);
   return guest;
 }

@@ -4,11 +4,12 @@ import { alignColumns, size, wrap } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import { plain } from "../../host/log.ts";
 import { dayOf, localTime } from "../../model/versions/times.ts";
-import type { Point, PointKind, Points } from "../../model/versions/version.ts";
+import type { Version, Versions } from "../../model/versions/version.ts";
 import { isSet, parseGuestConfig } from "../../pve/guests/config.ts";
-import { whyNoPoints } from "./scheduled/eligible.ts";
+import { snapshotsIn } from "../../pve/guests/snapshots.ts";
+import { blockerOf, whyNoPoints } from "./scheduled/eligible.ts";
 
-const KINDS: Readonly<Record<PointKind, string>> = {
+const KINDS: Readonly<Record<Version["kind"], string>> = {
   replica: "replica",
   snapshot: "your snapshot",
   scheduled: "scheduled",
@@ -19,7 +20,7 @@ const KINDS: Readonly<Record<PointKind, string>> = {
 };
 
 /** A point in --json. The time is in seconds since 1970. */
-export function pointJson({ guest, name, kind, timeMs, on, bytes, isOfDeleted, backup }: Point) {
+export function pointJson({ guest, name, kind, timeMs, on, bytes, isOfDeleted, ...rest }: Version) {
   const taken = Math.floor(timeMs / 1000);
   return {
     guest,
@@ -29,13 +30,8 @@ export function pointJson({ guest, name, kind, timeMs, on, bytes, isOfDeleted, b
     on,
     bytes: bytes ?? null,
     ofDeletedGuest: isOfDeleted,
-    backup: backup?.volid ?? null,
+    backup: "backup" in rest ? rest.backup.volid : null,
   };
-}
-
-/** Such as "before-update (2026-12-28 08:15)". */
-export function describePoint({ name, timeMs }: Pick<Point, "name" | "timeMs">): string {
-  return `${name} (${localTime(timeMs)})`;
 }
 
 function shortTime(ms: number): string {
@@ -49,31 +45,33 @@ function withZone(heading: string): string {
   return `${heading} (UTC${minutes === 0 ? "" : `${minutes < 0 ? "-" : "+"}${offset}`})`;
 }
 
-function formatUnknown({ unknown }: Points): string[] {
+function formatUnknown({ unknown }: Versions): string[] {
   return [...unknown].flatMap(([name, why]) =>
     wrap(`!! The points that only ${name} has may be missing: ${plain(why)}`, "", "   "),
   );
 }
 
 /** The guests for which no restore point can be scheduled. */
-export function listUnsuited({ guests, blockers }: Points) {
+export function listUnsuited({ guests, config }: Versions) {
   return [...guests.values()].flatMap((guest) => {
-    const obstacle = isSet(guest, "template") ? undefined : whyNoPoints(guest, blockers.get(guest.id));
+    const obstacle = isSet(guest, "template")
+      ? undefined
+      : whyNoPoints(guest, blockerOf(config, guest, snapshotsIn(guest.text)));
     return obstacle ? { guest: guest.id, ...obstacle } : [];
   });
 }
 
-function formatUnsuited(found: Points): string[] {
+function formatUnsuited(found: Versions): string[] {
   return listUnsuited(found).flatMap(({ guest, why, instead }) =>
     wrap(`Guest ${guest} gets no scheduled points: ${why}. Instead: ${instead}`, "", "  "),
   );
 }
 
-export function formatPoints(found: Points, guest: string): string[] {
+export function formatPoints(found: Versions, guest: string): string[] {
   const { points } = found;
   const notes = [...formatUnknown(found), ...formatUnsuited(found)];
   if (points.length === 0) return [`Guest ${guest} has no restore points.`, ...notes];
-  const row = (point: Point) => [
+  const row = (point: Version) => [
     point.name,
     shortTime(point.timeMs),
     KINDS[point.kind],
@@ -90,7 +88,7 @@ export function formatPoints(found: Points, guest: string): string[] {
     rows.splice(own?.length ?? 0, 0, "", `Of a deleted guest that had the VMID ${guest}:`);
   const example = own?.find(({ snapshot }) => snapshot !== undefined) ?? own?.[0];
   const deleted = ofDeleted?.find(({ kind }) => kind === "deleted") ?? ofDeleted?.[0];
-  const command = (point: Point) => `  tailmox restore ${guest} ${point.name}`;
+  const command = (point: Version) => `  tailmox restore ${guest} ${point.name}`;
   return [
     heading,
     ...rows,
@@ -110,7 +108,7 @@ export function formatPoints(found: Points, guest: string): string[] {
 }
 
 /** `schedule` is the setting restore-points, or undefined while that is off. */
-export function formatGuestsWithPoints(found: Points, schedule: string | undefined): string[] {
+export function formatGuestsWithPoints(found: Versions, schedule: string | undefined): string[] {
   const byGuest = Map.groupBy(found.points, ({ guest, isOfDeleted }) => `${guest} ${isOfDeleted}`);
   const rows = [...byGuest.values()]
     .flatMap(([newest, ...older]) => (newest ? { newest, older } : []))
@@ -118,7 +116,10 @@ export function formatGuestsWithPoints(found: Points, schedule: string | undefin
     .map(({ newest, older }) => {
       const present = newest.isOfDeleted ? undefined : found.guests.get(newest.guest);
       const name =
-        present?.name ?? [newest, ...older].map(({ text }) => parseGuestConfig(text).name).find(Boolean);
+        present?.name ??
+        [newest, ...older]
+          .map((one) => (one.kind === "backup" ? undefined : parseGuestConfig(one.text).name))
+          .find(Boolean);
       return [
         `${newest.guest} ${name ?? ""}`,
         present?.home ?? "DELETED",

@@ -7,22 +7,23 @@ import { activitiesOf } from "../../model/activity/activity.ts";
 import { findHindrance } from "../../model/activity/read.ts";
 import { hindranceTo, refuseFor } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import type { MountedVolume } from "../../model/disks/zfs/clones.ts";
+import type { MountedVolume } from "../../model/disks/driver.ts";
+import { refusal } from "../../model/disks/driver.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { isRouter } from "../../model/placement/routers.ts";
 import { nameOf } from "../../model/records/failovers.ts";
-import { type DataSwitch, readOpenSwitches } from "../../model/records/switches.ts";
-import { choosePoint, explainChoice } from "../../model/versions/choose.ts";
-import { readPoints } from "../../model/versions/list.ts";
-import { type PlannedSwitch, planSwitch, refusal } from "../../model/versions/plan-switch.ts";
+import type { RestoreSwitch, UndeleteSwitch } from "../../model/records/switches.ts";
+import { readOpenSwitches } from "../../model/records/switches.ts";
+import { choosePoint, describePoint, explainChoice, savedVersion } from "../../model/versions/choose.ts";
+import { readAllVersions, readVersions } from "../../model/versions/list.ts";
+import { planSwitch } from "../../model/versions/plan-switch.ts";
 import { parseTime } from "../../model/versions/times.ts";
-import type { Point, Points } from "../../model/versions/version.ts";
+import type { DiskVersion, Version, Versions } from "../../model/versions/version.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { goBackSteps } from "../make-live.ts";
 import { planBeside, planMount, planUnmount } from "./beside.ts";
 import { ALL_SCHEDULED, planDelete, planDeleteScheduled } from "./delete.ts";
-import { describePoint } from "./list.ts";
+import { formatReplicas, goBackSteps } from "./go-back.ts";
 import { isWhole, planUndelete, undeleteSteps } from "./undelete.ts";
 import { findUnpacked, planUnpack } from "./unpack.ts";
 
@@ -79,7 +80,7 @@ export async function restore(cluster: Cluster, options: RestoreOptions, ui: Ui)
   // Listing the backups is slow, and most names show that no backup is meant.
   const isQuick =
     action === "unmount" || /^(?:auto|saved|deleted)-|^replica$/.test(options.point ?? "saved-");
-  let found = await readPoints(cluster, [guest], isQuick);
+  let found = await (isQuick ? readVersions : readAllVersions)(cluster, [guest]);
   phase.ok(found.unknown.size === 0 ? "read" : `read, except on ${[...found.unknown.keys()].join(", ")}`);
   if (action === "unmount") {
     const plan = planUnmount(cluster, guest, found);
@@ -101,16 +102,16 @@ export async function restore(cluster: Cluster, options: RestoreOptions, ui: Ui)
     return apply(plan, () => ({ outcome: "deleted", guest, point: point.name }));
   }
   understood.push(...explainChoice(options.point ?? "", point));
-  if (point.backup) {
+  if (point.kind === "backup") {
     if (!findUnpacked(found, point)) {
       const unpacked = await apply(await planUnpack(cluster, point, found), () => ({
         outcome: "restored",
         guest,
       }));
       if (unpacked.outcome === "dry run") return unpacked;
-      found = await readPoints(cluster, [guest], true);
+      found = await readVersions(cluster, [guest]);
     }
-    point = findUnpacked(found, point) ?? choosePoint([], guest, point.name);
+    point = findUnpacked(found, point) ?? choosePoint<DiskVersion>([], guest, point.name);
   }
   const chosen = { guest, point: point.name };
   if (action === "mount") {
@@ -140,12 +141,12 @@ async function findBegun(cluster: Cluster, { guest, point, action, as = guest }:
     { id: guest },
   );
   const own = activities
-    .flatMap((one) => ("change" in one ? one.change : []))
-    .find((one) => one.guest === as && one.restore && one.stage !== "planned");
+    .flatMap((one) => ("change" in one && one.change.kind !== "undo" ? one.change : []))
+    .find((one) => one.guest === as && one.stage !== "planned");
   // The name of a time or of a backup leads to another point by now, so only another name is told apart.
   const isSame =
     point === undefined ||
-    point === own?.restore?.point ||
+    point === own?.point ||
     point.startsWith("backup-") ||
     parseTime(point) !== undefined;
   if (own && isSame && action === undefined) return own;
@@ -157,20 +158,20 @@ async function findBegun(cluster: Cluster, { guest, point, action, as = guest }:
   return undefined;
 }
 
-async function resume(cluster: Cluster, change: DataSwitch, apply: Apply): Promise<RestoreResult> {
+async function resume(
+  cluster: Cluster,
+  change: RestoreSwitch | UndeleteSwitch,
+  apply: Apply,
+): Promise<RestoreResult> {
   const guest = await readSetup(await cluster.config(), change.guest);
-  const title = `Plan: finish restoring ${guest.title} to ${change.restore?.point}`;
-  if (change.restore?.isDeleted)
-    return apply({ title, steps: undeleteSteps(cluster, change), losses: [] }, () =>
-      resultOf(cluster, change),
-    );
-  return apply({ title, steps: goBackSteps(cluster, guest, change), losses: [] }, () =>
-    resultOf(cluster, change),
-  );
+  const title = `Plan: finish restoring ${guest.title} to ${change.point}`;
+  const steps =
+    change.kind === "undelete" ? undeleteSteps(cluster, change) : goBackSteps(cluster, guest, change);
+  return apply({ title, steps, losses: [] }, () => resultOf(cluster, change));
 }
 
-function newestDeleted({ points, guests }: Points, guest: string): Point {
-  const deleted = points.filter(({ kind }) => kind === "deleted");
+function newestDeleted({ points, guests }: Versions, guest: string): Version {
+  const deleted = points.flatMap((one) => (one.kind === "deleted" ? one : []));
   // What Proxmox could not delete on the guest's own node may be only some of its disks.
   const point = deleted.find(({ disks }) => disks.every(({ copies }) => copies.length > 0)) ?? deleted[0];
   if (point) return point;
@@ -182,12 +183,18 @@ function newestDeleted({ points, guests }: Points, guest: string): Point {
   });
 }
 
-async function goBack(cluster: Cluster, point: Point, found: Points, options: RestoreOptions, apply: Apply) {
+async function goBack(
+  cluster: Cluster,
+  point: DiskVersion,
+  found: Versions,
+  options: RestoreOptions,
+  apply: Apply,
+) {
   const guest = found.guests.get(point.guest);
   const beside = `to start the point beside it: tailmox restore ${point.guest} ${point.name} --as NEWID`;
   if (!guest || point.isOfDeleted)
     throw refusal("it belongs to a deleted guest, and depends on that guest's disks", beside);
-  if (!found.trees.has(guest.home)) {
+  if (!found.nodes.has(guest.home)) {
     throw refusal(
       `${guest.home} does not answer: ${found.unknown.get(guest.home)}`,
       point.snapshot !== undefined && !point.saved
@@ -197,7 +204,7 @@ async function goBack(cluster: Cluster, point: Point, found: Points, options: Re
   }
   const isRunning = await cluster.guests.isRunning(await cluster.node(guest.home), guest);
   await assertAtRest(cluster, guest, isRunning, beside);
-  const planned = await planSwitch(cluster, guest, point, found.trees, isRunning);
+  const planned = await planSwitch(cluster, guest, point, found, isRunning);
   const { change } = planned;
   const plan = {
     title: `Plan: take ${guest.title} back to ${describePoint(point)}`,
@@ -205,6 +212,7 @@ async function goBack(cluster: Cluster, point: Point, found: Points, options: Re
     losses: [
       `Nothing is deleted. The present state and the later points are saved, on ${guest.home} only.`,
       ...planned.remarks,
+      ...formatReplicas(found, point, change),
     ],
     risks: dataRisks(planned.missing, options),
   };
@@ -230,8 +238,8 @@ async function assertAtRest(cluster: Cluster, guest: GuestSetup, isRunning: bool
 
 async function undelete(
   cluster: Cluster,
-  point: Point,
-  found: Points,
+  point: DiskVersion,
+  found: Versions,
   options: RestoreOptions,
   apply: Apply,
 ) {
@@ -246,20 +254,18 @@ async function undelete(
 }
 
 /** Reads the outcome again, because a step's end alone proves nothing. */
-async function resultOf(cluster: Cluster, change: DataSwitch): Promise<RestoreResult> {
-  const { guest: id, node, restore: { point = "", isDeleted = false, mustStart = false } = {} } = change;
+async function resultOf(cluster: Cluster, change: RestoreSwitch | UndeleteSwitch): Promise<RestoreResult> {
+  const { guest: id, node, point } = change;
   const guest = await readSetup(await cluster.config(), id);
   const known = { guest: id, point, node, tool: guest.tool };
-  if (isDeleted) return { outcome: "undeleted", ...known };
-  const { points } = await readPoints(cluster, [id], true);
-  const saved = points.find(
-    (one) => !one.snapshot && one.saved && nameOf(one.saved) === nameOf(change),
-  )?.name;
-  const hasNotStarted = mustStart && !(await cluster.guests.isRunning(await cluster.node(guest.home), guest));
+  if (change.kind === "undelete") return { outcome: "undeleted", ...known };
+  const saved = savedVersion(await readVersions(cluster, [id]), nameOf(change))?.name;
+  const hasNotStarted =
+    change.mustStart && !(await cluster.guests.isRunning(await cluster.node(guest.home), guest));
   return { outcome: "restored", ...known, ...(saved !== undefined && { saved }), hasNotStarted };
 }
 
-function dataRisks(missing: PlannedSwitch["missing"], { acceptRisks }: RestoreOptions): UserError[] {
+function dataRisks(missing: readonly string[], { acceptRisks }: RestoreOptions): UserError[] {
   if (missing.length === 0 || acceptRisks.includes("missing-data")) return [];
   return [
     new UserError("E_RISK", `The point does not have ${missing.join(", ")}`, {

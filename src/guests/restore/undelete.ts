@@ -8,16 +8,18 @@ import { UserError } from "../../errors.ts";
 import type { Step } from "../../host/step.ts";
 import { beginSwitch, endSwitch } from "../../model/activity/pauses.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { makeWritable, unmount } from "../../model/disks/zfs/gather.ts";
-import { volumeOf } from "../../model/disks/zfs/lineage.ts";
+import { driver } from "../../model/disks/disks.ts";
+import { refusal } from "../../model/disks/driver.ts";
+import { volumeOf } from "../../model/disks/names.ts";
 import { deleteFailover } from "../../model/records/failover-file.ts";
 import { nameOf } from "../../model/records/failovers.ts";
 import { listPointConfigs, readSavedConfig, saveConfig } from "../../model/records/saved-configs.ts";
-import type { DataSwitch } from "../../model/records/switches.ts";
+import type { UndeleteSwitch } from "../../model/records/switches.ts";
+import { findVersion } from "../../model/versions/choose.ts";
 import { settingsAt, withLock, withoutVolumes } from "../../model/versions/config-at.ts";
 import { findCorrections, readReplicas, withCorrections } from "../../model/versions/outdated.ts";
-import { type PlannedSwitch, planToSnapshot, refusal } from "../../model/versions/plan-switch.ts";
-import type { Point, Points } from "../../model/versions/version.ts";
+import { lackingDisks, type PlannedSwitch, planSwitch } from "../../model/versions/plan-switch.ts";
+import type { DiskVersion, Versions } from "../../model/versions/version.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
 import { isImage, isSet, parseGuestConfig, systemDiskOf, type volumesOf } from "../../pve/guests/config.ts";
@@ -29,55 +31,56 @@ import { datasetIn } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { syncNode } from "../../pve/publish-address.ts";
 import { isSaved } from "../../storage/volume-names.ts";
-import { isBarrier, runTime } from "../../storage/zfs/names.ts";
 import { prepareStart, switchDisks } from "../make-live.ts";
 import { assertFreeVmid, taken } from "./beside.ts";
 
 /** Whether a point's disks depend on no other data, so that they can simply be renamed. */
-export function isWhole({ saved, text }: Point, { trees }: Points): boolean {
-  const origins = saved?.savedDisks.map(({ node, dataset }) => trees.get(node)?.get(dataset)?.origin);
-  return text !== "" && origins?.every((one) => one === undefined || one.endsWith("@__base__")) === true;
+export function isWhole({ saved, text }: DiskVersion, { nodes }: Versions): boolean {
+  return (
+    text !== "" &&
+    saved?.savedDisks.every(({ node, dataset }) => !nodes.get(node)?.get(dataset)?.base) === true
+  );
 }
 
 /** `id` is the VMID that the guest gets. Throws E_RESTORE_POINT. */
 export async function planUndelete(
   cluster: Cluster,
-  point: Point,
-  found: Points,
+  point: DiskVersion,
+  found: Versions,
   id: string,
-): Promise<PlannedSwitch> {
+): Promise<PlannedSwitch<UndeleteSwitch>> {
   const { saved, guest } = point;
   const node = saved?.savedDisks[0]?.node ?? "";
-  const tree = found.trees.get(node);
-  if (!saved || !tree)
+  const volumes = found.nodes.get(node);
+  if (!saved || !volumes)
     throw refusal(`its disks are on ${node}, which does not answer`, `bring ${node} back online`);
   await assertFreeVmid(cluster, id, found, node);
-  const lacking = point.disks.flatMap(({ setting, copies }) =>
-    setting && setting.role !== "unused" && !copies.some(({ dataset }) => isSaved(dataset)) ? setting : [],
-  );
-  const system = systemDiskOf({ settings: settingsAt(point.text, point.section) });
-  if (lacking.some(({ slot }) => slot === system?.slot))
+  const gaps = lackingDisks(point, ({ copies }) => copies.some(({ volume }) => isSaved(volume)));
+  if (!gaps)
     throw refusal(
       `${node} does not have its system disk`,
       `to see its files: tailmox restore ${guest} ${point.name} --mount`,
     );
   const disks = saved.savedDisks
-    .filter((one) => one.node === node && tree.has(one.dataset))
+    .filter((one) => one.node === node && volumes.has(one.dataset))
     .map(({ dataset }) => {
       const name = basename(volumeOf(dataset)).replace(`-${guest}-`, `-${id}-`);
       return { volume: `${dirname(dataset)}/${name}`, saved: dataset, origin: "", isThick: false };
     });
-  const change: DataSwitch = {
-    ...{ guest: id, node, writtenOn: node, stage: "switching", source: nameOf(saved), disks, jobs: [] },
-    ...{ sinceMs: point.timeMs, takenMs: saved.takenMs },
-    restore: {
-      of: guest,
-      point: point.name,
-      snapshot: point.snapshot,
-      unswitched: [],
-      isDeleted: true,
-      mustStart: false,
-    },
+  const change: UndeleteSwitch = {
+    guest: id,
+    node,
+    writtenOn: node,
+    stage: "switching",
+    source: nameOf(saved),
+    disks,
+    jobs: [],
+    sinceMs: point.timeMs,
+    takenMs: saved.takenMs,
+    kind: "undelete",
+    of: guest,
+    point: point.name,
+    snapshot: point.snapshot,
   };
   return {
     change,
@@ -85,15 +88,17 @@ export async function planUndelete(
       ...(isSet(parseGuestConfig(point.text), "onboot")
         ? ['Its option "Start at boot" is switched off.']
         : []),
-      ...lacking.map(({ slot, volid }) => `!! ${slot} is left out, because ${volid} was not replicated.`),
+      ...gaps.lacking.map(
+        ({ slot, volid }) => `!! ${slot} is left out, because ${volid} was not replicated.`,
+      ),
     ],
-    missing: lacking.flatMap(({ slot, role }) => (role === "firmware" ? [] : slot)),
+    missing: gaps.missing,
   };
 }
 
 /** For an older point, the guest comes back as it was last, and then goes back like any other. */
-export function undeleteSteps(cluster: Cluster, change: DataSwitch): Step[] {
-  const snapshot = change.restore?.snapshot;
+export function undeleteSteps(cluster: Cluster, change: UndeleteSwitch): Step[] {
+  const { of, point, snapshot } = change;
   const finish: Step = {
     name: "finish",
     title:
@@ -101,16 +106,12 @@ export function undeleteSteps(cluster: Cluster, change: DataSwitch): Step[] {
     usually: "usually 5 s",
     do: async (_, onProgress) => {
       await prepareStart(cluster, change);
-      if (change.restore && snapshot !== undefined) {
-        const { of, point } = change.restore;
-        const next = await planToSnapshot(
-          cluster,
-          await readSetup(await cluster.config(), change.guest),
-          snapshot,
-        );
+      if (snapshot !== undefined) {
+        const guest = await readSetup(await cluster.config(), change.guest);
+        const { found, point: version } = await findVersion(cluster, guest.id, guest.home, snapshot);
+        const next = (await planSwitch(cluster, guest, version, found, false)).change;
         // The owner's command continues this record only if it has these names, and is past the stage "planned".
-        const restore = next.restore && { ...next.restore, of, point };
-        await switchDisks(cluster, { ...next, stage: "switching", restore }, onProgress);
+        await switchDisks(cluster, { ...next, stage: "switching", of, point }, onProgress);
         await prepareStart(cluster, next);
       }
       await endSwitch(cluster, change.guest);
@@ -120,7 +121,7 @@ export function undeleteSteps(cluster: Cluster, change: DataSwitch): Step[] {
   return [recreateStep(cluster, change), finish];
 }
 
-function recreateStep(cluster: Cluster, change: DataSwitch): Step {
+function recreateStep(cluster: Cluster, change: UndeleteSwitch): Step {
   const { guest: id, node: name, source, disks } = change;
   return {
     name: "restore",
@@ -135,26 +136,15 @@ function recreateStep(cluster: Cluster, change: DataSwitch): Step {
       const config = await cluster.config();
       const guest = await readReserved(node, id, config);
       if (guest.settings.get("lock") !== "create") {
-        const left = await node.zfs.selected(disks.map((one) => one.saved));
+        const left = await driver.read(
+          node,
+          disks.map((one) => one.saved),
+        );
         if (!disks.some((one) => left.has(one.saved))) return "already done";
       }
       await copyPointConfigs(node, change);
       await syncNode(node);
-      for (const { volume, saved: dataset } of disks) {
-        if ((await node.zfs.selected([dataset])).has(dataset)) {
-          await unmount(node, dataset);
-          await node.zfs.rename(dataset, volume);
-        }
-        await makeWritable(node, volume);
-        // Proxmox cannot roll back past a snapshot that it does not know, and the jobs that took these are gone.
-        const snapshots = (await node.zfs.selected([volume])).get(volume)?.snapshots ?? [];
-        const stale = snapshots.filter((one) => isBarrier(one) || runTime(one) > 0);
-        await node.zfs.destroySnapshots(
-          volume,
-          stale.map((one) => one.name),
-        );
-        await node.zfs.releaseHeld(volume, stale.filter(isBarrier));
-      }
+      await driver.live.exchange(cluster, change, guest);
       await deleteFailover(cluster.here, source);
       const replicas = await readReplicas(node, config.storages, [guest]);
       // Proxmox has deleted every volume that the guest owned, and a new guest may have got its name since.
@@ -175,9 +165,9 @@ function recreateStep(cluster: Cluster, change: DataSwitch): Step {
 }
 
 /** The scheduled points stay on the disks, and need their settings under the guest's new VMID. */
-async function copyPointConfigs(node: PveNode, { guest, restore }: DataSwitch): Promise<void> {
+async function copyPointConfigs(node: PveNode, { guest, of }: UndeleteSwitch): Promise<void> {
   for (const one of await listPointConfigs(node)) {
-    const text = one.guest === restore?.of ? await readSavedConfig(node, one) : undefined;
+    const text = one.guest === of ? await readSavedConfig(node, one) : undefined;
     if (text)
       await saveConfig(node, { ...one, guest }, renumberConfig(text, Number(one.guest), Number(guest)));
   }
@@ -198,10 +188,10 @@ async function readReserved(node: PveNode, id: string, { storages }: ClusterConf
 /** pmxcfs refuses the file if another node or type of guest has the VMID. */
 async function reserve(
   cluster: Cluster,
-  { guest: id, node, restore }: DataSwitch,
+  { guest: id, node, of }: UndeleteSwitch,
   saved: string,
 ): Promise<void> {
-  const renumbered = renumberConfig(saved, Number(restore?.of), Number(id));
+  const renumbered = renumberConfig(saved, Number(of), Number(id));
   const settings = settingsAt(renumbered, undefined);
   // Its successor may have the same address, and its firewall rules are gone.
   settings.delete("onboot");

@@ -9,14 +9,14 @@ import { clock } from "../../host/clock.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { driver } from "../../model/disks/disks.ts";
+import { refusal } from "../../model/disks/driver.ts";
 import { savedName } from "../../model/disks/names.ts";
-import { snapshotSaved } from "../../model/disks/zfs/gather.ts";
-import { listSaved } from "../../model/disks/zfs/volumes.ts";
 import { editFailovers, readFailovers } from "../../model/records/failover-file.ts";
 import { type FailoverRecord, type FormerState, freeTime, nameOf } from "../../model/records/failovers.ts";
 import { saveConfig } from "../../model/records/saved-configs.ts";
-import { refusal } from "../../model/versions/plan-switch.ts";
-import type { Point, Points } from "../../model/versions/version.ts";
+import { describePoint } from "../../model/versions/choose.ts";
+import type { BackupVersion, DiskVersion, Versions } from "../../model/versions/version.ts";
 import { chooseTarget, readSpace, savedDisks } from "../../pve/guests/backup-target.ts";
 import { extractConfig } from "../../pve/guests/backups.ts";
 import { disksOf, isImage, parseGuestConfig } from "../../pve/guests/config.ts";
@@ -24,21 +24,19 @@ import { withSettings } from "../../pve/guests/edit-config.ts";
 import { setupOf } from "../../pve/guests/guest.ts";
 import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
 import { discardRestore, readRestores, restoreDisks, withRestoredDisks } from "../failover/restore.ts";
-import { describePoint } from "./list.ts";
 
-/** The saved data that an earlier run has made from a backup. It is complete once it lists its datasets. */
-export function findUnpacked({ points }: Points, { backup }: Point): Point | undefined {
-  return points.find(
-    ({ saved, snapshot }) => !snapshot && saved?.cause === "restore" && saved.backup === backup?.volid,
-  );
+/** The saved data that an earlier run has made from a backup. It is complete once it lists its disks. */
+export function findUnpacked({ points }: Versions, { backup }: BackupVersion): DiskVersion | undefined {
+  return points
+    .filter((one) => one.kind !== "backup")
+    .find(({ saved, snapshot }) => !snapshot && saved?.cause === "restore" && saved.backup === backup.volid);
 }
 
 /** Throws E_RESTORE_POINT or E_COPY_ROOM. */
-export async function planUnpack(cluster: Cluster, point: Point, found: Points): Promise<Plan> {
+export async function planUnpack(cluster: Cluster, point: BackupVersion, found: Versions): Promise<Plan> {
   const { guest: id, tool, backup: archive } = point;
   const present = found.guests.get(id);
-  const name = archive?.nodes.find((one) => one === present?.home) ?? archive?.nodes[0];
-  if (!archive || name === undefined) throw new Error(`${point.name} is not a backup`);
+  const name = archive.nodes.find((one) => one === present?.home) ?? archive.nodes[0] ?? "";
   const [config, node] = await Promise.all([cluster.config(), cluster.node(name)]);
   const [extracted, spaces] = await Promise.all([extractConfig(node, archive.volid), readSpace(node)]);
   // vzdump adds its own comments, which are no part of the guest's description.
@@ -73,7 +71,8 @@ export async function planUnpack(cluster: Cluster, point: Point, found: Points):
       const isPartial = (one: FailoverRecord) =>
         isOurs(one) && one.cause === "restore" && one.savedDisks.length === 0;
       for (const partial of (await readFailovers(here)).filter(isPartial))
-        for (const { dataset } of await listSaved([node], partial)) await node.zfs.destroy(dataset);
+        for (const { dataset } of await driver.listSaved([node], partial))
+          await driver.delete(cluster, [{ node: name, volume: dataset }]);
       const backup = { ...archive, config: then, target };
       const disks = new Map(slots.map((slot) => [slot, slot]));
       const restore = {
@@ -112,14 +111,11 @@ export async function planUnpack(cluster: Cluster, point: Point, found: Points):
       const gone = unsaved.filter(({ volid }) => !present?.disks.some((disk) => disk.volid === volid));
       const changes = new Map(gone.map(({ slot }) => [slot, undefined]));
       await saveConfig(here, record, withSettings(withRestoredDisks(text, volumes), changes));
-      const datasetFor = (volid: string) => datasetIn(config.storages, volid) ?? "";
-      for (const [, { from, to }] of restored) {
-        const saved = savedName(record, datasetFor(to));
-        await node.zfs.rename(datasetFor(from), saved);
-        await snapshotSaved(node, (await node.zfs.selected([saved])).get(saved));
-      }
+      const nameFor = (volid: string) => datasetIn(config.storages, volid) ?? "";
+      for (const [, { from, to }] of restored)
+        await driver.rename(node, nameFor(from), savedName(record, nameFor(to)));
       await discardRestore(cluster, spare);
-      await put({ ...record, savedDisks: await listSaved([node], record) });
+      await put({ ...record, savedDisks: await driver.listSaved([node], record) });
       return "unpacked";
     },
   };

@@ -2,8 +2,9 @@
 
 import { routinely } from "../../host/unattended.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { driver } from "../../model/disks/disks.ts";
 import { isScheduledVmid } from "../../model/test-failovers.ts";
-import { isClone } from "../../model/versions/clone-config.ts";
+import { isClone, testGuestOf } from "../../model/versions/clone-config.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { stopInstance } from "../../pve/guests/instance.ts";
@@ -24,9 +25,9 @@ export function deleteLeftovers(cluster: Cluster): Promise<void> {
 async function deleteClones(cluster: Cluster): Promise<void> {
   const { here } = cluster;
   for (const clone of await findLeftovers(cluster, here.name)) await deleteClone(cluster, here, clone);
-  const { running, datasets } = await findOrphans(cluster);
+  const { running, volumes } = await findOrphans(cluster);
   for (const id of running) await stopInstance(here, id);
-  for (const name of datasets) await here.zfs.destroy(name);
+  await driver.delete(cluster, volumes);
 }
 
 /** A power failure, a merge or a restore of /etc/pve may have discarded a clone's configuration. */
@@ -35,11 +36,9 @@ export async function findOrphans(cluster: Cluster) {
   const { homes, storages } = await cluster.config();
   const isOrphan = (id = "") => isScheduledVmid(id) && !homes.has(id);
   const pools = storages.flatMap((one) => (isAvailableOn(one, here.name) && zfsPoolOf(one)) || []);
-  const names = pools.length > 0 ? await here.zfs.names(pools) : [];
+  const names = await driver.names(here, pools);
   return {
     running: (await listRunning(here)).filter(isOrphan),
-    datasets: names.filter((name) =>
-      isOrphan(/\/(?:vm|subvol)-(\d+)-(?:rehearsal-\d+|cloudinit)$/.exec(name)?.[1]),
-    ),
+    volumes: names.flatMap((volume) => (isOrphan(testGuestOf(volume)) ? { node: here.name, volume } : [])),
   };
 }

@@ -6,16 +6,16 @@ import { size } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { driver } from "../../model/disks/disks.ts";
 import { nodeObstacle } from "../../model/parts/runner.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import { isOpen } from "../../model/records/failovers.ts";
 import { PLANNED_ABSENCE_STATE } from "../../model/records/planned-absence.ts";
 import { UPGRADE_RECORD } from "../../model/records/upgrade.ts";
-import { describeSpace, fillOf } from "../../model/storages/space.ts";
+import { describeSpace, isLow } from "../../model/storages/space.ts";
 import { memoryBytesOf, nextSettings } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { listRunning, readMembers } from "../../pve/membership.ts";
-import { parseSpace, SPACE_PROBE } from "../../storage/zfs/space.ts";
 
 /** Says why all tests have to wait. Whatever cannot be read is a reason too. */
 export function clusterObstacle(cluster: Cluster): Promise<string | undefined> {
@@ -71,11 +71,11 @@ async function readMemory(here: Reader) {
 }
 
 async function lackOfSpace(here: Reader, { disks }: GuestSetup): Promise<string | undefined> {
-  const { exitCode, stdout } = await here.run(SPACE_PROBE.argv, { timeoutMs: 30_000 });
-  if (exitCode !== 0) return `the free space on ${here.name} could not be read`;
-  const spaces = parseSpace(stdout);
+  const spaces = await driver.space(here).catch(() => undefined);
+  if (!spaces) return `the free space on ${here.name} could not be read`;
+
   const scarce = disks
     .flatMap(({ dataset }) => spaces.get(dirname(dataset ?? "")) ?? [])
-    .find((space) => !["ok", "filling"].includes(fillOf(space)));
+    .find((space) => isLow(space));
   return scarce && describeSpace(here.name, scarce);
 }

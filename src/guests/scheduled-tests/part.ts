@@ -44,7 +44,7 @@ export const testFailoverPart: Part = {
     const mayTest = isDue && (await clusterObstacle(cluster)) === undefined;
     const hasLeftovers = async () =>
       (await findLeftovers(cluster, node)).length > 0 ||
-      (tests !== undefined && (await findOrphans(cluster)).datasets.length > 0);
+      (tests !== undefined && (await findOrphans(cluster)).volumes.length > 0);
     if (!mayTest && !(await hasLeftovers())) return { steps: [] };
     const title = mayTest
       ? "start the test failover that is due"

@@ -40,7 +40,7 @@ export type Subject = Pick<GuestSetup, "id"> & Partial<Pick<GuestSetup, "setting
 export function activitiesOf(facts: ActivityFacts, { id, settings }: Subject): Activity[] {
   const { errors = [], switches = [], failovers = [], listed = [] } = facts;
   // The guest from whose point another one is being made counts too.
-  const own = switches.filter(({ guest, restore }) => guest === id || restore?.of === id);
+  const own = switches.filter((one) => one.guest === id || (one.kind !== "undo" && one.of === id));
   const lock = settings?.get("lock");
   const isExchanging = own.some(({ guest, stage }) => guest === id && stage === "switching");
   const isOurLock = isExchanging && (lock === "rollback" || lock === "create");
@@ -53,10 +53,11 @@ export function activitiesOf(facts: ActivityFacts, { id, settings }: Subject): A
   ];
 }
 
-function kindOfSwitch({ stage, restore }: DataSwitch): SwitchKind {
-  if (stage === "planned") return restore ? "preparing restore" : "preparing undo";
+function kindOfSwitch(change: DataSwitch): SwitchKind {
+  const { stage } = change;
+  if (stage === "planned") return change.kind !== "undo" ? "preparing restore" : "preparing undo";
   if (stage === "switching") return "exchanging";
-  return restore?.mustStart || restore?.haState ? "restarting" : "finishing";
+  return change.kind === "restore" && (change.mustStart || change.haState) ? "restarting" : "finishing";
 }
 
 function activitiesOfFailover(failover: Failover): Activity[] {
@@ -79,9 +80,10 @@ export function explain(activity: Activity, { id, tool, home }: Subject): { why:
   if ("error" in activity) return { why: messageOf(activity.error), fix: "tailmox doctor" };
   if ("change" in activity)
     return {
-      why: activity.change.restore
-        ? "a restore of it is unfinished"
-        : "its failover has not been undone completely",
+      why:
+        activity.change.kind !== "undo"
+          ? "a restore of it is unfinished"
+          : "its failover has not been undone completely",
       fix: `unless that command is still running: ${undoCommand(activity.change)}`,
     };
   if ("lock" in activity)

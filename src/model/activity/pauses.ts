@@ -55,11 +55,12 @@ export async function readPauses(config: ClusterConfig): Promise<Pauses> {
   };
 }
 
-function pauseOf({ guest, stage, jobs, restore }: DataSwitch): Pause {
+function pauseOf(change: DataSwitch): Pause {
+  const { guest, stage, jobs } = change;
   return {
     guest,
     jobs: stage === "switching" ? jobs : [],
-    haState: stage === "planned" ? undefined : restore?.haState,
+    haState: change.kind === "restore" && stage !== "planned" ? change.haState : undefined,
   };
 }
 
@@ -206,12 +207,12 @@ export async function beginSwitch(cluster: Cluster, change: DataSwitch): Promise
  * hours old. It inherits nothing from a failover, whose jobs an earlier release would enable at the end of the switch.
  */
 export async function beginExchange(cluster: Cluster, change: DataSwitch): Promise<void> {
-  const { guest: id, restore } = change;
+  const { guest: id, kind } = change;
   const [config, stored] = await Promise.all([cluster.config(), readSwitch(cluster, id)]);
   const own = stored && pauseOf(stored);
   const jobs = wantedJobs(config, id, own ? [own] : []);
   // In an undo, the migration deals with HA.
-  const ha = restore && ((await readSetup(config, id)).ha ?? own?.haState);
+  const ha = kind === "restore" ? ((await readSetup(config, id)).ha ?? own?.haState) : undefined;
   await setSwitch(cluster.here, id, withPause({ ...change, stage: "switching" }, jobs, ha));
   await pauseJobs(cluster, [{ jobs }]);
   await takeFromHa(cluster, [{ id, ha }]);
@@ -271,7 +272,7 @@ async function readSwitch({ here }: Cluster, guest: string): Promise<DataSwitch 
 }
 
 function withPause(change: DataSwitch, jobs: string[], haState: string | undefined): DataSwitch {
-  return { ...change, jobs, restore: change.restore && { ...change.restore, haState } };
+  return change.kind === "restore" ? { ...change, jobs, haState } : { ...change, jobs };
 }
 
 /** No command can finish a restore whose guest has been moved by hand, or failed over by an earlier release. */

@@ -1,10 +1,46 @@
 import { basename, dirname } from "node:path/posix";
+import { isReplicated, volumesOf } from "../../pve/guests/config.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { datasetIn, ownerOfVolume } from "../../pve/guests/storage.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
 import { SAVED_PREFIX } from "../../storage/volume-names.ts";
 import { type FailoverRecord, nameOf } from "../records/failovers.ts";
 
-/**
- * A saved dataset is a sibling of its volume, so that it has the same encryption. Proxmox ignores a name of this form.
- */
-export function savedName(failover: Pick<FailoverRecord, "guest" | "takenMs">, dataset: string): string {
-  return `${dirname(dataset)}/${SAVED_PREFIX}${nameOf(failover)}-${basename(dataset)}`;
+/** Saved data is a sibling of its volume, so that it has the same encryption. Proxmox ignores a name of this form. */
+export function savedName(
+  record: Pick<FailoverRecord, "guest" | "takenMs"> | string,
+  volume: string,
+): string {
+  return `${dirname(volume)}/${SAVED_PREFIX}${typeof record === "string" ? record : nameOf(record)}-${basename(volume)}`;
+}
+
+/** The name that a saved disk had as a volume. It is the inverse of `savedName`. */
+export function volumeOf(saved: string): string {
+  return `${dirname(saved)}/${basename(saved).replace(/^kept-\d+-\d{8}-\d{6}-/, "")}`;
+}
+
+/** The command that removes a clone that is not saved data. */
+export function removalOf(clone: string): string {
+  const [, kind, id] = /^(mounted|vm|subvol)-(\d+)-/.exec(basename(clone)) ?? [];
+  if (kind === undefined) return "use the tool that made it, because tailmox did not";
+  const tool = kind === "vm" ? "qm" : "pct";
+  return kind === "mounted" ? `tailmox restore ${id} --unmount` : `${tool} stop ${id}; ${tool} destroy ${id}`;
+}
+
+/** The volumes that may have points of the guest. A disk keeps its points when it is detached. */
+export function ownDatasets({ storages }: ClusterConfig, guest: GuestSetup): string[] {
+  return volumesOf(guest)
+    .filter(({ volid, isCdrom }) => !isCdrom && ownerOfVolume(volid) === guest.id)
+    .flatMap(({ volid }) => datasetIn(storages, volid) ?? []);
+}
+
+/** The guest's volumes that its jobs send. */
+export function replicatedDatasets(guest: GuestSetup): string[] {
+  const slots = volumesOf(guest).flatMap((volume) => (isReplicated(volume) ? volume.slot : []));
+  return guest.disks.flatMap(({ slot, dataset }) => (slots.includes(slot) && dataset) || []);
+}
+
+/** Whether a volume has the memory that a snapshot has saved. */
+export function isMemory(volume: string): boolean {
+  return /vm-\d+-state-[^/]+$/.test(volume);
 }

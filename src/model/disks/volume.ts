@@ -1,11 +1,11 @@
 import type { Reader } from "../../host/host.ts";
 import type { PveNode } from "../../pve/nodes.ts";
+import type { Usage } from "../../storage/pool.ts";
 import type { SavedDisk } from "../records/failovers.ts";
 
 /** What the features see of a volume on one node. */
-export interface Volume {
+export interface Volume extends Usage {
   readonly name: string;
-  readonly used: number;
   /** The size that the guest sees. It is 0 if there is no limit. */
   readonly size?: number;
   /** The snapshot of which it is a clone, and the time of the sync that took that snapshot, or 0. */

@@ -7,8 +7,8 @@ import type { NodeFacts } from "./node-facts.ts";
 
 /** The data from which the guest would start. */
 export type Source =
-  /** `syncedMs` is the last sync of the disk that is furthest behind. */
-  | { readonly kind: "replica"; readonly syncedMs: number }
+  /** `syncedMs` is the last sync of the disk that is furthest behind. With `isUneven`, another disk has a later one. */
+  | { readonly kind: "replica"; readonly syncedMs: number; readonly isUneven?: boolean }
   /** Its disks are on shared storage, or it has none, or a migration brings them along. */
   | { readonly kind: "shared" }
   | { readonly kind: "backup"; readonly backup: Backup }

@@ -1,9 +1,10 @@
 import { z } from "zod";
 import { longTime, size } from "../../format.ts";
+import type { Reader } from "../../host/host.ts";
 import { line } from "../../host/json.ts";
 import { quote } from "../../host/ssh.ts";
 import type { StateFile } from "../../host/state-file.ts";
-import { usableState } from "../../host/state-file.ts";
+import { readState, usableState } from "../../host/state-file.ts";
 import { nodeName } from "../../pve/membership.ts";
 import { rate } from "../uplinks.ts";
 
@@ -135,4 +136,13 @@ export function isWithin(only: string | undefined, now: Date): boolean {
 function lengthOf(window: string): number {
   const [fromHour = 0, fromMinute = 0, toHour = 0, toMinute = 0] = window.split(/[:-]/).map(Number);
   return ((toHour - fromHour + 24) * 60 + toMinute - fromMinute) % 1_440;
+}
+
+/** An initial sync that has begun may depend on any snapshot. New points do not disturb it. */
+export async function isSending(home: Reader, id: string): Promise<boolean> {
+  const syncs = (await readState(home, QUEUE_STATE))?.copies ?? [];
+  return syncs.some(
+    ({ guest, stage, sent, cancelled }) =>
+      guest === id && !cancelled && (stage !== "queued" || sent.length > 0),
+  );
 }

@@ -22,7 +22,7 @@ const SAVED_CONFIGS = "/etc/pve/priv/tailmox-saved";
 
 function pathOf(saved: Saved): string {
   if (typeof saved === "string") return `${SAVED_CONFIGS}/${saved}.conf`;
-  return pathOf("point" in saved ? `${saved.guest}-${saved.point}` : nameOf(saved));
+  return pathOf("takenMs" in saved ? nameOf(saved) : `${saved.guest}-${saved.point}`);
 }
 
 /** The scheduled points whose configuration is stored. */

@@ -1,6 +1,7 @@
-/** The guests whose disks are being exchanged for saved data (src/model/disks/zfs/exchange.ts). */
+/** The guests whose disks are being exchanged for saved data (src/guests/make-live.ts). */
 
 import { z } from "zod";
+import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { line } from "../../host/json.ts";
 import { parseState, type StateFile } from "../../host/state-file.ts";
@@ -58,21 +59,58 @@ const switchJson = z.object({
   /** The replication jobs that are paused meanwhile. */
   jobs: z.array(line),
 });
-export type DataSwitch = z.output<typeof switchJson>;
 
-const switchesJson = z.object({ schemaVersion: z.literal(1), switches: z.array(switchJson) });
+type Stored = z.output<typeof switchJson>;
+type Common = Omit<Stored, "restore">;
+type Restoring = Omit<NonNullable<Stored["restore"]>, "isDeleted">;
+
+export type DataSwitch = (Common & { readonly kind: "undo" }) | RestoreSwitch | UndeleteSwitch;
+export type RestoreSwitch = Common & Restoring & { readonly kind: "restore" };
+export type UndeleteSwitch = Common &
+  Pick<Restoring, "of" | "point" | "snapshot"> & { readonly kind: "undelete" };
+/** What messages need. The record of a migration knows this much about its undo. */
+export type SwitchSummary =
+  | DataSwitch
+  | (Pick<Common, "guest" | "node" | "stage" | "writtenOn"> & { readonly kind: "undo" });
+export type DiskSwitch = Common["disks"][number];
+
+function decode({ restore, ...common }: Stored): DataSwitch {
+  if (!restore) return { ...common, kind: "undo" };
+  const { isDeleted, of, point, snapshot, ...rest } = restore;
+  return {
+    ...common,
+    of,
+    point,
+    snapshot,
+    ...(isDeleted ? { kind: "undelete" } : { kind: "restore", ...rest }),
+  };
+}
+
+/** The schema picks the fields of each level. */
+function encode(change: DataSwitch): Stored {
+  const ofDeleted = change.kind === "undelete" && { unswitched: [], mustStart: false, isDeleted: true };
+  return switchJson.parse(
+    change.kind === "undo" ? change : { ...change, restore: { ...change, ...ofDeleted } },
+  );
+}
+
+const switchesJson = z.object({
+  schemaVersion: z.literal(1),
+  switches: z.array(switchJson.transform(decode)),
+});
 
 export const SWITCHES_STATE: StateFile<z.output<typeof switchesJson>> = {
   path: SWITCHES_FILE,
   schema: switchesJson,
+  encode: ({ switches }) => ({ switches: switches.map(encode) }),
   records: "the guests whose failover is being undone",
   fix: `run mv ${SWITCHES_FILE} /root/. Do not unlock a guest that it lists before you have checked its disks with zfs list`,
 };
 
 /** The switches with `restore` have a file of their own, because an earlier release would finish them as an undo. */
 export const RESTORING_STATE: typeof SWITCHES_STATE = {
+  ...SWITCHES_STATE,
   path: RESTORING_FILE,
-  schema: switchesJson,
   records: "the guests that are going back to a restore point",
   fix: `run mv ${RESTORING_FILE} /root/. Do not unlock a guest that it lists before you have checked its disks with zfs list`,
 };
@@ -102,7 +140,7 @@ export function isOpenSwitch(
 /** Replaces the record of a guest, or deletes it if `next` is undefined. Throws E_PVE_WRITE. */
 export async function setSwitch(here: Host, guest: string, next: DataSwitch | undefined): Promise<void> {
   const what = `record the switch of guest ${guest} to its saved data: ${next?.stage ?? "ended"}`;
-  const own = next?.restore ? RESTORING_STATE : SWITCHES_STATE;
+  const own = next?.kind === "undo" ? SWITCHES_STATE : RESTORING_STATE;
   for (const file of SWITCH_FILES) {
     const added = file === own && next ? [next] : [];
     if (added.length === 0 && (await readPveFile(here, file.path)) === undefined) continue;
@@ -114,11 +152,19 @@ export async function setSwitch(here: Host, guest: string, next: DataSwitch | un
 }
 
 /** The command that finishes a switch. */
-export function undoCommand({
-  guest,
-  node,
-  restore,
-}: Pick<DataSwitch, "guest" | "node" | "restore">): string {
-  if (!restore) return `tailmox failback ${node} ${guest} --undo`;
-  return `tailmox restore ${restore.of} ${restore.point}${restore.of === guest ? "" : ` --as ${guest}`}`;
+export function undoCommand(change: SwitchSummary): string {
+  if (change.kind === "undo") return `tailmox failback ${change.node} ${change.guest} --undo`;
+  return `tailmox restore ${change.of} ${change.point}${change.of === change.guest ? "" : ` --as ${change.guest}`}`;
+}
+
+export function switchFailure(change: DataSwitch, why: string): UserError {
+  return new UserError("E_GUEST_FAILED", `the disks of guest ${change.guest} cannot be exchanged`, {
+    likely: why,
+    fix: undoCommand(change),
+  });
+}
+
+/** The attached volumes that stay as they are. Their content is saved with the others. */
+export function unswitchedOf(change: DataSwitch): string[] {
+  return change.kind === "restore" ? change.unswitched : [];
 }

@@ -93,11 +93,15 @@ export function hasQuota({ name }: PoolSpace): boolean {
   return name.includes("/");
 }
 
+export function poolTitle(node: string, space: PoolSpace): string {
+  return `the ZFS ${hasQuota(space) ? "dataset" : "pool"} ${space.name} on ${node}`;
+}
+
 /** Such as "the ZFS pool rpool on pve2 has only 30 GB free (3 %)". */
 export function describeSpace(node: string, space: PoolSpace): string {
-  const { name, freeBytes, totalBytes } = space;
+  const { freeBytes, totalBytes } = space;
   const isQuota = hasQuota(space);
-  const subject = `the ZFS ${isQuota ? "dataset" : "pool"} ${name} on ${node}`;
+  const subject = poolTitle(node, space);
   if (fillOf(space) === "full") return `${subject} ${isQuota ? "has reached its quota" : "is full"}`;
   const percent = Math.floor((100 * freeBytes) / totalBytes) || "under 1";
   return `${subject} has only ${size(freeBytes)} ${isQuota ? "of its quota " : ""}free (${percent} %)`;
@@ -138,4 +142,9 @@ export function sourceIsFull(node: string, needs: readonly SpaceNeed[]): UserErr
     likely: "a disk without thin provisioning reserves its data again for a snapshot",
     fix: (thick && makeThin) + freeUpAdvice(node),
   });
+}
+
+/** Whether scheduled work has to leave a pool alone, if it would take that much more. */
+export function isLow(space: PoolSpace, bytes = 0): boolean {
+  return !["ok", "filling"].includes(fillOf({ ...space, freeBytes: space.freeBytes - bytes }));
 }

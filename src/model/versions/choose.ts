@@ -2,10 +2,12 @@
 
 import { UserError } from "../../errors.ts";
 import { longTime } from "../../format.ts";
-import { describePoint } from "../../guests/restore/list.ts";
 import { clock } from "../../host/clock.ts";
+import type { Cluster } from "../cluster.ts";
+import { nameOf } from "../records/failovers.ts";
+import { readVersions, replicaName } from "./list.ts";
 import { localTime, parseTime } from "./times.ts";
-import type { Point } from "./version.ts";
+import type { Version, Versions } from "./version.ts";
 
 const MOST_NAMED = 6;
 
@@ -13,7 +15,12 @@ const MOST_NAMED = 6;
  * `points` are those of one VMID, newest first. A time means the newest point that is not later. With `isExact`, as for a
  * deletion, it has to be the day or the minute of just one point. Throws E_NO_POINT.
  */
-export function choosePoint(points: readonly Point[], guest: string, word: string, isExact = false): Point {
+export function choosePoint<T extends Version>(
+  points: readonly T[],
+  guest: string,
+  word: string,
+  isExact = false,
+): T {
   const named = points.find(({ name }) => name === word);
   if (named) return named;
   const refuse = (likely: string, what = `guest ${guest} has no restore point "${word}"`) =>
@@ -52,7 +59,7 @@ export function choosePoint(points: readonly Point[], guest: string, word: strin
 }
 
 /** Says how a time was understood. It is empty if the point was chosen by its name. */
-export function explainChoice(word: string, point: Point): string[] {
+export function explainChoice(word: string, point: Version): string[] {
   const time = word === point.name || word === point.snapshot ? undefined : parseTime(word);
   if (!time) return [];
   const [until, age] = [
@@ -60,4 +67,25 @@ export function explainChoice(word: string, point: Point): string[] {
     longTime(Math.max(0, clock.now() - point.timeMs)),
   ];
   return [`"${word}" means the newest point up to ${until}, which is ${point.name}, from ${age} ago`];
+}
+
+/** Such as "before-update (2026-12-28 08:15)". */
+export function describePoint({ name, timeMs }: Pick<Version, "name" | "timeMs">): string {
+  return `${name} (${localTime(timeMs)})`;
+}
+
+/** Reads the replica or one of the guest's snapshots on one node. Throws E_NO_POINT. */
+export async function findVersion(cluster: Cluster, guest: string, node: string, name = replicaName(node)) {
+  const found = await readVersions(cluster, [guest], { only: node });
+  const point = found.points.find((one) => !one.saved && one.name === name);
+  if (point) return { found, point };
+  throw new UserError("E_NO_POINT", `${name} of guest ${guest} was not found on ${node}`, {
+    likely: found.unknown.get(node) ?? "it was deleted, or no sync has reached all of the guest's disks",
+    fix: `tailmox restore ${guest} --list`,
+  });
+}
+
+/** The state that the record with this name has saved, as opposed to the snapshots inside it. */
+export function savedVersion<T extends Version>({ points }: Versions<T>, record: string): T | undefined {
+  return points.find(({ saved, snapshot }) => saved && !snapshot && nameOf(saved) === record);
 }

@@ -1,11 +1,11 @@
-/** The configuration of the clone that a test failover starts. */
+/** The configuration of the clone that a test failover or `restore --as` starts. */
 
-import type { Planned } from "../../guests/failover/place.ts";
-import { isCloudInit, isImage, nextSettings, type Settings, volumesOf } from "../../pve/guests/config.ts";
+import { basename } from "node:path/posix";
+import { isCloudInit, isImage, type Settings, volumesOf } from "../../pve/guests/config.ts";
 import { withSettings } from "../../pve/guests/edit-config.ts";
 import { withNewGeneration } from "../../pve/guests/generation.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { settingsAt } from "./config-at.ts";
+import { guestOfDisk, isCloudInitName, TEST_INFIX } from "../../storage/volume-names.ts";
 
 const TAG = "tailmox-rehearsal";
 
@@ -14,14 +14,9 @@ export function isClone({ id, settings }: GuestSetup): boolean {
   return settings.get("tags") === TAG && own.every(({ volid }) => volid.includes(`-${id}-rehearsal-`));
 }
 
-/** The settings with which the real failover would start the guest. */
-export function adjustedSettings({ guest, adjustments, corrections, point }: Planned): Settings {
-  const settings = point ? settingsAt(point.text, point.section) : new Map(nextSettings(guest));
-  for (const { key, value } of [...(point ? [] : corrections.sizes), ...adjustments]) {
-    if (value === undefined) settings.delete(key);
-    else settings.set(key, value);
-  }
-  return settings;
+/** The VMID in the name of a volume, if a test failover may have created it. */
+export function testGuestOf(volume: string): string | undefined {
+  return basename(volume).includes(TEST_INFIX) || isCloudInitName(volume) ? guestOfDisk(volume) : undefined;
 }
 
 /** The disks that the clone needs its own copy of. */
@@ -33,16 +28,6 @@ export function ownDisks(settings: Settings) {
       !isImage(volume) &&
       volume.storageId !== undefined,
   );
-}
-
-/** The volume of a clone that stands for one of the guest's disks. */
-export function cloneVolume(
-  { tool }: GuestSetup,
-  id: string,
-  storageId: string | undefined,
-  index: number,
-): string {
-  return `${storageId}:${tool === "qm" ? "vm" : "subvol"}-${id}-rehearsal-${index}`;
 }
 
 function keys(...lists: readonly string[]): RegExp {

@@ -24,6 +24,7 @@ import { isOwnGeneration } from "../../pve/guests/generation.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { ClusterTask } from "../../pve/guests/guests.ts";
 import { datasetIn, isShared, storageOf } from "../../pve/guests/storage.ts";
+import type { PveNode } from "../../pve/nodes.ts";
 import { driver } from "../disks/disks.ts";
 import type { Volume } from "../disks/volume.ts";
 import type { Adjustment } from "../placement/assessment.ts";
@@ -181,17 +182,22 @@ export function adjustSections(
 }
 
 /**
- * The datasets of the cloud-init drives that the node lacks. Proxmox does not replicate such a drive. It creates a missing
- * one at the start, but only after it has waited 300 s for its device (docs/facts/proxmox.md#cloud-init-drives).
+ * Proxmox does not replicate a cloud-init drive. It creates a missing one at the start, but only after it has waited 300 s
+ * for its device (docs/facts/proxmox.md#cloud-init-drives).
  */
 export function absentCloudInitDrives(guest: GuestConfig, { storages, datasets }: Replicas): string[] {
   return volumesOf({ settings: nextSettings(guest) })
-    .flatMap((volume) => (isCloudInit(volume) && nameOf(storages, volume)) || [])
+    .flatMap((volume) => (isCloudInit(volume) && datasetIn(storages, volume.volid)) || [])
     .filter((name) => !datasets.has(name));
 }
 
+export async function createCloudInitDrives(node: PveNode, guest: GuestConfig, replicas: Replicas) {
+  for (const name of absentCloudInitDrives(guest, replicas))
+    await driver.create(node, name, CLOUD_INIT_BYTES);
+}
+
 /** The size that Proxmox gives a cloud-init drive. */
-export const CLOUD_INIT_BYTES = 4 * 2 ** 20;
+const CLOUD_INIT_BYTES = 4 * 2 ** 20;
 
 /**
  * Says if the guest was rolled back to a snapshot after its last sync. Only the cluster's list of recent tasks has the time

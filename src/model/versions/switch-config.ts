@@ -1,43 +1,51 @@
 /**
- * The part of make-live.ts that concerns the guest's configuration. The present one is saved before any disk changes, and
+ * Gives a locked guest the disks and the configuration of a version. The present one is saved before any disk changes, and
  * the new one is derived from saved texts alone, so that a repeated call gives the same result.
  */
 
+import { dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
-import { type GuestConfig, parseGuestConfig, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
-import { sizeOf } from "../../pve/guests/disk-size.ts";
+import { type GuestConfig, parseGuestConfig, snapshotNames } from "../../pve/guests/config.ts";
 import { withNewGeneration } from "../../pve/guests/generation.ts";
 import { configPath, type GuestSetup } from "../../pve/guests/guest.ts";
-import { datasetIn } from "../../pve/guests/storage.ts";
+import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { isFileSystem } from "../../storage/volume-names.ts";
-import { pointName, pointSnapshot } from "../../storage/zfs/names.ts";
+import { syncNode } from "../../pve/publish-address.ts";
 import type { Cluster } from "../cluster.ts";
+import { driver } from "../disks/disks.ts";
 import { savedName } from "../disks/names.ts";
-import { returnNames } from "../disks/zfs/twins.ts";
 import { isRecordOf, readAdjustments } from "../records/adjustments.ts";
+import { editFailovers } from "../records/failover-file.ts";
+import type { FormerState, SavedDisk } from "../records/failovers.ts";
+import { hasSavedData, isOpen, nameOf } from "../records/failovers.ts";
 import { readSavedConfig, saveConfig } from "../records/saved-configs.ts";
-import { type DataSwitch, undoCommand } from "../records/switches.ts";
+import type { RestoreSwitch } from "../records/switches.ts";
+import { type DataSwitch, switchFailure, undoCommand, unswitchedOf } from "../records/switches.ts";
 import { configAt, withLock, withoutVolumes, withStoredSettings } from "./config-at.ts";
 import { findCorrections, readReplicas, withCorrections } from "./outdated.ts";
 
-export async function savePresentConfig(node: PveNode, guest: GuestSetup, change: DataSwitch): Promise<void> {
+export async function switchVersion(cluster: Cluster, node: PveNode, guest: GuestSetup, change: DataSwitch) {
   const text = await readPveFile(node, configPath(guest, node.name));
   if (text === undefined) throw gone(change);
   await saveConfig(node, change, withLock(text, undefined));
+  // The record and the lock have to survive a power failure, because the new names will.
+  await syncNode(node);
+  await exchange(cluster, node, guest, change);
+  await recordSaved(cluster, node, change);
+  await driver.live.rebase(cluster, change);
 }
 
-/** The snapshots of the present state have left with it, and so does the memory that they saved. */
-export async function switchConfig(cluster: Cluster, node: PveNode, guest: GuestSetup, change: DataSwitch) {
+/** The snapshots of the present state leave with it, and so does the memory that they saved. */
+async function exchange(cluster: Cluster, node: PveNode, guest: GuestSetup, change: DataSwitch) {
   const config = await cluster.config();
   const present = await readSavedConfig(node, change);
   if (present === undefined) throw gone(change);
-  const wanted = await wantedConfig(node, guest, change, present);
+  const wanted = change.kind === "restore" ? await wantedConfig(node, guest, change, present) : present;
   const parsed = parseGuestConfig(wanted);
-  await returnNames(cluster, change, parsed);
-  await setQuotas(node, config, parsed, change);
+  await driver.live.exchange(cluster, change, parsed);
   const read = () => readReplicas(node, config.storages, [parsed]);
   const corrected = withCorrections(wanted, findCorrections(parsed, await read()));
   await exchangeMemory(node, config, change, parseGuestConfig(present), parseGuestConfig(corrected));
@@ -45,7 +53,7 @@ export async function switchConfig(cluster: Cluster, node: PveNode, guest: Guest
   // Only a restore brings back settings, which may name a volume that has been deleted or left behind since.
   const text = withoutVolumes(withNewGeneration(corrected), ({ volid, isCdrom }) => {
     const dataset = datasetIn(config.storages, volid);
-    return change.restore !== undefined && !isCdrom && dataset !== undefined && !datasets.has(dataset);
+    return change.kind === "restore" && !isCdrom && dataset !== undefined && !datasets.has(dataset);
   });
   const path = configPath(guest, node.name);
   if ((await readPveFile(node, path)) === withLock(text, "rollback")) return;
@@ -55,32 +63,20 @@ export async function switchConfig(cluster: Cluster, node: PveNode, guest: Guest
   );
 }
 
-async function wantedConfig(node: PveNode, guest: GuestSetup, change: DataSwitch, present: string) {
-  const { restore, source } = change;
-  if (!restore) return present;
+async function wantedConfig(node: PveNode, guest: GuestSetup, change: RestoreSwitch, present: string) {
+  const { snapshot: point, source } = change;
   const saved = source === "" ? undefined : await readSavedConfig(node, source);
-  if (saved === undefined && restore.snapshot === undefined) return present;
+  if (saved === undefined && point === undefined) return present;
   const now = { ...guest, ...parseGuestConfig(present) };
   const adjusted = (await readAdjustments(node))
     .filter((one) => isRecordOf(one, now) && one.node !== node.name)
     .flatMap(({ adjustments }) => adjustments.flatMap(({ key, section }) => (section ? [] : key)));
-  const [then, point] = [saved ?? present, restore.snapshot];
+  const then = saved ?? present;
   if (point === undefined || parseGuestConfig(then).sections.has(point))
     return configAt(then, point, present, adjusted);
-  if (pointName({ name: pointSnapshot(point) }) !== point) throw gone(change);
+  if (!/^auto-\d{8}-\d{4}$/.test(point)) throw gone(change);
   const stored = await readSavedConfig(node, { guest: guest.id, point });
   return configAt(withStoredSettings(then, stored), undefined, present, adjusted);
-}
-
-/** A clone of a container's snapshot has got the present quota. A VM's volume has the snapshot's size by itself. */
-async function setQuotas(node: PveNode, config: ClusterConfig, wanted: GuestConfig, { disks }: DataSwitch) {
-  for (const disk of volumesOf(wanted)) {
-    const { volume, from } = disks.find((one) => one.volume === datasetIn(config.storages, disk.volid)) ?? {};
-    if (volume === undefined || from === undefined || !isFileSystem(volume)) continue;
-    // If the files have outgrown that size since the setting was written, the configuration is corrected instead.
-    if (sizeOf(disk) > 0)
-      await node.zfs.set(volume, { refquota: String(sizeOf(disk)) }).catch(() => undefined);
-  }
 }
 
 /** Saves the memory of the snapshots that leave the guest, and brings back that of the snapshots that return. */
@@ -95,20 +91,58 @@ async function exchangeMemory(
     snapshotNames(own)
       .filter((name) => !other.sections.has(name) || timeOf(own, name) !== timeOf(other, name))
       .flatMap((name) => datasetIn(config.storages, own.sections.get(name)?.get("vmstate") ?? "") ?? []);
-  const renames = [
-    ...onlyIn(present, wanted).map((memory) => [memory, savedName(change, memory)] as const),
-    ...onlyIn(wanted, present).map(
-      (memory) => [memory.replace(/(?=[^/]+$)/, `kept-${change.source}-`), memory] as const,
-    ),
-  ];
-  for (const [from, to] of renames) {
-    const found = await node.zfs.selected([from, to]);
-    if (found.has(from) && !found.has(to)) await node.zfs.rename(from, to);
-  }
+  for (const memory of onlyIn(present, wanted)) await driver.rename(node, memory, savedName(change, memory));
+  for (const memory of onlyIn(wanted, present))
+    await driver.rename(node, savedName(change.source, memory), memory);
 }
 
 function timeOf({ sections }: GuestConfig, snapshot: string): string | undefined {
   return sections.get(snapshot)?.get("snaptime");
+}
+
+/** Lists the former state like any saved changes, in place of those that are live now. */
+async function recordSaved(cluster: Cluster, node: PveNode, change: DataSwitch): Promise<void> {
+  const { guest, takenMs, disks, kind } = change;
+  const pools = [...new Set([...disks.map(({ volume }) => volume), ...unswitchedOf(change)].map(dirname))];
+  const scope = { guest, takenMs, pools, otherPools: otherPoolsOf(await cluster.config(), pools) };
+  const [savedDisks, volumes] = await Promise.all([
+    driver.listSaved([node], scope),
+    listOwnVolumes(cluster, change),
+  ]);
+  const record: FormerState = {
+    ...scope,
+    fromNode: change.writtenOn,
+    serviceNode: node.name,
+    copiedMs: change.sinceMs,
+    endedMs: clock.now(),
+    // The owner has just chosen to leave this state, so it is no finding that needs attention.
+    ...(kind === "restore" ? { stage: "inspected", cause: "restore" } : { stage: "closed", cause: "undo" }),
+    savedDisks,
+  };
+  // The exchange has changed where the other saved data branches off the guest's volumes.
+  const updated = (one: SavedDisk) => {
+    if (disks.some(({ saved }) => saved === one.dataset)) return [];
+    if (one.node !== node.name || !pools.includes(dirname(one.dataset))) return one;
+    const found = volumes.get(one.dataset);
+    return found ? { ...one, bytes: found.used, ...(found.fork && { origin: found.fork }) } : [];
+  };
+  await editFailovers(cluster.here, `list the former state of guest ${guest} as saved`, (all) =>
+    all
+      .filter((one) => nameOf(one) !== nameOf(record))
+      .map((one) =>
+        one.guest === guest && !isOpen(one) ? { ...one, savedDisks: one.savedDisks.flatMap(updated) } : one,
+      )
+      .filter((one) => nameOf(one) !== change.source || isOpen(one) || hasSavedData(one))
+      .concat(record),
+  );
+}
+
+/** The volumes on the node of a switch. Throws E_GUEST_FAILED if it does not answer. */
+export async function listOwnVolumes(cluster: Cluster, change: DataSwitch) {
+  const { nodes, unknown } = await driver.list(cluster, [change.node], [change.guest]);
+  const volumes = nodes.get(change.node);
+  if (!volumes) throw switchFailure(change, `${change.node} does not answer: ${unknown.get(change.node)}`);
+  return volumes;
 }
 
 function gone(change: DataSwitch): UserError {

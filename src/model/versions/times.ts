@@ -1,7 +1,7 @@
 /** Times as the owner types and reads them. They are in the node's time zone, like Proxmox's schedules. */
 
+import { timeStamp } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
-import { timeStamp } from "../../storage/zfs/names.ts";
 
 /** Such as "2026-12-28 03:00". */
 export function localTime(ms: number): string {

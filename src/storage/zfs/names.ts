@@ -92,9 +92,3 @@ export function pointName({ name }: Named): string | undefined {
   const stamp = new RegExp(`^${POINT_PREFIX}(\\d{8}-\\d{4})$`).exec(name)?.[1];
   return stamp && `auto-${stamp}`;
 }
-
-/** Such as "20261228-0300", in the node's time zone. It names restore points. */
-export function timeStamp(ms: number): string {
-  const local = new Date(ms - 60_000 * new Date(ms).getTimezoneOffset());
-  return local.toISOString().slice(0, 16).replace(/[-:]/g, "").replace("T", "-");
-}

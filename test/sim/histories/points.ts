@@ -2,7 +2,7 @@ import { restore } from "../../../src/guests/restore/restore.ts";
 import { formatState } from "../../../src/host/state-file.ts";
 import { SETTINGS_STATE } from "../../../src/model/records/settings.ts";
 import { readOpenSwitches } from "../../../src/model/records/switches.ts";
-import { readPoints } from "../../../src/model/versions/list.ts";
+import { readVersions } from "../../../src/model/versions/list.ts";
 import type { Simulator, Work } from "../simulator.ts";
 import type { Invocation } from "./commands.ts";
 import { pick } from "./history.ts";
@@ -29,7 +29,7 @@ export async function passAnHour(sim: Simulator): Promise<void> {
 /** The name of the point that `variant` selects among those that the command can use. */
 export function choosePoint({ command, guest, variant = 0 }: Invocation): Work<string | undefined> {
   return async (cluster) => {
-    const { points } = await readPoints(cluster, [guest], true);
+    const { points } = await readVersions(cluster, [guest]);
     const usable = points.filter(({ saved, snapshot, kind }) => {
       if (command === "failover --from") return snapshot && !saved;
       return command !== "restore --delete" || (saved ? !snapshot : kind !== "replica");
@@ -42,14 +42,15 @@ export function restoreWork({ sim }: Setup, invocation: Invocation): Work<unknow
   const { command, guest } = invocation;
   return async (cluster, ui) => {
     const begun = (await readOpenSwitches(await cluster.config())).find((one) => one.guest === guest);
-    const point = begun?.restore?.point ?? (await choosePoint(invocation)(cluster, ui));
+    const point =
+      (begun?.kind === "undo" ? undefined : begun?.point) ?? (await choosePoint(invocation)(cluster, ui));
     if (point === undefined) return undefined;
     const isDelete = command === "restore --delete";
-    const { points } = await readPoints(cluster, [guest], true);
+    const { points } = await readVersions(cluster, [guest]);
     const copy = points.find(({ name }) => name === point)?.disks[0]?.copies[0];
-    const volume = copy && sim.node(copy.node).volumes.get(copy.dataset);
+    const volume = copy && sim.node(copy.node).volumes.get(copy.volume);
     const wanted = copy?.snapshot
-      ? volume?.snapshots.find(({ name }) => name === copy.snapshot?.name)
+      ? volume?.snapshots.find(({ guid }) => guid === copy.snapshot?.guid)
       : volume;
     const data = [...(wanted?.data ?? [])];
     const options = { command, yes: true, dryRun: false, guest, point, acceptRisks: ["missing-data"] };

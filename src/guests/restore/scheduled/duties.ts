@@ -2,7 +2,7 @@
 
 import { clock } from "../../../host/clock.ts";
 import type { Cluster } from "../../../model/cluster.ts";
-import { readyTwins } from "../../../model/disks/zfs/twins.ts";
+import { driver } from "../../../model/disks/disks.ts";
 import { mayRetry } from "../../../model/parts/runner.ts";
 import { type FailoverRecord, nameOf } from "../../../model/records/failovers.ts";
 import { POINTS_STATE, type Trouble, taskName, troublesIn } from "../../../model/records/restore-points.ts";
@@ -62,7 +62,7 @@ export async function readDuties(cluster: Cluster, node: string, settings: Setti
 
 /** A replica that cannot be read is left for the unit to report. */
 async function isUntidy(cluster: Cluster, guest: PointGuest, retention: Retention | undefined) {
-  if ((await readyTwins(cluster, guest, guest.onDisks)).length > 0) return true;
+  if (await driver.live.isUntidy(cluster, guest, guest.onDisks)) return true;
   return findPrunable(cluster, guest, retention).then(
     ({ length }) => length > 0,
     () => true,

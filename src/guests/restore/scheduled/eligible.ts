@@ -3,7 +3,7 @@
 import { isImage, isReplicated, isSet, systemDiskOf, tagsOf, volumesOf } from "../../../pve/guests/config.ts";
 import { type GuestSetup, moveVolumeCommand } from "../../../pve/guests/guest.ts";
 import { type GuestSnapshot, NO_POINTS_TAG } from "../../../pve/guests/snapshots.ts";
-import { datasetIn, ownerOfVolume } from "../../../pve/guests/storage.ts";
+import { ownerOfVolume } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../../pve/nodes.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
 
@@ -27,28 +27,15 @@ function attachedTo(guest: GuestSetup) {
     .filter(({ slot, volid }) => !(slot.startsWith("mp") && /^\/(?!dev\/)/.test(volid)));
 }
 
-/** The datasets that may have points of the guest. A disk keeps its points when it is detached. */
-export function ownDatasets({ storages }: ClusterConfig, guest: GuestSetup): string[] {
-  return volumesOf(guest)
-    .filter(({ volid, isCdrom }) => !isCdrom && ownerOfVolume(volid) === guest.id)
-    .flatMap(({ volid }) => datasetIn(storages, volid) ?? []);
-}
-
-/** The guest's datasets that its jobs send. */
-export function replicatedDatasets(guest: GuestSetup): string[] {
-  const slots = volumesOf(guest).flatMap((volume) => (isReplicated(volume) ? volume.slot : []));
-  return guest.disks.flatMap(({ slot, dataset }) => (slots.includes(slot) && dataset) || []);
-}
-
 export function systemDataset(guest: GuestSetup): string | undefined {
   const system = systemDiskOf(guest);
   return guest.disks.find(({ slot }) => slot === system?.slot)?.dataset;
 }
 
-/** The owner's newest snapshot, with the datasets on which a later point would block the rollback to it. */
+/** The owner's newest snapshot, with the volumes on which a later point would block the rollback to it. */
 export interface Blocker {
   readonly snapshot: string;
-  readonly datasets: readonly string[];
+  readonly volumes: readonly string[];
   readonly hasJob: boolean;
 }
 
@@ -69,14 +56,14 @@ export function blockerOf(
   const snapshot = blocked.at(-1)?.name;
   return snapshot === undefined
     ? undefined
-    : { snapshot, hasJob, datasets: blocked.map(({ dataset }) => dataset) };
+    : { snapshot, hasJob, volumes: blocked.map(({ dataset }) => dataset) };
 }
 
 const BACKUP = "give the guest a backup job (Datacenter > Backup)";
 
 /** Why a guest cannot have restore points, and what its owner can do instead. Each is a clause without a full stop. */
 export function whyNoPoints(guest: GuestSetup, blocker?: Blocker): Unfit | undefined {
-  const isBlocked = blocker?.datasets.includes(systemDataset(guest) ?? "");
+  const isBlocked = blocker?.volumes.includes(systemDataset(guest) ?? "");
   return whyNotOnZfs(guest) ?? (blocker && isBlocked ? whyBlocked(guest, blocker) : undefined);
 }
 

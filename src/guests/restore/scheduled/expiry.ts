@@ -4,18 +4,15 @@ import { size } from "../../../format.ts";
 import { clock } from "../../../host/clock.ts";
 import { readClockSync } from "../../../host/clock-skew.ts";
 import type { Reader } from "../../../host/host.ts";
-import { noJournal } from "../../../host/log.ts";
-import type { Ui } from "../../../host/ui.ts";
 import { because } from "../../../host/unattended.ts";
 import { findHindrance } from "../../../model/activity/read.ts";
 import type { Cluster } from "../../../model/cluster.ts";
+import { driver } from "../../../model/disks/disks.ts";
 import { readFailovers } from "../../../model/records/failover-file.ts";
-import { type FailoverRecord, formatSavedData, nameOf } from "../../../model/records/failovers.ts";
+import { type FailoverRecord, formatSavedData } from "../../../model/records/failovers.ts";
 import { KEEP_DELETED } from "../../../model/settings/keys.ts";
 import type { Settings } from "../../../model/settings/settings.ts";
-import { readSnapshotUses } from "../../../storage/zfs/dependents.ts";
-import { isOfJob } from "../../../storage/zfs/names.ts";
-import { deleteSavedData } from "../../failover/saved-data.ts";
+import { planDeletion } from "../../failover/saved-data.ts";
 
 /** The records of all nodes whose period has passed. */
 export async function listExpired({ here }: Cluster, settings: Settings): Promise<FailoverRecord[]> {
@@ -57,13 +54,13 @@ async function obstacleTo(
   const own = record.savedDisks.map(({ dataset }) => dataset);
   for (const [name, savedDisks] of Map.groupBy(record.savedDisks, ({ node }) => node)) {
     if (!(await cluster.isOnline(name))) return { until: `${name} is online` };
-    const datasets = savedDisks.map(({ dataset }) => dataset);
+    const volumes = savedDisks.map(({ dataset }) => dataset);
     const node = await cluster.node(name);
-    const snapshots = await readSnapshotUses(node, datasets);
+    const snapshots = await driver.points.snapshots(node, volumes);
     hasClones ||= snapshots.some(({ clones }) => clones.some((clone) => !own.includes(clone)));
     // A disk that was never replicated may be the only copy of one that Proxmox would have kept.
-    const found = await node.zfs.selected(datasets);
-    if (datasets.some((dataset) => found.get(dataset)?.snapshots.some(isOfJob) === false)) return "only copy";
+    const found = await driver.read(node, volumes);
+    if (volumes.some((one) => found.get(one)?.syncs.length === 0)) return "only copy";
   }
   if (hasClones) return { until: "nothing is a clone of that data" };
   if (await findHindrance(await cluster.config(), "points", { id: record.guest }))
@@ -73,18 +70,8 @@ async function obstacleTo(
 }
 
 export async function expire(cluster: Cluster, record: FailoverRecord): Promise<void> {
-  const id = nameOf(record);
-  const options = { id, command: "restore", yes: true, dryRun: false, acceptRisks: ["whole-disk"] } as const;
-  await because(`the period of the setting ${KEEP_DELETED.key} has passed`, () =>
-    deleteSavedData(cluster, options, UNATTENDED),
-  );
+  for (const step of (await planDeletion(cluster, record)).steps)
+    await because(`the period of the setting ${KEEP_DELETED.key} has passed`, () =>
+      step.do(cluster.here, () => undefined),
+    );
 }
-
-const ignore = () => undefined;
-const line = () => ({ update: ignore, ok: ignore, absent: ignore, warn: console.log, pause: ignore });
-
-const UNATTENDED: Ui = {
-  ask: undefined,
-  journal: noJournal,
-  progress: { phase: line, step: line, note: ignore, visit: ignore, plan: ignore },
-};

@@ -1,9 +1,11 @@
 /** A node's guests together with their snapshots and points. */
 
 import type { Reader } from "../../../host/host.ts";
-import { readState } from "../../../host/state-file.ts";
 import type { Cluster } from "../../../model/cluster.ts";
-import { QUEUE_STATE } from "../../../model/records/initial-syncs.ts";
+import { driver } from "../../../model/disks/disks.ts";
+import type { UsedSnapshot } from "../../../model/disks/driver.ts";
+import { pointOf } from "../../../model/disks/driver.ts";
+import { ownDatasets } from "../../../model/disks/names.ts";
 import type { Retention } from "../../../model/settings/retention.ts";
 import { readPveFile } from "../../../pve/files/pve-files.ts";
 import { disksOf } from "../../../pve/guests/config.ts";
@@ -17,9 +19,7 @@ import {
 import { type GuestSnapshot, snapshotsIn } from "../../../pve/guests/snapshots.ts";
 import { datasetIn } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../../pve/nodes.ts";
-import { readSnapshotUses, type SnapshotUse } from "../../../storage/zfs/dependents.ts";
-import { pointName } from "../../../storage/zfs/names.ts";
-import { type Blocker, blockerOf, ownDatasets, systemDataset, wantsPoints, whyNoPoints } from "./eligible.ts";
+import { type Blocker, blockerOf, systemDataset, wantsPoints, whyNoPoints } from "./eligible.ts";
 import { isDue } from "./retention.ts";
 
 /** `ha` is not read, and is always undefined. */
@@ -27,8 +27,8 @@ export interface PointGuest extends GuestSetup {
   readonly text: string;
   /** The snapshots that Proxmox lists. */
   readonly snapshots: readonly GuestSnapshot[];
-  /** The ZFS snapshots of its volumes, oldest first. */
-  readonly onDisks: readonly SnapshotUse[];
+  /** The snapshots of its volumes, oldest first. */
+  readonly onDisks: readonly UsedSnapshot[];
   /** In the order in which they were taken, whatever the clock said. */
   readonly points: readonly ScheduledPoint[];
   readonly blocker: Blocker | undefined;
@@ -39,10 +39,10 @@ export interface ScheduledPoint {
   readonly timeMs: number;
   /** Whether it is a Proxmox snapshot, as earlier releases take them. */
   readonly isListed: boolean;
-  readonly parts: readonly SnapshotUse[];
+  readonly parts: readonly UsedSnapshot[];
 }
 
-/** Without `node`, the guests seem to have no ZFS snapshots. */
+/** Without `node`, the guests seem to have no snapshots on their disks. */
 async function withPoints(
   config: ClusterConfig,
   home: string,
@@ -52,23 +52,23 @@ async function withPoints(
   const guests = files.map(({ id, tool, text }) => {
     const setup = setupOf({ id, tool, home, ha: undefined }, text, config.storages);
     const snapshots = snapshotsIn(text);
-    const datasets = [
+    const volumes = [
       ...ownDatasets(config, setup),
-      ...snapshots.flatMap(({ name }) => datasetsIn(config, setup, name)),
+      ...snapshots.flatMap(({ name }) => volumesAt(config, setup, name)),
     ];
-    return { setup, text, snapshots, datasets: [...new Set(datasets)] };
+    return { setup, text, snapshots, volumes: [...new Set(volumes)] };
   });
   const all = node
-    ? await readSnapshotUses(
+    ? await driver.points.snapshots(
         node,
-        guests.flatMap(({ datasets }) => datasets),
+        guests.flatMap(({ volumes }) => volumes),
       )
     : [];
-  const byDataset = Map.groupBy(all, ({ dataset }) => dataset);
-  return guests.map(({ setup, text, snapshots, datasets }) => {
-    const lists = datasets.map((dataset) => byDataset.get(dataset) ?? []);
+  const byVolume = Map.groupBy(all, ({ volume }) => volume);
+  return guests.map(({ setup, text, snapshots, volumes }) => {
+    const lists = volumes.map((volume) => byVolume.get(volume) ?? []);
     // A disk that was added later would put its points before the older ones.
-    const onDisks = lists.sort((a, b) => b.filter(pointName).length - a.filter(pointName).length).flat();
+    const onDisks = lists.sort((a, b) => b.filter(pointOf).length - a.filter(pointOf).length).flat();
     const listed = snapshots
       .filter(({ isScheduled, state }) => isScheduled && state === undefined)
       .map(({ name, timeMs }) => ({
@@ -77,9 +77,9 @@ async function withPoints(
         isListed: true,
         parts: onDisks.filter((one) => one.name === name),
       }));
-    const own = onDisks.filter(({ dataset }) => dataset.includes(`-${setup.id}-`));
-    const plain = [...Map.groupBy(own, pointName)].flatMap(([name, parts]) =>
-      name === undefined ? [] : { name, timeMs: parts[0]?.createdMs ?? 0, isListed: false, parts },
+    const own = onDisks.filter(({ volume }) => volume.includes(`-${setup.id}-`));
+    const plain = [...Map.groupBy(own, pointOf)].flatMap(([name, parts]) =>
+      name === undefined ? [] : { name, timeMs: parts[0]?.timeMs ?? 0, isListed: false, parts },
     );
     const position = ({ parts: [first] }: ScheduledPoint) => (first ? onDisks.indexOf(first) : -1);
     const points = [...listed, ...plain].sort((a, b) => position(a) - position(b));
@@ -102,21 +102,12 @@ export async function readAgain(cluster: Cluster, guest: GuestSetup): Promise<Po
 /** A point without the system disk does not count. That disk loses its points when it is moved. */
 export function needsPoint(guest: PointGuest, retention: Retention, nowMs: number): boolean {
   const system = systemDataset(guest);
-  const usable = guest.points.filter(({ parts }) => parts.some(({ dataset }) => dataset === system));
+  const usable = guest.points.filter(({ parts }) => parts.some(({ volume }) => volume === system));
   return wantsPoints(guest) && !whyNoPoints(guest, guest.blocker) && isDue(retention, usable, nowMs);
 }
 
-/** An initial sync that has begun may depend on any snapshot. New points do not disturb it. */
-export async function isSending(cluster: Cluster, { id, home }: GuestSetup): Promise<boolean> {
-  const syncs = (await readState(await cluster.node(home), QUEUE_STATE))?.copies ?? [];
-  return syncs.some(
-    ({ guest, stage, sent, cancelled }) =>
-      guest === id && !cancelled && (stage !== "queued" || sent.length > 0),
-  );
-}
-
-/** The ZFS datasets of which a Proxmox snapshot consists. */
-export function datasetsIn({ storages }: ClusterConfig, { sections }: GuestSetup, name: string): string[] {
+/** The volumes of which a Proxmox snapshot consists. */
+export function volumesAt({ storages }: ClusterConfig, { sections }: GuestSetup, name: string): string[] {
   return disksOf({ settings: sections.get(name) ?? new Map() }).flatMap(
     ({ volid }) => datasetIn(storages, volid) ?? [],
   );

@@ -3,13 +3,12 @@
 import { dirname } from "node:path/posix";
 import { findHindrance } from "../../../model/activity/read.ts";
 import type { Cluster } from "../../../model/cluster.ts";
-import { fillOf, hasQuota, snapshotNeeds } from "../../../model/storages/space.ts";
+import { driver } from "../../../model/disks/disks.ts";
+import { replicatedDatasets } from "../../../model/disks/names.ts";
+import { isLow, poolTitle, snapshotNeeds } from "../../../model/storages/space.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
-import { storageFailure } from "../../../storage/command.ts";
 import type { PoolSpace } from "../../../storage/pool.ts";
-import { parseSpace, SPACE_PROBE } from "../../../storage/zfs/space.ts";
-import { replicatedDatasets } from "./eligible.ts";
 
 export const BACKUP_RUNS = "a backup is running";
 export const IS_BUSY = "it is being replicated or migrated";
@@ -29,44 +28,27 @@ export type KnownSpace = Map<string, ReadonlyMap<string, PoolSpace>>;
 
 /** Names a pool that would be low with another point of this guest. The text has no figure, because it becomes an alert. */
 export async function lackOfSpace(cluster: Cluster, guest: GuestSetup, known: KnownSpace) {
-  const datasets = guest.disks.flatMap(({ dataset }) => dataset ?? []);
+  const volumes = guest.disks.flatMap(({ dataset }) => dataset ?? []);
   const needs = snapshotNeeds(
-    await cluster.here.zfs.selected(datasets),
-    datasets.map((dataset) => ({ dataset })),
+    await driver.read(cluster.here, volumes),
+    volumes.map((dataset) => ({ dataset })),
   );
   const targets = jobsOf(await cluster.config(), guest.id).map(({ target }) => target);
   for (const name of [guest.home, ...targets]) {
     if (name !== guest.home && !(await cluster.isOnline(name))) continue;
-    const spaces = known.get(name) ?? (await readSpace(cluster, name));
+    const spaces = known.get(name) ?? (await driver.space(await cluster.node(name)));
     known.set(name, spaces);
-    const own = name === guest.home ? datasets : replicatedDatasets(guest);
+    const own = name === guest.home ? volumes : replicatedDatasets(guest);
     for (const parent of new Set(own.map(dirname))) {
       const space = spaces.get(parent);
       // All storages in one pool share its free space.
       const bytes = needs
         .filter(({ dataset }) => own.includes(dataset) && dataset.split("/")[0] === parent.split("/")[0])
         .reduce((sum, need) => sum + need.bytes, 0);
-      if (space && !ENOUGH.includes(fillOf({ ...space, freeBytes: space.freeBytes - bytes })))
-        return `the ZFS ${hasQuota(space) ? "dataset" : "pool"} ${space.name} on ${name} has too little free space`;
+      if (space && isLow(space, bytes)) return `${poolTitle(name, space)} has too little free space`;
     }
   }
   // The snapshot of a volume without thin provisioning takes its space at once.
   if (needs.some(({ bytes }) => bytes > 0)) known.clear();
   return undefined;
-}
-
-/** Whether a pool with one of these datasets is low on this node. */
-export async function isLow(cluster: Cluster, node: string, datasets: readonly string[]): Promise<boolean> {
-  const spaces = await readSpace(cluster, node);
-  return datasets
-    .flatMap((one) => spaces.get(dirname(one)) ?? [])
-    .some((one) => !ENOUGH.includes(fillOf(one)));
-}
-
-const ENOUGH = ["ok", "filling"];
-
-async function readSpace(cluster: Cluster, name: string) {
-  const result = await (await cluster.node(name)).run(SPACE_PROBE.argv, { timeoutMs: 60_000 });
-  if (result.exitCode !== 0) throw storageFailure(name, SPACE_PROBE.argv, result);
-  return parseSpace(result.stdout);
 }

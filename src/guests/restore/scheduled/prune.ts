@@ -3,22 +3,19 @@
 import { clock } from "../../../host/clock.ts";
 import { routinely } from "../../../host/unattended.ts";
 import type { Cluster } from "../../../model/cluster.ts";
-import { readTree } from "../../../model/disks/zfs/lineage.ts";
-import { isTwin, twinName } from "../../../model/disks/zfs/twins.ts";
+import { driver } from "../../../model/disks/disks.ts";
+import { pointOf } from "../../../model/disks/driver.ts";
 import { nodeObstacle } from "../../../model/parts/runner.ts";
 import { readFailovers } from "../../../model/records/failover-file.ts";
 import { isOpen } from "../../../model/records/failovers.ts";
+import { isSending } from "../../../model/records/initial-syncs.ts";
 import { deleteSavedConfig, listPointConfigs } from "../../../model/records/saved-configs.ts";
 import type { Retention } from "../../../model/settings/retention.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import { deleteSnapshot } from "../../../pve/guests/snapshot-tasks.ts";
-import { otherPoolsOf } from "../../../pve/guests/storage.ts";
-import { jobsOf, type ReplicationJob } from "../../../pve/replication/jobs.ts";
-import { isInUse, readSnapshotUses, type SnapshotUse } from "../../../storage/zfs/dependents.ts";
-import { jobPrefix, ORIGIN_PREFIX, pointName } from "../../../storage/zfs/names.ts";
-import { replicatedDatasets, wantsPoints } from "./eligible.ts";
-import { isSending, type PointGuest, readAgain, type ScheduledPoint } from "./guests.ts";
-import { BACKUP_RUNS, guestObstacle, IS_BUSY, isLow } from "./obstacles.ts";
+import { wantsPoints } from "./eligible.ts";
+import { type PointGuest, readAgain, type ScheduledPoint } from "./guests.ts";
+import { BACKUP_RUNS, guestObstacle, IS_BUSY } from "./obstacles.ts";
 import { surplusOf, totalOf } from "./retention.ts";
 
 /** Returns why the rest has to wait, if it does. */
@@ -43,20 +40,16 @@ export async function deletePoint(cluster: Cluster, guest: GuestSetup, point: Sc
   const node = await cluster.node(guest.home);
   if (point.isListed)
     return (await deleteSnapshot(node, guest, point.name)) === "backup" ? BACKUP_RUNS : undefined;
-  for (const { dataset, name } of point.parts)
-    if (!(await cluster.replication.whileIdle(node, guest.id, "destroy", [`${dataset}@${name}`])))
-      return IS_BUSY;
+  for (const part of point.parts) if (!(await driver.points.delete(cluster, guest, part))) return IS_BUSY;
   await deleteSavedConfig(node, { guest: guest.id, point: point.name });
   return undefined;
 }
 
 /** The surplus points, and the snapshots that a restore has left for the sake of a clone or of another snapshot. */
 function unwantedOf(guest: PointGuest, retention: Retention | undefined): ScheduledPoint[] {
-  const isStale = (twin: SnapshotUse) =>
-    !guest.snapshots.some(({ name, timeMs }) => twinName(name) === twin.name && timeMs <= twin.createdMs);
   const leftovers = guest.onDisks
-    .filter((one) => one.name.startsWith(ORIGIN_PREFIX) || (isTwin(one) && isStale(one)))
-    .map((one) => ({ name: one.name, timeMs: one.createdMs, isListed: false, parts: [one] }));
+    .filter(({ kind }) => kind === "helper")
+    .map((one) => ({ name: one.name, timeMs: one.timeMs, isListed: false, parts: [one] }));
   const surplus = retention && wantsPoints(guest) ? surplusOf(retention, guest.points, clock.now()) : [];
   return [...surplus.filter(({ isListed }) => !isListed || !guest.settings.has("lock")), ...leftovers];
 }
@@ -76,48 +69,17 @@ export async function withoutNeeded(
   points: readonly ScheduledPoint[],
   count?: number,
 ): Promise<ScheduledPoint[]> {
-  if (points.length === 0 || (await isSending(cluster, guest))) return [];
+  if (points.length === 0 || (await isSending(await cluster.node(guest.home), guest.id))) return [];
   const records = await readFailovers(cluster.here, guest.id);
   const origins = records.flatMap(({ savedDisks }) => savedDisks.map(({ origin }) => origin));
   // Any point from before a failover may be the last one that the guest shares with what the failed node has.
   const failedMs = Math.max(-1, ...records.filter(isOpen).map(({ takenMs }) => takenMs));
-  let free = points.filter(
+  const free = points.filter(
     ({ timeMs, parts }) =>
-      timeMs > failedMs && !parts.some((one) => isInUse(one) || origins.includes(one.guid)),
+      timeMs > failedMs && !parts.some((one) => one.isInUse || origins.includes(one.guid)),
   );
-  for (const job of jobsOf(await cluster.config(), guest.id)) {
-    if (free.length === 0) break;
-    const needed = await neededBy(cluster, guest, job, count);
-    free = free.filter(({ parts }) => !parts.some((one) => needed.includes(one)));
-  }
-  return free;
-}
-
-/** The snapshots that a replica depends on. */
-async function neededBy(cluster: Cluster, guest: PointGuest, job: ReplicationJob, count: number | undefined) {
-  const byDataset = Map.groupBy(guest.onDisks, ({ dataset }) => dataset);
-  const datasets = [...byDataset.keys()];
-  const isOnline = await cluster.isOnline(job.target);
-  const there = isOnline ? await readSnapshotUses(await cluster.node(job.target), datasets) : undefined;
-  const isUrgent = !there && (count === undefined || (await isLow(cluster, guest.home, datasets)));
-  const copyOf = ({ guid }: SnapshotUse) => there?.find((one) => one.guid === guid);
-  return [...byDataset].flatMap(([dataset, own]) => {
-    const lastRun = own.findLastIndex(({ name }) => name.startsWith(jobPrefix(job.id)));
-    const lacksRun = lastRun < 0 && replicatedDatasets(guest).includes(dataset);
-    // Proxmox then refuses to delete the snapshots that it lists, because the job's next run may build on one.
-    const listed = lacksRun ? own.filter(({ name }) => guest.sections.has(name)) : [];
-    if (there) {
-      const base = own.findLast(copyOf);
-      // A run fails if it cannot destroy on the replica what is gone here.
-      return [...listed, ...own.filter((one) => one === base || [copyOf(one) ?? []].flat().some(isInUse))];
-    }
-    // The base is among the oldest points, because the later ones were taken while that node was away.
-    const later = own.filter(pointName).slice(count ?? own.length);
-    if (lacksRun) return own.filter((one) => !later.includes(one));
-    // Whatever has reached that node may have a clone there. That is rare, and matters less than a low pool or
-    // the owner's command.
-    return isUrgent ? [] : own.slice(0, lastRun + 1);
-  });
+  const needed = free.length > 0 ? await driver.points.needed(cluster, guest, guest.onDisks, count) : [];
+  return free.filter(({ parts }) => !parts.some((one) => needed.includes(one)));
 }
 
 /**
@@ -135,14 +97,16 @@ export async function deleteUnusedConfigs(cluster: Cluster, guests: readonly Poi
   });
   if (unused.length === 0) return;
   const names = config.members.size > 0 ? [...config.members.keys()] : [await cluster.ownName()];
-  const areOnline = await Promise.all(names.map((name) => names.length === 1 || cluster.isOnline(name)));
-  if (areOnline.includes(false)) return;
-  const ids = [...new Set(unused.map(({ guest }) => guest))];
-  const trees = names.map(async (name) => readTree(await cluster.node(name), otherPoolsOf(config, []), ids));
-  const datasets = (await Promise.all(trees)).flatMap((tree) => [...tree.values()]);
+  const { nodes, unknown } = await driver.list(
+    cluster,
+    names,
+    unused.map(({ guest }) => guest),
+  );
+  if (unknown.size > 0) return;
+  const volumes = [...nodes.values()].flatMap((own) => [...own.values()]);
   for (const one of unused) {
-    const own = datasets.filter(({ name }) => name.includes(`-${one.guest}-`));
-    if (!own.some(({ snapshots }) => snapshots.map(pointName).includes(one.point)))
+    const own = volumes.filter(({ name }) => name.includes(`-${one.guest}-`));
+    if (!own.some(({ snapshots }) => snapshots.map(pointOf).includes(one.point)))
       await deleteSavedConfig(cluster.here, one);
   }
 }

@@ -1,8 +1,8 @@
 /**
  * Proxmox leaves a guest locked when the taking or deletion of a snapshot fails or is interrupted
  * (docs/facts/proxmox.md#snapshots). This finishes what concerns tailmox: the points of earlier releases, and any snapshot
- * that the owner could not delete because a clone or a hold of tailmox depends on it. Each action is derived from the
- * configuration and from ZFS, so a second call finishes an interrupted one.
+ * that the owner could not delete because something of tailmox depends on it. Each action is derived from the
+ * configuration and from the disks, so a second call finishes an interrupted one.
  */
 
 import { obstacleOf, throwAll, type UserError } from "../../../errors.ts";
@@ -10,12 +10,11 @@ import { activitiesOf, explain } from "../../../model/activity/activity.ts";
 import { readActivityFacts } from "../../../model/activity/read.ts";
 import { mayHinder } from "../../../model/activity/rules.ts";
 import type { Cluster } from "../../../model/cluster.ts";
+import { driver } from "../../../model/disks/disks.ts";
 import { runningTasks } from "../../../pve/guests/qm.ts";
 import { deleteSnapshot } from "../../../pve/guests/snapshot-tasks.ts";
 import type { GuestSnapshot } from "../../../pve/guests/snapshots.ts";
-import { isInUse, readSnapshotUses } from "../../../storage/zfs/dependents.ts";
-import { ORIGIN_PREFIX, originSnapshot } from "../../../storage/zfs/names.ts";
-import { datasetsIn, type PointGuest, readAgain } from "./guests.ts";
+import { type PointGuest, readAgain, volumesAt } from "./guests.ts";
 import { BACKUP_RUNS } from "./obstacles.ts";
 
 interface Damage {
@@ -28,10 +27,11 @@ interface Damage {
 /** Proxmox may still be working on what this finds. It starts no program unless the owner is deleting a snapshot. */
 export async function findDamage(cluster: Cluster, guest: PointGuest): Promise<Damage | undefined> {
   const unfinished = guest.snapshots.filter(({ state }) => state !== undefined);
+  const isObstructed = async ({ name }: GuestSnapshot) =>
+    driver.points.obstructs(cluster.here, volumesAt(await cluster.config(), guest, name), name);
   const leftovers: GuestSnapshot[] = [];
   for (const one of unfinished)
-    if (one.isScheduled || (one.state === "delete" && (await isKeptByUs(cluster, guest, one.name))))
-      leftovers.push(one);
+    if (one.isScheduled || (one.state === "delete" && (await isObstructed(one)))) leftovers.push(one);
   const lock = guest.settings.get("lock");
   const taking = unfinished.findLast(({ state }) => state === "prepare");
   const deleting = unfinished.filter(({ state }) => state === "delete");
@@ -45,20 +45,6 @@ export async function findDamage(cluster: Cluster, guest: PointGuest): Promise<D
   return hasLock || leftovers.length > 0 ? { leftovers, hasLock } : undefined;
 }
 
-/** Saved data, mounted restore points, and the disks of `tailmox restore --as`, as in give-way.pl. */
-const OUR_CLONE = /\/(?:kept|mounted|restoring|vm|subvol)-\d+-[^/]+$/;
-
-/** It is also true if only origins are left of the snapshot, as after an interrupted repair. */
-async function isKeptByUs(cluster: Cluster, guest: PointGuest, name: string): Promise<boolean> {
-  const datasets = datasetsIn(await cluster.config(), guest, name);
-  const all = await readSnapshotUses(cluster.here, datasets);
-  const left = all.filter((one) => one.name === name);
-  if (left.length === 0) return all.some((one) => one.name.startsWith(ORIGIN_PREFIX));
-  if (left.some(({ clones }) => clones.some((clone) => OUR_CLONE.test(clone)))) return true;
-  const volumes = [...(await cluster.here.zfs.selected(datasets)).values()];
-  return volumes.some(({ snapshots }) => snapshots.some((one) => one.name === name && one.isHeld));
-}
-
 /** Returns why it has to wait, if it does. If it throws, it has still unlocked the guest where that was possible. */
 export async function repair(cluster: Cluster, known: PointGuest): Promise<string | undefined> {
   const guest = await readAgain(cluster, known);
@@ -68,7 +54,10 @@ export async function repair(cluster: Cluster, known: PointGuest): Promise<strin
   if (obstacle !== undefined) return obstacle;
   const errors: (UserError | undefined)[] = [];
   const attempt = async (work: () => Promise<void>) => errors.push(await obstacleOf(work));
-  for (const { name } of damage.leftovers) await attempt(() => clearDisks(cluster, guest, name));
+  for (const { name } of damage.leftovers)
+    await attempt(async () =>
+      driver.points.clear(cluster.here, volumesAt(await cluster.config(), guest, name), name),
+    );
   if (damage.hasLock) await attempt(() => cluster.guests.unlock(cluster.here, guest));
   // Proxmox would forget a snapshot that a disk still has, and nothing would ever free its space.
   throwAll(errors);
@@ -97,19 +86,4 @@ async function whyNotNow(
   // A task that has ended since the configuration was read has changed it.
   const isStale = !isBusy && (await readAgain(cluster, guest))?.text === guest.text;
   return isStale ? undefined : "Proxmox is still working on one of its snapshots";
-}
-
-/**
- * What has a clone or a hold disappears together with that, and gets a name that Proxmox does not use meanwhile. Those
- * disks come last, because they are how `findDamage` recognises an interrupted repair.
- */
-async function clearDisks(cluster: Cluster, guest: PointGuest, name: string): Promise<void> {
-  const { here } = cluster;
-  const datasets = datasetsIn(await cluster.config(), guest, name);
-  const left = (await readSnapshotUses(here, datasets)).filter((one) => one.name === name);
-  for (const one of left.sort((a, b) => Number(isInUse(a)) - Number(isInUse(b)))) {
-    await here.zfs.destroySnapshots(one.dataset, [name]);
-    if (isInUse(one))
-      await here.zfs.rename(`${one.dataset}@${name}`, `${one.dataset}@${originSnapshot(one.guid)}`);
-  }
 }

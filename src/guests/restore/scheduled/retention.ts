@@ -1,7 +1,7 @@
 /** When a point is due, and which points are no longer kept. All periods are those of the node's time zone. */
 
+import { timeStamp } from "../../../format.ts";
 import { PERIODS, type Period, type Retention } from "../../../model/settings/retention.ts";
-import { timeStamp } from "../../../storage/zfs/names.ts";
 
 const DAY_MS = 86_400_000;
 

@@ -2,12 +2,12 @@
 
 import { counted } from "../../../format.ts";
 import { clock } from "../../../host/clock.ts";
+import { pointOf } from "../../../model/disks/driver.ts";
 import type { Retries } from "../../../model/parts/runner.ts";
 import type { Problem } from "../../../model/problem.ts";
 import { POINTS_STATE, POINTS_UNIT, type Trouble } from "../../../model/records/restore-points.ts";
 import type { Retention } from "../../../model/settings/retention.ts";
 import { NO_POINTS_TAG } from "../../../pve/guests/snapshots.ts";
-import { pointName } from "../../../storage/zfs/names.ts";
 import { wantsPoints, whyBlocked, whyNoPoints } from "./eligible.ts";
 import type { PointGuest } from "./guests.ts";
 import { LENGTHS } from "./retention.ts";
@@ -79,7 +79,7 @@ export function adviceOn(
   const unfit = whyNoPoints(guest, blocker);
   const gap = unfit ?? (blocker && whyBlocked(guest, blocker));
   const lacking = guest.disks.flatMap(({ slot, dataset = "" }) =>
-    blocker?.datasets.includes(dataset) ? slot : [],
+    blocker?.volumes.includes(dataset) ? slot : [],
   );
   const common = { level: "advice", members: [home], guest: id } as const;
   const deletion = `delete them permanently: tailmox restore ${id} scheduled --delete`;
@@ -114,9 +114,9 @@ export function adviceOn(
 }
 
 function isInTheWay({ onDisks, blocker }: PointGuest): boolean {
-  return (blocker?.datasets ?? []).some((dataset) => {
-    const own = onDisks.filter((one) => one.dataset === dataset);
+  return (blocker?.volumes ?? []).some((volume) => {
+    const own = onDisks.filter((one) => one.volume === volume);
     const at = own.findIndex(({ name }) => name === blocker?.snapshot);
-    return at >= 0 && own.slice(at).some(pointName);
+    return at >= 0 && own.slice(at).some(pointOf);
   });
 }

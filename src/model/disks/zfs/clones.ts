@@ -1,10 +1,64 @@
-/** Shows the files in saved data, or in a clone of a restore point. */
+/** Makes, mounts and destroys the datasets that stand beside a guest's volumes: clones and saved data. */
 
-import { basename } from "node:path/posix";
+import { basename, dirname } from "node:path/posix";
+import { UserError } from "../../../errors.ts";
+import { clock } from "../../../host/clock.ts";
 import type { Host } from "../../../host/host.ts";
+import type { PveNode } from "../../../pve/nodes.ts";
 import { changeStorage, storageFailure } from "../../../storage/command.ts";
+import { guestOfDisk, isFileSystem, isSaved, parseVolume } from "../../../storage/volume-names.ts";
+import type { Dataset, Datasets } from "../../../storage/zfs/datasets.ts";
+import { BARRIER_PREFIX } from "../../../storage/zfs/names.ts";
+import type { Cluster } from "../../cluster.ts";
+import type { Copy, MountedVolume } from "../driver.ts";
+import { isMemory, removalOf } from "../names.ts";
+import { clonesOf, findSnapshot, readTree } from "./lineage.ts";
 import MOUNT_SAVED from "./mount-saved.sh" with { type: "text" };
 import UNMOUNT_SAVED from "./unmount-saved.sh" with { type: "text" };
+
+export async function cloneDataset(node: PveNode, content: Copy, name: string): Promise<boolean> {
+  const found = await node.zfs.selected([content.volume, name]);
+  if (found.has(name)) return true;
+  const source = await sourceOf(node, content, found);
+  if (source === undefined) return false;
+  const isMounted = parseVolume(name)?.kind === "mounted";
+  // A clone does not inherit what Proxmox sets on a container's volume.
+  const ofFiles = { acltype: "posixacl", xattr: "sa", ...(isMounted && { setuid: "off", devices: "off" }) };
+  await node.zfs.clone(source, name, {
+    ...(isFileSystem(name) && ofFiles),
+    ...(isMounted && { readonly: "on" }),
+  });
+  return true;
+}
+
+async function sourceOf(node: PveNode, { volume, snapshot }: Copy, known: Datasets) {
+  if (snapshot) {
+    // It may have been deleted or moved since the plan.
+    const found =
+      findSnapshot(known, snapshot.guid) ??
+      findSnapshot(
+        await readTree(node, [dirname(volume)], [parseVolume(volume)?.guest ?? ""]),
+        snapshot.guid,
+      );
+    return found && `${found.dataset.name}@${found.snapshot.name}`;
+  }
+  await snapshotSaved(node, known.get(volume));
+  const saved = (await node.zfs.selected([volume])).get(volume);
+  const last = saved?.snapshots.at(-1);
+  return last ? `${volume}@${last.name}` : saved?.origin;
+}
+
+/** Only what is in a snapshot can be sent, and stays as it is when the data is mounted. */
+export async function snapshotSaved(node: PveNode, saved: Dataset | undefined): Promise<void> {
+  if (saved?.written) await node.zfs.snapshot(`${saved.name}@${BARRIER_PREFIX}${clock.now()}`);
+}
+
+export async function renameDataset(node: PveNode, from: string, to: string): Promise<void> {
+  const found = await node.zfs.selected([from, to]);
+  if (!found.has(from) || found.has(to)) return;
+  await node.zfs.rename(from, to);
+  if (isSaved(to) && !isMemory(to)) await snapshotSaved(node, (await node.zfs.selected([to])).get(to));
+}
 
 const MOUNTS = "/mnt/tailmox";
 
@@ -12,22 +66,7 @@ export function unmountSaved(node: Host, dataset: string): Promise<void> {
   return changeStorage(node, ["sh", "-c", UNMOUNT_SAVED, "tailmox", `${MOUNTS}/${basename(dataset)}`]);
 }
 
-/** A saved dataset after it has been mounted. This is part of --json. */
-export interface MountedVolume {
-  readonly node: string;
-  readonly dataset: string;
-  readonly folders: readonly string[];
-  /** The files that have changed since the last sync, up to 10,000 for each directory. */
-  readonly changed: readonly string[];
-}
-
-/** Mounts a dataset read-only on the node `name`. With `sinceMs`, it also searches the files that have changed since. */
-export async function mountSaved(
-  host: Host,
-  name: string,
-  dataset: string,
-  sinceMs: number | undefined,
-): Promise<MountedVolume> {
+export async function mountDataset(host: Host, dataset: string, sinceMs?: number): Promise<MountedVolume> {
   const args = [
     dataset,
     `${MOUNTS}/${basename(dataset)}`,
@@ -36,8 +75,38 @@ export async function mountSaved(
   const result = await host.change({ what: `mount ${dataset}`, undo: "umount" }, (writer) =>
     writer.run(["sh", "-c", MOUNT_SAVED, "tailmox", ...args], { timeoutMs: 1_800_000 }),
   );
-  if (result.exitCode !== 0) throw storageFailure(name, ["mounting", dataset], result);
+  if (result.exitCode !== 0) throw storageFailure(host.name, ["mounting", dataset], result);
   const after = (prefix: string) =>
     result.stdout.split("\n").flatMap((line) => (line.startsWith(prefix) ? [line.slice(prefix.length)] : []));
-  return { node: name, dataset, folders: after("at "), changed: after("file ") };
+  return { node: host.name, dataset, folders: after("at "), changed: after("file ") };
+}
+
+export async function deleteDatasets(cluster: Cluster, volumes: readonly Copy[]): Promise<void> {
+  for (const one of volumes) if (isSaved(one.volume)) await readHeir(cluster, one);
+  for (const one of volumes) {
+    const { node, dataset, heir } = await readHeir(cluster, one);
+    if (!dataset) continue;
+    if (guestOfDisk(dataset.name) === undefined) await unmountSaved(node, dataset.name);
+    if (heir) await node.zfs.promote(heir.name);
+    // A disk whose record was lost may still have its barrier.
+    const left = heir ? (await node.zfs.selected([dataset.name])).get(dataset.name) : dataset;
+    await node.zfs.releaseHeld(dataset.name, left?.snapshots ?? []);
+    await node.zfs.destroy(dataset.name);
+  }
+}
+
+/**
+ * A dataset has clones after several restores, or if it has taken over the snapshots of a volume that Proxmox has freed
+ * (src/model/protection/give-way.pl). The one that branches off last inherits the snapshots that they need.
+ */
+async function readHeir(cluster: Cluster, { node: name, volume }: Copy) {
+  const node = await cluster.node(name);
+  const tree = await node.zfs.datasets([volume]);
+  const clones = clonesOf(tree, volume);
+  const user = isSaved(volume) && clones.find((one) => !isSaved(one.name));
+  if (!user) return { node, dataset: tree.get(volume), heir: clones.at(-1) };
+  throw new UserError("E_RESTORE_POINT", `${volume} on ${name} is in use`, {
+    likely: `${user.name} is a clone of it`,
+    fix: `delete that clone first, on ${name}: ${removalOf(user.name)}`,
+  });
 }

@@ -8,79 +8,43 @@
  *
  * For a snapshot, a clone of it takes the place of kept-OLD, and the later snapshots stay with kept-NEW.
  *
- * The guest is locked and its jobs are paused meanwhile, so that nothing starts or replicates disks from two histories.
  * Each action is derived from ZFS, so a second call finishes an interrupted one. The replicas follow with their next run.
  */
 
 import { dirname } from "node:path/posix";
-import { reasonOf, UserError } from "../../../errors.ts";
-import { clock } from "../../../host/clock.ts";
-import { waitFor } from "../../../host/run.ts";
+import { reasonOf } from "../../../errors.ts";
 import type { StepResult } from "../../../host/step.ts";
-import { type GuestSetup, readSetup } from "../../../pve/guests/guest.ts";
-import { otherPoolsOf } from "../../../pve/guests/storage.ts";
-import type { PveNode } from "../../../pve/nodes.ts";
-import { syncNode } from "../../../pve/publish-address.ts";
-import { isSaved } from "../../../storage/volume-names.ts";
+import type { GuestConfig } from "../../../pve/guests/config.ts";
+import { volumesOf } from "../../../pve/guests/config.ts";
+import { sizeOf } from "../../../pve/guests/disk-size.ts";
+import { readSetup } from "../../../pve/guests/guest.ts";
+import { datasetIn } from "../../../pve/guests/storage.ts";
+import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
+import { isFileSystem, isSaved, parseVolume } from "../../../storage/volume-names.ts";
 import { isBarrier, isOfJob, jobPrefix, ORIGIN_PREFIX, runTime } from "../../../storage/zfs/names.ts";
-import { beginExchange, endExchange } from "../../activity/pauses.ts";
 import type { Cluster } from "../../cluster.ts";
-import { changeSettings } from "../../records/adjustments.ts";
-import { editFailovers, readFailovers } from "../../records/failover-file.ts";
-import { type FormerState, hasSavedData, isOpen, nameOf, type SavedDisk } from "../../records/failovers.ts";
-import { type DataSwitch, undoCommand } from "../../records/switches.ts";
-import { savePresentConfig, switchConfig } from "../../versions/switch-config.ts";
+import { readFailovers } from "../../records/failover-file.ts";
+import type { DiskSwitch } from "../../records/switches.ts";
+import { type DataSwitch, switchFailure, unswitchedOf } from "../../records/switches.ts";
 import { savedName } from "../names.ts";
 import { holdOrigins } from "./barriers.ts";
-import { copyProperties, makeWritable, snapshotSaved } from "./gather.ts";
-import { findSnapshot, forkOf, readTree, volumeOf } from "./lineage.ts";
-import { takeTwin } from "./twins.ts";
-import { listSaved, readVolumes } from "./volumes.ts";
+import { snapshotSaved } from "./clones.ts";
+import { copyProperties, READ_ONLY, unmount } from "./gather.ts";
+import { findSnapshot, forkOf, readTree } from "./lineage.ts";
+import { returnNames, takeTwin } from "./twins.ts";
+import { readVolumes } from "./volumes.ts";
 
-/**
- * The guest must be stopped and on `change.node`, and `gatherSaved` must have run. It stays stopped.
- * `reserveSpace` and `updateReplica` follow, and may wait until it runs.
- */
-export async function makeLive(cluster: Cluster, change: DataSwitch): Promise<void> {
+export async function exchangeDisks(
+  cluster: Cluster,
+  change: DataSwitch,
+  wanted: GuestConfig,
+): Promise<void> {
   const node = await cluster.node(change.node);
-  const guest = await readSetup(await cluster.config(), change.guest);
-  const lock = guest.settings.get("lock");
-  if (lock !== undefined && (change.stage === "planned" || lock !== "rollback"))
-    throw failure(change, "another task has locked it");
-  await pauseGuest(cluster, change);
-  await setLock(node, guest, "rollback");
-  if (await cluster.guests.isRunning(node, guest)) {
-    await setLock(node, guest, undefined);
-    throw failure(change, "it was started again");
-  }
-  await savePresentConfig(node, guest, change);
-  // The record and the lock have to survive a power failure, because the new names will.
-  await syncNode(node);
-  for (const volume of change.restore?.unswitched ?? []) await saveContent(node, change, volume);
+  for (const volume of unswitchedOf(change)) await saveContent(node, change, volume);
   for (const disk of change.disks) await exchange(node, change, disk);
-  await switchConfig(cluster, node, guest, change);
-  await recordSaved(cluster, node, change);
-  await rebaseReplicas(cluster, node, guest, change);
-  await setLock(node, guest, undefined);
-  await endExchange(cluster, guest.id, "switched");
-  await syncNode(node);
-}
-
-/** Records that the switch has begun, and waits until no replication run can change the guest's snapshots. */
-export async function pauseGuest(cluster: Cluster, change: DataSwitch): Promise<void> {
-  const { replication } = cluster;
-  const node = await cluster.node(change.node);
-  await beginExchange(cluster, change);
-  if (!(await waitFor(RUN_MS, 1_000, () => replication.isIdle(node, change.guest, 30))))
-    throw failure(change, "a replication run has not ended");
-}
-
-const RUN_MS = 10 * 60_000;
-
-function setLock(node: PveNode, guest: GuestSetup, value: string | undefined): Promise<void> {
-  return changeSettings(node, guest, `${value ? "lock" : "unlock"} guest ${guest.id}`, () => [
-    { key: "lock", value },
-  ]);
+  if (change.kind === "undelete") return;
+  await returnNames(cluster, change, wanted);
+  await setQuotas(node, await cluster.config(), wanted, change);
 }
 
 /** The saved state is complete only with the disks that stay as well. */
@@ -93,11 +57,12 @@ async function saveContent(node: PveNode, change: DataSwitch, volume: string): P
   await node.zfs.destroySnapshots(volume, [name]);
 }
 
-async function exchange(node: PveNode, change: DataSwitch, disk: DataSwitch["disks"][number]) {
+async function exchange(node: PveNode, change: DataSwitch, disk: DiskSwitch) {
   const { zfs } = node;
   const { volume, saved, origin, from } = disk;
   const aside = savedName(change, volume);
-  const read = () => readTree(node, [dirname(volume)], [change.guest]);
+  const read = () =>
+    readTree(node, [dirname(volume)], [change.guest, parseVolume(saved)?.guest ?? change.guest]);
   let tree = await read();
   const source = from === undefined ? undefined : findSnapshot(tree, from);
   if (source && !tree.has(saved) && !tree.has(aside)) {
@@ -105,7 +70,8 @@ async function exchange(node: PveNode, change: DataSwitch, disk: DataSwitch["dis
     tree = await read();
   }
   if (tree.has(saved) && tree.has(volume)) {
-    if (origin === "") throw failure(change, `${volume} has been created on ${node.name} in the meantime`);
+    if (origin === "")
+      throw switchFailure(change, `${volume} has been created on ${node.name} in the meantime`);
     if (source) await copyProperties(node, volume, saved);
     // The pool need not have room for both reservations.
     if (tree.get(volume)?.reserved) await zfs.set(volume, { refreservation: "none" });
@@ -115,73 +81,47 @@ async function exchange(node: PveNode, change: DataSwitch, disk: DataSwitch["dis
   }
   const unused = tree.get(saved);
   if (unused) {
-    await takeTwin(node, unused, change.restore?.snapshot);
+    if (change.kind === "restore") await takeTwin(node, unused, change.snapshot);
+    if (change.kind === "undelete") await unmount(node, saved);
     await zfs.rename(saved, volume);
   }
   tree = await read();
   const [live, old] = [tree.get(volume), tree.get(aside)];
   if (!live || (origin !== "" && !old?.origin?.startsWith(`${volume}@`)))
-    throw failure(change, `${saved} is missing on ${node.name}`);
+    throw switchFailure(change, `${saved} is missing on ${node.name}`);
   await makeWritable(node, volume);
+  if (change.kind === "undelete") {
+    // Proxmox cannot roll back past a snapshot that it does not know, and the jobs that took these are gone.
+    const stale = live.snapshots.filter((one) => isBarrier(one) || runTime(one) > 0);
+    await zfs.destroySnapshots(
+      volume,
+      stale.map(({ name }) => name),
+    );
+    await zfs.releaseHeld(volume, stale.filter(isBarrier));
+  }
   if (!old) return;
   await zfs.set(aside, { readonly: "on" });
   await snapshotSaved(node, old);
   // No job can reach these snapshots any more.
   await zfs.releaseHeld(aside, old.snapshots);
   // Proxmox cannot roll back past a snapshot that it does not know. One that has a clone stays until that is gone.
-  const pins = live.snapshots.filter(
+  const barriers = live.snapshots.filter(
     (one) => isBarrier(one) && !one.isHeld && !old.origin?.endsWith(`@${one.name}`),
   );
   await zfs.destroySnapshots(
     volume,
-    pins.map(({ name }) => name),
+    barriers.map(({ name }) => name),
   );
-}
-
-/** Lists the former state like any saved changes, in place of those that are live now. */
-async function recordSaved(cluster: Cluster, node: PveNode, change: DataSwitch): Promise<void> {
-  const { guest, takenMs, disks, restore } = change;
-  const pools = poolsOf(change);
-  const scope = { guest, takenMs, pools, otherPools: otherPoolsOf(await cluster.config(), pools) };
-  const [savedDisks, tree] = await Promise.all([
-    listSaved([node], scope),
-    readTree(node, [...pools, ...scope.otherPools], [guest]),
-  ]);
-  const record: FormerState = {
-    ...scope,
-    fromNode: change.writtenOn,
-    serviceNode: node.name,
-    copiedMs: change.sinceMs,
-    endedMs: clock.now(),
-    // The owner has just chosen to leave this state, so it is no finding that needs attention.
-    ...(restore ? { stage: "inspected", cause: "restore" } : { stage: "closed", cause: "undo" }),
-    savedDisks,
-  };
-  // The promotions have changed where the other saved data branches off the guest's volumes.
-  const updated = (one: SavedDisk) => {
-    if (disks.some(({ saved }) => saved === one.dataset)) return [];
-    if (one.node !== node.name || !pools.includes(dirname(one.dataset))) return one;
-    const dataset = tree.get(one.dataset);
-    const fork = forkOf(tree, one.dataset, volumeOf(one.dataset));
-    return dataset ? { ...one, bytes: dataset.used, ...(fork && { origin: fork.guid }) } : [];
-  };
-  await editFailovers(cluster.here, `list the former state of guest ${guest} as saved`, (all) =>
-    all
-      .filter((one) => nameOf(one) !== nameOf(record))
-      .map((one) =>
-        one.guest === guest && !isOpen(one) ? { ...one, savedDisks: one.savedDisks.flatMap(updated) } : one,
-      )
-      .filter((one) => nameOf(one) !== change.source || isOpen(one) || hasSavedData(one))
-      .concat(record),
-  );
-  await holdOrigins(node, await readFailovers(cluster.here, guest));
 }
 
 /**
  * A job that still looked for its last snapshot would find it on the replica alone, and would then ignore the older ones
  * there (docs/facts/zfs.md#exchanging-a-volume-and-its-clone).
  */
-async function rebaseReplicas(cluster: Cluster, node: PveNode, { pools }: GuestSetup, change: DataSwitch) {
+export async function rebaseReplicas(cluster: Cluster, change: DataSwitch): Promise<void> {
+  const node = await cluster.node(change.node);
+  const { pools } = await readSetup(await cluster.config(), change.guest);
+  await holdOrigins(node, await readFailovers(cluster.here, change.guest));
   const scope = { guest: change.guest, pools: [], otherPools: [...pools] };
   const live = [...(await readVolumes(node, scope)).values()].filter(({ snapshots }) =>
     snapshots.some(isOfJob),
@@ -203,7 +143,6 @@ async function rebaseReplicas(cluster: Cluster, node: PveNode, { pools }: GuestS
   }
 }
 
-/** Reserves the space of thick volumes again. This is apart from `makeLive`, so that a full pool keeps no guest locked. */
 export async function reserveSpace(node: PveNode, { disks }: DataSwitch): Promise<StepResult[]> {
   const warnings: StepResult[] = [];
   for (const { volume } of disks.filter(({ isThick }) => isThick)) {
@@ -223,7 +162,7 @@ export async function updateReplica(
   job: { id: string; target: string },
 ) {
   const [node, target] = await Promise.all([cluster.node(change.node), cluster.node(job.target)]);
-  const scope = { ...change, pools: poolsOf(change) };
+  const scope = { ...change, pools: change.disks.map(({ volume }) => dirname(volume)) };
   const [tree, replicas] = await Promise.all([
     readTree(node, scope.pools, [change.guest]),
     readVolumes(target, scope),
@@ -242,13 +181,21 @@ export async function updateReplica(
   await holdOrigins(target, failovers);
 }
 
-export function poolsOf({ disks, restore }: DataSwitch): string[] {
-  return [...new Set([...disks.map(({ volume }) => volume), ...(restore?.unswitched ?? [])].map(dirname))];
+/** A clone of a container's snapshot has got the present quota. A VM's volume has the snapshot's size by itself. */
+async function setQuotas(node: PveNode, config: ClusterConfig, wanted: GuestConfig, { disks }: DataSwitch) {
+  for (const disk of volumesOf(wanted)) {
+    const { volume, from } = disks.find((one) => one.volume === datasetIn(config.storages, disk.volid)) ?? {};
+    if (volume === undefined || from === undefined || !isFileSystem(volume)) continue;
+    // If the files have outgrown that size since the setting was written, the configuration is corrected instead.
+    if (sizeOf(disk) > 0)
+      await node.zfs.set(volume, { refquota: String(sizeOf(disk)) }).catch(() => undefined);
+  }
 }
 
-function failure(change: DataSwitch, why: string): UserError {
-  return new UserError("E_GUEST_FAILED", `the disks of guest ${change.guest} cannot be exchanged`, {
-    likely: why,
-    fix: undoCommand(change),
-  });
+/** Makes a dataset that was saved data usable as a disk. */
+async function makeWritable(node: PveNode, volume: string): Promise<void> {
+  const own = await node.zfs.ownProperties(volume);
+  for (const name of READ_ONLY.filter((one) => one in own)) await node.zfs.inherit(volume, name);
+  // mount-saved.sh moves the mount point there if the pool is full.
+  if (own.mountpoint?.startsWith("/run/")) await node.zfs.inherit(volume, "mountpoint");
 }

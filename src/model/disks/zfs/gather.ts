@@ -1,24 +1,22 @@
-/** What precedes make-live.ts while the guest still runs: everything that is slow, or likely to fail. */
+/** What precedes exchange.ts while the guest still runs: everything that is slow, or likely to fail. */
 
-import { basename } from "node:path/posix";
 import { UserError } from "../../../errors.ts";
 import { size } from "../../../format.ts";
-import { clock } from "../../../host/clock.ts";
 import { assertNotStopped } from "../../../host/interrupt.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import { isFileSystem } from "../../../storage/volume-names.ts";
 import { missingStreams } from "../../../storage/zfs/compare.ts";
-import type { Dataset, Datasets } from "../../../storage/zfs/datasets.ts";
-import { BARRIER_PREFIX } from "../../../storage/zfs/names.ts";
+import type { Datasets } from "../../../storage/zfs/datasets.ts";
 import type { Cluster } from "../../cluster.ts";
 import { editFailovers, readFailovers } from "../../records/failover-file.ts";
 import type { FailoverRecord, SavedDisk } from "../../records/failovers.ts";
 import type { DataSwitch } from "../../records/switches.ts";
-import { unmountSaved } from "./clones.ts";
+import { savedName } from "../names.ts";
+import { snapshotSaved, unmountSaved } from "./clones.ts";
 import { sendSaved } from "./send.ts";
 
 /** The properties that make saved data safe to look at. */
-const READ_ONLY = ["readonly", "setuid", "devices"];
+export const READ_ONLY = ["readonly", "setuid", "devices"];
 /** These belong to one dataset only. */
 const NOT_COPIED = [...READ_ONLY, "volsize", "refreservation", "mountpoint", "keylocation"];
 
@@ -37,7 +35,7 @@ export function clonesFor(
   return disks.flatMap(({ volume, saved, origin, from }) => {
     const snapshots = volumes.get(volume)?.snapshots ?? [];
     const isSource = (dataset: string) =>
-      dataset === saved || (from !== undefined && basename(dataset) === `kept-${source}-${basename(volume)}`);
+      dataset === saved || (from !== undefined && dataset === savedName(source, volume));
     const indexOf = (wanted: string | undefined) => snapshots.findIndex(({ guid }) => guid === wanted);
     return failovers
       .flatMap(({ savedDisks }) => savedDisks)
@@ -72,14 +70,6 @@ export async function copyProperties(node: PveNode, volume: string, clone: strin
   const [wanted, own] = await Promise.all([node.zfs.ownProperties(volume), node.zfs.ownProperties(clone)]);
   const lacking = Object.entries(wanted).filter(([name]) => !(name in own) && !NOT_COPIED.includes(name));
   if (lacking.length > 0) await node.zfs.set(clone, Object.fromEntries(lacking));
-}
-
-/** Makes a dataset that was saved data usable as a disk. */
-export async function makeWritable(node: PveNode, volume: string): Promise<void> {
-  const own = await node.zfs.ownProperties(volume);
-  for (const name of READ_ONLY.filter((one) => one in own)) await node.zfs.inherit(volume, name);
-  // mount-saved.sh moves the mount point there if the pool is full.
-  if (own.mountpoint?.startsWith("/run/")) await node.zfs.inherit(volume, "mountpoint");
 }
 
 /** A stream that is not complete after half an hour is resumed, up to this many times. */
@@ -125,11 +115,6 @@ async function moveClone(
       return moved ? { ...record, savedDisks: [...others, { ...moved, node: to.name }] } : record;
     }),
   );
-}
-
-/** Only what is in a snapshot can be sent, and stays as it is when the data is mounted. */
-export async function snapshotSaved(node: PveNode, saved: Dataset | undefined): Promise<void> {
-  if (saved?.written) await node.zfs.snapshot(`${saved.name}@${BARRIER_PREFIX}${clock.now()}`);
 }
 
 /** The owner may have inspected the data, and a shell that is still in its directory would block the exchange. */

@@ -20,6 +20,7 @@ import { freeUpAdvice } from "../../storages/space.ts";
 import { savedName } from "../names.ts";
 import type { WaitingChanges } from "../unreplicated.ts";
 import type { SavedScope } from "../volume.ts";
+import { unmountSaved } from "./clones.ts";
 import { readSaved, readVolumes } from "./volumes.ts";
 
 /** Step 1. It also frees the part that was sent to `home`, provided that the volume has all of that. */
@@ -102,6 +103,7 @@ export async function readWaiting(failed: PveNode, home: PveNode, record: SavedS
 }
 
 async function discardChanges(failed: PveNode, { saved, running, base }: SetAside): Promise<void> {
+  await unmountSaved(failed, saved.name);
   await failed.zfs.releaseHeld(saved.name, extraSnapshots(running, saved));
   await failed.zfs.rollback(`${saved.name}@${base.name}`, { destroyNewer: true });
   // `rebuildReplicas` and mount-saved.sh have set these.

@@ -3,9 +3,10 @@
  * root, unless it is a linked clone of a template.
  */
 
-import { basename, dirname } from "node:path/posix";
+import { basename } from "node:path/posix";
 import type { PveNode } from "../../../pve/nodes.ts";
 import type { Dataset, Datasets, Snapshot } from "../../../storage/zfs/datasets.ts";
+import { TWIN_PREFIX } from "../../../storage/zfs/names.ts";
 
 /** Reads the datasets that have one of these VMIDs in their name, and their parents. */
 export async function readTree(node: PveNode, pools: readonly string[], guests: readonly string[]) {
@@ -13,11 +14,6 @@ export async function readTree(node: PveNode, pools: readonly string[], guests: 
   const names = (await node.zfs.names(pools)).filter((name) => pattern.test(basename(name)));
   // The siblings are included, because the clones of `--as` have other VMIDs.
   return node.zfs.datasets(names);
-}
-
-/** The name that a saved dataset had as a volume. It is the inverse of `savedName`. */
-export function volumeOf(saved: string): string {
-  return `${dirname(saved)}/${basename(saved).replace(/^kept-\d+-\d{8}-\d{6}-/, "")}`;
 }
 
 /** The dataset that has a snapshot now. A promotion moves snapshots from one dataset to another. */
@@ -48,10 +44,6 @@ export function clonesOf(
   );
 }
 
-/** The command that removes a clone that is not saved data. */
-export function removalOf(clone: string): string {
-  const [, kind, id] = /^(mounted|vm|subvol)-(\d+)-/.exec(basename(clone)) ?? [];
-  if (kind === undefined) return "use the tool that made it, because tailmox did not";
-  const tool = kind === "vm" ? "qm" : "pct";
-  return kind === "mounted" ? `tailmox restore ${id} --unmount` : `${tool} stop ${id}; ${tool} destroy ${id}`;
+export function isTwin({ name }: { readonly name: string }): boolean {
+  return name.startsWith(TWIN_PREFIX);
 }

@@ -11,20 +11,22 @@
 import { createHash } from "node:crypto";
 import { dirname } from "node:path/posix";
 import { obstacleOf } from "../../../errors.ts";
-import { ownDatasets, replicatedDatasets } from "../../../guests/restore/scheduled/eligible.ts";
-import { isSending } from "../../../guests/restore/scheduled/guests.ts";
 import { type GuestConfig, snapshotNames } from "../../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../../pve/guests/guest.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
 import type { Dataset, Datasets } from "../../../storage/zfs/datasets.ts";
-import { readSnapshotUses, type SnapshotUse } from "../../../storage/zfs/dependents.ts";
+import { readSnapshotUses } from "../../../storage/zfs/dependents.ts";
 import { jobPrefix, ORIGIN_PREFIX } from "../../../storage/zfs/names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { readFailovers } from "../../records/failover-file.ts";
+import { isSending } from "../../records/initial-syncs.ts";
 import type { DataSwitch } from "../../records/switches.ts";
+import type { DiskSnapshot } from "../driver.ts";
+import { ownDatasets, replicatedDatasets, volumeOf } from "../names.ts";
 import { copyProperties } from "./gather.ts";
-import { readTree, volumeOf } from "./lineage.ts";
+import { isTwin, readTree } from "./lineage.ts";
+import { readSnapshots } from "./list.ts";
 
 const TWIN = "__replicate_tailmox-twin-";
 
@@ -36,13 +38,15 @@ export function twinName(name: string): string {
   return `${TWIN}${digestOf(name, 40 - TWIN.length)}`;
 }
 
-export function isTwin({ name }: { readonly name: string }): boolean {
-  return name.startsWith(TWIN);
+/** The name that a twin is waiting for, if the guest still has that snapshot. */
+function twinOf(guest: GuestConfig, twin: { readonly name: string } | undefined): string | undefined {
+  return snapshotNames(guest).find((name) => twinName(name) === twin?.name);
 }
 
-/** The name that a twin is waiting for, if the guest still has that snapshot. */
-function twinOf(guest: GuestConfig, twin: SnapshotUse | undefined): string | undefined {
-  return snapshotNames(guest).find((name) => twinName(name) === twin?.name);
+/** Whether the snapshot of which this is the twin still exists, and has not been taken again. */
+export function isAwaitedTwin(guest: GuestConfig, twin: DiskSnapshot): boolean {
+  const section = guest.sections.get(twinOf(guest, twin) ?? "");
+  return section !== undefined && 1000 * Number(section.get("snaptime") ?? 0) <= twin.timeMs;
 }
 
 /** How the name begins that a snapshot gets in exchange for its own. With six more characters, it can still be a base. */
@@ -60,16 +64,16 @@ export async function takeTwin(node: PveNode, clone: Dataset, name: string | und
 }
 
 /** The twins among a guest's snapshots that can get their names now. */
-export async function readyTwins(cluster: Cluster, guest: GuestSetup, snapshots: readonly SnapshotUse[]) {
+export async function readyTwins(cluster: Cluster, guest: GuestSetup, snapshots: readonly DiskSnapshot[]) {
   const twins = snapshots.filter((one) => isTwin(one) && twinOf(guest, one));
-  if (twins.length === 0 || (await isSending(cluster, guest))) return [];
+  if (twins.length === 0 || (await isSending(await cluster.node(guest.home), guest.id))) return [];
   const jobs = jobsOf(await cluster.config(), guest.id);
   const areOnline = await Promise.all(jobs.map(({ target }) => cluster.isOnline(target)));
   return twins.filter((twin) => {
-    const later = snapshots.slice(snapshots.indexOf(twin)).filter(({ dataset }) => dataset === twin.dataset);
+    const later = snapshots.slice(snapshots.indexOf(twin)).filter(({ volume }) => volume === twin.volume);
     const isSynced = jobs.every(({ id }) => later.some(({ name }) => name.startsWith(jobPrefix(id))));
     if (later.some(({ name }) => name === twinOf(guest, twin))) return false;
-    return !replicatedDatasets(guest).includes(twin.dataset) || (isSynced && !areOnline.includes(false));
+    return !replicatedDatasets(guest).includes(twin.volume) || (isSynced && !areOnline.includes(false));
   });
 }
 
@@ -78,11 +82,10 @@ export async function swapTwins(cluster: Cluster, id: string): Promise<void> {
   const config = await cluster.config();
   const guest = await readSetup(config, id);
   const home = await cluster.node(guest.home);
-  const read = async () =>
-    readyTwins(cluster, guest, await readSnapshotUses(home, ownDatasets(config, guest)));
+  const read = async () => readyTwins(cluster, guest, await readSnapshots(home, ownDatasets(config, guest)));
   // The snapshot of a run that is still under way proves nothing.
   if ((await read()).length === 0 || !(await cluster.replication.isIdle(home, id, 30))) return;
-  for (const { dataset, guid } of await read()) {
+  for (const { volume: dataset, guid } of await read()) {
     const jobs = replicatedDatasets(guest).includes(dataset) ? jobsOf(config, id) : [];
     for (const name of [...jobs.map(({ target }) => target), guest.home])
       await swapOn(await cluster.node(name), guest, dataset, guid);

@@ -49,7 +49,7 @@ async function readNamed(node: PveNode, scopes: readonly Scope[], isWanted: (nam
   return new Map(wanted.map((one) => [one.name, asComparable(node, one)]));
 }
 
-function asVolume(dataset: Dataset): Dataset & Omit<Volume, keyof Dataset> {
+export function asVolume(dataset: Dataset): Dataset & Omit<Volume, keyof Dataset> {
   const { snapshots, origin } = dataset;
   const syncs = snapshots.filter(isOfJob);
   return {

@@ -82,11 +82,13 @@ export function checkVolumes(context: Context): Source {
   for (const { disk } of disks.filter(({ presence }) => typeof presence !== "object"))
     checkPresentDisk(context, disk);
   const times = disks.flatMap(({ presence }) => (typeof presence === "number" ? presence : []));
-  if (new Set(times).size > 1)
+  const isUneven = new Set(times).size > 1;
+  if (isUneven)
     context.remarks.add(
       "its last replication run was interrupted, so its disks are from different points in time",
     );
-  return times.length > 0 ? { kind: "replica", syncedMs: Math.min(...times) } : { kind: "shared" };
+  if (times.length === 0) return { kind: "shared" };
+  return { kind: "replica", syncedMs: Math.min(...times), ...(isUneven && { isUneven }) };
 }
 
 /** The ids of the guest's disks that a node does not have. */

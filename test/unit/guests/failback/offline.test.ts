@@ -1,4 +1,5 @@
 import { describe, expect, test } from "bun:test";
+import { closing } from "../../../../src/commands/failback.ts";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { ADJUSTMENTS_FILE } from "../../../../src/model/records/adjustments.ts";
 import { FAILOVER_UNIT } from "../../../../src/model/records/failovers.ts";
@@ -232,3 +233,10 @@ test("a run that is killed is finished by the next one", async () => {
   });
   expect(kills).toBeGreaterThan(3);
 }, 120_000);
+
+it("the last line does not say that the guest is back on a node that is offline", async (sim) => {
+  await mistake(sim);
+  expect(closing(await sim.run("pve2", UNDO), []).join()).toStartWith(
+    "Reassigned to pve1, which is offline: guest 100.",
+  );
+});

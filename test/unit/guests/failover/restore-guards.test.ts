@@ -6,7 +6,7 @@ import { finishRestore } from "../../../../src/guests/failover/restore-finish.ts
 import { finishLive, readLiveState, startLive } from "../../../../src/guests/failover/restore-live.ts";
 import { leftoverSteps } from "../../../../src/guests/failover/restore-steps.ts";
 import { FAILOVERS_FILE } from "../../../../src/model/records/failover-format.ts";
-import type { RestoreRecord } from "../../../../src/model/records/restores.ts";
+import type { RestoreRecord, SpareRestore } from "../../../../src/model/records/restores.ts";
 import { readSetup } from "../../../../src/pve/guests/guest.ts";
 import { addBackupStorage, addThinGuest } from "../../../sim/programs/backups.ts";
 import { recordTask, startGuest, TASKS } from "../../../sim/programs/guests.ts";
@@ -19,7 +19,7 @@ const COMMON = {
   ...({ guest: "100", tool: "qm", from: "pve2", node: "pve1", isTest: false } as const),
   ...{ backup: "vault:backup/100/1", storage: "local-lvm", foreign: [] },
 };
-const FINISHED: RestoreRecord = {
+const FINISHED: SpareRestore = {
   ...COMMON,
   vmid: SPARE,
   disks: { scsi0: { from: `local-lvm:vm-${SPARE}-disk-0`, to: "local-lvm:vm-100-disk-1" } },
@@ -60,7 +60,7 @@ function recordFailover(sim: Simulator, mustStart = true): void {
 }
 
 describe("the restored disks are attached", () => {
-  test.each<[string, Partial<RestoreRecord>, Change]>([
+  test.each<[string, Partial<SpareRestore>, Change]>([
     ["as a rule", {}, nothing],
     ["unless the guest runs", {}, runWithoutTask],
     ["unless the guest has had its start", {}, (sim) => recordFailover(sim, false)],

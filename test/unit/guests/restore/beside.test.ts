@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { formatGuestsWithPoints, formatPoints } from "../../../../src/guests/restore/list.ts";
-import { readPoints } from "../../../../src/model/versions/list.ts";
+import { readAllVersions } from "../../../../src/model/versions/list.ts";
 import { addBackupStorage, backUp } from "../../../sim/programs/backups.ts";
 import { killAtEachChange, killAtSomeChanges } from "../../../sim/simulator.ts";
 import { errorOf, expectRefusal } from "../failover/on-simulator.ts";
@@ -19,7 +19,7 @@ import {
 it("the list shows each kind with its time and nodes, and fits 80 columns", async (sim) => {
   await addHistory(sim, { config: "name: photos\n" });
   const { saved } = await sim.run("pve1", restoring("two"));
-  const found = await sim.run("pve3", (cluster) => readPoints(cluster));
+  const found = await sim.run("pve3", (cluster) => readAllVersions(cluster));
   const lines = formatPoints(found, "100");
   expect(
     lines.slice(0, 6).map((line) =>
@@ -40,7 +40,7 @@ it("the list shows each kind with its time and nodes, and fits 80 columns", asyn
   expect(overview[1]).toMatch(/^100 photos +pve1 +5 +today/);
   expect([...lines, ...overview].filter((line) => line.length > 80)).toEqual([]);
   await sim.crash("pve1");
-  const partial = formatPoints(await sim.run("pve3", (cluster) => readPoints(cluster)), "100");
+  const partial = formatPoints(await sim.run("pve3", (cluster) => readAllVersions(cluster)), "100");
   expect(partial.join("\n")).toContain("!! The points that only pve1 has may be missing");
 });
 

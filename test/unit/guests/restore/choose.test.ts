@@ -2,7 +2,7 @@ import { afterAll, beforeAll, expect, setSystemTime, test } from "bun:test";
 import { choosePoint, explainChoice } from "../../../../src/model/versions/choose.ts";
 import { configAt } from "../../../../src/model/versions/config-at.ts";
 import { localTime, parseTime } from "../../../../src/model/versions/times.ts";
-import type { Point } from "../../../../src/model/versions/version.ts";
+import type { Version } from "../../../../src/model/versions/version.ts";
 
 // It is a Wednesday.
 beforeAll(() => setSystemTime(new Date("2026-01-07T20:10")));
@@ -36,9 +36,9 @@ test.each(["", "3/4", "2025-02-30", "24:00", "13pm", "9:5", "5", "2 months ago",
   },
 );
 
-function point(name: string, time: string, isOfDeleted = false): Point {
+function point(name: string, time: string, isOfDeleted = false): Version {
   const rest = { guest: "100", on: [], bytes: 0, text: "", disks: [], isOfDeleted };
-  return { ...rest, name, kind: "snapshot", tool: "qm", timeMs: new Date(time).getTime() };
+  return { ...rest, name, snapshot: name, kind: "snapshot", tool: "qm", timeMs: new Date(time).getTime() };
 }
 
 const POINTS = [

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { type RestoreOptions, type RestoreResult, restore } from "../../../../src/guests/restore/restore.ts";
-import { readPoints } from "../../../../src/model/versions/list.ts";
-import type { Point } from "../../../../src/model/versions/version.ts";
+import { readAllVersions } from "../../../../src/model/versions/list.ts";
+import type { Version } from "../../../../src/model/versions/version.ts";
 import { type GuestConfig, parseGuestConfig } from "../../../../src/pve/guests/config.ts";
 import { disksOn } from "../../../sim/programs/guests.ts";
 import { type GuestSpec, type Simulator, simulate, type Work } from "../../../sim/simulator.ts";
@@ -47,8 +47,8 @@ export function configOf(sim: Simulator, id = "100"): GuestConfig {
   return parseGuestConfig(node.read(path) ?? "");
 }
 
-export async function pointsOf(sim: Simulator, node = "pve2"): Promise<readonly Point[]> {
-  return (await sim.run(node, (cluster) => readPoints(cluster, ["100"]))).points;
+export async function pointsOf(sim: Simulator, node = "pve2"): Promise<readonly Version[]> {
+  return (await sim.run(node, (cluster) => readAllVersions(cluster, ["100"]))).points;
 }
 
 export async function namesOf(sim: Simulator, node = "pve2"): Promise<string[]> {

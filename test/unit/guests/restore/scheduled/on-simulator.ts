@@ -1,4 +1,5 @@
 import { expect } from "bun:test";
+import { timeStamp } from "../../../../../src/format.ts";
 import { restorePointsPart } from "../../../../../src/guests/index.ts";
 import type { Problem } from "../../../../../src/model/problem.ts";
 import { POINTS_UNIT } from "../../../../../src/model/records/restore-points.ts";
@@ -6,7 +7,7 @@ import { RESTORE_POINTS } from "../../../../../src/model/settings/keys.ts";
 import { type Setting, writeSettings } from "../../../../../src/model/settings/settings.ts";
 import { SCHEDULED_DESCRIPTION, snapshotsIn } from "../../../../../src/pve/guests/snapshots.ts";
 import { applySettings } from "../../../../../src/settings/apply.ts";
-import { pointName, timeStamp } from "../../../../../src/storage/zfs/names.ts";
+import { pointName } from "../../../../../src/storage/zfs/names.ts";
 import { isActive } from "../../../../sim/programs/systemd.ts";
 import { POOL, volumeOn } from "../../../../sim/programs/zfs.ts";
 import { type GuestSpec, type Simulator, simulate } from "../../../../sim/simulator.ts";

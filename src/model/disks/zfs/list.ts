@@ -1,0 +1,84 @@
+/** Translates datasets and snapshots into the terms of driver.ts. */
+
+import { reasonOf } from "../../../errors.ts";
+import type { Reader } from "../../../host/host.ts";
+import { otherPoolsOf } from "../../../pve/guests/storage.ts";
+import { storageFailure } from "../../../storage/command.ts";
+import type { PoolSpace } from "../../../storage/pool.ts";
+import type { Datasets, Snapshot } from "../../../storage/zfs/datasets.ts";
+import { readSnapshotSpace } from "../../../storage/zfs/datasets.ts";
+import { isInUse, readSnapshotUses } from "../../../storage/zfs/dependents.ts";
+import { ORIGIN_PREFIX, pointName, runTime } from "../../../storage/zfs/names.ts";
+import { parseSpace, SPACE_PROBE } from "../../../storage/zfs/space.ts";
+import type { DiskSnapshot, ListedVolume, UsedSnapshot, VersionDriver } from "../driver.ts";
+import { volumeOf } from "../names.ts";
+import { forkOf, isTwin, readTree } from "./lineage.ts";
+import { assertPossible, replacement } from "./plan-exchange.ts";
+import { asVolume } from "./volumes.ts";
+
+export const listVolumesOf: VersionDriver["list"] = async (cluster, names, guests, withSpace) => {
+  const config = await cluster.config();
+  const unknown = new Map<string, string>();
+  const found = names.map(async (name) => {
+    try {
+      if (config.members.size > 1 && !(await cluster.isOnline(name))) throw new Error("it is offline");
+      const node = await cluster.node(name);
+      const tree = await readTree(node, otherPoolsOf(config, []), guests);
+      const measured = [...tree.values()].flatMap((one) => (withSpace && one.snapshots[0] ? one.name : []));
+      return { name, tree, volumes: volumesIn(tree, await readSnapshotSpace(node, measured)) };
+    } catch (error) {
+      unknown.set(name, reasonOf(error));
+      return [];
+    }
+  });
+  const answers = (await Promise.all(found)).flat();
+  const trees = new Map(answers.map(({ name, tree }) => [name, tree]));
+  return {
+    nodes: new Map(
+      answers.map(({ name, volumes }) => [name, new Map(volumes.map((one) => [one.name, one]))]),
+    ),
+    unknown,
+    replacement: (...args) => replacement(trees, ...args),
+    assertPossible: (...args) => assertPossible(cluster, trees, ...args),
+  };
+};
+
+function volumesIn(tree: Datasets, space: ReadonlyMap<string, number>): ListedVolume[] {
+  return [...tree.values()].map((dataset) => {
+    const { name, origin, snapshots } = dataset;
+    const guid = forkOf(tree, name, origin?.split("@")[0] ?? "")?.guid;
+    return {
+      ...asVolume(dataset),
+      base: origin?.endsWith("@__base__") ? undefined : (guid ?? origin),
+      fork: forkOf(tree, name, volumeOf(name))?.guid,
+      snapshots: snapshots.map((one) => ({
+        ...one,
+        ...describe(name, one, 1000 * (one.created ?? 0)),
+        bytes: space.get(`${name}@${one.name}`),
+      })),
+    };
+  });
+}
+
+export async function readSnapshots(node: Reader, volumes: readonly string[]): Promise<UsedSnapshot[]> {
+  return (await readSnapshotUses(node, volumes)).map((one) => ({
+    ...describe(one.dataset, one, one.createdMs),
+    isInUse: isInUse(one),
+    clones: one.clones,
+  }));
+}
+
+function describe(volume: string, snapshot: Pick<Snapshot, "name" | "guid">, timeMs: number): DiskSnapshot {
+  const common = { volume, guid: snapshot.guid, name: snapshot.name, timeMs };
+  const point = pointName(snapshot);
+  if (point !== undefined) return { ...common, kind: "point", name: point };
+  if (runTime(snapshot) > 0) return { ...common, kind: "sync", timeMs: 1000 * runTime(snapshot) };
+  if (isTwin(snapshot) || snapshot.name.startsWith(ORIGIN_PREFIX)) return { ...common, kind: "helper" };
+  return { ...common, kind: "other" };
+}
+
+export async function readPools(node: Reader): Promise<Map<string, PoolSpace>> {
+  const result = await node.run(SPACE_PROBE.argv, { timeoutMs: 60_000 });
+  if (result.exitCode !== 0) throw storageFailure(node.name, SPACE_PROBE.argv, result);
+  return parseSpace(result.stdout);
+}

@@ -1,0 +1,73 @@
+/** Uses a version without touching its guest: as the disks of a second guest, or as mounted files. */
+
+import { UserError } from "../../errors.ts";
+import type { Step } from "../../host/step.ts";
+import type { GuestVolume } from "../../pve/guests/config.ts";
+import { parseGuestConfig, volumesOf } from "../../pve/guests/config.ts";
+import type { GuestId } from "../../pve/guests/guest.ts";
+import { datasetIn } from "../../pve/guests/storage.ts";
+import type { PveNode } from "../../pve/nodes.ts";
+import type { Cluster } from "../cluster.ts";
+import { driver } from "../disks/disks.ts";
+import type { Copy, MountedVolume } from "../disks/driver.ts";
+import { createCloudInitDrives, readReplicas } from "./outdated.ts";
+import type { DiskVersion } from "./version.ts";
+
+/** Names a volume of the guest `id` for each of these disks, by its key. */
+export function cloneVolumes({ id, tool }: GuestId, infix: string, disks: readonly GuestVolume[]) {
+  const prefix = `${tool === "qm" ? "vm" : "subvol"}-${id}${infix}`;
+  return new Map(disks.map(({ slot, storageId }, index) => [slot, `${storageId}:${prefix}${index}`]));
+}
+
+/** Creates the volumes that the configuration `text` has in place of `disks`. It can be repeated. Throws E_NO_POINT. */
+export async function cloneVersion(
+  cluster: Cluster,
+  node: PveNode,
+  version: DiskVersion,
+  disks: readonly GuestVolume[],
+  text: string,
+): Promise<void> {
+  const { storages } = await cluster.config();
+  const clone = parseGuestConfig(text);
+  for (const { slot, volid } of disks) {
+    const disk = version.disks.find(({ volume }) => volume === datasetIn(storages, volid));
+    const copy = disk?.copies.find((one) => one.node === node.name);
+    const name = datasetIn(storages, volumesOf(clone).find((one) => one.slot === slot)?.volid ?? "");
+    if (!copy || !name || !(await driver.clone(node, copy, name)))
+      throw gone(version.guest, volid, node.name);
+  }
+  await createCloudInitDrives(node, clone, await readReplicas(node, storages, [clone]));
+}
+
+/** A disk with `clone` is mounted as a clone with that name. The step appends its results to `mounted`. */
+export function mountStep(
+  cluster: Cluster,
+  guest: string,
+  disks: readonly (Copy & { readonly clone?: string })[],
+  mounted: MountedVolume[],
+  sinceMs?: number,
+): Step {
+  return {
+    name: "mount",
+    title: `mount its disks read-only on ${[...new Set(disks.map(({ node }) => node))].join(" and ")}`,
+    usually: sinceMs === undefined ? "usually 5 s" : "usually under 1 min",
+    do: async () => {
+      for (const { clone, ...copy } of disks) {
+        const node = await cluster.node(copy.node);
+        if (clone && !(await driver.clone(node, copy, clone))) throw gone(guest, copy.volume, copy.node);
+        mounted.push(await driver.mount(node, clone ?? copy.volume, sinceMs));
+      }
+      return `${mounted.flatMap(({ folders }) => folders).length} mounted`;
+    },
+  };
+}
+
+export const MOUNT_WARNING =
+  "The node's kernel will read the guest's file systems, so do this only for a guest that you trust.";
+
+function gone(guest: string, volume: string, node: string): UserError {
+  return new UserError("E_NO_POINT", `that point of ${volume} is no longer on ${node}`, {
+    likely: "it was deleted, or a replication run has replaced it",
+    fix: `choose again: tailmox restore ${guest} --list`,
+  });
+}

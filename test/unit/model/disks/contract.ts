@@ -1,0 +1,152 @@
+/* What the features rely on in src/model/disks/driver.ts. Nothing here may depend on how a driver stores its data. */
+
+import { describe, expect, test } from "bun:test";
+import { dirname } from "node:path/posix";
+import type { Cluster } from "../../../../src/model/cluster.ts";
+import type { DiskDriver } from "../../../../src/model/disks/disks.ts";
+import type { Copy } from "../../../../src/model/disks/driver.ts";
+import { pointOf } from "../../../../src/model/disks/driver.ts";
+import { savedName, volumeOf } from "../../../../src/model/disks/names.ts";
+import type { DataSwitch } from "../../../../src/model/records/switches.ts";
+import { configPath, readSetup } from "../../../../src/pve/guests/guest.ts";
+import { type Simulator, simulate } from "../../../sim/simulator.ts";
+
+interface Subject {
+  readonly driver: DiskDriver;
+  /** Adds the stopped guest 100 to pve1, with two disks on the driver's storage and a replica on pve2. */
+  addGuest(sim: Simulator, kind: "vm" | "ct"): Promise<unknown>;
+  write(sim: Simulator, volume: string, text: string): void;
+  /** The last text that was written to a volume, or undefined if there is no such volume. */
+  read(sim: Simulator, node: string, volume: string): string | undefined;
+}
+
+const POINT = "auto-20260105-1200";
+
+/** Both disks have "then" in a point that pve2 has too, and "now" at present. */
+async function prepare({ driver, write, read }: Subject, sim: Simulator, cluster: Cluster) {
+  const setup = await readSetup(await cluster.config(), "100");
+  const guest = { ...setup, text: (await cluster.here.text(configPath(setup, "pve1"))) ?? "" };
+  const volumes = guest.disks.flatMap(({ dataset }) => dataset ?? []);
+  for (const volume of volumes) write(sim, volume, "then");
+  expect(await driver.points.take(cluster, guest, volumes, POINT)).toBe("taken");
+  await driver.sync(cluster, cluster.here, "100-0");
+  for (const volume of volumes) write(sim, volume, "now");
+  const snapshots = async (node = "pve1") => driver.points.snapshots(await cluster.node(node), volumes);
+  const copies = (await snapshots())
+    .filter(pointOf)
+    .map((snapshot) => ({ node: "pve1", volume: snapshot.volume, snapshot }));
+  expect(copies).toHaveLength(2);
+  const list = () => driver.list(cluster, ["pve1", "pve2"], ["100"]);
+  const contents = (names: readonly string[], node = "pve1") => names.map((name) => read(sim, node, name));
+  return { sim, cluster, guest, volumes, snapshots, copies, list, contents };
+}
+
+async function twice(change: () => Promise<unknown>): Promise<void> {
+  await change();
+  await change();
+}
+
+export function describeDriver(title: string, subject: Subject): void {
+  const { driver } = subject;
+  describe.each(["vm", "ct"] as const)(`${title}, for a %s`, (kind) => {
+    const it = (claim: string, check: (given: Awaited<ReturnType<typeof prepare>>) => Promise<void>) =>
+      test(claim, () =>
+        simulate({}, async (sim) => {
+          await subject.addGuest(sim, kind);
+          await sim.run("pve1", async (cluster) => check(await prepare(subject, sim, cluster)));
+        }),
+      );
+
+    it("a sync brings the points along, and the replica needs its snapshots", async ({
+      cluster,
+      guest,
+      snapshots,
+    }) => {
+      const own = await snapshots();
+      expect(new Set(await snapshots("pve2"))).toEqual(new Set(own));
+      const syncs = own.filter((one) => one.kind === "sync");
+      expect(syncs).toMatchObject([{}, { name: syncs[0]?.name, timeMs: syncs[0]?.timeMs }]);
+      expect(await driver.points.needed(cluster, guest, own)).toEqual(syncs);
+    });
+
+    it("a node that does not answer is unknown, and not empty", async ({ sim, list }) => {
+      await sim.crash("pve2");
+      const { nodes, unknown } = await list();
+      expect([[...nodes.keys()], [...unknown.keys()]]).toEqual([["pve1"], ["pve2"]]);
+    });
+
+    it("it reports the space of each volume's pool", async ({ cluster, volumes }) => {
+      const pools = await driver.space(cluster.here);
+      for (const volume of volumes) expect(pools.get(dirname(volume))?.freeBytes).toBeGreaterThan(0);
+    });
+
+    it("no point is taken after the configuration has changed", async ({
+      cluster,
+      guest,
+      volumes,
+      snapshots,
+    }) => {
+      const before = await snapshots();
+      expect(await driver.points.take(cluster, { ...guest, text: "" }, volumes, "auto-20260106-1200")).toBe(
+        "changed",
+      );
+      expect(await snapshots()).toEqual(before);
+    });
+
+    it("a clone has the point's content, and leaves the guest alone", async ({
+      sim,
+      cluster,
+      copies,
+      contents,
+    }) => {
+      for (const copy of copies) {
+        const volume = copy.volume.replace("-100-", "-200-");
+        await driver.clone(cluster.here, copy, volume);
+        expect(contents([volume])).toEqual(["then"]);
+        subject.write(sim, volume, "own");
+        expect(await driver.clone(cluster.here, copy, volume)).toBeTrue();
+        expect(contents([volume, copy.volume])).toEqual(["own", "now"]);
+        await twice(() => driver.delete(cluster, [{ node: "pve1", volume }]));
+        expect(contents([volume, copy.volume])).toEqual([undefined, "now"]);
+      }
+    });
+
+    it("nothing is cloned in place of a deleted point", async ({ cluster, guest, copies }) => {
+      for (const copy of copies) {
+        expect(await driver.points.delete(cluster, guest, copy.snapshot)).toBeTrue();
+        expect(await driver.clone(cluster.here, copy, copy.volume.replace("-100-", "-200-"))).toBeFalse();
+      }
+    });
+
+    it("a point becomes live, and so does the state that this has saved", async (given) => {
+      const { cluster, guest, volumes, list, contents } = given;
+      let copies: readonly Copy[] = given.copies;
+      for (const [takenMs, live, saved] of [
+        [1e12, "then", "now"],
+        [2e12, "now", "then"],
+      ] as const) {
+        const [found, id] = [await list(), { guest: "100", node: "pve1", takenMs }];
+        const disks = copies.flatMap((copy) => found.replacement(id, volumeOf(copy.volume), [copy]) ?? []);
+        const change: DataSwitch = {
+          ...id,
+          disks,
+          kind: "undo",
+          stage: "switching",
+          source: "",
+          writtenOn: "pve1",
+          sinceMs: 0,
+          jobs: [],
+        };
+        await found.assertPossible(change, guest, ["pve2"]);
+        await twice(() => driver.live.gather(cluster, change, undefined, () => undefined));
+        await twice(() => driver.live.exchange(cluster, change, guest));
+        await twice(() => driver.live.rebase(cluster, change));
+        for (const job of await cluster.replication.jobs("100")) await driver.live.send(cluster, change, job);
+        const aside = volumes.map((volume) => savedName(change, volume));
+        expect([...contents(volumes), ...contents(volumes, "pve2")]).toEqual([live, live, live, live]);
+        expect(contents(aside)).toEqual([saved, saved]);
+        copies = aside.map((volume) => ({ node: "pve1", volume }));
+      }
+    });
+  });
+}
