@@ -104,7 +104,7 @@ export async function newerThere(host: Reader, own: string): Promise<string | un
 }
 
 /** Whether the host has this version of tailmox or a newer one. */
-export async function hasCurrentProgram(host: Reader): Promise<boolean> {
+async function hasCurrentProgram(host: Reader): Promise<boolean> {
   const version = await versionThere(host);
   return version !== undefined && Bun.semver.order(version, VERSION) >= 0;
 }
