@@ -143,6 +143,7 @@ export function encodeFailover(record: FailoverRecord): StoredFailover {
     ...(due && planFields(due)),
     mustStart: due !== undefined,
     ...(start && { notStarted: start.error, isGivenUp: start.state !== "pending" || undefined }),
+    isBeingUndone: isOpen(record) ? record.isBeingUndone : undefined,
     trouble: isOpen(record) && record.obstacle ? encodeObstacle(record.obstacle) : undefined,
   };
 }

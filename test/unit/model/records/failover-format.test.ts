@@ -6,6 +6,7 @@ import {
   decodeFailover,
   encodeFailover,
   FAILOVERS_STATE,
+  type StoredFailover,
 } from "../../../../src/model/records/failover-format.ts";
 import { isOpen, waitsForSpace } from "../../../../src/model/records/failovers.ts";
 import { releasedFailover } from "./released-failover.ts";
@@ -148,4 +149,39 @@ test("a lack of space is stored as one, whatever its message says", () => {
   const obstacle = { kind: "no space", message: "the thin pool is full" } as const;
   const stored = records.filter(isOpen).map((one) => encodeFailover({ ...one, obstacle }));
   expect(stored.map(decodeFailover).map(waitsForSpace)).toEqual([true]);
+});
+
+test("every stored field of a failover in progress survives the translation", () => {
+  // The type makes a new field of the schema a part of this test.
+  const stored: Required<Omit<StoredFailover, "isUndone" | "reason">> = {
+    guest: "100",
+    lost: "pve1",
+    keeper: "pve2",
+    takenMs: 3,
+    copiedMs: 1,
+    endedMs: 2,
+    pools: ["a"],
+    otherPools: ["b"],
+    jobs: ["100-0"],
+    mustStart: true,
+    fromPoint: "point",
+    confirmed: { ...CONFIRMED, bridges: [] },
+    lastTask: "UPID",
+    notStarted: "never",
+    attempts: 3,
+    isGivenUp: true,
+    stage: "saving",
+    kept: [DISK],
+    backup: "pbs:1",
+    disks: ["lvm:vm-100-disk-0"],
+    failedBack: true,
+    trouble: "boom",
+    shortage: "full",
+    detected: true,
+    isChosen: true,
+    isBeingUndone: true,
+    ranTwice: true,
+    haState: "started",
+  };
+  expect(encodeFailover(decodeFailover(stored))).toEqual(stored);
 });
