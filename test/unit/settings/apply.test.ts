@@ -10,6 +10,7 @@ import { SETTINGS_STATE } from "../../../src/model/records/settings.ts";
 import { SITE } from "../../../src/model/settings/keys.ts";
 import { forNode, writeSettings } from "../../../src/model/settings/settings.ts";
 import { type ApplyOptions, applySettings } from "../../../src/settings/apply.ts";
+import leaving from "../../data/released/e4c9c5b4/var/lib/tailmox/leaving.json" with { type: "json" };
 import { stopUnit } from "../../sim/programs/systemd.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 
@@ -144,9 +145,12 @@ test("it gives way to a host that is joining, and is not a node yet", () =>
     expect(filesOn(sim)).toEqual([undefined, undefined]);
   }));
 
-test.each([JOINING_FILE, LEAVE_STATE.path])("it waits while an interrupted command has left %s", (path) =>
+test.each([
+  [JOINING_FILE, ""],
+  [LEAVE_STATE.path, JSON.stringify(leaving)],
+])("it waits while an interrupted command has left %s", (path, text) =>
   simulate({}, async (sim) => {
-    sim.node("pve1").write(path, "");
+    sim.node("pve1").write(path, text);
     await apply(sim, [{ ...copying(), isLocal: true }]);
     expect(filesOn(sim)).toEqual([undefined, undefined]);
     expect(await findingsOf(sim)).toEqual([]);
