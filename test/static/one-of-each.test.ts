@@ -34,12 +34,7 @@ const RULES: readonly Rule[] = [
   {
     what: "pausing and resuming replication jobs, and making HA ignore a guest",
     pattern: /\.set(?:Enabled|States)\(|\bsetHaStates\(|"--disable"|\bdisable: (?!\[|readonly)/,
-    home: [
-      "model/activity/pauses.ts",
-      "pve/replication/replication.ts",
-      "pve/ha/ha.ts",
-      "pve/ha/resources.ts",
-    ],
+    home: ["model/activity/pauses.ts", "pve/replication/replication.ts", "pve/ha.ts", "pve/ha/resources.ts"],
     except: {
       "pve/ha/stuck.ts": "It resets the memory of HA within one change, for guests that HA no longer runs.",
     },

@@ -262,6 +262,7 @@ const scheduler = () => ({ isBusy: false });
 /** Once a minute, the scheduler runs the jobs that are due, one after the other. */
 export function tick(node: SimNode): void {
   if (!node.world.isTickOf(60_000) || !node.canWrite || node.remember(scheduler).isBusy) return;
+  if (node.stopped.has("pvescheduler")) return;
   const state = Object.assign(node.remember(scheduler), { isBusy: true });
   const work = async () => {
     for (const { id } of jobsOf(node.db)) {

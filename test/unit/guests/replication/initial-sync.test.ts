@@ -181,8 +181,8 @@ describe("the initial sync", () => {
     "keeps its snapshot and its entry if the job exits with 0 but has synced nothing",
     withGuest(async (sim) => {
       sim.interceptors.push((line) => (line.includes("pvesr run") ? { exitCode: 0 } : undefined));
-      // Proxmox's scheduler must not run the job either.
-      await sim.run("pve1", replicate({ schedule: "2099-01-01" }));
+      sim.node("pve1").stopped.add("pvescheduler");
+      await sim.run("pve1", replicate());
       await sim.wait(120_000);
       expect(queueText(sim)).toContain("is missing on pve2");
       expect(snapshotsOn(sim, "pve1")).toEqual(["__replicate_100-0_0__"]);

@@ -188,7 +188,10 @@ it("a migration waits for a restore that has yet to start its guest", async (sim
   const { one } = await addHistory(sim);
   const isSwitched = () => sim.node("pve1").read("/etc/pve/tailmox-restoring.json")?.includes('"switched"');
   for (let changes = 1; !isSwitched(); changes++) await sim.runUntilKilled("pve1", changes, restoring("one"));
-  expect(await errorOf(migrate(sim))).toMatchObject({ code: "E_MOVE", fix: "tailmox restore 100 one" });
+  expect(await errorOf(migrate(sim))).toMatchObject({
+    code: "E_MOVE",
+    fix: "unless that command is still running: tailmox restore 100 one",
+  });
   await sim.run("pve1", restoring("one"));
   await expectAt(sim, one);
 });
@@ -275,7 +278,7 @@ it("while the disks are half exchanged, only finishing that is allowed", async (
   expect([configOf(sim).settings.get("lock"), disabledJobs(sim)]).toEqual(["rollback", ["100-0"]]);
   for (const work of [restoring("two"), restoring("one", { action: "delete" })])
     expect(await errorOf(sim.run("pve1", work))).toMatchObject({
-      fix: "finish it first: tailmox restore 100 one",
+      fix: "unless that command is still running: tailmox restore 100 one",
     });
   repair();
   await sim.run("pve2", restoring(undefined));

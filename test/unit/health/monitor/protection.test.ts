@@ -71,6 +71,20 @@ test("a finding survives a restart of the monitor, a short absence of the target
   expect(watch(facts, unreadable, NOW).findings).toHaveLength(2);
 });
 
+test("an interrupted restore is reported in place of what follows from it", () => {
+  const restore = { of: "100", point: "one", unswitched: [], mustStart: true };
+  const change = { guest: "100", node: "pve1", stage: "switching", source: "", writtenOn: "pve1" };
+  const switches = [{ ...change, sinceMs: 0, takenMs: 0, disks: [], jobs: [], restore }];
+  const all = reports(8, [1, 1]);
+  const configs = all.get("pve1")?.answers.get("guestConfigs");
+  if (configs)
+    configs.stdout += `/etc/pve/tailmox-restoring.json\n>${JSON.stringify({ schemaVersion: 1, switches })}\n`;
+  expect(watchProtection()(facts, all, NOW).findings).toMatchObject([
+    { id: "restore-unfinished", guest: "100" },
+    { id: "guest-cannot-start", guest: "101" },
+  ]);
+});
+
 test("each guest has an alert of its own", () => {
   const { findings } = watchProtection()(facts, reports(8, [1, 1]), NOW);
   const first = watchFindings([], findings.slice(0, 1), 0, 0);

@@ -100,6 +100,7 @@ async function addGuest(sim: Simulator, past: Past | undefined): Promise<void> {
   await sim.boot("pve1");
   await until(() => disabledJobs(sim).length === 0);
   await sim.wait(15_000);
+  await sim.runJob("100-1");
 }
 
 function kindsNow(sim: Simulator, wanted: Activity["kind"]) {

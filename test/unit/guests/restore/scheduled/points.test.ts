@@ -116,7 +116,8 @@ const OBSTACLES: Record<string, (sim: Simulator) => () => void> = {
   },
   "a restore of it is unfinished"(sim) {
     const change = { guest: "100", node: "pve1", stage: "planned", source: "", writtenOn: "pve1" };
-    const switches = [{ ...change, sinceMs: 0, takenMs: 0, disks: [], jobs: [] }];
+    const restore = { of: "100", point: "last", unswitched: [], mustStart: false };
+    const switches = [{ ...change, sinceMs: 0, takenMs: 0, disks: [], jobs: [], restore }];
     sim.node("pve1").write(RESTORING_STATE.path, JSON.stringify({ schemaVersion: 1, switches }));
     return () => sim.node("pve1").write(RESTORING_STATE.path, undefined);
   },
