@@ -3,6 +3,7 @@
 import type { Answer, Probe } from "../../host/gather.ts";
 import { parseAddresses, parseGateways, parseNeighbours, parseResolvers } from "../../host/network.ts";
 import { CONTROL_ADDRESSES } from "../../host/programs.ts";
+import { rememberLast } from "../../host/remember-last.ts";
 import { usableState } from "../../host/state-file.ts";
 import { unitPath } from "../../host/unit.ts";
 import { unix } from "../../host/unix-text.ts";
@@ -51,13 +52,7 @@ export function parseBootNeeds(
   loginServer: string | undefined,
 ): ProbedNeeds {
   const stdout = (probe: ProbeName) => answer(probe)?.stdout ?? "";
-  const lines = stdout("guestCards").matchAll(unix(/^[^:\n]*\/([\w-]+)\/(\d+)\.conf:(.*)$/gm));
-  const storages = parseSections(stdout("storageKinds"));
-  const guests = [...Map.groupBy(lines, ([, , id = ""]) => id)].map(([id, own]) => {
-    const tool = own[0]?.[1] === "lxc" ? "pct" : "qm";
-    const text = own.map(([, , , line]) => `${line}\n`).join("");
-    return setupOf({ id, tool, home: node, ha: requestedState(stdout("ha"), id) }, text, storages);
-  });
+  const guests = guestsIn([node, stdout("guestCards"), stdout("storageKinds"), stdout("ha")].join("\0"));
   const unit = answer("startUnit");
   return {
     node,
@@ -73,6 +68,17 @@ export function parseBootNeeds(
     hasStartUnit: unit && unit.exitCode === 0,
   };
 }
+
+const guestsIn = rememberLast((answers: string) => {
+  const [home = "", cards = "", storageKinds = "", resources = ""] = answers.split("\0");
+  const lines = cards.matchAll(unix(/^[^:\n]*\/([\w-]+)\/(\d+)\.conf:(.*)$/gm));
+  const storages = parseSections(storageKinds);
+  return [...Map.groupBy(lines, ([, , id = ""]) => id)].map(([id, own]) => {
+    const tool = own[0]?.[1] === "lxc" ? "pct" : "qm";
+    const text = own.map(([, , , line]) => `${line}\n`).join("");
+    return setupOf({ id, tool, home, ha: requestedState(resources, id) }, text, storages);
+  });
+}, 8);
 
 /** The needs of all nodes. For one that has not answered, the record stands. */
 export function inspectedNeeds(

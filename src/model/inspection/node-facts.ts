@@ -72,8 +72,8 @@ export function factsOf(
   const processes = text("guestProcesses");
   const moves = migrationsIn(text("moves") ?? "", owners ?? new Map(), gathered?.clockMs ?? 0);
   const shaping = isLate("shaper") ? undefined : text("shaping");
-  const prefs = parsePrefs(text("prefs") ?? "");
-  const addresses = parseAddresses(text("addresses") ?? "");
+  const prefs = prefsIn(text("prefs") ?? "");
+  const addresses = addressesIn(text("addresses") ?? "");
   // `zpool` also fails on a node whose owner has no use for the ZFS module.
   const usesZfs =
     Boolean(text("poolSpace")) ||
@@ -85,7 +85,7 @@ export function factsOf(
     isRead: (["conf", "key", "units", "packages"] as const).every((name) => answer(name) !== undefined),
     conf: text("conf"),
     masterConf: text("masterConf"),
-    settings: members && answer("settings") && parseSettings(text("settings")),
+    settings: members && answer("settings") && settingsIn(text("settings")),
     keyDigest: text("key")?.split(" ")[0],
     units: parseUnits([text("units"), text("networkUnit")].join("\n\n")),
     // The exit status is ignored, because it is 2 without quorum.
@@ -103,7 +103,7 @@ export function factsOf(
       ["masterConf", "members", "ha"].every((name) => gathered?.late.has(name)),
     published: members && new Map([...members.nodes].map(([name, { ip }]) => [name, ip])),
     links: counted && knetStats(counted),
-    tailnet: parseStatus(text("tailnet") ?? ""),
+    tailnet: tailnetIn(text("tailnet") ?? ""),
     prefs,
     isTailscaledDown: answer("tailnet")?.exitCode === 1,
     login: usableState(LOGIN_STATE, text("login")),
@@ -153,7 +153,7 @@ export function factsOf(
     failedCopies: failedCopies(text("copies") ?? "", jobs, text("spaceErrors")),
     poolsUnknown: usesZfs && answer("poolHealth")?.exitCode ? true : undefined,
     unhealthyPools: parseUnhealthyPools(text("poolHealth") ?? ""),
-    replicatedPools: [...parseSpace(text("poolSpace") ?? "").values()].filter(({ guests }) =>
+    replicatedPools: [...spaceIn(text("poolSpace") ?? "").values()].filter(({ guests }) =>
       guests.some((guest) => replicated.has(guest)),
     ),
     initialSyncs: initialSyncs(text("firstCopies") ?? "", gathered?.clockMs ?? 0, upMs),
@@ -215,6 +215,13 @@ export function factsOf(
   };
 }
 
+// The monitor sees most answers in many rounds, and these take the longest to parse.
+const NODES = 8;
+const addressesIn = rememberLast(parseAddresses, NODES);
+const prefsIn = rememberLast(parsePrefs, NODES);
+const spaceIn = rememberLast(parseSpace, NODES);
+const tailnetIn = rememberLast(parseStatus, NODES);
+const settingsIn = rememberLast(parseSettings);
 const networkTableIn = rememberLast((text: string | undefined) => usableState(NETWORK_STATE, text));
 
 /** Whether the node has only just booted, so that a service that is not running yet is no fault. */

@@ -39,13 +39,49 @@ sub counters_in {
 
 sub count_files { $can_count && (Filesys::Df::df($pve) // {})->{fused} }
 
-my ($digest, $count, %states);
+my ($log_header, $log_offset, $quiet_rounds, %known_rows);
+
+# Returns false only if the database's log is in use, and shows nothing but the status that HA writes all the time.
+sub may_be_written {
+  open(my $log, "<:unix", $pve =~ s{/etc/pve\z}{/var/lib/pve-cluster/config.db-wal}r) or return 1;
+  sysread($log, my $header, 32) == 32 or return 1;
+  my ($format, $page_size, $salt) = unpack "x4 N N x4 a8", $header;
+  return 1 if $format != 3007000;
+  my $is_new_log = $header ne $log_header;
+  ($log_header, $log_offset) = ($header, 32) if $is_new_log;
+  my ($frames, $frame_size, %pages) = (0, 24 + $page_size);
+  sysseek $log, $log_offset, 0;
+  while (sysread($log, my $frame, $frame_size) == $frame_size) {
+    last if substr($frame, 8, 8) ne $salt;
+    $pages{ unpack "N", $frame } = substr $frame, 24;
+    $frames++;
+  }
+  # The last frame may have been half written, so it is read again.
+  $log_offset += ($frames - 1) * $frame_size if $frames;
+  $quiet_rounds = $frames > 1 ? 0 : $quiet_rounds + 1;
+  my $new_rows = eval { grep { !/__version__|lrm_status/ && !$known_rows{$_}++ } map { rows_in($_) } values %pages } // 1;
+  return $is_new_log || $new_rows || $quiet_rounds > 5;
+}
+
+# The beginning of each row on a page of SQLite, up to the file's name. It includes the version.
+sub rows_in {
+  my ($page) = @_;
+  my ($type, $count) = unpack "C x2 n", $page;
+  return if $type != 13;
+  return map { my ($size, $inode, $row) = unpack "x$_ w w a48", $page; "$inode " . substr $row, 0, $size } unpack "x8 n$count", $page;
+}
+
+my ($digest, $count, $was_written, %states);
 for (1 .. $rounds) {
   alarm 0;
   sleep 2;
   alarm 10;
+  my $is_written = !$can_count || may_be_written;
+  # The kernel may show a file's old size and time for another second.
+  my @suspects = grep { $is_written || $was_written || !m{/etc/pve(?!/\.)} } keys %states;
+  $was_written = $is_written;
   # Listing the directories costs the most. No file is new if their number is the same, and all known ones are there.
-  next if $count && $count == count_files() && !grep { state_of($_) ne $states{$_} } keys %states;
+  next if $count && $count == count_files() && !grep { state_of($_) ne $states{$_} } @suspects;
   $count = count_files;
   %states = map { $_ => state_of($_) } map { paths_below($_) } @watched;
   $count = 0 if $count != count_files;

@@ -66,7 +66,7 @@ export interface Section {
 }
 
 /** Returns the nested sections of the file, or undefined if its braces do not match. */
-export function parseSections(text: string): Section | undefined {
+export const parseSections = rememberLast((text: string): Section | undefined => {
   const root: Section = { name: "", keys: new Map(), sections: [] };
   const open = [root];
   for (const raw of text.split("\n")) {
@@ -86,7 +86,7 @@ export function parseSections(text: string): Section | undefined {
     }
   }
   return open.length === 1 ? root : undefined;
-}
+}, 4);
 
 /** Descends through the first section of each name. */
 export function sectionAt(root: Section | undefined, ...path: readonly string[]): Section | undefined {

@@ -21,7 +21,7 @@ export function parseSections(text: string): Section[] {
 const sectionsIn = rememberLast((text: string) => blocksOf(text).flatMap(({ section }) => section ?? []), 16);
 
 export function setting({ settings }: Section, key: string): string | undefined {
-  return settings.find(([name]) => name === key)?.[1];
+  return settings.find((one) => one[0] === key)?.[1];
 }
 
 /** Whether a boolean is true, in any spelling that Proxmox accepts. It writes `disable` without a value. */

@@ -110,9 +110,10 @@ export function memoryBytesOf({ settings }: Pick<GuestConfig, "settings">): numb
 
 /** The network cards of a VM or a container. The MAC address is in lower case. */
 export function networkCardsOf({ settings }: Pick<GuestConfig, "settings">) {
-  return [...settings]
-    .filter(([key]) => /^net\d+$/.test(key))
-    .map(([, value]) => ({
+  return [...settings.keys()]
+    .filter((key) => key.startsWith("net") && /^net\d+$/.test(key))
+    .map((key) => settings.get(key) ?? "")
+    .map((value) => ({
       bridge: /(?:^|,)bridge=([^,]+)/.exec(value)?.[1],
       mac: /[0-9a-f]{2}(?::[0-9a-f]{2}){5}/i.exec(value)?.[0].toLowerCase(),
     }));

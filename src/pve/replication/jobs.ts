@@ -42,6 +42,16 @@ export function findJob(config: JobConfig, { guest, target }: ReplicaId): Replic
  * (docs/facts/zfs.md#a-lost-host).
  */
 export function parseJob(section: Section, source: string | undefined): ReplicationJob {
+  const known = parsedJobs.get(section) ?? new Map<string | undefined, ReplicationJob>();
+  const job = known.get(source) ?? jobOf(section, source);
+  parsedJobs.set(section, known.set(source, job));
+  return job;
+}
+
+/** The monitor asks for every job several times a minute. */
+const parsedJobs = new WeakMap<Section, Map<string | undefined, ReplicationJob>>();
+
+function jobOf(section: Section, source: string | undefined): ReplicationJob {
   const configured = setting(section, "target") ?? "";
   const awaitsReversal = configured === source;
   return {
@@ -59,7 +69,8 @@ export function parseJob(section: Section, source: string | undefined): Replicat
 }
 
 export function guestOfJob(id: string): string {
-  return id.split("-")[0] ?? "";
+  const dash = id.indexOf("-");
+  return dash < 0 ? id : id.slice(0, dash);
 }
 
 export function isSameReplica(one: ReplicaId, other: ReplicaId): boolean {

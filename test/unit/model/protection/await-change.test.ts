@@ -1,4 +1,5 @@
-import { expect, test } from "bun:test";
+import { Database } from "bun:sqlite";
+import { describe, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync, utimesSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
@@ -69,4 +70,57 @@ test.each([
   "rm priv/lock/old",
 ])("it waits for the last round after: %s", async (change) => {
   expect(await returnsIn(change)).toBe("1 2 10");
+});
+
+describe("with the number of files and the database's log", () => {
+  const WRITE = "update tree set version = version + 1 where name =";
+
+  /** Plays 20 rounds in which HA writes, with a change in the 10th. Returns the rounds in which a file was looked at. */
+  async function looksIn(change: (db: Database, pve: string) => unknown): Promise<number[]> {
+    const root = mkdtempSync(join(tmpdir(), "await-change-"));
+    const pve = join(root, "etc/pve");
+    for (const path of [pve, `${root}/var/lib/pve-cluster`]) mkdirSync(path, { recursive: true });
+    for (const name of ["100.fw", "101.fw"]) writeFileSync(join(pve, name), "");
+    const db = new Database(`${root}/var/lib/pve-cluster/config.db`);
+    db.run(`pragma journal_mode = wal; pragma synchronous = off;
+      create table tree (inode integer primary key, parent, version, writer, mtime, type, name, data);
+      insert into tree values (5, 0, 5, 1, 1, 8, '100.fw', zeroblob(9000)), (6, 0, 6, 1, 1, 8, 'lrm_status', '')`);
+    const mocks = `BEGIN {
+      $| = 1; $INC{"Filesys/Df.pm"} = 1;
+      *Filesys::Df::df = sub { +{ fused => scalar(() = glob "$_[0]/*") } };
+      *CORE::GLOBAL::sleep = sub { print "."; <STDIN>; $::round++ };
+    }`;
+    const script = SCRIPT.replace("last if $digest", "1 if $digest").replace(
+      "sub state_of {",
+      '$& print STDERR "$::round " if $_[0] =~ /100.fw/;',
+    );
+    const perl = Bun.spawn(["perl", "-e", mocks + script, "20", "", pve], { stdin: "pipe", stderr: "pipe" });
+    try {
+      const output = perl.stdout.getReader();
+      for (let round = 1; round <= 20; round++) {
+        await output.read();
+        db.run(`${WRITE} 'lrm_status'`);
+        if (round === 10) change(db, pve);
+        await perl.stdin.write("\n");
+        await perl.stdin.flush();
+      }
+      return [...new Set((await new Response(perl.stderr).text()).trim().split(" "))].map(Number);
+    } finally {
+      perl.kill();
+      db.close();
+      rmSync(root, { recursive: true });
+    }
+  }
+
+  test("it looks at the files only after a write, a deletion or a new log", async () => {
+    expect(await looksIn(() => undefined)).toEqual([1, 2]);
+    expect(await looksIn((db) => db.run(`${WRITE} '100.fw'`))).toEqual([1, 2, 10, 11]);
+    expect(await looksIn((_, pve) => rmSync(join(pve, "101.fw")))).toEqual([1, 2, 10]);
+    const restart = `pragma wal_checkpoint(restart); ${WRITE} 'lrm_status'`;
+    expect(await looksIn((db) => db.run(restart))).toEqual([1, 2, 10, 11]);
+  });
+
+  test("it looks in every round once the log has been deleted", async () => {
+    expect(await looksIn((db) => rmSync(`${db.filename}-wal`))).toHaveLength(13);
+  });
 });
