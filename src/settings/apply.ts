@@ -15,7 +15,7 @@ import { redact } from "../host/log.ts";
 import { maskedAmong } from "../host/mask.ts";
 import { usableState } from "../host/state-file.ts";
 import { resultText } from "../host/step.ts";
-import type { Cluster } from "../model/cluster.ts";
+import { type Cluster, openCluster } from "../model/cluster.ts";
 import type { Part, PartPlan, PartStep } from "../model/parts/part.ts";
 import { writeState } from "../model/records/access.ts";
 import { APPLIED_STATE, type Applied, type PartReport } from "../model/records/applied.ts";
@@ -61,6 +61,7 @@ interface Run {
   noQuorum?: string | undefined;
   /** The parts share these for their first plan, until one of them has something to do. */
   settings?: Settings | undefined;
+  shared?: Cluster;
 }
 
 /** A part may need one pass to adopt what is installed, one to install, and one to record that. */
@@ -84,9 +85,10 @@ async function runPart(run: Run, part: Part): Promise<PartReport> {
       run.noQuorum ??= await whyNoQuorum(run.cluster.here, node);
       if (run.noQuorum !== undefined) return report({ waiting: run.noQuorum });
       run.settings = await readSettings(run.cluster.here);
+      run.shared = readingGuestsOnce(run.cluster);
     }
     let { cluster } = run;
-    plan = await planOf(part, cluster, run);
+    plan = await planOf(part, (!part.isLocal && run.shared) || cluster, run);
     if (options.compare || plan.steps.length === 0) return report();
     run.settings = undefined;
     if (!part.isLocal) {
@@ -117,6 +119,17 @@ async function runPart(run: Run, part: Part): Promise<PartReport> {
   } catch (error) {
     return report({ error: describe(error) });
   }
+}
+
+/** Four parts read every guest's configuration. No step runs on these texts, because its part plans again first. */
+function readingGuestsOnce({ here }: Cluster): Cluster {
+  const texts = new Map<string, Promise<string | undefined>>();
+  const text = (path: string) => {
+    const read = texts.get(path) ?? here.text(path);
+    if (/^\/etc\/pve\/(?:nodes\/.*\d\.conf|ha\/resources\.cfg)$/.test(path)) texts.set(path, read);
+    return read;
+  };
+  return openCluster({ ...here, text });
 }
 
 const NOT_CURRENT = "its /etc/pve is still being synchronised";

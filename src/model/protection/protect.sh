@@ -27,8 +27,8 @@ configs=$root/var/lib/tailmox/guests
 # VMID.known         the IDs of the owner's decisions that this node knew
 owned=$run/owned
 compare=tailmox-compare.service
-# Even without any change, each loop does its work once in five minutes.
-IDLE_ROUNDS=150
+# Even without any change, each loop does its work once in 20 minutes.
+IDLE_ROUNDS=600
 
 # Names may contain blanks, so only line breaks separate them.
 set -f

@@ -128,12 +128,14 @@ $open = "-" if $ARGV[0] eq "anew" || $has_shrunk || $is_complete || !$is_marked{
 
 # This comes first, so that nothing piles up while a full disk ends each round early.
 my $is_settled = $is_complete && !$has_grown;
+my $must_retry;
 my $ENDED = "$MARK${self}_ended";
 my @ended = split " ", pack("H*", $files =~ /^(\w+) \Q$ENDED\E$/m);
 for my $id (grep { $_ ne $open } periods) {
   if (-e "$kept/$id.last" && !grep { $_ eq $id } @ended) {
     # With all nodes present, a mark that can be written is in the only database that there is.
-    next unless $is_settled && $is_marked{$id} && utime(undef, undef, "$pve/$MARK$id");
+    next unless $is_settled && $is_marked{$id};
+    $must_retry = 1, next unless utime(undef, undef, "$pve/$MARK$id");
     push @ended, $id;
     shift @ended while @ended > 1000;
     save("$pve/$ENDED", join "", map { "$_\n" } @ended);
@@ -175,3 +177,4 @@ if (grep { !$is_marked{$_} } periods) { save("$run/lost-period", "") } else { un
 
 # Proxmox does not flush a migration. After a power failure, the old node would start the guest again.
 flush("--file-system", "$root/var/lib/pve-cluster") if $files ne $before && guests_in($files) ne guests_in($before);
+try_later if $must_retry;
