@@ -4,8 +4,9 @@ import { isClusterWide } from "../src/host/state-file.ts";
 import type { Installed } from "../src/model/registry/installed.ts";
 import { FILES } from "../src/model/registry/registry.ts";
 import { PERMANENT_UNITS, TEMPORARY_UNITS } from "../src/model/registry/units.ts";
+import { ZFS_OBJECTS } from "../src/model/registry/zfs.ts";
 
-/** docs/host-changes.md, with its tables of units and files written again from the registry. */
+/** docs/host-changes.md, with its tables of units, files and ZFS objects written again from the registry. */
 export function hostChanges(): string {
   const isShared = ({ names }: Installed) => names.some((path) => isClusterWide({ path }));
   const tables: Readonly<Record<string, readonly string[][]>> = {
@@ -13,6 +14,7 @@ export function hostChanges(): string {
     "Temporary systemd units": TEMPORARY_UNITS.map((entry) => cellsOf(entry).slice(0, -1)),
     "Files in /etc/pve": FILES.filter(isShared).map(cellsOf),
     "tailmox's own files": FILES.filter((entry) => !isShared(entry)).map(cellsOf),
+    "ZFS objects": ZFS_OBJECTS.map(cellsOf),
   };
   return readFileSync(join(import.meta.dir, "../docs/host-changes.md"), "utf8")
     .split(/^(?=## )/m)

@@ -7,7 +7,7 @@ import { UserError } from "../errors.ts";
 import { readLeftPoints } from "../guests/index.ts";
 import { repairCards } from "../guests/network/rewire.ts";
 import { type Diagnosis, diagnoseCluster, isSerious, repairCluster } from "../health/doctor.ts";
-import { footprintLines, readFootprint } from "../health/footprint/report.ts";
+import { footprintLines, readFootprint } from "../health/footprint.ts";
 import { openCluster } from "../model/cluster.ts";
 
 export const doctorCommand = defineCommand({

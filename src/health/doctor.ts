@@ -20,7 +20,7 @@ import { stoppedGuestFindings } from "./checks/stopped-guests.ts";
 import { CHECKS, diagnose, STANDALONE_CHECKS } from "./diagnose.ts";
 import { readGuestFindings, readLeftOutFindings } from "./doctor-guests.ts";
 import { type Finding, reportOf } from "./finding.ts";
-import { withFootprint } from "./footprint/report.ts";
+import { withFootprint } from "./footprint.ts";
 import { readRenamedStorages } from "./renamed-storages.ts";
 import { doctorLines, lateNodes, standaloneLines } from "./report.ts";
 import { withConsequencesHidden } from "./situation/consequences.ts";

@@ -1,12 +1,12 @@
 /** Compares the disks that failovers have left behind with what their nodes really have. */
 
-import { basename, dirname } from "node:path/posix";
 import type { Cluster } from "../model/cluster.ts";
 import { lookForVolume } from "../model/disks/look-for-volume.ts";
 import { diskOf, type LeftOut, shadowedDisks } from "../model/guests/left-out.ts";
 import type { AdjustmentRecord } from "../model/records/adjustments.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { datasetOf, isShared, storageOf } from "../pve/guests/storage.ts";
+import { asideName } from "../storage/volume-names.ts";
 import type { Finding } from "./finding.ts";
 
 /** Replaces the advice to fail back if that would only restore disks, and the node has none of them. */
@@ -49,7 +49,7 @@ export async function shadowedDiskFindings(
         what: `a failover left ${volid} on ${node}, and guest ${id} now has another disk of that name on ${home}`,
         why: "The old disk may be the only copy of its data. It is not backed up, and no failback can attach it.",
         fix: dataset
-          ? `set it aside on ${node}: zfs rename ${dataset} ${dirname(dataset)}/kept-${basename(dataset)}`
+          ? `set it aside on ${node}: zfs rename ${dataset} ${asideName(dataset)}`
           : `copy what you need from it; on ${node}, pvesm path ${volid} shows where it is. To leave it there: tailmox failover --keep-settings ${id}`,
       },
     ];

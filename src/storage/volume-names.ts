@@ -1,4 +1,4 @@
-/** The names of volumes, as "STORAGE-PATH/NAME". src/model/registry/zfs.ts says what each of ours is for. */
+/** The names of volumes, as "POOL/NAME". src/model/registry/zfs.ts says what each of ours is for. */
 
 import { basename, dirname } from "node:path/posix";
 
@@ -10,12 +10,12 @@ export const MOUNTED_PREFIX = "mounted-";
 /** This follows the VMID in the name of a test failover's disk. */
 export const TEST_INFIX = "-rehearsal-";
 
-export interface VolumeName {
+interface VolumeName {
   readonly kind: "disk" | "saved" | "restoring" | "mounted";
   readonly guest: string;
   /** The time of the record that lists saved data. A volume that was set aside by hand has none. */
   readonly savedMs: number | undefined;
-  /** The full name that saved data had as a disk. */
+  /** The name that a record's saved data had as a disk, or else its present one. */
   readonly original: string;
 }
 
@@ -31,13 +31,21 @@ export function parseVolume(name: string): VolumeName | undefined {
   const rest = basename(name).slice(prefix.length);
   const [label = "", vmid, stamp] = (prefix && /^(\d{1,9})-(\d{8}-\d{6}-)?/.exec(rest)) || [];
   const guest = vmid ?? DISK.exec(rest)?.[2];
-  if (guest === undefined) return undefined;
+  // Each of our names contains that of a guest's volume.
+  if (guest === undefined || vmidIn(name) === undefined) return undefined;
   const time = stamp?.replace(/(\d\d)(\d\d)-(\d\d)(\d\d)(\d\d)-/, "-$1-$2T$3:$4:$5Z");
   const savedMs = (kind === "saved" && Date.parse(time ?? "")) || undefined;
-  return { kind, guest, savedMs, original: `${dirname(name)}/${rest.slice(label.length)}` };
+  const original = savedMs ? `${dirname(name)}/${rest.slice(label.length)}` : name;
+  return { kind, guest, savedMs, original };
 }
 
 const DISK = new RegExp(`^${DISK_PREFIX}(\\d+)-`);
+const CONTAINED_DISK = new RegExp(`\\b${DISK_PREFIX}(\\d+)-`);
+
+/** The VMID of the volume after which this one is named, whatever has been put in front. */
+export function vmidIn(name: string): string | undefined {
+  return CONTAINED_DISK.exec(basename(name))?.[2];
+}
 
 /** The VMID in the name of a guest's own volume, as opposed to saved data and our other clones. */
 export function guestOfDisk(name: string): string | undefined {

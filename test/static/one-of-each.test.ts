@@ -49,6 +49,27 @@ const RULES: readonly Rule[] = [
     pattern: /(?<!function )\bstartProtection\(/,
     home: ["model/parts/protection.ts"],
   },
+  {
+    what: "knowing ZFS",
+    pattern: /\.zfs\b|\{(?: \w+,)* zfs(?:, \w+)* \}|from "[^"]*\/zfs\//,
+    home: ["model/disks/zfs/", "model/disks/disks.ts"],
+    except: {
+      "pve/nodes.ts": "It gives each node its ZFS commands.",
+      "model/registry/zfs.ts": "It declares the names.",
+      "model/inspection/": "Its probes share one round trip per node, and the drivers are built on it.",
+      "model/placement/node-facts.ts": "Its probes share one round trip per node too.",
+    },
+  },
+  {
+    what: "creating, running, reversing and stopping Proxmox's replication",
+    // Reading the jobs and their lock is open to all, and model/activity/ pauses and resumes them.
+    pattern:
+      /\breplication\s*\.(?!jobs|isIdle|setEnabled)\w+\(|await requestJobRemoval\(|\} = cluster\.replication\b/,
+    home: ["model/disks/zfs/"],
+    except: {
+      "membership/leave/": "It removes every entry of Proxmox that names the node, whoever has created it.",
+    },
+  },
   { what: "systemd-run", pattern: /"systemd-run"/, home: ["host/transient.ts"] },
   { what: "daemon-reload", pattern: /"daemon-reload"/, home: ["host/unit.ts"] },
   {

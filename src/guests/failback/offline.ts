@@ -1,7 +1,7 @@
 /**
  * `failback --undo` while the original node has not returned. Its volumes are as the guest left them, so no data moves:
  *
- * 1. The copy is shut down, and its volumes are pinned.
+ * 1. The copy is shut down, and its volumes are protected.
  * 2. A record for the copy, the paused jobs and the decision precede the move of the configuration (`takeBack`).
  * 3. When the node returns, both versions of /etc/pve have the guest there, and the failover service saves the copy's data.
  *

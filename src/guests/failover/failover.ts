@@ -5,8 +5,8 @@
  *   away    The command (steps.ts) starts the service, writes the record and disables the guest's replication jobs.
  *           Only then does it reassign, adjust and start the guest. The service (service.ts) waits for the failed node.
  *           If the command ends early, the service performs its remaining steps (finish.ts).
- *   saving  That node is reachable again. The service has stopped the guest there and pinned its volumes (pins.ts), and
- *           now sends their unreplicated changes to a read-only clone on the guest's new node (save.ts).
+ *   saving  That node is reachable again. The service has stopped the guest there and protected its volumes, and
+ *           now sends their unreplicated changes to a read-only clone on the guest's new node.
  *   saved   Everything has been sent. The service checks that in ZFS, rolls the old volumes back so that they are
  *           replicas, and reverses and enables the jobs. If there was nothing to save, it deletes the record.
  *   closed  The service is done, and the saved data waits for the user (saved-data.ts). Mounting the data marks

@@ -22,7 +22,7 @@ import { listCopies, retiredIn } from "./deleted/copies.ts";
 import { dropEarlier, handleDeleted } from "./deleted/handle.ts";
 import { noticeRestore } from "./deleted/restored.ts";
 import { SERVICE } from "./handover.ts";
-import { findStrays } from "./instances.ts";
+import { findForeignInstances } from "./instances.ts";
 import { NOT_MERGED, openRecords, type Pending, reconcile } from "./reconcile.ts";
 import { readOwnRouters, returnRouters } from "./return-router.ts";
 import { startRound } from "./round.ts";
@@ -34,7 +34,7 @@ import { startRound } from "./round.ts";
  *    when a guest changes its node without a migration, and when another node's guest is deleted or restored. No
  *    replication run can roll a volume back past a hold.
  * 2. It then starts src/services/compare.ts, which first puts back what /etc/pve has lost in a split (reinstate.ts). Its
- *    passes set the volumes of deleted guests aside (deleted/), and hand each such guest to `reconcile`.
+ *    passes set the volumes of deleted guests aside (deleted/), and hand each guest with a hold to `reconcile`.
  * 3. `reconcile` releases the holds, or opens a record.
  * 4. service.ts works through the record (see failover.ts). It releases the holds only in the stage "saved".
  *
@@ -149,7 +149,7 @@ async function addSecondInstances(
   pools: readonly string[],
   toCompare: Map<string, string[]>,
 ) {
-  const instances = await findStrays(cluster, [...toCompare.keys()]);
+  const instances = await findForeignInstances(cluster, [...toCompare.keys()]);
   const twice = instances.filter(({ runsTwice }) => runsTwice);
   const names = twice.length > 0 ? await namesIn(cluster.here, pools) : [];
   for (const { id } of twice) toCompare.set(id, poolsOf(names, id));

@@ -122,7 +122,7 @@ export function readMinorityConfig(node: Reader, guest: string): Promise<string 
 }
 
 /** Lists the instances on this node, on any storage, that are to be stopped once their guest runs on its own node. */
-export async function findStrays(
+export async function findForeignInstances(
   cluster: Cluster,
   except: readonly string[],
 ): Promise<{ id: string; runsTwice: boolean }[]> {
@@ -131,14 +131,14 @@ export async function findStrays(
   const isElsewhere = (id: string) =>
     !except.includes(id) && (config.homes.get(id) ?? here.name) !== here.name;
   if (!(await listRunning(here)).some(isElsewhere)) return [];
-  const strays = [];
+  const instances = [];
   for (const { id, isMigrating } of (await readGuestProcesses(here)).filter(({ id }) => isElsewhere(id))) {
     const guest = await readSetup(config, id);
     // A migration may have ended since the processes were listed.
     const hasEnded = isMigrating && !guest.settings.has("lock");
     if (hasEnded || (await mayBeMigrating(cluster, here, guest))) continue;
     if (await mustGiveWay(cluster, here, guest))
-      strays.push({ id, runsTwice: await runsOnItsNode(cluster, guest) });
+      instances.push({ id, runsTwice: await runsOnItsNode(cluster, guest) });
   }
-  return strays;
+  return instances;
 }

@@ -7,6 +7,7 @@ import { plannedOffline } from "../../model/inspection/votes.ts";
 import { archivePve } from "../../pve/backups.ts";
 import { armHaAgain } from "../../pve/ha/disarm.ts";
 import { freeHa } from "../../pve/ha/stuck.ts";
+import { asideName } from "../../storage/volume-names.ts";
 import type { Check, Finding } from "../finding.ts";
 import { restartPmxcfs, settingsOf } from "./configuration.ts";
 
@@ -84,7 +85,7 @@ function failedReplications(facts: InspectedCluster): Finding[] {
         // Proxmox advises deleting that volume, but it may be a disk that a failover has left behind.
         fix: error.includes("No common base snapshot")
           ? `do not delete that volume on ${target}, because it may be the only copy of another disk. ` +
-            "If you have just replaced that disk, wait 10 min. Otherwise set it aside there: zfs rename POOL/VOLUME POOL/kept-VOLUME"
+            `If you have just replaced that disk, wait 10 min. Otherwise set it aside there: zfs rename POOL/VOLUME ${asideName("POOL/VOLUME")}`
           : away.includes(target)
             ? `${target} is offline on purpose. Bring it online, or replicate the guest to another node`
             : runAdvice(

@@ -18,12 +18,7 @@ import type { Volume } from "./volume.ts";
 
 export interface VersionDriver {
   /** Reads all volumes of these guests. Those of other guests in the same pools are listed without their snapshots. */
-  list(
-    cluster: Cluster,
-    nodes: readonly string[],
-    guests: readonly string[],
-    withSpace?: boolean,
-  ): Promise<Inventory>;
+  list(cluster: Cluster, nodes: readonly string[], guests: readonly string[]): Promise<Inventory>;
   /** By the part of a volume's name before the last slash. */
   space(node: Reader): Promise<ReadonlyMap<string, PoolSpace>>;
   /** Makes a writable volume with that content. Returns false if the content is gone. */
@@ -119,7 +114,7 @@ export interface DiskSnapshot {
   /** A "helper" is the driver's own, and is deleted once it is neither in use nor needed. */
   readonly kind: "sync" | "point" | "helper" | "other";
   readonly timeMs: number;
-  /** What deleting it would free, if that was asked for. */
+  /** What deleting it would free. */
   readonly bytes?: number | undefined;
 }
 

@@ -3,7 +3,7 @@ import { isReplicated, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetIn, ownerOfVolume } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { SAVED_PREFIX } from "../../storage/volume-names.ts";
+import { isFileSystem, parseVolume, SAVED_PREFIX } from "../../storage/volume-names.ts";
 import { type FailoverRecord, nameOf } from "../records/failovers.ts";
 
 /** Saved data is a sibling of its volume, so that it has the same encryption. Proxmox ignores a name of this form. */
@@ -16,14 +16,14 @@ export function savedName(
 
 /** The name that a saved disk had as a volume. It is the inverse of `savedName`. */
 export function volumeOf(saved: string): string {
-  return `${dirname(saved)}/${basename(saved).replace(/^kept-\d+-\d{8}-\d{6}-/, "")}`;
+  return parseVolume(saved)?.original ?? saved;
 }
 
 /** The command that removes a clone that is not saved data. */
 export function removalOf(clone: string): string {
-  const [, kind, id] = /^(mounted|vm|subvol)-(\d+)-/.exec(basename(clone)) ?? [];
-  if (kind === undefined) return "use the tool that made it, because tailmox did not";
-  const tool = kind === "vm" ? "qm" : "pct";
+  const { kind, guest: id } = parseVolume(clone) ?? {};
+  if (kind !== "disk" && kind !== "mounted") return "use the tool that made it, because tailmox did not";
+  const tool = isFileSystem(clone) ? "pct" : "qm";
   return kind === "mounted" ? `tailmox restore ${id} --unmount` : `${tool} stop ${id}; ${tool} destroy ${id}`;
 }
 

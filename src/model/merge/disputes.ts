@@ -7,6 +7,7 @@ import { configPath, type GuestSetup, readSetup, setupOf } from "../../pve/guest
 import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import type { Cluster } from "../cluster.ts";
+import { driver } from "../disks/disks.ts";
 import { DECISIONS_STATE, type Decision } from "../records/decisions.ts";
 import { failoversIn, readFailovers } from "../records/failover-file.ts";
 import { FAILOVERS_FILE } from "../records/failover-format.ts";
@@ -113,7 +114,7 @@ async function mayHaveDisks(cluster: Cluster, { home, disks }: Instance): Promis
   const names = disks.flatMap(({ dataset }) => dataset ?? []);
   if (names.length === 0) return disks.every(({ isShared }) => isShared);
   if (!(await cluster.isOnline(home))) return true;
-  const found = await (await cluster.node(home)).zfs.datasets(names);
+  const found = await driver.read(await cluster.node(home), names);
   return names.some((name) => found.has(name) || !found.has(name.slice(0, name.lastIndexOf("/"))));
 }
 

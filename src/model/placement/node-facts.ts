@@ -8,7 +8,7 @@ import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { isAvailableOn, listVolumes } from "../../pve/guests/storage.ts";
 import type { PoolSpace } from "../../storage/pool.ts";
 import { runTime } from "../../storage/zfs/names.ts";
-import { parseSpace, SPACE_PROBE } from "../../storage/zfs/space.ts";
+import { parseSpace, VOLUME_PROBES } from "../../storage/zfs/probes.ts";
 import { NETWORK_UNIT } from "../records/network-status.ts";
 
 export interface NodeFacts {
@@ -84,13 +84,7 @@ export const NODE_PROBES = {
   nodeFiles: { argv: READ_GUEST_FILES, seconds: 20 },
   nodeRelease: { argv: ["dpkg-query", "-W", "pve-manager"], seconds: 20 },
   nodeNetwork: { argv: ["systemctl", "is-active", NETWORK_UNIT], seconds: 20 },
-  nodeDatasets: {
-    argv: ["zfs", "list", "-H", "-t", "filesystem,volume", "-o", "name,keystatus"],
-    seconds: 60,
-  },
-  poolSpace: { ...SPACE_PROBE, seconds: 60 },
-  // Names alone are listed without opening each snapshot, which is many times faster.
-  nodeSnapshots: { argv: ["zfs", "list", "-H", "-t", "snapshot", "-o", "name", "-s", "name"], seconds: 60 },
+  ...VOLUME_PROBES,
 } as const satisfies Record<string, Probe>;
 
 /** The facts of a node that did not answer are those of no answers. */

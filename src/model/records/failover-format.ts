@@ -4,6 +4,7 @@ import { z } from "zod";
 import { line } from "../../host/json.ts";
 import type { StateFile } from "../../host/state-file.ts";
 import { nodeName } from "../../pve/membership.ts";
+import { SAVED_PREFIX } from "../../storage/volume-names.ts";
 import {
   closeFailover,
   dueStart,
@@ -58,7 +59,7 @@ const failoverJson = z.object({
   kept: z.array(
     z.object({
       node: nodeName,
-      dataset: z.string().regex(/^\w[\w.:/ -]*\/kept-[\w.-]+$/),
+      dataset: z.string().regex(new RegExp(`^\\w[\\w.:/ -]*/${SAVED_PREFIX}[\\w.-]+$`)),
       bytes: z.number(),
       origin: line.optional(),
       snapshot: line.optional(),

@@ -1,9 +1,9 @@
 import type { StateFile } from "../../host/state-file.ts";
 
-/** Files or units that are created and removed together. */
+/** Files, units or ZFS objects that are created and removed together. */
 export interface Installed {
   /**
-   * Absolute paths or unit names. A word in capitals is a placeholder, and a directory includes its contents. Paths below
+   * Absolute paths, or names. A word in capitals is a placeholder, and a directory includes its contents. Paths below
    * /etc/pve are cluster-wide, and all others belong to one node.
    */
   readonly names: readonly string[];

@@ -11,7 +11,7 @@ const TAG = "tailmox-rehearsal";
 
 export function isClone({ id, settings }: GuestSetup): boolean {
   const own = volumesOf({ settings }).filter((volume) => !volume.isCdrom && !isImage(volume));
-  return settings.get("tags") === TAG && own.every(({ volid }) => volid.includes(`-${id}-rehearsal-`));
+  return settings.get("tags") === TAG && own.every(({ volid }) => volid.includes(`-${id}${TEST_INFIX}`));
 }
 
 /** The VMID in the name of a volume, if a test failover may have created it. */

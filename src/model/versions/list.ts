@@ -18,13 +18,18 @@ import { datasetIn, ownerOfVolume } from "../../pve/guests/storage.ts";
 import { guestOfDisk, isSaved } from "../../storage/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { driver } from "../disks/disks.ts";
-import type { Copy, DiskSnapshot, ListedVolume } from "../disks/driver.ts";
-import { pointOf } from "../disks/driver.ts";
+import { type Copy, type DiskSnapshot, type ListedVolume, pointOf } from "../disks/driver.ts";
 import { savedName, volumeOf } from "../disks/names.ts";
 import type { Volume } from "../disks/volume.ts";
 import { readFailovers } from "../records/failover-file.ts";
-import type { SavedData } from "../records/failovers.ts";
-import { isOfOutage, isOpen, isRestorePoint, isWholeDisk, type SavedDisk } from "../records/failovers.ts";
+import {
+  isOfOutage,
+  isOpen,
+  isRestorePoint,
+  isWholeDisk,
+  type SavedData,
+  type SavedDisk,
+} from "../records/failovers.ts";
 import { listPointConfigs, readSavedConfig } from "../records/saved-configs.ts";
 import { readBackupVersions } from "./backups.ts";
 import { settingsAt, withStoredSettings } from "./config-at.ts";
@@ -38,12 +43,11 @@ interface Seen extends Pick<Versions, "nodes" | "config"> {
 interface Search {
   /** No other node is asked. Its last sync counts as a replica even if the guest has been reassigned to it. */
   readonly only?: string;
-  readonly withSpace?: boolean;
 }
 
 /** This includes the backups and the space of each snapshot, which are slow. Without `wanted`, it covers all guests. */
 export async function readAllVersions(cluster: Cluster, wanted?: readonly string[]): Promise<Versions> {
-  const found = await readVersions(cluster, wanted, { withSpace: true });
+  const found = await readVersions(cluster, wanted);
   const { backups, unreadable } = await readBackupVersions(cluster, found);
   const points = [...found.points, ...backups.filter(({ guest }) => wanted?.includes(guest) ?? true)];
   return { ...found, points: points.sort(newestFirst), unknown: new Map([...found.unknown, ...unreadable]) };
@@ -54,7 +58,7 @@ const newestFirst = (a: Version, b: Version) => b.timeMs - a.timeMs;
 export async function readVersions(
   cluster: Cluster,
   wanted: readonly string[] | undefined,
-  { only, withSpace }: Search = {},
+  { only }: Search = {},
 ): Promise<Versions<DiskVersion>> {
   const { here } = cluster;
   const [config, records] = await Promise.all([cluster.config(), readFailovers(here)]);
@@ -74,7 +78,7 @@ export async function readVersions(
     .flatMap(disksOf)
     .flatMap(({ volid }) => (only && ownerOfVolume(volid)) || []);
   const names = config.members.size > 0 ? [...config.members.keys()] : [await cluster.ownName()];
-  const inventory = await driver.list(cluster, only ? [only] : names, [...ids, ...owners], withSpace);
+  const inventory = await driver.list(cluster, only ? [only] : names, [...ids, ...owners]);
   const stored = new Map<string, string | undefined>();
   for (const one of await listPointConfigs(here))
     if (ids.includes(one.guest)) stored.set(`${one.guest} ${one.point}`, await readSavedConfig(here, one));

@@ -30,6 +30,8 @@ export interface Snapshot {
   /** How much was written between the previous snapshot and this one. */
   readonly written: number;
   readonly referenced: number;
+  /** The space that destroying it would free. */
+  readonly used?: number;
   /** When it was taken, in seconds since 1970. A snapshot keeps this time when it is sent. */
   readonly created?: number;
   /** Whether it has a hold with the tag "tailmox". Backup tools and `zfs send` take holds with other tags. */
@@ -71,6 +73,7 @@ export async function readNames(host: Reader, pools: readonly string[]): Promise
 
 const FIELDS =
   "name,written,used,available,refreservation,origin,keystatus,receive_resume_token,volsize,refquota";
+const SNAPSHOT_FIELDS = "name,guid,written,referenced,userrefs,creation,used";
 
 type Row = readonly (string | undefined)[];
 
@@ -82,12 +85,13 @@ async function withSnapshots(
   const { snapshots, held } = await listWithHolds(host, names);
   const byDataset = Map.groupBy(snapshots, ([name = ""]) => name.split("@")[0]);
   const snapshotsOf = (dataset: string) =>
-    (byDataset.get(dataset) ?? []).map(([name = "", guid = "", written, referenced, , created]) => ({
+    (byDataset.get(dataset) ?? []).map(([name = "", guid = "", written, referenced, , created, used]) => ({
       name: name.slice(dataset.length + 1),
       guid,
       written: Number(written),
       referenced: Number(referenced),
       ...(created !== undefined && { created: Number(created) }),
+      ...(used !== undefined && { used: Number(used) }),
       isHeld: held.has(name),
     }));
   return new Map(
@@ -123,7 +127,7 @@ async function list(host: Reader, types: string, fields: string, names: readonly
  */
 async function listWithHolds(host: Reader, names: readonly string[]) {
   for (let attempt = 1; ; attempt++) {
-    const snapshots = await list(host, "snapshot", "name,guid,written,referenced,userrefs,creation", names);
+    const snapshots = await list(host, "snapshot", SNAPSHOT_FIELDS, names);
     const withHolds = snapshots.flatMap(([name = "", , , , holds]) => (Number(holds) > 0 ? [name] : []));
     if (withHolds.length === 0) return { snapshots, held: new Set<string>() };
     const result = await host.run(["zfs", "holds", "-H", ...withHolds], { timeoutMs: ZFS_MS });
@@ -146,13 +150,4 @@ const MOST_LISTINGS = 10;
  */
 export function isChangedByMount(volume: Dataset | undefined): boolean {
   return volume?.key !== undefined && isFileSystem(volume.name);
-}
-
-/** The space that destroying each snapshot of these datasets would free, by the snapshot's full name. */
-export async function readSnapshotSpace(
-  host: Reader,
-  names: readonly string[],
-): Promise<Map<string, number>> {
-  const rows = await list(host, "snapshot", "name,used", names);
-  return new Map(rows.map(([name = "", used = 0]) => [name, Number(used)]));
 }

@@ -4,7 +4,7 @@ import type { Reader } from "../../host/host.ts";
 import { unix } from "../../host/unix-text.ts";
 import { lacksOnlyDatasets, storageFailure } from "../command.ts";
 
-export interface SnapshotUse {
+interface SnapshotUse {
   readonly dataset: string;
   /** The part of its name after the "@". */
   readonly name: string;

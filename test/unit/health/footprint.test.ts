@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { deleteSavedData } from "../../../src/guests/failover/saved-data.ts";
 import { testFailover } from "../../../src/guests/failover/test-failover.ts";
 import { diagnoseCluster } from "../../../src/health/doctor.ts";
-import { footprintLines, readFootprint } from "../../../src/health/footprint/report.ts";
+import { footprintLines, readFootprint } from "../../../src/health/footprint.ts";
 import { openCluster } from "../../../src/model/cluster.ts";
 import { FAILOVERS_FILE } from "../../../src/model/records/failover-format.ts";
 import { fillPool } from "../../sim/pool-space.ts";

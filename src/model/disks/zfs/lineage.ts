@@ -3,15 +3,18 @@
  * root, unless it is a linked clone of a template.
  */
 
-import { basename } from "node:path/posix";
 import type { PveNode } from "../../../pve/nodes.ts";
+import { parseVolume } from "../../../storage/volume-names.ts";
 import type { Dataset, Datasets, Snapshot } from "../../../storage/zfs/datasets.ts";
 import { TWIN_PREFIX } from "../../../storage/zfs/names.ts";
 
 /** Reads the datasets that have one of these VMIDs in their name, and their parents. */
 export async function readTree(node: PveNode, pools: readonly string[], guests: readonly string[]) {
-  const pattern = new RegExp(`^(?:vm|subvol|base|basevol|kept|restoring|mounted)-(?:${guests.join("|")})-`);
-  const names = (await node.zfs.names(pools)).filter((name) => pattern.test(basename(name)));
+  const names = (await node.zfs.names(pools)).filter((name) => {
+    const { guest = "", kind, savedMs } = parseVolume(name) ?? {};
+    // What the owner has set aside by hand is no version of the guest.
+    return guests.includes(guest) && (kind !== "saved" || savedMs !== undefined);
+  });
   // The siblings are included, because the clones of `--as` have other VMIDs.
   return node.zfs.datasets(names);
 }

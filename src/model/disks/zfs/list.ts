@@ -6,17 +6,16 @@ import { otherPoolsOf } from "../../../pve/guests/storage.ts";
 import { storageFailure } from "../../../storage/command.ts";
 import type { PoolSpace } from "../../../storage/pool.ts";
 import type { Datasets, Snapshot } from "../../../storage/zfs/datasets.ts";
-import { readSnapshotSpace } from "../../../storage/zfs/datasets.ts";
 import { isInUse, readSnapshotUses } from "../../../storage/zfs/dependents.ts";
 import { ORIGIN_PREFIX, pointName, runTime } from "../../../storage/zfs/names.ts";
-import { parseSpace, SPACE_PROBE } from "../../../storage/zfs/space.ts";
+import { parseSpace, SPACE_PROBE } from "../../../storage/zfs/probes.ts";
 import type { DiskSnapshot, ListedVolume, UsedSnapshot, VersionDriver } from "../driver.ts";
 import { volumeOf } from "../names.ts";
 import { forkOf, isTwin, readTree } from "./lineage.ts";
 import { assertPossible, replacement } from "./plan-exchange.ts";
 import { asVolume } from "./volumes.ts";
 
-export const listVolumesOf: VersionDriver["list"] = async (cluster, names, guests, withSpace) => {
+export const listVolumesOf: VersionDriver["list"] = async (cluster, names, guests) => {
   const config = await cluster.config();
   const unknown = new Map<string, string>();
   const found = names.map(async (name) => {
@@ -24,8 +23,7 @@ export const listVolumesOf: VersionDriver["list"] = async (cluster, names, guest
       if (config.members.size > 1 && !(await cluster.isOnline(name))) throw new Error("it is offline");
       const node = await cluster.node(name);
       const tree = await readTree(node, otherPoolsOf(config, []), guests);
-      const measured = [...tree.values()].flatMap((one) => (withSpace && one.snapshots[0] ? one.name : []));
-      return { name, tree, volumes: volumesIn(tree, await readSnapshotSpace(node, measured)) };
+      return { name, tree, volumes: volumesIn(tree) };
     } catch (error) {
       unknown.set(name, reasonOf(error));
       return [];
@@ -43,7 +41,7 @@ export const listVolumesOf: VersionDriver["list"] = async (cluster, names, guest
   };
 };
 
-function volumesIn(tree: Datasets, space: ReadonlyMap<string, number>): ListedVolume[] {
+function volumesIn(tree: Datasets): ListedVolume[] {
   return [...tree.values()].map((dataset) => {
     const { name, origin, snapshots } = dataset;
     const guid = forkOf(tree, name, origin?.split("@")[0] ?? "")?.guid;
@@ -54,7 +52,7 @@ function volumesIn(tree: Datasets, space: ReadonlyMap<string, number>): ListedVo
       snapshots: snapshots.map((one) => ({
         ...one,
         ...describe(name, one, 1000 * (one.created ?? 0)),
-        bytes: space.get(`${name}@${one.name}`),
+        bytes: one.used ?? 0,
       })),
     };
   });

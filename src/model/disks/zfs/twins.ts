@@ -17,7 +17,7 @@ import type { PveNode } from "../../../pve/nodes.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
 import type { Dataset, Datasets } from "../../../storage/zfs/datasets.ts";
 import { readSnapshotUses } from "../../../storage/zfs/dependents.ts";
-import { jobPrefix, ORIGIN_PREFIX } from "../../../storage/zfs/names.ts";
+import { jobPrefix, ORIGIN_PREFIX, TWIN_PREFIX } from "../../../storage/zfs/names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { readFailovers } from "../../records/failover-file.ts";
 import { isSending } from "../../records/initial-syncs.ts";
@@ -28,14 +28,12 @@ import { copyProperties } from "./gather.ts";
 import { isTwin, readTree } from "./lineage.ts";
 import { readSnapshots } from "./list.ts";
 
-const TWIN = "__replicate_tailmox-twin-";
-
 const digestOf = (text: string, length: number) =>
   createHash("sha256").update(text).digest("hex").slice(0, length);
 
 /** What the twin of a snapshot is called at first. Proxmox refuses a base with more than 40 characters. */
 export function twinName(name: string): string {
-  return `${TWIN}${digestOf(name, 40 - TWIN.length)}`;
+  return `${TWIN_PREFIX}${digestOf(name, 40 - TWIN_PREFIX.length)}`;
 }
 
 /** The name that a twin is waiting for, if the guest still has that snapshot. */

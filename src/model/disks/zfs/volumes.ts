@@ -112,7 +112,7 @@ export async function hasChangedFiles(
   return node.zfs.hasChangedFiles(`${volume.name}@${base.name}`, `${volume.name}@${last.name}`);
 }
 
-export async function listSaved(nodes: readonly PveNode[], failover: SavedScope): Promise<SavedDisk[]> {
+async function listSaved(nodes: readonly PveNode[], failover: SavedScope): Promise<SavedDisk[]> {
   const found = nodes.map(async (node) => {
     const [saved, volumes] = await Promise.all([readSaved(node, failover), readVolumes(node, failover)]);
     return [...saved.values()].map(({ name, used, origin = "" }) => {

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { assessGuest } from "../../../../src/model/placement/assess.ts";
 import { parseNodeFacts } from "../../../../src/model/placement/node-facts.ts";
 import { describeSpace, fillOf } from "../../../../src/model/storages/space.ts";
-import { parseSpace } from "../../../../src/storage/zfs/space.ts";
+import { parseSpace } from "../../../../src/storage/zfs/probes.ts";
 import { clusterOf, guestOf, nodeOf, outcome } from "./assessed.ts";
 
 /** Each pair is a dataset's `used` and `available`. */

@@ -1,27 +1,26 @@
 /** What tailmox keeps in a node's pools. ZFS says what exists, and the records say only what it belongs to. */
 
-import { basename, dirname } from "node:path/posix";
-import { unix } from "../../host/unix-text.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { readFailovers } from "../../model/records/failover-file.ts";
-import type { FailoverRecord } from "../../model/records/failovers.ts";
-import { type HeldGuest, readHolds } from "../../model/records/holds.ts";
-import { REPLICATED_FILE } from "../../model/records/protection.ts";
-import { RESTORES_STATE, type RestoreRecord } from "../../model/records/restores.ts";
-import { type DataSwitch, readOpenSwitches } from "../../model/records/switches.ts";
-import { readAttachedDatasets } from "../../pve/guests/attached.ts";
-import { allVolumesOf } from "../../pve/guests/config.ts";
-import { configPath, readSetup } from "../../pve/guests/guest.ts";
-import { datasetIn, zfsPoolOf } from "../../pve/guests/storage.ts";
-import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { findJob } from "../../pve/replication/jobs.ts";
-import { isUnchangedReplica } from "../../storage/zfs/compare.ts";
-import { type Dataset, readSnapshotSpace, type Snapshot } from "../../storage/zfs/datasets.ts";
-import { initialSyncPrefix, runTime } from "../../storage/zfs/names.ts";
+import { dirname } from "node:path/posix";
+import { unix } from "../../../host/unix-text.ts";
+import { readAttachedDatasets } from "../../../pve/guests/attached.ts";
+import { configPath, readSetup } from "../../../pve/guests/guest.ts";
+import { datasetsIn, otherPoolsOf } from "../../../pve/guests/storage.ts";
+import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
+import { findJob } from "../../../pve/replication/jobs.ts";
+import { guestOfDisk, parseVolume, vmidIn } from "../../../storage/volume-names.ts";
+import { isUnchangedReplica } from "../../../storage/zfs/compare.ts";
+import type { Dataset, Snapshot } from "../../../storage/zfs/datasets.ts";
+import { initialSyncPrefix, runTime } from "../../../storage/zfs/names.ts";
+import type { Cluster } from "../../cluster.ts";
+import { readFailovers } from "../../records/failover-file.ts";
+import type { FailoverRecord } from "../../records/failovers.ts";
+import { type HeldGuest, readHolds } from "../../records/holds.ts";
+import { REPLICATED_FILE } from "../../records/protection.ts";
+import { RESTORES_STATE, type RestoreRecord } from "../../records/restores.ts";
+import { type DataSwitch, readOpenSwitches } from "../../records/switches.ts";
 
 export interface Volume extends Dataset {
-  /** The first word of its name, such as "vm" or "kept", and the VMID in its name. */
-  readonly prefix: string;
+  /** The VMID in its name, also if the owner has renamed it. */
   readonly guest: string;
   /**
    * An "orphan" was replicated once, but `tailmox replicate --remove` would leave it, because it may have data of its own.
@@ -34,27 +33,21 @@ export interface FootprintFacts {
   readonly node: string;
   readonly config: ClusterConfig;
   readonly volumes: readonly Volume[];
-  /** The space that only this snapshot takes, by its full name. */
-  readonly snapshotSpace: ReadonlyMap<string, number>;
   readonly failovers: readonly FailoverRecord[];
   readonly switches: readonly DataSwitch[];
   readonly restores: readonly RestoreRecord[];
   readonly holds: readonly HeldGuest[];
 }
 
-/** Each of our datasets has the name of a guest's volume in its own. */
-const NAME = /^(?=.*\b(?:vm|subvol|base|basevol)-\d+-)([a-z]+)-(?:[a-z]+-)?(\d+)-/;
-
 /** Throws if ZFS or a record cannot be read, because the advice for data without a record would then be wrong. */
 export async function readFootprintFacts(cluster: Cluster, node: PveNode): Promise<FootprintFacts> {
   const config = await cluster.config();
   // A pool may still have holds after its storage was removed.
   const earlier = (await node.text(REPLICATED_FILE))?.match(unix(/(?<=^pool ).+/gm)) ?? [];
-  const pools = [...config.storages.flatMap((one) => zfsPoolOf(one) ?? []), ...earlier];
+  const pools = [...otherPoolsOf(config, []), ...earlier];
   const names = (await node.zfs.names(pools)).filter((name) => pools.includes(dirname(name)));
-  const [datasets, snapshotSpace, failovers, switches, restores, holds] = await Promise.all([
+  const [datasets, failovers, switches, restores, holds] = await Promise.all([
     node.zfs.selected(names),
-    readSnapshotSpace(node, names),
     readFailovers(cluster.here),
     readOpenSwitches(config),
     cluster.state(RESTORES_STATE).read(),
@@ -62,13 +55,13 @@ export async function readFootprintFacts(cluster: Cluster, node: PveNode): Promi
   ]);
   const volumes: Volume[] = [];
   for (const dataset of datasets.values()) {
-    const [, prefix = "", guest = ""] = NAME.exec(basename(dataset.name)) ?? [];
-    const isDisk = /^(?:vm|subvol|base|basevol)$/.test(prefix);
+    const guest = parseVolume(dataset.name)?.guest ?? vmidIn(dataset.name) ?? "";
+    const isDisk = guestOfDisk(dataset.name) !== undefined;
     const role = isDisk ? await roleOf(cluster, config, node.name, guest, dataset) : undefined;
-    volumes.push({ ...dataset, prefix, guest, role });
+    volumes.push({ ...dataset, guest, role });
   }
   return {
-    ...{ node: node.name, config, volumes, snapshotSpace, switches, holds, failovers },
+    ...{ node: node.name, config, volumes, switches, holds, failovers },
     restores: restores?.restores ?? [],
   };
 }
@@ -88,8 +81,7 @@ async function roleOf(
   const wasSent = ({ name }: Snapshot) => name.startsWith(initialSyncPrefix(node));
   const isComplete = volume.snapshots.some(runTime);
   if (!isComplete && volume.token === undefined && !volume.snapshots.some(wasSent)) return undefined;
-  const own = home === undefined ? [] : allVolumesOf(await readSetup(config, guest));
-  if (home === undefined || !own.some(({ volid }) => datasetIn(config.storages, volid) === volume.name))
+  if (home === undefined || !datasetsIn(config, await readSetup(config, guest)).includes(volume.name))
     // Another guest may use it under its old name.
     return (await readAttachedDatasets(config, guest)).has(volume.name) ? undefined : "orphan";
   if (findJob(config, { guest, target: node })) return "replica";

@@ -1,18 +1,18 @@
-import { reasonOf } from "../../errors.ts";
-import { counted, size, wrap } from "../../format.ts";
-import { withDeadline } from "../../host/run.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
-import { fillOf } from "../../model/storages/space.ts";
-import type { Finding } from "../finding.ts";
-import { readFootprintFacts } from "./facts.ts";
-import { type FootprintItem, listFootprint } from "./items.ts";
+import { reasonOf } from "../errors.ts";
+import { counted, size, wrap } from "../format.ts";
+import { withDeadline } from "../host/run.ts";
+import type { Cluster } from "../model/cluster.ts";
+import { driver } from "../model/disks/disks.ts";
+import type { FootprintItem } from "../model/disks/footprint.ts";
+import type { InspectedCluster } from "../model/inspection/inspected.ts";
+import { fillOf } from "../model/storages/space.ts";
+import { poolOf } from "../storage/volume-names.ts";
+import type { Finding } from "./finding.ts";
 
 /** Everything of tailmox that takes space in a node's pools, or holds a volume there. */
 export async function readFootprint(cluster: Cluster, name: string): Promise<FootprintItem[]> {
   // A read-only command calls its own node "this host".
-  const node = { ...(await cluster.node(name)), name };
-  return listFootprint(await readFootprintFacts(cluster, node));
+  return driver.footprint(cluster, { ...(await cluster.node(name)), name });
 }
 
 /** The output of `tailmox doctor --space`. */
@@ -25,7 +25,7 @@ export function footprintLines(node: string, items: readonly FootprintItem[]): s
 }
 
 function describe({ what, names, bytes, isHeld, effect, command }: FootprintItem): string {
-  const pools = [...new Set(names.map((name) => name.split("/")[0]))].join(", ");
+  const pools = [...new Set(names.map(poolOf))].join(", ");
   const amount =
     bytes === 0 ? "" : `${names.some((name) => name.includes("@")) ? "at least " : ""}${size(bytes)} `;
   const subject = `${what.charAt(0).toUpperCase()}${what.slice(1)}`;

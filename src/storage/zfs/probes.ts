@@ -1,4 +1,4 @@
-/** How full a node's pools are, for the health checks and the assessment of guests (docs/facts/zfs.md#full-pools). */
+/** What the health checks and the assessment of guests ask ZFS, together with their other questions to a node. */
 
 import { dirname } from "node:path/posix";
 import type { Probe } from "../../host/gather.ts";
@@ -6,6 +6,19 @@ import { unix } from "../../host/unix-text.ts";
 import { type PoolSpace, SNAPSHOT_BYTES } from "../pool.ts";
 import { parseVolume } from "../volume-names.ts";
 
+/** A listing of all datasets silently leaves out a suspended pool (docs/facts/zfs.md#suspended-pools), but this shows it. */
+export const HEALTH_PROBE = {
+  argv: ["zpool", "list", "-H", "-o", "name,health"],
+  seconds: 6,
+} as const satisfies Probe;
+
+/** Returns the state of each pool that is not online, such as "degraded" or "suspended". */
+export function parseUnhealthyPools(text: string): Map<string, string> {
+  const rows = text.matchAll(unix(/^([\w.: -]+)\t(?!ONLINE$)([A-Z]+)$/gm));
+  return new Map([...rows].map(([, name = "", state = ""]) => [name, state.toLowerCase()]));
+}
+
+/** How full the pools are (docs/facts/zfs.md#full-pools). */
 export const SPACE_PROBE = {
   argv: ["zfs", "list", "-Hp", "-t", "filesystem,volume", "-o", "name,used,available"],
   seconds: 6,
@@ -35,3 +48,13 @@ export function parseSpace(text: string): Map<string, PoolSpace> {
   }
   return spaces;
 }
+
+export const VOLUME_PROBES = {
+  nodeDatasets: {
+    argv: ["zfs", "list", "-H", "-t", "filesystem,volume", "-o", "name,keystatus"],
+    seconds: 60,
+  },
+  poolSpace: { ...SPACE_PROBE, seconds: 60 },
+  // Names alone are listed without opening each snapshot, which is many times faster.
+  nodeSnapshots: { argv: ["zfs", "list", "-H", "-t", "snapshot", "-o", "name", "-s", "name"], seconds: 60 },
+} as const satisfies Record<string, Probe>;

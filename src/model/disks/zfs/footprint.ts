@@ -1,7 +1,19 @@
 /** Says for each dataset and snapshot of ours what it is, and how the owner frees it. */
 
 import { basename } from "node:path/posix";
-import { quote } from "../../host/ssh.ts";
+import { quote } from "../../../host/ssh.ts";
+import type { PveNode } from "../../../pve/nodes.ts";
+import { jobsOf } from "../../../pve/replication/jobs.ts";
+import { isFileSystem, parseVolume, SAVED_PREFIX, TEST_INFIX } from "../../../storage/volume-names.ts";
+import type { Snapshot } from "../../../storage/zfs/datasets.ts";
+import {
+  HOLD_TAG,
+  initialSyncPrefix,
+  isBarrier,
+  parseJobSnapshot,
+  pointName,
+} from "../../../storage/zfs/names.ts";
+import type { Cluster } from "../../cluster.ts";
 import {
   type FailoverRecord,
   formatSavedData,
@@ -10,52 +22,22 @@ import {
   nameOf,
   oldDisksOf,
   waitsForSpace,
-} from "../../model/records/failovers.ts";
-import { COMPARE_UNIT } from "../../model/records/protection.ts";
-import { undoCommand } from "../../model/records/switches.ts";
-import { jobsOf } from "../../pve/replication/jobs.ts";
-import type { Snapshot } from "../../storage/zfs/datasets.ts";
-import { initialSyncPrefix, isBarrier, parseJobSnapshot, pointName } from "../../storage/zfs/names.ts";
-import type { FootprintFacts, Volume } from "./facts.ts";
+} from "../../records/failovers.ts";
+import { COMPARE_UNIT } from "../../records/protection.ts";
+import { undoCommand } from "../../records/switches.ts";
+import { FOOTPRINT_KINDS, type FootprintAdvice, type FootprintItem } from "../footprint.ts";
+import { type FootprintFacts, readFootprintFacts, type Volume } from "./footprint-facts.ts";
+import { isHeldBarrier } from "./volumes.ts";
 
-/** The order of the list. A kind can keep those after it from being freed, as a clone does with its snapshot. */
-const KINDS = [
-  "hold",
-  "mount",
-  "clone",
-  "unfinished",
-  "saved",
-  "snapshots",
-  "initial-sync",
-  "former-replica",
-  "replica",
-] as const;
-
-interface Advice {
-  readonly kind: (typeof KINDS)[number];
-  readonly what: string;
-  /** What the command does. It completes the sentence "To ...". */
-  readonly effect: string;
-  readonly command: string;
-}
-
-/** This is part of --json. */
-export interface FootprintItem extends Advice {
-  /** Its datasets and snapshots. */
-  readonly names: readonly string[];
-  /** A lower limit, because ZFS counts the data that several snapshots share for none of them. */
-  readonly bytes: number;
-  readonly isHeld: boolean;
-}
-
-export function listFootprint(facts: FootprintFacts): FootprintItem[] {
+export async function footprint(cluster: Cluster, node: PveNode): Promise<FootprintItem[]> {
+  const facts = await readFootprintFacts(cluster, node);
   const parts = facts.volumes.flatMap((volume) => {
     const whole = adviceForVolume(facts, volume);
     const isSaved = whole?.kind === "saved";
     const snapshots = (isSaved ? [] : volume.snapshots).flatMap((one) => {
       const name = `${volume.name}@${one.name}`;
       const advice = adviceForSnapshot(facts, volume, one);
-      return advice ? { advice, name, bytes: facts.snapshotSpace.get(name) ?? 0, isHeld: one.isHeld } : [];
+      return advice ? { advice, name, bytes: one.used ?? 0, isHeld: one.isHeld } : [];
     });
     const isHeld = isSaved && volume.snapshots.some((one) => one.isHeld);
     return whole
@@ -74,41 +56,47 @@ export function listFootprint(facts: FootprintFacts): FootprintItem[] {
     });
   }
   return [...items.values()].sort(
-    (a, b) => KINDS.indexOf(a.kind) - KINDS.indexOf(b.kind) || b.bytes - a.bytes,
+    (a, b) => FOOTPRINT_KINDS.indexOf(a.kind) - FOOTPRINT_KINDS.indexOf(b.kind) || b.bytes - a.bytes,
   );
 }
 
-function advice(kind: Advice["kind"], what: string, effect: string, command: string): Advice {
+function advice(
+  kind: FootprintAdvice["kind"],
+  what: string,
+  effect: string,
+  command: string,
+): FootprintAdvice {
   return { kind, what, effect, command };
 }
 
 const COMPARE = `systemctl restart ${COMPARE_UNIT}`;
 
-function adviceForVolume(facts: FootprintFacts, volume: Volume): Advice | undefined {
-  const { name, prefix, guest, role } = volume;
-  if (prefix === "mounted")
+function adviceForVolume(facts: FootprintFacts, volume: Volume): FootprintAdvice | undefined {
+  const { name, guest, role } = volume;
+  const use = parseVolume(name)?.kind;
+  if (use === "mounted")
     return advice(
       "mount",
       `the mounted restore points of guest ${guest}`,
       "unmount them",
       `tailmox restore ${guest} --unmount`,
     );
-  if (prefix === "kept" || prefix === "restoring") return adviceForSaved(facts, volume);
+  if (use === "saved" || use === "restoring") return adviceForSaved(facts, volume);
   const restore = facts.restores.find((one) => one.vmid === guest && one.guest !== guest);
   if (restore) {
     const what = `the backup of guest ${restore.guest} that is being unpacked`;
     const command = `tailmox failover ${restore.from}${restore.isTest ? " --test" : ""}`;
     return advice("unfinished", what, "finish or delete it, if its command was interrupted", command);
   }
-  if (role === "second guest" || /^(?:vm|subvol)-\d+-rehearsal-\d+$/.test(basename(name))) {
+  if (role === "second guest" || (use === "disk" && basename(name).includes(TEST_INFIX))) {
     const what = `guest ${guest}, the clone from ${role ? "a restore point" : "a test failover"}`;
     if (facts.config.homes.get(guest) !== facts.node) return destroy("clone", what, volume);
-    const tool = prefix === "vm" ? "qm" : "pct";
+    const tool = isFileSystem(name) ? "pct" : "qm";
     return advice("clone", what, "delete it permanently", `${tool} stop ${guest}; ${tool} destroy ${guest}`);
   }
   // Until it has been compared, it may have the guest's last changes.
   const isCompared =
-    !volume.snapshots.some((one) => isBarrier(one) && one.isHeld) &&
+    !volume.snapshots.some(isHeldBarrier) &&
     !facts.failovers.some((one) => one.guest === guest && one.fromNode === facts.node && isOpen(one));
   if (!role || !isCompared) return undefined;
   if (role === "orphan")
@@ -128,14 +116,14 @@ function adviceForVolume(facts: FootprintFacts, volume: Volume): Advice | undefi
   );
 }
 
-function adviceForSaved({ switches, failovers }: FootprintFacts, volume: Volume): Advice {
+function adviceForSaved({ switches, failovers }: FootprintFacts, volume: Volume): FootprintAdvice {
   const { name, guest } = volume;
   const change = switches.find((one) => one.guest === guest && one.stage === "switching");
   if (change)
     return advice("unfinished", `the unfinished restore of guest ${guest}`, "finish it", undoCommand(change));
-  const record = failovers.find((one) => basename(name).startsWith(`kept-${nameOf(one)}-`));
+  const record = failovers.find((one) => basename(name).startsWith(`${SAVED_PREFIX}${nameOf(one)}-`));
   if (record) return adviceForRecord(record);
-  return /^kept-\d+-\d{8}-\d{6}-/.test(basename(name))
+  return parseVolume(name)?.savedMs
     ? advice(
         "saved",
         `saved data of guest ${guest} whose record is lost`,
@@ -149,7 +137,7 @@ function adviceForSaved({ switches, failovers }: FootprintFacts, volume: Volume)
       );
 }
 
-function adviceForRecord(record: FailoverRecord): Advice {
+function adviceForRecord(record: FailoverRecord): FootprintAdvice {
   if (isOpen(record) && !waitsForSpace(record)) {
     const what = `the failover of guest ${record.guest}, which ends once its changes on ${record.fromNode} are saved`;
     return advice("unfinished", what, "see what it is waiting for", "tailmox failover");
@@ -160,7 +148,11 @@ function adviceForRecord(record: FailoverRecord): Advice {
   return advice("saved", formatSavedData(record), "delete this data permanently", command);
 }
 
-function adviceForSnapshot(facts: FootprintFacts, volume: Volume, snapshot: Snapshot): Advice | undefined {
+function adviceForSnapshot(
+  facts: FootprintFacts,
+  volume: Volume,
+  snapshot: Snapshot,
+): FootprintAdvice | undefined {
   const { node, config, failovers } = facts;
   const { guest } = volume;
   const { name, guid, isHeld } = snapshot;
@@ -179,9 +171,9 @@ function adviceForSnapshot(facts: FootprintFacts, volume: Volume, snapshot: Snap
   const target = [...config.members.keys()].find((one) => name.startsWith(initialSyncPrefix(one)));
   if (isOwn && target && target !== node) return cancelSync(guest, target);
   const clone = facts.volumes.find(({ origin }) => origin === path);
-  if (clone?.prefix === "kept" && isHeld) return adviceForSaved(facts, clone);
+  if (clone && parseVolume(clone.name)?.kind === "saved" && isHeld) return adviceForSaved(facts, clone);
   if (isHeld) {
-    const command = `zfs release tailmox ${quote(path)}`;
+    const command = `zfs release ${HOLD_TAG} ${quote(path)}`;
     return advice("hold", "a hold that no record explains", "let its snapshot be deleted", command);
   }
   if ((isOwn || volume.role === "replica") && /^auto-\d{8}-\d{4}$/.test(pointName(snapshot) ?? name)) {
@@ -195,7 +187,7 @@ function adviceForSnapshot(facts: FootprintFacts, volume: Volume, snapshot: Snap
   return advice("snapshots", what, "delete it", `zfs destroy ${quote(path)}`);
 }
 
-function cancelSync(guest: string, target: string): Advice {
+function cancelSync(guest: string, target: string): FootprintAdvice {
   const what = `the initial sync of guest ${guest} to ${target}`;
   return advice(
     "initial-sync",
@@ -206,6 +198,6 @@ function cancelSync(guest: string, target: string): Advice {
 }
 
 /** For a dataset that no command of ours deletes. */
-function destroy(kind: Advice["kind"], what: string, { name }: Volume): Advice {
+function destroy(kind: FootprintAdvice["kind"], what: string, { name }: Volume): FootprintAdvice {
   return advice(kind, what, "delete it permanently", `zfs destroy -r ${quote(name)}`);
 }

@@ -1,0 +1,37 @@
+import type { PveNode } from "../../pve/nodes.ts";
+import type { Cluster } from "../cluster.ts";
+
+export interface FootprintDriver {
+  /** Everything of tailmox that takes space in a node's pools, or keeps a volume there from being freed. */
+  footprint(cluster: Cluster, node: PveNode): Promise<FootprintItem[]>;
+}
+
+/** The order of the list. A kind can keep those after it from being freed, as a clone does with its snapshot. */
+export const FOOTPRINT_KINDS = [
+  "hold",
+  "mount",
+  "clone",
+  "unfinished",
+  "saved",
+  "snapshots",
+  "initial-sync",
+  "former-replica",
+  "replica",
+] as const;
+
+export interface FootprintAdvice {
+  readonly kind: (typeof FOOTPRINT_KINDS)[number];
+  readonly what: string;
+  /** What the command does. It completes the sentence "To ...". */
+  readonly effect: string;
+  readonly command: string;
+}
+
+/** This is part of --json. */
+export interface FootprintItem extends FootprintAdvice {
+  /** Its datasets and snapshots. */
+  readonly names: readonly string[];
+  /** A lower limit, because ZFS counts the data that several snapshots share for none of them. */
+  readonly bytes: number;
+  readonly isHeld: boolean;
+}
