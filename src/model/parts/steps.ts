@@ -190,8 +190,14 @@ export function partTitle({ unit }: RequestedPart, node: string): string {
  * because a run of the timer that hangs must not leave a failover unprotected.
  */
 export async function requestPart(part: RequestedPart, node: Host): Promise<StepResult> {
-  if (await newerThere(node, VERSION))
-    return resultOfReports(new Map([[node.name, await applyOn(node, [part.id])]]));
+  if (await newerThere(node, VERSION)) {
+    const report = await applyOn(node, [part.id]);
+    if (await isActiveOrMasked(node, part.unit)) return resultOfReports(new Map([[node.name, report]]));
+    throw new UserError("E_COMMAND_FAILED", `${part.unit} is not running on ${node.name}`, {
+      likely: shortfallsOf(node.name, report).join("; ") || "it has stopped again",
+      fix: `on ${node.name}: journalctl -u ${part.unit}`,
+    });
+  }
   for (const step of await programSteps(node)) await ensureStep(step, node);
   for (const step of await stepsOn(part, node))
     if (!(await step.check?.(node))) await step.do(node, () => undefined);

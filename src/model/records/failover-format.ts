@@ -73,6 +73,7 @@ const failoverJson = z.object({
   trouble: line.optional(),
   shortage: line.optional(),
   detected: z.boolean().optional(),
+  // The previous release drops the next two fields whenever it writes the file, so their absence proves nothing.
   isChosen: z.boolean().optional(),
   isBeingUndone: z.boolean().optional(),
   ranTwice: z.boolean().optional(),

@@ -195,6 +195,19 @@ describe("a command that needs the protection", () => {
       expect(isActive(sim.node("pve1"), PROTECT_UNIT)).toBe(true);
     }));
 
+  test("stops if that node cannot start it", () =>
+    simulate({ isProtected: false }, async (sim) => {
+      sim.interceptors.push((line) => {
+        if (/systemctl restart tailmox-protect/.test(line)) return { exitCode: 1, stderr: "it is broken" };
+        return /tailmox --version$/.test(line) ? { stdout: "tailmox 99.0.0\n" } : undefined;
+      });
+      const error = await sim.run("pve1", request).catch((thrown: unknown) => thrown);
+      expect(error).toMatchObject({
+        code: "E_COMMAND_FAILED",
+        likely: expect.stringContaining("it is broken"),
+      });
+    }));
+
   test("gets it without quorum, while a run of the timer hangs", () =>
     simulate({ isProtected: false, onLan: true }, async (sim) => {
       const node = sim.node("pve1");
