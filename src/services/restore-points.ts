@@ -3,7 +3,7 @@
 import { obstacleOf, reasonOf } from "../errors.ts";
 import { timeStamp } from "../format.ts";
 import { readDuties, retentionIn } from "../guests/restore/scheduled/duties.ts";
-import { systemDataset } from "../guests/restore/scheduled/eligible.ts";
+import { systemVolume } from "../guests/restore/scheduled/eligible.ts";
 import { expire, listExpired, mayExpire } from "../guests/restore/scheduled/expiry.ts";
 import { needsPoint, type PointGuest, readAgain } from "../guests/restore/scheduled/guests.ts";
 import {
@@ -20,7 +20,7 @@ import { waitFor } from "../host/run.ts";
 import { because, routinely } from "../host/unattended.ts";
 import type { Cluster } from "../model/cluster.ts";
 import { driver } from "../model/disks/disks.ts";
-import { ownDatasets } from "../model/disks/names.ts";
+import { ownVolumes } from "../model/disks/names.ts";
 import { attempt, forgetAttempts, nodeObstacle, type Setback } from "../model/parts/runner.ts";
 import { nameOf } from "../model/records/failovers.ts";
 import { type Trouble, taskName } from "../model/records/restore-points.ts";
@@ -107,7 +107,7 @@ async function takePoint(cluster: Cluster, known: PointGuest, point: string, spa
 
 /** The system disk comes first, because the point is due until it has that. */
 async function volumesToTake(cluster: Cluster, guest: PointGuest): Promise<string[]> {
-  return [...new Set([systemDataset(guest) ?? "", ...ownDatasets(await cluster.config(), guest)])].filter(
+  return [...new Set([systemVolume(guest) ?? "", ...ownVolumes(await cluster.config(), guest)])].filter(
     (name) => guest.disks.some(({ dataset }) => dataset === name) && !guest.blocker?.volumes.includes(name),
   );
 }

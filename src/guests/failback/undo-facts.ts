@@ -5,7 +5,7 @@ import { findHindrance } from "../../model/activity/read.ts";
 import { refuseFor } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { refusal } from "../../model/disks/driver.ts";
-import { ownDatasets } from "../../model/disks/names.ts";
+import { ownVolumes } from "../../model/disks/names.ts";
 import { diskOf } from "../../model/guests/left-out.ts";
 import { type AdjustmentRecord, isRecordOf, readAdjustments } from "../../model/records/adjustments.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
@@ -48,7 +48,7 @@ export async function findUndo(
   const version = savedVersion(found, nameOf(source));
   const draft = version && (await draftSwitch(cluster, found, version, target));
   // The guest keeps its configuration, so only the volumes that this names go back.
-  const own = ownDatasets(found.config, guest);
+  const own = ownVolumes(found.config, guest);
   const disks = draft?.disks.filter(({ volume, origin }) => own.includes(volume) && origin !== "");
   if (!draft || !disks?.length)
     throw refusal(

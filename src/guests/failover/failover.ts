@@ -47,6 +47,7 @@ import {
   probeMissingNodes,
   silentQdeviceWarnings,
 } from "../../model/splits/force-quorum.ts";
+import { isSnapshotName } from "../../model/versions/list.ts";
 import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { readDatabase } from "../../pve/database.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
@@ -194,7 +195,7 @@ async function failOverOnce(cluster: Cluster, options: FailoverOptions, ui: Ui):
         ];
   const moved = [
     ...byHa.map(({ guest }) => guest.id),
-    ...earlier.flatMap((one) => (dueStart(one)?.fromPoint ? [] : one.guest)),
+    ...earlier.flatMap((one) => (isSnapshotName(dueStart(one)?.fromPoint) ? [] : one.guest)),
   ]
     .filter((id, index, all) => all.indexOf(id) === index && !placed.some(({ guest }) => guest.id === id))
     .filter((id) => options.guests.length === 0 || options.guests.includes(id));

@@ -38,14 +38,14 @@ export async function findMovedGuests(
   const datasets = await driver.read(host, guests.flatMap(datasetsOf));
   return guests.flatMap((guest) => {
     const own = datasetsOf(guest).map((name) => datasets.get(name));
-    const copiedMs = Math.max(0, ...own.map((one) => one?.syncedMs ?? 0));
+    const times = own.flatMap((one) => one?.syncedMs || []);
     const jobs = untried.flatMap((one) => (one.guest === guest.id && findJob(config, one)) || []);
     // The job that brought the replica here has been reversed, and so leads to the node on which the guest ran.
     const job =
       jobs.find(({ awaitsReversal }) => awaitsReversal) ??
       jobs.find(({ id }) => id === own[0]?.lastJob) ??
       jobs[0];
-    return job && copiedMs > 0 ? { guest, from: job.target, copiedMs } : [];
+    return job && times.length > 0 ? { guest, from: job.target, copiedMs: Math.min(...times) } : [];
   });
 }
 

@@ -12,12 +12,12 @@ import type { Cluster } from "../../model/cluster.ts";
 import { UNDO } from "../../model/records/failover-file.ts";
 import type { LiveRestore, RestoreRecord } from "../../model/records/restores.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
-import { movePveFile, type TextUpdate, updatePveFile } from "../../pve/files/write.ts";
+import { editPveFile, movePveFile, type TextUpdate, updatePveFile } from "../../pve/files/write.ts";
 import { liveRestoreCommand } from "../../pve/guests/backup-restore.ts";
 import { disksOf, parseGuestConfig } from "../../pve/guests/config.ts";
 import { configPath } from "../../pve/guests/guest.ts";
 import { endedWell, listTasks } from "../../pve/guests/qm.ts";
-import { syncDisk } from "../../pve/publish-address.ts";
+import { syncNode } from "../../pve/publish-address.ts";
 import { firewallPath, freeRestored, newRecord, putRecord } from "./restore.ts";
 import type { Restore } from "./restore-plan.ts";
 import { followUnit, readOutput, readUnit, removeUnit, startUnit } from "./restore-unit.ts";
@@ -66,7 +66,7 @@ export async function startLive(
     await edit(host, path, `empty the configuration of guest ${guest.id}`, (text) => text && EMPTY);
     record = { ...record, live: { ...record.live, emptiedS: Math.floor(clock.now() / 1000) } };
     await putRecord(cluster, record, record);
-    await host.change({ what: "sync", undo: "nothing" }, syncDisk);
+    await syncNode(host);
   }
   const { state } = await readUnit(host, record);
   if (state === "absent" && (await readPveFile(host, path)) === EMPTY) {
@@ -188,6 +188,5 @@ async function putBackFirewall(host: Host, { guest, live }: LiveRestore): Promis
 
 async function edit(host: Host, path: string, what: string, update: TextUpdate): Promise<void> {
   const text = await readPveFile(host, path);
-  if (update(text) !== text)
-    await host.change({ what, undo: UNDO }, (writer) => updatePveFile(writer, path, update));
+  if (update(text) !== text) await editPveFile(host, path, what, update, UNDO);
 }

@@ -35,7 +35,7 @@ import { configPath, type GuestId } from "../../pve/guests/guest.ts";
 import { stopInstance } from "../../pve/guests/instance.ts";
 import { volumeName } from "../../pve/guests/storage.ts";
 import type { PveNode } from "../../pve/nodes.ts";
-import { syncDisk } from "../../pve/publish-address.ts";
+import { syncDisk, syncNode } from "../../pve/publish-address.ts";
 import { freeVolume } from "./old-disks.ts";
 import type { Restore } from "./restore-plan.ts";
 import RENAME from "./restore-rename.pl" with { type: "text" };
@@ -113,7 +113,7 @@ export async function restoreDisks(
   const isBack = async () => !isTest && (await cluster.isOnline(guest.home));
   const { state, tookMs } = await followUnit(host, record, onProgress, isBack);
   if (state === "done") {
-    await host.change({ what: "sync", undo: "nothing" }, syncDisk);
+    await syncNode(host);
     const finished = { ...record, disks: await nameDisks(cluster, host, restore, record) };
     const timing = { guest: guest.id, node, source: backup.storage.id, bytes: backup.bytes, ms: tookMs };
     await putRecord(cluster, record, finished, tookMs > 0 ? timing : undefined);

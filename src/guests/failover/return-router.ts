@@ -31,7 +31,7 @@ import { movePveFile, updatePveFile } from "../../pve/files/write.ts";
 import { configPath, type GuestSetup, readSetup, setupOf } from "../../pve/guests/guest.ts";
 import { isSameGuest } from "../../pve/guests/identity.ts";
 import { readGuestProcesses } from "../../pve/guests/processes.ts";
-import { syncDisk } from "../../pve/publish-address.ts";
+import { syncNode } from "../../pve/publish-address.ts";
 import { endFailback } from "../migrate/failback.ts";
 import { settleCards } from "../network/rewire.ts";
 import { readRestores } from "./restore.ts";
@@ -170,7 +170,7 @@ export async function takeBack(cluster: Cluster, router: RouterRecord): Promise<
 async function finish(cluster: Cluster, router: RouterRecord): Promise<void> {
   const { here } = cluster;
   const { own } = await readInstances(cluster, router);
-  await here.change({ what: "sync", undo: "nothing" }, syncDisk);
+  await syncNode(here);
   await cluster.guests.hasArrived(own.id, here.name);
   await settleCards(cluster, here, own);
   await endFailback(cluster, { guest: own, target: here, failback: { changes: [], warnings: [] } });

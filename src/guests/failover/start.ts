@@ -25,7 +25,7 @@ import {
   readReplicas,
   withCorrections,
 } from "../../model/versions/outdated.ts";
-import { updatePveFile } from "../../pve/files/write.ts";
+import { editPveFile, updatePveFile } from "../../pve/files/write.ts";
 import { parseGuestConfig, startupOf } from "../../pve/guests/config.ts";
 import { withNewGeneration } from "../../pve/guests/generation.ts";
 import { byBootOrder, configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
@@ -92,10 +92,8 @@ async function correct(node: PveNode, { storages }: ClusterConfig, guest: GuestS
   const current = parseGuestConfig((await node.text(path)) ?? "");
   const corrections = findCorrections(current, await readReplicas(node, storages, [current]));
   if (!hasCorrections(corrections)) return;
-  await node.change(
-    { what: `match the configuration of guest ${guest.id} to its replica`, undo: UNDO },
-    (writer) => updatePveFile(writer, path, (text) => text && withCorrections(text, corrections)),
-  );
+  const what = `match the configuration of guest ${guest.id} to its replica`;
+  await editPveFile(node, path, what, (text) => text && withCorrections(text, corrections), UNDO);
 }
 
 function goBack(cluster: Cluster, points: ReadonlyMap<string, string>, failures: Failures): Step {

@@ -29,7 +29,7 @@ import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import { allVolumesOf, isImage } from "../../pve/guests/config.ts";
 import { isShared, otherPoolsOf, storageOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { syncDisk } from "../../pve/publish-address.ts";
+import { syncNode } from "../../pve/publish-address.ts";
 import { changesOf } from "../network/rewire.ts";
 import { prepareNetwork } from "./cards.ts";
 import { type Confirmations, confirmationsOf } from "./confirmed.ts";
@@ -339,7 +339,7 @@ function endImports(
  * Returns a warning for each node that could not keep a copy of /etc/pve, which must not keep the guests off.
  */
 export async function syncAll(nodes: readonly Host[]): Promise<StepResult[]> {
-  await Promise.all(nodes.map((node) => node.change({ what: "sync", undo: "nothing" }, syncDisk)));
+  await Promise.all(nodes.map(syncNode));
   const copies = await Promise.allSettled(nodes.map((node) => keepCopy(node)));
   return copies.flatMap((copy) => (copy.status === "rejected" ? { warning: reasonOf(copy.reason) } : []));
 }

@@ -21,7 +21,7 @@ import { cloneVersion, cloneVolumes } from "../../model/versions/clone.ts";
 import { cloneConfig, isClone, ownDisks, testGuestOf } from "../../model/versions/clone-config.ts";
 import { settingsAt } from "../../model/versions/config-at.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
-import { type TextUpdate, updatePveFile } from "../../pve/files/write.ts";
+import { editPveFile } from "../../pve/files/write.ts";
 import type { Settings } from "../../pve/guests/config.ts";
 import { nextSettings, parseGuestConfig } from "../../pve/guests/config.ts";
 import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
@@ -237,7 +237,13 @@ export function testGuest(
       const adjusted = { ...guest, settings: adjustedSettings(planned) };
       try {
         if (restore) await bootRestored(cluster, adjusted, restore, options, boot, onProgress);
-        else await bootReplica(cluster, adjusted, planned, options, boot);
+        else {
+          const attempt = () => bootReplica(cluster, adjusted, planned, options, boot);
+          // A sync that ends between the clones of two disks replaces the replica.
+          await attempt().catch((error: unknown) =>
+            error instanceof UserError && error.code === "E_NO_POINT" ? attempt() : Promise.reject(error),
+          );
+        }
       } catch (error) {
         Object.assign(result, { ok: false, words: reasonOf(error) });
         throw error;
@@ -272,7 +278,7 @@ async function bootReplica(
   const { text, untried } = cloneConfig(guest, clone.id, volumes, skipHookscripts);
   const host = await cluster.node(target);
   // The configuration is written first, so that the next test finds whatever a killed one has left behind.
-  await editConfig(host, clone, `make guest ${clone.id}`, (old) => old ?? text);
+  await editPveFile(host, configPath(clone, host.name), `make guest ${clone.id}`, (old) => old ?? text, UNDO);
   try {
     // It is read again, because replication continues.
     const version = (await findVersion(cluster, guest.id, target, point?.snapshot)).point;
@@ -301,7 +307,9 @@ async function bootRestored(
     );
     const volumes = new Map([...disks].map(([key, { volid }]) => [key, volid]));
     const { text, untried } = cloneConfig(guest, clone.id, volumes, skipHookscripts);
-    await editConfig(host, clone, `isolate guest ${clone.id}`, () => withRestoredDisks(text, disks));
+    await editPveFile(host, configPath(clone, host.name), `isolate guest ${clone.id}`, () =>
+      withRestoredDisks(text, disks),
+    );
     await boot(host, clone, untried, restore.backup.timeMs).finally(() =>
       stopClone(cluster, host, { ...clone, ...parseGuestConfig(text) }),
     );
@@ -377,13 +385,7 @@ export async function deleteClone(cluster: Cluster, host: PveNode, clone: GuestS
     cluster,
     own.map((volume) => ({ node: host.name, volume })),
   );
-  await editConfig(host, clone, `delete guest ${clone.id}`, () => undefined);
+  await editPveFile(host, configPath(clone, host.name), `delete guest ${clone.id}`, () => undefined);
   // The list of guests lags by up to a second, and the next clone would get another VMID by chance.
   await waitFor(5_000, 200, async () => !(await readGuestNumbers(cluster.here)).has(clone.id));
-}
-
-async function editConfig(host: Host, clone: GuestSetup, what: string, update: TextUpdate): Promise<void> {
-  await host.change({ what, undo: UNDO }, (writer) =>
-    updatePveFile(writer, configPath(clone, host.name), update),
-  );
 }

@@ -18,7 +18,7 @@ import { nodesWith } from "../../model/versions/list.ts";
 import { lackingDisks } from "../../model/versions/plan-switch.ts";
 import type { DiskVersion, VersionDisk, Versions } from "../../model/versions/version.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
-import { updatePveFile } from "../../pve/files/write.ts";
+import { editPveFile } from "../../pve/files/write.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { withSettings } from "../../pve/guests/edit-config.ts";
 import { configPath } from "../../pve/guests/guest.ts";
@@ -89,9 +89,7 @@ export async function planBeside(
     do: async () => {
       const host = await cluster.node(node);
       const write = (update: (old: string | undefined) => string | undefined) =>
-        host.change({ what: `make guest ${id}`, undo: `${tool} destroy ${id}` }, (writer) =>
-          updatePveFile(writer, path, update),
-        );
+        editPveFile(host, path, `make guest ${id}`, update, `${tool} destroy ${id}`);
       // The configuration comes first, because it reserves the VMID.
       await write((old) => old ?? withLock(wanted, "create"));
       const current = (await readPveFile(host, path)) ?? "";

@@ -1,5 +1,5 @@
 /**
- * Brings a deleted guest back on the node that has its disks (deleted/). They only get their names back, so nothing is
+ * Brings a deleted guest back on the node that has its disks (../unreplicated/deleted/). They only get their names back, so nothing is
  * copied. Its record is a `DataSwitch` whose guest has the lock "create" until the disks are complete.
  */
 
@@ -21,7 +21,7 @@ import { findCorrections, readReplicas, withCorrections } from "../../model/vers
 import { lackingDisks, type PlannedSwitch, planSwitch } from "../../model/versions/plan-switch.ts";
 import type { DiskVersion, Versions } from "../../model/versions/version.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
-import { updatePveFile } from "../../pve/files/write.ts";
+import { editPveFile } from "../../pve/files/write.ts";
 import { isImage, isSet, parseGuestConfig, systemDiskOf, type volumesOf } from "../../pve/guests/config.ts";
 import { withOnlySettings } from "../../pve/guests/edit-config.ts";
 import { withNewGeneration } from "../../pve/guests/generation.ts";
@@ -155,9 +155,7 @@ function recreateStep(cluster: Cluster, change: UndeleteSwitch): Step {
         !disks.some((one) => one.volume === datasetIn(config.storages, volume.volid));
       const finish = (text: string) =>
         withLock(withoutVolumes(withCorrections(text, findCorrections(guest, replicas)), isLost), undefined);
-      await node.change({ what: `unlock guest ${id}`, undo: "nothing" }, (writer) =>
-        updatePveFile(writer, configPath(guest, name), (text) => text && finish(text)),
-      );
+      await editPveFile(node, configPath(guest, name), `unlock guest ${id}`, (text) => text && finish(text));
       await syncNode(node);
       return `guest ${id} is back`;
     },
@@ -198,9 +196,7 @@ async function reserve(
   const text = withLock(withNewGeneration(withOnlySettings(renumbered, settings)), "create");
   const path = configPath({ id, tool: settings.has("rootfs") ? "pct" : "qm" }, node);
   const host = await cluster.node(node);
-  await host.change({ what: `make guest ${id}`, undo: "see tailmox help restore" }, (writer) =>
-    updatePveFile(writer, path, (old) => old ?? text),
-  );
+  await editPveFile(host, path, `make guest ${id}`, (old) => old ?? text, "see tailmox help restore");
   const written = parseGuestConfig((await readPveFile(host, path)) ?? "");
   if (systemDiskOf(written)?.volid === systemDiskOf({ settings })?.volid) return;
   await endSwitch(cluster, id);

@@ -61,7 +61,7 @@ export interface PointDriver {
 }
 
 /** The steps that make a version live, in their order (src/guests/make-live.ts). */
-export interface LiveDriver {
+interface LiveDriver {
   /** Sends saved data to the guest's node, while the guest still runs. */
   gather(
     cluster: Cluster,

@@ -28,14 +28,14 @@ export function removalOf(clone: string): string {
 }
 
 /** The volumes that may have points of the guest. A disk keeps its points when it is detached. */
-export function ownDatasets({ storages }: ClusterConfig, guest: GuestSetup): string[] {
+export function ownVolumes({ storages }: ClusterConfig, guest: GuestSetup): string[] {
   return volumesOf(guest)
     .filter(({ volid, isCdrom }) => !isCdrom && ownerOfVolume(volid) === guest.id)
     .flatMap(({ volid }) => datasetIn(storages, volid) ?? []);
 }
 
 /** The guest's volumes that its jobs send. */
-export function replicatedDatasets(guest: GuestSetup): string[] {
+export function replicatedVolumes(guest: GuestSetup): string[] {
   const slots = volumesOf(guest).flatMap((volume) => (isReplicated(volume) ? volume.slot : []));
   return guest.disks.flatMap(({ slot, dataset }) => (slots.includes(slot) && dataset) || []);
 }

@@ -10,7 +10,7 @@ import type { Host, Reader } from "../../host/host.ts";
 import { line } from "../../host/json.ts";
 import { parseState, type StateFile } from "../../host/state-file.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
-import { updatePveFile } from "../../pve/files/write.ts";
+import { editPveFile } from "../../pve/files/write.ts";
 import { type GuestConfig, parseGuestConfig } from "../../pve/guests/config.ts";
 import { settingsIn, withSettings } from "../../pve/guests/edit-config.ts";
 import { configPath, type GuestId } from "../../pve/guests/guest.ts";
@@ -163,9 +163,7 @@ export async function changeSettings(
   const edit = (text: string | undefined) => text && withChanges(text, changesFor(text));
   const text = await readPveFile(node, path);
   if (edit(text) === text) return;
-  await node.change({ what, undo: "see tailmox help failback" }, (writer) =>
-    updatePveFile(writer, path, edit),
-  );
+  await editPveFile(node, path, what, edit, "see tailmox help failback");
 }
 
 export function withChanges(text: string, changes: readonly SettingChange[]): string {

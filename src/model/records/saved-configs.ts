@@ -5,7 +5,7 @@
 
 import type { Host, Reader } from "../../host/host.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
-import { updatePveFile } from "../../pve/files/write.ts";
+import { editPveFile } from "../../pve/files/write.ts";
 import { type FailoverRecord, nameOf } from "./failovers.ts";
 
 /** A record of saved data, its name, or a scheduled point. */
@@ -41,16 +41,12 @@ export function readSavedConfig(node: Reader, saved: Saved): Promise<string | un
 export async function saveConfig(host: Host, saved: Saved, text: string): Promise<void> {
   if ((await readSavedConfig(host, saved)) !== undefined) return;
   const what = `write ${pathOf(saved)}`;
-  await host.change({ what, undo: "see tailmox help restore" }, (writer) =>
-    updatePveFile(writer, pathOf(saved), (old) => old ?? text),
-  );
+  await editPveFile(host, pathOf(saved), what, (old) => old ?? text, "see tailmox help restore");
 }
 
 /** Throws E_PVE_WRITE. */
 export async function deleteSavedConfig(host: Host, saved: Saved): Promise<void> {
   if ((await readSavedConfig(host, saved)) === undefined) return;
   const what = `delete ${pathOf(saved)}`;
-  await host.change({ what, undo: "nothing" }, (writer) =>
-    updatePveFile(writer, pathOf(saved), () => undefined),
-  );
+  await editPveFile(host, pathOf(saved), what, () => undefined);
 }

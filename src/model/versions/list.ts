@@ -145,6 +145,10 @@ export function replicaName(node: string | undefined): string {
   return `replica@${node}`;
 }
 
+export function isSnapshotName(name: string | undefined): boolean {
+  return name !== undefined && !name.startsWith(replicaName(""));
+}
+
 function replicaPoints(seen: Seen, guest: GuestSetup, text: string, only: string | undefined): DiskVersion[] {
   const names = [...disksOf(guest), ...disksOf({ settings: nextSettings(guest) })]
     .filter(isReplicated)

@@ -7,7 +7,7 @@ import { dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
-import { updatePveFile } from "../../pve/files/write.ts";
+import { editPveFile } from "../../pve/files/write.ts";
 import { type GuestConfig, parseGuestConfig, snapshotNames } from "../../pve/guests/config.ts";
 import { withNewGeneration } from "../../pve/guests/generation.ts";
 import { configPath, type GuestSetup } from "../../pve/guests/guest.ts";
@@ -58,9 +58,7 @@ async function exchange(cluster: Cluster, node: PveNode, guest: GuestSetup, chan
   const path = configPath(guest, node.name);
   if ((await readPveFile(node, path)) === withLock(text, "rollback")) return;
   const what = `match the configuration of guest ${guest.id} to its disks`;
-  await node.change({ what, undo: "see tailmox help restore" }, (writer) =>
-    updatePveFile(writer, path, (old) => old && withLock(text, "rollback")),
-  );
+  await editPveFile(node, path, what, (old) => old && withLock(text, "rollback"), "see tailmox help restore");
 }
 
 async function wantedConfig(node: PveNode, guest: GuestSetup, change: RestoreSwitch, present: string) {

@@ -8,7 +8,7 @@
 
 import { UserError } from "../../errors.ts";
 import { bytesOf } from "../../host/bytes.ts";
-import type { Reader, Writer } from "../../host/host.ts";
+import type { Host, Reader, Writer } from "../../host/host.ts";
 import { type Failure, poll, runOrThrow, waitFor } from "../../host/run.ts";
 import { unix } from "../../host/unix-text.ts";
 import script from "./change-pve.pl" with { type: "text" };
@@ -41,6 +41,17 @@ export async function updatePveFile(
   });
   if (isChanged === undefined) throw writeFailed(`writing ${path}`, reason);
   return isChanged;
+}
+
+/** `updatePveFile` as a change of its own. */
+export async function editPveFile(
+  host: Host,
+  path: string,
+  what: string,
+  update: TextUpdate,
+  undo = "nothing",
+) {
+  await host.change({ what, undo }, (writer) => updatePveFile(writer, path, update));
 }
 
 /** pmxcfs frees the lock of a holder that has died after 120 s. */

@@ -27,7 +27,7 @@ function attachedTo(guest: GuestSetup) {
     .filter(({ slot, volid }) => !(slot.startsWith("mp") && /^\/(?!dev\/)/.test(volid)));
 }
 
-export function systemDataset(guest: GuestSetup): string | undefined {
+export function systemVolume(guest: GuestSetup): string | undefined {
   const system = systemDiskOf(guest);
   return guest.disks.find(({ slot }) => slot === system?.slot)?.dataset;
 }
@@ -63,7 +63,7 @@ const BACKUP = "give the guest a backup job (Datacenter > Backup)";
 
 /** Why a guest cannot have restore points, and what its owner can do instead. Each is a clause without a full stop. */
 export function whyNoPoints(guest: GuestSetup, blocker?: Blocker): Unfit | undefined {
-  const isBlocked = blocker?.volumes.includes(systemDataset(guest) ?? "");
+  const isBlocked = blocker?.volumes.includes(systemVolume(guest) ?? "");
   return whyNotOnZfs(guest) ?? (blocker && isBlocked ? whyBlocked(guest, blocker) : undefined);
 }
 

@@ -5,7 +5,7 @@ import type { Cluster } from "../../../model/cluster.ts";
 import { driver } from "../../../model/disks/disks.ts";
 import type { UsedSnapshot } from "../../../model/disks/driver.ts";
 import { pointOf } from "../../../model/disks/driver.ts";
-import { ownDatasets } from "../../../model/disks/names.ts";
+import { ownVolumes } from "../../../model/disks/names.ts";
 import type { Retention } from "../../../model/settings/retention.ts";
 import { readPveFile } from "../../../pve/files/pve-files.ts";
 import { disksOf } from "../../../pve/guests/config.ts";
@@ -19,7 +19,7 @@ import {
 import { type GuestSnapshot, snapshotsIn } from "../../../pve/guests/snapshots.ts";
 import { datasetIn } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../../pve/nodes.ts";
-import { type Blocker, blockerOf, systemDataset, wantsPoints, whyNoPoints } from "./eligible.ts";
+import { type Blocker, blockerOf, systemVolume, wantsPoints, whyNoPoints } from "./eligible.ts";
 import { isDue } from "./retention.ts";
 
 /** `ha` is not read, and is always undefined. */
@@ -53,7 +53,7 @@ async function withPoints(
     const setup = setupOf({ id, tool, home, ha: undefined }, text, config.storages);
     const snapshots = snapshotsIn(text);
     const volumes = [
-      ...ownDatasets(config, setup),
+      ...ownVolumes(config, setup),
       ...snapshots.flatMap(({ name }) => volumesAt(config, setup, name)),
     ];
     return { setup, text, snapshots, volumes: [...new Set(volumes)] };
@@ -101,7 +101,7 @@ export async function readAgain(cluster: Cluster, guest: GuestSetup): Promise<Po
 
 /** A point without the system disk does not count. That disk loses its points when it is moved. */
 export function needsPoint(guest: PointGuest, retention: Retention, nowMs: number): boolean {
-  const system = systemDataset(guest);
+  const system = systemVolume(guest);
   const usable = guest.points.filter(({ parts }) => parts.some(({ volume }) => volume === system));
   return wantsPoints(guest) && !whyNoPoints(guest, guest.blocker) && isDue(retention, usable, nowMs);
 }

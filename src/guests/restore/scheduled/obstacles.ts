@@ -4,7 +4,7 @@ import { dirname } from "node:path/posix";
 import { findHindrance } from "../../../model/activity/read.ts";
 import type { Cluster } from "../../../model/cluster.ts";
 import { driver } from "../../../model/disks/disks.ts";
-import { replicatedDatasets } from "../../../model/disks/names.ts";
+import { replicatedVolumes } from "../../../model/disks/names.ts";
 import { isLow, poolTitle, snapshotNeeds } from "../../../model/storages/space.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
@@ -38,7 +38,7 @@ export async function lackOfSpace(cluster: Cluster, guest: GuestSetup, known: Kn
     if (name !== guest.home && !(await cluster.isOnline(name))) continue;
     const spaces = known.get(name) ?? (await driver.space(await cluster.node(name)));
     known.set(name, spaces);
-    const own = name === guest.home ? volumes : replicatedDatasets(guest);
+    const own = name === guest.home ? volumes : replicatedVolumes(guest);
     for (const parent of new Set(own.map(dirname))) {
       const space = spaces.get(parent);
       // All storages in one pool share its free space.

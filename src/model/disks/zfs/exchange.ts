@@ -21,7 +21,8 @@ import { readSetup } from "../../../pve/guests/guest.ts";
 import { datasetIn } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { isFileSystem, isSaved, parseVolume } from "../../../storage/volume-names.ts";
-import { isBarrier, isOfJob, jobPrefix, ORIGIN_PREFIX, runTime } from "../../../storage/zfs/names.ts";
+import { sharedSnapshots } from "../../../storage/zfs/compare.ts";
+import { isBarrier, isOfJob, ORIGIN_PREFIX, runTime } from "../../../storage/zfs/names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { readFailovers } from "../../records/failover-file.ts";
 import type { DiskSwitch } from "../../records/switches.ts";
@@ -30,7 +31,7 @@ import { savedName } from "../names.ts";
 import { holdOrigins } from "./barriers.ts";
 import { snapshotSaved } from "./clones.ts";
 import { copyProperties, READ_ONLY, unmount } from "./gather.ts";
-import { findSnapshot, forkOf, readTree } from "./lineage.ts";
+import { findSnapshot, forkOf, lastCommonRun, readTree } from "./lineage.ts";
 import { returnNames, takeTwin } from "./twins.ts";
 import { readVolumes } from "./volumes.ts";
 
@@ -132,14 +133,8 @@ export async function rebaseReplicas(cluster: Cluster, change: DataSwitch): Prom
       .node(job.target)
       .then((one) => readVolumes(one, scope))
       .catch(() => undefined);
-    const runs = live.map(({ name, snapshots }) =>
-      snapshots
-        .filter(({ guid }) => replicas?.get(name)?.snapshots.some((one) => one.guid === guid))
-        .filter((one) => one.name.startsWith(jobPrefix(job.id)))
-        .map(runTime),
-    );
-    const lastSync = Math.max(0, ...runs.flat().filter((time) => runs.every((own) => own.includes(time))));
-    await cluster.replication.reverse(node, job, lastSync);
+    const shared = live.map((one) => sharedSnapshots(one, replicas?.get(one.name)));
+    await cluster.replication.reverse(node, job, lastCommonRun(job.id, shared));
   }
 }
 

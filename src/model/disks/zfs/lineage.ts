@@ -6,7 +6,7 @@
 import type { PveNode } from "../../../pve/nodes.ts";
 import { parseVolume } from "../../../storage/volume-names.ts";
 import type { Dataset, Datasets, Snapshot } from "../../../storage/zfs/datasets.ts";
-import { TWIN_PREFIX } from "../../../storage/zfs/names.ts";
+import { jobPrefix, runTime, TWIN_PREFIX } from "../../../storage/zfs/names.ts";
 
 /** Reads the datasets that have one of these VMIDs in their name, and their parents. */
 export async function readTree(node: PveNode, pools: readonly string[], guests: readonly string[]) {
@@ -49,4 +49,10 @@ export function clonesOf(
 
 export function isTwin({ name }: { readonly name: string }): boolean {
   return name.startsWith(TWIN_PREFIX);
+}
+
+/** The newest run of a job that is in each of these lists of snapshots, in seconds since 1970, or 0. */
+export function lastCommonRun(job: string, lists: readonly (readonly Snapshot[])[]): number {
+  const runs = lists.map((own) => own.filter(({ name }) => name.startsWith(jobPrefix(job))).map(runTime));
+  return Math.max(0, ...runs.flat().filter((time) => runs.every((own) => own.includes(time))));
 }

@@ -16,7 +16,7 @@ import type { Cluster } from "../../cluster.ts";
 import { isLow } from "../../storages/space.ts";
 import type { DiskSnapshot, PointDriver, UsedSnapshot } from "../driver.ts";
 import { pointOf } from "../driver.ts";
-import { replicatedDatasets } from "../names.ts";
+import { replicatedVolumes } from "../names.ts";
 import { isTwin } from "./lineage.ts";
 import { readPools, readSnapshots } from "./list.ts";
 import { isAwaitedTwin } from "./twins.ts";
@@ -73,7 +73,7 @@ async function neededBy(
   const copyOf = ({ guid }: DiskSnapshot) => there?.find((one) => one.guid === guid);
   return [...byDataset].flatMap(([dataset, own]) => {
     const lastRun = own.findLastIndex(({ name }) => name.startsWith(jobPrefix(job.id)));
-    const lacksRun = lastRun < 0 && replicatedDatasets(guest).includes(dataset);
+    const lacksRun = lastRun < 0 && replicatedVolumes(guest).includes(dataset);
     // Proxmox then refuses to delete the snapshots that it lists, because the job's next run may build on one.
     const listed = lacksRun ? own.filter(({ name }) => guest.sections.has(name)) : [];
     if (there) {

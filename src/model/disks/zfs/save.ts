@@ -13,13 +13,14 @@ import {
   writtenSince,
 } from "../../../storage/zfs/compare.ts";
 import type { Dataset, Snapshot } from "../../../storage/zfs/datasets.ts";
-import { isBarrier, isOfJob, jobPrefix, runTime } from "../../../storage/zfs/names.ts";
+import { isBarrier, isOfJob } from "../../../storage/zfs/names.ts";
 import type { Failover } from "../../records/failovers.ts";
 import { savedName } from "../names.ts";
 import { type SaveOptions, type Sides, whyStranded, withoutLeftDisks } from "../unreplicated.ts";
 import { addBarriers, isBehindBarrier, readFlushed } from "./barriers.ts";
 import { mustSetAside, readAttached } from "./compare.ts";
 import { readSetAside, rebuildReplicas, renameVolume, setAside } from "./in-place.ts";
+import { lastCommonRun } from "./lineage.ts";
 import { sendIfItFits } from "./send.ts";
 import { readSaved, readVolumes } from "./volumes.ts";
 
@@ -176,7 +177,7 @@ async function rollBack(
   job: string | undefined,
 ): Promise<number> {
   const [old, live] = await Promise.all([readVolumes(failed, failover), readVolumes(home, failover)]);
-  const runs: number[][] = [];
+  const shared: (readonly Snapshot[])[] = [];
   for (const volume of (await withoutLeftDisks(config, failover.guest, failed.name, old)).values()) {
     const running = live.get(volume.name);
     if (running && isCloudInitName(volume.name)) await failed.zfs.destroy(volume.name);
@@ -201,8 +202,7 @@ async function rollBack(
     const isUnfinished = later.length === 0 && failover.savedDisks.some(({ origin }) => origin === base.guid);
     if (hasBarrier || (isUnfinished && volume.written > 0))
       await failed.zfs.rollback(`${volume.name}@${base.name}`);
-    const shared = sharedSnapshots(volume, running);
-    runs.push(shared.filter(({ name }) => job && name.startsWith(jobPrefix(job))).map(runTime));
+    shared.push(sharedSnapshots(volume, running));
   }
-  return Math.max(0, ...runs.flat().filter((time) => runs.every((own) => own.includes(time))));
+  return job === undefined ? 0 : lastCommonRun(job, shared);
 }

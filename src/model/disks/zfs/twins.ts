@@ -23,7 +23,7 @@ import { readFailovers } from "../../records/failover-file.ts";
 import { isSending } from "../../records/initial-syncs.ts";
 import type { DataSwitch } from "../../records/switches.ts";
 import type { DiskSnapshot } from "../driver.ts";
-import { ownDatasets, replicatedDatasets, volumeOf } from "../names.ts";
+import { ownVolumes, replicatedVolumes, volumeOf } from "../names.ts";
 import { copyProperties } from "./gather.ts";
 import { isTwin, readTree } from "./lineage.ts";
 import { readSnapshots } from "./list.ts";
@@ -71,7 +71,7 @@ export async function readyTwins(cluster: Cluster, guest: GuestSetup, snapshots:
     const later = snapshots.slice(snapshots.indexOf(twin)).filter(({ volume }) => volume === twin.volume);
     const isSynced = jobs.every(({ id }) => later.some(({ name }) => name.startsWith(jobPrefix(id))));
     if (later.some(({ name }) => name === twinOf(guest, twin))) return false;
-    return !replicatedDatasets(guest).includes(twin.volume) || (isSynced && !areOnline.includes(false));
+    return !replicatedVolumes(guest).includes(twin.volume) || (isSynced && !areOnline.includes(false));
   });
 }
 
@@ -80,11 +80,11 @@ export async function swapTwins(cluster: Cluster, id: string): Promise<void> {
   const config = await cluster.config();
   const guest = await readSetup(config, id);
   const home = await cluster.node(guest.home);
-  const read = async () => readyTwins(cluster, guest, await readSnapshots(home, ownDatasets(config, guest)));
+  const read = async () => readyTwins(cluster, guest, await readSnapshots(home, ownVolumes(config, guest)));
   // The snapshot of a run that is still under way proves nothing.
   if ((await read()).length === 0 || !(await cluster.replication.isIdle(home, id, 30))) return;
   for (const { volume: dataset, guid } of await read()) {
-    const jobs = replicatedDatasets(guest).includes(dataset) ? jobsOf(config, id) : [];
+    const jobs = replicatedVolumes(guest).includes(dataset) ? jobsOf(config, id) : [];
     for (const name of [...jobs.map(({ target }) => target), guest.home])
       await swapOn(await cluster.node(name), guest, dataset, guid);
   }
