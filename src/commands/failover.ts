@@ -7,7 +7,6 @@ import { type CommandContext, changeHere, type Done, readOnlyJournal } from "../
 import { UserError } from "../errors.ts";
 import { formatGuests, longTime, wrap } from "../format.ts";
 import { type FailoverResult, failOver } from "../guests/failover/failover.ts";
-import { forgetAdjustments } from "../guests/failover/forget.ts";
 import {
   type FailoverOverview,
   failbackCommands,
@@ -16,8 +15,9 @@ import {
   formatWholeDisks,
   readFailoverOverview,
 } from "../guests/failover/report.ts";
-import { deleteSavedData, type SavedDataOptions, showSavedData } from "../guests/failover/saved-data.ts";
-import { BOOT_MS, type TestOptions, testFailovers } from "../guests/failover/test-failover.ts";
+import { BOOT_MS, type TestOptions, testFailovers } from "../guests/test-failover/test-failover.ts";
+import { forgetAdjustments } from "../guests/unreplicated/forget.ts";
+import { deleteSavedData, type SavedDataOptions, showSavedData } from "../guests/unreplicated/saved-data.ts";
 import { clock } from "../host/clock.ts";
 import { closedGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";

@@ -5,7 +5,7 @@ import { assertRoot } from "../cli/report-error.ts";
 import { changeHere } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { counted } from "../format.ts";
-import { dismissSetAside, putBackSetAside } from "../guests/failover/set-aside-changes.ts";
+import { dismissSetAside, putBackSetAside } from "../guests/after-split/set-aside-changes.ts";
 import { dismissConflicts } from "../membership/recover/dismiss.ts";
 import { renumberDuplicate } from "../membership/recover/duplicate.ts";
 import { type RecoverResult, recoverCluster } from "../membership/recover/recover.ts";

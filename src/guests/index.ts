@@ -1,7 +1,5 @@
 /* This feature replicates guests, fails them over and migrates them. Other features may use only what is listed here. */
 
-export { replacedDisksPart } from "./failover/deleted/part.ts";
-export { BOOT_MS, testFailovers } from "./failover/test-failover.ts";
 export { planMigrations } from "./migrate/migrate.ts";
 export { findMigrations, type Migration, type MigrationRequest } from "./migrate/plan.ts";
 export { enableNetwork } from "./network/enable.ts";
@@ -14,3 +12,5 @@ export { replicateAutomatically } from "./replication/replicate.ts";
 export { readLeftPoints, restorePointsPart } from "./restore/scheduled/part.ts";
 export { testFailoverPart } from "./scheduled-tests/part.ts";
 export { servicesPart } from "./services-part.ts";
+export { BOOT_MS, testFailovers } from "./test-failover/test-failover.ts";
+export { replacedDisksPart } from "./unreplicated/deleted/part.ts";

@@ -22,7 +22,7 @@ import { switchFailure, undoCommand } from "../model/records/switches.ts";
 import { recordDecisions } from "../model/splits/decisions.ts";
 import { keepCopy } from "../model/splits/periods.ts";
 import { createCloudInitDrives, readReplicas } from "../model/versions/outdated.ts";
-import { listOwnVolumes, switchVersion } from "../model/versions/switch-config.ts";
+import { listOwnVolumes, switchVersion } from "../model/versions/switch.ts";
 import { startupOf } from "../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../pve/guests/guest.ts";
 import type { PveNode } from "../pve/nodes.ts";

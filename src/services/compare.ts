@@ -1,8 +1,8 @@
-/** tailmox-compare.service. src/guests/failover/holds.ts describes its place in the protection of unreplicated data. */
+/** tailmox-compare.service. src/guests/unreplicated/holds.ts describes its place in the protection of unreplicated data. */
 
 import { reasonOf, UserError } from "../errors.ts";
-import { comparePass, ensureServiceRuns } from "../guests/failover/holds.ts";
-import { reinstate } from "../guests/failover/reinstate.ts";
+import { reinstate } from "../guests/after-split/reinstate.ts";
+import { comparePass, ensureServiceRuns } from "../guests/unreplicated/holds.ts";
 import { clock } from "../host/clock.ts";
 import type { Host } from "../host/host.ts";
 import type { Cluster } from "../model/cluster.ts";

@@ -1,6 +1,6 @@
 import { findUnfinished, finishFailover } from "../guests/failover/finish.ts";
 import { readRun, SERVICE } from "../guests/failover/handover.ts";
-import { readOwnRecords, watchNode } from "../guests/failover/service.ts";
+import { readOwnRecords, watchNode } from "../guests/unreplicated/service.ts";
 import { clock } from "../host/clock.ts";
 import { removeService } from "../host/service.ts";
 import { because } from "../host/unattended.ts";

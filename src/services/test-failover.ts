@@ -1,8 +1,7 @@
 /** tailmox-test-failover.service, which src/guests/scheduled-tests/part.ts describes and starts. */
 
 import { messageOf, UserError } from "../errors.ts";
-import type { Planned } from "../guests/failover/place.ts";
-import { BOOT_MS, type GuestResult, testGuest } from "../guests/failover/test-failover.ts";
+import type { Planned } from "../guests/failover/plan/place.ts";
 import { deleteLeftovers } from "../guests/scheduled-tests/leftovers.ts";
 import { clusterObstacle, lackOfRoom, shortage } from "../guests/scheduled-tests/obstacles.ts";
 import {
@@ -14,6 +13,7 @@ import {
   resultOf,
   sortOut,
 } from "../guests/scheduled-tests/round.ts";
+import { BOOT_MS, type GuestResult, testGuest } from "../guests/test-failover/test-failover.ts";
 import { clock } from "../host/clock.ts";
 import { withDeadline } from "../host/run.ts";
 import { routinely } from "../host/unattended.ts";

@@ -12,9 +12,9 @@ import { listRunning } from "../../pve/membership.ts";
 import { confirmRoutes } from "../network/confirm.ts";
 import { offsiteEntries, recordMoves, repairCards, settleCards } from "../network/rewire.ts";
 import { untilPrepared } from "../network/wait.ts";
-import type { Candidates } from "./find.ts";
-import type { Outage } from "./outage.ts";
-import type { Planned } from "./place.ts";
+import type { Candidates } from "./plan/find.ts";
+import type { Outage } from "./plan/outage.ts";
+import type { Planned } from "./plan/place.ts";
 
 /** It precedes the reassignment, which changes the bridges. */
 export function prepareNetwork(cluster: Cluster, placed: readonly Planned[]): Step[] {

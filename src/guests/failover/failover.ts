@@ -52,8 +52,8 @@ import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { readDatabase } from "../../pve/database.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { closingSteps } from "./cards.ts";
-import { type Candidates, findGuests, formatCandidates, type Selection, unfinishedOf } from "./find.ts";
 import { holdService, SERVICE } from "./handover.ts";
+import { type Candidates, findGuests, formatCandidates, type Selection, unfinishedOf } from "./plan/find.ts";
 import {
   assertElsewhere,
   describeExtent,
@@ -61,12 +61,12 @@ import {
   type Outage,
   remainingNodes,
   withVerb,
-} from "./outage.ts";
-import { dataRisks } from "./place.ts";
+} from "./plan/outage.ts";
+import { dataRisks } from "./plan/place.ts";
+import { neededGuestWarnings, withoutQuorumWarnings } from "./plan/second-start.ts";
+import { continueWithStorages } from "./plan/storages.ts";
 import { leftoverSteps, restoreSteps } from "./restore-steps.ts";
-import { neededGuestWarnings, withoutQuorumWarnings } from "./second-start.ts";
 import { failoverSteps, unstartedGuests } from "./steps.ts";
-import { continueWithStorages } from "./storages.ts";
 
 export interface FailoverOptions extends Selection {
   /** The command line as the user typed it, without "tailmox". */

@@ -32,9 +32,9 @@ import { configPath, type GuestSetup, readSetup, setupOf } from "../../pve/guest
 import { isSameGuest } from "../../pve/guests/identity.ts";
 import { readGuestProcesses } from "../../pve/guests/processes.ts";
 import { syncNode } from "../../pve/publish-address.ts";
+import { readRestores } from "../from-backup/restore.ts";
 import { endFailback } from "../migrate/failback.ts";
 import { settleCards } from "../network/rewire.ts";
-import { readRestores } from "./restore.ts";
 import { isRouterOf, readRouters, updateRouter } from "./routers.ts";
 import { endStarts } from "./start.ts";
 

@@ -31,9 +31,9 @@ import { withNewGeneration } from "../../pve/guests/generation.ts";
 import { byBootOrder, configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import { finishRestore, readOwnRestore } from "../from-backup/restore-finish.ts";
 import { settleBeforeStart } from "./cards.ts";
-import { goBackAfterFailover } from "./from-point.ts";
-import { finishRestore, readOwnRestore } from "./restore-finish.ts";
+import { goBackAfterFailover } from "./plan/from-point.ts";
 
 /** Why each guest has failed so far, by VMID. */
 type Failures = Map<string, string>;

@@ -32,11 +32,11 @@ import type { ClusterConfig } from "../../pve/nodes.ts";
 import { syncNode } from "../../pve/publish-address.ts";
 import { changesOf } from "../network/rewire.ts";
 import { prepareNetwork } from "./cards.ts";
-import { type Confirmations, confirmationsOf } from "./confirmed.ts";
-import type { Candidates } from "./find.ts";
 import { holdService, releaseService, SERVICE } from "./handover.ts";
-import { type Outage, withVerb } from "./outage.ts";
-import type { Allowances, Planned } from "./place.ts";
+import { type Confirmations, confirmationsOf } from "./plan/confirmed.ts";
+import type { Candidates } from "./plan/find.ts";
+import { type Outage, withVerb } from "./plan/outage.ts";
+import type { Allowances, Planned } from "./plan/place.ts";
 import { recordRouters } from "./routers.ts";
 import { startSteps } from "./start.ts";
 

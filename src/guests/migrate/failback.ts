@@ -31,7 +31,7 @@ import { volumeRole } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { datasetOf, datasetsIn, isAvailableOn, listVolumes, storageOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { protectLeftDisks } from "../failover/left-disks.ts";
+import { protectLeftDisks } from "../left-disks.ts";
 
 export interface Failback {
   /** The changes that restore the guest's settings. */

@@ -11,7 +11,7 @@ import { describePoint } from "../../model/versions/choose.ts";
 import type { DiskVersion, Version, Versions } from "../../model/versions/version.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { isSaved } from "../../storage/volume-names.ts";
-import { planDeletion } from "../failover/saved-data.ts";
+import { planDeletion } from "../unreplicated/saved-data.ts";
 import { readAgain, type ScheduledPoint } from "./scheduled/guests.ts";
 import { deletePoint, withoutNeeded } from "./scheduled/prune.ts";
 

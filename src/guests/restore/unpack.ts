@@ -23,7 +23,7 @@ import { disksOf, isImage, parseGuestConfig } from "../../pve/guests/config.ts";
 import { withSettings } from "../../pve/guests/edit-config.ts";
 import { setupOf } from "../../pve/guests/guest.ts";
 import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
-import { discardRestore, readRestores, restoreDisks, withRestoredDisks } from "../failover/restore.ts";
+import { discardRestore, readRestores, restoreDisks, withRestoredDisks } from "../from-backup/restore.ts";
 
 /** The saved data that an earlier run has made from a backup. It is complete once it lists its disks. */
 export function findUnpacked({ points }: Versions, { backup }: BackupVersion): DiskVersion | undefined {

@@ -10,7 +10,7 @@ import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { stopInstance } from "../../pve/guests/instance.ts";
 import { isAvailableOn, zfsPoolOf } from "../../pve/guests/storage.ts";
 import { listRunning } from "../../pve/membership.ts";
-import { deleteClone } from "../failover/test-failover.ts";
+import { deleteClone } from "../test-failover/test-failover.ts";
 
 export async function findLeftovers(cluster: Cluster, node: string): Promise<GuestSetup[]> {
   const ids = [...(await readGuestNumbers(cluster.here)).keys()].filter(isScheduledVmid);

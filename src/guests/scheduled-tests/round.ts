@@ -12,9 +12,9 @@ import { type GuestSetup, isMeantToRun } from "../../pve/guests/guest.ts";
 import { onlineNames } from "../../pve/membership.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { nextRunMs } from "../../pve/replication/schedule.ts";
-import { guestsOn } from "../failover/find.ts";
-import type { Planned } from "../failover/place.ts";
-import { planTests } from "../failover/test-failover.ts";
+import { guestsOn } from "../failover/plan/find.ts";
+import type { Planned } from "../failover/plan/place.ts";
+import { planTests } from "../test-failover/test-failover.ts";
 
 const DAY_MS = 86_400_000;
 

@@ -95,7 +95,7 @@ export function whyStranded(
   return `its node ${home} has none of its disks (see "If HA chose a node without a replica" in tailmox help failback)`;
 }
 
-/** The volumes that a guest left on a node (src/guests/failover/left-disks.ts). A deleted guest has none, so its disks are saved like any others. */
+/** The volumes that a guest left on a node (src/guests/left-disks.ts). A deleted guest has none, so its disks are saved like any others. */
 export async function readLeftVolumes(
   config: ClusterConfig,
   guest: string,

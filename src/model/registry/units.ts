@@ -255,7 +255,7 @@ export const TEMPORARY_UNITS: readonly Units[] = [
   },
   {
     names: ["tailmox-restore-VMID.service"],
-    sources: ["src/guests/failover/restore-unit.ts"],
+    sources: ["src/guests/from-backup/restore-unit.ts"],
     purpose: "Runs the restore of a backup, and keeps its result until tailmox has read it.",
     createdBy: "`failover`, for a guest that is restored from a backup",
   },

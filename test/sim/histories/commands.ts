@@ -1,9 +1,7 @@
 import { UserError } from "../../../src/errors.ts";
+import { dismissSetAside, putBackSetAside } from "../../../src/guests/after-split/set-aside-changes.ts";
 import { failBack } from "../../../src/guests/failback/failback.ts";
 import { failOver } from "../../../src/guests/failover/failover.ts";
-import { deleteSavedData, showSavedData } from "../../../src/guests/failover/saved-data.ts";
-import { dismissSetAside, putBackSetAside } from "../../../src/guests/failover/set-aside-changes.ts";
-import { testFailovers } from "../../../src/guests/failover/test-failover.ts";
 import { planMigrations } from "../../../src/guests/migrate/migrate.ts";
 import { findMigrations } from "../../../src/guests/migrate/plan.ts";
 import { powerGuests } from "../../../src/guests/no-quorum/power.ts";
@@ -12,6 +10,8 @@ import {
   replicateAutomatically,
   replicateGuests,
 } from "../../../src/guests/replication/replicate.ts";
+import { testFailovers } from "../../../src/guests/test-failover/test-failover.ts";
+import { deleteSavedData, showSavedData } from "../../../src/guests/unreplicated/saved-data.ts";
 import { diagnoseCluster, repairCluster } from "../../../src/health/doctor.ts";
 import { applySteps } from "../../../src/host/step.ts";
 import { leaveCluster } from "../../../src/membership/leave/leave.ts";

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { planStarts, readSurvey } from "../../../src/guests/failover/place.ts";
+import { planStarts, readSurvey } from "../../../src/guests/failover/plan/place.ts";
 import { planMigrations } from "../../../src/guests/migrate/migrate.ts";
 import { findMigrations } from "../../../src/guests/migrate/plan.ts";
 import { readSetup } from "../../../src/pve/guests/guest.ts";

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
-import { comparePass } from "../../../src/guests/failover/holds.ts";
-import { freeVolume } from "../../../src/guests/failover/old-disks.ts";
+import { freeVolume } from "../../../src/guests/old-disks.ts";
+import { comparePass } from "../../../src/guests/unreplicated/holds.ts";
 import { FAILOVERS_FILE, type StoredFailover } from "../../../src/model/records/failover-format.ts";
 import { serveFailovers } from "../../../src/services/takeover.ts";
 import { faults } from "../../sim/faults.ts";

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { deleteSavedData } from "../../../src/guests/failover/saved-data.ts";
-import { testFailover } from "../../../src/guests/failover/test-failover.ts";
+import { testFailover } from "../../../src/guests/test-failover/test-failover.ts";
+import { deleteSavedData } from "../../../src/guests/unreplicated/saved-data.ts";
 import { diagnoseCluster } from "../../../src/health/doctor.ts";
 import { footprintLines, readFootprint } from "../../../src/health/footprint.ts";
 import { openCluster } from "../../../src/model/cluster.ts";

@@ -1,8 +1,8 @@
 /* Work that needs a masked unit is refused or left out before it changes anything. */
 
 import { expect, test } from "bun:test";
-import { replacedDisksPart } from "../../../src/guests/failover/deleted/part.ts";
-import { comparePass } from "../../../src/guests/failover/holds.ts";
+import { replacedDisksPart } from "../../../src/guests/unreplicated/deleted/part.ts";
+import { comparePass } from "../../../src/guests/unreplicated/holds.ts";
 import { unitPath } from "../../../src/host/unit.ts";
 import { shapeNodes } from "../../../src/links/bandwidth/apply.ts";
 import { SHAPER_SERVICE, SHAPER_WATCH } from "../../../src/links/bandwidth/shaper.ts";

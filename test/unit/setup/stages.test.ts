@@ -1,6 +1,6 @@
 import { afterAll, beforeEach, expect, spyOn, test } from "bun:test";
 import { UserError } from "../../../src/errors.ts";
-import * as testFailover from "../../../src/guests/failover/test-failover.ts";
+import * as testFailover from "../../../src/guests/test-failover/test-failover.ts";
 import * as notify from "../../../src/health/monitor/notify.ts";
 import { SETTINGS_STATE } from "../../../src/model/records/settings.ts";
 import {

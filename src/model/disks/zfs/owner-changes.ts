@@ -57,7 +57,7 @@ export async function readOwnerChanges(
     tasks.filter(({ type, end = Infinity }) => types.includes(type) && end >= lastSync);
   const hasDone = (types: readonly string[]) =>
     since(types).some(({ end, hasSucceeded }) => hasSucceeded || end === undefined);
-  // src/guests/failover/deleted/ keeps the replica of a guest that was restored or deleted.
+  // src/guests/unreplicated/deleted/ keeps the replica of a guest that was restored or deleted.
   if (since(REPLACING).length > 0) return [];
   // Removing a disk is no task. A guest that has none of its former disks may instead have lost its pool.
   const isDeliberate =

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { UserError } from "../../../../src/errors.ts";
-import { deleteSavedData } from "../../../../src/guests/failover/saved-data.ts";
+import { deleteSavedData } from "../../../../src/guests/unreplicated/saved-data.ts";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { FAILOVERS_FILE } from "../../../../src/model/records/failover-format.ts";
 import { SWITCHES_STATE } from "../../../../src/model/records/switches.ts";

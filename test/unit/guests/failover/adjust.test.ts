@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import type { FailoverOptions } from "../../../../src/guests/failover/failover.ts";
-import { testFailover } from "../../../../src/guests/failover/test-failover.ts";
+import { testFailover } from "../../../../src/guests/test-failover/test-failover.ts";
 import { ADJUSTMENTS_FILE } from "../../../../src/model/records/adjustments.ts";
 import { FAILOVERS_FILE } from "../../../../src/model/records/failover-format.ts";
 import { parseGuestConfig } from "../../../../src/pve/guests/config.ts";

@@ -1,6 +1,6 @@
 import { expect } from "bun:test";
 import type { FailoverOptions } from "../../../../src/guests/failover/failover.ts";
-import { testFailover } from "../../../../src/guests/failover/test-failover.ts";
+import { testFailover } from "../../../../src/guests/test-failover/test-failover.ts";
 import { addBackupStorage, addThinGuest, backUp, RESTORE_MS } from "../../../sim/programs/backups.ts";
 import type { Simulator, Work } from "../../../sim/simulator.ts";
 import { before, OPTIONS } from "./on-simulator.ts";

@@ -1,11 +1,7 @@
 /* Each case has one reason alone against a change, so that no other guard can stand in for a missing one. */
 
 import { describe, expect, test } from "bun:test";
-import {
-  forgetSavedDisks,
-  locateLeftDisks,
-  protectLeftDisks,
-} from "../../../../src/guests/failover/left-disks.ts";
+import { forgetSavedDisks, locateLeftDisks, protectLeftDisks } from "../../../../src/guests/left-disks.ts";
 import { driver } from "../../../../src/model/disks/disks.ts";
 import { savedName } from "../../../../src/model/disks/names.ts";
 import { withoutLeftDisks } from "../../../../src/model/disks/unreplicated.ts";

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { deleteSavedData, showSavedData } from "../../../../src/guests/failover/saved-data.ts";
+import { deleteSavedData, showSavedData } from "../../../../src/guests/unreplicated/saved-data.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
 import type { Cluster } from "../../../../src/model/cluster.ts";
 import { moveConfig, startGuest } from "../../../sim/programs/guests.ts";

@@ -1,8 +1,8 @@
 import { describe, expect, test } from "bun:test";
 import { formatFailovers, readFailoverOverview } from "../../../../src/guests/failover/report.ts";
-import { deleteSavedData, showSavedData } from "../../../../src/guests/failover/saved-data.ts";
 import { listReplicas } from "../../../../src/guests/replication/list.ts";
 import { listLines } from "../../../../src/guests/replication/list-lines.ts";
+import { deleteSavedData, showSavedData } from "../../../../src/guests/unreplicated/saved-data.ts";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { fillPool, freePool, reservations, WRITE_BYTES } from "../../../sim/pool-space.ts";
 import { POOL, volumeOn } from "../../../sim/programs/zfs.ts";

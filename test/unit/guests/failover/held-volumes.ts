@@ -1,5 +1,5 @@
 import { expect } from "bun:test";
-import { comparePass } from "../../../../src/guests/failover/holds.ts";
+import { comparePass } from "../../../../src/guests/unreplicated/holds.ts";
 import type { RunResult } from "../../../../src/host/run.ts";
 import { REPLICATED_FILE } from "../../../../src/model/records/protection.ts";
 import { REPLICATION_STATE } from "../../../../src/pve/replication/state.ts";

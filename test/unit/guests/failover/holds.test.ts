@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
-import { comparePass } from "../../../../src/guests/failover/holds.ts";
 import { OWNED } from "../../../../src/guests/failover/instances.ts";
+import { comparePass } from "../../../../src/guests/unreplicated/holds.ts";
 import { compareHolds } from "../../../../src/services/compare.ts";
 import { readDatasets } from "../../../../src/storage/zfs/datasets.ts";
 import { TASKS } from "../../../sim/programs/guests.ts";

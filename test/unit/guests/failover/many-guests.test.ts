@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { startRound } from "../../../../src/guests/failover/round.ts";
+import { startRound } from "../../../../src/guests/unreplicated/round.ts";
 import { readVolumes } from "../../../../src/model/disks/zfs/volumes.ts";
 import { hasCurrentFiles } from "../../../../src/model/splits/current-files.ts";
 import { paced, Transfers } from "../../../../src/storage/pipe.ts";

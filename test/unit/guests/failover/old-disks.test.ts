@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { SERVICE } from "../../../../src/guests/failover/handover.ts";
 import { formatWholeDisks } from "../../../../src/guests/failover/report.ts";
-import { deleteSavedData, showSavedData } from "../../../../src/guests/failover/saved-data.ts";
+import { deleteSavedData, showSavedData } from "../../../../src/guests/unreplicated/saved-data.ts";
 import { startService } from "../../../../src/host/service.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
 import type { Cluster } from "../../../../src/model/cluster.ts";

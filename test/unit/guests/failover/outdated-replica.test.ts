@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { deleteSavedData } from "../../../../src/guests/failover/saved-data.ts";
+import { deleteSavedData } from "../../../../src/guests/unreplicated/saved-data.ts";
 import { destroySnapshot, POOL, rollBack, takeSnapshot, volumeOn } from "../../../sim/programs/zfs.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import { bringBack, failOverFrom, listed } from "../migrate/failed-over.ts";

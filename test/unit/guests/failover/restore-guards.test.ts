@@ -1,10 +1,10 @@
 /* Each case has one reason alone against a change, so that no other guard can stand in for a missing one. */
 
 import { describe, expect, test } from "bun:test";
-import { attachDisks, discardRestore, putRecord } from "../../../../src/guests/failover/restore.ts";
-import { finishRestore } from "../../../../src/guests/failover/restore-finish.ts";
-import { finishLive, readLiveState, startLive } from "../../../../src/guests/failover/restore-live.ts";
 import { leftoverSteps } from "../../../../src/guests/failover/restore-steps.ts";
+import { attachDisks, discardRestore, putRecord } from "../../../../src/guests/from-backup/restore.ts";
+import { finishRestore } from "../../../../src/guests/from-backup/restore-finish.ts";
+import { finishLive, readLiveState, startLive } from "../../../../src/guests/from-backup/restore-live.ts";
 import { FAILOVERS_FILE } from "../../../../src/model/records/failover-format.ts";
 import type { RestoreRecord, SpareRestore } from "../../../../src/model/records/restores.ts";
 import { readSetup } from "../../../../src/pve/guests/guest.ts";

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { readSurvey } from "../../../../src/guests/failover/place.ts";
+import { readSurvey } from "../../../../src/guests/failover/plan/place.ts";
 import { assessProtection, formatVerdict } from "../../../../src/health/guest-protection.ts";
 import { siteLines, sitesReport } from "../../../../src/health/site-loss.ts";
 import { ROUTERS_STATE } from "../../../../src/model/records/routers.ts";

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { comparePass } from "../../../../src/guests/failover/holds.ts";
 import { OWNED } from "../../../../src/guests/failover/instances.ts";
+import { comparePass } from "../../../../src/guests/unreplicated/holds.ts";
 import { ADJUSTMENTS_FILE } from "../../../../src/model/records/adjustments.ts";
 import { NEEDED_STATE } from "../../../../src/model/records/no-quorum.ts";
 import { COMPARE_UNIT } from "../../../../src/model/records/protection.ts";

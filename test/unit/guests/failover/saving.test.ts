@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
-import { comparePass } from "../../../../src/guests/failover/holds.ts";
-import { deleteSavedData } from "../../../../src/guests/failover/saved-data.ts";
 import { listReplicas } from "../../../../src/guests/replication/list.ts";
+import { comparePass } from "../../../../src/guests/unreplicated/holds.ts";
+import { deleteSavedData } from "../../../../src/guests/unreplicated/saved-data.ts";
 import { failoversWith } from "../../../../src/model/records/failover-file.ts";
 import {
   decodeFailover,

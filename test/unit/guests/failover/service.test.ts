@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { findSaved } from "../../../../src/guests/failover/saved-data.ts";
 import { withNewRecords } from "../../../../src/guests/failover/steps.ts";
+import { findSaved } from "../../../../src/guests/unreplicated/saved-data.ts";
 import { usableState } from "../../../../src/host/state-file.ts";
 import { resumableJobs } from "../../../../src/model/activity/pauses.ts";
 import { nextStream } from "../../../../src/model/disks/zfs/save.ts";

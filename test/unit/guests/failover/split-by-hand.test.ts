@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { dismissSetAside, putBackSetAside } from "../../../../src/guests/failover/set-aside-changes.ts";
+import { dismissSetAside, putBackSetAside } from "../../../../src/guests/after-split/set-aside-changes.ts";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { DATABASE } from "../../../../src/host/pve-database.ts";
 import { recoverCluster } from "../../../../src/membership/recover/recover.ts";

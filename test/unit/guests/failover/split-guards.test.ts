@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { reinstate } from "../../../../src/guests/failover/reinstate.ts";
-import { applyMergePlan } from "../../../../src/guests/failover/settle.ts";
+import { reinstate } from "../../../../src/guests/after-split/reinstate.ts";
+import { applyMergePlan } from "../../../../src/guests/after-split/settle.ts";
 import { findDisputes } from "../../../../src/model/merge/disputes.ts";
 import { planMerge } from "../../../../src/model/merge/plan.ts";
 import { PROTECT_UNIT } from "../../../../src/model/records/protection.ts";

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { testFailover } from "../../../../src/guests/failover/test-failover.ts";
+import { testFailover } from "../../../../src/guests/test-failover/test-failover.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
 import type { Cluster } from "../../../../src/model/cluster.ts";
 import { cloneConfig } from "../../../../src/model/versions/clone-config.ts";

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
-import { GUEST_COPIES } from "../../../../src/guests/failover/deleted/copies.ts";
-import { forgetAdjustments } from "../../../../src/guests/failover/forget.ts";
+import { GUEST_COPIES } from "../../../../src/guests/unreplicated/deleted/copies.ts";
+import { forgetAdjustments } from "../../../../src/guests/unreplicated/forget.ts";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { migrateGuest, startGuest } from "../../../sim/programs/guests.ts";
 import { freezeServices, HA_RESOURCES } from "../../../sim/programs/ha.ts";

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
-import { forgetAdjustments } from "../../../../src/guests/failover/forget.ts";
 import { removeReplicas, replicateGuests } from "../../../../src/guests/replication/replicate.ts";
+import { forgetAdjustments } from "../../../../src/guests/unreplicated/forget.ts";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { POOL, takeSnapshot, volumeOn } from "../../../sim/programs/zfs.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";

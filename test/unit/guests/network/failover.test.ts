@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
-import { forgetAdjustments } from "../../../../src/guests/failover/forget.ts";
 import { listReplicas } from "../../../../src/guests/replication/list.ts";
 import { listLines } from "../../../../src/guests/replication/list-lines.ts";
+import { forgetAdjustments } from "../../../../src/guests/unreplicated/forget.ts";
 import { NETWORK_FILE } from "../../../../src/model/records/network.ts";
 import { NETWORK_STATUS } from "../../../../src/model/records/network-status.ts";
 import { cardLine, macOf } from "../../../sim/cards.ts";

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { comparePass } from "../../../../src/guests/failover/holds.ts";
+import { comparePass } from "../../../../src/guests/unreplicated/holds.ts";
 import { FAILOVERS_FILE } from "../../../../src/model/records/failover-format.ts";
 import { failEachCommand } from "../../../sim/fail-each.ts";
 import { startUnit, stopUnit } from "../../../sim/programs/systemd.ts";

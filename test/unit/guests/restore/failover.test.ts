@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { testFailover } from "../../../../src/guests/failover/test-failover.ts";
+import { testFailover } from "../../../../src/guests/test-failover/test-failover.ts";
 import { snapshotNames } from "../../../../src/pve/guests/config.ts";
 import { killAtSomeChanges } from "../../../sim/simulator.ts";
 import { failback } from "../failback/simulated.ts";

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { failOver } from "../../../../src/guests/failover/failover.ts";
-import { testFailover } from "../../../../src/guests/failover/test-failover.ts";
 import { testFailoverPart } from "../../../../src/guests/index.ts";
 import { deleteLeftovers } from "../../../../src/guests/scheduled-tests/leftovers.ts";
+import { testFailover } from "../../../../src/guests/test-failover/test-failover.ts";
 import { metricsOf } from "../../../../src/health/monitor/metrics.ts";
 import { viewOf } from "../../../../src/health/monitor/sampler.ts";
 import { readStatus } from "../../../../src/health/overview.ts";

@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { mkdtemp, rm, symlink } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { deleteSavedData } from "../../../../src/guests/failover/saved-data.ts";
+import { deleteSavedData } from "../../../../src/guests/unreplicated/saved-data.ts";
 import { diagnose } from "../../../../src/health/diagnose.ts";
 import { LIST_GUEST_PROCESSES } from "../../../../src/host/programs.ts";
 import { run } from "../../../../src/host/run.ts";

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { putBackSetAside } from "../../../../src/guests/failover/set-aside-changes.ts";
+import { putBackSetAside } from "../../../../src/guests/after-split/set-aside-changes.ts";
 import { diagnose } from "../../../../src/health/diagnose.ts";
 import { dismissConflicts } from "../../../../src/membership/recover/dismiss.ts";
 import { renumberDuplicate } from "../../../../src/membership/recover/duplicate.ts";

@@ -1,8 +1,8 @@
 /* Runs each operation on guest 100, and says whether it has done its work. */
 
-import { showSavedData } from "../../../../src/guests/failover/saved-data.ts";
 import { repairCards } from "../../../../src/guests/network/rewire.ts";
 import { enqueue } from "../../../../src/guests/replication/queue.ts";
+import { showSavedData } from "../../../../src/guests/unreplicated/saved-data.ts";
 import { formatState } from "../../../../src/host/state-file.ts";
 import type { Operation } from "../../../../src/model/activity/rules.ts";
 import { QUEUE_FILE } from "../../../../src/model/records/initial-syncs.ts";

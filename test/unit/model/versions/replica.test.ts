@@ -1,7 +1,7 @@
 /* The replica is the newest sync that has reached all disks, whichever command uses it. */
 
 import { expect, test } from "bun:test";
-import { testFailover } from "../../../../src/guests/failover/test-failover.ts";
+import { testFailover } from "../../../../src/guests/test-failover/test-failover.ts";
 import { fillPool } from "../../../sim/pool-space.ts";
 import { POOL, volumeOn } from "../../../sim/programs/zfs.ts";
 import { killAtSomeChanges, type Simulator } from "../../../sim/simulator.ts";

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { testFailover } from "../../../../../src/guests/failover/test-failover.ts";
 import { readLeftPoints } from "../../../../../src/guests/index.ts";
+import { testFailover } from "../../../../../src/guests/test-failover/test-failover.ts";
 import { diagnoseCluster } from "../../../../../src/health/doctor.ts";
 import { RESTORE_POINTS } from "../../../../../src/model/settings/keys.ts";
 import { pointSnapshot } from "../../../../../src/storage/zfs/names.ts";

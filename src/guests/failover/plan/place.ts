@@ -1,11 +1,11 @@
 /** Decides where and with which configuration guests start. A failover and its test both use the result. */
 
-import { UserError } from "../../errors.ts";
-import { formatGuests } from "../../format.ts";
-import type { Reader } from "../../host/host.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { type ClusterFacts, readClusterFacts } from "../../model/guests/cluster-facts.ts";
-import { withChangedSettings } from "../../model/guests/left-out.ts";
+import { UserError } from "../../../errors.ts";
+import { formatGuests } from "../../../format.ts";
+import type { Reader } from "../../../host/host.ts";
+import type { Cluster } from "../../../model/cluster.ts";
+import { type ClusterFacts, readClusterFacts } from "../../../model/guests/cluster-facts.ts";
+import { withChangedSettings } from "../../../model/guests/left-out.ts";
 import {
   assessGuest,
   assessOnNodes,
@@ -13,17 +13,17 @@ import {
   type Placed,
   placeGuests,
   withGuest,
-} from "../../model/placement/assess.ts";
+} from "../../../model/placement/assess.ts";
 import {
   type Assessment,
   type AssessOptions,
   formatAdjustments,
   isRisky,
   type Obstacle,
-} from "../../model/placement/assessment.ts";
-import { type NodeFacts, readNodeFacts } from "../../model/placement/node-facts.ts";
-import type { Outage } from "../../model/placement/storage-fate.ts";
-import type { SettingChange } from "../../model/records/adjustments.ts";
+} from "../../../model/placement/assessment.ts";
+import { type NodeFacts, readNodeFacts } from "../../../model/placement/node-facts.ts";
+import type { Outage } from "../../../model/placement/storage-fate.ts";
+import type { SettingChange } from "../../../model/records/adjustments.ts";
 import {
   adjustSections,
   type Corrections,
@@ -33,16 +33,21 @@ import {
   formatRollback,
   type Replicas,
   readReplicas,
-} from "../../model/versions/outdated.ts";
-import type { DiskVersion } from "../../model/versions/version.ts";
-import type { BackupOptions, NodeBackups } from "../../pve/guests/backups.ts";
-import { nextSettings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
-import { byBootOrder, type GuestSetup } from "../../pve/guests/guest.ts";
-import type { ClusterTask } from "../../pve/guests/guests.ts";
-import { leavesItsBridge, type Move, mappedBridges } from "../network/rewire.ts";
+} from "../../../model/versions/outdated.ts";
+import type { DiskVersion } from "../../../model/versions/version.ts";
+import type { BackupOptions, NodeBackups } from "../../../pve/guests/backups.ts";
+import { nextSettings, snapshotNames, volumesOf } from "../../../pve/guests/config.ts";
+import { byBootOrder, type GuestSetup } from "../../../pve/guests/guest.ts";
+import type { ClusterTask } from "../../../pve/guests/guests.ts";
+import {
+  planRestores,
+  type Restore,
+  readRestorable,
+  restoreRemarks,
+} from "../../from-backup/restore-plan.ts";
+import { leavesItsBridge, type Move, mappedBridges } from "../../network/rewire.ts";
 import { withPoints } from "./from-point.ts";
 import { haObstacle } from "./frozen.ts";
-import { planRestores, type Restore, readRestorable, restoreRemarks } from "./restore-plan.ts";
 import { holdForServers, withBackupGaps } from "./storages.ts";
 
 /** What the user allows in order to start a guest. */

@@ -1,16 +1,16 @@
 /** Finds the guests that have left the failed node before this run, usually because HA has recovered them. */
 
 import { dirname } from "node:path/posix";
-import type { Reader } from "../../host/host.ts";
-import { driver } from "../../model/disks/disks.ts";
-import { readAdjustments } from "../../model/records/adjustments.ts";
-import { dueStart, type OutageRecord } from "../../model/records/failovers.ts";
-import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import type { HaMemory } from "../../pve/ha/memory.ts";
-import { listRunning } from "../../pve/membership.ts";
-import type { ClusterConfig } from "../../pve/nodes.ts";
-import { findJob, jobsOf } from "../../pve/replication/jobs.ts";
-import { REPLICATION_STATE, untriedJobs } from "../../pve/replication/state.ts";
+import type { Reader } from "../../../host/host.ts";
+import { driver } from "../../../model/disks/disks.ts";
+import { readAdjustments } from "../../../model/records/adjustments.ts";
+import { dueStart, type OutageRecord } from "../../../model/records/failovers.ts";
+import { type GuestSetup, readSetup } from "../../../pve/guests/guest.ts";
+import type { HaMemory } from "../../../pve/ha/memory.ts";
+import { listRunning } from "../../../pve/membership.ts";
+import type { ClusterConfig } from "../../../pve/nodes.ts";
+import { findJob, jobsOf } from "../../../pve/replication/jobs.ts";
+import { REPLICATION_STATE, untriedJobs } from "../../../pve/replication/state.ts";
 
 interface Moved {
   readonly guest: GuestSetup;

@@ -25,8 +25,8 @@ import { otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { findJob, jobsOf } from "../../pve/replication/jobs.ts";
 import { unlessOutOfSpace } from "../../storage/pool.ts";
-import { keepsRunning, stopSecondInstance } from "./instances.ts";
-import { protectLeftDisks } from "./left-disks.ts";
+import { keepsRunning, stopSecondInstance } from "../failover/instances.ts";
+import { protectLeftDisks } from "../left-disks.ts";
 
 export const NOT_MERGED = "the changes to /etc/pve from both sides of a split are being merged";
 

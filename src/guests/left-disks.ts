@@ -1,12 +1,12 @@
-import type { Cluster } from "../../model/cluster.ts";
-import { driver } from "../../model/disks/disks.ts";
-import { lookForVolume } from "../../model/disks/look-for-volume.ts";
-import { readLeftDatasets } from "../../model/disks/unreplicated.ts";
-import { diskOf, disksOf, listLeftOut, readRecordedGuests } from "../../model/guests/left-out.ts";
-import { type AdjustmentRecord, editAdjustments, readAdjustments } from "../../model/records/adjustments.ts";
-import { dueStart, type Failover } from "../../model/records/failovers.ts";
-import { datasetIn } from "../../pve/guests/storage.ts";
-import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import type { Cluster } from "../model/cluster.ts";
+import { driver } from "../model/disks/disks.ts";
+import { lookForVolume } from "../model/disks/look-for-volume.ts";
+import { readLeftDatasets } from "../model/disks/unreplicated.ts";
+import { diskOf, disksOf, listLeftOut, readRecordedGuests } from "../model/guests/left-out.ts";
+import { type AdjustmentRecord, editAdjustments, readAdjustments } from "../model/records/adjustments.ts";
+import { dueStart, type Failover } from "../model/records/failovers.ts";
+import { datasetIn } from "../pve/guests/storage.ts";
+import type { ClusterConfig, PveNode } from "../pve/nodes.ts";
 
 /*
  * A left disk is one without which a guest was failed over. It waits on the returning node under its own name until the

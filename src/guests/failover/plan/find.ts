@@ -1,39 +1,39 @@
-import { UserError } from "../../errors.ts";
-import { formatGuests, longTime } from "../../format.ts";
-import { clock } from "../../host/clock.ts";
-import type { Reader } from "../../host/host.ts";
-import { readPauses, wantedHaState } from "../../model/activity/pauses.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import type { ClusterFacts } from "../../model/guests/cluster-facts.ts";
-import { formatCards } from "../../model/guests/reach.ts";
-import { assessOnNodes, type Left, placeGuests } from "../../model/placement/assess.ts";
-import { formatAdjustments } from "../../model/placement/assessment.ts";
-import { failsOverOnlyByName } from "../../model/placement/routers.ts";
-import { readFailovers } from "../../model/records/failover-file.ts";
+import { UserError } from "../../../errors.ts";
+import { formatGuests, longTime } from "../../../format.ts";
+import { clock } from "../../../host/clock.ts";
+import type { Reader } from "../../../host/host.ts";
+import { readPauses, wantedHaState } from "../../../model/activity/pauses.ts";
+import type { Cluster } from "../../../model/cluster.ts";
+import type { ClusterFacts } from "../../../model/guests/cluster-facts.ts";
+import { formatCards } from "../../../model/guests/reach.ts";
+import { assessOnNodes, type Left, placeGuests } from "../../../model/placement/assess.ts";
+import { formatAdjustments } from "../../../model/placement/assessment.ts";
+import { failsOverOnlyByName } from "../../../model/placement/routers.ts";
+import { readFailovers } from "../../../model/records/failover-file.ts";
 import {
   dueStart,
   type FailoverRecord,
   isOfOutage,
   isOpen,
   type OutageRecord,
-} from "../../model/records/failovers.ts";
-import { describePoint } from "../../model/versions/choose.ts";
-import { isClone } from "../../model/versions/clone-config.ts";
+} from "../../../model/records/failovers.ts";
+import { describePoint } from "../../../model/versions/choose.ts";
+import { isClone } from "../../../model/versions/clone-config.ts";
 import {
   absentCloudInitDrives,
   type Corrections,
   findCorrections,
   formatCorrections,
   hasCorrections,
-} from "../../model/versions/outdated.ts";
-import { isSet } from "../../pve/guests/config.ts";
-import { type GuestSetup, isMeantToRun, readSetup } from "../../pve/guests/guest.ts";
-import { type ClusterConfig, ownerOf } from "../../pve/nodes.ts";
+} from "../../../model/versions/outdated.ts";
+import { isSet } from "../../../pve/guests/config.ts";
+import { type GuestSetup, isMeantToRun, readSetup } from "../../../pve/guests/guest.ts";
+import { type ClusterConfig, ownerOf } from "../../../pve/nodes.ts";
+import { formatBackup } from "../../from-backup/restore-plan.ts";
 import { formatTakeover, haObstacle, isGivenUp } from "./frozen.ts";
 import { findMovedGuests, findStuckGuests, possibleOrigins } from "./moved.ts";
 import type { Outage } from "./outage.ts";
 import { type Allowances, complete, type Planned, planStarts, readSurvey, type Survey } from "./place.ts";
-import { formatBackup } from "./restore-plan.ts";
 import { formatSkippedRouter } from "./second-start.ts";
 
 /** The guests that the user wants to fail over from `node`, which may be a site. */

@@ -1,20 +1,20 @@
 /** Lets a failover and its test start guests from an older point than their replica's last sync. */
 
-import { obstacleOf, reasonOf } from "../../errors.ts";
-import { endSwitch } from "../../model/activity/pauses.ts";
-import { hasBreakableLock } from "../../model/activity/rules.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import type { Left, Placed } from "../../model/placement/assess.ts";
-import { readFailovers } from "../../model/records/failover-file.ts";
-import type { FailoverRecord } from "../../model/records/failovers.ts";
-import { readSavedConfig, saveConfig } from "../../model/records/saved-configs.ts";
-import { readOpenSwitches } from "../../model/records/switches.ts";
-import { choosePoint, explainChoice, findVersion } from "../../model/versions/choose.ts";
-import { readVersions } from "../../model/versions/list.ts";
-import { planSwitch } from "../../model/versions/plan-switch.ts";
-import type { DiskVersion, Version, Versions } from "../../model/versions/version.ts";
-import { readSetup } from "../../pve/guests/guest.ts";
-import { prepareStart, switchDisks } from "../make-live.ts";
+import { obstacleOf, reasonOf } from "../../../errors.ts";
+import { endSwitch } from "../../../model/activity/pauses.ts";
+import { hasBreakableLock } from "../../../model/activity/rules.ts";
+import type { Cluster } from "../../../model/cluster.ts";
+import type { Left, Placed } from "../../../model/placement/assess.ts";
+import { readFailovers } from "../../../model/records/failover-file.ts";
+import type { FailoverRecord } from "../../../model/records/failovers.ts";
+import { readSavedConfig, saveConfig } from "../../../model/records/saved-configs.ts";
+import { readOpenSwitches } from "../../../model/records/switches.ts";
+import { choosePoint, explainChoice, findVersion } from "../../../model/versions/choose.ts";
+import { readVersions } from "../../../model/versions/list.ts";
+import { planSwitch } from "../../../model/versions/plan-switch.ts";
+import type { DiskVersion, Version, Versions } from "../../../model/versions/version.ts";
+import { readSetup } from "../../../pve/guests/guest.ts";
+import { prepareStart, switchDisks } from "../../make-live.ts";
 
 /**
  * Finds the point that `word` means for each guest on its new node. A guest without one must not start from its replica.

@@ -29,8 +29,7 @@ import { stopInstance } from "../../pve/guests/instance.ts";
 import { datasetIn, datasetsIn } from "../../pve/guests/storage.ts";
 import { addressOf, type PveNode, readClusterConfig } from "../../pve/nodes.ts";
 import { TEST_INFIX } from "../../storage/volume-names.ts";
-import { type BootSign, bootSignOf } from "./boot-sign.ts";
-import type { FailoverOptions } from "./failover.ts";
+import type { FailoverOptions } from "../failover/failover.ts";
 import {
   assertSelectable,
   formatCandidates,
@@ -38,11 +37,12 @@ import {
   isChosen,
   skippedGuests,
   skippedRouters,
-} from "./find.ts";
-import { type Allowances, dataRisks, type Planned, planStarts } from "./place.ts";
-import { discardRestore, restoreDisks, stopSpare, withRestoredDisks } from "./restore.ts";
-import { formatExpectedTime, type Restore } from "./restore-plan.ts";
-import { leftoverSteps } from "./restore-steps.ts";
+} from "../failover/plan/find.ts";
+import { type Allowances, dataRisks, type Planned, planStarts } from "../failover/plan/place.ts";
+import { leftoverSteps } from "../failover/restore-steps.ts";
+import { discardRestore, restoreDisks, stopSpare, withRestoredDisks } from "../from-backup/restore.ts";
+import { formatExpectedTime, type Restore } from "../from-backup/restore-plan.ts";
+import { type BootSign, bootSignOf } from "./boot-sign.ts";
 import { readTestSurvey } from "./supposed.ts";
 
 /** `words` is the sign of life that the clone gave, or the reason why it failed. */

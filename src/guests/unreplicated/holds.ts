@@ -17,14 +17,14 @@ import { LOCAL_CONF } from "../../pve/corosync/files.ts";
 import { parseMembers } from "../../pve/membership.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { guestOfDisk, parseVolume } from "../../storage/volume-names.ts";
-import { withdrawConfirmations } from "./confirmed.ts";
+import { SERVICE } from "../failover/handover.ts";
+import { withdrawConfirmations } from "../failover/plan/confirmed.ts";
+import { readOwnRouters, returnRouters } from "../failover/return-router.ts";
 import { listCopies, retiredIn } from "./deleted/copies.ts";
 import { dropEarlier, handleDeleted } from "./deleted/handle.ts";
 import { noticeRestore } from "./deleted/restored.ts";
-import { SERVICE } from "./handover.ts";
 import { findForeignInstances } from "./instances.ts";
 import { NOT_MERGED, openRecords, type Pending, reconcile } from "./reconcile.ts";
-import { readOwnRouters, returnRouters } from "./return-router.ts";
 import { startRound } from "./round.ts";
 
 /*

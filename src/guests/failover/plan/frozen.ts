@@ -1,5 +1,5 @@
-import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { HA_MEMORY, type HaMemory } from "../../pve/ha/memory.ts";
+import type { GuestSetup } from "../../../pve/guests/guest.ts";
+import { HA_MEMORY, type HaMemory } from "../../../pve/ha/memory.ts";
 
 /*
  * HA freezes the guests of a node that reboots, and never recovers them if the node does not return. The others it starts

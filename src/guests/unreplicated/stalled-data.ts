@@ -14,7 +14,7 @@ import {
   waitsForSpace,
 } from "../../model/records/failovers.ts";
 import { ownerOf } from "../../pve/nodes.ts";
-import { SERVICE } from "./handover.ts";
+import { SERVICE } from "../failover/handover.ts";
 
 /** Returns the record with all of its changes in `savedDisks`, also those that wait. */
 export async function withWaitingData(cluster: Cluster, failover: FailoverRecord): Promise<FailoverRecord> {

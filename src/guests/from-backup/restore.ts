@@ -36,7 +36,7 @@ import { stopInstance } from "../../pve/guests/instance.ts";
 import { volumeName } from "../../pve/guests/storage.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { syncDisk, syncNode } from "../../pve/publish-address.ts";
-import { freeVolume } from "./old-disks.ts";
+import { freeVolume } from "../old-disks.ts";
 import type { Restore } from "./restore-plan.ts";
 import RENAME from "./restore-rename.pl" with { type: "text" };
 import { followUnit, readOutput, readUnit, removeUnit, startUnit } from "./restore-unit.ts";

@@ -8,7 +8,7 @@ import { isIsolated } from "../../model/guests/wiring.ts";
 import { editAdjustments, readAdjustments } from "../../model/records/adjustments.ts";
 import { readOpenFailovers } from "../../model/records/failover-file.ts";
 import { dueStart } from "../../model/records/failovers.ts";
-import { applyFailover } from "./failover.ts";
+import { applyFailover } from "../failover/failover.ts";
 import type { SavedDataOptions } from "./saved-data.ts";
 
 /** Gives up the settings that a failback would restore. It changes no guest and no disk. Returns false for a dry run. */

@@ -16,7 +16,7 @@ import { knows, storeDecisions } from "../../model/splits/decisions.ts";
 import { recordStaleInstance } from "../../model/splits/stale-instance.ts";
 import { movePveFile, updatePveFile } from "../../pve/files/write.ts";
 import { isMeantToRun } from "../../pve/guests/guest.ts";
-import { updateRouter } from "./routers.ts";
+import { updateRouter } from "../failover/routers.ts";
 
 export async function applyMergePlan(cluster: Cluster, plan: MergePlan) {
   const { changes, disputes } = plan;

@@ -27,14 +27,14 @@ import { parseMembers } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import type { ReplicationJob } from "../../pve/replication/jobs.ts";
 import { unlessOutOfSpace } from "../../storage/pool.ts";
+import { rememberIfOff } from "../failover/finish.ts";
+import { keepsRunning, leaveRunning, type StopOutcome, stopSecondInstance } from "../failover/instances.ts";
+import { readRouters, updateRouter } from "../failover/routers.ts";
+import { forgetSavedDisks, locateLeftDisks, protectLeftDisks } from "../left-disks.ts";
+import { keepOldDisks } from "../old-disks.ts";
 import { Batch } from "./batch.ts";
-import { rememberIfOff } from "./finish.ts";
-import { keepsRunning, leaveRunning, type StopOutcome, stopSecondInstance } from "./instances.ts";
-import { forgetSavedDisks, locateLeftDisks, protectLeftDisks } from "./left-disks.ts";
-import { keepOldDisks } from "./old-disks.ts";
 import { lastSignOfLife, openRecords, reconcile } from "./reconcile.ts";
 import { startRound } from "./round.ts";
-import { readRouters, updateRouter } from "./routers.ts";
 import { keepWayBack } from "./way-back.ts";
 
 export async function readOwnRecords({ here }: Cluster): Promise<Failover[]> {

@@ -27,8 +27,8 @@ import {
 } from "../../model/records/failovers.ts";
 import { deleteSavedConfig } from "../../model/records/saved-configs.ts";
 import { MOUNT_WARNING, mountStep } from "../../model/versions/clone.ts";
-import { applyFailover, type FailoverOptions } from "./failover.ts";
-import { freeVolume, readOldDisks } from "./old-disks.ts";
+import { applyFailover, type FailoverOptions } from "../failover/failover.ts";
+import { freeVolume, readOldDisks } from "../old-disks.ts";
 import { planDiscard, withWaitingData } from "./stalled-data.ts";
 
 export interface SavedDataOptions

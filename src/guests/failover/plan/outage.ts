@@ -4,11 +4,11 @@
  * that is online keeps its guests, and gets none.
  */
 
-import { UserError } from "../../errors.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { failedSite, formatSite, type NodeOrSite, siteArgument } from "../../model/sites/arguments.ts";
-import { formatNames } from "../../model/splits/force-quorum.ts";
-import type { ClusterConfig } from "../../pve/nodes.ts";
+import { UserError } from "../../../errors.ts";
+import type { Cluster } from "../../../model/cluster.ts";
+import { failedSite, formatSite, type NodeOrSite, siteArgument } from "../../../model/sites/arguments.ts";
+import { formatNames } from "../../../model/splits/force-quorum.ts";
+import type { ClusterConfig } from "../../../pve/nodes.ts";
 
 export interface Outage {
   readonly nodes: readonly string[];

@@ -8,7 +8,7 @@ import { onlineNodes } from "../../model/splits/online.ts";
 import { backingOf, servingGuests } from "../../model/storages/locate.ts";
 import { withNewServers } from "../../model/storages/observe.ts";
 import { type GuestSetup, isMeantToRun, readSetup } from "../../pve/guests/guest.ts";
-import { readSurvey, type Survey } from "./place.ts";
+import { readSurvey, type Survey } from "../failover/plan/place.ts";
 
 /** Like `readSurvey`, for a test of `nodes`. `name` is what the user has named: one of them, or their site. */
 export async function readTestSurvey(

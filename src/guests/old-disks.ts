@@ -3,16 +3,16 @@
  * like any whole disk. The others keep their names, and only the record's `oldDisks` says that they are saved data.
  */
 
-import { UserError } from "../../errors.ts";
-import type { Reader } from "../../host/host.ts";
-import { readLeftVolumes } from "../../model/disks/unreplicated.ts";
-import type { FailoverRecord } from "../../model/records/failovers.ts";
-import { allVolumesOf, parseGuestConfig } from "../../pve/guests/config.ts";
-import { readConfigFiles } from "../../pve/guests/guest.ts";
-import { isConfiguredFor, isShared, listVolumes, storageOf, zfsPoolOf } from "../../pve/guests/storage.ts";
-import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { changeStorage, storageFailure } from "../../storage/command.ts";
-import { isCloudInitName } from "../../storage/volume-names.ts";
+import { UserError } from "../errors.ts";
+import type { Reader } from "../host/host.ts";
+import { readLeftVolumes } from "../model/disks/unreplicated.ts";
+import type { FailoverRecord } from "../model/records/failovers.ts";
+import { allVolumesOf, parseGuestConfig } from "../pve/guests/config.ts";
+import { readConfigFiles } from "../pve/guests/guest.ts";
+import { isConfiguredFor, isShared, listVolumes, storageOf, zfsPoolOf } from "../pve/guests/storage.ts";
+import type { ClusterConfig, PveNode } from "../pve/nodes.ts";
+import { changeStorage, storageFailure } from "../storage/command.ts";
+import { isCloudInitName } from "../storage/volume-names.ts";
 
 /**
  * Returns the record's disks that are not on ZFS, still exist, and that no guest uses or waits for. Throws E_TAKEOVER if

@@ -1,13 +1,13 @@
 /** Records what the owner has confirmed, and keeps the service (finish.ts) within that. */
 
-import { UserError } from "../../errors.ts";
-import type { Reader } from "../../host/host.ts";
-import { unix } from "../../host/unix-text.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { readPartitions } from "../../model/inspection/partitions.ts";
-import { readFailovers, updateStarts } from "../../model/records/failover-file.ts";
-import { dueStart, type Failover, type StartPlan } from "../../model/records/failovers.ts";
-import { type Absence, formatAbsence, probeMissingNodes } from "../../model/splits/force-quorum.ts";
+import { UserError } from "../../../errors.ts";
+import type { Reader } from "../../../host/host.ts";
+import { unix } from "../../../host/unix-text.ts";
+import type { Cluster } from "../../../model/cluster.ts";
+import { readPartitions } from "../../../model/inspection/partitions.ts";
+import { readFailovers, updateStarts } from "../../../model/records/failover-file.ts";
+import { dueStart, type Failover, type StartPlan } from "../../../model/records/failovers.ts";
+import { type Absence, formatAbsence, probeMissingNodes } from "../../../model/splits/force-quorum.ts";
 import { findGuests } from "./find.ts";
 import type { Allowances, Planned } from "./place.ts";
 

@@ -1,9 +1,9 @@
 /** What the plan of a failover says about the guests that their old node may run as well, or cannot do without. */
 
-import { formatGuests } from "../../format.ts";
-import type { ClusterFacts } from "../../model/guests/cluster-facts.ts";
-import { isRouter, startsWithoutQuorum } from "../../model/placement/routers.ts";
-import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { formatGuests } from "../../../format.ts";
+import type { ClusterFacts } from "../../../model/guests/cluster-facts.ts";
+import { isRouter, startsWithoutQuorum } from "../../../model/placement/routers.ts";
+import type { GuestSetup } from "../../../pve/guests/guest.ts";
 
 export function withoutQuorumWarnings(facts: ClusterFacts, guests: readonly GuestSetup[]): string[] {
   const covered = guests.filter((guest) => startsWithoutQuorum(facts, guest));

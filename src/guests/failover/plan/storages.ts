@@ -3,23 +3,23 @@
  * guests that start, the guests that need it wait for a second round, which is planned once the storage is back.
  */
 
-import { afterChanges } from "../../errors.ts";
-import { formatGuests } from "../../format.ts";
-import type { Reader } from "../../host/host.ts";
-import { waitFor } from "../../host/run.ts";
-import type { Ui } from "../../host/ui.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import type { ClusterFacts } from "../../model/guests/cluster-facts.ts";
-import type { Left, Placed } from "../../model/placement/assess.ts";
-import { findBackupGaps } from "../../model/placement/backup-gaps.ts";
-import type { NodeFacts } from "../../model/placement/node-facts.ts";
-import { onlineNodes } from "../../model/splits/online.ts";
-import { backingOf, servingGuests } from "../../model/storages/locate.ts";
-import type { Section } from "../../pve/files/section-file.ts";
-import { readBackupJobs } from "../../pve/guests/backup-jobs.ts";
-import type { NodeBackups } from "../../pve/guests/backups.ts";
-import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { isAvailableOn, listVolumes } from "../../pve/guests/storage.ts";
+import { afterChanges } from "../../../errors.ts";
+import { formatGuests } from "../../../format.ts";
+import type { Reader } from "../../../host/host.ts";
+import { waitFor } from "../../../host/run.ts";
+import type { Ui } from "../../../host/ui.ts";
+import type { Cluster } from "../../../model/cluster.ts";
+import type { ClusterFacts } from "../../../model/guests/cluster-facts.ts";
+import type { Left, Placed } from "../../../model/placement/assess.ts";
+import { findBackupGaps } from "../../../model/placement/backup-gaps.ts";
+import type { NodeFacts } from "../../../model/placement/node-facts.ts";
+import { onlineNodes } from "../../../model/splits/online.ts";
+import { backingOf, servingGuests } from "../../../model/storages/locate.ts";
+import type { Section } from "../../../pve/files/section-file.ts";
+import { readBackupJobs } from "../../../pve/guests/backup-jobs.ts";
+import type { NodeBackups } from "../../../pve/guests/backups.ts";
+import type { GuestSetup } from "../../../pve/guests/guest.ts";
+import { isAvailableOn, listVolumes } from "../../../pve/guests/storage.ts";
 
 interface Starts<P> {
   readonly placed: P[];
