@@ -3,19 +3,19 @@
  * after their last sync. Each guest gets a record in /etc/pve (`Failover`), whose `stage` goes through these states:
  *
  *   away    The command (steps.ts) starts the service, writes the record and disables the guest's replication jobs.
- *           Only then does it reassign, adjust and start the guest. The service (service.ts) waits for the failed node.
+ *           Only then does it reassign, adjust and start the guest. The service (../unreplicated/) waits for the failed node.
  *           If the command ends early, the service performs its remaining steps (finish.ts).
  *   saving  That node is reachable again. The service has stopped the guest there and protected its volumes, and
  *           now sends their unreplicated changes to a read-only clone on the guest's new node.
  *   saved   Everything has been sent. The service checks that in ZFS, rolls the old volumes back so that they are
  *           replicas, and reverses and enables the jobs. If there was nothing to save, it deletes the record.
- *   closed  The service is done, and the saved data waits for the user (saved-data.ts). Mounting the data marks
+ *   closed  The service is done, and the saved data waits for the user (../unreplicated/saved-data.ts). Mounting the data marks
  *           it as "inspected", and deleting it deletes the record.
  *
- * A guest without a replica is first restored from its backup (restore.ts), and its old disks count as whole disks.
+ * A guest without a replica is first restored from its backup (../from-backup/restore.ts), and its old disks count as whole disks.
  *
  * `tailmox failback` then migrates the guests back. A node can also find unreplicated data by itself, for example after
- * HA has moved a guest. It then opens a record in the stage "saving" (holds.ts).
+ * HA has moved a guest. It then opens a record in the stage "saving" (../unreplicated/holds.ts).
  */
 
 import { afterChanges, reasonOf, UserError } from "../../errors.ts";

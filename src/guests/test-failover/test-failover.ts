@@ -237,13 +237,7 @@ export function testGuest(
       const adjusted = { ...guest, settings: adjustedSettings(planned) };
       try {
         if (restore) await bootRestored(cluster, adjusted, restore, options, boot, onProgress);
-        else {
-          const attempt = () => bootReplica(cluster, adjusted, planned, options, boot);
-          // A sync that ends between the clones of two disks replaces the replica.
-          await attempt().catch((error: unknown) =>
-            error instanceof UserError && error.code === "E_NO_POINT" ? attempt() : Promise.reject(error),
-          );
-        }
+        else await bootReplica(cluster, adjusted, planned, options, boot);
       } catch (error) {
         Object.assign(result, { ok: false, words: reasonOf(error) });
         throw error;

@@ -18,12 +18,12 @@ import { parseMembers } from "../../pve/membership.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { guestOfDisk, parseVolume } from "../../storage/volume-names.ts";
 import { SERVICE } from "../failover/handover.ts";
+import { findForeignInstances } from "../failover/instances.ts";
 import { withdrawConfirmations } from "../failover/plan/confirmed.ts";
 import { readOwnRouters, returnRouters } from "../failover/return-router.ts";
 import { listCopies, retiredIn } from "./deleted/copies.ts";
 import { dropEarlier, handleDeleted } from "./deleted/handle.ts";
 import { noticeRestore } from "./deleted/restored.ts";
-import { findForeignInstances } from "./instances.ts";
 import { NOT_MERGED, openRecords, type Pending, reconcile } from "./reconcile.ts";
 import { startRound } from "./round.ts";
 
@@ -33,10 +33,10 @@ import { startRound } from "./round.ts";
  * 1. src/model/protection/protect.sh takes a snapshot with a hold of the replicated volumes at boot, on loss of quorum,
  *    when a guest changes its node without a migration, and when another node's guest is deleted or restored. No
  *    replication run can roll a volume back past a hold.
- * 2. It then starts src/services/compare.ts, which first puts back what /etc/pve has lost in a split (reinstate.ts). Its
+ * 2. It then starts src/services/compare.ts, which first puts back what /etc/pve has lost in a split (../after-split/). Its
  *    passes set the volumes of deleted guests aside (deleted/), and hand each guest with a hold to `reconcile`.
  * 3. `reconcile` releases the holds, or opens a record.
- * 4. service.ts works through the record (see failover.ts). It releases the holds only in the stage "saved".
+ * 4. service.ts works through the record (see ../failover/failover.ts). It releases the holds only in the stage "saved".
  *
  * If a record is lost at any stage, the holds are still there, and step 2 opens a new one. If it is lost after the data
  * has been saved, `adoptSaved` finds the saved datasets by their names.

@@ -1,4 +1,4 @@
-/** Records what the owner has confirmed, and keeps the service (finish.ts) within that. */
+/** Records what the owner has confirmed, and keeps the service (../finish.ts) within that. */
 
 import { UserError } from "../../../errors.ts";
 import type { Reader } from "../../../host/host.ts";

@@ -1,4 +1,4 @@
-/** Translates datasets and snapshots into the terms of driver.ts. */
+/** Translates datasets and snapshots into the terms of ../driver.ts. */
 
 import { reasonOf } from "../../../errors.ts";
 import type { Reader } from "../../../host/host.ts";

@@ -60,17 +60,6 @@ test("such a failover is finished after a kill at any change", async () => {
   });
 }, 300_000);
 
-it("a test failover starts again if a sync replaces the replica between two clones", async (sim) => {
-  await sim.addGuest("100", { replicas: ["pve2"], disks: ["local-zfs", "local-zfs"] });
-  let run: Promise<unknown> | undefined;
-  before(sim, /zfs list .*rehearsal-1/, () => (run ??= sim.runJob("100-0").catch(() => undefined)));
-  const report = await sim.run("pve2", (cluster, ui) =>
-    testFailover(cluster, { ...OPTIONS, waitMs: 60_000 }, ui),
-  );
-  expect(report?.guests).toMatchObject([{ ok: true }]);
-  expect(sim.logged(/zfs clone .*rehearsal-0/)).toHaveLength(2);
-});
-
 it("a guest starts although its pool has no space to go back", async (sim) => {
   await breakSync(sim);
   await sim.crash("pve1");
