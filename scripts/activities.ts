@@ -37,6 +37,7 @@ const ACTIVITIES: Record<Activity["kind"], string> = {
   exchanging: "Either one exchanges the disks",
   restarting: "A restore restarts the guest",
   finishing: "Only its replicas are left to update",
+  "lending a point": "A deleted guest with its VMID is restored under another",
   "failing over": "A failover from a node has yet to start it",
   "awaiting node": "That node is still away",
   saving: "Its changes there are being saved",

@@ -4,7 +4,6 @@ import type { Reader } from "../../host/host.ts";
 import { mapPerNode } from "../../host/limit.ts";
 import { resumableJobs, resumeJobs, returnAfterFailover } from "../../model/activity/pauses.ts";
 import { findHindrance, mayBeMigrating } from "../../model/activity/read.ts";
-import { refuseFor } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import type { Sides } from "../../model/disks/unreplicated.ts";
@@ -69,8 +68,11 @@ export async function watchNode(cluster: Cluster, name: string): Promise<void> {
     } else if (failed) {
       const due: Failover[] = [];
       for (const one of open) {
-        // Nothing can be saved while the guest's node is offline, which may last for weeks.
-        const isWaiting = one.obstacle || !(await cluster.isOnline(config.homes.get(one.guest) ?? name));
+        // Nothing can be saved while the guest's node is offline or its restore is interrupted, which may last for weeks.
+        const isWaiting =
+          one.obstacle ||
+          (one.stage !== "away" && (await findHindrance(config, "save", { id: one.guest }))) ||
+          !(await cluster.isOnline(config.homes.get(one.guest) ?? name));
         if (
           !isWaiting ||
           isDue(nameOf(one), one.obstacle?.kind === "instance runs" ? LEFT_RETRY_MS : RETRY_MS)
@@ -188,7 +190,7 @@ async function advance(cluster: Cluster, batch: Batch, failed: PveNode, failover
   // Until the failed node knows that the guest has moved, it may start the guest again.
   if (!(await cluster.isOnline(failed.name)) || (await readOwner(failed, guest)) !== owner) return;
   if (owner !== undefined && config.members.has(owner) && !(await cluster.isOnline(owner))) return;
-  refuseFor(await findHindrance(config, "save", { id: guest }), "E_TAKEOVER", `guest ${guest} is busy`);
+  if (await findHindrance(config, "save", { id: guest })) return;
   // If the guest has been deleted in the meantime, its volumes are set aside where they are.
   const home = owner === undefined ? undefined : await cluster.node(owner);
   // Only the record knows that the guest has yet to be started.

@@ -57,10 +57,12 @@ export function watchProtection(): (facts: InspectedCluster, reports: Reports, n
     const { assessed } = last;
     if (!assessed) return { findings: [], protection: null };
 
+    // The other stages can take hours while all is well.
+    const switches = assessed.switches?.filter(({ stage }) => stage === "switching") ?? [];
     // The nodes are read up to 20 minutes apart, so a guest's new disk can seem to be missing from its replica. A
     // finding counts once its nodes have all been read again. At the start, those of the last run must not seem resolved.
     const found = [
-      ...activityFindings(facts, assessed),
+      ...activityFindings(facts, { ...assessed, switches }),
       ...withoutExplained(
         guestFindings(facts, assessed.cluster, assessed.nodes, assessed.replicated),
         assessed,

@@ -10,7 +10,7 @@ import { type DataSwitch, undoCommand } from "../records/switches.ts";
 
 export type Activity =
   | { readonly kind: "unknown"; readonly error: unknown }
-  | { readonly kind: SwitchKind; readonly change: DataSwitch }
+  | { readonly kind: SwitchKind | "lending a point"; readonly change: DataSwitch }
   | { readonly kind: "failing over" | "awaiting node" | "saving"; readonly failover: Failover }
   | { readonly kind: LockKind; readonly lock: string }
   | { readonly kind: ListedKind };
@@ -46,7 +46,12 @@ export function activitiesOf(facts: ActivityFacts, { id, settings }: Subject): A
   const isOurLock = isExchanging && (lock === "rollback" || lock === "create");
   return [
     ...errors.map((error): Activity => ({ kind: "unknown", error })),
-    ...own.map((change) => ({ kind: kindOfSwitch(change), change })),
+    ...own.map(
+      (change): Activity => ({
+        kind: change.guest === id ? kindOfSwitch(change) : "lending a point",
+        change,
+      }),
+    ),
     ...failovers.filter(({ guest }) => guest === id).flatMap(activitiesOfFailover),
     ...listed.filter(({ guests }) => guests.includes(id)).map(({ kind }) => ({ kind })),
     ...(lock === undefined || isOurLock ? [] : [{ kind: kindOfLock(lock), lock }]),

@@ -15,9 +15,9 @@ import type { Step } from "../../host/step.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { guestOfJob, jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
+import { jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
 import type { Cluster } from "../cluster.ts";
-import { readOpenFailovers } from "../records/failover-file.ts";
+import { changeFailovers, readOpenFailovers } from "../records/failover-file.ts";
 import { dueStart, type Failover, type FailoverRecord, isOpen, nameOf } from "../records/failovers.ts";
 import { migrationState, readMigrationRecords, removeMigrationRecord } from "../records/migration.ts";
 import { type DataSwitch, isOpenSwitch, readSwitches, setSwitch } from "../records/switches.ts";
@@ -97,31 +97,38 @@ export function pauseJobs({ replication }: Cluster, records: readonly Pick<Pause
   );
 }
 
-/** Enables those of the jobs that no record needs paused, apart from the failovers that are `ending`. */
+/**
+ * Enables paused jobs. One that another record needs paused is added to that record instead, which then owes it. `ending`
+ * is what the caller is about to end.
+ */
 export async function resumeJobs(
   cluster: Cluster,
   jobs: readonly string[],
-  ending: readonly Failover[] = [],
+  ending: readonly Failover[] | "exchange" = [],
 ): Promise<void> {
   if (jobs.length === 0) return;
   const config = await cluster.config();
   const { failovers, exchanges } = await readPauses(config);
-  const names = ending.map(nameOf);
-  const free = jobs.filter((id) => !exchanges.some(({ guest }) => guest === guestOfJob(id)));
-  await enableJobs(
-    cluster,
-    free,
-    failovers.filter((one) => !names.includes(nameOf(one))),
-  );
+  const names = ending === "exchange" ? [] : ending.map(nameOf);
+  const free: string[] = [];
+  for (const job of jobsOf(config).filter(({ id, isEnabled }) => jobs.includes(id) && !isEnabled)) {
+    const withJob = <T extends Pause>(one: T) => ({ ...one, jobs: [...new Set([...one.jobs, job.id])] });
+    const failover = failovers.find((one) => awaits(one, job) && !names.includes(nameOf(one)));
+    const isExchanging = ending !== "exchange" && exchanges.some(({ guest }) => guest === job.guest);
+    const change = isExchanging ? await readSwitch(cluster, job.guest) : undefined;
+    if ((failover ?? change)?.jobs.includes(job.id)) continue;
+    if (failover)
+      await changeFailovers(cluster.here, [failover], `job ${job.id} waits`, (one) =>
+        isOpen(one) ? withJob(one) : one,
+      );
+    else if (change) await setSwitch(cluster.here, job.guest, withJob(change));
+    else free.push(job.id);
+  }
+  await cluster.replication.setEnabled(free, true);
 }
 
-async function enableJobs(
-  cluster: Cluster,
-  jobs: readonly string[],
-  open: readonly Failover[],
-): Promise<void> {
-  const ids = resumableJobs(await cluster.config(), { jobs }, open).map(({ id }) => id);
-  await cluster.replication.setEnabled(ids, true);
+function awaits(record: FailoverRecord, { guest, source, target }: ReplicationJob): boolean {
+  return record.guest === guest && isOpen(record) && [source, target].includes(record.fromNode);
 }
 
 /** Those of the paused jobs that involve no node whose unreplicated data has yet to be saved. */
@@ -130,9 +137,9 @@ export function resumableJobs(
   { jobs }: Pick<Pause, "jobs">,
   records: readonly FailoverRecord[],
 ): ReplicationJob[] {
-  const isAwaited = ({ guest, source, target }: ReplicationJob) =>
-    records.some((one) => one.guest === guest && isOpen(one) && [source, target].includes(one.fromNode));
-  return jobsOf(config).filter((job) => jobs.includes(job.id) && !job.isEnabled && !isAwaited(job));
+  return jobsOf(config).filter(
+    (job) => jobs.includes(job.id) && !job.isEnabled && !records.some((one) => awaits(one, job)),
+  );
 }
 
 type HaGuest = Pick<GuestSetup, "id" | "ha">;
@@ -226,7 +233,7 @@ export async function endExchange(
 ): Promise<void> {
   const stored = await readSwitch(cluster, guest);
   if (!stored) return;
-  await enableJobs(cluster, pauseOf(stored).jobs, await readOpenFailovers(cluster.here));
+  await resumeJobs(cluster, pauseOf(stored).jobs, "exchange");
   await (outcome === "switched"
     ? setSwitch(cluster.here, guest, { ...stored, stage: outcome })
     : endSwitch(cluster, guest));
@@ -246,9 +253,15 @@ export async function returnAfterSwitch(cluster: Cluster, guest: string): Promis
   await returnToHa(cluster, [{ guest, haState: runs ? "started" : haState }], "failovers");
 }
 
-export async function endSwitch(cluster: Cluster, guest: string): Promise<void> {
+/** An overtaken switch stays while it alone knows of a paused job, unless the data on its node `isSaved`. */
+export async function endSwitch(cluster: Cluster, guest: string, isSaved = false): Promise<void> {
+  const stored = await readSwitch(cluster, guest);
+  if (!stored) return;
   await returnAfterSwitch(cluster, guest);
-  await setSwitch(cluster.here, guest, undefined);
+  const config = await cluster.config();
+  const jobs = isSaved ? [] : abandonedJobs(await readPauses(config), guest, stored.node);
+  const isOwing = config.members.has(stored.node) && resumableJobs(config, { jobs }, []).length > 0;
+  await setSwitch(cluster.here, guest, isOwing ? withPause(stored, jobs, undefined) : undefined);
 }
 
 /** Resumes the jobs of closing failovers, and ends the switches that they have overtaken, which a failback would revive. */
@@ -263,8 +276,10 @@ export async function releaseFailovers(cluster: Cluster, ending: readonly Failov
     ending.flatMap(({ jobs }) => jobs),
     ending,
   );
-  for (const { guest } of (await readPauses(config)).overtaken)
-    if (ending.some((one) => one.guest === guest)) await endSwitch(cluster, guest);
+  for (const { guest, node } of (await readPauses(config)).overtaken) {
+    const nodes = ending.filter((one) => one.guest === guest).map(({ fromNode }) => fromNode);
+    if (nodes.length > 0) await endSwitch(cluster, guest, nodes.includes(node));
+  }
 }
 
 async function readSwitch({ here }: Cluster, guest: string): Promise<DataSwitch | undefined> {

@@ -40,6 +40,7 @@ export const RULES: Readonly<Record<Activity["kind"], Row>> = {
   // After a migration, nothing would start the guest again or return it to HA.
   restarting:          [OVER,    NO,     NO,   NO,     _,      _,        _,     _,    _,    _,    WAIT,  _,    _   ],
   finishing:           [OVER,    OVER,   OVER, NO,     _,      _,        _,     _,    _,    _,    WAIT,  _,    _   ],
+  "lending a point":   [_,       _,      _,    NO,     NO,     _,        _,     _,    _,    _,    WAIT,  _,    _   ],
   // Whatever is sent to the failed node would overwrite its unreplicated data.
   "failing over":      [OVER,    NODE,   NO,   NO,     _,      _,        _,     _,    NODE, WAIT, _,     WAIT, _   ],
   "awaiting node":     [_,       NODE,   NO,   _,      _,      _,        _,     _,    NODE, WAIT, _,     WAIT, _   ],

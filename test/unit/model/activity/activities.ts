@@ -32,6 +32,15 @@ export const SCENES: Record<Activity["kind"], Scene> = {
   exchanging: { begin: (sim) => killAt(sim, /pve-migrate-100/, restoring("one")) },
   restarting: { begin: (sim) => killAt(sim, /qm start/, restoring("one")) },
   finishing: { past: "saved", begin: (sim) => killAt(sim, /^pve1: .*pvesr run/, failback({ undo: true })) },
+  "lending a point": {
+    async begin(sim) {
+      await sim.addGuest("101", { on: "pve4", running: false });
+      const restore = { of: "100", point: "deleted", unswitched: [], mustStart: false, isDeleted: true };
+      const change = { guest: "101", node: "pve4", stage: "switching", source: "", writtenOn: "pve4" };
+      const switches = [{ ...change, sinceMs: 0, takenMs: 0, disks: [], jobs: [], restore }];
+      return withFile(RESTORING_STATE.path, { schemaVersion: 1, switches }).begin?.(sim);
+    },
+  },
   "failing over": { past: "unstarted" },
   "awaiting node": { past: "away" },
   saving: {

@@ -1,13 +1,23 @@
 import { expect, test } from "bun:test";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
+import { endSwitch, resumeJobs } from "../../../../src/model/activity/pauses.ts";
+import { FAILOVERS_FILE } from "../../../../src/model/records/failover-format.ts";
 import { RESTORING_STATE } from "../../../../src/model/records/switches.ts";
 import { editConfig } from "../../../sim/programs/guest-tasks.ts";
 import { moveConfig } from "../../../sim/programs/guests.ts";
 import { HA_RESOURCES } from "../../../sim/programs/ha.ts";
 import { killAtSomeChanges } from "../../../sim/simulator.ts";
 import { failback } from "../../guests/failback/simulated.ts";
-import { disabledJobs, expectRefusal, failover, failPve1, user } from "../../guests/failover/on-simulator.ts";
+import {
+  disabledJobs,
+  expectRefusal,
+  failover,
+  failPve1,
+  records,
+  user,
+} from "../../guests/failover/on-simulator.ts";
 import { bringBack } from "../../guests/migrate/failed-over.ts";
+import { failoverFrom } from "../../guests/migrate/simulated.ts";
 import { shell } from "../../guests/replication/auto/simulated.ts";
 import { replicate } from "../../guests/replication/simulated.ts";
 import { addHistory, expectKept, it, restoring } from "../../guests/restore/with-points.ts";
@@ -62,6 +72,8 @@ it("a guest that is moved by hand gets HA back at once, and its jobs after its o
   expect([sim.runningOn("100"), disabledJobs(sim)]).toEqual([["pve2"], ["100-0", "100-1"]]);
   await shell(sim, "pve2", "ha-manager set vm:100 --state ignored");
   await sim.applySettings("pve2");
+  // A migration to a third node begins with this.
+  await sim.run("pve2", (cluster) => endSwitch(cluster, "100"));
   await bringBack(sim);
   expect([disabledJobs(sim), sim.node("pve2").read(RESTORING_STATE.path)]).toEqual([[], undefined]);
   expect(sim.node("pve2").read(HA_RESOURCES)).toContain("state ignored");
@@ -78,4 +90,17 @@ it("a failover also gives back the HA state that an interrupted failback has tak
   await sim.crash("pve2");
   await sim.run("pve3", failover({ node: "pve2" }));
   expect(sim.node("pve3").read(HA_RESOURCES)).toContain("state started");
+});
+
+it("a job that cannot resume yet passes to the record that is in its way", async (sim) => {
+  await addHistory(sim, { replicas: ["pve2", "pve3"] });
+  await shell(sim, "pve1", "pvesr disable 100-0");
+  await killAt(sim, BETWEEN_DISKS, restoring("two"));
+  await sim.run("pve1", (cluster) => resumeJobs(cluster, ["100-0"]));
+  expect(disabledJobs(sim)).toEqual(["100-0", "100-1"]);
+  // 4a6c74f8 does not list a job that it finds disabled.
+  sim.node("pve1").write(FAILOVERS_FILE, failoverFrom("pve3", { stage: "saving", detected: true }));
+  await sim.run("pve1", restoring("two"));
+  expect(disabledJobs(sim)).toEqual(["100-1"]);
+  expect(records(sim)[0]?.jobs).toEqual(["100-1"]);
 });

@@ -78,7 +78,7 @@ test.each(played)(
 test.each([...OPERATIONS])("the records that %s does not read cannot hinder it", (operation) => {
   const hindersAny = (...kinds: Activity["kind"][]) => kinds.some((kind) => mayHinder(operation, kind));
   if (hindersAny("failing over", "awaiting node")) expect(hindersAny("saving")).toBe(true);
-  if (hindersAny("preparing restore", "preparing undo", "restarting", "finishing"))
+  if (hindersAny("preparing restore", "preparing undo", "restarting", "finishing", "lending a point"))
     expect(hindersAny("exchanging")).toBe(true);
 });
 
