@@ -19,7 +19,6 @@ import {
 import { abortReceive } from "./send.ts";
 import { advanceSync } from "./sync/advance.ts";
 import { readZfsReplica, withDisks, type ZfsReplica } from "./sync/facts.ts";
-import { pauseJob } from "./sync/hand-over.ts";
 import {
   assertNoLeftovers,
   assertOnlyReplicas,
@@ -27,7 +26,7 @@ import {
   missingTemplates,
 } from "./sync/refusals.ts";
 import { discardSync, planReplicaRemoval, stopSyncing } from "./sync/remove.ts";
-import { ownSnapshots, streamsOf, takeSnapshot } from "./sync/snapshots.ts";
+import { ownSnapshots, pauseJob, streamsOf, takeSnapshot } from "./sync/snapshots.ts";
 
 /** On ZFS, tailmox sends the initial sync, because Proxmox's first run cannot resume. Proxmox's job does the rest. */
 export const zfsReplicas: ReplicaDriver = {

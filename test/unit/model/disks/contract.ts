@@ -1,21 +1,22 @@
-/* What the features rely on in src/model/disks/driver.ts. Nothing here may depend on how a driver stores its data. */
+/* What the features rely on in src/model/disks/. Nothing here may depend on how a driver stores its data. */
 
 import { describe, expect, test } from "bun:test";
 import { dirname } from "node:path/posix";
 import type { Cluster } from "../../../../src/model/cluster.ts";
 import type { DiskDriver } from "../../../../src/model/disks/disks.ts";
-import type { Copy } from "../../../../src/model/disks/driver.ts";
-import { pointOf } from "../../../../src/model/disks/driver.ts";
+import { type Copy, pointOf } from "../../../../src/model/disks/driver.ts";
 import { savedName, volumeOf } from "../../../../src/model/disks/names.ts";
+import type { Failover } from "../../../../src/model/records/failovers.ts";
 import type { DataSwitch } from "../../../../src/model/records/switches.ts";
 import { configPath, readSetup } from "../../../../src/pve/guests/guest.ts";
+import { Transfers } from "../../../../src/storage/pipe.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
 
 interface Subject {
   readonly driver: DiskDriver;
   /** Adds the stopped guest 100 to pve1, with two disks on the driver's storage and a replica on pve2. */
   addGuest(sim: Simulator, kind: "vm" | "ct"): Promise<unknown>;
-  write(sim: Simulator, volume: string, text: string): void;
+  write(sim: Simulator, volume: string, text: string, node?: string): void;
   /** The last text that was written to a volume, or undefined if there is no such volume. */
   read(sim: Simulator, node: string, volume: string): string | undefined;
 }
@@ -116,6 +117,44 @@ export function describeDriver(title: string, subject: Subject): void {
         expect(await driver.points.delete(cluster, guest, copy.snapshot)).toBeTrue();
         expect(await driver.clone(cluster.here, copy, copy.volume.replace("-100-", "-200-"))).toBeFalse();
       }
+    });
+
+    it("what only another node has survives a sync, and is saved before that node is a replica again", async (given) => {
+      const { sim, cluster, guest, volumes, contents } = given;
+      const failed = await cluster.node("pve2");
+      const sides = { cluster, config: await cluster.config(), failed, home: cluster.here };
+      const record: Failover = {
+        guest: "100",
+        fromNode: "pve2",
+        serviceNode: "pve1",
+        cause: "detected",
+        stage: "saving",
+        takenMs: 1e12,
+        copiedMs: 0,
+        pools: [...guest.pools],
+        jobs: [],
+        savedDisks: [],
+      };
+      expect(await driver.compare(sides, record, guest)).toMatchObject({ hasData: false });
+      for (const volume of volumes) subject.write(sim, volume, "unsent", "pve2");
+      await twice(() => driver.protect(failed, [record]));
+      await driver.turnIntoReplica(sides, record);
+      await driver.sync(cluster, cluster.here, "100-0").catch(() => undefined);
+      expect(contents(volumes, "pve2")).toEqual(["unsent", "unsent"]);
+      expect(await driver.compare(sides, record, guest)).toMatchObject({ hasData: true });
+
+      const options = { transfers: new Transfers(), onShortage: () => undefined };
+      await twice(() => driver.saveChanges(sides, record, options));
+      expect(await driver.saveChanges(sides, record, options)).toBeFalse();
+      const savedDisks = await driver.listSaved([cluster.here, failed], record);
+      for (const node of [cluster.here, failed]) await driver.keepBases(node, [{ ...record, savedDisks }]);
+      await twice(() => driver.turnIntoReplica(sides, { ...record, savedDisks }));
+      await driver.sync(cluster, cluster.here, "100-0");
+      expect(contents(volumes, "pve2")).toEqual(["now", "now"]);
+      expect(savedDisks.flatMap(({ dataset, node }) => contents([dataset], node))).toEqual([
+        "unsent",
+        "unsent",
+      ]);
     });
 
     it("a point becomes live, and so does the state that this has saved", async (given) => {

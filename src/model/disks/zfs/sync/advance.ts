@@ -23,9 +23,18 @@ import { assertCapacity, assertSourceRoom, snapshotNeeds } from "../../../storag
 import { bytesOf, type SyncControl, UNDO_SYNC, union } from "../../replicas.ts";
 import { sendStream } from "../send.ts";
 import { type Disk, readZfsReplica, type ZfsReplica } from "./facts.ts";
-import { handOver, hasBases, nameBase, pauseJob } from "./hand-over.ts";
 import { assertNoLeftovers, assertOnlyReplicas, assertStaysEncrypted, missingTemplates } from "./refusals.ts";
-import { ownSnapshots, releaseSyncHolds, streamsOf, takeSnapshot, wasSent } from "./snapshots.ts";
+import {
+  handOver,
+  hasBases,
+  nameBase,
+  ownSnapshots,
+  pauseJob,
+  releaseSyncHolds,
+  streamsOf,
+  takeSnapshot,
+  wasSent,
+} from "./snapshots.ts";
 
 export async function advanceSync(cluster: Cluster, sync: InitialSync, control: SyncControl) {
   const config = await cluster.config();

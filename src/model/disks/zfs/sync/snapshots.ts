@@ -1,15 +1,20 @@
+/** The snapshots of an initial sync, from the first one until Proxmox's job builds on the last. */
+
+import { UserError } from "../../../../errors.ts";
 import { clock } from "../../../../host/clock.ts";
-import type { PveNode } from "../../../../pve/nodes.ts";
-import { missingStreams, type Stream } from "../../../../storage/zfs/compare.ts";
-import type { Dataset, Snapshot } from "../../../../storage/zfs/datasets.ts";
+import type { ClusterConfig, PveNode } from "../../../../pve/nodes.ts";
+import { commonSnapshot, missingStreams, type Stream } from "../../../../storage/zfs/compare.ts";
+import { type Dataset, isChangedByMount, type Snapshot } from "../../../../storage/zfs/datasets.ts";
 import {
   initialSyncPrefix,
   isOfRestore,
   jobSnapshot,
   parseJobSnapshot,
 } from "../../../../storage/zfs/names.ts";
+import { pauseJobs, resumeJobs } from "../../../activity/pauses.ts";
+import type { Cluster } from "../../../cluster.ts";
 import type { InitialSync } from "../../../records/initial-syncs.ts";
-import type { Disk, ZfsReplica } from "./facts.ts";
+import { type Disk, readZfsReplica, type ZfsReplica } from "./facts.ts";
 
 /** The snapshots that the initial sync has taken of a disk, including one that was already renamed for the job. */
 export function ownSnapshots({ target, job }: ZfsReplica, { volume }: Disk): Snapshot[] {
@@ -72,4 +77,81 @@ export function releaseSyncHolds(
 ): Promise<void> {
   const own = snapshots.filter((one) => one.name.startsWith(initialSyncPrefix(target)));
   return zfs.releaseHeld(name, own);
+}
+
+/** Disables the guest's job. A run during an initial sync would fail, and might roll back what has been received. */
+export async function pauseJob(cluster: Cluster, { job }: ZfsReplica): Promise<void> {
+  if (job?.isEnabled) await pauseJobs(cluster, [{ jobs: [job.id] }]);
+}
+
+/**
+ * Gives the initial sync's newest snapshot the name that the job looks for first. Otherwise the job would prefer the
+ * guest's last own snapshot, and send everything since then again (docs/facts/zfs.md#what-proxmox-can-build-on).
+ */
+export async function nameBase(facts: ZfsReplica, job: string): Promise<void> {
+  const { source, target, disks, lastSync } = facts;
+  const base = jobSnapshot(job, 0);
+  const lastRun = jobSnapshot(job, lastSync);
+  for (const disk of disks) {
+    const newest = ownSnapshots(facts, disk).at(-1);
+    for (const [node, side] of [
+      [target, disk.replica],
+      [source, disk.volume],
+    ] as const) {
+      // Only one side has the snapshot of the job's last run, or this disk would need no initial sync. On that side, the
+      // job would take the new base for stale and delete it.
+      if (lastRun !== base && side?.snapshots.some(({ name }) => name === lastRun))
+        await retire(node, disk.dataset, lastRun, jobSnapshot(job, lastSync - 1));
+      const snapshot = side?.snapshots.find(({ guid }) => guid === newest?.guid);
+      if (!snapshot || snapshot.name === base) continue;
+      if (side?.snapshots.some(({ name }) => name === base))
+        await dropSnapshots(node, [disk.dataset], [base]);
+      await node.zfs.releaseHeld(disk.dataset, [snapshot]);
+      await node.zfs.rename(`${disk.dataset}@${snapshot.name}`, `${disk.dataset}@${base}`);
+    }
+  }
+}
+
+/** A snapshot outlives its destruction while it has a clone, such as saved changes. It then has to lose its name. */
+async function retire({ zfs }: PveNode, dataset: string, name: string, otherName: string): Promise<void> {
+  await zfs.destroySnapshots(dataset, [name]);
+  if ((await zfs.datasets([dataset])).get(dataset)?.snapshots.some((one) => one.name === name))
+    await zfs.rename(`${dataset}@${name}`, `${dataset}@${otherName}`);
+}
+
+/** Whether the job can continue from what the target has. */
+export function hasBases({ disks }: ZfsReplica): boolean {
+  return disks.every(
+    ({ volume, replica }) => commonSnapshot(volume, replica) && replica?.token === undefined,
+  );
+}
+
+/** Enables and runs the job, verifies its result, and only then deletes our snapshots. Throws E_COPY_FAILED. */
+export async function handOver(
+  cluster: Cluster,
+  config: ClusterConfig,
+  { source, target, onSource, onTarget }: ZfsReplica,
+  job: string,
+  sync: InitialSync,
+): Promise<void> {
+  const { schedule, limitMbit, datasets } = sync;
+  await cluster.replication.update(source, job, { schedule, limitMbit });
+  await resumeJobs(cluster, [job]);
+  await cluster.replication.run(source, job);
+  const [unsynced] = (await readZfsReplica(cluster, config, sync)).disks;
+  if (unsynced) {
+    throw new UserError(
+      "E_COPY_FAILED",
+      `replication job ${job} ran, but its snapshot of ${unsynced.dataset} is missing on ${target.name}`,
+      {
+        likely: "another replication run interfered, or Proxmox skips this disk",
+        fix: `on ${source.name}: pvesr run --id ${job} --verbose`,
+      },
+    );
+  }
+  // The replica may be mounted from now on, because the job overwrites whatever a mount changes.
+  for (const name of datasets.filter((one) => isChangedByMount(onSource.get(one)) && onTarget.has(one)))
+    await target.zfs.revertToReceived(name, "canmount");
+  const prefixes = [initialSyncPrefix(target.name), jobSnapshot(job, 0)];
+  await Promise.all([source, target].map((node) => dropSnapshots(node, datasets, prefixes)));
 }
