@@ -10,7 +10,7 @@ describe("flush-volumes.sh", () => {
     get*) echo no; echo on ;;
   esac`;
   const flush = (volumes: readonly string[], programs: Setup["programs"] = {}) => {
-    const { status, calls } = runScript("guests/failover/flush-volumes.sh", volumes, {
+    const { status, calls } = runScript("model/disks/zfs/flush-volumes.sh", volumes, {
       programs: { zfs, zpool: "", sleep: "", ...programs },
     });
     return { status, calls: calls.filter((call) => !call.startsWith("zfs get")) };
@@ -39,7 +39,7 @@ describe("flush-volumes.sh", () => {
 
 describe("stop-instance.sh", () => {
   const stop = (programs: Setup["programs"]) =>
-    runScript("guests/failover/stop-instance.sh", ["100"], {
+    runScript("pve/guests/stop-instance.sh", ["100"], {
       programs: { pkill: "exit 1", pidwait: "", "lxc-info": "exit 1", "lxc-stop": "", ...programs },
     });
 
@@ -66,7 +66,7 @@ describe("stop-instance.sh", () => {
     ["", { flock: "" }, "lxc/pve-config-100.lock"],
     ["", {}, "other"],
   ])('with "spare", it only reports "%s" (%j, %s)', (state, programs, lock) => {
-    const { stdout, calls } = runScript("guests/failover/stop-instance.sh", ["100", "spare"], {
+    const { stdout, calls } = runScript("pve/guests/stop-instance.sh", ["100", "spare"], {
       files: { [`run/lock/${lock}`]: "" },
       programs: {
         flock: "exit 1",
