@@ -29,7 +29,7 @@ export interface Pause {
   readonly haState?: string | undefined;
 }
 
-export interface Pauses {
+interface Pauses {
   readonly failovers: readonly Failover[];
   readonly exchanges: readonly Pause[];
   /** The switches whose guest has left their node. */
