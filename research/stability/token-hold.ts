@@ -10,7 +10,9 @@ import { writeOn } from "../corosync-cells/writer.ts";
 import type { Study } from "../study.ts";
 import { playSilences } from "./outages.ts";
 
-const [QUIET_S, LOSSY_S, OUTAGES_S] = [45, 120, 300];
+const QUIET_S = 45;
+const LOSSY_S = 120;
+const OUTAGES_S = 300;
 const LOSS = 0.05;
 /** On an idle node, HA writes its status every 5 s, and pvestatd broadcasts every 10 s. */
 const PAUSE_MS = 3_300;
@@ -60,7 +62,9 @@ async function measureCell(plan: LabPlan, cell: PlacedCell & (typeof SHAPES)[num
   ]);
   const survived = silences.filter(({ changes }) => changes === 0).length;
   return {
-    ...{ hosts, rttMs, rotations },
+    hosts,
+    rttMs,
+    rotations,
     quiet: { ...quiet, packetsPerS },
     lossy: { ...lossy, changes: rings },
     outages: { outageMs, count: silences.length, survived },

@@ -57,6 +57,8 @@ export class Rounds {
   private nextCheckMs = 0;
   /** The watcher's count of changes when the kernel was last checked. */
   private checked = 0;
+  /** Without contact to its control server, tailscaled may not know of a route that is left over. */
+  private knowsRoutes = false;
 
   /** `before` is the status that an earlier run of the service has left since the boot. */
   constructor(
@@ -76,8 +78,8 @@ export class Rounds {
   get isIdle(): boolean {
     const { error, routes, seenRoutes } = this.status;
     const areAllHome = this.goal?.view.table.cards.every(({ offsite }) => !offsite) === true;
-    const hasRoutes = routes.length + seenRoutes.length > 0;
-    return areAllHome && !hasRoutes && this.applied?.isUnused === true && error === undefined;
+    const mayHaveRoutes = !this.knowsRoutes || routes.length + seenRoutes.length > 0;
+    return areAllHome && !mayHaveRoutes && this.applied?.isUnused === true && error === undefined;
   }
 
   /** The monotonic time at which `follow` has work even if nothing changes. */
@@ -207,6 +209,7 @@ export class Rounds {
       routes.map(({ address }) => address),
     );
     this.address = tailnet.self.address;
+    this.knowsRoutes = tailnet.self.online;
     const outside = publicAmong((tailnet.endpoints ?? []).map((one) => one.replace(/:\d+$/, "")));
     // A tailscaled that has just started does not know them yet.
     if (outside.length > 0) status.siteAddresses = outside;

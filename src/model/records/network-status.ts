@@ -9,7 +9,7 @@ export const NETWORK_UNIT = "tailmox-network.service";
 
 const statusJson = z.object({
   schemaVersion: z.literal(1),
-  /** The node's time at the end of the last round. A round runs at least every 30 s. */
+  /** The node's time when the service last wrote this, which it does about every 30 s even if it is idle. */
   atMs: z.number(),
   /** The LANs whose isolated bridge exists on this node. */
   bridges: z.array(z.number()),

@@ -98,6 +98,19 @@ test("an idle service starts few programs, and keeps reporting", () =>
     expect(started.filter((line) => /^pve1: (?:ip|nft|tailscale|sysctl)/.test(line)).length).toBeLessThan(40);
   }));
 
+test("a service is not idle before tailscaled has heard of the routes", () =>
+  enabled(async (sim) => {
+    const stdout = JSON.stringify({ Version: "1.102.3", BackendState: "Starting", Self: {} });
+    let askedMs = 0;
+    sim.interceptors.push((line) => {
+      if (line !== "pve1: tailscale status --json") return undefined;
+      askedMs = sim.clock.now();
+      return { stdout };
+    });
+    await sim.wait(7 * 60_000);
+    expect(sim.clock.now() - askedMs).toBeLessThan(30_000);
+  }));
+
 test("an idle service prepares a move within a second", () =>
   idle(async (sim) => {
     const startedMs = sim.clock.now();
