@@ -41,6 +41,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/doctor-surroundings": 1000,
   "scenarios/failover": 1510,
   "scenarios/failover-faults": 2900,
+  "scenarios/partial-sync": 300,
   "scenarios/faults-in-create": 1210,
   "scenarios/faults-in-join": 2420,
   "scenarios/faults-on-member": 2860,

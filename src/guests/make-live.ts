@@ -125,7 +125,7 @@ export async function prepareStart(cluster: Cluster, change: DataSwitch): Promis
     readFailovers(cluster.here),
   ]);
   const guest = await readSetup(config, change.guest);
-  if (change.source !== "" && !failovers.some((one) => nameOf(one) === change.source))
+  if (change.source !== undefined && !failovers.some((one) => nameOf(one) === change.source))
     await deleteSavedConfig(cluster.here, change.source);
   await settleCards(cluster, node, guest);
   await createCloudInitDrives(node, guest, await readReplicas(node, config.storages, [guest]));

@@ -49,7 +49,7 @@ export async function findUndo(
   const draft = version && (await draftSwitch(cluster, found, version, target));
   // The guest keeps its configuration, so only the volumes that this names go back.
   const own = ownVolumes(found.config, guest);
-  const disks = draft?.disks.filter(({ volume, origin }) => own.includes(volume) && origin !== "");
+  const disks = draft?.disks.filter(({ volume, origin }) => own.includes(volume) && origin !== undefined);
   if (!draft || !disks?.length)
     throw refusal(
       `its disks share no snapshot with those that it had on ${target}, as after a restore from a backup`,

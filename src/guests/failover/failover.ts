@@ -47,7 +47,6 @@ import {
   probeMissingNodes,
   silentQdeviceWarnings,
 } from "../../model/splits/force-quorum.ts";
-import { isSnapshotName } from "../../model/versions/list.ts";
 import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { readDatabase } from "../../pve/database.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
@@ -148,7 +147,7 @@ async function failOverOnce(cluster: Cluster, options: FailoverOptions, ui: Ui):
         on,
         copied: copiedMs ? copiedMs / 1000 : null,
         backup: restore?.backup.volid ?? null,
-        ...(point?.snapshot && { point: point.name }),
+        ...(point && { point: point.name }),
         adjustments: adjustments.map(({ key, why }) => ({ key, why })),
         network: cards.map(cardReport),
         remarks: [...remarks, ...unknowns],
@@ -195,7 +194,7 @@ async function failOverOnce(cluster: Cluster, options: FailoverOptions, ui: Ui):
         ];
   const moved = [
     ...byHa.map(({ guest }) => guest.id),
-    ...earlier.flatMap((one) => (isSnapshotName(dueStart(one)?.fromPoint) ? [] : one.guest)),
+    ...earlier.flatMap((one) => (dueStart(one)?.fromPoint ? [] : one.guest)),
   ]
     .filter((id, index, all) => all.indexOf(id) === index && !placed.some(({ guest }) => guest.id === id))
     .filter((id) => options.guests.length === 0 || options.guests.includes(id));

@@ -5,6 +5,7 @@ import { formatGuests } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import { mapPerNode } from "../../host/limit.ts";
 import type { Step } from "../../host/step.ts";
+import { joinResults, type StepResult } from "../../host/step.ts";
 import { returnAfterFailover } from "../../model/activity/pauses.ts";
 import { hasBreakableLock } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
@@ -18,6 +19,7 @@ import {
   updateStarts,
 } from "../../model/records/failover-file.ts";
 import { dueStart, type FailoverRecord, givenUp, isOfOutage, isOpen } from "../../model/records/failovers.ts";
+import { readSwitches } from "../../model/records/switches.ts";
 import {
   createCloudInitDrives,
   findCorrections,
@@ -33,7 +35,7 @@ import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { finishRestore, readOwnRestore } from "../from-backup/restore-finish.ts";
 import { settleBeforeStart } from "./cards.ts";
-import { goBackAfterFailover } from "./plan/from-point.ts";
+import { dropPartialSync, goBackAfterFailover } from "./plan/from-point.ts";
 
 /** Why each guest has failed so far, by VMID. */
 type Failures = Map<string, string>;
@@ -129,8 +131,9 @@ function startGuests(cluster: Cluster, ids: readonly string[], failures: Failure
       const guests = await Promise.all(
         ids.filter((id) => !failures.has(id)).map((id) => readSetup(config, id)),
       );
+      const warnings: StepResult[] = [];
       const prepared = [...Map.groupBy(guests, ({ home }) => home)].map(([name, own]) =>
-        prepare(cluster, config, name, own, failures),
+        prepare(cluster, config, name, own, failures, warnings),
       );
       const ready = (await Promise.all(prepared)).flat().sort((a, b) => byBootOrder(a.guest, b.guest));
       for (const waiting of Map.groupBy(ready, ({ guest }) => startupOf(guest).order).values()) {
@@ -154,7 +157,7 @@ function startGuests(cluster: Cluster, ids: readonly string[], failures: Failure
       await endStarts(cluster, started, "started");
       await recordFailures(cluster, failures);
       assertNoFailures(failures, `did not start${started.length > 0 ? "; the others are running" : ""}`);
-      return `${ids.length} running`;
+      return joinResults(`${ids.length} running`, ...warnings);
     },
   };
 }
@@ -210,15 +213,28 @@ async function prepare(
   name: string,
   guests: readonly GuestSetup[],
   failures: Failures,
+  warnings: StepResult[],
 ) {
   const failFor = (id: string) => (error: unknown) => void failures.set(id, reasonOf(error));
   try {
     const node = await cluster.node(name);
-    const [records, replicas] = await Promise.all([
+    const [switches, records, replicas] = await Promise.all([
+      // `doctor` reports a damaged file, which must not keep a guest off.
+      readSwitches(node).catch(() => []),
       readFailovers(node),
       readReplicas(node, storages, guests),
     ]);
     for (const guest of guests) await createCloudInitDrives(node, guest, replicas).catch(failFor(guest.id));
+    for (const { id, title, disks } of guests) {
+      const syncs = new Set(
+        disks.flatMap(({ dataset = "" }) => replicas.datasets.get(dataset)?.syncedMs || []),
+      );
+      const isBegun = switches.some((one) => one.guest === id && one.node === name);
+      const record = records.findLast((one) => one.guest === id && dueStart(one));
+      if (!record || dueStart(record)?.fromPoint || (syncs.size < 2 && !isBegun)) continue;
+      const why = await dropPartialSync(cluster, record, node).catch(failFor(id));
+      if (why) warnings.push({ warning: `the disks of ${title} are from different times: ${why}` });
+    }
     // A node that is only unreachable may still send a replication run, which would roll the running guest back.
     const away = records.filter(
       ({ guest, stage }) => stage === "away" && guests.some(({ id }) => id === guest),

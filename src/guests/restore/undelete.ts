@@ -65,7 +65,7 @@ export async function planUndelete(
     .filter((one) => one.node === node && volumes.has(one.dataset))
     .map(({ dataset }) => {
       const name = basename(volumeOf(dataset)).replace(`-${guest}-`, `-${id}-`);
-      return { volume: `${dirname(dataset)}/${name}`, saved: dataset, origin: "", isThick: false };
+      return { volume: `${dirname(dataset)}/${name}`, saved: dataset, isThick: false };
     });
   const change: UndeleteSwitch = {
     guest: id,

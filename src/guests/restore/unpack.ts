@@ -42,8 +42,11 @@ export async function planUnpack(cluster: Cluster, point: BackupVersion, found: 
   // vzdump adds its own comments, which are no part of the guest's description.
   const text = extracted.replace(unix(/^#(?:qmdump|vzdump)#.*\n/gm), "");
   const then = parseGuestConfig(text);
-  const onZfs = typeof spaces === "string" ? spaces : spaces.filter(({ type }) => type === "zfspool");
-  const target = chooseTarget({ tool, ...then }, { config: then, bytes: archive.bytes }, name, onZfs);
+  const withDriver =
+    typeof spaces === "string"
+      ? spaces
+      : spaces.filter(({ storage }) => datasetIn(config.storages, `${storage}:`));
+  const target = chooseTarget({ tool, ...then }, { config: then, bytes: archive.bytes }, name, withDriver);
   if ("why" in target) {
     const command = tool === "qm" ? `qmrestore ${archive.volid} NEWID` : `pct restore NEWID ${archive.volid}`;
     throw new UserError("E_COPY_ROOM", `the backup cannot be unpacked onto ZFS on ${name}`, {

@@ -167,8 +167,8 @@ export async function planTests(
 
 /** The settings with which the real failover would start the guest. */
 function adjustedSettings({ guest, adjustments, corrections, point }: Planned): Settings {
-  const settings = point?.snapshot ? settingsAt(point.text, point.section) : new Map(nextSettings(guest));
-  for (const { key, value } of [...(point?.snapshot ? [] : corrections.sizes), ...adjustments]) {
+  const settings = point ? settingsAt(point.text, point.section) : new Map(nextSettings(guest));
+  for (const { key, value } of [...(point ? [] : corrections.sizes), ...adjustments]) {
     if (value === undefined) settings.delete(key);
     else settings.set(key, value);
   }

@@ -102,6 +102,8 @@ export interface ListedVolume extends Volume {
   readonly base: string | undefined;
   /** For saved data, the GUID of the last snapshot that it shares with the guest's volume. */
   readonly fork: string | undefined;
+  /** Like `wasWritten`, but without what the storage itself writes. */
+  readonly wasUsed: boolean;
   readonly snapshots: readonly DiskSnapshot[];
 }
 

@@ -73,7 +73,8 @@ const failoverJson = z.object({
   trouble: line.optional(),
   shortage: line.optional(),
   detected: z.boolean().optional(),
-  // The previous release drops the next two fields whenever it writes the file, so their absence proves nothing.
+  // The previous release drops the next three fields whenever it writes the file, so their absence proves nothing.
+  isPartialSync: z.boolean().optional(),
   isChosen: z.boolean().optional(),
   isBeingUndone: z.boolean().optional(),
   ranTwice: z.boolean().optional(),
@@ -151,8 +152,8 @@ export function encodeFailover(record: FailoverRecord): StoredFailover {
 }
 
 function commonFields(record: StoredFailover | FailoverRecord) {
-  const { guest, takenMs, copiedMs, endedMs, pools, otherPools, backup } = record;
-  return { guest, takenMs, copiedMs, endedMs, pools, otherPools, backup };
+  const { guest, takenMs, copiedMs, endedMs, pools, otherPools, backup, isPartialSync } = record;
+  return { guest, takenMs, copiedMs, endedMs, pools, otherPools, backup, isPartialSync };
 }
 
 function outageFields(record: StoredFailover | OutageRecord) {

@@ -29,6 +29,8 @@ interface Data {
   /** The pools of the other ZFS storages, which may have a disk that was removed from its configuration. */
   readonly otherPools?: string[] | undefined;
   readonly savedDisks: SavedDisk[];
+  /** They are from different times, because a sync had reached only some of them. */
+  readonly isPartialSync?: boolean | undefined;
   /** The archive from which the guest or the data was restored. `copiedMs` is then the time of that backup. */
   readonly backup?: string | undefined;
   /**

@@ -61,20 +61,26 @@ const switchJson = z.object({
 });
 
 type Stored = z.output<typeof switchJson>;
-type Common = Omit<Stored, "restore">;
+/** What is stored as an empty text is undefined here. */
+type Common = Omit<Stored, "restore" | "source" | "disks"> & {
+  source?: string | undefined;
+  disks: DiskSwitch[];
+};
 type Restoring = Omit<NonNullable<Stored["restore"]>, "isDeleted">;
 
 export type DataSwitch = (Common & { readonly kind: "undo" }) | RestoreSwitch | UndeleteSwitch;
 export type RestoreSwitch = Common & Restoring & { readonly kind: "restore" };
 export type UndeleteSwitch = Common &
-  Pick<Restoring, "of" | "point" | "snapshot"> & { readonly kind: "undelete" };
+  Pick<Restoring, "of" | "point" | "snapshot"> & { readonly kind: "undelete"; source: string };
 /** What messages need. The record of a migration knows this much about its undo. */
 export type SwitchSummary =
   | DataSwitch
   | (Pick<Common, "guest" | "node" | "stage" | "writtenOn"> & { readonly kind: "undo" });
-export type DiskSwitch = Common["disks"][number];
+export type DiskSwitch = Omit<Stored["disks"][number], "origin"> & { origin?: string | undefined };
 
-function decode({ restore, ...common }: Stored): DataSwitch {
+function decode({ restore, ...stored }: Stored): DataSwitch {
+  const disks = stored.disks.map((one) => ({ ...one, origin: one.origin || undefined }));
+  const common = { ...stored, disks, source: stored.source || undefined };
   if (!restore) return { ...common, kind: "undo" };
   const { isDeleted, of, point, snapshot, ...rest } = restore;
   return {
@@ -82,16 +88,19 @@ function decode({ restore, ...common }: Stored): DataSwitch {
     of,
     point,
     snapshot,
-    ...(isDeleted ? { kind: "undelete" } : { kind: "restore", ...rest }),
+    ...(isDeleted ? { kind: "undelete", source: stored.source } : { kind: "restore", ...rest }),
   };
 }
 
 /** The schema picks the fields of each level. */
 function encode(change: DataSwitch): Stored {
   const ofDeleted = change.kind === "undelete" && { unswitched: [], mustStart: false, isDeleted: true };
-  return switchJson.parse(
-    change.kind === "undo" ? change : { ...change, restore: { ...change, ...ofDeleted } },
-  );
+  return switchJson.parse({
+    ...change,
+    source: change.source ?? "",
+    disks: change.disks.map((one) => ({ ...one, origin: one.origin ?? "" })),
+    restore: change.kind === "undo" ? undefined : { ...change, ...ofDeleted },
+  });
 }
 
 const switchesJson = z.object({

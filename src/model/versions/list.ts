@@ -145,10 +145,6 @@ export function replicaName(node: string | undefined): string {
   return `replica@${node}`;
 }
 
-export function isSnapshotName(name: string | undefined): boolean {
-  return name !== undefined && !name.startsWith(replicaName(""));
-}
-
 function replicaPoints(seen: Seen, guest: GuestSetup, text: string, only: string | undefined): DiskVersion[] {
   const names = [...disksOf(guest), ...disksOf({ settings: nextSettings(guest) })]
     .filter(isReplicated)
@@ -157,7 +153,9 @@ function replicaPoints(seen: Seen, guest: GuestSetup, text: string, only: string
     const replicas = [...new Set(names)]
       .flatMap((name) => volumes.get(name) ?? [])
       .filter((one) => one.syncedMs > 0);
-    const sync = replicas.flatMap((one) => lastCompleteSync(one, replicas) ?? []);
+    // Without any complete sync, a failover starts the disks as they are.
+    const newest = (one: ListedVolume) => (only ? lastCompleteSync(one, []) : undefined);
+    const sync = replicas.flatMap((one) => lastCompleteSync(one, replicas) ?? newest(one) ?? []);
     if ((node === guest.home && !only) || sync.length === 0) return [];
     const locate: Locate = (volume) =>
       copiesOf(seen, volume, ({ guid }) => sync.some((one) => one.guid === guid));
@@ -173,7 +171,8 @@ function replicaPoints(seen: Seen, guest: GuestSetup, text: string, only: string
       text,
       disks: disksAt(seen, text, undefined, locate, names),
       isOfDeleted: false,
-      hasPartialSync: isAhead && !replicas.some(({ wasWritten }) => wasWritten),
+      hasPartialSync: isAhead,
+      wasUsed: replicas.some(({ wasUsed }) => wasUsed),
     };
   });
   return found.length > 1 ? found.map((one) => ({ ...one, name: `replica-${one.on[0]}` })) : found;

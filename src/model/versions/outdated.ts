@@ -40,7 +40,7 @@ export async function readReplicas(
   node: Reader,
   storages: readonly Section[],
   guests: readonly GuestConfig[],
-): Promise<Replicas> {
+) {
   const names = guests.flatMap(allVolumesOf).flatMap((volume) => nameOf(storages, volume) ?? []);
   return { storages, datasets: await driver.read(node, names) };
 }

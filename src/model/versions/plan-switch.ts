@@ -33,7 +33,7 @@ export async function draftSwitch(
   return {
     ...change,
     stage: "planned" as const,
-    source: saved ? nameOf(saved) : "",
+    source: saved && nameOf(saved),
     writtenOn: node,
     sinceMs: timeMs,
     disks: disks.flatMap(
@@ -82,7 +82,7 @@ export async function planSwitch(
   found: Versions,
   mustStart: boolean,
 ): Promise<PlannedSwitch<RestoreSwitch>> {
-  assertOnZfs(point);
+  assertHasDriver(point);
   const named = { ...point, disks: point.disks.filter(({ setting }) => setting) };
   const draft = await draftSwitch(cluster, found, named, guest.home);
   const isSwitched = (name: string | undefined) => draft.disks.some(({ volume }) => volume === name);
@@ -102,6 +102,9 @@ export async function planSwitch(
   };
   await assertSwitchable(found, change, guest, parseGuestConfig(point.text));
   const remarks = [
+    ...(point.saved?.isPartialSync
+      ? ["!! This is what an interrupted sync has left, so its disks are from different times."]
+      : []),
     ...(point.kind === "scheduled" && point.lacksSettings
       ? ["!! The settings of that time are missing, so only the disks go back."]
       : []),
@@ -122,7 +125,7 @@ export async function planSwitch(
 }
 
 /** Proxmox's snapshots of other disks would be forgotten, and those disks would be from another time. */
-function assertOnZfs({ guest, name, tool, section, saved, disks }: DiskVersion): void {
+function assertHasDriver({ guest, name, tool, section, saved, disks }: DiskVersion): void {
   const other = disks.find(({ volume }) => volume === undefined)?.setting;
   if (!other || section === undefined) return;
   throw refusal(

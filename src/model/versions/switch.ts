@@ -25,6 +25,7 @@ import { readSavedConfig, saveConfig } from "../records/saved-configs.ts";
 import type { RestoreSwitch } from "../records/switches.ts";
 import { type DataSwitch, switchFailure, undoCommand, unswitchedOf } from "../records/switches.ts";
 import { configAt, withLock, withoutVolumes, withStoredSettings } from "./config-at.ts";
+import { replicaName } from "./list.ts";
 import { findCorrections, readReplicas, withCorrections } from "./outdated.ts";
 
 export async function switchVersion(cluster: Cluster, node: PveNode, guest: GuestSetup, change: DataSwitch) {
@@ -63,7 +64,7 @@ async function exchange(cluster: Cluster, node: PveNode, guest: GuestSetup, chan
 
 async function wantedConfig(node: PveNode, guest: GuestSetup, change: RestoreSwitch, present: string) {
   const { snapshot: point, source } = change;
-  const saved = source === "" ? undefined : await readSavedConfig(node, source);
+  const saved = source === undefined ? undefined : await readSavedConfig(node, source);
   if (saved === undefined && point === undefined) return present;
   const now = { ...guest, ...parseGuestConfig(present) };
   const adjusted = (await readAdjustments(node))
@@ -90,6 +91,7 @@ async function exchangeMemory(
       .filter((name) => !other.sections.has(name) || timeOf(own, name) !== timeOf(other, name))
       .flatMap((name) => datasetIn(config.storages, own.sections.get(name)?.get("vmstate") ?? "") ?? []);
   for (const memory of onlyIn(present, wanted)) await driver.rename(node, memory, savedName(change, memory));
+  if (change.source === undefined) return;
   for (const memory of onlyIn(wanted, present))
     await driver.rename(node, savedName(change.source, memory), memory);
 }
@@ -116,6 +118,7 @@ async function recordSaved(cluster: Cluster, node: PveNode, change: DataSwitch):
     // The owner has just chosen to leave this state, so it is no finding that needs attention.
     ...(kind === "restore" ? { stage: "inspected", cause: "restore" } : { stage: "closed", cause: "undo" }),
     savedDisks,
+    ...(kind === "restore" && change.point === replicaName(node.name) && { isPartialSync: true }),
   };
   // The exchange has changed where the other saved data branches off the guest's volumes.
   const updated = (one: SavedDisk) => {

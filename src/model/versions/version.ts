@@ -40,8 +40,9 @@ type Without<Key extends string> = Readonly<Partial<Record<Key, never>>>;
 /** The newest sync that has reached all disks. */
 interface Replica extends OnDisks, Without<"snapshot" | "section" | "saved"> {
   readonly kind: "replica";
-  /** A later sync has reached only some of them, and no guest has written to them since. */
+  /** A later sync has reached only some of them. */
   readonly hasPartialSync: boolean;
+  readonly wasUsed: boolean;
 }
 
 /** One of the owner's snapshots, or a scheduled point. */

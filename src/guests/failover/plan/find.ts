@@ -261,7 +261,7 @@ export function formatCandidates({
   return [
     ...placed.flatMap(
       ({ guest, node: target, copiedMs: ms, restore, point, adjustments, cards, remarks, unknowns }) => [
-        `${guest.title}: starts on ${target} ${restore ? formatBackup(restore) : point?.snapshot ? `from ${describePoint(point)}` : from(ms)}` +
+        `${guest.title}: starts on ${target} ${restore ? formatBackup(restore) : point ? `from ${describePoint(point)}` : from(ms)}` +
           (adjustments.length > 0 ? `, ${formatAdjustments(adjustments)}` : ""),
         ...warn(guest, [...new Set(adjustments.map(({ summary, why }) => `${summary}, because ${why}`))]),
         ...formatCards(guest.title, target, cards),

@@ -76,7 +76,7 @@ export interface Planned extends Placed {
   readonly move?: Move | undefined;
   /** The restore that has to precede its start. */
   readonly restore?: Restore | undefined;
-  /** The version to which it goes back before it starts. `copiedMs` is then the time of that. */
+  /** The snapshot on its replica to which it goes back before it starts. `copiedMs` is then the time of that. */
   readonly point?: DiskVersion;
 }
 
@@ -151,7 +151,9 @@ export async function planStarts(
       const restore = restores.find(({ guest }) => guest === one.guest);
       return restore ? { ...one, restore, remarks: [...restoreRemarks(restore), ...one.remarks] } : one;
     });
-  const chosen = await withPoints(cluster, planned, allowances.from);
+  const { from } = allowances;
+  const chosen =
+    from === undefined ? { placed: planned, left: [] } : await withPoints(cluster, planned, from);
   return { placed: chosen.placed, left: [...left, ...tooLarge, ...chosen.left, ...blocked] };
 }
 
@@ -237,6 +239,9 @@ export function complete({ replicas: all, facts, tasks }: Survey, placed: Placed
   const copiedMs = source.kind === "replica" ? source.syncedMs : undefined;
   const remarks = [
     ...placed.remarks,
+    ...(source.kind === "replica" && source.isUneven
+      ? ["if possible, its disks go back to one time, and what arrived later is saved"]
+      : []),
     ...formatCorrections(corrections),
     ...(copiedMs === undefined ? [] : formatRollback(guest, copiedMs, tasks)),
     ...absent

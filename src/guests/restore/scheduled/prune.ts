@@ -1,6 +1,7 @@
 /** Deletes the scheduled points that the retention no longer keeps, unless something depends on them. */
 
 import { clock } from "../../../host/clock.ts";
+import { unreached } from "../../../host/ssh.ts";
 import { routinely } from "../../../host/unattended.ts";
 import type { Cluster } from "../../../model/cluster.ts";
 import { driver } from "../../../model/disks/disks.ts";
@@ -97,12 +98,13 @@ export async function deleteUnusedConfigs(cluster: Cluster, guests: readonly Poi
   });
   if (unused.length === 0) return;
   const names = config.members.size > 0 ? [...config.members.keys()] : [await cluster.ownName()];
+  for (const name of names) if (names.length > 1 && !(await cluster.isOnline(name))) return;
   const { nodes, unknown } = await driver.list(
     cluster,
     names,
     unused.map(({ guest }) => guest),
   );
-  if (unknown.size > 0) return;
+  for (const [name, why] of unknown) throw unreached(name, why);
   const volumes = [...nodes.values()].flatMap((own) => [...own.values()]);
   for (const one of unused) {
     const own = volumes.filter(({ name }) => name.includes(`-${one.guest}-`));

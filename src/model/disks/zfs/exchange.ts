@@ -71,7 +71,7 @@ async function exchange(node: PveNode, change: DataSwitch, disk: DiskSwitch) {
     tree = await read();
   }
   if (tree.has(saved) && tree.has(volume)) {
-    if (origin === "")
+    if (origin === undefined)
       throw switchFailure(change, `${volume} has been created on ${node.name} in the meantime`);
     if (source) await copyProperties(node, volume, saved);
     // The pool need not have room for both reservations.
@@ -88,7 +88,7 @@ async function exchange(node: PveNode, change: DataSwitch, disk: DiskSwitch) {
   }
   tree = await read();
   const [live, old] = [tree.get(volume), tree.get(aside)];
-  if (!live || (origin !== "" && !old?.origin?.startsWith(`${volume}@`)))
+  if (!live || (origin !== undefined && !old?.origin?.startsWith(`${volume}@`)))
     throw switchFailure(change, `${saved} is missing on ${node.name}`);
   await makeWritable(node, volume);
   if (change.kind === "undelete") {

@@ -35,7 +35,8 @@ export function clonesFor(
   return disks.flatMap(({ volume, saved, origin, from }) => {
     const snapshots = volumes.get(volume)?.snapshots ?? [];
     const isSource = (dataset: string) =>
-      dataset === saved || (from !== undefined && dataset === savedName(source, volume));
+      dataset === saved ||
+      (from !== undefined && source !== undefined && dataset === savedName(source, volume));
     const indexOf = (wanted: string | undefined) => snapshots.findIndex(({ guid }) => guid === wanted);
     return failovers
       .flatMap(({ savedDisks }) => savedDisks)
@@ -61,7 +62,7 @@ export async function gatherSaved(
   for (const { volume, saved, origin, from } of change.disks) {
     if (from !== undefined) continue;
     await unmount(node, saved);
-    if (origin !== "") await copyProperties(node, volume, saved);
+    if (origin !== undefined) await copyProperties(node, volume, saved);
   }
 }
 

@@ -56,3 +56,6 @@ export function lastCommonRun(job: string, lists: readonly (readonly Snapshot[])
   const runs = lists.map((own) => own.filter(({ name }) => name.startsWith(jobPrefix(job))).map(runTime));
   return Math.max(0, ...runs.flat().filter((time) => runs.every((own) => own.includes(time))));
 }
+
+/** More than a rewritten header, and less than the smallest write (docs/facts/zfs.md#writes-that-change-nothing). */
+export const HEADER_BYTES = 16_384;

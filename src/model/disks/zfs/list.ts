@@ -5,13 +5,14 @@ import type { Reader } from "../../../host/host.ts";
 import { otherPoolsOf } from "../../../pve/guests/storage.ts";
 import { storageFailure } from "../../../storage/command.ts";
 import type { PoolSpace } from "../../../storage/pool.ts";
+import { snapshotsAfter } from "../../../storage/zfs/compare.ts";
 import type { Datasets, Snapshot } from "../../../storage/zfs/datasets.ts";
 import { isInUse, readSnapshotUses } from "../../../storage/zfs/dependents.ts";
 import { ORIGIN_PREFIX, pointName, runTime } from "../../../storage/zfs/names.ts";
 import { parseSpace, SPACE_PROBE } from "../../../storage/zfs/probes.ts";
 import type { DiskSnapshot, ListedVolume, UsedSnapshot, VersionDriver } from "../driver.ts";
 import { volumeOf } from "../names.ts";
-import { forkOf, isTwin, readTree } from "./lineage.ts";
+import { forkOf, HEADER_BYTES, isTwin, readTree } from "./lineage.ts";
 import { assertPossible, replacement } from "./plan-exchange.ts";
 import { asVolume } from "./volumes.ts";
 
@@ -49,6 +50,9 @@ function volumesIn(tree: Datasets): ListedVolume[] {
       ...asVolume(dataset),
       base: origin?.endsWith("@__base__") ? undefined : (guid ?? origin),
       fork: forkOf(tree, name, volumeOf(name))?.guid,
+      wasUsed: [...snapshotsAfter(dataset, snapshots.findLast(runTime)), dataset].some(
+        ({ written }) => written > HEADER_BYTES,
+      ),
       snapshots: snapshots.map((one) => ({
         ...one,
         ...describe(name, one, 1000 * (one.created ?? 0)),

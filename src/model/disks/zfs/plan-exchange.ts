@@ -36,7 +36,7 @@ export function replacement(
   const there: Datasets = trees.get(copy.node) ?? new Map();
   if (!live) {
     const isWhole = copy.node === change.node && !copy.snapshot && !there.get(copy.volume)?.origin;
-    return isWhole ? { volume, saved: copy.volume, origin: "", isThick: false } : undefined;
+    return isWhole ? { volume, saved: copy.volume, isThick: false } : undefined;
   }
   const fork = copy.volume === volume ? copy.snapshot : forkOf(there, copy.volume, volume);
   if (!fork || !live.snapshots.some(({ guid }) => guid === fork.guid)) return undefined;
@@ -76,7 +76,7 @@ export async function assertPossible(
 }
 
 /** The snapshots that both histories have, and those that leave the guest. */
-function splitAt(volume: Dataset | undefined, guid: string) {
+function splitAt(volume: Dataset | undefined, guid: string | undefined) {
   const snapshots = volume?.snapshots ?? [];
   const count = snapshots.findIndex((one) => one.guid === guid) + 1;
   return { shared: snapshots.slice(0, count), later: snapshots.slice(count) };
@@ -125,7 +125,7 @@ function assertOnlySaved(node: string, clones: readonly Dataset[], origin: strin
 
 /** The owner may have used a snapshot's name in both histories, and ZFS then refuses the promotion. */
 function assertPromotable(change: DataSwitch, { node, dataset }: SavedDisk, trees: Trees): void {
-  const { volume = "", origin = "" } = change.disks.find(({ saved }) => saved === dataset) ?? {};
+  const { volume = "", origin } = change.disks.find(({ saved }) => saved === dataset) ?? {};
   const names = splitAt(trees.get(change.node)?.get(volume), origin).shared.map(({ name }) => name);
   const saved = trees.get(node)?.get(dataset);
   const twice = saved?.snapshots.find(({ name }) => names.includes(name))?.name;

@@ -25,7 +25,7 @@ import type { DataSwitch } from "../../records/switches.ts";
 import type { DiskSnapshot } from "../driver.ts";
 import { ownVolumes, replicatedVolumes, volumeOf } from "../names.ts";
 import { copyProperties } from "./gather.ts";
-import { isTwin, readTree } from "./lineage.ts";
+import { HEADER_BYTES, isTwin, readTree } from "./lineage.ts";
 import { readSnapshots } from "./list.ts";
 
 const digestOf = (text: string, length: number) =>
@@ -138,9 +138,6 @@ export async function returnNames(cluster: Cluster, change: DataSwitch, wanted: 
     }
   }
 }
-
-/** More than a rewritten header, and less than the smallest write (docs/facts/zfs.md#writes-that-change-nothing). */
-const HEADER_BYTES = 16_384;
 
 /** The snapshots with this name on a volume and on its saved data. `previous` is the one before, if it has equal content. */
 function namesakesIn(tree: Datasets, volume: string, name: string) {

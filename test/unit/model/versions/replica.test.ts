@@ -6,8 +6,16 @@ import { fillPool } from "../../../sim/pool-space.ts";
 import { POOL, volumeOn } from "../../../sim/programs/zfs.ts";
 import { killAtSomeChanges, type Simulator } from "../../../sim/simulator.ts";
 import { failback } from "../../guests/failback/simulated.ts";
-import { before, failover, OPTIONS } from "../../guests/failover/on-simulator.ts";
-import { dataOf, expectAt, expectKept, it, namesOf, restoring } from "../../guests/restore/with-points.ts";
+import { before, errorOf, failing, failover, OPTIONS } from "../../guests/failover/on-simulator.ts";
+import {
+  dataOf,
+  expectAt,
+  expectKept,
+  it,
+  namesOf,
+  pointsOf,
+  restoring,
+} from "../../guests/restore/with-points.ts";
 
 /** pve1 loses its link during a sync, after the first of two disks. */
 async function breakSync(sim: Simulator) {
@@ -66,4 +74,36 @@ it("a guest starts although its pool has no space to go back", async (sim) => {
   fillPool(sim.node("pve2"), 1e9 + 1e6);
   await sim.run("pve2", failover());
   expect([sim.runningOn("100"), await namesOf(sim)]).toEqual([["pve2"], []]);
+  expect(sim.warned).toContain("start");
+});
+
+it("a guest stays off while its disks are half exchanged, and a second run starts it", async (sim) => {
+  const { complete } = await breakSync(sim);
+  await sim.crash("pve1");
+  const repair = failing(sim, /zfs promote .*disk-1/);
+  await sim.run("pve2", failover()).catch(() => undefined);
+  expect(sim.runningOn("100")).toEqual([]);
+  repair();
+  await sim.run("pve2", failover());
+  expect([sim.runningOn("100"), dataOf(sim)]).toEqual([["pve2"], complete]);
+});
+
+it("what the partial sync has left is not chosen by a time, and its plan warns", async (sim) => {
+  await breakSync(sim);
+  await sim.crash("pve1");
+  await sim.run("pve2", failover());
+  await sim.wait(60_000);
+  expect(await errorOf(sim.run("pve2", restoring("now")))).toMatchObject({ code: "E_NO_POINT" });
+  await sim.run("pve2", restoring((await pointsOf(sim))[0]?.name, { dryRun: true }));
+  expect(sim.output.join()).toContain("what an interrupted sync has left");
+});
+
+it("without any complete sync, the test boots what a failover would", async (sim) => {
+  await breakSync(sim);
+  const { snapshots } = volumeOn(sim.node("pve2"), `${POOL}/vm-100-disk-0`);
+  snapshots.splice(0, snapshots.length - 1);
+  const report = await sim.run("pve2", (cluster, ui) =>
+    testFailover(cluster, { ...OPTIONS, waitMs: 60_000 }, ui),
+  );
+  expect(report?.guests).toMatchObject([{ ok: true }]);
 });
