@@ -2,6 +2,7 @@
 
 import { timeStamp } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
+import { unix } from "../../host/unix-text.ts";
 
 /** Such as "2026-12-28 03:00". */
 export function localTime(ms: number): string {
@@ -35,7 +36,7 @@ const MINUTES_IN = { minutes: 1, mins: 1, hours: 60, hrs: 60, days: 1440, weeks:
 export function parseTime(words: string): Span | undefined {
   const text = words
     .toLowerCase()
-    .replace(/[\s,]+/g, " ")
+    .replace(unix(/[\s,]+/g), " ")
     .trim()
     .replace(/\bnoon\b/, "12:00");
   const agoMs = parseAge(text);
