@@ -105,3 +105,8 @@ export function timeStamp(ms: number): string {
   const local = new Date(ms - 60_000 * new Date(ms).getTimezoneOffset());
   return local.toISOString().slice(0, 16).replace(/[-:]/g, "").replace("T", "-");
 }
+
+/** Such as "pve1, pve2 and pve3". */
+export function listed(names: Iterable<string>): string {
+  return new Intl.ListFormat("en-GB").format(names);
+}

@@ -2,7 +2,7 @@ import { z } from "zod";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { duration } from "../cli/flags.ts";
 import { assertRoot, printResult } from "../cli/report-error.ts";
-import { type CommandContext, changeHere, type Done, openReadOnlyHost } from "../cli/run.ts";
+import { type CommandContext, changeHere, type Done, DRY_RUN, openReadOnlyHost } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { readLeftPoints } from "../guests/index.ts";
 import { repairCards } from "../guests/network/rewire.ts";
@@ -52,13 +52,11 @@ Examples:
       return 0;
     }
     if (!flags.fix) {
-      const { findings, lines, result } = await diagnoseCluster(
-        openCluster(openReadOnlyHost(flags)),
-        flags.wait,
-        undefined,
-        true,
-        readLeftPoints,
-      );
+      const cluster = openCluster(openReadOnlyHost(flags));
+      const { findings, lines, result } = await diagnoseCluster(cluster, flags.wait, {
+        comparesSettings: true,
+        readLeftovers: readLeftPoints,
+      });
       printResult(flags.json, result, lines);
       return findings.some(isSerious) ? 1 : 0;
     }
@@ -93,7 +91,7 @@ async function fix(
       diagnosis.findings.length === 0
         ? []
         : ["", "--fix cannot correct any of these problems from this host."],
-    "dry run": ["Dry run: nothing was changed."],
+    "dry run": [DRY_RUN],
     fixed: ["", ...diagnosis.lines],
   };
   return {

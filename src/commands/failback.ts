@@ -2,13 +2,12 @@ import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { assertRoot } from "../cli/report-error.ts";
-import { changeHere } from "../cli/run.ts";
+import { changeHere, DRY_RUN, openOwnCluster } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { formatGuests, wrap } from "../format.ts";
 import { type FailbackResult, failBack } from "../guests/failback/failback.ts";
 import type { Selection } from "../guests/failback/find.ts";
-import { ownHost } from "../host/local.ts";
-import { type Cluster, openCluster } from "../model/cluster.ts";
+import type { Cluster } from "../model/cluster.ts";
 import { readFailovers } from "../model/records/failover-file.ts";
 import { type FailoverRecord, formatSavedData, isOpen, shortName } from "../model/records/failovers.ts";
 import { rateFlag } from "../model/uplinks.ts";
@@ -53,14 +52,14 @@ Examples:
   async run(flags, args) {
     assertRoot();
     return changeHere("tailmox failback", flags, async (context) => {
-      const cluster = openCluster(await ownHost(context.gate, context.journal));
+      const cluster = await openOwnCluster(context);
       const options = {
         ...flags,
         ...(await readSelection(cluster, args)),
         overcommit: flags.acceptRisk.includes("memory"),
         command: typedCommand(),
       };
-      const result = await failBack(cluster, options, { ...context, progress: context.screen });
+      const result = await failBack(cluster, options, context);
       const lines = closing(result, await readFailovers(cluster.here));
       return {
         outcome: result.outcome,
@@ -88,7 +87,7 @@ export function closing(
   { outcome, guests, left }: FailbackResult,
   failovers: readonly FailoverRecord[],
 ): string[] {
-  if (outcome === "dry run") return ["Dry run: nothing was changed."];
+  if (outcome === "dry run") return [DRY_RUN];
   if (outcome === "nothing to do")
     return left.length > 0
       ? []

@@ -3,7 +3,13 @@ import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
 import { bridgePairs, duration, riskFlag } from "../cli/flags.ts";
 import { assertRoot, envelope } from "../cli/report-error.ts";
-import { type CommandContext, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
+import {
+  type CommandContext,
+  changeHere,
+  type Done,
+  openOwnCluster,
+  openOwnClusterReadOnly,
+} from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { formatGuests, longTime, wrap } from "../format.ts";
 import { type FailoverResult, failOver } from "../guests/failover/failover.ts";
@@ -19,12 +25,10 @@ import { BOOT_MS, type TestOptions, testFailovers } from "../guests/test-failove
 import { forgetAdjustments } from "../guests/unreplicated/forget.ts";
 import { deleteSavedData, type SavedDataOptions, showSavedData } from "../guests/unreplicated/saved-data.ts";
 import { clock } from "../host/clock.ts";
-import { closedGate } from "../host/gate.ts";
-import { ownHost } from "../host/local.ts";
 import { plain } from "../host/log.ts";
 import { usableState } from "../host/state-file.ts";
 import type { Ui } from "../host/ui.ts";
-import { type Cluster, openCluster } from "../model/cluster.ts";
+import type { Cluster } from "../model/cluster.ts";
 import { listLeftOut } from "../model/guests/left-out.ts";
 import { readFailovers, readTestFailovers } from "../model/records/failover-file.ts";
 import { encodeFailover } from "../model/records/failover-format.ts";
@@ -178,12 +182,12 @@ function assertUsage(flags: FailoverFlags, args: readonly string[]): void {
 }
 
 async function list(flags: FailoverFlags): Promise<void> {
-  const here = await ownHost(closedGate, readOnlyJournal({ ...flags, logFile: undefined }));
+  const cluster = await openOwnClusterReadOnly({ ...flags, logFile: undefined });
   const [overview, rehearsals] = await Promise.all([
-    readFailoverOverview(openCluster(here)),
-    readTestFailovers(here),
+    readFailoverOverview(cluster),
+    readTestFailovers(cluster.here),
   ]);
-  const holds = await readHolds(here);
+  const holds = await readHolds(cluster.here);
   const tests = rehearsals.flatMap((one) =>
     wrap(
       `Test failover of ${one.node}, ${longTime(clock.now() - one.atMs)} ago: ${formatTestFailover(one)}.`,
@@ -191,7 +195,8 @@ async function list(flags: FailoverFlags): Promise<void> {
       "  ",
     ),
   );
-  const scheduledTests = usableState(TESTS_STATE, await here.text(TESTS_STATE.path))?.testResults ?? [];
+  const scheduledTests =
+    usableState(TESTS_STATE, await cluster.here.text(TESTS_STATE.path))?.testResults ?? [];
   for (const { guest, atMs, outcome, message } of scheduledTests)
     tests.push(
       ...wrap(
@@ -224,24 +229,23 @@ async function act(
   [node = "", ...named]: readonly string[],
   context: CommandContext,
 ): Promise<Done> {
-  const ui = { ...context, progress: context.screen };
-  const cluster = openCluster(await ownHost(context.gate, context.journal));
+  const cluster = await openOwnCluster(context);
   const { here } = cluster;
   const [name, guests] = await Promise.all([resolveNode(here, node), resolveGuests(here, named)]);
   const options = { ...flags, node: name, guests, command: typedCommand() };
   if (flags.forget !== undefined) {
     const id = await resolveGuest(here, flags.forget);
-    const isForgotten = await forgetAdjustments(cluster, { ...options, id }, ui);
+    const isForgotten = await forgetAdjustments(cluster, { ...options, id }, context);
     return isForgotten ? { outcome: "forgotten", result: { outcome: "forgotten" }, lines: [] } : DRY_RUN;
   }
   if (flags.kept !== undefined) {
     const isRecord = (await readFailovers(here)).some((one) => nameOf(one) === flags.kept);
     const id = isRecord ? flags.kept : await resolveGuest(here, flags.kept);
-    return (flags.delete ? runDelete : runShow)(cluster, { ...options, id }, ui);
+    return (flags.delete ? runDelete : runShow)(cluster, { ...options, id }, context);
   }
   if (flags.rehearse)
-    return runTest(cluster, { ...options, waitMs: flags.bootTimeout ?? flags.wait ?? BOOT_MS }, ui);
-  const result = await failOver(cluster, options, ui);
+    return runTest(cluster, { ...options, waitMs: flags.bootTimeout ?? flags.wait ?? BOOT_MS }, context);
+  const result = await failOver(cluster, options, context);
   if (result.outcome === "dry run") return { ...DRY_RUN, result };
   const fix =
     "follow the advice in parentheses, then run this command again. " +

@@ -92,7 +92,8 @@ Examples:
     assertRoot();
     return changeHere("tailmox recover", flags, async ({ host, screen, journal, ask }) => {
       const options = { ...flags, acceptRisks: flags.acceptRisk };
-      const [cluster, ui] = [openCluster(host), { progress: screen, ask, journal }];
+      const cluster = openCluster(host);
+      const ui = { progress: screen, ask, journal };
       if (flags.renumber !== undefined) {
         const result = await renumberDuplicate(
           cluster,

@@ -3,16 +3,14 @@ import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, envelope } from "../cli/report-error.ts";
-import { changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
+import { changeHere, type Done, DRY_RUN, openOwnCluster, openOwnClusterReadOnly } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import { formatMounted } from "../guests/failover/report.ts";
 import { formatGuestsWithPoints, formatPoints, listUnsuited, pointJson } from "../guests/restore/list.ts";
 import { type RestoreResult, restore } from "../guests/restore/restore.ts";
-import { closedGate } from "../host/gate.ts";
-import { ownHost } from "../host/local.ts";
 import { plain } from "../host/log.ts";
-import { type Cluster, openCluster } from "../model/cluster.ts";
+import type { Cluster } from "../model/cluster.ts";
 import { readOpenSwitches } from "../model/records/switches.ts";
 import { NO_SCHEDULE, RESTORE_POINTS } from "../model/settings/keys.ts";
 import { readSettings } from "../model/settings/settings.ts";
@@ -70,7 +68,7 @@ Examples:
   async run(flags, args) {
     assertUsage(flags, args);
     assertRoot();
-    const reader = openCluster(await ownHost(closedGate, readOnlyJournal({ ...flags, logFile: undefined })));
+    const reader = await openOwnClusterReadOnly({ ...flags, logFile: undefined });
     const [word, ...rest] = args;
     // A time may have several words, and needs no quotes.
     const point = rest.length > 0 ? rest.join(" ") : undefined;
@@ -80,9 +78,9 @@ Examples:
     if (guest === undefined || flags.list || (isBare && (await hasNothingToResume(reader, guest))))
       return list(reader, guest, flags.json);
     return changeHere("tailmox restore", flags, async (context) => {
-      const cluster = openCluster(await ownHost(context.gate, context.journal));
+      const cluster = await openOwnCluster(context);
       const options = { ...flags, guest, point, action, command: typedCommand() };
-      return done(await restore(cluster, options, { ...context, progress: context.screen }));
+      return done(await restore(cluster, options, context));
     });
   },
 });
@@ -154,7 +152,7 @@ function closing({ outcome, guest, point, node, tool, saved, volumes = [] }: Res
   const text = (sentence: string) => wrap(sentence, "", "");
   switch (outcome) {
     case "dry run":
-      return ["Dry run: nothing was changed."];
+      return [DRY_RUN];
     case "nothing to do":
       return [`No restore point of guest ${guest} is mounted.`];
     case "restored":

@@ -1,4 +1,5 @@
 import type { InspectedCluster } from "../model/inspection/inspected.ts";
+import { worstFirst } from "../model/problem.ts";
 import type { IsSure } from "./age.ts";
 import { bandwidthChecks } from "./checks/bandwidth.ts";
 import { configurationChecks, givenUp, hangs } from "./checks/configuration.ts";
@@ -142,8 +143,6 @@ const FOLLOWS: Readonly<Record<string, readonly string[]>> = {
   repeated: ["big-packets", "lossy", "restless"],
 };
 
-const LEVELS = ["broken", "danger", "advice"] as const;
-
 /** Returns the findings with the worst first, and without those that are only consequences of another. */
 export function diagnose(
   facts: InspectedCluster,
@@ -156,7 +155,7 @@ export function diagnose(
       .filter((finding) => !all.some((cause) => follows(finding, cause)))
       // A planned absence is shown beside the votes, and not as a finding.
       .filter(({ id, level }) => id !== "member-away" || level !== "advice")
-      .sort((a, b) => LEVELS.indexOf(a.level) - LEVELS.indexOf(b.level))
+      .sort(worstFirst)
   );
 }
 

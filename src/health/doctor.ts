@@ -36,13 +36,19 @@ export interface Diagnosis {
   readonly inspection: Inspection | undefined;
 }
 
+interface DiagnosisOptions {
+  readonly repairCards?: RepairCards;
+  /** Each node is compared with the settings now, instead of being judged by its last run. */
+  readonly comparesSettings?: boolean;
+  /** Finds what a former cluster has left on a standalone host. */
+  readonly readLeftovers?: (cluster: Cluster) => Promise<Finding[]>;
+}
+
 /** Inspects every node, waiting at most `withinMs` for each of two questions, and finds what is wrong. It changes nothing. */
 export async function diagnoseCluster(
   cluster: Cluster,
   withinMs: number,
-  repairCards?: RepairCards,
-  comparesSettings = false,
-  readLeftovers?: RepairOptions["readLeftovers"],
+  { repairCards, comparesSettings, readLeftovers }: DiagnosisOptions = {},
 ): Promise<Diagnosis> {
   const [inspection, gathered] = await Promise.all([
     cluster.inspect({ withinMs, isThorough: true }),
@@ -98,14 +104,9 @@ export async function diagnoseCluster(
   return { findings, lines: doctorLines(facts, findings), result: resultOf(facts, findings), inspection };
 }
 
-interface RepairOptions extends Consent {
+interface RepairOptions extends Consent, DiagnosisOptions {
   /** How long each inspection waits for the nodes. */
   readonly withinMs: number;
-  readonly repairCards?: RepairCards;
-  /** Each node is compared with the settings now, instead of being judged by its last run. */
-  readonly comparesSettings?: boolean;
-  /** Finds what a former cluster has left on a standalone host. */
-  readonly readLeftovers?: (cluster: Cluster) => Promise<Finding[]>;
   /** Receives the first diagnosis, before the plan is shown. */
   readonly onDiagnosis?: (diagnosis: Diagnosis) => void;
 }
@@ -130,14 +131,7 @@ export function isSerious({ level }: Finding): boolean {
 
 /** `tailmox doctor --fix`: diagnoses, asks for consent, applies the safe repairs, and diagnoses again. */
 export async function repairCluster(cluster: Cluster, options: RepairOptions, ui: Ui): Promise<Repaired> {
-  const read = () =>
-    diagnoseCluster(
-      cluster,
-      options.withinMs,
-      options.repairCards,
-      options.comparesSettings,
-      options.readLeftovers,
-    );
+  const read = () => diagnoseCluster(cluster, options.withinMs, options);
   const before = await read();
   options.onDiagnosis?.(before);
   const repairs = before.findings.flatMap(({ repair }) => repair ?? []);

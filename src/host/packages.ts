@@ -1,7 +1,7 @@
 /** Installs Debian packages that a feature needs, as one step of its plan. */
 
 import { type ErrorCode, UserError } from "../errors.ts";
-import { lastLines } from "../format.ts";
+import { lastLines, listed } from "../format.ts";
 import type { Host, Reader, Writer } from "./host.ts";
 import { assertNotStopped } from "./interrupt.ts";
 import { pollUntil, type RunResult } from "./run.ts";
@@ -16,11 +16,11 @@ export async function packageSteps(wanted: Packages, code: ErrorCode): Promise<S
   const found = [...wanted].map(async ([host, names]) => [host, await missingOn(host, names)] as const);
   const missing = (await Promise.all(found)).filter(([, names]) => names.length > 0);
   if (missing.length === 0) return [];
-  const groups = [...Map.groupBy(missing, ([, names]) => inWords(names))];
-  const listed = groups.map(([names, hosts]) => `${names} on ${hosts.map(([{ name }]) => name).join(", ")}`);
+  const groups = [...Map.groupBy(missing, ([, names]) => listed(names))];
+  const phrases = groups.map(([names, hosts]) => `${names} on ${hosts.map(([{ name }]) => name).join(", ")}`);
   const step: Step = {
     name: "packages",
-    title: `install with apt: ${listed.join("; ")}`,
+    title: `install with apt: ${phrases.join("; ")}`,
     usually: "usually 10-40 s",
     do: async (_, onProgress) => {
       onProgress(`apt-get on ${missing.map(([{ name }]) => name).join(", ")}`);
@@ -29,10 +29,6 @@ export async function packageSteps(wanted: Packages, code: ErrorCode): Promise<S
     },
   };
   return [step];
-}
-
-function inWords(names: readonly string[]): string {
-  return new Intl.ListFormat("en-GB").format(names);
 }
 
 export async function missingOn(host: Reader, names: readonly string[]): Promise<string[]> {
@@ -70,7 +66,7 @@ async function install(
     if (exitCode === 0) return;
     const reasons = `${stdout}${stderr}`.split("\n").filter((line) => /^(?:E|W|Err)[: ]/.test(line));
     if (isLocked(updated)) reasons.push(updated.stderr.trim());
-    throw new UserError(code, `${inWords(names)} could not be installed on ${host.name}`, {
+    throw new UserError(code, `${listed(names)} could not be installed on ${host.name}`, {
       likely: lastLines(reasons.join("\n") || stderr, 3) || "no error message was printed",
       fix: `on ${host.name}, run apt-get update; apt-get install ${list}, then run the same command again`,
     });

@@ -14,3 +14,9 @@ export interface Problem {
   readonly why: string;
   readonly fix: string;
 }
+
+const LEVELS = ["broken", "danger", "advice"];
+
+export function worstFirst(a: Problem, b: Problem): number {
+  return LEVELS.indexOf(a.level) - LEVELS.indexOf(b.level);
+}

@@ -1,6 +1,6 @@
 import type { Host, Reader } from "../host/host.ts";
 import { type Failure, runOrThrow } from "../host/run.ts";
-import type { GuestId } from "./guests/guest.ts";
+import { type GuestId, haServiceId } from "./guests/guest.ts";
 import { order } from "./guests/guests.ts";
 import { armHaAgain, withHaDisarmed } from "./ha/disarm.ts";
 import { HA_MEMORY, type HaMemory, isFencing, parseHaMemory } from "./ha/memory.ts";
@@ -54,12 +54,13 @@ export function openHa({ here }: Nodes): Ha {
   return {
     isUsed: () => usesHa(here),
     status: (node = here) => readHaStatus(node),
-    service: async (guest) => (await readHaStatus(here)).services.find(({ sid }) => sid === serviceId(guest)),
+    service: async (guest) =>
+      (await readHaStatus(here)).services.find(({ sid }) => sid === haServiceId(guest)),
     memory: async () => parseHaMemory(await memoryText()),
     isFencing: async (node) => isFencing(await memoryText(), node),
-    setState: (guest, state) => order(here, ["ha-manager", "set", serviceId(guest), "--state", state]),
+    setState: (guest, state) => order(here, ["ha-manager", "set", haServiceId(guest), "--state", state]),
     async requestStart(node, guest, failure) {
-      const sid = serviceId(guest);
+      const sid = haServiceId(guest);
       const change = { what: `ask HA to start ${sid}`, undo: `ha-manager set ${sid} --state stopped` };
       await node.change(change, (writer) =>
         runOrThrow(writer, ["ha-manager", "set", sid, "--state", "started"], failure, {
@@ -69,7 +70,7 @@ export function openHa({ here }: Nodes): Ha {
     },
     setStates: (change, states, onlyIf) =>
       here.change(change, (writer) => setHaStates(writer, states, onlyIf)),
-    move: (guest, target, way) => order(here, ["ha-manager", way, serviceId(guest), target]),
+    move: (guest, target, way) => order(here, ["ha-manager", way, haServiceId(guest), target]),
     async switchLrm(node, verb, failure) {
       const undo = `systemctl ${verb === "stop" ? "start" : "stop"} ${LRM}`;
       await node.change({ what: `systemctl ${verb} ${LRM}`, undo }, (writer) =>
@@ -79,8 +80,4 @@ export function openHa({ here }: Nodes): Ha {
     withDisarmed: (onProgress, work) => withHaDisarmed(here, onProgress, work),
     armAgain: (onProgress) => armHaAgain(here, onProgress),
   };
-}
-
-function serviceId({ tool, id }: GuestId): string {
-  return `${tool === "qm" ? "vm" : "ct"}:${id}`;
 }

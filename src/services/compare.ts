@@ -6,7 +6,7 @@ import { comparePass, ensureServiceRuns } from "../guests/unreplicated/holds.ts"
 import { clock } from "../host/clock.ts";
 import type { Host } from "../host/host.ts";
 import type { Cluster } from "../model/cluster.ts";
-import { writeState } from "../model/records/access.ts";
+import { replaceState } from "../model/records/access.ts";
 import { FAILOVERS_FILE } from "../model/records/failover-format.ts";
 import { type HeldGuest, HOLDS_STATE } from "../model/records/holds.ts";
 import { PUT_BACK_FILE } from "../model/records/put-back.ts";
@@ -44,7 +44,5 @@ function untilChanged(here: Host, version: string | undefined, ms: number): Prom
 }
 
 async function report(here: Host, guests: readonly HeldGuest[], notPutBack?: string): Promise<void> {
-  await here.change({ what: `write ${HOLDS_STATE.path}`, undo: "nothing" }, (writer) =>
-    writeState(writer, HOLDS_STATE, { schemaVersion: 1, guests: [...guests], notPutBack }),
-  );
+  await replaceState(here, HOLDS_STATE, { schemaVersion: 1, guests: [...guests], notPutBack });
 }

@@ -30,7 +30,7 @@ import { TEST_HOOKSCRIPTS } from "../model/settings/keys.ts";
 import { readSettings } from "../model/settings/settings.ts";
 import { hasCurrentFiles, untilMembershipChanges } from "../model/splits/current-files.ts";
 import { isScheduledVmid } from "../model/test-failovers.ts";
-import { type GuestSetup, readSetup } from "../pve/guests/guest.ts";
+import { findSetup, type GuestSetup, readSetup } from "../pve/guests/guest.ts";
 import { listRunning } from "../pve/membership.ts";
 import { syncNode } from "../pve/publish-address.ts";
 
@@ -82,7 +82,7 @@ async function testQueued(
   const skip = (why: string) => resultOf(id, "skipped", why);
   if (attempts >= MOST_ATTEMPTS) return skip(`its test on ${here.name} was interrupted ${attempts} times`);
   const config = await cluster.config();
-  const guest = config.homes.has(id) ? await readSetup(config, id) : undefined;
+  const guest = await findSetup(config, id);
   if (!guest || !isWanted(guest) || guest.home === here.name)
     return skip("it was moved, changed or deleted before its turn");
   const obstacle = (await findHindrance(config, "test", guest))?.why ?? (await lackOfRoom(cluster, guest));

@@ -17,7 +17,7 @@ import { usableState } from "../host/state-file.ts";
 import { resultText } from "../host/step.ts";
 import { type Cluster, openCluster } from "../model/cluster.ts";
 import type { Part, PartPlan, PartStep } from "../model/parts/part.ts";
-import { writeState } from "../model/records/access.ts";
+import { replaceState } from "../model/records/access.ts";
 import { APPLIED_STATE, type Applied, type PartReport } from "../model/records/applied.ts";
 import { nextText } from "../model/records/unknown-fields.ts";
 import { parseSettings, readSettings, type Settings } from "../model/settings/settings.ts";
@@ -187,7 +187,5 @@ async function record(
     .sort((a, b) => a.id.localeCompare(b.id));
   const next = parts.length > 0 ? APPLIED_STATE.schema.parse({ parts }) : undefined;
   if ((next && nextText(APPLIED_STATE, next, text)) === text) return;
-  await here.change({ what: `write ${APPLIED_STATE.path}`, undo: "nothing" }, (writer) =>
-    writeState(writer, APPLIED_STATE, next),
-  );
+  await replaceState(here, APPLIED_STATE, next);
 }

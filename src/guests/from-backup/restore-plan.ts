@@ -4,6 +4,7 @@ import { longTime, size } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { changedSettings } from "../../model/guests/left-out.ts";
 import type { CardReach } from "../../model/guests/reach.ts";
 import type { Left, Placed } from "../../model/placement/assess.ts";
 import type { Adjustment } from "../../model/placement/assessment.ts";
@@ -121,11 +122,7 @@ function canRestoreLive({ guest, backup, adjustments, cards }: Wanted, disks: Re
   // The restore drops only the disks with backup=0. An EFI disk that the backup lacks keeps its old volume.
   for (const { slot, options } of disksOf(backup.config))
     if (options.has("backup") && !saved.includes(slot)) restored.delete(slot);
-  const wanted = new Map(guest.settings);
-  for (const { key, value } of adjustments) {
-    if (value === undefined) wanted.delete(key);
-    else wanted.set(key, value);
-  }
+  const wanted = changedSettings(guest.settings, adjustments);
   return disks.size === saved.length && differingKeys(wanted, restored).length === 0;
 }
 

@@ -4,7 +4,7 @@ import { poll } from "../../host/run.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import type { PveNode } from "../../pve/nodes.ts";
-import { syncDisk } from "../../pve/publish-address.ts";
+import { syncNode } from "../../pve/publish-address.ts";
 import { findJob } from "../../pve/replication/jobs.ts";
 import { rewireToLeave, settleOn } from "./cards.ts";
 import { needsRestart, restoreSettings, revertSettings } from "./failback.ts";
@@ -143,7 +143,7 @@ export async function migrateOffline(cluster: Cluster, migration: Migration): Pr
   await rewireToLeave(cluster, migration, false);
   if (isLinkedClone(guest)) await migrateLinkedClone(cluster, migration);
   else await cluster.guests.migrate(source, guest, target.name);
-  await target.change({ what: "sync", undo: "nothing" }, syncDisk);
+  await syncNode(target);
 }
 
 /** Does by hand what Proxmox does for other guests: a last sync, the change of owner, and the reversal of the jobs. */

@@ -20,7 +20,7 @@ import {
   copyCommand,
   type GuestSetup,
   mustBeCopied,
-  readSetup,
+  readSetups,
 } from "../../pve/guests/guest.ts";
 import { addressOf, type ClusterConfig, type PveNode } from "../../pve/nodes.ts";
 import { findSyncs, type PlannedSync } from "../replication/plan.ts";
@@ -81,9 +81,7 @@ export async function findMigrations(
   const { guests, from } = request;
   const config = await cluster.config();
   for (const name of [request.target, from ?? request.target]) addressOf(config, name);
-  const named = await Promise.all(
-    [...new Set(guests === "all" ? config.homes.keys() : guests)].map((id) => readSetup(config, id)),
-  );
+  const named = await readSetups(config, new Set(guests === "all" ? config.homes.keys() : guests));
   const records = await readMigrationRecords(
     cluster.here,
     named.map(({ id }) => id),

@@ -9,15 +9,10 @@ import type { Step } from "../../host/step.ts";
 import type { Progress } from "../../host/ui.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { dropsTunnel } from "../../model/network/facts.ts";
 import { readIsolatedGuests } from "../../model/network/isolated.ts";
-import {
-  NETWORK_COPY,
-  NETWORK_FILE,
-  type NetworkTable,
-  readNetwork,
-  TUNNEL_PORT,
-} from "../../model/records/network.ts";
-import { filtersTailnet, parseFirewall } from "../../pve/firewall.ts";
+import { NETWORK_COPY, NETWORK_FILE, type NetworkTable, readNetwork } from "../../model/records/network.ts";
+import { parseFirewall } from "../../pve/firewall.ts";
 import type { Reached } from "../../pve/ssh.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
@@ -171,15 +166,10 @@ export async function checkNode(
   return { node: { name, host, address, programSteps: program, needsService, blocksTunnel }, obstacles };
 }
 
-/** tailmox does not evaluate the user's rules, so one that names the port is taken to open it. */
 async function isTunnelFiltered(host: Reader, name: string, tailscaleFirst: boolean): Promise<boolean> {
   const paths = ["/etc/pve/firewall/cluster.fw", `/etc/pve/nodes/${name}/host.fw`];
   const [cluster = "", own = ""] = await Promise.all(paths.map((path) => host.text(path)));
-  const firewall = { cluster: parseFirewall(cluster), host: parseFirewall(own), tailscaleFirst };
-  const hasRule = [firewall.cluster, firewall.host].some(({ acceptedPorts }) =>
-    acceptedPorts.includes(TUNNEL_PORT),
-  );
-  return !hasRule && filtersTailnet(firewall);
+  return dropsTunnel({ cluster: parseFirewall(cluster), host: parseFirewall(own), tailscaleFirst });
 }
 
 function asObstacle(error: unknown): Obstacle {

@@ -4,7 +4,7 @@ import { reasonOf } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { publicAmong } from "../../ip.ts";
-import { writeState } from "../../model/records/access.ts";
+import { replaceState } from "../../model/records/access.ts";
 import { NETWORK_STATUS, type NetworkStatus } from "../../model/records/network-status.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { configPath } from "../../pve/guests/guest.ts";
@@ -172,9 +172,7 @@ export class Rounds {
 
   private async report(): Promise<void> {
     this.status.atMs = clock.now();
-    await this.here.change({ what: `write ${NETWORK_STATUS.path}`, undo: "nothing" }, (writer) =>
-      writeState(writer, NETWORK_STATUS, this.status),
-    );
+    await replaceState(this.here, NETWORK_STATUS, this.status);
   }
 
   private async withdraw(keep: Goal["routes"]): Promise<void> {

@@ -4,7 +4,7 @@ import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
 import { readState } from "../../host/state-file.ts";
-import { writeState } from "../../model/records/access.ts";
+import { replaceState } from "../../model/records/access.ts";
 import { type NetworkStatus, ROUTES_STATE } from "../../model/records/network-status.ts";
 import {
   readTailnet,
@@ -24,9 +24,7 @@ async function readRecorded(node: Reader): Promise<readonly string[]> {
 }
 
 function record(node: Host, addresses: readonly string[]): Promise<void> {
-  return node.change({ what: `write ${ROUTES_STATE.path}`, undo: "nothing" }, (writer) =>
-    writeState(writer, ROUTES_STATE, addresses.length > 0 ? { addresses: [...addresses] } : undefined),
-  );
+  return replaceState(node, ROUTES_STATE, addresses.length > 0 ? { addresses: [...addresses] } : undefined);
 }
 
 /** Makes these the only addresses that the node advertises for guests. Returns its view of the tailnet before that. */

@@ -7,7 +7,7 @@ import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { allowGuests, whyModuleUnfit, withModule } from "../../model/no-quorum/module.ts";
 import { isSet, startupOf } from "../../pve/guests/config.ts";
-import { byBootOrder, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { byBootOrder, type GuestSetup, readSetups } from "../../pve/guests/guest.ts";
 import { order } from "../../pve/guests/guests.ts";
 import { lacksQuorum } from "../../pve/membership.ts";
 import { resolveGuests } from "../../pve/names.ts";
@@ -75,7 +75,7 @@ async function readOwnGuests(
   { action, guests }: PowerOptions,
 ): Promise<GuestSetup[]> {
   const [files, ids] = await Promise.all([config(), resolveGuests(here, guests)]);
-  const named = await Promise.all(ids.map((id) => readSetup(files, id)));
+  const named = await readSetups(files, ids);
   throwAll(
     named.flatMap(({ id, tool, title, home, ha }) => {
       if (home !== here.name)

@@ -29,7 +29,7 @@ import type { Sites } from "../../model/sites/sites.ts";
 import { withNewServers } from "../../model/storages/observe.ts";
 import { readBackups } from "../../pve/guests/backups.ts";
 import { isReplicated, volumesOf } from "../../pve/guests/config.ts";
-import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { type GuestSetup, readSetups } from "../../pve/guests/guest.ts";
 import { isShared } from "../../pve/guests/storage.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { nodeOutOfSpace, SPACE_ERRORS_PROBE } from "../../pve/replication/out-of-space.ts";
@@ -87,7 +87,7 @@ export async function readReplicaList(cluster: Cluster): Promise<ReplicaList> {
   const [config, sites] = await Promise.all([cluster.config(), cluster.sites()]);
   const [stored, guests, failovers, reached] = await Promise.all([
     readClusterFacts(cluster.here),
-    Promise.all([...config.homes.keys()].map((id) => readSetup(config, id))),
+    readSetups(config, config.homes.keys()),
     cluster.here
       .text(FAILOVERS_FILE)
       .then((text) => usableState(FAILOVERS_STATE, text)?.records.filter(isOpen) ?? []),

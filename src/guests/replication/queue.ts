@@ -5,8 +5,8 @@ import { removeService, type Service, startService, stopService } from "../../ho
 import { readState } from "../../host/state-file.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { UNDO_SYNC, union } from "../../model/disks/replicas.ts";
-import { writeState } from "../../model/records/access.ts";
-import { type InitialSync, isWithin, QUEUE_FILE, QUEUE_STATE } from "../../model/records/initial-syncs.ts";
+import { replaceState } from "../../model/records/access.ts";
+import { type InitialSync, isWithin, QUEUE_STATE } from "../../model/records/initial-syncs.ts";
 import { isSameReplica } from "../../pve/replication/jobs.ts";
 
 export const SERVICE: Service = {
@@ -33,9 +33,8 @@ export async function areSyncsWaiting(cluster: Cluster): Promise<boolean> {
 
 /** Only the service writes the queue directly. Everything else does so within `editQueue`. */
 export async function writeQueue(host: Host, queue: InitialSync[]): Promise<void> {
-  await host.change({ what: `write ${QUEUE_FILE}`, undo: UNDO_SYNC }, (writer) =>
-    writeState(writer, QUEUE_STATE, { schemaVersion: 1, writtenMs: clock.now(), copies: queue }),
-  );
+  const stored = { schemaVersion: 1, writtenMs: clock.now(), copies: queue } as const;
+  await replaceState(host, QUEUE_STATE, stored, UNDO_SYNC);
 }
 
 /**
@@ -68,8 +67,6 @@ export async function enqueue(host: Host, requested: readonly InitialSync[]): Pr
 }
 
 export async function removeQueue(host: Host): Promise<void> {
-  await host.change({ what: `remove ${QUEUE_FILE}`, undo: "tailmox replicate VMID NODE" }, (writer) =>
-    writeState(writer, QUEUE_STATE, undefined),
-  );
+  await replaceState(host, QUEUE_STATE, undefined, "tailmox replicate VMID NODE");
   await removeService(host, SERVICE);
 }

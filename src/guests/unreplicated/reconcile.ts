@@ -20,7 +20,7 @@ import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../../model/records/p
 import { listLostPeriods } from "../../model/splits/periods.ts";
 import { AWAITS_OWNER, isSetAside } from "../../model/splits/set-aside.ts";
 import { readOwner } from "../../pve/files/pve-files.ts";
-import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { findSetup, type GuestSetup } from "../../pve/guests/guest.ts";
 import { otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { findJob, jobsOf } from "../../pve/replication/jobs.ts";
@@ -51,7 +51,7 @@ export async function reconcile(
   ending?: Failover,
 ): Promise<Pending | undefined> {
   const open = await readOpenFailovers(cluster.here, guest);
-  const setup = config.homes.has(guest) ? await readSetup(config, guest) : undefined;
+  const setup = await findSetup(config, guest);
   const isOwn = setup?.home === node.name;
   const record = open.find(
     (one) => (isOwn || one.fromNode === node.name) && !(ending && nameOf(one) === nameOf(ending)),

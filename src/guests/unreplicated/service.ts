@@ -21,8 +21,8 @@ import { hasCurrentFiles } from "../../model/splits/current-files.ts";
 import { knows, readDecision } from "../../model/splits/decisions.ts";
 import { listLostPeriods } from "../../model/splits/periods.ts";
 import { readGuestNumbers, readOwner } from "../../pve/files/pve-files.ts";
-import { readSetup } from "../../pve/guests/guest.ts";
-import { parseMembers } from "../../pve/membership.ts";
+import { findSetup } from "../../pve/guests/guest.ts";
+import { readMembers } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import type { ReplicationJob } from "../../pve/replication/jobs.ts";
 import { unlessOutOfSpace } from "../../storage/pool.ts";
@@ -149,7 +149,7 @@ async function stepAll(
 
 async function stopAndProtect(cluster: Cluster, failed: PveNode, failover: Failover): Promise<StopOutcome> {
   const config = await cluster.config();
-  const guest = config.homes.has(failover.guest) ? await readSetup(config, failover.guest) : undefined;
+  const guest = await findSetup(config, failover.guest);
   if (guest?.home === failed.name || failover.stage === "saved") return "off";
   const mayStop =
     !(await mayBeMigrating(cluster, failed, guest)) && !(await claimsGuest(cluster, failed, failover.guest));
@@ -168,7 +168,7 @@ async function stopAndProtect(cluster: Cluster, failed: PveNode, failover: Failo
  * merged, and if that instance had been stopped by then, the guest would run nowhere.
  */
 async function claimsGuest({ here }: Cluster, node: Reader, guest: string): Promise<boolean> {
-  const members = parseMembers((await node.text("/etc/pve/.members")) ?? "");
+  const members = await readMembers(node);
   if (!members) return false;
   if ((await listLostPeriods(node)).length > 0) return true;
   if ((await readOwner(node, guest)) !== node.name) return false;

@@ -8,8 +8,8 @@ import {
   tailnetAccessOf,
   tailnetRuleSteps,
 } from "../../model/access/tailnet-rules.ts";
-import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
-import { type Firewall, lockedOut } from "../../pve/firewall.ts";
+import { firewallOf, type InspectedCluster, type InspectedNode } from "../../model/inspection/inspected.ts";
+import { lockedOut } from "../../pve/firewall.ts";
 import type { Finding, Repair } from "../finding.ts";
 
 /** Finds the nodes that the Proxmox firewall closes to their LAN, now or as soon as it is enabled (src/model/access/lan-rule.ts). */
@@ -99,10 +99,6 @@ function networkOf({ lanAccess }: InspectedNode): string {
 /** Whether a node's firewall, as it is set now, blocks logins from an address or network. */
 function isBlocked(node: InspectedNode, from: string): boolean {
   return lockedOut(firewallOf(node), [{ who: from, from }]).length > 0;
-}
-
-function firewallOf({ firewall, prefs }: InspectedNode): Firewall {
-  return { ...firewall, tailscaleFirst: prefs?.filtersPackets ?? true };
 }
 
 /** Finds the nodes whose firewall drops the other nodes' traffic (src/model/access/tailnet-rules.ts). */

@@ -3,12 +3,10 @@ import { failoversOf, type InspectedCluster, type InspectedNode } from "../../mo
 import { isStarting } from "../../model/inspection/node-facts.ts";
 import { inspectedSites } from "../../model/inspection/sites.ts";
 import {
-  assertNotShutOut,
   describeShutOut,
   newestConf,
   plannedOffline,
   qdeviceHost,
-  spareVotes,
   votesOf,
   whoMayFail,
 } from "../../model/inspection/votes.ts";
@@ -342,5 +340,3 @@ function qdeviceLeftOut(facts: InspectedCluster): Finding[] {
     },
   ];
 }
-
-export { assertNotShutOut, plannedOffline, spareVotes, votesOf, whoMayFail };

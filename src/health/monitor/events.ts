@@ -1,10 +1,11 @@
 /** The dashboard's events about nodes and guests. Unlike alerts, they are recorded at once. */
 
 import { z } from "zod";
+import { listed } from "../../format.ts";
 import type { InspectedCluster } from "../../model/inspection/inspected.ts";
 import { isStarting } from "../../model/inspection/node-facts.ts";
 import { votesOf } from "../../model/inspection/votes.ts";
-import { isOrAre, listed } from "../situation/answer.ts";
+import { isOrAre } from "../situation/answer.ts";
 import { failoverRecords } from "../situation/guests.ts";
 import { missingNodes, namesOf } from "../situation/missing.ts";
 import type { LocatedGuest } from "../situation/schema.ts";

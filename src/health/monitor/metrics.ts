@@ -1,5 +1,5 @@
 import type { InspectedCluster } from "../../model/inspection/inspected.ts";
-import { spareVotes, votesOf } from "../checks/votes.ts";
+import { spareVotes, votesOf } from "../../model/inspection/votes.ts";
 import { survives } from "../guest-protection.ts";
 import { testFailoverStatus } from "../test-failovers.ts";
 import type { ClusterView } from "./view.ts";

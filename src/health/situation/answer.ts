@@ -28,13 +28,6 @@ export function fixOf({ fix }: Finding): Situation["next"] {
   return { text: `Fix: ${fix}`, command: null };
 }
 
-const LIST = new Intl.ListFormat("en-GB");
-
-/** Such as "pve1, pve2 and pve3". */
-export function listed(names: readonly string[]): string {
-  return LIST.format(names);
-}
-
 export function isOrAre({ length }: readonly unknown[]): string {
   return length === 1 ? "is" : "are";
 }

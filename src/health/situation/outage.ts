@@ -1,6 +1,6 @@
 /** The answer while a node or a site is unreachable, before and after its failover. */
 
-import { counted, longTime } from "../../format.ts";
+import { counted, listed, longTime } from "../../format.ts";
 import { isStarting } from "../../model/inspection/node-facts.ts";
 import { inspectedSites } from "../../model/inspection/sites.ts";
 import { votesOf } from "../../model/inspection/votes.ts";
@@ -9,7 +9,7 @@ import { dueStart, isOpen, willBeStarted } from "../../model/records/failovers.t
 import { formatSite } from "../../model/sites/arguments.ts";
 import { siteWith } from "../../model/sites/sites.ts";
 import { sentenceOf } from "../finding.ts";
-import { type Answer, fixOf, isOrAre, listed, type Scene } from "./answer.ts";
+import { type Answer, fixOf, isOrAre, type Scene } from "./answer.ts";
 import { countRunning, describeRunning, failoverRecords, movedGuest, strandedGuests } from "./guests.ts";
 import { type Failure, failuresOf, failureTimes, namesOf } from "./missing.ts";
 import type { AffectedGuest } from "./schema.ts";

@@ -3,7 +3,7 @@
  * dashboard and the alerts give the same answer from the same facts.
  */
 
-import { counted, formatGuests } from "../../format.ts";
+import { counted, formatGuests, listed } from "../../format.ts";
 import { failoversOf, type InspectedCluster } from "../../model/inspection/inspected.ts";
 import { votesOf } from "../../model/inspection/votes.ts";
 import {
@@ -16,7 +16,7 @@ import {
 import { copyCommand, mustBeCopied } from "../../pve/guests/guest.ts";
 import { causeOf } from "../diagnose.ts";
 import { type Finding, sentenceOf } from "../finding.ts";
-import { type Answer, fixOf, isOrAre, listed, type Scene } from "./answer.ts";
+import { type Answer, fixOf, isOrAre, type Scene } from "./answer.ts";
 import { withConsequencesHidden } from "./consequences.ts";
 import {
   describeRunning,

@@ -11,7 +11,7 @@ import {
   unlessDamaged,
 } from "../../model/replicas/remembered.ts";
 import { readSettings } from "../../model/settings/settings.ts";
-import { readSetup } from "../../pve/guests/guest.ts";
+import { readSetups } from "../../pve/guests/guest.ts";
 import { readClusterConfig } from "../../pve/nodes.ts";
 import { guestOfJob, jobsOf } from "../../pve/replication/jobs.ts";
 import type { Parting } from "../shared-steps.ts";
@@ -28,7 +28,7 @@ export async function rememberJobs(reader: Host, parting: Parting): Promise<Step
   const [failedOver, settings] = await Promise.all([readFailedOver(reader), readSettings(reader)]);
   const remember = async (host: Host) => {
     const { config, ending, ids } = await readAffected(host, parting);
-    const guests = await Promise.all(ids.map((id) => readSetup(config, id)));
+    const guests = await readSetups(config, ids);
     const seen = {
       members: [...config.members.keys(), parting.node],
       settings,

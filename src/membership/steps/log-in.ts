@@ -7,7 +7,7 @@ import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { stopAsked } from "../../host/interrupt.ts";
 import { poll, type RunResult } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
-import { writeState } from "../../model/records/access.ts";
+import { replaceState } from "../../model/records/access.ts";
 import { LOGIN_STATE } from "../../model/records/login.ts";
 import {
   AFTER_HEADSCALE_LOGOUT,
@@ -78,9 +78,7 @@ function connect(
 function recordLogin(host: Host, { loginServer, tag }: LoginSpec): Promise<void> {
   // An unusual URL is not recorded, and neither may the record of an earlier login remain.
   const login = LOGIN_STATE.schema.safeParse({ loginServer, tag }).data;
-  return host.change({ what: `write ${LOGIN_STATE.path}`, undo: "tailmox undo" }, (writer) =>
-    writeState(writer, LOGIN_STATE, login),
-  );
+  return replaceState(host, LOGIN_STATE, login, "tailmox undo");
 }
 
 /**

@@ -2,7 +2,7 @@
 
 import type { Host, Reader } from "../../host/host.ts";
 import { parseState, usableState } from "../../host/state-file.ts";
-import { writeState } from "../records/access.ts";
+import { replaceState } from "../records/access.ts";
 import { WEB_STATE, type WebMode } from "../records/web.ts";
 import { NODE_WEB, WEB } from "../settings/keys.ts";
 import { forNode, readSettings, type Settings } from "../settings/settings.ts";
@@ -33,7 +33,5 @@ function chosen(mode: WebMode | undefined): Chosen | undefined {
 /** It also replaces a damaged file. */
 export async function recordWebMode(host: Host, mode: WebMode, { isNew }: { isNew: boolean }): Promise<void> {
   if (Bun.deepEquals(usableState(WEB_STATE, await host.text(WEB_STATE.path)), { mode, isNew })) return;
-  await host.change({ what: `write ${WEB_STATE.path}`, undo: "tailmox up --web MODE" }, (writer) =>
-    writeState(writer, WEB_STATE, { mode, isNew }),
-  );
+  await replaceState(host, WEB_STATE, { mode, isNew }, "tailmox up --web MODE");
 }

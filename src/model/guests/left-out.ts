@@ -1,8 +1,9 @@
 /** Compares the records of state/adjustments.ts with the guests as they are now: what can be restored, and where. */
 
+import { listed } from "../../format.ts";
 import { unix } from "../../host/unix-text.ts";
 import { isPendingSection, volumesOf } from "../../pve/guests/config.ts";
-import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { type GuestSetup, readSetups } from "../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { type AdjustmentRecord, isRecordOf, type SettingChange } from "../records/adjustments.ts";
 import { type FailoverRecord, isDisplaced } from "../records/failovers.ts";
@@ -162,7 +163,7 @@ export function readRecordedGuests(
   records: readonly { readonly guest: string }[],
 ): Promise<GuestSetup[]> {
   const ids = [...new Set(records.map(({ guest }) => guest))].filter((id) => config.homes.has(id));
-  return Promise.all(ids.map((id) => readSetup(config, id)));
+  return readSetups(config, ids);
 }
 
 /**
@@ -211,7 +212,7 @@ export function describeLeftOut({ guest, node, home, changes, volumes }: LeftOut
 
 /** Such as "mp0 and usb0". A disk that is also restored in snapshots is named once. */
 export function formatKeys(changes: readonly SettingChange[]): string {
-  return new Intl.ListFormat("en-GB").format(new Set(changes.map(({ key }) => key)));
+  return listed(new Set(changes.map(({ key }) => key)));
 }
 
 /** The storage volume that a setting names, unless it is an ISO image. */
@@ -229,12 +230,19 @@ export function disksOf(records: readonly Pick<AdjustmentRecord, "adjustments">[
 
 /** The guest with these changes to its current settings. Its disks and its memory are not derived again. */
 export function withChangedSettings(guest: GuestSetup, changes: readonly SettingChange[]): GuestSetup {
-  const settings = new Map(guest.settings);
-  for (const { key, value } of changes.filter(isCurrent)) {
+  return { ...guest, settings: changedSettings(guest.settings, changes.filter(isCurrent)) };
+}
+
+export function changedSettings(
+  before: ReadonlyMap<string, string>,
+  changes: readonly Pick<SettingChange, "key" | "value">[],
+): Map<string, string> {
+  const settings = new Map(before);
+  for (const { key, value } of changes) {
     if (value === undefined) settings.delete(key);
     else settings.set(key, value);
   }
-  return { ...guest, settings };
+  return settings;
 }
 
 export function presentValue({ settings, sections }: Guest, { key, section }: SettingChange) {

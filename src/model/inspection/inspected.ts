@@ -4,7 +4,7 @@ import type { ClockSkew } from "../../host/clock-skew.ts";
 import type { HomeLan } from "../../host/lan-fallback-file.ts";
 import type { KnetStats } from "../../pve/corosync/cmap.ts";
 import type { Unrest } from "../../pve/corosync/unrest.ts";
-import type { FirewallFile } from "../../pve/firewall.ts";
+import type { Firewall, FirewallFile } from "../../pve/firewall.ts";
 import type { GuestProcess } from "../../pve/guests/processes.ts";
 import type { PvecmStatus } from "../../pve/quorum.ts";
 import type { ReplicaId } from "../../pve/replication/jobs.ts";
@@ -207,4 +207,8 @@ export interface OtherHost {
 /** The records as this node sees them. A damaged file has none, and is a finding of its own. */
 export function failoversOf(members: readonly InspectedNode[]): readonly FailoverRecord[] {
   return members.find(({ here }) => here)?.failovers?.records ?? [];
+}
+
+export function firewallOf({ firewall, prefs }: InspectedNode): Firewall {
+  return { ...firewall, tailscaleFirst: prefs?.filtersPackets ?? true };
 }

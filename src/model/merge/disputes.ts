@@ -3,7 +3,7 @@
 import { parseState } from "../../host/state-file.ts";
 import { unix } from "../../host/unix-text.ts";
 import { type PveFiles, readPveFile } from "../../pve/files/pve-files.ts";
-import { configPath, type GuestSetup, readSetup, setupOf } from "../../pve/guests/guest.ts";
+import { configPath, findSetup, type GuestSetup, setupOf } from "../../pve/guests/guest.ts";
 import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import type { Cluster } from "../cluster.ts";
@@ -136,8 +136,8 @@ function instancesIn({ storages }: ClusterConfig, files: PveFiles): Map<string, 
 }
 
 async function readInstance(config: ClusterConfig, id: string, decision: Decision | undefined) {
-  if (!config.homes.has(id)) return undefined;
-  const setup = await readSetup(config, id);
+  const setup = await findSetup(config, id);
+  if (!setup) return undefined;
   const path = configPath(setup, setup.home);
   const text = await readPveFile(config.here, path);
   if (text === undefined) throw new Error(`${setup.title} is changing nodes`);

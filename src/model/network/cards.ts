@@ -1,7 +1,7 @@
 /** Finds guests that are on the wrong bridge or have no network, and those to which that will happen. */
 
 import { setting } from "../../pve/files/section-file.ts";
-import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { type GuestSetup, haServiceId } from "../../pve/guests/guest.ts";
 import { nodeAffinityOf } from "../../pve/ha/rules.ts";
 import { whyUnreachable } from "../guests/reach.ts";
 import { bridgeOf, misplacedCards } from "../guests/wiring.ts";
@@ -102,7 +102,7 @@ function movableByHa(context: Context, guest: GuestSetup, cards: readonly GuestC
     (node) => !site.includes(node) && (!affinity?.isStrict || affinity.priorities.has(node)),
   );
   if (others.length === 0) return [];
-  const resource = resourceOf(guest);
+  const resource = haServiceId(guest);
   const [name, list] = [`site-${guest.id}`, `--nodes ${site.join()}`];
   const hasGroups = (context.release ?? 9) < 9;
   const create = hasGroups
@@ -146,11 +146,7 @@ function returnableByHa(context: Context, guest: GuestSetup, cards: readonly Gue
       members: [guest.home],
       what: `HA may move ${guest.title} home to ${nodes.join(" or ")}, where it would not start`,
       why: `HA leaves ${card.key} on the bridge ${bridgeOf(card.value)}, which exists only at other sites.`,
-      fix: `move it home: ${homeward(context, card)}\nOr leave it to tailmox failover: ha-manager remove ${resourceOf(guest)}`,
+      fix: `move it home: ${homeward(context, card)}\nOr leave it to tailmox failover: ha-manager remove ${haServiceId(guest)}`,
     },
   ];
-}
-
-function resourceOf({ tool, id }: GuestSetup): string {
-  return `${tool === "qm" ? "vm" : "ct"}:${id}`;
 }

@@ -2,11 +2,11 @@
 
 import { gather } from "../../host/gather.ts";
 import type { Reader } from "../../host/host.ts";
-import { filtersTailnet } from "../../pve/firewall.ts";
+import { type Firewall, filtersTailnet } from "../../pve/firewall.ts";
 import type { TailnetNode } from "../../tailnet/cli/tailnet.ts";
 import type { Cluster } from "../cluster.ts";
 import { CONFIG_PROBES, type GuestConfigs, parseGuestConfigs } from "../guests/guest-configs.ts";
-import type { InspectedCluster, InspectedNode } from "../inspection/inspected.ts";
+import { firewallOf, type InspectedCluster, type InspectedNode } from "../inspection/inspected.ts";
 import { votesOf } from "../inspection/votes.ts";
 import { type NetworkTable, TUNNEL_PORT } from "../records/network.ts";
 import { NETWORK_UNIT, type NetworkStatus } from "../records/network-status.ts";
@@ -62,7 +62,7 @@ export function networkFactsOf(
     name: member.name,
     isOnline: present.includes(member.id),
     upMs: member.upMs,
-    dropsTunnel: dropsTunnel(member),
+    dropsTunnel: dropsTunnel(firewallOf(member)),
     service: serviceOf(member),
   }));
   if (table === "missing" && !nodes.some(hasService)) return undefined;
@@ -81,11 +81,12 @@ export function hasService({ service }: NetworkNode): boolean {
   return service?.status !== undefined && service.state !== "not-found";
 }
 
-function dropsTunnel({ firewall, prefs }: InspectedNode): boolean {
+/** tailmox does not evaluate the user's rules, so one that names the port is taken to open it. */
+export function dropsTunnel(firewall: Firewall): boolean {
   const hasRule = [firewall.cluster, firewall.host].some(({ acceptedPorts }) =>
     acceptedPorts.includes(TUNNEL_PORT),
   );
-  return !hasRule && filtersTailnet({ ...firewall, tailscaleFirst: prefs?.filtersPackets ?? true });
+  return !hasRule && filtersTailnet(firewall);
 }
 
 function serviceOf({ network, units }: InspectedNode): NetworkService | undefined {
@@ -104,10 +105,8 @@ export async function completeNetworkFacts(
 }
 
 /** Asks all nodes, and changes nothing. Returns undefined where `networkFactsOf` does, and on a standalone host. */
-export async function readNetworkFacts(
-  cluster: Cluster,
-  withinMs = 8_000,
-): Promise<NetworkFacts | undefined> {
+export async function readNetworkFacts(cluster: Cluster): Promise<NetworkFacts | undefined> {
+  const withinMs = 8_000;
   const inspection = await cluster.inspect({ withinMs });
   return inspection && completeNetworkFacts(cluster.here, inspection.facts, withinMs);
 }

@@ -1,5 +1,6 @@
 /** Finds what is wrong with the guest network, for `doctor`, `status`, the monitor and `tailmox network`. It is pure. */
 
+import { worstFirst } from "../problem.ts";
 import { addressProblems } from "./addresses.ts";
 import { cardProblems } from "./cards.ts";
 import { contextOf, type NetworkProblem } from "./context.ts";
@@ -9,8 +10,6 @@ import { deletedTable, serviceProblems } from "./services.ts";
 
 export type { NetworkProblem } from "./context.ts";
 
-const LEVELS = ["broken", "danger", "advice"];
-
 /** The worst problem comes first. */
 export function findNetworkProblems(facts: NetworkFacts): NetworkProblem[] {
   const { table, configs } = facts;
@@ -19,5 +18,5 @@ export function findNetworkProblems(facts: NetworkFacts): NetworkProblem[] {
   return [
     ...serviceProblems(facts, table),
     ...(context ? [cardProblems, routeProblems, addressProblems].flatMap((check) => check(context)) : []),
-  ].sort((a, b) => LEVELS.indexOf(a.level) - LEVELS.indexOf(b.level));
+  ].sort(worstFirst);
 }

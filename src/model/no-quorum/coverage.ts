@@ -1,7 +1,7 @@
 /** Decides which guests start without quorum. Such a guest is "covered" by the setting start-without-quorum. */
 
 import { isImage, isSet, tagsOf, volumesOf } from "../../pve/guests/config.ts";
-import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { type GuestSetup, haServiceId } from "../../pve/guests/guest.ts";
 import { START_TAG, WAIT_TAG } from "../records/no-quorum.ts";
 import type { StartMode } from "../settings/keys.ts";
 
@@ -61,7 +61,7 @@ export function whyNeverWithoutQuorum(guest: StartFacts): StartObstacle[] {
   const found: StartObstacle[] = [];
   if (isSet(guest, "template")) found.push({ why: "it is a template", fix: "use a clone of it" });
   if (guest.ha !== undefined)
-    found.push({ why: "HA manages it", fix: `ha-manager remove ${tool === "qm" ? "vm" : "ct"}:${id}` });
+    found.push({ why: "HA manages it", fix: `ha-manager remove ${haServiceId({ tool, id })}` });
   if (shared)
     found.push({
       why: `it uses shared storage (${shared})`,

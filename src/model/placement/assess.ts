@@ -4,7 +4,7 @@
  */
 
 import { dirname } from "node:path/posix";
-import { byBootOrder, type GuestSetup, isMeantToRun } from "../../pve/guests/guest.ts";
+import { byBootOrder, type GuestSetup, haServiceId, isMeantToRun } from "../../pve/guests/guest.ts";
 import { isAvailableOn } from "../../pve/guests/storage.ts";
 import { isRecoveredByHa, nodeAffinityOf, preferredNodes } from "../../pve/ha/rules.ts";
 import type { ClusterFacts } from "../guests/cluster-facts.ts";
@@ -146,7 +146,7 @@ function withChoiceOfHa(
   const able = ranked.filter(({ obstacles }) => obstacles.length === 0);
   if (!failure) return [...new Set([...able.filter(({ node }) => choices.includes(node)), ...ranked])];
   const names = [home, ...able.map(({ node }) => node)];
-  const ownRule = `ha-manager rules add node-affinity guest-${id} --resources ${tool === "qm" ? "vm" : "ct"}:${id} --nodes ${names.join()} --strict 1 (in Proxmox VE 8, use a restricted HA group)`;
+  const ownRule = `ha-manager rules add node-affinity guest-${id} --resources ${haServiceId({ tool, id })} --nodes ${names.join()} --strict 1 (in Proxmox VE 8, use a restricted HA group)`;
   // Taking a node out of a rule that other guests share could take away the only node that can start them.
   const restrict = affinity?.isShared
     ? `take it out of ${affinity.title}, then: ${ownRule}`

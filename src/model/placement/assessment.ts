@@ -1,5 +1,6 @@
 /** The answer to "can this guest start on that node, from which data, and without what?". assess.ts computes it. */
 
+import { listed } from "../../format.ts";
 import type { Backup, NodeBackups } from "../../pve/guests/backups.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { CardReach } from "../guests/reach.ts";
@@ -126,9 +127,7 @@ export function formatAdjustments(adjustments: readonly Adjustment[]): string {
   return ["without ", "with "]
     .flatMap((prefix) => {
       const parts = summaries.filter((one) => one.startsWith(prefix)).map((one) => one.slice(prefix.length));
-      return parts.length > 0 ? prefix + LIST.format(parts) : [];
+      return parts.length > 0 ? prefix + listed(parts) : [];
     })
     .join(", ");
 }
-
-const LIST = new Intl.ListFormat("en-GB");

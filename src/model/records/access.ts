@@ -48,6 +48,17 @@ export async function writeState<T>(
   else await writeOwn(writer, file, value === undefined ? undefined : edit(await writer.text(file.path)));
 }
 
+/** `writeState` as a change of its own. */
+export function replaceState<T>(
+  host: Host,
+  file: StateFile<T>,
+  value: T | undefined,
+  undo = "nothing",
+): Promise<void> {
+  const what = `${value === undefined ? "remove" : "write"} ${file.path}`;
+  return host.change({ what, undo }, (writer) => writeState(writer, file, value));
+}
+
 function onText<T>({ name }: Reader, file: StateFile<T>, update: Update<T>): TextUpdate {
   return (text) => {
     const next = update(parseState(file, text, name));

@@ -7,7 +7,7 @@ import { unix } from "../../host/unix-text.ts";
 import { linkAddress } from "../../pve/corosync/conf.ts";
 import { readNodeList } from "../../pve/corosync/files.ts";
 import { sameName } from "../../pve/types.ts";
-import { writeState } from "./access.ts";
+import { replaceState } from "./access.ts";
 
 /** It is in /etc/pve, so that any node can resume or reverse a move. */
 export const LAN_RECORD = "/etc/pve/tailmox-lan.json";
@@ -61,9 +61,7 @@ export function movingTo(text: string | undefined): "tailnet" | "lan" | "unknown
 
 /** Deletes the record for undefined. Throws E_PVE_WRITE. */
 export function writeLanRecord(host: Host, record: LanRecord | undefined): Promise<void> {
-  return host.change({ what: `write ${LAN_RECORD}`, undo: "tailmox up --to-lan" }, (writer) =>
-    writeState(writer, LAN_STATE, record),
-  );
+  return replaceState(host, LAN_STATE, record, "tailmox up --to-lan");
 }
 
 /** Whether this host is a node whose corosync runs over a LAN, one that is moving, or neither. Throws E_STATE_FILE. */

@@ -5,7 +5,7 @@ import { line } from "../../host/json.ts";
 import { readState, type StateFile } from "../../host/state-file.ts";
 import { unix } from "../../host/unix-text.ts";
 import { nodeName } from "../../pve/membership.ts";
-import { writeState } from "./access.ts";
+import { replaceState } from "./access.ts";
 
 /**
  * One file for each guest that was running when `tailmox migrate` began to migrate it, until it is seen running again.
@@ -65,8 +65,7 @@ export async function writeMigrationRecord(
   record: MigrationRecord,
 ): Promise<void> {
   const file = migrationState(guest);
-  const change = { what: `write ${file.path}`, undo: `rm ${file.path}` };
-  await here.change(change, (writer) => writeState(writer, file, record));
+  await replaceState(here, file, record, `rm ${file.path}`);
 }
 
 /** Records a guest that tailmox could not start on `to`, so that `doctor` reports it and `migrate` starts it. */
@@ -86,10 +85,7 @@ export function recordLeftOff(
 
 /** Throws E_PVE_WRITE. */
 export async function removeMigrationRecord(here: Host, guest: string): Promise<void> {
-  const file = migrationState(guest);
-  await here.change({ what: `remove ${file.path}`, undo: "nothing" }, (writer) =>
-    writeState(writer, file, undefined),
-  );
+  await replaceState(here, migrationState(guest), undefined);
 }
 
 /** Prints all records, each line after its file's path. */

@@ -9,7 +9,7 @@ import { textOf } from "../../host/bytes.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { waitFor } from "../../host/run.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
-import { updatePveFile } from "../../pve/files/write.ts";
+import { editPveFile } from "../../pve/files/write.ts";
 import { SET_ASIDE } from "../records/set-aside.ts";
 
 export const PERIODS_SCRIPT = "/var/lib/tailmox/periods.pl";
@@ -114,9 +114,7 @@ function marksAmong(paths: readonly string[]): string[] {
 
 /** Notes in the /etc/pve of `node` that this period has been dealt with, so that it no longer counts as lost. */
 export async function markPeriod(node: Host, id: string): Promise<void> {
-  await node.change({ what: `mark period ${id} as dealt with`, undo: "nothing" }, (writer) =>
-    updatePveFile(writer, `/etc/pve/${MARK}${id}`, () => ""),
-  );
+  await editPveFile(node, `/etc/pve/${MARK}${id}`, `mark period ${id} as dealt with`, () => "");
 }
 
 /** The script's exit status while /etc/pve is changing. */

@@ -9,7 +9,7 @@ import { bytesOf } from "../../host/bytes.ts";
 import type { Host } from "../../host/host.ts";
 import { parseState } from "../../host/state-file.ts";
 import type { StepResult } from "../../host/step.ts";
-import { syncDisk } from "../../pve/publish-address.ts";
+import { syncNode } from "../../pve/publish-address.ts";
 import { openState } from "../records/access.ts";
 import { PUT_BACK_FILE, PUT_BACK_STATE, type Receipt } from "../records/put-back.ts";
 import { markPeriod, type Period } from "./periods.ts";
@@ -64,7 +64,7 @@ export async function closePeriod(node: Host, period: Period): Promise<void> {
     receiptsIn(period.lost),
   );
   // With the mark, the script deletes its copies.
-  await node.change({ what: "sync", undo: "nothing" }, syncDisk);
+  await syncNode(node);
   await markPeriod(node, period.id);
 }
 

@@ -5,20 +5,14 @@
  */
 
 import { trim, unix } from "../../host/unix-text.ts";
-import { SETTING } from "./config.ts";
+import { parseGuestConfig, SETTING } from "./config.ts";
 
 /** Returns undefined if there is no such section. */
 export function settingsIn(text: string, section?: string): Record<string, string> | undefined {
   const body = splitSections(text).find((one) => headingOf(one) === section);
   if (body === undefined) return undefined;
-  const settings = new Map<string, string>();
-  for (const line of body.split("\n")) {
-    const [, key, value = ""] = SETTING.exec(line) ?? [];
-    if (key === undefined) continue;
-    const earlier = key.startsWith("lxc.") ? settings.get(key) : undefined;
-    settings.set(key, earlier === undefined ? value : `${earlier}\n${value}`);
-  }
-  return Object.fromEntries(settings);
+  const { settings, sections } = parseGuestConfig(body);
+  return Object.fromEntries(section === undefined ? settings : (sections.get(section) ?? []));
 }
 
 /** The comment lines of a section, in which Proxmox keeps its description. They stay percent-encoded. */

@@ -55,6 +55,11 @@ export function configPath({ id, tool }: GuestId, node: string): string {
   return `/etc/pve/nodes/${node}/${FOLDERS[tool]}/${id}.conf`;
 }
 
+/** What HA calls a guest, such as "vm:100". */
+export function haServiceId({ tool, id }: GuestId): string {
+  return `${tool === "qm" ? "vm" : "ct"}:${id}`;
+}
+
 /** The directories with the configurations of a node's VMs and containers. */
 export function configFolders(node: string): string[] {
   return Object.values(FOLDERS).map((folder) => `/etc/pve/nodes/${node}/${folder}`);
@@ -69,6 +74,15 @@ export async function readSetup(cluster: ClusterConfig, id: string): Promise<Gue
   );
   const ha = requestedState(resources, id);
   return setupOf({ id, home, ha, tool: vm === undefined ? "pct" : "qm" }, vm ?? container, cluster.storages);
+}
+
+/** Like `readSetup`, but returns undefined if there is no such guest. */
+export async function findSetup(cluster: ClusterConfig, id: string): Promise<GuestSetup | undefined> {
+  return cluster.homes.has(id) ? readSetup(cluster, id) : undefined;
+}
+
+export function readSetups(cluster: ClusterConfig, ids: Iterable<string>): Promise<GuestSetup[]> {
+  return Promise.all([...ids].map((id) => readSetup(cluster, id)));
 }
 
 export function setupOf(

@@ -11,7 +11,7 @@ import { movePveFile } from "../files/write.ts";
 import { listRunning } from "../membership.ts";
 import type { Nodes } from "../nodes.ts";
 import { parseGuestConfig, volumeRole } from "./config.ts";
-import { byBootOrder, configPath, type GuestId, type GuestSetup, readSetup } from "./guest.ts";
+import { byBootOrder, configPath, type GuestId, type GuestSetup, readSetups } from "./guest.ts";
 import { endedWell, listTasks } from "./qm.ts";
 
 /**
@@ -62,7 +62,7 @@ export function openGuests(nodes: Nodes): Guests {
   const list: Guests["list"] = async (node, ids) => {
     const config = await nodes.config();
     const own = (ids ?? [...config.homes.keys()]).filter((id) => config.homes.get(id) === node);
-    return (await Promise.all(own.map((id) => readSetup(config, id)))).sort(byBootOrder);
+    return (await readSetups(config, own)).sort(byBootOrder);
   };
   return {
     list,

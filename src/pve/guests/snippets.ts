@@ -8,6 +8,7 @@ import { unix } from "../../host/unix-text.ts";
 import { listOf, type Section, setting } from "../files/section-file.ts";
 import type { GuestConfig } from "./config.ts";
 import { storageOf } from "./storage.ts";
+import { mountOf } from "./storage-location.ts";
 
 export interface Snippet {
   readonly key: "hookscript" | "cicustom";
@@ -37,13 +38,8 @@ export function snippetsOf(
   });
 }
 
-/** Proxmox mounts these types below /mnt/pve, unless the entry has a path. */
-const MOUNTED_TYPES = ["cephfs", "cifs", "glusterfs", "nfs"];
-
 function snippetFolder(storage: Section): string | undefined {
-  const base =
-    setting(storage, "path") ??
-    (MOUNTED_TYPES.includes(storage.type ?? "") ? `/mnt/pve/${storage.id}` : undefined);
+  const base = mountOf(storage);
   const own = listOf(setting(storage, "content-dirs")).find((one) => one.startsWith("snippets="));
   return (
     base &&

@@ -8,7 +8,7 @@ import { changeStorage, storageFailure, ZFS_MS } from "../../storage/command.ts"
 import { PROXMOX_MS } from "../ask.ts";
 import { readPveFile } from "../files/pve-files.ts";
 import { editSections, type Section, type SectionEdit, setting } from "../files/section-file.ts";
-import { type TextUpdate, updatePveFile } from "../files/write.ts";
+import { editPveFile, type TextUpdate } from "../files/write.ts";
 import type { Nodes } from "../nodes.ts";
 import { guestOfJob, isSameReplica, jobsOf, parseJob, type ReplicaId, type ReplicationJob } from "./jobs.ts";
 import { type JobState, parseReplicationState, REPLICATION_STATE } from "./state.ts";
@@ -200,7 +200,5 @@ async function editJobs(
     text && editSections(text, (job) => (ids.includes(job.id) ? edit(job) : {}));
   const text = await readPveFile(host, path);
   if (update(text) === text) return;
-  await host.change({ what: `${verb} job ${ids.join(", ")}`, undo: "see tailmox help failover" }, (writer) =>
-    updatePveFile(writer, path, update),
-  );
+  await editPveFile(host, path, `${verb} job ${ids.join(", ")}`, update, "see tailmox help failover");
 }

@@ -221,8 +221,11 @@ async function diagnose({ sim, step }: Setup): Promise<Finding[]> {
   const findings: Finding[] = [];
   for (const { name } of sim.nodes.filter((node) => node.isOn && node.ring[0] === node))
     findings.push(
-      ...(await sim.run(name, (cluster) => diagnoseCluster(cluster, 8_000, undefined, step !== undefined)))
-        .findings,
+      ...(
+        await sim.run(name, (cluster) =>
+          diagnoseCluster(cluster, 8_000, { comparesSettings: step !== undefined }),
+        )
+      ).findings,
     );
   sim.log.push(...findings.map(({ id, what, fix }) => `(doctor) ${id}: ${what}; fix: ${fix}`));
   return findings;

@@ -84,7 +84,9 @@ test("nodes that are offline or have an older release are named", () =>
     sim.interceptors.push((line) => (line.startsWith("pve2: tailmox config") ? { exitCode: 2 } : undefined));
     await set(sim, "test-failover", "weekly");
     expect(sim.output.at(-1)).toMatch(/applied on pve1; pve2 follows once .*; pve3 is offline/);
-    const { findings } = await sim.run("pve1", (cluster) => diagnoseCluster(cluster, 8_000, undefined, true));
+    const { findings } = await sim.run("pve1", (cluster) =>
+      diagnoseCluster(cluster, 8_000, { comparesSettings: true }),
+    );
     expect(findings).toContainEqual(
       expect.objectContaining({ id: "settings-unsupported", members: ["pve2"] }),
     );
@@ -100,7 +102,9 @@ test.each([
     sim.interceptors.push((line) =>
       line === "pve2: tailmox --version" ? { exitCode: 0, stdout: `tailmox ${version}\n` } : undefined,
     );
-    const { findings } = await sim.run("pve1", (cluster) => diagnoseCluster(cluster, 8_000, undefined, true));
+    const { findings } = await sim.run("pve1", (cluster) =>
+      diagnoseCluster(cluster, 8_000, { comparesSettings: true }),
+    );
     expect(findings.filter(({ id }) => id === "release-too-old")).toHaveLength(count);
   }),
 );

@@ -2,6 +2,7 @@
 
 import type { Reader, Writer } from "../../../host/host.ts";
 import { runTransient } from "../../../host/transient.ts";
+import { isActive } from "../../../host/unit.ts";
 import { networkOf, parsePrefix } from "../../../ip.ts";
 import type { Lan } from "../../../model/records/network.ts";
 import type { OffsiteGuest } from "../layout.ts";
@@ -37,8 +38,8 @@ export function dhcpConfig({ subnet, gateway }: Lan, guests: readonly OffsiteGue
   ].join("\n");
 }
 
-export async function isDhcpRunning(host: Reader, id: number): Promise<boolean> {
-  return (await host.run(["systemctl", "is-active", unitOf(id)], TIMEOUT)).exitCode === 0;
+export function isDhcpRunning(host: Reader, id: number): Promise<boolean> {
+  return isActive(host, unitOf(id), TIMEOUT.timeoutMs);
 }
 
 /** The file exists for as long as the server may be running, and never changes while it does. */

@@ -26,7 +26,7 @@ import {
   isReplicated,
   parseGuestConfig,
 } from "../../../pve/guests/config.ts";
-import { type GuestSetup, readSetup } from "../../../pve/guests/guest.ts";
+import { findSetup, type GuestSetup } from "../../../pve/guests/guest.ts";
 import { isSameGuest } from "../../../pve/guests/identity.ts";
 import { readInstance } from "../../../pve/guests/instance.ts";
 import { datasetsIn, isAvailableOn, storageOf, zfsPoolOf } from "../../../pve/guests/storage.ts";
@@ -73,7 +73,7 @@ async function checkLatest(
   guest: string,
   path: string,
 ): Promise<Outcome> {
-  const [text, present] = await Promise.all([node.text(path), readPresent(config, guest)]);
+  const [text, present] = await Promise.all([node.text(path), findSetup(config, guest)]);
   if (present?.settings.size === 0) return waiting(UNREADABLE);
   if (text !== undefined && present && isSameGuest(parseGuestConfig(text), present)) return "done";
   return waiting("the guest may have been deleted, and tailmox-protect.service has yet to notice that");
@@ -163,7 +163,7 @@ async function selectVolumes(
   { guest, old }: Former,
   { config, found, records, tasks }: Facts,
 ): Promise<Obsolete | Outcome> {
-  const present = await readPresent(config, guest);
+  const present = await findSetup(config, guest);
   if (await hasConflict(cluster.here, guest)) return waiting("two guests have this VMID");
   if (await isSetAside(node, guest)) return waiting(AWAITS_OWNER);
   if (present?.settings.size === 0) return waiting(UNREADABLE);
@@ -209,10 +209,6 @@ async function selectVolumes(
   // Nothing explains why this guest has other disks, so the owner has to learn that the replica may be newer.
   const isUnexplained = hasMarks && hasJob && volumes.some(({ syncs }) => syncs.length > 0);
   return isUnexplained && !findBegun(records, guest, node.name) ? "compare" : { volumes, cause: "deleted" };
-}
-
-async function readPresent(config: ClusterConfig, guest: string): Promise<GuestSetup | undefined> {
-  return config.homes.has(guest) ? readSetup(config, guest) : undefined;
 }
 
 /** Returns the reason if the guest's node cannot be asked. */

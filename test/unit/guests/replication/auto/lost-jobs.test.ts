@@ -74,7 +74,9 @@ test("a job that ends with its node is reported at once, and returns on a new no
     const what = "replication of guest 100 from pve1 to pve3 ended when a node left the cluster";
     expect(await shown(sim)).toMatchObject([{ level: "danger", what }]);
     expect(watchFindings([], await shown(sim), 0, 0).watched).toMatchObject([{ what }]);
-    const { findings } = await sim.run("pve2", (cluster) => diagnoseCluster(cluster, 8_000, undefined, true));
+    const { findings } = await sim.run("pve2", (cluster) =>
+      diagnoseCluster(cluster, 8_000, { comparesSettings: true }),
+    );
     expect(findings.map((one) => one.what)).toContain(what);
     await join(sim, "pve4", "parents");
     expect(await settle(sim)).toEqual([]);

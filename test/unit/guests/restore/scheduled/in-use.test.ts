@@ -266,7 +266,9 @@ test("on a standalone host, doctor reports the points that block a rollback, and
       `${POOL}/vm-100-disk-0@${pointSnapshot("auto-20260105-1200")}`,
     );
     const doctor = () =>
-      sim.run("pve1", (cluster) => diagnoseCluster(cluster, 8_000, undefined, true, readLeftPoints));
+      sim.run("pve1", (cluster) =>
+        diagnoseCluster(cluster, 8_000, { comparesSettings: true, readLeftovers: readLeftPoints }),
+      );
     const { findings, lines } = await doctor();
     expect(findings).toMatchObject([
       { id: "restore-point-rollback", fix: expect.stringContaining("restore 100 scheduled --delete") },
