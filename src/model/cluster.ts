@@ -1,22 +1,17 @@
 import type { Host } from "../host/host.ts";
 import type { StateFile } from "../host/state-file.ts";
 import { type CorosyncConfig, openCorosyncConfig } from "../pve/corosync/publish.ts";
-import type { Guests } from "../pve/guests/guests.ts";
-import { openGuests } from "../pve/guests/guests.ts";
-import type { Ha } from "../pve/ha.ts";
-import { openHa } from "../pve/ha.ts";
+import { type Guests, openGuests } from "../pve/guests/guests.ts";
+import { type Ha, openHa } from "../pve/ha.ts";
 import { isOnline, noCluster } from "../pve/membership.ts";
-import type { Nodes } from "../pve/nodes.ts";
-import { openNodes } from "../pve/nodes.ts";
-import type { Replication } from "../pve/replication/replication.ts";
-import { openReplication } from "../pve/replication/replication.ts";
+import { type Nodes, openNodes } from "../pve/nodes.ts";
+import { openReplication, type Replication } from "../pve/replication/replication.ts";
 import type { ClusterStatus, Membership } from "../pve/types.ts";
 import { type Inspection, type InspectOptions, inspectCluster } from "./inspection/inspect.ts";
 import { type LockOptions, withLock } from "./lock.ts";
 import { readMembership } from "./membership.ts";
-import type { State } from "./records/access.ts";
-import { openState } from "./records/access.ts";
-import { readSitesWithStorages, type SitesWithStorages } from "./storages/by-site.ts";
+import { openState, type State } from "./records/access.ts";
+import { readSites, type Sites } from "./sites/sites.ts";
 
 /** A Proxmox VE cluster, as seen from one of its nodes. A command opens one and hands it to its feature. */
 export interface Cluster extends Nodes {
@@ -24,8 +19,8 @@ export interface Cluster extends Nodes {
   membership(): Promise<Membership>;
   /** Like `membership`, but throws E_NO_CLUSTER on a standalone host. */
   status(): Promise<ClusterStatus>;
-  /** The stored sites with their nodes, votes and storages. It only reads files. */
-  sites(): Promise<SitesWithStorages>;
+  /** The stored sites with their nodes and votes. It only reads files. */
+  sites(): Promise<Sites>;
   /** Whether this node is in contact with another one. It only reads a file, so it is cheap enough to poll. */
   isOnline(node: string): Promise<boolean>;
   /**
@@ -56,7 +51,7 @@ export function openCluster(here: Host): Cluster {
       if (membership.kind === "member") return membership.cluster;
       throw noCluster(await nodes.ownName());
     },
-    sites: () => readSitesWithStorages(here),
+    sites: () => readSites(here),
     isOnline: (node) => isOnline(here, node),
     inspect: (options) => inspectCluster(here, options),
     withLock: (purpose, work, options) => withLock(nodes, purpose, work, options),

@@ -17,7 +17,7 @@ import {
 import { readMigrationRecords } from "../../model/records/migration.ts";
 import { readOpenSwitches } from "../../model/records/switches.ts";
 import { findNodeOrSite } from "../../model/sites/arguments.ts";
-import { byBootOrder, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { byBootOrder, type GuestSetup, readSetups } from "../../pve/guests/guest.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { readFailoverOverview } from "../failover/report.ts";
 
@@ -55,7 +55,7 @@ export async function findReturning(cluster: Cluster, { node, guests: named, und
   const ids = new Set(
     isNamed ? named : [...overview.guests.map(({ id }) => id), ...moves.keys(), ...switches.keys()],
   );
-  const guests = await Promise.all([...ids].map((id) => readSetup(config, id)));
+  const guests = await readSetups(config, ids);
   const returning: Returning[] = [];
   const staying: Staying[] = [];
   for (const guest of guests.sort(byBootOrder)) {

@@ -23,7 +23,7 @@ import type { RestoreRecord } from "../../model/records/restores.ts";
 import { siteWith } from "../../model/sites/sites.ts";
 import { hasCurrentFiles } from "../../model/splits/current-files.ts";
 import { byBootOrder, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { listRunning, parseMembers } from "../../pve/membership.ts";
+import { listRunning, readMembers } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { readRestores } from "../from-backup/restore.ts";
 import { finishLive, isLive, readLiveState } from "../from-backup/restore-live.ts";
@@ -77,7 +77,7 @@ export async function finishFailover(cluster: Cluster, failed: readonly string[]
     }
     await clock.sleep(ROUND_MS);
     try {
-      const isQuorate = parseMembers((await here.text("/etc/pve/.members")) ?? "")?.cluster?.quorate;
+      const isQuorate = (await readMembers(here))?.cluster?.quorate;
       if (!isQuorate || (await surveyAll()).every(({ due }) => due.length === 0)) continue;
       if (!(await hasCurrentFiles(cluster))) continue;
       if (await act(cluster, await surveyAll())) continue;

@@ -18,7 +18,7 @@ import { readFailovers, readOpenFailovers } from "../../model/records/failover-f
 import { willBeStarted } from "../../model/records/failovers.ts";
 import { readDecision } from "../../model/splits/decisions.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
-import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { findSetup, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { isSameGuest } from "../../pve/guests/identity.ts";
 import { readInstance, stopInstance } from "../../pve/guests/instance.ts";
 import { readGuestProcesses } from "../../pve/guests/processes.ts";
@@ -79,7 +79,7 @@ export async function isLeftRunning(cluster: Cluster, node: Reader, guest: strin
 
 async function judge(cluster: Cluster, node: Reader, id: string): Promise<Verdict> {
   const config = await cluster.config();
-  const guest = config.homes.has(id) ? await readSetup(config, id) : undefined;
+  const guest = await findSetup(config, id);
   if (guest?.home === node.name) return "running";
   if (!guest || !(await mustGiveWay(cluster, node, guest))) return "left";
   if (await runsOnItsNode(cluster, guest))

@@ -28,7 +28,7 @@ import { recordDecisions } from "../../model/splits/decisions.ts";
 import { recordStaleInstance } from "../../model/splits/stale-instance.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { movePveFile, updatePveFile } from "../../pve/files/write.ts";
-import { configPath, type GuestSetup, readSetup, setupOf } from "../../pve/guests/guest.ts";
+import { configPath, findSetup, type GuestSetup, setupOf } from "../../pve/guests/guest.ts";
 import { isSameGuest } from "../../pve/guests/identity.ts";
 import { readGuestProcesses } from "../../pve/guests/processes.ts";
 import { syncNode } from "../../pve/publish-address.ts";
@@ -88,7 +88,7 @@ async function readInstances(cluster: Cluster, { guest: id, tool, node, config: 
   const config = await cluster.config();
   return {
     own: setupOf({ id, tool, home: node, ha: undefined }, text, config.storages),
-    other: config.homes.has(id) ? await readSetup(config, id) : undefined,
+    other: await findSetup(config, id),
   };
 }
 

@@ -7,7 +7,7 @@ import { siteOf } from "../../model/sites/sites.ts";
 import { onlineNodes } from "../../model/splits/online.ts";
 import { backingOf, servingGuests } from "../../model/storages/locate.ts";
 import { withNewServers } from "../../model/storages/observe.ts";
-import { type GuestSetup, isMeantToRun, readSetup } from "../../pve/guests/guest.ts";
+import { type GuestSetup, isMeantToRun, readSetups } from "../../pve/guests/guest.ts";
 import { readSurvey, type Survey } from "../failover/plan/place.ts";
 
 /** Like `readSurvey`, for a test of `nodes`. `name` is what the user has named: one of them, or their site. */
@@ -21,7 +21,7 @@ export async function readTestSurvey(
   const [survey, config] = await Promise.all([readSurvey(cluster, remaining, tested), cluster.config()]);
   const facts = await withNewServers(survey.facts, await onlineNodes(cluster));
   const servers = new Set(facts.storages.flatMap((storage) => servingGuests(backingOf(facts, storage))));
-  const guests = await Promise.all([...servers].map((id) => readSetup(config, id)));
+  const guests = await readSetups(config, servers);
   const outage = {
     lost: new Set(nodes),
     lostSite: nodes.includes(name) ? undefined : siteOf(facts.settings, nodes[0] ?? ""),

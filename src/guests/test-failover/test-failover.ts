@@ -9,6 +9,7 @@ import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
+import { changedSettings } from "../../model/guests/left-out.ts";
 import { recordTestFailovers, UNDO } from "../../model/records/failover-file.ts";
 import {
   TESTS_STATE,
@@ -22,8 +23,7 @@ import { cloneConfig, isClone, ownDisks, testGuestOf } from "../../model/version
 import { settingsAt } from "../../model/versions/config-at.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import { editPveFile } from "../../pve/files/write.ts";
-import type { Settings } from "../../pve/guests/config.ts";
-import { nextSettings, parseGuestConfig } from "../../pve/guests/config.ts";
+import { nextSettings, parseGuestConfig, type Settings } from "../../pve/guests/config.ts";
 import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { stopInstance } from "../../pve/guests/instance.ts";
 import { datasetIn, datasetsIn } from "../../pve/guests/storage.ts";
@@ -167,12 +167,8 @@ export async function planTests(
 
 /** The settings with which the real failover would start the guest. */
 function adjustedSettings({ guest, adjustments, corrections, point }: Planned): Settings {
-  const settings = point ? settingsAt(point.text, point.section) : new Map(nextSettings(guest));
-  for (const { key, value } of [...(point ? [] : corrections.sizes), ...adjustments]) {
-    if (value === undefined) settings.delete(key);
-    else settings.set(key, value);
-  }
-  return settings;
+  const settings = point ? settingsAt(point.text, point.section) : nextSettings(guest);
+  return changedSettings(settings, [...(point ? [] : corrections.sizes), ...adjustments]);
 }
 
 /** A test by hand ends the failure of a scheduled one. It adds no guest, because the schedule may not cover it. */

@@ -27,7 +27,7 @@ import {
   hasCorrections,
 } from "../../../model/versions/outdated.ts";
 import { isSet } from "../../../pve/guests/config.ts";
-import { type GuestSetup, isMeantToRun, readSetup } from "../../../pve/guests/guest.ts";
+import { type GuestSetup, isMeantToRun, readSetups } from "../../../pve/guests/guest.ts";
 import { type ClusterConfig, ownerOf } from "../../../pve/nodes.ts";
 import { formatBackup } from "../../from-backup/restore-plan.ts";
 import { formatTakeover, haObstacle, isGivenUp } from "./frozen.ts";
@@ -67,7 +67,7 @@ export interface Candidates {
 /** Returns a node's guests, except its templates, which never run, and the clones of test failovers. */
 export async function guestsOn(config: ClusterConfig, node: string): Promise<GuestSetup[]> {
   const ids = [...config.homes].filter(([, home]) => home === node).map(([id]) => id);
-  const guests = await Promise.all(ids.map((id) => readSetup(config, id)));
+  const guests = await readSetups(config, ids);
   return guests.filter((guest) => !isSet(guest, "template") && !isClone(guest));
 }
 

@@ -1,8 +1,9 @@
 import { expect, test } from "bun:test";
 import { runTest } from "../../../../src/commands/failover.ts";
 import { listReplicas } from "../../../../src/guests/replication/list.ts";
+import { readClusterFacts } from "../../../../src/model/guests/cluster-facts.ts";
 import { STORAGE_SERVER } from "../../../../src/model/settings/keys.ts";
-import { serverSetting } from "../../../../src/model/storages/locate.ts";
+import { backingOf, isAtSiteOf, serverSetting } from "../../../../src/model/storages/locate.ts";
 import { changeSetting } from "../../../../src/settings/change.ts";
 import { macOf } from "../../../sim/cards.ts";
 import { addBackupStorage, addThinGuest, backUp } from "../../../sim/programs/backups.ts";
@@ -109,8 +110,12 @@ test("a NAS keeps its site while it is off, although a guest at another site has
       parts.filter(({ id }) => id === "storages"),
     );
     expect(done).toMatchObject([{ done: [] }, { done: [] }]);
-    const { all } = await sim.run("pve2", (cluster) => cluster.sites());
-    expect(all.map(({ storages }) => storages)).toEqual([["vault"], []]);
+    const facts = await sim.run("pve2", ({ here }) => readClusterFacts(here));
+    const storagesAt = (node: string) =>
+      facts.storages
+        .filter((storage) => backingOf(facts, storage).machines.some((one) => isAtSiteOf(facts, one, node)))
+        .map(({ id }) => id);
+    expect(["pve1", "pve2"].map(storagesAt)).toEqual([["vault"], []]);
   }));
 
 test("the owner names the site of a server that cannot be located, and a test of that site then fails", () =>
