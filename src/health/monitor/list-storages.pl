@@ -5,6 +5,8 @@ my $config = "";
 if (open my $file, "<", "/etc/pve/storage.cfg") { $config = join "", <$file> }
 elsif ($! != 2 || !-e "/etc/pve/.members") { exec "zfs", "list", @ARGV or exit 127 }
 my @enabled = grep { !/^\s+disable(?:[ \t]+(?:1|on|yes|true))?\s*$/mi } $config =~ /^zfspool:.*\n(?:[ \t#].*\n?)*/mg;
+my ($node) = readlink("/etc/pve/local") =~ m{([^/]+)\z};
+@enabled = grep { !/^\s+nodes\s/m || /^\s+nodes\b.*[ \t,;]\Q$node\E(?![^\s,;])/m } @enabled if $node;
 my @datasets = map { /^\s+pool[ \t]+(.*\S)/m } @enabled or exit;
 my $wants_snapshots = grep { $_ eq "snapshot" } @ARGV;
 # The quota of any parent can limit a storage.
