@@ -49,13 +49,13 @@ export async function run(
     const stderr = withTimeoutNote(`an earlier ${file} is still blocked, and cannot be killed`, timeoutMs);
     return { argv, exitCode: null, stdout: "", stderr, timedOut: true, durationMs: timeoutMs };
   }
-  const startedMs = performance.now();
+  const startedMs = clock.monotonic();
   const { exitCode, stdout, stderr, timedOut } = await Promise.try(start, argv, options).then(
     (child) => supervise(child, argv, { ...options, timeoutMs }),
     (error: unknown) => ({ exitCode: null, stdout: "", stderr: messageOf(error), timedOut: false }),
   );
   const said = timedOut ? withTimeoutNote(plain(stderr), timeoutMs) : plain(stderr);
-  return { argv, exitCode, stdout, stderr: said, timedOut, durationMs: performance.now() - startedMs };
+  return { argv, exitCode, stdout, stderr: said, timedOut, durationMs: clock.monotonic() - startedMs };
 }
 
 type Child = Bun.Subprocess<"pipe", "pipe", "pipe">;
