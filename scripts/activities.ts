@@ -21,6 +21,7 @@ const NAMES: Record<Operation, string> = {
   undo: "undo",
   restore: "restore",
   inspect: "using saved data",
+  forget: "`--keep-settings`",
   replicate: "`replicate`",
   reboot: "upgrade's reboot",
   save: "saving changes",

@@ -72,7 +72,7 @@ async function assertStillPossible(
   const isGone = ({ from }: DiskSwitch) => from !== undefined && !snapshots.some(({ guid }) => guid === from);
   const hasBegun = guest.settings.get("lock") === "rollback";
   if (hasBegun || (guest.home === change.node && !change.disks.some(isGone))) return;
-  await endExchange(cluster, guest.id, "cancelled");
+  await endExchange(cluster, change, "cancelled");
   throw new UserError("E_NO_POINT", `${change.point} is no longer on the node of ${guest.title}`, {
     likely:
       "it was deleted, a replication run has replaced it, or the guest has moved. The guest keeps its data",
@@ -96,7 +96,7 @@ export async function makeLive(cluster: Cluster, change: DataSwitch): Promise<vo
   }
   await switchVersion(cluster, node, guest, change);
   await setLock(node, guest, undefined);
-  await endExchange(cluster, guest.id, "switched");
+  await endExchange(cluster, change, "switched");
   await syncNode(node);
 }
 

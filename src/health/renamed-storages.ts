@@ -5,6 +5,7 @@
  */
 
 import { reasonOf, UserError } from "../errors.ts";
+import { findHindrance } from "../model/activity/read.ts";
 import type { Cluster } from "../model/cluster.ts";
 import { CLUSTER_FILES } from "../model/guests/cluster-facts.ts";
 import type { InspectedCluster } from "../model/inspection/inspected.ts";
@@ -73,12 +74,13 @@ async function readObstacles(cluster: Cluster, storage: RenamedStorage): Promise
     const text = (await readPveFile(cluster.here, path)) ?? "";
     if (text.split(/[^\w.-]+/).includes(renamed.id)) obstacles.add(advice);
   }
-  for (const { id, home, text } of await readGuestsOn(cluster, storage)) {
-    const lock = parseGuestConfig(text).settings.get("lock");
+  const config = await cluster.config();
+  for (const { id, tool, home, text } of await readGuestsOn(cluster, storage)) {
+    // Like a migration to another storage, the merge rewrites the IDs of the guest's volumes.
+    const busy = await findHindrance(config, "migrate", { id, tool, home, ...parseGuestConfig(text) });
     // On another node, the new name would lead to a different dataset.
     if (home !== node) obstacles.add(`return guest ${id} to ${node}, which has its volumes on ${renamed.id}`);
-    else if (lock === "suspended") obstacles.add(`resume guest ${id}, on ${node}: qm start ${id}`);
-    else if (lock) obstacles.add(`wait until guest ${id} is no longer locked (${lock})`);
+    else if (busy) obstacles.add(`for guest ${id}, because ${busy.why}: ${busy.fix}`);
   }
   return [...obstacles];
 }

@@ -26,7 +26,7 @@ const MONITOR_UNITS = ["tailmox-monitor.service", "tailmox-monitor-reader.servic
 
 const pausesPart: Part = {
   id: "pauses",
-  title: "what interrupted restores have paused",
+  title: "what interrupted commands have paused",
   plan: async ({ cluster, node }) => ({ steps: await releaseSteps(cluster, node) }),
 };
 

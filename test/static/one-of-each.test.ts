@@ -33,7 +33,8 @@ const RULES: readonly Rule[] = [
   },
   {
     what: "pausing and resuming replication jobs, and making HA ignore a guest",
-    pattern: /\.set(?:Enabled|States)\(|\bsetHaStates\(|"--disable"|\bdisable: (?!\[|readonly)/,
+    pattern:
+      /\.set(?:Enabled|States)\(|\bsetHaStates\(|\beditResources\(|"--disable"|\bdisable: (?!\[|readonly)/,
     home: ["model/activity/pauses.ts", "pve/replication/replication.ts", "pve/ha.ts", "pve/ha/resources.ts"],
     except: {
       "pve/ha/stuck.ts": "It resets the memory of HA within one change, for guests that HA no longer runs.",

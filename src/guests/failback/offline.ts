@@ -168,8 +168,10 @@ async function retireCopy(cluster: Cluster, returning: Returning): Promise<void>
   const [guest, node] = [await readSetup(await cluster.config(), id), await cluster.node(home)];
   // HA would recover the guest from its offline node. It gets the guest back when that node's record closes.
   const ha = wantedHaState(guest, (await readPauses(await cluster.config())).all) ?? record.haState;
-  await updateFailovers(cluster.here, [record], { haState: ha, isBeingUndone: true });
+  await updateFailovers(cluster.here, [record], { haState: ha });
   await takeFromHa(cluster, [{ id, ha }]);
+  // The timer clears this for a guest that runs, so it is set only just before the shutdown.
+  await updateFailovers(cluster.here, [record], { isBeingUndone: true });
   if (await cluster.guests.isRunning(node, guest))
     await cluster.guests.shutdown(node, guest, { timeoutS: startupOf(guest).downS, force: true });
   if (await cluster.guests.isRunning(node, guest)) throw outdated(returning, `it still runs on ${home}`);

@@ -8,12 +8,11 @@ import { clock } from "../../host/clock.ts";
 import { because } from "../../host/unattended.ts";
 import { activitiesOf } from "../../model/activity/activity.ts";
 import { resumeJobs } from "../../model/activity/pauses.ts";
-import { DISK_TASKS, readActivityFacts } from "../../model/activity/read.ts";
+import { DISK_TASKS, findHindrance, readActivityFacts } from "../../model/activity/read.ts";
 import { hindranceTo } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import type { InitialSync } from "../../model/records/initial-syncs.ts";
-import { readFailedOver } from "../../model/replicas/remembered.ts";
 import { hasCurrentFiles } from "../../model/splits/current-files.ts";
 import { allVolumesOf, isReplicated } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
@@ -103,17 +102,22 @@ async function cleanUp(cluster: Cluster, sync: InitialSync): Promise<boolean> {
   const config = await cluster.config();
   const home = config.homes.get(sync.guest) ?? here.name;
   const tasks = await readListedTasks(here, sync.guest, DISK_TASKS);
-  const hasMigrated =
-    home !== here.name && hasHappened(tasks, "migrate", sync) && !hasHappened(tasks, "destroy", sync);
+  const hasLeft = home !== here.name && !hasHappened(tasks, "destroy", sync);
+  // A failback may bring the guest back before this is done.
+  if (hasLeft) sync.hasLeft = true;
+  const hasMigrated = hasLeft && hasHappened(tasks, "migrate", sync);
   if (!(await driver.discardSync(cluster, sync, { movedTo: hasMigrated ? home : undefined }))) return false;
-  // The sync has paused this job. After any other move than a migration, its run could erase unreplicated data.
   const job = findJob(config, { guest: sync.guest, target: home === sync.target ? here.name : sync.target });
-  if (
-    hasMigrated &&
-    job?.isEnabled === false &&
-    sync.sent.length > 0 &&
-    !(await readFailedOver(here)).has(sync.guest)
-  )
-    await resumeJobs(cluster, [job.id]);
+  if (!sync.hasLeft || job?.isEnabled !== false) return true;
+  // The sync has paused this job. A failover cannot inherit it, because the queue is on the failed node.
+  const guest = await readSetup(config, sync.guest);
+  if (await findHindrance(config, "auto", guest)) return false;
+  // After any other move than a migration, its run could erase unreplicated data.
+  if (hasLeft && !hasMigrated) {
+    const sides = { cluster, config, failed: here, home: await cluster.node(home) };
+    const difference = await driver.compare(sides, { guest: guest.id, pools: [...guest.pools] }, guest);
+    if (typeof difference === "string" || difference.hasData) return false;
+  }
+  await resumeJobs(cluster, [job.id]);
   return true;
 }

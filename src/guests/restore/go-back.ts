@@ -41,7 +41,7 @@ export function goBackSteps(cluster: Cluster, guest: GuestSetup, change: Restore
         mustStart && !(await cluster.guests.isRunning(host, restored))
           ? await cluster.guests.start(host, restored).then(() => undefined, reasonOf)
           : undefined;
-      await returnAfterSwitch(cluster, guest.id);
+      await returnAfterSwitch(cluster, change);
       const result = mustStart ? "running" : "ready";
       return joinResults(failure === undefined ? result : { warning: failure }, ...warnings);
     },

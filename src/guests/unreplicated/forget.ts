@@ -2,12 +2,12 @@ import { UserError } from "../../errors.ts";
 import { plain } from "../../host/log.ts";
 import type { Step } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
+import { findHindrance } from "../../model/activity/read.ts";
+import { refuseFor } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { isCurrent, listLeftOut, readRecordedGuests } from "../../model/guests/left-out.ts";
 import { isIsolated } from "../../model/guests/wiring.ts";
 import { editAdjustments, readAdjustments } from "../../model/records/adjustments.ts";
-import { readOpenFailovers } from "../../model/records/failover-file.ts";
-import { dueStart } from "../../model/records/failovers.ts";
 import { applyFailover } from "../failover/failover.ts";
 import type { SavedDataOptions } from "./saved-data.ts";
 
@@ -27,14 +27,13 @@ export async function forgetAdjustments(
     });
   }
   // Without the record, the guest would be started with the settings that its new node cannot provide.
-  const unstarted = (await readOpenFailovers(here, id)).find((one) => dueStart(one));
-  if (unstarted) {
-    throw new UserError("E_TAKEOVER", `the failover of guest ${id} is not finished`, {
-      likely: "it was interrupted, or the guest did not start",
-      fix: `tailmox failover ${unstarted.fromNode}`,
-    });
-  }
-  const guests = await readRecordedGuests(await cluster.config(), records);
+  const config = await cluster.config();
+  refuseFor(
+    await findHindrance(config, "forget", { id }),
+    "E_TAKEOVER",
+    `the original settings of guest ${id} cannot be given up now`,
+  );
+  const guests = await readRecordedGuests(config, records);
   const losses = listLeftOut(records, guests).flatMap(({ node, changes, volumes }) => [
     ...changes
       .filter(isCurrent)

@@ -5,7 +5,8 @@
  * - The record of a restore, an undo or a migration ends here, after what it has paused has been given back.
  * - A failover inherits what every other record has paused, and gives it back when it starts the guest and when it closes.
  * - If two records hold the same pause, the one that needs it longer gives it back.
- * - The timer looks after a restore whose guest has left in any other way (`releaseSteps`).
+ * - An initial sync stays in its node's queue until its job is enabled (src/guests/replication/give-way.ts).
+ * - The timer looks after a restore whose guest has left in any other way, and after `freeHa` (`releaseSteps`).
  */
 
 import { UserError } from "../../errors.ts";
@@ -13,11 +14,13 @@ import { formatGuests } from "../../format.ts";
 import { waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { isUnderWay, readListedTasks } from "../../pve/guests/task-lists.ts";
+import { endResetSteps } from "../../pve/ha/stuck.ts";
 import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
 import type { Cluster } from "../cluster.ts";
-import { changeFailovers, readOpenFailovers } from "../records/failover-file.ts";
+import { changeFailovers, readOpenFailovers, updateFailovers } from "../records/failover-file.ts";
 import { dueStart, type Failover, type FailoverRecord, isOpen, nameOf } from "../records/failovers.ts";
 import { migrationState, readMigrationRecords, removeMigrationRecord } from "../records/migration.ts";
 import { type DataSwitch, isOpenSwitch, readSwitches, setSwitch } from "../records/switches.ts";
@@ -115,13 +118,13 @@ export async function resumeJobs(
     const withJob = <T extends Pause>(one: T) => ({ ...one, jobs: [...new Set([...one.jobs, job.id])] });
     const failover = failovers.find((one) => awaits(one, job) && !names.includes(nameOf(one)));
     const isExchanging = ending !== "exchange" && exchanges.some(({ guest }) => guest === job.guest);
-    const change = isExchanging ? await readSwitch(cluster, job.guest) : undefined;
+    const change = isExchanging ? await readSwitch(cluster, job.guest, job.source) : undefined;
     if ((failover ?? change)?.jobs.includes(job.id)) continue;
     if (failover)
       await changeFailovers(cluster.here, [failover], `job ${job.id} waits`, (one) =>
         isOpen(one) ? withJob(one) : one,
       );
-    else if (change) await setSwitch(cluster.here, job.guest, withJob(change));
+    else if (change) await setSwitch(cluster.here, change, withJob(change));
     else free.push(job.id);
   }
   await cluster.replication.setEnabled(free, true);
@@ -203,10 +206,11 @@ export async function endMigration(cluster: Cluster, guest: string): Promise<voi
   await removeMigrationRecord(cluster.here, guest);
 }
 
-/** Stores the record of a switch that has paused nothing yet, in place of the guest's earlier one. */
+/** Stores the record of a switch that has paused nothing yet, and ends the guest's earlier ones. */
 export async function beginSwitch(cluster: Cluster, change: DataSwitch): Promise<void> {
-  await returnAfterSwitch(cluster, change.guest);
-  await setSwitch(cluster.here, change.guest, change);
+  for (const one of await readSwitchesOf(cluster, change.guest))
+    await (one.node === change.node ? returnAfterSwitch(cluster, one) : endStored(cluster, one));
+  await setSwitch(cluster.here, change, change);
 }
 
 /**
@@ -215,12 +219,12 @@ export async function beginSwitch(cluster: Cluster, change: DataSwitch): Promise
  */
 export async function beginExchange(cluster: Cluster, change: DataSwitch): Promise<void> {
   const { guest: id, kind } = change;
-  const [config, stored] = await Promise.all([cluster.config(), readSwitch(cluster, id)]);
+  const [config, stored] = await Promise.all([cluster.config(), readSwitch(cluster, id, change.node)]);
   const own = stored && pauseOf(stored);
   const jobs = wantedJobs(config, id, own ? [own] : []);
   // In an undo, the migration deals with HA.
   const ha = kind === "restore" ? ((await readSetup(config, id)).ha ?? own?.haState) : undefined;
-  await setSwitch(cluster.here, id, withPause({ ...change, stage: "switching" }, jobs, ha));
+  await setSwitch(cluster.here, change, withPause({ ...change, stage: "switching" }, jobs, ha));
   await pauseJobs(cluster, [{ jobs }]);
   await takeFromHa(cluster, [{ id, ha }]);
 }
@@ -228,20 +232,20 @@ export async function beginExchange(cluster: Cluster, change: DataSwitch): Promi
 /** Resumes replication once all disks are from the same time. With "cancelled", none of them has been touched. */
 export async function endExchange(
   cluster: Cluster,
-  guest: string,
+  { guest, node }: DataSwitch,
   outcome: "switched" | "cancelled",
 ): Promise<void> {
-  const stored = await readSwitch(cluster, guest);
+  const stored = await readSwitch(cluster, guest, node);
   if (!stored) return;
   await resumeJobs(cluster, pauseOf(stored).jobs, "exchange");
   await (outcome === "switched"
-    ? setSwitch(cluster.here, guest, { ...stored, stage: outcome })
-    : endSwitch(cluster, guest));
+    ? setSwitch(cluster.here, stored, { ...stored, stage: outcome })
+    : endStored(cluster, stored));
 }
 
 /** Returns the guest of a switch to HA. */
-export async function returnAfterSwitch(cluster: Cluster, guest: string): Promise<void> {
-  const stored = await readSwitch(cluster, guest);
+export async function returnAfterSwitch(cluster: Cluster, { guest, node }: DataSwitch): Promise<void> {
+  const stored = await readSwitch(cluster, guest, node);
   const haState = stored && pauseOf(stored).haState;
   if (!haState) return;
   const home = (await cluster.config()).homes.get(guest) ?? stored.node;
@@ -253,15 +257,17 @@ export async function returnAfterSwitch(cluster: Cluster, guest: string): Promis
   await returnToHa(cluster, [{ guest, haState: runs ? "started" : haState }], "failovers");
 }
 
+export async function endSwitch(cluster: Cluster, guest: string): Promise<void> {
+  for (const one of await readSwitchesOf(cluster, guest)) await endStored(cluster, one);
+}
+
 /** An overtaken switch stays while it alone knows of a paused job, unless the data on its node `isSaved`. */
-export async function endSwitch(cluster: Cluster, guest: string, isSaved = false): Promise<void> {
-  const stored = await readSwitch(cluster, guest);
-  if (!stored) return;
-  await returnAfterSwitch(cluster, guest);
+async function endStored(cluster: Cluster, stored: DataSwitch, isSaved = false): Promise<void> {
+  await returnAfterSwitch(cluster, stored);
   const config = await cluster.config();
-  const jobs = isSaved ? [] : abandonedJobs(await readPauses(config), guest, stored.node);
+  const jobs = isSaved ? [] : abandonedJobs(await readPauses(config), stored.guest, stored.node);
   const isOwing = config.members.has(stored.node) && resumableJobs(config, { jobs }, []).length > 0;
-  await setSwitch(cluster.here, guest, isOwing ? withPause(stored, jobs, undefined) : undefined);
+  await setSwitch(cluster.here, stored, isOwing ? withPause(stored, jobs, undefined) : undefined);
 }
 
 /** Resumes the jobs of closing failovers, and ends the switches that they have overtaken, which a failback would revive. */
@@ -276,22 +282,56 @@ export async function releaseFailovers(cluster: Cluster, ending: readonly Failov
     ending.flatMap(({ jobs }) => jobs),
     ending,
   );
-  for (const { guest, node } of (await readPauses(config)).overtaken) {
-    const nodes = ending.filter((one) => one.guest === guest).map(({ fromNode }) => fromNode);
-    if (nodes.length > 0) await endSwitch(cluster, guest, nodes.includes(node));
+  for (const change of (await readPauses(config)).overtaken) {
+    const nodes = ending.filter((one) => one.guest === change.guest).map(({ fromNode }) => fromNode);
+    if (nodes.length > 0) await endStored(cluster, change, nodes.includes(change.node));
   }
 }
 
-async function readSwitch({ here }: Cluster, guest: string): Promise<DataSwitch | undefined> {
-  return (await readSwitches(here)).find((one) => one.guest === guest);
+/** Besides its open switch, a guest may have an overtaken one on each node that it has left. */
+async function readSwitchesOf({ here }: Cluster, guest: string): Promise<DataSwitch[]> {
+  return (await readSwitches(here)).filter((one) => one.guest === guest);
+}
+
+async function readSwitch(cluster: Cluster, guest: string, node: string | undefined) {
+  return (await readSwitchesOf(cluster, guest)).find((one) => one.node === node);
 }
 
 function withPause(change: DataSwitch, jobs: string[], haState: string | undefined): DataSwitch {
   return change.kind === "restore" ? { ...change, jobs, haState } : { ...change, jobs };
 }
 
-/** No command can finish a restore whose guest has been moved by hand, or failed over by an earlier release. */
+/** What the timer of `node` releases after commands that were interrupted. */
 export async function releaseSteps(cluster: Cluster, node: string): Promise<Step[]> {
+  return [
+    ...(await overtakenSteps(cluster, node)),
+    ...(await abandonedUndoSteps(cluster, node)),
+    ...(await endResetSteps(cluster.here, node)),
+  ];
+}
+
+/** If the guest of an offline undo runs and is not shutting down, the owner has given that undo up. */
+async function abandonedUndoSteps(cluster: Cluster, node: string): Promise<Step[]> {
+  const { here } = cluster;
+  const steps: Step[] = [];
+  // `doctor` reports a damaged file.
+  for (const record of await readOpenFailovers(here).catch(() => [])) {
+    const { guest, isBeingUndone } = record;
+    if (!isBeingUndone || (await cluster.config()).homes.get(guest) !== node) continue;
+    const shutdowns = await readListedTasks(here, guest, ["qmshutdown", "vzshutdown"]);
+    if (shutdowns.some(isUnderWay) || !(await listRunning(here)).includes(guest)) continue;
+    steps.push({
+      name: `guest ${guest}`,
+      title: `forget the interrupted undo of guest ${guest}, which runs`,
+      usually: "usually 1 s",
+      do: () => updateFailovers(here, [record], { isBeingUndone: false }).then(() => "done"),
+    });
+  }
+  return steps;
+}
+
+/** No command can finish a restore whose guest has been moved by hand, or failed over by an earlier release. */
+async function overtakenSteps(cluster: Cluster, node: string): Promise<Step[]> {
   // `doctor` reports a damaged file.
   if ((await readSwitches(cluster.here).catch(() => [])).length === 0) return [];
   const config = await cluster.config();
@@ -304,8 +344,8 @@ export async function releaseSteps(cluster: Cluster, node: string): Promise<Step
     const paused = jobs.filter((id) => !wantedJobs(config, guest, []).includes(id));
     if (haState === undefined && paused.length === jobs.length) return [];
     const release = async () => {
-      await returnAfterSwitch(cluster, guest);
-      await setSwitch(cluster.here, guest, withPause(change, paused, undefined));
+      await returnAfterSwitch(cluster, change);
+      await setSwitch(cluster.here, change, withPause(change, paused, undefined));
       return "done";
     };
     const title = `release guest ${guest} from its interrupted restore on ${change.node}`;

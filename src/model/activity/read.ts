@@ -41,7 +41,7 @@ export async function readActivityFacts(
   // No other activity of these records hinders an operation that these two allow.
   const [switches, failovers, ...listed] = await Promise.all([
     read("exchanging", () => readOpenSwitches(config)),
-    read("saving", () => readOpenFailovers(config.here)),
+    read("failing over", () => readOpenFailovers(config.here)),
     ...listsOf(config.here, home, ids).map(async ([kind, list]) => ({
       kind,
       guests: await read(kind, list),

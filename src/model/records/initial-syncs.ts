@@ -27,6 +27,8 @@ const initialSyncJson = z.object({
   seenMs: z.number().optional(),
   /** Why it has been cancelled. The entry stays until what it has sent is deleted, for which the target has to be online. */
   cancelled: line.optional(),
+  /** The guest has moved to another node. The entry then also stays until the job that it has paused is enabled. */
+  hasLeft: z.boolean().optional(),
   /** The hours during which it may send. */
   only: timeWindow.optional(),
   limitMbit: rate.optional(),
@@ -87,7 +89,9 @@ export function initialSyncs(text: string, nowMs: number, upMs = nowMs): SyncPro
   let aheadMs = 0;
   const stateOf = (sync: InitialSync): readonly [state: string, fix?: string | undefined] => {
     const { target, stage, trouble, only } = sync;
-    if (sync.cancelled && !trouble?.fix) return [`cancelled, and waiting to delete its data on ${target}`];
+    const job = sync.hasLeft ? " or to resume its job" : "";
+    if (sync.cancelled && !trouble?.fix)
+      return [`cancelled, and waiting to delete its data on ${target}${job}`];
     if (stage === "by disk" && !trouble) return ["waiting for the seed disk"];
     if (Math.min(upMs, nowMs - writtenMs) > SILENT_MS) return ["its service is not running", commandOf(sync)];
     if (trouble) {

@@ -146,15 +146,21 @@ export function isOpenSwitch(
   return [node, ...(stage === "planned" ? [writtenOn] : [])].includes(homes.get(guest) ?? "");
 }
 
-/** Replaces the record of a guest, or deletes it if `next` is undefined. Throws E_PVE_WRITE. */
-export async function setSwitch(here: Host, guest: string, next: DataSwitch | undefined): Promise<void> {
+/** Replaces the record of a guest on a node, or deletes it if `next` is undefined. Throws E_PVE_WRITE. */
+export async function setSwitch(
+  here: Host,
+  { guest, node }: DataSwitch,
+  next: DataSwitch | undefined,
+): Promise<void> {
   const what = `record the switch of guest ${guest} to its saved data: ${next?.stage ?? "ended"}`;
   const own = next?.kind === "undo" ? SWITCHES_STATE : RESTORING_STATE;
   for (const file of SWITCH_FILES) {
     const added = file === own && next ? [next] : [];
     if (added.length === 0 && (await readPveFile(here, file.path)) === undefined) continue;
     await openState(here, file).update({ what, undo: "see tailmox help restore" }, (current) => {
-      const switches = (current?.switches ?? []).filter((one) => one.guest !== guest).concat(added);
+      const switches = (current?.switches ?? [])
+        .filter((one) => one.guest !== guest || one.node !== node)
+        .concat(added);
       return switches.length === 0 ? undefined : { schemaVersion: 1, switches };
     });
   }

@@ -65,6 +65,7 @@ const IDENTITIES: Readonly<Record<string, readonly string[]>> = {
   rehearsals: ["node"],
   restores: ["guest", "node", "vmid"],
   routers: ["guest", "node"],
+  switches: ["guest", "node"],
   copies: ["node", "path", "guest", "target"],
   nodes: ["link0"],
   changes: ["path"],

@@ -1,6 +1,12 @@
 import type { Reader, Writer } from "../../host/host.ts";
 import { rememberLast } from "../../host/remember-last.ts";
-import { editSections, parseSections, setting } from "../files/section-file.ts";
+import {
+  editSections,
+  parseSections,
+  type Section,
+  type SectionEdit,
+  setting,
+} from "../files/section-file.ts";
 import { updatePveFile } from "../files/write.ts";
 
 /** The guests that HA manages, each with the state that is requested for it. */
@@ -34,15 +40,19 @@ export async function setHaStates(
   states: ReadonlyMap<string, string | null>,
   onlyIf?: string,
 ): Promise<void> {
-  await updatePveFile(
-    writer,
-    HA_RESOURCES,
-    (text) =>
-      text &&
-      editSections(text, (resource) => {
-        const state = states.get(resource.id);
-        const isExpected = onlyIf === undefined || setting(resource, "state") === onlyIf;
-        return state !== undefined && isExpected ? { state } : {};
-      }),
+  await editResources(writer, [...states.keys()], (resource) =>
+    onlyIf === undefined || setting(resource, "state") === onlyIf
+      ? { state: states.get(resource.id) ?? null }
+      : {},
   );
+}
+
+/** Changes the resources with these VMIDs in one write. */
+export async function editResources(
+  writer: Writer,
+  ids: readonly string[],
+  edit: (resource: Section) => SectionEdit,
+): Promise<void> {
+  const editListed = (resource: Section) => (ids.includes(resource.id) ? edit(resource) : {});
+  await updatePveFile(writer, HA_RESOURCES, (text) => text && editSections(text, editListed));
 }

@@ -4,14 +4,16 @@
  * (docs/facts/proxmox.md#high-availability).
  */
 
-import type { Writer } from "../../host/host.ts";
+import { formatGuests } from "../../format.ts";
+import type { Reader, Writer } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
+import type { Step } from "../../host/step.ts";
 import { parseCorosyncConf } from "../corosync/conf.ts";
 import { MASTER_CONF } from "../corosync/files.ts";
 import { parseGuestNumbers } from "../files/pve-files.ts";
-import { parseSections, setting } from "../files/section-file.ts";
+import { parseSections, type Section, type SectionEdit, setting } from "../files/section-file.ts";
 import { HA_MEMORY, serviceNodes, vmidOf } from "./memory.ts";
-import { HA_RESOURCES, setHaStates } from "./resources.ts";
+import { editResources, HA_RESOURCES } from "./resources.ts";
 
 /** It says which node has which guest. */
 export const GUEST_LIST = "/etc/pve/.vmlist";
@@ -32,16 +34,58 @@ export async function freeHa(writer: Writer, onProgress: (message: string) => vo
   );
   const sids = stuckServices(memory, guestList, conf);
   const stuck = parseSections(resources)
-    .map((one) => ({ id: one.id, sid: `${one.type}:${one.id}`, state: setting(one, "state") ?? null }))
+    .map((one) => ({ id: one.id, sid: `${one.type}:${one.id}`, state: setting(one, "state") }))
     .filter(({ sid, state }) => sids.includes(sid) && state !== "ignored");
   if (stuck.length === 0) return;
   onProgress(
     `resetting the HA state of ${stuck.map(({ sid }) => sid).join(", ")}, which HA still expects on a removed node`,
   );
-  await setHaStates(writer, new Map(stuck.map(({ id }) => [id, "ignored"])));
+  const ids = stuck.map(({ id }) => id);
+  await editResources(writer, ids, beginReset);
   await poll(60_000, 1_000, async () => {
     const now = (await writer.text(HA_MEMORY)) ?? "";
     return stuck.some(({ sid }) => now.includes(`"${sid}"`)) ? undefined : true;
   });
-  await setHaStates(writer, new Map(stuck.map(({ id, state }) => [id, state])));
+  await editResources(writer, ids, endReset);
+}
+
+/** Gives back the guests of `node` that an interrupted `freeHa` has left ignored, once HA has forgotten them. */
+export async function endResetSteps(reader: Reader, node: string): Promise<Step[]> {
+  const resources = parseSections((await reader.text(HA_RESOURCES)) ?? "");
+  const noted = resources.filter((one) => NOTE.test(setting(one, "comment") ?? "")).map(({ id }) => id);
+  if (noted.length === 0) return [];
+  const [memory = "", guestList = "", conf = ""] = await Promise.all(
+    [HA_MEMORY, GUEST_LIST, MASTER_CONF].map((path) => reader.text(path)),
+  );
+  const stuck = stuckServices(memory, guestList, conf).map(vmidOf);
+  const ids = noted.filter((id) => parseGuestNumbers(guestList)?.get(id) === node && !stuck.includes(id));
+  if (ids.length === 0) return [];
+  const change = { what: `give ${formatGuests(ids)} back to HA`, undo: "ha-manager set --state ignored" };
+  const step: Step = {
+    name: "HA",
+    title: change.what,
+    usually: "usually 1 s",
+    do: (host) => host.change(change, (writer) => editResources(writer, ids, endReset)).then(() => "done"),
+  };
+  return [step];
+}
+
+/** The former state is noted in the resource's comment, so that one write both takes the guest and records that. */
+const NOTE = /^\(tailmox restores the state (\w+)\) ?/;
+
+function beginReset(resource: Section): SectionEdit {
+  const note = `(tailmox restores the state ${setting(resource, "state") ?? "started"})`;
+  const comment = setting(resource, "comment")?.replace(NOTE, "");
+  return { state: "ignored", comment: comment ? `${note} ${comment}` : note };
+}
+
+/** A state that the owner has set meanwhile stays. */
+function endReset(resource: Section): SectionEdit {
+  const comment = setting(resource, "comment") ?? "";
+  const state = NOTE.exec(comment)?.[1];
+  if (state === undefined) return {};
+  return {
+    comment: comment.replace(NOTE, "") || null,
+    ...(setting(resource, "state") === "ignored" && { state }),
+  };
 }

@@ -81,7 +81,7 @@ test("a merge that is killed leaves the guest's storage defined, and the next ru
 for (const [advice, path, text] of [
   ["permissions", "/etc/pve/user.cfg", "acl:1:/storage/local-zfs-pve2:a@pve:PVEAdmin:\n"],
   ["pools", "/etc/pve/user.cfg", "pool:web:::local,local-zfs-pve2:\n"],
-  ["no longer locked", GUEST, "lock: backup\nscsi0: local-zfs-pve2:vm-100-disk-0\n"],
+  ["wait for the task that holds the lock", GUEST, "lock: backup\nscsi0: local-zfs-pve2:vm-100-disk-0\n"],
   ["return guest 101", "/etc/pve/nodes/pve1/qemu-server/101.conf", "unused0: local-zfs-pve2:vm-101-disk-0\n"],
 ] as const)
   scenario(`the merge waits for the owner: ${advice}`, async (sim) => {

@@ -108,7 +108,7 @@ export async function dropPartialSync(
   } catch (error) {
     const begun = await readBegun(cluster, record.guest, name);
     if (begun && (await read()).settings.get("lock") === "rollback") throw error;
-    if (begun) await endExchange(cluster, record.guest, "cancelled");
+    if (begun) await endExchange(cluster, begun, "cancelled");
     return begun?.stage === "switched" ? undefined : reasonOf(error);
   }
 }

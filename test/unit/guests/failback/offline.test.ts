@@ -12,6 +12,7 @@ import { killAt } from "../../model/activity/simulated.ts";
 import { backedUp } from "../failover/backed-up.ts";
 import { before, disabledJobs, errorOf, failing, failover, failPve1 } from "../failover/on-simulator.ts";
 import { CONFIG, findings, LAYOUT, meet } from "../failover/with-router.ts";
+import { shell } from "../replication/auto/simulated.ts";
 import { failback, it } from "./simulated.ts";
 
 const UNDO = failback({ guests: ["100"], undo: true });
@@ -209,6 +210,20 @@ it("doctor names the command that was killed after the shutdown", async (sim) =>
   ]);
   await sim.run("pve2", UNDO);
   expect(await ofGuest()).toEqual([]);
+});
+
+it("a shutdown after the owner has given an undo up is not taken for that undo", async (sim) => {
+  await mistake(sim);
+  const afterTimer = async () => {
+    await sim.applySettings("pve2");
+    return (await sim.run("pve2", (cluster) => diagnoseCluster(cluster, 8_000))).findings.map(({ id }) => id);
+  };
+  await killAt(sim, /^pve2: zfs snapshot|^pve2: systemctl (?:enable|restart) .*takeover/, UNDO);
+  expect(await afterTimer()).toContain("undo-unfinished");
+  await shell(sim, "pve2", "qm start 100");
+  await sim.applySettings("pve2");
+  await shell(sim, "pve2", "qm shutdown 100");
+  expect(await afterTimer()).not.toContain("undo-unfinished");
 });
 
 it("the lock of a migration that has died does not keep the running instance from being chosen", async (sim) => {

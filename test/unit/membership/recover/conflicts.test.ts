@@ -67,6 +67,22 @@ describe("recover --keep", () => {
       expect(await findings(sim)).toEqual([]);
     }));
 
+  test("counts as consent to merge what changes while the split goes on", () =>
+    simulate({}, async (sim) => {
+      await sim.partition("pve1");
+      const home = sim.node("pve1");
+      Object.assign(home, { stillConnects: "both ways", expectedVotes: 1 });
+      await sim.wait(4_000);
+      for (const name of ["pve1", "pve2"]) sim.node(name).write(`/etc/pve/notes-${name}`, name);
+      expect(await sim.run("pve1", keep("pve1"))).toMatchObject({ joined: false });
+      home.write("/etc/pve/user.cfg", users("ann"));
+      await sim.wait(4_000);
+      sim.node("pve2").db.version += 100_000;
+      await sim.partition();
+      await sim.wait(90_000);
+      expect(sim.node("pve3").read("/etc/pve/user.cfg")).toBe(users("ann"));
+    }));
+
   test("without copies it warns, and saves a conflict that doctor's command dismisses", () =>
     simulate({ isProtected: false }, async (sim) => {
       await revokeOnDiscardedSide(sim);

@@ -104,3 +104,18 @@ it("a job that cannot resume yet passes to the record that is in its way", async
   expect(disabledJobs(sim)).toEqual(["100-1"]);
   expect(records(sim)[0]?.jobs).toEqual(["100-1"]);
 });
+
+it("a second restore does not forget the jobs of one whose guest was moved by hand", async (sim) => {
+  const { now } = await addHistory(sim, { replicas: ["pve2", "pve3"] });
+  await killAt(sim, BETWEEN_DISKS, restoring("two"));
+  await sim.crash("pve1");
+  moveConfig(sim.node("pve2"), "100", "pve2");
+  editConfig(sim.node("pve2"), "100", { lock: undefined });
+  await sim.wait(2_000);
+  expect(await sim.run("pve2", restoring("two"))).toMatchObject({ outcome: "restored" });
+  expect(disabledJobs(sim)).toEqual(["100-0", "100-1"]);
+  await bringBack(sim);
+  expect([disabledJobs(sim), sim.node("pve2").read(RESTORING_STATE.path)]).toEqual([[], undefined]);
+  await sim.runJob("100-0");
+  expectKept(sim, now);
+});

@@ -2,9 +2,11 @@
 
 import { repairCards } from "../../../../src/guests/network/rewire.ts";
 import { enqueue } from "../../../../src/guests/replication/queue.ts";
+import { forgetAdjustments } from "../../../../src/guests/unreplicated/forget.ts";
 import { showSavedData } from "../../../../src/guests/unreplicated/saved-data.ts";
 import { formatState } from "../../../../src/host/state-file.ts";
 import type { Operation } from "../../../../src/model/activity/rules.ts";
+import { ADJUSTMENTS_FILE } from "../../../../src/model/records/adjustments.ts";
 import { QUEUE_FILE } from "../../../../src/model/records/initial-syncs.ts";
 import { NETWORK_FILE, NETWORK_STATE } from "../../../../src/model/records/network.ts";
 import { TESTS_STATE } from "../../../../src/model/records/scheduled-tests.ts";
@@ -43,6 +45,16 @@ export const PLAYS: Record<Operation, (sim: Simulator, home: string) => Promise<
     const options = { id: "100", command: "failover", yes: true, dryRun: false, acceptRisks: [] };
     await sim.run("pve3", (cluster, ui) => showSavedData(cluster, options, ui));
     return true;
+  },
+  async forget(sim) {
+    const records = [{ guest: "100", tool: "qm", node: "pve1", atMs: 0, original: {}, adjustments: [] }];
+    const node = sim.node("pve3");
+    node.write(
+      ADJUSTMENTS_FILE,
+      node.read(ADJUSTMENTS_FILE) ?? JSON.stringify({ schemaVersion: 1, records }),
+    );
+    const options = { id: "100", command: "failover", yes: true, dryRun: false, acceptRisks: [] };
+    return sim.run("pve3", (cluster, ui) => forgetAdjustments(cluster, options, ui));
   },
   replicate: async (sim) => (await sim.run("pve3", replicate({ target: "pve4" }))).outcome === "queued",
   async reboot(sim, home) {

@@ -40,11 +40,11 @@ const DECIDED_ELSEWHERE: Record<string, readonly string[]> = {
   "The simulator cannot resume a VM.": ["failover during hibernated"],
 };
 
-// Every seventh pair covers each row and each column.
+// Every fifth pair covers each row and each column.
 const played = process.env.TAILMOX_FAULTS
   ? PAIRS
   : shortened(
-      PAIRS.filter((_, index) => index % 7 === 0),
+      PAIRS.filter((_, index) => index % 5 === 0),
       6,
     );
 
@@ -77,7 +77,7 @@ test.each(played)(
 
 test.each([...OPERATIONS])("the records that %s does not read cannot hinder it", (operation) => {
   const hindersAny = (...kinds: Activity["kind"][]) => kinds.some((kind) => mayHinder(operation, kind));
-  if (hindersAny("failing over", "awaiting node")) expect(hindersAny("saving")).toBe(true);
+  if (hindersAny("saving", "awaiting node")) expect(hindersAny("failing over")).toBe(true);
   if (hindersAny("preparing restore", "preparing undo", "restarting", "finishing", "lending a point"))
     expect(hindersAny("exchanging")).toBe(true);
 });

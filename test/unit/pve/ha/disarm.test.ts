@@ -105,8 +105,7 @@ test("a service that HA expects on a removed node is reset, and stays managed", 
     (line, held) => {
       // The master forgets what it is told to ignore.
       const now = held.get("/etc/pve/ha/resources.cfg") ?? "";
-      if (line.startsWith("write ") && now.includes("state ignored\n\tcomment web"))
-        held.set(HA_MEMORY, "{}");
+      if (line.startsWith("write ") && now.includes("vm: 310\n\tstate ignored")) held.set(HA_MEMORY, "{}");
       return undefined;
     },
   );
