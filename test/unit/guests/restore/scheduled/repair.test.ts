@@ -26,7 +26,7 @@ import {
 } from "./on-simulator.ts";
 
 const SECOND = `${POOL}/vm-100-disk-1`;
-const CLONE = `${POOL}/mounted-100-disk-1`;
+const CLONE = `${POOL}/mounted-100-mine-vm-100-disk-1`;
 
 function expectFree(sim: Simulator): void {
   expect(configOf(sim)).not.toMatch(/^(?:lock|snapstate|unused\d):/m);
