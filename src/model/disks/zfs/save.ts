@@ -2,7 +2,7 @@ import { readSetup } from "../../../pve/guests/guest.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { findJob, jobsOf } from "../../../pve/replication/jobs.ts";
 import { SNAPSHOT_BYTES, unlessOutOfSpace } from "../../../storage/pool.ts";
-import { isCloudInitName } from "../../../storage/volume-names.ts";
+import { isCloudInitName, isSaved } from "../../../storage/volume-names.ts";
 import { hasChangedData } from "../../../storage/zfs/changed.ts";
 import {
   commonSnapshot,
@@ -13,6 +13,7 @@ import {
   writtenSince,
 } from "../../../storage/zfs/compare.ts";
 import type { Dataset, Snapshot } from "../../../storage/zfs/datasets.ts";
+import { readSnapshotUses } from "../../../storage/zfs/dependents.ts";
 import { isBarrier, isOfJob } from "../../../storage/zfs/names.ts";
 import type { Failover } from "../../records/failovers.ts";
 import { savedName } from "../names.ts";
@@ -68,6 +69,10 @@ async function saveMore({ config, failed, home }: Sides, failover: Failover, opt
       staying.set(volume, `${failed.name} had no space for the snapshot with which to send them`);
       continue;
     }
+    if (await hasLaterClone(failed, volume, running)) {
+      staying.set(volume, "other data there is based on them");
+      continue;
+    }
     const clone = saved?.get(name);
     const hasBegun = clone !== undefined && clone.snapshots.length > 0;
     // An older /etc/pve has brought back the record of an earlier save. `isAllSaved` gets these changes a new one.
@@ -87,6 +92,14 @@ async function saveMore({ config, failed, home }: Sides, failover: Failover, opt
   for (const volume of staying.keys()) await setAside(failed, home, volume, savedName(failover, volume.name));
   await rebuildReplicas(failed, await readSetAside(failed, failover, live));
   return false;
+}
+
+/** An interrupted restore may have left a clone of a snapshot that the guest no longer has. No rollback can pass it. */
+async function hasLaterClone(failed: PveNode, volume: Dataset, running: Dataset): Promise<boolean> {
+  const later = extraSnapshots(running, volume).filter((one) => !isBarrier(one));
+  if (later.length === 0) return false;
+  const uses = await readSnapshotUses(failed, [volume.name]);
+  return uses.some(({ guid, clones }) => clones.some(isSaved) && later.some((one) => one.guid === guid));
 }
 
 /** Reads the volumes. If one lacks its barrier, only an attempt tells whether there is space for it. */

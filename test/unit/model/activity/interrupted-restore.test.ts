@@ -3,6 +3,7 @@ import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { endSwitch, resumeJobs } from "../../../../src/model/activity/pauses.ts";
 import { FAILOVERS_FILE } from "../../../../src/model/records/failover-format.ts";
 import { RESTORING_STATE } from "../../../../src/model/records/switches.ts";
+import { isSaved } from "../../../../src/storage/volume-names.ts";
 import { editConfig } from "../../../sim/programs/guest-tasks.ts";
 import { moveConfig } from "../../../sim/programs/guests.ts";
 import { HA_RESOURCES } from "../../../sim/programs/ha.ts";
@@ -112,10 +113,25 @@ it("a second restore does not forget the jobs of one whose guest was moved by ha
   moveConfig(sim.node("pve2"), "100", "pve2");
   editConfig(sim.node("pve2"), "100", { lock: undefined });
   await sim.wait(2_000);
-  expect(await sim.run("pve2", restoring("two"))).toMatchObject({ outcome: "restored" });
+  expect(await sim.run("pve2", restoring("one"))).toMatchObject({ outcome: "restored" });
   expect(disabledJobs(sim)).toEqual(["100-0", "100-1"]);
   await bringBack(sim);
   expect([disabledJobs(sim), sim.node("pve2").read(RESTORING_STATE.path)]).toEqual([[], undefined]);
   await sim.runJob("100-0");
   expectKept(sim, now);
+});
+
+it("a failover to a point before that of an interrupted restore loses nothing, and replication resumes", async (sim) => {
+  const { now } = await addHistory(sim);
+  await killAt(sim, BETWEEN_DISKS, restoring("two"));
+  await sim.crash("pve1");
+  expect((await sim.run("pve2", failover({ from: "one" }))).left).toEqual([]);
+  await bringBack(sim);
+  expect(disabledJobs(sim)).toEqual([]);
+  await sim.runJob("100-0");
+  expectKept(sim, now);
+  const listed = records(sim).flatMap(({ kept }) => kept.map(({ dataset }) => dataset));
+  expect(
+    [...sim.node("pve1").volumes.keys()].filter((name) => isSaved(name) && !listed.includes(name)),
+  ).toEqual([]);
 });
