@@ -6,7 +6,7 @@ import { constants } from "node:os";
 import { fileURLToPath } from "node:url";
 
 const args = process.argv.slice(2);
-// In the list of processes nobody reads the value of an --auth-key (src/cli/hide-key.ts).
+// In the list of processes nobody reads the value of an --auth-key (src/cli/hide-secrets.ts).
 process.title = "tailmox";
 
 const isWindows = process.platform === "win32";

@@ -28,8 +28,8 @@ import { setTimeouts } from "./timeouts.ts";
 // 1. Onto the tailnet only: log all nodes in, test the paths, and prepare the nodes for their next boot.
 // 2. Record the direction.
 // 3. With HA disarmed, edit corosync.conf, one link at a time. A single link takes four edits: add link 1, remove
-//    link 0, add link 0, remove link 1. The edits depend only on the file (link-edits.ts), and each is made only when
-//    all nodes run the previous one (links.ts). A QDevice stays in place (votes.ts).
+//    link 0, add link 0, remove link 1. The edits depend only on the file (../steps/link-edits.ts), and each is made only when
+//    all nodes run the previous one (../steps/move-links.ts). A QDevice stays in place (votes.ts).
 //    If an edit fails, it is rolled back, and a move that started in a stable state returns to that state.
 //    A last edit sets corosync's timeouts for the new network (timeouts.ts).
 // 4. On one node at a time, switch /etc/hosts and the address that Proxmox publishes.

@@ -1,6 +1,6 @@
 /**
  * Decides whether a guest can start on another node, from which data, and without what. Every command that starts, moves
- * or vouches for a guest asks here. It is pure: the facts come from cluster-facts.ts and node-facts.ts.
+ * or vouches for a guest asks here. It is pure: the facts come from ../guests/cluster-facts.ts and node-facts.ts.
  */
 
 import { dirname } from "node:path/posix";

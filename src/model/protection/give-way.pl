@@ -16,7 +16,8 @@ my $locks = "$root/var/lock/pve-manager";
 my $journals = "$root/var/lib/tailmox/give-way";
 # Proxmox gives up on the lock after 10 s.
 my $LONGEST_DELAY = 8;
-my $PIN = qr/^(?:tailmox-lost-|recv-)/;
+# A barrier is a snapshot whose hold keeps replication from overwriting what was written before it.
+my $BARRIER = qr/^(?:tailmox-lost-|recv-)/;
 my $SYNC = qr/^__replicate_tailmox_/;
 my $POINT = qr/^__replicate_tailmox-/;
 my $REPLACING = qr/restore|destroy/;
@@ -137,7 +138,7 @@ sub heir_of {
 sub config_of { join "", map { text_of("$root/etc/pve/local/$_/$_[0].conf") } qw(qemu-server lxc) }
 sub name_of { $_[0] =~ s/.*\@//r }
 
-# Returns the volumes that Proxmox may be about to free. The pins of a guest that is on another node must stay.
+# Returns the volumes that Proxmox may be about to free. The barriers of a guest that is on another node must stay.
 sub detached {
   my ($guest, @volumes) = @_;
   my $config = config_of($guest);
@@ -153,15 +154,15 @@ sub detached {
 # Any other hold marks the origin of saved data, which the replica holds too. The job would fail without it.
 sub has_origin {
   my @held = held_among(snapshots_of($_[0]));
-  return $? || grep { name_of($_) !~ /$PIN|$SYNC/ } @held;
+  return $? || grep { name_of($_) !~ /$BARRIER|$SYNC/ } @held;
 }
 
 # ZFS rolls back only to the newest snapshot, so the task can only succeed with the newest one of the owner.
 sub rollback_blockers {
   my @later;
   for (reverse snapshots_of($_[0])) {
-    return @later if name_of($_) !~ /$PIN|^__replicate_/;
-    push @later, $_ if name_of($_) =~ /$PIN|$SYNC/;
+    return @later if name_of($_) !~ /$BARRIER|^__replicate_/;
+    push @later, $_ if name_of($_) =~ /$BARRIER|$SYNC/;
   }
   return;
 }
@@ -228,8 +229,8 @@ sub hold_again {
   return 0 if $?;
   my $snapshot = "$volume\@$name";
   if (!grep { $_ eq $snapshot } @snapshots) {
-    # A pin is destroyed for a rollback, and one at which a replication run has failed disappears together with its hold.
-    return 1 unless $name =~ $PIN;
+    # A barrier is destroyed for a rollback, and one at which a replication run has failed disappears together with its hold.
+    return 1 unless $name =~ $BARRIER;
     change("snapshot", $snapshot) or return 0;
   }
   return held_among($snapshot) || change("hold", "tailmox", $snapshot);
@@ -254,7 +255,7 @@ sub put_back {
 
 my (%refused, %retry_at, $is_awaited);
 
-# Each replication run opens its guest's lock file too, so a guest with a job gets a lease only for an initial sync or a pin.
+# Each replication run opens its guest's lock file too, so a guest with a job gets a lease only for an initial sync or a barrier.
 sub obstructed_guests {
   my $view = known("storage") ? text_of("$root/run/tailmox/guest-view") : "";
   my ($self) = $view =~ /^self (\S+)/m;

@@ -1,7 +1,7 @@
 /**
  * Copies the hookscripts and cloud-init snippets of guests to the nodes with their replicas, which Proxmox does not do.
  * A file on the target is replaced only if tailmox copied it there, nobody has changed it since, and no guest of the
- * target or of a third node depends on it. snippets-part.ts keeps the copies current.
+ * target or of a third node depends on it. src/settings/parts/snippets.ts keeps the copies current.
  */
 
 import { basename, dirname } from "node:path/posix";
