@@ -111,7 +111,7 @@ describeLab("an earlier release is updated one node at a time, during a failover
     const { text } = await lab.tailmox("pve2", "doctor");
     console.log(text);
     expect(text).toContain("tailmox restore 101 one");
-    expect(text).not.toMatch(/qm (unlock|start) 101/);
+    expect(text).not.toMatch(/qm (unlock|start) 101|--unreplicated 101/);
     await succeeds(lab, "pve2", "restore 101 one");
     expect(await onBothDisks(checksumOf, "pve2")).toEqual(atSnapshot);
     expect(await runningOn(lab, "pve2")).toEqual([100, 101]);

@@ -12,6 +12,7 @@ import { editFailovers, readFailovers, readOpenFailovers } from "../../model/rec
 import { type Failover, type FailoverRecord, isOpen, nameOf } from "../../model/records/failovers.ts";
 import type { HeldGuest } from "../../model/records/holds.ts";
 import { REPLICATED_FILE } from "../../model/records/protection.ts";
+import { readOpenSwitches } from "../../model/records/switches.ts";
 import { hasCurrentFiles } from "../../model/splits/current-files.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
 import { parseMembers } from "../../pve/membership.ts";
@@ -191,6 +192,9 @@ async function adoptSaved(
     if (guest === undefined || takenMs === undefined || unfinished.has(guest)) continue;
     const name = nameOf({ guest, takenMs });
     if (isListed(before, name, dataset)) continue;
+    // A restore or an undo lists its former disks once it has exchanged all of them. `doctor` reports a damaged file.
+    const switches = await readOpenSwitches(await cluster.config()).catch(() => []);
+    if (switches.some((one) => one.stage === "switching" && nameOf(one) === name)) continue;
     const scope = { guest, takenMs, pools: [], otherPools: [...pools] };
     const found = (await driver.listSaved([here], scope)).filter((one) => one.dataset === dataset);
     const copiedMs = (await driver.read(here, [dataset])).get(dataset)?.originMs || takenMs;

@@ -33,6 +33,16 @@ it("doctor reports only the restore that was killed between two disks", async (s
   expect(findings.map(({ fix }) => fix).join()).not.toMatch(/unlock|pvesr/);
 });
 
+it("the disk that it has already saved is not taken for unreplicated data after a reboot", async (sim) => {
+  await addHistory(sim);
+  await killAt(sim, BETWEEN_DISKS, restoring("two"));
+  await sim.crash("pve1");
+  await bringBack(sim);
+  expect(records(sim)).toEqual([]);
+  await sim.run("pve1", restoring("two"));
+  expect(records(sim).map(({ reason, kept }) => [reason, kept.length])).toEqual([["restore", 2]]);
+});
+
 it("replicate does not copy disks from two different times", async (sim) => {
   await addHistory(sim);
   await killAt(sim, BETWEEN_DISKS, restoring("two"));
