@@ -1,5 +1,7 @@
 import { throwAll, UserError } from "../../errors.ts";
+import { formatGuests } from "../../format.ts";
 import { backupPath, type Host } from "../../host/host.ts";
+import { readState } from "../../host/state-file.ts";
 import { applySteps } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
@@ -8,7 +10,9 @@ import { failoversWith } from "../../model/records/failover-file.ts";
 import { type FailoverRecord, isOpen, isRestorePoint, nameOf } from "../../model/records/failovers.ts";
 import { readHolds } from "../../model/records/holds.ts";
 import { LEAVE_STATE, type Leaving } from "../../model/records/leave.ts";
+import { SET_ASIDE_STATE } from "../../model/records/set-aside.ts";
 import { withShownLock } from "../../model/shown-lock.ts";
+import { onlineNodes } from "../../model/splits/online.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import { isListed } from "../remove/forget-node.ts";
@@ -94,6 +98,7 @@ async function contactFor(
       ceph,
       ...failovers.map(hasFailover),
       ...held.map((hold) => mayHaveData(leaving.node, hold)),
+      ...(owners ? await undecidedGuests(cluster, leaving.node, owners) : []),
       acceptRisks.includes("away") ? undefined : othersOffline(found.status, leaving.node),
     ]);
     return found;
@@ -118,6 +123,24 @@ function mayHaveData(node: string, { guest, reason }: { guest: string; reason: s
     likely: `leaving deletes replicas, and this one has not been compared yet: ${reason}`,
     fix: "wait until tailmox failover (without arguments) no longer lists this snapshot hold",
   });
+}
+
+/** Another node may run such a guest, and nothing could stop either instance once this node has left with it. */
+async function undecidedGuests(
+  cluster: Cluster,
+  node: string,
+  owners: ReadonlyMap<string, string>,
+): Promise<UserError[]> {
+  const errors = (await onlineNodes(cluster)).map(async (other) => {
+    const { guests = [] } = (await readState(other, SET_ASIDE_STATE)) ?? {};
+    const own = guests.filter((id) => owners.get(id) === node);
+    if (own.length === 0) return [];
+    return new UserError("E_COPY_IN_THE_WAY", `changes to ${formatGuests(own)} wait for your decision`, {
+      likely: `${other.name} has set them aside after a split, and may have newer data than ${node}`,
+      fix: "review them with tailmox recover --put-back, or give them up with tailmox recover --dismiss changes",
+    });
+  });
+  return (await Promise.all(errors)).flat();
 }
 
 function othersOffline({ members }: ClusterStatus, node: string): UserError | undefined {
