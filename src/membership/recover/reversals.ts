@@ -6,6 +6,7 @@ import { usableState } from "../../host/state-file.ts";
 import { openCluster } from "../../model/cluster.ts";
 import { guestOf, guestPaths } from "../../model/merge/paths.ts";
 import { DECISIONS_STATE } from "../../model/records/decisions.ts";
+import { readOpenFailovers } from "../../model/records/failover-file.ts";
 import { nameOf } from "../../model/records/failovers.ts";
 import { readDecision, recordDecisions } from "../../model/splits/decisions.ts";
 import { formatNames } from "../../model/splits/force-quorum.ts";
@@ -107,7 +108,14 @@ export async function recordReversals(
     const loser = await readSetup(await readClusterConfig(shell), guest);
     const theirs = await readDecision(shell, guest);
     const mustStart = isMeantToRun(winner) || (await listRunning(shell)).includes(guest);
-    await recordStaleInstance(cluster, { winner, loser, mustStart, sinceMs: theirs?.madeOn.timeMs });
+    const inherited = await readOpenFailovers(shell, guest).catch(() => []);
+    await recordStaleInstance(cluster, {
+      winner,
+      loser,
+      mustStart,
+      inherited,
+      sinceMs: theirs?.madeOn.timeMs,
+    });
     await recordDecisions(cluster, [
       { guest, node: to, replaces: theirs ? [theirs.id, ...theirs.replaces] : [] },
     ]);

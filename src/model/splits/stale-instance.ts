@@ -1,7 +1,7 @@
 import { clock } from "../../host/clock.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { otherPoolsOf } from "../../pve/guests/storage.ts";
-import { pauseJobs, readPauses, wantedJobs } from "../activity/pauses.ts";
+import { type Pause, pauseJobs, readPauses, wantedJobs } from "../activity/pauses.ts";
 import type { Cluster } from "../cluster.ts";
 import { editFailovers } from "../records/failover-file.ts";
 import { type Failover, type FailoverRecord, freeTime, isOpen, withDisksOf } from "../records/failovers.ts";
@@ -13,6 +13,8 @@ interface Outcome extends Pick<Failover, "haState"> {
   readonly loser: GuestSetup;
   /** When their histories parted, if that is known. */
   readonly sinceMs: number | undefined;
+  /** What the records of the other side have paused, if they are being discarded. */
+  readonly inherited?: readonly Pause[];
 }
 
 /**
@@ -22,11 +24,11 @@ interface Outcome extends Pick<Failover, "haState"> {
  */
 export async function recordStaleInstance(
   cluster: Cluster,
-  { winner, loser, sinceMs, mustStart, haState }: Outcome,
+  { winner, loser, sinceMs, mustStart, haState, inherited = [] }: Outcome,
 ): Promise<void> {
   const [config, serviceNode, guest] = [await cluster.config(), await cluster.ownName(), winner.id];
   // The record that closes last enables the jobs.
-  const jobs = wantedJobs(config, guest, (await readPauses(config)).all);
+  const jobs = wantedJobs(config, guest, [...(await readPauses(config)).all, ...inherited]);
   const pools = loser.pools.filter((pool) => winner.pools.includes(pool));
   const disks = loser.disks.flatMap(({ volid, isShared, dataset }) => (isShared || dataset ? [] : volid));
   await editFailovers(cluster.here, `record that ${winner.title} continues on ${winner.home}`, (records) => {

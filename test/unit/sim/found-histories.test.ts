@@ -151,6 +151,8 @@ const FOUND: Record<string, History> = {
   // These depend on the exact timing of their seeds.
   "a second failover from a node keeps the record of the disks that the first one left there":
     historyOf(9618),
+  "a failover that recover --keep reverses leaves no job disabled": historyOf(1999),
+  "a node does not leave with a guest whose other instance waits for the owner's decision": historyOf(2404),
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
