@@ -13,7 +13,7 @@ import { parsePongs } from "../../tailnet/cli/ping.ts";
 import { parseStatus } from "../../tailnet/cli/tailnet.ts";
 
 /** What one host has found out about another. */
-export interface Evidence {
+interface Evidence {
   /** The shortest round-trip time. Load and queues only ever lengthen it. */
   readonly fastestMs: number;
   /** Where the other host answers: in one of this host's subnets, at another private address, or at a public one. */
