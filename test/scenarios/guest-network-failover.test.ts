@@ -142,7 +142,9 @@ describeLab("a guest keeps its address when it fails over", () => {
   }
 
   async function expectAtHome(): Promise<void> {
-    expect(await configOf(lab, "pve1", 100)).toBe(config);
+    // Each failover gives the VM a new generation ID on purpose.
+    const withoutId = (text: string) => text.replace(/^vmgenid: .*/m, "vmgenid");
+    expect(withoutId(await configOf(lab, "pve1", 100))).toBe(withoutId(config));
     await untilReaches(placeOf(lab, "printer"), ADDRESS, "100@pve1");
     await expectInternet(lab, await guestOn(lab, "pve1", 100), ROUTER, "pve1");
     await expectUnseen(lab, "pve2", macOf(100));
