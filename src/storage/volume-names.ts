@@ -74,3 +74,15 @@ export function isCloudInitName(datasetOrVolume: string): boolean {
 export function poolOf(name: string): string {
   return name.split("/")[0] ?? "";
 }
+
+/** The pool of a volume on LVM-thin is named by this and the ID of a storage. */
+export const THIN_PREFIX = "lvmthin:";
+
+/** Whether a volume or a pool is on LVM-thin. All others are on ZFS. */
+export function isThin(name: string): boolean {
+  return name.startsWith(THIN_PREFIX);
+}
+
+export function byKind(names: readonly string[]): { readonly zfs: string[]; readonly thin: string[] } {
+  return { zfs: names.filter((name) => !isThin(name)), thin: names.filter(isThin) };
+}
