@@ -4,6 +4,7 @@ import { isMasked } from "./mask.ts";
 import { PROGRAM } from "./programs.ts";
 import { type Failure, runOrThrow } from "./run.ts";
 import { runsReplacedProgram } from "./running-unit.ts";
+import { FRUGAL_RUNTIME } from "./runtime.ts";
 import { installUnit, removeUnit, unitFile, unitPath } from "./unit.ts";
 
 /** A unit that runs `tailmox COMMAND --service`, also after a reboot, until its work is done. */
@@ -13,13 +14,15 @@ export interface Service {
   readonly description: string;
   /** It keeps the normal priority, because a VM inherits that of the process that starts it. */
   readonly startsGuests?: boolean;
+  /** It runs for months, also without /etc/pve. systemd leaves its children alone, because they are LVM commands. */
+  readonly isResident?: boolean;
 }
 
-function unitText({ command, description, startsGuests }: Service): string {
+function unitText({ command, description, startsGuests, isResident }: Service): string {
   return `# Written by tailmox. It removes itself when its work is done.
 [Unit]
 Description=tailmox: ${description}
-After=pve-cluster.service tailscaled.service zfs.target
+After=${isResident ? "lvm2-monitor.service" : "pve-cluster.service tailscaled.service zfs.target"}
 ConditionPathExists=${PROGRAM}
 StartLimitIntervalSec=0
 
@@ -30,7 +33,7 @@ Environment=HOME=/root
 TimeoutStopSec=10
 Restart=on-failure
 RestartSec=10
-Nice=${startsGuests ? 0 : 10}
+${isResident ? `KillMode=process\n${FRUGAL_RUNTIME}` : `Nice=${startsGuests ? 0 : 10}`}
 
 [Install]
 WantedBy=multi-user.target

@@ -4,6 +4,7 @@ import { rememberLast } from "../host/remember-last.ts";
 import { openZfs, type Zfs } from "../storage/zfs/zfs.ts";
 import { linkAddress } from "./corosync/conf.ts";
 import { readNodeList } from "./corosync/files.ts";
+import { readJobFiles } from "./files/job-files.ts";
 import { readGuestNumbers } from "./files/pve-files.ts";
 import { parseSections, type Section } from "./files/section-file.ts";
 import { isNodeName, readNodeName } from "./node.ts";
@@ -92,10 +93,10 @@ export async function readClusterConfig(here: Host): Promise<ClusterConfig> {
   // Every file of /etc/pve is missing while pve-cluster restarts. Reading the guest list before and after the other
   // files proves that a missing one really does not exist.
   await readGuestNumbers(here);
-  const [members, storages = "", jobs = ""] = await Promise.all([
+  const [members, storages = "", jobs] = await Promise.all([
     readAddresses(here),
     here.text("/etc/pve/storage.cfg"),
-    here.text("/etc/pve/replication.cfg"),
+    readJobFiles(here),
   ]);
   const homes = await readGuestNumbers(here);
   return { here, members, homes, storages: storagesIn(storages), jobs: jobsIn(jobs) };

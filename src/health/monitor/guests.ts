@@ -3,7 +3,7 @@ import type { Gathered, Probe } from "../../host/gather.ts";
 import { line } from "../../host/json.ts";
 import { READ_GUESTS } from "../../host/programs.ts";
 import { unix } from "../../host/unix-text.ts";
-import { parseReplicationState } from "../../pve/replication/state.ts";
+import { joinStates, parseReplicationState } from "../../pve/replication/state.ts";
 import type { ClusterView } from "./view.ts";
 
 /**
@@ -57,7 +57,7 @@ export function replicasOf(
 ): Pick<ClusterView, "copies" | "notSaved"> {
   const members = [...answers].map(([node, { answers: own }]) => ({
     node,
-    replicas: parseReplicationState(own.get("copies")?.stdout ?? ""),
+    replicas: parseReplicationState(joinStates(own.get("copies")?.stdout, own.get("thinCopies")?.stdout)),
     guests: parseGuests(own.get("guests")?.stdout ?? ""),
   }));
   // The last backup of a migrated guest may have been made by another node.

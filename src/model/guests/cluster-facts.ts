@@ -3,6 +3,7 @@
 import type { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
 import { stateError, usableState } from "../../host/state-file.ts";
+import { THIN_JOBS_FILE, ZFS_JOBS_FILE } from "../../pve/files/job-files.ts";
 import { parseGuestNumbers } from "../../pve/files/pve-files.ts";
 import { parseSections, type Section } from "../../pve/files/section-file.ts";
 import { HA_MEMORY, parseHaMemory } from "../../pve/ha/memory.ts";
@@ -42,7 +43,8 @@ export interface ClusterFacts {
 /** By a name that can serve as that of a probe. Any of these files may be missing. */
 export const CLUSTER_FILES = {
   storages: "/etc/pve/storage.cfg",
-  jobs: "/etc/pve/replication.cfg",
+  jobs: ZFS_JOBS_FILE,
+  thinJobs: THIN_JOBS_FILE,
   haResources: HA_RESOURCES,
   haRules: "/etc/pve/ha/rules.cfg",
   haGroups: "/etc/pve/ha/groups.cfg",
@@ -68,7 +70,7 @@ export function parseClusterFacts(textOf: (path: string) => string | undefined):
   const network = usableState(NETWORK_STATE, textOf(NETWORK_FILE));
   return {
     storages: sections("storages"),
-    jobs: sections("jobs"),
+    jobs: [...sections("jobs"), ...sections("thinJobs")],
     ha: {
       resources: sections("haResources"),
       rules: sections("haRules"),

@@ -8,6 +8,7 @@ import { inTailnetRange } from "../../ip.ts";
 import { knetStats, parseCmap } from "../../pve/corosync/cmap.ts";
 import { countUnrest, lossTimes } from "../../pve/corosync/unrest.ts";
 import { boundNetworks, describeUnfitMigration } from "../../pve/datacenter.ts";
+import { joinJobs } from "../../pve/files/job-files.ts";
 import { parseGuestNumbers } from "../../pve/files/pve-files.ts";
 import { parseSections } from "../../pve/files/section-file.ts";
 import { parseFirewall } from "../../pve/firewall.ts";
@@ -19,7 +20,7 @@ import { ownLanOf } from "../../pve/own-lan.ts";
 import { hasFailedToWrite, hasLeftGroup, isRejoining, parseGroup, waitingMs } from "../../pve/pmxcfs.ts";
 import { parsePvecmStatus } from "../../pve/quorum.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
-import { failedCopies, lateCopies, untriedJobs } from "../../pve/replication/state.ts";
+import { failedCopies, joinStates, lateCopies, untriedJobs } from "../../pve/replication/state.ts";
 import { daysLeft } from "../../pve/web-certificate.ts";
 import { parseSpace, parseUnhealthyPools } from "../../storage/zfs/probes.ts";
 import { parsePrefs, parseStatus } from "../../tailnet/cli/tailnet.ts";
@@ -66,7 +67,9 @@ export function factsOf(
   const hosts = text("hosts");
   const upMs = parseUpMs(text("uptime"), text("init"));
   const owners = answer("copies") && parseGuestNumbers(text("guestList") ?? "");
-  const jobs = jobsOf({ jobs: parseSections(text("copyJobs") ?? ""), homes: owners ?? new Map() });
+  const jobsText = joinJobs(text("copyJobs"), text("thinJobs"));
+  const states = joinStates(text("copies"), text("thinCopies"));
+  const jobs = jobsOf({ jobs: parseSections(jobsText), homes: owners ?? new Map() });
   const replicated = new Set(jobs.map(({ guest }) => guest));
   const processes = text("guestProcesses");
   const moves = migrationsIn(text("moves") ?? "", owners ?? new Map(), gathered?.clockMs ?? 0);
@@ -149,20 +152,15 @@ export function factsOf(
       ...moves.unreadable,
     ],
     certificateDays: daysLeft(text("certificate") ?? ""),
-    failedCopies: failedCopies(text("copies") ?? "", jobs, text("spaceErrors")),
+    failedCopies: failedCopies(states, jobs, text("spaceErrors")),
     poolsUnknown: usesZfs && answer("poolHealth")?.exitCode ? true : undefined,
     unhealthyPools: parseUnhealthyPools(text("poolHealth") ?? ""),
     replicatedPools: [...spaceIn(text("poolSpace") ?? "").values()].filter(({ guests }) =>
       guests.some((guest) => replicated.has(guest)),
     ),
     initialSyncs: initialSyncs(text("firstCopies") ?? "", gathered?.clockMs ?? 0, upMs),
-    lateCopies: gathered && lateCopies(text("copies") ?? "", text("copyJobs") ?? "", gathered.clockMs),
-    untriedJobs: untriedJobs(
-      node.name,
-      owners ?? new Map(),
-      parseSections(text("copyJobs") ?? ""),
-      text("copies") ?? "",
-    ),
+    lateCopies: gathered && lateCopies(states, jobsText, gathered.clockMs),
+    untriedJobs: untriedJobs(node.name, owners ?? new Map(), parseSections(jobsText), states),
     conflicts: parseConflicts(text("conflicts")),
     applied: gathered && {
       parts: [],

@@ -5,6 +5,7 @@ import { FIND_LOST_LOG } from "../../host/pve-database.ts";
 import { type ConfNode, linkAddress } from "../../pve/corosync/conf.ts";
 import { AUTHKEY, LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
 import { QUORUM_QUERY, STATS_QUERY } from "../../pve/corosync/runtime.ts";
+import { THIN_JOBS_FILE, ZFS_JOBS_FILE } from "../../pve/files/job-files.ts";
 import { CLUSTER_KEYS } from "../../pve/files/root-keys.ts";
 import { HA_NOTE } from "../../pve/ha/disarm.ts";
 import { HA_MEMORY } from "../../pve/ha/memory.ts";
@@ -13,6 +14,7 @@ import { GUEST_LIST } from "../../pve/ha/stuck.ts";
 import { GROUP_QUERY } from "../../pve/pmxcfs.ts";
 import { SPACE_ERRORS_PROBE } from "../../pve/replication/out-of-space.ts";
 import { REPLICATION_STATE } from "../../pve/replication/state.ts";
+import { THIN_STATES_PROBE } from "../../pve/replication/thin-state.ts";
 import { HEALTH_PROBE, SPACE_PROBE } from "../../storage/zfs/probes.ts";
 import { ROUTING_PROBES } from "../access/subnet-routes.ts";
 import { bootNeedsProbes } from "../guests/probed-needs.ts";
@@ -106,7 +108,9 @@ const PROBES = {
   poolHealth: HEALTH_PROBE,
   poolSpace: SPACE_PROBE,
   spaceErrors: SPACE_ERRORS_PROBE,
-  copyJobs: file("/etc/pve/replication.cfg"),
+  copyJobs: file(ZFS_JOBS_FILE),
+  thinJobs: file(THIN_JOBS_FILE),
+  thinCopies: THIN_STATES_PROBE,
   rootKey: file("/root/.ssh/id_rsa.pub"),
   keysLetIn: file(CLUSTER_KEYS),
   ha: file(HA_RESOURCES),

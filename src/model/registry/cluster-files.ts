@@ -73,6 +73,16 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
     state: REPLICAS_STATE,
   },
   {
+    names: ["/etc/pve/tailmox-replication.cfg"],
+    purpose: "The replication jobs of guests on LVM-thin",
+    createdBy: "`replicate`",
+    removedBy: "tailmox, with the last job",
+    leave: "delete",
+    undo: "delete",
+    unversioned: "It is in Proxmox's format, and unknown keys are kept.",
+    isShareable: true,
+  },
+  {
     names: ["/etc/pve/tailmox-put-back.json"],
     purpose: "The names and checksums of the files that were put back after a split",
     createdBy: "`tailmox-compare.service`",

@@ -4,6 +4,7 @@
  * fail if the code has a path, a unit or a state file that is missing here, or if packaging/postrm disagrees.
  */
 
+import { thinStateFile } from "../../pve/replication/thin-state.ts";
 import { APPLIED_STATE } from "../records/applied.ts";
 import { ATTEMPTS_STATE } from "../records/attempts.ts";
 import { CREATED_STATE } from "../records/created.ts";
@@ -295,6 +296,14 @@ export const FILES: readonly Installed[] = [
     createdBy: "`replicate`, `migrate`",
     removedBy: "tailmox, when the queue is empty",
     state: QUEUE_STATE,
+    isShareable: true,
+  },
+  {
+    names: ["/var/lib/tailmox/replication/VMID.json"],
+    purpose: "The result of the last sync of a guest on LVM-thin",
+    createdBy: "`tailmox-sync-VMID.service`",
+    removedBy: "tailmox, when the job ends or its guest moves",
+    state: thinStateFile("VMID"),
     isShareable: true,
   },
   {

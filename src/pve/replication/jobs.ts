@@ -1,16 +1,20 @@
 import { isOn, type Section, setting } from "../files/section-file.ts";
 import type { ClusterConfig } from "../nodes.ts";
 
-/** A job of /etc/pve/replication.cfg, with the direction in which it runs now. */
+/** Proxmox runs the jobs of guests on ZFS, and tailmox those of guests on LVM-thin. */
+export type JobKind = "zfs" | "thin";
+
+/** A replication job, with the direction in which it runs now. */
 export interface ReplicationJob {
-  /** Such as "100-0". */
+  /** Such as "100-0", or "100-thin0", which Proxmox would not accept. */
   readonly id: string;
+  readonly kind: JobKind;
   readonly guest: string;
   /** The node that has the guest, and therefore runs the job. It is undefined if the guest no longer exists. */
   readonly source: string | undefined;
   /** The node that has the replica. */
   readonly target: string;
-  /** Whether the guest has moved to the configured target, and Proxmox has not yet rewritten the job accordingly. */
+  /** Whether the guest has moved to the configured target, and the job has not yet been rewritten accordingly. */
   readonly awaitsReversal: boolean;
   readonly isEnabled: boolean;
   /** Whether the job was deleted, and Proxmox has yet to clean up after it. */
@@ -56,6 +60,7 @@ function jobOf(section: Section, source: string | undefined): ReplicationJob {
   const awaitsReversal = configured === source;
   return {
     id: section.id,
+    kind: kindOfJob(section.id),
     guest: guestOfJob(section.id),
     source,
     target: awaitsReversal ? (setting(section, "source") ?? "") : configured,
@@ -71,6 +76,17 @@ function jobOf(section: Section, source: string | undefined): ReplicationJob {
 export function guestOfJob(id: string): string {
   const dash = id.indexOf("-");
   return dash < 0 ? id : id.slice(0, dash);
+}
+
+export function kindOfJob(id: string): JobKind {
+  return id.includes("-thin") ? "thin" : "zfs";
+}
+
+/** What the owner types on the guest's node to run a job now. */
+export function syncNowCommand({ id, target }: Pick<ReplicationJob, "id" | "target">): string {
+  return kindOfJob(id) === "thin"
+    ? `tailmox replicate ${guestOfJob(id)} ${target}`
+    : `pvesr schedule-now ${id}`;
 }
 
 export function isSameReplica(one: ReplicaId, other: ReplicaId): boolean {

@@ -1,21 +1,41 @@
 import { z } from "zod";
+import { UserError } from "../../errors.ts";
 import { actionOf } from "../../host/actions.ts";
 import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 import { readJsonEntry } from "../../host/json-entry.ts";
-import type { RunResult } from "../../host/run.ts";
+import { type RunResult, waitFor } from "../../host/run.ts";
 import { changeStorage, storageFailure, ZFS_MS } from "../../storage/command.ts";
 import { PROXMOX_MS } from "../ask.ts";
+import { THIN_JOBS_FILE, ZFS_JOBS_FILE } from "../files/job-files.ts";
 import { readPveFile } from "../files/pve-files.ts";
-import { editSections, type Section, type SectionEdit, setting } from "../files/section-file.ts";
+import {
+  editSections,
+  parseSections,
+  type Section,
+  type SectionEdit,
+  setting,
+} from "../files/section-file.ts";
 import { editPveFile, type TextUpdate } from "../files/write.ts";
+import { readSetup } from "../guests/guest.ts";
 import type { Nodes } from "../nodes.ts";
-import { guestOfJob, isSameReplica, jobsOf, parseJob, type ReplicaId, type ReplicationJob } from "./jobs.ts";
+import {
+  guestOfJob,
+  isSameReplica,
+  type JobKind,
+  jobsOf,
+  kindOfJob,
+  parseJob,
+  type ReplicaId,
+  type ReplicationJob,
+} from "./jobs.ts";
 import { type JobState, parseReplicationState, REPLICATION_STATE } from "./state.ts";
+import { createThinJob, isSyncing, runThinJob, stopRun } from "./thin-jobs.ts";
+import { readThinStates, updateThinState } from "./thin-state.ts";
 
 /**
- * Proxmox's storage replication. `source` is the node that has the job's guest, because `pvesr` works only there. A
- * failed command throws E_COPY_FAILED, and a failed edit of replication.cfg throws E_PVE_WRITE.
+ * The replication jobs of both kinds. `source` is the node that has the job's guest, because a job runs only there. A
+ * failed command throws E_COPY_FAILED, and a failed edit of a job file throws E_PVE_WRITE.
  */
 export interface Replication {
   /** Reads the jobs of one guest, or of all guests. `jobsOf` takes them from a configuration that was already read. */
@@ -24,9 +44,9 @@ export interface Replication {
   state(source: Reader, replica: ReplicaId): Promise<JobState | undefined>;
 
   /** Creates a disabled job with the guest's first free job number. */
-  create(source: Host, replica: ReplicaId): Promise<void>;
+  create(source: Host, replica: ReplicaId, kind?: JobKind): Promise<void>;
   update(source: Host, job: string, settings: JobSettings): Promise<void>;
-  /** Enables or disables many jobs in one write to replication.cfg, where `pvesr` would take seconds for each. */
+  /** Enables or disables many jobs in one write to their file, where `pvesr` would take seconds for each. */
   setEnabled(jobs: readonly string[], isEnabled: boolean): Promise<void>;
   /**
    * Reverses the jobs of a guest that has moved to `source`, and records when its replica on `target` was last synced,
@@ -79,20 +99,46 @@ const LOCKS = "/var/lock/pve-manager";
 export function openReplication(nodes: Nodes): Replication {
   const jobs = async (guest?: string) => jobsOf(await nodes.config(), guest);
   const pvesr = (source: Host, ...args: string[]) => changeStorage(source, ["pvesr", ...args]);
+  const thinJobs = async ({ name }: Reader, guest: string) =>
+    parseSections((await nodes.here.text(THIN_JOBS_FILE)) ?? "")
+      .filter(({ id }) => guestOfJob(id) === guest)
+      .map((job) => parseJob(job, name));
+  const isThin = async (source: Reader, replica: ReplicaId) =>
+    (await thinJobs(source, replica.guest)).some((job) => isSameReplica(job, replica));
+  const existing = async (id: string) => {
+    const job = (await jobs(guestOfJob(id))).find((one) => one.id === id);
+    if (job) return job;
+    throw new UserError("E_COPY_FAILED", `there is no replication job ${id}`, {
+      likely: "it has just been removed",
+      fix: "tailmox replicate lists all replicas",
+    });
+  };
   return {
     jobs,
-    state: async (source, replica) =>
-      parseReplicationState(await readStates(source, replica.guest)).find((one) =>
-        isSameReplica(one, replica),
-      ),
+    async state(source, replica) {
+      const { guest, target } = replica;
+      if (!(await isThin(source, replica)))
+        return parseReplicationState(await readStates(source, guest)).find((one) =>
+          isSameReplica(one, replica),
+        );
+      const state = (await readThinStates(source, guest))[target];
+      return state && { ...state, guest, target };
+    },
 
-    async create(source, { guest, target }) {
+    async create(source, { guest, target }, kind) {
+      if (kind === "thin") return createThinJob(source, await readSetup(await nodes.config(), guest), target);
       const taken = (await jobs(guest)).map(({ id }) => id);
       let number = 0;
       while (taken.includes(`${guest}-${number}`)) number += 1;
       await pvesr(source, "create-local-job", `${guest}-${number}`, target, "--disable", "1");
     },
     async update(source, job, settings) {
+      const { schedule, limitMbit } = settings;
+      if (kindOfJob(job) === "thin")
+        return editJobs(source, "update", [job], () => ({
+          ...(schedule !== undefined && { schedule }),
+          ...(limitMbit !== undefined && { rate: String(limitMbit / 8) }),
+        }));
       const args = updateArgs(settings);
       if (args.length > 0) await pvesr(source, "update", job, ...args);
     },
@@ -110,20 +156,36 @@ export function openReplication(nodes: Nodes): Replication {
         target: parseJob(job, source.name).target,
         source: source.name,
       }));
-      const known = rawStates.parse(parseJson(await readStates(source, guest)))[guest];
       const synced = { last_sync: lastSync, last_try: lastSync, fail_count: 0 };
+      if (await isThin(source, { guest, target }))
+        return updateThinState(source, { guest, target }, () => ({ ...synced, error: "", fix: undefined }));
+      const known = rawStates.parse(parseJson(await readStates(source, guest)))[guest];
       await pvesr(source, "set-state", guest, JSON.stringify({ ...known, [`local/${target}`]: synced }));
     },
     async deleteEntry(source, { id, guest }) {
+      if (kindOfJob(id) === "thin") {
+        const job = (await thinJobs(source, guest)).find((one) => one.id === id);
+        await editJobs(source, "delete", [id], () => undefined);
+        await stopRun(source, guest);
+        return job && updateThinState(source, job, () => undefined);
+      }
       await pvesr(source, "delete", id, "--force", "1");
       await changeStorage(source, ["mkdir", "-p", LOCKS]);
       await changeStorage(source, ["flock", migrationLock(guest), "true"]);
     },
 
-    run: (source, job) =>
-      changeStorage(source, ["pvesr", "run", "--id", job], { timeoutMs: RUN_MS, inScope: true }),
-    scheduleNow: (source, job) => pvesr(source, "schedule-now", job),
+    run: async (source, job) =>
+      kindOfJob(job) === "thin"
+        ? runThinJob(source, await existing(job), RUN_MS)
+        : changeStorage(source, ["pvesr", "run", "--id", job], { timeoutMs: RUN_MS, inScope: true }),
+    scheduleNow: async (source, job) =>
+      kindOfJob(job) === "thin"
+        ? updateThinState(source, await existing(job), () => ({ last_try: 0 }))
+        : pvesr(source, "schedule-now", job),
     async isIdle(node, guest, waitSeconds) {
+      const hasEnded = async () => !(await isSyncing(node, guest).catch(() => true));
+      if ((await thinJobs(node, guest)).length > 0 && !(await waitFor(1_000 * waitSeconds, 500, hasEnded)))
+        return false;
       const script = '[ ! -e "$1" ] || flock -w "$2" "$1" true';
       const lock = migrationLock(guest);
       const { exitCode } = await node.change({ what: `sh -c flock ${lock}`, undo: "nothing" }, (writer) =>
@@ -188,17 +250,18 @@ async function readStates(source: Reader, guest: string): Promise<string> {
 
 const rawStates = z.record(z.string(), z.record(z.string(), z.unknown())).catch({});
 
-async function editJobs(
+export async function editJobs(
   host: Host,
   verb: string,
   ids: readonly string[],
   edit: (job: Section) => SectionEdit,
 ): Promise<void> {
-  if (ids.length === 0) return;
-  const path = "/etc/pve/replication.cfg";
-  const update: TextUpdate = (text) =>
-    text && editSections(text, (job) => (ids.includes(job.id) ? edit(job) : {}));
-  const text = await readPveFile(host, path);
-  if (update(text) === text) return;
-  await editPveFile(host, path, `${verb} job ${ids.join(", ")}`, update, "see tailmox help failover");
+  for (const [kind, own] of Map.groupBy(ids, kindOfJob)) {
+    const path = kind === "thin" ? THIN_JOBS_FILE : ZFS_JOBS_FILE;
+    const update: TextUpdate = (text) =>
+      text && (editSections(text, (job) => (own.includes(job.id) ? edit(job) : {})) || undefined);
+    const text = await readPveFile(host, path);
+    if (update(text) === text) continue;
+    await editPveFile(host, path, `${verb} job ${own.join(", ")}`, update, "see tailmox help failover");
+  }
 }

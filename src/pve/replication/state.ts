@@ -1,10 +1,12 @@
 import { z } from "zod";
+import type { Reader } from "../../host/host.ts";
 import { line, parseJson } from "../../host/json.ts";
 import { rememberLast } from "../../host/remember-last.ts";
 import { parseSections, type Section } from "../files/section-file.ts";
 import { isSameReplica, jobsOf, parseJob, type ReplicaId, type ReplicationJob } from "./jobs.ts";
 import { nodeOutOfSpace } from "./out-of-space.ts";
 import { longestPauseMs } from "./schedule.ts";
+import { parseThinStates, THIN_STATES_DIR } from "./thin-state.ts";
 
 /** Where each node records the results of the jobs that it runs (docs/facts/proxmox.md#migration-and-replication). */
 export const REPLICATION_STATE = "/var/lib/pve-manager/pve-replication-state.json";
@@ -15,11 +17,29 @@ const jobState = z.object({
   last_sync: z.coerce.number().default(0),
   duration: z.coerce.number().default(0).catch(0),
   error: line.default("").catch(""),
+  /** Only tailmox's own jobs say what to do about their error. */
+  fix: line.optional().catch(undefined),
 });
 
 const stateFile = z.record(z.string().regex(/^\d+$/), z.record(line, jobState));
 
 export type JobState = z.infer<typeof jobState> & ReplicaId;
+
+/** Adds what THIN_STATES_PROBE has printed to the text of REPLICATION_STATE. */
+export function joinStates(zfs = "", thin = ""): string {
+  if (thin === "") return zfs;
+  const all = stateFile.safeParse(parseJson(zfs)).data ?? {};
+  for (const { guest, targets } of parseThinStates(thin)) all[guest] = { ...all[guest], ...targets };
+  return JSON.stringify(all);
+}
+
+/** The states of a node's jobs of both kinds, in the format of REPLICATION_STATE. */
+export async function readJobStates(node: Reader): Promise<string> {
+  const [zfs, names] = await Promise.all([node.text(REPLICATION_STATE), node.list(THIN_STATES_DIR)]);
+  const files = names.filter((name) => name.endsWith(".json"));
+  const thin = await Promise.all(files.map((name) => node.text(`${THIN_STATES_DIR}/${name}`)));
+  return joinStates(zfs, thin.join("\n"));
+}
 
 /** Parses the text of REPLICATION_STATE. */
 export const parseReplicationState = rememberLast((text: string): readonly JobState[] => {
@@ -38,6 +58,7 @@ export interface FailedCopy extends ReplicaId {
   /** How many runs in a row have failed. */
   readonly times: number;
   readonly error: string;
+  readonly fix?: string;
   /** When the last good run began, in milliseconds since 1970. It is 0 if there was none. */
   readonly lastMs: number;
   /** The node that had no space for the last run, and the ID of the job. */
@@ -51,7 +72,7 @@ export function failedCopies(
   spaceErrors = "",
 ): FailedCopy[] {
   return parseReplicationState(state).flatMap(
-    ({ guest, target, fail_count: times, error, last_sync: last }) => {
+    ({ guest, target, fail_count: times, error, fix, last_sync: last }) => {
       if (times === 0) return [];
       const job = jobs.find((one) => isSameReplica(one, { guest, target }));
       const node = job && nodeOutOfSpace(spaceErrors, job);
@@ -60,6 +81,7 @@ export function failedCopies(
         target,
         times,
         error,
+        ...(fix && { fix }),
         lastMs: last * 1000,
         ...(node && { outOfSpace: { node, job: job.id } }),
       };
@@ -79,7 +101,7 @@ export interface LateCopy extends Pick<FailedCopy, "guest" | "target" | "lastMs"
 /** A node runs its jobs one after the other, and each may take long over a slow link. */
 const GRACE_MS = 60 * 60_000;
 
-/** `config` is the text of /etc/pve/replication.cfg. `nowMs` must come from the node that runs the jobs. */
+/** `config` is the text of the job files. `nowMs` must come from the node that runs the jobs. */
 export function lateCopies(state: string, config: string, nowMs: number): LateCopy[] {
   const jobs = parseSections(config).map((section) => parseJob(section, undefined));
   return parseReplicationState(state).flatMap(

@@ -1,0 +1,42 @@
+import type { Reader } from "../../host/host.ts";
+import { isInstalledProgram } from "../../host/program.ts";
+import { isOutdated, type Service, updateService } from "../../host/service.ts";
+import { isActiveOrMasked, unitPath } from "../../host/unit.ts";
+import { THIN_JOBS_FILE } from "../../pve/files/job-files.ts";
+import { isThin } from "../../storage/volume-names.ts";
+import { parseQueue, QUEUE_FILE } from "../records/initial-syncs.ts";
+import type { RequestedPart } from "./part.ts";
+
+/** The used shares of a thin pool's data or metadata at which tailmox alerts, adds nothing more, and deletes its copies. */
+export const THIN_LIMITS = { alert: 0.8, refuse: 0.9, giveUp: 0.95 } as const;
+
+export const THIN_SERVICE: Service = {
+  unit: "tailmox-thin.service",
+  command: "copy --thin",
+  description: "replicates guests on LVM-thin, and watches the space in thin pools",
+  isResident: true,
+};
+
+/** Keeps that service running with the installed release. The service removes itself when it has nothing to watch. */
+export const thinPart: RequestedPart = {
+  id: "thin",
+  title: "the replication of LVM-thin",
+  isLocal: true,
+  unit: THIN_SERVICE.unit,
+  why: "it runs the jobs, and deletes tailmox's own snapshots before they can fill a thin pool",
+  async plan({ cluster: { here }, isRequested }) {
+    const { unit } = THIN_SERVICE;
+    const isInstalled = (await here.text(unitPath(unit))) !== undefined;
+    if (!isInstalled && !isRequested && !(await hasThinWork(here).catch(() => false))) return { steps: [] };
+    if (isInstalled && (await isActiveOrMasked(here, unit)) && !(await isOutdated(here, THIN_SERVICE)))
+      return { steps: [] };
+    const step = { title: `install and start ${unit}`, do: () => updateService(here, THIN_SERVICE) };
+    return { steps: isRequested || (await isInstalledProgram(here)) ? [step] : [] };
+  },
+};
+
+/** Any job counts, because Proxmox may migrate its guest to this node at any time. */
+export async function hasThinWork(here: Reader): Promise<boolean> {
+  const queue = parseQueue((await here.text(QUEUE_FILE)) ?? "")?.copies ?? [];
+  return queue.some(({ datasets }) => datasets.some(isThin)) || Boolean(await here.text(THIN_JOBS_FILE));
+}

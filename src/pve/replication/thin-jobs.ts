@@ -1,0 +1,112 @@
+/**
+ * Proxmox replicates only ZFS, so tailmox keeps and runs the jobs of guests on LVM-thin. They have the format of Proxmox's
+ * jobs. Each run is a transient unit on the guest's node (src/services/sync.ts). systemd allows one unit of a name, so
+ * that is also the guest's lock, and a run survives the command that has asked for it.
+ */
+
+import { UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
+import type { Host, Reader } from "../../host/host.ts";
+import { PROGRAM } from "../../host/programs.ts";
+import { waitFor } from "../../host/run.ts";
+import { runTransient } from "../../host/transient.ts";
+import { stopUnit } from "../../host/unit.ts";
+import { storageFailure } from "../../storage/command.ts";
+import { THIN_JOBS_FILE } from "../files/job-files.ts";
+import { parseSections, putSections, type Section, setting } from "../files/section-file.ts";
+import { editPveFile } from "../files/write.ts";
+import type { GuestSetup } from "../guests/guest.ts";
+import { marksOf } from "../guests/identity.ts";
+import { guestOfJob, parseJob, type ReplicationJob } from "./jobs.ts";
+import { readThinStates } from "./thin-state.ts";
+
+/** Adds a disabled job, unless the guest has one to this target. */
+export function createThinJob(source: Host, guest: GuestSetup, target: string): Promise<void> {
+  const add = (text = "") => {
+    const own = parseSections(text).filter(({ id }) => guestOfJob(id) === guest.id);
+    if (own.some((one) => parseJob(one, guest.home).target === target)) return text;
+    let number = 0;
+    while (own.some(({ id }) => id === `${guest.id}-thin${number}`)) number += 1;
+    const settings = Object.entries({ target, source: guest.home, disable: "1", marks: formatMarks(guest) });
+    return putSections(text, [{ type: "thin", id: `${guest.id}-thin${number}`, settings }]);
+  };
+  const what = `create a job that replicates guest ${guest.id} to ${target}`;
+  return editPveFile(source, THIN_JOBS_FILE, what, add, "tailmox replicate --remove");
+}
+
+/** Proxmox deletes a guest without knowing of its job, so the job says which guest it is for. */
+export function formatMarks(guest: GuestSetup): string {
+  return marksOf(guest)
+    .map((marks) => marks.join(","))
+    .join(";");
+}
+
+export function marksOfJob(job: Section): string[][] | undefined {
+  return setting(job, "marks")
+    ?.split(";")
+    .map((marks, index) => (marks === "" && index < 2 ? [] : marks.split(",")));
+}
+
+export function syncUnit(guest: string): string {
+  return `tailmox-sync-${guest}.service`;
+}
+
+/** Throws if the node does not answer. */
+export async function isSyncing(node: Reader, guest: string): Promise<boolean> {
+  const argv = ["systemctl", "is-active", syncUnit(guest)] as const;
+  const result = await node.run(argv, { timeoutMs: 30_000 });
+  if (result.exitCode === null || result.exitCode === 255) throw storageFailure(node.name, argv, result);
+  return /^(?:de)?activ/.test(result.stdout);
+}
+
+/** Returns false if a run of the guest is under way. A run that is only "due" gives way to pauses and to other work. */
+export async function startRun(source: Host, job: string, cause: "due" | "now"): Promise<boolean> {
+  const unit = syncUnit(guestOfJob(job));
+  const result = await source.change({ what: `run job ${job}`, undo: `systemctl stop ${unit}` }, (writer) =>
+    runTransient(writer, [PROGRAM, "copy", `--${cause}`, job], {
+      unit,
+      description: `Replication job ${job} (tailmox)`,
+      type: "exec",
+      // A killed LVM command can leave a guest's disk suspended (docs/facts/lvm-thin.md).
+      properties: ["Environment=HOME=/root", "After=pve-cluster.service corosync.service", "SendSIGKILL=no"],
+    }),
+  );
+  if (result.exitCode === 0) return true;
+  if (/already (?:loaded|exists)/.test(result.stderr)) return false;
+  throw failed(job, source, result.stderr.trim() || `${unit} could not be started`);
+}
+
+export function stopRun(source: Host, guest: string): Promise<void> {
+  const unit = syncUnit(guest);
+  return source.change({ what: `stop ${unit} if it runs`, undo: "nothing" }, (writer) =>
+    stopUnit(writer, unit, 120_000),
+  );
+}
+
+/** A run that is under way may have begun before the guest's last write, so this waits for it and starts another. */
+export async function runThinJob(source: Host, job: ReplicationJob, timeoutMs: number): Promise<void> {
+  const read = async () => (await readThinStates(source, job.guest))[job.target];
+  const startedMs = clock.monotonic();
+  let before = 0;
+  const hasStarted = await waitFor(timeoutMs, 1_000, async () => {
+    if (await isSyncing(source, job.guest)) return false;
+    before = (await read())?.runs ?? 0;
+    return startRun(source, job.id, "now");
+  });
+  while (!hasStarted || (await isSyncing(source, job.guest))) {
+    const ms = clock.monotonic() - startedMs;
+    if (ms >= timeoutMs) throw failed(job.id, source, "its run has not ended in time");
+    // A guest may be off until a short run has ended.
+    await clock.sleep(Math.min(5_000, 200 + ms / 20));
+  }
+  const state = await read();
+  if (!state || state.runs <= before) throw failed(job.id, source, "its run was interrupted");
+  if (state.fail_count > 0) throw failed(job.id, source, state.error, state.fix);
+}
+
+function failed(job: string, { name }: Reader, likely: string, fix?: string): UserError {
+  return new UserError("E_COPY_FAILED", `the replication job ${job} failed on ${name}`, {
+    likely,
+    fix: fix ?? `on ${name}: journalctl -u ${syncUnit(guestOfJob(job))} -n 30`,
+  });
+}

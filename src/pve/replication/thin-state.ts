@@ -1,0 +1,72 @@
+/** How the runs of tailmox's own jobs went. Each guest has a file on its node, because runs of several guests may overlap. */
+
+import { z } from "zod";
+import type { Probe } from "../../host/gather.ts";
+import type { Host, Reader } from "../../host/host.ts";
+import { line } from "../../host/json.ts";
+import { formatState, type StateFile, usableState } from "../../host/state-file.ts";
+
+export const THIN_STATES_DIR = "/var/lib/tailmox/replication";
+
+/** The fields that Proxmox's state has too keep its names, and its times in seconds since 1970. */
+const stateJson = z.looseObject({
+  last_sync: z.number().default(0),
+  /** When the last run began. With 0, the job is due. */
+  last_try: z.number().default(0),
+  fail_count: z.number().default(0),
+  duration: z.number().default(0),
+  error: line.default(""),
+  fix: line.optional(),
+  /** The last run has failed because the target was offline. */
+  wasOffline: z.boolean().optional(),
+  /** Counts the runs that have ended, by which a command recognises the result of its own. */
+  runs: z.number().default(0),
+});
+export type ThinState = z.output<typeof stateJson>;
+
+const fileJson = z.looseObject({ guest: z.string().regex(/^\d+$/), targets: z.record(line, stateJson) });
+
+export function thinStateFile(guest: string): StateFile<z.output<typeof fileJson>> {
+  const path = `${THIN_STATES_DIR}/${guest}.json`;
+  return {
+    path,
+    schema: fileJson,
+    sibling: (name) => (/^\d+\.json$/.test(name) ? thinStateFile(name.replace(".json", "")) : undefined),
+    records: `when guest ${guest} was last replicated`,
+    fix: `run rm ${path}. Nothing is lost, because the next sync writes it again`,
+  };
+}
+
+/** Prints each guest's file as one line. */
+export const THIN_STATES_PROBE = {
+  argv: ["grep", "-E", "-rhs", "--include=*.json", "^", THIN_STATES_DIR],
+  seconds: 5,
+} as const satisfies Probe;
+
+export function parseThinStates(lines: string): z.output<typeof fileJson>[] {
+  return lines.split("\n").flatMap((text) => usableState(thinStateFile(""), text) ?? []);
+}
+
+/** By target. A damaged file only makes the jobs due, because a sync finds its base on the disks. */
+export async function readThinStates(source: Reader, guest: string): Promise<Record<string, ThinState>> {
+  const file = thinStateFile(guest);
+  return usableState(file, await source.text(file.path))?.targets ?? {};
+}
+
+/** Changes some fields of a job's state, or deletes the state for undefined. */
+export async function updateThinState(
+  source: Host,
+  { guest, target }: { readonly guest: string; readonly target: string },
+  edit: (old: ThinState) => Partial<ThinState> | undefined,
+): Promise<void> {
+  const file = thinStateFile(guest);
+  const stored = usableState(file, await source.text(file.path));
+  const { [target]: old = stateJson.parse({}), ...targets } = stored?.targets ?? {};
+  const changes = edit(old);
+  if (changes) targets[target] = stateJson.parse({ ...old, ...changes });
+  await source.change({ what: `write ${file.path}`, undo: "nothing" }, (writer) =>
+    Object.keys(targets).length === 0
+      ? writer.remove(file.path)
+      : writer.write(file.path, formatState(file, { ...stored, guest, targets }), 0o600),
+  );
+}
