@@ -7,17 +7,31 @@ interface End {
   readonly host: Host;
   readonly argv: Argv;
   readonly signal?: AbortSignal | undefined;
+  /** Makes the error for a program that is not `zfs`. */
+  readonly failure?: (result: Awaited<StreamingProcess["ended"]>) => Error;
 }
 
-/** Yields what a program prints, no faster than it is consumed. Throws if the program fails. */
-export async function* outputOf(end: End): AsyncGenerator<Uint8Array> {
+/** Yields what a program prints, no faster than it is consumed. Throws if the program or its input fails. */
+export async function* outputOf(end: End, input?: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
   const child = end.host.spawn(end.argv, end.signal);
+  const written = input && writeAll(child, input);
+  const settled = written?.catch(() => undefined);
   try {
     yield* child.output;
+    await written;
     await assertSucceeded(end, child);
   } finally {
     child.kill();
     await child.ended;
+    await settled;
+  }
+}
+
+async function writeAll(child: StreamingProcess, input: AsyncIterable<Uint8Array>): Promise<void> {
+  try {
+    for await (const chunk of input) if (!(await child.write(chunk))) break;
+  } finally {
+    await child.closeInput();
   }
 }
 
@@ -25,17 +39,16 @@ export async function* outputOf(end: End): AsyncGenerator<Uint8Array> {
 export async function feed(end: End, input: AsyncIterable<Uint8Array>): Promise<void> {
   const child = end.host.spawn(end.argv, end.signal);
   try {
-    for await (const chunk of input) if (!(await child.write(chunk))) break;
+    await writeAll(child, input);
   } finally {
-    await child.closeInput();
     await child.ended;
   }
   await assertSucceeded(end, child);
 }
 
-async function assertSucceeded({ host, argv }: End, child: StreamingProcess): Promise<void> {
+async function assertSucceeded({ host, argv, failure }: End, child: StreamingProcess): Promise<void> {
   const result = await child.ended;
-  if (result.exitCode !== 0) throw storageFailure(host.name, argv, result);
+  if (result.exitCode !== 0) throw failure?.(result) ?? storageFailure(host.name, argv, result);
 }
 
 /** Passes bytes on at no more than `mbit`, and reports them to `onBytes`. It does not catch up with a burst after a delay. */

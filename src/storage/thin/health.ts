@@ -1,0 +1,62 @@
+import type { Argv, Host } from "../../host/host.ts";
+import { type LvName, lvPath, type ThinListing, type ThinPool } from "./list.ts";
+import { LVM_MS } from "./lvm.ts";
+import { REPAIR_POOL, thinFailure } from "./programs.ts";
+
+/** Prints the kernel's view of each active pool, without making it write its metadata. */
+export const POOL_STATUS: Argv = ["dmsetup", "status", "--target", "thin-pool", "--noflush"];
+
+interface PoolTrouble {
+  readonly kind: "suspended" | "blocked" | "reserved";
+  readonly what: string;
+  /** What the owner does on that node, if `repairPool` has not helped. */
+  readonly fix: string;
+}
+
+/**
+ * Finds what an interrupted command has left, from `LIST_THIN` and the output of `POOL_STATUS`. Each of these states
+ * also occurs during a healthy snapshot or sync, so it counts only if it lasts.
+ */
+export function poolTroubles(pool: ThinPool, { lvs }: ThinListing, status: string): PoolTrouble[] {
+  const device = `${deviceName(pool)}-tpool`;
+  const line = status.split("\n").find((one) => one.startsWith(`${device}: `));
+  const [, transactionId, heldRoot = "-"] = / thin-pool (\d+) [\d/]+ [\d/]+ (\d+|-) /.exec(line ?? "") ?? [];
+  const troubles = lvs
+    .filter((lv) => lv.vg === pool.vg && lv.pool === pool.name && lv.isSuspended)
+    .map(
+      (lv): PoolTrouble => ({
+        kind: "suspended",
+        what: `${lvPath(lv)} is suspended, so its guest can neither read nor write`,
+        fix: `dmsetup resume ${deviceName(lv)}`,
+      }),
+    );
+  if (transactionId !== undefined && Number(transactionId) !== pool.transactionId)
+    troubles.push({
+      kind: "blocked",
+      what: `an LVM command on ${lvPath(pool)} was interrupted, which can block new disks and snapshots`,
+      fix: "tailmox help lvm-thin",
+    });
+  if (heldRoot !== "-")
+    troubles.push({
+      kind: "reserved",
+      what: `a snapshot of the metadata of ${lvPath(pool)} is reserved, which blocks syncs and keeps space in use`,
+      fix: `unless a backup program is using it, run: dmsetup message ${device} 0 release_metadata_snap`,
+    });
+  return troubles;
+}
+
+function deviceName({ vg, name }: LvName): string {
+  return [vg, name].map((part) => part.replaceAll("-", "--")).join("-");
+}
+
+/**
+ * Clears up after a command of ours that was killed or lost power, and returns a sentence for each repair. It may run
+ * at any time, also during a sync, and leaves alone what other programs have done.
+ */
+export function repairPool(host: Host, pool: LvName): Promise<string[]> {
+  return host.change({ what: `check the thin pool ${lvPath(pool)}`, undo: "not needed" }, async (writer) => {
+    const result = await writer.run([...REPAIR_POOL, lvPath(pool)], { timeoutMs: LVM_MS });
+    if (result.exitCode !== 0) throw thinFailure(host.name, `repairing ${lvPath(pool)}`, result);
+    return result.stdout.split("\n").filter(Boolean);
+  });
+}

@@ -1,0 +1,125 @@
+/** Changes of thin volumes. Each function is one change and one round trip, and throws what `thinFailure` returns. */
+
+import type { Action } from "../../host/gate.ts";
+import type { Argv, Host } from "../../host/host.ts";
+import { type LvName, lvPath } from "./list.ts";
+import { RUN_LVM, thinFailure } from "./programs.ts";
+
+interface NewLv {
+  readonly name: string;
+  readonly tags?: readonly string[];
+  /**
+   * A "sealed" volume is read-only and a "scratch" volume is writable. Both are inactive, also after a boot. A "disk" is
+   * writable and active, like one that Proxmox has allocated.
+   */
+  readonly as: "sealed" | "scratch" | "disk";
+}
+
+const FLAGS = { sealed: ["-pr", "-ky"], scratch: ["-prw", "-ky"], disk: ["-prw", "-kn"] };
+
+/**
+ * Takes snapshots back to back. They inherit no tags. After a power failure in this call, LVM may list a snapshot that
+ * it only takes later, so one of a disk in use needs a provisional name (docs/facts/lvm-thin.md#power-failures).
+ */
+export function snapshotLvs(
+  host: Host,
+  snapshots: readonly (NewLv & { readonly origin: LvName })[],
+): Promise<void> {
+  return change(
+    host,
+    snapshots.map((one) => ["lvcreate", "-s", ...creation(one), lvPath(one.origin)]),
+  );
+}
+
+/** Creates an empty volume. LVM rounds its size up to whole extents. */
+export function createLv(
+  host: Host,
+  pool: LvName,
+  lv: NewLv & { readonly sizeBytes: number },
+): Promise<void> {
+  return change(host, [["lvcreate", "-V", `${lv.sizeBytes}b`, ...creation(lv), "--thinpool", lvPath(pool)]]);
+}
+
+function creation({ name, tags = [], as }: NewLv): string[] {
+  return [...FLAGS[as], "-n", name, ...tags.flatMap((tag) => ["--addtag", tag])];
+}
+
+export function growLv(host: Host, lv: LvName, sizeBytes: number): Promise<void> {
+  return change(host, [["lvextend", "-L", `${sizeBytes}b`, lvPath(lv)]]);
+}
+
+/** LVM also renames a volume that is in use. */
+export function renameLv(host: Host, lv: LvName, name: string): Promise<void> {
+  const action: Action = { verb: "rename", object: `${lvPath(lv)} to ${name}`, isRoutine: isOurs(lv) };
+  return change(host, [["lvrename", lv.vg, lv.name, name]], action);
+}
+
+interface Tags {
+  readonly add?: readonly string[];
+  readonly remove?: readonly string[];
+}
+
+/** Changes all these tags at once. A tag consists of letters, digits and `_+.-/=!:&#`. */
+export function tagLv(host: Host, lv: LvName, { add = [], remove = [] }: Tags): Promise<void> {
+  const flags = [
+    ...remove.flatMap((tag) => (add.includes(tag) ? [] : ["--deltag", tag])),
+    ...add.flatMap((tag) => ["--addtag", tag]),
+  ];
+  return change(host, flags.length === 0 ? [] : [["lvchange", ...flags, lvPath(lv)]]);
+}
+
+type Permitted = LvName & { readonly isReadOnly: boolean };
+
+/** Makes a volume "sealed". It fails if the volume is in use. LVM refuses to set the permission that a volume has. */
+export function sealLv(host: Host, lv: Permitted): Promise<void> {
+  return change(host, [
+    ["lvchange", "-an", lvPath(lv)],
+    ["lvchange", ...(lv.isReadOnly ? [] : ["-pr"]), "-ky", lvPath(lv)],
+  ]);
+}
+
+export function setLvActive(host: Host, lv: LvName, isActive: boolean): Promise<void> {
+  return change(host, [["lvchange", ...(isActive ? ["-ay", "-K"] : ["-an"]), lvPath(lv)]]);
+}
+
+/** Removes volumes in this order. It fails at one that is in use or does not exist. */
+export function removeLvs(host: Host, lvs: readonly LvName[]): Promise<void> {
+  const action: Action = { verb: "delete", object: lvs.map(lvPath).join(", "), isRoutine: lvs.every(isOurs) };
+  return change(
+    host,
+    lvs.map((lv) => ["lvremove", "-f", lvPath(lv)]),
+    action,
+  );
+}
+
+/**
+ * Spares a container the wait for ext4's multi-mount protection, on a "disk" that has never been mounted. Returns false
+ * if that fails, as it does for another file system.
+ */
+export function clearMmp(host: Host, lv: LvName): Promise<boolean> {
+  const argv: Argv = ["tune2fs", "-f", "-E", "clear_mmp", `/dev/${lvPath(lv)}`];
+  return host.change({ what: argv.join(" "), undo: "not needed" }, async (writer) => {
+    return (await writer.run(argv, { timeoutMs: LVM_MS })).exitCode === 0;
+  });
+}
+
+/** These volumes come and go with every sync. */
+function isOurs({ name }: LvName): boolean {
+  return name.startsWith("tmx_");
+}
+
+/** After this time tailmox stops waiting. The command that has begun still runs to its end. */
+export const LVM_MS = 600_000;
+
+async function change(host: Host, commands: readonly Argv[], action?: Action): Promise<void> {
+  const [first] = commands;
+  if (!first) return;
+  const words = commands.flatMap((argv) => [";", ...argv]).slice(1);
+  await host.change(
+    { what: words.join(" "), undo: "see tailmox help replication", action },
+    async (writer) => {
+      const result = await writer.run([...RUN_LVM, ...words], { timeoutMs: LVM_MS });
+      if (result.exitCode !== 0) throw thinFailure(host.name, first[0], result);
+    },
+  );
+}

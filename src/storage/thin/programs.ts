@@ -1,0 +1,41 @@
+import { UserError } from "../../errors.ts";
+import { lastLines } from "../../format.ts";
+import type { RunResult } from "../../host/run.ts";
+import { unreached } from "../../host/ssh.ts";
+import blocks from "./scripts/blocks.pl" with { type: "text" };
+import lvm from "./scripts/lvm.pl" with { type: "text" };
+import pool from "./scripts/pool.pl" with { type: "text" };
+import volumes from "./scripts/volumes.pl" with { type: "text" };
+
+/** Runs LVM commands, which are separated by ";", where nothing of ours can kill them. It stops at the first failure. */
+export const RUN_LVM = ["perl", "-e", `${lvm}main(\\&run_lvm);\n`, "--"] as const;
+
+/** Takes VG/POOL, clears up after an interrupted run, and prints a line for each repair. */
+export const REPAIR_POOL = ["perl", "-e", `${lvm}${pool}main(\\&repair_pool);\n`, "--"] as const;
+
+/** Reads and writes the contents of volumes. scripts/volumes.pl lists its commands. */
+export const THIN_BLOCKS = [
+  "perl",
+  "-e",
+  `${lvm}${pool}${blocks}${volumes}main(\\&run_verb);\n`,
+  "--",
+] as const;
+
+/** The scripts exit with this status if the pool is too full, and with 1 after any other failure. */
+const NO_ROOM = 28;
+
+/** Returns E_MEMBER_UNREACHED if ssh has failed, E_COPY_ROOM for a full pool, and otherwise E_COPY_FAILED. */
+export function thinFailure(
+  node: string,
+  what: string,
+  result: Pick<RunResult, "exitCode" | "stderr">,
+): UserError {
+  const likely = lastLines(result.stderr, 3) || "it gave no reason";
+  if (result.exitCode === 255) return unreached(node, likely);
+  if (result.exitCode === NO_ROOM || /free space in thin pool .+ reached threshold/su.test(result.stderr))
+    return new UserError("E_COPY_ROOM", `the thin pool on ${node} is too full`, {
+      likely,
+      fix: `delete disks or snapshots that you no longer need; on ${node}, list them with: lvs`,
+    });
+  return new UserError("E_COPY_FAILED", `${what} failed on ${node}`, { likely, fix: "tailmox doctor" });
+}
