@@ -7,6 +7,7 @@ import { readNodeList } from "./corosync/files.ts";
 import { readJobFiles } from "./files/job-files.ts";
 import { readGuestNumbers } from "./files/pve-files.ts";
 import { parseSections, type Section } from "./files/section-file.ts";
+import { readAliases } from "./guests/thin-storages.ts";
 import { isNodeName, readNodeName } from "./node.ts";
 import { allReached, loginError, type NodeAddress, type Reached, reachHost } from "./ssh.ts";
 import { sameName } from "./types.ts";
@@ -99,7 +100,13 @@ export async function readClusterConfig(here: Host): Promise<ClusterConfig> {
     readJobFiles(here),
   ]);
   const homes = await readGuestNumbers(here);
-  return { here, members, homes, storages: storagesIn(storages), jobs: jobsIn(jobs) };
+  return {
+    here,
+    members,
+    homes,
+    storages: await readAliases(here, storagesIn(storages)),
+    jobs: jobsIn(jobs),
+  };
 }
 
 const storagesIn = rememberLast(parseSections);

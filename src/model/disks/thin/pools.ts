@@ -1,0 +1,78 @@
+/**
+ * Translates between the features' names, such as "lvmthin:local-lvm/vm-100-disk-0", and the logical volumes of one node.
+ * Whatever is named after a disk is in that disk's pool, which an alias may put into another storage than its name says.
+ */
+
+import { basename, dirname } from "node:path/posix";
+import { UserError } from "../../../errors.ts";
+import type { Reader } from "../../../host/host.ts";
+import { readPveFile } from "../../../pve/files/pve-files.ts";
+import { parseSections } from "../../../pve/files/section-file.ts";
+import { substituteFor, thinPoolIn, thinStoragesOn } from "../../../pve/guests/storage-on-node.ts";
+import { aliasesIn, isThinStorage, readAliases, type Storage } from "../../../pve/guests/thin-storages.ts";
+import { isNodeName, readNodeName } from "../../../pve/node.ts";
+import { findLv, type Lv, listThin, type ThinListing, type ThinPool } from "../../../storage/thin/list.ts";
+import { THIN_PREFIX } from "../../../storage/volume-names.ts";
+
+export interface ThinNode {
+  /** By "lvmthin:STORAGE". A storage that only other nodes have is listed with the pool that takes its replicas here. */
+  readonly pools: ReadonlyMap<string, ThinPool>;
+  /** All thin volumes and snapshots in the node's storages, by "lvmthin:STORAGE/LV". */
+  readonly volumes: ReadonlyMap<string, Lv>;
+  /** Where a volume is, or has to be created. Throws E_COPY_STORAGE if the node has no pool for it. */
+  placeOf(name: string): { readonly vg: string; readonly pool: string; readonly lv: string };
+}
+
+/** It starts no program on a node without an LVM-thin storage. Throws if /etc/pve or LVM cannot be read. */
+export async function readThin(node: Reader): Promise<ThinNode> {
+  const sections = parseSections((await readPveFile(node, "/etc/pve/storage.cfg")) ?? "");
+  const storages = await readAliases(node, sections);
+  const name = isNodeName(node.name) || !storages.some(isThinStorage) ? node.name : await readNodeName(node);
+  const listing = thinStoragesOn(storages, name).length > 0 ? await listThin(node) : { pools: [], lvs: [] };
+  return thinNodeOf(name, storages, listing);
+}
+
+/** The same from what has been read already. */
+export function thinNodeOf(node: string, storages: readonly Storage[], listing: ThinListing): ThinNode {
+  const own = new Map<string, ThinPool>();
+  for (const storage of thinStoragesOn(storages, node)) {
+    const pool = findLv(listing.pools, thinPoolIn(storage));
+    if (pool) own.set(storage.id, pool);
+  }
+  const aliases = aliasesIn(storages);
+  // The two storages change places, so this is its own inverse, and no two volumes can get one name.
+  const translate = (id: string, lv: string) => {
+    const alias = aliases.find((one) => isNamedAfter(lv, one.lv));
+    const here = alias?.nodes.get(node);
+    if (!alias || here === undefined) return id;
+    return id === here ? alias.storage : id === alias.storage ? here : id;
+  };
+  const pools = storages.filter(isThinStorage).flatMap((storage) => {
+    const pool = own.get(storage.id) ?? own.get(substituteFor(storages, storage, node)?.id ?? "");
+    return pool ? [[`${THIN_PREFIX}${storage.id}`, pool] as const] : [];
+  });
+  const volumes = [...own].flatMap(([id, pool]) =>
+    listing.lvs
+      .filter((lv) => lv.vg === pool.vg && lv.pool === pool.name)
+      .map((lv) => [`${THIN_PREFIX}${translate(id, lv.name)}/${lv.name}`, lv] as const),
+  );
+  return {
+    pools: new Map(pools),
+    volumes: new Map(volumes),
+    placeOf(name) {
+      const lv = basename(name);
+      const id = translate(dirname(name).slice(THIN_PREFIX.length), lv);
+      const pool = own.get(id);
+      if (pool) return { vg: pool.vg, pool: pool.name, lv };
+      throw new UserError("E_COPY_STORAGE", `${node} does not have the LVM-thin storage "${id}" for ${lv}`, {
+        likely: "its thin pool is missing, or the storage is restricted to other nodes",
+        fix: `on ${node}, run: pvesm status`,
+      });
+    },
+  };
+}
+
+/** This covers the disk itself, Proxmox's snapshots of it, its versions and its saved data. */
+function isNamedAfter(lv: string, disk: string): boolean {
+  return ["_", "-"].some((before) => `_${lv}_`.includes(`${before}${disk}_`));
+}
