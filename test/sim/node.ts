@@ -1,6 +1,7 @@
 import { dirname } from "node:path/posix";
 import { DATABASE } from "../../src/host/pve-database.ts";
 import { Database, guestList, isInPve, MASTER_CONF } from "./database.ts";
+import type { ThinPool, Volume } from "./volumes.ts";
 import type { World } from "./world.ts";
 
 /** A program's failure: its exit status and what it prints on stderr. */
@@ -42,29 +43,6 @@ export interface Module {
 
 export interface Process {
   isAlive: boolean;
-}
-
-export interface Snapshot {
-  name: string;
-  readonly guid: string;
-  readonly data: readonly string[];
-  readonly holds: Set<string>;
-  /** It disappears with its last hold or clone. */
-  isDeferred: boolean;
-  readonly header?: number;
-}
-
-/** A disk. Its content is the list of the writes that it contains. */
-export interface Volume {
-  data: readonly string[];
-  snapshots: Snapshot[];
-  origin?: Snapshot;
-  /** How often ZFS has rewritten its header alone (docs/facts/zfs.md#writes-that-change-nothing). */
-  header?: number;
-  /** Its `volsize` in bytes, for the tests that care. */
-  size?: number;
-  /** The resume token of an unfinished `zfs recv -s`. */
-  token?: string | undefined;
 }
 
 /** A LAN behind one router. Its subnet is PREFIX.0/24, and its gateway is PREFIX.1. */
@@ -139,6 +117,9 @@ export class SimNode {
   system: Process = { isAlive: true };
   readonly processes = new Set([this.system]);
   readonly volumes = new Map<string, Volume>();
+  hasZfsPool = true;
+  /** By "GROUP/POOL". */
+  readonly thinPools = new Map<string, ThinPool>();
   /** The guests that run here, with the disks that they have open. */
   readonly running = new Map<string, readonly Volume[]>();
   /** The ports that each guest got when it last started here. */
@@ -335,6 +316,7 @@ export class SimNode {
     if (!this.isOn) return;
     this.isOn = false;
     for (const disk of [...this.running.values()].flat()) disk.header = (disk.header ?? 0) + 1;
+    for (const { lv } of this.volumes.values()) if (lv) lv.isActive = false;
     for (const process of this.processes) process.isAlive = false;
     for (const collection of [this.processes, this.units, this.running, this.memory]) collection.clear();
     const devices = this.find("/sys/class/net").filter((path) => path.includes("tmx"));

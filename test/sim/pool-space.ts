@@ -41,6 +41,7 @@ export function writtenIntoReservation(volume: Volume): number {
 function usedByVolumes({ volumes }: SimNode): number {
   let bytes = 0;
   for (const volume of volumes.values()) {
+    if (volume.lv) continue;
     bytes += (volume.data.length - (volume.origin?.data.length ?? 0)) * WRITE_BYTES;
     bytes += (reservations.get(volume) ?? 0) - writtenIntoReservation(volume);
   }

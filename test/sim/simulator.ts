@@ -1,5 +1,5 @@
 import { spyOn } from "bun:test";
-import { join } from "node:path";
+import { basename, join } from "node:path";
 import { Glob } from "bun";
 import { installService } from "../../src/guests/network/unit.ts";
 import { untilServing } from "../../src/guests/network/wait.ts";
@@ -26,11 +26,13 @@ import { Database, MASTER_CONF } from "./database.ts";
 import { reuseForecasts } from "./forecasts.ts";
 import { tableOf } from "./guest-network.ts";
 import { commandList } from "./processes.ts";
-import { startGuest } from "./programs/guests.ts";
+import { pausedGuests, startGuest } from "./programs/guests.ts";
 import { HA_RESOURCES } from "./programs/ha.ts";
 import { JOBS, ownJob, runJob, withGuestLock } from "./programs/replication.ts";
 import { applyInTurn, untilApplied } from "./programs/settings.ts";
 import { POOL } from "./programs/zfs.ts";
+import { allocate, isOnThin } from "./storages.ts";
+import { addThinStorage } from "./thin-pools.ts";
 import { execute, hostOf } from "./transport.ts";
 import { asService } from "./unattended.ts";
 import { type Module, type SimNode, siteOf, World } from "./world.ts";
@@ -52,6 +54,8 @@ export interface Layout {
   /** The number of hosts that are in no cluster. Their names follow those of the nodes. */
   readonly standalone?: number;
   readonly qdevice?: boolean;
+  /** Whether the hosts have local-zfs, which is the default, or local-lvm and no ZFS pool, or both. */
+  readonly storage?: "zfs" | "thin" | "both";
   /** corosync and Proxmox use the nodes' LAN addresses. */
   readonly onLan?: boolean;
   /** Whether the protection, the timer and the drop-in are installed, as `tailmox up` leaves them. The default is true. */
@@ -70,8 +74,8 @@ export interface GuestSpec {
   /** The nodes with a replication job and a replica. */
   readonly replicas?: readonly string[];
   readonly kind?: "vm" | "ct";
-  /** The default is one disk on ZFS. */
-  readonly disks?: readonly ("local-zfs" | "shared")[];
+  /** The storage of each disk. The default is one disk on local-zfs, or on local-lvm if the node has no ZFS pool. */
+  readonly disks?: readonly string[];
   /** The default is true. "Start at boot" is set in any case. */
   readonly running?: boolean;
   readonly ha?: boolean;
@@ -135,6 +139,7 @@ export class Simulator extends World {
     nodes = 3,
     standalone = 0,
     qdevice = false,
+    storage = "zfs",
     onLan = false,
     isProtected = true,
     namedSites,
@@ -163,9 +168,12 @@ export class Simulator extends World {
         node.stopped.add("corosync");
         node.files.set("/etc/hosts", `${node.lanAddress} ${node.name}\n`);
       }
-      node.db.files.set("/etc/pve/storage.cfg", storagesWith(ring.includes(node) ? "" : ADDED_BY_PVESM));
+      node.hasZfsPool = storage !== "thin";
+      const zfs = node.hasZfsPool ? localZfsWith(ring.includes(node) ? "" : ADDED_BY_PVESM) : "";
+      node.db.files.set("/etc/pve/storage.cfg", zfs + SHARED_STORAGE);
       node.db.files.set(`/etc/pve/nodes/${node.name}/ssh_known_hosts`, `${node.name} ssh-ed25519 AAAA\n`);
     }
+    if (storage !== "zfs") addThinStorage(this);
     for (const node of this.nodes) node.sync();
   }
 
@@ -222,13 +230,12 @@ export class Simulator extends World {
   }
 
   async addGuest(id: string, spec: GuestSpec = {}): Promise<void> {
-    const { on = "pve1", replicas = [], kind = "vm", disks = ["local-zfs"], schedule = "2099-01-01" } = spec;
+    const { on = "pve1", replicas = [], kind = "vm", schedule = "2099-01-01" } = spec;
     const node = this.node(on);
+    const disks = spec.disks ?? [node.hasZfsPool ? "local-zfs" : "local-lvm"];
     const lines = disks.map((storage, index) => {
-      const name = `${kind === "vm" ? "vm" : "subvol"}-${id}-disk-${index}`;
-      const volume = { data: ["empty"], snapshots: [] };
-      if (storage === "shared") this.shared.set(`shared:${name}`, volume);
-      else node.volumes.set(`${POOL}/${name}`, volume);
+      const name = `${kind === "vm" || isOnThin(node, storage) ? "vm" : "subvol"}-${id}-disk-${index}`;
+      allocate(node, `${storage}:${name}`, { data: ["empty"], snapshots: [] });
       const slot = kind === "vm" ? `scsi${index}` : index === 0 ? "rootfs" : `mp${index}`;
       return `${slot}: ${storage}:${name},size=1G\n`;
     });
@@ -276,7 +283,8 @@ export class Simulator extends World {
 
   /** Lets each running instance of a guest write to each of its disks, and returns the names of the writes. */
   write(id: string): string[] {
-    return this.nodes.flatMap((node) =>
+    const unpaused = this.nodes.filter((node) => !node.remember(pausedGuests).has(id));
+    return unpaused.flatMap((node) =>
       (node.running.get(id) ?? []).map((disk) => {
         const name = `write ${this.nextSerial()} of ${id} on ${node.name}`;
         disk.data = [...disk.data, name];
@@ -294,7 +302,7 @@ export class Simulator extends World {
     return this.nodes.flatMap((node) =>
       [...node.volumes]
         .filter(([, { data }]) => data.includes(write ?? ""))
-        .map(([name]) => `${node.name}:${name.slice(POOL.length + 1)}`),
+        .map(([name]) => `${node.name}:${basename(name)}`),
     );
   }
 
@@ -394,8 +402,9 @@ export const killAtSomeChanges: typeof killAtEachChange = (layout, test) =>
 /** The cluster's local-zfs is the installer's, and a standalone host's is from `pvesm add`. */
 const ADDED_BY_PVESM = `\tmountpoint /${POOL}\n`;
 
-const storagesWith = (zfsLines: string) =>
-  `zfspool: local-zfs\n\tpool ${POOL}\n\tcontent images,rootdir\n${zfsLines}\nrbd: shared\n\tpool guests\n\tcontent images,rootdir\n`;
+const localZfsWith = (lines: string) =>
+  `zfspool: local-zfs\n\tpool ${POOL}\n\tcontent images,rootdir\n${lines}\n`;
+const SHARED_STORAGE = "rbd: shared\n\tpool guests\n\tcontent images,rootdir\n";
 
 const NODE_FILES = {
   "/etc/os-release": 'VERSION_ID="13"\nVERSION_CODENAME=trixie\n',

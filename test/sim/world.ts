@@ -10,10 +10,11 @@ import {
   type Process,
   type Program,
   SimNode,
-  type Volume,
 } from "./node.ts";
+import type { Volume } from "./volumes.ts";
 
 export * from "./node.ts";
+export * from "./volumes.ts";
 
 /** How long corosync takes to notice a change of the network. */
 const MEMBERSHIP_MS = 8_000;
@@ -42,6 +43,7 @@ export class World {
   /** How long a start without quorum takes after it has read the configuration, as with a slow hookscript. */
   slowStartMs = 0;
   onBoot: ((node: SimNode) => void) | undefined;
+  onThinSnapshot: ((node: SimNode, origin: string, snapshot: string) => void) | undefined;
   onStartWithoutQuorum: ((node: SimNode, id: string) => void) | undefined;
   /** Each command that tailmox ran inside a change, and what Proxmox did by itself, as "NODE: ARGV". */
   readonly log: string[] = [];

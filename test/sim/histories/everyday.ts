@@ -1,8 +1,9 @@
 import { volumesOf } from "../../../src/pve/guests/config.ts";
 import { backupsOf } from "../programs/backups.ts";
-import { findVolume, isContainer, parsedOn } from "../programs/guest-tasks.ts";
+import { isContainer, parsedOn } from "../programs/guest-tasks.ts";
 import { isManaged, startGuest } from "../programs/guests.ts";
 import { ignoreExit } from "../programs/replication.ts";
+import { findVolume } from "../storages.ts";
 import type { SimNode } from "../world.ts";
 import { type Event, type Everyday, pick } from "./history.ts";
 import type { Setup } from "./setup.ts";

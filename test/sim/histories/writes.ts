@@ -4,8 +4,8 @@ import { ADJUSTMENTS_STATE } from "../../../src/model/records/adjustments.ts";
 import { failoversIn } from "../../../src/model/records/failover-file.ts";
 import { FAILOVERS_FILE } from "../../../src/model/records/failover-format.ts";
 import type { Database } from "../database.ts";
-import { THIN_POOL } from "../programs/guests.ts";
 import type { Simulator } from "../simulator.ts";
+import { GROUP } from "../thin-pools.ts";
 import type { SimNode, Volume } from "../world.ts";
 
 /** The writes that guests have had acknowledged, and where they are now. */
@@ -55,7 +55,7 @@ export class Writes {
   followRestore(before: Database, restored: Database): void {
     for (const node of this.sim.nodes)
       for (const [name, volume] of node.volumes)
-        if (name.startsWith(THIN_POOL) && isListed(before, node, name) && !isListed(restored, node, name))
+        if (name.startsWith(GROUP) && isListed(before, node, name) && !isListed(restored, node, name))
           this.unlisted.add(volume);
   }
 
@@ -106,7 +106,7 @@ export class Writes {
 }
 
 function isListed(db: Database, node: SimNode, name: string): boolean {
-  const volid = `${name.startsWith(THIN_POOL) ? "local-lvm" : "local-zfs"}:${basename(name)}`;
+  const volid = `${name.startsWith(GROUP) ? "local-lvm" : "local-zfs"}:${basename(name)}`;
   const isCurrent = [...db.guests.values()].some(
     (guest) => guest.node === node.name && db.files.get(guest.path)?.includes(volid),
   );

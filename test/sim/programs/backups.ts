@@ -1,17 +1,26 @@
 import { portsFor } from "../cards.ts";
 import type { Simulator } from "../simulator.ts";
+import {
+  allocate,
+  findVolume,
+  freeVolume,
+  isOnThin,
+  isSimulated,
+  keyOf,
+  nextVolid,
+  openVolume,
+  storageOf,
+  volidsOn,
+} from "../storages.ts";
+import { addThinStorage, thinPoolOf, thinStoragesOn } from "../thin-pools.ts";
 import { type Call, Exit, type Process, type Program, type SimNode, type World } from "../world.ts";
 import { giveWay } from "./give-way.ts";
 import { editConfig, inTask } from "./guest-tasks.ts";
-import { assertUnlocked, beginTask, disksOn, TASKS, THIN_POOL } from "./guests.ts";
+import { assertUnlocked, beginTask, disksOn, TASKS } from "./guests.ts";
 import { assertOnline } from "./network-storages.ts";
 import { ignoreExit } from "./replication.ts";
-import { destroyVolume, POOL } from "./zfs.ts";
 
-/*
- * LVM-thin as the storage "local-lvm", and backups on the storage "vault" (docs/facts/proxmox.md#restoring-a-backup). The
- * volumes of "local-lvm" are in `SimNode.volumes`, below THIN_POOL.
- */
+/* Backups on the storage "vault" (docs/facts/proxmox.md#restoring-a-backup). */
 
 const BACKUP_MS = 30_000;
 const READ_ARCHIVE_MS = 6_000;
@@ -40,10 +49,11 @@ interface Vault {
 
 const vaults = new WeakMap<World, Vault>();
 
-/** Adds the two storages. */
+/** Also adds "local-lvm" to a cluster without LVM-thin. */
 export function addBackupStorage(sim: Simulator, type: "nfs" | "pbs" = "nfs"): Vault {
   const node = sim.node("pve1");
-  const added = `\nlvmthin: local-lvm\n\tcontent images,rootdir\n\n${type}: vault\n\tserver 100.64.0.50\n\tcontent backup\n`;
+  if (node.thinPools.size === 0) addThinStorage(sim);
+  const added = `\n${type}: vault\n\tserver 100.64.0.50\n\tcontent backup\n`;
   node.write("/etc/pve/storage.cfg", node.read("/etc/pve/storage.cfg") + added);
   const vault = { type, backups: [], freeBytes: 2 ** 40, isCorrupt: false };
   vaults.set(sim, vault);
@@ -53,9 +63,15 @@ export function addBackupStorage(sim: Simulator, type: "nfs" | "pbs" = "nfs"): V
 /** Adds a running guest on pve1 with one disk on LVM-thin. Each disk on "local-lvm" in `config` is created too. */
 export async function addThinGuest(sim: Simulator, id: string, kind: "vm" | "ct" = "vm", config = "") {
   const text = `${kind === "vm" ? "scsi0" : "rootfs"}: local-lvm:vm-${id}-disk-0,size=1G\n${config}`;
-  for (const [, name] of text.matchAll(/local-lvm:([\w-]+)/g))
-    sim.node("pve1").volumes.set(`${THIN_POOL}/${name}`, { data: ["empty"], snapshots: [] });
+  for (const volid of new Set(text.match(/local-lvm:[\w-]+/g)))
+    allocate(sim.node("pve1"), volid, { data: ["empty"], snapshots: [] });
   await sim.addGuest(id, { kind, disks: [], config: text });
+}
+
+const DISK_LINE = /^(\w+): ([\w.-]+:[\w./-]+)(.*)/gm;
+
+function diskLines(node: SimNode, config: string) {
+  return [...config.matchAll(DISK_LINE)].filter(([, , volid = ""]) => isSimulated(node, volid));
 }
 
 /** What vzdump stores. */
@@ -63,12 +79,11 @@ export function backUp(sim: World, id: string): void {
   const { node: name = "", path = "" } = sim.nodes.find(({ isOn }) => isOn)?.db.guests.get(id) ?? {};
   const node = sim.node(name);
   const config = (node.read(path) ?? "").split("\n[")[0]?.replace(/^(?:unused\d+|parent):.*\n?/gm, "") ?? "";
-  const lines = [...config.matchAll(/^(\w+): (?:local-zfs|local-lvm|shared):.*/gm)];
-  const volumes = disksOn(node, id);
-  const disks = lines.flatMap(([line, key = ""], index) => {
+  const lines = diskLines(node, config);
+  const disks = lines.flatMap(([line, key = "", volid = ""]) => {
     const isSaved = key.startsWith("mp") ? line.includes("backup=1") : !/backup=0|cloudinit/.test(line);
     if (key === "efidisk0" && !config.includes("bios: ovmf")) return [];
-    return isSaved ? [[key, volumes[index]?.data ?? []] as const] : [];
+    return isSaved ? [[key, openVolume(node, volid).data] as const] : [];
   });
   vaults.get(sim)?.backups.push({
     ...{
@@ -86,17 +101,6 @@ export function backupsOf(world: World, id: string): string[] {
   return vaults.get(world)?.backups.flatMap((one) => (one.id === id ? one.volid : [])) ?? [];
 }
 
-const POOLS: Readonly<Record<string, string>> = { "local-lvm": THIN_POOL, "local-zfs": POOL };
-
-function volumesOn(node: SimNode, storage: string): string[] {
-  const prefix = `${POOLS[storage]}/`;
-  return [...node.volumes.keys()].flatMap((name) =>
-    name.startsWith(prefix) && /\/(?:vm|subvol)-/.test(name) ? `${storage}:${name.slice(prefix.length)}` : [],
-  );
-}
-
-const pathOf = (volid: string) => volid.replace(/^([\w-]+):/, (_, storage: string) => `${POOLS[storage]}/`);
-
 const optionOf = (args: readonly string[], name: string) =>
   args.includes(`--${name}`) ? args[args.indexOf(`--${name}`) + 1] : undefined;
 
@@ -105,9 +109,8 @@ const mountedContainers = () => new Set<string>();
 /** Returns those of the volumes that could not be freed. */
 function free(node: SimNode, volids: readonly string[]): string[] {
   return volids.filter((volid) => {
-    node.world.shared.delete(volid);
     try {
-      if (node.volumes.has(pathOf(volid))) destroyVolume(node, pathOf(volid));
+      freeVolume(node, volid);
       return false;
     } catch (error) {
       ignoreExit(error);
@@ -127,9 +130,7 @@ async function restore(call: Call, volid: string, id: string): Promise<string> {
   const type = backup.isVm ? "qmrestore" : "vzrestore";
   const endTask = beginTask(call, type, id);
   const before = node.read(path) ?? "";
-  const oldDisks = [
-    ...before.replace(/\n\[.*/s, "").matchAll(/^(\w+): ((?:local-lvm|local-zfs|shared):[\w-]+)/gm),
-  ];
+  const oldDisks = diskLines(node, before.replace(/\n\[.*/s, ""));
   const replaced = oldDisks.flatMap(([, key = "", old = ""]) =>
     !backup.isVm || backup.disks.has(key) || old.endsWith("cloudinit") ? old : [],
   );
@@ -150,21 +151,16 @@ async function restore(call: Call, volid: string, id: string): Promise<string> {
   );
   if (backup.firewall !== undefined) node.write(`/etc/pve/firewall/${id}.fw`, backup.firewall);
   const storage = optionOf(args, "storage") ?? "";
-  const config = backup.config.replace(
-    /^(\w+): (?:local-zfs|local-lvm|shared):([\w-]+)(.*)/gm,
-    (line, key, old, rest) => {
-      const isCloudInit = old.endsWith("cloudinit");
-      if (backup.isVm && !backup.disks.has(key) && !isCloudInit)
-        return line.includes("backup=0") ? `#${line}` : line;
-      let number = 0;
-      const prefix = `${storage}:${!backup.isVm && storage === "local-zfs" ? "subvol" : "vm"}-${id}-`;
-      while (node.volumes.has(pathOf(`${prefix}disk-${number}`))) number += 1;
-      const made = prefix + (isCloudInit ? "cloudinit" : `disk-${number}`);
-      if (node.volumes.has(pathOf(made))) throw new Exit(`${made} already exists`, 255);
-      node.volumes.set(pathOf(made), { data: backup.disks.get(key) ?? ["empty"], snapshots: [] });
-      return `${key}: ${made}${rest}`;
-    },
-  );
+  const config = backup.config.replace(DISK_LINE, (line, key, old, rest) => {
+    if (!isSimulated(node, old)) return line;
+    const isCloudInit = old.endsWith("cloudinit");
+    if (backup.isVm && !backup.disks.has(key) && !isCloudInit)
+      return line.includes("backup=0") ? `#${line}` : line;
+    const made = isCloudInit ? `${storage}:vm-${id}-cloudinit` : nextVolid(node, storage, id, !backup.isVm);
+    if (findVolume(node, made)) throw new Exit(`${made} already exists`, 255);
+    allocate(node, made, { data: backup.disks.get(key) ?? ["empty"], snapshots: [] }, rest);
+    return `${key}: ${made}${rest}`;
+  });
   if (!backup.isVm && free(node, replaced).length > 0) {
     free(node, config.match(/local-\w+:[\w-]+/g) ?? []);
     for (const file of [path, `/etc/pve/firewall/${id}.fw`]) node.write(file, undefined);
@@ -209,8 +205,8 @@ function answer(node: SimNode, vault: Vault, path: string, args: readonly string
   if (path === "storage") {
     const usual = { content: "images,rootdir", active: 1, shared: 0, avail: vault.freeBytes };
     return [
-      { storage: "local-lvm", type: "lvmthin", ...usual },
-      { storage: "local-zfs", type: "zfspool", ...usual },
+      ...thinStoragesOn(node).map((storage) => ({ storage, type: "lvmthin", ...usual })),
+      ...(node.hasZfsPool ? [{ storage: "local-zfs", type: "zfspool", ...usual }] : []),
     ];
   }
   if (path === "storage/vault/content") {
@@ -235,10 +231,12 @@ function answer(node: SimNode, vault: Vault, path: string, args: readonly string
         ({ id, starttime }) => id === optionOf(args, "vmid") && starttime >= Number(optionOf(args, "since")),
       );
   }
-  const storage = /^storage\/(local-\w+)\/content$/.exec(path)?.[1];
-  if (storage === undefined) return undefined;
+  const storage = /^storage\/(.+)\/content$/.exec(path)?.[1] ?? "";
+  if (storage !== "local-zfs" && !thinPoolOf(node, storage)) return undefined;
   const id = optionOf(args, "vmid");
-  return volumesOn(node, storage).flatMap((volid) => (!id || volid.includes(`-${id}-`) ? { volid } : []));
+  return volidsOn(node).flatMap((volid) =>
+    storageOf(volid) === storage && (!id || volid.includes(`-${id}-`)) ? { volid } : [],
+  );
 }
 
 export const overrides: Record<string, Program> = {
@@ -269,12 +267,13 @@ export const overrides: Record<string, Program> = {
     return JSON.stringify(answer(world.node(name), vault, path, args));
   },
   pvesm({ world, node, args: [verb, volid = ""] }) {
-    if (verb !== "free" || !vaults.has(world)) return undefined;
+    if (verb !== "free" || !(vaults.has(world) || isOnThin(node, volid))) return undefined;
     if ([...node.remember(mountedContainers)].some((id) => volid.includes(`-${id}-`))) return "";
-    const volume = node.volumes.get(pathOf(volid));
+    const volume = findVolume(node, volid);
     // It exits with 0 although it cannot delete a volume that is in use.
-    if (![...node.running.values()].flat().some((open) => open === volume))
-      node.volumes.delete(pathOf(volid));
+    if (isOnThin(node, volid)) free(node, [volid]);
+    else if (![...node.running.values()].flat().some((open) => open === volume))
+      node.volumes.delete(keyOf(node, volid));
     world.shared.delete(volid);
     return "";
   },
@@ -285,7 +284,7 @@ export const overrides: Record<string, Program> = {
   },
   "restore-rename.pl"({ node, args: [, ...names] }) {
     for (let [volid, name] = names.splice(0, 2); volid && name; [volid, name] = names.splice(0, 2)) {
-      const [from, to] = [pathOf(volid), pathOf(volid).replace(/[^/]+$/, name)];
+      const [from, to] = [keyOf(node, volid), keyOf(node, volid).replace(/[^/]+$/, name)];
       const volume = node.volumes.get(from);
       if (!volume || node.volumes.has(to)) throw new Exit(`cannot rename ${volid}`, 255);
       node.volumes.set(to, volume).delete(from);

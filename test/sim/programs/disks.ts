@@ -1,15 +1,8 @@
 import { allVolumesOf, volumeRole, withProperty } from "../../../src/pve/guests/config.ts";
+import { findVolume, isOnThin, keyOf, openVolume, sizeIn } from "../storages.ts";
+import { lvOn } from "../thin-pools.ts";
 import { type Call, Exit, type Program, type SimNode } from "../world.ts";
-import {
-  editConfig,
-  findVolume,
-  freeVolid,
-  inTask,
-  isContainer,
-  openVolume,
-  parsedOn,
-  type Storages,
-} from "./guest-tasks.ts";
+import { editConfig, freeVolid, inTask, isContainer, parsedOn, type Storages } from "./guest-tasks.ts";
 import { assertUnlocked, disksOn } from "./guests.ts";
 import { ignoreExit, jobsOf, settingsOf } from "./replication.ts";
 import { destroySnapshot } from "./zfs.ts";
@@ -50,7 +43,7 @@ export async function allocated(
   const [, storage, gib, options] = /^([\w-]+):([\d.]+)(,.*|)$/.exec(value) ?? [];
   if (storage === undefined) return value;
   const volid = freeVolid(node, storage, id);
-  await storages.allocate(volid, { data: ["empty"], snapshots: [] });
+  await storages.allocate(volid, { data: ["empty"], snapshots: [] }, `size=${gib}G`);
   return `${volid}${options},size=${Number(gib) * 1024}M`;
 }
 
@@ -107,7 +100,7 @@ function move(call: Call, id: string, slot: string, storage: string, mustDelete:
   const [source, moved] = [openVolume(node, volid), freeVolid(node, storage, id)];
   if (isCt) editConfig(node, id, { lock: "disk" });
   return inTask(call, isCt ? "move_volume" : "qmmove", id, async (storages) => {
-    await storages.allocate(moved, { data: [], snapshots: [] });
+    await storages.allocate(moved, { data: [], snapshots: [] }, options);
     await sleep(COPY_MS);
     try {
       openVolume(node, moved).data = source.data;
@@ -161,6 +154,11 @@ const diskCommand: Program = (call) => {
     return inTask(call, "resize", id, async () => {
       assertUnlocked(node, id);
       const { volid, options } = diskAt(node, id, slot);
+      if (isOnThin(node, volid)) {
+        const [volume, size] = [lvOn(node, keyOf(node, volid)), sizeIn(`size=${operand}`)];
+        if (size < volume.size) throw new Exit("shrinking disks is not supported", 255);
+        volume.size = size;
+      }
       editConfig(node, id, { [slot]: withProperty(volid + options, "size", operand) });
     });
   if (verb !== "move-disk" && verb !== "move-volume") return undefined;

@@ -1,17 +1,10 @@
 import { isSet, snapshotNames, volumeRole, volumesOf } from "../../../src/pve/guests/config.ts";
+import { isOnThin, isSimulated, keyOf, openVolume } from "../storages.ts";
+import { lvOn } from "../thin-pools.ts";
 import { type Call, Exit, type Program, type SimNode } from "../world.ts";
 import { allocated, COPY_MS, diskAt } from "./disks.ts";
-import {
-  editConfig,
-  freeVolid,
-  inTask,
-  isContainer,
-  openVolume,
-  parsedOn,
-  placeOf,
-  slowStorages,
-} from "./guest-tasks.ts";
-import { assertUnlocked, configOn } from "./guests.ts";
+import { editConfig, freeVolid, inTask, isContainer, parsedOn, slowStorages } from "./guest-tasks.ts";
+import { assertUnlocked, configOn, pausedGuests } from "./guests.ts";
 import { ignoreExit, JOBS, jobsOf, settingsOf } from "./replication.ts";
 import { takeSnapshot } from "./zfs.ts";
 
@@ -66,8 +59,12 @@ function clone(call: Call, id: string, copy: string): Promise<string> {
       const origin = isLinked ? snapshots.find(({ name }) => name === "__base__") : undefined;
       const free = freeVolid(node, storageId, copy);
       const made = origin ? `${volid}/${free.split(":")[1]}` : free;
-      await storages.allocate(made, { data, snapshots: [], ...(origin && { origin }) });
-      if (!origin) await sleep(COPY_MS);
+      await storages.allocate(
+        made,
+        { data, snapshots: [], ...(origin && { origin }) },
+        diskAt(node, id, slot).options,
+      );
+      if (!origin && !(isLinked && isOnThin(node, volid))) await sleep(COPY_MS);
       editConfig(node, copy, { ...settings, [slot]: made + diskAt(node, id, slot).options });
     }
     if (isCt) editConfig(node, id, { lock: undefined });
@@ -92,7 +89,13 @@ function template(call: Call, id: string): Promise<string> {
       if (!isCt) editConfig(node, id, changes);
       const base = volid.replace(/\bvm-/, "base-").replace(/\bsubvol-/, "basevol-");
       await storages.rename(volid, base);
-      if (base.startsWith("local-zfs:")) takeSnapshot(node, `${placeOf(node, base)[1]}@__base__`);
+      if (base.startsWith("local-zfs:")) takeSnapshot(node, `${keyOf(node, base)}@__base__`);
+      if (isOnThin(node, base))
+        Object.assign(lvOn(node, keyOf(node, base)).lv, {
+          isReadOnly: true,
+          skipsActivation: true,
+          isActive: false,
+        });
       changes[slot] = base + diskAt(node, id, slot).options;
     }
     editConfig(node, id, changes);
@@ -113,9 +116,9 @@ function destroy(call: Call, id: string): Promise<string> {
     );
   if (node.running.has(id)) throw new Exit(`VM ${id} is running - destroy failed`, 255);
   const [{ path }, isCt] = [configOn(node, id), isContainer(node, id)];
-  const owned = new RegExp(`^(?:local-zfs|local-lvm|shared):.*-${id}-[^/]+$`);
+  const isOwned = (volid: string) => isSimulated(node, volid) && volid.match(`:.*-${id}-[^/]+$`);
   return inTask(call, taskType(node, id, "destroy"), id, async (storages) => {
-    for (const { volid } of volumesOf(parsedOn(node, id)).filter((one) => owned.test(one.volid))) {
+    for (const { volid } of volumesOf(parsedOn(node, id)).filter((one) => isOwned(one.volid))) {
       // Proxmox only warns about a VM's disk that it cannot remove (docs/facts/zfs.md#deleting-a-guest).
       await (isCt ? storages.free(volid) : storages.free(volid).catch(ignoreExit));
     }
@@ -135,11 +138,12 @@ const lifeCommand: Program = (call) => {
   if (verb === "create") return create(call, id);
   if (verb === "clone") return clone(call, id, copy);
   if (verb === "template") return template(call, id);
-  // The disks stay open, and nothing else of a guest's state is simulated.
+  // The disks stay open.
   if (verb === "reboot" || verb === "reset" || verb === "suspend" || verb === "resume")
     return inTask(call, taskType(call.node, id, verb === "suspend" ? "pause" : verb), id, async () => {
       if (call.args.length > 2) throw new Error(`the options of ${verb} are not simulated`);
       if (!call.node.running.has(id)) throw new Exit(`VM ${id} not running`, 255);
+      call.node.remember(pausedGuests)[verb === "suspend" ? "add" : "delete"](id);
     });
   return verb === "destroy" ? destroy(call, id) : undefined;
 };

@@ -1,10 +1,9 @@
-import { basename } from "node:path/posix";
 import { parseGuestConfig } from "../../../src/pve/guests/config.ts";
 import { withSettings } from "../../../src/pve/guests/edit-config.ts";
+import { allocate, findVolume, freeVolume, nextVolid, openVolume, placeOf } from "../storages.ts";
 import { type Call, Exit, type SimNode, type Volume, type World } from "../world.ts";
 import { giveWay } from "./give-way.ts";
-import { beginTask, configOn, THIN_POOL } from "./guests.ts";
-import { destroyVolume, POOL } from "./zfs.ts";
+import { beginTask, configOn } from "./guests.ts";
 
 /* What the simulated tasks of Proxmox have in common: the task list, the configuration, and the storages. */
 
@@ -20,41 +19,14 @@ export function editConfig(node: SimNode, id: string, changes: Record<string, st
   node.write(path, withSettings(text, new Map(Object.entries(changes))));
 }
 
-/** Where the volume with this ID is kept. */
-export function placeOf(node: SimNode, volid: string): readonly [Map<string, Volume>, string] {
-  const [storage, name = ""] = volid.split(":");
-  if (storage === "shared") return [node.world.shared, volid];
-  if (storage !== "local-zfs" && storage !== "local-lvm")
-    throw new Exit(`storage '${storage}' does not exist`, 255);
-  return [node.volumes, `${storage === "local-zfs" ? POOL : THIN_POOL}/${basename(name)}`];
-}
-
-export function findVolume(node: SimNode, volid: string): Volume | undefined {
-  const [volumes, name] = placeOf(node, volid);
-  return volumes.get(name);
-}
-
-export function openVolume(node: SimNode, volid: string): Volume {
-  const volume = findVolume(node, volid);
-  if (!volume) throw new Exit(`volume '${volid}' does not exist`, 255);
-  return volume;
-}
-
 /** The ID that the guest's next disk on that storage gets. */
 export function freeVolid(node: SimNode, storage: string, id: string): string {
-  const prefix = storage === "local-zfs" && isContainer(node, id) ? "subvol" : "vm";
-  const isTaken = (number: number) =>
-    ["vm", "subvol", "base", "basevol"].some((one) =>
-      findVolume(node, `${storage}:${one}-${id}-disk-${number}`),
-    );
-  let number = 0;
-  while (isTaken(number)) number += 1;
-  return `${storage}:${prefix}-${id}-disk-${number}`;
+  return nextVolid(node, storage, id, isContainer(node, id));
 }
 
 /** The changes for which Proxmox takes a storage's lock. */
 export interface Storages {
-  allocate(volid: string, volume: Volume): Promise<void>;
+  allocate(volid: string, volume: Volume, options?: string): Promise<void>;
   rename(volid: string, to: string): Promise<void>;
   free(volid: string): Promise<void>;
 }
@@ -78,16 +50,13 @@ export async function inTask(
   let status = "failed";
   try {
     await work({
-      allocate: (volid, volume) => change(volid, (volumes, name) => volumes.set(name, volume)),
+      allocate: (volid, volume, options) => change(volid, () => allocate(node, volid, volume, options)),
       rename: (volid, to) =>
         change(volid, (volumes, name) => {
           if (findVolume(node, to)) throw new Exit(`cannot rename to '${to}': dataset already exists`, 255);
           volumes.set(placeOf(node, to)[1], openVolume(node, volid)).delete(name);
         }),
-      free: (volid) =>
-        change(volid, (volumes, name) =>
-          node.volumes.has(name) ? destroyVolume(node, name) : volumes.delete(name),
-        ),
+      free: (volid) => change(volid, () => freeVolume(node, volid)),
     });
     status = "OK";
     return "";

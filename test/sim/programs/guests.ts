@@ -1,5 +1,9 @@
 import { setting } from "../../../src/pve/files/section-file.ts";
+import { parseGuestConfig } from "../../../src/pve/guests/config.ts";
 import { portsFor } from "../cards.ts";
+import { allocate, findVolume, freeVolume, isOnThin, isSimulated, storageOf, volidsOn } from "../storages.ts";
+import { copyThinDisks } from "../thin-migration.ts";
+import { assertEnabledOn, isLv } from "../thin-pools.ts";
 import { type Call, Exit, type Program, type SimNode, type Volume } from "../world.ts";
 import {
   datasetsOf,
@@ -17,8 +21,6 @@ import { destroySnapshot, destroyVolume, POOL, takeSnapshot, volumeOn } from "./
 /* `qm` and `pct` (docs/facts/proxmox.md#shutting-down-and-migrating-a-guest). */
 
 export const TASKS = "/var/log/pve/tasks/index";
-/** The volumes of the storage "local-lvm" have this in place of a ZFS pool (backups.ts). */
-export const THIN_POOL = "pve";
 export const SHUTDOWN_MS = 5_000;
 
 export function configOn(node: SimNode, id: string): { readonly path: string; readonly text: string } {
@@ -51,16 +53,15 @@ export function disksOn(node: SimNode, id: string): Volume[] {
   return [
     ...configOn(node, id)
       .text.replace(/\n\[.*/s, "")
-      .matchAll(/^(?!unused)\w+: (local-zfs|local-lvm|shared):(?:base(?:vol)?-[\w-]+\/)?([\w./-]+)/gm),
+      .matchAll(/^(?!unused)\w+: ([\w.-]+:[\w./-]+)/gm),
   ]
+    .filter(([, volid = ""]) => isSimulated(node, volid))
     .sort((a, b) => rank(a) - rank(b))
-    .map(([, storage, name]) => {
-      const volume =
-        storage === "shared"
-          ? node.world.shared.get(`shared:${name}`)
-          : node.volumes.get(`${storage === "local-lvm" ? THIN_POOL : POOL}/${name}`);
+    .map(([, volid = ""]) => {
+      if (isOnThin(node, volid)) assertEnabledOn(node, storageOf(volid));
+      const volume = findVolume(node, volid);
       if (!volume || (volume.token !== undefined && volume.snapshots.length === 0))
-        throw new Exit(`start failed: volume '${storage}:${name}' does not exist`, 255);
+        throw new Exit(`start failed: volume '${volid}' does not exist`, 255);
       return volume;
     });
 }
@@ -107,6 +108,9 @@ export function startGuest(node: SimNode, id: string): void {
   beginStart(node, id)();
 }
 
+/** The guests that cannot write, because they are paused or their file systems are frozen. */
+export const pausedGuests = () => new Set<string>();
+
 /** The guests whose start has read their configuration, and holds its lock. */
 const startingGuests = () => new Set<string>();
 
@@ -121,6 +125,11 @@ export function beginStart(node: SimNode, id: string): () => void {
     throw new Exit(`hookscript error for ${id} on pre-start: command failed: exit code 1`, 255);
   node.plugged.set(id, portsFor(node, id));
   const disks = disksOn(node, id);
+  for (const { lv } of disks) {
+    if (lv?.isReadOnly) throw new Exit("start failed: The device is not writable: Permission denied", 255);
+    if (lv) lv.isActive = true;
+  }
+  node.remember(pausedGuests).delete(id);
   node.remember(startingGuests).add(id);
   return () => {
     node.remember(startingGuests).delete(id);
@@ -145,6 +154,7 @@ export async function migrateGuest(
   id: string,
   target: SimNode,
   isOnline: boolean,
+  storageMap = "",
 ): Promise<void> {
   await withGuestLock(source, id, async () => {
     assertUnlocked(source, id);
@@ -168,7 +178,12 @@ export async function migrateGuest(
       if (isRunning) target.plugged.set(id, portsFor(target, id));
       await pause(source, 2_000);
       assertConnected();
-      configOn(source, id);
+      const thin = copyThinDisks(
+        [source, target],
+        id,
+        parseGuestConfig(configOn(source, id).text),
+        storageMap,
+      );
       const datasets = datasetsOf(source.db, id);
       const copies = new Map(datasets.map((name) => [name, job ? name : copyVolume(source, target, name)]));
       // QEMU mirrors what was written after the last snapshot.
@@ -177,7 +192,9 @@ export async function migrateGuest(
       const isAttached = (name: string) => configOn(source, id).text.includes(`:${name.split("/").at(-1)},`);
       const mirrored = [...source.volumes].filter(
         ([name, disk]) =>
-          (source.running.get(id)?.includes(disk) ?? isAttached(name)) && !datasets.includes(name),
+          (source.running.get(id)?.includes(disk) ?? isAttached(name)) &&
+          !datasets.includes(name) &&
+          !isLv(source, name),
       );
       // Proxmox would choose another name for a disk whose name is taken, which is not simulated.
       if (mirrored.some(([name]) => target.volumes.has(name))) throw new Exit("migration aborted", 255);
@@ -186,19 +203,23 @@ export async function migrateGuest(
         source.volumes.delete(name);
       }
       const { path, text } = configOn(source, id);
-      const renamed = text.replace(
-        /(?<=local-zfs:)[\w-]+/g,
-        (name) => copies.get(`${POOL}/${name}`)?.slice(POOL.length + 1) ?? name,
-      );
+      const renamed = text
+        .replace(
+          /(?<=local-zfs:)[\w-]+/g,
+          (name) => copies.get(`${POOL}/${name}`)?.slice(POOL.length + 1) ?? name,
+        )
+        .replace(/(?<=: )[\w.-]+:[\w.-]+/g, (volid) => thin.get(volid) ?? volid);
       if (renamed !== text) source.write(path, renamed);
       setOption(source, id, "lock", null);
       moveConfig(source, id, target.name);
       handOverJobs(source, target, id);
       if (isRunning) target.running.set(id, disksOn(target, id));
-      source.running.delete(id);
+      const isPaused = source.running.delete(id) && source.remember(pausedGuests).delete(id);
+      target.remember(pausedGuests)[isPaused ? "add" : "delete"](id);
       source.remember(migrations).set(id, source.world.seconds);
       recordTask(source, "qmigrate", id, started);
       for (const name of job ? [] : datasets) destroyVolume(source, name);
+      for (const volid of thin.keys()) freeVolume(source, volid);
     } catch (error) {
       if (source.canWrite && source.db.guests.get(id)?.node === source.name)
         setOption(source, id, "lock", null);
@@ -228,21 +249,20 @@ export function isManaged(node: SimNode, id: string): boolean {
   return new RegExp(`^\\w+: ${id}\n(?!\tstate ignored)`, "m").test(resources);
 }
 
-/** Proxmox first waits for the device of a drive that does not exist (docs/facts/proxmox.md#cloud-init-drives). */
+/** On ZFS, Proxmox first waits for the device of a drive that does not exist (docs/facts/proxmox.md#cloud-init-drives). */
 async function createCloudInitDrive(node: SimNode, id: string, sleep: (ms: number) => Promise<void>) {
-  const name = /^\w+: local-zfs:(vm-\d+-cloudinit)/m.exec(configOn(node, id).text)?.[1];
-  if (name === undefined || node.volumes.has(`${POOL}/${name}`)) return;
-  await sleep(300_000);
-  node.volumes.set(`${POOL}/${name}`, { data: ["empty"], snapshots: [] });
+  const volid = /^\w+: ([\w.-]+:vm-\d+-cloudinit)/m.exec(configOn(node, id).text)?.[1];
+  if (volid === undefined || !isSimulated(node, volid) || findVolume(node, volid)) return;
+  if (storageOf(volid) === "local-zfs") await sleep(300_000);
+  allocate(node, volid, { data: ["empty"], snapshots: [] }, "size=4M");
 }
 
 /** Adds the guest's volumes that its configuration does not name as unused disks. */
 function rescan(node: SimNode, id: string): string {
   assertUnlocked(node, id);
-  for (const name of node.volumes.keys()) {
+  for (const volid of volidsOn(node)) {
     const { text } = configOn(node, id);
-    const volid = name.replace(`${POOL}/`, "local-zfs:");
-    if (/^local-zfs:(?:vm|subvol)-(\d+)-disk/.exec(volid)?.[1] === id && !text.includes(volid))
+    if (/:(?:vm|subvol)-(\d+)-disk/.exec(volid)?.[1] === id && !text.includes(volid))
       setOption(node, id, `unused${text.match(/^unused/gm)?.length ?? 0}`, volid);
   }
   return "";
@@ -253,6 +273,8 @@ const guestCommand: Program = async ({ world, node, sleep, exec, args: [verb, id
   if (verb === "guest" || verb === "exec") {
     if (!node.running.has(verb === "exec" ? id : (args[0] ?? "")))
       throw new Exit("the guest is not running", 255);
+    if (args[1] === "fsfreeze-freeze") node.remember(pausedGuests).add(args[0] ?? "");
+    if (args[1] === "fsfreeze-thaw") node.remember(pausedGuests).delete(args[0] ?? "");
     return "";
   }
   const { path } = configOn(node, id);
@@ -261,9 +283,11 @@ const guestCommand: Program = async ({ world, node, sleep, exec, args: [verb, id
   if (verb === "start") await createCloudInitDrive(node, id, sleep);
   if (verb === "start") startGuest(node, id);
   else if (verb === "unlock") setOption(node, id, "lock", null);
-  else if (verb === "migrate")
-    await migrateGuest(node, id, world.node(args[0] ?? ""), args.includes("--online"));
-  else if (verb === "set")
+  else if (verb === "migrate") {
+    const options = settingsOf(args);
+    const storageMap = options.targetstorage ?? options["target-storage"] ?? "";
+    await migrateGuest(node, id, world.node(args[0] ?? ""), "online" in options, storageMap);
+  } else if (verb === "set")
     for (const [key, value] of Object.entries(settingsOf(args))) setOption(node, id, key, value);
   else if (verb === "shutdown" && isManaged(node, id))
     await exec(["ha-manager", "set", sid, "--state", "stopped"]);
@@ -320,11 +344,8 @@ export const programs: Record<string, Program> = {
     }
     const storage = /^storage\/(.*)\/content$/.exec(rest)?.[1];
     if (!storage) return undefined;
-    const local = [...node.volumes.keys()]
-      .flatMap((one) => /\/((?:vm|subvol|base)-[^/]*)$/.exec(one)?.[1] ?? [])
-      .map((one) => `local-zfs:${one}`);
     return JSON.stringify(
-      [...local, ...world.shared.keys()]
+      [...volidsOn(node), ...world.shared.keys()]
         .filter((volid) => volid.startsWith(`${storage}:`))
         .map((volid) => ({ volid })),
     );

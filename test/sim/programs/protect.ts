@@ -6,6 +6,7 @@ import { SET_ASIDE_STATE } from "../../../src/model/records/set-aside.ts";
 import { PERIODS, PERIODS_SCRIPT } from "../../../src/model/splits/periods.ts";
 import { parseGuestConfig } from "../../../src/pve/guests/config.ts";
 import { marksOf } from "../../../src/pve/guests/identity.ts";
+import { isLv } from "../thin-pools.ts";
 import { Exit, type Program, type SimNode } from "../world.ts";
 import { migrations } from "./guests.ts";
 import { hasLostPeriod, keepPeriods } from "./periods.ts";
@@ -34,7 +35,7 @@ function holdVolumes(node: SimNode, guests?: readonly string[]): void {
   let errors = "";
   for (const [name, { snapshots }] of node.volumes) {
     const guest = /\/(?:vm|subvol)-(\d+)-[^/]*$/.exec(name)?.[1];
-    if (guest === undefined || guests?.includes(guest) === false) continue;
+    if (guest === undefined || isLv(node, name) || guests?.includes(guest) === false) continue;
     let isExposed = false;
     for (const { name: snapshot, holds } of snapshots) {
       if (/^(?:tailmox-lost-|recv-)/.test(snapshot) && holds.size > 0) isExposed = false;

@@ -6,8 +6,10 @@ import {
   type SectionEdit,
   setting,
 } from "../../../src/pve/files/section-file.ts";
+import { allVolumesOf, isReplicated, parseGuestConfig } from "../../../src/pve/guests/config.ts";
 import type { Database } from "../database.ts";
 import { assertSpace, WRITE_BYTES } from "../pool-space.ts";
+import { isOnThin } from "../storages.ts";
 import { Exit, type Program, type SimNode, type Snapshot, type Volume } from "../world.ts";
 import {
   addSnapshot,
@@ -69,6 +71,14 @@ export function datasetsOf(db: Database, guest: string): string[] {
   ].map(([, name]) => `${POOL}/${name}`);
   // Snapshots name the same disks again.
   return [...new Set(found)];
+}
+
+function assertNoThinDisk(node: SimNode, guest: string): void {
+  const config = parseGuestConfig(node.read(node.db.guests.get(guest)?.path ?? "") ?? "");
+  const disk = allVolumesOf(config).find(
+    (one) => isOnThin(node, one.volid) && !one.isCdrom && isReplicated(one),
+  );
+  if (disk) throw new Exit(`missing replicate feature on volume '${disk.volid}'`, 255);
 }
 
 /** Points the job that led to the guest's new node back at its old one. */
@@ -334,9 +344,12 @@ export const programs: Record<string, Program> = {
       if (!job) throw new Exit(`no such job '${wanted}' on this node`, 255);
       return job;
     };
+    if (/^(?:update|disable|enable)$/.test(verb ?? "") && !jobsOf(node.db).some((job) => job.id === id))
+      throw new Exit(`no such job '${id}'`, 255);
     if (verb === "delete" && !args.includes("--force")) await cleanUpJob(node, id);
     if (verb === "create-local-job") {
       const [target] = args;
+      assertNoThinDisk(node, id.split("-")[0] ?? "");
       if (
         jobsOf(node.db).some(
           (job) => job.id === id || (guestOf(job) === id.split("-")[0] && setting(job, "target") === target),

@@ -1,14 +1,16 @@
 import { isReplicated, volumeRole, volumesOf } from "../../../src/pve/guests/config.ts";
 import { withOnlySettings } from "../../../src/pve/guests/edit-config.ts";
+import { isOnThin, keyOf, openVolume, snapshotPath } from "../storages.ts";
+import { removeLv, snapshotLv } from "../thin-pools.ts";
 import { type Call, Exit, type Program, type SimNode, type Volume } from "../world.ts";
 import { asUnused } from "./disks.ts";
 import { clearPoints, giveWay } from "./give-way.ts";
-import { editConfig, inTask, isContainer, openVolume, parsedOn, slowStorages } from "./guest-tasks.ts";
+import { editConfig, inTask, isContainer, parsedOn, slowStorages } from "./guest-tasks.ts";
 import { assertUnlocked, configOn } from "./guests.ts";
 import { isLocked, jobsOf, withGuestLock } from "./replication.ts";
 import { destroySnapshot, newerThan, rollBack } from "./zfs.ts";
 
-/* `qm rollback` and `pct rollback`, for disks on ZFS (docs/facts/proxmox.md#snapshots). */
+/* `qm rollback` and `pct rollback` (docs/facts/proxmox.md#snapshots). */
 
 function snapshotOf({ snapshots }: Volume, name: string) {
   const snapshot = snapshots.find((one) => one.name === name);
@@ -52,6 +54,13 @@ async function goBack({ world, node, sleep }: Call, id: string, name: string): P
   for (const { volid } of disks) {
     await sleep(slowStorages.has(world) ? 10_000 : 500);
     rollBack(node, openVolume(node, volid), snapshotOf(openVolume(node, volid), name), false);
+  }
+  for (const { volid, isCdrom, role } of volumesOf({ settings })) {
+    if (!isOnThin(node, volid) || isCdrom || role === "unused" || role === "memory") continue;
+    const path = keyOf(node, volid);
+    removeLv(node, path);
+    await sleep(slowStorages.has(world) ? 10_000 : 500);
+    snapshotLv(node, snapshotPath(path, name), path, { isActive: true, skipsActivation: false });
   }
   const restored = new Map(
     [...settings].filter(([key]) => key !== "snaptime" && volumeRole(key) !== "unused"),

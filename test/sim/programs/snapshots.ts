@@ -1,10 +1,11 @@
-import { basename } from "node:path/posix";
 import { allVolumesOf, parseGuestConfig, volumeRole, volumesOf } from "../../../src/pve/guests/config.ts";
 import { settingsIn, withoutSnapshots, withSettings } from "../../../src/pve/guests/edit-config.ts";
+import { isSimulated, keyOf, snapshotPath } from "../storages.ts";
+import { isLv, removeLv, snapshotLv } from "../thin-pools.ts";
 import { type Call, Exit, type Process, type Program, type SimNode } from "../world.ts";
-import { assertUnlocked, configOn, recordTask, setOption, TASKS, THIN_POOL } from "./guests.ts";
+import { assertUnlocked, configOn, recordTask, setOption, TASKS } from "./guests.ts";
 import { datasetsOf, ignoreExit, isLocked, jobsOf, settingsOf, withGuestLock } from "./replication.ts";
-import { destroySnapshot, POOL, takeSnapshot, volumeOn } from "./zfs.ts";
+import { destroySnapshot, takeSnapshot, volumeOn } from "./zfs.ts";
 
 /* `qm snapshot`, `qm delsnapshot` and the same of `pct` (docs/facts/proxmox.md#snapshots). */
 
@@ -47,9 +48,9 @@ function disksIn(node: SimNode, id: string, section?: string) {
   return volumesOf({ settings })
     .filter(({ role, isCdrom }) => role !== "unused" && role !== "memory" && !isCdrom)
     .map(({ slot, volid, storageId }) => {
-      const pool = storageId === "local-zfs" ? POOL : storageId === "local-lvm" ? THIN_POOL : undefined;
-      const dataset = pool && `${pool}/${basename(volid.slice(volid.indexOf(":") + 1))}`;
-      return { slot, volid, dataset, canSnapshot: dataset !== undefined || storageId === "shared" };
+      const canSnapshot = isSimulated(node, volid);
+      const dataset = canSnapshot && storageId !== "shared" ? keyOf(node, volid) : undefined;
+      return { slot, volid, dataset, canSnapshot };
     });
 }
 
@@ -81,7 +82,7 @@ async function create({ node, sleep, args }: Call, id: string, name: string): Pr
   const taken: string[] = [];
   try {
     for (const { dataset } of disksIn(node, id, name)) {
-      if (dataset) taken.push(takeSnapshot(node, `${dataset}@${name}`) && dataset);
+      if (dataset) taken.push(takeOnDisk(node, dataset, name) && dataset);
       do await sleep(500);
       while (node.remember(hangingGuests).has(id));
     }
@@ -96,7 +97,17 @@ async function create({ node, sleep, args }: Call, id: string, name: string): Pr
   edit(node, id, { lock: undefined, parent: name });
 }
 
+function takeOnDisk(node: SimNode, dataset: string, name: string) {
+  return isLv(node, dataset)
+    ? snapshotLv(node, dataset, snapshotPath(dataset, name), { isReadOnly: true })
+    : takeSnapshot(node, `${dataset}@${name}`);
+}
+
 function destroyOnDisk(node: SimNode, dataset: string, name: string): void {
+  if (isLv(node, dataset)) {
+    removeLv(node, snapshotPath(dataset, name));
+    return;
+  }
   const volume = volumeOn(node, dataset);
   const snapshot = volume.snapshots.find((one) => one.name === name);
   if (!snapshot)

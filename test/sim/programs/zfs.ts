@@ -133,13 +133,14 @@ function list(node: SimNode, args: readonly string[]): string {
   const rows: Row[] = [];
   const missing: string[] = [];
   const available = freeBytesOn(node);
+  const parents = node.hasZfsPool ? ["rpool", POOL] : [];
   const isRecursive = operands.length === 0 || Number(options.get("d")?.[0] ?? 0) > 0;
-  for (const operand of operands.length > 0 ? operands : ["rpool", POOL]) {
+  for (const operand of operands.length > 0 ? operands : parents) {
     if (poolStates.get(node) === "SUSPENDED" && operand.split("/")[0] === "rpool") {
       if (operands.length > 0) missing.push(`cannot open '${operand}': pool I/O is currently suspended`);
       continue;
     }
-    const isParent = operand === POOL || operand === "rpool";
+    const isParent = parents.includes(operand);
     const volumes = [...node.volumes].filter(
       ([name]) => name === operand || (isRecursive && dirname(name) === operand),
     );
@@ -300,8 +301,10 @@ const CHANGES: Readonly<Record<string, (node: SimNode, args: readonly string[]) 
 };
 
 export const programs: Record<string, Program> = {
-  zpool: ({ node, args }) =>
-    args[0] === "list" ? `rpool\t${poolStates.get(node) ?? "ONLINE"}\n` : undefined,
+  zpool({ node, args }) {
+    if (args[0] !== "list") return undefined;
+    return node.hasZfsPool ? `rpool\t${poolStates.get(node) ?? "ONLINE"}\n` : "";
+  },
   zfs({ node, args: [verb = "", ...args] }) {
     if (verb === "list") return list(node, args);
     // Properties are not simulated.

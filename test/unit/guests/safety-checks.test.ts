@@ -4,10 +4,10 @@ import { comparePass } from "../../../src/guests/unreplicated/holds.ts";
 import { FAILOVERS_FILE, type StoredFailover } from "../../../src/model/records/failover-format.ts";
 import { serveFailovers } from "../../../src/services/takeover.ts";
 import { faults } from "../../sim/faults.ts";
-import { THIN_POOL } from "../../sim/programs/guests.ts";
 import { JOBS } from "../../sim/programs/replication.ts";
 import { POOL } from "../../sim/programs/zfs.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
+import { GROUP } from "../../sim/thin-pools.ts";
 import { backedUp, configOf, LAYOUT } from "./failover/backed-up.ts";
 import {
   addVolume,
@@ -136,8 +136,7 @@ describe("a restore", () => {
   test.each<[string, (sim: Simulator) => unknown, string[]]>([
     [
       "another volume has taken its name",
-      (sim) =>
-        sim.node("pve2").volumes.set(`${THIN_POOL}/vm-100-disk-1`, { data: ["foreign"], snapshots: [] }),
+      (sim) => sim.node("pve2").volumes.set(`${GROUP}/vm-100-disk-1`, { data: ["foreign"], snapshots: [] }),
       ["foreign"],
     ],
     ["it has been deleted", (sim) => sim.node("pve2").volumes.clear(), []],

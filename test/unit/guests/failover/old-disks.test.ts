@@ -8,15 +8,16 @@ import type { Cluster } from "../../../../src/model/cluster.ts";
 import { recordAdjustments } from "../../../../src/model/records/adjustments.ts";
 import { FAILOVERS_FILE } from "../../../../src/model/records/failover-format.ts";
 import { addBackupStorage, addThinGuest } from "../../../sim/programs/backups.ts";
-import { moveConfig, startGuest, THIN_POOL } from "../../../sim/programs/guests.ts";
+import { moveConfig, startGuest } from "../../../sim/programs/guests.ts";
 import { POOL } from "../../../sim/programs/zfs.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
+import { GROUP } from "../../../sim/thin-pools.ts";
 import { listed } from "../migrate/failed-over.ts";
 import { editConfig, failoverFrom, migrate } from "../migrate/simulated.ts";
 import { errorOf, expectRefusal, failing, OPTIONS, records } from "./on-simulator.ts";
 
-const OLD = `${THIN_POOL}/vm-100-disk-0`;
-const CLOUD_INIT = `${THIN_POOL}/vm-100-cloudinit`;
+const OLD = `${GROUP}/vm-100-disk-0`;
+const CLOUD_INIT = `${GROUP}/vm-100-cloudinit`;
 
 /** pve1 is cut off and still runs VM 100, which has been restored on pve2. One of its old disks is on ZFS. */
 async function restored(sim: Simulator): Promise<void> {

@@ -388,7 +388,7 @@ test("a second failover onto the first node stops the instance that still runs t
     sim.node("pve2").island = sim.node("pve1").island;
     await sim.boot("pve2");
     await sim.wait(150_000);
-    expect(sim.whereIs(unsaved)).toEqual(["pve1:disk-0"]);
+    expect(sim.whereIs(unsaved)).toEqual(["pve1:vm-100-disk-0"]);
     expect(records(sim).find(({ lost }) => lost === "pve1")).toMatchObject({
       stage: "kept",
       disks: ["local-lvm:vm-100-disk-0"],

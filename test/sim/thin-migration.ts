@@ -1,0 +1,49 @@
+import { allVolumesOf, type GuestConfig } from "../../src/pve/guests/config.ts";
+import { WRITE_BYTES } from "./pool-space.ts";
+import { allocate, findVolume, freeVolume, isOnThin, keyOf, nextVolid, storageOf } from "./storages.ts";
+import { assertEnabledOn, lvOn } from "./thin-pools.ts";
+import { Exit, type SimNode } from "./world.ts";
+
+/* Proxmox migrates a disk on LVM-thin as a full copy, and cannot take its snapshots along. */
+
+/** `storageMap` is the value of --targetstorage. Returns the new ID of each volume, and leaves the originals. */
+export function copyThinDisks(
+  [source, target]: readonly [SimNode, SimNode],
+  id: string,
+  config: GuestConfig,
+  storageMap: string,
+): Map<string, string> {
+  const thinIn = (one: GuestConfig) => allVolumesOf(one).filter(({ volid }) => isOnThin(source, volid));
+  const snapshots = new Map([...config.sections].filter(([name]) => !/pending|:/i.test(name)));
+  const [blocker] = thinIn({ ...config, settings: new Map(), sections: snapshots });
+  if (blocker)
+    throw new Exit(`can't migrate local disk '${blocker.volid}': non-migratable snapshot exists`, 255);
+  const copies = new Map<string, string>();
+  try {
+    for (const { volid, slot, role, isCdrom } of thinIn(config)) {
+      const storage = mapped(storageMap, storageOf(volid));
+      const same = volid.replace(/^[^:]+/, storage);
+      const isMirrored = source.running.has(id) && role !== "unused" && !isCdrom && slot !== "tpmstate0";
+      assertEnabledOn(target, storage);
+      if (!isMirrored && !isOnThin(target, same))
+        throw new Exit("cannot migrate from storage type 'lvmthin' to 'zfspool'", 255);
+      // The target allocates a new disk for QEMU's mirror, whereas an import keeps a name that is free.
+      const copy = isMirrored || findVolume(target, same) ? nextVolid(target, storage, id, false) : same;
+      const { data, size, lv } = lvOn(source, keyOf(source, volid));
+      allocate(target, copy, { data, size, snapshots: [] });
+      copies.set(volid, copy);
+      const pool = source.thinPools.get(lv.pool);
+      if (pool) pool.sentBytes += data.length * WRITE_BYTES;
+    }
+    return copies;
+  } catch (error) {
+    for (const copy of copies.values()) freeVolume(target, copy);
+    throw error;
+  }
+}
+
+function mapped(storageMap: string, storage: string): string {
+  const entries = storageMap.split(",").map((entry) => entry.split(":"));
+  const found = entries.find(([from, to]) => to && from === storage) ?? entries.find(([, to]) => !to);
+  return found?.at(-1)?.replace(/^1$/, "") || storage;
+}

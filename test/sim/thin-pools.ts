@@ -1,0 +1,192 @@
+import { basename, dirname } from "node:path/posix";
+import { isOn, listOf, parseSections, putSections, setting } from "../../src/pve/files/section-file.ts";
+import { WRITE_BYTES } from "./pool-space.ts";
+import { Exit, type LvState, type SimNode, type ThinPool, type Volume, type World } from "./world.ts";
+
+/* Thin pools and their volumes, which are in `SimNode.volumes` as "GROUP/NAME". Source: docs/facts/lvm-thin.md. */
+
+/** The installer's volume group. */
+export const GROUP = "pve";
+const DEFAULT_POOL = `${GROUP}/data`;
+const STORAGES = "/etc/pve/storage.cfg";
+export const DISK_BYTES = 2 ** 30;
+/** What each volume takes of its pool's metadata. */
+const METADATA_BYTES = 8_192;
+const LONGEST_NAME = 127;
+
+export type Lv = Volume & { size: number; readonly lv: LvState };
+
+interface ThinStorage extends Partial<Pick<ThinPool, "chunkBytes" | "zeroes" | "dataBytes">> {
+  readonly id?: string;
+  readonly group?: string;
+  readonly pool?: string;
+  /** The default is all nodes. */
+  readonly nodes?: readonly string[];
+}
+
+/** Adds a storage and its pools, or replaces the one with this ID. The defaults are the installer's. */
+export function addThinStorage(world: World, storage: ThinStorage = {}): void {
+  const { id = "local-lvm", group = GROUP, pool = "data", nodes, ...properties } = storage;
+  const settings = Object.entries({
+    ...{ thinpool: pool, vgname: group, content: "images,rootdir" },
+    ...(nodes && { nodes: nodes.join(",") }),
+  });
+  for (const node of world.nodes) {
+    const before = node.read(STORAGES) ?? "";
+    const after = putSections(before, [{ type: "lvmthin", id, settings }]);
+    if (after !== before && node.canWrite) node.write(STORAGES, after);
+    if (nodes?.includes(node.name) === false) continue;
+    node.thinPools.set(`${group}/${pool}`, {
+      ...{ dataBytes: 2 ** 40, metadataBytes: 2 ** 33, chunkBytes: 65_536, zeroes: true },
+      ...{ otherData: 0, otherMetadata: 0, sentBytes: 0, isReserved: false },
+      ...properties,
+    });
+  }
+}
+
+function sectionOf({ db }: SimNode, storage: string) {
+  const sections = db.derive(STORAGES, () => parseSections(db.files.get(STORAGES) ?? ""));
+  return sections.find(({ id }) => id === storage);
+}
+
+/** The pool of a storage as "GROUP/POOL", or undefined if it is of another type. Tests need not define local-lvm. */
+export function thinPoolOf(node: SimNode, storage: string): string | undefined {
+  const section = sectionOf(node, storage);
+  if (!section) return storage === "local-lvm" ? DEFAULT_POOL : undefined;
+  if (section.type !== "lvmthin") return undefined;
+  return `${setting(section, "vgname") ?? GROUP}/${setting(section, "thinpool") ?? "data"}`;
+}
+
+export function isEnabledOn(node: SimNode, storage: string): boolean {
+  const section = sectionOf(node, storage);
+  if (!section) return true;
+  return !isOn(section, "disable") && listOf(setting(section, "nodes") ?? node.name).includes(node.name);
+}
+
+export function assertEnabledOn(node: SimNode, storage: string): void {
+  if (!isEnabledOn(node, storage))
+    throw new Exit(`storage '${storage}' is not available on node '${node.name}'`, 255);
+}
+
+export function thinStoragesOn(node: SimNode): string[] {
+  return parseSections(node.read(STORAGES) ?? "").flatMap(({ type, id }) =>
+    type === "lvmthin" && isEnabledOn(node, id) ? id : [],
+  );
+}
+
+export function thinPoolOn(node: SimNode, path = DEFAULT_POOL): ThinPool {
+  const pool = node.thinPools.get(path);
+  if (!pool) throw new Exit(`  Failed to find logical volume "${path}"`, 5);
+  return pool;
+}
+
+export function isLv(node: SimNode, path: string): boolean {
+  return [DEFAULT_POOL, ...node.thinPools.keys()].some((pool) => dirname(pool) === dirname(path));
+}
+
+export function lvsOn(node: SimNode): string[] {
+  return [...node.volumes.keys()].filter((path) => isLv(node, path)).sort();
+}
+
+/** A volume that a test has put there by itself becomes an ordinary disk. */
+export function lvOn(node: SimNode, path: string): Lv {
+  const volume = node.volumes.get(path);
+  if (!volume) throw new Exit(`  Failed to find logical volume "${path}"`, 5);
+  return Object.assign(volume, { size: volume.size ?? DISK_BYTES, lv: volume.lv ?? newState(node, path) });
+}
+
+function newState(node: SimNode, path: string): LvState {
+  const ids = [...node.volumes.values()].map(({ lv }) => lv?.thinId ?? 0);
+  return {
+    pool: [...node.thinPools.keys()].find((pool) => dirname(pool) === dirname(path)) ?? DEFAULT_POOL,
+    uuid: `lv-${node.world.nextSerial()}`,
+    // The ID of the newest volume is used again after its removal.
+    thinId: Math.max(0, ...ids) + 1,
+    createdSeconds: node.world.seconds,
+    ...{ tags: [], isActive: true, isReadOnly: false, skipsActivation: false, users: new Set() },
+  };
+}
+
+function assertFreeName(node: SimNode, path: string): void {
+  const [group, name] = [dirname(path), basename(path)];
+  const isReserved = /^(?:snapshot|pvmove)|_(?:[ct](?:data|meta)|[mr]image|rmeta|pmspare|vorigin)/.test(name);
+  // The device mapper doubles each hyphen.
+  if (!/^[\w+.][\w+.-]*$/.test(name) || isReserved || path.replaceAll("-", "--").length > LONGEST_NAME)
+    throw new Exit(`  Logical volume name "${name}" is invalid.`, 3);
+  if (node.volumes.has(path) || node.thinPools.has(path))
+    throw new Exit(`  Logical Volume "${name}" already exists in volume group "${group}"`, 5);
+}
+
+type LvOptions = Partial<LvState & Pick<Lv, "data" | "size">>;
+
+export function createLv(node: SimNode, path: string, options: LvOptions = {}): Lv {
+  const { data = ["empty"], size = DISK_BYTES, ...state } = options;
+  assertFreeName(node, path);
+  const volume = { data, size, snapshots: [], lv: { ...newState(node, path), ...state } };
+  if (isFull(node, volume.lv.pool))
+    throw new Exit(
+      `  Cannot create new thin volume, free space in thin pool ${volume.lv.pool} reached threshold.`,
+      5,
+    );
+  node.volumes.set(path, volume);
+  return volume;
+}
+
+/** By default, a snapshot is writable and inactive. It does not inherit tags. */
+export function snapshotLv(node: SimNode, from: string, to: string, state: Partial<LvState> = {}): Lv {
+  const origin = lvOn(node, from);
+  const { data, size, lv } = origin;
+  const usual = { pool: lv.pool, origin, isActive: false, skipsActivation: true };
+  const snapshot = createLv(node, to, { data, size, ...usual, ...state });
+  node.world.onThinSnapshot?.(node, from, to);
+  return snapshot;
+}
+
+export function isOpen(node: SimNode, volume: Lv): boolean {
+  const isAttached = [...node.running.values()].some((disks) => disks.includes(volume));
+  return isAttached || [...volume.lv.users].some(({ isAlive }) => isAlive);
+}
+
+export function assertClosed(node: SimNode, path: string): void {
+  if (isOpen(node, lvOn(node, path))) throw new Exit(`  Logical volume ${path} in use.`, 5);
+}
+
+export function removeLv(node: SimNode, path: string): void {
+  assertClosed(node, path);
+  node.volumes.delete(path);
+}
+
+/** LVM also renames a volume that is open. */
+export function renameLv(node: SimNode, from: string, to: string): void {
+  const volume = lvOn(node, from);
+  assertFreeName(node, to);
+  node.volumes.set(to, volume).delete(from);
+}
+
+/** The shares of a pool that are in use, from 0 to 1. Volumes share the writes that they have in common. */
+export function usageOf(node: SimNode, path = DEFAULT_POOL) {
+  const { dataBytes, metadataBytes, otherData, otherMetadata } = thinPoolOn(node, path);
+  const volumes = [...node.volumes.values()].filter(({ lv }) => lv?.pool === path);
+  const writes = new Set(volumes.flatMap(({ data }) => data));
+  const exclusive = volumes.reduce((sum, { lv }) => sum + (lv?.exclusiveBytes ?? 0), 0);
+  return {
+    data: Math.min(1, (otherData + exclusive + writes.size * WRITE_BYTES) / dataBytes),
+    metadata: Math.min(1, (otherMetadata + volumes.length * METADATA_BYTES) / metadataBytes),
+  };
+}
+
+export function isFull(node: SimNode, path: string): boolean {
+  return node.thinPools.has(path) && Object.values(usageOf(node, path)).includes(1);
+}
+
+/** Adds or deletes other data until these shares of the pool are in use. It stays so after a reboot. */
+export function fillThinPool(
+  node: SimNode,
+  { data = 0, metadata = 0 }: { readonly data?: number; readonly metadata?: number },
+  path = DEFAULT_POOL,
+): void {
+  const pool = Object.assign(thinPoolOn(node, path), { otherData: 0, otherMetadata: 0 });
+  const used = usageOf(node, path);
+  pool.otherData = Math.max(0, data - used.data) * pool.dataBytes;
+  pool.otherMetadata = Math.max(0, metadata - used.metadata) * pool.metadataBytes;
+}
