@@ -18,6 +18,7 @@ import { NETWORK_FILE, NETWORK_STATE } from "../../src/model/records/network.ts"
 import { TEST_UNIT } from "../../src/model/records/scheduled-tests.ts";
 import { SETTINGS_STATE } from "../../src/model/records/settings.ts";
 import { untilTestsGiveWay } from "../../src/model/test-failovers.ts";
+import { kindOfJob } from "../../src/pve/replication/jobs.ts";
 import { applySettings } from "../../src/settings/apply.ts";
 import { isShortRun, shortened } from "../slice.ts";
 import { cardLine, macOf } from "./cards.ts";
@@ -32,6 +33,7 @@ import { JOBS, ownJob, runJob, withGuestLock } from "./programs/replication.ts";
 import { applyInTurn, untilApplied } from "./programs/settings.ts";
 import { POOL } from "./programs/zfs.ts";
 import { allocate, isOnThin } from "./storages.ts";
+import { addThinReplica, runThinJob } from "./thin-jobs.ts";
 import { addThinStorage } from "./thin-pools.ts";
 import { execute, hostOf } from "./transport.ts";
 import { asService } from "./unattended.ts";
@@ -252,6 +254,10 @@ export class Simulator extends World {
     if (spec.ha)
       append(HA_RESOURCES, `${kind}: ${id}\n\tstate ${spec.running === false ? "stopped" : "started"}\n\n`);
     for (const [index, target] of replicas.entries()) {
+      if (disks.some((storage) => isOnThin(node, storage))) {
+        await addThinReplica(this, id, target, schedule);
+        continue;
+      }
       append(JOBS, `local: ${id}-${index}\n\ttarget ${target}\n\tschedule ${schedule}\n\tsource ${on}\n\n`);
       await this.runJob(`${id}-${index}`);
     }
@@ -274,6 +280,7 @@ export class Simulator extends World {
 
   /** Runs a replication job now, even if it is disabled. Throws if it fails. */
   async runJob(id: string): Promise<void> {
+    if (kindOfJob(id) === "thin") return runThinJob(this, id);
     for (const node of this.nodes.filter(({ canWrite }) => canWrite)) {
       const job = ownJob(node, id);
       if (job)

@@ -7,12 +7,14 @@ import type { Argv, Host, StreamingProcess, Transport, Watch } from "../../src/h
 import { openHost } from "../../src/host/host.ts";
 import { noJournal } from "../../src/host/log.ts";
 import type { RunOptions, RunResult } from "../../src/host/run.ts";
+import { REPAIR_POOL, RUN_LVM, THIN_BLOCKS } from "../../src/storage/thin/programs.ts";
 import { isInPve } from "./database.ts";
 import { FAULT_TEXT, faults, resultOf } from "./faults.ts";
 import { passesFirewall } from "./firewall.ts";
 import { meters } from "./meter.ts";
 import { processFile } from "./processes.ts";
 import { replaceProgram } from "./programs/systemd.ts";
+import { thinStream } from "./programs/thin-streams.ts";
 import { receiveStream, sendStream } from "./programs/zfs-streams.ts";
 import { acceptsConnection, openSession, REFUSED } from "./sshd.ts";
 import { checkReason } from "./unattended.ts";
@@ -33,6 +35,8 @@ const SCRIPT_NAMES = new Map(
     basename(path),
   ]),
 );
+// These consist of several files, and are named after the last one.
+SCRIPT_NAMES.set(RUN_LVM[2], "lvm.pl").set(REPAIR_POOL[2], "pool.pl").set(THIN_BLOCKS[2], "volumes.pl");
 
 /** Names a script of src/ by its file, whether it is passed as text or was installed. */
 function normalize(argv: readonly string[]): readonly string[] {
@@ -245,10 +249,12 @@ export function transportOf(
       if (!node || signal?.aborted || faultAt(line)) throw new Exit(UNREACHED, 255);
       return node;
     };
-    const line = `${name}: ${argv.join(" ")}`;
+    const [program, ...args] = normalize(argv);
+    const line = `${name}: ${[program, ...args].join(" ")}`;
     record(line);
     meter()?.(line, 0);
     intercept(line);
+    if (program === "volumes.pl") return thinStream(assertConnected, args, caller);
     return argv[1] === "send"
       ? sendStream(assertConnected, argv.slice(2))
       : receiveStream(assertConnected, argv.slice(2), () => caller.afterChange?.());

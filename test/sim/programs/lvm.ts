@@ -1,0 +1,181 @@
+import { basename, dirname } from "node:path/posix";
+import { parseArgs } from "node:util";
+import { WRITE_BYTES } from "../pool-space.ts";
+import {
+  assertClosed,
+  createLv,
+  isOpen,
+  lvOn,
+  lvsOn,
+  removeLv,
+  renameLv,
+  snapshotLv,
+  thinPoolOn,
+  usageOf,
+} from "../thin-pools.ts";
+import { type Call, Exit, type Program, type SimNode } from "../world.ts";
+
+/* LVM's commands, and the scripts in src/storage/thin/ that run them. Source: docs/facts/lvm-thin.md. */
+
+const EXTENT_BYTES = 4 * 2 ** 20;
+const COMMAND_MS = 100;
+
+const valued = (short: string) => ({ type: "string", short }) as const;
+const flag = (short: string) => ({ type: "boolean", short }) as const;
+const OPTIONS = {
+  ...{ name: valued("n"), permission: valued("p"), skip: valued("k"), activate: valued("a") },
+  ...{ virtualsize: valued("V"), size: valued("L"), thinpool: valued("T") },
+  ...{ snapshot: flag("s"), force: flag("f"), yes: flag("y"), ignoreSkip: flag("K") },
+  setautoactivation: { type: "string" },
+  addtag: { type: "string", multiple: true },
+  deltag: { type: "string", multiple: true },
+} as const;
+
+function parse(args: readonly string[]) {
+  const { values, positionals } = parseArgs({ args: [...args], options: OPTIONS, allowPositionals: true });
+  const invalid = values.addtag?.find((tag) => !/^[\w+./=!:&#-]{1,1024}$/.test(tag));
+  if (invalid !== undefined) throw new Exit(`  Invalid argument for --addtag: ${invalid}`, 3);
+  return { ...values, paths: positionals.map((path) => path.replace(/^\/dev\//, "")) };
+}
+
+const roundedUp = (bytes = "") => Math.ceil(Number.parseInt(bytes, 10) / EXTENT_BYTES) * EXTENT_BYTES;
+
+function lvcreate({ node, args }: Call): string {
+  const { name, permission, skip, snapshot, thinpool = "", virtualsize, addtag = [], paths } = parse(args);
+  const [origin = ""] = paths;
+  const skipsActivation = skip === undefined ? snapshot === true : skip === "y";
+  const tags = [...new Set(addtag)];
+  const state = { tags, isReadOnly: permission === "r", skipsActivation, isActive: !skipsActivation };
+  if (snapshot) snapshotLv(node, origin, `${dirname(origin)}/${name}`, state);
+  else {
+    thinPoolOn(node, thinpool);
+    createLv(node, `${dirname(thinpool)}/${name}`, {
+      ...state,
+      pool: thinpool,
+      data: [],
+      size: roundedUp(virtualsize),
+    });
+  }
+  return "";
+}
+
+function lvchange({ node, args }: Call): string {
+  const { activate, ignoreSkip, permission, skip, addtag = [], deltag = [], paths } = parse(args);
+  for (const path of paths) {
+    const { lv } = lvOn(node, path);
+    if (permission && lv.isReadOnly === (permission === "r"))
+      throw new Exit(`  Logical volume ${path} is already ${lv.isReadOnly ? "read only" : "writable"}.`, 5);
+    if (activate === "n") assertClosed(node, path);
+    if (permission) lv.isReadOnly = permission === "r";
+    if (skip) lv.skipsActivation = skip === "y";
+    // It succeeds even if it skips the activation.
+    if (activate) lv.isActive = activate === "y" && (lv.isActive || ignoreSkip || !lv.skipsActivation);
+    lv.tags = [...new Set([...lv.tags, ...addtag])].filter((tag) => !deltag.includes(tag));
+  }
+  return "";
+}
+
+type Row = Readonly<Record<string, string | number | undefined>>;
+const percent = (share: number) => (100 * share).toFixed(2);
+
+function poolRow(node: SimNode, path: string): Row {
+  const [pool, { data, metadata }] = [thinPoolOn(node, path), usageOf(node, path)];
+  return {
+    lv_attr: `twi-aot${pool.zeroes ? "z" : "-"}${metadata === 1 ? "M" : data === 1 ? "D" : "-"}-`,
+    ...{ lv_uuid: `${node.name}-${path}`, lv_size: pool.dataBytes, lv_metadata_size: pool.metadataBytes },
+    ...{ data_percent: percent(data), metadata_percent: percent(metadata) },
+    ...{ chunk_size: pool.chunkBytes, transaction_id: 1 },
+  };
+}
+
+function volumeRow(node: SimNode, path: string): Row {
+  const volume = lvOn(node, path);
+  const { lv, size, data } = volume;
+  const state = isOpen(node, volume) ? "ao" : lv.isActive ? "a-" : "--";
+  return {
+    lv_attr: `V${lv.isReadOnly ? "r" : "w"}i-${state}tz-${lv.skipsActivation ? "k" : "-"}`,
+    ...{ lv_uuid: lv.uuid, lv_size: size, lv_time: lv.createdSeconds, thin_id: lv.thinId },
+    ...{ pool_lv: basename(lv.pool), lv_tags: lv.tags.toSorted().join(",") },
+    origin: basename([...node.volumes].find(([, one]) => one === lv.origin)?.[0] ?? ""),
+    data_percent: state === "--" ? undefined : percent((data.length * WRITE_BYTES) / size),
+  };
+}
+
+function lvs({ node, args }: Call): string | undefined {
+  if (!args.includes("--separator")) return undefined;
+  const [separator, fields = ""] = ["--separator", "-o"].map((name) => args[args.indexOf(name) + 1]);
+  const lines = [...node.thinPools.keys(), ...lvsOn(node)].map((path) => {
+    const own = (node.thinPools.has(path) ? poolRow : volumeRow)(node, path);
+    const row: Row = { vg_name: dirname(path), lv_name: basename(path), ...own };
+    const cells = fields.split(",").map((field) => row[field] ?? "");
+    return `  ${cells.join(separator)}\n`;
+  });
+  return lines.join("");
+}
+
+const deviceOf = (path: string) => `${path.replaceAll("-", "--").replace("/", "-")}-tpool`;
+
+function statusOf(node: SimNode, path: string): string {
+  const [pool, { data, metadata }] = [thinPoolOn(node, path), usageOf(node, path)];
+  const used = (share: number, blocks: number) => `${Math.round(share * blocks)}/${blocks}`;
+  return [
+    `${deviceOf(path)}: 0 ${pool.dataBytes / 512} thin-pool 1`,
+    used(metadata, Math.ceil(pool.metadataBytes / 4_096)),
+    used(data, Math.ceil(pool.dataBytes / pool.chunkBytes)),
+    pool.isReserved ? "17" : "-",
+    metadata === 1 ? "ro" : data === 1 ? "out_of_data_space" : "rw",
+    "discard_passdown queue_if_no_space - 1024\n",
+  ].join(" ");
+}
+
+async function runLvm({ args, exec, sleep }: Call): Promise<string> {
+  for (const command of args.join("\0").split("\0;\0")) {
+    await exec(command.split("\0")).catch((error: unknown) => {
+      throw error instanceof Exit ? new Exit(error.message) : error;
+    });
+    await sleep(COMMAND_MS);
+  }
+  return "";
+}
+
+export const programs: Record<string, Program> = {
+  lvs,
+  lvcreate,
+  lvchange,
+  lvextend({ node, args }) {
+    const { size, paths } = parse(args);
+    const volume = lvOn(node, paths[0] ?? "");
+    if (roundedUp(size) <= volume.size) throw new Exit("  New size given not larger than existing size.", 5);
+    volume.size = roundedUp(size);
+    return "";
+  },
+  lvrename({ node, args }) {
+    const from = args.slice(0, -1).join("/");
+    renameLv(node, from, `${dirname(from)}/${basename(args.at(-1) ?? "")}`);
+    return "";
+  },
+  lvremove({ node, args }) {
+    for (const path of parse(args).paths) removeLv(node, path);
+    return "";
+  },
+  dmsetup({ node, args: [verb, device, , message] }) {
+    const paths = [...node.thinPools.keys()];
+    if (verb === "status") return paths.map((path) => statusOf(node, path)).join("") || "No devices found\n";
+    if (message !== "release_metadata_snap") return undefined;
+    thinPoolOn(node, paths.find((path) => deviceOf(path) === device) ?? "").isReserved = false;
+    return "";
+  },
+  tune2fs({ node, args }) {
+    const { lv } = lvOn(node, args.at(-1)?.replace("/dev/", "") ?? "");
+    if (!lv.isActive || lv.isReadOnly) throw new Exit(`tune2fs: cannot open ${args.at(-1)}`);
+    return "";
+  },
+  thin_delta: ({ args }) => (args[0] === "-V" ? "thin_delta 1.1.0\n" : undefined),
+  "lvm.pl": runLvm,
+  /** A simulated command is atomic, so it leaves nothing to repair. */
+  "pool.pl": ({ node, args: [path] }) => thinPoolOn(node, path) && "",
+};
+
+export const overrides: Record<string, Program> = {
+  uname: ({ node, args }) => (args[0] === "-r" && node.thinPools.size > 0 ? "7.0.14-1-pve\n" : undefined),
+};

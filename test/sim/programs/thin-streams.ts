@@ -1,0 +1,202 @@
+import type { StreamingProcess } from "../../../src/host/host.ts";
+import { WRITE_BYTES } from "../pool-space.ts";
+import { assertClosed, type Lv, lvOn, thinPoolOn, usageOf } from "../thin-pools.ts";
+import { Exit, type Process, type Program, type SimNode } from "../world.ts";
+import { slowLinks } from "./zfs-streams.ts";
+
+/*
+ * What src/storage/thin/scripts/volumes.pl does. Each write is one block, and a stream names the blocks that differ, so it
+ * gives wrong data on a wrong base. It has two parts with a checkpoint between them, where it can break off.
+ */
+
+interface Part {
+  readonly tags: readonly string[];
+  readonly size: number;
+  readonly blocks: readonly (readonly [index: number, write: string])[];
+  /** The block up to which the copy is complete with this part. */
+  readonly until: number;
+  readonly isLast: boolean;
+}
+
+const TRANSFER_MS = 2_000;
+const NO_ROOM = 28;
+const CHECKPOINT = "tmx.copy.at=";
+/** A block that was discarded, or has never been written. */
+const HOLE = "";
+
+function differences(data: readonly string[], base: readonly string[]): Part["blocks"] {
+  const indexes = [...(data.length > base.length ? data : base).keys()];
+  return indexes
+    .map((at) => [at, data[at] ?? HOLE] as const)
+    .filter(([at, one]) => one !== (base[at] ?? HOLE));
+}
+
+interface End {
+  readonly node: SimNode;
+  readonly args: readonly string[];
+  /** Keeps a volume open until the program ends. */
+  open(path: string): Lv;
+  /** Returns the next line of the input, and throws at its end. */
+  read(): Promise<string>;
+  print(line: string): Promise<void>;
+}
+
+function assertNotReserved(node: SimNode, { lv }: Lv): void {
+  if (thinPoolOn(node, lv.pool).isReserved)
+    throw new Exit(`another program has reserved a snapshot of the metadata of ${lv.pool}`);
+}
+
+async function send({
+  node,
+  args: [path = "", identity = "", offset, on = "", base],
+  open,
+  read,
+  print,
+}: End) {
+  const openSealed = (name: string, tag: string) => {
+    const volume = open(name);
+    if (!volume.lv.isReadOnly || !volume.lv.tags.includes(tag))
+      throw new Exit(`${name} is not the expected snapshot`);
+    return volume;
+  };
+  const volume = openSealed(path, identity);
+  assertNotReserved(node, volume);
+  const old: readonly string[] =
+    on === "unknown" ? JSON.parse(await read()) : base ? openSealed(base, on).data : [];
+  const blocks = differences(volume.data, old).filter(([at]) => at * WRITE_BYTES >= Number(offset));
+  const half = Math.floor(blocks.length / 2);
+  const sendPart = async (some: Part["blocks"], isLast: boolean) => {
+    const tags = [`tmx.copy.of=${identity}`, `tmx.copy.on=${on}`];
+    const until = blocks[half]?.[0] ?? 0;
+    await print(JSON.stringify({ tags, size: volume.size, blocks: some, until, isLast } satisfies Part));
+    thinPoolOn(node, volume.lv.pool).sentBytes += some.filter(([, one]) => one !== HOLE).length * WRITE_BYTES;
+  };
+  await sendPart(blocks.slice(0, half), false);
+  do {
+    await node.world.clock.sleep(TRANSFER_MS);
+    await print("");
+  } while (slowLinks.has(node.world));
+  await sendPart(blocks.slice(half), true);
+}
+
+async function receive({ node, args: [path = "", limitPercent], open, read }: End) {
+  assertClosed(node, path);
+  const volume = open(path);
+  const { lv } = volume;
+  for (;;) {
+    const part: Part = JSON.parse(await read());
+    if (lv.isReadOnly || volume.size !== part.size || !part.tags.every((tag) => lv.tags.includes(tag)))
+      throw new Exit(`${path} is not the copy that this stream belongs to`);
+    const [before, data] = [volume.data, [...volume.data]];
+    for (const [at, write] of part.blocks) data[at] = write;
+    volume.data = Array.from(data.slice(0, data.findLastIndex(Boolean) + 1), (one) => one ?? HOLE);
+    if (100 * Math.max(...Object.values(usageOf(node, lv.pool))) >= Number(limitPercent)) {
+      volume.data = before;
+      throw new Exit(`${lv.pool} would be more than ${limitPercent} % full`, NO_ROOM);
+    }
+    if (part.isLast) return;
+    lv.tags = [
+      ...lv.tags.filter((tag) => !tag.startsWith(CHECKPOINT)),
+      CHECKPOINT + part.until * WRITE_BYTES,
+    ];
+  }
+}
+
+const ENDS: Readonly<Record<string, (end: End) => Promise<void>>> = {
+  send,
+  receive,
+  sums: ({ args: [path = ""], open, print }) => print(JSON.stringify(open(path).data)),
+};
+
+class Pipe {
+  isClosed = false;
+  private text = "";
+  private changed = Promise.withResolvers<void>();
+
+  /** Undefined closes it. */
+  put(text: string | undefined): void {
+    this.text += text ?? "";
+    this.isClosed ||= text === undefined;
+    this.changed.resolve();
+    this.changed = Promise.withResolvers();
+  }
+
+  async *lines(): AsyncGenerator<Buffer, undefined> {
+    while (this.text.includes("\n") || !this.isClosed) {
+      const line = this.text.slice(0, this.text.indexOf("\n") + 1);
+      this.text = this.text.slice(line.length);
+      if (line) yield Buffer.from(line);
+      else await this.changed.promise;
+    }
+  }
+}
+
+/** `connect` throws `Exit` while the node cannot be reached. The program ends with its `caller`. */
+export function thinStream(
+  connect: () => Promise<SimNode>,
+  [verb = "", ...args]: readonly string[],
+  caller: { readonly process: Process; readonly afterChange?: () => void },
+): StreamingProcess {
+  const { promise: ended, resolve } = Promise.withResolvers<{ exitCode: number; stderr: string }>();
+  const [input, output] = [new Pipe(), new Pipe()];
+  const end = (exitCode: number, stderr = "") => {
+    for (const pipe of [input, output]) pipe.put(undefined);
+    resolve({ exitCode, stderr });
+  };
+  const run = async (node: SimNode) => {
+    const [{ system }, lines] = [node, input.lines()];
+    const process = {
+      get isAlive() {
+        return system.isAlive && caller.process.isAlive && !output.isClosed;
+      },
+    };
+    const assertAlive = async () => {
+      await connect();
+      if (!process.isAlive) throw new Exit("Connection closed by remote host", 255);
+    };
+    const read = async (): Promise<string> => {
+      const { value } = await lines.next();
+      await assertAlive();
+      if (!value) throw new Exit("the stream is incomplete");
+      if (value.length === 1) return read();
+      if (verb === "receive") caller.afterChange?.();
+      return value.toString();
+    };
+    const open = (path: string) => lvOn(node, path).lv.users.add(process) && lvOn(node, path);
+    const print = (line: string) => assertAlive().then(() => output.put(`${line}\n`));
+    const program = ENDS[verb];
+    if (!program) throw new Error(`volumes.pl ${verb} is not simulated as a stream`);
+    await program({ node, args, open, read, print });
+    end(0);
+  };
+  connect()
+    .then(run)
+    .catch((error: unknown) => {
+      if (!(error instanceof Exit)) throw error;
+      end(error.status, error.message);
+    });
+  return {
+    output: output.lines(),
+    ended,
+    kill: () => end(143),
+    closeInput: async () => input.put(undefined),
+    async write(chunk) {
+      if (!input.isClosed) input.put(Buffer.from(chunk).toString());
+      return !input.isClosed;
+    },
+  };
+}
+
+export const programs: Record<string, Program> = {
+  "volumes.pl"({ node, args: [verb, path = "", otherPath] }) {
+    const [volume, other] = [lvOn(node, path), otherPath ? lvOn(node, otherPath) : undefined];
+    assertNotReserved(node, volume);
+    const blocks = differences(volume.data, other?.data ?? []);
+    if (verb === "digest") return `${Bun.hash(JSON.stringify([volume.size, volume.data])).toString(16)}\n`;
+    if (verb === "differ")
+      return `${blocks.length * WRITE_BYTES + Math.abs(volume.size - (other?.size ?? 0))}\n`;
+    return verb === "unshared"
+      ? `${blocks.filter(([, one]) => one !== HOLE).length * WRITE_BYTES}\n`
+      : undefined;
+  },
+};

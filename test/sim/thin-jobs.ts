@@ -1,0 +1,30 @@
+import { requestPart } from "../../src/model/parts/steps.ts";
+import { thinPart } from "../../src/model/parts/thin.ts";
+import type { Simulator } from "./simulator.ts";
+
+/* Proxmox cannot replicate LVM-thin, so such a guest gets its jobs and replicas from tailmox's own code. */
+
+export async function addThinReplica(
+  sim: Simulator,
+  guest: string,
+  target: string,
+  schedule: string,
+): Promise<void> {
+  const source = ownerOf(sim, guest);
+  await sim.run(source, async ({ here, replication }) => {
+    await replication.create(here, { guest, target }, "thin");
+    const id = (await replication.jobs(guest)).find((job) => job.target === target)?.id ?? "";
+    await replication.update(here, id, { schedule });
+    await replication.run(here, id);
+    await replication.setEnabled([id], true);
+  });
+  for (const name of [source, target]) await sim.run(name, ({ here }) => requestPart(thinPart, here));
+}
+
+export function runThinJob(sim: Simulator, id: string): Promise<void> {
+  return sim.run(ownerOf(sim, id.split("-")[0] ?? ""), ({ here, replication }) => replication.run(here, id));
+}
+
+function ownerOf({ nodes }: Simulator, guest: string): string {
+  return nodes.find(({ canWrite, db, name }) => canWrite && db.guests.get(guest)?.node === name)?.name ?? "";
+}
