@@ -83,6 +83,11 @@ export function isThin(name: string): boolean {
   return name.startsWith(THIN_PREFIX);
 }
 
+/** The name for a message: a ZFS dataset's own, and otherwise Proxmox's, such as "local-lvm:vm-100-disk-0". */
+export function shownName(name: string): string {
+  return isThin(name) ? name.slice(THIN_PREFIX.length).replace("/", ":") : name;
+}
+
 export function byKind(names: readonly string[]): { readonly zfs: string[]; readonly thin: string[] } {
   return { zfs: names.filter((name) => !isThin(name)), thin: names.filter(isThin) };
 }

@@ -1,19 +1,19 @@
 import type { VersionDriver } from "./driver.ts";
 import type { FootprintDriver } from "./footprint.ts";
 import type { ReplicaDriver } from "./replicas.ts";
+import { routedVolumes } from "./route/volumes.ts";
 import type { UnreplicatedDriver } from "./unreplicated.ts";
 import type { VolumeReader } from "./volume.ts";
 import { footprint } from "./zfs/footprint.ts";
 import { zfsReplicas } from "./zfs/replicas.ts";
 import { zfsUnreplicated } from "./zfs/unreplicated.ts";
 import { zfsVersions } from "./zfs/versions.ts";
-import { zfsVolumes } from "./zfs/volumes.ts";
 
 export type DiskDriver = VolumeReader & VersionDriver & ReplicaDriver & UnreplicatedDriver & FootprintDriver;
 
 /** The only way from a feature to a driver. Each call names its volumes or guests, by which a second one is chosen here. */
 export const driver: DiskDriver = {
-  ...zfsVolumes,
+  ...routedVolumes,
   ...zfsVersions,
   ...zfsReplicas,
   ...zfsUnreplicated,

@@ -1,6 +1,8 @@
 import type { Reader } from "../../host/host.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import type { Usage } from "../../storage/pool.ts";
+import type { Cluster } from "../cluster.ts";
 import type { SavedDisk } from "../records/failovers.ts";
 
 /** What the features see of a volume on one node. */
@@ -26,6 +28,8 @@ export interface Volume extends Usage {
   readonly wasWritten: boolean;
   /** See `protect`. */
   readonly isProtected: boolean;
+  /** It is a replica that Proxmox does not see until `promote`. */
+  readonly needsPromotion?: boolean;
 }
 
 /** A guest's volume that can be compared with the `original` of the same name on the guest's present node. */
@@ -58,4 +62,9 @@ export interface VolumeReader {
   listSaved(nodes: readonly PveNode[], record: SavedScope): Promise<SavedDisk[]>;
   /** Returns a wrapper for nodes, with which each of them lists a pool's names only once. */
   listingOnce(): (node: PveNode) => PveNode;
+  /**
+   * Makes a node's replica usable as the guest's disks, before the guest is reassigned there. It can be repeated. Other
+   * volumes with those names become saved data.
+   */
+  promote(cluster: Cluster, node: PveNode, guest: GuestSetup): Promise<void>;
 }

@@ -4,7 +4,7 @@ import { storageFailure } from "../../storage/command.ts";
 import { DISK_PREFIX } from "../../storage/volume-names.ts";
 import { setting } from "../files/section-file.ts";
 import type { ClusterConfig } from "../nodes.ts";
-import { storageOf, volumeName } from "./storage.ts";
+import { datasetOf, storageOf, volumeName } from "./storage.ts";
 
 /**
  * Returns the datasets with this VMID in their name that the configuration of any guest refers to. It searches all
@@ -26,7 +26,7 @@ export async function readAttachedDatasets(
     [...found].flatMap(([, home, path = "", volid = ""]) => {
       if (node !== undefined && home !== node && basename(path) === `${vmid}.conf`) return [];
       const storage = storageOf(storages, volid);
-      return storage ? [`${setting(storage, "pool")}/${volumeName(volid)}`] : [];
+      return storage ? [datasetOf(storage, volid) ?? `${setting(storage, "pool")}/${volumeName(volid)}`] : [];
     }),
   );
 }

@@ -1,4 +1,5 @@
 import type { Reader } from "../../host/host.ts";
+import { isThin, poolOf } from "../../storage/volume-names.ts";
 import type { Section } from "../files/section-file.ts";
 import { HA_RESOURCES, requestedState } from "../ha/resources.ts";
 import { type ClusterConfig, ownerOf } from "../nodes.ts";
@@ -16,7 +17,7 @@ import {
   volumesOf,
 } from "./config.ts";
 import { snippetsOf } from "./snippets.ts";
-import { datasetOf, isShared, storageOf, zfsPoolOf } from "./storage.ts";
+import { datasetOf, datasetsIn, isShared, isThinGuest, storageOf, zfsPoolOf } from "./storage.ts";
 
 /** A guest's configuration, together with what the cluster's other files say about it. */
 export interface GuestSetup extends GuestConfig {
@@ -31,7 +32,7 @@ export interface GuestSetup extends GuestConfig {
   readonly disks: readonly GuestDisk[];
   /** The shared storages with its disks, its cloud-init drive or its snippets. */
   readonly sharedStorages: readonly Section[];
-  /** The datasets of the ZFS storages on which it has any volume, including unused ones and those of snapshots. */
+  /** The pools in which it has any volume, including unused ones and those of snapshots. See `isThinGuest`. */
   readonly pools: readonly string[];
   /** The state that is requested from HA, or undefined if HA does not manage the guest. */
   readonly ha: string | undefined;
@@ -42,7 +43,7 @@ interface GuestDisk {
   readonly volid: string;
   readonly storage: Section | undefined;
   readonly isShared: boolean;
-  /** Undefined if the disk is not on a node's own ZFS. */
+  /** Undefined if the disk is neither on a node's own ZFS, nor a thin guest's disk on LVM-thin. */
   readonly dataset: string | undefined;
 }
 
@@ -91,13 +92,15 @@ export function setupOf(
   storages: readonly Section[],
 ): GuestSetup {
   const config = parseGuestConfig(text);
+  const isOnThin = isThinGuest(config, storages);
   const disks = disksOf(config).map(({ slot, volid }): GuestDisk => {
     const storage = storageOf(storages, volid);
-    const dataset = datasetOf(storage, volid);
+    const dataset = isOnThin || zfsPoolOf(storage) ? datasetOf(storage, volid) : undefined;
     return { slot, volid, storage, isShared: storage !== undefined && isShared(storage), dataset };
   });
   const used = allVolumesOf(config).map(({ storageId }) => storageId);
   const pools = storages.flatMap((storage) => (used.includes(storage.id) && zfsPoolOf(storage)) || []);
+  if (isOnThin) pools.push(...datasetsIn({ storages }, config).filter(isThin).map(poolOf));
   const needed = [...disks, ...volumesOf(config).filter(isCloudInit), ...snippetsOf(config, storages)].map(
     ({ volid }) => storageOf(storages, volid),
   );

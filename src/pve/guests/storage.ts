@@ -3,10 +3,11 @@
 import { z } from "zod";
 import { reasonOf } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
-import { guestOfDisk } from "../../storage/volume-names.ts";
+import { guestOfDisk, isThin, THIN_PREFIX } from "../../storage/volume-names.ts";
 import { pveshGet } from "../ask.ts";
 import { isOn, listOf, type Section, setting, withSetting } from "../files/section-file.ts";
-import { allVolumesOf, type GuestConfig } from "./config.ts";
+import { allVolumesOf, disksOf, type GuestConfig, isReplicated } from "./config.ts";
+import { isThinStorage, thinNameOf } from "./thin-storages.ts";
 
 /** Proxmox treats these types as shared whatever the entry says. "glusterfs" exists up to Proxmox VE 8. */
 const SHARED_TYPES = "cephfs cifs drbd glusterfs iscsi iscsidirect nfs pbs rbd zfs".split(" ");
@@ -61,8 +62,9 @@ export function zfsPoolOf(storage: Section | undefined): string | undefined {
   return storage?.type === "zfspool" && !isShared(storage) ? setting(storage, "pool") : undefined;
 }
 
-/** The dataset of a volume on such a storage. It has the same name on every node. */
+/** The name by which features know a volume on such a storage, or on LVM-thin. It is the same on every node. */
 export function datasetOf(storage: Section | undefined, volid: string): string | undefined {
+  if (storage && isThinStorage(storage)) return thinNameOf(storage, volumeName(volid));
   const pool = zfsPoolOf(storage);
   return pool && `${pool}/${volumeName(volid)}`;
 }
@@ -70,6 +72,17 @@ export function datasetOf(storage: Section | undefined, volid: string): string |
 /** As `datasetOf`, for whichever of these storages holds the volume. */
 export function datasetIn(storages: readonly Section[], volid: string): string | undefined {
   return datasetOf(storageOf(storages, volid), volid);
+}
+
+/**
+ * Whether the disks that a job would replicate are on LVM-thin. A guest with such a disk on ZFS is Proxmox's to replicate,
+ * and its thin volumes count like those on any other local storage.
+ */
+export function isThinGuest(guest: Pick<GuestConfig, "settings">, storages: readonly Section[]): boolean {
+  const used = disksOf(guest)
+    .filter(isReplicated)
+    .map(({ volid }) => storageOf(storages, volid));
+  return used.some(isThinStorage) && !used.some(zfsPoolOf);
 }
 
 /** The last part of a volume's id. The id of a linked clone has its base before a slash, but its dataset does not. */
@@ -93,12 +106,20 @@ export async function listVolumes(
   return typeof volumes === "string" ? volumes : new Set(volumes.map(({ volid }) => volid));
 }
 
-/** The datasets of all ZFS storages except `pools`. A disk that was removed from the guest may be on any of them. */
+export function thinPoolsOf({ storages }: { readonly storages: readonly Section[] }): string[] {
+  return storages.filter(isThinStorage).map(({ id }) => THIN_PREFIX + id);
+}
+
+/**
+ * The pools of all storages except `pools`. A disk that was removed from the guest may be on any of them. Thin pools are
+ * included only if `pools` has one, so that a guest on ZFS never depends on LVM.
+ */
 export function otherPoolsOf(
   { storages }: { readonly storages: readonly Section[] },
   pools: readonly string[],
 ): string[] {
   const all = storages.flatMap((storage) => zfsPoolOf(storage) || []);
+  if (pools.some(isThin)) all.push(...thinPoolsOf({ storages }));
   return [...new Set(all)].filter((pool) => !pools.includes(pool));
 }
 

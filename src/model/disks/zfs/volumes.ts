@@ -16,6 +16,8 @@ export const zfsVolumes: VolumeReader = {
   },
   volumesOf: readVolumes,
   listSaved,
+  // A replica on ZFS is the disk itself.
+  promote: async () => undefined,
   listingOnce() {
     const created = new Set<string>();
     return (node) => withOneListing(node, created);

@@ -1,0 +1,106 @@
+/**
+ * Presents a node's logical volumes as the features' volumes. Proxmox's snapshots and our versions of a disk are its
+ * snapshots. A replica has no logical volume under the disk's name, so its newest complete sync takes that place.
+ */
+
+import { basename, dirname } from "node:path/posix";
+import type { Lv, ThinPool } from "../../../storage/thin/list.ts";
+import { guestOfDisk, parseVolume } from "../../../storage/volume-names.ts";
+import type { DiskSnapshot } from "../driver.ts";
+import type { Volume } from "../volume.ts";
+import { fieldsOf, type TaggedLv, type ThinVersion, versionsIn } from "./layout.ts";
+import type { ThinNode } from "./pools.ts";
+
+export interface ThinVolume extends Volume {
+  readonly snapshots: readonly (DiskSnapshot & { readonly created: number })[];
+}
+
+export type NodeVersion = ThinVersion<TaggedLv & { readonly stored: Lv }>;
+
+/** The complete versions of one guest or of all guests, oldest first. */
+export function versionsOn({ volumes }: ThinNode, guest?: string): NodeVersion[] {
+  const lvs = [...volumes].map(([name, stored]) => ({ name, tags: stored.tags, stored }));
+  return versionsIn(lvs, guest);
+}
+
+/** The version from which a guest would start on this node. */
+export function replicaOn(node: ThinNode, guest: string): NodeVersion | undefined {
+  return versionsOn(node, guest).findLast(({ kind }) => kind === "sync");
+}
+
+/** Whether one was made from the other. LVM keeps that link through a rename, and ends it when either is removed. */
+export function areLinked(one: Lv, other: Lv): boolean {
+  return one.vg === other.vg && (one.origin === other.name || other.origin === one.name);
+}
+
+export const SNAPSHOT_PREFIX = "snap_";
+
+/** Proxmox's snapshots of a volume, by their names in the configuration. The volume itself need not exist. */
+export function snapshotsOf({ volumes }: ThinNode, volume: string): Map<string, Lv> {
+  const prefix = `${dirname(volume)}/${SNAPSHOT_PREFIX}${basename(volume)}_`;
+  const own = [...volumes].filter(([name]) => name.startsWith(prefix));
+  return new Map(own.map(([name, lv]) => [name.slice(prefix.length), lv]));
+}
+
+/** All pools, disks, replicas, saved data and clones, by name. */
+export function volumesIn(node: ThinNode): Map<string, ThinVolume> {
+  const versions = Map.groupBy(versionsOn(node), ({ guest }) => guest);
+  const replicas = [...versions.values()]
+    .flatMap((own) => own.findLast(({ kind }) => kind === "sync")?.disks ?? [])
+    .map(({ volume }) => volume);
+  const names = new Set([...[...node.volumes.keys()].filter(parseVolume), ...replicas]);
+  const all = [
+    ...[...node.pools].map(([name, pool]) => ({ ...BLANK, name, ...usageOf(pool) })),
+    ...[...names].map((name) => asVolume(node, name, versions.get(guestOfDisk(name) ?? "") ?? [])),
+  ];
+  return new Map(all.map((one) => [one.name, one]));
+}
+
+const BLANK = {
+  ...{ reserved: 0, written: 0, origin: undefined, originMs: 0, snapshots: [], syncs: [], syncedMs: 0 },
+  ...{ lastJob: undefined, dataMs: 0, isReceived: false, wasWritten: false, isProtected: false },
+} as const;
+
+function usageOf(pool: ThinPool | undefined) {
+  const { sizeBytes = 0, dataPercent = 0 } = pool ?? {};
+  const used = Math.round((sizeBytes * dataPercent) / 100);
+  return { used, available: sizeBytes - used };
+}
+
+function asVolume(node: ThinNode, name: string, versions: readonly NodeVersion[]): ThinVolume {
+  const lv = node.volumes.get(name);
+  const copies = versions.flatMap((version) =>
+    version.disks.flatMap((disk) => (disk.volume === name ? { ...version, ...disk } : [])),
+  );
+  const syncs = copies.filter(({ kind }) => kind === "sync");
+  // A disk that the newest sync lacks is no part of the replica.
+  const last = syncs.find(({ id }) => id === versions.findLast(({ kind }) => kind === "sync")?.id);
+  const ofOwner = [...snapshotsOf(node, name)].map(
+    ([label, { uuid, createdMs }]) =>
+      ({ name: label, guid: uuid, kind: "other", timeMs: createdMs }) as const,
+  );
+  const snapshots = [...copies, ...ofOwner]
+    .map(({ name: label, guid, kind, timeMs }) => ({ volume: name, name: label, guid, kind, timeMs }))
+    .map((one) => ({ ...one, created: Math.floor(one.timeMs / 1000) }))
+    .sort((a, b) => a.timeMs - b.timeMs);
+  const content = lv ?? last?.lv.stored;
+  const { bytes, forkMs = 0 } = content ? fieldsOf(content) : {};
+  return {
+    ...BLANK,
+    name,
+    size: content?.sizeBytes ?? 0,
+    // LVM does not know how much of an inactive volume is in use.
+    used: Number(bytes ?? content?.mappedBytes ?? content?.sizeBytes ?? 0),
+    available: usageOf(node.pools.get(dirname(name))).available,
+    originMs: Number(forkMs),
+    snapshots,
+    syncs: syncs.map((one) => one.name),
+    syncedMs: last?.timeMs ?? 0,
+    lastJob: last?.job,
+    dataMs: last?.timeMs ?? snapshots.at(-1)?.timeMs ?? 0,
+    isReceived: !lv,
+    // Only reading the blocks would show that nothing was written.
+    wasWritten: lv !== undefined,
+    needsPromotion: !lv,
+  };
+}
