@@ -12,6 +12,8 @@ export const VERSION_PREFIX = "tmx_";
 export const PARTIAL_PREFIX = "tmxpart_";
 /** No sync deletes a version with this tag on any of its disks, or sends a newer one to its node. */
 export const HOLD_TAG = "tmx.hold";
+/** A replica with this tag differs from its source, so the next sync compares checksums instead of building on it. */
+export const DAMAGED_TAG = "tmx.damaged";
 
 /** An LV, named like a volume: "lvmthin:STORAGE/LV". */
 export interface TaggedLv {
@@ -27,10 +29,15 @@ export interface VersionLabel {
   readonly history: string;
   /** It is higher than that of each earlier version. Times do not decide the order, because a clock can be wrong. */
   readonly serial: number;
+  /** When the guest last had this state. A sync that finds no change only advances this time. */
   readonly timeMs: number;
   /** The node that has taken it. */
   readonly takenOn: string;
-  /** The number of the job for which it was taken, such as 0 for "100-0". It survives a change of the VMID. */
+  /** The target of a sync. */
+  readonly takenFor?: string | undefined;
+  /** When the last task began that had created, restored or deleted this VMID on `takenOn`, in seconds. */
+  readonly lastTask?: number | undefined;
+  /** The number of the job for which it was taken, such as 0 for "100-thin0". It survives a change of the VMID. */
   readonly jobNumber?: number | undefined;
   /** The hash under which its configuration is stored. */
   readonly config: string;
@@ -42,7 +49,7 @@ export interface ThinVersion<Lv extends TaggedLv = TaggedLv> extends VersionLabe
   /** Such as "sync-1798841456-3fa9" or "auto-20261228-2347". */
   readonly name: string;
   readonly kind: "sync" | "point";
-  /** Such as "100-0". A point has none. */
+  /** Such as "100-thin0". A point has none. */
   readonly job: string | undefined;
   readonly isHeld: boolean;
   readonly disks: readonly VersionDisk<Lv>[];
@@ -53,6 +60,8 @@ export interface VersionDisk<Lv extends TaggedLv = TaggedLv> {
   readonly volume: string;
   /** Its position in the version. */
   readonly index: number;
+  /** Such as "scsi0". It survives a migration, in which Proxmox may rename the volume. */
+  readonly slot: string | undefined;
   /** Two finished disks with the same GUID have the same content. */
   readonly guid: string;
   readonly isPartial: boolean;
@@ -89,13 +98,14 @@ function groupsIn<Lv extends TaggedLv>(lvs: Iterable<Lv>, only: string | undefin
     const tagged = tagsJson.safeParse(fieldsOf(lv)).data;
     if (!tagged) continue;
     const { guest, version: name, volume, isPartial } = named;
-    const { index, ...label } = tagged;
+    const { index, slot, ...label } = tagged;
     const known = versions.get(`${guest} ${label.id}`);
-    const disk = { volume, index, guid: `${label.id}-${index}`, isPartial, lv };
+    const disk = { volume, index, slot, guid: `${label.id}-${index}`, isPartial, lv };
     versions.set(`${guest} ${label.id}`, {
       ...{ ...label, guest, name },
+      timeMs: Math.max(label.timeMs, known?.timeMs ?? 0),
       kind: name.startsWith("sync-") ? "sync" : "point",
-      job: label.jobNumber === undefined ? undefined : `${guest}-${label.jobNumber}`,
+      job: label.jobNumber === undefined ? undefined : `${guest}-thin${label.jobNumber}`,
       isHeld: known?.isHeld || lv.tags.includes(HOLD_TAG),
       disks: [...(known?.disks ?? []), disk].sort((a, b) => a.index - b.index),
     });
@@ -136,18 +146,34 @@ const tagsJson = z.object({
   serial: count,
   timeMs: count,
   takenOn: z.string(),
+  takenFor: z.string().optional(),
+  lastTask: count.optional(),
   jobNumber: count.optional(),
   config: hex,
   diskCount: count,
   index: count,
+  slot: z.string().optional(),
 });
 
 /** The tags of one disk, such as "tmx.serial=7". */
-export function versionTags(label: VersionLabel, index: number): string[] {
-  const fields = { ...label, index };
-  return tagsJson
-    .keyof()
-    .options.flatMap((key) => (fields[key] === undefined ? [] : `tmx.${key}=${fields[key]}`));
+export function versionTags(label: VersionLabel, index: number, slot?: string): string[] {
+  const fields = { ...label, index, slot };
+  const keys = tagsJson.keyof().options.filter((key) => fields[key] !== undefined);
+  return [identityOf({ guid: `${label.id}-${index}` }), ...keys.map((key) => `tmx.${key}=${fields[key]}`)];
+}
+
+/** The tag that both ends of a transfer check. */
+export function identityOf({ guid }: Pick<VersionDisk, "guid">): string {
+  return `tmx.guid=${guid}`;
+}
+
+/** Whether a sync was taken on this node or for it. */
+export function involves({ kind, takenOn, takenFor }: ThinVersion, node: string): boolean {
+  return kind === "sync" && (takenOn === node || takenFor === node);
+}
+
+export function isAmong(versions: readonly ThinVersion[], { id }: ThinVersion): boolean {
+  return versions.some((one) => one.id === id);
 }
 
 /** The values of all tags of the form "tmx.KEY=VALUE". */

@@ -1,0 +1,81 @@
+/**
+ * Proxmox leaves our snapshots behind when it deletes a guest or restores a backup over it, and gives the VMID to the next
+ * guest. This decides whether a version is still an earlier state of the guest that has the VMID now.
+ */
+
+import { basename } from "node:path/posix";
+import type { Reader } from "../../../host/host.ts";
+import { parseGuestConfig, volumesOf } from "../../../pve/guests/config.ts";
+import type { GuestSetup } from "../../../pve/guests/guest.ts";
+import { isSameGuest } from "../../../pve/guests/identity.ts";
+import { volumeName } from "../../../pve/guests/storage.ts";
+import { type ListedTask, REPLACING, readListedTasks } from "../../../pve/guests/task-lists.ts";
+import { isSaved } from "../../../storage/volume-names.ts";
+import { type ThinVersion, versionsIn } from "./layout.ts";
+import { readStore, readVersionConfig, type Store, type StoredDisk, type StoredLv } from "./store.ts";
+
+interface Evidence {
+  /** That of the guest's node, if it has been read already. */
+  readonly store?: Store;
+  /** Other nodes that have taken the version, or have it. */
+  readonly others?: readonly Reader[];
+}
+
+/** The history of the newest of these versions, unless the guest has been deleted or replaced since. */
+export async function presentHistory(
+  home: Reader,
+  guest: GuestSetup,
+  versions: readonly ThinVersion[],
+  { store, others = [] }: Evidence = {},
+): Promise<string | undefined> {
+  const newest = versions.toSorted((a, b) => a.serial - b.serial).at(-1);
+  if (!newest) return undefined;
+  const { lvs } = store ?? (await readStore(home));
+  return (await isContinued(newest, guest, lvs, [home, ...others])) ? newest.history : undefined;
+}
+
+/** These tasks give a guest new volumes with the data that the owner wants it to have. */
+const MOVING = ["qmrollback", "vzrollback", "qmmove", "move_volume", "qmigrate", "vzmigrate"];
+
+async function isContinued(
+  version: ThinVersion,
+  guest: GuestSetup,
+  lvs: readonly StoredLv[],
+  nodes: readonly [home: Reader, ...Reader[]],
+): Promise<boolean> {
+  const live = liveVolumes(guest, lvs);
+  const own = versionsIn(lvs, guest.id).find(({ id }) => id === version.id)?.disks ?? [];
+  if (own.length > 0 && own.every((disk) => isLinked(disk, live))) return true;
+  for (const node of nodes) {
+    const tasks = await readListedTasks(node, guest.id, REPLACING);
+    const last = tasks.at(-1);
+    if (last && (node.name === version.takenOn ? last.start !== version.lastTask : isSince(version, last)))
+      return false;
+  }
+  if (own.some((disk) => isLinked(disk, live))) return true;
+  const texts = await Promise.all(nodes.map((node) => readVersionConfig(node, version)));
+  const text = texts.find((one) => one !== undefined);
+  if (text !== undefined && !isSameGuest(parseGuestConfig(text), guest)) return false;
+  if (own.length === 0 || version.takenOn !== guest.home) return true;
+  // The lists forget old tasks, so the loss of all disks needs an explanation, such as `tailmox restore`.
+  if (own.some(({ lv }) => isSaved(lv.origin ?? ""))) return true;
+  if (live.some(({ origin }) => origin !== undefined && !origin.startsWith("base-"))) return true;
+  return (await readListedTasks(nodes[0], guest.id, MOVING)).some((task) => isSince(version, task));
+}
+
+function isSince({ timeMs }: ThinVersion, { end }: ListedTask): boolean {
+  return end === undefined || end >= Math.floor(timeMs / 1000);
+}
+
+/** The volumes of a node that have the names of the guest's present disks. */
+export function liveVolumes(guest: GuestSetup, lvs: readonly StoredLv[]): StoredLv[] {
+  const names = volumesOf(guest).map(({ volid }) => volumeName(volid));
+  return lvs.filter(({ name }) => names.includes(basename(name)));
+}
+
+/** Whether a disk is a snapshot of one of the volumes, or its origin. LVM forgets an origin when that is removed. */
+export function isLinked({ lv }: StoredDisk, volumes: readonly StoredLv[]): boolean {
+  return volumes.some(
+    ({ vg, name, origin }) => vg === lv.vg && (lv.origin === basename(name) || origin === basename(lv.name)),
+  );
+}

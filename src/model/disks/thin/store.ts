@@ -1,0 +1,64 @@
+/** Reads and deletes the versions on one node. Each node that has a version also has its configuration, in a local file. */
+
+import { basename } from "node:path/posix";
+import type { Host, Reader } from "../../../host/host.ts";
+import type { Lv } from "../../../storage/thin/list.ts";
+import { removeLvs } from "../../../storage/thin/lvm.ts";
+import { fieldsOf, type ThinVersion, type VersionDisk, type VersionLabel } from "./layout.ts";
+import { readThin, type ThinNode } from "./pools.ts";
+
+export interface Store extends ThinNode {
+  readonly lvs: readonly StoredLv[];
+}
+
+/** Its `name` is "lvmthin:STORAGE/LV". LVM's commands need `lvOf`. */
+export type StoredLv = Lv;
+export type StoredVersion = ThinVersion<StoredLv>;
+export type StoredDisk = VersionDisk<StoredLv>;
+
+export async function readStore(node: Reader): Promise<Store> {
+  return storeOf(await readThin(node));
+}
+
+export function storeOf(thin: ThinNode): Store {
+  return { ...thin, lvs: [...thin.volumes].map(([name, lv]) => ({ ...lv, name })) };
+}
+
+export function lvOf(lv: StoredLv): Lv {
+  return { ...lv, name: basename(lv.name) };
+}
+
+/** It is not in /etc/pve, so that a sync writes nothing there, and a split cannot part a version from its configuration. */
+const CONFIGS = "/var/lib/tailmox/thin-configs";
+
+function pathOf({ config }: Pick<VersionLabel, "config">): string {
+  return `${CONFIGS}/${config}.conf`;
+}
+
+export function readVersionConfig(node: Reader, version: VersionLabel): Promise<string | undefined> {
+  return node.text(pathOf(version));
+}
+
+export async function writeVersionConfig(node: Host, version: VersionLabel, text: string): Promise<void> {
+  if ((await readVersionConfig(node, version)) === text) return;
+  const path = pathOf(version);
+  await node.change({ what: `write ${path}`, undo: "nothing" }, (writer) => writer.write(path, text, 0o600));
+}
+
+/** Deletes complete or unfinished versions. Each is invisible as soon as its first disk is gone. */
+export async function deleteVersion(node: Host, ...versions: readonly StoredVersion[]): Promise<void> {
+  if (versions.length === 0) return;
+  await removeLvs(
+    node,
+    versions.flatMap(({ disks }) => disks.map(({ lv }) => lvOf(lv))),
+  );
+  const used = (await readStore(node)).lvs.map((lv) => fieldsOf(lv).config);
+  for (const path of new Set(versions.filter(({ config }) => !used.includes(config)).map(pathOf)))
+    await node.change({ what: `remove ${path}`, undo: "nothing" }, (writer) => writer.remove(path));
+}
+
+/** Like `deleteVersion`, but leaves those that are held or being read for a later run. */
+export function pruneVersions(node: Host, versions: readonly StoredVersion[]): Promise<void> {
+  const unused = versions.filter(({ isHeld, disks }) => !isHeld && !disks.some(({ lv }) => lv.isOpen));
+  return deleteVersion(node, ...unused);
+}
