@@ -94,19 +94,13 @@ export async function readClusterConfig(here: Host): Promise<ClusterConfig> {
   // Every file of /etc/pve is missing while pve-cluster restarts. Reading the guest list before and after the other
   // files proves that a missing one really does not exist.
   await readGuestNumbers(here);
-  const [members, storages = "", jobs] = await Promise.all([
+  const [members, storages, jobs] = await Promise.all([
     readAddresses(here),
-    here.text("/etc/pve/storage.cfg"),
+    here.text("/etc/pve/storage.cfg").then((text = "") => readAliases(here, storagesIn(text))),
     readJobFiles(here),
   ]);
   const homes = await readGuestNumbers(here);
-  return {
-    here,
-    members,
-    homes,
-    storages: await readAliases(here, storagesIn(storages)),
-    jobs: jobsIn(jobs),
-  };
+  return { here, members, homes, storages, jobs: jobsIn(jobs) };
 }
 
 const storagesIn = rememberLast(parseSections);

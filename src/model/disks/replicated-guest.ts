@@ -1,5 +1,4 @@
 import { throwAll, UserError } from "../../errors.ts";
-import { isOn, type Section } from "../../pve/files/section-file.ts";
 import {
   allVolumesOf,
   disksOf,
@@ -7,22 +6,17 @@ import {
   isSet,
   snapshotNames,
   systemDiskOf,
+  volumesOf,
 } from "../../pve/guests/config.ts";
-import { type GuestSetup, moveVolumeCommand, readSetup } from "../../pve/guests/guest.ts";
-import {
-  datasetIn,
-  datasetOf,
-  isAvailableOn,
-  isShared,
-  ownerOfVolume,
-  storageOf,
-  zfsPoolOf,
-} from "../../pve/guests/storage.ts";
+import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { datasetIn, datasetOf, isShared, ownerOfVolume, storageOf } from "../../pve/guests/storage.ts";
+import { findClash } from "../../pve/guests/storage-on-node.ts";
 import { type ClusterConfig, ownerOf } from "../../pve/nodes.ts";
 import type { ReplicaId } from "../../pve/replication/jobs.ts";
-import { isSplitByRename, MERGE_ADVICE } from "../placement/renamed-storage.ts";
+import { isThin } from "../../storage/volume-names.ts";
+import { type Storages, whyUnreplicable } from "../placement/unreplicable.ts";
 
-/** What Proxmox replicates of a guest. */
+/** What is replicated of a guest. */
 export interface ReplicatedGuest {
   readonly id: string;
   /** Such as "guest 104 (photos)". */
@@ -44,37 +38,38 @@ export interface ReplicatedVolume {
 
 /**
  * Selects volumes from all sections of the configuration, as Proxmox's job will
- * (docs/facts/proxmox.md#migration-and-replication). Throws E_COPY_STORAGE for each disk that would stop that job.
+ * (docs/facts/proxmox.md#migration-and-replication). Throws E_COPY_STORAGE for each disk that would stop that job. On
+ * LVM-thin the snapshots are not replicated, and so neither is a volume that only they name.
  */
-export function replicatedGuest(
-  setup: GuestSetup,
-  storages: readonly Section[],
-  target: string,
-): ReplicatedGuest {
+export function replicatedGuest(setup: GuestSetup, cluster: Storages, target: string): ReplicatedGuest {
   const { id, title } = setup;
+  const { storages } = cluster;
   const volumes = new Map<string, ReplicatedVolume>();
   const reasons = new Map<string, string>();
   const errors: UserError[] = [];
-  const stranded = new Map<Section, GuestVolume[]>();
-  for (const volume of allVolumesOf(setup).filter(({ isCdrom }) => !isCdrom)) {
+  const refuse = ({ why, fix }: { readonly why: string; readonly fix: string }) =>
+    errors.push(
+      new UserError("E_COPY_STORAGE", `${title} cannot be replicated: ${why}`, { likely: NEEDS, fix }),
+    );
+  const named = setup.pools.some(isThin) ? volumesOf(setup) : allVolumesOf(setup);
+  for (const volume of named.filter(({ isCdrom }) => !isCdrom)) {
     const { volid, options } = volume;
     const storage = storageOf(storages, volid);
     const dataset = datasetOf(storage, volid);
     const owner = ownerOfVolume(volid) ?? id;
-    if (/^(?:0|off|no|false)$/i.test(options.get("replicate") ?? "")) reasons.set(volid, "replicate=0");
+    const obstacle = whyUnreplicable(cluster, setup, volume, target);
+    const clash = findClash(storages, setup, volume, target);
+    if (clash) refuse(clash);
+    else if (/^(?:0|off|no|false)$/i.test(options.get("replicate") ?? "")) reasons.set(volid, "replicate=0");
     else if (storage && isShared(storage)) reasons.set(volid, "on shared storage");
     else if (storage && UNOWNED.test(volid))
       reasons.set(volid, `an image that belongs to no guest, so ${target} needs its own copy`);
     else if (storage && owner !== id) reasons.set(volid, `it belongs to guest ${owner}`);
-    else if (!storage || !dataset) errors.push(notOnZfs(setup, volume));
-    else if (!isAvailableOn(storage, target))
-      stranded.set(storage, [...(stranded.get(storage) ?? []), volume]);
+    else if (obstacle) refuse(obstacle);
+    else if (!storage || !dataset) errors.push(notOnStorage(setup, volume));
     else volumes.set(volid, { storage: storage.id, dataset });
   }
-  throwAll([
-    ...errors,
-    ...[...stranded].map(([storage, own]) => unavailable(setup, own, storages, storage, target)),
-  ]);
+  throwAll(errors);
   const leftOut = [...reasons].flatMap(([volid, why]) => (volumes.has(volid) ? [] : [`${volid} (${why})`]));
   if (volumes.size === 0) {
     const skipped = disksOf(setup).filter(
@@ -85,7 +80,7 @@ export function replicatedGuest(
       fix:
         skipped.length > 0
           ? `clear "Skip replication" (replicate=0) in the options of ${skipped.map(({ slot }) => slot).join(", ")}`
-          : `give it a disk on ZFS; or ${BACK_UP}`,
+          : `give it a disk on ZFS or LVM-thin; or ${BACK_UP}`,
     });
   }
   // The snapshot "vzdump" exists only during a backup, and "__base__" is that of a template.
@@ -108,52 +103,17 @@ const UNOWNED = /^[^:]+:(?:iso|vztmpl|import|snippets)\//;
 
 const BACK_UP = "back it up to a Proxmox Backup Server at another site";
 
-function notOnZfs(guest: GuestSetup, volume: GuestVolume): UserError {
+const NEEDS = "replication needs the same ZFS storage on both nodes, or LVM-thin on each of them";
+
+function notOnStorage(guest: GuestSetup, volume: GuestVolume): UserError {
   const { slot, volid, options } = volume;
   const orShared = isSet({ settings: options }, "shared")
     ? ""
     : `. If the other node has the same data at ${volid}, add shared=1 as well. Otherwise a failover starts the guest without ${slot}`;
-  return new UserError("E_COPY_STORAGE", `${slot} of ${guest.title} is not on a ZFS storage: ${volid}`, {
-    likely: "Proxmox replicates only disks on ZFS",
-    fix: volid.startsWith("/")
-      ? `exclude it: set "Skip replication" (replicate=0) in the options of ${slot}${orShared}`
-      : `create a ZFS storage on a spare disk, then run on the guest's node: ${moveVolumeCommand(guest, volume)}, ` +
-        `which deletes the old volume after copying it. Or ${BACK_UP}`,
+  return new UserError("E_COPY_STORAGE", `${slot} of ${guest.title} is not on a storage: ${volid}`, {
+    likely: NEEDS,
+    fix: `exclude it: set "Skip replication" (replicate=0) in the options of ${slot}${orShared}`,
   });
-}
-
-function unavailable(
-  guest: GuestSetup,
-  volumes: readonly GuestVolume[],
-  storages: readonly Section[],
-  storage: Section,
-  target: string,
-): UserError {
-  const { id } = storage;
-  if (isOn(storage, "disable")) {
-    return new UserError("E_COPY_STORAGE", `the storage "${id}" of ${guest.title} is disabled`, {
-      likely: "Proxmox does not replicate disks on a disabled storage",
-      fix: `pvesm set ${id} --disable 0`,
-    });
-  }
-  const pool = zfsPoolOf(storage) ?? "";
-  const other = storages.find((one) => zfsPoolOf(one) === pool && isAvailableOn(one, target));
-  if (!other) return noStorage(target, id, pool);
-  // Adding the target to this storage would give each of its volumes two names.
-  const common = `${pool}/replicated`;
-  const moves = new Set(volumes.map((volume) => moveVolumeCommand(guest, volume, "replicated")));
-  return new UserError(
-    "E_COPY_STORAGE",
-    `${target} has ${pool} as the storage "${other.id}", not as "${id}"`,
-    {
-      likely: "Proxmox replicates only between nodes that have the same storage",
-      fix: isSplitByRename(storages, storage, target)
-        ? MERGE_ADVICE
-        : `move the disk to a storage of both nodes. On each of them: zfs create -o mountpoint=/replicated ${common}; ` +
-          `then on ${guest.home}: pvesm add zfspool replicated --pool ${common} --sparse 1 --nodes ${guest.home},${target}; ` +
-          `${[...moves].join("; ")}, which deletes the old volume after copying it`,
-    },
-  );
 }
 
 export function noStorage(node: string, storage: string, pool: string): UserError {
@@ -177,7 +137,7 @@ export async function readReplicatedGuest(
       fix: "name another node",
     });
   }
-  return replicatedGuest(await readSetup(config, guest), config.storages, target);
+  return replicatedGuest(await readSetup(config, guest), config, target);
 }
 
 /** Throws E_COPY_STORAGE if the replica would have only data disks, or only the tiny disk of the firmware. */
@@ -189,7 +149,7 @@ export function assertHasSystemDisk({ title, missingSystemDisk: slot, leftOut }:
     {
       likely: `Proxmox does not replicate ${leftOut.join(", ")}`,
       fix:
-        `put ${slot} on ZFS, and clear "Skip replication" (replicate=0) in its options. ` +
+        `put ${slot} on ZFS or LVM-thin, and clear "Skip replication" (replicate=0) in its options. ` +
         "To replicate only the other disks, add --accept-risk no-system-disk",
     },
   );

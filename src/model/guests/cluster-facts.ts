@@ -6,6 +6,7 @@ import { stateError, usableState } from "../../host/state-file.ts";
 import { THIN_JOBS_FILE, ZFS_JOBS_FILE } from "../../pve/files/job-files.ts";
 import { parseGuestNumbers } from "../../pve/files/pve-files.ts";
 import { parseSections, type Section } from "../../pve/files/section-file.ts";
+import { ALIASES_FILE, withAliases } from "../../pve/guests/thin-storages.ts";
 import { HA_MEMORY, parseHaMemory } from "../../pve/ha/memory.ts";
 import { HA_RESOURCES } from "../../pve/ha/resources.ts";
 import type { HaConfig } from "../../pve/ha/rules.ts";
@@ -43,6 +44,7 @@ export interface ClusterFacts {
 /** By a name that can serve as that of a probe. Any of these files may be missing. */
 export const CLUSTER_FILES = {
   storages: "/etc/pve/storage.cfg",
+  thinAliases: ALIASES_FILE,
   jobs: ZFS_JOBS_FILE,
   thinJobs: THIN_JOBS_FILE,
   haResources: HA_RESOURCES,
@@ -69,7 +71,7 @@ export function parseClusterFacts(textOf: (path: string) => string | undefined):
   const sections = (file: keyof typeof CLUSTER_FILES) => parseSections(textOf(CLUSTER_FILES[file]) ?? "");
   const network = usableState(NETWORK_STATE, textOf(NETWORK_FILE));
   return {
-    storages: sections("storages"),
+    storages: withAliases(sections("storages"), textOf(ALIASES_FILE)),
     jobs: [...sections("jobs"), ...sections("thinJobs")],
     ha: {
       resources: sections("haResources"),

@@ -13,6 +13,7 @@ import type { Nodes } from "../nodes.ts";
 import { parseGuestConfig, volumeRole } from "./config.ts";
 import { byBootOrder, configPath, type GuestId, type GuestSetup, readSetups } from "./guest.ts";
 import { endedWell, listTasks } from "./qm.ts";
+import { withStoragesOf } from "./storage-on-node.ts";
 
 /**
  * The VMs and containers of a cluster. `node` is always the node that owns the guest, except in `reassign`. An operation
@@ -42,7 +43,10 @@ export interface Guests {
   migrateLive(node: Host, guest: GuestId, target: string, limitMbit: number | undefined): Promise<void>;
   /** Whether the configuration has the lock of a migration, in the directory of any of these nodes. */
   isMigrating(guest: GuestId, nodes: readonly string[]): Promise<boolean>;
-  /** Makes `node` the guest's owner by moving its configuration, which `edit` may change on the way. Throws E_PVE_WRITE. */
+  /**
+   * Makes `node` the guest's owner by moving its configuration, which `edit` may change on the way. Its volumes get the IDs
+   * that they have there. Throws E_PVE_WRITE.
+   */
   reassign(node: Host, guest: GuestSetup, edit?: (text: string) => string): Promise<void>;
   /** Whether a guest now belongs to this node. It waits briefly, because the list of guests lags by up to a second. */
   hasArrived(id: string, node: string): Promise<boolean>;
@@ -99,7 +103,10 @@ export function openGuests(nodes: Nodes): Guests {
       const texts = await Promise.all(names.map((name) => here.text(configPath(guest, name))));
       return texts.some((text = "") => parseGuestConfig(text).settings.get("lock") === "migrate");
     },
-    reassign,
+    async reassign(node, guest, edit = (text) => text) {
+      const { storages } = await nodes.config();
+      await reassign(node, guest, (text) => withStoragesOf(edit(text), storages, node.name));
+    },
     hasArrived: (id, node) => hasArrived(here, id, node),
     responds: (node, { tool, id }) =>
       order(
@@ -145,7 +152,7 @@ export async function order(node: Host, argv: Argv, timeoutMs = 600_000): Promis
   );
 }
 
-async function reassign(node: Host, guest: GuestSetup, edit?: (text: string) => string): Promise<void> {
+async function reassign(node: Host, guest: GuestSetup, edit: (text: string) => string): Promise<void> {
   const [from, to] = [configPath(guest, guest.home), configPath(guest, node.name)];
   await node.change(
     {

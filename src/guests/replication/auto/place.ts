@@ -169,7 +169,7 @@ class Placer implements Placement {
   private async syncOf(one: Surveyed, name: string): Promise<Option["syncs"][number]> {
     const { config } = this.view;
     const { source } = this.survey;
-    const guest = replicatedGuest(one.guest, config.storages, name);
+    const guest = replicatedGuest(one.guest, config, name);
     if (!one.replacements.includes(name)) assertHasSystemDisk(guest);
     // A guest whose job ended with its node has been replicated before, with the owner's knowledge.
     if (usesFuse(one.guest) && !one.record.lost.some(isRestorable)) throw mayDeadlock(name);

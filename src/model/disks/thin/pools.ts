@@ -8,11 +8,19 @@ import { UserError } from "../../../errors.ts";
 import type { Reader } from "../../../host/host.ts";
 import { readPveFile } from "../../../pve/files/pve-files.ts";
 import { parseSections } from "../../../pve/files/section-file.ts";
+import { parseGuestConfig, volumesOf } from "../../../pve/guests/config.ts";
+import { configPath } from "../../../pve/guests/guest.ts";
 import { substituteFor, thinPoolIn, thinStoragesOn } from "../../../pve/guests/storage-on-node.ts";
-import { aliasesIn, isThinStorage, readAliases, type Storage } from "../../../pve/guests/thin-storages.ts";
+import {
+  type Alias,
+  aliasesIn,
+  isThinStorage,
+  readAliases,
+  type Storage,
+} from "../../../pve/guests/thin-storages.ts";
 import { isNodeName, readNodeName } from "../../../pve/node.ts";
 import { findLv, type Lv, listThin, type ThinListing, type ThinPool } from "../../../storage/thin/list.ts";
-import { THIN_PREFIX } from "../../../storage/volume-names.ts";
+import { guestOfDisk, THIN_PREFIX } from "../../../storage/volume-names.ts";
 
 export interface ThinNode {
   /** By "lvmthin:STORAGE". A storage that only other nodes have is listed with the pool that takes its replicas here. */
@@ -29,17 +37,44 @@ export async function readThin(node: Reader): Promise<ThinNode> {
   const storages = await readAliases(node, sections);
   const name = isNodeName(node.name) || !storages.some(isThinStorage) ? node.name : await readNodeName(node);
   const listing = thinStoragesOn(storages, name).length > 0 ? await listThin(node) : { pools: [], lvs: [] };
-  return thinNodeOf(name, storages, listing);
+  const aliases = aliasesIn(storages).map((alias) => followMove(node, name, alias, storages, listing));
+  return thinNodeOf(name, storages, listing, await Promise.all(aliases));
+}
+
+/** A disk may have been moved or created in another storage of its alias, which only the next sync records. */
+async function followMove(
+  reader: Reader,
+  node: string,
+  alias: Alias,
+  storages: readonly Storage[],
+  { lvs }: ThinListing,
+): Promise<Alias> {
+  const { lv, nodes } = alias;
+  const recorded = nodes.get(node) ?? alias.storage;
+  const others = thinStoragesOn(storages, node).filter(
+    (one) =>
+      one.id !== recorded && one.aliases?.includes(alias) && findLv(lvs, { ...thinPoolIn(one), name: lv }),
+  );
+  if (others.length === 0) return alias;
+  const paths = (["qm", "pct"] as const).map((tool) => configPath({ id: guestOfDisk(lv) ?? "", tool }, node));
+  const texts = await Promise.all(paths.map((path) => readPveFile(reader, path)));
+  const volids = volumesOf(parseGuestConfig(texts.join(""))).map(({ volid }) => volid);
+  const used = [recorded, ...others.map(({ id }) => id)].find((id) => volids.includes(`${id}:${lv}`));
+  return used === undefined ? alias : { ...alias, nodes: new Map(nodes).set(node, used) };
 }
 
 /** The same from what has been read already. */
-export function thinNodeOf(node: string, storages: readonly Storage[], listing: ThinListing): ThinNode {
+export function thinNodeOf(
+  node: string,
+  storages: readonly Storage[],
+  listing: ThinListing,
+  aliases = aliasesIn(storages),
+): ThinNode {
   const own = new Map<string, ThinPool>();
   for (const storage of thinStoragesOn(storages, node)) {
     const pool = findLv(listing.pools, thinPoolIn(storage));
     if (pool) own.set(storage.id, pool);
   }
-  const aliases = aliasesIn(storages);
   // The two storages change places, so this is its own inverse, and no two volumes can get one name.
   const translate = (id: string, lv: string) => {
     const alias = aliases.find((one) => isNamedAfter(lv, one.lv));

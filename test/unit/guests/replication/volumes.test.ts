@@ -11,7 +11,7 @@ const STORAGES = parseSections(
 function replicated(config: string) {
   const tool = /^(?:rootfs|mp\d)/m.test(config) ? "pct" : "qm";
   const setup = setupOf({ id: "100", home: "pve1", tool, ha: undefined }, config, STORAGES);
-  return replicatedGuest(setup, STORAGES, "pve2");
+  return replicatedGuest(setup, { storages: STORAGES, homes: new Map() }, "pve2");
 }
 
 test("a guest's volumes are those that Proxmox's job takes", () => {
@@ -79,7 +79,7 @@ test("the advice moves every disk off a storage that the target has under anothe
   );
   const config = "scsi0: a:vm-100-disk-0\nscsi1: a:vm-100-disk-1\n";
   const setup = setupOf({ id: "100", home: "pve1", tool: "qm", ha: undefined }, config, storages);
-  expect(() => replicatedGuest(setup, storages, "pve2")).toThrow(
+  expect(() => replicatedGuest(setup, { storages, homes: new Map() }, "pve2")).toThrow(
     expect.objectContaining({ fix: expect.stringMatching(/move 100 scsi0.*move 100 scsi1/) }),
   );
 });
