@@ -19,6 +19,7 @@ import { recordedSettingFindings } from "./checks/settings.ts";
 import { spaceChecks } from "./checks/space.ts";
 import { unreadableFiles } from "./checks/state.ts";
 import { tailnetChecks } from "./checks/tailnet.ts";
+import { thinPoolFindings } from "./checks/thin-pools.ts";
 import { versionChecks } from "./checks/versions.ts";
 import { serviceDown, voteChecks } from "./checks/votes.ts";
 import { writtenConfChecks } from "./checks/written-conf.ts";
@@ -48,6 +49,7 @@ export const CHECKS: readonly Check[] = [
   lanLockedOut,
   tailnetFiltered,
   ...spaceChecks,
+  thinPoolFindings,
   ...instanceChecks,
   ...failoverChecks,
   testFailoverFindings,

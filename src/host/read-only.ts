@@ -59,6 +59,7 @@ const READING: readonly (readonly string[])[] = [
   ["corosync-quorumtool", "-s"],
   ["corosync-quorumtool", "-siH"],
   ["df", "--output=avail"],
+  ["dmsetup", "info"],
   ["dmsetup", "status"],
   ["dpkg-query", "-W"],
   ["getent", "ahosts"],

@@ -15,7 +15,10 @@ export async function runService(entry: Entry): Promise<number> {
     const { openCluster } = await import("../model/cluster.ts");
     const serve = await entry.load();
     const journal = entry.logsToFile ? openLog() : noJournal;
-    await serve(openCluster(await ownHost(entry.logsToFile ? openGate(journal) : serviceGate(), journal)));
+    await serve(
+      openCluster(await ownHost(entry.logsToFile ? openGate(journal) : serviceGate(), journal)),
+      process.argv.at(-1),
+    );
     return 0;
   } catch (error) {
     return reportError(error, false);

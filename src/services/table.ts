@@ -9,7 +9,8 @@ import type { Cluster } from "../model/cluster.ts";
 
 export type Entry =
   | {
-      load(): Promise<(cluster: Cluster) => Promise<unknown>>;
+      /** The function gets the last word of the command line, for a line that ends with JOB. */
+      load(): Promise<(cluster: Cluster, job?: string) => Promise<unknown>>;
       /** It waits until no other process applies the settings on this node. */
       readonly locksSettings?: true;
       /** It finishes a command, so its changes go to the commands' log instead of systemd's journal. */
@@ -24,6 +25,7 @@ export const SERVICES: Readonly<Record<string, Entry>> = {
     locksSettings: true,
   },
   "copy --service": { load: async () => (await import("./copy.ts")).runSyncService },
+  "copy --thin --service": { load: async () => (await import("./thin.ts")).serveThinPools },
   "guard restore": { load: async () => (await import("./guard.ts")).rollBackJoin, logsToFile: true },
   "monitor run": { loadUnprivileged: async () => (await import("./monitor.ts")).runMonitor },
   "network --service": { load: async () => (await import("./network.ts")).serveNetwork },
@@ -57,7 +59,7 @@ export function findService(argv: readonly string[]): Entry | undefined {
 const IGNORED = /(?<=^guest|^network) list\b| --(?:yes|json|verbose)(?= |$)/g;
 
 function normalForm(argv: readonly string[]): string {
-  const words = argv.flatMap((word) => word.split("="));
+  const words = argv.flatMap((word) => word.replace(/^\d+-thin\d+$/, "JOB").split("="));
   const [command = "", ...args] = words.filter((word) => !word.startsWith("-"));
   const flags = words.filter((word) => word.startsWith("-")).sort();
   return [OLD_COMMANDS.get(command) ?? command, ...args, ...flags].join(" ").replace(IGNORED, "");

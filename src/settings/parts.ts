@@ -15,6 +15,7 @@ import { releaseSteps } from "../model/activity/pauses.ts";
 import { masksPart } from "../model/parts/masks.ts";
 import type { Part } from "../model/parts/part.ts";
 import { protectionPart } from "../model/parts/protection.ts";
+import { thinPart } from "../model/parts/thin.ts";
 import { NETWORK_UNIT } from "../model/records/network-status.ts";
 import { backupJobsPart } from "./parts/backups.ts";
 import { needsPart } from "./parts/boot-needs.ts";
@@ -34,6 +35,7 @@ const pausesPart: Part = {
 export const PARTS: readonly Part[] = [
   // The files and services of the installed release come first, because they protect data.
   protectionPart,
+  thinPart,
   servicesPart,
   corosyncPart,
   masksPart,

@@ -3,7 +3,7 @@ import { clock } from "../host/clock.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { driver } from "../model/disks/disks.ts";
 import type { ClusterConfig } from "../pve/nodes.ts";
-import { jobsOf } from "../pve/replication/jobs.ts";
+import { jobsOf, kindOfJob } from "../pve/replication/jobs.ts";
 import type { Work } from "./context.ts";
 
 /** The enabled jobs from and to a node, except those with an end on one of the `offline` nodes. */
@@ -45,7 +45,7 @@ export async function replicate({ cluster, waitMs, onProgress }: Work, id: strin
       if (clock.monotonic() >= deadlineMs) {
         throw new UserError("E_UPGRADE", `replication job ${id} to ${job.target} keeps failing`, {
           likely: reasonOf(error),
-          fix: `on ${job.source}, pvesr status shows the error; tailmox doctor says what to do`,
+          fix: `${kindOfJob(id) === "zfs" ? `on ${job.source}, pvesr status shows the error; ` : ""}tailmox doctor says what to do`,
         });
       }
       assertNotStopped();

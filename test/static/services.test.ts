@@ -19,7 +19,9 @@ test.each(
   readdirSync(join(projectDir, "src/services")).filter((name) => !["run.ts", "table.ts"].includes(name)),
 )("src/services/%s is named after its unit, and is in the table", (name) => {
   const unit = UNITS.find(({ sources }) => sources.includes(`src/services/${name}`));
-  expect(unit?.names).toContain(`tailmox-${basename(name, ".ts")}.service`);
+  expect(unit?.names.map((one) => one.replace("-VMID", ""))).toContain(
+    `tailmox-${basename(name, ".ts")}.service`,
+  );
   expect(read("src/services/table.ts")).toContain(`import("./${name}")`);
 });
 

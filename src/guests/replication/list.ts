@@ -34,6 +34,7 @@ import { isShared } from "../../pve/guests/storage.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { nodeOutOfSpace, SPACE_ERRORS_PROBE } from "../../pve/replication/out-of-space.ts";
 import { REPLICATION_STATE } from "../../pve/replication/state.ts";
+import { THIN_STATES_PROBE } from "../../pve/replication/thin-state.ts";
 
 /** A guest in the output of `tailmox replicate --json`. */
 export interface GuestRow {
@@ -99,6 +100,7 @@ export async function readReplicaList(cluster: Cluster): Promise<ReplicaList> {
   const readLogs = async ([name, host]: readonly [string, Reader]) => {
     const probes = {
       copies: file(REPLICATION_STATE),
+      thinCopies: THIN_STATES_PROBE,
       firstCopies: file(QUEUE_FILE),
       guests: guestsProbe(name),
       spaceErrors: SPACE_ERRORS_PROBE,

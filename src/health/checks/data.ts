@@ -7,6 +7,8 @@ import { plannedOffline } from "../../model/inspection/votes.ts";
 import { archivePve } from "../../pve/backups.ts";
 import { armHaAgain } from "../../pve/ha/disarm.ts";
 import { freeHa } from "../../pve/ha/stuck.ts";
+import { kindOfJob, syncNowCommand } from "../../pve/replication/jobs.ts";
+import { syncUnit } from "../../pve/replication/thin-jobs.ts";
 import { asideName } from "../../storage/volume-names.ts";
 import type { Check, Finding } from "../finding.ts";
 import { restartPmxcfs, settingsOf } from "./configuration.ts";
@@ -72,7 +74,7 @@ function failedReplications(facts: InspectedCluster): Finding[] {
   return members.flatMap(({ name, failedCopies: failed = [] }) =>
     failed
       .filter(({ outOfSpace }) => !outOfSpace)
-      .map(({ guest, target, times, error, lastMs }) => ({
+      .map(({ guest, target, times, error, fix, lastMs }) => ({
         id: "replication",
         level: "danger",
         members: [name],
@@ -88,11 +90,13 @@ function failedReplications(facts: InspectedCluster): Finding[] {
             `If you have just replaced that disk, wait 10 min. Otherwise set it aside there: zfs rename POOL/VOLUME ${asideName("POOL/VOLUME")}`
           : away.includes(target)
             ? `${target} is offline on purpose. Bring it online, or replicate the guest to another node`
-            : runAdvice(
-                members,
-                target,
-                `on ${name}, find the job with pvesr status, then run: pvesr run --id JOB --verbose`,
-              ),
+            : fix
+              ? `${fix}. tailmox retries within 30 min. To retry now: tailmox replicate ${guest} ${target}`
+              : runAdvice(
+                  members,
+                  target,
+                  `on ${name}, find the job with pvesr status, then run: pvesr run --id JOB --verbose`,
+                ),
       })),
   );
 }
@@ -108,13 +112,16 @@ function lateReplications({ members }: InspectedCluster): Finding[] {
         `replication of guest ${guest} from ${name} to ${target} is overdue: the last sync was on ${utcTime(lastMs)} UTC, ` +
         `and the schedule is ${schedule}`,
       why: `If ${name} fails, all changes since then are lost. ${repeats ? "Either a replication run hangs, or the scheduler is not starting the jobs." : "This schedule does not repeat."}`,
-      fix: runAdvice(
-        members,
-        target,
-        repeats
-          ? `on ${name}: systemctl restart pvescheduler; pvesr run --id ${job} --verbose`
-          : `tailmox replicate ${guest} ${target} --schedule hourly`,
-      ),
+      fix:
+        repeats && kindOfJob(job) === "thin"
+          ? `on ${name}: systemctl stop ${syncUnit(guest)}; ${syncNowCommand({ id: job, target })}`
+          : runAdvice(
+              members,
+              target,
+              repeats
+                ? `on ${name}: systemctl restart pvescheduler; pvesr run --id ${job} --verbose`
+                : `tailmox replicate ${guest} ${target} --schedule hourly`,
+            ),
     })),
   );
 }

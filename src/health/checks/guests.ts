@@ -6,7 +6,7 @@ import { verdictOf } from "../../model/placement/assessment.ts";
 import type { NodeFacts } from "../../model/placement/node-facts.ts";
 import { isOpen } from "../../model/records/failovers.ts";
 import { describeSpace } from "../../model/storages/space.ts";
-import { jobsOf } from "../../pve/replication/jobs.ts";
+import { enableCommand, jobsOf } from "../../pve/replication/jobs.ts";
 import type { Finding } from "../finding.ts";
 import { fixesOf, type GuestProtection, problemsOf } from "../guest-protection.ts";
 import { runAdvice } from "./data.ts";
@@ -94,7 +94,7 @@ export function guestFindings(
           fix: runAdvice(
             members,
             node,
-            `on ${home}: pvesr enable ${job.id} (its next run overwrites the replica)`,
+            `on ${home}: ${enableCommand(job)} (its next run overwrites the replica)`,
           ),
         },
       ];

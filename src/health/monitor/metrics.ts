@@ -113,6 +113,18 @@ export function metricsOf(facts: InspectedCluster, view: ClusterView): string {
       "Unix time of the guest's last test failover. A guest that was skipped has none.",
       tested.map(({ guest, outcome, time }) => [{ guest }, outcome === "skipped" ? null : time]),
     ),
+    metric(
+      "tailmox_thin_pool_used_ratio",
+      "Used fraction of the data or the metadata of a thin pool that has snapshots of tailmox, in steps of 0.01.",
+      facts.members.flatMap(({ name, poolWatch }) =>
+        (poolWatch?.error ? [] : (poolWatch?.thinPools ?? [])).flatMap(
+          ({ id: pool, dataPercent, metadataPercent }): Sample[] => [
+            [{ node: name, pool, part: "data" }, dataPercent && dataPercent / 100],
+            [{ node: name, pool, part: "metadata" }, metadataPercent && metadataPercent / 100],
+          ],
+        ),
+      ),
+    ),
     metric("tailmox_monitor_info", "The node and cluster that serve these metrics.", [
       [{ node, cluster: facts.name }, 1],
     ]),

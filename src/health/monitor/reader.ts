@@ -55,7 +55,7 @@ const CHANGES: Probe = {
 const UNITS = ["units", "networkUnit", "protectUnits", "takeoverUnit"];
 const NOW = ["quorum", "stats", "uptime", "init", "changes"];
 const OFTEN = [
-  ...["actions", "moves", "poolHealth", "poolSpace", "spaceErrors"],
+  ...["actions", "moves", "poolHealth", "poolSpace", "thinPools", "thinJobs", "thinCopies", "spaceErrors"],
   ...["guestList", "guestProcesses", "applied", "startUnit"],
   ...["conf", "masterConf", "members", "group", "pmxcfs", "tailnet", "copies", "copyJobs", "upgrade"],
   ...["ha", "haNote", "spareHosts", "lanRecord", "firstCopies", "takeovers", "scheduledTests"],

@@ -94,7 +94,8 @@ export function sortChanges(discarded: SideFiles, kept: SideFiles, nodes: readon
 }
 
 /** These files describe a state of the cluster that the kept side does not share. */
-const CLUSTER_WIDE = /^(?:ha\/|replication\.cfg$|corosync\.conf|priv\/(?:authorized_keys|known_hosts)$)/;
+const CLUSTER_WIDE =
+  /^(?:ha\/|(?:tailmox-)?replication\.cfg$|corosync\.conf|priv\/(?:authorized_keys|known_hosts)$)/;
 
 /**
  * Returns the highest version that both sides have certainly seen. Versions count changes, so they agree up to the

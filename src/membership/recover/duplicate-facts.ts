@@ -7,6 +7,7 @@ import { withoutTaskLock } from "../../model/merge/guest-config.ts";
 import { guestOf } from "../../model/merge/paths.ts";
 import type { Conflict } from "../../model/records/conflicts.ts";
 import { isSetAside } from "../../model/splits/set-aside.ts";
+import { jobFilesIn } from "../../pve/files/job-files.ts";
 import { type PveFiles, readGuestNumbers, readPveFile } from "../../pve/files/pve-files.ts";
 import { parseSections, type Section, setting } from "../../pve/files/section-file.ts";
 import { configPath, type GuestId, readConfigFiles } from "../../pve/guests/guest.ts";
@@ -110,7 +111,7 @@ async function readUnlisted(cluster: Cluster, vmid: string): Promise<Unlisted> {
     );
   }
   const { members } = await cluster.status();
-  const jobs = parseSections(references["replication.cfg"] ?? "").filter(({ id }) =>
+  const jobs = parseSections(jobFilesIn(Object.entries(references))).filter(({ id }) =>
     id.startsWith(`${vmid}-`),
   );
   const targets = members

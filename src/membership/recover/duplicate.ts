@@ -18,6 +18,7 @@ import { planMerge } from "../../model/merge/plan.ts";
 import { putBack } from "../../model/merge/put-back.ts";
 import { withoutGuests } from "../../model/merge/references.ts";
 import { CONFLICTS_STATE } from "../../model/records/conflicts.ts";
+import { editSections } from "../../pve/files/section-file.ts";
 import { guestTitle, networkCardsOf, parseGuestConfig, startupOf } from "../../pve/guests/config.ts";
 import {
   renumberConfig,
@@ -138,6 +139,12 @@ const RENUMBER: Readonly<Record<string, typeof renumberJobs>> = {
   "jobs.cfg": renumberJobs,
   "replication.cfg": (text, from, to) =>
     text.replace(unix(new RegExp(`(?<=^local:\\s*)${from}(?=-)`, "gm")), `${to}`),
+  // The deletion that a job remembers is one of the old VMID.
+  "tailmox-replication.cfg": (text, from, to) =>
+    editSections(text, ({ id }) => (id.startsWith(`${from}-`) ? { deletion: null } : {})).replace(
+      unix(new RegExp(`(?<=^thin:\\s*)${from}(?=-)`, "gm")),
+      `${to}`,
+    ),
   "ha/resources.cfg": renumberResources,
   "ha/rules.cfg": renumberResources,
 };

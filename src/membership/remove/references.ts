@@ -1,4 +1,5 @@
 import { unix } from "../../host/unix-text.ts";
+import { THIN_JOBS_FILE, ZFS_JOBS_FILE } from "../../pve/files/job-files.ts";
 import {
   changedSections,
   editSections,
@@ -7,6 +8,7 @@ import {
   type SectionEdit,
   setting,
 } from "../../pve/files/section-file.ts";
+import { guestOfJob } from "../../pve/replication/jobs.ts";
 import type { Parting } from "../shared-steps.ts";
 
 /** A file of /etc/pve whose entries can name a node or its guests. */
@@ -28,11 +30,7 @@ export const HA_FILES: readonly ConfigFile[] = [
 ];
 
 export const JOB_FILES: readonly ConfigFile[] = [
-  {
-    path: "/etc/pve/replication.cfg",
-    what: "replication job",
-    edit: replicationJob,
-  },
+  ...[ZFS_JOBS_FILE, THIN_JOBS_FILE].map((path) => ({ path, what: "replication job", edit: replicationJob })),
   { path: "/etc/pve/jobs.cfg", what: "backup job", edit: backupJob },
   { path: "/etc/pve/storage.cfg", what: "storage", edit: storage },
 ];
@@ -77,7 +75,7 @@ function haGroup(section: Section, { node }: Parting): SectionEdit {
 
 /** If a guest is now on its job's target, Proxmox would reverse the job and replicate to the removed node. */
 export function replicationJob(section: Section, { node, gone, homes }: Parting): SectionEdit {
-  const guest = section.id.replace(/-\d+$/, "");
+  const guest = guestOfJob(section.id);
   const target = setting(section, "target");
   return gone.has(guest) || target === node || target === homes.get(guest) ? undefined : {};
 }

@@ -27,6 +27,7 @@ import type { NetworkTable } from "../records/network.ts";
 import type { NetworkStatus } from "../records/network-status.ts";
 import type { QdeviceRecord } from "../records/qdevice.ts";
 import type { ScheduledTests } from "../records/scheduled-tests.ts";
+import type { PoolWatch } from "../records/thin-pools.ts";
 import type { UpgradeCheckpoint } from "../records/upgrade.ts";
 import type { Settings } from "../settings/settings.ts";
 import type { UnfinishedMigration, UnreadableFile } from "./probed-state.ts";
@@ -129,6 +130,8 @@ export interface InspectedNode {
   readonly lateCopies: readonly LateCopy[] | undefined;
   /** The space of the storages in which the node has a replicated guest or a replica. */
   readonly replicatedPools?: readonly PoolSpace[];
+  /** It is undefined on a node that takes no part in the replication of LVM-thin. */
+  readonly poolWatch?: PoolWatch | undefined;
   /** The node uses ZFS, but cannot list its pools. */
   readonly poolsUnknown?: true | undefined;
   /** The state of each ZFS pool that is not online. */

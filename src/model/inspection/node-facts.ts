@@ -40,6 +40,7 @@ import { NETWORK_STATUS } from "../records/network-status.ts";
 import { parsePlannedAbsence } from "../records/planned-absence.ts";
 import { QDEVICE_STATE } from "../records/qdevice.ts";
 import { TESTS_STATE } from "../records/scheduled-tests.ts";
+import { THIN_POOLS_STATE } from "../records/thin-pools.ts";
 import { UPGRADE_STATE } from "../records/upgrade.ts";
 import { parseSettings } from "../settings/settings.ts";
 import { parseRouter } from "../uplinks.ts";
@@ -155,6 +156,7 @@ export function factsOf(
     failedCopies: failedCopies(states, jobs, text("spaceErrors")),
     poolsUnknown: usesZfs && answer("poolHealth")?.exitCode ? true : undefined,
     unhealthyPools: parseUnhealthyPools(text("poolHealth") ?? ""),
+    poolWatch: usableState(THIN_POOLS_STATE, text("thinPools")),
     replicatedPools: [...spaceIn(text("poolSpace") ?? "").values()].filter(({ guests }) =>
       guests.some((guest) => replicated.has(guest)),
     ),

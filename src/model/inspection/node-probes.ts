@@ -35,6 +35,7 @@ import { PROTECT_UNIT } from "../records/protection.ts";
 import { QDEVICE_RECORD } from "../records/qdevice.ts";
 import { TESTS_STATE } from "../records/scheduled-tests.ts";
 import { SETTINGS_STATE } from "../records/settings.ts";
+import { THIN_POOLS_STATE, THIN_UNIT } from "../records/thin-pools.ts";
 import { TUNE_RECORD } from "../records/tune.ts";
 import { UPGRADE_RECORD } from "../records/upgrade.ts";
 
@@ -110,6 +111,7 @@ const PROBES = {
   spaceErrors: SPACE_ERRORS_PROBE,
   copyJobs: file(ZFS_JOBS_FILE),
   thinJobs: file(THIN_JOBS_FILE),
+  thinPools: file(THIN_POOLS_STATE.path),
   thinCopies: THIN_STATES_PROBE,
   rootKey: file("/root/.ssh/id_rsa.pub"),
   keysLetIn: file(CLUSTER_KEYS),
@@ -131,6 +133,7 @@ const PROBES = {
       CONFIG_TIMER,
       CONFIG_UNIT,
       PROTECT_UNIT,
+      THIN_UNIT,
     ],
     seconds: 6,
   },

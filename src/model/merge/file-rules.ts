@@ -1,5 +1,6 @@
 /** Decides what happens to each file that a discarded side has changed. These are the rules that involve several files. */
 
+import { isJobFile } from "../../pve/files/job-files.ts";
 import { type PveFiles, storageOfSecret } from "../../pve/files/pve-files.ts";
 import { parseSections } from "../../pve/files/section-file.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
@@ -51,7 +52,7 @@ export function planFiles(
     if (why) return current === lost.get(path) ? { text: current } : { text: current, why };
     // What that side says about these guests is taken out of both of its versions, so that it is no change.
     const withheld = new Set(guests.filter((one) => isWithheld(one, path)).map(({ id }) => id));
-    if (path === "replication.cfg") for (const id of unmoved) withheld.add(id);
+    if (isJobFile(path)) for (const id of unmoved) withheld.add(id);
     const [before, after] = [base, lost].map((files) => withoutGuests(path, files.get(path), withheld));
     const { text, hasConflict, entries } = mergeFile(path, before, after, current);
     return {

@@ -4,6 +4,7 @@
  */
 
 import type { Host, Reader } from "../../host/host.ts";
+import { jobFilesIn, joinJobs, THIN_JOBS_FILE, ZFS_JOBS_FILE } from "../../pve/files/job-files.ts";
 import { type PveFiles, readPveFile } from "../../pve/files/pve-files.ts";
 import { isOn, parseSections, setting } from "../../pve/files/section-file.ts";
 import { updatePveFile, writeFailed } from "../../pve/files/write.ts";
@@ -65,17 +66,12 @@ async function applyMerge(
   throw writeFailed(`writing ${file}`, "another program keeps changing it");
 }
 
-const JOBS_FILE = "/etc/pve/replication.cfg";
-
 /** The enabled jobs that would take a second guest's disks or replicas for their own, because the names are the same. */
 async function jobsOnto(reader: Reader, path: string, references: PveFiles): Promise<string[]> {
   const guest = guestOf(path);
   const jobsIn = (text = "") => parseSections(text).filter(({ id }) => id.startsWith(`${guest?.id}-`));
-  const nodes = [
-    guest?.node,
-    ...jobsIn(references.get("replication.cfg")).map((job) => setting(job, "target")),
-  ];
-  return jobsIn(await readPveFile(reader, JOBS_FILE))
+  const nodes = [guest?.node, ...jobsIn(jobFilesIn(references)).map((job) => setting(job, "target"))];
+  return jobsIn(joinJobs(await readPveFile(reader, ZFS_JOBS_FILE), await readPveFile(reader, THIN_JOBS_FILE)))
     .filter((job) => nodes.includes(setting(job, "target")) && !isOn(job, "disable"))
     .map(({ id }) => id);
 }

@@ -1,6 +1,7 @@
 /** Other files refer to a guest only by its VMID, so their entries would apply to any guest that has it. */
 
 import { fieldsOf, parseJson } from "../../host/json.ts";
+import { isJobFile } from "../../pve/files/job-files.ts";
 import {
   editSections,
   listOf,
@@ -21,7 +22,7 @@ export function withoutGuests(
   if (isGone(/^(?:firewall|tailmox-moves)\/(\d+)\./.exec(path)?.[1] ?? "")) return undefined;
   if (path === "user.cfg")
     return withoutGone(text, { guest: isGone, node: () => false, storage: () => false });
-  if (path === "replication.cfg" || path === "ha/resources.cfg")
+  if (isJobFile(path) || path === "ha/resources.cfg")
     return editSections(text, ({ id }) => (isGone(id) ? undefined : {})) || undefined;
   if (path === "jobs.cfg" || path === "ha/rules.cfg")
     return editSections(text, (one) => withoutListed(one, isGone)) || undefined;

@@ -1,3 +1,4 @@
+import { isJobFile } from "../../pve/files/job-files.ts";
 import {
   editSections,
   isOn,
@@ -37,8 +38,7 @@ export function sectionMerge(path: string): TextMerge {
         : resolve(values, id, onConflict),
     );
     const changed = [...merged.values()].filter((one) => !Bun.deepEquals(one, sections.current.get(one.id)));
-    const refused =
-      path === "replication.cfg" ? changed.filter((job) => hasTwin(job, [...merged.values()])) : [];
+    const refused = isJobFile(path) ? changed.filter((job) => hasTwin(job, [...merged.values()])) : [];
     for (const { id } of refused) onConflict(id);
     const staying = editSections(texts.current, ({ id }) => (merged.has(id) ? {} : undefined));
     return putSections(
@@ -88,7 +88,8 @@ function mergeSection(sections: Versions<Section>, onConflict: OnConflict): Sect
 }
 
 function contradictsItself(section: Section): boolean {
-  if (section.type === "local") return setting(section, "source") === setting(section, "target");
+  if (section.type === "local" || section.type === "thin")
+    return setting(section, "source") === setting(section, "target");
   const selections = [isOn(section, "all"), setting(section, "vmid"), setting(section, "pool")];
   return section.type === "vzdump" && selections.filter(Boolean).length > 1;
 }

@@ -64,6 +64,10 @@ const LOSSES: Readonly<Record<string, Loss>> = {
     why: "Its web interface does not get the renewed certificate, and the old one expires within 90 days.",
     restore: "tailmox up --web cert",
   },
+  thin: {
+    why: "That node no longer replicates its guests on LVM-thin, and tailmox's snapshots can fill its thin pools unnoticed.",
+    isDanger: true,
+  },
   copy: { why: "That node sends no initial syncs, so its guests get no new replicas." },
   "restore-points": { why: "No scheduled restore points are taken or pruned there." },
   "test-failover": { why: "No scheduled test failovers run there." },

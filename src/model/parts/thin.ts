@@ -5,13 +5,19 @@ import { isActiveOrMasked, unitPath } from "../../host/unit.ts";
 import { THIN_JOBS_FILE } from "../../pve/files/job-files.ts";
 import { isThin } from "../../storage/volume-names.ts";
 import { parseQueue, QUEUE_FILE } from "../records/initial-syncs.ts";
+import { THIN_UNIT } from "../records/thin-pools.ts";
 import type { RequestedPart } from "./part.ts";
 
 /** The used shares of a thin pool's data or metadata at which tailmox alerts, adds nothing more, and deletes its copies. */
 export const THIN_LIMITS = { alert: 0.8, refuse: 0.9, giveUp: 0.95 } as const;
 
+export const GIVE_UP_NOTE =
+  "A full thin pool stops its guests. At 90 %, replication pauses. At 95 % at the latest, tailmox deletes unfinished transfers, " +
+  "then its sync snapshots, then restore points from the oldest on, and then replicas whose guest's node still has the same data. " +
+  "It never deletes saved data.";
+
 export const THIN_SERVICE: Service = {
-  unit: "tailmox-thin.service",
+  unit: THIN_UNIT,
   command: "copy --thin",
   description: "replicates guests on LVM-thin, and watches the space in thin pools",
   isResident: true,

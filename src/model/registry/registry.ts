@@ -20,6 +20,7 @@ import { NETWORK_STATUS, ROUTES_STATE } from "../records/network-status.ts";
 import { POINTS_STATE } from "../records/restore-points.ts";
 import { SET_ASIDE_STATE } from "../records/set-aside.ts";
 import { SITE_DETECTION_STATE } from "../records/settings.ts";
+import { THIN_POOLS_STATE } from "../records/thin-pools.ts";
 import { APT_KEYRING, APT_SOURCES, SENT_PACKAGE, TRIAL_STATE } from "../records/upgrade.ts";
 import { WEB_STATE } from "../records/web.ts";
 import { CLUSTER_WIDE_FILES } from "./cluster-files.ts";
@@ -304,6 +305,14 @@ export const FILES: readonly Installed[] = [
     createdBy: "`tailmox-sync-VMID.service`",
     removedBy: "tailmox, when the job ends or its guest moves",
     state: thinStateFile("VMID"),
+    isShareable: true,
+  },
+  {
+    names: ["/var/lib/tailmox/thin-pools.json"],
+    purpose: "The space and the health of the thin pools, and what tailmox has given up for lack of space",
+    createdBy: "`tailmox-thin.service`",
+    removedBy: "tailmox, with that service",
+    state: THIN_POOLS_STATE,
     isShareable: true,
   },
   {

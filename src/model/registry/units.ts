@@ -156,6 +156,20 @@ export const TEMPORARY_UNITS: readonly Units[] = [
     createdBy: "`replicate`, `migrate`",
   },
   {
+    names: ["tailmox-thin.service"],
+    sources: ["src/services/thin.ts"],
+    part: "thin",
+    purpose:
+      "Starts the replication jobs of guests on LVM-thin, and watches the thin pools, for as long as there are such jobs or snapshots.",
+    createdBy: "`replicate`, `migrate`, `tailmox-config.service`",
+  },
+  {
+    names: ["tailmox-sync-VMID.service"],
+    sources: ["src/services/sync.ts"],
+    purpose: "Syncs a guest on LVM-thin once.",
+    createdBy: "`tailmox-thin.service`, and the commands that need a current replica",
+  },
+  {
     names: ["tailmox-takeover.service"],
     sources: ["src/services/takeover.ts"],
     part: "services",

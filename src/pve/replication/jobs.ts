@@ -89,6 +89,10 @@ export function syncNowCommand({ id, target }: Pick<ReplicationJob, "id" | "targ
     : `pvesr schedule-now ${id}`;
 }
 
+export function enableCommand(job: Pick<ReplicationJob, "id" | "target">): string {
+  return kindOfJob(job.id) === "thin" ? syncNowCommand(job) : `pvesr enable ${job.id}`;
+}
+
 export function isSameReplica(one: ReplicaId, other: ReplicaId): boolean {
   return one.guest === other.guest && one.target === other.target;
 }

@@ -17,17 +17,25 @@ import { parseSections, putSections, type Section, setting } from "../files/sect
 import { editPveFile } from "../files/write.ts";
 import type { GuestSetup } from "../guests/guest.ts";
 import { marksOf } from "../guests/identity.ts";
+import { type ListedTask, REPLACING, readListedTasks } from "../guests/task-lists.ts";
 import { guestOfJob, parseJob, type ReplicationJob } from "./jobs.ts";
 import { readThinStates } from "./thin-state.ts";
 
 /** Adds a disabled job, unless the guest has one to this target. */
-export function createThinJob(source: Host, guest: GuestSetup, target: string): Promise<void> {
+export async function createThinJob(source: Host, guest: GuestSetup, target: string): Promise<void> {
+  const deletion = lastDeletion(source, await readListedTasks(source, guest.id, REPLACING));
   const add = (text = "") => {
     const own = parseSections(text).filter(({ id }) => guestOfJob(id) === guest.id);
     if (own.some((one) => parseJob(one, guest.home).target === target)) return text;
     let number = 0;
     while (own.some(({ id }) => id === `${guest.id}-thin${number}`)) number += 1;
-    const settings = Object.entries({ target, source: guest.home, disable: "1", marks: formatMarks(guest) });
+    const settings = Object.entries({
+      target,
+      source: guest.home,
+      disable: "1",
+      marks: formatMarks(guest),
+      deletion,
+    });
     return putSections(text, [{ type: "thin", id: `${guest.id}-thin${number}`, settings }]);
   };
   const what = `create a job that replicates guest ${guest.id} to ${target}`;
@@ -39,6 +47,12 @@ export function formatMarks(guest: GuestSetup): string {
   return marksOf(guest)
     .map((marks) => marks.join(","))
     .join(";");
+}
+
+/** Names the last task that has deleted a guest with this VMID on a node. Comparing times would depend on the clocks. */
+export function lastDeletion(node: Reader, tasks: readonly ListedTask[]): string {
+  const last = tasks.findLast(({ type, hasSucceeded }) => type.endsWith("destroy") && hasSucceeded);
+  return `${node.name}:${last?.start ?? "none"}`;
 }
 
 export function marksOfJob(job: Section): string[][] | undefined {

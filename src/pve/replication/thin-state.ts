@@ -19,6 +19,8 @@ const stateJson = z.looseObject({
   fix: line.optional(),
   /** The last run has failed because the target was offline. */
   wasOffline: z.boolean().optional(),
+  /** Since when its runs have been giving way. */
+  waitingSinceMs: z.number().optional(),
   /** Counts the runs that have ended, by which a command recognises the result of its own. */
   runs: z.number().default(0),
 });

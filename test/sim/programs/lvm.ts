@@ -161,6 +161,7 @@ export const programs: Record<string, Program> = {
   dmsetup({ node, args: [verb, device, , message] }) {
     const paths = [...node.thinPools.keys()];
     if (verb === "status") return paths.map((path) => statusOf(node, path)).join("") || "No devices found\n";
+    if (verb === "info") return "Active\n";
     if (message !== "release_metadata_snap") return undefined;
     thinPoolOn(node, paths.find((path) => deviceOf(path) === device) ?? "").isReserved = false;
     return "";

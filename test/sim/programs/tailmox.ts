@@ -11,7 +11,7 @@ import { applyInTurn } from "./settings.ts";
 /* The services that tailmox's units start. They are the product's own code, found through its own table. */
 
 // They are loaded in advance, because the virtual clock would run on while a module is read from disk.
-const loaded = new Map<Entry, (cluster: Cluster) => Promise<unknown>>();
+const loaded = new Map<Entry, (cluster: Cluster, job?: string) => Promise<unknown>>();
 for (const entry of Object.values(SERVICES)) if ("load" in entry) loaded.set(entry, await entry.load());
 
 export const programs: Record<string, Program> = {
@@ -21,7 +21,8 @@ export const programs: Record<string, Program> = {
     // From its sources, tailmox is started with the path of a script.
     const entry = findService(args[0]?.startsWith("/") ? args.slice(1) : args);
     if (!entry || !("load" in entry)) return undefined;
-    const serve = async (gate?: Gate) => loaded.get(entry)?.(openCluster(hostOf({ node, process }, gate)));
+    const serve = async (gate?: Gate) =>
+      loaded.get(entry)?.(openCluster(hostOf({ node, process }, gate)), args.at(-1));
     const start = () => (entry.logsToFile ? serve() : asService(node.world, process, serve));
     await (entry.locksSettings ? applyInTurn(node, process, start) : start()).catch((error: unknown) => {
       throw error instanceof UserError ? new Exit(error.message) : error;

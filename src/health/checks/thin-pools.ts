@@ -1,0 +1,74 @@
+/** Reports what each node's tailmox-thin.service has recorded about its thin pools. */
+
+import { utcTime } from "../../format.ts";
+import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { GIVE_UP_NOTE, THIN_LIMITS, THIN_SERVICE } from "../../model/parts/thin.ts";
+import type { WatchedPool } from "../../model/records/thin-pools.ts";
+import type { Finding } from "../finding.ts";
+
+export function thinPoolFindings({ members }: InspectedCluster): Finding[] {
+  return members.flatMap(({ name, poolWatch, units }) => {
+    const isStopped = ["inactive", "failed"].includes(units.get("tailmox-thin") ?? "");
+    const error = poolWatch && (isStopped ? `${THIN_SERVICE.unit} is not running` : poolWatch.error);
+    if (error) return unwatched(name, error);
+    return (poolWatch?.thinPools ?? []).flatMap((pool) => [
+      ...faults(name, pool),
+      ...space(name, pool),
+      ...givenUp(name, pool),
+    ]);
+  });
+}
+
+function unwatched(node: string, error: string): Finding {
+  return {
+    id: "thin-pool-unknown",
+    level: "danger",
+    members: [node],
+    what: `the thin pools on ${node} are not being watched`,
+    why: `Snapshots could fill a pool unnoticed, which stops its guests. The cause is: ${error}.`,
+    fix: `on ${node}: journalctl -u tailmox-thin -n 30; systemctl restart tailmox-thin`,
+  };
+}
+
+function faults(node: string, pool: WatchedPool): Finding[] {
+  return pool.faults.map(({ id, what, fix }) => ({
+    id: `thin-pool-${id}`,
+    level: id === "reserved" ? "danger" : "broken",
+    members: [node],
+    what: `on ${node}, ${what}`,
+    why: "tailmox could not repair this by itself.",
+    fix: `on ${node}: ${fix}`,
+  }));
+}
+
+/** The second limit has an ID of its own, so that it causes a second alert. */
+function space(node: string, { id, dataPercent = 0, metadataPercent = 0 }: WatchedPool): Finding[] {
+  const percent = Math.max(dataPercent, metadataPercent);
+  if (percent / 100 < THIN_LIMITS.alert) return [];
+  const isData = percent === dataPercent;
+  const enlarge = `lvextend ${isData ? "-l +100%FREE" : "--poolmetadatasize +1G"} ${id}`;
+  return [
+    {
+      id: percent / 100 < THIN_LIMITS.refuse ? "thin-pool-low" : "thin-pool-full",
+      level: "danger",
+      members: [node],
+      what: `${isData ? "" : "the metadata of "}the thin pool ${id} on ${node} is ${percent} % full`,
+      why: GIVE_UP_NOTE,
+      fix: `free up space on ${node}. To see what uses it, run there: tailmox doctor --space; lvs. If vgs shows free space, you can enlarge the pool: ${enlarge}`,
+    },
+  ];
+}
+
+function givenUp(node: string, { id, givenUp: deleted }: WatchedPool): Finding[] {
+  if (!deleted) return [];
+  return [
+    {
+      id: "thin-pool-given-up",
+      level: "danger",
+      members: [node],
+      what: `the thin pool ${id} on ${node} was almost full, so tailmox deleted ${deleted.what.join(", ")}`,
+      why: `That was on ${utcTime(deleted.atMs)} UTC. No disk of a guest and no saved data was touched. Replication continues by itself when there is room, but its next run reads the whole disks.`,
+      fix: `free up space on ${node}, or keep fewer restore points. This finding ends after a day`,
+    },
+  ];
+}

@@ -1,0 +1,98 @@
+/**
+ * Which of tailmox's volumes may be deleted so that the owner's guests keep running. Saved data never is. Except for
+ * replicas, this is decided from LVM alone, because a pool also fills while there is no quorum or no /etc/pve.
+ */
+
+import { basename } from "node:path/posix";
+import type { Host } from "../../../../host/host.ts";
+import { waitFor } from "../../../../host/run.ts";
+import { findLv, type Lv, listThin, lvPath } from "../../../../storage/thin/list.ts";
+import { removeLvs } from "../../../../storage/thin/lvm.ts";
+import { endUsers } from "../../../../storage/thin/status.ts";
+import { guestOfDisk, TEST_INFIX } from "../../../../storage/volume-names.ts";
+import type { Cluster } from "../../../cluster.ts";
+import { PARTIAL_PREFIX, type ThinVersion, unfinishedIn, VERSION_PREFIX, versionsIn } from "../layout.ts";
+
+export interface Expendable {
+  /** Such as "restore points of guest 100". */
+  readonly what: string;
+  readonly lvs: readonly Lv[];
+}
+
+export function isOurs({ name }: Lv): boolean {
+  return name.startsWith(VERSION_PREFIX) || name.startsWith(PARTIAL_PREFIX);
+}
+
+/** Unfinished transfers, and the snapshots that grow as this node's guests write, in the order in which they go. */
+export function growingIn(node: string, lvs: readonly Lv[]): Expendable[] {
+  const own = [...unfinishedIn(lvs), ...versionsIn(lvs)].filter((version) => {
+    const disks = disksOf(version.guest, lvs);
+    // A hold keeps the base for saving a stopped guest's changes. Without that base, its whole disks are saved.
+    if (version.isHeld && !disks.some(({ isOpen }) => isOpen)) return false;
+    const isOfTheseDisks = version.disks.every(({ volume }) =>
+      disks.some(({ name }) => name === basename(volume)),
+    );
+    // A disk that is merely left here does not make a replica dispensable.
+    return (
+      disks.length > 0 && (version.takenOn === node || (isOfTheseDisks && disks.some(({ isOpen }) => isOpen)))
+    );
+  });
+  const ofKind = (kind: ThinVersion["kind"], what: string) =>
+    own
+      .filter((one) => one.kind === kind)
+      .sort((a, b) => a.timeMs - b.timeMs)
+      .flatMap((one) => expendable(one, what));
+  return [
+    ...lvs
+      .filter(({ name }) => name.startsWith(PARTIAL_PREFIX))
+      .map((lv) => ({ what: "unfinished transfers", lvs: [lv] })),
+    ...ofKind("sync", "the sync snapshots"),
+    ...ofKind("point", "restore points"),
+  ];
+}
+
+/** The versions of other nodes' guests that those nodes have too, right now. Any other may be the last copy of a guest. */
+export async function reproducibleIn(cluster: Cluster, lvs: readonly Lv[]): Promise<Expendable[]> {
+  const { homes } = await cluster.config();
+  const found: Expendable[] = [];
+  const free = versionsIn(lvs).filter(({ isHeld, guest }) => !isHeld && disksOf(guest, lvs).length === 0);
+  for (const [home, versions] of Map.groupBy(free, ({ guest }) => homes.get(guest))) {
+    if (home === undefined || home === cluster.here.name || !(await cluster.isOnline(home))) continue;
+    const there = await listThin(await cluster.node(home));
+    if (there.pools.some(({ health }) => health !== "ok")) continue;
+    const ids = versionsIn(there.lvs).flatMap(({ id, guest }) =>
+      disksOf(guest, there.lvs).length > 0 ? id : [],
+    );
+    for (const one of versions.filter(({ id }) => ids.includes(id)))
+      if (one.kind === "point") found.unshift(...expendable(one, "copies of restore points"));
+      else found.push(...expendable(one, "the replica"));
+  }
+  return found;
+}
+
+function expendable({ guest, disks }: ThinVersion<Lv>, what: string): Expendable[] {
+  const lvs = disks.flatMap(({ lv, isPartial }) => (isPartial ? [] : lv));
+  return lvs.length > 0 ? [{ what: `${what} of guest ${guest}`, lvs }] : [];
+}
+
+export function disksOf(guest: string, lvs: readonly Lv[]): Lv[] {
+  return lvs.filter(({ name }) => guestOfDisk(name) === guest && !name.includes(TEST_INFIX));
+}
+
+/** Removes volumes of ours, and ends any transfer that uses them, because that could take days. */
+export async function removeNow(host: Host, lvs: readonly Lv[]): Promise<void> {
+  let left = lvs;
+  const open = lvs.filter(({ isOpen }) => isOpen);
+  for (const lv of open) await endUsers(host, lv);
+  if (open.length > 0)
+    await waitFor(10_000, 500, async () => {
+      const listing = await listThin(host);
+      left = lvs.flatMap((lv) => findLv(listing.lvs, lv) ?? []);
+      return !left.some(({ isOpen }) => isOpen);
+    });
+  await removeLvs(host, left);
+}
+
+export function poolPath({ vg, pool }: Lv): string {
+  return lvPath({ vg, name: pool });
+}

@@ -1,0 +1,186 @@
+/**
+ * Watches the thin pools that have volumes of ours. A snapshot makes every overwrite take new space, and a full pool stops
+ * all of its guests. The two rounds run independently, so that a slow repair does not delay a deletion. Both ask only the
+ * kernel, and list the volumes only when something has changed.
+ */
+
+import { reasonOf } from "../../../../errors.ts";
+import { clock } from "../../../../host/clock.ts";
+import { usableState } from "../../../../host/state-file.ts";
+import { because } from "../../../../host/unattended.ts";
+import { poolTroubles, repairPool } from "../../../../storage/thin/health.ts";
+import { findLv, type Lv, listThin, lvPath, type ThinListing } from "../../../../storage/thin/list.ts";
+import {
+  fullness,
+  hasSuspendedDevice,
+  type PoolStatus,
+  readPoolStatus,
+} from "../../../../storage/thin/status.ts";
+import type { Cluster } from "../../../cluster.ts";
+import { THIN_LIMITS } from "../../../parts/thin.ts";
+import { replaceState } from "../../../records/access.ts";
+import { THIN_POOLS_STATE, type WatchedPool } from "../../../records/thin-pools.ts";
+import { union } from "../../replicas.ts";
+import { type Expendable, growingIn, isOurs, poolPath, removeNow, reproducibleIn } from "./give-up.ts";
+
+/** The pause between two checks is too short for a guest that writes this fast to fill the pool. */
+const FASTEST_BYTES_PER_MS = 2e6;
+const [SHORTEST_MS, LONGEST_MS] = [2_000, 60_000];
+/** Deleting takes time, so it begins early if the pool would be full within this time. */
+const LEAD_MS = 30_000;
+const REPORTED_MS = 86_400_000;
+/** A healthy sync of a large disk keeps its reservation for minutes. */
+const LASTING_MS = { suspended: 50_000, blocked: 50_000, reserved: 30 * 60_000 };
+
+export class PoolWatcher {
+  private readonly samples = new Map<string, { readonly atMs: number; readonly share: number }>();
+  /** The pools that have nothing more to give, for as long as their volumes stay the same. */
+  private readonly exhausted = new Map<
+    string,
+    { readonly untilMs: number; readonly transactionId: string }
+  >();
+  private readonly givenUp = new Map<string, string[]>();
+  private readonly repaired = new Set<string>();
+  private troubledSinceMs = new Map<string, number>();
+  private listed: { readonly key: string; readonly listing: ThinListing } | undefined;
+
+  constructor(private readonly cluster: Cluster) {}
+
+  /** It is also true while that is unknown. */
+  get hasVolumes(): boolean {
+    return this.listed?.listing.lvs.some(isOurs) ?? true;
+  }
+
+  /** Returns the pause until the next round. */
+  async checkSpace(): Promise<number> {
+    const pauses = [LONGEST_MS];
+    for (const pool of await readPoolStatus(this.cluster.here)) {
+      const [id, share, atMs] = [lvPath(pool), fullness(pool), clock.monotonic()];
+      const last = this.samples.get(id);
+      this.samples.set(id, { atMs, share });
+      const isRacing = last && share + ((share - last.share) * LEAD_MS) / (atMs - last.atMs) >= 1;
+      const isShort = share >= (isRacing ? THIN_LIMITS.refuse : THIN_LIMITS.giveUp);
+      const spent = this.exhausted.get(id);
+      if (pool.isDamaged || (spent?.transactionId === pool.transactionId && atMs < spent.untilMs)) continue;
+      if (isShort) await this.makeRoom(pool);
+      pauses.push(((THIN_LIMITS.giveUp - share) * pool.sizeBytes) / FASTEST_BYTES_PER_MS);
+    }
+    return Math.max(SHORTEST_MS, Math.min(...pauses));
+  }
+
+  private async makeRoom(pool: PoolStatus): Promise<void> {
+    const { here } = this.cluster;
+    const id = lvPath(pool);
+    const { lvs } = await listThin(here);
+    const inPool = lvs.filter((lv) => poolPath(lv) === id);
+    if (pool.isReserved && inPool.some(isOurs)) await this.repair(pool);
+    if (!(await this.giveUp(pool, growingIn(here.name, lvs)))) return;
+    // A replica does not grow, so it is in the way only of a guest that runs here.
+    const isInTheWay = inPool.some(isOurs) && inPool.some((lv) => lv.isOpen && !isOurs(lv));
+    const replicas = isInTheWay ? await reproducibleIn(this.cluster, lvs).catch(() => []) : [];
+    if (!(await this.giveUp(pool, replicas, THIN_LIMITS.giveUp))) return;
+    // A guest may start, a hold may end, or another node may return.
+    const untilMs = inPool.some(isOurs) ? clock.monotonic() + LONGEST_MS : Infinity;
+    this.exhausted.set(id, { untilMs, transactionId: pool.transactionId });
+  }
+
+  /** Deletes one after the other until the pool is below `goal`. Returns true if it has run out of them. */
+  private async giveUp(
+    pool: PoolStatus,
+    all: readonly Expendable[],
+    goal: number = THIN_LIMITS.refuse,
+  ): Promise<boolean> {
+    const { here } = this.cluster;
+    const id = lvPath(pool);
+    let hasFailed = false;
+    for (const { what, lvs } of all.filter((one) => one.lvs.some((lv) => poolPath(lv) === id))) {
+      const now = findLv(await readPoolStatus(here), pool);
+      // During a reservation nothing would be freed, so everything would be deleted in vain.
+      if (!now || now.isReserved || fullness(now) < goal) return false;
+      try {
+        await because(`the thin pool ${id} is almost full`, () => removeNow(here, lvs));
+        this.givenUp.set(id, union(this.givenUp.get(id) ?? [], [what]));
+      } catch (error) {
+        console.error(`Could not delete ${what}: ${reasonOf(error)}`);
+        hasFailed = true;
+      }
+    }
+    const now = findLv(await readPoolStatus(here), pool);
+    return !hasFailed && now !== undefined && fullness(now) >= goal;
+  }
+
+  /** Repairs what an interrupted command has left, and records the pools for the health checks. Returns the next pause. */
+  async checkHealth(): Promise<number> {
+    const { here } = this.cluster;
+    const stored = usableState(THIN_POOLS_STATE, await here.text(THIN_POOLS_STATE.path));
+    const before = stored?.thinPools ?? [];
+    const next = await this.readPools(before).then(
+      (thinPools) => ({ thinPools }),
+      (error: unknown) => ({ thinPools: before, error: reasonOf(error) }),
+    );
+    if (!Bun.deepEquals(THIN_POOLS_STATE.schema.parse(next), stored))
+      await replaceState(here, THIN_POOLS_STATE, next);
+    return LONGEST_MS;
+  }
+
+  private async readPools(before: readonly WatchedPool[]): Promise<WatchedPool[]> {
+    const { here } = this.cluster;
+    const [all, isSuspended] = await Promise.all([readPoolStatus(here), hasSuspendedDevice(here)]);
+    const key = all.map((pool) => `${lvPath(pool)} ${pool.transactionId}`).join();
+    if (this.listed?.key !== key || isSuspended || this.troubledSinceMs.size > 0)
+      this.listed = { key, listing: await listThin(here) };
+    const { listing } = this.listed;
+    const sinceMs = new Map<string, number>();
+    const pools: WatchedPool[] = [];
+    for (const status of all) {
+      const id = lvPath(status);
+      const [pool, known] = [findLv(listing.pools, status), before.find((one) => one.id === id)];
+      const troubles = pool ? poolTroubles(pool, listing, status.line) : [];
+      // The very first snapshot may have been interrupted, and a repair leaves the work of other programs alone.
+      if (!status.isDamaged && (troubles.length > 0 || !this.repaired.has(id))) await this.repair(status);
+      const faults = troubles.flatMap(({ kind, what, fix }) => {
+        // A pool that has moved on is not stuck, however often it is seen in the middle of a command.
+        const seen = kind === "blocked" ? `${what} ${status.transactionId}` : what;
+        const firstMs = this.troubledSinceMs.get(seen) ?? clock.monotonic();
+        sinceMs.set(seen, firstMs);
+        return clock.monotonic() - firstMs >= LASTING_MS[kind] ? { id: kind, what, fix } : [];
+      });
+      const isUsed = (lv: Lv) => isOurs(lv) && poolPath(lv) === id;
+      if (!known && faults.length === 0 && !this.givenUp.has(id) && !listing.lvs.some(isUsed)) continue;
+      pools.push({
+        id,
+        dataPercent: status.used && Math.floor(100 * status.used.data),
+        metadataPercent: status.used && Math.floor(100 * status.used.metadata),
+        faults: status.isDamaged ? [damaged(id)] : faults,
+        givenUp: this.takeGivenUp(id, known?.givenUp),
+      });
+    }
+    this.troubledSinceMs = sinceMs;
+    return pools;
+  }
+
+  private takeGivenUp(id: string, known: WatchedPool["givenUp"]): WatchedPool["givenUp"] {
+    const what = this.givenUp.get(id);
+    this.givenUp.delete(id);
+    if (what) return { atMs: clock.now(), what: union(known?.what ?? [], what) };
+    return known && Math.abs(clock.now() - known.atMs) < REPORTED_MS ? known : undefined;
+  }
+
+  private async repair(pool: PoolStatus): Promise<void> {
+    try {
+      for (const line of await repairPool(this.cluster.here, pool)) console.log(line);
+      this.repaired.add(lvPath(pool));
+    } catch (error) {
+      console.error(reasonOf(error));
+    }
+  }
+}
+
+function damaged(pool: string): WatchedPool["faults"][number] {
+  const what = `the thin pool ${pool} has failed, is read-only or needs a check`;
+  return {
+    id: "failed",
+    what,
+    fix: "look for the cause with: dmesg; lvs -a. For the repair, see: man lvmthin",
+  };
+}

@@ -1,0 +1,35 @@
+import { z } from "zod";
+import { line } from "../../host/json.ts";
+import type { StateFile } from "../../host/state-file.ts";
+
+export const THIN_UNIT = "tailmox-thin.service";
+
+const poolJson = z.object({
+  /** Such as "pve/data". */
+  id: line,
+  /** They are rounded down, so that the file rarely changes. A pool that has failed has neither. */
+  dataPercent: z.number().optional(),
+  metadataPercent: z.number().optional(),
+  /** What has outlasted an attempt to repair it. */
+  faults: z.array(z.object({ id: line, what: line, fix: line })),
+  /** What tailmox has deleted for lack of space. It is reported for a day after the last deletion. */
+  givenUp: z.object({ atMs: z.number(), what: z.array(line) }).optional(),
+});
+export type WatchedPool = z.output<typeof poolJson>;
+
+const watchJson = z.object({
+  thinPools: z.array(poolJson),
+  /** Why the pools cannot be read. */
+  error: line.optional(),
+});
+export type PoolWatch = z.output<typeof watchJson>;
+
+const PATH = "/var/lib/tailmox/thin-pools.json";
+
+/** The health checks read this instead of asking LVM, which would wake every disk. */
+export const THIN_POOLS_STATE: StateFile<PoolWatch> = {
+  path: PATH,
+  schema: watchJson,
+  records: "the space and the health of the thin pools that have snapshots of tailmox",
+  fix: `write it again: rm ${PATH}; systemctl restart tailmox-thin`,
+};

@@ -1,0 +1,74 @@
+/** What the kernel knows about thin pools. Asking it takes no lock of LVM, and wakes no disk. */
+
+import type { Argv, Host, Reader } from "../../host/host.ts";
+import { isMissing } from "../../host/run.ts";
+import { POOL_STATUS } from "./health.ts";
+import { type LvName, lvPath } from "./list.ts";
+import { thinFailure } from "./programs.ts";
+
+export interface PoolStatus extends LvName {
+  readonly sizeBytes: number;
+  /** It changes whenever a volume is created or removed. */
+  readonly transactionId: string;
+  /** The used shares, from 0 to 1. A pool that has failed has none. */
+  readonly used: { readonly data: number; readonly metadata: number } | undefined;
+  /** While a snapshot of the metadata is reserved, deleting a volume frees nothing. */
+  readonly isReserved: boolean;
+  readonly isDamaged: boolean;
+  /** Its line in the output of POOL_STATUS. */
+  readonly line: string;
+}
+
+/** Lists the active pools. Throws if that fails. */
+export async function readPoolStatus(host: Reader): Promise<PoolStatus[]> {
+  return (await ask(host, POOL_STATUS)).split("\n").flatMap((line) => {
+    const [device = "", , sectors, target, transactionId = "", metadata, data, root = "-", ...flags] =
+      line.split(" ");
+    if (target !== "thin-pool") return [];
+    const [vg = "", name = ""] = (device.match(/(?:--|[^-:])+/g) ?? []).map((part) =>
+      part.replaceAll("--", "-"),
+    );
+    const used = data && metadata ? { data: shareOf(data), metadata: shareOf(metadata) } : undefined;
+    const isDamaged = !used || flags.includes("ro") || flags.includes("needs_check");
+    return {
+      vg,
+      name,
+      sizeBytes: 512 * Number(sectors),
+      transactionId,
+      used,
+      isReserved: root !== "-",
+      isDamaged,
+      line,
+    };
+  });
+}
+
+function shareOf(fraction: string): number {
+  const [used = 0, total = 1] = fraction.split("/").map(Number);
+  return used / total;
+}
+
+/** Whichever of data and metadata runs out first stops the guests. */
+export function fullness({ used }: PoolStatus): number {
+  return Math.max(used?.data ?? 0, used?.metadata ?? 0);
+}
+
+export async function hasSuspendedDevice(host: Reader): Promise<boolean> {
+  return (await ask(host, ["dmsetup", "info", "-c", "--noheadings", "-o", "suspended"])).includes(
+    "Suspended",
+  );
+}
+
+async function ask(host: Reader, argv: Argv): Promise<string> {
+  const result = await host.run(argv, { timeoutMs: 20_000 });
+  if (result.exitCode === 0 || isMissing(result)) return result.stdout;
+  throw thinFailure(host.name, "dmsetup", result);
+}
+
+/** Asks the transfers that have one of tailmox's snapshots open to end. */
+export async function endUsers(host: Host, lv: LvName): Promise<void> {
+  const argv: Argv = ["fuser", "-s", "-k", "-TERM", `/dev/${lvPath(lv)}`];
+  await host.change({ what: argv.join(" "), undo: "nothing" }, (writer) =>
+    writer.run(argv, { timeoutMs: 20_000 }),
+  );
+}
