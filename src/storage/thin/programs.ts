@@ -3,23 +3,25 @@ import { lastLines } from "../../format.ts";
 import type { RunResult } from "../../host/run.ts";
 import { unreached } from "../../host/ssh.ts";
 import blocks from "./scripts/blocks.pl" with { type: "text" };
+import device from "./scripts/device.pl" with { type: "text" };
 import lvm from "./scripts/lvm.pl" with { type: "text" };
+import metadata from "./scripts/metadata.pl" with { type: "text" };
 import pool from "./scripts/pool.pl" with { type: "text" };
+import repair from "./scripts/repair.pl" with { type: "text" };
 import volumes from "./scripts/volumes.pl" with { type: "text" };
 
 /** Runs LVM commands, which are separated by ";", where nothing of ours can kill them. It stops at the first failure. */
-export const RUN_LVM = ["perl", "-e", `${lvm}main(\\&run_lvm);\n`, "--"] as const;
+export const RUN_LVM = program("run_lvm", [lvm]);
 
 /** Takes VG/POOL, clears up after an interrupted run, and prints a line for each repair. */
-export const REPAIR_POOL = ["perl", "-e", `${lvm}${pool}main(\\&repair_pool);\n`, "--"] as const;
+export const REPAIR_POOL = program("repair_pool", [lvm, pool, device, metadata, repair]);
 
 /** Reads and writes the contents of volumes. scripts/volumes.pl lists its commands. */
-export const THIN_BLOCKS = [
-  "perl",
-  "-e",
-  `${lvm}${pool}${blocks}${volumes}main(\\&run_verb);\n`,
-  "--",
-] as const;
+export const THIN_BLOCKS = program("run_verb", [lvm, pool, device, metadata, blocks, volumes]);
+
+function program(entry: string, files: readonly string[]) {
+  return ["perl", "-e", `${files.join("")}main(\\&${entry});\n`, "--"] as const;
+}
 
 /** The scripts exit with this status if the pool is too full, and with 1 after any other failure. */
 const NO_ROOM = 28;

@@ -1,1 +1,229 @@
-# blocks
+# The stream between two volumes. Each record has a kind, an offset, a length, and a CRC of the whole stream so far:
+#   H  the size of the volume, with a text that says what is copied onto what
+#   D  data
+#   Z  zeros
+#   P  everything before this offset has been sent
+#   E  the end
+use Compress::Raw::Zlib ();
+use Digest::SHA ();
+
+my $BLOCK = 4096;
+# Checksums cover this much. Every chunk size is a multiple of it.
+my $SPAN = 65536;
+my $ZEROS = "\0" x $PIECE;
+
+sub is_zero { return $_[0] eq substr($ZEROS, 0, length $_[0]) }
+
+sub each_piece {
+    my ($start, $end, $visit) = @_;
+    while ($start < $end) {
+        my $length = min($end - $start, $PIECE - $start % $PIECE);
+        $visit->($start, $length);
+        $start += $length;
+    }
+}
+
+sub each_read {
+    my ($volume, $ranges, $visit) = @_;
+    while (my ($start, $end) = $ranges->()) {
+        each_piece($start, $end, sub { $visit->($_[0], read_at($volume, @_)) });
+    }
+}
+
+sub each_span {
+    my ($volume, $ranges, $visit) = @_;
+    each_read($volume, $ranges, sub {
+        for (my $at = 0; $at < length $_[1]; $at += $SPAN) {
+            my $span = substr($_[1], $at, $SPAN);
+            $visit->($_[0] + $at, $span) if !is_zero($span);
+        }
+    });
+}
+
+sub span_sum { return pack('Q> a16', $_[0], Digest::SHA::sha512($_[1])) }
+
+# Reports the kind, the offset and the contents of each run of blocks that differ.
+sub each_difference {
+    my ($offset, $new, $old, $report) = @_;
+    return if $new eq $old;
+    my $kinds = '';
+    for (my $at = 0; $at < length $new; $at += $BLOCK) {
+        my $block = substr($new, $at, $BLOCK);
+        $kinds .= $block eq substr($old, $at, $BLOCK) ? (is_zero($block) ? 'z' : 'd') : is_zero($block) ? 'Z' : 'D';
+    }
+    # Zeros that have not changed join those that have, so that the target can free whole chunks.
+    while ($kinds =~ /D+|[Zz]+/g) {
+        my ($at, $end) = ($-[0], $+[0]);
+        my ($kind) = substr($kinds, $at, $end - $at) =~ /([DZ])/ or next;
+        $report->($kind, $offset + $at * $BLOCK, substr($new, $at * $BLOCK, ($end - $at) * $BLOCK));
+    }
+}
+
+sub read_base {
+    my ($base, $at, $length) = @_;
+    return $base && $at < $base->{size} ? read_at($base, $at, $length) : substr($ZEROS, 0, $length);
+}
+
+my ($compressor, $stream_crc, $unreported, @zeros) = (undef, 0, 0);
+
+sub put {
+    my ($kind, $at, $length, $data) = (@_, '');
+    $compressor or open($compressor, '|-:raw', qw(zstd -q -3 --single-thread)) or die "cannot run zstd: $!\n";
+    my $head = pack('a Q> Q>', $kind, $at, $length);
+    $stream_crc = Compress::Raw::Zlib::crc32($_, $stream_crc) for $head, $data;
+    print $compressor $head, pack('N', $stream_crc), $data or die "cannot write to zstd: $!\n";
+}
+
+sub flush_stream {
+    close($compressor) or die "zstd failed\n";
+    undef $compressor;
+}
+
+# Neighbouring zeros are joined, because the target can only discard whole chunks.
+sub put_zeros {
+    my ($at, $length) = @_;
+    return $zeros[1] += $length if @zeros && $zeros[0] + $zeros[1] == $at;
+    flush_zeros();
+    @zeros = ($at, $length);
+}
+
+sub flush_zeros { put('Z', splice @zeros) if @zeros }
+
+sub put_run {
+    my ($kind, $at, $data) = @_;
+    return put_zeros($at, length $data) if $kind eq 'Z';
+    flush_zeros();
+    put('D', $at, length $data, $data);
+}
+
+sub put_progress {
+    my ($at, $length) = @_;
+    return if ($unreported += $length) < $PIECE;
+    put('P', @zeros ? $zeros[0] : $at + $length, 0);
+    $unreported = 0;
+}
+
+sub send_changes {
+    my ($volume, $base, $from) = @_;
+    # The target's base may once have been larger, and its old data would reappear.
+    my $grown = $base ? max($base->{size}, $from) : $volume->{size};
+    put('Z', $grown, $volume->{size} - $grown) if $grown < $volume->{size};
+    each_read($volume, changed_ranges($from, $volume, $base), sub {
+        my ($at, $data) = @_;
+        each_difference($at, $data, read_base($base, $at, length $data), \&put_run);
+        put_progress($at, length $data);
+    });
+}
+
+# The target lists the checksums of its spans that are not zero, and then its size.
+sub send_unmatched {
+    my ($volume, $from) = @_;
+    my $ranges = changed_ranges($from, $volume);
+    my $theirs = take(\*STDIN, 24);
+    my $clear_before = sub {
+        while ((my $at = unpack('Q>', $theirs)) < $_[0]) {
+            put_zeros($at, min($SPAN, $volume->{size} - $at));
+            $theirs = take(\*STDIN, 24);
+        }
+    };
+    each_span($volume, $ranges, sub {
+        my ($at, $span) = @_;
+        $clear_before->($at);
+        my $is_there = unpack('Q>', $theirs) == $at;
+        put_run('D', $at, $span) if !$is_there || $theirs ne span_sum($at, $span);
+        $theirs = take(\*STDIN, 24) if $is_there;
+        put_progress($at, length $span);
+    });
+    $clear_before->($volume->{size});
+    die "the checksums of the target are damaged\n" if $theirs ne span_sum($volume->{size}, '');
+}
+
+sub is_readable {
+    my ($handle, $seconds) = @_;
+    vec(my $bits = '', fileno $handle, 1) = 1;
+    return select($bits, undef, undef, $seconds) > 0;
+}
+
+sub take {
+    my ($handle, $length) = @_;
+    my $data = '';
+    while (length $data < $length) {
+        $on_tick->() until is_readable($handle, 5);
+        sysread($handle, $data, $length - length $data, length $data) or die "the stream has ended early\n";
+    }
+    return $data;
+}
+
+sub take_record {
+    my ($handle) = @_;
+    my ($head, $crc) = unpack('a17 N', take($handle, 21));
+    my ($kind, $at, $length) = unpack('a Q> Q>', $head);
+    my $data = $kind =~ /[HD]/ ? take($handle, min($length, $PIECE)) : '';
+    $stream_crc = Compress::Raw::Zlib::crc32($_, $stream_crc) for $head, $data;
+    die "the stream is damaged\n" if $crc != $stream_crc;
+    return ($kind, $at, $length, $data);
+}
+
+# sshd takes hours to notice that the sender has lost power, and the copy would stay in use for that long.
+sub decompressed_input {
+    pipe(my $compressed, my $to_zstd) or die "cannot create a pipe: $!\n";
+    my $relay = child(sub {
+        close($_) for $compressed, \*STDOUT;
+        $to_zstd->autoflush;
+        while (is_readable(\*STDIN, 180) or die "the sender has been silent for three minutes\n") {
+            sysread(STDIN, my $data, $PIECE) or last;
+            print $to_zstd $data;
+        }
+    });
+    push @cleanups, sub { kill('TERM', $relay) };
+    pipe(my $plain, my $from_zstd) or die "cannot create a pipe: $!\n";
+    child(sub {
+        open(STDIN, '<&', $compressed) && open(STDOUT, '>&', $from_zstd) or die "$!\n";
+        become(qw(zstd -q -d));
+    });
+    return $plain;
+}
+
+sub write_data {
+    my ($volume, $at, $data) = @_;
+    my ($chunk, $end) = ($volume->{chunk}, $at + length $data);
+    for (my $start = $at - $at % $chunk; $start < $end; $start += $chunk) {
+        next if $start == ($volume->{last_chunk} // -1);
+        $volume->{last_chunk} = $start;
+        claim_chunk($volume);
+        next if $volume->{is_zeroing} || $at <= $start && $start + $chunk <= $end;
+        # Without zeroing, the rest of a new chunk would show old data of other volumes. A new chunk reads as zeros.
+        my ($is_empty, @whole) = (1, $start, min($start + $chunk, $volume->{size}));
+        each_piece(@whole, sub { $is_empty &&= is_zero(read_at($volume, @_)) });
+        each_piece(@whole, sub { write_at($volume, $_[0], substr($ZEROS, 0, $_[1])) }) if $is_empty;
+    }
+    write_at($volume, $at, $data);
+}
+
+# A discard skips partial chunks, and a pool may ignore it altogether. So whatever it has left is overwritten.
+sub write_zeros {
+    my ($volume, $at, $length) = @_;
+    my $BLKDISCARD = 0x1277;
+    if ($length >= $volume->{chunk}) {
+        claim_chunk($volume);
+        ioctl($volume->{handle}, $BLKDISCARD, my $range = pack('Q2', $at, $length));
+        delete $volume->{last_chunk};
+    }
+    each_piece($at, $at + $length, sub {
+        my ($start, $data) = ($_[0], read_at($volume, @_));
+        each_difference($start, $data, substr($ZEROS, 0, $_[1]), sub { write_data($volume, $_[1], "\0" x length $_[2]) });
+    });
+}
+
+# The guests write to the pool too, so it is checked again after 64 MiB, and more often near its limit.
+sub claim_chunk {
+    my ($volume) = @_;
+    return if --$volume->{allowance} > 0;
+    my ($status, $share) = (pool_status($volume->{pool}), $volume->{limit} / 100);
+    my $chunks = $status->{total} * $share - $status->{used};
+    my $blocks = $status->{metadata_total} * $share - $status->{metadata_used};
+    no_room("the thin pool $volume->{pool} is full or read-only") if $status->{mode} ne 'rw';
+    no_room('the ' . ($chunks < 1 ? 'data' : 'metadata') . " of $volume->{pool} has reached $volume->{limit} %")
+        if min($chunks, $blocks) < 1;
+    $volume->{allowance} = min($chunks / 2, $blocks / 2, 2**26 / $volume->{chunk});
+}

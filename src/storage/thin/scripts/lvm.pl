@@ -1,1 +1,62 @@
-# lvm
+# Runs LVM commands where nothing of tailmox can kill them. programs.ts joins the files of this directory into programs,
+# which all begin with this one.
+use strict;
+use warnings;
+use POSIX ();
+
+my $failure_status = 1;
+my @cleanups;
+
+# Perl's own status after `die` may be 255, which would look like a failure of ssh.
+sub main {
+    my ($work) = @_;
+    $ENV{PATH} .= ':/usr/sbin:/sbin';
+    $ENV{LVM_SUPPRESS_FD_WARNINGS} = 1;
+    $SIG{$_} = sub { die "it was interrupted\n" } for qw(TERM INT HUP PIPE);
+    my $has_worked = eval { $work->(@ARGV); STDOUT->flush or die "cannot write the output: $!\n" };
+    my $error = $@;
+    $SIG{$_} = sub { } for qw(TERM INT HUP PIPE);
+    eval { $_->(); 1 } or print STDERR $@ for reverse @cleanups;
+    print STDERR $error;
+    POSIX::_exit($has_worked ? 0 : $failure_status);
+}
+
+sub run_lvm {
+    my @command;
+    for my $word (@_, ';') {
+        $word eq ';' ? lvm(splice @command) : push @command, $word;
+    }
+}
+
+# SIGKILL in the middle of an LVM command leaves a guest's disk suspended (docs/facts/lvm-thin.md#killed-commands).
+# The command therefore shares no session, pipe or cgroup with this process, which may be killed at any time.
+sub lvm {
+    my ($program, @arguments) = @_;
+    open(my $output, '+>', undef) or die "cannot create a temporary file: $!\n";
+    my $pid = child(sub {
+        POSIX::setsid();
+        open(STDIN, '<', '/dev/null') && open(STDOUT, '>', '/dev/null') && open(STDERR, '>&', $output) or die "$!\n";
+        if (open(my $score, '>', '/proc/self/oom_score_adj')) { syswrite($score, '-1000') }
+        my @scope = (qw(systemd-run --quiet --collect --scope), "--description=tailmox: $program", '--');
+        become(-d '/run/systemd/system' ? @scope : (), $program, '--config', 'backup/archive=0', @arguments);
+    });
+    waitpid($pid, 0);
+    return if $? == 0;
+    seek($output, 0, 0);
+    die join('', map { s/^ +//r } <$output>) || "$program gave no reason\n";
+}
+
+sub child {
+    my ($work) = @_;
+    my $pid = fork() // die "cannot start a process: $!\n";
+    return $pid if $pid;
+    $SIG{$_} = 'DEFAULT' for qw(TERM INT HUP PIPE);
+    eval { $work->() };
+    print STDERR $@;
+    POSIX::_exit($@ ? 1 : 0);
+}
+
+sub become {
+    no warnings 'exec';
+    exec { $_[0] } @_ or die "cannot run $_[0]: $!\n";
+}
