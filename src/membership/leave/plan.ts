@@ -6,6 +6,7 @@ import { readState } from "../../host/state-file.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { writeHosts } from "../../model/access/hosts-steps.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { planWatchRemoval } from "../../model/disks/thin/service/removal.ts";
 import { writeState } from "../../model/records/access.ts";
 import { LEAVE_STATE, type Leaving } from "../../model/records/leave.ts";
 import { noteCluster } from "../../model/records/left-cluster.ts";
@@ -45,6 +46,7 @@ import { type Contact, connectAll } from "./facts.ts";
 import { leftDiskWarnings } from "./left-disks.ts";
 import { planQdeviceOfLeave, type QdeviceOfLeave } from "./qdevice.ts";
 import { isStandalone, leaveHere, makeKeys } from "./standalone.ts";
+import { planThinJobs } from "./thin-jobs.ts";
 
 /** The steps are ordered so that leaving can be interrupted anywhere and run again. */
 export async function planLeaving(
@@ -60,8 +62,9 @@ export async function planLeaving(
   const hasLeft = await isStandalone(here);
   const shared = await sharedStorages(here, node);
   const migration = await readMigrationRevert(here);
-  const there = contact && (await planForgetting(here, contact, leaving, { staying, reached, hasLeft }));
+  const there = contact && (await planForgetting(cluster, contact, leaving, { staying, reached, hasLeft }));
   const network = await planServiceRemoval(here, node, hasLeft || contact === undefined);
+  const thin = await planWatchRemoval(here, node);
   const monitor = switchOff({ forget: false, withUrls: true });
   const isForgotten = contact !== undefined || status.members.length === 1 || hasLeft;
   const qdevice = await planQdeviceOfLeave(cluster, leaving, contact, staying, reached);
@@ -80,6 +83,7 @@ export async function planLeaving(
       ownKeys(node),
       ...(there?.after ?? []),
       ...(await ownName(here, node, leaving.address)),
+      ...thin.steps,
       ...(await planStartUnitRemoval(here)),
       ...((await monitor.check?.(here)) ? [] : [monitor]),
     ],
@@ -102,6 +106,7 @@ export async function planLeaving(
       ...(contact ? await leftDiskWarnings(contact.host, leaving) : []),
       ...network.warnings,
       ...(there?.warnings ?? []),
+      ...thin.warnings,
       ...qdevice.notes,
       ...fencingWarnings(usesHa, qdevice.voters),
     ],
@@ -113,7 +118,7 @@ export async function planLeaving(
  * last, because this host logs in with it.
  */
 async function planForgetting(
-  here: Reader,
+  cluster: Cluster,
   contact: Contact,
   { node, guests, copies, rootKeys }: Leaving,
   { staying, reached, hasLeft }: { staying: ClusterNode[]; reached: RemainingNode[]; hasLeft: boolean },
@@ -127,7 +132,7 @@ async function planForgetting(
     forgetRights(contact.host, parting),
     contact.host.text(HA_NOTE),
     whoKnows(node, reached),
-    readRootKey(here),
+    readRootKey(cluster.here),
     planTableRemoval(contact.host, parting),
   ]);
   const replicas = await rememberJobs(contact.host, parting);
@@ -143,6 +148,7 @@ async function planForgetting(
     before: [
       ...(ha.length > 0 ? [on(forgetHa(parting, ha))] : []),
       ...replicas.map(on),
+      ...(await planThinJobs(cluster, contact.host, parting)).map(on),
       ...(replicated.length > 0 ? [on(endReplication(replicated, parting, hasLeft ? 0 : 120_000))] : []),
     ],
     after: [

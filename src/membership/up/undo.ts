@@ -21,6 +21,7 @@ import {
   stopServing,
   unsetCertificate,
 } from "../../model/access/web-interface.ts";
+import { assertNoThinJobs, planWatchRemoval } from "../../model/disks/thin/service/removal.ts";
 import { readMembership } from "../../model/membership.ts";
 import { hasTimer, installTimer, removeTimer } from "../../model/parts/timer.ts";
 import { hasProtection, removeProtection } from "../../model/protection/protection.ts";
@@ -75,8 +76,16 @@ export async function undo(host: Host, options: UndoOptions, ui: UpUi): Promise<
   const where = membership.kind === "member" ? "in a LAN cluster" : "not in a cluster";
   const records = await planStateUndo(host, { isInCluster: membership.kind === "member" });
   const network = await planServiceRemoval(host, node.name, membership.kind !== "member");
+  const thin = await planWatchRemoval(host, node.name);
+  if (thin.steps.length > 0 && membership.kind === "member") await assertNoThinJobs(host, node.name);
   const tailnet = await readTailnet(host);
-  const steps = await planUndo(host, node, tailnet, [...network.steps, ...records.steps], options);
+  const steps = await planUndo(
+    host,
+    node,
+    tailnet,
+    [...network.steps, ...thin.steps, ...records.steps],
+    options,
+  );
   phase.ok(`${node.name}, ${where}; ${counted(steps.length, "change")} to revert`);
   const about = { node: node.name, uninstall: await uninstallCommand(host) };
   const titles = steps.map(({ title }) => title);
@@ -88,7 +97,7 @@ export async function undo(host: Host, options: UndoOptions, ui: UpUi): Promise<
     command: "undo",
     title: `Plan for ${node.name}`,
     steps,
-    losses: [...network.warnings, ...records.warnings],
+    losses: [...network.warnings, ...thin.warnings, ...records.warnings],
   };
   if (!(await agreed(plan, options, ui))) return { ...about, outcome: "dry run", steps: titles };
   await applySteps(host, steps, progress);

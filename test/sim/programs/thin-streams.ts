@@ -149,6 +149,9 @@ export function thinStream(
       get isAlive() {
         return system.isAlive && caller.process.isAlive && !output.isClosed;
       },
+      set isAlive(_) {
+        end(143, "Terminated");
+      },
     };
     const assertAlive = async () => {
       await connect();
@@ -188,6 +191,11 @@ export function thinStream(
 }
 
 export const programs: Record<string, Program> = {
+  fuser({ node, args }) {
+    for (const user of lvOn(node, args.at(-1)?.replace("/dev/", "") ?? "").lv.users)
+      Object.assign(user, { isAlive: false });
+    return "";
+  },
   "volumes.pl"({ node, args: [verb, path = "", otherPath] }) {
     const [volume, other] = [lvOn(node, path), otherPath ? lvOn(node, otherPath) : undefined];
     assertNotReserved(node, volume);

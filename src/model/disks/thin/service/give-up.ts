@@ -23,19 +23,21 @@ export function isOurs({ name }: Lv): boolean {
   return name.startsWith(VERSION_PREFIX) || name.startsWith(PARTIAL_PREFIX);
 }
 
-/** Unfinished transfers, and the snapshots that grow as this node's guests write, in the order in which they go. */
-export function growingIn(node: string, lvs: readonly Lv[]): Expendable[] {
+/**
+ * Unfinished transfers, and the snapshots that grow as this node's guests write, in the order in which they go.
+ * A guest is this node's if it runs here, or is among `owned`.
+ */
+export function growingIn(node: string, lvs: readonly Lv[], owned: readonly string[] = []): Expendable[] {
   const own = [...unfinishedIn(lvs), ...versionsIn(lvs)].filter((version) => {
     const disks = disksOf(version.guest, lvs);
-    // A hold keeps the base for saving a stopped guest's changes. Without that base, its whole disks are saved.
-    if (version.isHeld && !disks.some(({ isOpen }) => isOpen)) return false;
+    const isOwn = disks.some(({ isOpen }) => isOpen || owned.includes(version.guest));
     const isOfTheseDisks = version.disks.every(({ volume }) =>
       disks.some(({ name }) => name === basename(volume)),
     );
-    // A disk that is merely left here does not make a replica dispensable.
-    return (
-      disks.length > 0 && (version.takenOn === node || (isOfTheseDisks && disks.some(({ isOpen }) => isOpen)))
-    );
+    // A disk that is merely left here, or is arriving with a migration, does not make a replica dispensable.
+    if (version.takenOn !== node) return isOwn && isOfTheseDisks;
+    // A hold keeps the base for saving a stopped guest's changes.
+    return isOwn || (isOfTheseDisks && !version.isHeld);
   });
   const ofKind = (kind: ThinVersion["kind"], what: string) =>
     own
