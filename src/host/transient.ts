@@ -11,9 +11,10 @@ export interface Transient {
   readonly description?: string;
   /**
    * When systemd-run returns: by default once the unit has started, with "no-block" once it is queued, and with "wait"
-   * once it has ended. With "scope" the command runs in the foreground and keeps its input and output.
+   * once it has ended. With "scope" the command runs in the foreground and keeps its input and output. "pipe"
+   * does the same for a service.
    */
-  readonly mode?: "no-block" | "wait" | "scope";
+  readonly mode?: "no-block" | "wait" | "scope" | "pipe";
   readonly type?: "exec" | "oneshot" | "forking";
   /** Starts the command after this many seconds, from the timer UNIT.timer. */
   readonly afterS?: number;

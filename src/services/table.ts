@@ -26,6 +26,8 @@ export const SERVICES: Readonly<Record<string, Entry>> = {
   },
   "copy --service": { load: async () => (await import("./copy.ts")).runSyncService },
   "copy --thin --service": { load: async () => (await import("./thin.ts")).serveThinPools },
+  "copy --due JOB": { load: async () => (await import("./sync.ts")).runDueJob },
+  "copy --now JOB": { load: async () => (await import("./sync.ts")).runJobNow },
   "guard restore": { load: async () => (await import("./guard.ts")).rollBackJoin, logsToFile: true },
   "monitor run": { loadUnprivileged: async () => (await import("./monitor.ts")).runMonitor },
   "network --service": { load: async () => (await import("./network.ts")).serveNetwork },

@@ -10,3 +10,6 @@ export const HOLD_ERRORS_FILE = "/run/tailmox/hold-errors";
 export const COPY_ERRORS_FILE = "/run/tailmox/copy-errors";
 export const SCRIPT_PATH = "/var/lib/tailmox/protect.sh";
 export const GIVE_WAY_SCRIPT = "/var/lib/tailmox/give-way.pl";
+
+/** The guests' configurations that protect.sh keeps on each node. */
+export const GUEST_COPIES = "/var/lib/tailmox/guests";

@@ -21,14 +21,19 @@ const FLAGS = { sealed: ["-pr", "-ky"], scratch: ["-prw", "-ky"], disk: ["-prw",
  * Takes snapshots back to back. They inherit no tags. After a power failure in this call, LVM may list a snapshot that
  * it only takes later, so one of a disk in use needs a provisional name (docs/facts/lvm-thin.md#power-failures).
  */
-export function snapshotLvs(
-  host: Host,
-  snapshots: readonly (NewLv & { readonly origin: LvName })[],
-): Promise<void> {
-  return change(
-    host,
-    snapshots.map((one) => ["lvcreate", "-s", ...creation(one), lvPath(one.origin)]),
-  );
+export function snapshotLvs(host: Host, snapshots: readonly NewSnapshot[]): Promise<void> {
+  return change(host, snapshots.map(snapshotArgv));
+}
+
+/** The same as one command, for a caller that runs it while a guest stands still. */
+export function snapshotCommand(snapshots: readonly NewSnapshot[]): Argv {
+  return [...RUN_LVM, ...wordsOf(snapshots.map(snapshotArgv))];
+}
+
+type NewSnapshot = NewLv & { readonly origin: LvName };
+
+function snapshotArgv(snapshot: NewSnapshot): Argv {
+  return ["lvcreate", "-s", ...creation(snapshot), lvPath(snapshot.origin)];
 }
 
 /** Creates an empty volume. LVM rounds its size up to whole extents. */
@@ -111,10 +116,14 @@ function isOurs({ name }: LvName): boolean {
 /** After this time tailmox stops waiting. The command that has begun still runs to its end. */
 export const LVM_MS = 600_000;
 
+function wordsOf(commands: readonly Argv[]): string[] {
+  return commands.flatMap((argv) => [";", ...argv]).slice(1);
+}
+
 async function change(host: Host, commands: readonly Argv[], action?: Action): Promise<void> {
   const [first] = commands;
   if (!first) return;
-  const words = commands.flatMap((argv) => [";", ...argv]).slice(1);
+  const words = wordsOf(commands);
   await host.change(
     { what: words.join(" "), undo: "see tailmox help replication", action },
     async (writer) => {

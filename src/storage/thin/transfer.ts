@@ -31,6 +31,8 @@ interface Transfer {
   readonly limitPercent: number;
   /** The compressed stream passes through this, which is the place for `paced`. */
   readonly through?: (stream: AsyncIterable<Uint8Array>) => AsyncIterable<Uint8Array>;
+  /** A stored result of `wholeStream`, which is used instead of the source. There must be no base and no earlier copy. */
+  readonly input?: AsyncIterable<Uint8Array>;
   readonly signal?: AbortSignal | undefined;
 }
 
@@ -128,8 +130,13 @@ function stream(transfer: Transfer, on: string, offset: number): Promise<void> {
   return to.change({ what, undo: `lvremove ${copy}` }, () => {
     const sums = on === UNKNOWN ? outputOf(end(to, ["sums", copy, at], signal)) : undefined;
     const sent = outputOf(end(from, ["send", lvPath(source), source.identity, at, on, ...old], signal), sums);
-    return feed(end(to, ["receive", copy, String(limitPercent)], signal), through(sent));
+    return feed(end(to, ["receive", copy, String(limitPercent)], signal), through(transfer.input ?? sent));
   });
+}
+
+/** The stream of a first copy, for a seed disk. */
+export function wholeStream(host: Host, source: Transfer["source"]): AsyncIterable<Uint8Array> {
+  return outputOf(end(host, ["send", lvPath(source), source.identity, "0", EMPTY], undefined));
 }
 
 function end(host: Host, args: Argv, signal: AbortSignal | undefined) {

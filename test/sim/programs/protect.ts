@@ -1,5 +1,5 @@
 import { OWNED } from "../../../src/guests/failover/instances.ts";
-import { GUEST_COPIES } from "../../../src/guests/unreplicated/deleted/copies.ts";
+import { GUEST_COPIES } from "../../../src/model/records/protection.ts";
 import { DECISIONS_STATE } from "../../../src/model/records/decisions.ts";
 import { GIVE_WAY_SCRIPT } from "../../../src/model/records/protection.ts";
 import { SET_ASIDE_STATE } from "../../../src/model/records/set-aside.ts";

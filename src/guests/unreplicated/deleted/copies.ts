@@ -2,8 +2,7 @@
 
 import { clock } from "../../../host/clock.ts";
 import type { Host, Reader } from "../../../host/host.ts";
-
-export const GUEST_COPIES = "/var/lib/tailmox/guests";
+import { GUEST_COPIES } from "../../../model/records/protection.ts";
 
 /** Paths, with the oldest first. */
 interface Copies {

@@ -57,8 +57,9 @@ export async function deleteVersion(node: Host, ...versions: readonly StoredVers
     await node.change({ what: `remove ${path}`, undo: "nothing" }, (writer) => writer.remove(path));
 }
 
-/** Like `deleteVersion`, but leaves those that are held or being read for a later run. */
-export function pruneVersions(node: Host, versions: readonly StoredVersion[]): Promise<void> {
+/** Like `deleteVersion`, but leaves those that are held or being read for a later run. Returns whether any were deleted. */
+export async function pruneVersions(node: Host, versions: readonly StoredVersion[]): Promise<boolean> {
   const unused = versions.filter(({ isHeld, disks }) => !isHeld && !disks.some(({ lv }) => lv.isOpen));
-  return deleteVersion(node, ...unused);
+  await deleteVersion(node, ...unused);
+  return unused.length > 0;
 }

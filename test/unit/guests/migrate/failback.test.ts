@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { GUEST_COPIES } from "../../../../src/guests/unreplicated/deleted/copies.ts";
+import { GUEST_COPIES } from "../../../../src/model/records/protection.ts";
 import { forgetAdjustments } from "../../../../src/guests/unreplicated/forget.ts";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { migrateGuest, startGuest } from "../../../sim/programs/guests.ts";

@@ -1,7 +1,7 @@
 /* The owner restores a backup over guest 100, or deletes it, with Proxmox's own tools. */
 
 import { describe, expect, test } from "bun:test";
-import { GUEST_COPIES } from "../../../../src/guests/unreplicated/deleted/copies.ts";
+import { GUEST_COPIES } from "../../../../src/model/records/protection.ts";
 import { comparePass } from "../../../../src/guests/unreplicated/holds.ts";
 import { diagnose } from "../../../../src/health/diagnose.ts";
 import { PROTECT_UNIT } from "../../../../src/model/records/protection.ts";

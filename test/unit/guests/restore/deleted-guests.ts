@@ -1,5 +1,5 @@
 import { expect } from "bun:test";
-import { GUEST_COPIES } from "../../../../src/guests/unreplicated/deleted/copies.ts";
+import { GUEST_COPIES } from "../../../../src/model/records/protection.ts";
 import { nameOf } from "../../../../src/model/records/failovers.ts";
 import { JOBS } from "../../../sim/programs/replication.ts";
 import { POOL } from "../../../sim/programs/zfs.ts";

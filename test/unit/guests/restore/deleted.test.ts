@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { GUEST_COPIES } from "../../../../src/guests/unreplicated/deleted/copies.ts";
+import { GUEST_COPIES } from "../../../../src/model/records/protection.ts";
 import { nameOf } from "../../../../src/model/records/failovers.ts";
 import { readHolds } from "../../../../src/model/records/holds.ts";
 import { runTime } from "../../../../src/storage/zfs/names.ts";

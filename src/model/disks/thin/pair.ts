@@ -1,0 +1,44 @@
+import { readPveFile } from "../../../pve/files/pve-files.ts";
+import { configPath, readSetup, setupOf } from "../../../pve/guests/guest.ts";
+import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
+import type { ReplicaId } from "../../../pve/replication/jobs.ts";
+import type { Cluster } from "../../cluster.ts";
+import { replicaIn, unfinishedIn, versionsIn } from "./layout.ts";
+import { readStore, type Store, type StoredVersion } from "./store.ts";
+import type { GuestWithText } from "./take.ts";
+
+/** What a guest's node and the node of one of its replicas have of it. */
+export interface Pair {
+  readonly cluster: Cluster;
+  readonly config: ClusterConfig;
+  readonly guest: GuestWithText;
+  readonly source: Side;
+  readonly target: Side;
+}
+
+export interface Side {
+  readonly node: PveNode;
+  readonly store: Store;
+  readonly versions: readonly StoredVersion[];
+  readonly unfinished: readonly StoredVersion[];
+  /** Its newest complete sync. */
+  readonly replica: StoredVersion | undefined;
+}
+
+export async function readPair(cluster: Cluster, id: ReplicaId): Promise<Pair> {
+  const config = await cluster.config();
+  const setup = await readSetup(config, id.guest);
+  const text = (await readPveFile(cluster.here, configPath(setup, setup.home))) ?? "";
+  const side = async (name: string) => readSide(await cluster.node(name), id.guest);
+  const [source, target] = await Promise.all([side(setup.home), side(id.target)]);
+  return { cluster, config, guest: { ...setupOf(setup, text, config.storages), text }, source, target };
+}
+
+export async function readSide(node: PveNode, guest: string): Promise<Side> {
+  return sideOf(node, await readStore(node), guest);
+}
+
+export function sideOf(node: PveNode, store: Store, guest: string): Side {
+  const { lvs } = store;
+  return { node, store, versions: versionsIn(lvs, guest), unfinished: unfinishedIn(lvs, guest), replica: replicaIn(lvs, guest) };
+}

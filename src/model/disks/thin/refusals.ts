@@ -1,0 +1,52 @@
+/** What has to hold before replication on LVM-thin is switched on, and what the owner has to know about it. */
+
+import { obstacleOf, throwAll, UserError } from "../../../errors.ts";
+import type { Reader } from "../../../host/host.ts";
+import { versionThere } from "../../../host/program.ts";
+import { snapshotNames } from "../../../pve/guests/config.ts";
+import type { GuestSetup } from "../../../pve/guests/guest.ts";
+import { thinObstacles } from "../../../storage/thin/support.ts";
+import { FIRST_WITH_THIN, VERSION } from "../../../version.ts";
+import type { Cluster } from "../../cluster.ts";
+import { GIVE_UP_NOTE } from "../../parts/thin.ts";
+
+/** Throws E_COPY_STORAGE for an older tailmox in the cluster, and for an unsafe kernel on one of these nodes. */
+export async function assertThinReady(cluster: Cluster, ...nodes: readonly Reader[]): Promise<void> {
+  const kernels = (await Promise.all(nodes.map(thinObstacles))).flat().map(
+    ({ what, fix }) =>
+      new UserError("E_COPY_STORAGE", what, {
+        likely: "each sync deletes a snapshot, which can trigger that bug, and all guests in the pool could lose data",
+        fix: `${fix}. To replicate with this kernel anyway: tailmox replicate VMID NODE --accept-risk thin-kernel`,
+      }),
+  );
+  throwAll([await obstacleOf(() => assertNoOlderNodes(cluster)), ...kernels]);
+}
+
+/** Throws E_COPY_STORAGE. Every node has to answer before the cluster's first job on LVM-thin, but not for later ones. */
+export async function assertNoOlderNodes(cluster: Cluster): Promise<void> {
+  const hasJob = (await cluster.replication.jobs()).some(({ kind }) => kind === "thin");
+  const likely = "an older tailmox neither runs the jobs of LVM-thin, nor finds their replicas in a failover";
+  const refusal = (what: string, fix: string) => new UserError("E_COPY_STORAGE", what, { likely, fix });
+  const nodes = await cluster.tryNodes([...(await cluster.config()).members.keys()]);
+  const errors = [...nodes].map(async ([name, reached]) => {
+    if (reached.kind !== "host")
+      return hasJob ? undefined : refusal(`${name} does not answer, so its version of tailmox is unknown`, `bring ${name} back online. If it is gone permanently: tailmox remove ${name}`);
+    const version = (await versionThere(reached.host)) ?? VERSION;
+    if (version === VERSION || Bun.semver.order(version, FIRST_WITH_THIN) >= 0) return undefined;
+    return refusal(`${name} has tailmox ${version}, which cannot replicate LVM-thin`, `install tailmox ${VERSION} on ${name}`);
+  });
+  throwAll(await Promise.all(errors));
+}
+
+export function thinNotes(guest: GuestSetup): string[] {
+  const { title, home, ha } = guest;
+  const snapshots = snapshotNames(guest).join(", ");
+  return [
+    "On LVM-thin, each sync briefly freezes or pauses the guest for a snapshot. A guest with a job also gets the scheduled restore points, if you have set any. More: tailmox help lvm-thin",
+    GIVE_UP_NOTE,
+    snapshots === ""
+      ? "Snapshots that you take in Proxmox are not replicated on LVM-thin."
+      : `!! The snapshots of ${title} are not replicated, and exist only on ${home}: ${snapshots}.`,
+    ...(ha === undefined ? [] : [`!! HA cannot start ${title} from a replica on LVM-thin. If ${home} fails, run: tailmox failover ${home}`]),
+  ];
+}

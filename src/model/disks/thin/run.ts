@@ -1,0 +1,169 @@
+/**
+ * One sync of a guest to one node. It derives its progress from the volumes, so it can be killed anywhere:
+ *
+ * 1. It saves a replica that must not be replaced (last-replica.ts).
+ * 2. It finishes the transfer that an earlier run has begun.
+ * 3. It takes a version and sends it, unless the guest is off and unchanged.
+ * 4. It deletes the older syncs, and lets the target's points follow the source's (follow.ts).
+ */
+
+import { basename } from "node:path/posix";
+import { UserError } from "../../../errors.ts";
+import { clock } from "../../../host/clock.ts";
+import { readOwner } from "../../../pve/files/pve-files.ts";
+import { volumeName } from "../../../pve/guests/storage.ts";
+import type { ReplicaId } from "../../../pve/replication/jobs.ts";
+import { tagLv } from "../../../storage/thin/lvm.ts";
+import { differingBytes } from "../../../storage/thin/transfer.ts";
+import { isThin } from "../../../storage/volume-names.ts";
+import type { Cluster } from "../../cluster.ts";
+import { readFailovers } from "../../records/failover-file.ts";
+import { oldDisksOf } from "../../records/failovers.ts";
+import { GUEST_COPIES } from "../../records/protection.ts";
+import { replicatedGuest } from "../replicated-guest.ts";
+import { recordAliases } from "./aliases.ts";
+import { isDamaged } from "./basis.ts";
+import { dropUnsent, fetchPoints, prunePoints, pruneSyncs, sendPoints } from "./follow.ts";
+import { isLinked } from "./history.ts";
+import { findIrreplaceable, saveReplica } from "./last-replica.ts";
+import { isAmong } from "./layout.ts";
+import { type Pair, readPair, type Side } from "./pair.ts";
+import { assertRoom } from "./room.ts";
+import { type SendOptions, sendVersion } from "./send.ts";
+import { lvOf, type StoredVersion } from "./store.ts";
+import { configHash, takeVersion, whyBusy } from "./take.ts";
+
+interface SyncOptions extends SendOptions {
+  /** This is told the reason for "busy". */
+  onWait?(reason: string): void;
+  /** This is told about a version before it is sent, and says whether to go ahead. */
+  mayBegin?(version: StoredVersion): Promise<boolean>;
+}
+
+/** A job, or an initial sync, which has no ID. */
+type Job = ReplicaId & { readonly id?: string | undefined; readonly limitMbit?: number | undefined };
+type Outcome = { readonly timeMs: number } | "busy" | "stopped";
+
+/** Returns the time of the replica's data. Only one may run for a guest and a target. Throws E_MEMBER_UNREACHED or E_COPY_*. */
+export async function syncOnce(cluster: Cluster, job: Job, given: SyncOptions = {}): Promise<Outcome> {
+  const wait = (reason: string) => {
+    given.onWait?.(reason);
+    return "busy" as const;
+  };
+  await recordAliases(await cluster.config(), job);
+  const pair = await readPair(cluster, job);
+  const { guest, source, target } = pair;
+  if (source.node.name === target.node.name) return "stopped";
+  const reason = (await whyBusy(source.node, guest)) ?? (await whyRefused(pair));
+  if (reason) return wait(reason);
+  const volumes = thinVolumes(pair);
+  const irreplaceable = await findIrreplaceable(pair);
+  if (irreplaceable && (await isBeingSetAside(pair))) return wait(`${job.target} is saving its former replica`);
+  if (irreplaceable) await saveReplica(pair, irreplaceable);
+  // Deleting points is one way in which the owner makes room there.
+  else if (target.replica?.takenOn === guest.home && (await prunePoints(pair))) return syncOnce(cluster, job, given);
+
+  const options: SendOptions = {
+    ...given,
+    limitMbit: given.limitMbit ?? job.limitMbit,
+    mustStop: async () => (await given.mustStop?.()) || (await readOwner(target.node, guest.id)) !== guest.home,
+  };
+  const begun = findBegun(source, target, volumes);
+  const unchanged = begun || irreplaceable ? undefined : await confirmUnchanged(pair, job.id);
+  // No snapshot is taken that the target could not take.
+  if (!unchanged) assertRoom(job.target, target.store, volumes.map((dataset) => ({ dataset, bytes: 0 })));
+  const version = begun ?? unchanged ?? (await takeFor(pair, job.id));
+  if (typeof version === "string") return wait("Proxmox is changing the guest");
+  if (!unchanged) {
+    if (given.mayBegin && !(await given.mayBegin(version))) return "stopped";
+    if (!(await fetchPoints(pair, version, options))) return "stopped";
+    if (!(await sendVersion(source.node, target.node, version, options))) return "stopped";
+  }
+  const after = unchanged ? pair : await readPair(cluster, job);
+  if (after.guest.home !== guest.home || after.target.replica?.id !== version.id) return "stopped";
+  if (!unchanged && (await whyRefused(after))) return "stopped";
+  await prunePoints(after);
+  await pruneSyncs(after, version);
+  if (begun) return syncOnce(cluster, job, given);
+  await sendPoints(after, version, options);
+  return { timeMs: version.timeMs };
+}
+
+/** Throws E_COPY_STORAGE if the guest can no longer be replicated in this way. */
+function thinVolumes({ config, guest, target: { node } }: Pair): string[] {
+  const volumes = replicatedGuest(guest, config, node.name).volumes.map(({ dataset }) => dataset);
+  if (volumes.every(isThin)) return volumes;
+  throw otherKind({ guest: guest.id, target: node.name });
+}
+
+export function otherKind({ guest, target }: ReplicaId): UserError {
+  return new UserError("E_COPY_STORAGE", `the job of guest ${guest} is for another kind of storage than its disks`, {
+    likely: "its disks have been moved between LVM-thin and ZFS",
+    fix: `tailmox replicate --remove ${guest} ${target}; tailmox replicate ${guest} ${target}`,
+  });
+}
+
+/** Why the target takes no sync now. */
+async function whyRefused({ cluster, guest, target: { node, store, versions } }: Pair): Promise<string | undefined> {
+  if ((await readOwner(node, guest.id)) !== guest.home) return `${node.name} does not regard ${guest.home} as the guest's node`;
+  // The guest has run on these, and their versions are needed to find out what it has written.
+  const used = store.lvs.filter(
+    (lv) =>
+      guest.disks.some(({ dataset }) => dataset === lv.name) &&
+      versions.some(({ disks }) => disks.some((disk) => isLinked(disk, [lv]))),
+  );
+  const staying = used.length > 0 ? (await readFailovers(cluster.here, guest.id)).flatMap(oldDisksOf).map(volumeName) : [];
+  const isUnsaved = versions.some(({ isHeld }) => isHeld) || used.some(({ name }) => !staying.includes(basename(name)));
+  return isUnsaved ? `${node.name} has data of the guest that has not been saved yet` : undefined;
+}
+
+/** The target does that itself if it has seen the guest being deleted. */
+async function isBeingSetAside({ guest, target }: Pair): Promise<boolean> {
+  return (await target.node.list(GUEST_COPIES)).some((name) => name.startsWith(`${guest.id}.`) && name.endsWith(".former"));
+}
+
+/** The version that waits to be sent to the target, unless it has a disk that is no longer wanted. */
+export function findUnsent(source: Side, target: Side, volumes: readonly string[]): StoredVersion | undefined {
+  return source.versions.findLast(
+    ({ takenOn, takenFor, serial, disks }) =>
+      takenOn === source.node.name &&
+      takenFor === target.node.name &&
+      serial > (target.replica?.serial ?? 0) &&
+      disks.every(({ volume, lv }) => volumes.includes(volume) && lv.origin === basename(volume)),
+  );
+}
+
+function findBegun(source: Side, target: Side, volumes: readonly string[]): StoredVersion | undefined {
+  const unsent = findUnsent(source, target, volumes);
+  return unsent && isAmong(target.unfinished, unsent) ? unsent : undefined;
+}
+
+/** Takes a new version in the place of any that has not reached the target. */
+export async function takeFor(pair: Pair, job: string | undefined): ReturnType<typeof takeVersion> {
+  const { cluster, guest, target } = pair;
+  const version = await takeVersion(cluster, guest, thinVolumes(pair), { target: target.node, known: target.versions, job });
+  if (typeof version !== "string") await dropUnsent(pair);
+  return version;
+}
+
+/** If the guest is off and still equals its replica, this gives the replica the present time, and returns it. */
+async function confirmUnchanged(pair: Pair, job: string | undefined): Promise<StoredVersion | undefined> {
+  const { guest, source, target } = pair;
+  const { replica } = target;
+  const own = source.versions.find(({ id }) => id === replica?.id);
+  if (!replica || !own || isDamaged(replica) || own.config !== configHash(guest)) return undefined;
+  if (own.takenOn !== guest.home || own.job !== job) return undefined;
+  const timeMs = Math.floor(clock.now());
+  const disks = own.disks.flatMap(({ volume, lv }) => {
+    const live = source.store.volumes.get(volume);
+    return live && !live.isOpen && lv.origin === live.name ? { live, lv } : [];
+  });
+  if (disks.length !== thinVolumes(pair).length) return undefined;
+  for (const { live, lv } of disks) if ((await differingBytes(source.node, live, lvOf(lv))) > 0) return undefined;
+  for (const [{ node }, version] of [[source, own], [target, replica]] as const)
+    for (const { lv } of version.disks.slice(0, 1))
+      await tagLv(node, lvOf(lv), { remove: lv.tags.filter((tag) => tag.startsWith(TIME)), add: [TIME + timeMs] });
+  return { ...own, timeMs };
+}
+
+const TIME = "tmx.timeMs=";

@@ -1,0 +1,160 @@
+/** Sends versions and saved data between any two nodes. A copy gets its final name only when it is complete. */
+
+import { basename } from "node:path/posix";
+import { UserError } from "../../../errors.ts";
+import { clock } from "../../../host/clock.ts";
+import { routinely } from "../../../host/unattended.ts";
+import type { PveNode } from "../../../pve/nodes.ts";
+import { paced } from "../../../storage/pipe.ts";
+import { removeLvs, renameLv, tagLv } from "../../../storage/thin/lvm.ts";
+import { transferLv, unsharedBytes } from "../../../storage/thin/transfer.ts";
+import { THIN_LIMITS } from "../../parts/thin.ts";
+import { type Basis, basisFor, disksIn } from "./basis.ts";
+import { identityOf, partialName, versionTags } from "./layout.ts";
+import { assertRoom } from "./room.ts";
+import { lvOf, readStore, readVersionConfig, type Store, type StoredDisk, type StoredLv, type StoredVersion, writeVersionConfig } from "./store.ts";
+
+export interface SendOptions {
+  readonly limitMbit?: number | undefined;
+  /** The stream is compressed, so less may be left than that. It is 0 for an increment, whose size is not measured. */
+  onProgress?(sentBytes: number, leftBytes: number): void;
+  /** This is asked regularly, and before a copy gets its final name. A transfer that is stopped resumes with the next call. */
+  mustStop?(): Promise<boolean>;
+}
+
+/** Returns false if it was stopped. Throws E_MEMBER_UNREACHED, E_COPY_*, and what `mustStop` throws. */
+export async function sendVersion(from: PveNode, to: PveNode, version: StoredVersion, options: SendOptions = {}): Promise<boolean> {
+  const [here, there] = await Promise.all([readStore(from), readStore(to)]);
+  const arrived = disksIn(there).flatMap(({ guid, isPartial }) => (isPartial ? [] : guid));
+  const copies = version.disks
+    .filter(({ guid }) => !arrived.includes(guid))
+    .map((disk) => ({ ...copyOf(version, disk), ...basisFor(disk.lv, here, there) }));
+  return sendCopies({ from, to, there }, copies, options, () => copyConfig(from, to, version));
+}
+
+/** Like `sendVersion`, for one disk, whose whole stream comes from a seed disk. */
+export async function receiveSeed(from: PveNode, to: PveNode, version: StoredVersion, disk: StoredDisk, input: AsyncIterable<Uint8Array>): Promise<void> {
+  const there = await readStore(to);
+  const partial = there.volumes.get(partialName(disk.lv.name));
+  if (partial) await removeLvs(to, [partial]);
+  await sendCopies({ from, to, there }, [{ ...copyOf(version, disk), input }], {}, () => copyConfig(from, to, version));
+}
+
+/** Like `sendVersion`, for any read-only volume. The copy is no version. Nothing is sent if the target has that name. */
+export async function sendVolume(from: PveNode, to: PveNode, name: string, nameOnTarget: string, options: SendOptions = {}): Promise<boolean> {
+  const [here, there] = await Promise.all([readStore(from), readStore(to)]);
+  if (there.volumes.has(nameOnTarget)) return true;
+  const lv = here.lvs.find((one) => one.name === name);
+  if (!lv)
+    throw new UserError("E_COPY_FAILED", `${basename(name)} no longer exists on ${from.name}`, {
+      likely: "it has been deleted or renamed",
+      fix: "run the same command again",
+    });
+  const disk = disksIn(here).find((one) => one.lv === lv);
+  // Saved data that has been live again in between has another name.
+  const identity = disk ? identityOf(disk) : `tmx.copy.id=${lv.uuid}:${basename(name)}`;
+  if (!lv.tags.includes(identity)) await tagLv(from, lvOf(lv), { add: [identity] });
+  const tags = disk ? [] : lv.tags.filter((tag) => !tag.startsWith("tmx.copy."));
+  return sendCopies({ from, to, there }, [{ lv, identity, tags, name: nameOnTarget, ...basisFor(lv, here, there) }], options);
+}
+
+interface Ends {
+  readonly from: PveNode;
+  readonly to: PveNode;
+  readonly there: Store;
+}
+
+interface Copy extends Basis {
+  readonly lv: StoredLv;
+  readonly identity: string;
+  readonly name: string;
+  readonly tags: readonly string[];
+  readonly input?: AsyncIterable<Uint8Array>;
+}
+
+function copyOf(version: StoredVersion, disk: StoredDisk): Copy {
+  const { lv, index, slot } = disk;
+  return { lv, identity: identityOf(disk), name: lv.name, tags: versionTags(version, index, slot) };
+}
+
+async function copyConfig(from: PveNode, to: PveNode, version: StoredVersion): Promise<void> {
+  const text = await readVersionConfig(from, version);
+  if (text !== undefined) await writeVersionConfig(to, version, text);
+}
+
+async function sendCopies(ends: Ends, copies: readonly Copy[], { limitMbit, onProgress, mustStop }: SendOptions, beforeLast?: () => Promise<void>): Promise<boolean> {
+  const { from, to, there } = ends;
+  const needs = [];
+  for (const copy of copies) needs.push({ dataset: copy.name, bytes: await knownBytes(ends, copy) });
+  assertRoom(to.name, there, needs);
+  let sentBytes = 0;
+  for (const [index, copy] of copies.entries()) {
+    let leftBytes = needs.slice(index).reduce((sum, { bytes }) => sum + bytes, 0);
+    const onBytes = (bytes: number) => {
+      sentBytes += bytes;
+      leftBytes = Math.max(0, leftBytes - bytes);
+      onProgress?.(sentBytes, leftBytes);
+    };
+    const isDone = await routinely(`a copy from ${from.name} counts only once it is complete`, async () => {
+      const isSent = await untilStopped(mustStop, (signal) => transfer(ends, copy, signal, (stream) => paced(stream, limitMbit, onBytes)));
+      if (!isSent || (await mustStop?.())) return false;
+      if (copy === copies.at(-1)) await beforeLast?.();
+      const { vg, lv } = there.placeOf(copy.name);
+      await renameLv(to, { vg, name: basename(partialName(copy.name)) }, lv);
+      return true;
+    });
+    if (!isDone) return false;
+  }
+  return true;
+}
+
+/** What a first copy still needs. The size of any other shows only while it is sent, and its receiver watches the pool. */
+async function knownBytes({ from, to, there }: Ends, { lv, name, base, similar, abandoned }: Copy): Promise<number> {
+  if (base || similar) return 0;
+  const partial = there.volumes.get(partialName(name)) ?? abandoned;
+  return Math.max(0, (await unsharedBytes(from, lvOf(lv))) - (partial ? await unsharedBytes(to, partial) : 0));
+}
+
+async function transfer(
+  { from, to, there }: Ends,
+  { lv, identity, name: final, abandoned, ...rest }: Copy,
+  signal: AbortSignal,
+  through: (stream: AsyncIterable<Uint8Array>) => AsyncIterable<Uint8Array>,
+): Promise<void> {
+  const { vg, pool } = there.placeOf(final);
+  const name = basename(partialName(final));
+  if (abandoned && !there.volumes.has(partialName(final))) await renameLv(to, abandoned, name);
+  const [source, limitPercent] = [{ ...lvOf(lv), identity }, 100 * THIN_LIMITS.refuse];
+  try {
+    await transferLv({ ...rest, from, to, source, pool: { vg, name: pool }, name, limitPercent, signal, through });
+  } catch (error) {
+    // The copy may not exist, and the watch over the pool removes one that stays.
+    if (error instanceof UserError && error.code === "E_COPY_ROOM") await removeLvs(to, [{ vg, name }]).catch(() => undefined);
+    throw error;
+  }
+}
+
+const CHECK_MS = 10_000;
+
+async function untilStopped(mustStop: SendOptions["mustStop"], work: (signal: AbortSignal) => Promise<void>): Promise<boolean> {
+  const stop = new AbortController();
+  let checking: Promise<unknown> | undefined;
+  const stopChecking = clock.every(CHECK_MS, () => {
+    checking ??= mustStop?.()
+      .then((isDue) => isDue && stop.abort("stopped"))
+      .catch((error: unknown) => stop.abort(error))
+      .finally(() => {
+        checking = undefined;
+      });
+  });
+  try {
+    await work(stop.signal);
+    return true;
+  } catch (error) {
+    if (stop.signal.reason === "stopped") return false;
+    throw stop.signal.aborted ? stop.signal.reason : error;
+  } finally {
+    stopChecking();
+    await checking;
+  }
+}

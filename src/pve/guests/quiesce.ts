@@ -1,0 +1,48 @@
+import { bytesOf } from "../../host/bytes.ts";
+import type { Argv, Host } from "../../host/host.ts";
+import { transientArgv } from "../../host/transient.ts";
+import { thinFailure } from "../../storage/thin/programs.ts";
+import { configPath, type GuestId } from "./guest.ts";
+import QUIESCE from "./quiesce.pl" with { type: "text" };
+
+/** It is a file, because systemd would expand the variables in a script's text. */
+const SCRIPT = "/run/tailmox/quiesce.pl";
+/** The guest agent's freeze may run the guest's own hooks, such as one that flushes a database. */
+const LIMIT_S = 300;
+
+/**
+ * Runs a command that takes snapshots of a guest's `disks`, while the guest writes nothing. Only after "done" are they from
+ * one instant, at which its configuration was `text`. A unit of its own lets the guest continue, whichever process dies.
+ */
+export function whileQuiesced(
+  node: Host,
+  guest: GuestId & { readonly text: string },
+  disks: number,
+  command: Argv,
+): Promise<"done" | "busy" | "changed"> {
+  const { tool, id, text } = guest;
+  const argv = transientArgv(["perl", SCRIPT, "run", tool, id], {
+    unit: `tailmox-snapshot-${id}`,
+    mode: "pipe",
+    properties: [
+      `ExecStopPost=/usr/bin/perl ${SCRIPT} release ${tool} ${id}`,
+      `RuntimeMaxSec=${LIMIT_S}`,
+      `TimeoutStopSec=${LIMIT_S}`,
+      // systemd must never kill an LVM command.
+      "KillMode=process",
+    ],
+  });
+  const [path, sha1] = [configPath(guest, node.name), Bun.SHA1.hash(bytesOf(text), "hex")];
+  const input = JSON.stringify({ path, sha1, disks, seconds: 10 + 3 * disks, command });
+  const change = { what: `take snapshots of guest ${id}`, undo: "see tailmox help replication" };
+  return node.change(change, async (writer) => {
+    if ((await writer.text(SCRIPT)) !== QUIESCE) await writer.write(SCRIPT, QUIESCE, 0o600);
+    const result = await writer.run(argv, { input, timeoutMs: 3_000 * LIMIT_S });
+    if (/Unit \S+ (?:was )?already/.test(result.stderr)) return "busy";
+    const outcome = OUTCOMES.find((one) => result.stdout.endsWith(`\n${one}\n`));
+    if (result.exitCode === 0 && outcome) return outcome;
+    throw thinFailure(node.name, `taking snapshots of guest ${id}`, result);
+  });
+}
+
+const OUTCOMES = ["done", "busy", "changed"] as const;

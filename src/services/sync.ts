@@ -1,0 +1,96 @@
+/** tailmox-sync-VMID.service is one run of a job on LVM-thin. It records the result, also for the command that waits for it. */
+
+import { reasonOf, UserError } from "../errors.ts";
+import { clock } from "../host/clock.ts";
+import { pollUntil } from "../host/run.ts";
+import { routinely } from "../host/unattended.ts";
+import type { Cluster } from "../model/cluster.ts";
+import { syncOnce } from "../model/disks/thin/run.ts";
+import { fateOf } from "../model/disks/thin/service/follow.ts";
+import { lacksQuorum } from "../pve/membership.ts";
+import { guestOfJob, type ReplicationJob } from "../pve/replication/jobs.ts";
+import { syncUnit } from "../pve/replication/thin-jobs.ts";
+import { readThinStates, type ThinState, updateThinState } from "../pve/replication/thin-state.ts";
+
+/** How long a command's run waits for a task of Proxmox, or for a node that has just booted. */
+const BUSY_MS = 120_000;
+/** A job that has had to give way for this long counts as failing, so that the owner learns why. */
+const PATIENCE_MS = 30 * 60_000;
+
+/** A run on schedule gives way to a pause and to other work, and then leaves its job due. */
+export function runDueJob(cluster: Cluster, id = ""): Promise<void> {
+  return runJob(cluster, id, false);
+}
+
+export function runJobNow(cluster: Cluster, id = ""): Promise<void> {
+  return runJob(cluster, id, true);
+}
+
+async function runJob(cluster: Cluster, id: string, isRequested: boolean): Promise<void> {
+  const { here } = cluster;
+  const find = async () =>
+    (await cluster.replication.jobs(guestOfJob(id))).find(
+      (one) => one.id === id && one.source === here.name && (isRequested || one.isEnabled),
+    );
+  const job = await find();
+  if (!job) return;
+  const startedMs = clock.now();
+  const record = (result: (old: ThinState) => Partial<ThinState>) =>
+    updateThinState(here, job, (old) => ({
+      last_try: Math.floor(startedMs / 1000),
+      duration: Math.max(0, clock.now() - startedMs) / 1000,
+      runs: old.runs + 1,
+      ...result(old),
+    }));
+  // A file that cannot be read at the moment is no reason to stop.
+  const mustStop = async () => (await find().catch(() => job))?.target !== job.target;
+  let reason = "a task of Proxmox is working on it";
+  const onWait = (why: string) => {
+    reason = why;
+  };
+  try {
+    const attempt = async () => {
+      await assertMayRun(cluster, job);
+      return routinely(`job ${id} replicates guest ${job.guest}`, () =>
+        syncOnce(cluster, job, { mustStop, onWait }),
+      );
+    };
+    const outcome = await pollUntil(BUSY_MS, 5_000, attempt, (one) => one !== "busy" || !isRequested);
+    if (typeof outcome === "string") {
+      if (await mustStop()) return;
+      const { waitingSinceMs = clock.now() } = (await readThinStates(here, job.guest))[job.target] ?? {};
+      if (isRequested || clock.now() - waitingSinceMs > PATIENCE_MS)
+        throw cannotRun(job, reason, "wait for that to end, and check the other findings of tailmox doctor");
+      return await updateThinState(here, job, () => ({ waitingSinceMs }));
+    }
+    const cleared = {
+      fail_count: 0,
+      error: "",
+      fix: undefined,
+      wasOffline: undefined,
+      waitingSinceMs: undefined,
+    };
+    await record(() => ({ ...cleared, last_sync: Math.floor(outcome.timeMs / 1000) }));
+  } catch (error) {
+    console.error(reasonOf(error));
+    const wasOffline = !(await cluster.isOnline(job.target).catch(() => false));
+    const fix =
+      error instanceof UserError ? error.fix : `on ${here.name}: journalctl -u ${syncUnit(job.guest)} -n 30`;
+    await record((old) => ({ fail_count: old.fail_count + 1, error: reasonOf(error), fix, wasOffline }));
+  }
+}
+
+async function assertMayRun(cluster: Cluster, job: ReplicationJob): Promise<void> {
+  const { source, target } = job;
+  if (await lacksQuorum(cluster.here)) throw cannotRun(job, `${source} has no quorum`, "tailmox status");
+  if (!(await cluster.isOnline(target)))
+    throw cannotRun(job, `${target} is offline`, `bring ${target} back online`);
+  const config = await cluster.config();
+  const section = config.jobs.find(({ id }) => id === job.id);
+  if (section && ["deleted", "gone"].includes((await fateOf(config, section, true)).kind))
+    throw cannotRun(job, "the job belongs to an earlier guest with this VMID", "try again in two minutes");
+}
+
+function cannotRun({ guest }: ReplicationJob, likely: string, fix: string): UserError {
+  return new UserError("E_COPY_FAILED", `guest ${guest} could not be synced`, { likely, fix });
+}
