@@ -8,3 +8,6 @@ export const VERSION: string = typeof BUILT_VERSION === "string" ? BUILT_VERSION
 
 /** The oldest version that may run on another node of the same cluster. It is that of the commit 4a6c74f8. */
 export const OLDEST_PEER = "0.2.0-dev.20261231220700";
+
+/** The first version that knows the jobs and replicas of LVM-thin. */
+export const FIRST_WITH_THIN = "0.2.0-dev.20270101223000";

@@ -64,6 +64,8 @@ const replicateFlags = {
   acceptRisk: riskFlag({
     "no-system-disk":
       "Replicate the other disks of a guest whose system disk is not replicated. It cannot start from them.",
+    "thin-kernel":
+      "Replicate LVM-thin although a kernel lacks the fix for CVE-2026-46107. All guests in its thin pool can lose data.",
   }),
   ...changeFlags,
 } as const satisfies Flags;
@@ -75,8 +77,8 @@ export const replicateCommand = defineCommand({
   args: "[VMID... NODE]",
   flags: replicateFlags,
   help: `The initial sync runs in the background, and resumes after a network outage or
-a reboot. Proxmox's storage replication then keeps the replica up to date. Both
-nodes need ZFS. Replication is not a backup: deletions are replicated as well.
+a reboot. A job then keeps the replica up to date. Both nodes need ZFS, or both
+LVM-thin. Replication is not a backup: deletions are replicated as well.
 
 Without arguments, it lists for each guest whether it would start on another
 node if its own failed, from which data, and without what.
@@ -84,8 +86,9 @@ node if its own failed, from which data, and without what.
 --auto chooses the nodes itself, and skips guests with the Proxmox tag
 tailmox-no-replica. To turn it off: tailmox config set replicate-auto off
 
---rate also limits the later runs, but Proxmox raises a limit below 8 Mbit/s to
-that value. More: tailmox help replication
+--rate also limits the later runs, but on ZFS, Proxmox raises a limit below
+8 Mbit/s to that value. On LVM-thin, repeating the command runs the job now.
+More: tailmox help replication
 
 Examples:
   tailmox replicate
@@ -165,7 +168,13 @@ async function change(
         ? removeReplicas(cluster, options, context)
         : replicateGuests(
             cluster,
-            { ...options, window: flags.only, seedTo, mayLackSystemDisk: flags.acceptRisk.length > 0 },
+            {
+              ...options,
+              window: flags.only,
+              seedTo,
+              mayLackSystemDisk: flags.acceptRisk.includes("no-system-disk"),
+              mayRiskKernel: flags.acceptRisk.includes("thin-kernel"),
+            },
             context,
           ));
   const { outcome, details, unprotected = [] } = applied;

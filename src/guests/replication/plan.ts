@@ -13,6 +13,7 @@ import type { Replica, ReplicaFacts } from "../../model/disks/replicas.ts";
 import { assertHasSystemDisk } from "../../model/disks/replicated-guest.ts";
 import { protectionPart } from "../../model/parts/protection.ts";
 import { partSteps } from "../../model/parts/steps.ts";
+import { thinPart } from "../../model/parts/thin.ts";
 import { readShaping, readUplinks } from "../../model/records/bandwidth.ts";
 import { formatDuration, type InitialSync, sendingMs } from "../../model/records/initial-syncs.ts";
 import type { ReplicaRecord } from "../../model/records/replicas.ts";
@@ -43,6 +44,8 @@ export interface SyncRequest extends SyncSettings {
   readonly guests: readonly string[] | "all";
   /** Replicate a guest although its system disk is left out. */
   readonly mayLackSystemDisk?: boolean;
+  /** Replicate LVM-thin although a kernel may damage its pool. */
+  readonly mayRiskKernel?: boolean;
 }
 
 export interface PlannedSync {
@@ -53,7 +56,7 @@ export interface PlannedSync {
 export interface Findings {
   /** The guests that need an initial sync. Templates come before their clones. */
   readonly planned: readonly PlannedSync[];
-  /** The guests whose replicas Proxmox already keeps up to date. */
+  /** The guests whose replicas a job already keeps up to date. */
   readonly replicated: readonly Replica[];
   /** The guests that cannot be replicated. They are skipped only if all guests were requested. */
   readonly skipped: readonly { readonly guest: string; readonly why: string }[];
@@ -87,6 +90,7 @@ export async function findSyncs(
       replicated.push(facts);
       return;
     }
+    if (!facts.job && !queued?.isThin) await facts.assertSupported(request.mayRiskKernel ?? false);
     records ??= readRecords(config.here).catch(unlessDamaged);
     const lost =
       facts.job || queued ? undefined : await lostJobOf(config, (await records)?.get(guest), target);
@@ -156,6 +160,7 @@ export async function planSync(
     limitMbit,
     schedule,
     isAutomatic,
+    isThin: facts.jobKind === "thin" || undefined,
     askedMs: queued?.askedMs ?? clock.now(),
     stage: "queued",
     datasets: facts.disks.map(({ dataset }) => dataset),
@@ -197,15 +202,24 @@ export async function planSyncs(
     target,
   ]);
   const steps = await partSteps(protectionPart, nodes, sourcesOf(planned));
+  steps.push(...(await thinServiceSteps([...planned.map(({ facts }) => facts), ...replicated])));
   for (const source of sourcesOf(planned)) {
     const own = planned.filter(({ facts }) => facts.source.name === source.name);
     steps.push(queueStep(source, own));
   }
   const settings = { schedule: request.schedule, limitMbit: request.limitMbit };
   steps.push(...replicated.flatMap((one) => driver.settingsSteps(cluster, one, settings)));
-  const isOnlySettings = planned.length === 0 && replicated.length > 0;
+  const isOnlySettings = planned.length === 0 && replicated.some(({ jobKind }) => jobKind === "zfs");
   const losses = isOnlySettings ? rateNotes(request.limitMbit) : syncNotes(planned);
   return { title: "Plan", steps, losses };
+}
+
+/** Both pools are watched before they get their first snapshot. */
+export function thinServiceSteps(replicas: readonly Replica[]): Promise<Step[]> {
+  const nodes = replicas.flatMap(({ jobKind, source, target }) =>
+    jobKind === "thin" ? [source, target] : [],
+  );
+  return partSteps(thinPart, nodes, nodes);
 }
 
 export function sourcesOf(planned: readonly PlannedSync[]): Host[] {
@@ -285,13 +299,15 @@ export function syncNotes(planned: readonly PlannedSync[], toChange = "add --sch
       ? `on the schedule "${one}"`
       : `at least every ${longTime(ms)} (schedule "${one}")`;
   });
+  const onZfs = planned.filter(({ facts }) => facts.jobKind === "zfs");
   const perGb = longTime(sendingMs(1e9, Math.min(...planned.map(({ sync }) => sync.mbit))));
   return [
-    `After the initial sync, Proxmox updates the replicas ${ages.join(" or ")}. Each GB of changes takes ${perGb} to send.` +
+    `After the initial sync, ${onZfs.length === planned.length ? "Proxmox updates" : "jobs update"} the replicas ${ages.join(" or ")}. Each GB of changes takes ${perGb} to send.` +
       (planned.some(({ sync }) => sync.schedule === undefined)
         ? ` To change the schedule, ${toChange}, such as "*/5" (every 5 min) or "2:30" (daily).`
         : ""),
-    ...new Set(planned.flatMap(({ sync }) => rateNotes(sync.limitMbit))),
+    ...new Set(onZfs.flatMap(({ sync }) => rateNotes(sync.limitMbit))),
+    ...new Set(planned.flatMap(({ facts }) => facts.notes)),
     ...reservationNotes(planned),
     "The guests keep running. Migrating or deleting one cancels its initial sync.",
     ...planned.flatMap(({ facts: { job } }) =>

@@ -5,7 +5,7 @@ import { driver } from "../../model/disks/disks.ts";
 import { type Removal, union } from "../../model/disks/replicas.ts";
 import { readReplicatedGuest } from "../../model/disks/replicated-guest.ts";
 import { addressOf, type ClusterConfig, ownerOf, readClusterConfig } from "../../pve/nodes.ts";
-import { findJob, isSameReplica } from "../../pve/replication/jobs.ts";
+import { findJob, isSameReplica, kindOfJob } from "../../pve/replication/jobs.ts";
 import { acceptLoss, acceptSteps } from "./auto/accept.ts";
 import { editQueue, readQueue, writeQueue } from "./queue.ts";
 
@@ -38,7 +38,7 @@ async function planStops(
     const note =
       `The replica stays on ${target}, but is no longer updated. ` +
       "The guest keeps the snapshot from which replication could resume; " +
-      "that snapshot grows over time and blocks a rollback. --remove without --keep deletes both.";
+      "that snapshot grows over time, and on ZFS it blocks a rollback. --remove without --keep deletes both.";
     return {
       title: "Plan",
       steps: running.map((one) =>
@@ -101,7 +101,10 @@ async function findRemovals(
     const { queued, source = await cluster.node(ownerOf(config, guest)) } =
       queue.find((one) => isSameReplica(one.queued, id)) ?? {};
     const job = findJob(config, id)?.id;
-    const volumes = (queued || keep) && !job ? [] : (await readReplicatedGuest(config, id)).volumes;
+    // The versions of a job on LVM-thin are found by their VMID, whatever has become of the disks.
+    const volumes = (job ? kindOfJob(job) === "thin" : queued || keep)
+      ? []
+      : (await readReplicatedGuest(config, id)).volumes;
     const datasets = union(
       queued?.datasets ?? [],
       volumes.map(({ dataset }) => dataset),

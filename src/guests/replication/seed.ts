@@ -15,7 +15,14 @@ import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import type { ReplicaId } from "../../pve/replication/jobs.ts";
 import { paced } from "../../storage/pipe.ts";
 import { isComplete, readParts, writeParts } from "./parts.ts";
-import { assertTargetCapacity, missingBytes, type PlannedSync, sourcesOf, syncNotes } from "./plan.ts";
+import {
+  assertTargetCapacity,
+  missingBytes,
+  type PlannedSync,
+  sourcesOf,
+  syncNotes,
+  thinServiceSteps,
+} from "./plan.ts";
 import { enqueue, readQueue } from "./queue.ts";
 
 /** Plans to write the initial syncs to a removable disk on the guests' own node. Throws E_COPY_DISK. */
@@ -49,6 +56,7 @@ export async function planSeedTo(
   if (planned.length === 0) return { title: "Plan", steps: [], losses: [] };
   const steps = [
     ...(await partSteps(protectionPart, [here], [here])),
+    ...(await thinServiceSteps(planned.map(({ facts }) => facts))),
     ...planned.map((one) => writeStep(cluster, config, one, mountPoint)),
   ];
   const readable =
@@ -153,7 +161,11 @@ export async function planSeedFrom(cluster: Cluster, mountPoint: string): Promis
   const steps = await Promise.all(planned.map((one) => importStep(here, one, mountPoint)));
   return {
     title: "Plan",
-    steps: [...(await partSteps(protectionPart, [here])), ...steps],
+    steps: [
+      ...(await partSteps(protectionPart, [here])),
+      ...(await thinServiceSteps(planned.map(({ facts }) => facts))),
+      ...steps,
+    ],
     losses: [
       `Afterwards, the changes since the disk was written are sent from ${sources}. The disk is not modified.`,
     ],

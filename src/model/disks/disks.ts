@@ -1,11 +1,11 @@
 import type { VersionDriver } from "./driver.ts";
 import type { FootprintDriver } from "./footprint.ts";
 import type { ReplicaDriver } from "./replicas.ts";
+import { routedReplicas } from "./route/replicas.ts";
 import { routedVolumes } from "./route/volumes.ts";
 import type { UnreplicatedDriver } from "./unreplicated.ts";
 import type { VolumeReader } from "./volume.ts";
 import { footprint } from "./zfs/footprint.ts";
-import { zfsReplicas } from "./zfs/replicas.ts";
 import { zfsUnreplicated } from "./zfs/unreplicated.ts";
 import { zfsVersions } from "./zfs/versions.ts";
 
@@ -15,7 +15,7 @@ export type DiskDriver = VolumeReader & VersionDriver & ReplicaDriver & Unreplic
 export const driver: DiskDriver = {
   ...routedVolumes,
   ...zfsVersions,
-  ...zfsReplicas,
+  ...routedReplicas,
   ...zfsUnreplicated,
   footprint,
 };

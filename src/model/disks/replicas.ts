@@ -3,7 +3,7 @@
 import type { Host } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import type { ReplicaId, ReplicationJob } from "../../pve/replication/jobs.ts";
+import type { JobKind, ReplicaId, ReplicationJob } from "../../pve/replication/jobs.ts";
 import type { JobSettings } from "../../pve/replication/replication.ts";
 import type { Usages } from "../../storage/pool.ts";
 import type { Cluster } from "../cluster.ts";
@@ -67,6 +67,11 @@ export interface UnsyncedDisk extends ReplicatedVolume {
 }
 
 export interface Replica extends ReplicaFacts {
+  readonly jobKind: JobKind;
+  /** What a plan has to say about replicating this guest on its kind of storage. */
+  readonly notes: readonly string[];
+  /** Throws E_COPY_STORAGE if the nodes' software does not allow a new job. */
+  assertSupported(mayRiskKernel: boolean): Promise<void>;
   /** What the next sync has to send of each of the guest's volumes. */
   readonly unsent: readonly SpaceNeed[];
   /** The templates of a linked clone that the target lacks. Throws E_COPY_STORAGE for a clone of anything else. */

@@ -36,6 +36,8 @@ const initialSyncJson = z.object({
   schedule: line.optional(),
   /** Nobody has requested it by name, so it is dropped if it is no longer wanted. */
   isAutomatic: z.boolean().optional(),
+  /** Its plan was for LVM-thin. No other sync follows its guest's disks to that kind of storage. */
+  isThin: z.boolean().optional(),
   stage: z.enum(["by disk", "queued", "sending", "handing over"]),
   /** The datasets that it sends. One that the guest has dropped stays here until it has been cleaned up. */
   datasets: z.array(line),
@@ -99,7 +101,7 @@ export function initialSyncs(text: string, nowMs: number, upMs = nowMs): SyncPro
       const fix = trouble.fix ?? (ms > NIGHT_MS ? `tailmox check ${target}` : undefined);
       return [`stalled for ${longTime(ms)}: ${trouble.what}`, fix];
     }
-    if (stage === "handing over") return ["handing over to Proxmox"];
+    if (stage === "handing over") return [`handing over to ${sync.isThin ? "its job" : "Proxmox"}`];
     aheadMs += sendingMs(sync.leftBytes, sync.mbit);
     return [`${stage === "queued" ? "queued, " : ""}needs ${formatDuration(aheadMs, only)}`];
   };

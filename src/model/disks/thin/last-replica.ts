@@ -11,7 +11,14 @@ import { isSameGuest } from "../../../pve/guests/identity.ts";
 import { snapshotLvs, tagLv } from "../../../storage/thin/lvm.ts";
 import { unsharedBytes } from "../../../storage/thin/transfer.ts";
 import { editFailovers, readFailovers } from "../../records/failover-file.ts";
-import { type FailoverRecord, freeTime, isOfOutage, isOpen, nameOf, type SavedDisk } from "../../records/failovers.ts";
+import {
+  type FailoverRecord,
+  freeTime,
+  isOfOutage,
+  isOpen,
+  nameOf,
+  type SavedDisk,
+} from "../../records/failovers.ts";
 import { saveConfig } from "../../records/saved-configs.ts";
 import { savedName } from "../names.ts";
 import { isLinked, liveVolumes, presentHistory } from "./history.ts";
@@ -38,32 +45,54 @@ export async function findIrreplaceable(pair: Pair): Promise<Irreplaceable | und
     (await historyOn(cluster, home, store, guest, target.node, [replica])) !== undefined;
   if (!isContinued) return { replica };
   // The node that has taken a version also had the disks, which are saved when it returns.
-  if (isAmong(source.versions, replica) || [home.name, target.node.name].includes(replica.takenOn)) return undefined;
-  const outage = (await readFailovers(cluster.here, guest.id)).findLast((one) => isOfOutage(one) && one.fromNode === replica.takenOn);
+  if (isAmong(source.versions, replica) || [home.name, target.node.name].includes(replica.takenOn))
+    return undefined;
+  const outage = (await readFailovers(cluster.here, guest.id)).findLast(
+    (one) => isOfOutage(one) && one.fromNode === replica.takenOn,
+  );
   const live = liveVolumes(guest, store.lvs);
-  const promoted = source.versions.findLast((one) => one.takenOn !== home.name && one.disks.some((disk) => isLinked(disk, live)));
+  const promoted = source.versions.findLast(
+    (one) => one.takenOn !== home.name && one.disks.some((disk) => isLinked(disk, live)),
+  );
   if (promoted) return promoted.serial < replica.serial ? { replica, forkMs: promoted.timeMs } : undefined;
-  return outage && isOpen(outage) && outage.copiedMs < replica.timeMs ? { replica, forkMs: outage.copiedMs } : undefined;
+  return outage && isOpen(outage) && outage.copiedMs < replica.timeMs
+    ? { replica, forkMs: outage.copiedMs }
+    : undefined;
 }
 
 /** It needs no space, and can be repeated after an interruption, because a tag remembers the name of the record. */
-export async function saveReplica({ cluster: { here }, guest, target }: Pair, { replica, forkMs }: Irreplaceable): Promise<void> {
+export async function saveReplica(
+  { cluster: { here }, guest, target }: Pair,
+  { replica, forkMs }: Irreplaceable,
+): Promise<void> {
   const { node, store } = target;
   const [first] = replica.disks;
   if (!first || first.lv.tags.includes(SAVED_TAG)) return;
-  const takenMs = Number(fieldsOf(first.lv).savedMs ?? freeTime(await readFailovers(here), guest.id, Math.floor(clock.now())));
+  const takenMs = Number(
+    fieldsOf(first.lv).savedMs ?? freeTime(await readFailovers(here), guest.id, Math.floor(clock.now())),
+  );
   const id = { guest: guest.id, takenMs };
   await tagLv(node, lvOf(first.lv), { add: [`tmx.savedMs=${takenMs}`] });
   const savedDisks: SavedDisk[] = [];
   for (const { volume, lv } of replica.disks) {
     const [dataset, bytes] = [savedName(id, volume), await unsharedBytes(node, lvOf(lv))];
-    if (!store.volumes.has(dataset)) await snapshotLvs(node, [{ origin: lvOf(lv), name: basename(dataset), as: "sealed" }]);
+    if (!store.volumes.has(dataset))
+      await snapshotLvs(node, [
+        { origin: lvOf(lv), name: basename(dataset), tags: [`tmx.bytes=${bytes}`], as: "sealed" },
+      ]);
     savedDisks.push({ node: node.name, dataset, bytes });
   }
   const text = await readVersionConfig(node, replica);
   if (text !== undefined) await saveConfig(here, id, text);
   const pools = [...new Set(replica.disks.map(({ volume }) => dirname(volume)))];
-  const data = { ...id, fromNode: node.name, serviceNode: node.name, endedMs: replica.timeMs, pools, savedDisks };
+  const data = {
+    ...id,
+    fromNode: node.name,
+    serviceNode: node.name,
+    endedMs: replica.timeMs,
+    pools,
+    savedDisks,
+  };
   const cause = text === undefined || isSameGuest(parseGuestConfig(text), guest) ? "replaced" : "deleted";
   const record: FailoverRecord =
     forkMs === undefined
@@ -74,7 +103,9 @@ export async function saveReplica({ cluster: { here }, guest, target }: Pair, { 
   );
   // The tag survives a power failure, so the record has to as well.
   await here.change({ what: "sync", undo: "nothing" }, (writer) =>
-    runOrThrow(writer, ["sync", "--file-system", "/var/lib/pve-cluster"], commandFailed(writer), { timeoutMs: SYNC_MS }),
+    runOrThrow(writer, ["sync", "--file-system", "/var/lib/pve-cluster"], commandFailed(writer), {
+      timeoutMs: SYNC_MS,
+    }),
   );
   await tagLv(node, lvOf(first.lv), { add: [SAVED_TAG] });
 }

@@ -15,7 +15,8 @@ export async function assertThinReady(cluster: Cluster, ...nodes: readonly Reade
   const kernels = (await Promise.all(nodes.map(thinObstacles))).flat().map(
     ({ what, fix }) =>
       new UserError("E_COPY_STORAGE", what, {
-        likely: "each sync deletes a snapshot, which can trigger that bug, and all guests in the pool could lose data",
+        likely:
+          "each sync deletes a snapshot, which can trigger that bug, and all guests in the pool could lose data",
         fix: `${fix}. To replicate with this kernel anyway: tailmox replicate VMID NODE --accept-risk thin-kernel`,
       }),
   );
@@ -30,10 +31,18 @@ export async function assertNoOlderNodes(cluster: Cluster): Promise<void> {
   const nodes = await cluster.tryNodes([...(await cluster.config()).members.keys()]);
   const errors = [...nodes].map(async ([name, reached]) => {
     if (reached.kind !== "host")
-      return hasJob ? undefined : refusal(`${name} does not answer, so its version of tailmox is unknown`, `bring ${name} back online. If it is gone permanently: tailmox remove ${name}`);
+      return hasJob
+        ? undefined
+        : refusal(
+            `${name} does not answer, so its version of tailmox is unknown`,
+            `bring ${name} back online. If it is gone permanently: tailmox remove ${name}`,
+          );
     const version = (await versionThere(reached.host)) ?? VERSION;
     if (version === VERSION || Bun.semver.order(version, FIRST_WITH_THIN) >= 0) return undefined;
-    return refusal(`${name} has tailmox ${version}, which cannot replicate LVM-thin`, `install tailmox ${VERSION} on ${name}`);
+    return refusal(
+      `${name} has tailmox ${version}, which cannot replicate LVM-thin`,
+      "tailmox upgrade --tailmox-only",
+    );
   });
   throwAll(await Promise.all(errors));
 }
@@ -47,6 +56,10 @@ export function thinNotes(guest: GuestSetup): string[] {
     snapshots === ""
       ? "Snapshots that you take in Proxmox are not replicated on LVM-thin."
       : `!! The snapshots of ${title} are not replicated, and exist only on ${home}: ${snapshots}.`,
-    ...(ha === undefined ? [] : [`!! HA cannot start ${title} from a replica on LVM-thin. If ${home} fails, run: tailmox failover ${home}`]),
+    ...(ha === undefined
+      ? []
+      : [
+          `!! HA cannot start ${title} from a replica on LVM-thin. If ${home} fails, run: tailmox failover ${home}`,
+        ]),
   ];
 }

@@ -1,10 +1,12 @@
 /** Deletes replicas and unfinished initial syncs, but never a version that may have data of its own. */
 
-import { basename, dirname } from "node:path/posix";
+import { basename } from "node:path/posix";
+import { replaceVolumes } from "../../../pve/guests/config.ts";
+import { volumeName } from "../../../pve/guests/storage.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import { findJob } from "../../../pve/replication/jobs.ts";
 import { renameLv } from "../../../storage/thin/lvm.ts";
-import { guestOfDisk, shownName } from "../../../storage/volume-names.ts";
+import { guestOfDisk, isThin, shownName } from "../../../storage/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
 import type { InitialSync } from "../../records/initial-syncs.ts";
 import type { Discarded, Removal, RemovalPlan } from "../replicas.ts";
@@ -15,12 +17,23 @@ import { findIrreplaceable } from "./last-replica.ts";
 import { involves, isAmong, versionName } from "./layout.ts";
 import { readPair, readSide } from "./pair.ts";
 import { dataBytes } from "./room.ts";
-import { deleteVersion, lvOf, readStore, readVersionConfig, type StoredVersion, writeVersionConfig } from "./store.ts";
+import {
+  deleteVersion,
+  lvOf,
+  readStore,
+  readVersionConfig,
+  type StoredVersion,
+  writeVersionConfig,
+} from "./store.ts";
 
 export async function planRemoval(cluster: Cluster, removal: Removal, node: PveNode): Promise<RemovalPlan> {
   const { source, onSource, onTarget, others } = await classify(cluster, removal, node);
   return {
-    replicas: volumesOf(onTarget).map((name) => ({ name: shownName(name), used: dataBytes(source.store, name), origin: undefined })),
+    replicas: volumesOf(onTarget).map((name) => ({
+      name: shownName(name),
+      used: dataBytes(source.store, name),
+      origin: undefined,
+    })),
     others,
     isEmpty: onSource.length + onTarget.length === 0 && !removal.queued && !removal.job,
     async apply() {
@@ -42,7 +55,9 @@ async function classify(cluster: Cluster, removal: Removal, node: PveNode) {
   const isReplica =
     pair !== undefined &&
     // If the guest's node has lost its pool, the replica may be all that is left.
-    pair.guest.disks.every(({ dataset }) => !dataset || !isThin(dataset) || pair.source.store.volumes.has(dataset)) &&
+    pair.guest.disks.every(
+      ({ dataset }) => !dataset || !isThin(dataset) || pair.source.store.volumes.has(dataset),
+    ) &&
     !target.versions.some((one) => one.isHeld || one.disks.some((disk) => isLinked(disk, disks))) &&
     !(await findIrreplaceable(pair));
   return {
@@ -64,10 +79,16 @@ export async function discardSync(cluster: Cluster, sync: InitialSync, extent: D
   const select = (versions: readonly StoredVersion[]) =>
     versions
       .filter(({ takenOn, takenFor }) => takenOn === here.name && takenFor === sync.target)
-      .map((one) => ({ ...one, disks: one.disks.filter(({ volume }) => !("only" in extent) || extent.only.includes(volume)) }))
+      .map((one) => ({
+        ...one,
+        disks: one.disks.filter(({ volume }) => !("only" in extent) || extent.only.includes(volume)),
+      }))
       .filter(({ disks }) => disks.length > 0);
   const own = select(allOf(await readSide(here, sync.guest)));
-  const isBaseWanted = "only" in extent || findJob(config, sync) !== undefined || findJob(config, { ...sync, target: here.name }) !== undefined;
+  const isBaseWanted =
+    "only" in extent ||
+    findJob(config, sync) !== undefined ||
+    findJob(config, { ...sync, target: here.name }) !== undefined;
   const isGone = !config.members.has(sync.target);
   // The snapshots must not keep growing while the target is off.
   if (isGone || !isBaseWanted) await deleteVersion(here, ...own);
@@ -80,7 +101,12 @@ export async function discardSync(cluster: Cluster, sync: InitialSync, extent: D
 }
 
 /** Two guests have had one VMID, so only the versions with the history of this volume are renamed. */
-export async function renumber(home: PveNode, nodes: readonly PveNode[], old: string, renamed: string): Promise<void> {
+export async function renumber(
+  home: PveNode,
+  nodes: readonly PveNode[],
+  old: string,
+  renamed: string,
+): Promise<void> {
   const store = await readStore(home);
   const live = store.lvs.filter(({ name }) => name === renamed);
   const histories = disksIn(store).flatMap((disk) => (isLinked(disk, live) ? disk.version.history : []));
@@ -88,7 +114,8 @@ export async function renumber(home: PveNode, nodes: readonly PveNode[], old: st
     for (const { volume, lv, version, isPartial } of disksIn(await readStore(node))) {
       if (volume !== old || isPartial || !histories.includes(version.history)) continue;
       const text = await readVersionConfig(node, version);
-      const rename = (volid: string) => (volumeName(volid) === basename(old) ? volid.replace(basename(old), basename(renamed)) : volid);
+      const rename = (volid: string) =>
+        volumeName(volid) === basename(old) ? volid.replace(basename(old), basename(renamed)) : volid;
       if (text !== undefined) await writeVersionConfig(node, version, replaceVolumes(text, rename));
       await renameLv(node, lvOf(lv), basename(versionName(renamed, version.name)));
     }

@@ -8,9 +8,19 @@ import type { SpaceNeed } from "../../storages/space.ts";
 import type { ThinNode } from "./pools.ts";
 
 /** Throws E_COPY_ROOM unless the pools of these volumes stay below the limit with that much more in them. */
-export function assertRoom(node: string, thin: ThinNode, needs: readonly SpaceNeed[]): void {
-  for (const [pool, own] of Map.groupBy(needs, ({ dataset }) => poolFor(thin, dataset))) {
-    const problem = pool && problemOf(pool, own.reduce((sum, { bytes }) => sum + bytes, 0));
+export function assertRoom(
+  node: string,
+  thin: ThinNode,
+  needs: readonly SpaceNeed[],
+  poolOf = poolFor,
+): void {
+  for (const [pool, own] of Map.groupBy(needs, ({ dataset }) => poolOf(thin, dataset))) {
+    const problem =
+      pool &&
+      problemOf(
+        pool,
+        own.reduce((sum, { bytes }) => sum + bytes, 0),
+      );
     if (!pool || !problem) continue;
     throw new UserError("E_COPY_ROOM", `the thin pool ${lvPath(pool)} on ${node} ${problem}`, {
       likely: `a full pool stops all of its guests, so tailmox adds nothing beyond ${100 * THIN_LIMITS.refuse} %`,
@@ -22,7 +32,8 @@ export function assertRoom(node: string, thin: ThinNode, needs: readonly SpaceNe
 function problemOf(pool: ThinPool, bytes: number): string | undefined {
   const { health, dataPercent = 0, metadataPercent = 0 } = pool;
   if (health !== "ok") return `is in the state "${health}"`;
-  if (metadataPercent >= 100 * THIN_LIMITS.refuse) return `has used ${Math.floor(metadataPercent)} % of its metadata`;
+  if (metadataPercent >= 100 * THIN_LIMITS.refuse)
+    return `has used ${Math.floor(metadataPercent)} % of its metadata`;
   if (roomIn(pool) === 0) return `is ${Math.floor(dataPercent)} % full`;
   return bytes > roomIn(pool) ? `can take ${size(roomIn(pool))}, but ${size(bytes)} is needed` : undefined;
 }

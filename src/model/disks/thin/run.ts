@@ -14,7 +14,7 @@ import { readOwner } from "../../../pve/files/pve-files.ts";
 import { volumeName } from "../../../pve/guests/storage.ts";
 import type { ReplicaId } from "../../../pve/replication/jobs.ts";
 import { tagLv } from "../../../storage/thin/lvm.ts";
-import { differingBytes } from "../../../storage/thin/transfer.ts";
+import { unsharedBytes } from "../../../storage/thin/transfer.ts";
 import { isThin } from "../../../storage/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { readFailovers } from "../../records/failover-file.ts";
@@ -58,20 +58,28 @@ export async function syncOnce(cluster: Cluster, job: Job, given: SyncOptions = 
   if (reason) return wait(reason);
   const volumes = thinVolumes(pair);
   const irreplaceable = await findIrreplaceable(pair);
-  if (irreplaceable && (await isBeingSetAside(pair))) return wait(`${job.target} is saving its former replica`);
+  if (irreplaceable && (await isBeingSetAside(pair)))
+    return wait(`${job.target} is saving its former replica`);
   if (irreplaceable) await saveReplica(pair, irreplaceable);
   // Deleting points is one way in which the owner makes room there.
-  else if (target.replica?.takenOn === guest.home && (await prunePoints(pair))) return syncOnce(cluster, job, given);
+  else if (target.replica?.takenOn === guest.home && (await prunePoints(pair)))
+    return syncOnce(cluster, job, given);
 
   const options: SendOptions = {
     ...given,
     limitMbit: given.limitMbit ?? job.limitMbit,
-    mustStop: async () => (await given.mustStop?.()) || (await readOwner(target.node, guest.id)) !== guest.home,
+    mustStop: async () =>
+      (await given.mustStop?.()) || (await readOwner(target.node, guest.id)) !== guest.home,
   };
   const begun = findBegun(source, target, volumes);
   const unchanged = begun || irreplaceable ? undefined : await confirmUnchanged(pair, job.id);
   // No snapshot is taken that the target could not take.
-  if (!unchanged) assertRoom(job.target, target.store, volumes.map((dataset) => ({ dataset, bytes: 0 })));
+  if (!unchanged)
+    assertRoom(
+      job.target,
+      target.store,
+      volumes.map((dataset) => ({ dataset, bytes: 0 })),
+    );
   const version = begun ?? unchanged ?? (await takeFor(pair, job.id));
   if (typeof version === "string") return wait("Proxmox is changing the guest");
   if (!unchanged) {
@@ -97,33 +105,50 @@ function thinVolumes({ config, guest, target: { node } }: Pair): string[] {
 }
 
 export function otherKind({ guest, target }: ReplicaId): UserError {
-  return new UserError("E_COPY_STORAGE", `the job of guest ${guest} is for another kind of storage than its disks`, {
-    likely: "its disks have been moved between LVM-thin and ZFS",
-    fix: `tailmox replicate --remove ${guest} ${target}; tailmox replicate ${guest} ${target}`,
-  });
+  return new UserError(
+    "E_COPY_STORAGE",
+    `the job of guest ${guest} is for another kind of storage than its disks`,
+    {
+      likely: "its disks have been moved between LVM-thin and ZFS",
+      fix: `tailmox replicate --remove ${guest} ${target}; tailmox replicate ${guest} ${target}`,
+    },
+  );
 }
 
 /** Why the target takes no sync now. */
-async function whyRefused({ cluster, guest, target: { node, store, versions } }: Pair): Promise<string | undefined> {
-  if ((await readOwner(node, guest.id)) !== guest.home) return `${node.name} does not regard ${guest.home} as the guest's node`;
+async function whyRefused({
+  cluster,
+  guest,
+  target: { node, store, versions },
+}: Pair): Promise<string | undefined> {
+  if ((await readOwner(node, guest.id)) !== guest.home)
+    return `${node.name} does not regard ${guest.home} as the guest's node`;
   // The guest has run on these, and their versions are needed to find out what it has written.
   const used = store.lvs.filter(
     (lv) =>
       guest.disks.some(({ dataset }) => dataset === lv.name) &&
       versions.some(({ disks }) => disks.some((disk) => isLinked(disk, [lv]))),
   );
-  const staying = used.length > 0 ? (await readFailovers(cluster.here, guest.id)).flatMap(oldDisksOf).map(volumeName) : [];
-  const isUnsaved = versions.some(({ isHeld }) => isHeld) || used.some(({ name }) => !staying.includes(basename(name)));
+  const staying =
+    used.length > 0 ? (await readFailovers(cluster.here, guest.id)).flatMap(oldDisksOf).map(volumeName) : [];
+  const isUnsaved =
+    versions.some(({ isHeld }) => isHeld) || used.some(({ name }) => !staying.includes(basename(name)));
   return isUnsaved ? `${node.name} has data of the guest that has not been saved yet` : undefined;
 }
 
 /** The target does that itself if it has seen the guest being deleted. */
 async function isBeingSetAside({ guest, target }: Pair): Promise<boolean> {
-  return (await target.node.list(GUEST_COPIES)).some((name) => name.startsWith(`${guest.id}.`) && name.endsWith(".former"));
+  return (await target.node.list(GUEST_COPIES)).some(
+    (name) => name.startsWith(`${guest.id}.`) && name.endsWith(".former"),
+  );
 }
 
 /** The version that waits to be sent to the target, unless it has a disk that is no longer wanted. */
-export function findUnsent(source: Side, target: Side, volumes: readonly string[]): StoredVersion | undefined {
+export function findUnsent(
+  source: Side,
+  target: Side,
+  volumes: readonly string[],
+): StoredVersion | undefined {
   return source.versions.findLast(
     ({ takenOn, takenFor, serial, disks }) =>
       takenOn === source.node.name &&
@@ -141,7 +166,11 @@ function findBegun(source: Side, target: Side, volumes: readonly string[]): Stor
 /** Takes a new version in the place of any that has not reached the target. */
 export async function takeFor(pair: Pair, job: string | undefined): ReturnType<typeof takeVersion> {
   const { cluster, guest, target } = pair;
-  const version = await takeVersion(cluster, guest, thinVolumes(pair), { target: target.node, known: target.versions, job });
+  const version = await takeVersion(cluster, guest, thinVolumes(pair), {
+    target: target.node,
+    known: target.versions,
+    job,
+  });
   if (typeof version !== "string") await dropUnsent(pair);
   return version;
 }
@@ -156,13 +185,22 @@ async function confirmUnchanged(pair: Pair, job: string | undefined): Promise<St
   const timeMs = Math.floor(clock.now());
   const disks = own.disks.flatMap(({ volume, lv }) => {
     const live = source.store.volumes.get(volume);
-    return live && !live.isOpen && lv.origin === live.name ? { live, lv } : [];
+    return live && !live.isOpen && lv.origin === live.name && lv.sizeBytes === live.sizeBytes
+      ? { live, lv }
+      : [];
   });
   if (disks.length !== thinVolumes(pair).length) return undefined;
-  for (const { live, lv } of disks) if ((await differingBytes(source.node, live, lvOf(lv))) > 0) return undefined;
-  for (const [{ node }, version] of [[source, own], [target, replica]] as const)
+  for (const { live, lv } of disks)
+    if ((await unsharedBytes(source.node, live, lvOf(lv))) > 0) return undefined;
+  for (const [{ node }, version] of [
+    [source, own],
+    [target, replica],
+  ] as const)
     for (const { lv } of version.disks.slice(0, 1))
-      await tagLv(node, lvOf(lv), { remove: lv.tags.filter((tag) => tag.startsWith(TIME)), add: [TIME + timeMs] });
+      await tagLv(node, lvOf(lv), {
+        remove: lv.tags.filter((tag) => tag.startsWith(TIME)),
+        add: [TIME + timeMs],
+      });
   return { ...own, timeMs };
 }
 

@@ -46,6 +46,9 @@ function asReplica(cluster: Cluster, facts: ZfsReplica): Replica {
   const { guest, source, target, disks, onSource, onTarget, lastSync } = facts;
   return {
     ...facts,
+    jobKind: "zfs",
+    notes: [],
+    assertSupported: async () => undefined,
     unsent: guest.volumes.map(({ dataset }) => ({
       dataset,
       bytes: unsentBytes(onSource.get(dataset), onTarget.get(dataset)),
