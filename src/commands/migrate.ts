@@ -24,7 +24,7 @@ export const migrateCommand = defineCommand({
     restart: ["--restart", "shut down and restart the guests, even if they could migrate live"],
     limitMbit: [
       "--rate <RATE>",
-      "limit the rate for memory and initial syncs, such as 50mbit",
+      "limit the rate for memory and whole disks, such as 50mbit",
       rateFlag.optional(),
     ],
     bridgeMap: [
@@ -42,6 +42,9 @@ live if the link speed is known (from tailmox bandwidth or --rate) and its
 memory can be sent within 5 min. Other guests are shut down and restarted on
 NODE. A guest without a replica on NODE gets an initial sync first, and a guest
 that does not start there is migrated back.
+
+A guest on LVM-thin always restarts, and its snapshots stay behind as saved
+data. Disks that cannot be replicated are copied in full by Proxmox.
 
 If a guest has failed over from NODE, the settings and disks that the failover
 left out are restored, which needs a restart. This also works for a guest that

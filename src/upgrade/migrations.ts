@@ -4,6 +4,7 @@ import type { Host } from "../host/host.ts";
 import type { Cluster } from "../model/cluster.ts";
 import type { InspectedCluster } from "../model/inspection/inspected.ts";
 import { plannedOffline } from "../model/inspection/votes.ts";
+import { snapshotNames } from "../pve/guests/config.ts";
 import type { Work } from "./context.ts";
 import { nodesOnSameLan } from "./network.ts";
 import { findNeededGuests } from "./routers.ts";
@@ -55,6 +56,9 @@ async function findEvacuation(
       const [migration] = (await findMigrations(cluster, requestFor(id, target))).migrations;
       const cutOff = migration?.cards?.find(({ kind }) => kind === "unreachable");
       if (!migration || migration.initialSyncs?.length) reasons.push(`${target} has no replica of it`);
+      else if (migration.fullCopy) reasons.push(`${target} would need a full copy: ${migration.fullCopy.reason.message}`);
+      else if (migration.isHandover && snapshotNames(migration.guest).length > 0)
+        reasons.push(`its snapshots on LVM-thin would not follow it to ${target}`);
       else if (isRouter && migration.way !== "live")
         reasons.push(`it is a router, and cannot migrate live to ${target}`);
       else if (cutOff) reasons.push(`${target} is at another site, and ${cutOff.why} (${cutOff.fix})`);

@@ -1,4 +1,3 @@
-import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import { poll } from "../../host/run.ts";
 import type { Cluster } from "../../model/cluster.ts";
@@ -8,6 +7,7 @@ import { syncNode } from "../../pve/publish-address.ts";
 import { findJob } from "../../pve/replication/jobs.ts";
 import { rewireToLeave, settleOn } from "./cards.ts";
 import { needsRestart, restoreSettings, revertSettings } from "./failback.ts";
+import { changed, handOver, WRITTEN } from "./handover.ts";
 import { isLinkedClone } from "./live.ts";
 import type { Migration } from "./plan.ts";
 import { outlastShutdown, shutDown } from "./shutdown.ts";
@@ -53,7 +53,7 @@ export async function migrateDirectly(
   } else if (way === "live") {
     outcome = await migrateAndStart(migration, async () => {
       await rewireToLeave(cluster, migration, true);
-      await guests.migrateLive(source, guest, target.name, limitMbit);
+      await guests.migrateLive(source, guest, target.name, migration.fullCopy ?? { limitMbit });
     });
   } else {
     await shutDown(cluster, migration, onProgress);
@@ -63,7 +63,13 @@ export async function migrateDirectly(
   if (migration.failback?.switchData) return outcome;
   // Only a guest that is known to be off may go back, because otherwise it could run twice.
   if (outcome.state !== "off" || outcome.node === source.name) return outcome;
-  const back = { ...migration, guest: { ...guest, home: target.name }, source: target, target: source };
+  const { fullCopy } = migration;
+  const storages = new Map([...(fullCopy?.storages ?? [])].map(([from, to]) => [to, from]));
+  const back = {
+    ...{ ...migration, source: target, target: source },
+    guest: { ...guest, home: target.name },
+    fullCopy: fullCopy && { ...fullCopy, storages },
+  };
   return migrateAndStart(back, () => migrateOffline(cluster, back));
 }
 
@@ -141,8 +147,9 @@ async function untilUnlocked(
 export async function migrateOffline(cluster: Cluster, migration: Migration): Promise<void> {
   const { guest, source, target } = migration;
   await rewireToLeave(cluster, migration, false);
-  if (isLinkedClone(guest)) await migrateLinkedClone(cluster, migration);
-  else await cluster.guests.migrate(source, guest, target.name);
+  if (migration.isHandover) await handOver(cluster, migration);
+  else if (isLinkedClone(guest)) await migrateLinkedClone(cluster, migration);
+  else await cluster.guests.migrate(source, guest, target.name, migration.fullCopy);
   await syncNode(target);
 }
 
@@ -153,16 +160,7 @@ async function migrateLinkedClone(cluster: Cluster, migration: Migration): Promi
   const replica = { guest: guest.id, target: target.name };
   const { disks, onSource, reverse } = await driver.readReplica(cluster, await cluster.config(), replica);
   const hasMore = guest.disks.some(({ dataset = "" }) => (onSource.get(dataset)?.written ?? 0) > 0);
-  if (disks.length > 0 || hasMore || (await cluster.guests.isRunning(source, guest))) {
-    throw new UserError(
-      "E_GUEST_FAILED",
-      `${guest.title} has changed since its last sync, and was not migrated`,
-      {
-        likely: "it was started, or its disk was written to, during the migration",
-        fix: "run the same command again",
-      },
-    );
-  }
+  if (disks.length > 0 || hasMore || (await cluster.guests.isRunning(source, guest))) throw changed(guest, WRITTEN);
   await cluster.guests.reassign(target, guest);
   await reverse();
 }

@@ -5,7 +5,7 @@
  * 1. Its initial sync is awaited, and its latest changes are replicated while it still runs.
  * 2. A record in /etc/pve says that it was running. Nothing has stopped it yet.
  * 3. It is migrated live, or shut down (shutdown.ts) and migrated offline. If HA manages it, HA does this and the next
- *    step (through-ha.ts).
+ *    step (through-ha.ts). A guest on LVM-thin is handed over instead (handover.ts), and HA ignores it meanwhile.
  * 4. It is started on whichever node has it now. If that is the target and the guest is known to be off after its
  *    start, it is migrated back and started on its old node (direct.ts). A failback restores its settings before this
  *    start (failback.ts). HA would start it too early for that, so HA ignores such a guest from step 3 until now.
@@ -18,7 +18,7 @@
  * finishes what a failed or killed run began. A guest that was off and has no record is migrated, and stays off.
  */
 
-import { reasonOf, UserError } from "../../errors.ts";
+import { obstacleOf, reasonOf, UserError } from "../../errors.ts";
 import { size, timeSpan } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import { assertNotStopped } from "../../host/interrupt.ts";
@@ -32,12 +32,9 @@ import { readFailovers } from "../../model/records/failover-file.ts";
 import { sendingMs } from "../../model/records/initial-syncs.ts";
 import { migrationState, writeMigrationRecord } from "../../model/records/migration.ts";
 import { planSnippets } from "../../model/replicas/snippets.ts";
-import { isCloudInit, volumesOf } from "../../pve/guests/config.ts";
-import { datasetOf, isShared, storageOf, volumeName } from "../../pve/guests/storage.ts";
 import { syncNode } from "../../pve/publish-address.ts";
 import { isSameReplica } from "../../pve/replication/jobs.ts";
 import { confirmRoutes } from "../network/confirm.ts";
-import { freeVolume } from "../old-disks.ts";
 import { type PlannedSync, planSyncs } from "../replication/plan.ts";
 import { readQueue } from "../replication/queue.ts";
 import { forgetReturned, prepareCards, settleAnywhere, settleOn } from "./cards.ts";
@@ -46,11 +43,11 @@ import {
   endFailback,
   forgetOrigin,
   formatFailback,
-  hasVolume,
   needsRestart,
   restoreSettings,
 } from "./failback.ts";
-import { isLinkedClone } from "./live.ts";
+import { removeOldCloudInit } from "./cloud-init.ts";
+import { settleHandover } from "./handover.ts";
 import type { Migration, MigrationRequest } from "./plan.ts";
 import { migrateThroughHa } from "./through-ha.ts";
 
@@ -109,8 +106,8 @@ export async function planMigrations(
       ...now
         .filter(isTakenFromHa)
         .map(
-          ({ guest, failback }) =>
-            `HA ignores ${guest.title} until it runs again${needsRestart(failback) ? " with its original settings" : ""}.`,
+          ({ guest, failback, way }) =>
+            `HA ignores ${guest.title} until it ${way === "restart" ? "runs again" : "has arrived"}${needsRestart(failback) ? " with its original settings" : ""}.`,
         ),
       ...now
         .filter(mayBeForcedOff)
@@ -136,9 +133,12 @@ function mayBeForcedOff(migration: Migration): boolean {
   return isRelocated && guest.tool === "qm" && guest.home !== target.name;
 }
 
-function isTakenFromHa({ guest, target, way, failback, wiring }: Migration): boolean {
+function isTakenFromHa({ guest, target, way, failback, wiring, isHandover, fullCopy }: Migration): boolean {
+  if (guest.ha === undefined) return false;
+  // HA would copy the disks in full, and takes neither a rate nor another storage.
+  if (isHandover || fullCopy) return true;
   const isRewired = wiring !== undefined && guest.home !== target.name;
-  return guest.ha !== undefined && way === "restart" && (needsRestart(failback) || isRewired);
+  return way === "restart" && (needsRestart(failback) || isRewired);
 }
 
 function migrationStep(cluster: Cluster, migration: Migration, request: MigrationRequest): Step {
@@ -165,35 +165,47 @@ async function migrateGuest(
   const { guest, source, target, way, initialSyncs, unfinished, failback } = migration;
   // This migration is the owner's later choice, so it replaces an --undo that was interrupted.
   if (!switchData) await endSwitch(cluster, guest.id);
-  for (const one of initialSyncs ?? []) await untilSynced(one, onProgress);
   const isOnTarget = guest.home === target.name;
+  const earlier = await cluster.state(migrationState(guest.id)).read();
+  const unsettled = await obstacleOf(() => settleHandover(cluster, guest.id));
+  // The other node must not keep a guest from starting where it is, unless the guest is running there.
+  if (unsettled && (!isOnTarget || !unfinished || unsettled.code === "E_COPY_IN_THE_WAY")) throw unsettled;
+  for (const one of initialSyncs ?? []) await untilSynced(one, onProgress);
+  const haState = isTakenFromHa(migration) ? guest.ha : earlier?.haState;
+  const record = () =>
+    writeMigrationRecord(cluster.here, guest.id, {
+      ...{ schemaVersion: 1, from: source.name, to: target.name, way, startedMs: clock.now() },
+      ...{ haState, isFailback, handover: unsettled && earlier?.handover },
+    });
   const repaired =
     migration.wiring && !failback ? "its cards are on the right bridges" : "nothing to restore";
   if (!isOnTarget) {
     await driver.keepBases(target, await readFailovers(cluster.here, guest.id));
-    await removeOldCloudInit(cluster, migration);
+    await removeOldCloudInit(cluster, guest, target);
     await forgetOrigin(cluster, guest);
   }
   if (way === "off") {
     await prepareCards(cluster, migration, onProgress);
-    if (!isOnTarget) await migrateStopped(cluster, migration, onProgress);
+    const needsRecord = !isOnTarget && (migration.isHandover || haState !== undefined);
+    if (needsRecord) await record();
+    try {
+      if (!isOnTarget) await migrateStopped(cluster, migration, haState, onProgress);
+    } finally {
+      if (needsRecord || earlier) await endMigration(cluster, guest.id);
+    }
     await arrive(cluster, migration, true);
-    if (!isOnTarget) return `migrated to ${target.name}`;
+    if (!isOnTarget || earlier?.to === target.name) return `migrated to ${target.name}`;
     if (failback?.switchData) return "it stays stopped";
     return formatFailback(failback) ? "its settings are restored" : repaired;
   }
   // For a guest that is off already, a separate sync would only prolong the downtime.
-  if (!isOnTarget && (!unfinished || (await cluster.guests.isRunning(source, guest)))) {
+  if (initialSyncs && (!unfinished || (await cluster.guests.isRunning(source, guest)))) {
     onProgress("sending the latest changes");
     await catchUp(cluster, migration);
   }
   await prepareCards(cluster, migration, onProgress);
   assertNotStopped();
-  const haState = isTakenFromHa(migration) ? guest.ha : unfinished?.haState;
-  if (!isOnTarget || needsRestart(failback)) {
-    const record = { from: source.name, to: target.name, way, startedMs: clock.now(), haState, isFailback };
-    await writeMigrationRecord(cluster.here, guest.id, { schemaVersion: 1, ...record });
-  }
+  if (!isOnTarget || needsRestart(failback) || isTakenFromHa(migration)) await record();
   const beganMs = clock.monotonic();
   const outcome = await migrateRunning(cluster, migration, haState, limitMbit, onProgress);
   const tookMs = clock.monotonic() - beganMs;
@@ -205,6 +217,7 @@ async function migrateGuest(
   if (outcome.state === "running") await endMigration(cluster, guest.id);
   if (outcome.state !== "running" || outcome.node !== target.name || outcome.failures.length > 0)
     throw notMigrated(migration, outcome);
+  if (unsettled) throw notMigrated(migration, { ...outcome, failures: [unsettled] });
   return `running on ${target.name}${way === "restart" && !unfinished ? `, after ${timeSpan(tookMs)} of downtime` : ""}`;
 }
 
@@ -237,23 +250,6 @@ async function migrateRunning(
   }
 }
 
-/**
- * Proxmox sends a cloud-init drive under its own name, and fails if the target still has one from before a failover. The
- * drive is generated at each start, so it has no data.
- */
-async function removeOldCloudInit(cluster: Cluster, { guest, target }: Migration): Promise<void> {
-  const { volid } = volumesOf(guest).find(isCloudInit) ?? {};
-  if (volid === undefined || isLinkedClone(guest)) return;
-  const config = await cluster.config();
-  const storage = storageOf(config.storages, volid);
-  if (!storage || isShared(storage) || config.homes.get(guest.id) === target.name) return;
-  if (!volumeName(volid).startsWith(`vm-${guest.id}-`) || !(await hasVolume(config, target, volid))) return;
-  const dataset = datasetOf(storage, volid);
-  await (dataset === undefined
-    ? freeVolume(target, volid)
-    : driver.delete(cluster, [{ node: target.name, volume: dataset }]));
-}
-
 async function untilSynced(
   { facts: { source }, sync }: PlannedSync,
   onProgress: (message: string) => void,
@@ -276,12 +272,14 @@ async function untilSynced(
 async function migrateStopped(
   cluster: Cluster,
   migration: Migration,
+  haState: string | undefined,
   onProgress: (message: string) => void,
 ): Promise<void> {
   const { guest, target } = migration;
   assertNotStopped();
   onProgress("migrating");
-  if (guest.ha === undefined) await migrateOffline(cluster, migration);
+  await takeFromHa(cluster, [{ id: guest.id, ha: haState }]);
+  if (guest.ha === undefined || haState !== undefined) await migrateOffline(cluster, migration);
   else {
     const outcome = await migrateThroughHa(cluster, migration, onProgress);
     if (outcome.node !== target.name) throw notMigrated(migration, outcome);

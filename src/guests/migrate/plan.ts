@@ -17,19 +17,20 @@ import { expectedRate } from "../../model/uplinks.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import {
   byBootOrder,
-  copyCommand,
   type GuestSetup,
-  mustBeCopied,
   readSetups,
 } from "../../pve/guests/guest.ts";
+import { isAvailableOn } from "../../pve/guests/storage.ts";
 import { addressOf, type ClusterConfig, type PveNode } from "../../pve/nodes.ts";
-import { findSyncs, type PlannedSync } from "../replication/plan.ts";
 import { type Choices, type Destination, readDestination } from "./assess.ts";
 import { type Failback, formatFailback, needsRestart } from "./failback.ts";
 import { readMachine, whyNotLive } from "./live.ts";
 import { findWiring, hasPendingLan, needsRepair, type Wiring } from "./plan-cards.ts";
-import { assertHasOrigins, assertHasUnusedDisks, assertMayMigrate, refusal, refuseAll } from "./refusals.ts";
+import { assertHasOrigins, assertMayMigrate, disabledJob, refuseAll } from "./refusals.ts";
 import { assertKeepsRouting } from "./router.ts";
+import { formatFullCopy, fullCopyNotes } from "./full-copy.ts";
+import { handoverNotes } from "./handover.ts";
+import { findTransport, onTargetStorages, type Route, type Transport } from "./transport.ts";
 
 export interface MigrationRequest extends Choices {
   readonly guests: readonly string[] | "all";
@@ -45,7 +46,7 @@ export interface MigrationRequest extends Choices {
   readonly isFailback?: boolean;
 }
 
-export interface Migration {
+export interface Migration extends Transport {
   readonly guest: GuestSetup;
   /** If the guest is on the target already, this is the node to which it may return, or else the target itself. */
   readonly source: PveNode;
@@ -54,8 +55,6 @@ export interface Migration {
   readonly way: "off" | "live" | "restart";
   /** The description in the plan, with the expected downtime. */
   readonly summary: string;
-  /** The initial syncs that must come first. It is undefined if all of the guest's disks are shared. */
-  readonly initialSyncs: readonly PlannedSync[] | undefined;
   /** The record of an earlier run that did not see the guest running again. It must run in the end, even if it is off now. */
   readonly unfinished?: MigrationRecord | undefined;
   readonly failback?: Failback | undefined;
@@ -109,7 +108,8 @@ export async function findMigrations(
   const migrations: Migration[] = [];
   const left: Refused[] = [];
   for (const guest of wanted) {
-    const unfinished = records.get(guest.id);
+    const record = records.get(guest.id);
+    const unfinished = record?.way === "off" ? undefined : record;
     try {
       const activities = activitiesOf(facts, guest).filter((one) =>
         concerns(one, guest, request, unfinished),
@@ -124,7 +124,7 @@ export async function findMigrations(
           ? await findMigration(cluster, config, guest, destination, request, unfinished)
           : unfinished
             ? await findRestart(cluster, config, guest, destination, unfinished)
-            : await findRestoration(cluster, guest, destination, guests === "all");
+            : await findRestoration(cluster, guest, destination, guests === "all", record !== undefined);
       if (!migration) continue;
       assertKeepsRouting(needed, config, migration);
       if (migration.way !== "off" && (unfinished || guest.home !== target.name)) destination.reserve(guest);
@@ -168,6 +168,7 @@ async function findRestoration(
   guest: GuestSetup,
   destination: Destination,
   isUnnamed: boolean,
+  hasRecord: boolean,
 ): Promise<Migration | undefined> {
   const { node } = destination;
   const [failback, runs] = await Promise.all([
@@ -177,7 +178,7 @@ async function findRestoration(
   const mustRestart = runs && needsRestart(failback);
   const repair = needsRepair(destination.network, guest)
     ? "plug its cards into the right bridges"
-    : undefined;
+    : hasRecord ? "clean up after its interrupted migration" : undefined;
   if (isUnnamed && (mustRestart || !(formatFailback(failback) ?? repair))) return undefined;
   const restore =
     [formatFailback(failback) ?? [], repair ?? []].flat().join(" and ") ||
@@ -200,18 +201,17 @@ async function findRestart(
 ): Promise<Migration> {
   const target = destination.node;
   const findWayBack = async () => {
-    if (await findHindrance(config, "migrate", guest, { target: unfinished.from })) return target;
+    if (await findHindrance(config, "migrate", guest, { target: unfinished.from })) return undefined;
     const old = await cluster.node(unfinished.from);
     const options = { limitMbit: undefined, restart: true, overcommit: true };
     const there = await readDestination(cluster, config, old, [guest], []);
     const back = await findMigration(cluster, config, guest, there, options, unfinished);
-    return back.initialSyncs?.length ? target : old;
+    return back.initialSyncs?.length || back.fullCopy ? undefined : back;
   };
   const failback = await destination.failbackOf(guest);
-  const source =
-    unfinished.from === target.name || failback?.switchData
-      ? target
-      : await findWayBack().catch(() => target);
+  const wayBack =
+    unfinished.from === target.name || failback?.switchData ? undefined : await findWayBack().catch(() => undefined);
+  const source = wayBack?.target ?? target;
   const back = source === target ? "" : `; if it does not start, migrate it back to ${source.name}`;
   const restore = formatFailback(failback);
   const first =
@@ -224,7 +224,7 @@ async function findRestart(
     findWiring(destination.network, guest, target.name, []) ??
     findWiring(destination.network, guest, source.name, []);
   const migration = { guest, source, target, summary, initialSyncs: undefined, unfinished, failback, wiring };
-  return { ...migration, way: "restart" };
+  return { ...migration, way: "restart", isHandover: wayBack?.isHandover };
 }
 
 async function findMigration(
@@ -246,42 +246,26 @@ async function findMigration(
   ]);
   const staysOff = !runs && !unfinished;
   const failback = await destination.failbackOf(guest);
-  // The error state in which an unfinished migration may have left the guest is cleared by through-ha.ts.
-  const assessed = unfinished ? { ...guest, ha: undefined } : guest;
-  const checked = await destination.check(assessed, failback, { staysOff, overcommit });
-  if (failback && mustBeCopied(guest))
-    throw refusal(
-      guest,
-      "it has a local disk that is not on ZFS, which tailmox cannot send",
-      `copy it in full ${copyCommand(guest, target.name)}. Then, to restore its settings: tailmox failback ${target.name} ${guest.id}`,
-    );
-  await assertHasUnusedDisks(config, guest, source);
-  const needsReplica = guest.disks.some(({ isShared }) => !isShared);
-  const found = needsReplica
-    ? await findSyncs(cluster, config, { guests: [guest.id], target: target.name, limitMbit })
-    : undefined;
-  const facts = [...(found?.replicated ?? []), ...(found?.planned.map((one) => one.facts) ?? [])].find(
-    (one) => one.guest.id === guest.id,
-  );
-  const unsent = guest.disks.filter(
-    (disk) => !disk.isShared && !facts?.guest.volumes.some(({ dataset }) => dataset === disk.dataset),
-  );
-  const errors = unsent.map(({ volid }) =>
-    refusal(
-      guest,
-      `${volid} is not replicated`,
-      `enable replication for ${unsent.length > 1 ? "those disks" : "that disk"}; or copy the guest in full ${copyCommand(guest, target.name)}`,
-    ),
-  );
-  if (found?.planned.length === 0 && facts?.job && !facts.job.isEnabled)
-    errors.push(
-      refusal(
-        guest,
-        `replication job ${facts.job.id} is disabled`,
-        `only if the guest has not run on ${target.name} since the last sync: pvesr enable ${facts.job.id}. The next run overwrites the disks there, including any unreplicated changes`,
-      ),
-    );
-  refuseAll(guest, [...errors, await obstacleOf(() => assertHasOrigins(cluster, guest, target))]);
+  const pending = unfinished?.way === "restart" ? "it may still be shutting down" : undefined;
+  const restoring = needsRestart(failback) ? "that cannot be done while it runs" : undefined;
+  const route: Route = {
+    ...{ config, guest, source, target, limitMbit },
+    whyNotLive: (rate) =>
+      runs ? (restoring ?? (restart ? "you gave --restart" : (pending ?? whyNotLive(guest, rate, from, to)))) : "it is stopped",
+  };
+  const check = (arriving: GuestSetup) =>
+    // The error state in which an unfinished migration may have left the guest is cleared by through-ha.ts.
+    destination.check(unfinished ? { ...arriving, ha: undefined } : arriving, failback, { staysOff, overcommit });
+  const { replica: facts, ...transport } = await findTransport(cluster, route).catch(async (error: unknown) => {
+    // The assessment's obstacles come first, except that it knows nothing of a move to another storage.
+    if (guest.disks.every(({ storage }) => !storage || isAvailableOn(storage, target.name))) await check(guest);
+    throw error;
+  });
+  const { initialSyncs, isHandover, fullCopy } = transport;
+  const checked = await check(onTargetStorages(route, transport));
+  checked.remarks.push(...(fullCopy ? fullCopyNotes(route, fullCopy) : isHandover ? handoverNotes(route) : []));
+  const disabled = initialSyncs?.length === 0 ? disabledJob(guest, facts?.job) : undefined;
+  refuseAll(guest, [disabled, await obstacleOf(() => assertHasOrigins(cluster, guest, target))]);
   if (facts) destination.claimSpace(guest, facts);
 
   const rates = [limitMbit ?? [], expectedRate(source.name, target.name, uplinks) ?? []].flat();
@@ -289,35 +273,32 @@ async function findMigration(
   const bytes = bytesOf(facts?.unsent ?? []);
   const first =
     bytes > 0 ? `send ${size(bytes)}${mbit ? ` (${longTime(sendingMs(bytes, mbit))})` : ""}, then ` : "";
-  const migration = { guest, source, target, initialSyncs: found?.planned, unfinished, failback, ...checked };
+  const migration = { guest, source, target, unfinished, failback, ...transport, ...checked };
   const restore = formatFailback(failback);
   const also = restore === undefined ? "" : ` and ${restore}`;
-  if (staysOff) return { ...migration, way: "off", summary: `${first}migrate it${also}; it stays stopped` };
+  const copying = fullCopy ? `. ${formatFullCopy(fullCopy)}` : "";
+  if (staysOff) return { ...migration, way: "off", summary: `${first}migrate it${also}; it stays stopped${copying}` };
   if (!runs)
     return {
       ...migration,
       way: "restart",
-      summary: `${first}${also ? `migrate it${also}, and` : "migrate and"} start it, because it was running before an unfinished migration`,
+      summary: `${first}${also ? `migrate it${also}, and` : "migrate and"} start it, because it was running before an unfinished migration${copying}`,
     };
-  const pending = unfinished?.way === "restart" ? "it may still be shutting down" : undefined;
-  const restoring = needsRestart(failback) ? "that cannot be done while it runs" : undefined;
   const recabling =
     checked.wiring && hasPendingLan(destination.network, guest)
       ? "a network card has a pending change"
       : undefined;
-  const notLive =
-    restoring ??
-    recabling ??
-    (restart ? "you gave --restart" : (pending ?? whyNotLive(guest, mbit, from, to)));
+  const handing = isHandover && guest.tool === "qm" && !restart ? "a live migration cannot use its replica" : undefined;
+  const notLive = restoring ?? recabling ?? handing ?? (fullCopy ? fullCopy.whyNotLive : route.whyNotLive(mbit));
   if (notLive === undefined)
     return {
       ...migration,
       way: "live",
-      summary: `${first}migrate it live${also}, with a few seconds of downtime`,
+      summary: `${first}migrate it live${also}, with a few seconds of downtime${copying}`,
     };
   return {
     ...migration,
     way: "restart",
-    summary: `${first}migrate it${also}${also && ","} with a restart, because ${notLive}. Downtime: about 1 min, plus its shutdown and boot`,
+    summary: `${first}migrate it${also}${also && ","} with a restart, because ${notLive}${copying}. Downtime: ${fullCopy ? "all of that time" : "about 1 min"}, plus its shutdown and boot`,
   };
 }

@@ -8,7 +8,8 @@ import { volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { jobsOf } from "../../pve/replication/jobs.ts";
+import { jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
+import { isThin } from "../../storage/volume-names.ts";
 import { isLinkedClone } from "./live.ts";
 
 /** Throws E_MOVE for a migration that would overwrite data, or would fail only after the guest has been shut down. */
@@ -54,13 +55,24 @@ export async function assertHasUnusedDisks(
   refuseAll(guest, errors);
 }
 
+export function disabledJob(guest: GuestSetup, job: ReplicationJob | undefined): UserError | undefined {
+  if (!job || job.isEnabled) return undefined;
+  return refusal(
+    guest,
+    `replication job ${job.id} is disabled`,
+    job.kind === "thin"
+      ? `tailmox replicate ${guest.id} ${job.target}`
+      : `only if the guest has not run on ${job.target} since the last sync: pvesr enable ${job.id}. The next run overwrites the disks there, including any unreplicated changes`,
+  );
+}
+
 /**
- * Saved unreplicated changes are clones of a snapshot. If the target lacks that snapshot, its replication to the node
+ * On ZFS, saved unreplicated changes are clones of a snapshot. If the target lacks that snapshot, its replication to the node
  * with the clones would fail. Throws E_MOVE.
  */
 export async function assertHasOrigins(cluster: Cluster, guest: GuestSetup, target: PveNode): Promise<void> {
   const failovers = (await readFailovers(cluster.here, guest.id)).filter(({ savedDisks }) =>
-    savedDisks.some(({ origin }) => origin),
+    savedDisks.some(({ origin, dataset }) => origin && !isThin(dataset)),
   );
   if (failovers.length === 0) return;
   // Unused disks and those of snapshots are replicated too.

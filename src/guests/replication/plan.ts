@@ -126,7 +126,7 @@ async function lostJobOf(config: ClusterConfig, record: ReplicaRecord | undefine
 }
 
 /** Falls back on the rate of automatic replication, instead of refusing a request that needs a limit and has none. */
-async function withSafeRate(source: Host, request: SyncSettings) {
+export async function withSafeRate(source: Host, request: SyncSettings) {
   try {
     return { own: request, mbit: await expectedMbit(source, request) };
   } catch (error) {

@@ -139,7 +139,23 @@ function resumeAdvice({ guest, start }: OutageRecord, failed: string): string {
 function unfinishedMigrations({ members }: InspectedCluster): Finding[] {
   const own = members.find(({ here }) => here);
   return (own?.unfinishedMigrations ?? []).flatMap(
-    ({ guest, node, target, ageMs, notStarted, haState }): Finding[] => {
+    ({ guest, node, target, ageMs, notStarted, haState, needsNoStart }): Finding[] => {
+      if (needsNoStart) {
+        const stay = node === target ? "" : `. To leave it where it is: tailmox migrate ${guest} ${node}`;
+        return [
+          {
+            ...{
+              id: "move-unfinished",
+              guest,
+              members: [node],
+              level: ageMs < 3_600_000 ? "advice" : "danger",
+            },
+            what: `the migration of guest ${guest} to ${target} has not finished`,
+            why: "Until it has, the guest may not be replicated, and HA may ignore it.",
+            fix: `unless the migration is still in progress: tailmox migrate ${guest} ${target}${stay}`,
+          },
+        ];
+      }
       const runs = runsOn(members, node, guest);
       // Only the record knows that HA has to get the guest back.
       const toHa = haState ? `ha-manager set ${guest} --state ${runs === false ? "stopped" : haState}; ` : "";

@@ -180,7 +180,7 @@ function hasFailover(failover: FailoverRecord): UserError {
     const data =
       cause === "deleted"
         ? `the disks of the deleted guest ${guest}`
-        : `the state of guest ${guest} from before a restore`;
+        : `the state of guest ${guest} from before a ${cause === "migration" ? cause : "restore"}`;
     return new UserError("E_COPY_IN_THE_WAY", `the cluster still keeps ${data}`, {
       likely: "that restore point involves this node, and could not be used once the node has left",
       fix: `restore it if you need it, and then delete it: tailmox restore ${guest} --list`,

@@ -22,7 +22,12 @@ import { jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
 import type { Cluster } from "../cluster.ts";
 import { changeFailovers, readOpenFailovers, updateFailovers } from "../records/failover-file.ts";
 import { dueStart, type Failover, type FailoverRecord, isOpen, nameOf } from "../records/failovers.ts";
-import { migrationState, readMigrationRecords, removeMigrationRecord } from "../records/migration.ts";
+import {
+  migrationState,
+  readMigrationRecords,
+  removeMigrationRecord,
+  writeMigrationRecord,
+} from "../records/migration.ts";
 import { type DataSwitch, isOpenSwitch, readSwitches, setSwitch } from "../records/switches.ts";
 
 /** What one record has to give back. */
@@ -203,7 +208,11 @@ export async function returnAfterMigration(cluster: Cluster, guest: string): Pro
 
 export async function endMigration(cluster: Cluster, guest: string): Promise<void> {
   await returnAfterMigration(cluster, guest);
-  await removeMigrationRecord(cluster.here, guest);
+  const record = await cluster.state(migrationState(guest)).read();
+  // Another node still has the guest's disks, which the next migration deals with.
+  if (record?.handover)
+    await writeMigrationRecord(cluster.here, guest, { ...record, way: "off", haState: undefined });
+  else await removeMigrationRecord(cluster.here, guest);
 }
 
 /** Stores the record of a switch that has paused nothing yet, and ends the guest's earlier ones. */

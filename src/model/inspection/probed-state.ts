@@ -57,6 +57,8 @@ export interface UnfinishedMigration {
   /** It was a failover or an upgrade that left the guest off, for this reason. */
   readonly notStarted?: string | undefined;
   readonly haState?: string | undefined;
+  /** The record does not ask for the guest to be started. */
+  readonly needsNoStart?: true;
 }
 
 /** Parses the output of PRINT_MIGRATION_RECORDS. Records of guests that no longer exist are ignored. */
@@ -79,6 +81,7 @@ export function migrationsIn(
               ageMs: nowMs - record.startedMs,
               notStarted: record.notStarted,
               haState: record.haState,
+              ...(record.way === "off" && { needsNoStart: true }),
             },
           ]
         : [];

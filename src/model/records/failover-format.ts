@@ -70,6 +70,7 @@ const failoverJson = z.object({
   failedBack: z.boolean().optional(),
   isUndone: z.boolean().optional(),
   reason: z.enum(["restore", "deleted"]).optional(),
+  isOfMigration: z.boolean().optional(),
   trouble: line.optional(),
   shortage: line.optional(),
   detected: z.boolean().optional(),
@@ -170,11 +171,19 @@ const CAUSES = {
   detected: { detected: true },
   undo: {},
   restore: { reason: "restore" },
+  migration: { reason: "restore", isOfMigration: true },
   replaced: { reason: "restore", detected: true },
   deleted: { reason: "deleted", detected: true },
 } as const;
 
-function formerCause({ reason, detected, isUndone, kept }: StoredFailover): FormerState["cause"] | undefined {
+function formerCause({
+  reason,
+  detected,
+  isUndone,
+  isOfMigration,
+  kept,
+}: StoredFailover): FormerState["cause"] | undefined {
+  if (isOfMigration) return "migration";
   if (reason) return reason === "restore" && detected ? "replaced" : reason;
   if (!isUndone) return undefined;
   // Early releases dropped `reason`. Such data must not begin to expire, but a deletion that has begun must be finished.

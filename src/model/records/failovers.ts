@@ -88,9 +88,9 @@ export interface FormerState extends Data {
   readonly stage: "closed" | "inspected";
   /**
    * The guest had this state before `failback --undo` or `tailmox restore`, or this was its replica until Proxmox restored a
-   * backup over it ("replaced") or deleted it.
+   * backup over it ("replaced") or deleted it. A "migration" has left it behind, with snapshots that could not move.
    */
-  readonly cause: "undo" | "restore" | "replaced" | "deleted";
+  readonly cause: "undo" | "restore" | "replaced" | "deleted" | "migration";
 }
 
 export interface StartPlan {
@@ -140,7 +140,7 @@ export function isOfOutage(record: FailoverRecord): record is OutageRecord {
 
 /** Whether only `tailmox restore` lists it, and `tailmox failover` does not. */
 export function isRestorePoint({ cause }: FailoverRecord): boolean {
-  return cause === "restore" || cause === "replaced" || cause === "deleted";
+  return cause === "restore" || cause === "replaced" || cause === "deleted" || cause === "migration";
 }
 
 /** Whether the guest has left `fromNode` in an outage, and has not failed back. */
@@ -237,7 +237,7 @@ export function formatSavedData(failover: FailoverRecord): string {
   const { guest, copiedMs, savedDisks, cause, takenMs } = failover;
   if (cause === "deleted") return `the disks of deleted guest ${guest}`;
   if (isRestorePoint(failover))
-    return `a state of guest ${guest} that a restore saved at ${utcTime(takenMs)} UTC`;
+    return `a state of guest ${guest} that a ${cause === "migration" ? cause : "restore"} saved at ${utcTime(takenMs)} UTC`;
   const disks = savedDisks.filter(isWholeDisk).length + oldDisksOf(failover).length;
   const since = `since ${utcTime(copiedMs)} UTC`;
   if (disks === 0) return `changes from guest ${guest} ${since}`;

@@ -10,7 +10,7 @@ import { replaceState } from "./access.ts";
 /**
  * One file for each guest that was running when `tailmox migrate` began to migrate it, until it is seen running again.
  * Without it, a guest that an interrupted migration left off would look like one that is meant to be off. It is in /etc/pve
- * so that the next run can be on any node.
+ * so that the next run can be on any node. With the way "off", it only has a handover or a state of HA to finish.
  */
 export const MIGRATIONS_DIR = "/etc/pve/tailmox-moves";
 
@@ -18,7 +18,7 @@ const recordJson = z.object({
   schemaVersion: z.literal(1),
   from: nodeName,
   to: nodeName,
-  way: z.enum(["live", "restart"]),
+  way: z.enum(["live", "restart", "off"]),
   startedMs: z.number(),
   /** It was a failover or an upgrade that left the guest off, for this reason. */
   notStarted: line.optional(),
@@ -26,9 +26,12 @@ const recordJson = z.object({
   haState: z.string().regex(/^\w+$/).optional(),
   /** `tailmox failback` began it, and so finishes it even after the records of the failover have ended. */
   isFailback: z.boolean().optional(),
+  /** Both nodes may have the guest's disks (src/guests/migrate/handover.ts). `savedMs` names what stays on `from`. */
+  handover: z.object({ from: nodeName, to: nodeName, savedMs: z.number() }).optional(),
 });
 
 export type MigrationRecord = z.output<typeof recordJson>;
+export type Handover = NonNullable<MigrationRecord["handover"]>;
 
 export function migrationState(guest: string): StateFile<MigrationRecord> {
   const path = `${MIGRATIONS_DIR}/${guest}.json`;

@@ -83,6 +83,15 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
     isShareable: true,
   },
   {
+    names: ["/etc/pve/tailmox-thin-storages.cfg"],
+    purpose: "The storage that each node uses for a disk on LVM-thin, if the names differ",
+    createdBy: "The first sync of such a disk",
+    leave: "delete",
+    undo: "delete",
+    unversioned: "It is in Proxmox's format.",
+    isShareable: true,
+  },
+  {
     names: ["/etc/pve/tailmox-put-back.json"],
     purpose: "The names and checksums of the files that were put back after a split",
     createdBy: "`tailmox-compare.service`",

@@ -39,8 +39,8 @@ export interface Guests {
   shutdown(node: Host, guest: GuestId, options: { timeoutS: number; force?: boolean }): Promise<void>;
   unlock(node: Host, guest: GuestId): Promise<void>;
   /** Migrates a guest that is off. */
-  migrate(node: Host, guest: GuestId, target: string): Promise<void>;
-  migrateLive(node: Host, guest: GuestId, target: string, limitMbit: number | undefined): Promise<void>;
+  migrate(node: Host, guest: GuestId, target: string, options?: CopyOptions): Promise<void>;
+  migrateLive(node: Host, guest: GuestId, target: string, options: CopyOptions): Promise<void>;
   /** Whether the configuration has the lock of a migration, in the directory of any of these nodes. */
   isMigrating(guest: GuestId, nodes: readonly string[]): Promise<boolean>;
   /**
@@ -58,7 +58,15 @@ export interface Guests {
   hasWritten(node: Reader, guest: GuestId): Promise<boolean>;
 }
 
-/** No migration is expected to take longer. */
+export interface CopyOptions {
+  readonly limitMbit?: number | undefined;
+  /** The storage on the target for each local storage that has another one there. */
+  readonly storages?: ReadonlyMap<string, string>;
+  /** How long copying the disks should take. */
+  readonly expectedMs?: number;
+}
+
+/** No migration is expected to take longer, unless it copies disks in full. */
 export const MIGRATION_MS = 12 * 3_600_000;
 
 export function openGuests(nodes: Nodes): Guests {
@@ -88,17 +96,8 @@ export function openGuests(nodes: Nodes): Guests {
         : order(node, argv);
     },
     unlock: (node, { tool, id }) => order(node, [tool, "unlock", id]),
-    migrate: (node, { tool, id }, target) => order(node, [tool, "migrate", id, target], MIGRATION_MS),
-    migrateLive(node, { id }, target, limitMbit) {
-      // Proxmox takes the limit in KiB/s.
-      const limit =
-        limitMbit === undefined ? [] : ["--bwlimit", String(Math.round((limitMbit * 125_000) / 1024))];
-      return order(
-        node,
-        ["qm", "migrate", id, target, "--online", "--with-local-disks", ...limit],
-        MIGRATION_MS,
-      );
-    },
+    migrate: (node, guest, target, options = {}) => migrate(node, guest, target, false, options),
+    migrateLive: (node, guest, target, options) => migrate(node, guest, target, true, options),
     async isMigrating(guest, names) {
       const texts = await Promise.all(names.map((name) => here.text(configPath(guest, name))));
       return texts.some((text = "") => parseGuestConfig(text).settings.get("lock") === "migrate");
@@ -119,6 +118,23 @@ export function openGuests(nodes: Nodes): Guests {
     pingAgent,
     hasWritten,
   };
+}
+
+function migrate(node: Host, guest: GuestId, target: string, isLive: boolean, options: CopyOptions) {
+  return order(node, migrateCommand(guest, target, isLive, options), Math.min(LONGEST_TIMER_MS, MIGRATION_MS + 3 * (options.expectedMs ?? 0)));
+}
+
+const LONGEST_TIMER_MS = 24 * 86_400_000;
+
+export function migrateCommand({ tool, id }: GuestId, target: string, isLive: boolean, { limitMbit, storages }: CopyOptions): Argv {
+  const pairs = [...(storages ?? [])].map((pair) => pair.join(":")).join();
+  return [
+    ...([tool, "migrate", id, target] as const),
+    ...(isLive ? ["--online", "--with-local-disks"] : []),
+    // Proxmox takes the limit in KiB/s.
+    ...(limitMbit === undefined ? [] : ["--bwlimit", String(Math.round((limitMbit * 125_000) / 1024))]),
+    ...(pairs ? [tool === "qm" ? "--targetstorage" : "--target-storage", pairs] : []),
+  ];
 }
 
 async function isRunning(node: Reader, guest: GuestId): Promise<boolean> {

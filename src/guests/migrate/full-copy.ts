@@ -1,0 +1,181 @@
+/**
+ * Plans Proxmox's own migration of the volumes that have no replica. It refuses whatever Proxmox would refuse only after
+ * the guest's shutdown (docs/facts/proxmox.md#copying-local-disks).
+ */
+
+import { longTime, size } from "../../format.ts";
+import { moveCommand } from "../../model/placement/unreplicable.ts";
+import { sendingMs } from "../../model/records/initial-syncs.ts";
+import { isOn, listOf, type Section, setting } from "../../pve/files/section-file.ts";
+import { readSpace } from "../../pve/guests/backup-target.ts";
+import { allVolumesOf, type GuestVolume, isCloudInit, isImage } from "../../pve/guests/config.ts";
+import { sizeOf } from "../../pve/guests/disk-size.ts";
+import { type CopyOptions, migrateCommand } from "../../pve/guests/guests.ts";
+import { datasetIn, isAvailableOn, isShared, ownerOfVolume, storageOf } from "../../pve/guests/storage.ts";
+import { holdsDisksOf, replicaStorage, snapshotsOf } from "../../pve/guests/storage-on-node.ts";
+import { withSafeRate } from "../replication/plan.ts";
+import { refusal, refuseAll } from "./refusals.ts";
+import type { Route } from "./transport.ts";
+
+export interface FullCopy extends Required<CopyOptions> {
+  /** Why the volumes have no replica. */
+  readonly reason: { readonly message: string; readonly fix?: string };
+  readonly volumes: readonly GuestVolume[];
+  readonly whyNotLive: string | undefined;
+}
+
+/** Whether it is one of the volumes that a migration has to bring along. */
+export function isLocal(storages: readonly Section[], volume: GuestVolume): boolean {
+  const storage = storageOf(storages, volume.volid);
+  return !!storage && !isShared(storage) && !isImage(volume) && (!volume.isCdrom || isCloudInit(volume));
+}
+
+/** `synced` are the volumes that Proxmox's job sends. Throws E_MOVE or E_BANDWIDTH_UNKNOWN. */
+export async function planFullCopy(
+  route: Route,
+  reason: FullCopy["reason"],
+  synced: readonly string[],
+): Promise<FullCopy | undefined> {
+  const { config, guest, source, target } = route;
+  const local = allVolumesOf(guest)
+    .filter((one, index, all) => all.findIndex(({ volid }) => volid === one.volid) === index)
+    .filter((one) => isLocal(config.storages, one));
+  const volumes = local.filter(({ volid }) => !synced.includes(datasetIn(config.storages, volid) ?? ""));
+  if (volumes.length === 0) return undefined;
+  const orReplicate = reason.fix ? `. Or make it replicable: ${reason.fix}` : "";
+  const obstacles = local.flatMap((volume) => whyImmovable(route, volume) ?? []);
+  refuseAll(
+    guest,
+    obstacles.map(({ why, fix }) => refusal(guest, why, fix + orReplicate)),
+  );
+  const { own, mbit } = await withSafeRate(source, { target: target.name, limitMbit: route.limitMbit });
+  const hasSnapshots = volumes.some(({ volid }) => snapshotsOf(guest, volid).length > 0);
+  const whyNotLive = route.whyNotLive(mbit) ?? (hasSnapshots ? "Proxmox cannot copy snapshots live" : undefined);
+  const spaces = await readSpace(target);
+  if (typeof spaces === "string")
+    throw refusal(guest, `the storages of ${target.name} cannot be read: ${spaces}`, `on ${target.name}: pvesm status`);
+  const free = new Map(spaces.flatMap(({ storage, active, avail }) => (active ? [[storage, avail]] : [])));
+
+  // Proxmox leaves a storage that is not mapped as it is.
+  const storages = new Map<string, string>();
+  for (const [id, group] of Map.groupBy(volumes, ({ storageId = "" }) => storageId)) {
+    const chosen = chooseStorage(route, group, free, whyNotLive === undefined);
+    if (!chosen) throw refusal(guest, noStorage(route, group, whyNotLive), viaDirectory(route, group) + orReplicate);
+    if (chosen !== id) storages.set(id, chosen);
+    free.set(chosen, (free.get(chosen) ?? 0) - bytesIn(group));
+  }
+  const options = { storages, limitMbit: own.limitMbit, expectedMs: Math.round(sendingMs(bytesIn(volumes), mbit)) };
+  const [full, left = 0] = [...free].find(([, bytes]) => bytes < 0) ?? [];
+  if (full === undefined) return { ...options, reason, volumes, whyNotLive };
+  const command = migrateCommand(guest, target.name, whyNotLive === undefined, options).join(" ");
+  throw refusal(
+    guest,
+    `${full} on ${target.name} lacks ${size(-left)} for the full size of its disks`,
+    `free up space there. If you know that its data fits, run on ${source.name}${whyNotLive ? ", with the guest stopped" : ""}: ${command}`,
+  );
+}
+
+function bytesIn(volumes: readonly GuestVolume[]): number {
+  return volumes.reduce((sum, volume) => sum + sizeOf(volume), 0);
+}
+
+const FILE_TYPES = ["dir", "btrfs"];
+/** In the order of preference. */
+const RAW_TYPES = ["lvmthin", "lvm", ...FILE_TYPES];
+const LOCAL_TYPES = ["zfspool", ...RAW_TYPES];
+
+function whyImmovable({ config, guest }: Route, volume: GuestVolume) {
+  const { slot, volid, role, isCdrom } = volume;
+  const { id, home, tool } = guest;
+  const storage = storageOf(config.storages, volid);
+  if (!storage) return undefined;
+  const { type = "" } = storage;
+  const owner = ownerOfVolume(volid) ?? id;
+  const move = `move it to another storage, on ${home}: ${moveCommand(guest, volume, "STORAGE")}`;
+  if (isOn(storage, "disable"))
+    return { why: `the storage ${storage.id} of ${slot} is disabled`, fix: `pvesm set ${storage.id} --disable 0` };
+  if (owner !== id) return { why: `${volid} belongs to guest ${owner}`, fix: `detach ${slot}` };
+  if (!LOCAL_TYPES.includes(type)) return { why: `Proxmox cannot copy ${slot} from a storage of the type ${type}`, fix: move };
+  if (/[:/]base(?:vol)?-[^/]+\//.test(volid)) return { why: `Proxmox cannot copy ${slot}, which is a linked clone`, fix: move };
+  const snapshots = role === "memory" || isCdrom ? [] : snapshotsOf(guest, volid);
+  const isInImage = volid.endsWith(".qcow2") && !isOn(storage, "snapshot-as-volume-chain");
+  if (snapshots.length === 0 || isInImage || type === "zfspool" || type === "btrfs") return undefined;
+  return {
+    why: `Proxmox cannot copy a disk with snapshots from ${storage.id}`,
+    fix: `if you no longer need them, on ${home}: ${snapshots.map((name) => `${tool} delsnapshot ${id} ${name}`).join("; ")}`,
+  };
+}
+
+/** QEMU mirrors these volumes of a running VM, to any kind of storage. */
+function isMirrored({ slot, role, isCdrom }: GuestVolume): boolean {
+  return (role === "drive" && !isCdrom) || slot.startsWith("efidisk");
+}
+
+/** The types of storage that can import a volume. */
+function importersOf({ config, guest }: Route, { volid }: GuestVolume): readonly string[] {
+  const { type } = storageOf(config.storages, volid) ?? {};
+  if (type === "zfspool" || (type === "btrfs" && snapshotsOf(guest, volid).length > 0)) return [type];
+  return /\.(?:qcow2|vmdk|subvol)$/.test(volid) ? FILE_TYPES : RAW_TYPES;
+}
+
+/** Prefers the volumes' own storage, and then one of the same kind that has room. */
+function chooseStorage(
+  route: Route,
+  volumes: readonly GuestVolume[],
+  free: ReadonlyMap<string, number>,
+  isLive: boolean,
+): string | undefined {
+  const { config, guest, target } = route;
+  const { volid = "" } = volumes[0] ?? {};
+  const own = storageOf(config.storages, volid);
+  const takes = ({ type = "" }: Section) =>
+    volumes.every((one) => (isLive && isMirrored(one) ? LOCAL_TYPES : importersOf(route, one)).includes(type));
+  const usable = config.storages.filter(
+    (one) => free.has(one.id) && isAvailableOn(one, target.name) && !isShared(one) && holdsDisksOf(one, guest) && takes(one),
+  );
+  const rank = ({ type = "" }: Section) => (type === own?.type ? -1 : LOCAL_TYPES.indexOf(type));
+  const roomy = usable.filter(({ id }) => (free.get(id) ?? 0) >= bytesIn(volumes)).sort((a, b) => rank(a) - rank(b));
+  const preferred = [replicaStorage(config.storages, guest, volid, target.name), own, ...roomy, ...usable];
+  return preferred.find((one) => one && usable.includes(one))?.id;
+}
+
+function noStorage({ guest, target }: Route, volumes: readonly GuestVolume[], whyNotLive: string | undefined): string {
+  const slots = volumes.flatMap((one) => (whyNotLive || !isMirrored(one) ? one.slot : []));
+  const what = `${target.name} has no active storage to which Proxmox can copy ${slots.join(", ") || "its disks"} from ${volumes[0]?.storageId}`;
+  return whyNotLive && guest.tool === "qm" && volumes.every(isMirrored)
+    ? `${what}. Only a live migration can change the kind of storage, but ${whyNotLive}`
+    : what;
+}
+
+/** Every installation has the directory "local", to which each kind of volume can be moved. */
+function viaDirectory({ config, guest, target }: Route, volumes: readonly GuestVolume[]): string {
+  const common = config.storages.find(
+    (one) => one.type === "dir" && !isShared(one) && [guest.home, target.name].every((node) => isAvailableOn(one, node)),
+  );
+  if (!common) return `add a storage of the same kind to ${target.name}`;
+  const content = new Set([...listOf(setting(common, "content")), "images", "rootdir"]);
+  const commands = [
+    ...(holdsDisksOf(common, guest) ? [] : [`pvesm set ${common.id} --content ${[...content].join()}`]),
+    ...volumes
+      .filter(({ volid }) => storageOf(config.storages, volid)?.type === "zfspool")
+      .map((volume) => moveCommand(guest, volume, common.id)),
+  ];
+  if (commands.length === 0) return `on ${target.name}: pvesm status`;
+  return `use the directory ${common.id} if it has room, on ${guest.home}: ${commands.join("; ")}`;
+}
+
+/** The configuration has no size for an unused disk or for saved memory. */
+export function formatFullCopy({ volumes, expectedMs }: FullCopy): string {
+  const unsized = volumes.flatMap((one) => (sizeOf(one) > 0 || one.isCdrom ? [] : one.slot));
+  const more = unsized.length > 0 ? `, and also ${unsized.join(", ")}` : "";
+  return `Proxmox copies up to ${size(bytesIn(volumes))} (${longTime(expectedMs)})${more}`;
+}
+
+export function fullCopyNotes({ guest, source, target }: Route, { volumes, storages, reason }: FullCopy): string[] {
+  const slots = volumes.map(({ slot }) => slot).join(", ");
+  return [
+    `!! The migration of ${guest.title} copies ${slots} in full, starts again after an interruption, and leaves no copy on ${source.name}. ` +
+      `The reason is that ${reason.message}.${reason.fix ? ` To change that: ${reason.fix}` : ""}`,
+    ...[...storages].map(([from, to]) => `The volumes of ${guest.title} on ${from} go to ${to} on ${target.name}.`),
+  ];
+}

@@ -1,0 +1,171 @@
+/**
+ * Moves a stopped guest whose replica Proxmox does not know, because it is on LVM-thin:
+ *
+ * 1. The migration's record announces the handover, so that the services leave the guest's volumes alone.
+ * 2. The last changes are replicated, and the target makes the guest's disks from that version.
+ * 3. The disks on the source are proven to be equal to it, and the guest is reassigned.
+ * 4. The proof is repeated, now that nothing can start the guest on the source. If it fails, the guest goes back.
+ * 5. `settleHandover` leaves only a replica on the node that does not have the guest, and ends the announcement.
+ *
+ * The guest is never locked, and its node has current disks at every moment. After an interruption it can therefore be
+ * started where it is, and the next run begins with step 5.
+ */
+
+import { UserError } from "../../errors.ts";
+import { counted } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { driver } from "../../model/disks/disks.ts";
+import { readFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
+import { freeTime, nameOf } from "../../model/records/failovers.ts";
+import { type Handover, migrationState } from "../../model/records/migration.ts";
+import { deleteSavedConfig, readSavedConfig, saveConfig } from "../../model/records/saved-configs.ts";
+import { readPveFile } from "../../pve/files/pve-files.ts";
+import { editPveFile } from "../../pve/files/write.ts";
+import {
+  allVolumesOf,
+  isCloudInit,
+  parseGuestConfig,
+  snapshotNames,
+  volumesOf,
+} from "../../pve/guests/config.ts";
+import { withoutSnapshots } from "../../pve/guests/edit-config.ts";
+import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { order } from "../../pve/guests/guests.ts";
+import { datasetIn } from "../../pve/guests/storage.ts";
+import { withStoragesOf } from "../../pve/guests/storage-on-node.ts";
+import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import { syncNode } from "../../pve/publish-address.ts";
+import { findJob } from "../../pve/replication/jobs.ts";
+import { removeOldCloudInit } from "./cloud-init.ts";
+import type { Migration } from "./plan.ts";
+import type { Route } from "./transport.ts";
+
+/** Throws if the guest stays on the source, or if it has moved but step 5 has failed. */
+export async function handOver(cluster: Cluster, migration: Migration): Promise<void> {
+  const { guest, source, target } = migration;
+  await settleHandover(cluster, guest.id);
+  const savedMs = freeTime(await readFailovers(cluster.here, guest.id), guest.id, clock.now());
+  await announce(cluster, guest.id, { from: source.name, to: target.name, savedMs });
+  await changeOwner(cluster, migration, savedMs).catch(async (error: unknown) => {
+    // The first error says what matters. If this fails too, the record stays for the next run.
+    await settleHandover(cluster, guest.id).catch(() => undefined);
+    throw error;
+  });
+  await settleHandover(cluster, guest.id);
+}
+
+function announce(cluster: Cluster, guest: string, handover: Handover | undefined): Promise<void> {
+  const what = `record the ${handover ? "start" : "end"} of the handover of guest ${guest}`;
+  return cluster
+    .state(migrationState(guest))
+    .update({ what, undo: "nothing" }, (old) => old && { ...old, handover });
+}
+
+async function changeOwner(cluster: Cluster, { guest: planned, source, target }: Migration, takenMs: number) {
+  const { guests } = cluster;
+  const config = await cluster.config();
+  const guest = await readSetup(config, planned.id);
+  const text = await readPveFile(source, configPath(guest, source.name));
+  const job = findJob(config, { guest: guest.id, target: target.name });
+  if (text === undefined || !job || !isAsPlanned(config, text, planned))
+    throw changed(guest, "it has been locked, or its disks, snapshots or replication differ from the plan");
+  const snapshots = snapshotNames(parseGuestConfig(text));
+  await driver.sync(cluster, source, job.id);
+  await driver.promote(cluster, target, guest);
+  if (snapshots.length > 0) await saveConfig(cluster.here, { guest: guest.id, takenMs }, text);
+  const isCurrent = () => driver.handover.isCurrent(config, guest, source, target);
+  if ((await guests.isRunning(source, guest)) || !(await isCurrent())) throw changed(guest, WRITTEN);
+  await guests.reassign(target, guest, (present) => {
+    if (present !== text) throw changed(guest, "its configuration was edited after the last sync");
+    return withoutSnapshots(text, snapshots);
+  });
+  await guests.hasArrived(guest.id, target.name);
+  if ((await isCurrent()) || (await guests.isRunning(target, guest))) return;
+  await guests.reassign(source, { ...guest, home: target.name }, () => text);
+  await guests.hasArrived(guest.id, source.name);
+  throw changed(guest, WRITTEN);
+}
+
+/** The plan has found a replica for each volume, and has named the snapshots that leave the guest. */
+function isAsPlanned({ storages }: ClusterConfig, text: string, planned: GuestSetup): boolean {
+  const present = parseGuestConfig(text);
+  const [now = [], then = []] = [present, planned].map((one) => [
+    ...snapshotNames(one),
+    ...allVolumesOf(one).flatMap(({ volid, isCdrom }) =>
+      isCdrom ? [] : (datasetIn(storages, volid) ?? volid),
+    ),
+  ]);
+  return !present.settings.has("lock") && now.every((name) => then.includes(name));
+}
+
+export const WRITTEN = "it was started, or its disk was written to, during the migration";
+
+export function changed({ title }: GuestSetup, likely: string): UserError {
+  return new UserError("E_GUEST_FAILED", `${title} has changed since its last sync, and was not migrated`, {
+    likely,
+    fix: "run the same command again",
+  });
+}
+
+/** Completes or reverts the guest's handover, if it has one, depending on which node has the guest now. */
+export async function settleHandover(cluster: Cluster, id: string): Promise<void> {
+  const { handover, way } = (await cluster.state(migrationState(id)).read()) ?? {};
+  if (!handover) return;
+  const { from, to, savedMs: takenMs } = handover;
+  const saved = { guest: id, takenMs };
+  const config = await cluster.config();
+  const guest = await readSetup(config, id);
+  const isListed = (await readFailovers(cluster.here, id)).some((one) => nameOf(one) === nameOf(saved));
+  if (guest.home === from && !isListed) await deleteSavedConfig(cluster.here, saved);
+  const owner = await cluster.node(guest.home);
+  if (guest.home === to) await completeArrival(cluster, owner, guest, await readSavedConfig(owner, saved));
+  // A failover has taken over the volumes of its failed node.
+  const failed = (await readOpenFailovers(cluster.here, id)).map(({ fromNode }) => fromNode);
+  for (const name of [from, to]) {
+    if (name === guest.home || failed.includes(name) || !config.members.has(name)) continue;
+    const node = await cluster.node(name);
+    // Otherwise the node could boot after a power failure with the guest, but without its disks.
+    await Promise.all([node, owner].map(syncNode));
+    const syncedMs = await driver.handover.demote(cluster, node, guest, name === from ? takenMs : undefined);
+    await removeOldCloudInit(cluster, guest, node);
+    if (name === from && findJob(config, { guest: id, target: from }))
+      await cluster.replication.reverse(owner, { guest: id, target: from }, Math.floor(syncedMs / 1000));
+  }
+  // A start generates the drive, but a backup or a clone of the stopped guest needs it before that.
+  if (way === "off" && guest.home === to && volumesOf(guest).some(isCloudInit))
+    await order(owner, ["qm", "cloudinit", "update", id]).catch(() => undefined);
+  await announce(cluster, id, undefined);
+}
+
+/** A power failure may have come between the move of the configuration and its change. */
+async function completeArrival(
+  cluster: Cluster,
+  node: PveNode,
+  guest: GuestSetup,
+  before = "",
+): Promise<void> {
+  const { storages } = await cluster.config();
+  const path = configPath(guest, node.name);
+  const adapt = (text: string) =>
+    withStoragesOf(withoutSnapshots(text, text === before ? snapshotNames(guest) : []), storages, node.name);
+  const text = await readPveFile(node, path);
+  if (text !== undefined && adapt(text) !== text)
+    await editPveFile(
+      node,
+      path,
+      `match the configuration of guest ${guest.id} to its disks`,
+      (old) => old && adapt(old),
+    );
+  await driver.promote(cluster, node, guest);
+}
+
+/** What the plan says about the snapshots, which Proxmox cannot migrate from LVM-thin at all. */
+export function handoverNotes({ guest, source }: Route): string[] {
+  const names = snapshotNames(guest);
+  if (names.length === 0) return [];
+  return [
+    `!! Snapshots on LVM-thin are not replicated, so ${guest.title} leaves ${counted(names.length, "snapshot")} behind (${names.join(", ")}). ` +
+      `tailmox keeps that data on ${source.name} until you delete it. To go back to it later: tailmox restore ${guest.id} --list`,
+  ];
+}

@@ -1,0 +1,92 @@
+/** Decides how a guest's local disks reach the target: by replication where that works, and otherwise in full. */
+
+import { obstacleOf, summaryOf, UserError } from "../../errors.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import type { Replica } from "../../model/disks/replicas.ts";
+import { replicatedGuest } from "../../model/disks/replicated-guest.ts";
+import { isSet, nextSettings, volumesOf } from "../../pve/guests/config.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { datasetIn, isThinGuest } from "../../pve/guests/storage.ts";
+import { replicaStorage } from "../../pve/guests/storage-on-node.ts";
+import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import { findJob } from "../../pve/replication/jobs.ts";
+import { findSyncs, type PlannedSync } from "../replication/plan.ts";
+import { type FullCopy, isLocal, planFullCopy } from "./full-copy.ts";
+import { assertHasUnusedDisks } from "./refusals.ts";
+
+export interface Route {
+  readonly config: ClusterConfig;
+  readonly guest: GuestSetup;
+  readonly source: PveNode;
+  readonly target: PveNode;
+  readonly limitMbit: number | undefined;
+  /** Returns undefined if the guest could migrate live at this rate. */
+  whyNotLive(mbit: number | undefined): string | undefined;
+}
+
+export interface Transport {
+  /** The initial syncs that must come first. It is undefined if the migration uses no replica. */
+  readonly initialSyncs: readonly PlannedSync[] | undefined;
+  /** Proxmox does not know the replica, so tailmox moves the guest itself (handover.ts). */
+  readonly isHandover?: boolean | undefined;
+  readonly fullCopy?: FullCopy | undefined;
+}
+
+/** Throws E_MOVE, E_BANDWIDTH_UNKNOWN or one of the E_COPY_ errors. */
+export async function findTransport(
+  cluster: Cluster,
+  route: Route,
+): Promise<Transport & { readonly replica?: Replica | undefined }> {
+  const { config, guest, source, limitMbit } = route;
+  const [{ storages }, target] = [config, route.target.name];
+  await assertHasUnusedDisks(config, guest, source);
+  if (guest.disks.every(({ isShared }) => isShared)) return { initialSyncs: undefined };
+  const job = findJob(config, { guest: guest.id, target });
+  const isHandover = isThinGuest(guest, storages);
+  const copyAll = async (reason: FullCopy["reason"]) => ({
+    initialSyncs: undefined,
+    fullCopy: await planFullCopy(route, reason, []),
+  });
+  const obstacle = await obstacleOf(async () => replicatedGuest(guest, config, target));
+  // Proxmox runs its own job in every migration to that node.
+  if (obstacle && job?.kind === "zfs") throw obstacle;
+  if (obstacle) return copyAll(summaryOf(obstacle));
+  if (isHandover && isSet(guest, "template") && !job) return copyAll({ message: "a template needs no replica" });
+
+  const { volumes, missingSystemDisk } = replicatedGuest(guest, config, target);
+  const synced = volumes.map(({ dataset }) => dataset);
+  const unsent = [...volumesOf(guest), ...volumesOf({ settings: nextSettings(guest) })].filter(
+    (one) => !one.isCdrom && isLocal(storages, one) && !synced.includes(datasetIn(storages, one.volid) ?? ""),
+  );
+  const slots = [...new Set(unsent.map(({ slot }) => slot))].join(", ");
+  const reason = {
+    message: `replication leaves out ${slots}`,
+    fix: `clear "Skip replication" (replicate=0) in the options of ${slots}`,
+  };
+  if (unsent.length > 0 && (isHandover || (missingSystemDisk && !job))) return copyAll(reason);
+  const fullCopy = unsent.length > 0 ? await planFullCopy(route, reason, synced) : undefined;
+  try {
+    const request = { guests: [guest.id], target, limitMbit, mayLackSystemDisk: true };
+    const { planned, replicated } = await findSyncs(cluster, config, request);
+    const all = [...replicated, ...planned.map(({ facts }) => facts)];
+    return { initialSyncs: planned, isHandover, fullCopy, replica: all.find((one) => one.guest.id === guest.id) };
+  } catch (error) {
+    // A node may be unable to replicate LVM-thin, because its kernel or its tailmox is too old.
+    if (!isHandover || job || !(error instanceof UserError) || !UNREPLICABLE.includes(error.code)) throw error;
+    return copyAll(summaryOf(error));
+  }
+}
+
+const UNREPLICABLE = ["E_COPY_STORAGE", "E_COPY_IN_THE_WAY"];
+
+/** The guest with the storages that it will use on the target, for the assessment. */
+export function onTargetStorages({ config, guest, target }: Route, { isHandover, fullCopy }: Transport): GuestSetup {
+  const settings = new Map(guest.settings);
+  for (const { slot, volid, storageId = "" } of volumesOf(guest)) {
+    const id = isHandover
+      ? replicaStorage(config.storages, guest, volid, target.name)?.id
+      : fullCopy?.storages.get(storageId);
+    if (id) settings.set(slot, settings.get(slot)?.replace(`${storageId}:`, `${id}:`) ?? "");
+  }
+  return { ...guest, settings };
+}

@@ -1,0 +1,102 @@
+import { dirname } from "node:path/posix";
+import { UserError } from "../../../errors.ts";
+import { clock } from "../../../host/clock.ts";
+import { readPveFile } from "../../../pve/files/pve-files.ts";
+import { parseGuestConfig } from "../../../pve/guests/config.ts";
+import { configPath, type GuestSetup } from "../../../pve/guests/guest.ts";
+import { datasetsIn } from "../../../pve/guests/storage.ts";
+import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
+import { removeLvs } from "../../../storage/thin/lvm.ts";
+import { differingBytes } from "../../../storage/thin/transfer.ts";
+import { guestOfDisk, isCloudInitName, isThin, vmidIn } from "../../../storage/volume-names.ts";
+import type { Cluster } from "../../cluster.ts";
+import { editFailovers, readFailovers } from "../../records/failover-file.ts";
+import { type FormerState, freeTime, nameOf } from "../../records/failovers.ts";
+import { readSavedConfig } from "../../records/saved-configs.ts";
+import type { HandoverDriver } from "../handover.ts";
+import { ownVolumes, savedName } from "../names.ts";
+import { readThin, type ThinNode } from "./pools.ts";
+import { PROMOTING_PREFIX } from "./promote.ts";
+import { assertUnused, keepSnapshots, keepVolume, savedOn } from "./saved.ts";
+import { areLinked, replicaOn, snapshotsOf, versionsOn } from "./volumes.ts";
+
+export const thinHandover: HandoverDriver = { isCurrent, demote };
+
+async function isCurrent(config: ClusterConfig, guest: GuestSetup, source: PveNode, target: PveNode) {
+  const [here, there] = await Promise.all([readThin(source), readThin(target)]);
+  const promoted = replicaOn(there, guest.id);
+  const sent = versionsOn(here, guest.id).find(({ id }) => id === promoted?.id);
+  for (const name of ownVolumes(config, guest)) {
+    const [disk, made] = [here, there].map(({ volumes }) => volumes.get(name));
+    const [base, copy] = [sent, promoted].map((one) => one?.disks.find(({ volume }) => volume === name)?.lv.stored);
+    if (!disk || !made || !base || !copy || disk.isOpen || !areLinked(made, copy)) return false;
+    if ((await differingBytes(source, disk, base)) > 0) return false;
+  }
+  return true;
+}
+
+/** `promote` rewrites the superblock and the multi-mount block of a container's disk. */
+const MMP_BYTES = 2 * 4096;
+
+async function demote(cluster: Cluster, node: PveNode, guest: GuestSetup, savedMs: number | undefined) {
+  const { id } = guest;
+  if ((await readPveFile(node, configPath(guest, node.name))) !== undefined) {
+    throw new UserError("E_GUEST_FAILED", `${node.name} regards ${guest.title} as its own`, {
+      likely: "the guest is changing nodes, or the nodes have lost contact",
+      fix: "run the same command again",
+    });
+  }
+  const [config, thin] = await Promise.all([cluster.config(), readThin(node)]);
+  const replica = replicaOn(thin, id);
+  const hasLeft = savedMs !== undefined;
+  const disks = (replica?.disks ?? []).flatMap(({ volume, lv: { stored: base } }) => {
+    const lv = thin.volumes.get(volume);
+    // On the target, any other volume of that name was there before the migration.
+    return lv && (hasLeft || areLinked(lv, base)) ? { volume, lv, base } : [];
+  });
+  const lvs = disks.map(({ lv }) => lv);
+  assertUnused(node, lvs);
+  const takenMs = savedMs ?? freeTime(await readFailovers(cluster.here, id), id, clock.now());
+  const saved = { guest: id, takenMs };
+  const text = hasLeft ? await readSavedConfig(node, saved) : undefined;
+  const allowedBytes = !hasLeft && guest.tool === "pct" ? MMP_BYTES : 0;
+  let mustSave = text !== undefined || savedOn(node.name, thin, saved).length > 0;
+  for (const { volume, lv, base } of disks)
+    mustSave ||= snapshotsOf(thin, volume).size > 0 || (await differingBytes(node, lv, base)) > allowedBytes;
+  // Snapshots may have volumes of their own, such as their memory.
+  const named = datasetsIn(config, parseGuestConfig(text ?? "")).filter(
+    (name) => isThin(name) && guestOfDisk(name) === id && !isCloudInitName(name),
+  );
+  if (mustSave) await save(cluster, node, thin, saved, new Set([...disks.map(({ volume }) => volume), ...named]));
+  const provisional = [...thin.volumes.values()].filter(
+    ({ name }) => name.startsWith(PROMOTING_PREFIX) && vmidIn(name.slice(PROMOTING_PREFIX.length)) === id,
+  );
+  await removeLvs(node, [...(mustSave ? [] : lvs), ...provisional]);
+  return replica?.timeMs ?? 0;
+}
+
+async function save(
+  { here }: Cluster,
+  node: PveNode,
+  thin: ThinNode,
+  saved: Pick<FormerState, "guest" | "takenMs">,
+  names: ReadonlySet<string>,
+): Promise<void> {
+  const { disks = [], timeMs = saved.takenMs } = replicaOn(thin, saved.guest) ?? {};
+  for (const name of names) {
+    const base = disks.find(({ volume }) => volume === name);
+    await keepSnapshots(node, thin, name, savedName(saved, name));
+    await keepVolume(node, thin, name, savedName(saved, name), base && { guid: base.guid, timeMs, lv: base.lv.stored });
+  }
+  const savedDisks = savedOn(node.name, await readThin(node), saved);
+  const record: FormerState = {
+    ...{ ...saved, copiedMs: timeMs, endedMs: timeMs, fromNode: node.name, serviceNode: node.name },
+    ...{ stage: "inspected", cause: "migration", savedDisks },
+    pools: [...new Set(savedDisks.map(({ dataset }) => dirname(dataset)))],
+  };
+  if (savedDisks.length === 0) return;
+  await editFailovers(here, `list what guest ${saved.guest} has left on ${node.name}`, (all) => [
+    ...all.filter((one) => nameOf(one) !== nameOf(record)),
+    record,
+  ]);
+}
