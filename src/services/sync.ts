@@ -7,6 +7,7 @@ import { routinely } from "../host/unattended.ts";
 import type { Cluster } from "../model/cluster.ts";
 import { syncOnce } from "../model/disks/thin/run.ts";
 import { fateOf } from "../model/disks/thin/service/follow.ts";
+import { isBeingHandedOver } from "../model/records/migration.ts";
 import { lacksQuorum } from "../pve/membership.ts";
 import { guestOfJob, type ReplicationJob } from "../pve/replication/jobs.ts";
 import { syncUnit } from "../pve/replication/thin-jobs.ts";
@@ -33,7 +34,7 @@ async function runJob(cluster: Cluster, id: string, isRequested: boolean): Promi
       (one) => one.id === id && one.source === here.name && (isRequested || one.isEnabled),
     );
   const job = await find();
-  if (!job) return;
+  if (!job || (!isRequested && (await isBeingHandedOver(here, job.guest)))) return;
   const startedMs = clock.now();
   const record = (result: (old: ThinState) => Partial<ThinState>) =>
     updateThinState(here, job, (old) => ({

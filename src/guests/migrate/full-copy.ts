@@ -3,6 +3,7 @@
  * the guest's shutdown (docs/facts/proxmox.md#copying-local-disks).
  */
 
+import { UserError } from "../../errors.ts";
 import { longTime, size } from "../../format.ts";
 import { moveCommand } from "../../model/placement/unreplicable.ts";
 import { sendingMs } from "../../model/records/initial-syncs.ts";
@@ -48,23 +49,42 @@ export async function planFullCopy(
     guest,
     obstacles.map(({ why, fix }) => refusal(guest, why, fix + orReplicate)),
   );
-  const { own, mbit } = await withSafeRate(source, { target: target.name, limitMbit: route.limitMbit });
+  const { own, mbit } = await withSafeRate(source, { target: target.name, limitMbit: route.limitMbit }).catch(
+    (error: unknown) => {
+      if (!(error instanceof UserError) || error.code !== "E_BANDWIDTH_UNKNOWN") throw error;
+      throw new UserError(
+        error.code,
+        error.message.replace("the initial sync", `copying ${guest.title}`),
+        error,
+      );
+    },
+  );
   const hasSnapshots = volumes.some(({ volid }) => snapshotsOf(guest, volid).length > 0);
-  const whyNotLive = route.whyNotLive(mbit) ?? (hasSnapshots ? "Proxmox cannot copy snapshots live" : undefined);
+  const whyNotLive =
+    route.whyNotLive(mbit) ?? (hasSnapshots ? "Proxmox cannot copy snapshots live" : undefined);
   const spaces = await readSpace(target);
   if (typeof spaces === "string")
-    throw refusal(guest, `the storages of ${target.name} cannot be read: ${spaces}`, `on ${target.name}: pvesm status`);
+    throw refusal(
+      guest,
+      `the storages of ${target.name} cannot be read: ${spaces}`,
+      `on ${target.name}: pvesm status`,
+    );
   const free = new Map(spaces.flatMap(({ storage, active, avail }) => (active ? [[storage, avail]] : [])));
 
   // Proxmox leaves a storage that is not mapped as it is.
   const storages = new Map<string, string>();
   for (const [id, group] of Map.groupBy(volumes, ({ storageId = "" }) => storageId)) {
     const chosen = chooseStorage(route, group, free, whyNotLive === undefined);
-    if (!chosen) throw refusal(guest, noStorage(route, group, whyNotLive), viaDirectory(route, group) + orReplicate);
+    if (!chosen)
+      throw refusal(guest, noStorage(route, group, whyNotLive), viaDirectory(route, group) + orReplicate);
     if (chosen !== id) storages.set(id, chosen);
     free.set(chosen, (free.get(chosen) ?? 0) - bytesIn(group));
   }
-  const options = { storages, limitMbit: own.limitMbit, expectedMs: Math.round(sendingMs(bytesIn(volumes), mbit)) };
+  const options = {
+    storages,
+    limitMbit: own.limitMbit,
+    expectedMs: Math.round(sendingMs(bytesIn(volumes), mbit)),
+  };
   const [full, left = 0] = [...free].find(([, bytes]) => bytes < 0) ?? [];
   if (full === undefined) return { ...options, reason, volumes, whyNotLive };
   const command = migrateCommand(guest, target.name, whyNotLive === undefined, options).join(" ");
@@ -93,10 +113,15 @@ function whyImmovable({ config, guest }: Route, volume: GuestVolume) {
   const owner = ownerOfVolume(volid) ?? id;
   const move = `move it to another storage, on ${home}: ${moveCommand(guest, volume, "STORAGE")}`;
   if (isOn(storage, "disable"))
-    return { why: `the storage ${storage.id} of ${slot} is disabled`, fix: `pvesm set ${storage.id} --disable 0` };
+    return {
+      why: `the storage ${storage.id} of ${slot} is disabled`,
+      fix: `pvesm set ${storage.id} --disable 0`,
+    };
   if (owner !== id) return { why: `${volid} belongs to guest ${owner}`, fix: `detach ${slot}` };
-  if (!LOCAL_TYPES.includes(type)) return { why: `Proxmox cannot copy ${slot} from a storage of the type ${type}`, fix: move };
-  if (/[:/]base(?:vol)?-[^/]+\//.test(volid)) return { why: `Proxmox cannot copy ${slot}, which is a linked clone`, fix: move };
+  if (!LOCAL_TYPES.includes(type))
+    return { why: `Proxmox cannot copy ${slot} from a storage of the type ${type}`, fix: move };
+  if (/[:/]base(?:vol)?-[^/]+\//.test(volid))
+    return { why: `Proxmox cannot copy ${slot}, which is a linked clone`, fix: move };
   const snapshots = role === "memory" || isCdrom ? [] : snapshotsOf(guest, volid);
   const isInImage = volid.endsWith(".qcow2") && !isOn(storage, "snapshot-as-volume-chain");
   if (snapshots.length === 0 || isInImage || type === "zfspool" || type === "btrfs") return undefined;
@@ -129,17 +154,30 @@ function chooseStorage(
   const { volid = "" } = volumes[0] ?? {};
   const own = storageOf(config.storages, volid);
   const takes = ({ type = "" }: Section) =>
-    volumes.every((one) => (isLive && isMirrored(one) ? LOCAL_TYPES : importersOf(route, one)).includes(type));
+    volumes.every((one) =>
+      (isLive && isMirrored(one) ? LOCAL_TYPES : importersOf(route, one)).includes(type),
+    );
   const usable = config.storages.filter(
-    (one) => free.has(one.id) && isAvailableOn(one, target.name) && !isShared(one) && holdsDisksOf(one, guest) && takes(one),
+    (one) =>
+      free.has(one.id) &&
+      isAvailableOn(one, target.name) &&
+      !isShared(one) &&
+      holdsDisksOf(one, guest) &&
+      takes(one),
   );
   const rank = ({ type = "" }: Section) => (type === own?.type ? -1 : LOCAL_TYPES.indexOf(type));
-  const roomy = usable.filter(({ id }) => (free.get(id) ?? 0) >= bytesIn(volumes)).sort((a, b) => rank(a) - rank(b));
+  const roomy = usable
+    .filter(({ id }) => (free.get(id) ?? 0) >= bytesIn(volumes))
+    .sort((a, b) => rank(a) - rank(b));
   const preferred = [replicaStorage(config.storages, guest, volid, target.name), own, ...roomy, ...usable];
   return preferred.find((one) => one && usable.includes(one))?.id;
 }
 
-function noStorage({ guest, target }: Route, volumes: readonly GuestVolume[], whyNotLive: string | undefined): string {
+function noStorage(
+  { guest, target }: Route,
+  volumes: readonly GuestVolume[],
+  whyNotLive: string | undefined,
+): string {
   const slots = volumes.flatMap((one) => (whyNotLive || !isMirrored(one) ? one.slot : []));
   const what = `${target.name} has no active storage to which Proxmox can copy ${slots.join(", ") || "its disks"} from ${volumes[0]?.storageId}`;
   return whyNotLive && guest.tool === "qm" && volumes.every(isMirrored)
@@ -150,7 +188,10 @@ function noStorage({ guest, target }: Route, volumes: readonly GuestVolume[], wh
 /** Every installation has the directory "local", to which each kind of volume can be moved. */
 function viaDirectory({ config, guest, target }: Route, volumes: readonly GuestVolume[]): string {
   const common = config.storages.find(
-    (one) => one.type === "dir" && !isShared(one) && [guest.home, target.name].every((node) => isAvailableOn(one, node)),
+    (one) =>
+      one.type === "dir" &&
+      !isShared(one) &&
+      [guest.home, target.name].every((node) => isAvailableOn(one, node)),
   );
   if (!common) return `add a storage of the same kind to ${target.name}`;
   const content = new Set([...listOf(setting(common, "content")), "images", "rootdir"]);
@@ -171,11 +212,16 @@ export function formatFullCopy({ volumes, expectedMs }: FullCopy): string {
   return `Proxmox copies up to ${size(bytesIn(volumes))} (${longTime(expectedMs)})${more}`;
 }
 
-export function fullCopyNotes({ guest, source, target }: Route, { volumes, storages, reason }: FullCopy): string[] {
+export function fullCopyNotes(
+  { guest, source, target }: Route,
+  { volumes, storages, reason }: FullCopy,
+): string[] {
   const slots = volumes.map(({ slot }) => slot).join(", ");
   return [
     `!! The migration of ${guest.title} copies ${slots} in full, starts again after an interruption, and leaves no copy on ${source.name}. ` +
       `The reason is that ${reason.message}.${reason.fix ? ` To change that: ${reason.fix}` : ""}`,
-    ...[...storages].map(([from, to]) => `The volumes of ${guest.title} on ${from} go to ${to} on ${target.name}.`),
+    ...[...storages].map(
+      ([from, to]) => `The volumes of ${guest.title} on ${from} go to ${to} on ${target.name}.`,
+    ),
   ];
 }

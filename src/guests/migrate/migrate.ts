@@ -38,15 +38,9 @@ import { confirmRoutes } from "../network/confirm.ts";
 import { type PlannedSync, planSyncs } from "../replication/plan.ts";
 import { readQueue } from "../replication/queue.ts";
 import { forgetReturned, prepareCards, settleAnywhere, settleOn } from "./cards.ts";
-import { catchUp, migrateDirectly, migrateOffline, type Outcome } from "./direct.ts";
-import {
-  endFailback,
-  forgetOrigin,
-  formatFailback,
-  needsRestart,
-  restoreSettings,
-} from "./failback.ts";
 import { removeOldCloudInit } from "./cloud-init.ts";
+import { catchUp, migrateDirectly, migrateOffline, type Outcome } from "./direct.ts";
+import { endFailback, forgetOrigin, formatFailback, needsRestart, restoreSettings } from "./failback.ts";
 import { settleHandover } from "./handover.ts";
 import type { Migration, MigrationRequest } from "./plan.ts";
 import { migrateThroughHa } from "./through-ha.ts";
@@ -101,6 +95,7 @@ export async function planMigrations(
         ({ guest }) =>
           `${guest.title} is not migrated yet: this run only starts its initial sync. When that is complete, run this command again.`,
       ),
+      ...new Set(planned.flatMap(({ facts }) => facts.notes ?? [])),
       ...snippets.warnings,
       ...migrations.flatMap(({ failback, remarks = [] }) => [...remarks, ...(failback?.warnings ?? [])]),
       ...now

@@ -74,7 +74,7 @@ function formatOf(path: string): TextMerge | undefined {
 }
 
 const SECTION_FILES =
-  /^(?:storage|jobs|(?:tailmox-)?replication|domains|status|(?:priv\/)?notifications|priv\/acme\/plugins|ha\/(?:resources|groups|rules)|(?:mapping|sdn|virtual-guest)\/[\w-]+)\.cfg$|^virtual-guest\/cpu-models\.conf$/;
+  /^(?:storage|jobs|(?:tailmox-)?replication|tailmox-thin-storages|domains|status|(?:priv\/)?notifications|priv\/acme\/plugins|ha\/(?:resources|groups|rules)|(?:mapping|sdn|virtual-guest)\/[\w-]+)\.cfg$|^virtual-guest\/cpu-models\.conf$/;
 
 const FORMATS: readonly (readonly [RegExp, TextMerge])[] = [
   [/^user\.cfg$/, mergeUsers],

@@ -2,7 +2,7 @@ import { z } from "zod";
 import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { line } from "../../host/json.ts";
-import { readState, type StateFile } from "../../host/state-file.ts";
+import { readState, type StateFile, usableState } from "../../host/state-file.ts";
 import { unix } from "../../host/unix-text.ts";
 import { nodeName } from "../../pve/membership.ts";
 import { replaceState } from "./access.ts";
@@ -59,6 +59,13 @@ export async function readMigrationRecords(
     }),
   );
   return new Map(found.flat());
+}
+
+/** Whether the services must leave a guest's volumes to its migration. After an hour, that was probably interrupted. */
+export async function isBeingHandedOver(here: Reader, guest: string): Promise<boolean> {
+  const file = migrationState(guest);
+  const handover = usableState(file, await here.text(file.path))?.handover;
+  return handover !== undefined && Math.abs(clock.now() - handover.savedMs) < 3_600_000;
 }
 
 /** Throws E_PVE_WRITE. */

@@ -201,14 +201,15 @@ interface RestoreUnit {
 const restoreUnits = () => new Map<string, RestoreUnit>();
 const unitIn = (args: readonly string[]) => /tailmox-restore-\d+/.exec(args.join(" "))?.[0];
 
-function answer(node: SimNode, vault: Vault, path: string, args: readonly string[]): unknown {
-  if (path === "storage") {
-    const usual = { content: "images,rootdir", active: 1, shared: 0, avail: vault.freeBytes };
-    return [
-      ...thinStoragesOn(node).map((storage) => ({ storage, type: "lvmthin", ...usual })),
-      ...(node.hasZfsPool ? [{ storage: "local-zfs", type: "zfspool", ...usual }] : []),
-    ];
-  }
+function listStorages(node: SimNode, avail = 2 ** 40) {
+  const usual = { content: "images,rootdir", active: 1, shared: 0, avail };
+  return [
+    ...thinStoragesOn(node).map((storage) => ({ storage, type: "lvmthin", ...usual })),
+    ...(node.hasZfsPool ? [{ storage: "local-zfs", type: "zfspool", ...usual }] : []),
+  ];
+}
+
+function answer(vault: Vault, path: string, args: readonly string[]): unknown {
   if (path === "storage/vault/content") {
     return vault.backups.map(({ volid, id, isVm, seconds }) => ({
       ...{ volid, vmid: Number(id), content: "backup", subtype: isVm ? "qemu" : "lxc" },
@@ -263,8 +264,9 @@ export const overrides: Record<string, Program> = {
     assertOnline(call);
     const vault = vaults.get(world);
     const [, name, path = ""] = /^\/nodes\/([^/]+)\/(.*)$/.exec(args[1] ?? "") ?? [];
-    if (!vault || args[0] !== "get" || !name || !world.node(name).isOn) return undefined;
-    return JSON.stringify(answer(world.node(name), vault, path, args));
+    if (args[0] !== "get" || !name || !world.node(name).isOn) return undefined;
+    if (path === "storage") return JSON.stringify(listStorages(world.node(name), vault?.freeBytes));
+    return vault && JSON.stringify(answer(vault, path, args));
   },
   pvesm({ world, node, args: [verb, volid = ""] }) {
     if (verb !== "free" || !(vaults.has(world) || isOnThin(node, volid))) return undefined;

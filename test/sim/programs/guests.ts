@@ -270,6 +270,8 @@ function rescan(node: SimNode, id: string): string {
 
 const guestCommand: Program = async ({ world, node, sleep, exec, args: [verb, id = "", ...args] }) => {
   if (verb === "rescan" && id === "--vmid") return rescan(node, args[0] ?? "");
+  if (verb === "cloudinit" && id === "update")
+    return createCloudInitDrive(node, args[0] ?? "", sleep).then(() => "");
   if (verb === "guest" || verb === "exec") {
     if (!node.running.has(verb === "exec" ? id : (args[0] ?? "")))
       throw new Exit("the guest is not running", 255);

@@ -15,7 +15,7 @@ const REFUSALS: readonly (readonly [string, (sim: Simulator) => void, GuestSpec?
   ["pve2 has no bridge vmbr9", add("net0: virtio,bridge=vmbr9")],
   ["hostpci0 is a local device of pve1", add("hostpci0: 01:00")],
   ["of memory, but pve2 has only", add("memory: 99999")],
-  ["local-zfs:vm-100-disk-1 is not replicated", add("scsi1: local-zfs:vm-100-disk-1,replicate=0")],
+  ["local-zfs:vm-101-disk-1 belongs to guest 101", add("scsi1: local-zfs:vm-101-disk-1")],
   ["the ISO image in ide2 is on local storage of pve1", add("ide2: local:iso/debian.iso,media=cdrom")],
   ["HA cannot migrate a linked clone", add("scsi0: local-zfs:base-9-disk-0/vm-100-disk-0"), { ha: true }],
   [

@@ -54,17 +54,17 @@ test("an image that is attached as a disk is passed over, as Proxmox's job does"
 });
 
 test.each([
-  ["scsi0: local-lvm:vm-100-disk-0", "qm disk move 100 scsi0"],
-  ["rootfs: local-lvm:vm-100-disk-0", "pct move-volume 100 rootfs"],
+  ["scsi0: local:100/vm-100-disk-0.raw", "qm disk move 100 scsi0"],
+  ["rootfs: local:100/vm-100-disk-0.raw", "pct move-volume 100 rootfs"],
   [
     "mp0: tank:subvol-100-disk-0,mp=/a\nunused0: local-lvm:vm-100-disk-0",
-    "pct set 100 --mp1 local-lvm:vm-100-disk-0,mp=/mnt/unused0; pct move-volume 100 mp1 STORAGE",
+    "pct set 100 --mp1 local-lvm:vm-100-disk-0,mp=/mnt/unused0; pct move-volume 100 mp1 tank",
   ],
   ["mp0: /srv/my films,mp=/srv", "replicate=0"],
   ["mp0: /srv/films,mp=/srv", "add shared=1"],
   ["scsi0: tank:vm-100-disk-0,replicate=0", 'clear "Skip replication" (replicate=0) in the options of scsi0'],
-  ["scsi0: local-lvm:vm-100-disk-0,replicate=0", "give it a disk on ZFS"],
-  ["scsi0: own:vm-100-disk-0", "add pve2 to the storage's nodes"],
+  ["scsi0: local:100/vm-100-disk-0.raw,replicate=0", "give it a disk on ZFS"],
+  ["scsi0: own:vm-100-disk-0", "qm disk move 100 scsi0 tank"],
   ["scsi0: off:vm-100-disk-0", "pvesm set off --disable 0"],
   ["scsi0: nas:100/vm-100-disk-0.raw", "Proxmox Backup Server"],
 ])("%s is refused with advice", (config, fix) => {
