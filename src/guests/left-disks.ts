@@ -7,6 +7,7 @@ import { type AdjustmentRecord, editAdjustments, readAdjustments } from "../mode
 import { dueStart, type Failover } from "../model/records/failovers.ts";
 import { datasetIn } from "../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../pve/nodes.ts";
+import { isThin } from "../storage/volume-names.ts";
 
 /*
  * A left disk is one without which a guest was failed over. It waits on the returning node under its own name until the
@@ -19,22 +20,25 @@ export async function protectLeftDisks(config: ClusterConfig, guest: string, nod
 
 /** Ends the records of a deleted guest once none of its left disks is on the node under its own name any more. */
 export async function forgetSavedDisks(
-  { here }: Cluster,
+  cluster: Cluster,
   config: ClusterConfig,
   guest: string,
   node: PveNode,
 ): Promise<void> {
+  const { here } = cluster;
   const isOurs = (one: AdjustmentRecord) => one.guest === guest && one.node === node.name;
   const records = (await readAdjustments(here)).filter(isOurs);
   const left = listLeftOut(records, await readRecordedGuests(config, records));
   if (left.length === 0 || left.some(({ home }) => home !== undefined)) return;
-  // A disk that is not on ZFS has not been renamed, and only its record says that it is there.
-  const names = left.flatMap(({ volumes }) => volumes).map((volid) => datasetIn(config.storages, volid));
-  const found = await driver.read(
-    node,
-    names.filter((name) => name !== undefined),
-  );
-  if (names.some((name) => name === undefined || found.has(name))) return;
+  // A disk that has not been renamed has only its record to say that it is there.
+  for (const volid of left.flatMap(({ volumes }) => volumes)) {
+    const name = datasetIn(config.storages, volid);
+    if (name === undefined) return;
+    const isGone = isThin(name)
+      ? (await lookForVolume(cluster, node.name, volid)) === "absent"
+      : !(await driver.read(node, [name])).has(name);
+    if (!isGone) return;
+  }
   await editAdjustments(here, `end the adjustments of guest ${guest}`, (all) =>
     all.filter((one) => !isOurs(one)),
   );

@@ -1,6 +1,7 @@
 /**
- * The disks that a guest had on the failed node before it was restored from a backup elsewhere. Those on ZFS are renamed
- * like any whole disk. The others keep their names, and only the record's `oldDisks` says that they are saved data.
+ * The disks that a guest had on the failed node before it was restored from a backup elsewhere. Those on ZFS, and those on
+ * LVM-thin of a guest with a job, are renamed like any whole disk. The others keep their names, and only the record's
+ * `oldDisks` says that they are saved data.
  */
 
 import { UserError } from "../errors.ts";

@@ -5,7 +5,7 @@ import { lookForVolume } from "../model/disks/look-for-volume.ts";
 import { diskOf, type LeftOut, shadowedDisks } from "../model/guests/left-out.ts";
 import type { AdjustmentRecord } from "../model/records/adjustments.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
-import { datasetOf, isShared, storageOf } from "../pve/guests/storage.ts";
+import { datasetOf, isShared, storageOf, zfsPoolOf } from "../pve/guests/storage.ts";
 import { asideName } from "../storage/volume-names.ts";
 import type { Finding } from "./finding.ts";
 
@@ -42,7 +42,7 @@ export async function shadowedDiskFindings(
     if (!storage || isShared(storage)) return [];
     const state = await lookForVolume(cluster, node, volid);
     if (state === "absent" || state === "replica") return [];
-    const dataset = datasetOf(storage, volid);
+    const dataset = zfsPoolOf(storage) && datasetOf(storage, volid);
     return [
       {
         ...{ id: "left-out", level: "danger", guest: id, members: [node] },

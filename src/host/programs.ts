@@ -2,12 +2,14 @@
  * The scripts that change nothing, as commands. They are defined below their users, because the list of read-only
  * commands has to name each one. The Perl programs need only perl-base, which every Debian system has.
  */
+
 import askArp from "./scripts/ask-arp.pl" with { type: "text" };
 import controlAddresses from "./scripts/control-addresses.sh" with { type: "text" };
 import findOtherCopies from "./scripts/find-other-copies.sh" with { type: "text" };
 import listGuestProcesses from "./scripts/list-guest-processes.pl" with { type: "text" };
 import listTailmoxVersions from "./scripts/list-own-versions.sh" with { type: "text" };
 import listRebootReasons from "./scripts/list-reboot-reasons.sh" with { type: "text" };
+import listReplicatedLvs from "./scripts/list-replicated-lvs.sh" with { type: "text" };
 import listUpdates from "./scripts/list-updates.sh" with { type: "text" };
 import measureStream from "./scripts/measure-stream.pl" with { type: "text" };
 import noQuorum from "./scripts/no-quorum.pl" with { type: "text" };
@@ -118,3 +120,6 @@ export const ASK_ARP = ["perl", "-e", askArp, "--"] as const;
 
 /** Prints "ok" if the module that starts guests without quorum fits the installed Proxmox, and otherwise the reason. */
 export const CHECK_NO_QUORUM = ["perl", "-e", noQuorum, "--"] as const;
+
+/** Takes the arguments of lvs. It prints nothing, and leaves LVM alone, unless a guest on LVM-thin has a job. */
+export const LIST_REPLICATED_LVS = ["sh", "-c", listReplicatedLvs, "tailmox"] as const;

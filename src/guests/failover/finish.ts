@@ -25,6 +25,7 @@ import { hasCurrentFiles } from "../../model/splits/current-files.ts";
 import { byBootOrder, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { listRunning, readMembers } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import { hasThinJob } from "../../pve/replication/jobs.ts";
 import { readRestores } from "../from-backup/restore.ts";
 import { finishLive, isLive, readLiveState } from "../from-backup/restore-live.ts";
 import { closingSteps } from "./cards.ts";
@@ -280,10 +281,11 @@ async function attempt(
     attempts: attempts + 1,
   }));
   try {
-    // HA may have moved a guest to a node on which it cannot start as it is.
+    // HA or the owner may have moved a guest to a node on which it cannot start as it is.
     const unsettled = records.filter(
       ({ guest, fromNode, haState }) =>
-        outage.down.includes(fromNode) && (config.homes.get(guest) === fromNode || haState),
+        outage.down.includes(fromNode) &&
+        (config.homes.get(guest) === fromNode || haState || hasThinJob(config, guest)),
     );
     const { placed, refused } = await planAgain(cluster, remaining, unsettled);
     await recordFailures(cluster, refused);

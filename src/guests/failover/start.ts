@@ -20,15 +20,9 @@ import {
 } from "../../model/records/failover-file.ts";
 import { dueStart, type FailoverRecord, givenUp, isOfOutage, isOpen } from "../../model/records/failovers.ts";
 import { readSwitches } from "../../model/records/switches.ts";
-import {
-  createCloudInitDrives,
-  findCorrections,
-  hasCorrections,
-  readReplicas,
-  withCorrections,
-} from "../../model/versions/outdated.ts";
-import { editPveFile, updatePveFile } from "../../pve/files/write.ts";
-import { parseGuestConfig, startupOf } from "../../pve/guests/config.ts";
+import { createCloudInitDrives, matchToReplica, readReplicas } from "../../model/versions/outdated.ts";
+import { updatePveFile } from "../../pve/files/write.ts";
+import { startupOf } from "../../pve/guests/config.ts";
 import { withNewGeneration } from "../../pve/guests/generation.ts";
 import { byBootOrder, configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { listRunning } from "../../pve/membership.ts";
@@ -38,7 +32,7 @@ import { settleBeforeStart } from "./cards.ts";
 import { dropPartialSync, goBackAfterFailover } from "./plan/from-point.ts";
 
 /** Why each guest has failed so far, by VMID. */
-type Failures = Map<string, string>;
+export type Failures = Map<string, string>;
 
 /** `points` has the name of the version to which a guest goes back first, by VMID. */
 export function startSteps(
@@ -46,8 +40,8 @@ export function startSteps(
   toAdjust: readonly string[],
   toStart: readonly string[],
   points: ReadonlyMap<string, string>,
+  failures: Failures = new Map(),
 ): Step[] {
-  const failures: Failures = new Map();
   return [
     ...(toAdjust.length > 0 ? [adjustGuests(cluster, toAdjust, toStart, failures)] : []),
     ...(points.size > 0 ? [goBack(cluster, points, failures)] : []),
@@ -68,7 +62,7 @@ function adjustGuests(
     usually: "usually 2 s",
     do: async (_, onProgress) => {
       const config = await cluster.config();
-      for (const id of ids) {
+      for (const id of ids.filter((one) => !failures.has(one))) {
         try {
           const guest = await readSetup(config, id);
           const node = await cluster.node(guest.home);
@@ -77,25 +71,16 @@ function adjustGuests(
             await settleBeforeStart(cluster, node, guest);
             await finishRestore(cluster, guest, onProgress);
           }
-          await correct(node, config, guest);
+          // A replication run may have arrived since the plan. None can arrive any more.
+          await matchToReplica(node, config, guest, UNDO);
         } catch (error) {
           failures.set(id, reasonOf(error));
         }
       }
       if (toStart.length === 0) assertNoFailures(failures, "could not be adjusted");
-      return `${ids.length - failures.size} adjusted`;
+      return `${ids.filter((id) => !failures.has(id)).length} adjusted`;
     },
   };
-}
-
-/** The replica is read again, because a replication run may have arrived since the plan. None can arrive any more. */
-async function correct(node: PveNode, { storages }: ClusterConfig, guest: GuestSetup): Promise<void> {
-  const path = configPath(guest, node.name);
-  const current = parseGuestConfig((await node.text(path)) ?? "");
-  const corrections = findCorrections(current, await readReplicas(node, storages, [current]));
-  if (!hasCorrections(corrections)) return;
-  const what = `match the configuration of guest ${guest.id} to its replica`;
-  await editPveFile(node, path, what, (text) => text && withCorrections(text, corrections), UNDO);
 }
 
 function goBack(cluster: Cluster, points: ReadonlyMap<string, string>, failures: Failures): Step {
@@ -222,7 +207,7 @@ async function prepare(
       // `doctor` reports a damaged file, which must not keep a guest off.
       readSwitches(node).catch(() => []),
       readFailovers(node),
-      readReplicas(node, storages, guests),
+      readReplicas(node, storages, guests, "ZFS only"),
     ]);
     for (const guest of guests) await createCloudInitDrives(node, guest, replicas).catch(failFor(guest.id));
     for (const { id, title, disks } of guests) {

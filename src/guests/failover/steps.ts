@@ -8,6 +8,7 @@ import { joinResults, type Step, type StepResult } from "../../host/step.ts";
 import { type Pause, pauseJobs, readPauses, takeFromHa, wantedJobs } from "../../model/activity/pauses.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
+import { poolsToSearch } from "../../model/disks/unreplicated.ts";
 import { protectionPart } from "../../model/parts/protection.ts";
 import { partSteps } from "../../model/parts/steps.ts";
 import { recordAdjustments, withChanges } from "../../model/records/adjustments.ts";
@@ -26,8 +27,8 @@ import { keepCopy } from "../../model/splits/periods.ts";
 import { tryNoteRecovery } from "../../model/splits/receipts.ts";
 import { hasCorrections } from "../../model/versions/outdated.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
-import { allVolumesOf, isImage } from "../../pve/guests/config.ts";
-import { isShared, otherPoolsOf, storageOf } from "../../pve/guests/storage.ts";
+import { allVolumesOf, isImage, snapshotNames } from "../../pve/guests/config.ts";
+import { isShared, storageOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { syncNode } from "../../pve/publish-address.ts";
 import { changesOf } from "../network/rewire.ts";
@@ -37,8 +38,9 @@ import { type Confirmations, confirmationsOf } from "./plan/confirmed.ts";
 import type { Candidates } from "./plan/find.ts";
 import { type Outage, withVerb } from "./plan/outage.ts";
 import type { Allowances, Planned } from "./plan/place.ts";
+import { promoteReplicas, startsFromVersions } from "./promote.ts";
 import { recordRouters } from "./routers.ts";
-import { startSteps } from "./start.ts";
+import { type Failures, startSteps } from "./start.ts";
 
 /**
  * In this order, nothing is lost wherever the run is interrupted: no guest is reassigned before its jobs are disabled
@@ -59,8 +61,12 @@ export async function failoverSteps(
   const decided = [...candidates.placed, ...left].map(({ guest }) => guest.id);
   const unstarted = unstartedGuests(earlier, homes, down).filter((id) => !decided.includes(id));
   const toStart = [...unstarted, ...placed.map(({ guest }) => guest.id)];
+  const promoted = placed.filter(startsFromVersions);
+  const failures: Failures = new Map();
   const toAdjust = [
     ...unstarted,
+    // The plan may have seen the snapshots of an old disk that the promotion sets aside.
+    ...promoted.flatMap(({ guest }) => (snapshotNames(guest).length > 0 ? guest.id : [])),
     ...placed
       .filter(
         ({ guest, node: target, changes, source, move }) =>
@@ -85,12 +91,13 @@ export async function failoverSteps(
     ...(allowances || candidates.placed.length > 0
       ? [pauseReplication(cluster, remaining, nodes, candidates, allowances)]
       : []),
+    ...(promoted.length > 0 ? [promoteReplicas(cluster, promoted, failures)] : []),
     ...prepareNetwork(cluster, placed),
-    ...(placed.length > 0 ? [reassignGuests(cluster, { ...candidates, placed })] : []),
+    ...(placed.length > 0 ? [reassignGuests(cluster, { ...candidates, placed }, failures)] : []),
     ...(toStart.length + byHa.length > 0
       ? [endImports(cluster, remaining, nodes, [...toStart, ...byHa.map(({ guest }) => guest.id)])]
       : []),
-    ...startSteps(cluster, [...new Set(toAdjust)], toStart, points),
+    ...startSteps(cluster, [...new Set(toAdjust)], toStart, points, failures),
     // This comes last, because copying tailmox over a slow link must not delay the guests.
     ...(await partSteps(
       protectionPart,
@@ -121,7 +128,9 @@ function pauseReplication(
   return {
     name: "replication",
     title: `pause the guests' replication until their unreplicated changes on ${formatNames({ names: nodes })} are saved`,
-    why: `otherwise Proxmox would overwrite those changes when ${withVerb(nodes, "returns", "return")}`,
+    ...((candidates.placed.length === 0 || !candidates.placed.every(startsFromVersions)) && {
+      why: `otherwise Proxmox would overwrite those changes when ${withVerb(nodes, "returns", "return")}`,
+    }),
     usually: "usually 5 s",
     do: async (here) => {
       if (allowances) await recordFailover(cluster, remaining, nodes, candidates, allowances);
@@ -206,8 +215,7 @@ export function withNewRecords(
         serviceNode,
         takenMs,
         copiedMs,
-        pools: [...guest.pools],
-        otherPools: otherPoolsOf(config, guest.pools),
+        ...poolsToSearch(config, guest.id, guest.pools),
         ...(guest.ha !== undefined && placed.some((one) => one.guest === guest) && { haState: guest.ha }),
         jobs: wantedJobs(config, guest.id, [...known.filter(isOpen), ...pauses]),
         ...(placed.some((one) => one.guest === guest) && {
@@ -237,7 +245,7 @@ export function withNewRecords(
 
 /** A restored guest shares nothing with its old volumes, so all of them count as whole disks. */
 function backupFields(
-  config: Pick<ClusterConfig, "storages">,
+  config: Pick<ClusterConfig, "jobs" | "homes" | "storages">,
   planned: Planned | undefined,
 ): Partial<Failover> {
   if (planned?.source.kind !== "backup") return {};
@@ -246,17 +254,18 @@ function backupFields(
     return storage && !isShared(storage) && !isImage(volume) ? volume.volid : [];
   });
   const { volid: backup } = planned.source.backup;
-  return { backup, oldDisks: [...new Set(disks)], pools: [], otherPools: otherPoolsOf(config, []) };
+  return { backup, oldDisks: [...new Set(disks)], ...poolsToSearch(config, planned.guest.id, []) };
 }
 
-function reassignGuests(cluster: Cluster, { placed, owners }: Candidates): Step {
-  const byTarget = [...Map.groupBy(placed, (one) => one.node)];
-  const ofHa = placed.filter(({ guest }) => guest.ha !== undefined).map(({ guest }) => guest.id);
+function reassignGuests(cluster: Cluster, { placed: all, owners }: Candidates, failures: Failures): Step {
+  const byTarget = [...Map.groupBy(all, (one) => one.node)];
   return {
     name: "reassign",
     title: `reassign ${byTarget.map(([name, own]) => `${formatGuests(own.map(({ guest }) => guest.id))} to ${name}`).join("; ")}`,
     usually: "usually 2 s",
     do: async (here) => {
+      const placed = all.filter(({ guest }) => !failures.has(guest.id));
+      const ofHa = placed.filter(({ guest }) => guest.ha !== undefined).map(({ guest }) => guest.id);
       await takeFromHa(
         cluster,
         placed.map(({ guest }) => guest),

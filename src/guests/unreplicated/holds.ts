@@ -15,8 +15,9 @@ import { REPLICATED_FILE } from "../../model/records/protection.ts";
 import { readOpenSwitches } from "../../model/records/switches.ts";
 import { hasCurrentFiles } from "../../model/splits/current-files.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
+import { thinPoolsOf } from "../../pve/guests/storage.ts";
 import { parseMembers } from "../../pve/membership.ts";
-import type { PveNode } from "../../pve/nodes.ts";
+import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { guestOfDisk, parseVolume } from "../../storage/volume-names.ts";
 import { SERVICE } from "../failover/handover.ts";
 import { findForeignInstances } from "../failover/instances.ts";
@@ -39,6 +40,8 @@ import { startRound } from "./round.ts";
  * 3. `reconcile` releases the holds, or opens a record.
  * 4. service.ts works through the record (see ../failover/failover.ts). It releases the holds only in the stage "saved".
  *
+ * On LVM-thin there are no holds. A disk of another node's guest is itself the mark, and stays until it has been saved.
+ *
  * If a record is lost at any stage, the holds are still there, and step 2 opens a new one. If it is lost after the data
  * has been saved, `adoptSaved` finds the saved datasets by their names.
  */
@@ -46,9 +49,9 @@ import { startRound } from "./round.ts";
 /** Returns the guests whose holds stay, or undefined when there is nothing left to do. */
 export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undefined> {
   const { here } = cluster;
-  const pools = [...((await here.text(REPLICATED_FILE)) ?? "").matchAll(unix(/^pool (.+)$/gm))].map(
-    ([, one = ""]) => one,
-  );
+  const known = (await here.text(REPLICATED_FILE)) ?? "";
+  const usesThin = known.split("\n").includes("thin");
+  const pools = [...known.matchAll(unix(/^pool (.+)$/gm))].map(([, one = ""]) => one);
   const toCompare = await readProtected(here, pools);
   const members = parseMembers((await here.text("/etc/pve/.members").catch(() => "")) ?? "");
   if (members && !members.cluster && (await here.text(LOCAL_CONF)) === undefined) {
@@ -75,6 +78,7 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
   if (!members?.cluster?.quorate || !(await hasCurrentFiles(cluster)))
     return toCompare.size === 0 &&
       !mustSearchAgain &&
+      !usesThin &&
       !hasRouters &&
       !hasFormerGuests &&
       !(await hasSavedData(here, pools))
@@ -82,6 +86,19 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
       : all("waiting", members?.cluster?.quorate ? NOT_MERGED : "the node has no quorum");
   const records: Failover[] = [];
   const round = startRound(cluster);
+  // Trouble with LVM must not keep the holds of the guests on ZFS.
+  const onThin = async (work: (config: ClusterConfig) => Promise<void>) => {
+    try {
+      if (usesThin) await work(await round.config());
+    } catch (error) {
+      console.error(reasonOf(error));
+      mustSearchAgain = true;
+    }
+  };
+  await onThin(async (config) => {
+    for (const [guest, own] of await driver.findLeftOver(config, here))
+      toCompare.set(guest, [...(toCompare.get(guest) ?? []), ...own]);
+  });
   const held = await returnRouters(round);
   for (const { guest } of held) toCompare.delete(guest);
   // The node that ran the failover may be offline, and must not take these guests in a later outage.
@@ -126,6 +143,7 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
         held[index] = { ...one, state: "failed", reason: reasonOf(error) };
   });
   await adoptSaved(cluster, pools, unfinished);
+  await onThin((config) => adoptSaved(cluster, thinPoolsOf(config), unfinished));
   await ensureServiceRuns(here);
   // Nothing would start the loop again for a hold that was taken during this pass, or renamed while it was listed.
   if (held.length > 0 || mustSearchAgain || (await readProtected(here, pools)).size > 0) return held;

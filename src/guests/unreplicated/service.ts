@@ -32,6 +32,7 @@ import { readRouters, updateRouter } from "../failover/routers.ts";
 import { forgetSavedDisks, locateLeftDisks, protectLeftDisks } from "../left-disks.ts";
 import { keepOldDisks } from "../old-disks.ts";
 import { Batch } from "./batch.ts";
+import { returnSnapshots, saveSnapshotsConfig } from "./own-snapshots.ts";
 import { lastSignOfLife, openRecords, reconcile } from "./reconcile.ts";
 import { startRound } from "./round.ts";
 import { keepWayBack } from "./way-back.ts";
@@ -204,6 +205,7 @@ async function advance(cluster: Cluster, batch: Batch, failed: PveNode, failover
   if (home) await keepWayBack(config, failed, home, failover);
   await forgetSavedDisks(cluster, config, guest, failed);
   const savedDisks = await driver.listSaved(home ? [home, failed] : [failed], failover);
+  await saveSnapshotsConfig(config, failed, failover, savedDisks);
   update({ stage: "saved", savedDisks, ...(oldDisks && { oldDisks }) });
 }
 
@@ -225,6 +227,7 @@ async function closeIfGuestStays(
   const routers = await readRouters(cluster.here);
   if (routers.some((one) => one.guest === guest && one.isReturning && members.has(one.node))) return;
   if ((await readGuestNumbers(cluster.here)).get(guest) !== fromNode) return;
+  await returnSnapshots(await cluster.config(), failed, failover);
   if (!failover.oldDisks) return close(cluster, batch, failover);
   // A second failover may have restored the guest onto this node, beside the disks that it had there before.
   const oldDisks = await keepOldDisks(await cluster.config(), failed, failover);

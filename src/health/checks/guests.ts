@@ -4,6 +4,7 @@ import type { ClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { failoversOf, type InspectedCluster } from "../../model/inspection/inspected.ts";
 import { verdictOf } from "../../model/placement/assessment.ts";
 import type { NodeFacts } from "../../model/placement/node-facts.ts";
+import { hasListedReplicas } from "../../model/placement/thin-facts.ts";
 import { isOpen } from "../../model/records/failovers.ts";
 import { describeSpace } from "../../model/storages/space.ts";
 import { enableCommand, jobsOf } from "../../pve/replication/jobs.ts";
@@ -43,7 +44,7 @@ export function guestFindings(
     if (failovers.some((one) => one.guest === id && one.fromNode === node)) return [];
 
     const about = { guest: id, members: [home, ...targets], fix: fixesOf(assessment).join(". Also: ") };
-    const problems = source.kind === "none" && !there.datasets ? [] : problemsOf(assessment);
+    const problems = source.kind === "none" && !hasListedReplicas(there, guest) ? [] : problemsOf(assessment);
     const reasons = [...new Set(problems.map(({ why }) => why))].join("; ");
     const blockers = obstacles.filter((one) => problems.includes(one));
     // One finding about the pool stands for all of its guests.

@@ -3,12 +3,12 @@ import type { FootprintDriver } from "./footprint.ts";
 import type { HandoverDriver } from "./handover.ts";
 import type { ReplicaDriver } from "./replicas.ts";
 import { routedReplicas } from "./route/replicas.ts";
+import { routedUnreplicated } from "./route/unreplicated.ts";
 import { routedVolumes } from "./route/volumes.ts";
 import { thinHandover } from "./thin/handover.ts";
 import type { UnreplicatedDriver } from "./unreplicated.ts";
 import type { VolumeReader } from "./volume.ts";
 import { footprint } from "./zfs/footprint.ts";
-import { zfsUnreplicated } from "./zfs/unreplicated.ts";
 import { zfsVersions } from "./zfs/versions.ts";
 
 export type DiskDriver = VolumeReader & VersionDriver & ReplicaDriver & UnreplicatedDriver & FootprintDriver;
@@ -18,7 +18,7 @@ export const driver: DiskDriver & { readonly handover: HandoverDriver } = {
   ...routedVolumes,
   ...zfsVersions,
   ...routedReplicas,
-  ...zfsUnreplicated,
+  ...routedUnreplicated,
   footprint,
   handover: thinHandover,
 };

@@ -1,5 +1,6 @@
 import { dirname } from "node:path/posix";
 import { datasetOf, listVolumes, storageOf } from "../../pve/guests/storage.ts";
+import { isThin } from "../../storage/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { driver } from "./disks.ts";
 
@@ -13,7 +14,8 @@ export async function lookForVolume(cluster: Cluster, name: string, volid: strin
     if (!storage || !(await cluster.isOnline(name))) return "unknown";
     const node = await cluster.node(name);
     const dataset = datasetOf(storage, volid);
-    if (dataset === undefined) {
+    // A replica on LVM-thin never has the name of a disk.
+    if (dataset === undefined || isThin(dataset)) {
       const listed = await listVolumes(node, name, storage.id);
       return typeof listed === "string" ? "unknown" : listed.has(volid) ? "present" : "absent";
     }

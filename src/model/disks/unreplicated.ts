@@ -2,14 +2,16 @@
  * The part of a driver that looks after what a guest has written on a node that no longer owns it. The feature decides
  * when, in this order: `protect`, `compare`, and then either `release`, or `saveChanges` and `turnIntoReplica`. Each of
  * these derives its progress from the disks. If a driver's syncs never overwrite a guest's volume, it has nothing to do in
- * `keepBases`, `leave` and `reattach`, and `protect` only has to mark the volumes for the comparison.
+ * `protect`, `release`, `keepBases`, `leave` and `reattach`, and offers `findLeftOver` instead.
  */
 
 import type { Host } from "../../host/host.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { datasetIn } from "../../pve/guests/storage.ts";
+import { datasetIn, otherPoolsOf, thinPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import { hasThinJob } from "../../pve/replication/jobs.ts";
 import type { Transfers } from "../../storage/pipe.ts";
+import { byKind } from "../../storage/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { leftOutOn } from "../guests/left-out.ts";
 import { readAdjustments } from "../records/adjustments.ts";
@@ -23,6 +25,8 @@ export interface UnreplicatedDriver {
    */
   protect(node: PveNode, scopes: readonly Scope[], how?: "quick" | "once"): Promise<void>;
   release(node: PveNode, scope: Scope): Promise<void>;
+  /** The guests of other nodes that have to be compared here although nothing protects their volumes, each with its pools. */
+  findLeftOver(config: ClusterConfig, node: PveNode): Promise<ReadonlyMap<string, string[]>>;
   /** Ends the syncs of these guests that are arriving on a node, and discards the unfinished ones of `volumes`. */
   endTransfers(
     cluster: Cluster,
@@ -82,6 +86,17 @@ export interface WaitingChanges {
   readonly disk: SavedDisk;
   /** Destroys the changes, and keeps the replica. This needs no space. */
   discard(): Promise<void>;
+}
+
+/** The pools of a record about a guest's volumes. Thin ones count only if the guest has a job, which earlier releases lack. */
+export function poolsToSearch(
+  config: Pick<ClusterConfig, "jobs" | "homes" | "storages">,
+  guest: string,
+  used: readonly string[],
+) {
+  const thin = hasThinJob(config, guest) ? thinPoolsOf(config) : [];
+  const pools = thin.length > 0 ? [...used] : byKind(used).zfs;
+  return { pools, otherPools: [...otherPoolsOf(config, []), ...thin].filter((one) => !pools.includes(one)) };
 }
 
 /** HA may recover a guest on a node without a replica. Its `old` volumes are then the only ones from which it can start. */

@@ -7,6 +7,7 @@ import { dirname } from "node:path/posix";
 import { byBootOrder, type GuestSetup, haServiceId, isMeantToRun } from "../../pve/guests/guest.ts";
 import { isAvailableOn } from "../../pve/guests/storage.ts";
 import { isRecoveredByHa, nodeAffinityOf, preferredNodes } from "../../pve/ha/rules.ts";
+import { isThin } from "../../storage/volume-names.ts";
 import type { ClusterFacts } from "../guests/cluster-facts.ts";
 import { backingOf, servingGuests } from "../storages/locate.ts";
 import { type Assessment, type AssessOptions, isRisky } from "./assessment.ts";
@@ -19,6 +20,7 @@ import { checkAvoided, checkHa, checkProperties } from "./checks/state.ts";
 import { checkVolumes, replicaNodes } from "./checks/volumes.ts";
 import type { NodeFacts } from "./node-facts.ts";
 import { failsOverOnlyByName } from "./routers.ts";
+import { hasListedReplicas } from "./thin-facts.ts";
 
 export function assessGuest(
   cluster: ClusterFacts,
@@ -108,16 +110,18 @@ export function assessOnNodes(
   };
   const isLeftToHa = (options.purpose ?? "failover") === "failover" && isRecoveredByHa(cluster.ha, guest.id);
   const ranked = assessments.sort(byRank);
-  return isLeftToHa ? withChoiceOfHa(cluster, guest, ranked) : ranked;
+  return isLeftToHa && !guest.pools.some(isThin) ? withChoiceOfHa(cluster, guest, ranked) : ranked;
 }
 
-/** Whether the node has the storage and the pool of each of the guest's ZFS disks. */
+/** Whether the node has the storage and the pool of each of the guest's disks. */
 function couldHoldReplica({ disks }: GuestSetup, node: NodeFacts | undefined): boolean {
   return disks.every(
     ({ storage, dataset }) =>
       !storage ||
       !dataset ||
-      (node && isAvailableOn(storage, node.name) && node.datasets?.has(dirname(dataset))),
+      (node &&
+        isAvailableOn(storage, node.name) &&
+        (isThin(dataset) || node.datasets?.has(dirname(dataset)))),
   );
 }
 
@@ -212,7 +216,8 @@ export function placeGuests(
     }
     const newer = others.filter((one) => one.source.kind === "replica" && dataTime(one) > dataTime(best));
     const unread = replicaNodes(cluster, guest).filter(
-      (name) => !options.lost?.has(name) && !nodes.some((one) => one.name === name && one.datasets),
+      (name) =>
+        !options.lost?.has(name) && !nodes.some((one) => one.name === name && hasListedReplicas(one, guest)),
     );
     const remarks = [
       ...newer.map(

@@ -2,11 +2,12 @@
 
 import { type Answer, gather, type Probe } from "../../host/gather.ts";
 import type { Reader } from "../../host/host.ts";
-import { READ_GUEST_FILES, READ_HARDWARE } from "../../host/programs.ts";
+import { LIST_REPLICATED_LVS, READ_GUEST_FILES, READ_HARDWARE } from "../../host/programs.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { isAvailableOn, listVolumes } from "../../pve/guests/storage.ts";
 import type { PoolSpace } from "../../storage/pool.ts";
+import { LIST_THIN, parseThin, type ThinListing } from "../../storage/thin/list.ts";
 import { runTime } from "../../storage/zfs/names.ts";
 import { parseSpace, VOLUME_PROBES } from "../../storage/zfs/probes.ts";
 import { NETWORK_UNIT } from "../records/network-status.ts";
@@ -22,6 +23,8 @@ export interface NodeFacts {
   readonly files: ReadonlyMap<string, FileFacts>;
   /** Every dataset of the imported pools. */
   readonly datasets: ReadonlyMap<string, DatasetFacts> | undefined;
+  /** Its thin pools and their volumes, which are listed only while a guest on LVM-thin has a job. See thin-facts.ts. */
+  readonly thin?: ThinListing | undefined;
   /** By a storage's dataset. */
   readonly space: ReadonlyMap<string, PoolSpace> | undefined;
   /** The volumes on each shared storage that was listed, or the reason why the listing failed. */
@@ -85,6 +88,7 @@ export const NODE_PROBES = {
   nodeRelease: { argv: ["dpkg-query", "-W", "pve-manager"], seconds: 20 },
   nodeNetwork: { argv: ["systemctl", "is-active", NETWORK_UNIT], seconds: 20 },
   ...VOLUME_PROBES,
+  nodeThin: { argv: [...LIST_REPLICATED_LVS, ...LIST_THIN.slice(1)], seconds: 30 },
 } as const satisfies Record<string, Probe>;
 
 /** The facts of a node that did not answer are those of no answers. */
@@ -97,6 +101,7 @@ export function parseNodeFacts(name: string, answers: ReadonlyMap<string, Answer
     ([, kind = "", digest, path = ""]) =>
       [path, { kind, digest: digest === "-" ? undefined : digest }] as const,
   );
+  const lvs = output("nodeThin");
   const unitState = answers.get("nodeNetwork")?.stdout.trim();
   return {
     name,
@@ -105,6 +110,7 @@ export function parseNodeFacts(name: string, answers: ReadonlyMap<string, Answer
     servesNetwork: unitState ? unitState === "active" : undefined,
     files: new Map(files),
     datasets: parseDatasets(output("nodeDatasets"), output("nodeSnapshots")),
+    thin: lvs === undefined ? undefined : parseThin(lvs),
     space: answers.get("poolSpace")?.exitCode ? undefined : parseSpace(output("poolSpace") ?? ""),
     volumes: new Map(),
   };

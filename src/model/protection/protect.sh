@@ -11,9 +11,11 @@
 # The tests run this script against a directory of their own.
 root=${TAILMOX_ROOT:-}
 # "pool DATASET", "storage ID" and "job VMID" lines. /etc/pve is not mounted yet when the holds are taken at boot.
+# The line "thin" says that a guest on LVM-thin has had a job. Those need no holds, so this script never runs LVM.
 known=$root/var/lib/tailmox/replicated
 run=$root/run/tailmox
 pve=$root/etc/pve
+thin_jobs=$pve/tailmox-replication.cfg
 periods=$root/var/lib/tailmox/periods
 give_way=$root/var/lib/tailmox/give-way
 await_change=$root/var/lib/tailmox/await-change.pl
@@ -85,9 +87,9 @@ hold_remaining() {
   return $progress
 }
 
-# Without ZFS, it has work only once a guest has been failed over, or this node has been cut off.
+# Without replicas, it has work only once a guest has been failed over, or this node has been cut off.
 start_comparison() {
-  [ -n "$(pools; ls "$owned" 2>/dev/null)" ] || timeout 10 test -e "$root/etc/pve/tailmox-takeovers.json" ||
+  [ -n "$(pools; grep -sx thin "$known"; ls "$owned" 2>/dev/null)" ] || timeout 10 test -e "$root/etc/pve/tailmox-takeovers.json" ||
     timeout 10 test -e "$root/etc/pve/tailmox-decisions.json" || return 0
   systemctl start --no-block $compare
 }
@@ -109,7 +111,7 @@ hold_again() {
 
 # Prints what this node's /etc/pve says, one fact per line. "complete" means that .vmlist was read to its end.
 read_view() {
-  timeout 10 grep -hs '' "$pve/.members" "$pve/.vmlist" "$pve/storage.cfg" "$pve/replication.cfg" | awk '
+  timeout 10 grep -hs '' "$pve/.members" "$pve/.vmlist" "$pve/storage.cfg" "$pve/replication.cfg" "$thin_jobs" | awk '
     { split($0, quoted, "\"") }
     /^"nodename":/ { print "self " quoted[4] }
     /^"cluster":.*"quorate": *1/ { print "quorate" }
@@ -120,13 +122,14 @@ read_view() {
     /^[a-z]+:/ { section = $1 }
     /^zfspool:/ && $2 ~ /^[A-Za-z][A-Za-z0-9._-]*$/ { print "storage " $2 }
     section == "zfspool:" && $1 == "pool" { sub(/^[ \t]*pool[ \t]+/, ""); sub(/[ \t\r]+$/, ""); print "pool " $0 }
+    $1 == "thin:" && $2 ~ /^[0-9]+-thin[0-9]+$/ { sub(/-.*/, "", $2); print "thin"; print "thin-job " $2 }
     $1 == "local:" && $2 ~ /^[0-9]+-[0-9]+$/ { sub(/-.*/, "", $2); print "job " $2 }'
 }
 
 # A pool stays in the list when its storage is removed, because it may still have holds.
 remember() {
   old=$(cat "$known" 2>/dev/null)
-  new=$({ echo "$old" | grep '^pool '; echo "$1" | grep -E '^(pool|storage|job) '; } | sort -u)
+  new=$({ echo "$old" | grep -E '^pool |^thin$'; echo "$1" | grep -E '^(pool|storage|job) |^thin$'; } | sort -u)
   [ "$new" != "$old" ] || return 0
   echo "$new" >"$known.new" && sync "$known.new" && mv "$known.new" "$known" && sync "${known%/*}"
 }
@@ -161,7 +164,7 @@ identity_of() {
 wanted_configs() {
   { echo "$1"; find "$configs" -type f -printf 'file %f\n' 2>/dev/null; } | awk '
     $1 == "guest" { where[$2] = $5 " nodes/" $3 "/" ($4 == "lxc" ? "lxc" : "qemu-server") "/" $2 ".conf" }
-    $1 == "job" { wanted[$2] = 1 }
+    $1 == "job" || $1 == "thin-job" { wanted[$2] = 1 }
     $1 == "file" { split($2, part, "."); wanted[part[1]] = 1; if ($2 ~ /^[0-9]+\.(conf|own)$/) copied[part[1]] = 1 }
     END { for (id in wanted) if (id in where) print id, where[id]; else if (id in copied) print id }'
 }
@@ -282,7 +285,7 @@ pause() {
 # The watcher waits for a change only when it has nothing to count or to try again.
 pause_watcher() {
   most=$IDLE_ROUNDS
-  set -- "$pve/.vmlist" "$pve/storage.cfg" "$pve/replication.cfg" "$run/lost-period" "$run/held-pools"
+  set -- "$pve/.vmlist" "$pve/storage.cfg" "$pve/replication.cfg" "$thin_jobs" "$run/lost-period" "$run/held-pools"
   # storage.cfg also names the pools that only other nodes have. The kernel shows when one is imported.
   imported=$root/proc/spl/kstat/zfs
   for pool in $(pools | grep -svxFf "$run/held-pools"); do

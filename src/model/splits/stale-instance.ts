@@ -1,8 +1,9 @@
 import { clock } from "../../host/clock.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { otherPoolsOf } from "../../pve/guests/storage.ts";
+import { zfsPoolOf } from "../../pve/guests/storage.ts";
 import { type Pause, pauseJobs, readPauses, wantedJobs } from "../activity/pauses.ts";
 import type { Cluster } from "../cluster.ts";
+import { poolsToSearch } from "../disks/unreplicated.ts";
 import { editFailovers } from "../records/failover-file.ts";
 import { type Failover, type FailoverRecord, freeTime, isOpen, withDisksOf } from "../records/failovers.ts";
 
@@ -30,7 +31,9 @@ export async function recordStaleInstance(
   // The record that closes last enables the jobs.
   const jobs = wantedJobs(config, guest, [...(await readPauses(config)).all, ...inherited]);
   const pools = loser.pools.filter((pool) => winner.pools.includes(pool));
-  const disks = loser.disks.flatMap(({ volid, isShared, dataset }) => (isShared || dataset ? [] : volid));
+  const disks = loser.disks.flatMap(({ volid, isShared, storage }) =>
+    isShared || zfsPoolOf(storage) ? [] : volid,
+  );
   await editFailovers(cluster.here, `record that ${winner.title} continues on ${winner.home}`, (records) => {
     const takenMs = freeTime(records, guest, clock.now());
     const fresh: Failover = {
@@ -41,7 +44,7 @@ export async function recordStaleInstance(
         takenMs,
         copiedMs: Math.min(takenMs, sinceMs ?? takenMs),
       },
-      ...{ pools, otherPools: otherPoolsOf(config, pools), ...(disks.length > 0 && { oldDisks: disks }) },
+      ...{ ...poolsToSearch(config, guest, pools), ...(disks.length > 0 && { oldDisks: disks }) },
       ...{ jobs: [], cause: "detected", stage: "away", savedDisks: [] },
     };
     const known = records.filter(isOpen).find((one) => isSameWait(one, fresh));

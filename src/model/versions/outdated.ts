@@ -6,6 +6,7 @@
 
 import type { Reader } from "../../host/host.ts";
 import type { Section } from "../../pve/files/section-file.ts";
+import { editPveFile } from "../../pve/files/write.ts";
 import {
   allVolumesOf,
   type GuestConfig,
@@ -14,6 +15,7 @@ import {
   isImage,
   isPendingSection,
   nextSettings,
+  parseGuestConfig,
   snapshotNames,
   volumesOf,
   withProperty,
@@ -21,10 +23,12 @@ import {
 import { sizeOf } from "../../pve/guests/disk-size.ts";
 import { withoutSnapshots, withSettings } from "../../pve/guests/edit-config.ts";
 import { isOwnGeneration } from "../../pve/guests/generation.ts";
-import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { configPath, type GuestId, type GuestSetup } from "../../pve/guests/guest.ts";
 import type { ClusterTask } from "../../pve/guests/guests.ts";
 import { datasetIn, isShared, storageOf } from "../../pve/guests/storage.ts";
-import type { PveNode } from "../../pve/nodes.ts";
+import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import { hasThinJob } from "../../pve/replication/jobs.ts";
+import { byKind, isThin } from "../../storage/volume-names.ts";
 import { driver } from "../disks/disks.ts";
 import type { Volume } from "../disks/volume.ts";
 import type { Adjustment } from "../placement/assessment.ts";
@@ -33,16 +37,18 @@ import type { SettingChange } from "../records/adjustments.ts";
 /** The volumes that a node has of some guests. */
 export interface Replicas {
   readonly storages: readonly Section[];
-  readonly datasets: ReadonlyMap<string, Pick<Volume, "size" | "snapshots">>;
+  readonly datasets: ReadonlyMap<string, Pick<Volume, "size" | "snapshots" | "needsPromotion">>;
 }
 
+/** With "ZFS only", trouble with LVM cannot make it fail or wait. */
 export async function readReplicas(
   node: Reader,
   storages: readonly Section[],
   guests: readonly GuestConfig[],
+  only?: "ZFS only",
 ) {
   const names = guests.flatMap(allVolumesOf).flatMap((volume) => nameOf(storages, volume) ?? []);
-  return { storages, datasets: await driver.read(node, names) };
+  return { storages, datasets: await driver.read(node, only ? byKind(names).zfs : names) };
 }
 
 function nameOf(storages: readonly Section[], { volid }: GuestVolume): string | undefined {
@@ -115,6 +121,22 @@ export function withCorrections(text: string, { snapshots, sizes }: Corrections)
   );
 }
 
+/** Corrects the configuration of a guest that has just been reassigned to its replica on this node. */
+export async function matchToReplica(
+  node: PveNode,
+  config: ClusterConfig,
+  guest: GuestId,
+  undo?: string,
+): Promise<void> {
+  const path = configPath(guest, node.name);
+  const current = parseGuestConfig((await node.text(path)) ?? "");
+  const only = hasThinJob(config, guest.id) ? undefined : "ZFS only";
+  const corrections = findCorrections(current, await readReplicas(node, config.storages, [current], only));
+  if (!hasCorrections(corrections)) return;
+  const what = `match the configuration of guest ${guest.id} to its replica`;
+  await editPveFile(node, path, what, (text) => text && withCorrections(text, corrections), undo);
+}
+
 export function formatCorrections({ snapshots, sizes }: Corrections): string[] {
   return [
     ...snapshots.map(
@@ -183,12 +205,12 @@ export function adjustSections(
 
 /**
  * Proxmox does not replicate a cloud-init drive. It creates a missing one at the start, but only after it has waited 300 s
- * for its device (docs/facts/proxmox.md#cloud-init-drives).
+ * for its device (docs/facts/proxmox.md#cloud-init-drives). On LVM-thin it does not wait.
  */
 export function absentCloudInitDrives(guest: GuestConfig, { storages, datasets }: Replicas): string[] {
   return volumesOf({ settings: nextSettings(guest) })
     .flatMap((volume) => (isCloudInit(volume) && datasetIn(storages, volume.volid)) || [])
-    .filter((name) => !datasets.has(name));
+    .filter((name) => !isThin(name) && !datasets.has(name));
 }
 
 export async function createCloudInitDrives(node: PveNode, guest: GuestConfig, replicas: Replicas) {

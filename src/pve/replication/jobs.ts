@@ -37,6 +37,11 @@ export function jobsOf({ jobs, homes }: JobConfig, guest?: string): ReplicationJ
     .map((section) => parseJob(section, homes.get(guestOfJob(section.id))));
 }
 
+/** Whether the owner has chosen to replicate a guest on LVM-thin. Until then, tailmox leaves its volumes alone. */
+export function hasThinJob(config: JobConfig, guest: string): boolean {
+  return jobsOf(config, guest).some(({ kind }) => kind === "thin");
+}
+
 export function findJob(config: JobConfig, { guest, target }: ReplicaId): ReplicationJob | undefined {
   return jobsOf(config, guest).find((job) => job.target === target);
 }

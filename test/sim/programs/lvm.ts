@@ -1,5 +1,6 @@
 import { basename, dirname } from "node:path/posix";
 import { parseArgs } from "node:util";
+import { THIN_JOBS_FILE } from "../../../src/pve/files/job-files.ts";
 import { WRITE_BYTES } from "../pool-space.ts";
 import {
   assertClosed,
@@ -140,6 +141,8 @@ async function runLvm({ args, exec, sleep }: Call): Promise<string> {
 
 export const programs: Record<string, Program> = {
   lvs,
+  "list-replicated-lvs.sh": (call) =>
+    /^thin:/m.test(call.node.read(THIN_JOBS_FILE) ?? "") ? call.exec(["lvs", ...call.args]) : "",
   lvcreate,
   lvchange,
   lvextend({ node, args }) {

@@ -1,9 +1,9 @@
 import { OWNED } from "../../../src/guests/failover/instances.ts";
-import { GUEST_COPIES } from "../../../src/model/records/protection.ts";
 import { DECISIONS_STATE } from "../../../src/model/records/decisions.ts";
-import { GIVE_WAY_SCRIPT } from "../../../src/model/records/protection.ts";
+import { GIVE_WAY_SCRIPT, GUEST_COPIES } from "../../../src/model/records/protection.ts";
 import { SET_ASIDE_STATE } from "../../../src/model/records/set-aside.ts";
 import { PERIODS, PERIODS_SCRIPT } from "../../../src/model/splits/periods.ts";
+import { THIN_JOBS_FILE } from "../../../src/pve/files/job-files.ts";
 import { parseGuestConfig } from "../../../src/pve/guests/config.ts";
 import { marksOf } from "../../../src/pve/guests/identity.ts";
 import { isLv } from "../thin-pools.ts";
@@ -82,6 +82,10 @@ function identityOf(text: string): string {
   return String(marksOf(config).find((marks) => marks.length > 0));
 }
 
+function thinJobs({ db }: SimNode): string[] {
+  return db.files.get(THIN_JOBS_FILE)?.match(/(?<=^thin: )\S+/gm) ?? [];
+}
+
 function keepConfigs(node: SimNode, wasAway: boolean): void {
   const { db, files, world } = node;
   if (!node.isMounted) return;
@@ -92,7 +96,9 @@ function keepConfigs(node: SimNode, wasAway: boolean): void {
   }
   const former: string[] = [];
   let hasRetired = false;
-  const wanted = [...jobsOf(db).map(({ id }) => id), ...names].map((name) => name.split(/[-.]/)[0] ?? "");
+  const wanted = [...jobsOf(db).map(({ id }) => id), ...thinJobs(node), ...names].map(
+    (name) => name.split(/[-.]/)[0] ?? "",
+  );
   for (const id of new Set(wanted)) {
     const base = `${GUEST_COPIES}/${id}`;
     const [wasOwn, isOwn] = [files.has(`${base}.own`), db.guests.get(id)?.node === node.name];
@@ -158,11 +164,12 @@ function watch(node: SimNode): void {
   const { db, ring, world } = node;
   if (last?.guests === db.guests && last.online === ring) return;
   state.last = { guests: db.guests, online: ring };
+  const usesThin = thinJobs(node).length > 0 || /^thin$/m.test(node.read(KNOWN) ?? "");
   node.write(
     KNOWN,
     `${jobsOf(db)
       .map(({ id }) => `job ${id.split("-")[0]}\n`)
-      .join("")}pool ${POOL}\n`,
+      .join("")}pool ${POOL}\n${usesThin ? "thin\n" : ""}`,
   );
   const taken = [...db.guests].flatMap(([id, { node: owner }]) => {
     const before = (last?.guests ?? state.noted)?.get(id)?.node ?? owner;

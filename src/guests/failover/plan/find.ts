@@ -29,6 +29,7 @@ import {
 import { isSet } from "../../../pve/guests/config.ts";
 import { type GuestSetup, isMeantToRun, readSetups } from "../../../pve/guests/guest.ts";
 import { type ClusterConfig, ownerOf } from "../../../pve/nodes.ts";
+import { isThin } from "../../../storage/volume-names.ts";
 import { formatBackup } from "../../from-backup/restore-plan.ts";
 import { formatTakeover, haObstacle, isGivenUp } from "./frozen.ts";
 import { findMovedGuests, findStuckGuests, possibleOrigins } from "./moved.ts";
@@ -229,7 +230,8 @@ function startsAsItIs(survey: Survey, guest: GuestSetup, owner: string | undefin
   // HA does not look at free memory.
   const [placed] = placeGuests(survey.facts, [guest], nodes, { overcommit: true }).placed;
   const replicas = placed && survey.replicas.get(placed.node);
-  if (!replicas) return false;
+  // Proxmox does not see a replica on LVM-thin.
+  if (!replicas || guest.pools.some(isThin)) return false;
   // HA changes no bridge, and may choose any of the nodes.
   const choices = assessOnNodes(survey.facts, guest, nodes, { overcommit: true });
   if (

@@ -9,8 +9,9 @@ import { type GuestSetup, readSetup } from "../../../pve/guests/guest.ts";
 import type { HaMemory } from "../../../pve/ha/memory.ts";
 import { listRunning } from "../../../pve/membership.ts";
 import type { ClusterConfig } from "../../../pve/nodes.ts";
-import { findJob, jobsOf } from "../../../pve/replication/jobs.ts";
+import { findJob, hasThinJob, jobsOf, type ReplicationJob } from "../../../pve/replication/jobs.ts";
 import { REPLICATION_STATE, untriedJobs } from "../../../pve/replication/state.ts";
+import { byKind, isThin } from "../../../storage/volume-names.ts";
 
 interface Moved {
   readonly guest: GuestSetup;
@@ -18,8 +19,16 @@ interface Moved {
   readonly copiedMs: number;
 }
 
-function datasetsOf({ disks }: GuestSetup): string[] {
-  return disks.flatMap(({ dataset }) => dataset ?? []);
+function datasetsOf(config: ClusterConfig, { id, disks }: GuestSetup): string[] {
+  return disks.flatMap(({ dataset }) =>
+    dataset && (!isThin(dataset) || hasThinJob(config, id)) ? dataset : [],
+  );
+}
+
+/** A node whose LVM cannot be read seems to lack its thin pools, which means unknown. Its guests on ZFS are not affected. */
+async function readDisks(config: ClusterConfig, host: Reader, guests: readonly GuestSetup[]) {
+  const { zfs, thin } = byKind(guests.flatMap((guest) => datasetsOf(config, guest)));
+  return new Map([...(await driver.read(host, zfs)), ...(await driver.read(host, thin).catch(() => []))]);
 }
 
 /** Finds the guests that have moved to `host`, and whose job has not yet overwritten their volumes on one of `nodes`. */
@@ -29,17 +38,24 @@ export async function findMovedGuests(
   nodes: readonly string[],
 ): Promise<Moved[]> {
   const state = (await host.text(REPLICATION_STATE)) ?? "";
-  const untried = untriedJobs(host.name, config.homes, config.jobs, state).filter(({ target }) =>
-    nodes.includes(target),
-  );
+  const untried = [
+    ...untriedJobs(host.name, config.homes, config.jobs, state).filter(
+      ({ guest }) => !hasThinJob(config, guest),
+    ),
+    ...jobsOf(config).filter(({ kind, source }) => kind === "thin" && source === host.name),
+  ].filter(({ target }) => nodes.includes(target));
   const guests = await Promise.all(
     [...new Set(untried.map(({ guest }) => guest))].map((id) => readSetup(config, id)),
   );
-  const datasets = await driver.read(host, guests.flatMap(datasetsOf));
+  const datasets = await readDisks(config, host, guests);
   return guests.flatMap((guest) => {
-    const own = datasetsOf(guest).map((name) => datasets.get(name));
+    const own = datasetsOf(config, guest).map((name) => datasets.get(name));
     const times = own.flatMap((one) => one?.syncedMs || []);
     const jobs = untried.flatMap((one) => (one.guest === guest.id && findJob(config, one)) || []);
+    // On LVM-thin, a guest that has moved without its disks has only the versions that one of its jobs has brought.
+    const isBroughtBy = ({ id }: ReplicationJob) =>
+      own.some((one) => one?.needsPromotion && one.lastJob === id);
+    if (hasThinJob(config, guest.id) && !jobs.some(isBroughtBy)) return [];
     // The job that brought the replica here has been reversed, and so leads to the node on which the guest ran.
     const job =
       jobs.find(({ awaitsReversal }) => awaitsReversal) ??
@@ -92,22 +108,30 @@ export async function findStuckGuests(
     const isNamed = named.includes(id) && ha?.states.get(id) === "error";
     return record !== undefined || isNamed || moved.some(({ guest }) => guest.id === id);
   };
+  // Proxmox cannot start a guest that the owner has moved to its replica on LVM-thin either.
+  const awaitsDisks = (id: string) =>
+    hasThinJob(config, id) &&
+    (moved.some(({ guest }) => guest.id === id) || earlier.some((one) => one.guest === id && dueStart(one)));
   const found = remaining.map(async (host) => {
     const ids = [...config.homes]
-      .filter(([id, home]) => home === host.name && (ha?.states.has(id) || recordOf(id)?.haState))
+      .filter(
+        ([id, home]) =>
+          home === host.name && (ha?.states.has(id) || recordOf(id)?.haState || awaitsDisks(id)),
+      )
       .map(([id]) => id);
     if (ids.length === 0) return [];
     const running = await listRunning(host);
     const guests = await Promise.all(
       ids.filter((id) => !running.includes(id)).map((id) => readSetup(config, id)),
     );
-    const datasets = await driver.read(host, guests.flatMap(datasetsOf));
+    const datasets = await readDisks(config, host, guests);
     return guests.flatMap((guest) => {
-      const names = datasetsOf(guest);
+      const names = datasetsOf(config, guest);
       // The disks in a pool that is not imported are invisible, but not gone.
       const hasDisks =
         names.length === 0 || names.some((name) => datasets.has(name) || !datasets.has(dirname(name)));
-      const isMeantToRun = guest.ha === "started" || recordOf(guest.id)?.haState !== undefined;
+      const isMeantToRun =
+        guest.ha === "started" || recordOf(guest.id)?.haState !== undefined || awaitsDisks(guest.id);
       const isStuck =
         isMeantToRun && (cameFromNode(guest.id) || (!hasDisks && jobsOf(config, guest.id).length > 0));
       return isStuck ? { guest, hasDisks } : [];

@@ -4,6 +4,7 @@ import { UserError } from "../../../errors.ts";
 import { formatGuests } from "../../../format.ts";
 import type { Reader } from "../../../host/host.ts";
 import type { Cluster } from "../../../model/cluster.ts";
+import type { Volume } from "../../../model/disks/volume.ts";
 import { type ClusterFacts, readClusterFacts } from "../../../model/guests/cluster-facts.ts";
 import { withChangedSettings } from "../../../model/guests/left-out.ts";
 import {
@@ -23,6 +24,7 @@ import {
 } from "../../../model/placement/assessment.ts";
 import { type NodeFacts, readNodeFacts } from "../../../model/placement/node-facts.ts";
 import type { Outage } from "../../../model/placement/storage-fate.ts";
+import { thinFactsOf } from "../../../model/placement/thin-facts.ts";
 import type { SettingChange } from "../../../model/records/adjustments.ts";
 import {
   adjustSections,
@@ -39,6 +41,7 @@ import type { BackupOptions, NodeBackups } from "../../../pve/guests/backups.ts"
 import { nextSettings, snapshotNames, volumesOf } from "../../../pve/guests/config.ts";
 import { byBootOrder, type GuestSetup } from "../../../pve/guests/guest.ts";
 import type { ClusterTask } from "../../../pve/guests/guests.ts";
+import { isThin } from "../../../storage/volume-names.ts";
 import {
   planRestores,
   type Restore,
@@ -98,7 +101,7 @@ export async function readSurvey(
 ): Promise<Survey> {
   const facts = await readClusterFacts(cluster.here);
   const replicasOn = async (host: Reader) =>
-    [host.name, await readReplicas(host, facts.storages, guests).catch(() => undefined)] as const;
+    [host.name, await readReplicas(host, facts.storages, guests, "ZFS only").catch(() => undefined)] as const;
   const [nodes, replicas, tasks] = await Promise.all([
     Promise.all(remaining.map((host) => readNodeFacts(host, guests))),
     Promise.all(remaining.map(replicasOn)),
@@ -106,11 +109,17 @@ export async function readSurvey(
     guests.some(({ settings }) => settings.has("parent")) ? cluster.guests.recentTasks().catch(() => []) : [],
   ]);
   const known = new Map(replicas);
+  const withThin = (node: NodeFacts): Replicas | undefined => {
+    const [zfs, thin] = [known.get(node.name), thinFactsOf(facts.storages, node)?.replicas];
+    return thin?.size
+      ? { storages: facts.storages, datasets: new Map<string, Volume>([...(zfs?.datasets ?? []), ...thin]) }
+      : zfs;
+  };
   return {
     facts,
     // No guest is placed on a node whose replicas cannot be compared with the configuration.
     nodes: nodes.map((node) => (known.get(node.name) ? node : { ...node, datasets: undefined })),
-    replicas: known,
+    replicas: new Map(nodes.map((node) => [node.name, withThin(node)])),
     tasks,
   };
 }
@@ -243,6 +252,9 @@ export function complete({ replicas: all, facts, tasks }: Survey, placed: Placed
       ? ["if possible, its disks go back to one time, and what arrived later is saved"]
       : []),
     ...formatCorrections(corrections),
+    ...(corrections.snapshots.length > 0 && guest.pools.some(isThin)
+      ? [`its snapshots stay on ${guest.home}, and tailmox restore lists them once that node has returned`]
+      : []),
     ...(copiedMs === undefined ? [] : formatRollback(guest, copiedMs, tasks)),
     ...absent
       .filter(({ key }) => !adjustments.some((one) => one.key === key))

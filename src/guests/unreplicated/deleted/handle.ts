@@ -29,11 +29,18 @@ import {
 import { findSetup, type GuestSetup } from "../../../pve/guests/guest.ts";
 import { isSameGuest } from "../../../pve/guests/identity.ts";
 import { readInstance } from "../../../pve/guests/instance.ts";
-import { datasetsIn, isAvailableOn, storageOf, zfsPoolOf } from "../../../pve/guests/storage.ts";
+import {
+  datasetsIn,
+  isAvailableOn,
+  isThinGuest,
+  storageOf,
+  thinPoolsOf,
+  zfsPoolOf,
+} from "../../../pve/guests/storage.ts";
 import { isUnderWay, type ListedTask, REPLACING, readListedTasks } from "../../../pve/guests/task-lists.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { findJob } from "../../../pve/replication/jobs.ts";
-import { isCloudInitName } from "../../../storage/volume-names.ts";
+import { byKind, isCloudInitName, isThin } from "../../../storage/volume-names.ts";
 import { type Pending, waiting } from "../reconcile.ts";
 import { dropCopy, listCopies } from "./copies.ts";
 import { hasOwnChanges, wasRestored } from "./restored.ts";
@@ -96,9 +103,13 @@ async function handleFormer(
   const { guest, old } = former;
   const before = await cluster.config();
   const named = datasetsIn(before, old);
-  const all = await driver.volumesOf(node, { guest, otherPools: pools });
+  const all = await driver.volumesOf(node, {
+    guest,
+    otherPools: isThinGuest(old, before.storages) ? [...pools, ...thinPoolsOf(before)] : pools,
+  });
   const found = [...all.values()].filter(
-    ({ name, syncs }) => !isCloudInitName(name) && (named.includes(name) || syncs.length > 0),
+    ({ name, syncs }) =>
+      !isCloudInitName(name) && ((named.includes(name) && !isThin(name)) || syncs.length > 0),
   );
   const listed = await driver.names(node, pools);
   const absent = replicaPools(before, old, node.name).find((pool) => !listed.includes(pool));
@@ -167,6 +178,8 @@ async function selectVolumes(
   if (await hasConflict(cluster.here, guest)) return waiting("two guests have this VMID");
   if (await isSetAside(node, guest)) return waiting(AWAITS_OWNER);
   if (present?.settings.size === 0) return waiting(UNREADABLE);
+  if (found.some(({ name }) => isThin(name)))
+    return selectVersions(cluster, node, { guest, old }, { config, found, records, tasks }, present);
   const isHere = present?.home === node.name;
   const live = present && !isHere ? await readLive(cluster, config, present) : undefined;
   if (typeof live === "string") return waiting(live);
@@ -184,9 +197,8 @@ async function selectVolumes(
     // On the node that has the VMID, anything but a replica may be a disk that the configuration does not name yet.
     else if (!inUse.has(volume.name) && (!isHere || volume.isReceived)) volumes.push(volume);
   }
-  // Proxmox sets these locks before it lists the task, and the task of a clone has the VMID of its source.
   const lock = present?.settings.get("lock") ?? "";
-  const isUnsettled = ["create", "destroyed", "clone", "migrate"].includes(lock);
+  const isUnsettled = UNSETTLED.includes(lock);
   const replicas = volumes.filter(({ isReceived }) => isReceived);
   const hasJob = findJob(config, { guest, target: node.name }) !== undefined;
   const hasMarks = present !== undefined && isSameGuest(old, present);
@@ -211,6 +223,28 @@ async function selectVolumes(
   return isUnexplained && !findBegun(records, guest, node.name) ? "compare" : { volumes, cause: "deleted" };
 }
 
+/** Proxmox sets these locks before it lists the task, and the task of a clone has the VMID of its source. */
+const UNSETTLED = ["create", "destroyed", "clone", "migrate"];
+
+/** The disks of a version on LVM-thin belong together, so all of them are obsolete or none. */
+async function selectVersions(
+  cluster: Cluster,
+  node: PveNode,
+  { guest, old }: Omit<Former, "text">,
+  { config, found, records, tasks }: Facts,
+  present: GuestSetup | undefined,
+): Promise<Obsolete | Outcome> {
+  const volumes = found.filter(({ name }) => isThin(name));
+  const lock = present?.settings.get("lock") ?? "";
+  if (UNSETTLED.includes(lock)) return waiting(`the guest with this VMID is locked (${lock})`);
+  if (present && !(await driver.hasReplacedDisk(cluster, node, guest, volumes))) return NOTHING;
+  const saving = openOn(node, records);
+  if (saving) return saving;
+  if ((await driver.findLeftOver(config, node)).has(guest)) return "compare";
+  const isRestored = present && (isSameGuest(old, present) || wasRestored(tasks, volumes));
+  return { volumes, cause: isRestored ? "replaced" : "deleted" };
+}
+
 /** Returns the reason if the guest's node cannot be asked. */
 async function readLive(
   cluster: Cluster,
@@ -220,7 +254,7 @@ async function readLive(
   const { id, pools } = present;
   const home = await cluster.node(present.home);
   if ((await readOwner(home, id)) !== home.name) return "the guest is changing nodes";
-  const all = await driver.volumesOf(home, { guest: id, pools });
+  const all = await driver.volumesOf(home, { guest: id, pools: byKind(pools).zfs });
   // `qm destroy` may have left disks of the old guest there, which share their snapshots with the replica.
   const named = datasetsIn(config, present);
   return { home, volumes: new Map([...all].filter(([name]) => named.includes(name))) };

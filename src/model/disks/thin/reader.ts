@@ -48,11 +48,7 @@ export async function readScope(node: Reader, { pools = [] }: Scope): Promise<Th
 function asComparable(volume: ThinVolume): ComparableVolume {
   return {
     ...volume,
-    // Versions stay when Proxmox deletes a disk, so sharing one proves nothing about a new disk of that name.
-    async isReplicaOf(original, home) {
-      const lv = (await readThin(home)).volumes.get(original.name);
-      return !lv || lv.createdMs <= volume.syncedMs || lv.origin?.includes(`_${lv.name}_`) === true;
-    },
+    isReplicaOf: async ({ syncs }) => syncs.some((name) => volume.syncs.includes(name)),
     // A sync never writes to a disk, and saves a newer replica before it deletes it.
     isAheadOf: () => false,
     hasOwnChanges: async () => volume.wasWritten,

@@ -9,7 +9,7 @@ import { saveChanges, turnIntoReplica } from "./save.ts";
 import { abortReceive } from "./send.ts";
 import { readSaved } from "./volumes.ts";
 
-export const zfsUnreplicated: UnreplicatedDriver = {
+export const zfsUnreplicated: Omit<UnreplicatedDriver, "findLeftOver"> = {
   protect: addBarriers,
   release: deleteBarriers,
   async endTransfers({ replication }, node, guests, volumes = []) {

@@ -1,6 +1,9 @@
 import { dirname } from "node:path/posix";
+import { lvPath } from "../../../storage/thin/list.ts";
+import { byKind } from "../../../storage/volume-names.ts";
 import { describeSpace, fillOf, freeUpAdvice, hasQuota } from "../../storages/space.ts";
 import type { Source } from "../assessment.ts";
+import { thinFactsOf } from "../thin-facts.ts";
 import type { Context } from "./context.ts";
 
 /**
@@ -14,7 +17,9 @@ export function checkSpace(context: Context, source: Source): void {
   const datasets = guest.disks.flatMap(({ slot, dataset }) =>
     dataset === undefined || context.adjustments.has(slot) ? [] : dataset,
   );
-  for (const pool of new Set(datasets.map(dirname))) {
+  const { zfs, thin } = byKind([...new Set(datasets.map(dirname))]);
+  for (const pool of thin) checkThinPool(context, pool);
+  for (const pool of zfs) {
     if (!node.space) context.unknowns.add(`the free space on ${node.name} could not be read`);
     const space = node.space?.get(pool);
     if (!space) continue;
@@ -26,4 +31,25 @@ export function checkSpace(context: Context, source: Source): void {
     else if (fill === "full" || fill === "exhausted") context.unknowns.add(why);
     else if (fill === "low") context.remarks.add(why);
   }
+}
+
+/** Each first write to a block of a disk that was made from a version takes new space. */
+function checkThinPool(context: Context, name: string): void {
+  const { cluster, node } = context;
+  const pool = thinFactsOf(cluster.storages, node)?.pools.get(name);
+  if (!pool) return;
+  const { health, dataPercent = 0, metadataPercent = 0 } = pool;
+  const title = `the thin pool ${lvPath(pool)} on ${node.name}`;
+  const percent = Math.floor(Math.max(dataPercent, metadataPercent));
+  const isFull = health === "full" || percent >= 100;
+  const use = `${title} has used ${percent} % of its ${metadataPercent > dataPercent ? "metadata" : "space"}`;
+  if (isFull || health !== "ok") {
+    const why = isFull ? `${title} is full` : `${title} accepts no changes (${health})`;
+    const fix = isFull
+      ? `free up space on ${node.name}. To see what uses it, run there: tailmox doctor --space; lvs ${pool.vg}`
+      : `on ${node.name}, check: lvs ${pool.vg}; journalctl -k`;
+    if (context.isPlanned) context.unknowns.add(why);
+    else context.block({ key: "space", why, fix });
+  } else if (percent >= 99) context.unknowns.add(use);
+  else if (percent >= 90) context.remarks.add(use);
 }

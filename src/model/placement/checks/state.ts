@@ -4,6 +4,7 @@ import { unix } from "../../../host/unix-text.ts";
 import { isSet, propertiesOf, withProperty } from "../../../pve/guests/config.ts";
 import { HA_MEMORY } from "../../../pve/ha/memory.ts";
 import { isRecoveredByHa, nodeAffinityOf, partnersOf, preferredNodes } from "../../../pve/ha/rules.ts";
+import { isThin } from "../../../storage/volume-names.ts";
 import { activitiesOf } from "../../activity/activity.ts";
 import { hindranceTo } from "../../activity/rules.ts";
 import type { Adjustment, Source } from "../assessment.ts";
@@ -123,6 +124,10 @@ function startsAnyway({ settings }: Context, { key, kind, value }: Adjustment): 
 function checkRecovery(context: Context, source: Source): void {
   const { guest, cluster, obstacles } = context;
   const leave = `run tailmox failover ${guest.home} when its node fails`;
+  if (source.kind === "replica" && guest.pools.some(isThin)) {
+    context.remarks.add(`HA cannot use a replica on LVM-thin, so ${leave}`);
+    return;
+  }
   // No option of a failover reaches HA.
   obstacles.splice(
     0,

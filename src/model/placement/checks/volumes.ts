@@ -1,6 +1,5 @@
 /** Decides from which data a guest starts on a node, and which of its volumes stay behind. */
 
-import { dirname } from "node:path/posix";
 import { isOn, listOf, type Section, setting } from "../../../pve/files/section-file.ts";
 import { backedUpDisks } from "../../../pve/guests/backups.ts";
 import {
@@ -24,13 +23,16 @@ import {
   storageOf,
   zfsPoolOf,
 } from "../../../pve/guests/storage.ts";
+import { replicaStorage } from "../../../pve/guests/storage-on-node.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
+import { isThin } from "../../../storage/volume-names.ts";
 import type { ClusterFacts } from "../../guests/cluster-facts.ts";
 import type { Source } from "../assessment.ts";
 import type { NodeFacts } from "../node-facts.ts";
 import { isSplitByRename, MERGE_ADVICE } from "../renamed-storage.ts";
 import { Context } from "./context.ts";
 import { whyNotPath } from "./devices.ts";
+import { findOnThin, findOnZfs } from "./replicas.ts";
 import {
   moveAdvice,
   survivingBackup,
@@ -204,7 +206,8 @@ function locate(context: Context, volume: GuestVolume): Presence {
       fix: context.set("--delete", slot),
       stopsMigration: true,
     };
-  const dataset = datasetOf(storage, volid);
+  const dataset =
+    zfsPoolOf(storage) || hasThinReplica(context, volid) ? datasetOf(storage, volid) : undefined;
   const isFile = volume.isCdrom || isImage(volume);
   // Setting up such a storage on the other node would not bring the disk there.
   if (!context.isPlanned && !isFile && dataset === undefined && !(storage && isShared(storage)))
@@ -234,8 +237,26 @@ function locate(context: Context, volume: GuestVolume): Presence {
   return locateReplica(context, volume, dataset);
 }
 
+/** Without a job to this node, a disk on LVM-thin counts like one on any other local storage. */
+function hasThinReplica({ cluster, guest, node }: Context, volid: string): boolean {
+  return (
+    guest.pools.some(isThin) &&
+    ownerOfVolume(volid) === guest.id &&
+    replicaNodes(cluster, guest).includes(node.name)
+  );
+}
+
 function notOnZfs({ cluster, guest, node }: Context, volume: GuestVolume): Missing {
-  const { slot, storageId } = volume;
+  const { slot, storageId, volid } = volume;
+  if (
+    guest.pools.some(isThin) &&
+    ownerOfVolume(volid) === guest.id &&
+    replicaStorage(cluster.storages, guest, volid, node.name)
+  )
+    return {
+      why: `${node.name} has no replica of ${volid}`,
+      fix: `tailmox replicate ${guest.id} ${node.name}`,
+    };
   const zfs = cluster.storages.find(
     (one) =>
       zfsPoolOf(one) &&
@@ -250,21 +271,9 @@ function notOnZfs({ cluster, guest, node }: Context, volume: GuestVolume): Missi
 
 function locateReplica(context: Context, { slot, volid }: GuestVolume, dataset: string): Presence {
   const { node, cluster, guest } = context;
-  const { name, datasets } = node;
-  const pool = dirname(dataset);
-  if (!datasets)
-    return {
-      why: `the ZFS datasets of ${name} could not be read`,
-      fix: `on ${name}: zfs list`,
-      isUnknown: true,
-    };
-  if (!datasets.has(pool))
-    return {
-      why: `the dataset ${pool} is not imported on ${name}, or its pool is suspended`,
-      fix: `on ${name}, check zpool status. If that lacks the pool: zpool import ${pool.split("/")[0]}`,
-      isUnknown: true,
-    };
-  const replica = datasets.get(dataset);
+  const { name } = node;
+  const replica = (isThin(dataset) ? findOnThin : findOnZfs)(context, dataset);
+  if (replica && "why" in replica) return { ...replica, isUnknown: true };
   // A dataset without a replication snapshot is half of an initial sync.
   if (!replica?.syncedMs) {
     const owner = ownerOfVolume(volid) ?? guest.id;
@@ -277,9 +286,10 @@ function locateReplica(context: Context, { slot, volid }: GuestVolume, dataset: 
       ({ target }) => target === name,
     );
     // `replicate` enables a job only if that overwrites no unreplicated changes.
-    const fix = job?.isEnabled
-      ? `on ${guest.home}: pvesr schedule-now ${job.id}`
-      : `tailmox replicate ${guest.id} ${name}`;
+    const fix =
+      job?.isEnabled && job.kind === "zfs"
+        ? `on ${guest.home}: pvesr schedule-now ${job.id}`
+        : `tailmox replicate ${guest.id} ${name}`;
     return { why: `${volid} has not been replicated to ${name} yet`, fix };
   }
   if (replica.isLocked)
@@ -433,7 +443,8 @@ function checkCloudInitDrive(context: Context, volume: GuestVolume, system: Gues
   const other = system && storageOf(cluster.storages, system.volid);
   if (context.options.purpose === "migration")
     context.blockMigration({ key, why: missing.why, fix: missing.fix });
-  else if (!other || !zfsPoolOf(other)) context.omit("script", key, missing.why, missing.fix);
+  else if (!other || !(zfsPoolOf(other) || hasThinReplica(context, system.volid)))
+    context.omit("script", key, missing.why, missing.fix);
   else {
     const value = `${other.id}:vm-${guest.id}-cloudinit,media=cdrom`;
     const fix = `${context.set("--delete", key)}; qm set ${guest.id} --${key} ${other.id}:cloudinit`;

@@ -1,0 +1,35 @@
+/** Looks for the replica of one volume in a node's facts. */
+
+import { dirname } from "node:path/posix";
+import { shownName } from "../../../storage/volume-names.ts";
+import { thinFactsOf } from "../thin-facts.ts";
+import type { Context } from "./context.ts";
+
+/** The replica, why the node cannot tell whether it has one, or undefined if it has none. */
+type Found =
+  | { readonly syncedMs: number; readonly isLocked?: boolean }
+  | { readonly why: string; readonly fix: string }
+  | undefined;
+
+export function findOnZfs({ node: { name, datasets } }: Context, dataset: string): Found {
+  const pool = dirname(dataset);
+  if (!datasets) return { why: `the ZFS datasets of ${name} could not be read`, fix: `on ${name}: zfs list` };
+  if (datasets.has(pool)) return datasets.get(dataset);
+  return {
+    why: `the dataset ${pool} is not imported on ${name}, or its pool is suspended`,
+    fix: `on ${name}, check zpool status. If that lacks the pool: zpool import ${pool.split("/")[0]}`,
+  };
+}
+
+export function findOnThin({ cluster, node }: Context, volume: string): Found {
+  // A plan adds the replicas that it is going to make to the datasets.
+  if (node.datasets?.has(volume)) return node.datasets.get(volume);
+  const thin = thinFactsOf(cluster.storages, node);
+  const fix = `on ${node.name}: lvs; pvesm status`;
+  if (!thin) return { why: `the logical volumes of ${node.name} could not be read`, fix };
+  if (thin.pools.has(dirname(volume))) return thin.replicas.get(volume);
+  return {
+    why: `${node.name} does not have the thin pool of the storage ${shownName(dirname(volume))}`,
+    fix,
+  };
+}
