@@ -3,20 +3,21 @@
 import { formatGuests, wrap } from "../format.ts";
 import { quote } from "../host/ssh.ts";
 import { type ClusterFacts, readClusterFacts } from "../model/guests/cluster-facts.ts";
+import { nodesWithZfs } from "../model/storages/kinds.ts";
 import { backingOf, isAtSiteOf } from "../model/storages/locate.ts";
 import { holdsBackups } from "../pve/guests/backups.ts";
 import { isAvailableOn } from "../pve/guests/storage.ts";
-import { nodesWithZfs } from "./replication.ts";
+import { isThin } from "../storage/volume-names.ts";
 import type { Facts, Protected, Setup, Stage } from "./stage.ts";
 
 export const backupsStage: Stage = {
   id: "backups",
   title: "Protection by backups",
   purpose:
-    "Proxmox replicates only between nodes with ZFS. A failover restores any other guest from its newest backup, " +
+    "A failover restores a guest without a replica from its newest backup, " +
     "which therefore has to be at another site.",
   async inspect(facts, setup) {
-    const needingBackup = await withoutZfs(facts, setup);
+    const needingBackup = await withoutReplica(facts, setup);
     if (needingBackup.length === 0)
       return { state: "not needed", detail: "no guest depends on one for a failover" };
     const lacking = needingBackup.filter(isUnprotected);
@@ -28,7 +29,7 @@ export const backupsStage: Stage = {
         };
   },
   async run(setup, facts) {
-    const lacking = (await withoutZfs(facts, setup)).filter(isUnprotected);
+    const lacking = (await withoutReplica(facts, setup)).filter(isUnprotected);
     const cluster = await readClusterFacts(setup.cluster.here);
     for (const [node, own] of Map.groupBy(lacking, ({ node }) => node))
       setup.say("", ...adviceFor(cluster, node, idsOf(own)));
@@ -36,12 +37,13 @@ export const backupsStage: Stage = {
   },
 };
 
-async function withoutZfs(facts: Facts, { cluster }: Setup): Promise<Protected[]> {
-  const canReplicate = (await nodesWithZfs(cluster)).length > 1;
-  return (await facts.guests()).filter(({ setup: { disks }, protection }) => {
+/** A guest on LVM-thin is among them until its replication has begun, because the owner may decline that. */
+async function withoutReplica(facts: Facts, { cluster }: Setup): Promise<Protected[]> {
+  const canReplicate = nodesWithZfs(await cluster.config()).length > 1;
+  return (await facts.guests()).filter(({ setup: { disks }, protection, firstCopies }) => {
     const local = disks.filter(({ isShared }) => !isShared);
-    const isOnZfs = canReplicate && local.every(({ dataset }) => dataset !== undefined);
-    return local.length > 0 && !isOnZfs && protection.source !== "replica";
+    const isOnZfs = canReplicate && local.every(({ dataset }) => dataset !== undefined && !isThin(dataset));
+    return local.length > 0 && !isOnZfs && firstCopies.length === 0 && protection.source !== "replica";
   });
 }
 

@@ -4,17 +4,23 @@ import { counted } from "../format.ts";
 import { replicateAutomatically } from "../guests/index.ts";
 import type { Cluster } from "../model/cluster.ts";
 import { readShaping, readUplinks } from "../model/records/bandwidth.ts";
-import { AUTO_REPLICATE, REPLICATE_RATE } from "../model/settings/keys.ts";
+import { AUTO_REPLICATE, REPLICATE_RATE, REPLICATE_THIN } from "../model/settings/keys.ts";
+import { canReplicate, nodesWithThin } from "../model/storages/kinds.ts";
 import { expectedRate, rateFlag } from "../model/uplinks.ts";
-import { isAvailableOn, zfsPoolOf } from "../pve/guests/storage.ts";
-import { atOneSite, type Facts, type Setup, type Stage } from "./stage.ts";
+import { isThin } from "../storage/volume-names.ts";
+import { atOneSite, type Facts, type Setup, type Stage, type StageState } from "./stage.ts";
+
+export const NEEDS_STORAGE: StageState = {
+  state: "waiting",
+  detail: "not possible until two nodes have ZFS, or two have LVM-thin",
+};
 
 export const replicationStage: Stage = {
   id: "replication",
   title: "Replication",
   purpose:
-    "Every guest on ZFS gets a replica at another site, from which it can start when its own site fails. " +
-    'Proxmox has a few rules for such guests, such as deleting them only with "Purge" (tailmox help everyday).',
+    "Every guest on ZFS or LVM-thin gets a replica at another site, from which it can start when its own site fails. " +
+    'Proxmox has a few rules for those on ZFS, such as deleting them only with "Purge" (tailmox help everyday).',
   async inspect(facts, { cluster }) {
     const isOn = facts.settings.get(AUTO_REPLICATE);
     const guests = await facts.guests();
@@ -23,10 +29,13 @@ export const replicationStage: Stage = {
     const detail =
       `${replicated} of ${counted(guests.length, "guest")} replicated` +
       (syncing > 0 ? `, ${syncing} in the initial sync` : "");
+    const config = await cluster.config();
+    const hasThin = nodesWithThin(config).length > 1 && guests.some(({ setup }) => setup.pools.some(isThin));
+    if (isOn && hasThin && facts.settings.get(REPLICATE_THIN) === undefined)
+      return { state: "missing", detail: `not automatic on LVM-thin; ${detail}` };
     if (isOn !== undefined)
       return isOn ? { state: "done", detail: `automatic; ${detail}` } : { state: "off", detail };
-    if ((await nodesWithZfs(cluster)).length < 2)
-      return { state: "not needed", detail: "it needs ZFS on two nodes" };
+    if (!canReplicate(config)) return atOneSite(facts) ?? NEEDS_STORAGE;
     return atOneSite(facts) ?? { state: "missing", detail: `not automatic; ${detail}` };
   },
   async run(setup, facts) {
@@ -36,13 +45,6 @@ export const replicationStage: Stage = {
     await replicateAutomatically(cluster, { ...options, ...sync, command: "setup" }, ui);
   },
 };
-
-export async function nodesWithZfs(cluster: Cluster): Promise<string[]> {
-  const { members, storages } = await cluster.config();
-  return [...members.keys()].filter((node) =>
-    storages.some((one) => zfsPoolOf(one) && isAvailableOn(one, node)),
-  );
-}
 
 /** Without traffic shaping, only a limit leaves room for corosync. */
 async function chooseRate(

@@ -1,6 +1,7 @@
 /** The stages that consist of a setting. */
 
 import {
+  AUTO_REPLICATE,
   NO_SCHEDULE,
   RESTORE_POINTS,
   SITE,
@@ -10,9 +11,10 @@ import {
 import type { Setting, SettingChange } from "../model/settings/settings.ts";
 import { formatLayout } from "../model/sites/layout.ts";
 import { defaultName, isDefaultName, siteChanges } from "../model/sites/names.ts";
+import { canReplicate, nodesWithZfs } from "../model/storages/kinds.ts";
 import { sameName } from "../pve/types.ts";
 import { changeSettings } from "../settings/index.ts";
-import { nodesWithZfs } from "./replication.ts";
+import { NEEDS_STORAGE } from "./replication.ts";
 import type { Facts, Setup, Stage, StageState } from "./stage.ts";
 
 async function change({ cluster, options, ui }: Setup, declared: Setting, changes: readonly SettingChange[]) {
@@ -95,8 +97,13 @@ export const restorePointsStage: Stage = {
     "A replica repeats every mistake. Scheduled snapshots let you take a guest back to an earlier day.",
   async inspect(facts, { cluster }) {
     const state = stateOf(facts, RESTORE_POINTS, (kept) => kept, "no scheduled snapshots");
-    const lacksZfs = state.state === "missing" && (await nodesWithZfs(cluster)).length === 0;
-    return lacksZfs ? { state: "not needed", detail: "no node has a ZFS storage" } : state;
+    const config = await cluster.config();
+    if (state.state !== "missing" || nodesWithZfs(config).length > 0) return state;
+    const mayGetJobs =
+      canReplicate(config) && (config.jobs.length > 0 || facts.settings.get(AUTO_REPLICATE) !== false);
+    return mayGetJobs
+      ? state
+      : { state: "waiting", detail: "they need ZFS, or a replicated guest on LVM-thin" };
   },
   run: (setup) => change(setup, RESTORE_POINTS, [[RESTORE_POINTS, "keep-daily=7,keep-weekly=4"]]),
 };
@@ -107,13 +114,7 @@ export const scheduledTestsStage: Stage = {
   purpose: "A replica that no longer boots should cause an alert, and not a surprise during an outage.",
   async inspect(facts, { cluster }) {
     const state = stateOf(facts, TEST_FAILOVER, (schedule) => schedule, `the schedule is ${NO_SCHEDULE}`);
-    const { length } = await nodesWithZfs(cluster);
-    return state.state === "missing" && length < 2
-      ? {
-          state: "not needed",
-          detail: "they need ZFS on two nodes",
-        }
-      : state;
+    return state.state === "missing" && !canReplicate(await cluster.config()) ? NEEDS_STORAGE : state;
   },
   run: (setup) => change(setup, TEST_FAILOVER, [[TEST_FAILOVER, "sun 03:00"]]),
 };

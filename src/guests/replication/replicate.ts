@@ -18,6 +18,7 @@ import {
 import { readSettings, type SettingChange } from "../../model/settings/settings.ts";
 import { refreshFindings } from "./auto/accept.ts";
 import { previewAuto } from "./auto/preview.ts";
+import { planOptIn } from "./auto/thin.ts";
 import { planOutcome } from "./outcome.ts";
 import { describeFindings, findSyncs, planSyncs, type SyncRequest, type SyncSettings } from "./plan.ts";
 import { planRemoval, type RemoveRequest } from "./remove.ts";
@@ -117,15 +118,16 @@ export async function replicateAutomatically(
     [REPLICATE_RATE, limitMbit === undefined ? undefined : `${Number(limitMbit.toFixed(3))}mbit`],
     [REPLICATE_WINDOW, window],
   ];
-  const changes = all.filter(([, value]) => value !== undefined);
   const phase = ui.progress.phase("Guests", "choosing a node at another site for each");
   const before = await readSettings(cluster.here);
+  const thin = await planOptIn(cluster, before);
+  const changes = [...all.filter(([, value]) => value !== undefined), ...thin.changes];
   const { lines, planned, skipped } = await previewAuto(cluster, before.with(changes), before);
   phase[skipped.some(({ fix }) => fix) ? "warn" : "ok"](`${planned.length} to replicate`);
   const plan = {
     title: "Plan",
     steps: await settingSteps(cluster, changes, [REPLICATION_PART]),
-    losses: lines,
+    losses: [...lines, ...thin.notes],
   };
   const details = {
     guests: planned.map(({ sync: { guest, target, leftBytes, mbit } }) => ({

@@ -3,7 +3,7 @@
 import { utcTime } from "../../format.ts";
 import type { InspectedCluster } from "../../model/inspection/inspected.ts";
 import { GIVE_UP_NOTE, THIN_LIMITS, THIN_SERVICE } from "../../model/parts/thin.ts";
-import type { WatchedPool } from "../../model/records/thin-pools.ts";
+import type { PoolWatch, WatchedPool } from "../../model/records/thin-pools.ts";
 import type { Finding } from "../finding.ts";
 
 export function thinPoolFindings({ members }: InspectedCluster): Finding[] {
@@ -11,12 +11,21 @@ export function thinPoolFindings({ members }: InspectedCluster): Finding[] {
     const isStopped = ["inactive", "failed"].includes(units.get("tailmox-thin") ?? "");
     const error = poolWatch && (isStopped ? `${THIN_SERVICE.unit} is not running` : poolWatch.error);
     if (error) return unwatched(name, error);
-    return (poolWatch?.thinPools ?? []).flatMap((pool) => [
+    const ofPools = (poolWatch?.thinPools ?? []).flatMap((pool) => [
       ...faults(name, pool),
       ...space(name, pool),
       ...givenUp(name, pool),
     ]);
+    return [...ofPools, ...unsafeKernel(name, poolWatch?.kernel)];
   });
+}
+
+function unsafeKernel(node: string, kernel: PoolWatch["kernel"]): Finding[] {
+  if (!kernel) return [];
+  const { isCertain, what, fix } = kernel;
+  const why =
+    "Replication continues there, and its snapshots can trigger that bug. All guests in the pool could lose data.";
+  return [{ id: "thin-kernel", level: isCertain ? "danger" : "advice", members: [node], what, why, fix }];
 }
 
 function unwatched(node: string, error: string): Finding {

@@ -3,7 +3,6 @@ import type { Reader } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
-import { readReplicatedGuest } from "../../model/disks/replicated-guest.ts";
 import { THIN_JOBS_FILE } from "../../pve/files/job-files.ts";
 import { parseSections } from "../../pve/files/section-file.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
@@ -41,7 +40,6 @@ async function removeReplica(cluster: Cluster, id: string): Promise<boolean> {
   const job = jobsOf(config).find((one) => one.id === id);
   if (!job?.source) return false;
   const [source, target] = await Promise.all([cluster.node(job.source), cluster.node(job.target)]);
-  const datasets = (await readReplicatedGuest(config, job)).volumes.map(({ dataset }) => dataset);
   const removal = {
     guest: job.guest,
     target: job.target,
@@ -49,9 +47,9 @@ async function removeReplica(cluster: Cluster, id: string): Promise<boolean> {
     queued: undefined,
     job: id,
     keep: false,
-    datasets,
+    datasets: [],
   };
-  const { apply } = await driver.planRemoval(cluster, removal, target, datasets);
+  const { apply } = await driver.planRemoval(cluster, removal, target, []);
   await driver.stopSyncing(cluster, removal, job);
   return (await apply()).length === 0;
 }

@@ -3,8 +3,9 @@ import { isInstalledProgram } from "../../host/program.ts";
 import { isOutdated, type Service, updateService } from "../../host/service.ts";
 import { isActiveOrMasked, unitPath } from "../../host/unit.ts";
 import { THIN_JOBS_FILE } from "../../pve/files/job-files.ts";
-import { isThin } from "../../storage/volume-names.ts";
+import { THIN_PREFIX } from "../../storage/volume-names.ts";
 import { parseQueue, QUEUE_FILE } from "../records/initial-syncs.ts";
+import { REPLICAS_STATE } from "../records/replicas.ts";
 import { THIN_UNIT } from "../records/thin-pools.ts";
 import type { RequestedPart } from "./part.ts";
 
@@ -44,5 +45,7 @@ export const thinPart: RequestedPart = {
 /** Any job counts, because Proxmox may migrate its guest to this node at any time. */
 export async function hasThinWork(here: Reader): Promise<boolean> {
   const queue = parseQueue((await here.text(QUEUE_FILE)) ?? "")?.copies ?? [];
-  return queue.some(({ datasets }) => datasets.some(isThin)) || Boolean(await here.text(THIN_JOBS_FILE));
+  if (queue.some(({ isThin }) => isThin) || (await here.text(THIN_JOBS_FILE))) return true;
+  // The target of an automatic initial sync knows of it only by its claim.
+  return (await here.text(REPLICAS_STATE.path))?.includes(`"${THIN_PREFIX}`) ?? false;
 }

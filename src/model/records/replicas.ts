@@ -15,6 +15,8 @@ const jobJson = z.object({
   limitMbit: z.number().positive().optional(),
   /** The hours to which its initial sync was restricted. */
   window: timeWindow.optional(),
+  /** It is a job on LVM-thin, so the owner has agreed to snapshots there. */
+  isThin: z.boolean().optional(),
   /** The owner has disabled it. */
   isDisabled: z.boolean().optional(),
 });

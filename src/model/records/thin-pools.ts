@@ -19,6 +19,8 @@ export type WatchedPool = z.output<typeof poolJson>;
 
 const watchJson = z.object({
   thinPools: z.array(poolJson),
+  /** A node may have booted another kernel since replication was switched on. */
+  kernel: z.object({ isCertain: z.boolean(), what: line, fix: line }).optional(),
   /** Why the pools cannot be read. */
   error: line.optional(),
 });

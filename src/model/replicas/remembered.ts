@@ -92,19 +92,21 @@ export function recordOf(stored: ReplicaRecord | undefined, guest: GuestSetup): 
 }
 
 function describeJob(
-  { id, target, schedule, limitMbit, isEnabled }: ReplicationJob,
+  { id, kind, target, schedule, limitMbit, isEnabled }: ReplicationJob,
   guest: GuestSetup,
   known: KnownJob | undefined,
   { queue, failedOver }: Observation,
 ): KnownJob {
   const sync = queue.find((one) => one.guest === guest.id && one.target === target);
-  const wasRaised = limitMbit === MIN_LIMIT_MBIT && (known?.limitMbit ?? limitMbit) < limitMbit;
+  const wasRaised =
+    kind === "zfs" && limitMbit === MIN_LIMIT_MBIT && (known?.limitMbit ?? limitMbit) < limitMbit;
   return {
     id,
     nodes: [guest.home, target].sort(),
     schedule: sync?.schedule ?? schedule,
     limitMbit: sync?.limitMbit ?? (wasRaised ? known?.limitMbit : limitMbit),
     window: sync ? sync.only : known?.window,
+    isThin: kind === "thin" || undefined,
     isDisabled: isEnabled || sync ? undefined : failedOver.has(guest.id) ? known?.isDisabled : true,
   };
 }

@@ -104,6 +104,14 @@ export const AUTO_REPLICATE: Setting<boolean> = {
   schema: onOrOff,
 };
 
+export const REPLICATE_THIN: Setting<boolean> = {
+  key: "replicate-thin",
+  meaning:
+    "Whether automatic replication includes the guests on LVM-thin: on or off. tailmox replicate --auto sets it, unless it is off.",
+  byDefault: "off",
+  schema: onOrOff,
+};
+
 export const REPLICATE_SCHEDULE: Setting<string> = {
   key: "replicate-schedule",
   meaning: "The schedule of the jobs that automatic replication creates, such as hourly.",
@@ -204,6 +212,7 @@ export const SETTINGS: readonly Setting[] = [
   WEBHOOKS,
   HEARTBEAT,
   AUTO_REPLICATE,
+  REPLICATE_THIN,
   REPLICATE_SCHEDULE,
   REPLICATE_RATE,
   REPLICATE_WINDOW,

@@ -255,14 +255,14 @@ test("without ZFS, it leads to a backup storage at another site", () =>
   simulate(PAIR, async (sim) => {
     const pve1 = sim.node("pve1");
     const storages = (more = "") =>
-      pve1.write("/etc/pve/storage.cfg", `lvmthin: local-lvm\n\tvgname pve\n\tthinpool data\n${more}`);
+      pve1.write("/etc/pve/storage.cfg", `lvm: local-lvm\n\tvgname pve\n${more}`);
     const advice = async () => {
       sim.output.length = 0;
       const states = await runSetup(sim, { skip: only("backups") });
       expect(states).toMatchObject({
         backups: "missing",
-        replication: "not needed",
-        "restore-points": "not needed",
+        replication: "waiting",
+        "restore-points": "waiting",
       });
       return text(sim);
     };

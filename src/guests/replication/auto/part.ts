@@ -16,6 +16,7 @@ import { startService } from "../../../host/service.ts";
 import { isActiveOrMasked } from "../../../host/unit.ts";
 import type { Cluster } from "../../../model/cluster.ts";
 import type { Part, PartStep } from "../../../model/parts/part.ts";
+import { THIN_SERVICE } from "../../../model/parts/thin.ts";
 import type { ReplicaRecord } from "../../../model/records/replicas.ts";
 import {
   changeRecords,
@@ -28,6 +29,7 @@ import {
   AUTO_REPLICATE,
   REPLICATE_RATE,
   REPLICATE_SCHEDULE,
+  REPLICATE_THIN,
   REPLICATE_WINDOW,
 } from "../../../model/settings/keys.ts";
 import { type PlannedSync, targetNeeds } from "../plan.ts";
@@ -40,7 +42,7 @@ import { type ClusterView, type Survey, surveyNode } from "./survey.ts";
 export const replicationPart: Part = {
   id: REPLICATION_PART,
   title: "replication",
-  settings: [AUTO_REPLICATE, REPLICATE_SCHEDULE, REPLICATE_RATE, REPLICATE_WINDOW],
+  settings: [AUTO_REPLICATE, REPLICATE_THIN, REPLICATE_SCHEDULE, REPLICATE_RATE, REPLICATE_WINDOW],
   preview: async ({ cluster, settings }, before) => (await previewAuto(cluster, settings, before)).lines,
   async plan({ cluster, node, settings }) {
     // A job is created before it is recorded, so in this order a new job is never taken for a deleted one.
@@ -136,6 +138,7 @@ function queueStep(
       });
       if (!isClaimed || !(await areSyncsWaiting(cluster)))
         return "another initial sync came first, so the targets are chosen again";
+      if (syncs.some(({ isThin }) => isThin)) await startService(host, THIN_SERVICE);
       await enqueue(host, syncs);
       return `queued the initial sync of ${list.join(" and ")}`;
     },

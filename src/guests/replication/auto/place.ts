@@ -8,7 +8,12 @@ import { assertHasSystemDisk, replicatedGuest } from "../../../model/disks/repli
 import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../../../model/records/planned-absence.ts";
 import type { ReplicaRecord } from "../../../model/records/replicas.ts";
 import { hasNoReplicaTag, predecessorOf } from "../../../model/replicas/remembered.ts";
-import { REPLICATE_RATE, REPLICATE_SCHEDULE, REPLICATE_WINDOW } from "../../../model/settings/keys.ts";
+import {
+  REPLICATE_RATE,
+  REPLICATE_SCHEDULE,
+  REPLICATE_THIN,
+  REPLICATE_WINDOW,
+} from "../../../model/settings/keys.ts";
 import type { Settings } from "../../../model/settings/settings.ts";
 import { isSameSite, siteOf } from "../../../model/sites/sites.ts";
 import {
@@ -21,11 +26,13 @@ import { isSet } from "../../../pve/guests/config.ts";
 import { byBootOrder, isMeantToRun } from "../../../pve/guests/guest.ts";
 import { datasetsIn } from "../../../pve/guests/storage.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
-import { findJob, isSameReplica } from "../../../pve/replication/jobs.ts";
+import { findJob, isSameReplica, kindOfJob } from "../../../pve/replication/jobs.ts";
 import type { Usages } from "../../../storage/pool.ts";
+import { isThin } from "../../../storage/volume-names.ts";
 import { expectedMbit, type PlannedSync, planSync, type SyncSettings, withSettingsOf } from "../plan.ts";
 import { type ClusterView, isRestorable, type Survey, type Surveyed, usesFuse } from "./survey.ts";
 import { Target } from "./target.ts";
+import { notOptedIn } from "./thin.ts";
 
 export interface Placement {
   /** Templates come before their clones. */
@@ -77,6 +84,7 @@ class Placer implements Placement {
   ) {
     const volumes = survey.guests
       .filter((one) => isWanted(one) || one.isQueued || isSet(one.guest, "template"))
+      .filter((one) => this.isAgreed(one))
       .flatMap(({ guest }) => datasetsIn(view.config, guest));
     this.readReplica = driver.replicaReader(cluster, survey.source, volumes);
   }
@@ -106,6 +114,11 @@ class Placer implements Placement {
       return;
     }
     this.refused.set(one.guest.id, errors.length > 0 ? errors : [noOtherSite(this.view, one)]);
+  }
+
+  private isAgreed({ guest, record }: Surveyed): boolean {
+    if (!guest.pools.some(isThin) || this.view.settings.get(REPLICATE_THIN)) return true;
+    return record.lost.some((job) => job.isThin && isRestorable(job));
   }
 
   private isPlanned(guest: string): boolean {
@@ -171,6 +184,7 @@ class Placer implements Placement {
     const { source } = this.survey;
     const guest = replicatedGuest(one.guest, config, name);
     if (!one.replacements.includes(name)) assertHasSystemDisk(guest);
+    if (!this.isAgreed(one)) throw notOptedIn();
     // A guest whose job ended with its node has been replicated before, with the owner's knowledge.
     if (usesFuse(one.guest) && !one.record.lost.some(isRestorable)) throw mayDeadlock(name);
     if (!(await cached(this.online, name, () => this.cluster.isOnline(name)))) throw offline(name);
@@ -242,8 +256,8 @@ function offline(node: string): UserError {
 
 function unfinishedJob(job: string, node: string): UserError {
   return new UserError("E_COPY_IN_THE_WAY", `replication job ${job} has not finished its work`, {
-    likely: "Proxmox is still removing the job, or has not completed its first run",
-    fix: `on ${node}: pvesr status`,
+    likely: "the job is still being removed, or has not completed its first run",
+    fix: kindOfJob(job) === "zfs" ? `on ${node}: pvesr status` : "tailmox replicate shows its state",
   });
 }
 

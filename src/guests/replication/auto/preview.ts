@@ -3,9 +3,16 @@
 import { UserError } from "../../../errors.ts";
 import { formatGuests, size } from "../../../format.ts";
 import type { Cluster } from "../../../model/cluster.ts";
+import { assertNoOlderNodes } from "../../../model/disks/thin/refusals.ts";
+import { GIVE_UP_NOTE } from "../../../model/parts/thin.ts";
 import { readShaping } from "../../../model/records/bandwidth.ts";
 import { NO_REPLICA_TAG, readRecords } from "../../../model/replicas/remembered.ts";
-import { AUTO_REPLICATE, REPLICATE_RATE, REPLICATE_SCHEDULE } from "../../../model/settings/keys.ts";
+import {
+  AUTO_REPLICATE,
+  REPLICATE_RATE,
+  REPLICATE_SCHEDULE,
+  REPLICATE_THIN,
+} from "../../../model/settings/keys.ts";
 import type { Settings } from "../../../model/settings/settings.ts";
 import { describeTransfer, type PlannedSync, syncNotes } from "../plan.ts";
 import { isWanted, placeReplicas, RATE_ADVICE } from "./place.ts";
@@ -28,8 +35,11 @@ interface Skipped {
 
 /** Throws E_BANDWIDTH_UNKNOWN if nothing would keep the syncs from saturating the uplink. */
 export async function previewAuto(cluster: Cluster, settings: Settings, before: Settings): Promise<Preview> {
+  const optsIn = settings.get(REPLICATE_THIN) && !before.peek(REPLICATE_THIN);
+  if (optsIn) await assertNoOlderNodes(cluster);
+  const ofThin = optsIn ? [WITH_THIN, GIVE_UP_NOTE] : [];
   if (!settings.get(AUTO_REPLICATE))
-    return { lines: before.peek(AUTO_REPLICATE) ? [SWITCHED_OFF] : [], planned: [], skipped: [] };
+    return { lines: before.peek(AUTO_REPLICATE) ? [SWITCHED_OFF] : ofThin, planned: [], skipped: [] };
   await cluster.status();
   if (settings.get(REPLICATE_RATE) === undefined && (await readShaping(cluster.here)) !== "ours") {
     throw new UserError(
@@ -65,6 +75,7 @@ export async function previewAuto(cluster: Cluster, settings: Settings, before: 
     ...plannedLines(planned),
     ...skippedLines(skipped),
     ...syncNotes(planned, `set ${REPLICATE_SCHEDULE.key} beforehand`),
+    ...(planned.some(({ sync }) => sync.isThin) ? [] : ofThin),
     `New guests follow within 5 min, unless they have the tag ${NO_REPLICA_TAG}.`,
     ...(view.config.jobs.length > 0 ? [EXISTING_JOBS] : []),
   ];
@@ -73,6 +84,8 @@ export async function previewAuto(cluster: Cluster, settings: Settings, before: 
 
 const SWITCHED_OFF =
   "New guests will no longer be replicated. Existing jobs and the initial syncs that have begun continue.";
+const WITH_THIN =
+  "While automatic replication is on, it includes guests on LVM-thin. Each sync briefly pauses such a guest for a snapshot. More: tailmox help lvm-thin";
 const EXISTING_JOBS =
   "Existing jobs keep their targets, schedules and rates. To change one: tailmox replicate VMID NODE --schedule WHEN";
 

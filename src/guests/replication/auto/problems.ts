@@ -5,7 +5,9 @@ import { formatGuests } from "../../../format.ts";
 import type { Problem } from "../../../model/problem.ts";
 import type { LostJob } from "../../../model/records/replicas.ts";
 import { NO_REPLICA_TAG } from "../../../model/replicas/remembered.ts";
+import { REPLICATE_THIN } from "../../../model/settings/keys.ts";
 import { isSameSite, siteOf } from "../../../model/sites/sites.ts";
+import { isThin } from "../../../storage/volume-names.ts";
 import { isWanted, type Placement, USES_FUSE } from "./place.ts";
 import { type ClusterView, isRestorable, type Survey, type Surveyed } from "./survey.ts";
 
@@ -16,7 +18,7 @@ export function problemsOf(view: ClusterView, { guests }: Survey, { refused }: P
   const drafts = guests.flatMap((one) => {
     const errors = refused.get(one.guest.id) ?? [];
     const own =
-      one.missed.length > 0 ? one.missed.map((job) => loss(view, one, job, errors)) : gap(one, errors);
+      one.missed.length > 0 ? one.missed.map((job) => loss(view, one, job, errors)) : gap(view, one, errors);
     return own.map((draft) => ({ draft, guest: one.guest }));
   });
   return [...Map.groupBy(drafts, ({ draft }) => JSON.stringify(draft)).values()].flatMap((same) => {
@@ -78,7 +80,7 @@ function loss(view: ClusterView, one: Surveyed, job: LostJob, errors: readonly U
 }
 
 /** A guest that is about to get its first replica is no finding. */
-function gap(one: Surveyed, errors: readonly UserError[]): Draft[] {
+function gap({ settings }: ClusterView, one: Surveyed, errors: readonly UserError[]): Draft[] {
   const what = (reason: string) =>
     `GUESTS on ${one.guest.home} cannot be replicated automatically: ${reason}`;
   const why = "If that site fails, no other site has a replica. tailmox tries again every 5 min.";
@@ -87,11 +89,13 @@ function gap(one: Surveyed, errors: readonly UserError[]): Draft[] {
     const fix = "wait for that to end. If it does not, check the guest's task history and the other findings";
     return [{ id: "not-replicated", level: "advice", what: what(one.busy), why, fix }];
   }
-  // An offline node has an alert of its own, and a guest that is not on ZFS may be protected by its backups.
-  const isOnZfs = one.guest.disks.some(({ dataset }) => dataset !== undefined);
+  // An offline node has an alert of its own, and a guest on other storage may be protected by its backups.
+  const isCovered = one.guest.disks.some(
+    ({ dataset }) => dataset !== undefined && (!isThin(dataset) || settings.get(REPLICATE_THIN)),
+  );
   const codes = errors.map(({ code }) => code);
   const isDeliberate = errors.some(({ message }) => message === USES_FUSE);
-  const isUrgent = isOnZfs && !isDeliberate && !codes.includes("E_MEMBER_UNREACHED");
+  const isUrgent = isCovered && !isDeliberate && !codes.includes("E_MEMBER_UNREACHED");
   const fix = `${fixesOf(errors)}. To do without a replica, add the tag ${NO_REPLICA_TAG}`;
   return [
     {

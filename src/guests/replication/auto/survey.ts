@@ -15,7 +15,7 @@ import {
   type ReplicaRecords,
   readFailedOver,
 } from "../../../model/replicas/remembered.ts";
-import { AUTO_REPLICATE } from "../../../model/settings/keys.ts";
+import { AUTO_REPLICATE, REPLICATE_THIN } from "../../../model/settings/keys.ts";
 import type { Settings } from "../../../model/settings/settings.ts";
 import { isSameSite, siteOf } from "../../../model/sites/sites.ts";
 import { isClone } from "../../../model/versions/clone-config.ts";
@@ -31,6 +31,7 @@ import { type GuestSetup, readConfigFiles, setupOf } from "../../../pve/guests/g
 import { HA_RESOURCES, requestedState } from "../../../pve/ha/resources.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
+import { isThin } from "../../../storage/volume-names.ts";
 import { readQueue } from "../queue.ts";
 
 export interface ClusterView {
@@ -133,12 +134,14 @@ function needsOf(
   );
   // A job to a node of unknown site may well be offsite.
   const isOffsite = [...taken].some((name) => isSameSite(settings, guest.home, name) !== true);
-  const skipped = isOffsite ? undefined : whyExcluded(guest, lost);
+  const skipped = isOffsite ? undefined : whyExcluded(guest, lost, settings);
   const needsOffsite = !isOffsite && skipped === undefined && settings.get(AUTO_REPLICATE) === true;
   return { missed, replacements, needsOffsite, skipped };
 }
 
-function whyExcluded(guest: GuestSetup, lost: readonly LostJob[]): string | undefined {
+function whyExcluded(guest: GuestSetup, lost: readonly LostJob[], settings: Settings): string | undefined {
+  if (guest.pools.some(isThin) && settings.get(REPLICATE_THIN) === false)
+    return `it is on LVM-thin, and ${REPLICATE_THIN.key} is off`;
   if (hasNoReplicaTag(guest)) return `it has the tag ${NO_REPLICA_TAG}`;
   if (lost.length > 0 && !lost.some(isRestorable))
     return "you removed or disabled its job (tailmox replicate VMID NODE creates a new one)";

@@ -9,7 +9,7 @@ import {
   recordOf,
   unlessDamaged,
 } from "../../../model/replicas/remembered.ts";
-import { AUTO_REPLICATE } from "../../../model/settings/keys.ts";
+import { AUTO_REPLICATE, REPLICATE_THIN } from "../../../model/settings/keys.ts";
 import { readSettings } from "../../../model/settings/settings.ts";
 import { isSet } from "../../../pve/guests/config.ts";
 import { readSetup } from "../../../pve/guests/guest.ts";
@@ -37,7 +37,8 @@ export async function whyCancelled(config: ClusterConfig, sync: InitialSync): Pr
   if (!claim || guest.settings.get("lock") === "create") return "the guest has to be checked again";
   // A template may be queued for the sake of a linked clone whose job is being restored.
   const isRestoring = lost.some(isRestorable) || isSet(guest, "template");
-  return isRestoring || settings.get(AUTO_REPLICATE) ? undefined : "automatic replication is off";
+  const isOn = settings.get(AUTO_REPLICATE) && (!sync.isThin || settings.get(REPLICATE_THIN));
+  return isRestoring || isOn ? undefined : "automatic replication is off";
 }
 
 /** Gives an automatic sync the present settings. It keeps a limit that has been unset, because that is the safe side. */

@@ -16,10 +16,11 @@ import {
   type PoolStatus,
   readPoolStatus,
 } from "../../../../storage/thin/status.ts";
+import { thinObstacles } from "../../../../storage/thin/support.ts";
 import type { Cluster } from "../../../cluster.ts";
 import { THIN_LIMITS } from "../../../parts/thin.ts";
 import { replaceState } from "../../../records/access.ts";
-import { THIN_POOLS_STATE, type WatchedPool } from "../../../records/thin-pools.ts";
+import { type PoolWatch, THIN_POOLS_STATE, type WatchedPool } from "../../../records/thin-pools.ts";
 import { union } from "../../replicas.ts";
 import { type Expendable, growingIn, isOurs, poolPath, removeNow, reproducibleIn } from "./give-up.ts";
 
@@ -42,6 +43,7 @@ export class PoolWatcher {
   private readonly givenUp = new Map<string, string[]>();
   private readonly repaired = new Set<string>();
   private troubledSinceMs = new Map<string, number>();
+  private kernel: readonly PoolWatch["kernel"][] | undefined;
   private listed: { readonly key: string; readonly listing: ThinListing } | undefined;
 
   constructor(private readonly cluster: Cluster) {}
@@ -114,12 +116,13 @@ export class PoolWatcher {
     const { here } = this.cluster;
     const stored = usableState(THIN_POOLS_STATE, await here.text(THIN_POOLS_STATE.path));
     const before = stored?.thinPools ?? [];
+    this.kernel ??= await thinObstacles(here).catch(() => undefined);
     const next = await this.readPools(before).then(
-      (thinPools) => ({ thinPools }),
+      (thinPools) => ({ thinPools, kernel: thinPools.length > 0 ? this.kernel?.[0] : undefined }),
       (error: unknown) => ({ thinPools: before, error: reasonOf(error) }),
     );
-    if (!Bun.deepEquals(THIN_POOLS_STATE.schema.parse(next), stored))
-      await replaceState(here, THIN_POOLS_STATE, next);
+    const record = THIN_POOLS_STATE.schema.parse(next);
+    if (!Bun.deepEquals(record, stored)) await replaceState(here, THIN_POOLS_STATE, record);
     return LONGEST_MS;
   }
 

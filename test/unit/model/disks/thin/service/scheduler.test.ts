@@ -1,0 +1,190 @@
+import { expect, test } from "bun:test";
+import { listReplicas } from "../../../../../../src/guests/index.ts";
+import { leaveCluster } from "../../../../../../src/membership/leave/leave.ts";
+import { mergeFile } from "../../../../../../src/model/merge/merge-file.ts";
+import { THIN_UNIT } from "../../../../../../src/model/records/thin-pools.ts";
+import { THIN_JOBS_FILE } from "../../../../../../src/pve/files/job-files.ts";
+import { meters } from "../../../../../sim/meter.ts";
+import { isActive, startUnit, stopUnit } from "../../../../../sim/programs/systemd.ts";
+import { slowLinks } from "../../../../../sim/programs/zfs-streams.ts";
+import { lvsOn } from "../../../../../sim/thin-pools.ts";
+import { editGuest, shell } from "../../../../guests/replication/auto/simulated.ts";
+import { remove, replicate, until } from "../../../../guests/replication/simulated.ts";
+import { findings, hasReached, jobsIn, MINUTE, ours, PAIR, withReplica } from "./simulated.ts";
+
+const RUNS = /systemd-run.*tailmox-sync-100/;
+
+test("a job runs as often as its schedule says, without writing to /etc/pve", () =>
+  withReplica({ schedule: "*/2" }, async (sim) => {
+    await sim.wait(3 * MINUTE);
+    const [[write], { version }] = [sim.write("100"), sim.node("pve1").db];
+    sim.log.length = 0;
+    await sim.wait(6 * MINUTE);
+    expect(sim.logged(RUNS)).toHaveLength(3);
+    expect(hasReached(sim, write)).toBe(true);
+    expect(sim.node("pve1").db.version).toBe(version);
+    expect(await findings(sim, /thin|replica|guest/)).toEqual([]);
+    expect(await sim.run("pve2", listReplicas)).toMatchObject([
+      { replicas: [{ job: "100-thin0", failed: false, time: expect.any(Number) }] },
+    ]);
+  }));
+
+test("between runs, the service and the timer run no LVM program but dmsetup", () =>
+  withReplica({}, async (sim) => {
+    await sim.applySettings();
+    await sim.wait(2 * MINUTE);
+    const lines: string[] = [];
+    meters.set(sim, (line) => void lines.push(line));
+    await sim.wait(5 * MINUTE);
+    expect(lines.filter((line) => !/: dmsetup (?:status|info)/.test(line))).toEqual([]);
+    await sim.applySettings();
+    expect(lines.filter((line) => /\blvs\b/.test(line))).toEqual([]);
+  }));
+
+test.each([true, false])(
+  "a missed run follows soon after the target has returned (quorum meanwhile: %p)",
+  (qdevice) =>
+    withReplica(
+      { schedule: "*/15" },
+      async (sim) => {
+        await sim.crash("pve2");
+        const [write] = sim.write("100");
+        sim.log.length = 0;
+        await sim.wait(31 * MINUTE);
+        expect(sim.logged(RUNS)).toHaveLength(Number(qdevice));
+        expect(ours(sim, "pve1")).toHaveLength(1);
+        await sim.boot("pve2");
+        await sim.wait(2 * MINUTE);
+        expect(hasReached(sim, write)).toBe(true);
+      },
+      { ...PAIR, qdevice },
+    ),
+);
+
+test("a failing job is retried less and less often, and the advice runs it at once", () =>
+  withReplica({ schedule: "*/1" }, async (sim) => {
+    sim.interceptors.push((line) =>
+      /^pve2: .*lvcreate/.test(line) ? { exitCode: 1, stderr: "broken" } : undefined,
+    );
+    const [write] = sim.write("100");
+    sim.log.length = 0;
+    await sim.wait(11 * MINUTE);
+    expect(sim.logged(RUNS)).toHaveLength(4);
+    expect(await findings(sim, /^replication/)).toMatchObject([
+      {
+        why: expect.stringContaining("broken"),
+        fix: expect.stringMatching(/now: tailmox replicate 100 pve2$/),
+      },
+    ]);
+    sim.interceptors.pop();
+    await sim.run("pve2", replicate({ limitMbit: undefined }));
+    await sim.wait(20_000);
+    expect(hasReached(sim, write)).toBe(true);
+    expect(await findings(sim, /^replication/)).toEqual([]);
+  }));
+
+test("a pause ends a transfer, and the advice enables the job again", () =>
+  withReplica({ schedule: "*/1" }, async (sim) => {
+    slowLinks.add(sim);
+    const [write] = sim.write("100");
+    await sim.wait(2 * MINUTE);
+    await sim.run("pve1", async ({ here, replication }) => {
+      expect(await replication.isIdle(here, "100", 0)).toBe(false);
+      await replication.setEnabled(["100-thin0"], false);
+      expect(await replication.isIdle(here, "100", 30)).toBe(true);
+    });
+    slowLinks.delete(sim);
+    await sim.wait(2 * MINUTE);
+    expect(hasReached(sim, write)).toBe(false);
+    expect((await findings(sim, /^replication/))[0]?.fix).toContain("tailmox replicate 100 pve2");
+    await sim.run("pve1", replicate({ limitMbit: undefined }));
+    await until(() => hasReached(sim, write));
+  }));
+
+test.each([
+  ["pve2", "pve1"],
+  ["pve3", "pve2"],
+])("after Proxmox has migrated the guest to %s, it is replicated to %s", (home, target) =>
+  withReplica(
+    {},
+    async (sim) => {
+      const [write] = sim.write("100");
+      await sim.applySettings();
+      await shell(sim, "pve1", `qm migrate 100 ${home} --online --with-local-disks`);
+      await sim.wait(3 * MINUTE);
+      expect(await jobsIn(sim)).toEqual([`100-thin0 ${home} ${target}`]);
+      expect(hasReached(sim, write, target)).toBe(true);
+      expect(ours(sim, "pve1")).toHaveLength(Number(target === "pve1"));
+      expect(isActive(sim.node(home), THIN_UNIT)).toBe(true);
+    },
+    { storage: "thin" },
+  ),
+);
+
+test.each([false, true])(
+  "a job ends with its guest, whose replica survives (an identical new guest comes first: %p)",
+  (isReused) =>
+    withReplica({ schedule: "*/1" }, async (sim) => {
+      const [write] = sim.write("100");
+      await sim.runJob("100-thin0");
+      if (isReused) stopUnit(sim.node("pve1"), THIN_UNIT);
+      for (const verb of ["stop", "destroy"]) await shell(sim, "pve1", `qm ${verb} 100`);
+      if (isReused) {
+        await sim.addGuest("100");
+        expect(await sim.runJob("100-thin0").catch((error) => error.likely)).toContain("an earlier guest");
+      }
+      startUnit(sim.node("pve1"), THIN_UNIT);
+      await sim.wait(3 * MINUTE);
+      expect(sim.node("pve1").read(THIN_JOBS_FILE)).toBeUndefined();
+      expect(ours(sim, "pve1")).toEqual([]);
+      expect(sim.whereIs(write)).toEqual([expect.stringMatching(/^pve2:/)]);
+    }),
+);
+
+test("a guest that gets another name keeps its job, and a new guest on another node does not inherit it", () =>
+  withReplica({ running: false, config: "name: old\n" }, async (sim) => {
+    editGuest(sim, "100", (text) => text.replace("old", "new"));
+    await sim.wait(2 * MINUTE);
+    expect(await jobsIn(sim)).toHaveLength(1);
+    stopUnit(sim.node("pve1"), THIN_UNIT);
+    await shell(sim, "pve1", "qm destroy 100");
+    await sim.addGuest("100", { on: "pve2", config: "name: other\n" });
+    await sim.wait(2 * MINUTE);
+    expect(await jobsIn(sim)).toEqual([]);
+  }));
+
+test("the service removes itself after the last job and snapshot", () =>
+  withReplica({}, async (sim) => {
+    await sim.run("pve1", remove());
+    await sim.wait(65 * MINUTE);
+    await sim.applySettings();
+    expect(sim.nodes.filter((node) => isActive(node, THIN_UNIT))).toHaveLength(0);
+  }));
+
+test.each([false, true])(
+  "a node that leaves keeps its disks, and no snapshot of them (cut off: %p)",
+  (isCutOff) =>
+    withReplica(
+      { on: "pve3" },
+      async (sim) => {
+        if (isCutOff) await sim.partition("pve3");
+        await sim.run("pve3", (cluster, ui) =>
+          leaveCluster(cluster, { yes: true, dryRun: false, acceptRisks: ["alone"] }, ui),
+        );
+        await sim.applySettings("pve3");
+        expect(lvsOn(sim.node("pve3"))).toEqual(["pve/vm-100-disk-0"]);
+        expect(isActive(sim.node("pve3"), THIN_UNIT)).toBe(false);
+        expect(lvsOn(sim.node("pve2"))).toHaveLength(Number(isCutOff));
+        expect(await jobsIn(sim)).toHaveLength(Number(isCutOff));
+      },
+      { storage: "thin" },
+    ),
+);
+
+test("after a split, the jobs that each side has created are merged", () => {
+  const [one, other] = ["100", "101"].map((id) => `thin: ${id}-thin0\n\ttarget pve2\n`);
+  expect(mergeFile("tailmox-replication.cfg", undefined, other, one)).toMatchObject({
+    text: `${one}\n${other}`,
+    hasConflict: false,
+  });
+});
