@@ -95,7 +95,7 @@ export async function planMigrations(
         ({ guest }) =>
           `${guest.title} is not migrated yet: this run only starts its initial sync. When that is complete, run this command again.`,
       ),
-      ...new Set(planned.flatMap(({ facts }) => facts.notes ?? [])),
+      ...new Set(planned.flatMap(({ facts }) => facts.notes)),
       ...snippets.warnings,
       ...migrations.flatMap(({ failback, remarks = [] }) => [...remarks, ...(failback?.warnings ?? [])]),
       ...now

@@ -209,7 +209,7 @@ function listStorages(node: SimNode, avail = 2 ** 40) {
   ];
 }
 
-function answer(vault: Vault, path: string, args: readonly string[]): unknown {
+function answer(node: SimNode, vault: Vault, path: string, args: readonly string[]): unknown {
   if (path === "storage/vault/content") {
     return vault.backups.map(({ volid, id, isVm, seconds }) => ({
       ...{ volid, vmid: Number(id), content: "backup", subtype: isVm ? "qemu" : "lxc" },
@@ -266,7 +266,7 @@ export const overrides: Record<string, Program> = {
     const [, name, path = ""] = /^\/nodes\/([^/]+)\/(.*)$/.exec(args[1] ?? "") ?? [];
     if (args[0] !== "get" || !name || !world.node(name).isOn) return undefined;
     if (path === "storage") return JSON.stringify(listStorages(world.node(name), vault?.freeBytes));
-    return vault && JSON.stringify(answer(vault, path, args));
+    return vault && JSON.stringify(answer(world.node(name), vault, path, args));
   },
   pvesm({ world, node, args: [verb, volid = ""] }) {
     if (verb !== "free" || !(vaults.has(world) || isOnThin(node, volid))) return undefined;
