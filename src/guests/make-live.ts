@@ -68,8 +68,10 @@ async function assertStillPossible(
   guest: GuestSetup,
   change: RestoreSwitch,
 ): Promise<void> {
-  const snapshots = [...(await listOwnVolumes(cluster, change)).values()].flatMap((one) => one.snapshots);
-  const isGone = ({ from }: DiskSwitch) => from !== undefined && !snapshots.some(({ guid }) => guid === from);
+  const volumes = await listOwnVolumes(cluster, change);
+  const snapshots = [...volumes.values()].flatMap((one) => one.snapshots);
+  const isGone = ({ from, saved }: DiskSwitch) =>
+    from !== undefined && !volumes.has(saved) && !snapshots.some(({ guid }) => guid === from);
   const hasBegun = guest.settings.get("lock") === "rollback";
   if (hasBegun || (guest.home === change.node && !change.disks.some(isGone))) return;
   await endExchange(cluster, change, "cancelled");
@@ -158,7 +160,7 @@ export async function finishSwitch(
         { likely, fix: `correct the cause, then run: ${undoCommand(change)}` },
       );
     }
-    const warning = `the replica on ${job.target} is not up to date, and Proxmox will try again (${likely})`;
+    const warning = `the replica on ${job.target} is not up to date, and its job will try again (${likely})`;
     results.push(likely === undefined ? `replicated to ${job.target}` : { warning });
   }
   // The timer tries again, and reports what keeps failing.

@@ -6,7 +6,7 @@ import { driver } from "../model/disks/disks.ts";
 import type { FootprintItem } from "../model/disks/footprint.ts";
 import type { InspectedCluster } from "../model/inspection/inspected.ts";
 import { fillOf } from "../model/storages/space.ts";
-import { poolOf } from "../storage/volume-names.ts";
+import { poolOf, shownName } from "../storage/volume-names.ts";
 import type { Finding } from "./finding.ts";
 
 /** Everything of tailmox that takes space in a node's pools, or holds a volume there. */
@@ -17,15 +17,15 @@ export async function readFootprint(cluster: Cluster, name: string): Promise<Foo
 
 /** The output of `tailmox doctor --space`. */
 export function footprintLines(node: string, items: readonly FootprintItem[]): string[] {
-  if (items.length === 0) return [`tailmox keeps no data and no holds in the ZFS pools of ${node}.`];
+  if (items.length === 0) return [`tailmox keeps no data and no holds in the pools of ${node}.`];
   return [
-    `tailmox keeps this in the ZFS pools of ${node}:`,
+    `tailmox keeps this in the pools of ${node}:`,
     ...items.flatMap((item) => ["", ...wrap(describe(item), "- ", "  ")]),
   ];
 }
 
 function describe({ what, names, bytes, isHeld, effect, command }: FootprintItem): string {
-  const pools = [...new Set(names.map(poolOf))].join(", ");
+  const pools = [...new Set(names.map(poolOf).map(shownName))].join(", ");
   const amount =
     bytes === 0 ? "" : `${names.some((name) => name.includes("@")) ? "at least " : ""}${size(bytes)} `;
   const subject = `${what.charAt(0).toUpperCase()}${what.slice(1)}`;

@@ -7,6 +7,7 @@ import {
   formatTestFailover,
   NO_TEST_TAG,
   newestResults,
+  REPLICA_DIFFERS,
   type ScheduledTests,
   TEST_UNIT,
   type TestResult,
@@ -118,15 +119,21 @@ export function testFailoverFindings({ members }: InspectedCluster): Finding[] {
 const DANGER = { level: "danger", members: [] } as const;
 
 function failed({ guest, message }: TestResult, home = "NODE"): Finding {
+  const repeat = `repeat the test: tailmox failover ${home} ${guest} --test`;
   return {
     ...DANGER,
     id: "test-failover-failed",
     guest,
     what: `guest ${guest} failed its test failover: ${message}`,
-    why: "It may not start in a real failover either.",
-    fix:
-      `correct the cause, then repeat the test: tailmox failover ${home} ${guest} --test --boot-timeout 10m. ` +
-      `If the guest cannot boot in isolation, give it the Proxmox tag ${NO_TEST_TAG}`,
+    ...(message.includes(REPLICA_DIFFERS)
+      ? {
+          why: "A disk or the memory of one of the two nodes may be failing. The next sync makes the replica equal its source again.",
+          fix: `check the disks of both nodes (Disks > Show S.M.A.R.T. values). After that sync, ${repeat}`,
+        }
+      : {
+          why: "It may not start in a real failover either.",
+          fix: `correct the cause, then ${repeat} --boot-timeout 10m. If the guest cannot boot in isolation, give it the Proxmox tag ${NO_TEST_TAG}`,
+        }),
   };
 }
 

@@ -2,6 +2,7 @@
 
 import { messageOf, UserError } from "../errors.ts";
 import type { Planned } from "../guests/failover/plan/place.ts";
+import { withComparison } from "../guests/scheduled-tests/compare.ts";
 import { deleteLeftovers } from "../guests/scheduled-tests/leftovers.ts";
 import { clusterObstacle, lackOfRoom, shortage } from "../guests/scheduled-tests/obstacles.ts";
 import {
@@ -85,8 +86,10 @@ async function testQueued(
   const guest = await findSetup(config, id);
   if (!guest || !isWanted(guest) || guest.home === here.name)
     return skip("it was moved, changed or deleted before its turn");
-  const obstacle = (await findHindrance(config, "test", guest))?.why ?? (await lackOfRoom(cluster, guest));
-  if (obstacle !== undefined) return skip(obstacle);
+  const busy = await findHindrance(config, "test", guest);
+  if (busy) return skip(busy.why);
+  const lack = await lackOfRoom(cluster, guest);
+  if (lack !== undefined) return withComparison(cluster, guest, skip(lack));
   const disturbance = await watchFor(cluster, guest);
   const {
     testable: [planned],
@@ -99,7 +102,8 @@ async function testQueued(
   });
   await syncNode(here);
   // A slow guest gets the time that it has needed, for example in a test by hand with --boot-timeout.
-  return boot(cluster, planned, Math.max(BOOT_MS, 2 * (last?.startMs ?? 0)), disturbance);
+  const result = await boot(cluster, planned, Math.max(BOOT_MS, 2 * (last?.startMs ?? 0)), disturbance);
+  return result && withComparison(cluster, guest, result);
 }
 
 /** Returns a reason to give way. */

@@ -14,6 +14,7 @@ import type { DataSwitch } from "../../model/records/switches.ts";
 import { savedVersion } from "../../model/versions/choose.ts";
 import { findCorrections } from "../../model/versions/outdated.ts";
 import { assertSwitchable, draftSwitch } from "../../model/versions/plan-switch.ts";
+import { keepsSnapshots } from "../../model/versions/switch.ts";
 import type { DiskVersion, Versions } from "../../model/versions/version.ts";
 import { volumeRole } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
@@ -69,7 +70,7 @@ export async function findUndo(
     `!! ${guest.title} goes back to the data that it had on ${target} at about ${utcTime(source.endedMs ?? source.takenMs)} UTC. ` +
       `What it has written since its failover at ${utcTime(source.takenMs)} UTC leaves the guest, and is saved on ${target}.`,
     ...unswitched,
-    ...formatSnapshots(guest, change, found),
+    ...(keepsSnapshots(change) ? [] : formatSnapshots(guest, change, found)),
   ];
   return { change, remarks };
 }

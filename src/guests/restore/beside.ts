@@ -24,7 +24,7 @@ import { withSettings } from "../../pve/guests/edit-config.ts";
 import { configPath } from "../../pve/guests/guest.ts";
 import { NO_POINTS_TAG } from "../../pve/guests/snapshots.ts";
 import { SNAPSHOT_BYTES } from "../../storage/pool.ts";
-import { guestOfDisk, isCloudInitName, MOUNTED_PREFIX } from "../../storage/volume-names.ts";
+import { guestOfDisk, isCloudInitName, MOUNTED_PREFIX, shownName } from "../../storage/volume-names.ts";
 
 /** On the guest's own node, a clone does not get in the way of the next replication run. */
 function nodeFor(point: DiskVersion, { guests }: Versions): string {
@@ -32,7 +32,7 @@ function nodeFor(point: DiskVersion, { guests }: Versions): string {
   const node = nodes.find((name) => name === guests.get(point.guest)?.home) ?? nodes[0];
   if (node !== undefined) return node;
   throw refusal(
-    "no node that answers has all of its disks on ZFS",
+    "no node that answers has all of its disks on ZFS or LVM-thin",
     `choose another point: tailmox restore ${point.guest} --list`,
   );
 }
@@ -140,7 +140,7 @@ export async function assertFreeVmid(
   if (owner !== undefined) throw taken(id, `a guest on ${owner} has it`);
   const isItsOwn = (name: string) => guestOfDisk(name) === id && !isCloudInitName(name);
   const leftover = [...(nodes.get(node)?.keys() ?? [])].find(isItsOwn);
-  if (leftover !== undefined) throw taken(id, `${leftover} on ${node} has it in its name`);
+  if (leftover !== undefined) throw taken(id, `${shownName(leftover)} on ${node} has it in its name`);
 }
 
 export function taken(id: string, likely: string): UserError {

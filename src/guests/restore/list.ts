@@ -7,7 +7,7 @@ import { dayOf, localTime } from "../../model/versions/times.ts";
 import type { Version, Versions } from "../../model/versions/version.ts";
 import { isSet, parseGuestConfig } from "../../pve/guests/config.ts";
 import { snapshotsIn } from "../../pve/guests/snapshots.ts";
-import { blockerOf, whyNoPoints } from "./scheduled/eligible.ts";
+import { circumstancesOf, whyNoPoints } from "./scheduled/eligible.ts";
 
 const KINDS: Readonly<Record<Version["kind"], string>> = {
   replica: "replica",
@@ -56,7 +56,7 @@ export function listUnsuited({ guests, config }: Versions) {
   return [...guests.values()].flatMap((guest) => {
     const obstacle = isSet(guest, "template")
       ? undefined
-      : whyNoPoints(guest, blockerOf(config, guest, snapshotsIn(guest.text)));
+      : whyNoPoints({ ...guest, ...circumstancesOf(config, guest, snapshotsIn(guest.text)) });
     return obstacle ? { guest: guest.id, ...obstacle } : [];
   });
 }

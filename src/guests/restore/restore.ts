@@ -17,6 +17,7 @@ import { readOpenSwitches } from "../../model/records/switches.ts";
 import { choosePoint, describePoint, explainChoice, savedVersion } from "../../model/versions/choose.ts";
 import { readAllVersions, readVersions } from "../../model/versions/list.ts";
 import { planSwitch } from "../../model/versions/plan-switch.ts";
+import { keepsSnapshots } from "../../model/versions/switch.ts";
 import { parseTime } from "../../model/versions/times.ts";
 import type { DiskVersion, Version, Versions } from "../../model/versions/version.ts";
 import { isSet } from "../../pve/guests/config.ts";
@@ -210,7 +211,9 @@ async function goBack(
     title: `Plan: take ${guest.title} back to ${describePoint(point)}`,
     steps: goBackSteps(cluster, guest, change),
     losses: [
-      `Nothing is deleted. The present state and the later points are saved, on ${guest.home} only.`,
+      keepsSnapshots(change)
+        ? `Nothing is deleted. The present state is saved, on ${guest.home} only, and the guest keeps its snapshots and points.`
+        : `Nothing is deleted. The present state and the later points are saved, on ${guest.home} only.`,
       ...planned.remarks,
       ...formatReplicas(found, point, change),
     ],

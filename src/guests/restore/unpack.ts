@@ -23,6 +23,7 @@ import { disksOf, isImage, parseGuestConfig } from "../../pve/guests/config.ts";
 import { withSettings } from "../../pve/guests/edit-config.ts";
 import { setupOf } from "../../pve/guests/guest.ts";
 import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
+import { byKind, isThin } from "../../storage/volume-names.ts";
 import { discardRestore, readRestores, restoreDisks, withRestoredDisks } from "../from-backup/restore.ts";
 
 /** The saved data that an earlier run has made from a backup. It is complete once it lists its disks. */
@@ -42,14 +43,18 @@ export async function planUnpack(cluster: Cluster, point: BackupVersion, found: 
   // vzdump adds its own comments, which are no part of the guest's description.
   const text = extracted.replace(unix(/^#(?:qmdump|vzdump)#.*\n/gm), "");
   const then = parseGuestConfig(text);
+  // The guest's jobs can replicate only its present kind of storage.
+  const kinds = new Set(present?.pools.length ? [present.pools.some(isThin)] : [false, true]);
+  const poolFor = (storage: string) => datasetIn(config.storages, `${storage}:`)?.slice(0, -1) ?? "";
   const withDriver =
     typeof spaces === "string"
       ? spaces
-      : spaces.filter(({ storage }) => datasetIn(config.storages, `${storage}:`));
+      : spaces.filter(({ storage }) => poolFor(storage) && kinds.has(isThin(poolFor(storage))));
   const target = chooseTarget({ tool, ...then }, { config: then, bytes: archive.bytes }, name, withDriver);
   if ("why" in target) {
     const command = tool === "qm" ? `qmrestore ${archive.volid} NEWID` : `pct restore NEWID ${archive.volid}`;
-    throw new UserError("E_COPY_ROOM", `the backup cannot be unpacked onto ZFS on ${name}`, {
+    const wanted = [...kinds].map((one) => (one ? "LVM-thin" : "ZFS")).join(" or ");
+    throw new UserError("E_COPY_ROOM", `the backup cannot be unpacked onto ${wanted} on ${name}`, {
       likely: target.why.replace(/ \(override .*/, ""),
       fix: `let Proxmox restore it onto another storage, on ${name}: ${command} --storage STORAGE`,
     });
@@ -70,7 +75,8 @@ export async function planUnpack(cluster: Cluster, point: BackupVersion, found: 
     do: async (here, onProgress) => {
       for (const leftover of (await readRestores(cluster)).filter((one) => isOurs(one) && one.isTest))
         await discardRestore(cluster, leftover);
-      const scope = { pools: [], otherPools: otherPoolsOf(config, []) };
+      const pools = byKind([poolFor(target.storageId)]).thin;
+      const scope = { pools, otherPools: otherPoolsOf(config, pools) };
       const isPartial = (one: FailoverRecord) =>
         isOurs(one) && one.cause === "restore" && one.savedDisks.length === 0;
       for (const partial of (await readFailovers(here)).filter(isPartial))

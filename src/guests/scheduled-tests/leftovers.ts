@@ -8,8 +8,9 @@ import { isClone, testGuestOf } from "../../model/versions/clone-config.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { stopInstance } from "../../pve/guests/instance.ts";
-import { isAvailableOn, zfsPoolOf } from "../../pve/guests/storage.ts";
+import { isAvailableOn, thinPoolsOf, zfsPoolOf } from "../../pve/guests/storage.ts";
 import { listRunning } from "../../pve/membership.ts";
+import { jobsOf } from "../../pve/replication/jobs.ts";
 import { deleteClone } from "../test-failover/test-failover.ts";
 
 export async function findLeftovers(cluster: Cluster, node: string): Promise<GuestSetup[]> {
@@ -33,9 +34,12 @@ async function deleteClones(cluster: Cluster): Promise<void> {
 /** A power failure, a merge or a restore of /etc/pve may have discarded a clone's configuration. */
 export async function findOrphans(cluster: Cluster) {
   const { here } = cluster;
-  const { homes, storages } = await cluster.config();
+  const config = await cluster.config();
+  const { homes, storages } = config;
   const isOrphan = (id = "") => isScheduledVmid(id) && !homes.has(id);
   const pools = storages.flatMap((one) => (isAvailableOn(one, here.name) && zfsPoolOf(one)) || []);
+  if (jobsOf(config).some(({ kind, target }) => kind === "thin" && target === here.name))
+    pools.push(...thinPoolsOf(config));
   const names = await driver.names(here, pools);
   return {
     running: (await listRunning(here)).filter(isOrphan),

@@ -71,7 +71,8 @@ async function readMemory(here: Reader) {
 }
 
 async function lackOfSpace(here: Reader, { disks }: GuestSetup): Promise<string | undefined> {
-  const spaces = await driver.space(here).catch(() => undefined);
+  const volumes = disks.flatMap(({ dataset }) => dataset ?? []);
+  const spaces = await driver.space(here, volumes).catch(() => undefined);
   if (!spaces) return `the free space on ${here.name} could not be read`;
 
   const scarce = disks

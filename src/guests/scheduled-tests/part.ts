@@ -57,6 +57,7 @@ export const testFailoverPart: Part = {
     return [
       "At each scheduled time, a clone of each replicated guest that starts at boot is booted without a network, " +
         `and deleted again. To leave a guest out, give it the Proxmox tag ${NO_TEST_TAG}.`,
+      "A replica on LVM-thin is also compared with its source, which reads all of its data on both nodes.",
       settings.peek(TEST_HOOKSCRIPTS)
         ? "!! Proxmox runs each hookscript as root when its clone starts and stops. Whatever the script does can " +
           "affect the node and the real guests."

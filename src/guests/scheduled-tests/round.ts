@@ -104,7 +104,7 @@ export async function sortOut(
   const reasonFor = ({ guest, restore }: Planned) =>
     restore
       ? `it would be restored from a backup, which only a test by hand does: tailmox failover ${node} ${guest.id} --test`
-      : "only disks on ZFS can be cloned";
+      : "only disks on ZFS or LVM-thin can be cloned";
   return {
     testable: cloned,
     results: [

@@ -102,7 +102,7 @@ export async function testFailovers(
     ...formatCandidates({ placed: testable, left, byHa: [], routers, unchosen: skippedGuests(options, own) }),
     ...placed
       .filter((one) => !testable.includes(one))
-      .map(({ guest }) => `${guest.title} is not tested: only disks on ZFS can be cloned`),
+      .map(({ guest }) => `${guest.title} is not tested: only disks on ZFS or LVM-thin can be cloned`),
   );
   const guests = left.map(
     ({ guest, why }): GuestResult => ({

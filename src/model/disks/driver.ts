@@ -19,10 +19,10 @@ import type { Volume } from "./volume.ts";
 export interface VersionDriver {
   /** Reads all volumes of these guests. Those of other guests in the same pools are listed without their snapshots. */
   list(cluster: Cluster, nodes: readonly string[], guests: readonly string[]): Promise<Inventory>;
-  /** By the part of a volume's name before the last slash. */
-  space(node: Reader): Promise<ReadonlyMap<string, PoolSpace>>;
+  /** All pools of the kinds that these volumes are on, by the part of a volume's name before the last slash. */
+  space(node: Reader, volumes: readonly string[]): Promise<ReadonlyMap<string, PoolSpace>>;
   /** Makes a writable volume with that content. Returns false if the content is gone. */
-  clone(node: PveNode, content: Copy, volume: string): Promise<boolean>;
+  clone(node: PveNode, content: Copy, volume: string, isContainer?: boolean): Promise<boolean>;
   create(node: PveNode, volume: string, bytes: number): Promise<void>;
   /** Changes nothing unless `from` exists and `to` does not. */
   rename(node: PveNode, from: string, to: string): Promise<void>;
@@ -30,13 +30,28 @@ export interface VersionDriver {
   mount(node: PveNode, volume: string, sinceMs?: number): Promise<MountedVolume>;
   /** Unmounts and destroys volumes. Throws E_RESTORE_POINT before the first one if saved data is still in use. */
   delete(cluster: Cluster, volumes: readonly Copy[]): Promise<void>;
+  /** Reads a replica and its source in full. If they differ, the next sync repairs the replica. */
+  verify(
+    cluster: Cluster,
+    guest: GuestSetup,
+    target: string,
+    mustStop: () => Promise<boolean>,
+  ): Promise<Comparison>;
   readonly points: PointDriver;
   readonly live: LiveDriver;
 }
 
+/** It is "needless" if the storage checks its own data, and "unknown" if it was stopped or the source lacks that sync. */
+export type Comparison = "equal" | "different" | "unknown" | "needless";
+
 /** Scheduled restore points, and what they mean for the owner's own snapshots. */
 export interface PointDriver {
-  /** All snapshots of these volumes, oldest first. It starts one program, because the timer calls it. */
+  /** Whether this volume's snapshots depend on nothing. They then block no rollback, and stay when the guest goes back. */
+  areIndependent(volume: string): boolean;
+  /**
+   * The snapshots of these volumes, oldest first, and any points that have outlived another disk of their guests. It starts
+   * one program, because the timer calls it.
+   */
   snapshots(node: Reader, volumes: readonly string[]): Promise<UsedSnapshot[]>;
   /** Takes a point of all these volumes or of none. After a kill, the first volume has it only if all do. */
   take(

@@ -31,7 +31,7 @@ export interface FootprintAdvice {
 export interface FootprintItem extends FootprintAdvice {
   /** Its datasets and snapshots. */
   readonly names: readonly string[];
-  /** A lower limit, because ZFS counts the data that several snapshots share for none of them. */
+  /** A lower limit, because ZFS counts the data that several snapshots share for none of them. LVM counts nothing. */
   readonly bytes: number;
   readonly isHeld: boolean;
 }

@@ -12,6 +12,9 @@ export const NO_TEST_TAG = "tailmox-no-test";
 /** The clones of scheduled tests have VMIDs from here on, above those of `failover --test`. */
 export const FIRST_SCHEDULED_VMID = 999_999_500;
 
+/** The message of a test whose comparison has found damage contains this. */
+export const REPLICA_DIFFERS = "differed from its source";
+
 const guest = z.string().regex(/^\d{1,9}$/);
 
 /** The result of `failover --test` for one node. It is stored with the failovers. */

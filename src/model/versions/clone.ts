@@ -5,8 +5,9 @@ import type { Step } from "../../host/step.ts";
 import type { GuestVolume } from "../../pve/guests/config.ts";
 import { parseGuestConfig, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestId } from "../../pve/guests/guest.ts";
-import { datasetIn } from "../../pve/guests/storage.ts";
+import { datasetIn, volumeName } from "../../pve/guests/storage.ts";
 import type { PveNode } from "../../pve/nodes.ts";
+import { isFileSystem, shownName } from "../../storage/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { driver } from "../disks/disks.ts";
 import type { Copy, MountedVolume } from "../disks/driver.ts";
@@ -14,9 +15,13 @@ import { createCloudInitDrives, readReplicas } from "./outdated.ts";
 import type { DiskVersion } from "./version.ts";
 
 /** Names a volume of the guest `id` for each of these disks, by its key. */
-export function cloneVolumes({ id, tool }: GuestId, infix: string, disks: readonly GuestVolume[]) {
-  const prefix = `${tool === "qm" ? "vm" : "subvol"}-${id}${infix}`;
-  return new Map(disks.map(({ slot, storageId }, index) => [slot, `${storageId}:${prefix}${index}`]));
+export function cloneVolumes({ id }: GuestId, infix: string, disks: readonly GuestVolume[]) {
+  return new Map(
+    disks.map(({ slot, storageId, volid }, index) => [
+      slot,
+      `${storageId}:${isFileSystem(volumeName(volid)) ? "subvol" : "vm"}-${id}${infix}${index}`,
+    ]),
+  );
 }
 
 /** Creates the volumes that the configuration `text` has in place of `disks`. It can be repeated. Throws E_NO_POINT. */
@@ -33,7 +38,7 @@ export async function cloneVersion(
     const disk = version.disks.find(({ volume }) => volume === datasetIn(storages, volid));
     const copy = disk?.copies.find((one) => one.node === node.name);
     const name = datasetIn(storages, volumesOf(clone).find((one) => one.slot === slot)?.volid ?? "");
-    if (!copy || !name || !(await driver.clone(node, copy, name)))
+    if (!copy || !name || !(await driver.clone(node, copy, name, version.tool === "pct")))
       throw gone(version.guest, volid, node.name);
   }
   await createCloudInitDrives(node, clone, await readReplicas(node, storages, [clone]));
@@ -66,7 +71,7 @@ export const MOUNT_WARNING =
   "The node's kernel will read the guest's file systems, so do this only for a guest that you trust.";
 
 function gone(guest: string, volume: string, node: string): UserError {
-  return new UserError("E_NO_POINT", `that point of ${volume} is no longer on ${node}`, {
+  return new UserError("E_NO_POINT", `that point of ${shownName(volume)} is no longer on ${node}`, {
     likely: "it was deleted, or a replication run has replaced it",
     fix: `choose again: tailmox restore ${guest} --list`,
   });

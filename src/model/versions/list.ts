@@ -14,8 +14,8 @@ import {
 import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { isSameGuest } from "../../pve/guests/identity.ts";
 import { snapshotsIn } from "../../pve/guests/snapshots.ts";
-import { datasetIn, ownerOfVolume } from "../../pve/guests/storage.ts";
-import { guestOfDisk, isSaved } from "../../storage/volume-names.ts";
+import { datasetIn, isThinGuest, ownerOfVolume } from "../../pve/guests/storage.ts";
+import { guestOfDisk, isSaved, isThin } from "../../storage/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { driver } from "../disks/disks.ts";
 import { type Copy, type DiskSnapshot, type ListedVolume, pointOf } from "../disks/driver.ts";
@@ -110,7 +110,11 @@ function disksAt(
   more: readonly string[] = [],
 ): VersionDisk[] {
   const then = { settings: settingsAt(text, snapshot) };
-  const nameOf = ({ volid }: GuestVolume) => datasetIn(config.storages, volid);
+  const isOnThin = isThinGuest(then, config.storages);
+  const nameOf = ({ volid }: GuestVolume) => {
+    const name = datasetIn(config.storages, volid);
+    return name && isThin(name) && !isOnThin ? undefined : name;
+  };
   const attached = disksOf(then)
     .filter((disk) => disk.storageId !== undefined && !isImage(disk))
     .map((setting) => ({ setting, volume: nameOf(setting) }));
@@ -198,7 +202,10 @@ function snapshotPoints(
   const common = (name: string, disks: readonly VersionDisk[]) => {
     const on = nodesWith(disks);
     const measured = disks.flatMap(({ copies }) => copies.filter(({ node }) => node === on[0]));
-    const bytes = on[0] ? measured.reduce((sum, { snapshot }) => sum + (snapshot?.bytes ?? 0), 0) : undefined;
+    const isMeasured = on[0] && measured.every(({ snapshot }) => snapshot?.bytes !== undefined);
+    const bytes = isMeasured
+      ? measured.reduce((sum, { snapshot }) => sum + (snapshot?.bytes ?? 0), 0)
+      : undefined;
     return { guest: id, name, snapshot: name, on, bytes, tool, disks, isOfDeleted: false };
   };
   const listed = snapshotsIn(text)
@@ -276,7 +283,10 @@ function savedPoints(
     isOfDeleted,
   };
   // A disk that was added later stayed with the guest, and so did its snapshots.
-  const namesFor = (volume: string) => [savedName(saved, volume), ...(isOfDeleted ? [] : [volume])];
+  const namesFor = (volume: string) => [
+    savedName(saved, volume),
+    ...(isOfDeleted || driver.points.areIndependent(volume) ? [] : [volume]),
+  ];
   const inside = snapshotPoints(seen, { id: saved.guest, tool: head.tool }, text, namesFor)
     .filter(({ section }) => savedText !== undefined || section === undefined)
     .filter(({ disks }) => disks.some(({ copies }) => copies.some(({ volume }) => isSaved(volume))))

@@ -6,7 +6,7 @@ import type { GuestConfig } from "../../pve/guests/config.ts";
 import { parseGuestConfig, systemDiskOf, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
-import { guestOfDisk } from "../../storage/volume-names.ts";
+import { guestOfDisk, isThin } from "../../storage/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { refusal } from "../disks/driver.ts";
 import { readFailovers } from "../records/failover-file.ts";
@@ -126,10 +126,11 @@ export async function planSwitch(
 
 /** Proxmox's snapshots of other disks would be forgotten, and those disks would be from another time. */
 function assertHasDriver({ guest, name, tool, section, saved, disks }: DiskVersion): void {
-  const other = disks.find(({ volume }) => volume === undefined)?.setting;
+  const isOnThin = disks.some(({ volume = "" }) => isThin(volume));
+  const other = disks.find(({ volume }) => volume === undefined || isThin(volume) !== isOnThin)?.setting;
   if (!other || section === undefined) return;
   throw refusal(
-    `${other.volid} is not on the node's own ZFS`,
+    `${other.volid} is not on the node's own ${isOnThin ? "LVM-thin" : "ZFS"}`,
     saved
       ? `to copy files from the other disks: tailmox restore ${guest} ${name} --mount`
       : `let Proxmox go back, which discards the present state: ${tool} rollback ${guest} ${section}`,

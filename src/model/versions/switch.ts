@@ -11,6 +11,7 @@ import { editPveFile } from "../../pve/files/write.ts";
 import { type GuestConfig, parseGuestConfig, snapshotNames } from "../../pve/guests/config.ts";
 import { withNewGeneration } from "../../pve/guests/generation.ts";
 import { configPath, type GuestSetup } from "../../pve/guests/guest.ts";
+import { mergeSnapshots } from "../../pve/guests/merge-snapshots.ts";
 import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { syncNode } from "../../pve/publish-address.ts";
@@ -39,12 +40,13 @@ export async function switchVersion(cluster: Cluster, node: PveNode, guest: Gues
   await driver.live.rebase(cluster, change);
 }
 
-/** The snapshots of the present state leave with it, and so does the memory that they saved. */
+/** Snapshots that depend on the present state leave with it, and so does the memory that they saved. */
 async function exchange(cluster: Cluster, node: PveNode, guest: GuestSetup, change: DataSwitch) {
   const config = await cluster.config();
   const present = await readSavedConfig(node, change);
   if (present === undefined) throw gone(change);
-  const wanted = change.kind === "restore" ? await wantedConfig(node, guest, change, present) : present;
+  const chosen = change.kind === "restore" ? await wantedConfig(node, guest, change, present) : present;
+  const wanted = keepsSnapshots(change) ? await withAllSnapshots(node, change, chosen, present) : chosen;
   const parsed = parseGuestConfig(wanted);
   await driver.live.exchange(cluster, change, parsed);
   const read = () => readReplicas(node, config.storages, [parsed]);
@@ -60,6 +62,18 @@ async function exchange(cluster: Cluster, node: PveNode, guest: GuestSetup, chan
   if ((await readPveFile(node, path)) === withLock(text, "rollback")) return;
   const what = `match the configuration of guest ${guest.id} to its disks`;
   await editPveFile(node, path, what, (old) => old && withLock(text, "rollback"), "see tailmox help restore");
+}
+
+/** Whether the guest keeps its later snapshots and points. */
+export function keepsSnapshots({ disks }: DataSwitch): boolean {
+  return disks.every(({ volume }) => driver.points.areIndependent(volume));
+}
+
+async function withAllSnapshots(node: PveNode, change: DataSwitch, chosen: string, present: string) {
+  const former = change.source === undefined ? undefined : await readSavedConfig(node, change.source);
+  if (former === undefined) return chosen;
+  const parent = parseGuestConfig(change.kind === "undo" ? former : chosen).settings.get("parent");
+  return mergeSnapshots(chosen, present, former, parent);
 }
 
 async function wantedConfig(node: PveNode, guest: GuestSetup, change: RestoreSwitch, present: string) {

@@ -50,11 +50,11 @@ function withSetting(body: string, [key, value]: readonly [string, string | unde
 }
 
 /** The first part has the current settings, even if it is empty. */
-function splitSections(text: string): string[] {
+export function splitSections(text: string): string[] {
   return [...(text.startsWith("[") ? [""] : []), ...text.split(unix(/^(?=\[)/m))];
 }
 
-function headingOf(body: string): string | undefined {
+export function headingOf(body: string): string | undefined {
   return /^\[([^\]\n]*)/.exec(body)?.[1];
 }
 

@@ -83,6 +83,14 @@ export function sealLv(host: Host, lv: Permitted): Promise<void> {
   ]);
 }
 
+/** Makes any volume a "disk". */
+export function unsealLv(host: Host, lv: Permitted): Promise<void> {
+  return change(host, [
+    ["lvchange", ...(lv.isReadOnly ? ["-prw"] : []), "-kn", lvPath(lv)],
+    ["lvchange", "-ay", lvPath(lv)],
+  ]);
+}
+
 export function setLvActive(host: Host, lv: LvName, isActive: boolean): Promise<void> {
   return change(host, [["lvchange", ...(isActive ? ["-ay", "-K"] : ["-an"]), lvPath(lv)]]);
 }

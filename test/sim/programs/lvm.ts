@@ -175,6 +175,14 @@ export const programs: Record<string, Program> = {
     return "";
   },
   thin_delta: ({ args }) => (args[0] === "-V" ? "thin_delta 1.1.0\n" : undefined),
+  /** Replaying a journal writes to the volume. */
+  "mount-volume.sh"({ node, args: [device = "", folder] }) {
+    const volume = lvOn(node, device.replace("/dev/", ""));
+    if (!volume.lv.isActive || volume.lv.isReadOnly) throw new Exit(`mount: cannot open ${device}`);
+    volume.data = ["journal", ...volume.data];
+    return `at ${folder}\n`;
+  },
+  "unmount-volume.sh": () => "",
   "lvm.pl": runLvm,
   /** A simulated command is atomic, so it leaves nothing to repair. */
   "pool.pl": ({ node, args: [path] }) => thinPoolOn(node, path) && "",

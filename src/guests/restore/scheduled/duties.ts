@@ -21,7 +21,7 @@ export function retentionIn(settings: Settings): Retention | undefined {
   return value === "off" ? undefined : value;
 }
 
-/** It only reads. While nothing is due or waits to be pruned, it starts no program but one `zfs list`. */
+/** It only reads. While nothing is due or waits to be pruned, it starts no program but one `zfs list` or `lvs`. */
 export async function readDuties(cluster: Cluster, node: string, settings: Settings) {
   const retention = retentionIn(settings);
   const runs = await cluster.state(POINTS_STATE).read();

@@ -1,11 +1,13 @@
 /** Which guests and disks get scheduled restore points. */
 
+import { driver } from "../../../model/disks/disks.ts";
 import { isImage, isReplicated, isSet, systemDiskOf, tagsOf, volumesOf } from "../../../pve/guests/config.ts";
 import { type GuestSetup, moveVolumeCommand } from "../../../pve/guests/guest.ts";
 import { type GuestSnapshot, NO_POINTS_TAG } from "../../../pve/guests/snapshots.ts";
 import { ownerOfVolume } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../../pve/nodes.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
+import { isThin } from "../../../storage/volume-names.ts";
 
 /** The spare guests of restores from backups and the clones of test failovers have the VMIDs from here on. */
 const FIRST_TEMPORARY_VMID = 999_998_000;
@@ -33,14 +35,14 @@ export function systemVolume(guest: GuestSetup): string | undefined {
 }
 
 /** The owner's newest snapshot, with the volumes on which a later point would block the rollback to it. */
-export interface Blocker {
+interface Blocker {
   readonly snapshot: string;
   readonly volumes: readonly string[];
   readonly hasJob: boolean;
 }
 
 /** Proxmox clears the way for a rollback only on volumes that it replicates (docs/facts/zfs.md#restore-points). */
-export function blockerOf(
+function blockerOf(
   config: ClusterConfig,
   guest: GuestSetup,
   snapshots: readonly GuestSnapshot[],
@@ -51,6 +53,7 @@ export function blockerOf(
     volumesOf({ settings: guest.sections.get(name) ?? new Map() })
       .filter((volume) => !hasJob || !isReplicated(volume))
       .flatMap(({ volid }) => guest.disks.find((disk) => disk.volid === volid)?.dataset ?? [])
+      .filter((dataset) => !driver.points.areIndependent(dataset))
       .map((dataset) => ({ name, dataset })),
   );
   const snapshot = blocked.at(-1)?.name;
@@ -62,9 +65,39 @@ export function blockerOf(
 const BACKUP = "give the guest a backup job (Datacenter > Backup)";
 
 /** Why a guest cannot have restore points, and what its owner can do instead. Each is a clause without a full stop. */
-export function whyNoPoints(guest: GuestSetup, blocker?: Blocker): Unfit | undefined {
+export function whyNoPoints(guest: GuestSetup & Partial<Circumstances>): Unfit | undefined {
+  const { blocker } = guest;
   const isBlocked = blocker?.volumes.includes(systemVolume(guest) ?? "");
-  return whyNotOnZfs(guest) ?? (blocker && isBlocked ? whyBlocked(guest, blocker) : undefined);
+  return (
+    whyNoDriver(guest) ??
+    whyUnwatched(guest) ??
+    (blocker && isBlocked ? whyBlocked(guest, blocker) : undefined)
+  );
+}
+
+export interface Circumstances {
+  readonly blocker: Blocker | undefined;
+  /** Its disks are in a thin pool, which a snapshot could fill, and no job of the guest makes tailmox watch that pool. */
+  readonly isUnwatched: boolean;
+}
+
+export function circumstancesOf(
+  config: ClusterConfig,
+  guest: GuestSetup,
+  snapshots: readonly GuestSnapshot[],
+): Circumstances {
+  return {
+    blocker: blockerOf(config, guest, snapshots),
+    isUnwatched: guest.pools.some(isThin) && !jobsOf(config, guest.id).some(({ kind }) => kind === "thin"),
+  };
+}
+
+function whyUnwatched({ id, isUnwatched }: GuestSetup & Partial<Circumstances>): Unfit | undefined {
+  if (!isUnwatched) return undefined;
+  return {
+    why: "disks are on LVM-thin, where only a replicated guest gets restore points",
+    instead: `replicate the guest (tailmox replicate ${id} NODE), or ${BACKUP}`,
+  };
 }
 
 interface Unfit {
@@ -87,17 +120,21 @@ function whyNotOwn(guest: GuestSetup): Unfit | undefined {
   return { why: "system disk is missing, or belongs to another guest", instead: BACKUP };
 }
 
-function whyNotOnZfs(guest: GuestSetup): Unfit | undefined {
-  const onZfs = guest.disks.flatMap(({ slot, dataset }) => (dataset === undefined ? [] : slot));
-  const others = attachedTo(guest).filter(({ slot }) => !onZfs.includes(slot));
+function whyNoDriver(guest: GuestSetup): Unfit | undefined {
+  const isOnThin = guest.pools.some(isThin);
+  const [article, kind] = isOnThin ? ["an", "LVM-thin"] : ["a", "ZFS"];
+  const own = guest.disks.flatMap(({ slot, dataset }) =>
+    dataset && isThin(dataset) === isOnThin ? slot : [],
+  );
+  const others = attachedTo(guest).filter(({ slot }) => !own.includes(slot));
   // Moving a disk would not help as long as there is a path.
   const volume = others.find(({ storageId }) => storageId === undefined) ?? others[0];
   if (!volume) return whyNotOwn(guest);
   const { slot, volid, storageId } = volume;
   if (storageId === undefined)
     return {
-      why: `${slot} is the passed-through disk ${volid}, which a ZFS snapshot cannot include`,
-      instead: `copy its data to a disk on ZFS and remove ${slot}, or ${BACKUP}`,
+      why: `${slot} is the passed-through disk ${volid}, which ${article} ${kind} snapshot cannot include`,
+      instead: `copy its data to a disk on ${kind} and remove ${slot}, or ${BACKUP}`,
     };
   if (isImage(volume))
     return {
@@ -105,7 +142,7 @@ function whyNotOnZfs(guest: GuestSetup): Unfit | undefined {
       instead: `remove ${slot}, or attach the image as a CD drive`,
     };
   return {
-    why: `${slot} is on the storage ${storageId}, which is not the node's own ZFS`,
-    instead: `${BACKUP}, or move that disk to a ZFS storage, which deletes the old copy: ${moveVolumeCommand(guest, volume)}`,
+    why: `${slot} is on the storage ${storageId}, which is not the node's own ${kind}`,
+    instead: `${BACKUP}, or move that disk to ${article} ${kind} storage, which deletes the old copy: ${moveVolumeCommand(guest, volume, isOnThin ? guest.disks.find((one) => one.slot === own[0])?.storage?.id : undefined)}`,
   };
 }

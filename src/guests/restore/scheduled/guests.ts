@@ -6,6 +6,7 @@ import { driver } from "../../../model/disks/disks.ts";
 import type { UsedSnapshot } from "../../../model/disks/driver.ts";
 import { pointOf } from "../../../model/disks/driver.ts";
 import { ownVolumes } from "../../../model/disks/names.ts";
+import { listPointConfigs } from "../../../model/records/saved-configs.ts";
 import type { Retention } from "../../../model/settings/retention.ts";
 import { readPveFile } from "../../../pve/files/pve-files.ts";
 import { disksOf } from "../../../pve/guests/config.ts";
@@ -17,13 +18,15 @@ import {
   setupOf,
 } from "../../../pve/guests/guest.ts";
 import { type GuestSnapshot, snapshotsIn } from "../../../pve/guests/snapshots.ts";
-import { datasetIn } from "../../../pve/guests/storage.ts";
+import { datasetIn, thinPoolsOf } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../../pve/nodes.ts";
-import { type Blocker, blockerOf, systemVolume, wantsPoints, whyNoPoints } from "./eligible.ts";
+import { jobsOf } from "../../../pve/replication/jobs.ts";
+import { byKind, guestOfDisk, isThin } from "../../../storage/volume-names.ts";
+import { type Circumstances, circumstancesOf, systemVolume, wantsPoints, whyNoPoints } from "./eligible.ts";
 import { isDue } from "./retention.ts";
 
 /** `ha` is not read, and is always undefined. */
-export interface PointGuest extends GuestSetup {
+export interface PointGuest extends GuestSetup, Circumstances {
   readonly text: string;
   /** The snapshots that Proxmox lists. */
   readonly snapshots: readonly GuestSnapshot[];
@@ -31,7 +34,6 @@ export interface PointGuest extends GuestSetup {
   readonly onDisks: readonly UsedSnapshot[];
   /** In the order in which they were taken, whatever the clock said. */
   readonly points: readonly ScheduledPoint[];
-  readonly blocker: Blocker | undefined;
 }
 
 export interface ScheduledPoint {
@@ -49,6 +51,11 @@ async function withPoints(
   node: Reader | undefined,
   files: readonly (GuestId & { readonly text: string })[],
 ): Promise<PointGuest[]> {
+  // No LVM program runs for the guests of which tailmox has never taken a snapshot.
+  const stored = node && thinPoolsOf(config).length > 0 ? await listPointConfigs(config.here) : [];
+  const withThinPoints = new Set(
+    [...stored, ...jobsOf(config).filter(({ kind }) => kind === "thin")].map(({ guest }) => guest),
+  );
   const guests = files.map(({ id, tool, text }) => {
     const setup = setupOf({ id, tool, home, ha: undefined }, text, config.storages);
     const snapshots = snapshotsIn(text);
@@ -56,7 +63,8 @@ async function withPoints(
       ...ownVolumes(config, setup),
       ...snapshots.flatMap(({ name }) => volumesAt(config, setup, name)),
     ];
-    return { setup, text, snapshots, volumes: [...new Set(volumes)] };
+    const asksLvm = setup.pools.some(isThin) && withThinPoints.has(id);
+    return { setup, text, snapshots, volumes: [...new Set(asksLvm ? volumes : byKind(volumes).zfs)] };
   });
   const all = node
     ? await driver.points.snapshots(
@@ -65,8 +73,12 @@ async function withPoints(
       )
     : [];
   const byVolume = Map.groupBy(all, ({ volume }) => volume);
+  const asked = new Set(guests.flatMap(({ volumes }) => volumes));
+  const former = [...byVolume.keys()].filter((volume) => !asked.has(volume));
   return guests.map(({ setup, text, snapshots, volumes }) => {
-    const lists = volumes.map((volume) => byVolume.get(volume) ?? []);
+    const lists = [...former.filter((one) => guestOfDisk(one) === setup.id), ...volumes].map(
+      (volume) => byVolume.get(volume) ?? [],
+    );
     // A disk that was added later would put its points before the older ones.
     const onDisks = lists.sort((a, b) => b.filter(pointOf).length - a.filter(pointOf).length).flat();
     const listed = snapshots
@@ -81,9 +93,10 @@ async function withPoints(
     const plain = [...Map.groupBy(own, pointOf)].flatMap(([name, parts]) =>
       name === undefined ? [] : { name, timeMs: parts[0]?.timeMs ?? 0, isListed: false, parts },
     );
-    const position = ({ parts: [first] }: ScheduledPoint) => (first ? onDisks.indexOf(first) : -1);
+    const position = ({ parts: [first] }: ScheduledPoint) =>
+      first ? (driver.points.areIndependent(first.volume) ? all : onDisks).indexOf(first) : -1;
     const points = [...listed, ...plain].sort((a, b) => position(a) - position(b));
-    return { ...setup, text, snapshots, onDisks, points, blocker: blockerOf(config, setup, snapshots) };
+    return { ...setup, text, snapshots, onDisks, points, ...circumstancesOf(config, setup, snapshots) };
   });
 }
 
@@ -103,7 +116,7 @@ export async function readAgain(cluster: Cluster, guest: GuestSetup): Promise<Po
 export function needsPoint(guest: PointGuest, retention: Retention, nowMs: number): boolean {
   const system = systemVolume(guest);
   const usable = guest.points.filter(({ parts }) => parts.some(({ volume }) => volume === system));
-  return wantsPoints(guest) && !whyNoPoints(guest, guest.blocker) && isDue(retention, usable, nowMs);
+  return wantsPoints(guest) && !whyNoPoints(guest) && isDue(retention, usable, nowMs);
 }
 
 /** The volumes of which a Proxmox snapshot consists. */

@@ -23,7 +23,7 @@ export async function guestObstacle(cluster: Cluster, guest: GuestSetup): Promis
   return isIdle ? undefined : IS_BUSY;
 }
 
-/** The pools of each node, which one run reads only once, because the list grows with the number of guests. */
+/** The pools of each node and set of storages, which one run reads only once, because the list grows with the number of guests. */
 export type KnownSpace = Map<string, ReadonlyMap<string, PoolSpace>>;
 
 /** Names a pool that would be low with another point of this guest. The text has no figure, because it becomes an alert. */
@@ -36,8 +36,9 @@ export async function lackOfSpace(cluster: Cluster, guest: GuestSetup, known: Kn
   const targets = jobsOf(await cluster.config(), guest.id).map(({ target }) => target);
   for (const name of [guest.home, ...targets]) {
     if (name !== guest.home && !(await cluster.isOnline(name))) continue;
-    const spaces = known.get(name) ?? (await driver.space(await cluster.node(name)));
-    known.set(name, spaces);
+    const key = `${name} ${[...new Set(volumes.map(dirname))]}`;
+    const spaces = known.get(key) ?? (await driver.space(await cluster.node(name), volumes));
+    known.set(key, spaces);
     const own = name === guest.home ? volumes : replicatedVolumes(guest);
     for (const parent of new Set(own.map(dirname))) {
       const space = spaces.get(parent);

@@ -1,5 +1,5 @@
 /**
- * Scheduled restore points, which are ZFS snapshots that Proxmox does not list. Each node looks after its own guests in
+ * Scheduled restore points, which are snapshots that Proxmox does not list. Each node looks after its own guests in
  * src/services/restore-points.ts, which this part starts. That finishes failed deletions of snapshots (repair.ts), takes
  * the points that are due, deletes those that are no longer kept (prune.ts), and deletes the expired disks of deleted
  * guests (expiry.ts).
@@ -113,9 +113,9 @@ async function previewPoints({ cluster, settings }: PartContext): Promise<string
   const guests = (await Promise.all(lists)).flat().filter(wantsPoints);
   const surplus = guests.flatMap(({ points }) => surplusOf(retention, points, clock.now()));
   return [
-    `Each guest gets a ZFS snapshot every ${LENGTHS[retention.period].noun}, beginning now. ` +
+    `Each guest gets a snapshot every ${LENGTHS[retention.period].noun}, beginning now. ` +
       `To leave a guest out, give it the Proxmox tag ${NO_POINTS_TAG}.`,
-    "tailmox restore lists these points, and the web interface does not. A rollback there deletes the later ones.",
+    "tailmox restore lists these points, and the web interface does not. On ZFS, a rollback there deletes the later ones.",
     "The points take space on the guest's node and on the nodes with its replicas. They are not a backup, " +
       "because root on any node can delete all of them.",
     ...(surplus.length > 0
@@ -130,7 +130,7 @@ async function previewPoints({ cluster, settings }: PartContext): Promise<string
           `!! ${name} does not answer. When it returns, it deletes the points that this does not keep.`,
       ),
     ...guests.flatMap((guest) => {
-      const unfit = whyNoPoints(guest, guest.blocker);
+      const unfit = whyNoPoints(guest);
       return unfit
         ? `!! No points are taken of ${guest.title}: ${unfit.why}. Instead, ${unfit.instead}.`
         : [];

@@ -72,7 +72,9 @@ export async function withoutNeeded(
 ): Promise<ScheduledPoint[]> {
   if (points.length === 0 || (await isSending(await cluster.node(guest.home), guest.id))) return [];
   const records = await readFailovers(cluster.here, guest.id);
-  const origins = records.flatMap(({ savedDisks }) => savedDisks.map(({ origin }) => origin));
+  const origins = records.flatMap(({ savedDisks }) =>
+    savedDisks.flatMap(({ dataset, origin }) => (driver.points.areIndependent(dataset) ? [] : origin)),
+  );
   // Any point from before a failover may be the last one that the guest shares with what the failed node has.
   const failedMs = Math.max(-1, ...records.filter(isOpen).map(({ takenMs }) => takenMs));
   const free = points.filter(

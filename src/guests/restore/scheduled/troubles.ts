@@ -54,7 +54,7 @@ export function problemOf(
     });
   if (cause === "space")
     return problem("restore-point-space", `guest ${subject} gets no more restore points`, {
-      why: `They have stopped, because ${reason}. tailmox does not delete old points to make room.`,
+      why: `They have stopped, because ${reason}. tailmox does not delete old points to make room for new ones.`,
       fix:
         `free up space there. tailmox restore ${subject} --list shows what each point takes, ` +
         `and tailmox restore ${subject} POINT --delete deletes one permanently. ` +
@@ -76,7 +76,7 @@ export function adviceOn(
 ): Problem[] {
   const { id, home, title, points, blocker } = guest;
   const isWanted = retention !== undefined && wantsPoints(guest);
-  const unfit = whyNoPoints(guest, blocker);
+  const unfit = whyNoPoints(guest);
   const gap = unfit ?? (blocker && whyBlocked(guest, blocker));
   const lacking = guest.disks.flatMap(({ slot, dataset = "" }) =>
     blocker?.volumes.includes(dataset) ? slot : [],

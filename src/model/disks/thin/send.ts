@@ -12,7 +12,16 @@ import { THIN_LIMITS } from "../../parts/thin.ts";
 import { type Basis, basisFor, disksIn } from "./basis.ts";
 import { identityOf, partialName, versionTags } from "./layout.ts";
 import { assertRoom } from "./room.ts";
-import { lvOf, readStore, readVersionConfig, type Store, type StoredDisk, type StoredLv, type StoredVersion, writeVersionConfig } from "./store.ts";
+import {
+  lvOf,
+  readStore,
+  readVersionConfig,
+  type Store,
+  type StoredDisk,
+  type StoredLv,
+  type StoredVersion,
+  writeVersionConfig,
+} from "./store.ts";
 
 export interface SendOptions {
   readonly limitMbit?: number | undefined;
@@ -23,7 +32,12 @@ export interface SendOptions {
 }
 
 /** Returns false if it was stopped. Throws E_MEMBER_UNREACHED, E_COPY_*, and what `mustStop` throws. */
-export async function sendVersion(from: PveNode, to: PveNode, version: StoredVersion, options: SendOptions = {}): Promise<boolean> {
+export async function sendVersion(
+  from: PveNode,
+  to: PveNode,
+  version: StoredVersion,
+  options: SendOptions = {},
+): Promise<boolean> {
   const [here, there] = await Promise.all([readStore(from), readStore(to)]);
   const arrived = disksIn(there).flatMap(({ guid, isPartial }) => (isPartial ? [] : guid));
   const copies = version.disks
@@ -33,15 +47,29 @@ export async function sendVersion(from: PveNode, to: PveNode, version: StoredVer
 }
 
 /** Like `sendVersion`, for one disk, whose whole stream comes from a seed disk. */
-export async function receiveSeed(from: PveNode, to: PveNode, version: StoredVersion, disk: StoredDisk, input: AsyncIterable<Uint8Array>): Promise<void> {
+export async function receiveSeed(
+  from: PveNode,
+  to: PveNode,
+  version: StoredVersion,
+  disk: StoredDisk,
+  input: AsyncIterable<Uint8Array>,
+): Promise<void> {
   const there = await readStore(to);
   const partial = there.volumes.get(partialName(disk.lv.name));
   if (partial) await removeLvs(to, [partial]);
-  await sendCopies({ from, to, there }, [{ ...copyOf(version, disk), input }], {}, () => copyConfig(from, to, version));
+  await sendCopies({ from, to, there }, [{ ...copyOf(version, disk), input }], {}, () =>
+    copyConfig(from, to, version),
+  );
 }
 
 /** Like `sendVersion`, for any read-only volume. The copy is no version. Nothing is sent if the target has that name. */
-export async function sendVolume(from: PveNode, to: PveNode, name: string, nameOnTarget: string, options: SendOptions = {}): Promise<boolean> {
+export async function sendVolume(
+  from: PveNode,
+  to: PveNode,
+  name: string,
+  nameOnTarget: string,
+  options: SendOptions = {},
+): Promise<boolean> {
   const [here, there] = await Promise.all([readStore(from), readStore(to)]);
   if (there.volumes.has(nameOnTarget)) return true;
   const lv = here.lvs.find((one) => one.name === name);
@@ -55,7 +83,11 @@ export async function sendVolume(from: PveNode, to: PveNode, name: string, nameO
   const identity = disk ? identityOf(disk) : `tmx.copy.id=${lv.uuid}:${basename(name)}`;
   if (!lv.tags.includes(identity)) await tagLv(from, lvOf(lv), { add: [identity] });
   const tags = disk ? [] : lv.tags.filter((tag) => !tag.startsWith("tmx.copy."));
-  return sendCopies({ from, to, there }, [{ lv, identity, tags, name: nameOnTarget, ...basisFor(lv, here, there) }], options);
+  return sendCopies(
+    { from, to, there },
+    [{ lv, identity, tags, name: nameOnTarget, ...basisFor(lv, here, there) }],
+    options,
+  );
 }
 
 interface Ends {
@@ -82,7 +114,12 @@ async function copyConfig(from: PveNode, to: PveNode, version: StoredVersion): P
   if (text !== undefined) await writeVersionConfig(to, version, text);
 }
 
-async function sendCopies(ends: Ends, copies: readonly Copy[], { limitMbit, onProgress, mustStop }: SendOptions, beforeLast?: () => Promise<void>): Promise<boolean> {
+async function sendCopies(
+  ends: Ends,
+  copies: readonly Copy[],
+  { limitMbit, onProgress, mustStop }: SendOptions,
+  beforeLast?: () => Promise<void>,
+): Promise<boolean> {
   const { from, to, there } = ends;
   const needs = [];
   for (const copy of copies) needs.push({ dataset: copy.name, bytes: await knownBytes(ends, copy) });
@@ -96,7 +133,9 @@ async function sendCopies(ends: Ends, copies: readonly Copy[], { limitMbit, onPr
       onProgress?.(sentBytes, leftBytes);
     };
     const isDone = await routinely(`a copy from ${from.name} counts only once it is complete`, async () => {
-      const isSent = await untilStopped(mustStop, (signal) => transfer(ends, copy, signal, (stream) => paced(stream, limitMbit, onBytes)));
+      const isSent = await untilStopped(mustStop, (signal) =>
+        transfer(ends, copy, signal, (stream) => paced(stream, limitMbit, onBytes)),
+      );
       if (!isSent || (await mustStop?.())) return false;
       if (copy === copies.at(-1)) await beforeLast?.();
       const { vg, lv } = there.placeOf(copy.name);
@@ -109,10 +148,16 @@ async function sendCopies(ends: Ends, copies: readonly Copy[], { limitMbit, onPr
 }
 
 /** What a first copy still needs. The size of any other shows only while it is sent, and its receiver watches the pool. */
-async function knownBytes({ from, to, there }: Ends, { lv, name, base, similar, abandoned }: Copy): Promise<number> {
+async function knownBytes(
+  { from, to, there }: Ends,
+  { lv, name, base, similar, abandoned }: Copy,
+): Promise<number> {
   if (base || similar) return 0;
   const partial = there.volumes.get(partialName(name)) ?? abandoned;
-  return Math.max(0, (await unsharedBytes(from, lvOf(lv))) - (partial ? await unsharedBytes(to, partial) : 0));
+  return Math.max(
+    0,
+    (await unsharedBytes(from, lvOf(lv))) - (partial ? await unsharedBytes(to, partial) : 0),
+  );
 }
 
 async function transfer(
@@ -126,17 +171,32 @@ async function transfer(
   if (abandoned && !there.volumes.has(partialName(final))) await renameLv(to, abandoned, name);
   const [source, limitPercent] = [{ ...lvOf(lv), identity }, 100 * THIN_LIMITS.refuse];
   try {
-    await transferLv({ ...rest, from, to, source, pool: { vg, name: pool }, name, limitPercent, signal, through });
+    await transferLv({
+      ...rest,
+      from,
+      to,
+      source,
+      pool: { vg, name: pool },
+      name,
+      limitPercent,
+      signal,
+      through,
+    });
   } catch (error) {
     // The copy may not exist, and the watch over the pool removes one that stays.
-    if (error instanceof UserError && error.code === "E_COPY_ROOM") await removeLvs(to, [{ vg, name }]).catch(() => undefined);
+    if (error instanceof UserError && error.code === "E_COPY_ROOM")
+      await removeLvs(to, [{ vg, name }]).catch(() => undefined);
     throw error;
   }
 }
 
 const CHECK_MS = 10_000;
 
-async function untilStopped(mustStop: SendOptions["mustStop"], work: (signal: AbortSignal) => Promise<void>): Promise<boolean> {
+/** Returns false if `mustStop` has ended the work. */
+export async function untilStopped(
+  mustStop: SendOptions["mustStop"],
+  work: (signal: AbortSignal) => Promise<void>,
+): Promise<boolean> {
   const stop = new AbortController();
   let checking: Promise<unknown> | undefined;
   const stopChecking = clock.every(CHECK_MS, () => {

@@ -42,6 +42,11 @@ export function snapshotsOf({ volumes }: ThinNode, volume: string): Map<string, 
   return new Map(own.map(([name, lv]) => [name.slice(prefix.length), lv]));
 }
 
+/** One of Proxmox's snapshots gets a tag with its GUID before it is sent to another node. */
+export function snapshotGuid(lv: Lv): string {
+  return fieldsOf(lv).guid ?? lv.uuid;
+}
+
 /** All pools, disks, replicas, saved data and clones, by name. */
 export function volumesIn(node: ThinNode): Map<string, ThinVolume> {
   const versions = Map.groupBy(versionsOn(node), ({ guest }) => guest);
@@ -76,8 +81,8 @@ function asVolume(node: ThinNode, name: string, versions: readonly NodeVersion[]
   // A disk that the newest sync lacks is no part of the replica.
   const last = syncs.find(({ id }) => id === versions.findLast(({ kind }) => kind === "sync")?.id);
   const ofOwner = [...snapshotsOf(node, name)].map(
-    ([label, { uuid, createdMs }]) =>
-      ({ name: label, guid: uuid, kind: "other", timeMs: createdMs }) as const,
+    ([label, one]) =>
+      ({ name: label, guid: snapshotGuid(one), kind: "other", timeMs: one.createdMs }) as const,
   );
   const snapshots = [...copies, ...ofOwner]
     .map(({ name: label, guid, kind, timeMs }) => ({ volume: name, name: label, guid, kind, timeMs }))

@@ -1,6 +1,6 @@
 /** Makes, mounts and destroys the datasets that stand beside a guest's volumes: clones and saved data. */
 
-import { basename, dirname } from "node:path/posix";
+import { dirname } from "node:path/posix";
 import { UserError } from "../../../errors.ts";
 import { clock } from "../../../host/clock.ts";
 import type { Host } from "../../../host/host.ts";
@@ -11,6 +11,7 @@ import type { Dataset, Datasets } from "../../../storage/zfs/datasets.ts";
 import { BARRIER_PREFIX } from "../../../storage/zfs/names.ts";
 import type { Cluster } from "../../cluster.ts";
 import type { Copy, MountedVolume } from "../driver.ts";
+import { folderOf, mountWith } from "../mounts.ts";
 import { isMemory, removalOf } from "../names.ts";
 import { clonesOf, findSnapshot, readTree } from "./lineage.ts";
 import MOUNT_SAVED from "./mount-saved.sh" with { type: "text" };
@@ -60,25 +61,15 @@ export async function renameDataset(node: PveNode, from: string, to: string): Pr
   if (isSaved(to) && !isMemory(to)) await snapshotSaved(node, (await node.zfs.selected([to])).get(to));
 }
 
-const MOUNTS = "/mnt/tailmox";
-
 export function unmountSaved(node: Host, dataset: string): Promise<void> {
-  return changeStorage(node, ["sh", "-c", UNMOUNT_SAVED, "tailmox", `${MOUNTS}/${basename(dataset)}`]);
+  return changeStorage(node, ["sh", "-c", UNMOUNT_SAVED, "tailmox", folderOf(dataset)]);
 }
 
-export async function mountDataset(host: Host, dataset: string, sinceMs?: number): Promise<MountedVolume> {
-  const args = [
-    dataset,
-    `${MOUNTS}/${basename(dataset)}`,
-    sinceMs === undefined ? "" : String(Math.floor(sinceMs / 1000)),
-  ];
-  const result = await host.change({ what: `mount ${dataset}`, undo: "umount" }, (writer) =>
-    writer.run(["sh", "-c", MOUNT_SAVED, "tailmox", ...args], { timeoutMs: 1_800_000 }),
+export function mountDataset(host: Host, dataset: string, sinceMs?: number): Promise<MountedVolume> {
+  const script = { text: MOUNT_SAVED, source: dataset, folder: folderOf(dataset) };
+  return mountWith(host, dataset, script, sinceMs, (result) =>
+    storageFailure(host.name, ["mounting", dataset], result),
   );
-  if (result.exitCode !== 0) throw storageFailure(host.name, ["mounting", dataset], result);
-  const after = (prefix: string) =>
-    result.stdout.split("\n").flatMap((line) => (line.startsWith(prefix) ? [line.slice(prefix.length)] : []));
-  return { node: host.name, dataset, folders: after("at "), changed: after("file ") };
 }
 
 export async function deleteDatasets(cluster: Cluster, volumes: readonly Copy[]): Promise<void> {

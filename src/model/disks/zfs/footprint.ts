@@ -1,6 +1,6 @@
 /** Says for each dataset and snapshot of ours what it is, and how the owner frees it. */
 
-import { basename, dirname } from "node:path/posix";
+import { dirname } from "node:path/posix";
 import { quote } from "../../../host/ssh.ts";
 import { unix } from "../../../host/unix-text.ts";
 import { readAttachedDatasets } from "../../../pve/guests/attached.ts";
@@ -8,14 +8,7 @@ import { configPath, readSetup } from "../../../pve/guests/guest.ts";
 import { datasetsIn, otherPoolsOf } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { findJob, jobsOf } from "../../../pve/replication/jobs.ts";
-import {
-  guestOfDisk,
-  isFileSystem,
-  parseVolume,
-  SAVED_PREFIX,
-  TEST_INFIX,
-  vmidIn,
-} from "../../../storage/volume-names.ts";
+import { guestOfDisk, isFileSystem, parseVolume, vmidIn } from "../../../storage/volume-names.ts";
 import { isUnchangedReplica } from "../../../storage/zfs/compare.ts";
 import type { Dataset, Snapshot } from "../../../storage/zfs/datasets.ts";
 import {
@@ -27,21 +20,25 @@ import {
   runTime,
 } from "../../../storage/zfs/names.ts";
 import type { Cluster } from "../../cluster.ts";
-import { readFailovers } from "../../records/failover-file.ts";
-import {
-  type FailoverRecord,
-  formatSavedData,
-  isOpen,
-  isWholeDisk,
-  nameOf,
-  oldDisksOf,
-  waitsForSpace,
-} from "../../records/failovers.ts";
+import { isOpen } from "../../records/failovers.ts";
 import { type HeldGuest, readHolds } from "../../records/holds.ts";
-import { COMPARE_UNIT, REPLICATED_FILE } from "../../records/protection.ts";
-import { RESTORES_STATE, type RestoreRecord } from "../../records/restores.ts";
-import { type DataSwitch, readOpenSwitches, undoCommand } from "../../records/switches.ts";
-import { FOOTPRINT_KINDS, type FootprintAdvice, type FootprintItem } from "../footprint.ts";
+import { REPLICATED_FILE } from "../../records/protection.ts";
+import {
+  advice,
+  adviceByName,
+  adviceForPoints,
+  adviceForRecord,
+  adviceForReplica,
+  adviceForSaved,
+  COMPARE,
+  cancelSync,
+  destroy,
+  type NamedVolume,
+  type Records,
+  readRecords,
+  summed,
+} from "../advice.ts";
+import type { FootprintAdvice, FootprintItem } from "../footprint.ts";
 import { isHeldBarrier } from "./volumes.ts";
 
 export async function footprint(cluster: Cluster, node: PveNode): Promise<FootprintItem[]> {
@@ -59,56 +56,13 @@ export async function footprint(cluster: Cluster, node: PveNode): Promise<Footpr
       ? [{ advice: whole, name: volume.name, bytes: volume.used, isHeld }, ...snapshots]
       : snapshots;
   });
-  const items = new Map<string, FootprintItem>();
-  for (const { advice, name, bytes, isHeld } of parts) {
-    const key = JSON.stringify(advice);
-    const sum = items.get(key) ?? { names: [], bytes: 0, isHeld: false };
-    items.set(key, {
-      ...advice,
-      names: [...sum.names, name],
-      bytes: sum.bytes + bytes,
-      isHeld: sum.isHeld || isHeld,
-    });
-  }
-  return [...items.values()].sort(
-    (a, b) => FOOTPRINT_KINDS.indexOf(a.kind) - FOOTPRINT_KINDS.indexOf(b.kind) || b.bytes - a.bytes,
-  );
+  return summed(parts);
 }
-
-function advice(
-  kind: FootprintAdvice["kind"],
-  what: string,
-  effect: string,
-  command: string,
-): FootprintAdvice {
-  return { kind, what, effect, command };
-}
-
-const COMPARE = `systemctl restart ${COMPARE_UNIT}`;
 
 function adviceForVolume(facts: FootprintFacts, volume: Volume): FootprintAdvice | undefined {
-  const { name, guest, role } = volume;
-  const use = parseVolume(name)?.kind;
-  if (use === "mounted")
-    return advice(
-      "mount",
-      `the mounted restore points of guest ${guest}`,
-      "unmount them",
-      `tailmox restore ${guest} --unmount`,
-    );
-  if (use === "saved" || use === "restoring") return adviceForSaved(facts, volume);
-  const restore = facts.restores.find((one) => one.vmid === guest && one.guest !== guest);
-  if (restore) {
-    const what = `the backup of guest ${restore.guest} that is being unpacked`;
-    const command = `tailmox failover ${restore.from}${restore.isTest ? " --test" : ""}`;
-    return advice("unfinished", what, "finish or delete it, if its command was interrupted", command);
-  }
-  if (role === "second guest" || (use === "disk" && basename(name).includes(TEST_INFIX))) {
-    const what = `guest ${guest}, the clone from ${role ? "a restore point" : "a test failover"}`;
-    if (facts.config.homes.get(guest) !== facts.node) return destroy("clone", what, volume);
-    const tool = isFileSystem(name) ? "pct" : "qm";
-    return advice("clone", what, "delete it permanently", `${tool} stop ${guest}; ${tool} destroy ${guest}`);
-  }
+  const { guest, role } = volume;
+  const named = adviceByName(facts, volume);
+  if (named) return named;
   // Until it has been compared, it may have the guest's last changes.
   const isCompared =
     !volume.snapshots.some(isHeldBarrier) &&
@@ -121,46 +75,7 @@ function adviceForVolume(facts: FootprintFacts, volume: Volume): FootprintAdvice
       volume,
     );
   if (role === "partial replica") return cancelSync(guest, facts.node);
-  const kind = role === "replica" ? role : "former-replica";
-  const effect = `delete it, so that the guest cannot fail over to ${facts.node}`;
-  return advice(
-    kind,
-    `the ${role} of guest ${guest}`,
-    effect,
-    `tailmox replicate ${guest} ${facts.node} --remove`,
-  );
-}
-
-function adviceForSaved({ switches, failovers }: FootprintFacts, volume: Volume): FootprintAdvice {
-  const { name, guest } = volume;
-  const change = switches.find((one) => one.guest === guest && one.stage === "switching");
-  if (change)
-    return advice("unfinished", `the unfinished restore of guest ${guest}`, "finish it", undoCommand(change));
-  const record = failovers.find((one) => basename(name).startsWith(`${SAVED_PREFIX}${nameOf(one)}-`));
-  if (record) return adviceForRecord(record);
-  return parseVolume(name)?.savedMs
-    ? advice(
-        "saved",
-        `saved data of guest ${guest} whose record is lost`,
-        "record it again, after which this list says how to delete it",
-        COMPARE,
-      )
-    : destroy(
-        "former-replica",
-        `a disk of guest ${guest} that was set aside, whose data may exist nowhere else`,
-        volume,
-      );
-}
-
-function adviceForRecord(record: FailoverRecord): FootprintAdvice {
-  if (isOpen(record) && !waitsForSpace(record)) {
-    const what = `the failover of guest ${record.guest}, which ends once its changes on ${record.fromNode} are saved`;
-    return advice("unfinished", what, "see what it is waiting for", "tailmox failover");
-  }
-  const isWhole = record.savedDisks.some(isWholeDisk) || oldDisksOf(record).length > 0;
-  const risk = isWhole ? " --accept-risk whole-disk" : "";
-  const command = `tailmox failover --unreplicated ${nameOf(record)} --delete${risk}`;
-  return advice("saved", formatSavedData(record), "delete this data permanently", command);
+  return adviceForReplica(guest, facts.node, role === "replica");
 }
 
 function adviceForSnapshot(
@@ -191,37 +106,15 @@ function adviceForSnapshot(
     const command = `zfs release ${HOLD_TAG} ${quote(path)}`;
     return advice("hold", "a hold that no record explains", "let its snapshot be deleted", command);
   }
-  if ((isOwn || volume.role === "replica") && /^auto-\d{8}-\d{4}$/.test(pointName(snapshot) ?? name)) {
-    const what = `the scheduled restore points of guest ${guest}, as many as the setting restore-points keeps`;
-    const effect = `delete them permanently${isOwn ? "" : " with the next sync"}`;
-    return advice("snapshots", what, effect, `tailmox restore ${guest} scheduled --delete`);
-  }
+  if ((isOwn || volume.role === "replica") && /^auto-\d{8}-\d{4}$/.test(pointName(snapshot) ?? name))
+    return adviceForPoints(guest, isOwn);
   const job = parseJobSnapshot(name)?.job;
   if (!isOwn || clone || job === undefined || jobsOf(config).some(({ id }) => id === job)) return undefined;
   const what = `the snapshot from which the removed replication job ${job} could resume`;
   return advice("snapshots", what, "delete it", `zfs destroy ${quote(path)}`);
 }
 
-function cancelSync(guest: string, target: string): FootprintAdvice {
-  const what = `the initial sync of guest ${guest} to ${target}`;
-  return advice(
-    "initial-sync",
-    what,
-    "cancel it and delete that replica",
-    `tailmox replicate ${guest} ${target} --remove`,
-  );
-}
-
-/** For a dataset that no command of ours deletes. */
-function destroy(kind: FootprintAdvice["kind"], what: string, { name }: Volume): FootprintAdvice {
-  return advice(kind, what, "delete it permanently", `zfs destroy -r ${quote(name)}`);
-}
-
-/* What tailmox keeps in a node's pools. ZFS says what exists, and the records say only what it belongs to. */
-
-interface Volume extends Dataset {
-  /** The VMID in its name, also if the owner has renamed it. */
-  readonly guest: string;
+interface Volume extends Dataset, NamedVolume {
   /**
    * An "orphan" was replicated once, but `tailmox replicate --remove` would leave it, because it may have data of its own.
    * A "second guest" is from `tailmox restore --as`.
@@ -229,41 +122,31 @@ interface Volume extends Dataset {
   readonly role: "replica" | "former replica" | "partial replica" | "orphan" | "second guest" | undefined;
 }
 
-interface FootprintFacts {
-  readonly node: string;
-  readonly config: ClusterConfig;
+interface FootprintFacts extends Records {
   readonly volumes: readonly Volume[];
-  readonly failovers: readonly FailoverRecord[];
-  readonly switches: readonly DataSwitch[];
-  readonly restores: readonly RestoreRecord[];
   readonly holds: readonly HeldGuest[];
 }
 
-/** Throws if ZFS or a record cannot be read, because the advice for data without a record would then be wrong. */
 async function readFootprintFacts(cluster: Cluster, node: PveNode): Promise<FootprintFacts> {
-  const config = await cluster.config();
+  const records = await readRecords(cluster, node.name);
+  const { config } = records;
   // A pool may still have holds after its storage was removed.
   const earlier = (await node.text(REPLICATED_FILE))?.match(unix(/(?<=^pool ).+/gm)) ?? [];
   const pools = [...otherPoolsOf(config, []), ...earlier];
   const names = (await node.zfs.names(pools)).filter((name) => pools.includes(dirname(name)));
-  const [datasets, failovers, switches, restores, holds] = await Promise.all([
-    node.zfs.selected(names),
-    readFailovers(cluster.here),
-    readOpenSwitches(config),
-    cluster.state(RESTORES_STATE).read(),
-    readHolds(node),
-  ]);
+  const [datasets, holds] = await Promise.all([node.zfs.selected(names), readHolds(node)]);
   const volumes: Volume[] = [];
   for (const dataset of datasets.values()) {
     const guest = parseVolume(dataset.name)?.guest ?? vmidIn(dataset.name) ?? "";
     const isDisk = guestOfDisk(dataset.name) !== undefined;
     const role = isDisk ? await roleOf(cluster, config, node.name, guest, dataset) : undefined;
-    volumes.push({ ...dataset, guest, role });
+    const [tool, removal] = [
+      isFileSystem(dataset.name) ? "pct" : "qm",
+      `zfs destroy -r ${quote(dataset.name)}`,
+    ];
+    volumes.push({ ...dataset, guest, role, tool, removal, isSecondGuest: role === "second guest" });
   }
-  return {
-    ...{ node: node.name, config, volumes, switches, holds, failovers },
-    restores: restores?.restores ?? [],
-  };
+  return { ...records, volumes, holds };
 }
 
 async function roleOf(

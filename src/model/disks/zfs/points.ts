@@ -22,6 +22,7 @@ import { readPools, readSnapshots } from "./list.ts";
 import { isAwaitedTwin } from "./twins.ts";
 
 export const zfsPoints: PointDriver = {
+  areIndependent: () => false,
   snapshots: readSnapshots,
   async take({ here, replication }, guest, volumes, point) {
     const name = pointSnapshot(point);

@@ -14,6 +14,7 @@ export const zfsVersions: VersionDriver = {
   rename: renameDataset,
   mount: mountDataset,
   delete: deleteDatasets,
+  verify: async () => "needless",
   points: zfsPoints,
   live: {
     gather: gatherSaved,

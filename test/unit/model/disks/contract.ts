@@ -1,7 +1,7 @@
 /* What the features rely on in src/model/disks/. Nothing here may depend on how a driver stores its data. */
 
 import { describe, expect, test } from "bun:test";
-import { dirname } from "node:path/posix";
+import { basename, dirname } from "node:path/posix";
 import type { Cluster } from "../../../../src/model/cluster.ts";
 import type { DiskDriver } from "../../../../src/model/disks/disks.ts";
 import { type Copy, pointOf } from "../../../../src/model/disks/driver.ts";
@@ -14,6 +14,7 @@ import { type Simulator, simulate } from "../../../sim/simulator.ts";
 
 interface Subject {
   readonly driver: DiskDriver;
+  readonly storage?: "thin";
   /** Adds the stopped guest 100 to pve1, with two disks on the driver's storage and a replica on pve2. */
   addGuest(sim: Simulator, kind: "vm" | "ct"): Promise<unknown>;
   write(sim: Simulator, volume: string, text: string, node?: string): void;
@@ -30,7 +31,8 @@ async function prepare({ driver, write, read }: Subject, sim: Simulator, cluster
   const volumes = guest.disks.flatMap(({ dataset }) => dataset ?? []);
   for (const volume of volumes) write(sim, volume, "then");
   expect(await driver.points.take(cluster, guest, volumes, POINT)).toBe("taken");
-  await driver.sync(cluster, cluster.here, "100-0");
+  const job = (await cluster.replication.jobs("100"))[0]?.id ?? "";
+  await driver.sync(cluster, cluster.here, job);
   for (const volume of volumes) write(sim, volume, "now");
   const snapshots = async (node = "pve1") => driver.points.snapshots(await cluster.node(node), volumes);
   const copies = (await snapshots())
@@ -39,7 +41,7 @@ async function prepare({ driver, write, read }: Subject, sim: Simulator, cluster
   expect(copies).toHaveLength(2);
   const list = () => driver.list(cluster, ["pve1", "pve2"], ["100"]);
   const contents = (names: readonly string[], node = "pve1") => names.map((name) => read(sim, node, name));
-  return { sim, cluster, guest, volumes, snapshots, copies, list, contents };
+  return { sim, cluster, job, guest, volumes, snapshots, copies, list, contents };
 }
 
 async function twice(change: () => Promise<unknown>): Promise<void> {
@@ -52,7 +54,7 @@ export function describeDriver(title: string, subject: Subject): void {
   describe.each(["vm", "ct"] as const)(`${title}, for a %s`, (kind) => {
     const it = (claim: string, check: (given: Awaited<ReturnType<typeof prepare>>) => Promise<void>) =>
       test(claim, () =>
-        simulate({}, async (sim) => {
+        simulate({ storage: subject.storage ?? "zfs" }, async (sim) => {
           await subject.addGuest(sim, kind);
           await sim.run("pve1", async (cluster) => check(await prepare(subject, sim, cluster)));
         }),
@@ -77,7 +79,7 @@ export function describeDriver(title: string, subject: Subject): void {
     });
 
     it("it reports the space of each volume's pool", async ({ cluster, volumes }) => {
-      const pools = await driver.space(cluster.here);
+      const pools = await driver.space(cluster.here, volumes);
       for (const volume of volumes) expect(pools.get(dirname(volume))?.freeBytes).toBeGreaterThan(0);
     });
 
@@ -112,6 +114,39 @@ export function describeDriver(title: string, subject: Subject): void {
       }
     });
 
+    it("a point is mounted through a clone, which goes away without a trace", async (given) => {
+      const { sim, cluster, copies, contents } = given;
+      const data = () => new Map([...sim.node("pve1").volumes].map(([name, one]) => [name, one.data]));
+      const before = data();
+      for (const copy of copies) {
+        const volume = `${dirname(copy.volume)}/mounted-100-${POINT}-${basename(copy.volume)}`;
+        await driver.clone(cluster.here, copy, volume);
+        const mounted = await driver.mount(cluster.here, volume);
+        expect(mounted).toMatchObject({ node: "pve1", dataset: volume, folders: [expect.any(String)] });
+        expect(await driver.mount(cluster.here, volume)).toEqual(mounted);
+        expect(contents([volume])).toEqual(["then"]);
+        await twice(() => driver.delete(cluster, [{ node: "pve1", volume }]));
+      }
+      expect(data()).toEqual(before);
+    });
+
+    it("mounting leaves saved data as it is, and does not keep it from being deleted", async (given) => {
+      const {
+        sim,
+        cluster,
+        volumes: [disk = ""],
+      } = given;
+      const volume = savedName({ guest: "100", takenMs: 1e12 }, disk);
+      const saved = () =>
+        [...sim.node("pve1").volumes].filter(([name]) => name.includes("kept-")).map(([, one]) => one.data);
+      await twice(() => driver.rename(cluster.here, disk, volume));
+      const [before] = saved();
+      await twice(() => driver.mount(cluster.here, volume, 0));
+      expect(saved()[0]).toEqual(before);
+      await twice(() => driver.delete(cluster, [{ node: "pve1", volume }]));
+      expect(saved()).toEqual([]);
+    });
+
     it("nothing is cloned in place of a deleted point", async ({ cluster, guest, copies }) => {
       for (const copy of copies) {
         expect(await driver.points.delete(cluster, guest, copy.snapshot)).toBeTrue();
@@ -136,10 +171,11 @@ export function describeDriver(title: string, subject: Subject): void {
         savedDisks: [],
       };
       expect(await driver.compare(sides, record, guest)).toMatchObject({ hasData: false });
+      await driver.promote(cluster, failed, guest);
       for (const volume of volumes) subject.write(sim, volume, "unsent", "pve2");
       await twice(() => driver.protect(failed, [record]));
       await driver.turnIntoReplica(sides, record);
-      await driver.sync(cluster, cluster.here, "100-0").catch(() => undefined);
+      await driver.sync(cluster, cluster.here, given.job).catch(() => undefined);
       expect(contents(volumes, "pve2")).toEqual(["unsent", "unsent"]);
       expect(await driver.compare(sides, record, guest)).toMatchObject({ hasData: true });
 
@@ -149,7 +185,7 @@ export function describeDriver(title: string, subject: Subject): void {
       const savedDisks = await driver.listSaved([cluster.here, failed], record);
       for (const node of [cluster.here, failed]) await driver.keepBases(node, [{ ...record, savedDisks }]);
       await twice(() => driver.turnIntoReplica(sides, { ...record, savedDisks }));
-      await driver.sync(cluster, cluster.here, "100-0");
+      await driver.sync(cluster, cluster.here, given.job);
       expect(contents(volumes, "pve2")).toEqual(["now", "now"]);
       expect(savedDisks.flatMap(({ dataset, node }) => contents([dataset], node))).toEqual([
         "unsent",

@@ -1,0 +1,147 @@
+/** Makes, mounts and removes the volumes that stand beside a guest's disks: clones and saved data. */
+
+import { basename, dirname } from "node:path/posix";
+import { UserError } from "../../../errors.ts";
+import type { Host } from "../../../host/host.ts";
+import type { PveNode } from "../../../pve/nodes.ts";
+import { type Lv, lvPath } from "../../../storage/thin/list.ts";
+import {
+  clearMmp,
+  createLv,
+  removeLvs,
+  renameLv,
+  setLvActive,
+  snapshotLvs,
+  unsealLv,
+} from "../../../storage/thin/lvm.ts";
+import { thinFailure } from "../../../storage/thin/programs.ts";
+import { isSaved, MOUNTED_PREFIX, parseVolume, shownName } from "../../../storage/volume-names.ts";
+import type { Cluster } from "../../cluster.ts";
+import { type Copy, type MountedVolume, refusal } from "../driver.ts";
+import { folderOf, mountWith } from "../mounts.ts";
+import { findSnapshot } from "./inventory.ts";
+import { versionName } from "./layout.ts";
+import MOUNT_VOLUME from "./mount-volume.sh" with { type: "text" };
+import { readThin, type ThinNode } from "./pools.ts";
+import UNMOUNT_VOLUME from "./unmount-volume.sh" with { type: "text" };
+import { snapshotsOf } from "./volumes.ts";
+
+export async function createVolume(node: PveNode, volume: string, sizeBytes: number): Promise<void> {
+  const thin = await readThin(node);
+  const { vg, pool, lv } = thin.placeOf(volume);
+  if (!thin.volumes.has(volume))
+    await createLv(node, { vg, name: pool }, { name: lv, sizeBytes, as: "disk" });
+}
+
+export async function cloneVolume(
+  node: PveNode,
+  { volume, snapshot }: Copy,
+  clone: string,
+  isContainer = false,
+): Promise<boolean> {
+  const thin = await readThin(node);
+  const made = thin.volumes.get(clone);
+  const origin = made ?? (snapshot ? findSnapshot(thin, snapshot.guid) : thin.volumes.get(volume));
+  if (!origin) return false;
+  const name = basename(clone);
+  if (!made) await snapshotLvs(node, [{ origin, name, as: isMounted(clone) ? "scratch" : "disk" }]);
+  if (isContainer && !made?.isOpen) await clearMmp(node, { vg: origin.vg, name });
+  return true;
+}
+
+export async function renameVolume(node: PveNode, from: string, to: string): Promise<void> {
+  const { volumes } = await readThin(node);
+  const lv = volumes.get(from);
+  if (!lv || volumes.has(to)) return;
+  if (isSaved(from) && !isSaved(to)) await unsealLv(node, lv);
+  await renameLv(node, lv, basename(to));
+}
+
+function isMounted(volume: string): boolean {
+  return parseVolume(volume)?.kind === "mounted";
+}
+
+/** Even a read-only mount replays a journal, so only a clone is ever mounted. */
+function mountedName(volume: string): string {
+  if (isMounted(volume)) return volume;
+  return `${dirname(volume)}/${MOUNTED_PREFIX}${parseVolume(volume)?.guest}-${basename(volume)}`;
+}
+
+export async function mountVolume(node: PveNode, volume: string, sinceMs?: number): Promise<MountedVolume> {
+  const clone = mountedName(volume);
+  await cloneVolume(node, { node: node.name, volume }, clone);
+  const lv = (await readThin(node)).volumes.get(clone);
+  if (!lv)
+    throw refusal(`${shownName(volume)} is no longer on ${node.name}`, "tailmox restore lists what exists");
+  if (!lv.isActive) await setLvActive(node, lv, true);
+  const script = { text: MOUNT_VOLUME, source: `/dev/${lvPath(lv)}`, folder: folderOf(clone) };
+  return mountWith(node, volume, script, sinceMs, (result) =>
+    thinFailure(node.name, `mounting ${lvPath(lv)}`, result),
+  );
+}
+
+/** Unmounts and removes the clone through which a volume is mounted, if there is one. */
+export async function unmountVolume(node: Host, thin: ThinNode, volume: string): Promise<void> {
+  const lv = thin.volumes.get(mountedName(volume));
+  if (!lv) return;
+  const folder = folderOf(lv.name);
+  const { exitCode, stderr } = await node.change(
+    { what: `unmount ${lvPath(lv)}`, undo: "mount it again" },
+    (writer) =>
+      writer.run(["sh", "-c", UNMOUNT_VOLUME, "tailmox", `/dev/${lvPath(lv)}`, folder], {
+        timeoutMs: 120_000,
+      }),
+  );
+  if (exitCode !== 0) {
+    throw new UserError("E_RESTORE_POINT", `${folder} on ${node.name} cannot be unmounted`, {
+      likely: stderr.trim(),
+      fix: "end the shells and programs that use it, then run the same command again",
+    });
+  }
+  await removeLvs(node, [lv]);
+}
+
+export async function deleteVolumes(cluster: Cluster, copies: readonly Copy[]): Promise<void> {
+  const reads = [...Map.groupBy(copies, ({ node }) => node)].map(async ([name, own]) => {
+    const node = await cluster.node(name);
+    return { node, thin: await readThin(node), volumes: [...new Set(own.map(({ volume }) => volume))] };
+  });
+  const found = await Promise.all(reads);
+  for (const { node, thin, volumes } of found) {
+    // Without its pool, saved data would seem to be gone, and its record would be dropped.
+    for (const volume of volumes.filter(isSaved)) thin.placeOf(volume);
+    assertClosed(
+      node,
+      volumes.filter(isSaved).flatMap((volume) => partsOf(thin, volume)),
+    );
+  }
+  for (const { node, thin, volumes } of found) {
+    for (const volume of volumes) await unmountVolume(node, thin, volume);
+    await removeLvs(
+      node,
+      volumes.flatMap((volume) => (isMounted(volume) ? [] : partsOf(thin, volume))),
+    );
+  }
+}
+
+/** A volume and what goes with it. It comes last, so that the rest is found again after an interruption. */
+export function partsOf(thin: ThinNode, volume: string): Lv[] {
+  const versions = isSaved(volume) ? versionsOfSaved(thin, volume).values() : [];
+  return [...snapshotsOf(thin, volume).values(), ...versions, thin.volumes.get(volume) ?? []].flat();
+}
+
+/** The points that were set aside with a deleted guest's disk, by their names. */
+export function versionsOfSaved({ volumes }: ThinNode, saved: string): Map<string, Lv> {
+  const prefix = versionName(saved, "");
+  const own = [...volumes].filter(([name]) => name.startsWith(prefix));
+  return new Map(own.map(([name, lv]) => [name.slice(prefix.length), lv]));
+}
+
+export function assertClosed({ name }: Host, lvs: readonly Lv[]): void {
+  const open = lvs.find(({ isOpen }) => isOpen);
+  if (!open) return;
+  throw new UserError("E_RESTORE_POINT", `${lvPath(open)} on ${name} is in use`, {
+    likely: "it is mounted, or a guest has it open",
+    fix: `on ${name}, end what lsblk /dev/${lvPath(open)} or fuser -v /dev/${lvPath(open)} shows, then run the same command again`,
+  });
+}

@@ -1,0 +1,134 @@
+/**
+ * Gives a stopped guest other disks. Its present ones are renamed to saved data, and saved data or a clone of a snapshot
+ * takes their names. Proxmox's snapshots and our versions depend on neither, so the guest keeps them all, and the next sync
+ * builds on the same base as before. Each action is derived from the volumes, so a second call finishes an interrupted one.
+ */
+
+import { basename, dirname } from "node:path/posix";
+import { clock } from "../../../host/clock.ts";
+import { pollUntil } from "../../../host/run.ts";
+import { type GuestConfig, parseGuestConfig } from "../../../pve/guests/config.ts";
+import { sameSnapshotIn } from "../../../pve/guests/merge-snapshots.ts";
+import { datasetIn } from "../../../pve/guests/storage.ts";
+import type { PveNode } from "../../../pve/nodes.ts";
+import type { Lv } from "../../../storage/thin/list.ts";
+import { clearMmp, renameLv, snapshotLvs, tagLv, unsealLv } from "../../../storage/thin/lvm.ts";
+import { shownName } from "../../../storage/volume-names.ts";
+import type { Cluster } from "../../cluster.ts";
+import { readSavedConfig } from "../../records/saved-configs.ts";
+import { type DataSwitch, type DiskSwitch, switchFailure, unswitchedOf } from "../../records/switches.ts";
+import { isMemory, savedName } from "../names.ts";
+import { assertClosed, renameVolume, unmountVolume, versionsOfSaved } from "./clones.ts";
+import { findSnapshot } from "./inventory.ts";
+import { versionName } from "./layout.ts";
+import { readThin, type ThinNode } from "./pools.ts";
+import { keepVolume } from "./saved.ts";
+import { SNAPSHOT_PREFIX, snapshotsOf } from "./volumes.ts";
+
+/** udev, and a container that has just stopped, keep a disk open for a moment. */
+const CLOSE_MS = 30_000;
+
+export async function exchangeVolumes(
+  cluster: Cluster,
+  change: DataSwitch,
+  wanted: GuestConfig,
+): Promise<void> {
+  const node = await cluster.node(change.node);
+  await makeClones(node, change);
+  const involved = ({ volumes }: ThinNode) =>
+    change.disks.flatMap(({ volume, saved }) => [volume, saved]).flatMap((name) => volumes.get(name) ?? []);
+  const thin = await pollUntil(
+    CLOSE_MS,
+    500,
+    () => readThin(node),
+    (one) => !involved(one).some(({ isOpen }) => isOpen),
+  );
+  assertClosed(node, involved(thin));
+  await returnSnapshots(cluster, thin, change, wanted);
+  for (const disk of change.disks) await exchange(node, thin, change, disk, wanted.settings.has("rootfs"));
+}
+
+/** All clones are made before any disk is renamed, because a pool that fills up gives up their version. */
+async function makeClones(node: PveNode, change: DataSwitch): Promise<void> {
+  const thin = await readThin(node);
+  const { volumes } = thin;
+  const clones = change.disks.flatMap(({ volume, saved, origin, from }) => {
+    const isDone = volumes.has(volume) && (origin === undefined || volumes.has(savedName(change, volume)));
+    if (volumes.has(saved) || isDone) return [];
+    const source = from === undefined ? undefined : findSnapshot(thin, from);
+    if (!source) throw switchFailure(change, `the data for ${shownName(volume)} is missing on ${node.name}`);
+    return { origin: source, name: basename(saved), as: "scratch" } as const;
+  });
+  // The saved state is complete only with the disks that stay as well.
+  const unswitched = unswitchedOf(change).flatMap((volume) => {
+    const [origin, aside] = [volumes.get(volume), savedName(change, volume)];
+    if (!origin || volumes.has(aside)) return [];
+    return { origin, name: basename(aside), tags: forkTags(origin), as: "sealed" } as const;
+  });
+  await snapshotLvs(node, [...clones, ...unswitched]);
+}
+
+function forkTags({ uuid }: Lv): string[] {
+  return ["tmx.bytes=0", `tmx.fork=${uuid}`, `tmx.forkMs=${clock.now()}`];
+}
+
+async function exchange(
+  node: PveNode,
+  thin: ThinNode,
+  change: DataSwitch,
+  { volume, saved, origin }: DiskSwitch,
+  isContainer: boolean,
+) {
+  const lv = thin.volumes.get(saved);
+  if (!lv) return;
+  if (origin === undefined && thin.volumes.has(volume))
+    throw switchFailure(change, `${shownName(volume)} has been created on ${node.name} in the meantime`);
+  await unmountVolume(node, thin, saved);
+  await keepVolume(node, thin, volume, savedName(change, volume), {
+    guid: lv.uuid,
+    timeMs: change.sinceMs,
+    lv,
+  });
+  // A template's disk is read-only.
+  if (!basename(volume).startsWith("base-")) {
+    await unsealLv(node, lv);
+    if (isContainer) await clearMmp(node, lv);
+  }
+  await tagLv(node, lv, { remove: lv.tags.filter((tag) => tag.startsWith("tmx.")) });
+  await renameLv(node, lv, basename(volume));
+}
+
+/** Gives the guest the snapshots, their memory and the points that had left it with the saved data. */
+async function returnSnapshots(cluster: Cluster, thin: ThinNode, change: DataSwitch, wanted: GuestConfig) {
+  const { source, disks } = change;
+  if (source === undefined) return;
+  const [node, { storages }] = await Promise.all([cluster.node(change.node), cluster.config()]);
+  const then = parseGuestConfig((await readSavedConfig(node, source)) ?? "");
+  const volumes = new Set([...disks.map(({ volume }) => volume), ...unswitchedOf(change)]);
+  for (const volume of volumes) {
+    const whole = disks.find((one) => one.volume === volume && one.from === undefined)?.saved;
+    const saved = whole ?? savedName(source, volume);
+    const move = async (lv: Lv, ...names: readonly string[]) => {
+      const free = names.find((name) => !thin.volumes.has(name));
+      if (free !== undefined) await renameLv(node, lv, basename(free));
+    };
+    for (const [name, lv] of snapshotsOf(thin, saved)) {
+      const section = sameSnapshotIn(wanted, then, name);
+      // One that no configuration lists stays with saved data, where it blocks no name.
+      const aside = whole ? [snapshotName(savedName(change, volume), name)] : [];
+      await move(lv, ...(section === undefined ? [] : [snapshotName(volume, section)]), ...aside);
+    }
+    if (whole)
+      for (const [name, lv] of versionsOfSaved(thin, saved)) await move(lv, versionName(volume, name));
+  }
+  // The caller finds the memory of all snapshots but those that return under another name.
+  for (const [name, settings] of change.kind === "undelete" ? [] : then.sections) {
+    const renamed = wanted.sections.get(sameSnapshotIn(wanted, then, name) ?? "");
+    const [from, to] = [settings, renamed].map((one) => datasetIn(storages, one?.get("vmstate") ?? ""));
+    if (from && to && from !== to && isMemory(to)) await renameVolume(node, savedName(source, from), to);
+  }
+}
+
+function snapshotName(volume: string, snapshot: string): string {
+  return `${dirname(volume)}/${SNAPSHOT_PREFIX}${basename(volume)}_${snapshot}`;
+}

@@ -1,0 +1,108 @@
+/** Says for each logical volume of ours what it is, and how the owner frees it. */
+
+import { configPath, findSetup } from "../../../pve/guests/guest.ts";
+import { findJob } from "../../../pve/replication/jobs.ts";
+import { type Lv, lvPath } from "../../../storage/thin/list.ts";
+import { guestOfDisk, isThin, parseVolume, vmidIn } from "../../../storage/volume-names.ts";
+import { isOpen } from "../../records/failovers.ts";
+import { isSending } from "../../records/initial-syncs.ts";
+import {
+  advice,
+  adviceByName,
+  adviceForPoints,
+  adviceForRecord,
+  adviceForReplica,
+  cancelSync,
+  type FootprintPart,
+  type Records,
+  readRecords,
+  summed,
+} from "../advice.ts";
+import type { FootprintAdvice, FootprintDriver } from "../footprint.ts";
+import { partsOf } from "./clones.ts";
+import { fieldsOf, unfinishedIn, versionsIn } from "./layout.ts";
+import { lvOf, readStore, type Store, type StoredVersion } from "./store.ts";
+
+export const thinFootprint: FootprintDriver["footprint"] = async (cluster, node) => {
+  const store = await readStore(node);
+  if (store.lvs.length === 0) return [];
+  const records = await readRecords(cluster, node.name);
+  const left = new Map([...store.volumes].map(([name, lv]) => [lv.uuid, name]));
+  const parts: FootprintPart[] = [];
+  const add = (lvs: readonly Lv[], advice: FootprintAdvice) => {
+    for (const lv of lvs) {
+      // LVM does not say what a snapshot has for itself, so only saved data has been measured.
+      parts.push({
+        advice,
+        name: left.get(lv.uuid) ?? lv.name,
+        bytes: Number(fieldsOf(lv).bytes ?? 0),
+        isHeld: false,
+      });
+      left.delete(lv.uuid);
+    }
+  };
+  for (const name of [...store.volumes.keys()].filter(parseVolume)) {
+    const found = await adviceForVolume(records, store, name);
+    if (found) add(partsOf(store, name), found);
+  }
+  for (const version of [...versionsIn(store.lvs), ...unfinishedIn(store.lvs)])
+    add(lvsOf(version), await adviceForVersion(records, version, await isSending(node, version.guest)));
+  for (const lv of store.volumes.values()) {
+    if (!left.has(lv.uuid) || !/^(?:tmx[a-z]*_|snap_kept-)/.test(lv.name)) continue;
+    const what = `what an unfinished command has made for guest ${vmidIn(lv.name.replaceAll("_", "-"))}`;
+    add([lv], advice("unfinished", what, "delete it, unless that command is still running", removal([lv])));
+  }
+  return summed(parts);
+};
+
+async function adviceForVolume(records: Records, store: Store, name: string) {
+  const { config, node } = records;
+  const guest = parseVolume(name)?.guest ?? "";
+  const setup =
+    guestOfDisk(name) && config.homes.get(guest) === node ? await findSetup(config, guest) : undefined;
+  const text = setup && (await config.here.text(configPath(setup, node)));
+  const isSecondGuest = text?.startsWith("#Restore point ") === true;
+  return adviceByName(records, {
+    name,
+    guest,
+    isSecondGuest,
+    tool: setup?.tool ?? "qm",
+    removal: removal(partsOf(store, name)),
+  });
+}
+
+async function adviceForVersion(
+  { config, node, failovers }: Records,
+  version: StoredVersion,
+  isQueued: boolean,
+) {
+  const { guest, kind, takenOn, takenFor } = version;
+  const open = failovers.find((one) => one.guest === guest && one.fromNode === node && isOpen(one));
+  if (open) return adviceForRecord(open);
+  const setup = await findSetup(config, guest);
+  const byHand = (what: string) =>
+    advice("former-replica", what, "delete it permanently", removal(lvsOf(version)));
+  if (!setup?.pools.some(isThin))
+    return byHand(`an old state of guest ${guest}, whose data may exist nowhere else`);
+  if (setup.home !== node) {
+    const hasJob = findJob(config, { guest, target: node }) !== undefined;
+    return hasJob && kind === "point" ? adviceForPoints(guest, false) : adviceForReplica(guest, node, hasJob);
+  }
+  if (kind === "point") return adviceForPoints(guest, true);
+  const target = (takenOn === node ? takenFor : takenOn) ?? "";
+  if (findJob(config, { guest, target })) {
+    const what = `the snapshot on which the next sync of guest ${guest} to ${target} builds`;
+    return advice("snapshots", what, "free its space with a sync", `tailmox replicate ${guest} ${target}`);
+  }
+  if (isQueued) return cancelSync(guest, target);
+  const what = `the snapshot from which the replication of guest ${guest} to ${target} could resume`;
+  return advice("snapshots", what, "delete it", removal(lvsOf(version)));
+}
+
+function lvsOf({ disks }: StoredVersion): Lv[] {
+  return disks.map(({ lv }) => lvOf(lv));
+}
+
+function removal(lvs: readonly Lv[]): string {
+  return `lvremove -f ${lvs.map(lvPath).join(" ")}`;
+}

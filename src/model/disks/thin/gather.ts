@@ -1,0 +1,95 @@
+/** What precedes exchange.ts while the guest still runs: everything that is slow, or likely to fail. */
+
+import { size } from "../../../format.ts";
+import { interrupted, stopAsked } from "../../../host/interrupt.ts";
+import { onlineNames } from "../../../pve/membership.ts";
+import type { PveNode } from "../../../pve/nodes.ts";
+import { removeLvs, sealLv, tagLv } from "../../../storage/thin/lvm.ts";
+import { isThin, RESTORING_PREFIX, shownName } from "../../../storage/volume-names.ts";
+import type { Cluster } from "../../cluster.ts";
+import { editFailovers, readFailovers } from "../../records/failover-file.ts";
+import { nameOf } from "../../records/failovers.ts";
+import { type DataSwitch, switchFailure } from "../../records/switches.ts";
+import { assertClosed, partsOf, unmountVolume } from "./clones.ts";
+import { findSnapshot } from "./inventory.ts";
+import { PARTIAL_PREFIX } from "./layout.ts";
+import { readThin } from "./pools.ts";
+import { sendVolume } from "./send.ts";
+import { SNAPSHOT_PREFIX, snapshotGuid } from "./volumes.ts";
+
+type Send = (from: PveNode, name: string, nameOnTarget: string) => Promise<void>;
+
+/** Brings the version to the node of the switch. Saved data stays listed as saved. */
+export async function gatherVolumes(
+  cluster: Cluster,
+  change: DataSwitch,
+  limitMbit: number | undefined,
+  onProgress: (message: string) => void,
+): Promise<void> {
+  const node = await cluster.node(change.node);
+  const send: Send = async (from, name, nameOnTarget) => {
+    const isSent = await sendVolume(from, node, name, nameOnTarget, {
+      limitMbit,
+      onProgress: (bytes) => onProgress(`sending its data from ${from.name} to ${node.name}: ${size(bytes)}`),
+      mustStop: async () => stopAsked(),
+    });
+    if (!isSent) throw interrupted("between");
+  };
+  const record = (await readFailovers(cluster.here, change.guest)).find(
+    (one) => nameOf(one) === change.source,
+  );
+  for (const one of record?.savedDisks ?? [])
+    if (isThin(one.dataset) && one.node !== node.name)
+      await moveSaved(cluster, change, await cluster.node(one.node), one.dataset, send);
+  const thin = await readThin(node);
+  const clones = `${RESTORING_PREFIX}${change.guest}-`;
+  // A request that this one has replaced may have fetched a replica.
+  const stale = [...thin.volumes.values()].filter(
+    ({ name }) => name.replace(PARTIAL_PREFIX, "").startsWith(clones) && !name.includes(nameOf(change)),
+  );
+  await removeLvs(node, stale);
+  for (const { saved, from } of change.disks) {
+    if (from === undefined) {
+      await unmountVolume(node, thin, saved);
+      assertClosed(node, partsOf(thin, saved));
+    } else if (!findSnapshot(thin, from)) await fetchSnapshot(cluster, from, saved, send);
+  }
+}
+
+/** Nothing is removed before all of it has arrived. */
+async function moveSaved(cluster: Cluster, change: DataSwitch, from: PveNode, saved: string, send: Send) {
+  const thin = await readThin(from);
+  const parts = partsOf(thin, saved);
+  await unmountVolume(from, thin, saved);
+  assertClosed(from, parts);
+  const named = parts.flatMap((part) => [...thin.volumes].filter(([, lv]) => lv === part));
+  // The disk goes first, so that its snapshots can build on it.
+  for (const [name, lv] of named.toReversed()) {
+    if (!lv.isReadOnly) await sealLv(from, lv);
+    if (lv.name.startsWith(SNAPSHOT_PREFIX)) await tagLv(from, lv, { add: [`tmx.guid=${snapshotGuid(lv)}`] });
+    await send(from, name, name);
+  }
+  if (!(await readThin(await cluster.node(change.node))).volumes.has(saved)) {
+    if (!change.disks.some((one) => one.saved === saved)) return;
+    throw switchFailure(change, `${shownName(saved)} is missing on ${from.name}`);
+  }
+  await removeLvs(from, parts);
+  await editFailovers(cluster.here, `list ${shownName(saved)} on ${change.node}`, (all) =>
+    all.map((record) => ({
+      ...record,
+      savedDisks: record.savedDisks.map((one) =>
+        one.dataset === saved ? { ...one, node: change.node } : one,
+      ),
+    })),
+  );
+}
+
+/** The guest's node gives up its snapshot of the replica when its pool fills. The caller notices if no node has it. */
+async function fetchSnapshot(cluster: Cluster, guid: string, clone: string, send: Send): Promise<void> {
+  for (const node of (await cluster.nodes(await onlineNames(cluster.here))).values()) {
+    const thin = await readThin(node);
+    const found = findSnapshot(thin, guid);
+    const [name] = [...thin.volumes].find(([, lv]) => lv === found) ?? [];
+    if (name !== undefined) return send(node, name, clone);
+  }
+}

@@ -1,0 +1,123 @@
+/** Translates logical volumes into the terms of ../driver.ts. */
+
+import { basename, dirname } from "node:path/posix";
+import { reasonOf } from "../../../errors.ts";
+import type { Lv } from "../../../storage/thin/list.ts";
+import { isSaved, RESTORING_PREFIX } from "../../../storage/volume-names.ts";
+import { nameOf } from "../../records/failovers.ts";
+import type { DataSwitch, DiskSwitch } from "../../records/switches.ts";
+import { assertCapacity } from "../../storages/space.ts";
+import type { Copy, DiskSnapshot, Inventory, ListedVolume, VersionDriver } from "../driver.ts";
+import { volumeOf } from "../names.ts";
+import { parseVersionName, VERSION_PREFIX, versionName } from "./layout.ts";
+import { readThin, type ThinNode } from "./pools.ts";
+import { replicaOn, snapshotGuid, versionsOn, volumesIn } from "./volumes.ts";
+
+export const listThinVolumes: VersionDriver["list"] = async (cluster, names) => {
+  const { members } = await cluster.config();
+  const unknown = new Map<string, string>();
+  const found = names.map(async (name) => {
+    try {
+      if (members.size > 1 && !(await cluster.isOnline(name))) throw new Error("it is offline");
+      return [[name, listedIn(await readThin(await cluster.node(name)))] as const];
+    } catch (error) {
+      unknown.set(name, reasonOf(error));
+      return [];
+    }
+  });
+  const nodes = new Map((await Promise.all(found)).flat());
+  return {
+    nodes,
+    unknown,
+    replacement: (...args) => replacement(nodes, ...args),
+    assertPossible: async (change) => assertSpace(nodes, change),
+  };
+};
+
+function listedIn(thin: ThinNode): Map<string, ListedVolume> {
+  const versions = Map.groupBy(versionDisksIn(thin), ({ volume }) => volume);
+  const listed = [...volumesIn(thin).values()].map((one): ListedVolume => {
+    const snapshots = [
+      ...(versions.get(one.name) ?? []),
+      ...one.snapshots.filter(({ kind }) => kind === "other"),
+    ];
+    return { ...one, snapshots, base: undefined, fork: undefined, wasUsed: one.wasWritten };
+  });
+  return new Map(listed.map((one) => [one.name, one]));
+}
+
+/** The disks of all complete versions, oldest first, each as a snapshot of the volume that continues it. */
+export function versionDisksIn(thin: ThinNode): (DiskSnapshot & { readonly lv: Lv })[] {
+  return [thin, withSavedVersions(thin)].flatMap((view) =>
+    versionsOn(view).flatMap(({ guest, history, name, kind, timeMs, disks }) =>
+      disks.map(({ volume, slot, guid, lv: { stored: lv } }) => {
+        const common = { name, kind, timeMs, guid, lv };
+        if (view !== thin) return { ...common, volume: `${dirname(volume)}/${diskIn(lv.name)}` };
+        // A live migration gives a disk another number, and its points stay useful as long as they are in its pool.
+        const newest = kind === "point" && !thin.volumes.has(volume) ? replicaOn(thin, guest) : undefined;
+        const later = newest?.history === history ? newest.disks : [];
+        const heir =
+          later.find((one) => one.volume === volume) ??
+          later.find(
+            (one) =>
+              one.slot === slot &&
+              dirname(one.volume) === dirname(volume) &&
+              !disks.some((own) => own.volume === one.volume),
+          );
+        return { ...common, volume: heir?.volume ?? volume };
+      }),
+    ),
+  );
+}
+
+/** The name of the volume in that of one of its versions. */
+function diskIn(version: string): string {
+  return version.slice(VERSION_PREFIX.length, version.lastIndexOf("_"));
+}
+
+/** Only the versions that were set aside with a deleted guest, under the names that they had before. */
+function withSavedVersions(thin: ThinNode): ThinNode {
+  const volumes = [...thin.volumes].flatMap(([name, lv]) => {
+    if (!lv.name.startsWith(VERSION_PREFIX) || parseVersionName(name)) return [];
+    const volume = volumeOf(`${dirname(name)}/${diskIn(lv.name)}`);
+    return [[versionName(volume, lv.name.split("_").at(-1) ?? ""), lv] as const];
+  });
+  return { ...thin, volumes: new Map(volumes) };
+}
+
+/** A disk of a complete version, or one of Proxmox's snapshots. It may have been renamed since it was listed. */
+export function findSnapshot(thin: ThinNode, guid: string): Lv | undefined {
+  return (
+    versionDisksIn(thin).find((one) => one.guid === guid)?.lv ??
+    [...thin.volumes.values()].find((lv) => snapshotGuid(lv) === guid)
+  );
+}
+
+/** A switch needs an `origin` if the volume exists, but a thin volume does not have to share anything with its successor. */
+const ANY_ORIGIN = "any";
+
+function replacement(
+  nodes: Inventory["nodes"],
+  change: Pick<DataSwitch, "guest" | "node" | "takenMs">,
+  volume: string,
+  copies: readonly Copy[],
+): DiskSwitch | undefined {
+  const own = nodes.get(change.node);
+  const copy =
+    copies.find(({ node }) => node === change.node) ??
+    copies.find((one) => isSaved(one.volume) || one.snapshot?.kind === "sync");
+  if (!copy || !own?.has(dirname(volume))) return undefined;
+  const disk = { volume, origin: own.has(volume) ? ANY_ORIGIN : undefined, isThick: false };
+  if (!copy.snapshot) return { ...disk, saved: copy.volume };
+  const clone = `${dirname(volume)}/${RESTORING_PREFIX}${nameOf(change)}-${basename(volume)}`;
+  return { ...disk, saved: clone, from: copy.snapshot.guid };
+}
+
+/** The usual margin would only refuse an owner whose damaged guest has filled the pool. A transfer watches the pool itself. */
+function assertSpace(nodes: Inventory["nodes"], { node, disks }: DataSwitch): void {
+  const own = nodes.get(node) ?? new Map<string, ListedVolume>();
+  for (const { volume } of disks) {
+    const { used = 0, available = 0 } = own.get(dirname(volume)) ?? {};
+    assertCapacity(node, own, [{ dataset: volume, bytes: 0 }], Math.min(1e9, 0.01 * (used + available)));
+  }
+}
