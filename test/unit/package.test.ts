@@ -1,5 +1,5 @@
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { mkdir, mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
+import { mkdir, mkdtemp, readdir, readFile, rm, symlink, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { bashCompletion, zshCompletion } from "../../scripts/completion.ts";
 import { manPage } from "../../scripts/docs.ts";
@@ -91,6 +91,35 @@ test.each([
   const { exitCode, stderr } = await run(["sh", prerm, "remove"], { env: { DPKG_ROOT: root } });
   expect([exitCode, stderr]).toEqual([1, expect.stringContaining(reason)]);
 });
+
+test.each([
+  ["a job", "\ttarget pve1\n", "true", "tailmox replicate --remove"],
+  ["an unreadable pool", "", "false", "it is not known"],
+  [
+    "a growing snapshot",
+    "",
+    "printf '  pve/%s\\n' tmx_vm-1-disk-0_sync-1 tmx_vm-2-disk-0_sync-1 vm-1-disk-0",
+    "lvremove pve/tmx_vm-1-disk-0_sync-1\n",
+  ],
+  ["only a replica", "\ttarget pve10\n", "echo '  pve/tmx_vm-2-disk-0_sync-1'", ""],
+])(
+  "the watch over thin pools goes with the package, unless it is needed: %s",
+  async (_, jobs, lvs, refusal) => {
+    const root = await mkdtemp(join(folder, "root-"));
+    const unit = join(root, "etc/systemd/system/tailmox-thin.service");
+    await Bun.write(unit, "");
+    await Bun.write(join(root, "etc/pve/tailmox-replication.cfg"), jobs);
+    await symlink("nodes/pve1", join(root, "etc/pve/local"));
+    for (const [name, text] of Object.entries({ lvs, systemctl: "", tailmox: "", zfs: "" }))
+      await writeFile(join(root, name), `#!/bin/sh\n${text}\n`, { mode: 0o755 });
+    const env = { DPKG_ROOT: root, PATH: `${root}:/usr/bin:/bin` };
+    const { exitCode, stderr } = await run(["sh", join(import.meta.dir, "../../packaging/prerm"), "remove"], {
+      env,
+    });
+    expect(stderr).toContain(refusal);
+    expect([exitCode, await Bun.file(unit).exists()]).toEqual(refusal ? [1, true] : [0, false]);
+  },
+);
 
 test("the man page says that background services do not write to tailmox.log", () => {
   expect(manPage("1.2.3", new Date())).toMatch(

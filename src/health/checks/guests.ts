@@ -7,6 +7,7 @@ import type { NodeFacts } from "../../model/placement/node-facts.ts";
 import { hasListedReplicas } from "../../model/placement/thin-facts.ts";
 import { isOpen } from "../../model/records/failovers.ts";
 import { describeSpace } from "../../model/storages/space.ts";
+import { haServiceId } from "../../pve/guests/guest.ts";
 import { enableCommand, jobsOf } from "../../pve/replication/jobs.ts";
 import type { Finding } from "../finding.ts";
 import { fixesOf, type GuestProtection, problemsOf } from "../guest-protection.ts";
@@ -107,7 +108,16 @@ export function guestFindings(
       const why = "A failover starts it without that, and only with --accept-risk missing-data.";
       return [{ ...about, id: "guest-incomplete", level, what, why }];
     }
-    if (verdictOf(assessment) !== "unknown" || unknowns.every((one) => ofPools.includes(one))) return [];
+    const ofHa: Finding = {
+      ...about,
+      id: "guest-ha-thin",
+      level: "advice",
+      what: `HA cannot start ${title} from its replica on LVM-thin`,
+      why: `Proxmox knows nothing of that replica. If ${home} fails, the guest stays off until you run: tailmox failover ${home}`,
+      fix: `move its disks to ZFS, or take it out of HA: ha-manager remove ${haServiceId(guest)}`,
+    };
+    if (verdictOf(assessment) !== "unknown" || unknowns.every((one) => ofPools.includes(one)))
+      return guest.ha === "started" && job?.kind === "thin" ? [ofHa] : [];
     return [
       {
         ...about,

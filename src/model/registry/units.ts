@@ -159,6 +159,9 @@ export const TEMPORARY_UNITS: readonly Units[] = [
     names: ["tailmox-thin.service"],
     sources: ["src/services/thin.ts"],
     part: "thin",
+    leave: "step",
+    undo: "step",
+    apt: "remove",
     purpose:
       "Starts the replication jobs of guests on LVM-thin, and watches the thin pools, for as long as there are such jobs or snapshots.",
     createdBy: "`replicate`, `migrate`, `tailmox-config.service`",

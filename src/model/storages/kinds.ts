@@ -11,7 +11,9 @@ export function nodesWithZfs({ members, storages }: ClusterConfig): string[] {
 }
 
 export function nodesWithThin({ members, storages }: ClusterConfig): string[] {
-  return [...members.keys()].filter((node) => thinStoragesOn(storages, node).length > 0);
+  return [...members.keys()].filter((node) =>
+    thinStoragesOn(storages, node).some((one) => isAvailableOn(one, node)),
+  );
 }
 
 export function canReplicate(config: ClusterConfig): boolean {

@@ -85,7 +85,7 @@ function poolRow(node: SimNode, path: string): Row {
     lv_attr: `twi-aot${pool.zeroes ? "z" : "-"}${metadata === 1 ? "M" : data === 1 ? "D" : "-"}-`,
     ...{ lv_uuid: `${node.name}-${path}`, lv_size: pool.dataBytes, lv_metadata_size: pool.metadataBytes },
     ...{ data_percent: percent(data), metadata_percent: percent(metadata) },
-    ...{ chunk_size: pool.chunkBytes, transaction_id: 1 },
+    ...{ chunk_size: pool.chunkBytes, transaction_id: transactionOf(node) },
   };
 }
 
@@ -116,11 +116,16 @@ function lvs({ node, args }: Call): string | undefined {
 
 const deviceOf = (path: string) => `${path.replaceAll("-", "--").replace("/", "-")}-tpool`;
 
+/** Like the real ID, it changes when a volume is created or removed. */
+function transactionOf(node: SimNode): number {
+  return Bun.hash.crc32([...node.volumes.keys()].join());
+}
+
 function statusOf(node: SimNode, path: string): string {
   const [pool, { data, metadata }] = [thinPoolOn(node, path), usageOf(node, path)];
   const used = (share: number, blocks: number) => `${Math.round(share * blocks)}/${blocks}`;
   return [
-    `${deviceOf(path)}: 0 ${pool.dataBytes / 512} thin-pool 1`,
+    `${deviceOf(path)}: 0 ${pool.dataBytes / 512} thin-pool ${transactionOf(node)}`,
     used(metadata, Math.ceil(pool.metadataBytes / 4_096)),
     used(data, Math.ceil(pool.dataBytes / pool.chunkBytes)),
     pool.isReserved ? "17" : "-",

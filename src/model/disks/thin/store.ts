@@ -2,7 +2,7 @@
 
 import { basename } from "node:path/posix";
 import type { Host, Reader } from "../../../host/host.ts";
-import type { Lv } from "../../../storage/thin/list.ts";
+import { type Lv, listThin } from "../../../storage/thin/list.ts";
 import { removeLvs } from "../../../storage/thin/lvm.ts";
 import { fieldsOf, type ThinVersion, type VersionDisk, type VersionLabel } from "./layout.ts";
 import { readThin, type ThinNode } from "./pools.ts";
@@ -52,8 +52,16 @@ export async function deleteVersion(node: Host, ...versions: readonly StoredVers
     node,
     versions.flatMap(({ disks }) => disks.map(({ lv }) => lvOf(lv))),
   );
-  const used = (await readStore(node)).lvs.map((lv) => fieldsOf(lv).config);
-  for (const path of new Set(versions.filter(({ config }) => !used.includes(config)).map(pathOf)))
+  await deleteUnusedConfigs(
+    node,
+    versions.map(({ config }) => config),
+  );
+}
+
+/** It lists all pools, because it must also work without storage.cfg. */
+export async function deleteUnusedConfigs(node: Host, hashes: readonly string[]): Promise<void> {
+  const used = (await listThin(node)).lvs.map((lv) => fieldsOf(lv).config);
+  for (const path of new Set(hashes.flatMap((config) => (used.includes(config) ? [] : pathOf({ config })))))
     await node.change({ what: `remove ${path}`, undo: "nothing" }, (writer) => writer.remove(path));
 }
 

@@ -11,7 +11,15 @@ import { removeLvs } from "../../../../storage/thin/lvm.ts";
 import { endUsers } from "../../../../storage/thin/status.ts";
 import { guestOfDisk, TEST_INFIX } from "../../../../storage/volume-names.ts";
 import type { Cluster } from "../../../cluster.ts";
-import { PARTIAL_PREFIX, type ThinVersion, unfinishedIn, VERSION_PREFIX, versionsIn } from "../layout.ts";
+import {
+  fieldsOf,
+  PARTIAL_PREFIX,
+  type ThinVersion,
+  unfinishedIn,
+  VERSION_PREFIX,
+  versionsIn,
+} from "../layout.ts";
+import { deleteUnusedConfigs } from "../store.ts";
 
 export interface Expendable {
   /** Such as "restore points of guest 100". */
@@ -93,6 +101,10 @@ export async function removeNow(host: Host, lvs: readonly Lv[]): Promise<void> {
       return !left.some(({ isOpen }) => isOpen);
     });
   await removeLvs(host, left);
+  await deleteUnusedConfigs(
+    host,
+    lvs.flatMap((lv) => fieldsOf(lv).config ?? []),
+  );
 }
 
 export function poolPath({ vg, pool }: Lv): string {

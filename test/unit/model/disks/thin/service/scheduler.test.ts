@@ -17,12 +17,12 @@ const RUNS = /systemd-run.*tailmox-sync-100/;
 test("a job runs as often as its schedule says, without writing to /etc/pve", () =>
   withReplica({ schedule: "*/2" }, async (sim) => {
     await sim.wait(3 * MINUTE);
-    const [[write], { version }] = [sim.write("100"), sim.node("pve1").db];
+    const [write] = sim.write("100");
     sim.log.length = 0;
     await sim.wait(6 * MINUTE);
     expect(sim.logged(RUNS)).toHaveLength(3);
     expect(hasReached(sim, write)).toBe(true);
-    expect(sim.node("pve1").db.version).toBe(version);
+    expect(sim.logged(/change-pve|touch .*\/etc\/pve/)).toEqual([]);
     expect(await findings(sim, /thin|replica|guest/)).toEqual([]);
     expect(await sim.run("pve2", listReplicas)).toMatchObject([
       { replicas: [{ job: "100-thin0", failed: false, time: expect.any(Number) }] },
