@@ -19,7 +19,8 @@ import { usableState } from "../../host/state-file.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { file } from "../../model/inspection/node-probes.ts";
-import { type NodeFacts, parseNodeFacts, readNodeFacts } from "../../model/placement/node-facts.ts";
+import { parseNodeFacts, readNodeFacts } from "../../model/placement/node-facts.ts";
+import { thinFactsOf } from "../../model/placement/thin-facts.ts";
 import { FAILOVERS_FILE, FAILOVERS_STATE } from "../../model/records/failover-format.ts";
 import { isOpen } from "../../model/records/failovers.ts";
 import { initialSyncs, QUEUE_FILE, type SyncProgress } from "../../model/records/initial-syncs.ts";
@@ -147,7 +148,9 @@ export async function readReplicaList(cluster: Cluster): Promise<ReplicaList> {
         ...(!ok && outOfSpace !== undefined && { outOfSpace }),
         ...(isPaused && { paused: true as const }),
       };
-      const { datasets } = nodes.find(({ name }) => name === target) ?? {};
+      const there = nodes.find(({ name }) => name === target);
+      const datasets =
+        there && (entry.kind === "thin" ? thinFactsOf(facts.storages, there)?.replicas : there.datasets);
       if (guest && datasets) return { ...replica, time: lastSync(guest, datasets) };
       return time === null ? { ...replica, answered: false } : replica;
     });
@@ -182,7 +185,10 @@ async function readAbsent(cluster: Cluster): Promise<Absent> {
 }
 
 /** The replica's own snapshots decide, because the guest's node may be down, or new to the guest after a failover. */
-function lastSync(guest: GuestSetup, datasets: NonNullable<NodeFacts["datasets"]>): number | null {
+function lastSync(
+  guest: GuestSetup,
+  datasets: ReadonlyMap<string, { readonly syncedMs: number }>,
+): number | null {
   const slots = volumesOf(guest).flatMap((volume) => (isReplicated(volume) ? volume.slot : []));
   const times = guest.disks.flatMap(
     ({ slot, dataset = "" }) => (slots.includes(slot) && datasets.get(dataset)?.syncedMs) || [],

@@ -19,7 +19,7 @@ import { snippetsOf } from "../../../pve/guests/snippets.ts";
 import { type HaConfig, nodeAffinityOf } from "../../../pve/ha/rules.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
 import type { Usages } from "../../../storage/pool.ts";
-import { poolOf } from "../../../storage/volume-names.ts";
+import { isThin, poolOf } from "../../../storage/volume-names.ts";
 import { targetNeeds } from "../plan.ts";
 import { readQueue } from "../queue.ts";
 import type { ClusterView } from "./survey.ts";
@@ -102,7 +102,7 @@ export class Target {
     const { name } = this;
     this.offer ??= this.readOffer();
     const { facts, node, expected } = await this.offer;
-    if (!node.hardware || !node.datasets) {
+    if (!node.hardware || (!node.datasets && !guest.pools.some(isThin))) {
       throw new UserError("E_COPY_GUEST", `the hardware or the datasets of ${name} could not be read`, {
         likely: "the node is overloaded, or a pool does not respond",
         fix: `on ${name}: zpool status`,
@@ -120,7 +120,7 @@ export class Target {
     const future = {
       ...rivals.reduce(withGuest, node),
       files: new Map([...node.files, ...snippets]),
-      datasets: new Map([...node.datasets, ...sent]),
+      datasets: new Map([...(node.datasets ?? []), ...sent]),
     };
     const jobs = parseSections(`local: ${guest.id}-0\n\ttarget ${name}\n`);
     const home = this.homes.get(source.name) ?? (await readNodeFacts(source, []));

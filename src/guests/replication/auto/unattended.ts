@@ -22,6 +22,8 @@ import { isRestorable, usesFuse } from "./survey.ts";
 export async function whyCancelled(config: ClusterConfig, sync: InitialSync): Promise<string | undefined> {
   const { here } = config;
   const job = findJob(config, sync);
+  // On LVM-thin the job is created in this stage, and Proxmox cannot delete it.
+  if (sync.stage === "handing over" && sync.isThin) return undefined;
   if (sync.stage === "handing over") return !job || job.isBeingRemoved ? "its job was deleted" : undefined;
   const hasBegun = sync.sent.length > 0;
   if (job) return hasBegun ? undefined : `it has the job ${job.id} by now`;

@@ -1,12 +1,16 @@
 import { expect, test } from "bun:test";
+import { removeFromCluster } from "../../../../../src/membership/remove/remove.ts";
 import { REPLICATE_THIN } from "../../../../../src/model/settings/keys.ts";
 import { readSettings } from "../../../../../src/model/settings/settings.ts";
 import { changeSettings } from "../../../../../src/settings/index.ts";
 import { acceptDefaults, alarmsOn } from "../../../../everyday/simulated.ts";
 import { meters } from "../../../../sim/meter.ts";
+import { authorize } from "../../../../sim/programs/join.ts";
 import { type Simulator, simulate } from "../../../../sim/simulator.ts";
+import { prepareHosts, runUp, skipForecast } from "../../../membership/up/simulated.ts";
 import { jobsIn, ours, PAIR } from "../../../model/disks/thin/service/simulated.ts";
-import { auto, CONSENT, set, settle, withAuto } from "./simulated.ts";
+import { replicate } from "../simulated.ts";
+import { auto, CONSENT, set, settle, TWO_SITES, withAuto } from "./simulated.ts";
 
 const optIn = (sim: Simulator) =>
   sim.run("pve1", (cluster, ui) =>
@@ -68,4 +72,36 @@ test("setup protects the guests of two default hosts with those hosts alone", ()
     await sim.wait(120_000);
     expect(ours(sim, "pve1").join()).toContain("_auto-");
     expect(await alarmsOn(sim)).toEqual([]);
+  }));
+
+test("a job that has ended with its node frees its snapshot, and returns on the replacement without --auto", () =>
+  simulate({ ...TWO_SITES, standalone: 1, storage: "thin" }, async (sim) => {
+    prepareHosts(sim);
+    skipForecast(sim);
+    await sim.addGuest("100", { replicas: ["pve3"] });
+    await sim.run("pve1", replicate({ target: "pve3", limitMbit: 4, schedule: "2:30" }));
+    await sim.crash("pve3");
+    await sim.run("pve1", (cluster, ui) =>
+      removeFromCluster(cluster, { ...CONSENT, node: "pve3", acceptRisks: [], plane: undefined }, ui),
+    );
+    await sim.wait(120_000);
+    expect(ours(sim, "pve1")).toEqual([]);
+    expect(await settle(sim)).toMatchObject([{ id: "protection-lost" }]);
+    for (const name of ["pve1", "pve2"]) authorize(sim.node(name), sim.node("pve4"));
+    await runUp(sim, "pve4", { join: "pve1", site: "parents" });
+    expect(await settle(sim)).toEqual([]);
+    expect(await sim.run("pve1", ({ replication }) => replication.jobs())).toMatchObject([
+      { kind: "thin", target: "pve4", schedule: "2:30", limitMbit: 4, isEnabled: true },
+    ]);
+  }));
+
+test("--auto needs no ZFS module", () =>
+  simulate(PAIR, async (sim) => {
+    sim.interceptors.push((line) =>
+      /: (?:zfs|zpool) /.test(line) ? { exitCode: 1, stderr: "The ZFS modules are not loaded." } : undefined,
+    );
+    await sim.addGuest("100");
+    await sim.run("pve1", auto());
+    expect(await settle(sim)).toEqual([]);
+    expect(await jobsIn(sim)).toHaveLength(1);
   }));

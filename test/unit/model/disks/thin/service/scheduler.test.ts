@@ -6,10 +6,12 @@ import { THIN_UNIT } from "../../../../../../src/model/records/thin-pools.ts";
 import { THIN_JOBS_FILE } from "../../../../../../src/pve/files/job-files.ts";
 import { meters } from "../../../../../sim/meter.ts";
 import { isActive, startUnit, stopUnit } from "../../../../../sim/programs/systemd.ts";
+import { offerKernel } from "../../../../../sim/programs/upgrade.ts";
 import { slowLinks } from "../../../../../sim/programs/zfs-streams.ts";
 import { lvsOn } from "../../../../../sim/thin-pools.ts";
 import { editGuest, shell } from "../../../../guests/replication/auto/simulated.ts";
 import { remove, replicate, until } from "../../../../guests/replication/simulated.ts";
+import { reboots, upgrade } from "../../../../upgrade/simulated.ts";
 import { findings, hasReached, jobsIn, MINUTE, ours, PAIR, withReplica } from "./simulated.ts";
 
 const RUNS = /systemd-run.*tailmox-sync-100/;
@@ -188,3 +190,17 @@ test("after a split, the jobs that each side has created are merged", () => {
     hasConflict: false,
   });
 });
+
+test("an upgrade syncs the jobs of a node that it reboots", () =>
+  withReplica(
+    { on: "pve3" },
+    async (sim) => {
+      for (const name of ["pve2", "pve3"]) offerKernel(sim.node(name));
+      const [write] = sim.write("100");
+      await upgrade(sim);
+      expect(reboots(sim).sort()).toEqual(["pve2", "pve3"]);
+      expect(sim.runningOn("100")).toEqual(["pve3"]);
+      expect(hasReached(sim, write)).toBe(true);
+    },
+    { storage: "thin" },
+  ));
