@@ -19,7 +19,7 @@ my ($frozen, $paused) = map { "$root/run/tailmox/quiesce-$vmid.$_" } qw(frozen p
 my $is_vm = $tool eq 'qm';
 $SIG{PIPE} = sub { };
 
-my $outcome = eval { release(); $verb eq 'run' ? run(decode_json(join '', <STDIN>)) : '' };
+my $outcome = eval { $verb eq 'run' ? run(decode_json(join '', <STDIN>)) : do { release(60); '' } };
 print STDERR $@ if !defined $outcome;
 print "\n$outcome\n" if $outcome;
 exit(defined $outcome ? 0 : 1);
@@ -29,6 +29,8 @@ sub run {
     my $is_expected = sub { sha1_hex(text_of("$root$request->{path}")) eq $request->{sha1} };
     # Loading Proxmox's modules takes a second, for which the lock is not needed.
     load_modules() if $is_vm && instance();
+    # An agent that has gone for good must not end the guest's replication.
+    eval { release(0); 1 } or is_running() ? unlink $frozen, $paused : die $@;
     my $unlock = lock_briefly() or return 'busy';
     my $outcome = eval {
         return 'changed' if !$is_expected->();
@@ -40,7 +42,7 @@ sub run {
         $is_undisturbed && $is_expected->() ? 'done' : 'changed';
     };
     my $error = $@;
-    eval { release(); 1 } or $error .= $@;
+    eval { release(60); 1 } or $error .= $@;
     $unlock->();
     die $error if $error;
     return $outcome;
@@ -67,6 +69,8 @@ sub quiesce {
     # The agent of a paused VM would get the request when the VM is resumed.
     return if !is_running();
     if (!$is_vm) {
+        # LVM freezes a mounted file system for its snapshot, which is enough for one disk.
+        return if $disks < 2;
         mark($frozen, instance());
         return run_within(30, 'timeout', 25, 'lxc-freeze', '-n', $vmid);
     }
@@ -83,11 +87,12 @@ sub quiesce {
 }
 
 sub release {
+    my ($seconds) = @_;
     for my $marker (grep { -e } $paused, $frozen) {
         my ($instance, @tasks) = split /\n/, text_of($marker);
         my $undo = $marker eq $paused ? sub { resume(@tasks) } : \&thaw;
         my $attempt = sub { eval { $undo->() if $instance && instance() eq $instance; 1 } or do { sleep 1; 0 } };
-        within(60, $attempt) or die "guest $vmid could not be resumed or thawed: $@";
+        within($seconds, $attempt) or die "guest $vmid could not be resumed or thawed: $@";
         unlink $marker;
     }
 }

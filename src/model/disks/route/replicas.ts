@@ -19,7 +19,10 @@ export const routedReplicas: ReplicaDriver = {
   },
   replicaReader(cluster, source, volumes) {
     const { zfs, thin } = byKind(volumes);
-    const readers = { zfs: zfsReplicas.replicaReader(cluster, source, zfs), thin: thinReplicas.replicaReader(cluster, source, thin) };
+    const readers = {
+      zfs: zfsReplicas.replicaReader(cluster, source, zfs),
+      thin: thinReplicas.replicaReader(cluster, source, thin),
+    };
     return (guest, target) => readers[kindOfGuest(guest)](guest, target);
   },
   async advanceSync(cluster, sync, control) {
@@ -29,10 +32,13 @@ export const routedReplicas: ReplicaDriver = {
     if (replica.jobKind === "thin" && !sync.isThin) throw otherKind(sync);
     return DRIVERS[replica.jobKind].advanceSync(cluster, sync, control);
   },
-  discardSync: (cluster, sync, extent) => DRIVERS[kindOf(sync.datasets)].discardSync(cluster, sync, extent),
-  settingsSteps: (cluster, replica, settings) => DRIVERS[kindOfGuest(replica.guest)].settingsSteps(cluster, replica, settings),
+  discardSync: (cluster, sync, extent) =>
+    DRIVERS[sync.isThin ? "thin" : kindOf(sync.datasets)].discardSync(cluster, sync, extent),
+  settingsSteps: (cluster, replica, settings) =>
+    DRIVERS[kindOfGuest(replica.guest)].settingsSteps(cluster, replica, settings),
   stopSyncing: (cluster, removal, job) => driverOf(removal).stopSyncing(cluster, onZfs(removal), job),
-  planRemoval: (cluster, removal, target, all) => driverOf(removal).planRemoval(cluster, onZfs(removal), target, all),
+  planRemoval: (cluster, removal, target, all) =>
+    driverOf(removal).planRemoval(cluster, onZfs(removal), target, all),
   renumber: (home, nodes, old, renamed) => DRIVERS[kindOf([old])].renumber(home, nodes, old, renamed),
 };
 

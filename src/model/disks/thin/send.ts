@@ -2,6 +2,7 @@
 
 import { basename } from "node:path/posix";
 import { UserError } from "../../../errors.ts";
+import { longTime } from "../../../format.ts";
 import { clock } from "../../../host/clock.ts";
 import { routinely } from "../../../host/unattended.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
@@ -133,8 +134,8 @@ async function sendCopies(
       onProgress?.(sentBytes, leftBytes);
     };
     const isDone = await routinely(`a copy from ${from.name} counts only once it is complete`, async () => {
-      const isSent = await untilStopped(mustStop, (signal) =>
-        transfer(ends, copy, signal, (stream) => paced(stream, limitMbit, onBytes)),
+      const isSent = await untilStopped(mustStop, (signal, onLife) =>
+        transfer(ends, copy, signal, (stream) => paced(paced(stream, undefined, onLife), limitMbit, onBytes)),
       );
       if (!isSent || (await mustStop?.())) return false;
       if (copy === copies.at(-1)) await beforeLast?.();
@@ -191,15 +192,19 @@ async function transfer(
 }
 
 const CHECK_MS = 10_000;
+/** A sender that finds no changes still sends a sign of life several times a minute. */
+const STALL_MS = 30 * 60_000;
 
 /** Returns false if `mustStop` has ended the work. */
 export async function untilStopped(
   mustStop: SendOptions["mustStop"],
-  work: (signal: AbortSignal) => Promise<void>,
+  work: (signal: AbortSignal, onLife: () => void) => Promise<void>,
 ): Promise<boolean> {
   const stop = new AbortController();
   let checking: Promise<unknown> | undefined;
+  let aliveMs = clock.monotonic();
   const stopChecking = clock.every(CHECK_MS, () => {
+    if (clock.monotonic() - aliveMs > STALL_MS) stop.abort(stalled());
     checking ??= mustStop?.()
       .then((isDue) => isDue && stop.abort("stopped"))
       .catch((error: unknown) => stop.abort(error))
@@ -208,7 +213,9 @@ export async function untilStopped(
       });
   });
   try {
-    await work(stop.signal);
+    await work(stop.signal, () => {
+      aliveMs = clock.monotonic();
+    });
     return true;
   } catch (error) {
     if (stop.signal.reason === "stopped") return false;
@@ -217,4 +224,11 @@ export async function untilStopped(
     stopChecking();
     await checking;
   }
+}
+
+function stalled(): UserError {
+  return new UserError("E_COPY_FAILED", `a transfer has made no progress for ${longTime(STALL_MS)}`, {
+    likely: "a thin pool or its disk is not responding",
+    fix: "on both nodes: lvs; journalctl -k -n 30",
+  });
 }

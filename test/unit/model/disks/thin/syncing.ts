@@ -1,0 +1,62 @@
+import { expect, test } from "bun:test";
+import { basename } from "node:path/posix";
+import type { Cluster } from "../../../../../src/model/cluster.ts";
+import { versionsIn } from "../../../../../src/model/disks/thin/layout.ts";
+import { syncOnce } from "../../../../../src/model/disks/thin/run.ts";
+import { volumesOf } from "../../../../../src/pve/guests/config.ts";
+import { parsedOn } from "../../../../sim/programs/guest-tasks.ts";
+import { type GuestSpec, type Simulator, simulate } from "../../../../sim/simulator.ts";
+import { openVolume } from "../../../../sim/storages.ts";
+import { lvOn, lvsOn } from "../../../../sim/thin-pools.ts";
+
+/* Unless a test says otherwise, guest 100 has two disks on pve1, and a replica on pve2. */
+
+export const THIN = { storage: "thin" } as const;
+
+export const it = (title: string, body: (sim: Simulator) => Promise<void>) =>
+  test(title, () => simulate(THIN, body));
+
+export const add = (sim: Simulator, spec: GuestSpec = {}) =>
+  sim.addGuest("100", { replicas: ["pve2"], disks: ["local-lvm", "local-lvm"], ...spec });
+
+export const sync =
+  (target = "pve2", guest = "100") =>
+  (cluster: Cluster) =>
+    syncOnce(cluster, { guest, target });
+
+export async function owner(sim: Simulator, lines: string, on = "pve1"): Promise<void> {
+  for (const line of lines.split("; ")) await sim.exec(sim.node(on), sim.node(on).system, line.split(" "));
+}
+
+export function versionsOn(sim: Simulator, name: string, guest = "100") {
+  const node = sim.node(name);
+  const lvs = lvsOn(node).map((path) => ({
+    name: path,
+    tags: lvOn(node, path).lv.tags,
+    data: lvOn(node, path).data,
+  }));
+  return versionsIn(lvs, guest);
+}
+
+export const namesOn = (sim: Simulator, node: string, pattern = /^tmx/) =>
+  lvsOn(sim.node(node)).filter((path) => pattern.test(basename(path)));
+
+export const replicaData = (sim: Simulator, node = "pve2") =>
+  versionsOn(sim, node)
+    .findLast(({ kind }) => kind === "sync")
+    ?.disks.map(({ lv }) => lv.data);
+
+export const liveData = (sim: Simulator, home = "pve1") =>
+  volumesOf(parsedOn(sim.node(home), "100")).map(({ volid }) => openVolume(sim.node(home), volid).data);
+
+/** Both nodes have one sync with the guest's present data, and nothing unfinished. */
+export function expectCurrent(sim: Simulator, home = "pve1", target = "pve2"): void {
+  const data = liveData(sim, home);
+  expect(replicaData(sim, target)).toEqual(data);
+  for (const node of [home, target]) expect(namesOn(sim, node, /^tmxpart|_sync-/)).toHaveLength(data.length);
+}
+
+/** What each transfer has built on since the last call: "tmx" for a base, "unknown" for checksums, or "empty". */
+export function transfers(sim: Simulator): string[] {
+  return sim.log.splice(0).flatMap((line) => /volumes\.pl send \S+ \S+ \d+ ([a-z]+)/.exec(line)?.[1] ?? []);
+}
