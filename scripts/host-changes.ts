@@ -3,6 +3,7 @@ import { join } from "node:path";
 import { isClusterWide } from "../src/host/state-file.ts";
 import type { Installed } from "../src/model/registry/installed.ts";
 import { FILES } from "../src/model/registry/registry.ts";
+import { THIN_OBJECTS } from "../src/model/registry/thin.ts";
 import { PERMANENT_UNITS, TEMPORARY_UNITS } from "../src/model/registry/units.ts";
 import { ZFS_OBJECTS } from "../src/model/registry/zfs.ts";
 
@@ -15,6 +16,7 @@ export function hostChanges(): string {
     "Files in /etc/pve": FILES.filter(isShared).map(cellsOf),
     "tailmox's own files": FILES.filter((entry) => !isShared(entry)).map(cellsOf),
     "ZFS objects": ZFS_OBJECTS.map(cellsOf),
+    "LVM-thin volumes": THIN_OBJECTS.map(cellsOf),
   };
   return readFileSync(join(import.meta.dir, "../docs/host-changes.md"), "utf8")
     .split(/^(?=## )/m)

@@ -310,6 +310,14 @@ export const FILES: readonly Installed[] = [
     isShareable: true,
   },
   {
+    names: ["/var/lib/tailmox/thin-configs"],
+    purpose:
+      "Root-only copies of the configurations that belong to the replicas and restore points on LVM-thin",
+    createdBy: "Each sync and restore point",
+    removedBy: "tailmox, with the last snapshot that needs the copy",
+    unversioned: "Each file is a guest's configuration in Proxmox's own format.",
+  },
+  {
     names: ["/var/lib/tailmox/thin-pools.json"],
     purpose: "The space and the health of the thin pools, and what tailmox has given up for lack of space",
     createdBy: "`tailmox-thin.service`",

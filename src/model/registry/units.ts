@@ -167,6 +167,13 @@ export const TEMPORARY_UNITS: readonly Units[] = [
     createdBy: "`replicate`, `migrate`, `tailmox-config.service`",
   },
   {
+    names: ["tailmox-snapshot-VMID.service"],
+    sources: ["src/pve/guests/quiesce.pl"],
+    purpose:
+      "Freezes or pauses a guest on LVM-thin for its snapshots, and lets it continue even if tailmox is killed.",
+    createdBy: "Each sync and restore point",
+  },
+  {
     names: ["tailmox-sync-VMID.service"],
     sources: ["src/services/sync.ts"],
     purpose: "Syncs a guest on LVM-thin once.",

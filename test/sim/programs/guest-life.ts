@@ -64,7 +64,9 @@ function clone(call: Call, id: string, copy: string): Promise<string> {
         { data, snapshots: [], ...(origin && { origin }) },
         diskAt(node, id, slot).options,
       );
-      if (!origin && !(isLinked && isOnThin(node, volid))) await sleep(COPY_MS);
+      if (isLinked && isOnThin(node, volid))
+        lvOn(node, keyOf(node, made)).lv.origin = lvOn(node, keyOf(node, volid));
+      else if (!origin) await sleep(COPY_MS);
       editConfig(node, copy, { ...settings, [slot]: made + diskAt(node, id, slot).options });
     }
     if (isCt) editConfig(node, id, { lock: undefined });

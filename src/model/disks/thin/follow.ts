@@ -23,7 +23,10 @@ export function pruneSyncs(pair: Pair, newest: StoredVersion): Promise<void> {
   };
   const older = allOf(target).filter(({ kind, id }) => kind === "sync" && id !== newest.id);
   return routinely(`a newer sync of guest ${guest.id} is complete`, async () => {
-    for (const name of new Set(older.map(({ takenOn }) => takenOn))) await clearFormerNode(pair, name, newest);
+    for (const name of new Set(older.map(({ takenOn }) => takenOn)))
+      await clearFormerNode(pair, name, newest).catch((error: unknown) =>
+        console.error(`guest ${guest.id}: its snapshots stay on ${name}: ${reasonOf(error)}`),
+      );
     await pruneVersions(target.node, older);
     await pruneVersions(source.node, [
       ...source.versions.filter(isObsolete),
@@ -33,26 +36,41 @@ export function pruneSyncs(pair: Pair, newest: StoredVersion): Promise<void> {
 }
 
 /** Proxmox's migration leaves our snapshots on the old node, where they take as much space as the disks did. */
-async function clearFormerNode({ cluster, config, guest, target }: Pair, name: string, newest: StoredVersion) {
+async function clearFormerNode(
+  { cluster, config, guest, target }: Pair,
+  name: string,
+  newest: StoredVersion,
+) {
   const used = [guest.home, target.node.name, ...jobsOf(config, guest.id).map((job) => job.target)];
   if (used.includes(name) || !(await cluster.isOnline(name))) return;
   if ((await readOpenFailovers(cluster.here, guest.id)).length > 0) return;
   const side = await readSide(await cluster.node(name), guest.id);
   if (side.store.lvs.some((lv) => guestOfDisk(lv.name) === guest.id && !isCloudInitName(lv.name))) return;
-  await pruneVersions(side.node, allOf(side).filter(({ history }) => history === newest.history));
+  await pruneVersions(
+    side.node,
+    allOf(side).filter(({ history }) => history === newest.history),
+  );
 }
 
 /** Deletes the source's versions that were meant for the target, but are not there. */
 export async function dropUnsent({ guest, source, target }: Pair): Promise<void> {
-  const unsent = source.versions.filter((one) => one.takenFor === target.node.name && !isAmong(target.versions, one));
-  await routinely(`a newer sync of guest ${guest.id} takes its place`, () => pruneVersions(source.node, unsent));
+  const unsent = source.versions.filter(
+    (one) => one.takenFor === target.node.name && !isAmong(target.versions, one),
+  );
+  await routinely(`a newer sync of guest ${guest.id} takes its place`, () =>
+    pruneVersions(source.node, unsent),
+  );
 }
 
 /** Deletes the target's points that the source no longer has, or that are damaged. Returns whether there were any. */
 export function prunePoints({ guest, source, target }: Pair): Promise<boolean> {
   const isSuspect = target.versions.some(isDamaged);
-  const points = allOf(target).filter((one) => one.kind === "point" && (isSuspect || !isAmong(source.versions, one)));
-  const why = isSuspect ? "the replica differs from its source" : `${guest.home} no longer has that restore point`;
+  const points = allOf(target).filter(
+    (one) => one.kind === "point" && (isSuspect || !isAmong(source.versions, one)),
+  );
+  const why = isSuspect
+    ? "the replica differs from its source"
+    : `${guest.home} no longer has that restore point`;
   return routinely(why, () => pruneVersions(target.node, points));
 }
 
@@ -60,23 +78,44 @@ export function prunePoints({ guest, source, target }: Pair): Promise<boolean> {
  * After the guest has moved, the target may have points that have never reached the new node. They are fetched before
  * the first sync from there, after which they would look deleted. Returns false if it was stopped.
  */
-export function fetchPoints({ guest, source, target }: Pair, newest: StoredVersion, options: SendOptions): Promise<boolean> {
+export function fetchPoints(
+  { guest, source, target }: Pair,
+  newest: StoredVersion,
+  options: SendOptions,
+): Promise<boolean> {
   const arrival = source.versions.findLast(({ kind, takenOn }) => kind === "sync" && takenOn !== guest.home);
   const isFirst = target.replica?.takenOn !== guest.home && !target.versions.some(isDamaged);
   const points = isFirst ? missingPoints(target, source, newest) : [];
-  return copyPoints(target, source, points.filter(({ serial }) => serial > (arrival?.serial ?? 0)), options);
+  return copyPoints(
+    target,
+    source,
+    points.filter(({ serial }) => serial > (arrival?.serial ?? 0)),
+    options,
+  );
 }
 
-export function sendPoints({ source, target }: Pair, newest: StoredVersion, options: SendOptions): Promise<boolean> {
+export function sendPoints(
+  { source, target }: Pair,
+  newest: StoredVersion,
+  options: SendOptions,
+): Promise<boolean> {
   return copyPoints(source, target, missingPoints(source, target, newest), options);
 }
 
 function missingPoints(from: Side, to: Side, { history }: StoredVersion): StoredVersion[] {
-  return from.versions.filter((one) => one.kind === "point" && one.history === history && !to.versions.some(({ name }) => name === one.name));
+  return from.versions.filter(
+    (one) =>
+      one.kind === "point" && one.history === history && !to.versions.some(({ name }) => name === one.name),
+  );
 }
 
 /** The replica matters more than the points, so they neither fill a pool up to its limit, nor fail for lack of a storage. */
-async function copyPoints(from: Side, to: Side, points: readonly StoredVersion[], options: SendOptions): Promise<boolean> {
+async function copyPoints(
+  from: Side,
+  to: Side,
+  points: readonly StoredVersion[],
+  options: SendOptions,
+): Promise<boolean> {
   for (const point of points.toReversed()) {
     try {
       const { store } = await readSide(to.node, point.guest);

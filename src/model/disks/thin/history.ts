@@ -45,22 +45,31 @@ async function isContinued(
 ): Promise<boolean> {
   const live = liveVolumes(guest, lvs);
   const own = versionsIn(lvs, guest.id).find(({ id }) => id === version.id)?.disks ?? [];
-  if (own.length > 0 && own.every((disk) => isLinked(disk, live))) return true;
+  const surviving = Math.max(
+    own.filter((disk) => isLinked(disk, live)).length,
+    live.filter((lv) => version.origins?.includes(markOf(lv))).length,
+  );
+  if (surviving >= version.diskCount) return true;
   for (const node of nodes) {
     const tasks = await readListedTasks(node, guest.id, REPLACING);
     const last = tasks.at(-1);
     if (last && (node.name === version.takenOn ? last.start !== version.lastTask : isSince(version, last)))
       return false;
   }
-  if (own.some((disk) => isLinked(disk, live))) return true;
+  if (surviving > 0) return true;
   const texts = await Promise.all(nodes.map((node) => readVersionConfig(node, version)));
   const text = texts.find((one) => one !== undefined);
   if (text !== undefined && !isSameGuest(parseGuestConfig(text), guest)) return false;
-  if (own.length === 0 || version.takenOn !== guest.home) return true;
+  if (version.takenOn !== guest.home) return true;
   // The lists forget old tasks, so the loss of all disks needs an explanation, such as `tailmox restore`.
-  if (own.some(({ lv }) => isSaved(lv.origin ?? ""))) return true;
+  if (lvs.some((lv) => isSaved(lv.name) && version.origins?.includes(markOf(lv)))) return true;
   if (live.some(({ origin }) => origin !== undefined && !origin.startsWith("base-"))) return true;
   return (await readListedTasks(nodes[0], guest.id, MOVING)).some((task) => isSince(version, task));
+}
+
+/** It tells a volume from a later one with its name. It is short, because all tags share the volume group's metadata area. */
+export function markOf({ uuid }: StoredLv): string {
+  return Bun.SHA256.hash(uuid, "hex").slice(0, 8);
 }
 
 function isSince({ timeMs }: ThinVersion, { end }: ListedTask): boolean {

@@ -8,7 +8,7 @@ import { clock } from "../../../host/clock.ts";
 import { commandFailed, runOrThrow, SYNC_MS } from "../../../host/run.ts";
 import { parseGuestConfig } from "../../../pve/guests/config.ts";
 import { isSameGuest } from "../../../pve/guests/identity.ts";
-import { snapshotLvs, tagLv } from "../../../storage/thin/lvm.ts";
+import { renameLv, snapshotLvs, tagLv } from "../../../storage/thin/lvm.ts";
 import { unsharedBytes } from "../../../storage/thin/transfer.ts";
 import { editFailovers, readFailovers } from "../../records/failover-file.ts";
 import {
@@ -21,8 +21,9 @@ import {
 } from "../../records/failovers.ts";
 import { saveConfig } from "../../records/saved-configs.ts";
 import { savedName } from "../names.ts";
+import { allOf } from "./follow.ts";
 import { isLinked, liveVolumes, presentHistory } from "./history.ts";
-import { fieldsOf, isAmong } from "./layout.ts";
+import { fieldsOf, isAmong, versionName } from "./layout.ts";
 import type { Pair } from "./pair.ts";
 import { lvOf, readVersionConfig, type StoredVersion } from "./store.ts";
 import { historyOn } from "./take.ts";
@@ -82,6 +83,14 @@ export async function saveReplica(
       ]);
     savedDisks.push({ node: node.name, dataset, bytes });
   }
+  // After a failover, the guest keeps its points.
+  const points = allOf(target).filter(
+    ({ kind, history }) => kind === "point" && history === replica.history && forkMs === undefined,
+  );
+  for (const { name, disks } of points)
+    for (const { volume, lv, isPartial } of disks)
+      if (!isPartial && replica.disks.some((one) => one.volume === volume))
+        await renameLv(node, lvOf(lv), basename(versionName(savedName(id, volume), name)));
   const text = await readVersionConfig(node, replica);
   if (text !== undefined) await saveConfig(here, id, text);
   const pools = [...new Set(replica.disks.map(({ volume }) => dirname(volume)))];

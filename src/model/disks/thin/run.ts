@@ -31,7 +31,7 @@ import { type Pair, readPair, type Side } from "./pair.ts";
 import { assertRoom } from "./room.ts";
 import { type SendOptions, sendVersion } from "./send.ts";
 import { lvOf, type StoredVersion } from "./store.ts";
-import { configHash, takeVersion, whyBusy } from "./take.ts";
+import { configHash, noVolume, takeVersion, whyBusy } from "./take.ts";
 
 interface SyncOptions extends SendOptions {
   /** This is told the reason for "busy". */
@@ -98,10 +98,13 @@ export async function syncOnce(cluster: Cluster, job: Job, given: SyncOptions = 
 }
 
 /** Throws E_COPY_STORAGE if the guest can no longer be replicated in this way. */
-function thinVolumes({ config, guest, target: { node } }: Pair): string[] {
+function thinVolumes({ config, guest, source, target: { node } }: Pair): string[] {
   const volumes = replicatedGuest(guest, config, node.name).volumes.map(({ dataset }) => dataset);
-  if (volumes.every(isThin)) return volumes;
-  throw otherKind({ guest: guest.id, target: node.name });
+  if (!volumes.every(isThin)) throw otherKind({ guest: guest.id, target: node.name });
+  // Without its pool, the node would seem to have deleted all of the guest's points.
+  const absent = volumes.find((name) => !source.store.volumes.has(name));
+  if (absent !== undefined) throw noVolume(guest, guest.home, absent);
+  return volumes;
 }
 
 export function otherKind({ guest, target }: ReplicaId): UserError {

@@ -14,10 +14,25 @@ import type { PveNode } from "../../../pve/nodes.ts";
 import { renameLv, snapshotCommand } from "../../../storage/thin/lvm.ts";
 import { DISK_TASKS } from "../../activity/read.ts";
 import type { Cluster } from "../../cluster.ts";
-import { presentHistory } from "./history.ts";
-import { partialName, type ThinVersion, unfinishedIn, type VersionLabel, versionName, versionsIn, versionTags } from "./layout.ts";
+import { markOf, presentHistory } from "./history.ts";
+import {
+  partialName,
+  type ThinVersion,
+  unfinishedIn,
+  type VersionLabel,
+  versionName,
+  versionsIn,
+  versionTags,
+} from "./layout.ts";
 import { assertRoom } from "./room.ts";
-import { deleteVersion, pruneVersions, readStore, type Store, type StoredVersion, writeVersionConfig } from "./store.ts";
+import {
+  deleteVersion,
+  pruneVersions,
+  readStore,
+  type Store,
+  type StoredVersion,
+  writeVersionConfig,
+} from "./store.ts";
 
 export type GuestWithText = GuestSetup & { readonly text: string };
 
@@ -39,10 +54,18 @@ export function takeVersion(
     const store = await readStore(home);
     const target = "target" in purpose ? purpose.target.name : undefined;
     // A point, or a sync for another target, may be being taken at this moment.
-    await pruneVersions(home, unfinishedIn(store.lvs, guest.id).filter((one) => one.takenOn === home.name && one.takenFor === target));
-    assertRoom(home.name, store, volumes.map((dataset) => ({ dataset, bytes: 0 })));
-    const label = await newLabel(cluster, home, store, guest, purpose, volumes.length);
-    const name = "point" in purpose ? purpose.point : `sync-${Math.floor(label.timeMs / 1000)}-${label.id.slice(0, 8)}`;
+    await pruneVersions(
+      home,
+      unfinishedIn(store.lvs, guest.id).filter((one) => one.takenOn === home.name && one.takenFor === target),
+    );
+    assertRoom(
+      home.name,
+      store,
+      volumes.map((dataset) => ({ dataset, bytes: 0 })),
+    );
+    const label = await newLabel(cluster, home, store, guest, purpose, volumes);
+    const name =
+      "point" in purpose ? purpose.point : `sync-${Math.floor(label.timeMs / 1000)}-${label.id.slice(0, 8)}`;
     const earlier = versionsIn(store.lvs, guest.id).find((one) => one.name === name);
     if (earlier) return earlier.history === label.history ? earlier : "busy";
     const { storages } = await cluster.config();
@@ -53,9 +76,16 @@ export function takeVersion(
       const final = versionName(volume, name);
       // The first disk keeps the version invisible until the guest is known to have stood still.
       const first = index === 0 ? partialName(final) : final;
-      return { origin, name: basename(first), final, tags: versionTags(label, index, slot), as: "sealed" } as const;
+      return {
+        origin,
+        name: basename(first),
+        final,
+        tags: versionTags(label, index, slot),
+        as: "sealed",
+      } as const;
     });
-    const find = async (among: typeof versionsIn) => among((await readStore(home)).lvs, guest.id).filter(({ id }) => id === label.id);
+    const find = async (among: typeof versionsIn) =>
+      among((await readStore(home)).lvs, guest.id).filter(({ id }) => id === label.id);
     try {
       const outcome = await whileQuiesced(home, guest, volumes.length, snapshotCommand(snapshots));
       if (outcome !== "done") {
@@ -63,10 +93,13 @@ export function takeVersion(
         return outcome;
       }
       await writeVersionConfig(home, label, storedText(guest));
-      for (const one of snapshots.slice(0, 1)) await renameLv(home, { vg: one.origin.vg, name: one.name }, basename(one.final));
+      for (const one of snapshots.slice(0, 1))
+        await renameLv(home, { vg: one.origin.vg, name: one.name }, basename(one.final));
     } catch (error) {
       // The next attempt repeats this.
-      await find(unfinishedIn).then((left) => deleteVersion(home, ...left)).catch(() => undefined);
+      await find(unfinishedIn)
+        .then((left) => deleteVersion(home, ...left))
+        .catch(() => undefined);
       throw error;
     }
     return (await find(versionsIn))[0] ?? "changed";
@@ -85,13 +118,21 @@ export async function whyBusy(home: Reader, { id, settings }: GuestSetup): Promi
   return task && `Proxmox is running the task ${task.type}`;
 }
 
-async function newLabel(cluster: Cluster, home: PveNode, store: Store, guest: GuestWithText, purpose: Purpose, diskCount: number): Promise<VersionLabel> {
+async function newLabel(
+  cluster: Cluster,
+  home: PveNode,
+  store: Store,
+  guest: GuestWithText,
+  purpose: Purpose,
+  volumes: readonly string[],
+): Promise<VersionLabel> {
   const own = versionsIn(store.lvs, guest.id);
   const sync = "target" in purpose ? purpose : undefined;
   let history = await presentHistory(home, guest, own, { store });
   // A guest that Proxmox has migrated to this node has left its versions behind.
   const replicas = sync ? [sync] : history === undefined ? await readReplicas(cluster, guest.id) : [];
-  for (const { target, known } of replicas) history ??= await historyOn(cluster, home, store, guest, target, known);
+  for (const { target, known } of replicas)
+    history ??= await historyOn(cluster, home, store, guest, target, known);
   const serials = [...own, ...replicas.flatMap(({ known }) => known)].map(({ serial }) => serial);
   return {
     id: randomBytes(16).toString("hex"),
@@ -103,7 +144,11 @@ async function newLabel(cluster: Cluster, home: PveNode, store: Store, guest: Gu
     lastTask: (await readListedTasks(home, guest.id, REPLACING)).at(-1)?.start,
     jobNumber: sync?.job === undefined ? undefined : Number(/\d+$/.exec(sync.job)?.[0]),
     config: configHash(guest),
-    diskCount,
+    origins: store.lvs
+      .filter(({ name }) => volumes.includes(name))
+      .map(markOf)
+      .join("+"),
+    diskCount: volumes.length,
   };
 }
 
@@ -118,10 +163,18 @@ async function readReplicas(cluster: Cluster, guest: string) {
 }
 
 /** Like `presentHistory`, for the versions on another node. It also asks the node that has taken them. */
-export async function historyOn(cluster: Cluster, home: PveNode, store: Store, guest: GuestSetup, node: PveNode, versions: readonly ThinVersion[]): Promise<string | undefined> {
+export async function historyOn(
+  cluster: Cluster,
+  home: PveNode,
+  store: Store,
+  guest: GuestSetup,
+  node: PveNode,
+  versions: readonly ThinVersion[],
+): Promise<string | undefined> {
   const third = versions.at(-1)?.takenOn ?? home.name;
   const others = [node];
-  if (third !== home.name && third !== node.name && (await cluster.isOnline(third))) others.push(await cluster.node(third));
+  if (third !== home.name && third !== node.name && (await cluster.isOnline(third)))
+    others.push(await cluster.node(third));
   return presentHistory(home, guest, versions, { store, others });
 }
 
@@ -134,8 +187,12 @@ export function configHash(guest: GuestWithText): string {
 }
 
 export function noVolume({ title }: Pick<GuestSetup, "title">, node: string, volume: string): UserError {
-  return new UserError("E_COPY_STORAGE", `${basename(volume)}, a disk of ${title}, does not exist on ${node}`, {
-    likely: "its thin pool is missing, or the guest's configuration refers to a deleted disk",
-    fix: `on ${node}: lvs`,
-  });
+  return new UserError(
+    "E_COPY_STORAGE",
+    `${basename(volume)}, a disk of ${title}, does not exist on ${node}`,
+    {
+      likely: "its thin pool is missing, or the guest's configuration refers to a deleted disk",
+      fix: `on ${node}: lvs`,
+    },
+  );
 }

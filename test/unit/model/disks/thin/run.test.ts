@@ -10,8 +10,8 @@ import { addBackupStorage, backUp } from "../../../../sim/programs/backups.ts";
 import { editConfig } from "../../../../sim/programs/guest-tasks.ts";
 import { slowLinks } from "../../../../sim/programs/zfs-streams.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../../sim/simulator.ts";
-import { fillThinPool, lvOn, removeLv, renameLv } from "../../../../sim/thin-pools.ts";
-import { before, errorOf, records } from "../../../guests/failover/on-simulator.ts";
+import { createLv, fillThinPool, lvOn, removeLv, renameLv } from "../../../../sim/thin-pools.ts";
+import { before, errorOf, failing, records } from "../../../guests/failover/on-simulator.ts";
 import { reassign } from "../../../guests/replication/simulated.ts";
 import {
   add,
@@ -273,4 +273,27 @@ it("the versions follow a guest that gets another VMID", async (sim) => {
   });
   for (const node of ["pve1", "pve2"])
     expect(versionsOn(sim, node, "200")).toMatchObject([{ job: "200-thin0" }]);
+});
+
+it("empty disks in the place of a lost pool's replace neither the replica nor its points", async (sim) => {
+  await add(sim, { running: false, disks: ["local-lvm"] });
+  const node = sim.node("pve1");
+  lvOn(node, "pve/vm-100-disk-0").data = ["precious"];
+  await takePoint(sim, "0100");
+  await sim.runJob(JOB);
+  for (const path of namesOn(sim, "pve1", /./)) removeLv(node, path);
+  expect(await errorOf(sim.run("pve1", sync()))).toMatchObject({ code: "E_COPY_STORAGE" });
+  expect([pointsOn(sim, "pve2"), records(sim)]).toEqual([["0100"], []]);
+  createLv(node, "pve/vm-100-disk-0");
+  await sim.runJob(JOB);
+  expect(keptOn(sim, "pve2")).toEqual([["precious"]]);
+  expect(namesOn(sim, "pve2", /^tmx_kept-.*0100$/)).toHaveLength(1);
+});
+
+it("a former node that cannot be cleared does not fail the sync", async (sim) => {
+  await add(sim);
+  await owner(sim, "qm migrate 100 pve3 --online --with-local-disks");
+  failing(sim, /^pve1: lvm\.pl/);
+  await sim.runJob(JOB);
+  expectCurrent(sim, "pve3");
 });

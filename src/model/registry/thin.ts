@@ -1,0 +1,30 @@
+import type { Installed } from "./installed.ts";
+
+/** The logical volumes that only LVM-thin needs. Saved data and clones have the same names as on ZFS. */
+export const THIN_OBJECTS: readonly Installed[] = [
+  {
+    names: ["tmx_VOLUME_sync-TIME-ID"],
+    purpose: "A disk of a replica. On the guest's node, it is the base of the next sync.",
+    createdBy: "Each sync",
+    removedBy: "The next sync, `replicate --remove`, or `tailmox-thin.service` before the pool fills up",
+  },
+  {
+    names: ["tmx_VOLUME_auto-TIME"],
+    purpose: "A disk of a [scheduled restore point](restore.md#schedule-restore-points)",
+    createdBy: "`tailmox-restore-points.service`, and a sync on its target",
+    removedBy:
+      "The same, `restore VMID scheduled --delete`, or `tailmox-thin.service` before the pool fills up",
+  },
+  {
+    names: ["tmxpart_NAME"],
+    purpose: "A snapshot or a copy that is not complete yet",
+    createdBy: "A sync, a scheduled restore point, `restore`",
+    removedBy: "The same work, which renames it, or `tailmox-thin.service` before the pool fills up",
+  },
+  {
+    names: ["snap_SAVED_NAME", "tmx_SAVED_auto-TIME"],
+    purpose: "The snapshots and restore points of a volume that has become saved data",
+    createdBy: "Whatever saves the volume",
+    removedBy: "The command that deletes the saved data",
+  },
+];
