@@ -7,7 +7,7 @@ import { readNodeList } from "./corosync/files.ts";
 import { readJobFiles } from "./files/job-files.ts";
 import { readGuestNumbers } from "./files/pve-files.ts";
 import { parseSections, type Section } from "./files/section-file.ts";
-import { readAliases } from "./guests/thin-storages.ts";
+import { readAliases } from "./files/thin-storages.ts";
 import { isNodeName, readNodeName } from "./node.ts";
 import { allReached, loginError, type NodeAddress, type Reached, reachHost } from "./ssh.ts";
 import { sameName } from "./types.ts";

@@ -3,10 +3,13 @@
 import { formatGuests, wrap } from "../format.ts";
 import { quote } from "../host/ssh.ts";
 import { type ClusterFacts, readClusterFacts } from "../model/guests/cluster-facts.ts";
-import { nodesWithZfs } from "../model/storages/kinds.ts";
 import { backingOf, isAtSiteOf } from "../model/storages/locate.ts";
+import { whyUnreplicable } from "../model/storages/unreplicable.ts";
 import { holdsBackups } from "../pve/guests/backups.ts";
+import { disksOf, isReplicated } from "../pve/guests/config.ts";
+import type { GuestSetup } from "../pve/guests/guest.ts";
 import { isAvailableOn } from "../pve/guests/storage.ts";
+import type { ClusterConfig } from "../pve/nodes.ts";
 import { isThin } from "../storage/volume-names.ts";
 import type { Facts, Protected, Setup, Stage } from "./stage.ts";
 
@@ -33,18 +36,37 @@ export const backupsStage: Stage = {
     const cluster = await readClusterFacts(setup.cluster.here);
     for (const [node, own] of Map.groupBy(lacking, ({ node }) => node))
       setup.say("", ...adviceFor(cluster, node, idsOf(own)));
+    const config = await setup.cluster.config();
+    for (const [way, own] of Map.groupBy(lacking, (one) => wayToReplica(config, one.setup)))
+      if (way) setup.say("", ...wrap(`To replicate ${formatGuests(idsOf(own))} instead: ${way}`, "", ""));
     setup.say("", "Afterwards, run tailmox setup again. It then tests the failover.");
   },
 };
 
 /** A guest on LVM-thin is among them until its replication has begun, because the owner may decline that. */
 async function withoutReplica(facts: Facts, { cluster }: Setup): Promise<Protected[]> {
-  const canReplicate = nodesWithZfs(await cluster.config()).length > 1;
-  return (await facts.guests()).filter(({ setup: { disks }, protection, firstCopies }) => {
-    const local = disks.filter(({ isShared }) => !isShared);
+  const config = await cluster.config();
+  return (await facts.guests()).filter(({ setup, protection, firstCopies }) => {
+    const canReplicate = obstaclesOf(config, setup).some((found) => found.length === 0);
+    const local = setup.disks.filter(({ isShared }) => !isShared);
     const isOnZfs = canReplicate && local.every(({ dataset }) => dataset !== undefined && !isThin(dataset));
     return local.length > 0 && !isOnZfs && firstCopies.length === 0 && protection.source !== "replica";
   });
+}
+
+/** What keeps the guest from being replicated, for each other node. */
+function obstaclesOf(config: ClusterConfig, guest: GuestSetup) {
+  const disks = disksOf(guest).filter(isReplicated);
+  return [...config.members.keys()]
+    .filter((node) => node !== guest.home)
+    .map((node) => disks.flatMap((disk) => whyUnreplicable(config, guest, disk, node) ?? []));
+}
+
+function wayToReplica(config: ClusterConfig, guest: GuestSetup): string | undefined {
+  return obstaclesOf(config, guest)
+    .filter((found) => !found.some(({ needsBackup }) => needsBackup))
+    .map((found) => [...new Set(found.map(({ fix }) => fix))].join(". Also, "))
+    .sort((one, other) => one.length - other.length)[0];
 }
 
 function isUnprotected({ protection }: Protected): boolean {

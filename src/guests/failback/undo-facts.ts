@@ -18,7 +18,9 @@ import { keepsSnapshots } from "../../model/versions/switch.ts";
 import type { DiskVersion, Versions } from "../../model/versions/version.ts";
 import { volumeRole } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { volumeName } from "../../pve/guests/storage.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
+import { isThin } from "../../storage/volume-names.ts";
 import type { Returning } from "./find.ts";
 
 export interface Undo {
@@ -118,9 +120,14 @@ function checkOtherDisks(
   const { guest } = returning;
   const original = Object.entries(departure?.original ?? {}).map(([key, value]) => diskOf({ key, value }));
   const unsaved = guest.disks.filter(({ dataset }) => !disks.some(({ volume }) => volume === dataset));
-  return unsaved.map(({ slot, volid }) => {
+  return unsaved.map(({ slot, volid, dataset = "" }) => {
     const keeps = `!! ${slot} of ${guest.title} keeps its present content, because`;
-    if (departure && !original.includes(volid))
+    if (
+      departure &&
+      !original.some(
+        (one) => one === volid || (isThin(dataset) && volumeName(one ?? "") === volumeName(volid)),
+      )
+    )
       return `${keeps} the disk was added or moved after the failover.`;
     if (volumeRole(slot) === "firmware") return `${keeps} its earlier state is not saved.`;
     const detach =

@@ -27,7 +27,7 @@ import {
 } from "../../model/records/failovers.ts";
 import type { HeldGuest } from "../../model/records/holds.ts";
 import { siteArgument } from "../../model/sites/arguments.ts";
-import { copyCommand, type GuestSetup, mustBeCopied } from "../../pve/guests/guest.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 
 /** What the cluster has recorded about failovers. `guests` are the existing ones that any of the records names. */
@@ -168,14 +168,10 @@ export function failbackCommands(
         : [{ ...guest, origin }];
     })
     .sort((one, other) => Number(one.id) - Number(other.id));
-  const mustCopy = away.filter(mustBeCopied);
-  const origins = new Set(away.filter((one) => !mustCopy.includes(one)).map(({ origin }) => origin));
+  const origins = new Set(away.map(({ origin }) => origin));
   const whole = sites.filter(({ nodes }) => nodes.filter((name) => origins.has(name)).length > 1);
   const words = [...origins].map((name) => whole.find(({ nodes }) => nodes.includes(name))?.word ?? name);
-  return [
-    ...[...new Set(words)].map((word) => `tailmox failback ${word}`),
-    ...mustCopy.map((guest) => copyCommand(guest, guest.origin)),
-  ];
+  return [...new Set(words)].map((word) => `tailmox failback ${word}`);
 }
 
 const MOST_FILES = 30;

@@ -5,18 +5,29 @@
 
 import { UserError } from "../../errors.ts";
 import { longTime, size } from "../../format.ts";
-import { moveCommand } from "../../model/placement/unreplicable.ts";
 import { sendingMs } from "../../model/records/initial-syncs.ts";
+import { moveCommand } from "../../model/storages/unreplicable.ts";
 import { isOn, listOf, type Section, setting } from "../../pve/files/section-file.ts";
 import { readSpace } from "../../pve/guests/backup-target.ts";
 import { allVolumesOf, type GuestVolume, isCloudInit, isImage } from "../../pve/guests/config.ts";
 import { sizeOf } from "../../pve/guests/disk-size.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { type CopyOptions, migrateCommand } from "../../pve/guests/guests.ts";
 import { datasetIn, isAvailableOn, isShared, ownerOfVolume, storageOf } from "../../pve/guests/storage.ts";
 import { holdsDisksOf, replicaStorage, snapshotsOf } from "../../pve/guests/storage-on-node.ts";
+import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { withSafeRate } from "../replication/plan.ts";
 import { refusal, refuseAll } from "./refusals.ts";
-import type { Route } from "./transport.ts";
+
+export interface Route {
+  readonly config: ClusterConfig;
+  readonly guest: GuestSetup;
+  readonly source: PveNode;
+  readonly target: PveNode;
+  readonly limitMbit: number | undefined;
+  /** Returns undefined if the guest could migrate live at this rate. */
+  whyNotLive(mbit: number | undefined): string | undefined;
+}
 
 export interface FullCopy extends Required<CopyOptions> {
   /** Why the volumes have no replica. */

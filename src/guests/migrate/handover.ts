@@ -12,7 +12,6 @@
  */
 
 import { UserError } from "../../errors.ts";
-import { counted } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
@@ -39,7 +38,6 @@ import { syncNode } from "../../pve/publish-address.ts";
 import { findJob } from "../../pve/replication/jobs.ts";
 import { removeOldCloudInit } from "./cloud-init.ts";
 import type { Migration } from "./plan.ts";
-import type { Route } from "./transport.ts";
 
 /** Throws if the guest stays on the source, or if it has moved but step 5 has failed. */
 export async function handOver(cluster: Cluster, migration: Migration): Promise<void> {
@@ -158,14 +156,4 @@ async function completeArrival(
       (old) => old && adapt(old),
     );
   await driver.promote(cluster, node, guest);
-}
-
-/** What the plan says about the snapshots, which Proxmox cannot migrate from LVM-thin at all. */
-export function handoverNotes({ guest, source }: Route): string[] {
-  const names = snapshotNames(guest);
-  if (names.length === 0) return [];
-  return [
-    `!! Snapshots on LVM-thin are not replicated, so ${guest.title} leaves ${counted(names.length, "snapshot")} behind (${names.join(", ")}). ` +
-      `tailmox keeps that data on ${source.name} until you delete it. To go back to it later: tailmox restore ${guest.id} --list`,
-  ];
 }

@@ -15,22 +15,17 @@ import { sendingMs } from "../../model/records/initial-syncs.ts";
 import { type MigrationRecord, readMigrationRecords } from "../../model/records/migration.ts";
 import { expectedRate } from "../../model/uplinks.ts";
 import { isSet } from "../../pve/guests/config.ts";
-import {
-  byBootOrder,
-  type GuestSetup,
-  readSetups,
-} from "../../pve/guests/guest.ts";
+import { byBootOrder, type GuestSetup, readSetups } from "../../pve/guests/guest.ts";
 import { isAvailableOn } from "../../pve/guests/storage.ts";
 import { addressOf, type ClusterConfig, type PveNode } from "../../pve/nodes.ts";
 import { type Choices, type Destination, readDestination } from "./assess.ts";
 import { type Failback, formatFailback, needsRestart } from "./failback.ts";
+import { formatFullCopy, fullCopyNotes, type Route } from "./full-copy.ts";
 import { readMachine, whyNotLive } from "./live.ts";
 import { findWiring, hasPendingLan, needsRepair, type Wiring } from "./plan-cards.ts";
 import { assertHasOrigins, assertMayMigrate, disabledJob, refuseAll } from "./refusals.ts";
 import { assertKeepsRouting } from "./router.ts";
-import { formatFullCopy, fullCopyNotes } from "./full-copy.ts";
-import { handoverNotes } from "./handover.ts";
-import { findTransport, onTargetStorages, type Route, type Transport } from "./transport.ts";
+import { findTransport, handoverNotes, onTargetStorages, type Transport } from "./transport.ts";
 
 export interface MigrationRequest extends Choices {
   readonly guests: readonly string[] | "all";
@@ -178,7 +173,9 @@ async function findRestoration(
   const mustRestart = runs && needsRestart(failback);
   const repair = needsRepair(destination.network, guest)
     ? "plug its cards into the right bridges"
-    : hasRecord ? "clean up after its interrupted migration" : undefined;
+    : hasRecord
+      ? "clean up after its interrupted migration"
+      : undefined;
   if (isUnnamed && (mustRestart || !(formatFailback(failback) ?? repair))) return undefined;
   const restore =
     [formatFailback(failback) ?? [], repair ?? []].flat().join(" and ") ||
@@ -210,7 +207,9 @@ async function findRestart(
   };
   const failback = await destination.failbackOf(guest);
   const wayBack =
-    unfinished.from === target.name || failback?.switchData ? undefined : await findWayBack().catch(() => undefined);
+    unfinished.from === target.name || failback?.switchData
+      ? undefined
+      : await findWayBack().catch(() => undefined);
   const source = wayBack?.target ?? target;
   const back = source === target ? "" : `; if it does not start, migrate it back to ${source.name}`;
   const restore = formatFailback(failback);
@@ -251,19 +250,29 @@ async function findMigration(
   const route: Route = {
     ...{ config, guest, source, target, limitMbit },
     whyNotLive: (rate) =>
-      runs ? (restoring ?? (restart ? "you gave --restart" : (pending ?? whyNotLive(guest, rate, from, to)))) : "it is stopped",
+      runs
+        ? (restoring ?? (restart ? "you gave --restart" : (pending ?? whyNotLive(guest, rate, from, to))))
+        : "it is stopped",
   };
   const check = (arriving: GuestSetup) =>
     // The error state in which an unfinished migration may have left the guest is cleared by through-ha.ts.
-    destination.check(unfinished ? { ...arriving, ha: undefined } : arriving, failback, { staysOff, overcommit });
-  const { replica: facts, ...transport } = await findTransport(cluster, route).catch(async (error: unknown) => {
-    // The assessment's obstacles come first, except that it knows nothing of a move to another storage.
-    if (guest.disks.every(({ storage }) => !storage || isAvailableOn(storage, target.name))) await check(guest);
-    throw error;
-  });
+    destination.check(unfinished ? { ...arriving, ha: undefined } : arriving, failback, {
+      staysOff,
+      overcommit,
+    });
+  const { replica: facts, ...transport } = await findTransport(cluster, route).catch(
+    async (error: unknown) => {
+      // The assessment's obstacles come first, except that it knows nothing of a move to another storage.
+      if (guest.disks.every(({ storage }) => !storage || isAvailableOn(storage, target.name)))
+        await check(guest);
+      throw error;
+    },
+  );
   const { initialSyncs, isHandover, fullCopy } = transport;
   const checked = await check(onTargetStorages(route, transport));
-  checked.remarks.push(...(fullCopy ? fullCopyNotes(route, fullCopy) : isHandover ? handoverNotes(route) : []));
+  checked.remarks.push(
+    ...(fullCopy ? fullCopyNotes(route, fullCopy) : isHandover ? handoverNotes(route) : []),
+  );
   const disabled = initialSyncs?.length === 0 ? disabledJob(guest, facts?.job) : undefined;
   refuseAll(guest, [disabled, await obstacleOf(() => assertHasOrigins(cluster, guest, target))]);
   if (facts) destination.claimSpace(guest, facts);
@@ -277,7 +286,8 @@ async function findMigration(
   const restore = formatFailback(failback);
   const also = restore === undefined ? "" : ` and ${restore}`;
   const copying = fullCopy ? `. ${formatFullCopy(fullCopy)}` : "";
-  if (staysOff) return { ...migration, way: "off", summary: `${first}migrate it${also}; it stays stopped${copying}` };
+  if (staysOff)
+    return { ...migration, way: "off", summary: `${first}migrate it${also}; it stays stopped${copying}` };
   if (!runs)
     return {
       ...migration,
@@ -288,8 +298,10 @@ async function findMigration(
     checked.wiring && hasPendingLan(destination.network, guest)
       ? "a network card has a pending change"
       : undefined;
-  const handing = isHandover && guest.tool === "qm" && !restart ? "a live migration cannot use its replica" : undefined;
-  const notLive = restoring ?? recabling ?? handing ?? (fullCopy ? fullCopy.whyNotLive : route.whyNotLive(mbit));
+  const handing =
+    isHandover && guest.tool === "qm" && !restart ? "a live migration cannot use its replica" : undefined;
+  const notLive =
+    restoring ?? recabling ?? handing ?? (fullCopy ? fullCopy.whyNotLive : route.whyNotLive(mbit));
   if (notLive === undefined)
     return {
       ...migration,

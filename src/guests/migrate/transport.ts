@@ -1,28 +1,18 @@
 /** Decides how a guest's local disks reach the target: by replication where that works, and otherwise in full. */
 
 import { obstacleOf, summaryOf, UserError } from "../../errors.ts";
+import { counted } from "../../format.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import type { Replica } from "../../model/disks/replicas.ts";
 import { replicatedGuest } from "../../model/disks/replicated-guest.ts";
-import { isSet, nextSettings, volumesOf } from "../../pve/guests/config.ts";
+import { isSet, nextSettings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetIn, isThinGuest } from "../../pve/guests/storage.ts";
 import { replicaStorage } from "../../pve/guests/storage-on-node.ts";
-import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { findJob } from "../../pve/replication/jobs.ts";
 import { findSyncs, type PlannedSync } from "../replication/plan.ts";
-import { type FullCopy, isLocal, planFullCopy } from "./full-copy.ts";
+import { type FullCopy, isLocal, planFullCopy, type Route } from "./full-copy.ts";
 import { assertHasUnusedDisks } from "./refusals.ts";
-
-export interface Route {
-  readonly config: ClusterConfig;
-  readonly guest: GuestSetup;
-  readonly source: PveNode;
-  readonly target: PveNode;
-  readonly limitMbit: number | undefined;
-  /** Returns undefined if the guest could migrate live at this rate. */
-  whyNotLive(mbit: number | undefined): string | undefined;
-}
 
 export interface Transport {
   /** The initial syncs that must come first. It is undefined if the migration uses no replica. */
@@ -51,7 +41,8 @@ export async function findTransport(
   // Proxmox runs its own job in every migration to that node.
   if (obstacle && job?.kind === "zfs") throw obstacle;
   if (obstacle) return copyAll(summaryOf(obstacle));
-  if (isHandover && isSet(guest, "template") && !job) return copyAll({ message: "a template needs no replica" });
+  if (isHandover && isSet(guest, "template") && !job)
+    return copyAll({ message: "a template needs no replica" });
 
   const { volumes, missingSystemDisk } = replicatedGuest(guest, config, target);
   const synced = volumes.map(({ dataset }) => dataset);
@@ -69,10 +60,16 @@ export async function findTransport(
     const request = { guests: [guest.id], target, limitMbit, mayLackSystemDisk: true };
     const { planned, replicated } = await findSyncs(cluster, config, request);
     const all = [...replicated, ...planned.map(({ facts }) => facts)];
-    return { initialSyncs: planned, isHandover, fullCopy, replica: all.find((one) => one.guest.id === guest.id) };
+    return {
+      initialSyncs: planned,
+      isHandover,
+      fullCopy,
+      replica: all.find((one) => one.guest.id === guest.id),
+    };
   } catch (error) {
     // A node may be unable to replicate LVM-thin, because its kernel or its tailmox is too old.
-    if (!isHandover || job || !(error instanceof UserError) || !UNREPLICABLE.includes(error.code)) throw error;
+    if (!isHandover || job || !(error instanceof UserError) || !UNREPLICABLE.includes(error.code))
+      throw error;
     return copyAll(summaryOf(error));
   }
 }
@@ -80,7 +77,10 @@ export async function findTransport(
 const UNREPLICABLE = ["E_COPY_STORAGE", "E_COPY_IN_THE_WAY"];
 
 /** The guest with the storages that it will use on the target, for the assessment. */
-export function onTargetStorages({ config, guest, target }: Route, { isHandover, fullCopy }: Transport): GuestSetup {
+export function onTargetStorages(
+  { config, guest, target }: Route,
+  { isHandover, fullCopy }: Transport,
+): GuestSetup {
   const settings = new Map(guest.settings);
   for (const { slot, volid, storageId = "" } of volumesOf(guest)) {
     const id = isHandover
@@ -89,4 +89,14 @@ export function onTargetStorages({ config, guest, target }: Route, { isHandover,
     if (id) settings.set(slot, settings.get(slot)?.replace(`${storageId}:`, `${id}:`) ?? "");
   }
   return { ...guest, settings };
+}
+
+/** What the plan says about the snapshots, which Proxmox cannot migrate from LVM-thin at all. */
+export function handoverNotes({ guest, source }: Route): string[] {
+  const names = snapshotNames(guest);
+  if (names.length === 0) return [];
+  return [
+    `!! Snapshots on LVM-thin are not replicated, so ${guest.title} leaves ${counted(names.length, "snapshot")} behind (${names.join(", ")}). ` +
+      `tailmox keeps that data on ${source.name} until you delete it. To go back to it later: tailmox restore ${guest.id} --list`,
+  ];
 }

@@ -68,7 +68,7 @@ export async function planBeside(
       "its system disk or its configuration is missing",
       `to see its files: tailmox restore ${point.guest} ${point.name} --mount`,
     );
-  const volumes = cloneVolumes({ id, tool }, "-disk-", disks);
+  const volumes = cloneVolumes({ id, tool }, "-disk-", disks, await cluster.config(), node);
   const { text, untried } = cloneConfig({ id: point.guest, tool, settings }, id, volumes, true);
   const own = new Map([["tags", `${NO_POINTS_TAG};${NO_REPLICA_TAG}`]]);
   if (tool === "qm") own.set("name", `restored-${point.guest}`);

@@ -8,6 +8,7 @@ import { UserError } from "../../errors.ts";
 import type { Step } from "../../host/step.ts";
 import { beginSwitch, endSwitch } from "../../model/activity/pauses.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { copyAliases } from "../../model/disks/aliases.ts";
 import { driver } from "../../model/disks/disks.ts";
 import { refusal } from "../../model/disks/driver.ts";
 import { volumeOf } from "../../model/disks/names.ts";
@@ -28,6 +29,7 @@ import { withNewGeneration } from "../../pve/guests/generation.ts";
 import { configPath, type GuestSetup, readSetup, setupOf } from "../../pve/guests/guest.ts";
 import { renumberConfig } from "../../pve/guests/renumber-config.ts";
 import { datasetIn } from "../../pve/guests/storage.ts";
+import { withStoragesOf } from "../../pve/guests/storage-on-node.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { syncNode } from "../../pve/publish-address.ts";
 import { isSaved } from "../../storage/volume-names.ts";
@@ -130,6 +132,7 @@ function recreateStep(cluster: Cluster, change: UndeleteSwitch): Step {
     do: async () => {
       const node = await cluster.node(name);
       await beginSwitch(cluster, change);
+      await copyAliases(await cluster.config(), change.of, id);
       const saved = await readSavedConfig(node, source);
       if (saved !== undefined) await reserve(cluster, change, saved);
       await cluster.guests.hasArrived(id, name);
@@ -189,7 +192,11 @@ async function reserve(
   { guest: id, node, of }: UndeleteSwitch,
   saved: string,
 ): Promise<void> {
-  const renumbered = renumberConfig(saved, Number(of), Number(id));
+  const renumbered = renumberConfig(
+    withStoragesOf(saved, (await cluster.config()).storages, node),
+    Number(of),
+    Number(id),
+  );
   const settings = settingsAt(renumbered, undefined);
   // Its successor may have the same address, and its firewall rules are gone.
   settings.delete("onboot");

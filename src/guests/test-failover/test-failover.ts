@@ -264,7 +264,7 @@ async function bootReplica(
   while (config.homes.has(String(number))) number += 1;
   const clone = { ...guest, id: String(number) };
   const disks = ownDisks(guest.settings);
-  const volumes = cloneVolumes(clone, TEST_INFIX, disks);
+  const volumes = cloneVolumes(clone, TEST_INFIX, disks, config, target);
   const { text, untried } = cloneConfig(guest, clone.id, volumes, skipHookscripts);
   const host = await cluster.node(target);
   // The configuration is written first, so that the next test finds whatever a killed one has left behind.

@@ -193,6 +193,9 @@ function restorePoints({ members }: InspectedCluster): Finding[] {
       const nodes = [...new Set(savedDisks.map(({ node }) => node))].sort();
       const space = `${size(savedDisks.reduce((sum, { bytes }) => sum + bytes, 0))} on ${nodes.join(", ")}`;
       const fix = `tailmox restore ${guests.length === 1 ? guests[0] : "VMID"} --list`;
+      const causes = [...new Set(own.map(({ cause }) => (cause === "migration" ? cause : "restore")))].join(
+        " or ",
+      );
       const about = { level: "advice", members: [], fix } as const;
       return [
         isDeleted
@@ -203,7 +206,7 @@ function restorePoints({ members }: InspectedCluster): Finding[] {
             }
           : {
               ...{ ...about, id: "kept-before-restore" },
-              what: `the state of ${formatGuests(guests)} from before a restore takes ${space}`,
+              what: `the state of ${formatGuests(guests)} from before a ${causes} takes ${space}`,
               why: "tailmox keeps that state, in case you need its data again.",
             },
       ];

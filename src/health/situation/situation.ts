@@ -13,7 +13,6 @@ import {
   isRestorePoint,
   shortName,
 } from "../../model/records/failovers.ts";
-import { copyCommand, mustBeCopied } from "../../pve/guests/guest.ts";
 import { causeOf } from "../diagnose.ts";
 import { type Finding, sentenceOf } from "../finding.ts";
 import { type Answer, fixOf, isOrAre, type Scene } from "./answer.ts";
@@ -165,9 +164,8 @@ function returned(scene: Scene): Answer | undefined {
       ...answer,
       notes: [
         `The unreplicated changes of ${formatGuests(saving)} are being saved. A failback waits for that.`,
-        ...back.notes,
       ],
-      next: back.next,
+      next: back,
       told: findings.filter(({ id }) => id === "takeover"),
     };
   }
@@ -176,11 +174,10 @@ function returned(scene: Scene): Answer | undefined {
   const all = failoversOf(facts.members);
   const kept = all.filter((one) => one.stage === "closed" && !isRestorePoint(one) && hasSavedData(one));
   const unseen = kept.find((one) => records.includes(one));
-  if (!unseen) return { ...answer, notes: back.notes, next: back.next };
-  const afterwards = back.next.command === null ? [] : [`To fail back afterwards: ${back.next.command}`];
+  if (!unseen) return { ...answer, notes: [], next: back };
   return {
     ...answer,
-    notes: [sentenceOf({ what: describeSavedData(kept) }, facts), ...afterwards],
+    notes: [sentenceOf({ what: describeSavedData(kept) }, facts), `To fail back afterwards: ${back.command}`],
     next: {
       text: "To inspect the saved data first",
       command: `tailmox failover --unreplicated ${shortName(unseen, all)}`,
@@ -189,23 +186,13 @@ function returned(scene: Scene): Answer | undefined {
   };
 }
 
-/** A failback cannot move a guest that was restored to a storage other than ZFS. */
-function wayBack({ known, missing }: Scene, waiting: readonly LocatedGuest[]) {
-  const copied = new Map(known?.guests.filter(mustBeCopied).map((guest) => [guest.id, guest]));
-  const notes = waiting.flatMap(({ guest: id, failedOverFrom: origin }) => {
-    const guest = copied.get(id);
-    if (!guest || origin === null) return [];
-    const afterwards = `Then run tailmox failback ${origin} ${id}`;
-    return `Guest ${id} is not on ZFS, so copy it in full ${copyCommand(guest, origin)}. ${afterwards}`;
-  });
-  const movable = waiting.filter(({ guest }) => !copied.has(guest));
-  const [origin, other] = new Set(movable.map(({ failedOverFrom }) => failedOverFrom));
-  if (!origin) return { notes: notes.slice(1), next: { text: notes[0] ?? "", command: null } };
+function wayBack({ missing }: Scene, waiting: readonly LocatedGuest[]) {
+  const [origin, other] = new Set(waiting.flatMap(({ failedOverFrom }) => failedOverFrom ?? []));
   // Without VMIDs it would end with an error about the guests that have to stay.
-  const isAll = notes.length === 0 && missing.away.length === 0;
-  const words = isAll ? (other ? [] : [origin]) : movable.map(({ guest }) => guest);
-  const text = `To move ${movable.length === 1 ? "the guest" : "the guests"} back`;
-  return { notes, next: { text, command: ["tailmox", "failback", ...words].join(" ") } };
+  const words =
+    missing.away.length > 0 ? waiting.map(({ guest }) => guest) : origin && !other ? [origin] : [];
+  const text = `To move ${waiting.length === 1 ? "the guest" : "the guests"} back`;
+  return { text, command: ["tailmox", "failback", ...words].join(" ") };
 }
 
 function calm(scene: Scene): Answer {

@@ -11,6 +11,7 @@ import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import { unix } from "../../host/unix-text.ts";
 import { resumeJobs } from "../../model/activity/pauses.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { copyAliases } from "../../model/disks/aliases.ts";
 import { driver } from "../../model/disks/disks.ts";
 import { readGatewayMacs } from "../../model/guests/read-needs.ts";
 import { closeConflict } from "../../model/merge/conflicts.ts";
@@ -110,10 +111,10 @@ function restoreSettings(cluster: Cluster, guest: Duplicate): Step {
     title: "restore its replicas, jobs, HA entry, firewall rules and permissions",
     usually: "usually 3 s",
     do: async () => {
+      await copyAliases(await cluster.config(), `${from}`, `${to}`);
+      const { storages } = await cluster.config();
       for (const volid of guest.volumes) {
-        const [old, renamed] = [volid, renumberVolume(volid, from, to)].map((id) =>
-          datasetIn(guest.storages, id),
-        );
+        const [old, renamed] = [volid, renumberVolume(volid, from, to)].map((id) => datasetIn(storages, id));
         if (old && renamed) await driver.renumber(node, [...targets.values()], old, renamed);
       }
       const [base, lost] = [new Map<string, string>(), new Map<string, string>()];

@@ -10,11 +10,11 @@ import {
 } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { datasetIn, datasetOf, isShared, ownerOfVolume, storageOf } from "../../pve/guests/storage.ts";
-import { findClash } from "../../pve/guests/storage-on-node.ts";
+import { findClash, replicaStorage } from "../../pve/guests/storage-on-node.ts";
 import { type ClusterConfig, ownerOf } from "../../pve/nodes.ts";
 import type { ReplicaId } from "../../pve/replication/jobs.ts";
 import { isThin } from "../../storage/volume-names.ts";
-import { type Storages, whyUnreplicable } from "../placement/unreplicable.ts";
+import { type Storages, whyUnreplicable } from "../storages/unreplicable.ts";
 
 /** What is replicated of a guest. */
 export interface ReplicatedGuest {
@@ -32,6 +32,8 @@ export interface ReplicatedGuest {
 
 export interface ReplicatedVolume {
   readonly storage: string;
+  /** On LVM-thin, the target may use another storage. */
+  readonly targetStorage?: string | undefined;
   /** The name is the same on every node, because all nodes share storage.cfg. */
   readonly dataset: string;
 }
@@ -67,7 +69,12 @@ export function replicatedGuest(setup: GuestSetup, cluster: Storages, target: st
     else if (storage && owner !== id) reasons.set(volid, `it belongs to guest ${owner}`);
     else if (obstacle) refuse(obstacle);
     else if (!storage || !dataset) errors.push(notOnStorage(setup, volume));
-    else volumes.set(volid, { storage: storage.id, dataset });
+    else
+      volumes.set(volid, {
+        storage: storage.id,
+        targetStorage: replicaStorage(storages, setup, volid, target)?.id,
+        dataset,
+      });
   }
   throwAll(errors);
   const leftOut = [...reasons].flatMap(([volid, why]) => (volumes.has(volid) ? [] : [`${volid} (${why})`]));

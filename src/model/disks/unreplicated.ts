@@ -7,7 +7,8 @@
 
 import type { Host } from "../../host/host.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { datasetIn, otherPoolsOf, thinPoolsOf } from "../../pve/guests/storage.ts";
+import { otherPoolsOf, thinPoolsOf } from "../../pve/guests/storage.ts";
+import { datasetLeftOn } from "../../pve/guests/storage-on-node.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { hasThinJob } from "../../pve/replication/jobs.ts";
 import type { Transfers } from "../../storage/pipe.ts";
@@ -122,7 +123,9 @@ export async function readLeftVolumes(
 }
 
 export async function readLeftDatasets(config: ClusterConfig, guest: string, node: string) {
-  return (await readLeftVolumes(config, guest, node)).flatMap((id) => datasetIn(config.storages, id) ?? []);
+  return (await readLeftVolumes(config, guest, node)).flatMap(
+    (id) => datasetLeftOn(config.storages, id, node) ?? [],
+  );
 }
 
 /** A left disk that still has a job's snapshot stays among the volumes, because saving it is then its only protection. */

@@ -6,7 +6,7 @@ import { stateError, usableState } from "../../host/state-file.ts";
 import { THIN_JOBS_FILE, ZFS_JOBS_FILE } from "../../pve/files/job-files.ts";
 import { parseGuestNumbers } from "../../pve/files/pve-files.ts";
 import { parseSections, type Section } from "../../pve/files/section-file.ts";
-import { ALIASES_FILE, withAliases } from "../../pve/guests/thin-storages.ts";
+import { ALIASES_FILE, withAliases } from "../../pve/files/thin-storages.ts";
 import { HA_MEMORY, parseHaMemory } from "../../pve/ha/memory.ts";
 import { HA_RESOURCES } from "../../pve/ha/resources.ts";
 import type { HaConfig } from "../../pve/ha/rules.ts";

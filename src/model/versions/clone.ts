@@ -6,7 +6,8 @@ import type { GuestVolume } from "../../pve/guests/config.ts";
 import { parseGuestConfig, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestId } from "../../pve/guests/guest.ts";
 import { datasetIn, volumeName } from "../../pve/guests/storage.ts";
-import type { PveNode } from "../../pve/nodes.ts";
+import { volidOn } from "../../pve/guests/storage-on-node.ts";
+import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { isFileSystem, shownName } from "../../storage/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { driver } from "../disks/disks.ts";
@@ -14,12 +15,18 @@ import type { Copy, MountedVolume } from "../disks/driver.ts";
 import { createCloudInitDrives, readReplicas } from "./outdated.ts";
 import type { DiskVersion } from "./version.ts";
 
-/** Names a volume of the guest `id` for each of these disks, by its key. */
-export function cloneVolumes({ id }: GuestId, infix: string, disks: readonly GuestVolume[]) {
+/** Names a volume of the guest `id` on `node` for each of these disks, by its key. */
+export function cloneVolumes(
+  { id }: GuestId,
+  infix: string,
+  disks: readonly GuestVolume[],
+  { storages }: ClusterConfig,
+  node: string,
+) {
   return new Map(
-    disks.map(({ slot, storageId, volid }, index) => [
+    disks.map(({ slot, volid }, index) => [
       slot,
-      `${storageId}:${isFileSystem(volumeName(volid)) ? "subvol" : "vm"}-${id}${infix}${index}`,
+      `${volidOn(storages, volid, node).split(":")[0]}:${isFileSystem(volumeName(volid)) ? "subvol" : "vm"}-${id}${infix}${index}`,
     ]),
   );
 }

@@ -26,6 +26,7 @@ import { isOwnGeneration } from "../../pve/guests/generation.ts";
 import { configPath, type GuestId, type GuestSetup } from "../../pve/guests/guest.ts";
 import type { ClusterTask } from "../../pve/guests/guests.ts";
 import { datasetIn, isShared, storageOf } from "../../pve/guests/storage.ts";
+import { withStoragesOf } from "../../pve/guests/storage-on-node.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { hasThinJob } from "../../pve/replication/jobs.ts";
 import { byKind, isThin } from "../../storage/volume-names.ts";
@@ -129,12 +130,15 @@ export async function matchToReplica(
   undo?: string,
 ): Promise<void> {
   const path = configPath(guest, node.name);
-  const current = parseGuestConfig((await node.text(path)) ?? "");
+  const before = (await node.text(path)) ?? "";
+  const current = parseGuestConfig(before);
   const only = hasThinJob(config, guest.id) ? undefined : "ZFS only";
   const corrections = findCorrections(current, await readReplicas(node, config.storages, [current], only));
-  if (!hasCorrections(corrections)) return;
+  // HA moves a configuration as it is, and so does a reassignment that a power failure cuts short.
+  const moved = (text: string) => (only ? text : withStoragesOf(text, config.storages, node.name));
+  if (!hasCorrections(corrections) && moved(before) === before) return;
   const what = `match the configuration of guest ${guest.id} to its replica`;
-  await editPveFile(node, path, what, (text) => text && withCorrections(text, corrections), undo);
+  await editPveFile(node, path, what, (text) => text && moved(withCorrections(text, corrections)), undo);
 }
 
 export function formatCorrections({ snapshots, sizes }: Corrections): string[] {

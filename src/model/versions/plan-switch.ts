@@ -118,7 +118,11 @@ export async function planSwitch(
     ),
     ...guest.disks
       .filter(({ volid, storage }) => storage && !point.disks.some(({ setting }) => setting?.volid === volid))
-      .filter(({ volid }) => !volid.includes(":iso/"))
+      .filter(
+        ({ volid, dataset }) =>
+          !volid.includes(":iso/") &&
+          !point.disks.some(({ setting, volume }) => setting && volume === dataset),
+      )
       .map(({ slot, volid }) => `${slot} (${volid}) is not part of the point, and becomes an unused disk.`),
   ];
   return { change, remarks, missing: gaps.missing };

@@ -13,6 +13,7 @@ import { withNewGeneration } from "../../pve/guests/generation.ts";
 import { configPath, type GuestSetup } from "../../pve/guests/guest.ts";
 import { mergeSnapshots } from "../../pve/guests/merge-snapshots.ts";
 import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
+import { withStoragesOf } from "../../pve/guests/storage-on-node.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { syncNode } from "../../pve/publish-address.ts";
 import type { Cluster } from "../cluster.ts";
@@ -45,8 +46,15 @@ async function exchange(cluster: Cluster, node: PveNode, guest: GuestSetup, chan
   const config = await cluster.config();
   const present = await readSavedConfig(node, change);
   if (present === undefined) throw gone(change);
-  const chosen = change.kind === "restore" ? await wantedConfig(node, guest, change, present) : present;
-  const wanted = keepsSnapshots(change) ? await withAllSnapshots(node, change, chosen, present) : chosen;
+  const readConfig: ConfigReader = async (saved) => {
+    const text = await readSavedConfig(node, saved);
+    return text && withStoragesOf(text, config.storages, node.name, present);
+  };
+  const chosen =
+    change.kind === "restore" ? await wantedConfig(node, guest, change, present, readConfig) : present;
+  const wanted = keepsSnapshots(change)
+    ? await withAllSnapshots(readConfig, change, chosen, present)
+    : chosen;
   const parsed = parseGuestConfig(wanted);
   await driver.live.exchange(cluster, change, parsed);
   const read = () => readReplicas(node, config.storages, [parsed]);
@@ -69,16 +77,30 @@ export function keepsSnapshots({ disks }: DataSwitch): boolean {
   return disks.every(({ volume }) => driver.points.areIndependent(volume));
 }
 
-async function withAllSnapshots(node: PveNode, change: DataSwitch, chosen: string, present: string) {
-  const former = change.source === undefined ? undefined : await readSavedConfig(node, change.source);
+/** Reads a saved configuration, which may have been written on a node with other storages. */
+type ConfigReader = (saved: Parameters<typeof readSavedConfig>[1]) => Promise<string | undefined>;
+
+async function withAllSnapshots(
+  readConfig: ConfigReader,
+  change: DataSwitch,
+  chosen: string,
+  present: string,
+) {
+  const former = change.source === undefined ? undefined : await readConfig(change.source);
   if (former === undefined) return chosen;
   const parent = parseGuestConfig(change.kind === "undo" ? former : chosen).settings.get("parent");
   return mergeSnapshots(chosen, present, former, parent);
 }
 
-async function wantedConfig(node: PveNode, guest: GuestSetup, change: RestoreSwitch, present: string) {
+async function wantedConfig(
+  node: PveNode,
+  guest: GuestSetup,
+  change: RestoreSwitch,
+  present: string,
+  readConfig: ConfigReader,
+) {
   const { snapshot: point, source } = change;
-  const saved = source === undefined ? undefined : await readSavedConfig(node, source);
+  const saved = source === undefined ? undefined : await readConfig(source);
   if (saved === undefined && point === undefined) return present;
   const now = { ...guest, ...parseGuestConfig(present) };
   const adjusted = (await readAdjustments(node))
@@ -88,7 +110,7 @@ async function wantedConfig(node: PveNode, guest: GuestSetup, change: RestoreSwi
   if (point === undefined || parseGuestConfig(then).sections.has(point))
     return configAt(then, point, present, adjusted);
   if (!/^auto-\d{8}-\d{4}$/.test(point)) throw gone(change);
-  const stored = await readSavedConfig(node, { guest: guest.id, point });
+  const stored = await readConfig({ guest: guest.id, point });
   return configAt(withStoredSettings(then, stored), undefined, present, adjusted);
 }
 

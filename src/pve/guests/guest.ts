@@ -1,6 +1,7 @@
 import type { Reader } from "../../host/host.ts";
 import { isThin, poolOf } from "../../storage/volume-names.ts";
 import type { Section } from "../files/section-file.ts";
+import { isNamesake } from "../files/thin-storages.ts";
 import { HA_RESOURCES, requestedState } from "../ha/resources.ts";
 import { type ClusterConfig, ownerOf } from "../nodes.ts";
 import {
@@ -17,7 +18,7 @@ import {
   volumesOf,
 } from "./config.ts";
 import { snippetsOf } from "./snippets.ts";
-import { datasetOf, datasetsIn, isShared, isThinGuest, storageOf, zfsPoolOf } from "./storage.ts";
+import { datasetOf, datasetsIn, isShared, isThinGuest, storageOf, volumeName, zfsPoolOf } from "./storage.ts";
 
 /** A guest's configuration, together with what the cluster's other files say about it. */
 export interface GuestSetup extends GuestConfig {
@@ -93,9 +94,11 @@ export function setupOf(
 ): GuestSetup {
   const config = parseGuestConfig(text);
   const isOnThin = isThinGuest(config, storages);
+  const volids = isOnThin ? volumesOf(config).map(({ volid }) => volid) : [];
   const disks = disksOf(config).map(({ slot, volid }): GuestDisk => {
     const storage = storageOf(storages, volid);
-    const dataset = isOnThin || zfsPoolOf(storage) ? datasetOf(storage, volid) : undefined;
+    const isKnown = isOnThin && !isNamesake(storage, volumeName(volid), known.home, volids);
+    const dataset = isKnown || zfsPoolOf(storage) ? datasetOf(storage, volid) : undefined;
     return { slot, volid, storage, isShared: storage !== undefined && isShared(storage), dataset };
   });
   const used = allVolumesOf(config).map(({ storageId }) => storageId);
@@ -147,13 +150,4 @@ export function isMeantToRun(guest: GuestSetup): boolean {
 
 export function byBootOrder(one: GuestSetup, other: GuestSetup): number {
   return startupOf(one).order - startupOf(other).order || Number(one.id) - Number(other.id);
-}
-
-/** Whether a disk is local and not on ZFS, as after a restore from a backup. Only Proxmox's own migration moves it. */
-export function mustBeCopied({ disks }: GuestSetup): boolean {
-  return disks.some(({ storage, isShared, dataset }) => storage && !isShared && dataset === undefined);
-}
-
-export function copyCommand({ id, tool, home }: GuestSetup, target: string): string {
-  return `on ${home}: ${tool} migrate ${id} ${target} ${tool === "qm" ? "--online --with-local-disks" : "--restart"}`;
 }

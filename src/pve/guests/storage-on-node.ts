@@ -1,19 +1,37 @@
 /** Which LVM-thin storage has a volume on a given node. thin-storages.ts explains the aliases. */
 
 import type { LvName } from "../../storage/thin/list.ts";
+import { THIN_PREFIX } from "../../storage/volume-names.ts";
 import { isOn, listOf, type Section, setting } from "../files/section-file.ts";
 import {
+  type Alias,
+  aliasesIn,
+  counterpartOf,
+  isThinStorage,
+  type Storage,
+  storagesOf,
+} from "../files/thin-storages.ts";
+import {
+  allVolumesOf,
+  disksOf,
   type GuestConfig,
   type GuestVolume,
   isCloudInit,
   isReplicated,
+  parseGuestConfig,
   replaceVolumes,
   snapshotNames,
   volumesOf,
 } from "./config.ts";
 import { configPath, type GuestId, type GuestSetup } from "./guest.ts";
-import { isAvailableOn, isConfiguredFor, ownerOfVolume, storageOf, volumeName } from "./storage.ts";
-import { type Alias, aliasesIn, isThinStorage, type Storage, storagesOf } from "./thin-storages.ts";
+import {
+  datasetIn,
+  isAvailableOn,
+  isConfiguredFor,
+  ownerOfVolume,
+  storageOf,
+  volumeName,
+} from "./storage.ts";
 
 export function thinPoolIn(storage: Section): LvName {
   return { vg: setting(storage, "vgname") ?? "", name: setting(storage, "thinpool") ?? "" };
@@ -67,7 +85,11 @@ function aliasOf(storages: readonly Storage[], volid: string): Alias | undefined
 
 /** The aliases that the guest needs for a replica on `target`. None of them changes the features' name of its volume. */
 export function wantedAliases(storages: readonly Storage[], guest: GuestSetup, target: string): Alias[] {
-  return volumesOf(guest).flatMap((volume) => wantedAlias(storages, guest, volume, target) ?? []);
+  // A snapshot's memory is not replicated, but a restore may fetch it.
+  const memory = allVolumesOf(guest).filter(({ role }) => role === "memory");
+  return [...volumesOf(guest), ...memory].flatMap(
+    (volume) => wantedAlias(storages, guest, volume, target) ?? [],
+  );
 }
 
 function wantedAlias(storages: readonly Storage[], guest: GuestSetup, volume: GuestVolume, target: string) {
@@ -142,7 +164,31 @@ export function volidOn(storages: readonly Storage[], volid: string, node: strin
   return id === undefined ? volid : `${id}:${volumeName(volid)}`;
 }
 
-/** A guest's configuration with the volume IDs of a node. Applying it again changes nothing. */
-export function withStoragesOf(text: string, storages: readonly Storage[], node: string): string {
-  return replaceVolumes(text, (volid) => volidOn(storages, volid, node));
+/** Like `datasetIn`, for a disk that a guest has left on a node, which may only share the name of a replicated one. */
+export function datasetLeftOn(storages: readonly Storage[], volid: string, node: string): string | undefined {
+  const alias = aliasOf(storages, volid);
+  if (!alias?.nodes.has(node)) return datasetIn(storages, volid);
+  return `${THIN_PREFIX}${counterpartOf(alias, node, storageOf(storages, volid)?.id ?? "")}/${alias.lv}`;
+}
+
+/**
+ * A guest's configuration with the volume IDs of a node. Applying it again changes nothing. `present` is the one that the
+ * guest has there, whose disks may have been moved since the last sync.
+ */
+export function withStoragesOf(
+  text: string,
+  storages: readonly Storage[],
+  node: string,
+  present = "",
+): string {
+  const disks = disksOf(parseGuestConfig(text)).map(({ volid }) => volid);
+  const known = volumesOf(parseGuestConfig(present)).map(({ volid }) => volid);
+  return replaceVolumes(text, (volid) => {
+    const alias = aliasOf(storages, volid);
+    const recorded = volidOn(storages, volid, node);
+    const moved = alias && !known.includes(recorded) && known.find((one) => aliasOf(storages, one) === alias);
+    const wanted = moved || recorded;
+    // Two disks of one name must not become one (see `findClash`).
+    return disks.includes(wanted) && disks.includes(volid) ? volid : wanted;
+  });
 }

@@ -6,8 +6,8 @@ import type { Reader } from "../../host/host.ts";
 import { guestOfDisk, isThin, THIN_PREFIX } from "../../storage/volume-names.ts";
 import { pveshGet } from "../ask.ts";
 import { isOn, listOf, type Section, setting, withSetting } from "../files/section-file.ts";
+import { isThinStorage, thinNameOf } from "../files/thin-storages.ts";
 import { allVolumesOf, disksOf, type GuestConfig, isReplicated } from "./config.ts";
-import { isThinStorage, thinNameOf } from "./thin-storages.ts";
 
 /** Proxmox treats these types as shared whatever the entry says. "glusterfs" exists up to Proxmox VE 8. */
 const SHARED_TYPES = "cephfs cifs drbd glusterfs iscsi iscsidirect nfs pbs rbd zfs".split(" ");

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { repairCluster } from "../../../src/health/doctor.ts";
 import { readReplicatedGuest } from "../../../src/model/disks/replicated-guest.ts";
-import { findRenamedStorages } from "../../../src/model/placement/renamed-storage.ts";
+import { findRenamedStorages } from "../../../src/model/storages/renamed-storage.ts";
 import { parseSections } from "../../../src/pve/files/section-file.ts";
 import { killAtEachChange, type Simulator, simulate, type Work } from "../../sim/simulator.ts";
 import { editConfig, migrate } from "../guests/migrate/simulated.ts";

@@ -134,7 +134,7 @@ test("saved changes come before the failback, which would end the choice between
   }));
 
 test(
-  "a guest without a replica starts from its backup, and no failback is advised that cannot move it",
+  "a guest without a replica starts from its backup, and its failback is advised",
   () =>
     simulate({}, async (sim) => {
       addBackupStorage(sim, "nfs");
@@ -146,9 +146,7 @@ test(
       await follow(sim, "pve2");
       expect(sim.runningOn("110")).toHaveLength(1);
       await sim.boot("pve1");
-      const { text, command } = await statusOn(sim, "pve2");
-      expect(command).toBeNull();
-      expect(text).toContain("qm migrate 110 pve1 --online --with-local-disks");
+      expect((await statusOn(sim, "pve2")).text).toContain("tailmox failback pve1");
     }),
   60_000,
 );

@@ -8,16 +8,17 @@ import { UserError } from "../../../errors.ts";
 import type { Reader } from "../../../host/host.ts";
 import { readPveFile } from "../../../pve/files/pve-files.ts";
 import { parseSections } from "../../../pve/files/section-file.ts";
-import { parseGuestConfig, volumesOf } from "../../../pve/guests/config.ts";
-import { configPath } from "../../../pve/guests/guest.ts";
-import { substituteFor, thinPoolIn, thinStoragesOn } from "../../../pve/guests/storage-on-node.ts";
 import {
   type Alias,
   aliasesIn,
+  counterpartOf,
   isThinStorage,
   readAliases,
   type Storage,
-} from "../../../pve/guests/thin-storages.ts";
+} from "../../../pve/files/thin-storages.ts";
+import { parseGuestConfig, volumesOf } from "../../../pve/guests/config.ts";
+import { configPath } from "../../../pve/guests/guest.ts";
+import { substituteFor, thinPoolIn, thinStoragesOn } from "../../../pve/guests/storage-on-node.ts";
 import { isNodeName, readNodeName } from "../../../pve/node.ts";
 import { findLv, type Lv, listThin, type ThinListing, type ThinPool } from "../../../storage/thin/list.ts";
 import { guestOfDisk, THIN_PREFIX } from "../../../storage/volume-names.ts";
@@ -75,12 +76,9 @@ export function thinNodeOf(
     const pool = findLv(listing.pools, thinPoolIn(storage));
     if (pool) own.set(storage.id, pool);
   }
-  // The two storages change places, so this is its own inverse, and no two volumes can get one name.
   const translate = (id: string, lv: string) => {
     const alias = aliases.find((one) => isNamedAfter(lv, one.lv));
-    const here = alias?.nodes.get(node);
-    if (!alias || here === undefined) return id;
-    return id === here ? alias.storage : id === alias.storage ? here : id;
+    return alias ? counterpartOf(alias, node, id) : id;
   };
   const pools = storages.filter(isThinStorage).flatMap((storage) => {
     const pool = own.get(storage.id) ?? own.get(substituteFor(storages, storage, node)?.id ?? "");

@@ -15,9 +15,17 @@ import { pauseJobs, resumeJobs } from "../../activity/pauses.ts";
 import type { Cluster } from "../../cluster.ts";
 import type { InitialSync } from "../../records/initial-syncs.ts";
 import { formatRate } from "../../uplinks.ts";
-import { type Replica, type ReplicaDriver, type ReplicaFacts, type ReplicaReader, type SeedStream, type SyncControl, union } from "../replicas.ts";
+import { recordAliases } from "../aliases.ts";
+import {
+  type Replica,
+  type ReplicaDriver,
+  type ReplicaFacts,
+  type ReplicaReader,
+  type SeedStream,
+  type SyncControl,
+  union,
+} from "../replicas.ts";
 import { type ReplicatedGuest, readReplicatedGuest } from "../replicated-guest.ts";
-import { recordAliases } from "./aliases.ts";
 import { allOf } from "./follow.ts";
 import { findIrreplaceable, saveReplica } from "./last-replica.ts";
 import { identityOf } from "./layout.ts";
@@ -55,7 +63,8 @@ async function readReplica(cluster: Cluster, config: ClusterConfig, id: ReplicaI
 function replicaReader(cluster: Cluster, home: PveNode): ReplicaReader {
   const stores = new Map<string, Promise<readonly [PveNode, Store]>>();
   const side = async (name: string, guest: string) => {
-    const read = stores.get(name) ?? cluster.node(name).then(async (node) => [node, await readStore(node)] as const);
+    const read =
+      stores.get(name) ?? cluster.node(name).then(async (node) => [node, await readStore(node)] as const);
     stores.set(name, read);
     return sideOf(...(await read), guest);
   };
@@ -80,11 +89,18 @@ function asReplica(cluster: Cluster, facts: Facts): Replica {
   const [from, to] = [source.node, target.node];
   const names = guest.volumes.map(({ dataset }) => dataset);
   throwAll([
-    ...names.filter((name) => !source.store.volumes.has(name)).map((name) => noVolume(guest, from.name, name)),
-    ...[...new Set(names.map(dirname))].filter((pool) => !target.store.pools.has(pool)).map((pool) => noPool(to.name, pool)),
+    ...names
+      .filter((name) => !source.store.volumes.has(name))
+      .map((name) => noVolume(guest, from.name, name)),
+    ...[...new Set(names.map(dirname))]
+      .filter((pool) => !target.store.pools.has(pool))
+      .map((pool) => noPool(to.name, pool)),
   ]);
   const isOnTarget = (name: string) =>
-    target.replica?.disks.some(({ volume, slot }) => volume === name || setup.disks.some((one) => one.dataset === name && one.slot === slot));
+    target.replica?.disks.some(
+      ({ volume, slot }) =>
+        volume === name || setup.disks.some((one) => one.dataset === name && one.slot === slot),
+    );
   const disks = guest.volumes
     .filter(({ dataset }) => !job || !isOnTarget(dataset))
     .map((one) => ({ ...one, isEncrypted: false, missingBytes: missingOf(one.dataset) }));
@@ -102,10 +118,15 @@ function asReplica(cluster: Cluster, facts: Facts): Replica {
     unsent: names.map((dataset) => ({ dataset, bytes: missingOf(dataset) })),
     // A linked clone does not depend on its template.
     missingTemplates: () => [],
-    assertSupported: (mayRiskKernel) => (mayRiskKernel ? assertNoOlderNodes(cluster) : assertThinReady(cluster, from, to)),
+    assertSupported: (mayRiskKernel) =>
+      mayRiskKernel ? assertNoOlderNodes(cluster) : assertThinReady(cluster, from, to),
     async assertSafe({ isAutomatic }) {
       if (isAutomatic) await assertThinReady(cluster, from, to);
-      assertRoom(from.name, source.store, names.map((dataset) => ({ dataset, bytes: 0 })));
+      assertRoom(
+        from.name,
+        source.store,
+        names.map((dataset) => ({ dataset, bytes: 0 })),
+      );
       // The target's storages have no aliases before the first sync.
       const needs = names.map((dataset) => ({ dataset, bytes: missingOf(dataset) }));
       assertRoom(to.name, target.store, needs, ({ pools }, name) => pools.get(dirname(name)));
@@ -117,17 +138,30 @@ function asReplica(cluster: Cluster, facts: Facts): Replica {
 }
 
 function noPool(node: string, pool: string): UserError {
-  return new UserError("E_COPY_STORAGE", `${node} lacks the thin pool of the storage "${pool.slice(THIN_PREFIX.length)}"`, {
-    likely: "its disk is missing, or the node was installed without that pool",
-    fix: `on ${node}: pvesm status; lvs. If it never had that pool, remove ${node} from the storage's nodes (Datacenter > Storage), and run the same command again`,
-  });
+  return new UserError(
+    "E_COPY_STORAGE",
+    `${node} lacks the thin pool of the storage "${pool.slice(THIN_PREFIX.length)}"`,
+    {
+      likely: "its disk is missing, or the node was installed without that pool",
+      fix: `on ${node}: pvesm status; lvs. If it never had that pool, remove ${node} from the storage's nodes (Datacenter > Storage), and run the same command again`,
+    },
+  );
 }
 
 function usagesOf({ pools }: Store): Usages {
-  return new Map([...pools].map(([name, pool]) => [name, { used: usedIn(pool), available: pool.sizeBytes - usedIn(pool), reserved: 0, written: 0 }]));
+  return new Map(
+    [...pools].map(([name, pool]) => [
+      name,
+      { used: usedIn(pool), available: pool.sizeBytes - usedIn(pool), reserved: 0, written: 0 },
+    ]),
+  );
 }
 
-async function beginSeed(cluster: Cluster, { guest, target, job }: Facts, names: readonly string[]): Promise<void> {
+async function beginSeed(
+  cluster: Cluster,
+  { guest, target, job }: Facts,
+  names: readonly string[],
+): Promise<void> {
   const id = { guest: guest.id, target: target.node.name };
   const busy = new UserError("E_COPY_GUEST", `${guest.title} cannot be seeded now`, {
     likely: "it is locked, or a sync or a task of Proxmox is working on it",
@@ -138,7 +172,8 @@ async function beginSeed(cluster: Cluster, { guest, target, job }: Facts, names:
   const pair = await readPair(cluster, id);
   const irreplaceable = await findIrreplaceable(pair);
   if (irreplaceable) await saveReplica(pair, irreplaceable);
-  if (typeof (findUnsent(pair.source, pair.target, names) ?? (await takeFor(pair, job?.id))) === "string") throw busy;
+  if (typeof (findUnsent(pair.source, pair.target, names) ?? (await takeFor(pair, job?.id))) === "string")
+    throw busy;
 }
 
 /** The disks that the target has from an earlier sync follow over the network. */
@@ -168,7 +203,8 @@ async function advanceSync(cluster: Cluster, sync: InitialSync, control: SyncCon
   const { here, replication } = cluster;
   const job = findJob(await cluster.config(), sync);
   if (job) await control.onJob();
-  if (sync.stage !== "handing over") return (await pause(cluster, job)) ? sendRound(cluster, sync, control) : "waiting";
+  if (sync.stage !== "handing over")
+    return (await pause(cluster, job)) ? sendRound(cluster, sync, control) : "waiting";
   if (!(await control.commit())) return "waiting";
   if (!job) {
     await replication.create(here, sync, "thin");
@@ -177,7 +213,9 @@ async function advanceSync(cluster: Cluster, sync: InitialSync, control: SyncCon
   await replication.update(here, job.id, { schedule: sync.schedule, limitMbit: sync.limitMbit });
   await replication.run(here, job.id);
   await resumeJobs(cluster, [job.id]);
-  console.log(`guest ${sync.guest}: initial sync to ${sync.target} complete; job ${job.id} keeps the replica up to date`);
+  console.log(
+    `guest ${sync.guest}: initial sync to ${sync.target} complete; job ${job.id} keeps the replica up to date`,
+  );
   return "ended";
 }
 
@@ -199,14 +237,18 @@ async function sendRound(cluster: Cluster, sync: InitialSync, control: SyncContr
     mayBegin({ id, disks }) {
       startedMs = clock.monotonic();
       sync.sent = union(sync.sent, [id]);
-      sync.datasets = union(sync.datasets, disks.map(({ volume }) => volume));
+      sync.datasets = union(
+        sync.datasets,
+        disks.map(({ volume }) => volume),
+      );
       return control.commit();
     },
     onProgress(sentBytes, leftBytes) {
       sync.leftBytes = leftBytes;
       sync.totalBytes = Math.max(sync.totalBytes, leftBytes);
       if (sentBytes > BUFFERED_BYTES) sync.trouble = undefined;
-      if (sentBytes > 5 * BUFFERED_BYTES) sync.mbit = (sentBytes * 8) / Math.max(1, clock.monotonic() - startedMs) / 1000;
+      if (sentBytes > 5 * BUFFERED_BYTES)
+        sync.mbit = (sentBytes * 8) / Math.max(1, clock.monotonic() - startedMs) / 1000;
     },
   });
   if (reason)
@@ -216,7 +258,8 @@ async function sendRound(cluster: Cluster, sync: InitialSync, control: SyncContr
     });
   if (typeof outcome === "string") return "waiting";
   sync.leftBytes = 0;
-  if (clock.monotonic() - startedMs < SHORT_ROUND_MS || sync.sent.length >= MAX_ROUNDS) sync.stage = "handing over";
+  if (clock.monotonic() - startedMs < SHORT_ROUND_MS || sync.sent.length >= MAX_ROUNDS)
+    sync.stage = "handing over";
   return "advanced";
 }
 
@@ -224,7 +267,10 @@ async function sendRound(cluster: Cluster, sync: InitialSync, control: SyncContr
 function settingsSteps(cluster: Cluster, { source, job }: ReplicaFacts, settings: JobSettings): Step[] {
   if (!job) return [];
   const { schedule, limitMbit } = settings;
-  const changes = [schedule && `the schedule "${schedule}"`, limitMbit && `a limit of ${formatRate(limitMbit)}`].filter(Boolean);
+  const changes = [
+    schedule && `the schedule "${schedule}"`,
+    limitMbit && `a limit of ${formatRate(limitMbit)}`,
+  ].filter(Boolean);
   const step: Step = {
     name: `job ${job.id}`,
     title: `${job.isEnabled ? "run" : "enable and run"} job ${job.id}${changes.length > 0 ? `, from now on with ${changes.join(" and ")}` : ""}`,
@@ -233,7 +279,9 @@ function settingsSteps(cluster: Cluster, { source, job }: ReplicaFacts, settings
       await cluster.replication.update(source, job.id, settings);
       await resumeJobs(cluster, [job.id]);
       await cluster.replication.scheduleNow(source, job.id);
-      return findJob(await cluster.config(), job)?.isEnabled ? "it runs in the background" : "it runs once tailmox's other work on the guest has ended";
+      return findJob(await cluster.config(), job)?.isEnabled
+        ? "it runs in the background"
+        : "it runs once tailmox's other work on the guest has ended";
     },
   };
   return [step];

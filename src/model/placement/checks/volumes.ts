@@ -13,23 +13,23 @@ import {
   volumesOf,
   withProperty,
 } from "../../../pve/guests/config.ts";
-import { type GuestSetup, moveVolumeCommand } from "../../../pve/guests/guest.ts";
+import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import {
   datasetOf,
-  isAvailableOn,
   isConfiguredFor,
   isShared,
   ownerOfVolume,
   storageOf,
   zfsPoolOf,
 } from "../../../pve/guests/storage.ts";
-import { replicaStorage } from "../../../pve/guests/storage-on-node.ts";
+import { replicaStorage, volidOn } from "../../../pve/guests/storage-on-node.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
 import { isThin } from "../../../storage/volume-names.ts";
 import type { ClusterFacts } from "../../guests/cluster-facts.ts";
+import { isSplitByRename, MERGE_ADVICE } from "../../storages/renamed-storage.ts";
+import { whyUnreplicable } from "../../storages/unreplicable.ts";
 import type { Source } from "../assessment.ts";
 import type { NodeFacts } from "../node-facts.ts";
-import { isSplitByRename, MERGE_ADVICE } from "../renamed-storage.ts";
 import { Context } from "./context.ts";
 import { whyNotPath } from "./devices.ts";
 import { findOnThin, findOnZfs } from "./replicas.ts";
@@ -211,7 +211,7 @@ function locate(context: Context, volume: GuestVolume): Presence {
   const isFile = volume.isCdrom || isImage(volume);
   // Setting up such a storage on the other node would not bring the disk there.
   if (!context.isPlanned && !isFile && dataset === undefined && !(storage && isShared(storage)))
-    return notOnZfs(context, volume);
+    return withoutReplica(context, volume);
   const unusable = storage && whyNotStorage(context, storage, volume);
   if (unusable) return unusable;
   const lost = storage && (volume.isCdrom ? whyCdIsLost : whyStorageIsLost)(context, storage);
@@ -241,32 +241,17 @@ function locate(context: Context, volume: GuestVolume): Presence {
 function hasThinReplica({ cluster, guest, node }: Context, volid: string): boolean {
   return (
     guest.pools.some(isThin) &&
+    !guest.disks.some((disk) => disk.volid === volid && disk.dataset === undefined) &&
     ownerOfVolume(volid) === guest.id &&
     replicaNodes(cluster, guest).includes(node.name)
   );
 }
 
-function notOnZfs({ cluster, guest, node }: Context, volume: GuestVolume): Missing {
-  const { slot, storageId, volid } = volume;
-  if (
-    guest.pools.some(isThin) &&
-    ownerOfVolume(volid) === guest.id &&
-    replicaStorage(cluster.storages, guest, volid, node.name)
-  )
-    return {
-      why: `${node.name} has no replica of ${volid}`,
-      fix: `tailmox replicate ${guest.id} ${node.name}`,
-    };
-  const zfs = cluster.storages.find(
-    (one) =>
-      zfsPoolOf(one) &&
-      allows(one, contentOf(guest)) &&
-      [guest.home, node.name].every((name) => isAvailableOn(one, name)),
-  );
-  const fix = zfs
-    ? `on ${guest.home}: ${moveVolumeCommand(guest, volume, zfs.id)}; then tailmox replicate ${guest.id} ${node.name}`
-    : `back it up to a storage that ${node.name} can reach (tailmox help backups)`;
-  return { why: `${slot} is on ${storageId}, which Proxmox cannot replicate`, fix, needsBackup: !zfs };
+function withoutReplica({ cluster, guest, node }: Context, volume: GuestVolume): Missing {
+  const replicate = `tailmox replicate ${guest.id} ${node.name}`;
+  const obstacle = whyUnreplicable(cluster, guest, volume, node.name);
+  if (!obstacle) return { why: `${node.name} has no replica of ${volume.volid}`, fix: replicate };
+  return obstacle.needsBackup ? obstacle : { ...obstacle, fix: `${obstacle.fix}; then ${replicate}` };
 }
 
 function locateReplica(context: Context, { slot, volid }: GuestVolume, dataset: string): Presence {
@@ -301,11 +286,12 @@ function locateReplica(context: Context, { slot, volid }: GuestVolume, dataset: 
   return replica.syncedMs;
 }
 
-function whyNotStorage(
-  { cluster, node, guest }: Context,
-  storage: Section,
-  volume: GuestVolume,
-): Missing | undefined {
+function whyNotStorage(context: Context, own: Section, volume: GuestVolume): Missing | undefined {
+  const { cluster, node, guest, isPlanned } = context;
+  // A cloud-init drive that was added after the last sync has no storage there yet.
+  const isNew = volume.isCdrom && volidOn(cluster.storages, volume.volid, node.name) === volume.volid;
+  const hasReplica = !isPlanned && !isNew && hasThinReplica(context, volume.volid);
+  const storage = (hasReplica && replicaStorage(cluster.storages, guest, volume.volid, node.name)) || own;
   const { id } = storage;
   const refuse = (why: string, args: string) => ({
     why: `the storage ${id} of ${volume.slot} ${why}`,
@@ -319,6 +305,8 @@ function whyNotStorage(
       `--nodes ${setting(storage, "nodes")},${node.name}`,
     );
     if (isSplitByRename(cluster.storages, storage, node.name)) return { ...missing, fix: MERGE_ADVICE };
+    if (!isPlanned && !volume.isCdrom && !isShared(storage) && !isImage(volume))
+      return { ...withoutReplica(context, volume), why: missing.why };
     return { ...missing, fix: `set up that storage on ${node.name}, then: ${missing.fix}` };
   }
   const needed = isImage(volume) ? "iso" : contentOf(guest);
@@ -440,7 +428,8 @@ function checkCloudInitDrive(context: Context, volume: GuestVolume, system: Gues
     ? { why: lost, fix: moveAdvice(context, key) }
     : storage && whyNotStorage(context, storage, volume);
   if (!missing) return;
-  const other = system && storageOf(cluster.storages, system.volid);
+  const other =
+    system && storageOf(cluster.storages, volidOn(cluster.storages, system.volid, context.node.name));
   if (context.options.purpose === "migration")
     context.blockMigration({ key, why: missing.why, fix: missing.fix });
   else if (!other || !(zfsPoolOf(other) || hasThinReplica(context, system.volid)))

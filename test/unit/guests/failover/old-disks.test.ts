@@ -61,7 +61,7 @@ describe("when the node of a restored guest returns", () => {
     expect([OLD, CLOUD_INIT].map((name) => sim.node("pve1").volumes.has(name))).toEqual([true, false]);
     expect(sim.whereIs("old")).toEqual([expect.stringMatching(/^pve1:kept-100-/)]);
     expect(await listed(sim)).toMatch(
-      /saved: 2 whole disks from guest 100 on pve1.*To fail back: on pve2: qm migrate 100 pve1/,
+      /saved: 2 whole disks from guest 100 on pve1.*To fail back: tailmox failback pve1/,
     );
     const shown = await sim.run("pve3", (cluster, ui) =>
       showSavedData(cluster, { ...OPTIONS, id: "100" }, ui),
@@ -71,13 +71,22 @@ describe("when the node of a restored guest returns", () => {
     );
   });
 
-  it("migrate names the command that copies a disk that is not on ZFS", async (sim) => {
+  it("it migrates back, and the old disks are still kept", async (sim) => {
     await reconnect(sim);
     const guest = { id: "100", tool: "qm", home: "pve1" } as const;
     await sim.run("pve3", ({ here }) => recordAdjustments(here, [{ guest, owner: "pve2", adjustments: [] }]));
-    expect(await errorOf(migrate(sim, { target: "pve1" }))).toMatchObject({
-      fix: expect.stringContaining("on pve2: qm migrate 100 pve1 --online --with-local-disks. Then"),
-    });
+    const old = sim.node("pve1").volumes.get(OLD);
+    const [write] = sim.write("100");
+    await migrate(sim, { target: "pve1", limitMbit: 80 });
+    expect(sim.runningOn("100")).toEqual(["pve1"]);
+    expect(sim.whereIs(write).join()).toContain("pve1:vm-100-disk");
+    expect([...sim.node("pve1").volumes.values()].some((one) => one === old)).toBe(true);
+    expect(
+      sim
+        .node("pve1")
+        .running.get("100")
+        ?.some((one) => one === old),
+    ).toBe(false);
   });
 
   it("a storage that cannot be read is not taken for an empty one", async (sim) => {

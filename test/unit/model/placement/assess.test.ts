@@ -48,11 +48,11 @@ cases("disks", [
   ],
   [
     "boot: order=ide2;virtio0;scsi0\nvirtio0: lvm:vm-1-disk-0",
-    "no data: virtio0 is on lvm, which Proxmox cannot replicate",
+    "no data: virtio0 is on lvm, which is neither ZFS nor LVM-thin",
   ],
   ["boot: cdn\nbootdisk: sata0\nsata0: /dev/sdb", "no data: /dev/sdb belongs to a"],
   ["scsi0: only-a:vm-1-disk-0", "no data: the storage only-a of scsi0 is not available on b"],
-  ["scsi0: lvm-a:vm-1-disk-0", "no data: scsi0 is on lvm-a, which Proxmox cannot replicate"],
+  ["scsi0: lvm-a:vm-1-disk-0", "no data: scsi0 is on lvm-a, which is neither ZFS nor LVM-thin"],
   [
     "scsi0: nas:1/d.raw",
     "no data: nas:1/d.raw could not be checked on b; unknown: nas:1/d.raw could not be checked on b",

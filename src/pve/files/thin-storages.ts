@@ -6,7 +6,7 @@
 
 import type { Reader } from "../../host/host.ts";
 import { THIN_PREFIX } from "../../storage/volume-names.ts";
-import { isOn, listOf, parseSections, type Section, setting } from "../files/section-file.ts";
+import { isOn, listOf, parseSections, type Section, setting } from "./section-file.ts";
 
 export const ALIASES_FILE = "/etc/pve/tailmox-thin-storages.cfg";
 
@@ -54,6 +54,26 @@ export function aliasesIn(storages: readonly Storage[]): Alias[] {
 
 export function storagesOf({ storage, nodes }: Alias): string[] {
   return [storage, ...nodes.values()];
+}
+
+/**
+ * Translates a storage's ID between a node and the features' name of the volume. The two storages change places, so this is
+ * its own inverse, and no two volumes of a node can get one name.
+ */
+export function counterpartOf({ storage, nodes }: Alias, node: string, id: string): string {
+  const here = nodes.get(node) ?? storage;
+  return id === here ? storage : id === storage ? here : id;
+}
+
+/** Whether a volume has taken the features' name of another one among `volids`, the volumes of a guest on `node`. */
+export function isNamesake(
+  storage: Storage | undefined,
+  lv: string,
+  node: string,
+  volids: readonly string[],
+): boolean {
+  const here = storage?.aliases?.find((one) => one.lv === lv)?.nodes.get(node);
+  return here !== storage?.id && volids.includes(`${here}:${lv}`);
 }
 
 function parseAlias(section: Section): Alias {

@@ -5,6 +5,7 @@
 
 import { quote } from "../../host/ssh.ts";
 import { isOn, type Section, setting } from "../../pve/files/section-file.ts";
+import { isThinStorage } from "../../pve/files/thin-storages.ts";
 import { type GuestVolume, isReplicated, volumesOf } from "../../pve/guests/config.ts";
 import { type GuestSetup, moveVolumeCommand } from "../../pve/guests/guest.ts";
 import { isAvailableOn, isShared, storageOf, zfsPoolOf } from "../../pve/guests/storage.ts";
@@ -16,7 +17,6 @@ import {
   thinPoolIn,
   thinStoragesOn,
 } from "../../pve/guests/storage-on-node.ts";
-import { isThinStorage } from "../../pve/guests/thin-storages.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { poolOf } from "../../storage/volume-names.ts";
 import { isSplitByRename, MERGE_ADVICE } from "./renamed-storage.ts";
