@@ -253,9 +253,13 @@ export function describeFindings({ planned, replicated, skipped }: Findings): st
   const formatDisks = ({ disks }: ReplicaFacts) =>
     disks.map((disk) => `${disk.storage}:${basename(disk.dataset)} ${size(disk.missingBytes)}`).join(", ");
   const freeSpace = planned.flatMap(({ facts: { disks, onTarget, target } }) =>
-    disks.map(({ storage, dataset }) => {
+    disks.map(({ storage, targetStorage = storage, dataset }) => {
       const free = size(onTarget.get(dirname(dataset))?.available ?? 0);
-      return [storage, `storage ${storage} on ${target.name} has ${free} free`] as const;
+      const where =
+        targetStorage === storage
+          ? `storage ${storage} on ${target.name}`
+          : `${target.name} keeps the replicas of ${storage} in ${targetStorage}, which`;
+      return [storage, `${where} has ${free} free`] as const;
     }),
   );
   return [
