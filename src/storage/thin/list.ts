@@ -35,6 +35,8 @@ export interface ThinPool extends LvName {
   /** From 0 to 100. Both are unknown while the pool is inactive or has failed. */
   readonly dataPercent: number | undefined;
   readonly metadataPercent: number | undefined;
+  /** How full the area is in which its volume group lists all volumes and their tags, from 0 to 100. */
+  readonly groupPercent: number;
   readonly chunkBytes: number;
   /** Whether a new chunk is cleared before its first use. */
   readonly isZeroing: boolean;
@@ -64,6 +66,7 @@ export async function listThin(host: Reader): Promise<ThinListing> {
 const FIELDS = [
   ...["vg_name", "lv_name", "lv_attr", "lv_uuid", "lv_size", "pool_lv", "origin", "lv_time"],
   ...["data_percent", "metadata_percent", "lv_metadata_size", "chunk_size", "transaction_id", "lv_tags"],
+  ...["vg_mda_size", "vg_mda_free"],
 ] as const;
 
 /** The monitor's sandbox cannot create LVM's lock files. */
@@ -92,6 +95,8 @@ export function parseThin(stdout: string): ThinListing | undefined {
         metadataBytes: number("lv_metadata_size") ?? 0,
         dataPercent,
         metadataPercent: number("metadata_percent"),
+        // The area holds the old and the new list during a change, so only half of it can be used.
+        groupPercent: 100 - (200 * (number("vg_mda_free") ?? 0)) / (number("vg_mda_size") || 1),
         chunkBytes: number("chunk_size") ?? 0,
         isZeroing: zero === "z",
         isActive: state !== "-" || dataPercent !== undefined,

@@ -79,6 +79,9 @@ function lvchange({ node, args }: Call): string {
 type Row = Readonly<Record<string, string | number | undefined>>;
 const percent = (share: number) => (100 * share).toFixed(2);
 
+/** The default size of the area in which a volume group lists its volumes. */
+const GROUP_BYTES = 1020 * 1024;
+
 function poolRow(node: SimNode, path: string): Row {
   const [pool, { data, metadata }] = [thinPoolOn(node, path), usageOf(node, path)];
   return {
@@ -86,6 +89,7 @@ function poolRow(node: SimNode, path: string): Row {
     ...{ lv_uuid: `${node.name}-${path}`, lv_size: pool.dataBytes, lv_metadata_size: pool.metadataBytes },
     ...{ data_percent: percent(data), metadata_percent: percent(metadata) },
     ...{ chunk_size: pool.chunkBytes, transaction_id: transactionOf(node) },
+    ...{ vg_mda_size: GROUP_BYTES, vg_mda_free: GROUP_BYTES / 2 - 1_000 * lvsOn(node).length },
   };
 }
 

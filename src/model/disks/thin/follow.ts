@@ -9,7 +9,7 @@ import { readOpenFailovers } from "../../records/failover-file.ts";
 import { isDamaged } from "./basis.ts";
 import { involves, isAmong } from "./layout.ts";
 import { type Pair, readSide, type Side } from "./pair.ts";
-import { poolFor, roomIn } from "./room.ts";
+import { assertListRoom, poolFor, roomIn } from "./room.ts";
 import { type SendOptions, sendVersion } from "./send.ts";
 import { pruneVersions, type StoredVersion } from "./store.ts";
 
@@ -120,6 +120,7 @@ async function copyPoints(
     try {
       const { store } = await readSide(to.node, point.guest);
       const pools = point.disks.flatMap(({ volume }) => poolFor(store, volume) ?? []);
+      for (const pool of pools) assertListRoom(to.node.name, pool, "point");
       if (pools.some((pool) => roomIn(pool, THIN_LIMITS.alert) === 0)) continue;
       if (!(await sendVersion(from.node, to.node, point, options))) return false;
     } catch (error) {

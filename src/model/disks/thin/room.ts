@@ -15,6 +15,7 @@ export function assertRoom(
   poolOf = poolFor,
 ): void {
   for (const [pool, own] of Map.groupBy(needs, ({ dataset }) => poolOf(thin, dataset))) {
+    assertListRoom(node, pool, "sync");
     const problem =
       pool &&
       problemOf(
@@ -27,6 +28,22 @@ export function assertRoom(
       fix: `free up space on ${node}. To see what uses it, run there: tailmox doctor --space; lvs`,
     });
   }
+}
+
+/** Points stop first, so that they cannot end the replication. The rest is left to Proxmox, and to a failover. */
+const GROUP_PERCENT = { point: 60, sync: 80 };
+
+/** Throws E_COPY_ROOM if more of our snapshots could keep Proxmox from creating volumes, however empty the pool is. */
+export function assertListRoom(node: string, pool: ThinPool | undefined, kind: "point" | "sync"): void {
+  if (!pool || pool.groupPercent < GROUP_PERCENT[kind]) return;
+  throw new UserError(
+    "E_COPY_ROOM",
+    `the volume group ${pool.vg} on ${node} has too many volumes and snapshots`,
+    {
+      likely: `the area in which LVM lists them is ${Math.floor(pool.groupPercent)} % full, and Proxmox needs the rest`,
+      fix: `keep fewer restore points (the setting restore-points), or delete snapshots. To list them, run on ${node}: lvs ${pool.vg}`,
+    },
+  );
 }
 
 function problemOf(pool: ThinPool, bytes: number): string | undefined {

@@ -24,7 +24,7 @@ import {
   versionsIn,
   versionTags,
 } from "./layout.ts";
-import { assertRoom } from "./room.ts";
+import { assertListRoom, assertRoom, poolFor } from "./room.ts";
 import {
   deleteVersion,
   pruneVersions,
@@ -63,6 +63,8 @@ export function takeVersion(
       store,
       volumes.map((dataset) => ({ dataset, bytes: 0 })),
     );
+    if ("point" in purpose)
+      for (const volume of volumes) assertListRoom(home.name, poolFor(store, volume), "point");
     const label = await newLabel(cluster, home, store, guest, purpose, volumes);
     const name =
       "point" in purpose ? purpose.point : `sync-${Math.floor(label.timeMs / 1000)}-${label.id.slice(0, 8)}`;

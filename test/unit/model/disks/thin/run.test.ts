@@ -297,3 +297,15 @@ it("a former node that cannot be cleared does not fail the sync", async (sim) =>
   await sim.runJob(JOB);
   expectCurrent(sim, "pve3");
 });
+
+it("points, and then syncs, stop before the volume group cannot list any more volumes", async (sim) => {
+  await add(sim);
+  const addVolumes = (count: number) => {
+    for (let at = 0; at < count; at++) createLv(sim.node("pve1"), `pve/other-${count}-${at}`);
+  };
+  addVolumes(330);
+  expect(await errorOf(takePoint(sim, "0100"))).toMatchObject({ code: "E_COPY_ROOM" });
+  await sim.runJob(JOB);
+  addVolumes(100);
+  expect(await errorOf(sim.run("pve1", sync()))).toMatchObject({ code: "E_COPY_ROOM" });
+});
