@@ -122,7 +122,7 @@ A guest starts without what the new node lacks, such as a USB device. The plan
 names each such change, and the failback restores the original settings.
 
 Without arguments, it lists failovers in progress, saved changes, settings that
-are still left out, and ZFS holds.
+are still left out, and held volumes.
 More: tailmox help failover, tailmox help failback, tailmox help backups
 
 Examples:

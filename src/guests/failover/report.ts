@@ -1,4 +1,4 @@
-import { dirname } from "node:path/posix";
+import { basename, dirname } from "node:path/posix";
 import { size, wrap } from "../../format.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import type { MountedVolume } from "../../model/disks/driver.ts";
@@ -29,6 +29,7 @@ import type { HeldGuest } from "../../model/records/holds.ts";
 import { siteArgument } from "../../model/sites/arguments.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
+import { isThin, shownName } from "../../storage/volume-names.ts";
 
 /** What the cluster has recorded about failovers. `guests` are the existing ones that any of the records names. */
 export interface FailoverOverview {
@@ -71,7 +72,7 @@ export function formatFailovers(overview: FailoverOverview, held: readonly HeldG
   const holds = held
     .filter(({ state }) => state !== "saving")
     .flatMap(({ guest, reason }) =>
-      wrap(`guest ${guest} has a ZFS hold on this node: ${reason}`, "  ", "    "),
+      wrap(`the volumes of guest ${guest} are held on this node: ${reason}`, "  ", "    "),
     );
   const leftOut = listLeftOut(adjustments, guests).flatMap((one) => {
     const { message, fix } = describeLeftOut(one);
@@ -193,7 +194,7 @@ export function formatMounted(volumes: readonly MountedVolume[], hasChanges = tr
   return [
     ...mounted,
     "For data that is not mounted, such as LVM or LUKS, attach it to a VM with ro=1:",
-    ...disks.map(({ node, dataset }) => `  on ${node}: /dev/zvol/${dataset}`),
+    ...disks.map(({ node, dataset, device = `/dev/zvol/${dataset}` }) => `  on ${node}: ${device}`),
   ];
 }
 
@@ -213,25 +214,38 @@ export function formatWholeDisks(failover: FailoverRecord, volumes: readonly Mou
     ...wrap(`With guest ${guest} on ${fromNode}, qm rescan or pct rescan adds it as an unused disk.`, "", ""),
   ]);
   const renamed = savedDisks.filter(isWholeDisk).flatMap(({ node, dataset }) => {
-    const isContainer = dataset.includes("-subvol-");
-    const name = `${dirname(dataset)}/${isContainer ? "subvol" : "vm"}-${guest}-disk-N`;
-    const folders = volumes.find((one) => one.node === node && one.dataset === dataset)?.folders ?? [];
+    const mounted = volumes.find((one) => one.node === node && one.dataset === dataset);
     return [
       "",
-      `${dataset} is a whole disk.`,
+      `${shownName(dataset)} is a whole disk.`,
       ...wrap(
         `To use it again, migrate guest ${guest} to ${node}, choose a free disk number N, and run there:`,
         "",
         "",
       ),
-      ...(isContainer ? [] : folders.map((folder) => `  umount ${folder}`)),
-      `  zfs set readonly=off ${isContainer ? "setuid=on devices=on " : ""}${dataset}`,
-      ...(folders.some((folder) => folder.startsWith("/run/"))
-        ? [`  zfs inherit mountpoint ${dataset}`]
-        : []),
-      `  zfs rename ${dataset} ${name}`,
-      `  ${isContainer ? "pct" : "qm"} rescan --vmid ${guest}`,
+      ...(isThin(dataset) ? reattachOnThin : reattachOnZfs)(guest, dataset, mounted),
     ];
   });
   return [...renamed, ...old];
+}
+
+function reattachOnZfs(guest: string, dataset: string, mounted: MountedVolume | undefined): string[] {
+  const isContainer = dataset.includes("-subvol-");
+  const folders = mounted?.folders ?? [];
+  return [
+    ...(isContainer ? [] : folders.map((folder) => `  umount ${folder}`)),
+    `  zfs set readonly=off ${isContainer ? "setuid=on devices=on " : ""}${dataset}`,
+    ...(folders.some((folder) => folder.startsWith("/run/")) ? [`  zfs inherit mountpoint ${dataset}`] : []),
+    `  zfs rename ${dataset} ${dirname(dataset)}/${isContainer ? "subvol" : "vm"}-${guest}-disk-N`,
+    `  ${isContainer ? "pct" : "qm"} rescan --vmid ${guest}`,
+  ];
+}
+
+/** A thin snapshot is independent of its origin, so the saved disk can stay until the owner deletes it. */
+function reattachOnThin(guest: string, dataset: string, mounted: MountedVolume | undefined): string[] {
+  const group = mounted?.device ? basename(dirname(mounted.device)) : "VOLUME_GROUP";
+  return [
+    `  lvcreate -s -prw -kn -n vm-${guest}-disk-N ${group}/${basename(dataset)}`,
+    `  qm rescan --vmid ${guest}   # for a container: pct rescan --vmid ${guest}`,
+  ];
 }

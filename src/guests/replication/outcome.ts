@@ -13,6 +13,7 @@ import { sameSiteWarnings } from "../../model/sites/layout.ts";
 import { parseSections } from "../../pve/files/section-file.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
+import { isThin } from "../../storage/volume-names.ts";
 
 interface Outcome extends Pick<Plan, "steps" | "losses"> {
   /** What a failover to the target will do once the whole plan has been carried out. */
@@ -50,7 +51,10 @@ export async function planOutcome(
     const future: NodeFacts = {
       ...present,
       files: new Map([...present.files, ...copies]),
-      datasets: present.datasets && new Map([...present.datasets, ...sent]),
+      datasets:
+        present.datasets || sent.some(([name]) => isThin(name))
+          ? new Map([...(present.datasets ?? []), ...sent])
+          : undefined,
     };
     const own = guests.filter((guest) => guest.home === home.name);
     return assessProtection({ ...facts, jobs: [...kept, ...jobs] }, own, [home, future]);

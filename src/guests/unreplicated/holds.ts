@@ -18,7 +18,7 @@ import { LOCAL_CONF } from "../../pve/corosync/files.ts";
 import { thinPoolsOf } from "../../pve/guests/storage.ts";
 import { parseMembers } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { guestOfDisk, parseVolume } from "../../storage/volume-names.ts";
+import { guestOfDisk, parseVolume, shownName } from "../../storage/volume-names.ts";
 import { SERVICE } from "../failover/handover.ts";
 import { findForeignInstances } from "../failover/instances.ts";
 import { withdrawConfirmations } from "../failover/plan/confirmed.ts";
@@ -30,7 +30,7 @@ import { NOT_MERGED, openRecords, type Pending, reconcile } from "./reconcile.ts
 import { startRound } from "./round.ts";
 
 /*
- * Only ZFS knows for certain what a node has not replicated, because another partition can overwrite the records.
+ * Only the storage knows for certain what a node has not replicated, because another partition can overwrite the records.
  *
  * 1. src/model/protection/protect.sh takes a snapshot with a hold of the replicated volumes at boot, on loss of quorum,
  *    when a guest changes its node without a migration, and when another node's guest is deleted or restored. No
@@ -216,7 +216,7 @@ async function adoptSaved(
     const scope = { guest, takenMs, pools: [], otherPools: [...pools] };
     const found = (await driver.listSaved([here], scope)).filter((one) => one.dataset === dataset);
     const copiedMs = (await driver.read(here, [dataset])).get(dataset)?.originMs || takenMs;
-    await editFailovers(here, `list ${dataset} again`, (records) => {
+    await editFailovers(here, `list ${shownName(dataset)} again`, (records) => {
       if (isListed(records, name, dataset)) return records;
       const record: FailoverRecord = records.find((one) => nameOf(one) === name) ?? {
         ...{ ...scope, copiedMs, fromNode: here.name, serviceNode: here.name },

@@ -10,8 +10,9 @@ import { deleteSavedConfig, readSavedConfig, saveConfig } from "../../model/reco
 import { findCorrections, readReplicas } from "../../model/versions/outdated.ts";
 import { editPveFile } from "../../pve/files/write.ts";
 import { parseGuestConfig, snapshotNames } from "../../pve/guests/config.ts";
-import { withoutSnapshots, withSnapshotsOf } from "../../pve/guests/edit-config.ts";
+import { settingsIn, withoutSnapshots } from "../../pve/guests/edit-config.ts";
 import { configPath, readSetup } from "../../pve/guests/guest.ts";
+import { mergeSnapshots } from "../../pve/guests/merge-snapshots.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { isThin } from "../../storage/volume-names.ts";
 import { readMinorityConfig } from "../failover/instances.ts";
@@ -57,10 +58,10 @@ export async function returnSnapshots(
   const { snapshots: gone } = findCorrections(then, await readReplicas(node, config.storages, [then]));
   const path = configPath(await readSetup(config, failover.guest), node.name);
   const what = `list the snapshots of guest ${failover.guest} again`;
-  await editPveFile(
-    config.here,
-    path,
-    what,
-    (text) => text && withSnapshotsOf(text, withoutSnapshots(saved, gone)),
+  const former = withoutSnapshots(saved, gone);
+  const hasAll = (text: string) =>
+    snapshotNames(parseGuestConfig(former)).every((name) => settingsIn(text, name));
+  await editPveFile(config.here, path, what, (text) =>
+    !text || hasAll(text) ? text : mergeSnapshots(text, text, former, settingsIn(former)?.parent),
   );
 }

@@ -27,6 +27,7 @@ import {
 } from "../../model/records/failovers.ts";
 import { deleteSavedConfig } from "../../model/records/saved-configs.ts";
 import { MOUNT_WARNING, mountStep } from "../../model/versions/clone.ts";
+import { shownName } from "../../storage/volume-names.ts";
 import { applyFailover, type FailoverOptions } from "../failover/failover.ts";
 import { freeVolume, readOldDisks } from "../old-disks.ts";
 import { planDiscard, withWaitingData } from "./stalled-data.ts";
@@ -214,7 +215,9 @@ function planDelete(
 
 function formatDisks(failover: FailoverRecord): string {
   return [
-    ...failover.savedDisks.map(({ node, dataset, bytes }) => `${dataset} on ${node} (${size(bytes)})`),
+    ...failover.savedDisks.map(
+      ({ node, dataset, bytes }) => `${shownName(dataset)} on ${node} (${size(bytes)})`,
+    ),
     ...oldDisksOf(failover).map((volid) => `${volid} on ${failover.fromNode}`),
   ].join(", ");
 }

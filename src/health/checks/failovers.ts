@@ -14,6 +14,7 @@ import {
   shortName,
   spaceAdvice,
 } from "../../model/records/failovers.ts";
+import { shownName } from "../../storage/volume-names.ts";
 import type { Check, Finding } from "../finding.ts";
 import { instanceOf } from "./instances.ts";
 
@@ -30,8 +31,8 @@ export const failoverChecks: readonly Check[] = [
 function rollbackAhead({ members }: InspectedCluster): Finding[] {
   const untried = members.flatMap(({ untriedJobs = [] }) => untriedJobs);
   return members.flatMap(({ name, protection }): Finding[] => {
-    const guests = untried.filter(({ target }) => target === name);
     const isOffline = isOfflineNode(members, name);
+    const guests = untried.filter(({ target, isThin }) => target === name && (isOffline || !isThin));
     const isExposed = protection?.isNeeded && !protection.isRunning;
     if (guests.length === 0 || !(isOffline || isExposed)) return [];
     return [
@@ -40,10 +41,11 @@ function rollbackAhead({ members }: InspectedCluster): Finding[] {
         level: "danger",
         members: [],
         what: `${name} may have changes to ${formatVmids(guests)} that were never replicated`,
-        why:
-          `If HA or an administrator moved a guest away from ${name}, the next replication run erases those changes, ` +
-          "unless tailmox-protect.service is running there. " +
-          `${isOffline ? "That cannot be checked while the node is offline." : "It is not running."}`,
+        why: guests.every(({ isThin }) => isThin)
+          ? `If HA or an administrator moved a guest away from ${name}, it cannot start, because only a failover can use a replica on LVM-thin.`
+          : `If HA or an administrator moved a guest away from ${name}, the next replication run erases those changes, ` +
+            "unless tailmox-protect.service is running there. " +
+            `${isOffline ? "That cannot be checked while the node is offline." : "It is not running."}`,
         fix: `${isOffline ? `before you power on ${name}, run` : "run this now"} on another node: tailmox failover ${name}`,
       },
     ];
@@ -77,14 +79,14 @@ function aboutStoppedData(failover: FailoverRecord, command: string): Pick<Findi
     };
   }
   const places = [
-    ...savedDisks.map(({ dataset, node }) => `${dataset} on ${node}`),
+    ...savedDisks.map(({ dataset, node }) => `${shownName(dataset)} on ${node}`),
     ...oldDisksOf(failover).map((volid) => `${volid} on ${fromNode}`),
   ];
   if (places.length > 0)
     return { why: `${lacks} That data is in ${places.join(", ")}.`, fix: `inspect it: ${command}` };
   return {
     why:
-      `tailmox has saved no changes from ZFS. Any other local disk of the stopped instance is still on ${fromNode}. ` +
+      `tailmox has saved no changes from replicated disks. Any other local disk of the stopped instance is still on ${fromNode}. ` +
       "A disk on shared storage may be damaged, because both instances could write to it.",
     fix: `check the guest's file systems if it uses shared storage. Then dismiss this: ${command} --delete`,
   };

@@ -144,7 +144,7 @@ function remainingHolds({ members }: InspectedCluster): Finding[] {
     if (isStarting(member)) return [];
     const open = protection.held.filter(({ state, reason }) => state !== "saving" && reason !== AWAITS_OWNER);
     return [...Map.groupBy(open, ({ reason }) => reason)].map(([reason, held]): Finding => {
-      const what = `${name} has a ZFS hold on the volumes of ${formatGuests(held.map(({ guest }) => guest))}: ${reason}`;
+      const what = `${name} has a hold on the volumes of ${formatGuests(held.map(({ guest }) => guest))}: ${reason}`;
       if (held.some(({ state }) => state === "failed")) return { ...stalled, what };
       return {
         id: "hold-waiting",

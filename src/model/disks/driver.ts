@@ -156,6 +156,8 @@ export interface Copy {
 export interface MountedVolume {
   readonly node: string;
   readonly dataset: string;
+  /** On LVM-thin, the device of the clone that is mounted. */
+  readonly device?: string;
   readonly folders: readonly string[];
   /** The files that have changed since the last sync, up to 10,000 for each directory. */
   readonly changed: readonly string[];

@@ -7,8 +7,7 @@ import type { Unrest } from "../../pve/corosync/unrest.ts";
 import type { Firewall, FirewallFile } from "../../pve/firewall.ts";
 import type { GuestProcess } from "../../pve/guests/processes.ts";
 import type { PvecmStatus } from "../../pve/quorum.ts";
-import type { ReplicaId } from "../../pve/replication/jobs.ts";
-import type { FailedCopy, LateCopy } from "../../pve/replication/state.ts";
+import type { FailedCopy, LateCopy, UntriedJob } from "../../pve/replication/state.ts";
 import type { PoolSpace } from "../../storage/pool.ts";
 import type { Prefs, TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 import type { LanAccess } from "../access/lan-rule.ts";
@@ -137,7 +136,7 @@ export interface InspectedNode {
   /** The state of each ZFS pool that is not online. */
   readonly unhealthyPools?: ReadonlyMap<string, string>;
   readonly initialSyncs?: readonly SyncProgress[];
-  readonly untriedJobs?: readonly ReplicaId[];
+  readonly untriedJobs?: readonly UntriedJob[];
   readonly failovers?: FailoverFile | undefined;
   readonly scheduledTests?: ScheduledTests | undefined;
   readonly conflicts?: readonly Conflict[] | undefined;

@@ -24,9 +24,9 @@ interface Data {
   readonly copiedMs: number;
   /** The latest time at which the guest can have written the data. */
   readonly endedMs?: number | undefined;
-  /** The pools of the ZFS storages on which it has disks. */
+  /** The pools of the storages on which it has disks. */
   readonly pools: string[];
-  /** The pools of the other ZFS storages, which may have a disk that was removed from its configuration. */
+  /** The pools of the other storages, which may have a disk that was removed from its configuration. */
   readonly otherPools?: string[] | undefined;
   readonly savedDisks: SavedDisk[];
   /** They are from different times, because a sync had reached only some of them. */

@@ -25,7 +25,7 @@ import { withoutSnapshots, withSettings } from "../../pve/guests/edit-config.ts"
 import { isOwnGeneration } from "../../pve/guests/generation.ts";
 import { configPath, type GuestId, type GuestSetup } from "../../pve/guests/guest.ts";
 import type { ClusterTask } from "../../pve/guests/guests.ts";
-import { datasetIn, isShared, storageOf } from "../../pve/guests/storage.ts";
+import { datasetIn, isShared, isThinGuest, storageOf } from "../../pve/guests/storage.ts";
 import { withStoragesOf } from "../../pve/guests/storage-on-node.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { hasThinJob } from "../../pve/replication/jobs.ts";
@@ -38,18 +38,21 @@ import type { SettingChange } from "../records/adjustments.ts";
 /** The volumes that a node has of some guests. */
 export interface Replicas {
   readonly storages: readonly Section[];
-  readonly datasets: ReadonlyMap<string, Pick<Volume, "size" | "snapshots" | "needsPromotion">>;
+  readonly datasets: ReadonlyMap<string, Pick<Volume, "size" | "snapshots">>;
 }
 
-/** With "ZFS only", trouble with LVM cannot make it fail or wait. */
+/** With "ZFS only", and for guests on ZFS, trouble with LVM cannot make it fail or wait. */
 export async function readReplicas(
   node: Reader,
   storages: readonly Section[],
   guests: readonly GuestConfig[],
   only?: "ZFS only",
 ) {
-  const names = guests.flatMap(allVolumesOf).flatMap((volume) => nameOf(storages, volume) ?? []);
-  return { storages, datasets: await driver.read(node, only ? byKind(names).zfs : names) };
+  const names = guests.flatMap((guest) => {
+    const all = allVolumesOf(guest).flatMap((volume) => nameOf(storages, volume) ?? []);
+    return only || !isThinGuest(guest, storages) ? byKind(all).zfs : all;
+  });
+  return { storages, datasets: await driver.read(node, names) };
 }
 
 function nameOf(storages: readonly Section[], { volid }: GuestVolume): string | undefined {

@@ -12,10 +12,11 @@ import { type GuestConfig, parseGuestConfig, snapshotNames } from "../../pve/gue
 import { withNewGeneration } from "../../pve/guests/generation.ts";
 import { configPath, type GuestSetup } from "../../pve/guests/guest.ts";
 import { mergeSnapshots } from "../../pve/guests/merge-snapshots.ts";
-import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
+import { datasetIn, isThinGuest, otherPoolsOf } from "../../pve/guests/storage.ts";
 import { withStoragesOf } from "../../pve/guests/storage-on-node.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { syncNode } from "../../pve/publish-address.ts";
+import { isThin } from "../../storage/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { driver } from "../disks/disks.ts";
 import { savedName } from "../disks/names.ts";
@@ -64,7 +65,8 @@ async function exchange(cluster: Cluster, node: PveNode, guest: GuestSetup, chan
   // Only a restore brings back settings, which may name a volume that has been deleted or left behind since.
   const text = withoutVolumes(withNewGeneration(corrected), ({ volid, isCdrom }) => {
     const dataset = datasetIn(config.storages, volid);
-    return change.kind === "restore" && !isCdrom && dataset !== undefined && !datasets.has(dataset);
+    const wasRead = dataset !== undefined && (!isThin(dataset) || isThinGuest(parsed, config.storages));
+    return change.kind === "restore" && !isCdrom && wasRead && !datasets.has(dataset);
   });
   const path = configPath(guest, node.name);
   if ((await readPveFile(node, path)) === withLock(text, "rollback")) return;
@@ -125,7 +127,9 @@ async function exchangeMemory(
   const onlyIn = (own: GuestConfig, other: GuestConfig) =>
     snapshotNames(own)
       .filter((name) => !other.sections.has(name) || timeOf(own, name) !== timeOf(other, name))
-      .flatMap((name) => datasetIn(config.storages, own.sections.get(name)?.get("vmstate") ?? "") ?? []);
+      .flatMap((name) => datasetIn(config.storages, own.sections.get(name)?.get("vmstate") ?? "") ?? [])
+      // The record of a guest on ZFS lists no thin volumes.
+      .filter((memory) => !isThin(memory) || isThinGuest(present, config.storages));
   for (const memory of onlyIn(present, wanted)) await driver.rename(node, memory, savedName(change, memory));
   if (change.source === undefined) return;
   for (const memory of onlyIn(wanted, present))

@@ -5,7 +5,7 @@
  */
 
 import { trim, unix } from "../../host/unix-text.ts";
-import { parseGuestConfig, SETTING, snapshotNames } from "./config.ts";
+import { parseGuestConfig, SETTING } from "./config.ts";
 
 /** Returns undefined if there is no such section. */
 export function settingsIn(text: string, section?: string): Record<string, string> | undefined {
@@ -69,15 +69,6 @@ export function withoutSnapshots(text: string, names: readonly string[]): string
     // The empty line before a heading goes with its section.
     return relinked.join("").replace(/\n+$/, "\n");
   }, text);
-}
-
-/** Adds the snapshots of an earlier configuration that the text lacks. */
-export function withSnapshotsOf(text: string, earlier: string): string {
-  const names = snapshotNames(parseGuestConfig(earlier)).filter((name) => !settingsIn(text, name));
-  if (names.length === 0) return text;
-  const parent = new Map([["parent", settingsIn(text)?.parent ?? settingsIn(earlier)?.parent]]);
-  const added = splitSections(earlier).filter((body) => names.includes(headingOf(body) ?? ""));
-  return [withSettings(text, parent), ...added].map((body) => body.replace(/\n*$/, "\n")).join("\n");
 }
 
 /** Replaces the current settings and the pending changes by `settings`. The snapshots stay, and so does the description. */

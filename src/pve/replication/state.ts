@@ -121,13 +121,15 @@ export function lateCopies(state: string, config: string, nowMs: number): LateCo
   );
 }
 
+export type UntriedJob = ReplicaId & { readonly isThin?: boolean };
+
 /** The enabled jobs of `source` that have never completed a run from there. They are new, or HA has moved their guests. */
 export function untriedJobs(
   source: string,
   homes: ReadonlyMap<string, string>,
   jobs: readonly Section[],
   state: string,
-): ReplicaId[] {
+): UntriedJob[] {
   const synced = parseReplicationState(state).filter(({ last_sync: last }) => last > 0);
   const byGuest = Map.groupBy(synced, ({ guest }) => guest);
   return jobsOf({ jobs, homes })
@@ -137,5 +139,5 @@ export function untriedJobs(
         job.source === source &&
         !byGuest.get(job.guest)?.some((one) => isSameReplica(one, job)),
     )
-    .map(({ guest, target }) => ({ guest, target }));
+    .map(({ guest, target, kind }) => ({ guest, target, ...(kind === "thin" && { isThin: true }) }));
 }

@@ -75,9 +75,10 @@ export async function mountVolume(node: PveNode, volume: string, sinceMs?: numbe
     throw refusal(`${shownName(volume)} is no longer on ${node.name}`, "tailmox restore lists what exists");
   if (!lv.isActive) await setLvActive(node, lv, true);
   const script = { text: MOUNT_VOLUME, source: `/dev/${lvPath(lv)}`, folder: folderOf(clone) };
-  return mountWith(node, volume, script, sinceMs, (result) =>
+  const mounted = await mountWith(node, volume, script, sinceMs, (result) =>
     thinFailure(node.name, `mounting ${lvPath(lv)}`, result),
   );
+  return { ...mounted, device: script.source };
 }
 
 /** Unmounts and removes the clone through which a volume is mounted, if there is one. */

@@ -19,7 +19,7 @@ import { isMigratingWith } from "../../activity/read.ts";
 import type { Cluster } from "../../cluster.ts";
 import { readFailovers, readOpenFailovers } from "../../records/failover-file.ts";
 import { dueStart, type Failover, oldDisksOf } from "../../records/failovers.ts";
-import { readMigrationRecords } from "../../records/migration.ts";
+import { isBeingHandedOver } from "../../records/migration.ts";
 import { savedName, volumeOf } from "../names.ts";
 import { type Difference, readLeftDatasets, type Sides } from "../unreplicated.ts";
 import type { SavedScope, Scope } from "../volume.ts";
@@ -89,9 +89,7 @@ export async function compare(
   const thin = await readScope(failed, scope);
   const names = await readUncompared(config, failed, thin, guest);
   if (names.length === 0) return { hasData: false, copiedMs: clock.now(), receivedMs: undefined };
-  const move = (await readMigrationRecords(config.here, [guest])).get(guest)?.handover;
-  if (move && [move.from, move.to].includes(failed.name))
-    return `its migration has not ended (to finish it: tailmox migrate ${guest} ${move.to})`;
+  if (await isBeingHandedOver(config.here, guest)) return "the guest is migrating";
   const live = home && (await readScope(home, scope));
   const why = (await whyInUse(sides, guest)) ?? (setup && live && whyStranded(setup, failed, thin, live));
   const times = names.flatMap((name) => (live && forkOf(name, thin, live)?.timeMs) || []);

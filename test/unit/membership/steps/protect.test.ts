@@ -322,6 +322,18 @@ describe("the copies of the configurations", () => {
     expect(copies[`100.${kind}`]).toBe(OLD);
   });
 
+  test("a guest on LVM-thin is compared after its deletion, on a host without ZFS and after its job has ended", async () => {
+    const { log, copies } = await watch([`rm etc/pve/tailmox-replication.cfg; ${DELETE}`], {
+      "etc/pve/storage.cfg": "lvmthin: local-lvm\n\tthinpool data\n\tvgname pve\n",
+      "etc/pve/replication.cfg": "",
+      "etc/pve/tailmox-replication.cfg": "thin: 100-thin0\n\ttarget pve1\n",
+      "var/lib/tailmox/replicated": "",
+    });
+    expect(copies).toEqual({ "100.former": OLD });
+    expect(read("var/lib/tailmox/replicated")).toBe("thin\n");
+    expect(log.at(-1)).toBe("systemctl start --no-block tailmox-compare.service");
+  });
+
   test("a failed read is repeated although the version stays the same", async () => {
     const { copies } = await watch([`rm ${CONF}; ${NEXT_VERSION}`, `cp next ${CONF}`], { next: NEW });
     expect(copies).toEqual({ "100.conf": NEW, "100.former": OLD });
