@@ -19,6 +19,7 @@ import { readFailovers, readOpenFailovers } from "../../model/records/failover-f
 import { freeTime, nameOf } from "../../model/records/failovers.ts";
 import { type Handover, migrationState } from "../../model/records/migration.ts";
 import { deleteSavedConfig, readSavedConfig, saveConfig } from "../../model/records/saved-configs.ts";
+import { readSwitches } from "../../model/records/switches.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { editPveFile } from "../../pve/files/write.ts";
 import {
@@ -43,7 +44,9 @@ import type { Migration } from "./plan.ts";
 export async function handOver(cluster: Cluster, migration: Migration): Promise<void> {
   const { guest, source, target } = migration;
   await settleHandover(cluster, guest.id);
-  const savedMs = freeTime(await readFailovers(cluster.here, guest.id), guest.id, clock.now());
+  // An undo has chosen the name of its own saved state already.
+  const named = [...(await readFailovers(cluster.here, guest.id)), ...(await readSwitches(cluster.here))];
+  const savedMs = freeTime(named, guest.id, clock.now());
   await announce(cluster, guest.id, { from: source.name, to: target.name, savedMs });
   await changeOwner(cluster, migration, savedMs).catch(async (error: unknown) => {
     // The first error says what matters. If this fails too, the record stays for the next run.

@@ -80,7 +80,7 @@ export async function assertHasOrigins(cluster: Cluster, guest: GuestSetup, targ
   const volumes = await driver.volumesOf(target, { guest: guest.id, otherPools });
   const guids = [...volumes.values()].flatMap(({ snapshots }) => snapshots.map(({ guid }) => guid));
   const isInTheWay = async ({ node, dataset, origin }: SavedDisk) => {
-    if (!origin || guids.includes(origin)) return false;
+    if (!origin || driver.points.areIndependent(dataset) || guids.includes(origin)) return false;
     const saved = (await driver.list(cluster, [node], [guest.id])).nodes.get(node)?.get(dataset);
     // Data of a deleted guest with this VMID is no clone of this guest's volumes.
     return !saved || saved.fork !== undefined;

@@ -198,7 +198,7 @@ async function goBack(
   if (!found.nodes.has(guest.home)) {
     throw refusal(
       `${guest.home} does not answer: ${found.unknown.get(guest.home)}`,
-      point.snapshot !== undefined && !point.saved
+      point.snapshot !== undefined && !point.saved && point.on.length > 0
         ? `if it has failed: tailmox failover ${guest.home} ${guest.id} --from ${point.name}`
         : `if it has failed, fail over first: tailmox failover ${guest.home} ${guest.id}`,
     );

@@ -194,7 +194,11 @@ export function nameOf({ guest, takenMs }: Pick<FailoverRecord, "guest" | "taken
 }
 
 /** A time at or after `wantedMs` that gives a new record of this guest a name of its own. */
-export function freeTime(failovers: readonly FailoverRecord[], guest: string, wantedMs: number): number {
+export function freeTime(
+  failovers: readonly Pick<FailoverRecord, "guest" | "takenMs">[],
+  guest: string,
+  wantedMs: number,
+): number {
   let takenMs = wantedMs;
   while (failovers.some((one) => nameOf(one) === nameOf({ guest, takenMs }))) takenMs += 1_000;
   return takenMs;

@@ -113,7 +113,7 @@ export const SWITCHES_STATE: StateFile<z.output<typeof switchesJson>> = {
   schema: switchesJson,
   encode: ({ switches }) => ({ switches: switches.map(encode) }),
   records: "the guests whose failover is being undone",
-  fix: `run mv ${SWITCHES_FILE} /root/. Do not unlock a guest that it lists before you have checked its disks with zfs list`,
+  fix: `run mv ${SWITCHES_FILE} /root/. Do not unlock a guest that it lists before you have checked its disks with zfs list or lvs`,
 };
 
 /** The switches with `restore` have a file of their own, because an earlier release would finish them as an undo. */
@@ -121,7 +121,7 @@ export const RESTORING_STATE: typeof SWITCHES_STATE = {
   ...SWITCHES_STATE,
   path: RESTORING_FILE,
   records: "the guests that are going back to a restore point",
-  fix: `run mv ${RESTORING_FILE} /root/. Do not unlock a guest that it lists before you have checked its disks with zfs list`,
+  fix: `run mv ${RESTORING_FILE} /root/. Do not unlock a guest that it lists before you have checked its disks with zfs list or lvs`,
 };
 
 export const SWITCH_FILES = [SWITCHES_STATE, RESTORING_STATE];

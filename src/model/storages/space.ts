@@ -4,7 +4,7 @@ import { dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
 import { type PoolSpace, SNAPSHOT_BYTES, type Usages } from "../../storage/pool.ts";
-import { poolOf } from "../../storage/volume-names.ts";
+import { isThin, poolOf, shownName } from "../../storage/volume-names.ts";
 
 /** The additional space that a dataset is going to take. */
 export interface SpaceNeed {
@@ -32,7 +32,7 @@ export function assertCapacity(
   const { parent, available, missing } = shortage;
   throw new UserError(
     "E_COPY_ROOM",
-    `${parent} on ${node} has ${size(available)} free, but ${size(available + missing)} is needed`,
+    `${shownName(parent)} on ${node} has ${size(available)} free, but ${size(available + missing)} is needed`,
     {
       likely:
         "that figure includes a safety margin, and the space reserved by disks without thin provisioning",
@@ -63,7 +63,8 @@ function neededIn(parent: string, needs: readonly SpaceNeed[]): number {
 /** `bytes` is a lower limit, because ZFS does not show by how much a pool is overfull. */
 export function freeUpAdvice(node: string, pool = "", bytes?: number): string {
   const amount = bytes === undefined ? "" : `, at least ${size(bytes)}`;
-  return `free up space on ${node}${amount}. To see what uses it, run there: tailmox doctor --space; zfs list -o space${pool && ` -r ${pool}`}`;
+  const listing = isThin(pool) ? "lvs" : `zfs list -o space${pool && ` -r ${pool}`}`;
+  return `free up space on ${node}${amount}. To see what uses it, run there: tailmox doctor --space; ${listing}`;
 }
 
 /**
@@ -94,6 +95,7 @@ export function hasQuota({ name }: PoolSpace): boolean {
 }
 
 export function poolTitle(node: string, space: PoolSpace): string {
+  if (isThin(space.name)) return `the thin pool of ${shownName(space.name)} on ${node}`;
   return `the ZFS ${hasQuota(space) ? "dataset" : "pool"} ${space.name} on ${node}`;
 }
 

@@ -56,7 +56,7 @@ export function problemOf(
     return problem("restore-point-space", `guest ${subject} gets no more restore points`, {
       why: `They have stopped, because ${reason}. tailmox does not delete old points to make room for new ones.`,
       fix:
-        `free up space there. tailmox restore ${subject} --list shows what each point takes, ` +
+        `free up space there. tailmox restore ${subject} --list shows its points, ` +
         `and tailmox restore ${subject} POINT --delete deletes one permanently. ` +
         "Lower counts in tailmox config set restore-points delete the surplus of all guests",
     });

@@ -19,6 +19,7 @@ import { readSavedConfig } from "../../records/saved-configs.ts";
 import { type DataSwitch, type DiskSwitch, switchFailure, unswitchedOf } from "../../records/switches.ts";
 import { isMemory, savedName } from "../names.ts";
 import { assertClosed, renameVolume, unmountVolume, versionsOfSaved } from "./clones.ts";
+import { RESTORED_TAG } from "./history.ts";
 import { findSnapshot } from "./inventory.ts";
 import { versionName } from "./layout.ts";
 import { readThin, type ThinNode } from "./pools.ts";
@@ -48,7 +49,7 @@ export async function exchangeVolumes(
   for (const disk of change.disks) await exchange(node, thin, change, disk, wanted.settings.has("rootfs"));
 }
 
-/** All clones are made before any disk is renamed, because a pool that fills up gives up their version. */
+/** Makes those that gather.ts has not, before any disk is renamed. */
 async function makeClones(node: PveNode, change: DataSwitch): Promise<void> {
   const thin = await readThin(node);
   const { volumes } = thin;
@@ -94,7 +95,7 @@ async function exchange(
     await unsealLv(node, lv);
     if (isContainer) await clearMmp(node, lv);
   }
-  await tagLv(node, lv, { remove: lv.tags.filter((tag) => tag.startsWith("tmx.")) });
+  await tagLv(node, lv, { add: [RESTORED_TAG], remove: lv.tags.filter((tag) => tag.startsWith("tmx.")) });
   await renameLv(node, lv, basename(volume));
 }
 

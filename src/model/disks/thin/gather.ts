@@ -1,10 +1,11 @@
 /** What precedes exchange.ts while the guest still runs: everything that is slow, or likely to fail. */
 
+import { basename } from "node:path/posix";
 import { size } from "../../../format.ts";
 import { interrupted, stopAsked } from "../../../host/interrupt.ts";
 import { onlineNames } from "../../../pve/membership.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
-import { removeLvs, sealLv, tagLv } from "../../../storage/thin/lvm.ts";
+import { removeLvs, sealLv, snapshotLvs, tagLv } from "../../../storage/thin/lvm.ts";
 import { isThin, RESTORING_PREFIX, shownName } from "../../../storage/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { editFailovers, readFailovers } from "../../records/failover-file.ts";
@@ -43,7 +44,7 @@ export async function gatherVolumes(
       await moveSaved(cluster, change, await cluster.node(one.node), one.dataset, send);
   const thin = await readThin(node);
   const clones = `${RESTORING_PREFIX}${change.guest}-`;
-  // A request that this one has replaced may have fetched a replica.
+  // A request that this one has replaced may have left its clones.
   const stale = [...thin.volumes.values()].filter(
     ({ name }) => name.replace(PARTIAL_PREFIX, "").startsWith(clones) && !name.includes(nameOf(change)),
   );
@@ -54,6 +55,12 @@ export async function gatherVolumes(
       assertClosed(node, partsOf(thin, saved));
     } else if (!findSnapshot(thin, from)) await fetchSnapshot(cluster, from, saved, send);
   }
+  // A pool that fills up during the shutdown gives up the version, which would leave the guest locked.
+  const made = change.disks.flatMap(({ saved, from }) => {
+    const origin = from === undefined || thin.volumes.has(saved) ? undefined : findSnapshot(thin, from);
+    return origin ? ({ origin, name: basename(saved), as: "scratch" } as const) : [];
+  });
+  await snapshotLvs(node, made);
 }
 
 /** Nothing is removed before all of it has arrived. */

@@ -34,6 +34,9 @@ export async function presentHistory(
   return (await isContinued(newest, guest, lvs, [home, ...others])) ? newest.history : undefined;
 }
 
+/** A disk that `tailmox restore` or an undo has given the guest. Its origin and its predecessor may be deleted at any time. */
+export const RESTORED_TAG = "tmx.restored";
+
 /** These tasks give a guest new volumes with the data that the owner wants it to have. */
 const MOVING = ["qmrollback", "vzrollback", "qmmove", "move_volume", "qmigrate", "vzmigrate"];
 
@@ -62,6 +65,7 @@ async function isContinued(
   if (text !== undefined && !isSameGuest(parseGuestConfig(text), guest)) return false;
   if (version.takenOn !== guest.home) return true;
   // The lists forget old tasks, so the loss of all disks needs an explanation, such as `tailmox restore`.
+  if (live.some(({ tags }) => tags.includes(RESTORED_TAG))) return true;
   if (lvs.some((lv) => isSaved(lv.name) && version.origins?.includes(markOf(lv)))) return true;
   if (live.some(({ origin }) => origin !== undefined && !origin.startsWith("base-"))) return true;
   return (await readListedTasks(nodes[0], guest.id, MOVING)).some((task) => isSince(version, task));

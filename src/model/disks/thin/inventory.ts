@@ -14,7 +14,7 @@ import { readThin, type ThinNode } from "./pools.ts";
 import { replicaOn, snapshotGuid, versionsOn, volumesIn } from "./volumes.ts";
 
 export const listThinVolumes: VersionDriver["list"] = async (cluster, names) => {
-  const { members } = await cluster.config();
+  const { members, homes } = await cluster.config();
   const unknown = new Map<string, string>();
   const found = names.map(async (name) => {
     try {
@@ -29,7 +29,7 @@ export const listThinVolumes: VersionDriver["list"] = async (cluster, names) => 
   return {
     nodes,
     unknown,
-    replacement: (...args) => replacement(nodes, ...args),
+    replacement: (...args) => replacement(nodes, homes, ...args),
     assertPossible: async (change) => assertSpace(nodes, change),
   };
 };
@@ -98,6 +98,7 @@ const ANY_ORIGIN = "any";
 
 function replacement(
   nodes: Inventory["nodes"],
+  homes: ReadonlyMap<string, string>,
   change: Pick<DataSwitch, "guest" | "node" | "takenMs">,
   volume: string,
   copies: readonly Copy[],
@@ -107,7 +108,9 @@ function replacement(
     copies.find(({ node }) => node === change.node) ??
     copies.find((one) => isSaved(one.volume) || one.snapshot?.kind === "sync");
   if (!copy || !own?.has(dirname(volume))) return undefined;
-  const disk = { volume, origin: own.has(volume) ? ANY_ORIGIN : undefined, isThick: false };
+  // A replica becomes a disk before the switch, except on the guest's own node, which has lost that disk.
+  const isLost = own.get(volume)?.needsPromotion && homes.get(change.guest) === change.node;
+  const disk = { volume, origin: own.has(volume) && !isLost ? ANY_ORIGIN : undefined, isThick: false };
   if (!copy.snapshot) return { ...disk, saved: copy.volume };
   const clone = `${dirname(volume)}/${RESTORING_PREFIX}${nameOf(change)}-${basename(volume)}`;
   return { ...disk, saved: clone, from: copy.snapshot.guid };

@@ -79,7 +79,12 @@ export async function saveReplica(
     const [dataset, bytes] = [savedName(id, volume), await unsharedBytes(node, lvOf(lv))];
     if (!store.volumes.has(dataset))
       await snapshotLvs(node, [
-        { origin: lvOf(lv), name: basename(dataset), tags: [`tmx.bytes=${bytes}`], as: "sealed" },
+        {
+          origin: lvOf(lv),
+          name: basename(dataset),
+          tags: [`tmx.sync=${replica.name}`, `tmx.bytes=${bytes}`],
+          as: "sealed",
+        },
       ]);
     savedDisks.push({ node: node.name, dataset, bytes });
   }

@@ -232,7 +232,7 @@ export async function setAside(node: PveNode, record: SavedScope, volumes: reado
     const [name, origin] = [savedName(record, volume), lvOf(lv)];
     if (store.volumes.has(name)) continue;
     const bytes = await unsharedBytes(node, origin).catch(() => lv.sizeBytes);
-    const tags = [`tmx.bytes=${bytes}`, `tmx.history=${replica?.history}`];
+    const tags = [`tmx.bytes=${bytes}`, `tmx.history=${replica?.history}`, `tmx.sync=${replica?.name}`];
     await snapshotLvs(node, [{ name: basename(name), origin, as: "sealed", tags }]);
   }
   const after = await readStore(node);

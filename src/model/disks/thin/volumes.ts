@@ -67,9 +67,9 @@ const BLANK = {
 } as const;
 
 function usageOf(pool: ThinPool | undefined) {
-  const { sizeBytes = 0, dataPercent = 0 } = pool ?? {};
+  const { sizeBytes = 0, dataPercent = 0, health } = pool ?? {};
   const used = Math.round((sizeBytes * dataPercent) / 100);
-  return { used, available: sizeBytes - used };
+  return { used, available: health === "ok" ? sizeBytes - used : 0 };
 }
 
 function asVolume(node: ThinNode, name: string, versions: readonly NodeVersion[]): ThinVolume {
@@ -89,7 +89,7 @@ function asVolume(node: ThinNode, name: string, versions: readonly NodeVersion[]
     .map((one) => ({ ...one, created: Math.floor(one.timeMs / 1000) }))
     .sort((a, b) => a.timeMs - b.timeMs);
   const content = lv ?? last?.lv.stored;
-  const { bytes, forkMs = 0 } = content ? fieldsOf(content) : {};
+  const { bytes, forkMs = 0, sync } = content ? fieldsOf(content) : {};
   return {
     ...BLANK,
     name,
@@ -99,7 +99,8 @@ function asVolume(node: ThinNode, name: string, versions: readonly NodeVersion[]
     available: usageOf(node.pools.get(dirname(name))).available,
     originMs: Number(forkMs),
     snapshots,
-    syncs: syncs.map((one) => one.name),
+    // Saved data that was a replica names its sync in a tag.
+    syncs: sync ? [sync] : syncs.map((one) => one.name),
     syncedMs: last?.timeMs ?? 0,
     lastJob: last?.job,
     dataMs: last?.timeMs ?? snapshots.at(-1)?.timeMs ?? 0,

@@ -1,0 +1,116 @@
+import { expect, test } from "bun:test";
+import { testFailoverPart } from "../../../../../src/guests/index.ts";
+import { readStatus } from "../../../../../src/health/overview.ts";
+import { parseState } from "../../../../../src/host/state-file.ts";
+import { TESTS_STATE } from "../../../../../src/model/records/scheduled-tests.ts";
+import { RESTORE_POINTS, TEST_FAILOVER } from "../../../../../src/model/settings/keys.ts";
+import { applySettings } from "../../../../../src/settings/apply.ts";
+import { type Simulator, simulate } from "../../../../sim/simulator.ts";
+import { fillThinPool, lvOn } from "../../../../sim/thin-pools.ts";
+import { failing } from "../../failover/on-simulator.ts";
+import { DAY_MS, days, set, skip, timer } from "../scheduled/on-simulator.ts";
+import { byHand, dataOf, restoring } from "../with-points.ts";
+import { addHistory, expectAt, GUEST, it, JOB, named, nameOfKind, replicaData } from "./history.ts";
+
+/** Plays the test failover of the next day, and returns its result. */
+async function nextTest(sim: Simulator) {
+  const apply = (node: string) =>
+    sim.run(node, (cluster) => applySettings(cluster, {}, [testFailoverPart]), { isService: true });
+  await set(sim, TEST_FAILOVER, "3:00 UTC");
+  await apply("pve1");
+  skip(sim, DAY_MS);
+  for (const node of ["pve1", "pve2"]) {
+    await apply(node);
+    await sim.wait(90_000);
+  }
+  return parseState(TESTS_STATE, sim.node("pve3").read(TESTS_STATE.path))?.testResults[0];
+}
+
+it("a guest without a job gets no point, and the timer starts no LVM program for it", async (sim) => {
+  await sim.addGuest("100");
+  await set(sim, RESTORE_POINTS, "keep-daily=2");
+  sim.log.length = 0;
+  expect(await timer(sim)).toMatchObject([
+    { id: "restore-point-unfit", fix: expect.stringContaining("tailmox replicate 100") },
+  ]);
+  expect(await nextTest(sim)).toMatchObject({ outcome: "skipped" });
+  expect(sim.logged(/: (lvs|lvm.pl) /)).toEqual([]);
+});
+
+test("a guest on ZFS is restored while LVM is broken", () =>
+  simulate({ storage: "both" }, async (sim) => {
+    await sim.addGuest("100", { disks: ["local-zfs"], replicas: ["pve2"] });
+    failing(sim, /: lvs /, 5);
+    expect(await sim.run("pve1", restoring("replica"))).toMatchObject({ outcome: "restored" });
+  }));
+
+it("points are pruned on both nodes, survive Proxmox's rollback, and stop in a pool that fills up", async (sim) => {
+  const { point } = await addHistory(sim);
+  await days(sim, 2);
+  await byHand(sim, "rollback", "100", "one");
+  await sim.runJob(JOB);
+  const kept = named(sim, "pve1", /auto/);
+  expect([kept.length, kept.join().includes(point), named(sim, "pve2", /auto/)]).toEqual([4, false, kept]);
+  // A pool that fills quickly would give up the points.
+  fillThinPool(sim.node("pve1"), { metadata: 0.899 });
+  await sim.wait(300_000);
+  fillThinPool(sim.node("pve1"), { metadata: 0.901 });
+  skip(sim, DAY_MS);
+  const problems = await timer(sim);
+  sim.output.push(JSON.stringify(problems));
+  expect([problems, named(sim, "pve1", /auto/)]).toMatchObject([[{ id: "restore-point-space" }], kept]);
+});
+
+it("a point outlasts a live migration that renames the disks, and is pruned in its turn", async (sim) => {
+  await sim.addGuest("100", GUEST);
+  await set(sim, RESTORE_POINTS, "keep-daily=1");
+  await timer(sim);
+  const [then, point] = [dataOf(sim), await nameOfKind(sim, "scheduled")];
+  await sim.runJob(JOB);
+  sim.write("100");
+  await byHand(sim, "migrate", "100", "pve2", "--online", "--with-local-disks");
+  await sim.runJob(JOB);
+  expect(named(sim, "pve2", /\/vm-100/)).not.toContain("pve/vm-100-disk-0");
+  await sim.run("pve2", restoring(point));
+  await expectAt(sim, then, [], "pve2");
+  skip(sim, DAY_MS);
+  await timer(sim, "pve2");
+  expect(named(sim, "pve2", new RegExp(point))).toEqual([]);
+});
+
+it("the scheduled test finds a damaged replica, and the next sync repairs it and its points", async (sim) => {
+  const states = await addHistory(sim);
+  for (const name of named(sim, "pve2", /disk-1/)) {
+    const volume = lvOn(sim.node("pve2"), name);
+    volume.data = ["rot", ...volume.data.slice(1)];
+  }
+  expect(await nextTest(sim)).toMatchObject({
+    outcome: "failed",
+    message: "its replica on pve2 differed from its source",
+  });
+  const { cluster } = await sim.run("pve3", (one) => readStatus(one, 2_000), { isService: true });
+  expect(cluster?.findings.find(({ id }) => id === "test-failover-failed")).toMatchObject({
+    level: "danger",
+    fix: expect.stringContaining("S.M.A.R.T."),
+  });
+  await sim.wait(120_000);
+  expect([sim.whereIs("rot"), replicaData(sim), named(sim, "pve2", /auto/).length]).toEqual([
+    [],
+    states.now,
+    2,
+  ]);
+  expect(await nextTest(sim)).toMatchObject({
+    outcome: "passed",
+    message: expect.stringContaining("equals its source"),
+  });
+  expect(named(sim, "pve2", /rehearsal/)).toEqual([]);
+});
+
+it("a replica that cannot be read fails the scheduled test", async (sim) => {
+  await sim.addGuest("100", GUEST);
+  failing(sim, /pve2: volumes.pl digest/);
+  expect(await nextTest(sim)).toMatchObject({
+    outcome: "failed",
+    message: expect.stringContaining("could not be compared"),
+  });
+});

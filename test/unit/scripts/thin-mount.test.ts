@@ -1,0 +1,54 @@
+import { expect, test } from "bun:test";
+import { runScript, type Setup } from "./sandbox.ts";
+
+const ARGS = ["/dev/pve/clone", "/run/saved/clone"];
+
+/** The disk has XFS in its first partition, and a volume group in its second. */
+function mount(programs: Setup["programs"]) {
+  const { stdout, calls } = runScript("model/disks/thin/mount-volume.sh", [...ARGS, ""], {
+    files: { "dev/pve/clone": "" },
+    programs: {
+      partx: "echo 1 2 4; echo 2 6 8",
+      blkid: "case $7 in 1024) echo xfs ;; 3072) echo LVM2_member ;; esac",
+      losetup: '[ "$1" = -d ] || echo /dev/loop7',
+      mountpoint: "exit 1",
+      mount: "",
+      ...programs,
+    },
+  });
+  return { stdout, calls: calls.filter((call) => /^(?:mount|losetup) /.test(call)) };
+}
+
+test("a partition with a volume group gets no device", () => {
+  expect(mount({})).toEqual({
+    stdout: "at /run/saved/clone-part1\n",
+    calls: [
+      "losetup -f --show -o 1024 --sizelimit 2048 /dev/pve/clone",
+      "mount -t xfs -o ro,nosuid,nodev,noexec,nouuid /dev/loop7 /run/saved/clone-part1",
+      "losetup -d /dev/loop7",
+    ],
+  });
+});
+
+test("a container's disk is mounted directly", () => {
+  expect(mount({ partx: "exit 1", blkid: "echo ext4" })).toEqual({
+    stdout: "at /run/saved/clone\n",
+    calls: ["mount -t ext4 -o ro,nosuid,nodev,noexec /dev/pve/clone /run/saved/clone"],
+  });
+});
+
+test("a failed mount leaves no loop device", () => {
+  const { stdout, calls } = mount({ mount: "exit 32" });
+  expect([stdout, calls.at(-1)]).toEqual(["", "losetup -d /dev/loop7"]);
+});
+
+test.each([
+  ['rm "$1/letter"', 0],
+  ["exit 32", 32],
+])("loop devices are detached only after the unmount (%s)", (umount, status) => {
+  const result = runScript("model/disks/thin/unmount-volume.sh", ARGS, {
+    files: { "run/saved/clone-part1/letter": "" },
+    programs: { mountpoint: '[ -e "$2/letter" ]', umount, losetup: "echo /dev/loop7" },
+  });
+  expect([result.status, result.calls.includes("losetup -d /dev/loop7")]).toEqual([status, status === 0]);
+});
