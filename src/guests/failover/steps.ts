@@ -8,7 +8,6 @@ import { joinResults, type Step, type StepResult } from "../../host/step.ts";
 import { type Pause, pauseJobs, readPauses, takeFromHa, wantedJobs } from "../../model/activity/pauses.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
-import { poolsToSearch } from "../../model/disks/unreplicated.ts";
 import { protectionPart } from "../../model/parts/protection.ts";
 import { partSteps } from "../../model/parts/steps.ts";
 import { recordAdjustments, withChanges } from "../../model/records/adjustments.ts";
@@ -18,6 +17,7 @@ import {
   type Failover,
   type FailoverRecord,
   isOpen,
+  poolsToSearch,
   withDisksOf,
 } from "../../model/records/failovers.ts";
 import { readNetwork } from "../../model/records/network.ts";

@@ -1,15 +1,11 @@
 import { counted, utcTime } from "../../format.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { driver } from "../../model/disks/disks.ts";
 import type { StrandedGuest } from "../../model/placement/stranded.ts";
-import { matchToReplica } from "../../model/versions/outdated.ts";
 import { readQuorum } from "../../pve/corosync/runtime.ts";
 import { movePveFile } from "../../pve/files/write.ts";
-import { readSetup } from "../../pve/guests/guest.ts";
 import { withHaDisarmed } from "../../pve/ha/disarm.ts";
 import { removeNode } from "../../pve/pvecm.ts";
-import { hasThinJob } from "../../pve/replication/jobs.ts";
 import type { ClusterNode, ClusterStatus } from "../../pve/types.ts";
 import type { ControlPlane, Device } from "../../tailnet/api/server.ts";
 import type { NetworkPlan } from "../guest-network.ts";
@@ -63,6 +59,7 @@ export interface RemovalFacts {
   readonly takenByHa: readonly string[];
   /** Descriptions of the guests that HA has moved and cannot start. */
   readonly diskless: readonly string[];
+  readonly promotions: readonly Step[];
   readonly knownBy: readonly RemainingNode[];
   readonly device: Device | undefined;
 }
@@ -89,8 +86,9 @@ export function planRemoval(
       ...settleQdevice(cluster, facts.qdevice, async () => reached.map(({ host }) => host)),
       // This precedes moving the guests, because HA would start them.
       ...(ha.length > 0 ? [forgetHa(parting, ha, node)] : []),
+      ...facts.promotions,
       // The replication jobs must outlast this step, because they tell a second run where the replicas are.
-      ...(moving.length > 0 ? [moveGuests(cluster, node, moving)] : []),
+      ...(moving.length > 0 ? [moveGuests(node, moving)] : []),
       ...facts.replicas,
       ...facts.rights,
       ...facts.network.steps,
@@ -185,7 +183,7 @@ function leaveNodeList(
   };
 }
 
-function moveGuests(cluster: Cluster, node: string, guests: readonly StrandedGuest[]): Step {
+function moveGuests(node: string, guests: readonly StrandedGuest[]): Step {
   const moves = guests.map((guest) => `${guestName(guest)} to ${guest.home}`).join(", ");
   const directory = `/etc/pve/nodes/${node}`;
   return {
@@ -197,14 +195,6 @@ function moveGuests(cluster: Cluster, node: string, guests: readonly StrandedGue
         what: `move the guests of ${node}`,
         undo: `move their configuration files back to ${directory}`,
       };
-      const config = await cluster.config();
-      for (const { id, home } of guests.filter((one) => one.copied && hasThinJob(config, one.id))) {
-        const [guest, target] = [await readSetup(config, id), await cluster.node(home ?? "")];
-        if (guest.home !== node && guest.home !== home) continue;
-        await driver.promote(cluster, target, guest);
-        if (guest.home === node) await cluster.guests.reassign(target, guest);
-        await matchToReplica(target, config, guest);
-      }
       return host.change(change, async (writer) => {
         for (const { id, kind, home } of guests) {
           const from = `${directory}/${kind}/${id}.conf`;

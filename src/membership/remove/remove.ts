@@ -32,6 +32,7 @@ import { planRemoval, type RemovalFacts } from "./plan.ts";
 import { HA_FILES, JOB_FILES } from "./references.ts";
 import { assertRemovable, hasReturned, noSuchNode, ownNode, type RemoveRisk } from "./refusals.ts";
 import { rememberJobs } from "./remember-jobs.ts";
+import { promotionSteps } from "./thin-guests.ts";
 
 export interface RemoveOptions extends Consent {
   readonly node: string;
@@ -171,6 +172,7 @@ async function readFacts(
     staying,
     reached,
     network,
+    promotions: await promotionSteps(cluster, node, guests, hosts),
     replicas: await rememberJobs(here, parting),
     ...(await planVotes(cluster, status, staying, reached)),
   };

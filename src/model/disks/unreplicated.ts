@@ -7,12 +7,9 @@
 
 import type { Host } from "../../host/host.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { otherPoolsOf, thinPoolsOf } from "../../pve/guests/storage.ts";
 import { datasetLeftOn } from "../../pve/guests/storage-on-node.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { hasThinJob } from "../../pve/replication/jobs.ts";
 import type { Transfers } from "../../storage/pipe.ts";
-import { byKind } from "../../storage/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { leftOutOn } from "../guests/left-out.ts";
 import { readAdjustments } from "../records/adjustments.ts";
@@ -87,17 +84,6 @@ export interface WaitingChanges {
   readonly disk: SavedDisk;
   /** Destroys the changes, and keeps the replica. This needs no space. */
   discard(): Promise<void>;
-}
-
-/** The pools of a record about a guest's volumes. Thin ones count only if the guest has a job, which earlier releases lack. */
-export function poolsToSearch(
-  config: Pick<ClusterConfig, "jobs" | "homes" | "storages">,
-  guest: string,
-  used: readonly string[],
-) {
-  const thin = hasThinJob(config, guest) ? thinPoolsOf(config) : [];
-  const pools = thin.length > 0 ? [...used] : byKind(used).zfs;
-  return { pools, otherPools: [...otherPoolsOf(config, []), ...thin].filter((one) => !pools.includes(one)) };
 }
 
 /** HA may recover a guest on a node without a replica. Its `old` volumes are then the only ones from which it can start. */

@@ -5,8 +5,10 @@
  */
 
 import { counted, utcTime } from "../../format.ts";
+import { otherPoolsOf, thinPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { jobsOf } from "../../pve/replication/jobs.ts";
+import { hasThinJob, jobsOf } from "../../pve/replication/jobs.ts";
+import { byKind } from "../../storage/volume-names.ts";
 
 export type FailoverRecord = Failover | SavedData;
 export type OutageRecord = Failover | UnreplicatedData;
@@ -252,6 +254,17 @@ export function formatSavedData(failover: FailoverRecord): string {
 export function describeSavedData(failovers: readonly FailoverRecord[]): string {
   const list = failovers.map(formatSavedData).join(", ");
   return `unreplicated data has been saved: ${list}`;
+}
+
+/** The pools of a record about a guest's volumes. Thin ones count only if the guest has a job, which earlier releases lack. */
+export function poolsToSearch(
+  config: Pick<ClusterConfig, "jobs" | "homes" | "storages">,
+  guest: string,
+  used: readonly string[],
+) {
+  const thin = hasThinJob(config, guest) ? thinPoolsOf(config) : [];
+  const pools = thin.length > 0 ? [...used] : byKind(used).zfs;
+  return { pools, otherPools: [...otherPoolsOf(config, []), ...thin].filter((one) => !pools.includes(one)) };
 }
 
 /** The nodes that have the guest or a replica of it. For a deleted guest, they are the two nodes that the record names. */

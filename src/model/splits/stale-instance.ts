@@ -3,9 +3,15 @@ import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { zfsPoolOf } from "../../pve/guests/storage.ts";
 import { type Pause, pauseJobs, readPauses, wantedJobs } from "../activity/pauses.ts";
 import type { Cluster } from "../cluster.ts";
-import { poolsToSearch } from "../disks/unreplicated.ts";
 import { editFailovers } from "../records/failover-file.ts";
-import { type Failover, type FailoverRecord, freeTime, isOpen, withDisksOf } from "../records/failovers.ts";
+import {
+  type Failover,
+  type FailoverRecord,
+  freeTime,
+  isOpen,
+  poolsToSearch,
+  withDisksOf,
+} from "../records/failovers.ts";
 
 /** One guest as the two sides of a split have it. */
 interface Outcome extends Pick<Failover, "haState"> {

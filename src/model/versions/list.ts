@@ -160,7 +160,9 @@ function replicaPoints(seen: Seen, guest: GuestSetup, text: string, only: string
     // Without any complete sync, a failover starts the disks as they are.
     const newest = (one: ListedVolume) => (only ? lastCompleteSync(one, []) : undefined);
     const sync = replicas.flatMap((one) => lastCompleteSync(one, replicas) ?? newest(one) ?? []);
-    if ((node === guest.home && !only) || sync.length === 0) return [];
+    // A guest may have been moved to a replica that Proxmox cannot use.
+    const isLive = node === guest.home && !replicas.some(({ needsPromotion }) => needsPromotion);
+    if ((isLive && !only) || sync.length === 0) return [];
     const locate: Locate = (volume) =>
       copiesOf(seen, volume, ({ guid }) => sync.some((one) => one.guid === guid));
     const isAhead = sync.some(({ volume, timeMs }) => volumes.get(volume)?.syncedMs !== timeMs);

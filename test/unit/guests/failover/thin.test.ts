@@ -12,6 +12,7 @@ import { moveConfig } from "../../../sim/programs/guests.ts";
 import { POOL } from "../../../sim/programs/zfs.ts";
 import { killAtEachChange, type Work } from "../../../sim/simulator.ts";
 import { createLv, fillThinPool, lvOn, lvsOn, removeLv } from "../../../sim/thin-pools.ts";
+import { restoring } from "../restore/with-points.ts";
 import { backedUp, configOf, editConfig, said } from "./backed-up.ts";
 import { errorOf, expectOrder, failing, failover, OPTIONS, records } from "./on-simulator.ts";
 import {
@@ -135,6 +136,17 @@ describe("a failover on LVM-thin", () => {
     { ...THIN, qdevice: false },
   );
 
+  it("is not needed for a moved guest whose old node has lost its disks", async (sim) => {
+    const { synced } = await addWritten(sim);
+    await on(sim, "pve1", "qm stop 100");
+    for (const lv of lvsOn(sim.node("pve1"))) removeLv(sim.node("pve1"), lv);
+    moveConfig(sim.node("pve2"), "100", "pve2");
+    await sim.wait(20_000);
+    await sim.run("pve2", restoring("replica"));
+    if (sim.runningOn("100").length === 0) await on(sim, "pve2", "qm start 100");
+    expect([dataOn(sim, "pve2"), disksOn(sim, "pve2")]).toEqual([synced, DISKS]);
+  });
+
   it("says how to use a volume that it has set aside", async (sim) => {
     await addWritten(sim);
     createLv(sim.node("pve2"), "pve/vm-100-disk-0", { data: ["foreign"] });
@@ -190,6 +202,7 @@ describe("a promotion", () => {
       await on(sim, "pve1", "qm template 101");
       await sim.runJob("101-thin0");
       await sim.crash("pve1");
+      moveConfig(sim.node("pve2"), "100", "pve2");
       await sim.run("pve3", (cluster, ui) =>
         removeFromCluster(cluster, { ...OPTIONS, plane: undefined }, ui),
       );
