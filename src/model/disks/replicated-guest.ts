@@ -50,9 +50,7 @@ export function replicatedGuest(setup: GuestSetup, cluster: Storages, target: st
   const reasons = new Map<string, string>();
   const errors: UserError[] = [];
   const refuse = ({ why, fix }: { readonly why: string; readonly fix: string }) =>
-    errors.push(
-      new UserError("E_COPY_STORAGE", `${title} cannot be replicated: ${why}`, { likely: NEEDS, fix }),
-    );
+    errors.push(new UserError("E_COPY_STORAGE", `in ${title}, ${why}`, { likely: NEEDS, fix }));
   const named = setup.pools.some(isThin) ? volumesOf(setup) : allVolumesOf(setup);
   for (const volume of named.filter(({ isCdrom }) => !isCdrom)) {
     const { volid, options } = volume;

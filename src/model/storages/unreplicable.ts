@@ -65,7 +65,7 @@ export function whyUnreplicable(
     const why = `${slot} is on LVM-thin (${id}), but ${target} has no such storage for it`;
     return { why, ...(best ? wayOut : thinAdvice(storages, target)) };
   }
-  const why = `${target} does not have the ZFS storage "${id}" (${pool}) of ${slot}`;
+  const why = `${slot} is on the ZFS storage "${id}" (${pool}), which ${target} does not have`;
   if (isSplitByRename(storages, storage, target)) return { why, fix: MERGE_ADVICE };
   const fix = zfsAdvice(cluster, guest, storage, target, best);
   if (fix) return { why, fix };
@@ -134,21 +134,22 @@ function zfsAdvice(
   if (theirs.some((one) => poolOf(one) === pool) && !(theirs.includes(dataset) && zfsPoolOf(best)))
     return share(dataset, theirs);
   if (zfsPoolOf(best)) return undefined;
+  const guestsOn = (node: string) => [...homes.values()].filter((one) => one === node).length;
   for (const other of new Set(theirs.map(poolOf))) {
     const there = renamePool(storages, target, other, pool);
     const taken = theirs.map((one) => (poolOf(one) === other ? inPool(one, pool) : one));
-    if (there) return `${there}; then ${share(dataset, taken)}`;
     const here = renamePool(storages, guest.home, pool, other);
+    if (there && !(here && guestsOn(guest.home) < guestsOn(target)))
+      return `${there}; then ${share(dataset, taken)}`;
     if (here) return `${here}; then ${share(inPool(dataset, other), theirs)}`;
   }
   const [thin] = thinStoragesOn(storages, target);
-  if (best || !thin || setting(thin, "nodes") !== target || [...homes.values()].includes(target))
-    return undefined;
+  if (best || !thin || setting(thin, "nodes") !== target || guestsOn(target) > 0) return undefined;
   // A pool on a thin volume would hang the host when the thin pool runs full.
   const { vg, name } = thinPoolIn(thin);
   return (
     `${target} has no guests, so its thin pool can make way for ZFS. Only if lvs lists no volume in that pool, on ${target}: ` +
-    `pvesm remove ${thin.id}; lvremove ${vg}/${name}; lvcreate -l 95%FREE -n zfs ${vg}; ` +
+    `lvremove ${vg}/${name} && pvesm remove ${thin.id} && lvcreate -l 95%FREE -n zfs ${vg} && ` +
     `zpool create -o ashift=12 -O compression=on ${quote(pool)} /dev/${vg}/zfs; then ${share(dataset, [])}`
   );
 }
@@ -204,7 +205,7 @@ function renamePool(
     ...(isMountedByName ? [`zfs set mountpoint=${quote(`/${from}`)} ${quote(to)}`] : []),
     ...own.map(add),
   ];
-  return `rename the pool ${from} to ${to}, which keeps its data. With the guests on it stopped, on ${node}: ${commands.join("; ")}`;
+  return `rename the pool ${from} to ${to}, which keeps its data. With the guests on it stopped, on ${node}: ${commands.join(" && ")}`;
 }
 
 function inPool(dataset: string, pool: string): string {

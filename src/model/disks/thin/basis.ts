@@ -35,7 +35,8 @@ export function basisFor(lv: StoredLv, here: Store, there: Store): Basis {
   const { vg, pool } = there.placeOf(volume);
   const fits = (one: StoredLv) => one.vg === vg && one.pool === pool && one.sizeBytes <= lv.sizeBytes;
   const all = disksIn(there).filter((one) => fits(one.lv));
-  const twinOf = ({ guid }: Disk) => own.find((one) => one.guid === guid && !one.isPartial)?.lv;
+  const twinOf = ({ guid }: Disk) =>
+    own.find((one) => one.guid === guid && !one.isPartial && one.lv.vg === lv.vg)?.lv;
   // A migration may rename a volume, and the owner may attach it elsewhere.
   const likeness = (one: Disk) =>
     4 * Number(lv.origin !== undefined && twinOf(one)?.origin === lv.origin) +

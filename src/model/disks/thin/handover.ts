@@ -11,7 +11,7 @@ import { differingBytes } from "../../../storage/thin/transfer.ts";
 import { guestOfDisk, isCloudInitName, isThin, vmidIn } from "../../../storage/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { editFailovers, readFailovers } from "../../records/failover-file.ts";
-import { type FormerState, freeTime, nameOf } from "../../records/failovers.ts";
+import { freeTime, nameOf, type SavedData } from "../../records/failovers.ts";
 import { readSavedConfig } from "../../records/saved-configs.ts";
 import type { HandoverDriver } from "../handover.ts";
 import { ownVolumes, savedName } from "../names.ts";
@@ -28,7 +28,9 @@ async function isCurrent(config: ClusterConfig, guest: GuestSetup, source: PveNo
   const sent = versionsOn(here, guest.id).find(({ id }) => id === promoted?.id);
   for (const name of ownVolumes(config, guest)) {
     const [disk, made] = [here, there].map(({ volumes }) => volumes.get(name));
-    const [base, copy] = [sent, promoted].map((one) => one?.disks.find(({ volume }) => volume === name)?.lv.stored);
+    const [base, copy] = [sent, promoted].map(
+      (one) => one?.disks.find(({ volume }) => volume === name)?.lv.stored,
+    );
     if (!disk || !made || !base || !copy || disk.isOpen || !areLinked(made, copy)) return false;
     if ((await differingBytes(source, disk, base)) > 0) return false;
   }
@@ -60,14 +62,23 @@ async function demote(cluster: Cluster, node: PveNode, guest: GuestSetup, savedM
   const saved = { guest: id, takenMs };
   const text = hasLeft ? await readSavedConfig(node, saved) : undefined;
   const allowedBytes = !hasLeft && guest.tool === "pct" ? MMP_BYTES : 0;
-  let mustSave = text !== undefined || savedOn(node.name, thin, saved).length > 0;
-  for (const { volume, lv, base } of disks)
-    mustSave ||= snapshotsOf(thin, volume).size > 0 || (await differingBytes(node, lv, base)) > allowedBytes;
+  let isChanged = false;
+  for (const { lv, base } of disks) isChanged ||= (await differingBytes(node, lv, base)) > allowedBytes;
+  const hasSnapshots = text !== undefined || disks.some(({ volume }) => snapshotsOf(thin, volume).size > 0);
+  const mustSave = isChanged || hasSnapshots || savedOn(node.name, thin, saved).length > 0;
   // Snapshots may have volumes of their own, such as their memory.
   const named = datasetsIn(config, parseGuestConfig(text ?? "")).filter(
     (name) => isThin(name) && guestOfDisk(name) === id && !isCloudInitName(name),
   );
-  if (mustSave) await save(cluster, node, thin, saved, new Set([...disks.map(({ volume }) => volume), ...named]));
+  if (mustSave)
+    await save(
+      cluster,
+      node,
+      thin,
+      saved,
+      new Set([...disks.map(({ volume }) => volume), ...named]),
+      isChanged,
+    );
   const provisional = [...thin.volumes.values()].filter(
     ({ name }) => name.startsWith(PROMOTING_PREFIX) && vmidIn(name.slice(PROMOTING_PREFIX.length)) === id,
   );
@@ -79,19 +90,30 @@ async function save(
   { here }: Cluster,
   node: PveNode,
   thin: ThinNode,
-  saved: Pick<FormerState, "guest" | "takenMs">,
+  saved: Pick<SavedData, "guest" | "takenMs">,
   names: ReadonlySet<string>,
+  isChanged: boolean,
 ): Promise<void> {
   const { disks = [], timeMs = saved.takenMs } = replicaOn(thin, saved.guest) ?? {};
   for (const name of names) {
     const base = disks.find(({ volume }) => volume === name);
     await keepSnapshots(node, thin, name, savedName(saved, name));
-    await keepVolume(node, thin, name, savedName(saved, name), base && { guid: base.guid, timeMs, lv: base.lv.stored });
+    await keepVolume(
+      node,
+      thin,
+      name,
+      savedName(saved, name),
+      base && { guid: base.guid, timeMs, lv: base.lv.stored },
+    );
   }
   const savedDisks = savedOn(node.name, await readThin(node), saved);
-  const record: FormerState = {
+  const record: SavedData = {
     ...{ ...saved, copiedMs: timeMs, endedMs: timeMs, fromNode: node.name, serviceNode: node.name },
-    ...{ stage: "inspected", cause: "migration", savedDisks },
+    // The plan has announced the snapshots, whereas changes need the owner's attention.
+    ...(isChanged
+      ? { stage: "closed", cause: "detected", jobs: [] }
+      : { stage: "inspected", cause: "migration" }),
+    savedDisks,
     pools: [...new Set(savedDisks.map(({ dataset }) => dirname(dataset)))],
   };
   if (savedDisks.length === 0) return;

@@ -310,7 +310,7 @@ describe("a failover from a backup", () => {
       await sim.wait(120_000);
       expect(sim.whereIs(unsaved)).toEqual([expect.stringMatching(/^pve1:kept-100-/)]);
       await sim.run("pve2", ({ guests, here }) =>
-        guests.migrateLive(here, { id: "100", tool: "qm" }, "pve1", 10),
+        guests.migrateLive(here, { id: "100", tool: "qm" }, "pve1", { limitMbit: 10 }),
       );
       expect(sim.node("pve1").running.get("100")?.[0]?.data.at(-1)).toBe(saved);
     }),

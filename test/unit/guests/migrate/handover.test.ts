@@ -5,10 +5,11 @@ import { startGuest } from "../../../sim/programs/guests.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { createLv, lvOn } from "../../../sim/thin-pools.ts";
 import * as upgrading from "../../upgrade/simulated.ts";
-import { errorOf, expectOrder, records } from "../failover/on-simulator.ts";
+import { failback } from "../failback/simulated.ts";
+import { errorOf, expectOrder, failing, records } from "../failover/on-simulator.ts";
 import { before } from "../replication/simulated.ts";
 import { byHand, dataOf } from "../restore/with-points.ts";
-import { configOf, planned } from "./failed-over.ts";
+import { bringBack, configOf, failOverFrom, planned } from "./failed-over.ts";
 import { disksOf, expectSettled, scenario, THIN, TWO_DISKS } from "./on-thin.ts";
 import { cannotStartOn, editConfig, migrate, migration, prepare, stateOf } from "./simulated.ts";
 
@@ -172,3 +173,30 @@ test(
     }),
   60_000,
 );
+
+scenario(
+  "a failover takes over from a handover whose source fails, and the guest fails back",
+  {},
+  async (sim) => {
+    const writes = sim.write("100");
+    before(sim, PROMOTION, () => sim.crash("pve1"));
+    await errorOf(migrate(sim));
+    await failOverFrom(sim);
+    writes.push(...sim.write("100"));
+    await bringBack(sim);
+    expect(await sim.run("pve3", failback())).toMatchObject({ left: [] });
+    await expectSettled(sim, "pve1", "pve2", writes);
+  },
+);
+
+scenario("an old disk that is written to before it can be removed is saved and reported", {}, async (sim) => {
+  const repair = failing(sim, /lvremove -f pve\/vm-100/);
+  await errorOf(migrate(sim));
+  expect(stateOf(sim)).toBe("running on pve2, recorded");
+  repair();
+  lvOn(sim.node("pve1"), DISK).data = ["late"];
+  await migrate(sim);
+  await expectSettled(sim, "pve2", "pve1", []);
+  expect(records(sim)).toMatchObject([{ stage: "kept", detected: true }]);
+  expect(sim.whereIs("late").join()).toStartWith("pve1:kept-");
+});

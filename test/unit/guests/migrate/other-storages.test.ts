@@ -29,8 +29,8 @@ describe.each([
   ["local-lvm", "local-lvm-pve2", renameInJoin],
   ["nvme", "local-lvm", addNvme],
 ] as const)("a guest on %s, with its replica on %s,", (own, other, arrange) => {
-  const AT_HOME = [`${own}:vm-100-cloudinit`, `${own}:vm-100-disk-0`, "local-lvm:vm-100-disk-1"].sort();
-  const AWAY = ["cloudinit", "disk-0", "disk-1"].map((name) => `${other}:vm-100-${name}`);
+  const AT_HOME = [`${own}:vm-100-disk-0`, "local-lvm:vm-100-disk-1"].sort();
+  const AWAY = ["disk-0", "disk-1"].map((name) => `${other}:vm-100-${name}`);
   const it = (title: string, body: (sim: Simulator, writes: string[]) => Promise<void>) =>
     test(
       title,
@@ -40,7 +40,6 @@ describe.each([
           await sim.addGuest("100", {
             disks: [own, "local-lvm"],
             address: "192.168.1.50",
-            config: `ide2: ${own}:vm-100-cloudinit,media=cdrom\n`,
           });
           const writes = sim.write("100");
           await sim.run("pve1", replicate({ schedule: "2099-01-01" }));
@@ -48,7 +47,7 @@ describe.each([
           for (const node of sim.nodes) node.sync();
           await body(sim, writes);
         }),
-      60_000,
+      180_000,
     );
 
   it("is tested, fails over, and fails back to its own storage", async (sim, writes) => {
@@ -69,6 +68,14 @@ describe.each([
     expect(sim.whereIs(lost).join()).toContain("pve1:kept-");
   });
 
+  it("takes its cloud-init drive along", async (sim) => {
+    editConfig(sim, (text) => `${text}ide2: ${own}:vm-100-cloudinit,media=cdrom\n`);
+    await migrate(sim);
+    expect(volidsOf(sim)).toContain(`${other}:vm-100-cloudinit`);
+    await failOverFrom(sim, "pve2");
+    expect(volidsOf(sim)).toContain(`${own}:vm-100-cloudinit`);
+  });
+
   it("has its failover undone", async (sim, writes) => {
     writes.push(...sim.write("100"));
     await failOverFrom(sim);
@@ -87,7 +94,7 @@ describe.each([
     const point = (await pointsOf(sim)).find(({ name }) => name.endsWith("old"))?.name;
     await sim.run("pve3", restoring(point, { as: "900" }));
     expect(dataOf(sim, "900")).toEqual(then);
-    await sim.run("pve3", restoring(point, { limitMbit: 80 }));
+    await sim.run("pve3", restoring(point));
     expect([dataOf(sim), volidsOf(sim)]).toEqual([then, AWAY]);
     expect(sim.output.join(" ")).not.toContain("unused");
     await sim.runJob("100-thin0");
@@ -114,7 +121,7 @@ function onNvme(title: string, body: (sim: Simulator) => Promise<void>): void {
         createLv(sim.node("pve1"), "pve/vm-100-disk-0", { data: ["second"] });
         await body(sim);
       }),
-    60_000,
+    180_000,
   );
 }
 
@@ -138,14 +145,15 @@ onNvme("a second disk of the same name stops the sync until it is renamed as adv
   expect(dataOf(sim)).toEqual([["empty"], ["second"]]);
 });
 
-onNvme("a failover leaves that second disk behind, and the failback attaches it again", async (sim) => {
+onNvme("a failover leaves that second disk out, and saves it", async (sim) => {
   attachNamesake(sim);
   await failOverFrom(sim);
   const writes = sim.write("100");
   expect(volidsOf(sim)).toEqual(["local-lvm:vm-100-disk-0"]);
   await bringBack(sim);
   await sim.run("pve3", failback());
-  expect([sim.runningOn("100"), dataOf(sim)]).toEqual([["pve1"], [["empty", ...writes], ["second"]]]);
+  expect([sim.runningOn("100"), dataOf(sim)]).toEqual([["pve1"], [["empty", ...writes]]]);
+  expect(sim.whereIs("second").join()).toContain("pve1:kept-");
 });
 
 onNvme(

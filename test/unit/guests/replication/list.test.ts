@@ -130,7 +130,7 @@ test.each([
     });
     const text = await list(sim);
     expect(text).toMatch(
-      /100 .*NOT PROTECTED\n.*on local-lvm, which Proxmox cannot replicate\n101 .*restores on pve2 from a backup \(30 min old\)/,
+      /100 .*NOT PROTECTED\n101 .*restores on pve2 from a backup \(30 min old\)[\s\S]*Fix 100: tailmox replicate 100 pve2/,
     );
     expect(text).toContain(warning);
     expect(text).toContain("1 of 2 guests survive");

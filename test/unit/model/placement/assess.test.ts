@@ -347,7 +347,7 @@ test.each<[string, Case, string]>([
     {
       cluster: {
         storages:
-          "lvmthin: lvm\n\nzfspool: roots\n\tpool p\n\tcontent rootdir\n\nzfspool: off\n\tpool o\n\tdisable\n",
+          "lvm: lvm\n\nzfspool: roots\n\tpool p\n\tcontent rootdir\n\nzfspool: off\n\tpool o\n\tdisable\n",
       },
     },
     "back it up to a storage that b can reach (tailmox help backups)",

@@ -13,7 +13,7 @@ import { requestedState } from "../../../../src/pve/ha/resources.ts";
 
 const FILES = {
   storages: `dir: local\n\tpath /var/lib/vz\n\nzfspool: zfs\n\tpool p\n\nnfs: nas\n\tserver nas\n\nrbd: ceph\n\tpool r\n
-lvmthin: lvm\n\tvgname pve\n\nlvmthin: lvm-a\n\tnodes a\n\nzfspool: only-a\n\tpool q\n\tnodes a\n\nzfspool: off\n\tpool o\n\tdisable\n
+lvm: lvm\n\tvgname pve\n\nlvm: lvm-a\n\tnodes a\n\nzfspool: only-a\n\tpool q\n\tnodes a\n\nzfspool: off\n\tpool o\n\tdisable\n
 zfspool: roots\n\tpool p\n\tcontent rootdir\n`,
   jobs: [1, 2, 3].map((id) => `local: ${id}-0\n\ttarget b\n\nlocal: ${id}-1\n\ttarget c\n\n`).join(""),
 };

@@ -57,7 +57,7 @@ test("its plan says what goes where and what does not, and it refuses to saturat
     const plan = sim.output.join("\n");
     expect(plan).toMatch(/from pve1 to pve3 at 80 Mbit\/s: .* only during 23:00-07:00\n +guest 100/);
     expect(plan).toContain("Skipping guest 101: it has the tag tailmox-no-replica.");
-    expect(plan).toMatch(/!! Cannot replicate guest 102: .* not on a ZFS storage.*\n +Fix: /);
+    expect(plan).toMatch(/!! Cannot replicate guest 102: .*scsi1 is on local-lvm.*\n +Fix: /);
     const refusal = await sim.run("pve3", auto({ limitMbit: undefined })).catch((error: unknown) => error);
     expect(refusal).toMatchObject({ code: "E_BANDWIDTH_UNKNOWN" });
     expect(sim.logged(/./)).toEqual([]);
