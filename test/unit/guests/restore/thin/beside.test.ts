@@ -103,6 +103,9 @@ it("a deleted guest returns at one of its points, under another VMID", async (si
 it("the disks and points of a deleted guest expire", async (sim) => {
   await addDeleted(sim);
   await set(sim, KEEP_DELETED, "2d");
+  sim.interceptors.push((line) =>
+    line.includes("timedatectl") ? { stdout: "NTPSynchronized=yes\n" } : undefined,
+  );
   expect(named(sim, "pve2", /kept-/)).toHaveLength(4);
   skip(sim, 3 * DAY_MS);
   await timer(sim, "pve2");
