@@ -123,11 +123,10 @@ function notOnStorage(guest: GuestSetup, volume: GuestVolume): UserError {
 
 export function noStorage(node: string, storage: string, pool: string): UserError {
   return new UserError("E_COPY_STORAGE", `${node} does not have the ZFS storage "${storage}" (${pool})`, {
-    likely:
-      "the node was installed with LVM, the pool is not imported, or the storage is restricted to other nodes",
+    likely: "the node was installed with LVM, or the pool is not imported",
     fix:
-      `create ${pool} on a spare disk of ${node}, and add ${node} to the storage's nodes (Datacenter > Storage). ` +
-      "Or use a Proxmox Backup Server at that site",
+      `if ${node} has that pool, import it, or create the dataset: zfs create -p ${pool}. Otherwise remove ${node} from the ` +
+      "storage's nodes (Datacenter > Storage), and run the same command again, which then names the shortest way",
   });
 }
 

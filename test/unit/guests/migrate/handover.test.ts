@@ -1,5 +1,7 @@
 import { expect, test } from "bun:test";
+import { clock } from "../../../../src/host/clock.ts";
 import { HA_RESOURCES } from "../../../../src/pve/ha/resources.ts";
+import { runDueJob } from "../../../../src/services/sync.ts";
 import { failEachCommand } from "../../../sim/fail-each.ts";
 import { startGuest } from "../../../sim/programs/guests.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
@@ -11,7 +13,7 @@ import { before } from "../replication/simulated.ts";
 import { byHand, dataOf } from "../restore/with-points.ts";
 import { bringBack, configOf, failOverFrom, planned } from "./failed-over.ts";
 import { disksOf, expectSettled, scenario, THIN, TWO_DISKS } from "./on-thin.ts";
-import { cannotStartOn, editConfig, migrate, migration, prepare, stateOf } from "./simulated.ts";
+import { cannotStartOn, editConfig, migrate, migration, prepare, RECORD, stateOf } from "./simulated.ts";
 
 const DISK = "pve/vm-100-disk-0";
 const PROMOTION = /^pve2: .*lvcreate .*tmxnew_/;
@@ -199,4 +201,13 @@ scenario("an old disk that is written to before it can be removed is saved and r
   await expectSettled(sim, "pve2", "pve1", []);
   expect(records(sim)).toMatchObject([{ stage: "kept", detected: true }]);
   expect(sim.whereIs("late").join()).toStartWith("pve1:kept-");
+});
+
+scenario("no scheduled sync begins during a handover", {}, async (sim) => {
+  const handover = { from: "pve1", to: "pve2", savedMs: clock.now() };
+  sim
+    .node("pve1")
+    .write(RECORD, JSON.stringify({ schemaVersion: 1, ...handover, way: "off", startedMs: 1, handover }));
+  await sim.run("pve1", (cluster) => runDueJob(cluster, "100-thin0"));
+  expect(sim.logged(/lvm\.pl/)).toEqual([]);
 });

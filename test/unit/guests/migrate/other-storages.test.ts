@@ -10,7 +10,7 @@ import { bringBack, configOf, failOverFrom } from "./failed-over.ts";
 import { disksOf, expectSettled, THIN } from "./on-thin.ts";
 import { editConfig, migrate } from "./simulated.ts";
 
-const volidsOf = (sim: Simulator) =>
+const volidsOf = (sim: Simulator): string[] | undefined =>
   configOf(sim)
     ?.split("\n[")[0]
     ?.match(/[\w-]+:vm-[\w-]+/g)
@@ -169,3 +169,17 @@ onNvme(
     expect(lvsOn(sim.node("pve1")).filter((path) => path.startsWith("nvme/tmx"))).toEqual([]);
   },
 );
+
+onNvme("after a failover to a third storage, the failback attaches that second disk again", async (sim) => {
+  addThinStorage(sim, { nodes: ["pve1", "pve2"] });
+  addThinStorage(sim, { id: "third", group: "third", nodes: ["pve3"] });
+  await sim.run("pve1", replicate({ target: "pve3", schedule: "2099-01-01" }));
+  await untilSynced(sim);
+  attachNamesake(sim);
+  await failOverFrom(sim);
+  expect(volidsOf(sim)).toEqual(["third:vm-100-disk-0"]);
+  const writes = sim.write("100");
+  await bringBack(sim);
+  await sim.run("pve3", failback());
+  expect([sim.runningOn("100"), dataOf(sim)]).toEqual([["pve1"], [["empty", ...writes], ["second"]]]);
+});

@@ -5,6 +5,7 @@ import { parseSections, type Section, withSetting } from "../../../../src/pve/fi
 import { withoutSnapshots } from "../../../../src/pve/guests/edit-config.ts";
 import { setupOf } from "../../../../src/pve/guests/guest.ts";
 import { isAvailableOn, zfsPoolOf } from "../../../../src/pve/guests/storage.ts";
+import { STAGES } from "../../../../src/setup/setup.ts";
 import { poolOf } from "../../../../src/storage/volume-names.ts";
 import { simulate } from "../../../sim/simulator.ts";
 import { runSetup } from "../../setup/simulated.ts";
@@ -159,7 +160,9 @@ test(
     simulate({ nodes: 2, namedSites: { home: ["pve1"], parents: ["pve2"] } }, async (sim) => {
       await sim.addGuest("100");
       sim.node("pve1").write("/etc/pve/storage.cfg", root("pve1") + zfs("tank", "tank", "pve2"));
-      expect(await runSetup(sim, { skip: ["bandwidth"] })).toMatchObject({ backups: "missing" });
+      expect(
+        await runSetup(sim, { skip: STAGES.map(({ id }) => id).filter((id) => id !== "backups") }),
+      ).toMatchObject({ backups: "missing" });
       expect(sim.output.join(" ").replace(/\s+/g, " ")).toMatch(
         /To replicate guest 100 instead: .*import tank rpool/,
       );
