@@ -7,7 +7,7 @@ import { plannedOffline } from "../../model/inspection/votes.ts";
 import { archivePve } from "../../pve/backups.ts";
 import { armHaAgain } from "../../pve/ha/disarm.ts";
 import { freeHa } from "../../pve/ha/stuck.ts";
-import { kindOfJob, syncNowCommand } from "../../pve/replication/jobs.ts";
+import { kindOfJob } from "../../pve/replication/jobs.ts";
 import { syncUnit } from "../../pve/replication/thin-jobs.ts";
 import { asideName } from "../../storage/volume-names.ts";
 import type { Check, Finding } from "../finding.ts";
@@ -114,7 +114,7 @@ function lateReplications({ members }: InspectedCluster): Finding[] {
       why: `If ${name} fails, all changes since then are lost. ${repeats ? "Either a replication run hangs, or the scheduler is not starting the jobs." : "This schedule does not repeat."}`,
       fix:
         repeats && kindOfJob(job) === "thin"
-          ? `on ${name}: systemctl stop ${syncUnit(guest)}; ${syncNowCommand({ id: job, target })}`
+          ? `on ${name}: systemctl stop ${syncUnit(guest)}; tailmox replicate ${guest} ${target}`
           : runAdvice(
               members,
               target,

@@ -8,7 +8,7 @@ import { hasListedReplicas } from "../../model/placement/thin-facts.ts";
 import { isOpen } from "../../model/records/failovers.ts";
 import { describeSpace } from "../../model/storages/space.ts";
 import { haServiceId } from "../../pve/guests/guest.ts";
-import { enableCommand, jobsOf } from "../../pve/replication/jobs.ts";
+import { jobsOf } from "../../pve/replication/jobs.ts";
 import type { Finding } from "../finding.ts";
 import { fixesOf, type GuestProtection, problemsOf } from "../guest-protection.ts";
 import { runAdvice } from "./data.ts";
@@ -96,7 +96,7 @@ export function guestFindings(
           fix: runAdvice(
             members,
             node,
-            `on ${home}: ${enableCommand(job)} (its next run overwrites the replica)`,
+            `on ${home}: ${job.kind === "thin" ? `tailmox replicate ${job.guest} ${job.target}` : `pvesr enable ${job.id}`} (its next run overwrites the replica)`,
           ),
         },
       ];

@@ -6,7 +6,7 @@ import type { Cluster } from "../../model/cluster.ts";
 import { closeConflict, readConflicts } from "../../model/merge/conflicts.ts";
 import { guestOf } from "../../model/merge/paths.ts";
 import type { Conflict } from "../../model/records/conflicts.ts";
-import { enableCommand } from "../../pve/replication/jobs.ts";
+import { kindOfJob } from "../../pve/replication/jobs.ts";
 
 /** `tailmox recover --dismiss`. It changes no configuration, and deletes nothing. */
 export async function dismissConflicts({ here }: Cluster, ids: readonly string[], options: Consent, ui: Ui) {
@@ -50,7 +50,7 @@ function lossesOf({ path, duplicate }: Conflict): string[] {
     `!! This gives up the second guest ${guest.id} on ${guest.node}. tailmox will stop it, and Proxmox takes its disks for those of the other guest. To keep it, run tailmox recover --renumber ${guest.id} instead.`,
     ...duplicate.jobs.map(
       (job) =>
-        `The replication job ${job} stays disabled, because it could overwrite those disks. When they are gone, run: ${enableCommand({ id: job, target: "NODE" })}`,
+        `The replication job ${job} stays disabled, because it could overwrite those disks. When they are gone, run: ${kindOfJob(job) === "thin" ? `tailmox replicate ${guest.id} NODE` : `pvesr enable ${job}`}`,
     ),
   ];
 }

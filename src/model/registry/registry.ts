@@ -4,7 +4,6 @@
  * fail if the code has a path, a unit or a state file that is missing here, or if packaging/postrm disagrees.
  */
 
-import { thinStateFile } from "../../pve/replication/thin-state.ts";
 import { APPLIED_STATE } from "../records/applied.ts";
 import { ATTEMPTS_STATE } from "../records/attempts.ts";
 import { CREATED_STATE } from "../records/created.ts";
@@ -306,7 +305,7 @@ export const FILES: readonly Installed[] = [
     removedBy: "tailmox, when the job ends or its guest moves",
     leave: "step",
     undo: "step",
-    state: thinStateFile("VMID"),
+    unversioned: "If it cannot be read, the job runs and writes it again.",
     isShareable: true,
   },
   {

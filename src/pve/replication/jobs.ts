@@ -87,17 +87,6 @@ export function kindOfJob(id: string): JobKind {
   return id.includes("-thin") ? "thin" : "zfs";
 }
 
-/** What the owner types on the guest's node to run a job now. */
-export function syncNowCommand({ id, target }: Pick<ReplicationJob, "id" | "target">): string {
-  return kindOfJob(id) === "thin"
-    ? `tailmox replicate ${guestOfJob(id)} ${target}`
-    : `pvesr schedule-now ${id}`;
-}
-
-export function enableCommand(job: Pick<ReplicationJob, "id" | "target">): string {
-  return kindOfJob(job.id) === "thin" ? syncNowCommand(job) : `pvesr enable ${job.id}`;
-}
-
 export function isSameReplica(one: ReplicaId, other: ReplicaId): boolean {
   return one.guest === other.guest && one.target === other.target;
 }

@@ -126,7 +126,8 @@ export function openReplication(nodes: Nodes): Replication {
     },
 
     async create(source, { guest, target }, kind) {
-      if (kind === "thin") return createThinJob(source, await readSetup(await nodes.config(), guest), target);
+      if (kind === "thin")
+        return createThinJob(source, await readSetup(await nodes.config(), guest), { target, disable: "1" });
       const taken = (await jobs(guest)).map(({ id }) => id);
       let number = 0;
       while (taken.includes(`${guest}-${number}`)) number += 1;

@@ -1,12 +1,11 @@
 import { z } from "zod";
-import type { Reader } from "../../host/host.ts";
 import { line, parseJson } from "../../host/json.ts";
 import { rememberLast } from "../../host/remember-last.ts";
 import { parseSections, type Section } from "../files/section-file.ts";
 import { isSameReplica, jobsOf, parseJob, type ReplicaId, type ReplicationJob } from "./jobs.ts";
 import { nodeOutOfSpace } from "./out-of-space.ts";
 import { longestPauseMs } from "./schedule.ts";
-import { parseThinStates, THIN_STATES_DIR } from "./thin-state.ts";
+import { parseThinStates } from "./thin-state.ts";
 
 /** Where each node records the results of the jobs that it runs (docs/facts/proxmox.md#migration-and-replication). */
 export const REPLICATION_STATE = "/var/lib/pve-manager/pve-replication-state.json";
@@ -31,14 +30,6 @@ export function joinStates(zfs = "", thin = ""): string {
   const all = stateFile.safeParse(parseJson(zfs)).data ?? {};
   for (const { guest, targets } of parseThinStates(thin)) all[guest] = { ...all[guest], ...targets };
   return JSON.stringify(all);
-}
-
-/** The states of a node's jobs of both kinds, in the format of REPLICATION_STATE. */
-export async function readJobStates(node: Reader): Promise<string> {
-  const [zfs, names] = await Promise.all([node.text(REPLICATION_STATE), node.list(THIN_STATES_DIR)]);
-  const files = names.filter((name) => name.endsWith(".json"));
-  const thin = await Promise.all(files.map((name) => node.text(`${THIN_STATES_DIR}/${name}`)));
-  return joinStates(zfs, thin.join("\n"));
 }
 
 /** Parses the text of REPLICATION_STATE. */

@@ -21,8 +21,13 @@ import { type ListedTask, REPLACING, readListedTasks } from "../guests/task-list
 import { guestOfJob, parseJob, type ReplicationJob } from "./jobs.ts";
 import { readThinStates } from "./thin-state.ts";
 
-/** Adds a disabled job, unless the guest has one to this target. */
-export async function createThinJob(source: Host, guest: GuestSetup, target: string): Promise<void> {
+/** Adds a job with these settings, unless the guest has one to this target. */
+export async function createThinJob(
+  source: Host,
+  guest: GuestSetup,
+  given: { readonly target: string } & Readonly<Record<string, string>>,
+): Promise<void> {
+  const { target } = given;
   const deletion = lastDeletion(source, await readListedTasks(source, guest.id, REPLACING));
   const add = (text = "") => {
     const own = parseSections(text).filter(({ id }) => guestOfJob(id) === guest.id);
@@ -30,16 +35,15 @@ export async function createThinJob(source: Host, guest: GuestSetup, target: str
     let number = 0;
     while (own.some(({ id }) => id === `${guest.id}-thin${number}`)) number += 1;
     const settings = Object.entries({
-      target,
+      ...given,
       source: guest.home,
-      disable: "1",
       marks: formatMarks(guest),
       deletion,
     });
     return putSections(text, [{ type: "thin", id: `${guest.id}-thin${number}`, settings }]);
   };
   const what = `create a job that replicates guest ${guest.id} to ${target}`;
-  return editPveFile(source, THIN_JOBS_FILE, what, add, "tailmox replicate --remove");
+  return editPveFile(source, THIN_JOBS_FILE, what, add, "tailmox replicate --remove (deletes the replica)");
 }
 
 /** Proxmox deletes a guest without knowing of its job, so the job says which guest it is for. */

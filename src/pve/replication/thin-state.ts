@@ -3,8 +3,7 @@
 import { z } from "zod";
 import type { Probe } from "../../host/gather.ts";
 import type { Host, Reader } from "../../host/host.ts";
-import { line } from "../../host/json.ts";
-import { formatState, type StateFile, usableState } from "../../host/state-file.ts";
+import { line, parseJson } from "../../host/json.ts";
 
 export const THIN_STATES_DIR = "/var/lib/tailmox/replication";
 
@@ -28,15 +27,12 @@ export type ThinState = z.output<typeof stateJson>;
 
 const fileJson = z.looseObject({ guest: z.string().regex(/^\d+$/), targets: z.record(line, stateJson) });
 
-export function thinStateFile(guest: string): StateFile<z.output<typeof fileJson>> {
-  const path = `${THIN_STATES_DIR}/${guest}.json`;
-  return {
-    path,
-    schema: fileJson,
-    sibling: (name) => (/^\d+\.json$/.test(name) ? thinStateFile(name.replace(".json", "")) : undefined),
-    records: `when guest ${guest} was last replicated`,
-    fix: `run rm ${path}. Nothing is lost, because the next sync writes it again`,
-  };
+function pathOf(guest: string): string {
+  return `${THIN_STATES_DIR}/${guest}.json`;
+}
+
+function parseFile(text = "") {
+  return fileJson.safeParse(parseJson(text)).data;
 }
 
 /** Prints each guest's file as one line. */
@@ -46,13 +42,12 @@ export const THIN_STATES_PROBE = {
 } as const satisfies Probe;
 
 export function parseThinStates(lines: string): z.output<typeof fileJson>[] {
-  return lines.split("\n").flatMap((text) => usableState(thinStateFile(""), text) ?? []);
+  return lines.split("\n").flatMap((text) => parseFile(text) ?? []);
 }
 
 /** By target. A damaged file only makes the jobs due, because a sync finds its base on the disks. */
 export async function readThinStates(source: Reader, guest: string): Promise<Record<string, ThinState>> {
-  const file = thinStateFile(guest);
-  return usableState(file, await source.text(file.path))?.targets ?? {};
+  return parseFile(await source.text(pathOf(guest)))?.targets ?? {};
 }
 
 /** Changes some fields of a job's state, or deletes the state for undefined. */
@@ -61,14 +56,14 @@ export async function updateThinState(
   { guest, target }: { readonly guest: string; readonly target: string },
   edit: (old: ThinState) => Partial<ThinState> | undefined,
 ): Promise<void> {
-  const file = thinStateFile(guest);
-  const stored = usableState(file, await source.text(file.path));
+  const path = pathOf(guest);
+  const stored = parseFile(await source.text(path));
   const { [target]: old = stateJson.parse({}), ...targets } = stored?.targets ?? {};
   const changes = edit(old);
   if (changes) targets[target] = stateJson.parse({ ...old, ...changes });
-  await source.change({ what: `write ${file.path}`, undo: "nothing" }, (writer) =>
+  await source.change({ what: `write ${path}`, undo: "nothing" }, (writer) =>
     Object.keys(targets).length === 0
-      ? writer.remove(file.path)
-      : writer.write(file.path, formatState(file, { ...stored, guest, targets }), 0o600),
+      ? writer.remove(path)
+      : writer.write(path, `${JSON.stringify({ ...stored, guest, targets })}\n`, 0o600),
   );
 }

@@ -9,6 +9,7 @@ import { POINTS_STATE, type Trouble, taskName, troublesIn } from "../../../model
 import { RESTORE_POINTS } from "../../../model/settings/keys.ts";
 import type { Retention } from "../../../model/settings/retention.ts";
 import type { Settings } from "../../../model/settings/settings.ts";
+import { kindOfJob } from "../../../pve/replication/jobs.ts";
 import { listExpired, mayExpire } from "./expiry.ts";
 import { needsPoint, type PointGuest, readGuests } from "./guests.ts";
 import { findPrunable } from "./prune.ts";
@@ -28,7 +29,10 @@ export async function readDuties(cluster: Cluster, node: string, settings: Setti
   // A repair is always tried, because the guest may be locked.
   const mayTry = (subject: string, task: Trouble["task"]) =>
     mayRetry(runs?.attempts[taskName({ task, subject })], POINT_RETRIES);
-  const guests = await readGuests(await cluster.config(), node, cluster.here);
+  const config = await cluster.config();
+  // lvs wakes every disk, so a job alone is no reason to run it while no points are scheduled.
+  const jobs = config.jobs.filter(({ id }) => retention || kindOfJob(id) !== "thin");
+  const guests = await readGuests({ ...config, jobs }, node, cluster.here);
   const damaged: PointGuest[] = [];
   for (const guest of guests) if (await findDamage(cluster, guest)) damaged.push(guest);
   const untidy: PointGuest[] = [];

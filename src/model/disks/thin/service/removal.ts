@@ -58,6 +58,6 @@ export async function assertNoThinJobs(here: Host, node: string): Promise<void> 
   if (jobs.length === 0) return;
   throw new UserError("E_COPY_IN_THE_WAY", `${node} takes part in the replication of guests on LVM-thin`, {
     likely: "only tailmox runs those jobs, and watches the space that their snapshots take",
-    fix: jobs.map(({ guest, target }) => `tailmox replicate --remove ${guest} ${target}`).join("; "),
+    fix: `end them, which deletes their replicas: ${jobs.map(({ guest, target }) => `tailmox replicate --remove ${guest} ${target}`).join("; ")}`,
   });
 }
