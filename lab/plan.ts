@@ -24,6 +24,8 @@ export interface HostPlan {
   readonly plain: boolean;
   readonly tailscale: boolean;
   readonly zfs: boolean;
+  readonly lvm: boolean;
+  readonly realZvols: boolean;
   /** The host whose VM moves in here; absent for a host that the lab boots itself. */
   readonly bayOf?: string;
   readonly namespace: string;
@@ -116,6 +118,8 @@ export function planLab(name: string, scenario: Scenario): LabPlan {
       ...(host.rootfs && { rootfs: host.rootfs }),
       plain: host.plain ?? false,
       zfs: host.zfs ?? false,
+      lvm: host.lvm ?? false,
+      realZvols: host.realZvols ?? false,
       tailscale: host.tailscale ?? false,
       ...(host.bayOf && { bayOf: host.bayOf }),
       namespace: namespace(host.name),

@@ -56,6 +56,10 @@ const host = z.object({
   tailscale: z.boolean().optional(),
   /** true: a real ZFS pool, rpool, of 4 GiB (docs/lab.md#zfs). */
   zfs: z.boolean().optional(),
+  /** true: the host's programs see the real data of ZFS volumes (docs/lab.md#real-volumes). */
+  realZvols: z.boolean().optional(),
+  /** true: a real thin pool, pve/data, of 3 GiB as the storage local-lvm (docs/lab.md#lvm-thin). */
+  lvm: z.boolean().optional(),
   /** A bay: room for a VM of the host named here. Its network stands ready; its disk comes with the VM. */
   bayOf: name.optional(),
 });

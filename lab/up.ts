@@ -23,7 +23,7 @@ import { startControl } from "./tailnet/control.ts";
 import { hostFiles } from "./tailnet/host-files.ts";
 import { installTailscale } from "./tailnet/install.ts";
 import { startInternet } from "./tailnet/internet.ts";
-import { zfsFiles } from "./zfs/install.ts";
+import { storageFiles } from "./zfs/install.ts";
 
 export interface UpOptions {
   readonly progress?: Progress;
@@ -71,7 +71,7 @@ async function make(plan: LabPlan, { step }: Progress): Promise<void> {
     step(`preparing the disks of ${counted(hosts.length, "host")}`, "usually 3 s", async () => {
       const files = await filesFor(plan);
       await Promise.all(
-        hosts.map((host) => prepareHost(plan, host, { files: host.zfs ? [...files, ...zfsFiles()] : files })),
+        hosts.map((host) => prepareHost(plan, host, { files: [...files, ...storageFiles(host)] })),
       );
     }),
     startHypervisor(plan),

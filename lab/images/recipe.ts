@@ -81,7 +81,7 @@ const MASKED: readonly string[] = [
   ...["systemd-timesyncd.service", "apt-daily.timer", "apt-daily-upgrade.timer", "dpkg-db-backup.timer"],
 ];
 
-function masked(unit: string): ImageFile {
+export function masked(unit: string): ImageFile {
   return { path: `/etc/systemd/system/${unit}`, link: "/dev/null" };
 }
 

@@ -50,6 +50,7 @@ function contradictions({ sites, hosts, links }: Scenario): string[] {
     if (host.bayOf !== undefined && (!owner || owner.bayOf !== undefined))
       problems.push(`host ${host.name}: "${host.bayOf}" is not a host that can have bays`);
     if (host.zfs && host.bayOf !== undefined) problems.push(`host ${host.name}: a bay cannot have ZFS`);
+    if (host.lvm && host.bayOf !== undefined) problems.push(`host ${host.name}: a bay cannot have LVM`);
     if (host.name === "control" || host.name === "internet")
       problems.push(`host ${host.name}: the name is reserved`);
   }

@@ -18,7 +18,7 @@ const SERVERS = { headscale: ["headscale"], hosted: ["testcontrol", "pebble"], n
  */
 export async function ensureSetup(
   { step, note }: Progress,
-  hosts: readonly Pick<Scenario["hosts"][number], "release" | "rootfs" | "plain" | "zfs">[],
+  hosts: readonly Pick<Scenario["hosts"][number], "release" | "rootfs" | "plain" | "zfs" | "lvm">[],
   {
     tailnets = ["headscale", "hosted"],
     packages = FOR_LABS,
@@ -30,7 +30,7 @@ export async function ensureSetup(
     );
   }
   const releases = [...new Set(hosts.filter((host) => !host.rootfs).map((host) => host.release))];
-  const needsZfs = hosts.some(({ zfs }) => zfs);
+  const needsZfs = hosts.some(({ zfs, lvm }) => zfs || lvm);
   await step(
     "building images and programs",
     `3 to 5 min${needsZfs ? " plus the ZFS kernel" : ""} the first time, then 1 s`,

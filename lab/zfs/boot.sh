@@ -8,9 +8,15 @@ hostname -F /host/etc/hostname
 ip address add 10.99.0.2/30 dev vec0
 ip link set vec0 up
 
-# Without -f: a pool that cannot be imported is never overwritten.
-zpool import -d /dev/ubda rpool 2>/dev/null || zpool create -o ashift=12 -O compression=on rpool /dev/ubda
-zfs create -p rpool/data
+if [ -e /host/usr/lib/lab-zfs/lvm.sh ]; then . /host/usr/lib/lab-zfs/lvm.sh; fi
+
+if [ -e /host/usr/lib/lab-zfs/no-rpool ]; then
+  zpool import -a -d /dev || true
+else
+  # Without -f: a pool that cannot be imported is never overwritten.
+  zpool import -d /dev/ubda rpool 2>/dev/null || zpool create -o ashift=12 -O compression=on rpool /dev/ubda
+  zfs create -p rpool/data
+fi
 
 # There is no udev to name the volumes.
 cat > /bin/zfs-exec <<'END'

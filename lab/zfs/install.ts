@@ -2,22 +2,50 @@ import { join } from "node:path";
 import { goBuild } from "../go-build.ts";
 import type { ImageFile } from "../images/recipe.ts";
 import { binDir } from "../paths.ts";
+import type { HostPlan } from "../plan.ts";
 import { ensureKernel, kernelDir } from "./kernel.ts";
+import { lvmFiles } from "./lvm.ts";
 
 const ON_HOST = "/usr/lib/lab-zfs";
 const AGENT = join(binDir, "zfs-agent");
 const UNIT = "/usr/lib/systemd/system/lab-zfs.service";
 
-/** Builds what `zfsFiles` names. Throws what `ensureKernel` and `goBuild` throw. */
+/** Builds what `storageFiles` names. Throws what `ensureKernel` and `goBuild` throw. */
 export async function ensureZfs(progress: (line: string) => void): Promise<void> {
   await Promise.all([ensureKernel(progress), goBuild(["-o", AGENT, "./zfs/agent"])]);
+}
+
+/** The files for the storage that a host's scenario asks for. Throws what `lvmFiles` throws. */
+export function storageFiles(host: HostPlan): ImageFile[] {
+  const { zfs, lvm, realZvols } = host;
+  const mark = (name: string) => ({ path: join(ON_HOST, name), content: "" });
+  return [
+    ...lvmFiles(host, ON_HOST),
+    ...(zfs || lvm ? zfsFiles() : []),
+    ...(lvm && !zfs ? [mark("no-rpool")] : []),
+    ...(realZvols ? [mark("real-zvols")] : []),
+    ...(lvm || realZvols ? [volumesDropIn(host)] : []),
+  ];
+}
+
+function volumesDropIn({ namespace }: HostPlan): ImageFile {
+  const content = `[Service]
+Environment=LAB_MACHINE=${namespace}
+TimeoutStartSec=200
+# A power cut aborts the FUSE connections that the host's init sees.
+PrivateMounts=no
+# The numbers of the loop devices may go to other hosts.
+ExecStopPost=find /dev -xdev ( -name dm-* -o -name zd* -o -lname /dev/dm-* ) -delete
+ExecStopPost=-umount --lazy /run/lab-zfs/files
+`;
+  return { path: `${UNIT}.d/volumes.conf`, content };
 }
 
 /**
  * What gives a host real ZFS. The kernel is one of the host's services, and its disk a file of the host: so power cuts
  * and snapshots of the lab reach the pool without knowing of it.
  */
-export function zfsFiles(): ImageFile[] {
+function zfsFiles(): ImageFile[] {
   const program = (name: string, from: string) => ({ path: join(ON_HOST, name), mode: 0o755, from });
   return [
     ...["linux", "initramfs"].map((name) => program(name, join(kernelDir(), name))),

@@ -47,7 +47,7 @@ export async function runInside(from: Place, { address }: LinuxGuest, script: st
   return (await runAt(from, [...CURL, "--max-time", "20", "--data-binary", script, url])).stdout.trim();
 }
 
-function scriptFile(path: string, text: string): string {
+export function scriptFile(path: string, text: string): string {
   return `install -D /dev/stdin ${path} <<'END'\n#!/bin/sh\n${text}\nEND`;
 }
 
@@ -68,17 +68,19 @@ for module in /*.ko; do insmod $module; done
 for input in /dev/input/event*; do (head -c 24 $input >/dev/null && poweroff -f) & done
 ip link set eth0 up; udhcpc -b -s /etc/lease`;
 
-/** In the order of loading. Debian 13 has the first five built in, and Debian 12 compresses none. */
-const VM_MODULES =
-  "virtio virtio_ring virtio_pci_legacy_dev virtio_pci_modern_dev virtio_pci failover net_failover virtio_net button evdev";
+/** A script that copies modules here in the order of loading. Debian 13 has the first five built in, and 12 compresses none. */
+export function copyModules(drivers: string): string {
+  const modules = `virtio virtio_ring virtio_pci_legacy_dev virtio_pci_modern_dev virtio_pci ${drivers} button evdev`;
+  return `order=10
+for file in $(for module in ${modules}; do find /usr/lib/modules/*-cloud-* -name "$module.ko*"; done); do
+  xzcat --force $file >$order.ko; order=$((order + 1))
+done`;
+}
 
 const VM_FILES = `${busyBoxRoot("/tmp/initrd", VM, VM_BOOT)}
 ln -sf bin/busybox init
 ${scriptFile("etc/lease", '[ "$1" = bound ] && ip address add $ip/$mask dev eth0 && ip route add default via $router')}
-order=10
-for file in $(for module in ${VM_MODULES}; do find /usr/lib/modules/*-cloud-* -name "$module.ko*"; done); do
-  xzcat --force $file >$order.ko; order=$((order + 1))
-done
+${copyModules("failover net_failover virtio_net")}
 find . | busybox cpio -o -H newc >${INITRD}`;
 
 const CONTAINER_FILES = busyBoxRoot(

@@ -1,17 +1,21 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"net"
 	"os"
 	"os/exec"
+	"os/signal"
 	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // Runs the kernel and the way to it, until one of them ends.
@@ -21,12 +25,35 @@ func hostKernel(argv []string) error {
 		return err
 	}
 	defer scratch.Close()
+	handle := forward
+	if hasRealVolumes() {
+		handle = relay
+		if err := startFiles(); err != nil {
+			return err
+		}
+	}
 	kernel := exec.Command(argv[0], argv[1:]...)
 	kernel.Stdout, kernel.Stderr = os.Stdout, os.Stderr
 	ended := make(chan error)
 	go func() { ended <- fmt.Errorf("the kernel has ended: %v", kernel.Run()) }()
-	go func() { ended <- serve("unix", socket, forward) }()
+	go func() { ended <- serve("unix", socket, handle) }()
 	return <-ended
+}
+
+func startFiles() error {
+	files := exec.Command(os.Args[0], "files")
+	files.Stderr = os.Stderr
+	mounted, err := files.StdoutPipe()
+	if err := errors.Join(err, files.Start()); err != nil {
+		return err
+	}
+	io.Copy(io.Discard, mounted)
+	// Without the mount, the volumes would silently be ordinary files.
+	var stat unix.Statfs_t
+	if err := unix.Statfs(filesDir, &stat); err != nil || stat.Type != unix.FUSE_SUPER_MAGIC {
+		return fmt.Errorf("%s is not mounted", filesDir)
+	}
+	return nil
 }
 
 func forward(caller net.Conn) {
@@ -43,8 +70,13 @@ func forward(caller net.Conn) {
 }
 
 func waitForKernel() error {
-	for deadline := time.Now().Add(time.Minute); ; time.Sleep(100 * time.Millisecond) {
-		if err := showVolumes(); err == nil || time.Now().After(deadline) {
+	for deadline := time.Now().Add(3 * time.Minute); ; time.Sleep(100 * time.Millisecond) {
+		err := showVolumes()
+		if err == nil && hasRealVolumes() {
+			// The volumes appear after the first command that could have changed them.
+			_, err = call([]string{"zfs-exec", "true"}, strings.NewReader(""), io.Discard)
+		}
+		if err == nil || time.Now().After(deadline) {
 			return err
 		}
 	}
@@ -56,12 +88,12 @@ var (
 	changeVolumes = []string{"recv", "receive", "create", "clone", "rename", "destroy"}
 )
 
-// Is `zfs`, `zpool` or `zfs-exec` to whoever calls it.
+// Is `zfs`, `zpool`, `zfs-exec` or a program of LVM to whoever calls it.
 func command(argv []string) (int, error) {
 	isOneOf := func(verbs []string) bool { return len(argv) > 1 && slices.Contains(verbs, argv[1]) }
 	asksForKey := slices.ContainsFunc(argv, func(word string) bool { return strings.HasPrefix(word, "keyformat=") })
 	var stdin io.Reader = strings.NewReader("")
-	if argv[0] == "zfs-exec" || isOneOf(readInput) || asksForKey {
+	if argv[0] == "zfs-exec" || isOneOf(readInput) || asksForKey || slices.Equal(argv, []string{"lvm"}) {
 		stdin = os.Stdin
 	}
 	// Proxmox VE 9.2 sends with -U, which Debian's OpenZFS lacks. An encrypted dataset is sent in the clear
@@ -87,8 +119,21 @@ func call(argv []string, stdin io.Reader, stdout io.Writer) (int, error) {
 		return 0, fmt.Errorf("the kernel with ZFS does not run: %w", err)
 	}
 	defer conn.Close()
+	isLvm := lvmProgram(argv[0]) != ""
+	signals := make(chan os.Signal, 8)
+	// LVM postpones these while a volume is suspended. If one ended this process, the command would get SIGKILL.
+	for _, s := range []os.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM, syscall.SIGALRM, syscall.SIGPIPE} {
+		if isLvm && !signal.Ignored(s) {
+			signal.Notify(signals, s)
+		}
+	}
+	writeFrame(conn, argvFrame, []byte(strings.Join(argv, "\x00")))
 	go func() {
-		writeFrame(conn, argvFrame, []byte(strings.Join(argv, "\x00")))
+		for s := range signals {
+			writeFrame(conn, signalFrame, []byte{byte(s.(syscall.Signal))})
+		}
+	}()
+	go func() {
 		writeFrames(conn, stdinFrame, stdin)
 		writeFrame(conn, endOfInputFrame, nil)
 	}()
@@ -104,7 +149,7 @@ func call(argv []string, stdin io.Reader, stdout io.Writer) (int, error) {
 		case stderrFrame:
 			os.Stderr.Write(data)
 		case stdoutFrame:
-			if _, err := stdout.Write(data); err != nil {
+			if _, err := stdout.Write(data); err != nil && !isLvm {
 				return 0, err
 			}
 		}
@@ -114,6 +159,9 @@ func call(argv []string, stdin io.Reader, stdout io.Writer) (int, error) {
 // Proxmox waits for a block device /dev/zvol/VOLUME. These all lead to the scratch disk: with ZFS's own device number
 // they would be the volumes of the machine that runs the lab.
 func showVolumes() error {
+	if hasRealZvols() {
+		return nil
+	}
 	// One at a time, or an older list would take away what a newer one has shown.
 	lock, err := os.Open(filepath.Dir(socket))
 	if err != nil {

@@ -1,10 +1,12 @@
 package main
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"os/exec"
 	"strings"
 	"sync"
@@ -13,8 +15,18 @@ import (
 
 // Runs the command of one connection.
 func execute(conn net.Conn) {
-	_, argv, err := readFrame(conn, make([]byte, largestFrame))
+	k, argv, err := readFrame(conn, make([]byte, largestFrame))
 	if err != nil {
+		return
+	}
+	switch k {
+	case holdFrame:
+		holdDevices(strings.Fields(string(argv)))
+		writeFrame(conn, k, nil)
+		return
+	case devicesFrame:
+		listed, _ := json.Marshal(listDevices())
+		writeFrame(conn, k, listed)
 		return
 	}
 	status, err := runFor(conn, strings.Split(string(argv), "\x00"))
@@ -29,6 +41,9 @@ func execute(conn net.Conn) {
 
 func runFor(conn net.Conn, argv []string) (int, error) {
 	child := exec.Command(argv[0], argv[1:]...)
+	if program := lvmProgram(argv[0]); program != "" {
+		child = &exec.Cmd{Path: "/usr/sbin/" + program, Args: argv, Dir: "/", SysProcAttr: &syscall.SysProcAttr{Chroot: "/host"}}
+	}
 	stdin, inErr := child.StdinPipe()
 	stdout, outErr := child.StdoutPipe()
 	stderr, errErr := child.StderrPipe()
@@ -36,7 +51,7 @@ func runFor(conn net.Conn, argv []string) (int, error) {
 		return 0, err
 	}
 	go func() {
-		feed(conn, stdin)
+		feed(conn, stdin, child.Process)
 		// Who kills `zfs` on the host means this one.
 		child.Process.Kill()
 	}()
@@ -56,8 +71,8 @@ func runFor(conn net.Conn, argv []string) (int, error) {
 	return status.ExitStatus(), nil
 }
 
-// Passes the caller's input on, and returns when the caller is gone.
-func feed(conn net.Conn, stdin io.WriteCloser) {
+// Passes the caller's input and signals on, and returns when the caller is gone.
+func feed(conn net.Conn, stdin io.WriteCloser, process *os.Process) {
 	defer stdin.Close()
 	buffer := make([]byte, largestFrame)
 	for {
@@ -65,9 +80,12 @@ func feed(conn net.Conn, stdin io.WriteCloser) {
 		if err != nil {
 			return
 		}
-		if k == endOfInputFrame {
+		switch k {
+		case endOfInputFrame:
 			stdin.Close()
-		} else {
+		case signalFrame:
+			process.Signal(syscall.Signal(data[0]))
+		default:
 			stdin.Write(data)
 		}
 	}

@@ -1,6 +1,8 @@
-// Carries commands from a lab host into the user-mode kernel that has its ZFS.
+// Carries commands from a lab host into the user-mode kernel that has its ZFS and LVM.
 //
 //	zfs, zpool, zfs-exec    called by these names: runs that command in the kernel
+//	lvs, dmsetup, thin_dump and the other names of LVM's programs: the same
+//	agent files             serves the contents of the kernel's volumes on the host
 //	agent host KERNEL...    starts the kernel, and passes the host's socket on to it
 //	agent ready             waits until the kernel answers
 //	agent kernel            runs the commands there
@@ -17,11 +19,13 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"strings"
 )
 
 const (
 	socket        = "/run/lab-zfs/socket"
 	kernelAddress = "10.99.0.2:1"
+	blocksAddress = "10.99.0.2:2"
 	largestFrame  = 256 << 10
 )
 
@@ -44,9 +48,36 @@ func run(name string, args []string) (int, error) {
 	case len(args) == 1 && args[0] == "ready":
 		return 0, waitForKernel()
 	case len(args) == 1 && args[0] == "kernel":
+		go serve("tcp", blocksAddress, serveBlocks)
 		return 0, serve("tcp", kernelAddress, execute)
+	case len(args) == 1 && args[0] == "files":
+		return 0, serveFiles()
 	}
-	return 0, errors.New("usage: agent host KERNEL... | ready | kernel")
+	return 0, errors.New("usage: agent host KERNEL... | ready | kernel | files")
+}
+
+// Whether install.ts has left this file on the host, whose root is /host to the kernel.
+func isInstalled(name string) bool {
+	_, onHost := os.Stat("/usr/lib/lab-zfs/" + name)
+	_, inKernel := os.Stat("/host/usr/lib/lab-zfs/" + name)
+	return onHost == nil || inKernel == nil
+}
+
+func hasRealZvols() bool { return isInstalled("real-zvols") }
+
+func hasRealVolumes() bool { return hasRealZvols() || isInstalled("lvm.sh") }
+
+// The file behind one of the names of LVM's programs, or "" for those of ZFS.
+func lvmProgram(name string) string {
+	switch {
+	case strings.HasPrefix(name, "z"):
+		return ""
+	case strings.HasPrefix(name, "dm"):
+		return "dmsetup"
+	case strings.Contains(name, "_"):
+		return "pdata_tools"
+	}
+	return "lvm"
 }
 
 func serve(network, address string, handle func(net.Conn)) error {
@@ -75,6 +106,10 @@ const (
 	stdoutFrame
 	stderrFrame
 	statusFrame
+	signalFrame
+	// These two take the place of a command, and are answered with one frame.
+	holdFrame
+	devicesFrame
 )
 
 // A frame is its kind, its length in four bytes, and its data. In one write, so that two writers do not mix.

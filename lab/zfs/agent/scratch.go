@@ -25,20 +25,25 @@ func makeScratch() (*os.File, error) {
 	if err := unix.Ftruncate(memory, scratchBytes); err != nil {
 		return nil, err
 	}
+	return attachLoop(scratchDevice, memory, 0)
+}
+
+// Makes `path` a loop device over a file. The kernel frees it after its last close.
+func attachLoop(path string, file int, flags uint32) (*os.File, error) {
 	control, err := openDevice("/dev/loop-control", unix.S_IFCHR, unix.Mkdev(10, 237))
 	if err != nil {
 		return nil, err
 	}
 	defer os.Remove(control.Name())
 	defer control.Close()
-	config := unix.LoopConfig{Fd: uint32(memory), Info: unix.LoopInfo64{Flags: unix.LO_FLAGS_AUTOCLEAR}}
+	config := unix.LoopConfig{Fd: uint32(file), Info: unix.LoopInfo64{Flags: flags | unix.LO_FLAGS_AUTOCLEAR}}
 	// Hosts that boot at the same time are offered the same device.
 	for range 20 {
 		number, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
 		if err != nil {
 			return nil, err
 		}
-		device, err := openDevice(scratchDevice, unix.S_IFBLK, unix.Mkdev(loopMajor, uint32(number)))
+		device, err := openDevice(path, unix.S_IFBLK, unix.Mkdev(loopMajor, uint32(number)))
 		if err != nil {
 			return nil, err
 		}
@@ -46,11 +51,12 @@ func makeScratch() (*os.File, error) {
 			return device, nil
 		}
 		device.Close()
+		os.Remove(path)
 		if !errors.Is(err, unix.EBUSY) {
 			return nil, err
 		}
 	}
-	return nil, fmt.Errorf("no loop device is free for %s", scratchDevice)
+	return nil, fmt.Errorf("no loop device is free for %s", path)
 }
 
 func openDevice(path string, kind uint32, number uint64) (*os.File, error) {
