@@ -1,12 +1,14 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 )
 
@@ -25,7 +27,10 @@ func relay(caller net.Conn) {
 	} else if status, err := relayCommand(caller, line, buffer); err == nil {
 		writeFrame(caller, statusFrame, []byte{status})
 	} else {
-		writeFrame(caller, stderrFrame, fmt.Appendln(nil, err))
+		// The kernel refuses connections while it boots.
+		if !errors.Is(err, syscall.ECONNREFUSED) {
+			writeFrame(caller, stderrFrame, fmt.Appendln(nil, err))
+		}
 		return
 	}
 	io.Copy(io.Discard, caller)
