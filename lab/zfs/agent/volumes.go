@@ -66,7 +66,7 @@ func (v *volume) number() string {
 
 // A probe with O_EXCL would find every file system, but could make a simultaneous mount fail.
 func (v *volume) isMounted() bool {
-	return unix.Access("/sys/fs/ext4/loop"+v.number(), unix.F_OK) == nil
+	return unix.Access("/proc/fs/ext4/loop"+v.number(), unix.F_OK) == nil
 }
 
 // Does what the device mapper does to the origin of a snapshot, which is one of these words.
