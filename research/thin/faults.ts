@@ -1,0 +1,226 @@
+/** Attempts to block or damage a pool. */
+
+import assert from "node:assert/strict";
+import { listThin } from "../../src/storage/thin/list.ts";
+import { createLv, removeLvs, snapshotLvs } from "../../src/storage/thin/lvm.ts";
+import { RUN_LVM } from "../../src/storage/thin/programs.ts";
+import { DEVICE, DISK, type Pair } from "./pair.ts";
+
+/** The system calls with which LVM changes a disk or a device. */
+const STEP = /PWRITE|pwrite64|DM_TARGET_MSG|DM_DEV_SUSPEND/;
+const CALLS = "ioctl,io_submit,pwrite64";
+
+/** Stops LVM before each of its steps, with a power failure or with the SIGKILL that only others can send. */
+export async function insideLvm(pair: Pair, fault: "power" | "kill"): Promise<void> {
+  const { machine } = await pair.format({ mib: 8 });
+  const { host } = machine;
+  await pair.write(20);
+  await pair.sync();
+  const lv = { vg: "pve", name: "tmx_cut" };
+  const snapshot = () => snapshotLvs(host, [{ origin: DISK, name: lv.name, as: "sealed" }]);
+  const clone = () => snapshotLvs(host, [{ origin: { ...lv, name: "tmx_1" }, name: lv.name, as: "disk" }]);
+  const create = () =>
+    createLv(host, { ...lv, name: "data" }, { name: lv.name, as: "scratch", sizeBytes: 2 ** 23 });
+  const remove = () => removeLvs(host, [lv]);
+  const commands = fault === "kill" ? { snapshot } : { snapshot, clone, create, remove };
+  for (const [name, command] of Object.entries(commands)) {
+    const program = command === remove ? "lvremove" : "lvcreate";
+    const traced = async (flags: string) => {
+      if (command === remove) await snapshot();
+      await shim(
+        pair,
+        program,
+        `rm $0; exec strace -o /run/trace -e trace=${CALLS} ${flags} /usr/sbin/${program} "$@"`,
+      );
+      await command();
+    };
+    const clear = async () => {
+      if (!(await listThin(host)).lvs.some((one) => one.name === lv.name)) return;
+      await machine.sh(
+        "lvchange -ay -K pve/tmx_cut; cmp -n 8M /dev/pve/tmx_cut $1",
+        command === create ? "/dev/zero" : DEVICE,
+      );
+      await remove();
+    };
+    await traced("");
+    const lines = (await machine.sh("cat /run/trace")).split("\n");
+    await clear();
+    for (const [index, line] of lines.entries()) {
+      if (!STEP.test(line)) continue;
+      const [call = ""] = line.split("(");
+      const when = lines.slice(0, index + 1).filter((one) => one.startsWith(call)).length;
+      await assert.rejects(traced(`-e inject=${call}:error=EIO:signal=KILL:when=${when}`));
+      const [step] = STEP.exec(await machine.sh("tail -2 /run/trace")) ?? [];
+      if (fault === "power") await pair.reboot();
+      const troubles = await pair.troubles();
+      // The owner may well try something before the repair runs.
+      const tries = troubles.length > 0 && fault === "power" && command !== clone;
+      const owner = tries
+        ? await pair.useAsProxmox("pve").then(
+            () => "Proxmox works",
+            () => "Proxmox fails",
+          )
+        : "";
+      console.log(
+        `${name}, before ${step} ${when}: ${troubles.join() || "fine"}`,
+        owner,
+        ...(await pair.repair()),
+      );
+      assert.deepEqual(await pair.troubles(), []);
+      await clear();
+      await pair.useAsProxmox("pve");
+    }
+    await pair.assertHealthy();
+  }
+}
+
+async function shim({ machine }: Pair, program: string, script: string): Promise<void> {
+  await machine.sh('printf "#!/bin/sh\\n%s\\n" "$2" >/run/bin/$1; chmod +x /run/bin/$1', program, script);
+}
+
+/** Kills our whole process group while LVM has the guest's disk suspended. */
+export async function shield(pair: Pair): Promise<void> {
+  const { machine } = await pair.format({ mib: 8 });
+  await pair.sync();
+  for (const signal of ["KILL", "TERM", "INT", "HUP"]) {
+    await shim(
+      pair,
+      "lvcreate",
+      'rm $0; exec strace -o /dev/null -e inject=ioctl:delay_enter=50000 /usr/sbin/lvcreate "$@"',
+    );
+    await machine.sh(
+      `signal=$1; shift; setsid "$@" &
+       timeout 60 sh -c 'until grep -q 1 /sys/block/dm-*/dm/suspended; do sleep 0.02; done'
+       kill -$signal -$!; wait; lvs pve/tmx_$signal; ! lvs pve/tmx_late`,
+      signal,
+      ...RUN_LVM,
+      "lvcreate",
+      "-s",
+      "-n",
+      `tmx_${signal}`,
+      DEVICE,
+      ";",
+      "lvcreate",
+      "-s",
+      "-n",
+      "tmx_late",
+      DEVICE,
+    );
+    assert.deepEqual(await pair.troubles(), []);
+  }
+  await pair.assertHealthy();
+}
+
+export async function reservations(pair: Pair): Promise<void> {
+  const { machine } = await pair.format({ mib: 8 });
+  await pair.write(20);
+  await pair.take();
+  for (const script of [
+    '/usr/sbin/dmsetup "$@"; [ "$4" != reserve_metadata_snap ] || kill -KILL $PPID',
+    '[ "$4" = release_metadata_snap ] || exec /usr/sbin/dmsetup "$@"; kill -KILL $PPID',
+  ]) {
+    await shim(pair, "dmsetup", script);
+    await assert.rejects(pair.send());
+    await pair.reboot();
+    assert.deepEqual(await pair.troubles(), ["reserved"]);
+    console.log(...(await pair.repair()));
+    assert.deepEqual(await pair.troubles(), []);
+  }
+  await machine.sh("dmsetup message pve-data-tpool 0 reserve_metadata_snap");
+  await assert.rejects(pair.send(), { code: "E_COPY_FAILED" });
+  assert.deepEqual([await pair.repair(), await pair.troubles()], [[], ["reserved"]]);
+  await machine.sh("dmsetup message pve-data-tpool 0 release_metadata_snap");
+  await pair.send();
+  await pair.assertHealthy();
+}
+
+/** Cuts the power at moments that are spread over a whole sync, and lets the transfer resume. */
+export async function duringSync(pair: Pair, count = 40): Promise<void> {
+  for (const zeroing of ["-Zy", "-Zn"]) {
+    const { machine } = await pair.format({ mib: 16, target: `-L 1g -c 256k ${zeroing}` });
+    await pair.sync();
+    await pair.write(100);
+    const started = performance.now();
+    await pair.sync();
+    const ms = performance.now() - started;
+    for (let cut = 0; cut < count; cut += 2) {
+      await pair.write(100);
+      await Promise.allSettled([
+        pair.sync(),
+        Bun.sleep((ms * (cut + 2 * Math.random())) / count).then(() => machine.cutPower()),
+      ]);
+      await pair.reboot();
+      const repairs = await pair.repair();
+      await pair.assertEqual();
+      const lvs = (await listThin(machine.host)).lvs.filter(({ name }) => name !== DISK.name);
+      console.log(zeroing, ...lvs.map(({ vg, name }) => `${vg}/${name}`), ...repairs);
+      const copies = lvs.filter(({ name }) => name === `tmx_${pair.taken}`).length;
+      if (copies === 0) await pair.take();
+      if (copies < 2) await pair.send();
+      pair.arrived = pair.taken;
+      await pair.assertEqual();
+      await removeLvs(
+        machine.host,
+        lvs.filter(({ name }) => name !== "tmx_part" && name !== `tmx_${pair.taken}`),
+      );
+    }
+    await pair.assertHealthy();
+  }
+}
+
+/** Fills the target's data and metadata, first up to the limit, and then without one. */
+export async function full(pair: Pair): Promise<void> {
+  const { machine } = pair;
+  const report = async (what: string) => {
+    const pool = (await listThin(machine.host)).pools.find(({ vg }) => vg === "far-vg");
+    console.log(`${what}: data ${pool?.dataPercent} %, metadata ${pool?.metadataPercent} %, ${pool?.health}`);
+  };
+  const removeCopy = () => removeLvs(machine.host, [{ vg: "far-vg", name: "tmx_part" }]);
+  await pair.format({ target: "-L 48m -c 64k" });
+  await machine.sh("echo 2 >/sys/module/dm_thin_pool/parameters/no_space_timeout");
+  await pair.fill();
+  await pair.sync();
+  await pair.fill();
+  for (const limitPercent of [90, 200]) {
+    await assert.rejects(pair.sync({ limitPercent }), { code: "E_COPY_ROOM" });
+    await report(`limit ${limitPercent}`);
+    await removeCopy();
+    await report("copy removed");
+    await pair.assertHealthy();
+  }
+
+  await pair.format({ mib: 512, target: "-L 20g -c 64k -Zn --poolmetadatasize 4m" });
+  await pair.write(20);
+  await pair.sync();
+  await pair.write(8000, "4k");
+  await pair.take();
+  // Each snapshot makes the following writes copy the leaves of the other guest's tree.
+  await machine.sh("lvcreate -y -V 512m -n other far-vg/data");
+  const used = async () => Number(await machine.sh("lvs --noheadings -o metadata_percent far-vg/data"));
+  await pair.write(12_000, "4k", "/dev/far-vg/other");
+  await machine.sh("for n in $(seq 30); do lvcreate -s -kn -n other$n far-vg/other; done");
+  let other = 0;
+  const consume = (count: number) => pair.write(count, "4k", `/dev/far-vg/other${++other}`);
+  while ((await used()) < 65) await consume(150);
+  const limitPercent = Math.ceil(await used()) + 1;
+  await assert.rejects(pair.send({ limitPercent }), { code: "E_COPY_ROOM" });
+  await report(`limit ${limitPercent}`);
+  await assert.rejects(async () => {
+    for (;;) await consume(300);
+  });
+  await report("filled by another guest");
+  await assert.rejects(pair.send({ limitPercent: 200 }), { code: "E_COPY_ROOM" });
+  console.log(
+    "removing the copy:",
+    await removeCopy().then(
+      () => "works",
+      (error) => error.likely,
+    ),
+    await pair.troubles(),
+  );
+  await machine.sh("lvextend --poolmetadatasize +16m far-vg/data");
+  console.log(...(await pair.repair()));
+  await report("metadata extended");
+  await pair.send();
+  await pair.assertHealthy();
+}
