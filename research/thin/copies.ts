@@ -147,8 +147,8 @@ export async function soak(pair: Pair, count = 1000): Promise<void> {
           ];
     await Promise.all([pair.sync(), ...others]);
     if (round % 10 === 0) await pair.assertEqual();
-    if (round % 50 === 0)
-      console.log(round, await machine.sh("dmsetup status --target thin-pool | cut -d' ' -f1,5-8 | xargs"));
+    if (round % 50 !== 0 && round < count) continue;
+    await pair.assertHealthy();
+    console.log(round, await machine.sh("dmsetup status --target thin-pool | cut -d' ' -f1,5-8 | xargs"));
   }
-  await pair.assertHealthy();
 }

@@ -1,6 +1,7 @@
 /** Attempts to block or damage a pool. */
 
 import assert from "node:assert/strict";
+import { POOL_STATUS, poolTroubles } from "../../src/storage/thin/health.ts";
 import { listThin } from "../../src/storage/thin/list.ts";
 import { createLv, removeLvs, snapshotLvs } from "../../src/storage/thin/lvm.ts";
 import { RUN_LVM } from "../../src/storage/thin/programs.ts";
@@ -22,7 +23,7 @@ export async function insideLvm(pair: Pair, fault: "power" | "kill"): Promise<vo
   const create = () =>
     createLv(host, { ...lv, name: "data" }, { name: lv.name, as: "scratch", sizeBytes: 2 ** 23 });
   const remove = () => removeLvs(host, [lv]);
-  const commands = fault === "kill" ? { snapshot } : { snapshot, clone, create, remove };
+  const commands = fault === "kill" ? { snapshot } : { clone, create, remove, snapshot };
   for (const [name, command] of Object.entries(commands)) {
     const program = command === remove ? "lvremove" : "lvcreate";
     const traced = async (flags: string) => {
@@ -45,8 +46,11 @@ export async function insideLvm(pair: Pair, fault: "power" | "kill"): Promise<vo
     await traced("");
     const lines = (await machine.sh("cat /run/trace")).split("\n");
     await clear();
+    let writes = 0;
     for (const [index, line] of lines.entries()) {
-      if (!STEP.test(line)) continue;
+      // LVM needs three writes to change its metadata, of which only the last takes effect.
+      const isRepeated = /PWRITE|pwrite/.test(line) && ++writes % 3 !== 0 && command !== snapshot;
+      if (!STEP.test(line) || isRepeated) continue;
       const [call = ""] = line.split("(");
       const when = lines.slice(0, index + 1).filter((one) => one.startsWith(call)).length;
       await assert.rejects(traced(`-e inject=${call}:error=EIO:signal=KILL:when=${when}`));
@@ -54,7 +58,7 @@ export async function insideLvm(pair: Pair, fault: "power" | "kill"): Promise<vo
       if (fault === "power") await pair.reboot();
       const troubles = await pair.troubles();
       // The owner may well try something before the repair runs.
-      const tries = troubles.length > 0 && fault === "power" && command !== clone;
+      const tries = troubles.length > 0 && fault === "power" && command === snapshot;
       const owner = tries
         ? await pair.useAsProxmox("pve").then(
             () => "Proxmox works",
@@ -222,5 +226,53 @@ export async function full(pair: Pair): Promise<void> {
   console.log(...(await pair.repair()));
   await report("metadata extended");
   await pair.send();
+  await pair.assertHealthy();
+}
+
+/** Takes snapshots with many tags until LVM's own metadata is full. */
+export async function fullGroup(pair: Pair): Promise<void> {
+  const { host } = (await pair.format({ mib: 8 })).machine;
+  const report = async (what: string) =>
+    console.log(
+      what,
+      (await listThin(host)).pools.find(({ vg }) => vg === "pve")?.groupPercent,
+      "%",
+      await pair.machine.sh("vgs --noheadings --units b -o vg_mda_size,vg_mda_free pve"),
+    );
+  const take = (id: number, count: number) => {
+    const tags = Array.from({ length: count }, (_, at) => `${at}=`.padEnd(250, "x"));
+    return snapshotLvs(host, [{ origin: DISK, name: `tmx_tagged${id}`, tags, as: "sealed" }]);
+  };
+  await pair.sync();
+  await report("new:");
+  for (let id = 0; id < 10; id++) await take(id, 1);
+  await report("ten snapshots with 250 bytes of tags:");
+  await assert.rejects(async () => {
+    for (let id = 10; id < 100; id++) await take(id, 100);
+  });
+  await report("the next 25 kB were refused:");
+  await removeLvs(host, [{ vg: "pve", name: "tmx_tagged10" }]);
+  await pair.assertHealthy();
+}
+
+/** Somebody kills a snapshot of Proxmox at the worst moment, and the owner follows the advice of `doctor`. */
+export async function advice(pair: Pair): Promise<void> {
+  const { machine } = await pair.format({ mib: 8 });
+  await pair.sync();
+  await machine.sh(
+    `strace -o /run/trace -e trace=ioctl lvcreate -s -n snap_a $1; lvremove -f pve/snap_a
+     when=$(grep -n DM_TARGET_MSG /run/trace | tail -1 | cut -d: -f1)
+     ! strace -o /dev/null -e inject=ioctl:error=EIO:signal=KILL:when=$when lvcreate -s -n snap_a $1`,
+    DEVICE,
+  );
+  assert.deepEqual(await pair.repair(), []);
+  // The monitor's sandbox has no writable directory.
+  await machine.sh("mount -o remount,ro /run");
+  const [listing, { stdout }] = [await listThin(machine.host), await machine.run(POOL_STATUS)];
+  await machine.sh("mount -o remount,rw /run");
+  const troubles = listing.pools.flatMap((pool) => poolTroubles(pool, listing, stdout));
+  assert.equal(troubles.length, 2);
+  for (const [command] of troubles.flatMap(({ fix }) => [...fix.matchAll(/(?:dmsetup|lvcreate) [^;]+/g)]))
+    console.log(command, (await machine.run(["sh", "-c", command])).stderr);
   await pair.assertHealthy();
 }

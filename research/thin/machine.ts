@@ -16,6 +16,7 @@ import { filesByCommand } from "../../src/host/ssh.ts";
 /** There is neither udev nor swap, and locking memory would take most of each command's time in this kernel. */
 const LVM_CONF = `devices { obtain_device_list_from_udev = 0 filter = ["a|ubd[ab]|", "r|.*|"] md_component_detection = 0 }
 activation { udev_sync = 0 udev_rules = 0 monitoring = 0 reserved_memory = 0 reserved_stack = 0 mlock_filter = ["0"] }
+global { io_memory_size = 2048 }
 `;
 
 /** The lab's user-mode kernel with Debian's LVM and three disks, as a `Host`. It needs a network namespace with tap0. */

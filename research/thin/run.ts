@@ -7,7 +7,7 @@ import { parseArgs } from "node:util";
 import { runOk } from "../../scripts/run-ok.ts";
 import { container, copies, soak, trees } from "./copies.ts";
 import { againstZfs, fragmented, tenTimes, underSnapshot } from "./costs.ts";
-import { duringSync, full, insideLvm, reservations, shield } from "./faults.ts";
+import { advice, duringSync, full, fullGroup, insideLvm, reservations, shield } from "./faults.ts";
 import { Machine } from "./machine.ts";
 import { Pair } from "./pair.ts";
 
@@ -20,7 +20,9 @@ const TRIALS: Readonly<Record<string, (pair: Pair, count?: number) => Promise<vo
   "power-in-sync": duringSync,
   shield,
   reservations,
+  advice,
   full,
+  "full-group": fullGroup,
   soak,
   "against-zfs": againstZfs,
   "ten-times": tenTimes,

@@ -34,7 +34,10 @@ export function poolTroubles(pool: ThinPool, { lvs }: ThinListing, status: strin
     troubles.push({
       kind: "blocked",
       what: `an LVM command on ${lvPath(pool)} was interrupted, which can block new disks and snapshots`,
-      fix: "tailmox help lvm-thin",
+      fix:
+        Number(transactionId) + 1 === pool.transactionId
+          ? `run: lvcreate -V 4m -n probe ${lvPath(pool)} && lvremove -f ${pool.vg}/probe; only if that says "File exists", run: dmsetup message ${device} 0 set_transaction_id ${transactionId} ${pool.transactionId}`
+          : "back up this node's guests, and then see the section on metadata repair in: man lvmthin",
     });
   if (heldRoot !== "-")
     troubles.push({

@@ -4,33 +4,37 @@ use File::Temp ();
 sub repair_pool {
     my ($pool) = @_;
     return if !-e '/dev/mapper/' . device_name($pool) . '-tpool';
+    my $only_repair = own_lock("$pool.repair", 300) or die "another repair of $pool does not end\n";
     # A sync that holds this lock has released any old reservation itself.
     my $lock = own_lock($pool, 0);
     print "Released the metadata of $pool, which an interrupted sync had reserved.\n" if $lock && release_own($pool);
     undef $lock;
-    my $name = unblock($pool) // return;
-    # This makes LVM send the messages that it has queued.
-    lvm('lvchange', '--refresh', $pool);
-    print "Finished the interrupted LVM command for $name in $pool.\n";
+    my $name = unblock($pool, \my %sections);
+    # LVM sends the messages that it has queued only when it creates or removes another volume.
+    my ($group, $pool_name) = split m{/}, $pool;
+    my $dummy = "tmx_repair-$pool_name";
+    lvm(qw(lvcreate -V 4m -ky -n), $dummy, '--thinpool', $pool) if defined $name && !$sections{$dummy};
+    lvm(qw(lvremove -f), "$group/$dummy") if defined $name || $sections{$dummy};
+    print "Finished the interrupted LVM command for $name in $pool.\n" if defined $name;
 }
 
 # LVM records a message, sends it to the kernel, and then raises the kernel's transaction ID to its own. Returns what
-# the message is about if it must be sent again.
+# the message is about if those steps were interrupted, and fills in LVM's record of each volume.
 sub unblock {
-    my ($pool) = @_;
+    my ($pool, $sections) = @_;
     my ($group, $pool_name) = split m{/}, $pool;
     # While this lock is held, no LVM command is in the middle of those steps.
     my ($locks) = output_of(qw(lvmconfig --typeconfig full global/locking_dir)) =~ /"(.+)"/;
     mkdir($locks, 0700);
     my $lock = try_lock("$locks/V_$group", 120) or die "an LVM command has kept $group locked for two minutes\n";
-    my %sections = read_group($group) =~ /^\t\t(\S+) \{\n(.*?)^\t\t\}/gms;
-    my $section = $sections{$pool_name} // die "$pool does not exist\n";
+    %$sections = read_group($group) =~ /^\t\t(\S+) \{\n(.*?)^\t\t\}/gms;
+    my $section = $sections->{$pool_name} // die "$pool does not exist\n";
     my ($transaction) = $section =~ /^\s*transaction_id = (\d+)/m;
     my $is_behind = pool_status($pool)->{transaction} + 1 == $transaction;
     my ($name, @more) = $section =~ /^\s*create = "(.+)"/gm;
     return $is_behind && $section =~ /^\s*delete = /m ? 'a removed volume' : undef if !defined $name;
-    my ($id) = $sections{$name} =~ /^\s*device_id = (\d+)/m;
-    my @origin = $sections{$name} =~ /^\s*origin = "(.+)"/m;
+    my ($id) = $sections->{$name} =~ /^\s*device_id = (\d+)/m;
+    my @origin = $sections->{$name} =~ /^\s*origin = "(.+)"/m;
     return if @more || !grep { /^(?:tmx_|kept-|restoring-|mounted-)|-rehearsal-/ } $name, @origin;
     for my $disk (map { "$group/$_" } @origin) {
         next if !-e '/dev/mapper/' . device_name($disk) || device_info($disk, 'suspended') ne 'Suspended';

@@ -40,12 +40,12 @@ function interrupted({ name = "tmx_1", id = 1, created = 7, transaction = 8 }): 
 
 async function repair(pool: FilePool): Promise<[number | null, string[]]> {
   const { exitCode } = await run(pool.argv(REPAIR_POOL, "pve/data"));
-  return [exitCode, String(pool.read("log")).match(/resume|set_transaction_id.*|release|refresh/g) ?? []];
+  return [exitCode, String(pool.read("log")).match(/resume|set_transaction_id.*|release|lvremove/g) ?? []];
 }
 
 test.each<[string, Parameters<typeof interrupted>[0], number, string[]]>([
-  ["before the kernel had it", { id: 2 }, 0, ["resume", "refresh"]],
-  ["after the kernel had it", {}, 0, ["resume", "set_transaction_id 7 8", "refresh"]],
+  ["before the kernel had it", { id: 2 }, 0, ["resume", "lvremove"]],
+  ["after the kernel had it", {}, 0, ["resume", "set_transaction_id 7 8", "lvremove"]],
   ["after its transaction", { transaction: 7 }, 0, ["resume"]],
   ["and whose ID belongs to an older volume", { created: 3 }, 1, ["resume"]],
   ["and is Proxmox's", { name: "snap_vm-100-disk-0_a" }, 0, []],
@@ -86,9 +86,9 @@ function printing(stdout: string, exitCode = 0): Reader {
 
 test("the listing and the kernel's status show what is wrong with a pool", async () => {
   const listing = await listThin(
-    printing(`  my-vg|data|twi-aotzD-|a|4194304|||1|100.00|10.50|4194304|65536|8|
-  my-vg|root|-wi-ao----|b|4194304|||1||||0||
-  my-vg|vm-100-disk-0|Vwi-sotz--|c|4194304|data||1|50.00|||0|0|a=1,b\n`),
+    printing(`  my-vg|data|twi-aotzD-|a|4194304|||1|100.00|10.50|4194304|65536|8||1000|490
+  my-vg|root|-wi-ao----|b|4194304|||1||||0|||1000|490
+  my-vg|vm-100-disk-0|Vwi-sotz--|c|4194304|data||1|50.00|||0|0|a=1,b|1000|490\n`),
   );
   expect(listing).toMatchObject({
     pools: [{ health: "full", metadataPercent: 10.5 }],
