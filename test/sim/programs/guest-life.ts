@@ -65,7 +65,7 @@ function clone(call: Call, id: string, copy: string): Promise<string> {
         diskAt(node, id, slot).options,
       );
       if (isLinked && isOnThin(node, volid))
-        lvOn(node, keyOf(node, made)).lv.origin = lvOn(node, keyOf(node, volid));
+        Object.assign(lvOn(node, keyOf(node, made)).lv, { origin: lvOn(node, keyOf(node, volid)) });
       else if (!origin) await sleep(COPY_MS);
       editConfig(node, copy, { ...settings, [slot]: made + diskAt(node, id, slot).options });
     }

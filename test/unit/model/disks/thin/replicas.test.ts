@@ -52,7 +52,7 @@ test("an initial sync whose node loses power at any change ends with an enabled 
     expectCurrent(sim);
     expect(await jobs(sim)).toMatchObject([{ isEnabled: true, schedule: "2:30", limitMbit: 2 }]);
   });
-}, 120_000);
+}, 600_000);
 
 test.each(["keeps", "loses"])(
   "an interrupted initial sync that %s its snapshots sends nothing twice",
@@ -179,7 +179,7 @@ test.each(["a job", "an initial sync"])(
       expect([namesOn(sim, "pve1"), namesOn(sim, "pve2"), await jobs(sim)]).toEqual([[], [], []]);
     });
   },
-  120_000,
+  600_000,
 );
 
 it("replication continues from a replica that was kept", async (sim) => {

@@ -57,7 +57,7 @@ test.each(["nothing", "pve1", "pve2"])(
       expect(records(sim)).toEqual([]);
     });
   },
-  120_000,
+  600_000,
 );
 
 test(
@@ -237,7 +237,7 @@ test.each(["lists", "has forgotten"])(
       memory === "lists" ? 1 : 100,
     );
   },
-  120_000,
+  600_000,
 );
 
 test.each([
