@@ -38,7 +38,7 @@ export function whileQuiesced(
   return node.change(change, async (writer) => {
     if ((await writer.text(SCRIPT)) !== QUIESCE) await writer.write(SCRIPT, QUIESCE, 0o600);
     const result = await writer.run(argv, { input, timeoutMs: 3_000 * LIMIT_S });
-    if (/Unit \S+ (?:was )?already/.test(result.stderr)) return "busy";
+    if (/\.service (?:was )?already/.test(result.stderr)) return "busy";
     const outcome = OUTCOMES.find((one) => result.stdout.endsWith(`\n${one}\n`));
     if (result.exitCode === 0 && outcome) return outcome;
     throw thinFailure(node.name, `taking snapshots of guest ${id}`, result);

@@ -1,6 +1,7 @@
 /** Chooses what a transfer builds on. Any choice gives a correct copy, and a good one gives a small transfer. */
 
 import { basename } from "node:path/posix";
+import { unix } from "../../../host/unix-text.ts";
 import type { Lv } from "../../../storage/thin/list.ts";
 import { isSaved, parseVolume, vmidIn } from "../../../storage/volume-names.ts";
 import { DAMAGED_TAG, identityOf, unfinishedIn, versionsIn } from "./layout.ts";
@@ -30,7 +31,7 @@ export function basisFor(lv: StoredLv, here: Store, there: Store): Basis {
   const own = disksIn(here);
   const disk = own.find((one) => one.lv.name === lv.name);
   // One of Proxmox's snapshots resembles its disk.
-  const whole = lv.name.replace(/\/snap_([^_]+)_.+/, "/$1");
+  const whole = lv.name.replace(unix(/\/snap_([^_]+)_.+/), "/$1");
   const volume = disk?.volume ?? parseVolume(whole)?.original ?? lv.name;
   const { vg, pool } = there.placeOf(volume);
   const fits = (one: StoredLv) => one.vg === vg && one.pool === pool && one.sizeBytes <= lv.sizeBytes;

@@ -6,6 +6,7 @@
 
 import { basename, dirname } from "node:path/posix";
 import { z } from "zod";
+import { unix } from "../../../host/unix-text.ts";
 import { guestOfDisk } from "../../../storage/volume-names.ts";
 
 export const VERSION_PREFIX = "tmx_";
@@ -134,7 +135,7 @@ export function parseVersionName(name: string) {
   return { guest, volume: `${dirname(name)}/${lv}`, version, isPartial: prefix === PARTIAL_PREFIX };
 }
 
-const NAME = new RegExp(`^(${VERSION_PREFIX}|${PARTIAL_PREFIX})(.+)_((?:sync|auto)-[\\da-f-]+)$`);
+const NAME = unix(new RegExp(`^(${VERSION_PREFIX}|${PARTIAL_PREFIX})(.+)_((?:sync|auto)-[\\da-f-]+)$`));
 
 const count = z
   .string()
@@ -179,8 +180,10 @@ export function isAmong(versions: readonly ThinVersion[], { id }: ThinVersion): 
   return versions.some((one) => one.id === id);
 }
 
+const FIELD = unix(/^tmx\.(\w+)=(.*)$/);
+
 /** The values of all tags of the form "tmx.KEY=VALUE". */
 export function fieldsOf({ tags }: TaggedLv): Readonly<Record<string, string>> {
-  const matches = tags.map((tag) => /^tmx\.(\w+)=(.*)$/.exec(tag));
+  const matches = tags.map((tag) => FIELD.exec(tag));
   return Object.fromEntries(matches.flatMap((match) => (match ? [match.slice(1)] : [])));
 }

@@ -113,7 +113,7 @@ export function otherKind({ guest, target }: ReplicaId): UserError {
     `the job of guest ${guest} is for another kind of storage than its disks`,
     {
       likely: "its disks have been moved between LVM-thin and ZFS",
-      fix: `tailmox replicate --remove ${guest} ${target}; tailmox replicate ${guest} ${target}`,
+      fix: `delete the old replica, and send a new one: tailmox replicate --remove ${guest} ${target}; tailmox replicate ${guest} ${target}`,
     },
   );
 }

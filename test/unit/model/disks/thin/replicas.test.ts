@@ -207,7 +207,7 @@ test("the advice for a guest that has moved to ZFS works", () =>
     await add(sim, { disks: ["local-lvm"] });
     await owner(sim, "qm move-disk 100 scsi0 local-zfs --delete 1");
     expect(await errorOf(sim.runJob("100-thin0"))).toMatchObject({
-      fix: "tailmox replicate --remove 100 pve2; tailmox replicate 100 pve2",
+      fix: expect.stringContaining("tailmox replicate --remove 100 pve2; tailmox replicate 100 pve2"),
     });
     await sim.run("pve1", remove());
     await sim.run("pve1", replicate());
