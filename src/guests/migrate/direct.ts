@@ -160,8 +160,7 @@ async function migrateLinkedClone(cluster: Cluster, migration: Migration): Promi
   const replica = { guest: guest.id, target: target.name };
   const { disks, onSource, reverse } = await driver.readReplica(cluster, await cluster.config(), replica);
   const hasMore = guest.disks.some(({ dataset = "" }) => (onSource.get(dataset)?.written ?? 0) > 0);
-  if (disks.length > 0 || hasMore || (await cluster.guests.isRunning(source, guest)))
-    throw changed(guest, WRITTEN);
+  if (disks.length > 0 || hasMore || (await cluster.guests.isRunning(source, guest))) throw changed(guest, WRITTEN);
   await cluster.guests.reassign(target, guest);
   await reverse();
 }

@@ -121,21 +121,12 @@ export function openGuests(nodes: Nodes): Guests {
 }
 
 function migrate(node: Host, guest: GuestId, target: string, isLive: boolean, options: CopyOptions) {
-  return order(
-    node,
-    migrateCommand(guest, target, isLive, options),
-    Math.min(LONGEST_TIMER_MS, MIGRATION_MS + 3 * (options.expectedMs ?? 0)),
-  );
+  return order(node, migrateCommand(guest, target, isLive, options), Math.min(LONGEST_TIMER_MS, MIGRATION_MS + 3 * (options.expectedMs ?? 0)));
 }
 
 const LONGEST_TIMER_MS = 24 * 86_400_000;
 
-export function migrateCommand(
-  { tool, id }: GuestId,
-  target: string,
-  isLive: boolean,
-  { limitMbit, storages }: CopyOptions,
-): Argv {
+export function migrateCommand({ tool, id }: GuestId, target: string, isLive: boolean, { limitMbit, storages }: CopyOptions): Argv {
   const pairs = [...(storages ?? [])].map((pair) => pair.join(":")).join();
   return [
     ...([tool, "migrate", id, target] as const),

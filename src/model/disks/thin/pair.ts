@@ -40,11 +40,5 @@ export async function readSide(node: PveNode, guest: string): Promise<Side> {
 
 export function sideOf(node: PveNode, store: Store, guest: string): Side {
   const { lvs } = store;
-  return {
-    node,
-    store,
-    versions: versionsIn(lvs, guest),
-    unfinished: unfinishedIn(lvs, guest),
-    replica: replicaIn(lvs, guest),
-  };
+  return { node, store, versions: versionsIn(lvs, guest), unfinished: unfinishedIn(lvs, guest), replica: replicaIn(lvs, guest) };
 }
