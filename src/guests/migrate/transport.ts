@@ -5,7 +5,8 @@ import { counted } from "../../format.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import type { Replica } from "../../model/disks/replicas.ts";
 import { replicatedGuest } from "../../model/disks/replicated-guest.ts";
-import { isSet, nextSettings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
+import { MERGE_ADVICE } from "../../model/storages/renamed-storage.ts";
+import { isReplicated, isSet, nextSettings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetIn, isThinGuest } from "../../pve/guests/storage.ts";
 import { replicaStorage } from "../../pve/guests/storage-on-node.ts";
@@ -38,8 +39,8 @@ export async function findTransport(
     fullCopy: await planFullCopy(route, reason, []),
   });
   const obstacle = await obstacleOf(async () => replicatedGuest(guest, config, target));
-  // Proxmox runs its own job in every migration to that node.
-  if (obstacle && job?.kind === "zfs") throw obstacle;
+  // Proxmox runs its own job in every migration to that node. A merge costs nothing, and gives the guest a replica.
+  if (obstacle && (job?.kind === "zfs" || obstacle.fix === MERGE_ADVICE)) throw obstacle;
   if (obstacle) return copyAll(summaryOf(obstacle));
   if (isHandover && isSet(guest, "template") && !job)
     return copyAll({ message: "a template needs no replica" });
@@ -52,7 +53,9 @@ export async function findTransport(
   const slots = [...new Set(unsent.map(({ slot }) => slot))].join(", ");
   const reason = {
     message: `replication leaves out ${slots}`,
-    fix: `clear "Skip replication" (replicate=0) in the options of ${slots}`,
+    ...(!unsent.some(isReplicated) && {
+      fix: `clear "Skip replication" (replicate=0) in the options of ${slots}`,
+    }),
   };
   if (unsent.length > 0 && (isHandover || (missingSystemDisk && !job))) return copyAll(reason);
   const fullCopy = unsent.length > 0 ? await planFullCopy(route, reason, synced) : undefined;

@@ -72,15 +72,11 @@ scenario("a guest migrates once the unused disks that one refusal names are remo
   expect(stateOf(sim)).toBe("running on pve2");
 });
 
-scenario(
-  "migrate names every disk that is not replicated, and every guest that it refuses",
-  {},
-  async (sim) => {
-    for (const index of [1, 2])
-      editConfig(sim, (text) => `${text}scsi${index}: local-zfs:vm-100-disk-${index},replicate=0\n`);
-    await sim.addGuest("101", { config: "hostpci0: 01:00\n" });
-    expect(printed(await refusalOf(migrate(sim, { guests: ["100", "101"] })))).toMatch(
-      /disk-1 is not replicated.*disk-2 is not replicated.*guest 101.*hostpci0/,
-    );
-  },
-);
+scenario("migrate names every disk that cannot move, and every guest that it refuses", {}, async (sim) => {
+  for (const index of [1, 2])
+    editConfig(sim, (text) => `${text}scsi${index}: local-zfs:vm-7-disk-${index}\n`);
+  await sim.addGuest("101", { config: "hostpci0: 01:00\n" });
+  expect(printed(await refusalOf(migrate(sim, { guests: ["100", "101"] })))).toMatch(
+    /disk-1 belongs to guest 7.*disk-2 belongs to guest 7.*guest 101.*hostpci0/,
+  );
+});
