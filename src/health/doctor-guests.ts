@@ -17,6 +17,7 @@ import { planSnippets } from "../model/replicas/snippets.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { snippetsOf } from "../pve/guests/snippets.ts";
 import { guestFindings } from "./checks/guests.ts";
+import { disklessFindings } from "./diskless-guests.ts";
 import type { Finding } from "./finding.ts";
 import { assessProtection } from "./guest-protection.ts";
 import { checkedAdvice, shadowedDiskFindings } from "./left-disks.ts";
@@ -50,6 +51,7 @@ export async function readGuestFindings(
   const late = nodes.flatMap(({ name, hardware }) => (shells.has(name) && !hardware ? name : []));
   return [
     ...(await Promise.all(findings)),
+    ...disklessFindings(configs, nodes),
     ...(await readUnattachedDisks(cluster, configs, nodes)),
     ...(late.length > 0 ? [unchecked(late)] : []),
   ];

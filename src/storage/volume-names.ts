@@ -88,6 +88,10 @@ export function shownName(name: string): string {
   return isThin(name) ? name.slice(THIN_PREFIX.length).replace("/", ":") : name;
 }
 
+export function withoutThin(names: readonly string[]): string[] {
+  return names.filter((name) => !isThin(name));
+}
+
 export function byKind(names: readonly string[]): { readonly zfs: string[]; readonly thin: string[] } {
-  return { zfs: names.filter((name) => !isThin(name)), thin: names.filter(isThin) };
+  return { zfs: withoutThin(names), thin: names.filter(isThin) };
 }

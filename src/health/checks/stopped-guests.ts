@@ -7,6 +7,7 @@ import { instanceOf } from "./instances.ts";
 
 /** These findings know why a guest is off, or why it must not simply be started. */
 const EXPLANATIONS = [
+  "guest-diskless",
   "guest-left-off",
   "guest-stray",
   "move-unfinished",

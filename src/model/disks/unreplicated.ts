@@ -6,7 +6,7 @@
  */
 
 import type { Host } from "../../host/host.ts";
-import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { datasetLeftOn } from "../../pve/guests/storage-on-node.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import type { Transfers } from "../../storage/pipe.ts";
@@ -95,6 +95,13 @@ export function whyStranded(
   const names = disks.flatMap(({ dataset }) => dataset ?? []);
   if (!names.some((name) => old.has(name)) || names.some((name) => live.has(name))) return undefined;
   return `its node ${home} has none of its disks (see "If HA chose a node without a replica" in tailmox help failback)`;
+}
+
+/** How a guest that was moved without its disks gets back to them. */
+export function returnAdvice(guest: GuestSetup, node: string): string {
+  return guest.ha === undefined
+    ? `to return it to them: mv ${configPath(guest, guest.home)} ${configPath(guest, node)}`
+    : 'see "If HA chose a node without a replica" in tailmox help failback';
 }
 
 /** The volumes that a guest left on a node (src/guests/left-disks.ts). A deleted guest has none, so its disks are saved like any others. */

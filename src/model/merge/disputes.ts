@@ -6,7 +6,7 @@ import { type PveFiles, readPveFile } from "../../pve/files/pve-files.ts";
 import { configPath, findSetup, type GuestSetup, setupOf } from "../../pve/guests/guest.ts";
 import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { byKind } from "../../storage/volume-names.ts";
+import { withoutThin } from "../../storage/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { driver } from "../disks/disks.ts";
 import { DECISIONS_STATE, type Decision } from "../records/decisions.ts";
@@ -113,7 +113,7 @@ async function wins(
 /** HA also recovers a guest on a node that has no replica of it. */
 async function mayHaveDisks(cluster: Cluster, { home, disks }: Instance): Promise<boolean> {
   // HA cannot have used a replica on LVM-thin.
-  const names = byKind(disks.flatMap(({ dataset }) => dataset ?? [])).zfs;
+  const names = withoutThin(disks.flatMap(({ dataset }) => dataset ?? []));
   if (names.length === 0) return disks.every(({ isShared }) => isShared);
   if (!(await cluster.isOnline(home))) return true;
   const found = await driver.read(await cluster.node(home), names);

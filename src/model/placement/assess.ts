@@ -110,7 +110,7 @@ export function assessOnNodes(
   };
   const isLeftToHa = (options.purpose ?? "failover") === "failover" && isRecoveredByHa(cluster.ha, guest.id);
   const ranked = assessments.sort(byRank);
-  return isLeftToHa ? withChoiceOfHa(cluster, guest, ranked) : ranked;
+  return isLeftToHa && !guest.pools.some(isThin) ? withChoiceOfHa(cluster, guest, ranked) : ranked;
 }
 
 /** Whether the node has the storage and the pool of each of the guest's disks. */

@@ -23,7 +23,7 @@ export interface NodeFacts {
   readonly files: ReadonlyMap<string, FileFacts>;
   /** Every dataset of the imported pools. */
   readonly datasets: ReadonlyMap<string, DatasetFacts> | undefined;
-  /** Its thin pools and their volumes, which are listed only while a guest on LVM-thin has a job. See thin-facts.ts. */
+  /** Its thin pools and their volumes, which are listed only if it takes part in a job on LVM-thin. See thin-facts.ts. */
   readonly thin?: ThinListing | undefined;
   /** By a storage's dataset. */
   readonly space: ReadonlyMap<string, PoolSpace> | undefined;

@@ -8,6 +8,7 @@ import { type ThinVolume, volumesIn } from "../disks/thin/volumes.ts";
 import type { NodeFacts } from "./node-facts.ts";
 
 interface ThinFacts extends Pick<ThinNode, "pools"> {
+  readonly volumes: ReadonlyMap<string, ThinVolume>;
   /** The disks of each guest's newest complete sync. */
   readonly replicas: ReadonlyMap<string, ThinVolume>;
 }
@@ -18,10 +19,9 @@ export function thinFactsOf(storages: readonly Section[], { name, thin }: NodeFa
   const last = remembered.get(thin);
   if (last?.storages === storages) return last.facts;
   const node = thinNodeOf(name, storages, thin);
-  const replicas = [...volumesIn(node)].filter(
-    ([volume, { syncedMs }]) => guestOfDisk(volume) && syncedMs > 0,
-  );
-  const facts = { pools: node.pools, replicas: new Map(replicas) };
+  const volumes = volumesIn(node);
+  const replicas = [...volumes].filter(([volume, { syncedMs }]) => guestOfDisk(volume) && syncedMs > 0);
+  const facts = { pools: node.pools, volumes, replicas: new Map(replicas) };
   remembered.set(thin, { storages, facts });
   return facts;
 }

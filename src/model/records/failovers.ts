@@ -8,7 +8,7 @@ import { counted, utcTime } from "../../format.ts";
 import { otherPoolsOf, thinPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { hasThinJob, jobsOf } from "../../pve/replication/jobs.ts";
-import { byKind } from "../../storage/volume-names.ts";
+import { withoutThin } from "../../storage/volume-names.ts";
 
 export type FailoverRecord = Failover | SavedData;
 export type OutageRecord = Failover | UnreplicatedData;
@@ -263,7 +263,7 @@ export function poolsToSearch(
   used: readonly string[],
 ) {
   const thin = hasThinJob(config, guest) ? thinPoolsOf(config) : [];
-  const pools = thin.length > 0 ? [...used] : byKind(used).zfs;
+  const pools = thin.length > 0 ? [...used] : withoutThin(used);
   return { pools, otherPools: [...otherPoolsOf(config, []), ...thin].filter((one) => !pools.includes(one)) };
 }
 

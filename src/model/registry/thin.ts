@@ -22,6 +22,13 @@ export const THIN_OBJECTS: readonly Installed[] = [
     removedBy: "The same work, which renames it, or `tailmox-thin.service` before the pool fills up",
   },
   {
+    names: ["tmxnew_VOLUME"],
+    purpose: "A disk that is being made from a replica",
+    createdBy: "`failover`, `migrate`, `failback`, `remove`",
+    removedBy:
+      "The same work, which renames it, or `tailmox-takeover.service` if the guest stays on its node",
+  },
+  {
     names: ["snap_SAVED_NAME", "tmx_SAVED_auto-TIME"],
     purpose: "The snapshots and restore points of a volume that has become saved data",
     createdBy: "Whatever saves the volume",

@@ -29,7 +29,7 @@ import { datasetIn, isShared, isThinGuest, storageOf } from "../../pve/guests/st
 import { withStoragesOf } from "../../pve/guests/storage-on-node.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { hasThinJob } from "../../pve/replication/jobs.ts";
-import { byKind, isThin } from "../../storage/volume-names.ts";
+import { isThin, withoutThin } from "../../storage/volume-names.ts";
 import { driver } from "../disks/disks.ts";
 import type { Volume } from "../disks/volume.ts";
 import type { Adjustment } from "../placement/assessment.ts";
@@ -50,7 +50,7 @@ export async function readReplicas(
 ) {
   const names = guests.flatMap((guest) => {
     const all = allVolumesOf(guest).flatMap((volume) => nameOf(storages, volume) ?? []);
-    return only || !isThinGuest(guest, storages) ? byKind(all).zfs : all;
+    return only || !isThinGuest(guest, storages) ? withoutThin(all) : all;
   });
   return { storages, datasets: await driver.read(node, names) };
 }

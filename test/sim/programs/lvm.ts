@@ -151,7 +151,9 @@ async function runLvm({ args, exec, sleep }: Call): Promise<string> {
 export const programs: Record<string, Program> = {
   lvs,
   "list-replicated-lvs.sh": (call) =>
-    /^thin:/m.test(call.node.read(THIN_JOBS_FILE) ?? "") ? call.exec(["lvs", ...call.args]) : "",
+    new RegExp(`(?:source|target) ${call.node.name}$`, "m").test(call.node.read(THIN_JOBS_FILE) ?? "")
+      ? call.exec(["lvs", ...call.args])
+      : "",
   lvcreate,
   lvchange,
   lvextend({ node, args }) {

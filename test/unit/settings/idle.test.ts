@@ -8,7 +8,8 @@ import { basename, join } from "node:path";
 import { Glob } from "bun";
 import { projectDir } from "../../../lab/paths.ts";
 import { readerProbes } from "../../../src/health/monitor/reader.ts";
-import { CONTROL_ADDRESSES } from "../../../src/host/programs.ts";
+import { CONTROL_ADDRESSES, LIST_REPLICATED_LVS } from "../../../src/host/programs.ts";
+import { THIN_JOBS_FILE } from "../../../src/pve/files/job-files.ts";
 import { acceptDefaults, TWO_SITES } from "../../everyday/simulated.ts";
 import { meters } from "../../sim/meter.ts";
 import { simulate } from "../../sim/simulator.ts";
@@ -39,6 +40,17 @@ test(
   60_000,
 );
 
+test.each([
+  ["", ""],
+  ["thin: 100-thin0\n\ttarget pve10\n\tsource pve2\n", ""],
+  ["thin: 100-thin0\n\ttarget pve1\n\tsource pve2\n", "lvs -a\n"],
+])("pve1 runs lvs only if it takes part in a job on LVM-thin: %j", (jobs, output) => {
+  const script = LIST_REPLICATED_LVS[2].replace(THIN_JOBS_FILE, "-").replace("exec lvs", "echo lvs");
+  const argv = ["sh", "-c", `uname() { echo pve1.lan; }\n${script}`, "tailmox", "-a"];
+  const { exitCode, stdout } = Bun.spawnSync(argv, { stdin: Buffer.from(jobs) });
+  expect([exitCode, stdout.toString()]).toEqual([0, output]);
+});
+
 test("the monitor's reader runs only these scripts and storage commands", async () => {
   const scripts = new Map<string | undefined, string>();
   for (const path of new Glob("src/**/*.{pl,sh}").scanSync(projectDir))
@@ -47,6 +59,7 @@ test("the monitor's reader runs only these scripts and storage commands", async 
   expect([...new Set(lines.filter((line) => !isHarmless(line)))].sort()).toEqual([
     "control-addresses.sh",
     "list-guest-processes.pl",
+    "list-replicated-lvs.sh",
     "list-storages.pl",
     "pve-database.sh",
     "read-guest-configs.pl",

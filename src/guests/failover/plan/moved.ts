@@ -11,7 +11,7 @@ import { listRunning } from "../../../pve/membership.ts";
 import type { ClusterConfig } from "../../../pve/nodes.ts";
 import { findJob, hasThinJob, jobsOf, type ReplicationJob } from "../../../pve/replication/jobs.ts";
 import { REPLICATION_STATE, untriedJobs } from "../../../pve/replication/state.ts";
-import { byKind, isThin } from "../../../storage/volume-names.ts";
+import { isThin, withoutThin } from "../../../storage/volume-names.ts";
 
 interface Moved {
   readonly guest: GuestSetup;
@@ -27,8 +27,11 @@ function datasetsOf(config: ClusterConfig, { id, disks }: GuestSetup): string[] 
 
 /** A node whose LVM cannot be read seems to lack its thin pools, which means unknown. Its guests on ZFS are not affected. */
 async function readDisks(config: ClusterConfig, host: Reader, guests: readonly GuestSetup[]) {
-  const { zfs, thin } = byKind(guests.flatMap((guest) => datasetsOf(config, guest)));
-  return new Map([...(await driver.read(host, zfs)), ...(await driver.read(host, thin).catch(() => []))]);
+  const names = guests.flatMap((guest) => datasetsOf(config, guest));
+  return new Map([
+    ...(await driver.read(host, withoutThin(names))),
+    ...(await driver.read(host, names.filter(isThin)).catch(() => [])),
+  ]);
 }
 
 /** Finds the guests that have moved to `host`, and whose job has not yet overwritten their volumes on one of `nodes`. */

@@ -21,7 +21,7 @@ import { type GuestSnapshot, snapshotsIn } from "../../../pve/guests/snapshots.t
 import { datasetIn, thinPoolsOf } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../../pve/nodes.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
-import { byKind, guestOfDisk, isThin } from "../../../storage/volume-names.ts";
+import { guestOfDisk, isThin, withoutThin } from "../../../storage/volume-names.ts";
 import { type Circumstances, circumstancesOf, systemVolume, wantsPoints, whyNoPoints } from "./eligible.ts";
 import { isDue } from "./retention.ts";
 
@@ -64,7 +64,7 @@ async function withPoints(
       ...snapshots.flatMap(({ name }) => volumesAt(config, setup, name)),
     ];
     const asksLvm = setup.pools.some(isThin) && withThinPoints.has(id);
-    return { setup, text, snapshots, volumes: [...new Set(asksLvm ? volumes : byKind(volumes).zfs)] };
+    return { setup, text, snapshots, volumes: [...new Set(asksLvm ? volumes : withoutThin(volumes))] };
   });
   const all = node
     ? await driver.points.snapshots(

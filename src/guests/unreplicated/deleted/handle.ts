@@ -40,7 +40,7 @@ import {
 import { isUnderWay, type ListedTask, REPLACING, readListedTasks } from "../../../pve/guests/task-lists.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { findJob } from "../../../pve/replication/jobs.ts";
-import { byKind, isCloudInitName, isThin } from "../../../storage/volume-names.ts";
+import { isCloudInitName, isThin, withoutThin } from "../../../storage/volume-names.ts";
 import { type Pending, waiting } from "../reconcile.ts";
 import { dropCopy, listCopies } from "./copies.ts";
 import { hasOwnChanges, wasRestored } from "./restored.ts";
@@ -254,7 +254,7 @@ async function readLive(
   const { id, pools } = present;
   const home = await cluster.node(present.home);
   if ((await readOwner(home, id)) !== home.name) return "the guest is changing nodes";
-  const all = await driver.volumesOf(home, { guest: id, pools: byKind(pools).zfs });
+  const all = await driver.volumesOf(home, { guest: id, pools: withoutThin(pools) });
   // `qm destroy` may have left disks of the old guest there, which share their snapshots with the replica.
   const named = datasetsIn(config, present);
   return { home, volumes: new Map([...all].filter(([name]) => named.includes(name))) };

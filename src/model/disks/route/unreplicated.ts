@@ -1,6 +1,13 @@
 import { kindOfJob } from "../../../pve/replication/jobs.ts";
 import { byKind, isThin } from "../../../storage/volume-names.ts";
-import * as thin from "../thin/unreplicated.ts";
+import {
+  compare,
+  findLeftOver,
+  isReplaced,
+  saveChanges,
+  setAside,
+  turnIntoReplica,
+} from "../thin/unreplicated.ts";
 import type { Sides, UnreplicatedDriver } from "../unreplicated.ts";
 import { zfsUnreplicated as zfs } from "../zfs/unreplicated.ts";
 import { hasThin, onZfs } from "./volumes.ts";
@@ -15,26 +22,26 @@ export const routedUnreplicated: UnreplicatedDriver = {
   keepBases: (node, records, to) => zfs.keepBases(node, records.map(onZfs), to),
   leave: (node, volumes) => zfs.leave(node, byKind(volumes).zfs),
   reattach: (node, volumes) => zfs.reattach(node, byKind(volumes).zfs),
-  findLeftOver: thin.findLeftOver,
+  findLeftOver,
   async compare(sides, scope, setup) {
-    const found = hasThin(scope) ? await thin.compare(sides, scope, setup) : undefined;
+    const found = hasThin(scope) ? await compare(sides, scope, setup) : undefined;
     if (typeof found === "string" || found?.hasData) return found;
     return zfs.compare(withZfsJobs(sides), onZfs(scope), setup);
   },
   hasReplacedDisk: (cluster, node, guest, replicas) =>
     replicas.some(({ name }) => isThin(name))
-      ? thin.isReplaced(cluster, node, guest)
+      ? isReplaced(cluster, node, guest)
       : zfs.hasReplacedDisk(cluster, node, guest, replicas),
   saveChanges: async (sides, failover, options) =>
-    (hasThin(failover) && (await thin.saveChanges(sides, failover))) ||
+    (hasThin(failover) && (await saveChanges(sides, failover))) ||
     zfs.saveChanges(sides, onZfs(failover), options),
   async turnIntoReplica(sides, failover) {
     await zfs.turnIntoReplica(withZfsJobs(sides), onZfs(failover));
-    await thin.turnIntoReplica(sides, failover);
+    await turnIntoReplica(sides, failover);
   },
   async setAside(node, record, volumes) {
     await zfs.setAside(node, onZfs(record), byKind(volumes).zfs);
-    if (hasThin(record)) await thin.setAside(node, record, byKind(volumes).thin);
+    if (hasThin(record)) await setAside(node, record, byKind(volumes).thin);
   },
 };
 

@@ -21,7 +21,7 @@ import { readFailovers, readOpenFailovers } from "../../records/failover-file.ts
 import { dueStart, type Failover, oldDisksOf } from "../../records/failovers.ts";
 import { isBeingHandedOver } from "../../records/migration.ts";
 import { savedName, volumeOf } from "../names.ts";
-import { type Difference, readLeftDatasets, type Sides } from "../unreplicated.ts";
+import { type Difference, readLeftDatasets, returnAdvice, type Sides } from "../unreplicated.ts";
 import type { SavedScope, Scope } from "../volume.ts";
 import { presentHistory } from "./history.ts";
 import { replicaIn, unfinishedIn, versionName, versionsIn } from "./layout.ts";
@@ -118,11 +118,7 @@ function whyStranded(guest: GuestSetup, failed: PveNode, old: ThinNode, live: Th
   );
   const hasDisks = guest.disks.some(({ dataset = "" }) => live.volumes.has(dataset));
   if (names.length === 0 || (hasDisks && !isHalfPromoted)) return undefined;
-  const advice =
-    guest.ha === undefined
-      ? `to return it to them: mv ${configPath(guest, guest.home)} ${configPath(guest, failed.name)}`
-      : 'see "If HA chose a node without a replica" in tailmox help failback';
-  return `its node ${guest.home} has none of its disks (${advice})`;
+  return `its node ${guest.home} has none of its disks (${returnAdvice(guest, failed.name)})`;
 }
 
 /**

@@ -15,7 +15,7 @@ export interface ThinVolume extends Volume {
   readonly snapshots: readonly (DiskSnapshot & { readonly created: number })[];
 }
 
-export type NodeVersion = ThinVersion<TaggedLv & { readonly stored: Lv }>;
+type NodeVersion = ThinVersion<TaggedLv & { readonly stored: Lv }>;
 
 /** The complete versions of one guest or of all guests, oldest first. */
 export function versionsOn({ volumes }: ThinNode, guest?: string): NodeVersion[] {

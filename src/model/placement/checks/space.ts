@@ -1,6 +1,6 @@
 import { dirname } from "node:path/posix";
 import { lvPath } from "../../../storage/thin/list.ts";
-import { byKind } from "../../../storage/volume-names.ts";
+import { isThin, withoutThin } from "../../../storage/volume-names.ts";
 import { describeSpace, fillOf, freeUpAdvice, hasQuota } from "../../storages/space.ts";
 import type { Source } from "../assessment.ts";
 import { thinFactsOf } from "../thin-facts.ts";
@@ -17,9 +17,9 @@ export function checkSpace(context: Context, source: Source): void {
   const datasets = guest.disks.flatMap(({ slot, dataset }) =>
     dataset === undefined || context.adjustments.has(slot) ? [] : dataset,
   );
-  const { zfs, thin } = byKind([...new Set(datasets.map(dirname))]);
-  for (const pool of thin) checkThinPool(context, pool);
-  for (const pool of zfs) {
+  const pools = [...new Set(datasets.map(dirname))];
+  for (const pool of pools.filter(isThin)) checkThinPool(context, pool);
+  for (const pool of withoutThin(pools)) {
     if (!node.space) context.unknowns.add(`the free space on ${node.name} could not be read`);
     const space = node.space?.get(pool);
     if (!space) continue;

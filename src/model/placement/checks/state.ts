@@ -2,7 +2,6 @@
 
 import { unix } from "../../../host/unix-text.ts";
 import { isSet, propertiesOf, withProperty } from "../../../pve/guests/config.ts";
-import { haServiceId } from "../../../pve/guests/guest.ts";
 import { HA_MEMORY } from "../../../pve/ha/memory.ts";
 import { isRecoveredByHa, nodeAffinityOf, partnersOf, preferredNodes } from "../../../pve/ha/rules.ts";
 import { isThin } from "../../../storage/volume-names.ts";
@@ -125,6 +124,10 @@ function startsAnyway({ settings }: Context, { key, kind, value }: Adjustment): 
 function checkRecovery(context: Context, source: Source): void {
   const { guest, cluster, obstacles } = context;
   const leave = `run tailmox failover ${guest.home} when its node fails`;
+  if (source.kind === "replica" && guest.pools.some(isThin)) {
+    context.remarks.add(`HA cannot use a replica on LVM-thin, so ${leave}`);
+    return;
+  }
   // No option of a failover reaches HA.
   obstacles.splice(
     0,
@@ -141,12 +144,6 @@ function checkRecovery(context: Context, source: Source): void {
       fix: `${fix}; or ${leave}, which adjusts it`,
     });
   }
-  if (source.kind === "replica" && guest.pools.some(isThin))
-    obstacles.push({
-      key: "ha",
-      why: "HA cannot use a replica on LVM-thin",
-      fix: `${leave}, which starts it. To take it out of HA: ha-manager remove ${haServiceId(guest)}`,
-    });
   if (source.kind === "backup")
     obstacles.push({ key: "ha", why: "HA does not restore backups", fix: `${leave}, which restores it` });
   if (cluster.ha.memory?.isDisarmed)

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { basename } from "node:path/posix";
+import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { THIN_JOBS_FILE } from "../../../../src/pve/files/job-files.ts";
 import { type GuestSpec, type Layout, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { lvsOn } from "../../../sim/thin-pools.ts";
@@ -48,6 +49,12 @@ export async function bootAndSave(sim: Simulator, name = "pve1"): Promise<void> 
 export function expectSaved(sim: Simulator, writes: readonly (string | undefined)[], node = "pve1"): void {
   for (const write of writes) expect(sim.whereIs(write).join()).toContain(`${node}:kept-100-`);
   expect(sim.node(node).read(THIN_JOBS_FILE)).not.toContain("disable");
+}
+
+/** What `doctor` advises for a guest that is off. */
+export async function adviceToStart(sim: Simulator): Promise<string[]> {
+  const { findings } = await sim.run("pve2", (cluster) => diagnoseCluster(cluster, 8_000));
+  return findings.flatMap(({ id, fix }) => (["guest-diskless", "guest-off"].includes(id) ? fix : []));
 }
 
 /** Cuts a node's power just before its `count`th change to LVM. The result says whether it has come to that. */

@@ -1,6 +1,5 @@
 import { describe, expect, test } from "bun:test";
 import { FAILOVERS_FILE } from "../../../../src/model/records/failover-format.ts";
-import { readHolds } from "../../../../src/model/records/holds.ts";
 import { addBackupStorage, backUp } from "../../../sim/programs/backups.ts";
 import { moveConfig, startGuest } from "../../../sim/programs/guests.ts";
 import { withGuestLock } from "../../../sim/programs/replication.ts";
@@ -13,6 +12,7 @@ import { configOf, editConfig, said } from "./backed-up.ts";
 import { failover, killBefore, records } from "./on-simulator.ts";
 import {
   addWritten,
+  adviceToStart,
   bootAndSave,
   cutPowerAt,
   DISKS,
@@ -137,9 +137,8 @@ describe("when a node with LVM-thin returns", () => {
     await sim.crash("pve1");
     moveConfig(sim.node("pve2"), "100", "pve2");
     await bootAndSave(sim);
-    const [held] = await sim.run("pve1", ({ here }) => readHolds(here));
-    expect(held?.reason).toContain(
-      "mv /etc/pve/nodes/pve2/qemu-server/100.conf /etc/pve/nodes/pve1/qemu-server/100.conf",
+    expect((await adviceToStart(sim)).join()).toBe(
+      "its disks are on pve1; to return it to them: mv /etc/pve/nodes/pve2/qemu-server/100.conf /etc/pve/nodes/pve1/qemu-server/100.conf",
     );
     moveConfig(sim.node("pve2"), "100", "pve1");
     startGuest(sim.node("pve1"), "100");

@@ -1,7 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { formatMounted, formatWholeDisks } from "../../../../src/guests/failover/report.ts";
 import { deleteSavedData, showSavedData } from "../../../../src/guests/unreplicated/saved-data.ts";
-import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { recoverCluster } from "../../../../src/membership/recover/recover.ts";
 import { removeFromCluster } from "../../../../src/membership/remove/remove.ts";
 import { driver } from "../../../../src/model/disks/disks.ts";
@@ -17,6 +16,7 @@ import { backedUp, configOf, editConfig, said } from "./backed-up.ts";
 import { errorOf, expectOrder, failing, failover, OPTIONS, records } from "./on-simulator.ts";
 import {
   addWritten,
+  adviceToStart,
   bootAndSave,
   DISKS,
   dataOn,
@@ -36,11 +36,20 @@ describe("a failover on LVM-thin", () => {
   it("starts a container from its last sync, without ext4's wait", async (sim) => {
     const { synced } = await addWritten(sim, { kind: "ct" });
     await sim.crash("pve1");
+    sim.log.length = 0;
     await sim.run("pve2", failover({ dryRun: true }));
     expect(disksOn(sim, "pve2")).toEqual([]);
     await sim.run("pve2", failover());
     expect(dataOn(sim, "pve2")).toEqual(synced);
-    expectOrder(sim, /clear_mmp.*disk-0/, /clear_mmp.*disk-1/, /lvrename pve tmxnew_/, /pve2: pct start/);
+    expectOrder(
+      sim,
+      /pool.pl/,
+      /lvcreate/,
+      /clear_mmp.*disk-0/,
+      /clear_mmp.*disk-1/,
+      /lvrename pve tmxnew_/,
+      /pve2: pct start/,
+    );
     expect(said(sim)).not.toMatch(/lvmthin:|ZFS/);
   });
 
@@ -110,9 +119,7 @@ describe("a failover on LVM-thin", () => {
       if (!ha) moveConfig(sim.node("pve2"), "100", "pve2");
       await sim.wait(ms);
       expect(sim.runningOn("100")).toEqual([]);
-      const { findings } = await sim.run("pve2", (cluster) => diagnoseCluster(cluster, 8_000));
-      if (ms > 0)
-        expect(findings.find(({ why }) => why.includes("LVM-thin"))?.fix).toContain("tailmox failover pve1");
+      if (ms > 0) expect(await adviceToStart(sim)).toEqual(["if pve1 has failed: tailmox failover pve1 100"]);
       await sim.run("pve2", failover());
       expect(dataOn(sim, "pve2")).toEqual(synced);
       await bootAndSave(sim);
@@ -142,6 +149,7 @@ describe("a failover on LVM-thin", () => {
     for (const lv of lvsOn(sim.node("pve1"))) removeLv(sim.node("pve1"), lv);
     moveConfig(sim.node("pve2"), "100", "pve2");
     await sim.wait(20_000);
+    expect(await adviceToStart(sim)).toEqual(["to continue from its last sync: tailmox restore 100 replica"]);
     await sim.run("pve2", restoring("replica"));
     if (sim.runningOn("100").length === 0) await on(sim, "pve2", "qm start 100");
     expect([dataOn(sim, "pve2"), disksOn(sim, "pve2")]).toEqual([synced, DISKS]);
@@ -204,7 +212,7 @@ describe("a promotion", () => {
       await sim.crash("pve1");
       moveConfig(sim.node("pve2"), "100", "pve2");
       await sim.run("pve3", (cluster, ui) =>
-        removeFromCluster(cluster, { ...OPTIONS, plane: undefined }, ui),
+        removeFromCluster(cluster, { ...OPTIONS, acceptRisks: [], plane: undefined }, ui),
       );
       await on(sim, "pve2", "qm start 100");
       expect(dataOn(sim, "pve2")).toEqual(synced);
