@@ -140,11 +140,17 @@ async function readFootprintFacts(cluster: Cluster, node: PveNode): Promise<Foot
     const guest = parseVolume(dataset.name)?.guest ?? vmidIn(dataset.name) ?? "";
     const isDisk = guestOfDisk(dataset.name) !== undefined;
     const role = isDisk ? await roleOf(cluster, config, node.name, guest, dataset) : undefined;
-    const [tool, removal] = [
-      isFileSystem(dataset.name) ? "pct" : "qm",
-      `zfs destroy -r ${quote(dataset.name)}`,
-    ];
-    volumes.push({ ...dataset, guest, role, tool, removal, isSecondGuest: role === "second guest" });
+    const tool = isFileSystem(dataset.name) ? "pct" : "qm";
+    // `destroy` in ../advice.ts gives this command together with its warning.
+    const deletion = `zfs destroy -r ${quote(dataset.name)}`;
+    volumes.push({
+      ...dataset,
+      guest,
+      role,
+      tool,
+      removal: deletion,
+      isSecondGuest: role === "second guest",
+    });
   }
   return { ...records, volumes, holds };
 }
