@@ -41,6 +41,7 @@ export const FOR_TESTS: Packages = {
   lintian: "checks the tailmox package",
   "man-db": "checks the man page",
   shellcheck: "checks the shell scripts",
+  zstd: "compresses the streams in the tests of LVM-thin",
   zsh: "tests the shell completion",
   sqlite3: "backs up the mock's database in tests",
 };

@@ -20,17 +20,17 @@ export function cutAfter(bytes: number, then?: () => Promise<unknown>): Options 
   };
 }
 
-export async function copies(pair: Pair): Promise<void> {
+export async function copies(pair: Pair, count?: number): Promise<void> {
   const { machine } = pair;
   const check = async (what: string, sent: Promise<number>) => {
     console.log(`  ${what}: ${await sent} bytes`);
     await pair.assertEqual();
   };
   for (const [source, target] of [
-    ["-c 64k", "-c 64k"],
     ["-c 64k", "-c 192k -Zn"],
+    ["-c 64k", "-c 64k"],
     ["-c 256k -Zn", "-c 2m -Zn --discards ignore"],
-  ]) {
+  ].slice(0, count)) {
     console.log(`from ${source} to ${target}`);
     await pair.format({ source: `-L 240m ${source}`, target: `-L 240m ${target}` });
     await machine.sh("lvcreate -y -V 220m -n old far-vg/data");

@@ -317,6 +317,18 @@ export const FILES: readonly Installed[] = [
     unversioned: "Each file is a guest's configuration in Proxmox's own format.",
   },
   {
+    names: ["/var/lib/tailmox/thin-reservations"],
+    purpose: "A link for each thin pool whose metadata tailmox is reading",
+    createdBy: "Each sync on LVM-thin",
+    removedBy: "Each link is removed by the same sync, or by `tailmox-thin.service` after a power failure.",
+  },
+  {
+    names: ["/run/tailmox/thin-NAME.lock"],
+    purpose: "The locks with which syncs on LVM-thin take turns",
+    createdBy: "Each such sync",
+    removedBy: "A reboot",
+  },
+  {
     names: ["/var/lib/tailmox/thin-pools.json"],
     purpose: "The space and the health of the thin pools, and what tailmox has given up for lack of space",
     createdBy: "`tailmox-thin.service`",

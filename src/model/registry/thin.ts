@@ -29,6 +29,12 @@ export const THIN_OBJECTS: readonly Installed[] = [
       "The same work, which renames it, or `tailmox-takeover.service` if the guest stays on its node",
   },
   {
+    names: ["tmx_repair-POOL"],
+    purpose: "An empty volume, whose creation makes LVM finish an interrupted command",
+    createdBy: "`tailmox-thin.service`, after a power failure",
+    removedBy: "The same, a moment later",
+  },
+  {
     names: ["snap_SAVED_NAME", "tmx_SAVED_auto-TIME"],
     purpose: "The snapshots and restore points of a volume that has become saved data",
     createdBy: "Whatever saves the volume",

@@ -118,7 +118,7 @@ export function clearMmp(host: Host, lv: LvName): Promise<boolean> {
 
 /** These volumes come and go with every sync. */
 function isOurs({ name }: LvName): boolean {
-  return name.startsWith("tmx_");
+  return name.startsWith("tmx");
 }
 
 /** After this time tailmox stops waiting. The command that has begun still runs to its end. */

@@ -94,7 +94,9 @@ async function prepareCopy(transfer: Transfer, { sizeBytes }: Lv, start: Start, 
   const { to, source, pool, name } = transfer;
   const copy = { vg: pool.vg, name };
   const earlier = findLv(there.lvs, copy);
-  const tagsFor = (on: string) => [...(transfer.tags ?? []), OF + source.identity, ON + on];
+  // A source that is itself a copy still has the tags of its own transfer.
+  const given = (transfer.tags ?? []).filter((tag) => !tag.startsWith(PROGRESS));
+  const tagsFor = (on: string) => [...given, OF + source.identity, ON + on];
   if (earlier && tagValue(earlier, OF) === undefined)
     throw new UserError("E_COPY_FAILED", `${lvPath(copy)} already exists on ${to.name}`, {
       likely: "it is not an unfinished copy, so tailmox does not overwrite it",

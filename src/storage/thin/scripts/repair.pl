@@ -35,7 +35,7 @@ sub unblock {
     return $is_behind && $section =~ /^\s*delete = /m ? 'a removed volume' : undef if !defined $name;
     my ($id) = $sections->{$name} =~ /^\s*device_id = (\d+)/m;
     my @origin = $sections->{$name} =~ /^\s*origin = "(.+)"/m;
-    return if @more || !grep { /^(?:tmx_|kept-|restoring-|mounted-)|-rehearsal-/ } $name, @origin;
+    return if @more || !grep { /^(?:tmx|kept-|restoring-|mounted-)|-rehearsal-/ } $name, @origin;
     for my $disk (map { "$group/$_" } @origin) {
         next if !-e '/dev/mapper/' . device_name($disk) || device_info($disk, 'suspended') ne 'Suspended';
         output_of('dmsetup', 'resume', device_name($disk));

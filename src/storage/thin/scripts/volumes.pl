@@ -50,7 +50,7 @@ sub receive_volume {
     my $input = decompressed_input();
     # O_EXCL fails if the volume is mounted, or if another receiver has it.
     my ($volume) = open_volumes(O_RDWR | O_EXCL, $name);
-    my %copy = map { /^tmx\.copy\.(\w+)=(.*)/ } reverse tags_of($volume);
+    my %copy = map { /^tmx\.copy\.(\w+)=(.*)/ } tags_of($volume);
     die "$name is not an unfinished copy\n" if !$copy{of} || !$copy{on};
     my $table = output_of('dmsetup', 'table', device_name($volume->{pool}) . '-tpool');
     my ($sectors) = $table =~ / thin-pool \S+ \S+ (\d+)/ or die "$volume->{pool} is not a thin pool\n";
@@ -151,7 +151,7 @@ sub close_volumes {
     $on_tick = sub { };
     close($_->{handle}) for @_;
     my $lock = activation_lock();
-    my @ours = grep { $_->{name} =~ m{/tmx_} || $_->{was_inactive} && $_->{name} !~ m{/(?:vm-|base-|snap_vm-)} } @_;
+    my @ours = grep { $_->{name} =~ m{/tmx} || $_->{was_inactive} && $_->{name} !~ m{/(?:vm-|base-|snap_vm-)} } @_;
     my @unused = grep { -e "/dev/$_" && device_info($_, 'open') == 0 } map { $_->{name} } @ours;
     lvm('lvchange', '-an', @unused) if @unused;
 }

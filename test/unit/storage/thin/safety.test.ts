@@ -1,7 +1,9 @@
 import { expect, test } from "bun:test";
 import { symlinkSync } from "node:fs";
+import { basename } from "node:path";
 import type { Reader } from "../../../../src/host/host.ts";
 import { run, waitFor } from "../../../../src/host/run.ts";
+import { partialName } from "../../../../src/model/disks/thin/layout.ts";
 import { poolTroubles } from "../../../../src/storage/thin/health.ts";
 import { listThin } from "../../../../src/storage/thin/list.ts";
 import { REPAIR_POOL, RUN_LVM } from "../../../../src/storage/thin/programs.ts";
@@ -21,7 +23,12 @@ test("an LVM command has its own scope and outlives a SIGKILL of our process gro
 });
 
 /** LVM has queued the creation of a volume. The kernel is at transaction 7, and has the thin ID 1. */
-function interrupted({ name = "tmx_1", id = 1, created = 7, transaction = 8 }): FilePool {
+function interrupted({
+  name = basename(partialName("lvmthin:local-lvm/tmx_1")),
+  id = 1,
+  created = 7,
+  transaction = 8,
+}): FilePool {
   const pool = new FilePool();
   pool.add("disk", Buffer.alloc(CHUNK), { transaction: created });
   const sections = {
