@@ -7,6 +7,7 @@ import {
   type Action,
   KINDS,
   type Kind,
+  onThin,
   REFUSALS,
   STORY_NAMES,
   type Story,
@@ -32,12 +33,15 @@ export interface Play {
   readonly name: StoryName;
   readonly kind: Kind;
   readonly id: string;
+  /** Its disks are on local-lvm instead of local-zfs. */
+  readonly isThin?: boolean;
 }
 
 const POOL = "rpool/data";
 const NODES = ["pve1", "pve2"];
 
-export const storyOf = ({ name, kind }: Pick<Play, "name" | "kind">): Story => storiesOf(kind)[name];
+export const storyOf = ({ name, kind, isThin }: Omit<Play, "id">): Story =>
+  isThin ? onThin(storiesOf(kind)[name]) : storiesOf(kind)[name];
 export const idsOf = (play: Play) =>
   JSON.stringify(storyOf(play)).includes("NEW") ? [play.id, String(Number(play.id) + 1)] : [play.id];
 
@@ -60,7 +64,7 @@ export async function act(subject: Subject, play: Play): Promise<string[][]> {
   const seen: string[][] = [];
   for (const action of storyOf(play).actions) {
     await performOrFollowAdvice(subject, play, action);
-    const lines = (await Promise.all(ids.map((id) => describe(subject, id)))).flat();
+    const lines = (await Promise.all(ids.map((id) => describe(subject, play, id)))).flat();
     const general = (line: string) =>
       line.replace(new RegExp(`\\b(?:${ids.join("|")})\\b`, "g"), (found) =>
         found === play.id ? "ID" : "NEW",
@@ -86,7 +90,7 @@ async function perform(subject: Subject, play: Play, command: string): Promise<v
   const archive = command.includes("ARCHIVE") ? await subject.archiveOf(id) : "";
   const argv = command.replaceAll("ID", id).replaceAll("NEW", next).replace("ARCHIVE", archive).split(" ");
   if (argv[0] === "write") {
-    for (const dataset of datasetsIn(text)) await subject.write(node, dataset, argv[1] ?? "");
+    for (const dataset of datasetsIn(text, play)) await subject.write(node, dataset, argv[1] ?? "");
     return;
   }
   for (let attempt = 1; ; attempt++) {
@@ -107,9 +111,10 @@ function hasMetRun(message: string): boolean {
   return isTimeout || message.includes(REFUSALS.deleteDuringRun);
 }
 
-export function datasetsIn(text: string): string[] {
-  const volumes = allVolumesOf(parseGuestConfig(text)).filter(({ storageId }) => storageId === "local-zfs");
-  return [...new Set(volumes.map(({ volid }) => `${POOL}/${basename(volid.replace(":", "/"))}`))].sort();
+export function datasetsIn(text: string, play?: Play): string[] {
+  const [storage, parent] = play?.isThin ? ["local-lvm", "pve"] : ["local-zfs", POOL];
+  const volumes = allVolumesOf(parseGuestConfig(text)).filter(({ storageId }) => storageId === storage);
+  return [...new Set(volumes.map(({ volid }) => `${parent}/${basename(volid.replace(":", "/"))}`))].sort();
 }
 
 /** A node's datasets with this VMID in their name, and their snapshots. */
@@ -128,11 +133,20 @@ export async function storedOn(subject: Subject, node: string, id: string) {
   };
 }
 
+/** Proxmox's own volumes on LVM-thin, among which are its snapshots. */
+async function logicalVolumesOn(subject: Subject, node: string, id: string): ReturnType<typeof storedOn> {
+  const all = await subject.run(node, ["lvs", "--noheadings", "--separator", "/", "-o", "vg_name,lv_name"]);
+  return {
+    datasets: all.match(new RegExp(`pve/(?:snap_)?(?:vm|base)-${id}-\\S+`, "g")) ?? [],
+    snapshots: [],
+  };
+}
+
 const PIN = /@(?:tailmox-|recv-)/;
 
-async function describe(subject: Subject, id: string): Promise<string[]> {
+async function describe(subject: Subject, play: Play, id: string): Promise<string[]> {
   const { node = "pve1", text = "", isRunning = false } = (await subject.guest(id)) ?? {};
-  const { datasets, snapshots } = await storedOn(subject, node, id);
+  const { datasets, snapshots } = await (play.isThin ? logicalVolumesOn : storedOn)(subject, node, id);
   const settings = text
     .replace(/^(smbios1|vmgenid|meta|snaptime): .*/gm, "$1")
     .replaceAll(",replicate=0", "");

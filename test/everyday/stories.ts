@@ -165,5 +165,26 @@ export function storiesOf(kind: Kind) {
   } satisfies Record<string, Story>;
 }
 
+/** Proxmox has no job on LVM-thin, so it may refuse nothing, and tailmox keeps the replica of every deleted guest. */
+export function onThin({ before, actions, ...story }: Story): Story {
+  const commands = (all: readonly Action[]) =>
+    all
+      .map((one) => (typeof one === "string" ? one : one.command))
+      .filter((command) => !command.startsWith("pvesr"))
+      .map((command) => command.replaceAll("local-zfs", "local-lvm").replace("subvol-", "vm-"))
+      .flatMap((command) => (command === "qm stop ID" ? [...WHILE_RUNNING, command] : command));
+  const deletes = commands(actions).some((command) => command.includes(" destroy "));
+  return { keepsReplica: deletes, ...story, before: commands(before), actions: commands(actions) };
+}
+
+const WHILE_RUNNING = [
+  "qm snapshot ID live",
+  "vzdump ID --storage vault",
+  "qm delsnapshot ID live",
+  "qm migrate ID pve2 --online --with-local-disks",
+  "write elsewhere",
+  "qm migrate ID pve1 --online --with-local-disks",
+];
+
 export type StoryName = keyof ReturnType<typeof storiesOf>;
 export const STORY_NAMES = Object.keys(storiesOf("vm")) as StoryName[];

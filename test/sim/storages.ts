@@ -16,6 +16,9 @@ import { Exit, type SimNode, type Volume } from "./world.ts";
 
 export const storageOf = (volid: string) => volid.split(":")[0] ?? "";
 
+/** The storage that the installer has made for a node's guests. */
+export const localStorageOf = ({ hasZfsPool }: SimNode) => (hasZfsPool ? "local-zfs" : "local-lvm");
+
 export function isOnThin(node: SimNode, volid: string): boolean {
   return thinPoolOf(node, storageOf(volid)) !== undefined;
 }

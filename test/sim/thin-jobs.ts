@@ -1,5 +1,7 @@
+import { waitFor } from "../../src/host/run.ts";
 import { requestPart } from "../../src/model/parts/steps.ts";
 import { thinPart } from "../../src/model/parts/thin.ts";
+import { guestOfJob } from "../../src/pve/replication/jobs.ts";
 import type { Simulator } from "./simulator.ts";
 
 /* Proxmox cannot replicate LVM-thin, so such a guest gets its jobs and replicas from tailmox's own code. */
@@ -22,7 +24,18 @@ export async function addThinReplica(
 }
 
 export function runThinJob(sim: Simulator, id: string): Promise<void> {
-  return sim.run(ownerOf(sim, id.split("-")[0] ?? ""), ({ here, replication }) => replication.run(here, id));
+  return sim.run(ownerOf(sim, guestOfJob(id)), ({ here, replication }) => replication.run(here, id));
+}
+
+/** Leaves the run to tailmox's scheduler, which may have reasons not to start it. */
+export async function runAsDue(sim: Simulator, id: string): Promise<void> {
+  const source = ownerOf(sim, guestOfJob(id));
+  await sim.runUntilKilled(source, Infinity, async ({ here, replication }) => {
+    const job = (await replication.jobs()).find((one) => one.id === id);
+    if (!job) return;
+    await replication.scheduleNow(here, id);
+    await waitFor(70_000, 2_000, async () => (await replication.state(here, job))?.last_try !== 0);
+  });
 }
 
 function ownerOf({ nodes }: Simulator, guest: string): string {

@@ -1,21 +1,27 @@
 import { isOn } from "../../../src/pve/files/section-file.ts";
+import { kindOfJob } from "../../../src/pve/replication/jobs.ts";
 import { migrateGuest, moveConfig, recordTask, startGuest } from "../programs/guests.ts";
 import { HA_RESOURCES } from "../programs/ha.ts";
-import { ignoreExit, isLocked, JOBS, jobsOf } from "../programs/replication.ts";
-import {
-  destroySnapshot,
-  destroyVolume,
-  newerThan,
-  POOL,
-  snapshotOn,
-  takeSnapshot,
-  volumeOn,
-} from "../programs/zfs.ts";
+import { allJobsOf, ignoreExit, isLocked, JOBS } from "../programs/replication.ts";
+import { takeOnDisk } from "../programs/snapshots.ts";
+import { destroySnapshot, newerThan, snapshotOn, volumeOn } from "../programs/zfs.ts";
 import type { Simulator } from "../simulator.ts";
+import {
+  allocate,
+  freeVolume,
+  keyOf,
+  localStorageOf,
+  nextVolid,
+  openVolume,
+  snapshotPath,
+} from "../storages.ts";
+import { runAsDue } from "../thin-jobs.ts";
+import { isFull, lvOn, snapshotLv } from "../thin-pools.ts";
 import type { SimNode } from "../world.ts";
 import { isRouter } from "./boots.ts";
 import { type ByHand, type Event, pick } from "./history.ts";
 import type { Setup } from "./setup.ts";
+import { hasReplicaOf } from "./thin-invariants.ts";
 
 /** Does what the owner can do with Proxmox's own tools. What Proxmox would refuse does not happen. */
 export async function doByHand(setup: Setup, kind: ByHand, event: Event): Promise<void> {
@@ -32,7 +38,8 @@ export async function doByHand(setup: Setup, kind: ByHand, event: Event): Promis
   const node = pick(hosts, event.node);
   const path = node?.db.guests.get(id)?.path ?? "";
   const config = node?.read(path) ?? "";
-  if (!node || !config.includes(": local-zfs:") || /^lock:/m.test(config) || isLocked(node, id)) return;
+  if (!node || !config.includes(`: ${localStorageOf(node)}:`) || /^lock:/m.test(config) || isLocked(node, id))
+    return;
   sim.log.push(`-- ${kind}: ${id} on ${node.name}`);
   await node.atOwnTime(() => Promise.try(EDITS[kind], { node, id, path, config }, setup)).catch(ignoreExit);
   for (const one of node.ring) one.sync();
@@ -41,11 +48,14 @@ export async function doByHand(setup: Setup, kind: ByHand, event: Event): Promis
 export async function runJobs(sim: Simulator): Promise<void> {
   const enabled = sim.nodes
     .filter(({ canWrite }) => canWrite)
-    .flatMap(({ db }) => jobsOf(db))
+    .flatMap(({ db }) => allJobsOf(db))
     .filter((job) => !isOn(job, "disable"));
   // A run never ends if its node is reset meanwhile.
   for (const id of new Set(enabled.map((job) => job.id)))
-    await Promise.race([sim.runJob(id).catch(ignoreExit), sim.wait(60_000)]);
+    await Promise.race([
+      (kindOfJob(id) === "thin" ? runAsDue(sim, id) : sim.runJob(id)).catch(ignoreExit),
+      sim.wait(60_000),
+    ]);
 }
 
 async function relocate(
@@ -63,9 +73,9 @@ async function relocate(
   // Proxmox would take a stray instance on the target for the guest, whatever disks that has open.
   if (kind === "migrate by hand" && target.running.has(id)) return;
   const hasReplica =
-    jobsOf(target.db, id).length > 0 &&
-    disksIn(target.read(target.db.guests.get(id)?.path ?? "") ?? "").every(
-      (name) => target.volumes.get(name)?.snapshots.length,
+    allJobsOf(target.db, id).length > 0 &&
+    disksIn(target, target.read(target.db.guests.get(id)?.path ?? "") ?? "").every((name) =>
+      hasReplicaOf(target, name),
     );
   // Moving is Proxmox's documented recovery, for a node that is known to be off and a target with a replica.
   if (kind === "move by hand" ? source.isOn || !hasReplica : !source.isOn) return;
@@ -85,7 +95,7 @@ async function relocate(
   await target.atOwnTime(() => Promise.try(startGuest, target, id)).catch(ignoreExit);
 }
 
-/** A running guest with disks on ZFS. */
+/** A running guest with disks on its node's own storage. */
 interface Guest {
   readonly node: SimNode;
   readonly id: string;
@@ -100,27 +110,27 @@ const EDITS = {
   "delete a guest": destroy,
 };
 
-function disksIn(section: string): string[] {
-  return [...section.matchAll(/^(?!unused)\w+: local-zfs:([\w-]+)/gm)].map(([, name]) => `${POOL}/${name}`);
+function volidsIn(node: SimNode, section: string): string[] {
+  return section.match(new RegExp(`(?<=^(?!unused)\\w+: )${localStorageOf(node)}:[\\w-]+`, "gm")) ?? [];
 }
+
+const disksIn = (node: SimNode, section: string) =>
+  volidsIn(node, section).map((volid) => keyOf(node, volid));
 
 /** Like Proxmox, it takes the first slot and the first name that are free. */
 function addDisk({ node, id, path, config }: Guest): void {
   const slot = [1, 2, 3].find((index) => !config.includes(`scsi${index}:`));
-  const name = [0, 1, 2, 3]
-    .map((index) => `vm-${id}-disk-${index}`)
-    .find((one) => !node.volumes.has(`${POOL}/${one}`));
-  if (!config.includes("scsi0:") || !slot || !name) return;
-  const disk = { data: ["empty"], snapshots: [] };
-  node.volumes.set(`${POOL}/${name}`, disk);
-  node.running.set(id, [...(node.running.get(id) ?? []), disk]);
-  node.write(path, config.replace(/(?=\n\[)|$/, `scsi${slot}: local-zfs:${name},size=1G\n`));
+  const volid = nextVolid(node, localStorageOf(node), id, false);
+  if (!config.includes("scsi0:") || !slot) return;
+  allocate(node, volid, { data: ["empty"], snapshots: [] });
+  node.running.set(id, [...(node.running.get(id) ?? []), openVolume(node, volid)]);
+  node.write(path, config.replace(/(?=\n\[)|$/, `scsi${slot}: ${volid},size=1G\n`));
 }
 
 function snapshot({ node, path, config }: Guest): void {
   const [current = ""] = config.split("\n[");
   const name = `snap${node.world.nextSerial()}`;
-  for (const disk of disksIn(current)) takeSnapshot(node, `${disk}@${name}`);
+  for (const disk of disksIn(node, current)) takeOnDisk(node, disk, name);
   const section = `\n[${name}]\n${current.replace(/^unused.*\n/gm, "")}snaptime: ${node.world.seconds}\n`;
   node.write(
     path,
@@ -135,23 +145,38 @@ function snapshot({ node, path, config }: Guest): void {
 function rollBack({ node, id, path, config }: Guest, { invariants }: Setup): void {
   const [current = "", ...sections] = config.split("\n[");
   const name = /^parent: (.*)/m.exec(current)?.[1];
-  const names = disksIn(sections.find((one) => one.startsWith(`${name}]`)) ?? "");
-  if (names.length === 0 || names.join() !== disksIn(current).join()) return;
-  const disks = names.map((one) => [volumeOn(node, one), snapshotOn(node, `${one}@${name}`)] as const);
-  const blockers = disks.flatMap(([volume, base]) =>
-    newerThan(volume, base).map((one) => [volume, one] as const),
-  );
-  if (blockers.some(([, one]) => !one.name.startsWith("__replicate_"))) return;
-  if (!blockers.every(([volume, one]) => destroySnapshot(node, volume, one))) return;
+  const names = disksIn(node, sections.find((one) => one.startsWith(`${name}]`)) ?? "");
+  if (names.length === 0 || names.join() !== disksIn(node, current).join()) return;
+  const before = names.flatMap((one) => volumeOn(node, one).data);
+  if (!(node.hasZfsPool ? rollBackOnZfs : rollBackOnThin)(node, names, name ?? "")) return;
   node.running.delete(id);
-  for (const [volume, base] of disks) {
-    invariants.writes.giveUp(volume.data.slice(base.data.length));
-    volume.data = base.data;
-  }
+  const after = new Set(names.flatMap((one) => volumeOn(node, one).data));
+  invariants.writes.giveUp(before.filter((write) => !after.has(write)));
   node.write(path, config);
   recordTask(node, path.includes("/lxc/") ? "vzrollback" : "qmrollback", id, node.world.seconds);
   invariants.choices.announce(id, "rollback", [node]);
   startGuest(node, id);
+}
+
+function rollBackOnZfs(node: SimNode, paths: readonly string[], name: string): boolean {
+  const disks = paths.map((one) => [volumeOn(node, one), snapshotOn(node, `${one}@${name}`)] as const);
+  const blockers = disks.flatMap(([volume, base]) =>
+    newerThan(volume, base).map((one) => [volume, one] as const),
+  );
+  if (blockers.some(([, one]) => !one.name.startsWith("__replicate_"))) return false;
+  if (!blockers.every(([volume, one]) => destroySnapshot(node, volume, one))) return false;
+  for (const [volume, base] of disks) volume.data = base.data;
+  return true;
+}
+
+/** Proxmox deletes each disk before it looks at the snapshot, so one that is only in the configuration is fatal. */
+function rollBackOnThin(node: SimNode, paths: readonly string[], name: string): boolean {
+  if (paths.some((path) => isFull(node, lvOn(node, path).lv.pool))) return false;
+  for (const path of paths) {
+    node.volumes.delete(path);
+    snapshotLv(node, snapshotPath(path, name), path, { skipsActivation: false });
+  }
+  return true;
 }
 
 /** `qm stop` and `qm destroy --purge` (docs/facts/zfs.md#deleting-a-guest). */
@@ -162,5 +187,7 @@ async function destroy({ node, id, path, config }: Guest, { invariants }: Setup)
   node.write(path, undefined);
   const entries = new RegExp(`^\\w+: ${id}\\b.*\n(?:\t.*\n)*\n?`, "gm");
   for (const file of [JOBS, HA_RESOURCES]) node.write(file, node.read(file)?.replace(entries, ""));
-  for (const name of disksIn(config)) await Promise.try(destroyVolume, node, name).catch(ignoreExit);
+  for (const volid of volidsIn(node, config)) await Promise.try(freeVolume, node, volid).catch(ignoreExit);
+  if (!node.hasZfsPool)
+    recordTask(node, path.includes("/lxc/") ? "vzdestroy" : "qmdestroy", id, node.world.seconds);
 }

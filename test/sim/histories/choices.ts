@@ -1,5 +1,6 @@
 import { basename } from "node:path";
 import type { Database } from "../database.ts";
+import { pausedGuests } from "../programs/guests.ts";
 import type { Simulator } from "../simulator.ts";
 import type { SimNode, Volume } from "../world.ts";
 import type { Splits } from "./splits.ts";
@@ -170,6 +171,7 @@ export class Choices {
   /** Call this each time after every instance has written once. */
   follow(): void {
     for (const { id, node, disks } of this.instances()) {
+      if (node.remember(pausedGuests).has(id)) continue;
       const [before = "", write = ""] = disks[0]?.data.slice(-2) ?? [];
       const announced = this.announced.get(id) ?? [];
       const choice = announced.find(

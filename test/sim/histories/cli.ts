@@ -11,6 +11,7 @@ npm run histories -- 1-9000/7       the same for the multiples of 7, which boot 
 npm run histories -- 407-9000/11    the same for the multiples of 11, which play restore points
 npm run histories -- 403-9000/13    the same for the multiples of 13, which play Proxmox's slow tasks
 npm run histories -- 1044-9000/4    the same for the multiples of 4, most of which play repairs by hand
+npm run histories -- 1-9000 --thin  the same on LVM-thin; this option also works for a single seed
 npm run histories -- 17             replay one seed with its log
 npm run histories -- 17 --shrink    the same, but simplify the history first
 npm run histories -- '{"nodes":...' replay a history that one of these has printed`;
@@ -20,11 +21,12 @@ const ROUTINE =
   /touch -c|holds\.json|pidwait|: sync |flush-volumes|: (?:ip|nft|bridge|sysctl) |write \/run\/tailmox-network/;
 
 const { values, positionals } = parseArgs({
-  options: { shrink: { type: "boolean" } },
+  options: { shrink: { type: "boolean" }, thin: { type: "boolean" } },
   allowPositionals: true,
 });
+const storage = values.thin ? "thin" : undefined;
 const [wanted = ""] = positionals;
-if (/^\d+$/.test(wanted)) process.exit(await replay(historyOf(Number(wanted))));
+if (/^\d+$/.test(wanted)) process.exit(await replay({ ...historyOf(Number(wanted)), storage }));
 if (wanted.startsWith("{")) process.exit(await replay(JSON.parse(wanted)));
 if (/^(?:\d+[-,/])+\d+$/.test(wanted)) process.exit(await playAll(wanted.split(",").flatMap(seedsIn)));
 console.error(USAGE);
@@ -44,7 +46,7 @@ async function replay(given: History): Promise<number> {
 }
 
 async function playAll(seeds: readonly number[]): Promise<number> {
-  const found = await search(seeds, (seed, failure) => console.log(`seed ${seed}: ${failure}`));
+  const found = await search(seeds, storage, (seed, failure) => console.log(`seed ${seed}: ${failure}`));
   for (const [what, tries] of Map.groupBy(found.outcomes, (one) => one.what)) {
     const ends = [...Map.groupBy(tries, ({ end }) => end)].sort(([, a], [, b]) => b.length - a.length);
     console.log(`  ${what.padEnd(28)}${ends.map(([end, { length }]) => `${length} ${end}`).join(", ")}`);

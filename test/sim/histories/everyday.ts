@@ -3,7 +3,7 @@ import { backupsOf } from "../programs/backups.ts";
 import { isContainer, parsedOn } from "../programs/guest-tasks.ts";
 import { isManaged, startGuest } from "../programs/guests.ts";
 import { ignoreExit } from "../programs/replication.ts";
-import { findVolume } from "../storages.ts";
+import { findVolume, localStorageOf } from "../storages.ts";
 import type { SimNode } from "../world.ts";
 import { type Event, type Everyday, pick } from "./history.ts";
 import type { Setup } from "./setup.ts";
@@ -80,13 +80,14 @@ const ACTIONS: Record<Everyday, (owner: Owner) => Promise<unknown>> = {
   "remove a disk": removeDisk,
   async "replace a disk"(owner) {
     if (disksOf(owner).some(({ slot }) => slot === secondSlot(owner))) await removeDisk(owner);
-    await owner.tool("set", owner.id, `--${secondSlot(owner)}`, "local-zfs:1");
+    await owner.tool("set", owner.id, `--${secondSlot(owner)}`, `${localStorageOf(owner.node)}:1`);
   },
   "move a disk": (owner) =>
     changeDisks(owner, async () => {
       const { id, isCt, tool } = owner;
       const { slot = "" } = disksOf(owner).findLast(({ role }) => role !== "unused") ?? {};
-      for (const storage of isCt ? ["local-zfs"] : ["local-lvm", "local-zfs"])
+      const [own, other] = [localStorageOf(owner.node), owner.node.hasZfsPool ? "local-lvm" : "shared"];
+      for (const storage of isCt ? [own] : [other, own])
         await tool(isCt ? "move-volume" : "move-disk", id, slot, storage, "--delete", "1");
     }),
   async "make a template of a clone"(owner) {
@@ -112,7 +113,7 @@ const ACTIONS: Record<Everyday, (owner: Owner) => Promise<unknown>> = {
         "--force",
         "1",
         "--storage",
-        "local-zfs",
+        localStorageOf(node),
       );
       // docs/guest-network.md asks for this.
       if (setup.network) await setup.sim.wait(70_000);

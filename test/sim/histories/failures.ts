@@ -1,4 +1,5 @@
 import { fillPool, freePool, WRITE_BYTES } from "../pool-space.ts";
+import { fillThinPool } from "../thin-pools.ts";
 import type { SimNode } from "../world.ts";
 import { ANY, type Event, type Failure, pick } from "./history.ts";
 import type { Setup } from "./setup.ts";
@@ -90,6 +91,11 @@ const EFFECTS: Record<Failure, (setup: Setup, victim: SimNode, event: Event) => 
   "fill a pool"({ sim }, victim, { node, other }) {
     const full = node % 2 === 0 ? victim : (pick(sim.nodes, other) ?? victim);
     const writes = pick([0, 2, 8], other) ?? 0;
+    if (!full.hasZfsPool) {
+      const shares = pick([{ data: 1 }, { data: 0.96 }, { data: 0.92 }, { metadata: 0.96 }], other) ?? {};
+      fillThinPool(full, shares);
+      return `${full.name} has used ${JSON.stringify(shares)}`;
+    }
     fillPool(full, writes * WRITE_BYTES);
     return `${full.name} has space for ${writes} writes`;
   },
@@ -103,7 +109,7 @@ function heal({ sim }: Setup): string {
 }
 
 function freePools({ sim }: Setup): string {
-  return each(sim.nodes, freePool);
+  return each(sim.nodes, (node) => (node.hasZfsPool ? freePool(node) : fillThinPool(node, {})));
 }
 
 /** The nodes of the site still reach each other. */

@@ -134,6 +134,8 @@ export const USUAL = { node: 0, other: 0, guest: 0, seconds: 12, run: "wait" } a
 
 export interface History {
   readonly nodes: number;
+  /** The hosts have LVM-thin in place of ZFS, and thin-invariants.ts checks it. */
+  readonly storage?: "thin" | undefined;
   /** The first nodes share the home site, and each other one has its own. The default is 1. */
   readonly homeNodes?: number;
   /** Only an even number of nodes gets one. */

@@ -3,7 +3,7 @@ import { CONFLICTS_STATE } from "../../../src/model/records/conflicts.ts";
 import { QUEUE_FILE } from "../../../src/model/records/initial-syncs.ts";
 import { isOn, parseSections, setting } from "../../../src/pve/files/section-file.ts";
 import { HA_RESOURCES } from "../programs/ha.ts";
-import { jobsOf } from "../programs/replication.ts";
+import { allJobsOf } from "../programs/replication.ts";
 import type { Simulator } from "../simulator.ts";
 
 /** The owner pauses nothing in these histories. Throws if tailmox has paused something that no record will give back. */
@@ -12,7 +12,7 @@ export async function assertNoLostPause(sim: Simulator): Promise<void> {
   if (!node) return;
   const isSyncing = (job: string) =>
     sim.nodes.some(({ files }) => files.get(QUEUE_FILE)?.includes(`"${job.split("-")[0]}"`));
-  const disabled = jobsOf(node.db).filter(
+  const disabled = allJobsOf(node.db).filter(
     (job) =>
       isOn(job, "disable") && !isSyncing(job.id) && !node.read(CONFLICTS_STATE.path)?.includes(`"${job.id}"`),
   );

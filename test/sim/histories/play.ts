@@ -86,6 +86,7 @@ async function playEvents(setup: Setup, events: readonly Event[], { outcomes }: 
     }
     await sim.wait(event.seconds * 1_000);
     setup.boots?.check();
+    setup.thin?.check();
     invariants.check();
   }
   invariants.write();
@@ -146,6 +147,7 @@ async function finish(setup: Setup, { outcomes }: Played, stopTimers?: () => voi
     () => diagnose(setup),
   );
   await assertNoLostPause(sim);
+  await setup.thin?.assertNoLeftovers();
   const locked = setup.history.points && lockedBySnapshot(sim);
   if (locked) throw new Error(locked);
   outcomes.push(...(step?.outcomes() ?? []), ...(setup.history.points ? prunings(sim) : []));

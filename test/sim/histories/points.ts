@@ -1,9 +1,13 @@
+import { basename } from "node:path/posix";
 import { restore } from "../../../src/guests/restore/restore.ts";
 import { formatState } from "../../../src/host/state-file.ts";
 import { SETTINGS_STATE } from "../../../src/model/records/settings.ts";
 import { readOpenSwitches } from "../../../src/model/records/switches.ts";
 import { readVersions } from "../../../src/model/versions/list.ts";
+import { isThin } from "../../../src/storage/volume-names.ts";
 import type { Simulator, Work } from "../simulator.ts";
+import { GROUP } from "../thin-pools.ts";
+import type { SimNode } from "../world.ts";
 import type { Invocation } from "./commands.ts";
 import { pick } from "./history.ts";
 import type { Setup } from "./setup.ts";
@@ -48,11 +52,7 @@ export function restoreWork({ sim }: Setup, invocation: Invocation): Work<unknow
     const isDelete = command === "restore --delete";
     const { points } = await readVersions(cluster, [guest]);
     const copy = points.find(({ name }) => name === point)?.disks[0]?.copies[0];
-    const volume = copy && sim.node(copy.node).volumes.get(copy.volume);
-    const wanted = copy?.snapshot
-      ? volume?.snapshots.find(({ guid }) => guid === copy.snapshot?.guid)
-      : volume;
-    const data = [...(wanted?.data ?? [])];
+    const data = [...((copy && dataOf(sim.node(copy.node), copy.volume, copy.snapshot)) ?? [])];
     const options = { command, yes: true, dryRun: false, guest, point, acceptRisks: ["missing-data"] };
     const result = await restore(cluster, { ...options, action: isDelete ? "delete" : undefined }, ui);
     const disk = result.outcome === "restored" && sim.node(result.node ?? "").running.get(guest)?.[0];
@@ -60,6 +60,16 @@ export function restoreWork({ sim }: Setup, invocation: Invocation): Work<unknow
       throw new Error(`guest ${guest} does not have the data of ${point}`);
     return result;
   };
+}
+
+function dataOf(node: SimNode, name: string, snapshot: { name: string; guid: string } | undefined) {
+  if (isThin(name)) {
+    const lv = basename(name);
+    const names = snapshot ? [`tmx_${lv}_${snapshot.name}`, `snap_${lv}_${snapshot.name}`] : [lv];
+    return names.map((one) => node.volumes.get(`${GROUP}/${one}`)).find(Boolean)?.data;
+  }
+  const volume = node.volumes.get(name);
+  return (snapshot ? volume?.snapshots.find(({ guid }) => guid === snapshot.guid) : volume)?.data;
 }
 
 /** Returns what is wrong once everything has settled. */
@@ -72,5 +82,10 @@ export function lockedBySnapshot(sim: Simulator): string | undefined {
 
 /** So that `hardlyCompleted` notices if nothing is ever pruned. */
 export function prunings(sim: Simulator): { what: string; end: string }[] {
-  return [{ what: "a pruning", end: sim.logged(/zfs destroy \S+-point-/).length > 0 ? "completed" : "none" }];
+  return [
+    {
+      what: "a pruning",
+      end: sim.logged(/zfs destroy \S+-point-|lvremove -f \S+_auto-/).length > 0 ? "completed" : "none",
+    },
+  ];
 }

@@ -15,7 +15,11 @@ export async function prepareSettings(
   sim: Simulator,
   { auto, tests, isFresh }: NonNullable<History["settings"]>,
 ) {
-  storeSettings(sim.node("pve1"), { ...(auto && AUTO), ...(tests && { "test-failover": "*:*" }) });
+  const thin = !sim.node("pve1").hasZfsPool && { "replicate-thin": "on" };
+  storeSettings(sim.node("pve1"), {
+    ...(auto && { ...AUTO, ...thin }),
+    ...(tests && { "test-failover": "*:*" }),
+  });
   // A clone takes some time to boot, so that other events meet it.
   let probes = 0;
   sim.interceptors.push((line) =>

@@ -3,8 +3,8 @@ import { addCard } from "../cards.ts";
 import { addBackupStorage, addThinGuest, backUp } from "../programs/backups.ts";
 import { slowStorages } from "../programs/guest-tasks.ts";
 import { certifyQdevice } from "../programs/qdevice.ts";
-import { POOL } from "../programs/zfs.ts";
 import type { Layout, Simulator } from "../simulator.ts";
+import { allocate, localStorageOf } from "../storages.ts";
 import type { SimNode } from "../world.ts";
 import { BootInvariants } from "./boot-invariants.ts";
 import { prepareBoots } from "./boots.ts";
@@ -14,6 +14,7 @@ import { NetworkInvariants } from "./network-invariants.ts";
 import { preparePoints } from "./points.ts";
 import { prepareSettings } from "./settings.ts";
 import { StepInvariants } from "./step-invariants.ts";
+import { ThinInvariants } from "./thin-invariants.ts";
 
 /** The cluster on which a history is played. */
 export interface Setup {
@@ -23,6 +24,7 @@ export interface Setup {
   readonly ids: string[];
   readonly step: StepInvariants | undefined;
   readonly invariants: Invariants;
+  readonly thin: ThinInvariants | undefined;
   readonly boots: BootInvariants | undefined;
   readonly network: NetworkInvariants | undefined;
   /** `remove` is permanent, so these nodes never boot again. */
@@ -37,6 +39,7 @@ export function layoutOf(history: History): Layout {
   return {
     nodes,
     standalone,
+    storage: history.storage ?? "zfs",
     qdevice: qdevice !== undefined && nodes % 2 === 0,
     sites: [home, ...names.map((name) => [name])],
     equalSubnets: network === "equal subnets",
@@ -65,7 +68,8 @@ export async function setUp(sim: Simulator, history: History): Promise<Setup> {
   if (history.points) await preparePoints(sim);
   const invariants = new Invariants(sim, ids);
   const boots = history.startMode && new BootInvariants(sim, ids, invariants);
-  return { sim, history, ids, step, network, invariants, boots, removed: new Set() };
+  const thin = history.storage && new ThinInvariants(sim, () => invariants.write());
+  return { sim, history, ids, step, thin, network, invariants, boots, removed: new Set() };
 }
 
 async function enableNetwork(sim: Simulator, ids: readonly string[]): Promise<NetworkInvariants> {
@@ -87,13 +91,14 @@ async function addGuest(sim: Simulator, id: string, { kind, replicas }: History[
     .map(({ name }) => name)
     .reverse();
   const isPartial = kind === "unreplicated disk";
-  if (isPartial) sim.node("pve1").volumes.set(`${POOL}/vm-${id}-disk-1`, { data: ["empty"], snapshots: [] });
+  const local = localStorageOf(sim.node("pve1"));
+  if (isPartial) allocate(sim.node("pve1"), `${local}:vm-${id}-disk-1`, { data: ["empty"], snapshots: [] });
   await sim.addGuest(id, {
     kind: kind === "ct" ? "ct" : "vm",
-    disks: kind === "shared" ? ["shared"] : kind === "two disks" ? ["local-zfs", "local-zfs"] : ["local-zfs"],
+    disks: kind === "shared" ? ["shared"] : kind === "two disks" ? [local, local] : [local],
     ha: kind === "ha",
     replicas: kind === "shared" ? [] : others.slice(0, kind === "ha" ? Math.max(1, replicas) : replicas),
     schedule: "*/5",
-    config: isPartial ? `scsi1: local-zfs:vm-${id}-disk-1,replicate=0,size=1G\n` : "",
+    config: isPartial ? `scsi1: ${local}:vm-${id}-disk-1,replicate=0,size=1G\n` : "",
   });
 }

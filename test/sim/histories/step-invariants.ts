@@ -8,17 +8,18 @@ import { SETTINGS_STATE } from "../../../src/model/records/settings.ts";
 import { parseSettings } from "../../../src/model/settings/settings.ts";
 import { isOn } from "../../../src/pve/files/section-file.ts";
 import { jobsOf as parseJobs } from "../../../src/pve/replication/jobs.ts";
-import { jobsOf } from "../programs/replication.ts";
+import { allJobsOf } from "../programs/replication.ts";
 import { isApplying } from "../programs/settings.ts";
 import { isActive } from "../programs/systemd.ts";
-import { POOL } from "../programs/zfs.ts";
 import type { Simulator } from "../simulator.ts";
+import { keyOf } from "../storages.ts";
 import type { SimNode, Volume } from "../world.ts";
+import { hasReplicaOf } from "./thin-invariants.ts";
 import { runStep } from "./timer.ts";
 import { OUTDATED } from "./upkeep.ts";
 
 const FORBIDDEN =
-  /corosync\.conf|: (?:pvecm|corosync-|stop-instance|pvesm free|pvesr delete|ha-manager (?:set|migrate|relocate))|systemctl (?:stop|restart|kill) .*(?:corosync|pve-cluster)|(?:qm|pct) (?:stop|shutdown|reboot|destroy|migrate)|zfs (?:destroy|rollback|rec|rename|release)/;
+  /corosync\.conf|: (?:pvecm|corosync-|stop-instance|pvesm free|pvesr delete|ha-manager (?:set|migrate|relocate))|systemctl (?:stop|restart|kill) .*(?:corosync|pve-cluster)|(?:qm|pct) (?:stop|shutdown|reboot|destroy|migrate)|zfs (?:destroy|rollback|rec|rename|release)|lv(?:remove|rename) /;
 const CLONE = /\b9999995\d\d\b/;
 
 /**
@@ -208,7 +209,7 @@ export function settingOn({ db }: SimNode, key: string): string | undefined {
 /** A job reverses when its guest moves, so its two nodes are sorted. */
 function pairsOf({ db }: SimNode, id: string): string[] {
   const homes = new Map([[id, db.guests.get(id)?.node ?? ""]]);
-  return parseJobs({ jobs: jobsOf(db, id), homes }).map(({ source, target }) =>
+  return parseJobs({ jobs: allJobsOf(db, id), homes }).map(({ source, target }) =>
     [source, target].sort().join(),
   );
 }
@@ -218,12 +219,13 @@ function lacksReplica(node: SimNode, id: string): boolean {
   const guest = node.db.guests.get(id);
   if (settingOn(node, "replicate-auto") !== "on" || guest?.node !== node.name) return false;
   const config = node.read(guest.path) ?? "";
-  const disk = /^(?:scsi0|rootfs): local-zfs:([\w-]+)/m.exec(config)?.[1];
+  const disk = /^(?:scsi0|rootfs): (local-\w+:[\w-]+)/m.exec(config)?.[1];
   const hasReplica = (other: SimNode) =>
     other.site.id !== node.site.id &&
     pairsOf(node, id).some((pair) => pair.includes(other.name)) &&
-    other.volumes.get(`${POOL}/${disk}`)?.snapshots.length;
-  const isPaused = jobsOf(node.db, id).every((job) => isOn(job, "disable"));
+    disk &&
+    hasReplicaOf(other, keyOf(other, disk));
+  const isPaused = allJobsOf(node.db, id).every((job) => isOn(job, "disable"));
   return !config.includes("scsi0: shared:") && (isPaused || !node.ring.some(hasReplica));
 }
 

@@ -3,7 +3,8 @@ import { Database } from "../database.ts";
 import { authorize } from "../programs/join.ts";
 import { ignoreExit, isLocked, jobsOf } from "../programs/replication.ts";
 import { replaceProgram, stopUnit } from "../programs/systemd.ts";
-import { POOL } from "../programs/zfs.ts";
+import { keyOf, localStorageOf } from "../storages.ts";
+import { isFull } from "../thin-pools.ts";
 import type { SimNode } from "../world.ts";
 import { ANY, type Event, pick, type Upkeep } from "./history.ts";
 import type { Setup } from "./setup.ts";
@@ -47,7 +48,9 @@ async function createGuest(
   const id = String(100 + ids.length);
   sim.log.push(`-- create guest ${id} on ${node.name}`);
   if (other === ANY)
-    for (const one of node.ring) if (one !== node) step?.plantVolume(one, `${POOL}/vm-${id}-disk-0`);
+    for (const one of node.ring)
+      if (one !== node) step?.plantVolume(one, keyOf(one, `${localStorageOf(one)}:vm-${id}-disk-0`));
+  if ([...node.thinPools.keys()].some((pool) => isFull(node, pool))) return;
   await node.atOwnTime(() => sim.addGuest(id, { on: node.name, kind: guest === 0 ? "vm" : "ct" }));
   ids.push(id);
   if (node.ring.length < node.db.nodeNames.length) invariants.createdInOutage.add(id);
@@ -76,7 +79,7 @@ function updatePackage({ sim }: Setup, node: SimNode): void {
 }
 
 const OF_THE_RELEASE =
-  /^\/var\/lib\/tailmox\/(?:protect\.sh|periods\.pl)$|^\/etc\/systemd\/system\/tailmox-(?:protect|compare|config|takeover|copy|network)\.\w+$/;
+  /^\/var\/lib\/tailmox\/(?:protect\.sh|periods\.pl)$|^\/etc\/systemd\/system\/tailmox-(?:protect|compare|config|takeover|copy|network|thin)\.\w+$/;
 export const OUTDATED = "# An earlier release wrote this.\n";
 
 /** A removed node returns as an empty host of the same name, which may log in to the others. */

@@ -26,8 +26,15 @@ export class Writes {
   /** Gives up what only the saved datasets in a plan contain. */
   giveUpSaved(plan: string): void {
     for (const [name, volume] of this.sim.nodes.flatMap((node) => [...node.volumes]))
-      if (name.includes("/kept-") && plan.includes(name))
+      if (name.includes("/kept-") && plan.includes(name) && !volume.lv)
         this.giveUp(contentOf(volume).slice(volume.origin?.data.length));
+    // Saved data on LVM-thin is a whole disk.
+    const disks = this.sim.nodes
+      .flatMap((node) => [...node.volumes])
+      .filter(([name, { lv }]) => lv && /\/(?:kept|vm)-/.test(name));
+    const isNamed = (name: string) => name.includes("/kept-") && plan.includes(basename(name));
+    const staying = new Set(disks.flatMap(([name, { data }]) => (isNamed(name) ? [] : data)));
+    this.giveUp(disks.flatMap(([, { data }]) => data).filter((write) => !staying.has(write)));
   }
 
   /** Gives up what was written to a node's volumes of this name since their last sync. */
@@ -85,7 +92,8 @@ export class Writes {
     const id = /-(\d+)-disk/.exec(name)?.[1] ?? "";
     if (
       sim.runningOn(id).length > 0 ||
-      sim.logged(new RegExp(`HA recovers \\w+:${id}|^-- mv ${id}`)).length === 0
+      sim.logged(new RegExp(`HA recovers \\w+:${id}|^-- ${node.hasZfsPool ? "mv" : "move by hand"} ${id}`))
+        .length === 0
     )
       return false;
     const owner = sim.nodes.find((one) => one.name === node.db.guests.get(id)?.node);

@@ -185,7 +185,6 @@ export const programs: Record<string, Program> = {
     if (!lv.isActive || lv.isReadOnly) throw new Exit(`tune2fs: cannot open ${args.at(-1)}`);
     return "";
   },
-  thin_delta: ({ args }) => (args[0] === "-V" ? "thin_delta 1.1.0\n" : undefined),
   /** Replaying a journal writes to the volume. */
   "mount-volume.sh"({ node, args: [device = "", folder] }) {
     const volume = lvOn(node, device.replace("/dev/", ""));

@@ -1,3 +1,4 @@
+import { THIN_JOBS_FILE } from "../../../src/pve/files/job-files.ts";
 import {
   editSections,
   isOn,
@@ -39,6 +40,12 @@ type States = Record<string, Record<string, JobState>>;
 export function jobsOf(db: Database, guest?: string): readonly Section[] {
   const jobs = db.derive(JOBS, () => parseSections(db.files.get(JOBS) ?? ""));
   return guest === undefined ? jobs : jobs.filter((job) => guestOf(job) === guest);
+}
+
+/** This includes tailmox's jobs for LVM-thin, of which Proxmox knows nothing. */
+export function allJobsOf(db: Database, guest?: string): Section[] {
+  const thin = parseSections(db.files.get(THIN_JOBS_FILE) ?? "");
+  return [...jobsOf(db), ...thin].filter((job) => guest === undefined || guestOf(job) === guest);
 }
 
 const guestOf = (job: Section) => job.id.split("-")[0] ?? "";

@@ -97,7 +97,7 @@ async function create({ node, sleep, args }: Call, id: string, name: string): Pr
   edit(node, id, { lock: undefined, parent: name });
 }
 
-function takeOnDisk(node: SimNode, dataset: string, name: string) {
+export function takeOnDisk(node: SimNode, dataset: string, name: string) {
   return isLv(node, dataset)
     ? snapshotLv(node, dataset, snapshotPath(dataset, name), { isReadOnly: true })
     : takeSnapshot(node, `${dataset}@${name}`);

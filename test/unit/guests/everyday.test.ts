@@ -11,18 +11,20 @@ import {
   type Play,
   playsFrom,
   prepare,
-  type Subject,
   storyOf,
   titleOf,
 } from "../../everyday/compare.ts";
 import { acceptDefaults, alarmsOn, subjectOn, TWO_SITES } from "../../everyday/simulated.ts";
 import { REFUSALS } from "../../everyday/stories.ts";
+import { isProtectedOnThin, leftoversOnThin, withoutDiskNumbers } from "../../everyday/thin.ts";
 import { startTimers } from "../../sim/histories/timer.ts";
 import { slowLinks } from "../../sim/programs/zfs-streams.ts";
-import { type Simulator, simulate } from "../../sim/simulator.ts";
+import { type Layout, type Simulator, simulate } from "../../sim/simulator.ts";
+
+const layoutFor = (play?: Play): Layout => ({ ...TWO_SITES, storage: play?.isThin ? "thin" : "zfs" });
 
 const withoutTailmox = (play: Play) =>
-  simulate({ ...TWO_SITES, isProtected: false }, async (sim) => {
+  simulate({ ...layoutFor(play), isProtected: false }, async (sim) => {
     const subject = subjectOn(sim);
     await prepare(subject, play);
     return act(subject, play);
@@ -32,14 +34,17 @@ interface Situation {
   /** Each story begins as soon as its guest is being sent. Otherwise all guests have a replica and a restore point. */
   readonly isSyncing?: boolean;
   readonly hasOneNode?: boolean;
-  readonly begin?: (sim: Simulator, subject: Subject, plays: readonly Play[]) => Promise<unknown>;
+  readonly begin?: (sim: Simulator) => Promise<unknown>;
 }
 
 const SITUATIONS: Record<string, Situation> = {
   "with a replica and a restore point": {},
   "while replication runs every minute": {
-    begin: (_, { run }, plays) =>
-      Promise.all(plays.map(({ id }) => run("pve1", ["pvesr", "update", `${id}-0`, "--schedule", "*/1"]))),
+    begin: (sim) =>
+      sim.run("pve1", async ({ here, replication }) => {
+        for (const { id } of await replication.jobs())
+          await replication.update(here, id, { schedule: "*/1" });
+      }),
   },
   "during the initial sync": { isSyncing: true },
   "while the replica's node is off": { hasOneNode: true, begin: (sim) => sim.crash("pve2") },
@@ -57,7 +62,7 @@ const HOUR_MS = 3_600_000;
 
 /** The stories run side by side, because most of the cost is in the services that run meanwhile. */
 function withTailmox({ isSyncing, begin }: Situation, plays: readonly Play[]) {
-  return simulate(TWO_SITES, async (sim) => {
+  return simulate(layoutFor(plays[0]), async (sim) => {
     const subject = subjectOn(sim);
     const forAll = <T>(work: (play: Play) => Promise<T>) => Promise.all(plays.map(work));
     expect(Object.values(await acceptDefaults(sim)).join()).not.toMatch(/missing|failed|unknown/);
@@ -65,10 +70,14 @@ function withTailmox({ isSyncing, begin }: Situation, plays: readonly Play[]) {
     const stopFastTimers = startTimers(sim, 60);
     if (!isSyncing) {
       for (const play of plays)
-        expect(await waitFor(HOUR_MS, 30_000, () => isProtected(subject, play))).toBe(true);
+        expect(
+          await waitFor(HOUR_MS, 30_000, async () =>
+            play.isThin ? isProtectedOnThin(sim, play) : isProtected(subject, play),
+          ),
+        ).toBe(true);
       await sim.wait(30_000);
     }
-    await begin?.(sim, subject, plays);
+    await begin?.(sim);
     const seen = await forAll(async (play) => {
       const hasArrived = async () =>
         [...sim.node("pve2").volumes.keys()].some((name) => name.includes(`-${play.id}-`));
@@ -80,7 +89,8 @@ function withTailmox({ isSyncing, begin }: Situation, plays: readonly Play[]) {
     stopFastTimers();
     startTimers(sim, 300);
     await sim.boot("pve2");
-    const left = () => forAll((play) => leftovers(subject, play));
+    const left = () =>
+      forAll(async (play) => (play.isThin ? leftoversOnThin(sim, play) : leftovers(subject, play)));
     // Every job runs in that time. Proxmox retries one that has met a half-written configuration up to half an hour later.
     await sim.wait(HOUR_MS / 4);
     await waitFor(
@@ -99,8 +109,17 @@ function withoutPartialReplica(lines: readonly string[]): string[] {
   );
 }
 
-describe.each(Object.entries(SITUATIONS))("%s", (_, situation) => {
-  const plays = playsFrom(200).filter((play) => !(situation.hasOneNode && storyOf(play).needsBothNodes));
+/** tailmox's own syncs cost the simulator more than Proxmox's, so only the long run has all situations on LVM-thin. */
+const CASES = ["ZFS", "LVM-thin"]
+  .flatMap((storage) =>
+    Object.entries(SITUATIONS).map(([name, situation]) => [storage, name, situation] as const),
+  )
+  .filter(([storage, name]) => storage === "ZFS" || process.env.TAILMOX_FAULTS || name.startsWith("with a"));
+
+describe.each(CASES)("on %s, %s", (storage, _, situation) => {
+  const plays = playsFrom(200)
+    .map((play) => ({ ...play, isThin: storage !== "ZFS" }))
+    .filter((play) => !(situation.hasOneNode && storyOf(play).needsBothNodes));
   let outcome: Awaited<ReturnType<typeof withTailmox>>;
   beforeAll(async () => {
     outcome = await withTailmox(situation, plays);
@@ -110,7 +129,10 @@ describe.each(Object.entries(SITUATIONS))("%s", (_, situation) => {
     test(titleOf(play), async () => {
       const seen = outcome.seen[index];
       const isRenumbered = situation.isSyncing && play.name.includes("migration") && Array.isArray(seen);
-      expect(isRenumbered ? seen.map(withoutPartialReplica) : seen).toEqual(await withoutTailmox(play));
+      const plain = await withoutTailmox(play);
+      if (play.isThin && Array.isArray(seen))
+        expect(seen.map(withoutDiskNumbers)).toEqual(plain.map(withoutDiskNumbers));
+      else expect(isRenumbered ? seen.map(withoutPartialReplica) : seen).toEqual(plain);
       expect(outcome.left[index]).toEqual([]);
     });
   test("no alarm is left", () => expect(outcome.alarms).toEqual([]));

@@ -14,7 +14,7 @@ const SEEDS = shortened(ALL, 31);
 
 test(`${SEEDS.length} random histories keep the invariants${isShortRun() ? "" : ", and complete each command"}`, async () => {
   const failures: string[] = [];
-  const found = await search(SEEDS, (seed, failure) =>
+  const found = await search(SEEDS, undefined, (seed, failure) =>
     failures.push(`${failure} (npm run histories -- ${seed} --shrink)`),
   );
   expect(failures).toEqual([]);

@@ -1,0 +1,120 @@
+import { basename, dirname } from "node:path/posix";
+import { fieldsOf, versionsIn } from "../../../src/model/disks/thin/layout.ts";
+import { pausedGuests } from "../programs/guests.ts";
+import { allJobsOf } from "../programs/replication.ts";
+import type { Simulator } from "../simulator.ts";
+import { lvOn, lvsOn } from "../thin-pools.ts";
+import type { SimNode } from "../world.ts";
+
+const LONGEST_PAUSE_MS = 30_000;
+
+/**
+ * What must also hold on LVM-thin.
+ *
+ * 1. On every node, a complete version has exactly what the guest's disks had when its first snapshot was taken. The
+ *    guests try to write after each snapshot.
+ * 2. No guest stays paused or frozen.
+ * 3. In the end, no unfinished, writable, active or outdated volume of tailmox is left.
+ */
+export class ThinInvariants {
+  private violation: string | undefined;
+  /** The contents of a node's volumes, by the ID of the version that was begun at that instant. */
+  private readonly instants = new Map<string, ReadonlyMap<string, readonly string[]>>();
+  private readonly checked = new WeakMap<object, readonly string[]>();
+  private pausedSinceMs = new Map<string, number>();
+
+  constructor(
+    private readonly sim: Simulator,
+    write: () => void,
+  ) {
+    sim.onThinSnapshot = (node, origin, name) => {
+      const { id } = fieldsOf({ name, tags: lvOn(node, name).lv.tags });
+      if (id === undefined || !/\/(?:vm|base)-/.test(origin) || isCopy(node, name)) return;
+      if (!this.instants.has(id))
+        this.instants.set(id, new Map([...node.volumes].map(([path, { data }]) => [path, data])));
+      write();
+    };
+    sim.clock.every(2_000, () => {
+      this.violation ??= this.longPause() ?? sim.nodes.map((node) => this.wrongVersion(node)).find(Boolean);
+    });
+  }
+
+  check(): void {
+    if (this.violation) throw new Error(this.violation);
+  }
+
+  private wrongVersion(node: SimNode): string | undefined {
+    const isChecked = [...node.volumes].every(
+      ([name, one]) => !name.includes("/tmx_") || this.checked.get(one) === one.data,
+    );
+    for (const { id, disks } of isChecked ? [] : versionsIn(taggedOn(node)))
+      for (const { volume, lv } of disks) {
+        const [disk, instant] = [lvOn(node, lv.name), this.instants.get(id)];
+        this.checked.set(disk, disk.data);
+        if (instant && !Bun.deepEquals(disk.data, instant.get(volume)))
+          return `a version does not have the data of its instant: ${lv.name} on ${node.name}`;
+      }
+    return undefined;
+  }
+
+  private longPause(): string | undefined {
+    const nowMs = this.sim.clock.monotonic();
+    this.pausedSinceMs = new Map(
+      this.sim.nodes.flatMap(pausedOn).map((one) => [one, this.pausedSinceMs.get(one) ?? nowMs]),
+    );
+    const [guest] = [...this.pausedSinceMs].find(([, sinceMs]) => nowMs - sinceMs > LONGEST_PAUSE_MS) ?? [];
+    return guest && `a guest stays paused or frozen: ${guest}`;
+  }
+
+  /** A run may be under way at any moment, so only what lasts counts. */
+  async assertNoLeftovers(): Promise<void> {
+    const list = () => this.sim.nodes.filter(({ isOn }) => isOn).flatMap(leftoversOn);
+    let lasting = list();
+    for (let round = 0; round < 40 && lasting.length > 0; round++) {
+      await this.sim.wait(30_000);
+      lasting = list().filter((one) => lasting.includes(one));
+    }
+    this.check();
+    if (lasting[0]) throw new Error(lasting[0]);
+  }
+}
+
+const isCopy = (node: SimNode, name: string) =>
+  lvOn(node, name).lv.tags.some((tag) => tag.startsWith("tmx.copy."));
+
+export const taggedOn = (node: SimNode) => lvsOn(node).map((name) => ({ name, ...lvOn(node, name).lv }));
+
+export function pausedOn(node: SimNode): string[] {
+  return [...node.remember(pausedGuests)].flatMap((id) =>
+    node.running.has(id) ? `${id} on ${node.name}` : [],
+  );
+}
+
+export function leftoversOn(node: SimNode): string[] {
+  const lvs = taggedOn(node);
+  const versions = versionsIn(lvs);
+  const complete = versions.flatMap(({ disks }) => disks.map(({ lv }) => lv));
+  const syncs = Map.groupBy(
+    versions.filter(({ kind }) => kind === "sync"),
+    ({ guest }) => guest,
+  );
+  const outdated = [...syncs].flatMap(([guest, own]) => {
+    // Each job needs a base. A replica without a job may be the last copy of something, and does not grow.
+    const isGrowing = node.db.guests.get(guest)?.node === node.name && node.running.has(guest);
+    return own.toReversed().slice(Math.max(allJobsOf(node.db, guest).length, Number(!isGrowing)));
+  });
+  const found = {
+    "an unfinished volume": lvs.filter((lv) => /\/tmx(?!_kept-)/.test(lv.name) && !complete.includes(lv)),
+    "an unsealed version": complete.filter(({ isActive, isReadOnly }) => isActive || !isReadOnly),
+    "an outdated version": outdated.flatMap(({ disks }) => disks.map(({ lv }) => lv)),
+  };
+  return Object.entries(found).flatMap(([what, all]) =>
+    all.map(({ name }) => `${what} is left: ${name} on ${node.name}`),
+  );
+}
+
+/** Whether a node has the replica of a volume of either kind. */
+export function hasReplicaOf(node: SimNode, path: string): boolean {
+  const isSync = (name: string) => name.startsWith(`${dirname(path)}/tmx_${basename(path)}_sync-`);
+  return Boolean(node.volumes.get(path)?.snapshots.length) || lvsOn(node).some(isSync);
+}
