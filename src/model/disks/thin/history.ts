@@ -4,6 +4,7 @@
  */
 
 import { basename } from "node:path/posix";
+import { clock } from "../../../host/clock.ts";
 import type { Reader } from "../../../host/host.ts";
 import { parseGuestConfig, volumesOf } from "../../../pve/guests/config.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
@@ -62,13 +63,24 @@ async function isContinued(
   if (surviving > 0) return true;
   const texts = await Promise.all(nodes.map((node) => readVersionConfig(node, version)));
   const text = texts.find((one) => one !== undefined);
-  if (text !== undefined && !isSameGuest(parseGuestConfig(text), guest)) return false;
+  if (text !== undefined && !isSameGuest(parseGuestConfig(text), guest)) {
+    // The owner may have changed a container's name or MAC address, and then migrated it or rolled it back.
+    const origin = nodes.find(({ name }) => name === version.takenOn);
+    return origin !== undefined && clock.now() - version.timeMs < LISTED_MS && hasMoved(origin, version);
+  }
   if (version.takenOn !== guest.home) return true;
   // The lists forget old tasks, so the loss of all disks needs an explanation, such as `tailmox restore`.
   if (live.some(({ tags }) => tags.includes(RESTORED_TAG))) return true;
   if (lvs.some((lv) => isSaved(lv.name) && version.origins?.includes(markOf(lv)))) return true;
   if (live.some(({ origin }) => origin !== undefined && !origin.startsWith("base-"))) return true;
-  return (await readListedTasks(nodes[0], guest.id, MOVING)).some((task) => isSince(version, task));
+  return hasMoved(nodes[0], version);
+}
+
+/** A deletion within this time is taken to be still in Proxmox's lists of tasks. */
+const LISTED_MS = 6 * 3_600_000;
+
+async function hasMoved(node: Reader, version: ThinVersion): Promise<boolean> {
+  return (await readListedTasks(node, version.guest, MOVING)).some((task) => isSince(version, task));
 }
 
 /** It tells a volume from a later one with its name. It is short, because all tags share the volume group's metadata area. */

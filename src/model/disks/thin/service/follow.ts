@@ -1,5 +1,6 @@
 /** Proxmox migrates and deletes guests without knowing of tailmox's jobs. This brings the jobs in line afterwards. */
 
+import { basename } from "node:path/posix";
 import type { Host } from "../../../../host/host.ts";
 import { because } from "../../../../host/unattended.ts";
 import { type Section, setting } from "../../../../pve/files/section-file.ts";
@@ -12,6 +13,7 @@ import { editJobs } from "../../../../pve/replication/replication.ts";
 import { formatMarks, lastDeletion, marksOfJob, stopRun } from "../../../../pve/replication/thin-jobs.ts";
 import { updateThinState } from "../../../../pve/replication/thin-state.ts";
 import { type Lv, listThin } from "../../../../storage/thin/list.ts";
+import { isCloudInitName, isThin } from "../../../../storage/volume-names.ts";
 import type { Cluster } from "../../../cluster.ts";
 import { parseQueue, QUEUE_FILE } from "../../../records/initial-syncs.ts";
 import { type ThinVersion, unfinishedIn, versionsIn } from "../layout.ts";
@@ -69,8 +71,21 @@ export async function applyFate({ here, replication }: Cluster, { id }: Section,
 
 /** Forgets the runs of a job that has ended or moved on, and deletes the snapshots that no job can use any more. */
 export async function forgetRuns(config: ClusterConfig, replica: ReplicaId): Promise<void> {
+  if (await dropUnusedSyncs(config, replica.guest))
+    await updateThinState(config.here, replica, () => undefined);
+}
+
+/** A job can end before it has ever run here, as when the node from which a guest was failed over is removed. */
+export async function dropReceivedSyncs(config: ClusterConfig): Promise<void> {
   const { here, homes } = config;
-  const { guest } = replica;
+  for (const { guest, kind, takenOn } of versionsIn((await listThin(here)).lvs))
+    if (kind === "sync" && takenOn !== here.name && homes.get(guest) === here.name)
+      await dropUnusedSyncs(config, guest);
+}
+
+/** Returns false if that has to wait for a migration. */
+async function dropUnusedSyncs(config: ClusterConfig, guest: string): Promise<boolean> {
+  const { here, homes } = config;
   const queue = parseQueue((await here.text(QUEUE_FILE)) ?? "")?.copies ?? [];
   const jobs = jobsOf(config, guest).filter(({ kind }) => kind === "thin");
   const isInUse =
@@ -78,16 +93,27 @@ export async function forgetRuns(config: ClusterConfig, replica: ReplicaId): Pro
     jobs.some(({ source, target }) => [source, target].includes(here.name));
   if (!isInUse && homes.has(guest)) {
     const last = (await readListedTasks(here, guest, ["qmigrate", "vzmigrate"])).at(-1);
-    if (last && isUnderWay(last)) return;
+    if (last && isUnderWay(last)) return false;
     const { lvs } = await listThin(here);
     const hasDisks = disksOf(guest, lvs).length > 0;
     // Disks that the guest has left here are compared with these snapshots, and a guest without disks may need them.
-    if (homes.get(guest) === here.name ? hasDisks : !hasDisks && last?.hasSucceeded)
+    if (
+      homes.get(guest) === here.name ? await hasAllDisks(config, guest, lvs) : !hasDisks && last?.hasSucceeded
+    )
       await because(`no job of guest ${guest} uses this node any more`, () =>
         deleteVersions(here, lvs, guest, ({ kind, isHeld }) => kind === "sync" && !isHeld),
       );
   }
-  await updateThinState(here, replica, () => undefined);
+  return true;
+}
+
+/** Even a start that fails for lack of the other disks creates a cloud-init drive. */
+async function hasAllDisks(config: ClusterConfig, guest: string, lvs: readonly Lv[]): Promise<boolean> {
+  const setup = await findSetup(config, guest);
+  const names = (setup?.disks ?? [])
+    .flatMap(({ dataset }) => dataset ?? [])
+    .filter((one) => isThin(one) && !isCloudInitName(one));
+  return names.length > 0 && names.every((one) => lvs.some(({ name }) => name === basename(one)));
 }
 
 function deleteVersions(

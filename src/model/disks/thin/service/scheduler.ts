@@ -12,7 +12,7 @@ import { findHindrance } from "../../../activity/read.ts";
 import type { Cluster } from "../../../cluster.ts";
 import { parseQueue, QUEUE_FILE } from "../../../records/initial-syncs.ts";
 import { hasCurrentFiles, untilMembershipChanges } from "../../../splits/current-files.ts";
-import { applyFate, fateOf, forgetRuns } from "./follow.ts";
+import { applyFate, dropReceivedSyncs, fateOf, forgetRuns } from "./follow.ts";
 
 const MINUTE_MS = 60_000;
 
@@ -20,6 +20,8 @@ export class Scheduler {
   /** A run that has given way, or was killed, leaves its job due. This keeps it from starting again at once. */
   private readonly triedMs = new Map<string, number>();
   private running: { readonly guest: string; readonly sinceMs: number } | undefined;
+  /** The jobs that there were at the last search for snapshots without one. */
+  private sweptJobs: string | undefined;
   private version: string | undefined;
 
   constructor(private readonly cluster: Cluster) {}
@@ -61,6 +63,12 @@ export class Scheduler {
     }
     for (const state of states)
       if (!jobs.some((job) => isSameReplica(job, state))) chores.push(() => forgetRuns(config, state));
+    const ids = config.jobs.map(({ id }) => id).join();
+    if (ids !== this.sweptJobs)
+      chores.push(async () => {
+        await dropReceivedSyncs(config);
+        this.sweptJobs = ids;
+      });
     const times = jobs
       .filter(({ isEnabled }) => isEnabled && !this.running)
       .map((job) => {
