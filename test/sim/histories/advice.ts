@@ -1,4 +1,5 @@
 import type { Finding } from "../../../src/health/finding.ts";
+import { moveConfig } from "../programs/guests.ts";
 import { ignoreExit } from "../programs/replication.ts";
 import { parseAdvice } from "./commands.ts";
 import { UNFINISHED } from "./invariants.ts";
@@ -14,8 +15,8 @@ export async function followAdvice(
 ): Promise<{ what: string; end: string } | undefined> {
   const { sim, invariants, history } = setup;
   const here = sim.nodes.find(({ canWrite, isStandalone }) => canWrite && !isStandalone);
-  const ordered = ["changes-set-aside", ...UNFINISHED, "guest-stray", "guest-off"].flatMap((id) =>
-    findings.filter((one) => one.id === id),
+  const ordered = ["changes-set-aside", ...UNFINISHED, "guest-stray", "guest-diskless", "guest-off"].flatMap(
+    (id) => findings.filter((one) => one.id === id),
   );
   // An upgrade may be refused because of a later finding.
   let refused: { what: string; end: string } | undefined;
@@ -42,6 +43,8 @@ export async function followAdvice(
 
 /** Returns whether the advice has named anything to do. */
 async function useProxmox({ sim, invariants }: Setup, { fix, guest = "" }: Finding): Promise<boolean> {
+  const home = /to return it to them: mv \S+ \/etc\/pve\/nodes\/(\w+)/.exec(fix)?.[1];
+  if (home) moveConfig(sim.node(home), guest, home);
   const stray = /power it off on (\w+)/.exec(fix)?.[1];
   if (stray) {
     sim.node(stray).running.delete(guest);
@@ -52,5 +55,5 @@ async function useProxmox({ sim, invariants }: Setup, { fix, guest = "" }: Findi
     const node = sim.node(name);
     await sim.exec(node, node.system, command.split(" ")).catch(ignoreExit);
   }
-  return Boolean(stray ?? commands);
+  return Boolean(home ?? stray ?? commands);
 }

@@ -217,7 +217,7 @@ export class Invariants {
           ? ["upgrade-unfinished"]
           : []),
         ...(this.retired.has(id) ? ["guest-off"] : []),
-        ...(this.isLeftByProxmox(id) ? ["guest-off", "changes-set-aside"] : []),
+        ...(this.isLeftByProxmox(id) ? ["guest-off", "guest-diskless", "changes-set-aside"] : []),
       ];
       if (state && !findings.some((one) => reasons.includes(one.id) && `${one.what} ${one.why}`.includes(id)))
         throw new Error(

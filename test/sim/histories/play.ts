@@ -157,9 +157,10 @@ async function finish(setup: Setup, { outcomes }: Played, stopTimers?: () => voi
     outcomes.push({ what: "an offsite guest", end: network.assertReachable() ? "completed" : "none" });
 }
 
-function needsOwner({ sim, invariants }: Setup): boolean {
+function needsOwner({ sim, invariants, thin }: Setup): boolean {
   return (
     invariants.unsettled() !== undefined ||
+    (thin !== undefined && invariants.hasWrongState) ||
     sim.nodes.some(({ isOn, files }) => isOn && files.has(SET_ASIDE_STATE.path))
   );
 }

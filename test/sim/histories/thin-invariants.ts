@@ -70,7 +70,7 @@ export class ThinInvariants {
   async assertNoLeftovers(): Promise<void> {
     const list = () => this.sim.nodes.filter(({ isOn }) => isOn).flatMap(leftoversOn);
     let lasting = list();
-    for (let round = 0; round < 40 && lasting.length > 0; round++) {
+    for (let round = 0; round < 24 && lasting.length > 0; round++) {
       await this.sim.wait(30_000);
       lasting = list().filter((one) => lasting.includes(one));
     }

@@ -14,12 +14,19 @@ import { type SendOptions, sendVersion } from "./send.ts";
 import { pruneVersions, type StoredVersion } from "./store.ts";
 
 /** Call this when `newest` is complete on both nodes. The source keeps the bases of its other targets. */
-export function pruneSyncs(pair: Pair, newest: StoredVersion): Promise<void> {
-  const { config, guest, source, target } = pair;
+export async function pruneSyncs(pair: Pair, newest: StoredVersion): Promise<void> {
+  const { cluster, config, guest, source, target } = pair;
+  // A failed node's changes are measured against its last sync.
+  const peers = [
+    ...jobsOf(config, guest.id).map((job) => job.target),
+    ...(await readOpenFailovers(cluster.here, guest.id)).map(({ fromNode }) => fromNode),
+  ];
   const isObsolete = (one: StoredVersion) => {
     if (one.kind === "point") return one.history !== newest.history && one.serial < newest.serial;
-    const peer = one.takenOn === guest.home ? one.takenFor : one.takenOn;
-    return one.id !== newest.id && (involves(one, target.node.name) || !config.members.has(peer ?? ""));
+    const peer = (one.takenOn === guest.home ? one.takenFor : one.takenOn) ?? "";
+    const isOfInitialSync = one.takenOn === guest.home && one.job === undefined;
+    const isNeeded = config.members.has(peer) && (peers.includes(peer) || isOfInitialSync);
+    return one.id !== newest.id && (involves(one, target.node.name) || !isNeeded);
   };
   const older = allOf(target).filter(({ kind, id }) => kind === "sync" && id !== newest.id);
   return routinely(`a newer sync of guest ${guest.id} is complete`, async () => {
