@@ -18,7 +18,7 @@ export async function followAdvice(
   const ordered = ["changes-set-aside", ...UNFINISHED, "guest-stray", "guest-diskless", "guest-off"].flatMap(
     (id) => findings.filter((one) => one.id === id),
   );
-  // An upgrade may be refused because of a later finding.
+  // An upgrade or a migration may be refused because of a later finding.
   let refused: { what: string; end: string } | undefined;
   for (const finding of ordered) {
     const { id, fix, guest = "" } = finding;
@@ -33,7 +33,7 @@ export async function followAdvice(
       const left = sim.log.slice(linesBefore).find((line) => line.startsWith("(left)"));
       if (left && (await useProxmox(setup, { ...finding, fix: left })))
         return { what: invocation.command, end };
-      if (end.startsWith("E_UPGRADE")) refused = { what: invocation.command, end };
+      if (end.startsWith("E_UPGRADE") || end === "E_MOVE") refused = { what: invocation.command, end };
       else if (end === "completed" || id !== "guest-stray") return { what: invocation.command, end };
     }
     if (await useProxmox(setup, finding)) return { what: `the advice for ${id}`, end: "completed" };

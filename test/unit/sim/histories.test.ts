@@ -21,3 +21,13 @@ test(`${SEEDS.length} random histories keep the invariants${isShortRun() ? "" : 
   // A few histories say nothing about how often a command completes.
   if (!isShortRun()) expect(hardlyCompleted(found)).toEqual([]);
 }, 900_000);
+
+const ON_THIN = shortened([...seedsFrom(3, 14), POINTS.first, TASKS.first, REPAIRED.first], 4);
+
+test(`${ON_THIN.length} random histories keep the invariants on LVM-thin`, async () => {
+  const failures: string[] = [];
+  await search(ON_THIN, "thin", (seed, failure) =>
+    failures.push(`${failure} (npm run histories -- ${seed} --thin --shrink)`),
+  );
+  expect(failures).toEqual([]);
+}, 900_000);
