@@ -21,7 +21,8 @@ export const SYNONYMS: Readonly<Record<string, string>> = {
   protection: "test failover, rehearse, rehearsal, drill",
   replication:
     "replica, replicas, rpo, recovery point, offsite, sync, initial sync, seed, seeding, schedule, zfs, pvesr",
-  backups: "backup, pbs, proxmox backup server, vzdump, live restore, lvm, lvm thin",
+  backups: "backup, pbs, proxmox backup server, vzdump, live restore",
+  "lvm-thin": "lvm, local-lvm, thin pool, thin snapshot",
   "guest-network":
     "guest address, guest ip, keep ip, dhcp, bridge, isolated bridge, subnet route, routes, vxlan, sdn, stretched lan, home lan",
   failover: "disaster, disaster recovery, dr, rto, recovery time",

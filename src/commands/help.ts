@@ -13,6 +13,7 @@ import hostChanges from "../../docs/host-changes.md" with { type: "text" };
 import howItWorks from "../../docs/how-it-works.md" with { type: "text" };
 import install from "../../docs/install.md" with { type: "text" };
 import latency from "../../docs/latency.md" with { type: "text" };
+import lvmThin from "../../docs/lvm-thin.md" with { type: "text" };
 import migrate from "../../docs/migrate.md" with { type: "text" };
 import monitoring from "../../docs/monitoring.md" with { type: "text" };
 import ports from "../../docs/ports.md" with { type: "text" };
@@ -60,6 +61,7 @@ const GROUPS: Readonly<Record<string, Pages>> = {
   },
   "Replication and disaster recovery": {
     replication,
+    "lvm-thin": lvmThin,
     protection,
     backups,
     "guest-network": guestNetwork,
