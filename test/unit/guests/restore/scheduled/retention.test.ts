@@ -110,14 +110,18 @@ test.each([
     "scsi0: zfs:vm-100-disk-0\nide2: local:iso/a.iso,media=cdrom\nunused0: lvm:vm-100-disk-1",
     undefined,
   ],
-  ["pct", "rootfs: lvm:vm-100-disk-0\nmp0: /tank,mp=/data", "rootfs is on the storage lvm"],
+  ["pct", "rootfs: thick:vm-100-disk-0\nmp0: /tank,mp=/data", "rootfs is on the storage thick"],
+  ["pct", "rootfs: lvm:vm-100-disk-0\nmp0: /tank,mp=/data", undefined],
+  ["qm", "scsi0: lvm:vm-100-disk-0\nscsi1: zfs:vm-100-disk-1,replicate=0", "qm disk move 100 scsi1 lvm"],
   ["pct", "rootfs: zfs:subvol-100-disk-0\nmp0: /nfs,mp=/data,shared=1", undefined],
   ["qm", "scsi0: zfs:vm-101-disk-0", "belongs to another guest"],
   ["pct", "rootfs: zfs:subvol-100-disk-0\nmp0: /dev/sdb1,mp=/data", "mp0 is the passed-through disk"],
   ["qm", "scsi0: zfs:vm-100-disk-0\nscsi1: /dev/sdb,backup=0", "scsi1 is the passed-through disk /dev/sdb"],
   ["qm", "scsi0: zfs:vm-100-disk-0\nefidisk0: lvm:vm-100-disk-1", "qm disk move 100 efidisk0 STORAGE"],
 ] as const)("whether a guest of %s with %j can have points", (tool, text, words) => {
-  const storages = parseSections("zfspool: zfs\n\tpool rpool/data\n\nlvmthin: lvm\n\tvgname pve\n");
+  const storages = parseSections(
+    "zfspool: zfs\n\tpool rpool/data\n\nlvmthin: lvm\n\tvgname pve\n\nlvm: thick\n\tvgname big\n",
+  );
   const unfit = whyNoPoints(setupOf({ id: "100", home: "pve1", tool, ha: undefined }, text, storages));
   expect(unfit && `${unfit.why}; ${unfit.instead}`).toEqual(words && expect.stringContaining(words));
 });
