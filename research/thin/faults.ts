@@ -1,6 +1,8 @@
 /** Attempts to block or damage a pool. */
 
 import assert from "node:assert/strict";
+import { basename } from "node:path";
+import { partialName } from "../../src/model/disks/thin/layout.ts";
 import { POOL_STATUS, poolTroubles } from "../../src/storage/thin/health.ts";
 import { listThin } from "../../src/storage/thin/list.ts";
 import { createLv, removeLvs, snapshotLvs } from "../../src/storage/thin/lvm.ts";
@@ -17,7 +19,7 @@ export async function insideLvm(pair: Pair, fault: "power" | "kill"): Promise<vo
   const { host } = machine;
   await pair.write(20);
   await pair.sync();
-  const lv = { vg: "pve", name: "tmx_cut" };
+  const lv = { vg: "pve", name: basename(partialName("pve/tmx_cut")) };
   const snapshot = () => snapshotLvs(host, [{ origin: DISK, name: lv.name, as: "sealed" }]);
   const clone = () => snapshotLvs(host, [{ origin: { ...lv, name: "tmx_1" }, name: lv.name, as: "disk" }]);
   const create = () =>
@@ -38,7 +40,8 @@ export async function insideLvm(pair: Pair, fault: "power" | "kill"): Promise<vo
     const clear = async () => {
       if (!(await listThin(host)).lvs.some((one) => one.name === lv.name)) return;
       await machine.sh(
-        "lvchange -ay -K pve/tmx_cut; cmp -n 8M /dev/pve/tmx_cut $1",
+        "lvchange -ay -K pve/$1; cmp -n 8M /dev/pve/$1 $2",
+        lv.name,
         command === create ? "/dev/zero" : DEVICE,
       );
       await remove();
@@ -172,14 +175,18 @@ export async function duringSync(pair: Pair, count = 40): Promise<void> {
   }
 }
 
-/** Fills the target's data and metadata, first up to the limit, and then without one. */
-export async function full(pair: Pair): Promise<void> {
+async function reportPool({ machine }: Pair, what: string): Promise<void> {
+  const pool = (await listThin(machine.host)).pools.find(({ vg }) => vg === "far-vg");
+  console.log(`${what}: data ${pool?.dataPercent} %, metadata ${pool?.metadataPercent} %, ${pool?.health}`);
+}
+
+function removeCopy({ machine }: Pair): Promise<void> {
+  return removeLvs(machine.host, [{ vg: "far-vg", name: "tmx_part" }]);
+}
+
+/** Fills the target's pool, first up to the limit, and then without one. */
+export async function fullData(pair: Pair): Promise<void> {
   const { machine } = pair;
-  const report = async (what: string) => {
-    const pool = (await listThin(machine.host)).pools.find(({ vg }) => vg === "far-vg");
-    console.log(`${what}: data ${pool?.dataPercent} %, metadata ${pool?.metadataPercent} %, ${pool?.health}`);
-  };
-  const removeCopy = () => removeLvs(machine.host, [{ vg: "far-vg", name: "tmx_part" }]);
   await pair.format({ target: "-L 48m -c 64k" });
   await machine.sh("echo 2 >/sys/module/dm_thin_pool/parameters/no_space_timeout");
   await pair.fill();
@@ -187,36 +194,40 @@ export async function full(pair: Pair): Promise<void> {
   await pair.fill();
   for (const limitPercent of [90, 200]) {
     await assert.rejects(pair.sync({ limitPercent }), { code: "E_COPY_ROOM" });
-    await report(`limit ${limitPercent}`);
-    await removeCopy();
-    await report("copy removed");
+    await reportPool(pair, `limit ${limitPercent}`);
+    await removeCopy(pair);
+    await reportPool(pair, "copy removed");
     await pair.assertHealthy();
   }
+}
 
-  await pair.format({ mib: 512, target: "-L 20g -c 64k -Zn --poolmetadatasize 4m" });
+/** The transfer stops at its limit, and then another guest uses up the metadata. */
+export async function fullMetadata(pair: Pair): Promise<void> {
+  const { machine } = await pair.format({ mib: 128, target: "-L 20g -c 64k -Zn --poolmetadatasize 4m" });
   await pair.write(20);
   await pair.sync();
-  await pair.write(8000, "4k");
+  await pair.write(1500, "4k");
   await pair.take();
   // Each snapshot makes the following writes copy the leaves of the other guest's tree.
-  await machine.sh("lvcreate -y -V 512m -n other far-vg/data");
+  await machine.sh("lvcreate -y -V 4g -n other far-vg/data");
   const used = async () => Number(await machine.sh("lvs --noheadings -o metadata_percent far-vg/data"));
-  await pair.write(12_000, "4k", "/dev/far-vg/other");
-  await machine.sh("for n in $(seq 30); do lvcreate -s -kn -n other$n far-vg/other; done");
+  pair.mib = 4096;
+  await pair.write(20_000, "4k", "/dev/far-vg/other");
+  await machine.sh("for n in $(seq 9); do lvcreate -s -kn -n other$n far-vg/other; done");
   let other = 0;
   const consume = (count: number) => pair.write(count, "4k", `/dev/far-vg/other${++other}`);
-  while ((await used()) < 65) await consume(150);
-  const limitPercent = Math.ceil(await used()) + 1;
+  while ((await used()) < 55) await consume(300);
+  const limitPercent = (await used()) + 0.2;
   await assert.rejects(pair.send({ limitPercent }), { code: "E_COPY_ROOM" });
-  await report(`limit ${limitPercent}`);
+  await reportPool(pair, `limit ${limitPercent}`);
   await assert.rejects(async () => {
     for (;;) await consume(300);
   });
-  await report("filled by another guest");
+  await reportPool(pair, "filled by another guest");
   await assert.rejects(pair.send({ limitPercent: 200 }), { code: "E_COPY_ROOM" });
   console.log(
     "removing the copy:",
-    await removeCopy().then(
+    await removeCopy(pair).then(
       () => "works",
       (error) => error.likely,
     ),
@@ -224,7 +235,11 @@ export async function full(pair: Pair): Promise<void> {
   );
   await machine.sh("lvextend --poolmetadatasize +16m far-vg/data");
   console.log(...(await pair.repair()));
-  await report("metadata extended");
+  await reportPool(pair, "metadata extended");
+  const check =
+    "vgchange -an far-vg; lvchange -y -ay far-vg/data_tmeta; thin_check /dev/mapper/far--vg-data_tmeta 2>&1";
+  console.log(await machine.sh(`${check} | tail -4`));
+  await pair.reboot();
   await pair.send();
   await pair.assertHealthy();
 }

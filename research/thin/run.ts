@@ -7,7 +7,16 @@ import { parseArgs } from "node:util";
 import { runOk } from "../../scripts/run-ok.ts";
 import { container, copies, soak, trees } from "./copies.ts";
 import { againstZfs, fragmented, tenTimes, underSnapshot } from "./costs.ts";
-import { advice, duringSync, full, fullGroup, insideLvm, reservations, shield } from "./faults.ts";
+import {
+  advice,
+  duringSync,
+  fullData,
+  fullGroup,
+  fullMetadata,
+  insideLvm,
+  reservations,
+  shield,
+} from "./faults.ts";
 import { Machine } from "./machine.ts";
 import { Pair } from "./pair.ts";
 
@@ -21,7 +30,8 @@ const TRIALS: Readonly<Record<string, (pair: Pair, count?: number) => Promise<vo
   shield,
   reservations,
   advice,
-  full,
+  "full-data": fullData,
+  "full-metadata": fullMetadata,
   "full-group": fullGroup,
   soak,
   "against-zfs": againstZfs,

@@ -30,7 +30,12 @@ export function poolTroubles(pool: ThinPool, { lvs }: ThinListing, status: strin
         fix: `dmsetup resume ${deviceName(lv)}`,
       }),
     );
-  if (transactionId !== undefined && Number(transactionId) !== pool.transactionId)
+  // A read-only pool takes no messages, and catches up once its metadata has been extended.
+  if (
+    pool.health !== "read-only" &&
+    transactionId !== undefined &&
+    Number(transactionId) !== pool.transactionId
+  )
     troubles.push({
       kind: "blocked",
       what: `an LVM command on ${lvPath(pool)} was interrupted, which can block new disks and snapshots`,
