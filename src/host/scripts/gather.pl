@@ -60,9 +60,22 @@ sub collect {
     delete $of{$file};
   }
 }
+sub content {
+  open my $file, "<:unix", shift or return;
+  my ($text, $read) = "";
+  1 while $read = sysread $file, $text, 65536, length $text;
+  defined $read ? $text : undef;
+}
 while (@ARGV) {
   my ($name, $seconds, $count) = splice @ARGV, 0, 3;
   my @argv = splice @ARGV, 0, $count;
+  my $path = @argv == 3 && "$argv[0] $argv[1]" eq "cat --" && $argv[2];
+  # These files are in memory and cannot hang, so they need no process of their own.
+  if ($path =~ m{^/(?:proc/uptime|run/tailmox)}) {
+    my $text = content $path;
+    print "$mark $name ", defined $text ? 0 : 1, "\n$text\n";
+    next;
+  }
   if (is_stuck $name) {
     print "$mark $name late\n";
     next;
@@ -75,11 +88,9 @@ while (@ARGV) {
     open STDIN, "<", "/dev/null";
     open STDOUT, ">&", $in;
     open STDERR, ">", "/dev/null";
-    if (@argv == 3 && "$argv[0] $argv[1]" eq "cat --") {
-      open my $file, "<", $argv[2] or exit 1;
-      my $read;
-      print $_ while $read = sysread $file, $_, 65536;
-      exit(defined $read ? 0 : 1);
+    if ($path) {
+      print content($path) // exit 1;
+      exit 0;
     }
     exec { $argv[0] } @argv or exit 127;
   }

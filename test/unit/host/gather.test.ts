@@ -47,6 +47,19 @@ test("files are read completely, and a missing one fails as it does with cat", a
   await rm(folder, { recursive: true });
 });
 
+test.if(process.platform === "linux")("files in memory are read without a process", async () => {
+  const probes = {
+    uptime: { argv: ["cat", "--", "/proc/uptime"], seconds: 5 },
+    none: { argv: ["cat", "--", "/run/tailmox/no-such-file"], seconds: 5 },
+  } as const;
+  const [perl, ...rest] = gatherArgv(probes, MARK);
+  const { stdout } = await run([perl, "-e", "BEGIN { *CORE::GLOBAL::fork = sub () { die } }", ...rest]);
+  expect(Object.fromEntries(readGathered(stdout, MARK)?.answers ?? [])).toEqual({
+    uptime: { exitCode: 0, stdout: expect.stringMatching(/^[\d.]+ [\d.]+\n$/) },
+    none: { exitCode: 1, stdout: "" },
+  });
+});
+
 test("truncated output does not count as an answer", () => {
   const read = readGathered(`${MARK} 1700000000000\n${MARK} a 0\nwhole\n\n${MARK} b 0\nhal`, MARK);
   expect([...(read?.answers.keys() ?? [])]).toEqual(["a"]);
