@@ -2,6 +2,7 @@ import { waitFor } from "../../src/host/run.ts";
 import { requestPart } from "../../src/model/parts/steps.ts";
 import { thinPart } from "../../src/model/parts/thin.ts";
 import { guestOfJob } from "../../src/pve/replication/jobs.ts";
+import { readThinStates } from "../../src/pve/replication/thin-state.ts";
 import type { Simulator } from "./simulator.ts";
 
 /* Proxmox cannot replicate LVM-thin, so such a guest gets its jobs and replicas from tailmox's own code. */
@@ -34,7 +35,11 @@ export async function runAsDue(sim: Simulator, id: string): Promise<void> {
     const job = (await replication.jobs()).find((one) => one.id === id);
     if (!job) return;
     await replication.scheduleNow(here, id);
-    await waitFor(70_000, 2_000, async () => (await replication.state(here, job))?.last_try !== 0);
+    await waitFor(
+      70_000,
+      2_000,
+      async () => (await readThinStates(here, job.guest))[job.target]?.last_try !== 0,
+    );
   });
 }
 
