@@ -21,10 +21,11 @@ export function disklessFindings({ cluster, guests }: GuestConfigs, nodes: reado
     if (!replica || origin === undefined || settings.has("lock")) return [];
     const old = disksOn(origin);
     const isOnlyReplica = jobs.every(({ target }) => !disksOn(target)?.length);
+    const start = guest.ha === undefined ? `; then on ${origin}: ${guest.tool} start ${id}` : "";
     const fix = !old
       ? `if ${origin} has failed: tailmox failover ${origin} ${id}`
       : old.some(({ needsPromotion }) => !needsPromotion)
-        ? `its disks are on ${origin}; ${returnAdvice(guest, origin)}`
+        ? `its disks are on ${origin}; ${returnAdvice(guest, origin)}${start}`
         : `to continue from its last sync: tailmox restore ${id} ${isOnlyReplica ? "replica" : `replica-${home}`}`;
     return [
       {

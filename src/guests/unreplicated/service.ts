@@ -16,6 +16,7 @@ import {
   nodesWithVolumes,
   willBeStarted,
 } from "../../model/records/failovers.ts";
+import { isBeingHandedOver } from "../../model/records/migration.ts";
 import { deleteSavedConfig } from "../../model/records/saved-configs.ts";
 import { hasCurrentFiles } from "../../model/splits/current-files.ts";
 import { knows, readDecision } from "../../model/splits/decisions.ts";
@@ -259,7 +260,11 @@ async function close(
   const readOthers = async () =>
     (await readFailovers(cluster.here, guest)).filter((one) => nameOf(one) !== nameOf(failover));
   const config = await cluster.config();
-  const resuming = resumableJobs(config, failover, await readOthers()).map(({ target }) => target);
+  // An interrupted migration on LVM-thin delays the comparison, and itself waits for this record. Its jobs overwrite no disk.
+  const isHandedOver = await isBeingHandedOver(cluster.here, guest);
+  const resuming = resumableJobs(config, failover, await readOthers())
+    .filter(({ kind }) => !(isHandedOver && kind === "thin"))
+    .map(({ target }) => target);
   const nodes = await onlineNodesOf(cluster, config, failover);
   const home = nodes.find(({ name }) => name === config.homes.get(guest));
   for (const node of nodes.filter((one) => one !== home)) {

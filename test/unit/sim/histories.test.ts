@@ -22,7 +22,10 @@ test(`${SEEDS.length} random histories keep the invariants${isShortRun() ? "" : 
   if (!isShortRun()) expect(hardlyCompleted(found)).toEqual([]);
 }, 900_000);
 
-const ON_THIN = shortened([...seedsFrom(3, 14), POINTS.first, TASKS.first, REPAIRED.first], 4);
+const ON_THIN = shortened(
+  [...seedsFrom(3, 14), POINTS.first, TASKS.first, REPAIRED.first + REPAIRED.every],
+  4,
+);
 
 test(`${ON_THIN.length} random histories keep the invariants on LVM-thin`, async () => {
   const failures: string[] = [];

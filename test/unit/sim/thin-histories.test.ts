@@ -13,6 +13,7 @@ const FOUND: Record<string, History> = {
   },
   "no snapshot keeps growing after the failed node has been removed": historyOf(22),
   "no base stays for a node that HA has taken out of the job": historyOf(102),
+  "an interrupted migration and the record about a third node do not wait for each other": historyOf(1044),
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {

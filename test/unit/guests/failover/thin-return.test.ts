@@ -138,7 +138,7 @@ describe("when a node with LVM-thin returns", () => {
     moveConfig(sim.node("pve2"), "100", "pve2");
     await bootAndSave(sim);
     expect((await adviceToStart(sim)).join()).toBe(
-      "its disks are on pve1; to return it to them: mv /etc/pve/nodes/pve2/qemu-server/100.conf /etc/pve/nodes/pve1/qemu-server/100.conf",
+      "its disks are on pve1; to return it to them: mv /etc/pve/nodes/pve2/qemu-server/100.conf /etc/pve/nodes/pve1/qemu-server/100.conf; then on pve1: qm start 100",
     );
     moveConfig(sim.node("pve2"), "100", "pve1");
     startGuest(sim.node("pve1"), "100");
