@@ -81,7 +81,9 @@ export function thinPoolOn(node: SimNode, path = DEFAULT_POOL): ThinPool {
 }
 
 export function isLv(node: SimNode, path: string): boolean {
-  return [DEFAULT_POOL, ...node.thinPools.keys()].some((pool) => dirname(pool) === dirname(path));
+  return (
+    path.startsWith(`${GROUP}/`) || [...node.thinPools.keys()].some((pool) => dirname(pool) === dirname(path))
+  );
 }
 
 export function lvsOn(node: SimNode): string[] {

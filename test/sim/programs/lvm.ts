@@ -93,7 +93,7 @@ function poolRow(node: SimNode, path: string): Row {
   };
 }
 
-function volumeRow(node: SimNode, path: string): Row {
+function volumeRow(node: SimNode, path: string, paths: ReadonlyMap<unknown, string>): Row {
   const volume = lvOn(node, path);
   const { lv, size, data } = volume;
   const state = isOpen(node, volume) ? "ao" : lv.isActive ? "a-" : "--";
@@ -101,7 +101,7 @@ function volumeRow(node: SimNode, path: string): Row {
     lv_attr: `V${lv.isReadOnly ? "r" : "w"}i-${state}tz-${lv.skipsActivation ? "k" : "-"}`,
     ...{ lv_uuid: lv.uuid, lv_size: size, lv_time: lv.createdSeconds, thin_id: lv.thinId },
     ...{ pool_lv: basename(lv.pool), lv_tags: lv.tags.toSorted().join(",") },
-    origin: basename([...node.volumes].find(([, one]) => one === lv.origin)?.[0] ?? ""),
+    origin: basename(paths.get(lv.origin) ?? ""),
     data_percent: state === "--" ? undefined : percent((data.length * WRITE_BYTES) / size),
   };
 }
@@ -109,8 +109,9 @@ function volumeRow(node: SimNode, path: string): Row {
 function lvs({ node, args }: Call): string | undefined {
   if (!args.includes("--separator")) return undefined;
   const [separator, fields = ""] = ["--separator", "-o"].map((name) => args[args.indexOf(name) + 1]);
+  const paths = new Map([...node.volumes].map(([path, volume]) => [volume, path]));
   const lines = [...node.thinPools.keys(), ...lvsOn(node)].map((path) => {
-    const own = (node.thinPools.has(path) ? poolRow : volumeRow)(node, path);
+    const own = node.thinPools.has(path) ? poolRow(node, path) : volumeRow(node, path, paths);
     const row: Row = { vg_name: dirname(path), lv_name: basename(path), ...own };
     const cells = fields.split(",").map((field) => row[field] ?? "");
     return `  ${cells.join(separator)}\n`;
