@@ -31,7 +31,6 @@ import {
 } from "../../pve/guests/config.ts";
 import { withoutSnapshots } from "../../pve/guests/edit-config.ts";
 import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { order } from "../../pve/guests/guests.ts";
 import { datasetIn } from "../../pve/guests/storage.ts";
 import { withStoragesOf } from "../../pve/guests/storage-on-node.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
@@ -128,14 +127,12 @@ export async function settleHandover(cluster: Cluster, id: string): Promise<void
     const node = await cluster.node(name);
     // Otherwise the node could boot after a power failure with the guest, but without its disks.
     await Promise.all([node, owner].map(syncNode));
-    const syncedMs = await driver.handover.demote(cluster, node, guest, name === from ? takenMs : undefined);
+    await driver.handover.demote(cluster, node, guest, name === from ? takenMs : undefined);
     await removeOldCloudInit(cluster, guest, node);
-    if (name === from && findJob(config, { guest: id, target: from }))
-      await cluster.replication.reverse(owner, { guest: id, target: from }, Math.floor(syncedMs / 1000));
   }
   // A start generates the drive, but a backup or a clone of the stopped guest needs it before that.
   if (way === "off" && guest.home === to && volumesOf(guest).some(isCloudInit))
-    await order(owner, ["qm", "cloudinit", "update", id]).catch(() => undefined);
+    await cluster.guests.generateCloudInit(owner, guest).catch(() => undefined);
   await announce(cluster, id, undefined);
 }
 

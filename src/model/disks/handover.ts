@@ -8,7 +8,7 @@ export interface HandoverDriver {
   isCurrent(config: ClusterConfig, guest: GuestSetup, source: PveNode, target: PveNode): Promise<boolean>;
   /**
    * The reverse of `promote`, on a node that does not own the guest. Disks that have changes or snapshots become saved
-   * data. `savedMs` names that data on the node that the guest has left. Returns the time of the remaining replica, or 0.
+   * data. `savedMs` names that data on the node that the guest has left, whose job is then reversed.
    */
-  demote(cluster: Cluster, node: PveNode, guest: GuestSetup, savedMs: number | undefined): Promise<number>;
+  demote(cluster: Cluster, node: PveNode, guest: GuestSetup, savedMs: number | undefined): Promise<void>;
 }

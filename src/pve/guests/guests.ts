@@ -38,6 +38,8 @@ export interface Guests {
   /** Asks the guest to shut down. With `force`, Proxmox powers it off when the time is over. */
   shutdown(node: Host, guest: GuestId, options: { timeoutS: number; force?: boolean }): Promise<void>;
   unlock(node: Host, guest: GuestId): Promise<void>;
+  /** Writes a VM's cloud-init drive, and creates its volume if that is missing. */
+  generateCloudInit(node: Host, guest: GuestId): Promise<void>;
   /** Migrates a guest that is off. */
   migrate(node: Host, guest: GuestId, target: string, options?: CopyOptions): Promise<void>;
   migrateLive(node: Host, guest: GuestId, target: string, options: CopyOptions): Promise<void>;
@@ -96,6 +98,7 @@ export function openGuests(nodes: Nodes): Guests {
         : order(node, argv);
     },
     unlock: (node, { tool, id }) => order(node, [tool, "unlock", id]),
+    generateCloudInit: (node, { id }) => order(node, ["qm", "cloudinit", "update", id]),
     migrate: (node, guest, target, options = {}) => migrate(node, guest, target, false, options),
     migrateLive: (node, guest, target, options) => migrate(node, guest, target, true, options),
     async isMigrating(guest, names) {
@@ -121,12 +124,21 @@ export function openGuests(nodes: Nodes): Guests {
 }
 
 function migrate(node: Host, guest: GuestId, target: string, isLive: boolean, options: CopyOptions) {
-  return order(node, migrateCommand(guest, target, isLive, options), Math.min(LONGEST_TIMER_MS, MIGRATION_MS + 3 * (options.expectedMs ?? 0)));
+  return order(
+    node,
+    migrateCommand(guest, target, isLive, options),
+    Math.min(LONGEST_TIMER_MS, MIGRATION_MS + 3 * (options.expectedMs ?? 0)),
+  );
 }
 
 const LONGEST_TIMER_MS = 24 * 86_400_000;
 
-export function migrateCommand({ tool, id }: GuestId, target: string, isLive: boolean, { limitMbit, storages }: CopyOptions): Argv {
+export function migrateCommand(
+  { tool, id }: GuestId,
+  target: string,
+  isLive: boolean,
+  { limitMbit, storages }: CopyOptions,
+): Argv {
   const pairs = [...(storages ?? [])].map((pair) => pair.join(":")).join();
   return [
     ...([tool, "migrate", id, target] as const),

@@ -6,6 +6,7 @@ import { parseGuestConfig } from "../../../pve/guests/config.ts";
 import { configPath, type GuestSetup } from "../../../pve/guests/guest.ts";
 import { datasetsIn } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
+import { findJob } from "../../../pve/replication/jobs.ts";
 import { removeLvs } from "../../../storage/thin/lvm.ts";
 import { differingBytes } from "../../../storage/thin/transfer.ts";
 import { guestOfDisk, isCloudInitName, isThin, vmidIn } from "../../../storage/volume-names.ts";
@@ -83,7 +84,13 @@ async function demote(cluster: Cluster, node: PveNode, guest: GuestSetup, savedM
     ({ name }) => name.startsWith(PROMOTING_PREFIX) && vmidIn(name.slice(PROMOTING_PREFIX.length)) === id,
   );
   await removeLvs(node, [...(mustSave ? [] : lvs), ...provisional]);
-  return replica?.timeMs ?? 0;
+  const job = hasLeft && findJob(config, { guest: id, target: node.name });
+  if (job)
+    await cluster.replication.reverse(
+      await cluster.node(guest.home),
+      job,
+      Math.floor((replica?.timeMs ?? 0) / 1000),
+    );
 }
 
 async function save(
