@@ -75,11 +75,11 @@ export function whyUnreplicable(
 
 /** The storages from which the guest could be replicated there. Those that it uses come first, and ZFS before LVM-thin. */
 function usableStorages(storages: readonly Section[], guest: GuestSetup, target: string): Section[] {
-  const zfs = storages.filter((one) => zfsPoolOf(one) && isAvailableOn(one, target));
+  const onZfs = storages.filter((one) => zfsPoolOf(one) && isAvailableOn(one, target));
   const thin = thinStoragesOn(storages, guest.home).filter(({ id }) =>
     replicaStorage(storages, guest, `${id}:`, target),
   );
-  const all = [...zfs, ...thin];
+  const all = [...onZfs, ...thin];
   const others = all.filter((one) => isAvailableOn(one, guest.home) && holdsDisksOf(one, guest));
   return [...new Set([...all.filter((one) => isUsedBy(guest, one)), ...others])];
 }
@@ -150,7 +150,7 @@ function zfsAdvice(
   return (
     `${target} has no guests, so its thin pool can make way for ZFS. Only if lvs lists no volume in that pool, on ${target}: ` +
     `lvremove ${vg}/${name} && pvesm remove ${thin.id} && lvcreate -l 95%FREE -n zfs ${vg} && ` +
-    `zpool create -o ashift=12 -O compression=on ${quote(pool)} /dev/${vg}/zfs; then ${share(dataset, [])}`
+    `zpool create -o ashift=12 -O compression=on ${quote(pool)} /dev/${vg}/zfs (this destroys the thin pool and anything in it); then ${share(dataset, [])}`
   );
 }
 
@@ -199,13 +199,13 @@ function renamePool(
   };
   const isMountedByName = own.every((one) => mountpointOf(one) === quote(`/${zfsPoolOf(one)}`));
   const commands = [
-    ...own.map(({ id }) => `pvesm remove ${id}`),
     `zpool export ${quote(from)}`,
     `zpool import ${quote(from)} ${quote(to)}`,
     ...(isMountedByName ? [`zfs set mountpoint=${quote(`/${from}`)} ${quote(to)}`] : []),
     ...own.map(add),
   ];
-  return `rename the pool ${from} to ${to}, which keeps its data. With the guests on it stopped, on ${node}: ${commands.join(" && ")}`;
+  const removals = own.map(({ id }) => `pvesm remove ${id}`);
+  return `rename the pool ${from} to ${to}, which keeps its data, but deletes the permissions that are set on its storages. With the guests on it stopped, on ${node}: ${[...removals, ...commands].join(" && ")}`;
 }
 
 function inPool(dataset: string, pool: string): string {
