@@ -53,7 +53,7 @@ const RULES: readonly Rule[] = [
   {
     what: "knowing ZFS",
     pattern: /\.zfs\b|\{(?: \w+,)* zfs(?:, \w+)* \}|from "[^"]*\/zfs\//,
-    home: ["model/disks/zfs/", "model/disks/disks.ts", "model/disks/route/"],
+    home: ["model/disks/zfs/", "model/disks/route/"],
     except: {
       "pve/nodes.ts": "It gives each node its ZFS commands.",
       "model/registry/zfs.ts": "It declares the names.",
