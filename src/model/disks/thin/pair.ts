@@ -1,7 +1,8 @@
 import { readPveFile } from "../../../pve/files/pve-files.ts";
-import { configPath, readSetup, setupOf } from "../../../pve/guests/guest.ts";
+import { configPath, type GuestSetup, readSetup, setupOf } from "../../../pve/guests/guest.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import type { ReplicaId } from "../../../pve/replication/jobs.ts";
+import { isCloudInitName, isThin } from "../../../storage/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { replicaIn, unfinishedIn, versionsIn } from "./layout.ts";
 import { readStore, type Store, type StoredVersion } from "./store.ts";
@@ -40,5 +41,18 @@ export async function readSide(node: PveNode, guest: string): Promise<Side> {
 
 export function sideOf(node: PveNode, store: Store, guest: string): Side {
   const { lvs } = store;
-  return { node, store, versions: versionsIn(lvs, guest), unfinished: unfinishedIn(lvs, guest), replica: replicaIn(lvs, guest) };
+  return {
+    node,
+    store,
+    versions: versionsIn(lvs, guest),
+    unfinished: unfinishedIn(lvs, guest),
+    replica: replicaIn(lvs, guest),
+  };
+}
+
+/** If the guest's node has lost its pool, or the guest was moved without its disks, its versions may be all that is left. */
+export function hasDisksIn({ volumes }: Store, { disks }: GuestSetup): boolean {
+  return disks.every(
+    ({ dataset = "" }) => !isThin(dataset) || isCloudInitName(dataset) || volumes.has(dataset),
+  );
 }

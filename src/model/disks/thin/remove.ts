@@ -6,7 +6,7 @@ import { volumeName } from "../../../pve/guests/storage.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import { findJob } from "../../../pve/replication/jobs.ts";
 import { renameLv } from "../../../storage/thin/lvm.ts";
-import { guestOfDisk, isThin, shownName } from "../../../storage/volume-names.ts";
+import { guestOfDisk, shownName } from "../../../storage/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
 import type { InitialSync } from "../../records/initial-syncs.ts";
 import type { Discarded, Removal, RemovalPlan } from "../replicas.ts";
@@ -15,7 +15,7 @@ import { allOf } from "./follow.ts";
 import { isLinked } from "./history.ts";
 import { findIrreplaceable } from "./last-replica.ts";
 import { involves, isAmong, versionName } from "./layout.ts";
-import { readPair, readSide } from "./pair.ts";
+import { hasDisksIn, readPair, readSide } from "./pair.ts";
 import { dataBytes } from "./room.ts";
 import {
   deleteVersion,
@@ -52,17 +52,15 @@ async function classify(cluster: Cluster, removal: Removal, node: PveNode) {
   const [source, target] = await Promise.all([readSide(removal.source, guest), readSide(node, guest)]);
   const pair = home === undefined || home === node.name ? undefined : await readPair(cluster, removal);
   const disks = target.store.lvs.filter(({ name }) => guestOfDisk(name) === guest);
+  const lacksDisks = pair !== undefined && !hasDisksIn(pair.source.store, pair.guest);
   const isReplica =
     pair !== undefined &&
-    // If the guest's node has lost its pool, the replica may be all that is left.
-    pair.guest.disks.every(
-      ({ dataset }) => !dataset || !isThin(dataset) || pair.source.store.volumes.has(dataset),
-    ) &&
+    !lacksDisks &&
     !target.versions.some((one) => one.isHeld || one.disks.some((disk) => isLinked(disk, disks))) &&
     !(await findIrreplaceable(pair));
   return {
     source,
-    onSource: allOf(source).filter((one) => involves(one, node.name)),
+    onSource: (lacksDisks ? source.unfinished : allOf(source)).filter((one) => involves(one, node.name)),
     onTarget: isReplica ? allOf(target) : target.unfinished,
     others: isReplica ? [] : volumesOf(target.versions).map((name) => `the replica of ${shownName(name)}`),
   };
