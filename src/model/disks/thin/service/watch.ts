@@ -22,7 +22,15 @@ import { THIN_LIMITS } from "../../../parts/thin.ts";
 import { replaceState } from "../../../records/access.ts";
 import { type PoolWatch, THIN_POOLS_STATE, type WatchedPool } from "../../../records/thin-pools.ts";
 import { union } from "../../replicas.ts";
-import { type Expendable, growingIn, isOurs, poolPath, removeNow, reproducibleIn } from "./give-up.ts";
+import {
+  type Expendable,
+  growingIn,
+  isOurs,
+  poolPath,
+  removeNow,
+  reproducibleIn,
+  supersededOn,
+} from "./give-up.ts";
 
 /** The pause between two checks is too short for a guest that writes this fast to fill the pool. */
 const FASTEST_BYTES_PER_MS = 2e6;
@@ -79,6 +87,8 @@ export class PoolWatcher {
     if (!(await this.giveUp(pool, growingIn(here.name, lvs)))) return;
     // A replica does not grow, so it is in the way only of a guest that runs here.
     const isInTheWay = inPool.some(isOurs) && inPool.some((lv) => lv.isOpen && !isOurs(lv));
+    const superseded = isInTheWay ? await supersededOn(this.cluster).catch(() => []) : [];
+    if (!(await this.giveUp(pool, superseded))) return;
     const replicas = isInTheWay ? await reproducibleIn(this.cluster, lvs).catch(() => []) : [];
     if (!(await this.giveUp(pool, replicas, THIN_LIMITS.giveUp))) return;
     // A guest may start, a hold may end, or another node may return.
