@@ -53,7 +53,7 @@ export function poolTroubles(pool: ThinPool, { lvs }: ThinListing, status: strin
   return troubles;
 }
 
-function deviceName({ vg, name }: LvName): string {
+export function deviceName({ vg, name }: LvName): string {
   return [vg, name].map((part) => part.replaceAll("-", "--")).join("-");
 }
 

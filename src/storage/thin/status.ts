@@ -1,9 +1,9 @@
 /** What the kernel knows about thin pools. Asking it takes no lock of LVM, and wakes no disk. */
 
 import type { Argv, Host, Reader } from "../../host/host.ts";
-import { isMissing } from "../../host/run.ts";
-import { POOL_STATUS } from "./health.ts";
-import { type LvName, lvPath } from "./list.ts";
+import { isMissing, waitFor } from "../../host/run.ts";
+import { deviceName, POOL_STATUS } from "./health.ts";
+import { findLv, type LvName, lvPath } from "./list.ts";
 import { thinFailure } from "./programs.ts";
 
 export interface PoolStatus extends LvName {
@@ -67,8 +67,20 @@ async function ask(host: Reader, argv: Argv): Promise<string> {
 
 /** Asks the transfers that have one of tailmox's snapshots open to end. */
 export async function endUsers(host: Host, lv: LvName): Promise<void> {
-  const argv: Argv = ["fuser", "-s", "-k", "-TERM", `/dev/${lvPath(lv)}`];
-  await host.change({ what: argv.join(" "), undo: "nothing" }, (writer) =>
-    writer.run(argv, { timeoutMs: 20_000 }),
+  await endUsersOf(host, `/dev/${lvPath(lv)}`);
+}
+
+/** Ends tailmox's programs that hold or await the reservation. They release it, and no other program has this lock open. */
+export async function endReservation(host: Host, pool: LvName): Promise<void> {
+  if (await endUsersOf(host, `/run/tailmox/thin-${deviceName(pool)}.lock`))
+    await waitFor(10_000, 500, async () => !findLv(await readPoolStatus(host), pool)?.isReserved);
+}
+
+/** Returns whether there were any. */
+function endUsersOf(host: Host, path: string): Promise<boolean> {
+  const argv: Argv = ["fuser", "-s", "-k", "-TERM", path];
+  return host.change(
+    { what: argv.join(" "), undo: "nothing" },
+    async (writer) => (await writer.run(argv, { timeoutMs: 20_000 })).exitCode === 0,
   );
 }

@@ -192,6 +192,8 @@ export function thinStream(
 
 export const programs: Record<string, Program> = {
   fuser({ node, args }) {
+    // A simulated reservation of ours takes no time.
+    if (args.at(-1)?.endsWith(".lock")) throw new Exit("");
     for (const user of lvOn(node, args.at(-1)?.replace("/dev/", "") ?? "").lv.users)
       Object.assign(user, { isAlive: false });
     return "";

@@ -11,6 +11,7 @@ import { because } from "../../../../host/unattended.ts";
 import { poolTroubles, repairPool } from "../../../../storage/thin/health.ts";
 import { findLv, type Lv, listThin, lvPath, type ThinListing } from "../../../../storage/thin/list.ts";
 import {
+  endReservation,
   fullness,
   hasSuspendedDevice,
   type PoolStatus,
@@ -106,7 +107,11 @@ export class PoolWatcher {
     const id = lvPath(pool);
     let hasFailed = false;
     for (const { what, lvs } of all.filter((one) => one.lvs.some((lv) => poolPath(lv) === id))) {
-      const now = findLv(await readPoolStatus(here), pool);
+      let now = findLv(await readPoolStatus(here), pool);
+      if (now?.isReserved && fullness(now) >= goal) {
+        await endReservation(here, pool);
+        now = findLv(await readPoolStatus(here), pool);
+      }
       // During a reservation nothing would be freed, so everything would be deleted in vain.
       if (!now || now.isReserved || fullness(now) < goal) return false;
       try {
