@@ -11,7 +11,7 @@ import { removeLvs, renameLv, tagLv } from "../../../storage/thin/lvm.ts";
 import { transferLv, unsharedBytes } from "../../../storage/thin/transfer.ts";
 import { THIN_LIMITS } from "../../parts/thin.ts";
 import { type Basis, basisFor, disksIn } from "./basis.ts";
-import { identityOf, partialName, versionTags } from "./layout.ts";
+import { DAMAGED_TAG, identityOf, partialName, versionTags } from "./layout.ts";
 import { assertRoom } from "./room.ts";
 import {
   lvOf,
@@ -169,7 +169,10 @@ async function transfer(
 ): Promise<void> {
   const { vg, pool } = there.placeOf(final);
   const name = basename(partialName(final));
-  if (abandoned && !there.volumes.has(partialName(final))) await renameLv(to, abandoned, name);
+  const earlier = there.volumes.get(partialName(final));
+  // A transfer that resumes does not look at what lies before its checkpoint.
+  if (earlier?.tags.includes(DAMAGED_TAG)) await removeLvs(to, [earlier]);
+  if (abandoned && !earlier) await renameLv(to, abandoned, name);
   const [source, limitPercent] = [{ ...lvOf(lv), identity }, 100 * THIN_LIMITS.refuse];
   try {
     await transferLv({
