@@ -219,6 +219,8 @@ export function transportOf(
         resolve({ exitCode: null, timedOut: true, stderr: "it timed out" }),
       ),
     ];
+    if (line.includes(": volumes.pl "))
+      options.signal?.addEventListener("abort", () => resolve({ exitCode: 1, stderr: "it was interrupted" }));
     const isCut = () => !isLocal && !(process.isAlive && caller.node.reaches(node));
     if (!isLocal)
       cancels.push(

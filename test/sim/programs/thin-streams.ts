@@ -19,6 +19,7 @@ interface Part {
 }
 
 const TRANSFER_MS = 2_000;
+const SLOW_READ_MS = 35 * 60_000;
 const NO_ROOM = 28;
 const CHECKPOINT = "tmx.copy.at=";
 /** A block that was discarded, or has never been written. */
@@ -198,10 +199,11 @@ export const programs: Record<string, Program> = {
       Object.assign(user, { isAlive: false });
     return "";
   },
-  "volumes.pl"({ node, args: [verb, path = "", otherPath] }) {
+  async "volumes.pl"({ node, sleep, args: [verb, path = "", otherPath] }) {
     const [volume, other] = [lvOn(node, path), otherPath ? lvOn(node, otherPath) : undefined];
     assertNotReserved(node, volume);
     const blocks = differences(volume.data, other?.data ?? []);
+    if (verb === "digest" && slowLinks.has(node.world)) await sleep(SLOW_READ_MS);
     if (verb === "digest") return `${Bun.hash(JSON.stringify([volume.size, volume.data])).toString(16)}\n`;
     if (verb === "differ")
       return `${blocks.length * WRITE_BYTES + Math.abs(volume.size - (other?.size ?? 0))}\n`;

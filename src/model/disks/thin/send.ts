@@ -134,8 +134,13 @@ async function sendCopies(
       onProgress?.(sentBytes, leftBytes);
     };
     const isDone = await routinely(`a copy from ${from.name} counts only once it is complete`, async () => {
-      const isSent = await untilStopped(mustStop, (signal, onLife) =>
-        transfer(ends, copy, signal, (stream) => paced(paced(stream, undefined, onLife), limitMbit, onBytes)),
+      const isSent = await untilStopped(
+        mustStop,
+        STALL_MS + copy.lv.sizeBytes / CLEARED_BYTES_PER_MS,
+        (signal, onLife) =>
+          transfer(ends, copy, signal, (stream) =>
+            paced(paced(stream, undefined, onLife), limitMbit, onBytes),
+          ),
       );
       if (!isSent || (await mustStop?.())) return false;
       if (copy === copies.at(-1)) await beforeLast?.();
@@ -197,17 +202,20 @@ async function transfer(
 const CHECK_MS = 10_000;
 /** A sender that finds no changes still sends a sign of life several times a minute. */
 const STALL_MS = 30 * 60_000;
+/** A receiver takes nothing while it reads back a range that it has cleared, which may be most of the volume. */
+const CLEARED_BYTES_PER_MS = 200e3;
 
 /** Returns false if `mustStop` has ended the work. */
 export async function untilStopped(
   mustStop: SendOptions["mustStop"],
+  stallMs: number,
   work: (signal: AbortSignal, onLife: () => void) => Promise<void>,
 ): Promise<boolean> {
   const stop = new AbortController();
   let checking: Promise<unknown> | undefined;
   let aliveMs = clock.monotonic();
   const stopChecking = clock.every(CHECK_MS, () => {
-    if (clock.monotonic() - aliveMs > STALL_MS) stop.abort(stalled());
+    if (clock.monotonic() - aliveMs > stallMs) stop.abort(stalled(stallMs));
     checking ??= mustStop?.()
       .then((isDue) => isDue && stop.abort("stopped"))
       .catch((error: unknown) => stop.abort(error))
@@ -229,8 +237,8 @@ export async function untilStopped(
   }
 }
 
-function stalled(): UserError {
-  return new UserError("E_COPY_FAILED", `a transfer has made no progress for ${longTime(STALL_MS)}`, {
+function stalled(ms: number): UserError {
+  return new UserError("E_COPY_FAILED", `a transfer has made no progress for ${longTime(ms)}`, {
     likely: "a thin pool or its disk is not responding",
     fix: "on both nodes: lvs; journalctl -k -n 30",
   });

@@ -45,7 +45,8 @@ async function compare(
     ] as const;
     let digests: string[] = [];
     try {
-      const isRead = await untilStopped(mustStop, async (signal) => {
+      // A digest gives no sign of life, and has a time limit of its own.
+      const isRead = await untilStopped(mustStop, Infinity, async (signal) => {
         digests = await concurrently(sides, ([node, version]) => digestOf(node, version, signal));
       });
       return isRead ? (digests[0] === digests[1] ? "equal" : "different") : "unknown";
