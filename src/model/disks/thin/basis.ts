@@ -37,7 +37,8 @@ export function basisFor(lv: StoredLv, here: Store, there: Store): Basis {
   const fits = (one: StoredLv) => one.vg === vg && one.pool === pool && one.sizeBytes <= lv.sizeBytes;
   const all = disksIn(there).filter((one) => fits(one.lv));
   const twinOf = ({ guid }: Disk) =>
-    own.find((one) => one.guid === guid && !one.isPartial && one.lv.vg === lv.vg)?.lv;
+    own.find((one) => one.guid === guid && !one.isPartial && !isDamaged(one.version) && one.lv.vg === lv.vg)
+      ?.lv;
   // A migration may rename a volume, and the owner may attach it elsewhere.
   const likeness = (one: Disk) =>
     4 * Number(lv.origin !== undefined && twinOf(one)?.origin === lv.origin) +
@@ -53,7 +54,8 @@ export function basisFor(lv: StoredLv, here: Store, there: Store): Basis {
   const candidates =
     finished.length > 0 ? finished : all.filter((one) => !one.isPartial && basename(one.volume) === template);
   // The versions on one node share their blocks, and so their damage.
-  const shared = candidates.some(({ version }) => isDamaged(version)) ? undefined : candidates.find(twinOf);
+  const isSuspect = candidates.some(({ version }) => version.kind === "sync" && isDamaged(version));
+  const shared = isSuspect ? undefined : candidates.find((one) => !isDamaged(one.version) && twinOf(one));
   const twin = shared && twinOf(shared);
   if (shared && twin)
     return {

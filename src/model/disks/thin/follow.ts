@@ -91,7 +91,7 @@ export function fetchPoints(
   options: SendOptions,
 ): Promise<boolean> {
   const arrival = source.versions.findLast(({ kind, takenOn }) => kind === "sync" && takenOn !== guest.home);
-  const isFirst = target.replica?.takenOn !== guest.home && !target.versions.some(isDamaged);
+  const isFirst = target.replica?.takenOn !== guest.home;
   const points = isFirst ? missingPoints(target, source, newest) : [];
   return copyPoints(
     target,
@@ -112,7 +112,10 @@ export function sendPoints(
 function missingPoints(from: Side, to: Side, { history }: StoredVersion): StoredVersion[] {
   return from.versions.filter(
     (one) =>
-      one.kind === "point" && one.history === history && !to.versions.some(({ name }) => name === one.name),
+      one.kind === "point" &&
+      one.history === history &&
+      !isDamaged(one) &&
+      !to.versions.some(({ name }) => name === one.name),
   );
 }
 

@@ -24,7 +24,7 @@ import { savedName, volumeOf } from "../names.ts";
 import { type Difference, readLeftDatasets, returnAdvice, type Sides } from "../unreplicated.ts";
 import type { SavedScope, Scope } from "../volume.ts";
 import { presentHistory } from "./history.ts";
-import { replicaIn, unfinishedIn, versionName, versionsIn } from "./layout.ts";
+import { DAMAGED_TAG, replicaIn, unfinishedIn, versionName, versionsIn } from "./layout.ts";
 import { readThin, type ThinNode } from "./pools.ts";
 import { PROMOTING_PREFIX } from "./promote.ts";
 import { readScope } from "./reader.ts";
@@ -143,7 +143,9 @@ function forkOf(
   if (!isRolledBack && !own.some((one) => areLinked(one.lv, lv))) return undefined;
   const shared = own.flatMap((one) => {
     const other = theirs.find(({ guid }) => guid === one.guid);
-    return other ? { ...one, isExact: areLinked(other.lv, running) } : [];
+    return other
+      ? { ...one, isExact: areLinked(other.lv, running) && !other.lv.tags.includes(DAMAGED_TAG) }
+      : [];
   });
   return shared.findLast(({ isExact }) => isExact) ?? shared.at(-1);
 }

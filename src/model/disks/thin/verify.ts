@@ -64,10 +64,10 @@ async function digestOf(node: PveNode, { disks }: StoredVersion, signal: AbortSi
   return digests.join();
 }
 
-/** The syncs since the compared one have built on it. */
+/** The syncs since the compared one have built on it, and the points share its blocks. */
 async function markDamaged(node: PveNode, guest: string): Promise<void> {
   const { lvs } = await readStore(node);
   for (const version of [...versionsIn(lvs, guest), ...unfinishedIn(lvs, guest)])
-    if (version.kind === "sync" && !isDamaged(version))
+    if (!isDamaged(version))
       for (const { lv } of version.disks) await tagLv(node, lvOf(lv), { add: [DAMAGED_TAG] });
 }

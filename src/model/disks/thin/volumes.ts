@@ -8,10 +8,12 @@ import type { Lv, ThinPool } from "../../../storage/thin/list.ts";
 import { guestOfDisk, parseVolume } from "../../../storage/volume-names.ts";
 import type { DiskSnapshot } from "../driver.ts";
 import type { Volume } from "../volume.ts";
-import { fieldsOf, type TaggedLv, type ThinVersion, versionsIn } from "./layout.ts";
+import { DAMAGED_TAG, fieldsOf, type TaggedLv, type ThinVersion, versionsIn } from "./layout.ts";
 import type { ThinNode } from "./pools.ts";
 
 export interface ThinVolume extends Volume {
+  /** Whether a comparison has found its last sync to differ from its source. */
+  readonly isDamaged?: boolean;
   readonly snapshots: readonly (DiskSnapshot & { readonly created: number })[];
 }
 
@@ -103,6 +105,7 @@ function asVolume(node: ThinNode, name: string, versions: readonly NodeVersion[]
     syncs: sync ? [sync] : syncs.map((one) => one.name),
     syncedMs: last?.timeMs ?? 0,
     lastJob: last?.job,
+    isDamaged: last?.lv.tags.includes(DAMAGED_TAG) ?? false,
     dataMs: last?.timeMs ?? snapshots.at(-1)?.timeMs ?? 0,
     isReceived: !lv,
     // Only reading the blocks would show that nothing was written.

@@ -21,10 +21,14 @@ export function findOnZfs({ node: { name, datasets } }: Context, dataset: string
   };
 }
 
-export function findOnThin({ cluster, node }: Context, volume: string): Found {
+export function findOnThin({ cluster, node, remarks }: Context, volume: string): Found {
+  const thin = thinFactsOf(cluster.storages, node);
+  if (thin?.replicas.get(volume)?.isDamaged)
+    remarks.add(
+      `its replica on ${node.name} differed from its source in the last test, so its data may be damaged`,
+    );
   // A plan adds the replicas that it is going to make to the datasets.
   if (node.datasets?.has(volume)) return node.datasets.get(volume);
-  const thin = thinFactsOf(cluster.storages, node);
   const fix = `on ${node.name}: lvs; pvesm status`;
   if (!thin) return { why: `the logical volumes of ${node.name} could not be read`, fix };
   if (thin.pools.has(dirname(volume))) return thin.replicas.get(volume);

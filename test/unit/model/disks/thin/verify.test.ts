@@ -1,0 +1,53 @@
+import { expect } from "bun:test";
+import { driver } from "../../../../../src/model/disks/disks.ts";
+import { readSetup } from "../../../../../src/pve/guests/guest.ts";
+import { slowLinks } from "../../../../sim/programs/zfs-streams.ts";
+import type { Simulator } from "../../../../sim/simulator.ts";
+import { lvOn } from "../../../../sim/thin-pools.ts";
+import { errorOf, failing, failover } from "../../../guests/failover/on-simulator.ts";
+import { addWritten, bootAndSave, expectSaved, it, JOB } from "../../../guests/failover/on-thin.ts";
+import { add, expectCurrent, namesOn, owner, sync } from "./syncing.ts";
+
+const verify = (sim: Simulator) =>
+  sim.run("pve2", async (cluster) =>
+    driver.verify(cluster, await readSetup(await cluster.config(), "100"), "pve2", async () => false),
+  );
+
+async function damage(sim: Simulator): Promise<void> {
+  for (const path of namesOn(sim, "pve2")) {
+    const volume = lvOn(sim.node("pve2"), path);
+    volume.data = ["rot", ...volume.data.slice(1)];
+  }
+  expect(await verify(sim)).toBe("different");
+}
+
+it("a transfer that has built on a damaged replica does not resume", async (sim) => {
+  await add(sim, { disks: ["local-lvm"] });
+  for (let count = 0; count < 4; count++) sim.write("100");
+  const repair = failing(sim, /^pve2: lvm.pl lvchange -an/);
+  await errorOf(sim.run("pve1", sync()));
+  repair();
+  await damage(sim);
+  await sim.runJob(JOB);
+  expectCurrent(sim);
+});
+
+it("a failover names the damage, the intact disks are saved, and the reverse sync is right", async (sim) => {
+  const { unsynced } = await addWritten(sim);
+  await owner(sim, "qm stop 100");
+  await sim.runJob(JOB);
+  await damage(sim);
+  await sim.crash("pve1");
+  await sim.run("pve2", failover());
+  await bootAndSave(sim);
+  await sim.runJob(JOB);
+  expectCurrent(sim, "pve2", "pve1");
+  expectSaved(sim, unsynced);
+  expect(sim.output.join()).toContain("differed from its source");
+});
+
+it("a comparison may read for more than half an hour", async (sim) => {
+  await add(sim, { disks: ["local-lvm"] });
+  slowLinks.add(sim);
+  expect(await verify(sim)).toBe("equal");
+});
