@@ -15,7 +15,7 @@ export const THIN_LIMITS = { alert: 0.8, refuse: 0.9, giveUp: 0.95 } as const;
 export const GIVE_UP_NOTE =
   "A full thin pool stops its guests. At 90 %, replication pauses. At 95 % at the latest, tailmox deletes unfinished transfers, " +
   "then its sync snapshots, then restore points from the oldest on, and then replicas whose guest's node still has the same data. " +
-  "It never deletes saved data.";
+  "Other nodes keep their copies of those points. It never deletes saved data.";
 
 export const THIN_SERVICE: Service = {
   unit: THIN_UNIT,

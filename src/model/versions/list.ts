@@ -240,9 +240,18 @@ function snapshotPoints(
   return [...listed, ...scheduled];
 }
 
-/** A replica keeps a point that the guest has lost until its next sync. That is of use only if the guest's node fails. */
-function isLeaving({ nodes }: Seen, { home }: GuestSetup, { section, disks }: DiskVersion): boolean {
+/**
+ * A replica keeps a point that the guest has lost until its next sync. That is of use only if the guest's node fails. An
+ * independent point stays there for as long as its settings are stored.
+ */
+function isLeaving(
+  { nodes, stored }: Seen,
+  { id, home }: GuestSetup,
+  { name, section, disks }: DiskVersion,
+): boolean {
   const copies = disks.flatMap((disk) => disk.copies);
+  if (stored.has(`${id} ${name}`) && copies.some(({ volume }) => driver.points.areIndependent(volume)))
+    return false;
   const hasDisks = copies.some(({ volume }) => nodes.get(home)?.has(volume));
   return section === undefined && hasDisks && !copies.some(({ node }) => node === home);
 }

@@ -6,6 +6,7 @@ import { driver } from "../../../model/disks/disks.ts";
 import type { UsedSnapshot } from "../../../model/disks/driver.ts";
 import { pointOf } from "../../../model/disks/driver.ts";
 import { ownVolumes } from "../../../model/disks/names.ts";
+import { readFailovers } from "../../../model/records/failover-file.ts";
 import { listPointConfigs } from "../../../model/records/saved-configs.ts";
 import type { Retention } from "../../../model/settings/retention.ts";
 import { readPveFile } from "../../../pve/files/pve-files.ts";
@@ -20,7 +21,7 @@ import {
 import { type GuestSnapshot, snapshotsIn } from "../../../pve/guests/snapshots.ts";
 import { datasetIn, thinPoolsOf } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../../pve/nodes.ts";
-import { jobsOf } from "../../../pve/replication/jobs.ts";
+import { hasThinJob, jobsOf } from "../../../pve/replication/jobs.ts";
 import { guestOfDisk, isThin, withoutThin } from "../../../storage/volume-names.ts";
 import { type Circumstances, circumstancesOf, systemVolume, wantsPoints, whyNoPoints } from "./eligible.ts";
 import { isDue } from "./retention.ts";
@@ -42,6 +43,8 @@ export interface ScheduledPoint {
   /** Whether it is a Proxmox snapshot, as earlier releases take them. */
   readonly isListed: boolean;
   readonly parts: readonly UsedSnapshot[];
+  /** The guest's thin pool has given it up, or has had no room for it. Its copies go when its saved configuration does. */
+  readonly isElsewhere?: boolean;
 }
 
 /** Without `node`, the guests seem to have no snapshots on their disks. */
@@ -72,6 +75,9 @@ async function withPoints(
         guests.flatMap(({ volumes }) => volumes),
       )
     : [];
+  const records = stored.some(({ guest }) => hasThinJob(config, guest))
+    ? await readFailovers(config.here)
+    : [];
   const byVolume = Map.groupBy(all, ({ volume }) => volume);
   const asked = new Set(guests.flatMap(({ volumes }) => volumes));
   const former = [...byVolume.keys()].filter((volume) => !asked.has(volume));
@@ -93,11 +99,31 @@ async function withPoints(
     const plain = [...Map.groupBy(own, pointOf)].flatMap(([name, parts]) =>
       name === undefined ? [] : { name, timeMs: parts[0]?.timeMs ?? 0, isListed: false, parts },
     );
+    // The points of an earlier guest with this VMID are a part of its saved data.
+    const earlier = records.filter(
+      ({ guest, cause }) => guest === setup.id && (cause === "deleted" || cause === "replaced"),
+    );
+    const elsewhere = (hasThinJob(config, setup.id) ? stored : [])
+      .filter(({ guest, point }) => guest === setup.id && !plain.some(({ name }) => name === point))
+      .map(({ point: name }) => ({
+        name,
+        timeMs: timeIn(name),
+        isListed: false,
+        parts: [],
+        isElsewhere: true,
+      }))
+      .filter(({ timeMs }) => earlier.every(({ copiedMs }) => copiedMs < timeMs))
+      .sort((a, b) => a.timeMs - b.timeMs);
     const position = ({ parts: [first] }: ScheduledPoint) =>
       first ? (driver.points.areIndependent(first.volume) ? all : onDisks).indexOf(first) : -1;
-    const points = [...listed, ...plain].sort((a, b) => position(a) - position(b));
+    const points = [...elsewhere, ...listed, ...plain].sort((a, b) => position(a) - position(b));
     return { ...setup, text, snapshots, onDisks, points, ...circumstancesOf(config, setup, snapshots) };
   });
+}
+
+/** The name of a point has its local time. */
+function timeIn(point: string): number {
+  return Date.parse(point.replace(/auto-(\d{4})(\d\d)(\d\d)-(\d\d)/, "$1-$2-$3T$4:"));
 }
 
 export async function readGuests(config: ClusterConfig, home: string, node: Reader | undefined) {

@@ -51,7 +51,13 @@ function unwantedOf(guest: PointGuest, retention: Retention | undefined): Schedu
   const leftovers = guest.onDisks
     .filter(({ kind }) => kind === "helper")
     .map((one) => ({ name: one.name, timeMs: one.timeMs, isListed: false, parts: [one] }));
-  const surplus = retention && wantsPoints(guest) ? surplusOf(retention, guest.points, clock.now()) : [];
+  const among = (points: readonly ScheduledPoint[]) =>
+    retention && wantsPoints(guest) ? surplusOf(retention, points, clock.now()) : [];
+  // A point that may exist nowhere must not displace one that is here.
+  const surplus = [
+    ...among(guest.points).filter(({ isElsewhere }) => isElsewhere),
+    ...among(guest.points.filter(({ isElsewhere }) => !isElsewhere)),
+  ];
   return [...surplus.filter(({ isListed }) => !isListed || !guest.settings.has("lock")), ...leftovers];
 }
 
@@ -93,7 +99,8 @@ export async function deleteUnusedConfigs(cluster: Cluster, guests: readonly Poi
   const [config, records] = await Promise.all([cluster.config(), readFailovers(cluster.here)]);
   const unused = (await listPointConfigs(cluster.here)).filter(({ guest, point }) => {
     // A guest without any point may only be waiting for its pool.
-    const points = guests.find(({ id }) => id === guest)?.points ?? [];
+    const points =
+      guests.find(({ id }) => id === guest)?.points.filter(({ isElsewhere }) => !isElsewhere) ?? [];
     const isGone =
       !config.homes.has(guest) || (points.length > 0 && !points.some(({ name }) => name === point));
     return isGone && !records.some((one) => one.guest === guest);

@@ -6,6 +6,7 @@ import { jobsOf } from "../../../pve/replication/jobs.ts";
 import { guestOfDisk, isCloudInitName } from "../../../storage/volume-names.ts";
 import { THIN_LIMITS } from "../../parts/thin.ts";
 import { readOpenFailovers } from "../../records/failover-file.ts";
+import { readSavedConfig } from "../../records/saved-configs.ts";
 import { isDamaged } from "./basis.ts";
 import { involves, isAmong } from "./layout.ts";
 import { type Pair, readSide, type Side } from "./pair.ts";
@@ -69,21 +70,37 @@ export async function dropUnsent({ guest, source, target }: Pair): Promise<void>
   );
 }
 
-/** Deletes the target's points that the source no longer has, or that are damaged. Returns whether there were any. */
-export function prunePoints({ guest, source, target }: Pair): Promise<boolean> {
-  const isSuspect = target.versions.some(isDamaged);
+/** Deletes the target's points that were deleted, and the damaged ones that can be sent again. Returns whether there were any. */
+export async function prunePoints(pair: Pair): Promise<boolean> {
+  const { source, target } = pair;
+  const isSuspect = target.replica !== undefined && isDamaged(target.replica);
+  const intact = source.versions.filter((one) => !isDamaged(one));
+  const kept = [...source.versions, ...(await lastCopies(pair, target, source.versions))];
   const points = allOf(target).filter(
-    (one) => one.kind === "point" && (isSuspect || !isAmong(source.versions, one)),
+    (one) =>
+      one.kind === "point" && (isAmong(intact, one) ? isSuspect || isDamaged(one) : !isAmong(kept, one)),
   );
-  const why = isSuspect
-    ? "the replica differs from its source"
-    : `${guest.home} no longer has that restore point`;
+  const why = isSuspect ? "the replica differs from its source" : "that restore point has been deleted";
   return routinely(why, () => pruneVersions(target.node, points));
 }
 
 /**
+ * A node's points that are still wanted, and are not among `others`. A full pool gives up a point or never gets it, whereas
+ * the retention and the owner also delete its saved configuration.
+ */
+async function lastCopies({ cluster, target }: Pair, { versions }: Side, others: readonly StoredVersion[]) {
+  const found: StoredVersion[] = [];
+  for (const one of versions) {
+    if (one.kind !== "point" || one.history !== target.replica?.history || isAmong(others, one)) continue;
+    if ((await readSavedConfig(cluster.here, { guest: one.guest, point: one.name })) !== undefined)
+      found.push(one);
+  }
+  return found;
+}
+
+/**
  * After the guest has moved, the target may have points that have never reached the new node. They are fetched before
- * the first sync from there, after which they would look deleted. Returns false if it was stopped.
+ * the first sync from there, if there is room. Returns false if it was stopped.
  */
 export function fetchPoints(
   { guest, source, target }: Pair,

@@ -106,7 +106,7 @@ function replacement(
   const own = nodes.get(change.node);
   const copy =
     copies.find(({ node }) => node === change.node) ??
-    copies.find((one) => isSaved(one.volume) || one.snapshot?.kind === "sync");
+    copies.find((one) => isSaved(one.volume) || (one.snapshot && one.snapshot.kind !== "other"));
   if (!copy || !own?.has(dirname(volume))) return undefined;
   // A replica becomes a disk before the switch, except on the guest's own node, which has lost that disk.
   const isLost = own.get(volume)?.needsPromotion && homes.get(change.guest) === change.node;
