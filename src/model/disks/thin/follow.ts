@@ -3,6 +3,7 @@
 import { reasonOf, UserError } from "../../../errors.ts";
 import { routinely } from "../../../host/unattended.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
+import { tagLv } from "../../../storage/thin/lvm.ts";
 import { guestOfDisk, isCloudInitName } from "../../../storage/volume-names.ts";
 import { THIN_LIMITS } from "../../parts/thin.ts";
 import { readOpenFailovers } from "../../records/failover-file.ts";
@@ -12,10 +13,10 @@ import { involves, isAmong } from "./layout.ts";
 import { type Pair, readSide, type Side } from "./pair.ts";
 import { assertListRoom, poolFor, roomIn } from "./room.ts";
 import { type SendOptions, sendVersion } from "./send.ts";
-import { pruneVersions, type StoredVersion } from "./store.ts";
+import { lvOf, pruneVersions, type StoredVersion } from "./store.ts";
 
 /** Call this when `newest` is complete on both nodes. The source keeps the bases of its other targets. */
-export async function pruneSyncs(pair: Pair, newest: StoredVersion): Promise<void> {
+export async function pruneSyncs(pair: Pair, newest: StoredVersion, options: SendOptions): Promise<void> {
   const { cluster, config, guest, source, target } = pair;
   // A failed node's changes are measured against its last sync.
   const peers = [
@@ -30,34 +31,60 @@ export async function pruneSyncs(pair: Pair, newest: StoredVersion): Promise<voi
     return one.id !== newest.id && (involves(one, target.node.name) || !isNeeded);
   };
   const older = allOf(target).filter(({ kind, id }) => kind === "sync" && id !== newest.id);
+  const marked = allOf(target).flatMap(({ disks }) => disks.flatMap(({ lv }) => lv.tags));
+  const former = [...config.members.keys()].filter(
+    (name) =>
+      ![guest.home, target.node.name, ...peers].includes(name) &&
+      (marked.includes(FORMER + name) || older.some(({ takenOn }) => takenOn === name)),
+  );
+  const mark = async (tags: Parameters<typeof tagLv>[2]) => {
+    for (const { lv } of target.replica?.disks.slice(0, 1) ?? []) await tagLv(target.node, lvOf(lv), tags);
+  };
   return routinely(`a newer sync of guest ${guest.id} is complete`, async () => {
-    for (const name of new Set(older.map(({ takenOn }) => takenOn)))
-      await clearFormerNode(pair, name, newest).catch((error: unknown) =>
-        console.error(`guest ${guest.id}: its snapshots stay on ${name}: ${reasonOf(error)}`),
-      );
+    await mark({ add: former.map((name) => FORMER + name) });
     await pruneVersions(target.node, older);
     await pruneVersions(source.node, [
       ...source.versions.filter(isObsolete),
       ...source.unfinished.filter((one) => isObsolete(one) || one.takenOn !== guest.home),
     ]);
+    for (const name of former) {
+      const isDone = await clearFormerNode(pair, name, newest, options).catch((error: unknown) => {
+        console.error(`guest ${guest.id}: its snapshots stay on ${name}: ${reasonOf(error)}`);
+        return false;
+      });
+      if (isDone) await mark({ remove: [FORMER + name] });
+    }
   });
 }
 
-/** Proxmox's migration leaves our snapshots on the old node, where they take as much space as the disks did. */
+/** Each replica passes this tag on to the next, until the node that it names has been cleared. */
+const FORMER = "tmx.former=";
+
+/**
+ * Proxmox's migration leaves our snapshots on the old node, where they take as much space as the disks did. The points
+ * that only it has are fetched first. Returns false if a later sync has to try again.
+ */
 async function clearFormerNode(
-  { cluster, config, guest, target }: Pair,
+  pair: Pair,
   name: string,
   newest: StoredVersion,
-) {
-  const used = [guest.home, target.node.name, ...jobsOf(config, guest.id).map((job) => job.target)];
-  if (used.includes(name) || !(await cluster.isOnline(name))) return;
-  if ((await readOpenFailovers(cluster.here, guest.id)).length > 0) return;
+  options: SendOptions,
+): Promise<boolean> {
+  const { cluster, guest, source, target } = pair;
+  if (!(await cluster.isOnline(name)) || (await readOpenFailovers(cluster.here, guest.id)).length > 0)
+    return false;
   const side = await readSide(await cluster.node(name), guest.id);
-  if (side.store.lvs.some((lv) => guestOfDisk(lv.name) === guest.id && !isCloudInitName(lv.name))) return;
+  if (side.store.lvs.some((lv) => guestOfDisk(lv.name) === guest.id && !isCloudInitName(lv.name)))
+    return true;
+  const points = await lastCopies(pair, side, [...source.versions, ...target.versions]);
+  if (!(await copyPoints(side, source, points, options))) return false;
+  const { versions } = await readSide(source.node, guest.id);
+  const left = points.filter((one) => !isAmong(versions, one));
   await pruneVersions(
     side.node,
-    allOf(side).filter(({ history }) => history === newest.history),
+    allOf(side).filter((one) => one.history === newest.history && !isAmong(left, one)),
   );
+  return left.length === 0;
 }
 
 /** Deletes the source's versions that were meant for the target, but are not there. */

@@ -36,7 +36,11 @@ export const listThinVolumes: VersionDriver["list"] = async (cluster, names) => 
 
 function listedIn(thin: ThinNode): Map<string, ListedVolume> {
   const versions = Map.groupBy(versionDisksIn(thin), ({ volume }) => volume);
-  const listed = [...volumesIn(thin).values()].map((one): ListedVolume => {
+  // A guest's former node may have nothing but its points.
+  const left = [...Map.groupBy(versionsOn(thin), ({ guest }) => guest).values()]
+    .filter((own) => own.every(({ kind }) => kind === "point"))
+    .flatMap((own) => own.flatMap(({ disks }) => disks.map(({ volume }) => volume)));
+  const listed = [...volumesIn(thin, left).values()].map((one): ListedVolume => {
     const snapshots = [
       ...(versions.get(one.name) ?? []),
       ...one.snapshots.filter(({ kind }) => kind === "other"),

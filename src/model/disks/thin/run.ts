@@ -91,7 +91,7 @@ export async function syncOnce(cluster: Cluster, job: Job, given: SyncOptions = 
   if (after.guest.home !== guest.home || after.target.replica?.id !== version.id) return "stopped";
   if (!unchanged && (await whyRefused(after))) return "stopped";
   await prunePoints(after);
-  await pruneSyncs(after, version);
+  await pruneSyncs(after, version, options);
   if (begun) return syncOnce(cluster, job, given);
   await sendPoints(after, version, options);
   return { timeMs: version.timeMs };

@@ -49,13 +49,13 @@ export function snapshotGuid(lv: Lv): string {
   return fieldsOf(lv).guid ?? lv.uuid;
 }
 
-/** All pools, disks, replicas, saved data and clones, by name. */
-export function volumesIn(node: ThinNode): Map<string, ThinVolume> {
+/** All pools, disks, replicas, saved data and clones, by name, and the volumes in `more`. */
+export function volumesIn(node: ThinNode, more: readonly string[] = []): Map<string, ThinVolume> {
   const versions = Map.groupBy(versionsOn(node), ({ guest }) => guest);
   const replicas = [...versions.values()]
     .flatMap((own) => own.findLast(({ kind }) => kind === "sync")?.disks ?? [])
     .map(({ volume }) => volume);
-  const names = new Set([...[...node.volumes.keys()].filter(parseVolume), ...replicas]);
+  const names = new Set([...[...node.volumes.keys()].filter(parseVolume), ...replicas, ...more]);
   const all = [
     ...[...node.pools].map(([name, pool]) => ({ ...BLANK, name, ...usageOf(pool) })),
     ...[...names].map((name) => asVolume(node, name, versions.get(guestOfDisk(name) ?? "") ?? [])),
