@@ -8,6 +8,7 @@ import { clock } from "../../../host/clock.ts";
 import { commandFailed, runOrThrow, SYNC_MS } from "../../../host/run.ts";
 import { parseGuestConfig } from "../../../pve/guests/config.ts";
 import { isSameGuest } from "../../../pve/guests/identity.ts";
+import { readListedTasks } from "../../../pve/guests/task-lists.ts";
 import { renameLv, snapshotLvs, tagLv } from "../../../storage/thin/lvm.ts";
 import { unsharedBytes } from "../../../storage/thin/transfer.ts";
 import { editFailovers, readFailovers } from "../../records/failover-file.ts";
@@ -22,8 +23,8 @@ import {
 import { saveConfig } from "../../records/saved-configs.ts";
 import { savedName } from "../names.ts";
 import { allOf } from "./follow.ts";
-import { isLinked, liveVolumes, presentHistory } from "./history.ts";
-import { fieldsOf, isAmong, versionName } from "./layout.ts";
+import { isLinked, liveVolumes, presentHistory, RESTORED_TAG } from "./history.ts";
+import { fieldsOf, versionName } from "./layout.ts";
 import type { Pair } from "./pair.ts";
 import { lvOf, readVersionConfig, type StoredVersion } from "./store.ts";
 import { historyOn } from "./take.ts";
@@ -46,19 +47,36 @@ export async function findIrreplaceable(pair: Pair): Promise<Irreplaceable | und
     (await historyOn(cluster, home, store, guest, target.node, [replica])) !== undefined;
   if (!isContinued) return { replica };
   // The node that has taken a version also had the disks, which are saved when it returns.
-  if (isAmong(source.versions, replica) || [home.name, target.node.name].includes(replica.takenOn))
-    return undefined;
-  const outage = (await readFailovers(cluster.here, guest.id)).findLast(
-    (one) => isOfOutage(one) && one.fromNode === replica.takenOn,
-  );
-  const live = liveVolumes(guest, store.lvs);
+  if ([home.name, target.node.name].includes(replica.takenOn)) return undefined;
+  const forkMs = await findFork(pair, replica);
+  return forkMs === undefined ? undefined : { replica, forkMs };
+}
+
+/** The guest has changed nodes since this replica. Returns undefined only if it is known to have taken that data along. */
+async function findFork(
+  { cluster, config, guest, source }: Pair,
+  replica: StoredVersion,
+): Promise<number | undefined> {
+  const { takenOn, serial, timeMs } = replica;
+  const live = liveVolumes(guest, source.store.lvs);
   const promoted = source.versions.findLast(
-    (one) => one.takenOn !== home.name && one.disks.some((disk) => isLinked(disk, live)),
+    (one) =>
+      one.kind === "sync" && one.takenOn !== guest.home && one.disks.some((disk) => isLinked(disk, live)),
   );
-  if (promoted) return promoted.serial < replica.serial ? { replica, forkMs: promoted.timeMs } : undefined;
-  return outage && isOpen(outage) && outage.copiedMs < replica.timeMs
-    ? { replica, forkMs: outage.copiedMs }
-    : undefined;
+  if (promoted) return promoted.serial < serial ? promoted.timeMs : undefined;
+  const outage = (await readFailovers(cluster.here, guest.id)).findLast(
+    (one) => isOfOutage(one) && one.fromNode === takenOn && isOpen(one),
+  );
+  if (outage) return outage.copiedMs < timeMs ? outage.copiedMs : undefined;
+  const isMember = config.members.has(takenOn);
+  if (isMember && live.some(({ tags }) => tags.includes(RESTORED_TAG))) return undefined;
+  if (live.some((lv) => Number(fieldsOf(lv).promoted) >= serial)) return undefined;
+  if (!isMember || !(await cluster.isOnline(takenOn))) return timeMs;
+  const tasks = await readListedTasks(await cluster.node(takenOn), guest.id, ["qmigrate", "vzmigrate"]);
+  const hasMigrated = tasks.some(
+    ({ end, hasSucceeded }) => end === undefined || (hasSucceeded && end >= Math.floor(timeMs / 1000)),
+  );
+  return hasMigrated ? undefined : timeMs;
 }
 
 /** It needs no space, and can be repeated after an interruption, because a tag remembers the name of the record. */

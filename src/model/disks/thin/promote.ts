@@ -29,6 +29,7 @@ import type { Cluster } from "../../cluster.ts";
 import { editFailovers, readFailovers } from "../../records/failover-file.ts";
 import { type FailoverRecord, freeTime, isOpen, nameOf } from "../../records/failovers.ts";
 import { savedName } from "../names.ts";
+import { fieldsOf } from "./layout.ts";
 import { readThin, type ThinNode } from "./pools.ts";
 import { assertUnused, keepSnapshots, keepVolume, savedOn } from "./saved.ts";
 import { areLinked, replicaOn, snapshotsOf } from "./volumes.ts";
@@ -76,6 +77,8 @@ export async function promote(cluster: Cluster, node: PveNode, guest: GuestSetup
         disks.map((disk) => ({
           name: provisionalOf(disk).name,
           origin: disk.source,
+          // LVM forgets the origin when a sync deletes it, but last-replica.ts still has to know.
+          tags: [`tmx.promoted=${fieldsOf(disk.source).serial}`],
           as: isTemplate(disk) ? "sealed" : "disk",
         })),
       );

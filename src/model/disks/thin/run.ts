@@ -57,6 +57,7 @@ export async function syncOnce(cluster: Cluster, job: Job, given: SyncOptions = 
   const reason = (await whyBusy(source.node, guest)) ?? (await whyRefused(pair));
   if (reason) return wait(reason);
   const volumes = thinVolumes(pair);
+  if (!(await saveOwnReplica(pair))) return wait(`${guest.home} is saving its former replica`);
   const irreplaceable = await findIrreplaceable(pair);
   if (irreplaceable && (await isBeingSetAside(pair)))
     return wait(`${job.target} is saving its former replica`);
@@ -137,6 +138,18 @@ async function whyRefused({
   const isUnsaved =
     versions.some(({ isHeld }) => isHeld) || used.some(({ name }) => !staying.includes(basename(name)));
   return isUnsaved ? `${node.name} has data of the guest that has not been saved yet` : undefined;
+}
+
+/** A guest may have been moved to its replica, and have been given other disks there. Returns false if that has to wait. */
+async function saveOwnReplica(pair: Pair): Promise<boolean> {
+  const { guest, source, target } = pair;
+  const { replica } = source;
+  if (!replica || replica.takenOn === guest.home || isAmong(target.versions, replica)) return true;
+  const own = { ...pair, target: source };
+  const irreplaceable = await findIrreplaceable(own);
+  if (irreplaceable && (await isBeingSetAside(own))) return false;
+  if (irreplaceable) await saveReplica(own, irreplaceable);
+  return true;
 }
 
 /** The target does that itself if it has seen the guest being deleted. */
