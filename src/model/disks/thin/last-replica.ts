@@ -26,6 +26,7 @@ import { allOf } from "./follow.ts";
 import { isLinked, liveVolumes, presentHistory, RESTORED_TAG } from "./history.ts";
 import { fieldsOf, versionName } from "./layout.ts";
 import type { Pair } from "./pair.ts";
+import { withPresentNames } from "./renamed.ts";
 import { lvOf, readVersionConfig, type StoredVersion } from "./store.ts";
 import { historyOn } from "./take.ts";
 
@@ -115,7 +116,7 @@ export async function saveReplica(
       if (!isPartial && replica.disks.some((one) => one.volume === volume))
         await renameLv(node, lvOf(lv), basename(versionName(savedName(id, volume), name)));
   const text = await readVersionConfig(node, replica);
-  if (text !== undefined) await saveConfig(here, id, text);
+  if (text !== undefined) await saveConfig(here, id, withPresentNames(text, replica));
   const pools = [...new Set(replica.disks.map(({ volume }) => dirname(volume)))];
   const data = {
     ...id,

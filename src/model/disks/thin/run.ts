@@ -28,6 +28,7 @@ import { isLinked } from "./history.ts";
 import { findIrreplaceable, saveReplica } from "./last-replica.ts";
 import { isAmong } from "./layout.ts";
 import { type Pair, readPair, type Side } from "./pair.ts";
+import { followNames } from "./renamed.ts";
 import { assertRoom } from "./room.ts";
 import { type SendOptions, sendVersion } from "./send.ts";
 import { lvOf, type StoredVersion } from "./store.ts";
@@ -62,6 +63,7 @@ export async function syncOnce(cluster: Cluster, job: Job, given: SyncOptions = 
   if (irreplaceable && (await isBeingSetAside(pair)))
     return wait(`${job.target} is saving its former replica`);
   if (irreplaceable) await saveReplica(pair, irreplaceable);
+  else if (await followNames(pair)) return syncOnce(cluster, job, given);
   // Deleting points is one way in which the owner makes room there.
   else if (target.replica?.takenOn === guest.home && (await prunePoints(pair)))
     return syncOnce(cluster, job, given);
