@@ -168,6 +168,11 @@ export async function unsharedBytes(host: Host, lv: LvName, base?: LvName): Prom
   return Number(await ask(host, ["unshared", lvPath(lv), ...(base ? [lvPath(base)] : [])], undefined));
 }
 
+/** Whether a disk has changed since a snapshot of the same size. The disk is neither activated nor opened. */
+export async function wasWritten(host: Host, disk: LvName, snapshot: LvName): Promise<boolean> {
+  return (await ask(host, ["written", lvPath(disk), lvPath(snapshot)], undefined)) !== "no";
+}
+
 /** These count as changes, because they activate volumes and reserve a snapshot of the metadata. */
 function ask(host: Host, args: Argv, signal: AbortSignal | undefined): Promise<string> {
   const { argv, failure } = end(host, args, signal);

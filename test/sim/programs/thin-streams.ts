@@ -205,6 +205,7 @@ export const programs: Record<string, Program> = {
     const blocks = differences(volume.data, other?.data ?? []);
     if (verb === "digest" && slowLinks.has(node.world)) await sleep(SLOW_READ_MS);
     if (verb === "digest") return `${Bun.hash(JSON.stringify([volume.size, volume.data])).toString(16)}\n`;
+    if (verb === "written") return blocks.length > 0 ? "yes\n" : "no\n";
     if (verb === "differ")
       return `${blocks.length * WRITE_BYTES + Math.abs(volume.size - (other?.size ?? 0))}\n`;
     return verb === "unshared"

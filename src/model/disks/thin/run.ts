@@ -14,7 +14,7 @@ import { readOwner } from "../../../pve/files/pve-files.ts";
 import { volumeName } from "../../../pve/guests/storage.ts";
 import type { ReplicaId } from "../../../pve/replication/jobs.ts";
 import { tagLv } from "../../../storage/thin/lvm.ts";
-import { unsharedBytes } from "../../../storage/thin/transfer.ts";
+import { wasWritten } from "../../../storage/thin/transfer.ts";
 import { isThin } from "../../../storage/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { readFailovers } from "../../records/failover-file.ts";
@@ -208,8 +208,9 @@ async function confirmUnchanged(pair: Pair, job: string | undefined): Promise<St
       : [];
   });
   if (disks.length !== thinVolumes(pair).length) return undefined;
+  // The question fails if Proxmox removes the disk meanwhile. Taking a version then gives way to that task.
   for (const { live, lv } of disks)
-    if ((await unsharedBytes(source.node, live, lvOf(lv))) > 0) return undefined;
+    if (await wasWritten(source.node, live, lvOf(lv)).catch(() => true)) return undefined;
   for (const [{ node }, version] of [
     [source, own],
     [target, replica],

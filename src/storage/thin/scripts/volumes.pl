@@ -8,6 +8,7 @@ my %VERBS = (
     digest => \&print_digest,
     differ => \&print_differing,
     unshared => \&print_unshared,
+    written => \&print_written,
 );
 
 my $heartbeat = sub { };
@@ -122,6 +123,19 @@ sub print_unshared {
     my ($ranges, $bytes) = (changed_ranges(0, open_volumes(O_RDONLY, @_)), 0);
     while (my ($start, $end) = $ranges->()) { $bytes += $end - $start }
     print "$bytes\n";
+}
+
+# Proxmox must be able to remove the disk at any time, so only its snapshot is opened. Its thin ID could then go to
+# another volume, which the second look at its UUID would show.
+sub print_written {
+    my ($name, $snapshot) = @_;
+    my ($base) = open_volumes(O_RDONLY, $snapshot);
+    my @list = (qw(lvs --noheadings --separator | -o), 'lv_full_name,pool_lv,thin_id,lv_uuid', $name);
+    my $report = output_of(@list);
+    my ($pool, $id) = $report =~ /^ *\Q$name\E\|([^|]+)\|(\d+)\|/m or die "$name is not a thin volume\n";
+    my $disk = { name => $name, id => $id, pool => $name =~ s{/.*}{/$pool}r, size => $base->{size} };
+    my @first = changed_ranges(0, $disk, $base)->();
+    print @first || output_of(@list) ne $report ? "yes\n" : "no\n";
 }
 
 sub tags_of { return split /,/, $_[0]{tags} }

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { randomBytes, randomFillSync } from "node:crypto";
+import { rmSync } from "node:fs";
 import { Readable } from "node:stream";
 import { feed, outputOf } from "../../../../src/storage/pipe.ts";
 import { CHUNK, FilePool } from "./file-pool.ts";
@@ -126,4 +127,14 @@ test("damaged metadata is an error, and the reservation still ends", async () =>
   pool.write("dev/mapper/pve-data_tmeta", pool.read("dev/mapper/pve-data_tmeta").fill(9, 8260, 8264));
   await expect(send(pool, "id=old")).rejects.toMatchObject(because("is damaged"));
   expect(String(pool.read("held"))).toBe("-\n");
+});
+
+test("a disk is compared with its snapshot without being activated or opened", async () => {
+  using pool = poolWithCopy("id=old");
+  const written = async (name: string) => (await pool.run("written", `pve/${name}`, "pve/old")).stdout;
+  for (const name of ["new", "copy"]) rmSync(`${pool.dir}/dev/pve/${name}`);
+  expect([await written("new"), await written("copy")]).toEqual(["yes\n", "no\n"]);
+  expect(String(pool.read("log"))).not.toContain("lvchange");
+  pool.mock("lvs", "cat lv/*; sed -i 's/$/-replaced/' lv/copy");
+  expect(await written("copy")).toBe("yes\n");
 });

@@ -163,6 +163,7 @@ it("a guest that is off gets a new version only after a change", async (sim) => 
   const [first] = versionsOn(sim, "pve2");
   await sim.runJob(JOB);
   const [second] = versionsOn(sim, "pve2");
+  expect(sim.logged(/volumes\.pl (?!written).* pve\/vm-100/)).toEqual([]);
   expect(second?.id).toBe(first?.id ?? "");
   expect(second?.timeMs).toBeGreaterThan(first?.timeMs ?? 0);
   lvOn(sim.node("pve1"), "pve/vm-100-disk-1").data = ["empty", "by hand"];
