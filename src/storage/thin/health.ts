@@ -1,5 +1,5 @@
 import type { Argv, Host } from "../../host/host.ts";
-import { type LvName, lvPath, type ThinListing, type ThinPool } from "./list.ts";
+import { type Lv, type LvName, lvPath, type ThinListing, type ThinPool } from "./list.ts";
 import { LVM_MS } from "./lvm.ts";
 import { REPAIR_POOL, thinFailure } from "./programs.ts";
 
@@ -67,4 +67,10 @@ export function repairPool(host: Host, pool: LvName): Promise<string[]> {
     if (result.exitCode !== 0) throw thinFailure(host.name, `repairing ${lvPath(pool)}`, result);
     return result.stdout.split("\n").filter(Boolean);
   });
+}
+
+/** A power failure during a sync may have blocked the pools of these volumes. If one stays so, the next command says why. */
+export async function unblockPoolsOf(host: Host, lvs: readonly Lv[]): Promise<void> {
+  const pools = new Map(lvs.map(({ vg, pool: name }) => [lvPath({ vg, name }), { vg, name }]));
+  for (const pool of pools.values()) await repairPool(host, pool).catch(() => undefined);
 }

@@ -4,6 +4,7 @@ import { basename, dirname } from "node:path/posix";
 import { UserError } from "../../../errors.ts";
 import type { Host } from "../../../host/host.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
+import { unblockPoolsOf } from "../../../storage/thin/health.ts";
 import { type Lv, lvPath } from "../../../storage/thin/list.ts";
 import {
   clearMmp,
@@ -44,7 +45,10 @@ export async function cloneVolume(
   const origin = made ?? (snapshot ? findSnapshot(thin, snapshot.guid) : thin.volumes.get(volume));
   if (!origin) return false;
   const name = basename(clone);
-  if (!made) await snapshotLvs(node, [{ origin, name, as: isMounted(clone) ? "scratch" : "disk" }]);
+  if (!made) {
+    await unblockPoolsOf(node, [origin]);
+    await snapshotLvs(node, [{ origin, name, as: isMounted(clone) ? "scratch" : "disk" }]);
+  }
   if (isContainer && !made?.isOpen) await clearMmp(node, { vg: origin.vg, name });
   return true;
 }

@@ -5,6 +5,7 @@ import { size } from "../../../format.ts";
 import { interrupted, stopAsked } from "../../../host/interrupt.ts";
 import { onlineNames } from "../../../pve/membership.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
+import { unblockPoolsOf } from "../../../storage/thin/health.ts";
 import { removeLvs, sealLv, snapshotLvs, tagLv } from "../../../storage/thin/lvm.ts";
 import { isThin, RESTORING_PREFIX, shownName } from "../../../storage/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
@@ -60,6 +61,10 @@ export async function gatherVolumes(
     const origin = from === undefined || thin.volumes.has(saved) ? undefined : findSnapshot(thin, from);
     return origin ? ({ origin, name: basename(saved), as: "scratch" } as const) : [];
   });
+  await unblockPoolsOf(
+    node,
+    made.map(({ origin }) => origin),
+  );
   await snapshotLvs(node, made);
 }
 

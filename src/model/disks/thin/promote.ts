@@ -21,8 +21,8 @@ import {
 import { type GuestSetup, readConfigFiles } from "../../../pve/guests/guest.ts";
 import { datasetIn } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
-import { repairPool } from "../../../storage/thin/health.ts";
-import { findLv, type Lv } from "../../../storage/thin/list.ts";
+import { unblockPoolsOf } from "../../../storage/thin/health.ts";
+import type { Lv } from "../../../storage/thin/list.ts";
 import { clearMmp, removeLvs, renameLv, snapshotLvs } from "../../../storage/thin/lvm.ts";
 import { isThin, shownName } from "../../../storage/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
@@ -59,13 +59,10 @@ export async function promote(cluster: Cluster, node: PveNode, guest: GuestSetup
   });
   await because(`a command has asked for guest ${guest.id} to continue from its replica`, async () => {
     if (!isRenaming) {
-      // A power failure during a sync may have blocked the pool. If that stays so, the next command says why.
-      for (const pool of new Set(
-        disks.flatMap(
-          ({ source }) => findLv([...thin.pools.values()], { vg: source.vg, name: source.pool }) ?? [],
-        ),
-      ))
-        await repairPool(node, pool).catch(() => undefined);
+      await unblockPoolsOf(
+        node,
+        disks.map(({ source }) => source),
+      );
       await removeLvs(
         node,
         disks.flatMap(({ provisional }) => provisional ?? []),
