@@ -10,6 +10,7 @@ for (const [home, target, effect] of [
 ] as const)
   it(`a guest fails over during the first sync after a live migration has ${effect} its disks' names`, async (sim) => {
     await add(sim);
+    await sim.applySettings(home);
     editConfig(sim.node("pve1"), "100", {
       scsi0: "local-lvm:vm-100-disk-1,size=1G",
       scsi1: "local-lvm:vm-100-disk-0,size=1G",

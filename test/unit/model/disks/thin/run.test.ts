@@ -3,6 +3,7 @@ import { driver } from "../../../../../src/model/disks/disks.ts";
 import { replicatedVolumes } from "../../../../../src/model/disks/names.ts";
 import { DAMAGED_TAG } from "../../../../../src/model/disks/thin/layout.ts";
 import { readPair } from "../../../../../src/model/disks/thin/pair.ts";
+import { syncOnce } from "../../../../../src/model/disks/thin/run.ts";
 import { takeVersion } from "../../../../../src/model/disks/thin/take.ts";
 import { readSetup } from "../../../../../src/pve/guests/guest.ts";
 import { failEachCommand } from "../../../../sim/fail-each.ts";
@@ -309,4 +310,13 @@ it("points, and then syncs, stop before the volume group cannot list any more vo
   await sim.runJob(JOB);
   addVolumes(100);
   expect(await errorOf(sim.run("pve1", sync()))).toMatchObject({ code: "E_COPY_ROOM" });
+});
+
+it("a sync keeps to the rate of its job", async (sim) => {
+  await add(sim, { disks: ["local-lvm"] });
+  lvOn(sim.node("pve1"), "pve/vm-100-disk-0").data = ["x".repeat(250_000)];
+  const startMs = sim.clock.now();
+  await sim.run("pve1", (cluster) => syncOnce(cluster, { guest: "100", target: "pve2", limitMbit: 0.1 }));
+  expect(sim.clock.now() - startMs).toBeWithin(20_000, 30_000);
+  expectCurrent(sim);
 });

@@ -1,0 +1,63 @@
+import { expect, test } from "bun:test";
+import { metricsOf } from "../../../../../../src/health/monitor/metrics.ts";
+import { viewOf } from "../../../../../../src/health/monitor/sampler.ts";
+import { undo } from "../../../../../../src/membership/up/undo.ts";
+import { POOL_STATUS } from "../../../../../../src/storage/thin/health.ts";
+import { LIST_THIN } from "../../../../../../src/storage/thin/list.ts";
+import type { Work } from "../../../../../sim/simulator.ts";
+import { fillThinPool } from "../../../../../sim/thin-pools.ts";
+import { errorOf } from "../../../../guests/failover/on-simulator.ts";
+import { remove } from "../../../../guests/replication/simulated.ts";
+import { findings, MINUTE, ours, PAIR, withReplica } from "./simulated.ts";
+
+test.each([
+  ["suspended", LIST_THIN, "Vwi-ao", "Vwi-so"],
+  ["blocked", POOL_STATUS, "thin-pool ", "thin-pool 1"],
+  ["failed", POOL_STATUS, "- 1024", "needs_check 1024"],
+] as const)("the finding thin-pool-%s lasts as long as its cause", (id, argv, healthy, broken) =>
+  withReplica({}, async (sim) => {
+    const node = sim.node("pve1");
+    const stdout = (await sim.exec(node, node.system, argv)).replace(healthy, broken);
+    sim.interceptors.push((line) => {
+      if (id === "suspended" && line.startsWith("pve1: dmsetup info")) return { stdout: "Suspended\n" };
+      return line === `pve1: ${argv.join(" ")}` ? { stdout } : undefined;
+    });
+    await sim.wait(3 * MINUTE);
+    expect(await findings(sim, /thin/)).toMatchObject([{ id: `thin-pool-${id}`, level: "broken" }]);
+    sim.interceptors.pop();
+    await sim.wait(2 * MINUTE);
+    expect(await findings(sim, /thin/)).toEqual([]);
+  }),
+);
+
+test("the metrics have the use of a pool's data and metadata", () =>
+  withReplica({}, async (sim) => {
+    fillThinPool(sim.node("pve2"), { data: 0.505, metadata: 0.255 });
+    await sim.wait(2 * MINUTE);
+    const facts = (await sim.run("pve1", (cluster) => cluster.inspect({ withinMs: 8_000 })))?.facts;
+    if (!facts) throw new Error("there is no cluster");
+    const view = { ...viewOf(facts, [], new Map()), time: 0, heartbeat: null, events: [], protection: null };
+    const text = metricsOf(facts, { ...view, verdict: { ...view.verdict, since: 0 } });
+    expect(text.match(/(?<=^tailmox_thin_pool_used_ratio\{node="pve2",).*/gm)).toEqual([
+      'pool="pve/data",part="data"} 0.5',
+      'pool="pve/data",part="metadata"} 0.25',
+    ]);
+  }));
+
+test("undo refuses on both nodes of a job, until its advice has been followed", () =>
+  withReplica(
+    {},
+    async (sim) => {
+      const undoing: Work<unknown> = ({ here }, ui) =>
+        undo(here, { yes: true, dryRun: false, tailscale: false, acceptRisks: [] }, ui);
+      for (const name of ["pve1", "pve2"])
+        expect(await errorOf(sim.run(name, undoing))).toMatchObject({
+          code: "E_COPY_IN_THE_WAY",
+          fix: expect.stringContaining("tailmox replicate --remove 100 pve2"),
+        });
+      await sim.run("pve1", remove());
+      expect(await sim.run("pve1", undoing)).toMatchObject({ outcome: "undone" });
+      expect(ours(sim, "pve1")).toEqual([]);
+    },
+    { ...PAIR, onLan: true },
+  ));
