@@ -6,7 +6,8 @@ import type { HostPlan } from "../plan.ts";
 
 /** Every other program of LVM and of the thin tools is a link to one of these. */
 const PROGRAMS = ["lvm", "dmsetup", "pdata_tools"];
-const UNITS = ["lvm2-monitor.service", "lvm2-lvmpolld.socket", "dm-event.socket", "blk-availability.service"];
+const MONITOR = "lvm2-monitor.service";
+const UNITS = ["lvm2-lvmpolld.socket", "dm-event.socket", "blk-availability.service"];
 const STORAGE_UNIT = "lab-local-lvm.service";
 const CONFIG = "/etc/lvm/lvmlocal.conf";
 
@@ -30,7 +31,7 @@ export function lvmFiles({ name, lvm, rootfs }: HostPlan, dir: string): ImageFil
   if (!lvm) {
     if (!has("lvm")) return [];
     return [
-      ...UNITS.map(masked),
+      ...[MONITOR, ...UNITS].map(masked),
       { path: CONFIG, content: WITHOUT_DEVICES },
       { path: "/usr/sbin/dmsetup", link: "/usr/bin/false" },
     ];
@@ -43,6 +44,8 @@ export function lvmFiles({ name, lvm, rootfs }: HostPlan, dir: string): ImageFil
   }
   return [
     ...UNITS.map(masked),
+    // Units that need LVM are ordered after this name on a real host.
+    { path: `/etc/systemd/system/${MONITOR}`, link: "/usr/lib/systemd/system/lab-zfs.service" },
     { path: CONFIG, content: IN_KERNEL },
     ...PROGRAMS.flatMap((program) => [
       { path: `${dir}/sbin/${program}`, mode: 0o755, from: join(programs, program) },

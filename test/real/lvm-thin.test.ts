@@ -27,8 +27,9 @@ describeLab("writing guests on two default installations", () => {
   const volumesOn = (host: string) => lab.sh(host, "lvs --noheadings -o name");
   const receivedBy = async (host: string) =>
     Number(await lab.sh(host, "awk '/tailscale0/ { print $2 }' /proc/net/dev"));
+  /** A TPM that has lost its state gets new certificates, whose time follows their issuer's name. */
   const tpmOn = (host: string) =>
-    lab.sh(host, "grep -aoE 'swtpm-localca.{30}' /dev/pve/vm-100-disk-1 | od -c | grep -A20 's   w'");
+    lab.sh(host, "LC_ALL=C grep -aoE 'swtpm-localca.{17}' /dev/pve/vm-100-disk-1");
 
   async function expectGuestsOn(host: string): Promise<void> {
     await expectCounting(lab, host);
@@ -117,10 +118,7 @@ describeLab("writing guests on two default installations", () => {
 
   test("Proxmox migrates and destroys them, and both pools are intact", async () => {
     data = await changeData(lab, "pve2");
-    await lab.sh(
-      "pve2",
-      `qm stop ${VM} && qm migrate ${VM} pve1 && pct migrate ${CONTAINER} pve1 --restart`,
-    );
+    await lab.sh("pve2", `qm stop ${VM} && qm migrate ${VM} pve1 && pct migrate ${CONTAINER} pve1 --restart`);
     await lab.sh("pve1", `qm start ${VM}`);
     await expectGuestsOn("pve1");
     await succeeds(lab, "pve1", `replicate ${CONTAINER} pve2`);
