@@ -72,7 +72,7 @@ async function changeOwner(cluster: Cluster, { guest: planned, source, target }:
     throw changed(guest, "it has been locked, or its disks, snapshots or replication differ from the plan");
   const snapshots = snapshotNames(parseGuestConfig(text));
   await driver.sync(cluster, source, job.id);
-  await driver.promote(cluster, target, guest);
+  await driver.promote(cluster, target, guest, { wasStopped: true });
   if (snapshots.length > 0) await saveConfig(cluster.here, { guest: guest.id, takenMs }, text);
   const isCurrent = () => driver.handover.isCurrent(config, guest, source, target);
   if ((await guests.isRunning(source, guest)) || !(await isCurrent())) throw changed(guest, WRITTEN);

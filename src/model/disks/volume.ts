@@ -64,7 +64,12 @@ export interface VolumeReader {
   listingOnce(): (node: PveNode) => PveNode;
   /**
    * Makes a node's replica usable as the guest's disks, before the guest is reassigned there. It can be repeated. Other
-   * volumes with those names become saved data.
+   * volumes with those names become saved data. `wasStopped` says that the guest was off during the last sync.
    */
-  promote(cluster: Cluster, node: PveNode, guest: GuestSetup): Promise<void>;
+  promote(
+    cluster: Cluster,
+    node: PveNode,
+    guest: GuestSetup,
+    options?: { readonly wasStopped: boolean },
+  ): Promise<void>;
 }

@@ -32,8 +32,8 @@ export const routedVolumes: VolumeReader = {
     ];
   },
   listingOnce: zfsVolumes.listingOnce,
-  promote: (cluster, node, guest) =>
-    (guest.pools.some(isThin) ? thinVolumes : zfsVolumes).promote(cluster, node, guest),
+  promote: (cluster, node, guest, options) =>
+    (guest.pools.some(isThin) ? thinVolumes : zfsVolumes).promote(cluster, node, guest, options),
 };
 
 export function hasThin({ pools = [], otherPools = [] }: Scope): boolean {

@@ -38,9 +38,6 @@ async function isCurrent(config: ClusterConfig, guest: GuestSetup, source: PveNo
   return true;
 }
 
-/** `promote` rewrites the superblock and the multi-mount block of a container's disk. */
-const MMP_BYTES = 2 * 4096;
-
 async function demote(cluster: Cluster, node: PveNode, guest: GuestSetup, savedMs: number | undefined) {
   const { id } = guest;
   if ((await readPveFile(node, configPath(guest, node.name))) !== undefined) {
@@ -62,9 +59,8 @@ async function demote(cluster: Cluster, node: PveNode, guest: GuestSetup, savedM
   const takenMs = savedMs ?? freeTime(await readFailovers(cluster.here, id), id, clock.now());
   const saved = { guest: id, takenMs };
   const text = hasLeft ? await readSavedConfig(node, saved) : undefined;
-  const allowedBytes = !hasLeft && guest.tool === "pct" ? MMP_BYTES : 0;
   let isChanged = false;
-  for (const { lv, base } of disks) isChanged ||= (await differingBytes(node, lv, base)) > allowedBytes;
+  for (const { lv, base } of disks) isChanged ||= (await differingBytes(node, lv, base)) > 0;
   const hasSnapshots = text !== undefined || disks.some(({ volume }) => snapshotsOf(thin, volume).size > 0);
   const mustSave = isChanged || hasSnapshots || savedOn(node.name, thin, saved).length > 0;
   // Snapshots may have volumes of their own, such as their memory.

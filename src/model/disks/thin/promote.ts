@@ -43,7 +43,12 @@ interface Disk {
   readonly provisional: Lv | undefined;
 }
 
-export async function promote(cluster: Cluster, node: PveNode, guest: GuestSetup): Promise<void> {
+export async function promote(
+  cluster: Cluster,
+  node: PveNode,
+  guest: GuestSetup,
+  { wasStopped } = { wasStopped: false },
+): Promise<void> {
   const [config, thin] = await Promise.all([cluster.config(), readThin(node)]);
   const disks = findDisks(config, node, thin, guest);
   // On its own node, the guest may have been rolled back or restored since that version.
@@ -79,8 +84,10 @@ export async function promote(cluster: Cluster, node: PveNode, guest: GuestSetup
           as: isTemplate(disk) ? "sealed" : "disk",
         })),
       );
+      // This rewrites every copy of the superblock, which a reverted migration would take for changes of the guest.
       for (const disk of disks)
-        if (guest.tool === "pct" && !isTemplate(disk)) await clearMmp(node, provisionalOf(disk));
+        if (guest.tool === "pct" && !wasStopped && !isTemplate(disk))
+          await clearMmp(node, provisionalOf(disk));
     }
     for (const disk of disks)
       if (!isRenaming || !disk.present) await renameLv(node, provisionalOf(disk), basename(disk.volume));

@@ -211,3 +211,8 @@ scenario("no scheduled sync begins during a handover", {}, async (sim) => {
   await sim.run("pve1", (cluster) => runDueJob(cluster, "100-thin0"));
   expect(sim.logged(/lvm\.pl/)).toEqual([]);
 });
+
+scenario("a container's new disks equal its last sync until it starts", { kind: "ct" }, async (sim) => {
+  await migrate(sim);
+  expect(sim.logged(/clear_mmp/)).toEqual([]);
+});
