@@ -1,6 +1,7 @@
 /*
  * What an idle node may execute. A program belongs here only if it cannot wake a sleeping disk
- * (docs/facts/zfs.md#sleeping-disks), which rules out pvesm, lvs, df and a listing of all pools.
+ * (docs/facts/zfs.md#sleeping-disks), which rules out pvesm, lvs, df and a listing of all pools. The exception is lvs on
+ * a node with a job or restore points on LVM-thin, where pvestatd runs it every 10 s anyway.
  */
 
 import { expect, test } from "bun:test";
@@ -9,10 +10,12 @@ import { Glob } from "bun";
 import { projectDir } from "../../../lab/paths.ts";
 import { readerProbes } from "../../../src/health/monitor/reader.ts";
 import { CONTROL_ADDRESSES, LIST_REPLICATED_LVS } from "../../../src/host/programs.ts";
+import { RESTORE_POINTS } from "../../../src/model/settings/keys.ts";
 import { THIN_JOBS_FILE } from "../../../src/pve/files/job-files.ts";
 import { acceptDefaults, TWO_SITES } from "../../everyday/simulated.ts";
 import { meters } from "../../sim/meter.ts";
 import { simulate } from "../../sim/simulator.ts";
+import { set, timer } from "../guests/restore/scheduled/on-simulator.ts";
 
 const ASKS_NO_DISK = /^(?:corosync-\w+|ip|pgrep|ping|systemctl (?:show|is-active)|tailscale|tc)(?: |$)/;
 const READS_SYSTEM_DISK =
@@ -38,6 +41,23 @@ test(
       expect(lines.length).toBeLessThanOrEqual(30);
     }),
   60_000,
+);
+
+test.each([
+  ["off", 0],
+  ["keep-daily=2", 1],
+])("with a job on LVM-thin and restore-points %s, an idle run of the timer starts %d lvs", (value, count) =>
+  simulate({ storage: "thin" }, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve2"] });
+    await set(sim, RESTORE_POINTS, value);
+    await timer(sim);
+    await sim.applySettings("pve1");
+    await sim.wait(70_000);
+    const lines: string[] = [];
+    meters.set(sim, (line) => void lines.push(line));
+    await sim.applySettings("pve1");
+    expect(lines.filter((line) => /^\S+ lvs /.test(line))).toHaveLength(count);
+  }),
 );
 
 test.each([

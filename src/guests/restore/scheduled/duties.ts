@@ -30,7 +30,7 @@ export async function readDuties(cluster: Cluster, node: string, settings: Setti
   const mayTry = (subject: string, task: Trouble["task"]) =>
     mayRetry(runs?.attempts[taskName({ task, subject })], POINT_RETRIES);
   const config = await cluster.config();
-  // lvs wakes every disk, so a job alone is no reason to run it while no points are scheduled.
+  // A job alone is no reason to run lvs while no points are scheduled.
   const jobs = config.jobs.filter(({ id }) => retention || kindOfJob(id) !== "thin");
   const guests = await readGuests({ ...config, jobs }, node, cluster.here);
   const damaged: PointGuest[] = [];
