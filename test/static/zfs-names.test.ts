@@ -12,8 +12,9 @@ const sources = [...new Glob("**/*.{ts,sh,pl}").scanSync(join(projectDir, "src")
   code: readFileSync(join(projectDir, "src", file), "utf8").replace(/^\s*(?:\/\/|\/?\*|#).*|from ".*"/gm, ""),
 }));
 const declared = ZFS_OBJECTS.flatMap(({ names }) => names).map((name) => name.replace("@", ""));
+/** THIN_PREFIX marks a kind of storage, and is in no name on a disk. */
 const constants = Object.values({ ...volumes, ...snapshots }).flatMap((one) =>
-  typeof one === "string" && one !== volumes.DISK_PREFIX ? one : [],
+  typeof one === "string" && one !== volumes.DISK_PREFIX && one !== volumes.THIN_PREFIX ? one : [],
 );
 
 /** The places in which TypeScript, shell and Perl spell out the beginning of a name. */

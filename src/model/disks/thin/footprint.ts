@@ -3,7 +3,7 @@
 import { configPath, findSetup } from "../../../pve/guests/guest.ts";
 import { findJob } from "../../../pve/replication/jobs.ts";
 import { type Lv, lvPath } from "../../../storage/thin/list.ts";
-import { guestOfDisk, isThin, parseVolume, vmidIn } from "../../../storage/volume-names.ts";
+import { guestOfDisk, isThin, parseVolume, SAVED_PREFIX, vmidIn } from "../../../storage/volume-names.ts";
 import { isOpen } from "../../records/failovers.ts";
 import { isSending } from "../../records/initial-syncs.ts";
 import {
@@ -48,7 +48,8 @@ export const thinFootprint: FootprintDriver["footprint"] = async (cluster, node)
   for (const version of [...versionsIn(store.lvs), ...unfinishedIn(store.lvs)])
     add(lvsOf(version), await adviceForVersion(records, version, await isSending(node, version.guest)));
   for (const lv of store.volumes.values()) {
-    if (!left.has(lv.uuid) || !/^(?:tmx[a-z]*_|snap_kept-)/.test(lv.name)) continue;
+    const isOurs = /^tmx[a-z]*_/.test(lv.name) || lv.name.startsWith(`snap_${SAVED_PREFIX}`);
+    if (!left.has(lv.uuid) || !isOurs) continue;
     const what = `what an unfinished command has made for guest ${vmidIn(lv.name.replaceAll("_", "-"))}`;
     add([lv], advice("unfinished", what, "delete it, unless that command is still running", removal([lv])));
   }
