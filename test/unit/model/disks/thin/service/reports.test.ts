@@ -48,6 +48,12 @@ test("undo refuses on both nodes of a job, until its advice has been followed", 
   withReplica(
     {},
     async (sim) => {
+      sim.interceptors.push((line) => {
+        const local = sim.nodes.find(({ name }) => line === `${name}: ip -json address show`)?.lanAddress;
+        return local
+          ? { stdout: JSON.stringify([{ ifname: "vmbr0", addr_info: [{ local, prefixlen: 24 }] }]) }
+          : undefined;
+      });
       const undoing: Work<unknown> = ({ here }, ui) =>
         undo(here, { yes: true, dryRun: false, tailscale: false, acceptRisks: [] }, ui);
       for (const name of ["pve1", "pve2"])
