@@ -40,7 +40,7 @@ for (const [start, mustSave] of [
       await sim.runJob(JOB);
       if (!mustSave) await sim.runJob("100-thin1");
       for (const name of ["pve3", "pve1"]) await sim.crash(name);
-      await sim.run("pve2", failover({ to: "pve2" }));
+      await sim.run("pve2", failover());
       expect(sim.runningOn("100")).toEqual(["pve2"]);
       await sim.run("pve2", ({ replication }) => replication.setEnabled([JOB], false));
       for (const name of ["index", "active"]) sim.node("pve2").write(`/var/log/pve/tasks/${name}`, "");

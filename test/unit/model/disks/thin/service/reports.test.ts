@@ -49,6 +49,7 @@ test("undo refuses on both nodes of a job, until its advice has been followed", 
     {},
     async (sim) => {
       sim.interceptors.push((line) => {
+        if (line.endsWith("tailscale serve status --json")) return { stdout: "{}" };
         const local = sim.nodes.find(({ name }) => line === `${name}: ip -json address show`)?.lanAddress;
         return local
           ? { stdout: JSON.stringify([{ ifname: "vmbr0", addr_info: [{ local, prefixlen: 24 }] }]) }
