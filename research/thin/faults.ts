@@ -224,22 +224,15 @@ export async function fullMetadata(pair: Pair): Promise<void> {
     for (;;) await consume(300);
   });
   await reportPool(pair, "filled by another guest");
-  await assert.rejects(pair.send({ limitPercent: 200 }), { code: "E_COPY_ROOM" });
-  console.log(
-    "removing the copy:",
-    await removeCopy(pair).then(
-      () => "works",
-      (error) => error.likely,
-    ),
-    await pair.troubles(),
-  );
+  // The pool is now read-only or has failed, depending on when the kernel last wrote its metadata.
+  await pair.reboot().catch(async (error) => {
+    console.log(String(error));
+    await machine.sh("lvconvert -y --repair far-vg/data; lvchange -ay far-vg/data");
+  });
+  await reportPool(pair, "after a reboot");
   await machine.sh("lvextend --poolmetadatasize +16m far-vg/data");
-  console.log(...(await pair.repair()));
   await reportPool(pair, "metadata extended");
-  const check =
-    "vgchange -an far-vg; lvchange -y -ay far-vg/data_tmeta; thin_check /dev/mapper/far--vg-data_tmeta 2>&1";
-  console.log(await machine.sh(`${check} | tail -4`));
-  await pair.reboot();
+  await pair.assertEqual();
   await pair.send();
   await pair.assertHealthy();
 }
@@ -290,4 +283,39 @@ export async function advice(pair: Pair): Promise<void> {
   for (const [command] of troubles.flatMap(({ fix }) => [...fix.matchAll(/(?:dmsetup|lvcreate) [^;]+/g)]))
     console.log(command, (await machine.run(["sh", "-c", command])).stderr);
   await pair.assertHealthy();
+}
+
+/** Cuts the power while a guest writes and flushes: first without any snapshot, then with one and with a reservation. */
+export async function duringWrites(pair: Pair, count = 3): Promise<void> {
+  const { machine } = await pair.format({ mib: 4096, source: "-L 8g -c 64k" });
+  console.log(await machine.sh("lvmconfig --typeconfig full global/thin_check_options"));
+  for (let cut = 0; cut < 2 * count; cut++) {
+    const isShared = cut >= count;
+    if (isShared) {
+      await pair.take();
+      await machine.sh("dmsetup message pve-data-tpool 0 reserve_metadata_snap");
+    }
+    const writing = Promise.allSettled([
+      machine.sh(
+        "dd if=/dev/zero of=$1 bs=4k seek=$2 count=100000 conv=fsync",
+        DEVICE,
+        (cut % count) * 100_000,
+      ),
+      machine.sh("while :; do dmsetup status pve-data-tpool; sync $1 & done >/dev/null", DEVICE),
+    ]);
+    await Bun.sleep(5_000);
+    const outcome = await pair.reboot().then(
+      () => "the pool activates",
+      () =>
+        machine
+          .sh(
+            `exec 2>&1; lvchange -ay --config 'global/thin_check_options=["--clear-needs-check-flag"]' pve/data $1`,
+            DEVICE,
+          )
+          .then((text) => `it activates only with --clear-needs-check-flag: ${text.match(/.*leak.*/g)}`),
+    );
+    await writing;
+    console.log(isShared ? "snapshot and reservation:" : "no snapshot:", outcome);
+    if (isShared) await machine.sh("dmsetup message pve-data-tpool 0 release_metadata_snap");
+  }
 }

@@ -10,6 +10,7 @@ import { againstZfs, fragmented, tenTimes, underSnapshot } from "./costs.ts";
 import {
   advice,
   duringSync,
+  duringWrites,
   fullData,
   fullGroup,
   fullMetadata,
@@ -27,6 +28,7 @@ const TRIALS: Readonly<Record<string, (pair: Pair, count?: number) => Promise<vo
   "power-in-lvm": (pair) => insideLvm(pair, "power"),
   "kill-lvm": (pair) => insideLvm(pair, "kill"),
   "power-in-sync": duringSync,
+  "power-in-writes": duringWrites,
   shield,
   reservations,
   advice,
