@@ -10,6 +10,7 @@ import { failoversWith } from "../../model/records/failover-file.ts";
 import { type FailoverRecord, isOpen, isRestorePoint, nameOf } from "../../model/records/failovers.ts";
 import { readHolds } from "../../model/records/holds.ts";
 import { LEAVE_STATE, type Leaving } from "../../model/records/leave.ts";
+import { readMigrationRecords } from "../../model/records/migration.ts";
 import { SET_ASIDE_STATE } from "../../model/records/set-aside.ts";
 import { withShownLock } from "../../model/shown-lock.ts";
 import { onlineNodes } from "../../model/splits/online.ts";
@@ -99,6 +100,7 @@ async function contactFor(
       ...failovers.map(hasFailover),
       ...held.map((hold) => mayHaveData(leaving.node, hold)),
       ...(owners ? await undecidedGuests(cluster, leaving.node, owners) : []),
+      ...(owners ? await unfinishedHandovers(found, leaving.node, [...owners.keys()]) : []),
       acceptRisks.includes("away") ? undefined : othersOffline(found.status, leaving.node),
     ]);
     return found;
@@ -141,6 +143,22 @@ async function undecidedGuests(
     });
   });
   return (await Promise.all(errors)).flat();
+}
+
+/** Both nodes may have the disks of such a guest, and only the record knows that it has to be started. */
+async function unfinishedHandovers(
+  { host, status }: Contact,
+  node: string,
+  guests: readonly string[],
+): Promise<UserError[]> {
+  return [...(await readMigrationRecords(host, guests))].flatMap(([guest, { handover, to }]) => {
+    const ends = status.members.filter(({ name }) => name === handover?.from || name === handover?.to);
+    if (ends.length < 2 || !ends.some(({ name }) => name === node)) return [];
+    return new UserError("E_COPY_IN_THE_WAY", `the migration of guest ${guest} to ${to} has not finished`, {
+      likely: `nothing could finish it once ${node} has left`,
+      fix: `unless it is still in progress: tailmox migrate ${guest} ${to}`,
+    });
+  });
 }
 
 function othersOffline({ members }: ClusterStatus, node: string): UserError | undefined {

@@ -118,6 +118,7 @@ async function finish(setup: Setup, { outcomes }: Played, stopTimers?: () => voi
   if (sim.nodes.some((node) => node.canWrite && isFencing(node))) await sim.wait(80_000);
   await runJobs(sim);
   await settle();
+  if (setup.thin && invariants.hasWrongState) await sim.wait(SETTLE_MS);
   const findings = needsOwner(setup) ? await diagnose(setup) : undefined;
   if (findings) await rescanAsAdvised(setup, findings);
   const hasGoneBack = outcomes.some(

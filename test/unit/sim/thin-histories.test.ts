@@ -1,9 +1,13 @@
 /* Histories that have found a fault on LVM-thin. */
 
 import { expect, test } from "bun:test";
+import { THIN_JOBS_FILE } from "../../../src/pve/files/job-files.ts";
 import type { History } from "../../sim/histories/history.ts";
 import { play } from "../../sim/histories/play.ts";
 import { historyOf } from "../../sim/histories/seeds.ts";
+import { moveConfig } from "../../sim/programs/guests.ts";
+import { simulate } from "../../sim/simulator.ts";
+import { createLv, lvsOn } from "../../sim/thin-pools.ts";
 
 const FOUND: Record<string, History> = {
   "a guest that was moved to its replica by hand runs again after the advice of doctor": {
@@ -12,6 +16,8 @@ const FOUND: Record<string, History> = {
     events: ["crash", { kind: "move by hand", node: 1 }],
   },
   "no snapshot keeps growing after the failed node has been removed": historyOf(22),
+  "nor does one that the node has taken itself for a failback": historyOf(235),
+  "a node does not leave in the middle of a migration": historyOf(216),
   "no base stays for a node that HA has taken out of the job": historyOf(102),
   "an interrupted migration and the record about a third node do not wait for each other": historyOf(1044),
 };
@@ -19,3 +25,16 @@ const FOUND: Record<string, History> = {
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
   expect((await play({ ...history, storage: "thin" })).failure).toBeUndefined();
 });
+
+test("the replica outlasts the job of a guest that has only its cloud-init drive on that node", () =>
+  simulate({ storage: "thin" }, async (sim) => {
+    const node = sim.node("pve2");
+    await sim.addGuest("100", { replicas: ["pve2"] });
+    await sim.crash("pve1");
+    moveConfig(node, "100", "pve2");
+    createLv(node, "pve/vm-100-cloudinit");
+    await sim.wait(60_000);
+    node.write(THIN_JOBS_FILE, undefined);
+    await sim.wait(120_000);
+    expect(lvsOn(node).join()).toContain("tmx_vm-100-disk-0_sync-");
+  }));

@@ -76,10 +76,10 @@ export async function forgetRuns(config: ClusterConfig, replica: ReplicaId): Pro
 }
 
 /** A job can end before it has ever run here, as when the node from which a guest was failed over is removed. */
-export async function dropReceivedSyncs(config: ClusterConfig): Promise<void> {
+export async function dropOrphanedSyncs(config: ClusterConfig): Promise<void> {
   const { here, homes } = config;
-  for (const { guest, kind, takenOn } of versionsIn((await listThin(here)).lvs))
-    if (kind === "sync" && takenOn !== here.name && homes.get(guest) === here.name)
+  for (const { guest, kind, takenOn, job } of versionsIn((await listThin(here)).lvs))
+    if (kind === "sync" && (job || takenOn !== here.name) && homes.get(guest) === here.name)
       await dropUnusedSyncs(config, guest);
 }
 

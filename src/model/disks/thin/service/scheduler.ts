@@ -12,7 +12,7 @@ import { findHindrance } from "../../../activity/read.ts";
 import type { Cluster } from "../../../cluster.ts";
 import { parseQueue, QUEUE_FILE } from "../../../records/initial-syncs.ts";
 import { hasCurrentFiles, untilMembershipChanges } from "../../../splits/current-files.ts";
-import { applyFate, dropReceivedSyncs, fateOf, forgetRuns } from "./follow.ts";
+import { applyFate, dropOrphanedSyncs, fateOf, forgetRuns } from "./follow.ts";
 
 const MINUTE_MS = 60_000;
 
@@ -66,7 +66,7 @@ export class Scheduler {
     const ids = config.jobs.map(({ id }) => id).join();
     if (ids !== this.sweptJobs)
       chores.push(async () => {
-        await dropReceivedSyncs(config);
+        await dropOrphanedSyncs(config);
         this.sweptJobs = ids;
       });
     const times = jobs
