@@ -6,7 +6,7 @@ import { crashHost } from "../../lab/machines/power.ts";
 import lvm from "../../lab/scenarios/lvm.ts";
 import { loginServer } from "../../lab/tailnet/login-server.ts";
 import { describeLab } from "../lab-only.ts";
-import { succeeds, untilSaved } from "../scenarios/failovers.ts";
+import { untilSaved } from "../scenarios/failovers.ts";
 import { type Fixture, startFixture } from "../scenarios/fixture.ts";
 import { BOTH, untilQuorate } from "../scenarios/replicas.ts";
 import { CONTAINER, changeData, dataOn, expectCounting, startWritingGuests, VM } from "./writing-guests.ts";
@@ -22,6 +22,9 @@ describeLab("writing guests on two default installations", () => {
   let lab: Fixture;
   let data: string;
 
+  /** LVM is so slow in the lab that a command can outlast the fixture's time limit. */
+  const tailmox = async (host: string, words: string) =>
+    console.log(await lab.sh(host, `tailmox ${words} --yes 2>&1`, 1_200_000));
   const until = (host: string, condition: string) =>
     lab.sh(host, `until ${condition}; do sleep 5; done`, 900_000);
   const volumesOn = (host: string) => lab.sh(host, "lvs --noheadings -o name");
@@ -51,11 +54,11 @@ describeLab("writing guests on two default installations", () => {
     // The hosts report the kernel of the lab's machine, and no job may run by itself during the test.
     const hour = (new Date().getUTCHours() + 12) % 24;
     const options = `--rate 100mbit --schedule ${hour}:00 --accept-risk thin-kernel`;
-    await succeeds(lab, "pve1", `replicate ${IDS} pve2 ${options}`);
+    await tailmox("pve1", `replicate ${IDS} pve2 ${options}`);
     await until("pve1", "! systemctl is-active -q tailmox-copy");
     const replicas = await volumesOn("pve2");
 
-    await succeeds(lab, "pve2", "failover pve1 --test");
+    await tailmox("pve2", "failover pve1 --test --boot-timeout 10m");
 
     expect(replicas.match(/tmx_/g)).toHaveLength(6);
     expect(await volumesOn("pve2")).toBe(replicas);
@@ -70,7 +73,7 @@ describeLab("writing guests on two default installations", () => {
     expect(await volumeLoopsOf(lab.host("pve1").namespace)).toEqual([]);
     await waitForVotes(lab.plan, [lab.host("pve2")], { quorate: false, votes: 1 });
 
-    await succeeds(lab, "pve2", "failover pve1 --accept-risk node-is-off alive");
+    await tailmox("pve2", "failover pve1 --accept-risk node-is-off alive");
 
     await expectGuestsOn("pve2");
     expect(await tpmOn("pve2")).toBe(tpm);
@@ -82,20 +85,20 @@ describeLab("writing guests on two default installations", () => {
     expect(await untilSaved(lab)).toHaveLength(2);
     data = await changeData(lab, "pve2");
 
-    await succeeds(lab, "pve2", "failback");
+    await tailmox("pve2", "failback");
 
     expect(await receivedBy("pve1")).toBeLessThan(WHOLE_DISK_BYTES);
     await expectGuestsOn("pve1");
   });
 
   test("they go back to a scheduled restore point", async () => {
-    await succeeds(lab, "pve1", "config set restore-points keep-daily=7");
+    await tailmox("pve1", "config set restore-points keep-daily=7");
     await until("pve1", "[ $(lvs -o name | grep -c 'tmx_.*_auto-') = 6 ]");
     await changeData(lab, "pve1");
 
     for (const id of GUESTS) {
       const point = (await volumesOn("pve1")).match(`tmx_vm-${id}-.*_(auto-\\S+)`)?.[1];
-      await succeeds(lab, "pve1", `restore ${id} ${point}`);
+      await tailmox("pve1", `restore ${id} ${point}`);
     }
 
     await expectGuestsOn("pve1");
@@ -108,10 +111,11 @@ describeLab("writing guests on two default installations", () => {
       "pve1",
       `set -e; qm rollback ${VM} own --start; pct rollback ${CONTAINER} own --start
       qm resize ${VM} virtio1 +8M; pct resize ${CONTAINER} mp0 +8M; vzdump ${IDS} --storage local`,
+      900_000,
     );
     await expectGuestsOn("pve1");
 
-    await succeeds(lab, "pve1", `migrate ${IDS} pve2`);
+    await tailmox("pve1", `migrate ${IDS} pve2`);
 
     await expectGuestsOn("pve2");
   });
@@ -121,7 +125,7 @@ describeLab("writing guests on two default installations", () => {
     await lab.sh("pve2", `qm stop ${VM} && qm migrate ${VM} pve1 && pct migrate ${CONTAINER} pve1 --restart`);
     await lab.sh("pve1", `qm start ${VM}`);
     await expectGuestsOn("pve1");
-    await succeeds(lab, "pve1", `replicate ${CONTAINER} pve2`);
+    await tailmox("pve1", `replicate ${CONTAINER} pve2`);
 
     await lab.sh("pve1", `qm stop ${VM} && qm destroy ${VM} --purge && pct destroy ${CONTAINER} --force`);
 
