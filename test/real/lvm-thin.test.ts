@@ -105,7 +105,8 @@ describeLab("writing guests on two default installations", () => {
   });
 
   test("they migrate after Proxmox's own snapshot, rollback, resize and backup", async () => {
-    await lab.sh("pve1", `qm suspend ${VM} && qm snapshot ${VM} own && pct snapshot ${CONTAINER} own`);
+    // Only Proxmox's own QEMU can take a snapshot of a running VM.
+    await lab.sh("pve1", `qm stop ${VM} && qm snapshot ${VM} own && pct snapshot ${CONTAINER} own`);
     await changeData(lab, "pve1");
     await lab.sh(
       "pve1",
