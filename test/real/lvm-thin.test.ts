@@ -105,13 +105,14 @@ describeLab("writing guests on two default installations", () => {
   });
 
   test("they migrate after Proxmox's own snapshot, rollback, resize and backup", async () => {
-    // Only Proxmox's own QEMU can take a snapshot of a running VM.
+    // Only Proxmox's own QEMU can take a snapshot or a backup of a running VM.
     await lab.sh("pve1", `qm stop ${VM} && qm snapshot ${VM} own && pct snapshot ${CONTAINER} own`);
     await changeData(lab, "pve1");
     await lab.sh(
       "pve1",
-      `set -e; qm rollback ${VM} own --start; pct rollback ${CONTAINER} own --start
-      qm resize ${VM} virtio1 +8M; pct resize ${CONTAINER} mp0 +8M; vzdump ${IDS} --storage local`,
+      `set -e; qm rollback ${VM} own; pct rollback ${CONTAINER} own --start
+      qm resize ${VM} virtio1 +8M; pct resize ${CONTAINER} mp0 +8M; vzdump ${IDS} --storage local
+      qm start ${VM}`,
       900_000,
     );
     await expectGuestsOn("pve1");
