@@ -23,7 +23,7 @@ import { type Failback, formatFailback, needsRestart } from "./failback.ts";
 import { formatFullCopy, fullCopyNotes, type Route } from "./full-copy.ts";
 import { readMachine, whyNotLive } from "./live.ts";
 import { findWiring, hasPendingLan, needsRepair, type Wiring } from "./plan-cards.ts";
-import { assertHasOrigins, assertMayMigrate, disabledJob, refuseAll } from "./refusals.ts";
+import { assertHasOrigins, assertMayLeaveHa, assertMayMigrate, disabledJob, refuseAll } from "./refusals.ts";
 import { assertKeepsRouting } from "./router.ts";
 import { findTransport, handoverNotes, onTargetStorages, type Transport } from "./transport.ts";
 
@@ -275,6 +275,7 @@ async function findMigration(
   );
   const disabled = initialSyncs?.length === 0 ? disabledJob(guest, facts?.job) : undefined;
   refuseAll(guest, [disabled, await obstacleOf(() => assertHasOrigins(cluster, guest, target))]);
+  if (staysOff && fullCopy) await assertMayLeaveHa(cluster, guest);
   if (facts) destination.claimSpace(guest, facts);
 
   const rates = [limitMbit ?? [], expectedRate(source.name, target.name, uplinks) ?? []].flat();

@@ -1,7 +1,8 @@
 import { dirname } from "node:path/posix";
-import { UserError } from "../../errors.ts";
+import { obstacleOf, summaryOf, UserError } from "../../errors.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
+import { assertNoOlderNodes } from "../../model/disks/thin/refusals.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import { isRestorePoint, nameOf, type SavedDisk } from "../../model/records/failovers.ts";
 import { volumesOf } from "../../pve/guests/config.ts";
@@ -53,6 +54,17 @@ export async function assertHasUnusedDisks(
       );
   }
   refuseAll(guest, errors);
+}
+
+/** An older tailmox cannot read the record in which a stopped guest's state in HA is kept. Throws E_MOVE. */
+export async function assertMayLeaveHa(cluster: Cluster, guest: GuestSetup): Promise<void> {
+  const obstacle = guest.ha !== undefined && (await obstacleOf(() => assertNoOlderNodes(cluster)));
+  if (!obstacle) return;
+  throw refusal(
+    guest,
+    "to copy a stopped guest that HA manages, every node must be known to have a current tailmox",
+    `${summaryOf(obstacle).fix}. Or take the guest out of HA during the migration: ha-manager set ${guest.id} --state ignored`,
+  );
 }
 
 export function disabledJob(guest: GuestSetup, job: ReplicationJob | undefined): UserError | undefined {
