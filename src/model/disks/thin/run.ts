@@ -12,14 +12,16 @@ import { UserError } from "../../../errors.ts";
 import { clock } from "../../../host/clock.ts";
 import { readOwner } from "../../../pve/files/pve-files.ts";
 import { volumeName } from "../../../pve/guests/storage.ts";
+import type { PveNode } from "../../../pve/nodes.ts";
 import type { ReplicaId } from "../../../pve/replication/jobs.ts";
 import { tagLv } from "../../../storage/thin/lvm.ts";
 import { wasWritten } from "../../../storage/thin/transfer.ts";
 import { isThin } from "../../../storage/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
-import { readFailovers } from "../../records/failover-file.ts";
+import { readFailovers, readOpenFailovers } from "../../records/failover-file.ts";
 import { oldDisksOf } from "../../records/failovers.ts";
-import { GUEST_COPIES } from "../../records/protection.ts";
+import { isBeingHandedOver } from "../../records/migration.ts";
+import { COMPARE_UNIT, GUEST_COPIES } from "../../records/protection.ts";
 import { recordAliases } from "../aliases.ts";
 import { replicatedGuest } from "../replicated-guest.ts";
 import { isDamaged } from "./basis.ts";
@@ -121,7 +123,7 @@ export function otherKind({ guest, target }: ReplicaId): UserError {
   );
 }
 
-/** Why the target takes no sync now. */
+/** Why the target takes no sync now. If a disk is left over there, this also has it compared. */
 async function whyRefused({
   cluster,
   guest,
@@ -137,9 +139,18 @@ async function whyRefused({
   );
   const staying =
     used.length > 0 ? (await readFailovers(cluster.here, guest.id)).flatMap(oldDisksOf).map(volumeName) : [];
-  const isUnsaved =
-    versions.some(({ isHeld }) => isHeld) || used.some(({ name }) => !staying.includes(basename(name)));
+  const isLeftOver = used.some(({ name }) => !staying.includes(basename(name)));
+  if (isLeftOver) await startComparison(cluster, node, guest.id);
+  const isUnsaved = isLeftOver || versions.some(({ isHeld }) => isHeld);
   return isUnsaved ? `${node.name} has data of the guest that has not been saved yet` : undefined;
+}
+
+/** A killed migration leaves disks on its target without an outage, so nothing else would start this. */
+async function startComparison({ here }: Cluster, node: PveNode, guest: string): Promise<void> {
+  if ((await isBeingHandedOver(here, guest)) || (await readOpenFailovers(here, guest)).length > 0) return;
+  await node.change({ what: `start ${COMPARE_UNIT}`, undo: "nothing" }, (writer) =>
+    writer.run(["systemctl", "start", "--no-block", COMPARE_UNIT], { timeoutMs: 10_000 }),
+  );
 }
 
 /** A guest may have been moved to its replica, and have been given other disks there. Returns false if that has to wait. */

@@ -1,5 +1,7 @@
 import { expect, test } from "bun:test";
 import { clock } from "../../../../src/host/clock.ts";
+import { driver } from "../../../../src/model/disks/disks.ts";
+import { readSetup } from "../../../../src/pve/guests/guest.ts";
 import { HA_RESOURCES } from "../../../../src/pve/ha/resources.ts";
 import { runDueJob } from "../../../../src/services/sync.ts";
 import { failEachCommand } from "../../../sim/fail-each.ts";
@@ -216,3 +218,28 @@ scenario("a container's new disks equal its last sync until it starts", { kind: 
   await migrate(sim);
   expect(sim.logged(/clear_mmp/)).toEqual([]);
 });
+
+scenario(
+  "syncs resume after a handover was abandoned with disks on both nodes",
+  { running: false },
+  async (sim) => {
+    await sim.wait(70_000);
+    const handover = { from: "pve1", to: "pve2", savedMs: clock.now() - 3_600_000 };
+    sim
+      .node("pve1")
+      .write(RECORD, JSON.stringify({ schemaVersion: 1, ...handover, way: "off", startedMs: 1, handover }));
+    await sim.run("pve3", async (cluster) =>
+      driver.promote(cluster, await cluster.node("pve2"), await readSetup(await cluster.config(), "100")),
+    );
+    await byHand(sim, "start", "100");
+    const writes = sim.write("100");
+    for (let round = 0; round < 2; round++) {
+      await sim.run("pve1", (cluster) => runDueJob(cluster, "100-thin0"));
+      await sim.wait(70_000);
+    }
+    expect([disksOf(sim, "pve2"), records(sim)]).toEqual([[], []]);
+    expect(sim.whereIs(writes[0]).join()).toContain("pve2:tmx_");
+    await migrate(sim);
+    await expectSettled(sim, "pve2", "pve1", writes);
+  },
+);
