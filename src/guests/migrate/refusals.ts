@@ -5,7 +5,7 @@ import { driver } from "../../model/disks/disks.ts";
 import { assertNoOlderNodes } from "../../model/disks/thin/refusals.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import { isRestorePoint, nameOf, type SavedDisk } from "../../model/records/failovers.ts";
-import { volumesOf } from "../../pve/guests/config.ts";
+import { disksOf, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
@@ -65,6 +65,24 @@ export async function assertMayLeaveHa(cluster: Cluster, guest: GuestSetup): Pro
     "to copy a stopped guest that HA manages, every node must be known to have a current tailmox",
     `${summaryOf(obstacle).fix}. Or take the guest out of HA during the migration: ha-manager set ${guest.id} --state ignored`,
   );
+}
+
+/** A handover takes the snapshots from the guest, and a restore can go back only to thin disks. Throws E_MOVE. */
+export function assertKeepsSnapshots({ storages }: ClusterConfig, guest: GuestSetup): void {
+  const errors = snapshotNames(guest).map((name) => {
+    const other = disksOf({ settings: guest.sections.get(name) ?? new Map() }).find(
+      ({ volid }) => !isThin(datasetIn(storages, volid) ?? ""),
+    );
+    return (
+      other &&
+      refusal(
+        guest,
+        `its snapshot ${name} can neither move nor be restored later, because ${other.volid} is not on LVM-thin`,
+        `if you no longer need it, on ${guest.home}: ${guest.tool} delsnapshot ${guest.id} ${name}`,
+      )
+    );
+  });
+  refuseAll(guest, errors);
 }
 
 export function disabledJob(guest: GuestSetup, job: ReplicationJob | undefined): UserError | undefined {

@@ -13,7 +13,7 @@ import { replicaStorage } from "../../pve/guests/storage-on-node.ts";
 import { findJob } from "../../pve/replication/jobs.ts";
 import { findSyncs, type PlannedSync } from "../replication/plan.ts";
 import { type FullCopy, isLocal, planFullCopy, type Route } from "./full-copy.ts";
-import { assertHasUnusedDisks } from "./refusals.ts";
+import { assertHasUnusedDisks, assertKeepsSnapshots } from "./refusals.ts";
 
 export interface Transport {
   /** The initial syncs that must come first. It is undefined if the migration uses no replica. */
@@ -62,6 +62,7 @@ export async function findTransport(
   try {
     const request = { guests: [guest.id], target, limitMbit, mayLackSystemDisk: true };
     const { planned, replicated } = await findSyncs(cluster, config, request);
+    if (isHandover) assertKeepsSnapshots(config, guest);
     const all = [...replicated, ...planned.map(({ facts }) => facts)];
     return {
       initialSyncs: planned,

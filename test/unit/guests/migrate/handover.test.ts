@@ -243,3 +243,18 @@ scenario(
     await expectSettled(sim, "pve2", "pve1", writes);
   },
 );
+
+scenario(
+  "a snapshot that includes a shared disk is not left behind",
+  { disks: ["local-lvm", "shared"] },
+  async (sim) => {
+    const text = configOf(sim) ?? "";
+    editConfig(sim, () => `${text}\n[old]\n${text}`);
+    expect(await errorOf(migrate(sim))).toMatchObject({
+      fix: expect.stringContaining("qm delsnapshot 100 old"),
+    });
+    editConfig(sim, () => text);
+    await migrate(sim);
+    expect(stateOf(sim)).toBe("running on pve2");
+  },
+);
