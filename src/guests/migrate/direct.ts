@@ -7,6 +7,7 @@ import { syncNode } from "../../pve/publish-address.ts";
 import { findJob } from "../../pve/replication/jobs.ts";
 import { rewireToLeave, settleOn } from "./cards.ts";
 import { needsRestart, restoreSettings, revertSettings } from "./failback.ts";
+import { planCopyBack } from "./full-copy.ts";
 import { changed, handOver, WRITTEN } from "./handover.ts";
 import { isLinkedClone } from "./live.ts";
 import type { Migration } from "./plan.ts";
@@ -63,14 +64,11 @@ export async function migrateDirectly(
   if (migration.failback?.switchData) return outcome;
   // Only a guest that is known to be off may go back, because otherwise it could run twice.
   if (outcome.state !== "off" || outcome.node === source.name) return outcome;
-  const { fullCopy } = migration;
-  const storages = new Map([...(fullCopy?.storages ?? [])].map(([from, to]) => [to, from]));
-  const back = {
-    ...{ ...migration, source: target, target: source },
-    guest: { ...guest, home: target.name },
-    fullCopy: fullCopy && { ...fullCopy, storages },
-  };
-  return migrateAndStart(back, () => migrateOffline(cluster, back));
+  const back = { ...migration, source: target, target: source, guest: { ...guest, home: target.name } };
+  return migrateAndStart(back, async () => {
+    const fullCopy = migration.fullCopy && (await planCopyBack(cluster, migration, migration.fullCopy));
+    await migrateOffline(cluster, { ...back, fullCopy });
+  });
 }
 
 /** If the guest does not start with its restored settings, it is started as it ran before. Adds to `failures`. */
@@ -160,7 +158,8 @@ async function migrateLinkedClone(cluster: Cluster, migration: Migration): Promi
   const replica = { guest: guest.id, target: target.name };
   const { disks, onSource, reverse } = await driver.readReplica(cluster, await cluster.config(), replica);
   const hasMore = guest.disks.some(({ dataset = "" }) => (onSource.get(dataset)?.written ?? 0) > 0);
-  if (disks.length > 0 || hasMore || (await cluster.guests.isRunning(source, guest))) throw changed(guest, WRITTEN);
+  if (disks.length > 0 || hasMore || (await cluster.guests.isRunning(source, guest)))
+    throw changed(guest, WRITTEN);
   await cluster.guests.reassign(target, guest);
   await reverse();
 }

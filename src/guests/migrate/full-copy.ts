@@ -5,13 +5,14 @@
 
 import { UserError } from "../../errors.ts";
 import { longTime, size } from "../../format.ts";
+import type { Cluster } from "../../model/cluster.ts";
 import { sendingMs } from "../../model/records/initial-syncs.ts";
 import { moveCommand } from "../../model/storages/unreplicable.ts";
 import { isOn, listOf, type Section, setting } from "../../pve/files/section-file.ts";
 import { readSpace } from "../../pve/guests/backup-target.ts";
 import { allVolumesOf, type GuestVolume, isCloudInit, isImage } from "../../pve/guests/config.ts";
 import { sizeOf } from "../../pve/guests/disk-size.ts";
-import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { type CopyOptions, migrateCommand } from "../../pve/guests/guests.ts";
 import { datasetIn, isAvailableOn, isShared, ownerOfVolume, storageOf } from "../../pve/guests/storage.ts";
 import { holdsDisksOf, replicaStorage, snapshotsOf } from "../../pve/guests/storage-on-node.ts";
@@ -25,6 +26,8 @@ export interface Route {
   readonly source: PveNode;
   readonly target: PveNode;
   readonly limitMbit: number | undefined;
+  /** On the way back, these are the storages from which the volumes came, by their present one. */
+  readonly origins?: ReadonlyMap<string, string>;
   /** Returns undefined if the guest could migrate live at this rate. */
   whyNotLive(mbit: number | undefined): string | undefined;
 }
@@ -106,6 +109,40 @@ export async function planFullCopy(
   );
 }
 
+/** Plans the return of a guest that is off after `copy`. The other arguments are those of the way there. */
+export async function planCopyBack(
+  cluster: Cluster,
+  { guest, source, target }: Pick<Route, "guest" | "source" | "target">,
+  copy: FullCopy,
+): Promise<FullCopy | undefined> {
+  if (copy.storages.size === 0) return copy;
+  const before = allVolumesOf(guest);
+  // Proxmox maps whole storages, so volumes that have met in one cannot part again.
+  const origins = new Map<string, string>();
+  for (const [from, to] of copy.storages)
+    if (before.every(({ storageId: id = "" }) => id === from || (copy.storages.get(id) ?? id) !== to))
+      origins.set(to, from);
+  try {
+    const config = await cluster.config();
+    const synced = before
+      .filter(({ volid }) => !copy.volumes.some((one) => one.volid === volid))
+      .flatMap(({ volid }) => datasetIn(config.storages, volid) ?? []);
+    const route: Route = {
+      ...{ config, origins, source: target, target: source, limitMbit: copy.limitMbit },
+      guest: await readSetup(
+        { ...config, here: target, homes: new Map([[guest.id, target.name]]) },
+        guest.id,
+      ),
+      whyNotLive: () => "it is stopped",
+    };
+    return await planFullCopy(route, copy.reason, synced);
+  } catch (error) {
+    // The plan asks for the disks' full size, but their data has just fitted where it came from.
+    if (origins.size === copy.storages.size) return { ...copy, storages: origins };
+    throw error;
+  }
+}
+
 function bytesIn(volumes: readonly GuestVolume[]): number {
   return volumes.reduce((sum, volume) => sum + sizeOf(volume), 0);
 }
@@ -180,7 +217,14 @@ function chooseStorage(
   const roomy = usable
     .filter(({ id }) => (free.get(id) ?? 0) >= bytesIn(volumes))
     .sort((a, b) => rank(a) - rank(b));
-  const preferred = [replicaStorage(config.storages, guest, volid, target.name), own, ...roomy, ...usable];
+  const origin = usable.find(({ id }) => id === route.origins?.get(own?.id ?? ""));
+  const preferred = [
+    origin,
+    replicaStorage(config.storages, guest, volid, target.name),
+    own,
+    ...roomy,
+    ...usable,
+  ];
   return preferred.find((one) => one && usable.includes(one))?.id;
 }
 

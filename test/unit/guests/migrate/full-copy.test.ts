@@ -10,7 +10,7 @@ import { errorOf } from "../failover/on-simulator.ts";
 import { byHand, dataOf } from "../restore/with-points.ts";
 import { configOf } from "./failed-over.ts";
 import { expectSettled, scenario, TWO_DISKS } from "./on-thin.ts";
-import { editConfig, migrate, prepare, requestOf, stateOf } from "./simulated.ts";
+import { cannotStartOn, editConfig, migrate, prepare, requestOf, stateOf } from "./simulated.ts";
 
 const RATE = { limitMbit: 80 };
 const skipSecondDisk = (sim: Simulator) =>
@@ -142,3 +142,24 @@ test("a stopped guest of HA is not copied beside an older tailmox", () =>
     await migrate(sim, RATE);
     expect(stateOf(sim)).toBe("off on pve2");
   }));
+
+test.each([
+  ["nvme", "nvme"],
+  ["local-lvm", "local-lvm"],
+])("after a failed start, disks from nvme and %s return to %s", (second, expected) =>
+  simulate({ storage: "thin" }, async (sim) => {
+    addThinStorage(sim, { id: "nvme", group: "nvme", nodes: ["pve1"] });
+    await prepare(sim, { disks: ["nvme", second], replicas: [] });
+    skipSecondDisk(sim);
+    sim.write("100");
+    const data = dataOf(sim);
+    cannotStartOn(sim, "pve2");
+    await errorOf(migrate(sim, { ...RATE, restart: true }));
+    expect([stateOf(sim), dataOf(sim), sim.logged(/qm migrate/).length]).toEqual([
+      "running on pve1",
+      data,
+      2,
+    ]);
+    expect(configOf(sim)).toContain(`scsi1: ${expected}:`);
+  }),
+);
