@@ -10,7 +10,7 @@ import { isReplicated, isSet, nextSettings, snapshotNames, volumesOf } from "../
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetIn, isThinGuest } from "../../pve/guests/storage.ts";
 import { replicaStorage } from "../../pve/guests/storage-on-node.ts";
-import { findJob } from "../../pve/replication/jobs.ts";
+import { findJob, jobsOf } from "../../pve/replication/jobs.ts";
 import { findSyncs, type PlannedSync } from "../replication/plan.ts";
 import { type FullCopy, isLocal, planFullCopy, type Route } from "./full-copy.ts";
 import { assertHasUnusedDisks, assertKeepsSnapshots } from "./refusals.ts";
@@ -39,8 +39,10 @@ export async function findTransport(
     fullCopy: await planFullCopy(route, reason, []),
   });
   const obstacle = await obstacleOf(async () => replicatedGuest(guest, config, target));
-  // Proxmox runs its own job in every migration to that node. A merge costs nothing, and gives the guest a replica.
-  if (obstacle && (job?.kind === "zfs" || obstacle.fix === MERGE_ADVICE)) throw obstacle;
+  // Proxmox runs its job to the target in every migration, and a full copy would break those to other nodes.
+  const hasZfsJob = jobsOf(config, guest.id).some(({ kind }) => kind === "zfs");
+  // A merge costs nothing, and gives the guest a replica.
+  if (obstacle && (hasZfsJob || obstacle.fix === MERGE_ADVICE)) throw obstacle;
   if (obstacle) return copyAll(summaryOf(obstacle));
   if (isHandover && isSet(guest, "template") && !job)
     return copyAll({ message: "a template needs no replica" });
@@ -57,7 +59,7 @@ export async function findTransport(
       fix: `clear "Skip replication" (replicate=0) in the options of ${slots}`,
     }),
   };
-  if (unsent.length > 0 && (isHandover || (missingSystemDisk && !job))) return copyAll(reason);
+  if (unsent.length > 0 && (isHandover || (missingSystemDisk && !job && !hasZfsJob))) return copyAll(reason);
   const fullCopy = unsent.length > 0 ? await planFullCopy(route, reason, synced) : undefined;
   try {
     const request = { guests: [guest.id], target, limitMbit, mayLackSystemDisk: true };

@@ -163,3 +163,12 @@ test.each([
     expect(configOf(sim)).toContain(`scsi1: ${expected}:`);
   }),
 );
+
+test("a guest with a ZFS job to a third node is not copied to another storage", () =>
+  simulate({ storage: "both" }, async (sim) => {
+    await prepare(sim, { disks: ["local-zfs"], replicas: ["pve3"] });
+    const [node, path] = [sim.node("pve3"), "/etc/pve/storage.cfg"];
+    node.write(path, node.read(path)?.replace("zfspool: local-zfs\n", "$&\tnodes pve1,pve3\n") ?? "");
+    expect(await errorOf(migrate(sim, RATE))).toMatchObject({ code: "E_COPY_STORAGE" });
+    expect(sim.logged(/qm (?:migrate|shutdown)/)).toEqual([]);
+  }));
