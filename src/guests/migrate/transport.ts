@@ -5,6 +5,8 @@ import { counted } from "../../format.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import type { Replica } from "../../model/disks/replicas.ts";
 import { replicatedGuest } from "../../model/disks/replicated-guest.ts";
+import { readThin } from "../../model/disks/thin/pools.ts";
+import { assertRoom } from "../../model/disks/thin/room.ts";
 import { MERGE_ADVICE } from "../../model/storages/renamed-storage.ts";
 import { isReplicated, isSet, nextSettings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
@@ -60,6 +62,13 @@ export async function findTransport(
     }),
   };
   if (unsent.length > 0 && (isHandover || (missingSystemDisk && !job && !hasZfsJob))) return copyAll(reason);
+  if (isHandover) {
+    // A nearly full pool gets no snapshot for the last sync, and moving a guest away is how the owner makes room.
+    const needs = synced.map((dataset) => ({ dataset, bytes: 0 }));
+    const shortage = await obstacleOf(async () => assertRoom(source.name, await readThin(source), needs));
+    if (shortage?.code === "E_COPY_ROOM") return copyAll(summaryOf(shortage));
+    if (shortage) throw shortage;
+  }
   const fullCopy = unsent.length > 0 ? await planFullCopy(route, reason, synced) : undefined;
   try {
     const request = { guests: [guest.id], target, limitMbit, mayLackSystemDisk: true };

@@ -5,7 +5,7 @@ import { parseSections } from "../../../../src/pve/files/section-file.ts";
 import { migrateCommand } from "../../../../src/pve/guests/guests.ts";
 import { OLDEST_PEER } from "../../../../src/version.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
-import { addThinStorage } from "../../../sim/thin-pools.ts";
+import { addThinStorage, fillThinPool } from "../../../sim/thin-pools.ts";
 import { errorOf } from "../failover/on-simulator.ts";
 import { byHand, dataOf } from "../restore/with-points.ts";
 import { configOf } from "./failed-over.ts";
@@ -172,3 +172,16 @@ test("a guest with a ZFS job to a third node is not copied to another storage", 
     expect(await errorOf(migrate(sim, RATE))).toMatchObject({ code: "E_COPY_STORAGE" });
     expect(sim.logged(/qm (?:migrate|shutdown)/)).toEqual([]);
   }));
+
+for (const replicas of [[], ["pve2"]])
+  scenario(
+    `a guest with ${replicas.length} replicas leaves a nearly full pool`,
+    { replicas },
+    async (sim) => {
+      sim.write("100");
+      const data = dataOf(sim);
+      fillThinPool(sim.node("pve1"), { data: 0.92 });
+      await migrate(sim, RATE);
+      expect([stateOf(sim), dataOf(sim)]).toEqual(["running on pve2", data]);
+    },
+  );
