@@ -29,9 +29,9 @@ import { editFailovers, readFailovers } from "../../model/records/failover-file.
 import { isOfOutage } from "../../model/records/failovers.ts";
 import { volumeRole } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { datasetsIn, isAvailableOn, listVolumes, storageOf } from "../../pve/guests/storage.ts";
-import { datasetLeftOn } from "../../pve/guests/storage-on-node.ts";
+import { datasetOf, datasetsIn, isAvailableOn, listVolumes, storageOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import { isThin } from "../../storage/volume-names.ts";
 import { protectLeftDisks } from "../left-disks.ts";
 
 export interface Failback {
@@ -194,11 +194,9 @@ async function withPresentDisks(
 export async function hasVolume({ storages }: ClusterConfig, node: PveNode, volid: string): Promise<boolean> {
   const storage = storageOf(storages, volid);
   if (!storage || !isAvailableOn(storage, node.name)) return false;
-  const dataset = datasetLeftOn(storages, volid, node.name);
-  if (dataset !== undefined) {
-    const found = (await driver.read(node, [dataset])).get(dataset);
-    return found !== undefined && !found.needsPromotion;
-  }
+  const dataset = datasetOf(storage, volid);
+  // The driver knows a thin pool by only one of its storages.
+  if (dataset !== undefined && !isThin(dataset)) return (await driver.read(node, [dataset])).has(dataset);
   const listed = await listVolumes(node, node.name, storage.id);
   if (typeof listed !== "string") return listed.has(volid);
   throw new UserError("E_MOVE", `the storage "${storage.id}" on ${node.name} cannot be read`, {

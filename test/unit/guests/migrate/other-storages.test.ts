@@ -183,3 +183,15 @@ onNvme("after a failover to a third storage, the failback attaches that second d
   await sim.run("pve3", failback());
   expect([sim.runningOn("100"), dataOf(sim)]).toEqual([["pve1"], [["empty", ...writes], ["second"]]]);
 });
+
+test("a guest on ZFS gets its disk back from the second storage of a thin pool", () =>
+  simulate({ storage: "both" }, async (sim) => {
+    addThinStorage(sim, { id: "twin" });
+    await sim.addGuest("100", { disks: ["local-zfs"], replicas: ["pve2"] });
+    createLv(sim.node("pve1"), "pve/vm-100-disk-1", { data: ["second"] });
+    editConfig(sim, (text) => `${text}scsi1: twin:vm-100-disk-1,replicate=0,size=1G\n`);
+    await failOverFrom(sim);
+    await bringBack(sim);
+    await sim.run("pve3", failback());
+    expect([sim.runningOn("100"), dataOf(sim)[1]]).toEqual([["pve1"], ["second"]]);
+  }));
