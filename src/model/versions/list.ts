@@ -172,7 +172,10 @@ function replicaPoints(seen: Seen, guest: GuestSetup, text: string, only: string
       kind: "replica",
       timeMs: Math.min(...sync.map(({ timeMs }) => timeMs)),
       on: [node],
-      bytes: replicas.reduce((sum, { used }) => sum + used, 0),
+      // LVM does not know how much of an inactive volume is in use.
+      bytes: replicas.some(({ name }) => isThin(name))
+        ? undefined
+        : replicas.reduce((sum, { used }) => sum + used, 0),
       tool: guest.tool,
       text,
       disks: disksAt(seen, text, undefined, locate, names),
