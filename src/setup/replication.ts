@@ -10,10 +10,14 @@ import { expectedRate, rateFlag } from "../model/uplinks.ts";
 import { isThin } from "../storage/volume-names.ts";
 import { atOneSite, type Facts, type Setup, type Stage, type StageState } from "./stage.ts";
 
-export const NEEDS_STORAGE: StageState = {
-  state: "waiting",
-  detail: "not possible until two nodes have ZFS, or two have LVM-thin",
-};
+/** The state of a stage that the storages do not allow. It stays open only while a guest has no other protection. */
+export async function lackingStorage(
+  facts: Facts,
+  detail = "not possible until two nodes have ZFS, or two have LVM-thin",
+): Promise<StageState> {
+  const isOpen = (await facts.guests()).some(({ protection }) => protection.source === "none");
+  return { state: isOpen ? "waiting" : "not needed", detail };
+}
 
 export const replicationStage: Stage = {
   id: "replication",
@@ -35,7 +39,7 @@ export const replicationStage: Stage = {
       return { state: "missing", detail: `not automatic on LVM-thin; ${detail}` };
     if (isOn !== undefined)
       return isOn ? { state: "done", detail: `automatic; ${detail}` } : { state: "off", detail };
-    if (!canReplicate(config)) return atOneSite(facts) ?? NEEDS_STORAGE;
+    if (!canReplicate(config)) return atOneSite(facts) ?? lackingStorage(facts);
     return atOneSite(facts) ?? { state: "missing", detail: `not automatic; ${detail}` };
   },
   async run(setup, facts) {

@@ -14,7 +14,7 @@ import { defaultName, isDefaultName, siteChanges } from "../model/sites/names.ts
 import { canReplicate, nodesWithZfs } from "../model/storages/kinds.ts";
 import { sameName } from "../pve/types.ts";
 import { changeSettings } from "../settings/index.ts";
-import { NEEDS_STORAGE } from "./replication.ts";
+import { lackingStorage } from "./replication.ts";
 import type { Facts, Setup, Stage, StageState } from "./stage.ts";
 
 async function change({ cluster, options, ui }: Setup, declared: Setting, changes: readonly SettingChange[]) {
@@ -101,9 +101,7 @@ export const restorePointsStage: Stage = {
     if (state.state !== "missing" || nodesWithZfs(config).length > 0) return state;
     const mayGetJobs =
       canReplicate(config) && (config.jobs.length > 0 || facts.settings.get(AUTO_REPLICATE) !== false);
-    return mayGetJobs
-      ? state
-      : { state: "waiting", detail: "they need ZFS, or a replicated guest on LVM-thin" };
+    return mayGetJobs ? state : lackingStorage(facts, "they need ZFS, or a replicated guest on LVM-thin");
   },
   run: (setup) => change(setup, RESTORE_POINTS, [[RESTORE_POINTS, "keep-daily=7,keep-weekly=4"]]),
 };
@@ -114,7 +112,7 @@ export const scheduledTestsStage: Stage = {
   purpose: "A replica that no longer boots should cause an alert, and not a surprise during an outage.",
   async inspect(facts, { cluster }) {
     const state = stateOf(facts, TEST_FAILOVER, (schedule) => schedule, `the schedule is ${NO_SCHEDULE}`);
-    return state.state === "missing" && !canReplicate(await cluster.config()) ? NEEDS_STORAGE : state;
+    return state.state === "missing" && !canReplicate(await cluster.config()) ? lackingStorage(facts) : state;
   },
   run: (setup) => change(setup, TEST_FAILOVER, [[TEST_FAILOVER, "sun 03:00"]]),
 };

@@ -32,8 +32,10 @@ export const testStage: Stage = {
       return { state, detail: `the initial sync of ${named(syncing)} has not ended` };
     }
     if (ready.length > 0) return { state: "done", detail: `${counted(ready.length, "guest")} started` };
-    return (await facts.guests()).length === 0
-      ? { state: "not needed", detail: "there are no guests" }
+    const guests = await facts.guests();
+    if (guests.length === 0) return { state: "not needed", detail: "there are no guests" };
+    return guests.every(({ protection }) => protection.source === "shared")
+      ? { state: "not needed", detail: "all guests are on shared storage" }
       : { state: "waiting", detail: "no guest to test has a replica or a backup" };
   },
   async run(setup, before) {

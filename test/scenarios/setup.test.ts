@@ -96,7 +96,7 @@ describeLab("tailmox setup without a terminal, with Headscale's API and without 
     expect(await lab.sh("witness", "ls /run /var/lib")).not.toContain("tailmox");
     expect(await statesOn("pve1")).toMatchObject({
       ...{ sites: "done", qdevice: "done", alerts: "done", "start-without-quorum": "missing" },
-      ...{ replication: "not needed", backups: "missing", "test-failover": "waiting" },
+      ...{ replication: "waiting", backups: "missing", "test-failover": "waiting" },
     });
   });
 });

@@ -12,6 +12,7 @@ import {
 } from "../../../src/model/settings/keys.ts";
 import { readSettings, writeSettings } from "../../../src/model/settings/settings.ts";
 import { forSetup, STAGES } from "../../../src/setup/setup.ts";
+import { addBackupStorage, backUp } from "../../sim/programs/backups.ts";
 import { simulateLinks } from "../../sim/programs/links.ts";
 import { serveDashboards } from "../../sim/programs/monitor.ts";
 import { addQdeviceHost } from "../../sim/programs/qdevice.ts";
@@ -284,6 +285,25 @@ test("without ZFS, it leads to a backup storage at another site", () =>
     expect(await advice()).toContain("pve1 has no backup storage at another site");
     await serve("parents");
     expect(await advice()).toContain("vzdump 110 --storage vault");
+  }));
+
+test("no stage waits for replication once every guest is protected otherwise", () =>
+  simulate({ ...PAIR, storage: "thin" }, async (sim) => {
+    const pve1 = sim.node("pve1");
+    await sim.addGuest("100", { disks: ["local-lvm"] });
+    pve1.write(
+      "/etc/pve/storage.cfg",
+      "lvmthin: local-lvm\n\tthinpool data\n\tvgname pve\n\tcontent images\n\tnodes pve1\n\ndir: local\n\tpath /var/lib/vz\n\tcontent images\n\n",
+    );
+    addBackupStorage(sim);
+    const all = (state: string) => ({
+      replication: state,
+      "restore-points": state,
+      "scheduled-tests": state,
+    });
+    expect(await runSetup(sim, { skip: only() })).toMatchObject(all("waiting"));
+    backUp(sim, "100");
+    expect(await runSetup(sim, { skip: only() })).toMatchObject({ ...all("not needed"), backups: "done" });
   }));
 
 test("a run that is killed anywhere is completed by the next", async () => {
