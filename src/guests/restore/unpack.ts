@@ -23,6 +23,7 @@ import { disksOf, isImage, parseGuestConfig } from "../../pve/guests/config.ts";
 import { withSettings } from "../../pve/guests/edit-config.ts";
 import { setupOf } from "../../pve/guests/guest.ts";
 import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
+import { hasThinJob } from "../../pve/replication/jobs.ts";
 import { byKind, isThin } from "../../storage/volume-names.ts";
 import { discardRestore, readRestores, restoreDisks, withRestoredDisks } from "../from-backup/restore.ts";
 
@@ -43,17 +44,22 @@ export async function planUnpack(cluster: Cluster, point: BackupVersion, found: 
   // vzdump adds its own comments, which are no part of the guest's description.
   const text = extracted.replace(unix(/^#(?:qmdump|vzdump)#.*\n/gm), "");
   const then = parseGuestConfig(text);
-  // The guest's jobs can replicate only its present kind of storage.
-  const kinds = new Set(present?.pools.length ? [present.pools.some(isThin)] : [false, true]);
+  // A job replicates only one kind of storage. Without a thin job, nothing watches the thin pool, so ZFS comes first.
+  const mayUseZfs = !present || !hasThinJob(config, id);
+  const mayUseThin = !mayUseZfs || (present?.pools.every(isThin) ?? true);
   const poolFor = (storage: string) => datasetIn(config.storages, `${storage}:`)?.slice(0, -1) ?? "";
-  const withDriver =
-    typeof spaces === "string"
-      ? spaces
-      : spaces.filter(({ storage }) => poolFor(storage) && kinds.has(isThin(poolFor(storage))));
-  const target = chooseTarget({ tool, ...then }, { config: then, bytes: archive.bytes }, name, withDriver);
+  const choose = (isAllowed: (pool: string) => boolean) => {
+    const allowed =
+      typeof spaces === "string"
+        ? spaces
+        : spaces.filter(({ storage }) => poolFor(storage) && isAllowed(poolFor(storage)));
+    return chooseTarget({ tool, ...then }, { config: then, bytes: archive.bytes }, name, allowed);
+  };
+  const onZfs = choose((pool) => mayUseZfs && !isThin(pool));
+  const target = "why" in onZfs ? choose((pool) => (isThin(pool) ? mayUseThin : mayUseZfs)) : onZfs;
   if ("why" in target) {
     const command = tool === "qm" ? `qmrestore ${archive.volid} NEWID` : `pct restore NEWID ${archive.volid}`;
-    const wanted = [...kinds].map((one) => (one ? "LVM-thin" : "ZFS")).join(" or ");
+    const wanted = [mayUseZfs && "ZFS", mayUseThin && "LVM-thin"].filter(Boolean).join(" or ");
     throw new UserError("E_COPY_ROOM", `the backup cannot be unpacked onto ${wanted} on ${name}`, {
       likely: target.why.replace(/ \(override .*/, ""),
       fix: `let Proxmox restore it onto another storage, on ${name}: ${command} --storage STORAGE`,

@@ -1,7 +1,7 @@
 import { basename, dirname } from "node:path/posix";
 import { UserError } from "../../../errors.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
-import { guestOfDisk, SAVED_PREFIX } from "../../../storage/volume-names.ts";
+import { byKind, guestOfDisk, SAVED_PREFIX } from "../../../storage/volume-names.ts";
 import { hasChangedData } from "../../../storage/zfs/changed.ts";
 import { commonSnapshot, isUnchangedReplica, writtenSince } from "../../../storage/zfs/compare.ts";
 import { type Dataset, readSelected, type Snapshot } from "../../../storage/zfs/datasets.ts";
@@ -34,8 +34,12 @@ export function readSaved(node: PveNode, record: SavedScope) {
 }
 
 async function readNamed(node: PveNode, scopes: readonly Scope[], isWanted: (name: string) => boolean) {
-  const pools = scopes.flatMap((one) => one.pools ?? []);
-  const listed = await node.zfs.names([...pools, ...scopes.flatMap((one) => one.otherPools ?? [])]);
+  // A guest that has come from LVM-thin may have saved data there.
+  const pools = byKind(scopes.flatMap((one) => one.pools ?? [])).zfs;
+  const listed = await node.zfs.names([
+    ...pools,
+    ...byKind(scopes.flatMap((one) => one.otherPools ?? [])).zfs,
+  ]);
   const names = listed.filter(isWanted);
   const found = await node.zfs.selected(names);
   // The names may be from an earlier listing, and the node may have rebooted since.

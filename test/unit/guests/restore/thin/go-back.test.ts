@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { withSettings } from "../../../../../src/pve/guests/edit-config.ts";
 import { addBackupStorage, backUp } from "../../../../sim/programs/backups.ts";
-import { killAtSomeChanges, type Simulator } from "../../../../sim/simulator.ts";
+import { killAtSomeChanges, type Simulator, simulate } from "../../../../sim/simulator.ts";
 import { createLv, fillThinPool, removeLv } from "../../../../sim/thin-pools.ts";
 import { failback } from "../../failback/simulated.ts";
 import { before, errorOf, failing, failover, records } from "../../failover/on-simulator.ts";
@@ -135,6 +135,30 @@ it("a guest goes back to a backup, keeps its snapshot, and goes forward again", 
   await sim.run("pve1", restoring(states.point));
   await expectAt(sim, states.atPoint);
 });
+
+test.each([
+  ["both", "local-zfs"],
+  ["thin", "local-lvm"],
+] as const)(
+  "without a job, a backup is unpacked on a host with %s storage onto %s",
+  (storage, wanted) =>
+    simulate({ storage }, async (sim) => {
+      addBackupStorage(sim);
+      await sim.addGuest("100", { disks: ["local-lvm"] });
+      sim.write("100");
+      const [then] = dataOf(sim);
+      backUp(sim, "100");
+      sim.write("100");
+      const [later] = dataOf(sim);
+      const live = () => sim.node("pve1").running.get("100")?.[0]?.data;
+      const { saved } = await sim.run("pve1", restoring(await nameOfKind(sim, "backup")));
+      expect(configOf(sim).settings.get("scsi0")).toStartWith(wanted);
+      expect(live()).toEqual(then);
+      await sim.run("pve1", restoring(saved));
+      expect(live()).toEqual(later);
+    }),
+  120_000,
+);
 
 it("a full pool refuses the restore before the guest is stopped", async (sim) => {
   await addHistory(sim);
