@@ -14,6 +14,8 @@ import type { ThinNode } from "./pools.ts";
 export interface ThinVolume extends Volume {
   /** Whether a comparison has found its last sync to differ from its source. */
   readonly isDamaged?: boolean;
+  /** Where it was attached at its last sync. */
+  readonly slot?: string | undefined;
   readonly snapshots: readonly (DiskSnapshot & { readonly created: number })[];
 }
 
@@ -105,6 +107,7 @@ function asVolume(node: ThinNode, name: string, versions: readonly NodeVersion[]
     syncs: sync ? [sync] : syncs.map((one) => one.name),
     syncedMs: last?.timeMs ?? 0,
     lastJob: last?.job,
+    slot: last?.slot,
     isDamaged: last?.lv.tags.includes(DAMAGED_TAG) ?? false,
     dataMs: last?.timeMs ?? snapshots.at(-1)?.timeMs ?? 0,
     isReceived: !lv,

@@ -1,6 +1,6 @@
 /** Looks for the replica of one volume in a node's facts. */
 
-import { dirname } from "node:path/posix";
+import { basename, dirname } from "node:path/posix";
 import { shownName } from "../../../storage/volume-names.ts";
 import { thinFactsOf } from "../thin-facts.ts";
 import type { Context } from "./context.ts";
@@ -21,11 +21,18 @@ export function findOnZfs({ node: { name, datasets } }: Context, dataset: string
   };
 }
 
-export function findOnThin({ cluster, node, remarks }: Context, volume: string): Found {
+export function findOnThin({ cluster, node, remarks }: Context, volume: string, slot: string): Found {
   const thin = thinFactsOf(cluster.storages, node);
   if (thin?.replicas.get(volume)?.isDamaged)
     remarks.add(
       `its replica on ${node.name} differed from its source in the last test, so its data may be damaged`,
+    );
+  // Nothing on this node tells a renumbered disk from one that the owner has attached elsewhere.
+  const former = thin?.replicas.get(volume)?.slot ?? slot;
+  if (former !== slot)
+    remarks.add(
+      `${slot} gets the data that ${former} had at the last sync. Unless you have moved that disk yourself, a migration has ` +
+        `renumbered the disks: stop the guest after the failover, and attach ${basename(volume)} as ${former}`,
     );
   // A plan adds the replicas that it is going to make to the datasets.
   if (node.datasets?.has(volume)) return node.datasets.get(volume);

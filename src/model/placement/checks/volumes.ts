@@ -257,7 +257,7 @@ function withoutReplica({ cluster, guest, node }: Context, volume: GuestVolume):
 function locateReplica(context: Context, { slot, volid }: GuestVolume, dataset: string): Presence {
   const { node, cluster, guest } = context;
   const { name } = node;
-  const replica = (isThin(dataset) ? findOnThin : findOnZfs)(context, dataset);
+  const replica = isThin(dataset) ? findOnThin(context, dataset, slot) : findOnZfs(context, dataset);
   if (replica && "why" in replica) return { ...replica, isUnknown: true };
   // A dataset without a replication snapshot is half of an initial sync.
   if (!replica?.syncedMs) {
