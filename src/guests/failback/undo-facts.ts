@@ -49,6 +49,7 @@ export async function findUndo(
     if (found.unknown.has(node))
       throw refusal(`${node} does not answer: ${found.unknown.get(node)}`, `bring ${node} back online`);
   const version = savedVersion(found, nameOf(source));
+  if (version) assertSameSlots(returning, version);
   const draft = version && (await draftSwitch(cluster, found, version, target));
   // The guest keeps its configuration, so only the volumes that this names go back.
   const own = ownVolumes(found.config, guest);
@@ -75,6 +76,21 @@ export async function findUndo(
     ...(keepsSnapshots(change) ? [] : formatSnapshots(guest, change, found)),
   ];
   return { change, remarks };
+}
+
+/** An undo exchanges volumes by name, but Proxmox's live migration renumbers those on LVM-thin. */
+function assertSameSlots(returning: Returning, { name, disks }: DiskVersion): void {
+  const { guest } = returning;
+  const attached = guest.disks.filter(({ slot }) => volumeRole(slot) !== "unused");
+  for (const { setting, volume = "", copies } of disks) {
+    if (!setting || !isThin(volume) || copies.length === 0) continue;
+    const other = attached.find(({ slot, dataset }) => (slot === setting.slot) !== (dataset === volume));
+    if (other)
+      throw refusal(
+        `${other.slot} has another volume than before the failover, as after a live migration, so the saved disks might get into the wrong slots`,
+        `${keepPresent(returning)}. To go back to the saved disks together with their configuration: tailmox restore ${guest.id} ${name}`,
+      );
+  }
 }
 
 /** A failover records the guest's settings within this time. Saved data that is older is from an earlier failover. */

@@ -6,7 +6,6 @@ import { driver } from "../../model/disks/disks.ts";
 import { readOpenFailovers } from "../../model/records/failover-file.ts";
 import { saveConfig } from "../../model/records/saved-configs.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
-import { snapshotNames } from "../../pve/guests/config.ts";
 import { configPath, readSetup } from "../../pve/guests/guest.ts";
 import { isThin } from "../../storage/volume-names.ts";
 import type { Planned } from "./plan/place.ts";
@@ -30,8 +29,7 @@ export function promoteReplicas(cluster: Cluster, placed: readonly Planned[], fa
         onProgress(guest.title);
         try {
           await driver.promote(cluster, await cluster.node(node), guest);
-          if (snapshotNames(guest).length === 0) continue;
-          // See ../unreplicated/own-snapshots.ts.
+          // It names the snapshots that stay behind, and the slot of each disk, which a live migration may renumber.
           const { home } = await readSetup(await cluster.config(), guest.id);
           const text = await readPveFile(here, configPath(guest, home));
           const record = (await readOpenFailovers(here, guest.id)).findLast(

@@ -6,12 +6,17 @@
 import { driver } from "../../model/disks/disks.ts";
 import type { Failover, SavedDisk } from "../../model/records/failovers.ts";
 import { GUEST_COPIES } from "../../model/records/protection.ts";
-import { deleteSavedConfig, readSavedConfig, saveConfig } from "../../model/records/saved-configs.ts";
+import {
+  deleteSavedConfig,
+  readSavedConfig,
+  saveConfig,
+  savePresentConfig,
+} from "../../model/records/saved-configs.ts";
 import { findCorrections, readReplicas } from "../../model/versions/outdated.ts";
 import { editPveFile } from "../../pve/files/write.ts";
 import { parseGuestConfig, snapshotNames } from "../../pve/guests/config.ts";
 import { settingsIn, withoutSnapshots } from "../../pve/guests/edit-config.ts";
-import { configPath, readSetup } from "../../pve/guests/guest.ts";
+import { configPath, findSetup, readSetup } from "../../pve/guests/guest.ts";
 import { mergeSnapshots } from "../../pve/guests/merge-snapshots.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { isThin } from "../../storage/volume-names.ts";
@@ -19,7 +24,20 @@ import { readMinorityConfig } from "../failover/instances.ts";
 import { listCopies } from "./deleted/copies.ts";
 
 /** The failover has saved a configuration, but a split may have discarded it, or the node may have taken more snapshots. */
-export async function saveSnapshotsConfig(
+export async function saveThinConfig(
+  config: ClusterConfig,
+  failed: PveNode,
+  failover: Failover,
+  disks: readonly SavedDisk[],
+): Promise<void> {
+  await saveSnapshotsConfig(config, failed, failover, disks);
+  // A disk without an origin may be another guest's.
+  const isOwn = disks.some(({ dataset, origin }) => isThin(dataset) && origin !== undefined);
+  const guest = isOwn && (await findSetup(config, failover.guest));
+  if (guest) await savePresentConfig(config.here, failover, guest);
+}
+
+async function saveSnapshotsConfig(
   { here }: ClusterConfig,
   failed: PveNode,
   failover: Failover,

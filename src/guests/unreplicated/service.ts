@@ -33,7 +33,7 @@ import { readRouters, updateRouter } from "../failover/routers.ts";
 import { forgetSavedDisks, locateLeftDisks, protectLeftDisks } from "../left-disks.ts";
 import { keepOldDisks } from "../old-disks.ts";
 import { Batch } from "./batch.ts";
-import { returnSnapshots, saveSnapshotsConfig } from "./own-snapshots.ts";
+import { returnSnapshots, saveThinConfig } from "./own-snapshots.ts";
 import { lastSignOfLife, openRecords, reconcile } from "./reconcile.ts";
 import { startRound } from "./round.ts";
 import { keepWayBack } from "./way-back.ts";
@@ -206,7 +206,7 @@ async function advance(cluster: Cluster, batch: Batch, failed: PveNode, failover
   if (home) await keepWayBack(config, failed, home, failover);
   await forgetSavedDisks(cluster, config, guest, failed);
   const savedDisks = await driver.listSaved(home ? [home, failed] : [failed], failover);
-  await saveSnapshotsConfig(config, failed, failover, savedDisks);
+  await saveThinConfig(config, failed, failover, savedDisks);
   update({ stage: "saved", savedDisks, ...(oldDisks && { oldDisks }) });
 }
 

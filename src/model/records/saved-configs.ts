@@ -1,11 +1,14 @@
 /**
  * The configuration that a guest had when its data was saved, or at a scheduled restore point. Saved unreplicated changes
- * usually have none.
+ * on ZFS usually have none.
  */
 
 import type { Host, Reader } from "../../host/host.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { editPveFile } from "../../pve/files/write.ts";
+import { parseGuestConfig, snapshotNames } from "../../pve/guests/config.ts";
+import { withoutSnapshots } from "../../pve/guests/edit-config.ts";
+import { configPath, type GuestSetup } from "../../pve/guests/guest.ts";
 import { type FailoverRecord, nameOf } from "./failovers.ts";
 
 /** A record of saved data, its name, or a scheduled point. */
@@ -42,6 +45,12 @@ export async function saveConfig(host: Host, saved: Saved, text: string): Promis
   if ((await readSavedConfig(host, saved)) !== undefined) return;
   const what = `write ${pathOf(saved)}`;
   await editPveFile(host, pathOf(saved), what, (old) => old ?? text, "see tailmox help restore");
+}
+
+/** For thin data without a configuration of its own. A live migration may later give the guest's disks each other's names. */
+export async function savePresentConfig(host: Host, saved: Saved, guest: GuestSetup): Promise<void> {
+  const text = await readPveFile(host, configPath(guest, guest.home));
+  if (text) await saveConfig(host, saved, withoutSnapshots(text, snapshotNames(parseGuestConfig(text))));
 }
 
 /** Throws E_PVE_WRITE. */

@@ -197,9 +197,9 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
   {
     names: ["/etc/pve/priv/tailmox-saved"],
     purpose:
-      "The configurations of restore points and deleted guests, and those from before a [restore](restore.md)",
+      "The configurations of restore points, deleted guests and saved data on LVM-thin, and those from before a [restore](restore.md)",
     createdBy:
-      "`restore`, `failover --from`, `failback --undo`, `tailmox-compare.service` and `tailmox-restore-points.service`",
+      "`restore`, `failover`, `failback`, `migrate`, `tailmox-compare.service` and `tailmox-restore-points.service`",
     removedBy: "`restore --delete`, and the pruning of points",
     leave: "delete",
     unversioned: "They are in Proxmox's format.",

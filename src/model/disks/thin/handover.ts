@@ -13,7 +13,7 @@ import { guestOfDisk, isCloudInitName, isThin, vmidIn } from "../../../storage/v
 import type { Cluster } from "../../cluster.ts";
 import { editFailovers, readFailovers } from "../../records/failover-file.ts";
 import { freeTime, nameOf, type SavedData } from "../../records/failovers.ts";
-import { readSavedConfig } from "../../records/saved-configs.ts";
+import { readSavedConfig, savePresentConfig } from "../../records/saved-configs.ts";
 import type { HandoverDriver } from "../handover.ts";
 import { ownVolumes, savedName } from "../names.ts";
 import { readThin, type ThinNode } from "./pools.ts";
@@ -67,6 +67,7 @@ async function demote(cluster: Cluster, node: PveNode, guest: GuestSetup, savedM
   const named = datasetsIn(config, parseGuestConfig(text ?? "")).filter(
     (name) => isThin(name) && guestOfDisk(name) === id && !isCloudInitName(name),
   );
+  if (mustSave) await savePresentConfig(cluster.here, saved, guest);
   if (mustSave)
     await save(
       cluster,

@@ -1,0 +1,34 @@
+import { expect } from "bun:test";
+import { editConfig } from "../../../../sim/programs/guest-tasks.ts";
+import { failback } from "../../failback/simulated.ts";
+import { failover } from "../../failover/on-simulator.ts";
+import { byHand, dataOf, restoring } from "../with-points.ts";
+import { GUEST, it, JOB, nameOfKind } from "./history.ts";
+
+for (const fate of ["kept", "lost"])
+  it(`saved disks return to their slots after a live migration, if the failover's configuration is ${fate}`, async (sim) => {
+    await sim.addGuest("100", GUEST);
+    await sim.applySettings("pve3");
+    editConfig(sim.node("pve1"), "100", {
+      scsi0: "local-lvm:vm-100-disk-1,size=1G",
+      scsi1: "local-lvm:vm-100-disk-0,size=1G",
+    });
+    await sim.runJob(JOB);
+    sim.write("100");
+    const data = dataOf(sim);
+    await sim.crash("pve1");
+    await sim.run("pve2", failover());
+    const saved = sim.node("pve2").find("/etc/pve/priv/tailmox-saved");
+    expect(saved).toHaveLength(1);
+    if (fate === "lost") for (const path of saved) sim.node("pve2").write(path, undefined);
+    await sim.boot("pve1");
+    await sim.wait(60_000);
+    await byHand(sim, "migrate", "100", "pve3", "--online", "--with-local-disks");
+    const name = await nameOfKind(sim, "unreplicated");
+    const undo = failback({ guests: ["100"], node: "pve1", undo: true });
+    expect((await sim.run("pve2", undo)).left[0]).toMatchObject({
+      fix: expect.stringContaining(`tailmox restore 100 ${name}`),
+    });
+    await sim.run("pve2", restoring(name));
+    expect(dataOf(sim)).toEqual(data);
+  });
