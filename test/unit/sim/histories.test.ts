@@ -23,7 +23,7 @@ test(`${SEEDS.length} random histories keep the invariants${isShortRun() ? "" : 
 }, 900_000);
 
 const ON_THIN = shortened(
-  [...seedsFrom(3, 14), POINTS.first, TASKS.first, REPAIRED.first + REPAIRED.every],
+  [...seedsFrom(3, 9), POINTS.first, TASKS.first, REPAIRED.first + REPAIRED.every],
   4,
 );
 

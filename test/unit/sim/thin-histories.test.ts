@@ -18,8 +18,11 @@ const FOUND: Record<string, History> = {
   "no snapshot keeps growing after the failed node has been removed": historyOf(22),
   "nor does one that the node has taken itself for a failback": historyOf(235),
   "a node does not leave in the middle of a migration": historyOf(216),
-  "no base stays for a node that HA has taken out of the job": historyOf(102),
-  "an interrupted migration and the record about a third node do not wait for each other": historyOf(1044),
+  // These are slow, so only the long run plays them.
+  ...(process.env.TAILMOX_FAULTS && {
+    "no base stays for a node that HA has taken out of the job": historyOf(102),
+    "an interrupted migration and the record about a third node do not wait for each other": historyOf(1044),
+  }),
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
