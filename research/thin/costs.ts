@@ -51,7 +51,7 @@ export async function againstZfs(pair: Pair): Promise<void> {
 
 /** The same changes on two full disks, of which one is ten times as large. */
 export async function tenTimes(pair: Pair): Promise<void> {
-  for (const mib of [256, 2560]) {
+  for (const mib of [32, 320]) {
     const { machine } = await pair.format({ mib, source: "-L 4g -c 64k", target: "-L 4g -c 64k" });
     await machine.sh(
       "perl -e 'print 1 x 2**20 for 1..shift' $2 | dd of=$1 bs=1M iflag=fullblock oflag=direct",
@@ -60,7 +60,7 @@ export async function tenTimes(pair: Pair): Promise<void> {
     );
     console.log(`${mib} MiB: first sync in ${await seconds(() => pair.sync())} s`);
     for (const seed of [1, 2, 3]) {
-      await pair.write(1000, "4k", DEVICE, seed);
+      await pair.write(100, "4k", DEVICE, seed);
       console.log(`  in ${await seconds(async () => console.log(`  ${await pair.sync()} bytes`))} s`);
     }
   }

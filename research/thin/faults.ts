@@ -7,6 +7,7 @@ import { POOL_STATUS, poolTroubles } from "../../src/storage/thin/health.ts";
 import { listThin } from "../../src/storage/thin/list.ts";
 import { createLv, removeLvs, snapshotLvs } from "../../src/storage/thin/lvm.ts";
 import { RUN_LVM } from "../../src/storage/thin/programs.ts";
+import { wasWritten } from "../../src/storage/thin/transfer.ts";
 import { DEVICE, DISK, type Pair } from "./pair.ts";
 
 /** The system calls with which LVM changes a disk or a device. */
@@ -122,6 +123,17 @@ export async function reservations(pair: Pair): Promise<void> {
   const { machine } = await pair.format({ mib: 8 });
   await pair.write(20);
   await pair.take();
+  const isWritten = () => wasWritten(machine.host, DISK, { vg: "pve", name: "tmx_1" });
+  assert.equal(await isWritten(), false);
+  await pair.write(1, "4k");
+  assert.equal(await isWritten(), true);
+  await shim(
+    pair,
+    "dmsetup",
+    '/usr/sbin/dmsetup "$@"; [ "$4" != reserve_metadata_snap ] || kill -TERM $PPID',
+  );
+  await assert.rejects(pair.send());
+  assert.deepEqual(await pair.troubles(), []);
   for (const script of [
     '/usr/sbin/dmsetup "$@"; [ "$4" != reserve_metadata_snap ] || kill -KILL $PPID',
     '[ "$4" = release_metadata_snap ] || exec /usr/sbin/dmsetup "$@"; kill -KILL $PPID',
