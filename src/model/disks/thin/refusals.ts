@@ -16,7 +16,7 @@ export async function assertThinReady(cluster: Cluster, ...nodes: readonly Reade
     ({ what, fix }) =>
       new UserError("E_COPY_STORAGE", what, {
         likely:
-          "each sync deletes a snapshot, which can trigger that bug, and all guests in the pool could lose data",
+          "a discard on a replicated disk can trigger that bug, and all guests in the pool could lose data",
         fix: `${fix}. To replicate with this kernel anyway: tailmox replicate VMID NODE --accept-risk thin-kernel`,
       }),
   );
