@@ -7,7 +7,7 @@ import { UserError } from "../../errors.ts";
 import { longTime, size } from "../../format.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { sendingMs } from "../../model/records/initial-syncs.ts";
-import { moveCommand } from "../../model/storages/unreplicable.ts";
+import { moveAdvice } from "../../model/storages/unreplicable.ts";
 import { isOn, listOf, type Section, setting } from "../../pve/files/section-file.ts";
 import { readSpace } from "../../pve/guests/backup-target.ts";
 import { allVolumesOf, type GuestVolume, isCloudInit, isImage } from "../../pve/guests/config.ts";
@@ -159,7 +159,7 @@ function whyImmovable({ config, guest }: Route, volume: GuestVolume) {
   if (!storage) return undefined;
   const { type = "" } = storage;
   const owner = ownerOfVolume(volid) ?? id;
-  const move = `move it to another storage, on ${home}: ${moveCommand(guest, volume, "STORAGE")}`;
+  const move = `move it to another storage, ${moveAdvice(guest, [volume], "STORAGE")}`;
   if (isOn(storage, "disable"))
     return {
       why: `the storage ${storage.id} of ${slot} is disabled`,
@@ -250,14 +250,12 @@ function viaDirectory({ config, guest, target }: Route, volumes: readonly GuestV
   );
   if (!common) return `add a storage of the same kind to ${target.name}`;
   const content = new Set([...listOf(setting(common, "content")), "images", "rootdir"]);
-  const commands = [
-    ...(holdsDisksOf(common, guest) ? [] : [`pvesm set ${common.id} --content ${[...content].join()}`]),
-    ...volumes
-      .filter(({ volid }) => storageOf(config.storages, volid)?.type === "zfspool")
-      .map((volume) => moveCommand(guest, volume, common.id)),
-  ];
-  if (commands.length === 0) return `on ${target.name}: pvesm status`;
-  return `use the directory ${common.id} if it has room, on ${guest.home}: ${commands.join("; ")}`;
+  const first = holdsDisksOf(common, guest)
+    ? []
+    : [`pvesm set ${common.id} --content ${[...content].join()}`];
+  const onZfs = volumes.filter(({ volid }) => storageOf(config.storages, volid)?.type === "zfspool");
+  if (first.length + onZfs.length === 0) return `on ${target.name}: pvesm status`;
+  return `use the directory ${common.id} if it has room, ${moveAdvice(guest, onZfs, common.id, first)}`;
 }
 
 /** The configuration has no size for an unused disk or for saved memory. */

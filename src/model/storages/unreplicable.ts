@@ -44,7 +44,7 @@ export function whyUnreplicable(
   const pool = zfsPoolOf(storage);
   const usable = usableStorages(storages, guest, target);
   const [best] = usable;
-  const moveTo = (other: Section) => ({ fix: `on ${guest.home}: ${moveCommand(guest, volume, other.id)}` });
+  const moveTo = (other: Section) => ({ fix: moveAdvice(guest, [volume], other.id) });
   const wayOut = best ? moveTo(best) : backUp(target);
   if (!storage || !(pool || isThinStorage(storage)))
     return { why: `${slot} is on ${id}, which is neither ZFS nor LVM-thin`, ...wayOut };
@@ -92,17 +92,37 @@ function volumesOn(guest: GuestSetup, { id }: Section): GuestVolume[] {
   return volumesOf(guest).filter((one) => one.storageId === id && !one.isCdrom && isReplicated(one));
 }
 
-/** Proxmox moves neither TPM state nor a container's volume while the guest runs, and moves no snapshots. */
-export function moveCommand(guest: GuestSetup, volume: GuestVolume, storage: string): string {
-  const { id, tool } = guest;
-  const snapshots = snapshotsOf(guest, volume.volid).map((name) => `${tool} delsnapshot ${id} ${name}`);
-  const isCurrent = volumesOf(guest).some(({ volid }) => volid === volume.volid);
-  const notes = [
-    ...(isCurrent && (tool === "pct" || volume.slot.startsWith("tpm")) ? ["the guest must be stopped"] : []),
-    ...(snapshots.length > 0 ? ["this deletes snapshots for good, because they cannot move"] : []),
+/**
+ * Proxmox moves neither TPM state nor a container's volume while the guest runs. It moves no snapshots, and refuses to delete
+ * a source that has some. `first` are the commands that prepare the storage.
+ */
+export function moveAdvice(
+  guest: GuestSetup,
+  volumes: readonly GuestVolume[],
+  storage: string,
+  first: readonly string[] = [],
+): string {
+  const { id, tool, home } = guest;
+  const snapshots = [...new Set(volumes.flatMap(({ volid }) => snapshotsOf(guest, volid)))];
+  const current = volumes.filter(({ volid }) => volumesOf(guest).some((one) => one.volid === volid));
+  const staying = current.filter(({ volid }) => snapshotsOf(guest, volid).length > 0);
+  const removals = snapshots.map((name) => `${tool} delsnapshot ${id} ${name}`);
+  const loss = snapshots.length > 0 ? ["this deletes snapshots for good, because they cannot move"] : [];
+  const commands = [
+    ...first,
+    ...current.map((one) => moveVolumeCommand(guest, one, storage, { keepsSource: staying.includes(one) })),
+    ...removals,
   ];
-  const commands = [...snapshots, ...(isCurrent ? [moveVolumeCommand(guest, volume, storage)] : [])];
-  return commands.join("; ") + (notes.length > 0 ? ` (${notes.join(", and ")})` : "");
+  const notes = [
+    ...loss,
+    ...(current.some(({ slot }) => tool === "pct" || slot.startsWith("tpm"))
+      ? ["the guest must be stopped"]
+      : []),
+  ];
+  const warning = notes.length > 0 ? ` (${notes.join(", and ")})` : "";
+  const old = staying.map(({ volid }) => volid).join(", ");
+  const rest = old && ` (afterwards, remove ${old} from the guest's unused disks)`;
+  return `on ${home}${warning}: ${commands.join(" && ")}${rest}`;
 }
 
 function backUp(target: string, otherwise?: string) {
@@ -148,9 +168,11 @@ function zfsAdvice(
   // A pool on a thin volume would hang the host when the thin pool runs full.
   const { vg, name } = thinPoolIn(thin);
   return (
-    `${target} has no guests, so its thin pool can make way for ZFS. Only if lvs lists no volume in that pool, on ${target}: ` +
+    `if the thin pool of ${target} is empty, ZFS can take its place. This destroys the pool, and does nothing while lvs lists ` +
+    `a volume in it, such as an old disk, saved data or a replica. Run on ${target}: ` +
+    `lvs --noheadings -o thin_count ${vg}/${name} | xargs | grep -qx 0 && ` +
     `lvremove ${vg}/${name} && pvesm remove ${thin.id} && lvcreate -l 95%FREE -n zfs ${vg} && ` +
-    `zpool create -o ashift=12 -O compression=on ${quote(pool)} /dev/${vg}/zfs (this destroys the thin pool and anything in it); then ${share(dataset, [])}`
+    `zpool create -o ashift=12 -O compression=on ${quote(pool)} /dev/${vg}/zfs; only if that has destroyed and replaced the pool, ${share(dataset, [])}`
   );
 }
 
@@ -164,22 +186,17 @@ function shareDataset(
 ): string {
   const { home } = guest;
   if (!taken.includes(dataset) && (dataset.includes("/") || taken.length === 0)) {
-    const create = `zfs create -p -o mountpoint=${mountpointOf(storage)} ${quote(dataset)}; `;
+    const create = `zfs create -p -o mountpoint=${mountpointOf(storage)} ${quote(dataset)} && `;
     return `on ${target}: ${dataset.includes("/") ? create : ""}${offer(storage, target)}`;
   }
   // Offering the storage would give the target's volumes two names, or need another mount point for its whole pool.
   const common = quote(`${dataset}/replicated`);
   const create = `zfs create -o mountpoint=/replicated ${common}`;
-  const moves = volumesOn(guest, storage).map((volume) => moveCommand(guest, volume, "replicated"));
-  return (
-    `on ${target}: ${create}; then on ${home}: ${create}; ` +
-    [`pvesm add zfspool replicated --pool ${common} --sparse 1 --nodes ${home},${target}`, ...moves].join(
-      "; ",
-    )
-  );
+  const add = `pvesm add zfspool replicated --pool ${common} --sparse 1 --nodes ${home},${target}`;
+  return `on ${target}: ${create}; then ${moveAdvice(guest, volumesOn(guest, storage), "replicated", [create, add])}`;
 }
 
-/** A storage's pool cannot be changed, and Proxmox would import the old name again, so its storages are added anew. */
+/** A storage's pool cannot be changed, so it is added anew. While it is enabled, Proxmox would import the old name again. */
 function renamePool(
   storages: readonly Section[],
   node: string,
@@ -199,13 +216,13 @@ function renamePool(
   };
   const isMountedByName = own.every((one) => mountpointOf(one) === quote(`/${zfsPoolOf(one)}`));
   const commands = [
+    ...own.map(({ id }) => `pvesm set ${id} --disable 1`),
     `zpool export ${quote(from)}`,
     `zpool import ${quote(from)} ${quote(to)}`,
     ...(isMountedByName ? [`zfs set mountpoint=${quote(`/${from}`)} ${quote(to)}`] : []),
-    ...own.map(add),
   ];
-  const removals = own.map(({ id }) => `pvesm remove ${id}`);
-  return `rename the pool ${from} to ${to}, which keeps its data, but deletes the permissions that are set on its storages. With the guests on it stopped, on ${node}: ${[...removals, ...commands].join(" && ")}`;
+  const anew = own.flatMap((one) => [`pvesm remove ${one.id}`, add(one)]);
+  return `rename the pool ${from} to ${to}, which keeps its data, but deletes the permissions that are set on its storages. If the export fails, enable them again with --disable 0. With the guests on it stopped, on ${node}: ${[...commands, ...anew].join(" && ")}`;
 }
 
 function inPool(dataset: string, pool: string): string {

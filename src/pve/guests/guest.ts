@@ -135,12 +135,14 @@ export function moveVolumeCommand(
   { id, tool, settings }: GuestId & Pick<GuestConfig, "settings">,
   { slot, role, volid }: Pick<GuestVolume, "slot" | "role" | "volid">,
   storage = "STORAGE",
+  { keepsSource } = { keepsSource: false },
 ): string {
-  if (tool === "qm") return `qm disk move ${id} ${slot} ${storage} --delete 1`;
-  if (role !== "unused") return `pct move-volume ${id} ${slot} ${storage} --delete 1`;
+  const to = keepsSource ? storage : `${storage} --delete 1`;
+  if (tool === "qm") return `qm disk move ${id} ${slot} ${to}`;
+  if (role !== "unused") return `pct move-volume ${id} ${slot} ${to}`;
   let free = 0;
   while (settings.has(`mp${free}`)) free++;
-  return `pct set ${id} --mp${free} ${volid},mp=/mnt/${slot}; pct move-volume ${id} mp${free} ${storage} --delete 1`;
+  return `pct set ${id} --mp${free} ${volid},mp=/mnt/${slot} && pct move-volume ${id} mp${free} ${to}`;
 }
 
 /** Whether a guest starts at boot, or HA keeps it running. */

@@ -120,7 +120,7 @@ test(
       expect(await plan("local-zfs:vm-100-disk-0", false)).toMatch(/--online.*local-zfs:local-lvm$/);
       const content = "iso,snippets,images,rootdir";
       expect(await plan("local-zfs:vm-100-disk-0")).toContain(
-        `pvesm set local --content ${content}; qm disk move 100 scsi0 local --delete 1`,
+        `pvesm set local --content ${content} && qm disk move 100 scsi0 local --delete 1`,
       );
       expect(await plan("hdd:100/vm-100-disk-0.qcow2")).toContain(`pvesm set local --content ${content}.`);
       const advised = STORAGES.replace("iso,snippets", content);

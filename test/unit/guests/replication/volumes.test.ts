@@ -58,7 +58,7 @@ test.each([
   ["rootfs: local:100/vm-100-disk-0.raw", "pct move-volume 100 rootfs"],
   [
     "mp0: tank:subvol-100-disk-0,mp=/a\nunused0: local-lvm:vm-100-disk-0",
-    "pct set 100 --mp1 local-lvm:vm-100-disk-0,mp=/mnt/unused0; pct move-volume 100 mp1 tank",
+    "pct set 100 --mp1 local-lvm:vm-100-disk-0,mp=/mnt/unused0 && pct move-volume 100 mp1 tank",
   ],
   ["mp0: /srv/my films,mp=/srv", "replicate=0"],
   ["mp0: /srv/films,mp=/srv", "add shared=1"],

@@ -78,7 +78,7 @@ class Hosts {
     } else if (command === "qm delsnapshot") this.config = withoutSnapshots(this.config, args);
     else if (command === "qm disk")
       this.config = this.config.replace(new RegExp(`(?<=${args[1]}: )[^:]+`), args[2] ?? "");
-    else expect(command).toMatch(/^lv(?:remove|create) /);
+    else expect(command).toMatch(/^lv(?:s|remove|create) /);
   }
 }
 
@@ -112,9 +112,14 @@ test.each([
     "two data pools",
     zfs("fast", "fast", "pve1") + zfs("tank", "tank", "pve2"),
     disk("fast"),
-    /import tank fast/,
+    /permissions.*tank --disable 1 && zpool export tank && zpool import tank fast && .* && pvesm remove tank && pvesm add/,
   ],
-  ["ZFS, and an empty default host", root("pve1") + thin("pve2"), disk("local-zfs"), /lvremove pve\/data /],
+  [
+    "ZFS, and an empty default host",
+    root("pve1") + thin("pve2"),
+    disk("local-zfs"),
+    /destroys.*: lvs --noheadings -o thin_count pve\/data \| xargs \| grep -qx 0 && lvremove pve\/data /,
+  ],
   [
     "tank on one of two default hosts",
     thin("pve1,pve2") + zfs("tank", "tank", "pve1"),
@@ -131,7 +136,13 @@ test.each([
     "a directory with a snapshot",
     `dir: local\n\n${thin("pve1,pve2")}`,
     `${disk("local")}\n[old]\n${disk("local")}`,
-    /for good/,
+    /for good.*: qm disk move 100 scsi0 local-lvm && qm delsnapshot 100 old \(.*unused/,
+  ],
+  [
+    "two disks with one snapshot",
+    zfs("a", "tank", "pve1") + zfs("b", "tank", "pve2"),
+    `${disk("a")}${disk("a", 1)}\n[old]\n${disk("a")}${disk("a", 1)}`,
+    /for good[^;]* && qm disk move 100 scsi0 replicated && qm disk move 100 scsi1 replicated && qm delsnapshot 100 old \(/,
   ],
   [
     "a thin pool for containers",
