@@ -10,4 +10,4 @@ export const VERSION: string = typeof BUILT_VERSION === "string" ? BUILT_VERSION
 export const OLDEST_PEER = "0.2.0-dev.20261231220700";
 
 /** The first version that knows the jobs and replicas of LVM-thin. */
-export const FIRST_WITH_THIN = "0.2.0-dev.20270101223000";
+export const FIRST_WITH_THIN = "0.2.0-dev.20270101235500";
