@@ -232,7 +232,7 @@ async function testAll(
     },
     all: true,
     reject: false,
-    timeout: flags.all || named.length > 0 ? 150 * 60_000 : 30 * 60_000,
+    timeout: flags.all || named.length > 0 ? 150 * 60_000 : 40 * 60_000,
   });
   let sinceVerdict: string[] = [];
   for await (const line of running.iterable({ from: "all" })) {

@@ -56,7 +56,8 @@ async function findEvacuation(
       const [migration] = (await findMigrations(cluster, requestFor(id, target))).migrations;
       const cutOff = migration?.cards?.find(({ kind }) => kind === "unreachable");
       if (!migration || migration.initialSyncs?.length) reasons.push(`${target} has no replica of it`);
-      else if (migration.fullCopy) reasons.push(`${target} would need a full copy: ${migration.fullCopy.reason.message}`);
+      else if (migration.fullCopy)
+        reasons.push(`${target} would need a full copy: ${migration.fullCopy.reason.message}`);
       else if (migration.isHandover && snapshotNames(migration.guest).length > 0)
         reasons.push(`its snapshots on LVM-thin would not follow it to ${target}`);
       else if (isRouter && migration.way !== "live")

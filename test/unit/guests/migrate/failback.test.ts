@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
-import { GUEST_COPIES } from "../../../../src/model/records/protection.ts";
 import { forgetAdjustments } from "../../../../src/guests/unreplicated/forget.ts";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
+import { GUEST_COPIES } from "../../../../src/model/records/protection.ts";
 import { migrateGuest, startGuest } from "../../../sim/programs/guests.ts";
 import { freezeServices, HA_RESOURCES } from "../../../sim/programs/ha.ts";
 import { POOL, takeSnapshot, volumeOn } from "../../../sim/programs/zfs.ts";

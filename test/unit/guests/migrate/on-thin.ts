@@ -27,6 +27,5 @@ export async function expectSettled(sim: Simulator, node: string, other: string,
   expect(disksOf(sim, other).filter((path) => !path.includes("kept-"))).toEqual([]);
   const later = sim.write("100");
   await sim.runJob("100-thin0");
-  for (const write of later)
-    expect(sim.whereIs(write).join()).toContain(`${other}:tmx_`);
+  for (const write of later) expect(sim.whereIs(write).join()).toContain(`${other}:tmx_`);
 }

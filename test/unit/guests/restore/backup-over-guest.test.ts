@@ -1,10 +1,9 @@
 /* The owner restores a backup over guest 100, or deletes it, with Proxmox's own tools. */
 
 import { describe, expect, test } from "bun:test";
-import { GUEST_COPIES } from "../../../../src/model/records/protection.ts";
 import { comparePass } from "../../../../src/guests/unreplicated/holds.ts";
 import { diagnose } from "../../../../src/health/diagnose.ts";
-import { PROTECT_UNIT } from "../../../../src/model/records/protection.ts";
+import { GUEST_COPIES, PROTECT_UNIT } from "../../../../src/model/records/protection.ts";
 import { addBackupStorage, backUp } from "../../../sim/programs/backups.ts";
 import { moveConfig } from "../../../sim/programs/guests.ts";
 import { startUnit, stopUnit } from "../../../sim/programs/systemd.ts";

@@ -1,6 +1,6 @@
 import { expect } from "bun:test";
-import { GUEST_COPIES } from "../../../../src/model/records/protection.ts";
 import { nameOf } from "../../../../src/model/records/failovers.ts";
+import { GUEST_COPIES } from "../../../../src/model/records/protection.ts";
 import { JOBS } from "../../../sim/programs/replication.ts";
 import { POOL } from "../../../sim/programs/zfs.ts";
 import type { GuestSpec, Simulator } from "../../../sim/simulator.ts";
