@@ -124,7 +124,7 @@ const ALWAYS_IN_CI = ["test/smoke/"];
 export const IN_LAB = ["lab", "contract", "mock", "cluster", "smoke", "scenarios"] as const;
 
 /**
- * How many minutes the lab tests of a sample may take, unless `--minutes` is given. CI has 40 in all, of which the
+ * How many minutes the lab tests of a sample may take, unless `--minutes` is given. CI aims at 40 in all, of which the
  * set-up and the other tests take a share that depends on the machine. On a slow one, the lab tests also take up to
  * a third longer than SECONDS says.
  */
