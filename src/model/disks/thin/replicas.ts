@@ -57,7 +57,9 @@ async function readReplica(cluster: Cluster, config: ClusterConfig, id: ReplicaI
   const { guest: setup, source, target } = await readPair(cluster, id);
   const job = findJob(config, id);
   const state = job && (await cluster.replication.state(source.node, id));
-  return asReplica(cluster, { guest, setup, source, target, job, lastSync: state?.last_sync ?? 0 });
+  // The state of a job does not follow a guest that Proxmox migrates.
+  const lastSync = state?.last_sync || Math.floor((target.replica?.timeMs ?? 0) / 1000);
+  return asReplica(cluster, { guest, setup, source, target, job, lastSync });
 }
 
 function replicaReader(cluster: Cluster, home: PveNode): ReplicaReader {

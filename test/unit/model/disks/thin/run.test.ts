@@ -320,3 +320,14 @@ it("a sync keeps to the rate of its job", async (sim) => {
   expect(sim.clock.now() - startMs).toBeWithin(20_000, 30_000);
   expectCurrent(sim);
 });
+
+it("the time of the last sync is known on a node where the job has not run yet", async (sim) => {
+  await add(sim);
+  const syncedMs = versionsOn(sim, "pve1").at(-1)?.timeMs ?? Number.NaN;
+  failing(sim, /^pve2: .*(?:quiesce|lvm)\.pl/);
+  await owner(sim, "qm migrate 100 pve2 --online --with-local-disks");
+  const { lastSync } = await sim.run("pve2", async (cluster) =>
+    driver.readReplica(cluster, await cluster.config(), { guest: "100", target: "pve1" }),
+  );
+  expect(lastSync).toBe(Math.floor(syncedMs / 1000));
+});
