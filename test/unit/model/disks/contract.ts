@@ -170,6 +170,8 @@ export function describeDriver(title: string, subject: Subject): void {
         jobs: [],
         savedDisks: [],
       };
+      // A sync may start this service, which would save the data before this test does.
+      sim.interceptors.push((line) => (/ start .*tailmox-compare/.test(line) ? { exitCode: 0 } : undefined));
       expect(await driver.compare(sides, record, guest)).toMatchObject({ hasData: false });
       await driver.promote(cluster, failed, guest);
       for (const volume of volumes) subject.write(sim, volume, "unsent", "pve2");

@@ -70,8 +70,9 @@ test.each([
   ["zfspool: s\n\tpool rpool/data\n\tshared 1", true, undefined],
   ["zfs: s\n\tpool remote", true, undefined],
   ["drbd: s", true, undefined],
-  ["lvmthin: s", false, undefined],
-])("only a node's own ZFS has datasets: %j", (text, shared, dataset) => {
+  ["lvm: s", false, undefined],
+  ["lvmthin: s", false, "lvmthin:s/vm-1-disk-0"],
+])("only a node's own ZFS and LVM-thin have datasets: %j", (text, shared, dataset) => {
   const volid = "s:base-9-disk-0/vm-1-disk-0";
   const storage = storageOf(parseSections(text), volid);
   expect([storage && isShared(storage), datasetOf(storage, volid)]).toEqual([shared, dataset]);
