@@ -196,7 +196,7 @@ function shareDataset(
   return `on ${target}: ${create}; then ${moveAdvice(guest, volumesOn(guest, storage), "replicated", [create, add])}`;
 }
 
-/** A storage's pool cannot be changed, so it is added anew. While it is enabled, Proxmox would import the old name again. */
+/** A storage's pool cannot be changed, so it is added again. While it is enabled, Proxmox would import the old name again. */
 function renamePool(
   storages: readonly Section[],
   node: string,

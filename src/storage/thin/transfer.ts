@@ -136,7 +136,7 @@ function stream(transfer: Transfer, on: string, offset: number): Promise<void> {
   });
 }
 
-/** The stream of a first copy, for a seed disk. */
+/** The stream of an initial sync, for a seed disk. */
 export function wholeStream(host: Host, source: Transfer["source"]): AsyncIterable<Uint8Array> {
   return outputOf(end(host, ["send", lvPath(source), source.identity, "0", EMPTY], undefined));
 }

@@ -14,7 +14,7 @@ export interface Basis {
     | undefined;
   /** A volume of the target whose checksums are compared instead. */
   readonly similar?: string | undefined;
-  /** The unfinished first copy of a version that the source no longer sends. */
+  /** The unfinished initial sync of a version that the source no longer sends. */
   readonly abandoned?: Lv | undefined;
 }
 

@@ -153,7 +153,7 @@ async function sendCopies(
   return true;
 }
 
-/** What a first copy still needs. The size of any other shows only while it is sent, and its receiver watches the pool. */
+/** What an initial sync still needs. The size of any other shows only while it is sent, and its receiver watches the pool. */
 async function knownBytes(
   { from, to, there }: Ends,
   { lv, name, base, similar, abandoned }: Copy,

@@ -112,7 +112,7 @@ export class PoolWatcher {
         await endReservation(here, pool);
         now = findLv(await readPoolStatus(here), pool);
       }
-      // During a reservation nothing would be freed, so everything would be deleted in vain.
+      // During a reservation nothing would be freed, so everything would be deleted needlessly.
       if (!now || now.isReserved || fullness(now) < goal) return false;
       try {
         await because(`the thin pool ${id} is almost full`, () => removeNow(here, lvs));
