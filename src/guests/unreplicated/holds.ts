@@ -205,14 +205,25 @@ async function adoptSaved(
     );
   // The records are read before the datasets, because a deletion removes the dataset before its record.
   const before = await readFailovers(here);
-  for (const dataset of await namesIn(here, pools)) {
+  const datasets = (await namesIn(here, pools)).filter((name) => parseVolume(name)?.savedMs !== undefined);
+  if (datasets.length === 0) return;
+  // A restore or an undo lists its former disks once it has exchanged all of them. `doctor` reports a damaged file.
+  const switches = await readOpenSwitches(await cluster.config()).catch(() => []);
+  for (const dataset of datasets) {
     const { guest, savedMs: takenMs } = parseVolume(dataset) ?? {};
     if (guest === undefined || takenMs === undefined || unfinished.has(guest)) continue;
     const name = nameOf({ guest, takenMs });
+    if (switches.some((one) => one.stage === "switching" && nameOf(one) === name)) {
+      // The previous release takes such a disk for unreplicated data.
+      const isMistaken = (one: FailoverRecord) =>
+        nameOf(one) === name && one.cause === "detected" && !isOpen(one);
+      if (before.some(isMistaken))
+        await editFailovers(here, `leave ${shownName(dataset)} to its restore`, (records) =>
+          records.filter((one) => !isMistaken(one)),
+        );
+      continue;
+    }
     if (isListed(before, name, dataset)) continue;
-    // A restore or an undo lists its former disks once it has exchanged all of them. `doctor` reports a damaged file.
-    const switches = await readOpenSwitches(await cluster.config()).catch(() => []);
-    if (switches.some((one) => one.stage === "switching" && nameOf(one) === name)) continue;
     const scope = { guest, takenMs, pools: [], otherPools: [...pools] };
     const found = (await driver.listSaved([here], scope)).filter((one) => one.dataset === dataset);
     const copiedMs = (await driver.read(here, [dataset])).get(dataset)?.originMs || takenMs;
