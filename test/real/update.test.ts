@@ -219,7 +219,10 @@ describeLab("an earlier release is updated one node at a time, during a failover
   /** Installs the package, and nothing else. */
   async function update(node: string): Promise<void> {
     const processes = () =>
-      lab.sh(node, "systemctl show -P MainPID corosync pve-cluster tailscaled; pgrep -x kvm || true");
+      lab.sh(
+        node,
+        "systemctl show -P MainPID corosync pve-cluster tailscaled; pgrep -f ^/usr/bin/kvm || true",
+      );
     const before = await processes();
     await install(node, "new");
     const hasSettled = await waitFor(120_000, 2_000, () => lab.holds(node, IS_SETTLED));
