@@ -7,7 +7,9 @@ import { apiFlags, changeTailnet, tagFlag } from "../cli/tailnet-flags.ts";
 import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import { keepSecret } from "../host/log.ts";
+import { QDEVICE_TAG } from "../membership/qdevice/tailscale.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
+import { DEFAULT_TAG } from "../tailnet/cli/tailnet.ts";
 
 const HELP = `OAuth scope: auth_keys.
 
@@ -78,10 +80,16 @@ async function createKey(
     result: { id, expires, tag, reusable, ...(out === undefined ? { key } : { file: out }) },
     lines: [
       ...wrap(`Created auth key ${id} for ${forWhom} with ${tag}, valid until ${expires}.${where}`, "", ""),
-      `Next: tailmox up --auth-key-file ${out ?? "FILE"}`,
+      nextStep(tag, out ?? "FILE"),
       `To revoke it: tailmox tailnet key revoke ${id}`,
     ],
   };
+}
+
+/** `up` expects the host to have the tag that it is given. A QDevice host has no tailmox. */
+function nextStep(tag: string, file: string): string {
+  if (tag === QDEVICE_TAG) return `Next, on the QDevice host: tailscale up --auth-key file:${file}`;
+  return `Next: tailmox up --auth-key-file ${file}${tag === DEFAULT_TAG ? "" : ` --tag ${tag}`}`;
 }
 
 const revokeCommand = defineCommand({

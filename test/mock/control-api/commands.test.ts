@@ -168,6 +168,15 @@ describe("the commands for the tailnet, as they are typed", () => {
     expect((await stat(file)).mode & 0o777).toBe(0o600);
   });
 
+  test.each([
+    ["tag:pve", "tailmox up --auth-key-file FILE --tag tag:pve"],
+    ["tag:qdevice", "tailscale up --auth-key file:FILE"],
+  ])("key create --tag %s names a next command that fits the tag", async (tag, next) => {
+    tailnet.state.policy = JSON.stringify({ tagOwners: { [tag]: [] } });
+    const created = await tailmox("tailnet", "key", "create", "--tag", tag, ...login(), ...log());
+    expect(created.stderr).toContain(next);
+  });
+
   test("a tag without owner is refused with the server's words", async () => {
     const created = await tailmox("tailnet", "key", "create", ...login(), ...log());
     expect(created).toMatchObject({ exitCode: 1, stdout: "" });
