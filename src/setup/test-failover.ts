@@ -39,7 +39,7 @@ export const testStage: Stage = {
     const guests = await facts.guests();
     if (guests.length === 0) return { state: "not needed", detail: "there are no guests" };
     return guests.every(({ protection }) => protection.source === "shared")
-      ? { state: "not needed", detail: "all guests are on shared storage" }
+      ? { state: "not needed", detail: "no guest has a local disk" }
       : { state: "waiting", detail: "no guest to test has a replica or a backup" };
   },
   async run(setup, before) {
