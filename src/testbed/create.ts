@@ -129,7 +129,7 @@ function createSteps(
         const vms = await at("made");
         await concurrently(vms, async (vm) => {
           const { inside } = await awaitGuest(hypervisor, vm, options.bootMs);
-          await giveIdentity(inside, vm.name, key);
+          await giveIdentity(inside, vm.name, key, options.bootMs);
           await updateMark(hypervisor, vm, (mark) => ({ ...mark, stage: "named" }));
         });
         return vms.map(({ name }) => name).join(", ");

@@ -1,5 +1,6 @@
 import { z } from "zod";
 import { UserError } from "../errors.ts";
+import { textOf } from "../host/bytes.ts";
 import type { Host, HostKey, Reader, Writer } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
 import { parseAddresses, parseNeighbours } from "../host/network.ts";
@@ -47,7 +48,7 @@ export async function awaitGuest(hypervisor: TestbedHost, vm: TestVm, ms: number
       likely: vm.config.agent
         ? "it is still booting, is hanging, or has no qemu-guest-agent"
         : "it has no guest agent in its configuration, and does not respond over SSH",
-      fix: `check its console (qm terminal ${vm.vmid}, or the web interface), and see tailmox help testbed-template`,
+      fix: "check its console in the web interface, and see tailmox help testbed-template",
     },
   );
 }
@@ -134,11 +135,14 @@ export function agentTransport(name: string, vmid: number, carrier: Writer): Wri
 
 const PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
+/** qm prints each byte of the output as a character of its own (docs/facts/proxmox.md#virtual-machines). */
+const outputJson = z.string().transform((bytes) => textOf(Buffer.from(bytes, "latin1")));
+
 const execJson = z.object({
   exited: z.union([z.boolean(), z.number()]).nullish().transform(Boolean),
   exitcode: z.number().nullish(),
-  "out-data": z.string().nullish(),
-  "err-data": z.string().nullish(),
+  "out-data": outputJson.nullish(),
+  "err-data": outputJson.nullish(),
 });
 
 /** The public key with which a host's root logs in, or undefined if it has none. */

@@ -21,12 +21,19 @@ export interface Identity {
  * keys, the hostname, /etc/hosts and the node's directory in /etc/pve, and authorizes `rootKey`. Root's own keys stay,
  * because the clones of a template may log in to each other (docs/facts/proxmox.md#virtual-machines).
  */
-export async function giveIdentity(inside: Host, name: string, rootKey: string): Promise<void> {
+export async function giveIdentity(
+  inside: Host,
+  name: string,
+  rootKey: string,
+  bootMs: number,
+): Promise<void> {
   const old = await readNodeName(inside);
   const hosts = (await inside.text("/etc/hosts")) ?? "";
-  const [address] = await readLanAddresses(inside);
   // This copy of corosync.conf exists even before /etc/pve is mounted.
   if ((await inside.text("/etc/corosync/corosync.conf")) !== undefined) throw isClustered(name);
+  // The guest agent can respond before DHCP has finished, and /etc/hosts must not keep the template's address.
+  const address = await poll(bootMs, 1_000, async () => (await readLanAddresses(inside))[0]);
+  if (address === undefined) throw failed(name, ["ip", "address"], "it has received no IPv4 address by DHCP");
   const change = {
     what: `make ${name} a separate host`,
     undo: "tailmox testbed destroy (deletes the test VMs)",

@@ -52,7 +52,8 @@ export async function guestExecStatus(node: PveNode, vmid: number, pid: number):
   await assertAgent(node, vmid);
   const answer = await askHypervisor(node, { do: "exec-status", vmid, pid }).catch(agentError);
   const { exited = false, exitcode, signal, out = "", err = "" } = answer?.exec ?? {};
-  const text = (data: string) => Buffer.from(data, "base64").toString("utf8");
+  // Proxmox does not decode the output, so each byte becomes a character.
+  const text = (data: string) => Buffer.from(data, "base64").toString("latin1");
   return {
     exited: exited ? 1 : 0,
     ...(exitcode !== undefined && { exitcode }),

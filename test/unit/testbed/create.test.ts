@@ -42,6 +42,24 @@ test("the template, and another VM with the same name, stay as they are", async 
   expect(fake.changes.filter((line) => line.includes(" 105"))).toEqual([]);
 });
 
+test("/etc/hosts keeps its accented letters", async () => {
+  const fake = fakeProxmox();
+  fake.vms.get(TEMPLATE)?.guest.files.set("/etc/hosts", "# Büro\n");
+  await create(fake, { nodes: 1 });
+  expect(fake.vms.get(201)?.guest.files.get("/etc/hosts")).toStartWith("# Büro\n");
+});
+
+test("a clone gets its identity only once DHCP has given it an address", async () => {
+  const fake = fakeProxmox();
+  Object.assign(fake.vms.get(TEMPLATE)?.guest ?? {}, { queriesBeforeLease: Infinity });
+  await expect(create(fake, { nodes: 1 })).rejects.toMatchObject({ code: "E_TESTBED_IDENTITY" });
+  expect(fake.vms.get(201)?.snapshots).toEqual([]);
+
+  Object.assign(fake.vms.get(201)?.guest ?? {}, { queriesBeforeLease: 1 });
+  await create(fake, { nodes: 1, bootMs: 10_000 });
+  expect(fake.vms.get(201)?.guest.files.get("/etc/hosts")).toContain("192.168.1.151 tailmox-test1");
+});
+
 test("a dry run changes nothing", async () => {
   const fake = fakeProxmox();
   expect((await create(fake, { dryRun: true })).outcome).toBe("dry run");

@@ -3,6 +3,8 @@ export interface FakeGuest {
   readonly files: Map<string, string>;
   hostname: string;
   readonly address: string;
+  /** How often `ip` shows no address before DHCP has finished. */
+  queriesBeforeLease?: number;
   /** The tailnet's id of it; undefined: logged out. */
   device: string | undefined;
 }
@@ -56,6 +58,10 @@ export function runInGuest(guest: FakeGuest, argv: readonly string[], input: str
       guest.hostname = last;
       return ok();
     case "ip":
+      if (guest.queriesBeforeLease) {
+        guest.queriesBeforeLease -= 1;
+        return ok("[]");
+      }
       return ok(JSON.stringify([{ ifname: "vmbr0", addr_info: [{ local: guest.address }] }]));
     case "pveversion":
       return ok("pve-manager/9.1.2/9d436f37a0ac4172 (running kernel: 6.17.2-1-pve)\n");

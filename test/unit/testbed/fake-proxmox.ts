@@ -133,7 +133,8 @@ function answer(fake: FakeProxmox, argv: readonly string[], input: string) {
   if (vm?.power !== "running" || !vm.agent) return bad("QEMU guest agent is not running");
   // Behind `--` comes env with four words.
   const ran = runInGuest(vm.guest, argv.slice(argv.indexOf("--") + 5), input);
-  return ok({ exited: 1, exitcode: ran.exitCode, "out-data": ran.out, "err-data": ran.err });
+  const [out, err] = [ran.out, ran.err].map((text) => Buffer.from(text).toString("latin1"));
+  return ok({ exited: 1, exitcode: ran.exitCode, "out-data": out, "err-data": err });
 }
 
 function apiAnswer(fake: FakeProxmox, path: string): unknown {
