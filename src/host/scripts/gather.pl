@@ -39,6 +39,13 @@ sub stop {
   exit 143;
 }
 $SIG{$_} = \&stop for @signals;
+my (@waiting, @files);
+sub late {
+  my $one = shift;
+  return print "$mark $one->{name} late\n" unless $one->{files};
+  $_->{seconds} -= $one->{seconds} for @files;
+  unshift @waiting, @files;
+}
 sub collect {
   my ($first) = sort { $a <=> $b } map { $_->{end} } values %of;
   my $left = $first - now;
@@ -51,10 +58,11 @@ sub collect {
     if ($ended) {
       waitpid $one->{pid}, 0;
       my $exit = $? & 127 ? 128 + ($? & 127) : $? >> 8;
-      print "$mark $one->{name} $exit\n$one->{text}\n" if $exit != 127;
+      if ($one->{files}) { $exit ? late $one : print $one->{text} }
+      elsif ($exit != 127) { print "$mark $one->{name} $exit\n$one->{text}\n" }
     } else {
       abandon $one;
-      print "$mark $one->{name} late\n";
+      late $one;
     }
     vec($open, $file, 1) = 0;
     delete $of{$file};
@@ -66,20 +74,14 @@ sub content {
   1 while $read = sysread $file, $text, 65536, length $text;
   defined $read ? $text : undef;
 }
-while (@ARGV) {
-  my ($name, $seconds, $count) = splice @ARGV, 0, 3;
-  my @argv = splice @ARGV, 0, $count;
-  my $path = @argv == 3 && "$argv[0] $argv[1]" eq "cat --" && $argv[2];
-  # These files are in memory and cannot hang, so they need no process of their own.
-  if ($path =~ m{^/(?:proc/uptime|run/tailmox)}) {
-    my $text = content $path;
-    print "$mark $name ", defined $text ? 0 : 1, "\n$text\n";
-    next;
-  }
-  if (is_stuck $name) {
-    print "$mark $name late\n";
-    next;
-  }
+sub answer {
+  my $one = shift;
+  my $text = content $one->{path};
+  "$mark $one->{name} " . (defined $text ? 0 : 1) . "\n$text\n";
+}
+sub start {
+  my $one = shift;
+  return late $one if is_stuck $one->{name};
   pipe(my $out, my $in) or die;
   $is_starting = 1;
   my $pid = fork // die;
@@ -88,18 +90,27 @@ while (@ARGV) {
     open STDIN, "<", "/dev/null";
     open STDOUT, ">&", $in;
     open STDERR, ">", "/dev/null";
-    if ($path) {
-      print content($path) // exit 1;
-      exit 0;
-    }
-    exec { $argv[0] } @argv or exit 127;
+    if (my $argv = $one->{argv}) { exec { $argv->[0] } @$argv or exit 127 }
+    print $one->{files} ? map { answer $_ } @files : content($one->{path}) // exit 1;
+    exit 0;
   }
   close $in;
   vec($open, fileno $out, 1) = 1;
-  $of{fileno $out} = { name => $name, pid => $pid, end => now + $seconds, out => $out, text => "" };
+  $of{fileno $out} = { %$one, pid => $pid, end => now + $one->{seconds}, out => $out, text => "" };
   $is_starting = 0;
   stop if $is_stopped;
-  # A busy host takes long to start them all, and who asks may not wait for it.
-  collect(0);
 }
-collect() while %of;
+while (@ARGV) {
+  my ($name, $seconds, $count) = splice @ARGV, 0, 3;
+  my @argv = splice @ARGV, 0, $count;
+  my %one = (name => $name, seconds => $seconds);
+  if (@argv == 3 && "$argv[0] $argv[1]" eq "cat --") { push @files, { %one, path => $argv[2] } }
+  else { push @waiting, { %one, argv => \@argv } }
+}
+# One process reads all files. If it is late, each file gets its own, so that one that hangs does not hide the others.
+unshift @waiting, { name => "all-files", seconds => 0.5, files => 1 } if @files;
+while (@waiting || %of) {
+  start shift @waiting if @waiting;
+  # A busy host takes long to start them all, and who asks may not wait for it.
+  collect(@waiting ? 0 : undef) if %of;
+}

@@ -47,18 +47,28 @@ test("files are read completely, and a missing one fails as it does with cat", a
   await rm(folder, { recursive: true });
 });
 
-test.if(process.platform === "linux")("files in memory are read without a process", async () => {
-  const probes = {
-    uptime: { argv: ["cat", "--", "/proc/uptime"], seconds: 5 },
-    none: { argv: ["cat", "--", "/run/tailmox/no-such-file"], seconds: 5 },
-  } as const;
-  const [perl, ...rest] = gatherArgv(probes, MARK);
-  const { stdout } = await run([perl, "-e", "BEGIN { *CORE::GLOBAL::fork = sub () { die } }", ...rest]);
-  expect(Object.fromEntries(readGathered(stdout, MARK)?.answers ?? [])).toEqual({
-    uptime: { exitCode: 0, stdout: expect.stringMatching(/^[\d.]+ [\d.]+\n$/) },
-    none: { exitCode: 1, stdout: "" },
-  });
-});
+test("one process reads all files, and one that hangs does not hide the others", async () => {
+  const folder = await mkdtemp("/tmp/tailmox-gather-");
+  for (const name of ["a", "b"]) await Bun.write(`${folder}/${name}`, name);
+  await run(["mkfifo", `${folder}/hangs`]);
+  const ask = async (...names: string[]) => {
+    const probes = names.map((name) => [name, { argv: ["cat", "--", `${folder}/${name}`], seconds: 3 }]);
+    const [perl, ...rest] = gatherArgv(Object.fromEntries(probes), MARK);
+    const counting = 'BEGIN { *CORE::GLOBAL::fork = sub () { print STDERR "."; CORE::fork } }';
+    const env = { RUNTIME_DIRECTORY: folder, LC_ALL: "C" };
+    const { stdout, stderr } = await run([perl, "-e", counting, ...rest], { env });
+    return { ...readGathered(stdout, MARK), forks: stderr.length };
+  };
+  const answers = new Map([
+    ["a", { exitCode: 0, stdout: "a" }],
+    ["none", { exitCode: 1, stdout: "" }],
+    ["b", { exitCode: 0, stdout: "b" }],
+  ]);
+  const same = { answers, clockMs: expect.any(Number) };
+  expect(await ask("a", "none", "b")).toEqual({ ...same, late: new Set(), forks: 1 });
+  expect(await ask("a", "hangs", "none", "b")).toEqual({ ...same, late: new Set(["hangs"]), forks: 5 });
+  await rm(folder, { recursive: true });
+}, 20_000);
 
 test("truncated output does not count as an answer", () => {
   const read = readGathered(`${MARK} 1700000000000\n${MARK} a 0\nwhole\n\n${MARK} b 0\nhal`, MARK);
