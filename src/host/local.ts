@@ -1,3 +1,4 @@
+import { lstatSync, readFileSync } from "node:fs";
 import { mkdir, open, readdir, readFile, rename, rm } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { UserError } from "../errors.ts";
@@ -15,7 +16,7 @@ import {
   watchFiles,
   writeInPve,
 } from "./pve-mount.ts";
-import { run, withDeadline } from "./run.ts";
+import { isInPve, run, withDeadline } from "./run.ts";
 import { spawn } from "./spawn.ts";
 import { sshTransport } from "./ssh.ts";
 
@@ -29,7 +30,13 @@ export function localTransport(name: string, root = "/"): Transport {
     // The parsers expect the C locale. A German ping prints "21,0 ms".
     run: (argv, options) => run(argv, { ...options, env: { LC_ALL: "C", ...options?.env } }),
     text: async (path) => {
-      const bytes = await readLocalFile(join(root, path), root).catch(undefinedIfMissing);
+      const kind = kindOfSystemFile(path, root);
+      if (kind === "missing") return undefined;
+      const reading =
+        kind === "plain"
+          ? Promise.try(() => readFileSync(join(root, path)))
+          : readLocalFile(join(root, path), root);
+      const bytes = await reading.catch(undefinedIfMissing);
       return bytes && textOf(bytes);
     },
     list: async (path) => {
@@ -49,6 +56,25 @@ export function localTransport(name: string, root = "/"): Transport {
   };
 }
 
+/** These are in memory or on the system disk. If that hangs, so does this executable, whose pages come from there. */
+const SYSTEM_FILE = /^\/(?:etc|run|var\/lib)\/(?:corosync|systemd|tailmox)[\w-]*(?:\/\w[\w.@-]*)+$/;
+
+/**
+ * Finds the files that need neither a thread nor a deadline, which cost far more than the read. Returns undefined for any
+ * other path, and for one with a link, which may lead anywhere.
+ */
+function kindOfSystemFile(path: string, root: string): "plain" | "missing" | undefined {
+  if (!SYSTEM_FILE.test(path)) return undefined;
+  let reached = root;
+  for (const name of path.split("/").slice(1)) {
+    reached = join(reached, name);
+    const found = lstatSync(reached, { throwIfNoEntry: false });
+    if (!found) return "missing";
+    if (!found.isDirectory()) return found.isFile() ? "plain" : undefined;
+  }
+  return undefined;
+}
+
 /** Like `readFile`, for any path that may lead into /etc/pve. Throws E_PVE_DOWN or E_COMMAND_TIMEOUT if it is late. */
 export function readLocalFile(path: string, root = "/"): Promise<Buffer> {
   return read<Buffer>(path, root, readFile, readInPve);
@@ -57,6 +83,7 @@ export function readLocalFile(path: string, root = "/"): Promise<Buffer> {
 type Read<T> = (path: string) => Promise<T>;
 
 async function read<T>(path: string, root: string, onDisk: Read<T>, inPve: Read<T>): Promise<T> {
+  if (isInPve(path, root)) return inPve(path);
   const late = () =>
     new UserError("E_COMMAND_TIMEOUT", `${path} could not be read within ${READ_S} s`, {
       likely: "the disk or the network share that holds it does not respond",

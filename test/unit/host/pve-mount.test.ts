@@ -51,6 +51,14 @@ test("a file that cannot be read or written is not taken for a missing or writte
   expect(readdirSync(`${root}/etc/pve`).filter((name) => name.includes("tailmox-"))).toEqual([]);
 });
 
+test("a unit's file, a mask, a missing file and a directory are told apart", async () => {
+  await host.write("/etc/systemd/system/unit", "text", 0o644);
+  symlinkSync("/dev/null", `${root}/etc/systemd/system/mask`);
+  const paths = ["unit", "mask", "none", "unit/below"].map((name) => `/etc/systemd/system/${name}`);
+  expect(await Promise.all(paths.map(host.text))).toEqual(["text", "", undefined, undefined]);
+  await expect(host.text("/etc/systemd/system")).rejects.toMatchObject({ code: "EISDIR" });
+});
+
 async function readers(): Promise<number[]> {
   const { stdout } = await run(["pgrep", "-P", String(process.pid), "-f", "^perl -e .*ERRNO CONTENT"]);
   return stdout.split("\n").filter(Boolean).map(Number);
@@ -67,8 +75,13 @@ describe.if(process.platform === "linux")("the child that reads", () => {
 
   test("is killed if a read hangs, which fails the waiting reads at once and no later ones", async () => {
     await run(["mkfifo", `${root}/etc/pve/hangs`]);
+    // Without their links, these would be read by this process itself.
+    mkdirSync(`${root}/etc/corosync`);
+    symlinkSync("../pve/hangs", `${root}/etc/corosync/link`);
+    symlinkSync("pve", `${root}/etc/tailmox`);
+    const paths = ["/etc/pve/hangs", "/etc/corosync/link", "/etc/tailmox/hangs"];
     const started = performance.now();
-    const reads = await Promise.allSettled([1, 2, 3].map(() => host.text("/etc/pve/hangs")));
+    const reads = await Promise.allSettled(paths.map(host.text));
     expect(reads).toMatchObject(Array(3).fill({ reason: { code: "E_PVE_DOWN" } }));
     expect(performance.now() - started).toBeLessThan(19_000);
     expect(await host.text("/etc/pve/priv/authorized_keys")).toBe("key\n");
