@@ -5,6 +5,7 @@ import { clock } from "./clock.ts";
 import type { Reader, TcpAnswer } from "./host.ts";
 import { parseJson } from "./json.ts";
 import type { HomeLan } from "./lan-fallback-file.ts";
+import { rememberLast } from "./remember-last.ts";
 import { unix } from "./unix-text.ts";
 
 /** How this host is connected to the internet. */
@@ -73,6 +74,8 @@ export function parseResolvers(text: string): string[] {
   return [...text.matchAll(unix(/^[ \t]*nameserver[ \t]+(\S+)/gm))].flatMap(([, server]) => server ?? []);
 }
 
+const devicesIn = rememberLast((text: string) => addressJson.safeParse(parseJson(text)).data ?? [], 8);
+
 const hop = z.object({ gateway: z.string().optional() });
 const routeJson = z.array(hop.extend({ nexthops: z.array(hop).default([]) }));
 
@@ -96,7 +99,7 @@ export async function readAddresses(reader: Reader): Promise<DeviceAddress[]> {
 
 /** Reads `ip -json address show`. */
 export function parseAddresses(text: string): DeviceAddress[] {
-  return (addressJson.safeParse(parseJson(text)).data ?? []).flatMap(({ ifname, addr_info }) =>
+  return devicesIn(text).flatMap(({ ifname, addr_info }) =>
     addr_info.flatMap(({ local, prefixlen }) =>
       local === undefined ? [] : [{ device: ifname, address: local, bits: prefixlen }],
     ),

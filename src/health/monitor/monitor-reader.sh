@@ -1,8 +1,16 @@
 # Written by tailmox monitor on: it reads figures of this host for tailmox-monitor.service, and changes nothing.
 cd @FACTS_DIR@ || exit 1
 # The files of an earlier start must go, because the rounds are counted from 0 again.
-rm -f now often seldom units
-round=0 units_due=0
+rm -f now often seldom units guests
+round=0 units_due=0 guest_sums=''
+gather() { @GATHER@ "$round-$id" "$@"; }
+# With tailmox network, a guest on the wrong LAN must not wait for the seldom round. Without sums, /etc/pve is absent or hangs.
+read_guests() {
+  [ -e @NETWORK_UNIT@ ] && found=$(grep -E '^[0-9a-f]{64}  /etc/pve/' "$part.new") || return 0
+  [ "$found" != "$guest_sums" ] || [ "$part" = seldom ] || return 0
+  guest_sums=$found
+  gather @GUESTS_PROBE@ > guests.new && mv guests.new guests && grep -q "^$round-$id .* 0$" guests || guest_sums=''
+}
 probe() {
   part=$1
   case $part in
@@ -10,10 +18,9 @@ probe() {
     often) set -- @OFTEN_PROBES@ ;;
     seldom) set -- @SELDOM_PROBES@ ;;
   esac
-  # With tailmox network, a guest on the wrong LAN must not wait for the seldom round.
   [ ! -e @NETWORK_UNIT@ ] || set -- "$@" @NETWORK_PROBES@
   # systemctl costs the most, and systemd changes this directory whenever a service starts or ends
-  # (docs/facts/hosts.md#the-state-of-units). Every fifth round catches the rest, such as a stopped timer.
+  # (docs/facts/hosts.md#the-state-of-units). Every sixth round catches the rest, such as a stopped timer.
   # shellcheck disable=SC3013
   if [ $round -ge $units_due ] || [ ! -d /run/systemd/units ] || ! [ units.asked -nt /run/systemd/units ]; then
     units_due=$round
@@ -30,9 +37,9 @@ probe() {
     esac
   done < /etc/corosync/corosync.conf
   read -r id < /proc/sys/kernel/random/uuid
-  if @GATHER@ "$round-$id" "$@" > "$part.new" && mv "$part.new" "$part" && [ $units_due -eq $round ]; then
+  if gather "$@" > "$part.new" && read_guests && mv "$part.new" "$part" && [ $units_due -eq $round ]; then
     ln -f "$part" units && ! grep -Eq "^(ActiveState=)?(activating|deactivating|reloading)$|^$round-$id .* late$" units &&
-      units_due=$((round + 5))
+      units_due=$((round + 6))
   fi
   round=$((round + 1))
 }
@@ -56,7 +63,7 @@ while :; do
   [ $((count % 20)) -ne 0 ] || next=seldom
   probe $next
   before=$sums
-  sums=$(grep -E '^[0-9a-f]{64}  /etc/pve/' "$next")
+  sums=$(grep -E '^[0-9a-f]{64}  /etc/pve/(\.members|.*\.json)$' "$next")
   [ "$sums" = "$before" ] || [ $next = seldom ] || probe seldom
   count=$((count + 1))
   pause=@ROUND_S@

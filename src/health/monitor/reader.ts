@@ -7,6 +7,7 @@ import { undefinedIfMissing } from "../../host/local.ts";
 import { fillIn } from "../../host/script.ts";
 import { quote } from "../../host/ssh.ts";
 import { unitPath } from "../../host/unit.ts";
+import { CLUSTER_FILES } from "../../model/guests/cluster-facts.ts";
 import { CONFIG_PROBES } from "../../model/guests/guest-configs.ts";
 import { probesFor } from "../../model/inspection/node-probes.ts";
 import { NODE_PROBES } from "../../model/placement/node-facts.ts";
@@ -42,12 +43,20 @@ type Part = (typeof PARTS)[number];
 /** No probe may take longer, because the reader notices no change of the membership while it waits. */
 const LONGEST_S = 15;
 
+const { guestList, storages, jobs, thinJobs, haResources, haRules, haGroups } = CLUSTER_FILES;
+
 /**
- * These files change with the membership, and with a failover or a failback. The reader then reads everything at once,
- * because the recovery points and the guests' nodes matter most at such a time.
+ * .members and the JSON files change with the membership, and with a failover or a failback. The reader then reads
+ * everything at once, because the recovery points and the guests' nodes matter most at such a time. The others decide
+ * whether it reads the guests again for the checks of the guest network. Every edit of a guest changes the guest list.
  */
 const CHANGES: Probe = {
-  argv: ["sha256sum", "--", "/etc/pve/.members", FAILOVERS_FILE, ADJUSTMENTS_FILE],
+  argv: [
+    "sha256sum",
+    "--",
+    ...["/etc/pve/.members", FAILOVERS_FILE, ADJUSTMENTS_FILE],
+    ...[guestList, storages, jobs, thinJobs, haResources, haRules, haGroups],
+  ],
   seconds: 5,
 };
 
@@ -105,10 +114,8 @@ export function readerProgram({
     SELDOM_PROBES: argsOf(probesOf("seldom")),
     UNIT_PROBES: argsOf(probes.filter(([name]) => UNITS.includes(name))),
     NETWORK_UNIT: quote(unitPath(NETWORK_UNIT)),
-    NETWORK_PROBES: argsOf([
-      ...probes.filter(([name]) => ["networkTable", "networkStatus"].includes(name)),
-      ["networkGuests", CONFIG_PROBES.guestConfigs],
-    ]),
+    NETWORK_PROBES: argsOf(probes.filter(([name]) => ["networkTable", "networkStatus"].includes(name))),
+    GUESTS_PROBE: argsOf([["networkGuests", CONFIG_PROBES.guestConfigs]]),
   });
 }
 
@@ -137,7 +144,7 @@ export function readerProbes(node: string): (readonly [string, Probe])[] {
  */
 export async function readAnswers(folder = FACTS_DIR): Promise<OwnAnswers | undefined> {
   const read = await Promise.all(
-    [...PARTS, "units"].map(async (name) => {
+    ["guests", ...PARTS, "units"].map(async (name) => {
       const text = await readFile(join(folder, name), "utf8").catch(undefinedIfMissing);
       const mark = text?.slice(0, text.indexOf(" ")) ?? "";
       const part = text === undefined ? undefined : readGathered(text, mark);

@@ -115,8 +115,17 @@ export function isOnLink(address: string, { addresses }: Pick<Network, "addresse
 function guestAt(address: string, needs: BootNeeds, { guests }: KnownGuests): GuestSetup | undefined {
   const mac = needs.neighbours.get(address);
   if (mac === undefined) return undefined;
-  const all = guests.filter((guest) => networkCardsOf(guest).some((card) => card.mac === mac));
+  const all = guests.filter((guest) => macAddressesOf(guest).includes(mac));
   return all.find(({ id }) => needs.running.includes(id)) ?? all.find(isMeantToRun) ?? all[0];
+}
+
+/** The monitor looks for several addresses among the same guests every minute. */
+const knownMacs = new WeakMap<GuestSetup, readonly (string | undefined)[]>();
+
+function macAddressesOf(guest: GuestSetup) {
+  const macs = knownMacs.get(guest) ?? networkCardsOf(guest).map(({ mac }) => mac);
+  knownMacs.set(guest, macs);
+  return macs;
 }
 
 const ROUTER = /router|firewall|opnsense|pfsense|openwrt|vyos|ipfire|mikrotik/i;
@@ -125,8 +134,7 @@ const DNS_SERVER = /\bdns|pi-?hole|adguard|unbound|technitium/i;
 
 /** The MAC address of a passed-through card is in no configuration, so only the guest's name can tell. */
 export function looksLikeRouter({ name, settings }: Pick<GuestConfig, "name" | "settings">): boolean {
-  const hasDevice = [...settings.keys()].some((key) => /^(?:hostpci|usb)\d/.test(key));
-  return hasDevice && ROUTER.test(name ?? "");
+  return ROUTER.test(name ?? "") && [...settings.keys()].some((key) => /^(?:hostpci|usb)\d/.test(key));
 }
 
 /** The other devices of a home may need such a guest even if its node does not. */

@@ -187,11 +187,16 @@ interface MisplacedCard extends KnownCard {
 }
 
 /** What HA, a rollback or a migration by hand leaves behind. A card that tailmox is moving is not misplaced. */
-export function misplacedCards(table: NetworkTable, guest: WiredGuest): MisplacedCard[] {
-  return knownCards(table, guest).flatMap((card) => {
+export function misplacedCards(
+  table: NetworkTable,
+  guest: WiredGuest,
+  cards: readonly KnownCard[] = knownCards(table, guest),
+): MisplacedCard[] {
+  return cards.flatMap((card) => {
     const { value, lan, entry } = card;
     if (entry?.offsite?.movingMs !== undefined || entry?.mappedOn?.includes(guest.home)) return [];
-    if (bridgeOf(valueOn(card, guest.home)) === bridgeOf(value)) return [];
+    const wanted = valueOn(card, guest.home);
+    if (wanted === value || bridgeOf(wanted) === bridgeOf(value)) return [];
     return { ...card, problem: isOnLan(lan, guest.home) ? "wrong bridge" : "foreign LAN" };
   });
 }

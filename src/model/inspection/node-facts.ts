@@ -76,7 +76,7 @@ export function factsOf(
   const moves = migrationsIn(text("moves") ?? "", owners ?? new Map(), gathered?.clockMs ?? 0);
   const shaping = isLate("shaper") ? undefined : text("shaping");
   const prefs = prefsIn(text("prefs") ?? "");
-  const addresses = addressesIn(text("addresses") ?? "");
+  const addresses = parseAddresses(text("addresses") ?? "");
   // `zpool` also fails on a node whose owner has no use for the ZFS module.
   const usesZfs =
     Boolean(text("poolSpace")) ||
@@ -216,12 +216,11 @@ export function factsOf(
 
 // The monitor sees most answers in many rounds, and these take the longest to parse.
 const NODES = 8;
-const addressesIn = rememberLast(parseAddresses, NODES);
 const prefsIn = rememberLast(parsePrefs, NODES);
 const spaceIn = rememberLast(parseSpace, NODES);
 const tailnetIn = rememberLast(parseStatus, NODES);
 const settingsIn = rememberLast(parseSettings);
-const networkTableIn = rememberLast((text: string | undefined) => usableState(NETWORK_STATE, text));
+const networkTableIn = rememberLast((text: string | undefined) => usableState(NETWORK_STATE, text), NODES);
 
 /** Whether the node has only just booted, so that a service that is not running yet is no fault. */
 export function isStarting({ upMs }: Pick<InspectedNode, "upMs">): boolean {

@@ -15,7 +15,7 @@ export interface UnreadableFile extends Pick<UserError, "message" | "likely" | "
 /** The state files that a probe prints anyway, by the name of that probe. */
 const PROBED = Object.entries(probesFor("", [], false)).flatMap(([probe, { argv }]) =>
   STATE_FILES.filter(({ path }) => argv[0] === "cat" && path === argv.at(-1)).map((file) => {
-    const isDamaged = rememberLast((text: string | undefined) => stateError(file, text) !== undefined);
+    const isDamaged = rememberLast((text: string) => stateError(file, text) !== undefined);
     return { probe, file, isDamaged };
   }),
 );
@@ -23,7 +23,7 @@ const PROBED = Object.entries(probesFor("", [], false)).flatMap(([probe, { argv 
 export function unreadableIn(node: string, textOf: (probe: string) => string | undefined): UnreadableFile[] {
   return PROBED.flatMap(({ probe, file, isDamaged }) => {
     const text = textOf(probe);
-    return isDamaged(text) ? unreadable(file, text, node) : [];
+    return text !== undefined && isDamaged(text) ? unreadable(file, text, node) : [];
   });
 }
 

@@ -4,7 +4,9 @@ import { type Context, type GuestCard, homeward, type NetworkProblem } from "./c
 
 export function addressProblems(context: Context): NetworkProblem[] {
   const known = context.cards.filter(({ address }) => address !== undefined);
-  const shared = [...Map.groupBy(known, ({ address }) => address).values()];
+  const shared = [...Map.groupBy(known, ({ address }) => address).values()].filter(
+    ({ length }) => length > 1,
+  );
   return [
     ...known.flatMap((card) => conflictAtHome(context, card)),
     ...shared.flatMap((cards) => sharedAddress(context, cards)),
@@ -14,12 +16,13 @@ export function addressProblems(context: Context): NetworkProblem[] {
 /** The proxy probes for the address before it answers for a guest. */
 function conflictAtHome(context: Context, card: GuestCard): NetworkProblem[] {
   const { guest, address, lan, isOffsite } = card;
+  if (!isOffsite) return [];
   const [found] = [...context.statuses].flatMap(([proxy, { conflicts }]) =>
     conflicts.flatMap((one) =>
       one.address === address && one.lan === lan.id ? { proxy, mac: one.mac } : [],
     ),
   );
-  if (!found || !isOffsite) return [];
+  if (!found) return [];
   const { proxy, mac } = found;
   // Two guests with one address are reported below.
   if (context.cards.some((one) => one !== card && one.mac === mac && one.address === address)) return [];

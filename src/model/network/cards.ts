@@ -22,7 +22,7 @@ export function cardProblems(context: Context): NetworkProblem[] {
 
 function misplaced(context: Context, guest: GuestSetup, cards: readonly GuestCard[]): NetworkProblem[] {
   const { id, title, home, tool } = guest;
-  const all = misplacedCards(context.table, guest);
+  const all = misplacedCards(context.table, guest, cards);
   const foreign = cards.filter(({ key }) =>
     all.some((one) => one.key === key && one.problem === "foreign LAN"),
   );

@@ -28,7 +28,12 @@ export interface GuestCard extends KnownCard {
   readonly isOffsite: boolean;
 }
 
-export function contextOf(facts: NetworkFacts, table: NetworkTable, configs: GuestConfigs): Context {
+/** The monitor asks every minute, and keeps both objects for as long as their files stay the same. */
+const lastCards = new WeakMap<GuestConfigs, Pick<Context, "table" | "cards">>();
+
+function cardsOf(table: NetworkTable, configs: GuestConfigs): readonly GuestCard[] {
+  const last = lastCards.get(configs);
+  if (last?.table === table) return last.cards;
   const cards = configs.guests.flatMap((guest) =>
     (guest.settings.get("template") === "1" ? [] : knownCards(table, guest)).map((card) => ({
       ...card,
@@ -37,6 +42,12 @@ export function contextOf(facts: NetworkFacts, table: NetworkTable, configs: Gue
       isOffsite: !isOnLan(card.lan, guest.home) && isIsolated(card.value),
     })),
   );
+  lastCards.set(configs, { table, cards });
+  return cards;
+}
+
+export function contextOf(facts: NetworkFacts, table: NetworkTable, configs: GuestConfigs): Context {
+  const cards = cardsOf(table, configs);
   const statuses = facts.nodes.flatMap(({ name, isOnline, service }) => {
     const status = isOnline && service ? currentStatus(service) : undefined;
     return status && status.error === undefined ? [[name, status] as const] : [];

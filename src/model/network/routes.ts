@@ -9,6 +9,8 @@ import type { Context, GuestCard, NetworkProblem } from "./context.ts";
 const GRACE_MS = 30_000;
 
 export function routeProblems(context: Context): NetworkProblem[] {
+  if ([...context.statuses.values()].every((one) => one.routes.length + one.seenRoutes.length === 0))
+    return [];
   return context.cards.flatMap((card) =>
     card.address === undefined ? [] : checkRoute(context, card, card.address),
   );

@@ -10,8 +10,9 @@ import { guestOfDisk, isCloudInitName, TEST_INFIX } from "../../storage/volume-n
 const TAG = "tailmox-rehearsal";
 
 export function isClone({ id, settings }: GuestSetup): boolean {
+  if (settings.get("tags") !== TAG) return false;
   const own = volumesOf({ settings }).filter((volume) => !volume.isCdrom && !isImage(volume));
-  return settings.get("tags") === TAG && own.every(({ volid }) => volid.includes(`-${id}${TEST_INFIX}`));
+  return own.every(({ volid }) => volid.includes(`-${id}${TEST_INFIX}`));
 }
 
 /** The VMID in the name of a volume, if a test failover may have created it. */

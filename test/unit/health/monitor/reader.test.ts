@@ -56,8 +56,7 @@ test("the reader runs all probes, and runs them again as soon as corosync logs a
     // The membership has changed, so the facts about guests are read again.
     const isReread = async () => ((await readAnswers(folder))?.seldomMs ?? 0) > (first?.seldomMs ?? Infinity);
     expect(await waitFor(20_000, 50, isReread)).toBe(true);
-    // With the network service, even the shortest round reads the guests.
-    expect(await Bun.file(join(folder, "now")).text()).toMatch(/ networkGuests \d/);
+    expect((await readAnswers(folder))?.answers.has("networkGuests")).toBe(true);
   } finally {
     process.kill(-reader.pid, "SIGKILL");
     await reader.exited;
@@ -65,13 +64,13 @@ test("the reader runs all probes, and runs them again as soon as corosync logs a
   }
 }, 70_000);
 
-test("systemd is asked after a change, while a unit is starting, and in every fifth round", async () => {
+test("systemd is asked after a change, while a unit is starting, and in every sixth round", async () => {
   const folder = await mkdtemp(join(tmpdir(), "tailmox-reader-"));
   // The mock of gather.pl is followed by the change for the next round.
   const mocks = `perl() {
       echo "$4 1000"
       case "$*" in *protectUnits*) printf '%s ' $round >&3; printf '%s units 0\\nActiveState=%s\\n\\n' "$4" $state ;; esac
-      case $round in 1) touch started; state=activating ;; 2) touch -d @1 started ;; 3) state=active ;; 11) exit ;; esac
+      case $round in 1) touch started; state=activating ;; 2) touch -d @1 started ;; 3) state=active ;; 13) exit ;; esac
     }
     sleep() { exit 0; }; journalctl() { :; }
     state=active; exec 3>&1; mkdir started; touch -d @1 started\n`;
@@ -81,10 +80,32 @@ test("systemd is asked after a change, while a unit is starting, and in every fi
     .replaceAll("/etc/corosync/corosync.conf", "/dev/null");
   try {
     const { stdout } = await run(["sh", "-c", mocks + program], { cwd: folder, timeoutMs: 20_000 });
-    expect(stdout).toBe("0 2 3 4 9 ");
+    expect(stdout).toBe("0 2 3 4 10 ");
     await rm(join(folder, "now"));
     await rm(join(folder, "seldom"));
     expect((await readAnswers(folder))?.answers.get("units")?.stdout).toBe("ActiveState=active\n");
+  } finally {
+    await rm(folder, { recursive: true });
+  }
+}, 30_000);
+
+test("the guest network's guests are read in the round of a change, after a failure, and in the seldom round", async () => {
+  const folder = await mkdtemp(join(tmpdir(), "tailmox-reader-"));
+  // A guest is edited before rounds 3 and 7. The read fails in round 7, and /etc/pve hangs in round 11.
+  const mocks = `perl() {
+      echo "$4 1000"
+      if [ "$5" = networkGuests ]; then printf '%s ' $round >&3; printf '%s %s %s\\n\\n' "$4" "$5" $((round == 7)); return; fi
+      case $round in 3 | 7) version=$round ;; 11) return ;; 22) exit ;; esac
+      case "$*" in *sha256sum*.vmlist*) printf '%064d  /etc/pve/.vmlist\\n' $version ;; esac
+    }
+    sleep() { exit 0; }; journalctl() { :; }
+    version=0; exec 3>&1\n`;
+  const program = readerProgram({ node: "pve1", address: "127.0.0.1" })
+    .replaceAll(FACTS_DIR, folder)
+    .replaceAll(/\/etc\/(?:corosync\/corosync.conf|systemd\/system\/tailmox-network.service)/g, "/dev/null");
+  try {
+    const { stdout } = await run(["sh", "-c", mocks + program], { cwd: folder, timeoutMs: 20_000 });
+    expect(stdout).toBe("0 3 7 8 20 ");
   } finally {
     await rm(folder, { recursive: true });
   }
