@@ -22,6 +22,7 @@ import { APPLIED_STATE, type Applied, type PartReport } from "../model/records/a
 import { nextText } from "../model/records/unknown-fields.ts";
 import { parseSettings, readSettings, type Settings } from "../model/settings/settings.ts";
 import { hasCurrentFiles, untilMembershipChanges } from "../model/splits/current-files.ts";
+import type { ClusterConfig } from "../pve/nodes.ts";
 import { followsSettings, whyBusy, whyNoQuorum } from "./apply-conditions.ts";
 import { PARTS } from "./parts.ts";
 
@@ -85,7 +86,7 @@ async function runPart(run: Run, part: Part): Promise<PartReport> {
       run.noQuorum ??= await whyNoQuorum(run.cluster.here, node);
       if (run.noQuorum !== undefined) return report({ waiting: run.noQuorum });
       run.settings = await readSettings(run.cluster.here);
-      run.shared = readingGuestsOnce(run.cluster);
+      run.shared = readingOnce(run.cluster);
     }
     let { cluster } = run;
     plan = await planOf(part, (!part.isLocal && run.shared) || cluster, run);
@@ -121,15 +122,17 @@ async function runPart(run: Run, part: Part): Promise<PartReport> {
   }
 }
 
-/** Four parts read every guest's configuration. No step runs on these texts, because its part plans again first. */
-function readingGuestsOnce({ here }: Cluster): Cluster {
+/** Many parts read the same configurations. No step runs on these texts, because its part plans again first. */
+function readingOnce({ here }: Cluster): Cluster {
   const texts = new Map<string, Promise<string | undefined>>();
   const text = (path: string) => {
     const read = texts.get(path) ?? here.text(path);
     if (/^\/etc\/pve\/(?:nodes\/.*\d\.conf|ha\/resources\.cfg)$/.test(path)) texts.set(path, read);
     return read;
   };
-  return openCluster({ ...here, text });
+  const cluster = openCluster({ ...here, text });
+  let config: ClusterConfig | undefined;
+  return { ...cluster, config: async () => (config ??= await cluster.config()) };
 }
 
 const NOT_CURRENT = "its /etc/pve is still being synchronised";

@@ -139,9 +139,12 @@ const VOLUME_KEYS = [
 
 type VolumeRole = (typeof VOLUME_KEYS)[number][0];
 
+/** Most keys name no volume, and one test tells that. */
+const VOLUME_KEY = new RegExp(VOLUME_KEYS.map(([, { source }]) => source).join("|"));
+
 /** Returns undefined for a key that names no volume. */
 export function volumeRole(key: string): VolumeRole | undefined {
-  return VOLUME_KEYS.find(([, pattern]) => pattern.test(key))?.[0];
+  return VOLUME_KEY.test(key) ? VOLUME_KEYS.find(([, pattern]) => pattern.test(key))?.[0] : undefined;
 }
 
 /** A setting that names a volume, such as `scsi0: local-zfs:vm-101-disk-0,size=32G`. */
@@ -162,9 +165,10 @@ export interface GuestVolume {
 export function volumesOf({ settings }: Pick<GuestConfig, "settings">): GuestVolume[] {
   return [...settings].flatMap(([slot, value]) => {
     const role = volumeRole(slot);
+    if (role === undefined) return [];
     const parts = value.split(",");
     const volid = parts.map((part) => VOLUME_PART.exec(part)?.[2]).find(Boolean);
-    if (role === undefined || volid === undefined || volid === "none") return [];
+    if (volid === undefined || volid === "none") return [];
     const options = propertiesOf(value);
     const isCdrom = slot === "cdrom" || options.get("media") === "cdrom";
     return [{ slot, role, volid, storageId: /^([\w.-]+):/.exec(volid)?.[1], options, isCdrom }];

@@ -70,12 +70,12 @@ export function configFolders(node: string): string[] {
 /** Throws E_COPY_GUEST if there is no such guest. */
 export async function readSetup(cluster: ClusterConfig, id: string): Promise<GuestSetup> {
   const home = ownerOf(cluster, id);
-  const paths = [configPath({ id, tool: "qm" }, home), configPath({ id, tool: "pct" }, home), HA_RESOURCES];
-  const [vm, container = "", resources = ""] = await Promise.all(
-    paths.map((path) => cluster.here.text(path)),
-  );
+  const { here } = cluster;
+  const read = (tool: GuestId["tool"]) => here.text(configPath({ id, tool }, home));
+  const [vm, resources = ""] = await Promise.all([read("qm"), here.text(HA_RESOURCES)]);
+  const text = vm ?? (await read("pct")) ?? "";
   const ha = requestedState(resources, id);
-  return setupOf({ id, home, ha, tool: vm === undefined ? "pct" : "qm" }, vm ?? container, cluster.storages);
+  return setupOf({ id, home, ha, tool: vm === undefined ? "pct" : "qm" }, text, cluster.storages);
 }
 
 /** Like `readSetup`, but returns undefined if there is no such guest. */

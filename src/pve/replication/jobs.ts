@@ -33,7 +33,7 @@ type JobConfig = Pick<ClusterConfig, "jobs" | "homes">;
 /** The jobs of one guest, or of all guests. */
 export function jobsOf({ jobs, homes }: JobConfig, guest?: string): ReplicationJob[] {
   return jobs
-    .filter((section) => guest === undefined || guestOfJob(section.id) === guest)
+    .filter(({ id }) => guest === undefined || (id.startsWith(guest) && guestOfJob(id) === guest))
     .map((section) => parseJob(section, homes.get(guestOfJob(section.id))));
 }
 

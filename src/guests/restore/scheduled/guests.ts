@@ -85,7 +85,7 @@ async function withPoints(
   const arrived = new Set<string>();
   for (const { id } of files) {
     const hasFailedOver = records.some((one) => one.guest === id && isOpen(one));
-    if (!node || hasFailedOver || !hasThinJob(config, id)) continue;
+    if (!node || hasFailedOver || !withThinPoints.has(id) || !hasThinJob(config, id)) continue;
     if (!Object.values(await readThinStates(node, id)).some(({ last_sync }) => last_sync)) arrived.add(id);
   }
   const byVolume = Map.groupBy(all, ({ volume }) => volume);
@@ -113,7 +113,7 @@ async function withPoints(
     const earlier = records.filter(
       ({ guest, cause }) => guest === setup.id && (cause === "deleted" || cause === "replaced"),
     );
-    const elsewhere = (hasThinJob(config, setup.id) ? stored : [])
+    const elsewhere = (stored.length > 0 && hasThinJob(config, setup.id) ? stored : [])
       .filter(({ guest, point }) => guest === setup.id && !plain.some(({ name }) => name === point))
       .map(({ point: name }) => ({
         name,

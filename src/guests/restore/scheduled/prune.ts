@@ -54,9 +54,12 @@ function unwantedOf(guest: PointGuest, retention: Retention | undefined): Schedu
   const among = (points: readonly ScheduledPoint[]) =>
     retention && wantsPoints(guest) ? surplusOf(retention, points, clock.now()) : [];
   // A point that may exist nowhere must not displace one that is here.
+  const local = guest.points.filter(({ isElsewhere }) => !isElsewhere);
   const surplus = [
-    ...among(guest.points).filter(({ isElsewhere }) => isElsewhere),
-    ...among(guest.points.filter(({ isElsewhere }) => !isElsewhere)),
+    ...(local.length < guest.points.length ? among(guest.points) : []).filter(
+      ({ isElsewhere }) => isElsewhere,
+    ),
+    ...among(local),
   ];
   return [...surplus.filter(({ isListed }) => !isListed || !guest.settings.has("lock")), ...leftovers];
 }

@@ -39,7 +39,8 @@ function keyOf(period: Period | "last", timeMs: number): string {
 }
 
 export function isDue({ period }: Retention, points: readonly Timed[], nowMs: number): boolean {
-  return !points.some(({ timeMs }) => keyOf(period, timeMs) === keyOf(period, nowMs));
+  const present = keyOf(period, nowMs);
+  return !points.findLast(({ timeMs }) => keyOf(period, timeMs) === present);
 }
 
 /** The most points that a retention keeps. */
@@ -57,11 +58,13 @@ export function surplusOf<T extends Timed>(retention: Retention, inOrder: readon
   const points = past.toSorted((a, b) => b.timeMs - a.timeMs);
   const [kept, decided] = [new Set<T>(), new Set<T>()];
   for (const period of ["last", ...PERIODS] as const) {
+    const count = retention.counts.get(period);
+    if (!count || decided.size === points.length) continue;
     const key = ({ timeMs }: T) => keyOf(period, timeMs);
     // A period that has a point from an earlier option does not count again.
     const covered = new Set([...kept].map(key));
     const open = points.filter((one) => !decided.has(one) && !covered.has(key(one)));
-    for (const group of [...Map.groupBy(open, key).values()].slice(0, retention.counts.get(period) ?? 0)) {
+    for (const group of [...Map.groupBy(open, key).values()].slice(0, count)) {
       for (const newest of group.slice(0, 1)) kept.add(newest);
       for (const one of group) decided.add(one);
     }
