@@ -1,5 +1,6 @@
 import { putTailmox } from "../../lab/machines/exec.ts";
 import { loginServer } from "../../lab/tailnet/login-server.ts";
+import { pointSnapshot } from "../../src/storage/zfs/names.ts";
 import { TWO_HOMES } from "../../test/real/linux-guests.ts";
 import { lateSchedule, SMALL_DISK, succeeds } from "../../test/scenarios/failovers.ts";
 import { type Fixture, startFixture } from "../../test/scenarios/fixture.ts";
@@ -21,12 +22,14 @@ export async function startIdleCluster(name: string): Promise<Fixture> {
   await succeeds(lab, "pve1", `setup ${server} --start-without-quorum all --skip test-failover alerts`);
   await succeeds(lab, "pve1", "monitor on");
   await applyPolicy(lab);
+  // Its firmware would keep looking for a boot disk. pvestatd queries a paused VM like any other.
+  await lab.sh("pve1", "qm suspend 100");
   return lab;
 }
 
 /**
- * Adds 99 stopped VMs with an address, a job and a replica. Proxmox's own commands would take half an hour for that. The
- * jobs are not due during the benchmark, because replication is no idle cost.
+ * Adds 99 stopped VMs with an address, a job, a replica and a restore point. The usual commands would take most of an hour
+ * for that. The jobs are not due during the benchmark, because replication is no idle cost.
  */
 export async function addGuests(lab: Fixture): Promise<void> {
   await lab.sh("pve1", moreGuests(lateSchedule()), 900_000);
@@ -37,12 +40,14 @@ const moreGuests = (
   schedule: string,
 ) => `set -e; systemctl stop pvescheduler tailmox-config.timer; now=$(date +%s)
 to_pve2='ssh -o UserKnownHostsFile=/etc/pve/nodes/pve2/ssh_known_hosts -o ControlMaster=auto -o ControlPersist=9 -S /run/bench pve2'
+stamp=$(date +%Y%m%d-%H%M); mkdir -p /etc/pve/priv/tailmox-saved
 { cat /etc/pve/replication.cfg; echo; } >jobs
 for id in $(seq 101 199); do
   disk=vm-$id-disk-0; snapshot=${DATA}/$disk@__replicate_$id-0_$now'__'
   zfs create -s -V 8M ${DATA}/$disk; zfs snapshot $snapshot
   zfs send $snapshot | $to_pve2 zfs receive ${DATA}/$disk
-  cat >/etc/pve/qemu-server/$id.conf <<END
+  zfs snapshot ${DATA}/$disk@${pointSnapshot("$stamp")}
+  tee /etc/pve/priv/tailmox-saved/$id-auto-$stamp.conf >/etc/pve/qemu-server/$id.conf <<END
 ipconfig0: ip=192.168.1.$id/24,gw=192.168.1.1
 kvm: 0
 memory: 32

@@ -3,7 +3,7 @@
  *
  *     TAILMOX_LAB_ROOTFS=DIR npm run bench -- idle
  *
- * TAILMOX_BENCH_LAB=NAME measures a running lab as it is, and TAILMOX_BENCH_SECONDS replaces the ten minutes.
+ * TAILMOX_BENCH_LAB=NAME measures a running lab as it is, and TAILMOX_BENCH_SECONDS replaces the 20 minutes.
  */
 
 import { median } from "../../lab/measure.ts";
@@ -15,7 +15,8 @@ import { addGuests, startIdleCluster } from "./cluster.ts";
 import { countTraffic } from "./traffic.ts";
 import { KEEP_COUNTERS, readUsage, recordStarts, type Start, type Usage } from "./units.ts";
 
-const SECONDS = Number(process.env.TAILMOX_BENCH_SECONDS ?? 600);
+/** This includes the rounds that the monitor and the protection make only once in 20 minutes. */
+const SECONDS = Number(process.env.TAILMOX_BENCH_SECONDS ?? 1_220);
 /** The services check more often for a while after a change. */
 const SETTLE_MS = 300_000;
 const MEMORY_SAMPLES = 7;
