@@ -117,6 +117,10 @@ describeLab("a Linux VM and a container keep their addresses", () => {
 
     await expectOffsite(GUESTS);
     expect(await answerAt(placeOf(lab, "printer"), VM.address)).toBeUndefined();
+    // The VM keeps the new generation ID that the failover has given it.
+    const generation = await lab.sh("pve2", `grep ^vmgenid /etc/pve/qemu-server/${VM.id}.conf`);
+    expect(original).not.toContain(generation);
+    original = original.replace(/^vmgenid.*\n/m, generation);
   });
 
   test("the home LAN reaches them when its node is back, and they fail back", async () => {

@@ -68,9 +68,12 @@ describeLab("the prediction, the test failover and the failover agree", () => {
       guest,
       protection.verdict,
     ]);
-  /** Proxmox's migration adds the size to a cloud-init drive. */
+  /** Proxmox's migration adds the size to a cloud-init drive, and a failover changes the generation ID. */
   const configOf = (host: string, id: string) =>
-    lab.sh(host, `sed '/cloudinit/s/,size=4M//' /etc/pve/nodes/${host}/*/${id}.conf`);
+    lab.sh(
+      host,
+      `sed '/cloudinit/s/,size=4M//; 0,/^vmgenid: .*/s//vmgenid/' /etc/pve/nodes/${host}/*/${id}.conf`,
+    );
   const hasContainer = (host: string) => lab.holds(host, "lxc-info -sHn 120 | grep RUNNING");
 
   beforeAll(async () => {

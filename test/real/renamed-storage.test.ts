@@ -38,10 +38,10 @@ describeLab("a join has renamed the local-zfs of pve2", () => {
   afterAll(() => lab.close());
 
   test("while the mount points differ, the advice moves a disk to a common storage", async () => {
-    const advice = /On each of them: (.+?); then on pve1: (.+?), which/.exec(await refusal("102", "pve2"));
-    const [, onBoth = "false", onSource = "false"] = advice ?? [];
-    for (const host of BOTH) await lab.sh(host, onBoth);
-    await lab.sh("pve1", `set -e; ${onSource}`);
+    const advice = /on pve2: ([^";]+); then on pve1: ([^"]+)"/.exec(await refusal("102", "pve2"));
+    const [, onTarget = "false", onSource = "false"] = advice ?? [];
+    await lab.sh("pve2", onTarget);
+    await lab.sh("pve1", onSource);
     await replicate("102 pve2");
     await expectReplicated(lab, "replicated/vm-102-disk-0");
   });

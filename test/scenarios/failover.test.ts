@@ -4,6 +4,7 @@ import { bootHost } from "../../lab/machines/boot.ts";
 import { writeHostFile } from "../../lab/machines/files.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { FAILOVERS_FILE } from "../../src/model/records/failover-format.ts";
+import { nameOf } from "../../src/model/records/failovers.ts";
 import { describeLab } from "../lab-only.ts";
 import {
   deleteKept,
@@ -63,6 +64,7 @@ describeLab("a site fails, and returns", () => {
   afterAll(() => lab.close());
 
   const datasets = (host: string) => lab.sh(host, "zfs list -H -t all -o name");
+  const partialSyncs = async () => (await failoversOn(lab, "pve2")).filter((one) => one.isPartialSync);
 
   async function expectRefused(host: string, words: string, code: string): Promise<void> {
     const { text } = await lab.tailmox(host, ...words.split(" "), "--yes");
@@ -140,6 +142,8 @@ describeLab("a site fails, and returns", () => {
     expect(await lab.sh("pve2", "cd /run/qemu-server; ls -tr 1*.pid | head -n 4 | xargs")).toBe(
       "109.pid 108.pid 107.pid 106.pid\n",
     );
+    // Their last run had reached only the first disk.
+    expect((await partialSyncs()).map(({ guest }) => guest).sort()).toEqual(["102", "105"]);
     await writers.start("pve2", ...WRITTEN);
     expect(await findingsOn(lab, "pve2")).toContain("takeover");
     await expectRefused("pve2", "move 100 pve1", "E_MEMBER_UNREACHED");
@@ -153,12 +157,15 @@ describeLab("a site fails, and returns", () => {
   });
 
   test("when the host is back after a day, all that it acknowledged is kept, and no guest runs twice", async () => {
-    const older = (_: string, key: string, ms: string) => `"${key}":${Number(ms) - 86_400_000}`;
+    // Data that is saved already has its time in its name.
+    const fixed = (await partialSyncs()).map(({ takenMs }) => takenMs);
+    const older = (field: string, key: string, ms: string) =>
+      fixed.includes(Number(ms)) ? field : `"${key}":${Number(ms) - 86_400_000}`;
     const records = (await lab.sh("pve2", `cat ${FAILOVERS_FILE}`)).replace(/"(takenMs)":(\d+)/g, older);
     await lab.sh("pve2", `cat >${FAILOVERS_FILE} <<'END'\n${records.trim()}\nEND`);
     await bootHost(lab.plan, lab.host("pve1"));
     await untilQuorate(lab);
-    const kept = await untilSaved(lab);
+    const kept = (await untilSaved(lab)).filter((one) => !one.isPartialSync);
     // Those that wrote nothing have nothing to keep.
     expect(kept.map(({ guest }) => guest).sort()).toEqual(["100", "101", "102", "103", "104", "105", "120"]);
     expect(await runningOn(lab, "pve1")).toEqual([]);
@@ -207,6 +214,8 @@ describeLab("a site fails, and returns", () => {
     await lab.sh("pve1", "pvesr run --id 101-0 && sleep 1 && pvesr run --id 101-0");
     await writers.expectAll("pve2", "pve1", "vm-101-disk-0");
     await writers.forgetKept("pve2");
+    for (const one of await partialSyncs())
+      await succeeds(lab, "pve2", `takeover --kept ${nameOf(one)} --delete`);
     await deleteKept(lab);
     await writers.expectAll("pve1");
     expect(await datasets("pve2")).not.toContain("kept-");

@@ -55,7 +55,8 @@ describeLab("a migration that goes wrong ends with the guest running", () => {
     const text = await signalDuringShutdown("TERM");
     console.log(text);
     expect(text).toContain("has not shut down");
-    await lab.sh("pve1", "qm stop 100");
+    // After `qm stop`, which is the owner's decision, it would stay off.
+    await lab.sh("pve1", "pkill -F /run/qemu-server/100.pid");
     const isDone = async () => (await lab.holds("pve1", `test ! -e ${MIGRATIONS_DIR}/100.json`)) || undefined;
     expect(await poll(120_000, 1_000, isDone)).toBe(true);
     expect(await running()).toEqual([[100], []]);

@@ -115,13 +115,14 @@ describeLab("an initial sync completes", () => {
     expect(await lab.sh("pve1", "pvesr list | grep ^204")).toMatch(/^204-7 .* 4:11 .* yes\n$/);
   });
 
-  test("or, when its guest is gone, says so and can be stopped", async () => {
+  test("or, when its guest is gone, says so and deletes what it has sent", async () => {
     await makeVm(lab, 205, 32);
     await begin(205);
     await lab.sh("pve1", "rm /etc/pve/qemu-server/205.conf");
-    await untilQueue(lab, ([first]) => first?.trouble);
-    expect(await copy(lab, "")).toContain("Fix 205: tailmox replicate --remove 205 pve2");
-    await copy(lab, "--stop 205 pve2");
+    await untilQueue(lab, (syncs) => syncs.length === 0);
+    expect(await lab.sh("pve1", "journalctl -o cat -u tailmox-copy | grep 'guest 205'")).toContain(
+      "initial sync cancelled, because the guest is no longer on pve1",
+    );
     expect(await lab.sh("pve2", "zfs list")).not.toContain("vm-205");
     expect(await lab.sh("pve1", "zfs list -Ho name -t all | grep vm-205")).toBe(`${DATA}/vm-205-disk-0\n`);
   });
