@@ -5,7 +5,7 @@ import { linkAddress, parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /** Checks that each node's name resolves to the address at which the others reach it. */
-export const nameChecks: readonly Check[] = [ownName, lanName, otherClusters, keyNotLetIn];
+export const nameChecks: readonly Check[] = [ownName, lanName, resetName, otherClusters, keyNotLetIn];
 
 /** Something has rewritten /etc/hosts. pmxcfs resolves its own name only at its start, so it may still be running. */
 export function ownName({ members }: InspectedCluster): Finding[] {
@@ -56,6 +56,24 @@ function lanName({ members }: InspectedCluster): Finding[] {
         why:
           "From other sites, its pages in the web interface, its consoles, migration and replication time out, " +
           "although the cluster has quorum.",
+        fix: `on ${name}: tailmox up`,
+      },
+    ];
+  });
+}
+
+/** Configuration management has put the old entry back, and pmxcfs has not restarted since. */
+function resetName({ members }: InspectedCluster): Finding[] {
+  return members.flatMap(({ name, address, published, ownAddresses: [next] = [] }) => {
+    if (next === undefined || published?.get(name) !== address) return [];
+    if (!inTailnetRange(address) || inTailnetRange(next)) return [];
+    return [
+      {
+        id: "lan-name",
+        level: "danger",
+        members: [name],
+        what: `/etc/hosts on ${name} points ${name} to ${next}, instead of its tailnet address ${address}`,
+        why: "After its next reboot, other sites cannot reach its consoles, and migration and replication time out.",
         fix: `on ${name}: tailmox up`,
       },
     ];

@@ -240,6 +240,14 @@ test("an /etc/hosts that was rewritten is named before pve-cluster fails by it, 
   expect(ids({ pve2: { ...lost, units: none } })).toEqual([]);
 });
 
+test("an /etc/hosts that was reset to the LAN address is found before the next reboot", () => {
+  for (const ownAddresses of [["192.168.1.12"], ["192.168.1.12", "100.64.0.2"]])
+    expect(diagnose(clusterOf({ pve2: { ownAddresses } }))).toMatchObject([
+      { id: "lan-name", level: "danger", fix: "on pve2: tailmox up" },
+    ]);
+  expect(ids({ pve2: { ownAddresses: ["100.64.0.2", "192.168.1.12"] } })).toEqual([]);
+});
+
 test("a name that leads to a LAN is found only where corosync runs over the tailnet", () => {
   const published = new Map([["pve2", "192.168.1.12"]]);
   const [found] = diagnose(clusterOf({ pve1: { published } }));
