@@ -16,6 +16,7 @@ const BENCHES: Readonly<Record<string, () => Promise<() => Promise<unknown>>>> =
   monitor: async () => (await import("./monitor.ts")).benchMonitor,
   bandwidth: async () => (await import("./bandwidth.ts")).benchBandwidth,
   copy: async () => (await import("./copy.ts")).benchCopy,
+  thin: async () => (await import("./thin.ts")).benchThin,
   failover: async () => (await import("./failover.ts")).benchFailover,
   restore: async () => (await import("./restore.ts")).benchRestore,
   idle: async () => (await import("./idle/idle.ts")).benchIdle,
