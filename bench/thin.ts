@@ -18,7 +18,7 @@ const THIN = {
   // The rate is above the link's, because pvesr has no limit either.
   first: `tailmox replicate 300 pve2 --yes --rate 100mbit --schedule ${lateSchedule()} --accept-risk thin-kernel &&
     while systemctl is-active -q tailmox-copy; do sleep 1; done`,
-  next: "tailmox replicate 300 pve2 --yes",
+  next: "tailmox copy --now 300-thin0",
   snapshots: "lvs --noheadings -o name | grep tmx_vm-300-",
 };
 const ZFS = {
@@ -29,6 +29,8 @@ const ZFS = {
   snapshots: "zfs list -Ho name -t snapshot | grep vm-301-",
 };
 
+/** Prints a boot sector that halts. Without one, the VM would keep rebooting and use a whole core. */
+const HALT = String.raw`printf '\xf4\xeb\xfd%507s\x55\xaa'`;
 const WRITE = "dd of=$disk iflag=fullblock oflag=direct conv=fsync status=none";
 const INCREMENTS = {
   "no writes": "true",
@@ -65,8 +67,10 @@ async function benchVm(lab: Fixture, { id, storage, first, next, snapshots }: ty
   // Only a guest with several disks is paused. A second monitor receives QEMU's own times for that.
   await sh(`set -e; qm create ${id} --memory 32 --kvm 0 --boot order=virtio1 --args '-qmp unix:${monitor},server=on,wait=off' \\
       --virtio0 ${storage}:${MIB / 1024} --virtio1 ${storage}:0.015625
+    ${HALT} >$(pvesm path ${storage}:vm-${id}-disk-1)
     qm start ${id}
-    systemd-run -p 'StandardInputText={"execute":"qmp_capabilities"}' -p StandardOutput=append:${events} \\
+    echo '{"execute":"qmp_capabilities"}' >${monitor}.in
+    systemd-run -p StandardInput=file:${monitor}.in -p StandardOutput=append:${events} \\
       socat -t 86400 - UNIX-CONNECT:${monitor},shut-none
     until grep -qs return ${events}; do sleep 1; done`);
 
