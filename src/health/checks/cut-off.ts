@@ -89,7 +89,9 @@ function noInternet(facts: InspectedCluster): Finding[] {
         what: isEarly
           ? `${name} has just booted, and has not reached Tailscale's control server yet; it may have no internet connection`
           : `${name} cannot reach Tailscale's control server or any other site, so it probably has no internet connection`,
-        why: "Nodes at other sites may still be running. Without quorum, /etc/pve is read-only and Proxmox starts no guest. To start this node's own guests, use tailmox guest.",
+        why: node.quorum?.quorate
+          ? "Nodes at other sites may still be running. This node has quorum without them, so a guest that was failed over from it may run at both sites until they meet."
+          : "Nodes at other sites may still be running. Without quorum, /etc/pve is read-only and Proxmox starts no guest. To start this node's own guests, use tailmox guest.",
         fix:
           `${wait}check the router, the default route and DNS of ${name}; it reconnects by itself. ` +
           "If its internet connection works, the control server or the other site is down; see tailmox help troubleshooting" +

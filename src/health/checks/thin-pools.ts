@@ -2,13 +2,15 @@
 
 import { utcTime } from "../../format.ts";
 import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { isStarting } from "../../model/inspection/node-facts.ts";
 import { GIVE_UP_NOTE, THIN_LIMITS, THIN_SERVICE } from "../../model/parts/thin.ts";
 import type { PoolWatch, WatchedPool } from "../../model/records/thin-pools.ts";
 import type { Finding } from "../finding.ts";
 
 export function thinPoolFindings({ members }: InspectedCluster): Finding[] {
-  return members.flatMap(({ name, poolWatch, units }) => {
-    const isStopped = ["inactive", "failed"].includes(units.get("tailmox-thin") ?? "");
+  return members.flatMap(({ name, poolWatch, units, upMs }) => {
+    const state = units.get("tailmox-thin");
+    const isStopped = state === "failed" || (state === "inactive" && !isStarting({ upMs }));
     const error = poolWatch && (isStopped ? `${THIN_SERVICE.unit} is not running` : poolWatch.error);
     if (error) return unwatched(name, error);
     const ofPools = (poolWatch?.thinPools ?? []).flatMap((pool) => [

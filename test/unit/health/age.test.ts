@@ -66,6 +66,15 @@ describe("a host that has just booted", () => {
     expect(more).toEqual([]);
   });
 
+  test.each([
+    [60_000, "inactive", false],
+    [60_000, "failed", true],
+    [600_000, "inactive", true],
+  ])("after %d ms with tailmox-thin %s, has unwatched pools: %p", (upMs, state, isReported) => {
+    const pve3 = { upMs, units: new Map([["tailmox-thin", state]]), poolWatch: { thinPools: [] } };
+    expect(diagnose(clusterOf({ pve3 })).some(({ id }) => id === "thin-pool-unknown")).toBe(isReported);
+  });
+
   test("is, when they are still off some minutes later, or have failed", () => {
     expect(find(booting(600_000)).map(({ id }) => id)).toEqual(["service-down", "no-internet"]);
     const failed = { ...booting(60_000), units: new Map([["corosync", "failed"]]) };

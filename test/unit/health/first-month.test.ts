@@ -89,6 +89,13 @@ describe("a node without internet", () => {
     expect(ids({ tailnet: status("NoState"), quorum: undefined, upMs })).toEqual(["no-internet"]);
   });
 
+  test("is told that /etc/pve is read-only unless it has quorum alone", () => {
+    const why = (quorate: boolean) =>
+      alone({ tailnet: status("NoState"), quorum: votes(quorate ? [1, 2] : [1]) })[0]?.why;
+    expect(why(false)).toContain("read-only");
+    expect(why(true)).toContain("has quorum without them");
+  });
+
   test("names only that after it has lost the connection", () => {
     expect(ids({ tailnet: status("Running", device(1, { Online: false })) })).toEqual(["no-internet"]);
   });
