@@ -1,8 +1,9 @@
 /** Which guests and disks get scheduled restore points. */
 
 import { driver } from "../../../model/disks/disks.ts";
+import { moveAdvice } from "../../../model/storages/unreplicable.ts";
 import { isImage, isReplicated, isSet, systemDiskOf, tagsOf, volumesOf } from "../../../pve/guests/config.ts";
-import { type GuestSetup, moveVolumeCommand } from "../../../pve/guests/guest.ts";
+import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import { type GuestSnapshot, NO_POINTS_TAG } from "../../../pve/guests/snapshots.ts";
 import { ownerOfVolume } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../../pve/nodes.ts";
@@ -141,8 +142,9 @@ function whyNoDriver(guest: GuestSetup): Unfit | undefined {
       why: `${slot} is the image ${volid}, which is attached as a disk`,
       instead: `remove ${slot}, or attach the image as a CD drive`,
     };
+  const storage = isOnThin ? guest.disks.find((one) => one.slot === own[0])?.storage?.id : undefined;
   return {
     why: `${slot} is on the storage ${storageId}, which is not the node's own ${kind}`,
-    instead: `${BACKUP}, or move that disk to ${article} ${kind} storage, which deletes the old copy: ${moveVolumeCommand(guest, volume, isOnThin ? guest.disks.find((one) => one.slot === own[0])?.storage?.id : undefined)}`,
+    instead: `${BACKUP}, or move that disk to ${article} ${kind} storage, which deletes the old copy. Run ${moveAdvice(guest, [volume], storage ?? "STORAGE")}`,
   };
 }

@@ -118,6 +118,11 @@ test.each([
   ["pct", "rootfs: zfs:subvol-100-disk-0\nmp0: /dev/sdb1,mp=/data", "mp0 is the passed-through disk"],
   ["qm", "scsi0: zfs:vm-100-disk-0\nscsi1: /dev/sdb,backup=0", "scsi1 is the passed-through disk /dev/sdb"],
   ["qm", "scsi0: zfs:vm-100-disk-0\nefidisk0: lvm:vm-100-disk-1", "qm disk move 100 efidisk0 STORAGE"],
+  [
+    "qm",
+    "scsi0: thick:vm-100-disk-0\n[old]\nscsi0: thick:vm-100-disk-0",
+    "STORAGE && qm delsnapshot 100 old",
+  ],
 ] as const)("whether a guest of %s with %j can have points", (tool, text, words) => {
   const storages = parseSections(
     "zfspool: zfs\n\tpool rpool/data\n\nlvmthin: lvm\n\tvgname pve\n\nlvm: thick\n\tvgname big\n",
