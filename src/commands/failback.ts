@@ -9,7 +9,13 @@ import { type FailbackResult, failBack } from "../guests/failback/failback.ts";
 import type { Selection } from "../guests/failback/find.ts";
 import type { Cluster } from "../model/cluster.ts";
 import { readFailovers } from "../model/records/failover-file.ts";
-import { type FailoverRecord, formatSavedData, isOpen, shortName } from "../model/records/failovers.ts";
+import {
+  type FailoverRecord,
+  formatSavedData,
+  isOpen,
+  isRestorePoint,
+  shortName,
+} from "../model/records/failovers.ts";
 import { rateFlag } from "../model/uplinks.ts";
 import { resolveGuests, resolveNode } from "../pve/names.ts";
 
@@ -95,7 +101,9 @@ export function closing(
           "There is nothing to fail back.",
           "To move a guest that has no recorded failover: tailmox migrate VMID NODE",
         ];
-  const saved = failovers.filter((one) => !isOpen(one) && guests.some(({ guest }) => guest === one.guest));
+  const saved = failovers
+    .filter((one) => !isOpen(one) && guests.some(({ guest }) => guest === one.guest))
+    .toSorted((one, other) => Number(isRestorePoint(one)) - Number(isRestorePoint(other)));
   return [
     ...[...Map.groupBy(guests, ({ to }) => to)].map(([node, own]) => {
       const list = formatGuests(own.map(({ guest }) => guest));

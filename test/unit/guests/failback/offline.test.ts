@@ -2,7 +2,8 @@ import { describe, expect, test } from "bun:test";
 import { closing } from "../../../../src/commands/failback.ts";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { ADJUSTMENTS_FILE } from "../../../../src/model/records/adjustments.ts";
-import { FAILOVER_UNIT } from "../../../../src/model/records/failovers.ts";
+import { readFailovers } from "../../../../src/model/records/failover-file.ts";
+import { FAILOVER_UNIT, isOpen } from "../../../../src/model/records/failovers.ts";
 import { NETWORK_FILE } from "../../../../src/model/records/network.ts";
 import { migrateGuest } from "../../../sim/programs/guests.ts";
 import { HA_RESOURCES } from "../../../sim/programs/ha.ts";
@@ -254,4 +255,14 @@ it("the last line does not say that the guest is back on a node that is offline"
   expect(closing(await sim.run("pve2", UNDO), []).join()).toStartWith(
     "Reassigned to pve1, which is offline: guest 100.",
   );
+});
+
+it("the last line leads to the failover's data, and not to what an earlier restore has saved", async (sim) => {
+  await mistake(sim);
+  const result = await sim.run("pve2", UNDO);
+  await meet(sim);
+  const saved = await sim.run("pve2", ({ here }) => readFailovers(here));
+  const earlier = saved.flatMap((one) => (isOpen(one) ? [] : { ...one, cause: "restore" as const }));
+  expect(earlier).toHaveLength(1);
+  expect(closing(result, [...earlier, ...saved]).at(-1)).toEndWith("--unreplicated 100");
 });
