@@ -74,7 +74,8 @@ export function versionDisksIn(thin: ThinNode): (DiskSnapshot & { readonly lv: L
           later.find(
             (one) =>
               one.slot === slot &&
-              dirname(one.volume) === dirname(volume) &&
+              one.lv.stored.vg === lv.vg &&
+              one.lv.stored.pool === lv.pool &&
               !disks.some((own) => own.volume === one.volume),
           );
         return { ...common, volume: heir?.volume ?? volume };

@@ -1,4 +1,5 @@
 import { expect } from "bun:test";
+import { RESTORE_POINTS } from "../../../../../src/model/settings/keys.ts";
 import { editConfig } from "../../../../sim/programs/guest-tasks.ts";
 import { slowLinks } from "../../../../sim/programs/zfs-streams.ts";
 import type { Simulator } from "../../../../sim/simulator.ts";
@@ -6,6 +7,8 @@ import { addThinStorage } from "../../../../sim/thin-pools.ts";
 import { said } from "../../../guests/failover/backed-up.ts";
 import { errorOf, failover } from "../../../guests/failover/on-simulator.ts";
 import { replicate, untilSynced } from "../../../guests/replication/simulated.ts";
+import { set, timer } from "../../../guests/restore/scheduled/on-simulator.ts";
+import { nameOfKind } from "../../../guests/restore/thin/history.ts";
 import { dataOf, restoring } from "../../../guests/restore/with-points.ts";
 import { add, expectCurrent, it, liveData, owner } from "./syncing.ts";
 
@@ -137,3 +140,27 @@ it("a guest fails over after a live migration although it has been moved back to
   await sim.run("pve1", failover({ node: "pve2", guests: ["100"] }));
   expect([sim.runningOn("100"), liveData(sim)]).toEqual([["pve1"], data]);
 });
+
+for (const next of ["sync", "failover"])
+  it(`a point outlasts a live migration into a storage with another name, and a ${next}`, async (sim) => {
+    addThinStorage(sim, { nodes: ["pve1", "pve3"] });
+    addThinStorage(sim, { id: "ssd", group: "vg0", nodes: ["pve2"] });
+    await add(sim, { replicas: [] });
+    sim.write("100");
+    await sim.run("pve1", replicate());
+    await untilSynced(sim);
+    await set(sim, RESTORE_POINTS, "keep-daily=2");
+    await timer(sim);
+    const [data, point] = [liveData(sim), await nameOfKind(sim, "scheduled")];
+    sim.write("100");
+    await sim.runJob("100-thin0");
+    await migrate(sim, "pve2", " --targetstorage ssd");
+    if (next === "failover") {
+      await sim.crash("pve2");
+      await sim.run("pve1", failover({ node: "pve2" }));
+      await sim.boot("pve2");
+      await sim.wait(60_000);
+    } else await sim.runJob("100-thin0");
+    await sim.run("pve1", restoring(point));
+    expect(liveData(sim, next === "sync" ? "pve2" : "pve1")).toEqual(data);
+  });
