@@ -7,6 +7,7 @@
 import { basename, dirname } from "node:path/posix";
 import { clock } from "../../../host/clock.ts";
 import { readAttachedDatasets } from "../../../pve/guests/attached.ts";
+import { isReplicated, volumesOf } from "../../../pve/guests/config.ts";
 import { configPath, findSetup, type GuestSetup } from "../../../pve/guests/guest.ts";
 import { datasetIn, datasetsIn } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
@@ -200,7 +201,7 @@ function isEqual(node: PveNode, lv: Lv, other: Lv): Promise<boolean> {
   );
 }
 
-/** The versions are a replica already. The job only has to learn how old it is. */
+/** The versions are a replica already. The job only has to learn how old it is, and is due if it lacks a disk. */
 export async function turnIntoReplica(
   { cluster, config, failed, home }: Sides,
   failover: Failover,
@@ -208,8 +209,16 @@ export async function turnIntoReplica(
   const { guest } = failover;
   const job = findJob(config, { guest, target: failed.name });
   if (!home || job?.kind !== "thin" || job.isEnabled) return;
-  const syncedMs = replicaOn(await readThin(failed), guest)?.timeMs ?? 0;
+  const replica = replicaOn(await readThin(failed), guest);
+  const syncedMs = replica?.timeMs ?? 0;
   await cluster.replication.reverse(home, job, Math.floor(Math.min(syncedMs, failover.copiedMs) / 1000));
+  // A live migration just before the failure may have given the disks other names.
+  const setup = await findSetup(config, guest);
+  const names = (setup ? volumesOf(setup) : [])
+    .filter((one) => !one.isCdrom && isReplicated(one))
+    .flatMap(({ volid }) => datasetIn(config.storages, volid) ?? []);
+  if (names.some((name) => !replica?.disks.some(({ volume }) => volume === name)))
+    await cluster.replication.scheduleNow(home, job.id);
 }
 
 /** Whether the guest that has the VMID now does not continue the node's replica. */

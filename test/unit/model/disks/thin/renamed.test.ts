@@ -71,6 +71,28 @@ for (const [home, target, effect] of [
   });
 }
 
+it("a returning node whose replica has the disks' former names gets a sync at once", async (sim) => {
+  await addCrossed(sim);
+  await migrate(sim, "pve2");
+  await sim.crash("pve2");
+  await sim.run("pve1", failover({ node: "pve2" }));
+  sim.write("100");
+  await sim.boot("pve2");
+  await sim.wait(150_000);
+  expectCurrent(sim);
+});
+
+it("a returning node whose replica is usable waits for the schedule", async (sim) => {
+  await addCrossed(sim);
+  await sim.crash("pve1");
+  await sim.run("pve2", failover());
+  const [write] = sim.write("100");
+  await sim.boot("pve1");
+  await sim.wait(150_000);
+  expect(await sim.run("pve2", ({ replication }) => replication.jobs())).toMatchObject([{ isEnabled: true }]);
+  expect(sim.whereIs(write).join()).not.toContain("pve1");
+});
+
 for (const count of [1, 2, 3, 4])
   it(`a failover resumes after rename ${count} has failed`, async (sim) => {
     const data = await addCrossed(sim);
