@@ -17,7 +17,7 @@ import { deleteSnapshot } from "../../../pve/guests/snapshot-tasks.ts";
 import { wantsPoints } from "./eligible.ts";
 import { type PointGuest, readAgain, type ScheduledPoint } from "./guests.ts";
 import { BACKUP_RUNS, guestObstacle, IS_BUSY } from "./obstacles.ts";
-import { surplusOf, totalOf } from "./retention.ts";
+import { isDue, surplusOf, totalOf } from "./retention.ts";
 
 /** Returns why the rest has to wait, if it does. */
 export async function prune(cluster: Cluster, known: PointGuest, retention: Retention | undefined) {
@@ -55,12 +55,18 @@ function unwantedOf(guest: PointGuest, retention: Retention | undefined): Schedu
     retention && wantsPoints(guest) ? surplusOf(retention, points, clock.now()) : [];
   // A point that may exist nowhere must not displace one that is here.
   const local = guest.points.filter(({ isElsewhere }) => !isElsewhere);
-  const surplus = [
-    ...(local.length < guest.points.length ? among(guest.points) : []).filter(
-      ({ isElsewhere }) => isElsewhere,
-    ),
-    ...among(local),
-  ];
+  const elsewhere = guest.points.filter(({ isElsewhere }) => isElsewhere);
+  // Nor does it give way to its substitute of the same period, which may have the damage that has filled the pool.
+  const substitutes = guest.points.filter(({ timeMs }) => {
+    const earlier = elsewhere.filter((one) => one.timeMs < timeMs);
+    return retention && earlier.length > 0 && !isDue(retention, earlier, timeMs);
+  });
+  const regular = guest.points.filter((one) => !substitutes.includes(one));
+  const expired =
+    elsewhere.length > 0
+      ? [...among(regular), ...among(guest.points).filter((one) => substitutes.includes(one))]
+      : [];
+  const surplus = [...elsewhere.filter((one) => expired.includes(one)), ...among(local)];
   return [...surplus.filter(({ isListed }) => !isListed || !guest.settings.has("lock")), ...leftovers];
 }
 

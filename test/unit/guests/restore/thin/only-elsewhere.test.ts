@@ -29,6 +29,18 @@ it("a point that a full pool has given up can be restored from the replica, and 
   expect(nodesWith(sim, point)).toEqual([]);
 });
 
+it("a new point of the same day does not displace such a point", async (sim) => {
+  const { point } = await giveUpPoint(sim);
+  await timer(sim);
+  await timer(sim);
+  expect(named(sim, "pve1", /auto-/)).not.toEqual([]);
+  for (const nodes of [["pve2"], ["pve2"], []]) {
+    await sim.runJob(JOB);
+    expect(nodesWith(sim, point)).toEqual(nodes);
+    await days(sim, 1);
+  }
+});
+
 it("the retention deletes such a point in its turn", async (sim) => {
   const { point } = await giveUpPoint(sim);
   for (const nodes of [["pve2"], []]) {
