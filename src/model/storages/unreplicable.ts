@@ -167,10 +167,13 @@ function zfsAdvice(
   if (best || !thin || setting(thin, "nodes") !== target || guestsOn(target) > 0) return undefined;
   // A pool on a thin volume would hang the host when the thin pool runs full.
   const { vg, name } = thinPoolIn(thin);
+  // ZFS refuses a mount point that is not empty, and rmdir finds that out while the thin pool still exists.
+  const mountpoint = quote(`/${pool}`);
   return (
     `if the thin pool of ${target} is empty, ZFS can take its place. This destroys the pool, and does nothing while lvs lists ` +
-    `a volume in it, such as an old disk, saved data or a replica. Run on ${target}: ` +
+    `a volume in it, such as an old disk, saved data or a replica, or while the directory ${mountpoint} is not empty. Run on ${target}: ` +
     `lvs --noheadings -o thin_count ${vg}/${name} | xargs | grep -qx 0 && ` +
+    `mkdir -p ${mountpoint} && rmdir ${mountpoint} && ` +
     `lvremove ${vg}/${name} && pvesm remove ${thin.id} && lvcreate -l 95%FREE -n zfs ${vg} && ` +
     `zpool create -o ashift=12 -O compression=on ${quote(pool)} /dev/${vg}/zfs; only if that has destroyed and replaced the pool, ${share(dataset, [])}`
   );

@@ -23,6 +23,8 @@ class Hosts {
   readonly homes = new Map([["100", "pve1"]]);
   /** Such as "pve1 rpool/data". */
   datasets: string[];
+  /** The directories that are not empty. */
+  readonly occupied: string[] = [];
 
   constructor(storages: string, config: string) {
     this.storages = parseSections(storages);
@@ -62,6 +64,8 @@ class Hosts {
         section,
       );
     const [pool, last] = [`${node} ${id}`, `${node} ${args.at(-1)}`];
+    const needsEmpty = command === "zpool create" ? `/${args.at(-2)}` : program === "rmdir" && verb;
+    if (needsEmpty && this.occupied.includes(needsEmpty)) throw new Error(`${needsEmpty} is not empty`);
     if (command === "pvesm remove") this.storages = this.storages.filter((one) => one.id !== id);
     else if (command === "pvesm add")
       this.storages.push(withOptions({ type: id, id: args[0] ?? "", settings: [] }));
@@ -78,7 +82,7 @@ class Hosts {
     } else if (command === "qm delsnapshot") this.config = withoutSnapshots(this.config, args);
     else if (command === "qm disk")
       this.config = this.config.replace(new RegExp(`(?<=${args[1]}: )[^:]+`), args[2] ?? "");
-    else expect(command).toMatch(/^lv(?:s|remove|create) /);
+    else expect(command).toMatch(/^(?:lvs|lvremove|lvcreate|mkdir|rmdir) /);
   }
 }
 
@@ -118,7 +122,7 @@ test.each([
     "ZFS, and an empty default host",
     root("pve1") + thin("pve2"),
     disk("local-zfs"),
-    /destroys.*: lvs --noheadings -o thin_count pve\/data \| xargs \| grep -qx 0 && lvremove pve\/data /,
+    /destroys.*: lvs --noheadings -o thin_count pve\/data \| xargs \| grep -qx 0 && .*lvremove pve\/data /,
   ],
   [
     "tank on one of two default hosts",
@@ -156,6 +160,15 @@ test.each([
   expect(advice).toMatch(expected);
   hosts.follow(advice);
   expect(await hosts.advice()).toBeUndefined();
+});
+
+test("the thin pool stays if ZFS would refuse its mount point", async () => {
+  const hosts = new Hosts(root("pve1") + thin("pve2"), disk("local-zfs"));
+  const advice = (await hosts.advice()) ?? "";
+  hosts.occupied.push("/rpool");
+  expect(() => hosts.follow(advice)).toThrow("/rpool is not empty");
+  expect(await hosts.advice()).toBe(advice);
+  expect(advice).toMatch(/rmdir .* && lvremove/);
 });
 
 test("a default host with guests is never to be converted", async () => {
