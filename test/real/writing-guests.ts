@@ -71,7 +71,7 @@ export async function expectCounting(lab: Fixture, host: string): Promise<void> 
 const HELPERS = `disk() { sed -n "/^$2:/ { s|.*:\\(vm-[^,]*\\).*|/dev/pve/\\1|p; q }" /etc/pve/qemu-server/$1.conf; }
 root() { echo /proc/$(lxc-info -Hp $1)/root; }`;
 
-function busyBoxIn(directory: string): string {
+export function busyBoxIn(directory: string): string {
   return `mkdir -p ${directory}; cd ${directory}; mkdir -p bin sbin etc dev proc sys; cp /bin/busybox bin
 for applet in $(busybox --list | grep -vx busybox); do ln -sf busybox bin/$applet; done`;
 }
