@@ -175,14 +175,21 @@ for (const next of ["sync", "failover"])
     await timer(sim);
     const [data, point] = [liveData(sim), await nameOfKind(sim, "scheduled")];
     sim.write("100");
+    await sim.wait(120_000);
     await sim.runJob("100-thin0");
     await migrate(sim, "pve2", " --targetstorage ssd");
     if (next === "failover") {
       await sim.crash("pve2");
       await sim.run("pve1", failover({ node: "pve2" }));
+      await timer(sim);
       await sim.boot("pve2");
       await sim.wait(60_000);
-    } else await sim.runJob("100-thin0");
+    }
+    await sim.runJob("100-thin0");
+    const home = next === "sync" ? "pve2" : "pve1";
+    // A second point of the same day would displace it.
+    await timer(sim, home);
+    expect(await nameOfKind(sim, "scheduled")).toBe(point);
     await sim.run("pve1", restoring(point));
-    expect(liveData(sim, next === "sync" ? "pve2" : "pve1")).toEqual(data);
+    expect(liveData(sim, home)).toEqual(data);
   });
