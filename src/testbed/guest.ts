@@ -112,7 +112,7 @@ export function agentTransport(name: string, vmid: number, carrier: Writer): Wri
         "--",
         // The agent gives a command no environment, not even a PATH that could be relied on.
         ...["env", "LC_ALL=C", "HOME=/root", PATH],
-        ...argv,
+        ...inAscii(argv),
       ],
       { ...options, timeoutMs: timeoutMs + 10_000 },
     );
@@ -134,6 +134,16 @@ export function agentTransport(name: string, vmid: number, carrier: Writer): Wri
 }
 
 const PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/** The dot keeps the shell from removing an argument's trailing newlines. */
+const UNESCAPE = `for arg; do shift; arg=$(printf %b. "$arg"); set -- "$@" "\${arg%.}"; done; exec "$@"`;
+
+/** qm garbles other characters (docs/facts/proxmox.md#virtual-machines), so their bytes travel as octal escapes. */
+function inAscii(argv: readonly string[]): readonly string[] {
+  if (!/\P{ASCII}/u.test(argv.join(""))) return argv;
+  const octal = (char: string) => [...Buffer.from(char)].map((byte) => `\\0${byte.toString(8)}`).join("");
+  return ["sh", "-c", UNESCAPE, "sh", ...argv.map((arg) => arg.replace(/\\|\P{ASCII}/gu, octal))];
+}
 
 /** qm prints each byte of the output as a character of its own (docs/facts/proxmox.md#virtual-machines). */
 const outputJson = z.string().transform((bytes) => textOf(Buffer.from(bytes, "latin1")));

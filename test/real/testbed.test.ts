@@ -59,6 +59,10 @@ describeLab("tailmox testbed with the real qm, on qcow2 in a directory", () => {
     expect(await testbed("run -- sed s/^/name=/ /etc/hostname")).toContain("name=tailmox-test1");
   });
 
+  test("run passes on arguments outside ASCII", async () => {
+    expect(await testbed("run -- printf %s-%s Grüße €")).toContain("Grüße-€");
+  });
+
   test("destroy removes the VM and its disk, and keeps the template", async () => {
     await testbed("destroy --yes");
 

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import type { Writer } from "../../../src/host/host.ts";
+import { run } from "../../../src/host/run.ts";
 import { agentTransport } from "../../../src/testbed/guest.ts";
 
 /** Returns a transport whose `qm guest exec` gives this answer, and records its calls. */
@@ -39,6 +40,16 @@ test.each([
 ])("%s has no exit status", async (_title, stdout, exitCode, timedOut) => {
   const { inside } = agentThat(stdout, exitCode);
   expect(await inside.run(["true"])).toMatchObject({ exitCode: null, timedOut });
+});
+
+test("arguments outside ASCII reach the command intact, although qm passes on only ASCII", async () => {
+  const { inside, calls } = agentThat('{"exited":1,"exitcode":0}');
+  const args = ["Grüße1 😀", "\\c\\0101", "", "-n", "%s $HOME *\n\n"];
+  await inside.run(["printf", "[%s]", ...args]);
+  const [call = []] = calls;
+  expect(call.join("")).not.toMatch(/\P{ASCII}/u);
+  const { stdout } = await run(["env", ...call.slice(call.indexOf("env") + 1)]);
+  expect(stdout).toBe(args.map((arg) => `[${arg}]`).join(""));
 });
 
 test("input goes through the agent, and never into the argument list", async () => {
