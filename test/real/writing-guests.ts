@@ -83,22 +83,27 @@ case $ahead in 0 | 1) ;; *) torn=" torn by $ahead" ;; esac
 while :; do n=$((n + 1)); put ${first} "$n$torn"; put ${second} $n; torn=; sleep 1; done`;
 }
 
-const VM_INIT = `mount -t proc proc /proc; mount -t devtmpfs dev /dev
+const VM_BOOT = `mount -t proc proc /proc; mount -t devtmpfs dev /dev
 for module in /*.ko; do insmod $module; done
-for input in /dev/input/event*; do (head -c 24 $input >/dev/null && poweroff -f) & done
-last() { dd if=$1 bs=1M skip=${COUNT_MIB} count=4 | tr -d '\\0' | wc -l; }
+for input in /dev/input/event*; do (head -c 24 $input >/dev/null && poweroff -f) & done`;
+
+const VM_COUNT = `last() { dd if=$1 bs=1M skip=${COUNT_MIB} count=4 | tr -d '\\0' | wc -l; }
 put() { echo $2 | dd of=$1 seek=$((${COUNT_MIB} * 2048 + n)) conv=sync,fsync status=none; }
 ${countOn("/dev/vda", "/dev/vdb")}`;
 
-/** A script that writes the boot disk to /tmp/image. */
-export const VM_IMAGE = `${busyBoxIn("/tmp/initrd")}
-${scriptFile("init", VM_INIT)}
+/** A script that writes a boot disk to /tmp/image. The VM runs `init`, and also has the files in /tmp/initrd. */
+export function vmImage(init: string): string {
+  return `${busyBoxIn("/tmp/initrd")}
+${scriptFile("init", `${VM_BOOT}\n${init}`)}
 ${copyModules("virtio_blk")}
 find . | busybox cpio -o -H newc >/tmp/initrd.img
 mformat -C -i /tmp/image -t ${COUNT_MIB} -h 64 -s 32
 mcopy -i /tmp/image /boot/vmlinuz-*-cloud-* ::linux; mcopy -i /tmp/image /tmp/initrd.img ::
 echo 'default linux initrd=initrd.img quiet no_timer_check mitigations=off cryptomgr.notests' | mcopy -i /tmp/image - ::syslinux.cfg
 syslinux /tmp/image`;
+}
+
+export const VM_IMAGE = vmImage(VM_COUNT);
 
 /** It never syncs, so its numbers reach a snapshot only if the file system is frozen for it. */
 const CONTAINER_INIT = `trap exit PWR 37
