@@ -238,13 +238,19 @@ async function closeIfGuestStays(
 
 /** Handles the stage "saved". */
 async function restoreReplication(sides: Sides, batch: Batch, failover: Failover): Promise<void> {
-  const { cluster, config } = sides;
+  const { cluster, config, failed } = sides;
   // The record that says "saved" has to survive a power failure, because the rollback will.
   await batch.sync();
   if (failover.savedDisks.length > 0)
     for (const node of await onlineNodesOf(cluster, config, failover))
       await driver.keepBases(node, [failover]);
   await driver.turnIntoReplica(sides, failover);
+  if (failover.savedDisks.length > 0 && (await isProtected(failed, failover))) {
+    // After a failed rollback, the data that was sent looks new. Saving it in place needs neither a copy nor a rollback.
+    const pending = await reconcile(cluster, config, failed, failover.guest, failover.pools, failover);
+    const shortage = "the disks there could not be rolled back after an earlier save";
+    if (pending?.record) await openRecords(cluster, [{ ...pending.record, shortage }]);
+  }
   // If the volumes have stayed protected, this opens a new record for what has not been saved.
   await close(cluster, batch, failover);
 }

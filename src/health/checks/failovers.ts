@@ -129,10 +129,15 @@ function openFailovers({ members }: InspectedCluster): Finding[] {
       };
     const failed = open.find(({ obstacle }) => obstacle && obstacle.kind !== "instance runs");
     if (failed?.obstacle) {
-      const what = `the unreplicated changes of guest ${failed.guest} on ${fromNode} cannot be saved: ${describeObstacle(failed.obstacle)}`;
+      const isSaved = failed.stage === "saved";
+      const state = isSaved ? "are saved, but its disks there cannot become a replica" : "cannot be saved";
+      const what = `the unreplicated changes of guest ${failed.guest} on ${fromNode} ${state}: ${describeObstacle(failed.obstacle)}`;
       return {
         ...stalled,
         what,
+        ...(isSaved && {
+          why: `Replication to ${fromNode} is disabled until they can. Do not enable it yourself.`,
+        }),
         fix: spaceAdvice(failed) ?? "correct the cause; tailmox retries every minute",
       };
     }

@@ -65,7 +65,7 @@ interface AfterOutage extends Data {
   readonly ranTwice?: boolean | undefined;
   /** A failback has since returned the guest to the node from which it first failed over. */
   readonly failedBack?: boolean | undefined;
-  /** Why changes were saved on the failed node, instead of being sent to the guest's current one. */
+  /** Why changes are saved on the failed node. Once it is set, nothing more is sent to the guest's current one. */
   readonly shortage?: string | undefined;
 }
 

@@ -4,13 +4,13 @@ import type { Reader } from "../../host/host.ts";
 import { unix } from "../../host/unix-text.ts";
 import { lacksOnlyDatasets, storageFailure } from "../command.ts";
 
-interface SnapshotUse {
+export interface SnapshotUse {
   readonly dataset: string;
   /** The part of its name after the "@". */
   readonly name: string;
   readonly guid: string;
   readonly createdMs: number;
-  readonly hasHold: boolean;
+  readonly holds: number;
   readonly clones: readonly string[];
 }
 
@@ -27,12 +27,12 @@ export async function readSnapshotUses(host: Reader, datasets: readonly string[]
       name,
       guid,
       createdMs: 1000 * Number(created) || 0,
-      hasHold: holds !== "0",
+      holds: Number(holds),
       clones: clones.split(",").filter((one) => one !== "" && one !== "-"),
     }),
   );
 }
 
-export function isInUse({ hasHold, clones }: SnapshotUse): boolean {
-  return hasHold || clones.length > 0;
+export function isInUse({ holds, clones }: SnapshotUse): boolean {
+  return holds !== 0 || clones.length > 0;
 }

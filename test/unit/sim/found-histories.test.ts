@@ -148,6 +148,13 @@ const FOUND: Record<string, History> = {
       "heal",
     ],
   },
+  "replication resumes after migrations by hand have renamed the disks of a failed-over guest": {
+    nodes: 3,
+    homeNodes: 3,
+    guests: [{ kind: "two disks", replicas: 1 }],
+    settings: { everyS: 300, auto: false, tests: false, isFresh: false, bySite: false },
+    events: ["crash", "failover", "migrate by hand", "replicate --auto", "migrate by hand"],
+  },
   // These depend on the exact timing of their seeds.
   "a second failover from a node keeps the record of the disks that the first one left there":
     historyOf(9618),

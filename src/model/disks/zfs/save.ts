@@ -1,4 +1,5 @@
 import { readSetup } from "../../../pve/guests/guest.ts";
+import { datasetsIn } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { findJob, jobsOf } from "../../../pve/replication/jobs.ts";
 import { SNAPSHOT_BYTES, unlessOutOfSpace } from "../../../storage/pool.ts";
@@ -13,7 +14,7 @@ import {
   writtenSince,
 } from "../../../storage/zfs/compare.ts";
 import type { Dataset, Snapshot } from "../../../storage/zfs/datasets.ts";
-import { readSnapshotUses } from "../../../storage/zfs/dependents.ts";
+import { readSnapshotUses, type SnapshotUse } from "../../../storage/zfs/dependents.ts";
 import { isBarrier, isOfJob } from "../../../storage/zfs/names.ts";
 import type { Failover } from "../../records/failovers.ts";
 import { savedName } from "../names.ts";
@@ -39,7 +40,7 @@ async function saveMore({ config, failed, home }: Sides, failover: Failover, opt
   const { transfers, onShortage } = options;
   const [own, live, saved, inPlace] = await Promise.all([
     readWithBarriers(failed, failover),
-    home && readVolumes(home, failover),
+    home && readLive(config, home, failover),
     home && readSaved(home, failover),
     readSaved(failed, failover),
   ]);
@@ -64,13 +65,13 @@ async function saveMore({ config, failed, home }: Sides, failover: Failover, opt
     const bytes = writtenSince(volume, base);
     // ZFS itself writes to a replica that has been rebuilt. `isAllSaved` notices if a barrier has more than was saved.
     if (inPlace.has(name) && (isBehindBarrier(volume) || bytes < SNAPSHOT_BYTES)) continue;
+    if ((await readBlockers(failed, volume, running)).some(hasSavedClone)) {
+      staying.set(volume, "other data there is based on them");
+      continue;
+    }
     if (!(await hasChangedData(failed.zfs, volume, base))) continue;
     if (!isBehindBarrier(volume)) {
       staying.set(volume, `${failed.name} had no space for the snapshot with which to send them`);
-      continue;
-    }
-    if (await hasLaterClone(failed, volume, running)) {
-      staying.set(volume, "other data there is based on them");
       continue;
     }
     const clone = saved?.get(name);
@@ -80,9 +81,11 @@ async function saveMore({ config, failed, home }: Sides, failover: Failover, opt
     const stream = nextStream(volume, hasBegun ? clone : running);
     if (!stream) continue;
     const origin = hasBegun ? undefined : `${volume.name}@${base.name}`;
-    const shortage = await transfers.inTurn(stream.bytes, () =>
-      sendIfItFits({ from: failed, to: home, name, origin, stream, limitMbit, pace: transfers.pace }),
-    );
+    const shortage =
+      failover.shortage ??
+      (await transfers.inTurn(stream.bytes, () =>
+        sendIfItFits({ from: failed, to: home, name, origin, stream, limitMbit, pace: transfers.pace }),
+      ));
     if (shortage === undefined) hasSent = true;
     else staying.set(volume, shortage);
   }
@@ -94,12 +97,31 @@ async function saveMore({ config, failed, home }: Sides, failover: Failover, opt
   return false;
 }
 
-/** An interrupted restore may have left a clone of a snapshot that the guest no longer has. No rollback can pass it. */
-async function hasLaterClone(failed: PveNode, volume: Dataset, running: Dataset): Promise<boolean> {
-  const later = extraSnapshots(running, volume).filter((one) => !isBarrier(one));
-  if (later.length === 0) return false;
-  const uses = await readSnapshotUses(failed, [volume.name]);
-  return uses.some(({ guid, clones }) => clones.some(isSaved) && later.some((one) => one.guid === guid));
+/**
+ * A migration renames a disk if an old replica on its target has the name. That replica is no base for saved data: the job
+ * has to delete its namesake on the failed node, and would fail for good at the hold on the base.
+ */
+async function readLive(config: ClusterConfig, home: PveNode, failover: Failover) {
+  const volumes = await readVolumes(home, failover);
+  if (volumes.size < 2) return volumes;
+  const named = datasetsIn(config, await readSetup(config, failover.guest));
+  const isSuperseded = (volume: Dataset) =>
+    !named.includes(volume.name) && named.some((name) => commonSnapshot(volume, volumes.get(name)));
+  return new Map([...volumes].filter(([, volume]) => !isSuperseded(volume)));
+}
+
+/** The snapshots that a rollback has to destroy and cannot, because they have a clone or another program's hold. */
+async function readBlockers(failed: PveNode, volume: Dataset, running: Dataset | undefined) {
+  const later = extraSnapshots(running, volume);
+  const uses = later.length > 0 ? await readSnapshotUses(failed, [volume.name]) : [];
+  return uses.filter(({ guid, clones, holds }) =>
+    later.some((one) => one.guid === guid && (clones.length > 0 || holds > Number(one.isHeld))),
+  );
+}
+
+/** An interrupted restore leaves such a clone, and so does a save to this node while it had the guest. */
+function hasSavedClone({ clones }: SnapshotUse): boolean {
+  return clones.some(isSaved);
 }
 
 /** Reads the volumes. If one lacks its barrier, only an attempt tells whether there is space for it. */
@@ -149,6 +171,7 @@ export async function turnIntoReplica(sides: Sides, failover: Failover): Promise
   if (!(await isAllSaved(sides, failover))) return;
   const job = findJob(config, { guest: failover.guest, target: failed.name });
   const lastSync = home ? await rollBack(config, failed, home, failover, job?.id) : 0;
+  if (lastSync === undefined) return;
   for (const read of [readVolumes, readSaved]) {
     for (const { name, snapshots } of (await read(failed, failover)).values())
       await failed.zfs.releaseHeld(name, snapshots.filter(isBarrier));
@@ -180,7 +203,8 @@ async function isAllSaved({ config, failed, home }: Sides, failover: Failover): 
 
 /**
  * Rolls the failed node's volumes back, as the job would. Everything must have been saved before. Returns the time of
- * the job's newest snapshot that all of them share with the guest's current node, or 0 if there is none.
+ * the job's newest snapshot that all of them share with the guest's current node, or 0 if there is none. If saved data
+ * is in the way, it changes nothing and returns undefined, and the next record saves that volume in place.
  */
 async function rollBack(
   config: ClusterConfig,
@@ -188,10 +212,19 @@ async function rollBack(
   home: PveNode,
   failover: Failover,
   job: string | undefined,
-): Promise<number> {
+): Promise<number | undefined> {
   const [old, live] = await Promise.all([readVolumes(failed, failover), readVolumes(home, failover)]);
+  const volumes = [...(await withoutLeftDisks(config, failover.guest, failed.name, old)).values()];
+  // Only the barriers prove that the data has been saved, so all of them stay if a rollback is bound to fail.
+  for (const volume of volumes) {
+    const running = live.get(volume.name);
+    if (!commonSnapshot(volume, running) || !extraSnapshots(running, volume).some(isBarrier)) continue;
+    const blockers = await readBlockers(failed, volume, running);
+    if (blockers.some(hasSavedClone)) return undefined;
+    if (blockers[0]) throw new Error(describeBlocker(blockers[0]));
+  }
   const shared: (readonly Snapshot[])[] = [];
-  for (const volume of (await withoutLeftDisks(config, failover.guest, failed.name, old)).values()) {
+  for (const volume of volumes) {
     const running = live.get(volume.name);
     if (running && isCloudInitName(volume.name)) await failed.zfs.destroy(volume.name);
     const base = commonSnapshot(volume, running);
@@ -218,4 +251,9 @@ async function rollBack(
     shared.push(sharedSnapshots(volume, running));
   }
   return job === undefined ? 0 : lastCommonRun(job, shared);
+}
+
+function describeBlocker({ dataset, name, clones: [clone] }: SnapshotUse): string {
+  const user = clone === undefined ? "another program's hold (see zfs holds)" : `the clone ${clone}`;
+  return `${dataset}@${name} has ${user}, which prevents the rollback`;
 }

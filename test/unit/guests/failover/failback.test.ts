@@ -106,8 +106,8 @@ describe("when the failed node returns", () => {
       await sim.boot(node);
       await sim.wait(180_000);
       await sim.runJob("100-0");
-      // A node that boots between the release and the rollback pins its volume again, so it is saved twice.
-      expect([sim.whereIs(write).slice(0, 1), disabledJobs(sim)]).toEqual([SAVED, []]);
+      // A node that boots between the release and the rollback pins its volume again, and saves it in place too.
+      expect([sim.whereIs(write).slice(-1), disabledJobs(sim)]).toEqual([SAVED, []]);
     }),
   );
 

@@ -78,7 +78,7 @@ describe("the failover service", () => {
       await sim.wait(15_000);
       expect(records(sim)).toMatchObject([{ stage: "kept" }, { stage: "kept" }]);
       expect(sim.whereIs("earlier")).toEqual([`pve2:${SAVED}`]);
-      expect(sim.whereIs(PIN)).toEqual([expect.stringContaining("pve2:kept-100-")]);
+      expect(sim.whereIs(PIN)).toEqual([expect.stringContaining("pve1:kept-100-")]);
     }));
 
   test("does not trust an old record that says that everything is saved", () =>
