@@ -87,7 +87,7 @@ export interface Watch {
   readonly version: string | undefined;
   /** The longest wait. */
   readonly ms: number;
-  /** A write to /etc/pve is noticed within 0.4 s, and any other change within this time. */
+  /** Any change is noticed within this time. A write to /etc/pve takes at most 2 s, or 0.4 s if this is 2 s or less. */
   readonly everyMs: number;
 }
 

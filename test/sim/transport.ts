@@ -270,13 +270,15 @@ export function transportOf(
       return path.endsWith("/") ? node.list(path.slice(0, -1)) : node.read(path);
     };
     let last = { written: -1, atMs: 0, version: "" };
-    for (let atMs = 0; ; atMs += WATCH_TICK_MS) {
+    let tickMs = everyMs > 2_000 ? 2_000 : WATCH_TICK_MS;
+    for (let atMs = 0; ; atMs += tickMs) {
       await ifAlive(undefined);
       // pmxcfs deletes its log when it exits.
       if (!node.isMounted || node.db.version !== last.written || atMs - last.atMs >= everyMs)
         last = { written: node.db.version, atMs, version: JSON.stringify(paths.map(read)) };
       if (last.version !== version || atMs >= ms) return last.version;
-      await clock.sleep(WATCH_TICK_MS);
+      if (ms - atMs < tickMs) tickMs = WATCH_TICK_MS;
+      await clock.sleep(tickMs);
     }
   }
 

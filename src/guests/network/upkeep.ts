@@ -122,7 +122,9 @@ export class Upkeep {
 
   /** The kernel sends no event when the listener notes an address, so this is the one program that an idle node runs. */
   private async hasNews(): Promise<boolean> {
-    const heard = await readHeard(this.cluster.here);
+    const { here } = this.cluster;
+    const hasGuests = [...(this.view?.owners.values() ?? [])].includes(here.name);
+    const heard = hasGuests ? await readHeard(here) : undefined;
     // A guest may return to an address that is still noted, which changes only their order.
     const addresses = heard?.addresses
       .toSorted((one, other) => one.ageS - other.ageS)

@@ -22,7 +22,7 @@ const DEVICES = "/sys/class/net/";
 
 /** This delay is part of the pause that a guest's clients see in a live migration. */
 const WATCH_MS = 400;
-/** Membership and devices are less urgent while no guest is offsite. A move begins with a write, which is seen at once. */
+/** Nothing is as urgent while no guest is offsite. A move begins with a write, which is seen within 2 s. */
 const IDLE_WATCH_MS = 4_000;
 
 /** How long the last known quorum counts while /etc/pve is absent, so that restarting pve-cluster interrupts nobody. */

@@ -78,22 +78,22 @@ const PASSED_ON: Readonly<
   nodeSnapshots: (text) => text.match(unix(/^.+@__replicate_\d.+\n/gm))?.join("") ?? "",
   tailnet: membersOnly,
   // Tailscale removes the node's keys itself (docs/facts/tailscale.md#status), but this does not rely on it.
-  prefs: (text) =>
-    JSON.stringify({ ...z.looseObject({}).safeParse(parseJson(text)).data, Config: undefined }),
+  prefs: (text) => JSON.stringify({ ...prefsJson.safeParse(parseJson(text)).data, Config: undefined }),
 };
 
 const asItIs = (text: string) => text;
+
+const prefsJson = z.looseObject({});
+const statusJson = z.looseObject({
+  Peer: z.record(z.string(), z.looseObject({ TailscaleIPs: z.array(z.string()).nullish() })).nullish(),
+});
 
 /**
  * Removes the users, and the devices that are not cluster nodes, from `tailscale status --json`. They are private and
  * numerous.
  */
 function membersOnly(text: string, addresses: readonly string[]): string {
-  const parsed = z
-    .looseObject({
-      Peer: z.record(z.string(), z.looseObject({ TailscaleIPs: z.array(z.string()).nullish() })).nullish(),
-    })
-    .safeParse(parseJson(text));
+  const parsed = statusJson.safeParse(parseJson(text));
   if (!parsed.success) return "";
   const { User: _, Peer, ...rest } = parsed.data;
   const members = Object.entries(Peer ?? {}).filter(([, { TailscaleIPs }]) =>

@@ -22,7 +22,7 @@ sub content {
 sub watch {
   my ($log, $left, $every, $known, @paths) = @_;
   my $is_precise = eval { require Time::HiRes };
-  my ($tick, $age, $last) = (0.4, $every, 0);
+  my ($tick, $age, $last) = ($every > 2 ? 2 : 0.4, $every, 0);
   while (1) {
     alarm $seconds;
     my $written = $is_precise && (Time::HiRes::stat($log))[9];
@@ -32,6 +32,7 @@ sub watch {
       ($age, $last) = (0, $written);
     }
     return (0, $known) if $left <= 0;
+    $tick = 0.4 if $left < $tick;
     select undef, undef, undef, $tick;
     ($left, $age) = ($left - $tick, $age + $tick);
   }

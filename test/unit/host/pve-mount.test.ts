@@ -105,7 +105,7 @@ describe("a watch", () => {
     expect(await notices(["/etc/pve/watched"], 600_000)).toBe(true);
   });
 
-  test("notices a write of pmxcfs at once, and any other change in its time", async () => {
+  test("notices a write of pmxcfs early, and any other change in its time", async () => {
     await edit(log);
     expect(await notices(["/etc/pve/watched", log], 600_000)).toBe(true);
     expect(await notices(["/etc/ssh/new"], 800)).toBe(true);
