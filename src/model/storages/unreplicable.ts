@@ -44,7 +44,11 @@ export function whyUnreplicable(
   const pool = zfsPoolOf(storage);
   const usable = usableStorages(storages, guest, target);
   const [best] = usable;
-  const moveTo = (other: Section) => ({ fix: moveAdvice(guest, [volume], other.id) });
+  const moveTo = (other: Section) => ({
+    fix: isThinStorage(other)
+      ? moveToThinAdvice(guest, volume, other.id)
+      : moveAdvice(guest, [volume], other.id),
+  });
   const wayOut = best ? moveTo(best) : backUp(target);
   if (!storage || !(pool || isThinStorage(storage)))
     return { why: `${slot} is on ${id}, which is neither ZFS nor LVM-thin`, ...wayOut };
@@ -123,6 +127,20 @@ export function moveAdvice(
   const old = staying.map(({ volid }) => volid).join(", ");
   const rest = old && ` (afterwards, remove ${old} from the guest's unused disks)`;
   return `on ${home}${warning}: ${commands.join(" && ")}${rest}`;
+}
+
+/** A container's subvolume may have no size, and `pct move-volume` then asks LVM for a volume of 0 bytes. */
+export function moveToThinAdvice(guest: GuestSetup, volume: GuestVolume, storage: string): string {
+  if (guest.tool === "qm" || !/^0[KMGT]?$/.test(volume.options.get("size") ?? ""))
+    return moveAdvice(guest, [volume], storage);
+  const sizes = volumesOf(guest)
+    .filter(({ storageId, role }) => storageId !== undefined && role !== "unused")
+    .map(({ slot, options }) => {
+      const path = options.get("mp");
+      return `--${slot} ${quote(`${storage}:SIZE_IN_GIB${path ? `,mp=${path},backup=1` : ""}`)}`;
+    });
+  const note = `${volume.slot} has no size and cannot move, so first back up all of the container's volumes`;
+  return `on ${guest.home} (${note}): pct restore NEW_VMID BACKUP ${sizes.join(" ")}`;
 }
 
 function backUp(target: string, otherwise?: string) {

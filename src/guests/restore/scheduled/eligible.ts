@@ -1,7 +1,7 @@
 /** Which guests and disks get scheduled restore points. */
 
 import { driver } from "../../../model/disks/disks.ts";
-import { moveAdvice } from "../../../model/storages/unreplicable.ts";
+import { moveAdvice, moveToThinAdvice } from "../../../model/storages/unreplicable.ts";
 import { isImage, isReplicated, isSet, systemDiskOf, tagsOf, volumesOf } from "../../../pve/guests/config.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import { type GuestSnapshot, NO_POINTS_TAG } from "../../../pve/guests/snapshots.ts";
@@ -143,8 +143,9 @@ function whyNoDriver(guest: GuestSetup): Unfit | undefined {
       instead: `remove ${slot}, or attach the image as a CD drive`,
     };
   const storage = isOnThin ? guest.disks.find((one) => one.slot === own[0])?.storage?.id : undefined;
+  const move = storage ? moveToThinAdvice(guest, volume, storage) : moveAdvice(guest, [volume], "STORAGE");
   return {
     why: `${slot} is on the storage ${storageId}, which is not the node's own ${kind}`,
-    instead: `${BACKUP}, or move that disk to ${article} ${kind} storage, which deletes the old copy. Run ${moveAdvice(guest, [volume], storage ?? "STORAGE")}`,
+    instead: `${BACKUP}, or move that disk to ${article} ${kind} storage, which deletes the old copy. Run ${move}`,
   };
 }

@@ -83,3 +83,17 @@ test("the advice moves every disk off a storage that the target has under anothe
     expect.objectContaining({ fix: expect.stringMatching(/move 100 scsi0.*move 100 scsi1/) }),
   );
 });
+
+test("a container's volume without a size is restored on LVM-thin, because Proxmox cannot move it there", () => {
+  const storages = parseSections(
+    "lvmthin: thin\n\tvgname pve\n\tthinpool data\n\ndir: local\n\tpath /var/lib/vz\n",
+  );
+  const config =
+    "rootfs: local:100/subvol-100-disk-0.subvol,size=0T\nmp0: thin:vm-100-disk-1,mp=/a b,size=8G\n";
+  const setup = setupOf({ id: "100", home: "pve1", tool: "pct", ha: undefined }, config, storages);
+  const command =
+    "pct restore NEW_VMID BACKUP --rootfs thin:SIZE_IN_GIB --mp0 'thin:SIZE_IN_GIB,mp=/a b,backup=1'";
+  expect(() => replicatedGuest(setup, { storages, homes: new Map() }, "pve2")).toThrow(
+    expect.objectContaining({ fix: expect.stringContaining(command) }),
+  );
+});
