@@ -136,9 +136,13 @@ async function findUnready(cluster: Cluster, returning: readonly Returning[]) {
     const isStalled = ({ obstacle, fromNode }: Failover) =>
       obstacle !== undefined && !(obstacle.kind === "instance runs" && fromNode === target);
     const stalled = open.find((one) => isStalled(one) || !online.has(one.serviceNode));
+    const state =
+      stalled?.stage === "saved"
+        ? "are saved, but its disks there cannot become a replica"
+        : "cannot be saved";
     if (stalled)
       return unready(
-        `its unreplicated changes on ${stalled.fromNode} cannot be saved: ${stalled.obstacle ? describeObstacle(stalled.obstacle) : `${stalled.serviceNode} is offline`}`,
+        `its unreplicated changes on ${stalled.fromNode} ${state}: ${stalled.obstacle ? describeObstacle(stalled.obstacle) : `${stalled.serviceNode} is offline`}`,
         spaceAdvice(stalled) ?? "tailmox doctor",
       );
     const again = "run the same command again. Except in a dry run, it waits for this";
