@@ -192,7 +192,7 @@ function zfsAdvice(
     `a volume in it, such as an old disk, saved data or a replica, or while the directory ${mountpoint} is not empty. Run on ${target}: ` +
     `lvs --noheadings -o thin_count ${vg}/${name} | xargs | grep -qx 0 && ` +
     `mkdir -p ${mountpoint} && rmdir ${mountpoint} && ` +
-    `lvremove ${vg}/${name} && pvesm remove ${thin.id} && lvcreate -l 95%FREE -n zfs ${vg} && ` +
+    `lvremove ${vg}/${name} && pvesm remove ${thin.id} && lvcreate -y -l 95%FREE -n zfs ${vg} && ` +
     `zpool create -o ashift=12 -O compression=on ${quote(pool)} /dev/${vg}/zfs; only if that has destroyed and replaced the pool, ${share(dataset, [])}`
   );
 }
