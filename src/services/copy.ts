@@ -14,7 +14,7 @@
 import { messageOf, reasonOf, UserError } from "../errors.ts";
 import { followSettings, rememberJob } from "../guests/replication/auto/unattended.ts";
 import { followGuest, readChange } from "../guests/replication/give-way.ts";
-import { readQueue, removeQueue, writeQueue } from "../guests/replication/queue.ts";
+import { flushJobs, readQueue, removeQueue, writeQueue } from "../guests/replication/queue.ts";
 import { clock } from "../host/clock.ts";
 import { findHindrance } from "../model/activity/read.ts";
 import type { Cluster } from "../model/cluster.ts";
@@ -64,7 +64,7 @@ async function advanceFirst(cluster: Cluster, queue: InitialSync[], save: Save):
       if (state === "ready" && unreachable.has(sync.target)) continue;
       const outcome =
         state === "ready" ? await advance(cluster, sync, save, watcher(cluster, queue, sync)) : state;
-      if (outcome === "ended") queue.splice(queue.indexOf(sync), 1);
+      if (outcome === "ended") await dequeue(cluster, queue, sync);
       // The error is cleared outside the time window too, because nothing checks then whether it still applies.
       sync.trouble = undefined;
       if (outcome !== "waiting") return true;
@@ -82,6 +82,11 @@ async function advanceFirst(cluster: Cluster, queue: InitialSync[], save: Save):
   return false;
 }
 
+async function dequeue(cluster: Cluster, queue: InitialSync[], sync: InitialSync): Promise<void> {
+  await flushJobs(cluster);
+  if (queue.includes(sync)) queue.splice(queue.indexOf(sync), 1);
+}
+
 /** When each sync last failed. */
 const failedMs = new WeakMap<InitialSync, number>();
 const REPEATED_MS = 60 * 60_000;
@@ -94,7 +99,7 @@ function watcher(cluster: Cluster, queue: InitialSync[], active: InitialSync): M
   return async () => {
     for (const sync of queue.filter((one) => one !== active)) {
       try {
-        if ((await followGuest(cluster, sync)) === "ended") queue.splice(queue.indexOf(sync), 1);
+        if ((await followGuest(cluster, sync)) === "ended") await dequeue(cluster, queue, sync);
         // It only waits for its turn now, and nothing checks before then whether its last error still applies.
         else if (queue.indexOf(sync) > queue.indexOf(active)) sync.trouble = undefined;
       } catch (error) {

@@ -20,6 +20,7 @@ import { datasetIn, volumeName } from "../../pve/guests/storage.ts";
 import { isUnderWay, type ListedTask, readListedTasks } from "../../pve/guests/task-lists.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { findJob } from "../../pve/replication/jobs.ts";
+import { acceptLoss } from "./auto/accept.ts";
 import { whyCancelled } from "./auto/unattended.ts";
 
 /** Brings a sync in line with what has become of its guest. After "ended", nothing of it is left but its entry. */
@@ -106,8 +107,15 @@ async function cleanUp(cluster: Cluster, sync: InitialSync): Promise<boolean> {
   // A failback may bring the guest back before this is done.
   if (hasLeft) sync.hasLeft = true;
   const hasMigrated = hasLeft && hasHappened(tasks, "migrate", sync);
-  if (!(await driver.discardSync(cluster, sync, { movedTo: hasMigrated ? home : undefined }))) return false;
   const job = findJob(config, { guest: sync.guest, target: home === sync.target ? here.name : sync.target });
+  const keep = sync.removal === "keep";
+  if (sync.removal && !sync.hasLeft && job?.isEnabled === false) {
+    // The removal was interrupted, and the timer may have remembered the job again since.
+    await acceptLoss(config, [sync.guest], sync.target);
+    await driver.stopSyncing(cluster, { ...sync, source: here, queued: sync, job: job.id, keep }, job);
+  }
+  if (!keep && !(await driver.discardSync(cluster, sync, { movedTo: hasMigrated ? home : undefined })))
+    return false;
   if (!sync.hasLeft || job?.isEnabled !== false) return true;
   // The sync has paused this job. A failover cannot inherit it, because the queue is on the failed node.
   const guest = await readSetup(config, sync.guest);

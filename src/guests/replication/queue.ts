@@ -7,6 +7,7 @@ import type { Cluster } from "../../model/cluster.ts";
 import { UNDO_SYNC, union } from "../../model/disks/replicas.ts";
 import { replaceState } from "../../model/records/access.ts";
 import { type InitialSync, isWithin, QUEUE_STATE } from "../../model/records/initial-syncs.ts";
+import { syncNode } from "../../pve/publish-address.ts";
 import { isSameReplica } from "../../pve/replication/jobs.ts";
 
 export const SERVICE: Service = {
@@ -64,6 +65,18 @@ export async function enqueue(host: Host, requested: readonly InitialSync[]): Pr
     }),
     ...requested.filter((one) => !queue.some((old) => isSameReplica(one, old))),
   ]);
+}
+
+/**
+ * Call this before an entry leaves a queue. pmxcfs does not flush its database, so a power failure could otherwise bring
+ * back the paused job without the entry that owes it. Any node's database may be the one that wins afterwards.
+ */
+export async function flushJobs(cluster: Cluster): Promise<void> {
+  const flush = async (name: string) => {
+    if (await cluster.isOnline(name)) await syncNode(await cluster.node(name));
+  };
+  // A node that does not answer must not hold up the queue.
+  await Promise.allSettled([...(await cluster.config()).members.keys()].map(flush));
 }
 
 export async function removeQueue(host: Host): Promise<void> {

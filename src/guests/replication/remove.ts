@@ -4,10 +4,11 @@ import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import { type Removal, union } from "../../model/disks/replicas.ts";
 import { readReplicatedGuest } from "../../model/disks/replicated-guest.ts";
+import type { InitialSync } from "../../model/records/initial-syncs.ts";
 import { addressOf, type ClusterConfig, ownerOf, readClusterConfig } from "../../pve/nodes.ts";
 import { findJob, isSameReplica, kindOfJob } from "../../pve/replication/jobs.ts";
 import { acceptLoss, acceptSteps } from "./auto/accept.ts";
-import { editQueue, readQueue, writeQueue } from "./queue.ts";
+import { editQueue, flushJobs, readQueue, writeQueue } from "./queue.ts";
 
 export interface RemoveRequest {
   readonly guests: readonly string[] | "all";
@@ -128,7 +129,7 @@ function stopStep(
     // Cleaning up after a guest that has moved on says nothing about whether it should have a replica.
     if (current || (queued && config.homes.get(guest) === source.name))
       await acceptLoss(config, [guest], target);
-    if (queued) await cancelSync(removal);
+    if (queued) await cancelSync(removal, current !== undefined);
     await driver.stopSyncing(cluster, removal, current);
     return cleanUp();
   };
@@ -141,6 +142,7 @@ function stopStep(
       let result = "";
       await editQueue(source, async (queue) => {
         result = await end();
+        await flushJobs(cluster);
         return queue.filter((one) => !isSameReplica(one, removal));
       });
       return result;
@@ -149,17 +151,18 @@ function stopStep(
 }
 
 /**
- * If the removal is interrupted, the service must not create the job again. It deletes what a cancelled sync has sent, so
- * with --keep the entry leaves the queue at once.
+ * If the removal is interrupted, the service must not create the job again, and has to delete one that it has paused. An
+ * earlier release deletes what any cancelled sync has sent, so with --keep the entry forgets that.
  */
-async function cancelSync(removal: Removal): Promise<void> {
+async function cancelSync(removal: Removal, hasJob: boolean): Promise<void> {
   const cancelled = "its replication was removed";
   const queue = await readQueue(removal.source);
   await writeQueue(
     removal.source,
-    queue.flatMap((one) => {
+    queue.flatMap((one): InitialSync | [] => {
       if (!isSameReplica(one, removal)) return one;
-      return removal.keep ? [] : { ...one, cancelled };
+      if (!removal.keep) return { ...one, cancelled, removal: "delete" };
+      return hasJob ? { ...one, cancelled, removal: "keep", sent: [] } : [];
     }),
   );
 }

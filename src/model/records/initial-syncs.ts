@@ -27,6 +27,8 @@ const initialSyncJson = z.object({
   seenMs: z.number().optional(),
   /** Why it has been cancelled. The entry stays until what it has sent is deleted, for which the target has to be online. */
   cancelled: line.optional(),
+  /** `replicate --remove` has cancelled it, with or without --keep. The entry then stays until its paused job is deleted. */
+  removal: z.enum(["keep", "delete"]).optional(),
   /** The guest has moved to another node. The entry then also stays until the job that it has paused is enabled. */
   hasLeft: z.boolean().optional(),
   /** The hours during which it may send. */
@@ -92,6 +94,7 @@ export function initialSyncs(text: string, nowMs: number, upMs = nowMs): SyncPro
   const stateOf = (sync: InitialSync): readonly [state: string, fix?: string | undefined] => {
     const { target, stage, trouble, only } = sync;
     const job = sync.hasLeft ? " or to resume its job" : "";
+    if (sync.removal === "keep" && !trouble?.fix) return ["cancelled, and waiting to release its job"];
     if (sync.cancelled && !trouble?.fix)
       return [`cancelled, and waiting to delete its data on ${target}${job}`];
     if (stage === "by disk" && !trouble) return ["waiting for the seed disk"];

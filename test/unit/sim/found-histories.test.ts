@@ -155,6 +155,33 @@ const FOUND: Record<string, History> = {
     settings: { everyS: 300, auto: false, tests: false, isFresh: false, bySite: false },
     events: ["crash", "failover", "migrate by hand", "replicate --auto", "migrate by hand"],
   },
+  "a power failure just after an initial sync has ended leaves no job disabled": {
+    nodes: 3,
+    homeNodes: 2,
+    guests: [
+      { kind: "vm", replicas: 1, tag: "start" },
+      { kind: "vm", replicas: 2, tag: "start" },
+    ],
+    settings: { everyS: 300, auto: false, tests: false, isFresh: false, bySite: false },
+    events: [
+      { kind: "replicate", node: 2, other: 7, seconds: 1 },
+      { kind: "migrate by hand", node: 7, other: 5 },
+      { kind: "site loses power", node: 4, other: 2, guest: 1, seconds: 1, run: "background" },
+      "crash",
+    ],
+    startMode: "all",
+  },
+  "a killed removal of an initial sync leaves no job disabled": {
+    nodes: 3,
+    homeNodes: 3,
+    guests: [{ kind: "ct", replicas: 2 }],
+    settings: { everyS: 300, auto: false, tests: false, isFresh: false, bySite: false },
+    events: [
+      "create a guest",
+      { kind: "replicate --auto", node: 3, other: 5, guest: 1, seconds: 4 },
+      { kind: "replicate --remove", other: 2, guest: 1, run: 3 },
+    ],
+  },
   // These depend on the exact timing of their seeds.
   "a second failover from a node keeps the record of the disks that the first one left there":
     historyOf(9618),

@@ -187,7 +187,7 @@ test("a second run completes a removal that was killed, and the guest can be rep
 });
 
 test.each([false, true])(
-  "an initial sync does not create its job again after a killed removal (keep: %p)",
+  "an initial sync neither creates its job again nor leaves it disabled after a killed removal (keep: %p)",
   async (keep) => {
     await killAtEachChange({}, async (sim, interrupted) => {
       await sim.addGuest("100", { replicas: [] });
@@ -197,11 +197,34 @@ test.each([false, true])(
       const service = (verb: string) => sim.exec(source, source.system, ["systemctl", verb, SERVICE.unit]);
       await service("stop");
       await interrupted("pve3", remove({ keep }));
-      if (jobsText(sim) !== "" || queueText(sim) === undefined) return;
-      await service("start");
+      const wasDeleted = jobsText(sim) === "";
+      if (queueText(sim) !== undefined) await service("start");
       await untilSynced(sim);
-      expect(jobsText(sim)).toBe("");
-      if (keep) expect(hasDisk(sim, "pve2")).toBe(true);
+      expect(jobsText(sim)).not.toContain(wasDeleted ? "100-0" : "disable");
+      if (keep) expect(snapshotsOn(sim, "pve1")).toEqual(snapshotsOn(sim, "pve2"));
     });
   },
+);
+
+test.each([
+  ["completed", "pve1"],
+  ["completed", "pve2"],
+  ["removed", "pve1"],
+  ["removed", "pve2"],
+])("a power failure after an initial sync was %s leaves no job disabled if %s boots last", (how, last) =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("100");
+    await sim.run("pve1", replicate());
+    await until(() => jobsText(sim).includes("disable"));
+    for (const node of sim.nodes) node.sync();
+    await (how === "removed" ? sim.run("pve3", remove()) : untilSynced(sim));
+    for (const node of sim.nodes) node.crash();
+    for (const { name } of sim.nodes) if (name !== last) await sim.boot(name);
+    // Proxmox's services write their status meanwhile, so this database wins.
+    sim.node("pve3").db.version += 1_000;
+    await sim.boot(last);
+    await sim.wait(60_000);
+    expect(jobsText(sim)).not.toContain("disable");
+    expect(jobsText(sim).includes("100-0")).toBe(how === "completed");
+  }),
 );
