@@ -2,7 +2,7 @@
 
 import { basename } from "node:path/posix";
 import type { Host, Reader } from "../../../host/host.ts";
-import { type Lv, listThin } from "../../../storage/thin/list.ts";
+import { findLv, type Lv, type LvName, listThin } from "../../../storage/thin/list.ts";
 import { removeLvs } from "../../../storage/thin/lvm.ts";
 import { fieldsOf, type ThinVersion, type VersionDisk, type VersionLabel } from "./layout.ts";
 import { readThin, type ThinNode } from "./pools.ts";
@@ -48,7 +48,7 @@ export async function writeVersionConfig(node: Host, version: VersionLabel, text
 /** Deletes complete or unfinished versions. Each is invisible as soon as its first disk is gone. */
 export async function deleteVersion(node: Host, ...versions: readonly StoredVersion[]): Promise<void> {
   if (versions.length === 0) return;
-  await removeLvs(
+  await removeUnlessGone(
     node,
     versions.flatMap(({ disks }) => disks.map(({ lv }) => lvOf(lv))),
   );
@@ -56,6 +56,18 @@ export async function deleteVersion(node: Host, ...versions: readonly StoredVers
     node,
     versions.map(({ config }) => config),
   );
+}
+
+/** The service deletes the snapshots of a removed job too, and may be faster than the command that has removed it. */
+async function removeUnlessGone(node: Host, lvs: readonly LvName[]): Promise<void> {
+  try {
+    await removeLvs(node, lvs);
+  } catch (error) {
+    const now = await listThin(node).catch(() => undefined);
+    const left = lvs.filter((lv) => !now?.pools.some(({ vg }) => vg === lv.vg) || findLv(now.lvs, lv));
+    if (left.length === lvs.length) throw error;
+    if (left.length > 0) await removeUnlessGone(node, left);
+  }
 }
 
 /** It lists all pools, because it must also work without storage.cfg. */

@@ -6,8 +6,8 @@ import { WRITE_BYTES } from "../../../../sim/pool-space.ts";
 import { startUnit, stopUnit } from "../../../../sim/programs/systemd.ts";
 import { slowLinks } from "../../../../sim/programs/zfs-streams.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../../sim/simulator.ts";
-import { fillThinPool, removeLv, thinPoolOn } from "../../../../sim/thin-pools.ts";
-import { errorOf, expectRefusal } from "../../../guests/failover/on-simulator.ts";
+import { fillThinPool, lvsOn, removeLv, thinPoolOn } from "../../../../sim/thin-pools.ts";
+import { before, errorOf, expectRefusal } from "../../../guests/failover/on-simulator.ts";
 import { remove, replicate, until, untilSynced } from "../../../guests/replication/simulated.ts";
 import {
   add,
@@ -181,6 +181,16 @@ test.each(["a job", "an initial sync"])(
   },
   600_000,
 );
+
+it("a removal continues if one of its volumes has just been deleted", async (sim) => {
+  await add(sim);
+  const node = sim.node("pve2");
+  before(sim, /^pve2: .*lvremove/, () =>
+    removeLv(node, lvsOn(node).find((one) => one.includes("tmx_")) ?? ""),
+  );
+  await sim.run("pve1", remove());
+  expect(namesOn(sim, "pve2")).toEqual([]);
+});
 
 it("replication continues from a replica that was kept", async (sim) => {
   await add(sim);
