@@ -2,6 +2,7 @@ import { expect, test } from "bun:test";
 import { SERVICE } from "../../../../src/guests/replication/queue.ts";
 import { takeSnapshot } from "../../../sim/programs/zfs.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
+import { addHistory, expectAt, pointsOf, restoring } from "../restore/with-points.ts";
 import {
   before,
   DISK,
@@ -228,3 +229,17 @@ test.each([
     expect(jobsText(sim).includes("100-0")).toBe(how === "completed");
   }),
 );
+
+test("a replica can be removed and made again after a restore, which can still be reversed", () =>
+  simulate({}, async (sim) => {
+    const { two, now } = await addHistory(sim);
+    await sim.run("pve1", restoring("two"));
+    await sim.run("pve1", remove());
+    expect(sim.node("pve2").volumes.has(DISK)).toBe(false);
+    await sim.run("pve1", replicate());
+    await untilSynced(sim);
+    await expectAt(sim, two);
+    const saved = (await pointsOf(sim)).find(({ name }) => name.startsWith("saved-"));
+    await sim.run("pve1", restoring(saved?.name));
+    await expectAt(sim, now);
+  }));

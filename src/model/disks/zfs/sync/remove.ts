@@ -136,10 +136,16 @@ async function deleteReplicas(
     const job = parseJobSnapshot((volume && commonSnapshot(volume, dataset)?.name) ?? "")?.job;
     if (job && !jobsOf(config).some(({ id }) => id === job)) prefixes.push(jobPrefix(job));
     await target.zfs.discardPartial(dataset);
-    if (dataset.snapshots.length > 0) await target.zfs.destroy(dataset.name);
+    if (dataset.snapshots.length > 0) await destroyReplica(target, dataset);
   }
   await dropSnapshots(source, datasets, prefixes);
   return others;
+}
+
+/** A replica holds the base of data that is saved on another node, which has that base too. A barrier still refuses. */
+async function destroyReplica(target: PveNode, { name, snapshots }: Dataset): Promise<void> {
+  if (!snapshots.some(isHeldBarrier)) await target.zfs.releaseHeld(name, snapshots);
+  await target.zfs.destroy(name);
 }
 
 export async function discardSync(cluster: Cluster, sync: InitialSync, extent: Discarded): Promise<boolean> {
@@ -191,7 +197,7 @@ async function deleteSent(
       continue;
     // The target's own comparison releases the barrier, or sets the volume aside.
     if (snapshots.some(isHeldBarrier)) return false;
-    await target.zfs.destroy(name);
+    await destroyReplica(target, replica);
   }
   return true;
 }
