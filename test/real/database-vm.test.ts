@@ -150,6 +150,8 @@ describeLab("a VM on ZFS whose database is writing", () => {
   });
 
   test("without a replica, it fails over from that backup", async () => {
+    // The data that was saved after the first failover depends on the replica.
+    await tailmox("pve1", `failover --unreplicated ${VM} --delete`);
     await tailmox("pve1", `replicate --remove ${VM} pve2`);
     await sh("pve2", `while zfs list -Ho name | grep /vm-${VM}-; do sleep 5; done`);
     const trust = "-o HostKeyAlias=pve2 -o UserKnownHostsFile=/etc/pve/nodes/pve2/ssh_known_hosts";
