@@ -20,6 +20,8 @@ export class ThinInvariants {
   private violation: string | undefined;
   /** The contents of a node's volumes, by the ID of the version that was begun at that instant. */
   private readonly instants = new Map<string, ReadonlyMap<string, readonly string[]>>();
+  /** The volume that each disk of a version was taken of, by its GUID. */
+  private readonly origins = new Map<string | undefined, string>();
   private readonly checked = new WeakMap<object, readonly string[]>();
   private pausedSinceMs = new Map<string, number>();
 
@@ -28,10 +30,11 @@ export class ThinInvariants {
     write: () => void,
   ) {
     sim.onThinSnapshot = (node, origin, name) => {
-      const { id } = fieldsOf({ name, tags: lvOn(node, name).lv.tags });
+      const { id, guid } = fieldsOf({ name, tags: lvOn(node, name).lv.tags });
       if (id === undefined || !/\/(?:vm|base)-/.test(origin) || isCopy(node, name)) return;
       if (!this.instants.has(id))
         this.instants.set(id, new Map([...node.volumes].map(([path, { data }]) => [path, data])));
+      this.origins.set(guid, origin);
       write();
     };
     sim.clock.every(2_000, () => {
@@ -47,11 +50,14 @@ export class ThinInvariants {
     const isChecked = [...node.volumes].every(
       ([name, one]) => !name.includes("/tmx_") || this.checked.get(one) === one.data,
     );
-    for (const { id, disks } of isChecked ? [] : versionsIn(taggedOn(node)))
-      for (const { volume, lv } of disks) {
+    for (const { id, name, disks } of isChecked ? [] : versionsIn(taggedOn(node)))
+      for (const { volume, guid, lv } of disks) {
         const [disk, instant] = [lvOn(node, lv.name), this.instants.get(id)];
         this.checked.set(disk, disk.data);
-        if (instant && !Bun.deepEquals(disk.data, instant.get(volume)))
+        if (!instant || Bun.deepEquals(disk.data, instant.get(volume))) continue;
+        // After a migration, a replica follows the new names of its disks.
+        const isRenamed = this.sim.logged(new RegExp(`^${node.name}: .*-former-\\d+_${name}`)).length > 0;
+        if (!isRenamed || !Bun.deepEquals(disk.data, instant.get(this.origins.get(guid) ?? "")))
           return `a version does not have the data of its instant: ${lv.name} on ${node.name}`;
       }
     return undefined;
