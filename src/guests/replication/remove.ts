@@ -129,19 +129,28 @@ function stopStep(
     // Cleaning up after a guest that has moved on says nothing about whether it should have a replica.
     if (current || (queued && config.homes.get(guest) === source.name))
       await acceptLoss(config, [guest], target);
-    if (queued) await cancelSync(removal, current !== undefined);
+    // A move to the target reverses the paused job. Only the service may enable it, because it compares the disks first.
+    const hasReversedJob =
+      config.homes.get(guest) === target &&
+      findJob(config, { guest, target: source.name })?.isEnabled === false;
+    if (queued) await cancelSync(removal, current !== undefined, hasReversedJob);
     await driver.stopSyncing(cluster, removal, current);
-    return cleanUp();
+    return { result: await cleanUp(), hasReversedJob };
   };
   return {
     name: `guest ${guest}`,
     title: `stop replicating guest ${guest} to ${target}${job ? ` (job ${job})` : ""}${titleSuffix}`,
     usually: "usually 10 s",
     do: async () => {
-      if (!queued) return end();
+      if (!queued) return (await end()).result;
       let result = "";
       await editQueue(source, async (queue) => {
-        result = await end();
+        const ended = await end();
+        result = ended.result;
+        if (ended.hasReversedJob) {
+          result += `; replication to ${source.name} resumes once any changes there are saved`;
+          return readQueue(source);
+        }
         await flushJobs(cluster);
         return queue.filter((one) => !isSameReplica(one, removal));
       });
@@ -154,15 +163,16 @@ function stopStep(
  * If the removal is interrupted, the service must not create the job again, and has to delete one that it has paused. An
  * earlier release deletes what any cancelled sync has sent, so with --keep the entry forgets that.
  */
-async function cancelSync(removal: Removal, hasJob: boolean): Promise<void> {
+async function cancelSync(removal: Removal, hasJob: boolean, hasReversedJob: boolean): Promise<void> {
   const cancelled = "its replication was removed";
   const queue = await readQueue(removal.source);
   await writeQueue(
     removal.source,
     queue.flatMap((one): InitialSync | [] => {
       if (!isSameReplica(one, removal)) return one;
-      if (!removal.keep) return { ...one, cancelled, removal: "delete" };
-      return hasJob ? { ...one, cancelled, removal: "keep", sent: [] } : [];
+      const entry = { ...one, cancelled, ...(hasReversedJob && { hasLeft: true }) };
+      if (!removal.keep) return { ...entry, removal: "delete" };
+      return hasJob || hasReversedJob ? { ...entry, removal: "keep", sent: [] } : [];
     }),
   );
 }

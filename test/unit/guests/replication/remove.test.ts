@@ -243,3 +243,42 @@ test("a replica can be removed and made again after a restore, which can still b
     await sim.run("pve1", restoring(saved?.name));
     await expectAt(sim, now);
   }));
+
+/** Stops the service when it has paused the job, so that the removal comes first. */
+async function pausedBySync(sim: Simulator) {
+  await sim.addGuest("100", { running: false });
+  await sim.run("pve1", replicate());
+  await until(() => jobsText(sim).includes("disable"));
+  const source = sim.node("pve1");
+  await sim.exec(source, source.system, ["systemctl", "stop", SERVICE.unit]);
+  return source;
+}
+
+test.each([false, true])(
+  "the reversed job resumes if the guest has migrated to the target (keep: %p)",
+  (keep) =>
+    simulate({}, async (sim) => {
+      const source = await pausedBySync(sim);
+      await sim.exec(source, source.system, ["qm", "migrate", "100", "pve2"]);
+      await sim.run("pve3", remove({ keep }));
+      await untilSynced(sim);
+      expect(jobsText(sim)).toContain("target pve1");
+      expect(jobsText(sim)).not.toContain("disable");
+      await sim.runJob("100-0");
+    }),
+);
+
+test.each([false, true])("the reversed job erases nothing after any other move (keep: %p)", (keep) =>
+  simulate({}, async (sim) => {
+    await pausedBySync(sim);
+    const disk = diskOn(sim, "pve1");
+    disk.data = [...disk.data, "only on pve1"];
+    reassign(sim, "pve2");
+    await until(() => jobsText(sim).includes("target pve1"));
+    await sim.run("pve3", remove({ keep }));
+    await untilSynced(sim);
+    expect(jobsText(sim)).not.toContain("disable");
+    await sim.runJob("100-0");
+    expect(sim.whereIs("only on pve1")).toEqual([expect.stringContaining(":kept-100-")]);
+  }),
+);

@@ -138,8 +138,28 @@ async function deleteReplicas(
     await target.zfs.discardPartial(dataset);
     if (dataset.snapshots.length > 0) await destroyReplica(target, dataset);
   }
-  await dropSnapshots(source, datasets, prefixes);
+  await dropUnlessBase(config, removal, source, datasets, prefixes);
   return others;
+}
+
+/**
+ * If the guest has moved to the target before its job had a snapshot, the sync's is the only one that both nodes have.
+ * The comparison and the reversed job need it.
+ */
+async function dropUnlessBase(
+  config: ClusterConfig,
+  { guest, target }: ReplicaId,
+  source: PveNode,
+  datasets: readonly string[],
+  prefixes: readonly string[],
+): Promise<void> {
+  const hasJob = jobsOf(config, guest).some((job) => [source.name, target].includes(job.target));
+  if (config.homes.get(guest) !== target || !hasJob) return dropSnapshots(source, datasets, prefixes);
+  for (const volume of (await source.zfs.selected(datasets)).values()) {
+    if (volume.snapshots.some(({ name }) => parseJobSnapshot(name)))
+      await dropSnapshots(source, [volume.name], prefixes);
+    else await releaseSyncHolds(source, volume, target);
+  }
 }
 
 /** A replica holds the base of data that is saved on another node, which has that base too. A barrier still refuses. */
@@ -158,7 +178,7 @@ export async function discardSync(cluster: Cluster, sync: InitialSync, extent: D
   const config = await cluster.config();
   // The volumes are found by their VMID, because those of a template have other names.
   const volumes = await readVolumes(here, { guest: sync.guest, otherPools: otherPoolsOf(config, []) });
-  await dropSnapshots(here, [...volumes.keys()], prefixes);
+  await dropUnlessBase(config, sync, here, [...volumes.keys()], prefixes);
   if (extent.movedTo !== undefined && sync.sent.length > 0) {
     if (!(await cluster.isOnline(extent.movedTo))) return false;
     // An offline migration takes all snapshots along.
