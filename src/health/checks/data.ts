@@ -2,8 +2,9 @@ import { seconds, utcTime } from "../../format.ts";
 import { backupPath } from "../../host/host.ts";
 import { rttFigures } from "../../host/ping.ts";
 import { OUTAGE_LIMIT_MS, totemTimers, WATCHDOG_MS } from "../../links/index.ts";
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { failoversOf, type InspectedCluster } from "../../model/inspection/inspected.ts";
 import { inspectedPrimary, plannedOffline } from "../../model/inspection/votes.ts";
+import { isOpen } from "../../model/records/failovers.ts";
 import { archivePve } from "../../pve/backups.ts";
 import { armHaAgain } from "../../pve/ha/disarm.ts";
 import { freeHa } from "../../pve/ha/stuck.ts";
@@ -97,8 +98,27 @@ function failedReplications(facts: InspectedCluster): Finding[] {
                   members,
                   target,
                   `on ${name}, find the job with pvesr status, then run: pvesr run --id JOB --verbose`,
-                ),
+                ) + staleReplicaAdvice(facts, guest, target, error),
       })),
+  );
+}
+
+/**
+ * A job deletes the replica of a disk that has got another name, and cannot while it has the origin of saved data. The
+ * job's error names only the command that failed, so the advice depends on what the run prints.
+ */
+function staleReplicaAdvice(
+  { members }: InspectedCluster,
+  guest: string,
+  target: string,
+  error: string,
+): string {
+  const records = failoversOf(members).filter((one) => one.guest === guest);
+  const hasOrigin = records.some(({ savedDisks }) => savedDisks.some(({ origin }) => origin));
+  if (!error.includes("prepare-local-job") || !hasOrigin || records.some(isOpen)) return "";
+  return (
+    `. If the run fails at "delete stale volume", the guest's saved data may be holding the replica of a disk that was renamed or removed. ` +
+    `Set that volume aside on ${target}, which deletes nothing: zfs rename POOL/VOLUME ${asideName("POOL/VOLUME")}`
   );
 }
 

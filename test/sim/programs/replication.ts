@@ -142,8 +142,12 @@ export async function runJob(source: SimNode, job: Section): Promise<void> {
   } catch (error) {
     if (!(error instanceof Exit)) throw error;
     source.files.set(log, `2026-01-05 12:00:00 ${job.id}: ${error.message}\n`);
-    // Only the log has what `zfs recv` said.
-    const message = error.message.startsWith("cannot receive") ? FAILED_PIPELINE : error.message;
+    // Only the log has what `zfs recv` said, or why a stale volume could not be deleted.
+    const message = error.message.startsWith("cannot receive")
+      ? FAILED_PIPELINE
+      : /being held|dependent clones/.test(error.message)
+        ? `command 'ssh -- pvesr prepare-local-job ${job.id}' failed: exit code 255`
+        : error.message;
     setState(source, job, { fail_count: failures + 1, error: message });
     throw new Exit(message, 255);
   }

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { importVolume } from "../../../sim/programs/replication.ts";
+import { ignoreExit, importVolume } from "../../../sim/programs/replication.ts";
 import { POOL, takeSnapshot, volumeOn } from "../../../sim/programs/zfs.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import { before, disabledJobs, failing, failover, failPve1, records } from "./on-simulator.ts";
@@ -95,4 +95,25 @@ test("a disk that a migration has renamed is saved whole, so that its job can ru
     home.write(path, home.read(path)?.replace("disk-0", "disk-1"));
     await boot(sim);
     await expectResumed(sim, ["pve1"]);
+  }));
+
+test("doctor's advice resumes the job of a disk that was renamed after its changes were saved", () =>
+  simulate({}, async (sim) => {
+    await failedOver(sim);
+    await boot(sim);
+    await expectResumed(sim, ["pve2"]);
+    const [target, home] = [sim.node("pve1"), sim.node("pve2")];
+    importVolume(sim.node("pve3"), DISK, volumeOn(home, DISK).snapshots, undefined);
+    await sim.exec(home, home.system, ["qm", "stop", "100"]);
+    // The guest moves, and only the deletion of its old disk fails.
+    await sim.exec(home, home.system, ["qm", "migrate", "100", "pve3"]).catch(ignoreExit);
+    await sim.wait(200_000);
+    await sim.runJob("100-0").catch(ignoreExit);
+    const [finding] = await findings(sim, "replication");
+    expect(finding?.fix).toMatch(/saved data .* aside on pve1/);
+    const command = finding?.fix?.split(": ").at(-1) ?? "";
+    const filled = command.replaceAll("POOL", POOL).replaceAll("VOLUME", "vm-100-disk-0");
+    await sim.exec(target, target.system, filled.split(" "));
+    await expectResumed(sim, ["pve2"]);
+    expect(await findings(sim, "replication")).toEqual([]);
   }));
