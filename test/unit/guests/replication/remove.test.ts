@@ -282,3 +282,12 @@ test.each([false, true])("the reversed job erases nothing after any other move (
     expect(sim.whereIs("only on pve1")).toEqual([expect.stringContaining(":kept-100-")]);
   }),
 );
+
+test(
+  "a replica stays while its barrier is held",
+  withReplica(async (sim) => {
+    takeSnapshot(sim.node("pve2"), `${DISK}@tailmox-lost-1`).holds.add("tailmox");
+    await Promise.allSettled([sim.run("pve1", remove())]);
+    expect(snapshotsOn(sim, "pve2")).toContain("tailmox-lost-1");
+  }),
+);
