@@ -129,7 +129,8 @@ describe("a new guest with the same VMID", () => {
       // With another disk name, the job takes the old replica for a stale volume.
       createAtOnce(sim, { disk: "vm-100-disk-1", target: "pve2" });
       await sim.wait(1_000);
-      expect(await errorOf(sim.runJob("100-0"))).toMatchObject({ message: expect.stringContaining("held") });
+      await errorOf(sim.runJob("100-0"));
+      expect(sim.node("pve1").read("/var/log/pve/replicate/100-0")).toContain("held");
       await sim.wait(90_000);
       expectSetAside(sim, old);
       expect(sim.whereIs("new guest")).toEqual(["pve1:vm-100-disk-1", "pve2:vm-100-disk-1"]);
