@@ -27,10 +27,12 @@ export function guestFindings(
   protections: readonly GuestProtection[],
 ): Finding[] {
   const failovers = failoversOf(members).filter(isOpen);
+  const homes = new Map(protections.map(({ guest }) => [guest.id, guest.home]));
+  const jobsByGuest = Map.groupBy(jobsOf({ jobs: cluster.jobs, homes }), ({ guest }) => guest);
   return protections.flatMap(({ guest, assessment }): Finding[] => {
     const { id, home, title } = guest;
     const { node, source, obstacles, adjustments, unknowns } = assessment;
-    const jobs = jobsOf({ jobs: cluster.jobs, homes: new Map([[id, home]]) }, id);
+    const jobs = jobsByGuest.get(id) ?? [];
     const targets = jobs.flatMap(({ target, isBeingRemoved }) => (isBeingRemoved ? [] : target));
     const owner = members.find(({ name }) => name === home);
     const isSyncing = owner?.initialSyncs?.some((sync) => sync.guest === id);
@@ -52,10 +54,9 @@ export function guestFindings(
     const isPoolReported = members.some(
       ({ name, replicatedPools }) => name === node && replicatedPools?.length,
     );
-    const ofPools = isPoolReported
-      ? [...(there.space?.values() ?? [])].map((one) => describeSpace(node, one))
-      : [];
-    if (blockers.length > 0 && blockers.every(({ why }) => ofPools.includes(why))) return [];
+    const isAboutPool = (why: string) =>
+      isPoolReported && [...(there.space?.values() ?? [])].some((one) => describeSpace(node, one) === why);
+    if (blockers.length > 0 && blockers.every(({ why }) => isAboutPool(why))) return [];
     const cannotStart = {
       ...about,
       id: "guest-cannot-start",
@@ -116,7 +117,7 @@ export function guestFindings(
       why: `Proxmox knows nothing of that replica. If ${home} fails, the guest stays off until you run: tailmox failover ${home}`,
       fix: `move its disks to ZFS, or take it out of HA: ha-manager remove ${haServiceId(guest)}`,
     };
-    if (verdictOf(assessment) !== "unknown" || unknowns.every((one) => ofPools.includes(one)))
+    if (verdictOf(assessment) !== "unknown" || unknowns.every(isAboutPool))
       return guest.ha === "started" && job?.kind === "thin" ? [ofHa] : [];
     return [
       {

@@ -156,7 +156,9 @@ export function startMonitor(options: MonitorOptions): Monitor {
       verdict = { level: view.verdict.level, since: nowS };
       history.note("verdict", verdict);
     }
-    const full = {
+    const recent = history.events().toSorted((a, b) => Math.floor(b.time) - Math.floor(a.time));
+    const { since } = verdict;
+    const full = () => ({
       ...view,
       time: nowS,
       situation,
@@ -172,17 +174,17 @@ export function startMonitor(options: MonitorOptions): Monitor {
       verdict: {
         ...view.verdict,
         ...(leads(situation) && { text: situation.headline }),
-        since: verdict.since,
+        since,
         asOf: nowS - Math.round(ageOfVerdict(facts, findings[0]) / 1000),
       },
-      events: history.events().toSorted((a, b) => Math.floor(b.time) - Math.floor(a.time)),
-    };
+      events: recent,
+    });
     const dnsName = facts.members.find((member) => member.here)?.tailnet?.self.dnsName;
     // If the host's name was already taken, its name in the tailnet differs.
     if (dnsName !== undefined) names.add(dnsName).add(dnsName.split(".")[0] ?? "");
     served = {
-      view: onRequest(() => JSON.stringify(full)),
-      metrics: onRequest(() => metricsOf(facts, full)),
+      view: onRequest(() => JSON.stringify(full())),
+      metrics: onRequest(() => metricsOf(facts, full())),
       facts: ownReport(),
       history: cached((span) => JSON.stringify(history.read(span, Math.floor(clock.now() / 1000)))),
       members: addresses,

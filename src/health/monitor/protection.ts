@@ -86,19 +86,29 @@ export function watchProtection(): (facts: InspectedCluster, reports: Reports, n
     // The fixes need the guest's node and its target, and would be chosen without the node that is missing.
     const { unreachable, disconnected } = missingNodes(facts);
     const canFix = unreachable.length + disconnected.length === 0;
-    const guests = assessed.withBackups.map(({ guest, assessment }) => ({
-      guest: guest.id,
-      name: guest.name ?? null,
-      node: guest.home,
-      verdict: verdictOf(assessment),
-      source: assessment.source.kind,
-      text: formatVerdict(assessment, nowMs),
-      // A job that a failover has paused must not be enabled, because it would overwrite unreplicated changes.
-      fixes:
-        !canFix || failovers.some((one) => one.guest === guest.id && isOpen(one)) ? [] : fixesOf(assessment),
-      reach: withFixesIf(canFix, reachView(assessment)),
-    }));
-    return { findings, protection: { asOf: Math.floor(assessed.readMs / 1000), guests }, assessed };
+    const rows = () =>
+      assessed.withBackups.map(({ guest, assessment }) => ({
+        guest: guest.id,
+        name: guest.name ?? null,
+        node: guest.home,
+        verdict: verdictOf(assessment),
+        source: assessment.source.kind,
+        text: formatVerdict(assessment, nowMs),
+        // A job that a failover has paused must not be enabled, because it would overwrite unreplicated changes.
+        fixes:
+          !canFix || failovers.some((one) => one.guest === guest.id && isOpen(one))
+            ? []
+            : fixesOf(assessment),
+        reach: withFixesIf(canFix, reachView(assessment)),
+      }));
+    return {
+      findings,
+      assessed,
+      // Only the dashboard and the metrics need this.
+      get protection() {
+        return { asOf: Math.floor(assessed.readMs / 1000), guests: rows() };
+      },
+    };
   };
 }
 
@@ -129,7 +139,10 @@ function assess(
   };
   const backups = new Map(nodes.map(({ name }) => [name, backupsOn(name)]));
   const mayHaveBackup = new Set<string>();
-  const withBackups = assessProtection(cluster, guests, nodes, { backups }).map((one) => {
+  const replicated = assessProtection(cluster, guests, nodes);
+  const hasBackups = [...backups.values()].some(({ newest }) => newest.size > 0);
+  const all = hasBackups ? assessProtection(cluster, guests, nodes, { backups }) : replicated;
+  const withBackups = all.map((one) => {
     const { guest, assessment } = one;
     // vzdump keeps only the log of the last attempt, and only on the guest's node.
     const isLogMissing = !lastLogs.has(guest.home) || logOf(guest)?.time === null;
@@ -155,7 +168,7 @@ function assess(
     backups,
     mayHaveBackup,
     readMs: nowMs - Math.max(0, ...ages),
-    replicated: assessProtection(cluster, guests, nodes),
+    replicated,
     withBackups,
   };
 }

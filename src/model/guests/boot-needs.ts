@@ -61,12 +61,14 @@ function guessedNeeds(needs: BootNeeds, known: KnownGuests): RecordedNeed[] {
   const { node, running, gateways, isSelfHosted } = needs;
   const site = siteOf(known.settings, node);
   const hasRouter = gateways.some((address) => guestAt(address, needs, known));
+  const nearNodes = [...new Set(known.guests.map(({ home }) => home))].filter(
+    (home) => home === node || (!hasRouter && site && siteOf(known.settings, home) === site),
+  );
   return known.guests.flatMap((guest): RecordedNeed[] => {
     const { id, home, title } = guest;
-    const isNear = home === node || (!hasRouter && site && siteOf(known.settings, home) === site);
     const guess = { guest: id, node, isGuess: true };
-    if (isSet(guest, "template")) return [];
-    if (isNear && looksLikeRouter(guest) && (running.includes(id) || isMeantToRun(guest)))
+    if (!nearNodes.includes(home) || isSet(guest, "template")) return [];
+    if ((running.includes(id) || isMeantToRun(guest)) && looksLikeRouter(guest))
       return [{ ...guess, reason: `${title} looks like a router with its own network card`, isRouter: true }];
     return home === node && isSelfHosted && HEADSCALE.test(guest.name ?? "")
       ? [{ ...guess, reason: `guest ${id} is named headscale`, isRouter: false }]

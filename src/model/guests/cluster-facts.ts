@@ -89,7 +89,7 @@ export function parseClusterFacts(textOf: (path: string) => string | undefined):
     cephConf: textOf(CLUSTER_FILES.cephConf) ?? "",
     observers: usableState(STORAGES_STATE, textOf(STORAGES_STATE.path))?.observers ?? [],
     needed: usableState(NEEDED_STATE, textOf(NEEDED_STATE.path))?.neededGuests ?? [],
-    networkError: stateError(NETWORK_STATE, textOf(NETWORK_FILE)),
+    networkError: network ? undefined : stateError(NETWORK_STATE, textOf(NETWORK_FILE)),
   };
 }
 

@@ -23,6 +23,7 @@ export function cardProblems(context: Context): NetworkProblem[] {
 function misplaced(context: Context, guest: GuestSetup, cards: readonly GuestCard[]): NetworkProblem[] {
   const { id, title, home, tool } = guest;
   const all = misplacedCards(context.table, guest, cards);
+  if (all.length === 0 && !cards.some(({ isOffsite }) => isOffsite)) return [];
   const foreign = cards.filter(({ key }) =>
     all.some((one) => one.key === key && one.problem === "foreign LAN"),
   );

@@ -21,13 +21,14 @@ export async function readGuestProcesses(node: Reader): Promise<GuestProcess[]> 
 
 /** Parses the output of LIST_GUEST_PROCESSES. */
 export function parseGuestProcesses(text: string): GuestProcess[] {
+  const lines = new Set(text.split("\n"));
   return [...text.matchAll(unix(/^(qm|pct) (\d+) ([\w.?-]+) (\S+)$/gm))].map(
     ([, tool, id = "", owner, lock]) => ({
       id,
       tool: tool === "qm" ? "qm" : "pct",
       owner: owner === "-" ? null : owner === "?" ? undefined : owner,
       isMigrating: lock === "migrate",
-      isLockIdle: unix(new RegExp(`^idle ${id}$`, "m")).test(text),
+      isLockIdle: lines.has(`idle ${id}`),
     }),
   );
 }

@@ -130,12 +130,16 @@ export function nextRunMs(schedule: string, afterMs: number): number {
   const fromMs = afterMs - DAY_MS;
   for (const day of runDays(event, fromMs)) {
     const date = new Date(fromMs + day * DAY_MS);
-    for (const hour of event.hours.filter((one) => one < 24))
-      for (const minute of event.minutes.filter((one) => one < 60)) {
-        const fields = [date.getUTCFullYear(), date.getUTCMonth(), date.getUTCDate(), hour, minute] as const;
-        const ms = isUtc ? Date.UTC(...fields) : new Date(...fields).getTime();
-        if (ms > afterMs) return ms;
-      }
+    const msAt = (hour: number, minute: number) => {
+      const fields = [date.getUTCFullYear(), date.getUTCMonth(), date.getUTCDate(), hour, minute] as const;
+      return isUtc ? Date.UTC(...fields) : new Date(...fields).getTime();
+    };
+    if (msAt(23, 59) <= afterMs) continue;
+    for (const hour of event.hours) {
+      if (hour > 23 || msAt(hour, 59) <= afterMs) continue;
+      const minute = event.minutes.find((one) => one < 60 && msAt(hour, one) > afterMs);
+      if (minute !== undefined) return msAt(hour, minute);
+    }
   }
   return Number.POSITIVE_INFINITY;
 }
