@@ -1,12 +1,13 @@
 # Written by tailmox monitor on: it reads figures of this host for tailmox-monitor.service, and changes nothing.
+set -f
 cd @FACTS_DIR@ || exit 1
 # The files of an earlier start must go, because the rounds are counted from 0 again.
 rm -f now often seldom units guests
-round=0 units_due=0 guest_sums=''
+round=0 units_due=0 guest_sums='' found=''
 gather() { @GATHER@ "$round-$id" "$@"; }
 # With tailmox network, a guest on the wrong LAN must not wait for the seldom round. Without sums, /etc/pve is absent or hangs.
 read_guests() {
-  [ -e @NETWORK_UNIT@ ] && found=$(grep -E '^[0-9a-f]{64}  /etc/pve/' "$part.new") || return 0
+  found=$(grep -E '^[0-9a-f]{64}  /etc/pve/' "$part.new") && [ -e @NETWORK_UNIT@ ] || return 0
   [ "$found" != "$guest_sums" ] || [ "$part" = seldom ] || return 0
   guest_sums=$found
   gather @GUESTS_PROBE@ > guests.new && mv guests.new guests && grep -q "^$round-$id .* 0$" guests || guest_sums=''
@@ -38,7 +39,7 @@ probe() {
   done < /etc/corosync/corosync.conf
   read -r id < /proc/sys/kernel/random/uuid
   if gather "$@" > "$part.new" && read_guests && mv "$part.new" "$part" && [ $units_due -eq $round ]; then
-    ln -f "$part" units && ! grep -Eq "^(ActiveState=)?(activating|deactivating|reloading)$|^$round-$id .* late$" units &&
+    ln -f "$part" units && ! grep -Eq "^ActiveState=(activating|deactivating|reloading)$|^$round-$id .* late$" units &&
       units_due=$((round + 6))
   fi
   round=$((round + 1))
@@ -62,8 +63,10 @@ while :; do
   fi
   [ $((count % 20)) -ne 0 ] || next=seldom
   probe $next
-  before=$sums
-  sums=$(grep -E '^[0-9a-f]{64}  /etc/pve/(\.members|.*\.json)$' "$next")
+  before=$sums sums='' sum=''
+  for word in $found; do
+    case $word in */.members | *.json) sums="$sums $sum $word" ;; *) sum=$word ;; esac
+  done
   [ "$sums" = "$before" ] || [ $next = seldom ] || probe seldom
   count=$((count + 1))
   pause=@ROUND_S@

@@ -19,6 +19,7 @@ import { ACTIONS_PROBE } from "./actions.ts";
 import { guestsProbe } from "./guests.ts";
 import LIST_STORAGES from "./list-storages.pl" with { type: "text" };
 import READER_SCRIPT from "./monitor-reader.sh" with { type: "text" };
+import { ALL_UNITS, splitUnits, UNIT_PROBES } from "./unit-probes.ts";
 
 /**
  * The directory in which the reader leaves its results for the monitor.
@@ -60,8 +61,6 @@ const CHANGES: Probe = {
   seconds: 5,
 };
 
-/** These join a round only if a unit may have changed, and the file "units" keeps that round. */
-const UNITS = ["units", "networkUnit", "protectUnits", "takeoverUnit"];
 const NOW = ["quorum", "stats", "uptime", "init", "changes"];
 const OFTEN = [
   ...["actions", "moves", "poolHealth", "poolSpace", "thinPools", "thinJobs", "thinCopies", "spaceErrors"],
@@ -92,7 +91,7 @@ export function readerProgram({
   const probes = readerProbes(node);
   const gather = gatherArgv({}, "").slice(0, -1);
   const probesOf = (part: Part) =>
-    probes.filter(([name]) => !UNITS.includes(name) && PARTS.indexOf(partOf(name)) <= PARTS.indexOf(part));
+    probes.filter(([name]) => !UNIT_PROBES.has(name) && PARTS.indexOf(partOf(name)) <= PARTS.indexOf(part));
   const argsOf = (chosen: readonly (readonly [string, Probe])[]) => {
     const limited = chosen.map(([name, { argv, seconds }]) => [
       name,
@@ -112,7 +111,8 @@ export function readerProgram({
     NOW_PROBES: argsOf(probesOf("now")),
     OFTEN_PROBES: argsOf(probesOf("often")),
     SELDOM_PROBES: argsOf(probesOf("seldom")),
-    UNIT_PROBES: argsOf(probes.filter(([name]) => UNITS.includes(name))),
+    // It joins a round only if a unit may have changed, and the file "units" keeps that round.
+    UNIT_PROBES: argsOf([ALL_UNITS]),
     NETWORK_UNIT: quote(unitPath(NETWORK_UNIT)),
     NETWORK_PROBES: argsOf(probes.filter(([name]) => ["networkTable", "networkStatus"].includes(name))),
     GUESTS_PROBE: argsOf([["networkGuests", CONFIG_PROBES.guestConfigs]]),
@@ -148,7 +148,7 @@ export async function readAnswers(folder = FACTS_DIR): Promise<OwnAnswers | unde
       const text = await readFile(join(folder, name), "utf8").catch(undefinedIfMissing);
       const mark = text?.slice(0, text.indexOf(" ")) ?? "";
       const part = text === undefined ? undefined : readGathered(text, mark);
-      return part ? [{ round: Number.parseInt(mark, 10), ...part }] : [];
+      return part ? [{ round: Number.parseInt(mark, 10), ...part, ...splitUnits(part) }] : [];
     }),
   );
   // Newer results replace older ones. They are ordered by round, because the clock may jump.

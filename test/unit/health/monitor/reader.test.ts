@@ -69,7 +69,7 @@ test("systemd is asked after a change, while a unit is starting, and in every si
   // The mock of gather.pl is followed by the change for the next round.
   const mocks = `perl() {
       echo "$4 1000"
-      case "$*" in *protectUnits*) printf '%s ' $round >&3; printf '%s units 0\\nActiveState=%s\\n\\n' "$4" $state ;; esac
+      case "$*" in *allUnits*) printf '%s ' $round >&3; printf '%s units 0\\nActiveState=%s\\n\\n' "$4" $state ;; esac
       case $round in 1) touch started; state=activating ;; 2) touch -d @1 started ;; 3) state=active ;; 13) exit ;; esac
     }
     sleep() { exit 0; }; journalctl() { :; }
@@ -132,6 +132,44 @@ test("the latest round counts regardless of the clock, also if its probe timed o
     expect([...(read?.late ?? [])]).toEqual(["conf"]);
     // The conf was asked for when the rest of "often" was: nothing that changes is older.
     expect(read?.oldestMs).toBe(5_000);
+  } finally {
+    await rm(folder, { recursive: true });
+  }
+});
+
+test("one call of systemctl answers all probes of units, also if it fails or is late", async () => {
+  const folder = await mkdtemp(join(tmpdir(), "tailmox-reader-"));
+  const read = async (result: string) => {
+    await writeFile(join(folder, "units"), `1-a 1000\n1-a allUnits ${result}\n`);
+    return readAnswers(folder);
+  };
+  const block = (name: string, state = "active") => `Id=${name}.service\nActiveState=${state}\n`;
+  const [corosync, protect, compare] = [
+    block("corosync"),
+    block("tailmox-protect"),
+    block("tailmox-compare", "failed"),
+  ];
+  try {
+    expect(readerProgram({ node: "pve1", address: "127.0.0.1" }).match(/systemctl\W+show/g)).toHaveLength(1);
+    for (const [state, exitCode] of [
+      ["active", 0],
+      ["activating", 3],
+      ["inactive", 3],
+    ] as const) {
+      const all = await read(
+        `0\n${[corosync, block("tailmox-takeover", state), protect, compare].join("\n")}`,
+      );
+      expect(Object.fromEntries(all?.answers ?? [])).toEqual({
+        units: { exitCode: 0, stdout: corosync },
+        networkUnit: { exitCode: 0, stdout: protect },
+        protectUnits: { exitCode: 0, stdout: `${protect}\n${compare}` },
+        takeoverUnit: { exitCode, stdout: `${state}\n` },
+      });
+    }
+    expect((await read("1\n"))?.answers.get("protectUnits")?.exitCode).toBe(1);
+    expect((await read("late"))?.late).toEqual(
+      new Set(["units", "networkUnit", "protectUnits", "takeoverUnit"]),
+    );
   } finally {
     await rm(folder, { recursive: true });
   }
