@@ -127,7 +127,7 @@ function readingOnce({ here }: Cluster): Cluster {
   const texts = new Map<string, Promise<string | undefined>>();
   const text = (path: string) => {
     const read = texts.get(path) ?? here.text(path);
-    if (/^\/etc\/pve\/(?:nodes\/.*\d\.conf|ha\/resources\.cfg)$/.test(path)) texts.set(path, read);
+    if (/^\/etc\/pve\/(?:nodes\/.*\d\.conf|\.vmlist|.*\.cfg)$/.test(path)) texts.set(path, read);
     return read;
   };
   const cluster = openCluster({ ...here, text });

@@ -31,20 +31,24 @@ export interface InstalledMonitor extends AlertOptions {
 
 /** Throws E_COMMAND_FAILED if systemd does not answer. */
 export async function readInstalled(reader: Reader): Promise<InstalledMonitor> {
+  const query = ["systemctl", "show", "--property=ActiveState,UnitFileState", MONITOR_UNIT] as const;
+  const state = (await reader.text(unitPath(MONITOR_UNIT)))
+    ? (await runOrThrow(reader, query, commandFailed(reader), { timeoutMs: 20_000 })).stdout
+    : "";
+  const isRunning = unix(/^ActiveState=active$/m).test(state);
+  const isOn = isRunning || unix(/^UnitFileState=enabled$/m).test(state);
+  return { isOn, isRunning, ...(await readOptions(reader)) };
+}
+
+/** The part that the files tell, without asking systemd. */
+export async function readOptions(reader: Reader): Promise<Omit<InstalledMonitor, "isOn" | "isRunning">> {
   const [unit, webhooks, heartbeat] = await Promise.all([
     reader.text(unitPath(MONITOR_UNIT)),
     readUrls(reader, WEBHOOKS_FILE),
     readUrls(reader, HEARTBEAT_FILE),
   ]);
-  const query = ["systemctl", "show", "--property=ActiveState,UnitFileState", MONITOR_UNIT] as const;
-  const state = unit
-    ? (await runOrThrow(reader, query, commandFailed(reader), { timeoutMs: 20_000 })).stdout
-    : "";
-  const isRunning = unix(/^ActiveState=active$/m).test(state);
   const ms = parseDuration(unix(/^Environment=TAILMOX_ALERT_AFTER=(\S+) /m).exec(unit ?? "")?.[1] ?? "", "s");
   return {
-    isOn: isRunning || unix(/^UnitFileState=enabled$/m).test(state),
-    isRunning,
     hasHttps: unit?.includes("TAILMOX_MONITOR_HTTPS=1") ?? false,
     afterS: ms === undefined ? DEFAULT_AFTER_S : ms / 1000,
     webhooks,

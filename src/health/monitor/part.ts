@@ -17,7 +17,7 @@ import {
   readDnsName,
   switchOff,
 } from "./install.ts";
-import { MONITOR_UNIT, readInstalled } from "./installed.ts";
+import { MONITOR_UNIT, readInstalled, readOptions } from "./installed.ts";
 import { removalLines } from "./webhooks.ts";
 
 /** Gives a running monitor the reader and the executable of this release. It needs no quorum, and changes no option. */
@@ -26,13 +26,13 @@ export const monitorFilesPart: Part = {
   title: "the monitor's files",
   isLocal: true,
   async plan({ cluster: { here }, node }) {
-    const installed = await readInstalled(here);
-    const address = installed.isOn ? await addressOf(here, node) : "";
+    const address = (await isInstalled(here)) ? await addressOf(here, node) : "";
     if (address === "") return { steps: [] };
-    const wanted = { ...installed, node, address };
-    if (!(await hasMonitorFiles(here, wanted)))
-      return { steps: [installMonitor(wanted, RESTART_MONITOR.title)] };
-    return { steps: (await runsReplacedProgram(here, MONITOR_UNIT)) ? [RESTART_MONITOR] : [] };
+    const wanted = { ...(await readOptions(here)), node, address };
+    const hasFiles = await hasMonitorFiles(here, wanted);
+    const isCurrent = hasFiles && !(await runsReplacedProgram(here, MONITOR_UNIT));
+    if (isCurrent || !(await readInstalled(here)).isOn) return { steps: [] };
+    return { steps: [hasFiles ? RESTART_MONITOR : installMonitor(wanted, RESTART_MONITOR.title)] };
   },
 };
 
