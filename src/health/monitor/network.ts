@@ -18,7 +18,12 @@ export function networkFindingsOf(facts: InspectedCluster, own: ReadonlyMap<stri
   const answer = own.get("networkGuests");
   if (!answer || !plain?.nodes.some((node) => node.name === here && hasService(node)))
     return networkFindings(plain);
-  return networkFindings(networkFactsOf(facts, answer.exitCode === 0 ? configsIn(answer.stdout) : undefined));
+  return networkFindings(networkFactsOf(facts, configsOf(answer)));
+}
+
+/** The answers "guestConfigs" and "networkGuests" usually have the same text. */
+export function configsOf(answer: Answer | undefined) {
+  return answer?.exitCode === 0 ? configsIn(answer.stdout) : undefined;
 }
 
 const configsIn = rememberLast((stdout: string) =>

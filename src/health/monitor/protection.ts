@@ -1,6 +1,5 @@
 /** The monitor's verdict on each guest. Its facts are read seldom, so it is computed only when they have been read again. */
 
-import { parseGuestConfigs } from "../../model/guests/guest-configs.ts";
 import { failoversOf, type InspectedCluster } from "../../model/inspection/inspected.ts";
 import { verdictOf } from "../../model/placement/assessment.ts";
 import { parseNodeFacts } from "../../model/placement/node-facts.ts";
@@ -18,7 +17,7 @@ import { assessProtection, fixesOf, formatVerdict, type GuestProtection } from "
 import type { KnownGuests } from "../situation/guests.ts";
 import { missingNodes } from "../situation/missing.ts";
 import { replicasOf } from "./guests.ts";
-import { reachView } from "./network.ts";
+import { configsOf, reachView } from "./network.ts";
 import type { Report } from "./peers.ts";
 import type { ClusterView } from "./view.ts";
 
@@ -122,7 +121,8 @@ function assess(
   lastLogs: ReadonlyMap<string, Pick<Report, "answers">>,
   nowMs: number,
 ): Assessed | undefined {
-  const configs = parseGuestConfigs(reports.get(members.find(({ here }) => here)?.name ?? "")?.answers);
+  const own = reports.get(members.find(({ here }) => here)?.name ?? "");
+  const configs = configsOf(own?.answers.get("guestConfigs"));
   if (!configs) return undefined;
   const { cluster, guests } = configs;
   const nodes = members.map(({ name }) => parseNodeFacts(name, reports.get(name)?.answers ?? new Map()));

@@ -39,6 +39,9 @@ test(
       const isOwnStorage = (line: string) => /^zfs list .*-d1 .* --(?: rpool\/data\S*)+$/.test(line);
       expect(lines.filter((line) => !isHarmless(line) && !isOwnStorage(line))).toEqual([]);
       expect(lines.length).toBeLessThanOrEqual(30);
+      const queries = lines.filter((line) => line.startsWith("systemctl "));
+      expect(queries.length).toBeGreaterThan(0);
+      expect(queries).toEqual([...new Set(queries)]);
     }),
   60_000,
 );
