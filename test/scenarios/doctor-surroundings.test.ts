@@ -46,10 +46,10 @@ describeLab("tailmox doctor names first, of what is around corosync", () => {
     const writeUntil = (counter: string, above: number) => {
       const count = `corosync-cmapctl -m stats stats.srp.${counter} | sed 's/.* = //'`;
       const write = "for file in $(seq 12); do echo $((round += 1)) > /etc/pve/many$file & done; wait";
-      return fixture.sh("pve1", `until [ "$(${count})" -gt ${above} ]; do ${write}; done`);
+      // Each lost token stops the ring for a second.
+      return fixture.sh("pve1", `until [ "$(${count})" -gt ${above} ]; do ${write}; done`, 600_000);
     };
-    await writeUntil("mcast_retx", 150);
-    await heal(fixture.plan);
+    await writeUntil("mcast_retx", 100).finally(() => heal(fixture.plan));
     // A share of fewer messages says nothing.
     await writeUntil("mcast_tx", 1_000);
     const [first] = await untilFindings(fixture, "pve1", ([one]) => /^repeated .*pve1/.test(one ?? ""));
