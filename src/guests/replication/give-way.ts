@@ -19,7 +19,7 @@ import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { datasetIn, volumeName } from "../../pve/guests/storage.ts";
 import { isUnderWay, type ListedTask, readListedTasks } from "../../pve/guests/task-lists.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { findJob } from "../../pve/replication/jobs.ts";
+import { findJob, jobsOf } from "../../pve/replication/jobs.ts";
 import { acceptLoss } from "./auto/accept.ts";
 import { whyCancelled } from "./auto/unattended.ts";
 
@@ -66,6 +66,8 @@ export async function readChange(cluster: Cluster, sync: InitialSync): Promise<C
   // The next guest with this VMID may have the same name, MAC address and disks, so only the task tells them apart.
   if (hasHappened(tasks, "destroy", sync)) return cancelled("the guest was deleted");
   if (config.homes.get(sync.guest) !== here.name) return cancelled(`the guest is no longer on ${here.name}`);
+  // Only while the guest is here does the target tell which job is this sync's.
+  sync.job = findJob(config, sync)?.id ?? sync.job;
   const why = sync.isAutomatic ? await whyCancelled(config, sync) : undefined;
   if (why) return cancelled(why);
   const guest = await readSetup(config, sync.guest);
@@ -97,6 +99,14 @@ function mayReplicate({ storages }: ClusterConfig, guest: GuestSetup, dataset: s
     );
 }
 
+/** The job of a sync whose guest has left `source`. The entry of an earlier release does not name it. */
+export function jobAfterMove(config: ClusterConfig, { guest, target, job }: InitialSync, source: string) {
+  // A job to any other node may be a new one with the same ID.
+  if (job !== undefined)
+    return jobsOf(config, guest).find((one) => one.id === job && [source, target].includes(one.target));
+  return findJob(config, { guest, target: config.homes.get(guest) === target ? source : target });
+}
+
 /** Returns whether it is done. It can be repeated. */
 async function cleanUp(cluster: Cluster, sync: InitialSync): Promise<boolean> {
   const { here } = cluster;
@@ -107,14 +117,16 @@ async function cleanUp(cluster: Cluster, sync: InitialSync): Promise<boolean> {
   // A failback may bring the guest back before this is done.
   if (hasLeft) sync.hasLeft = true;
   const hasMigrated = hasLeft && hasHappened(tasks, "migrate", sync);
-  const job = findJob(config, { guest: sync.guest, target: home === sync.target ? here.name : sync.target });
+  const job = sync.hasLeft ? jobAfterMove(config, sync, here.name) : findJob(config, sync);
   const keep = sync.removal === "keep";
   if (sync.removal && !sync.hasLeft && job?.isEnabled === false) {
     // The removal was interrupted, and the timer may have remembered the job again since.
     await acceptLoss(config, [sync.guest], sync.target);
     await driver.stopSyncing(cluster, { ...sync, source: here, queued: sync, job: job.id, keep }, job);
   }
-  if (!keep && !(await driver.discardSync(cluster, sync, { movedTo: hasMigrated ? home : undefined })))
+  // --keep leaves the snapshots for a later job, but this one continues. Such an entry lists nothing as sent.
+  const mustDiscard = !keep || (hasLeft && job?.kind === "zfs" && job.target === here.name);
+  if (mustDiscard && !(await driver.discardSync(cluster, sync, { movedTo: hasMigrated ? home : undefined })))
     return false;
   if (!sync.hasLeft || job?.isEnabled !== false) return true;
   // The sync has paused this job. A failover cannot inherit it, because the queue is on the failed node.

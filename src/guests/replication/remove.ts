@@ -8,6 +8,7 @@ import type { InitialSync } from "../../model/records/initial-syncs.ts";
 import { addressOf, type ClusterConfig, ownerOf, readClusterConfig } from "../../pve/nodes.ts";
 import { findJob, isSameReplica, kindOfJob } from "../../pve/replication/jobs.ts";
 import { acceptLoss, acceptSteps } from "./auto/accept.ts";
+import { jobAfterMove } from "./give-way.ts";
 import { editQueue, flushJobs, readQueue, writeQueue } from "./queue.ts";
 
 export interface RemoveRequest {
@@ -130,9 +131,8 @@ function stopStep(
     if (current || (queued && config.homes.get(guest) === source.name))
       await acceptLoss(config, [guest], target);
     // A move to the target reverses the paused job. Only the service may enable it, because it compares the disks first.
-    const hasReversedJob =
-      config.homes.get(guest) === target &&
-      findJob(config, { guest, target: source.name })?.isEnabled === false;
+    const paused = queued && jobAfterMove(config, queued, source.name);
+    const hasReversedJob = paused?.isEnabled === false && paused.target === source.name;
     if (queued) await cancelSync(removal, current !== undefined, hasReversedJob);
     await driver.stopSyncing(cluster, removal, current);
     return { result: await cleanUp(), hasReversedJob };

@@ -31,6 +31,8 @@ const initialSyncJson = z.object({
   removal: z.enum(["keep", "delete"]).optional(),
   /** The guest has moved to another node. The entry then also stays until the job that it has paused is enabled. */
   hasLeft: z.boolean().optional(),
+  /** The ID of its job, whose target changes as the guest moves. */
+  job: line.optional(),
   /** The hours during which it may send. */
   only: timeWindow.optional(),
   limitMbit: rate.optional(),

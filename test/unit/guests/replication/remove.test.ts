@@ -2,7 +2,8 @@ import { expect, test } from "bun:test";
 import { SERVICE } from "../../../../src/guests/replication/queue.ts";
 import { takeSnapshot } from "../../../sim/programs/zfs.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
-import { addHistory, expectAt, pointsOf, restoring } from "../restore/with-points.ts";
+import { failing } from "../failover/on-simulator.ts";
+import { addHistory, byHand, expectAt, pointsOf, restoring } from "../restore/with-points.ts";
 import {
   before,
   DISK,
@@ -245,28 +246,52 @@ test("a replica can be removed and made again after a restore, which can still b
   }));
 
 /** Stops the service when it has paused the job, so that the removal comes first. */
-async function pausedBySync(sim: Simulator) {
-  await sim.addGuest("100", { running: false });
+async function pausedBySync(sim: Simulator, replicas: string[] = []) {
+  await sim.addGuest("100", { running: false, replicas });
+  const repair = failing(sim, /zfs rename/);
   await sim.run("pve1", replicate());
   await until(() => jobsText(sim).includes("disable"));
+  await sim.wait(10_000);
   const source = sim.node("pve1");
   await sim.exec(source, source.system, ["systemctl", "stop", SERVICE.unit]);
+  repair();
   return source;
 }
 
-test.each([false, true])(
-  "the reversed job resumes if the guest has migrated to the target (keep: %p)",
-  (keep) =>
-    simulate({}, async (sim) => {
-      const source = await pausedBySync(sim);
-      await sim.exec(source, source.system, ["qm", "migrate", "100", "pve2"]);
-      await sim.run("pve3", remove({ keep }));
-      await untilSynced(sim);
-      expect(jobsText(sim)).toContain("target pve1");
-      expect(jobsText(sim)).not.toContain("disable");
-      await sim.runJob("100-0");
-    }),
-);
+const syncSnapshots = (sim: Simulator) =>
+  sim.nodes
+    .flatMap(({ volumes }) => volumes.get(DISK)?.snapshots ?? [])
+    .map(({ name }) => name)
+    .filter((name) => /_tailmox_|_0__$/.test(name));
+
+for (const end of ["service", "removal", "removal with --keep"])
+  test.each<[string, string, string[]]>([
+    ["migrates", "stays", []],
+    ["is reassigned", "stays", []],
+    ["migrates", "moves on", []],
+    ["is reassigned", "moves on", []],
+    ["migrates", "moves on", ["pve3"]],
+  ])(
+    `the ${end} leaves no paused job or snapshot if the guest %s to the target and %s (replicas: %j)`,
+    (first, then, replicas) =>
+      simulate({}, async (sim) => {
+        const source = await pausedBySync(sim, replicas);
+        // pve2 needs a snapshot in common with pve3.
+        if (replicas.length > 0) await sim.runJob("100-0");
+        if (first === "migrates") await byHand(sim, "migrate", "100", "pve2");
+        else reassign(sim, "pve2");
+        await sim.wait(120_000);
+        if (then === "moves on") await byHand(sim, "migrate", "100", "pve3");
+        if (end === "service") await sim.exec(source, source.system, ["systemctl", "start", SERVICE.unit]);
+        else await sim.run("pve3", remove({ keep: end !== "removal" }));
+        await untilSynced(sim);
+        expect(jobsText(sim)).not.toContain("disable");
+        for (let runs = 0; runs < 2; runs++) await sim.runJob(`100-${replicas.length}`);
+        if (jobsText(sim).includes("100-0")) await sim.runJob("100-0");
+        // The other job leads to pve2 by now, and --keep leaves that replica as it is.
+        expect(syncSnapshots(sim)).toHaveLength(end.endsWith("--keep") ? replicas.length : 0);
+      }),
+  );
 
 test.each([false, true])("the reversed job erases nothing after any other move (keep: %p)", (keep) =>
   simulate({}, async (sim) => {

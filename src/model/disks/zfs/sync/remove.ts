@@ -6,7 +6,7 @@ import { readAttachedDatasets } from "../../../../pve/guests/attached.ts";
 import { readSetup } from "../../../../pve/guests/guest.ts";
 import { datasetsIn, otherPoolsOf } from "../../../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../../../pve/nodes.ts";
-import { jobsOf, type ReplicaId, type ReplicationJob } from "../../../../pve/replication/jobs.ts";
+import { findJob, jobsOf, type ReplicaId, type ReplicationJob } from "../../../../pve/replication/jobs.ts";
 import { isSaved } from "../../../../storage/volume-names.ts";
 import { commonSnapshot, isUnchangedReplica } from "../../../../storage/zfs/compare.ts";
 import type { Dataset, Datasets, Snapshot } from "../../../../storage/zfs/datasets.ts";
@@ -16,7 +16,7 @@ import type { InitialSync } from "../../../records/initial-syncs.ts";
 import type { Discarded, Removal, RemovalPlan } from "../../replicas.ts";
 import { clonesOf } from "../lineage.ts";
 import { isHeldBarrier, readVolumes } from "../volumes.ts";
-import { dropSnapshots, releaseSyncHolds } from "./snapshots.ts";
+import { dropSnapshots, releaseSyncHolds, renameToBase } from "./snapshots.ts";
 
 export async function stopSyncing(cluster: Cluster, removal: Removal, job: ReplicationJob | undefined) {
   const { source, target, datasets, keep } = removal;
@@ -138,28 +138,44 @@ async function deleteReplicas(
     await target.zfs.discardPartial(dataset);
     if (dataset.snapshots.length > 0) await destroyReplica(target, dataset);
   }
-  await dropUnlessBase(config, removal, source, datasets, prefixes);
+  await dropUnlessBase(cluster, removal, source, datasets, prefixes);
   return others;
 }
 
 /**
  * If the guest has moved to the target before its job had a snapshot, the sync's is the only one that both nodes have.
- * The comparison and the reversed job need it.
+ * The comparison and the reversed job need it, so it gets a name under which that job deletes it later. Returns false while
+ * the guest's node is offline.
  */
 async function dropUnlessBase(
-  config: ClusterConfig,
+  cluster: Cluster,
   { guest, target }: ReplicaId,
   source: PveNode,
   datasets: readonly string[],
   prefixes: readonly string[],
-): Promise<void> {
-  const hasJob = jobsOf(config, guest).some((job) => [source.name, target].includes(job.target));
-  if (config.homes.get(guest) !== target || !hasJob) return dropSnapshots(source, datasets, prefixes);
-  for (const volume of (await source.zfs.selected(datasets)).values()) {
-    if (volume.snapshots.some(({ name }) => parseJobSnapshot(name)))
+): Promise<boolean> {
+  const config = await cluster.config();
+  const job = findJob(config, { guest, target: source.name });
+  if (job?.source === undefined || job.source === source.name)
+    return dropSnapshots(source, datasets, prefixes).then(() => true);
+  if (!(await cluster.isOnline(job.source))) return false;
+  const home = await cluster.node(job.source);
+  const [old, live] = await Promise.all([source.zfs.selected(datasets), home.zfs.selected(datasets)]);
+  const prefix = initialSyncPrefix(target);
+  for (const volume of datasets.flatMap((name) => old.get(name) ?? [])) {
+    const disk = live.get(volume.name);
+    const base = commonSnapshot(volume, disk);
+    if (disk && base?.name.startsWith(prefix)) {
+      await renameToBase(home, disk, base.guid, job.id);
+      await renameToBase(source, volume, base.guid, job.id);
+    }
+    if (base) await dropSnapshots(home, [volume.name], [prefix]);
+    // The guest's node may only lack its pool at the moment.
+    if (base || volume.snapshots.some(({ name }) => parseJobSnapshot(name)))
       await dropSnapshots(source, [volume.name], prefixes);
     else await releaseSyncHolds(source, volume, target);
   }
+  return true;
 }
 
 /** A replica holds the base of data that is saved on another node, which has that base too. A barrier still refuses. */
@@ -178,7 +194,7 @@ export async function discardSync(cluster: Cluster, sync: InitialSync, extent: D
   const config = await cluster.config();
   // The volumes are found by their VMID, because those of a template have other names.
   const volumes = await readVolumes(here, { guest: sync.guest, otherPools: otherPoolsOf(config, []) });
-  await dropUnlessBase(config, sync, here, [...volumes.keys()], prefixes);
+  if (!(await dropUnlessBase(cluster, sync, here, [...volumes.keys()], prefixes))) return false;
   if (extent.movedTo !== undefined && sync.sent.length > 0) {
     if (!(await cluster.isOnline(extent.movedTo))) return false;
     // An offline migration takes all snapshots along.

@@ -103,13 +103,25 @@ export async function nameBase(facts: ZfsReplica, job: string): Promise<void> {
       if (lastRun !== base && side?.snapshots.some(({ name }) => name === lastRun))
         await retire(node, disk.dataset, lastRun, jobSnapshot(job, lastSync - 1));
       const snapshot = side?.snapshots.find(({ guid }) => guid === newest?.guid);
-      if (!snapshot || snapshot.name === base) continue;
-      if (side?.snapshots.some(({ name }) => name === base))
-        await dropSnapshots(node, [disk.dataset], [base]);
+      if (!side || !snapshot || snapshot.name === base) continue;
       await node.zfs.releaseHeld(disk.dataset, [snapshot]);
-      await node.zfs.rename(`${disk.dataset}@${snapshot.name}`, `${disk.dataset}@${base}`);
+      await renameToBase(node, side, snapshot.guid, job);
     }
   }
+}
+
+/** The snapshot keeps its hold, because it may be the origin of saved data. */
+export async function renameToBase(
+  node: PveNode,
+  { name, snapshots }: Dataset,
+  guid: string,
+  job: string,
+): Promise<void> {
+  const base = jobSnapshot(job, 0);
+  const snapshot = snapshots.find((one) => one.guid === guid);
+  if (!snapshot || snapshot.name === base) return;
+  if (snapshots.some((one) => one.name === base)) await dropSnapshots(node, [name], [base]);
+  await node.zfs.rename(`${name}@${snapshot.name}`, `${name}@${base}`);
 }
 
 /** A snapshot outlives its destruction while it has a clone, such as saved changes. It then has to lose its name. */
