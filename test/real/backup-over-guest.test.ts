@@ -108,6 +108,23 @@ describeLab("Proxmox restores backups over replicated guests, and deletes them",
     await expectSettled(120);
   });
 
+  test("a disk with a saved state is moved, and its job continues once the held replica is set aside", async () => {
+    await lab.sh("pve1", `${restoreContainer(122)}; ${newJob("122-0", "pve2")}`);
+    await lab.sh("pve1", "pct snapshot 122 one && pvesr run --id 122-0");
+    await succeeds(lab, "pve1", "restore 122 one");
+    await until(lab, "pve1", "pvesr run --id 122-0");
+    await lab.sh("pve1", "pct delsnapshot 122 one && pct move-volume 122 rootfs local-zfs --delete 1");
+    expect(await volumesOn("pve1", 122)).toEqual(["subvol-122-disk-1"]);
+    expect(await lab.sh("pve1", "zfs list -Ho name,origin")).toMatch(/kept-122-.*\t-\n/);
+    expect(await lab.sh("pve1", "pvesr run --id 122-0 --verbose 2>&1; true")).toContain(
+      "delete stale volume",
+    );
+    await lab.sh("pve1", "systemctl start tailmox-config.service");
+    await until(lab, "pve2", "zfs list -Ho name | grep 'kept-122-.*disk-0'");
+    await expectSettled(122);
+    expect(await volumesOn("pve2", 122)).toEqual(["subvol-122-disk-1"]);
+  });
+
   test("a container is restored during its initial sync, and during a replication run", async () => {
     const fill = async () => {
       const [volume] = await volumesOn("pve1", 121);

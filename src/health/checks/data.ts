@@ -4,7 +4,6 @@ import { rttFigures } from "../../host/ping.ts";
 import { OUTAGE_LIMIT_MS, totemTimers, WATCHDOG_MS } from "../../links/index.ts";
 import { failoversOf, type InspectedCluster } from "../../model/inspection/inspected.ts";
 import { inspectedPrimary, plannedOffline } from "../../model/inspection/votes.ts";
-import { isOpen } from "../../model/records/failovers.ts";
 import { archivePve } from "../../pve/backups.ts";
 import { armHaAgain } from "../../pve/ha/disarm.ts";
 import { freeHa } from "../../pve/ha/stuck.ts";
@@ -98,28 +97,28 @@ function failedReplications(facts: InspectedCluster): Finding[] {
                   members,
                   target,
                   `on ${name}, find the job with pvesr status, then run: pvesr run --id JOB --verbose`,
-                ) + staleReplicaAdvice(facts, guest, target, error),
+                ) + lostOriginAdvice(facts, guest, name, target),
       })),
   );
 }
 
-/**
- * A job deletes the replica of a disk that has got another name, and cannot while it has the origin of saved data. The
- * job's error names only the command that failed, so the advice depends on what the run prints.
- */
-function staleReplicaAdvice(
+/** Setting this replica aside would resume the job too, but leave the guest without one until it has been sent in full. */
+function lostOriginAdvice(
   { members }: InspectedCluster,
   guest: string,
+  home: string,
   target: string,
-  error: string,
 ): string {
-  const records = failoversOf(members).filter((one) => one.guest === guest);
-  const hasOrigin = records.some(({ savedDisks }) => savedDisks.some(({ origin }) => origin));
-  if (!error.includes("prepare-local-job") || !hasOrigin || records.some(isOpen)) return "";
-  return (
-    `. If the run fails at "delete stale volume", the guest's saved data may be holding the replica of a disk that was renamed or removed. ` +
-    `Set that volume aside on ${target}, which deletes nothing: zfs rename POOL/VOLUME ${asideName("POOL/VOLUME")}`
+  const isPossible = failoversOf(members).some(
+    (one) =>
+      one.guest === guest &&
+      one.fromNode !== home &&
+      one.savedDisks.some(({ node, origin }) => node === target && origin),
   );
+  return isPossible
+    ? `. If it has failed ever since a migration by hand, saved data on ${target} may depend on a snapshot that ${home} lacks. ` +
+        `In that case, copy what you need from that data, and delete it: tailmox restore ${guest} --list`
+    : "";
 }
 
 /** A primary site has no other node to replicate to, and its owner has accepted that this one is off. */

@@ -6,7 +6,9 @@
  */
 
 import type { Host } from "../../host/host.ts";
+import { allVolumesOf, isReplicated } from "../../pve/guests/config.ts";
 import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { datasetIn } from "../../pve/guests/storage.ts";
 import { datasetLeftOn } from "../../pve/guests/storage-on-node.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import type { Transfers } from "../../storage/pipe.ts";
@@ -34,7 +36,7 @@ export interface UnreplicatedDriver {
   ): Promise<void>;
   /** Returns a reason instead if the volumes must stay as they are. `setup` is undefined for a deleted guest. */
   compare(sides: Sides, scope: Scope, setup: GuestSetup | undefined): Promise<Difference | string>;
-  /** Whether a new disk has taken the name of one of these replicas, so that the guest's job keeps failing. */
+  /** Whether a new disk has taken the name of one of these replicas, or one is among `stuckReplicas`, so that the guest's job keeps failing. */
   hasReplacedDisk(
     cluster: Cluster,
     node: PveNode,
@@ -95,6 +97,21 @@ export function whyStranded(
   const names = disks.flatMap(({ dataset }) => dataset ?? []);
   if (!names.some((name) => old.has(name)) || names.some((name) => live.has(name))) return undefined;
   return `its node ${home} has none of its disks (see "If HA chose a node without a replica" in tailmox help failback)`;
+}
+
+/** The replicas of disks that the guest no longer replicates, and that its job fails to delete because of saved data. */
+export function stuckReplicas<T extends Volume>(
+  { storages }: ClusterConfig,
+  guest: GuestSetup,
+  replicas: readonly T[],
+): T[] {
+  const volumes = allVolumesOf(guest).filter(isReplicated);
+  // A disk on a storage that is not defined at the moment may be any of them.
+  if (volumes.some(({ storageId }) => storageId && !storages.some(({ id }) => id === storageId))) return [];
+  const wanted = volumes.map(({ volid }) => datasetIn(storages, volid));
+  return replicas.filter(
+    ({ name, syncs, hasKeptBase }) => hasKeptBase && syncs.length > 0 && !wanted.includes(name),
+  );
 }
 
 /** How a guest that was moved without its disks gets back to them. */

@@ -28,6 +28,8 @@ export interface Volume extends Usage {
   readonly wasWritten: boolean;
   /** See `protect`. */
   readonly isProtected: boolean;
+  /** See `keepBases`. No job can delete such a volume. */
+  readonly hasKeptBase?: boolean;
   /** It is a replica that Proxmox does not see until `promote`. */
   readonly needsPromotion?: boolean;
 }

@@ -145,10 +145,26 @@ sub detached {
   return if $config !~ /\S/ || $config =~ /^lock: (?:create|clone)/m;
   # "!" marks the pending removal of a disk that is not kept as an unused one.
   my $keys = join "|", 'unused\d+', "vmstate", map { /!(\w+)/g } $config =~ /^delete: (.*)/mg;
+  return unnamed($config =~ s/^(?:$keys):.*//mgr, @volumes);
+}
+
+sub unnamed {
+  my ($config, @volumes) = @_;
   my %pools = text_of("$root/etc/pve/storage.cfg") =~ /^zfspool: *(\S+).*\n(?:[ \t].*\n)*?[ \t]+pool[ \t]+(.*\S)/mg or return;
-  my %is_attached;
-  $is_attached{"$pools{$1}/$2"} = 1 while $config =~ m{^(?!(?:$keys):)\w+: (?:\S*?(?:file|volume)=)?([\w.-]+):(?:[^,/\s]+/)?([^,\s]+)}mg;
-  return grep { !$is_attached{$_} } @volumes;
+  my %is_named;
+  $is_named{"$pools{$1}/$2"} = 1 while $config =~ m{^\w+: (?:\S*?(?:file|volume)=)?([\w.-]+):(?:[^,/\s]+/)?([^,\s]+)}mg;
+  return grep { !$is_named{$_} } @volumes;
+}
+
+# A migration frees the volumes after it has moved the guest and reversed its job, unless they are that job's replica now.
+# One with a barrier stays, because the guest may have been taken away during the task.
+sub left_behind {
+  my ($guest, @volumes) = @_;
+  my ($self) = text_of("$root/etc/pve/.members") =~ /^"nodename": *"([^"]+)"/m or return;
+  return if config_of($guest);
+  my @targets = text_of("$root/etc/pve/replication.cfg") =~ /^local: *$guest-.*\n(?:[ \t].*\n)*?[ \t]+target[ \t]+(\S+)/mg;
+  return if @targets ? grep { $_ eq $self } @targets : has_job($guest);
+  return grep { my @snapshots = snapshots_of($_); !$? && !grep { name_of($_) =~ $BARRIER } @snapshots } @volumes;
 }
 
 # Any other hold marks the origin of saved data, which the replica holds too. The job would fail without it.
@@ -201,7 +217,10 @@ sub give_way {
   my $is_replacing = $type =~ $REPLACING;
   my @freed = $is_replacing ? @volumes : $type =~ /rollback|migrate|template/ ? () : detached($guest, @volumes);
   end_streams($is_replacing, $type ? @volumes : @freed);
-  @freed = grep { !has_origin($_) } @freed if !$is_replacing && has_job($guest);
+  # A job still sends an unused disk, but not one that has been moved away.
+  my %is_moved = map { $_ => 1 } $type =~ /move/ ? unnamed(config_of($guest), @freed) : ();
+  @freed = grep { $is_moved{$_} || !has_origin($_) } @freed if !$is_replacing && has_job($guest);
+  @freed = left_behind($guest, @volumes) if $type =~ /migrate/;
   # Proxmox starts the task of a rollback even for a guest that is on another node.
   my @blockers = $type =~ /rollback/ && config_of($guest) ? map { rollback_blockers($_) } @volumes : ();
   push @blockers, points_in_the_way($guest, \%datasets, @volumes) if $type =~ /rollback/ && $leases{ config_lock_of($guest, $type) };

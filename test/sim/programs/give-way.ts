@@ -1,6 +1,7 @@
 import { HOLDS_STATE } from "../../../src/model/records/holds.ts";
 import { QUEUE_FILE } from "../../../src/model/records/initial-syncs.ts";
 import { COMPARE_UNIT, GIVE_WAY_SCRIPT, PROTECT_UNIT } from "../../../src/model/records/protection.ts";
+import { setting } from "../../../src/pve/files/section-file.ts";
 import { allVolumesOf, parseGuestConfig } from "../../../src/pve/guests/config.ts";
 import { volumeName } from "../../../src/pve/guests/storage.ts";
 import type { SimNode, Snapshot, Volume } from "../world.ts";
@@ -57,14 +58,16 @@ function mayBeFreed(
 ): boolean {
   if (/restore|destroy/.test(type)) return true;
   const home = node.db.guests.get(guest);
+  if (type.endsWith("migrate") && home?.node !== node.name)
+    return (
+      !snapshots.some(isPin) && !jobsOf(node.db, guest).some((job) => setting(job, "target") === node.name)
+    );
   if (/rollback|migrate|template|create|clone/.test(type) || home?.node !== node.name) return false;
-  const isAttached = allVolumesOf(parseGuestConfig(node.read(home.path) ?? "")).some(
-    ({ role, volid, storageId }) =>
-      role !== "unused" &&
-      role !== "memory" &&
-      storageId === "local-zfs" &&
-      `${POOL}/${volumeName(volid)}` === name,
+  const uses = allVolumesOf(parseGuestConfig(node.read(home.path) ?? "")).filter(
+    ({ volid, storageId }) => storageId === "local-zfs" && `${POOL}/${volumeName(volid)}` === name,
   );
+  if (uses.length === 0 && type.includes("move")) return true;
+  const isAttached = uses.some(({ role }) => role !== "unused" && role !== "memory");
   const hasOrigin = snapshots.some((one) => one.holds.has("tailmox") && !isPinOrOfSync(one));
   return !isAttached && !(hasOrigin && jobsOf(node.db, guest).length > 0);
 }

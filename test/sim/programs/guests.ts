@@ -5,6 +5,7 @@ import { allocate, findVolume, freeVolume, isOnThin, isSimulated, storageOf, vol
 import { copyThinDisks } from "../thin-migration.ts";
 import { assertEnabledOn, isLv } from "../thin-pools.ts";
 import { type Call, Exit, type Program, type SimNode, type Volume } from "../world.ts";
+import { giveWay } from "./give-way.ts";
 import {
   datasetsOf,
   handOverJobs,
@@ -218,7 +219,12 @@ export async function migrateGuest(
       target.remember(pausedGuests)[isPaused ? "add" : "delete"](id);
       source.remember(migrations).set(id, source.world.seconds);
       recordTask(source, "qmigrate", id, started);
-      for (const name of job ? [] : datasets) destroyVolume(source, name);
+      const putBack = giveWay(source, "qmigrate", id);
+      try {
+        for (const name of job ? [] : datasets) destroyVolume(source, name);
+      } finally {
+        putBack();
+      }
       for (const volid of thin.keys()) freeVolume(source, volid);
     } catch (error) {
       if (source.canWrite && source.db.guests.get(id)?.node === source.name)

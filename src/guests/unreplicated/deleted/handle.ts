@@ -11,7 +11,7 @@ import { because } from "../../../host/unattended.ts";
 import type { Cluster } from "../../../model/cluster.ts";
 import { driver } from "../../../model/disks/disks.ts";
 import { savedName } from "../../../model/disks/names.ts";
-import { whyStranded, withoutLeftDisks } from "../../../model/disks/unreplicated.ts";
+import { stuckReplicas, whyStranded, withoutLeftDisks } from "../../../model/disks/unreplicated.ts";
 import type { ComparableVolume, Volume } from "../../../model/disks/volume.ts";
 import { hasConflict } from "../../../model/merge/conflicts.ts";
 import { readFailovers } from "../../../model/records/failover-file.ts";
@@ -216,8 +216,12 @@ async function selectVolumes(
   if (isUnsettled) return waiting(`the guest with this VMID is locked (${lock})`);
   const stranded = present && live && whyStranded(present, own, live.volumes);
   if (stranded) return waiting(stranded);
-  if (isRestored)
-    return (await hasOwnChanges(replicas)) ? "compare" : { volumes: replicas, cause: "replaced" };
+  if (isRestored) {
+    // The guest still has the original of a disk that was only excluded from replication.
+    const stuck = present ? stuckReplicas(config, present, [...own.values()]) : [];
+    const obsolete = [...new Set([...replicas, ...stuck.filter(({ name }) => !inUse.has(name))])];
+    return (await hasOwnChanges(obsolete)) ? "compare" : { volumes: obsolete, cause: "replaced" };
+  }
   // Nothing explains why this guest has other disks, so the owner has to learn that the replica may be newer.
   const isUnexplained = hasMarks && hasJob && volumes.some(({ syncs }) => syncs.length > 0);
   return isUnexplained && !findBegun(records, guest, node.name) ? "compare" : { volumes, cause: "deleted" };

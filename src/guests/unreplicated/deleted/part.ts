@@ -1,20 +1,26 @@
 /**
  * Proxmox gives a new disk the name of one that was just removed. If no run has deleted the old disk's replica in between,
- * the job then fails for ever. This part notices that failure on the guest's node. It protects the replica and starts the
- * comparison on the target, as a boot of that node would, and the comparison sets the replica aside (restored.ts).
+ * the job then fails for ever. So does one that cannot delete such a replica, because saved data depends on it. This part
+ * notices those failures on the guest's node. It protects the replica and starts the comparison on the target, as a boot of
+ * that node would, and the comparison sets the replica aside (restored.ts).
  */
 
 import { isMasked } from "../../../host/mask.ts";
 import { commandFailed, runOrThrow } from "../../../host/run.ts";
 import { isActive } from "../../../host/unit.ts";
+import type { Cluster } from "../../../model/cluster.ts";
 import { driver } from "../../../model/disks/disks.ts";
+import { stuckReplicas } from "../../../model/disks/unreplicated.ts";
 import type { Scope } from "../../../model/disks/volume.ts";
 import type { Part, PartStep } from "../../../model/parts/part.ts";
+import { readFailovers } from "../../../model/records/failover-file.ts";
 import { COMPARE_UNIT, PROTECT_UNIT } from "../../../model/records/protection.ts";
 import { readSetup } from "../../../pve/guests/guest.ts";
+import { otherPoolsOf } from "../../../pve/guests/storage.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import { findJob } from "../../../pve/replication/jobs.ts";
 import { failedCopies, REPLICATION_STATE } from "../../../pve/replication/state.ts";
+import { noticeRestore } from "./restored.ts";
 
 export const replacedDisksPart: Part = {
   id: "replaced-disks",
@@ -22,31 +28,44 @@ export const replacedDisksPart: Part = {
   async plan({ cluster, node }) {
     const failed = failedCopies((await cluster.here.text(REPLICATION_STATE)) ?? "");
     const steps: PartStep[] = [];
-    for (const copy of failed.filter(({ error }) => error.includes("No common base snapshot"))) {
-      const { guest } = copy;
+    for (const copy of failed) {
+      const { guest, error } = copy;
+      // The job's error names only the command that failed, and not the hold.
+      if (!error.includes("No common base snapshot") && !(await hasSavedClone(cluster, guest))) continue;
       const config = await cluster.config();
       if (config.homes.get(guest) !== node || !findJob(config, copy)?.isEnabled) continue;
       if (!(await cluster.isOnline(copy.target))) continue;
       const target = await cluster.node(copy.target);
       if (!(await isActive(target, PROTECT_UNIT)) || (await isMasked(target, COMPARE_UNIT))) continue;
-      const scope = { guest, otherPools: (await readSetup(config, guest)).pools };
+      const scope = { guest, otherPools: otherPoolsOf(config, []) };
       const replicas = [...(await driver.volumesOf(target, scope)).values()];
-      const isComparing =
-        replicas.some(({ isProtected }) => isProtected) && (await isActive(target, COMPARE_UNIT));
-      if (!isComparing && (await driver.hasReplacedDisk(cluster, target, guest, replicas)))
-        steps.push(compareOn(target, scope));
+      // A migration by hand takes no hold along, so the job deletes the origin of saved data here. The run that fails at
+      // the replica's hold makes that a barrier, which only the comparison releases.
+      const isProtected = replicas.some((one) => one.isProtected);
+      if (isProtected && (await isActive(target, COMPARE_UNIT))) continue;
+      const isStuck = stuckReplicas(config, await readSetup(config, guest), replicas).length > 0;
+      if (isProtected || isStuck || (await driver.hasReplacedDisk(cluster, target, guest, replicas)))
+        steps.push(compareOn(cluster, target, scope, isStuck));
     }
     // The failed job is a finding already.
     return { steps, isBookkeeping: true };
   },
 };
 
-function compareOn(target: PveNode, scope: Scope): PartStep {
+async function hasSavedClone({ here }: Cluster, guest: string): Promise<boolean> {
+  // `doctor` reports a damaged file.
+  const records = await readFailovers(here, guest).catch(() => []);
+  return records.some(({ savedDisks }) => savedDisks.some(({ origin }) => origin));
+}
+
+function compareOn(cluster: Cluster, target: PveNode, scope: Scope, isStuck: boolean): PartStep {
   const title = `compare guest ${scope.guest} with its replica on ${target.name}`;
   return {
     title,
     async do() {
       await driver.protect(target, [scope], "once");
+      // The comparison looks only at replicas that have something to lose.
+      if (isStuck) await noticeRestore(cluster, target, scope.guest, scope.otherPools ?? []);
       await target.change({ what: title, undo: "nothing" }, (writer) =>
         runOrThrow(writer, ["systemctl", "start", "--no-block", COMPARE_UNIT], commandFailed(target)),
       );

@@ -1,7 +1,7 @@
 /**
  * A backup that is restored over a guest gives it new disks, so its replica has nothing in common with it. The owner has
  * chosen that, so the replica becomes a saved state, which raises no alert, and not unreplicated data. The same goes
- * for the replica of a disk whose name a new disk has taken.
+ * for the replica of a disk whose name a new disk has taken, and for one that its job cannot delete.
  */
 
 import type { Cluster } from "../../../model/cluster.ts";

@@ -16,9 +16,15 @@ import {
 import type { Dataset, Datasets, Snapshot } from "../../../storage/zfs/datasets.ts";
 import { isOfJob, jobPrefix, jobSnapshot, lastSyncMs, runTime } from "../../../storage/zfs/names.ts";
 import type { Cluster } from "../../cluster.ts";
-import { type Difference, type Sides, whyStranded, withoutLeftDisks } from "../unreplicated.ts";
+import {
+  type Difference,
+  type Sides,
+  stuckReplicas,
+  whyStranded,
+  withoutLeftDisks,
+} from "../unreplicated.ts";
 import type { Scope, Volume } from "../volume.ts";
-import { hasChangedFiles, isFirstStream, readVolumes, type ZfsVolume } from "./volumes.ts";
+import { asVolume, hasChangedFiles, isFirstStream, readVolumes, type ZfsVolume } from "./volumes.ts";
 
 export async function compareVolumes(
   sides: Sides,
@@ -178,9 +184,9 @@ interface OwnerChange {
   readonly replica: Dataset;
   /**
    * The next run deals with the first two. A disk that was moved, reassigned or made a template's counts as removed. It
-   * is "replaced" if a new disk has taken its name, at which every run fails.
+   * is "replaced" if a new disk has taken its name, and "stuck" if it is among `stuckReplicas`. Every run fails at those.
    */
-  readonly kind: "rolled back" | "removed" | "replaced";
+  readonly kind: "rolled back" | "removed" | "replaced" | "stuck";
   /** The snapshot of the last good run. Nothing explains what was written to the replica after it. */
   readonly sent: Snapshot;
 }
@@ -225,8 +231,10 @@ async function readOwnerChanges(
 
   const kindOf = (replica: Dataset): OwnerChange["kind"] | undefined => {
     const disk = live.get(replica.name);
+    const isExplained = isDeliberate && imported.includes(dirname(replica.name));
+    if (isExplained && stuckReplicas(config, setup, [asVolume(replica)]).length > 0) return "stuck";
     if (commonSnapshot(replica, disk)) return hasDone(ROLLBACKS) ? "rolled back" : undefined;
-    if (!isDeliberate || !imported.includes(dirname(replica.name))) return undefined;
+    if (!isExplained) return undefined;
     if (disk) return "replaced";
     return named.includes(replica.name) ? undefined : "removed";
   };
@@ -247,6 +255,7 @@ export async function hasReplacedDisk(
   const changes = await readOwnerChanges(cluster, { guest, target: node.name }, datasets);
   // A later run may be one that this node has made of its own changes.
   return changes.some(
-    ({ kind, replica, sent }) => kind === "replaced" && replica.snapshots.findLast(isOfJob) === sent,
+    ({ kind, replica, sent }) =>
+      (kind === "replaced" || kind === "stuck") && replica.snapshots.findLast(isOfJob) === sent,
   );
 }

@@ -68,6 +68,7 @@ export function asVolume(dataset: Dataset): Dataset & Omit<Volume, keyof Dataset
     isReceived: isFirstStream(dataset) || syncs.length > 0,
     wasWritten: writtenSince(dataset, syncs.at(-1)) > 0,
     isProtected: snapshots.some(isHeldBarrier),
+    hasKeptBase: snapshots.some((one) => one.isHeld && !isBarrier(one)),
   };
 }
 

@@ -1,8 +1,9 @@
 import { expect, test } from "bun:test";
-import { ignoreExit, importVolume } from "../../../sim/programs/replication.ts";
+import { importVolume } from "../../../sim/programs/replication.ts";
 import { POOL, takeSnapshot, volumeOn } from "../../../sim/programs/zfs.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
-import { before, disabledJobs, failing, failover, failPve1, records } from "./on-simulator.ts";
+import { failback } from "../failback/simulated.ts";
+import { before, disabledJobs, errorOf, failing, failover, failPve1, records } from "./on-simulator.ts";
 import { CONFIG, findings } from "./with-router.ts";
 
 const DISK = `${POOL}/vm-100-disk-0`;
@@ -97,23 +98,13 @@ test("a disk that a migration has renamed is saved whole, so that its job can ru
     await expectResumed(sim, ["pve1"]);
   }));
 
-test("doctor's advice resumes the job of a disk that was renamed after its changes were saved", () =>
+test("failback says that the changes are saved while the rollback is stuck", () =>
   simulate({}, async (sim) => {
     await failedOver(sim);
+    failing(sim, /^pve1: zfs rollback/);
     await boot(sim);
-    await expectResumed(sim, ["pve2"]);
-    const [target, home] = [sim.node("pve1"), sim.node("pve2")];
-    importVolume(sim.node("pve3"), DISK, volumeOn(home, DISK).snapshots, undefined);
-    await sim.exec(home, home.system, ["qm", "stop", "100"]);
-    // The guest moves, and only the deletion of its old disk fails.
-    await sim.exec(home, home.system, ["qm", "migrate", "100", "pve3"]).catch(ignoreExit);
-    await sim.wait(200_000);
-    await sim.runJob("100-0").catch(ignoreExit);
-    const [finding] = await findings(sim, "replication");
-    expect(finding?.fix).toMatch(/saved data .* aside on pve1/);
-    const command = finding?.fix?.split(": ").at(-1) ?? "";
-    const filled = command.replaceAll("POOL", POOL).replaceAll("VOLUME", "vm-100-disk-0");
-    await sim.exec(target, target.system, filled.split(" "));
-    await expectResumed(sim, ["pve2"]);
-    expect(await findings(sim, "replication")).toEqual([]);
+    expect(JSON.stringify(await errorOf(sim.run("pve2", failback({ guests: ["100"] }))))).toMatch(
+      /changes on pve1 are saved, but its disks there cannot become a replica: .*it broke/,
+    );
+    expect(sim.runningOn("100")).toEqual(["pve2"]);
   }));

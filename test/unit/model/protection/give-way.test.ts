@@ -209,22 +209,37 @@ test.each([
   expect(await lockStorage()).toEqual(changes);
 });
 
-test.each([
-  ["job 100\n", []],
-  ["", [`release tailmox ${DISK}@two`, `promote ${KEPT}`]],
-])("a moved disk with saved data gives way only without a job: %j", async (job, changes) => {
+const FREED = [`release tailmox ${DISK}@two`, `promote ${KEPT}`];
+const jobTo = (node: string) => ({
+  "etc/pve/replication.cfg": `local: 100-0\n\ttarget ${node}\n\nlocal: 101-0\n\ttarget pve1\n`,
+});
+const NO_JOB = { "var/lib/tailmox/replicated": "pool rpool/data\nstorage local-zfs\n" };
+
+test.each<[string, string, Files, string[]]>([
+  ["has been moved", "move_volume", { [CONFIG]: "rootfs: tank:subvol-100-disk-0\n" }, FREED],
+  ["is unused, and replicated", "move_volume", { [CONFIG]: `unused0: ${VOLID}\n` }, []],
+  ["is unused, without a job", "move_volume", { [CONFIG]: `unused0: ${VOLID}\n`, ...NO_JOB }, FREED],
+  ["has migrated", "vzmigrate", jobTo("pve2"), FREED],
+  ["has migrated without a job", "qmigrate", NO_JOB, FREED],
+  ["has yet to migrate", "vzmigrate", { ...jobTo("pve2"), [CONFIG]: "lock: migrate\n" }, []],
+  ["has become a replica", "vzmigrate", jobTo("pve1"), []],
+  ["may have become a replica", "vzmigrate", {}, []],
+  ["has a barrier", "vzmigrate", { ...jobTo("pve2"), snapshots: `${DISK}@two\n${PIN}\n` }, []],
+])("a disk with saved data that %s", async (_, type, files, changes) => {
   await start({
-    ...{ ...STORAGES, ...task("move_volume"), [CONFIG]: "lock: disk\n" },
-    "var/lib/tailmox/replicated": `${job}pool rpool/data\nstorage local-zfs\n`,
+    ...{ ...STORAGES, ...task(type), "etc/pve/.members": '{\n"nodename": "pve1",\n' },
+    "var/lib/tailmox/replicated": "job 100\npool rpool/data\nstorage local-zfs\n",
+    snapshots: `${DISK}@two\n`,
     datasets: datasets(`${DISK} 7 -`, `${KEPT} 8 ${DISK}@two`),
     holds: `${DISK}@two\ttailmox\ttoday\n`,
+    ...files,
   });
   expect(await lockStorage()).toEqual(changes);
 });
 
-test("a moved disk with a job does not give way while its holds cannot be read", async () => {
+test("an unused disk with a job does not give way while its holds cannot be read", async () => {
   await start({
-    ...{ ...STORAGES, ...task("move_volume"), [CONFIG]: "lock: disk\n", failing: "^holds" },
+    ...{ ...STORAGES, ...task("move_volume"), [CONFIG]: `unused0: ${VOLID}\n`, failing: "^holds" },
     "var/lib/tailmox/replicated": "job 100\npool rpool/data\nstorage local-zfs\n",
     datasets: datasets(`${DISK} 7 -`, `${KEPT} 8 ${DISK}@two`),
   });
