@@ -133,7 +133,9 @@ describe.each(CASES)("on %s, %s", (storage, _, situation) => {
       if (play.isThin && Array.isArray(seen))
         expect(seen.map(withoutDiskNumbers)).toEqual(plain.map(withoutDiskNumbers));
       else expect(isRenumbered ? seen.map(withoutPartialReplica) : seen).toEqual(plain);
-      expect(outcome.left[index]).toEqual([]);
+      // A disk that has arrived before the deletion is set aside, if the target notices that before the sync does.
+      const mayKeep = situation.isSyncing && play.name === "removed job";
+      expect(outcome.left[index]?.filter((one) => !(mayKeep && /orphan .*\/kept-/.test(one)))).toEqual([]);
     });
   test("no alarm is left", () => expect(outcome.alarms).toEqual([]));
 });
