@@ -278,8 +278,9 @@ my (%refused, %retry_at, $is_awaited);
 sub obstructed_guests {
   my $view = known("storage") ? text_of("$root/run/tailmox/guest-view") : "";
   my ($self) = $view =~ /^self (\S+)/m;
-  my %has_job = map { $_ => 1 } known("job");
-  return (grep { !$has_job{$_} } $view =~ /^guest (\d+) \Q$self\E /mg),
+  my @own = $view =~ /^guest (\d+) \Q$self\E /mg;
+  my %has_job = map { $_ => 1 } @own ? known("job") : ();
+  return (grep { !$has_job{$_} } @own),
     map { text_of("$root/$_") =~ /"guest": *"(\d+)"/g } qw(var/lib/tailmox/copies.json run/tailmox/holds.json);
 }
 
