@@ -125,6 +125,16 @@ describeLab("Proxmox restores backups over replicated guests, and deletes them",
     expect(await volumesOn("pve2", 122)).toEqual(["subvol-122-disk-1"]);
   });
 
+  test("a container with a saved state migrates to a node without its replica, and the state stays", async () => {
+    await lab.sh("pve1", `${restoreContainer(123)} && pct snapshot 123 one`);
+    await succeeds(lab, "pve1", "restore 123 one");
+    await lab.sh("pve1", "pct migrate 123 pve2");
+    expect(await volumesOn("pve1", 123)).toEqual([]);
+    expect(await volumesOn("pve2", 123)).toEqual(["subvol-123-disk-0"]);
+    expect(await lab.sh("pve1", "zfs list -Ho name,origin")).toMatch(/kept-123-.*\t-\n/);
+    await expectSettled();
+  });
+
   test("a container is restored during its initial sync, and during a replication run", async () => {
     const fill = async () => {
       const [volume] = await volumesOn("pve1", 121);
