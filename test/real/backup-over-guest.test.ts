@@ -97,9 +97,7 @@ describeLab("Proxmox restores backups over replicated guests, and deletes them",
   test("a container with a saved state and a mounted point is restored", async () => {
     await lab.sh("pve1", "pct snapshot 120 one && pvesr run --id 120-0");
     await succeeds(lab, "pve1", "restore 120 one");
-    // The real mount point exists only in the lab's kernel.
-    const [volume] = await volumesOn("pve1", 120);
-    await lab.sh("pve1", `pct snapshot 120 two && mkdir -p /${DATA}/mounted-120-two-${volume}`);
+    await lab.sh("pve1", "pct snapshot 120 two");
     await succeeds(lab, "pve1", "restore 120 two --mount");
     await lab.sh("pve1", restoreContainer(120));
     expect(await givenWay()).toContain("zfs promote");

@@ -42,7 +42,11 @@ func main() {
 func run(name string, args []string) (int, error) {
 	switch {
 	case name != "agent":
-		return command(append([]string{name}, args...))
+		status, err := command(append([]string{name}, args...))
+		if name == "zfs" && status == 0 && err == nil {
+			err = mirrorSubvolume(args)
+		}
+		return status, err
 	case len(args) > 1 && args[0] == "host":
 		return 0, hostKernel(args[1:])
 	case len(args) == 1 && args[0] == "ready":
