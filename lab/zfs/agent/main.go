@@ -41,12 +41,10 @@ func main() {
 
 func run(name string, args []string) (int, error) {
 	switch {
+	case name == "zfs" && len(args) > 1:
+		return zfsCommand(args)
 	case name != "agent":
-		status, err := command(append([]string{name}, args...))
-		if name == "zfs" && status == 0 && err == nil {
-			err = mirrorSubvolume(args)
-		}
-		return status, err
+		return command(append([]string{name}, args...))
 	case len(args) > 1 && args[0] == "host":
 		return 0, hostKernel(args[1:])
 	case len(args) == 1 && args[0] == "ready":

@@ -3,16 +3,35 @@ package main
 import (
 	"os"
 	"regexp"
+	"syscall"
 )
 
 var subvolume = regexp.MustCompile(`^\w[\w/-]*[/-](subvol|basevol)-\d+-disk-\d+$`)
 
+// Proxmox finds no ZFS among the host's mounts, so it runs `zfs mount -a` every few seconds. That must not get to a new
+// subvolume before the command that creates it, which would fail with "dataset is busy".
+func zfsCommand(args []string) (int, error) {
+	isNew := (args[0] == "create" || args[0] == "clone") && subvolume.MatchString(args[len(args)-1])
+	if isNew || args[0] == "mount" {
+		lock, err := os.Open("/usr/lib/lab-zfs")
+		if err != nil {
+			return 0, err
+		}
+		defer lock.Close()
+		if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
+			return 0, err
+		}
+	}
+	status, err := command(append([]string{"zfs"}, args...))
+	if status != 0 || err != nil {
+		return status, err
+	}
+	return 0, mirrorSubvolume(args)
+}
+
 // Follows a successful zfs command. Proxmox unpacks a container into its subvolume's mount point, which exists only in
 // the kernel. A directory on the host takes those files, although ZFS knows nothing of them.
 func mirrorSubvolume(args []string) error {
-	if len(args) < 2 {
-		return nil
-	}
 	name := args[len(args)-1]
 	if !subvolume.MatchString(name) {
 		return nil
