@@ -1,0 +1,111 @@
+import { describe, expect, test } from "bun:test";
+import { readdirSync } from "node:fs";
+import { connect, type Socket } from "node:net";
+import { monitorState } from "../../../../src/health/monitor/peers.ts";
+import { listen } from "../../../../src/health/monitor/server.ts";
+import { poll } from "../../../../src/host/run.ts";
+import { start, useFactsFolder, writeAll } from "./facts-folder.ts";
+
+useFactsFolder();
+
+describe("the monitor's server", () => {
+  test("answers 10,000 requests while one client holds as many connections as it can", async () => {
+    await writeAll([1, 2, 3]);
+    const monitor = start();
+    await monitor.round();
+    const server = await listen("127.0.0.1", 28_016, () => monitor.served);
+    const url = "http://127.0.0.1:28016";
+    const before = openFiles();
+    const hostile = await hold(300, 28_016);
+    // Both ends of each are in this process.
+    expect(openFiles() - before).toBeLessThan(2 * 20 + 10);
+    let rounds = 0;
+    let asked = 0;
+    // A busy machine makes fewer rounds in this time: none at all would go on for ever.
+    const isOver = () => asked >= 10_000 && rounds > 3;
+    const client = async () => {
+      while (!isOver()) {
+        const turn = asked++ % 4;
+        const path = ["/api/view", "/metrics", "/api/history?span=year", "/%00../../etc/passwd"][turn];
+        const response = await fetch(`${url}${path}`);
+        await response.arrayBuffer();
+        expect(response.status).toBe(turn === 3 ? 404 : 200);
+      }
+    };
+    const clients = Promise.all(Array.from({ length: 20 }, client));
+    while (!isOver()) {
+      await monitor.round();
+      rounds++;
+      await Bun.sleep(20);
+    }
+    await clients;
+    // Nor does he keep them.
+    expect(
+      await poll(15_000, 200, async () => hostile.every(({ destroyed }) => destroyed) || undefined),
+    ).toBe(true);
+    server.stop();
+    monitor.close();
+  }, 60_000);
+
+  test("can be told from a stopped one while it is starting", async () => {
+    const server = await listen("127.0.0.1", 28_019, () => undefined);
+    expect(await monitorState("127.0.0.1", 28_019)).toBe("starting");
+    server.stop();
+    expect(await monitorState("127.0.0.1", 28_020)).toBe("off");
+  });
+
+  test("is read-only, and responds only to this node's own names", async () => {
+    await writeAll([1, 2, 3]);
+    const monitor = start();
+    await monitor.round();
+    const server = await listen("127.0.0.1", 28_018, () => monitor.served);
+    const ask = (path: string, host = "127.0.0.1:28018", method = "GET") =>
+      fetch(`http://127.0.0.1:28018${path}`, { method, headers: { host } });
+    expect((await ask("/", undefined, "POST")).status).toBe(405);
+    expect((await ask("/api/facts")).status).toBe(403);
+    const view = await ask("/api/view", "pve1:8016");
+    expect(view.status).toBe(200);
+    expect(view.headers.get("content-security-policy")).toContain("default-src 'none'");
+    expect(view.headers.get("x-frame-options")).toBe("DENY");
+    expect((await ask("/api/view", "PVE1.tail1234.ts.net.")).status).toBe(200);
+    for (const path of ["/", "/api/view", "/metrics"]) {
+      // The name of a page of somebody else's, which turned into this address.
+      const said = await ask(path, "pve1.example.com:28018");
+      expect([said.status, await said.text()]).toEqual([
+        421,
+        "This node is not known by that hostname. Open the dashboard at http://127.0.0.1:8016/\n",
+      ]);
+    }
+    server.stop();
+    monitor.close();
+  });
+});
+
+test("a connection that never ends its request is closed after a few seconds", async () => {
+  const server = await listen("127.0.0.1", 28_027, () => undefined);
+  const [socket] = await hold(1, 28_027);
+  for (let second = 0; second < 15 && !socket?.destroyed; second++) {
+    socket?.write("x");
+    await Bun.sleep(1_000);
+  }
+  const isClosed = socket?.destroyed;
+  server.stop();
+  expect(isClosed).toBe(true);
+}, 30_000);
+
+function openFiles(): number {
+  return readdirSync("/proc/self/fd").length;
+}
+
+/** Connections of another host that never end their question. */
+async function hold(count: number, port: number): Promise<Socket[]> {
+  const sockets = Array.from({ length: count }, () => {
+    const socket = connect({ host: "127.0.0.1", port, localAddress: "127.0.0.2" });
+    socket.on("error", () => undefined);
+    socket.resume();
+    socket.write("GET /api/view HTTP/1.1\r\nX: ");
+    return socket;
+  });
+  await Bun.sleep(1_500);
+  return sockets;
+}
