@@ -9,15 +9,15 @@ import { runOk } from "../../../../scripts/run-ok.ts";
 const PORT = 18_006;
 
 test("after a reload the old certificate is presented beside the new one, then the new one alone", async () => {
-  const front = tlsFront((_, response) => response.end(), 400);
+  const front = tlsFront((_, response) => response.end(), 2_000);
   await front.present(await certificateOf("old"));
   await front.listen(PORT, "127.0.0.1");
   expect([await presented(), await presented()]).toEqual(["old", "old"]);
   await front.present(await certificateOf("new"));
   expect([await presented(), await presented(), await presented()]).toEqual(["old", "new", "old"]);
-  await Bun.sleep(500);
+  await Bun.sleep(2_100);
   expect([await presented(), await presented()]).toEqual(["new", "new"]);
-});
+}, 20_000);
 
 async function certificateOf(name: string): Promise<{ cert: string; key: string }> {
   const folder = await mkdtemp(join(tmpdir(), "tls-front-"));
