@@ -150,8 +150,9 @@ function phaseLines(head: string, mark: string, message: string, seconds: number
   const lines = wrap(message, `${head}${mark}   `, " ".repeat(head.length + 5));
   const last = lines.pop() ?? "";
   const time = formatSeconds(seconds);
+  if (time === "") return [...lines, last];
   if (last.length + 1 + time.length > WIDTH) return [...lines, last, time.padStart(WIDTH)];
-  return [...lines, time === "" ? last : last.padEnd(WIDTH - time.length) + time];
+  return [...lines, last.padEnd(WIDTH - time.length) + time];
 }
 
 /** Formats a step, with its duration and mark aligned on the right. */

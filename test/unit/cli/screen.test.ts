@@ -19,6 +19,12 @@ describe("the report", () => {
     expect(text).toBe("  Tailscale   ok   running, tag:tailmox, 100.64.0.6\n");
   });
 
+  test("has no blank line after a message that fills the width", () => {
+    const message = "5 of 5 votes; /etc/pve is in sync with pve1, pve2, pve3, pve4";
+    const text = shown((screen) => screen.phase("Verify", "checking").ok(message));
+    expect(text).toBe(`  Verify      ok   ${message}\n`);
+  });
+
   test("lines up the verdicts of steps at the right", () => {
     const text = shown((screen) => {
       screen.step("1 of 2", "hosts file", "at once").ok("pve3 is 100.64.0.3");
