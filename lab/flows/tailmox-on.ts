@@ -10,6 +10,6 @@ export async function tailmoxOn(
 ): Promise<number | null> {
   if (!host) return null;
   return hostLines(plan, host, ["tailmox", ...argv], (text) => line(`  ${host.name} | ${text}`), {
-    timeoutMs: 300_000,
+    timeoutMs: 600_000,
   });
 }

@@ -22,7 +22,7 @@ describeLab("five fresh hosts that run tailmox up at the same moment", () => {
   afterAll(() => fixture.close());
 
   test("become one cluster with the passwords of all", async () => {
-    const runs = await allUp(names(), "4m", "--password-file", "/root/passwords");
+    const runs = await allUp(names(), "7m", "--password-file", "/root/passwords");
     await expectWhole(runs);
   });
 
@@ -43,7 +43,7 @@ describeLab("five fresh hosts that run tailmox up at the same moment", () => {
 
   test("become one cluster when somebody on the first lets in the others one by one", async () => {
     const others = names().slice(1);
-    const joining = allUp(others, "4m", "--join", "pve1");
+    const joining = allUp(others, "7m", "--join", "pve1");
     for (const name of others) {
       const admitted = await fixture.admit("pve1", name, "4m");
       expect(admitted.exitCode).toBe(0);

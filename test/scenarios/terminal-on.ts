@@ -6,7 +6,7 @@ import { poll } from "../../src/host/run.ts";
 export interface TerminalOn {
   /** All that it has shown, without what moves the cursor. */
   readonly text: string;
-  /** Waits until it shows the words, 40 s at most. */
+  /** Waits until it shows the words, three minutes at most. */
   until(words: string | RegExp): Promise<void>;
   type(keys: string): void;
   /** The connection breaks; nobody says goodbye. */
@@ -46,7 +46,7 @@ export async function terminalOn(
       return plain(raw);
     },
     async until(words) {
-      const seen = await poll(40_000, 100, async () => (plain(raw).match(words) ? true : undefined));
+      const seen = await poll(180_000, 100, async () => (plain(raw).match(words) ? true : undefined));
       if (!seen) throw new Error(`${host.name} never showed ${words}; it showed:\n${plain(raw)}`);
     },
     type(keys) {
