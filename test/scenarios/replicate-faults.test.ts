@@ -25,8 +25,8 @@ describeLab("an initial sync completes", () => {
   });
   afterAll(() => lab.close());
 
-  async function begin(id: number): Promise<void> {
-    await copy(lab, `${id} pve2 --rate 30mbit --schedule 3:07`);
+  async function begin(id: number, rate = "30mbit"): Promise<void> {
+    await copy(lab, `${id} pve2 --rate ${rate} --schedule 3:07`);
     await untilSent(lab, 8e6);
   }
 
@@ -100,15 +100,18 @@ describeLab("an initial sync completes", () => {
     expect(await starts(203)).toBe(1);
   });
 
-  test("when it is asked for twice, a job is made by hand, and the guest writes and gets a disk", async () => {
+  test("when it is asked for again, a job is made by hand, and the guest writes and gets a disk", async () => {
     await makeVm(lab, 204, 128);
-    await begin(204);
-    await copy(lab, "204 pve2 --rate 30mbit", "pve2");
+    // The first stream has to outlast all of the following changes, even on a busy machine.
+    await begin(204, "5mbit");
+    await copy(lab, "204 pve2 --rate 5mbit", "pve2");
     await lab.sh("pve1", "pvesr create-local-job 204-7 pve2 --schedule 4:11");
     expect(await lab.holds("pve1", "pvesr run --id 204-7")).toBe(false);
     await lab.sh("pve1", "qm set 204 --scsi1 local-zfs:0.01");
     await fillVolume(lab, "pve1", "vm-204-disk-1");
     await fillVolume(lab, "pve1", "vm-204-disk-0", 32);
+    expect(await starts(204)).toBe(1);
+    await copy(lab, "204 pve2 --rate 30mbit");
     await expectReplicated(lab, "vm-204-disk-0", "vm-204-disk-1");
     // Both disks, and what was written meanwhile.
     expect(await starts(204)).toBe(3);
