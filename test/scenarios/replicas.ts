@@ -96,13 +96,16 @@ export async function untilSent(fixture: Fixture, bytes: number): Promise<void> 
 
 /**
  * The stream's connection dies as with a router that restarts: what is on its way is lost, and the target never hears of
- * it. Only the 30 s until ssh gives up are cut short.
+ * it. Only the 30 s until ssh gives up are cut short. It waits for a stream, because ZFS may just have refused one.
  */
 export async function breakStream({ sh }: Fixture): Promise<void> {
   await sh(
     "pve1",
-    `set -e; pid=$(pgrep -f '^ssh .*LC_ALL=C zfs recv -s')
-    port=$(ss -Htnp | awk -v own="pid=$pid," 'index($0, own) { sub(/.*:/, "", $4); print $4 }')
+    `set -e; port=
+    until [ -n "$port" ]; do
+      pid=$(pgrep -f '^ssh .*LC_ALL=C zfs recv -s') || { sleep 0.2; continue; }
+      port=$(ss -Htnp | awk -v own="pid=$pid," 'index($0, own) { sub(/.*:/, "", $4); print $4 }')
+    done
     iptables -I OUTPUT -p tcp --sport "$port" -j DROP; kill "$pid"`,
   );
 }
