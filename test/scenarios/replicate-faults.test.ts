@@ -90,7 +90,11 @@ describeLab("an initial sync completes", () => {
     await makeVm(lab, 203, 64);
     await begin(203);
     const free = "$(zfs get -Hpo value available rpool)";
-    await lab.sh("pve2", `zpool sync; zfs create -o reservation=$((${free} - 20000000)) rpool/filler`);
+    const fill = `zpool sync; zfs create -o reservation=$((${free} - 20000000)) rpool/filler`;
+    // While data arrives, ZFS may refuse to reserve the space that it has just reported as available.
+    await lab.sh("pve1", "systemctl freeze tailmox-copy");
+    await lab.sh("pve2", `until ${fill}; do sleep 1; done`);
+    await lab.sh("pve1", "systemctl thaw tailmox-copy");
     await untilQueue(lab, ([first]) => first?.trouble?.fix?.includes("free up space"));
     expect((await lab.tailmox("pve2", "doctor")).text).toContain(
       "initial sync of guest 203 from pve1 to pve2 has stalled",
