@@ -2,7 +2,9 @@ package main
 
 import (
 	"os"
+	"os/exec"
 	"regexp"
+	"strings"
 	"syscall"
 )
 
@@ -37,8 +39,15 @@ func mirrorSubvolume(args []string) error {
 		return nil
 	}
 	switch args[0] {
-	case "create", "clone", "recv", "receive":
+	case "create", "recv", "receive":
 		return os.MkdirAll("/"+name, 0o755)
+	case "clone":
+		origin, _, _ := strings.Cut(args[len(args)-2], "@")
+		if _, err := os.Stat("/" + origin); err != nil {
+			return os.MkdirAll("/"+name, 0o755)
+		}
+		// A restored container starts from a clone, so it needs its origin's programs there.
+		return exec.Command("cp", "-aT", "/"+origin, "/"+name).Run()
 	case "destroy":
 		return os.RemoveAll("/" + name)
 	case "rename":
