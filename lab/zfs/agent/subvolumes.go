@@ -41,19 +41,15 @@ func mirrorSubvolume(args []string) error {
 	switch args[0] {
 	case "create", "recv", "receive":
 		return os.MkdirAll("/"+name, 0o755)
-	case "clone":
+	case "clone", "rename":
 		origin, _, _ := strings.Cut(args[len(args)-2], "@")
 		if _, err := os.Stat("/" + origin); err != nil {
 			return os.MkdirAll("/"+name, 0o755)
 		}
-		// A restored container starts from a clone, so it needs its origin's programs there.
+		// The old directory stays, because a received volume that takes over its name brings no programs to start.
 		return exec.Command("cp", "-aT", "/"+origin, "/"+name).Run()
 	case "destroy":
 		return os.RemoveAll("/" + name)
-	case "rename":
-		// The old directory may be missing, or the new one left from a recursive destroy.
-		os.Rename("/"+args[len(args)-2], "/"+name)
-		return os.MkdirAll("/"+name, 0o755)
 	}
 	return nil
 }
