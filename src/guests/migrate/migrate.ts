@@ -289,7 +289,7 @@ function notMigrated(
   { node, state, failures, isUnrestored }: Outcome,
 ): UserError {
   const { id, title } = guest;
-  const likely = failures.map(reasonOf).join("\n") || "the guest's task history says why";
+  const likely = [...new Set(failures.map(reasonOf))].join("\n") || "the guest's task history says why";
   const error = (what: string, fix: string) => new UserError("E_GUEST_FAILED", what, { likely, fix });
   const retry = `correct the cause, then run: ${command}`;
   if (way === "off") return error(`${title} was not migrated to ${target.name}`, retry);

@@ -182,6 +182,8 @@ describe("the failback", () => {
     cannotStartOn(sim, "pve1");
     expect(await errorOf(failBack(sim))).toMatchObject({
       message: expect.stringContaining("is running on pve2"),
+      // It was tried with both sets of settings, but the same reason is given only once.
+      likely: expect.stringMatching(/^qm start 100 failed on pve1.*$/),
     });
     expect([configOf(sim), sim.node("pve1").volumes.has(LEFT_DISK)]).toEqual([adjusted, true]);
     cannotStartOn(sim);
