@@ -5,6 +5,8 @@
  * Both print one line of JSON. A packet carries its number and the time it was sent, by the clock that all
  * namespaces of a machine share.
  */
+import { descriptorOf, growBuffers } from "./relay/socket-options.ts";
+
 const FIRST_PACKET_MS = 10_000;
 const [mode, address = "", port = "", ...rest] = process.argv.slice(2);
 const numbers = rest.map(Number);
@@ -62,7 +64,7 @@ async function receive(deadline: number): Promise<unknown> {
   let highest = -1;
   let first = 0;
   let last = 0;
-  await Bun.udpSocket({
+  const receiver = await Bun.udpSocket({
     hostname: address,
     port: Number(port),
     socket: {
@@ -82,6 +84,7 @@ async function receive(deadline: number): Promise<unknown> {
       },
     },
   });
+  growBuffers(descriptorOf(receiver));
   while (last === 0 ? Date.now() < deadline : performance.now() < last + 1000) await Bun.sleep(50);
   return { received: delays.length, bytes, ms: last - first, reordered, delayMs: summary(delays) };
 }

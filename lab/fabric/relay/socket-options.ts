@@ -1,4 +1,5 @@
 import { dlopen, FFIType, ptr } from "bun:ffi";
+import { z } from "zod";
 
 /** What Bun has no call for. */
 const libc = dlopen("libc.so.6", {
@@ -12,12 +13,20 @@ const libc = dlopen("libc.so.6", {
   },
 });
 
+/** The default buffer overflows when a busy machine keeps the reader waiting, which looks like loss on the link. */
+const BUFFER_BYTES = 8 * 1024 * 1024;
+
+/** Bun's sockets have their file descriptor, although its types do not say so. */
+export function descriptorOf(socket: object): number {
+  return z.number().int().parse(Reflect.get(socket, "fd"));
+}
+
 /**
  * Asks the kernel for big buffers on a socket, past net.core.rmem_max (root may: socket(7),
  * SO_RCVBUFFORCE). Gives the bytes of the receive buffer that the kernel granted.
  */
-export function growBuffers(fd: number, bytes: number): number {
-  for (const option of [SO_RCVBUFFORCE, SO_SNDBUFFORCE]) set(fd, SOL_SOCKET, option, bytes);
+export function growBuffers(fd: number): number {
+  for (const option of [SO_RCVBUFFORCE, SO_SNDBUFFORCE]) set(fd, SOL_SOCKET, option, BUFFER_BYTES);
   const granted = new Int32Array(1);
   const length = new Uint32Array([granted.byteLength]);
   libc.symbols.getsockopt(fd, SOL_SOCKET, SO_RCVBUF, ptr(granted), ptr(length));

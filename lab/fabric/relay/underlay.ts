@@ -1,7 +1,6 @@
-import { z } from "zod";
 import { UNDERLAY } from "../underlay.ts";
 import { type Batch, batchesOf } from "./batches.ts";
-import { growBuffers, segmentInto } from "./socket-options.ts";
+import { descriptorOf, growBuffers, segmentInto } from "./socket-options.ts";
 
 /** The relay's one UDP socket, towards the VXLAN ports in the fabric's namespace. */
 export interface Underlay {
@@ -31,8 +30,7 @@ export async function openUnderlay(
     },
   });
 
-  // Not in Bun's types, but there: the file descriptor.
-  const fd = z.number().int().parse(Reflect.get(socket, "fd"));
+  const fd = descriptorOf(socket);
 
   function send(packets: Uint8Array[]): void {
     backlog.push(...batchesOf(packets));
@@ -53,10 +51,9 @@ export async function openUnderlay(
     return socket.send(bytes, UNDERLAY.port, UNDERLAY.fabricAddress);
   }
 
-  return { send, unsent: () => unsent, receiveBufferBytes: growBuffers(fd, BUFFER_BYTES) };
+  return { send, unsent: () => unsent, receiveBufferBytes: growBuffers(fd) };
 }
 
-const BUFFER_BYTES = 8 * 1024 * 1024;
 /** Batches. */
 const MOST_WAITING = 2_000;
 

@@ -4,6 +4,7 @@ import { portOf } from "../../../lab/fabric/ports.ts";
 import { heal, readRelay, setLink } from "../../../lab/fabric/relay-control.ts";
 import { measureTraffic } from "../../../lab/fabric/traffic.ts";
 import { pingFrom } from "../../../lab/measure.ts";
+import { runOk } from "../../../scripts/run-ok.ts";
 import { run } from "../../../src/host/run.ts";
 import { describeLab } from "../../lab-only.ts";
 import { host, planOf, remove, start } from "./fabric-of.ts";
@@ -60,6 +61,21 @@ describeLab("the internet between hosts", () => {
     expect(Math.abs(heavy.delayMs.median - 10)).toBeLessThan(2);
     expect(Math.abs(quiet.delayMs.median - 45)).toBeLessThan(2);
     expect((await readRelay(plan)).unsent).toBe(0);
+  });
+
+  test("a receiver that waits for the processor does not count that as loss", async () => {
+    const receiver = `traffic-program.ts receive ${portOf(plan, "pve2").address} 7001$`;
+    async function stall(): Promise<void> {
+      await Bun.sleep(2_000);
+      await runOk(["pkill", "-STOP", "--full", receiver]);
+      await Bun.sleep(200);
+      await runOk(["pkill", "-CONT", "--full", receiver]);
+    }
+    const [{ sent, received }] = await Promise.all([
+      measureTraffic(plan, "pve1", "pve2", { mbit: 20, seconds: 4, port: 7001 }),
+      stall(),
+    ]);
+    expect(received).toBeGreaterThan(sent * 0.999);
   });
 
   test("packets of 1500 bytes pass whole, bigger ones do not fit", async () => {
