@@ -5,6 +5,8 @@ import { dirname, join, normalize } from "node:path";
 import { Glob } from "bun";
 import { projectDir } from "../../lab/paths.ts";
 
+const PAGES = ["README.md", ...new Glob("docs/**/*.md").scanSync(projectDir)];
+
 test("every page and heading of docs/ that the code cites or points to is there", async () => {
   const broken: string[] = [];
   for await (const file of new Glob("{src,lab,test,bench,research}/**/*.{ts,go}").scan(projectDir)) {
@@ -18,11 +20,8 @@ test("every page and heading of docs/ that the code cites or points to is there"
 
 test("every link from one page of the documents to another leads to a page and a heading", async () => {
   const broken: string[] = [];
-  const pages = ["README.md", ...new Glob("docs/**/*.md").scanSync(projectDir)];
-  for (const file of pages) {
-    const text = await readFile(join(projectDir, file), "utf8");
-    // What stands in a block of code is no link.
-    for (const [, link = ""] of text.replace(/^```[\s\S]*?^```/gm, "").matchAll(/\]\(([^)\s]+)\)/g)) {
+  for (const file of PAGES) {
+    for (const [, link = ""] of (await proseOf(file)).matchAll(/\]\(([^)\s]+)\)/g)) {
       if (/^[a-z]+:/.test(link)) continue;
       const target = link.startsWith("#") ? `${file}${link}` : normalize(join(dirname(file), link));
       if (!(await exists(target))) broken.push(`${file}: ${link}`);
@@ -30,6 +29,23 @@ test("every link from one page of the documents to another leads to a page and a
   }
   expect(broken).toEqual([]);
 });
+
+test("every table of the documents has a delimiter row, and rows of equal length", async () => {
+  const broken: string[] = [];
+  for (const file of PAGES) {
+    for (const [table] of (await proseOf(file)).matchAll(/(?:^\|.*\n)+/gm)) {
+      const rows = table.trimEnd().split("\n");
+      const lengths = new Set(rows.map((row) => row.split(/(?<!\\)\|/).length));
+      if (!/^[|:\s-]+$/.test(rows[1] ?? "") || lengths.size > 1) broken.push(`${file}: ${rows[0]}`);
+    }
+  }
+  expect(broken).toEqual([]);
+});
+
+/** What stands in a block of code is neither a link nor a table. */
+async function proseOf(file: string): Promise<string> {
+  return (await readFile(join(projectDir, file), "utf8")).replace(/^```[\s\S]*?^```/gm, "");
+}
 
 async function exists(target: string): Promise<boolean> {
   const [path = "", heading] = target.split("#");
