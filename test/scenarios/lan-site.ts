@@ -83,8 +83,17 @@ export async function untilWritable(
 ): Promise<void> {
   const script = `corosync-quorumtool -s | grep -q '^Total votes: *${votes}$' &&
     timeout 10 touch /etc/pve/seen-$HOSTNAME && timeout 10 rm /etc/pve/seen-$HOSTNAME`;
-  for (const name of names) await until(lab, name, script);
+  try {
+    for (const name of names) await until(lab, name, script);
+  } catch (error) {
+    // The lab is gone by the time that somebody reads the failure.
+    for (const name of names) console.error(name, await lab.sh(name, VOTE_EVIDENCE).catch(String));
+    throw error;
+  }
 }
+
+const VOTE_EVIDENCE = `corosync-quorumtool -s; corosync-cmapctl quorum.; corosync-qdevice-tool -sv; tailscale status
+  journalctl --boot --no-pager --lines 40 --unit corosync --unit corosync-qdevice --unit pve-cluster`;
 
 export async function until(lab: Fixture, name: string, script: string): Promise<void> {
   const holds = await poll(240_000, 1_000, async () => (await lab.holds(name, script)) || undefined);
